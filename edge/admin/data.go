@@ -137,7 +137,7 @@ func (d *dataConns) enter(host string, local bool, bytes int64) (leave func(), e
 		return nil, rest.Errorf(http.StatusServiceUnavailable, "The broker has %d HTTP connections: retry, or raise limits.connections", d.open)
 	case d.hosts[host] >= d.perHost && !local:
 		return nil, rest.Errorf(http.StatusServiceUnavailable, "%s has %d HTTP connections: retry, or raise limits.connections_per_address", host, d.hosts[host])
-	case !d.memory.FitsClients(bytes, 0):
+	case !d.memory.FitsClients(bytes):
 		return nil, rest.Errorf(http.StatusServiceUnavailable, "No memory is left for another connection: retry, or raise limits.memory")
 	}
 	d.memory.Objects().Add(bytes)

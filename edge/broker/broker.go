@@ -59,7 +59,7 @@ func New(store edge.Store, o Options) (*Broker, error) {
 	b := &Broker{
 		opts: o, store: store, limiter: o.Memory, pressure: pressure.NewMonitor(o.Memory), tasks: tasks, ctx: tasks.Context(),
 	}
-	b.topics = registry{broker: b, known: map[edge.TopicName]struct{}{}, handles: map[edge.TopicName]*topicHandle{}, watchers: map[*TopicWatcher]struct{}{}}
+	b.topics = registry{broker: b, known: map[edge.TopicName]*memory.Charge{}, handles: map[edge.TopicName]*topicHandle{}, watchers: map[*TopicWatcher]struct{}{}}
 	b.monitor = monitor{broker: b, trimDue: make(chan struct{}, 1), ttlAppliedUpTo: map[edge.TopicName]edge.Position{}}
 	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1)}
 	b.reclaimer = reclaimer{broker: b}
@@ -108,12 +108,14 @@ func (b *Broker) loadMetadata() error {
 		return fmt.Errorf("save start count: %w", err)
 	}
 	for _, summary := range b.Summaries() {
-		b.topics.known[summary.Name] = struct{}{}
-		b.limiter.Metadata().Add(recordBytes(summary.Name))
+		b.topics.addLocked(summary.Name, nil) // nothing else runs yet
 	}
 	limits := catalog.RoleLimits{Topics: o.TopicsPerRole, Subscriptions: o.SubscriptionsPerRole}
 	if b.roleQuota, err = catalog.LoadRoleQuota(b.auth, limits, b.Exists); err != nil {
 		return fmt.Errorf("read role quota usage: %w", err)
+	}
+	for name, record := range b.topics.known {
+		record.SetOwner(b.roleQuota.Owner(catalog.Resource{Topic: name}))
 	}
 	b.env = topic.NewEnv(o.Config, topic.Services{
 		Host: topicHost{b}, Store: b.store, Pressure: b.pressure, Tasks: b.tasks, Clock: b.clock,

@@ -37,6 +37,9 @@ func (b *Broker) Health() edge.Problems {
 	if problem := b.pressure.Problem(); problem != "" {
 		l.Add("memory_full", edge.SeverityWarning, "%s", problem)
 	}
+	if problem := b.pressure.QuotaProblem(); problem != "" {
+		l.Add("limit_reached", edge.SeverityWarning, "%s", problem)
+	}
 	paused := topic.Measure(b.topics.snapshot()).Paused
 	for reason := edge.PausedConsumerUnacked; reason <= edge.PausedReplayLimit; reason++ {
 		if paused[reason] > 0 {

@@ -127,7 +127,7 @@ func TestWatchedTopicsSignalAndCacheNewEntries(t *testing.T) {
 	k := newKit(t, nil)
 	wake, topics := make(chan struct{}, 1), []*topic.Topic{k.topic("a"), k.topic("b")}
 	for _, tp := range topics {
-		if err := tp.Index().Watch(wake); err != nil {
+		if err := tp.Index().Watch(wake, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -164,7 +164,7 @@ func TestIndexReadStopsAtOpenTransactionsAndSkipsAbortedOnes(t *testing.T) {
 		t.Fatalf("read %q while the transactions are open", got)
 	}
 	wake := make(chan struct{}, 1)
-	if err := tp.Index().Watch(wake); err != nil {
+	if err := tp.Index().Watch(wake, nil); err != nil {
 		t.Fatal(err)
 	}
 	k.mustEnd(aborted, false)
@@ -231,7 +231,7 @@ func TestWatchedTopicIsNeitherUnloadedNorDeletedAsInactive(t *testing.T) {
 		p.InactiveTopics = &catalog.InactiveTopics{Mode: catalog.InactiveUnsubscribed, Seconds: 60, Delete: true}
 	})
 	tp, wake := k.topic("t"), make(chan struct{}, 1)
-	if err := tp.Index().Watch(wake); err != nil {
+	if err := tp.Index().Watch(wake, nil); err != nil {
 		t.Fatal(err)
 	}
 	k.broker.RunMaintenance(0)

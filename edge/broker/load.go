@@ -45,22 +45,22 @@ func (b *Broker) checkNamespace(name edge.TopicName) error {
 // loadOrCreate fills a reserved handle. Canceling ctx does not stop the load, because other callers
 // may be waiting for the same handle.
 func (b *Broker) loadOrCreate(ctx context.Context, name edge.TopicName, h *topicHandle) {
-	record := b.limiter.Metadata().NewCharge()
-	defer record.Release() // setExistsLocked makes the permanent charge
+	record := b.limiter.Metadata().NewOwnedCharge(memory.OwnerFrom(ctx), memory.KindTopics)
+	defer record.Release() // finishLoad makes the permanent charge
 	b.backlogs.remove(name)
 	if h.creating {
 		h.topic, h.err = b.create(ctx, name, &record)
 	} else {
 		h.topic, h.err = b.load(b.ctx, name, true)
 	}
-	b.topics.finishLoad(name, h)
+	b.topics.finishLoad(name, h, record.Owner())
 }
 
 // create creates a topic on behalf of the context's role, and charges its memory to record.
 func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory.Charge) (*topic.Topic, error) {
 	b.reclaimer.reclaim(recordBytes(name)+topic.BaseBytes, nil)
 	if !catalog.IsSystemTopic(ctx) {
-		if err := b.checkForwardingMemory(name); err != nil {
+		if err := b.checkForwardingMemory(name, record.Owner()); err != nil {
 			return nil, err
 		}
 		if err := b.pressure.Refuse(record.TrySet(recordBytes(name)), "a new topic"); err != nil {

@@ -175,7 +175,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		},
 		edge.PausedTransaction: func(k *kit, topic *topic.Topic) {
 			begun, joined := make(chan edge.TxnID, 1), make(chan error, 1)
-			k.broker.Coordinator().Begin("", time.Hour, func(id edge.TxnID, _ error) { begun <- id })
+			k.broker.Coordinator().Begin(nil, time.Hour, func(id edge.TxnID, _ error) { begun <- id })
 			list := messages(1, nil)
 			list[0].Meta.InTxn, list[0].Meta.Txn = true, recv(k.T, begun)
 			k.broker.Coordinator().AddTopics(list[0].Meta.Txn, []string{"t"}, func(err error) { joined <- err })
@@ -359,7 +359,7 @@ func TestHealthReportsFullForwardingMemory(t *testing.T) {
 func TestHealthReportsRefusalOfLargeObjectBelowTheLimit(t *testing.T) {
 	k := newKit(t, withMemory(1<<20))
 	_, limit := k.broker.Memory().Objects().Usage()
-	_, err := k.broker.Reserve(limit+1, "a consumer")
+	_, err := k.broker.Reserve(k.client("", ""), limit+1, "a consumer")
 	wantMemoryRefusal(t, err)
 	if got := k.problem("memory_full"); !strings.Contains(got, "a consumer") {
 		t.Errorf("memory_full is %q, want it to name the refused consumer", got)
@@ -393,7 +393,7 @@ func (k *kit) route(name string) *topic.Topic {
 // connectAndPublish takes the memory that a front end takes for a sensor, and publishes.
 func (k *kit) connectAndPublish(topic string) {
 	k.Helper()
-	connection, err := k.broker.Reserve(14<<10, "a connection")
+	connection, err := k.broker.Reserve(k.client("", ""), 14<<10, "a connection")
 	k.must(err)
 	defer connection.Release()
 	p, _ := k.producer(k.topic(topic), edge.ProducerOptions{})
@@ -445,10 +445,11 @@ func TestClientsConnectWhenStoredRoutedTopicsExceedTheLimit(t *testing.T) {
 	}
 
 	_, limit := k.broker.Memory().Objects().Usage()
-	all, err := k.broker.Reserve(limit/8, "connections")
+	client := k.client("", "")
+	all, err := k.broker.Reserve(client, limit/8, "connections")
 	k.must(err)
 	defer all.Release()
-	_, err = k.broker.Reserve(1, "a connection")
+	_, err = k.broker.Reserve(client, 1, "a connection")
 	wantMemoryRefusal(t, err)
 }
 
@@ -535,4 +536,12 @@ func TestLargeReadsExceedPoolByOneEntry(t *testing.T) {
 		used, _ := limiter.Usage(memory.PoolRead)
 		return used == 0 && !limiter.Contended(memory.PoolRead)
 	})
+}
+
+// client returns a connection that ends with the test. It ignores an eviction.
+func (k *kit) client(role, host string) *memory.Client {
+	c := k.broker.Memory().NewClient(host, func(error) {})
+	c.SetRole(role)
+	k.Cleanup(c.Close)
+	return c
 }

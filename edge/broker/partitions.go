@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/memory"
 )
 
 // CreatePartitions creates a partitioned topic with n partitions. It blocks on the store.
@@ -35,11 +36,13 @@ func (b *Broker) CreatePartitions(ctx context.Context, base edge.TopicName, n in
 
 // checkPartitionMemory refuses n new partitions that would not all fit into memory.
 func (b *Broker) checkPartitionMemory(ctx context.Context, base edge.TopicName, n int) error {
-	used, limit := b.limiter.Metadata().Usage() // loaded topics do not count: they can be unloaded
-	if n == 0 || catalog.IsSystemTopic(ctx) || used+int64(n)*recordBytes(base.WithPartition(n)) <= limit {
+	if n == 0 || catalog.IsSystemTopic(ctx) {
 		return nil
 	}
-	return b.pressure.Refuse(b.limiter.Metadata(), fmt.Sprintf("%d partitions", n))
+	bytes := int64(n) * recordBytes(base.WithPartition(n)) // without their loaded state, which can be unloaded
+	b.reclaimer.reclaim(bytes, nil)
+	full := b.limiter.Metadata().Admit(memory.OwnerFrom(ctx), memory.KindTopics, bytes)
+	return b.pressure.Refuse(full, fmt.Sprintf("%d partitions", n))
 }
 
 // declarePartitioned records the partition count of an unused name. It holds the name's handle, so

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/pressure"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
@@ -16,6 +17,7 @@ type reclaimer struct {
 	broker     *Broker
 	mu         sync.Mutex // serializes reclaim
 	lastFailed time.Time  // when reclaim last ran out of idle topics; guarded by mu
+	scanned    int        // the topics that it last examined; guarded by mu
 }
 
 // recordBytes is the memory of a topic that is not loaded.
@@ -24,19 +26,24 @@ func recordBytes(name edge.TopicName) int64 {
 	return overhead + 3*int64(len(name.Tenant)+len(name.Namespace)+len(name.Local))
 }
 
-// Reserve charges n bytes for an object of a front end, such as a connection. object names
-// it in the error, for example "a producer". Reserve may wait while idle topics are unloaded.
-// If there is still no room, the error wraps ErrLimit. The caller must release the charge.
-func (b *Broker) Reserve(n int64, object string) (memory.Charge, error) {
+// Reserve charges n bytes for an object that ends with the connection c. object names it in the
+// error, for example "a producer". Reserve may wait while idle topics are unloaded, and may evict
+// larger holders. If there is still no room, the error wraps ErrLimit. The caller must release the charge.
+func (b *Broker) Reserve(c *memory.Client, n int64, object string) (memory.Charge, error) {
 	b.reclaimer.reclaim(n, nil)
-	c := b.limiter.Objects().NewCharge()
-	c.Set(n) // before the check, so that concurrent callers see each other
-	if !b.limiter.FitsClients(0, 0) {
-		c.Release()
-		return c, b.pressure.Refuse(b.limiter.Objects(), object)
-	}
-	return c, nil
+	charge := c.NewCharge()
+	err := b.Grow(&charge, n, object)
+	return charge, err
 }
+
+// Grow is like Reserve, but adds n bytes to any charge and never waits.
+func (b *Broker) Grow(c *memory.Charge, n int64, object string) error {
+	b.pressure.RequestReclaim()
+	return b.pressure.Refuse(c.TrySet(c.Bytes()+n), object)
+}
+
+// Pressure returns the monitor through which front ends report what they refuse for lack of room.
+func (b *Broker) Pressure() *pressure.Monitor { return b.pressure }
 
 // ChargeForwarding charges n bytes of uplink state for a routed topic. It never fails: the uplink
 // checks Limiter.FitsForwarding first, and new routed topics are refused while Limiter.Forwarding
@@ -50,12 +57,12 @@ func (b *Broker) ChargeForwarding(n int64) memory.Charge {
 
 // checkForwardingMemory refuses a new topic that the uplink would keep loaded, if that would leave
 // too little memory for clients.
-func (b *Broker) checkForwardingMemory(name edge.TopicName) error {
-	full := b.limiter.Forwarding().Exceeded(0)
-	if full == nil || b.opts.OnCreate == nil || len(b.opts.OnCreate(name)) == 0 {
+func (b *Broker) checkForwardingMemory(name edge.TopicName, owner *memory.Owner) error {
+	forwarding := b.limiter.Forwarding()
+	if forwarding.HasRoomFor(owner, memory.KindTopics) || b.opts.OnCreate == nil || len(b.opts.OnCreate(name)) == 0 {
 		return nil
 	}
-	return b.pressure.Refuse(full, "a new topic with an uplink route or a rule")
+	return b.pressure.Refuse(forwarding, "a new topic with an uplink route or a rule")
 }
 
 // reclaim unloads idle topics other than keep, least recently opened first, until n more
@@ -66,11 +73,18 @@ func (r *reclaimer) reclaim(n int64, keep *topic.Topic) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	// While busy topics alone cause the pressure, scan again only before a refusal or after a pause.
-	if !r.broker.pressure.High(n) || time.Since(r.lastFailed) < reclaimPause && r.broker.limiter.FitsClients(n, 0) {
+	// While busy topics alone cause the pressure, scan again only after a pause. It is shorter before
+	// a refusal, but still keeps a series of refusals from being spent on scans.
+	pause := reclaimPause
+	if !r.broker.limiter.FitsClients(n) {
+		pause = min(pause, time.Duration(r.scanned)*pausePerTopic)
+	}
+	if !r.broker.pressure.High(n) || time.Since(r.lastFailed) < pause {
 		return
 	}
-	idle := slices.DeleteFunc(r.broker.topics.snapshot(), func(t *topic.Topic) bool {
+	loaded := r.broker.topics.snapshot()
+	r.scanned = len(loaded)
+	idle := slices.DeleteFunc(loaded, func(t *topic.Topic) bool {
 		_, idle := t.IdleSince()
 		return !idle || t == keep || awaitsClient(t)
 	})
@@ -111,6 +125,8 @@ const (
 	reclaimBatch = 32
 	// reclaimPause limits how often reclaim scans all topics in vain.
 	reclaimPause = 100 * time.Millisecond
+	// pausePerTopic is many times what a scan needs for one topic.
+	pausePerTopic = 10 * time.Microsecond
 )
 
 // awaitsClient reports whether t is small and was opened a moment ago by a caller that has

@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
 
@@ -21,10 +22,10 @@ import (
 type registry struct {
 	broker *Broker
 
-	mu       sync.Mutex                      // taken before the lock of any topic
-	known    map[edge.TopicName]struct{}     // topics that exist, loaded or not
-	handles  map[edge.TopicName]*topicHandle // topics that are loading, loaded or closing
-	creating int                             // number of handles whose topic is being created
+	mu       sync.Mutex                        // taken before the lock of any topic
+	known    map[edge.TopicName]*memory.Charge // topics that exist, loaded or not, with their records' memory
+	handles  map[edge.TopicName]*topicHandle   // topics that are loading, loaded or closing
+	creating int                               // number of handles whose topic is being created
 	watchers map[*TopicWatcher]struct{}
 	closed   bool
 }
@@ -49,8 +50,9 @@ func (r *registry) loaded(name edge.TopicName) *topic.Topic {
 	return nil
 }
 
-// finishLoad publishes the outcome of loading a topic whose handle the caller has reserved.
-func (r *registry) finishLoad(name edge.TopicName, h *topicHandle) {
+// finishLoad publishes the outcome of loading a topic whose handle the caller has reserved. A new
+// topic belongs to creator.
+func (r *registry) finishLoad(name edge.TopicName, h *topicHandle, creator *memory.Owner) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if h.creating {
@@ -60,7 +62,8 @@ func (r *registry) finishLoad(name edge.TopicName, h *topicHandle) {
 		delete(r.handles, name)
 	} else {
 		h.topic.InitPolicies()
-		r.setExistsLocked(name, true)
+		r.addLocked(name, creator)
+		h.topic.SetOwner(r.known[name].Owner())
 	}
 	close(h.ready)
 }
@@ -82,7 +85,7 @@ func (r *registry) tryBeginEvict(t *topic.Topic) *topicHandle {
 func (r *registry) markDeleted(name edge.TopicName) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.setExistsLocked(name, false)
+	r.removeLocked(name)
 }
 
 // count returns the number of topics that exist.
@@ -227,7 +230,7 @@ func (r *registry) release(name edge.TopicName, h *topicHandle) {
 	r.mu.Lock()
 	delete(r.handles, name)
 	if !name.IsPersistent() {
-		r.setExistsLocked(name, false)
+		r.removeLocked(name)
 	}
 	close(h.released)
 	r.mu.Unlock()
@@ -252,21 +255,30 @@ func (r *registry) unseal(name edge.TopicName, h *topicHandle) {
 	r.cancelClose(name, h)
 }
 
-// setExistsLocked records whether a topic exists and notifies the watchers of a change.
-func (r *registry) setExistsLocked(name edge.TopicName, exists bool) {
-	if _, had := r.known[name]; had == exists {
+// addLocked records that a topic exists. If that is new, it charges owner and notifies the watchers.
+func (r *registry) addLocked(name edge.TopicName, owner *memory.Owner) {
+	if r.known[name] != nil {
 		return
 	}
-	if exists {
-		r.known[name] = struct{}{}
-		r.broker.limiter.Metadata().Add(recordBytes(name))
-	} else {
-		r.broker.limiter.Metadata().Add(-recordBytes(name))
-		delete(r.known, name)
-		r.broker.roleQuota.Release(catalog.Resource{Topic: name})
-	}
+	record := r.broker.limiter.Metadata().NewOwnedCharge(owner, memory.KindTopics)
+	record.Set(recordBytes(name))
+	r.known[name] = &record
 	for w := range r.watchers {
-		w.notifyLocked(name, exists)
+		w.notifyLocked(name, true)
+	}
+}
+
+// removeLocked undoes addLocked, if the topic exists.
+func (r *registry) removeLocked(name edge.TopicName) {
+	record := r.known[name]
+	if record == nil {
+		return
+	}
+	record.Release()
+	delete(r.known, name)
+	r.broker.roleQuota.Release(catalog.Resource{Topic: name})
+	for w := range r.watchers {
+		w.notifyLocked(name, false)
 	}
 }
 

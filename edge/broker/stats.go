@@ -16,15 +16,18 @@ type Stats struct {
 	RateIn, ThroughputIn, RateOut, ThroughputOut float64
 	// MemoryRefusals counts objects and acknowledgements that were rejected for lack of memory.
 	MemoryRefusals int64
-	Store          edge.StoreStats
-	Clock          clock.Status
+	// MemoryEvictions counts the connections that were closed because smaller holders needed their memory.
+	MemoryEvictions int64
+	Store           edge.StoreStats
+	Clock           clock.Status
 }
 
 // Stats returns a snapshot of the broker. It does not block on the disk.
 func (b *Broker) Stats() Stats {
 	st := Stats{
 		Gauges: topic.Measure(b.topics.snapshot()), Counters: b.env.Counters(), MemoryRefusals: b.pressure.Refusals(),
-		Store: b.store.Stats(), Clock: b.clock.Status(),
+		MemoryEvictions: b.limiter.Evictions().Count,
+		Store:           b.store.Stats(), Clock: b.clock.Status(),
 	}
 	st.RateIn, st.ThroughputIn, st.RateOut, st.ThroughputOut = b.env.Rates()
 	st.Topics = b.topics.count()

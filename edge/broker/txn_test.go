@@ -22,7 +22,7 @@ func (k *kit) begin(ttl time.Duration, topics []string, subs ...txn.Member) edge
 	}
 	ch := make(chan begun, 1)
 	co := k.broker.Coordinator()
-	co.Begin("", ttl, func(id edge.TxnID, err error) { ch <- begun{id, err} })
+	co.Begin(nil, ttl, func(id edge.TxnID, err error) { ch <- begun{id, err} })
 	b := recv(k.T, ch)
 	if b.err != nil {
 		k.Fatal(b.err)

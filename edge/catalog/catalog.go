@@ -15,6 +15,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/internal/async"
 	"wayside/edge/internal/pressure"
+	"wayside/edge/memory"
 )
 
 // Catalog holds tenants, namespaces, partition counts and policies. It is safe for concurrent use.
@@ -29,7 +30,7 @@ type Catalog struct {
 	pressure *pressure.Monitor // limits changes; nil while loading
 
 	mu              sync.RWMutex     // leaf lock
-	sizes           map[string]int64 // see entryBytes
+	entries         map[string]entry // by key
 	tenants         map[string]Tenant
 	namespaces      map[string][]byte
 	partitionCounts map[edge.TopicName]int
@@ -63,7 +64,7 @@ func Load(store edge.KV, mem *pressure.Monitor) (*Catalog, error) {
 	c := &Catalog{
 		store:   store,
 		tenants: map[string]Tenant{}, namespaces: map[string][]byte{},
-		sizes: map[string]int64{}, partitionCounts: map[edge.TopicName]int{}, policies: map[string]*Policies{},
+		entries: map[string]entry{}, partitionCounts: map[edge.TopicName]int{}, policies: map[string]*Policies{},
 	}
 	var decodeErr error
 	err := store.ScanValues("catalog/", func(key string, value []byte) bool {
@@ -80,8 +81,8 @@ func Load(store edge.KV, mem *pressure.Monitor) (*Catalog, error) {
 		err = c.EnsureNamespace(context.Background(), "public", "public/default")
 	}
 	c.pressure = mem
-	for _, size := range c.sizes {
-		mem.Limiter().Metadata().Add(size)
+	for _, e := range c.entries {
+		c.charge(e, 1)
 	}
 	return c, err
 }
@@ -104,17 +105,32 @@ func entryBytes(key string, value []byte) int64 {
 	return int64(overhead + 2*len(key) + decoded)
 }
 
-// resizeLocked records the size of a value and returns by how much it has grown.
-func (c *Catalog) resizeLocked(key string, size int64) int64 {
-	growth := size - c.sizes[key]
-	if c.sizes[key] = size; size == 0 {
-		delete(c.sizes, key)
+// entry is the memory of a catalog value, which belongs to its last writer.
+type entry struct {
+	bytes int64 // see entryBytes
+	owner *memory.Owner
+}
+
+// setEntryLocked records the memory of a value, and charges it unless the catalog is loading.
+func (c *Catalog) setEntryLocked(key string, e entry) {
+	if c.pressure != nil {
+		c.charge(c.entries[key], -1)
+		c.charge(e, 1)
 	}
-	return growth
+	if c.entries[key] = e; e.bytes == 0 {
+		delete(c.entries, key)
+	}
+}
+
+// charge charges e if sign is 1, and releases it if sign is -1.
+func (c *Catalog) charge(e entry, sign int64) {
+	c.pressure.Limiter().Metadata().Add(sign * e.bytes)
+	c.pressure.Limiter().Attribute(e.owner, memory.KindCatalog, sign*e.bytes)
+	c.pressure.RequestReclaim()
 }
 
 func (c *Catalog) load(key string, value []byte) error {
-	c.resizeLocked(key, entryBytes(key, value))
+	c.setEntryLocked(key, entry{bytes: entryBytes(key, value)})
 	var err error
 	switch {
 	case strings.HasPrefix(key, keyTenant):
@@ -140,12 +156,13 @@ func (c *Catalog) load(key string, value []byte) error {
 // put stores a value, or deletes it if value is nil. Once that is durable it calls apply under
 // c.mu, even if ctx has been canceled. The caller must hold c.writeMu.
 func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func()) error {
-	size := entryBytes(key, value)
+	e := entry{entryBytes(key, value), memory.OwnerFrom(ctx)}
 	c.mu.RLock()
-	growth := size - c.sizes[key]
+	growth := e.bytes - c.entries[key].bytes
 	c.mu.RUnlock()
 	if c.pressure != nil && growth > 0 && !IsSystemTopic(ctx) {
-		if err := c.pressure.Refuse(c.pressure.Limiter().Metadata().Exceeded(growth), "a tenant, namespace, policy or partitioned topic"); err != nil {
+		full := c.pressure.Limiter().Metadata().Admit(e.owner, memory.KindCatalog, growth)
+		if err := c.pressure.Refuse(full, "a tenant, namespace, policy or partitioned topic"); err != nil {
 			return err
 		}
 	}
@@ -154,10 +171,7 @@ func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func(
 			if err == nil {
 				c.mu.Lock()
 				apply()
-				if growth := c.resizeLocked(key, size); c.pressure != nil {
-					c.pressure.Limiter().Metadata().Add(growth)
-					c.pressure.RequestReclaim()
-				}
+				c.setEntryLocked(key, e)
 				c.mu.Unlock()
 			}
 			done(err)
@@ -345,7 +359,7 @@ func ReplaceCorrupt(key string, topics func() []edge.TopicSummary) (value []byte
 // LoadRetention reads the policies from a store that no broker is using. It returns a function that
 // reports whether a topic has a retention policy.
 func LoadRetention(values edge.KV) (func(edge.TopicName) bool, error) {
-	c := &Catalog{policies: map[string]*Policies{}, sizes: map[string]int64{}}
+	c := &Catalog{policies: map[string]*Policies{}, entries: map[string]entry{}}
 	var decodeErr error
 	err := values.ScanValues(keyPolicies, func(key string, value []byte) bool {
 		decodeErr = c.load(key, value)

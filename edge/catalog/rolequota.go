@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // keyOwner is followed by a hash of the resource, because names can exceed the maximum key length.
@@ -53,8 +54,8 @@ type RoleQuota struct {
 	auth   *Authorizer
 	limits RoleLimits
 
-	mu     sync.Mutex // only the store's queue is locked under it
-	owners map[Resource]string
+	mu     sync.Mutex                           // only the store's queue is locked under it
+	owners map[edge.TopicName]map[string]string // roles by topic and Resource.Subscription
 	counts map[quotaKey]int
 }
 
@@ -64,7 +65,7 @@ type RoleLimits struct{ Topics, Subscriptions int }
 // LoadRoleQuota reads the owners of topics and subscriptions from the store of auth's catalog. It
 // deletes the records of topics for which exists returns false.
 func LoadRoleQuota(auth *Authorizer, limits RoleLimits, exists func(edge.TopicName) bool) (*RoleQuota, error) {
-	q := &RoleQuota{auth: auth, limits: limits, owners: map[Resource]string{}, counts: map[quotaKey]int{}}
+	q := &RoleQuota{auth: auth, limits: limits, owners: map[edge.TopicName]map[string]string{}, counts: map[quotaKey]int{}}
 	var stale []string
 	err := auth.catalog.store.ScanValues(keyOwner, func(key string, value []byte) bool {
 		var role, topic string
@@ -134,8 +135,21 @@ func (q *RoleQuota) Acquire(ctx context.Context, res Resource) error {
 }
 
 func (q *RoleQuota) addLocked(res Resource, role string) {
-	q.owners[res] = role
+	if q.owners[res.Topic] == nil {
+		q.owners[res.Topic] = map[string]string{}
+	}
+	q.owners[res.Topic][res.Subscription] = role
 	q.counts[quotaKey{role, res.Subscription != ""}]++
+}
+
+// Owner returns the owner of a stored resource, of which only the role is known, or nil.
+func (q *RoleQuota) Owner(res Resource) *memory.Owner {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if role, ok := q.owners[res.Topic][res.Subscription]; ok {
+		return memory.NewOwner(role, "")
+	}
+	return nil
 }
 
 // Release removes the charge for a deleted resource. Releasing a topic also releases its
@@ -147,19 +161,20 @@ func (q *RoleQuota) Release(res Resource) {
 		q.removeLocked(res)
 		return
 	}
-	for owned := range q.owners {
-		if owned.Topic == res.Topic {
-			q.removeLocked(owned)
-		}
+	for subscription := range q.owners[res.Topic] {
+		q.removeLocked(Resource{res.Topic, subscription})
 	}
 }
 
 func (q *RoleQuota) removeLocked(res Resource) {
-	role, ok := q.owners[res]
+	role, ok := q.owners[res.Topic][res.Subscription]
 	if !ok {
 		return
 	}
-	delete(q.owners, res)
+	delete(q.owners[res.Topic], res.Subscription)
+	if len(q.owners[res.Topic]) == 0 {
+		delete(q.owners, res.Topic)
+	}
 	key := quotaKey{role, res.Subscription != ""}
 	if q.counts[key]--; q.counts[key] == 0 {
 		delete(q.counts, key)

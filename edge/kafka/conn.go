@@ -178,11 +178,16 @@ func (c *conn) respond(x *exchange) {
 		r.response, x.wait = x.wait(c.ctx), nil
 	case run != nil && c.ctx.Err() == nil:
 		x.run = nil // the request need not stay in memory during the write
-		r = run(catalog.WithRole(c.requestCtx, c.role))
+		r = run(c.handlerContext())
 	}
 	if err := cmp.Or(c.writeResponse(x, &r), c.login.failure); err != nil {
 		c.cancel(err)
 	}
+}
+
+// handlerContext returns the context of a handler, with which what it creates belongs to the client.
+func (c *conn) handlerContext() context.Context {
+	return memory.WithOwner(catalog.WithRole(c.requestCtx, c.role), c.holder.Owner())
 }
 
 // recoverPanic must be deferred by both goroutines. It logs a panic and closes only this connection.

@@ -26,9 +26,6 @@ import (
 const (
 	maxGroups    = 1000
 	maxGroupName = 255 // bytes
-	// groupMemoryShare limits the groups to 1/groupMemoryShare of the memory for objects. Members
-	// outlive their connections, so they must not be able to take all of it.
-	groupMemoryShare = 4
 	// Estimated sizes in bytes, without strings.
 	groupBytes, offsetBytes = 512, 160
 	// emptyGroupRetention is how long a group without members and offsets remains listed.
@@ -40,7 +37,7 @@ var (
 	errNoSuchGroup   = errors.New("no such group")
 	errGroupInUse    = errors.New("group has members")
 	errGroupDeleting = errors.New("group is being deleted")
-	errTooManyGroups = fmt.Errorf("%w: there are %d consumer groups; delete unused ones or lower kafka.group_expiry", edge.ErrLimit, maxGroups)
+	errTooManyGroups = errors.New("too many groups")
 )
 
 // coordinator holds the consumer groups of a server. It is safe for concurrent use.
@@ -52,7 +49,7 @@ type coordinator struct {
 
 	mu     sync.Mutex // leaf
 	groups map[string]*consumerGroup
-	bytes  int64 // the sum of their charges
+	quota  *memory.Quota // of groups, by the owners of their charges
 }
 
 // consumerGroup is a group's membership and the index of its offsets.
@@ -90,7 +87,7 @@ func validGroupName(name string) bool {
 // newCoordinator returns a running coordinator, which the caller must close.
 func newCoordinator(s *Server) *coordinator {
 	ctx, cancel := context.WithCancel(context.Background())
-	co := &coordinator{srv: s, loaded: make(chan struct{}), cancel: cancel, groups: map[string]*consumerGroup{}}
+	co := &coordinator{srv: s, loaded: make(chan struct{}), cancel: cancel, groups: map[string]*consumerGroup{}, quota: memory.NewQuota(maxGroups)}
 	co.wg.Go(func() { co.run(ctx) })
 	return co
 }
@@ -131,8 +128,10 @@ func (co *coordinator) acquire(ctx context.Context, name string, create bool) (*
 	case co.groups[name] != nil:
 	case !create:
 		return nil, errNoSuchGroup
-	case len(co.groups) >= maxGroups && !co.evictLocked():
-		return nil, errTooManyGroups
+	default:
+		if err := co.makeRoomLocked(memory.OwnerFrom(ctx)); err != nil {
+			return nil, err
+		}
 	}
 	return co.acquireLocked(name), nil
 }
@@ -141,7 +140,9 @@ func (co *coordinator) acquire(ctx context.Context, name string, create bool) (*
 func (co *coordinator) acquireLocked(name string) *consumerGroup {
 	g := co.groups[name]
 	if g == nil {
-		g = &consumerGroup{name: name, offsets: map[edge.TopicName]groupOffset{}, charge: co.srv.broker.Memory().Objects().NewCharge()}
+		g = &consumerGroup{name: name, offsets: map[edge.TopicName]groupOffset{}}
+		g.charge = co.srv.broker.Memory().Groups().NewOwnedCharge(nil, memory.KindGroups)
+		co.quota.Add(nil, 1)
 		co.groups[name] = g
 	}
 	g.users++
@@ -162,20 +163,26 @@ func (g *consumerGroup) disposable() bool {
 	return g.users == 0 && g.members.Vacant() && len(g.offsets) == 0
 }
 
-// evictLocked removes one disposable group, and reports whether there was one.
-func (co *coordinator) evictLocked() bool {
+// makeRoomLocked removes disposable groups until owner may add one, or returns errTooManyGroups.
+func (co *coordinator) makeRoomLocked(owner *memory.Owner) error {
+	if co.quota.Fits(owner, 1) {
+		return nil
+	}
 	for _, g := range co.groups {
 		if g.disposable() {
 			co.removeLocked(g)
-			return true
+			if co.quota.Fits(owner, 1) {
+				return nil
+			}
 		}
 	}
-	return false
+	err := co.srv.broker.Pressure().CheckQuota(co.quota, owner, "Kafka consumer groups", "delete unused ones or lower kafka.group_expiry")
+	return fmt.Errorf("%w: %w", errTooManyGroups, err)
 }
 
 func (co *coordinator) removeLocked(g *consumerGroup) {
 	delete(co.groups, g.name)
-	co.bytes -= g.charge.Bytes()
+	co.quota.Add(g.charge.Owner(), -1)
 	g.charge.Release()
 }
 
@@ -209,24 +216,25 @@ func (co *coordinator) update(g *consumerGroup, f func(now time.Time)) {
 		g.idleSince = now
 	}
 	bytes := groupBytes + int64(len(g.name)+len(g.offsets)*offsetBytes) + g.members.Bytes()
-	co.bytes += bytes - g.charge.Bytes()
 	g.charge.Set(bytes)
 }
 
-// reserve makes room for a group to grow by n bytes, or returns an error that wraps edge.ErrLimit.
-// It may block. The caller releases the charge after the update.
-func (co *coordinator) reserve(n int64) (memory.Charge, error) {
+// reserve makes room for owner to grow a group by n bytes, or returns an error that wraps edge.ErrLimit.
+// The group then belongs to owner. The caller releases the charge after the update.
+func (co *coordinator) reserve(g *consumerGroup, owner *memory.Owner, n int64) (memory.Charge, error) {
 	if n <= 0 {
 		return memory.Charge{}, nil
 	}
-	limit := co.srv.broker.Memory().Objects().Limit() / groupMemoryShare
-	co.mu.Lock()
-	fits := co.bytes+n <= limit
-	co.mu.Unlock()
-	if !fits {
-		return memory.Charge{}, fmt.Errorf("%w: the %d bytes for consumer groups are in use; stop consumers, delete groups or raise limits.memory", edge.ErrLimit, limit)
+	room := co.srv.broker.Memory().Groups().NewOwnedCharge(owner, memory.KindGroups)
+	if err := co.srv.broker.Grow(&room, n, "a consumer group"); err != nil {
+		return room, err
 	}
-	return co.srv.broker.Reserve(n, "a consumer group")
+	co.mu.Lock()
+	defer co.mu.Unlock()
+	co.quota.Add(g.charge.Owner(), -1)
+	co.quota.Add(owner, 1)
+	g.charge.SetOwner(owner)
+	return room, nil
 }
 
 // topics returns the topics on which a group has offsets, sorted by name.

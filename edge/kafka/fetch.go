@@ -92,7 +92,7 @@ func (c *conn) newFetch(req *kmsg.FetchRequest) *fetch {
 	f := &fetch{
 		conn: c, version: req.Version, minBytes: int(req.MinBytes), maxBytes: int(req.MaxBytes),
 		maxWait: min(time.Duration(req.MaxWaitMillis)*time.Millisecond, maxFetchWait),
-		wake:    make(chan struct{}, 1), charge: c.srv.broker.Memory().Objects().NewCharge(), records: recordCache{fetcher: c.srv.fetcher},
+		wake:    make(chan struct{}, 1), charge: c.holder.NewCharge(), records: recordCache{fetcher: c.srv.fetcher},
 	}
 	if req.Version >= 7 && req.SessionEpoch > 0 { // an incremental fetch
 		f.code = errFetchSessionIDNotFound
@@ -187,7 +187,7 @@ func (c *conn) watch(ctx context.Context, id partitionID, wake chan<- struct{}) 
 		}
 		t, err := c.srv.broker.Open(ctx, name, false)
 		if err == nil {
-			err = t.Index().Watch(wake)
+			err = t.Index().Watch(wake, memory.OwnerFrom(ctx))
 		}
 		if err == nil {
 			return t, errNone

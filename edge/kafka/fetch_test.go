@@ -292,7 +292,7 @@ func TestFetchNeverReturnsOpenOrAbortedTransactions(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	txns.Begin("", time.Hour, func(begun edge.TxnID, err error) { id = begun; done <- err })
+	txns.Begin(nil, time.Hour, func(begun edge.TxnID, err error) { id = begun; done <- err })
 	await()
 	txns.AddTopics(id, []string{s.topic.Name().String()}, func(err error) { done <- err })
 	await()

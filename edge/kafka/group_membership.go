@@ -232,7 +232,7 @@ func (c *conn) startJoin(g *consumerGroup, client claim, r group.JoinRequest) (<
 	}
 	var growth int64
 	co.update(g, func(time.Time) { growth = sub.Growth(&r) })
-	room, err := co.reserve(growth)
+	room, err := co.reserve(g, c.holder.Owner(), growth)
 	if err != nil {
 		return nil, err
 	}
@@ -262,7 +262,7 @@ func (c *conn) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest) (kmsg.
 			assignments[a.MemberID] = a.MemberAssignment
 			size += len(a.MemberAssignment)
 		}
-		room, err := co.reserve(int64(size))
+		room, err := co.reserve(g, c.holder.Owner(), int64(size))
 		if err != nil {
 			return err
 		}

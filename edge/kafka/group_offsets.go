@@ -93,7 +93,7 @@ func (c *conn) commit(ctx context.Context, g *consumerGroup, kafkaTopic string, 
 	err := c.srv.authorizeTopics(c.role, g.name, name)
 	if _, known := g.offsets[name]; err == nil && !known {
 		var room memory.Charge
-		room, err = co.reserve(offsetBytes)
+		room, err = co.reserve(g, c.holder.Owner(), offsetBytes)
 		defer room.Release()
 	}
 	if err == nil {

@@ -319,7 +319,7 @@ func TestGroupsAreLimitedAndCharged(t *testing.T) {
 		}
 	}
 	wantEqual(t, "without memory", code, errCoordinatorNotAvailable)
-	if grown := objects.Used() - before; accepted == 0 || grown < accepted*9/10 || accepted > objects.Limit()/groupMemoryShare {
+	if grown := objects.Used() - before; accepted == 0 || grown < accepted*9/10 || accepted > f.broker.Memory().Groups().Limit() {
 		t.Errorf("accepted %d bytes of metadata and charged %d", accepted, grown)
 	}
 	f.stop()

@@ -120,7 +120,7 @@ func (c *conn) authenticate(creds edge.Credentials) (err error) {
 		if creds.TLS != nil {
 			size += tlsBytes
 		}
-		if l.memory, err = c.srv.broker.Reserve(size, "a connection"); err != nil {
+		if l.memory, err = c.srv.broker.Reserve(c.holder, size, "a connection"); err != nil {
 			return closeErrorf(clients.ReasonLimit, "%v", err)
 		}
 		l.timeout.Stop()

@@ -135,7 +135,7 @@ func (c *conn) produceBatch(req *kmsg.ProduceRequest, topic string, partition in
 	if batch.ProducerID < 0 {
 		key.id, key.host = -1, c.host
 	}
-	p, err := c.srv.producers.acquire(key)
+	p, err := c.srv.producers.acquire(c.holder, key)
 	if err != nil {
 		if key.id >= 0 {
 			c.stopReading(err) // the client resends in order on its next connection
@@ -151,7 +151,7 @@ func (c *conn) produceBatch(req *kmsg.ProduceRequest, topic string, partition in
 	}
 	c.noteTopic(name)
 	c.listed.CountIn(int(batch.Count))
-	return p.publish(name, c.address, &batch, len(data))
+	return p.publish(name, c, &batch, len(data))
 }
 
 // observeCorrupt keeps a corrupt first batch of an idempotent client from being overtaken before its
@@ -161,7 +161,7 @@ func (c *conn) observeCorrupt(topic string, partition int32, data []byte) {
 	if !ok {
 		return
 	}
-	p, err := c.srv.producers.acquire(producerKey{topic: topic, partition: partition, role: c.role, id: batch.ProducerID})
+	p, err := c.srv.producers.acquire(c.holder, producerKey{topic: topic, partition: partition, role: c.role, id: batch.ProducerID})
 	if err != nil {
 		c.stopReading(err)
 		return

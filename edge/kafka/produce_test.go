@@ -170,7 +170,7 @@ func (f *fixture) topicProducers(name edge.TopicName) int {
 func (f *fixture) awaitSequence(next int64) {
 	f.t.Helper()
 	f.eventually("the batches are queued", func() bool {
-		p, err := f.server.producers.acquire(producerKey{topic: "t", id: 1})
+		p, err := f.server.producers.acquire(f.broker.Memory().NewClient("", func(error) {}), producerKey{topic: "t", id: 1})
 		f.succeed(err)
 		defer f.server.producers.release(p)
 		return p.next == next
@@ -629,17 +629,17 @@ func TestProducersAreLimitedAndExpire(t *testing.T) {
 	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
 	name := f.createTopic("t", 0)
 	table, c := f.server.producers, f.dial()
-	for i := range int64(table.limit + 10) {
+	for i := range int64(table.limit() + 10) {
 		c.wantOffset(rawBatch{id: i, values: []string{"x"}}, i)
 	}
 	c.wantCode(rawBatch{id: 0, values: []string{"x"}}, errDuplicateSequenceNumber)
 	table.expire(time.Now().Add(-time.Hour))
-	if got := f.topicProducers(name); got != table.limit {
-		t.Errorf("the topic has %d producers, want %d", got, table.limit)
+	if got := f.topicProducers(name); got != table.limit() {
+		t.Errorf("the topic has %d producers, want %d", got, table.limit())
 	}
 	before := f.broker.Memory().Objects().Used()
 	table.expire(time.Now().Add(producerTimeout))
-	if freed := before - f.broker.Memory().Objects().Used(); f.topicProducers(name) != 0 || freed < int64(table.limit)*producerBytes {
+	if freed := before - f.broker.Memory().Objects().Used(); f.topicProducers(name) != 0 || freed < int64(table.limit())*producerBytes {
 		t.Errorf("%d producers remain, and %d bytes were freed", f.topicProducers(name), freed)
 	}
 }

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"container/list"
 	"context"
 	"errors"
 	"fmt"
@@ -54,6 +55,7 @@ type producer struct {
 	// Guarded by producerTable.mu.
 	users    int
 	lastUsed time.Time
+	position *list.Element // in producerTable.byUse
 	charge   memory.Charge
 
 	// mu is held from producerTable.acquire to release, also while waiting for the store. The store's
@@ -150,13 +152,13 @@ func (p *producer) observe(b *record.Batch) error {
 
 // publish queues a batch of size bytes for the topic name, or finds that it is a duplicate. address
 // is that of the client. It may block on the store.
-func (p *producer) publish(name edge.TopicName, address string, b *record.Batch, size int) (*batchAppend, error) {
+func (p *producer) publish(name edge.TopicName, from *conn, b *record.Batch, size int) (*batchAppend, error) {
 	var refusal error
 	if p.link == nil || p.link.broken.Load() {
 		if err := p.disconnect(); err != nil {
 			return nil, err
 		}
-		refusal = p.connect(name, address)
+		refusal = p.connect(name, from)
 	}
 	sequence := p.next
 	if p.idempotent() {
@@ -279,8 +281,8 @@ func (p *producer) closeLink() {
 }
 
 // connect adds a producer to the topic. It sets p.next even if it fails. No append may be pending.
-func (p *producer) connect(name edge.TopicName, address string) error {
-	b, ctx := p.srv.broker, p.srv.ctx
+func (p *producer) connect(name edge.TopicName, from *conn) error {
+	b, ctx := p.srv.broker, memory.WithOwner(p.srv.ctx, from.holder.Owner())
 	opts := edge.ProducerOptions{Unsequenced: true}
 	if p.idempotent() {
 		opts = edge.ProducerOptions{Name: p.name, Deduplicate: true}
@@ -302,7 +304,7 @@ func (p *producer) connect(name edge.TopicName, address string) error {
 			return err
 		}
 		link := &producerLink{}
-		link.core, err = t.AddProducer(ctx, opts, link, inproc.Peer{Addr: address, Role: p.key.role, ClientVersion: "Kafka"})
+		link.core, err = t.AddProducer(ctx, opts, link, inproc.Peer{Addr: from.address, Role: p.key.role, ClientVersion: "Kafka"})
 		if err == nil {
 			p.link = link
 		}

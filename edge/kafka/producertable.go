@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"container/list"
 	"context"
 	"fmt"
 	"strings"
@@ -26,18 +27,18 @@ const (
 	appendBytes = 512
 )
 
-// producerTable holds the server's producers. They may use a quarter of the memory for objects; at
-// that limit, a new one replaces the one that has been idle longest. It is safe for concurrent use.
+// producerTable holds the server's producers. Each is charged to the connection that created it. At
+// the table's limit, a new one replaces the one that has been idle longest. It is safe for concurrent use.
 type producerTable struct {
 	srv       *Server
 	converter converter
-	limit     int // of producers
 	stop      context.CancelFunc
 	wg        sync.WaitGroup
 
 	mu    sync.Mutex // before the locks of the core
 	byKey map[producerKey]*producer
-	peak  int // for memory.ShrinkMap
+	byUse list.List // of *producer, least recently used first
+	peak  int       // for memory.ShrinkMap
 }
 
 // newProducerTable returns an empty table, which the caller must close.
@@ -45,7 +46,7 @@ func newProducerTable(s *Server) *producerTable {
 	ctx, stop := context.WithCancel(s.ctx)
 	t := &producerTable{
 		srv: s, converter: converter{srv: s, repaid: make(chan struct{}, 1)}, stop: stop,
-		limit: int(s.broker.Memory().Objects().Limit() / 4 / producerBytes), byKey: map[producerKey]*producer{},
+		byKey: map[producerKey]*producer{},
 	}
 	t.wg.Go(func() {
 		ticker := time.NewTicker(producerTimeout / 6)
@@ -62,12 +63,18 @@ func newProducerTable(s *Server) *producerTable {
 	return t
 }
 
-// acquire returns the producer for key with its lock held, and creates it if necessary. The caller
+// limit returns how many producers the table may hold. Their number cannot be reduced by closing
+// connections, so they get only a quarter of the memory that is left for clients.
+func (t *producerTable) limit() int {
+	return int(t.srv.broker.Memory().ClientCapacity() / 4 / producerBytes)
+}
+
+// acquire returns the producer for key with its lock held, and creates it for c if necessary. The caller
 // must call release. The error wraps edge.ErrLimit.
-func (t *producerTable) acquire(key producerKey) (*producer, error) {
+func (t *producerTable) acquire(c *memory.Client, key producerKey) (*producer, error) {
 	p := t.use(key)
 	if p == nil {
-		charge, err := t.srv.broker.Reserve(producerBytes+int64(len(key.topic)+len(key.role)), "a Kafka producer")
+		charge, err := t.srv.broker.Reserve(c, producerBytes+int64(len(key.topic)+len(key.role)), "a Kafka producer")
 		if err != nil {
 			return nil, err
 		}
@@ -85,6 +92,7 @@ func (t *producerTable) release(p *producer) {
 	defer t.mu.Unlock()
 	p.users--
 	p.lastUsed = time.Now()
+	t.byUse.MoveToBack(p.position)
 }
 
 // use returns the producer for key with one more user, or nil.
@@ -106,30 +114,30 @@ func (t *producerTable) add(key producerKey, charge memory.Charge) (*producer, e
 	switch {
 	case p != nil:
 		charge.Release()
-	case len(t.byKey) >= t.limit && !t.evictLocked():
+	case !t.makeRoomLocked():
 		charge.Release()
-		return nil, edge.WithHint(edge.ErrLimit, "%d Kafka producers are writing at once; raise limits.memory", t.limit)
+		return nil, edge.WithHint(edge.ErrLimit, "%d Kafka producers are writing at once; raise limits.memory", len(t.byKey))
 	default:
 		key.topic = strings.Clone(key.topic)
 		p = &producer{srv: t.srv, key: key, charge: charge}
-		t.byKey[key] = p
+		t.byKey[key], p.position = p, t.byUse.PushBack(p)
 	}
 	p.users++
 	return p, nil
 }
 
-// evictLocked removes the producer that has been idle longest, and reports whether there was one.
-func (t *producerTable) evictLocked() bool {
-	var oldest *producer
-	for _, p := range t.byKey {
-		if p.users == 0 && (oldest == nil || p.lastUsed.Before(oldest.lastUsed)) && !p.busy() {
-			oldest = p
+// makeRoomLocked removes the producers that have been idle longest until another one fits, and reports
+// whether it does.
+func (t *producerTable) makeRoomLocked() bool {
+	limit := t.limit()
+	for e := t.byUse.Front(); e != nil && len(t.byKey) >= limit; {
+		p := e.Value.(*producer)
+		e = e.Next()
+		if p.users == 0 && !p.busy() {
+			t.removeLocked(p)
 		}
 	}
-	if oldest != nil {
-		t.removeLocked(oldest)
-	}
-	return oldest != nil
+	return len(t.byKey) < limit
 }
 
 // removeLocked removes a producer without users.
@@ -137,6 +145,7 @@ func (t *producerTable) removeLocked(p *producer) {
 	p.closeLink()
 	p.charge.Release()
 	delete(t.byKey, p.key)
+	t.byUse.Remove(p.position)
 	t.byKey = memory.ShrinkMap(t.byKey, &t.peak)
 }
 

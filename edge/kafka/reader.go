@@ -11,7 +11,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"wayside/edge/catalog"
 	"wayside/edge/clients"
 	"wayside/edge/memory"
 )
@@ -196,7 +195,7 @@ func (c *conn) readBody(x *exchange, t *requestType, maxElements int) (err error
 
 	if t.pipelined {
 		records := x.lease.Split(int64(x.size))
-		x.wait = t.serve(c, catalog.WithRole(c.requestCtx, c.role), req, records).wait
+		x.wait = t.serve(c, c.handlerContext(), req, records).wait
 	} else {
 		x.run = func(ctx context.Context) reply { return t.serve(c, ctx, req, memory.Lease{}) }
 		x.done = make(chan struct{})
@@ -215,7 +214,7 @@ func (c *conn) chargeRequest(x *exchange, elements int, pipelined bool) (err err
 	switch {
 	case isHandshake(x.key):
 	case n > smallElements*elementBytes:
-		if x.charge, err = c.srv.broker.Reserve(n, "a Kafka request"); err != nil {
+		if x.charge, err = c.srv.broker.Reserve(c.holder, n, "a Kafka request"); err != nil {
 			return closeErrorf(clients.ReasonLimit, "%v", err)
 		}
 	case pipelined: // connectionBytes covers only one request

@@ -1,17 +1,22 @@
 package memory
 
 import (
+	"container/list"
 	"sync"
 	"sync/atomic"
 )
 
 // Account limits the memory of a group of objects. It is safe for concurrent use.
 type Account struct {
-	mu      sync.Mutex // makes Add atomic with respect to Limiter.Pin
+	limiter *Limiter
 	parent  atomic.Pointer[Account]
 	purpose string // completes "the memory for ..."
 	limit   int64
+	mixed   bool // it holds several kinds of state, which must leave room for each other
 	used    atomic.Int64
+
+	mu    sync.Mutex // makes Add atomic with respect to Limiter.Pin and to changes of users
+	users list.List  // the *Client of each User, oldest first
 }
 
 // Usage returns the bytes that are charged to the account, and its limit. The first may
@@ -27,15 +32,76 @@ func (a *Account) Limit() int64 { return a.limit }
 // Purpose names what the account holds, as a plural noun phrase for error messages.
 func (a *Account) Purpose() string { return a.purpose }
 
-// NewCharge returns an empty charge against the account.
+// NewCharge returns an empty charge against the account for state of the broker itself.
 func (a *Account) NewCharge() Charge { return Charge{account: a} }
+
+// NewOwnedCharge returns an empty charge against the account for state that o has created, and that
+// can outlive its connection. o may be nil.
+func (a *Account) NewOwnedCharge(o *Owner, kind Kind) Charge {
+	return Charge{account: a, owner: o, kind: kind}
+}
+
+// Attribute counts n bytes, which may be negative and are charged by other means, as held by o.
+func (l *Limiter) Attribute(o *Owner, kind Kind, n int64) { l.owned.add(o, kind, n) }
 
 // Add charges n bytes, which may be negative, to the account and its ancestors without a check.
 func (a *Account) Add(n int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.attributeLocked(n)
 	for ; a != nil; a = a.parent.Load() {
 		a.used.Add(n)
+	}
+}
+
+// User records that a connection keeps a topic loaded. Unless the topic is pinned, its memory counts
+// as held by its oldest user, so that a client cannot hold large topics with small objects. The zero
+// value records nothing.
+type User struct {
+	account *Account
+	element *list.Element
+}
+
+// AddUser adds the connection of o, if it has one, to the users of a topic's account. The caller must
+// call Remove.
+func (a *Account) AddUser(o *Owner) User {
+	if o == nil {
+		return User{}
+	}
+	a.limiter.holders.mu.Lock()
+	c := o.client
+	a.limiter.holders.mu.Unlock()
+	if c == nil {
+		return User{}
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	u := User{a, a.users.PushBack(c)}
+	if a.users.Len() == 1 {
+		a.attributeLocked(a.Used())
+	}
+	return u
+}
+
+// Remove ends the use. Further calls do nothing.
+func (u User) Remove() {
+	a := u.account
+	if a == nil {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.users.Front() == u.element {
+		a.attributeLocked(-a.Used())
+		defer a.attributeLocked(a.Used()) // to the next one
+	}
+	a.users.Remove(u.element)
+}
+
+// attributeLocked counts n more bytes as held by the oldest user.
+func (a *Account) attributeLocked(n int64) {
+	if oldest := a.users.Front(); oldest != nil && !a.limiter.IsPinned(a) {
+		oldest.Value.(*Client).add(resourceObjects, n)
 	}
 }
 
@@ -65,12 +131,25 @@ func (a *Account) ExceededWithGrace(n int64) *Account {
 // The object's owner serializes calls.
 type Charge struct {
 	account *Account
-	client  *Client // that holds it; may be nil
+	client  *Client // set if the object ends with that connection
+	owner   *Owner
+	kind    Kind // set if the object can outlive its connection
 	bytes   int64
 }
 
 // Bytes returns the size of the charge.
 func (c *Charge) Bytes() int64 { return c.bytes }
+
+// Owner returns the owner of a charge from NewOwnedCharge, which may be nil.
+func (c *Charge) Owner() *Owner { return c.owner }
+
+// SetOwner transfers a charge from NewOwnedCharge to o, without a check.
+func (c *Charge) SetOwner(o *Owner) {
+	owned := &c.account.limiter.owned
+	owned.add(c.owner, c.kind, -c.bytes)
+	owned.add(o, c.kind, c.bytes)
+	c.owner = o
+}
 
 // Set changes the charge to n bytes, even beyond the account's limit.
 func (c *Charge) Set(n int64) {
@@ -80,28 +159,28 @@ func (c *Charge) Set(n int64) {
 	if c.client != nil {
 		c.client.add(resourceObjects, n-c.bytes)
 	}
+	if c.kind != noKind {
+		c.account.limiter.owned.add(c.owner, c.kind, n-c.bytes)
+	}
 	c.account.Add(n - c.bytes)
 	c.bytes = n
 }
 
 // TrySet changes the charge to n bytes, or returns the account that has no room for that.
-// Lowering a charge always succeeds. The charge of a Client is subject to the fair-share rule, so
-// raising it may evict other clients.
+// Lowering a charge always succeeds. Raising it is subject to the fair-share rules, and may evict
+// other clients. It does not block.
 func (c *Charge) TrySet(n int64) (full *Account) {
-	old := c.bytes
-	if c.client != nil && n > old {
-		if !c.client.growObjects(n - old) {
-			return c.account
-		}
+	switch {
+	case n <= c.bytes:
+	case c.client == nil:
+		full = c.account.Admit(c.owner, c.kind, n-c.bytes)
+	case c.client.growObjects(n - c.bytes):
 		c.bytes = n
-		return nil
+	default:
+		full = c.account
 	}
-	c.Set(n) // before the check, so that concurrent callers see each other
-	if n <= old {
-		return nil
-	}
-	if full = c.account.Exceeded(0); full != nil {
-		c.Set(old)
+	if full == nil {
+		c.Set(n)
 	}
 	return full
 }
@@ -109,16 +188,9 @@ func (c *Charge) TrySet(n int64) (full *Account) {
 // Release returns the memory to the account. Further calls do nothing.
 func (c *Charge) Release() { c.Set(0) }
 
-// FitsClients reports whether clients may use n more bytes. They may if Objects stays within its
-// limit, or if the memory that is neither pinned nor exempt stays within an eighth of that limit.
-func (l *Limiter) FitsClients(n, exempt int64) bool {
-	used, limit := l.objects.Usage()
-	return used+n <= max(limit, l.pinned.used.Load()+exempt+limit/8)
-}
-
 // NewTopicAccount returns the account of one loaded topic, which may use three eighths of Objects.
 func (l *Limiter) NewTopicAccount() *Account {
-	a := &Account{limit: l.objects.limit / 8 * 3, purpose: "the subscriptions, acknowledgements and producer names of one topic"}
+	a := &Account{limiter: l, limit: l.objects.limit / 8 * 3, purpose: "the subscriptions, acknowledgements and producer names of one topic"}
 	a.parent.Store(&l.objects)
 	return a
 }
@@ -127,6 +199,7 @@ func (l *Limiter) NewTopicAccount() *Account {
 func (l *Limiter) Pin(a *Account) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.attributeLocked(-a.Used())
 	if a.parent.Swap(&l.pinned) != &l.pinned {
 		l.pinned.used.Add(a.used.Load()) // Objects includes it already
 	}

@@ -3,13 +3,11 @@ package memory
 import (
 	"errors"
 	"fmt"
+	"time"
 )
 
 // ErrEvicted is wrapped by the cause with which a Client is evicted.
 var ErrEvicted = errors.New("closed to free memory for other clients")
-
-// reserveDivisor sets the part of a resource that is reserved for small holders.
-const reserveDivisor = 16
 
 // Client is one connection as a holder of memory. Clients form a tree of roles, their hosts and
 // their connections, which decides who is refused or closed when memory is short. It is safe for
@@ -17,11 +15,11 @@ const reserveDivisor = 16
 type Client struct {
 	limiter *Limiter
 	host    string
-	evict   func(cause error)
 
 	// Guarded by limiter.holders.mu.
-	node    holder // has no parent once the client is closed or evicted
-	role    string
+	node    holder            // has no parent once the client is closed or evicted
+	owner   *Owner            // nil before SetRole
+	evict   func(cause error) // nil after Close, so that charges do not keep the connection in memory
 	evicted bool
 	closed  bool
 }
@@ -49,11 +47,23 @@ func (c *Client) SetRole(role string) {
 	t := &c.limiter.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c.role = role
+	if c.owner != nil && c.owner.role == role {
+		return
+	}
+	c.owner = NewOwner(role, c.host)
 	if c.node.parent != nil {
+		c.owner.client = c
 		c.node.detach()
 		c.node.attach(t.root.child(holderKey{name: role}).child(holderKey{name: c.host}))
 	}
+}
+
+// Owner returns the owner of what the client creates beyond its connection. It is nil before SetRole.
+func (c *Client) Owner() *Owner {
+	t := &c.limiter.holders
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return c.owner
 }
 
 // NewCharge returns an empty charge against Limiter.Objects for an object that ends with the connection.
@@ -65,10 +75,19 @@ func (c *Client) Close() {
 	t := &c.limiter.holders
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !c.closed {
-		c.closed = true
-		t.clients--
-		c.node.detach()
+	if c.closed {
+		return
+	}
+	c.closed, c.evict = true, nil
+	t.clients--
+	c.node.detach()
+	if c.owner != nil {
+		c.owner.client = nil
+	}
+	if c.evicted { // what it still holds will not be released soon
+		for r := range numResources {
+			t.evicted[r] -= c.node.held[r].bytes
+		}
 	}
 }
 
@@ -82,61 +101,38 @@ func (c *Client) add(r resource, n int64) {
 
 func (c *Client) addLocked(r resource, n int64) {
 	c.node.add(r, n)
-	if c.evicted {
+	if c.evicted && !c.closed {
 		c.limiter.holders.evicted[r] += n
 	}
-}
-
-// mayUseReserveLocked reports whether the client, with n more bytes of a resource of the given
-// capacity, is a small holder: it has a rival, or at most an equal share among all clients and a newcomer.
-func (c *Client) mayUseReserveLocked(r resource, n, capacity int64) bool {
-	return c.node.held[r].bytes+n <= capacity/(c.limiter.holders.clients+1) || c.node.rival(r, n) != nil
 }
 
 // evictLocked takes the client out of the tree because of its use of r. The caller must call the
 // returned function after it has released the lock.
 func (c *Client) evictLocked(r resource) (notify func()) {
 	host, role := c.node.parent, c.node.parent.parent
-	cause := fmt.Errorf("%w: the connection held %d KiB, its host %d KiB and its role %d KiB, which was the largest share; "+
-		"use fewer objects or raise limits.memory", ErrEvicted, c.node.held[r].bytes>>10, host.held[r].bytes>>10, role.held[r].bytes>>10)
+	cause := fmt.Errorf("%w: the connection held %d KiB, its host %s %d KiB and its role %q %d KiB, "+
+		"which was the largest share; use fewer objects or raise limits.memory",
+		ErrEvicted, c.node.held[r].bytes>>10, c.host, host.held[r].bytes>>10, role.key.name, role.held[r].bytes>>10)
+	history, evict := &c.limiter.holders.history, c.evict
+	*history = Evictions{Count: history.Count + 1, Last: time.Now(), Cause: cause}
 	c.evicted = true
 	c.node.detach()
 	for r := range numResources {
 		c.limiter.holders.evicted[r] += c.node.held[r].bytes
 	}
-	return func() { c.evict(cause) }
+	return func() { evict(cause) }
 }
 
-// growObjects charges n more bytes of objects if the fair-share rule allows it, and evicts larger
-// holders if that is necessary.
-func (c *Client) growObjects(n int64) bool {
-	var evictions []func()
-	defer func() {
-		for _, notify := range evictions {
-			notify()
-		}
-	}()
-	l, t := c.limiter, &c.limiter.holders
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	capacity := max(l.objects.limit, l.pinned.Used()+l.objects.limit/8)
-	free := func() int64 { return capacity - l.objects.Used() + t.evicted[resourceObjects] - n }
-	switch {
-	case c.evicted:
-		return false
-	case l.objects.Used()+n > capacity+capacity/8: // evicted clients have not released their memory yet
-		return false
-	case free() < capacity/reserveDivisor && !c.mayUseReserveLocked(resourceObjects, n, capacity):
-		return false
-	}
-	for free() < 0 {
-		rival := c.node.rival(resourceObjects, n)
-		if rival == nil {
-			return false
-		}
-		evictions = append(evictions, rival.largestClient(resourceObjects).evictLocked(resourceObjects))
-	}
-	c.addLocked(resourceObjects, n)
-	l.objects.Add(n)
-	return true
+// Evictions describes the clients that have been evicted.
+type Evictions struct {
+	Count int64
+	Last  time.Time // zero if there was none
+	Cause error     // of the last one
+}
+
+// Evictions returns the evictions so far.
+func (l *Limiter) Evictions() Evictions {
+	l.holders.mu.Lock()
+	defer l.holders.mu.Unlock()
+	return l.holders.history
 }

@@ -64,8 +64,7 @@ func TestEqualClientsUseAllMemoryAndDoNotEvictEachOther(t *testing.T) {
 	for _, host := range []func(int) string{strconv.Itoa, func(int) string { return "a" }} {
 		l := NewLimiter(32 << 20)
 		all := fill(l, "sensor", host)
-		// An equal share allows for one newcomer.
-		if want := int(l.Objects().Limit()>>14) - 1; len(all) != want || countEvicted(all) != 0 {
+		if want := int(l.Objects().Limit() >> 14); len(all) != want || countEvicted(all) != 0 {
 			t.Errorf("%d clients were admitted and %d evicted, want %d and 0", len(all), countEvicted(all), want)
 		}
 	}

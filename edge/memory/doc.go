@@ -17,9 +17,11 @@
 //	objects           connections, producers, consumers, watchers, and:
 //	├─ each topic     its loaded state: subscriptions, acknowledgement state,
 //	│                 properties, deduplication state
-//	└─ pinned         state that stays in memory without clients:
+//	├─ groups         Kafka consumer groups
+//	└─ pinned         state that stays in memory without clients: MQTT sessions, and:
 //	   ├─ metadata    topic records, tenants, namespaces, policies, open transactions
 //	   ├─ forwarding  the uplink's state of routed topics
+//	   ├─ retained    the index of retained MQTT messages
 //	   └─ each topic  that the uplink or a downlink keeps loaded
 //
 // State that is already stored is charged without a check, and idle topics are unloaded to
@@ -27,4 +29,18 @@
 // state can, for example when a route is added. Clients may use one eighth in either case.
 // So any topic can be loaded, published to and consumed once other clients have left, also
 // after a restart.
+//
+// # Fair shares
+//
+// There are no fixed shares, because a thousand sensors may have one role or one address.
+//
+// What ends with a connection is charged to its [Client]. Clients form a tree of roles, hosts and
+// connections, and a loaded topic counts as held by its oldest [User]. The last sixteenth of objects is
+// reserved for small holders. When that is used up too, a connection of a role, host or connection that
+// holds more than twice as much as the newcomer's is evicted.
+//
+// What can outlive a connection cannot be evicted, so it must leave room in advance. It has an [Owner]
+// and a [Kind], and is admitted only if every account keeps a margin free: 1/32 of the sum of what the
+// kind, the role, the host and the connection hold. Whoever fills an account therefore leaves room for
+// anyone who differs in one of the four. A [Quota] applies the same rule to other limits.
 package memory

@@ -18,6 +18,7 @@ type holderTree struct {
 	clients int64 // open ones
 	// evicted is what evicted clients have yet to release. It is no longer part of the tree.
 	evicted [numResources]int64
+	history Evictions
 }
 
 // holder is a node of a holderTree: the root, a role, a host within a role, or a connection.

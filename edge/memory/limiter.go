@@ -28,7 +28,10 @@ type Limiter struct {
 	pinned     Account
 	metadata   Account
 	forwarding Account
-	holders    holderTree
+	retained   Account
+	groups     Account
+	holders    holderTree // of what ends with a connection
+	owned      holdings   // of what can outlive it
 }
 
 type poolState struct {
@@ -57,9 +60,18 @@ func NewLimiter(limit int64) *Limiter {
 		l.pools[pool].limit = rest * part / 14
 	}
 	l.objects.limit, l.objects.purpose = limit/8*5, "connections, producers, consumers and loaded topics"
-	l.metadata.limit, l.metadata.purpose = l.objects.limit/8*3, "topics, namespaces, policies and open transactions"
+	// One owner can fill eight ninths of an account, so this leaves it three eighths of objects.
+	l.metadata.limit, l.metadata.purpose = l.objects.limit/64*27, "topics, namespaces, policies and open transactions"
 	l.forwarding.limit, l.forwarding.purpose = limit/4, "topics with an uplink route or a rule"
-	l.pinned.limit, l.pinned.purpose = l.objects.limit/8*7, "metadata, routed topics and their subscriptions"
+	l.pinned.limit, l.pinned.purpose = l.objects.limit/8*7, "metadata, MQTT sessions, retained messages and routed topics"
+	l.retained.limit, l.retained.purpose = l.objects.limit/2, KindRetained.String()
+	l.groups.limit, l.groups.purpose = l.objects.limit/4, KindGroups.String()
+	l.pinned.mixed, l.metadata.mixed = true, true
+	for _, a := range []*Account{&l.objects, &l.pinned, &l.metadata, &l.forwarding, &l.retained, &l.groups} {
+		a.limiter = l
+	}
+	l.retained.parent.Store(&l.pinned)
+	l.groups.parent.Store(&l.objects)
 	l.pinned.parent.Store(&l.objects)
 	l.metadata.parent.Store(&l.pinned)
 	l.forwarding.parent.Store(&l.pinned)
@@ -75,8 +87,8 @@ func (l *Limiter) Limit() int64 { return l.limit }
 // Objects returns the account of all objects that clients create.
 func (l *Limiter) Objects() *Account { return &l.objects }
 
-// Pinned returns the part of Objects that stays in memory without clients: Metadata, Forwarding,
-// and the topics that the broker's own producers and consumers keep loaded.
+// Pinned returns the part of Objects that stays in memory without clients: Metadata, Forwarding, Retained,
+// MQTT sessions, and the topics that the broker's own producers and consumers keep loaded.
 func (l *Limiter) Pinned() *Account { return &l.pinned }
 
 // Metadata returns the part of Objects that holds topic records, the catalog and open transactions.
@@ -84,6 +96,12 @@ func (l *Limiter) Metadata() *Account { return &l.metadata }
 
 // Forwarding returns the part of Objects that the uplink holds for routed topics.
 func (l *Limiter) Forwarding() *Account { return &l.forwarding }
+
+// Retained returns the part of Pinned that holds the index of retained MQTT messages.
+func (l *Limiter) Retained() *Account { return &l.retained }
+
+// Groups returns the part of Objects that holds Kafka consumer groups.
+func (l *Limiter) Groups() *Account { return &l.groups }
 
 // borrowed returns how much of the pool objects have borrowed: nothing while they use up to a third
 // of their limit, rising linearly to seven eighths of the pool at their limit.

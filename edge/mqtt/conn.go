@@ -55,7 +55,7 @@ type conn struct {
 	// Owned by the reader.
 	reader  *bufio.Reader
 	memory  memory.Charge
-	aliases []string // inbound topic aliases
+	aliases map[uint16]string // inbound topic aliases
 
 	// Times are durations since the server started.
 	lastRead     atomic.Int64
@@ -66,7 +66,8 @@ type conn struct {
 	// Set before CONNACK, and constant afterwards.
 	version       packet.Version
 	identity      edge.Identity
-	session       *session // nil until CONNECT is accepted
+	owner         *memory.Owner // of holder
+	session       *session      // nil until CONNECT is accepted
 	bridge        bool
 	keepAlive     time.Duration // including the grace of half an interval; 0 for none
 	window        int           // limit of inflight

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"wayside/edge/clients"
+	"wayside/edge/memory"
 	"wayside/edge/mqtt/internal/packet"
 	"wayside/edge/tap"
 )
@@ -49,6 +50,7 @@ func (c *conn) connect(authenticated func()) error {
 	}
 	if err == nil {
 		c.holder.SetRole(c.identity.Role)
+		c.owner = c.holder.Owner()
 		c.srv.admission.Trust(c.host)
 		c.evictPredecessor(p.ClientID)
 		authenticated()
@@ -160,7 +162,7 @@ func (c *conn) configure(p *packet.Connect) (err error) {
 	if sized, ok := c.nc.(interface{ MemoryBytes() int64 }); ok {
 		n += sized.MemoryBytes()
 	}
-	if c.memory, err = c.srv.broker.Reserve(n, "an MQTT connection"); err != nil {
+	if c.memory, err = c.srv.broker.Reserve(c.holder, n, "an MQTT connection"); err != nil {
 		return packet.Errorf(packet.QuotaExceeded, "%v", err)
 	}
 	return nil
@@ -201,6 +203,7 @@ func (c *conn) openSession(p *packet.Connect) error {
 	present, replaced := c.takeOverLocked(sess, p.CleanStart)
 	if present != nil {
 		present.setOwner(c.identity)
+		s.sessions.transfer(present, c.owner)
 		sess.memory.Release()
 		sess, ack.SessionPresent = present, p.Version != packet.V31
 	} else {
@@ -234,7 +237,7 @@ func (c *conn) openSession(p *packet.Connect) error {
 // are still open, and there may be no room for both.
 func (c *conn) evictPredecessor(clientID string) {
 	s, limiter := c.srv, c.srv.broker.Memory()
-	if limiter.FitsClients(limiter.Objects().Limit()/8, 0) {
+	if limiter.FitsClients(limiter.Objects().Limit() / 8) {
 		return
 	}
 	s.mu.Lock()
@@ -269,7 +272,10 @@ func (c *conn) awaitPredecessorLocked(clientID string) {
 // right to the client ID. It returns the session to use if none is resumed, and the will or nil. Their memory is charged.
 func (c *conn) prepareSessionLocked(p *packet.Connect, expiry time.Duration) (*session, *will, error) {
 	s := c.srv
-	sess := s.newSession(newID(), p.ClientID, expiry > 0)
+	sess := &session{srv: s, id: newID(), clientID: p.ClientID, memory: c.holder.NewCharge()}
+	if expiry > 0 {
+		sess = s.newPersistentSession(sess.id, p.ClientID, c.owner)
+	}
 	sess.setOwner(c.identity)
 	old := s.sessions.byClientID[p.ClientID]
 	if cause, err := sess.checkClaimLocked(old); err != nil {
@@ -278,33 +284,47 @@ func (c *conn) prepareSessionLocked(p *packet.Connect, expiry time.Duration) (*s
 		old.revokeLocked(cause)
 		old = nil
 	}
-	stored := old != nil && old.persistent
-	switch {
-	case stored:
-		sess.memory.Set(sess.baseBytes()) // it replaces the old one
-	case sess.persistent && len(s.sessions.persistent) >= s.opts.Sessions:
-		return nil, nil, packet.Errorf(packet.QuotaExceeded, "there are %d persistent sessions already; delete some or raise mqtt.sessions", s.opts.Sessions)
-	case !sess.persistent:
-		sess.memory.Set(sess.baseBytes()) // admitted with the connection
-	case !sess.reserve(sess.baseBytes()):
-		return nil, nil, packet.Errorf(packet.QuotaExceeded, "no memory for another persistent session; delete some or raise limits.memory")
+	if p.Will != nil {
+		if l, _ := s.logFor(p.Will.Topic); !sess.mayWriteLocked(l, p.Will.Topic) {
+			denied := packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q", sess.role, abbreviate(p.Will.Topic))
+			return nil, nil, &refusal{denied, clients.ReasonPermission, p.Will.Topic}
+		}
 	}
-	if p.Will == nil {
-		return sess, nil, nil
-	}
-	w := &will{id: newID(), identity: new(c.identity), msg: &message{Message: *p.Will, sender: p.ClientID}, delay: time.Duration(p.WillDelay) * time.Second}
-	w.memory = s.broker.Memory().Objects().NewCharge()
-	var err error
-	if l, _ := s.logFor(w.msg.Topic); !sess.mayWriteLocked(l, w.msg.Topic) {
-		err = &refusal{packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q", sess.role, abbreviate(w.msg.Topic)), clients.ReasonPermission, w.msg.Topic}
-	} else if w.memory.Set(w.msg.size()); !s.broker.Memory().FitsClients(0, 0) {
-		err = packet.Errorf(packet.QuotaExceeded, "no memory for the will; raise limits.memory")
+	var w *will
+	err := c.reserveSessionLocked(sess, old)
+	if err == nil && p.Will != nil {
+		w, err = c.reserveWill(p, sess)
 	}
 	if err != nil {
-		w.release()
 		sess.memory.Release()
+		return nil, nil, packet.Errorf(packet.QuotaExceeded, "%s", errorText(err))
 	}
-	return sess, w, err
+	return sess, w, nil
+}
+
+// reserveSessionLocked charges a session that will replace old, which may be nil.
+func (c *conn) reserveSessionLocked(sess, old *session) error {
+	if !sess.persistent || old != nil && old.persistent { // admitted with the connection, or with old
+		sess.memory.Set(sess.baseBytes())
+		return nil
+	}
+	s := c.srv
+	const remedy = "delete some with wayside mqtt sessions delete, or raise mqtt.sessions"
+	if err := s.broker.Pressure().CheckQuota(s.sessions.quota, c.owner, "persistent MQTT sessions", remedy); err != nil {
+		return err
+	}
+	return sess.reserve(sess.baseBytes(), "a persistent MQTT session")
+}
+
+// reserveWill returns the will of p with its memory charged. Only one that is delayed in a persistent
+// session outlives the connection.
+func (c *conn) reserveWill(p *packet.Connect, sess *session) (*will, error) {
+	w := &will{id: newID(), identity: new(c.identity), delay: time.Duration(p.WillDelay) * time.Second, memory: c.holder.NewCharge()}
+	w.msg = &message{Message: *p.Will, sender: p.ClientID, owner: c.owner}
+	if sess.persistent && w.delay > 0 {
+		w.memory = c.srv.broker.Memory().Pinned().NewOwnedCharge(w.msg.owner, memory.KindSessions)
+	}
+	return w, c.srv.broker.Grow(&w.memory, w.msg.size(), "an MQTT will")
 }
 
 // takeOverLocked closes the connection that uses the client ID of sess (MQTT-3.1.4-3). It returns the

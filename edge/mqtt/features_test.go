@@ -143,7 +143,7 @@ func publishInTransaction(t *testing.T, b *broker.Broker, key string) edge.TxnID
 	name, txns := mqtt.DefaultOptions().Topic, b.Coordinator()
 	var id edge.TxnID
 	check(async.Wait(t.Context(), func(done func(error)) {
-		txns.Begin("", time.Hour, func(begun edge.TxnID, err error) {
+		txns.Begin(nil, time.Hour, func(begun edge.TxnID, err error) {
 			id = begun
 			done(err)
 		})

@@ -370,7 +370,7 @@ func (sub *subscription) unlinkLocked() {
 	switch {
 	case covered || l.isPassed(q.firstNeeded()):
 		q.removeLinkLocked(l)
-	case closed <= maxClosedGroupLinks && (q.group != nil || q.session.reserve(l.closedBytes())):
+	case closed <= maxClosedGroupLinks && (q.group != nil || q.session.reserve(l.closedBytes(), "the queue of a removed MQTT subscription") == nil):
 		q.markDirtyLocked()
 		q.flushLocked() // before the subscription's record changes
 	default:

@@ -14,6 +14,7 @@ import (
 type message struct {
 	packet.Message
 	sender   string          // client ID of the publisher, or "" if it is not an MQTT client
+	owner    *memory.Owner   // of the retained message that it may become; nil if that is not known
 	received clock.Timestamp // when its expiry interval began
 
 	record []byte       // cached result of encode

@@ -16,6 +16,8 @@ const (
 	maxAdmittedBytes = 512 << 10
 	// publishBytes is the memory of a publish in progress, without its message.
 	publishBytes = 600
+	// aliasBytes is the memory of a topic alias, without its name.
+	aliasBytes = 48
 	// maxRepeats limits the retransmissions of an unanswered publish that get an answer of their own.
 	maxRepeats = 16
 )
@@ -45,48 +47,67 @@ func (c *conn) readPublish(h packet.Header) error {
 	if err != nil {
 		return err
 	}
-	m := &message{Message: in.Message, sender: sess.clientID, received: s.broker.Clock().Now()}
+	m := &message{Message: in.Message, sender: sess.clientID, owner: c.owner, received: s.broker.Clock().Now()}
 	return c.apply(nil, func() {
-		c.publishLocked(&publish{msg: m, size: m.size() + publishBytes - messageBytes, session: sess, conn: c, qos: m.QoS, packetID: in.ID}, in.Dup, &lease)
+		c.publishLocked(&publish{msg: m, size: m.size() + publishBytes - messageBytes, session: sess, conn: c, qos: m.QoS, packetID: in.ID}, in.Dup, in.Alias, &lease)
 	})
 }
 
-// resolveAlias sets or uses the Topic Alias of p (section 3.3.2.3.4 of the standard).
+// deniedAlias is the topic name of an alias that was set by a PUBLISH without permission. No real name
+// has a null character.
+const deniedAlias = "\x00(the topic of an alias that was denied)"
+
+// resolveAlias replaces the Topic Alias of a PUBLISH without a topic name (section 3.3.2.3.4 of the
+// standard). Afterwards p.Alias is the alias that p sets, or 0.
 func (c *conn) resolveAlias(p *packet.Publish) error {
-	if p.Alias == 0 {
-		return nil
-	}
-	if p.Alias > maxTopicAliases {
+	switch {
+	case p.Alias > maxTopicAliases:
 		return packet.Errorf(packet.TopicAliasInvalid, "topic alias %d exceeds the maximum of %d", p.Alias, maxTopicAliases)
+	case p.Alias == 0 || p.Topic != "":
+	case c.aliases[p.Alias] == "":
+		return packet.Errorf(packet.ProtocolError, "topic alias %d is not set", p.Alias)
+	default:
+		p.Topic, p.Alias = c.aliases[p.Alias], 0
 	}
-	if c.aliases == nil {
-		c.aliases = make([]string, maxTopicAliases)
-	}
-	known := &c.aliases[p.Alias-1]
-	if p.Topic == "" {
-		if p.Topic = *known; p.Topic == "" {
-			return packet.Errorf(packet.ProtocolError, "topic alias %d is not set", p.Alias)
-		}
-		return nil
-	}
-	c.memory.Set(c.memory.Bytes() + int64(len(p.Topic)-len(*known)))
-	if len(p.Topic) > max(len(*known), 256) && !c.srv.broker.Memory().FitsClients(0, 0) {
-		return packet.Errorf(packet.QuotaExceeded, "no memory for a topic alias of %d bytes", len(p.Topic))
-	}
-	*known = p.Topic
 	return nil
 }
 
+// setAliasLocked sets a Topic Alias, unless that is 0. It keeps the name only if the client may publish
+// to it. If there is no memory, it closes the connection and returns false.
+func (c *conn) setAliasLocked(alias uint16, name string, allowed bool) bool {
+	if alias == 0 {
+		return true
+	}
+	if !allowed {
+		name = deniedAlias
+	}
+	old, exists := c.aliases[alias]
+	growth := int64(len(name) - len(old))
+	if !exists {
+		growth += aliasBytes
+	}
+	if err := c.srv.broker.Grow(&c.memory, growth, "an MQTT topic alias"); err != nil {
+		c.closeLocked(packet.Errorf(packet.QuotaExceeded, "%s", errorText(err)))
+		return false
+	}
+	if c.aliases == nil {
+		c.aliases = map[uint16]string{}
+	}
+	c.aliases[alias] = name
+	return true
+}
+
 // publishLocked admits a message from the client. It takes the memory of p from lease.
-func (c *conn) publishLocked(p *publish, dup bool, lease *memory.Lease) {
+func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.Lease) {
 	s, sess, m := c.srv, c.session, p.msg
 	s.counters.Received[m.QoS]++
 	c.listing.countPublish(m.Topic)
-	if m.QoS > 0 && !c.expectAnswerLocked(p, dup) {
+	l, storeQoS0 := s.logFor(m.Topic)
+	allowed := m.Topic != deniedAlias && sess.mayWriteLocked(l, m.Topic)
+	if !c.setAliasLocked(alias, m.Topic, allowed) || m.QoS > 0 && !c.expectAnswerLocked(p, dup) {
 		return
 	}
-	l, storeQoS0 := s.logFor(m.Topic)
-	if !sess.mayWriteLocked(l, m.Topic) {
+	if !allowed {
 		p.rejectLocked(packet.NotAuthorized, packet.Errorf(packet.NotAuthorized, "role %q needs a grant in mqtt.acl_file or, without that file, the produce permission; or the topic is reserved", sess.role))
 		return
 	}
@@ -128,6 +149,13 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 	if exactlyOnce && c.version == packet.V5 && sess.unreleased() >= maxInflight {
 		c.closeLocked(packet.Errorf(packet.ReceiveMaximumExceeded, "more than %d QoS 2 messages are not released", maxInflight))
 		return false
+	}
+	if exactlyOnce && len(sess.received) >= maxInflight { // before 5.0, only memory limits their number
+		if err := sess.reserve(packetIDBytes, "a QoS 2 message that is not released"); err != nil {
+			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "%s", errorText(err)))
+			return false
+		}
+		sess.memory.Set(sess.memory.Bytes() - packetIDBytes) // it is charged once the message is stored
 	}
 	if sess.unanswered == nil {
 		sess.unanswered = map[uint16]*publish{}
@@ -222,9 +250,7 @@ func (c *conn) releaseLocked(packetID uint16) {
 		return // the client has not waited for PUBREC
 	}
 	if i, found := slices.BinarySearch(sess.received, packetID); found {
-		if sess.received = slices.Delete(sess.received, i, i+1); len(sess.received) == 0 {
-			sess.received = nil
-		}
+		sess.setReceived(slices.Delete(sess.received, i, i+1))
 	}
 	c.releases = append(c.releases, packetID)
 	c.pendingReplies++

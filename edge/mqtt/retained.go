@@ -1,10 +1,15 @@
 package mqtt
 
 import (
+	"cmp"
+	"errors"
+	"fmt"
+	"hash/maphash"
 	"slices"
 	"strings"
 
 	"wayside/edge/kvlog"
+	"wayside/edge/memory"
 	"wayside/edge/mqtt/filter"
 	"wayside/edge/mqtt/internal/packet"
 )
@@ -21,32 +26,120 @@ type retainedStore struct {
 	srv   *Server
 	table *kvlog.Table
 	scans int // in progress
+
+	quota *memory.Quota // of Options.RetainedQuota
+	// owners has the messages that were stored since the start, by a hash of the topic name. The others have no owner.
+	owners         map[uint64]retainedOwner
+	ownersPeak     int // for memory.ShrinkMap
+	seed           maphash.Seed
+	otherProtocols *memory.Owner // of all messages that did not arrive over MQTT
+}
+
+// retainedOwner is the owner of a retained message, and the bytes of the quota that the message takes.
+type retainedOwner struct {
+	owner *memory.Owner
+	bytes int64
+}
+
+// retainedOwnerBytes is the memory of an element of retainedStore.owners.
+const retainedOwnerBytes = 48
+
+// open loads the stored messages' names.
+func (rs *retainedStore) open() (err error) {
+	s := rs.srv
+	rs.table, err = kvlog.Open(s.store, retainedTable, kvlog.Options{Account: s.broker.Memory().Retained(), Logger: s.opts.Logger})
+	if err != nil {
+		return err
+	}
+	rs.quota, rs.owners, rs.seed = memory.NewQuota(s.opts.RetainedQuota), map[uint64]retainedOwner{}, maphash.MakeSeed()
+	rs.otherProtocols = memory.NewOwner("", "")
+	rs.table.Keys("", func(name string, size int) bool {
+		rs.hold(name, retainedOwner{bytes: int64(len(name) + size)}, 1)
+		return true
+	})
+	return nil
+}
+
+// releaseLocked undoes all calls of hold, before the table is closed.
+func (rs *retainedStore) releaseLocked() {
+	if rs.table != nil {
+		rs.table.Keys("", func(name string, _ int) bool {
+			rs.disownLocked(name)
+			return true
+		})
+	}
+}
+
+// hold counts a message against its owner if sign is 1, and undoes that if sign is -1.
+func (rs *retainedStore) hold(name string, o retainedOwner, sign int64) {
+	limiter := rs.srv.broker.Memory()
+	rs.quota.Add(o.owner, sign*o.bytes)
+	limiter.Attribute(o.owner, memory.KindRetained, sign*kvlog.KeyBytes(name)) // the table charges it
+	if o.owner != nil {
+		limiter.Retained().Add(sign * retainedOwnerBytes)
+	}
+}
+
+// disownLocked stops counting the message of a topic name, and returns the bytes of the quota that it took.
+func (rs *retainedStore) disownLocked(name string) int64 {
+	hash := maphash.String(rs.seed, name)
+	o, owned := rs.owners[hash]
+	if !owned {
+		size, exists := rs.table.Size(name)
+		if !exists {
+			return 0
+		}
+		o.bytes = int64(len(name) + size)
+	}
+	rs.hold(name, o, -1)
+	delete(rs.owners, hash)
+	rs.owners = memory.ShrinkMap(rs.owners, &rs.ownersPeak)
+	return o.bytes
+}
+
+// deleteLocked deletes the retained message of a topic name, if there is one.
+func (rs *retainedStore) deleteLocked(name string) {
+	rs.disownLocked(name)
+	rs.table.Delete(name)
 }
 
 // storeLocked makes m the retained message of its topic. An empty payload deletes it (MQTT-3.3.1-6).
 func (rs *retainedStore) storeLocked(m *message) {
 	s := rs.srv
 	if len(m.Payload) == 0 {
-		rs.table.Delete(m.Topic)
+		rs.deleteLocked(m.Topic)
 		return
 	}
 	record := m.encode()
-	old, exists := rs.table.Size(m.Topic)
-	stats, limiter := rs.table.Stats(), s.broker.Memory()
-	full := len(record) > old && stats.Bytes+int64(len(record)-old) > s.opts.RetainedQuota
-	if index := kvlog.KeyBytes(m.Topic); !exists {
-		full = full || stats.MemoryBytes+index > limiter.Objects().Limit()/2 || limiter.Pinned().Exceeded(index) != nil
-	}
-	// While the store refuses writes, changes gather in memory.
-	full = full || stats.DirtyBytes > limiter.Limit()/4
-	if full {
+	o := retainedOwner{m.owner, int64(len(m.Topic) + len(record))}
+	if err := rs.admit(m.Topic, o, rs.disownLocked(m.Topic)); err != nil {
 		rs.table.Delete(m.Topic) // the old message is out of date
 		s.counters.Dropped.NotRetained++
-		s.logLoss("MQTT message was delivered but not retained; clear retained messages, or raise mqtt.retained_quota or limits.memory", "name", abbreviate(m.Topic))
+		s.logLoss("MQTT message was delivered but not retained; clear retained messages, or raise mqtt.retained_quota or limits.memory",
+			"name", abbreviate(m.Topic), "err", err)
 		return
+	}
+	rs.hold(m.Topic, o, 1)
+	if o.owner != nil {
+		rs.owners[maphash.String(rs.seed, m.Topic)] = o
 	}
 	rs.table.Put(m.Topic, record)
 	s.noteRoutedLocked(len(record))
+}
+
+// admit returns an error unless a message may replace one that took old bytes of the quota, or none if old is 0.
+func (rs *retainedStore) admit(name string, o retainedOwner, old int64) error {
+	limiter := rs.srv.broker.Memory()
+	switch {
+	case rs.table.Stats().DirtyBytes > limiter.Limit()/4:
+		return errors.New("too many changes wait for the store")
+	case o.bytes > old && !rs.quota.Fits(o.owner, o.bytes):
+		return fmt.Errorf("the publisher's share of mqtt.retained_quota is used up; in bytes, %s", cmp.Or(rs.quota.LargestOwners(), "no owner is known"))
+	case old > 0:
+		return nil
+	}
+	full := limiter.Retained().Admit(o.owner, memory.KindRetained, kvlog.KeyBytes(name)+retainedOwnerBytes)
+	return rs.srv.broker.Pressure().Refuse(full, "a retained MQTT message")
 }
 
 // read returns the retained message of a topic name, or nil. It may wait for the disk.
@@ -139,7 +232,7 @@ func (sc *retainedScan) precedeLocked(m, previous *message) {
 		sc.deliverLocked(previous)
 	}
 	sess, n := sc.sub.session, int64(scanEntryBytes+len(m.Topic))
-	if !sess.reserve(n) {
+	if sess.reserve(n, "an MQTT client that is reading retained messages") != nil {
 		sc.stopLocked()
 		if sess.conn != nil {
 			sess.conn.closeSoonLocked(packet.Errorf(packet.QuotaExceeded, "the client reads its retained messages too slowly for the available memory"))
@@ -155,7 +248,7 @@ func (sc *retainedScan) precedeLocked(m, previous *message) {
 func (sc *retainedScan) deliverLocked(m *message) {
 	sess := sc.sub.session
 	if _, expired := m.remaining(sess.srv.broker.Clock()); expired {
-		sess.srv.retained.table.Delete(m.Topic)
+		sess.srv.retained.deleteLocked(m.Topic)
 	} else if sess.mayReadLocked(m.Topic) {
 		sess.deliverRetainedLocked(sc.sub.deliveryOf(m))
 	}

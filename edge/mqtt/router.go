@@ -220,6 +220,7 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 			defer s.mu.Unlock()
 			open = r.awaitTurnLocked(e, from) && r.waitLocked(func() bool { return !s.queues.congested() })
 			if open {
+				m.owner = r.ownerLocked(e, from)
 				r.routeLocked(m, source{r, e.Position, index})
 			}
 			return open
@@ -241,6 +242,17 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 // awaitTurnLocked waits until everything that was admitted before e has been routed.
 func (r *router) awaitTurnLocked(e *edge.Entry, from origin) bool {
 	return from.kind == originPulsar || r.resolveLocked(e.Meta.SequenceID-1)
+}
+
+// ownerLocked returns the owner of the messages of e, whose turn it is. It is not known in a replay.
+func (r *router) ownerLocked(e *edge.Entry, from origin) *memory.Owner {
+	if from.kind == originPulsar {
+		return r.log.srv.retained.otherProtocols
+	}
+	if len(r.order) > 0 && r.order[0].sequence == e.Meta.SequenceID && r.order[0].publish != nil {
+		return r.order[0].publish.msg.owner
+	}
+	return nil
 }
 
 // resolveLocked waits until the routing order is past a sequence ID. The publishes up to it that the

@@ -18,6 +18,7 @@ import (
 	"wayside/edge/internal/async"
 	"wayside/edge/kvlog"
 	"wayside/edge/listener"
+	"wayside/edge/memory"
 	"wayside/edge/mqtt/acl"
 	"wayside/edge/mqtt/api"
 	"wayside/edge/mqtt/filter"
@@ -107,8 +108,11 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 		broker: b, store: store, opts: o, started: time.Now(), acl: o.ACL, accessEpoch: 1,
 		maintenanceDue: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1),
 		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, hosts: map[string]int{}, groups: map[string][]*group{},
-		sessions: sessionTable{byClientID: map[string]*session{}, persistent: map[uint64]*session{}, unsaved: map[*session]struct{}{}},
-		buffers:  bufferBudget{limiter: b.Memory()},
+		sessions: sessionTable{
+			byClientID: map[string]*session{}, persistent: map[uint64]*session{}, unsaved: map[*session]struct{}{},
+			quota: memory.NewQuota(int64(o.Sessions)),
+		},
+		buffers: bufferBudget{limiter: b.Memory()},
 	}
 	s.checkpointBytes = maxCheckpointBytes
 	if store.Stats().Quota > 0 {
@@ -155,7 +159,7 @@ func (s *Server) restore() (err error) {
 	if s.state, err = kvlog.Open(s.store, stateTable, tables); err != nil {
 		return fmt.Errorf("open the MQTT sessions: %w", err)
 	}
-	if s.retained.table, err = kvlog.Open(s.store, retainedTable, tables); err != nil {
+	if err := s.retained.open(); err != nil {
 		return fmt.Errorf("open the retained MQTT messages: %w", err)
 	}
 	for _, l := range s.logs {
@@ -421,6 +425,7 @@ func (s *Server) stop(ctx context.Context) error {
 		sess.stopTimers()
 		sess.memory.Release()
 	}
+	s.retained.releaseLocked()
 	s.mu.Unlock()
 	closing.Wait()
 	s.batches.Close()

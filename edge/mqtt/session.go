@@ -17,6 +17,9 @@ import (
 // sessionBytes is the memory of a session without its strings and subscriptions.
 const sessionBytes = 1000
 
+// packetIDBytes is the memory of an element of session.received.
+const packetIDBytes = 2
+
 // session is the state of one client ID (section 4.1 of the standard).
 type session struct {
 	srv          *Server
@@ -27,7 +30,7 @@ type session struct {
 	anonymous    bool
 	persistent   bool          // it is stored, and may outlive its connection
 	expiry       time.Duration // how long it does
-	memory       memory.Charge
+	memory       memory.Charge // of its connection or, if it is persistent, of the owner who last connected
 	access       accessCache
 	ended        bool
 	seemsRevoked bool // as of the last sweepRevoked
@@ -72,6 +75,7 @@ type sessionTable struct {
 	byClientID map[string]*session
 	persistent map[uint64]*session   // by ID
 	unsaved    map[*session]struct{} // those whose QoS 2 packet IDs have changed since they were saved
+	quota      *memory.Quota         // of persistent
 	peak       int                   // for memory.ShrinkMap
 }
 
@@ -80,23 +84,31 @@ func newID() uint64 { return rand.Uint64() | 1 }
 
 func formatID(id uint64) string { return strconv.FormatUint(id, 16) }
 
-// newSession returns a session that is not registered or charged yet.
-func (s *Server) newSession(id uint64, clientID string, persistent bool) *session {
-	account := s.broker.Memory().Objects()
-	if persistent {
-		account = s.broker.Memory().Pinned()
-	}
-	return &session{srv: s, id: id, clientID: clientID, persistent: persistent, memory: account.NewCharge()}
+// newPersistentSession returns a session that is not registered or charged yet.
+func (s *Server) newPersistentSession(id uint64, clientID string, owner *memory.Owner) *session {
+	charge := s.broker.Memory().Pinned().NewOwnedCharge(owner, memory.KindSessions)
+	return &session{srv: s, id: id, clientID: clientID, persistent: true, memory: charge}
 }
 
 func (st *sessionTable) add(sess *session) {
 	st.byClientID[sess.clientID] = sess
 	if sess.persistent {
 		st.persistent[sess.id] = sess
+		st.quota.Add(sess.memory.Owner(), 1)
 	}
 }
 
+// transfer makes owner the owner of a registered persistent session.
+func (st *sessionTable) transfer(sess *session, owner *memory.Owner) {
+	st.quota.Add(sess.memory.Owner(), -1)
+	st.quota.Add(owner, 1)
+	sess.memory.SetOwner(owner)
+}
+
 func (st *sessionTable) remove(sess *session) {
+	if sess.persistent {
+		st.quota.Add(sess.memory.Owner(), -1)
+	}
 	delete(st.byClientID, sess.clientID)
 	delete(st.persistent, sess.id)
 	delete(st.unsaved, sess)
@@ -108,11 +120,20 @@ func (sess *session) baseBytes() int64 {
 	return sessionBytes + int64(len(sess.clientID)+len(sess.role))
 }
 
-// reserve charges n more bytes to the session if there is room. One session may use a third of the
-// memory for objects.
-func (sess *session) reserve(n int64) bool {
-	n += sess.memory.Bytes()
-	return n <= sess.srv.broker.Memory().Objects().Limit()/3 && sess.memory.TrySet(n) == nil
+// reserve charges n more bytes to the session, or returns an error that names object.
+func (sess *session) reserve(n int64, object string) error {
+	return sess.srv.broker.Grow(&sess.memory, n, object)
+}
+
+// setReceived replaces the QoS 2 packet IDs that await PUBREL, and charges their memory.
+func (sess *session) setReceived(ids []uint16) {
+	if len(ids) == 0 {
+		ids = nil
+	}
+	if !sess.ended {
+		sess.memory.Set(sess.memory.Bytes() + packetIDBytes*int64(cap(ids)-cap(sess.received)))
+	}
+	sess.received = ids
 }
 
 // setOwner assigns the session to an identity.
@@ -188,7 +209,7 @@ func (sess *session) noteReceivedLocked(l *messageLog, at edge.Position, packetI
 	}
 	sess.receivedUpTo.set(l, at)
 	if i, found := slices.BinarySearch(sess.received, packetID); !found {
-		sess.received = slices.Insert(sess.received, i, packetID)
+		sess.setReceived(slices.Insert(sess.received, i, packetID))
 	}
 	if sess.persistent {
 		sess.srv.sessions.unsaved[sess] = struct{}{}

@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/clock"
+	"wayside/edge/memory"
 )
 
 // Names of the tables, and the prefixes of the keys in the state table. A prefix is followed by a
@@ -36,6 +37,7 @@ type sessionRecord struct {
 	ClientID       string          `json:"client"`
 	Role           string          `json:"role,omitempty"`
 	Method         string          `json:"method,omitempty"`
+	Host           string          `json:"host,omitempty"` // of the last connection
 	Anonymous      bool            `json:"anonymous,omitempty"`
 	Expiry         int64           `json:"expiry"`                // seconds
 	DisconnectedAt clock.Timestamp `json:"disconnected,omitzero"` // zero while connected
@@ -114,7 +116,10 @@ func (s *Server) flushState(done func(error)) {
 func (s *Server) commitLazyAppends() { s.state.Flush(func(error) {}) }
 
 func (sess *session) saveLocked() {
-	r := sessionRecord{ClientID: sess.clientID, Role: sess.role, Method: sess.method, Anonymous: sess.anonymous, Expiry: int64(sess.expiry / time.Second)}
+	r := sessionRecord{
+		ClientID: sess.clientID, Role: sess.role, Method: sess.method, Host: sess.memory.Owner().Host(),
+		Anonymous: sess.anonymous, Expiry: int64(sess.expiry / time.Second),
+	}
 	if sess.conn == nil {
 		r.DisconnectedAt = sess.disconnectedAt
 		r.Interrupted = sess.queue != nil && sess.queue.firstNeeded() < sess.queue.uncertainEnd && sess.queue.backlog() > 0
@@ -183,7 +188,7 @@ func (s *Server) restoreSessions() error {
 			return false
 		}
 		for b := r.PacketIDs; len(b) >= 2; b = b[2:] {
-			sess.received = append(sess.received, binary.BigEndian.Uint16(b))
+			sess.setReceived(append(sess.received, binary.BigEndian.Uint16(b)))
 		}
 		sess.receivedUpTo = r.UpTo
 		return true
@@ -198,7 +203,7 @@ func (s *Server) restoreSessionLocked(id uint64, _ string, r *sessionRecord) boo
 	if s.sessions.byClientID[r.ClientID] != nil {
 		return false // the deletion of one of them was damaged
 	}
-	sess := s.newSession(id, r.ClientID, true)
+	sess := s.newPersistentSession(id, r.ClientID, memory.NewOwner(r.Role, r.Host))
 	if r.Anonymous { // an older build has stored no method
 		r.Method = anonymousMethod
 	}
@@ -241,17 +246,18 @@ func (s *Server) resumeTimers() error {
 			return false
 		}
 		m.sender = r.ClientID
-		w := &will{id: id, msg: m, delay: time.Duration(r.Delay) * time.Second, memory: s.broker.Memory().Objects().NewCharge()}
+		w := &will{id: id, msg: m, delay: time.Duration(r.Delay) * time.Second}
 		if stored := r.Identity; stored != nil {
 			w.identity = &edge.Identity{Role: stored.Role, Method: stored.Method, Expires: time.Unix(stored.Expires, 0)}
 			copy(w.identity.Fingerprint[:], stored.Fingerprint)
 		}
 		if sess := s.sessions.persistent[r.Session]; sess != nil && sess.will == nil {
+			w.memory = s.broker.Memory().Pinned().NewOwnedCharge(sess.memory.Owner(), memory.KindSessions)
 			w.memory.Set(m.size())
 			sess.will = w
 			return true
 		}
-		gone := s.newSession(r.Session, r.ClientID, false)
+		gone := &session{srv: s, id: r.Session, clientID: r.ClientID}
 		if w.identity != nil {
 			gone.setOwner(*w.identity)
 		}

@@ -64,6 +64,14 @@ func (sub *subscription) bytes() int64 {
 	return n
 }
 
+// reserve charges a new subscription to its session, or returns why it cannot have another.
+func (sub *subscription) reserve() error {
+	if len(sub.session.subscriptions) >= maxSubscriptions {
+		return fmt.Errorf("a session may have at most %d topic filters", maxSubscriptions)
+	}
+	return sub.session.reserve(sub.bytes(), "an MQTT subscription")
+}
+
 func newSubscription(sess *session, key string) *subscription {
 	sub := &subscription{session: sess, key: key, filter: key}
 	if _, rest, shared := filter.SplitShared(key); shared {
@@ -155,11 +163,12 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 			fmt.Sprintf("SUBSCRIBE refused: role %q needs a grant in mqtt.acl_file or, without that file, the consume permission", sess.role))
 		return packet.NotAuthorized
 	case existed: // only its options change
-	case len(sess.subscriptions) >= maxSubscriptions || !sess.reserve(sub.bytes()):
-		c.warn("MQTT subscription refused: no memory for more topic filters; raise limits.memory", "filter", abbreviate(want.Filter))
-		c.refuseLocked(clients.ReasonLimit, want.Filter, "SUBSCRIBE refused: no memory for more topic filters; raise limits.memory")
-		return packet.QuotaExceeded
 	default:
+		if err := sub.reserve(); err != nil {
+			c.warn("MQTT subscription refused: no memory for more topic filters", "filter", abbreviate(want.Filter), "err", err)
+			c.refuseLocked(clients.ReasonLimit, want.Filter, "SUBSCRIBE refused: "+errorText(err))
+			return packet.QuotaExceeded
+		}
 		sub.addLocked(sub.groupIDLocked())
 	}
 	if sub.group != nil {

@@ -292,7 +292,8 @@ func (h *topicListHandler) checkWatch(m *pulsarpb.CommandWatchTopicList) (*regex
 	if len(m.GetNamespace()) > maxName {
 		return nil, fmt.Errorf("%w: %s: the namespace is longer than %d bytes", edge.ErrNotAllowed, unableToWatch, maxName)
 	}
-	if h.s.srv.watchers.Load() >= maxWatchersPerBroker {
+	err = h.s.srv.broker.Pressure().CheckQuota(h.s.srv.watchers, h.s.holder.Owner(), "topic list watchers", "close some pattern consumers")
+	if err != nil {
 		return nil, fmt.Errorf("%w: %s: at most %d per broker", edge.ErrLimit, unableToWatch, maxWatchersPerBroker)
 	}
 	return pattern, nil
@@ -307,10 +308,11 @@ func (h *topicListHandler) startWatch(w *topicWatch) {
 	h.watches[w.id] = w
 	var ctx context.Context
 	ctx, w.cancel = context.WithCancel(h.s.ctx)
-	h.s.srv.watchers.Add(1)
+	owner := h.s.holder.Owner()
+	h.s.srv.watchers.Add(owner, 1)
 	h.s.requests.Go(func() {
 		defer h.s.recoverPanic()
-		defer h.s.srv.watchers.Add(-1)
+		defer h.s.srv.watchers.Add(owner, -1)
 		defer w.watcher.Stop()
 		defer w.memory.Release()
 		for w.await(ctx) && w.allowed() == nil {

@@ -111,7 +111,7 @@ func (h *txnHandler) handleNewTxn(c *pulsarpb.BaseCommand) error {
 		return nil
 	}
 	ttl := time.Duration(min(m.GetTxnTtlSeconds(), maxTxnTimeoutMillis)) * time.Millisecond
-	h.s.srv.broker.Coordinator().Begin(h.s.auth.role, ttl, respond)
+	h.s.srv.broker.Coordinator().Begin(h.s.holder.Owner(), ttl, respond)
 	return nil
 }
 

@@ -126,9 +126,11 @@ func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
 		return m
 	}
 	c, d := f.connect(), f.connect()
-	for i := range uint64(9) { // 64 KiB each, in 640 KiB
+	for i := range uint64(4) { // 64 KiB each, in 640 KiB of which a sixteenth is reserved
 		c.send(producer(i))
 		c.expect("PRODUCER_SUCCESS *")
+		d.send(producer(10 + i))
+		d.expect("PRODUCER_SUCCESS *")
 	}
 	d.send(producer(1))
 	d.expect(`ERROR {request_id:1 error:NotAllowedError message:"Not enough memory for a producer: *`)

@@ -246,7 +246,7 @@ func (r *frameReader) pause(wait func() error) error {
 // broker frees memory.
 func (r *frameReader) reserve(n int64, object string) (c memory.Charge, err error) {
 	err = r.pause(func() (err error) {
-		c, err = r.s.srv.broker.Reserve(n, object)
+		c, err = r.s.srv.broker.Reserve(r.s.holder, n, object)
 		return err
 	})
 	return c, err

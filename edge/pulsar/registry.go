@@ -181,11 +181,12 @@ func (r *registry[E]) prior(id uint64) <-chan struct{} {
 	return nil
 }
 
-// checkLimit returns edge.ErrLimit if the registry is full after removing stale entries.
+// checkLimit returns edge.ErrLimit if the registry is full. It removes stale entries only when the
+// registry has doubled, so that a refusal costs no more than an acceptance. A periodic sweep does the rest.
 func (r *registry[E]) checkLimit(kind string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(r.entries) >= min(r.sweepAt, r.limit) {
+	if len(r.entries) >= r.sweepAt {
 		r.sweepLocked()
 	}
 	if len(r.entries) >= r.limit {

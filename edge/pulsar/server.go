@@ -32,9 +32,9 @@ type Server struct {
 	queueChunks          sync.Pool // of *queueChunk
 	batches              sync.Pool
 	ackScratch           sync.Pool
-	listLock             semaphore    // held while building a topic list, which can be large
-	connections          atomic.Int64 // len(sessions), readable without the lock
-	watchers             atomic.Int64 // topic list watchers of all sessions
+	listLock             semaphore     // held while building a topic list, which can be large
+	connections          atomic.Int64  // len(sessions), readable without the lock
+	watchers             *memory.Quota // topic list watchers of all sessions
 	preAuthMemory        preAuthMemory
 	requests             chan struct{} // limits the concurrent requests of all sessions
 	logLimiter           listener.LogLimiter
@@ -73,6 +73,7 @@ func New(broker *broker.Broker, o Options) (*Server, error) {
 		queueChunks:  sync.Pool{New: func() any { return new(queueChunk) }},
 		batches:      sync.Pool{New: func() any { return new(writeBatch) }},
 		ackScratch:   sync.Pool{New: func() any { return new(ackScratch) }},
+		watchers:     memory.NewQuota(maxWatchersPerBroker),
 		listLock:     make(semaphore, 1),
 		listeners:    map[net.Listener]struct{}{}, sessions: map[*session]struct{}{}, hosts: map[string]int{},
 	}

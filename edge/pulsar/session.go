@@ -189,7 +189,7 @@ func (s *session) goRequest(work func(ctx context.Context)) error {
 }
 
 func (s *session) goRequestContext(ctx context.Context, work func(ctx context.Context)) error {
-	ctx = catalog.WithRole(ctx, s.auth.role)
+	ctx = memory.WithOwner(catalog.WithRole(ctx, s.auth.role), s.holder.Owner())
 	if err := s.reader.acquire(s.requestSlots); err != nil {
 		return err
 	}

@@ -87,11 +87,11 @@ func TestWatcherEndsWithItsPermission(t *testing.T) {
 	c := f.connect()
 	c.send(watchCmd(1, 1, "persistent://public/lists/.*"))
 	c.expect("WATCH_TOPIC_LIST_SUCCESS *")
-	eventually(t, "the watcher runs", func() bool { return f.server.watchers.Load() == 1 })
+	eventually(t, "the watcher runs", func() bool { return f.watchers() == 1 })
 	if err := errors.Join(permit(nil), f.broker.CreateTopic(ctx, listsTopic("secret"))); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the watcher has ended", func() bool { return f.server.watchers.Load() == 0 })
+	eventually(t, "the watcher has ended", func() bool { return f.watchers() == 0 })
 	c.send(&pulsarpb.CommandPing{})
 	c.expect("PONG*")
 }
@@ -119,10 +119,10 @@ func TestWatchValidationAndLimits(t *testing.T) {
 	c.expect(`ERROR {request_id:4 error:NotAllowedError *`)
 	c.send(watchCmd(5, 0, ".*")) // replaces an existing watcher
 	c.expect("WATCH_TOPIC_LIST_SUCCESS *")
-	f.server.watchers.Add(maxWatchersPerBroker)
+	f.server.watchers.Add(nil, maxWatchersPerBroker)
 	c.send(watchCmd(6, 0, ".*"))
 	c.expect(`ERROR {request_id:6 error:NotAllowedError message:"Unable to create topic list watcher: at most 1000 per broker"}`)
-	f.server.watchers.Add(-maxWatchersPerBroker)
+	f.server.watchers.Add(nil, -maxWatchersPerBroker)
 }
 
 // Counted repetition and Unicode classes let a short pattern compile to
@@ -311,4 +311,10 @@ func TestAnchoredPatternsWithSchemeMatch(t *testing.T) {
 			t.Errorf("%s matches: %v", pattern, names)
 		}
 	}
+}
+
+// watchers returns the number of topic list watchers.
+func (f *fixture) watchers() int64 {
+	used, _ := f.server.watchers.Usage()
+	return used
 }

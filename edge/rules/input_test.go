@@ -119,7 +119,7 @@ func TestOnlyCommittedTransactionsAreInput(t *testing.T) {
 	for i, commit := range []bool{true, false} {
 		var id edge.TxnID
 		h.check(async.Wait(t.Context(), func(done func(error)) {
-			coordinator.Begin("", time.Hour, func(begun edge.TxnID, err error) { id = begun; done(err) })
+			coordinator.Begin(nil, time.Hour, func(begun edge.TxnID, err error) { id = begun; done(err) })
 		}))
 		h.check(async.Wait(t.Context(), func(done func(error)) { coordinator.AddTopics(id, []string{h.topic("in").Name().String()}, done) }))
 		meta, data := batchOf([]string{"1", "20"}[i])

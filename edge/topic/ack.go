@@ -161,10 +161,11 @@ func (s *Subscription) ackMemoryFullLocked() bool {
 }
 
 // starvesClientsLocked reports whether the cursor is large and less than parts/32 of the memory for
-// objects is free. Idle topics never occupy the last 4/32.
+// objects, or of the pinned memory that it is part of, is free. Idle topics never occupy the last 4/32.
 func (s *Subscription) starvesClientsLocked(parts int64) bool {
-	used, limit := s.topic.env.limiter.Objects().Usage()
-	return s.cursor.MemoryBytes() > largeAckBytes && limit-used < limit/32*parts
+	low := func(a *memory.Account) bool { return a.Limit()-a.Used() < a.Limit()/32*parts }
+	limiter := s.topic.env.limiter
+	return s.cursor.MemoryBytes() > largeAckBytes && (low(limiter.Objects()) || s.topic.isPinned() && low(limiter.Pinned()))
 }
 
 // ackExceedsLocked returns the account whose margin has no room for an acknowledgement, or nil.

@@ -150,7 +150,7 @@ func (s *Subscription) moveBookmark(next edge.Position, b Bookmark, done func(er
 		return fmt.Errorf("%w: it has connected consumers", edge.ErrConsumerBusy)
 	}
 	if growth := int64(len(b.Note)) - bookmarkBytes(s.cursor); growth > 0 {
-		if err := s.topic.env.Pressure.Refuse(s.topic.account.Exceeded(growth), "a subscription's note"); err != nil {
+		if err := s.topic.admitGrowth(s.memory.Owner(), growth, "a subscription's note"); err != nil {
 			return err
 		}
 	}

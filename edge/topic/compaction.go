@@ -69,7 +69,7 @@ func (t *Topic) loadCompacted() {
 		return
 	}
 	if s == nil {
-		s = newSubscription(t, edge.CompactionSubscription, true, cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.log.Ledgers()))
+		s = newSubscription(t, edge.CompactionSubscription, true, cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.log.Ledgers()), nil)
 		t.subs.byName[s.name] = s
 		t.subs.updateSnapshotLocked()
 	}

@@ -9,6 +9,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/dispatch"
+	"wayside/edge/memory"
 )
 
 // Consumer receives messages from a subscription. It is safe for concurrent use.
@@ -32,6 +33,8 @@ type Consumer struct {
 	// counted is what ReturnReleased has taken back and the statistics include already. It is guarded
 	// by sub.mu.
 	counted struct{ messages, bytes int }
+
+	user memory.User // guarded by sub.mu
 }
 
 // Subscribe adds a consumer to a subscription, which it creates if necessary. It may block on the
@@ -49,7 +52,7 @@ func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.R
 	}
 	if o.System {
 		t.Pin()
-	} else if err := t.admitClient(subscriptionMemory(o.Name, o.Properties), "a consumer"); err != nil {
+	} else if err := t.admitClient(memory.OwnerFrom(ctx), subscriptionMemory(o.Name, o.Properties), "a consumer"); err != nil {
 		return nil, err
 	}
 	c := &Consumer{
@@ -100,7 +103,7 @@ func (ss *SubscriptionSet) checkSubscribe(ctx context.Context, o *edge.Subscribe
 // trySubscribe adds c to its subscription, or returns a channel that is closed when the caller
 // should retry.
 func (ss *SubscriptionSet) trySubscribe(ctx context.Context, c *Consumer) (<-chan struct{}, error) {
-	s, created, wait, err := ss.findOrCreate(&c.opts)
+	s, created, wait, err := ss.findOrCreate(ctx, &c.opts)
 	if s == nil {
 		return wait, err
 	}
@@ -109,12 +112,12 @@ func (ss *SubscriptionSet) trySubscribe(ctx context.Context, c *Consumer) (<-cha
 			return nil, err
 		}
 	}
-	return s.addConsumer(c)
+	return s.addConsumer(c, memory.OwnerFrom(ctx))
 }
 
 // findOrCreate returns the subscription that o names, creating it if necessary. If the subscription
 // is fenced, it returns a channel to wait on instead.
-func (ss *SubscriptionSet) findOrCreate(o *edge.SubscribeOptions) (s *Subscription, created bool, wait <-chan struct{}, err error) {
+func (ss *SubscriptionSet) findOrCreate(ctx context.Context, o *edge.SubscribeOptions) (s *Subscription, created bool, wait <-chan struct{}, err error) {
 	ss.topic.mu.Lock()
 	defer ss.topic.mu.Unlock()
 	if ss.topic.closed != nil {
@@ -129,7 +132,7 @@ func (ss *SubscriptionSet) findOrCreate(o *edge.SubscribeOptions) (s *Subscripti
 		return nil, false, nil, err
 	}
 	if s = ss.byName[o.Name]; s == nil {
-		if s, err = ss.createLocked(o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
+		if s, err = ss.createLocked(ctx, o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
 			return nil, false, nil, err
 		}
 		created = true
@@ -148,7 +151,7 @@ func (ss *SubscriptionSet) findOrCreate(o *edge.SubscribeOptions) (s *Subscripti
 
 // addConsumer adds c, or returns a channel that is closed when the caller should retry. It repeats
 // the checks of findOrCreate, because the subscription was unlocked in between.
-func (s *Subscription) addConsumer(c *Consumer) (wait <-chan struct{}, err error) {
+func (s *Subscription) addConsumer(c *Consumer, owner *memory.Owner) (wait <-chan struct{}, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -172,6 +175,7 @@ func (s *Subscription) addConsumer(c *Consumer) (wait <-chan struct{}, err error
 	if err := s.addConsumerLocked(c); err != nil {
 		return nil, err
 	}
+	c.user = s.topic.account.AddUser(owner)
 	c.opts.Schema, c.opts.Properties = nil, nil // no longer needed, and not charged
 	s.wake()
 	return nil, nil

@@ -5,6 +5,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/dedup"
+	"wayside/edge/memory"
 )
 
 // deduplicator keeps a topic's table of producer sequences in step with its producers, its policies
@@ -79,9 +80,10 @@ func (d *deduplicator) enabled() bool {
 	return d.topic.env.cfg.Deduplication
 }
 
+// pinnedMemoryFull reports whether the topic is pinned, and its owner may pin no more memory.
 func (d *deduplicator) pinnedMemoryFull() bool {
-	used, limit := d.topic.env.limiter.Pinned().Usage()
-	return used > limit && d.topic.isPinned()
+	t := d.topic
+	return t.isPinned() && !t.env.limiter.Pinned().HasRoomFor(t.memory.Owner(), memory.KindTopics)
 }
 
 // enforceSequenceLimitLocked drops unused names to make up for those that were added while

@@ -25,7 +25,7 @@ type Index struct {
 	tailing atomic.Bool
 
 	mu       sync.Mutex // leaf
-	watchers []chan<- struct{}
+	watchers []indexWatcher
 	// The store finds entries by position only. hints is a ring of the boundaries at which recent
 	// reads have stopped, so that a reader that continues there needs no search.
 	hints    [32]boundary
@@ -296,14 +296,21 @@ func (x *Index) CountDelivered(messages, bytes int64) {
 	x.topic.env.counts.addOut(messages, bytes)
 }
 
+// indexWatcher is one call of Index.Watch.
+type indexWatcher struct {
+	wake chan<- struct{}
+	user memory.User
+}
+
 // Watch makes the topic send on c, without blocking, whenever IndexBounds.Readable may have grown
 // and when the topic closes. c needs a capacity of one, and may watch many topics. Until the caller
 // calls Unwatch, the topic is neither unloaded as idle nor deleted as inactive.
 //
-// Watch may wait while idle topics are unloaded. It returns edge.ErrLimit if clients have no memory left.
-func (x *Index) Watch(c chan<- struct{}) error {
+// Watch may wait while idle topics are unloaded. It returns edge.ErrLimit if there is no memory for owner,
+// which may be nil.
+func (x *Index) Watch(c chan<- struct{}, owner *memory.Owner) error {
 	t := x.topic
-	if err := t.admitClient(0, "a reader"); err != nil {
+	if err := t.admitClient(owner, 0, "a reader"); err != nil {
 		return err
 	}
 	t.mu.Lock()
@@ -313,7 +320,7 @@ func (x *Index) Watch(c chan<- struct{}) error {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.watchers = append(x.watchers, c)
+	x.watchers = append(x.watchers, indexWatcher{c, t.account.AddUser(owner)})
 	x.tailing.Store(true)
 	return nil
 }
@@ -323,7 +330,8 @@ func (x *Index) Unwatch(c chan<- struct{}) {
 	x.topic.markUsed()
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if i := slices.Index(x.watchers, c); i >= 0 {
+	if i := slices.IndexFunc(x.watchers, func(w indexWatcher) bool { return w.wake == c }); i >= 0 {
+		x.watchers[i].user.Remove()
 		x.watchers = slices.Delete(x.watchers, i, i+1)
 	}
 	if len(x.watchers) == 0 {
@@ -340,8 +348,8 @@ func (x *Index) notify() {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for _, c := range x.watchers {
-		async.Signal(c)
+	for _, w := range x.watchers {
+		async.Signal(w.wake)
 	}
 }
 

@@ -21,19 +21,26 @@ func (t *Topic) Pin() { t.env.limiter.Pin(t.account) }
 
 func (t *Topic) isPinned() bool { return t.env.limiter.IsPinned(t.account) }
 
-// admitClient refuses a new client of t while clients exceed their memory, so that loading
-// stored topics, which is never refused, cannot hold more memory than the limit allows.
-// It leaves room for n more bytes if it can, and may wait while idle topics are unloaded.
-func (t *Topic) admitClient(n int64, object string) error {
+// SetOwner makes o, the topic's creator, the owner of its properties and producer names.
+func (t *Topic) SetOwner(o *memory.Owner) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.memory.SetOwner(o)
+}
+
+// admitClient refuses a new client of t if memory.Account.AdmitUser does. It leaves room for n more
+// bytes if it can, and may wait while idle topics are unloaded.
+func (t *Topic) admitClient(o *memory.Owner, n int64, object string) error {
 	t.env.Host.Reclaim(n, t)
-	var own int64 // a topic must be usable even if it is larger than the clients' minimum
-	if !t.isPinned() {
-		own = t.account.Used()
-	}
-	if t.env.limiter.FitsClients(0, own) {
+	if t.account.AdmitUser(o) {
 		return nil
 	}
 	return t.env.Pressure.Refuse(t.env.limiter.Objects(), object)
+}
+
+// admitGrowth returns an error unless o may add n bytes to the subscriptions of t.
+func (t *Topic) admitGrowth(o *memory.Owner, n int64, object string) error {
+	return t.env.Pressure.Refuse(t.account.Admit(o, memory.KindSubscriptions, n), object)
 }
 
 // MarkOpened records that a caller has just opened the topic; see MemoryUse.

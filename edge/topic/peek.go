@@ -189,7 +189,7 @@ func (ss *SubscriptionSet) SetProperties(ctx context.Context, name string, prope
 		defer s.mu.Unlock()
 		size := subscriptionMemory(s.name, properties)
 		if growth := size - s.fixedMemory; growth > 0 {
-			if err := ss.topic.env.Pressure.Refuse(ss.topic.account.Exceeded(growth), "subscription properties"); err != nil {
+			if err := ss.topic.admitGrowth(s.memory.Owner(), growth, "subscription properties"); err != nil {
 				done(err)
 				return
 			}

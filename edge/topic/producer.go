@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/dedup"
+	"wayside/edge/memory"
 )
 
 // Producer publishes messages on a topic. It is safe for concurrent use.
@@ -28,6 +29,7 @@ type Producer struct {
 	rate          rateMeter
 
 	// guarded by topic.mu
+	user         memory.User
 	closed       bool
 	closeReason  error // set if the broker closed the producer
 	epoch        int64 // topic epoch, or -1 if the topic has none
@@ -79,7 +81,7 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, listene
 	}
 	if o.System {
 		t.Pin()
-	} else if err := t.admitClient(0, "a producer"); err != nil {
+	} else if err := t.admitClient(memory.OwnerFrom(ctx), 0, "a producer"); err != nil {
 		return nil, err
 	}
 	p := &Producer{topic: t, opts: o, name: o.Name, listener: listener, peer: peer, connected: t.env.cfg.Clock(), schemaVersion: -1, epoch: -1, lastSequence: -1}

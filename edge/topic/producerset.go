@@ -199,6 +199,7 @@ func (ps *producerSet) add(ctx context.Context, p *Producer) error {
 	ps.topic.lastUsed = time.Now()
 	if err = ps.acquireAccessLocked(p); err == nil {
 		ps.topic.dedup.initSequenceLocked(p)
+		p.user = ps.topic.account.AddUser(memory.OwnerFrom(ctx))
 	}
 	p.creating = p.epochPending
 	exclusive := p.epochPending
@@ -280,6 +281,7 @@ func (ps *producerSet) removeLocked(p *Producer) {
 		return
 	}
 	p.closed = true
+	p.user.Remove()
 	ps.topic.lastUsed = time.Now()
 	if p.throttled > 0 {
 		ps.topic.publishLimiter.Load().dropProducer(p)

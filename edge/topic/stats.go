@@ -350,7 +350,8 @@ func (a *totalsArchive) removeLocked(name edge.TopicName) {
 	}
 }
 
-// save replaces the entry of a topic that has been closed.
+// save replaces the entry of a topic that has been closed. If the topic's owner has no memory left, its
+// counters start again from zero, as after a restart.
 func (a *totalsArchive) save(t *Topic) {
 	saved := &savedTotals{Totals: t.Totals()}
 	all := saved.Subscriptions
@@ -360,6 +361,10 @@ func (a *totalsArchive) save(t *Topic) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.removeLocked(t.name)
+	metadata := t.env.limiter.Metadata()
+	if !metadata.HasRoomFor(t.memory.Owner(), memory.KindTopics) {
+		return
+	}
 	saved.Subscriptions = nil
 	bytes := topicTotalsBytes
 	for _, s := range all {
@@ -374,7 +379,7 @@ func (a *totalsArchive) save(t *Topic) {
 		saved.Subscriptions = append(saved.Subscriptions, s)
 		bytes += size
 	}
-	saved.memory = t.env.limiter.Metadata().NewCharge()
+	saved.memory = metadata.NewOwnedCharge(t.memory.Owner(), memory.KindTopics)
 	saved.memory.Set(int64(bytes))
 	if a.topics == nil {
 		a.topics = map[edge.TopicName]*savedTotals{}

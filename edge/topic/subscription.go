@@ -66,11 +66,11 @@ type Subscription struct {
 // seek.
 const seekRetention = time.Minute
 
-func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor) *Subscription {
+func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor, owner *memory.Owner) *Subscription {
 	s := &Subscription{topic: t, name: name, durable: durable, cursor: c}
 	s.loop.sub, s.pauses.sub, s.gaps.sub, s.compacted.sub, s.txnAcks.sub = s, s, s, s, s
 	s.loop.messagesPerEntry = 1
-	s.memory, s.fixedMemory = t.account.NewCharge(), subscriptionMemory(name, c.Properties())
+	s.memory, s.fixedMemory = t.account.NewOwnedCharge(owner, memory.KindSubscriptions), subscriptionMemory(name, c.Properties())
 	s.save, s.loop.runFunc = s.snapshot, s.loop.run
 	s.dispatcher = dispatchHost{s}.newSingleActive()
 	s.publishMarkDeleteLocked()
@@ -215,6 +215,7 @@ func (s *Subscription) removeConsumerLocked(c *Consumer) {
 		return
 	}
 	c.removed = true
+	c.user.Remove()
 	s.consumers = slices.Delete(s.consumers, i, i+1)
 	s.dispatcher.RemoveConsumer(c.flow)
 	if len(s.consumers) == 0 {
@@ -249,6 +250,7 @@ func (s *Subscription) closeLocked(reason error, except *Consumer) {
 	s.dispatcher = dispatchHost{s}.newSingleActive()
 	for _, c := range all {
 		c.removed = true
+		c.user.Remove()
 		if c != except {
 			c.receiver.Closed(reason)
 		}

@@ -33,15 +33,16 @@ type SubscriptionSet struct {
 
 // createLocked adds a new subscription whose cursor is positioned by start. The subscription stays
 // fenced until saveNew returns. Topic.mu is held.
-func (ss *SubscriptionSet) createLocked(o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) (*Subscription, error) {
+func (ss *SubscriptionSet) createLocked(ctx context.Context, o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) (*Subscription, error) {
 	switch {
 	case o.Durable && !o.AutoSubscribe:
 		return nil, fmt.Errorf("%w: Subscription does not exist", edge.ErrSubscriptionNotFound)
 	case !ss.topic.IsProtected(o.Name) && len(ss.byName) >= catalog.EffectiveLimit(ss.topic.policies.Load().Subscriptions, ss.topic.env.cfg.SubscriptionsPerTopic):
 		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s", edge.ErrNotAllowed, ss.topic.name)
 	}
+	owner := memory.OwnerFrom(ctx)
 	if !o.System {
-		if err := ss.topic.env.Pressure.Refuse(ss.topic.account.Exceeded(subscriptionMemory(o.Name, o.Properties)), "a subscription"); err != nil {
+		if err := ss.topic.admitGrowth(owner, subscriptionMemory(o.Name, o.Properties), "a subscription"); err != nil {
 			return nil, err
 		}
 	}
@@ -49,7 +50,7 @@ func (ss *SubscriptionSet) createLocked(o *edge.SubscribeOptions, start func(*cu
 	c := cursor.New(edge.CursorState{MarkDelete: ledgers.End()}, ledgers)
 	c.SetProperties(o.Properties)
 	start(c, ledgers)
-	s := newSubscription(ss.topic, o.Name, o.Durable, c)
+	s := newSubscription(ss.topic, o.Name, o.Durable, c, owner)
 	s.chargeLocked()
 	s.compacted.cursor = ss.topic.initialCompactedCursor(o)
 	s.fenced = make(chan struct{})
@@ -176,7 +177,7 @@ func (ss *SubscriptionSet) create(ctx context.Context, o *edge.SubscribeOptions,
 		defer ss.topic.mu.Unlock()
 		return fmt.Errorf("%w: Subscription already exists for topic", edge.ErrExists)
 	}
-	s, err := ss.createLocked(o, start)
+	s, err := ss.createLocked(ctx, o, start)
 	ss.topic.mu.Unlock()
 	if err != nil {
 		return err

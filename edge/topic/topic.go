@@ -67,7 +67,7 @@ func Load(env *Env, name edge.TopicName, log edge.Log) (*Topic, error) {
 	t.subs = SubscriptionSet{topic: t, byName: map[string]*Subscription{}}
 	t.txns.topic, t.retention.topic, t.dedup.topic = t, t, t
 	t.account = env.limiter.NewTopicAccount()
-	t.memory = t.account.NewCharge()
+	t.memory = t.account.NewOwnedCharge(nil, memory.KindTopics)
 	t.compactor = env.Compaction.NewCompactor(compactionSource{t})
 	_, t.partition = name.Partition()
 	if err := t.loadState(); err != nil {
@@ -87,7 +87,8 @@ func Load(env *Env, name edge.TopicName, log edge.Log) (*Topic, error) {
 		return nil, fmt.Errorf("read cursors: %w", err)
 	}
 	for sub, state := range states {
-		t.subs.byName[sub] = newSubscription(t, sub, true, cursor.New(state, log.Ledgers()))
+		owner := env.RoleQuota.Owner(catalog.Resource{Topic: name, Subscription: sub})
+		t.subs.byName[sub] = newSubscription(t, sub, true, cursor.New(state, log.Ledgers()), owner)
 	}
 	t.subs.updateSnapshotLocked()
 	t.restoreTotals()

@@ -48,9 +48,10 @@ type Coordinator struct {
 
 	mu        sync.Mutex // leaf lock; held while queuing writes, to keep them in order
 	open      map[uint64]*transaction
-	next      uint64 // next transaction ID
-	leased    uint64 // IDs below this are reserved in the store
-	nameBytes int    // bytes of names in all records
+	quota     *memory.Quota // of open
+	next      uint64        // next transaction ID
+	leased    uint64        // IDs below this are reserved in the store
+	nameBytes int           // bytes of names in all records
 	closed    bool
 }
 
@@ -70,24 +71,24 @@ type transaction struct {
 	endWaiters   []func(error) // callbacks of End
 }
 
-// Begin opens a transaction owned by role. The transaction is aborted after timeout.
-func (c *Coordinator) Begin(role string, timeout time.Duration, done func(edge.TxnID, error)) {
-	if err := c.begin(role, timeout, done); err != nil {
+// Begin opens a transaction for the role of owner, which may be nil. The transaction is aborted after timeout.
+func (c *Coordinator) Begin(owner *memory.Owner, timeout time.Duration, done func(edge.TxnID, error)) {
+	if err := c.begin(owner, timeout, done); err != nil {
 		done(edge.TxnID{}, err)
 	}
 }
 
-func (c *Coordinator) begin(role string, timeout time.Duration, done func(edge.TxnID, error)) error {
+func (c *Coordinator) begin(owner *memory.Owner, timeout time.Duration, done func(edge.TxnID, error)) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.checkBeginLocked(); err != nil {
+	if err := c.checkBeginLocked(owner); err != nil {
 		return err
 	}
 	if timeout < 0 || timeout > maxTimeout {
 		timeout = maxTimeout
 	}
-	tx := &transaction{id: edge.TxnID{Least: c.next}, record: record{Timeout: timeout.Milliseconds(), Owner: role}}
-	tx.memory = c.cfg.Pressure.Limiter().Metadata().NewCharge()
+	tx := &transaction{id: edge.TxnID{Least: c.next}, record: record{Timeout: timeout.Milliseconds(), Owner: owner.Role()}}
+	tx.memory = c.cfg.Pressure.Limiter().Metadata().NewOwnedCharge(owner, memory.KindTransactions)
 	if err := c.cfg.Pressure.Refuse(tx.memory.TrySet(tx.bytes(0, 0)), "a transaction"); err != nil {
 		return err
 	}
@@ -106,22 +107,21 @@ func (c *Coordinator) begin(role string, timeout time.Duration, done func(edge.T
 // DisabledMessage is Pulsar's error text for disabled transactions, followed by the remedy.
 const DisabledMessage = "Transactions are not enabled. Set topics.transactions to true in the broker's configuration."
 
-func (c *Coordinator) checkBeginLocked() error {
+func (c *Coordinator) checkBeginLocked(owner *memory.Owner) error {
 	switch {
 	case c.closed:
 		return edge.ErrClosing
 	case !c.cfg.Enabled:
 		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, DisabledMessage)
-	case len(c.open) >= maxTxns:
-		return fmt.Errorf("%w: %d transactions are open", edge.ErrLimit, len(c.open))
 	}
-	return nil
+	return c.cfg.Pressure.CheckQuota(c.quota, owner, "open transactions", "commit or abort some")
 }
 
 // addLocked registers a transaction and, if it is open, starts its timeout.
 func (c *Coordinator) addLocked(tx *transaction) {
 	tx.opened, tx.members, tx.ended = c.cfg.Now(), map[Member]int{}, map[edge.TopicName]bool{}
 	c.open[tx.id.Least] = tx
+	c.quota.Add(tx.memory.Owner(), 1)
 	if tx.state == Open {
 		c.armLocked(tx, time.Duration(tx.record.Timeout)*time.Millisecond)
 	}

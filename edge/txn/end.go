@@ -119,6 +119,7 @@ func (c *Coordinator) removeLocked(tx *transaction) {
 	if c.open[tx.id.Least] == tx {
 		delete(c.open, tx.id.Least)
 		c.nameBytes -= tx.nameBytes
+		c.quota.Add(tx.memory.Owner(), -1)
 		tx.memory.Release()
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // record is the stored form of a transaction. It is JSON, so that later versions can add fields.
@@ -82,7 +83,7 @@ func (c *Coordinator) ReadAcks(key string) (raw []byte, err error) {
 
 // Load returns a coordinator with the stored transactions. The timeouts of open ones restart.
 func Load(cfg Config) (*Coordinator, error) {
-	c := &Coordinator{cfg: cfg, open: map[uint64]*transaction{}}
+	c := &Coordinator{cfg: cfg, open: map[uint64]*transaction{}, quota: memory.NewQuota(maxTxns)}
 	acks := map[string]bool{}
 	var loadErr error
 	err := cfg.Store.ScanValues(keyTxn, func(key string, value []byte) bool {
@@ -132,10 +133,10 @@ func (c *Coordinator) load(id string, value []byte) error {
 	c.next = max(c.next, least+1)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	tx.memory = c.cfg.Pressure.Limiter().Metadata().NewOwnedCharge(memory.NewOwner(tx.record.Owner, ""), memory.KindTransactions)
 	c.addLocked(tx)
 	tx.restoreMembers()
 	c.nameBytes += tx.nameBytes
-	tx.memory = c.cfg.Pressure.Limiter().Metadata().NewCharge()
 	tx.memory.Set(tx.bytes(0, 0))
 	return nil
 }

@@ -40,6 +40,7 @@ var brokerMetrics = []struct {
 	{false, "wayside_healthy", "1 if the broker is healthy, 0 if it is degraded; see wayside_health_problem.", func(s *brokerSample) float64 { return oneIf(s.health.Healthy) }},
 	{false, "wayside_ready", "1 if the broker accepts publishes, 0 if not.", func(s *brokerSample) float64 { return oneIf(s.health.Ready) }},
 	{true, "wayside_producer_names_evicted_total", "Unused producer names whose deduplication state was evicted because of a limit.", func(s *brokerSample) float64 { return float64(s.stats.EvictedProducerNames) }},
+	{true, "wayside_memory_evictions_total", "Connections closed because smaller clients needed their memory.", func(s *brokerSample) float64 { return float64(s.stats.MemoryEvictions) }},
 	{true, "wayside_memory_refusals_total", "Objects and acknowledgments rejected because of limits.memory.", func(s *brokerSample) float64 { return float64(s.stats.MemoryRefusals) }},
 	{true, "wayside_messages_in_total", "Messages published.", func(s *brokerSample) float64 { return float64(s.stats.MsgIn) }},
 	{true, "wayside_bytes_in_total", "Bytes published.", func(s *brokerSample) float64 { return float64(s.stats.BytesIn) }},

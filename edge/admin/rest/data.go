@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/memory"
 )
 
 // DataHandler serves a route that carries messages. It writes its own response, or hijacks the
@@ -64,6 +65,12 @@ func firstSegment(path string) string {
 	return segment
 }
 
+// OnBehalfOf returns a context with which what the request r creates counts against role and r's host.
+func OnBehalfOf(ctx context.Context, r *http.Request, role string) context.Context {
+	host, _ := SplitHostPort(r.RemoteAddr)
+	return memory.WithOwner(catalog.WithRole(ctx, role), memory.NewOwner(role, host))
+}
+
 // admitData checks everything that precedes a DataHandler, and returns r with its client's identity.
 func (rt *Router) admitData(w http.ResponseWriter, r *http.Request, p Permission) (*http.Request, error) {
 	if err := rt.checkOrigin(w, r); err != nil {
@@ -72,7 +79,7 @@ func (rt *Router) admitData(w http.ResponseWriter, r *http.Request, p Permission
 	ctx, cancel := context.WithTimeout(r.Context(), rt.cfg.Timeout)
 	defer cancel()
 	identity, err := rt.authorize(r.WithContext(ctx), p)
-	r = r.WithContext(context.WithValue(catalog.WithRole(r.Context(), identity.Role), identityKey{}, identity))
+	r = r.WithContext(context.WithValue(OnBehalfOf(r.Context(), r, identity.Role), identityKey{}, identity))
 	if err == nil && rt.cfg.AdmitData != nil {
 		err = rt.cfg.AdmitData(w, r)
 	}

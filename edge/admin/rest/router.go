@@ -13,7 +13,6 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
-	"wayside/edge/catalog"
 	"wayside/edge/clients"
 	"wayside/edge/listener"
 )
@@ -87,7 +86,7 @@ func (rt *Router) Handle(pattern string, p Permission, h Handler) {
 		ctx, cancel := context.WithTimeout(r.Context(), rt.cfg.Timeout)
 		defer cancel()
 		identity, err := rt.authorize(r.WithContext(ctx), p)
-		r = r.WithContext(catalog.WithRole(ctx, identity.Role))
+		r = r.WithContext(OnBehalfOf(ctx, r, identity.Role))
 		if rt.cfg.MaxBody > 0 {
 			r.Body = http.MaxBytesReader(w, r.Body, rt.cfg.MaxBody)
 		}

@@ -14,10 +14,11 @@ import (
 
 // Monitor watches the accounts of a memory.Limiter. It is safe for concurrent use and never blocks.
 type Monitor struct {
-	limiter     *memory.Limiter
-	reclaim     chan struct{} // capacity one
-	refusals    atomic.Int64
-	lastRefusal atomic.Pointer[refusalRecord]
+	limiter       *memory.Limiter
+	reclaim       chan struct{} // capacity one
+	refusals      atomic.Int64
+	lastRefusal   atomic.Pointer[refusalRecord]
+	lastOverQuota atomic.Pointer[refusalRecord]
 }
 
 // NewMonitor returns a monitor for l.
@@ -49,17 +50,53 @@ func (m *Monitor) Refuse(full *memory.Account, object string) error {
 	}
 	m.refusals.Add(1)
 	m.RequestReclaim()
-	reason := fmt.Sprintf("%s: %s may use %d KiB of limits.memory; close or delete some, or raise limits.memory",
-		object, full.Purpose(), full.Limit()>>10)
-	m.lastRefusal.Store(&refusalRecord{time.Now(), reason})
+	reason := fmt.Sprintf("%s: %s may use %d KiB of limits.memory%s; close or delete some, or raise limits.memory",
+		object, full.Purpose(), full.Limit()>>10, prefixed(", of which ", full.LargestUse()))
+	m.lastRefusal.Store(&refusalRecord{time.Now(), reason, full})
 	return edge.WithHint(edge.ErrLimit, "Not enough memory for %s", reason)
 }
 
-// refusalRecord describes a refusal for lack of memory.
+// CheckQuota returns nil if o may have one more of the objects that q counts. Otherwise it records the
+// refusal for QuotaProblem, and returns an error that wraps edge.ErrLimit. objects is a plural noun phrase.
+func (m *Monitor) CheckQuota(q *memory.Quota, o *memory.Owner, objects, remedy string) error {
+	if q.Fits(o, 1) {
+		return nil
+	}
+	used, limit := q.Usage()
+	rest := ""
+	if used < limit {
+		rest = ", and the rest is reserved for other roles and hosts"
+	}
+	reason := fmt.Sprintf("there are %d of at most %d %s%s; %s", used, limit, objects, rest, remedy)
+	m.lastOverQuota.Store(&refusalRecord{time.Now(), reason, q})
+	return edge.WithHint(edge.ErrLimit, "%s", reason)
+}
+
+// QuotaProblem returns the message of the health problem limit_reached, or "" if there is none.
+func (m *Monitor) QuotaProblem() string {
+	if r := m.lastOverQuota.Load(); r != nil && time.Since(r.at) < refusalLasts {
+		return "a client was refused within the last minute: " + r.describe()
+	}
+	return ""
+}
+
+// prefixed returns prefix and text, or "" if text is empty.
+func prefixed(prefix, text string) string {
+	if text == "" {
+		return ""
+	}
+	return prefix + text
+}
+
+// refusalRecord describes a refusal for lack of memory or because of a quota.
 type refusalRecord struct {
 	at     time.Time
 	reason string
+	full   interface{ LargestOwners() string }
 }
+
+// describe adds the largest roles and hosts, which the refused client is not told.
+func (r *refusalRecord) describe() string { return r.reason + prefixed("; ", r.full.LargestOwners()) }
 
 // refusalLasts is how long a refusal degrades health. The official clients retry at least once a minute.
 const refusalLasts = time.Minute
@@ -70,11 +107,15 @@ const refusalLasts = time.Minute
 func (m *Monitor) Problem() string {
 	for _, a := range []*memory.Account{m.limiter.Objects(), m.limiter.Pinned(), m.limiter.Metadata(), m.limiter.Forwarding()} {
 		if used, limit := a.Usage(); used > limit-limit/32 {
-			return fmt.Sprintf("%s have used up their %d KiB of limits.memory, so new ones are refused; close or delete some, or raise limits.memory", a.Purpose(), limit>>10)
+			return fmt.Sprintf("%s have used up their %d KiB of limits.memory%s, so new ones are refused; close or delete some, or raise limits.memory%s",
+				a.Purpose(), limit>>10, prefixed(", of which ", a.LargestUse()), prefixed("; ", a.LargestOwners()))
 		}
 	}
 	if r := m.lastRefusal.Load(); r != nil && time.Since(r.at) < refusalLasts {
-		return "within the last minute there was not enough memory for " + r.reason
+		return "within the last minute there was not enough memory for " + r.describe()
+	}
+	if e := m.limiter.Evictions(); e.Count > 0 && time.Since(e.Last) < refusalLasts {
+		return "within the last minute a connection was " + e.Cause.Error()
 	}
 	return ""
 }

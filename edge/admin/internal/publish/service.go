@@ -10,7 +10,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
-	"wayside/edge/catalog"
 )
 
 // Options configure a Service.
@@ -76,7 +75,7 @@ type request struct {
 // handler returns the handler that authorizes a request, calls publish and sends its value as JSON.
 func (s *Service) handler(publish func(*request) (any, error)) rest.DataHandler {
 	return func(w http.ResponseWriter, r *http.Request) (err error) {
-		req := &request{Request: r, ctx: catalog.WithRole(s.ctx, rest.Role(r)), conn: http.NewResponseController(w)}
+		req := &request{Request: r, ctx: rest.OnBehalfOf(s.ctx, r, rest.Role(r)), conn: http.NewResponseController(w)}
 		var value any
 		if req.topic, err = s.authorize(r); err == nil {
 			defer func() { s.opts.Done(r, req.topic, req.stored, err) }()

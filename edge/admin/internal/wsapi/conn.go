@@ -80,13 +80,14 @@ func newConn(s *Server, r *http.Request, kind string, topic edge.TopicName) *con
 	c := &conn{
 		srv: s, kind: kind, topic: topic, address: r.RemoteAddr,
 		role: rest.Role(r), identity: rest.Identity(r), credentials: rest.Credentials(r),
-		upgraded: make(chan struct{}), detached: make(chan struct{}), charge: s.broker.Memory().Objects().NewCharge(),
+		upgraded: make(chan struct{}), detached: make(chan struct{}),
 	}
 	c.socket, c.killSocket = context.WithCancel(r.Context())
 	c.ctx, c.cancel = context.WithCancelCause(c.socket)
 	host, _ := rest.SplitHostPort(c.address)
 	c.holder = s.broker.Memory().NewClient(host, func(cause error) { c.abort(closef(websocket.StatusTryAgainLater, "%v", cause)) })
 	c.holder.SetRole(c.role)
+	c.ctx, c.charge = memory.WithOwner(c.ctx, c.holder.Owner()), c.holder.NewCharge()
 	c.setDetached = sync.OnceFunc(func() { close(c.detached) })
 	c.in = input{conn: c, watchdog: watchdog{conn: c, pool: s.publish}}
 	c.out = output{conn: c, watchdog: watchdog{conn: c, pool: s.read}}
@@ -98,7 +99,7 @@ func newConn(s *Server, r *http.Request, kind string, topic edge.TopicName) *con
 
 // reserve charges n bytes until the connection ends. object names them in the error.
 func (c *conn) reserve(n int, object string) error {
-	more, err := c.srv.broker.Reserve(int64(n), object)
+	more, err := c.srv.broker.Reserve(c.holder, int64(n), object)
 	if err == nil {
 		c.charge.Set(c.charge.Bytes() + more.Bytes())
 		more.Release()

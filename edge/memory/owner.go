@@ -1,0 +1,221 @@
+package memory
+
+import (
+	"context"
+	"fmt"
+	"sync"
+)
+
+// Owner identifies the connection or request that has created something which can outlive it. A nil
+// *Owner stands for the broker itself, or for an owner that is not known after a restart.
+type Owner struct {
+	role, host string
+	client     *Client // nil unless its connection is open; guarded by holderTree.mu
+}
+
+// NewOwner returns an owner without a connection. role and host are "" if they are not known.
+func NewOwner(role, host string) *Owner { return &Owner{role: role, host: host} }
+
+// Role returns the owner's role, or "".
+func (o *Owner) Role() string {
+	if o == nil {
+		return ""
+	}
+	return o.role
+}
+
+// Host returns the owner's address without a port, or "".
+func (o *Owner) Host() string {
+	if o == nil {
+		return ""
+	}
+	return o.host
+}
+
+type ownerKey struct{}
+
+// WithOwner returns a context for requests whose topics, subscriptions and policies belong to o.
+func WithOwner(ctx context.Context, o *Owner) context.Context {
+	return context.WithValue(ctx, ownerKey{}, o)
+}
+
+// OwnerFrom returns the owner that WithOwner has attached to ctx, or nil.
+func OwnerFrom(ctx context.Context) *Owner {
+	o, _ := ctx.Value(ownerKey{}).(*Owner)
+	return o
+}
+
+// Kind is a class of state that can outlive its owner's connection.
+type Kind uint8
+
+// The kinds of state.
+const (
+	noKind Kind = iota
+	KindTopics
+	KindSubscriptions
+	KindCatalog
+	KindTransactions
+	KindSessions
+	KindRetained
+	KindGroups
+	numKinds
+)
+
+// String names the kind as a plural noun phrase.
+func (k Kind) String() string {
+	return [numKinds]string{
+		KindTopics: "topics", KindSubscriptions: "subscriptions", KindCatalog: "tenants, namespaces and policies",
+		KindTransactions: "open transactions", KindSessions: "persistent MQTT sessions and their wills",
+		KindRetained: "retained MQTT messages", KindGroups: "Kafka consumer groups",
+	}[k]
+}
+
+// marginDivisor sets the part of each of its holdings that an owner must leave free for others.
+const marginDivisor = 32
+
+// holdings records how much of one resource each kind, role, host and owner holds. It is safe for
+// concurrent use, and every operation takes constant time.
+type holdings struct {
+	mu           sync.Mutex // leaf lock
+	kinds        [numKinds]int64
+	roles, hosts tally[string]
+	owners       tally[*Owner]
+}
+
+// tally holds an amount for each key other than the zero value.
+type tally[K comparable] struct {
+	amounts map[K]int64
+	peak    int // for ShrinkMap
+	// largest is the key with the largest amount, unless that amount has fallen since the others
+	// last changed.
+	largest K
+}
+
+func (t *tally[K]) add(key K, n int64) {
+	var none K
+	if key == none {
+		return
+	}
+	if t.amounts == nil {
+		t.amounts = map[K]int64{}
+	}
+	t.amounts[key] += n
+	switch amount := t.amounts[key]; {
+	case amount == 0:
+		delete(t.amounts, key)
+		t.amounts = ShrinkMap(t.amounts, &t.peak)
+	case amount > t.amounts[t.largest]:
+		t.largest = key
+	}
+}
+
+func (h *holdings) add(o *Owner, kind Kind, n int64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.kinds[kind] += n
+	if o != nil {
+		h.roles.add(o.role, n)
+		h.hosts.add(o.host, n)
+		h.owners.add(o, n)
+	}
+}
+
+// standing is what an owner's kind, role and host and the owner itself hold. Those that are not
+// known hold nothing.
+type standing struct{ kind, role, host, own int64 }
+
+// with returns the standing that o would have with n more.
+func (h *holdings) with(o *Owner, kind Kind, n int64) (s standing) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if kind != noKind {
+		s.kind = h.kinds[kind] + n
+	}
+	if o == nil {
+		return s
+	}
+	s.own = h.owners.amounts[o] + n
+	if o.role != "" {
+		s.role = h.roles.amounts[o.role] + n
+	}
+	if o.host != "" {
+		s.host = h.hosts.amounts[o.host] + n
+	}
+	return s
+}
+
+// margin returns how much must stay free of a resource of which used is in use. An owner that
+// differs from a large holder in any one respect needs a smaller margin, and so still finds room.
+func (s standing) margin(used int64) int64 {
+	return (min(s.kind, used) + min(s.role, used) + min(s.host, used) + min(s.own, used)) / marginDivisor
+}
+
+// largestKind returns the kind that holds the most, and that amount.
+func (h *holdings) largestKind() (kind Kind, n int64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for k, amount := range h.kinds {
+		if amount > n {
+			kind, n = Kind(k), amount
+		}
+	}
+	return kind, n
+}
+
+// describeLargest names the largest role and host with their amounts, or returns "".
+func (h *holdings) describeLargest(format func(int64) string) string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	role, host := h.roles.largest, h.hosts.largest
+	ofRole, ofHost := h.roles.amounts[role], h.hosts.amounts[host]
+	switch {
+	case ofRole > 0 && ofHost > 0:
+		return fmt.Sprintf("role %q has created %s, and host %s %s", role, format(ofRole), host, format(ofHost))
+	case ofRole > 0:
+		return fmt.Sprintf("role %q has created %s", role, format(ofRole))
+	case ofHost > 0:
+		return fmt.Sprintf("host %s has created %s", host, format(ofHost))
+	}
+	return ""
+}
+
+// Quota shares a limit other than memory, such as a number of sessions, among owners by the same
+// rule as accounts do. It is safe for concurrent use.
+type Quota struct {
+	limit int64
+
+	mu   sync.Mutex // before held.mu
+	used int64
+	held holdings
+}
+
+// NewQuota returns an unused quota of limit units.
+func NewQuota(limit int64) *Quota { return &Quota{limit: limit} }
+
+// Fits reports whether o may take n more units and still leave room for smaller holders.
+func (q *Quota) Fits(o *Owner, n int64) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	used := q.used + n
+	return used+q.held.with(o, noKind, n).margin(used) <= q.limit
+}
+
+// Add records that o holds n more units, without a check. n may be negative.
+func (q *Quota) Add(o *Owner, n int64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.used += n
+	q.held.add(o, noKind, n)
+}
+
+// Usage returns the units that are in use, and the limit.
+func (q *Quota) Usage() (used, limit int64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.used, q.limit
+}
+
+// LargestOwners names the role and the host that hold the most, for an operator, or returns "".
+func (q *Quota) LargestOwners() string {
+	return q.held.describeLargest(func(n int64) string { return fmt.Sprint(n) })
+}
