@@ -377,7 +377,7 @@ func (fx *fixture) beginTxn(topic string) edge.TxnID {
 	fx.t.Helper()
 	var id edge.TxnID
 	co, done := fx.broker.Coordinator(), make(chan error, 1)
-	co.Begin("", time.Minute, func(x edge.TxnID, err error) { id = x; done <- err })
+	co.Begin(nil, time.Minute, func(x edge.TxnID, err error) { id = x; done <- err })
 	if err := <-done; err != nil {
 		fx.t.Fatal(err)
 	}

@@ -77,7 +77,7 @@ func (r *reclaimer) reclaim(n int64, keep *topic.Topic) {
 	// a refusal, but still keeps a series of refusals from being spent on scans.
 	pause := reclaimPause
 	if !r.broker.limiter.FitsClients(n) {
-		pause = min(pause, time.Duration(r.scanned)*pausePerTopic)
+		pause = min(pause, time.Duration(r.scanned-cheapScan)*pausePerTopic)
 	}
 	if !r.broker.pressure.High(n) || time.Since(r.lastFailed) < pause {
 		return
@@ -127,6 +127,8 @@ const (
 	reclaimPause = 100 * time.Millisecond
 	// pausePerTopic is many times what a scan needs for one topic.
 	pausePerTopic = 10 * time.Microsecond
+	// cheapScan is the number of topics that reclaim scans before every refusal, without a pause.
+	cheapScan = 100
 )
 
 // awaitsClient reports whether t is small and was opened a moment ago by a caller that has

@@ -295,7 +295,7 @@ func TestGroupsAreLimitedAndCharged(t *testing.T) {
 	objects := f.broker.Memory().Objects()
 	c := f.dial()
 	var members []string
-	for i := range maxGroups {
+	for i := range maxGroups*16/17 + 1 { // the rest is reserved for other connections and hosts
 		members = append(members, call[*kmsg.JoinGroupResponse](c, joinRequest(fmt.Sprint(i))).MemberID)
 	}
 	wantEqual(t, "one group too many", call[*kmsg.JoinGroupResponse](c, joinRequest("g")).ErrorCode, errPolicyViolation)
@@ -455,5 +455,28 @@ func TestMembersKeepSubscriptionFromExpiringByPolicy(t *testing.T) {
 	f.server.groups.maintain(t.Context())
 	if use := f.subscriptionsOf(name).Expirable()[0]; use.LastLeft.Before(joined) {
 		t.Errorf("the subscription counts as inactive since %v", use.LastLeft)
+	}
+}
+
+func TestGroupsOfOneConnectionLeaveRoomForOthers(t *testing.T) {
+	for name, metadata := range map[string]int{"number": 0, "memory": 20 << 10} {
+		t.Run(name, func(t *testing.T) {
+			f := serve(t)
+			join := func(c *client, group string) errorCode {
+				req := joinRequest(group)
+				req.Protocols[0].Metadata = append(req.Protocols[0].Metadata, make([]byte, metadata)...)
+				return call[*kmsg.JoinGroupResponse](c, req).ErrorCode
+			}
+			greedy := f.dial()
+			for i := 0; join(greedy, fmt.Sprint(i)) == errNone; i++ {
+				if i == maxGroups {
+					t.Fatal("no group was refused")
+				}
+			}
+			wantEqual(t, "the group of another connection", join(f.dial(), "bystander"), errNone)
+			if health := fmt.Sprint(f.broker.Health()); !strings.Contains(health, "Kafka consumer groups") {
+				t.Errorf("health is %s", health)
+			}
+		})
 	}
 }

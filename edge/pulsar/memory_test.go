@@ -206,3 +206,24 @@ func TestEntryPoolSizeClasses(t *testing.T) {
 		e.put(b)
 	}
 }
+
+// A connection that has filled the memory with producers is closed when other clients need it.
+func TestLargestConnectionIsClosedForNewClients(t *testing.T) {
+	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(4 << 20) })
+	greedy, long := f.connect(), strings.Repeat("v", 30_000)
+	for id := uint64(0); ; id++ {
+		m := producerCmd("greedy", id, id)
+		m.Metadata = []*pulsarpb.KeyValue{{Key: proto.String("k"), Value: &long}}
+		if greedy.roundTrip(m).GetType() == pulsarpb.BaseCommand_ERROR {
+			break
+		}
+	}
+	for i := range 30 {
+		f.connect().withProducer(fmt.Sprint("t", i))
+	}
+	greedy.expectClosed()
+	f.stop()
+	if lines := f.log.matching("closed to free memory for other clients"); len(lines) != 1 {
+		t.Errorf("want one line, got %q", lines)
+	}
+}

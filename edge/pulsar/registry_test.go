@@ -270,3 +270,31 @@ func TestUnloadClosesManyConsumers(t *testing.T) {
 	}
 	c.sync()
 }
+
+// countingHandle counts how often its registry examines it.
+type countingHandle struct {
+	handle
+	visits *int
+}
+
+func (h *countingHandle) base() *handle {
+	*h.visits++
+	return &h.handle
+}
+
+func TestRefusalsDoNotScanTheRegistry(t *testing.T) {
+	const limit = 1000
+	r, visits := registry[*countingHandle]{limit: limit}, 0
+	for id := uint64(0); r.checkLimit("consumers") == nil; id++ {
+		r.put(&countingHandle{handle{id: id}, &visits})
+	}
+	visits = 0
+	for range 100 {
+		if r.checkLimit("consumers") == nil {
+			t.Fatal("the limit was exceeded")
+		}
+	}
+	if visits > limit {
+		t.Errorf("100 refusals have examined %d entries", visits)
+	}
+}
