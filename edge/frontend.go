@@ -21,6 +21,13 @@ type Peer interface {
 	Version() string
 }
 
+// BufferingPeer is a Peer whose deliveries stay in memory until its client has read them.
+type BufferingPeer interface {
+	Peer
+	// MemoryClient returns the connection on whose share the deliveries count.
+	MemoryClient() *memory.Client
+}
+
 // Receiver receives the deliveries and events of a consumer. Except for Flush, its methods are
 // called with the subscription's lock held, and must not block or call the consumer.
 type Receiver interface {

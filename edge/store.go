@@ -83,12 +83,19 @@ type Appender interface {
 	Recover(done func(error))
 }
 
+// LargeEntry is the size in bytes above which an entry may have to be the first of a Reader.Read.
+const LargeEntry = 128 << 10
+
 // Reader reads the durable entries of a log. Read, Scan and Find may wait for the disk.
 type Reader interface {
 	// Read returns the entries in the ranges, in the given order. It stops after maxEntries
 	// entries or once it has maxBytes of data; the first entry is returned whatever its size.
+	// It may stop before a later entry that is larger than maxBytes and LargeEntry.
 	// The caller owns the returned slices, but must not modify the entries' bytes.
 	Read(want []Range, maxEntries, maxBytes int) (ReadResult, error)
+	// EntrySize returns about how many bytes of memory Read needs for the entry at p, without
+	// reading its data. It returns 0 if the entry is missing or unreadable.
+	EntrySize(p Position) int
 	// Scan calls visit with the metadata of each entry in the range, in order, until visit
 	// returns false.
 	Scan(want Range, visit func(Position, EntryMetadata) bool) error

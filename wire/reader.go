@@ -108,6 +108,9 @@ func (r *Reader) ReadBody(buf []byte) error {
 // Left returns the number of unread bytes of the current frame.
 func (r *Reader) Left() int { return r.left }
 
+// Buffered returns the number of bytes that can be read without waiting for the source.
+func (r *Reader) Buffered() int { return r.w - r.r }
+
 // Skip discards the rest of the current frame.
 func (r *Reader) Skip() error {
 	for r.left > 0 {

@@ -329,6 +329,7 @@ func (nullLog) Read([]edge.Range, int, int) (edge.ReadResult, error) {
 	return edge.ReadResult{}, nil
 }
 
+func (nullLog) EntrySize(edge.Position) int                                         { return 0 }
 func (nullLog) Scan(edge.Range, func(edge.Position, edge.EntryMetadata) bool) error { return nil }
 
 func (nullLog) Find(edge.Position, int64) (edge.Position, bool, error) {

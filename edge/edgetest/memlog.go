@@ -112,6 +112,18 @@ func (l *memLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadRes
 	return result, nil
 }
 
+// EntrySize implements edge.Log.
+func (l *memLog) EntrySize(p edge.Position) int {
+	l.store.mu.Lock()
+	defer l.store.mu.Unlock()
+	var lost []edge.Range
+	for p := range l.topic.walk(edge.Range{First: p, Last: p}, &lost) {
+		e, _ := l.topic.entry(p)
+		return len(e.Data)
+	}
+	return 0
+}
+
 // Scan implements edge.Log.
 func (l *memLog) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	l.store.mu.Lock()

@@ -12,6 +12,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -66,7 +67,12 @@ type conn struct {
 	requestCtx     context.Context
 	cancelRequests context.CancelCauseFunc
 
-	holder  *memory.Client // set by serve
+	holder *memory.Client // set by serve
+	// receiving holds the request that is arriving. sending holds the response that the client does not
+	// read, and answering the requests behind it, whose memory is pipelinedBytes.
+	receiving, sending, answering *memory.Transfer
+	pipelinedBytes                atomic.Int64
+
 	in      *bufio.Reader
 	queue   chan *exchange
 	writing stallWatch
@@ -94,6 +100,8 @@ type exchange struct {
 	// The request's memory, which is released once the response is written.
 	lease  memory.Lease
 	charge memory.Charge
+	// pipelinedBytes estimates the publish memory that a pipelined request holds until then.
+	pipelinedBytes int64
 
 	done chan struct{} // closed after that; nil for a pipelined request
 }
@@ -118,6 +126,8 @@ func (c *conn) serve() {
 	context.AfterFunc(c.ctx, func() { _ = c.nc.Close() })
 	c.holder = c.srv.broker.Memory().NewClient(c.host, func(cause error) { c.cancel(closeErrorf(clients.ReasonLimit, "%v", cause)) })
 	defer c.holder.Close()
+	c.receiving, c.answering = c.holder.NewTransfer(memory.PoolPublish), c.holder.NewTransfer(memory.PoolPublish)
+	c.sending = c.holder.NewTransfer(memory.PoolRead)
 	c.in = bufio.NewReaderSize(c.nc, smallRequest)
 	c.queue = make(chan *exchange, maxPipelined)
 	c.login.timeout = time.AfterFunc(c.srv.opts.HandshakeTimeout, func() {
@@ -163,6 +173,7 @@ func (c *conn) respondLoop() {
 	for x := range c.queue {
 		c.respond(x)
 		x.release()
+		c.pipelinedBytes.Add(-x.pipelinedBytes)
 		if x.done != nil {
 			close(x.done)
 		}

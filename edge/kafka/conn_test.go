@@ -6,6 +6,7 @@ import (
 	"hash/crc32"
 	"net"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -185,29 +186,33 @@ func TestSilentClientsTimeOut(t *testing.T) {
 		c := f.dial()
 		c.write(claiming(kmsg.Produce, 3, 100))
 		c.expectClosed()
-		f.expectRefusal(clients.ReasonTimeout, "sent only 2 of a request's 92 bytes")
+		f.expectRefusal(clients.ReasonTimeout, "did not send a request's 92 bytes in time")
 		f.expectNoLeases()
 	})
 	t.Run("within a request whose memory others need", func(t *testing.T) {
 		f := serve(t, func(o *Options, _ *broker.Options) { o.FrameTimeout, o.SlowClientGrace = time.Hour, time.Millisecond })
 		c := f.dial()
-		c.write(claiming(kmsg.Produce, 3, 1<<20))
-		f.acquireAll(memory.PoolPublish)
+		c.write(append(claiming(kmsg.Produce, 3, 1<<20), make([]byte, 10_000)...))
+		f.crowd(memory.PoolPublish)
 		c.expectClosed()
 	})
 }
 
-// acquireAll waits until some of a pool is leased, and then until it can lease all of it.
-func (f *fixture) acquireAll(pool memory.Pool) {
+// crowd waits until some of a pool is leased. Then it fills the pool with a transfer, and adds a waiter.
+func (f *fixture) crowd(pool memory.Pool) {
 	f.t.Helper()
 	f.eventually("the client has a lease", func() bool { return f.leased(pool) > 0 })
-	ctx, cancel := context.WithTimeout(f.t.Context(), testTimeout)
-	defer cancel()
-	lease, err := f.broker.Memory().Acquire(ctx, pool, f.broker.Memory().Capacity(pool))
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	lease.Release()
+	limiter := f.broker.Memory()
+	holder := limiter.NewClient("other", func(error) {})
+	holder.Close() // so that it is not evicted itself
+	transfer := holder.NewTransfer(pool)
+	transfer.Hold(limiter.Capacity(pool))
+	var waiter sync.WaitGroup
+	waiter.Go(func() { holder.Acquire(f.t.Context(), pool, 100_000) })
+	f.t.Cleanup(func() {
+		waiter.Wait()
+		transfer.Hold(0)
+	})
 }
 
 // dialPipe opens a connection without buffers, so that the server's first write blocks.
@@ -229,14 +234,17 @@ func TestClientsThatDoNotReadAreDisconnected(t *testing.T) {
 		f := serve(t, patient)
 		f.createTopic("t", 100)
 		f.dialPipe().send(metadataFor(false, "t"))
-		f.acquireAll(memory.PoolRead)
-		f.expectRefusal(clients.ReasonTimeout, "while others wait for memory")
+		f.crowd(memory.PoolRead)
+		f.expectRefusal(clients.ReasonLimit, "of message buffers")
 	})
 	t.Run("when others need the memory of the request", func(t *testing.T) {
 		f := serve(t, patient)
-		f.dialPipe().send(oneRecord(1))
-		f.acquireAll(memory.PoolPublish)
-		f.expectRefusal(clients.ReasonTimeout, "while others wait for memory")
+		c := f.dialPipe()
+		for range 10 {
+			c.send(oneRecord(1))
+		}
+		f.crowd(memory.PoolPublish)
+		f.expectRefusal(clients.ReasonLimit, "of message buffers")
 	})
 	t.Run("when the server closes", func(t *testing.T) {
 		f := serve(t, patient)

@@ -196,7 +196,8 @@ func TestEvictedResponseEndsTheConnectionIfItsEntriesAreGone(t *testing.T) {
 	s := f.source("t")
 	s.fill(100, 10_000)
 	stalled := f.stallFetches(1, fetchFrom("t", 0))[0]
-	f.deliverLargest()
+	f.crowd(memory.PoolRead)
+	f.eventually("the response is evicted", func() bool { return f.server.fetcher.held.Load() == 0 })
 	if err := s.topic.Retention().TrimNow(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}

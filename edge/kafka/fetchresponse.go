@@ -16,7 +16,7 @@ const fetchBufferBytes = 16 << 10
 type responseWriter struct{ c *conn }
 
 func (w responseWriter) Write(p []byte) (int, error) {
-	if err := w.c.write(p, false, false); err != nil {
+	if err := w.c.write(p, 0); err != nil {
 		return 0, err
 	}
 	return len(p), nil

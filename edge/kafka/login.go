@@ -194,7 +194,7 @@ func (c *conn) readBareToken() (*exchange, error) {
 		return nil, closeErrorf(clients.ReasonLimit, "a SASL token has %d bytes, but the limit is %d", size, maxHandshakeRequest)
 	}
 	token := make([]byte, size)
-	if err := c.fill(token, false); err != nil {
+	if err := c.fill(token); err != nil {
 		return nil, err
 	}
 	if err := c.authenticatePlain(token); err != nil {

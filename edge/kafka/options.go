@@ -32,8 +32,7 @@ type Options struct {
 	FrameTimeout time.Duration
 	// WriteTimeout is how long a write may make no progress before the connection is closed.
 	WriteTimeout time.Duration
-	// SlowClientGrace is how long a slow client may hold memory that another client is waiting for. It
-	// must be positive.
+	// SlowClientGrace is how long a write may make no progress while the server is closing.
 	SlowClientGrace time.Duration
 
 	// Logger receives the server's log. It must not be nil.

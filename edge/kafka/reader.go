@@ -34,9 +34,6 @@ const (
 	maxProduceElements = 2000
 	// elementBytes is the memory of a decoded element and of its counterpart in the response.
 	elementBytes = 256
-
-	// minRate is the lowest rate at which a client must transfer a frame, in bytes per second.
-	minRate = 64 << 10
 )
 
 // header is the fixed part of a request's header; see "Headers" in Kafka's protocol guide.
@@ -110,7 +107,7 @@ func (c *conn) readRequest() (*exchange, error) {
 // for an idempotent producer's first, and overtake the parts into which the client splits this one.
 func (c *conn) refuseOversized(h header, cause error) (*exchange, error) {
 	start := make([]byte, smallRequest)
-	if c.fill(start, false) != nil {
+	if c.fill(start) != nil {
 		return nil, cause
 	}
 	topic, partition, ok := scanOnlyPartition(h.version, start)
@@ -118,7 +115,7 @@ func (c *conn) refuseOversized(h header, cause error) (*exchange, error) {
 		return nil, cause
 	}
 	for rest := h.size - len(start); rest > 0; rest -= len(start) {
-		if c.fill(start[:min(rest, len(start))], false) != nil {
+		if c.fill(start[:min(rest, len(start))]) != nil {
 			return nil, cause
 		}
 	}
@@ -160,14 +157,14 @@ func (c *conn) readHeader() (header, error) {
 func (c *conn) readBody(x *exchange, t *requestType, maxElements int) (err error) {
 	// A lease makes the client wait while memory is short. The handshake takes none, because a client
 	// without credentials must not delay others.
+	var frame []byte
 	if t.pipelined || x.size > smallRequest && !isHandshake(x.key) {
-		if x.lease, err = c.srv.broker.Memory().Acquire(c.requestCtx, memory.PoolPublish, int64(x.size)); err != nil {
-			return err
-		}
+		frame, x.lease, err = c.receive(x.size)
+	} else {
+		frame = make([]byte, x.size)
+		err = c.fill(frame)
 	}
-	memory.MakeRoom(x.size)
-	frame := make([]byte, x.size)
-	if err := c.fill(frame, x.lease.Bytes() > 0); err != nil {
+	if err != nil {
 		return err
 	}
 	if x.key == kmsg.ApiVersions && x.version > t.unadvertised {
@@ -196,6 +193,8 @@ func (c *conn) readBody(x *exchange, t *requestType, maxElements int) (err error
 	if t.pipelined {
 		records := x.lease.Split(int64(x.size))
 		x.wait = t.serve(c, c.handlerContext(), req, records).wait
+		x.pipelinedBytes = x.lease.Bytes() + int64(elements)*explanationBytes
+		c.pipelinedBytes.Add(x.pipelinedBytes)
 	} else {
 		x.run = func(ctx context.Context) reply { return t.serve(c, ctx, req, memory.Lease{}) }
 		x.done = make(chan struct{})
@@ -227,29 +226,36 @@ func (c *conn) chargeRequest(x *exchange, elements int, pipelined bool) (err err
 	return nil
 }
 
-// fill reads len(buf) bytes of the current frame. The client must send them within FrameTimeout plus
-// the time that minRate allows, and at minRate if buf is leased while others are waiting for memory.
-func (c *conn) fill(buf []byte, leased bool) error {
-	if len(buf) <= c.in.Buffered() {
-		_, err := io.ReadFull(c.in, buf)
-		return err
+// fill reads len(buf) bytes of the current frame.
+func (c *conn) fill(buf []byte) error {
+	if len(buf) > c.in.Buffered() {
+		c.startFrameTimeout(len(buf))
+		defer c.setReadDeadline(time.Time{})
 	}
-	defer c.setReadDeadline(time.Time{})
-	o, size := &c.srv.opts, len(buf)
-	end := time.Now().Add(o.FrameTimeout + transferTime(size))
-	for {
-		c.setReadDeadline(time.Now().Add(o.SlowClientGrace))
-		n, err := io.ReadFull(c.in, buf)
-		buf = buf[n:]
-		if !errors.Is(err, os.ErrDeadlineExceeded) || c.requestCtx.Err() != nil {
-			return err
-		}
-		slow := leased && transferTime(n) < o.SlowClientGrace
-		if time.Now().After(end) || slow && c.srv.broker.Memory().Contended(memory.PoolPublish) {
-			return closeErrorf(clients.ReasonTimeout, "the client sent only %d of a request's %d bytes in time; check its network", size-len(buf), size)
-		}
-	}
+	_, err := io.ReadFull(c.in, buf)
+	return c.explainTimeout(err, len(buf))
 }
 
-// transferTime returns how long n bytes take at minRate.
-func transferTime(n int) time.Duration { return time.Duration(n) * time.Second / minRate }
+// receive is like fill for a buffer of size bytes, which it leases from the publish memory.
+func (c *conn) receive(size int) ([]byte, memory.Lease, error) {
+	body := memory.Body{From: c.in, Size: size, Buffered: c.in.Buffered()}
+	if size > body.Buffered {
+		body.Pause = func(bool) { c.startFrameTimeout(size) } // a wait for memory does not count against the client
+		c.startFrameTimeout(size)
+		defer c.setReadDeadline(time.Time{})
+	}
+	frame, lease, err := c.receiving.Receive(c.requestCtx, &body)
+	return frame, lease, c.explainTimeout(err, size)
+}
+
+// startFrameTimeout gives the client FrameTimeout, plus the time that size bytes take at memory.MinRate.
+func (c *conn) startFrameTimeout(size int) {
+	c.setReadDeadline(time.Now().Add(c.srv.opts.FrameTimeout + time.Duration(size)*time.Second/memory.MinRate))
+}
+
+func (c *conn) explainTimeout(err error, size int) error {
+	if errors.Is(err, os.ErrDeadlineExceeded) && c.requestCtx.Err() == nil {
+		return closeErrorf(clients.ReasonTimeout, "the client did not send a request's %d bytes in time; check its network", size)
+	}
+	return err
+}

@@ -57,7 +57,7 @@ func (c *conn) writeResponse(x *exchange, r *reply) error {
 		}
 	}
 	r.response = nil // the lease now covers only frame
-	return c.write(frame, r.lease.Bytes() > 0, x.done == nil)
+	return c.write(frame, r.lease.Bytes())
 }
 
 // encode returns the frame of the response to the request with header h.
@@ -81,16 +81,17 @@ type stallWatch struct {
 	mu       sync.Mutex
 	timer    *time.Timer
 	progress time.Time // when the current chunk began; zero between writes
-	// The connection holds memory of these pools until the write completes.
-	holdsRead, holdsPublish bool
 }
 
-// write writes a frame. checkStall closes the connection if the client does not read it.
-func (c *conn) write(frame []byte, holdsRead, holdsPublish bool) error {
+// write writes a frame, for which leased bytes of read memory are held. checkStall closes the
+// connection if the client does not read it.
+func (c *conn) write(frame []byte, leased int64) error {
 	w := &c.writing
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.holdsRead, w.holdsPublish = holdsRead, holdsPublish
+	c.sending.Hold(leased)
+	defer c.sending.Hold(0)
+	defer c.answering.Hold(0)
 	if w.timer == nil {
 		w.timer = time.AfterFunc(stallCheckInterval, c.checkStall)
 	} else {
@@ -102,6 +103,7 @@ func (c *conn) write(frame []byte, holdsRead, holdsPublish bool) error {
 		w.progress = time.Now()
 		w.mu.Unlock()
 		_, err = c.nc.Write(frame[:n])
+		c.sending.Advance(n)
 		w.mu.Lock()
 		frame = frame[n:]
 	}
@@ -110,27 +112,18 @@ func (c *conn) write(frame []byte, holdsRead, holdsPublish bool) error {
 	return err
 }
 
-// checkStall closes the connection if its write has made no progress for WriteTimeout, or for less
-// while others are waiting for the memory that it holds. The waiters share SlowClientGrace, so that
-// many clients that never read delay the others little longer than one does.
+// checkStall closes the connection if its write has made no progress for WriteTimeout.
 func (c *conn) checkStall() {
-	w, o, limiter := &c.writing, &c.srv.opts, c.srv.broker.Memory()
+	w, o := &c.writing, &c.srv.opts
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.progress.IsZero() {
 		return
 	}
-	waiters := 0
-	if w.holdsRead {
-		waiters = limiter.Waiters(memory.PoolRead)
-	} else if w.holdsPublish && limiter.Contended(memory.PoolPublish) {
-		waiters = 1
-	}
+	c.answering.Hold(c.pipelinedBytes.Load())
 	switch stalled := time.Since(w.progress); {
 	case stalled > o.WriteTimeout:
 		c.cancel(closeErrorf(clients.ReasonTimeout, "the client has not read its response for %s", o.WriteTimeout))
-	case waiters > 0 && stalled > max(o.SlowClientGrace/time.Duration(waiters), stallCheckInterval):
-		c.cancel(closeErrorf(clients.ReasonTimeout, "the client does not read its response while others wait for memory; check the client, or raise limits.memory"))
 	case c.requestCtx.Err() != nil && stalled > o.SlowClientGrace:
 		c.cancel(ErrServerClosed)
 	default:

@@ -62,7 +62,8 @@ func (l *Limiter) makeRoomLocked(node *holder, d demand, evicted *evictions) boo
 		if rival == nil {
 			return false
 		}
-		*evicted = append(*evicted, rival.largestClient(resourceObjects).evictLocked(resourceObjects))
+		victim := rival.largestClient(resourceObjects)
+		*evicted = append(*evicted, victim.evictLocked(victim.largestShareLocked(resourceObjects)))
 	}
 	return true
 }

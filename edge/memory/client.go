@@ -58,6 +58,14 @@ func (c *Client) SetRole(role string) {
 	}
 }
 
+// describeLocked names the client's host, and its role if it has one.
+func (c *Client) describeLocked() string {
+	if c.owner == nil || c.owner.role == "" {
+		return c.host
+	}
+	return fmt.Sprintf("role %q at %s", c.owner.role, c.host)
+}
+
 // Owner returns the owner of what the client creates beyond its connection. It is nil before SetRole.
 func (c *Client) Owner() *Owner {
 	t := &c.limiter.holders
@@ -106,13 +114,17 @@ func (c *Client) addLocked(r resource, n int64) {
 	}
 }
 
-// evictLocked takes the client out of the tree because of its use of r. The caller must call the
-// returned function after it has released the lock.
-func (c *Client) evictLocked(r resource) (notify func()) {
+// largestShareLocked returns the cause for evicting the client as the largest holder of r.
+func (c *Client) largestShareLocked(r resource) error {
 	host, role := c.node.parent, c.node.parent.parent
-	cause := fmt.Errorf("%w: the connection held %d KiB, its host %s %d KiB and its role %q %d KiB, "+
+	return fmt.Errorf("%w: the connection held %d KiB, its host %s %d KiB and its role %q %d KiB, "+
 		"which was the largest share; use fewer objects or raise limits.memory",
 		ErrEvicted, c.node.held[r].bytes>>10, c.host, host.held[r].bytes>>10, role.key.name, role.held[r].bytes>>10)
+}
+
+// evictLocked takes the client out of the tree. The caller must call the returned function after it
+// has released the lock.
+func (c *Client) evictLocked(cause error) (notify func()) {
 	history, evict := &c.limiter.holders.history, c.evict
 	*history = Evictions{Count: history.Count + 1, Last: time.Now(), Cause: cause}
 	c.evicted = true

@@ -8,6 +8,19 @@
 // and the last user of the buffer releases the lease. A caller that finds a pool exhausted
 // waits, which is how backpressure reaches clients.
 //
+// A slow client can hold leases of PoolPublish and PoolRead for long. Its connection declares them
+// as a [Transfer], and these rules keep it from delaying others:
+//
+//   - A large request is for more than a quarter of the pool's capacity. It is granted if it leaves
+//     a quarter free. Otherwise large requests take turns, even above the limit. The broker's own
+//     requests do not wait for slow transfers, and a client's request passes one of them.
+//   - A quarter of the capacity is reserved for other requests, whatever large leases hold. A transfer
+//     may use it only if another role, host or connection holds more than twice as much.
+//   - A tiny request, for up to 1/512 of the limit, passes all others and may use another eighth.
+//   - While slow transfers hold much of the pool, the waiters of smaller holders go first.
+//   - If a request still waits for transfers, the clients below [MinRate] are evicted. If there are
+//     none, slow clients of a role or host that holds more than twice as much are evicted.
+//
 // # Objects
 //
 // Objects live as long as a client wants. Each holds a [Charge] against an [Account], and a caller

@@ -151,6 +151,14 @@ func (h *holder) rival(r resource, n int64) *holder {
 	return nil
 }
 
+// isBelow reports whether ancestor, which may be nil, is h or one of its ancestors.
+func (h *holder) isBelow(ancestor *holder) bool {
+	for h != nil && h != ancestor {
+		h = h.parent
+	}
+	return h != nil
+}
+
 // holderHeap is a binary max-heap of holders, ordered by their use of one resource. Unlike
 // container/heap it does not allocate, which matters on the path of every message.
 type holderHeap []*holder

@@ -31,7 +31,7 @@ func TestPoolSizes(t *testing.T) {
 	}
 	mustAcquire(t, l, 1200).Release()
 	lease := mustAcquire(t, l, 1000)
-	if _, ok := l.TryAcquire(PoolPublish, 201); ok {
+	if _, ok := l.TryAcquire(PoolPublish, 301); ok {
 		t.Error("acquired more than is free")
 	}
 	if _, ok := l.TryAcquire(PoolRead, 1200); !ok {
@@ -49,18 +49,24 @@ func TestPoolSizes(t *testing.T) {
 	(Lease{}).Release()
 }
 
-func TestAcquireLargerThanPool(t *testing.T) {
+// A lease of any size leaves a quarter of the pool to small requests, and those leave an eighth to tiny ones.
+func TestLargerLeasesLeaveReserve(t *testing.T) {
 	l := NewLimiter(5600)
-	lease := mustAcquire(t, l, 5000)
+	mustAcquire(t, l, 5000)
+	for _, step := range []struct {
+		n    int64
+		want bool
+	}{{301, false}, {300, true}, {3, false}, {2, true}} {
+		if _, ok := l.TryAcquire(PoolPublish, step.n); ok != step.want {
+			t.Errorf("TryAcquire(%d) = %v, want %v", step.n, ok, step.want)
+		}
+	}
+	for range 74 {
+		mustAcquire(t, l, 2)
+	}
 	if _, ok := l.TryAcquire(PoolPublish, 1); ok {
-		t.Error("acquired while an oversized lease is held")
+		t.Error("acquired more than the reserve for tiny requests")
 	}
-	lease.Release()
-	small := mustAcquire(t, l, 1)
-	if _, ok := l.TryAcquire(PoolPublish, 5000); ok {
-		t.Error("acquired an oversized lease from a pool in use")
-	}
-	small.Release()
 }
 
 func TestLeaseSplit(t *testing.T) {
@@ -93,24 +99,29 @@ func TestAcquireIsFIFO(t *testing.T) {
 		more := mustAcquire(t, l, 300)
 		held.Join(mustAcquire(t, l, 300))
 		held.Join(more)
+		held.Join(mustAcquire(t, l, 300))
 		wait := func(n int64) chan Lease {
 			got := make(chan Lease, 1)
 			go func() { lease, _ := l.Acquire(t.Context(), PoolPublish, n); got <- lease }()
 			synctest.Wait()
 			return got
 		}
-		first, second := wait(1100), wait(150)
-		if len(first)+len(second) > 0 {
-			t.Fatal("a request was granted although a large one is first and no large lease is held")
+		first, second := wait(300), wait(150)
+		part := held.Split(200)
+		part.Release()
+		if synctest.Wait(); len(first)+len(second) > 0 {
+			t.Fatal("a request was granted although the first one does not fit")
 		}
-		if _, ok := l.TryAcquire(PoolPublish, 1); ok {
+		if _, ok := l.TryAcquire(PoolPublish, 3); ok {
 			t.Fatal("TryAcquire overtook a waiter")
 		}
+		tiny, ok := l.TryAcquire(PoolPublish, 2)
+		if !ok {
+			t.Fatal("a tiny request did not overtake the waiters")
+		}
+		tiny.Release()
 		held.Release()
 		synctest.Wait()
-		if len(first) != 1 || len(second) != 0 || used(l) != 1100 {
-			t.Fatalf("%d first and %d second served, %d used", len(first), len(second), used(l))
-		}
 		(<-first).Release()
 		(<-second).Release()
 		if used(l) != 0 {
@@ -176,8 +187,7 @@ func TestAcquireCanceledWhileGranted(t *testing.T) {
 	}
 }
 
-// Small requests overtake large waiters only while a large lease is held. Large requests keep their
-// order.
+// Small requests overtake large waiters. Large requests keep their order.
 func TestSmallRequestsOvertakeLarge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := NewLimiter(5600)
@@ -207,18 +217,12 @@ func TestSmallRequestsOvertakeLarge(t *testing.T) {
 		if synctest.Wait(); len(fourth) != 1 {
 			t.Fatal("released memory was not granted to the small waiter")
 		}
-		part := held.Split(300)
+		part := held.Split(301)
 		held.Release()
 		if synctest.Wait(); len(first)+len(second) != 0 {
 			t.Fatal("a large request was granted too early")
 		}
 		part.Release()
-		if synctest.Wait(); len(first)+len(second) != 0 {
-			t.Fatal("a large request did not leave a quarter of the pool free")
-		}
-		if _, ok := l.TryAcquire(PoolPublish, 1); ok {
-			t.Fatal("a small request overtook a large one although no large lease is held")
-		}
 		(<-third).Release()
 		if synctest.Wait(); len(first) != 1 || len(second) != 0 {
 			t.Fatalf("%d and %d served, want the first large one", len(first), len(second))
@@ -290,7 +294,7 @@ func TestObjectsBorrowFromPools(t *testing.T) {
 		t.Errorf("%d publishes of 256 KiB fit without objects, want 27", got)
 	}
 	l.objects.Add(l.objects.limit)
-	if got := takeAll(); got != 3 {
-		t.Errorf("%d publishes of 256 KiB fit with objects at their limit, want 3", got)
+	if got := takeAll(); got != 2 {
+		t.Errorf("%d publishes of 256 KiB fit with objects at their limit, want 2, which leave the reserve", got)
 	}
 }

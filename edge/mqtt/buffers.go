@@ -16,13 +16,18 @@ const (
 type bufferBudget struct {
 	limiter *memory.Limiter
 	used    int64
+	large   int64 // the part of used that messages of more than half the limit take
 }
 
 func (b *bufferBudget) limit() int64 { return b.limiter.Capacity(memory.PoolRead) / 2 }
 
+// load returns the use that smaller messages see. Large ones count for at most half of the limit, so
+// that a subscriber who reads one slowly does not delay the others.
+func (b *bufferBudget) load() int64 { return b.used - max(b.large-b.limit()/2, 0) }
+
 // chunk returns how many bytes to read or write at once for one subscriber.
 func (b *bufferBudget) chunk() int {
-	if b.used < b.limit()/4*3 {
+	if b.load() < b.limit()/4*3 {
 		return normalShare
 	}
 	return minShare
@@ -44,13 +49,17 @@ func (b *bufferBudget) fits(buffered int64, m *message) bool {
 	if m.refs == 0 {
 		cost += size
 	}
+	used := b.load()
+	if cost > limit/2 {
+		used = b.used
+	}
 	switch {
 	case buffered == 0: // a message of any size must get through eventually
-		return cost <= minShare && m.refs > 0 || b.used+cost <= limit || b.used <= limit/4
+		return cost <= minShare && m.refs > 0 || used+cost <= limit || used <= limit/4
 	case buffered+size <= normalShare:
-		return b.used+cost <= limit/4*3
+		return used+cost <= limit/4*3
 	}
-	return buffered+size <= burstShare && b.used+cost <= limit/2
+	return buffered+size <= burstShare && used+cost <= limit/2
 }
 
 // retain charges a delivery of m, and returns the size of m.
@@ -59,6 +68,9 @@ func (b *bufferBudget) retain(m *message) int64 {
 	if m.refs++; m.refs == 1 {
 		m.lease = b.limiter.ForceAcquire(memory.PoolRead, size)
 		b.used += size
+		if m.large = size > b.limit()/2; m.large {
+			b.large += size
+		}
 	}
 	b.used += deliveryCost(m)
 	return size
@@ -69,6 +81,9 @@ func (b *bufferBudget) release(m *message) {
 	b.used -= deliveryCost(m)
 	if m.refs--; m.refs == 0 {
 		b.used -= m.lease.Bytes()
+		if m.large {
+			b.large -= m.lease.Bytes()
+		}
 		m.lease.Release()
 	}
 }

@@ -52,7 +52,12 @@ type conn struct {
 	tap    *tap.Conn      // set before serve
 	freed  chan struct{}  // closed when serve returns
 
+	// receiving holds the packet that is arriving, sending the payload that is being written, and
+	// holding the publishes that wait for a log beyond its allowance. They are set by serve.
+	receiving, sending, holding *memory.Transfer
+
 	// Owned by the reader.
+	body    memory.Body
 	reader  *bufio.Reader
 	memory  memory.Charge
 	aliases map[uint16]string // inbound topic aliases
@@ -60,7 +65,6 @@ type conn struct {
 	// Times are durations since the server started.
 	lastRead     atomic.Int64
 	lastProgress atomic.Int64 // when writing messages last began or made progress
-	bodySince    atomic.Int64 // when reading began of a packet that holds a lease, or 0
 	throttled    atomic.Bool  // the server keeps the reader waiting, so the client cannot time out
 
 	// Set before CONNACK, and constant afterwards.
@@ -94,8 +98,10 @@ type conn struct {
 	lastPacketID uint16           // of those that are not derived from a queue index
 	assigned     []*slot          // from shared subscriptions, not sent yet
 
-	writing    bool  // the writer's goroutine exists
-	writeBytes int64 // memory of the write in progress
+	writing    bool     // the writer's goroutine exists
+	writeBytes int64    // memory of the write in progress
+	writeTail  *message // whose payload that write includes, or nil
+	heldBytes  int64    // in holding
 }
 
 func newConn(s *Server, nc net.Conn) *conn {
@@ -126,6 +132,9 @@ func (c *conn) serve(authenticated func()) {
 	c.holder = s.broker.Memory().NewClient(c.host, c.cancel)
 	defer c.holder.Close()
 	defer context.AfterFunc(c.ctx, c.closeIfEvicted)()
+	c.receiving, c.holding = c.holder.NewTransfer(memory.PoolPublish), c.holder.NewTransfer(memory.PoolPublish)
+	c.sending = c.holder.NewTransfer(memory.PoolRead)
+	c.body = memory.Body{From: c.reader, Pause: c.pauseForMemory}
 	err := c.readPackets(authenticated)
 	s.mu.Lock()
 	c.closeLocked(err)
@@ -147,6 +156,7 @@ func (c *conn) closeIfEvicted() {
 		c.srv.mu.Lock()
 		defer c.srv.mu.Unlock()
 		c.closeLocked(packet.Errorf(packet.QuotaExceeded, "%v", cause))
+		_ = c.nc.SetReadDeadline(time.Now()) // the reader must release its memory now
 	}
 }
 
@@ -188,39 +198,36 @@ func (c *conn) readPacket(h packet.Header) error {
 		_, _ = c.reader.Discard(h.Length) // it is buffered
 		return err
 	}
-	body, lease, err := c.readBody(h, int64(h.Length)*decodedPerByte)
+	body, lease, err := c.readBody(h, 0, 0)
 	if err != nil {
 		return err
 	}
+	c.pauseForMemory(true)
+	err = c.srv.broker.Memory().Extend(c.ctx, memory.PoolPublish, &lease, int64(h.Length)*decodedPerByte)
+	c.pauseForMemory(false)
 	defer lease.Release()
+	if err != nil {
+		return net.ErrClosed
+	}
 	return c.handle(h, body)
 }
 
-// readBody waits for a lease of n bytes, and reads the rest of a packet.
-func (c *conn) readBody(h packet.Header, n int64) ([]byte, memory.Lease, error) {
-	limiter := c.srv.broker.Memory()
-	lease, ok := limiter.TryAcquire(memory.PoolPublish, n)
-	if !ok {
-		c.srv.commitLazyAppends() // frees their memory
-		c.throttled.Store(true)
-		var err error
-		lease, err = limiter.Acquire(c.ctx, memory.PoolPublish, n)
+// readBody returns headroom unused bytes and the rest of a packet, with a lease for those and overhead.
+func (c *conn) readBody(h packet.Header, headroom, overhead int) ([]byte, memory.Lease, error) {
+	c.body.Size, c.body.Buffered, c.body.Headroom, c.body.Overhead = h.Length, c.reader.Buffered(), headroom, overhead
+	return c.receiving.Receive(c.ctx, &c.body)
+}
+
+// pauseForMemory marks the beginning and the end of a wait for publish memory.
+func (c *conn) pauseForMemory(paused bool) {
+	if !paused {
 		c.endThrottle()
-		if err != nil {
-			return nil, lease, net.ErrClosed
-		}
+		return
 	}
-	memory.MakeRoom(h.Length)
-	body := make([]byte, h.Length)
-	if c.reader.Buffered() < h.Length {
-		c.bodySince.Store(int64(c.srv.uptime()))
-		defer c.bodySince.Store(0)
+	c.throttled.Store(true)
+	if c.srv.broker.Memory().Contended(memory.PoolPublish) {
+		c.srv.commitLazyAppends() // frees their memory
 	}
-	if _, err := io.ReadFull(c.reader, body); err != nil {
-		lease.Release()
-		return nil, memory.Lease{}, err
-	}
-	return body, lease, nil
 }
 
 // handle handles a packet other than the first CONNECT and PUBLISH.

@@ -28,8 +28,9 @@ const (
 	userPrefix = "mqtt.user."
 )
 
-// buildEntry encodes m as a Pulsar entry.
-func buildEntry(m *message, sequence int64) ([]byte, error) {
+// buildEntry encodes m as a Pulsar entry. buffer is nil or ends with the payload. If it has room for the
+// metadata before that, the entry is built there.
+func buildEntry(m *message, sequence int64, buffer []byte) ([]byte, error) {
 	properties := make([]*pulsarpb.KeyValue, 0, 3+len(m.User))
 	add := func(present bool, key, value string) {
 		if present {
@@ -51,13 +52,22 @@ func buildEntry(m *message, sequence int64) ([]byte, error) {
 		}
 		add(true, p.Key, p.Value)
 	}
-	return wire.Build(&pulsarpb.MessageMetadata{
+	meta := &pulsarpb.MessageMetadata{
 		ProducerName: new(Subscription),
 		SequenceId:   new(uint64(sequence)),
 		PublishTime:  new(uint64(max(m.received.Wall, 0))),
 		PartitionKey: &m.Topic,
 		Properties:   properties,
-	}, m.Payload)
+	}
+	if buffer != nil {
+		head, err := wire.Build(meta, nil)
+		if at := len(buffer) - len(m.Payload) - len(head); err == nil && at >= 0 && at <= 2*entryHeadroom {
+			copy(buffer[at:], head)
+			wire.UpdateChecksum(buffer[at:])
+			return buffer[at:], nil
+		}
+	}
+	return wire.Build(meta, m.Payload)
 }
 
 // fromPulsar converts a message of a log. defaultTopic is the topic name for one without a key, or

@@ -154,8 +154,8 @@ func FuzzSession(f *testing.F) {
 		s.settle()
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if n := len(s.sessions.byClientID) + len(s.groups) + len(s.queues.all) + s.retained.scans + s.connected; n != 0 || s.buffers.used != 0 || s.heldBytes != 0 {
-			t.Fatalf("%d objects, %d buffered bytes and %d held bytes are left", n, s.buffers.used, s.heldBytes)
+		if n := len(s.sessions.byClientID) + len(s.groups) + len(s.queues.all) + s.retained.scans + s.connected; n != 0 || s.buffers.used != 0 || s.logs[0].heldBytes != 0 {
+			t.Fatalf("%d objects, %d buffered bytes and %d held bytes are left", n, s.buffers.used, s.logs[0].heldBytes)
 		}
 	})
 }

@@ -40,6 +40,18 @@ type messageLog struct {
 	// While there is no producer, QoS 1 and 2 publishes are held. Those that the last producer
 	// returned precede those that never reached it.
 	returned, held []*publish
+	heldBytes      int64 // of returned and held
+}
+
+// allowance returns how many bytes the log may hold without leases: an equal part of a sixteenth of
+// the memory.
+func (l *messageLog) allowance() int64 {
+	return l.srv.broker.Memory().Limit() / 16 / int64(len(l.srv.logs))
+}
+
+// isFullLocked reports whether the log holds publishes, and has no room for another size bytes.
+func (l *messageLog) isFullLocked(size int64) bool {
+	return l.heldBytes > 0 && l.heldBytes+size > l.allowance()
 }
 
 // publish is a message from its admission until it is both stored and routed.
@@ -48,13 +60,15 @@ type publish struct {
 	origin origin
 	size   int64
 	lease  memory.Lease
+	buffer []byte // ends with the payload, and may be overwritten before it; nil once it is
 
 	// For a message from a client.
 	session  *session
 	conn     *conn // the connection to answer
 	qos      byte
 	packetID uint16
-	repeats  int // retransmissions that arrived before the answer
+	denied   bool // before its payload was read, which is therefore incomplete
+	repeats  int  // retransmissions that arrived before the answer
 
 	position edge.Position // set once it is stored
 	answered bool          // reason is final
@@ -122,7 +136,8 @@ func (l *messageLog) submitLocked(p *publish) {
 
 // newEntry encodes p with the next sequence ID.
 func (l *messageLog) newEntry(p *publish) (edge.Message, error) {
-	data, err := buildEntry(p.msg, l.sequence+1)
+	data, err := buildEntry(p.msg, l.sequence+1, p.buffer)
+	p.buffer = nil
 	if err != nil {
 		return edge.Message{}, err
 	}
@@ -180,11 +195,19 @@ func (l *messageLog) postponeLocked(p *publish, list *[]*publish) {
 	case l.refusal != nil:
 		l.failLocked(p, refusalReason(l.refusal), l.refusal)
 	default:
-		p.lease.Release() // the pool is needed for QoS 0
-		p.lease = memory.Lease{}
-		l.srv.heldBytes += p.size
+		// Beyond the allowance the connection keeps the lease, and is evicted if others need it.
+		if l.heldBytes += p.size; l.heldBytes <= l.allowance() {
+			p.lease.Release()
+			p.lease = memory.Lease{}
+		}
+		p.conn.addHeldLocked(p.lease.Bytes())
 		*list = append(*list, p)
 	}
+}
+
+func (c *conn) addHeldLocked(n int64) {
+	c.heldBytes += n
+	c.holding.Hold(c.heldBytes)
 }
 
 // failLocked gives up storing p. A will or a QoS 0 message is delivered all the same.
@@ -233,7 +256,8 @@ func (l *messageLog) releaseHeldLocked(take func(*publish) bool, do func(*publis
 		})
 	}
 	for _, p := range taken {
-		l.srv.heldBytes -= p.size
+		l.heldBytes -= p.size
+		p.conn.addHeldLocked(-p.lease.Bytes())
 		do(p)
 		p.settleLocked()
 	}
@@ -364,7 +388,9 @@ func (l *messageLog) addProducer(t *topic.Topic) error {
 			l.failLocked(p, refusalReason(err), err)
 			return
 		}
-		p.lease = s.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
+		if p.lease.Bytes() == 0 {
+			p.lease = s.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
+		}
 		l.submitLocked(p)
 	})
 	return nil

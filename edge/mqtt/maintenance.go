@@ -20,10 +20,9 @@ const (
 	retainedCheckpointInterval = time.Minute
 	maxCheckpointBytes         = 1 << 20
 
-	// While others wait for memory, a client is disconnected if it holds some and transfers nothing for
-	// stallTimeout, or takes longer than packetTimeout to send a packet.
-	stallTimeout  = 5 * time.Second
-	packetTimeout = 30 * time.Second
+	// While others wait for the buffer budget, a subscriber is disconnected if it holds some and reads
+	// nothing for stallTimeout.
+	stallTimeout = 5 * time.Second
 )
 
 func (s *Server) maintenanceLoop() {
@@ -61,7 +60,7 @@ func (s *Server) maintain(updateSystemTopics bool) {
 	s.mu.Lock()
 	s.accessEpoch++
 	s.queues.maintainLocked(store)
-	readsWait, publishesWait := s.loader.starved || limiter.Contended(memory.PoolRead), limiter.Contended(memory.PoolPublish)
+	readsWait := s.loader.starved || limiter.Contended(memory.PoolRead)
 	s.loader.starved = false
 	s.loader.resumeLocked()
 	for c := range s.conns {
@@ -72,7 +71,8 @@ func (s *Server) maintain(updateSystemTopics bool) {
 			authenticated = append(authenticated, c)
 		}
 		c.abandonStaleLocked()
-		if c.isStuckWriting() && readsWait || publishesWait && c.isStuckReading() {
+		c.declareTailLocked()
+		if c.isStuckWriting() && readsWait {
 			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "the client is too slow, and others need its memory"))
 		}
 	}
@@ -108,12 +108,6 @@ func (c *conn) isStuckWriting() bool {
 		c.lastProgress.Store(int64(c.srv.uptime()))
 	}
 	return c.srv.uptime()-time.Duration(c.lastProgress.Load()) > stallTimeout
-}
-
-// isStuckReading reports whether the connection holds a lease for a packet that does not arrive.
-func (c *conn) isStuckReading() bool {
-	since := time.Duration(c.bodySince.Load())
-	return since != 0 && (c.silence() > stallTimeout || c.srv.uptime()-since > packetTimeout)
 }
 
 // noteRoutedLocked requests a checkpoint once enough bytes would be replayed. They also count toward

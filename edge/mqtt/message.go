@@ -20,6 +20,7 @@ type message struct {
 	record []byte       // cached result of encode
 	refs   int          // deliveries that are charged to the buffer budget
 	lease  memory.Lease // held while refs > 0
+	large  bool         // counted in bufferBudget.large
 }
 
 // messageBytes and userPropertyBytes are the memory of a message and a user property without

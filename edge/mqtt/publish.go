@@ -20,25 +20,47 @@ const (
 	aliasBytes = 48
 	// maxRepeats limits the retransmissions of an unanswered publish that get an answer of their own.
 	maxRepeats = 16
+	// A PUBLISH of more than largePublish bytes is read behind entryHeadroom bytes, so that it can
+	// become an entry without a copy.
+	largePublish, entryHeadroom = 32 << 10, 1 << 10
 )
 
 // readPublish reads and handles the PUBLISH that begins with h.
 func (c *conn) readPublish(h packet.Header) error {
 	s, sess, size := c.srv, c.session, int64(h.Length)+publishBytes
+	start, err := c.reader.Peek(min(h.Length, readBufferSize))
+	if err != nil {
+		return err
+	}
+	var denied bool
 	s.mu.Lock()
 	open := c.throttleLocked(func() bool {
-		return (sess.admitted == 0 || sess.admitted < maxInflight && sess.admittedBytes+size <= maxAdmittedBytes) && len(c.answers) <= maxInflight &&
-			(h.QoS() == 0 || s.heldBytes == 0 || s.heldBytes+size <= s.broker.Memory().Limit()/16) && !s.closing
+		var logIsFull bool
+		denied, logIsFull = c.previewLocked(h, start, size)
+		sessionHasRoom := sess.admitted == 0 || sess.admitted < maxInflight && sess.admittedBytes+size <= maxAdmittedBytes
+		return sessionHasRoom && len(c.answers) <= maxInflight && !s.closing && !logIsFull
 	})
 	s.mu.Unlock()
 	if !open {
 		return net.ErrClosed
 	}
-	body, lease, err := c.readBody(h, size+int64(h.Length)) // the entry is a second copy
+	p := &publish{session: sess, conn: c, denied: denied}
+	var body []byte
+	var lease memory.Lease
+	defer func() { lease.Release() }()
+	switch {
+	case denied: // only the start is needed for the answer
+		body = slices.Clone(start)
+		_, err = c.reader.Discard(h.Length)
+	case h.Length > largePublish:
+		p.buffer, lease, err = c.readBody(h, entryHeadroom, publishBytes)
+		body = p.buffer[min(entryHeadroom, len(p.buffer)):]
+	default:
+		body, lease, err = c.readBody(h, 0, publishBytes)
+	}
 	if err != nil {
 		return err
 	}
-	defer func() { lease.Release() }()
 	c.tracePacket(tap.KindClient, h, body, nil)
 	in, err := packet.ParsePublish(c.version, h, body)
 	if err == nil {
@@ -47,10 +69,28 @@ func (c *conn) readPublish(h packet.Header) error {
 	if err != nil {
 		return err
 	}
-	m := &message{Message: in.Message, sender: sess.clientID, owner: c.owner, received: s.broker.Clock().Now()}
-	return c.apply(nil, func() {
-		c.publishLocked(&publish{msg: m, size: m.size() + publishBytes - messageBytes, session: sess, conn: c, qos: m.QoS, packetID: in.ID}, in.Dup, in.Alias, &lease)
-	})
+	p.msg = &message{Message: in.Message, sender: sess.clientID, owner: c.owner, received: s.broker.Clock().Now()}
+	p.size, p.qos, p.packetID = p.msg.size()+publishBytes-messageBytes, in.QoS, in.ID
+	return c.apply(nil, func() { c.publishLocked(p, in.Dup, in.Alias, &lease) })
+}
+
+// previewLocked judges a PUBLISH of size bytes by the start of its body, before it takes memory. It
+// reports whether the client may not publish it, and whether it must stay unread because its log can
+// neither store nor hold it. Both are false if start does not reveal the topic name.
+func (c *conn) previewLocked(h packet.Header, start []byte, size int64) (denied, logIsFull bool) {
+	isFull := func(l *messageLog) bool { return h.QoS() > 0 && l.isFullLocked(size) }
+	if len(start) == h.Length && !slices.ContainsFunc(c.srv.logs, isFull) {
+		return false, false
+	}
+	in, err := packet.ParsePublish(c.version, h, start)
+	if err != nil || c.resolveAlias(&in) != nil {
+		return false, false
+	}
+	l, _ := c.srv.logFor(in.Topic)
+	if in.Topic == deniedAlias || !c.session.mayWriteLocked(l, in.Topic) {
+		return true, false
+	}
+	return false, isFull(l)
 }
 
 // deniedAlias is the topic name of an alias that was set by a PUBLISH without permission. No real name
@@ -103,7 +143,7 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 	s.counters.Received[m.QoS]++
 	c.listing.countPublish(m.Topic)
 	l, storeQoS0 := s.logFor(m.Topic)
-	allowed := m.Topic != deniedAlias && sess.mayWriteLocked(l, m.Topic)
+	allowed := !p.denied && m.Topic != deniedAlias && sess.mayWriteLocked(l, m.Topic)
 	if !c.setAliasLocked(alias, m.Topic, allowed) || m.QoS > 0 && !c.expectAnswerLocked(p, dup) {
 		return
 	}
@@ -238,7 +278,7 @@ func (p *publish) settleLocked() {
 	}
 	if !p.storing {
 		p.lease.Release()
-		p.lease, p.msg = memory.Lease{}, nil
+		p.lease, p.msg, p.buffer = memory.Lease{}, nil, nil
 	}
 }
 

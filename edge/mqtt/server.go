@@ -80,7 +80,6 @@ type Server struct {
 
 	acl         *acl.List
 	accessEpoch uint64
-	heldBytes   int64           // of the publishes that all logs hold
 	inflight    int64           // messages in flight on all connections
 	routedBytes int64           // since the last checkpoint
 	routings    uint64          // numbers the calls of routeLocked

@@ -78,6 +78,8 @@ func (c *conn) flushLocked(batch *writeBatch) bool {
 	if batch.tail != nil {
 		payload = batch.tail.Payload
 		c.writeBytes += int64(len(payload))
+		c.writeTail = batch.tail
+		c.declareTailLocked()
 	}
 	if c.closed {
 		_ = c.nc.SetWriteDeadline(time.Now().Add(longLinger)) // the write reports a closed socket
@@ -93,7 +95,8 @@ func (c *conn) flushLocked(batch *writeBatch) bool {
 	s.buffers.used -= int64(cap(batch.buf))
 	if batch.tail != nil {
 		s.buffers.release(batch.tail)
-		batch.tail = nil
+		batch.tail, c.writeTail = nil, nil
+		c.sending.Hold(0)
 	}
 	if len(s.loader.blocked) > 0 && s.loader.starved && s.buffers.used <= s.buffers.limit()/4 {
 		s.loader.starved = false
@@ -104,6 +107,13 @@ func (c *conn) flushLocked(batch *writeBatch) bool {
 		c.timer.Reset(lingerTimeout) // the reader may still find a DISCONNECT
 	}
 	return err == nil
+}
+
+// declareTailLocked declares the connection's part of the message whose payload it is writing.
+func (c *conn) declareTailLocked() {
+	if m := c.writeTail; m != nil {
+		c.sending.Hold(m.lease.Bytes() / int64(m.refs))
+	}
 }
 
 func (c *conn) write(b []byte) error {
@@ -118,6 +128,7 @@ func (c *conn) write(b []byte) error {
 		}
 		if b = b[n:]; len(b) > 0 {
 			c.lastProgress.Store(int64(c.srv.uptime()))
+			c.sending.Advance(n)
 		}
 	}
 	return nil

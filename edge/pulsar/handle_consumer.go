@@ -70,7 +70,7 @@ func (c *consumer) Deliver(d edge.Delivery) {
 }
 
 // Flush wakes the writer goroutine.
-func (c *consumer) Flush() { c.s.out.wake() }
+func (c *consumer) Flush() { c.s.out.flush() }
 
 // ActiveChanged notifies the client of a Failover consumer's new state.
 func (c *consumer) ActiveChanged(active bool) {

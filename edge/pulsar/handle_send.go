@@ -97,18 +97,13 @@ func (h *producerHandler) awaitStore() error {
 	return nil
 }
 
-// readEntry reads the entry of a SEND. On error, the lease is released when the session ends.
+// readEntry reads the entry of a SEND.
 func (h *producerHandler) readEntry(size int) (m edge.Message, buf *entryBuffer, err error) {
-	if err := h.s.reader.acquireFrameMemory(size + entryOverhead); err != nil {
-		return m, nil, err
-	}
-	buf = h.s.srv.entryBuffers.get(size)
-	m.Data = buf.data
-	if err := h.s.reader.fill(m.Data); err != nil {
-		return m, nil, err
-	}
-	m.Lease, h.s.reader.lease = h.s.reader.lease, memory.Lease{}
-	return m, buf, nil
+	r := &h.s.reader
+	m.Data, err = r.receive(size, entryOverhead)
+	m.Lease, r.lease = r.lease, memory.Lease{}
+	buf, r.entry = r.entry, nil
+	return m, buf, err
 }
 
 // readSend reads the SEND command. The result is valid until the next frame.

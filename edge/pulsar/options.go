@@ -27,9 +27,6 @@ type Options struct {
 	// FrameTimeout limits a pause in the middle of an incoming frame, which holds memory. The whole
 	// frame may take FrameTimeout plus one second per 64 KiB.
 	FrameTimeout time.Duration
-	// SlowClientGrace is how long a client may hold memory for a frame while others are waiting for
-	// memory. After that it must transfer at least 64 KiB per second.
-	SlowClientGrace time.Duration
 	// StallTimeout is how long a write may make no progress before the queued entries are returned
 	// to their subscriptions for later delivery.
 	StallTimeout time.Duration
@@ -81,7 +78,6 @@ func DefaultOptions() Options {
 		KeepAlive:          30 * time.Second,
 		HandshakeTimeout:   30 * time.Second,
 		FrameTimeout:       10 * time.Second,
-		SlowClientGrace:    2 * time.Second,
 		StallTimeout:       time.Second,
 		WriteTimeout:       30 * time.Second,
 		LivenessTimeout:    5 * time.Second,
@@ -118,9 +114,6 @@ const (
 	maxProducerMetadata = 64 << 10
 	// entryOverhead is the memory that an entry needs in addition to its data.
 	entryOverhead = 512
-	// minRate is the lowest transfer rate allowed within a frame, in bytes per second. For outgoing
-	// frames it applies only while others are waiting for memory.
-	minRate = 64 << 10
 	// latestProtocol is the highest supported protocol version.
 	latestProtocol = 21
 	// closedIDRetention is how long IDs closed by the broker are remembered, so that commands

@@ -25,8 +25,13 @@ type outbox struct {
 	limit  int64 // maximum bytes of queued entries
 	wakeup chan struct{}
 	free   atomic.Int64 // unused part of limit, minus pausedBias while stalled or closed
+	// sending holds the read memory that is queued or being written. withheld is the part of limit
+	// that exceeds its window.
+	sending  *memory.Transfer
+	withheld atomic.Int64
 
 	mu        sync.Mutex
+	leased    int64 // bytes of the leases of queued and unfinished control frames
 	control   controlFrames
 	queue     deliveryQueue
 	notifiers []notifier  // producers and consumers with pending notifications
@@ -48,8 +53,8 @@ type notifier interface {
 // pausedBias is subtracted from outbox.free to stop deliveries without losing the count.
 const pausedBias = int64(1) << 40
 
-func newOutbox(srv *Server, conn net.Conn, s *replySlots) *outbox {
-	o := &outbox{conn: conn, slots: s, limit: srv.deliveryBytes, wakeup: make(chan struct{}, 1)}
+func newOutbox(srv *Server, conn net.Conn, s *replySlots, sending *memory.Transfer) *outbox {
+	o := &outbox{conn: conn, slots: s, sending: sending, limit: srv.deliveryBytes, wakeup: make(chan struct{}, 1)}
 	o.control.pool = srv.writeBuffers
 	o.queue.chunks = &srv.queueChunks
 	o.free.Store(o.limit)
@@ -60,6 +65,32 @@ func (o *outbox) wake() {
 	select {
 	case o.wakeup <- struct{}{}:
 	default:
+	}
+}
+
+// flush wakes the writer for the entries that deliver has queued.
+func (o *outbox) flush() {
+	o.mu.Lock()
+	o.updateTransferLocked()
+	o.mu.Unlock()
+	o.wake()
+}
+
+// updateTransferLocked declares how much read memory waits for the client.
+func (o *outbox) updateTransferLocked() {
+	held := (o.limit-o.free.Load())%pausedBias + o.leased
+	if o.closed {
+		held = 0
+	}
+	o.withheld.Store(max(o.limit-o.sending.Hold(held), 0))
+}
+
+// joinLeaseLocked keeps lease until the queued control frames are written.
+func (o *outbox) joinLeaseLocked(lease memory.Lease) {
+	if lease.Bytes() > 0 {
+		o.leased += lease.Bytes()
+		o.control.lease.Join(lease)
+		o.updateTransferLocked()
 	}
 }
 
@@ -100,7 +131,7 @@ func (o *outbox) tryReply(build func() proto.Message, lease memory.Lease) (built
 	}
 	o.addLocked(encode(response))
 	o.control.responses++
-	o.control.lease.Join(lease)
+	o.joinLeaseLocked(lease)
 	return true, true
 }
 
@@ -117,7 +148,7 @@ func (o *outbox) notifyLarge(m proto.Message, lease memory.Lease) {
 	closed := o.closed
 	if !closed {
 		o.addLocked(encode(m))
-		o.control.lease.Join(lease)
+		o.joinLeaseLocked(lease)
 	}
 	o.mu.Unlock()
 	if closed {
@@ -214,12 +245,12 @@ func (o *outbox) deliver(c *consumer, d edge.Delivery) {
 // writableBytes returns how many bytes of entries may be queued. If that is zero, c is woken when
 // space becomes available.
 func (o *outbox) writableBytes(c *consumer) int {
-	if free := o.free.Load(); free > 0 {
+	if free := o.free.Load() - o.withheld.Load(); free > 0 {
 		return int(free)
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	free := o.free.Load()
+	free := o.free.Load() - o.withheld.Load()
 	if free <= 0 && !o.closed && !c.blocked {
 		c.blocked = true
 		o.blocked = append(o.blocked, c)
@@ -227,10 +258,10 @@ func (o *outbox) writableBytes(c *consumer) int {
 	return int(max(free, 0))
 }
 
-// takeUnblockedLocked returns the consumers to wake. It waits until half of the limit is free, so
+// takeUnblockedLocked returns the consumers to wake. It waits until half of the window is free, so
 // that their next read is reasonably large.
 func (o *outbox) takeUnblockedLocked() []*consumer {
-	if len(o.blocked) == 0 || o.free.Load() < o.limit/2 {
+	if len(o.blocked) == 0 || o.free.Load() < (o.limit+o.withheld.Load())/2 {
 		return nil
 	}
 	list := o.blocked
@@ -264,6 +295,7 @@ func (o *outbox) close() {
 		leases = append(leases, o.queue.pop().d.Lease)
 	}
 	o.notifiers, o.blocked = nil, nil
+	o.updateTransferLocked()
 	o.mu.Unlock()
 	o.slots.written(batch.responses, len(batch.buf))
 	batch.lease.Release()

@@ -25,14 +25,17 @@ type frameReader struct {
 	paused  atomic.Bool  // set during pause; read by other goroutines
 	lease   memory.Lease // memory for the current frame
 	scratch [512]byte    // holds the current command if it is small
+
+	receiving *memory.Transfer
+	body      memory.Body  // what is being received
+	entry     *entryBuffer // from allocEntry
 }
 
 func (r *frameReader) init(s *session) {
 	r.s = s
-	r.src = connReader{
-		conn: s.conn, idleTimeout: s.srv.opts.FrameTimeout, grace: s.srv.opts.SlowClientGrace,
-		contended: func() bool { return s.srv.broker.Memory().Contended(memory.PoolPublish) },
-	}
+	r.src = connReader{conn: s.conn, idleTimeout: s.srv.opts.FrameTimeout}
+	r.receiving = s.holder.NewTransfer(memory.PoolPublish)
+	r.body = memory.Body{From: r, Pause: r.pauseForMemory, Alloc: r.allocEntry}
 	r.in = wire.NewReader(&r.src, maxPreAuthFrame)
 	r.in.SetBufferPool(s.srv.readBuffers)
 }
@@ -145,11 +148,14 @@ func (r *frameReader) readCommand(size int) ([]byte, error) {
 	case r.s.stage.Load() != stageServing:
 		return r.readPreAuth(size)
 	}
-	if err := r.acquireFrameMemory(commandBytes(size)); err != nil {
+	cmd, err := r.receive(size, 0)
+	r.entry = nil // a command's buffer is not recycled
+	if err != nil {
 		return nil, err
 	}
-	buf := make([]byte, size)
-	return buf, r.fill(buf)
+	return cmd, r.pause(func() error {
+		return r.s.srv.broker.Memory().Extend(r.s.ctx, memory.PoolPublish, &r.lease, int64(commandBytes(size)))
+	})
 }
 
 // smallPreAuthCommand is the size in bytes up to which an unauthenticated client's command is not
@@ -182,24 +188,42 @@ func (r *frameReader) fill(buf []byte) error {
 	if r.s.stage.Load() != stageServing {
 		return r.in.ReadBody(buf)
 	}
-	r.src.beginFrame(r.s.srv.opts.FrameTimeout + time.Duration(len(buf))*time.Second/minRate)
+	r.src.beginFrame(r.s.srv.opts.FrameTimeout + transferTime(len(buf)))
 	defer r.src.endFrame()
 	return r.in.ReadBody(buf)
 }
 
-// acquireFrameMemory leases n bytes of publish memory for the current frame. Reading pauses until
-// they are available, which applies backpressure to the client.
-func (r *frameReader) acquireFrameMemory(n int) error {
-	limiter := r.s.srv.broker.Memory()
-	lease, ok := limiter.TryAcquire(memory.PoolPublish, int64(n))
-	if ok {
-		r.lease = lease
-		return nil
+// transferTime returns how long n bytes take at memory.MinRate.
+func transferTime(n int) time.Duration { return time.Duration(n) * time.Second / memory.MinRate }
+
+// receive reads size bytes of the current frame into r.entry, and sets r.lease to that many bytes of
+// publish memory plus overhead. Reading pauses until they are available, which applies backpressure.
+func (r *frameReader) receive(size, overhead int) (data []byte, err error) {
+	r.body.Size, r.body.Overhead, r.body.Buffered = size, overhead, r.in.Buffered()
+	r.src.beginFrame(r.s.srv.opts.FrameTimeout + transferTime(size))
+	defer r.src.endFrame()
+	data, r.lease, err = r.receiving.Receive(r.s.ctx, &r.body)
+	return data, err
+}
+
+// Read fills p from the current frame, for receive.
+func (r *frameReader) Read(p []byte) (int, error) {
+	if err := r.in.ReadBody(p); err != nil {
+		return 0, err
 	}
-	return r.pause(func() (err error) {
-		r.lease, err = limiter.Acquire(r.s.ctx, memory.PoolPublish, int64(n))
-		return err
-	})
+	return len(p), nil
+}
+
+func (r *frameReader) allocEntry(size int) []byte {
+	r.entry = r.s.srv.entryBuffers.get(size)
+	return r.entry.data
+}
+
+// pauseForMemory is like pause within a frame. The wait does not count against the client.
+func (r *frameReader) pauseForMemory(paused bool) {
+	r.s.producerCmds.received = receiveTime{}
+	r.paused.Store(paused)
+	r.src.beginFrame(r.src.limit)
 }
 
 // acquireReplyMemory leases n bytes of read memory for a large response. Reading pauses until they
@@ -259,17 +283,12 @@ type connReader struct {
 	reads atomic.Uint64 // number of reads that returned data
 	probe atomic.Pointer[livenessProbe]
 
-	contended func() bool // reports whether others are waiting for publish memory
-
 	// Used only by the reader goroutine.
 	idleTimeout time.Duration // longest pause within a frame
-	grace       time.Duration // Options.SlowClientGrace
 	limit       time.Duration // time allowed for the rest of the frame; 0 between frames
 	frameStart  time.Time     // first socket read for this frame; zero until then
 	lastData    time.Time     // last time data arrived
-	newBytes    int           // bytes since the last call of updateDeadline
-	windowStart time.Time     // start of the current rate measurement
-	windowBytes int           // bytes since windowStart
+	hasNewData  bool          // since the last call of updateDeadline
 	deadline    time.Time     // read deadline set on conn
 
 	mu      sync.Mutex // serializes changes of the read deadline
@@ -287,7 +306,7 @@ func (r *connReader) Read(p []byte) (int, error) {
 		}
 		n, err := r.conn.Read(p)
 		if n > 0 {
-			r.newBytes += n
+			r.hasNewData = true
 			r.noteRead()
 			return n, nil
 		}
@@ -307,51 +326,27 @@ func (r *connReader) Read(p []byte) (int, error) {
 }
 
 // updateDeadline sets the deadline for the next read within a frame. It returns false if the frame
-// has timed out: no data for idleTimeout, the total limit exceeded, or less than minRate for grace
-// while memory is contended. An existing deadline at least grace/2 away is kept, which saves a call
-// for most reads; it stays set after the frame.
+// has timed out: no data for idleTimeout, or the total limit exceeded. An existing deadline at least
+// idleTimeout/2 away is kept, which saves a call for most reads; it stays set after the frame.
 func (r *connReader) updateDeadline() bool {
 	now := time.Now()
 	if r.frameStart.IsZero() {
-		r.frameStart, r.lastData, r.windowStart, r.newBytes, r.windowBytes = now, now, now, 0, 0
+		r.frameStart, r.lastData = now, now
 	}
-	if r.newBytes > 0 {
-		r.lastData = now
+	if r.hasNewData {
+		r.lastData, r.hasNewData = now, false
 	}
-	r.windowBytes += r.newBytes
-	r.newBytes = 0
 	end := r.frameStart.Add(r.limit)
 	if idle := r.lastData.Add(r.idleTimeout); idle.Before(end) {
 		end = idle
 	}
-	if !now.Before(end) || r.tooSlowForContention(now) {
+	if !now.Before(end) {
 		return false
 	}
-	next := now.Add(r.grace)
-	if next.After(end) {
-		next = end
-	}
-	if r.deadline.Sub(now) < r.grace/2 || r.deadline.After(end) {
-		r.setDeadline(next)
+	if r.deadline.Sub(now) < r.idleTimeout/2 || r.deadline.After(end) {
+		r.setDeadline(end)
 	}
 	return true
-}
-
-// tooSlowForContention measures the rate once per grace period, and reports whether it is below
-// minRate while others are waiting for memory.
-func (r *connReader) tooSlowForContention(now time.Time) bool {
-	elapsed := now.Sub(r.windowStart)
-	if elapsed < r.grace {
-		return false
-	}
-	slow := belowMinRate(r.windowBytes, elapsed)
-	r.windowStart, r.windowBytes = now, 0
-	return slow && r.contended()
-}
-
-// belowMinRate reports whether transferring bytes in elapsed is slower than minRate.
-func belowMinRate(bytes int, elapsed time.Duration) bool {
-	return time.Duration(bytes)*time.Second/minRate < elapsed
 }
 
 // beginFrame limits the total time of the reads until endFrame.

@@ -73,7 +73,7 @@ func newSession(srv *Server, conn net.Conn) *session {
 	s.tls, _ = conn.(*tls.Conn)
 	s.ctx, s.cancel = context.WithCancelCause(srv.ctx)
 	s.holder = srv.broker.Memory().NewClient(remoteHost(conn), s.cancel)
-	s.out = newOutbox(srv, conn, s.slots)
+	s.out = newOutbox(srv, conn, s.slots, s.holder.NewTransfer(memory.PoolRead))
 	s.reader.init(s)
 	s.producerCmds = producerHandler{s: s, producers: registry[*producer]{limit: srv.opts.Producers}}
 	s.consumerCmds = consumerHandler{s: s, consumers: registry[*consumer]{limit: srv.opts.Consumers}}
@@ -143,6 +143,9 @@ func (s *session) closeAll() {
 	s.producerCmds.producers.clear()
 }
 
+// MemoryClient implements edge.BufferingPeer.
+func (s *session) MemoryClient() *memory.Client { return s.holder }
+
 // fail ends the session. Only the first reason is kept.
 func (s *session) fail(err error) { s.cancel(err) }
 
@@ -160,7 +163,7 @@ func (s *session) logClose(err error) {
 		s.reportConnection(clients.ReasonProtocol, "connection closed: malformed data", err)
 	case errors.Is(err, errReadTimeout):
 		s.reportConnection(clients.ReasonTimeout, "connection closed: "+errReadTimeout.Error(), nil)
-	case errors.Is(err, errWriteTimeout), errors.Is(err, errKeepaliveTimeout), errors.Is(err, errSlowReader):
+	case errors.Is(err, errWriteTimeout), errors.Is(err, errKeepaliveTimeout):
 		s.reportConnection(clients.ReasonTimeout, "connection closed: "+err.Error(), nil)
 	case errors.Is(err, memory.ErrEvicted):
 		s.reportConnection(clients.ReasonLimit, "connection closed: its memory was needed", err)

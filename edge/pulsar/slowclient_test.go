@@ -201,15 +201,17 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 			return c
 		}
 		var slow []*client
-		for i := range 6 {
+		for i := range 4 {
 			slow = append(slow, trickle(i))
 		}
 		time.Sleep(2 * maxContentionDelay)
 		synctest.Wait()
-		if n := f.server.Sessions(); n != 7 {
+		if n := f.server.Sessions(); n != 5 {
 			t.Fatalf("%d sessions are left, but none should be closed without contention", n)
 		}
-		slow = append(slow, trickle(6)) // exhausts the memory
+		for i := range 10 { // they exhaust the memory
+			slow = append(slow, trickle(5+2*i))
+		}
 		synctest.Wait()
 		start := time.Now()
 		other.publish(1, 0, "m")
@@ -217,6 +219,7 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 		if elapsed := time.Since(start); elapsed > maxContentionDelay {
 			t.Errorf("others waited for %v", elapsed)
 		}
+		time.Sleep(maxContentionDelay)
 		for _, c := range slow {
 			c.Close()
 		}
@@ -225,7 +228,7 @@ func TestSlowSendersAreClosedUnderContention(t *testing.T) {
 		if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 			t.Errorf("%d bytes are held", used)
 		}
-		if lines := f.log.matching("read timed out"); len(lines) == 0 {
+		if lines := f.log.matching("of message buffers"); len(lines) == 0 {
 			t.Error("nothing was logged")
 		}
 	})
@@ -242,7 +245,7 @@ func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 				return c
 			}
 			all := []*client{first}
-			for i := range 5 {
+			for i := range 3 {
 				all = append(all, consume("slow", i))
 			}
 			for i, c := range all {
@@ -265,7 +268,7 @@ func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 			if n := f.server.Sessions(); n != len(all) {
 				t.Fatalf("%d sessions are left, but none should be closed without contention", n)
 			}
-			all = append(all, consume("slow", 5)) // exhausts the memory
+			all = append(all, consume("slow", 3), consume("slow", 4), consume("slow", 5)) // they exhaust the memory
 			synctest.Wait()
 			p := dial().withProducer("other")
 			other := dial().withConsumer("other", "s", exclusive, 1)
@@ -277,7 +280,7 @@ func TestSlowReadersAreClosedUnderContention(t *testing.T) {
 				t.Errorf("others waited for %v", elapsed)
 			}
 			time.Sleep(maxContentionDelay)
-			if lines := f.log.matching("reads too slowly"); len(lines) == 0 {
+			if lines := f.log.matching("of message buffers"); len(lines) == 0 {
 				t.Error("no slow reader was disconnected")
 			}
 			for _, c := range append(all, p, other) {

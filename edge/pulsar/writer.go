@@ -16,38 +16,31 @@ import (
 
 // writer writes a session's outbox to its connection. It is used only by the writer goroutine.
 type writer struct {
-	s         *session
-	out       *outbox
-	timeouts  writeTimeouts
-	contended func() bool // reports whether others are waiting for read memory
-	batches   *sync.Pool
-	deadline  time.Time // write deadline set on the connection
+	s        *session
+	out      *outbox
+	timeouts writeTimeouts
+	batches  *sync.Pool
+	deadline time.Time // write deadline set on the connection
 }
 
 // writeTimeouts limits how long a write may make no progress.
 type writeTimeouts struct {
 	stall     time.Duration // until queued entries are returned
-	grace     time.Duration // until minRate applies while memory is contended
 	close     time.Duration // until the connection is closed
 	resumable bool          // a timed-out write can be continued; false for TLS
 }
 
-// Errors that end the session of a slow client.
-var (
-	errWriteTimeout = errors.New("client is not reading")
-	errSlowReader   = errors.New("client reads too slowly while others are waiting for memory")
-)
+// errWriteTimeout ends the session of a client that does not read.
+var errWriteTimeout = errors.New("client is not reading")
 
-// smallBatchBytes is the batch size up to which minRate does not apply. One page per connection
-// fits in the read memory pool.
-const smallBatchBytes = 4 << 10
+// maxWrite is the unit in which the progress of a batch is observed, in bytes.
+const maxWrite = 64 << 10
 
 func newWriter(s *session) *writer {
 	o := s.srv.opts
 	return &writer{
 		s: s, out: s.out, batches: &s.srv.batches,
-		timeouts:  writeTimeouts{stall: o.StallTimeout, grace: o.SlowClientGrace, close: o.WriteTimeout, resumable: s.tls == nil},
-		contended: func() bool { return s.srv.broker.Memory().Contended(memory.PoolRead) },
+		timeouts: writeTimeouts{stall: o.StallTimeout, close: o.WriteTimeout, resumable: s.tls == nil},
 	}
 }
 
@@ -125,22 +118,30 @@ func (w *writer) loadLocked(b *writeBatch) (dropped []memory.Lease) {
 		b.add(it)
 	}
 	o.free.Add(freed)
+	if freed > 0 {
+		o.updateTransferLocked()
+	}
 	return dropped
 }
 
 // write writes b. If the client stops reading, unstarted frames are removed from b after
 // StallTimeout, and write fails after WriteTimeout.
 func (w *writer) write(b *writeBatch) error {
-	var start, lastProgress time.Time
+	var lastProgress time.Time
 	for {
 		attempt := w.updateDeadline()
 		if lastProgress.IsZero() {
-			start, lastProgress = attempt, attempt
+			lastProgress = attempt
 		}
 		n, err := w.writeOnce(b)
 		b.written += n
-		if err == nil {
+		w.out.sending.Advance(n)
+		if err == nil && b.written == b.size {
 			return nil
+		}
+		if err == nil {
+			lastProgress = time.Time{}
+			continue
 		}
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return fmt.Errorf("write: %w", err)
@@ -149,8 +150,6 @@ func (w *writer) write(b *writeBatch) error {
 		switch {
 		case !w.timeouts.resumable:
 			return errWriteTimeout
-		case b.size > smallBatchBytes && now.Sub(start) >= w.timeouts.grace && belowMinRate(n, now.Sub(attempt)) && w.contended():
-			return errSlowReader
 		case n > 0:
 			lastProgress = now
 		case now.Sub(lastProgress) >= w.timeouts.close:
@@ -162,17 +161,23 @@ func (w *writer) write(b *writeBatch) error {
 	}
 }
 
-// writeOnce writes until b is complete or an error occurs, and advances b.vec.
-func (w *writer) writeOnce(b *writeBatch) (int, error) {
-	if len(b.vec) == 1 {
-		n, err := w.out.conn.Write(b.vec[0])
-		b.vec[0] = b.vec[0][n:]
+// writeOnce writes up to maxWrite bytes of b, and advances b.vec.
+func (w *writer) writeOnce(b *writeBatch) (n int, err error) {
+	parts, size := 0, 0
+	for parts < len(b.vec) && size+len(b.vec[parts]) <= maxWrite {
+		parts, size = parts+1, size+len(b.vec[parts])
+	}
+	if parts <= 1 {
+		n, err = w.out.conn.Write(b.vec[0][:min(len(b.vec[0]), maxWrite)])
+		if b.vec[0] = b.vec[0][n:]; len(b.vec[0]) == 0 {
+			b.vec = b.vec[1:]
+		}
 		return n, err
 	}
-	v := net.Buffers(b.vec)
-	n, err := v.WriteTo(w.out.conn)
-	b.vec = v
-	return int(n), err
+	v := net.Buffers(b.vec[:parts])
+	written, err := v.WriteTo(w.out.conn) // it shortens a partly written element in place
+	b.vec = b.vec[parts-len(v):]
+	return int(written), err
 }
 
 // updateDeadline ensures that the write deadline is at least one timeout away, and returns the
@@ -205,6 +210,9 @@ func (w *writer) finish(b *writeBatch, ok bool) []*consumer {
 	if o.stalled && ok {
 		o.stalled = false
 		o.free.Add(pausedBias)
+	}
+	if o.leased -= b.control.lease.Bytes(); freed > 0 || b.control.lease.Bytes() > 0 {
+		o.updateTransferLocked()
 	}
 	wake := o.takeUnblockedLocked()
 	o.control.release(b.control)
@@ -420,6 +428,7 @@ func (o *outbox) withdraw(items []delivery) []delivery {
 		freed += items[i].cost()
 	}
 	o.free.Add(freed)
+	o.updateTransferLocked()
 	return items
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -108,10 +107,7 @@ type Env struct {
 
 	reads    chan struct{} // semaphore for the disk reads of dispatch
 	sampling chan struct{} // semaphore for the disk reads of statistics
-	readMu   sync.Mutex    // serializes reads while memory is tight; see Env.read
-	// largeEntries is set once an entry of more than a quarter of PoolRead was stored or read.
-	largeEntries atomic.Bool
-	cache        *entrycache.Cache[*Topic]
+	cache    *entrycache.Cache[*Topic]
 
 	throttleQuota throttleQuota
 	diskFull      diskFullState
@@ -139,8 +135,7 @@ func NewEnv(cfg Config, services Services) *Env {
 	if cfg.RelativeDelays {
 		env.arrival = services.Clock.ReceivedAt
 	}
-	_, publish := limiter.Usage(memory.PoolPublish)
-	env.throttleQuota.limit = publish / 4
+	env.throttleQuota.limiter = limiter
 	return env
 }
 

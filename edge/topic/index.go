@@ -209,7 +209,7 @@ func (x *Index) fetch(ctx context.Context, ledgers edge.LedgerList, want edge.Ra
 		}
 		return edge.ReadResult{Entries: entries}, lease, nil
 	}
-	result, lease, err := t.env.read(ctx, t.env.estimateRead(ledgers, want.First), func() (edge.ReadResult, error) {
+	result, lease, err := t.env.read(ctx, nil, t.estimateRead(ctx, ledgers, ranges, maxEntries), func() (edge.ReadResult, error) {
 		result, err := t.log.Read(ranges, maxEntries, dispatch.MaxReadBytes)
 		if err != nil {
 			err = fmt.Errorf("%w: read %v of topic %s: %w", edge.ErrStorage, want.First, t.name, err)

@@ -37,6 +37,8 @@ func (nonPersistentLog) Read(want []edge.Range, _, _ int) (edge.ReadResult, erro
 	return edge.ReadResult{Lost: want}, nil
 }
 
+func (nonPersistentLog) EntrySize(edge.Position) int { return 0 }
+
 func (nonPersistentLog) Scan(edge.Range, func(edge.Position, edge.EntryMetadata) bool) error {
 	return nil
 }

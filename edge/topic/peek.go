@@ -20,7 +20,7 @@ func (t *Topic) Entry(ctx context.Context, p edge.Position) (edge.Entry, error) 
 	if !t.log.Ledgers().Contains(p) {
 		return edge.Entry{}, fmt.Errorf("%w: %v of topic %s", edge.ErrMessageNotFound, p, t.name)
 	}
-	lease, err := t.env.limiter.Acquire(ctx, memory.PoolRead, dispatch.MaxReadBytes)
+	lease, err := t.env.limiter.Acquire(ctx, memory.PoolRead, int64(t.log.EntrySize(p)))
 	if err != nil {
 		return edge.Entry{}, err
 	}

@@ -34,10 +34,11 @@ type Producer struct {
 	closeReason  error // set if the broker closed the producer
 	epoch        int64 // topic epoch, or -1 if the topic has none
 	seq          *dedup.Sequence
-	epochPending bool // the producer's new topic epoch is being saved
-	creating     bool // AddProducer has not returned; do not call the listener
-	throttled    int  // number of its items in the publishLimiter's queue
-	closing      bool // Close is queued behind those items
+	epochPending bool             // the producer's new topic epoch is being saved
+	creating     bool             // AddProducer has not returned; do not call the listener
+	throttled    int              // number of its items in the publishLimiter's queue
+	excess       *throttledExcess // nil unless it has any
+	closing      bool             // Close is queued behind those items
 }
 
 // Name returns the producer's name, which is generated if the client gave none.

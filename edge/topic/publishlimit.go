@@ -2,12 +2,14 @@ package topic
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/internal/ratelimit"
+	"wayside/edge/memory"
 )
 
 // publishLimiter enforces a topic's publish rate. It allows a burst of one second, and queues
@@ -33,6 +35,7 @@ type throttledSend struct {
 	done     func(edge.Receipt, error)
 	refusal  error
 	onClosed func() // set for Close, instead of done
+	isExcess bool   // it did not fit into the throttleQuota
 }
 
 const (
@@ -69,10 +72,12 @@ func (l *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Re
 }
 
 func (l *publishLimiter) enqueue(send throttledSend) {
+	if send.isExcess = !l.t.env.throttleQuota.add(send.cost()); send.isExcess {
+		send.p.addExcessLocked(send.cost())
+	}
 	l.queue = append(l.queue, send)
 	l.queued.Store(int64(len(l.queue)))
 	send.p.throttled++
-	l.t.env.throttleQuota.add(send.cost())
 	if l.timer == nil {
 		l.resetTimer()
 	}
@@ -161,6 +166,39 @@ func (l *publishLimiter) dropProducer(p *Producer) {
 func (l *publishLimiter) uncount(send *throttledSend) {
 	send.p.throttled--
 	l.t.env.throttleQuota.add(-send.cost())
+	if send.isExcess {
+		send.p.addExcessLocked(-send.cost())
+	}
+}
+
+// throttledExcess is the memory of a producer's throttled messages beyond the throttleQuota.
+type throttledExcess struct {
+	client   *memory.Client
+	transfer *memory.Transfer
+	bytes    int64
+}
+
+// addExcessLocked declares n more such bytes, which may be negative, as a transfer that makes no
+// progress. If others need the memory, the producer is closed, and its client resends the messages.
+func (p *Producer) addExcessLocked(n int64) {
+	t := p.topic
+	if p.excess == nil {
+		client := t.env.limiter.NewClient("the rate-limited topic "+t.name.String(), func(cause error) {
+			time.AfterFunc(0, func() { // the caller may hold t.mu
+				t.mu.Lock()
+				defer t.mu.Unlock()
+				t.env.logLimiter.Warn(t.name.String(), "closed a producer that exceeds its topic's publish rate, because others need its memory", "topic", t.name.String())
+				t.producers.disconnectLocked(p, fmt.Errorf("%w: %w", edge.ErrClosed, cause))
+			})
+		})
+		client.SetRole(p.peer.Principal())
+		p.excess = &throttledExcess{client: client, transfer: client.NewTransfer(memory.PoolPublish)}
+	}
+	p.excess.bytes += n
+	if p.excess.transfer.Hold(p.excess.bytes); p.excess.bytes == 0 {
+		p.excess.client.Close()
+		p.excess = nil
+	}
 }
 
 // afterDequeue updates the limiter after n items were removed.
@@ -204,27 +242,26 @@ func (t *Topic) FlushThrottled() {
 }
 
 // throttleQuota limits the throttled messages of all topics to a quarter of the publish memory,
-// plus one message per connection that was already being read. That leaves memory for producers
+// plus one message per connection that was already being read; see throttledExcess. That leaves memory for producers
 // within their rates, even for large messages. Above the quota, front ends stop reading from
 // throttled producers.
 type throttleQuota struct {
+	limiter *memory.Limiter
+
 	mu    sync.Mutex // leaf
 	used  int64
-	limit int64
 	freed chan struct{} // closed when quota is freed; nil without waiters
 }
 
-func (q *throttleQuota) add(n int64) {
-	q.mu.Lock()
-	q.used += n
-	q.mu.Unlock()
-}
-
-func (q *throttleQuota) available() bool {
+// add adds n bytes, which may be negative, and reports whether the quota has room for more.
+func (q *throttleQuota) add(n int64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.used < q.limit
+	q.used += n
+	return q.used < q.limiter.Capacity(memory.PoolPublish)/4
 }
+
+func (q *throttleQuota) available() bool { return q.add(0) }
 
 // watch returns a channel that is closed when quota is next freed.
 func (q *throttleQuota) watch() <-chan struct{} {

@@ -39,6 +39,7 @@ type plannedRead struct {
 	compacted *compaction.Ledger // nil to read the topic
 	// readTo is set by a read of the compacted ledger: each entry up to it was returned or compacted away.
 	readTo edge.Position
+	client *memory.Client // on whose share the read counts, or nil
 }
 
 // memoryRetry is the retry delay while other subscriptions hold the memory that dispatch needs.
@@ -68,6 +69,9 @@ func (l *readLoop) step() bool {
 	ok := l.planLocked(&bounds, &p)
 	l.ignoreAppends.Store(p.IgnoreAppends)
 	generation := s.readGeneration
+	if ok {
+		p.client = s.clientLocked()
+	}
 	s.mu.Unlock()
 	if len(p.ScanLedgers) > 0 {
 		return l.scanDelayed(p.ScanLedgers)
@@ -233,63 +237,76 @@ func (s *Subscription) notifyEndOfTopicLocked(bounds *dispatch.Bounds) {
 	}
 }
 
+// clientLocked returns the connection of a consumer that can take entries, or nil if that is one of the
+// broker's own.
+func (s *Subscription) clientLocked() *memory.Client {
+	for _, c := range s.consumers {
+		if peer, ok := c.peer.(edge.BufferingPeer); ok && (len(s.consumers) == 1 || c.receiver.WritableBytes() > 0) {
+			return peer.MemoryClient()
+		}
+	}
+	return nil
+}
+
 // fetch returns the planned entries from the cache, or else from the log.
 func (l *readLoop) fetch(bounds *dispatch.Bounds, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
-	env := l.sub.topic.env
-	var entries []edge.Entry
-	var bytes int64
-	ok := false
+	t, env := l.sub.topic, l.sub.topic.env
 	if p.compacted == nil {
-		entries, bytes, ok = env.cache.Read(l.sub.topic, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes)
+		if entries, bytes, ok := env.cache.Read(t, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes); ok {
+			lease, err := env.acquireRead(env.ctx, p.client, bytes)
+			return edge.ReadResult{Entries: entries}, lease, err
+		}
 	}
-	if !ok {
-		return env.read(env.ctx, env.estimateRead(bounds.Ledgers, p.Ranges[0].First), func() (edge.ReadResult, error) { return l.readLog(p) })
+	bytes := int64(dispatch.MaxReadBytes)
+	if p.compacted == nil {
+		bytes = t.estimateRead(env.ctx, bounds.Ledgers, p.Ranges, p.MaxEntries)
 	}
-	lease, err := env.limiter.Acquire(env.ctx, memory.PoolRead, bytes)
-	return edge.ReadResult{Entries: entries}, lease, err
+	return env.read(env.ctx, p.client, bytes, func() (edge.ReadResult, error) { return l.readLog(p) })
 }
 
-// estimateRead estimates the size of a read that starts at from. A single large entry can exceed
-// dispatch.MaxReadBytes.
-func (env *Env) estimateRead(ledgers edge.LedgerList, from edge.Position) int64 {
-	one := ledgers.BytesBetween(from.Before(), from) // the average of its ledger
-	return min(max(one, dispatch.MaxReadBytes), int64(max(env.cfg.MaxMessageSize, dispatch.MaxReadBytes)))
+// estimateRead returns the size of a read from the log: exactly if it begins with a large entry, and
+// otherwise by the size of its first entry and the averages of the ledgers.
+func (t *Topic) estimateRead(ctx context.Context, ledgers edge.LedgerList, want []edge.Range, maxEntries int) int64 {
+	var first int64
+	_ = t.env.withReadSlot(ctx, func() error { // if ctx has ended, the read fails too
+		first = int64(t.log.EntrySize(want[0].First))
+		return nil
+	})
+	if first >= dispatch.MaxReadBytes || first > 0 && maxEntries == 1 {
+		return first
+	}
+	rest := ledgers.BytesBetween(want[0].First, want[len(want)-1].Last)
+	return max(first+min(rest, dispatch.MaxReadBytes), queuedEntryBytes)
 }
 
-// read reserves the estimated bytes and calls readLog. Any excess is charged at once, above
-// the pool's limit, so that further readers wait. Each concurrent read can exceed the limit by one
-// entry, so reads are serialized under memory pressure and once large entries are known to exist. A
-// read that expects a large entry has already reserved its memory.
-func (env *Env) read(ctx context.Context, bytes int64, readLog func() (edge.ReadResult, error)) (result edge.ReadResult, lease memory.Lease, err error) {
+// acquireRead waits for read memory. client may be nil.
+func (env *Env) acquireRead(ctx context.Context, client *memory.Client, n int64) (memory.Lease, error) {
+	if client == nil {
+		return env.limiter.Acquire(ctx, memory.PoolRead, n)
+	}
+	return client.Acquire(ctx, memory.PoolRead, n)
+}
+
+// read reserves the estimated bytes and calls readLog. Any excess is charged at once, so that further
+// readers wait. It holds no read slot while it waits for memory, which would delay smaller reads.
+func (env *Env) read(ctx context.Context, client *memory.Client, bytes int64, readLog func() (edge.ReadResult, error)) (result edge.ReadResult, lease memory.Lease, err error) {
+	if lease, err = env.acquireRead(ctx, client, bytes); err != nil {
+		return result, lease, err
+	}
 	err = env.withReadSlot(ctx, func() error {
-		if env.limiter.UnderPressure(memory.PoolRead) || env.largeEntries.Load() && !env.limiter.IsLarge(memory.PoolRead, bytes) {
-			env.readMu.Lock()
-			defer env.readMu.Unlock()
-		}
-		if lease, err = env.limiter.Acquire(ctx, memory.PoolRead, bytes); err != nil {
-			return err
-		}
 		result, err = readLog()
-		readBytes := int64(0)
-		for i := range result.Entries {
-			readBytes += int64(len(result.Entries[i].Data))
-			env.noteEntrySize(len(result.Entries[i].Data))
-		}
-		lease.GrowTo(readBytes)
 		return err
 	})
 	if err != nil {
 		lease.Release()
 		return edge.ReadResult{}, memory.Lease{}, err
 	}
-	return result, lease, nil
-}
-
-// noteEntrySize records that an entry of n bytes was stored or read.
-func (env *Env) noteEntrySize(n int) {
-	if env.limiter.IsLarge(memory.PoolRead, int64(n)) {
-		env.largeEntries.Store(true)
+	readBytes := int64(0)
+	for i := range result.Entries {
+		readBytes += int64(len(result.Entries[i].Data))
 	}
+	lease.GrowTo(readBytes)
+	return result, lease, nil
 }
 
 // withReadSlot runs do within the limit of Config.ConcurrentReads.

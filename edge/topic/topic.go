@@ -133,7 +133,6 @@ func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 	}
 	t.tail.setLast(e.Position, &e.Meta)
 	t.env.Host.NoteStored(int64(len(e.Data)))
-	t.env.noteEntrySize(len(e.Data))
 	if t.index.Load().isTailing() || slices.ContainsFunc(*t.subs.snapshot.Load(), func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
 		t.env.cache.Put(t, e)
 		kept = true

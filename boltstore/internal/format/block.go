@@ -233,7 +233,7 @@ func (blk *Block) FramesFrom(entry int64) FrameReader {
 	r := FrameReader{Block: blk}
 	r.seekStride(int(entry-blk.FirstEntry) / blockStride)
 	for r.More() && r.FirstEntry+int64(r.next) < entry {
-		r.skip(r.frameSize())
+		r.skip(r.FrameSize())
 	}
 	return r
 }
@@ -269,7 +269,7 @@ func (r *FrameReader) More() bool { return r.next < r.Count }
 // rest of the stride, whose entries are lost.
 func (r *FrameReader) ReadFrame() (f Frame, ok bool) {
 	f.Entry = r.FirstEntry + int64(r.next)
-	n := r.frameSize()
+	n := r.FrameSize()
 	if ok = n > 0 && r.fetch(n); ok {
 		f.crc, f.Body, f.OwnsBody = binary.LittleEndian.Uint32(r.buffered[4:]), r.buffered[frameHeader:n:n], r.perFrame && n > len(r.Buffer)
 	} else {
@@ -279,8 +279,8 @@ func (r *FrameReader) ReadFrame() (f Frame, ok bool) {
 	return f, ok
 }
 
-// frameSize returns the size of the next frame including its header, or 0 if it is invalid.
-func (r *FrameReader) frameSize() int {
+// FrameSize returns the size of the next frame including its header, or 0 if it is invalid.
+func (r *FrameReader) FrameSize() int {
 	if r.to-r.from < frameHeader || !r.fetch(frameHeader) {
 		return 0
 	}

@@ -79,10 +79,7 @@ var ErrStop = errors.New("stop")
 
 // ReadEntries is like edge.Reader.Read. It also returns the lost ranges that were not trimmed.
 func (rd *Reader) ReadEntries(want []edge.Range, maxEntries, maxBytes int) (_ edge.ReadResult, missing []edge.Range, _ error) {
-	buf, ok := rd.table.buffers.Get().(*[readBufferSize]byte)
-	if !ok {
-		buf = new([readBufferSize]byte)
-	}
+	buf := rd.getBuffer()
 	defer rd.table.buffers.Put(buf)
 	for {
 		r := readState{l: rd, v: rd.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, buffer: buf[:]}
@@ -215,6 +212,9 @@ func (r *readState) readBlock(blk *format.Block, next *edge.Position, last edge.
 		if !frames.More() {
 			break
 		}
+		if len(r.result.Entries) > 0 && frames.FrameSize() > max(r.maxBytes, edge.LargeEntry) {
+			return ErrStop // the caller has not reserved memory for it
+		}
 		r.framesSeen++
 		f, ok := frames.ReadFrame()
 		if !ok {
@@ -237,6 +237,38 @@ func (r *readState) readBlock(blk *format.Block, next *edge.Position, last edge.
 		r.bytes += len(e.Data)
 	}
 	return nil
+}
+
+// EntrySize implements edge.Reader.
+func (rd *Reader) EntrySize(p edge.Position) (size int) {
+	v := rd.view.Load()
+	i := v.Ledgers.Search(p.Ledger)
+	if i == v.Ledgers.Len() {
+		return 0
+	}
+	want, ok := v.clip(i, edge.Range{First: p, Last: p})
+	if !ok {
+		return 0
+	}
+	buf := rd.getBuffer()
+	defer rd.table.buffers.Put(buf)
+	_ = rd.ViewBlocks(v, i, want, func(src volume.BlockIter) error { // Read reports the errors
+		return volume.EachBlock(src, want, func(blk *format.Block, _ edge.Range) error {
+			blk.Buffer = buf[:]
+			if frames := blk.FramesFrom(p.Entry); frames.More() && frames.NextEntry() == p.Entry {
+				size = frames.FrameSize()
+			}
+			return ErrStop
+		})
+	})
+	return size
+}
+
+func (rd *Reader) getBuffer() *[readBufferSize]byte {
+	if buf, ok := rd.table.buffers.Get().(*[readBufferSize]byte); ok {
+		return buf
+	}
+	return new([readBufferSize]byte)
 }
 
 // scanBatch is the number of entries that a scan collects per transaction.

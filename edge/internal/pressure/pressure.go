@@ -101,6 +101,9 @@ func (r *refusalRecord) describe() string { return r.reason + prefixed("; ", r.f
 // refusalLasts is how long a refusal degrades health. The official clients retry at least once a minute.
 const refusalLasts = time.Minute
 
+// stallAfter is how long a message may wait for a buffer before that degrades health.
+const stallAfter = 3 * time.Second
+
 // Problem returns the message of the health problem memory_full, or "" if there is none.
 // Usage alone does not show every refusal: an object can be larger than what is free, and a
 // topic that was loaded for a refused client is unloaded again.
@@ -116,6 +119,21 @@ func (m *Monitor) Problem() string {
 	}
 	if e := m.limiter.Evictions(); e.Count > 0 && time.Since(e.Last) < refusalLasts {
 		return "within the last minute a connection was " + e.Cause.Error()
+	}
+	for _, p := range []struct {
+		pool memory.Pool
+		verb string
+	}{{memory.PoolPublish, "published"}, {memory.PoolRead, "delivered"}} {
+		w := m.limiter.LongestWait(p.pool)
+		if w.Duration < stallAfter {
+			continue
+		}
+		cause := "the broker is still storing or forwarding earlier messages; check the disk and the uplink"
+		if w.Holder != "" {
+			cause = fmt.Sprintf("slow transfers of %s hold %d KiB; check that client and its network", w.Holder, w.HolderBytes>>10)
+		}
+		return fmt.Sprintf("a message has waited %s for %d KiB of buffer memory to be %s, because %s, or raise limits.memory",
+			w.Duration.Round(time.Second), w.Bytes>>10, p.verb, cause)
 	}
 	return ""
 }

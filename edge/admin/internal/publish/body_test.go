@@ -23,19 +23,15 @@ func (r steadyReader) Read(p []byte) (int, error) {
 func TestUploadNeedsAMinimumRate(t *testing.T) {
 	for name, c := range map[string]struct {
 		rate    steadyReader
-		waiting int64
 		aborted bool
 	}{
-		"fast enough":             {minRate, 0, false},
-		"too slow":                {minRate / 2, 0, true},
-		"fast enough for waiters": {contendedRate, 1, false},
-		"too slow for waiters":    {contendedRate / 2, 1, true},
+		"fast enough": {minRate, false},
+		"too slow":    {minRate / 2, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			b := &bodyReader{memory: memory.NewLimiter(32 << 20), timeout: time.Minute, stall: 5 * time.Second}
-			b.waiting.Store(c.waiting)
-			r := &request{Request: &http.Request{Body: io.NopCloser(c.rate)}, ctx: t.Context(), conn: http.NewResponseController(httptest.NewRecorder())}
-			_, lease, err := b.upload(r, nil, 15*int64(c.rate))
+			r := &request{Request: &http.Request{Body: io.NopCloser(c.rate), ContentLength: 15 * int64(c.rate)}, ctx: t.Context(), conn: http.NewResponseController(httptest.NewRecorder())}
+			_, lease, err := b.read(r, nil, decodedBytes)
 			lease.Release()
 			if (err != nil) != c.aborted || err != nil && rest.Status(err) != http.StatusRequestTimeout {
 				t.Errorf("%s: error = %v, want an abort with status 408: %t", name, err, c.aborted)

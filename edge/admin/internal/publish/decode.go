@@ -90,7 +90,9 @@ func (b *batch) deduplicatedName() string {
 
 // decodeBatch decodes a request for the given topic, and encodes its payloads with their schema.
 func (s *Service) decodeBatch(ctx context.Context, name edge.TopicName, body []byte) (*batch, error) {
-	if !take(ctx, s.decoding) {
+	select {
+	case s.decoding <- struct{}{}:
+	case <-ctx.Done():
 		return nil, errBusy
 	}
 	defer func() { <-s.decoding }()

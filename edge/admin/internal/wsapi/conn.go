@@ -89,11 +89,8 @@ func newConn(s *Server, r *http.Request, kind string, topic edge.TopicName) *con
 	c.holder.SetRole(c.role)
 	c.ctx, c.charge = memory.WithOwner(c.ctx, c.holder.Owner()), c.holder.NewCharge()
 	c.setDetached = sync.OnceFunc(func() { close(c.detached) })
-	c.in = input{conn: c, watchdog: watchdog{conn: c, pool: s.publish}}
-	c.out = output{conn: c, watchdog: watchdog{conn: c, pool: s.read}}
-	if kind == kindProducer {
-		c.out.watchdog.pool = s.publish // unanswered messages hold their memory
-	}
+	c.in = input{conn: c, watchdog: watchdog{conn: c}, transfer: c.holder.NewTransfer(memory.PoolPublish)}
+	c.out = output{conn: c, watchdog: watchdog{conn: c}} // the endpoint sets the rest
 	return c
 }
 
@@ -298,6 +295,9 @@ func (c *conn) Alive(ctx context.Context) bool {
 		return true
 	}
 }
+
+// MemoryClient implements edge.BufferingPeer.
+func (c *conn) MemoryClient() *memory.Client { return c.holder }
 
 // Address implements edge.Peer.
 func (c *conn) Address() string { return c.address }

@@ -11,13 +11,14 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
 const (
 	// holdInterval is how long a consumer may take for one entry while others need its memory.
-	holdInterval = time.Second
+	holdInterval = 500 * time.Millisecond
 	// partitionInterval is how often a consumer looks for new partitions.
 	partitionInterval = 30 * time.Second
 )
@@ -50,7 +51,7 @@ type consumer struct {
 type openEntry struct {
 	delivery
 	messages wire.Iterator // positioned at the next message to send
-	mem      reservation   // the delivery's lease, and the decompressed payload
+	lease    memory.Lease  // the delivery's, extended by the decompressed payload
 }
 
 func (e *openEntry) id() messageID {
@@ -68,11 +69,10 @@ func (co *consumer) isReader() bool { return co.conn.kind == kindReader }
 func (co *consumer) onlyCounts() bool { return co.isReader() || !co.conn.topic.IsPersistent() }
 
 func (co *consumer) readMessage() error {
-	r, err := co.conn.in.next(smallText)
-	if err != nil {
+	if err := co.conn.in.next(smallText); err != nil {
 		return err
 	}
-	text, err := co.conn.in.read(r, nil)
+	text, err := co.conn.in.readSmall()
 	if err != nil {
 		return err
 	}
@@ -83,7 +83,17 @@ func (co *consumer) readMessage() error {
 	return handOver(co.conn, co.commands, cmd)
 }
 
+// heldBytes returns the read memory of the entries that are not sent completely.
+func (co *consumer) heldBytes() int64 {
+	n := co.inbox.leased()
+	if e := co.current; e != nil {
+		n += e.lease.Bytes() - e.Lease.Bytes()
+	}
+	return n
+}
+
 func (co *consumer) run() error {
+	co.conn.out.transfer, co.conn.out.held = co.conn.holder.NewTransfer(memory.PoolRead), co.heldBytes
 	var newPartitions, holding <-chan time.Time
 	var held *openEntry // was current when holding was set
 	if co.partitioned {
@@ -120,7 +130,7 @@ func (co *consumer) run() error {
 		case <-co.unacked.timer.C:
 			co.redeliver()
 		case <-holding:
-			if held == co.current && co.conn.srv.read.contended() {
+			if held == co.current && co.conn.srv.broker.Memory().Contended(memory.PoolRead) {
 				co.returnEntries()
 			}
 			held, holding = nil, nil
@@ -155,7 +165,7 @@ func (co *consumer) advance() error {
 			if !ok {
 				return nil
 			}
-			co.current = &openEntry{delivery: d, mem: reservation{pool: co.conn.srv.read, lease: d.Lease}}
+			co.current = &openEntry{delivery: d, lease: d.Lease}
 			if err := co.unpack(co.current); err != nil {
 				return err
 			}
@@ -200,7 +210,7 @@ func (co *consumer) unpack(e *openEntry) error {
 	case int64(m.UncompressedSize) > int64(limit):
 		err = errors.New("it exceeds limits.message_size when decompressed")
 	default:
-		if err := e.mem.growTo(co.conn.ctx, int(e.Lease.Bytes())+int(m.UncompressedSize)); err != nil {
+		if err := co.conn.srv.broker.Memory().Extend(co.conn.ctx, memory.PoolRead, &e.lease, e.Lease.Bytes()+int64(m.UncompressedSize)); err != nil {
 			return err
 		}
 	}
@@ -227,7 +237,7 @@ func (co *consumer) nextMessage() {
 
 func (co *consumer) dropEntry() {
 	co.inbox.pop()
-	co.current.mem.release()
+	co.current.lease.Release()
 	*co.current = openEntry{} // run may still refer to it
 	co.current = nil
 }
@@ -235,8 +245,7 @@ func (co *consumer) dropEntry() {
 // returnEntries releases the memory of all entries that are not sent completely.
 func (co *consumer) returnEntries() {
 	if e := co.current; e != nil {
-		e.mem.lease.Split(e.Lease.Bytes()) // the inbox releases this part
-		e.mem.release()
+		co.inbox.setOldestLease(e.lease) // the inbox releases it
 		*e, co.current = openEntry{}, nil
 	}
 	co.inbox.returnAll()

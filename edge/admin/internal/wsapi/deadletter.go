@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
 
@@ -38,14 +39,14 @@ func (co *consumer) publishDeadLetter(e *openEntry) error {
 			return err
 		}
 	}
-	s := &send{mem: reservation{pool: co.conn.srv.publish}}
+	s := &send{}
 	s.refs.Store(1)
 	defer s.unref()
 	size := sendOverhead + len(m.Payload) + 2*(len(m.Key)+len(m.OrderingKey))
 	for _, p := range m.Properties {
 		size += propertyBytes + 2*(len(p.Key)+len(p.Value))
 	}
-	err := s.mem.growTo(ctx, size)
+	err := co.conn.srv.broker.Memory().Extend(ctx, memory.PoolPublish, &s.lease, int64(size))
 	if err == nil {
 		s.target, s.message, err = co.deadLetters.prepare(co.deadLetterMetadata(e), m.Payload)
 	}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
 
@@ -145,6 +146,21 @@ func (in *inbox) peek() (delivery, bool) {
 		return delivery{}, false
 	}
 	return in.queue[0], true
+}
+
+// leased returns the bytes of the queued leases.
+func (in *inbox) leased() int64 {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.bytes
+}
+
+// setOldestLease replaces the lease of the oldest delivery, which the caller has extended.
+func (in *inbox) setOldestLease(lease memory.Lease) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.bytes += lease.Bytes() - in.queue[0].Lease.Bytes()
+	in.queue[0].Lease = lease
 }
 
 // pop removes the oldest delivery. The caller must release its lease.

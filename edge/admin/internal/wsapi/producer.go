@@ -6,11 +6,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/coder/websocket"
-
 	"wayside/edge"
 	"wayside/edge/admin/rest"
 	"wayside/edge/clients"
+	"wayside/edge/memory"
 	"wayside/edge/topic"
 	"wayside/wire/pulsarpb"
 )
@@ -53,13 +52,13 @@ type send struct {
 	receipt  edge.Receipt
 	err      error
 
-	mem  reservation
-	refs atomic.Int32 // the connection, and the store while it has the message
+	lease memory.Lease
+	refs  atomic.Int32 // the connection, and the store while it has the message
 }
 
 func (s *send) unref() {
 	if s.refs.Add(-1) == 0 {
-		s.mem.release()
+		s.lease.Release()
 	}
 }
 
@@ -87,6 +86,7 @@ func openProducer(c *conn, r *http.Request) (endpoint, error) {
 		murmur:     q.choice("hashingScheme", "JavaStringHash", "Murmur3_32Hash") == 1,
 		roundRobin: q.choice("messageRoutingMode", "SinglePartition", "RoundRobinPartition", "CustomPartition") == 1,
 	}}
+	c.out.transfer, c.out.held = c.holder.NewTransfer(memory.PoolPublish), func() int64 { return p.bytes }
 	if q.Has("initialSequenceId") {
 		p.publisher.initialSequence = new(q.number("initialSequenceId", 0, -1, math.MaxInt64/2))
 	}
@@ -106,19 +106,16 @@ func openProducer(c *conn, r *http.Request) (endpoint, error) {
 
 func (p *producer) readMessage() error {
 	c := p.conn
-	r, err := c.in.next(maxText)
+	err := c.in.next(maxText)
 	if err == nil {
 		err = handOver(c, p.admit, struct{}{})
 	}
 	if err != nil {
 		return err
 	}
-	s := &send{mem: reservation{pool: c.srv.publish}}
+	text, lease, err := c.in.receive()
+	s := &send{lease: lease}
 	s.refs.Store(1)
-	text, err := c.in.read(r, &s.mem)
-	if err == nil {
-		err = c.in.grow(&s.mem, int(s.mem.lease.Bytes())+decodingBytes(len(text)))
-	}
 	if err == nil {
 		s.meta, s.payload, s.ack = parseProducerMessage(text, c.srv.broker.Options().Clock())
 		err = handOver(c, p.incoming, s)
@@ -182,15 +179,12 @@ func (p *producer) start(s *send) {
 	if s.ack.Context != nil {
 		size += len(*s.ack.Context)
 	}
-	s.mem.shrinkTo(size)
+	s.lease.ShrinkTo(int64(size))
 	p.sends, p.bytes = append(p.sends, s), p.bytes+int64(size)
 	if s.target == nil {
 		s.done = make(chan struct{})
 		close(s.done)
 		return
-	}
-	if s.target.core.IsRateLimited() { // it may wait for long, and the core limits such messages
-		s.mem.endOverdraft()
 	}
 	s.publish()
 }
@@ -200,7 +194,7 @@ func (p *producer) start(s *send) {
 func (p *producer) answer() error {
 	s := p.sends[0]
 	p.sends[0], p.sends = nil, p.sends[1:]
-	p.bytes -= s.mem.lease.Bytes()
+	p.bytes -= s.lease.Bytes()
 	s.unref()
 	switch {
 	case s.interrupted():
@@ -245,6 +239,8 @@ func (p *producer) resend() error {
 			return p.conn.ctx.Err()
 		}
 	}
+	p.conn.out.transfer.Hold(p.bytes) // the connection is evicted if others need that memory meanwhile
+	defer p.conn.out.transfer.Hold(0)
 	if p.sends[0].attempts > 1 {
 		if err := p.hold(); err != nil {
 			return err
@@ -283,17 +279,14 @@ func (p *producer) reattach(t *target) error {
 	}
 }
 
-// hold waits for retryInterval. It fails if other clients need the memory of the waiting messages.
+// hold waits for retryInterval.
 func (p *producer) hold() error {
 	select {
 	case <-time.After(retryInterval):
+		return nil
 	case <-p.conn.ctx.Done():
 		return p.conn.ctx.Err()
 	}
-	if p.conn.srv.publish.contended() {
-		return closef(websocket.StatusTryAgainLater, "The topic accepts no messages now: reconnect and resend the unanswered ones")
-	}
-	return nil
 }
 
 // close answers the messages that are being stored, for as long as the socket stays open.

@@ -171,12 +171,17 @@ func TestPublishRateDelaysAnswers(t *testing.T) {
 func TestHeldProducerIsClosedWithoutAnswerIfMemoryIsNeeded(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
 		_, p := exceedQuota(s, "producer_request_hold")
-		p.sendPayloads("a")
+		p.sendPayloads(strings.Repeat("a", 10_000))
 		synctest.Wait()
-		lease, err := s.Broker.Memory().Acquire(t.Context(), memory.PoolPublish, s.Broker.Memory().Limit())
-		must(t, err)
-		lease.Release()
-		p.expectClose(websocket.StatusTryAgainLater)
+		limiter := s.Broker.Memory()
+		other := limiter.NewClient("other", func(error) {})
+		defer other.Close()
+		other.NewTransfer(memory.PoolPublish).Hold(limiter.Capacity(memory.PoolPublish))
+		go other.Acquire(t.Context(), memory.PoolPublish, 100_000)
+		time.Sleep(5 * time.Second)
+		if used := s.used(memory.PoolPublish); used != 0 {
+			t.Errorf("the producer still holds %d bytes", used)
+		}
 	})
 }
 

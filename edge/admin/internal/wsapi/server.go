@@ -18,7 +18,6 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/clients"
 	"wayside/edge/listener"
-	"wayside/edge/memory"
 	"wayside/wire"
 )
 
@@ -34,11 +33,10 @@ type Options struct {
 
 // Server serves the WebSocket API on any number of routers. It is safe for concurrent use.
 type Server struct {
-	opts          Options
-	broker        *broker.Broker
-	batches       wire.BatchReader
-	publish, read *pool
-	handlers      sync.WaitGroup
+	opts     Options
+	broker   *broker.Broker
+	batches  wire.BatchReader
+	handlers sync.WaitGroup
 
 	dropped, deadLettered atomic.Int64
 
@@ -49,10 +47,7 @@ type Server struct {
 
 // New returns a server without routes.
 func New(o Options) *Server {
-	return &Server{
-		opts: o, broker: o.Broker, conns: map[*conn]struct{}{},
-		publish: newPool(o.Broker.Memory(), memory.PoolPublish), read: newPool(o.Broker.Memory(), memory.PoolRead),
-	}
+	return &Server{opts: o, broker: o.Broker, conns: map[*conn]struct{}{}}
 }
 
 // The kinds of connections, named as in their paths.
