@@ -17,8 +17,8 @@
 //     store is full, and then health must say so.
 //  3. The broker starts within seconds, and exits only when the test stops it.
 //  4. Anonymous memory stays within limits.memory plus a quarter.
-//  5. The bytes written to disk are proportional to what clients send.
-//  6. After the disturbances, the backlog drains and health recovers without help.
+//  5. The bytes written to disk are proportional to what clients send, and the log stays short.
+//  6. After the disturbances, the backlog drains, connections close and health recovers without help.
 //
 // To teach the test a feature, add it to the configuration in site_test.go, give it a bystander if it
 // carries messages, and add what a client can do to it to the table in disturbances_test.go.

@@ -53,8 +53,9 @@ func TestBuiltGateway(t *testing.T) {
 
 			s.logf("the disturbances have ended")
 			s.drain()
-			b.finish()
+			b.awaitService()
 			stopWatching()
+			b.finish()
 			s.checkCosts()
 			releaseJob()
 			if !t.Failed() {

@@ -14,6 +14,11 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
+const (
+	maxLogLines     = 500 // of one process
+	idleDescriptors = 150 // files, listeners, and the connections of the bystanders and the uplink
+)
+
 // A problem is an entry of the broker's health report.
 type problem struct{ Code, Severity, Message string }
 
@@ -106,7 +111,7 @@ func (s *site) drain() {
 	}
 }
 
-// checkCosts checks the peak memory and the bytes written.
+// checkCosts checks the peak memory, the bytes written and the size of the log.
 func (s *site) checkCosts() {
 	// The store writes whole pages, prepares its files, and writes a message to the journal, to the main file, to a
 	// queue or a rule's target, and again when it collects garbage.
@@ -122,6 +127,9 @@ func (s *site) checkCosts() {
 	s.logf("peak memory %.1f MiB; %.0f MiB written for %d requests with %d MiB", peak, written/mib, s.requests.Load(), s.sent.Load()/mib)
 	if peak > 1.25*float64(s.memoryMiB) {
 		s.failf("anonymous memory reached %.1f MiB with a limit of %d MiB", peak, s.memoryMiB)
+	}
+	if lines := s.broker.LogLines(); lines > maxLogLines {
+		s.failf("the broker logged %d lines, want at most %d", lines, maxLogLines)
 	}
 	if written > allowed {
 		s.failf("the broker wrote %.0f MiB, want at most %.0f MiB", written/mib, allowed/mib)
@@ -147,6 +155,9 @@ func (s *site) checkRecovery(steps []step) {
 	// A refusal shows in health for a minute.
 	recovered := s.eventually(time.Minute+harness.Timeout, func() bool {
 		left = s.backlogs()
+		if open := s.broker.Descriptors(); open > idleDescriptors {
+			left = append(left, fmt.Sprint(open, " open descriptors"))
+		}
 		for _, p := range s.problems() {
 			if !slices.Contains(expected, p.Code) {
 				left = append(left, fmt.Sprint(p))

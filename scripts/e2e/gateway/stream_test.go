@@ -219,8 +219,8 @@ func (st *stream) count() int {
 	return len(st.acked)
 }
 
-// finish checks that every stream is served again, stops the publishers, and checks what has arrived.
-func (b *bystanders) finish() {
+// awaitService lets the absent subscribers return, and checks that every stream is served again.
+func (b *bystanders) awaitService() {
 	s := b.site
 	close(b.ending)
 	counts := map[*stream]int{}
@@ -233,6 +233,10 @@ func (b *bystanders) finish() {
 			break
 		}
 	}
+}
+
+// finish stops the publishers, and checks what has arrived.
+func (b *bystanders) finish() {
 	b.stopPublishing()
 	b.publishers.Wait()
 	var summary []string
@@ -242,7 +246,7 @@ func (b *bystanders) finish() {
 		}
 		summary = append(summary, fmt.Sprint(st.name, " ", st.count()))
 	}
-	s.logf("acknowledged: %s", strings.Join(summary, ", "))
+	b.site.logf("acknowledged: %s", strings.Join(summary, ", "))
 }
 
 func (b *bystanders) checkArrivals(st *stream, r *receiver) {
