@@ -1,7 +1,6 @@
 package memory
 
 import (
-	"container/list"
 	"sync"
 	"sync/atomic"
 )
@@ -16,7 +15,7 @@ type Account struct {
 	used    atomic.Int64
 
 	mu    sync.Mutex // makes Add atomic with respect to Limiter.Pin and to changes of users
-	users list.List  // the *Client of each User, oldest first
+	users *userList  // of a topic; nil without any
 }
 
 // Usage returns the bytes that are charged to the account, and its limit. The first may
@@ -48,60 +47,9 @@ func (l *Limiter) Attribute(o *Owner, kind Kind, n int64) { l.owned.add(o, kind,
 func (a *Account) Add(n int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.attributeLocked(n)
+	defer a.attributeLocked()
 	for ; a != nil; a = a.parent.Load() {
 		a.used.Add(n)
-	}
-}
-
-// User records that a connection keeps a topic loaded. Unless the topic is pinned, its memory counts
-// as held by its oldest user, so that a client cannot hold large topics with small objects. The zero
-// value records nothing.
-type User struct {
-	account *Account
-	element *list.Element
-}
-
-// AddUser adds the connection of o, if it has one, to the users of a topic's account. The caller must
-// call Remove.
-func (a *Account) AddUser(o *Owner) User {
-	if o == nil {
-		return User{}
-	}
-	a.limiter.holders.mu.Lock()
-	c := o.client
-	a.limiter.holders.mu.Unlock()
-	if c == nil {
-		return User{}
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	u := User{a, a.users.PushBack(c)}
-	if a.users.Len() == 1 {
-		a.attributeLocked(a.Used())
-	}
-	return u
-}
-
-// Remove ends the use. Further calls do nothing.
-func (u User) Remove() {
-	a := u.account
-	if a == nil {
-		return
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.users.Front() == u.element {
-		a.attributeLocked(-a.Used())
-		defer a.attributeLocked(a.Used()) // to the next one
-	}
-	a.users.Remove(u.element)
-}
-
-// attributeLocked counts n more bytes as held by the oldest user.
-func (a *Account) attributeLocked(n int64) {
-	if oldest := a.users.Front(); oldest != nil && !a.limiter.IsPinned(a) {
-		oldest.Value.(*Client).add(resourceObjects, n)
 	}
 }
 
@@ -199,7 +147,7 @@ func (l *Limiter) NewTopicAccount() *Account {
 func (l *Limiter) Pin(a *Account) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.attributeLocked(-a.Used())
+	defer a.attributeLocked()
 	if a.parent.Swap(&l.pinned) != &l.pinned {
 		l.pinned.used.Add(a.used.Load()) // Objects includes it already
 	}

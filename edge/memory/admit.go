@@ -148,7 +148,7 @@ func (a *Account) AdmitUser(o *Owner) bool {
 	a.mu.Lock()
 	if !a.limiter.IsPinned(a) {
 		d.exempt = a.Used() // a topic must be usable even if it is larger than the clients' minimum
-		if a.users.Len() == 0 {
+		if a.users == nil {
 			d.weight, d.large = a.Used(), true
 		}
 	}

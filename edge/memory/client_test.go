@@ -118,3 +118,31 @@ func TestHolderTreeTracksTheLargestAndEmpties(t *testing.T) {
 		t.Errorf("%d roles and %d bytes remain", len(root.children), root.held[resourceObjects].bytes)
 	}
 }
+
+func TestSharedTopicDoesNotMakeItsUsersLarge(t *testing.T) {
+	l := NewLimiter(32 << 20)
+	topic := l.NewTopicAccount()
+	topic.Add(1 << 20)
+	all := fill(l, "", func(int) string { return "a" })
+	held := func(c *testClient) int64 { return c.node.held[resourceObjects].bytes - c.charge.Bytes() }
+	var users []User
+	for i, c := range all {
+		users = append(users, topic.AddUser(c.Owner()))
+		if want := int64(1<<20) / int64(i+1); held(all[0]) != want {
+			t.Fatalf("the oldest of %d users holds %d bytes of the topic, want %d", i+1, held(all[0]), want)
+		}
+	}
+	if connect(l, "", "a").grow(16<<10) || countEvicted(all) != 0 {
+		t.Errorf("an equal newcomer was admitted, or %d users were evicted", countEvicted(all))
+	}
+	for _, u := range users[:len(users)-1] {
+		u.Remove()
+	}
+	if last := all[len(all)-1]; held(all[0]) != 0 || held(last) != 1<<20 {
+		t.Errorf("a former user holds %d bytes, and the only one %d", held(all[0]), held(last))
+	}
+	l.Pin(topic)
+	if n := held(all[len(all)-1]); n != 0 {
+		t.Errorf("the user of a pinned topic holds %d bytes of it", n)
+	}
+}

@@ -48,7 +48,7 @@
 // There are no fixed shares, because a thousand sensors may have one role or one address.
 //
 // What ends with a connection is charged to its [Client]. Clients form a tree of roles, hosts and
-// connections, and a loaded topic counts as held by its oldest [User]. The last sixteenth of objects is
+// connections, and a loaded topic is attributed to a [User]. The last sixteenth of objects is
 // reserved for small holders. When that is used up too, a connection of a role, host or connection that
 // holds more than twice as much as the newcomer's is evicted.
 //

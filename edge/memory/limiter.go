@@ -40,7 +40,8 @@ func NewLimiter(limit int64) *Limiter {
 	l.objects.limit, l.objects.purpose = limit/8*5, "connections, producers, consumers and loaded topics"
 	// One owner can fill eight ninths of an account, so this leaves it three eighths of objects.
 	l.metadata.limit, l.metadata.purpose = l.objects.limit/64*27, "topics, namespaces, policies and open transactions"
-	l.forwarding.limit, l.forwarding.purpose = limit/4, "topics with an uplink route or a rule"
+	// The sixty-fourth covers the margin, so that one owner can use a quarter.
+	l.forwarding.limit, l.forwarding.purpose = limit/4+limit/64, "topics with an uplink route or a rule"
 	l.pinned.limit, l.pinned.purpose = l.objects.limit/8*7, "metadata, MQTT sessions, retained messages and routed topics"
 	l.retained.limit, l.retained.purpose = l.objects.limit/2, KindRetained.String()
 	l.groups.limit, l.groups.purpose = l.objects.limit/4, KindGroups.String()
