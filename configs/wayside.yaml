@@ -129,10 +129,10 @@ limits:
   # further ones are refused. Above about 100MiB, garbage collection also runs less often.
   memory: 32MiB
   # Maximum concurrent connections, counted separately for Pulsar, MQTT, Kafka and listen.http. Each is charged to
-  # limits.memory; see docs/sizing.md.
+  # limits.memory; see docs/sizing.md. At the limit, the role or host with the most connections loses one to a smaller one.
   connections: 1100
   # Maximum concurrent connections from one remote address, counted separately for Pulsar, MQTT, Kafka and listen.http.
-  connections_per_address: 250
+  connections_per_address: 1100
   # Maximum number of existing topics created by one role, counting each partition. It applies only with auth.enabled,
   # and not to superusers.
   topics_per_role: 1000

@@ -21,6 +21,9 @@ type Credentials struct {
 	Method string // "token", "basic" or "tls"; "none" or "" for an anonymous client
 	Data   []byte
 	TLS    *tls.ConnectionState // nil on a plain connection
+	Host   string               // the client's address without its port
+	// Recheck is set if the broker has accepted the credentials before, and no client waits for the result.
+	Recheck bool
 }
 
 // SetPassword sets Method and Data for a protocol that has only a user name and a password. A

@@ -2,13 +2,10 @@ package admin
 
 import (
 	"net/http"
-	"sync"
 
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/admin/rest"
-	"wayside/edge/listener"
-	"wayside/edge/memory"
 )
 
 // registerDataRoutes registers the endpoints that carry messages. It is called for the router of
@@ -20,7 +17,7 @@ func (s *Server) registerDataRoutes(rt *rest.Router) {
 
 func (s *Server) dataStatus() console.HTTPStatus {
 	messages, failures := s.publish.Stats()
-	return console.HTTPStatus{Connections: s.dataConns.count(), Messages: messages, Failures: failures}
+	return console.HTTPStatus{Connections: s.listener.Admitted(), Messages: messages, Failures: failures}
 }
 
 // sections returns Options.Sections, and the status of the data endpoints once they are in use.
@@ -74,42 +71,40 @@ const (
 	dataConnTLSBytes = 40 << 10 // in addition
 )
 
-// dataConns limits the connections that have made an authorized request to a data endpoint. Such a
-// connection gives up its slot in its listener, so devices that wait for the disk or keep a
-// WebSocket open cannot lock out an operator.
-type dataConns struct {
-	memory         *memory.Limiter
-	limit, perHost int
-	keepAlive      int // with more connections than this, each is closed after its response
+// maxKeptAlive is the number of admitted connections above which each is closed after its response.
+const maxKeptAlive = 64
 
-	mu    sync.Mutex
-	open  int
-	hosts map[string]int
-}
-
-// admit implements rest.Config.AdmitData. A connection stays counted until it is closed.
-func (d *dataConns) admit(w http.ResponseWriter, r *http.Request) error {
-	c, ok := r.Context().Value(connKey{}).(*limitConn)
+// admitData implements rest.Config.AdmitData. It admits a connection that has made an authorized request to a
+// data endpoint, so devices that wait for the disk or keep a WebSocket open cannot lock out an operator.
+func (s *Server) admitData(w http.ResponseWriter, r *http.Request) error {
+	c, ok := r.Context().Value(connKey{}).(*httpConn)
 	if !ok {
 		return nil
 	}
-	if !c.data.Load() {
-		host := listener.HostOf(c.RemoteAddr())
-		leave, err := d.enter(host, host == listener.HostOf(c.LocalAddr()), connBytes(r))
-		if err != nil {
-			return err
-		}
-		c.promote(leave)
+	if err := c.Admit(rest.Role(r), nil); err != nil {
+		return rest.Errorf(http.StatusServiceUnavailable, "The connection is refused: %v", err)
 	}
-	if err := c.closed.Err(); err != nil {
-		return err // evicted; the client would retry a message that is stored
+	if r.Method == http.MethodGet { // a WebSocket or a trace, which ends with the connection
+		c.Watch(rest.Identity(r), rest.Credentials(r))
 	}
-	if d.count() > d.keepAlive {
-		w.Header().Set("Connection", "close")
-	} else {
+	w.Header().Set("Connection", "close")
+	if err := s.chargeConn(c, connBytes(r)); err != nil {
+		return rest.Errorf(http.StatusServiceUnavailable, "No memory is left for another connection: retry, or raise limits.memory")
+	}
+	if s.listener.Admitted() <= maxKeptAlive {
 		w.Header().Del("Connection")
 	}
 	return nil
+}
+
+// chargeConn charges n bytes for c, unless it has a charge already.
+func (s *Server) chargeConn(c *httpConn, n int64) (err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.charge.Bytes() == 0 {
+		c.charge, err = s.opts.Broker.Reserve(c.Client(), n, "an HTTP connection")
+	}
+	return err
 }
 
 // connBytes estimates the memory of the connection of r.
@@ -125,37 +120,4 @@ func connBytes(r *http.Request) int64 {
 		}
 	}
 	return int64(n)
-}
-
-// enter counts a connection that needs the given memory, or returns a 503 error. As on the Pulsar
-// listeners, a local client is exempt from the limit per host.
-func (d *dataConns) enter(host string, local bool, bytes int64) (leave func(), err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	switch {
-	case d.open >= d.limit:
-		return nil, rest.Errorf(http.StatusServiceUnavailable, "The broker has %d HTTP connections: retry, or raise limits.connections", d.open)
-	case d.hosts[host] >= d.perHost && !local:
-		return nil, rest.Errorf(http.StatusServiceUnavailable, "%s has %d HTTP connections: retry, or raise limits.connections_per_address", host, d.hosts[host])
-	case !d.memory.FitsClients(bytes):
-		return nil, rest.Errorf(http.StatusServiceUnavailable, "No memory is left for another connection: retry, or raise limits.memory")
-	}
-	d.memory.Objects().Add(bytes)
-	d.open++
-	d.hosts[host]++
-	return func() {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.memory.Objects().Add(-bytes)
-		d.open--
-		if d.hosts[host]--; d.hosts[host] == 0 {
-			delete(d.hosts, host)
-		}
-	}, nil
-}
-
-func (d *dataConns) count() int {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.open
 }

@@ -14,6 +14,7 @@ import (
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/edge/tap"
 	"wayside/uplink/api"
 )
@@ -21,10 +22,12 @@ import (
 // Options configure a Server. Start from DefaultOptions, and set at least Broker and one listener.
 type Options struct {
 	// Listener and TLSListener are bound TCP listeners, which the server closes. Both may be nil.
-	// Secure wraps TLSListener and must yield connections of type *tls.Conn.
 	Listener    net.Listener
 	TLSListener net.Listener
-	Secure      func(net.Listener) net.Listener
+	// TLS configures the TLS listeners. It must be set if there are any.
+	TLS *listener.TLS
+	// Admission is shared with the other front ends. It may be nil.
+	Admission *listener.Admission
 	// DataListener and DataTLSListener are like Listener and TLSListener, but serve only the
 	// endpoints that carry messages. Both may be nil.
 	DataListener, DataTLSListener net.Listener
@@ -59,8 +62,7 @@ type Options struct {
 	// Origins are the web origins whose pages may publish and consume. See rest.Config.
 	Origins []string
 	// DataConnections and DataConnectionsPerHost limit the connections that publish or consume, on
-	// all listeners together. Those do not count against Connections. Local clients are exempt from
-	// the limit per host.
+	// all listeners together. Local clients are exempt from the limit per host.
 	DataConnections, DataConnectionsPerHost int
 	// MaxMessageSize is the size of the largest message, in bytes.
 	MaxMessageSize int
@@ -76,7 +78,6 @@ type Options struct {
 	RequestTimeout time.Duration // for the handler, including its waits for the disk
 	StallTimeout   time.Duration // for each read of a large message, instead of ReadTimeout
 	IdleTimeout    time.Duration // closes a connection that has no requests
-	Connections    int           // per listener; shared among hosts by listener.Admission
 
 	// MetricsTopics and MetricsSubscriptions bound the size of a scrape. See MaxTopics and
 	// MaxSubscriptions in [metrics.Options].
@@ -125,9 +126,8 @@ func DefaultOptions() Options {
 		RequestTimeout:         30 * time.Second,
 		StallTimeout:           5 * time.Second,
 		IdleTimeout:            30 * time.Second,
-		Connections:            64,
 		DataConnections:        1000,
-		DataConnectionsPerHost: 250,
+		DataConnectionsPerHost: 1000,
 		MaxMessageSize:         5 << 20,
 		MetricsTopics:          100,
 		MetricsSubscriptions:   500,

@@ -41,7 +41,7 @@ type publisher struct {
 	// Guarded by publishers.mu.
 	topics []string
 	last   time.Time
-	conn   *limitConn // of the last request; may be nil
+	conn   *httpConn // of the last request; may be nil
 }
 
 // done implements publish.Options.Done.
@@ -61,7 +61,7 @@ func (ps *publishers) done(r *http.Request, topic edge.TopicName, messages int, 
 		p.entry, ps.byKey[key] = ps.clients.Add(peer, p), p
 	}
 	p.last = time.Now()
-	p.conn, _ = r.Context().Value(connKey{}).(*limitConn)
+	p.conn, _ = r.Context().Value(connKey{}).(*httpConn)
 	if len(p.topics) < publisherTopics {
 		if name := clients.Clean(topic.String(), publisherTopicBytes); !slices.Contains(p.topics, name) {
 			p.topics = append(p.topics, name)
@@ -96,7 +96,7 @@ func (p *publisher) Disconnect() {
 	defer p.set.mu.Unlock()
 	p.removeLocked()
 	if p.conn != nil {
-		_ = p.conn.httpConn.Close() // it may be closed already
+		_ = p.conn.Socket().Close() // it may be closed already
 	}
 }
 

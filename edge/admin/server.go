@@ -9,8 +9,10 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"sync"
 	"sync/atomic"
 
+	"wayside/edge"
 	"wayside/edge/activity"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/internal/backend"
@@ -35,7 +37,8 @@ type Server struct {
 	backend    *backend.Backend
 	router     *rest.Router
 	dataRouter *rest.Router // serves the data listeners
-	dataConns  dataConns
+	listener   *listener.Server
+	handover   handover
 	publish    *publish.Service
 	publishers publishers
 	http       *http.Server
@@ -43,7 +46,7 @@ type Server struct {
 	logLimiter listener.LogLimiter
 	closing    atomic.Bool        // Close has been called
 	stopTraces context.Context    // done when shutdown begins
-	cancel     context.CancelFunc // cancels all requests
+	cancel     context.CancelFunc // cancels the messages that are being stored
 }
 
 // New returns a server that is ready for Serve. It fails if the collectors in o conflict.
@@ -57,13 +60,14 @@ func New(o Options) (*Server, error) {
 		PulsarPort: o.PulsarPort, PulsarTLSPort: o.PulsarTLSPort,
 		Advertised: o.Advertised, AdvertisedTLS: o.AdvertisedTLS,
 	})
-	s.dataConns = dataConns{
-		memory: o.Broker.Memory(), limit: o.DataConnections, perHost: o.DataConnectionsPerHost,
-		keepAlive: o.Connections, hosts: map[string]int{},
-	}
 	base, cancel := context.WithCancel(context.Background())
 	s.cancel = cancel
 	httpClients, webSocketClients := o.Registry.FrontEnd(clients.HTTP), o.Registry.FrontEnd(clients.WebSocket)
+	conns := listener.DefaultOptions()
+	conns.Admission, conns.Authenticator, conns.Logger, conns.Clients = o.Admission, o.Authenticator, o.Logger, httpClients
+	conns.Connections, conns.ConnectionsPerHost = o.DataConnections, o.DataConnectionsPerHost
+	s.listener = listener.NewServer("HTTP", o.Broker.Memory(), conns, s.serveConn)
+	s.handover = handover{make(chan net.Conn), make(chan struct{})}
 	s.publishers = publishers{clients: httpClients, byKey: map[publisherKey]*publisher{}}
 	s.publish = publish.New(base, publish.Options{
 		Broker: o.Broker, Clock: o.Clock, MaxMessageSize: o.MaxMessageSize, Timeout: o.RequestTimeout, StallTimeout: o.StallTimeout,
@@ -72,18 +76,14 @@ func New(o Options) (*Server, error) {
 	routing := rest.Config{
 		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter,
 		Authenticator: o.Authenticator, KnownHost: o.KnownHost, Timeout: o.RequestTimeout,
-		MaxBody: o.MaxBody, Origins: o.Origins, AdmitData: s.dataConns.admit,
+		MaxBody: o.MaxBody, Origins: o.Origins, AdmitData: s.admitData,
 		HTTPClients: httpClients, WebSocketClients: webSocketClients,
 	}
 	s.websocket = wsapi.New(wsapi.Options{
-		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter, Authenticator: o.Authenticator, MaxMessageSize: o.MaxMessageSize,
+		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter, MaxMessageSize: o.MaxMessageSize,
 		Clients: webSocketClients,
 	})
 	s.router = rest.NewRouter(routing)
-	routing.AdmitData = func(w http.ResponseWriter, r *http.Request) error {
-		trustHost(r) // not on the admin listeners, where a device could then lock out an operator
-		return s.dataConns.admit(w, r)
-	}
 	s.dataRouter = rest.NewRouter(routing)
 	s.registerDataRoutes(s.router)
 	s.registerDataRoutes(s.dataRouter)
@@ -91,10 +91,7 @@ func New(o Options) (*Server, error) {
 		return nil, err
 	}
 	s.http = &http.Server{
-		Handler: s,
-		BaseContext: func(l net.Listener) context.Context {
-			return context.WithValue(base, routerKey{}, l.(routedListener).router)
-		},
+		Handler:           s,
 		ConnContext:       connContext,
 		ReadHeaderTimeout: o.HeaderTimeout,
 		ReadTimeout:       o.ReadTimeout,
@@ -146,83 +143,52 @@ func (s *Server) registerRoutes() error {
 // Serve serves requests until Close is called, ctx ends or a listener fails. It returns an error
 // only in the last case.
 func (s *Server) Serve(ctx context.Context) error {
-	stop := context.AfterFunc(ctx, func() {
-		s.cancel()
-		_ = s.http.Close()
-	})
-	defer stop()
-	done := make(chan error, 4)
-	n := 0
-	serve := func(l net.Listener, secure bool, router *rest.Router) {
-		if l == nil {
-			return
-		}
-		limited := newLimitListener(l, s.opts.Connections, &s.logLimiter)
-		limited.admission.Clients, limited.plain = s.publishers.clients, !secure
-		if router == s.dataRouter { // a burst of TLS handshakes needs seconds to yield its first request
-			limited.admission.OverloadAfter = max(limited.admission.OverloadAfter, s.opts.HeaderTimeout)
-		}
-		if l = limited; secure {
-			l = s.opts.Secure(l)
-		}
-		n++
-		go func() { done <- s.http.Serve(routedListener{l, router}) }()
+	var serving sync.WaitGroup
+	failures := make(chan error, 4)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { _ = s.Close(ctx) })()
+	for _, l := range s.endpoints() {
+		serving.Go(func() {
+			if err := s.listener.Serve(l); !errors.Is(err, listener.ErrServerClosed) {
+				failures <- err
+				cancel()
+			}
+		})
 	}
-	serve(s.opts.Listener, false, s.router)
-	serve(s.opts.TLSListener, true, s.router)
-	serve(s.opts.DataListener, false, s.dataRouter)
-	serve(s.opts.DataTLSListener, true, s.dataRouter)
-	err := <-done
-	if !errors.Is(err, http.ErrServerClosed) {
-		_ = s.http.Close() // stop the other listeners too
-	}
-	for range n - 1 {
-		<-done //nolint:errcheck // only the first error is reported
-	}
-	if errors.Is(err, http.ErrServerClosed) {
-		return nil
-	}
-	return fmt.Errorf("serve admin: %w", err)
+	_ = s.http.Serve(s.handover) // it ends only with Close
+	serving.Wait()
+	close(failures)
+	return <-failures
 }
+
+func (s *Server) endpoints() []listener.Endpoint {
+	o := &s.opts
+	all := []listener.Endpoint{{Listener: o.Listener}, {Listener: o.TLSListener, TLS: o.TLS}, {Listener: o.DataListener}, {Listener: o.DataTLSListener, TLS: o.TLS}}
+	return slices.DeleteFunc(all, func(e listener.Endpoint) bool { return e.Listener == nil })
+}
+
+// Problems reports connections that are refused or closed for lack of room.
+func (s *Server) Problems() edge.Problems { return s.listener.Problems() }
 
 // Close stops accepting connections and waits for the requests in progress. When ctx ends, it
 // aborts them and returns an error. Once Close is called, the broker reports that it is not ready.
 func (s *Server) Close(ctx context.Context) error {
 	s.closing.Store(true)
 	defer s.cancel()
+	s.listener.Stop()
+	for _, l := range s.endpoints() {
+		_ = l.Close() // Serve may never have been called
+	}
 	websockets := make(chan error, 1) // net/http does not track hijacked connections
 	go func() { websockets <- s.websocket.Close(ctx) }()
 	err := cmp.Or(s.http.Shutdown(ctx), <-websockets)
-	for _, l := range []net.Listener{s.opts.Listener, s.opts.TLSListener, s.opts.DataListener, s.opts.DataTLSListener} {
-		if l != nil {
-			_ = l.Close() // Serve may never have been called
-		}
-	}
 	if err != nil {
 		s.cancel()
 		_ = s.http.Close()
+	}
+	if err = cmp.Or(err, s.listener.Close(ctx)); err != nil {
 		return fmt.Errorf("stop admin: %w", err)
 	}
 	return nil
-}
-
-// routedListener is a listener together with the router for its requests.
-type routedListener struct {
-	net.Listener
-	router *rest.Router
-}
-
-// routerKey is the context key of a request's *rest.Router.
-type routerKey struct{}
-
-// ServeHTTP implements http.Handler.
-func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// Under load, keep-alive connections must not use up the connection limit.
-	if isCrowded(r) {
-		w.Header().Set("Connection", "close")
-	}
-	defer trackRequest(r)()
-	publish.NormalizeURL(r.URL)
-	router, _ := r.Context().Value(routerKey{}).(*rest.Router)
-	cmp.Or(router, s.router).ServeHTTP(w, r)
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -165,8 +166,8 @@ func TestCloseAbortsRequestsAtItsDeadline(t *testing.T) {
 }
 
 func TestIdleConnectionsDoNotBlockNewOnes(t *testing.T) {
-	server, url := serve(t)
-	for i := range 2 * server.Options.Connections {
+	_, url := serve(t)
+	for i := range 300 {
 		c, err := net.Dial("tcp", strings.TrimPrefix(url, "http://"))
 		if err != nil {
 			t.Fatal(err)
@@ -175,34 +176,6 @@ func TestIdleConnectionsDoNotBlockNewOnes(t *testing.T) {
 		if line := getHealth(t, c); !strings.HasPrefix(line, "HTTP/1.1 200") {
 			t.Fatalf("connection %d: %q", i, line)
 		}
-	}
-}
-
-func TestConnectionsAreBounded(t *testing.T) {
-	_, url := serve(t, func(o *admin.Options, _ *broker.Options) { o.Connections = 2 })
-	address := strings.TrimPrefix(url, "http://")
-	var held []net.Conn
-	for range 2 {
-		c, err := net.Dial("tcp", address)
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = c.Close() })
-		held = append(held, c)
-		if line := getHealth(t, c); !strings.HasPrefix(line, "HTTP/1.1 200") {
-			t.Fatalf("response within the limit = %q, want 200", line)
-		}
-	}
-	third, err := net.Dial("tcp", address)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = third.Close() })
-	responses := make(chan string, 1)
-	go func() { responses <- getHealth(t, third) }()
-	_ = held[0].Close()
-	if line := <-responses; !strings.HasPrefix(line, "HTTP/1.1 200") {
-		t.Errorf("response after a connection closed = %q, want 200", line)
 	}
 }
 
@@ -229,9 +202,9 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 		t.Fatal(err)
 	}
 	s, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
-		o.Listener, o.Connections, o.ReadTimeout = listener, 3, time.Hour
+		o.Listener, o.ReadTimeout = listener, time.Hour
 	})
-	entered, canceled := make(chan struct{}, 4), make(chan string, 4)
+	entered, canceled := make(chan struct{}, 100), make(chan string, 100)
 	s.Router().HandlePublic("/block/{name}", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if r.PathValue("name") == "complete" {
 			_, _ = io.Copy(io.Discard, r.Body)
@@ -245,7 +218,9 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 	serving.Go(func() { _ = s.Serve(ctx) })
 	defer serving.Wait()
 	defer cancel()
-	for _, c := range []struct{ name, length, body string }{{"empty", "0", ""}, {"complete", "2", "{}"}, {"partial", "2", "{"}, {"new", "0", ""}} {
+	type request struct{ name, length, body string }
+	const pending = 96 // connections of one host that fit
+	for _, c := range append(slices.Repeat([]request{{"empty", "0", ""}}, pending-2), request{"complete", "2", "{}"}, request{"partial", "2", "{"}, request{"new", "0", ""}) {
 		conn, err := net.Dial("tcp", listener.Addr().String())
 		if err != nil {
 			t.Fatal(err)

@@ -16,30 +16,31 @@ import (
 
 	"github.com/tg123/go-htpasswd"
 	"golang.org/x/crypto/bcrypt"
+
+	"wayside/edge"
+	"wayside/edge/listener"
 )
 
 // passwordCache holds the parsed htpasswd file and the credentials that have been accepted. bcrypt
-// can take a second on a small device, so only one hash is checked at a time, and accepted
+// can take a second on a small device, so hosts take turns to have one hash checked, and accepted
 // credentials are remembered by their HMAC.
 type passwordCache struct {
-	hashing chan struct{}
+	hashing listener.Turns
 
 	mu       sync.Mutex
-	source   []byte            // file content that users was parsed from
-	users    map[string]string // user -> hash
-	hashes   []string          // the values of users, sorted
-	key      []byte            // HMAC key; regenerated when the file changes
-	accepted map[[sha256.Size]byte]struct{}
+	source   []byte                       // file content that users was parsed from
+	users    map[string]string            // user -> hash
+	hashes   []string                     // the values of users, sorted
+	key      []byte                       // HMAC key; regenerated when the file changes
+	accepted map[string][sha256.Size]byte // user -> HMAC
 }
 
 // maxPassword is htpasswd's limit in bytes. It bounds the work of MD5-crypt, which hashes the
 // password thousands of times.
 const maxPassword = 256
 
-// maxCached limits the remembered credentials. The cache is cleared when it is full.
-const maxCached = 1024
-
-func (p *Provider) verifyPassword(ctx context.Context, credentials string) (string, error) {
+func (p *Provider) verifyPassword(ctx context.Context, c edge.Credentials) (string, error) {
+	credentials := string(c.Data)
 	if p.cfg.Htpasswd == nil {
 		return "", errors.New("got a password, but auth.basic.htpasswd_file is not set; if the client sends a token, check that it is complete")
 	}
@@ -51,24 +52,43 @@ func (p *Provider) verifyPassword(ctx context.Context, credentials string) (stri
 	if !ok || len(password) > maxPassword {
 		return "", fmt.Errorf("basic credentials must be USER:PASSWORD with a password of at most %d bytes", maxPassword)
 	}
-	hash, exists, digest, accepted := p.passwords.find(data, user, credentials)
-	if accepted {
+	_, exists, _, accepted := p.passwords.find(data, user, credentials)
+	switch {
+	case accepted:
 		return user, nil
+	case !exists && c.Recheck: // no client can measure the time
+		return "", errUnknownUser
 	}
-	select {
-	case p.passwords.hashing <- struct{}{}:
-		defer func() { <-p.passwords.hashing }()
-	case <-ctx.Done():
-		return "", ctx.Err()
+	if err := p.passwords.hashing.Take(ctx, c.Host); err != nil {
+		return "", err
 	}
-	switch matched := matches(hash, password); {
-	case !exists: // the name may be a misplaced secret
-		return "", errors.New("unknown user: the name is not in auth.basic.htpasswd_file")
-	case !matched:
-		return "", fmt.Errorf("wrong password for user %.64q", user)
+	err = p.checkPassword(user, password)
+	p.passwords.hashing.Done(c.Host, err != nil)
+	if err != nil {
+		return "", err
 	}
-	p.passwords.remember(data, digest)
 	return user, nil
+}
+
+// errUnknownUser omits the name, which may be a misplaced secret.
+var errUnknownUser = errors.New("unknown user: the name is not in auth.basic.htpasswd_file")
+
+// checkPassword runs in a turn. During the wait for it, the file may have changed, or another connection
+// may have had the same credentials accepted.
+func (p *Provider) checkPassword(user, password string) error {
+	data, err := p.cfg.Htpasswd()
+	if err != nil {
+		return err
+	}
+	hash, exists, digest, accepted := p.passwords.find(data, user, user+":"+password)
+	switch matched := accepted || matches(hash, password); {
+	case !exists:
+		return errUnknownUser
+	case !matched:
+		return fmt.Errorf("wrong password for user %.64q", user)
+	}
+	p.passwords.remember(data, user, digest)
+	return nil
 }
 
 // find returns the hash of a user, and whether exactly these credentials were accepted before.
@@ -81,7 +101,7 @@ func (c *passwordCache) find(data []byte, user, credentials string) (hash string
 	mac := hmac.New(sha256.New, c.key)
 	mac.Write([]byte(credentials))
 	mac.Sum(digest[:0])
-	_, accepted = c.accepted[digest]
+	accepted = c.accepted[user] == digest
 	if hash, exists = c.users[user]; !exists && len(c.hashes) > 0 {
 		pick := sha256.Sum256(slices.Concat(c.key, []byte(user)))
 		hash = c.hashes[binary.BigEndian.Uint64(pick[:])%uint64(len(c.hashes))]
@@ -102,22 +122,18 @@ func (c *passwordCache) loadLocked(data []byte) {
 	if c.users != nil && bytes.Equal(data, c.source) {
 		return
 	}
-	c.source, c.users, c.accepted = data, parseHtpasswd(data), map[[sha256.Size]byte]struct{}{}
+	c.source, c.users, c.accepted = data, parseHtpasswd(data), map[string][sha256.Size]byte{}
 	c.hashes = slices.Sorted(maps.Values(c.users))
 	c.key = make([]byte, sha256.Size)
 	rand.Read(c.key)
 }
 
-func (c *passwordCache) remember(data []byte, digest [sha256.Size]byte) {
+func (c *passwordCache) remember(data []byte, user string, digest [sha256.Size]byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !bytes.Equal(data, c.source) {
-		return // the file has changed
+	if bytes.Equal(data, c.source) { // otherwise the file has changed
+		c.accepted[strings.Clone(user)] = digest
 	}
-	if len(c.accepted) >= maxCached {
-		clear(c.accepted)
-	}
-	c.accepted[digest] = struct{}{}
 }
 
 // parseHtpasswd returns the hash of each user. It skips empty lines and comments.

@@ -43,7 +43,7 @@ const maxRole = 1 << 10
 
 // New returns a Provider. It does not call any function of the configuration yet.
 func New(cfg Config) *Provider {
-	return &Provider{cfg: cfg, passwords: passwordCache{hashing: make(chan struct{}, 1)}}
+	return &Provider{cfg: cfg}
 }
 
 // Provider implements [edge.Authenticator]. It is safe for concurrent use.
@@ -61,7 +61,7 @@ func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identi
 	case "token":
 		identity, err = p.verifyToken(strings.TrimSpace(string(c.Data)))
 	case "basic":
-		identity.Role, err = p.verifyPassword(ctx, string(c.Data))
+		identity.Role, err = p.verifyPassword(ctx, c)
 	case "tls":
 		identity, err = p.verifyCertificate(c)
 	default:

@@ -154,7 +154,7 @@ plain:secret
 
 func TestWaitingPasswordCheckCanBeCanceled(t *testing.T) {
 	provider := New(Config{Htpasswd: static([]byte("a:{SHA}x"))})
-	provider.passwords.hashing <- struct{}{}
+	_ = provider.passwords.hashing.Take(t.Context(), "")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := provider.Authenticate(ctx, edge.Credentials{Method: "basic", Data: []byte("a:b")}); !errors.Is(err, context.Canceled) {

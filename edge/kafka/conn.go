@@ -4,11 +4,9 @@ import (
 	"bufio"
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"runtime/debug"
 	"slices"
 	"sync"
@@ -57,7 +55,7 @@ var (
 // Produce.
 type conn struct {
 	srv           *Server
-	nc            net.Conn
+	nc            *listener.Conn
 	log           *slog.Logger
 	address, host string // of the client, with and without the port
 
@@ -67,7 +65,7 @@ type conn struct {
 	requestCtx     context.Context
 	cancelRequests context.CancelCauseFunc
 
-	holder *memory.Client // set by serve
+	holder *memory.Client
 	// receiving holds the request that is arriving. sending holds the response that the client does not
 	// read, and answering the requests behind it, whose memory is pipelinedBytes.
 	receiving, sending, answering *memory.Transfer
@@ -111,28 +109,22 @@ func (x *exchange) release() {
 	x.charge.Release()
 }
 
-// newConn returns a connection. leave releases its slot among the unauthenticated ones.
-func newConn(s *Server, nc net.Conn, leave func()) *conn {
-	c := &conn{srv: s, nc: nc, address: nc.RemoteAddr().String(), host: listener.HostOf(nc.RemoteAddr())}
+func newConn(s *Server, nc *listener.Conn) *conn {
+	c := &conn{srv: s, nc: nc, address: nc.RemoteAddr().String(), host: nc.Host(), holder: nc.Client()}
 	c.log = s.log.With("peer", c.address)
-	c.ctx, c.cancel = context.WithCancelCause(s.ctx)
+	c.ctx, c.cancel = context.WithCancelCause(nc.Context())
 	c.requestCtx, c.cancelRequests = context.WithCancelCause(c.ctx)
-	c.login.leave = leave
 	return c
 }
 
 // serve runs the connection until it ends, and returns after its goroutines have exited.
 func (c *conn) serve() {
 	context.AfterFunc(c.ctx, func() { _ = c.nc.Close() })
-	c.holder = c.srv.broker.Memory().NewClient(c.host, func(cause error) { c.cancel(closeErrorf(clients.ReasonLimit, "%v", cause)) })
-	defer c.holder.Close()
+	defer context.AfterFunc(c.nc.Stopping(), func() { c.stopReading(listener.ErrServerClosed) })()
 	c.receiving, c.answering = c.holder.NewTransfer(memory.PoolPublish), c.holder.NewTransfer(memory.PoolPublish)
 	c.sending = c.holder.NewTransfer(memory.PoolRead)
 	c.in = bufio.NewReaderSize(c.nc, smallRequest)
 	c.queue = make(chan *exchange, maxPipelined)
-	c.login.timeout = time.AfterFunc(c.srv.opts.HandshakeTimeout, func() {
-		c.cancel(closeErrorf(clients.ReasonTimeout, "the client did not authenticate within %s", c.srv.opts.HandshakeTimeout))
-	})
 	var responder sync.WaitGroup
 	responder.Go(c.respondLoop)
 	err := c.readLoop()
@@ -143,7 +135,7 @@ func (c *conn) serve() {
 		defer time.AfterFunc(drainTime, func() { c.cancel(err) }).Stop()
 	}
 	responder.Wait()
-	c.login.release()
+	c.login.memory.Release()
 	c.listed.Remove()
 	c.cancel(err)
 	_ = c.nc.Close()
@@ -257,8 +249,7 @@ func (c *conn) Consumers(func(clients.Consumer)) {}
 func (c *conn) Disconnect() { c.cancel(errDisconnected) }
 
 func (c *conn) peer() clients.Peer {
-	_, secure := c.nc.(*tls.Conn)
-	return clients.Peer{Address: c.address, Name: c.clientID, Library: c.library, Role: c.role, TLS: secure}
+	return clients.Peer{Address: c.address, Name: c.clientID, Library: c.library, Role: c.role, TLS: c.nc.TLS() != nil}
 }
 
 // refuse counts, logs and records that operation has failed with an error of the core, and returns

@@ -14,6 +14,7 @@ import (
 
 	"wayside/edge/broker"
 	"wayside/edge/clients"
+	"wayside/edge/listener/listenertest"
 	"wayside/edge/memory"
 )
 
@@ -37,8 +38,7 @@ func (f *fixture) expectNoLeases() {
 
 // replaceHandler changes how a kind of request is served. There must be no connections.
 func (f *fixture) replaceHandler(key kmsg.Key, h handler) {
-	f.server.mu.Lock()
-	defer f.server.mu.Unlock()
+	defer f.server.Status() // its lock orders this before the next connection
 	t, _ := f.server.requestType(header{key: key})
 	t.handler = h
 }
@@ -102,7 +102,10 @@ func TestCloseAnswersTheProduceRequestsThatWereRead(t *testing.T) {
 	f.received(2)
 	closed := make(chan error)
 	go func() { closed <- f.server.Close(t.Context()) }()
-	f.eventually("the server is closing", f.server.isClosing)
+	f.eventually("the server is closing", func() bool {
+		conn, err := net.Dial("tcp", f.addr)
+		return err != nil || conn.Close() != nil
+	})
 	f.store.Release()
 	if p := c.receive(oneRecord(1), id).(*kmsg.ProduceResponse).Topics[0].Partitions[0]; p.ErrorCode != errNone {
 		t.Errorf("got error %d", p.ErrorCode)
@@ -163,7 +166,9 @@ func TestConnectionsAreLimited(t *testing.T) {
 	first := f.dial()
 	first.ping()
 	f.dial().ping()
-	f.dial().expectClosed()
+	third := f.dial()
+	third.send(metadataFor(false))
+	third.expectClosed()
 	f.expectRefusal(clients.ReasonLimit, "limits.connections")
 	if len(f.server.Problems()) != 1 {
 		t.Errorf("got problems %v, want one", f.server.Problems())
@@ -177,7 +182,7 @@ func TestSilentClientsTimeOut(t *testing.T) {
 	t.Run("before the first request", func(t *testing.T) {
 		f := serve(t, func(o *Options, _ *broker.Options) { o.HandshakeTimeout = time.Millisecond })
 		f.dial().expectClosed()
-		f.expectRefusal(clients.ReasonTimeout, "did not authenticate")
+		f.expectRefusal(clients.ReasonTimeout, "handshake timed out")
 	})
 	t.Run("within a request", func(t *testing.T) {
 		f := serve(t, func(o *Options, _ *broker.Options) {
@@ -219,7 +224,7 @@ func (f *fixture) crowd(pool memory.Pool) {
 func (f *fixture) dialPipe() *client {
 	ours, theirs := net.Pipe()
 	f.t.Cleanup(func() { ours.Close() })
-	f.server.accept(theirs)
+	listenertest.Hand(f.server.Serve, theirs)
 	return &client{Conn: ours, t: f.t}
 }
 

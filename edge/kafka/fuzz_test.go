@@ -11,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"wayside/edge/edgetest"
+	"wayside/edge/listener"
+	"wayside/edge/listener/listenertest"
 )
 
 // replayConn is a connection on which the client has sent its input and stopped sending.
@@ -64,10 +66,14 @@ func FuzzConnection(f *testing.F) {
 		}
 
 		nc := &replayConn{Conn: pipe, input: bytes.NewReader(data)}
-		c := newConn(fx.server, nc, func() {})
-		interrupt := time.AfterFunc(20*time.Millisecond, func() { c.stopReading(ErrServerClosed) }) // a request may ask to wait
-		c.serve()
-		interrupted := !interrupt.Stop()
+		var c *conn
+		var interrupted bool
+		listenertest.ServeOne(fx.broker.Memory(), fx.server.opts.Options, nc, func(lc *listener.Conn) {
+			c = newConn(fx.server, lc)
+			interrupt := time.AfterFunc(20*time.Millisecond, func() { c.stopReading(listener.ErrServerClosed) }) // a request may ask to wait
+			c.serve()
+			interrupted = !interrupt.Stop()
+		})
 
 		if lines := fx.log.matching("panic in"); len(lines) > 0 {
 			t.Fatal(lines[0])

@@ -22,6 +22,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/clients"
 	"wayside/edge/edgetest"
+	"wayside/edge/listener"
 	"wayside/edge/memory"
 )
 
@@ -87,7 +88,7 @@ func (f *fixture) listen(wrap func(net.Listener) net.Listener) string {
 		f.t.Fatal(err)
 	}
 	f.serving.Go(func() {
-		if err := f.server.Serve(wrap(l)); !errors.Is(err, ErrServerClosed) {
+		if err := f.server.Serve(wrap(l)); !errors.Is(err, listener.ErrServerClosed) {
 			f.t.Errorf("Serve: %v", err)
 		}
 	})

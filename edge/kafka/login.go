@@ -3,7 +3,6 @@ package kafka
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -13,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/edge/memory"
 )
 
@@ -22,8 +22,6 @@ import (
 
 const (
 	plainMechanism = "PLAIN"
-	// revalidateInterval is how often a connection with requests checks that its credentials still hold.
-	revalidateInterval = time.Second
 	// bareTokenKey stands in for the key of a SASL token that is sent without a header.
 	bareTokenKey kmsg.Key = -1
 )
@@ -39,22 +37,14 @@ const (
 
 // loginState is the authentication state of a connection.
 type loginState struct {
-	leave   func()      // releases the slot among the unauthenticated connections
-	timeout *time.Timer // of the handshake
-	memory  memory.Charge
-
-	expect    expectation
-	identity  edge.Identity
-	validated time.Time // when identity was last known to be valid; zero without one
-	rejected  error     // why there is no identity without SASL; nil before the first request
-	failure   error     // closes the connection after the current response
+	memory   memory.Charge // empty until the client has an identity
+	expect   expectation
+	identity edge.Identity
+	rejected error // why there is no identity without SASL; nil before the first request
+	failure  error // closes the connection after the current response
 }
 
-func (l *loginState) release() {
-	l.timeout.Stop()
-	l.leave()
-	l.memory.Release()
-}
+func (l *loginState) isAuthenticated() bool { return l.memory.Bytes() > 0 }
 
 // isHandshake reports whether a request needs no authentication.
 func isHandshake(key kmsg.Key) bool {
@@ -64,69 +54,55 @@ func isHandshake(key kmsg.Key) bool {
 // checkLogin returns an error if the client may not send a request now. It may block.
 func (c *conn) checkLogin(key kmsg.Key) error {
 	l := &c.login
-	if l.validated.IsZero() && l.rejected == nil {
+	if !l.isAuthenticated() && l.rejected == nil {
 		l.rejected = c.authenticate(c.transportCredentials())
 	}
 	switch {
 	case l.expect == expectAuthenticate && key != kmsg.SASLAuthenticate:
 		return protocolErrorf("%s was sent between SaslHandshake and SaslAuthenticate", keyName(key))
-	case isHandshake(key):
+	case isHandshake(key), l.isAuthenticated():
 		return nil
-	case l.validated.IsZero():
-		return l.rejected
-	case c.srv.opts.Authenticator == nil || time.Since(l.validated) < revalidateInterval:
-		return nil
-	case c.srv.opts.Authenticator.Valid(l.identity):
-		l.validated = time.Now()
-		return nil
-	case l.identity.Method == "tls": // the CAs have changed, but may still include the client's
-		return c.authenticate(c.transportCredentials())
 	}
-	return closeErrorf(clients.ReasonAuthentication, "the credentials have expired or were changed; the client must connect again with valid ones")
+	return l.rejected
 }
 
 // transportCredentials returns the credentials of a client that does not use SASL.
 func (c *conn) transportCredentials() edge.Credentials {
-	creds := edge.Credentials{Method: "none"}
-	if tc, ok := c.nc.(*tls.Conn); ok {
-		creds.TLS = new(tc.ConnectionState())
-		if len(creds.TLS.VerifiedChains) > 0 {
-			creds.Method = "tls"
-		}
+	if state := c.nc.TLS(); state != nil && len(state.VerifiedChains) > 0 {
+		return edge.Credentials{Method: "tls"}
 	}
-	return creds
+	return edge.Credentials{Method: "none"}
 }
 
-// authenticate gives the connection the identity that creds prove. It returns a *closeError.
-func (c *conn) authenticate(creds edge.Credentials) (err error) {
+// authenticate gives the connection the identity that creds prove. It returns a *closeError, or an error of
+// the listener.
+func (c *conn) authenticate(creds edge.Credentials) error {
 	l := &c.login
-	var identity edge.Identity
-	if a := c.srv.opts.Authenticator; a != nil {
-		ctx, cancel := context.WithTimeout(c.requestCtx, c.srv.opts.HandshakeTimeout)
-		defer cancel()
-		if identity, err = a.Authenticate(ctx, creds); err != nil {
-			return closeErrorf(clients.ReasonAuthentication, "authentication failed: %v", err)
-		}
-	}
-	if identity.Role != c.role {
-		if c.started {
-			return closeErrorf(clients.ReasonAuthentication, "a connection cannot change its role to %q; open a new one", identity.Role)
-		}
+	identity, err := c.nc.Authenticate(creds)
+	switch {
+	case errors.Is(err, listener.ErrAuthenticationTimeout):
+		return closeErrorf(clients.ReasonTimeout, "%v", err)
+	case err != nil:
+		return closeErrorf(clients.ReasonAuthentication, "authentication failed: %v", err)
+	case identity.Role != c.role && c.started:
+		return closeErrorf(clients.ReasonAuthentication, "a connection cannot change its role to %q; open a new one", identity.Role)
+	case identity.Role != c.role:
 		c.role = identity.Role
 	}
-	c.holder.SetRole(c.role)
-	if l.validated.IsZero() {
-		size := int64(connectionBytes)
-		if creds.TLS != nil {
-			size += tlsBytes
-		}
-		if l.memory, err = c.srv.broker.Reserve(c.holder, size, "a connection"); err != nil {
-			return closeErrorf(clients.ReasonLimit, "%v", err)
-		}
-		l.timeout.Stop()
-		l.leave()
+	if err := c.nc.Admit(c.role, nil); err != nil {
+		return err
 	}
-	l.identity, l.validated = identity, time.Now()
+	l.identity = identity
+	size := int64(connectionBytes + len(creds.Data)) // the listener keeps the credentials
+	if c.nc.TLS() != nil {
+		size += tlsBytes
+	}
+	if l.isAuthenticated() {
+		l.memory.Set(size)
+	} else if l.memory, err = c.srv.broker.Reserve(c.holder, size, "a connection"); err != nil {
+		l.failure = closeErrorf(clients.ReasonLimit, "%v", err)
+		return l.failure
+	}
 	return nil
 }
 
@@ -137,6 +113,7 @@ func (c *conn) identify(key kmsg.Key, clientID []byte) {
 	}
 	c.clientID = clients.Clean(string(clientID), maxClientText)
 	if c.started = !isHandshake(key); c.started {
+		c.nc.SetName(c.clientID)
 		c.listed = c.srv.opts.Clients.Add(c.peer(), c)
 		c.log.Debug("Kafka client connected", "client", c.clientID, "library", c.library, "role", c.role)
 	}
@@ -171,8 +148,8 @@ func (c *conn) saslAuthenticate(_ context.Context, req *kmsg.SASLAuthenticateReq
 		return resp
 	}
 	l.failure = c.authenticatePlain(req.SASLAuthBytes)
-	if closed, ok := errors.AsType[*closeError](l.failure); ok {
-		if closed.reason != clients.ReasonAuthentication {
+	if l.failure != nil {
+		if closed, ok := errors.AsType[*closeError](l.failure); !ok || closed.reason != clients.ReasonAuthentication {
 			return nil // clients do not retry after a failed authentication, but do after a closed connection
 		}
 		resp.ErrorCode, resp.ErrorMessage = errSASLAuthenticationFailed, new("Authentication failed: invalid user name, password or token")
@@ -216,7 +193,7 @@ func (c *conn) authenticatePlain(message []byte) error {
 	if len(actAs) > 0 && !bytes.Equal(actAs, user) {
 		return closeErrorf(clients.ReasonAuthentication, "authentication failed: the authorization ID must be empty or the user name")
 	}
-	creds := c.transportCredentials()
+	var creds edge.Credentials
 	creds.SetPassword(string(user), password)
 	return c.authenticate(creds)
 }

@@ -78,7 +78,7 @@ func (f *fixture) expectRole(c *client, role string) {
 func (f *fixture) awaitClosed(c *client) {
 	f.t.Helper()
 	f.eventually("the connection is closed", func() bool {
-		time.Sleep(revalidateInterval / 20)
+		time.Sleep(f.server.opts.RecheckInterval / 20)
 		c.send(metadataFor(false))
 		_, err := c.readFrame()
 		return err != nil
@@ -220,10 +220,7 @@ func TestClientCertificateGivesARoleWhileItIsTrusted(t *testing.T) {
 	cas := func() ([]byte, error) { return trusted.Load().([]byte), nil }
 	f := serve(t, secured(func(c *auth.Config) { c.ClientCAs = cas }))
 	f.addr = f.listen(func(l net.Listener) net.Listener {
-		return listener.NewTLS(l, listener.TLSConfig{
-			KeyPair: func() ([]byte, error) { return serverPEM, nil }, ClientCAs: cas,
-			HandshakeTimeout: testTimeout, Clock: time.Now, Log: &f.server.logLimiter,
-		})
+		return listener.Endpoint{Listener: l, TLS: &listener.TLS{KeyPair: func() ([]byte, error) { return serverPEM, nil }, ClientCAs: cas, Clock: time.Now}}
 	})
 	dial := func(certs ...tls.Certificate) *client {
 		config := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1", Certificates: certs}

@@ -1,16 +1,16 @@
 package kafka
 
 import (
-	"log/slog"
 	"time"
 
-	"wayside/edge"
-	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/wire"
 )
 
 // Options configures a Server. Start from DefaultOptions.
 type Options struct {
+	listener.Options
+
 	// Namespace is the "tenant/namespace" of the topics that clients list and name without a prefix.
 	Namespace string
 	// Advertised is the HOST or HOST:PORT that clients are told to connect to. What is missing is
@@ -21,13 +21,7 @@ type Options struct {
 
 	// MaxMessageSize limits a record batch, in bytes, both as it is sent and uncompressed.
 	MaxMessageSize int
-	// Connections limits the number of connections. Further ones are closed immediately.
-	Connections int
-	// ConnectionsPerHost limits the connections from one remote address. Local clients are exempt.
-	ConnectionsPerHost int
 
-	// HandshakeTimeout limits the time from accepting a connection to authenticating it.
-	HandshakeTimeout time.Duration
 	// FrameTimeout limits the time to receive a request, in addition to one second per 64 KiB.
 	FrameTimeout time.Duration
 	// WriteTimeout is how long a write may make no progress before the connection is closed.
@@ -35,30 +29,20 @@ type Options struct {
 	// SlowClientGrace is how long a write may make no progress while the server is closing.
 	SlowClientGrace time.Duration
 
-	// Logger receives the server's log. It must not be nil.
-	Logger *slog.Logger
-	// Authenticator verifies credentials and assigns roles. If it is nil, all clients are accepted
-	// and have no role.
-	Authenticator edge.Authenticator
 	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
 	// It must not block. It may be nil.
 	UserDeleted func(role, method string) bool
-	// Clients lists the connections and records refusals. It may be the zero value.
-	Clients clients.FrontEnd
 }
 
 // DefaultOptions returns the options of an empty configuration.
 func DefaultOptions() Options {
 	return Options{
-		Namespace:          "public/default",
-		GroupExpiry:        7 * 24 * time.Hour,
-		MaxMessageSize:     wire.DefaultMaxMessageSize,
-		Connections:        1000,
-		ConnectionsPerHost: 250,
-		HandshakeTimeout:   30 * time.Second,
-		FrameTimeout:       10 * time.Second,
-		WriteTimeout:       30 * time.Second,
-		SlowClientGrace:    2 * time.Second,
-		Logger:             slog.New(slog.DiscardHandler),
+		Namespace:       "public/default",
+		GroupExpiry:     7 * 24 * time.Hour,
+		MaxMessageSize:  wire.DefaultMaxMessageSize,
+		Options:         listener.DefaultOptions(),
+		FrameTimeout:    10 * time.Second,
+		WriteTimeout:    30 * time.Second,
+		SlowClientGrace: 2 * time.Second,
 	}
 }

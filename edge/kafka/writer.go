@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/edge/memory"
 )
 
@@ -125,7 +126,7 @@ func (c *conn) checkStall() {
 	case stalled > o.WriteTimeout:
 		c.cancel(closeErrorf(clients.ReasonTimeout, "the client has not read its response for %s", o.WriteTimeout))
 	case c.requestCtx.Err() != nil && stalled > o.SlowClientGrace:
-		c.cancel(ErrServerClosed)
+		c.cancel(listener.ErrServerClosed)
 	default:
 		w.timer.Reset(stallCheckInterval)
 	}

@@ -1,201 +1,295 @@
 package listener
 
 import (
-	"context"
-	"maps"
-	"net"
 	"slices"
 	"sync"
 	"time"
 
 	"wayside/edge/clients"
+	"wayside/edge/memory"
+)
+
+// Estimated memory of a connection that is not admitted yet, in bytes.
+const (
+	waitingBytes = 1 << 10
+	plainBytes   = 32 << 10 // a pending one with its goroutines and buffers
+	secureBytes  = 64 << 10 // the same with TLS
+	// includedBytes is the part of these that covers what the client sends.
+	includedBytes = 8 << 10
+	// minBudget is the least memory for all pending connections.
+	minBudget = 1 << 20
 )
 
 const (
-	// overloadAfter is the default of Admission.OverloadAfter. A normal burst of connections ends sooner.
-	overloadAfter = time.Second
-	// recoverAfter is how long no connection must find it full for the waiting time to be reset.
-	recoverAfter = 5 * time.Second
-	// trustFor is how long Trust protects a host.
-	trustFor = 5 * time.Second
+	// stallTime is how long a source may neither begin nor complete a handshake before it counts as stalled.
+	stallTime = time.Second
+	// slowHandshake is how long a pending connection is safe from its own source. A microcontroller can need
+	// seconds for TLS.
+	slowHandshake = 3 * time.Second
 )
 
-// Admission limits the connections that have not authenticated yet, and shares the slots fairly
-// among hosts. While it is full, a new connection waits, and later ones stay in the kernel's accept
-// queue. If that lasts, it is overloaded and applies the first matching rule:
+// Admission bounds the connections of all listeners that are not admitted yet, and shares their memory
+// among sources. A source is one host on one listener. It is safe for concurrent use.
 //
-//   - If some host has at least two slots more than the new connection's host, the oldest
-//     connection of the host with the most slots is evicted.
-//   - If the new connection's host already has a slot, the new connection is closed. The queue
-//     therefore advances however many connections one host opens.
-//   - Otherwise the new connection waits. No host loses its only connection, so a thousand devices
-//     that reconnect at once to a slow broker all succeed.
+// Pending connections may use an eighth of the memory limit, and less while objects need that memory.
+// The last quarter is reserved for sources that have no pending connection. Other connections wait,
+// and the source that holds the least goes first. A burst of any origin therefore only takes time.
+// Connections are closed in these cases:
 //
-// A host that must give up a connection loses its oldest Evictable one that is not busy, if it has
-// one. A host's stalled connections therefore do not lock out its new ones. A host for which
-// [Admission.Trust] was called recently gives up none.
+//   - A source waits, and the largest source is stalled. That one loses its oldest connections.
+//   - A source waits and is itself stalled. Its newest connection replaces its oldest one, if that has
+//     been pending for three seconds, and those that have waited for the handshake timeout are closed.
+//   - What clients have sent exceeds the memory. The largest source loses its oldest connections.
+//   - Too many connections wait. The source that has most of them loses the oldest.
+//
+// A connection that waits for the broker is closed only for another source, and as a last resort.
 type Admission struct {
-	// OverloadAfter is the total waiting time of new connections after which the Admission is
-	// overloaded. It may be changed before the first Enter.
-	OverloadAfter time.Duration
-	// Clients records the evicted connections. It may be set before the first Enter.
-	Clients clients.FrontEnd
+	limiter    *memory.Limiter
+	maxWaiting int
+	handshakes Turns // of TLS
 
-	slots int
-	log   *LogLimiter
-	freed chan struct{} // wakes a waiting Enter
-
-	mu       sync.Mutex
-	conns    []*pendingConn       // oldest first
-	hosts    map[string]int       // slots in use per host
-	trusted  map[string]time.Time // when Trust was last called for a host
-	lastFull time.Time            // when a connection last found no free slot
-	waited   time.Duration        // total wait since the last recovery
+	mu      sync.Mutex
+	sources map[sourceKey]*source
+	waiting int
+	used    int64       // by pending connections
+	closing int64       // the part of used that evicted connections have yet to release
+	timer   *time.Timer // runs tick; nil unless connections wait
 }
 
-// Evictable is implemented by connections that an Admission should close first while they are not
-// busy.
-type Evictable interface {
-	// Busy reports whether a complete request is being served. It must not block.
-	Busy() bool
+type sourceKey struct {
+	host     string
+	endpoint *Endpoint
 }
 
-type pendingConn struct {
-	conn net.Conn
-	host string
+type source struct {
+	waiting, pending []*Conn // oldest first
+	bytes            int64   // of pending
+	active           time.Time
 }
 
-// NewAdmission returns an Admission with the given number of slots, at least one. Evictions are
-// logged to log.
-func NewAdmission(slots int, log *LogLimiter) *Admission {
-	return &Admission{
-		OverloadAfter: overloadAfter, slots: max(slots, 1), log: log, freed: make(chan struct{}, 1),
-		hosts: map[string]int{}, trusted: map[string]time.Time{},
+// stage is the state of a connection in an Admission.
+type stage uint8
+
+const (
+	stageWaiting stage = iota
+	stagePending
+	stageEvicted // its goroutine has not ended yet
+	stageLeft
+)
+
+// NewAdmission returns an Admission that charges its connections to limiter. The waiting connections are
+// limited to a sixteenth of the memory, and to a quarter of the process's limit of open files.
+func NewAdmission(limiter *memory.Limiter, openFiles int) *Admission {
+	return &Admission{limiter: limiter, maxWaiting: min(int(limiter.Limit()/16/waitingBytes), openFiles/4), sources: map[sourceKey]*source{}}
+}
+
+// enter takes a newly accepted connection. It arranges for c.run to be called, also if c is evicted.
+func (a *Admission) enter(c *Conn) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	src := a.sources[c.sourceKey]
+	if src == nil {
+		src = &source{active: time.Now()}
+		a.sources[c.sourceKey] = src
+	}
+	src.waiting = append(src.waiting, c)
+	a.waiting++
+	a.limiter.Objects().Add(waitingBytes)
+	a.dispatchLocked()
+	if a.waiting > a.maxWaiting {
+		a.evictLocked(a.largestLocked(func(s *source) int64 { return int64(len(s.waiting)) }).waiting[0])
+	}
+	if a.waiting > 0 && a.timer == nil {
+		a.timer = time.AfterFunc(stallTime/8, a.tick)
 	}
 }
 
-// Trust records that a connection from host, which still has its slot, has made an authorized request.
-// For the next few seconds, that host's connections wait instead of being closed: a gateway or proxy
-// that sends a burst is not a flood.
-func (a *Admission) Trust(host string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if !a.isTrustedLocked(host) {
-		if a.hosts[host] < 2 { // it cannot be evicted, so the map need not grow
+func (a *Admission) maxBudget() int64 { return max(a.limiter.Limit()/8, minBudget) }
+
+// budgetLocked returns the memory up to which connections of src may become pending.
+func (a *Admission) budgetLocked(src *source) int64 {
+	used, limit := a.limiter.Objects().Usage()
+	budget := min(max((limit-used+a.used)/2, minBudget), a.maxBudget())
+	if src.bytes > 0 {
+		return budget / 4 * 3
+	}
+	return budget
+}
+
+// dispatchLocked starts waiting connections while they fit, and evicts stalled ones for them.
+func (a *Admission) dispatchLocked() {
+	for a.waiting > 0 {
+		next := a.nextLocked()
+		c := next.waiting[0]
+		excess := a.used + c.baseBytes() - a.budgetLocked(next)
+		if excess <= 0 {
+			a.startLocked(c)
+			continue
+		}
+		largest := a.largestLocked(pendingBytes)
+		mustYield := largest.bytes > next.bytes+secureBytes && time.Since(largest.active) >= stallTime
+		if excess <= a.closing || !mustYield {
 			return
 		}
-		maps.DeleteFunc(a.trusted, func(other string, _ time.Time) bool { return !a.isTrustedLocked(other) })
+		a.evictLocked(largest.victim())
 	}
-	a.trusted[host] = time.Now()
 }
 
-func (a *Admission) isTrustedLocked(host string) bool {
-	at, ok := a.trusted[host]
-	return ok && time.Since(at) < trustFor
-}
-
-// Enter takes a slot for a newly accepted connection, blocking if necessary. Until leave is called,
-// conn may be closed to make room for another connection. leave is idempotent. If conn is rejected
-// or ctx ends, Enter closes conn and returns nil.
-func (a *Admission) Enter(ctx context.Context, conn net.Conn) (leave func()) {
-	c := &pendingConn{conn: conn, host: HostOf(conn.RemoteAddr())}
-	for waited := time.Duration(0); ; {
-		admitted, victim := a.tryEnter(c, waited)
-		if victim != nil {
-			_ = victim.conn.Close()
-			a.log.Warn(victim.host, "connection closed: too many pending connections from this host",
-				"peer", victim.conn.RemoteAddr().String(), "listener", victim.conn.LocalAddr().String())
-			a.Clients.Refuse(clients.Peer{Address: victim.conn.RemoteAddr().String()}, clients.ReasonLimit, "",
-				"too many connections from this host have not completed their handshake")
-		}
+// nextLocked returns the waiting source that holds the least, and among those the one that came first.
+func (a *Admission) nextLocked() (next *source) {
+	for _, src := range a.sources {
 		switch {
-		case admitted:
-			return func() { a.leave(c) }
-		case victim == c:
-			return nil
+		case len(src.waiting) == 0:
+		case next == nil, src.bytes < next.bytes, src.bytes == next.bytes && src.active.Before(next.active):
+			next = src
 		}
-		began := time.Now()
-		select {
-		case <-a.freed:
-		case <-time.After(overloadAfter / 4):
-		case <-ctx.Done():
-			_ = conn.Close()
-			return nil
-		}
-		waited = time.Since(began)
 	}
+	return next
 }
 
-// tryEnter tries to take a slot for c, and returns the connection to close, which may be c.
-func (a *Admission) tryEnter(c *pendingConn, waited time.Duration) (admitted bool, victim *pendingConn) {
+func pendingBytes(s *source) int64 { return s.bytes }
+
+func (a *Admission) largestLocked(size func(*source) int64) (largest *source) {
+	for _, src := range a.sources {
+		if largest == nil || size(src) > size(largest) {
+			largest = src
+		}
+	}
+	return largest
+}
+
+// victim returns the oldest pending connection that is not busy, or else the oldest.
+func (s *source) victim() *Conn {
+	return s.pending[max(slices.IndexFunc(s.pending, func(c *Conn) bool { return !c.busy.Load() }), 0)]
+}
+
+// tick applies the rules that depend on time.
+func (a *Admission) tick() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.waited += waited; time.Since(a.lastFull) > recoverAfter {
-		a.waited = 0
-	}
-	if len(a.conns) >= a.slots {
-		a.lastFull = time.Now()
-		if victim = a.victimLocked(c); victim == nil || victim == c {
-			return false, victim
+	a.dispatchLocked()
+	for _, src := range a.sources {
+		if len(src.waiting) == 0 {
+			continue
 		}
-		a.removeLocked(victim)
-	}
-	a.conns = append(a.conns, c)
-	a.hosts[c.host]++
-	return true, victim
-}
-
-// victimLocked returns c or the admitted connection to evict for it, or nil if c must wait.
-func (a *Admission) victimLocked(c *pendingConn) (victim *pendingConn) {
-	if a.waited < a.OverloadAfter {
-		return nil
-	}
-	most := a.hosts[c.host] + 1
-	if most > 1 && !a.isTrustedLocked(c.host) {
-		victim = c
-	}
-	for _, other := range a.conns {
-		if n := a.hosts[other.host]; n > most && !a.isTrustedLocked(other.host) {
-			victim, most = other, n
+		if c := src.waiting[0]; c.isOverdue() {
+			c.srv.note(&c.srv.handshakeTrouble, "connections from %s have waited for over %v, because too many handshakes are in progress", c.host, c.srv.opts.HandshakeTimeout)
+		}
+		if len(src.pending) == 0 || time.Since(src.active) < stallTime {
+			continue
+		}
+		if victim := src.victim(); !victim.busy.Load() && time.Since(victim.since) >= slowHandshake {
+			a.evictLocked(victim)
+			a.startLocked(src.waiting[len(src.waiting)-1])
+			for len(src.waiting) > 0 && src.waiting[0].isOverdue() {
+				a.evictLocked(src.waiting[0])
+			}
 		}
 	}
-	if victim == nil {
-		return nil
-	}
-	for _, other := range a.conns {
-		if e, ok := other.conn.(Evictable); ok && other.host == victim.host && !e.Busy() {
-			return other
-		}
-	}
-	return victim
-}
-
-func (a *Admission) leave(c *pendingConn) {
-	a.mu.Lock()
-	a.removeLocked(c)
-	a.mu.Unlock()
-	select {
-	case a.freed <- struct{}{}:
-	default:
-	}
-}
-
-func (a *Admission) removeLocked(c *pendingConn) {
-	i := slices.Index(a.conns, c)
-	if i < 0 {
+	if a.waiting == 0 {
+		a.timer = nil
 		return
 	}
-	a.conns = slices.Delete(a.conns, i, i+1)
-	if a.hosts[c.host]--; a.hosts[c.host] == 0 {
-		delete(a.hosts, c.host)
+	a.timer.Reset(stallTime / 8)
+}
+
+func (c *Conn) isOverdue() bool { return time.Since(c.since) > c.srv.opts.HandshakeTimeout }
+
+// startLocked makes a waiting connection pending.
+func (a *Admission) startLocked(c *Conn) {
+	src := a.sources[c.sourceKey]
+	src.pending, src.active, c.stage = append(src.pending, c), time.Now(), stagePending
+	c.since = src.active
+	a.resizeLocked(c, c.baseBytes())
+	a.endWaitLocked(src, c)
+}
+
+func (a *Admission) endWaitLocked(src *source, c *Conn) {
+	src.waiting = without(src.waiting, c)
+	a.waiting--
+	a.limiter.Objects().Add(-waitingBytes)
+	go c.run()
+}
+
+// resizeLocked sets the memory of a pending connection.
+func (a *Admission) resizeLocked(c *Conn, n int64) {
+	a.sources[c.sourceKey].bytes += n - c.bytes
+	a.used += n - c.bytes
+	c.bytes = n
+	c.charge.Set(n)
+}
+
+// resize records how much memory the data needs that c has read, and evicts connections if that is too much.
+func (a *Admission) resize(c *Conn, received int64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if c.stage != stagePending {
+		return
+	}
+	a.resizeLocked(c, c.baseBytes()+max(received-includedBytes, 0))
+	for a.used-a.closing > a.maxBudget() {
+		a.evictLocked(a.largestLocked(pendingBytes).victim())
 	}
 }
 
-// HostOf returns the address without its port.
-func HostOf(a net.Addr) string {
-	host, _, err := net.SplitHostPort(a.String())
-	if err != nil {
-		return a.String()
+// evictLocked closes a waiting or pending connection to make room.
+func (a *Admission) evictLocked(c *Conn) {
+	c.srv.note(&c.srv.handshakeTrouble, "connections from %s are closed because too many have not completed their handshake", c.host)
+	c.abort(&Error{clients.ReasonLimit, "too many pending connections from this host", "they have not completed their handshake, and other connections need the room"})
+	a.removeLocked(c)
+}
+
+// removeLocked takes a waiting or pending connection out of its source.
+func (a *Admission) removeLocked(c *Conn) {
+	src := a.sources[c.sourceKey]
+	if c.stage == stageWaiting {
+		a.endWaitLocked(src, c)
 	}
-	return host
+	src.pending, c.stage = without(src.pending, c), stageEvicted
+	src.bytes -= c.bytes
+	a.closing += c.bytes
+	if len(src.waiting)+len(src.pending) == 0 {
+		delete(a.sources, c.sourceKey)
+	}
+}
+
+// leave releases the memory of a connection that is admitted or has ended. Further calls do nothing.
+func (a *Admission) leave(c *Conn) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if c.stage == stageLeft {
+		return
+	}
+	if c.stage != stageEvicted {
+		a.sources[c.sourceKey].active = time.Now()
+		a.removeLocked(c)
+	}
+	a.used, a.closing, c.stage = a.used-c.bytes, a.closing-c.bytes, stageLeft
+	c.charge.Release()
+	a.dispatchLocked()
+}
+
+// withdraw ends the wait of a connection that has been aborted.
+func (a *Admission) withdraw(c *Conn) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if c.stage == stageWaiting {
+		a.removeLocked(c)
+	}
+}
+
+// uncharge stops charging a pending connection to the limiter. It still counts in the Admission.
+func (a *Admission) uncharge(c *Conn) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	c.charge.Release()
+}
+
+// Crowded reports whether the connection is pending, and the pending connections use more than a quarter
+// of their memory. A front end should then not keep it open while it is idle.
+func (c *Conn) Crowded() bool {
+	a := c.srv.opts.Admission
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return c.stage == stagePending && (a.waiting > 0 || a.used > a.maxBudget()/4)
 }

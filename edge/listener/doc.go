@@ -1,10 +1,21 @@
-// Package listener protects the broker's front ends from connections that have not authenticated.
+// Package listener serves the connections of all front ends. A front end creates a [Server] with a
+// function that serves one [Conn].
 //
-// [Admission] limits such connections and shares the slots fairly among hosts, so that one host
-// cannot lock out the others. [NewTLS] wraps a net.Listener in TLS with a bounded number of
-// concurrent handshakes and certificates that can be replaced at run time. [LogLimiter] keeps
-// clients that retry in a loop from flooding the log.
+// A connection passes three stages:
 //
-// [ExplainVerifyError] and [ExplainValidity] turn certificate errors into advice. They include the
-// system time, because a wrong clock is a common cause on devices without a real-time clock.
+//  1. Waiting. It is accepted at once, so that it never hides another host's connection in the
+//     kernel's queue, but it has neither a goroutine nor buffers.
+//  2. Pending. It has memory for its handshake and a deadline. The Server completes TLS and calls the
+//     front end, which reads the credentials and calls [Conn.Authenticate].
+//  3. Admitted, by [Conn.Admit]. It counts against the connection limits, and its credentials are
+//     checked periodically.
+//
+// The Servers of a process share one [Admission], which bounds the first two stages. In every stage,
+// the largest holder loses a connection when a smaller one needs room. The Server logs, records and
+// reports each connection that it refuses or closes, so a front end only tells the client why.
+//
+// [Turns] shares CPU time among hosts, and [LogLimiter] keeps clients that retry in a loop from
+// flooding the log. [ExplainVerifyError] and [ExplainValidity] turn certificate errors into advice.
+// They include the system time, because a wrong clock is a common cause on devices without a
+// real-time clock.
 package listener

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"strings"
@@ -14,6 +15,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"wayside/edge/memory"
 	"wayside/wire/wiretest"
 )
 
@@ -48,42 +50,26 @@ func (l *logBuffer) waitFor(t *testing.T, want string) {
 }
 
 // startEcho starts an echo server on a TLS listener.
-func startEcho(t *testing.T, cfg TLSConfig) (addr string, log *logBuffer) {
+func startEcho(t *testing.T, cfg *TLS, change ...func(*Options)) (addr string, log *logBuffer) {
 	t.Helper()
 	leaks := goleak.IgnoreCurrent()
 	log = &logBuffer{}
-	cfg.Log = &LogLimiter{Log: slog.New(slog.NewTextHandler(log, nil))}
+	o := DefaultOptions()
+	o.Logger = slog.New(slog.NewTextHandler(log, nil))
+	for _, c := range change {
+		c(&o)
+	}
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
-	}
-	if cfg.HandshakeTimeout == 0 {
-		cfg.HandshakeTimeout = testTimeout
 	}
 	plain, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := NewTLS(plain, cfg)
-	var serving sync.WaitGroup
-	serving.Go(func() {
-		for {
-			conn, err := l.Accept()
-			if errors.Is(err, net.ErrClosed) {
-				return
-			}
-			serving.Go(func() {
-				defer conn.Close()
-				conn.SetDeadline(time.Now().Add(testTimeout))
-				buf := make([]byte, 64)
-				for n, err := conn.Read(buf); err == nil; n, err = conn.Read(buf) {
-					conn.Write(buf[:n])
-				}
-			})
-		}
-	})
+	s := NewServer("Test", memory.NewLimiter(testMemory), o, func(c *Conn) { io.Copy(c, c) })
+	go s.Serve(Endpoint{Listener: plain, TLS: cfg})
 	t.Cleanup(func() {
-		l.Close()
-		serving.Wait()
+		s.Close(t.Context())
 		goleak.VerifyNone(t, leaks)
 	})
 	return plain.Addr().String(), log
@@ -131,29 +117,29 @@ func TestTLSHandshakeFailuresAreExplained(t *testing.T) {
 	}
 	for _, test := range []struct {
 		name   string
-		door   TLSConfig
+		door   *TLS
 		client *tls.Config
 		want   []string // nil if the handshake succeeds
 	}{
-		{"good", TLSConfig{KeyPair: static(brokerPEM)}, good, nil},
-		{"client certificate", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM), RequireClientCert: true}, with(device), nil},
-		{"optional client certificate missing", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM)}, good, nil},
-		{"none", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM), RequireClientCert: true}, good, []string{"the client sent no certificate, but tls.client_ca_file requires one"}},
-		{"unknown client CA", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM)}, with(stranger),
+		{"good", &TLS{KeyPair: static(brokerPEM)}, good, nil},
+		{"client certificate", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM), RequireClientCert: true}, with(device), nil},
+		{"optional client certificate missing", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM)}, good, nil},
+		{"none", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM), RequireClientCert: true}, good, []string{"the client sent no certificate, but tls.client_ca_file requires one"}},
+		{"unknown client CA", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM)}, with(stranger),
 			[]string{"certificate for stranger.example, 127.0.0.1 is issued by CN=stranger, which is not a trusted CA: check tls.client_ca_file"}},
-		{"expired", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(latePEM)}, with(late),
+		{"expired", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(latePEM)}, with(late),
 			[]string{"certificate for late.example, 127.0.0.1 expired on " + FormatTime(now.Add(-time.Minute)), "the system time is " + FormatTime(now)[:10]}},
-		{"not yet valid", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(earlyPEM)}, with(early), []string{"certificate for early.example, 127.0.0.1 is not valid before ", "set the clock"}},
-		{"server certificate expired", TLSConfig{KeyPair: static(oldPEM)}, &tls.Config{RootCAs: poolOf(old), ServerName: "old.example"},
+		{"not yet valid", &TLS{KeyPair: static(brokerPEM), ClientCAs: static(earlyPEM)}, with(early), []string{"certificate for early.example, 127.0.0.1 is not valid before ", "set the clock"}},
+		{"server certificate expired", &TLS{KeyPair: static(oldPEM)}, &tls.Config{RootCAs: poolOf(old), ServerName: "old.example"},
 			[]string{"the client rejected the broker (tls: ", "the broker's certificate for old.example, 127.0.0.1 expired on " + FormatTime(now.Add(-24*time.Hour))}},
-		{"server name mismatch", TLSConfig{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "gateway.lan"},
+		{"server name mismatch", &TLS{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "gateway.lan"},
 			[]string{"the broker's certificate for broker.example, 127.0.0.1 does not cover gateway.lan, the name that the client uses"}},
-		{"unknown server CA", TLSConfig{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(device), ServerName: "broker.example"},
+		{"unknown server CA", &TLS{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(device), ServerName: "broker.example"},
 			[]string{"is issued by CN=broker and valid until " + FormatTime(broker.Leaf.NotAfter), "check that the client trusts this CA"}},
-		{"TLS 1.1", TLSConfig{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "broker.example", MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11},
+		{"TLS 1.1", &TLS{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "broker.example", MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11},
 			[]string{"the client does not support TLS 1.2 or later"}},
-		{"TLS 1.2", TLSConfig{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "broker.example", MaxVersion: tls.VersionTLS12}, nil},
-		{"server certificate missing", TLSConfig{KeyPair: func() ([]byte, error) { return nil, errors.New("/etc/x: no such file") }}, good,
+		{"TLS 1.2", &TLS{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "broker.example", MaxVersion: tls.VersionTLS12}, nil},
+		{"server certificate missing", &TLS{KeyPair: func() ([]byte, error) { return nil, errors.New("/etc/x: no such file") }}, good,
 			[]string{"the broker has no usable certificate: /etc/x: no such file"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -174,7 +160,7 @@ func TestTLSCertificateRenewalKeepsConnections(t *testing.T) {
 	two, twoPEM := newCert(t, "two", nil)
 	var now atomic.Pointer[[]byte]
 	now.Store(&onePEM)
-	addr, _ := startEcho(t, TLSConfig{KeyPair: func() ([]byte, error) { return *now.Load(), nil }})
+	addr, _ := startEcho(t, &TLS{KeyPair: func() ([]byte, error) { return *now.Load(), nil }})
 	first, err := dialEcho(t, addr, &tls.Config{RootCAs: poolOf(one)})
 	if err != nil {
 		t.Fatal(err)
@@ -193,7 +179,7 @@ func TestTLSCertificateRenewalKeepsConnections(t *testing.T) {
 
 func TestTLSLogsPlaintextButNotProbes(t *testing.T) {
 	_, pem := newCert(t, "broker", nil)
-	addr, log := startEcho(t, TLSConfig{KeyPair: static(pem)})
+	addr, log := startEcho(t, &TLS{KeyPair: static(pem)})
 	for _, word := range []string{"", "GET / HTTP/1.1\r\n\r\n"} {
 		conn, err := net.DialTimeout("tcp", addr, testTimeout)
 		if err != nil {
@@ -217,8 +203,8 @@ func TestTLSLogsPlaintextButNotProbes(t *testing.T) {
 // Silent clients time out, and block others only until then.
 func TestTLSHandshakeTimeout(t *testing.T) {
 	broker, pem := newCert(t, "broker", nil)
-	addr, log := startEcho(t, TLSConfig{KeyPair: static(pem), HandshakeTimeout: 100 * time.Millisecond})
-	for range 2 * maxHandshakes {
+	addr, log := startEcho(t, &TLS{KeyPair: static(pem)}, func(o *Options) { o.HandshakeTimeout = 100 * time.Millisecond })
+	for range 100 {
 		conn, err := net.DialTimeout("tcp", addr, testTimeout)
 		if err != nil {
 			t.Fatal(err)
@@ -234,7 +220,7 @@ func TestTLSHandshakeTimeout(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	log.waitFor(t, "the handshake timed out after 100ms")
+	log.waitFor(t, "did not complete it within 100ms")
 }
 
 // newCert returns a self-signed certificate, and its PEM including the key.

@@ -1,10 +1,7 @@
 package mqtt
 
 import (
-	"context"
-	"crypto/tls"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"time"
@@ -17,34 +14,20 @@ import (
 	"wayside/edge/mqtt/internal/packet"
 )
 
-// authenticate verifies the first credentials that a client has: a token as the password, a user name
-// with a password, or a certificate. It may block.
-func (s *Server) authenticate(ctx context.Context, nc net.Conn, p *packet.Connect) (edge.Identity, error) {
-	if s.opts.Authenticator == nil {
-		return edge.Identity{}, nil
-	}
-	c := edge.Credentials{Method: anonymousMethod, TLS: tlsState(nc)}
-	switch certified := c.TLS != nil && len(c.TLS.VerifiedChains) > 0; {
+// credentials returns the first credentials that a client has: a token as the password, a user name
+// with a password, or a certificate.
+func (c *conn) credentials(p *packet.Connect) edge.Credentials {
+	creds, state := edge.Credentials{Method: anonymousMethod}, c.nc.TLS()
+	switch certified := state != nil && len(state.VerifiedChains) > 0; {
 	case len(p.Password) > 0, p.UserName != "" && !certified:
-		c.SetPassword(p.UserName, p.Password)
+		creds.SetPassword(p.UserName, p.Password)
 	case certified:
-		c.Method = "tls"
+		creds.Method = "tls"
 	}
-	return s.opts.Authenticator.Authenticate(ctx, c)
+	return creds
 }
 
 const anonymousMethod = "none"
-
-// tlsState returns the state of a TLS connection, or nil for a plain one.
-func tlsState(nc net.Conn) *tls.ConnectionState {
-	switch nc := nc.(type) {
-	case *tls.Conn:
-		return new(nc.ConnectionState())
-	case interface{ TLSState() *tls.ConnectionState }:
-		return nc.TLSState()
-	}
-	return nil
-}
 
 // SetACL replaces Options.ACL. It applies at once, also to messages that are already queued.
 func (s *Server) SetACL(list *acl.List) {

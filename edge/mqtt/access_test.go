@@ -17,8 +17,8 @@ import (
 // userNames accepts every user whose password is "secret", until it is revoked.
 type userNames struct{ revoked atomic.Bool }
 
-func (*userNames) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
-	if user, password, _ := strings.Cut(string(c.Data), ":"); password == "secret" {
+func (u *userNames) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
+	if user, password, _ := strings.Cut(string(c.Data), ":"); password == "secret" && !u.revoked.Load() {
 		return edge.Identity{Role: user, Method: c.Method}, nil
 	}
 	return edge.Identity{}, errors.New("wrong password")

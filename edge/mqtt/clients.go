@@ -45,16 +45,17 @@ func (c *conn) identify(p *packet.Connect, authenticated bool) {
 		secret = p.UserName
 	}
 	name := abbreviate(packet.RedactClientID(p.ClientID, secret))
+	c.nc.SetName(name)
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
 	c.listing.name, c.listing.role = name, c.identity.Role
 }
 
 func (c *conn) peerLocked() clients.Peer {
-	p := clients.Peer{Address: c.nc.RemoteAddr().String(), Name: c.listing.name, Role: c.listing.role, TLS: tlsState(c.nc) != nil}
+	p := clients.Peer{Address: c.nc.RemoteAddr().String(), Name: c.listing.name, Role: c.listing.role, TLS: c.nc.TLS() != nil}
 	if c.version != 0 { // MQTT has no field for the library
 		p.Library = "MQTT " + c.version.String()
-		if _, isWebSocket := c.nc.(interface{ MemoryBytes() int64 }); isWebSocket {
+		if _, isWebSocket := c.nc.Conn.(interface{ MemoryBytes() int64 }); isWebSocket {
 			p.Library += " over WebSocket"
 		}
 	}
@@ -135,7 +136,7 @@ func reasonFor(code packet.Reason) clients.Reason {
 		return clients.ReasonAuthentication
 	case packet.QuotaExceeded, packet.PacketTooLarge:
 		return clients.ReasonLimit
-	case packet.KeepAliveTimeout, packet.MaximumConnectTime:
+	case packet.KeepAliveTimeout:
 		return clients.ReasonTimeout
 	case packet.ServerUnavailable, packet.UnspecifiedError, packet.ImplementationSpecificError:
 		return clients.ReasonRequest

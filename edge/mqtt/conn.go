@@ -44,13 +44,13 @@ var (
 // conn is a network connection.
 type conn struct {
 	srv    *Server
-	nc     net.Conn
+	nc     *listener.Conn
 	host   string
 	ctx    context.Context // canceled when it is closed
-	cancel context.CancelCauseFunc
-	holder *memory.Client // set by serve
-	tap    *tap.Conn      // set before serve
-	freed  chan struct{}  // closed when serve returns
+	cancel context.CancelFunc
+	holder *memory.Client
+	tap    *tap.Conn     // set by serve
+	freed  chan struct{} // closed when serve returns
 
 	// receiving holds the packet that is arriving, sending the payload that is being written, and
 	// holding the publishes that wait for a log beyond its allowance. They are set by serve.
@@ -104,9 +104,9 @@ type conn struct {
 	heldBytes  int64    // in holding
 }
 
-func newConn(s *Server, nc net.Conn) *conn {
-	c := &conn{srv: s, nc: nc, host: listener.HostOf(nc.RemoteAddr()), freed: make(chan struct{})}
-	c.ctx, c.cancel = context.WithCancelCause(s.ctx)
+func newConn(s *Server, nc *listener.Conn) *conn {
+	c := &conn{srv: s, nc: nc, host: nc.Host(), holder: nc.Client(), freed: make(chan struct{})}
+	c.ctx, c.cancel = context.WithCancel(nc.Context())
 	c.reader, c.changed.L = bufio.NewReaderSize(c, readBufferSize), &s.mu
 	return c
 }
@@ -125,17 +125,28 @@ func (c *conn) silence() time.Duration { return c.srv.uptime() - time.Duration(c
 // lastSeen returns when the client last sent anything, in Unix milliseconds.
 func (c *conn) lastSeen() int64 { return c.srv.broker.Clock().Now().Wall - c.silence().Milliseconds() }
 
-// serve reads packets until the connection ends. authenticated is called once the client is known.
-func (c *conn) serve(authenticated func()) {
+// serve reads packets until the connection ends.
+func (c *conn) serve() {
 	s := c.srv
+	c.tap = s.opts.Tap.Open(tap.MQTT, c.nc.RemoteAddr().String(), nil)
 	defer c.tap.Close()
-	c.holder = s.broker.Memory().NewClient(c.host, c.cancel)
-	defer c.holder.Close()
-	defer context.AfterFunc(c.ctx, c.closeIfEvicted)()
 	c.receiving, c.holding = c.holder.NewTransfer(memory.PoolPublish), c.holder.NewTransfer(memory.PoolPublish)
 	c.sending = c.holder.NewTransfer(memory.PoolRead)
 	c.body = memory.Body{From: c.reader, Pause: c.pauseForMemory}
-	err := c.readPackets(authenticated)
+	s.mu.Lock()
+	if s.conns[c] = struct{}{}; s.closing {
+		c.closeLocked(errShutdown)
+	}
+	s.mu.Unlock()
+	defer context.AfterFunc(c.nc.Context(), func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		c.closeLocked(nil)
+		if e, ok := errors.AsType[*listener.Error](c.nc.Err()); ok && e.Reason == clients.ReasonLimit {
+			_ = c.nc.SetReadDeadline(time.Now()) // the reader must release its memory now
+		}
+	})()
+	err := c.readPackets()
 	s.mu.Lock()
 	c.closeLocked(err)
 	s.mu.Unlock()
@@ -144,30 +155,32 @@ func (c *conn) serve(authenticated func()) {
 	for c.writing {
 		c.changed.Wait()
 	}
+	delete(s.conns, c)
 	s.mu.Unlock()
 	_ = c.nc.Close()
 	c.memory.Release()
 	close(c.freed)
 }
 
-// closeIfEvicted closes the connection if its context has ended because other clients need its memory.
-func (c *conn) closeIfEvicted() {
-	if cause := context.Cause(c.ctx); errors.Is(cause, memory.ErrEvicted) {
-		c.srv.mu.Lock()
-		defer c.srv.mu.Unlock()
-		c.closeLocked(packet.Errorf(packet.QuotaExceeded, "%v", cause))
-		_ = c.nc.SetReadDeadline(time.Now()) // the reader must release its memory now
+// withReasonCode adds a reason code to an error of the listener.
+func withReasonCode(err error) error {
+	code := packet.ServerUnavailable
+	if e, ok := errors.AsType[*listener.Error](err); ok && e.Reason == clients.ReasonLimit {
+		code = packet.QuotaExceeded
+	} else if ok && e.Reason == clients.ReasonAuthentication {
+		code = packet.NotAuthorized
 	}
+	return errors.Join(packet.Errorf(code, "%v", err), err)
 }
 
-func (c *conn) readPackets(authenticated func()) (err error) {
+func (c *conn) readPackets() (err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			c.srv.opts.Logger.Error("panic while serving an MQTT client", "peer", c.nc.RemoteAddr().String(), "panic", r, "stack", string(debug.Stack()))
 			err = packet.Errorf(packet.UnspecifiedError, "internal error")
 		}
 	}()
-	err = c.connect(authenticated)
+	err = c.connect()
 	for err == nil {
 		var h packet.Header
 		if h, err = packet.ReadHeader(c.reader); err == nil {
@@ -353,12 +366,16 @@ func (c *conn) closeSoonLocked(reason error) {
 }
 
 // closeLocked ends the connection and detaches its session. If reason has a reason code, it is
-// logged, and sent to a 5.0 client. reason is nil after DISCONNECT.
+// logged, and sent to a 5.0 client. reason is nil after DISCONNECT. If the listener has ended the
+// connection, its reason takes precedence.
 func (c *conn) closeLocked(reason error) {
 	if c.closed {
 		return
 	}
 	s := c.srv
+	if cause, ok := errors.AsType[*listener.Error](c.nc.Err()); ok {
+		reason = withReasonCode(cause)
+	}
 	code, coded := errors.AsType[*packet.Error](reason)
 	if coded && c.acknowledged && c.version == packet.V5 {
 		c.control = packet.AppendDisconnect(c.control, code.Reason)
@@ -366,7 +383,8 @@ func (c *conn) closeLocked(reason error) {
 	c.logCloseLocked(code, reason)
 	c.listing.entry.Remove()
 	c.closed = true
-	c.cancel(nil)
+	c.cancel()
+	c.nc.Leave()
 	c.changed.Signal()
 	_ = c.nc.SetDeadline(time.Now().Add(lingerTimeout)) // fails only if it is closed already
 	if coded && code.Reason == packet.ReceiveMaximumExceeded {
@@ -375,10 +393,11 @@ func (c *conn) closeLocked(reason error) {
 	}
 	if c.session != nil {
 		c.timer.Stop()
-		s.countConnectedLocked(c, -1)
+		s.connected--
 		for _, l := range s.logs {
 			l.releaseHeldLocked(func(p *publish) bool { return p.conn == c }, func(p *publish) { l.failLocked(p, packet.ServerUnavailable, edge.ErrClosed) })
 		}
+		c.renewWillLocked()
 		c.session.detachLocked()
 		s.inflight -= int64(len(c.inflight))
 		c.inflight, c.assigned, c.answers = nil, nil, nil
@@ -397,9 +416,14 @@ func (c *conn) logCloseLocked(code *packet.Error, reason error) {
 	if isViolation(code.Reason) {
 		s.counters.ProtocolErrors++
 	}
-	c.recordCloseLocked(code, reason)
 	if !c.acknowledged {
 		s.counters.Refused++
+	}
+	if errors.As(reason, new(*listener.Error)) { // the listener reports it
+		return
+	}
+	c.recordCloseLocked(code, reason)
+	if !c.acknowledged {
 		c.warnAbout("MQTT connection refused", code.Error(), "err", reason)
 		return
 	}

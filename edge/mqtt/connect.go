@@ -1,17 +1,17 @@
 package mqtt
 
 import (
+	"bytes"
 	"cmp"
-	"context"
 	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"io"
 	"net"
-	"os"
 	"time"
 
 	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt/internal/packet"
 	"wayside/edge/tap"
@@ -24,9 +24,6 @@ const (
 )
 
 const (
-	// connectMemory limits the total size of the CONNECT packets above smallConnect that are being read.
-	connectMemory = 1 << 20
-	smallConnect  = 4 << 10
 	// takeoverGrace is how long a connection may take to end by itself when its client ID is used again.
 	// A client that reconnects quickly must not lose the last packets of its previous connection.
 	takeoverGrace = 100 * time.Millisecond
@@ -42,7 +39,7 @@ const (
 )
 
 // connect reads and answers CONNECT.
-func (c *conn) connect(authenticated func()) error {
+func (c *conn) connect() error {
 	p, err := c.readConnect()
 	if err == nil {
 		err = c.authenticate(&p)
@@ -51,9 +48,7 @@ func (c *conn) connect(authenticated func()) error {
 	if err == nil {
 		c.holder.SetRole(c.identity.Role)
 		c.owner = c.holder.Owner()
-		c.srv.admission.Trust(c.host)
 		c.evictPredecessor(p.ClientID)
-		authenticated()
 		err = c.configure(&p)
 	}
 	if err == nil {
@@ -77,11 +72,6 @@ func (c *conn) expectsConnack(r packet.Reason) bool {
 
 func (c *conn) readConnect() (p packet.Connect, err error) {
 	s := c.srv
-	s.mu.Lock()
-	if !c.closed {
-		_ = c.nc.SetReadDeadline(time.Now().Add(connectTimeout)) // the read reports a closed connection
-	}
-	s.mu.Unlock()
 	h, err := packet.ReadHeader(c.reader)
 	switch {
 	case err == nil && h.Type == packet.TypeConnect && h.Flags == tlsHandshakeFlags:
@@ -89,37 +79,23 @@ func (c *conn) readConnect() (p packet.Connect, err error) {
 	case errors.As(err, new(*packet.Error)):
 		return p, packet.Errorf(packet.MalformedPacket, "the client does not use MQTT; check its port and protocol (%v)", err)
 	case err != nil:
-		return p, explainTimeout(err)
+		return p, err
 	case h.Type != packet.TypeConnect:
 		return p, packet.Errorf(packet.ProtocolError, "the first packet is not an MQTT CONNECT; check the client's port and its TLS and WebSocket settings")
 	case h.Size() > maxControlPacket:
 		return p, packet.Errorf(packet.PacketTooLarge, "CONNECT has %d bytes, but the limit is %d", h.Size(), maxControlPacket)
-	case h.Length > smallConnect:
-		defer s.connectBytes.Add(-int64(h.Length))
-		if s.connectBytes.Add(int64(h.Length)) > connectMemory {
-			return p, packet.Errorf(packet.ServerUnavailable, "too many large CONNECT packets are being read")
-		}
 	}
-	body := make([]byte, h.Length)
-	if _, err := io.ReadFull(c.reader, body); err != nil {
-		return p, explainTimeout(err)
+	var buffer bytes.Buffer // it grows only as data arrives, which the listener charges
+	if _, err := io.CopyN(&buffer, c.reader, int64(h.Length)); err != nil {
+		return p, err
 	}
+	body := buffer.Bytes()
 	c.tracePacket(tap.KindClient, h, body, nil)
 	p, err = packet.ParseConnect(h, body)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c.version = p.Version
-	if !c.closed {
-		_ = c.nc.SetReadDeadline(time.Time{})
-	}
 	return p, err
-}
-
-func explainTimeout(err error) error {
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return packet.Errorf(packet.MaximumConnectTime, "no complete CONNECT within %v", connectTimeout)
-	}
-	return err
 }
 
 func (c *conn) authenticate(p *packet.Connect) (err error) {
@@ -129,10 +105,8 @@ func (c *conn) authenticate(p *packet.Connect) (err error) {
 	case p.ClientID == "" && (p.Version == packet.V31 || p.Version == packet.V311 && !p.CleanStart):
 		return packet.Errorf(packet.ClientIDNotValid, "the client ID is empty")
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, connectTimeout)
-	defer cancel()
-	if c.identity, err = c.srv.authenticate(ctx, c.nc, p); err != nil && ctx.Err() != nil {
-		return packet.Errorf(packet.ServerUnavailable, "authentication timed out")
+	if c.identity, err = c.nc.Authenticate(c.credentials(p)); errors.Is(err, listener.ErrAuthenticationTimeout) {
+		return packet.Errorf(packet.ServerUnavailable, "%v", err)
 	} else if err != nil {
 		return &refusal{packet.Errorf(packet.NotAuthorized, "%v", err), clients.ReasonAuthentication, ""}
 	}
@@ -146,20 +120,20 @@ func (c *conn) configure(p *packet.Connect) (err error) {
 	if p.ReceiveMaximum > 0 {
 		c.window = min(c.window, int(p.ReceiveMaximum))
 	}
-	n, raw := int64(connectionBytes), c.nc
-	if state := tlsState(c.nc); state != nil {
+	n := int64(connectionBytes)
+	if c.identity.Method != "" { // the listener keeps the credentials
+		n += int64(len(p.UserName) + len(p.Password))
+	}
+	if c.nc.TLS() != nil {
 		n += tlsBytes
 	}
-	if secured, ok := c.nc.(*tls.Conn); ok && secured.ConnectionState().Version <= tls.VersionTLS12 {
+	if secured, ok := c.nc.Conn.(*tls.Conn); ok && secured.ConnectionState().Version <= tls.VersionTLS12 {
 		c.recordSize = smallRecordSize
 	}
-	if layered, ok := c.nc.(interface{ NetConn() net.Conn }); ok { // TLS or WebSocket
-		raw = layered.NetConn()
-	}
-	if tcp, ok := raw.(*net.TCPConn); ok {
+	if tcp, ok := c.nc.Socket().(*net.TCPConn); ok {
 		_ = tcp.SetWriteBuffer(sendBufferSize) // only an optimization
 	}
-	if sized, ok := c.nc.(interface{ MemoryBytes() int64 }); ok {
+	if sized, ok := c.nc.Conn.(interface{ MemoryBytes() int64 }); ok {
 		n += sized.MemoryBytes()
 	}
 	if c.memory, err = c.srv.broker.Reserve(c.holder, n, "an MQTT connection"); err != nil {
@@ -193,8 +167,12 @@ func (c *conn) openSession(p *packet.Connect) error {
 	if c.closed || s.closing {
 		return packet.Errorf(packet.ServerUnavailable, "the broker is stopping")
 	}
-	if err := s.checkConnectionLimitsLocked(c, s.sessions.byClientID[p.ClientID]); err != nil {
-		return err
+	var predecessor *listener.Conn // after a network outage, it stays open until c takes it over
+	if old := s.sessions.byClientID[p.ClientID]; old != nil && old.conn != nil {
+		predecessor = old.conn.nc
+	}
+	if err := c.nc.Admit(c.identity.Role, predecessor); err != nil {
+		return withReasonCode(err)
 	}
 	sess, w, err := c.prepareSessionLocked(p, expiry)
 	if err != nil {
@@ -211,7 +189,7 @@ func (c *conn) openSession(p *packet.Connect) error {
 	}
 	sess.attachLocked(c)
 	sess.expiry, sess.will = expiry, w
-	s.countConnectedLocked(c, 1)
+	s.connected++
 	c.timer = s.afterFuncLocked(c.keepAlive, c.checkAliveLocked)
 	// A client that cannot be stored is refused only if it would lose a new persistent session.
 	if err := c.storeSessionLocked(replaced); err != nil && sess.persistent && present == nil && !c.closed {

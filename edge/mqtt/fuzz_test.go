@@ -15,6 +15,8 @@ import (
 
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
+	"wayside/edge/listener"
+	"wayside/edge/listener/listenertest"
 	"wayside/edge/mqtt/internal/packet"
 	"wayside/edge/mqtt/mqtttest"
 )
@@ -113,13 +115,11 @@ func (*scriptConn) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
 // play serves one connection and checks that the server's packets are valid.
 func (s *fuzzServer) play(t *testing.T, input []byte) {
 	nc := &scriptConn{server: s, input: input}
-	c := newConn(s.Server, nc)
-	s.mu.Lock()
-	s.conns[c] = struct{}{}
-	s.hosts[c.host]++
-	s.mu.Unlock()
-	c.serve(func() {})
-	s.remove(c)
+	var c *conn
+	listenertest.ServeOne(s.broker.Memory(), s.opts.Options, nc, func(lc *listener.Conn) {
+		c = newConn(s.Server, lc)
+		c.serve()
+	})
 	for r := bufio.NewReaderSize(bytes.NewReader(nc.output), 16); ; {
 		if _, err := r.Peek(1); err != nil {
 			return

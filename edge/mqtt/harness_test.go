@@ -16,6 +16,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/inproc"
+	"wayside/edge/listener"
 	"wayside/edge/mqtt"
 	. "wayside/edge/mqtt/mqtttest"
 	"wayside/edge/mqtt/websocket"
@@ -110,7 +111,7 @@ func (b *testBroker) start() {
 	}
 	b.server, err = mqtt.New(b.broker, store, b.settings.mqtt)
 	b.check(err)
-	tcp, ws := b.listen(), websocket.NewListener(b.listen(), websocket.Options{})
+	tcp, ws := b.listen(), listener.Endpoint{Listener: b.listen(), Upgrade: new(websocket.Options).Upgrade}
 	b.addr, b.wsAddr = tcp.Addr().String(), ws.Addr().String()
 	b.serve(tcp)
 	b.serve(ws)
@@ -125,7 +126,7 @@ func (b *testBroker) listen() net.Listener {
 
 func (b *testBroker) serve(l net.Listener) {
 	b.serving.Go(func() {
-		if err := b.server.Serve(l); !errors.Is(err, mqtt.ErrServerClosed) {
+		if err := b.server.Serve(l); !errors.Is(err, listener.ErrServerClosed) {
 			b.t.Errorf("Serve: %v", err)
 		}
 	})

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/clients"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt/internal/packet"
@@ -56,7 +55,6 @@ func (s *Server) maintain(updateSystemTopics bool) {
 	s.queues.createLogs()
 	store := s.store.Stats()
 	limiter := s.broker.Memory()
-	var authenticated []*conn
 	s.mu.Lock()
 	s.accessEpoch++
 	s.queues.maintainLocked(store)
@@ -67,9 +65,7 @@ func (s *Server) maintain(updateSystemTopics bool) {
 		if !c.acknowledged || c.closed {
 			continue
 		}
-		if s.opts.Authenticator != nil {
-			authenticated = append(authenticated, c)
-		}
+		c.renewWillLocked()
 		c.abandonStaleLocked()
 		c.declareTailLocked()
 		if c.isStuckWriting() && readsWait {
@@ -80,13 +76,6 @@ func (s *Server) maintain(updateSystemTopics bool) {
 		s.updateSystemTopicsLocked()
 	}
 	s.mu.Unlock()
-	for _, c := range authenticated {
-		if !s.opts.Authenticator.Valid(c.identity) {
-			s.mu.Lock()
-			c.closeLocked(&refusal{packet.Errorf(packet.NotAuthorized, "the credentials of role %q have expired or changed", c.identity.Role), clients.ReasonAuthentication, ""})
-			s.mu.Unlock()
-		}
-	}
 }
 
 // isStuckWriting reports whether the connection holds more than its minimum share without progress.

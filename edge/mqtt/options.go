@@ -2,12 +2,11 @@ package mqtt
 
 import (
 	"fmt"
-	"log/slog"
 	"slices"
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/edge/mqtt/acl"
 	"wayside/edge/mqtt/filter"
 	"wayside/edge/tap"
@@ -22,11 +21,10 @@ const Subscription = "wayside.mqtt"
 
 // Limits that do not depend on the configuration.
 const (
-	connectTimeout   = 10 * time.Second // from accepting a connection to its complete CONNECT
-	maxControlPacket = 256 << 10        // bytes of a packet other than PUBLISH
-	maxInflight      = 1024             // unacknowledged messages in each direction
-	maxTopicAliases  = 64               // from a client
-	maxSubscriptions = 1<<copyBits - 1  // of one session
+	maxControlPacket = 256 << 10       // bytes of a packet other than PUBLISH
+	maxInflight      = 1024            // unacknowledged messages in each direction
+	maxTopicAliases  = 64              // from a client
+	maxSubscriptions = 1<<copyBits - 1 // of one session
 )
 
 // Mapping sends the messages whose topic name matches Filter to the log Topic.
@@ -39,7 +37,8 @@ type Mapping struct {
 
 // Options configures a Server. Start from DefaultOptions.
 type Options struct {
-	Logger *slog.Logger
+	listener.Options
+
 	// Version is published on $SYS/broker/version.
 	Version string
 	// Tap receives the packets of all connections. It may be nil.
@@ -60,34 +59,26 @@ type Options struct {
 
 	// MaxMessageSize limits a PUBLISH packet, in bytes.
 	MaxMessageSize int
-	// Connections limits the connected clients, and ConnectionsPerHost those on one other machine.
-	Connections, ConnectionsPerHost int
 
-	// Authenticator verifies clients. Nil accepts all of them.
-	Authenticator edge.Authenticator
 	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
 	// It must not block. It may be nil.
 	UserDeleted func(role, method string) bool
 	// ACL decides which topics a client may use. If it is nil, its permissions on the logs do.
 	ACL *acl.List
-	// Clients lists the connections and records refusals. It may be the zero value.
-	Clients clients.FrontEnd
 }
 
 // DefaultOptions returns the options of an empty configuration.
 func DefaultOptions() Options {
 	return Options{
-		Logger:             slog.New(slog.DiscardHandler),
-		Version:            "Wayside",
-		Topic:              edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "mqtt"},
-		QoS0SyncInterval:   250 * time.Millisecond,
-		Sessions:           5000,
-		SessionExpiry:      30 * 24 * time.Hour,
-		QueueQuota:         512 << 20,
-		RetainedQuota:      32 << 20,
-		MaxMessageSize:     wire.DefaultMaxMessageSize,
-		Connections:        2000,
-		ConnectionsPerHost: 2000,
+		Options:          listener.DefaultOptions(),
+		Version:          "Wayside",
+		Topic:            edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "mqtt"},
+		QoS0SyncInterval: 250 * time.Millisecond,
+		Sessions:         5000,
+		SessionExpiry:    30 * 24 * time.Hour,
+		QueueQuota:       512 << 20,
+		RetainedQuota:    32 << 20,
+		MaxMessageSize:   wire.DefaultMaxMessageSize,
 	}
 }
 

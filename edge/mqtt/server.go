@@ -8,12 +8,10 @@ import (
 	"net"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/broker"
-	"wayside/edge/clients"
 	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
 	"wayside/edge/kvlog"
@@ -23,18 +21,11 @@ import (
 	"wayside/edge/mqtt/api"
 	"wayside/edge/mqtt/filter"
 	"wayside/edge/mqtt/internal/packet"
-	"wayside/edge/tap"
 	"wayside/wire"
 )
 
-const (
-	maxPreAuth = 128 // connections that have not authenticated yet
-	// pollInterval is how often starting and stopping check whether the routers have caught up.
-	pollInterval = 2 * time.Millisecond
-)
-
-// ErrServerClosed is returned by Serve after Close.
-var ErrServerClosed = errors.New("server closed")
+// pollInterval is how often starting and stopping check whether the routers have caught up.
+const pollInterval = 2 * time.Millisecond
 
 // Server serves a Broker over MQTT. It is safe for concurrent use.
 type Server struct {
@@ -51,24 +42,20 @@ type Server struct {
 	replayOnly bool
 
 	logLimiter   listener.LogLimiter
-	admission    *listener.Admission
+	listener     *listener.Server
 	batches      wire.BatchReader
-	writeBatches sync.Pool    // of *writeBatch
-	connectBytes atomic.Int64 // of large CONNECT packets that are being read
+	writeBatches sync.Pool // of *writeBatch
 
 	ctx            context.Context // canceled at the end of Close
 	cancel         context.CancelFunc
-	wg             sync.WaitGroup // connections
-	background     sync.WaitGroup // all other goroutines
+	background     sync.WaitGroup // all goroutines but those of connections
 	maintenanceDue chan struct{}
 	checkpointDue  chan struct{}
 
 	mu        sync.Mutex
 	closing   bool
-	listeners map[net.Listener]struct{}
 	conns     map[*conn]struct{}
-	connected int            // connections that have a session
-	hosts     map[string]int // the same per remote host
+	connected int // connections that have a session
 
 	sessions      sessionTable
 	subscriptions filter.Trie[*subscription]
@@ -85,7 +72,6 @@ type Server struct {
 	routings    uint64          // numbers the calls of routeLocked
 	matches     []*subscription // its scratch space
 	counters    api.Counters
-	refusedAt   time.Time // when a limit last refused a connection; monotonic
 }
 
 // New returns a server for a broker and its store. It restores the sessions, replays what was not
@@ -106,7 +92,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s := &Server{
 		broker: b, store: store, opts: o, started: time.Now(), acl: o.ACL, accessEpoch: 1,
 		maintenanceDue: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1),
-		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, hosts: map[string]int{}, groups: map[string][]*group{},
+		conns: map[*conn]struct{}{}, groups: map[string][]*group{},
 		sessions: sessionTable{
 			byClientID: map[string]*session{}, persistent: map[uint64]*session{}, unsaved: map[*session]struct{}{},
 			quota: memory.NewQuota(int64(o.Sessions)),
@@ -120,8 +106,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.logLimiter.Log, s.retained.srv, s.loader.srv = o.Logger, s, s
 	s.writeBatches.New = func() any { return new(writeBatch) }
-	s.admission = listener.NewAdmission(min(maxPreAuth, o.Connections/2), &s.logLimiter)
-	s.admission.Clients = o.Clients
+	s.listener = listener.NewServer("MQTT", b.Memory(), o.Options, func(c *listener.Conn) { newConn(s, c).serve() })
 	s.queues = newQueueSet(s)
 	names := o.Topics()
 	for i, name := range names {
@@ -215,103 +200,8 @@ func (s *Server) afterFuncLocked(d time.Duration, fn func()) *time.Timer {
 	})
 }
 
-// Serve accepts connections on l until Close is called or l fails, and then closes l. It may be
-// called concurrently for several listeners.
-func (s *Server) Serve(l net.Listener) error {
-	defer l.Close()
-	s.mu.Lock()
-	closing := s.closing
-	s.listeners[l] = struct{}{}
-	s.mu.Unlock()
-	for !closing {
-		nc, err := l.Accept()
-		if err == nil {
-			s.accept(nc)
-			continue
-		}
-		s.mu.Lock()
-		closing = s.closing
-		s.mu.Unlock()
-		switch {
-		case closing:
-		case errors.Is(err, net.ErrClosed):
-			return fmt.Errorf("accept: %w", err)
-		default: // usually the process is out of file descriptors
-			s.logLimiter.Warn("", "failed to accept an MQTT connection", "err", err)
-			time.Sleep(reconnectInterval)
-		}
-	}
-	return ErrServerClosed
-}
-
-// accept serves nc, or closes it if there are far too many connections.
-func (s *Server) accept(nc net.Conn) {
-	authenticated := s.admission.Enter(s.ctx, nc)
-	if authenticated == nil {
-		return
-	}
-	c := newConn(s, nc)
-	s.mu.Lock()
-	// Each client may have a second connection that replaces a broken one. CONNECT applies the exact limits.
-	full := len(s.conns) >= 2*s.opts.Connections
-	if full {
-		s.counters.Refused++
-		s.refusedAt = time.Now()
-		c.warn("MQTT connection refused: too many connections", "key", "limits.connections", "limit", s.opts.Connections)
-		c.refuseLocked(clients.ReasonLimit, "", fmt.Sprintf("too many connections; close some or raise limits.connections, which is %d", s.opts.Connections))
-	}
-	admitted := !s.closing && !full
-	if admitted {
-		s.conns[c] = struct{}{}
-		c.tap = s.opts.Tap.Open(tap.MQTT, nc.RemoteAddr().String(), nil)
-		s.wg.Go(func() {
-			c.serve(authenticated)
-			authenticated()
-			s.remove(c)
-		})
-	}
-	s.mu.Unlock()
-	if !admitted {
-		authenticated()
-		c.cancel(nil)
-		_ = nc.Close()
-	}
-}
-
-// checkConnectionLimitsLocked returns an error if c may not get a session. The connection of old, which
-// may be nil, does not count: after a network outage, it stays open until c takes it over.
-func (s *Server) checkConnectionLimitsLocked(c *conn, old *session) error {
-	total, fromHost := s.connected, s.hosts[c.host]
-	if old != nil && old.conn != nil {
-		total--
-		if old.conn.host == c.host {
-			fromHost--
-		}
-	}
-	key, limit := "limits.connections", s.opts.Connections
-	if total < limit {
-		key, limit = "limits.connections_per_address", s.opts.ConnectionsPerHost
-		if fromHost < limit || c.host == listener.HostOf(c.nc.LocalAddr()) {
-			return nil
-		}
-	}
-	s.refusedAt = time.Now()
-	return packet.Errorf(packet.QuotaExceeded, "too many connections; close some or raise %s, which is %d", key, limit)
-}
-
-// countConnectedLocked adds delta to the connections that have a session.
-func (s *Server) countConnectedLocked(c *conn, delta int) {
-	s.connected += delta
-	if s.hosts[c.host] += delta; s.hosts[c.host] == 0 {
-		delete(s.hosts, c.host)
-	}
-}
-
-func (s *Server) remove(c *conn) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.conns, c)
-}
+// Serve is [listener.Server.Serve]. It may be called concurrently for several listeners.
+func (s *Server) Serve(l net.Listener) error { return s.listener.Serve(l) }
 
 // DeleteSession disconnects a client and deletes its session with its backlog. It publishes the
 // client's will. It does not wait for the disk. If there is no such session, the error wraps
@@ -372,15 +262,13 @@ func (s *Server) DeleteSessions(selection api.Selection, dryRun bool) (result ap
 func (s *Server) Close(ctx context.Context) error {
 	s.broker.BeginShutdown()
 	s.mu.Lock()
-	already, listeners := s.closing, s.listeners
-	s.closing, s.listeners = true, map[net.Listener]struct{}{}
+	already := s.closing
+	s.closing = true
 	s.mu.Unlock()
 	if already {
 		return nil
 	}
-	for l := range listeners {
-		_ = l.Close() // Serve closes it too
-	}
+	s.listener.Stop()
 	s.commitLazyAppends()
 	s.poll(ctx, func() bool {
 		s.mu.Lock()
@@ -392,7 +280,7 @@ func (s *Server) Close(ctx context.Context) error {
 		c.closeLocked(errShutdown)
 	}
 	s.mu.Unlock()
-	s.wg.Wait()
+	_ = s.listener.Close(ctx) // the connections only linger
 	return s.stop(ctx)
 }
 

@@ -241,8 +241,6 @@ func (s *Server) Problems() (problems edge.Problems) {
 	if s.queues.stalled() {
 		problems.Add("mqtt_queues_stalled", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space%s", s.queues.describeLargestLocked())
 	}
-	if !s.refusedAt.IsZero() && time.Since(s.refusedAt) < time.Minute {
-		problems.Add("mqtt_connections_refused", edge.SeverityWarning, "new MQTT clients are refused; close clients, or raise limits.connections or limits.connections_per_address")
-	}
+	problems = append(problems, s.listener.Problems()...)
 	return problems
 }

@@ -52,6 +52,15 @@ func (sess *session) scheduleWillLocked(elapsed time.Duration) {
 	}
 }
 
+// renewWillLocked gives the connection's will the identity that the listener has verified most recently, so that
+// the will stays valid as long as the credentials do.
+func (c *conn) renewWillLocked() {
+	if w := c.session.will; w != nil && w.identity.Fingerprint != c.nc.Identity().Fingerprint {
+		w.identity = new(c.nc.Identity())
+		w.saveLocked(c.session)
+	}
+}
+
 // publishWillLocked publishes the session's will, if it has one and is still permitted to. During a shutdown it
 // leaves that to the next start.
 func (sess *session) publishWillLocked() {

@@ -136,7 +136,7 @@ func (c *conn) write(b []byte) error {
 
 // closeWrite tells the client that nothing follows.
 func (c *conn) closeWrite() {
-	if half, ok := c.nc.(interface{ CloseWrite() error }); !ok || half.CloseWrite() != nil {
+	if c.nc.CloseWrite() != nil {
 		_ = c.nc.Close()
 	}
 }

@@ -12,7 +12,7 @@ import (
 var errDisconnected = errors.New("disconnected by an administrator")
 
 func (s *session) peer() clients.Peer {
-	return clients.Peer{Address: s.address, Library: s.client, Role: s.auth.role, TLS: s.tls != nil}
+	return clients.Peer{Address: s.address, Library: s.client, Role: s.auth.role, TLS: s.secure}
 }
 
 // Topics implements clients.Conn.

@@ -175,7 +175,7 @@ func TestHandshakeTimeout(t *testing.T) {
 		t.Errorf("%d bytes of publish memory were leased before CONNECT", used)
 	}
 	f.stop()
-	if lines := f.log.matching("read timed out"); len(lines) != 1 {
+	if lines := f.log.matching("handshake timed out"); len(lines) != 1 {
 		t.Errorf("want one log line for both clients, got %q", lines)
 	}
 }
@@ -200,7 +200,10 @@ func TestFrameTimeout(t *testing.T) {
 func TestConnectionsAreLimited(t *testing.T) {
 	f := serve(t, func(o *Options, _ *broker.Options) { o.Connections = 1 })
 	first := f.connect()
-	f.dial().expectClosed()
+	second := f.dial()
+	second.send(connectCmd(proto.Int32(21)))
+	second.expect(`ERROR {request_id:18446744073709551615 error:ServiceNotReady message:"too many connections*`)
+	second.expectClosed()
 	first.sync()
 }
 
@@ -296,7 +299,7 @@ func TestExpiredTokensAreChallenged(t *testing.T) {
 			d := &expiringAuth{}
 			d.now.Store(1)
 			f := serve(t, func(o *Options, _ *broker.Options) {
-				o.Authenticator, o.KeepAlive = d, 400*time.Millisecond
+				o.Authenticator, o.RecheckInterval = d, 200*time.Millisecond
 			})
 			c := f.dial()
 			c.send(tokenConnectCmd("rw 1000", !test.noRefresh))
@@ -391,7 +394,7 @@ func TestConnectionsUseTCPNoDelay(t *testing.T) {
 	f := serve(t)
 	c := f.connect()
 	c.sync()
-	conn, ok := f.onlySession().conn.(*net.TCPConn)
+	conn, ok := f.onlySession().conn.Socket().(*net.TCPConn)
 	if !ok {
 		t.Fatalf("%T", f.onlySession().conn)
 	}

@@ -16,6 +16,8 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
+	"wayside/edge/listener"
+	"wayside/edge/listener/listenertest"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -29,11 +31,11 @@ func FuzzSession(f *testing.F) {
 	r := newFuzzFixture(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		a, b := net.Pipe()
-		s := newSession(r.server, b)
+		var s *session
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
-			s.serve()
+			s = r.serveOne(b)
 		}()
 		drained := make(chan struct{})
 		go func() {
@@ -67,11 +69,20 @@ func FuzzSession(f *testing.F) {
 	})
 }
 
+// serveOne serves a connection and returns its ended session.
+func (f *fixture) serveOne(socket net.Conn) (s *session) {
+	listenertest.ServeOne(f.broker.Memory(), f.server.opts.Options, socket, func(c *listener.Conn) {
+		s = newSession(f.server, c)
+		s.serve()
+	})
+	return s
+}
+
 // FuzzHandshake sends arbitrary bytes before authentication. Without the valid token, the only
-// responses are ERROR and PONG, and all memory is released.
+// responses are ERROR and PONG.
 func FuzzHandshake(f *testing.F) {
 	addSeeds(f)
-	for _, token := range []string{validToken, "wrong", strings.Repeat("long", smallPreAuthCommand/3)} {
+	for _, token := range []string{validToken, "wrong", strings.Repeat("long", 1400)} {
 		connect := connectCmd(proto.Int32(21))
 		connect.AuthMethodName, connect.AuthData = new("token"), []byte(token)
 		frame, err := wire.AppendCommand(nil, wire.Wrap(connect))
@@ -85,13 +96,9 @@ func FuzzHandshake(f *testing.F) {
 	pipe, _ := net.Pipe()
 	f.Fuzz(func(t *testing.T, data []byte) {
 		conn := &replayConn{Conn: pipe, input: bytes.NewReader(data)}
-		s := newSession(r.server, conn)
-		s.serve()
+		s := r.serveOne(conn)
 		if lines := r.log.matching("panic"); len(lines) > 0 {
 			t.Fatal(lines[0])
-		}
-		if n := r.server.preAuthMemory.used.Load(); n != 0 {
-			t.Fatalf("%d bytes of pre-authentication memory were not released", n)
 		}
 		if bytes.Contains(data, []byte(validToken)) {
 			return

@@ -45,7 +45,7 @@ func (h *consumerHandler) handleAck(cmd []byte) error {
 	if m.HasValidationError && m.ValidationError == pulsarpb.CommandAck_BatchDeSerializeError { // the Go client reports empty messages this way
 		h.s.debug("consumer discarded a message that it could not read", c.operation(""), "err", m.ValidationError.String())
 	} else if m.HasValidationError {
-		h.s.srv.logLimiter.WarnObject(remoteHost(h.s.conn), "consumer discarded a message that it could not read", c.topic.String(),
+		h.s.srv.logLimiter.WarnObject(h.s.conn.Host(), "consumer discarded a message that it could not read", c.topic.String(),
 			append(h.s.logAttrs(c.operation("")), "err", m.ValidationError.String())...)
 	}
 	a.ids = slices.Grow(a.ids[:0], len(m.IDs))

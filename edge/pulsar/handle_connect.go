@@ -1,18 +1,17 @@
 package pulsar
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math"
 	"strings"
 	"sync/atomic"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
 	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -47,9 +46,12 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 			return err
 		}
 	}
-	s.holder.SetRole(s.auth.role)
+	if err := s.conn.Admit(s.auth.role, nil); err != nil {
+		s.rejectConnect(pulsarpb.ServerError_ServiceNotReady, err.Error())
+		return errRefused
+	}
 	size := int64(connectionBytes + len(s.client) + len(m.GetAuthData()))
-	if s.tls != nil {
+	if s.secure {
 		size += tlsBytes
 	}
 	var err error
@@ -70,10 +72,8 @@ func (s *session) rejectConnect(code pulsarpb.ServerError, text string) {
 
 // completeHandshake sends CONNECTED.
 func (s *session) completeHandshake() {
-	s.releaseAdmission()
 	s.listed = s.srv.opts.Clients.Add(s.peer(), s)
 	s.debug("client connected", operation{})
-	s.reader.src.setFixedDeadline(time.Time{})
 	s.reader.in.SetLimit(wire.MaxFrame(s.srv.opts.MaxMessageSize))
 	s.out.reply(&pulsarpb.CommandConnected{
 		ServerVersion:   proto.String(s.srv.opts.ServerVersion),
@@ -85,18 +85,17 @@ func (s *session) completeHandshake() {
 		},
 	})
 	s.stage.Store(stageServing) // enables keepalive PINGs
+	if s.auth.canRefresh {
+		s.conn.OnExpiry(s.challenge)
+	}
 }
 
 // authState is the authentication state of a session.
 type authState struct {
-	role       string                        // fixed after CONNECT
-	identity   atomic.Pointer[edge.Identity] // nil if authentication is disabled
-	canRefresh bool                          // the client supports AUTH_CHALLENGE
-	challenged atomic.Bool                   // an AUTH_CHALLENGE is unanswered
+	role, method string      // fixed after CONNECT
+	canRefresh   bool        // the client supports AUTH_CHALLENGE
+	challenged   atomic.Bool // an AUTH_CHALLENGE is unanswered
 }
-
-// errCredentialsExpired ends a session whose client did not refresh its credentials.
-var errCredentialsExpired = errors.New("credentials expired or were revoked")
 
 // authenticateConnect authenticates the credentials in CONNECT and sets the session's role.
 func (s *session) authenticateConnect(m *pulsarpb.CommandConnect) error {
@@ -104,7 +103,7 @@ func (s *session) authenticateConnect(m *pulsarpb.CommandConnect) error {
 	if method == "" && m.AuthMethod != nil {
 		method = legacyAuthMethod(m.GetAuthMethod())
 	}
-	identity, err := s.authenticate(method, m.GetAuthData())
+	identity, err := s.conn.Authenticate(edge.Credentials{Method: method, Data: m.GetAuthData()})
 	if err != nil {
 		return s.rejectAuth(err)
 	}
@@ -113,25 +112,18 @@ func (s *session) authenticateConnect(m *pulsarpb.CommandConnect) error {
 		s.rejectConnect(pulsarpb.ServerError_AuthorizationError, "Invalid roles.")
 		return errRefused
 	}
-	s.auth.role, s.auth.canRefresh = identity.Role, m.GetFeatureFlags().GetSupportsAuthRefresh()
-	s.auth.identity.Store(&identity)
+	s.auth.role, s.auth.method, s.auth.canRefresh = identity.Role, identity.Method, m.GetFeatureFlags().GetSupportsAuthRefresh()
 	return nil
 }
 
-func (s *session) authenticate(method string, data []byte) (edge.Identity, error) {
-	ctx, cancel := context.WithTimeout(s.ctx, s.srv.opts.HandshakeTimeout)
-	defer cancel()
-	c := edge.Credentials{Method: method, Data: data}
-	if s.tls != nil {
-		state := s.tls.ConnectionState()
-		c.TLS = &state
-	}
-	return s.srv.opts.Authenticator.Authenticate(ctx, c)
-}
-
-// rejectAuth logs err and sends AuthenticationError.
+// rejectAuth logs err and sends AuthenticationError, or an error that clients retry after a timeout.
 func (s *session) rejectAuth(err error) error {
-	s.srv.logLimiter.WarnObject(remoteHost(s.conn), "client refused: authentication failed", err.Error(), append(s.logAttrs(operation{}), "err", err)...)
+	if errors.Is(err, listener.ErrAuthenticationTimeout) {
+		s.reportConnection(clients.ReasonTimeout, "client refused", err)
+		s.rejectConnect(pulsarpb.ServerError_ServiceNotReady, err.Error())
+		return errRefused
+	}
+	s.srv.logLimiter.WarnObject(s.conn.Host(), "client refused: authentication failed", err.Error(), append(s.logAttrs(operation{}), "err", err)...)
 	s.refuse(clients.ReasonAuthentication, "", err.Error())
 	s.rejectConnect(pulsarpb.ServerError_AuthenticationError, "Failed to authenticate")
 	return errRefused
@@ -148,36 +140,18 @@ func legacyAuthMethod(m pulsarpb.AuthMethod) string {
 	return "none"
 }
 
-// checkCredentials runs once per keepalive interval. If the credentials have expired, or the keys
-// or passwords that verified them have changed, it sends AUTH_CHALLENGE (protocol version 14); the
-// session continues meanwhile. It returns errCredentialsExpired if the client does not support
-// challenges or has not answered the previous one.
+// challenge sends AUTH_CHALLENGE (protocol version 14) when the client's token or password is no longer
+// valid. The session continues until the listener gives up waiting for the response.
 //
-// Deviations: Pulsar checks every 60 seconds, and only for expiry. Client certificates are verified
-// again without a challenge. An expired or no longer trusted certificate closes the connection,
-// because replacing it needs a new TLS handshake.
-func (s *session) checkCredentials() error {
-	identity := s.auth.identity.Load()
-	if identity == nil || s.srv.opts.Authenticator.Valid(*identity) {
-		return nil
-	}
-	if identity.Method == "tls" {
-		renewed, err := s.authenticate(identity.Method, nil)
-		if err != nil {
-			return fmt.Errorf("%w: %w", errCredentialsExpired, err)
-		}
-		s.auth.identity.Store(&renewed)
-		return nil
-	}
-	if !s.auth.canRefresh || s.auth.challenged.Swap(true) {
-		return errCredentialsExpired
-	}
+// Deviations: Pulsar checks every 60 seconds, and only for expiry. An expired or no longer trusted
+// certificate closes the connection without a challenge, because replacing it needs a new TLS handshake.
+func (s *session) challenge() {
+	s.auth.challenged.Store(true)
 	s.out.notifyLarge(&pulsarpb.CommandAuthChallenge{
 		ServerVersion:   &s.srv.opts.ServerVersion,
-		Challenge:       &pulsarpb.AuthData{AuthMethodName: &identity.Method, AuthData: []byte("PulsarAuthRefresh")},
+		Challenge:       &pulsarpb.AuthData{AuthMethodName: &s.auth.method, AuthData: []byte("PulsarAuthRefresh")},
 		ProtocolVersion: &s.protocol,
 	}, memory.Lease{})
-	return nil
 }
 
 // handleAuthResponse handles AUTH_RESPONSE (protocol version 14). Valid credentials get no
@@ -192,18 +166,17 @@ func (s *session) handleAuthResponse(c *pulsarpb.BaseCommand) error {
 	case !s.auth.challenged.Load():
 		return s.rejectAuth(errors.New("unsolicited AUTH_RESPONSE"))
 	}
-	method := s.auth.identity.Load().Method
+	method := s.auth.method
 	if m.GetAuthMethodName() != method {
 		return s.rejectAuth(fmt.Errorf("connected with method %.64q but responded with %.64q", method, m.GetAuthMethodName()))
 	}
-	identity, err := s.authenticate(method, m.GetAuthData())
+	identity, err := s.conn.Authenticate(edge.Credentials{Method: method, Data: m.GetAuthData()})
 	switch {
 	case err != nil:
 		return s.rejectAuth(err)
 	case identity.Role != s.auth.role:
 		return protocolError("AUTH_RESPONSE changes the role")
 	}
-	s.auth.identity.Store(&identity)
 	s.auth.challenged.Store(false)
 	s.slots.release(1) // there is no response
 	return nil

@@ -88,7 +88,7 @@ func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 		RequestId:        m.RequestId,
 		Authoritative:    proto.Bool(true), ProxyThroughServiceUrl: &s.srv.proxied,
 	}
-	if s.tls != nil || s.srv.opts.AdvertisedTLS != "" {
+	if s.secure || s.srv.opts.AdvertisedTLS != "" {
 		response.BrokerServiceUrlTls = &urlTLS
 	}
 	s.out.reply(response)
@@ -101,7 +101,7 @@ func (s *session) serviceURLs() (url, urlTLS string) {
 	at, ok := s.conn.LocalAddr().(*net.TCPAddr)
 	switch {
 	case !s.srv.proxied || !ok || at.Zone != "":
-	case s.tls != nil:
+	case s.secure:
 		urlTLS = "pulsar+ssl://" + at.String()
 	default:
 		url = "pulsar://" + at.String()

@@ -70,7 +70,7 @@ func (s *session) Alive(ctx context.Context) bool {
 		}
 	}
 	if started {
-		s.srv.wg.Go(func() { s.runProbe(p) })
+		s.srv.probes.Go(func() { s.runProbe(p) })
 	}
 	select {
 	case <-p.done:

@@ -19,6 +19,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
+	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -30,12 +31,13 @@ const testTimeout = 10 * time.Second
 
 // fixture is a server with an in-memory broker.
 type fixture struct {
-	t      *testing.T
-	store  *edgetest.MemStore
-	broker *broker.Broker
-	server *Server
-	addr   string
-	log    *logBuffer
+	t        *testing.T
+	store    *edgetest.MemStore
+	broker   *broker.Broker
+	server   *Server
+	addr     string
+	log      *logBuffer
+	sessions sync.Map // the open ones, as keys
 }
 
 // logBuffer collects log lines.
@@ -84,6 +86,12 @@ func newFixture(t *testing.T, opts ...option) *fixture {
 	if f.server, err = New(f.broker, so); err != nil {
 		t.Fatal(err)
 	}
+	f.server.listener = listener.NewServer("Pulsar", bo.Memory, so.Options, func(c *listener.Conn) {
+		s := newSession(f.server, c)
+		f.sessions.Store(s, nil)
+		defer f.sessions.Delete(s)
+		s.serve()
+	})
 	t.Cleanup(f.stop)
 	return f
 }
@@ -99,7 +107,7 @@ func (f *fixture) listen() *fixture {
 	served := make(chan error, 1)
 	go func() { served <- f.server.Serve(l) }()
 	f.t.Cleanup(func() {
-		if err := <-served; !errors.Is(err, ErrServerClosed) {
+		if err := <-served; !errors.Is(err, listener.ErrServerClosed) {
 			f.t.Errorf("Serve: %v", err)
 		}
 	})
@@ -336,15 +344,14 @@ func (f *fixture) unload(topic string) {
 // onlySession returns the server's session. There must be exactly one.
 func (f *fixture) onlySession() *session {
 	f.t.Helper()
-	f.server.mu.Lock()
-	defer f.server.mu.Unlock()
-	if len(f.server.sessions) != 1 {
-		f.t.Fatalf("%d sessions", len(f.server.sessions))
+	var all []*session
+	for s := range f.sessions.Range {
+		all = append(all, s.(*session))
 	}
-	for s := range f.server.sessions {
-		return s
+	if len(all) != 1 {
+		f.t.Fatalf("%d sessions", len(all))
 	}
-	return nil
+	return all[0]
 }
 
 // eventually polls for a condition that no frame reports.
@@ -432,17 +439,6 @@ func (c *client) expectEntries(consumer, first, last int) {
 func (f *fixture) readMemory() int64 {
 	used, _ := f.broker.Memory().Usage(memory.PoolRead)
 	return used
-}
-
-// sessions returns a copy of the server's sessions.
-func (f *fixture) sessions() map[*session]struct{} {
-	f.server.mu.Lock()
-	defer f.server.mu.Unlock()
-	all := map[*session]struct{}{}
-	for s := range f.server.sessions {
-		all[s] = struct{}{}
-	}
-	return all
 }
 
 func num(n uint64) *uint64 { return &n }

@@ -152,8 +152,8 @@ func TestKeepAlive(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			silent.expectClosed()
-			if since() != 30*time.Second {
-				t.Errorf("the client without CONNECT was closed after %v, want 30s", since())
+			if since() != 10*time.Second {
+				t.Errorf("the client without CONNECT was closed after %v, want 10s", since())
 			}
 		})
 		wg.Go(func() {

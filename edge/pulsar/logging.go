@@ -60,7 +60,7 @@ func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error)
 	if op.key != "producer" { // many clients choose a new producer name for each attempt
 		object += op.value
 	}
-	s.srv.logLimiter.WarnObject(remoteHost(s.conn), message, object, append(s.logAttrs(op), "code", code.String(), "err", cause)...)
+	s.srv.logLimiter.WarnObject(s.conn.Host(), message, object, append(s.logAttrs(op), "code", code.String(), "err", cause)...)
 }
 
 // isTransient reports whether clients retry err automatically.

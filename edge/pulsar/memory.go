@@ -4,7 +4,6 @@ import (
 	"context"
 	"math/bits"
 	"sync"
-	"sync/atomic"
 
 	"wayside/edge/clients"
 	"wayside/edge/memory"
@@ -45,22 +44,6 @@ func commandBytes(size int) int {
 // requestBytes is how much of the memory limit is needed per concurrent request, over all
 // connections. A request has a goroutine with a stack of up to 16 KiB.
 const requestBytes = 128 << 10
-
-// preAuthMemory limits the total size of the large CONNECT commands being read.
-type preAuthMemory struct {
-	limit int64
-	used  atomic.Int64
-}
-
-// add reserves n bytes and reports whether they were available. A negative n releases bytes and
-// always succeeds.
-func (m *preAuthMemory) add(n int64) bool {
-	if m.used.Add(n) > m.limit && n > 0 {
-		m.used.Add(-n)
-		return false
-	}
-	return true
-}
 
 // semaphore is a counting semaphore whose capacity is that of the channel.
 type semaphore chan struct{}

@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
@@ -38,8 +37,8 @@ func floodUnread(t *testing.T, f *fixture, dial func() *client, m proto.Message)
 		}()
 	}
 	synctest.Wait()
-	for s := range f.server.sessions {
-		waiting += s.slots.queuedBytes.Load()
+	for s := range f.sessions.Range {
+		waiting += s.(*session).slots.queuedBytes.Load()
 	}
 	for _, c := range clients {
 		c.Close()
@@ -168,28 +167,13 @@ func TestLargeConnectCommandsShareMemory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	many := int(f.server.preAuthMemory.limit / (2 * maxPreAuthFrame))
-	for i := range many {
-		if err := f.dial().SendFrame(connect[:len(connect)-1]); err != nil {
-			t.Fatal(err)
-		}
-		eventually(t, "the CONNECT is being read", func() bool { return f.server.preAuthMemory.used.Load() >= int64(i+1)*2*(maxPreAuthFrame-200) })
+	for range 60 {
+		_ = f.dial().SendFrame(connect[:len(connect)-1]) // it may be closed already
 	}
-	for range 3 {
-		c := f.dial()
-		if err := c.SendFrame(connect); err == nil {
-			c.expectClosed()
-		}
-	}
-	eventually(t, "the excess connections are closed", func() bool { return f.server.Sessions() == many })
-	if lines := f.log.matching("too many concurrent large CONNECT commands"); len(lines) != 1 {
-		t.Errorf("want one line, got %q", lines)
-	}
+	eventually(t, "the excess connections are closed", func() bool {
+		return len(f.log.matching("too many pending connections")) == 1 && f.broker.Memory().Objects().Used() < f.broker.Memory().Limit()/7
+	})
 	f.connect() // a small CONNECT is still accepted
-	for s := range f.sessions() {
-		s.fail(edge.ErrClosing)
-	}
-	eventually(t, "their memory is free", func() bool { return f.server.preAuthMemory.used.Load() == 0 })
 }
 
 // A buffer has the requested length and at most 25% spare capacity.

@@ -1,29 +1,24 @@
 package pulsar
 
 import (
-	"log/slog"
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/edge/tap"
 	"wayside/wire"
 )
 
 // Options configures a Server. Start from DefaultOptions.
 type Options struct {
+	listener.Options
+
 	// MaxMessageSize is the limit in bytes that CONNECTED announces. As in Pulsar, a frame may be
 	// 10 KiB larger.
 	MaxMessageSize int
-	// Connections limits the number of connections. Further ones are closed immediately.
-	Connections int
-	// ConnectionsPerHost limits the connections from one remote address. Local clients are exempt.
-	ConnectionsPerHost int
 	// KeepAlive is the interval between PINGs. A client that sends nothing for a whole interval
 	// after a PING is disconnected.
 	KeepAlive time.Duration
-	// HandshakeTimeout limits the time from accepting a connection to authenticating it.
-	HandshakeTimeout time.Duration
 	// FrameTimeout limits a pause in the middle of an incoming frame, which holds memory. The whole
 	// frame may take FrameTimeout plus one second per 64 KiB.
 	FrameTimeout time.Duration
@@ -57,44 +52,31 @@ type Options struct {
 	// share. They are allocated on first use.
 	Buffers int
 
-	// Logger receives the server's log. It must not be nil.
-	Logger *slog.Logger
-	// Authenticator verifies credentials and assigns roles. If it is nil, all clients are accepted
-	// and have no role.
-	Authenticator edge.Authenticator
 	// Tap receives the frames of all connections. It may be nil.
 	Tap *tap.Hub
-	// Clients lists the connections and records refusals. It may be the zero value.
-	Clients clients.FrontEnd
 }
 
 // DefaultOptions returns the default configuration. Timeouts match Pulsar's where it has an
 // equivalent.
 func DefaultOptions() Options {
 	return Options{
-		MaxMessageSize:     wire.DefaultMaxMessageSize,
-		Connections:        1000,
-		ConnectionsPerHost: 250,
-		KeepAlive:          30 * time.Second,
-		HandshakeTimeout:   30 * time.Second,
-		FrameTimeout:       10 * time.Second,
-		StallTimeout:       time.Second,
-		WriteTimeout:       30 * time.Second,
-		LivenessTimeout:    5 * time.Second,
-		ServerVersion:      "Wayside",
-		Producers:          10_000,
-		Consumers:          10_000,
-		Requests:           64,
-		Replies:            1000,
-		Buffers:            8,
-		Logger:             slog.New(slog.DiscardHandler),
+		Options:         listener.DefaultOptions(),
+		MaxMessageSize:  wire.DefaultMaxMessageSize,
+		KeepAlive:       30 * time.Second,
+		FrameTimeout:    10 * time.Second,
+		StallTimeout:    time.Second,
+		WriteTimeout:    30 * time.Second,
+		LivenessTimeout: 5 * time.Second,
+		ServerVersion:   "Wayside",
+		Producers:       10_000,
+		Consumers:       10_000,
+		Requests:        64,
+		Replies:         1000,
+		Buffers:         8,
 	}
 }
 
 const (
-	// maxPreAuth limits unauthenticated connections. They are also limited to half of
-	// Options.Connections.
-	maxPreAuth = 128
 	// maxPreAuthFrame is the largest frame before authentication. A CONNECT with a large token
 	// needs a few KiB.
 	maxPreAuthFrame = 64 << 10

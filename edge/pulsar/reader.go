@@ -40,7 +40,7 @@ func (r *frameReader) init(s *session) {
 	r.in.SetBufferPool(s.srv.readBuffers)
 }
 
-// errReadTimeout ends a session whose handshake or current frame did not arrive in time.
+// errReadTimeout ends a session whose current frame did not arrive in time.
 var errReadTimeout = errors.New("read timed out")
 
 // run handles frames until the connection ends, and returns the reason.
@@ -158,19 +158,9 @@ func (r *frameReader) readCommand(size int) ([]byte, error) {
 	})
 }
 
-// smallPreAuthCommand is the size in bytes up to which an unauthenticated client's command is not
-// charged to preAuthMemory.
-const smallPreAuthCommand = 4 << 10
-
 // readPreAuth reads a command from an unauthenticated client. The buffer grows only as data
-// arrives, and the publish memory pool is not used.
+// arrives, which the listener charges, and the publish memory pool is not used.
 func (r *frameReader) readPreAuth(size int) ([]byte, error) {
-	if size > smallPreAuthCommand {
-		if !r.s.srv.preAuthMemory.add(2 * int64(size)) { // doubled because the buffer grows
-			return nil, protocolError("too many concurrent large CONNECT commands")
-		}
-		defer r.s.srv.preAuthMemory.add(-2 * int64(size))
-	}
 	buf := make([]byte, 0, len(r.scratch))
 	for len(buf) < size {
 		n := min(size-len(buf), max(len(buf), len(r.scratch)))
@@ -353,13 +343,6 @@ func (r *connReader) updateDeadline() bool {
 func (r *connReader) beginFrame(limit time.Duration) { r.limit, r.frameStart = limit, time.Time{} }
 
 func (r *connReader) endFrame() { r.limit = 0 }
-
-// setFixedDeadline sets a deadline that incoming data does not extend, for the handshake. The zero
-// time clears it.
-func (r *connReader) setFixedDeadline(t time.Time) {
-	r.setDeadline(t)
-	r.deadline = time.Time{}
-}
 
 func (r *connReader) setDeadline(t time.Time) {
 	r.mu.Lock()

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -93,7 +94,7 @@ func TestCloseAbortsWhenContextEnds(t *testing.T) {
 	if n := f.server.Sessions(); n != 0 {
 		t.Errorf("%d sessions are left", n)
 	}
-	if err := f.server.Serve(brokenListener{}); !errors.Is(err, ErrServerClosed) {
+	if err := f.server.Serve(brokenListener{}); !errors.Is(err, listener.ErrServerClosed) {
 		t.Errorf("Serve after Close: %v", err)
 	}
 }

@@ -2,11 +2,9 @@ package pulsar
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
@@ -14,6 +12,7 @@ import (
 
 	"wayside/edge/catalog"
 	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/edge/tap"
 	"wayside/wire"
@@ -29,18 +28,17 @@ const (
 // which start a request goroutine for anything that can block. The writer goroutine drains the
 // outbox.
 type session struct {
-	srv              *Server
-	conn             net.Conn
-	tls              *tls.Conn // nil on a plain connection
-	address          string
-	ctx              context.Context // canceled when the connection ends
-	cancel           context.CancelCauseFunc
-	holder           *memory.Client
-	slots            *replySlots
-	out              *outbox
-	stage            atomic.Int32
-	releaseAdmission func()        // releases the pre-authentication slot
-	removed          chan struct{} // closed once the producers and consumers are removed from the core
+	srv     *Server
+	conn    *listener.Conn
+	secure  bool // it uses TLS
+	address string
+	ctx     context.Context // canceled when the connection ends
+	cancel  context.CancelCauseFunc
+	holder  *memory.Client
+	slots   *replySlots
+	out     *outbox
+	stage   atomic.Int32
+	removed chan struct{} // closed once the producers and consumers are removed from the core
 
 	requests     sync.WaitGroup
 	requestSlots chan struct{} // limits concurrent requests
@@ -63,17 +61,15 @@ type session struct {
 	txnCmds       txnHandler
 }
 
-func newSession(srv *Server, conn net.Conn) *session {
+func newSession(srv *Server, conn *listener.Conn) *session {
 	s := &session{
-		srv: srv, conn: conn, address: conn.RemoteAddr().String(), releaseAdmission: func() {},
+		srv: srv, conn: conn, address: conn.RemoteAddr().String(), secure: conn.TLS() != nil, holder: conn.Client(),
 		slots:        newReplySlots(srv.opts.Replies, &srv.connections),
 		removed:      make(chan struct{}),
 		requestSlots: make(chan struct{}, max(srv.opts.Requests, 1)),
 	}
-	s.tls, _ = conn.(*tls.Conn)
-	s.ctx, s.cancel = context.WithCancelCause(srv.ctx)
-	s.holder = srv.broker.Memory().NewClient(remoteHost(conn), s.cancel)
-	s.out = newOutbox(srv, conn, s.slots, s.holder.NewTransfer(memory.PoolRead))
+	s.ctx, s.cancel = context.WithCancelCause(conn.Context())
+	s.out = newOutbox(srv, conn.Conn, s.slots, s.holder.NewTransfer(memory.PoolRead)) // the wrapper would prevent vectored writes
 	s.reader.init(s)
 	s.producerCmds = producerHandler{s: s, producers: registry[*producer]{limit: srv.opts.Producers}}
 	s.consumerCmds = consumerHandler{s: s, consumers: registry[*consumer]{limit: srv.opts.Consumers}}
@@ -87,7 +83,9 @@ func newSession(srv *Server, conn net.Conn) *session {
 func (s *session) serve() {
 	s.tap = s.srv.opts.Tap.Open(tap.Pulsar, s.address, s.traceState)
 	defer s.tap.Close()
-	defer s.holder.Close()
+	s.srv.connections.Add(1)
+	defer s.srv.connections.Add(-1)
+	defer context.AfterFunc(s.conn.Stopping(), s.reader.src.stop)()
 	stop := context.AfterFunc(s.ctx, func() {
 		s.conn.Close()
 		s.out.wake()
@@ -95,7 +93,6 @@ func (s *session) serve() {
 	defer stop()
 	var writing sync.WaitGroup
 	writing.Go(s.writeLoop)
-	s.reader.src.setFixedDeadline(time.Now().Add(s.srv.opts.HandshakeTimeout))
 	err := s.reader.run()
 	if errors.Is(err, errStopped) || errors.Is(err, errRefused) {
 		s.drain()
@@ -154,6 +151,7 @@ func (s *session) logClose(err error) {
 	var violation protocolError
 	var wrongProtocol *wire.WrongProtocolError
 	switch {
+	case errors.As(err, new(*listener.Error)): // already logged
 	case errors.As(err, &wrongProtocol):
 		s.warn("connection closed: "+wrongProtocol.Error(), nil)
 		s.refuse(clients.ReasonProtocol, "", fmt.Sprintf("received %s instead of the Pulsar protocol: %s", wrongProtocol.Protocol, wrongProtocol.Hint))
@@ -165,10 +163,6 @@ func (s *session) logClose(err error) {
 		s.reportConnection(clients.ReasonTimeout, "connection closed: "+errReadTimeout.Error(), nil)
 	case errors.Is(err, errWriteTimeout), errors.Is(err, errKeepaliveTimeout):
 		s.reportConnection(clients.ReasonTimeout, "connection closed: "+err.Error(), nil)
-	case errors.Is(err, memory.ErrEvicted):
-		s.reportConnection(clients.ReasonLimit, "connection closed: its memory was needed", err)
-	case errors.Is(err, errCredentialsExpired):
-		s.reportConnection(clients.ReasonAuthentication, "connection closed: "+err.Error(), nil)
 	case errors.Is(err, errRefused), errors.Is(err, errPanic): // already logged
 	case errors.Is(err, io.EOF):
 		s.debug("client disconnected", operation{})
@@ -182,7 +176,7 @@ func (s *session) warn(message string, err error) {
 	if err != nil {
 		args = append(args, "err", err)
 	}
-	s.srv.logLimiter.Warn(remoteHost(s.conn), message, args...)
+	s.srv.logLimiter.Warn(s.conn.Host(), message, args...)
 }
 
 // goRequest runs work on a new goroutine, which takes over the current frame's lease. Reading
@@ -241,10 +235,6 @@ func (s *session) writeLoop() {
 		if due.Swap(false) {
 			if !s.checkKeepalive(&ka) {
 				s.fail(errKeepaliveTimeout)
-				return
-			}
-			if err := s.checkCredentials(); err != nil {
-				s.fail(err)
 				return
 			}
 			s.producerCmds.producers.sweep()

@@ -40,7 +40,7 @@ func newWriter(s *session) *writer {
 	o := s.srv.opts
 	return &writer{
 		s: s, out: s.out, batches: &s.srv.batches,
-		timeouts: writeTimeouts{stall: o.StallTimeout, close: o.WriteTimeout, resumable: s.tls == nil},
+		timeouts: writeTimeouts{stall: o.StallTimeout, close: o.WriteTimeout, resumable: !s.secure},
 	}
 }
 

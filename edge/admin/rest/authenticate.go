@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"net/netip"
@@ -21,7 +22,9 @@ func Role(r *http.Request) string { return catalog.RoleFrom(r.Context()) }
 // authenticate identifies the client of r. The identity's Method is "" for the anonymous role.
 func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
 	identity, err := rt.cfg.Authenticator.Authenticate(r.Context(), Credentials(r))
-	if err != nil {
+	if errors.Is(err, context.DeadlineExceeded) {
+		return identity, Errorf(http.StatusServiceUnavailable, "Too many passwords are being checked: retry")
+	} else if err != nil {
 		rt.logUnauthenticated(r, err)
 		return identity, errUnauthenticated
 	}
@@ -38,7 +41,8 @@ func (rt *Router) logUnauthenticated(r *http.Request, err error) {
 // Credentials returns the Authorization header of r, or else its client certificate. Browsers
 // cannot add headers to a WebSocket request, so as in Pulsar it may have the query parameter "token".
 func Credentials(r *http.Request) edge.Credentials {
-	c := edge.Credentials{TLS: r.TLS}
+	host, _ := SplitHostPort(r.RemoteAddr)
+	c := edge.Credentials{TLS: r.TLS, Host: host}
 	scheme, value, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	user, password, basic := r.BasicAuth()
 	switch {

@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/listener"
 	"wayside/edge/memory"
 )
 
@@ -25,6 +26,20 @@ type identityKey struct{}
 func Identity(r *http.Request) edge.Identity {
 	identity, _ := r.Context().Value(identityKey{}).(edge.Identity)
 	return identity
+}
+
+// connKey is the context key of a request's *listener.Conn.
+type connKey struct{}
+
+// WithConn returns the context for the requests of a connection.
+func WithConn(ctx context.Context, c *listener.Conn) context.Context {
+	return context.WithValue(ctx, connKey{}, c)
+}
+
+// Conn returns the connection of r, or nil if r has not come from a listener.
+func Conn(r *http.Request) *listener.Conn {
+	c, _ := r.Context().Value(connKey{}).(*listener.Conn)
+	return c
 }
 
 // HandleData registers a route that carries messages. Unlike with Handle, h has no deadline, no

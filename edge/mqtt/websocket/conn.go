@@ -2,7 +2,6 @@ package websocket
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -24,10 +23,9 @@ var errTextMessage = errors.New("received a WebSocket text message; MQTT needs b
 // Conn is a net.Conn that reads and writes the payload of binary WebSocket messages. One goroutine may
 // read while another writes. Every error is permanent, a timeout included. The owner must call Close.
 type Conn struct {
-	transport transport
+	transport net.Conn
 	ws        *websocket.Conn
-	log       *listener.LogLimiter
-	clients   clients.FrontEnd
+	outer     *listener.Conn
 
 	message io.Reader // the rest of the current message; nil between messages
 	readErr error
@@ -58,8 +56,7 @@ func (c *Conn) failRead(err error) {
 	case errors.Is(err, io.EOF), websocket.CloseStatus(err) != -1:
 		err = io.EOF
 	case !isNetwork && !errors.Is(err, io.ErrUnexpectedEOF):
-		c.log.Warn(listener.HostOf(c.RemoteAddr()), "WebSocket connection closed", "peer", c.RemoteAddr().String(), "err", err)
-		c.clients.Refuse(clients.Peer{Address: c.RemoteAddr().String()}, clients.ReasonProtocol, "", "WebSocket connection closed: "+err.Error())
+		c.outer.Report(&listener.Error{Reason: clients.ReasonProtocol, Event: "WebSocket protocol error", Detail: err.Error()})
 	}
 	c.readErr = err
 }
@@ -154,40 +151,6 @@ func (c *Conn) LocalAddr() net.Addr {
 // RemoteAddr returns the remote address of the socket.
 func (c *Conn) RemoteAddr() net.Addr {
 	return c.transport.RemoteAddr()
-}
-
-// NetConn returns the socket below c and below TLS, for setting its options.
-func (c *Conn) NetConn() net.Conn {
-	return c.transport.socket()
-}
-
-// TLSState returns the state of the TLS connection below c, or nil if there is none.
-func (c *Conn) TLSState() *tls.ConnectionState {
-	return c.transport.tlsState()
-}
-
-// transport is the TCP or TLS connection below a WebSocket connection.
-type transport struct {
-	net.Conn
-}
-
-// Close closes the socket. Unlike tls.Conn.Close it sends no alert, which could block.
-func (t transport) Close() error {
-	return t.socket().Close()
-}
-
-func (t transport) socket() net.Conn {
-	if conn, ok := t.Conn.(*tls.Conn); ok {
-		return conn.NetConn()
-	}
-	return t.Conn
-}
-
-func (t transport) tlsState() *tls.ConnectionState {
-	if conn, ok := t.Conn.(*tls.Conn); ok {
-		return new(conn.ConnectionState())
-	}
-	return nil
 }
 
 // MemoryBytes returns ConnBytes, so that a server can charge it without knowing the transport.

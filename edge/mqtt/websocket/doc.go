@@ -1,6 +1,6 @@
 // Package websocket carries MQTT over WebSocket, as defined in section 6 of the MQTT 3.1.1 and 5.0
-// standards. [NewListener] returns a net.Listener whose connections are plain byte streams, so the
-// MQTT server treats them like TCP connections.
+// standards. [Options.Upgrade] turns a connection into a plain byte stream, so the MQTT server
+// treats it like a TCP connection.
 //
 // A client may request any path and must offer the subprotocol "mqtt" or "mqttv3.1". Messages are
 // binary and not compressed. Their boundaries need not be those of MQTT packets.

@@ -12,9 +12,11 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/coder/websocket"
+
+	"wayside/edge/clients"
+	"wayside/edge/listener"
 )
 
 const (
@@ -26,12 +28,33 @@ const (
 	bufferBytes = 512
 )
 
-// upgrade performs the opening handshake (RFC 6455, section 4.2). It does not use an http.Server,
-// whose buffers would stay with the connection and add 8 KiB to it.
-func upgrade(t transport, o *Options) (*Conn, error) {
-	if err := t.SetDeadline(time.Now().Add(o.HandshakeTimeout)); err != nil {
+// Options configures the opening handshake.
+type Options struct {
+	// Origins lists the origins of web pages that may connect, such as "https://example.com:8443", in
+	// addition to pages on the listener's own host. "*" allows every page.
+	Origins []string
+	// KnownHost reports whether a DNS name, in lower case, is one of this broker's. Without TLS, a
+	// page counts as being on the listener's own host only under such a name, an IP address or
+	// localhost. It may be nil.
+	KnownHost func(host string) bool
+}
+
+// Upgrade implements [listener.Endpoint].Upgrade. It returns a [*Conn].
+func (o *Options) Upgrade(c *listener.Conn) (net.Conn, error) {
+	conn, err := o.upgrade(c)
+	switch {
+	case err == nil:
+		return conn, nil
+	case errors.Is(err, io.EOF): // port scanners and health checks close without a request
 		return nil, err
 	}
+	return nil, &listener.Error{Reason: clients.ReasonProtocol, Event: "WebSocket handshake failed", Detail: err.Error()}
+}
+
+// upgrade performs the opening handshake (RFC 6455, section 4.2). It does not use an http.Server,
+// whose buffers would stay with the connection and add 8 KiB to it.
+func (o *Options) upgrade(c *listener.Conn) (*Conn, error) {
+	t := c.Stream()
 	limited := &io.LimitedReader{R: t, N: maxRequestBytes}
 	w := &response{
 		conn:   t,
@@ -50,7 +73,7 @@ func upgrade(t transport, o *Options) (*Conn, error) {
 	case err != nil:
 		return nil, fmt.Errorf("failed to read the HTTP request: %.200s", err)
 	}
-	r.TLS = t.tlsState()
+	r.TLS = c.TLS()
 	if err := o.checkOrigin(r); err != nil {
 		return nil, w.reject(http.StatusForbidden, err)
 	}
@@ -67,12 +90,7 @@ func upgrade(t transport, o *Options) (*Conn, error) {
 		return nil, fmt.Errorf("%.200s", err) // The text quotes the request.
 	}
 	ws.SetReadLimit(-1) // Messages are streamed, and the MQTT server limits the size of packets.
-	conn := &Conn{transport: t, ws: ws, log: o.Log, clients: o.Clients}
-	if err := t.SetDeadline(time.Time{}); err != nil {
-		_ = conn.Close()
-		return nil, err
-	}
-	return conn, nil
+	return &Conn{transport: t, ws: ws, outer: c}, nil
 }
 
 // selectSubprotocol returns "mqtt" [MQTT-6.0.0-4], or else the name that MQTT 3.1 clients use, or ""

@@ -3,6 +3,7 @@ package websocket
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -20,6 +21,7 @@ import (
 	"go.uber.org/goleak"
 
 	"wayside/edge/listener"
+	"wayside/edge/memory"
 	"wayside/wire/wiretest"
 )
 
@@ -45,23 +47,47 @@ func listenTCP(t *testing.T) net.Listener {
 	return l
 }
 
+// endpoint is a listener whose Accept returns upgraded connections.
+type endpoint struct {
+	net.Listener
+	server *listener.Server
+	conns  chan *listener.Conn
+}
+
+func (e endpoint) Accept() (net.Conn, error) { return (<-e.conns).Conn, nil }
+
+func (e endpoint) Close() error {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	e.server.Close(ctx)
+	return nil
+}
+
+func listenWith(t *testing.T, o Options, secure *listener.TLS, change func(*listener.Options)) net.Listener {
+	e, options := endpoint{Listener: listenTCP(t), conns: make(chan *listener.Conn)}, listener.DefaultOptions()
+	options.HandshakeTimeout = patience
+	change(&options)
+	e.server = listener.NewServer("MQTT", memory.NewLimiter(32<<20), options, func(c *listener.Conn) {
+		c.Admit("", nil)
+		select {
+		case e.conns <- c:
+			<-c.Stopping().Done()
+		case <-c.Stopping().Done():
+		}
+	})
+	go e.server.Serve(listener.Endpoint{Listener: e.Listener, TLS: secure, Upgrade: o.Upgrade})
+	t.Cleanup(func() { e.Close() })
+	return e
+}
+
 func listen(t *testing.T, o Options) net.Listener {
-	l := NewListener(listenTCP(t), o)
-	t.Cleanup(func() { l.Close() })
-	return l
+	return listenWith(t, o, nil, func(*listener.Options) {})
 }
 
 func listenTLS(t *testing.T) net.Listener {
 	_, pem, err := wiretest.SelfSignedCert("gateway", nil)
 	must(t, err)
-	l := NewListener(listener.NewTLS(listenTCP(t), listener.TLSConfig{
-		KeyPair:          func() ([]byte, error) { return pem, nil },
-		HandshakeTimeout: patience,
-		Clock:            time.Now,
-		Log:              &listener.LogLimiter{Log: slog.New(slog.DiscardHandler)},
-	}), Options{HandshakeTimeout: patience})
-	t.Cleanup(func() { l.Close() })
-	return l
+	return listenWith(t, Options{}, &listener.TLS{KeyPair: func() ([]byte, error) { return pem, nil }, Clock: time.Now}, func(*listener.Options) {})
 }
 
 func dial(t *testing.T, l net.Listener) net.Conn {
@@ -100,7 +126,7 @@ func exchange(t *testing.T, conn net.Conn, request string) *http.Response {
 
 // connect returns both ends of an upgraded connection. The client's end carries raw frames.
 func connect(t *testing.T) (client net.Conn, server *Conn) {
-	l := listen(t, Options{HandshakeTimeout: patience})
+	l := listen(t, Options{})
 	client = dial(t, l)
 	exchange(t, client, request("gateway", offerMQTT))
 	return client, accept(t, l)
@@ -139,7 +165,7 @@ func TestHandshake(t *testing.T) {
 		{"too large", request("a", "Cookie: "+strings.Repeat("x", maxRequestBytes))[:maxRequestBytes], 431, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := exchange(t, dial(t, listen(t, Options{HandshakeTimeout: patience})), c.request)
+			r := exchange(t, dial(t, listen(t, Options{})), c.request)
 			if r.StatusCode != c.status || r.Header.Get("Sec-WebSocket-Protocol") != c.subprotocol || r.Header.Get("Sec-WebSocket-Extensions") != "" {
 				t.Errorf("got %s with %v", r.Status, r.Header)
 			}
@@ -152,7 +178,7 @@ func TestHandshake(t *testing.T) {
 
 func TestForeignPagesAreRejected(t *testing.T) {
 	const browser = "User-Agent: Mozilla/5.0"
-	o := Options{Origins: []string{"https://Panel.example"}, KnownHost: func(host string) bool { return host == "gateway.lan" }, HandshakeTimeout: patience}
+	o := Options{Origins: []string{"https://Panel.example"}, KnownHost: func(host string) bool { return host == "gateway.lan" }}
 	for _, c := range []struct {
 		name, host, origin, agent string
 		status                    int
@@ -182,7 +208,7 @@ func TestForeignPagesAreRejected(t *testing.T) {
 
 func TestFailedHandshakesAreLoggedButProbesAreNot(t *testing.T) {
 	var log bytes.Buffer
-	l := listen(t, Options{HandshakeTimeout: patience, Log: &listener.LogLimiter{Log: slog.New(slog.NewTextHandler(&log, nil))}})
+	l := listenWith(t, Options{}, nil, func(o *listener.Options) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 	probe := dial(t, l)
 	probe.(*net.TCPConn).CloseWrite()
 	io.ReadAll(probe)
@@ -196,14 +222,14 @@ func TestFailedHandshakesAreLoggedButProbesAreNot(t *testing.T) {
 }
 
 func TestSilentClientTimesOut(t *testing.T) {
-	conn := dial(t, listen(t, Options{HandshakeTimeout: 10 * time.Millisecond}))
+	conn := dial(t, listenWith(t, Options{}, nil, func(o *listener.Options) { o.HandshakeTimeout = 10 * time.Millisecond }))
 	if _, err := conn.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("got %v, want EOF", err)
 	}
 }
 
 func TestStalledHandshakesDoNotBlockOtherClientsOrClose(t *testing.T) {
-	l := listen(t, Options{HandshakeTimeout: time.Hour})
+	l := listen(t, Options{})
 	stalled := dial(t, l)
 	unclaimed := dial(t, l)
 	exchange(t, unclaimed, request("a", offerMQTT))
@@ -213,28 +239,15 @@ func TestStalledHandshakesDoNotBlockOtherClientsOrClose(t *testing.T) {
 			t.Errorf("got %v, want EOF", err)
 		}
 	}
-	if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("Accept after Close: %v", err)
-	}
-}
-
-func TestPendingHandshakesAreBounded(t *testing.T) {
-	l := listen(t, Options{HandshakeTimeout: time.Hour})
-	for range maxHandshakes {
-		dial(t, l)
-	}
-	if _, err := dial(t, l).Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("got %v, want EOF", err)
-	}
 }
 
 func TestFramesFormOneByteStream(t *testing.T) {
-	l := listen(t, Options{HandshakeTimeout: patience})
+	l := listen(t, Options{})
 	client := dial(t, l)
 	exchange(t, client, request("a", offerMQTT)+frame(0x82, "ab")) // does not wait for the response
 	server := accept(t, l)
-	if server.RemoteAddr().String() != client.LocalAddr().String() || server.TLSState() != nil {
-		t.Errorf("remote address %v, TLS state %v", server.RemoteAddr(), server.TLSState())
+	if server.RemoteAddr().String() != client.LocalAddr().String() || server.outer.TLS() != nil {
+		t.Errorf("remote address %v, TLS state %v", server.RemoteAddr(), server.outer.TLS())
 	}
 	server.SetWriteDeadline(time.Now()) // must not affect the pong
 	io.WriteString(client, frame(0x82, "")+frame(0x02, "c")+frame(0x89, "ping")+frame(0x00, "")+frame(0x80, "de")+frame(0x88, "\x03\xe8"))
@@ -255,7 +268,7 @@ func TestLargeMessagesPassInBothDirectionsOverTLS(t *testing.T) {
 	must(t, err)
 	defer client.CloseNow()
 	server := accept(t, l)
-	if state := server.TLSState(); state == nil || !state.HandshakeComplete {
+	if state := server.outer.TLS(); state == nil || !state.HandshakeComplete {
 		t.Errorf("TLS state %v", state)
 	}
 	stream := websocket.NetConn(t.Context(), client, websocket.MessageBinary)
@@ -289,8 +302,10 @@ func TestOnlyProtocolViolationsAreLogged(t *testing.T) {
 		"":                           "",
 	} {
 		var log bytes.Buffer
-		client, server := connect(t)
-		server.log = &listener.LogLimiter{Log: slog.New(slog.NewTextHandler(&log, nil))}
+		l := listenWith(t, Options{}, nil, func(o *listener.Options) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+		client := dial(t, l)
+		exchange(t, client, request("gateway", offerMQTT))
+		server := accept(t, l)
 		io.WriteString(client, frames)
 		client.(*net.TCPConn).CloseWrite()
 		io.ReadAll(server)
@@ -379,12 +394,18 @@ func TestConnBytesBoundsTheMemoryOfAConnection(t *testing.T) {
 		}
 		return (liveHeap() - before) / n
 	}
-	tcp, ws := listenTCP(t), listen(t, Options{HandshakeTimeout: patience})
+	ws, accepted := listen(t, Options{}), make(chan struct{})
+	tcp := listenTCP(t)
+	server := listener.NewServer("MQTT", memory.NewLimiter(32<<20), listener.DefaultOptions(), func(c *listener.Conn) {
+		c.Admit("", nil)
+		accepted <- struct{}{}
+		<-c.Stopping().Done()
+	})
+	go server.Serve(tcp)
+	defer server.Close(t.Context())
 	plain := heapPerConn(func() {
 		dial(t, tcp)
-		conn, err := tcp.Accept()
-		must(t, err)
-		t.Cleanup(func() { conn.Close() })
+		<-accepted
 	})
 	upgraded := heapPerConn(func() {
 		exchange(t, dial(t, ws), request("a", offerMQTT, "Cookie: "+strings.Repeat("x", 4096))+frame(0x82, "x"))

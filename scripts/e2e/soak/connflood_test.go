@@ -18,9 +18,9 @@ import (
 const (
 	floodRate  = 500 // hostile connections per second; 10,000 in a measured round
 	floodHosts = 7
-	// The limits during a flood. The four listeners admit 128 + 32 + 64 + 64 unauthenticated
-	// connections, plus one waiting connection each. The legitimate clients need a few more.
-	floodDescriptors = 320
+	// The limits during a flood. 128 connections may be in their handshake, and 2,048 may wait for that.
+	// The legitimate clients need a few more.
+	floodDescriptors = 2208
 	floodMiB         = 32
 )
 

@@ -37,7 +37,7 @@ func TestConnectionLimitPerAddress(t *testing.T) {
 	if first == nil || from(2) != nil || from(3) == nil || from(1) == nil || from(1) == nil {
 		t.Fatal("want one connection per remote address and no limit for the local one")
 	}
-	b.waitLog("connection refused: too many connections", "key", "limits.connections_per_address")
+	b.waitLog("connection refused: too many connections", "err", "close some or raise limits.connections_per_address, which is 1")
 	_ = first.Close()
 	cmdtest.Eventually(t, "the slot is released", func() bool { return from(2) != nil })
 }
@@ -111,7 +111,7 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 				t.Skip("needs WAYSIDE_RUN=full")
 			}
 			b := serve(t, t.TempDir())
-			for range 120 { // above the limit of 64, and within the smallest usual listen backlog
+			for range 120 { // more than may be pending
 				conn, err := net.Dial("tcp", b.address("admin"))
 				if err != nil {
 					t.Fatal(err)
@@ -119,7 +119,7 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 				defer conn.Close()
 				_, _ = conn.Write([]byte(request)) // the broker may have closed it
 			}
-			run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "health   healthy", anything)
+			b.wantHealth("handshakes_overloaded")
 		})
 	}
 }

@@ -147,7 +147,7 @@ func TestMQTTClientReconnectsAtTheConnectionLimit(t *testing.T) {
 	if got := c.Expect(mqtttest.CONNACK).Reason; got != 0x97 {
 		t.Errorf("a fourth client gets reason %#x, want 0x97", got)
 	}
-	b.wantHealth("mqtt_connections_refused")
+	b.wantHealth("connections_refused")
 	if got := b.metric("wayside_mqtt_refused_connections_total"); got != "1" {
 		t.Errorf("%s refused connections, want 1", got)
 	}

@@ -59,6 +59,5 @@ func KafkaOptions(c *Config) kafka.Options {
 	o := kafka.DefaultOptions()
 	o.Namespace, o.Advertised, o.GroupExpiry = c.Kafka.Namespace, c.Kafka.Advertised, c.Kafka.GroupExpiry
 	o.MaxMessageSize = int(c.Limits.MessageSize)
-	o.Connections, o.ConnectionsPerHost = int(c.Limits.Connections), int(c.Limits.PerAddress)
 	return o
 }

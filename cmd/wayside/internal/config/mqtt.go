@@ -176,6 +176,5 @@ func MQTTOptions(c *Config) mqtt.Options {
 	o.Sessions, o.SessionExpiry = int(c.MQTT.Sessions), c.MQTT.SessionExpiry
 	o.QueueQuota, o.RetainedQuota = cmp.Or(c.MQTT.QueueQuota, c.Storage.Quota/2), c.MQTT.RetainedQuota
 	o.MaxMessageSize = int(c.Limits.MessageSize)
-	o.Connections, o.ConnectionsPerHost = int(c.Limits.Connections), int(c.Limits.PerAddress)
 	return o
 }

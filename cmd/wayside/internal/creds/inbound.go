@@ -14,16 +14,12 @@ import (
 
 // Inbound holds the TLS configuration and the authenticator for Pulsar and admin listeners.
 type Inbound struct {
-	TLS           listener.TLSConfig
+	TLS           *listener.TLS
 	Authenticator edge.Authenticator             // nil if authentication is disabled
 	UserDeleted   func(role, method string) bool // nil if authentication is disabled
 	Files         []*ReloadingFile
 	JWKS          *JWKSCache // nil without auth.token.jwks_url
 }
-
-// handshakeTimeout bounds a client's TLS handshake. Many concurrent handshakes take seconds on a
-// small device.
-const handshakeTimeout = 10 * time.Second
 
 // NewInbound returns the inbound credentials of c. It does not read any file.
 func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
@@ -32,7 +28,7 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 		in.Files = append(in.Files, f)
 		return f.Read
 	}
-	in.TLS = listener.TLSConfig{Clock: time.Now, Log: &listener.LogLimiter{Log: log}, RequireClientCert: !c.Auth.Enabled, HandshakeTimeout: handshakeTimeout}
+	in.TLS = &listener.TLS{Clock: time.Now, RequireClientCert: !c.Auth.Enabled}
 	if c.TLS.CertFile != "" {
 		in.TLS.KeyPair = reloading("tls.cert_file", checkKeyPair, c.TLS.CertFile, c.TLS.KeyFile)
 	}

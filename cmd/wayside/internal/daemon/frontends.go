@@ -3,20 +3,19 @@ package daemon
 import (
 	"cmp"
 	"context"
-	"errors"
-	"net"
 	"slices"
-	"sync"
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/admin"
 	"wayside/edge/admin/console"
 	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/edge/pulsar"
 )
 
 func (s *server) startFrontEnds() error {
+	s.admission = listener.NewAdmission(s.broker.Memory(), openFileLimit())
 	if err := s.startMQTT(); err != nil {
 		return err
 	}
@@ -40,25 +39,8 @@ func (s *server) startPulsar() (*pulsar.Server, error) {
 	if err != nil {
 		return nil, exit.New(exit.Usage, "invalid configuration", "listen.advertised", err.Error())
 	}
-	var serving sync.WaitGroup
-	serve := func(l net.Listener) {
-		serving.Go(func() {
-			if err := server.Serve(l); !errors.Is(err, pulsar.ErrServerClosed) {
-				s.listenerErrs <- err
-			}
-		})
-	}
-	if s.listeners.pulsar != nil {
-		serve(s.listeners.pulsar)
-	}
-	if s.listeners.pulsarTLS != nil {
-		serve(s.withTLS(s.listeners.pulsarTLS, clients.Pulsar))
-	}
-	s.push("clients", func(ctx context.Context) error {
-		err := s.closeClients(ctx, server.Close)
-		serving.Wait()
-		return err
-	})
+	stop := func(ctx context.Context) error { return s.closeClients(ctx, server.Close) }
+	s.serveEndpoints("clients", server.Serve, stop, listener.Endpoint{Listener: s.listeners.pulsar}, s.secure(s.listeners.pulsarTLS))
 	return server, nil
 }
 
@@ -78,11 +60,9 @@ func (s *server) closeClients(ctx context.Context, closing func(context.Context)
 
 func (s *server) pulsarOptions() pulsar.Options {
 	o := pulsar.DefaultOptions()
-	o.Logger, o.Clients = s.log, s.clients.FrontEnd(clients.Pulsar)
+	o.Options = s.listenerOptions(clients.Pulsar)
 	o.MaxMessageSize = int(s.Limits.MessageSize)
-	o.Connections, o.ConnectionsPerHost = int(s.Limits.Connections), int(s.Limits.PerAddress)
 	o.Advertised, o.AdvertisedTLS = s.advertised()
-	o.Authenticator = s.inbound.Authenticator
 	o.Tap = &s.tap
 	o.ServerVersion = "Wayside " + host.ReadBuild().Version
 	return o
@@ -94,7 +74,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) error {
 	}
 	o := admin.DefaultOptions()
 	o.Listener, o.TLSListener = s.listeners.admin, s.listeners.adminTLS
-	o.Secure = func(l net.Listener) net.Listener { return s.withTLS(l, clients.HTTP) }
+	o.TLS, o.Admission = s.inbound.TLS, s.admission
 	o.DataListener, o.DataTLSListener, o.Origins = s.listeners.http, s.listeners.httpTLS, s.Listen.HTTPOrigins
 	o.DataConnections, o.DataConnectionsPerHost = int(s.Limits.Connections), int(s.Limits.PerAddress)
 	o.MaxMessageSize = int(s.Limits.MessageSize)
@@ -117,6 +97,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) error {
 	if err != nil {
 		return exit.New(exit.Failure, "cannot start the admin server", s.Listen.Admin, err.Error())
 	}
+	s.adminServer.Store(server)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)

@@ -39,6 +39,9 @@ func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	if clients := s.pulsarServer.Load(); clients != nil {
 		l = append(l, clients.Problems()...)
 	}
+	if server := s.adminServer.Load(); server != nil {
+		l = append(l, server.Problems()...)
+	}
 	l = append(l, s.mqttProblems()...)
 	l = append(l, s.kafkaProblems(l)...)
 	l = append(l, ruleProblems(s.rules.Status())...)

@@ -3,10 +3,8 @@ package daemon
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -20,6 +18,7 @@ import (
 	"wayside/edge/clients"
 	"wayside/edge/kafka"
 	kafkaapi "wayside/edge/kafka/api"
+	"wayside/edge/listener"
 	"wayside/edge/topic"
 )
 
@@ -36,32 +35,14 @@ func (s *server) startKafka() error {
 		return nil
 	}
 	o := config.KafkaOptions(&s.Config)
-	o.UserDeleted = s.inbound.UserDeleted
-	o.Logger, o.Authenticator, o.Clients = s.log, s.inbound.Authenticator, s.clients.FrontEnd(clients.Kafka)
+	o.Options, o.UserDeleted = s.listenerOptions(clients.Kafka), s.inbound.UserDeleted
 	server, err := kafka.New(s.broker, o)
 	if err != nil {
 		return exit.New(exit.Failure, "cannot start the Kafka listener", s.dataDir.Path, err.Error())
 	}
 	s.kafkaServer.Store(server)
-	var serving sync.WaitGroup
-	serve := func(l net.Listener) {
-		serving.Go(func() {
-			if err := server.Serve(l); !errors.Is(err, kafka.ErrServerClosed) {
-				s.listenerErrs <- err
-			}
-		})
-	}
-	if l := s.listeners.kafka; l != nil {
-		serve(l)
-	}
-	if l := s.listeners.kafkaTLS; l != nil {
-		serve(s.withTLS(l, clients.Kafka))
-	}
-	s.push("Kafka", func(ctx context.Context) error {
-		err := s.closeClients(ctx, server.Close)
-		serving.Wait()
-		return err
-	})
+	stop := func(ctx context.Context) error { return s.closeClients(ctx, server.Close) }
+	s.serveEndpoints("Kafka", server.Serve, stop, listener.Endpoint{Listener: s.listeners.kafka}, s.secure(s.listeners.kafkaTLS))
 	return nil
 }
 

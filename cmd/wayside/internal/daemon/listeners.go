@@ -1,10 +1,16 @@
 package daemon
 
 import (
+	"context"
+	"errors"
 	"log/slog"
+	"math"
 	"net"
 	"slices"
 	"strings"
+	"sync"
+
+	"golang.org/x/sys/unix"
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/host"
@@ -70,11 +76,45 @@ func portOf(l net.Listener) int {
 	return 0
 }
 
-// withTLS wraps a listener of the front end for the given protocol.
-func (s *server) withTLS(l net.Listener, protocol string) net.Listener {
-	cfg := s.inbound.TLS
-	cfg.Clients = s.clients.FrontEnd(protocol)
-	return listener.NewTLS(l, cfg)
+// secure returns l, which may be nil, as an endpoint with TLS.
+func (s *server) secure(l net.Listener) listener.Endpoint {
+	return listener.Endpoint{Listener: l, TLS: s.inbound.TLS}
+}
+
+// listenerOptions returns the options for the connections of a front end.
+func (s *server) listenerOptions(protocol string) listener.Options {
+	o := listener.DefaultOptions()
+	o.Admission, o.Authenticator, o.Logger, o.Clients = s.admission, s.inbound.Authenticator, s.log, s.clients.FrontEnd(protocol)
+	o.Connections, o.ConnectionsPerHost = int(s.Limits.Connections), int(s.Limits.PerAddress)
+	return o
+}
+
+// serveEndpoints calls serve for each endpoint that has a listener, and pushes stop, which must end those calls.
+func (s *server) serveEndpoints(name string, serve func(net.Listener) error, stop func(context.Context) error, endpoints ...listener.Endpoint) {
+	var serving sync.WaitGroup
+	for _, e := range endpoints {
+		if e.Listener == nil {
+			continue
+		}
+		serving.Go(func() {
+			if err := serve(e); !errors.Is(err, listener.ErrServerClosed) {
+				s.listenerErrs <- err
+			}
+		})
+	}
+	s.push(name, func(ctx context.Context) error {
+		defer serving.Wait()
+		return stop(ctx)
+	})
+}
+
+// openFileLimit returns how many files the process may have open.
+func openFileLimit() int {
+	var files unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil {
+		return math.MaxInt32
+	}
+	return int(min(files.Cur, math.MaxInt32))
 }
 
 // advertised returns the addresses for lookup responses. Empty means the address that the client

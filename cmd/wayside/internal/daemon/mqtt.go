@@ -2,9 +2,6 @@ package daemon
 
 import (
 	"context"
-	"errors"
-	"net"
-	"sync"
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/creds"
@@ -12,6 +9,7 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
 	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/edge/mqtt"
 	"wayside/edge/mqtt/acl"
 	"wayside/edge/mqtt/websocket"
@@ -24,9 +22,8 @@ func (s *server) configureMQTT() error {
 		return nil
 	}
 	o := config.MQTTOptions(&s.Config)
-	o.Logger, o.Version, o.Authenticator = s.log, "Wayside "+host.ReadBuild().Version, s.inbound.Authenticator
+	o.Version = "Wayside " + host.ReadBuild().Version
 	o.Tap, o.UserDeleted = &s.tap, s.inbound.UserDeleted
-	o.Clients = s.clients.FrontEnd(clients.MQTT)
 	s.mqttOptions = &o
 	if s.MQTT.ACLFile == "" {
 		return nil
@@ -69,47 +66,17 @@ func (s *server) startMQTT() error {
 		}
 		return nil
 	}
-	server, err := mqtt.New(s.broker, s.store, *s.mqttOptions)
+	o := *s.mqttOptions
+	o.Options = s.listenerOptions(clients.MQTT)
+	server, err := mqtt.New(s.broker, s.store, o)
 	if err != nil {
 		return exit.New(exit.Failure, "cannot start the MQTT listener", s.dataDir.Path, err.Error())
 	}
 	s.mqttServer.Store(server)
-	var serving sync.WaitGroup
-	for _, l := range s.mqttListeners() {
-		serving.Go(func() {
-			if err := server.Serve(l); !errors.Is(err, mqtt.ErrServerClosed) {
-				s.listenerErrs <- err
-			}
-		})
-	}
-	s.push("MQTT", func(ctx context.Context) error {
-		err := server.Close(ctx)
-		serving.Wait()
-		return err
-	})
+	l, ws := &s.listeners, websocket.Options{Origins: s.MQTT.WSOrigins, KnownHost: s.knownHosts()}
+	s.serveEndpoints("MQTT", server.Serve, server.Close, listener.Endpoint{Listener: l.mqtt}, s.secure(l.mqttTLS),
+		listener.Endpoint{Listener: l.mqttWS, Upgrade: ws.Upgrade}, listener.Endpoint{Listener: l.mqttWSS, TLS: s.inbound.TLS, Upgrade: ws.Upgrade})
 	return nil
-}
-
-// mqttListeners wraps the bound MQTT sockets in their transports.
-func (s *server) mqttListeners() (all []net.Listener) {
-	upgrade := func(l net.Listener) net.Listener {
-		return websocket.NewListener(l, websocket.Options{
-			Origins: s.MQTT.WSOrigins, KnownHost: s.knownHosts(), Log: s.inbound.TLS.Log, Clients: s.mqttOptions.Clients,
-		})
-	}
-	if l := s.listeners.mqtt; l != nil {
-		all = append(all, l)
-	}
-	if l := s.listeners.mqttTLS; l != nil {
-		all = append(all, s.withTLS(l, clients.MQTT))
-	}
-	if l := s.listeners.mqttWS; l != nil {
-		all = append(all, upgrade(l))
-	}
-	if l := s.listeners.mqttWSS; l != nil {
-		all = append(all, upgrade(s.withTLS(l, clients.MQTT)))
-	}
-	return all
 }
 
 // mqttProblems returns the health problems of the MQTT front end and its ACL.

@@ -14,10 +14,12 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
 	"wayside/edge/activity"
+	"wayside/edge/admin"
 	"wayside/edge/admin/history"
 	"wayside/edge/broker"
 	"wayside/edge/clients"
 	"wayside/edge/kafka"
+	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt"
 	"wayside/edge/pulsar"
@@ -55,6 +57,8 @@ type server struct {
 	tap       tap.Hub
 	clients   *clients.Registry
 
+	admission    *listener.Admission           // shared by the front ends
+	adminServer  atomic.Pointer[admin.Server]  // nil without an HTTP listener, and until it is started
 	pulsarServer atomic.Pointer[pulsar.Server] // nil until it is started, after the health monitor
 
 	mqttOptions *mqtt.Options                // nil if MQTT is off

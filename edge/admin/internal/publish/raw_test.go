@@ -183,9 +183,9 @@ func TestFailedSyncIsNoSuccess(t *testing.T) {
 }
 
 func TestWaitingSensorsShareSyncsAndLeaveRoomForTheOperator(t *testing.T) {
-	const sensors = 40
+	const sensors = 150 // more than may be pending
 	r := newRig(t, func(o *admin.Options, _ *broker.Options) {
-		o.Connections, o.DataConnections = 4, sensors
+		o.DataConnections = sensors
 		o.DataConnectionsPerHost = 1 // does not apply to local clients
 	})
 	r.post("/publish/t", "").expect(200, "")

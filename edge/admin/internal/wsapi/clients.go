@@ -12,10 +12,7 @@ import (
 	"wayside/edge/topic"
 )
 
-var (
-	errDisconnected       = closef(websocket.StatusGoingAway, "Disconnected by an administrator")
-	errCredentialsExpired = closef(websocket.StatusPolicyViolation, "The credentials have expired or were revoked")
-)
+var errDisconnected = closef(websocket.StatusGoingAway, "Disconnected by an administrator")
 
 // Topics implements clients.Conn.
 func (c *conn) Topics(visit func(name string)) { visit(c.topic.String()) }
@@ -47,12 +44,10 @@ func (c *conn) setConsumer(name edge.TopicName, consumer *topic.Consumer) {
 func (c *conn) recordClose(err error) {
 	reason := clients.ReasonFor(err)
 	if e, ok := errors.AsType[*closeError](err); ok {
-		switch {
-		case errors.Is(err, errCredentialsExpired):
-			reason = clients.ReasonAuthentication
-		case e.code == websocket.StatusGoingAway:
+		switch e.code {
+		case websocket.StatusGoingAway:
 			reason = clients.ReasonTimeout
-		case e.code == websocket.StatusTryAgainLater, e.code == websocket.StatusMessageTooBig:
+		case websocket.StatusTryAgainLater, websocket.StatusMessageTooBig:
 			reason = clients.ReasonLimit
 		default:
 			reason = clients.ReasonProtocol

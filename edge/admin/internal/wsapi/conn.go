@@ -1,9 +1,7 @@
 package wsapi
 
 import (
-	"bufio"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -19,12 +17,13 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/rest"
 	"wayside/edge/clients"
+	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
 
 const (
-	// keepAliveInterval is the time between pings, and between checks of the credentials.
+	// keepAliveInterval is the time between pings.
 	keepAliveInterval = 30 * time.Second
 	// idleTimeout closes a connection on which nothing arrives, not even a pong. It is Pulsar's
 	// webSocketSessionIdleTimeoutMillis.
@@ -47,13 +46,12 @@ const (
 // conn is the part of a connection that producers, consumers and readers share. It implements
 // edge.Peer.
 type conn struct {
-	srv         *Server
-	kind        string
-	topic       edge.TopicName
-	address     string
-	role        string
-	identity    edge.Identity // keepalive goroutine only
-	credentials edge.Credentials
+	srv     *Server
+	kind    string
+	topic   edge.TopicName
+	address string
+	role    string
+	nc      *listener.Conn
 
 	ctx         context.Context // ends when the connection must close; its cause is the reason
 	cancel      context.CancelCauseFunc
@@ -79,15 +77,19 @@ type conn struct {
 func newConn(s *Server, r *http.Request, kind string, topic edge.TopicName) *conn {
 	c := &conn{
 		srv: s, kind: kind, topic: topic, address: r.RemoteAddr,
-		role: rest.Role(r), identity: rest.Identity(r), credentials: rest.Credentials(r),
+		role: rest.Role(r), nc: rest.Conn(r), holder: rest.Conn(r).Client(),
 		upgraded: make(chan struct{}), detached: make(chan struct{}),
 	}
-	c.socket, c.killSocket = context.WithCancel(r.Context())
+	c.socket, c.killSocket = context.WithCancel(context.WithoutCancel(r.Context()))
 	c.ctx, c.cancel = context.WithCancelCause(c.socket)
-	host, _ := rest.SplitHostPort(c.address)
-	c.holder = s.broker.Memory().NewClient(host, func(cause error) { c.abort(closef(websocket.StatusTryAgainLater, "%v", cause)) })
-	c.holder.SetRole(c.role)
 	c.ctx, c.charge = memory.WithOwner(c.ctx, c.holder.Owner()), c.holder.NewCharge()
+	context.AfterFunc(r.Context(), func() {
+		cause := context.Cause(r.Context())
+		c.cancel(cause)
+		if e, ok := errors.AsType[*listener.Error](cause); ok && e.Reason == clients.ReasonLimit {
+			c.killSocket() // others wait for its memory
+		}
+	})
 	c.setDetached = sync.OnceFunc(func() { close(c.detached) })
 	c.in = input{conn: c, watchdog: watchdog{conn: c}, transfer: c.holder.NewTransfer(memory.PoolPublish)}
 	c.out = output{conn: c, watchdog: watchdog{conn: c}} // the endpoint sets the rest
@@ -110,7 +112,6 @@ func (c *conn) release() {
 	c.killSocket()
 	c.setDetached()
 	c.charge.Release()
-	c.holder.Close()
 }
 
 // abort closes the connection without a closing handshake. It does not block.
@@ -121,8 +122,7 @@ func (c *conn) abort(cause error) {
 
 // serve upgrades the connection and runs e until it ends.
 func (c *conn) serve(w http.ResponseWriter, r *http.Request, e endpoint) {
-	h := &hijacker{ResponseWriter: w}
-	ws, err := websocket.Accept(h, r, &websocket.AcceptOptions{
+	ws, err := websocket.Accept(w, r, &websocket.AcceptOptions{
 		InsecureSkipVerify: true, // the router has checked the origin
 		OnPongReceived:     func(context.Context, []byte) { c.active.Store(true) },
 	})
@@ -131,6 +131,7 @@ func (c *conn) serve(w http.ResponseWriter, r *http.Request, e endpoint) {
 		c.logClosed(err)
 		return
 	}
+	defer func() { _ = ws.CloseNow() }() // net/http does not close a hijacked connection
 	c.ws = ws
 	c.listed = c.srv.opts.Clients.Add(rest.Peer(r, c.role), c)
 	close(c.upgraded)
@@ -144,7 +145,7 @@ func (c *conn) serve(w http.ResponseWriter, r *http.Request, e endpoint) {
 		}
 	})
 	wg.Go(c.keepAlive)
-	context.AfterFunc(c.socket, func() { _ = h.socket.Close() })
+	context.AfterFunc(c.socket, func() { _ = c.nc.Socket().Close() })
 	context.AfterFunc(c.ctx, func() { time.AfterFunc(closeTimeout, c.killSocket) })
 
 	c.cancel(e.run())
@@ -156,23 +157,6 @@ func (c *conn) serve(w http.ResponseWriter, r *http.Request, e endpoint) {
 	_ = ws.Close(closeStatus(cause))
 	c.killSocket()
 	wg.Wait()
-}
-
-// hijacker records the socket of a hijacked connection. Closing that interrupts all I/O, whereas
-// closing a WebSocket or TLS connection can wait for the client.
-type hijacker struct {
-	http.ResponseWriter
-	socket net.Conn
-}
-
-// Hijack implements http.Hijacker.
-func (h *hijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
-	conn, buffers, err := http.NewResponseController(h.ResponseWriter).Hijack()
-	h.socket = conn
-	if secure, ok := conn.(*tls.Conn); ok {
-		h.socket = secure.NetConn()
-	}
-	return conn, buffers, err
 }
 
 // closeError ends a connection with a status code of RFC 6455, section 7.4.
@@ -193,7 +177,11 @@ func closeStatus(err error) (websocket.StatusCode, string) {
 	if e, ok := errors.AsType[*closeError](err); ok {
 		code, reason = e.code, e.reason
 	}
-	switch {
+	switch e, byListener := errors.AsType[*listener.Error](err); {
+	case byListener && e.Reason == clients.ReasonAuthentication:
+		code, reason = websocket.StatusPolicyViolation, "The credentials have expired or were revoked"
+	case byListener:
+		code, reason = websocket.StatusTryAgainLater, e.Error()
 	case errors.Is(err, edge.ErrClosing):
 		code = websocket.StatusGoingAway
 	case isAny(err, edge.ErrLimit, edge.ErrUnloaded):
@@ -208,11 +196,14 @@ func closeStatus(err error) (websocket.StatusCode, string) {
 // logClosed logs the end of the connection, as a warning unless it is routine.
 func (c *conn) logClosed(err error) {
 	args := []any{"type", c.kind, "topic", c.topic.String(), "peer", c.address, "role", c.role, "err", fmt.Sprintf("%.512s", err)}
-	if isDisconnect(err) || isAny(err, errUnsubscribed, errDisconnected, edge.ErrClosing) {
+	if isDisconnect(err) || isAny(err, errUnsubscribed, errDisconnected, edge.ErrClosing, listener.ErrServerClosed) {
 		c.srv.opts.Logger.Debug("WebSocket connection closed", args...)
 		return
 	}
 	c.srv.dropped.Add(1)
+	if errors.As(err, new(*listener.Error)) { // the listener reports it
+		return
+	}
 	c.recordClose(err)
 	c.warn("WebSocket client disconnected", args...)
 }
@@ -228,7 +219,7 @@ func (c *conn) warn(message string, args ...any) {
 	c.srv.opts.LogLimiter.WarnObject(host, message, c.topic.String(), args...)
 }
 
-// keepAlive closes the connection when it is idle or its credentials are no longer valid.
+// keepAlive closes the connection when it is idle.
 func (c *conn) keepAlive() {
 	ticker := time.NewTicker(keepAliveInterval)
 	defer ticker.Stop()
@@ -241,26 +232,12 @@ func (c *conn) keepAlive() {
 		if c.active.Swap(false) || c.paused.Load() {
 			lastActive = time.Now()
 		}
-		switch {
-		case !c.authenticated():
-			c.cancel(errCredentialsExpired)
-		case time.Since(lastActive) >= idleTimeout:
+		if time.Since(lastActive) >= idleTimeout {
 			c.cancel(closef(websocket.StatusGoingAway, "Nothing was received for %v", idleTimeout))
-		default:
+		} else {
 			c.ping()
 		}
 	}
-}
-
-// authenticated reports whether the credentials of the handshake are still accepted for the role.
-func (c *conn) authenticated() bool {
-	auth := c.srv.opts.Authenticator
-	if auth == nil || auth.Valid(c.identity) {
-		return true
-	}
-	var err error
-	c.identity, err = auth.Authenticate(c.ctx, c.credentials)
-	return err == nil && c.identity.Role == c.role
 }
 
 // ping reports whether the client answers a ping within pingTimeout.

@@ -21,12 +21,11 @@ import (
 	"wayside/wire"
 )
 
-// Options configure a Server. Only Authenticator and Clients may be unset.
+// Options configure a Server. Only Clients may be unset.
 type Options struct {
 	Broker         *broker.Broker
 	Logger         *slog.Logger
 	LogLimiter     *listener.LogLimiter
-	Authenticator  edge.Authenticator // the same as the routers'
 	Clients        clients.FrontEnd
 	MaxMessageSize int // in bytes
 }
@@ -83,7 +82,7 @@ func (s *Server) handler(kind string, open func(*conn, *http.Request) (endpoint,
 		if err != nil {
 			return err
 		}
-		if r.Method != http.MethodGet || !strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
+		if rest.Conn(r) == nil || r.Method != http.MethodGet || !strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
 			return rest.Errorf(http.StatusUpgradeRequired, "This endpoint needs a WebSocket client")
 		}
 		c := newConn(s, r, kind, name)

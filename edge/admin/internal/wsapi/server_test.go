@@ -223,7 +223,7 @@ func TestStatusAndMetricsCountConnections(t *testing.T) {
 func TestBurstOfSlowClientsFromOneHostIsServed(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
 		var wg sync.WaitGroup
-		for range 40 {
+		for range 300 {
 			wg.Go(func() {
 				ours, theirs := net.Pipe()
 				defer ours.Close()
@@ -236,5 +236,5 @@ func TestBurstOfSlowClientsFromOneHostIsServed(t *testing.T) {
 			})
 		}
 		wg.Wait()
-	}, func(o *admin.Options, _ *broker.Options) { o.Connections = 4 })
+	})
 }
