@@ -62,8 +62,7 @@ func (a *allocator) measure() error {
 	}
 	st := a.store.main.DB.Stats()
 	a.space.free = int64(st.FreePageN+st.PendingPageN) * boltfile.PageSize
-	a.store.capacity.filled.Store(a.volumeBytes() + a.space.used - a.space.free)
-	a.store.capacity.refresh()
+	a.store.capacity.measure()
 	return nil
 }
 
@@ -186,7 +185,7 @@ func (a *allocator) preallocate() bool {
 	if sp.tail() >= 2*sp.step || sp.free > sp.step || time.Now().Before(sp.retryAt) {
 		return false
 	}
-	size := min(sp.size+sp.step, a.mainLimit(), a.store.opts.VolumeBytes+a.store.opts.VolumeBytes/4)
+	size := min(sp.size+sp.step, a.mainLimit(), a.store.capacity.volumeTarget()/4*5)
 	if size <= sp.size {
 		return false
 	}
@@ -196,12 +195,6 @@ func (a *allocator) preallocate() bool {
 // fileBytes returns the total size of the main file, the volumes and the journal.
 func (a *allocator) fileBytes() int64 {
 	return a.store.main.Size.Load() + a.volumeBytes() + a.journalBytes()
-}
-
-// growthLimit returns how many bytes the files may still grow, given FileLimit and the free disk
-// space.
-func (a *allocator) growthLimit() int64 {
-	return max(0, min(a.store.opts.FileLimit-a.store.table.Files.DiskBytes()-a.journalShare(), vfs.DiskFree(a.store.opts.Path)))
 }
 
 // journalShare is the number of bytes of the file limit that the other files cannot use.

@@ -25,7 +25,8 @@ const (
 
 // capacity divides the room of the store, which is the lesser of Options.FileLimit and what the disk
 // offers. The journal and the main file's reserve take their parts, and the rest is the data space.
-// All sizes are in bytes. Its methods are safe for concurrent use.
+// All sizes are in bytes. Only the committer may call recount, measure and volumeTarget. The other methods
+// are safe for concurrent use.
 type capacity struct {
 	store *Store
 
@@ -34,14 +35,17 @@ type capacity struct {
 	reclaiming atomic.Bool  // a purge or a garbage collection pass is in progress
 
 	// Totals of the stored entries.
-	backlog        atomic.Int64
-	entries, bytes atomic.Int64 // of topics and queues
-	tables         atomic.Int64 // including entryOverhead
+	backlog, queued atomic.Int64
+	entries, bytes  atomic.Int64 // of topics and queues
+	tables          atomic.Int64 // including entryOverhead
 }
 
 // count adds the entries of a log to the totals (sign 1) or subtracts them (sign -1).
 func (c *capacity) count(name edge.TopicName, meta *format.TopicMeta, sign int64) {
 	c.backlog.Add(sign * meta.BacklogBytes)
+	if name.IsHidden() {
+		c.queued.Add(sign * meta.BacklogBytes)
+	}
 	entries, bytes := meta.Stored()
 	if name.IsTable() {
 		c.tables.Add(sign * (bytes + entries*entryOverhead))
@@ -53,12 +57,19 @@ func (c *capacity) count(name edge.TopicName, meta *format.TopicMeta, sign int64
 
 // recount computes the totals after recovery, which changes topics without a commit.
 func (c *capacity) recount() {
-	for _, total := range []*atomic.Int64{&c.backlog, &c.entries, &c.bytes, &c.tables} {
+	for _, total := range []*atomic.Int64{&c.backlog, &c.queued, &c.entries, &c.bytes, &c.tables} {
 		total.Store(0)
 	}
 	for _, t := range c.store.table.Topics {
 		c.count(t.Name, &t.Meta, 1)
 	}
+	c.measure()
+}
+
+// measure updates the filled space and the room.
+func (c *capacity) measure() {
+	a := &c.store.allocator
+	c.filled.Store(a.volumeBytes() + a.space.used - a.space.free)
 	c.refresh()
 }
 
@@ -89,7 +100,19 @@ func (c *capacity) dataSpace() int64 {
 func (c *capacity) free() int64 { return c.dataSpace() - c.filled.Load() }
 
 // gcReserve returns the free space that garbage collection needs to relocate a volume.
-func (c *capacity) gcReserve() int64 { return c.dataSpace() / volumesPerStore }
+func (c *capacity) gcReserve() int64 {
+	return min(c.dataSpace()/volumesPerStore, c.store.opts.VolumeBytes)
+}
+
+// volumeTarget returns the size at which the main file becomes a volume.
+func (c *capacity) volumeTarget() int64 {
+	size := c.dataSpace() / volumesPerStore
+	if size < minVolume {
+		size = volumesPerStore * minVolume
+	}
+	// Each rotation copies the metadata of all topics.
+	return min(c.store.opts.VolumeBytes, max(size, 4*int64(len(c.store.table.Topics))*bytesPerTopic))
+}
 
 // headroom returns the free space that a backlog must leave; see edge.StoreStats.Headroom.
 func (c *capacity) headroom() int64 {
@@ -103,6 +126,7 @@ func (c *capacity) freeAfterFlush() int64 { return c.free() - c.store.table.Unfl
 func (c *capacity) report(st *edge.StoreStats) {
 	c.refresh()
 	st.BacklogBytes, st.FreeBytes, st.Headroom = c.backlog.Load(), max(0, c.freeAfterFlush()), c.headroom()
+	st.QueueBytes = c.queued.Load()
 	st.DiskLimited, st.Reclaiming = c.room.Load() < st.FileLimit, c.reclaiming.Load()
 	// An eighth is left for metadata, and for deleted entries whose volume is still in use.
 	usable := float64(c.dataSpace()-st.Headroom-c.tables.Load()) * 7 / 8

@@ -44,6 +44,7 @@ const (
 // The number of steps that a batch waits for before its appends may be rejected.
 const (
 	maxStepsWhenJournalFull = 16
+	maxStepsWhenReclaiming  = 64 // garbage collection precedes the flush
 	// A full disk has room again only when a whole segment has been flushed, which is 4 MiB by
 	// default. That must be possible with steps of the minimum size.
 	maxStepsWhenDiskFull = (8 << 20) / minStepBytes
@@ -93,7 +94,7 @@ func (cp *checkpointer) nextCheckpointIn() time.Duration {
 
 // flushDue reports whether the journal exceeds its size or block limit.
 func (cp *checkpointer) flushDue() bool {
-	return cp.store.table.Journal.UsedBytes() > cp.store.opts.JournalBytes || cp.store.table.JournalBlocks > maxJournalBlocks
+	return cp.store.table.Journal.UsedBytes() > cp.store.capacity.journalTarget() || cp.store.table.JournalBlocks > maxJournalBlocks
 }
 
 // urgent reports whether the next step must run even though the store is busy.
@@ -125,7 +126,14 @@ func (cp *checkpointer) keepUp() {
 
 // step runs one checkpoint or flush step if one is due, and reports whether it made progress.
 func (cp *checkpointer) step() (progressed bool) {
-	if cp.store.committer.failure() != nil || time.Now().Before(cp.retryAt) {
+	if cp.store.committer.failure() != nil {
+		return false
+	}
+	// A flush must not take the space that garbage collection needs while that has work.
+	if r := &cp.store.reclaimer; cp.flushDue() && cp.dirtyMemory < checkpointMemory && r.urgent() && r.work() {
+		return true
+	}
+	if time.Now().Before(cp.retryAt) {
 		return false
 	}
 	var err error
@@ -215,7 +223,7 @@ func (cp *checkpointer) reserveJournal(appendBytes int) error {
 		return err
 	}
 	limit := cp.store.opts.JournalBytes + 2*max(cp.store.opts.JournalSegment, int64(appendBytes))
-	for range maxStepsWhenJournalFull {
+	for i := 0; i < maxStepsWhenJournalFull || i < maxStepsWhenReclaiming && cp.store.reclaimer.urgent(); i++ {
 		if cp.store.table.Journal.UsedBytes() <= limit {
 			return nil
 		}

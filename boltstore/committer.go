@@ -93,13 +93,16 @@ func (c *committer) waitCommitDelay(d time.Duration) {
 	}
 }
 
-// idle waits for new work, a retry, a checkpoint or the commit that is due after wait. A negative
-// wait means that there is nothing to commit.
+// idle waits for new work, a retry, a checkpoint, garbage collection or the commit that is due after
+// wait. A negative wait means that there is nothing to commit.
 func (c *committer) idle(wait time.Duration) {
 	if retry, ok := c.retryIn(); ok && (wait < 0 || retry < wait) {
 		wait = retry
 	}
 	if due := c.store.checkpointer.nextCheckpointIn(); due >= 0 && (wait < 0 || due < wait) {
+		wait = due
+	}
+	if due := c.store.reclaimer.nextPassIn(); due >= 0 && (wait < 0 || due < wait) {
 		wait = due
 	}
 	c.sleep(wait)
@@ -128,15 +131,10 @@ func (c *committer) backgroundStep() bool {
 		return true
 	case c.store.checkpointer.step():
 		return true
-	case c.store.reclaimer.purging:
-		if err := c.store.reclaimer.purge(); err != nil {
-			c.store.logger().Warn("failed to purge deleted ledgers", "err", err)
-		}
-		return true
-	case c.store.allocator.preallocate():
+	case !c.store.reclaimer.purging && c.store.allocator.preallocate():
 		return true
 	}
-	return c.store.reclaimer.step()
+	return c.store.reclaimer.work()
 }
 
 // commit makes a transaction durable. After an error that leaves the file's state uncertain, the
@@ -244,9 +242,10 @@ func (c *committer) update(apply func(cb *commitBatch) error) error {
 }
 
 // ledgerBytes returns the size at which a ledger is closed: a quarter of each active topic's share
-// of the quota, up to Options.LedgerBytes.
+// of the quota, up to Options.LedgerBytes. Acknowledged entries are trimmed by the ledger, so a ledger
+// must also be small relative to the headroom.
 func (c *committer) ledgerBytes() int64 {
-	limit := min(c.store.opts.LedgerBytes, c.store.opts.Quota/(4*max(1, c.store.activeTopics)))
+	limit := min(c.store.opts.LedgerBytes, c.store.opts.Quota/(4*max(1, c.store.activeTopics)), c.store.capacity.headroom()/8)
 	return max(limit, minLedgerBytes)
 }
 

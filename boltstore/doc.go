@@ -46,6 +46,8 @@
 //
 // # Failures
 //
+//   - [Store.Stats] reports a headroom that a backlog must leave free, so that garbage collection and
+//     the logs without a backlog have room. The broker enforces it.
 //   - A full disk rejects appends with [edge.ErrStoreFull]. Acknowledgements, trims and deletions
 //     use a reserve and still succeed.
 //   - After a failed sync, the store rejects changes until it has reverted the main file to the last

@@ -199,6 +199,7 @@ func TestDeletedTopicNumbersAreNotReused(t *testing.T) {
 func TestLargeEntriesAreCopiedOncePerFile(t *testing.T) {
 	const entries, size = 4, 3 << 20
 	o := testOptions(t)
+	o.Quota = 1 << 30 // so that the entries share a ledger
 	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")

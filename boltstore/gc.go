@@ -20,7 +20,7 @@ import (
 )
 
 // Garbage collection reclaims space that a few unacknowledged entries pin. A pass starts when the
-// files use three quarters of the space that FileLimit and the disk allow.
+// free space approaches the headroom. Within the reserve for relocation, it takes precedence over flushes.
 //
 // It surveys all topics to find the volume with the least live data, which is data that some cursor
 // has not acknowledged. It then relocates that volume's live blocks to the main file. If no volume
@@ -32,7 +32,9 @@ import (
 const (
 	surveyTopics      = 256
 	gcBackoff         = 10 * time.Second // after a pass that freed nothing
-	gcBackoffWhenFull = time.Second      // the same while appends are rejected
+	gcBackoffWhenFull = time.Second      // the same after a trim, or while appends are rejected
+	// wasteTimeout is how long only nearly empty volumes are relocated after a relocation gained nothing.
+	wasteTimeout = 10 * time.Minute
 )
 
 // gcPass is the state of a garbage collection pass.
@@ -43,7 +45,8 @@ type gcPass struct {
 	relocation *relocation
 	inPlace    bool // deleting dead blocks from the main file
 	freed      bool
-	lastFile   uint64 // last file to consider in a stopped store, 0 in a running one
+	maxLive    float64 // the largest live part of a volume that is worth relocating
+	lastFile   uint64  // last file to consider in a stopped store, 0 in a running one
 }
 
 // reclaimer frees the space of deleted ledgers and, when space is short, of acknowledged entries.
@@ -54,25 +57,70 @@ type reclaimer struct {
 	pass          *gcPass         // nil if no pass is in progress
 	unrelocatable map[uint64]bool // volumes that cannot be relocated
 	nextPass      time.Time
+	lastWritten   int64     // Store.written at the end of the last pass
+	lastCommits   int64     // the same for Store.commits
+	wastedAt      time.Time // when a relocation last took about as much space as it freed
 	backoff       time.Duration
 	stepBytes     vfs.StepSize // of a relocation
 }
 
 // spaceIsShort reports whether a garbage collection pass is needed.
 func (r *reclaimer) spaceIsShort() bool {
-	files := r.store.table.Files.DiskBytes()
-	limit := min(r.store.opts.FileLimit-r.store.opts.journalReserve(), files+r.store.allocator.growthLimit())
-	return files-r.store.allocator.space.tail()-r.store.allocator.space.free > limit/4*3
+	c := &r.store.capacity
+	return c.freeAfterFlush() < c.headroom()/3*4
+}
+
+// urgent reports whether the free space is down to the reserve for relocation.
+func (r *reclaimer) urgent() bool { return r.store.capacity.free() < r.store.capacity.gcReserve() }
+
+// maxLive returns the largest live part of a volume that is worth relocating now.
+func (r *reclaimer) maxLive() float64 {
+	switch c := &r.store.capacity; {
+	case time.Since(r.wastedAt) < wasteTimeout: // the live bytes are underestimated
+		return 0.25
+	case c.freeAfterFlush() < c.headroom():
+		return 0.75
+	}
+	return 0.5
+}
+
+// nextPassIn returns the time until the next pass. It is negative if none is needed, or if nothing has
+// changed since the last one.
+func (r *reclaimer) nextPassIn() time.Duration {
+	if r.store.commits.Load() == r.lastCommits || !r.spaceIsShort() || r.purging || r.store.committer.failure() != nil {
+		return -1
+	}
+	return max(0, time.Until(r.nextPass))
+}
+
+// work runs one step of a purge or of garbage collection if one is due, and reports whether it did.
+func (r *reclaimer) work() (progressed bool) {
+	c := &r.store.capacity
+	free := c.free()
+	if !r.purging {
+		progressed = r.step()
+	} else if err := r.purge(); err != nil {
+		r.store.logger().Warn("failed to purge deleted ledgers", "err", err)
+	} else {
+		progressed = true
+	}
+	c.reclaiming.Store(progressed)
+	if c.free() > free {
+		r.store.checkpointer.retryAt = time.Time{} // a flush may have failed for lack of this space
+	}
+	return progressed
 }
 
 // step runs one step of garbage collection if one is due, and reports whether it did.
 func (r *reclaimer) step() bool {
 	pass := r.pass
 	if pass == nil {
-		if time.Now().Before(r.nextPass) || !r.spaceIsShort() {
+		// A fast publisher could use up the free space during the backoff.
+		busy := r.store.written.Load()-r.lastWritten > r.store.capacity.headroom()/8
+		if time.Now().Before(r.nextPass) && !busy || !r.spaceIsShort() {
 			return false
 		}
-		pass = &gcPass{live: map[uint64]int64{}}
+		pass = &gcPass{live: map[uint64]int64{}, maxLive: r.maxLive()}
 		r.pass = pass
 		r.startStage(pass)
 	}
@@ -82,7 +130,7 @@ func (r *reclaimer) step() bool {
 	}
 	if err != nil || !more {
 		r.pass = nil
-		r.nextPass = time.Now()
+		r.nextPass, r.lastWritten, r.lastCommits = time.Now(), r.store.written.Load(), r.store.commits.Load()
 		if err != nil || !pass.freed {
 			r.nextPass = r.nextPass.Add(r.backoff)
 		}
@@ -90,7 +138,7 @@ func (r *reclaimer) step() bool {
 	return true
 }
 
-// expedite schedules the next pass earlier because appends are being rejected.
+// expedite schedules the next pass earlier because there is new garbage or appends are rejected.
 func (r *reclaimer) expedite() {
 	if soon := time.Now().Add(min(gcBackoffWhenFull, r.backoff)); soon.Before(r.nextPass) {
 		r.nextPass = soon
@@ -106,6 +154,9 @@ func (r *reclaimer) advance(pass *gcPass) (more bool, err error) {
 			*pass = gcPass{inPlace: true}
 			r.startStage(pass)
 			return true, nil
+		}
+		if rel := pass.relocation; !more && rel.cost > rel.size/8*7 {
+			r.wastedAt = time.Now()
 		}
 		pass.freed = true
 		return more, err
@@ -158,7 +209,8 @@ func (r *reclaimer) survey(pass *gcPass, t *index.Topic) error {
 	live := gcplan.NewLiveSet(states)
 	for _, lm := range append(ledgers, t.Meta.Open) {
 		if (lm.File != r.store.main.Number || pass.lastFile > 0) && lm.Info.Entries() > 0 {
-			pass.live[lm.File] += lm.Info.Bytes * live.LiveEntries(lm.Info) / lm.Info.Entries()
+			n := live.LiveEntries(lm.Info)
+			pass.live[lm.File] += lm.Info.Bytes*n/lm.Info.Entries() + n*entryOverhead
 		}
 	}
 	return nil
@@ -179,11 +231,11 @@ func (r *reclaimer) chooseVolume(pass *gcPass) {
 	}
 	r.startStage(pass)
 	online := pass.lastFile == 0
-	if best == nil || online && r.store.allocator.space.available()-r.store.allocator.space.reserve < pass.live[best.Number]+pass.live[best.Number]/4 {
+	if best == nil || online && max(r.store.capacity.free(), r.store.allocator.space.available()-r.store.allocator.space.reserve) < pass.live[best.Number]/8*9 {
 		pass.inPlace = online
 		return
 	}
-	pass.relocation = &relocation{volume: best.Number}
+	pass.relocation = &relocation{volume: best.Number, size: r.store.table.Files.Get(best.Number).Size.Load()}
 }
 
 // worthRelocating reports whether relocating a volume with the given live bytes and size frees
@@ -192,7 +244,7 @@ func (pass *gcPass) worthRelocating(number uint64, live, size int64) bool {
 	if pass.lastFile > 0 {
 		return number <= pass.lastFile && live+live/8 <= size/8*7
 	}
-	return live <= size/2
+	return float64(live) <= pass.maxLive*float64(size)
 }
 
 // ledgersAndCursors reads a topic's closed ledgers and, unless it retains acknowledged entries, its
@@ -220,6 +272,8 @@ func (r *reclaimer) ledgersAndCursors(t *index.Topic) (ledgers []format.LedgerMe
 // relocation is the state of moving a volume's live blocks to the main file.
 type relocation struct {
 	volume    uint64
+	size      int64 // of the volume
+	cost      int64 // the space that the copies have taken so far
 	topic     *index.Topic
 	ledger    int64 // current ledger, 0 for none
 	nextEntry int64 // entries before it have been copied
@@ -303,6 +357,8 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 		rel.ledger = 0 // the main file was rotated: restart the ledger in the new one
 		return nil
 	}
+	sp := &r.store.allocator.space
+	filled := sp.used - sp.free
 	err = r.store.committer.update(func(cb *commitBatch) error {
 		b, err := cb.bucket(rel.topic)
 		if err != nil {
@@ -324,6 +380,7 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 	if err != nil {
 		return fmt.Errorf("relocate ledger %d: %w", rel.ledger, err)
 	}
+	rel.cost += sp.used - sp.free - filled
 	r.stepBytes.Observe(size, time.Since(began))
 	if done {
 		rel.ledger = 0

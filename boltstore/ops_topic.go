@@ -355,6 +355,7 @@ func (op *trimOp) apply(cb *commitBatch) error {
 		td.flushedRefs++
 	}
 	td.setClosed(list[n:])
+	cb.onCommit = append(cb.onCommit, cb.store.reclaimer.expedite)
 	return nil
 }
 

@@ -36,7 +36,8 @@ type Options struct {
 	// SaveInterval is the maximum time that a cursor saved without a callback stays unwritten.
 	SaveInterval time.Duration
 
-	// VolumeBytes is the size at which the main file becomes a read-only volume.
+	// VolumeBytes is the size at which the main file becomes a read-only volume. A store with little
+	// room chooses a smaller one.
 	VolumeBytes int64
 	// JournalBytes is the journal size above which the oldest segments are flushed. JournalSegment
 	// is the size of a segment, a multiple of 4 KiB. 0 means a quarter of JournalBytes, up to 16
@@ -127,10 +128,6 @@ func (o Options) withLimits() (Options, error) {
 		return o, fmt.Errorf("store: JournalBytes (%d) must be positive, and JournalSegment (%d) a positive multiple of 4 KiB", o.JournalBytes, o.JournalSegment)
 	}
 	o.SaveInterval += o.CommitDelay // so that cursors can piggyback on a delayed batch
-	// Rotation needs room for several files within the limit.
-	if quarter := o.FileLimit / 4; o.VolumeBytes > quarter {
-		o.VolumeBytes = max(quarter, min(32<<20, o.VolumeBytes))
-	}
 	return o, nil
 }
 

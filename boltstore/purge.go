@@ -29,6 +29,7 @@ func (cb *commitBatch) markDeleted(path []byte) error {
 
 // purge runs one purge step in a separate transaction. It clears r.purging when nothing is left.
 func (r *reclaimer) purge() error {
+	r.store.allocator.tryReserve(0)
 	tx, err := r.store.main.DB.Begin(true)
 	if err != nil {
 		return err

@@ -24,17 +24,20 @@ const (
 	bytesPerTopic = 2 << 10
 )
 
-// rotateIfDue rotates the main file if need more bytes would make it exceed VolumeBytes and it has
+// rotateIfDue rotates the main file if need more bytes would make it exceed its target size and it has
 // few free pages, or if a backup is waiting for that.
 func (a *allocator) rotateIfDue(need int64) error {
 	sp := &a.space
-	size := a.store.opts.VolumeBytes
+	size := a.store.capacity.volumeTarget()
 	hasRoom := sp.used+need <= size || sp.free >= size/4 && sp.used+need <= size+size/4 || sp.free >= size/2
 	if hasRoom && !a.store.snapshotter.awaitsRotation() {
 		return nil
 	}
 	if a.store.table.Files.DiskBytes()-sp.tail()+a.newMainBytes() > a.store.opts.FileLimit-a.store.opts.journalReserve() {
 		return nil
+	}
+	if c := &a.store.capacity; c.free()-sp.free < c.gcReserve() && !a.store.snapshotter.awaitsRotation() {
+		return nil // the free pages of a volume cannot be used, and garbage collection needs them
 	}
 	if pass := a.store.reclaimer.pass; pass != nil && pass.relocation != nil && pass.relocation.nextEntry > 0 {
 		return nil // a ledger must not span two files

@@ -1,6 +1,9 @@
 package edge
 
-import "strconv"
+import (
+	"math"
+	"strconv"
+)
 
 // Store durably stores the logs of all topics. Its methods are safe for concurrent use. Those that
 // take a done callback never wait for the disk.
@@ -237,6 +240,7 @@ type TopicSummary struct {
 // StoreStats describes the store as a whole.
 type StoreStats struct {
 	BacklogBytes int64 // bytes that count against Quota
+	QueueBytes   int64 // the part of BacklogBytes that is in the queues of front ends
 	FileBytes    int64 // size of the files on disk
 	Quota        int64
 	FileLimit    int64
@@ -257,6 +261,17 @@ type StoreStats struct {
 	Failed        error    // why publishes are rejected, or nil
 	RecoveryNotes []string // human-readable descriptions of the recovery steps at startup
 	Damage        Damage
+}
+
+// OutOfSpace reports whether less than the headroom is free.
+func (st *StoreStats) OutOfSpace() bool { return st.FreeBytes < st.Headroom }
+
+// MaxGarbage returns how many bytes of obsolete entries the owner of a hidden log may leave uncompacted.
+func (st *StoreStats) MaxGarbage() int64 {
+	if st.Headroom == 0 { // the store has no limit
+		return math.MaxInt64
+	}
+	return max(st.FreeBytes-st.Headroom, 0) + st.Headroom/4
 }
 
 // SameLineage reports whether id is a successor of the incarnation ID former: the log was restored

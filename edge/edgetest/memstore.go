@@ -295,6 +295,9 @@ func (s *MemStore) Stats() edge.StoreStats {
 		summary := t.summary()
 		st.BacklogBytes += summary.BacklogBytes
 		st.FileBytes += summary.Bytes
+		if summary.Name.IsHidden() {
+			st.QueueBytes += summary.BacklogBytes
+		}
 	}
 	return st
 }

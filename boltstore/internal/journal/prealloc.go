@@ -21,14 +21,15 @@ type preallocator struct {
 
 	createMu sync.Mutex // serializes segment creation, so that numbers are used in order
 
-	mu           sync.Mutex  // guards the fields below; not held while file contents are written
-	recycled     []spareFile // fully allocated files
-	lastRecycled uint64      // highest number in the name of a recycled file
-	ready        *segment    // the next segment, with a durable header
-	number       uint64      // highest segment number
-	newest       segmentID   // the last segment that has joined the log
-	started      bool        // get has been called
-	closed       bool
+	lastRecycled uint64 // highest number in the name of a recycled file; used only by the log's owner
+
+	mu       sync.Mutex  // guards the fields below; not held during I/O
+	recycled []spareFile // fully allocated files
+	ready    *segment    // the next segment, with a durable header
+	number   uint64      // highest segment number
+	newest   segmentID   // the last segment that has joined the log
+	started  bool        // get has been called
+	closed   bool
 }
 
 // spareFile is a new or recycled file that can become a segment.
@@ -217,12 +218,13 @@ func (p *preallocator) allocate(size int64) (spareFile, error) {
 // it is oversized or undersized.
 func (p *preallocator) recycle(s *segment) error {
 	p.mu.Lock()
-	defer p.mu.Unlock()
+	spares := len(p.recycled)
+	p.mu.Unlock()
 	path := filepath.Join(p.opts.Dir, segmentName(s.number))
 	if err := s.file.Close(); err != nil {
 		p.opts.Logger.Warn("failed to close journal segment", "err", err)
 	}
-	if len(p.recycled) >= p.opts.MaxRecycled || s.size > 2*p.opts.SegmentBytes || s.size < p.opts.SegmentBytes {
+	if spares >= p.opts.MaxRecycled || s.size > 2*p.opts.SegmentBytes || s.size < p.opts.SegmentBytes {
 		return os.Remove(path)
 	}
 	p.lastRecycled++
@@ -230,6 +232,8 @@ func (p *preallocator) recycle(s *segment) error {
 	if err := os.Rename(path, name); err != nil {
 		return err
 	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	p.recycled = append(p.recycled, spareFile{name, s.size, max(s.written, s.end)})
 	return nil
 }

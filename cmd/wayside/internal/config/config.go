@@ -16,7 +16,7 @@ type Config struct {
 	Storage struct {
 		Path        string
 		Quota       int64
-		FileLimit   int64 // 0: twice the quota
+		FileLimit   int64 // 0: see Config.FileLimit
 		KeepAcked   int64
 		WhenFull    string // hold, fail or drop-oldest
 		CommitDelay time.Duration
@@ -169,12 +169,16 @@ func defaultRoute() Route {
 	}
 }
 
+// minFileSlack is the least that the default file limit adds to the quota, in bytes. The journal, garbage
+// collection and a few large messages on topics without a backlog need it.
+const minFileSlack = 64 << 20
+
 // FileLimit returns the effective limit on the total size of the store's files, in bytes.
 func (c *Config) FileLimit() int64 {
 	if c.Storage.FileLimit > 0 {
 		return c.Storage.FileLimit
 	}
-	return 2 * c.Storage.Quota
+	return c.Storage.Quota + max(c.Storage.Quota, minFileSlack)
 }
 
 // MaxUncompressedSize returns the most bytes that the broker decompresses an entry to: a
