@@ -13,10 +13,15 @@ import (
 const (
 	// minGarbage is the size of the obsolete records below which a table is not compacted.
 	minGarbage = 256 << 10
+	// maxAmplification limits the bytes that a compaction copies for each byte that it frees.
+	maxAmplification = 8
 	// retryBytes is how much the log must grow before a failed compaction is retried.
 	retryBytes = 64 << 10
 	// stepKeys limits the keys that one step inspects while it holds the table's lock.
 	stepKeys = 4096
+	// rounds is the number of parts in which a log is compacted. Each is trimmed before the next is copied,
+	// so a compaction needs little free space.
+	rounds = 16
 )
 
 // compaction is the state of a table's compaction.
@@ -25,11 +30,12 @@ type compaction struct {
 	running bool
 	forced  bool  // the log has a corrupt record, which a compaction removes
 	retryAt int64 // Table.logBytes at which a failed compaction may be retried
+	limit   int64 // see Table.LimitGarbage; 0 if there is none
 
 	// Owned by the compaction's goroutine. They outlast a failure, so that a retry on a nearly full
 	// disk does not copy the same records again.
-	boundary edge.Position // the ledgers before it will be trimmed; zero if not chosen yet
-	oldBytes int64         // their part of Table.logBytes
+	end      edge.Position // the ledgers before it will be trimmed; zero if not chosen yet
+	boundary edge.Position // the same for the current round
 }
 
 // location is a live record that a compaction will copy.
@@ -42,10 +48,23 @@ type location struct {
 // ledgerBytes returns the diskBytes of all records in a ledger.
 func ledgerBytes(l edge.LedgerInfo) int64 { return l.Bytes + l.Entries()*entryOverhead }
 
+// LimitGarbage makes the table compact itself once its obsolete records take more than the given number of
+// bytes, even if the live ones take more. It also retries a failed compaction. The caller should call it
+// periodically with [edge.StoreStats.MaxGarbage].
+func (t *Table) LimitGarbage(bytes int64) {
+	t.mu.Lock()
+	defer t.unlock()
+	t.compaction.limit, t.compaction.retryAt = bytes, 0
+	if t.failure == nil {
+		t.compactIfDueLocked()
+	}
+}
+
 // compactIfDueLocked starts a compaction if one is needed and none is running.
 func (t *Table) compactIfDueLocked() {
 	c, live := &t.compaction, t.index.liveBytes
-	if !c.running && t.logBytes >= c.retryAt && (c.forced || t.logBytes-live > max(live, minGarbage)) {
+	allowed := max(min(live, cmp.Or(c.limit, live)), live/maxAmplification, minGarbage)
+	if !c.running && t.logBytes >= c.retryAt && (c.forced || t.logBytes-live > allowed) {
 		c.running = t.tasks.Go(t.runCompaction)
 		c.forced = false
 	}
@@ -66,24 +85,45 @@ func (t *Table) runCompaction() {
 		c.retryAt = t.logBytes + retryBytes
 		return
 	}
-	t.logBytes -= c.oldBytes
-	*c = compaction{forced: c.forced}
+	*c = compaction{forced: c.forced, limit: c.limit}
 	t.compactIfDueLocked()
 }
 
-// compact closes the open ledger, copies the live records of the closed ledgers and trims those.
+// compact closes the open ledger, and compacts the closed ledgers in rounds, oldest first.
 func (t *Table) compact(ctx context.Context) error {
 	c := &t.compaction
-	if c.boundary == (edge.Position{}) {
+	if c.end == (edge.Position{}) {
 		if err := async.Wait(ctx, t.log.Roll); err != nil {
 			return err
 		}
-		ledgers := t.log.Ledgers()
-		c.boundary = ledgers.Open.Start()
-		for _, l := range ledgers.Closed {
-			c.oldBytes += ledgerBytes(l)
-		}
+		c.end = t.log.Ledgers().Open.Start()
 	}
+	t.mu.Lock()
+	roundBytes := max(t.logBytes/rounds, minGarbage)
+	t.mu.Unlock()
+	for c.boundary = (edge.Position{}); c.boundary != c.end; {
+		var bytes int64
+		c.boundary = c.end
+		for _, l := range t.log.Ledgers().Closed {
+			if bytes >= roundBytes || !l.Start().Less(c.end) {
+				c.boundary = edge.Min(l.Start(), c.end)
+				break
+			}
+			bytes += ledgerBytes(l)
+		}
+		if err := t.compactRound(ctx); err != nil {
+			return err
+		}
+		t.mu.Lock()
+		t.logBytes -= bytes
+		t.mu.Unlock()
+	}
+	return nil
+}
+
+// compactRound copies the live records before the boundary and trims their ledgers. A tombstone among
+// them is not needed any more, because the records that it hides are trimmed with it.
+func (t *Table) compactRound(ctx context.Context) error {
 	// Once the index knows of all records before the boundary, positions only move past it. A pass
 	// that finds none before it therefore proves that the old ledgers are obsolete.
 	if err := t.copyRecords(ctx, nil); err != nil {
@@ -95,7 +135,7 @@ func (t *Table) compact(ctx context.Context) error {
 			return err
 		}
 	}
-	return async.Wait(ctx, func(done func(error)) { t.log.Trim(c.boundary, done) })
+	return async.Wait(ctx, func(done func(error)) { t.log.Trim(t.compaction.boundary, done) })
 }
 
 // copyPass copies the live records before the boundary, in key order, and reports whether it found

@@ -15,8 +15,9 @@
 // # Compaction
 //
 // When obsolete records take more space than live ones, and at least 256 KiB, a goroutine closes the
-// open ledger, appends copies of the live records in small steps, and trims the closed ledgers. It
-// copies only durable records, so it never changes what a crash leaves.
+// open ledger, appends copies of the live records in small steps, and trims the closed ledgers as it
+// passes them. It copies only durable records, so it never changes what a crash leaves. In a store that
+// is short of space, [Table.LimitGarbage] makes it start earlier.
 //
 // # Failures
 //

@@ -163,6 +163,7 @@ func TestRetainedQuotaDeliversButDoesNotRetainNewTopics(t *testing.T) {
 func smallStore(policy broker.FullPolicy) func(*settings) {
 	return func(s *settings) {
 		onDisk(1 << 20)(s)
+		s.disk.FileLimit = 64 << 20
 		s.broker.WhenFull, s.broker.MaintenanceInterval, s.broker.KeepAcked = policy, 20*time.Millisecond, 0
 	}
 }

@@ -35,7 +35,7 @@ func (s *Server) maintenanceLoop() {
 		case <-s.maintenanceDue:
 			store := s.store.Stats()
 			s.mu.Lock()
-			s.queues.maintainLocked(store)
+			s.fitToStoreLocked(store)
 			s.mu.Unlock()
 		case <-tick.C:
 			s.maintain(ticks%int(systemTopicInterval/maintenanceInterval) == 0)
@@ -45,6 +45,15 @@ func (s *Server) maintenanceLoop() {
 			ticks++
 		}
 	}
+}
+
+// fitToStoreLocked limits the hidden logs to the space of the store. The broker does not hold up their
+// appends, so they could otherwise use up its headroom.
+func (s *Server) fitToStoreLocked(store edge.StoreStats) {
+	s.queues.maintainLocked(store)
+	s.retained.fitLocked(&store)
+	s.retained.table.LimitGarbage(store.MaxGarbage())
+	s.state.LimitGarbage(store.MaxGarbage())
 }
 
 func (s *Server) maintain(updateSystemTopics bool) {
@@ -57,7 +66,7 @@ func (s *Server) maintain(updateSystemTopics bool) {
 	limiter := s.broker.Memory()
 	s.mu.Lock()
 	s.accessEpoch++
-	s.queues.maintainLocked(store)
+	s.fitToStoreLocked(store)
 	readsWait := s.loader.starved || limiter.Contended(memory.PoolRead)
 	s.loader.starved = false
 	s.loader.resumeLocked()

@@ -26,6 +26,8 @@ type queueSpace struct {
 	limit    int64 // of live: the quota, or less while the store is short of space
 	live     int64 // bytes, as of the last maintenance
 	appended int64 // bytes since then
+	ceiling  int64 // of live while other backlogs fill the store; see holdLocked
+	maxDead  int64 // see edge.StoreStats.MaxGarbage
 
 	offset     int64       // bytes of all entries that the log has ever had
 	milestones []milestone // ascending; the first is not after the first live entry
@@ -72,6 +74,18 @@ func (qs *queueSet) noteStoredLocked(size int64) {
 	}
 }
 
+// holdLocked lowers the limit to the size that the queues had when the store became crowded. Other backlogs
+// thus take nothing from the queues, and the queues do not grow into the store's headroom.
+func (sp *queueSpace) holdLocked(isCrowded bool) {
+	sp.ceiling = min(sp.ceiling, sp.live+sp.live/8) // an eviction does not lower it, but delivery does
+	if !isCrowded || sp.ceiling == 0 {
+		sp.ceiling = max(sp.ceiling, sp.live)
+	}
+	if isCrowded {
+		sp.limit = min(sp.limit, max(sp.ceiling, minQueueSpace))
+	}
+}
+
 // maintainLocked retries failed writes, enforces the limits and frees finished entries.
 func (qs *queueSet) maintainLocked(store edge.StoreStats) {
 	sp := &qs.space
@@ -90,11 +104,14 @@ func (qs *queueSet) maintainLocked(store edge.StoreStats) {
 		// As with the default quotas, the queues get half of the store. Dead entries add up to half as much again.
 		sp.limit = min(sp.limit, max(store.Capacity/2, minQueueSpace))
 	}
+	isCrowded := store.OutOfSpace() && store.BacklogBytes >= store.Capacity && !qs.srv.replayOnly
+	sp.maxDead = store.MaxGarbage()
 	if !qs.changed && sp.live <= sp.limit && !qs.stalled() {
 		return
 	}
 	qs.changed, sp.appended = false, 0
 	memory := qs.sweepLocked()
+	sp.holdLocked(isCrowded)
 	// Pending copies cannot be evicted yet. If they counted, the smallest queues would lose messages in their place.
 	if durable := sp.live - qs.copying; durable > sp.limit {
 		qs.evictLocked(durable-sp.limit+sp.limit/16, func(_ *audience, part seqlist.Total) int64 { return part.Size })
@@ -254,8 +271,9 @@ func (qs *queueSet) reclaimLocked() {
 	if len(audiences) > 0 && audiences[0].covered < qs.end {
 		start = milestone{audiences[0].covered, sp.milestones[sp.milestoneOf(audiences[0].covered)].offset}
 	}
-	// A message is moved at most once for half as many dead bytes, which bounds the writes.
-	if dead := sp.offset - start.offset - live; dead > sp.threshold()+min(live, sp.limit/2) {
+	// A message is moved at most once for half as many dead bytes, which bounds the writes. In a store that is
+	// short of space, it is an eighth.
+	if dead := sp.offset - start.offset - live; dead > sp.threshold()+min(live, sp.limit/2, max(sp.maxDead, live/8)) {
 		switch {
 		case errors.Is(qs.failure, edge.ErrStoreFull) && qs.srv.uptime()-qs.failedAt > pinnedTimeout:
 			qs.dropPinningLocked(start.index + (qs.end-start.index)/16 + 1)

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
+	"math"
 	"slices"
 	"strings"
 
+	"wayside/edge"
 	"wayside/edge/kvlog"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt/filter"
@@ -18,14 +20,22 @@ const (
 	maxScanKeys    = 2048 // keys that one step of a scan examines
 	scanBytes      = 160  // memory of a scan
 	scanEntryBytes = 64   // memory of a name in retainedScan.handled, without its bytes
+
+	// Messages of up to smallRetained bytes, such as commands and states, may exceed retainedStore.space.
+	smallRetained      = 1 << 10
+	smallRetainedSpace = 256 << 10
 )
+
+// RetainedTable is the name of the store's table that holds the retained messages.
+const RetainedTable = "mqtt-retained"
 
 // retainedStore holds the retained message of each topic name. It is derived from the logs, and
 // written at the routers' checkpoints.
 type retainedStore struct {
 	srv   *Server
 	table *kvlog.Table
-	scans int // in progress
+	scans int   // in progress
+	space int64 // the size in bytes up to which the store has room for the table
 
 	quota *memory.Quota // of Options.RetainedQuota
 	// owners has the messages that were stored since the start, by a hash of the topic name. The others have no owner.
@@ -47,11 +57,12 @@ const retainedOwnerBytes = 48
 // open loads the stored messages' names.
 func (rs *retainedStore) open() (err error) {
 	s := rs.srv
-	rs.table, err = kvlog.Open(s.store, retainedTable, kvlog.Options{Account: s.broker.Memory().Retained(), Logger: s.opts.Logger})
+	rs.table, err = kvlog.Open(s.store, RetainedTable, kvlog.Options{Account: s.broker.Memory().Retained(), Logger: s.opts.Logger})
 	if err != nil {
 		return err
 	}
 	rs.quota, rs.owners, rs.seed = memory.NewQuota(s.opts.RetainedQuota), map[uint64]retainedOwner{}, maphash.MakeSeed()
+	rs.space = math.MaxInt64 // until the first maintenance, so that a replay retains what was retained
 	rs.otherProtocols = memory.NewOwner("", "")
 	rs.table.Keys("", func(name string, size int) bool {
 		rs.hold(name, retainedOwner{bytes: int64(len(name) + size)}, 1)
@@ -103,6 +114,27 @@ func (rs *retainedStore) deleteLocked(name string) {
 	rs.table.Delete(name)
 }
 
+// fitLocked sets the space of the table. It may grow as a backlog may, and a little into the headroom. If
+// the disk or the file limit holds less than the quota, it gets about half of the store at most.
+func (rs *retainedStore) fitLocked(store *edge.StoreStats) {
+	if store.Headroom == 0 { // the store has no limit
+		return
+	}
+	rs.space = rs.table.Stats().Bytes + max(store.Capacity-store.BacklogBytes, store.FreeBytes-store.Headroom/4*3, 0)
+	if store.Capacity < store.Quota {
+		rs.space = min(rs.space, max(store.Capacity, minQueueSpace))
+	}
+}
+
+// hasSpace reports whether the store has room for a message of the given bytes in place of one of old bytes.
+func (rs *retainedStore) hasSpace(bytes, old int64) bool {
+	size := rs.table.Stats().Bytes + bytes - old
+	if bytes <= smallRetained {
+		return old > 0 || size-smallRetainedSpace <= rs.space
+	}
+	return bytes <= old || size <= rs.space
+}
+
 // storeLocked makes m the retained message of its topic. An empty payload deletes it (MQTT-3.3.1-6).
 func (rs *retainedStore) storeLocked(m *message) {
 	s := rs.srv
@@ -115,7 +147,7 @@ func (rs *retainedStore) storeLocked(m *message) {
 	if err := rs.admit(m.Topic, o, rs.disownLocked(m.Topic)); err != nil {
 		rs.table.Delete(m.Topic) // the old message is out of date
 		s.counters.Dropped.NotRetained++
-		s.logLoss("MQTT message was delivered but not retained; clear retained messages, or raise mqtt.retained_quota or limits.memory",
+		s.logLoss("MQTT message was delivered but not retained; clear retained messages, free space in the store, or raise mqtt.retained_quota or limits.memory",
 			"name", abbreviate(m.Topic), "err", err)
 		return
 	}
@@ -135,6 +167,8 @@ func (rs *retainedStore) admit(name string, o retainedOwner, old int64) error {
 		return errors.New("too many changes wait for the store")
 	case o.bytes > old && !rs.quota.Fits(o.owner, o.bytes):
 		return fmt.Errorf("the publisher's share of mqtt.retained_quota is used up; in bytes, %s", cmp.Or(rs.quota.LargestOwners(), "no owner is known"))
+	case !rs.hasSpace(o.bytes, old):
+		return errors.New("the store is out of space")
 	case old > 0:
 		return nil
 	}

@@ -236,6 +236,9 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 	}
 	r.routed = e.Position
 	s.noteRoutedLocked(len(e.Data))
+	if r.consumer != nil && r.consumer.Topic().Retention().NearsSizeQuota(s.routedBytes) {
+		async.Signal(s.checkpointDue) // the router's own backlog must not hold up the topic
+	}
 	return true
 }
 
@@ -423,11 +426,11 @@ func (r *router) noteOpenTransaction() {
 	s.mu.Lock()
 	t := r.consumer.Topic()
 	s.mu.Unlock()
-	end := t.Ledgers().End()
+	ledgers := t.Ledgers()
 	limit := t.ReadLimit()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if limit.Less(end) && limit == r.blockedAt {
+	if ledgers.EntriesBetween(limit, ledgers.End()) > 0 && limit == r.blockedAt {
 		r.blockedTicks++
 	} else {
 		r.blockedAt, r.blockedTicks = limit, 0

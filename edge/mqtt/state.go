@@ -16,8 +16,7 @@ import (
 // Names of the tables, and the prefixes of the keys in the state table. A prefix is followed by a
 // hexadecimal ID. Values are JSON.
 const (
-	stateTable    = "mqtt-sessions"
-	retainedTable = "mqtt-retained"
+	stateTable = "mqtt-sessions"
 
 	sessionPrefix      = "session/"
 	subscriptionPrefix = "filter/" // the ID is followed by a slash and the filter

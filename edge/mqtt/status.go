@@ -211,7 +211,7 @@ func (s *Server) Problems() (problems edge.Problems) {
 	const unit = "MQTT message"
 	drops := &s.counters.Dropped
 	problems.AddIncident("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit, "delivered but not stored or forwarded, because the store was full, had failed or refused them")
-	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit, "delivered but not retained; clear retained messages, or raise mqtt.retained_quota or limits.memory")
+	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit, "delivered but not retained; clear retained messages, free space in the store, or raise mqtt.retained_quota or limits.memory")
 	problems.AddIncident("mqtt_unroutable", edge.SeverityWarning, drops.Unroutable, "message", "not delivered to MQTT subscribers; the log has the reason")
 	for _, kind := range dropKinds(drops) {
 		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {
