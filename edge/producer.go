@@ -39,16 +39,13 @@ type ProducerOptions struct {
 	Deduplicate         bool    // deduplicate even if the topic does not
 	Unsequenced         bool    // its messages have no sequence IDs, so they are never deduplicated
 	// DrainsBacklog marks a shared producer that must publish before the backlog of another topic can be
-	// acknowledged. It is exempt from the store's quota while its own topic has a backlog of less
-	// than DrainAllowance. Otherwise a store that the other topic has filled would stay full.
+	// acknowledged. A full store treats its topic as if that had consumers. Otherwise a store that the
+	// other topic has filled could stay full.
 	DrainsBacklog bool
 	// PeerKey identifies the connection and producer ID. A producer with the same key and name and
 	// a higher Epoch replaces the existing one.
 	PeerKey any
 }
-
-// DrainAllowance is in bytes; see ProducerOptions.DrainsBacklog.
-const DrainAllowance = 1 << 20
 
 // Receipt is the result of a publish.
 type Receipt struct {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"sync"
@@ -61,7 +62,8 @@ func New(store edge.Store, o Options) (*Broker, error) {
 	}
 	b.topics = registry{broker: b, known: map[edge.TopicName]*memory.Charge{}, handles: map[edge.TopicName]*topicHandle{}, watchers: map[*TopicWatcher]struct{}{}}
 	b.monitor = monitor{broker: b, trimDue: make(chan struct{}, 1), ttlAppliedUpTo: map[edge.TopicName]edge.Position{}}
-	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1)}
+	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1), base: -1}
+	b.quota.smallBytes.Store(math.MaxInt64)
 	b.reclaimer = reclaimer{broker: b}
 	if err := b.loadMetadata(); err != nil {
 		_ = tasks.Close(context.Background()) // nothing runs yet
@@ -69,7 +71,7 @@ func New(store edge.Store, o Options) (*Broker, error) {
 	}
 	b.txns.Resume()
 	b.monitor.started = time.Now()
-	b.quota.renewAllowance()
+	b.monitor.scheduleTrim(new(b.quota.measure()))
 	b.tasks.Go(b.monitor.loop)
 	return b, nil
 }
@@ -171,9 +173,8 @@ func (b *Broker) Coordinator() *txn.Coordinator { return b.txns }
 // Memory returns the broker's memory limiter.
 func (b *Broker) Memory() *memory.Limiter { return b.limiter }
 
-// CheckStoreQuota returns edge.ErrQuotaHold or edge.ErrQuotaFail while the store is too full for
-// new producers. It does not block.
-func (b *Broker) CheckStoreQuota() error { return b.quota.checkProducer() }
+// StoreFull reports whether the store holds up the producers of topics with a backlog. It does not block.
+func (b *Broker) StoreFull() bool { return b.quota.isFull(new(b.store.Stats())) }
 
 // Options returns the options that the broker was created with.
 func (b *Broker) Options() Options { return b.opts }
@@ -256,7 +257,20 @@ type topicHost struct{ b *Broker }
 
 func (h topicHost) Reclaim(n int64, keep *topic.Topic) { h.b.reclaimer.reclaim(n, keep) }
 
-func (h topicHost) CheckStoreQuota() error { return h.b.quota.checkProducer() }
+func (h topicHost) StoreHasRoom(size int64) bool { return h.b.quota.hasRoom(size) }
+
+func (h topicHost) CheckStoreQuota(size int64, describe func(time.Time) topic.Demand) error {
+	return h.b.quota.check(size, describe)
+}
+
+func (h topicHost) NearsStoreQuota(backlog int64) bool { return backlog > h.b.quota.smallBytes.Load() }
+
+func (h topicHost) CheckDiskFull() error {
+	if h.b.env.DiskFullBackoff() {
+		return h.b.quota.err()
+	}
+	return nil
+}
 
 func (h topicHost) NoteStored(n int64) { h.b.monitor.noteStored(n) }
 

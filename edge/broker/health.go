@@ -18,11 +18,11 @@ func (b *Broker) Health() edge.Problems {
 	if st.Failed != nil {
 		l.Add("storage_failed", edge.SeverityCritical, "publishing is refused: %v; check the storage device with wayside doctor", st.Failed)
 	}
-	if st.Quota > 0 && st.BacklogBytes >= st.Quota {
-		severity := edge.SeverityCritical
-		if b.opts.WhenFull == FullDropOldest { // publishes are still accepted
-			severity = edge.SeverityWarning
-		}
+	severity := edge.SeverityCritical
+	if b.opts.WhenFull == FullDropOldest { // publishes are still accepted
+		severity = edge.SeverityWarning
+	}
+	if atQuota(&st) {
 		l.Add("quota_exceeded", severity, "the store is full: the backlog is %d bytes of a quota of %d; restore the consumer or the uplink, or raise storage.quota",
 			st.BacklogBytes, st.Quota)
 	} else if st.Quota > 0 && st.BacklogBytes > st.Quota/10*8 {
@@ -33,6 +33,12 @@ func (b *Broker) Health() edge.Problems {
 	}
 	if b.env.DiskFull() {
 		l.Add("disk_full", edge.SeverityCritical, "publishing is refused: no room on the disk or within storage.file_limit; free disk space or raise the limit")
+	} else if b.quota.holdsForSpace(&st) || st.OutOfSpace() && st.BacklogBytes >= st.Capacity {
+		where, remedy := "within storage.file_limit", "raise the limit"
+		if st.DiskLimited {
+			where, remedy = "on the disk", "free disk space"
+		}
+		l.Add("disk_full", severity, "publishing is refused on topics with a backlog: no room %s; restore the consumer or the uplink, or %s", where, remedy)
 	}
 	if problem := b.pressure.Problem(); problem != "" {
 		l.Add("memory_full", edge.SeverityWarning, "%s", problem)
@@ -58,7 +64,7 @@ func (b *Broker) Health() edge.Problems {
 	l.AddIncident("entries_unreadable", edge.SeverityError, b.env.Counters().Lost, "range",
 		"of entries skipped as damaged or missing; check the storage device with wayside doctor")
 	l.AddIncident("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "entry",
-		"dropped by a backlog quota or by storage.when_full: drop-oldest; restore the consumer or the uplink, or raise the quota that the log names")
+		"dropped by a backlog quota, by storage.when_full: drop-oldest, or for a slow reader on a full disk; restore the consumer or the uplink, or raise the quota that the log names")
 	return l
 }
 

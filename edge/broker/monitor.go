@@ -17,6 +17,7 @@ type monitor struct {
 	broker    *Broker
 	started   time.Time     // when the goroutine started
 	untrimmed atomic.Int64  // bytes stored since the last trim
+	trimBytes atomic.Int64  // the value of untrimmed at which a trim is due
 	trimDue   chan struct{} // capacity one
 	// ttlAppliedUpTo holds the last entry of each unloaded topic that was loaded to apply its
 	// TTL. The entries that remain up to it are exempt from the TTL, so loading the topic again
@@ -41,8 +42,7 @@ func (m *monitor) loop() {
 			m.broker.quota.enforce()
 		case <-m.trimDue:
 			m.untrimmed.Store(0)
-			excess, _ := m.excessAcked()
-			topic.TrimOldest(m.broker.topics.snapshot(), excess)
+			m.trim(m.broker.topics.snapshot(), new(m.broker.store.Stats()))
 		}
 	}
 }
@@ -52,11 +52,14 @@ func (m *monitor) runMaintenance(now time.Time) {
 	m.broker.clock.Check()
 	m.broker.env.AgeCache()
 	open := m.broker.topics.snapshot()
-	m.broker.quota.enforce()
-	excess, full := m.excessAcked()
-	if excess > 0 {
-		m.loadForTrim(excess)
+	st := m.broker.quota.enforce()
+	m.broker.quota.dropIfStuck(&st)
+	m.scheduleTrim(&st)
+	excess, full := m.excessAcked(&st)
+	if excess > 0 || full {
+		m.loadForTrim(excess, full)
 	}
+	m.loadLargestBacklogs(&st)
 	m.loadForTTL()
 	m.deleteInactive(now)
 	for _, t := range open {
@@ -65,6 +68,7 @@ func (m *monitor) runMaintenance(now time.Time) {
 			m.unloadIdle(t, now, m.broker.opts.IdleUnload)
 		}
 	}
+	m.skipReaders(open, &st, full)
 	topic.TrimOldest(open, excess)
 	m.broker.reclaimer.reclaim(0, nil)
 	for _, t := range open {
@@ -92,10 +96,53 @@ func (m *monitor) unloadIdle(t *topic.Topic, now time.Time, minIdle time.Duratio
 	m.broker.topics.release(t.Name(), h)
 }
 
+// scheduleTrim sets how many stored bytes cause a trim between two maintenance rounds.
+func (m *monitor) scheduleTrim(st *edge.StoreStats) {
+	due := max(m.broker.opts.KeepAcked/8, 1<<20)
+	if st.Headroom > 0 {
+		due = min(due, st.Headroom/8)
+	}
+	m.trimBytes.Store(due)
+}
+
+// trim deletes acknowledged data between two maintenance rounds.
+func (m *monitor) trim(open []*topic.Topic, st *edge.StoreStats) {
+	excess, full := m.excessAcked(st)
+	m.skipReaders(open, st, full)
+	if full && st.FreeBytes < 2*st.Headroom && !m.broker.env.DiskFull() {
+		for _, t := range open {
+			t.Retention().TrimRetained(true)
+		}
+	}
+	topic.TrimOldest(open, excess)
+}
+
+// skipReaders limits what slow readers keep from being trimmed, if the store is out of space. Their
+// entries are not a backlog, so nothing else would stop them from filling it. Retained entries are
+// skipped only if full is set.
+func (m *monitor) skipReaders(open []*topic.Topic, st *edge.StoreStats, full bool) {
+	if !st.OutOfSpace() {
+		return
+	}
+	sizes := make([]int64, len(open))
+	for i, t := range open {
+		if full || !m.broker.catalog.Retains(t.Name()) {
+			sizes[i] = t.Retention().ReaderBytes()
+		}
+	}
+	share := fairShare(sizes, st.Headroom/4)
+	for i, t := range open {
+		if sizes[i] > share {
+			t.Retention().SkipReaders(sizes[i] - share)
+		}
+	}
+}
+
 // excessAcked returns by how many bytes acknowledged data exceeds Options.KeepAcked or the free
-// space, whichever is less. full reports that the store is so full that retained data must be
+// space, whichever is less. A part of the headroom stays available to it, because consumers without a
+// subscription need recent entries. full reports that the store is so full that retained data must be
 // deleted too.
-func (m *monitor) excessAcked() (excess int64, full bool) {
+func (m *monitor) excessAcked(st *edge.StoreStats) (excess int64, full bool) {
 	var kept, retained, backlog int64
 	for _, summary := range m.broker.store.Summaries() {
 		backlog += summary.BacklogBytes
@@ -110,19 +157,23 @@ func (m *monitor) excessAcked() (excess int64, full bool) {
 	if m.broker.env.DiskFull() {
 		return kept, true // acknowledged data is kept only while there is space
 	}
-	st := m.broker.store.Stats()
-	return kept - min(m.broker.opts.KeepAcked, st.FreeBytes), retained > 0 && st.Quota > 0 && backlog+kept+retained >= st.Quota
+	full = st.Quota > 0 && (backlog+kept+retained >= st.Quota || backlog+retained >= st.Capacity)
+	return kept - min(m.broker.opts.KeepAcked, max(st.FreeBytes-st.Headroom, st.Headroom/8)), full && retained > 0
 }
 
 // maxLoadsPerRound limits the topics that one maintenance task loads in a round.
 const maxLoadsPerRound = 10
 
 // loadForTrim loads the unloaded topics with the most acknowledged data, so that the next round
-// trims them.
-func (m *monitor) loadForTrim(excess int64) {
+// trims them. excess and full are the results of excessAcked.
+func (m *monitor) loadForTrim(excess int64, full bool) {
 	acked := func(summary *edge.TopicSummary) int64 { return summary.Bytes - summary.BacklogBytes }
 	unloaded := slices.DeleteFunc(m.broker.Summaries(), func(summary edge.TopicSummary) bool {
-		return acked(&summary) <= 0 || m.broker.topics.hasHandle(summary.Name)
+		due := excess > 0
+		if m.broker.catalog.Retains(summary.Name) {
+			due = due || full
+		}
+		return !due || acked(&summary) <= 0 || m.broker.topics.hasHandle(summary.Name)
 	})
 	slices.SortFunc(unloaded, func(a, b edge.TopicSummary) int { return cmp.Compare(acked(&b), acked(&a)) })
 	for i := range unloaded[:min(len(unloaded), maxLoadsPerRound)] {
@@ -139,13 +190,10 @@ func (m *monitor) loadForTrim(excess int64) {
 // noteStored counts stored bytes and wakes the monitor early if trimming is due or the quota may be
 // reached. Trimming promptly avoids copying acknowledged data out of the journal.
 func (m *monitor) noteStored(bytes int64) {
-	due := max(m.broker.opts.KeepAcked/8, 1<<20)
-	if n := m.untrimmed.Add(bytes); n >= due && n-bytes < due {
+	if m.untrimmed.Add(bytes) >= m.trimBytes.Load() {
 		async.Signal(m.trimDue)
 	}
-	if m.broker.quota.allowance.Add(-bytes) <= 0 {
-		async.Signal(m.broker.quota.checkDue)
-	}
+	m.broker.quota.noteStored(bytes)
 }
 
 // loadForTTL loads some of the unloaded topics whose whole backlog has expired, so that the next

@@ -5,33 +5,153 @@ import (
 	"context"
 	"math"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 	"wayside/edge/topic"
 )
 
-// storeQuota enforces the store's quota on the total backlog, according to Options.WhenFull.
+// storeQuota limits the total backlog to the store's quota and space, according to Options.WhenFull.
+//
+// The store is full if the backlog has reached the quota, or if only the store's headroom is free. A
+// full store still admits the topics with a small backlog, from a reserve: a part of the quota on top
+// of it, or the headroom. A topic may hold half of what is left of the reserve, so that any number of
+// topics cannot exceed it. Each rank of topic.Consumption can use a further part of the reserve, so
+// that topics without consumers cannot take the room of those that are being consumed.
 type storeQuota struct {
-	broker    *Broker
-	allowance atomic.Int64  // bytes that may be stored before the next check
-	checkDue  chan struct{} // capacity one; asks the monitor for a check
+	broker   *Broker
+	checkDue chan struct{} // capacity one; asks the monitor for a check
+
+	stored     atomic.Int64 // bytes that producers have stored since the start
+	roomUntil  atomic.Int64 // the value of stored up to which the store is not full
+	checkAt    atomic.Int64 // the value of stored at which the next check is due
+	smallBytes atomic.Int64 // a backlog that is safe from being held; math.MaxInt64 unless the store is full
+
+	mu        sync.Mutex // leaf
+	fullSince time.Time  // zero unless the store is full
+	// base is the lowest backlog of topics since the quota was reached, or -1. The reserve starts there,
+	// so that neither a burst nor a lowered quota uses it up.
+	base      int64
+	heldAt    time.Time // when a topic was last held for lack of space
+	heldBelow int64     // the free space that would have admitted it
+	trimmedAt time.Time // when such a refusal last asked for a trim
+
+	wasStuck bool // see dropIfStuck; used only by the monitor
 }
 
-// checkProducer returns an error while the store is too full for new producers.
-func (q *storeQuota) checkProducer() error {
-	if q.broker.opts.WhenFull == FullDropOldest {
+const (
+	// quotaSteps limits the checks that publishing triggers to one per 1/quotaSteps of the quota.
+	quotaSteps = 64
+	// maxReservePart limits the part of the reserve above the quota that each rank adds, in bytes.
+	maxReservePart = 32 << 20
+	// smallMessage is the size of a message that a topic without any backlog may always publish. It is
+	// less than what the topic's metadata takes.
+	smallMessage = 1 << 10
+	// minConsumedBacklog is the backlog that a topic with consumers may have even if the headroom is used up.
+	minConsumedBacklog = 64 << 10
+	// heldTimeout is how long health remembers a topic that was held for lack of space.
+	heldTimeout = 30 * time.Second
+	// trimInterval limits how often held topics cause a trim.
+	trimInterval = 250 * time.Millisecond
+)
+
+func atQuota(st *edge.StoreStats) bool { return st.Quota > 0 && st.BacklogBytes >= st.Quota }
+
+// reservePart returns the part of the reserve above the quota that each rank adds.
+func reservePart(st *edge.StoreStats) int64 { return min(st.Quota/8, maxReservePart) }
+
+// isFull reports whether the topics with a backlog must wait.
+func (q *storeQuota) isFull(st *edge.StoreStats) bool {
+	return st.OutOfSpace() || atQuota(st) && q.broker.opts.WhenFull != FullDropOldest
+}
+
+// hasRoom reports whether the store certainly has room for size more bytes. It is cheaper than check.
+func (q *storeQuota) hasRoom(size int64) bool {
+	return q.stored.Load()+q.broker.env.UnstoredBytes()+size < q.roomUntil.Load()
+}
+
+// check implements topic.Host.CheckStoreQuota.
+func (q *storeQuota) check(size int64, describe func(fullSince time.Time) topic.Demand) error {
+	st, unstored := q.broker.store.Stats(), q.broker.env.UnstoredBytes()
+	need := st.Headroom + max(0, size-st.Headroom/8) // an ordinary message may reach into the headroom
+	short := st.FreeBytes-unstored < need
+	over := atQuota(&st) && q.broker.opts.WhenFull != FullDropOldest
+	since, used := q.track(&st, unstored, short || over)
+	if !short && !over {
 		return nil
 	}
-	st := q.broker.store.Stats()
-	if q.broker.env.DiskFullBackoff() || st.Quota > 0 && st.BacklogBytes >= st.Quota {
-		return q.err()
+	d := describe(since)
+	switch {
+	case over && !q.fitsAboveQuota(&st, used, d):
+		return q.refusal(d, 2*reservePart(&st))
+	case short && !fitsHeadroom(&st, st.FreeBytes-unstored, d):
+		q.noteHeld(need)
+		return q.refusal(d, st.Headroom/2)
 	}
 	return nil
 }
 
-// err returns the error that producers get at the quota.
+// track records whether the store is full. It returns since when, and how many bytes of the reserve
+// above the quota are used. The queues of front ends have limits of their own and do not use it.
+func (q *storeQuota) track(st *edge.StoreStats, unstored int64, full bool) (since time.Time, used int64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if !full {
+		q.fullSince = time.Time{}
+	} else if q.fullSince.IsZero() {
+		q.fullSince = time.Now()
+	}
+	backlog := st.BacklogBytes - st.QueueBytes + unstored
+	if !atQuota(st) {
+		q.base = -1
+	} else if q.base < 0 || backlog < q.base {
+		q.base = backlog
+	}
+	return q.fullSince, backlog - q.base
+}
+
+// fitsAboveQuota reports whether a topic may publish although the quota is reached, if used bytes of
+// the reserve are taken.
+func (q *storeQuota) fitsAboveQuota(st *edge.StoreStats, used int64, d topic.Demand) bool {
+	reserve := reservePart(st) * int64(d.Consumption+1)
+	left := reserve - used
+	if d.Consumption == topic.Draining { // a lower rank can exceed its part by one message
+		left += min(int64(q.broker.opts.MaxMessageSize), st.Quota)
+	}
+	if d.Backlog == 0 {
+		return left > 0 || d.Message <= smallMessage
+	}
+	return d.Backlog+d.Message <= min(left, reserve)/2
+}
+
+// fitsHeadroom reports whether a topic may publish although only free bytes of the headroom are left.
+func fitsHeadroom(st *edge.StoreStats, free int64, d topic.Demand) bool {
+	left := free - st.Headroom/4*int64(3-d.Consumption)
+	limit := min(left/2, st.Headroom/4)
+	switch {
+	case d.Consumption == topic.Draining:
+		return d.Backlog == 0 || d.Backlog+d.Message <= max(limit, minConsumedBacklog)
+	case d.Backlog == 0 && d.Consumption == topic.Connected:
+		return d.Message <= max(left, minConsumedBacklog)
+	case d.Backlog == 0:
+		return d.Message <= max(left, smallMessage)
+	}
+	return d.Backlog+d.Message <= limit
+}
+
+// refusal returns the error for a topic that may not publish. If it has consumers and a backlog of at
+// most brief bytes, its producers wait whatever the policy, because the backlog is probably not lasting.
+func (q *storeQuota) refusal(d topic.Demand, brief int64) error {
+	if d.Consumption != topic.Unconsumed && d.Backlog <= brief {
+		return edge.ErrQuotaHold
+	}
+	return q.err()
+}
+
+// err returns the error that producers get from a full store.
 func (q *storeQuota) err() error {
 	if q.broker.opts.WhenFull == FullFail {
 		return edge.ErrQuotaFail
@@ -39,52 +159,98 @@ func (q *storeQuota) err() error {
 	return edge.ErrQuotaHold
 }
 
-// quotaSteps limits the checks that publishing triggers to one per 1/quotaSteps of the quota.
-const quotaSteps = 64
-
-// renewAllowance schedules the next check for when enough bytes are stored to reach the quota. A
-// burst can therefore exceed the quota by only one step, plus what is admitted during the check. It
-// returns the store's statistics.
-func (q *storeQuota) renewAllowance() edge.StoreStats {
-	left := q.allowance.Load() // bytes stored from here on may be missing from st, so they stay deducted
-	st := q.broker.store.Stats()
-	room := max(st.Quota-st.BacklogBytes, st.Quota/quotaSteps)
-	if st.Quota <= 0 {
-		room = math.MaxInt64 / 2
+// noteHeld records that a topic was held because less than need bytes are free. Acknowledged entries
+// may be what takes the space, so it asks for a trim.
+func (q *storeQuota) noteHeld(need int64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.heldAt, q.heldBelow = time.Now(), need
+	if time.Since(q.trimmedAt) >= trimInterval {
+		q.trimmedAt = q.heldAt
+		async.Signal(q.broker.monitor.trimDue)
 	}
-	q.allowance.Add(room - left)
+}
+
+// holdsForSpace reports whether a topic was recently held for lack of space, and would still be.
+func (q *storeQuota) holdsForSpace(st *edge.StoreStats) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return time.Since(q.heldAt) < heldTimeout && st.FreeBytes < q.heldBelow
+}
+
+// noteStored counts stored bytes and wakes the monitor if a check is due.
+func (q *storeQuota) noteStored(bytes int64) {
+	if q.stored.Add(bytes) >= q.checkAt.Load() {
+		async.Signal(q.checkDue)
+	}
+}
+
+// measure returns the store's statistics, and schedules the next check.
+func (q *storeQuota) measure() edge.StoreStats {
+	stored := q.stored.Load() // first, because bytes that are stored from here on may be missing from st
+	st := q.broker.store.Stats()
+	room, step := (st.FreeBytes-st.Headroom)/4, int64(math.MaxInt32) // small entries take several times their size
+	if st.Quota > 0 {
+		room, step = min(room, st.Quota-st.BacklogBytes), st.Quota/quotaSteps
+	}
+	if st.Headroom > 0 {
+		step = min(step, st.Headroom/16)
+	}
+	q.roomUntil.Store(stored + room)
+	q.checkAt.Store(stored + step)
+	full := q.isFull(&st)
+	q.track(&st, q.broker.env.UnstoredBytes(), full)
+	if full {
+		q.smallBytes.Store(step / 2)
+	} else {
+		q.smallBytes.Store(math.MaxInt64)
+	}
 	return st
 }
 
-// enforce disconnects all producers or drops the oldest messages if the backlog has reached the
-// quota.
-func (q *storeQuota) enforce() {
-	st := q.renewAllowance()
-	if st.Quota <= 0 || st.BacklogBytes < st.Quota {
-		return
-	}
-	summaries, backlog := q.backlogs()
+// enforce drops the oldest messages or disconnects the producers of topics with a backlog, if the store
+// is full. It returns the store's statistics.
+func (q *storeQuota) enforce() edge.StoreStats {
+	st := q.measure()
+	hold := st.OutOfSpace()
 	switch {
-	case backlog < st.Quota:
-	case q.broker.opts.WhenFull == FullDropOldest:
-		q.dropOldest(summaries, backlog-st.Quota/10*9)
-	default:
-		for _, t := range q.broker.topics.snapshot() {
-			t.DisconnectProducers(q.err())
+	case q.broker.opts.WhenFull != FullDropOldest:
+		if !hold && atQuota(&st) {
+			_, backlog := q.backlogs()
+			hold = backlog >= st.Quota
+		}
+	case st.Capacity > 0 && st.BacklogBytes >= st.Capacity:
+		if summaries, backlog := q.backlogs(); backlog >= st.Capacity {
+			q.dropOldest(&st, summaries, st.Capacity/10*9)
 		}
 	}
+	if hold {
+		for _, t := range q.broker.topics.snapshot() {
+			t.Retention().EnforceStoreQuota()
+		}
+	}
+	return st
+}
+
+// dropIfStuck drops a tenth of the backlog if topics have been held for lack of space in two maintenance
+// rounds although the policy is to drop. The store's capacity is only an estimate.
+func (q *storeQuota) dropIfStuck(st *edge.StoreStats) {
+	stuck := q.broker.opts.WhenFull == FullDropOldest && st.OutOfSpace() && q.holdsForSpace(st) && !st.Reclaiming
+	if stuck && q.wasStuck {
+		summaries, backlog := q.backlogs()
+		q.dropOldest(st, summaries, backlog/10*9)
+		stuck = false
+	}
+	q.wasStuck = stuck
 }
 
 // backlogs returns the store's summaries and their total backlog in bytes. It excludes entries that
 // are acknowledged or dropped but whose cursor is not saved yet, which can take a second.
 func (q *storeQuota) backlogs() (summaries []edge.TopicSummary, total int64) {
-	summaries, open := q.broker.store.Summaries(), map[edge.TopicName]*topic.Topic{}
-	for _, t := range q.broker.topics.snapshot() {
-		open[t.Name()] = t
-	}
+	summaries = q.broker.store.Summaries()
 	for i := range summaries {
 		r := &summaries[i]
-		if t := open[r.Name]; t != nil {
+		if t := q.broker.topics.loaded(r.Name); t != nil {
 			r.BacklogBytes = min(r.BacklogBytes, t.Retention().BacklogBytes())
 		}
 		total += r.BacklogBytes
@@ -92,21 +258,38 @@ func (q *storeQuota) backlogs() (summaries []edge.TopicSummary, total int64) {
 	return summaries, total
 }
 
-// dropOldest drops excess bytes of the oldest messages, starting with the topic that has the
-// largest backlog.
-func (q *storeQuota) dropOldest(summaries []edge.TopicSummary, excess int64) {
-	summaries = slices.DeleteFunc(summaries, func(summary edge.TopicSummary) bool { return !summary.Name.IsTopic() })
+// dropOldest cuts the largest backlogs down to a common size, so that all add up to target bytes. The
+// queues of front ends count as one backlog, but only their owners drop from them.
+func (q *storeQuota) dropOldest(st *edge.StoreStats, summaries []edge.TopicSummary, target int64) {
+	summaries = slices.DeleteFunc(summaries, func(s edge.TopicSummary) bool { return !s.Name.IsTopic() || s.BacklogBytes == 0 })
+	sizes := []int64{st.QueueBytes}
+	for i := range summaries {
+		sizes = append(sizes, summaries[i].BacklogBytes)
+	}
+	share := max(fairShare(sizes, target), min(smallMessage, st.Quota/quotaSteps))
 	slices.SortFunc(summaries, func(a, b edge.TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
 	for _, summary := range summaries {
-		if excess <= 0 || summary.BacklogBytes == 0 {
+		if summary.BacklogBytes <= share {
 			return
 		}
 		ctx, cancel := context.WithTimeout(q.broker.ctx, 10*time.Second)
 		t, err := q.broker.Open(ctx, summary.Name, false)
 		cancel()
-		if err != nil {
-			continue
+		if err == nil {
+			t.Retention().DropOldest(summary.BacklogBytes-share, "the store is full; dropped the oldest messages")
 		}
-		excess -= t.Retention().DropOldest(min(excess, summary.BacklogBytes), "the store is full; dropped the oldest messages")
 	}
+}
+
+// fairShare returns the max-min fair share of total: the size to which the largest of sizes must be cut
+// so that all add up to total. It returns total if none must be cut.
+func fairShare(sizes []int64, total int64) int64 {
+	left := total
+	for i, size := range slices.Sorted(slices.Values(sizes)) {
+		if share := left / int64(len(sizes)-i); size > share {
+			return share
+		}
+		left -= size
+	}
+	return total
 }

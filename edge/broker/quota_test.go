@@ -19,7 +19,7 @@ import (
 
 // setQuota makes the store report a quota of the given size.
 func (k *kit) setQuota(bytes int64) {
-	hook := func(st *edge.StoreStats) { st.Quota = bytes }
+	hook := func(st *edge.StoreStats) { st.Quota, st.Capacity = bytes, bytes }
 	k.hooks.stats.Store(&hook)
 }
 

@@ -234,6 +234,8 @@ func TestQueuesCountTowardTheQuotaButTablesNotTowardKeepAcked(t *testing.T) {
 	if entries, _, _ := topic.Ledgers().Totals(); entries != 2*edgetest.MemRollAfter || events.closeErr() != nil {
 		t.Errorf("%d entries are stored and the producer got %v, want no effect of the table", entries, events.closeErr())
 	}
+	k.subscribe(topic, subscription("s", edge.Exclusive))
+	k.publishAll(p, messages(5, hundredBytes)...)
 	k.fillHiddenLog(edge.QueueLogName("test", "1"), 1000, "c")
 	k.broker.RunMaintenance(0)
 	eventually(t, "the producer is closed", func() bool { return errors.Is(events.closeErr(), edge.ErrQuotaHold) })

@@ -275,7 +275,7 @@ func (w *worker) step(timerDue bool) error {
 // to keep the processed input below the source's quota.
 func (w *worker) blocksProducers() bool {
 	retention := w.consumer.Topic().Retention()
-	return retention.NearsSizeQuota(int64(w.inputBytes)) || (w.m.broker.CheckStoreQuota() != nil || retention.QuotaBlocked()) && w.caughtUp()
+	return retention.NearsSizeQuota(int64(w.inputBytes)) || (w.m.broker.StoreFull() || retention.QuotaBlocked()) && w.caughtUp()
 }
 
 // caughtUp reports whether every stored message of the source is processed.

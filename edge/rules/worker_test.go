@@ -222,8 +222,8 @@ func TestQuotaExemptionEndsAtTheAllowance(t *testing.T) {
 	h := newHarness(t, copyAll)
 	h.storeOptions.Quota, h.storeOptions.FileLimit = 256<<10, 1<<30
 	h.open()
-	h.publish("out", strings.Repeat("x", edge.DrainAllowance))
-	h.eventually("the quota", func() bool { return h.broker.CheckStoreQuota() != nil })
+	h.publish("out", strings.Repeat("x", 1<<20))
+	h.eventually("the quota", func() bool { return h.broker.StoreFull() })
 	_, err := inproc.NewProducer(t.Context(), h.broker, h.topic("out"), edge.ProducerOptions{DrainsBacklog: true}, peer)
 	if !errors.Is(err, edge.ErrQuotaHold) {
 		t.Errorf("got %v, want the quota", err)

@@ -141,25 +141,6 @@ func (re *Retention) dropOlderThan(ms int64) {
 	}
 }
 
-// checkNewProducer returns an error if the store's quota or a backlog quota rejects new producers.
-func (re *Retention) checkNewProducer(o *edge.ProducerOptions) (err error) {
-	if !re.exemptFromStoreQuota(o) {
-		err = re.topic.env.Host.CheckStoreQuota()
-	}
-	if err == nil {
-		err = re.checkQuota()
-	}
-	if err != nil {
-		return fmt.Errorf("%w: cannot create producer on topic %s", err, re.topic.name)
-	}
-	return nil
-}
-
-// exemptFromStoreQuota reports whether a producer may publish although the store's quota is reached.
-func (re *Retention) exemptFromStoreQuota(o *edge.ProducerOptions) bool {
-	return o.DrainsBacklog && re.BacklogBytes() < edge.DrainAllowance
-}
-
 // DropOldest acknowledges about the given number of bytes of the oldest backlog on every
 // subscription, and returns the actual number. It logs warning if it drops any entry.
 func (re *Retention) DropOldest(bytes int64, warning string) int64 {
@@ -180,10 +161,11 @@ func (re *Retention) DropOldest(bytes int64, warning string) int64 {
 }
 
 // NearsSizeQuota reports whether a backlog of the given bytes is more than half of the topic's size
-// quota. A consumer that delays its acknowledgements must then stop doing so. It does not block.
+// quota, or is a risk in a full store. A consumer that delays its acknowledgements must then stop
+// doing so. It does not block.
 func (re *Retention) NearsSizeQuota(bytes int64) bool {
 	size, _ := re.topic.policies.Load().BacklogLimits()
-	return size >= 0 && bytes > size/2
+	return size >= 0 && bytes > size/2 || re.topic.env.Host.NearsStoreQuota(bytes)
 }
 
 // QuotaBlocked reports whether a backlog quota rejected producers at the last call of Maintain.

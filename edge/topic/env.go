@@ -66,9 +66,16 @@ type Host interface {
 	// Reclaim unloads idle topics other than keep until n more bytes of objects fit, or none is left.
 	// It may block, and no lock may be held.
 	Reclaim(n int64, keep *Topic)
-	// CheckStoreQuota returns edge.ErrQuotaHold or edge.ErrQuotaFail while the store is too full to
-	// accept new producers.
-	CheckStoreQuota() error
+	// StoreHasRoom reports whether a message of size bytes certainly passes CheckStoreQuota. It is cheap.
+	// Like the next three methods, it must not block.
+	StoreHasRoom(size int64) bool
+	// CheckStoreQuota returns edge.ErrQuotaHold or edge.ErrQuotaFail if the store is too full for a topic
+	// to add size bytes to its backlog. It calls describe only if the store is full.
+	CheckStoreQuota(size int64, describe func(fullSince time.Time) Demand) error
+	// NearsStoreQuota reports whether the store is full and might soon refuse a backlog of this size.
+	NearsStoreQuota(backlog int64) bool
+	// CheckDiskFull returns one of the same errors if the store has just rejected an append.
+	CheckDiskFull() error
 	// NoteStored reports that an entry of n bytes is durable. It runs on the store's goroutine and
 	// must not block.
 	NoteStored(n int64)
@@ -111,6 +118,7 @@ type Env struct {
 
 	throttleQuota throttleQuota
 	diskFull      diskFullState
+	unstored      atomic.Int64  // see UnstoredBytes
 	stopping      atomic.Bool   // the front ends are about to close
 	nameCount     atomic.Int64  // number of generated producer names
 	joinCount     atomic.Uint64 // number of consumers that have joined, which orders them

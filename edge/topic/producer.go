@@ -131,6 +131,13 @@ func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error))
 		t.log.Barrier(func(error) { done(edge.Receipt{}, err) })
 		return
 	}
+	size := int64(len(m.Data))
+	if err := t.retention.admitLocked(p, size); err != nil {
+		m.Lease.Release()
+		t.log.Barrier(func(error) { done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrClosed, err)) })
+		t.producers.disconnectAllLocked(err)
+		return
+	}
 	seq := p.seq
 	if seq != nil && t.dedup.table.Admit(seq, &m.Meta) {
 		meta, mixed := m.Meta, seq.HasNewMessages(&m.Meta)
@@ -150,7 +157,13 @@ func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error))
 	if inTxn {
 		t.txns.beginAppendLocked(txn)
 	}
+	var unstored int64
+	if t.retention.keepsBacklog() {
+		unstored = size
+	}
+	t.retention.addUnstored(unstored)
 	t.log.Append(m, func(e edge.Entry, err error) {
+		t.retention.addUnstored(-unstored)
 		switch {
 		case err == nil:
 			kept := p.onStored(&e, seq)

@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/clock"
@@ -19,6 +20,11 @@ type Retention struct {
 	topic *Topic
 	// quotaBlocked reports whether a backlog quota rejected producers at the last maintenance.
 	quotaBlocked atomic.Bool
+	unstored     atomic.Int64 // see Env.UnstoredBytes
+
+	// The last message that the store's quota refused. Topic.mu guards both.
+	refusedSize int64
+	refusedAt   time.Time
 }
 
 // trimPosition returns the position up to which entries are acknowledged and not retained. As in
@@ -122,8 +128,9 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 	return list
 }
 
-// trimRetained deletes the ledgers that have left the retention window.
-func (re *Retention) trimRetained(full bool) {
+// TrimRetained deletes the ledgers that have left the retention window. If full is set, retention keeps
+// only half of the topic's data. It may read from the store.
+func (re *Retention) TrimRetained(full bool) {
 	if !re.topic.policies.Load().Retention.Enabled() {
 		return
 	}

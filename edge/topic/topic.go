@@ -294,20 +294,6 @@ func (t *Topic) InitPolicies() {
 	t.applyPublishRate()
 }
 
-// DisconnectProducers closes the producers to which the store's quota applies, with the given
-// reason.
-func (t *Topic) DisconnectProducers(reason error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	all := t.producers.allLocked()
-	t.producers.waiting = nil // none must be promoted
-	for _, p := range all {
-		if !t.retention.exemptFromStoreQuota(&p.opts) {
-			t.producers.disconnectLocked(p, reason)
-		}
-	}
-}
-
 // Maintain does the topic's periodic work: it removes abandoned readers, applies the TTL, backlog
 // quota and retention policies, and starts a compaction that is due. If storeFull is set, retention
 // keeps only half of its data. It may read from the store.
@@ -319,7 +305,7 @@ func (t *Topic) Maintain(now time.Time, storeFull bool) {
 	t.retention.ApplyTTL()
 	t.compactIfDue(now)
 	t.retention.enforceQuota()
-	t.retention.trimRetained(storeFull)
+	t.retention.TrimRetained(storeFull)
 	t.txns.trimAborted()
 	t.index.Load().maintain()
 }

@@ -2,7 +2,6 @@ package publish
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/binary"
 	"net/http"
@@ -51,7 +50,7 @@ func (s *Service) publishJSON(r *request) (any, error) {
 	if r.ContentLength > s.bodies.maxCopied {
 		return nil, rest.Errorf(http.StatusRequestEntityTooLarge, "Body is larger than %d bytes: send fewer messages, or use /publish", s.bodies.maxCopied)
 	}
-	if err := cmp.Or(s.broker.StorageFailure(), s.broker.CheckStoreQuota()); err != nil {
+	if err := s.broker.StorageFailure(); err != nil {
 		return nil, err
 	}
 	body, lease, err := s.bodies.read(r, nil, decodedBytes)

@@ -259,7 +259,8 @@ func TestQuotaThatFillsDuringARequestIsReported(t *testing.T) {
 	topic := admintest.OpenTopic(t, r.Server, "t")
 	c := r.begin(r.data, "POST", "/publish/t", 5000).send(strings.Repeat("x", 4999))
 	r.await("the upload", func() bool { return r.publishMemory() > 0 })
-	topic.DisconnectProducers(edge.ErrQuotaHold)
+	r.configure("POST", admintest.TopicPath+"/backlogQuota", `{"limitSize":0,"policy":"producer_request_hold"}`)
+	topic.Maintain(time.Now(), false)
 	c.send("x").expect(507, "not stored")
 	r.stored("t", 0)
 }

@@ -172,7 +172,9 @@ func TestDetachedProducerLosesItsPermissionToo(t *testing.T) {
 	run(t, func(t *testing.T, s *site) {
 		s.grant(catalog.Permissions{"in": {catalog.Produce}})
 		p := s.producer("token=in-secret")
-		s.topic().DisconnectProducers(edge.ErrUnloaded)
+		if err := s.Broker.Unload(t.Context(), s.topic().Name()); err != nil {
+			t.Fatal(err)
+		}
 		s.grant(catalog.Permissions{})
 		p.sendPayloads("a")
 		p.expectClose(websocket.StatusPolicyViolation)

@@ -1,0 +1,92 @@
+package broker
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"wayside/edge"
+)
+
+// HolderKind is the reason for which stored entries cannot be deleted.
+type HolderKind int
+
+// The kinds of a Holder.
+const (
+	HeldByBacklog   HolderKind = iota // a durable subscription has not acknowledged the entries
+	HeldByRetention                   // a retention policy covers them
+	HeldByQueue                       // they are in the queues of a front end
+	HeldByTable                       // they are in a table of a front end
+)
+
+// Holder is something that holds space in the store, on one or more logs.
+type Holder struct {
+	Kind HolderKind
+	// Name is the slowest subscription, the owner of the queues or the name of the table. It is empty
+	// for retention, and for the backlog of topics that are not loaded.
+	Name    string
+	Bytes   int64
+	Logs    int
+	Largest edge.TopicName // the log on which it holds the most
+
+	largestBytes int64
+}
+
+// Holders returns what holds space in the store, largest first. If blocked is set, it considers only
+// the backlogs of topics whose backlog quota refuses producers. It does not block on the disk.
+func (b *Broker) Holders(blocked bool) []Holder {
+	type key struct {
+		kind HolderKind
+		name string
+	}
+	holders := map[key]Holder{}
+	add := func(kind HolderKind, name string, log edge.TopicName, bytes int64) {
+		if bytes <= 0 {
+			return
+		}
+		h := holders[key{kind, name}]
+		h.Kind, h.Name, h.Bytes, h.Logs = kind, name, h.Bytes+bytes, h.Logs+1
+		if bytes > h.largestBytes {
+			h.Largest, h.largestBytes = log, bytes
+		}
+		holders[key{kind, name}] = h
+	}
+	for _, s := range b.store.Summaries() {
+		switch t := b.topics.loaded(s.Name); {
+		case blocked && (t == nil || !t.Retention().QuotaBlocked()):
+		case s.Name.IsTable():
+			add(HeldByTable, s.Name.Local, s.Name, s.Bytes)
+		case s.Name.IsHidden():
+			add(HeldByQueue, s.Name.Namespace, s.Name, s.BacklogBytes)
+		case t != nil:
+			add(HeldByBacklog, t.Retention().SlowestSubscription(), s.Name, s.BacklogBytes)
+		default:
+			add(HeldByBacklog, "", s.Name, s.BacklogBytes)
+		}
+		if !blocked && s.Name.IsTopic() && b.catalog.Retains(s.Name) {
+			add(HeldByRetention, "", s.Name, s.Bytes-s.BacklogBytes)
+		}
+	}
+	return slices.SortedFunc(maps.Values(holders), func(x, y Holder) int {
+		return cmp.Or(cmp.Compare(y.Bytes, x.Bytes), x.Largest.Compare(y.Largest))
+	})
+}
+
+// loadLargestBacklogs loads the topics with the largest backlogs if the store is nearly full, so that
+// Holders can name their subscriptions.
+func (m *monitor) loadLargestBacklogs(st *edge.StoreStats) {
+	const topics = 3
+	if crowded := st.Capacity > 0 && st.BacklogBytes > st.Capacity/10*8; !crowded && !st.OutOfSpace() {
+		return
+	}
+	summaries := m.broker.Summaries()
+	slices.SortStableFunc(summaries, func(a, b edge.TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
+	for _, s := range summaries[:min(len(summaries), topics)] {
+		if s.BacklogBytes == 0 || m.broker.topics.hasHandle(s.Name) {
+			continue
+		}
+		if _, err := m.broker.Open(m.broker.ctx, s.Name, false); err != nil {
+			m.broker.opts.Logger.Debug("failed to load a topic to name its slowest subscription", "topic", s.Name.String(), "err", err)
+		}
+	}
+}
