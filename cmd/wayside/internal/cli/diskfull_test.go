@@ -53,8 +53,8 @@ func TestFullDiskRejectsOnlyProducers(t *testing.T) {
 		}
 		receive(t, s, 100)
 		cmdtest.Eventually(t, "the broker is ready", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
-		if n := strings.Count(b.stderr(), "publishing failed"); n != 1 {
-			t.Errorf("the failure was logged %d times, want 1", n)
+		if n := strings.Count(b.stderr(), "publishing failed"); n != 0 {
+			t.Errorf("%d appends failed, want the producer to be refused before the disk is full", n)
 		}
 		c.Close()
 		b.stop()

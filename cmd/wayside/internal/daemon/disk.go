@@ -38,17 +38,15 @@ type bufferSpace struct {
 
 func (b bufferSpace) free() int64 { return max(b.capacity-b.used, 0) }
 
-// measureBuffer finds the tightest limit. The store's files count as available, because the store
-// reuses the space of acknowledged data. Trimming therefore does not change the result.
-func measureBuffer(st *edge.StoreStats, dir *host.DataDir, keepAcked int64) bufferSpace {
-	files, limit := st.FileLimit, history.LimitFile
-	if disk := dir.Free + st.FileBytes; dir.Capacity > 0 && disk <= files {
-		files, limit = disk, history.LimitDisk
+// measureBuffer finds the tightest limit.
+func measureBuffer(st *edge.StoreStats) bufferSpace {
+	limit := history.LimitFile
+	if st.Capacity == st.Quota {
+		limit = history.LimitQuota
+	} else if st.DiskLimited {
+		limit = history.LimitDisk
 	}
-	if usable := files - journalBytes(keepAcked, files); st.Quota <= 0 || usable < st.Quota {
-		return bufferSpace{limit, usable, st.BacklogBytes}
-	}
-	return bufferSpace{history.LimitQuota, st.Quota, st.BacklogBytes}
+	return bufferSpace{limit, st.Capacity, st.BacklogBytes}
 }
 
 // addProblems warns of a disk or file limit that is nearly used up. The broker warns of the quota.

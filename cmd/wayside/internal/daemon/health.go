@@ -34,7 +34,8 @@ func (s *server) uplinkSnapshot() *uplink.Status {
 func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	l := s.broker.Health()
 	dir := s.currentDataDir()
-	measureBuffer(new(s.store.Stats()), &dir, s.Storage.KeepAcked).addProblems(&l, &dir)
+	measureBuffer(new(s.store.Stats())).addProblems(&l, &dir)
+	s.nameHolders(l)
 	l = append(l, s.dataDir.Problems()...)
 	if clients := s.pulsarServer.Load(); clients != nil {
 		l = append(l, clients.Problems()...)
@@ -261,7 +262,7 @@ func (m *healthMonitor) save() error {
 var outageCodes = []string{"uplink_offline", "uplink_refused", "uplink_stalled"}
 
 // monitoredCodes are the conditions that conditionLog logs. All others are logged where they arise.
-var monitoredCodes = slices.Concat(outageCodes, []string{"quota_exceeded", "data_dir_misplaced"})
+var monitoredCodes = slices.Concat(outageCodes, []string{"quota_exceeded", "disk_full", "data_dir_misplaced"})
 
 // maxLoggedCauses bounds the warnings for one uninterrupted condition whose cause keeps changing.
 const maxLoggedCauses = 8

@@ -48,8 +48,8 @@ func (s *server) openHistory() error {
 
 // sample reads the state of the process for the history.
 func (s *server) sample() history.Sample {
-	stats, dir, up := s.broker.Stats(), s.currentDataDir(), s.uplinkSnapshot()
-	space, problems := measureBuffer(&stats.Store, &dir, s.Storage.KeepAcked), s.problemsWith(up)
+	stats, up := s.broker.Stats(), s.uplinkSnapshot()
+	space, problems := measureBuffer(&stats.Store), s.problemsWith(up)
 	sample := history.Sample{
 		In: stats.MsgIn, WrittenBytes: stats.Store.WrittenData, StoredBytes: space.used, FreeBytes: space.free(), LimitedBy: space.limit,
 		Link: history.LinkOff, ClockTrusted: stats.Clock.Trusted, Counters: refusalCounters(s.clients),

@@ -96,23 +96,21 @@ func TestFlashWearForecast(t *testing.T) {
 
 func TestBufferHasTheTightestLimit(t *testing.T) {
 	for _, c := range []struct {
-		name                        string
-		fileLimit, diskFree, stored int64
-		want                        string
+		name                       string
+		capacity, diskFree, stored int64
+		diskLimited                bool
+		want                       string
 	}{
-		{"roomy", 2000, 5000, 100, "quota 900 false"},
-		{"file limit", 800, 5000, 100, "file_limit 600 false"},
-		{"file limit nearly used", 800, 5000, 600, "file_limit 100 true"},
-		{"disk filled by others", 2000, 200, 0, "disk 700 true"},
+		{"roomy", 1000, 5000, 100, false, "quota 900 false"},
+		{"file limit", 700, 5000, 100, false, "file_limit 600 false"},
+		{"file limit nearly used", 700, 5000, 600, false, "file_limit 100 true"},
+		{"disk filled by others", 700, 200, 0, true, "disk 700 true"},
 	} {
-		for _, trimmed := range []int64{0, 64} { // trimming must not change the result
-			dir := host.DataDir{Free: c.diskFree + trimmed, Capacity: 10_000}
-			b := measureBuffer(&edge.StoreStats{Quota: 1000, FileLimit: c.fileLimit, FileBytes: 600 - trimmed, BacklogBytes: c.stored}, &dir, 0)
-			var l edge.Problems
-			b.addProblems(&l, &dir)
-			if got := fmt.Sprint(b.limit, " ", b.free(), hasProblem(l, "disk_nearly_full")); got != c.want {
-				t.Errorf("%s: got %s, want %s", c.name, got, c.want)
-			}
+		b := measureBuffer(&edge.StoreStats{Quota: 1000, Capacity: c.capacity, DiskLimited: c.diskLimited, BacklogBytes: c.stored})
+		var l edge.Problems
+		b.addProblems(&l, &host.DataDir{Free: c.diskFree, Capacity: 10_000})
+		if got := fmt.Sprint(b.limit, " ", b.free(), hasProblem(l, "disk_nearly_full")); got != c.want {
+			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
 		}
 	}
 }
