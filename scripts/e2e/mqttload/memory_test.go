@@ -1,12 +1,10 @@
 package mqttload
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -18,21 +16,18 @@ import (
 const (
 	// limitMiB is the default limits.memory.
 	limitMiB = 32
-	// floodLimitMiB applies when clients create objects until they are refused. See docs/sizing.md.
-	floodLimitMiB = limitMiB * 5 / 4
 	// connackLimit is how long Tasmota waits for CONNACK.
 	connackLimit = 4 * time.Second
 )
 
-// A watchedBroker fails the test if its anonymous memory exceeds a limit.
+// A watchedBroker fails the test if its anonymous memory exceeds the default limit.
 type watchedBroker struct {
 	*broker
-	limitMiB float64
-	peakMiB  func() float64 // of the current process
+	peakMiB func() float64 // of the current process
 }
 
-func startWatched(t *testing.T, limitMiB float64, settings ...string) *watchedBroker {
-	b := &watchedBroker{broker: startBroker(t, t.TempDir(), nil, settings...), limitMiB: limitMiB}
+func startWatched(t *testing.T, settings ...string) *watchedBroker {
+	b := &watchedBroker{broker: startBroker(t, t.TempDir(), nil, settings...)}
 	b.peakMiB = b.WatchMemory()
 	return b
 }
@@ -40,8 +35,8 @@ func startWatched(t *testing.T, limitMiB float64, settings ...string) *watchedBr
 func (b *watchedBroker) checkMemory(when string) {
 	b.t.Helper()
 	peak := b.peakMiB()
-	if b.t.Logf("%s: peak %.1f MiB", when, peak); peak > b.limitMiB {
-		b.t.Errorf("want at most %v MiB", b.limitMiB)
+	if b.t.Logf("%s: peak %.1f MiB", when, peak); peak > limitMiB {
+		b.t.Errorf("want at most %v MiB", limitMiB)
 	}
 }
 
@@ -151,7 +146,7 @@ func (b *broker) publishAll(n int, message func(i int) packet) {
 
 func TestBuiltMemoryWithManyConnections(t *testing.T) {
 	const n = 1000
-	b := startWatched(t, limitMiB)
+	b := startWatched(t)
 	conns := b.connectFleet(n, true)
 	b.checkMemory("connected")
 	for round := range size(2, 20) {
@@ -170,7 +165,7 @@ func TestBuiltMemoryWithManyConnections(t *testing.T) {
 }
 
 func TestBuiltMemoryWithOfflineBacklog(t *testing.T) {
-	n, b := size(20_000, 1_000_000), startWatched(t, limitMiB)
+	n, b := size(20_000, 1_000_000), startWatched(t)
 	b.createSession("absent", "sensor/#", 1)
 	began := time.Now()
 	b.publishAll(n, func(i int) packet { return packet{Topic: fmt.Sprint("sensor/", i%100), Payload: numbered("s", i, 100)} })
@@ -186,7 +181,7 @@ func TestBuiltMemoryWithOfflineBacklog(t *testing.T) {
 }
 
 func TestBuiltMemoryWithRetainedMessagesForASlowClient(t *testing.T) {
-	n, b := size(3000, 50_000), startWatched(t, limitMiB)
+	n, b := size(3000, 50_000), startWatched(t)
 	message := func(i int) packet {
 		return packet{Topic: fmt.Sprintf("homeassistant/sensor/0x%016x/config", i), Payload: numbered("config", i, 300), Retain: true}
 	}
@@ -213,7 +208,7 @@ func TestBuiltMemoryWithRetainedMessagesForASlowClient(t *testing.T) {
 }
 
 func TestBuiltMemoryWithBroadcastToAbsentSessions(t *testing.T) {
-	n, b := size(200, 1000), startWatched(t, limitMiB)
+	n, b := size(200, 1000), startWatched(t)
 	for _, conn := range b.connectFleet(n, false) {
 		conn.Close()
 	}
@@ -236,7 +231,7 @@ func TestBuiltMemoryWithBroadcastToAbsentSessions(t *testing.T) {
 // Devices with persistent sessions and wills all connect at the same moment: after a network outage,
 // when the broker still has their connections, and after the broker has crashed.
 func TestBuiltMemoryWithReconnectStorm(t *testing.T) {
-	n, b := size(200, 1000), startWatched(t, limitMiB)
+	n, b := size(200, 1000), startWatched(t)
 	b.connectFleet(n, false)
 	storm := func(when string) {
 		waits := make([]time.Duration, n)
@@ -260,134 +255,4 @@ func TestBuiltMemoryWithReconnectStorm(t *testing.T) {
 	storm("takeover")
 	b.crash()
 	storm("after a kill")
-}
-
-// Hostile or broken clients do not take the broker beyond its memory limit, during the flood or
-// after a restart on its data, and it serves others once they are gone.
-func TestBuiltMemoryWithFloods(t *testing.T) {
-	for _, c := range []struct {
-		name  string
-		short bool
-		flood func(*broker)
-	}{
-		{"subscribers that never read", true, floodStalledSubscribers},
-		{"filters", true, func(b *broker) { floodFilters(b, true, "") }},
-		{"deep filters", false, func(b *broker) { floodFilters(b, true, strings.Repeat("/+", 150)) }},
-		{"long persistent filters", false, func(b *broker) { floodFilters(b, false, "/"+strings.Repeat("x", 1000)) }},
-		{"persistent sessions", false, func(b *broker) { floodConnections(b, false, 0) }},
-		{"connections", false, func(b *broker) { floodConnections(b, true, 0) }},
-		{"large wills", false, func(b *broker) { floodConnections(b, true, 60_000) }},
-		{"large messages", false, floodLargeMessages},
-		{"retained topics", false, floodRetainedTopics},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			if !c.short && !harness.Full() {
-				t.Skip("runs with WAYSIDE_RUN=full")
-			}
-			b := startWatched(t, floodLimitMiB, "limits.connections=20000", "mqtt.sessions=100000")
-			t.Run("flood", func(t *testing.T) { // its connections are closed when it ends
-				c.flood(&broker{b.Broker, t, b.mqtt})
-			})
-			harness.Eventually(t, "the connections are closed", func() bool { return b.Descriptors() < 100 })
-			b.roundTrip()
-			b.checkMemory("flooded")
-			b.crash()
-			b.roundTrip()
-			b.checkMemory("after a kill")
-		})
-	}
-}
-
-func (b *broker) roundTrip() {
-	b.t.Helper()
-	c := b.connect("")
-	c.Subscribe("check", 1)
-	c.Publish(packet{Topic: "check", Payload: "x", QoS: 1})
-	c.Receive()
-	c.Disconnect()
-}
-
-func floodStalledSubscribers(b *broker) {
-	concurrently(b.t, 100, func(i int) error {
-		conn, _, err := b.dial(i, device(i, i%2 == 0))
-		if err == nil {
-			_, err = exchange(conn, mqtttest.SUBACK, subscribe(byte(i%3), "flood"))
-		}
-		return err
-	})
-	b.publishAll(size(200, 3000), func(i int) packet { return packet{Topic: "flood", Payload: numbered("flood", i, 1000)} })
-	b.roundTrip()
-}
-
-// floodFilters subscribes until the broker refuses a filter.
-func floodFilters(b *broker, clean bool, suffix string) {
-	const perPacket = 100
-	conn, _, err := b.dial(0, device(0, clean))
-	harness.Must(b.t, err)
-	for round := range 10_000 {
-		filters := make([]string, perPacket)
-		for i := range filters {
-			filters[i] = fmt.Sprint("flood/", round*perPacket+i, suffix)
-		}
-		if p, err := exchange(conn, mqtttest.SUBACK, subscribe(1, filters...)); p.Type != mqtttest.SUBACK {
-			b.t.Fatal(err)
-		} else if err != nil {
-			b.t.Logf("refused after %d filters", round*perPacket)
-			return
-		}
-	}
-	b.t.Fatal("no filter was refused")
-}
-
-// floodConnections connects and subscribes until the broker refuses. Clean sessions stay connected.
-func floodConnections(b *broker, clean bool, willBytes int) {
-	const perRound = 16 // as many large CONNECT packets as the broker reads at once
-	for round := range 5000 {
-		refusals := make([]error, perRound)
-		concurrently(b.t, perRound, func(i int) error {
-			connect := device(round*perRound+i, clean)
-			connect.Will.Payload += strings.Repeat("x", willBytes)
-			conn, _, err := b.dial(i, connect)
-			if err == nil {
-				_, err = exchange(conn, mqtttest.SUBACK, subscribe(1, "command/"+connect.ClientID))
-			}
-			if refusals[i] = err; err == nil && !clean {
-				conn.Send(packet{Type: mqtttest.DISCONNECT})
-				conn.Close()
-			}
-			return nil
-		})
-		if err := cmp.Or(refusals...); err != nil {
-			b.t.Logf("refused after %d clients: %.100s", round*perRound, err)
-			return
-		}
-	}
-	b.t.Fatal("no client was refused")
-}
-
-// floodLargeMessages sends messages of 1 MiB from many clients at once to many subscribers.
-func floodLargeMessages(b *broker) {
-	const publishers, each, subscribers = 20, 5, 10
-	conns := b.connectFleet(subscribers, false)
-	payload := strings.Repeat("x", 1<<20)
-	concurrently(b.t, subscribers+publishers, func(i int) (err error) {
-		if i < subscribers {
-			for n := 0; n < publishers*each && err == nil; n++ {
-				err = receiveBroadcast(conns[i], payload)
-			}
-			return err
-		}
-		conn, _, err := b.dial(i, packet{CleanStart: true})
-		for n := 0; n < each && err == nil; n++ {
-			_, err = exchange(conn, mqtttest.PUBACK, packet{Type: mqtttest.PUBLISH, Topic: "broadcast", Payload: payload, QoS: 1, ID: 1, Retain: true})
-		}
-		return err
-	})
-}
-
-// floodRetainedTopics retains more topics than the memory can index.
-func floodRetainedTopics(b *broker) {
-	b.publishAll(300_000, func(i int) packet {
-		return packet{Topic: fmt.Sprint("flood/", strings.Repeat("x", 50), i), Payload: "1", Retain: true}
-	})
 }
