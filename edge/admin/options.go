@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"log/slog"
 	"net"
 	"time"
 
@@ -21,19 +20,20 @@ import (
 
 // Options configure a Server. Start from DefaultOptions, and set at least Broker and one listener.
 type Options struct {
+	// The limits apply to the connections that publish or consume, on all listeners together. Without an
+	// Authenticator, all requests are allowed. Registry takes the place of its Clients.
+	listener.Options
+
 	// Listener and TLSListener are bound TCP listeners, which the server closes. Both may be nil.
 	Listener    net.Listener
 	TLSListener net.Listener
 	// TLS configures the TLS listeners. It must be set if there are any.
 	TLS *listener.TLS
-	// Admission is shared with the other front ends. It may be nil.
-	Admission *listener.Admission
 	// DataListener and DataTLSListener are like Listener and TLSListener, but serve only the
 	// endpoints that carry messages. Both may be nil.
 	DataListener, DataTLSListener net.Listener
 
 	Broker *broker.Broker
-	Logger *slog.Logger
 	Clock  func() time.Time // the wall clock; not used for uptime
 
 	Cluster string // the name of the only cluster, which is also a label of the metrics
@@ -49,8 +49,6 @@ type Options struct {
 	Advertised    string
 	AdvertisedTLS string
 
-	// Authenticator identifies clients. If it is nil, all requests are allowed.
-	Authenticator edge.Authenticator
 	// AuthenticateMetrics makes /metrics require valid credentials of any role. It has no
 	// effect without an Authenticator.
 	AuthenticateMetrics bool
@@ -61,9 +59,6 @@ type Options struct {
 
 	// Origins are the web origins whose pages may publish and consume. See rest.Config.
 	Origins []string
-	// DataConnections and DataConnectionsPerHost limit the connections that publish or consume, on
-	// all listeners together. Local clients are exempt from the limit per host.
-	DataConnections, DataConnectionsPerHost int
 	// MaxMessageSize is the size of the largest message, in bytes.
 	MaxMessageSize int
 
@@ -114,23 +109,21 @@ type Options struct {
 // DefaultOptions returns the default options.
 func DefaultOptions() Options {
 	return Options{
-		Logger:                 slog.New(slog.DiscardHandler),
-		Tap:                    new(tap.Hub),
-		Clock:                  time.Now,
-		Cluster:                "standalone",
-		Version:                "unknown",
-		PulsarPort:             6650,
-		MaxBody:                1 << 20,
-		HeaderTimeout:          5 * time.Second,
-		ReadTimeout:            10 * time.Second,
-		RequestTimeout:         30 * time.Second,
-		StallTimeout:           5 * time.Second,
-		IdleTimeout:            30 * time.Second,
-		DataConnections:        1000,
-		DataConnectionsPerHost: 1000,
-		MaxMessageSize:         5 << 20,
-		MetricsTopics:          100,
-		MetricsSubscriptions:   500,
-		StatusTopics:           20,
+		Options:              listener.DefaultOptions(),
+		Tap:                  new(tap.Hub),
+		Clock:                time.Now,
+		Cluster:              "standalone",
+		Version:              "unknown",
+		PulsarPort:           6650,
+		MaxBody:              1 << 20,
+		HeaderTimeout:        5 * time.Second,
+		ReadTimeout:          10 * time.Second,
+		RequestTimeout:       30 * time.Second,
+		StallTimeout:         5 * time.Second,
+		IdleTimeout:          30 * time.Second,
+		MaxMessageSize:       5 << 20,
+		MetricsTopics:        100,
+		MetricsSubscriptions: 500,
+		StatusTopics:         20,
 	}
 }

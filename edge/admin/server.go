@@ -63,10 +63,8 @@ func New(o Options) (*Server, error) {
 	base, cancel := context.WithCancel(context.Background())
 	s.cancel = cancel
 	httpClients, webSocketClients := o.Registry.FrontEnd(clients.HTTP), o.Registry.FrontEnd(clients.WebSocket)
-	conns := listener.DefaultOptions()
-	conns.Admission, conns.Authenticator, conns.Logger, conns.Clients = o.Admission, o.Authenticator, o.Logger, httpClients
-	conns.Connections, conns.ConnectionsPerHost = o.DataConnections, o.DataConnectionsPerHost
-	s.listener = listener.NewServer("HTTP", o.Broker.Memory(), conns, s.serveConn)
+	o.Options.Clients = httpClients
+	s.listener = listener.NewServer("HTTP", o.Broker.Memory(), o.Options, s.serveConn)
 	s.handover = handover{make(chan net.Conn), make(chan struct{})}
 	s.publishers = publishers{clients: httpClients, byKey: map[publisherKey]*publisher{}}
 	s.publish = publish.New(base, publish.Options{

@@ -103,7 +103,7 @@ func FuzzHandshake(f *testing.F) {
 		if bytes.Contains(data, []byte(validToken)) {
 			return
 		}
-		if s.stage.Load() != stageStart {
+		if s.serving.Load() {
 			t.Fatal("authenticated without the token")
 		}
 		for rest := conn.output; len(rest) > 0; {

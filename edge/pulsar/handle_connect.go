@@ -31,7 +31,7 @@ const noRequest = uint64(math.MaxUint64)
 // after it completes, whereas Pulsar closes the connection. Proxy roles (original_principal) are
 // not supported.
 func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
-	if s.stage.Load() != stageStart {
+	if s.serving.Load() {
 		return protocolError("duplicate CONNECT")
 	}
 	m := c.GetConnect()
@@ -84,7 +84,7 @@ func (s *session) completeHandshake() {
 			SupportsGetPartitionedMetadataWithoutAutoCreation: proto.Bool(true),
 		},
 	})
-	s.stage.Store(stageServing) // enables keepalive PINGs
+	s.serving.Store(true) // enables keepalive PINGs
 	if s.auth.canRefresh {
 		s.conn.OnExpiry(s.challenge)
 	}
@@ -159,7 +159,7 @@ func (s *session) challenge() {
 func (s *session) handleAuthResponse(c *pulsarpb.BaseCommand) error {
 	m := c.GetAuthResponse().GetResponse()
 	switch {
-	case s.stage.Load() != stageServing:
+	case !s.serving.Load():
 		return protocolError("AUTH_RESPONSE before CONNECT")
 	case m == nil:
 		return protocolError("AUTH_RESPONSE without a response")

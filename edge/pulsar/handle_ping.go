@@ -36,7 +36,7 @@ type keepalive struct {
 // checkKeepalive reports whether the client has sent anything since the last PING, or reading is
 // paused. If so, it sends the next PING.
 func (s *session) checkKeepalive(ka *keepalive) bool {
-	if s.stage.Load() != stageServing {
+	if !s.serving.Load() {
 		return true // HandshakeTimeout applies
 	}
 	reads := s.reader.src.reads.Load()

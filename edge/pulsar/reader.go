@@ -77,7 +77,7 @@ func (r *frameReader) checkHeader(h wire.Header, c commandSpec) error {
 		return fmt.Errorf("%s %s: %w", h.Type, c.refusal, wire.ErrMalformed)
 	case c.refusal != "":
 		return protocolError(fmt.Sprintf("%s %s", h.Type, c.refusal))
-	case r.s.stage.Load() != stageServing && !c.preAuth:
+	case !r.s.serving.Load() && !c.preAuth:
 		return protocolError(fmt.Sprintf("%s before CONNECT", h.Type))
 	case h.Command > maxCommand:
 		return fmt.Errorf("%s of %d bytes, limit %d: %w", h.Type, h.Command, maxCommand, wire.ErrTooLarge)
@@ -145,7 +145,7 @@ func (r *frameReader) readCommand(size int) ([]byte, error) {
 	case size <= len(r.scratch):
 		buf := r.scratch[:size]
 		return buf, r.fill(buf)
-	case r.s.stage.Load() != stageServing:
+	case !r.s.serving.Load():
 		return r.readPreAuth(size)
 	}
 	cmd, err := r.receive(size, 0)
@@ -175,7 +175,7 @@ func (r *frameReader) readPreAuth(size int) ([]byte, error) {
 // fill reads len(buf) bytes of the current frame. FrameTimeout applies after authentication,
 // HandshakeTimeout before it.
 func (r *frameReader) fill(buf []byte) error {
-	if r.s.stage.Load() != stageServing {
+	if !r.s.serving.Load() {
 		return r.in.ReadBody(buf)
 	}
 	r.src.beginFrame(r.s.srv.opts.FrameTimeout + transferTime(len(buf)))

@@ -18,12 +18,6 @@ import (
 	"wayside/wire"
 )
 
-// Stages of a session.
-const (
-	stageStart   int32 = iota
-	stageServing       // authenticated
-)
-
 // session is one client connection. The reader goroutine decodes frames and runs their handlers,
 // which start a request goroutine for anything that can block. The writer goroutine drains the
 // outbox.
@@ -37,7 +31,7 @@ type session struct {
 	holder  *memory.Client
 	slots   *replySlots
 	out     *outbox
-	stage   atomic.Int32
+	serving atomic.Bool   // CONNECT has been accepted
 	removed chan struct{} // closed once the producers and consumers are removed from the core
 
 	requests     sync.WaitGroup

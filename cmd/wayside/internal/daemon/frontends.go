@@ -74,18 +74,15 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) error {
 	}
 	o := admin.DefaultOptions()
 	o.Listener, o.TLSListener = s.listeners.admin, s.listeners.adminTLS
-	o.TLS, o.Admission = s.inbound.TLS, s.admission
+	o.Options, o.Broker, o.TLS = s.listenerOptions(clients.HTTP), s.broker, s.inbound.TLS
 	o.DataListener, o.DataTLSListener, o.Origins = s.listeners.http, s.listeners.httpTLS, s.Listen.HTTPOrigins
-	o.DataConnections, o.DataConnectionsPerHost = int(s.Limits.Connections), int(s.Limits.PerAddress)
 	o.MaxMessageSize = int(s.Limits.MessageSize)
-	o.Broker, o.Logger = s.broker, s.log
 	o.Version, o.IgnoreUnsupportedPolicies = host.ReadBuild().Version, s.Topics.IgnoreUnsupportedPolicies
 	o.PulsarPort, o.PulsarTLSPort = portOf(s.listeners.pulsar), portOf(s.listeners.pulsarTLS)
 	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Clients, o.Registry = pulsarServer.Sessions, s.clients
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
 	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.mqttRoutes(), s.startBackups().routes())
-	o.Authenticator = s.inbound.Authenticator
 	o.Health, o.History, o.ResidentMemory = s.health, s.history, host.ResidentMemory
 	o.Tap = &s.tap
 	o.Activity, o.Progress = s.activity, s.uplink.Progress

@@ -185,8 +185,8 @@ func TestFailedSyncIsNoSuccess(t *testing.T) {
 func TestWaitingSensorsShareSyncsAndLeaveRoomForTheOperator(t *testing.T) {
 	const sensors = 150 // more than may be pending
 	r := newRig(t, func(o *admin.Options, _ *broker.Options) {
-		o.DataConnections = sensors
-		o.DataConnectionsPerHost = 1 // does not apply to local clients
+		o.Connections = sensors
+		o.ConnectionsPerHost = 1 // does not apply to local clients
 	})
 	r.post("/publish/t", "").expect(200, "")
 	r.await("the connection to close", func() bool { return r.metric("wayside_http_connections") == 0 })
