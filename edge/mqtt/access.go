@@ -271,7 +271,8 @@ func (sess *session) checkClaimLocked(old *session) (cause string, err error) {
 	return "", packet.Errorf(packet.NotAuthorized, "the client ID belongs to role %q, not %q; use another ID or delete that session", old.role, sess.role)
 }
 
-// mayPublishWillLocked reports whether the client that has left w could publish that message now.
+// mayPublishWillLocked reports whether the client that has left w could publish that message now. The expiry of
+// its token or certificate does not count: that ends a connection, which is the event that a will reports.
 func (sess *session) mayPublishWillLocked(w *will) bool {
 	s := sess.srv
 	l, _ := s.logFor(w.msg.Topic)
@@ -281,8 +282,10 @@ func (sess *session) mayPublishWillLocked(w *will) bool {
 	if w.identity == nil && !sess.persistent {
 		return true // an older build has stored it without its role
 	}
-	if a := s.opts.Authenticator; a != nil && w.identity != nil && !a.Valid(*w.identity) {
-		return false
+	if a, id := s.opts.Authenticator, w.identity; a != nil && id != nil {
+		if !a.Valid(edge.Identity{Role: id.Role, Method: id.Method, Fingerprint: id.Fingerprint}) {
+			return false
+		}
 	}
 	sess.access = accessCache{}
 	return !s.isUserDeleted(sess.role, sess.method) && sess.mayWriteLocked(l, w.msg.Topic)

@@ -1,14 +1,17 @@
 package mqtt_test
 
 import (
+	"context"
 	"crypto/sha1"
 	"encoding/base64"
 	"errors"
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"wayside/edge"
 	"wayside/edge/auth"
 	"wayside/edge/catalog"
 	"wayside/edge/mqtt"
@@ -81,6 +84,61 @@ func TestWillIsAuthorizedWhenItIsPublished(t *testing.T) {
 			b.wantNoWill(s, stored)
 		})
 	}
+}
+
+func TestWillOutlivesItsToken(t *testing.T) {
+	for _, when := range []string{"connected", "absent", "stopped", "connected after a change of keys"} {
+		t.Run(when, func(t *testing.T) {
+			var expired, keysChanged atomic.Bool
+			secret, now := []byte(strings.Repeat("k", 32)), time.Now()
+			provider := auth.New(auth.Config{
+				Secret: func() ([]byte, error) { return secret, nil },
+				JWKS: func() ([]byte, error) {
+					return fmt.Appendf(nil, `{"keys": [], "changed": %t}`, keysChanged.Load()), nil
+				},
+				Clock: func() time.Time {
+					if expired.Load() {
+						return now.Add(2 * time.Hour)
+					}
+					return now
+				},
+			})
+			checks := &countingAuthenticator{Authenticator: provider}
+			b, s := startScene(t, V5, func(s *settings) { s.mqtt.Authenticator = checks })
+			connect := s.withWill(s.persistent("device"))
+			if when == "absent" {
+				connect = s.withWill(connect, WillDelay.Int(1))
+			}
+			token, err := auth.Sign(secret, "device", now.Add(time.Hour))
+			b.check(err)
+			connect.Password, connect.Will.Retain = token, true
+			c := s.connect(connect)
+			switch when {
+			case "absent":
+				c.Close()
+			case "stopped":
+				b.stop()
+			case "connected after a change of keys":
+				keysChanged.Store(true)
+				b.eventually("the second verification", func() bool { return checks.n.Load() >= 2 })
+			}
+			if expired.Store(true); when == "stopped" {
+				b.start()
+			}
+			b.eventually("the will", func() bool { return b.server.Stats().RetainedMessages == 1 })
+		})
+	}
+}
+
+// countingAuthenticator counts the completed calls of Authenticate.
+type countingAuthenticator struct {
+	edge.Authenticator
+	n atomic.Int32
+}
+
+func (a *countingAuthenticator) Authenticate(ctx context.Context, c edge.Credentials) (edge.Identity, error) {
+	defer a.n.Add(1)
+	return a.Authenticator.Authenticate(ctx, c)
 }
 
 func TestStoredWillIsAuthorizedAfterARestart(t *testing.T) {

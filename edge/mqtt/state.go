@@ -70,7 +70,6 @@ type willRecord struct {
 type identityRecord struct {
 	Role        string `json:"role,omitempty"`
 	Method      string `json:"method,omitempty"`
-	Expires     int64  `json:"expires"` // Unix seconds, also for the zero time
 	Fingerprint []byte `json:"fingerprint"`
 }
 
@@ -154,7 +153,7 @@ func (w *will) saveLocked(sess *session) {
 	id := w.identity
 	sess.srv.putState(willKey(w.id), willRecord{
 		Session: sess.id, ClientID: sess.clientID, Delay: int64(w.delay / time.Second), Message: w.msg.encode(),
-		Identity: &identityRecord{id.Role, id.Method, id.Expires.Unix(), id.Fingerprint[:]},
+		Identity: &identityRecord{id.Role, id.Method, id.Fingerprint[:]},
 	})
 }
 
@@ -247,7 +246,7 @@ func (s *Server) resumeTimers() error {
 		m.sender = r.ClientID
 		w := &will{id: id, msg: m, delay: time.Duration(r.Delay) * time.Second}
 		if stored := r.Identity; stored != nil {
-			w.identity = &edge.Identity{Role: stored.Role, Method: stored.Method, Expires: time.Unix(stored.Expires, 0)}
+			w.identity = &edge.Identity{Role: stored.Role, Method: stored.Method}
 			copy(w.identity.Fingerprint[:], stored.Fingerprint)
 		}
 		if sess := s.sessions.persistent[r.Session]; sess != nil && sess.will == nil {
