@@ -4,9 +4,12 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -20,6 +23,7 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/mqtt/mqtttest"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -166,6 +170,55 @@ func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
 		}
 	}
 	b.waitLog("configuration reloaded")
+}
+
+func TestChangedClientCAsCloseOnlyUntrustedConnections(t *testing.T) {
+	dir := t.TempDir()
+	cas := filepath.Join(dir, "cas")
+	kept, keptKey := cmdtest.SelfSignedCert(t, "kept")
+	removed, removedKey := cmdtest.SelfSignedCert(t, "removed")
+	cmdtest.WriteFile(t, cas, slices.Concat(kept, removed))
+	b, _, _ := serveTLS(t, dir, setFlags("listen.mqtt_tls="+anyPort, "auth.enabled=true", "tls.client_ca_file="+cas)...)
+	connect := func(cert, key []byte) (toMQTT, toPulsar *tls.Conn) {
+		pair, err := tls.X509KeyPair(cert, key)
+		config := &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true}
+		toMQTT, mqttErr := tls.Dial("tcp", b.address("mqtt_tls"), config)
+		toPulsar, pulsarErr := tls.Dial("tcp", b.address("pulsar_tls"), config)
+		if err := errors.Join(err, mqttErr, pulsarErr); err != nil {
+			t.Fatal(err)
+		}
+		return toMQTT, toPulsar
+	}
+	logIn := func(toMQTT, toPulsar *tls.Conn) (*mqtttest.Client, *wiretest.Peer) {
+		c, p := mqtttest.NewClient(t, mqtttest.NewConn(toMQTT, mqtttest.V5)), wiretest.NewPeer(toPulsar, cmdtest.Timeout)
+		t.Cleanup(func() { _ = p.Close() })
+		c.Connect(mqtttest.Packet{CleanStart: true})
+		hello := &pulsarpb.CommandConnect{ClientVersion: new("x"), ProtocolVersion: new(int32(21)), AuthMethodName: new("tls")}
+		if got := (&authBroker{testBroker: b}).roundTrip(p, hello); !strings.HasPrefix(got, "CONNECTED") {
+			t.Fatal(got)
+		}
+		return c, p
+	}
+	keptMQTT, keptPulsar := logIn(connect(kept, keptKey))
+	toMQTT, toPulsar := connect(removed, removedKey)
+	removedMQTT, _ := logIn(toMQTT, toPulsar)
+
+	cmdtest.WriteFile(t, cas+".new", kept)
+	if err := os.Rename(cas+".new", cas); err != nil {
+		t.Fatal(err)
+	}
+	b.signals <- syscall.SIGHUP
+	if got := removedMQTT.Expect(mqtttest.DISCONNECT).Reason; got != 0x87 {
+		t.Errorf("the untrusted MQTT client gets reason %#x, want 0x87", got)
+	}
+	_ = toPulsar.SetReadDeadline(time.Now().Add(cmdtest.Timeout))
+	if _, err := io.Copy(io.Discard, toPulsar); errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Error("the untrusted Pulsar client stays connected")
+	}
+	keptMQTT.Ping()
+	if got := (&authBroker{testBroker: b}).roundTrip(keptPulsar, &pulsarpb.CommandPing{}); !strings.HasPrefix(got, "PONG") {
+		t.Errorf("the trusted Pulsar client gets %s", got)
+	}
 }
 
 // HTTP lookups return the advertised address verbatim. A host without a port gets the listener's
