@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -145,6 +146,27 @@ func TestBacklogQuotaBlocksOnlyItsTopic(t *testing.T) {
 		k.ack(c, in.from(0)[:2]...)
 		k.producer(topic, edge.ProducerOptions{})
 	}
+}
+
+func TestBacklogQuotaStopsABurstBetweenMaintenanceRounds(t *testing.T) {
+	const quota, size = 2 << 20, 512 << 10
+	k := newKit(t, nil)
+	topic := k.topic("camera")
+	k.setPolicies(defaultNamespace, func(p *catalog.Policies) {
+		p.BacklogSize = &catalog.BacklogQuota{Size: quota, Time: -1, Policy: catalog.QuotaHold}
+	})
+	k.subscribe(topic, subscription("s", edge.Exclusive))
+	p, events := k.producer(topic, edge.ProducerOptions{})
+	var answered sync.WaitGroup
+	for range 40 {
+		answered.Add(1)
+		p.Publish(edge.Message{Data: make([]byte, size), Meta: edge.EntryMetadata{Messages: 1}}, func(edge.Receipt, error) { answered.Done() })
+	}
+	answered.Wait()
+	if got, want := topic.Retention().BacklogBytes(), int64(quota+1<<20); got != want {
+		t.Errorf("backlog = %d bytes, want %d", got, want)
+	}
+	eventually(t, "the producer is closed", func() bool { return errors.Is(events.closeErr(), edge.ErrQuotaHold) })
 }
 
 func TestBacklogQuotaEvictsOldest(t *testing.T) {

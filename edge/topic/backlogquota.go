@@ -101,6 +101,22 @@ func (re *Retention) checkQuota() error {
 	return nil
 }
 
+// maxOvershoot is how far a backlog may grow beyond its size quota between two calls of enforceQuota,
+// in bytes. Pulsar, too, enforces quotas only periodically, and its clients' tests rely on that.
+const maxOvershoot = 1 << 20
+
+// checkOvershoot returns the error of a size quota that rejects producers, if the backlog exceeds it by
+// maxOvershoot. A fast publisher could otherwise fill the whole store first. It does not block.
+func (re *Retention) checkOvershoot() error {
+	q := re.topic.policies.Load().BacklogSize
+	if q == nil || q.Size < 0 || re.BacklogBytes()+re.unstored.Load()-maxOvershoot < q.Size {
+		return nil
+	}
+	err := q.Err()
+	re.quotaBlocked.Store(err != nil)
+	return err
+}
+
 // enforceQuota applies the policy of an exceeded backlog quota: it drops the oldest entries or
 // disconnects all producers.
 func (re *Retention) enforceQuota() {

@@ -87,9 +87,12 @@ func (re *Retention) checkStoreQuota(size int64, drains bool) error {
 	})
 }
 
-// admitLocked checks a message of p against the store's quota. If it is refused, the caller must
-// disconnect the producers.
+// admitLocked checks a message of p against the topic's and the store's quota. If it is refused, the
+// caller must disconnect the producers.
 func (re *Retention) admitLocked(p *Producer, size int64) error {
+	if err := re.checkOvershoot(); err != nil {
+		return err
+	}
 	if re.topic.env.Host.StoreHasRoom(size) {
 		return nil
 	}

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"sync"
 	"syscall"
@@ -75,8 +76,11 @@ func Start(c Config) (*Process, error) {
 }
 
 func (p *Process) waitReady() error {
+	storeIsFull := regexp.MustCompile("quota_exceeded|disk_full")
 	for deadline := time.Now().Add(Timeout); time.Now().Before(deadline); {
-		if status, _, err := p.Do(http.MethodGet, "/readyz", ""); err == nil && status == http.StatusOK {
+		// A broker that starts with a full store serves clients, although /readyz answers 503.
+		status, body, err := p.Do(http.MethodGet, "/readyz", "")
+		if err == nil && (status == http.StatusOK || storeIsFull.MatchString(body)) {
 			return nil
 		}
 		select {
