@@ -93,6 +93,7 @@ func (sp *space) fits(need int64, growable bool) bool {
 // edge.ErrStoreFull if there is not enough.
 func (a *allocator) reserve(bytes, topics int64) error {
 	need := bytes + bytes/16 + (commitPages+topicPages*topics)*boltfile.PageSize
+	a.store.capacity.measure()
 	if err := a.rotateIfDue(need); err != nil {
 		return err
 	}

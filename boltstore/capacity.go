@@ -66,11 +66,13 @@ func (c *capacity) recount() {
 	c.measure()
 }
 
-// measure updates the filled space and the room.
+// measure updates the filled space, the room and the main file's reserve. The reserve shrinks with the room,
+// because a flush could otherwise not free the journal on a disk that another program has filled.
 func (c *capacity) measure() {
 	a := &c.store.allocator
 	c.filled.Store(a.volumeBytes() + a.space.used - a.space.free)
 	c.refresh()
+	a.space.reserve = mainReserve(c.room.Load())
 }
 
 // refresh measures the room. The store's own files count as room, because their space is reused.
@@ -93,7 +95,10 @@ func (c *capacity) journalTarget() int64 {
 func (c *capacity) dataSpace() int64 {
 	o, room := &c.store.opts, c.room.Load()
 	journal := min(o.journalReserve(), c.journalTarget()+4*o.JournalSegment)
-	return max(0, room-journal-o.space().reserve)
+	if room < o.FileLimit { // segments are sized for the limit, but the journal manages with fewer or smaller ones
+		journal = min(journal, max(room/2, c.store.allocator.journalBytes()))
+	}
+	return max(0, room-journal-mainReserve(room))
 }
 
 // free returns the data space that is not filled.

@@ -191,14 +191,12 @@ func (cp *checkpointer) prepareSegment(appendBytes int) error {
 	return nil
 }
 
-// freeDiskSpace tries to free space for another segment by truncating the main file's preallocated
-// tail or by flushing the oldest segment. It reports whether it made progress.
+// freeDiskSpace tries to free space for another segment by flushing the oldest segment or else by
+// truncating the main file's preallocated tail, which the journal does not return. It reports whether
+// it made progress.
 func (cp *checkpointer) freeDiskSpace() bool {
-	if cp.store.allocator.shrink(cp.store.allocator.space.step) {
-		return true
-	}
 	did, err := cp.flushStep()
-	return did && err == nil
+	return did && err == nil || cp.store.allocator.shrink(cp.store.allocator.space.step)
 }
 
 // refillReserve allocates another segment once half of the reserve for acknowledgements is used.

@@ -2,6 +2,7 @@ package boltstore
 
 import (
 	"testing"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/broker"
@@ -150,4 +151,31 @@ func TestGCReclaimsQueuesButNotTables(t *testing.T) {
 	}
 	s = mustOpen(t, o)
 	wantEntries(t, open(tableName), records)
+}
+
+// A writer that leaves the headroom free is never rejected, although its unacknowledged entries are scattered
+// over all files and it writes many times the limit.
+func TestGCHasRoomWithinATinyFileLimit(t *testing.T) {
+	o := testOptions(t)
+	o.Quota, o.FileLimit, o.VolumeBytes, o.hooks.gcBackoff = 4<<20, 4<<20, 1<<20, time.Millisecond
+	s := mustOpen(t, o)
+	s.Retain(retainNothing)
+	slow, fast := mustOpenLog(t, s, "slow", "c"), mustOpenLog(t, s, "fast")
+	poll := time.NewTicker(time.Millisecond)
+	defer poll.Stop()
+	var kept []edge.Entry
+	for round := range 200 {
+		for deadline := time.Now().Add(20 * time.Second); new(s.Stats()).OutOfSpace(); <-poll.C {
+			if time.Now().After(deadline) {
+				t.Fatalf("round %d: the store stays full: %+v", round, s.Stats())
+			}
+		}
+		kept = append(kept, mustAppend(t, slow, numbered(round, round+1)...)...)
+		fillBytes(t, fast, 100<<10)
+		must(t, await(fast.Roll))
+		if closed := fast.Ledgers().Closed; len(closed) > 12 { // more than the journal holds
+			must(t, await(func(done func(error)) { fast.Trim(closed[len(closed)-12].Start(), done) }))
+		}
+	}
+	wantEntries(t, slow, kept)
 }

@@ -141,7 +141,12 @@ func (o Options) journalReserve() int64 {
 // acknowledgements, trims and deletions still succeed when the store or the disk is full.
 func (o Options) space() space {
 	return space{
-		reserve: min(max(o.FileLimit/32, 256<<10), 16<<20) / boltfile.PageSize * boltfile.PageSize,
+		reserve: mainReserve(o.FileLimit),
 		step:    min(max(o.FileLimit/64, 64<<10), 2<<20) / boltfile.PageSize * boltfile.PageSize,
 	}
+}
+
+// mainReserve returns the main file's reserve in a store whose files may take room bytes.
+func mainReserve(room int64) int64 {
+	return min(max(room/32, 256<<10), 16<<20) / boltfile.PageSize * boltfile.PageSize
 }
