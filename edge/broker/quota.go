@@ -88,8 +88,9 @@ func (q *storeQuota) check(size int64, describe func(fullSince time.Time) topic.
 	case over && !q.fitsAboveQuota(&st, used, d):
 		return q.refusal(d, 2*reservePart(&st))
 	case short && !fitsHeadroom(&st, st.FreeBytes-unstored, d):
-		q.noteHeld(need)
-		return q.refusal(d, st.Headroom/2)
+		brief := st.Headroom / 2
+		q.noteHeld(need, d.Consumption != topic.Draining || d.Backlog > brief)
+		return q.refusal(d, brief)
 	}
 	return nil
 }
@@ -159,14 +160,16 @@ func (q *storeQuota) err() error {
 	return edge.ErrQuotaHold
 }
 
-// noteHeld records that a topic was held because less than need bytes are free. Acknowledged entries
-// may be what takes the space, so it asks for a trim.
-func (q *storeQuota) noteHeld(need int64) {
+// noteHeld records that a topic was held because less than need bytes are free. lasting is false if it waits
+// only for its next acknowledgements. Acknowledged entries may be what takes the space, so it asks for a trim.
+func (q *storeQuota) noteHeld(need int64, lasting bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.heldAt, q.heldBelow = time.Now(), need
+	if lasting {
+		q.heldAt, q.heldBelow = time.Now(), need
+	}
 	if time.Since(q.trimmedAt) >= trimInterval {
-		q.trimmedAt = q.heldAt
+		q.trimmedAt = time.Now()
 		async.Signal(q.broker.monitor.trimDue)
 	}
 }
