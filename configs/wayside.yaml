@@ -19,14 +19,15 @@ storage:
   path: /var/lib/wayside
   # Maximum backlog of all topics together: the bytes that at least one subscription has not acknowledged.
   quota: 1GiB
-  # Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: twice the quota. The journal
-  # can exceed its share, and the files this limit, if a segment or a message is larger than a 32nd of the limit, while the journal's
-  # transfer to the main file lags, or by acknowledgements in a full store. A damaged file that recovery keeps can exceed it too.
+  # Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: twice the quota, and at
+  # least 64MiB more than the quota. The journal can exceed its share, and the files this limit, if a segment or a message is larger
+  # than a 32nd of the limit, while the journal's transfer to the main file lags, or by acknowledgements in a full store.
+  # A damaged file that recovery keeps can exceed it too.
   file_limit: 0
   # Bytes of acknowledged messages that stay available to readers and seeks, as far as disk space allows.
   keep_acked: 32MiB
-  # Action when the quota is reached: hold (producers wait), fail (producers are refused) or drop-oldest (the slowest
-  # subscriptions lose their oldest messages).
+  # Action on topics with a backlog when the quota, the file limit or the disk is full: hold (producers wait), fail
+  # (producers are refused) or drop-oldest (the largest backlogs lose their oldest messages).
   when_full: hold
   # Time to wait for more writes before each sync, to reduce flash wear. Receipts are delayed too, so no acknowledged
   # message is at risk. At most 10s.

@@ -17,7 +17,8 @@
 // One goroutine does all periodic work, every [Options.MaintenanceInterval]. It checks the clock,
 // enforces the store's quota, deletes inactive topics, calls [topic.Topic.Maintain] on each loaded
 // topic, trims acknowledged data and unloads idle topics. Heavy publishing triggers the quota check
-// and trimming early.
+// and trimming early. A full store holds up only the topics with a backlog; [Broker.Holders] names
+// what holds its space.
 //
 // # Shutdown
 //
