@@ -137,7 +137,7 @@ func Default() Config {
 	c.Limits.MessageSize = 5 << 20
 	c.Limits.Memory = 32 << 20
 	c.Limits.Connections = 1100 // 1,000 devices and the programs that serve them
-	c.Limits.PerAddress = 1100 // they may all be behind one NAT
+	c.Limits.PerAddress = 1100  // they may all be behind one NAT
 	c.Limits.RoleTopics = 1000
 	c.Limits.RoleSubscriptions = 5000
 	c.Topics.AutoCreate = true
