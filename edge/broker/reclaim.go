@@ -74,9 +74,9 @@ func (r *reclaimer) reclaim(n int64, keep *topic.Topic) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	// While busy topics alone cause the pressure, scan again only after a pause. It is shorter before
-	// a refusal, but still keeps a series of refusals from being spent on scans.
+	// a refusal, which can come while an eighth is free, but still keeps refusals from being spent on scans.
 	pause := reclaimPause
-	if !r.broker.limiter.FitsClients(n) {
+	if !r.broker.limiter.FitsClients(n + r.broker.limiter.Objects().Limit()/8) {
 		pause = min(pause, time.Duration(r.scanned-cheapScan)*pausePerTopic)
 	}
 	if !r.broker.pressure.High(n) || time.Since(r.lastFailed) < pause {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"wayside/edge"
 	"wayside/edge/memory"
@@ -117,4 +118,23 @@ func TestConnectionsOfOneHostYieldToTheTopicsOfAnother(t *testing.T) {
 	if got := k.problem("memory_full"); k.broker.Stats().MemoryEvictions == 0 || !strings.Contains(got, "host a") {
 		t.Errorf("memory_full is %q after %d evictions", got, k.broker.Stats().MemoryEvictions)
 	}
+}
+
+// A client that leaves the reserve to others is refused before the memory is full. Idle topics must yield by then.
+func TestIdleTopicsAreUnloadedBeforeALargeClientIsRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // no time passes between the requests
+		k := newKit(t, withMemory(4<<20))
+		c, large := k.client("", ""), subscription("s", edge.Shared)
+		large.Properties = largeProperties
+		busy, err := k.broker.Reserve(c, k.broker.Memory().Objects().Limit()/8*7+1, "producers")
+		k.must(err)
+		defer busy.Release()
+		for i := range 20 {
+			closeConsumer, err := k.consumeAs(c, fmt.Sprint(i), large)
+			if err != nil {
+				t.Fatalf("topic %d: %v", i, err)
+			}
+			closeConsumer()
+		}
+	})
 }

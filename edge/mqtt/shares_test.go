@@ -141,6 +141,12 @@ func TestAbsentSessionsLeaveRoomForTopicsAndOtherHosts(t *testing.T) {
 		b.check(b.broker.CreateTopic(ctx, name))
 	}
 	s.wantServed(s.connectFrom("127.0.0.2"))
+
+	var err error
+	for i := 0; err == nil; i++ {
+		err = b.broker.CreateTopic(ctx, edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: fmt.Sprint(i)})
+	}
+	s.require(strings.Contains(err.Error(), "persistent MQTT sessions"), "the refusal of a topic does not name the cause: %v", err)
 }
 
 func TestOneHostCannotTakeAllSessions(t *testing.T) {
