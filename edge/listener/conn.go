@@ -60,19 +60,32 @@ type Conn struct {
 }
 
 // run performs the handshakes of the endpoint, and passes the connection to the front end.
+// Its frame is small, because it stays on the stack of every connection.
 func (c *Conn) run() {
+	defer c.srv.wg.Done()
+	if c.begin() {
+		c.srv.serve(c)
+		_ = c.Close()
+	}
+	c.finish()
+}
+
+// begin reports whether the handshakes have succeeded.
+func (c *Conn) begin() bool {
 	s := c.srv
-	defer s.wg.Done()
 	c.client = s.limiter.NewClient(c.host, func(cause error) { c.abort(&Error{clients.ReasonLimit, "its memory was needed", cause.Error()}) })
 	c.deadline = time.AfterFunc(time.Hour, c.checkDeadline)
 	c.deadline.Reset(s.opts.HandshakeTimeout) // checkDeadline reads the field
 	if err := c.handshake(); err != nil {
 		c.abort(err)
-	} else {
-		c.served.Store(true)
-		s.serve(c)
-		_ = c.Close()
+		return false
 	}
+	c.served.Store(true)
+	return true
+}
+
+func (c *Conn) finish() {
+	s := c.srv
 	c.cancel(net.ErrClosed)
 	c.Report(c.Err())
 	c.ClearDeadline()

@@ -127,9 +127,15 @@ func (c *conn) lastSeen() int64 { return c.srv.broker.Clock().Now().Wall - c.sil
 
 // serve reads packets until the connection ends.
 func (c *conn) serve() {
+	defer c.begin()()
+	c.finish(c.readPackets())
+}
+
+// begin registers the connection, and returns the function to call after finish. Both are kept out of serve,
+// because the runtime shrinks the stack of a waiting reader only if its frames are small.
+func (c *conn) begin() (end func()) {
 	s := c.srv
 	c.tap = s.opts.Tap.Open(tap.MQTT, c.nc.RemoteAddr().String(), nil)
-	defer c.tap.Close()
 	c.receiving, c.holding = c.holder.NewTransfer(memory.PoolPublish), c.holder.NewTransfer(memory.PoolPublish)
 	c.sending = c.holder.NewTransfer(memory.PoolRead)
 	c.body = memory.Body{From: c.reader, Pause: c.pauseForMemory}
@@ -138,15 +144,23 @@ func (c *conn) serve() {
 		c.closeLocked(errShutdown)
 	}
 	s.mu.Unlock()
-	defer context.AfterFunc(c.nc.Context(), func() {
+	unwatch := context.AfterFunc(c.nc.Context(), func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		c.closeLocked(nil)
 		if e, ok := errors.AsType[*listener.Error](c.nc.Err()); ok && e.Reason == clients.ReasonLimit {
 			_ = c.nc.SetReadDeadline(time.Now()) // the reader must release its memory now
 		}
-	})()
-	err := c.readPackets()
+	})
+	return func() {
+		unwatch()
+		c.tap.Close()
+	}
+}
+
+// finish ends the connection after the reader has returned err.
+func (c *conn) finish(err error) {
+	s := c.srv
 	s.mu.Lock()
 	c.closeLocked(err)
 	s.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 // Estimated sizes of a connection's objects in bytes, without their strings. They are measured
 // on a 64-bit platform and include the objects' counterparts in the core.
 const (
-	connectionBytes = 13<<10 + clients.EntryBytes // the session and the stacks of its two goroutines
+	connectionBytes = 13<<10 + clients.EntryBytes // the session and the stack of its reader
 	tlsBytes        = 24 << 10                    // record buffers, cipher state and larger stacks
 	producerBytes   = 1150                        // with the rate history that a request for statistics adds
 	consumerBytes   = 1150                        // also with its rate history

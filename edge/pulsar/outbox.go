@@ -20,11 +20,12 @@ import (
 // mu is a leaf lock, so the outbox may be called with locks of the core held. Responses are bounded
 // by reply slots, notifications by the number of producers and consumers, and entries by limit.
 type outbox struct {
-	conn   net.Conn
-	slots  *replySlots
-	limit  int64 // maximum bytes of queued entries
-	wakeup chan struct{}
-	free   atomic.Int64 // unused part of limit, minus pausedBias while stalled or closed
+	conn    net.Conn
+	slots   *replySlots
+	limit   int64        // maximum bytes of queued entries
+	writer  func()       // runs on a new goroutine when wakeups becomes positive
+	wakeups atomic.Int64 // calls of wake that the writer has not handled
+	free    atomic.Int64 // unused part of limit, minus pausedBias while stalled or closed
 	// sending holds the read memory that is queued or being written. withheld is the part of limit
 	// that exceeds its window.
 	sending  *memory.Transfer
@@ -54,17 +55,17 @@ type notifier interface {
 const pausedBias = int64(1) << 40
 
 func newOutbox(srv *Server, conn net.Conn, s *replySlots, sending *memory.Transfer) *outbox {
-	o := &outbox{conn: conn, slots: s, sending: sending, limit: srv.deliveryBytes, wakeup: make(chan struct{}, 1)}
+	o := &outbox{conn: conn, slots: s, sending: sending, limit: srv.deliveryBytes}
 	o.control.pool = srv.writeBuffers
 	o.queue.chunks = &srv.queueChunks
 	o.free.Store(o.limit)
 	return o
 }
 
+// wake starts the writer goroutine unless it is running. An idle connection has none, which saves its stack.
 func (o *outbox) wake() {
-	select {
-	case o.wakeup <- struct{}{}:
-	default:
+	if o.wakeups.Add(1) == 1 {
+		go o.writer()
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"wayside/edge/catalog"
 	"wayside/edge/clients"
@@ -19,8 +18,8 @@ import (
 )
 
 // session is one client connection. The reader goroutine decodes frames and runs their handlers,
-// which start a request goroutine for anything that can block. The writer goroutine drains the
-// outbox.
+// which start a request goroutine for anything that can block. A writer goroutine runs while the
+// outbox has work.
 type session struct {
 	srv     *Server
 	conn    *listener.Conn
@@ -46,6 +45,7 @@ type session struct {
 	listed   *clients.Entry
 
 	reader frameReader
+	writer writer
 	tap    *tap.Conn // set by serve
 
 	// Handlers for groups of commands, with the state that belongs to each.
@@ -65,6 +65,7 @@ func newSession(srv *Server, conn *listener.Conn) *session {
 	s.ctx, s.cancel = context.WithCancelCause(conn.Context())
 	s.out = newOutbox(srv, conn.Conn, s.slots, s.holder.NewTransfer(memory.PoolRead)) // the wrapper would prevent vectored writes
 	s.reader.init(s)
+	s.writer.init(s)
 	s.producerCmds = producerHandler{s: s, producers: registry[*producer]{limit: srv.opts.Producers}}
 	s.consumerCmds = consumerHandler{s: s, consumers: registry[*consumer]{limit: srv.opts.Consumers}}
 	s.topicListCmds = topicListHandler{s: s}
@@ -75,19 +76,31 @@ func newSession(srv *Server, conn *listener.Conn) *session {
 // serve runs the session until the connection ends. It returns after the session's goroutines have
 // exited and its producers and consumers are removed from the core.
 func (s *session) serve() {
+	end := s.begin()
+	end(s.reader.run())
+}
+
+// begin starts the session, and returns the function that ends it. This work is kept out of serve, because
+// the runtime shrinks the stack of a waiting reader only if its frames are small.
+func (s *session) begin() (end func(error)) {
 	s.tap = s.srv.opts.Tap.Open(tap.Pulsar, s.address, s.traceState)
-	defer s.tap.Close()
 	s.srv.connections.Add(1)
-	defer s.srv.connections.Add(-1)
-	defer context.AfterFunc(s.conn.Stopping(), s.reader.src.stop)()
-	stop := context.AfterFunc(s.ctx, func() {
+	s.writer.tick.Reset(s.srv.opts.KeepAlive)
+	unwatch := context.AfterFunc(s.conn.Stopping(), s.reader.src.stop)
+	context.AfterFunc(s.ctx, func() {
 		s.conn.Close()
 		s.out.wake()
 	})
-	defer stop()
-	var writing sync.WaitGroup
-	writing.Go(s.writeLoop)
-	err := s.reader.run()
+	return func(err error) {
+		s.finish(err)
+		unwatch()
+		s.srv.connections.Add(-1)
+		s.tap.Close()
+	}
+}
+
+// finish ends the session after the reader has returned err.
+func (s *session) finish(err error) {
 	if errors.Is(err, errStopped) || errors.Is(err, errRefused) {
 		s.drain()
 	}
@@ -99,7 +112,8 @@ func (s *session) serve() {
 	s.out.close()
 	close(s.removed)
 	s.requests.Wait()
-	writing.Wait()
+	<-s.writer.ended
+	s.writer.tick.Stop()
 	s.memory.Release()
 	s.logClose(context.Cause(s.ctx))
 }
@@ -211,33 +225,5 @@ func (s *session) recoverPanic() {
 	if p := recover(); p != nil {
 		s.srv.opts.Logger.Error("panic in the Pulsar front end; connection closed", "peer", s.address, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 		s.fail(errPanic)
-	}
-}
-
-// writeLoop is the writer goroutine. It writes the outbox and runs the periodic checks.
-func (s *session) writeLoop() {
-	defer s.recoverPanic()
-	w := newWriter(s)
-	var due atomic.Bool // the timer shares the wake channel because a select costs half as much as a write
-	tick := time.AfterFunc(s.srv.opts.KeepAlive, func() { due.Store(true); s.out.wake() })
-	defer tick.Stop()
-	var ka keepalive
-	for range s.out.wakeup {
-		if s.ctx.Err() != nil {
-			return
-		}
-		if due.Swap(false) {
-			if !s.checkKeepalive(&ka) {
-				s.fail(errKeepaliveTimeout)
-				return
-			}
-			s.producerCmds.producers.sweep()
-			s.consumerCmds.consumers.sweep()
-			tick.Reset(s.srv.opts.KeepAlive)
-		}
-		if err := w.flush(); err != nil {
-			s.fail(err)
-			return
-		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"wayside/edge"
@@ -21,6 +22,11 @@ type writer struct {
 	timeouts writeTimeouts
 	batches  *sync.Pool
 	deadline time.Time // write deadline set on the connection
+
+	tick      *time.Timer // sets checkDue
+	checkDue  atomic.Bool
+	keepalive keepalive
+	ended     chan struct{} // closed by the last writer goroutine
 }
 
 // writeTimeouts limits how long a write may make no progress.
@@ -36,12 +42,51 @@ var errWriteTimeout = errors.New("client is not reading")
 // maxWrite is the unit in which the progress of a batch is observed, in bytes.
 const maxWrite = 64 << 10
 
-func newWriter(s *session) *writer {
+// init prepares the writer. The session starts w.tick.
+func (w *writer) init(s *session) {
 	o := s.srv.opts
-	return &writer{
-		s: s, out: s.out, batches: &s.srv.batches,
-		timeouts: writeTimeouts{stall: o.StallTimeout, close: o.WriteTimeout, resumable: !s.secure},
+	w.s, w.out, w.batches, w.ended = s, s.out, &s.srv.batches, make(chan struct{})
+	w.timeouts = writeTimeouts{stall: o.StallTimeout, close: o.WriteTimeout, resumable: !s.secure}
+	w.tick = time.AfterFunc(time.Hour, func() {
+		w.checkDue.Store(true)
+		w.out.wake()
+	})
+	w.tick.Stop()
+	w.out.writer = w.run
+}
+
+// run is the writer goroutine. It returns when it has handled all wakeups. At the end of the session it
+// leaves them unhandled, so that no further goroutine starts.
+func (w *writer) run() {
+	for n := w.out.wakeups.Load(); n > 0; n = w.out.wakeups.Add(-n) {
+		if !w.work() {
+			close(w.ended)
+			return
+		}
 	}
+}
+
+// work runs the periodic checks if they are due, and writes the outbox. It reports whether the session goes on.
+func (w *writer) work() bool {
+	s := w.s
+	defer s.recoverPanic()
+	if s.ctx.Err() != nil {
+		return false
+	}
+	if w.checkDue.Swap(false) {
+		if !s.checkKeepalive(&w.keepalive) {
+			s.fail(errKeepaliveTimeout)
+			return false
+		}
+		s.producerCmds.producers.sweep()
+		s.consumerCmds.consumers.sweep()
+		w.tick.Reset(s.srv.opts.KeepAlive)
+	}
+	err := w.flush()
+	if err != nil {
+		s.fail(err)
+	}
+	return err == nil
 }
 
 // flush writes until the outbox is empty.
