@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -384,5 +385,22 @@ func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
 	frames := fx.cloud.frames(t, "out-a", 1)
 	if got := messagesOf(frames)[0]; got.payload != string(payload) || got.key != "k" || frames[0].meta.EncryptionKeys != nil || frames[0].meta.EncryptionParam != nil {
 		t.Errorf("the cloud has %d bytes with the header %v", len(got.payload), frames[0].meta)
+	}
+}
+
+// The official client learns the size of a large message late, when later ones are already queued.
+func TestLargeMessagesArriveIntactOrAreDeadLetteredInOrder(t *testing.T) {
+	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = CompressionNone })
+	fx.cloud.set(func() { fx.cloud.maxMessageSize = 400 << 10 })
+	accepted := bytes.Repeat([]byte("large"), 60<<10)
+	for _, payload := range [][]byte{accepted, make([]byte, 500<<10), accepted[:16], accepted[1:]} {
+		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
+	}
+	if s := fx.awaitDrained("in-a"); s.DeadLetters != 1 || s.Repeated != 0 {
+		t.Errorf("%+v", s)
+	}
+	want := fmt.Sprintf("%s %s %s", accepted, accepted[:16], accepted[1:])
+	if got := texts(fx.cloud.frames(t, "out-a", 3)); got != want {
+		t.Errorf("the cloud has %d bytes of text, want %d", len(got), len(want))
 	}
 }

@@ -1,14 +1,17 @@
 package remote
 
 import (
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/crypto"
 
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
 
@@ -88,6 +91,7 @@ func (c *passthroughCrypto) Encrypt(_ []string, _ crypto.KeyReader, header crypt
 	next := c.queue[0]
 	c.queue[0], c.queue = nil, c.queue[1:]
 	if len(next.format.EncryptionKeys) == 0 {
+		memory.MakeRoom(len(next.payload)) // the client copies it into a frame
 		return next.payload, setUncompressedSize(header, next.format.GetUncompressedSize())
 	}
 	for _, key := range next.format.EncryptionKeys {
@@ -99,6 +103,47 @@ func (c *passthroughCrypto) Encrypt(_ []string, _ crypto.KeyReader, header crypt
 	}
 	header.SetEncryptionParam(next.format.EncryptionParam)
 	return next.payload, nil
+}
+
+// bypassAbove is the size in bytes above which a payload takes the payloadBypass.
+const bypassAbove = 256 << 10
+
+// payloadBypass is a crypto.MessageCrypto that keeps the client from copying a large, unbatched payload
+// twice before it builds the frame. The client gets a random token instead, which Encrypt replaces.
+type payloadBypass struct {
+	crypto.MessageCrypto // nil: a producer calls only Encrypt
+
+	payloads sync.Map // by token
+	// failed stops the sends that are queued behind a payload that the client has rejected. It learns the
+	// size only after Encrypt, when Send has returned.
+	failed atomic.Bool
+}
+
+type bypassToken [16]byte
+
+// add returns the token to send in place of payload.
+func (b *payloadBypass) add(payload []byte) []byte {
+	var token bypassToken
+	_, _ = rand.Read(token[:]) // never fails
+	b.payloads.Store(token, payload)
+	return token[:]
+}
+
+// Encrypt implements crypto.MessageCrypto. It returns everything but a token unchanged.
+func (b *payloadBypass) Encrypt(_ []string, _ crypto.KeyReader, header crypto.MessageMetadataSupplier, sent []byte) ([]byte, error) {
+	if b.failed.Load() {
+		return nil, errors.New("an earlier send has failed")
+	}
+	if len(sent) != len(bypassToken{}) {
+		return sent, nil
+	}
+	found, ok := b.payloads.LoadAndDelete(bypassToken(sent))
+	if !ok {
+		return sent, nil
+	}
+	payload := found.([]byte)
+	memory.MakeRoom(len(payload)) // the client copies it into a frame
+	return payload, setUncompressedSize(header, uint32(len(payload)))
 }
 
 // setUncompressedSize overwrites the size that the client derived from a placeholder payload. The

@@ -37,6 +37,7 @@ type Producer struct {
 	closed         chan struct{} // closed when the inner Close has returned
 
 	crypto passthroughCrypto // used only for encrypted and precompressed messages
+	bypass *payloadBypass    // nil unless the producer neither compresses nor uses crypto
 }
 
 // never is a delay that disables one of the client's timers.
@@ -84,8 +85,12 @@ func (p *Pool) OpenProducer(ctx context.Context, opts ProducerOptions, post func
 	pr.ctx, pr.cancel = context.WithCancel(context.Background())
 	pr.connCtx, pr.endConn = context.WithCancel(ctx)
 	var encryption *pulsar.ProducerEncryptionInfo
-	if opts.Encoding.encryption != "" || opts.Encoding.Precompressed {
+	switch {
+	case opts.Encoding.encryption != "" || opts.Encoding.Precompressed:
 		encryption = &pulsar.ProducerEncryptionInfo{MessageCrypto: &pr.crypto}
+	case compressionOf(opts.Encoding.Compression) == pulsar.NoCompression:
+		pr.bypass = &payloadBypass{}
+		encryption = &pulsar.ProducerEncryptionInfo{MessageCrypto: pr.bypass}
 	}
 	pr.reserve(datacap.ProducerCost)
 	pr.inner, err = p.compressor.create(c, pulsar.ProducerOptions{
@@ -298,6 +303,7 @@ type pendingSend struct {
 	index    uint64
 	size     int
 	cost     int64
+	bypassed bool // Payload is a token of the payloadBypass
 }
 
 // Send hands m to the client. It may wait for the client's memory until ctx ends. index identifies
@@ -313,6 +319,10 @@ func (pr *Producer) Send(ctx context.Context, index uint64, size, frames int, m 
 	if m.ciphertext != nil {
 		pr.crypto.push(m.ciphertext)
 	}
+	isUnbatched := m.DeliverAt.UnixNano() >= 0 // as the client decides it
+	if pr.bypass != nil && isUnbatched && len(m.payload) > bypassAbove {
+		p.Payload, p.bypassed = pr.bypass.add(m.payload), true
+	}
 	pr.inner.SendAsync(ctx, &p.ProducerMessage, p.onResult)
 }
 
@@ -322,6 +332,9 @@ func (p *pendingSend) onResult(id pulsar.MessageID, _ *pulsar.ProducerMessage, e
 		pr.bytes.Add(-int64(p.size))
 		pr.release(p.cost)
 		pr.failed.Store(true)
+		if p.bypassed {
+			pr.bypass.failed.Store(true)
+		}
 		pr.post(Result{Producer: pr, Index: p.index, Err: err})
 		return
 	}
