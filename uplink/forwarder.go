@@ -34,6 +34,7 @@ type forwarder struct {
 	full            atomic.Bool   // WritableBytes returned 0, so the dispatcher needs a Wake
 	open            atomic.Bool   // a producer is open, so the window may fill
 	starved         atomic.Uint64 // end index (exclusive) of a planned batch that still lacks messages, or 0
+	hasTurn         atomic.Bool   // of Uplink.overdraft
 	counters        *counters
 	limiter         *rate.Limiter // the route's rate limit
 	rateChanged     atomic.Bool   // a rate limit has changed
@@ -136,17 +137,21 @@ func (f *forwarder) freeBytes() int {
 // One forwarder at a time may do so, until its receipt. Otherwise, after a restart with less
 // memory, many partial batches could fill the pool and deadlock.
 func (f *forwarder) holdsOverdraft() bool {
-	return f.starved.Load() > 0 && f.up.overdraftHolder.Load() == f
+	return f.starved.Load() > 0 && f.hasTurn.Load()
 }
 
 // releaseOverdraft lets another forwarder exceed the memory pool.
-func (f *forwarder) releaseOverdraft() { f.up.overdraftHolder.CompareAndSwap(f, nil) }
+func (f *forwarder) releaseOverdraft() {
+	if f.hasTurn.Swap(false) {
+		f.up.overdraft.End()
+	}
+}
 
 // acquireMemory reserves n bytes of the uplink's memory pool, even above its limit if overdraft is
 // set.
 func (f *forwarder) acquireMemory(n int64, overdraft bool) (memory.Lease, bool) {
 	if overdraft {
-		return f.up.broker.Memory().ForceAcquire(memory.PoolUplink, n), true
+		return f.up.overdraft.Acquire(n), true
 	}
 	return f.up.broker.Memory().TryAcquire(memory.PoolUplink, n)
 }

@@ -224,7 +224,9 @@ func (f *forwarder) work(now time.Time) {
 func (f *forwarder) completePlannedBatch(now time.Time) {
 	if f.planner.Starved && f.sender.producer != nil {
 		f.starved.Store(f.planner.StarvedUntil + 1)
-		f.up.overdraftHolder.CompareAndSwap(nil, f)
+		if f.up.overdraft.TryBeginScratch() {
+			f.hasTurn.Store(true)
+		}
 		f.reader.memoryRetryAt = now.Add(memoryRetryDelay)
 		f.consumer.consumer.Wake()
 		return

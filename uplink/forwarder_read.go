@@ -383,7 +383,7 @@ func (r *reader) takeMemory(ref *entryRef, e *edge.Entry, m *wire.Message, now t
 	}
 	var lease memory.Lease
 	ok := false
-	if overdraft := r.f.planner.Starved && r.f.up.overdraftHolder.Load() == r.f; fits || overdraft {
+	if overdraft := r.f.planner.Starved && r.f.hasTurn.Load(); fits || overdraft {
 		lease, ok = r.f.acquireMemory(copiesOfEntry*more, overdraft)
 	}
 	switch {

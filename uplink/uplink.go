@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/memory"
 	"wayside/uplink/internal/datacap"
 	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/downlink"
@@ -26,22 +27,22 @@ import (
 type Uplink struct {
 	deleted deletedLosses
 
-	opts            Options
-	routes          atomic.Pointer[route.Table]
-	pool            *remote.Pool
-	downlinks       []*downlink.Worker
-	heldBytes       atomic.Int64              // sum of forwarder.heldBytes
-	overdraftHolder atomic.Pointer[forwarder] // see forwarder.holdsOverdraft
-	limiter         *rate.Limiter
-	dataCap         *datacap.Controller
-	window          *flow.SharedWindow
-	entries         *remote.EntryReader // set by Start
-	deadLetters     *dlq.Queue          // set by Start
-	downlinkConfig  *downlink.Config    // set by Start
-	lastError       atomic.Pointer[LastError]
-	unpacker        wire.BatchReader
-	oversized       oversizedQueue
-	broker          *broker.Broker // set by Start
+	opts           Options
+	routes         atomic.Pointer[route.Table]
+	pool           *remote.Pool
+	downlinks      []*downlink.Worker
+	heldBytes      atomic.Int64      // sum of forwarder.heldBytes
+	overdraft      *memory.Overdraft // see forwarder.holdsOverdraft
+	limiter        *rate.Limiter
+	dataCap        *datacap.Controller
+	window         *flow.SharedWindow
+	entries        *remote.EntryReader // set by Start
+	deadLetters    *dlq.Queue          // set by Start
+	downlinkConfig *downlink.Config    // set by Start
+	lastError      atomic.Pointer[LastError]
+	unpacker       wire.BatchReader
+	oversized      oversizedQueue
+	broker         *broker.Broker // set by Start
 
 	run      context.Context // canceled when the uplink stops
 	stop     context.CancelFunc
@@ -130,6 +131,7 @@ func New(o Options) (*Uplink, error) {
 // Start starts forwarding from b. The caller keeps ownership of b, and must close it after Close.
 func (u *Uplink) Start(b *broker.Broker) {
 	u.broker, u.slots.memory = b, b.Memory().Forwarding()
+	u.overdraft = b.Memory().NewOverdraft(memory.PoolUplink)
 	u.entries = remote.NewEntryReader(b.Memory(), &u.unpacker, u.opts.MaxMessageSize)
 	u.deadLetters = dlq.NewQueue(b, func(name edge.TopicName) bool { return u.routes.Load().IsDeadLetterTopic(name) }, u.opts.MaxMessageSize, u.opts.Logger)
 	u.downlinkConfig = u.newDownlinkConfig()

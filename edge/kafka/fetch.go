@@ -224,10 +224,10 @@ func (f *fetch) read(ctx context.Context) error {
 	if f.available <= fetchBufferBytes/2 && f.readSmall(ctx, order) {
 		return nil
 	}
-	if err := fetcher.lock(ctx); err != nil {
+	if err := fetcher.overdraft.Begin(ctx); err != nil {
 		return err
 	}
-	defer fetcher.unlock()
+	defer fetcher.overdraft.End()
 	n, _ := f.convert(ctx, order, fetcher.responseLimit(), true)
 	f.keep(order[:n])
 	return nil
@@ -235,11 +235,11 @@ func (f *fetch) read(ctx context.Context) error {
 
 // readSmall keeps the records if all of them fit into the write buffer, and reports whether they did.
 func (f *fetch) readSmall(ctx context.Context, order []*fetchPartition) bool {
-	turn := f.conn.srv.fetcher.turn
-	if turn.acquire(ctx) != nil {
+	overdraft := f.conn.srv.fetcher.overdraft
+	if overdraft.BeginScratch(ctx) != nil {
 		return false
 	}
-	defer turn.release()
+	defer overdraft.End()
 	if _, complete := f.convert(ctx, order, fetchBufferBytes, false); complete {
 		f.keep(order)
 		return true

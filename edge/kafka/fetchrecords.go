@@ -8,7 +8,6 @@ import (
 	"math"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"wayside/edge"
@@ -48,81 +47,33 @@ type segment struct {
 
 // fetcher converts entries for all connections, one fetch at a time. The fetch whose turn it is
 // holds no lease while it waits for the core, which could deadlock, so up to maxFetchBytes are not
-// charged until the turn ends. Finished responses may hold a third of memory.PoolRead, plus one
+// charged until the turn ends. Finished responses may hold a quarter of memory.PoolRead, plus one
 // response. The rest is left to the uplink and the other front ends.
 type fetcher struct {
 	limiter         *memory.Limiter
 	maxUncompressed int // bytes of one entry
 	batches         wire.BatchReader
-
-	turn   gate          // held while converting
-	next   gate          // held by the caller of lock that is next, or has the turn
-	queued atomic.Int64  // callers that wait in lock
-	held   atomic.Int64  // bytes in all recordCaches
-	freed  chan struct{} // signaled when held falls
+	overdraft       *memory.Overdraft // its turn is held while converting, and it keeps the bytes of all recordCaches
 }
 
 func newFetcher(limiter *memory.Limiter, maxUncompressed int) *fetcher {
-	return &fetcher{limiter: limiter, maxUncompressed: maxUncompressed, turn: make(gate, 1), next: make(gate, 1), freed: make(chan struct{}, 1)}
+	return &fetcher{limiter: limiter, maxUncompressed: maxUncompressed, overdraft: limiter.NewOverdraft(memory.PoolRead)}
 }
-
-// gate is a mutex whose waiters are served in order and can give up. Its capacity is one.
-type gate chan struct{}
-
-func (g gate) acquire(ctx context.Context) error {
-	select {
-	case g <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}
-
-func (g gate) release() { <-g }
-
-// lock waits until there is room for another response, and then for the turn.
-func (f *fetcher) lock(ctx context.Context) error {
-	f.queued.Add(1)
-	defer f.queued.Add(-1)
-	if err := f.next.acquire(ctx); err != nil {
-		return err
-	}
-	for f.full() {
-		select {
-		case <-f.freed:
-		case <-ctx.Done():
-			f.next.release()
-			return context.Cause(ctx)
-		}
-	}
-	err := f.turn.acquire(ctx)
-	if err != nil {
-		f.next.release()
-	}
-	return err
-}
-
-func (f *fetcher) unlock() {
-	f.turn.release()
-	f.next.release()
-}
-
-func (f *fetcher) full() bool { return f.held.Load() > f.limiter.Capacity(memory.PoolRead)/3 }
 
 // contended reports whether anything waits for the memory that responses hold.
 func (f *fetcher) contended() bool {
-	return f.queued.Load() > 0 && f.full() || f.limiter.Contended(memory.PoolRead)
+	return f.overdraft.Waiting() > 0 && f.overdraft.Full() || f.limiter.Contended(memory.PoolRead)
 }
 
 // responseLimit returns how many bytes of records the next response may have.
 func (f *fetcher) responseLimit() int {
-	return int(max(min(maxFetchBytes/(1+f.queued.Load()), f.limiter.Capacity(memory.PoolRead)/6), minFetchBytes))
+	return int(max(min(maxFetchBytes/(1+f.overdraft.Waiting()), f.limiter.Capacity(memory.PoolRead)/6), minFetchBytes))
 }
 
 // reserve charges n bytes that the caller is about to allocate in its turn. It does not block.
 func (f *fetcher) reserve(n int) memory.Lease {
 	memory.MakeRoom(n)
-	return f.limiter.ForceAcquire(memory.PoolRead, int64(n))
+	return f.overdraft.Acquire(int64(n))
 }
 
 // converted is the result of fetcher.convert.
@@ -227,8 +178,8 @@ func (rc *recordCache) holdLocked(segments []*segment) {
 	for _, s := range segments {
 		bytes += int64(cap(s.data))
 	}
-	rc.segments, rc.since, rc.lease = segments, time.Now(), rc.fetcher.limiter.ForceAcquire(memory.PoolRead, bytes)
-	rc.fetcher.held.Add(bytes)
+	rc.segments, rc.since, rc.lease = segments, time.Now(), rc.fetcher.overdraft.Acquire(bytes)
+	rc.fetcher.overdraft.Keep(bytes)
 	if rc.timer == nil {
 		rc.timer = time.AfterFunc(evictionInterval, rc.check)
 	} else {
@@ -265,13 +216,9 @@ func (rc *recordCache) releaseLocked() {
 	for _, s := range rc.segments {
 		s.data = nil
 	}
-	rc.fetcher.held.Add(-rc.lease.Bytes())
+	rc.fetcher.overdraft.Repay(rc.lease.Bytes())
 	rc.lease.Release()
 	rc.segments, rc.lease = nil, memory.Lease{}
-	select {
-	case rc.fetcher.freed <- struct{}{}:
-	default:
-	}
 }
 
 // copyAt copies the data of s from offset at on to dst, and returns the number of bytes. It converts
@@ -281,10 +228,10 @@ func (rc *recordCache) copyAt(ctx context.Context, dst []byte, x *topic.Index, s
 		return n, nil
 	}
 	rc.release() // the previous segment
-	if err := rc.fetcher.lock(ctx); err != nil {
+	if err := rc.fetcher.overdraft.Begin(ctx); err != nil {
 		return 0, err
 	}
-	defer rc.fetcher.unlock()
+	defer rc.fetcher.overdraft.End()
 	r, err := rc.fetcher.convert(ctx, x, s.from, s.to, math.MaxInt, true)
 	if err == nil && (len(r.segments) != 1 || r.bytes != s.size) {
 		err = errLostEntries

@@ -148,7 +148,7 @@ func TestStalledConsumersHoldLittleMemoryAndDelayNobody(t *testing.T) {
 			}
 			f.eventually("the memory is released", func() bool {
 				used, _ := f.broker.Memory().Usage(memory.PoolRead)
-				return used == 0 && f.server.fetcher.held.Load() == 0 && f.server.Status().Connections == 1
+				return used == 0 && f.server.fetcher.overdraft.Kept() == 0 && f.server.Status().Connections == 1
 			})
 		})
 	}
@@ -164,13 +164,13 @@ func TestConsumerThatKeepsUpDoesNotQueueBehindBacklogs(t *testing.T) {
 	}, snappy.Encode(nil, compressed), nil)
 
 	fetcher := f.server.fetcher
-	fetcher.next.acquire(t.Context()) // as a fetch does that waits for room
+	fetcher.overdraft.Keep(1 << 30) // as unread responses do
 	backlog, expanding := f.dial(), f.dial()
 	backlog.send(fetchFrom("t", 0))
 	id := expanding.send(fetchFrom("compressed", 0))
-	f.eventually("both large responses are queued", func() bool { return fetcher.queued.Load() == 2 })
+	f.eventually("both large responses are queued", func() bool { return fetcher.overdraft.Waiting() == 2 })
 	f.dial().fetchAll(fetchFrom("t", 1990))[0].expect(t, 2000, values[1990:]...)
-	fetcher.next.release()
+	fetcher.overdraft.Repay(1 << 30)
 	req := fetchFrom("compressed", 0)
 	decodeFetched(t, req, expanding.receive(req, id))[0].expect(t, 1, string(make([]byte, 50_000)))
 }
@@ -197,7 +197,7 @@ func TestEvictedResponseEndsTheConnectionIfItsEntriesAreGone(t *testing.T) {
 	s.fill(100, 10_000)
 	stalled := f.stallFetches(1, fetchFrom("t", 0))[0]
 	f.crowd(memory.PoolRead)
-	f.eventually("the response is evicted", func() bool { return f.server.fetcher.held.Load() == 0 })
+	f.eventually("the response is evicted", func() bool { return f.server.fetcher.overdraft.Kept() == 0 })
 	if err := s.topic.Retention().TrimNow(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}

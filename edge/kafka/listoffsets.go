@@ -76,10 +76,10 @@ func (f *fetcher) findTimestamp(ctx context.Context, t *topic.Topic, target int6
 	if err != nil || from >= end {
 		return offset, timestamp, err
 	}
-	if err := f.turn.acquire(ctx); err != nil {
+	if err := f.overdraft.BeginScratch(ctx); err != nil {
 		return offset, timestamp, err
 	}
-	defer f.turn.release()
+	defer f.overdraft.End()
 	_, err = t.Index().Read(ctx, from, end, func(e *edge.Entry) bool {
 		_, scratch := record.Sizes(e, f.maxUncompressed)
 		defer f.reserve(scratch).Release()

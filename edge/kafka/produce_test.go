@@ -181,7 +181,7 @@ func (f *fixture) awaitPublishMemory() {
 	f.t.Helper()
 	f.eventually("all publish memory is released", func() bool {
 		used, _ := f.broker.Memory().Usage(memory.PoolPublish)
-		return used == 0 && f.server.producers.converter.overdraft.Load() == 0
+		return used == 0 && f.server.producers.converter.overdraft.Kept() == 0
 	})
 }
 
@@ -611,9 +611,9 @@ func TestBatchesThatExpandStayWithinTheMemoryLimit(t *testing.T) {
 	id := c.send(req)
 	_, limit := f.broker.Memory().Usage(memory.PoolPublish)
 	converter := &f.server.producers.converter
-	f.eventually("the pool is overdrawn", func() bool { return converter.overdraft.Load() > limit/4 })
+	f.eventually("the pool is overdrawn", func() bool { return converter.overdraft.Kept() > limit/4 })
 	time.Sleep(20 * time.Millisecond) // lets a server without a bound go on
-	if got := converter.overdraft.Load(); got > limit/4+size+1<<10 {
+	if got := converter.overdraft.Kept(); got > limit/4+size+1<<10 {
 		t.Errorf("a pool of %d bytes is overdrawn by %d", limit, got)
 	}
 	f.store.Release()

@@ -179,7 +179,7 @@ func (p *producer) publish(name edge.TopicName, from *conn, b *record.Batch, siz
 	case sequence != p.next:
 		return nil, batchErrorf(errOutOfOrderSequenceNumber, "producer %d sent sequence %d, but %d is next", p.key.id, b.BaseSequence, p.next%sequenceModulus)
 	}
-	m, overdraft, err := p.srv.producers.converter.convert(name, b, p.name, sequence)
+	m, kept, err := p.srv.producers.converter.convert(name, b, p.name, sequence)
 	if err != nil {
 		return nil, err
 	}
@@ -191,7 +191,7 @@ func (p *producer) publish(name edge.TopicName, from *conn, b *record.Batch, siz
 	}
 	p.recent = append(p.recent, a)
 	link.core.Publish(m, func(receipt edge.Receipt, err error) {
-		p.srv.producers.converter.repay(overdraft)
+		p.srv.producers.converter.overdraft.Repay(kept)
 		if a.err = err; err != nil {
 			link.broken.Store(true)
 		} else {

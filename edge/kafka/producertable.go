@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/inproc"
-	"wayside/edge/internal/async"
 	"wayside/edge/kafka/internal/record"
 	"wayside/edge/memory"
 	"wayside/wire"
@@ -45,7 +43,7 @@ type producerTable struct {
 func newProducerTable(s *Server) *producerTable {
 	ctx, stop := context.WithCancel(s.ctx)
 	t := &producerTable{
-		srv: s, converter: converter{srv: s, repaid: make(chan struct{}, 1)}, stop: stop,
+		srv: s, converter: converter{srv: s, overdraft: s.broker.Memory().NewOverdraft(memory.PoolPublish)}, stop: stop,
 		byKey: map[producerKey]*producer{},
 	}
 	t.wg.Go(func() {
@@ -177,32 +175,26 @@ func (t *producerTable) close() {
 
 // converter turns batches into messages within the memory limit.
 //
-// Its callers hold the publish memory of their requests, so they would deadlock if they waited for
-// more. Instead a conversion may overdraw the pool, and two rules bound that: there is one conversion
-// at a time, and none starts while the entries that did not fit exceed a quarter of the pool.
+// Its callers hold the publish memory of their requests, so a conversion uses an overdraft.
 type converter struct {
 	srv       *Server
-	overdraft atomic.Int64  // bytes of pending entries that did not fit into the pool
-	repaid    chan struct{} // capacity one; signaled when overdraft falls
+	overdraft *memory.Overdraft
 
-	mu      sync.Mutex // held during a conversion and the wait before it
+	mu      sync.Mutex // held during a conversion
 	records record.Converter
 }
 
 // convert returns the message for a batch, which the policies of the topic name allow. When its
-// append has ended, the caller must pass overdraft to repay.
-func (c *converter) convert(name edge.TopicName, b *record.Batch, producer string, sequence int64) (m edge.Message, overdraft int64, err error) {
-	s, limiter := c.srv, c.srv.broker.Memory()
+// append has ended, the caller must pass kept to c.overdraft.Repay.
+func (c *converter) convert(name edge.TopicName, b *record.Batch, producer string, sequence int64) (m edge.Message, kept int64, err error) {
+	s := c.srv
+	if err := c.overdraft.Begin(s.ctx); err != nil {
+		return m, 0, err
+	}
+	defer c.overdraft.End()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.overdraft.Load() > limiter.Capacity(memory.PoolPublish)/4 {
-		select {
-		case <-c.repaid:
-		case <-s.ctx.Done():
-			return m, 0, s.ctx.Err()
-		}
-	}
-	scratch := limiter.ForceAcquire(memory.PoolPublish, 0)
+	scratch := c.overdraft.Acquire(0)
 	from := record.Origin{Producer: producer, Sequence: sequence, Received: s.broker.Options().Clock().UnixMilli()}
 	// The uplink, rules and MQTT read no more than MaxUncompressedSize.
 	m.Data, err = c.records.Entry(b, from, min(s.opts.MaxMessageSize, s.broker.Options().MaxUncompressedSize), &scratch)
@@ -215,11 +207,7 @@ func (c *converter) convert(name edge.TopicName, b *record.Batch, producer strin
 	}
 	m.Lease = scratch.Split(int64(len(m.Data)) + appendBytes)
 	scratch.Release()
-	if used, _ := limiter.Usage(memory.PoolPublish); used > limiter.Capacity(memory.PoolPublish) {
-		overdraft = m.Lease.Bytes()
-		c.overdraft.Add(overdraft)
-	}
-	return m, overdraft, nil
+	return m, c.overdraft.KeepIfOverdrawn(m.Lease.Bytes()), nil
 }
 
 // describe sets m.Meta and checks the topic's policies. The core checks them too, but reports the
@@ -237,14 +225,6 @@ func (c *converter) describe(m *edge.Message, name edge.TopicName) error {
 		return fmt.Errorf("%w: it needs %d bytes, and the topic's maximum message size is %d", record.ErrTooLarge, len(m.Data), *limit)
 	}
 	return policies.CheckMessage(m)
-}
-
-// repay ends an overdraft from convert. It does not block.
-func (c *converter) repay(overdraft int64) {
-	if overdraft > 0 {
-		c.overdraft.Add(-overdraft)
-		async.Signal(c.repaid)
-	}
 }
 
 // close frees the decoders until they are needed again.

@@ -14,12 +14,17 @@
 //   - A large request is for more than a quarter of the pool's capacity. It is granted if it leaves
 //     a quarter free. Otherwise large requests take turns, even above the limit. The broker's own
 //     requests do not wait for slow transfers, and a client's request passes one of them.
+//   - Requests above [Large] that exceed their pool also take turns with those of the other pools, of at
+//     most half a second each.
 //   - A quarter of the capacity is reserved for other requests, whatever large leases hold. A transfer
 //     may use it only if another role, host or connection holds more than twice as much.
 //   - A tiny request, for up to 1/512 of the limit, passes all others and may use another eighth.
 //   - While slow transfers hold much of the pool, the waiters of smaller holders go first.
 //   - If a request still waits for transfers, the clients below [MinRate] are evicted. If there are
 //     none, slow clients of a role or host that holds more than twice as much are evicted.
+//
+// Work that needs more memory while it holds some, such as decompression, uses [Limiter.Extend] if it knows
+// the size and may wait, and otherwise an [Overdraft]. [Limiter.ForceAcquire] only records memory that exists.
 //
 // # Objects
 //

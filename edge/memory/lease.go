@@ -26,11 +26,11 @@ func (l *Limiter) TryAcquire(pool Pool, n int64) (Lease, bool) {
 	st := &l.pools[pool]
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return st.tryGrantLocked(&request{n: n})
+	return st.tryGrantLocked(&request{n: n, cannotWait: true})
 }
 
 // ForceAcquire reserves n bytes without blocking, even above the pool's limit. It is for memory that
-// is already allocated, or that a single goroutine needs before it can release any.
+// is already allocated. See Overdraft for memory that is not.
 func (l *Limiter) ForceAcquire(pool Pool, n int64) Lease {
 	lease := Lease{pool: &l.pools[pool]}
 	lease.GrowTo(n)

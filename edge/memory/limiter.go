@@ -16,6 +16,7 @@ const (
 // Limiter divides the memory limit into pools and accounts. It is safe for concurrent use.
 type Limiter struct {
 	pools      [numPools]poolState
+	turn       largeTurn
 	limit      int64
 	objects    Account
 	pinned     Account
@@ -36,6 +37,7 @@ func NewLimiter(limit int64) *Limiter {
 	rest := limit - limit/4
 	for pool, part := range [numPools]int64{4, 4, 2, 1, 3} {
 		l.pools[pool].id, l.pools[pool].holders, l.pools[pool].limit = Pool(pool), &l.holders, rest*part/14
+		l.pools[pool].turn = &l.turn
 	}
 	l.objects.limit, l.objects.purpose = limit/8*5, "connections, producers, consumers and loaded topics"
 	// One owner can fill eight ninths of an account, so this leaves it three eighths of objects.

@@ -14,6 +14,7 @@ type poolState struct {
 	limit   int64
 	objects *Account // borrows from this pool; may be nil
 	holders *holderTree
+	turn    *largeTurn
 	// hasReserve is set for the pools whose leases a slow client can hold. The others grant a request
 	// that does not fit only while they are unused.
 	hasReserve bool
@@ -24,6 +25,7 @@ type poolState struct {
 	extending int64     // the part of large whose owners wait for more
 	waiters   []*waiter // in the order in which they are served
 	timer     *time.Timer
+	hadTurn   bool // it has taken the largeTurn and not ended it
 
 	transfers    []*Transfer // those that hold bytes
 	transferring int64       // their sum
@@ -33,12 +35,13 @@ type poolState struct {
 
 // request asks for n more bytes.
 type request struct {
-	n        int64
-	held     Lease     // which the bytes are added to
-	client   *Client   // whose pace decides when they are released, or nil
-	transfer *Transfer // of that client, which gets the bytes; may be nil
-	large    bool
-	rank     rank
+	n          int64
+	held       Lease     // which the bytes are added to
+	client     *Client   // whose pace decides when they are released, or nil
+	transfer   *Transfer // of that client, which gets the bytes; may be nil
+	cannotWait bool
+	large      bool
+	rank       rank
 }
 
 type waiter struct {
@@ -99,6 +102,9 @@ func (st *poolState) tryGrantLocked(r *request) (Lease, bool) {
 	}
 	precedes := func(w *waiter) bool { return w.large == r.large && w.rank <= r.rank && st.isEligible(&w.request) }
 	if !st.isEligible(r) || !st.fits(r) || !st.isTiny(r) && slices.ContainsFunc(st.waiters, precedes) {
+		return Lease{}, false
+	}
+	if !st.takeTurnLocked(r) {
 		return Lease{}, false
 	}
 	return st.grantLocked(r), true
@@ -203,6 +209,7 @@ func (st *poolState) replaceLocked(old, next Lease) {
 
 // grantWaitersLocked grants the waiting requests that fit, in order within each size class.
 func (st *poolState) grantWaitersLocked() {
+	st.endTurnLocked()
 	var largeWaits, smallWaits bool
 	st.waiters = slices.DeleteFunc(st.waiters, func(w *waiter) bool {
 		r, classWaits := &w.request, &smallWaits
@@ -210,9 +217,10 @@ func (st *poolState) grantWaitersLocked() {
 			classWaits = &largeWaits
 		}
 		eligible := st.isEligible(r)
+		isNext := eligible && (!*classWaits || st.isTiny(r))
 		switch {
-		case eligible && (!*classWaits || st.isTiny(r)) && st.fits(r):
-		case r.held.n > 0 && st.mayOverdraw(r): // the memory that it holds may be what the others wait for
+		case isNext && st.fits(r) && st.takeTurnLocked(r):
+		case r.held.n > 0 && st.mayOverdraw(r) && st.takeTurnLocked(r): // the others may wait for the memory that it holds
 			r.large = true
 		default:
 			*classWaits = *classWaits || eligible

@@ -3,6 +3,7 @@ package mqtt
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -313,7 +314,12 @@ func (r *router) eachMessage(e *edge.Entry, from origin, visit func(m *message, 
 	}
 	limit := s.broker.Options().MaxUncompressedSize
 	if parsed.Compression != pulsarpb.CompressionType_NONE {
-		defer s.broker.Memory().ForceAcquire(memory.PoolRead, min(int64(parsed.UncompressedSize), int64(limit))).Release()
+		// The wait does not end with the server, or the entry would count as unroutable.
+		end, err := s.decompression.Scratch(context.WithoutCancel(s.ctx), min(int64(parsed.UncompressedSize), int64(limit)))
+		if err != nil {
+			return err
+		}
+		defer end()
 	}
 	it, err := s.batches.Iterate(&parsed, max(limit, len(e.Data)))
 	if err != nil {

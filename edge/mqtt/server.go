@@ -41,10 +41,11 @@ type Server struct {
 	// replayOnly is set if the server only routes the backlog of a former layout.
 	replayOnly bool
 
-	logLimiter   listener.LogLimiter
-	listener     *listener.Server
-	batches      wire.BatchReader
-	writeBatches sync.Pool // of *writeBatch
+	logLimiter    listener.LogLimiter
+	listener      *listener.Server
+	batches       wire.BatchReader
+	decompression *memory.Overdraft // of the routers
+	writeBatches  sync.Pool         // of *writeBatch
 
 	ctx            context.Context // canceled at the end of Close
 	cancel         context.CancelFunc
@@ -97,7 +98,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 			byClientID: map[string]*session{}, persistent: map[uint64]*session{}, unsaved: map[*session]struct{}{},
 			quota: memory.NewQuota(int64(o.Sessions)),
 		},
-		buffers: bufferBudget{limiter: b.Memory()},
+		buffers: bufferBudget{limiter: b.Memory()}, decompression: b.Memory().NewOverdraft(memory.PoolRead),
 	}
 	s.checkpointBytes = maxCheckpointBytes
 	if store.Stats().Quota > 0 {

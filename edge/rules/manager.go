@@ -18,6 +18,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/internal/async"
+	"wayside/edge/memory"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 	"wayside/wire"
@@ -47,9 +48,9 @@ type Manager struct {
 	broker    *broker.Broker          // set by Start
 	maxOutput int                     // bytes of the largest output; set by Start
 	batches   wire.BatchReader
-	largeWork sync.Mutex    // held while a large message is evaluated
-	rescan    chan struct{} // capacity one
-	charged   atomic.Int64  // bytes of all workers
+	largeWork *memory.Overdraft // for the evaluation of large messages
+	rescan    chan struct{}     // capacity one
+	charged   atomic.Int64      // bytes of all workers
 
 	run    context.Context // canceled when workers must stop
 	stop   context.CancelFunc
@@ -162,6 +163,7 @@ func (m *Manager) saveKnownLocked(current []*rule) {
 // Start starts the rules on b. The caller keeps ownership of b, and must close it after Close.
 func (m *Manager) Start(b *broker.Broker) {
 	m.broker, m.maxOutput = b, min(b.Options().MaxMessageSize, maxOutputSize)
+	m.largeWork = b.Memory().NewOverdraft(memory.PoolPublish)
 	m.wg.Go(m.watch)
 }
 

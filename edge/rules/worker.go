@@ -350,9 +350,12 @@ func (w *worker) processEntry(e *edge.Entry) error {
 
 func (w *worker) process(in *input) {
 	if size := w.engine.WorkingMemory(in.Message); size > largeWorkBytes {
-		w.m.largeWork.Lock()
-		defer w.m.largeWork.Unlock()
-		defer w.m.broker.Memory().ForceAcquire(memory.PoolPublish, int64(size)).Release()
+		end, err := w.m.largeWork.Scratch(w.m.finish, int64(size))
+		if err != nil {
+			w.err = err
+			return
+		}
+		defer end()
 	}
 	w.input = in
 	w.engine.Process(in.Message, w)

@@ -2,7 +2,12 @@ package gateway
 
 import (
 	"context"
+	"encoding/json"
+	"fmt"
 	"io"
+	"math/rand/v2"
+	"net/http"
+	"sync"
 	"testing"
 	"time"
 
@@ -79,4 +84,44 @@ func TestBuiltStalledClientsDoNotDelayOthers(t *testing.T) {
 		pause(a.ctx, 300*time.Millisecond)
 	}
 	t.Logf("the slowest message took %v", slowest)
+}
+
+// Many devices are connected while the largest messages of all protocols pass a rule and the uplink.
+func TestBuiltLargeMessagesStayWithinMemory(t *testing.T) {
+	const devices, rounds = 1130, 3
+	a := startQuietSite(t)
+	for i := range devices {
+		device := &actor{site: a.site, ctx: a.ctx, host: fmt.Sprint("127.0.2.", 1+i%100), rng: rand.New(rand.NewPCG(0, 0))}
+		p := []protocol{mqttProtocol(), pulsarProtocol()}[i%2]
+		_, err := device.open(p.listener, p.login(a.user, password))
+		harness.Must(t, err)
+	}
+	peakMiB := a.peaksMiB[0]
+	t.Logf("the devices take the broker to %.1f MiB", peakMiB())
+	var wg sync.WaitGroup
+	for i, p := range protocols() {
+		wg.Go(func() {
+			for round := range rounds {
+				to := []target{{topic: "noise/local/raw", mqtt: "raw/a"}, {topic: "noise/up/bulk", mqtt: "bulk/a"}}[(i+round)%2]
+				if err := a.publishOnce(p, to, a.largePayload(p), harness.Timeout); err != nil {
+					t.Errorf("%s: %v", p.name, err)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	harness.Eventually(t, "all messages are forwarded", func() bool {
+		var forwarded int
+		for _, topic := range []string{"noise-bulk", "noise-results", "noise-wayside.rejected"} {
+			_, stats, _ := a.cloud.Do(http.MethodGet, "/admin/v2/persistent/"+a.cloud.namespace+"/"+topic+"/stats", "")
+			var parsed struct{ MsgInCounter int }
+			_ = json.Unmarshal([]byte(stats), &parsed) // the topic may not exist yet
+			forwarded += parsed.MsgInCounter
+		}
+		return forwarded >= 7
+	})
+	t.Logf("peak anonymous memory %.1f MiB", peakMiB())
+	if peakMiB() > 1.25*float64(a.memoryMiB) {
+		t.Errorf("want at most 25%% over the limit of %d MiB", a.memoryMiB)
+	}
 }

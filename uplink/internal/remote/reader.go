@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -20,12 +19,12 @@ type EntryReader struct {
 	memory         *memory.Limiter
 	unpacker       *wire.BatchReader
 	maxMessageSize int
-	decompressMu   sync.Mutex // held while an entry is decompressed in memory
+	decompression  *memory.Overdraft
 }
 
 // NewEntryReader returns a reader that accepts at least messages of maxMessageSize bytes.
 func NewEntryReader(limiter *memory.Limiter, unpacker *wire.BatchReader, maxMessageSize int) *EntryReader {
-	return &EntryReader{memory: limiter, unpacker: unpacker, maxMessageSize: maxMessageSize}
+	return &EntryReader{memory: limiter, unpacker: unpacker, maxMessageSize: maxMessageSize, decompression: limiter.NewOverdraft(memory.PoolUplink)}
 }
 
 // truncatedEntrySize is how many bytes are read of an entry that exceeds MaxEntrySize.
@@ -72,9 +71,11 @@ func (r *EntryReader) publishMemory() int {
 func (r *EntryReader) Open(m *wire.Message, visit func(wire.SingleMessage) error) error {
 	limit := max(r.MaxUncompressedSize(), len(m.Payload))
 	if m.Compression != pulsarpb.CompressionType_NONE && int64(m.UncompressedSize) <= int64(limit) {
-		r.decompressMu.Lock()
-		defer r.decompressMu.Unlock()
-		defer r.memory.ForceAcquire(memory.PoolUplink, int64(m.UncompressedSize)).Release()
+		end, err := r.decompression.Scratch(context.Background(), int64(m.UncompressedSize))
+		if err != nil {
+			return err
+		}
+		defer end()
 	}
 	return r.unpacker.UnpackParsed(m, limit, visit)
 }
