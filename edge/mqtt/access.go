@@ -107,7 +107,8 @@ func (sess *session) hasAccessOf(other *session) bool {
 	return sess.role == other.role && sess.anonymous == other.anonymous && (list == nil || !list.UsesClientID())
 }
 
-// noteDeniedLocked stops the queueing of messages for which the session has lost its permission.
+// noteDeniedLocked stops the queueing of messages for which the session has lost its permission. It may
+// rewind the queue, so the caller must not be in the middle of sending a slot.
 func (sess *session) noteDeniedLocked() {
 	if access := sess.permissionsLocked(); !access.relinked {
 		access.relinked = true

@@ -74,6 +74,32 @@ func TestPermissionsOnEachLogDecideWithoutACL(t *testing.T) {
 	s.receive(guest, s.message("public", "visible", 1))
 }
 
+func TestLostPermissionAppliesToQueueWhileMemoryIsFull(t *testing.T) {
+	private := edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "private"}
+	b, s := startScene(t, V5, withUsers(&userNames{}), func(s *settings) {
+		s.mqtt.Mappings = []mqtt.Mapping{{Filter: "+/private/#", Topic: private}}
+	})
+	both := []catalog.Action{catalog.Produce, catalog.Consume}
+	b.grant(b.settings.mqtt.Topic, catalog.Permissions{"owner": both, "guest": both})
+	b.grant(private, catalog.Permissions{"owner": both, "guest": both})
+	owner, guest := s.connect(as("owner", s.clean("owner"))), s.connect(as("guest", s.persistent("guest")))
+	guest.Subscribe(s.topic("#"), 1)
+	guest.Subscribe(s.topic("+/a"), 1)
+	guest.Disconnect()
+	owner.Publish(s.message("private/a", "hidden", 1))
+	b.eventually("the copy", func() bool { return b.server.Stats().QueuedMessages == 1 })
+	b.grant(private, catalog.Permissions{"owner": both})
+	full := b.broker.Memory().Pinned().NewCharge()
+	full.Set(b.broker.Memory().Pinned().Limit())
+	defer full.Release()
+
+	guest = s.resume(as("guest", s.persistent("guest")))
+	b.eventually("the denial", func() bool { return b.server.Stats().Dropped.Denied == 1 })
+	owner.Publish(s.message("public/a", "visible", 1))
+	s.receive(guest, s.message("public/a", "visible", 1))
+	s.require(b.server.Stats().Dropped.QueueFull == 0, "the message was counted twice")
+}
+
 func TestClientIDBelongsToItsRole(t *testing.T) {
 	b, s := startScene(t, V5, withUsers(&userNames{}))
 	b.setACL("pattern #")

@@ -35,8 +35,9 @@ func (c *conn) mayDeliver() bool {
 
 // writeBatch is what the writer writes at once.
 type writeBatch struct {
-	buf  []byte
-	tail *message // if not nil, its payload follows buf
+	buf    []byte
+	tail   *message // if not nil, its payload follows buf
+	denied bool     // a delivery was left out for lack of permission
 }
 
 // writeLoop writes until nothing is left.
@@ -153,6 +154,10 @@ func (c *conn) fillLocked(batch *writeBatch, limit int) {
 	}
 	control := len(batch.buf)
 	for c.mayDeliver() && len(batch.buf) < limit && batch.tail == nil && c.addNextLocked(batch, limit) {
+	}
+	if batch.denied {
+		batch.denied = false
+		c.session.noteDeniedLocked()
 	}
 	if len(batch.buf) > control {
 		c.lastProgress.Store(int64(c.srv.uptime()))
@@ -283,7 +288,7 @@ func (c *conn) addPublishLocked(batch *writeBatch, limit int, d delivery, packet
 		return false
 	case !c.session.mayReadLocked(m.Topic):
 		c.session.countDropLocked(dropDenied, 1)
-		c.session.noteDeniedLocked()
+		batch.denied = true
 		return false
 	}
 	s.counters.Sent[d.qos]++
