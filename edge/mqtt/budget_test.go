@@ -106,6 +106,62 @@ func TestSharedSubscriptionWithoutConnectedMembersHoldsNoBuffers(t *testing.T) {
 	})
 }
 
+// watchedReads is a store that calls a function before each read of the queued messages.
+type watchedReads struct {
+	edge.Store
+	before func()
+}
+
+func (s watchedReads) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	log, err := s.Store.OpenLog(name, reserved)
+	if err != nil || name != edge.QueueLogName("mqtt", "messages") {
+		return log, err
+	}
+	return watchedLog{log, s.before}, nil
+}
+
+type watchedLog struct {
+	edge.Log
+	before func()
+}
+
+func (l watchedLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
+	l.before()
+	return l.Log.Read(want, maxEntries, maxBytes)
+}
+
+func TestSharedSubscriptionThatIsLeftDuringReadHoldsNoBuffers(t *testing.T) {
+	reading, proceed := make(chan struct{}), make(chan struct{})
+	holdFirstRead := sync.OnceFunc(func() {
+		close(reading)
+		select {
+		case <-proceed:
+		case <-t.Context().Done():
+		}
+	})
+	b, s := startScene(t, V5, withMemory(8<<20), func(s *settings) {
+		s.wrap = func(store edge.Store) edge.Store { return watchedReads{store, holdFirstRead} }
+	})
+	large := s.message("large", strings.Repeat("x", 600<<10), 1)
+	for name, filter := range map[string]string{"member": "$share/g/" + large.Topic, "bystander": large.Topic} {
+		c := s.connect(s.persistent(name))
+		c.Subscribe(filter, 1)
+		c.Disconnect()
+	}
+	b.eventually("both clients to be absent", func() bool { return b.server.Stats().Connections == 0 })
+	b.produce(large)
+	b.eventually("the copy", func() bool { return b.server.Stats().QueuedMessages == 2 })
+	b.restart(s) // the copy is durable, so it has to be read
+
+	member := s.resume(s.persistent("member"))
+	<-reading
+	member.Disconnect()
+	b.eventually("the member to be absent", func() bool { return b.server.Stats().Connections == 0 })
+	close(proceed)
+	s.receive(s.resume(s.persistent("bystander")), large)
+	s.receive(s.resume(s.persistent("member")), large)
+}
+
 func TestWillsDoNotGatherWhileTheStoreRefusesCopies(t *testing.T) {
 	b, s := startScene(t, V311, withMemory(8<<20))
 	s.absent("will", 1)

@@ -92,6 +92,7 @@ func (q *queue) loadLocked() bool {
 		}
 		switch {
 		case q.closed || q.generation != generation || len(items) == 0:
+		case !q.active: // the last member of a group has left, and nothing would free the messages
 		case qs.space.moves != moves && slices.Contains(entries, nil): // it may have been moved meanwhile
 		case err != nil:
 			s.logLimiter.Warn("", "failed to read an MQTT queue; retrying", "err", err)
