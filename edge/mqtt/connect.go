@@ -287,7 +287,7 @@ func (c *conn) reserveSessionLocked(sess, old *session) error {
 		return nil
 	}
 	s := c.srv
-	const remedy = "delete some with wayside mqtt sessions delete, or raise mqtt.sessions"
+	const remedy = "delete some with wayside mqtt delete, or raise mqtt.sessions"
 	if err := s.broker.Pressure().CheckQuota(s.sessions.quota, c.owner, "persistent MQTT sessions", remedy); err != nil {
 		return err
 	}
