@@ -67,7 +67,8 @@ type httpConn struct {
 func (c *httpConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if n > 0 && !c.sniffed {
-		if c.sniffed = true; p[0] < 'A' || p[0] > 'z' {
+		c.sniffed = true
+		if p[0] < 'A' || p[0] > 'z' {
 			c.clients.Refuse(clients.Peer{Address: c.RemoteAddr().String()}, clients.ReasonProtocol, "",
 				"the client does not use plain HTTP, which "+c.LocalAddr().String()+" serves; check its port and its TLS setting")
 		}

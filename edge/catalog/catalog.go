@@ -117,7 +117,8 @@ func (c *Catalog) setEntryLocked(key string, e entry) {
 		c.charge(c.entries[key], -1)
 		c.charge(e, 1)
 	}
-	if c.entries[key] = e; e.bytes == 0 {
+	c.entries[key] = e
+	if e.bytes == 0 {
 		delete(c.entries, key)
 	}
 }

@@ -283,7 +283,8 @@ func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView
 	isRelated := func(sub *group.Group) bool { return !slices.Contains(unrelated, sub) }
 	co.update(g, func(now time.Time) {
 		hasMembers := slices.ContainsFunc(g.members, func(sub *group.Group) bool { return isRelated(sub) && sub.State() != group.Empty })
-		if g.deleting = !hasMembers && now.Sub(g.idleSince) >= minIdle; !g.deleting {
+		g.deleting = !hasMembers && now.Sub(g.idleSince) >= minIdle
+		if !g.deleting {
 			err = errGroupInUse
 		}
 	})

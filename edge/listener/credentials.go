@@ -119,7 +119,8 @@ func (s *Server) recheck(c *Conn, rejected []*login) []*login {
 	if i := slices.IndexFunc(rejected, isSame); i >= 0 {
 		l.err = rejected[i].err
 	} else if l.err == nil {
-		if l.err = s.verify(c, l); l.err == nil || s.stopping.Err() != nil {
+		l.err = s.verify(c, l)
+		if l.err == nil || s.stopping.Err() != nil {
 			return rejected
 		}
 		if l.credentials.Method == "basic" {

@@ -36,7 +36,8 @@ func (n *census) remove(c *Conn, path ...string) {
 		return
 	}
 	group := n.groups[path[0]]
-	if group.remove(c, path[1:]...); group.size == 0 {
+	group.remove(c, path[1:]...)
+	if group.size == 0 {
 		delete(n.groups, path[0])
 	}
 }
@@ -105,7 +106,7 @@ func (s *Server) admitLocked(c, replaces *Conn) error {
 		}
 	}
 	var err error
-	switch isLocal := c.host == HostOf(c.LocalAddr()); {
+	switch isLocal := c.host == hostOf(c.LocalAddr()); {
 	case fromHost >= s.opts.ConnectionsPerHost && !isLocal:
 		host := s.byHost.group(c.host)
 		err = s.displaceLocked(c, host.largest(), host.largest().yieldsTo(host.group(c.role)), keyPerHost, s.opts.ConnectionsPerHost)

@@ -145,7 +145,7 @@ func (s *Server) join() bool {
 
 func (s *Server) accept(socket net.Conn, endpoint *Endpoint) {
 	c := &Conn{
-		sourceKey: sourceKey{HostOf(socket.RemoteAddr()), endpoint}, srv: s, socket: socket,
+		sourceKey: sourceKey{hostOf(socket.RemoteAddr()), endpoint}, srv: s, socket: socket,
 		since: time.Now(), charge: s.limiter.Objects().NewCharge(),
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
@@ -192,7 +192,8 @@ func (s *Server) Close(ctx context.Context) error {
 			_ = c.socket.Close()
 		}
 	})()
-	if s.wg.Wait(); forced.Load() {
+	s.wg.Wait()
+	if forced.Load() {
 		return fmt.Errorf("close %s clients: %w", s.name, ctx.Err())
 	}
 	return nil
@@ -232,8 +233,8 @@ func (s *Server) Problems() (problems edge.Problems) {
 	return problems
 }
 
-// HostOf returns the address without its port.
-func HostOf(a net.Addr) string {
+// hostOf returns the address without its port.
+func hostOf(a net.Addr) string {
 	host, _, err := net.SplitHostPort(a.String())
 	if err != nil {
 		return a.String()

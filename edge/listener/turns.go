@@ -46,10 +46,17 @@ func (t *Turns) Take(ctx context.Context, host string) error {
 	defer t.mu.Unlock()
 	if !slices.Contains(q.waiters, ready) { // the turn has come meanwhile
 		t.passLocked()
-	} else if q.waiters = without(q.waiters, ready); len(q.waiters) == 0 {
-		t.queues = without(t.queues, q)
+	} else {
+		t.removeLocked(q, ready)
 	}
 	return ctx.Err()
+}
+
+func (t *Turns) removeLocked(q *turnQueue, waiter chan struct{}) {
+	q.waiters = without(q.waiters, waiter)
+	if len(q.waiters) == 0 {
+		t.queues = without(t.queues, q)
+	}
 }
 
 // Done ends the turn of host.
@@ -71,14 +78,13 @@ func (t *Turns) findLocked(host string) *turnQueue {
 
 // passLocked gives the turn to the next waiter, if there is one.
 func (t *Turns) passLocked() {
-	if t.taken = len(t.queues) > 0; !t.taken {
+	t.taken = len(t.queues) > 0
+	if !t.taken {
 		return
 	}
 	q := t.queues[max(slices.IndexFunc(t.queues, func(q *turnQueue) bool { return !q.failed }), 0)]
 	close(q.waiters[0])
-	if q.waiters = q.waiters[1:]; len(q.waiters) == 0 {
-		t.queues = without(t.queues, q)
-	}
+	t.removeLocked(q, q.waiters[0])
 }
 
 // without removes the first occurrence of v from s, in place.

@@ -53,7 +53,8 @@ func (t *Transfer) Hold(n int64) (window int64) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	fewer := n < t.bytes
-	if t.setLocked(n); fewer {
+	t.setLocked(n)
+	if fewer {
 		st.grantWaitersLocked()
 	}
 	half := (st.capacity() - min(st.large, st.shared())) / 2
@@ -70,7 +71,8 @@ func (t *Transfer) Advance(n int) {
 	now := time.Now()
 	lead := max(t.due.Sub(now), -2*maxLag) + time.Duration(n)*time.Second/MinRate
 	t.due = now.Add(min(lead, maxLead))
-	if t.moved += int64(n); t.moved >= t.bytes {
+	t.moved += int64(n)
+	if t.moved >= t.bytes {
 		t.setSlowLocked(now.Sub(t.since) >= slowAfter)
 		t.since, t.moved = now, 0
 	}

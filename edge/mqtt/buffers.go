@@ -68,7 +68,8 @@ func (b *bufferBudget) retain(m *message) int64 {
 	if m.refs++; m.refs == 1 {
 		m.lease = b.limiter.ForceAcquire(memory.PoolRead, size)
 		b.used += size
-		if m.large = size > b.limit()/2; m.large {
+		m.large = size > b.limit()/2
+		if m.large {
 			b.large += size
 		}
 	}

@@ -136,7 +136,8 @@ func (q *queue) newItems(limit int) (items []loadItem) {
 				merged = append(merged, item)
 			}
 		}
-		if items = merged; len(items) >= limit {
+		items = merged
+		if len(items) >= limit {
 			items, end = items[:limit], items[limit-1].Seq+1
 		}
 	}
@@ -148,7 +149,8 @@ func (q *queue) newItems(limit int) (items []loadItem) {
 			}
 			n := 0
 			for e := range a.messages.From(max(q.next, l.from)) {
-				if n++; n > limit || e.Seq >= min(end, l.to) {
+				n++
+				if n > limit || e.Seq >= min(end, l.to) {
 					break
 				}
 				items = append(items, loadItem{Entry: e, audience: a, links: only})
@@ -220,7 +222,8 @@ func (q *queue) applyLocked(items []loadItem, entries []*edge.Entry) (progress b
 			if item.audience.legacy != nil { // its packet ID may be in use
 				q.nextIndex = max(q.nextIndex, item.At)
 			}
-			if q.openLocked(item.audience, item.Seq, m, deliveries); m == nil {
+			q.openLocked(item.audience, item.Seq, m, deliveries)
+			if m == nil {
 				q.countDropLocked(dropDamaged, 1)
 				q.markDirtyLocked()
 			}

@@ -196,7 +196,8 @@ func (l *messageLog) postponeLocked(p *publish, list *[]*publish) {
 		l.failLocked(p, refusalReason(l.refusal), l.refusal)
 	default:
 		// Beyond the allowance the connection keeps the lease, and is evicted if others need it.
-		if l.heldBytes += p.size; l.heldBytes <= l.allowance() {
+		l.heldBytes += p.size
+		if l.heldBytes <= l.allowance() {
 			p.lease.Release()
 			p.lease = memory.Lease{}
 		}

@@ -519,7 +519,8 @@ func (q *queue) restoreLocked(attachment []byte) {
 		key, l := feedKey{filter: d.string(), scope: d.string()}, &link{queue: q, from: int64(d.number()), to: int64(d.number())}
 		options := d.deliveryOptions()
 		l.subscriptionOptions = subscriptionOptions{options.subscriptionID, options.qos, d.number() != 0, options.retain}
-		if q.srv.queues.addLink(key, l); q.session != nil {
+		q.srv.queues.addLink(key, l)
+		if q.session != nil {
 			q.session.memory.Set(q.session.memory.Bytes() + l.closedBytes())
 		}
 	}

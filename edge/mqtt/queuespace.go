@@ -69,7 +69,8 @@ func (qs *queueSet) noteStoredLocked(size int64) {
 	if sp.offset-sp.milestones[len(sp.milestones)-1].offset >= max(sp.threshold()/4, sp.live/1024) {
 		sp.milestones = append(sp.milestones, milestone{qs.end, sp.offset})
 	}
-	if sp.appended += size; sp.appended > min(sp.limit/16, 4<<20) {
+	sp.appended += size
+	if sp.appended > min(sp.limit/16, 4<<20) {
 		async.Signal(qs.srv.maintenanceDue)
 	}
 }
@@ -386,7 +387,8 @@ func (qs *queueSet) loadLocked() bool {
 // movedLocked records the new index of the next message of a move.
 func (qs *queueSet) movedLocked(mv *move, at int64) {
 	mv.entries[mv.stored].At = at
-	if mv.stored++; mv.stored < len(mv.entries) {
+	mv.stored++
+	if mv.stored < len(mv.entries) {
 		return
 	}
 	mv.audience.messages.Move(mv.entries)

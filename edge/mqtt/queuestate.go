@@ -321,7 +321,8 @@ func (qs *queueSet) saveIndexLocked(start milestone) {
 }
 
 func (f *feed) appendKey(b []byte) []byte {
-	if b = appendString(b, f.filter); f.isDirect() {
+	b = appendString(b, f.filter)
+	if f.isDirect() {
 		return f.options.append(appendNumbers(b, int64(f.queue.id)))
 	}
 	return appendString(b, f.scope)

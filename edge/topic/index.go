@@ -24,7 +24,7 @@ type Index struct {
 	// tailing is set if the topic was watched since the last maintenance. New entries are then cached.
 	tailing atomic.Bool
 
-	mu       sync.Mutex // leaf
+	mu       sync.Mutex // only the locks of package memory are taken under it
 	watchers []indexWatcher
 	// The store finds entries by position only. hints is a ring of the boundaries at which recent
 	// reads have stopped, so that a reader that continues there needs no search.

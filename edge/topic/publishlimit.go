@@ -72,7 +72,8 @@ func (l *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Re
 }
 
 func (l *publishLimiter) enqueue(send throttledSend) {
-	if send.isExcess = !l.t.env.throttleQuota.add(send.cost()); send.isExcess {
+	send.isExcess = !l.t.env.throttleQuota.add(send.cost())
+	if send.isExcess {
 		send.p.addExcessLocked(send.cost())
 	}
 	l.queue = append(l.queue, send)
@@ -195,7 +196,8 @@ func (p *Producer) addExcessLocked(n int64) {
 		p.excess = &throttledExcess{client: client, transfer: client.NewTransfer(memory.PoolPublish)}
 	}
 	p.excess.bytes += n
-	if p.excess.transfer.Hold(p.excess.bytes); p.excess.bytes == 0 {
+	p.excess.transfer.Hold(p.excess.bytes)
+	if p.excess.bytes == 0 {
 		p.excess.client.Close()
 		p.excess = nil
 	}
