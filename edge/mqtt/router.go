@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/clock"
@@ -314,11 +315,7 @@ func (r *router) eachMessage(e *edge.Entry, from origin, visit func(m *message, 
 	}
 	limit := s.broker.Options().MaxUncompressedSize
 	if parsed.Compression != pulsarpb.CompressionType_NONE {
-		// The wait does not end with the server, or the entry would count as unroutable.
-		end, err := s.decompression.Scratch(context.WithoutCancel(s.ctx), min(int64(parsed.UncompressedSize), int64(limit)))
-		if err != nil {
-			return err
-		}
+		end := r.beginDecompression(min(int64(parsed.UncompressedSize), int64(limit)))
 		defer end()
 	}
 	it, err := s.batches.Iterate(&parsed, max(limit, len(e.Data)))
@@ -346,6 +343,25 @@ func (r *router) eachMessage(e *edge.Entry, from origin, visit func(m *message, 
 		}
 	}
 	return nil
+}
+
+// beginDecompression waits for the router's turn to hold n decompressed bytes. The router that has the turn may
+// wait for a full store, so this one keeps its routing order moving. The wait does not end with the server, or
+// the entry would count as unroutable.
+func (r *router) beginDecompression(n int64) (end func()) {
+	const advanceInterval = 20 * time.Millisecond
+	s := r.log.srv
+	for {
+		ctx, cancel := context.WithTimeout(context.Background(), advanceInterval)
+		end, err := s.decompression.Scratch(ctx, n)
+		cancel()
+		if err == nil {
+			return end
+		}
+		s.mu.Lock()
+		r.advanceLocked()
+		s.mu.Unlock()
+	}
 }
 
 // checkKey returns an error unless a topic name belongs to this log. Otherwise the permission to
