@@ -140,7 +140,8 @@ func (c *conn) begin() (end func()) {
 	c.sending = c.holder.NewTransfer(memory.PoolRead)
 	c.body = memory.Body{From: c.reader, Pause: c.pauseForMemory}
 	s.mu.Lock()
-	if s.conns[c] = struct{}{}; s.closing {
+	s.conns[c] = struct{}{}
+	if s.closing {
 		c.closeLocked(errShutdown)
 	}
 	s.mu.Unlock()

@@ -11,7 +11,7 @@
 //     for work in memory, and start a request goroutine for anything that can wait for storage
 //     or for another client.
 //   - The writer drains the session's outbox: first responses and notifications, then entries.
-//     It runs only while there is work. It also sends keepalive PINGs and checks whether credentials have expired.
+//     It runs only while there is work. It also sends keepalive PINGs.
 //
 // # Flow control
 //

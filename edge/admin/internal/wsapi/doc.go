@@ -13,7 +13,7 @@
 //
 //   - The HTTP handler runs the event loop. It owns the state, calls the core and writes messages.
 //   - The reader parses incoming messages and passes them to the event loop one at a time.
-//   - The keepalive goroutine sends pings and checks credentials.
+//   - The keepalive goroutine sends pings.
 //
 // Callbacks from the core only enqueue work for the event loop.
 //
