@@ -132,6 +132,7 @@ func (s *Server) registerRoutes() error {
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)
 	topics.Register(rt, s.backend)
 	rt.HandleData("GET "+tap.Path, rest.Superuser, s.serveTrace)
+	rt.HandleData("GET "+ProfilePath+"/{name}", rest.Superuser, serveProfile)
 	for _, r := range o.Routes {
 		rt.Handle(r.Pattern, r.Permission, r.Handler)
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -56,6 +58,7 @@ func (s *site) eventually(timeout time.Duration, cond func() bool) bool {
 func watchService(s *site, streams []*stream) (stop func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var watching sync.WaitGroup
+	watching.Go(func() { s.watchMemory(ctx) })
 	for _, st := range streams {
 		watching.Go(func() {
 			for pause(ctx, 250*time.Millisecond) && s.checkService(st) {
@@ -88,9 +91,40 @@ func (s *site) checkService(st *stream) bool {
 	if waited < patience {
 		return true
 	}
+	s.saveProfiles("stall")
 	s.failf("%s: not served for %v; last error: %v; health: %v", st.name, patience, st.err(), s.problems())
 	return false
 }
+
+// saveProfiles saves the broker's profiles in the directory PROFILES, if that is set. It does so once for each cause.
+func (s *site) saveProfiles(cause string) {
+	dir := os.Getenv("PROFILES")
+	if _, saved := s.profiled.LoadOrStore(cause, true); saved || dir == "" {
+		return
+	}
+	for _, name := range []string{"heap", "goroutine", "cpu?seconds=2"} {
+		url := "http://" + s.listen["admin"] + "/admin/v2/wayside/profile/" + name
+		_, profile, _ := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodGet, url, "") // a failure leaves an empty file
+		name, _, _ = strings.Cut(name, "?")
+		s.check(os.WriteFile(filepath.Join(dir, fmt.Sprint(filepath.Base(s.t.Name()), "-", cause, "-", name)), profile, 0o600))
+	}
+}
+
+// watchMemory saves profiles when the broker's memory first exceeds the tolerance. It returns when ctx ends.
+func (s *site) watchMemory(ctx context.Context) {
+	for pause(ctx, 50*time.Millisecond) {
+		s.processMu.RLock()
+		if peak := s.peaksMiB[len(s.peaksMiB)-1](); peak > s.allowedMiB() {
+			s.logf("anonymous memory has reached %.1f MiB", peak)
+			s.saveProfiles("memory")
+			s.processMu.RUnlock()
+			return
+		}
+		s.processMu.RUnlock()
+	}
+}
+
+func (s *site) allowedMiB() float64 { return 1.25 * float64(s.memoryMiB) }
 
 // drain lets the absent consumers return. They stay until the test ends.
 func (s *site) drain() {
@@ -125,7 +159,7 @@ func (s *site) checkCosts() {
 	written := s.written + s.broker.ProcValue("io", "write_bytes")
 	allowed := float64(fixed + perByte*s.sent.Load() + perRequest*s.requests.Load())
 	s.logf("peak memory %.1f MiB; %.0f MiB written for %d requests with %d MiB", peak, written/mib, s.requests.Load(), s.sent.Load()/mib)
-	if peak > 1.25*float64(s.memoryMiB) {
+	if peak > s.allowedMiB() {
 		s.failf("anonymous memory reached %.1f MiB with a limit of %d MiB", peak, s.memoryMiB)
 	}
 	if lines := s.broker.LogLines(); lines > maxLogLines {
