@@ -66,14 +66,13 @@ func (h *producerHandler) handleSend(header wire.Header) error {
 		return err
 	}
 	h.s.traceFrame(tap.KindClient, cmd, m.Data)
-	done := p.sendCallback(h.send.SequenceID, h.send.HighestSequenceID, buf)
 	if err := h.fillMetadata(&m); err != nil {
-		p.core.Reject(m, err, done)
+		p.core.Reject(m, err, p.sendCallback(h.send.SequenceID, h.send.HighestSequenceID, new(entryBuffer)))
 		return nil
 	}
 	m.Meta.Producer = p.core.Name()
 	h.s.listed.CountIn(int(m.Meta.Messages))
-	p.core.Publish(m, done)
+	p.core.Publish(m, p.sendCallback(h.send.SequenceID, h.send.HighestSequenceID, buf))
 	return nil
 }
 

@@ -127,22 +127,19 @@ func (p *Producer) Publish(m edge.Message, done func(edge.Receipt, error)) {
 func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error)) {
 	t := p.topic
 	if err := p.checkMessageLocked(&m); err != nil {
-		m.Lease.Release()
-		t.log.Barrier(func(error) { done(edge.Receipt{}, err) })
+		t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, err) })
 		return
 	}
 	size := int64(len(m.Data))
 	if err := t.retention.admitLocked(p, size); err != nil {
-		m.Lease.Release()
-		t.log.Barrier(func(error) { done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrClosed, err)) })
+		t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrClosed, err)) })
 		t.producers.disconnectAllLocked(err)
 		return
 	}
 	seq := p.seq
 	if seq != nil && t.dedup.table.Admit(seq, &m.Meta) {
 		meta, mixed := m.Meta, seq.HasNewMessages(&m.Meta)
-		m.Lease.Release()
-		t.log.Barrier(func(error) { p.answerDuplicate(seq, &meta, mixed, done) })
+		t.answerInOrder(m.Lease, func() { p.answerDuplicate(seq, &meta, mixed, done) })
 		return
 	}
 	if seq != nil && m.Meta.Chunk.IsChunk() {
@@ -265,8 +262,17 @@ func (p *Producer) answerDuplicate(seq *dedup.Sequence, meta *edge.EntryMetadata
 	done(edge.Receipt{Duplicate: true}, nil)
 }
 
+// answerInOrder calls answer for a message that is not stored, after the callbacks of earlier appends. It
+// releases the message's lease only then, because the callback of a front end may refer to the data.
+func (t *Topic) answerInOrder(lease memory.Lease, answer func()) {
+	t.log.Barrier(func(error) {
+		lease.Release()
+		answer()
+	})
+}
+
 // Reject responds with err to a message that the front end has rejected, in order with the other
-// responses. It releases the message's lease.
+// responses. It releases the message's lease at once, so done must not refer to the data.
 func (p *Producer) Reject(m edge.Message, err error, done func(edge.Receipt, error)) {
 	m.Lease.Release()
 	t := p.topic

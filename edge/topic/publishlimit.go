@@ -56,8 +56,7 @@ func (l *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Re
 	case p.closed:
 		return false
 	case p.closing: // the client published after closing the producer
-		m.Lease.Release()
-		l.t.log.Barrier(func(error) { done(edge.Receipt{}, edge.ErrClosed) })
+		l.t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, edge.ErrClosed) })
 		return true
 	}
 	if len(l.queue) == 0 {
