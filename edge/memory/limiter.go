@@ -13,6 +13,9 @@ const (
 	numPools
 )
 
+// fixedCost is the memory in bytes that the runtime, the program and the store take without any client.
+const fixedCost = 8 << 20
+
 // Limiter divides the memory limit into pools and accounts. It is safe for concurrent use.
 type Limiter struct {
 	pools      [numPools]poolState
@@ -39,7 +42,7 @@ func NewLimiter(limit int64) *Limiter {
 		l.pools[pool].id, l.pools[pool].holders, l.pools[pool].limit = Pool(pool), &l.holders, rest*part/14
 		l.pools[pool].turn = &l.turn
 	}
-	l.objects.limit, l.objects.purpose = limit/8*5, "connections, producers, consumers and loaded topics"
+	l.objects.limit, l.objects.purpose = limit/8*5-min(limit/4, fixedCost), "connections, producers, consumers and loaded topics"
 	// One owner can fill eight ninths of an account, so this leaves it three eighths of objects.
 	l.metadata.limit, l.metadata.purpose = l.objects.limit/64*27, "topics, namespaces, policies and open transactions"
 	// The sixty-fourth covers the margin, so that one owner can use a quarter.

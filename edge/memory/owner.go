@@ -3,6 +3,7 @@ package memory
 import (
 	"context"
 	"fmt"
+	"math"
 	"sync"
 )
 
@@ -146,8 +147,14 @@ func (h *holdings) with(o *Owner, kind Kind, n int64) (s standing) {
 
 // margin returns how much must stay free of a resource of which used is in use. An owner that
 // differs from a large holder in any one respect needs a smaller margin, and so still finds room.
+// Each holding counts as its geometric mean with used, so that a second and a third large holder, who
+// get only what the first has left, do not leave next to nothing.
 func (s standing) margin(used int64) int64 {
-	return (min(s.kind, used) + min(s.role, used) + min(s.host, used) + min(s.own, used)) / marginDivisor
+	var sum float64
+	for _, held := range []int64{s.kind, s.role, s.host, s.own} {
+		sum += math.Sqrt(float64(max(min(held, used), 0)) * float64(used))
+	}
+	return int64(sum) / marginDivisor
 }
 
 // largestKind returns the kind that holds the most, and that amount.
