@@ -21,7 +21,7 @@ listen:
 
 limits:
   message_size: 1MiB
-  memory: 32MiB
+  memory: 64MiB
 
 topics:
   auto_create_namespaces: true

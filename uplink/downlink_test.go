@@ -357,7 +357,7 @@ func TestDownlinkDeadLettersInvalidEntries(t *testing.T) {
 // with its beginning.
 func TestDownlinkDoesNotReadOversizedEntry(t *testing.T) {
 	f := startFakeSource(t)
-	f.publish(plainEntry(strings.Repeat("x", 6<<20)), plainEntry("next"))
+	f.publish(plainEntry(strings.Repeat("x", 11<<20)), plainEntry("next"))
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
 	if m := fx.list(api.DeadLetterQuery{}).Messages[0]; m.Size != 4096 || !strings.Contains(m.Reason, "only its first 4096 bytes") {

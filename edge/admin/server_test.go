@@ -21,6 +21,7 @@ import (
 	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/broker"
 	"wayside/edge/inproc"
+	"wayside/edge/memory"
 	"wayside/edge/tap"
 	"wayside/wire"
 )
@@ -201,8 +202,8 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
-		o.Listener, o.ReadTimeout = listener, time.Hour
+	s, _ := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) {
+		o.Listener, o.ReadTimeout, bo.Memory = listener, time.Hour, memory.NewLimiter(32<<20)
 	})
 	entered, canceled := make(chan struct{}, 100), make(chan string, 100)
 	s.Router().HandlePublic("/block/{name}", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {

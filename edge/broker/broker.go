@@ -54,7 +54,7 @@ type Broker struct {
 // ownership of the store and must close it after the broker.
 func New(store edge.Store, o Options) (*Broker, error) {
 	if o.Memory == nil {
-		o.Memory = memory.NewLimiter(32 << 20)
+		o.Memory = memory.NewLimiter(64 << 20)
 	}
 	tasks := async.NewGroup()
 	b := &Broker{

@@ -161,7 +161,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		edge.PausedConsumerUnacked:     withPolicies(catalog.Policies{UnackedPerConsumer: &ten}),
 		edge.PausedSubscriptionUnacked: withPolicies(catalog.Policies{UnackedPerSubscription: &ten}),
 		edge.PausedDispatchRate:        withPolicies(catalog.Policies{DispatchRate: &catalog.DispatchRate{Messages: 1, Period: 3600}}),
-		edge.PausedPendingMemory:       func(k *kit, topic *topic.Topic) { consume(k, topic, shared, messages(5_000, nil)) },
+		edge.PausedPendingMemory:       func(k *kit, topic *topic.Topic) { consume(k, topic, shared, messages(8_500, nil)) },
 		edge.PausedAckMemory: func(k *kit, topic *topic.Topic) {
 			c, in := consume(k, topic, subscription("s", edge.Exclusive), messages(21_000, nil))
 			in.await(k.T, 21_000)
@@ -188,7 +188,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		t.Run(reason.Label(), func(t *testing.T) {
 			var log lockedLog
 			k := newKit(t, func(o *broker.Options) {
-				o.Memory, o.Logger = memory.NewLimiter(2<<20), slog.New(slog.NewTextHandler(&log, nil))
+				o.Memory, o.Logger = memory.NewLimiter(limitForObjects(1280<<10)), slog.New(slog.NewTextHandler(&log, nil))
 			})
 			topic := k.topic("t")
 			cause(k, topic)
@@ -274,7 +274,7 @@ func TestDrainedSubscriptionsFreeTheirPendingEntries(t *testing.T) {
 }
 
 func TestSubscriptionPropertiesAreChargedAlsoAfterRestart(t *testing.T) {
-	k := newKit(t, withMemory(4<<20))
+	k := newKit(t, withMemory(limitForObjects(2560<<10)))
 	large := map[string]string{"k": strings.Repeat("v", 60_000)}
 	create := func(topic string, i int) error {
 		return k.topic(topic).Subscriptions().CreateWithProperties(t.Context(), fmt.Sprint(i), edge.Latest, large)
@@ -289,7 +289,7 @@ func TestSubscriptionPropertiesAreChargedAlsoAfterRestart(t *testing.T) {
 		wantMemoryRefusal(t, create(topic, fit))
 	}
 
-	k.restart(withMemory(4 << 20))
+	k.restart(withMemory(limitForObjects(2560 << 10)))
 	_, limit := k.broker.Memory().Objects().Usage()
 	for _, name := range numbers(0, 6) {
 		c, _ := k.subscribe(k.topic(name), subscription("0", edge.Shared))
@@ -545,3 +545,6 @@ func (k *kit) client(role, host string) *memory.Client {
 	k.Cleanup(c.Close)
 	return c
 }
+
+// limitForObjects returns the memory limit that leaves n bytes, at most 12 MiB, for objects.
+func limitForObjects(n int64) int64 { return n * 8 / 3 }

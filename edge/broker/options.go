@@ -34,7 +34,7 @@ type Options struct {
 	// OnClockStep is called a few seconds after the wall clock was stepped. It must not block. It
 	// may be nil.
 	OnClockStep func()
-	Memory      *memory.Limiter // nil means a limit of 32 MiB
+	Memory      *memory.Limiter // nil means a limit of 64 MiB
 
 	AutoCreate           bool // producers and consumers create missing topics
 	AutoPartitions       int  // partitions of such a topic; 0 for non-partitioned

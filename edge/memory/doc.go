@@ -59,6 +59,7 @@
 //
 // What can outlive a connection cannot be evicted, so it must leave room in advance. It has an [Owner]
 // and a [Kind], and is admitted only if every account keeps a margin free: 1/32 of the sum of what the
-// kind, the role, the host and the connection hold. Whoever fills an account therefore leaves room for
-// anyone who differs in one of the four. A [Quota] applies the same rule to other limits.
+// kind, the role, the host and the connection hold, each taken as its geometric mean with the account's usage.
+// Whoever fills an account therefore leaves room for anyone who differs in one of the four, and so do a second
+// and a third owner who take what they can. A [Quota] applies the same rule to other limits.
 package memory

@@ -31,10 +31,10 @@ type Limiter struct {
 	owned      holdings   // of what can outlive it
 }
 
-// NewLimiter returns a limiter for limit bytes. A quarter is set aside as fixed cost, and the rest
-// is divided 4:4:2:1:3 among PoolPublish, PoolRead, PoolSubscription, PoolCache and PoolUplink.
-// Objects may use five eighths of limit, and borrow their excess from PoolPublish, PoolRead and
-// PoolCache.
+// NewLimiter returns a limiter for limit bytes. Three quarters are divided 4:4:2:1:3 among PoolPublish,
+// PoolRead, PoolSubscription, PoolCache and PoolUplink. Objects borrow from PoolPublish, PoolRead and PoolCache.
+// So that the garbage collector has room, objects may use only five eighths of limit minus a fixed cost of 8 MiB:
+// 12 MiB of 32 MiB, and 32 MiB of 64 MiB. Below 32 MiB, they may use three eighths.
 func NewLimiter(limit int64) *Limiter {
 	l := &Limiter{limit: limit}
 	rest := limit - limit/4
@@ -42,11 +42,12 @@ func NewLimiter(limit int64) *Limiter {
 		l.pools[pool].id, l.pools[pool].holders, l.pools[pool].limit = Pool(pool), &l.holders, rest*part/14
 		l.pools[pool].turn = &l.turn
 	}
-	l.objects.limit, l.objects.purpose = limit/8*5-min(limit/4, fixedCost), "connections, producers, consumers and loaded topics"
+	l.objects.limit = limit/8*5 - min(limit/4, fixedCost)
+	l.objects.purpose = "connections, producers, consumers and loaded topics"
 	// One owner can fill eight ninths of an account, so this leaves it three eighths of objects.
 	l.metadata.limit, l.metadata.purpose = l.objects.limit/64*27, "topics, namespaces, policies and open transactions"
-	// The sixty-fourth covers the margin, so that one owner can use a quarter.
-	l.forwarding.limit, l.forwarding.purpose = limit/4+limit/64, "topics with an uplink route or a rule"
+	// One owner can use two fifths of objects. With the topics that this keeps loaded, pinned still has room.
+	l.forwarding.limit, l.forwarding.purpose = l.objects.limit/40*17, "topics with an uplink route or a rule"
 	l.pinned.limit, l.pinned.purpose = l.objects.limit/8*7, "metadata, MQTT sessions, retained messages and routed topics"
 	l.retained.limit, l.retained.purpose = l.objects.limit/2, KindRetained.String()
 	l.groups.limit, l.groups.purpose = l.objects.limit/4, KindGroups.String()

@@ -18,7 +18,7 @@ func withMemory(limit int64) func(*settings) {
 }
 
 func TestRepeatedSysFilterQueuesFewCopies(t *testing.T) {
-	b, s := startScene(t, V311)
+	b, s := startScene(t, V311, withMemory(32<<20))
 	c := s.client()
 	b.memory.Hold()
 	c.Send(Packet{Type: SUBSCRIBE, ID: 1, Filters: slices.Repeat([]Filter{{Topic: "$SYS/#"}}, 4000)})

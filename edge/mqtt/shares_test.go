@@ -116,7 +116,8 @@ func TestDelayedWillsOfOneRoleLeaveRoomAlsoAfterRestart(t *testing.T) {
 		}, func(*Client) {})
 	}
 	n := flood("first")
-	s.require(n > 200 && n < 270, "%d sessions were admitted", n)
+	fit := int(b.broker.Memory().Pinned().Limit() / 65_000)
+	s.require(n > fit*3/4 && n < fit*19/20, "%d sessions were admitted, of %d that fit", n, fit)
 	problem := b.brokerProblem("memory_full")
 	s.require(strings.Contains(problem, "persistent MQTT sessions") && strings.Contains(problem, `role "device"`), "health says %q", problem)
 	s.wantServed(s.connectAs("app"))

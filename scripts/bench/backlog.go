@@ -64,12 +64,14 @@ func backlog(args []string) error {
 	}
 	defer group.remove()
 	fmt.Println(fileSystem(dir))
-	p, d, err := startWayside(group.wrap([]string{*wayside}), dir, "deep", "--set", "storage.quota=64GiB")
+	// The broker must leave part of the default cgroup to the page cache.
+	settings := []string{"--set", "storage.quota=64GiB", "--set", "limits.memory=32MiB"}
+	p, d, err := startWayside(group.wrap([]string{*wayside}), dir, "deep", settings...)
 	if err != nil {
 		return err
 	}
 	defer p.stop()
-	shallow, sd, err := startWayside([]string{*wayside}, dir, "shallow", "--set", "storage.quota=64GiB")
+	shallow, sd, err := startWayside([]string{*wayside}, dir, "shallow", settings...)
 	if err != nil {
 		return err
 	}

@@ -193,7 +193,7 @@ func watchPeak(ctx context.Context, wg *sync.WaitGroup, p *peer) *atomic.Int64 {
 
 // idleTopics creates n topics with one idle consumer each and prints the memory per topic.
 func idleTopics(wayside, dir string, n int) error {
-	p, d, err := startWayside([]string{wayside}, dir, "topics", "--set", "limits.memory=96MiB")
+	p, d, err := startWayside([]string{wayside}, dir, "topics", "--set", "limits.memory=112MiB")
 	if err != nil {
 		return err
 	}

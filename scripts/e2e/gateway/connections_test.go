@@ -105,7 +105,7 @@ func TestBuiltStalledHandshakesStayWithinTheMemoryLimit(t *testing.T) {
 func TestBuiltSensorsOfOneAddressConnectAtOnce(t *testing.T) {
 	for listener, n := range map[string]int{"mqtt": 1000, "mqtt_tls": 300} {
 		t.Run(listener, func(t *testing.T) {
-			a := startQuietSite(t)
+			a := startQuietSiteWithMemory(t, defaultMemoryMiB)
 			var failed atomic.Int32
 			var sensors sync.WaitGroup
 			for range n {

@@ -1,5 +1,5 @@
 // Package mqttload tests the MQTT front end of the built broker under load: through kills, link
-// cuts and simulated power cuts, and within the default memory limit. It also tests rules through kills,
+// cuts and simulated power cuts, and within the memory limit. It also tests rules through kills,
 // with MQTT and Pulsar publishers.
 //
 // The run script in this directory starts the TestBuilt tests. The TestCloud tests need Pulsar, and

@@ -16,7 +16,7 @@ func TestBuiltBatchSettingsCanChangeAcrossKills(t *testing.T) {
 	const each = 8000 // messages per process run; exceeds the uplink's read-ahead
 	url, topic := harness.FindPulsar(t).URL, fmt.Sprint("batches-", time.Now().UnixNano())
 	dir, route := t.TempDir(), harness.Set("uplink.routes=[{from: in, to: "+topic+"}]", "uplink.rate_limit=20MB")
-	large, small := harness.FastLink(400, 512, 6), []string{"uplink.batch.messages=10", "uplink.batch.in_flight=4"}
+	large, small := harness.FastLink(400, 512, 6), []string{memoryLimit(smallLimitMiB), "uplink.batch.messages=10", "uplink.batch.in_flight=4"}
 	runs := [][]string{large, nil, large, small, nil}
 	start := func(url string, settings []string) *harness.Broker {
 		return harness.StartBroker(t, dir, append(harness.Set(append(settings, "uplink.url="+url)...), route...)...)

@@ -39,7 +39,7 @@ type largeBacklog struct {
 }
 
 func (l largeBacklog) drain(t *testing.T) {
-	const limitMiB, topics, messages = 32, 4, 3
+	const limitMiB, topics, messages = smallLimitMiB, 4, 3
 	cloudLimit, counter := "5MiB", "wayside_uplink_sent_total"
 	if l.refused {
 		cloudLimit, counter = "1MiB", "wayside_uplink_dead_letters_total"
@@ -56,7 +56,8 @@ func (l largeBacklog) drain(t *testing.T) {
 		defer consumer.Close()
 	}
 
-	dir, settings := t.TempDir(), harness.Set("uplink.url=pulsar://"+link.Addr(), `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)
+	dir := t.TempDir()
+	settings := harness.Set(memoryLimit(limitMiB), "uplink.url=pulsar://"+link.Addr(), `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)
 	p := harness.StartBroker(t, dir, settings...)
 	client, payload := p.Client(), make([]byte, 4_500_000)
 	_, _ = rand.Read(payload) // it never fails

@@ -18,24 +18,24 @@ import (
 // cloud is reachable, offline at first, or refuses every topic at first.
 func TestBuiltManyRoutedTopics(t *testing.T) {
 	for i, c := range []struct {
-		state                  string
-		topics, messages, size int
+		state                            string
+		limitMiB, topics, messages, size int
 	}{
-		{"offline", 1500, 1, 1000},
-		{"online", 1800, 1, 1000},
-		{"refusing", 1500, 1, 1000},
-		{"offline", 400, 1000, 20},
-		{"offline", 400, 1, 100_000},
+		{"offline", smallLimitMiB, 1000, 1, 1000},
+		{"offline", defaultLimitMiB, 1500, 1, 1000},
+		{"online", defaultLimitMiB, 3000, 1, 1000},
+		{"refusing", smallLimitMiB, 1000, 1, 1000},
+		{"offline", smallLimitMiB, 400, 1000, 20},
+		{"offline", smallLimitMiB, 400, 1, 100_000},
 	} {
 		if i == 0 || harness.Full() {
-			t.Run(fmt.Sprint(c), func(t *testing.T) { forwardManyTopics(t, c.state, c.topics, c.messages, c.size) })
+			t.Run(fmt.Sprint(c), func(t *testing.T) { forwardManyTopics(t, c.state, c.limitMiB, c.topics, c.messages, c.size) })
 		}
 	}
 }
 
 // forwardManyTopics publishes messages of size bytes to each topic while the cloud is in the given state.
-func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
-	const limitMiB = 32
+func forwardManyTopics(t *testing.T, state string, limitMiB, topics, messages, size int) {
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=1GiB", "topics.auto_create_namespaces=false")...)
 	link := cloud.Proxy()
 	setMode := func(m wiretest.Mode) {
@@ -48,7 +48,8 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	if state == "offline" {
 		setMode(wiretest.Reset)
 	}
-	p := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url=pulsar://"+link.Addr(), `uplink.routes=[{from: "in-*", to: "public/up/{topic}"}]`)...)
+	p := harness.StartBroker(t, t.TempDir(), harness.Set(memoryLimit(limitMiB), "uplink.url=pulsar://"+link.Addr(),
+		`uplink.routes=[{from: "in-*", to: "public/up/{topic}"}]`)...)
 	defer p.Stop()
 	peak := p.WatchMemory()
 
@@ -98,20 +99,20 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	}
 	maxMiB := peak()
 	t.Logf("drained in %v; peak anonymous memory %.1f MiB", time.Since(begin).Round(time.Second), maxMiB)
-	if maxMiB > 1.25*limitMiB {
+	if maxMiB > 1.25*float64(limitMiB) {
 		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
 	}
 }
 
 // A route that is added over more stored topics than fit leaves the process within limits.memory.
 func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
-	const limitMiB, workers = 32, 10
+	const limitMiB, workers = smallLimitMiB, 10
 	topics := 4000
 	if harness.Full() {
-		topics = 7500 // nearly all that the metadata share holds
+		topics = 4200 // nearly all that the metadata share holds
 	}
 	dir := t.TempDir()
-	p := harness.StartBroker(t, dir)
+	p := harness.StartBroker(t, dir, harness.Set(memoryLimit(limitMiB))...)
 	var creators sync.WaitGroup
 	for w := range workers {
 		creators.Go(func() {
@@ -126,7 +127,7 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 	p.Stop()
 
 	cloud := harness.StartBroker(t, t.TempDir())
-	p = harness.StartBroker(t, dir, harness.Set("uplink.url="+cloud.URL, `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)...)
+	p = harness.StartBroker(t, dir, harness.Set(memoryLimit(limitMiB), "uplink.url="+cloud.URL, `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)...)
 	defer p.Stop()
 	peak := p.WatchMemory()
 	var deferred float64

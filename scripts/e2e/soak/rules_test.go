@@ -22,7 +22,7 @@ const (
 )
 
 func startRules(t *testing.T, rules ...string) *flood {
-	return startFlood(t, harness.Set("rules=["+strings.Join(rules, ", ")+"]")...)
+	return startFlood(t, smallLimitMiB, harness.Set("rules=["+strings.Join(rules, ", ")+"]")...)
 }
 
 // publishAll publishes n messages on each of the given number of topics at once.

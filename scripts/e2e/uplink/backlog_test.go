@@ -38,7 +38,8 @@ func TestOutageBacklog(t *testing.T) {
 	for i := range backlogRoutes {
 		routes = append(routes, fmt.Sprintf("{from: in-%d}", i))
 	}
-	b := harness.StartBroker(t, t.TempDir(), harness.Set("storage.quota=64GiB", "uplink.url=pulsar://"+link.Addr(), "uplink.routes=["+strings.Join(routes, ", ")+"]")...)
+	b := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=32MiB", "storage.quota=64GiB",
+		"uplink.url=pulsar://"+link.Addr(), "uplink.routes=["+strings.Join(routes, ", ")+"]")...)
 	each := int(gigabytes * 1e9 / backlogBytes / backlogRoutes)
 	runPhase(t, b, "filling", func() { fillRoutes(t, b, each) })
 	runPhase(t, b, "reconnecting", func() { restoreLink(t, b, link) })

@@ -110,7 +110,7 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 			if name != "header" && name != "body" && os.Getenv("WAYSIDE_RUN") != "full" {
 				t.Skip("needs WAYSIDE_RUN=full")
 			}
-			b := serve(t, t.TempDir())
+			b := serve(t, t.TempDir(), setFlags("limits.memory=32MiB")...)
 			for range 120 { // more than may be pending
 				conn, err := net.Dial("tcp", b.address("admin"))
 				if err != nil {

@@ -135,7 +135,7 @@ func Default() Config {
 	c.Listen.Pulsar = "127.0.0.1:6650"
 	c.Listen.Admin = "127.0.0.1:8080"
 	c.Limits.MessageSize = 5 << 20
-	c.Limits.Memory = 32 << 20
+	c.Limits.Memory = 64 << 20
 	c.Limits.Connections = 1100 // 1,000 devices and the programs that serve them
 	c.Limits.PerAddress = 1100  // they may all be behind one NAT
 	c.Limits.RoleTopics = 1000

@@ -94,7 +94,7 @@ func TestRefusalsPrecedeTheBody(t *testing.T) {
 		{"/publish/t", sensor, 1001, 413, "limits.message_size"},
 		{"/publish/t?key=" + strings.Repeat("k", 10_000), sensor, 1, 413, "limits.message_size"},
 		{"/publish/t-small", root, 100, 413, "100 bytes"},
-		{"/topics/persistent/public/default/t", sensor, 2 << 20, 413, "use /publish"},
+		{"/topics/persistent/public/default/t", sensor, 2<<20 + 1, 413, "use /publish"},
 		{"/publish/t-ended", root, 1, 409, "terminated"},
 		{"/publish/t-full", root, 1, 507, "not stored"},
 		{"/publish/t", sensor + "\r\nContent-Encoding: gzip", 1, 415, "gzip"},
