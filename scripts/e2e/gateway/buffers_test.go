@@ -94,7 +94,7 @@ func TestBuiltStalledClientsDoNotDelayOthers(t *testing.T) {
 // Many devices are connected while the largest messages of all protocols pass a rule and the uplink.
 func TestBuiltLargeMessagesStayWithinMemory(t *testing.T) {
 	t.Run("32 MiB", func(t *testing.T) { passLargeMessages(t, startQuietSite(t), 680) })
-	t.Run("default", func(t *testing.T) { passLargeMessages(t, startQuietSiteWithMemory(t, defaultMemoryMiB), 1800) })
+	t.Run("64 MiB", func(t *testing.T) { passLargeMessages(t, startQuietSiteWithMemory(t, defaultMemoryMiB), 1800) })
 }
 
 func passLargeMessages(t *testing.T, a *actor, devices int) {
