@@ -43,8 +43,8 @@ func newStreams(s *site) []*stream {
 		{name: "kafka", interval: often, publish: s.kafkaPublisher("kafka"), local: s.kafkaSubscriber("kafka")},
 		{name: "http", interval: often, publish: s.httpPublisher("site/local/http"), local: s.websocketSubscriber("site/local/http")},
 		{name: "websocket-rule", interval: often, publish: s.websocketPublisher("site/local/readings"), cloud: s.cloudSubscriber("results")},
-		{name: "new-topics", interval: rarely, publish: s.pulsarPublisher("installer", numbered("site/local/new-"))},
-		{name: "new-sessions", interval: rarely, publish: s.mqttNewcomer()},
+		{name: "new-topics", interval: rarely, publish: s.pulsarPublisher("installer", numbered("site/local/new-")), creates: true},
+		{name: "new-sessions", interval: rarely, publish: s.mqttNewcomer(), creates: true},
 		{name: "new-users", interval: rarely, publish: s.guest()},
 	}
 }

@@ -13,8 +13,9 @@
 //
 //  1. Every acknowledged message arrives once and in order, or its loss is counted. Nothing arrives
 //     from a client that lacks the permission.
-//  2. A bystander is served within seconds. The exception is one that adds to a backlog while the
-//     store is full, and then health must say so.
+//  2. A bystander is served within seconds. The exceptions are one that adds to a backlog while the
+//     store is full, and one that keeps creating stored objects after several roles have filled the
+//     memory with theirs. Health must then say so.
 //  3. The broker starts within seconds, and exits only when the test stops it.
 //  4. Anonymous memory stays within limits.memory plus a quarter.
 //  5. The bytes written to disk are proportional to what clients send, and the log stays short.

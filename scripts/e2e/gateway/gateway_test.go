@@ -102,6 +102,9 @@ func (s *site) run(steps []step) {
 			defer cancel()
 			a := newActor(ctx, s, i, st)
 			s.logf("step %d for %v: %s", i, st.duration, st.name)
+			if st.abandons {
+				s.abandoners.Add(1)
+			}
 			st.run(a)
 			<-ctx.Done()
 			a.wait()

@@ -84,7 +84,7 @@ func (s *site) checkService(st *stream) bool {
 		return true
 	}
 	// A routed topic has a backlog of its own while the cloud is away or the uplink catches up.
-	if st.cloud != nil && s.problems().has("quota_exceeded", "disk_full") {
+	if st.cloud != nil && s.problems().has("quota_exceeded", "disk_full") || s.hasUsedUpItsRoom(st) {
 		st.served()
 		return true
 	}
@@ -94,6 +94,13 @@ func (s *site) checkService(st *stream) bool {
 	s.saveProfiles("stall")
 	s.failf("%s: not served for %v; last error: %v; health: %v", st.name, patience, st.err(), s.problems())
 	return false
+}
+
+// hasUsedUpItsRoom reports whether the stream has created enough objects to fill what several other roles have left,
+// and health says that memory is full.
+func (s *site) hasUsedUpItsRoom(st *stream) bool {
+	const enough = 10
+	return st.creates && s.abandoners.Load() > 1 && st.count() >= enough && s.problems().has("memory_full")
 }
 
 // saveProfiles saves the broker's profiles in the directory PROFILES, if that is set. It does so once for each cause.

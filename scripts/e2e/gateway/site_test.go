@@ -112,7 +112,8 @@ type site struct {
 	sent     atomic.Int64 // bytes that clients have sent
 	requests atomic.Int64 // requests that clients have sent
 
-	profiled sync.Map // the causes for which saveProfiles has been called
+	abandoners atomic.Int32 // steps that have begun to leave stored objects behind
+	profiled   sync.Map     // the causes for which saveProfiles has been called
 
 	filesMu sync.Mutex // guards grants, and the files that are written from it
 	grants  map[string][]grant

@@ -31,6 +31,7 @@ type stream struct {
 	local    subscriber // nil if the acknowledgement is all the service that the bystander needs
 	cloud    subscriber // nil unless the topic is routed
 	absent   bool       // the local subscriber is away during the disturbances
+	creates  bool       // it creates a stored object in place of each message
 
 	mu         sync.Mutex
 	acked      []int
@@ -228,7 +229,7 @@ func (b *bystanders) awaitService() {
 		counts[st] = st.count()
 	}
 	for _, st := range b.streams {
-		if !s.eventually(harness.Timeout, func() bool { return st.count() > counts[st] }) {
+		if !s.eventually(harness.Timeout, func() bool { return st.count() > counts[st] || s.hasUsedUpItsRoom(st) }) {
 			s.failf("%s: still not served after the disturbances: %v; health: %v", st.name, st.err(), s.problems())
 			break
 		}
