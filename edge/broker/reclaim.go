@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"wayside/edge"
@@ -14,10 +15,12 @@ import (
 
 // reclaimer unloads idle topics when the memory for objects runs low.
 type reclaimer struct {
-	broker     *Broker
-	mu         sync.Mutex // serializes reclaim
-	lastFailed time.Time  // when reclaim last ran out of idle topics; guarded by mu
-	scanned    int        // the topics that it last examined; guarded by mu
+	broker *Broker
+	pass   atomic.Pointer[chan struct{}] // closed when the running pass ends; nil if there is none
+
+	// Only the running pass uses these.
+	lastFailed time.Time // when a pass last ran out of idle topics
+	scanned    int       // the topics that it last examined
 }
 
 // recordBytes is the memory of a topic that is not loaded.
@@ -67,12 +70,24 @@ func (b *Broker) checkForwardingMemory(name edge.TopicName, owner *memory.Owner)
 
 // reclaim unloads idle topics other than keep, least recently opened first, until n more
 // bytes cause no pressure or none is left. It waits for the store; no lock may be held.
+//
+// Concurrent callers share a pass. If each ran its own, a client would wait for those of all others.
 func (r *reclaimer) reclaim(n int64, keep *topic.Topic) {
-	if !r.broker.pressure.High(n) {
-		return
+	// The first pass may have begun before the call, and may have had a smaller goal.
+	for waited := 0; waited < 2 && r.broker.pressure.High(n); {
+		if running := r.pass.Load(); running != nil {
+			<-*running
+			waited++
+		} else if done := make(chan struct{}); r.pass.CompareAndSwap(nil, &done) {
+			defer close(done)
+			defer r.pass.Store(nil)
+			r.runPass(n, keep)
+			return
+		}
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
+}
+
+func (r *reclaimer) runPass(n int64, keep *topic.Topic) {
 	// While busy topics alone cause the pressure, scan again only after a pause. It is shorter before
 	// a refusal, which can come while an eighth is free, but still keeps refusals from being spent on scans.
 	pause := reclaimPause
