@@ -318,8 +318,33 @@ func TestHostsTakeTurnsAndFailedOnesComeLast(t *testing.T) {
 			t.Error("got a turn that is taken")
 		}
 		turns.Done("first", false)
-		if all.Wait(); order != "xababaxx" || turns.taken {
+		if all.Wait(); order != "xababaxx" || turns.running != 0 {
 			t.Errorf("order %s", order)
+		}
+	})
+}
+
+func TestHostWithAllSlotsDelaysAnotherByOnePiece(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		turns := Turns{Slots: 4}
+		var all sync.WaitGroup
+		work := func(host string) {
+			_ = turns.Take(t.Context(), host)
+			time.Sleep(time.Second)
+			turns.Done(host, false)
+		}
+		for range 100 {
+			all.Go(func() { work("greedy") })
+		}
+		synctest.Wait()
+		began := time.Now()
+		work("other")
+		if took := time.Since(began); took != 2*time.Second {
+			t.Errorf("the other host's work took %v, want one wait of a second and its own second", took)
+		}
+		all.Wait()
+		if took := time.Since(began); took != 26*time.Second {
+			t.Errorf("101 pieces took %v in 4 slots", took)
 		}
 	})
 }

@@ -6,13 +6,16 @@ import (
 	"sync"
 )
 
-// Turns runs expensive work of unauthenticated clients one piece at a time, in round-robin order of
-// their hosts. A host whose last piece has failed comes after all others while it has more waiting.
-// The zero value is ready for use, and it is safe for concurrent use.
+// Turns limits how many pieces of work run at a time, and starts the waiting ones in round-robin order
+// of their hosts. A host whose last piece has failed comes after all others while it has more waiting.
+// The zero value runs one at a time. It is safe for concurrent use.
 type Turns struct {
-	mu     sync.Mutex
-	taken  bool
-	queues []*turnQueue // of the hosts that are waiting, in the order of their next turns
+	// Slots is the number of pieces that may run at a time, if it is positive. It must not change after Take.
+	Slots int
+
+	mu      sync.Mutex
+	running int
+	queues  []*turnQueue // of the hosts that are waiting, in the order of their next turns
 }
 
 type turnQueue struct {
@@ -25,8 +28,8 @@ type turnQueue struct {
 // must call Done.
 func (t *Turns) Take(ctx context.Context, host string) error {
 	t.mu.Lock()
-	if !t.taken {
-		t.taken = true
+	if t.running < max(t.Slots, 1) {
+		t.running++
 		t.mu.Unlock()
 		return nil
 	}
@@ -78,8 +81,8 @@ func (t *Turns) findLocked(host string) *turnQueue {
 
 // passLocked gives the turn to the next waiter, if there is one.
 func (t *Turns) passLocked() {
-	t.taken = len(t.queues) > 0
-	if !t.taken {
+	if len(t.queues) == 0 {
+		t.running--
 		return
 	}
 	q := t.queues[max(slices.IndexFunc(t.queues, func(q *turnQueue) bool { return !q.failed }), 0)]

@@ -28,10 +28,10 @@ type Server struct {
 	queueChunks          sync.Pool // of *queueChunk
 	batches              sync.Pool
 	ackScratch           sync.Pool
-	listLock             semaphore     // held while building a topic list, which can be large
-	connections          atomic.Int64  // open sessions
-	watchers             *memory.Quota // topic list watchers of all sessions
-	requests             chan struct{} // limits the concurrent requests of all sessions
+	listLock             semaphore      // held while building a topic list, which can be large
+	connections          atomic.Int64   // open sessions
+	watchers             *memory.Quota  // topic list watchers of all sessions
+	requests             listener.Turns // limits the concurrent requests of all sessions
 	logLimiter           listener.LogLimiter
 	listener             *listener.Server
 	coordinatorConnected atomic.Bool    // a client has sent TC_CLIENT_CONNECT_REQUEST
@@ -60,7 +60,7 @@ func New(broker *broker.Broker, o Options) (*Server, error) {
 	}
 	_, publishLimit := broker.Memory().Usage(memory.PoolPublish)
 	s.maxStoreBytes = max(publishLimit/3, 1)
-	s.requests = make(chan struct{}, max(broker.Memory().Limit()/requestBytes, 2*int64(o.Requests), 1))
+	s.requests.Slots = max(int(broker.Memory().Limit()/requestBytes), 2*o.Requests)
 	return s, s.initAdvertised()
 }
 

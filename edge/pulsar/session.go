@@ -198,7 +198,8 @@ func (s *session) goRequestContext(ctx context.Context, work func(ctx context.Co
 	if err := s.reader.acquire(s.requestSlots); err != nil {
 		return err
 	}
-	if err := s.reader.acquire(s.srv.requests); err != nil {
+	owner := s.auth.role + " " + s.conn.Host() // each role of a host has its own turn
+	if err := s.reader.pause(func() error { return s.srv.requests.Take(s.ctx, owner) }); err != nil {
 		<-s.requestSlots
 		return err
 	}
@@ -207,7 +208,7 @@ func (s *session) goRequestContext(ctx context.Context, work func(ctx context.Co
 	s.requests.Go(func() {
 		defer func() {
 			lease.Release()
-			<-s.srv.requests
+			s.srv.requests.Done(owner, false)
 			<-s.requestSlots
 		}()
 		defer s.recoverPanic()
