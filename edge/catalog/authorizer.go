@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -89,7 +90,7 @@ func (a *Authorizer) denial(tenant, operation string) error {
 	if _, ok := a.catalog.Tenant(tenant); !ok {
 		return fmt.Errorf("%w: tenant %s does not exist", edge.ErrNamespaceNotFound, tenant)
 	}
-	return fmt.Errorf("%w: Client is not authorized to %s", edge.ErrUnauthorized, operation)
+	return fmt.Errorf("%w: Client is not authorized to %s", edge.ErrUnauthorized, cmp.Or(operation, "use the topic"))
 }
 
 // AllowSubscribe is like Allow for a consumer. If roles are set for the subscription, role must

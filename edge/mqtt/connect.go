@@ -328,7 +328,7 @@ func (c *conn) closePredecessorLocked(old *session) {
 	s := c.srv
 	s.counters.Takeovers++
 	c.noteTakeoverLocked(old.conn)
-	s.logLimiter.WarnObject("", "same MQTT client ID from two addresses; closing the older connection. If this repeats, give each device its own ID", old.clientID,
+	s.logLimiter.WarnObject("", "same MQTT client ID on two connections; closing the older one. If this repeats, give each device its own ID", old.clientID,
 		"client", c.listing.name, "old", old.address, "new", c.nc.RemoteAddr().String())
 	old.conn.closeLocked(packet.Errorf(packet.SessionTakenOver, "another connection uses the client ID"))
 }
