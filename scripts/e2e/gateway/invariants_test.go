@@ -30,8 +30,14 @@ func (ps problems) has(codes ...string) bool {
 	return slices.ContainsFunc(ps, func(p problem) bool { return slices.Contains(codes, p.Code) })
 }
 
-// problems returns the health problems that need attention. A failed request counts as one.
+// problems returns the health problems that need attention. A failed request counts as one. Concurrent callers share a
+// request, so that the checks are no disturbance of their own.
 func (s *site) problems() problems {
+	result, _, _ := s.statusRequests.Do("", func() (any, error) { return s.requestProblems(), nil })
+	return result.(problems)
+}
+
+func (s *site) requestProblems() problems {
 	var status struct{ Problems problems }
 	if err := s.admin(http.MethodGet, "wayside/status", "", &status); err != nil {
 		return problems{{Code: "no_status", Message: err.Error()}}
@@ -152,6 +158,14 @@ func (s *site) drain() {
 	}
 }
 
+// processWritten returns an upper bound of the bytes that the running broker has written to disk. Each of the kernel's
+// counts is too high in its own way: one counts a whole folio of up to 2 MiB for any change, and the other includes sockets.
+func (s *site) processWritten() float64 {
+	const partialPages = 8 << 10 // of one write
+	count := func(name string) float64 { return s.broker.ProcValue("io", name) }
+	return min(count("write_bytes"), count("wchar")+partialPages*count("syscw"))
+}
+
 // checkCosts checks the peak memory, the bytes written and the size of the log.
 func (s *site) checkCosts() {
 	// The store writes whole pages, prepares its files, and writes a message to the journal, to the main file, to a
@@ -163,7 +177,7 @@ func (s *site) checkCosts() {
 	for _, peakMiB := range s.peaksMiB {
 		peak = max(peak, peakMiB())
 	}
-	written := s.written + s.broker.ProcValue("io", "write_bytes")
+	written := s.written + s.processWritten()
 	allowed := float64(fixed + perByte*s.sent.Load() + perRequest*s.requests.Load())
 	s.logf("peak memory %.1f MiB; %.0f MiB written for %d requests with %d MiB", peak, written/mib, s.requests.Load(), s.sent.Load()/mib)
 	if peak > s.allowedMiB() {
@@ -182,10 +196,10 @@ func (s *site) checkRecovery(steps []step) {
 	// These incidents count the disturbing clients' own losses. They stay until an operator acknowledges them.
 	expected := []string{
 		"mqtt_queue_full", "mqtt_session_ended", "mqtt_not_stored", "mqtt_not_retained", "mqtt_denied", "mqtt_unroutable",
-		"rule_rejected",
+		"rule_rejected", "backlog_dropped",
 	}
 	if s.whenFull == "drop-oldest" {
-		expected = append(expected, "backlog_dropped", "uplink_messages_lost", "rule_input_lost")
+		expected = append(expected, "uplink_messages_lost", "rule_input_lost")
 	}
 	for _, st := range steps {
 		if st.abandons {

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"golang.org/x/crypto/bcrypt"
+	"golang.org/x/sync/singleflight"
 
 	"wayside/scripts/e2e/harness"
 	"wayside/wire/wiretest"
@@ -114,6 +115,8 @@ type site struct {
 
 	abandoners atomic.Int32 // steps that have begun to leave stored objects behind
 	profiled   sync.Map     // the causes for which saveProfiles has been called
+
+	statusRequests singleflight.Group
 
 	filesMu sync.Mutex // guards grants, and the files that are written from it
 	grants  map[string][]grant
@@ -273,7 +276,7 @@ func (s *site) start(c harness.Config) {
 func (s *site) restart(signal syscall.Signal) {
 	s.processMu.Lock()
 	defer s.processMu.Unlock()
-	s.written += s.broker.ProcValue("io", "write_bytes")
+	s.written += s.processWritten()
 	if signal == syscall.SIGKILL {
 		s.broker.Kill()
 	} else {
