@@ -97,6 +97,7 @@ type conn struct {
 	inflightPeak int              // for memory.ShrinkMap
 	lastPacketID uint16           // of those that are not derived from a queue index
 	assigned     []*slot          // from shared subscriptions, not sent yet
+	sharedTurn   int              // index in session.shared of the one that was last offered room
 
 	writing    bool     // the writer's goroutine exists
 	writeBytes int64    // memory of the write in progress

@@ -151,13 +151,16 @@ func (c *conn) acceptsShared() bool {
 		(len(c.assigned) == 0 || c.assigned[len(c.assigned)-1].msg.size() < minShare)
 }
 
-// offerSharedLocked lets the session's shared subscriptions use the room that the connection has.
+// offerSharedLocked lets the session's shared subscriptions use the room that the connection has, in turn. It
+// stops when the room is used, because a session can have thousands.
 func (c *conn) offerSharedLocked() {
 	if c.closed {
 		return
 	}
-	for _, sub := range c.session.shared {
-		sub.group.dispatchLocked()
+	shared := c.session.shared
+	for left := len(shared); left > 0 && c.acceptsShared(); left-- {
+		c.sharedTurn = (c.sharedTurn + 1) % len(shared)
+		shared[c.sharedTurn].group.dispatchLocked()
 	}
 }
 
