@@ -93,7 +93,7 @@ func (b *Broker) loadMetadata() error {
 		Enabled: o.Authorize, Superusers: o.Superusers, InternalTopic: o.InternalTopic, SystemSubscription: o.SystemSubscription,
 	})
 	b.schemas = schema.NewRegistry(schema.Config{
-		Store: b.store, Catalog: b.catalog, Checker: o.SchemaChecker, Now: o.Clock,
+		Store: b.store, Catalog: b.catalog, Checker: o.SchemaChecker, Now: o.Clock, Pressure: b.pressure,
 		Defaults: schema.Policy{Strategy: o.SchemaStrategy, AutoUpdate: o.SchemaAutoUpdate, Enforced: o.SchemaEnforced},
 	})
 	b.clock, err = clock.Load(b.store, clock.Config{

@@ -138,3 +138,32 @@ func TestIdleTopicsAreUnloadedBeforeALargeClientIsRefused(t *testing.T) {
 		}
 	})
 }
+
+func TestSchemasOfOneRoleLeaveRoomAlsoAfterRestart(t *testing.T) {
+	k := newKit(t, nil)
+	greedy, other := k.actingAs(k.client("greedy", "a")), k.actingAs(k.client("other", "b"))
+	register := func(ctx context.Context, i int) error {
+		large := edge.Schema{Type: 1, Properties: map[string]string{"doc": strings.Repeat("x", 100<<10)}}
+		_, err := k.broker.Schemas().Register(ctx, k.name(fmt.Sprint(i)), large, false)
+		return err
+	}
+	fit := int(k.broker.Memory().Limit() / 8 / (100 << 10))
+	stored := 0
+	for stored <= fit && register(greedy, stored) == nil {
+		stored++
+	}
+	if stored < fit*8/10 || stored >= fit {
+		t.Fatalf("stored %d schemas, want a little less than %d", stored, fit)
+	}
+	k.must(register(other, stored))
+
+	k.restart(nil)
+	var err error
+	for err == nil && stored <= fit {
+		stored++
+		err = register(k.Context(), stored)
+	}
+	wantErr(t, "a schema beyond the total", err, edge.ErrLimit)
+	k.must(k.broker.Schemas().Purge(k.Context(), k.name("0")))
+	k.must(register(k.Context(), stored))
+}

@@ -176,7 +176,7 @@ func (co *coordinator) makeRoomLocked(owner *memory.Owner) error {
 			}
 		}
 	}
-	err := co.srv.broker.Pressure().CheckQuota(co.quota, owner, "Kafka consumer groups", "delete unused ones or lower kafka.group_expiry")
+	err := co.srv.broker.Pressure().CheckQuota(co.quota, owner, 1, "Kafka consumer groups", "delete unused ones or lower kafka.group_expiry")
 	return fmt.Errorf("%w: %w", errTooManyGroups, err)
 }
 

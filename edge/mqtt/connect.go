@@ -288,7 +288,7 @@ func (c *conn) reserveSessionLocked(sess, old *session) error {
 	}
 	s := c.srv
 	const remedy = "delete some with wayside mqtt delete, or raise mqtt.sessions"
-	if err := s.broker.Pressure().CheckQuota(s.sessions.quota, c.owner, "persistent MQTT sessions", remedy); err != nil {
+	if err := s.broker.Pressure().CheckQuota(s.sessions.quota, c.owner, 1, "persistent MQTT sessions", remedy); err != nil {
 		return err
 	}
 	return sess.reserve(sess.baseBytes(), "a persistent MQTT session")

@@ -292,7 +292,7 @@ func (h *topicListHandler) checkWatch(m *pulsarpb.CommandWatchTopicList) (*regex
 	if len(m.GetNamespace()) > maxName {
 		return nil, fmt.Errorf("%w: %s: the namespace is longer than %d bytes", edge.ErrNotAllowed, unableToWatch, maxName)
 	}
-	err = h.s.srv.broker.Pressure().CheckQuota(h.s.srv.watchers, h.s.holder.Owner(), "topic list watchers", "close some pattern consumers")
+	err = h.s.srv.broker.Pressure().CheckQuota(h.s.srv.watchers, h.s.holder.Owner(), 1, "topic list watchers", "close some pattern consumers")
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: at most %d per broker", edge.ErrLimit, unableToWatch, maxWatchersPerBroker)
 	}

@@ -10,6 +10,8 @@ import (
 	"wayside/edge"
 	"wayside/edge/catalog"
 	"wayside/edge/internal/async"
+	"wayside/edge/internal/pressure"
+	"wayside/edge/memory"
 )
 
 // keySchema is followed by a topic's name without partition.
@@ -24,6 +26,8 @@ type Config struct {
 	// Checker validates and compares definitions. Nil means Checker{}.
 	Checker edge.SchemaChecker
 	Now     func() time.Time
+	// Pressure supplies the memory limit, and reports the schemas that are refused for lack of room.
+	Pressure *pressure.Monitor
 }
 
 // Registry stores the schema versions of all topics. The partitions of a topic share one history.
@@ -33,22 +37,54 @@ type Registry struct {
 	cfg     Config
 	readSem chan struct{} // capacity one: bounds the memory of decoded and parsed schemas
 	writeMu sync.Mutex    // serializes changes, and is held until they are durable
+	quota   *memory.Quota // the stored bytes of all topics
+
+	stored map[string]storedValue // by key; guarded by writeMu
 }
 
-// NewRegistry returns a registry for the schemas in cfg.Store.
+// storedValue describes the stored versions of a topic. They count against the owner who has added the last.
+type storedValue struct {
+	bytes int64
+	owner *memory.Owner // nil if that was before the start
+}
+
+// NewRegistry returns a registry for the schemas in cfg.Store, from which it reads their sizes.
 func NewRegistry(cfg Config) *Registry {
 	if cfg.Checker == nil {
 		cfg.Checker = Checker{}
 	}
-	return &Registry{cfg: cfg, readSem: make(chan struct{}, 1)}
+	// The store copies all its metadata in one transaction when it rotates, so the total depends on the memory.
+	quota := memory.NewQuota(max(cfg.Pressure.Limiter().Limit()/8, 2*maxStoredBytes))
+	r := &Registry{cfg: cfg, readSem: make(chan struct{}, 1), quota: quota, stored: map[string]storedValue{}}
+	// Damage must not prevent the start. It is reported to the clients of the topics that it affects.
+	_ = cfg.Store.ScanValues(keySchema, func(key string, value []byte) bool {
+		r.accountLocked(key, storedValue{bytes: int64(len(value))})
+		return true
+	})
+	return r
 }
 
-// put stores a value, or deletes it if value is nil, and waits until that is durable.
-func (r *Registry) put(ctx context.Context, key string, value []byte) error {
+// putLocked stores a value, or deletes it if value is nil, and waits until that is durable.
+func (r *Registry) putLocked(ctx context.Context, key string, value []byte) error {
+	previous := r.stored[key]
+	r.accountLocked(key, storedValue{int64(len(value)), memory.OwnerFrom(ctx)})
 	if err := async.Wait(ctx, func(done func(error)) { r.cfg.Store.PutValue(key, value, done) }); err != nil {
+		if ctx.Err() == nil { // otherwise the store still writes the value
+			r.accountLocked(key, previous)
+		}
 		return fmt.Errorf("%w: save %s: %w", edge.ErrStorage, key, err)
 	}
 	return nil
+}
+
+// accountLocked replaces what the value of key takes of the quota.
+func (r *Registry) accountLocked(key string, v storedValue) {
+	r.quota.Add(r.stored[key].owner, -r.stored[key].bytes)
+	r.quota.Add(v.owner, v.bytes)
+	r.stored[key] = v
+	if v.bytes == 0 {
+		delete(r.stored, key)
+	}
 }
 
 // Limits of schemas. All versions of a topic are read and written as one value.
@@ -201,7 +237,14 @@ func (r *Registry) appendLocked(ctx context.Context, base edge.TopicName, list [
 	if len(raw) > maxStoredBytes {
 		return 0, fmt.Errorf("%w: the schemas of topic %s are too large (%d bytes)", edge.ErrLimit, base, len(raw))
 	}
-	return int64(len(list)), r.put(ctx, keySchema+base.String(), raw)
+	key := keySchema + base.String()
+	if growth := int64(len(raw)) - r.stored[key].bytes; !s.Deleted {
+		const remedy = "delete unused topics or schemas, or raise limits.memory"
+		if err := r.cfg.Pressure.CheckQuota(r.quota, memory.OwnerFrom(ctx), growth, "bytes of schemas", remedy); err != nil {
+			return 0, err
+		}
+	}
+	return int64(len(list)), r.putLocked(ctx, key, raw)
 }
 
 // Purge removes a topic's whole history, so that its next schema is version 0.
@@ -212,7 +255,7 @@ func (r *Registry) Purge(ctx context.Context, base edge.TopicName) error {
 	if list, err := r.readVersions(base); err == nil && len(list) == 0 {
 		return nil
 	}
-	return r.put(ctx, keySchema+base.String(), nil)
+	return r.putLocked(ctx, keySchema+base.String(), nil)
 }
 
 // Register returns the version of a schema, which it adds if it is new and compatible. upload marks

@@ -114,7 +114,7 @@ func (c *Coordinator) checkBeginLocked(owner *memory.Owner) error {
 	case !c.cfg.Enabled:
 		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, DisabledMessage)
 	}
-	return c.cfg.Pressure.CheckQuota(c.quota, owner, "open transactions", "commit or abort some")
+	return c.cfg.Pressure.CheckQuota(c.quota, owner, 1, "open transactions", "commit or abort some")
 }
 
 // addLocked registers a transaction and, if it is open, starts its timeout.

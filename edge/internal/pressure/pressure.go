@@ -56,10 +56,10 @@ func (m *Monitor) Refuse(full *memory.Account, object string) error {
 	return edge.WithHint(edge.ErrLimit, "Not enough memory for %s", reason)
 }
 
-// CheckQuota returns nil if o may have one more of the objects that q counts. Otherwise it records the
+// CheckQuota returns nil if o may have n more of the objects that q counts. Otherwise it records the
 // refusal for QuotaProblem, and returns an error that wraps edge.ErrLimit. objects is a plural noun phrase.
-func (m *Monitor) CheckQuota(q *memory.Quota, o *memory.Owner, objects, remedy string) error {
-	if q.Fits(o, 1) {
+func (m *Monitor) CheckQuota(q *memory.Quota, o *memory.Owner, n int64, objects, remedy string) error {
+	if q.Fits(o, n) {
 		return nil
 	}
 	used, limit := q.Usage()
