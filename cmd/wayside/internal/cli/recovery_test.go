@@ -193,7 +193,7 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 // file and partly in the journal.
 func TestDamagedPageAffectsOnlyItsTopic(t *testing.T) {
 	const topics, perTopic = 4, 700
-	dir, settings := t.TempDir(), setFlags("storage.quota=4MiB")
+	dir, settings := t.TempDir(), setFlags("storage.quota=4MiB", "storage.file_limit=16MiB") // the journal is too small for topic 0
 	b := serve(t, dir, settings...)
 	for i := range topics {
 		body := fmt.Sprintf("topic %d %01000d", i, 0)
