@@ -118,6 +118,8 @@ func (s *Server) registerRoutes() error {
 	if err != nil {
 		return fmt.Errorf("set up metrics: %w", err)
 	}
+	const concurrentScrapes = 2
+	scrape = rt.LimitConcurrency(concurrentScrapes, scrape)
 	if o.AuthenticateMetrics {
 		scrape = rt.RequireCredentials(scrape)
 	}

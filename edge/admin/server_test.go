@@ -19,6 +19,7 @@ import (
 	"wayside/edge/admin"
 	"wayside/edge/admin/health"
 	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
@@ -90,6 +91,52 @@ func TestAStalledReaderLosesItsTrace(t *testing.T) {
 		for range 100 {
 			conn.Frame(tap.KindClient, func(bool) wire.Summary { return frame })
 		}
+	}
+}
+
+func TestStalledClientsYieldTheirSlots(t *testing.T) {
+	const host = " HTTP/1.1\r\nHost: localhost\r\n"
+	for name, test := range map[string]struct{ stalled, method, path, body string }{
+		"unread response": {"GET /admin/large" + host + "\r\n", "GET", "/admin/v2/clusters", ""},
+		"unread scrapes":  {strings.Repeat("GET /metrics"+host+"\r\n", 1000), "GET", "/metrics", ""},
+		"unsent body": {
+			"PUT /admin/v2/tenants/a" + host + "Content-Length: 9000\r\n\r\n{",
+			"PUT", "/admin/v2/namespaces/public/b", "{" + strings.Repeat(" ", 9000) + "}",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			large := rest.Binary{Body: make([]byte, 16<<20)}
+			_, url := serve(t, func(o *admin.Options, _ *broker.Options) {
+				o.ReadTimeout = time.Hour
+				o.Routes = []rest.Route{{Pattern: "GET /admin/large", Permission: rest.Authenticated, Handler: func(*http.Request) (any, error) {
+					return large, nil
+				}}}
+			})
+			for range 2 {
+				c, err := net.Dial("tcp", strings.TrimPrefix(url, "http://"))
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer c.Close()
+				if _, err := io.WriteString(c, test.stalled); err != nil {
+					t.Fatal(err)
+				}
+			}
+			// The stall cannot be observed, so the requests go on for longer than it takes to begin.
+			client := newClient(t)
+			for start := time.Now(); time.Since(start) < time.Second; {
+				r, _ := http.NewRequest(test.method, url+test.path, strings.NewReader(test.body))
+				got, err := client.Do(r)
+				if err != nil {
+					t.Fatal(err)
+				}
+				got.Body.Close()
+				if got.StatusCode >= http.StatusMultipleChoices && got.StatusCode != http.StatusConflict {
+					t.Fatal(got.Status)
+				}
+			}
+		})
 	}
 }
 

@@ -31,9 +31,6 @@ type Options struct {
 	LogLimiter *listener.LogLimiter // receives the errors of scrapes
 }
 
-// maxScrapes limits concurrent scrapes; further ones get 503.
-const maxScrapes = 2
-
 // NewHandler returns the handler of GET /metrics. It fails if a family is invalid or belongs to two
 // collectors. Package admin calls it.
 func NewHandler(b *backend.Backend, opts Options) (http.Handler, error) {
@@ -48,9 +45,8 @@ func NewHandler(b *backend.Backend, opts Options) (http.Handler, error) {
 		return nil, err
 	}
 	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{
-		ErrorHandling:       promhttp.ContinueOnError,
-		ErrorLog:            scrapeLog{opts.LogLimiter},
-		MaxRequestsInFlight: maxScrapes,
+		ErrorHandling: promhttp.ContinueOnError,
+		ErrorLog:      scrapeLog{opts.LogLimiter},
 		// A zstd encoder allocates several MiB per scrape.
 		OfferedCompressions: []promhttp.Compression{promhttp.Identity, promhttp.Gzip},
 	}), nil

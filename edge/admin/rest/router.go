@@ -69,12 +69,13 @@ type Router struct {
 	data      map[string]bool // the patterns of HandleData
 	dataRoots []string        // the first segments of their paths
 	origins   http.CrossOriginProtection
-	slots     requestSlots
+	bodies    *requestSlots // of requests with a large body
+	reads     *requestSlots // of GET requests below /admin/
 }
 
 // NewRouter returns a Router without routes.
 func NewRouter(cfg Config) *Router {
-	return &Router{cfg: cfg, data: map[string]bool{}, slots: newRequestSlots()}
+	return &Router{cfg: cfg, data: map[string]bool{}, bodies: newRequestSlots(1), reads: newRequestSlots(concurrentReads)}
 }
 
 // Routes returns the pattern and permission of each route. Their Handler fields are nil.
@@ -102,13 +103,11 @@ func (rt *Router) Handle(pattern string, p Permission, h Handler) {
 	})
 }
 
-// run calls h and writes its value, while it holds a concurrency slot.
+// run calls h and writes its value, in a concurrency slot if it needs one.
 func (rt *Router) run(w http.ResponseWriter, r *http.Request, h Handler) error {
-	release, err := rt.slots.acquire(r)
-	if err != nil {
-		return err
+	if slots := rt.slotsFor(r); slots != nil {
+		return slots.serve(w, r, h)
 	}
-	defer release()
 	value, err := h(r)
 	if err != nil {
 		return err

@@ -1,8 +1,15 @@
 package rest
 
 import (
+	"bytes"
+	"io"
 	"net/http"
 	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge/listener"
 )
 
 const (
@@ -10,39 +17,102 @@ const (
 	smallBody = 4 << 10
 	// concurrentReads is the number of GET requests that are served at once.
 	concurrentReads = 2
+	// transferGrace is the time for which a request may wait for its client while others wait for its slot.
+	transferGrace = time.Second
 )
 
-// requestSlots bounds the memory of requests in progress. A JSON body takes ten times its size
-// when decoded, and a listing or a peeked message can take megabytes until it is written.
+// requestSlots bounds the memory of requests in progress. Roles and hosts take turns.
 type requestSlots struct {
-	bodies chan struct{} // semaphore of requests with a large body
-	reads  chan struct{} // semaphore of GET requests below /admin/
+	turns   listener.Turns
+	waiting atomic.Int32
 }
 
-func newRequestSlots() requestSlots {
-	return requestSlots{make(chan struct{}, 1), make(chan struct{}, concurrentReads)}
-}
+func newRequestSlots(n int) *requestSlots { return &requestSlots{turns: listener.Turns{Slots: n}} }
 
-// acquire blocks until r may run, or returns the error of its context. The caller must call release
-// when the response is written. Lookups and health checks never wait.
-func (s requestSlots) acquire(r *http.Request) (release func(), err error) {
-	var slots chan struct{}
+// slotsFor returns the slots that r needs, or nil. A JSON body takes ten times its size when decoded, and a
+// listing or a peeked message can take megabytes until it is written. Lookups and health checks never wait.
+func (rt *Router) slotsFor(r *http.Request) *requestSlots {
 	switch {
 	case r.ContentLength < 0 || r.ContentLength > smallBody:
-		slots = s.bodies
+		return rt.bodies
 	case isRead(r) && !isCheapRead(r.URL.Path):
-		slots = s.reads
-	default:
-		return func() {}, nil
+		return rt.reads
 	}
-	select {
-	case slots <- struct{}{}:
-		return func() { <-slots }, nil
-	case <-r.Context().Done():
-		return nil, r.Context().Err()
-	}
+	return nil
 }
 
 func isCheapRead(path string) bool {
 	return !strings.HasPrefix(path, "/admin/") || strings.HasPrefix(path, "/admin/v2/brokers/")
+}
+
+// acquire blocks until r may run, or returns the error of its context. The caller must call release
+// when the response is written.
+func (s *requestSlots) acquire(r *http.Request) (release func(), err error) {
+	host, _ := SplitHostPort(r.RemoteAddr)
+	owner := Role(r) + " " + host
+	s.waiting.Add(1)
+	defer s.waiting.Add(-1)
+	if err := s.turns.Take(r.Context(), owner); err != nil {
+		return nil, err
+	}
+	return func() { s.turns.Done(owner, false) }, nil
+}
+
+// transfer calls fn, which reads from or writes to the client of w while it holds a slot. If that takes
+// longer than transferGrace and another request waits, it makes the connection fail.
+func (s *requestSlots) transfer(w http.ResponseWriter, fn func()) {
+	var watching sync.WaitGroup
+	done := make(chan struct{})
+	defer watching.Wait()
+	defer close(done)
+	watching.Go(func() {
+		for delay := transferGrace; ; delay = transferGrace / 10 {
+			select {
+			case <-done:
+				return
+			case <-time.After(delay):
+			}
+			if s.waiting.Load() > 0 {
+				control := http.NewResponseController(w)
+				_ = control.SetReadDeadline(time.Now()) // these fail only if the connection is closed
+				_ = control.SetWriteDeadline(time.Now())
+				return
+			}
+		}
+	})
+	fn()
+}
+
+// serve calls h and writes its value, while it holds a slot.
+func (s *requestSlots) serve(w http.ResponseWriter, r *http.Request, h Handler) error {
+	release, err := s.acquire(r)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if r.ContentLength != 0 {
+		var body []byte
+		s.transfer(w, func() { body, _ = io.ReadAll(r.Body) }) // h gets the error when it reads on
+		r.Body = io.NopCloser(io.MultiReader(bytes.NewReader(body), r.Body))
+	}
+	value, err := h(r)
+	if err == nil {
+		s.transfer(w, func() { err = writeResponse(w, value) })
+	}
+	return err
+}
+
+// LimitConcurrency returns a handler that runs h for at most n requests at once. Hosts take turns, and a
+// request that takes more than a second is aborted if another one waits.
+func (rt *Router) LimitConcurrency(n int, h http.Handler) http.Handler {
+	slots := newRequestSlots(n)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		release, err := slots.acquire(r)
+		if err != nil {
+			rt.WriteError(w, r, err)
+			return
+		}
+		defer release()
+		slots.transfer(w, func() { h.ServeHTTP(w, r) })
+	})
 }
