@@ -271,7 +271,7 @@ func (d *Shared) chooseForChunk(chunk *edge.Chunk) (c, owner *Consumer) {
 			return nil, nil
 		}
 		d.chunks.assign(id, c)
-	case !c.ready():
+	case !c.ready(), d.chunks.deferred[c] != nil: // c may have become ready during the read
 		return nil, c
 	}
 	if chunk.Last() {
