@@ -1,6 +1,7 @@
 package mqtt_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -78,4 +79,26 @@ func TestTopicAtItsQuotaHoldsOnlyItsOwnPublishers(t *testing.T) {
 	s.publish(s.message("other", "small", 1), s.message("other", strings.Repeat("x", 5_000_000), 1))
 	setQuota(nil)
 	camera.ExpectAck(PUBACK, 1)
+}
+
+func TestStalledSubscribersOfOneHostDoNotEachDelayAnother(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for 6 seconds")
+	}
+	const stalled = 8
+	b, s := startScene(t, V311, largeMessages)
+	other, payload := s.connectFrom("127.0.0.2")(s.clean("other")), strings.Repeat("x", 5_000_000)
+	m := s.message("other", payload, 1)
+	other.Subscribe(m.Topic, 1)
+	for i := range stalled {
+		s.subscriber(fmt.Sprint(i), 1)
+	}
+	publisher := s.client()
+	for i := range stalled {
+		publisher.Publish(s.message(fmt.Sprint(i), payload, 1))
+	}
+	publisher.Publish(m)
+	s.receive(other, m)
+	left := b.server.Stats().Connections
+	s.require(left > stalled/2+1, "only %d connections are left: the message has waited for each stalled subscriber", left)
 }

@@ -76,3 +76,49 @@ func TestQoS0GoesOnWhileCompressedEntriesWaitForTheQueues(t *testing.T) {
 		}
 	}
 }
+
+// slowCopies is a store that confirms queued messages only after release is closed.
+type slowCopies struct {
+	edge.Store
+	release chan struct{}
+}
+
+func (s slowCopies) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	log, err := s.Store.OpenLog(name, reserved)
+	if err != nil || name != edge.QueueLogName("mqtt", "messages") {
+		return log, err
+	}
+	return slowLog{log, s.release}, nil
+}
+
+type slowLog struct {
+	edge.Log
+	release chan struct{}
+}
+
+func (l slowLog) Append(m edge.Message, done func(edge.Entry, error)) {
+	l.Log.Append(m, func(e edge.Entry, err error) {
+		go func() {
+			<-l.release
+			done(e, err)
+		}()
+	})
+}
+
+func TestHealthReportsDeliveryThatLagsBehindPublishers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for 5 seconds")
+	}
+	release := make(chan struct{})
+	b, s := startScene(t, V5, withMemory(8<<20), func(s *settings) {
+		s.wrap = func(store edge.Store) edge.Store { return slowCopies{store, release} }
+	})
+	s.absent("queued", 1)
+	sub, m := s.subscriber("live", 1), s.message("live", "late", 1)
+	b.produceCompressed(b.settings.mqtt.Topic, s.topic("queued"), 500<<10)
+	b.produce(m)
+	b.eventually("the problem", func() bool { return b.hasProblem("mqtt_delivery_delayed") })
+	close(release)
+	s.receive(sub, m)
+	b.eventually("the problem to end", func() bool { return !b.hasProblem("mqtt_delivery_delayed") })
+}

@@ -26,6 +26,8 @@ type loader struct {
 	tasks   []loadTask
 	blocked []loadTask
 	starved bool // a task was blocked by the buffer budget since the last maintenance
+	// postponed is set if the last maintenance did not retry the blocked tasks.
+	postponed bool
 }
 
 func (ld *loader) addLocked(t loadTask) {
@@ -37,6 +39,39 @@ func (ld *loader) addLocked(t loadTask) {
 func (ld *loader) resumeLocked() {
 	for len(ld.blocked) > 0 {
 		ld.addLocked(popFront(&ld.blocked))
+	}
+}
+
+// demoteLocked puts the blocked queues of the role and the host of a stalled connection last. Otherwise each
+// of them could take the freed memory in turn, and hold it for stallTimeout.
+func (ld *loader) demoteLocked(stalled *conn) {
+	likeness := func(t loadTask) (n int) {
+		q, ok := t.(*queue)
+		if !ok || q.closed {
+			return 0
+		}
+		sess := q.session
+		if q.group != nil {
+			sess = q.group.members[0].session
+		}
+		if sess.role == stalled.session.role {
+			n++
+		}
+		if sess.conn != nil && sess.conn.host == stalled.host {
+			n++
+		}
+		return n
+	}
+	slices.SortStableFunc(ld.blocked, func(a, b loadTask) int { return cmp.Compare(likeness(a), likeness(b)) })
+}
+
+// maintainLocked retries the blocked tasks. If a connection has just been closed for its memory, it skips one
+// interval, so that the first task does not come too early and leave the memory to a later one.
+func (ld *loader) maintainLocked(evicted bool) {
+	ld.postponed = evicted && !ld.postponed
+	if !ld.postponed {
+		ld.starved = false
+		ld.resumeLocked()
 	}
 }
 

@@ -59,7 +59,7 @@ func (s *Server) fitToStoreLocked(store edge.StoreStats) {
 func (s *Server) maintain(updateSystemTopics bool) {
 	for _, l := range s.logs {
 		l.router.skipDropped()
-		l.router.noteOpenTransaction()
+		l.router.noteDelays()
 	}
 	s.queues.createLogs()
 	store := s.store.Stats()
@@ -68,8 +68,7 @@ func (s *Server) maintain(updateSystemTopics bool) {
 	s.accessEpoch++
 	s.fitToStoreLocked(store)
 	readsWait := s.loader.starved || limiter.Contended(memory.PoolRead)
-	s.loader.starved = false
-	s.loader.resumeLocked()
+	evicted := false
 	for c := range s.conns {
 		if !c.acknowledged || c.closed {
 			continue
@@ -78,9 +77,12 @@ func (s *Server) maintain(updateSystemTopics bool) {
 		c.abandonStaleLocked()
 		c.declareTailLocked()
 		if c.isStuckWriting() && readsWait {
+			evicted = true
+			s.loader.demoteLocked(c)
 			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "the client is too slow, and others need its memory"))
 		}
 	}
+	s.loader.maintainLocked(evicted)
 	if updateSystemTopics {
 		s.updateSystemTopicsLocked()
 	}

@@ -24,7 +24,7 @@ import (
 const (
 	inboxBytes    = 256 << 10 // entries that the core may deliver ahead of the router
 	routerPermits = 4096
-	// blockedTicksLimit is the number of maintenance intervals after which health reports a transaction.
+	// blockedTicksLimit is the number of maintenance intervals after which health reports a transaction or a lag.
 	blockedTicksLimit = 3
 )
 
@@ -52,6 +52,9 @@ type router struct {
 
 	blockedAt    edge.Position // the topic's read limit at the last maintenance
 	blockedTicks int           // maintenance intervals for which a transaction has held it there
+
+	lagMark  edge.Position // an earlier read limit of the topic
+	lagTicks int           // maintenance intervals for which the router has not reached it
 }
 
 // routingItem is a place in the routing order. It is a publish that is awaited from the log, a
@@ -444,16 +447,23 @@ func (r *router) skipDropped() {
 	async.Signal(r.wake)
 }
 
-// noteOpenTransaction measures how long an open transaction has kept the router from reading on.
-func (r *router) noteOpenTransaction() {
+// noteDelays measures how long an open transaction has kept the router from reading on, and how far the router
+// lags behind the publishers.
+func (r *router) noteDelays() {
 	s := r.log.srv
 	s.mu.Lock()
 	t := r.consumer.Topic()
 	s.mu.Unlock()
 	ledgers := t.Ledgers()
 	limit := t.ReadLimit()
+	lags := r.hasUnrouted(r.lagMark) // only this goroutine writes lagMark
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if lags {
+		r.lagTicks++
+	} else {
+		r.lagMark, r.lagTicks = limit, 0
+	}
 	if ledgers.EntriesBetween(limit, ledgers.End()) > 0 && limit == r.blockedAt {
 		r.blockedTicks++
 	} else {

@@ -237,6 +237,11 @@ func (s *Server) Problems() (problems edge.Problems) {
 		if l.router.blockedTicks >= blockedTicksLimit {
 			problems.Add("mqtt_transaction_open", edge.SeverityWarning, "MQTT subscribers wait for an open transaction on topic %s; commit or abort it", l.name)
 		}
+		if l.router.lagTicks >= blockedTicksLimit && !s.queues.stalled() {
+			problems.Add("mqtt_delivery_delayed", edge.SeverityWarning, "messages of topic %s reach MQTT subscribers at least %s late, because they "+
+				"arrive faster than they are delivered; limit its publish rate, or map the busy MQTT topics to another one",
+				l.name, time.Duration(l.router.lagTicks)*maintenanceInterval)
+		}
 	}
 	if s.queues.stalled() {
 		problems.Add("mqtt_queues_stalled", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space%s", s.queues.describeLargestLocked())
