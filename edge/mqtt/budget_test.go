@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -175,14 +174,15 @@ func TestWillsDoNotGatherWhileTheStoreRefusesCopies(t *testing.T) {
 	b.eventually("a will to be dropped", func() bool { return b.server.Stats().Dropped.QueueFull > 0 })
 }
 
-// damagedQueues is a store that cannot open a queue until one has been deleted.
+// damagedQueues is a store that cannot open a queue until it has been deleted.
 type damagedQueues struct {
 	edge.Store
-	deleted atomic.Bool
+	deleted sync.Map // by name
 }
 
 func (s *damagedQueues) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
-	if _, ok := name.QueueID("mqtt"); ok && !s.deleted.Load() {
+	_, deleted := s.deleted.Load(name)
+	if _, ok := name.QueueID("mqtt"); ok && !deleted {
 		return nil, edge.ErrCorrupt
 	}
 	return s.Store.OpenLog(name, reserved)
@@ -190,7 +190,7 @@ func (s *damagedQueues) OpenLog(name edge.TopicName, reserved []string) (edge.Lo
 
 func (s *damagedQueues) DeleteLog(name edge.TopicName, done func(error)) {
 	s.Store.DeleteLog(name, func(err error) {
-		s.deleted.Store(true)
+		s.deleted.Store(name, true)
 		done(err)
 	})
 }
