@@ -135,6 +135,18 @@ func (c *Client) evictLocked(cause error) (notify func()) {
 	return func() { evict(cause) }
 }
 
+// RecordStall counts the client as evicted. Its front end calls it when it closes the connection itself, because
+// the client does not read messages whose memory others need.
+func (c *Client) RecordStall() {
+	t := &c.limiter.holders
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !c.evicted && !c.closed {
+		cause := fmt.Errorf("%w: it was from %s, and did not read its messages; check the client and its network", ErrEvicted, c.describeLocked())
+		t.history = Evictions{Count: t.history.Count + 1, Last: time.Now(), Cause: cause}
+	}
+}
+
 // Evictions describes the clients that have been evicted.
 type Evictions struct {
 	Count int64

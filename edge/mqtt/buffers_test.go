@@ -101,4 +101,5 @@ func TestStalledSubscribersOfOneHostDoNotEachDelayAnother(t *testing.T) {
 	s.receive(other, m)
 	left := b.server.Stats().Connections
 	s.require(left > stalled/2+1, "only %d connections are left: the message has waited for each stalled subscriber", left)
+	s.require(strings.Contains(b.brokerProblem("memory_full"), "127.0.0.1"), "health does not name the host: %v", b.broker.Health())
 }

@@ -79,6 +79,7 @@ func (s *Server) maintain(updateSystemTopics bool) {
 		if c.isStuckWriting() && readsWait {
 			evicted = true
 			s.loader.demoteLocked(c)
+			c.holder.RecordStall()
 			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "the client is too slow, and others need its memory"))
 		}
 	}
