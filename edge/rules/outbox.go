@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
@@ -236,7 +237,7 @@ func (o *outbox) connect(ctx context.Context) error {
 	if o.broker.Authorizer().IsInternalTopic(o.Topic) {
 		return errors.New("the topic holds the broker's own records; choose another one")
 	}
-	t, err := o.broker.Open(ctx, o.Topic, true)
+	t, err := o.broker.Open(catalog.WithSystemTopic(ctx), o.Topic, true) // clients that fill the memory must not stop the rule
 	if errors.Is(err, edge.ErrNamespaceNotFound) {
 		return fmt.Errorf("%w; list it under namespaces in the configuration", err)
 	} else if err != nil {
