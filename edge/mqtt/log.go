@@ -122,15 +122,15 @@ func (l *messageLog) submitLocked(p *publish) {
 	}
 	producer := l.producer
 	producer.Publish(m, func(receipt edge.Receipt, err error) {
-		l.srv.mu.Lock()
-		defer l.srv.mu.Unlock()
-		l.submitted--
-		if err == nil {
-			l.storedLocked(p, receipt.Position)
-		} else {
-			l.notStoredLocked(p, producer, err)
-		}
-		p.settleLocked()
+		l.srv.callbacks.Do(func() {
+			l.submitted--
+			if err == nil {
+				l.storedLocked(p, receipt.Position)
+			} else {
+				l.notStoredLocked(p, producer, err)
+			}
+			p.settleLocked()
+		})
 	})
 }
 
@@ -300,12 +300,12 @@ func (*producerListener) Ready(int64) {}
 
 func (pl *producerListener) Closed(error) {
 	l := pl.log
-	l.srv.mu.Lock()
-	defer l.srv.mu.Unlock()
-	pl.closed = true
-	if l.producer != nil && l.producer == pl.producer {
-		l.dropProducerLocked()
-	}
+	l.srv.callbacks.Do(func() {
+		pl.closed = true
+		if l.producer != nil && l.producer == pl.producer {
+			l.dropProducerLocked()
+		}
+	})
 }
 
 // reconnectLoop restores the producer and the consumer after a full store, a failure or an unload

@@ -410,9 +410,7 @@ func (q *queue) saveLocked() {
 	}
 	received, ready := q.received, slices.Clone(q.ready)
 	q.saving, q.stored, q.saveWanted, q.received = true, true, false, nil
-	qs.cursors.SaveCursor(formatID(q.id), q.cursorState, func(err error) {
-		q.srv.mu.Lock()
-		defer q.srv.mu.Unlock()
+	qs.cursors.SaveCursor(formatID(q.id), q.cursorState, q.srv.locked(func(err error) {
 		q.saving = false
 		if q.closed {
 			return
@@ -435,7 +433,7 @@ func (q *queue) saveLocked() {
 			q.saveLocked()
 		}
 		q.wakeConsumersLocked()
-	})
+	}))
 }
 
 // mayUseIDLocked reports whether the packet ID of a slot is free and, for QoS 2, would be the same after a

@@ -248,10 +248,10 @@ func (qs *queueSet) submitLocked() {
 }
 
 // appended is the callback of an append.
-func (qs *queueSet) appended(_ edge.Entry, err error) {
+func (qs *queueSet) appended(_ edge.Entry, err error) { qs.srv.locked(qs.appendedLocked)(err) }
+
+func (qs *queueSet) appendedLocked(err error) {
 	s := qs.srv
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	// A retry would not help a copy that is too large, or a log that is damaged. Its readers count the loss.
 	permanent := qs.refused == 0 && (errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrBadRequest))
 	if err != nil && !permanent {

@@ -320,11 +320,7 @@ func (qs *queueSet) trimLocked(log edge.Log, index int64, busy *bool) bool {
 	if *busy || dead < qs.space.threshold() {
 		return *busy
 	}
-	done := func(error) { // a failure is retried
-		qs.srv.mu.Lock()
-		defer qs.srv.mu.Unlock()
-		*busy = false
-	}
+	done := qs.srv.locked(func(error) { *busy = false }) // a failure is retried
 	switch {
 	case len(ledgers.Closed) == 0:
 		log.Roll(done)

@@ -309,15 +309,13 @@ func (qs *queueSet) saveIndexLocked(start milestone) {
 	header := appendNumbers(nil, qs.durableSeq, end.index, end.offset, start.index, start.offset, int64(len(numbers)))
 	state := edge.CursorState{MarkDelete: markBefore(qs.log.Ledgers(), start.index), Attachment: slices.Concat(header, feeds, audiences)}
 	sp.savingIndex, sp.evicted = true, false
-	qs.log.SaveCursor(queueCursor, func() edge.CursorState { return state }, func(err error) {
-		qs.srv.mu.Lock()
-		defer qs.srv.mu.Unlock()
+	qs.log.SaveCursor(queueCursor, func() edge.CursorState { return state }, qs.srv.locked(func(err error) {
 		sp.savingIndex, qs.changed = false, true
 		if err == nil {
 			sp.saved, sp.savedStart, sp.savedBytes = end, start, int64(len(state.Attachment))
 			sp.milestones = sp.milestones[sp.milestoneOf(start.index):]
 		}
-	})
+	}))
 }
 
 func (f *feed) appendKey(b []byte) []byte {

@@ -53,6 +53,9 @@ type Server struct {
 	maintenanceDue chan struct{}
 	checkpointDue  chan struct{}
 
+	// callbacks runs those of the store. Routing can hold mu for long, and the store must not wait for it.
+	callbacks async.Handoff
+
 	mu        sync.Mutex
 	closing   bool
 	conns     map[*conn]struct{}
@@ -100,6 +103,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 		},
 		buffers: bufferBudget{limiter: b.Memory()}, decompression: b.Memory().NewOverdraft(memory.PoolRead),
 	}
+	s.callbacks.Mutex = &s.mu
 	s.checkpointBytes = maxCheckpointBytes
 	if store.Stats().Quota > 0 {
 		s.checkpointBytes = min(s.checkpointBytes, store.Stats().Quota/16)
@@ -316,6 +320,7 @@ func (s *Server) stop(ctx context.Context) error {
 	s.retained.releaseLocked()
 	s.mu.Unlock()
 	closing.Wait()
+	s.callbacks.Wait()
 	s.batches.Close()
 	var errs []error
 	for _, table := range []*kvlog.Table{s.state, s.retained.table} {

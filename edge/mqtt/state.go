@@ -100,14 +100,13 @@ func (s *Server) putState(key string, record any) {
 	s.state.Put(key, value)
 }
 
-// flushState makes the state table durable, and then calls done with s.mu held.
-func (s *Server) flushState(done func(error)) {
-	s.state.Flush(func(err error) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		done(err)
-	})
+// locked returns a callback for the store that calls fn with s.mu held.
+func (s *Server) locked(fn func(error)) func(error) {
+	return func(err error) { s.callbacks.Do(func() { fn(err) }) }
 }
+
+// flushState makes the state table durable, and then calls done with s.mu held.
+func (s *Server) flushState(done func(error)) { s.state.Flush(s.locked(done)) }
 
 // commitLazyAppends makes the store commit the QoS 0 messages that wait for QoS0SyncInterval. A flush with
 // a callback causes a commit even if the table has no changes.

@@ -51,6 +51,7 @@ func clientDisturbances() [][]disturbance {
 		{name: "MQTT: absent subscribers and a kill", run: abandonSubscribersAndKill, abandons: true},
 		{name: "MQTT: an absent subscriber of retained updates", run: updateRetained, abandons: true},
 		{name: "MQTT: abandoned wills", run: abandonWills, abandons: true},
+		{name: "MQTT: filters that are expensive to match", run: matchExpensively},
 	}
 	return [][]disturbance{connections, uploads, backlogs, readers, intrusions, sessions, objectFloods(), objectFloods()}
 }
@@ -349,6 +350,19 @@ func updateRetained(a *actor) {
 		p := publishPacket("data/"+a.name(n%topics, 0), n, 1, payload)
 		p.Retain = true
 		return mqttFrame(p)
+	})
+}
+
+// matchExpensively subscribes to filters that differ from a topic only in their last level, and publishes on that topic.
+func matchExpensively(a *actor) {
+	wildcards, tail := a.between(6, 9), strings.Repeat("/a", a.between(20, 100))
+	a.describe("%d filters of %d levels", 1<<wildcards, wildcards+len(tail)/2)
+	a.flood(mqttProtocol(), 1, 1<<wildcards+20_000, func(n int) []byte {
+		if n >= 1<<wildcards {
+			return mqttFrame(publishPacket("data"+strings.Repeat("/a", wildcards)+tail+"/x", n, 0, "1"))
+		}
+		levels := strings.NewReplacer("0", "/a", "1", "/+").Replace(fmt.Sprintf("%0*b", wildcards, n))
+		return mqttFrame(subscribePacket("data"+levels+tail+"/y", 0))
 	})
 }
 
