@@ -395,6 +395,17 @@ func TestStateWaitsForMemory(t *testing.T) {
 	}
 }
 
+func TestTargetIsCreatedAlthoughTopicsHaveFilledTheMemory(t *testing.T) {
+	h := startHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Where: "value > 0"})
+	h.publish("in", "0") // creates only the source
+	h.processed(1)
+	topics := h.broker.Memory().Metadata().NewCharge()
+	defer topics.Release()
+	topics.Set(h.broker.Memory().Metadata().Limit())
+	h.publish("in", "1")
+	h.expect("out", "1")
+}
+
 func TestSourcesWithoutMemoryStartLater(t *testing.T) {
 	h := newHarness(t, copyAll)
 	h.open()
