@@ -199,7 +199,7 @@ func runChild(config string) error {
 	so := boltstore.DefaultOptions()
 	so.Path, so.Logger, so.SaveInterval = c.Data, log, 100*time.Millisecond
 	if c.Quota > 0 {
-		so.Quota = c.Quota
+		so.Quota, so.FileLimit = c.Quota, c.Quota+64<<20 // with room for the journal
 	}
 	store, err := boltstore.Open(so)
 	if err != nil {
