@@ -56,9 +56,9 @@ func describeTopicHolder(h broker.Holder, active bool) (who, remedy string) {
 	if route, ok := strings.CutPrefix(h.Name, api.SubscriptionPrefix); ok {
 		route, _, _ = strings.Cut(route, "/") // strips the shard
 		if active {
-			return "Route " + route, "see wayside uplink status, or remove the route, reload and run wayside uplink routes delete " + route
+			return "Route " + route, "see wayside uplink status or, to discard it, remove the route, reload and run wayside uplink routes delete " + route
 		}
-		return "The removed route " + route, "run wayside uplink routes delete " + route
+		return "The removed route " + route, "run wayside uplink routes delete " + route + " or, if the uplink is off, " + deleteIt + " --force"
 	}
 	if rule, ok := strings.CutPrefix(h.Name, rulesapi.SubscriptionPrefix); ok {
 		if active {
@@ -73,7 +73,7 @@ func describeTopicHolder(h broker.Holder, active bool) (who, remedy string) {
 	case h.Kind == broker.HeldByRetention:
 		return "Retention", "shorten the retention policy, or run wayside topics delete " + h.Largest.String()
 	case h.Name == "":
-		return "A backlog", "see wayside subscriptions list " + h.Largest.String() + ", and run wayside subscriptions delete"
+		return "A backlog", fmt.Sprintf("see wayside subscriptions list %s, and run wayside subscriptions delete %[1]s NAME", h.Largest)
 	case h.Name == api.DeadLetterSubscription:
 		return "The dead-letter queue", "see wayside uplink dlq list, and run wayside uplink dlq retry --all or wayside uplink dlq drop --all"
 	case h.Name == mqtt.Subscription && active:

@@ -64,7 +64,8 @@ func conflict(reason string) error { return rest.Errorf(http.StatusConflict, "%s
 // act on to 409. That includes a missing topic, because the CLI takes 404 for a missing endpoint.
 func (c controlService) withUplink(fn func(*uplink.Uplink) (any, error)) (any, error) {
 	if c.server.uplink == nil {
-		return nil, conflict("the uplink is off: set uplink.url and restart the broker")
+		return nil, conflict("the uplink is off: set uplink.url and restart the broker. To discard the backlog of a former route, " +
+			"run wayside subscriptions delete TOPIC wayside.uplink.ROUTE --force")
 	}
 	value, err := fn(c.server.uplink)
 	if rejected, ok := errors.AsType[api.RequestError](err); ok {
