@@ -56,7 +56,7 @@ func TestAcknowledgedDataLeavesRoom(t *testing.T) {
 	k.publishAll(p, messages(4*edgetest.MemRollAfter, hundredBytes)...)
 	for _, ledgers := range []int64{4, 2, 1} {
 		room := ledgers * edgetest.MemRollAfter * entry
-		hook := func(st *edge.StoreStats) { st.FreeBytes = room }
+		hook := func(st *edge.StoreStats) { st.FreeBytes, st.Headroom = room, 0 }
 		k.hooks.stats.Store(&hook)
 		k.broker.RunMaintenance(0)
 		barrier(t, k, topic)
