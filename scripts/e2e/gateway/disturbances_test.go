@@ -22,7 +22,7 @@ import (
 type disturbance struct {
 	name     string
 	run      func(a *actor)
-	abandons bool // it leaves stored objects behind, which may keep their share of memory full
+	abandons bool // it leaves stored objects behind, which may keep their share of memory or of a small disk full
 }
 
 // clientDisturbances returns what clients do, in families that are equally likely.

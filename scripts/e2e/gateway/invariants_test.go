@@ -203,7 +203,7 @@ func (s *site) checkRecovery(steps []step) {
 	}
 	for _, st := range steps {
 		if st.abandons {
-			expected = append(expected, "memory_full")
+			expected = append(expected, "memory_full", "disk_nearly_full")
 		}
 	}
 	var left []string
