@@ -41,6 +41,9 @@ func (f *forwarder) loop() {
 		if deleted {
 			f.slot.leavePool()
 		}
+		if f.canExit() && !f.slot.suspended.Load() && f.reporter.state() == api.BackingOff {
+			f.reporter.setState(api.Idle, "") // nothing is left to send, so no attempt would clear the failure
+		}
 		if f.canExit() && f.mailbox.tryIdle() { // from here on, a new goroutine may own f
 			f.forgetIfDeleted(deleted)
 			return

@@ -54,3 +54,15 @@ func TestFailureBeginsWithItsFirstTopic(t *testing.T) {
 		}
 	}
 }
+
+func TestTopicWithNothingToSendIsNotOfflineAfterADisconnect(t *testing.T) {
+	fx := newFixture(t, nil)
+	fx.publish("in-a", 0, 1)
+	fx.expect("out-a", 1)
+	fx.awaitDrained("in-a")
+	fx.cloud.disconnect()
+	fx.status("in-a", func(s TopicStatus) bool { return s.Reconnects > 0 && s.State == api.Idle })
+	if st := fx.up.Status(); len(st.Problems()) > 0 {
+		t.Errorf("problems: %v", st.Problems())
+	}
+}
