@@ -90,6 +90,8 @@ func cutLink(a *actor) {
 }
 
 func fillDisk(a *actor) {
+	a.diskTaken.Store(true)
+	defer a.diskTaken.Store(false)
 	path := filepath.Join(a.data, a.name(0, 0))
 	if err := os.WriteFile(path, make([]byte, a.diskMiB<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
 		a.failf("filling the disk: %v", err)

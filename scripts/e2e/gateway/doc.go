@@ -15,7 +15,8 @@
 //     from a client that lacks the permission.
 //  2. A bystander is served within seconds. The exceptions are one that adds to a backlog while the
 //     store is full, and one that keeps creating stored objects after several roles have filled the
-//     memory with theirs. Health must then say so.
+//     memory with theirs. All may wait while another program has filled the disk. Health must
+//     then say so.
 //  3. The broker starts within seconds, and exits only when the test stops it.
 //  4. Anonymous memory stays within limits.memory plus a quarter.
 //  5. The bytes written to disk are proportional to what clients send, and the log stays short.

@@ -89,8 +89,10 @@ func (s *site) checkService(st *stream) bool {
 	if waited < patience/2 {
 		return true
 	}
-	// A routed topic has a backlog of its own while the cloud is away or the uplink catches up.
-	if st.cloud != nil && s.problems().has("quota_exceeded", "disk_full") || s.hasUsedUpItsRoom(st) {
+	// A routed topic has a backlog of its own while the cloud is away or the uplink catches up. On a disk without a
+	// free byte, the journal may have no room for anyone.
+	mayWait := st.cloud != nil || s.diskTaken.Load()
+	if mayWait && s.problems().has("quota_exceeded", "disk_full") || s.hasUsedUpItsRoom(st) {
 		st.served()
 		return true
 	}

@@ -114,6 +114,7 @@ type site struct {
 	requests atomic.Int64 // requests that clients have sent
 
 	abandoners atomic.Int32 // steps that have begun to leave stored objects behind
+	diskTaken  atomic.Bool  // another program has filled the disk
 	profiled   sync.Map     // the causes for which saveProfiles has been called
 
 	statusRequests singleflight.Group
