@@ -160,19 +160,17 @@ func (s *site) drain() {
 	}
 }
 
-// processWritten returns an upper bound of the bytes that the running broker has written to disk. Each of the kernel's
+// processWritten returns an upper bound of the bytes that the running broker has written to files. Each of the kernel's
 // counts is too high in its own way: one counts a whole folio of up to 2 MiB for any change, and the other includes sockets.
 func (s *site) processWritten() float64 {
-	const partialPages = 8 << 10 // of one write
-	count := func(name string) float64 { return s.broker.ProcValue("io", name) }
-	return min(count("write_bytes"), count("wchar")+partialPages*count("syscw"))
+	return min(s.broker.ProcValue("io", "write_bytes"), s.broker.ProcValue("io", "wchar"))
 }
 
 // checkCosts checks the peak memory, the bytes written and the size of the log.
 func (s *site) checkCosts() {
 	// The store writes whole pages, prepares its files, and writes a message to the journal, to the main file, to a
 	// queue or a rule's target, and again when it collects garbage.
-	const mib, fixed, perByte, perRequest = 1 << 20, 96 << 20, 10, 32 << 10
+	const mib, fixed, perByte, perRequest = 1 << 20, 96 << 20, 10, 24 << 10
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
 	var peak float64
