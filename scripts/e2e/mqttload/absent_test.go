@@ -89,7 +89,8 @@ func TestBuiltAbsentSessionsCostLittleMoreThanOne(t *testing.T) {
 	cpu, written, start := float64(many.cpu)/float64(one.cpu), float64(many.written)/float64(one.written), float64(many.start)/float64(one.start)
 	t.Logf("4,000 absent sessions against 1: CPU per message %.2f (%v, %v), bytes written per message %.2f (%d, %d), start after a kill %.2f (%v, %v)",
 		cpu, many.cpu, one.cpu, written, many.written, one.written, start, many.start, one.start)
-	if written > 2 || harness.Full() && max(cpu, start) > 2 {
-		t.Error("a ratio exceeds 2")
+	// The start reads each session's records, so its ratio is only reported.
+	if written > 2 || harness.Full() && cpu > 2 {
+		t.Error("a message costs more than twice as much")
 	}
 }
