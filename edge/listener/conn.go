@@ -133,11 +133,12 @@ func (c *Conn) ClearDeadline() { c.deadline.Stop() }
 // abort ends the connection's context and then closes its socket. It neither blocks nor takes a lock.
 func (c *Conn) abort(cause error) {
 	c.cancel(cause)
-	var grace time.Duration
+	closeSocket := func() { _ = c.socket.Close() }
 	if c.admitted.Load() {
-		grace = closeGrace
+		time.AfterFunc(closeGrace, closeSocket)
+	} else {
+		go closeSocket() // a timer without a delay can crash the race detector under testing/synctest
 	}
-	time.AfterFunc(grace, func() { _ = c.socket.Close() })
 }
 
 // Report logs and records err if it is the connection's first *Error.
