@@ -19,8 +19,8 @@ type EntryMetadata struct {
 	KeyHash   uint16 // hash of the sticky key, for Key_Shared
 	Encrypted bool   // end-to-end encrypted
 
-	// Downlink marks an entry that a downlink copied from the cloud. The uplink does not
-	// forward it. Clients cannot set it.
+	// Downlink marks an entry that a downlink copied from the cloud, or a dead letter. The uplink
+	// does not forward it. Clients cannot set it.
 	Downlink bool
 
 	Chunk  Chunk // the zero value unless the entry is a chunk

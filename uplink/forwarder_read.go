@@ -119,7 +119,7 @@ func (r *reader) beginEntry(d *edge.Delivery, layout shard.Layout, now time.Time
 	switch {
 	case forward:
 		items = r.openEntry(ref, e, &m)
-	case e.Meta.Downlink: // it came from the cloud, so forwarding it would create a loop
+	case e.Meta.Downlink: // it is a dead letter, or came from the cloud and would loop
 		r.f.counters.returned.Add(int64(unacked(d)))
 	case err != nil:
 		items = ref.undecodedItem(e, "its metadata is malformed: "+err.Error())

@@ -133,7 +133,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.broker, u.slots.memory = b, b.Memory().Forwarding()
 	u.overdraft = b.Memory().NewOverdraft(memory.PoolUplink)
 	u.entries = remote.NewEntryReader(b.Memory(), &u.unpacker, u.opts.MaxMessageSize)
-	u.deadLetters = dlq.NewQueue(b, func(name edge.TopicName) bool { return u.routes.Load().IsDeadLetterTopic(name) }, u.opts.MaxMessageSize, u.opts.Logger)
+	u.deadLetters = dlq.NewQueue(b, u.routes.Load, u.opts.MaxMessageSize, u.opts.Logger)
 	u.downlinkConfig = u.newDownlinkConfig()
 	u.pool.Breaker.DelayAfterBoot(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
 	u.orphans.recordRoutes()

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 	"unicode"
 	"unicode/utf8"
@@ -37,15 +38,18 @@ const (
 // Queue gives access to the dead letters on all dead letter topics of a broker.
 type Queue struct {
 	broker         *broker.Broker
-	isTopic        func(edge.TopicName) bool
+	routes         func() *route.Table
 	maxMessageSize int
 	log            *slog.Logger
+
+	mu       sync.Mutex
+	searched *route.Table            // the routes when former was filled
+	former   map[edge.TopicName]bool // topics that hold dead letters, although searched does not name them
 }
 
-// NewQueue returns the queue of b. isTopic reports whether a topic is configured as a
-// dead letter topic; topics with the default name always count.
-func NewQueue(b *broker.Broker, isTopic func(edge.TopicName) bool, maxMessageSize int, log *slog.Logger) *Queue {
-	return &Queue{broker: b, isTopic: isTopic, maxMessageSize: maxMessageSize, log: log}
+// NewQueue returns the queue of b. routes returns the current routes.
+func NewQueue(b *broker.Broker, routes func() *route.Table, maxMessageSize int, log *slog.Logger) *Queue {
+	return &Queue{broker: b, routes: routes, maxMessageSize: maxMessageSize, log: log}
 }
 
 // Entry is a decoded dead letter.
@@ -57,12 +61,27 @@ type Entry struct {
 	Info     map[string]string // the dead letter properties, without PropertyPrefix
 }
 
-// topics returns the existing dead letter topics, sorted by name.
-func (q *Queue) topics() (all []edge.TopicName) {
-	for _, name := range q.broker.Names("") {
-		base, _ := name.Partition()
-		if name.IsPersistent() && (base.Local == route.DeadLetterSubscription || q.isTopic(name)) {
-			all = append(all, name)
+// topics returns the existing dead letter topics, sorted by name, including those of earlier
+// configurations. To find these, the first call after a start or a reload opens each topic with a backlog.
+func (q *Queue) topics(ctx context.Context) (all []edge.TopicName) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	routes := q.routes()
+	search := routes != q.searched
+	if search {
+		q.searched, q.former = routes, map[edge.TopicName]bool{}
+	}
+	for _, s := range q.broker.Summaries() {
+		current := routes.IsDeadLetterTopic(s.Name)
+		if search && !current && s.Subscriptions > 0 && s.BacklogBytes > 0 {
+			if t, err := q.broker.Open(ctx, s.Name, false); err != nil {
+				q.searched = nil // the next call searches again
+			} else if t.Subscriptions().Has(route.DeadLetterSubscription) {
+				q.former[s.Name] = true
+			}
+		}
+		if current || q.former[s.Name] {
+			all = append(all, s.Name)
 		}
 	}
 	slices.SortFunc(all, func(a, b edge.TopicName) int { return cmp.Compare(a.String(), b.String()) })
@@ -72,7 +91,7 @@ func (q *Queue) topics() (all []edge.TopicName) {
 // List returns one page of dead letters.
 func (q *Queue) List(ctx context.Context, query api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
 	page.Messages = []api.DeadLetter{}
-	topics := q.topics()
+	topics := q.topics(ctx)
 	at, from := edge.TopicName{}, edge.Position{}
 	if query.From != "" {
 		if from, err = parsePosition(query.From); err != nil {
@@ -190,13 +209,13 @@ func (q *Queue) Load(ctx context.Context, topic, id string) (*Entry, error) {
 
 // find returns the topic that has an unacknowledged dead letter at the given position.
 func (q *Queue) find(ctx context.Context, topic string, at edge.Position) (found *topic.Topic, err error) {
-	topics := q.topics()
-	if topic != "" {
-		name, err := edge.ParseTopicName(topic)
-		if err != nil {
-			return nil, api.RequestErrorf("invalid topic %s: %v", topic, err)
-		}
-		topics = []edge.TopicName{name}
+	var topics []edge.TopicName
+	if topic == "" {
+		topics = q.topics(ctx)
+	} else if name, err := edge.ParseTopicName(topic); err != nil {
+		return nil, api.RequestErrorf("invalid topic %s: %v", topic, err)
+	} else {
+		topics = append(topics, name)
 	}
 	for _, name := range topics {
 		t, err := q.broker.Open(ctx, name, false)

@@ -373,7 +373,8 @@ func (in *ingestion) publishChunk(e localEntry) error {
 const maxParts = 1 << 14
 
 func (in *ingestion) producer(topic edge.TopicName) (*inproc.Producer, error) {
-	return in.worker.publisher.producer(in.worker.cfg.Context, producerKey{topic, in.entry.id.producer(in.entry.consumer.stream)})
+	key := producerKey{topic, in.entry.id.producer(in.entry.consumer.stream), topic == in.worker.rule.DeadLetterTopic}
+	return in.worker.publisher.producer(in.worker.cfg.Context, key)
 }
 
 // publish hands one entry to its local topic. It blocks while too much is in flight.

@@ -6,6 +6,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/catalog"
 	"wayside/edge/inproc"
+	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/local"
 	"wayside/uplink/internal/route"
 	"wayside/wire"
@@ -23,8 +24,9 @@ type publisher struct {
 }
 
 type producerKey struct {
-	topic edge.TopicName
-	name  string
+	topic       edge.TopicName
+	name        string
+	deadLetters bool // topic is the dead-letter topic
 }
 
 type cachedProducer struct {
@@ -45,7 +47,7 @@ func (pub *publisher) probe(ctx context.Context, d *route.DownlinkRule) error {
 	if n > 0 {
 		to = to.WithPartition(0)
 	}
-	_, err = pub.producer(ctx, producerKey{to, streamName(pub.cfg.URL, d.Source.String(), d.Subscription)})
+	_, err = pub.producer(ctx, producerKey{topic: to, name: streamName(pub.cfg.URL, d.Source.String(), d.Subscription)})
 	return err
 }
 
@@ -57,7 +59,11 @@ func (pub *publisher) producer(ctx context.Context, key producerKey) (*inproc.Pr
 		p.used = pub.lruClock
 		return p.Producer, nil
 	}
-	p, err := local.OpenProducer(catalog.WithSystemTopic(ctx), pub.cfg.Broker, key.topic, key.name)
+	open := local.OpenProducer
+	if key.deadLetters {
+		open = dlq.OpenProducer
+	}
+	p, err := open(catalog.WithSystemTopic(ctx), pub.cfg.Broker, key.topic, key.name)
 	if err != nil {
 		return nil, err
 	}

@@ -81,19 +81,11 @@ func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 	return false
 }
 
-// IsDeadLetterTopic reports whether any route or downlink may store dead letters on a topic.
+// IsDeadLetterTopic reports whether a topic is reserved for dead letters: it has the default name,
+// which downlinks use, or a route may store dead letters on it.
 func (t *Table) IsDeadLetterTopic(name edge.TopicName) bool {
-	for _, r := range t.Routes {
-		if r.deadLetterGlob.Contains(name) {
-			return true
-		}
-	}
-	for _, d := range t.Downlinks {
-		if base, _ := name.Partition(); base == d.DeadLetterTopic {
-			return true
-		}
-	}
-	return false
+	base, _ := name.Partition()
+	return base.Local == DeadLetterSubscription || slices.ContainsFunc(t.Routes, func(r *Rule) bool { return r.deadLetterGlob.Contains(base) })
 }
 
 // InitialSubscriptions returns the subscriptions that must be created together with a topic.
