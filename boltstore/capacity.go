@@ -127,6 +127,9 @@ func (c *capacity) headroom() int64 {
 // freeAfterFlush returns the data space that is left once the journal is flushed.
 func (c *capacity) freeAfterFlush() int64 { return c.free() - c.store.table.UnflushedBytes.Load() }
 
+// full reports whether less than the headroom is free; see edge.StoreStats.OutOfSpace.
+func (c *capacity) full() bool { return c.freeAfterFlush() < c.headroom() }
+
 // report fills in the statistics about space.
 func (c *capacity) report(st *edge.StoreStats) {
 	c.refresh()

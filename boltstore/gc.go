@@ -75,19 +75,20 @@ func (r *reclaimer) urgent() bool { return r.store.capacity.free() < r.store.cap
 
 // maxLive returns the largest live part of a volume that is worth relocating now.
 func (r *reclaimer) maxLive() float64 {
-	switch c := &r.store.capacity; {
+	switch {
 	case time.Since(r.wastedAt) < wasteTimeout: // the live bytes are underestimated
 		return 0.25
-	case c.freeAfterFlush() < c.headroom():
+	case r.store.capacity.full():
 		return 0.75
 	}
 	return 0.5
 }
 
 // nextPassIn returns the time until the next pass. It is negative if none is needed, or if nothing has
-// changed since the last one.
+// changed since the last one. A full store gets no commits, so its passes are always repeated.
 func (r *reclaimer) nextPassIn() time.Duration {
-	if r.store.commits.Load() == r.lastCommits || !r.spaceIsShort() || r.purging || r.store.committer.failure() != nil {
+	unchanged := r.store.commits.Load() == r.lastCommits && !r.store.capacity.full()
+	if unchanged || !r.spaceIsShort() || r.purging || r.store.committer.failure() != nil {
 		return -1
 	}
 	return max(0, time.Until(r.nextPass))
@@ -391,9 +392,10 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 }
 
 // readLiveBlocks copies the next live blocks out of the volume. It returns the entry to continue
-// at, and the totals of the acknowledged blocks that it skipped.
+// at, and the totals of the acknowledged blocks that it skipped. The space that relocateBlocks reserves
+// for them is a small part of the reserve for relocation, so that a step fits into a full store.
 func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, next int64, dead format.Amount, done bool, err error) {
-	size := 0
+	size, limit := 0, int(min(int64(r.stepBytes.Get()), r.store.capacity.gcReserve()/4))
 	rest := edge.Range{First: edge.Position{Ledger: rel.ledger, Entry: rel.nextEntry}, Last: edge.Position{Ledger: rel.ledger, Entry: rel.lastEntry}}
 	err = r.store.table.ViewLedger(rel.topic, rel.volume, rel.ledger, func(src volume.BlockIter) error {
 		return volume.EachBlock(src, rest, func(blk *format.Block, _ edge.Range) error {
@@ -401,7 +403,7 @@ func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, n
 			case rel.live.IsDead(blk):
 				dead = dead.Plus(blk.Totals())
 				return nil
-			case size > 0 && size+blk.Value.Size() > r.stepBytes.Get():
+			case size > 0 && size+blk.Value.Size() > limit:
 				next = blk.FirstEntry
 				return index.ErrStop
 			}
@@ -413,7 +415,7 @@ func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, n
 				v = slices.Clone(v) // only a large value that was read has a private buffer
 			}
 			blocks = append(blocks, format.RawBlock{FirstEntry: blk.FirstEntry, Value: v})
-			size += len(v)
+			size += len(v) + boltfile.PageSize
 			return nil
 		})
 	})

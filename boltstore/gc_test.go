@@ -1,9 +1,11 @@
 package boltstore
 
 import (
+	"errors"
 	"testing"
 	"time"
 
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
@@ -178,4 +180,56 @@ func TestGCHasRoomWithinATinyFileLimit(t *testing.T) {
 		}
 	}
 	wantEntries(t, slow, kept)
+}
+
+// A ledger of a slow topic has a block for each entry. Its relocation must not wait for room for all of them.
+func TestGCRelocatesManySmallBlocksInAFullStore(t *testing.T) {
+	o := testOptions(t)
+	o.Quota, o.FileLimit = 4<<20, 4<<20
+	s := mustOpen(t, o)
+	slow, fast := mustOpenLog(t, s, "slow", "c"), mustOpenLog(t, s, "fast")
+	kept := mustAppend(t, slow, numbered(0, 300)...)
+	must(t, onCommitter(s, func() error { // as if each entry had been flushed on its own
+		err := errors.Join(s.checkpointer.checkpointStep(), s.checkpointer.flushAll())
+		return errors.Join(err, s.committer.update(func(cb *commitBatch) error {
+			cb.changed = true
+			n := slow.(*topicLog).Topic.Number
+			for _, e := range kept {
+				v := format.AppendBlock(nil, n, e.Position, e.Index, 1, func(int) (*edge.EntryMetadata, []byte) { return &e.Meta, e.Data })
+				if err := format.PutBlocks(format.TopicBucket(cb.tx, n), e.Position.Ledger, []format.RawBlock{{FirstEntry: e.Position.Entry, Value: v}}); err != nil {
+					return err
+				}
+			}
+			return nil
+		}))
+	}))
+	for range 26 {
+		fillBytes(t, fast, 100<<10)
+	}
+	must(t, await(fast.Roll))
+	must(t, onCommitter(s, func() error { return errors.Join(s.checkpointer.flushAll(), s.allocator.rotate()) }))
+	must(t, await(func(done func(error)) { fast.Trim(fast.Ledgers().Open.Start(), done) }))
+	must(t, s.Close())
+	reclaimAll(t, o, retainNothing)
+	s = mustOpen(t, o)
+	if st := s.Stats(); st.OutOfSpace() {
+		t.Errorf("the store stays full: %+v", st)
+	}
+	wantEntries(t, mustOpenLog(t, s, "slow"), kept)
+}
+
+// A pass can fail for a reason that ends without a commit, such as the backoff after a failed allocation.
+func TestGCOfAFullStoreIsRetriedWithoutACommit(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	fillBytes(t, mustOpenLog(t, s, "a", "c"), 2<<20)
+	must(t, s.Close())
+	o.FileLimit = minFileLimit
+	s, err := openWithoutCommitter(o)
+	must(t, err)
+	s.reclaimer.lastCommits = s.commits.Load() // as at the end of a pass
+	if wait := s.reclaimer.nextPassIn(); wait < 0 {
+		t.Error("no further pass is scheduled")
+	}
+	must(t, s.closeFiles())
 }
