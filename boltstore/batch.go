@@ -394,7 +394,10 @@ func (td *topicDelta) setClosed(list []format.LedgerMeta) {
 	td.closed, td.closedChanged = list, true
 	td.meta.ClosedLedgers = len(list)
 	td.meta.TrimmedTotals = td.meta.Open.TotalsBefore()
-	td.meta.LastClosed = edge.Position{}
+	td.meta.LastClosed, td.meta.Skipped = edge.Position{}, format.Totals{}
+	for i := range list {
+		td.meta.Skipped = td.meta.Skipped.Plus(list[i].Skipped)
+	}
 	if len(list) > 0 {
 		td.meta.TrimmedTotals = list[0].TotalsBefore()
 		td.meta.LastClosed = list[len(list)-1].Info.End()
@@ -459,11 +462,10 @@ func (cb *commitBatch) writeTopicMeta(td *topicDelta) error {
 	return format.PutTopicMeta(cb.tx, td.topic.Number, td.meta.Encode(td.topic.Name))
 }
 
-// backlogBytes returns the size of the entries after the slowest cursor, or 0 if there is no
-// cursor.
+// backlogBytes returns the size of the entries that the cursors hold.
 func (td *topicDelta) backlogBytes() int64 {
 	if td.marksChanged {
-		td.meta.Cursors, td.meta.Slowest = len(td.marks), format.SlowestMark(td.marks)
+		td.meta.Cursors, td.meta.Backlog = len(td.marks), format.BacklogOf(td.marks)
 	}
 	switch {
 	case td.meta.Cursors == 0:
@@ -479,7 +481,7 @@ func (td *topicDelta) backlogBytes() int64 {
 	} else {
 		ledgers.Closed = td.log.CurrentView().Ledgers.Closed
 	}
-	return ledgers.BytesBetween(td.meta.Slowest, ledgers.End())
+	return td.meta.Backlog.Bytes(ledgers)
 }
 
 func (td *topicDelta) activeAfter() int64 {

@@ -46,7 +46,8 @@ func (c *capacity) count(name edge.TopicName, meta *format.TopicMeta, sign int64
 	if name.IsHidden() {
 		c.queued.Add(sign * meta.BacklogBytes)
 	}
-	entries, bytes := meta.Stored()
+	stored := meta.Stored()
+	entries, bytes := stored.Entries, stored.Bytes
 	if name.IsTable() {
 		c.tables.Add(sign * (bytes + entries*entryOverhead))
 		return

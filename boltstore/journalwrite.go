@@ -107,11 +107,11 @@ func (cb *commitBatch) journalCursor(c cursorWrite) {
 		cb.appendChange(format.ChangeDeleteCursor, td, func(b []byte) []byte { return format.AppendCursorChange(b, name, nil) })
 		td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { dirty.SetCursor(name, nil) })
 	case c.value == nil:
-		td.setMark(format.CursorMark{Name: name, MarkDelete: c.state.MarkDelete, Large: true})
+		td.setMark(format.NewCursorMark(name, c.state, true))
 		cb.appendChange(format.ChangeLargeCursor, td, func(b []byte) []byte { return format.AppendCursorChange(b, name, nil) })
 		td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { delete(dirty.Cursors, name) })
 	default:
-		td.setMark(format.CursorMark{Name: name, MarkDelete: c.state.MarkDelete, Large: len(c.value) > format.MaxInlineCursor})
+		td.setMark(format.NewCursorMark(name, c.state, len(c.value) > format.MaxInlineCursor))
 		cb.appendChange(format.ChangeCursor, td, func(b []byte) []byte { return format.AppendCursorChange(b, name, c.value) })
 		td.dirtyUpdates = append(td.dirtyUpdates, func(dirty *index.DirtyState) { dirty.SetCursor(name, c.value) })
 	}

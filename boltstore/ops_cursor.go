@@ -134,7 +134,7 @@ func (cb *commitBatch) writeCursor(c cursorWrite) error {
 	} else {
 		_, fits := format.EncodeCursor(c.state)
 		err = format.PutCursor(b, td.topic.Number, c.name, c.state)
-		td.setMark(format.CursorMark{Name: c.name, MarkDelete: c.state.MarkDelete, Large: !fits})
+		td.setMark(format.NewCursorMark(c.name, c.state, !fits))
 	}
 	if err != nil {
 		return fmt.Errorf("cursor %q of %s: %w", c.name, td.topic.Name, err)
@@ -163,9 +163,29 @@ func (td *topicDelta) deleteMark(name string) {
 func loadMarks(topic *bbolt.Bucket, key uint64, v *index.View) (marks []format.CursorMark, err error) {
 	err = format.EachCursor(topic, key, func(name string, s edge.CursorState, err error) {
 		i, _ := format.FindCursorMark(marks, name)
-		marks = slices.Insert(marks, i, format.CursorMark{Name: name, MarkDelete: v.UsableCursor(s, err).MarkDelete})
+		marks = slices.Insert(marks, i, format.NewCursorMark(name, new(v.UsableCursor(s, err)), false))
 	})
 	return marks, err
+}
+
+// Cursors implements edge.Store.
+func (s *Store) Cursors(name edge.TopicName) (map[string]edge.CursorState, error) {
+	s.table.Mu.RLock()
+	t := s.table.Topics[name]
+	s.table.Mu.RUnlock()
+	states := map[string]edge.CursorState{}
+	if t == nil {
+		return states, nil
+	}
+	err := s.table.EachCursor(t, func(name string, c edge.CursorState, err error) {
+		if !errors.Is(err, edge.ErrCorrupt) {
+			states[name] = c
+		}
+	})
+	if err != nil {
+		return nil, fmt.Errorf("cursors of %s: %w", name, err)
+	}
+	return states, nil
 }
 
 // Cursors implements edge.Log.

@@ -172,7 +172,7 @@ func (s *Store) loadLog(t *index.Topic) (*topicLog, error) {
 	log := s.newLog(t, closed, &t.Meta)
 	err = s.table.EachCursor(t, func(name string, c edge.CursorState, err error) {
 		i, _ := format.FindCursorMark(log.marks, name)
-		log.marks = slices.Insert(log.marks, i, format.CursorMark{Name: name, MarkDelete: log.CurrentView().UsableCursor(c, err).MarkDelete})
+		log.marks = slices.Insert(log.marks, i, format.NewCursorMark(name, new(log.CurrentView().UsableCursor(c, err)), false))
 	})
 	return log, err
 }
@@ -357,6 +357,47 @@ func (op *trimOp) apply(cb *commitBatch) error {
 	td.setClosed(list[n:])
 	cb.onCommit = append(cb.onCommit, cb.store.reclaimer.expedite)
 	return nil
+}
+
+// trimBetweenOp removes closed ledgers that are not the first.
+type trimBetweenOp struct {
+	trimOp
+	after edge.Position
+}
+
+// TrimBetween implements edge.Log. It postpones the ledgers that still have entries in the journal.
+func (l *topicLog) TrimBetween(after, before edge.Position, done func(error)) {
+	l.store.queue.put(&trimBetweenOp{trimOp{l, before, done}, after})
+}
+
+// apply records the totals of the removed ledgers in their predecessor, so that recovery does not
+// take them for lost.
+func (op *trimBetweenOp) apply(cb *commitBatch) error {
+	t := op.topicLog.Topic
+	before := edge.Min(op.before, t.Meta.FlushedTo)
+	removable := func(info edge.LedgerInfo) bool { return !info.Start().Less(op.after) && info.End().Less(before) }
+	if !slices.ContainsFunc(op.topicLog.CurrentView().Ledgers.Closed, removable) {
+		return nil
+	}
+	if err := cb.writeDirtyState(t); err != nil { // it would otherwise write the ledgers again
+		return err
+	}
+	td := cb.delta(t)
+	list := td.closedLedgers()
+	first := slices.IndexFunc(list, func(lm format.LedgerMeta) bool { return removable(lm.Info) })
+	if first < 1 {
+		return nil
+	}
+	kept, end := &list[first-1], first
+	for ; end < len(list) && removable(list[end].Info); end++ {
+		if err := cb.dropLedger(td, &list[end]); err != nil {
+			return err
+		}
+		kept.Skipped = kept.Skipped.Plus(list[end].TotalsAfter().Minus(list[end].TotalsBefore()))
+	}
+	td.setClosed(slices.Delete(list, first, end))
+	cb.onCommit = append(cb.onCommit, cb.store.reclaimer.expedite)
+	return format.PutLedger(format.TopicBucket(cb.tx, t.Number), t.Number, kept)
 }
 
 // dropLedger deletes the metadata of a closed ledger and schedules the removal of its blocks.

@@ -250,7 +250,7 @@ func (q *queue) selectBatch(maxBytes int) (n int) {
 // flushesCursors reports whether all dirty cursors of a topic must be saved before op.
 func flushesCursors(op operation) bool {
 	switch op.(type) {
-	case *closeOp, *trimOp:
+	case *closeOp, *trimOp, *trimBetweenOp:
 		return true
 	}
 	return false

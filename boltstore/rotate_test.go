@@ -311,3 +311,30 @@ func TestPendingRotationReleasesSegments(t *testing.T) {
 		wantEntries(t, l, stored[i])
 	}
 }
+
+// The ledgers after the backlog of a suspended cursor are no backlog, and trimming them is no damage.
+func TestTrimBetweenFreesLedgersAfterKeptBacklog(t *testing.T) {
+	o := volumeOptions(t)
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a")
+	kept := mustAppend(t, l, "one", "two")
+	state := edge.CursorState{MarkDelete: l.Ledgers().Start(), Properties: map[string]string{edge.EndProperty: kept[1].Position.String()}}
+	must(t, await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return state }, done) }))
+	must(t, await(l.Roll))
+	for round := range 3 {
+		later := fillBytes(t, l, 6<<20)
+		must(t, await(func(done func(error)) { l.TrimBetween(kept[1].Position, edge.Latest, done) }))
+		for range 2 {
+			_, messages, bytes := l.Ledgers().Totals()
+			summary, st := s.Summaries()[0], s.Stats()
+			if summary.Bytes != bytes || summary.Messages != messages || bytes > 3<<20 || st.BacklogBytes != 6 || len(st.RecoveryNotes) > 0 {
+				t.Fatalf("round %d: %d bytes in the ledgers, %+v, %+v; want few bytes and a backlog of 6", round, bytes, summary, st)
+			}
+			first, _ := l.Ledgers().After(kept[1].Position)
+			rest := later[slices.IndexFunc(later, func(e edge.Entry) bool { return e.Position == first }):]
+			wantEntries(t, l, slices.Concat(kept, rest))
+			s = reopen(t, s, o)
+			l = mustOpenLog(t, s, "a")
+		}
+	}
+}

@@ -70,6 +70,19 @@ func (ll LedgerList) End() Position {
 	return p
 }
 
+// UpTo returns the list without the entries after p. Its last ledger takes the place of the open one,
+// and has estimated totals if p is inside it.
+func (ll LedgerList) UpTo(p Position) LedgerList {
+	i := ll.Search(p.Ledger)
+	if i == ll.Len() {
+		return ll
+	}
+	last := ll.At(i)
+	n := ll.EntriesUpTo(p) - last.EntriesBefore
+	last.Messages, last.Bytes, last.Last = ll.MessagesUpTo(p)-last.MessagesBefore, last.bytesOf(n), last.First+n-1
+	return LedgerList{ll.Closed[:i], last}
+}
+
 // Search returns the index of the first ledger whose ID is >= ledger, or Len.
 func (ll LedgerList) Search(ledger int64) int {
 	if ledger >= ll.Open.Ledger { // fast path for the open ledger
@@ -173,12 +186,17 @@ func (ll LedgerList) MessagesAfter(p Position, index int64) int64 {
 	if !ok {
 		return 0
 	}
-	info := ll.At(ll.Search(first.Ledger))
+	at := ll.Search(first.Ledger)
+	info := ll.At(at)
 	lowest, highest := info.MessagesBefore+first.Entry-info.First, info.MessagesBefore+info.Messages-(info.Last-first.Entry+1)
 	if index < lowest || index > highest {
 		index = ll.MessagesUpTo(first.Before())
 	}
-	return ll.Open.MessagesBefore + ll.Open.Messages - index
+	n := info.MessagesBefore - index
+	for i := at; i < ll.Len(); i++ { // Log.TrimBetween may have removed ledgers in between
+		n += ll.At(i).Messages
+	}
+	return n
 }
 
 // bytesOf estimates the size of n of the ledger's entries. It is exact for all of them.

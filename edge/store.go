@@ -14,6 +14,9 @@ type Store interface {
 	// be called again for the log before Log.Close. The commit that creates the log also creates
 	// the cursors named in reserved, at the earliest position.
 	OpenLog(name TopicName, reserved []string) (Log, error)
+	// Cursors returns the durable state of the cursors of a log without opening it, and may wait for
+	// the disk. It omits corrupt ones. An unknown name has none.
+	Cursors(name TopicName) (map[string]CursorState, error)
 	// DeleteLog deletes a log, open or not, with all its state. Its positions are never reused. An
 	// unknown name is not an error.
 	DeleteLog(name TopicName, done func(error))
@@ -59,6 +62,9 @@ type Log interface {
 	IncarnationID() string
 	// Trim deletes the closed ledgers that end before the position.
 	Trim(before Position, done func(error))
+	// TrimBetween is like Trim, but keeps the ledgers that start before after, of which there must be
+	// one. A store may postpone a ledger that it has written recently to a later call.
+	TrimBetween(after, before Position, done func(error))
 	// Roll closes the open ledger, unless it is empty, so that Trim can delete it.
 	Roll(done func(error))
 	// Properties returns the value of the last SetProperties, or nil.
@@ -231,7 +237,7 @@ type TopicSummary struct {
 	Entries       int64    // currently stored
 	Messages      int64    // in those entries
 	Bytes         int64    // currently stored, data only
-	BacklogBytes  int64    // the part of Bytes that the slowest cursor has not acknowledged
+	BacklogBytes  int64    // the part of Bytes that cursors hold; see Backlog
 	NextIndex     uint64   // index of the next message
 	Subscriptions int
 	LastAppend    int64 // wall clock of the last commit, Unix ms

@@ -301,12 +301,10 @@ func (i *Inspection) loadTopic(t *index.Topic) topicState {
 			ts.corrupt[name] = err
 		}
 		ts.cursors[name] = ts.reader.CurrentView().UsableCursor(c, err)
-		marks = append(marks, format.CursorMark{Name: name, MarkDelete: ts.cursors[name].MarkDelete})
+		marks = append(marks, format.NewCursorMark(name, new(ts.cursors[name]), false))
 	})
 	ts.err = errors.Join(ts.err, err)
-	t.Meta.Cursors, t.Meta.Slowest, t.Meta.BacklogBytes = len(marks), format.SlowestMark(marks), 0
-	if ledgers := ts.reader.Ledgers(); len(marks) > 0 {
-		t.Meta.BacklogBytes = ledgers.BytesBetween(t.Meta.Slowest, ledgers.End())
-	}
+	t.Meta.Cursors, t.Meta.Backlog = len(marks), format.BacklogOf(marks)
+	t.Meta.BacklogBytes = t.Meta.Backlog.Bytes(ts.reader.Ledgers())
 	return ts
 }

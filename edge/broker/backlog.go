@@ -2,6 +2,9 @@ package broker
 
 import (
 	"context"
+	"errors"
+	"maps"
+	"strings"
 	"sync"
 	"time"
 
@@ -90,3 +93,24 @@ func (b *Broker) CountBacklog(ctx context.Context, summary *edge.TopicSummary) (
 	}
 	return counted, true
 }
+
+// SystemCursors is topic.SubscriptionSet.SystemCursors for a topic that need not be loaded. It does
+// not load the topic, but may wait for the store. A topic that does not exist has no cursors.
+func (b *Broker) SystemCursors(ctx context.Context, name edge.TopicName, prefix string) (map[string]edge.CursorState, error) {
+	if !b.topics.hasHandle(name) {
+		all, err := b.store.Cursors(name)
+		maps.DeleteFunc(all, func(name string, _ edge.CursorState) bool { return !strings.HasPrefix(name, prefix) })
+		return all, err
+	}
+	t, err := b.Open(ctx, name, false)
+	if errors.Is(err, edge.ErrTopicNotFound) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return t.Subscriptions().SystemCursors(prefix), nil
+}
+
+// Loaded returns a topic if it is loaded, and otherwise nil. It does not block.
+func (b *Broker) Loaded(name edge.TopicName) *topic.Topic { return b.topics.loaded(name) }

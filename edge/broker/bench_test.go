@@ -309,6 +309,8 @@ func (nullStore) DeleteLog(_ edge.TopicName, done func(error)) { done(nil) }
 
 func (nullStore) ScanValues(string, func(string, []byte) bool) error { return nil }
 
+func (nullStore) Cursors(edge.TopicName) (map[string]edge.CursorState, error) { return nil, nil }
+
 func (nullStore) Retain(func(edge.TopicName) bool) {}
 
 func (nullStore) PutValue(_ string, _ []byte, done func(error)) { done(nil) }
@@ -343,6 +345,8 @@ func (nullLog) Ledgers() edge.LedgerList {
 func (nullLog) IncarnationID() string { return "" }
 
 func (nullLog) Trim(_ edge.Position, done func(error)) { go done(nil) }
+
+func (nullLog) TrimBetween(_, _ edge.Position, done func(error)) { go done(nil) }
 
 func (nullLog) Roll(done func(error)) { go done(nil) }
 

@@ -3,6 +3,7 @@ package broker_test
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -239,4 +240,47 @@ func TestQueuesCountTowardTheQuotaButTablesNotTowardKeepAcked(t *testing.T) {
 	k.fillHiddenLog(edge.QueueLogName("test", "1"), 1000, "c")
 	k.broker.RunMaintenance(0)
 	eventually(t, "the producer is closed", func() bool { return errors.Is(events.closeErr(), edge.ErrQuotaHold) })
+}
+
+func TestSuspendedSubscriptionKeepsItsBacklogAndCollectsNothing(t *testing.T) {
+	options := func(o *broker.Options) {
+		o.KeepAcked = 0
+		o.SystemSubscription = func(edge.TopicName, string) edge.SystemSubscription {
+			return edge.SystemSubscription{Protected: true, TrackGaps: true}
+		}
+	}
+	k := newKitOn(t, newMemStore(), options)
+	topic := k.topic("t")
+	wantErr(t, "create", topic.Subscriptions().Create(t.Context(), "up", edge.Earliest), nil)
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	kept := k.publishAll(p, messages(10, hundredBytes)...)
+	wantErr(t, "suspend", topic.Subscriptions().Suspend(t.Context(), "up"), nil)
+	k.setQuota(500) // even the kept backlog exceeds it
+	for range 2 {
+		k.broker.RunMaintenance(0)
+		p, _ = k.producer(topic, edge.ProducerOptions{})
+		k.publishAll(p, messages(30, hundredBytes)...)
+		eventually(t, "the later messages are trimmed", func() bool {
+			k.broker.RunMaintenance(0)
+			return topic.Stats().Entries == 10 && k.broker.Summaries()[0].BacklogBytes == 1000
+		})
+		if s := topic.SubscriptionStats("up"); s.Backlog != 10 || s.BacklogBytes != 1000 || topic.Subscriptions().BacklogMessages(t.Context(), "up") != 10 {
+			t.Fatalf("got %+v, want a backlog of 10", s)
+		}
+		k.restart(options)
+		topic = k.topic("t")
+	}
+	k.setQuota(1 << 20)
+	wantErr(t, "resume", topic.Subscriptions().Resume(t.Context(), "up"), nil)
+	p, _ = k.producer(topic, edge.ProducerOptions{})
+	want := append(kept, k.publish(p, "new")...)
+	if n := topic.Subscriptions().BacklogMessages(t.Context(), "up"); n != 11 {
+		t.Errorf("backlog is %d, want 11", n)
+	}
+	c, in := k.subscribe(topic, subscription("up", edge.Exclusive))
+	c.Flow(100)
+	in.await(t, 11)
+	if got := in.from(0); !slices.Equal(got, want) || c.HasGaps() {
+		t.Errorf("got %v and gaps %v, want %v and none", got, c.Gaps(), want)
+	}
 }

@@ -173,6 +173,17 @@ func (l *memLog) Trim(before edge.Position, done func(error)) {
 	})
 }
 
+// TrimBetween implements edge.Log.
+func (l *memLog) TrimBetween(after, before edge.Position, done func(error)) {
+	l.change(done, func() error {
+		open := l.topic.open()
+		l.topic.ledgers = slices.DeleteFunc(l.topic.ledgers, func(ledger *memLedger) bool {
+			return ledger != open && !ledger.Start().Less(after) && ledger.End().Less(before)
+		})
+		return nil
+	})
+}
+
 // Roll implements edge.Log.
 func (l *memLog) Roll(done func(error)) {
 	l.change(done, func() error {

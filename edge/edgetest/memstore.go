@@ -215,6 +215,16 @@ func (s *MemStore) Summaries() []edge.TopicSummary {
 	return list
 }
 
+// Cursors implements edge.Store.
+func (s *MemStore) Cursors(name edge.TopicName) (map[string]edge.CursorState, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t := s.disk.topics[name]; t != nil {
+		return maps.Clone(t.cursors), nil
+	}
+	return nil, nil
+}
+
 // OpenLog implements edge.Store.
 func (s *MemStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
 	s.mu.Lock()

@@ -213,10 +213,10 @@ func (t *memTopic) summary() edge.TopicSummary {
 		Subscriptions: len(t.cursors),
 		LastAppend:    t.lastAppend,
 	}
-	slowest := ledgers.End()
+	held := edge.NoBacklog()
 	for _, c := range t.cursors {
-		slowest = edge.Min(slowest, c.MarkDelete)
+		held.Add(c.MarkDelete, edge.CursorEnd(c.Properties))
 	}
-	r.BacklogBytes = ledgers.BytesBetween(slowest, ledgers.End())
+	r.BacklogBytes = held.Bytes(ledgers)
 	return r
 }

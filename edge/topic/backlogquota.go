@@ -9,12 +9,15 @@ import (
 	"wayside/edge/catalog"
 )
 
-// minDurableMarkDelete returns the mark-delete position of the slowest durable subscription, or the
-// end of the log if there is none.
+// collects reports whether new entries add to the subscription's backlog.
+func (s *Subscription) collects() bool { return s.durable && !s.suspended() }
+
+// minDurableMarkDelete returns the mark-delete position of the slowest subscription that collects, or
+// the end of the log if there is none.
 func minDurableMarkDelete(subs []*Subscription, ledgers edge.LedgerList) edge.Position {
 	at := ledgers.End()
 	for _, s := range subs {
-		if s.durable {
+		if s.collects() {
 			at = edge.Min(at, *s.markDelete.Load())
 		}
 	}
@@ -27,12 +30,35 @@ func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bo
 	if q == nil || q.Size < 0 {
 		return 0, false
 	}
-	backlog := re.BacklogBytes()
+	backlog := re.growingBytes()
+	if q.Policy == catalog.QuotaEvict {
+		backlog = re.BacklogBytes()
+	}
 	return backlog - q.Size/10*9, backlog >= q.Size
 }
 
-// BacklogBytes returns the backlog size of the slowest durable subscription.
+// backlog returns the entries that the durable subscriptions hold.
+func (re *Retention) backlog() edge.Backlog {
+	held := edge.NoBacklog()
+	for _, s := range *re.topic.subs.snapshot.Load() {
+		if end := s.end.Load(); end != nil {
+			held.Add(*s.markDelete.Load(), *end)
+		} else if s.durable {
+			held.Add(*s.markDelete.Load(), edge.Latest)
+		}
+	}
+	return held
+}
+
+// BacklogBytes returns the size of the entries that the durable subscriptions hold.
 func (re *Retention) BacklogBytes() int64 {
+	held := re.backlog()
+	return held.Bytes(re.topic.log.Ledgers())
+}
+
+// growingBytes is BacklogBytes without the suspended subscriptions. Their backlog holds up no
+// producer, because none adds to it.
+func (re *Retention) growingBytes() int64 {
 	ledgers := re.topic.log.Ledgers()
 	return ledgers.BytesBetween(minDurableMarkDelete(*re.topic.subs.snapshot.Load(), ledgers), ledgers.End())
 }
@@ -109,7 +135,7 @@ const maxOvershoot = 1 << 20
 // maxOvershoot. A fast publisher could otherwise fill the whole store first. It does not block.
 func (re *Retention) checkOvershoot() error {
 	q := re.topic.policies.Load().BacklogSize
-	if q == nil || q.Size < 0 || re.BacklogBytes()+re.unstored.Load()-maxOvershoot < q.Size {
+	if q == nil || q.Size < 0 || re.growingBytes()+re.unstored.Load()-maxOvershoot < q.Size {
 		return nil
 	}
 	err := q.Err()
@@ -163,6 +189,9 @@ func (re *Retention) DropOldest(bytes int64, warning string) int64 {
 	ledgers := re.topic.log.Ledgers()
 	subs := *re.topic.subs.snapshot.Load()
 	from := minDurableMarkDelete(subs, ledgers) // non-durable subscriptions do not count toward the quota
+	if held := re.backlog(); held.Keeps() {
+		from = edge.Min(from, held.KeptAfter)
+	}
 	upTo := ledgers.PositionAfterBytes(from, bytes)
 	var dropped int64
 	for _, s := range subs {

@@ -29,7 +29,8 @@
 // [Retention] applies the TTL and the backlog quotas, and trims acknowledged ledgers. The broker's own
 // subscriptions, such as the uplink's, can be exempt from expiry. Entries that are dropped from
 // them are recorded as gaps; see [edge.SystemSubscription]. Whether a full store refuses a message
-// depends on the topic's [Demand].
+// depends on the topic's [Demand]. A subscription whose owner was removed from the configuration keeps
+// its backlog and collects nothing new; see [SubscriptionSet.Suspend].
 //
 // A non-persistent topic is the same code on a log that stores nothing.
 //

@@ -16,6 +16,9 @@ func (s *Subscription) drop(upTo edge.Position, reason edge.DropReason, done fun
 	defer s.wake() // the dropped entries may have blocked dispatch
 	ledgers := s.topic.log.Ledgers()
 	upTo = edge.Min(upTo, ledgers.End())
+	if end := s.end.Load(); end != nil {
+		upTo = edge.Min(upTo, *end)
+	}
 	gap, hasGap := s.gaps.gapUpTo(ledgers, upTo)
 	s.mu.Lock()
 	defer s.mu.Unlock()

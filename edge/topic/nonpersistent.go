@@ -59,6 +59,8 @@ func (nonPersistentLog) Sequences() (map[string]edge.SequenceState, error) { ret
 
 func (nonPersistentLog) DropSequences(_ []string, done func(error)) { done(nil) }
 
+func (nonPersistentLog) TrimBetween(_, _ edge.Position, done func(error)) { done(nil) }
+
 func (nonPersistentLog) Properties() ([]byte, error) { return nil, nil }
 
 func (nonPersistentLog) SetProperties(_ []byte, done func(error)) { done(nil) }

@@ -179,6 +179,9 @@ func (ss *SubscriptionSet) SetProperties(ctx context.Context, name string, prope
 	if err := checkPropertyKeys(properties); err != nil {
 		return err
 	}
+	if ss.topic.IsProtected(name) {
+		return edge.WithHint(edge.ErrBadRequest, "Subscription %s belongs to the broker, which keeps its state in the properties", name)
+	}
 	s, err := ss.get(ctx, name)
 	if err != nil {
 		return err
@@ -213,7 +216,7 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 		return 0
 	}
 	s.mu.Lock()
-	ledgers := ss.topic.log.Ledgers()
+	ledgers := ss.topic.log.Ledgers().UpTo(s.cursor.End())
 	entries := s.cursor.Backlog(ledgers)
 	first, ok := s.cursor.FirstUnacked(ledgers)
 	var rest int64 // unacknowledged messages of a partly acknowledged first entry

@@ -115,7 +115,7 @@ func (l *readLoop) boundsLocked() dispatch.Bounds {
 // boundsLocked returns the dispatch bounds without their time fields.
 func (s *Subscription) boundsLocked() dispatch.Bounds {
 	v := dispatch.Bounds{Ledgers: s.topic.log.Ledgers()}
-	v.Limit = s.topic.tail.readLimit(v.Ledgers)
+	v.Limit = edge.Min(s.topic.tail.readLimit(v.Ledgers), s.cursor.End())
 	if s.follow != nil {
 		v.Limit = edge.Min(v.Limit, *s.follow.markDelete.Load())
 	}

@@ -105,7 +105,7 @@ func TrimOldest(topics []*Topic, excess int64) {
 		}
 	}
 	for t, end := range upTo {
-		t.log.Trim(end.Next(), t.retention.onTrimmed)
+		t.retention.trim(end, func(error) {})
 	}
 }
 
@@ -115,12 +115,15 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 		return list
 	}
 	ledgers := re.topic.log.Ledgers()
-	floor := re.slowestPosition(ledgers)
+	floor, held := re.slowestPosition(ledgers), re.backlog()
 	last := int64(0) // keeps the ledgers in order even if a producer's clock goes back
 	for i := range ledgers.Len() {
 		s := ledgers.At(i)
 		if open := i == len(ledgers.Closed); open && s.Entries() <= 0 || floor.Less(s.End()) {
 			break
+		}
+		if held.Keeps() && held.KeptAfter.Less(s.End()) && s.Start().Less(held.KeptUpTo) {
+			continue
 		}
 		last = max(last, s.LastTime)
 		list = append(list, trimmableLedger{re.topic, s.End(), s.Bytes, i == len(ledgers.Closed), last})
@@ -135,7 +138,7 @@ func (re *Retention) TrimRetained(full bool) {
 		return
 	}
 	if ledgers := re.topic.log.Ledgers(); len(ledgers.Closed) > 0 {
-		re.topic.log.Trim(re.trimPosition(ledgers, full).Next(), re.onTrimmed)
+		re.trim(re.trimPosition(ledgers, full), func(error) {})
 	}
 }
 
@@ -147,29 +150,38 @@ func (re *Retention) TrimNow(ctx context.Context, all bool) error {
 		return fmt.Errorf("roll over the ledger of %s: %w", re.topic.name, err)
 	}
 	upTo := re.trimPosition(re.topic.log.Ledgers(), all)
-	err := async.Wait(ctx, func(done func(error)) {
-		re.topic.log.Trim(upTo.Next(), func(err error) {
-			re.onTrimmed(err)
-			done(err)
-		})
-	})
-	if err != nil {
+	if err := async.Wait(ctx, func(done func(error)) { re.trim(upTo, done) }); err != nil {
 		return fmt.Errorf("trim %s: %w", re.topic.name, err)
 	}
 	return nil
 }
 
-// slowestPosition returns the position up to which no subscription needs entries. That includes
-// readers that are connected or expected to reconnect.
+// trim deletes the closed ledgers up to a position, except those that suspended subscriptions keep.
+func (re *Retention) trim(upTo edge.Position, done func(error)) {
+	if held := re.backlog(); held.Keeps() && held.KeptAfter.Less(upTo) {
+		re.topic.log.TrimBetween(held.KeptUpTo, upTo.Next(), re.onTrimmed)
+		upTo = held.KeptAfter
+	}
+	re.topic.log.Trim(upTo.Next(), func(err error) {
+		re.onTrimmed(err)
+		done(err)
+	})
+}
+
+// slowestPosition returns the position up to which only suspended subscriptions need entries. It
+// includes readers that are connected or expected to reconnect.
 func (re *Retention) slowestPosition(ledgers edge.LedgerList) edge.Position {
 	return minMarkDelete(*re.topic.subs.snapshot.Load(), ledgers)
 }
 
-// minMarkDelete returns the lowest mark-delete position, or the end of the log if subs is empty.
+// minMarkDelete returns the lowest mark-delete position of the subscriptions that are not suspended, or
+// the end of the log if there are none.
 func minMarkDelete(subs []*Subscription, ledgers edge.LedgerList) edge.Position {
 	floor := ledgers.End()
 	for _, s := range subs {
-		floor = edge.Min(floor, *s.markDelete.Load())
+		if !s.suspended() {
+			floor = edge.Min(floor, *s.markDelete.Load())
+		}
 	}
 	return floor
 }

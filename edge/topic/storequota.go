@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -55,9 +56,9 @@ func (s *Subscription) consumption(end edge.Position, since time.Time) Consumpti
 	return Unconsumed
 }
 
-// keepsBacklog reports whether the topic has a durable subscription.
+// keepsBacklog reports whether the topic has a subscription that collects.
 func (re *Retention) keepsBacklog() bool {
-	return slices.ContainsFunc(*re.topic.subs.snapshot.Load(), func(s *Subscription) bool { return s.durable })
+	return slices.ContainsFunc(*re.topic.subs.snapshot.Load(), (*Subscription).collects)
 }
 
 // checkStoreQuota returns an error if the store is too full for a message of size bytes on this topic.
@@ -68,9 +69,9 @@ func (re *Retention) checkStoreQuota(size int64, drains bool) error {
 		return nil
 	}
 	return t.env.Host.CheckStoreQuota(size, func(fullSince time.Time) Demand {
-		d, end := Demand{Backlog: re.BacklogBytes(), Message: size, Consumption: Draining}, t.log.Ledgers().End()
+		d, end := Demand{Backlog: re.growingBytes(), Message: size, Consumption: Draining}, t.log.Ledgers().End()
 		for _, s := range *t.subs.snapshot.Load() {
-			if s.durable {
+			if s.collects() {
 				d.Consumption = min(d.Consumption, s.consumption(end, fullSince))
 			}
 		}
@@ -148,10 +149,11 @@ func (re *Retention) EnforceStoreQuota() {
 // SlowestSubscription returns the name of the durable subscription with the largest backlog, or "" if
 // there is none.
 func (re *Retention) SlowestSubscription() (name string) {
-	at := edge.Latest
+	ledgers, most := re.topic.log.Ledgers(), int64(-1)
 	for _, s := range *re.topic.subs.snapshot.Load() {
-		if mark := *s.markDelete.Load(); s.durable && mark.Less(at) {
-			name, at = s.name, mark
+		end := cmp.Or(s.end.Load(), &edge.Latest)
+		if bytes := ledgers.BytesBetween(*s.markDelete.Load(), *end); s.durable && bytes > most {
+			name, most = s.name, bytes
 		}
 	}
 	return name

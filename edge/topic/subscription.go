@@ -22,6 +22,8 @@ type Subscription struct {
 	counts  counters
 	// markDelete is a copy of the mark-delete position for readers that do not hold mu.
 	markDelete atomic.Pointer[edge.Position]
+	// end is a copy of the cursor's end if the subscription is suspended, and otherwise nil.
+	end atomic.Pointer[edge.Position]
 	// followers read only up to markDelete. The slice is replaced under Topic.mu.
 	followers atomic.Pointer[[]*Subscription]
 	removed   atomic.Bool // removed from the topic; accepts no new followers
@@ -74,6 +76,7 @@ func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor, owne
 	s.save, s.loop.runFunc = s.snapshot, s.loop.run
 	s.dispatcher = dispatchHost{s}.newSingleActive()
 	s.publishMarkDeleteLocked()
+	s.publishEndLocked()
 	return s
 }
 

@@ -2,6 +2,7 @@ package topic
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 
@@ -103,6 +104,73 @@ func (ss *SubscriptionSet) DeleteSystem(ctx context.Context, name string) error 
 	return ss.deleteAndWait(ctx, s, nil, false)
 }
 
+// Suspend makes one of the broker's own subscriptions keep its backlog but collect nothing new: later
+// entries are not delivered to it, do not count as a backlog, and are trimmed. It does nothing if the
+// subscription is suspended. Like SetSystemProperty, it does not wait for the commit.
+func (ss *SubscriptionSet) Suspend(ctx context.Context, name string) error {
+	s, err := ss.get(ctx, name)
+	if err != nil || s.suspended() {
+		return err
+	}
+	end := ss.topic.log.Ledgers().End()
+	if s.markDelete.Load().Less(end) {
+		ss.topic.log.Roll(func(error) {}) // the backlog would otherwise keep the rest of its ledger
+	}
+	return ss.SetSystemProperty(ctx, name, edge.EndProperty, end.String())
+}
+
+// Resume undoes Suspend. After its backlog, the subscription gets the later entries that are still
+// stored. Those that were trimmed are not a gap.
+func (ss *SubscriptionSet) Resume(ctx context.Context, name string) error {
+	return ss.SetSystemProperty(ctx, name, edge.EndProperty, "")
+}
+
+// SetSystemProperty sets a property of one of the broker's own subscriptions, or removes it if value is
+// empty. The change becomes durable with the topic's next commit, for which it does not wait.
+func (ss *SubscriptionSet) SetSystemProperty(ctx context.Context, name, key, value string) error {
+	s, err := ss.get(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer s.wake()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed != nil || s.cursor.Properties()[key] == value {
+		return s.closed
+	}
+	properties := map[string]string{}
+	maps.Copy(properties, s.cursor.Properties())
+	if properties[key] = value; value == "" {
+		delete(properties, key)
+	}
+	s.cursor.SetProperties(properties)
+	s.fixedMemory = subscriptionMemory(name, properties)
+	s.publishEndLocked()
+	s.cursorChangedLocked(nil)
+	return nil
+}
+
+func (s *Subscription) suspended() bool { return s.end.Load() != nil }
+
+func (s *Subscription) publishEndLocked() {
+	if end := s.cursor.End(); end != edge.Latest {
+		s.end.Store(new(end))
+	} else {
+		s.end.Store(nil)
+	}
+}
+
+// SystemCursors returns the current state of the durable subscriptions whose names start with prefix.
+func (ss *SubscriptionSet) SystemCursors(prefix string) map[string]edge.CursorState {
+	all := map[string]edge.CursorState{}
+	for _, s := range *ss.snapshot.Load() {
+		if s.durable && strings.HasPrefix(s.name, prefix) {
+			all[s.name] = s.snapshot()
+		}
+	}
+	return all
+}
+
 // DropSystemBacklogs drops the backlog of each subscription that tracks gaps, and records it as a
 // gap.
 func (ss *SubscriptionSet) DropSystemBacklogs() {
@@ -136,10 +204,12 @@ func checkProducerName(o *edge.ProducerOptions) error {
 	return edge.WithHint(edge.ErrNotAllowed, "Producer name %s is reserved for the broker: use another name", o.Name)
 }
 
-// checkPropertyKeys rejects the subscription property in which cursors store their gaps.
+// checkPropertyKeys rejects the subscription properties in which cursors store their own state.
 func checkPropertyKeys(properties map[string]string) error {
-	if _, ok := properties[cursor.GapsProperty]; ok {
-		return edge.WithHint(edge.ErrBadRequest, "Subscription property %s is reserved for the broker: use another key", cursor.GapsProperty)
+	for _, key := range []string{cursor.GapsProperty, edge.EndProperty} {
+		if _, ok := properties[key]; ok {
+			return edge.WithHint(edge.ErrBadRequest, "Subscription property %s is reserved for the broker: use another key", key)
+		}
 	}
 	return nil
 }

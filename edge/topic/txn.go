@@ -99,7 +99,7 @@ func (t *txnState) trimAborted() {
 	switch {
 	case !crowded:
 	case len(ledgers.Closed) > 0:
-		t.topic.log.Trim(t.topic.retention.trimPosition(ledgers, false).Next(), t.topic.retention.onTrimmed)
+		t.topic.retention.trim(t.topic.retention.trimPosition(ledgers, false), func(error) {})
 	default:
 		t.topic.log.Roll(func(error) {}) // a later maintenance round trims it
 	}

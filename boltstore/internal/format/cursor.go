@@ -467,7 +467,13 @@ func EachNewestCursor[B BucketReader[B]](b B, topic uint64, newer map[string][]b
 type CursorMark struct {
 	Name       string
 	MarkDelete edge.Position
-	Large      bool // the state is too large to be written with every commit
+	End        edge.Position // see edge.CursorEnd; not part of a topic header
+	Large      bool          // the state is too large to be written with every commit
+}
+
+// NewCursorMark returns the mark of a cursor.
+func NewCursorMark(name string, s *edge.CursorState, large bool) CursorMark {
+	return CursorMark{name, s.MarkDelete, edge.CursorEnd(s.Properties), large}
 }
 
 // FindCursorMark searches marks, which must be sorted by name, like slices.BinarySearch.
@@ -483,12 +489,11 @@ func FindCursorMark(marks []CursorMark, name string) (int, bool) {
 	})
 }
 
-// SlowestMark returns the lowest mark-delete position, or the zero position if marks is empty.
-func SlowestMark(marks []CursorMark) (p edge.Position) {
+// BacklogOf returns the entries that the cursors hold.
+func BacklogOf(marks []CursorMark) edge.Backlog {
+	held := edge.NoBacklog()
 	for i := range marks {
-		if i == 0 || marks[i].MarkDelete.Less(p) {
-			p = marks[i].MarkDelete
-		}
+		held.Add(marks[i].MarkDelete, marks[i].End)
 	}
-	return p
+	return held
 }

@@ -14,6 +14,7 @@ type TopicMeta struct {
 	Incarnation   uint64
 	Open          LedgerMeta    // the open ledger; its totals remain when all entries are trimmed
 	TrimmedTotals Totals        // totals before the first stored entry
+	Skipped       Totals        // sum of Location.Skipped over the closed ledgers
 	LastTrimmed   edge.Position // last position that was trimmed; the zero value if none
 	FlushedTo     edge.Position // entries before it are in data files, the others in the journal
 
@@ -21,13 +22,29 @@ type TopicMeta struct {
 	LastClosed    edge.Position // last entry of the closed ledgers
 	Cursors       int
 	Producers     int
-	Slowest       edge.Position // lowest mark-delete position; undefined without cursors
+	edge.Backlog  // undefined without cursors
 	BacklogBytes  int64
 	LastAppend    int64 // Unix milliseconds
 }
 
 // Totals are the cumulative counts of a topic incarnation up to some position.
 type Totals struct{ Entries, Messages, Bytes int64 }
+
+// Plus returns the sum of t and other.
+func (t Totals) Plus(other Totals) Totals {
+	return Totals{t.Entries + other.Entries, t.Messages + other.Messages, t.Bytes + other.Bytes}
+}
+
+// Minus returns the difference of t and other.
+func (t Totals) Minus(other Totals) Totals {
+	return t.Plus(Totals{-other.Entries, -other.Messages, -other.Bytes})
+}
+
+func appendTotals(b []byte, t Totals) []byte {
+	return binary.AppendVarint(binary.AppendVarint(binary.AppendVarint(b, t.Entries), t.Messages), t.Bytes)
+}
+
+func (d *decoder) totals() Totals { return Totals{d.varint(), d.varint(), d.varint()} }
 
 // LedgerMeta is the stored metadata of a ledger.
 type LedgerMeta struct {
@@ -39,6 +56,7 @@ type LedgerMeta struct {
 type Location struct {
 	File           uint64 // number of the file that holds the entries
 	MaxPublishTime int64  // latest publish time of the entries
+	Skipped        Totals // of the ledgers that were trimmed between this one and the next
 }
 
 // NoFile is the file number of a ledger that has no entries in any data file.
@@ -51,13 +69,13 @@ func (lm *LedgerMeta) TotalsBefore() Totals {
 	return Totals{lm.Info.EntriesBefore, lm.Info.MessagesBefore, lm.Info.BytesBefore}
 }
 
-// TotalsAfter returns the topic's totals after the ledger's last entry.
+// TotalsAfter returns the topic's totals before the next ledger.
 func (lm *LedgerMeta) TotalsAfter() Totals {
 	return Totals{
 		lm.Info.EntriesBefore + lm.Info.Entries(),
 		lm.Info.MessagesBefore + lm.Info.Messages,
 		lm.Info.BytesBefore + lm.Info.Bytes,
-	}
+	}.Plus(lm.Skipped)
 }
 
 // Next returns the metadata of an empty ledger that follows lm.
@@ -71,10 +89,9 @@ func (lm *LedgerMeta) Next(id, created int64) LedgerMeta {
 	}
 }
 
-// Stored returns the number and size of the entries that have not been trimmed.
-func (m *TopicMeta) Stored() (entries, bytes int64) {
-	end := m.Open.TotalsAfter()
-	return end.Entries - m.TrimmedTotals.Entries, end.Bytes - m.TrimmedTotals.Bytes
+// Stored returns the totals of the entries that have not been trimmed.
+func (m *TopicMeta) Stored() Totals {
+	return m.Open.TotalsAfter().Minus(m.TrimmedTotals).Minus(m.Skipped)
 }
 
 // Encode returns the encoded name and metadata of a topic, with a checksum.
@@ -88,6 +105,9 @@ func (m *TopicMeta) Encode(name edge.TopicName) []byte {
 	} {
 		b = binary.AppendVarint(b, v)
 	}
+	if m.Keeps() || m.Skipped != (Totals{}) {
+		b = appendPosition(appendPosition(appendTotals(b, m.Skipped), m.KeptAfter), m.KeptUpTo)
+	}
 	return AppendCRC(b)
 }
 
@@ -100,13 +120,16 @@ func DecodeTopicMeta(v []byte) (edge.TopicName, TopicMeta, error) {
 	d := decoder{b: b[1:]}
 	name := d.topicName()
 	m := TopicMeta{Incarnation: d.uint64(), Open: d.ledgerMeta()}
-	m.TrimmedTotals = Totals{d.varint(), d.varint(), d.varint()}
+	m.TrimmedTotals = d.totals()
 	m.LastTrimmed = edge.Position{Ledger: d.varint(), Entry: d.varint()}
 	m.ClosedLedgers, m.LastClosed = int(d.varint()), edge.Position{Ledger: d.varint(), Entry: d.varint()}
 	m.Cursors, m.Producers = int(d.varint()), int(d.varint())
 	m.Slowest = edge.Position{Ledger: d.varint(), Entry: d.varint()}
 	m.BacklogBytes, m.LastAppend = d.varint(), d.varint()
 	m.FlushedTo = d.position()
+	if len(d.b) > 0 {
+		m.Skipped, m.KeptAfter, m.KeptUpTo = d.totals(), d.position(), d.position()
+	}
 	if err := d.err(); err != nil {
 		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic metadata: %w", err)
 	}
@@ -147,7 +170,13 @@ func (d *decoder) ledgerMeta() LedgerMeta {
 }
 
 // encode returns the encoded metadata with a checksum.
-func (lm *LedgerMeta) encode() []byte { return AppendCRC(appendLedgerMeta(make([]byte, 0, 64), lm)) }
+func (lm *LedgerMeta) encode() []byte {
+	b := appendLedgerMeta(make([]byte, 0, 64), lm)
+	if lm.Skipped != (Totals{}) {
+		b = appendTotals(b, lm.Skipped)
+	}
+	return AppendCRC(b)
+}
 
 func decodeLedgerMeta(v []byte) (LedgerMeta, error) {
 	b, err := CheckCRC(v)
@@ -156,6 +185,9 @@ func decodeLedgerMeta(v []byte) (LedgerMeta, error) {
 	}
 	d := decoder{b: b}
 	lm := d.ledgerMeta()
+	if len(d.b) > 0 {
+		lm.Skipped = d.totals()
+	}
 	if err := d.err(); err != nil {
 		return LedgerMeta{}, fmt.Errorf("ledger metadata: %w", err)
 	}

@@ -89,14 +89,14 @@ type Topic struct {
 // Summary returns the topic's statistics. The caller must be the committer or hold Table.Mu.
 func (t *Topic) Summary() edge.TopicSummary {
 	m := &t.Meta
-	entries, bytes := m.Stored()
+	stored := m.Stored()
 	return edge.TopicSummary{
 		Name:          t.Name,
 		IncarnationID: m.IncarnationID(),
 		End:           m.End(),
-		Entries:       entries,
-		Messages:      m.Open.TotalsAfter().Messages - m.TrimmedTotals.Messages,
-		Bytes:         bytes,
+		Entries:       stored.Entries,
+		Messages:      stored.Messages,
+		Bytes:         stored.Bytes,
 		BacklogBytes:  m.BacklogBytes,
 		NextIndex:     uint64(m.Open.TotalsAfter().Messages),
 		Subscriptions: m.Cursors,

@@ -19,6 +19,7 @@ const maxRedeliveryCounts = 200_000
 // removed. Appends and rollovers need no call.
 type Cursor struct {
 	markDelete        edge.Position
+	end               edge.Position // edge.CursorEnd of props
 	individuallyAcked rangeset.Set
 	ackSets           rangeset.BlockList[edge.BatchAckSet]     // of partly acknowledged entries
 	ackSetWords       int                                      // total length of ackSets
@@ -33,6 +34,7 @@ type Cursor struct {
 func New(state edge.CursorState, ledgers edge.LedgerList) *Cursor {
 	c := &Cursor{markDelete: edge.Min(state.MarkDelete, ledgers.Open.End()), attachment: state.Attachment}
 	c.props, c.Gaps = decodeGaps(state.Properties)
+	c.end = edge.CursorEnd(c.props)
 	for _, r := range state.IndividuallyAcked {
 		c.individuallyAcked.AddRange(r)
 	}
@@ -73,7 +75,12 @@ func (c *Cursor) Acked(p edge.Position) bool {
 func (c *Cursor) Properties() map[string]string { return c.props }
 
 // SetProperties replaces the properties with a copy of p.
-func (c *Cursor) SetProperties(p map[string]string) { c.props = maps.Clone(p) }
+func (c *Cursor) SetProperties(p map[string]string) {
+	c.props, c.end = maps.Clone(p), edge.CursorEnd(p)
+}
+
+// End returns the last position of a suspended cursor, and edge.Latest for any other.
+func (c *Cursor) End() edge.Position { return c.end }
 
 // Attachment returns the opaque state that is saved with the cursor. The caller must not modify it.
 func (c *Cursor) Attachment() []byte { return c.attachment }
@@ -84,6 +91,7 @@ func (c *Cursor) SetAttachment(p []byte) { c.attachment = slices.Clone(p) }
 // FirstUnacked returns the first stored entry that is not acknowledged, or false if
 // there is none.
 func (c *Cursor) FirstUnacked(ledgers edge.LedgerList) (edge.Position, bool) {
+	ledgers = ledgers.UpTo(c.end)
 	p, ok := ledgers.After(c.markDelete)
 	if !ok {
 		return p, false
@@ -100,6 +108,7 @@ func (c *Cursor) FirstUnacked(ledgers edge.LedgerList) (edge.Position, bool) {
 // Unacked returns up to maxRanges ascending ranges of unacknowledged entries at or after from. Both
 // ends of a range are stored entries, and a range may span ledgers.
 func (c *Cursor) Unacked(ledgers edge.LedgerList, from edge.Position, maxRanges int) (out []edge.Range) {
+	ledgers = ledgers.UpTo(c.end)
 	p, ok := ledgers.AtOrAfter(edge.Max(from, c.markDelete.Next()))
 	if !ok {
 		return out
@@ -123,17 +132,17 @@ func (c *Cursor) Unacked(ledgers edge.LedgerList, from edge.Position, maxRanges 
 
 // Backlog returns the number of stored entries that are not fully acknowledged.
 func (c *Cursor) Backlog(ledgers edge.LedgerList) int64 {
-	return max(0, ledgers.EntriesBetween(c.markDelete, ledgers.End())-c.individuallyAcked.Len())
+	return max(0, ledgers.EntriesBetween(c.markDelete, c.end)-c.individuallyAcked.Len())
 }
 
 // BacklogBytes estimates the size of the backlog from the average size of the entries after the
 // mark-delete position.
 func (c *Cursor) BacklogBytes(ledgers edge.LedgerList) int64 {
-	entries := ledgers.EntriesBetween(c.markDelete, ledgers.End())
+	entries := ledgers.EntriesBetween(c.markDelete, c.end)
 	if entries == 0 {
 		return 0
 	}
-	bytes := ledgers.BytesBetween(c.markDelete, ledgers.End())
+	bytes := ledgers.BytesBetween(c.markDelete, c.end)
 	return int64(float64(bytes) * float64(c.Backlog(ledgers)) / float64(entries))
 }
 
