@@ -124,13 +124,25 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 // InternalTopic is the callback for broker.Options.InternalTopic. It reports whether a topic is a
 // dead-letter topic, or would be forwarded to a gap topic in the cloud. u may be nil.
 func (u *Uplink) InternalTopic(name edge.TopicName) bool {
+	if u == nil {
+		return isInternalTopic(nil, name)
+	}
+	return isInternalTopic(u.routes.Load(), name)
+}
+
+// Reserves is like [Uplink.InternalTopic] for the valid routes of o.
+func Reserves(o Options, name edge.TopicName) bool {
+	t, _ := o.routeTable(o.Routes)
+	return isInternalTopic(t, name)
+}
+
+func isInternalTopic(t *route.Table, name edge.TopicName) bool {
 	if base, _ := name.Partition(); name.IsPersistent() && base.Local == route.DeadLetterSubscription {
 		return true
 	}
-	if u == nil || !name.IsPersistent() {
+	if t == nil || !name.IsPersistent() {
 		return false
 	}
-	t := u.routes.Load()
 	for _, r := range t.Match(name) {
 		to, _, err := t.Resolve(r, name)
 		if base, _ := to.Partition(); err == nil && base.Local == gapTopic {

@@ -127,7 +127,7 @@ func (s *Server) relinkLocked() {
 // mayWriteLocked reports whether the session may publish with a topic name, which belongs to l.
 func (sess *session) mayWriteLocked(l *messageLog, name string) bool {
 	switch s := sess.srv; {
-	case isReserved(name):
+	case IsReserved(name):
 		return false
 	case s.acl != nil:
 		return s.acl.CanWrite(sess.client(), name)
@@ -157,11 +157,11 @@ func (s *Server) logsOf(pattern string) (logs uint32) {
 	return logs | 1
 }
 
-// isReserved reports whether only the broker may publish with a topic name. Mosquitto's bridges
-// report their state below $SYS.
-func isReserved(name string) bool {
+// IsReserved reports whether only the broker may publish with a topic name, or with all that a filter matches.
+// Mosquitto's bridges report their state below $SYS.
+func IsReserved(name string) bool {
 	first, _, _ := strings.Cut(name, "/")
-	return first == "$share" || first == "$SYS" && !filter.Match("$SYS/broker/connection/+/state", name)
+	return first == "$share" || first == "$SYS" && !filter.Overlaps("$SYS/broker/connection/+/state", name)
 }
 
 // revocationInterval is how often the server looks for the sessions of revoked roles.

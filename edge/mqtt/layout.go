@@ -73,15 +73,23 @@ func Disable(ctx context.Context, b *broker.Broker, store edge.Store) error {
 	return replaceLayout(ctx, store, logs, nil)
 }
 
-// applyLayout retires the stored layout if it differs from the server's. A backlog that cannot be routed
-// is counted as lost, because a broker that refused to start could never free its disk.
-func (s *Server) applyLayout() error {
-	names, wanted := s.opts.Topics(), encodeLayout(&s.opts)
-	for _, name := range names {
-		if _, partitioned := s.broker.Catalog().Partitions(name); partitioned {
+// CheckTopics returns an error if a topic of o exists in a form that cannot store MQTT messages. It does not block.
+func (o *Options) CheckTopics(b *broker.Broker) error {
+	for _, name := range o.Topics() {
+		if _, partitioned := b.Catalog().Partitions(name); partitioned {
 			return fmt.Errorf("topic %s cannot store MQTT messages, because it is partitioned; choose another one", name)
 		}
 	}
+	return nil
+}
+
+// applyLayout retires the stored layout if it differs from the server's. A backlog that cannot be routed
+// is counted as lost, because a broker that refused to start could never free its disk.
+func (s *Server) applyLayout() error {
+	if err := s.opts.CheckTopics(s.broker); err != nil {
+		return err
+	}
+	names, wanted := s.opts.Topics(), encodeLayout(&s.opts)
 	logs, changed, err := drainFormerLogs(s.ctx, s.broker, s.store, wanted)
 	if err != nil || !changed {
 		return err

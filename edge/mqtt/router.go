@@ -373,7 +373,7 @@ func (r *router) checkKey(name string) error {
 	if l, _ := r.log.srv.logFor(name); l != r.log {
 		return fmt.Errorf("key %q maps to topic %s; publish it there", abbreviate(name), l.name)
 	}
-	if isReserved(name) {
+	if IsReserved(name) {
 		return fmt.Errorf("key %q is reserved for the broker", abbreviate(name))
 	}
 	return nil

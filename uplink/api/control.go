@@ -29,10 +29,17 @@ type Unrouted struct {
 	Omitted int      `json:"omitted"` // number of topics that Topics omits
 }
 
-// ReloadResult is the response to a successful reload of the configuration.
+// ReloadResult is the response to a successful reload of the configuration, or to its preview.
 type ReloadResult struct {
 	From    string   `json:"from"`    // the name of the configuration
 	Waiting []string `json:"waiting"` // changed keys that take effect only after a restart
+
+	// Changes has a line for each change that a reload applies, and Effects says what they do to stored state.
+	Changes []string `json:"changes,omitempty"`
+	Effects []string `json:"effects,omitempty"`
+	// RestartChanges and RestartEffects are the same for the keys in Waiting.
+	RestartChanges []string `json:"restartChanges,omitempty"`
+	RestartEffects []string `json:"restartEffects,omitempty"`
 }
 
 // RequestError explains why an operator's request was rejected. Its text is shown to the user.

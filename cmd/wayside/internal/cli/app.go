@@ -103,10 +103,12 @@ func (a *App) addAuthFlags(commands ...*cobra.Command) {
 	}
 }
 
+const defaultAdminURL = "http://127.0.0.1:8080"
+
 // adminCommand completes c as a command that calls the admin API of a running broker. It adds the
 // --admin flag, and cancels the context of run on SIGINT or SIGTERM.
 func (a *App) adminCommand(c *cobra.Command, run func(ctx context.Context, client *adminclient.Client, args []string) error) *cobra.Command {
-	url := c.Flags().String("admin", "http://127.0.0.1:8080", "`URL` of the broker's admin listener")
+	url := c.Flags().String("admin", defaultAdminURL, "`URL` of the broker's admin listener")
 	bindEnv(c.Flags(), "admin", config.EnvAdminURL)
 	c.RunE = func(c *cobra.Command, args []string) error {
 		ctx, cancel := a.signalContext(c.Context())

@@ -2,16 +2,23 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
 	"fmt"
 	"io"
+	"net/http"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"gopkg.in/yaml.v3"
 
+	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/daemon"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/configs"
+	"wayside/uplink/api"
 )
 
 // configFlags holds the flags of commands that load the configuration.
@@ -82,21 +89,59 @@ func (a *App) configCommand() *cobra.Command {
 func (a *App) configCheckCommand() *cobra.Command {
 	var f configFlags
 	c := &cobra.Command{
-		Use:     "check",
-		Short:   "Validate a configuration and report all errors",
-		Example: "  wayside config check -c /etc/wayside/wayside.yaml",
+		Use:   "check",
+		Short: "Validate a configuration and report all errors",
+		Long: "It also checks the files, the data directory and the listen addresses that the configuration names. What only the broker's user can read is skipped with a warning. " +
+			"With --against-running it prints what a reload and a restart would change in the running broker and its stored state, and changes nothing. " +
+			"The broker applies its own flags and environment to the file. It is found through --admin, $" + config.EnvAdminURL + " or listen.admin.",
+		Example: "  wayside config check -c /etc/wayside/wayside.yaml\n  wayside config check -c edited.yaml --against-running",
 		Args:    noArgs,
 	}
 	f.add(c)
+	preview := c.Flags().Bool("against-running", false, "preview the configuration on the running broker")
+	elsewhere := c.Flags().Bool("other-machine", false, "skip the files, directories, addresses and secrets, which exist only on the target machine")
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		cfg, err := f.load(c, a)
-		a.warn(cfg.Warnings)
-		if err == nil {
-			fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", cfg.Source())
+		adminURL, _ := a.Env(config.EnvAdminURL)
+		if *preview && f.file == "" {
+			return exit.New(exit.Usage, "invalid usage", "--against-running", "name the edited file with -c")
 		}
-		return err
+		if admin := c.Flags().Lookup("admin"); *preview && admin.Changed { // it names the broker, as for other commands
+			adminURL, admin.Changed = f.admin, false
+		}
+		local := *a
+		if *preview || *elsewhere {
+			local.Env = config.AssumeSecrets(a.Env)
+		}
+		cfg, err := f.load(c, &local)
+		a.warn(cfg.Warnings)
+		if err == nil && !*elsewhere {
+			var warnings []string
+			warnings, err = daemon.Check(&cfg)
+			a.warn(warnings)
+		}
+		switch {
+		case err != nil:
+			return err
+		case *preview:
+			return a.previewConfig(c.Context(), cmp.Or(adminURL, cfg.LocalAdminURL(), defaultAdminURL), cfg.Input)
+		}
+		fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", cfg.Source())
+		return nil
 	}
 	return c
+}
+
+// previewConfig prints what the broker at url would do with a configuration.
+func (a *App) previewConfig(ctx context.Context, url string, in config.Input) error {
+	ctx, cancel := a.signalContext(ctx)
+	defer cancel()
+	body, _ := json.Marshal(in) // strings cannot fail
+	var r api.ReloadResult
+	if err := adminclient.New(url, a.credentials).Call(ctx, http.MethodPost, daemon.PreviewPath, body, &r); err != nil {
+		return err
+	}
+	a.printEdit(&r, "ok", "nothing would change", "a reload would change")
+	return nil
 }
 
 func (a *App) configShowCommand() *cobra.Command {

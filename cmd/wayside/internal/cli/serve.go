@@ -10,6 +10,7 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/daemon"
+	"wayside/cmd/wayside/internal/tty"
 	"wayside/uplink/api"
 )
 
@@ -34,7 +35,7 @@ func (a *App) reloadCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "reload",
 		Short:   "Reload the configuration of a running broker",
-		Long:    "Equivalent to sending SIGHUP. It also reads mqtt.acl_file again. If either file is invalid, all errors are reported and nothing changes. Changed keys that require a restart are listed.",
+		Long:    "Equivalent to sending SIGHUP. It also reads mqtt.acl_file again. If either file is invalid, all errors are reported and nothing changes. Otherwise it prints each change, which of them require a restart, and what they do to stored state.",
 		Example: "  wayside reload",
 		Args:    noArgs,
 	}
@@ -47,12 +48,29 @@ func (a *App) reloadCommand() *cobra.Command {
 		if *asJSON {
 			return a.printJSON(r)
 		}
-		fmt.Fprintf(a.Stdout, "%s: reloaded\n", r.From)
-		if len(r.Waiting) > 0 {
-			fmt.Fprintf(a.Stdout, "restart required to apply: %s\n", strings.Join(r.Waiting, ", "))
-		}
+		a.printEdit(&r, "reloaded", "nothing changed", "changed")
 		return nil
 	})
+}
+
+// printEdit prints the result of a reload or its preview, in the words that the caller gives.
+func (a *App) printEdit(r *api.ReloadResult, outcome, unchanged, changed string) {
+	fmt.Fprintf(a.Stdout, "%s: %s\n", r.From, outcome)
+	if len(r.Changes)+len(r.Waiting) == 0 {
+		fmt.Fprintln(a.Stdout, unchanged)
+	}
+	section := func(title string, lines []string) {
+		if len(lines) > 0 {
+			fmt.Fprintln(a.Stdout, title)
+		}
+		for _, line := range lines {
+			fmt.Fprintln(a.Stdout, " ", tty.Escape(line))
+		}
+	}
+	section(changed+":", r.Changes)
+	section("effect on stored state:", r.Effects)
+	section("restart required to apply: "+strings.Join(r.Waiting, ", "), r.RestartChanges)
+	section("effect of the restart on stored state:", r.RestartEffects)
 }
 
 func (a *App) clockCommand() *cobra.Command {

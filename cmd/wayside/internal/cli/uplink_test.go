@@ -123,7 +123,7 @@ func TestUplinkControl(t *testing.T) {
 
 	up("rate", "64KiB").want(t, exit.OK, anything, "")
 	writeUplinkConfig(t, file, "[{name: a, from: in-a}]\nstorage: {keep_acked: 16MiB}")
-	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, file+": reloaded\nrestart required to apply: storage.keep_acked\n", "")
+	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "restart required to apply: storage.keep_acked\n", "")
 	if o := up("routes"); strings.Count(o.stdout, "\n") != 2 {
 		t.Errorf("after the reload:\n%s", o.stdout)
 	}

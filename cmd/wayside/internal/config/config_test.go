@@ -95,8 +95,8 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"SOCKS proxy", "uplink: {url: \"\", proxy: {url: \"socks5://p:1\"}}\n", "f.yaml:1:32: uplink.proxy.url: expected http://HOST:PORT; HTTPS and SOCKS proxies are not supported"},
 		{"credentials without proxy", "uplink: {url: \"\", proxy: {credentials_file: x}}\n", "f.yaml:1:45: uplink.proxy.credentials_file: requires uplink.proxy.url"},
 		{"CA without TLS", "uplink:\n  url: pulsar://c:1\n  tls: {ca_file: x}\n  routes: [{from: a, to: b}]\n", "f.yaml:3:18: uplink.tls.ca_file: requires a pulsar+ssl:// URL, but uplink.url is pulsar://c:1"},
-		{"file limit under quota", "storage:\n  quota: 1GiB\n  file_limit: 1MiB\n", "f.yaml:3:15: storage.file_limit: 1MiB is less than storage.quota (1GiB)"},
-		{"file limit against the default", "storage:\n  file_limit: 1MiB\n", "f.yaml:2:15: storage.file_limit: 1MiB is less than storage.quota (1GiB)"},
+		{"file limit under quota", "storage:\n  quota: 1GiB\n  file_limit: 2MiB\n", "f.yaml:3:15: storage.file_limit: 2MiB is less than storage.quota (1GiB)"},
+		{"file limit against the default", "storage:\n  file_limit: 2MiB\n", "f.yaml:2:15: storage.file_limit: 2MiB is less than storage.quota (1GiB)"},
 		{"batches too large for the memory", "uplink:\n  batch:\n    size: 256KiB\n", "default: limits.memory: 64MiB is too small for uplink.batch, which needs 120MiB"},
 		{"batches too long for the memory", "uplink:\n  batch:\n    messages: 1000\n", "default: limits.memory: 64MiB is too small for uplink.batch, which needs 141MiB"},
 		{"messages too large for the memory", "limits:\n  memory: 16MiB\n", "default: limits.message_size: 5MiB exceeds a quarter of limits.memory (16MiB)"},
@@ -278,7 +278,7 @@ func TestDownlinkConfig(t *testing.T) {
 	}
 	other := cfg.Config
 	other.Uplink.Downlinks = want[:1]
-	if got := changedKeys(&cfg.Config, &other); !reflect.DeepEqual(got, []string{"uplink.downlinks"}) {
+	if got := cfg.Settings().ChangedKeys(other.Settings()); !reflect.DeepEqual(got, []string{"uplink.downlinks"}) {
 		t.Errorf("changed: %v", got)
 	}
 	for text, wrong := range map[string]string{

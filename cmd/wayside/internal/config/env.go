@@ -37,6 +37,20 @@ func (l *Loaded) readEnvironment(env func(string) (string, bool)) (errs []FieldE
 	return errs
 }
 
+// AssumeSecrets returns an environment like env in which every ${NAME} reference to a secret resolves.
+func AssumeSecrets(env func(string) (string, bool)) func(string) (string, bool) {
+	return func(name string) (string, bool) {
+		if value, ok := env(name); ok || isKeyVariable(name) {
+			return value, ok
+		}
+		return "secret", true
+	}
+}
+
+func isKeyVariable(name string) bool {
+	return slices.ContainsFunc(allFields(), func(k field[*Config]) bool { return envName(k.path) == name })
+}
+
 // CheckEnvironment sets Warnings to the [EnvWarnings] of the variables that Load has not read.
 func (l *Loaded) CheckEnvironment(environ []string) {
 	l.Warnings = EnvWarnings(slices.DeleteFunc(slices.Clone(environ), func(entry string) bool {

@@ -17,6 +17,7 @@ import (
 const (
 	maxEdgeID       = 128     // the ID is part of every producer name and many topic names
 	minQuota        = 1 << 20 // one commit group
+	minFileLimit    = 2 << 20 // the least with which the store opens
 	maxDisk         = 1 << 50 // larger values are almost certainly a wrong unit
 	maxFlashTBW     = 1 << 56
 	minMessageSize  = 1 << 10
@@ -107,7 +108,7 @@ func storageFields() []field[*Config] {
 		bind("edge.id", stringType("a name", checkEdgeID), func(c *Config) *string { return &c.Edge.ID }),
 		bind("storage.path", stringType("a directory path", checkPath), func(c *Config) *string { return &c.Storage.Path }),
 		bind("storage.quota", sizeType(minQuota, maxDisk, false), func(c *Config) *int64 { return &c.Storage.Quota }),
-		bind("storage.file_limit", sizeType(minQuota, maxDisk, true), func(c *Config) *int64 { return &c.Storage.FileLimit }),
+		bind("storage.file_limit", sizeType(minFileLimit, maxDisk, true), func(c *Config) *int64 { return &c.Storage.FileLimit }),
 		bind("storage.keep_acked", sizeType(0, maxDisk, true), func(c *Config) *int64 { return &c.Storage.KeepAcked }),
 		bind("storage.when_full", enumType("hold", "fail", "drop-oldest"), func(c *Config) *string { return &c.Storage.WhenFull }),
 		bind("storage.commit_delay", durationType(0, maxCommitDelay), func(c *Config) *time.Duration { return &c.Storage.CommitDelay }),

@@ -34,6 +34,28 @@ func (c *Config) Listeners() []ListenerSpec {
 	return slices.DeleteFunc(all, func(l ListenerSpec) bool { return l.Address == "" })
 }
 
+// conflictsWith reports whether two listeners cannot both be bound. An unspecified host stands for all
+// addresses of both IP versions.
+func (l *ListenerSpec) conflictsWith(other ListenerSpec) bool {
+	split := func(address string) (name string, port int) {
+		name, digits, _ := net.SplitHostPort(address) // validated by checkAddress
+		port, _ = strconv.Atoi(digits)
+		switch ip := net.ParseIP(name); {
+		case ip.IsUnspecified():
+			return "", port
+		case ip != nil:
+			return ip.String(), port
+		case strings.EqualFold(name, "localhost"):
+			return "127.0.0.1", port
+		}
+		return strings.ToLower(name), port
+	}
+	a, port := split(l.Address)
+	b, otherPort := split(other.Address)
+	sameHost := a == b || a == "" || b == ""
+	return sameHost && port == otherPort && port != 0
+}
+
 // LocalAdminURL returns the URL at which a program on this machine reaches listen.admin, or "" if
 // that listener is disabled.
 func (c *Config) LocalAdminURL() string {

@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -32,9 +33,16 @@ const maxConfigFile = 1 << 20
 
 // Override is a value given by a flag.
 type Override struct {
-	Flag  string // as typed, for messages
-	Path  string
-	Value string
+	Flag  string `json:"flag"` // as typed, for messages
+	Path  string `json:"key"`
+	Value string `json:"value"`
+}
+
+// Input is what a configuration is loaded from, apart from the environment.
+type Input struct {
+	File      string     `json:"file"` // only for messages; empty if there is none
+	Text      string     `json:"yaml"` // the content of the file
+	Overrides []Override `json:"overrides,omitempty"`
 }
 
 // Loaded is a configuration with the source of each value.
@@ -42,8 +50,8 @@ type Loaded struct {
 	Config
 	// Warnings lists misspelled environment variables. See [Loaded.CheckEnvironment].
 	Warnings []string
+	Input    Input
 
-	file    string   // empty if there is none
 	fromEnv bool     // a variable has set a key
 	envRead []string // the variables that Load has read, including ${NAME} references
 	origins map[string]Position
@@ -53,7 +61,20 @@ type Loaded struct {
 // Load applies file, unless it is empty, then the WAYSIDE_* environment variables, and then
 // overrides to the defaults. The error is an *exit.Error that lists every problem.
 func Load(file string, overrides []Override, lookupEnv func(string) (string, bool)) (Loaded, error) {
-	l := Loaded{Config: Default(), file: file, origins: map[string]Position{}}
+	in := Input{File: file, Overrides: overrides}
+	if file != "" {
+		data, err := readBounded(file)
+		if err != nil {
+			return Loaded{}, err
+		}
+		in.Text = string(data)
+	}
+	return in.Load(lookupEnv)
+}
+
+// Load is like the function [Load], but opens no file.
+func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
+	l := Loaded{Config: Default(), Input: in, origins: map[string]Position{}}
 	env := func(name string) (string, bool) {
 		value, ok := lookupEnv(name)
 		if ok {
@@ -62,15 +83,15 @@ func Load(file string, overrides []Override, lookupEnv func(string) (string, boo
 		return value, ok
 	}
 	var errs []FieldError
-	if file != "" {
-		d := &decoder{source: file, env: env, origins: l.origins}
-		if err := d.readFile(&l.Config); err != nil {
+	if in.File != "" {
+		d := &decoder{source: in.File, env: env, origins: l.origins}
+		if err := d.readText(&l.Config, []byte(in.Text)); err != nil {
 			return l, err
 		}
 		errs = d.errs
 	}
 	errs = append(errs, l.readEnvironment(env)...)
-	for _, o := range overrides {
+	for _, o := range in.Overrides {
 		d := &decoder{source: o.Flag, env: env, origins: l.origins}
 		d.readOverride(&l.Config, o)
 		errs = append(errs, d.errs...)
@@ -93,16 +114,7 @@ func exitError(errs []FieldError) error {
 	return &exit.Error{Code: exit.Usage, Lines: lines}
 }
 
-// readFile returns an error if the file is unreadable or empty. Other errors are collected in
-// d.errs.
-func (d *decoder) readFile(to *Config) error {
-	data, err := readBounded(d.source)
-	if err != nil {
-		return err
-	}
-	return d.readText(to, data)
-}
-
+// readText returns an error if data is empty. Other errors are collected in d.errs.
 func (d *decoder) readText(to *Config, data []byte) error {
 	var document, second yaml.Node
 	decoder := yaml.NewDecoder(strings.NewReader(string(data)))
@@ -202,6 +214,14 @@ func (l *Loaded) origin(path string) Position {
 	return Position{source: "default"}
 }
 
+// Problem returns an error at the position at which a key was set.
+func (l *Loaded) Problem(path, format string, args ...any) FieldError {
+	return FieldError{l.origin(path), path, fmt.Sprintf(format, args...)}
+}
+
+// UsesUserDataDir reports whether [Loaded.UseUserDataDir] has switched the data directory.
+func (l *Loaded) UsesUserDataDir() bool { return l.perUser }
+
 // UseUserDataDir switches to the per-user data directory if storage.path is not set and this user
 // cannot use the system-wide default.
 func (l *Loaded) UseUserDataDir(env func(string) (string, bool)) {
@@ -217,7 +237,7 @@ func (l *Loaded) UseUserDataDir(env func(string) (string, bool)) {
 // Source returns the configuration's file name, or "built-in defaults", and says whether the
 // environment has set keys too.
 func (l *Loaded) Source() string {
-	source := cmp.Or(l.file, "built-in defaults")
+	source := cmp.Or(l.Input.File, "built-in defaults")
 	if l.fromEnv {
 		source += " and environment"
 	}

@@ -12,6 +12,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/mqtt"
 	"wayside/edge/mqtt/filter"
+	"wayside/uplink"
 )
 
 // Bounds on the values of the mqtt section.
@@ -85,6 +86,9 @@ func checkMappingFilter(s string) error {
 	if err := filter.ValidateFilter(s); err != nil {
 		return fmt.Errorf("%q is not an MQTT topic filter: %w", s, err)
 	}
+	if mqtt.IsReserved(s) {
+		return fmt.Errorf("%q never applies, because clients cannot publish there", s)
+	}
 	return nil
 }
 
@@ -139,6 +143,12 @@ func (l *Loaded) checkMQTT(report func(path, format string, args ...any)) {
 	if !l.MQTTEnabled() {
 		return
 	}
+	routes := UplinkOptions(&l.Config, cmp.Or(l.Edge.ID, "edge"))
+	for _, name := range l.MQTTTopics() {
+		if uplink.Reserves(routes, name) {
+			report(l.MQTTTopicKey(name), "%s is reserved for dead letters or gap records; choose another topic", name)
+		}
+	}
 	for _, q := range []struct {
 		path  string
 		bytes int64
@@ -161,6 +171,16 @@ func (c *Config) MQTTTopics() []edge.TopicName {
 	}
 	o := MQTTOptions(c)
 	return o.Topics()
+}
+
+// MQTTTopicKey returns the path of the first key that names one of the MQTTTopics.
+func (c *Config) MQTTTopicKey(name edge.TopicName) string {
+	for i, m := range MQTTOptions(c).Mappings {
+		if m.Topic == name {
+			return fmt.Sprintf("mqtt.mappings[%d].topic", i)
+		}
+	}
+	return "mqtt.topic"
 }
 
 // MQTTOptions converts a validated configuration to MQTT options. The caller sets the logger, the

@@ -72,14 +72,13 @@ func (l *Loaded) printNamespaces(w io.Writer, name string) {
 	}
 	fmt.Fprintln(w, name)
 	for _, ns := range l.Namespaces {
-		var members []string
-		for _, k := range namespaceFields() {
-			if ns.isSet(k.path) {
-				members = append(members, k.path+": "+k.get(&ns))
-			}
-		}
-		printLine(w, "  "+strconv.Quote(ns.Name)+": {"+strings.Join(members, ", ")+"}", l.origin(join("namespaces", ns.Name)))
+		printLine(w, "  "+strconv.Quote(ns.Name)+": "+ns.policies(), l.origin(join("namespaces", ns.Name)))
 	}
+}
+
+// policies formats the keys that are set on one line.
+func (n *Namespace) policies() string {
+	return flowMapping(n, slices.DeleteFunc(namespaceFields(), func(k field[*Namespace]) bool { return !n.isSet(k.path) }))
 }
 
 // StaticPolicies converts the configured namespaces to broker policies. Values are rounded up to

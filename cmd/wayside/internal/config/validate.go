@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"wayside/cmd/wayside/internal/units"
@@ -12,7 +13,7 @@ import (
 func (l *Loaded) validate() []FieldError {
 	var found []FieldError
 	report := func(path, format string, args ...any) {
-		found = append(found, FieldError{l.origin(path), path, fmt.Sprintf(format, args...)})
+		found = append(found, l.Problem(path, format, args...))
 	}
 	if l.Storage.FileLimit != 0 && l.Storage.FileLimit < l.Storage.Quota {
 		report("storage.file_limit", "%s is less than storage.quota (%s)", units.FormatSize(l.Storage.FileLimit), units.FormatSize(l.Storage.Quota))
@@ -51,12 +52,11 @@ func (l *Loaded) checkUplink(report func(path, format string, args ...any)) {
 
 // checkListeners checks that addresses are distinct and that the TLS keys match the listeners.
 func (l *Loaded) checkListeners(report func(path, format string, args ...any)) {
-	taken, tlsKey := map[string]string{}, ""
-	for _, spec := range l.Listeners() {
-		if other := taken[spec.Address]; other != "" && !strings.HasSuffix(spec.Address, ":0") {
-			report(spec.Key, "%s is already used by %s", spec.Address, other)
+	tlsKey, all := "", l.Listeners()
+	for i, spec := range all {
+		if j := slices.IndexFunc(all[:i], spec.conflictsWith); j >= 0 {
+			report(spec.Key, "%s is already used by %s", spec.Address, all[j].Key)
 		}
-		taken[spec.Address] = spec.Key
 		if spec.TLS {
 			tlsKey = spec.Key
 		}

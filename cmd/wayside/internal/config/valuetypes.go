@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -171,8 +172,9 @@ func checkAdvertised(s string) error {
 		return checkAdvertisedURL(s)
 	case strings.ContainsAny(s, " /@"):
 		return fmt.Errorf("%q is neither a host nor HOST:PORT", s)
-	case strings.Contains(s, ":") && net.ParseIP(strings.Trim(s, "[]")) == nil:
-		return checkAddress(s)
+	}
+	if checkAdvertisedURL("pulsar://"+WithPort(s, 1)) != nil || strings.Count(s, ":") > 1 && net.ParseIP(AdvertisedHost(s)) == nil {
+		return fmt.Errorf("%q is neither a host nor HOST:PORT with a port from 1 to 65535", s)
 	}
 	return nil
 }
@@ -220,8 +222,12 @@ func checkAdvertisedURL(s string) error {
 	if err := checkNoUserInfo(s); err != nil {
 		return err
 	}
-	if u, err := url.Parse(s); err != nil || u.Host == "" || u.Scheme != "pulsar" || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" {
+	u, err := url.Parse(s)
+	if err != nil || u.Hostname() == "" || strings.TrimSuffix(s, "/") != "pulsar://"+u.Host {
 		return fmt.Errorf("%q is not a URL such as pulsar://HOST:PORT", s)
+	}
+	if port, err := strconv.ParseUint(cmp.Or(u.Port(), "1"), 10, 16); err != nil || port == 0 {
+		return fmt.Errorf("%q has an invalid port, expected 1 to 65535", s)
 	}
 	return nil
 }

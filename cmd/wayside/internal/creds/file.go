@@ -62,7 +62,7 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 		}
 		data = append(data, part...)
 	}
-	if err == nil && !bytes.Equal(data, f.lastGood) {
+	if err == nil && (f.lastGood == nil || !bytes.Equal(data, f.lastGood)) {
 		if err = f.check(data); err != nil {
 			err = fmt.Errorf("%s: %w", strings.Join(f.Paths, " and "), err)
 		}
@@ -83,6 +83,18 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 		f.log.Warn("invalid credential file; keeping the previous content", "key", f.Key, "problem", f.lastError)
 	}
 	return f.lastGood, nil
+}
+
+// KeyOf returns the configuration key of the file that an error of Read concerns. err may be nil.
+func (f *ReloadingFile) KeyOf(err error) string {
+	switch group := strings.TrimSuffix(f.Key, ".cert_file"); {
+	case len(f.Paths) == 1:
+		return f.Key
+	case err != nil && f.Paths[0] != f.Paths[1] && strings.HasPrefix(err.Error(), f.Paths[1]+": "):
+		return group + ".key_file"
+	default:
+		return group + ".cert_file"
+	}
 }
 
 func (f *ReloadingFile) updateStatsLocked() {

@@ -25,7 +25,9 @@
 // # Reload
 //
 // SIGHUP and the admin API both reload the configuration on the goroutine that called Run, which is
-// the only one that modifies it. An invalid configuration changes nothing.
+// the only one that modifies it. An invalid configuration changes nothing. The start, a reload and a
+// preview all report what an edit does to stored state through server.effects. [Check] finds what the
+// start would refuse on this machine.
 //
 // # Endpoints and metrics
 //

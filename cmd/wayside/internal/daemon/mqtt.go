@@ -30,6 +30,7 @@ func (s *server) configureMQTT() error {
 	}
 	var err error
 	if o.ACL, err = creds.ReadACL(s.MQTT.ACLFile); err == nil {
+		s.acl = o.ACL
 		return nil
 	}
 	if !s.dataDir.Exists {

@@ -1,7 +1,10 @@
 package daemon
 
 import (
+	"cmp"
 	"net/http"
+	"reflect"
+	"slices"
 	"strings"
 
 	"wayside/cmd/wayside/internal/config"
@@ -13,11 +16,16 @@ import (
 	"wayside/uplink/api"
 )
 
-// reload applies the reloadable keys of cfg and the MQTT ACL, and reports the changed keys that need
-// a restart. If err is not nil or the ACL is invalid, that is logged and nothing changes.
-func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) {
-	r := api.ReloadResult{Waiting: []string{}}
+// reload applies the reloadable keys of cfg and the MQTT ACL, and reports what has changed. If err is
+// not nil or the edit is refused, that is logged and nothing changes.
+func (s *server) reload(cfg config.Loaded, err error) (r api.ReloadResult, _ error) {
 	var list *acl.List
+	if err == nil {
+		err = checkNewProblems(&s.Loaded, &cfg)
+	}
+	if err == nil {
+		r, err = s.preview(&cfg)
+	}
 	if err == nil {
 		list, err = s.readACL()
 	}
@@ -37,6 +45,10 @@ func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) 
 		return r, err
 	}
 	if list != nil {
+		if !reflect.DeepEqual(list, s.acl) {
+			r.Changes = append(r.Changes, "mqtt.acl_file: the rules in "+s.MQTT.ACLFile+" have changed")
+		}
+		s.acl = list
 		s.mqttServer.Load().SetACL(list)
 		s.aclProblem.Store(nil)
 	}
@@ -44,16 +56,41 @@ func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) 
 		server.EndRevokedSessions()
 	}
 	s.configMu.Lock()
-	r.Waiting = s.Update(&cfg.Config)
+	s.Update(&cfg.Config)
 	s.configMu.Unlock()
-	s.level.Set(logLevel(s.Log.Level))
-	r.From = cfg.Source()
-	s.log.Info("configuration reloaded", "from", r.From)
+	s.saveSettings()
+	s.level.Set(min(s.level.Level(), logLevel(s.Log.Level))) // the report appears if either level shows it
+	s.logEdit(r.Changes, r.Effects)
+	s.log.Info("configuration reloaded", "from", r.From, "changes", len(r.Changes))
 	s.history.Add(history.KindReload, history.Info, "the configuration was reloaded from "+r.From)
 	if len(r.Waiting) > 0 {
-		s.log.Warn("some configuration changes require a restart", "keys", strings.Join(r.Waiting, ", "))
+		s.log.Warn("some configuration changes require a restart", "keys", strings.Join(r.Waiting, ", "),
+			"changes", strings.Join(r.RestartChanges, "; "), "effects", strings.Join(r.RestartEffects, "; "))
 	}
+	s.level.Set(logLevel(s.Log.Level))
 	return r, nil
+}
+
+// preview returns what a reload of cfg and a later restart would do, or the reason for which either is
+// refused. It changes nothing, and may run on any goroutine.
+func (s *server) preview(cfg *config.Loaded) (r api.ReloadResult, err error) {
+	s.configMu.Lock()
+	running := s.Loaded
+	s.configMu.Unlock()
+	next, waiting, err := running.Reloaded(cfg)
+	if err != nil {
+		return r, err
+	}
+	before, after := running.Settings(), next.Settings()
+	r = api.ReloadResult{From: cfg.Source(), Waiting: waiting, Changes: before.Changes(after), RestartChanges: after.Changes(cfg.Settings())}
+	if len(r.Changes) > 0 {
+		r.Effects, err = s.effects(before, &next)
+	}
+	if len(waiting) > 0 && err == nil {
+		r.RestartEffects, err = s.effects(after, &cfg.Config)
+		r.RestartEffects = slices.DeleteFunc(r.RestartEffects, func(e string) bool { return slices.Contains(r.Effects, e) })
+	}
+	return r, err
 }
 
 // reloadUplink applies the routes, the rate limit and the data cap.
@@ -67,7 +104,7 @@ func (s *server) reloadUplink(from *config.Config) error {
 	return s.uplink.SetDataCap(from.DataCap()) // validated by config.Load
 }
 
-// configRoutes returns the endpoint that shows the configuration in effect.
+// configRoutes returns the endpoints that show the configuration in effect and preview another.
 func (s *server) configRoutes() []rest.Route {
 	return []rest.Route{{Pattern: "GET " + console.ConfigPath, Permission: rest.Superuser, Handler: func(*http.Request) (any, error) {
 		s.configMu.Lock()
@@ -75,5 +112,33 @@ func (s *server) configRoutes() []rest.Route {
 		var text strings.Builder
 		s.Print(&text)
 		return console.Config{Source: s.Source(), YAML: text.String()}, nil
-	}}}
+	}}, {Pattern: "POST " + PreviewPath, Permission: rest.Superuser, Handler: s.previewInput}}
+}
+
+// PreviewPath is where a POST of a [config.Input] returns the [api.ReloadResult] that it would have.
+const PreviewPath = console.ConfigPath + "/preview"
+
+// previewInput applies the broker's own environment and flags to the request, as a reload would. It opens no
+// file that the request names, so that a client cannot use it to probe the file system.
+func (s *server) previewInput(r *http.Request) (any, error) {
+	var in config.Input
+	if err := rest.DecodeStrict(r, &in, "file", "yaml", "overrides"); err != nil {
+		return nil, err
+	}
+	in.File, in.Overrides = cmp.Or(in.File, "request"), slices.Concat(s.Input.Overrides, in.Overrides)
+	var result api.ReloadResult
+	cfg, err := in.Load(s.env)
+	if err == nil {
+		cfg.UseUserDataDir(s.env)
+		result, err = s.preview(&cfg)
+	}
+	return result, invalidConfig(err)
+}
+
+// invalidConfig converts err, unless it is nil, to status 422 with one line for each problem.
+func invalidConfig(err error) error {
+	if err == nil {
+		return nil
+	}
+	return rest.Errorf(http.StatusUnprocessableEntity, "%s", strings.Join(exit.Lines(err), "\n"))
 }

@@ -22,6 +22,7 @@ import (
 	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt"
+	"wayside/edge/mqtt/acl"
 	"wayside/edge/pulsar"
 	"wayside/edge/rules"
 	rulesapi "wayside/edge/rules/api"
@@ -63,6 +64,7 @@ type server struct {
 
 	mqttOptions *mqtt.Options                // nil if MQTT is off
 	mqttServer  atomic.Pointer[mqtt.Server]  // nil until it is started, after the health monitor
+	acl         *acl.List                    // the content of mqtt.acl_file at the last start or reload
 	aclProblem  atomic.Pointer[edge.Problem] // nil unless the latest read of mqtt.acl_file failed
 
 	kafkaServer atomic.Pointer[kafka.Server] // nil if Kafka is off, and until it is started
@@ -86,13 +88,14 @@ func (s *server) start() error {
 	}
 	for _, step := range []func() error{
 		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials, s.configureMQTT, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.newRules,
-		s.openBroker, s.startUplink, s.startRules, s.openHistory, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
+		s.openBroker, s.reportEdits, s.startUplink, s.startRules, s.openHistory, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {
 			return err
 		}
 	}
 	s.ready = true
+	s.saveSettings()
 	return nil
 }
 

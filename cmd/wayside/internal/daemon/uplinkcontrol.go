@@ -5,9 +5,7 @@ import (
 	"errors"
 	"net/http"
 	"strconv"
-	"strings"
 
-	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
 	"wayside/edge/admin/rest"
 	"wayside/uplink"
@@ -138,10 +136,7 @@ func (c controlService) reload(ctx context.Context, _ *api.Request) (any, error)
 		return nil, ctx.Err()
 	}
 	outcome := <-done
-	if outcome.err != nil {
-		return nil, rest.Errorf(http.StatusUnprocessableEntity, "%s", strings.Join(exit.Lines(outcome.err), "\n"))
-	}
-	return outcome.result, nil
+	return outcome.result, invalidConfig(outcome.err)
 }
 
 func (c controlService) trustClock(context.Context, *api.Request) (any, error) {

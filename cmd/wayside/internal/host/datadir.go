@@ -51,6 +51,16 @@ func UserDataDir(system string, uid int, env func(string) (string, bool)) string
 	return ""
 }
 
+// BelongsToAnother reports whether this process cannot write to a directory, or create it, because another
+// user owns it or a directory above it.
+func BelongsToAnother(dir string) bool {
+	info, err := os.Stat(dir)
+	if parent := filepath.Dir(dir); err != nil {
+		return parent != dir && BelongsToAnother(parent)
+	}
+	return info.IsDir() && foreignOwner(info) != "" && errors.Is(unix.Access(dir, unix.W_OK), fs.ErrPermission)
+}
+
 // InspectDataDir checks that the directory can be used or created. It modifies nothing.
 func InspectDataDir(path string) (DataDir, error) {
 	full, err := filepath.Abs(path)

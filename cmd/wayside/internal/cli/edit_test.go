@@ -1,0 +1,166 @@
+package cli
+
+import (
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+)
+
+func writeConfig(t *testing.T, text string) {
+	t.Helper()
+	cmdtest.WriteFile(t, "f.yaml", []byte(text))
+}
+
+func TestConfigCheckRefusesWhatCannotWork(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, "")
+	cert, key := cmdtest.SelfSignedCert(t, "a")
+	_, otherKey := cmdtest.SelfSignedCert(t, "b")
+	for name, data := range map[string][]byte{"cert": cert, "key": key, "other": otherKey, "junk": []byte("junk\n"), "empty": nil} {
+		cmdtest.WriteFile(t, name, data)
+	}
+	const (
+		tls    = "listen: {pulsar_tls: ':0'}\ntls:\n"
+		auth   = "auth:\n  enabled: true\n  superuser_roles: [root]\n"
+		mqtt   = "listen: {mqtt: ':0'}\n"
+		uplink = "uplink:\n  url: pulsar+ssl://cloud\n  routes: [{from: a}]\n"
+	)
+	for text, want := range map[string]string{
+		tls + "  cert_file: none\n  key_file: key":                         "f.yaml:3:14: tls.cert_file: none: no such file",
+		tls + "  cert_file: cert\n  key_file: none":                        "f.yaml:4:13: tls.key_file: none: no such file",
+		tls + "  cert_file: cert\n  key_file: other":                       "f.yaml:3:14: tls.cert_file: cert and other: tls: private key does not match",
+		tls + "  cert_file: cert\n  key_file: key\n  client_ca_file: junk": "f.yaml:5:19: tls.client_ca_file: junk: no certificate",
+
+		auth + "  token: {secret_key_file: junk}":                   "f.yaml:4:28: auth.token.secret_key_file: junk: ",
+		auth + "  token: {public_key_file: junk}":                   "auth.token.public_key_file: junk: ",
+		auth + "  token: {jwks_file: junk, audience: a}":            "auth.token.jwks_file: junk: ",
+		auth + "  basic: {htpasswd_file: .}":                        "auth.basic.htpasswd_file: .: is a directory",
+		mqtt + auth + "  anonymous_role: a\nmqtt: {acl_file: junk}": "f.yaml:6:18: mqtt.acl_file: junk: ",
+
+		uplink + "  auth: {token_file: empty}":                          "f.yaml:4:22: uplink.auth.token_file: empty: file is empty",
+		uplink + "  auth: {tls: {cert_file: cert, key_file: none}}":     "f.yaml:4:43: uplink.auth.tls.key_file: none: no such file",
+		uplink + "  auth: {basic: {user: a, password_file: none}}":      "uplink.auth.basic.password_file: none: ",
+		uplink + "  auth: {oauth2: {key_file: junk}}":                   "uplink.auth.oauth2.key_file: junk: ",
+		uplink + "  tls: {ca_file: none}":                               "uplink.tls.ca_file: none: ",
+		uplink + "  proxy: {url: 'http://p:1', credentials_file: junk}": "uplink.proxy.credentials_file: junk: ",
+
+		"storage: {path: junk}":                    "f.yaml:1:17: storage.path: data directory is a file",
+		"storage: {path: none/data}":               "storage.path: parent of the data directory is missing",
+		"storage: {quota: 1MiB, file_limit: 1MiB}": "storage.file_limit: 1MiB is below the minimum of 2MiB",
+
+		"listen: {mqtt: ':6650'}":              "listen.mqtt: :6650 is already used by listen.pulsar",
+		"listen: {http: 'localhost:8080'}":     "listen.http: localhost:8080 is already used by listen.admin",
+		"listen: {kafka: '[::]:06650'}":        "listen.kafka: [::]:06650 is already used by listen.pulsar",
+		"listen: {mqtt: '192.0.2.1:1883'}":     "f.yaml:1:16: listen.mqtt: this machine cannot listen on 192.0.2.1:1883",
+		"listen: {advertised: ':6650'}":        "listen.advertised: ",
+		"listen: {advertised: 'pulsar://a:0'}": "listen.advertised: ",
+
+		mqtt + "mqtt: {topic: wayside.dlq}":                       "f.yaml:2:15: mqtt.topic: persistent://public/default/wayside.dlq is reserved",
+		mqtt + "mqtt: {mappings: [{filter: $SYS/x/#, topic: a}]}": "never applies",
+		mqtt + "mqtt: {mappings: [{filter: a, topic: b}]}\nuplink: {url: 'pulsar://c', routes: [{from: a, dead_letter_topic: b}]}": "f.yaml:2:38: mqtt.mappings[0].topic: ",
+	} {
+		writeConfig(t, text)
+		args := []string{"config", "check", "-c", "f.yaml"}
+		if !strings.HasPrefix(text, "storage") {
+			args = append(args, "--data", "data")
+		}
+		run(t, "", args...).want(t, exit.Usage, "", want)
+	}
+
+	writeConfig(t, tls+"  cert_file: cert\n  key_file: key\nnamespaces: {a/b: {quota: 2GiB}}")
+	run(t, "", "config", "check", "-c", "f.yaml", "--data", "data").want(t, exit.OK, "f.yaml: ok\n", "warning: f.yaml:5:27: namespaces.a/b.quota: never applies")
+	writeConfig(t, "storage: {path: none/data}\n"+uplink+"  tls: {ca_file: none}\n  auth: {token: '${TOKEN}'}")
+	run(t, "", "config", "check", "-c", "f.yaml", "--other-machine").want(t, exit.OK, "f.yaml: ok\n", "")
+	if _, err := os.Stat("data"); err == nil {
+		t.Error("a check has created the data directory")
+	}
+}
+
+func TestReloadAndItsPreviewPrintTheChanges(t *testing.T) {
+	const rules = "rules: [{name: a, from: a, to: b}, {name: c, from: c, to: d}, {name: e, from: e, to: f}]\n"
+	cmdtest.ChdirWithConfig(t, rules)
+	env := cmdtest.Env("TOKEN", secretMarker)
+	b := start(t, env, serveArgs("data", "-c", "f.yaml")...).ready()
+	reload := func() result { return run(t, "", "reload", "--admin", b.admin) }
+	preview := func() result {
+		return run(t, "", "config", "check", "-c", "f.yaml", "--data", "data", "--against-running", "--admin", b.admin)
+	}
+	preview().want(t, exit.OK, "f.yaml: ok\nnothing would change\n", "")
+	reload().want(t, exit.OK, "f.yaml: reloaded\nnothing changed\n", "")
+
+	writeConfig(t, "rules: [{name: a, from: a, to: x}, {name: g, from: g, to: h}, {name: e, from: e, to: f}]\nlog: {level: debug}\n"+
+		"uplink: {auth: {token: '${TOKEN}'}}\nlimits: {connections: 7}\n")
+	const applied = `:
+  rules: changed {name: a, from: a, to: b} -> {name: a, from: a, to: x}
+  rules: added {name: g, from: g, to: h}
+  rules: removed {name: c, from: c, to: d}
+  log.level: info -> debug
+`
+	const waiting = `restart required to apply: limits.connections, uplink.auth.token
+  limits.connections: 1100 -> 7
+  uplink.auth.token: changed
+`
+	for _, step := range []struct {
+		run   func() result
+		title string
+	}{{preview, "a reload would change"}, {reload, "changed"}} {
+		got := step.run()
+		got.want(t, exit.OK, step.title+applied, "")
+		got.want(t, exit.OK, waiting, "")
+	}
+	b.waitLog("configuration changed", "change", "log.level: info -> debug")
+	reload().want(t, exit.OK, "f.yaml: reloaded\n"+waiting, "")
+	wantNoSecret(t, b.stderr())
+}
+
+func TestRefusedReloadChangesNothing(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, "log: {level: info}")
+	b := serve(t, "data", "-c", "f.yaml")
+	b.wantResponse("PUT /admin/v2/persistent/public/default/wide/partitions 2", http.StatusNoContent, "")
+	const partitioned = "listen: {mqtt: ':0'}\nmqtt: {topic: wide}"
+	for text, want := range map[string]string{
+		"listen: {pulsar_tls: ':0'}\ntls: {cert_file: none, key_file: none}": "f.yaml:3:18: tls.cert_file: none: no such file",
+		partitioned: "wide cannot store MQTT messages, because it is partitioned",
+	} {
+		writeConfig(t, "log: {level: debug}\n"+text)
+		run(t, "", "reload", "--admin", b.admin).want(t, exit.Usage, "", want)
+		run(t, "", "config", "check", "-c", "f.yaml", "--against-running", "--admin", b.admin).want(t, exit.Usage, "", want)
+		b.wantResponse("GET /admin/v2/wayside/config", http.StatusOK, "level: info")
+	}
+}
+
+func TestPreviewOpensNoFile(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, "log: {level: "+secretMarker+"}")
+	b := serve(t, "data")
+	b.wantResponse(`POST /admin/v2/wayside/config/preview {"file":"f.yaml"}`, http.StatusUnprocessableEntity, "is empty")
+	b.wantResponse(`POST /admin/v2/wayside/config/preview {"yaml":"{listen: {admin_tls: ':0'}, tls: {cert_file: f.yaml, key_file: none}}"}`, http.StatusOK, "tls.key_file")
+}
+
+func TestStartLogsWhatAnEditDoesToStoredState(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, "namespaces: {a/b: {retention: 1h}}")
+	b := serve(t, "data", "-c", "f.yaml")
+	client := b.client()
+	newConsumer(t, client, "a/b/t", "s").Close()
+	publish(t, newProducer(t, client, producerOptions("a/b/t")), strings.Repeat("x", 2<<20))
+	client.Close()
+	writeConfig(t, "storage: {quota: 1MiB}")
+	effects := []string{"exceeds the limit of 1.0 MiB: it is kept", "namespace a/b keeps its 1 topic"}
+	for _, effect := range effects {
+		run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, effect, "")
+	}
+	b.stop()
+
+	b = serve(t, "data", "-c", "f.yaml")
+	for _, want := range append(effects, "storage.quota: 1GiB -> 1MiB", "namespaces: removed a/b {retention: 1h}") {
+		if !strings.Contains(b.stderr(), want) {
+			t.Errorf("the log lacks %q:\n%s", want, b.stderr())
+		}
+	}
+	b.stop()
+	if b = serve(t, "data", "-c", "f.yaml"); strings.Contains(b.stderr(), "configuration changed") {
+		t.Errorf("a start without an edit reports one:\n%s", b.stderr())
+	}
+}
