@@ -45,6 +45,22 @@ type EntryMetadata struct {
 	Source *SourcePosition // set only in a compacted ledger
 }
 
+// The properties that give a message an expiry for MQTT subscribers. A rule or the uplink adds the start
+// to its copy of such a message, so that the interval does not begin again with each copy.
+const (
+	ExpiryProperty      = "mqtt.expiry"       // the interval, in seconds
+	ExpiryStartProperty = "mqtt.expiry_start" // Unix ms; if it is missing, see EntryMetadata.ExpiryStart
+)
+
+// ExpiryStart returns when the expiry interval began for an entry that arrived at the given time, in Unix ms.
+// That of a downlink's entry began in the cloud.
+func (m *EntryMetadata) ExpiryStart(arrival int64) int64 {
+	if m.Downlink && m.PublishTime > 0 {
+		return min(m.PublishTime, arrival)
+	}
+	return arrival
+}
+
 // MaxAnnotation bounds EntryMetadata.Annotation, in bytes. An append with a longer one fails with
 // ErrBadRequest.
 const MaxAnnotation = 255

@@ -190,6 +190,9 @@ func (se *sender) properties(it *item) map[string]string {
 		all[string(p.Key)] = string(p.Value)
 	}
 	m.altered.addIf(len(all) < len(m.properties), AlteredDuplicateProperty)
+	if all[edge.ExpiryProperty] != "" && all[edge.ExpiryStartProperty] == "" {
+		all[edge.ExpiryStartProperty] = strconv.FormatInt(se.f.up.receiveTime(m.entry), 10)
+	}
 	if se.f.route.Provenance != ProvenanceNone {
 		m.setProperty(all, plan.OriginProperty, se.f.incarnation+":"+strconv.FormatUint(it.First, 10))
 		if se.f.route.Order == OrderLiveFirst {

@@ -38,8 +38,12 @@ func (u *Uplink) publishTime(ref *entryRef) int64 {
 	if skew := ref.publishTime - ref.receiveTime; skew > sameClockTolerance || skew < -sameClockTolerance {
 		return ref.publishTime
 	}
-	meta := edge.EntryMetadata{ReceiveTime: ref.receiveTime, ReceiveMono: ref.receiveMono, Boot: ref.boot}
-	return ref.publishTime + u.broker.Clock().ReceivedAt(&meta) - ref.receiveTime
+	return ref.publishTime + u.receiveTime(ref) - ref.receiveTime
+}
+
+// receiveTime returns an entry's corrected receive time in Unix milliseconds.
+func (u *Uplink) receiveTime(ref *entryRef) int64 {
+	return u.broker.Clock().ReceivedAt(&edge.EntryMetadata{ReceiveTime: ref.receiveTime, ReceiveMono: ref.receiveMono, Boot: ref.boot})
 }
 
 // eventTime returns a message's event time in Unix milliseconds, or its publish time if it has

@@ -80,8 +80,8 @@ type Message struct {
 // is to be decoded. An item takes 6 bytes on the wire and at least 48 in memory.
 const MaxListItems = 10_000
 
-// localCluster is the name that clients put into replicate_to to disable replication.
-const localCluster = "__local__"
+// LocalCluster is the name that clients put into replicate_to to disable replication.
+const LocalCluster = "__local__"
 
 // IsChunk reports whether the entry is one chunk of a larger message.
 func (m *Message) IsChunk() bool { return len(m.UUID) > 0 && m.NumChunks > 1 }
@@ -260,7 +260,7 @@ func (m *Message) setBytes(f *field) bool {
 		m.PartitionKey = f.b
 	case 7:
 		m.ListItems++
-		m.LocalOnly = string(f.b) == localCluster && (m.LocalOnly || !m.HasReplicateTo)
+		m.LocalOnly = string(f.b) == LocalCluster && (m.LocalOnly || !m.HasReplicateTo)
 		m.HasReplicateTo = true
 	case 13:
 		m.ListItems++

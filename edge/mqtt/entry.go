@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"wayside/edge"
 	"wayside/edge/mqtt/internal/packet"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -19,7 +20,7 @@ const (
 	propertyQoS           = "mqtt.qos"
 	propertyRetain        = "mqtt.retain"
 	propertyClient        = "mqtt.client"
-	propertyExpiry        = "mqtt.expiry"
+	propertyExpiry        = edge.ExpiryProperty
 	propertyContentType   = "mqtt.content_type"
 	propertyResponseTopic = "mqtt.response_topic"
 	propertyCorrelation   = "mqtt.correlation"
@@ -71,7 +72,7 @@ func buildEntry(m *message, sequence int64, buffer []byte) ([]byte, error) {
 }
 
 // fromPulsar converts a message of a log. defaultTopic is the topic name for one without a key, or
-// "". The result refers to the payload of single.
+// "". The result refers to the payload of single. The caller must call setReceived.
 func fromPulsar(single *wire.SingleMessage, defaultTopic string) (*message, error) {
 	m := &message{Message: packet.Message{Topic: string(single.Key), Payload: single.Payload, QoS: 1}}
 	if single.KeyB64 {
@@ -114,6 +115,8 @@ func (m *message) setProperty(p wire.Property) (err error) {
 		var seconds uint64
 		seconds, err = strconv.ParseUint(value, 10, 32)
 		m.Expiry, m.HasExpiry = uint32(seconds), true
+	case edge.ExpiryStartProperty:
+		m.received.Wall, err = strconv.ParseInt(value, 10, 64)
 	case propertyContentType:
 		m.ContentType, m.EmptyContentType = value, value == ""
 	case propertyResponseTopic:

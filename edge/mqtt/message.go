@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 
@@ -37,6 +38,19 @@ func (m *message) size() int64 {
 		n += userPropertyBytes + len(p.Key) + len(p.Value)
 	}
 	return int64(n)
+}
+
+// setReceived lets the expiry interval of a result of fromPulsar run from the arrival of its entry, less
+// the time that the message had spent on its way there.
+func (m *message) setReceived(meta *edge.EntryMetadata) {
+	waited := (meta.ReceiveTime - cmp.Or(max(m.received.Wall, 0), meta.ExpiryStart(meta.ReceiveTime))) / 1000
+	m.received = clock.Timestamp{Wall: meta.ReceiveTime, Up: meta.ReceiveMono, Boot: meta.Boot}
+	if waited <= 0 {
+		return
+	}
+	if m.Expiry = uint32(max(int64(m.Expiry)-waited, 0)); m.Expiry == 0 { // it has expired, so it must be a second old
+		m.received.Wall, m.received.Up = m.received.Wall-1000, m.received.Up-1000
+	}
 }
 
 // remaining returns the seconds that are left of the message's expiry interval, and whether it has

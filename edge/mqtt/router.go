@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/clock"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/mqtt/filter"
@@ -340,7 +339,7 @@ func (r *router) eachMessage(e *edge.Entry, from origin, visit func(m *message, 
 		if parsed.Batch {
 			m.Payload = bytes.Clone(m.Payload) // a slow subscriber must not keep the whole batch in memory
 		}
-		m.received = clock.Timestamp{Wall: e.Meta.ReceiveTime, Up: e.Meta.ReceiveMono, Boot: e.Meta.Boot}
+		m.setReceived(&e.Meta)
 		if !visit(m, e.Index+uint64(it.Message.Index)) {
 			break
 		}

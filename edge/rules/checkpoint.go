@@ -94,27 +94,23 @@ func (w *worker) skipReplay(reason string) error {
 
 // Emit implements engine.Sink. If the outputs cannot be published, it sets w.err and keeps them.
 func (w *worker) Emit(out engine.Output) {
-	var f flags
-	if in := w.input; in != nil && (w.engine.Program().Rule().Window == nil || out.Rejected != "") {
-		if out.Key == in.Key {
-			f = in.flags
-		}
-		f.Null = in.flags.Null && len(out.Payload) == 0
-	}
-	if outputSize(&out, f) > w.m.maxOutput || len(out.Properties) > wire.MaxListItems {
+	o := newOutput(&out, w.input)
+	if o.size() > w.m.maxOutput || len(o.properties) > wire.MaxListItems {
 		if out.Rejected == "" {
 			out.Rejected = fmt.Sprintf("the output is larger than %d bytes", w.m.maxOutput)
-			out.Properties = map[string]string{engine.RuleProperty: w.key.rule, engine.ErrorProperty: out.Rejected}
+			o.properties = nil
+			o.addProperty(engine.ErrorProperty, out.Rejected)
+			o.addProperty(engine.RuleProperty, w.engine.Program().Rule().Name)
 		}
-		truncate(&out, &f, w.m.maxOutput)
+		o.truncate(w.m.maxOutput)
 	}
 	s := results
 	if out.Rejected != "" {
 		s = rejections
 		w.noteRejection(out.Rejected)
 	}
-	w.Outboxes[s].add(&out, f, w.m.maxOutput)
-	if w.buffered += outputSize(&out, f) + outputOverhead; w.buffered >= outboxBytes {
+	w.Outboxes[s].add(&o, w.m.maxOutput)
+	if w.buffered += o.size() + outputOverhead; w.buffered >= outboxBytes {
 		w.publish()
 	}
 }

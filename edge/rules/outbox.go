@@ -4,9 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
-	"strconv"
 	"sync/atomic"
 
 	"wayside/edge"
@@ -15,7 +12,6 @@ import (
 	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
-	"wayside/edge/rules/engine"
 	"wayside/edge/topic"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -64,11 +60,10 @@ type outEntry struct {
 	PayloadBytes int64
 }
 
-// batch collects consecutive outputs with the same keys. Key_Shared subscriptions dispatch a batch
+// batch collects consecutive outputs with the same header. Key_Shared subscriptions dispatch a batch
 // by its first key, so keys are never mixed.
 type batch struct {
-	key          string
-	flags        flags // without Null
+	header
 	first, last  int64 // sequences
 	count        int32
 	data         []byte
@@ -89,65 +84,28 @@ func (p *producer) Closed(error) {
 	async.Signal(p.wake)
 }
 
-func outputSize(out *engine.Output, f flags) int {
-	size := len(out.Key) + len(f.OrderingKey) + len(out.Payload)
-	for name, value := range out.Properties {
-		size += len(name) + len(value) + 16
-	}
-	return size
-}
-
-// truncate makes a rejection fit into limit bytes. It gives up the message's own metadata only if
-// that takes more than half of them, or has more properties than the broker can decode.
-func truncate(out *engine.Output, f *flags, limit int) {
-	if outputSize(out, *f)-len(out.Payload) > limit/2 || len(out.Properties) >= wire.MaxListItems {
-		out.Key, *f = "", flags{}
-		maps.DeleteFunc(out.Properties, func(name, _ string) bool { return name != engine.RuleProperty && name != engine.ErrorProperty })
-	}
-	out.Properties[TruncatedProperty] = strconv.Itoa(len(out.Payload))
-	excess := min(max(outputSize(out, *f)-limit, 0), len(out.Payload))
-	out.Payload = out.Payload[:len(out.Payload)-excess]
-}
-
 // add copies an output into the open batch.
-func (o *outbox) add(out *engine.Output, f flags, limit int) {
-	if out.Sequence <= o.stored {
+func (o *outbox) add(out *output, limit int) {
+	if out.sequence <= o.stored {
 		return
 	}
-	meta := pulsarpb.SingleMessageMetadata{SequenceId: new(uint64(out.Sequence))}
-	if f.Null {
-		meta.NullValue, f.Null = new(true), false
-	}
 	b := &o.open
-	if b.key != out.Key || b.flags != f || len(b.data)+outputSize(out, f) > min(limit, batchBytes) {
+	if b.header != out.header || len(b.data)+out.size() > min(limit, batchBytes) {
 		o.seal()
 	}
 	if b.count == 0 {
-		b.key, b.flags, b.first = out.Key, f, out.Sequence
+		b.header, b.first = out.header, out.sequence
 	}
+	meta := pulsarpb.SingleMessageMetadata{SequenceId: new(uint64(out.sequence)), Properties: out.properties}
 	meta.PartitionKey, meta.PartitionKeyB64Encoded, meta.OrderingKey = b.keys()
-	if out.EventTime != 0 {
-		meta.EventTime = new(uint64(out.EventTime))
+	if out.null {
+		meta.NullValue = &out.null
 	}
-	for _, name := range slices.Sorted(maps.Keys(out.Properties)) {
-		meta.Properties = append(meta.Properties, &pulsarpb.KeyValue{Key: new(name), Value: new(out.Properties[name])})
+	if out.eventTime != 0 {
+		meta.EventTime = new(uint64(out.eventTime))
 	}
-	b.data, _ = wire.AppendSingle(b.data, &meta, out.Payload) // cannot fail: the required fields are set
-	b.last, b.count, b.payloadBytes = out.Sequence, b.count+1, b.payloadBytes+int64(len(out.Payload))
-}
-
-// keys returns the batch's keys as fields of Pulsar's metadata.
-func (b *batch) keys() (key *string, binary *bool, orderingKey []byte) {
-	if b.key != "" {
-		key = &b.key
-	}
-	if b.flags.BinaryKey {
-		binary = &b.flags.BinaryKey
-	}
-	if b.flags.OrderingKey != "" {
-		orderingKey = []byte(b.flags.OrderingKey)
-	}
-	return key, binary, orderingKey
+	b.data, _ = wire.AppendSingle(b.data, &meta, out.payload) // cannot fail: the required fields are set
+	b.last, b.count, b.payloadBytes = out.sequence, b.count+1, b.payloadBytes+int64(len(out.payload))
 }
 
 // seal completes the open batch.
@@ -161,6 +119,9 @@ func (o *outbox) seal() {
 		PublishTime: new(uint64(o.broker.Clock().Now().Wall)), NumMessagesInBatch: &b.count, UncompressedSize: new(uint32(len(b.data))),
 	}
 	meta.PartitionKey, meta.PartitionKeyB64Encoded, meta.OrderingKey = b.keys()
+	if meta.ReplicateTo = parseClass(b.class).Clusters; b.deliverAt != 0 {
+		meta.DeliverAtTime = &b.deliverAt
+	}
 	data, _ := wire.Build(&meta, b.data) // cannot fail: the required fields are set
 	o.Entries = append(o.Entries, outEntry{data, b.payloadBytes})
 	*b = batch{}

@@ -2,6 +2,7 @@ package rules
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"iter"
 	"sync"
@@ -72,24 +73,48 @@ func release(queue []edge.Delivery) {
 // input is a message of the source.
 type input struct {
 	engine.Message
-	flags flags
+	properties  []wire.Property // in order, with repeated names
+	expiryStart string          // the edge.ExpiryStartProperty to add to a copy, or ""
+	orderingKey string
+	binaryKey   bool // the key is base64
+	null        bool // the payload is null, not empty
 }
 
-// flags are the parts of a message that expressions do not see, but that a copy must keep.
-type flags struct {
-	Null        bool   // the payload is null, not empty
-	BinaryKey   bool   // the key is base64
-	OrderingKey string // "" for none
+// class holds the attributes of a message that even the result of a window inherits.
+type class struct {
+	Clusters  []string `json:"c,omitempty"` // to which the producer has restricted replication
+	BinaryKey bool     `json:"b,omitempty"` // set only for a window that keeps the message's key
 }
 
-// messages yields the messages of an entry from index first on, without Topic and Arrival. Their
-// payloads are valid until the iteration ends. An entry that cannot be decoded is one unreadable
-// message with the entry's last index. The error, if any, is that of ctx.
+// localClass is the class of a message with replication disabled.
+var localClass = class{Clusters: []string{wire.LocalCluster}}.String()
+
+// String returns the class as engine.Message.Class.
+func (c class) String() string {
+	if c.Clusters == nil && !c.BinaryKey {
+		return ""
+	}
+	text, _ := json.Marshal(c) // cannot fail for these types
+	return string(text)
+}
+
+func parseClass(text string) (c class) {
+	if text != "" {
+		_ = json.Unmarshal([]byte(text), &c) // it is a result of String
+	}
+	return c
+}
+
+// messages yields the messages of an entry from index first on, without Topic and the times that
+// follow from the entry. Their payloads and properties are valid until the next iteration. An entry that
+// cannot be decoded is one unreadable message with the entry's last index. The error, if any, is that of ctx.
 func (m *Manager) messages(ctx context.Context, e *edge.Entry, first uint64) iter.Seq2[input, error] {
 	return func(yield func(input, error) bool) {
 		var parsed wire.Message
 		if err := parsed.ParseStored(e.Data); err != nil {
-			yield(unreadable(e, &wire.Message{Payload: e.Data}, "malformed metadata"), nil)
+			in := unreadable(e, &wire.Message{Payload: e.Data}, "malformed metadata")
+			in.Opaque = true
+			yield(in, nil)
 			return
 		}
 		switch {
@@ -114,19 +139,28 @@ func (m *Manager) messages(ctx context.Context, e *edge.Entry, first uint64) ite
 			yield(unreadable(e, &parsed, fmt.Sprintf("not decodable: %v", err)), nil)
 			return
 		}
+		class := classOf(&parsed)
 		for it.Next() {
 			index := e.Index + uint64(it.Message.Index)
-			if index >= first && !it.Message.CompactedOut && !yield(newInput(&it.Message, index), nil) {
+			if index >= first && !it.Message.CompactedOut && !yield(newInput(&it.Message, index, class), nil) {
 				return
 			}
 		}
 	}
 }
 
-func newInput(s *wire.SingleMessage, index uint64) input {
+// classOf returns the class that follows from the header of an entry.
+func classOf(parsed *wire.Message) string {
+	if parsed.LocalOnly || parsed.HasReplicateTo && parsed.ListItems > wire.MaxListItems {
+		return localClass
+	}
+	return class{Clusters: parsed.ReplicateTo()}.String()
+}
+
+func newInput(s *wire.SingleMessage, index uint64, class string) input {
 	in := input{
-		engine.Message{Key: string(s.Key), Payload: s.Payload, EventTime: s.EventTime, Index: index},
-		flags{Null: s.NullValue, BinaryKey: s.KeyB64, OrderingKey: string(s.OrderingKey)},
+		Message:    engine.Message{Key: string(s.Key), Payload: s.Payload, EventTime: s.EventTime, Index: index, Class: class},
+		properties: s.Properties, orderingKey: string(s.OrderingKey), binaryKey: s.KeyB64, null: s.NullValue,
 	}
 	if len(s.Properties) > 0 {
 		in.Properties = make(map[string]string, len(s.Properties))
@@ -143,7 +177,7 @@ func unreadable(e *edge.Entry, parsed *wire.Message, reason string) input {
 	if err != nil { // too many properties
 		s = wire.SingleMessage{Payload: parsed.Payload}
 	}
-	in := newInput(&s, e.LastIndex())
-	in.Unreadable = reason
+	in := newInput(&s, e.LastIndex(), classOf(parsed))
+	in.Unreadable, in.Opaque = reason, err != nil || parsed.NumMessages > 1 // a header describes only the first message
 	return in
 }

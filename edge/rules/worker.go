@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
@@ -340,12 +342,26 @@ func (w *worker) processEntry(e *edge.Entry) error {
 		if err = cmp.Or(err, w.err); err != nil {
 			return err
 		}
-		in.Topic, in.Arrival = w.sourceName, arrival
+		w.complete(&in, &e.Meta, arrival)
 		w.process(&in)
 	}
 	w.Partial, w.Next = false, e.LastIndex()+1
 	w.inputBytes += len(e.Data)
 	return cmp.Or(w.err, w.chargeMemory())
+}
+
+// complete sets the fields of a message that depend on its entry and on the rule.
+func (w *worker) complete(in *input, meta *edge.EntryMetadata, arrival int64) {
+	in.Topic, in.Arrival, in.DeliverAt = w.sourceName, arrival, meta.DeliverAt
+	if meta.DeliverAt != 0 && w.m.broker.Options().RelativeDelays {
+		in.DeliverAt = dispatch.DueTime(meta, func(*edge.EntryMetadata) int64 { return arrival })
+	}
+	if in.Properties[edge.ExpiryProperty] != "" && in.Properties[edge.ExpiryStartProperty] == "" && !w.m.broker.Clock().Status().Lost {
+		in.expiryStart = strconv.FormatInt(meta.ExpiryStart(arrival), 10)
+	}
+	if r := w.engine.Program().Rule(); in.binaryKey && r.Window != nil && r.Key == "" {
+		in.Class = class{parseClass(in.Class).Clusters, true}.String()
+	}
 }
 
 func (w *worker) process(in *input) {

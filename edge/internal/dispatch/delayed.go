@@ -65,9 +65,10 @@ func (d *Shared) RestoreDelayed(p edge.Position, meta *edge.EntryMetadata) {
 }
 
 // DueTime returns the Unix ms at which an entry may be delivered, or 0 for immediately. If arrival
-// is not nil, the delay counts from the time it returns instead of from the publish time.
+// is not nil, the delay counts from the time it returns instead of from the publish time. That does
+// not apply to the entry of a downlink, whose delay began in the cloud.
 func DueTime(meta *edge.EntryMetadata, arrival func(*edge.EntryMetadata) int64) int64 {
-	if arrival == nil || meta.DeliverAt == 0 || meta.PublishTime == 0 {
+	if arrival == nil || meta.DeliverAt == 0 || meta.PublishTime == 0 || meta.Downlink {
 		return meta.DeliverAt
 	}
 	clone := *meta // a copy, so that meta does not escape to the heap for every entry

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 )
 
 // A checkpoint has this format. Integers are signed varints, strings have such a length first, and
@@ -16,7 +17,10 @@ import (
 //
 //	version, rule (a string of JSON), topic, next, clock, closing, number of keys
 //	for each key: key, time, start, count, properties (a string of names and values), numbers
-const checkpointVersion = 1
+//
+// Version 2 has the stateID in place of the key, and the delivery time after the numbers. It is written
+// only if a key needs it, because earlier releases cannot read it.
+const checkpointVersion = 2
 
 var errDamaged = errors.New("the rule's checkpoint is damaged")
 
@@ -25,7 +29,13 @@ var errDamaged = errors.New("the rule's checkpoint is damaged")
 func (e *Engine) Checkpoint() []byte {
 	rule, _ := json.Marshal(e.program.rule) // cannot fail: Compile refuses a change that is not finite
 	b := make([]byte, 0, 64+len(rule)+len(e.topic)+e.keys.bytes-e.keys.len()*(stateBytes+slotBytes-16))
-	b = binary.AppendVarint(b, checkpointVersion)
+	version := int64(1)
+	for k := range e.keys.all() {
+		if k.deliverAt != 0 || strings.Contains(k.key, classSeparator) {
+			version = checkpointVersion
+		}
+	}
+	b = binary.AppendVarint(b, version)
 	b = appendString(appendString(b, rule), e.topic)
 	b = appendIntegers(b, e.next, e.clock, e.closing, int64(e.keys.len()))
 	for k := range e.keys.all() {
@@ -35,6 +45,9 @@ func (e *Engine) Checkpoint() []byte {
 		for _, x := range k.numbers {
 			b = binary.LittleEndian.AppendUint64(b, math.Float64bits(x))
 		}
+		if version > 1 {
+			b = binary.AppendVarint(b, k.deliverAt)
+		}
 	}
 	return b
 }
@@ -43,8 +56,9 @@ func (e *Engine) Checkpoint() []byte {
 // which may be nil, if that is the same rule. It does not retain checkpoint. Call [Engine.Resume] next.
 func Restore(checkpoint []byte, current *Program) (*Engine, error) {
 	d := &decoder{data: checkpoint}
-	if version := d.integer(); !d.failed && version != checkpointVersion {
-		return nil, fmt.Errorf("the rule's checkpoint has version %d; this release reads only version %d", version, checkpointVersion)
+	version := d.integer()
+	if !d.failed && version != 1 && version != checkpointVersion {
+		return nil, fmt.Errorf("the rule's checkpoint has version %d; this release reads only versions up to %d", version, checkpointVersion)
 	}
 	var rule Rule
 	if json.Unmarshal(d.bytes(), &rule) != nil {
@@ -63,7 +77,7 @@ func Restore(checkpoint []byte, current *Program) (*Engine, error) {
 		return nil, errDamaged
 	}
 	for range keys {
-		k := d.keyState(current)
+		k := d.keyState(current, version)
 		if d.failed || e.keys.get(k.key) != nil || e.keys.bytes+k.size() > MaxState {
 			return nil, errDamaged
 		}
@@ -137,9 +151,13 @@ func (d *decoder) properties() map[string]string {
 	return properties
 }
 
-func (d *decoder) keyState(p *Program) *keyState {
+func (d *decoder) keyState(p *Program, version int64) *keyState {
 	k := &keyState{key: string(d.bytes()), time: d.integer(), start: d.integer(), count: d.integer(), properties: bytes.Clone(d.bytes())}
-	numbers, valid := 1, len(k.key) <= MaxKeyLength
+	if version == 1 {
+		k.key = stateID(k.key, "")
+	}
+	key, _ := splitStateID(k.key)
+	numbers, valid := 1, len(key) <= MaxKeyLength
 	if p.rule.Window != nil {
 		numbers, valid = len(p.fields)*statsPerField, valid && k.count > 0
 	}
@@ -147,6 +165,9 @@ func (d *decoder) keyState(p *Program) *keyState {
 	for i, b := 0, d.take(8*int64(numbers)); len(b) > 0; i, b = i+1, b[8:] {
 		k.numbers[i] = math.Float64frombits(binary.LittleEndian.Uint64(b))
 		valid = valid && isFinite(k.numbers[i])
+	}
+	if version > 1 {
+		k.deliverAt = d.integer()
 	}
 	properties := decoder{data: k.properties}
 	if properties.properties(); properties.failed || !valid {

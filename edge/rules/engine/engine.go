@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"iter"
@@ -32,7 +33,30 @@ type Message struct {
 	Arrival    int64  // Unix ms; must be the same in a replay
 	EventTime  int64  // Unix ms, or 0
 	Index      uint64 // position among the messages of the source, below 2^47; may have gaps
-	Unreadable string // if not empty, the reason to reject the message, such as "encrypted"
+	Unreadable string // if not empty, why Payload cannot be used, such as "encrypted"
+	Opaque     bool   // with Unreadable: Key, Properties and EventTime cannot be used either
+	DeliverAt  int64  // Unix ms, or 0
+
+	// Class is UTF-8 text that stands for the attributes which a result must inherit, such as "stay local".
+	// Messages of different classes never share a window or a deadband.
+	Class string
+}
+
+func (m *Message) checkPayload() error {
+	switch {
+	case m.Unreadable != "":
+		return errors.New(m.Unreadable)
+	case len(m.Payload) > MaxPayload:
+		return fmt.Errorf("the payload is larger than %d KiB", MaxPayload>>10)
+	}
+	return nil
+}
+
+func (m *Message) checkProperties() error {
+	if propertiesSize(m.Properties) > MaxPayload {
+		return fmt.Errorf("the properties are larger than %d KiB", MaxPayload>>10)
+	}
+	return nil
 }
 
 // Output is a result for the rule's target, or a rejected message for its error topic. Payload and
@@ -45,6 +69,9 @@ type Output struct {
 	Payload    []byte
 	Properties map[string]string // of a rejection: with RuleProperty and ErrorProperty
 	EventTime  int64             // Unix ms, or 0; for a window its start
+	DeliverAt  int64             // Unix ms, or 0; for a window the latest of its messages
+	Class      string
+	Window     bool // it stems from a window, not from the Message being processed
 }
 
 // Sink receives what an engine must have stored. Its methods may block, and must not change the engine.
@@ -118,25 +145,20 @@ func (e *Engine) Process(m Message, sink Sink) {
 	e.clock = max(e.clock, m.Arrival)
 	e.closeDue(m.Arrival, sink)
 	if err := e.apply(m, sink); err != nil {
-		e.emit(m, err, sink)
+		e.emit(m, false, err, sink)
 	}
 }
 
 // apply runs the steps of the rule. It changes nothing if it returns an error.
 func (e *Engine) apply(m Message, sink Sink) (err error) {
-	switch {
-	case m.Unreadable != "":
-		return errors.New(m.Unreadable)
-	case len(m.Payload) > MaxPayload:
-		return fmt.Errorf("the payload is larger than %d KiB", MaxPayload>>10)
-	case propertiesSize(m.Properties) > MaxPayload:
-		return fmt.Errorf("the properties are larger than %d KiB", MaxPayload>>10)
-	}
 	p, s := e.program, newScope(m)
 	if p.where != nil {
 		if pass, err := evaluate(s, p.where, as[bool]); !pass {
 			return err
 		}
+	}
+	if err := cmp.Or(m.checkPayload(), m.checkProperties()); err != nil {
+		return err
 	}
 	if p.key != nil {
 		if s.Key, err = evaluate(s, p.key, asKey); err != nil {
@@ -154,7 +176,7 @@ func (e *Engine) apply(m Message, sink Sink) (err error) {
 	}
 	result, err := p.reshape(s)
 	if err == nil {
-		e.emit(result, nil, sink)
+		e.emit(result, false, nil, sink)
 	}
 	return err
 }
@@ -165,7 +187,8 @@ func (e *Engine) applyDeadband(s *scope, sink Sink) error {
 	if err != nil {
 		return err
 	}
-	k := e.keys.get(s.Key)
+	id := stateID(s.Key, s.Class)
+	k := e.keys.get(id)
 	if k != nil && math.Abs(x-k.numbers[0]) < d.Change {
 		// A clock that jumped back must not suspend the heartbeat.
 		if elapsed := max(s.Arrival-k.time, k.time-s.Arrival); d.Heartbeat == 0 || elapsed < d.Heartbeat.Milliseconds() {
@@ -178,12 +201,12 @@ func (e *Engine) applyDeadband(s *scope, sink Sink) error {
 		return err
 	}
 	if k == nil {
-		k = &keyState{key: strings.Clone(s.Key), numbers: make([]float64, 1)}
+		k = &keyState{key: strings.Clone(id), numbers: make([]float64, 1)}
 		e.keys.add(k)
 	}
 	k.numbers[0] = x
 	e.keys.update(k, s.Arrival)
-	e.emit(result, nil, sink)
+	e.emit(result, false, nil, sink)
 	e.evict(sink)
 	return nil
 }
@@ -216,8 +239,11 @@ func (e *Engine) evict(sink Sink) {
 
 // emit gives m the next sequence, and emits it unless its topic has it already. It is a rejection if
 // reason is not nil.
-func (e *Engine) emit(m Message, reason error, sink Sink) {
-	out := Output{Sequence: e.next, At: m.Arrival, Key: m.Key, Payload: m.Payload, Properties: m.Properties, EventTime: m.EventTime}
+func (e *Engine) emit(m Message, window bool, reason error, sink Sink) {
+	out := Output{
+		Sequence: e.next, At: m.Arrival, Key: m.Key, Payload: m.Payload, Properties: m.Properties,
+		EventTime: m.EventTime, DeliverAt: m.DeliverAt, Class: m.Class, Window: window,
+	}
 	e.next++
 	stored := e.lastResult
 	if reason != nil {

@@ -95,6 +95,7 @@ func (x *expression) compile(source string, want []reflect.Kind) error {
 	if t != nil && t.Kind() != reflect.Interface && len(want) > 0 && !slices.Contains(want, t.Kind()) {
 		return fmt.Errorf("expected %s, got %s", describeKind(want[0]), describeKind(t.Kind()))
 	}
+	ast.Walk(&tree.Node, loadPatcher{}) // after the check, which needs the types of the variables
 	x.code, err = compiler.Compile(tree, config)
 	return err
 }
@@ -194,12 +195,40 @@ func patchCall(node *ast.Node, name string, args ...ast.Node) {
 	ast.Patch(node, &ast.CallNode{Callee: &ast.IdentifierNode{Value: name}, Arguments: args})
 }
 
-// scope evaluates expressions on one message. It computes a variable when an expression first names
+// loadPatcher makes each variable a call of $load, so that it is computed only if the evaluation reaches it.
+type loadPatcher struct{}
+
+func (loadPatcher) Visit(node *ast.Node) {
+	if n, ok := (*node).(*ast.IdentifierNode); ok && variables[n.Value] != nil {
+		patchCall(node, "$load", n)
+	}
+}
+
+// lazyVariable stands in the environment for a variable that is not computed yet.
+type lazyVariable struct {
+	scope *scope
+	name  string
+}
+
+// load returns the value of a variable.
+func load(args []any) (value any, err error) {
+	v, ok := args[0].(lazyVariable)
+	if !ok {
+		return args[0], nil
+	}
+	if value, v.scope.loadErr = v.scope.variable(v.name); v.scope.loadErr == nil {
+		v.scope.env[v.name] = value
+	}
+	return value, v.scope.loadErr
+}
+
+// scope evaluates expressions on one message. It computes a variable when an expression first reads
 // it, so a payload is parsed at most once, and only if needed.
 type scope struct {
 	Message
-	env map[string]any
-	vm  vm.VM
+	env     map[string]any
+	vm      vm.VM
+	loadErr error // why a variable could not be computed
 }
 
 func newScope(m Message) *scope {
@@ -208,6 +237,11 @@ func newScope(m Message) *scope {
 }
 
 func (s *scope) variable(name string) (any, error) {
+	if name == "value" || name == "text" || s.Opaque && name != "topic" && name != "arrival" {
+		if err := s.checkPayload(); err != nil {
+			return nil, err
+		}
+	}
 	switch name {
 	case "value":
 		return decodeJSON(s.Payload)
@@ -222,6 +256,9 @@ func (s *scope) variable(name string) (any, error) {
 	case "event_time":
 		return float64(s.EventTime), nil
 	}
+	if err := s.checkProperties(); err != nil {
+		return nil, err
+	}
 	properties := make(map[string]any, len(s.Properties)) // so that a missing property is nil
 	for name, value := range s.Properties {
 		properties[name] = value
@@ -233,12 +270,13 @@ func (s *scope) variable(name string) (any, error) {
 func evaluate[T any](s *scope, x *expression, convert func(any) (T, error)) (result T, err error) {
 	for _, name := range x.variables {
 		if _, ok := s.env[name]; !ok {
-			if s.env[name], err = s.variable(name); err != nil {
-				return result, err
-			}
+			s.env[name] = lazyVariable{s, name}
 		}
 	}
 	value, err := s.vm.Run(x.code, s.env)
+	if s.loadErr != nil {
+		return result, s.loadErr
+	}
 	if located, ok := errors.AsType[*file.Error](err); ok {
 		message := strings.ReplaceAll(located.Message, fmt.Sprintf("%T", hugeNumber{}), "a number above 2^53 (float() rounds it)")
 		return result, fmt.Errorf("%s: %.200s (%d:%d)", x.field, message, located.Line, located.Column+1)

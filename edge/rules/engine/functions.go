@@ -43,6 +43,7 @@ var functions = map[string]function{
 	// The sandbox inserts calls of these.
 	"$mod":   {"number, number", 2, 2, false, modulo},
 	"$index": {"string or number", 1, 1, false, index},
+	"$load":  {"variable", 1, 1, false, load},
 }
 
 func isInternal(function string) bool { return function[0] == '$' }

@@ -3,6 +3,7 @@ package engine
 import (
 	"container/heap"
 	"iter"
+	"strings"
 )
 
 // Estimates for 64-bit platforms. They decide evictions, so a replay across a change of them can differ.
@@ -13,7 +14,7 @@ const (
 
 // keyState is the open window or the deadband of one key.
 type keyState struct {
-	key string
+	key string // see stateID
 
 	// For a window: its deadline, and statsPerField numbers for each field.
 	// For a deadband: the arrival and the value of the last message that passed.
@@ -22,10 +23,29 @@ type keyState struct {
 
 	// For a window only.
 	start, count int64
+	deliverAt    int64
 	properties   []byte // from encodeProperties
 
 	older, newer *keyState
 	heapIndex    int
+}
+
+// classSeparator precedes the class in the ID of a state. No UTF-8 text contains it.
+const classSeparator = "\xff"
+
+// stateID identifies the state of a key for a class of messages. For most it is the key itself.
+func stateID(key, class string) string {
+	if class == "" && !strings.Contains(key, classSeparator) {
+		return key
+	}
+	return key + classSeparator + class
+}
+
+func splitStateID(id string) (key, class string) {
+	if i := strings.LastIndex(id, classSeparator); i >= 0 {
+		return id[:i], id[i+1:]
+	}
+	return id, ""
 }
 
 // size returns the bytes charged for k. The allocator rounds sizes up by at most a quarter.

@@ -26,7 +26,8 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 	every := p.rule.Window.Every.Milliseconds()
 	elapsed := (at%every + every) % every
 	start := at - elapsed
-	k := e.keys.get(s.Key)
+	id := stateID(s.Key, s.Class)
+	k := e.keys.get(id)
 	continues := k != nil && k.start == start
 
 	var values [maxWindowFields]float64
@@ -44,7 +45,7 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 			e.closeKey(k, s.Arrival, sink)
 		}
 		k = &keyState{
-			key:        strings.Clone(s.Key),
+			key:        strings.Clone(id),
 			start:      start,
 			properties: encodeProperties(s.Properties),
 			numbers:    make([]float64, len(p.fields)*statsPerField),
@@ -60,7 +61,7 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 		stats[statSum] += x
 		stats[statLast] = x
 	}
-	k.count++
+	k.count, k.deliverAt = k.count+1, max(k.deliverAt, s.DeliverAt)
 	e.keys.update(k, s.Arrival+every-elapsed+p.rule.Window.Grace.Milliseconds())
 	e.evict(sink)
 	return nil
@@ -112,7 +113,8 @@ func (e *Engine) closeKey(k *keyState, at int64, sink Sink) {
 			"avg": stats[statSum] / float64(k.count),
 		}
 	}
-	result := Message{Topic: e.topic, Key: k.key, Arrival: at, EventTime: k.start}
+	result := Message{Topic: e.topic, Arrival: at, EventTime: k.start, DeliverAt: k.deliverAt}
+	result.Key, result.Class = splitStateID(k.key)
 	result.Properties = (&decoder{data: k.properties}).properties()
 	var err error
 	if result.Payload, err = encodeJSON(value); err == nil {
@@ -120,5 +122,5 @@ func (e *Engine) closeKey(k *keyState, at int64, sink Sink) {
 		s.env["value"] = value
 		result, err = p.reshape(s)
 	}
-	e.emit(result, err, sink)
+	e.emit(result, true, err, sink)
 }

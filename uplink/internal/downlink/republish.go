@@ -1,8 +1,11 @@
 package downlink
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
+	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -21,10 +24,7 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry) error {
 		return api.RequestErrorf("invalid target topic: %v", err)
 	}
 	meta := proto.CloneOf(&e.Meta)
-	meta.Properties = nil
-	for key, value := range e.Properties(false) {
-		meta.Properties = append(meta.Properties, local.Property(key, value))
-	}
+	meta.Properties = slices.DeleteFunc(meta.Properties, func(p *pulsarpb.KeyValue) bool { return strings.HasPrefix(p.GetKey(), dlq.PropertyPrefix) })
 	if text := e.Info["schema"]; text != "" {
 		if meta.SchemaVersion, err = c.remapSchema(e, to, text); err != nil {
 			return err
@@ -35,7 +35,7 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry) error {
 		return api.RequestErrorf("%v", err)
 	}
 	if n > 0 {
-		to = to.WithPartition(int(wire.KeyHash([]byte(meta.GetPartitionKey()))) % n)
+		to = to.WithPartition(int(wire.KeyHash([]byte(cmp.Or(meta.GetPartitionKey(), string(meta.OrderingKey))))) % n)
 	}
 	name := edge.InternalProducerPrefix + e.RetryProducerName(c.EdgeID)
 	meta.ProducerName, meta.SequenceId = proto.String(name), proto.Uint64(0)

@@ -1,0 +1,108 @@
+package rules
+
+import (
+	"maps"
+	"slices"
+	"strconv"
+
+	"wayside/edge"
+	"wayside/edge/rules/engine"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// output is a result or a rejection with all attributes that it inherits. docs/message-fidelity.md lists them.
+type output struct {
+	header
+	sequence, eventTime int64
+	properties          []*pulsarpb.KeyValue
+	payload             []byte
+	null                bool
+}
+
+// header holds the attributes that all messages of a batch share.
+type header struct {
+	key, orderingKey string
+	binaryKey        bool
+	class            string
+	deliverAt        int64
+}
+
+// newOutput completes out with the attributes that the engine does not know. in is the message that is
+// being processed; it is not used for the output of a window.
+func newOutput(out *engine.Output, in *input) output {
+	o := output{
+		header:   header{key: out.Key, class: out.Class, deliverAt: out.DeliverAt},
+		sequence: out.Sequence, eventTime: out.EventTime, payload: out.Payload,
+	}
+	if out.Window {
+		o.binaryKey = parseClass(out.Class).BinaryKey
+		for _, name := range slices.Sorted(maps.Keys(out.Properties)) {
+			if name != edge.ExpiryStartProperty { // the interval begins again, or it would often have ended
+				o.addProperty(name, out.Properties[name])
+			}
+		}
+		return o
+	}
+	if out.Key == in.Key {
+		o.binaryKey, o.orderingKey = in.binaryKey, in.orderingKey
+	}
+	o.null = in.null && len(out.Payload) == 0
+	for _, p := range in.properties {
+		if name := string(p.Key); out.Rejected == "" || !describesRejection(name) {
+			o.addProperty(name, string(p.Value))
+		}
+	}
+	if in.expiryStart != "" {
+		o.addProperty(edge.ExpiryStartProperty, in.expiryStart)
+	}
+	if out.Rejected != "" {
+		o.addProperty(engine.ErrorProperty, out.Rejected)
+		o.addProperty(engine.RuleProperty, out.Properties[engine.RuleProperty])
+	}
+	return o
+}
+
+func describesRejection(property string) bool {
+	return property == engine.RuleProperty || property == engine.ErrorProperty
+}
+
+func (o *output) addProperty(name, value string) {
+	o.properties = append(o.properties, &pulsarpb.KeyValue{Key: &name, Value: &value})
+}
+
+// size estimates the stored bytes of o.
+func (o *output) size() int {
+	size := len(o.key) + len(o.orderingKey) + len(o.class) + len(o.payload)
+	for _, p := range o.properties {
+		size += len(p.GetKey()) + len(p.GetValue()) + 16
+	}
+	return size
+}
+
+// truncate makes a rejection fit into limit bytes. It gives up the message's own metadata only if
+// that takes more than half of them, or has more properties than the broker can decode.
+func (o *output) truncate(limit int) {
+	if o.size()-len(o.payload) > limit/2 || len(o.properties) >= wire.MaxListItems {
+		if o.key, o.orderingKey, o.binaryKey = "", "", false; len(o.class) > limit/4 {
+			o.class = localClass
+		}
+		o.properties = slices.DeleteFunc(o.properties, func(p *pulsarpb.KeyValue) bool { return !describesRejection(p.GetKey()) })
+	}
+	o.addProperty(TruncatedProperty, strconv.Itoa(len(o.payload)))
+	o.payload = o.payload[:len(o.payload)-min(max(o.size()-limit, 0), len(o.payload))]
+}
+
+// keys returns the keys as fields of Pulsar's metadata.
+func (h *header) keys() (key *string, binary *bool, orderingKey []byte) {
+	if h.key != "" {
+		key = &h.key
+	}
+	if h.binaryKey {
+		binary = &h.binaryKey
+	}
+	if h.orderingKey != "" {
+		orderingKey = []byte(h.orderingKey)
+	}
+	return key, binary, orderingKey
+}
