@@ -91,7 +91,7 @@ type conn struct {
 // exchange is a request on its way from the reader to the responder.
 type exchange struct {
 	header
-	// run is set for an ordinary request, and wait for a pipelined one that has a response.
+	// run is set for an ordinary request, and wait for a pipelined one. wait may return no response.
 	run  func(context.Context) reply
 	wait func(context.Context) kmsg.Response
 

@@ -142,10 +142,7 @@ func TestBlockedHandlerHoldsNoLeaseAndEndsWithItsConnection(t *testing.T) {
 func TestPanicClosesOnlyItsConnection(t *testing.T) {
 	f := serve(t)
 	f.replaceHandler(kmsg.Heartbeat, handle(func(*conn, context.Context, *kmsg.HeartbeatRequest) kmsg.Response { panic("in the responder") }))
-	f.replaceHandler(kmsg.Produce, handlePipelined(func(_ *conn, _ context.Context, _ *kmsg.ProduceRequest, lease memory.Lease) func(context.Context) kmsg.Response {
-		lease.Release()
-		panic("in the reader")
-	}))
+	f.replaceHandler(kmsg.Produce, handler{read: func(*conn, *exchange) error { panic("in the reader") }})
 	other := f.dial()
 	for _, req := range []kmsg.Request{&kmsg.HeartbeatRequest{}, oneRecord(1)} {
 		c := f.dial()
@@ -197,7 +194,7 @@ func TestSilentClientsTimeOut(t *testing.T) {
 	t.Run("within a request whose memory others need", func(t *testing.T) {
 		f := serve(t, func(o *Options, _ *broker.Options) { o.FrameTimeout, o.SlowClientGrace = time.Hour, time.Millisecond })
 		c := f.dial()
-		c.write(append(claiming(kmsg.Produce, 3, 1<<20), make([]byte, 10_000)...))
+		c.write(frame(unsequenced(string(make([]byte, 1<<20))).to("t"), 1)[:10_000])
 		f.crowd(memory.PoolPublish)
 		c.expectClosed()
 	})

@@ -11,8 +11,8 @@
 // # Topics
 //
 // A Kafka topic is a persistent topic of Options.Namespace, or is named "tenant/namespace/topic". A topic
-// without partitions is partition 0. A record batch is stored as one Pulsar entry, and an offset is a
-// message index. A consumer group's offset is a durable subscription.
+// without partitions is partition 0. A record batch is stored as one Pulsar entry, or as several if it is
+// large. An offset is a message index. A consumer group's offset is a durable subscription.
 //
 // # Requests
 //
@@ -27,7 +27,8 @@
 //
 // A connection is charged for one small request and response. Beyond that:
 //
-//   - The bytes of a request are leased from memory.PoolPublish before they are read.
+//   - The bytes of a request are leased from memory.PoolPublish before they are read. Produce is read
+//     one batch at a time.
 //   - Its elements are counted, limited and charged before they are decoded.
 //   - A request that can wait, such as Fetch or JoinGroup, holds no lease meanwhile.
 //   - A response is leased from memory.PoolRead.

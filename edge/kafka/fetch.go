@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -35,6 +36,9 @@ const (
 	minFetchBytes = 64 << 10
 
 	maxFetchWait = 30 * time.Second
+
+	// minFetchVersion is the first version with record batches. Earlier ones get UNSUPPORTED_VERSION.
+	minFetchVersion = 4
 )
 
 // fetch is a Fetch request from its arrival until its response is written. The request's charge
@@ -150,6 +154,11 @@ func (f *fetch) poll(ctx context.Context) bool {
 
 // update sets the bounds or the error code of p. It opens the topic, again if that was unloaded.
 func (f *fetch) update(ctx context.Context, p *fetchPartition) {
+	if f.version < minFetchVersion {
+		f.conn.refuse("consume", p.topic, fmt.Errorf("%w: Fetch version %d is not supported; configure the client for Kafka 0.11 or later", edge.ErrBadRequest, f.version))
+		p.code = errUnsupportedVersion
+		return
+	}
 	for {
 		if p.index == nil {
 			var t *topic.Topic
@@ -302,6 +311,9 @@ func (f *fetch) readOrder(ctx context.Context) (order []*fetchPartition) {
 
 func (c *conn) countFetched(p *fetchPartition) {
 	p.index.CountDelivered(p.records, int64(p.bytes))
+	if p.next < p.end {
+		p.index.NoteGap(p.next, p.end) // so that the next fetch neither reads nor counts it again
+	}
 	c.listed.CountOut(int(p.records))
 	c.srv.stats.recordsOut.Add(p.records)
 	c.srv.stats.bytesOut.Add(int64(p.bytes))

@@ -267,7 +267,8 @@ func TestFetchSkipsAndCountsUnreadableEntries(t *testing.T) {
 	s.batch(nil, "b")
 	f.store.Damage(s.topic.Name(), s.batch(nil, "lost", "lost"))
 	s.chunk(10)
-	c.fetchAll(fetchFrom("t", 0))[0].expect(t, 6, "a", "b")
+	c.fetchAll(fetchFrom("t", 0))[0].expect(t, 3, "a", "b")
+	c.fetchAll(fetchFrom("t", 3))[0].expect(t, 6)
 	if got := f.server.Status().SkippedEntries; got != 3 || len(f.log.matching("skipped entries")) != 1 {
 		t.Errorf("%d entries were counted as skipped, want 3 and one log line", got)
 	}
@@ -279,6 +280,37 @@ func TestFetchSkipsAndCountsUnreadableEntries(t *testing.T) {
 	s.batch(nil, "c")
 	c.fetchAll(fetchFrom("t", 6))[0].expect(t, 8)
 	c.fetchAll(fetchFrom("t", 8))[0].expect(t, 10, "c")
+}
+
+// These clients ignore the end of a batch, and advance by one offset if all records are below theirs.
+func TestClientThatCountsOnlyRecordsPassesAGap(t *testing.T) {
+	f := serve(t)
+	s, c := f.source("t"), f.dial()
+	for range 2 { // at the start and at the end
+		for range 4 {
+			s.chunk(600 << 10)
+		}
+		s.batch(nil, "a")
+	}
+	s.chunk(10)
+	s.chunk(10)
+	var got []int64
+	for offset := int64(0); offset < 12; {
+		data, from := c.fetchAll(fetchFrom("t", offset))[0].RecordBatches, offset
+		for len(data) > 0 {
+			var b kmsg.RecordBatch
+			if err := b.ReadFrom(data); err != nil || b.NumRecords == 0 {
+				t.Fatalf("offset %d: got a batch of %d records and error %v", from, b.NumRecords, err)
+			}
+			if data = data[12+b.Length:]; b.FirstOffset >= from {
+				got, offset = append(got, b.FirstOffset), b.FirstOffset+1
+			}
+		}
+		offset = max(offset, from+1)
+	}
+	if skipped := f.server.Status().SkippedEntries; !slices.Equal(got, []int64{4, 9}) || skipped != 10 {
+		t.Errorf("got the offsets %v and %d skipped entries, want 4 and 9, and 10", got, skipped)
+	}
 }
 
 func TestFetchNeverReturnsOpenOrAbortedTransactions(t *testing.T) {
@@ -311,7 +343,8 @@ func TestFetchNeverReturnsOpenOrAbortedTransactions(t *testing.T) {
 	result := s.startFetch(waitingFor(1, fetchFrom("t", 2)))
 	txns.End(id, false, func(err error) { done <- err })
 	await()
-	result()[0].expect(t, 5, "c") // past the marker
+	result()[0].expect(t, 4, "c")
+	c.fetchAll(fetchFrom("t", 4))[0].expect(t, 5) // past the marker
 	if got := f.server.Status().SkippedEntries; got != 0 {
 		t.Errorf("%d entries were counted as skipped", got)
 	}

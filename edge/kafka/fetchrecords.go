@@ -79,7 +79,8 @@ func (f *fetcher) reserve(n int) memory.Lease {
 // converted is the result of fetcher.convert.
 type converted struct {
 	segments []segment
-	next     uint64 // the offset after the last segment
+	next     uint64 // the offset after the last record
+	end      uint64 // the offsets from next up to here are skipped
 	bytes    int
 	records  int64
 	stopped  bool // at the limit
@@ -89,15 +90,15 @@ type converted struct {
 }
 
 // convert converts the messages from offset from up to but not including to, into at most limit
-// bytes. If whole is set, the first batch may exceed the limit. An empty batch covers any skipped
-// offsets at the end, or the client would ask for them forever. The caller must have the turn.
+// bytes. If whole is set, the first batch may exceed the limit. If all of them are skipped, the result
+// is one batch for that gap, or the client would ask for them forever. The caller must have the turn.
 func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, limit int, whole bool) (converted, error) {
 	r, end := converted{next: from}, to
-	room := max(limit, 0) - record.HeaderSize // leaves room for the empty batch
-	lost, err := x.Read(ctx, from, to, func(e *edge.Entry) bool {
+	room := max(limit, 0)
+	lost, err := x.Read(ctx, min(x.PassGap(from), to), to, func(e *edge.Entry) bool {
 		size, scratch := record.Sizes(e, f.maxUncompressed)
 		if size > room && (!whole || r.bytes > 0) {
-			end, r.stopped = e.Index, true
+			end, r.stopped = max(e.Index, from), true
 			return false
 		}
 		before := r.bytes
@@ -117,9 +118,10 @@ func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, 
 	if lost > 0 {
 		r.skipped, r.whySkipped = r.skipped+lost, cmp.Or(r.whySkipped, errLostEntries)
 	}
-	if r.next < end {
-		s := r.tail(0)
-		r.extend(s, record.AppendEmptyBatch(s.data, int64(r.next), int64(end-1)), end)
+	r.end = end
+	if r.bytes == 0 && from < end {
+		r.segments = []segment{{from: from, to: end, size: record.GapSize, data: record.AppendGap(nil, int64(from), int64(end-1))}}
+		r.bytes = record.GapSize
 	}
 	return r, nil
 }
@@ -139,7 +141,7 @@ func (f *fetcher) add(r *converted, e *edge.Entry, size, scratch int) error {
 
 // tail returns the segment to which n more bytes belong: a copy of the last one, or a new one.
 func (r *converted) tail(n int) segment {
-	if last := len(r.segments) - 1; last >= 0 && (n == 0 || r.segments[last].size+n <= segmentBytes) {
+	if last := len(r.segments) - 1; last >= 0 && r.segments[last].size+n <= segmentBytes {
 		return r.segments[last]
 	}
 	return segment{from: r.next}

@@ -186,7 +186,7 @@ func TestEvictedResponseRepeatsItsSkippedEntries(t *testing.T) {
 	stalled := f.stallFetches(1, fetchFrom("t", 0))[0]
 	f.deliverLargest()
 	got, err := stalled.resume()
-	if got.expect(t, 120, values...); err != nil || f.server.Status().SkippedEntries != 30 {
+	if got.expect(t, 119, values...); err != nil || f.server.Status().SkippedEntries != 30 {
 		t.Errorf("error %v and %d skipped entries, want 30", err, f.server.Status().SkippedEntries)
 	}
 }

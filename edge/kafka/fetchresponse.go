@@ -77,7 +77,9 @@ func (f *fetch) encode(correlationID int32, emit func(fields []byte, p *fetchPar
 	e := fieldEncoder{flexible: f.version >= 12}
 	e.int32(correlationID)
 	e.noTags()
-	e.int32(0) // throttle_time_ms
+	if f.version >= 1 {
+		e.int32(0) // throttle_time_ms
+	}
 	if f.version >= 7 {
 		e.int16(f.code)
 		e.int32(0) // session_id
@@ -123,11 +125,13 @@ func (f *fetch) encodePartition(e *fieldEncoder, p *fetchPartition) {
 	e.int32(p.partition)
 	e.int16(p.code)
 	e.int64(end) // high_watermark
-	e.int64(end) // last_stable_offset
-	if f.version >= 5 {
-		e.int64(first)
+	if f.version >= minFetchVersion {
+		e.int64(end) // last_stable_offset
+		if f.version >= 5 {
+			e.int64(first)
+		}
+		e.length(0) // aborted_transactions
 	}
-	e.length(0) // aborted_transactions
 	if f.version >= 11 {
 		e.int32(-1) // preferred_read_replica
 	}

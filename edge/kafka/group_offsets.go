@@ -1,11 +1,12 @@
 package kafka
 
-// OffsetCommit 2-6 (up to 8 unadvertised) and OffsetFetch 1-7. A group's offset on a partition is
+// OffsetCommit 0-8 and OffsetFetch 0-7. A group's offset on a partition is
 // the topic.Bookmark of the durable subscription "kafka.<group>", which the first commit creates.
 // A commit is answered after the sync, and an unchanged one writes nothing.
 //
 // Deviations: the subscription keeps the group's unread messages, and whoever moves or deletes it
-// changes the offset. Leader epochs and the retention time of versions 2-4 are ignored.
+// changes the offset. Leader epochs, the timestamp of version 1 and the retention time of versions 2-4
+// are ignored.
 
 import (
 	"context"

@@ -17,7 +17,7 @@ const (
 	earliestTimestamp = -2
 )
 
-// listOffsets handles ListOffsets, versions 1 to 6. It returns the earliest offset of a partition,
+// listOffsets handles ListOffsets, versions 0 to 6. It returns the earliest offset of a partition,
 // the latest, or the first whose timestamp is at or after a given one. As for Fetch, both isolation
 // levels stop at an open Pulsar transaction.
 //
@@ -29,6 +29,7 @@ func (c *conn) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest) km
 		partitions := make([]kmsg.ListOffsetsResponseTopicPartition, len(t.Partitions))
 		for i, p := range t.Partitions {
 			partitions[i] = c.listOffset(ctx, partitionID{t.Topic, p.Partition}, p.Timestamp)
+			partitions[i].OldStyleOffsets = []int64{partitions[i].Offset} // version 0
 		}
 		resp.Topics = append(resp.Topics, kmsg.ListOffsetsResponseTopic{Topic: t.Topic, Partitions: partitions})
 	}

@@ -107,11 +107,11 @@ func (c *conn) authenticate(creds edge.Credentials) error {
 }
 
 // identify notes the client ID of a request, and lists the client once its handshake is over.
-func (c *conn) identify(key kmsg.Key, clientID []byte) {
+func (c *conn) identify(key kmsg.Key, clientID string) {
 	if c.started {
 		return
 	}
-	c.clientID = clients.Clean(string(clientID), maxClientText)
+	c.clientID = clients.Clean(clientID, maxClientText)
 	if c.started = !isHandshake(key); c.started {
 		c.nc.SetName(c.clientID)
 		c.listed = c.srv.opts.Clients.Add(c.peer(), c)

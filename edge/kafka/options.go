@@ -19,7 +19,7 @@ type Options struct {
 	// GroupExpiry is how long a group without members is kept. Zero keeps it forever.
 	GroupExpiry time.Duration
 
-	// MaxMessageSize limits a record batch, in bytes, both as it is sent and uncompressed.
+	// MaxMessageSize limits an uncompressed record and a stored entry, in bytes.
 	MaxMessageSize int
 
 	// FrameTimeout limits the time to receive a request, in addition to one second per 64 KiB.

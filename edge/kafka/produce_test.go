@@ -213,21 +213,145 @@ func TestFranzGoProducesWithEachCodec(t *testing.T) {
 	f.awaitPublishMemory()
 }
 
-func TestOversizedProduceRequestIsAnsweredBeforeTheConnectionCloses(t *testing.T) {
-	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 64 << 10 })
-	name := f.createTopic("t", 0)
-	for _, version := range []int16{8, 9} {
-		c := f.dial()
-		small, large := unsequenced("a").to("t"), unsequenced(strings.Repeat("x", 300<<10)).to("t")
-		large.Version = version
-		first, second := c.send(small), c.send(large)
-		c.wantAnswer(small, first, errNone, int64(version-8))
-		if message := c.wantAnswer(large, second, errMessageTooLarge, -1); !strings.Contains(message, "limits.message_size") {
-			t.Errorf("the message %q does not name the limit", message)
-		}
-		c.expectClosed()
+// spread returns a request with the batch for each of n partitions.
+func (b rawBatch) spread(topic string, n int) *kmsg.ProduceRequest {
+	req := b.to(topic)
+	req.Topics[0].Partitions = slices.Repeat(req.Topics[0].Partitions, n)
+	for i := range n {
+		req.Topics[0].Partitions[i].Partition = int32(i)
 	}
-	f.wantStored(name, "a", "a")
+	return req
+}
+
+func TestLargeProduceRequestIsReadOnePartitionAtATime(t *testing.T) {
+	const partitions, size = 40, 1 << 20 // more than the memory limit
+	f := serve(t)
+	name := f.createTopic("t", partitions)
+	for i := range partitions {
+		f.holdBacklog(name.WithPartition(i))
+	}
+	c, value := f.dial(), strings.Repeat("x", size)
+	req := sequenced(0, value).spread("t", partitions)
+	data := frame(req, 1)
+	c.write(data[:len(data)-size/2])
+	f.eventually("all complete batches are stored", func() bool { return f.server.Status().RecordsIn == partitions-1 })
+	f.eventually("only the last batch is leased", func() bool { return f.leased(memory.PoolPublish) < 2*size })
+	c.write(data[len(data)-size/2:])
+	for i, p := range c.receive(req, 1).(*kmsg.ProduceResponse).Topics[0].Partitions {
+		if p.Partition != int32(i) || p.ErrorCode != errNone || p.BaseOffset != 0 {
+			t.Fatalf("partition %d: got %+v", i, p)
+		}
+		f.wantStored(name.WithPartition(i), value)
+	}
+	f.awaitPublishMemory()
+}
+
+// Clients take a response without an error for a confirmation of all partitions.
+func TestIncompleteProduceRequestIsNotAnswered(t *testing.T) {
+	f := serve(t)
+	f.createTopic("t", 2)
+	for _, version := range []int16{8, 9} {
+		req := unsequenced("a").spread("t", 2)
+		req.Version = version
+		data := frame(req, 1)
+		for size := headerSize; size < len(data)-4; size += 3 {
+			c := f.dial()
+			c.write(append(binary.BigEndian.AppendUint32(nil, uint32(size)), data[4:4+size]...))
+			c.expectClosed()
+		}
+	}
+	f.awaitPublishMemory()
+}
+
+func TestOversizedBatchIsRefusedAloneAndNotOvertaken(t *testing.T) {
+	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 64 << 10 })
+	name := f.createTopic("t", 2)
+	c, req := f.dial(), sequenced(0, "a").spread("t", 2)
+	req.Topics[0].Partitions[0].Records = sequenced(0, strings.Repeat("x", 5<<20)).encode()
+	got := call[*kmsg.ProduceResponse](c, req).Topics[0].Partitions
+	if got[0].ErrorCode != errMessageTooLarge || !strings.Contains(*got[0].ErrorMessage, "batch size") || got[1].ErrorCode != errNone {
+		t.Fatalf("got %+v", got)
+	}
+	c.wantCode(sequenced(1, "behind"), errOutOfOrderSequenceNumber)
+	c.wantOffset(sequenced(0, "b"), 0)
+	f.wantStored(name.WithPartition(0), "b")
+	f.wantStored(name.WithPartition(1), "a")
+}
+
+func numberedValues(n int) (values []string) {
+	for i := range n {
+		values = append(values, fmt.Sprintf("%090d", i))
+	}
+	return values
+}
+
+// A Pulsar consumer cannot receive an entry above the limit.
+func TestBatchAboveTheMessageSizeIsStoredAsSeveralEntries(t *testing.T) {
+	const limit = 1 << 20
+	for how, test := range map[string]struct {
+		records int
+		flags   int16
+		policy  int64
+	}{
+		"larger only as an entry":  {records: 10_000},
+		"larger only uncompressed": {records: 30_000, flags: zstdFlag},
+		"larger as it is sent":     {records: 30_000},
+		"topic policy":             {records: 5000, policy: 500_000},
+	} {
+		t.Run(how, func(t *testing.T) {
+			f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = limit })
+			name := f.createTopic("t", 0)
+			f.succeed(f.broker.UpdatePolicies(t.Context(), name.String(), func(p *catalog.Policies) error {
+				p.MessageSize = &test.policy
+				return nil
+			}))
+			c, values := f.dial(), numberedValues(test.records)
+			b := rawBatch{id: 1, values: values, flags: test.flags}
+			for i := range values {
+				values[i] += "01234"
+			}
+			c.wantOffset(b, 0)
+			c.wantOffset(b, 0)
+			f.restart()
+			c = f.dial()
+			c.wantCode(b, errDuplicateSequenceNumber)
+			c.wantOffset(sequenced(int32(len(values)), "next"), int64(len(values)))
+			f.wantStored(name, append(values, "next")...)
+			topic, err := f.broker.Open(t.Context(), name, false)
+			f.succeed(err)
+			_, err = topic.Index().Read(t.Context(), 0, uint64(len(values)), func(e *edge.Entry) bool {
+				if len(e.Data) > limit+1<<10 {
+					t.Errorf("an entry has %d bytes", len(e.Data))
+				}
+				return true
+			})
+			f.succeed(err)
+			f.awaitPublishMemory()
+		})
+	}
+}
+
+func TestRetryCompletesABatchOfWhichACrashLeftTheFirstEntries(t *testing.T) {
+	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 4 << 10 })
+	name, values := f.createTopic("t", 0), numberedValues(100)
+	f.dial().wantOffset(sequenced(0, values[:30]...), 0)
+	f.restart()
+	c := f.dial()
+	c.wantCode(sequenced(0, values...), errDuplicateSequenceNumber) // success without an offset
+	c.wantOffset(sequenced(100, "next"), 100)
+	f.wantStored(name, append(values, "next")...)
+}
+
+func TestQuotaAdmitsAllEntriesOfABatchOrNone(t *testing.T) {
+	f := serve(t, noMaintenance, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 4 << 10 })
+	name, values := f.createTopic("t", 0), numberedValues(1000)
+	f.holdBacklog(name)
+	f.setQuota(10<<10, catalog.QuotaHold)
+	c := f.dial()
+	c.wantOffset(unsequenced(values...), 0)
+	f.setQuota(10<<10, catalog.QuotaHold)
+	c.wantCode(unsequenced(values...), errKafkaStorageError)
+	f.wantStored(name, values...)
 }
 
 func TestProduceRefusesBadInputAndStoresNothingOfIt(t *testing.T) {
@@ -610,10 +734,9 @@ func TestBatchesThatExpandStayWithinTheMemoryLimit(t *testing.T) {
 	f.store.Hold()
 	id := c.send(req)
 	_, limit := f.broker.Memory().Usage(memory.PoolPublish)
-	converter := &f.server.producers.converter
-	f.eventually("the pool is overdrawn", func() bool { return converter.overdraft.Kept() > limit/4 })
+	f.eventually("the pool is overdrawn", func() bool { return f.leased(memory.PoolPublish) > limit })
 	time.Sleep(20 * time.Millisecond) // lets a server without a bound go on
-	if got := converter.overdraft.Kept(); got > limit/4+size+1<<10 {
+	if got := f.leased(memory.PoolPublish) - limit; got > limit/4+size+1<<10 {
 		t.Errorf("a pool of %d bytes is overdrawn by %d", limit, got)
 	}
 	f.store.Release()

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"container/list"
 	"context"
 	"errors"
@@ -47,6 +48,8 @@ type producerKey struct {
 //   - A repetition of one of the last five gets the answer of the original.
 //   - An older one, or one from before a restart, gets DUPLICATE_SEQUENCE_NUMBER, which clients take
 //     as success.
+//   - Of a batch whose first entries were stored before a failure, the retry stores the rest. It gets
+//     that code too.
 //   - If the topic does not know the name, the first batch that is seen is next, even if it is refused.
 type producer struct {
 	srv *Server
@@ -176,30 +179,44 @@ func (p *producer) publish(name edge.TopicName, from *conn, b *record.Batch, siz
 	case sequence > p.next && p.behind > 0:
 		p.behind--
 		return nil, fmt.Errorf("an earlier batch was refused: %w", p.retryErr)
-	case sequence != p.next:
+	case sequence != p.next && !p.isPartlyStored(sequence):
 		return nil, batchErrorf(errOutOfOrderSequenceNumber, "producer %d sent sequence %d, but %d is next", p.key.id, b.BaseSequence, p.next%sequenceModulus)
 	}
-	m, kept, err := p.srv.producers.converter.convert(name, b, p.name, sequence)
+	messages, kept, err := p.srv.producers.converter.convert(name, b, record.Origin{Producer: p.name, Sequence: sequence, Stored: p.next - sequence})
 	if err != nil {
 		return nil, err
 	}
 	link := p.link
 	a := &batchAppend{sequence: sequence, end: sequence + int64(b.Count), core: link.core, done: make(chan struct{})}
+	first, left := p.next, len(messages)
 	p.next, p.behind = a.end, 0
 	if len(p.recent) == recentBatches {
 		p.recent = slices.Delete(p.recent, 0, 1)
 	}
 	p.recent = append(p.recent, a)
-	link.core.Publish(m, func(receipt edge.Receipt, err error) {
-		p.srv.producers.converter.overdraft.Repay(kept)
-		if a.err = err; err != nil {
+	last := a.end - int64(messages[left-1].Meta.Messages) // the sequence of the last entry
+	link.core.PublishAll(messages, func(receipt edge.Receipt, err error) {
+		if a.err = cmp.Or(a.err, err); err != nil {
 			link.broken.Store(true)
-		} else {
-			p.onStored(a, receipt, size)
+		}
+		if left--; left > 0 {
+			return
+		}
+		p.srv.producers.converter.overdraft.Repay(kept)
+		if a.err == nil {
+			receipt.Index -= uint64(last - first)
+			p.onStored(a, first, receipt, size)
 		}
 		close(a.done)
 	})
 	return a, nil
+}
+
+// isPartlyStored reports whether the stored records end within the batch that starts at sequence, which
+// findOriginal does not know. They do not if they end with another batch.
+func (p *producer) isPartlyStored(sequence int64) bool {
+	afterBatch := len(p.recent) > 0 && p.recent[len(p.recent)-1].end == p.next
+	return !afterBatch && p.storedFrom.Load() <= sequence && sequence < p.next
 }
 
 // noteRefusal remembers err if the client will retry the batch. The number of batches that repeat it
@@ -211,18 +228,21 @@ func (p *producer) noteRefusal(err error) {
 	}
 }
 
-// onStored runs on the store's goroutine when a batch of size bytes is durable.
-func (p *producer) onStored(a *batchAppend, receipt edge.Receipt, size int) {
-	if a.sequence != p.storedTo.Load() { // a policy that changed at that moment has refused the one before
+// onStored runs on the store's goroutine when a batch of size bytes is durable. Its new records begin at
+// the sequence first and at receipt.Index.
+func (p *producer) onStored(a *batchAppend, first int64, receipt edge.Receipt, size int) {
+	if first != p.storedTo.Load() { // a policy that changed at that moment has refused the one before
 		p.storedFrom.Store(a.sequence)
 	}
 	p.storedTo.Store(a.end)
+	a.offset = -1
 	if receipt.Duplicate {
-		a.offset = -1
 		return
 	}
-	a.offset = int64(receipt.Index)
-	p.srv.stats.recordsIn.Add(a.end - a.sequence)
+	if first == a.sequence {
+		a.offset = int64(receipt.Index)
+	}
+	p.srv.stats.recordsIn.Add(a.end - first)
 	p.srv.stats.bytesIn.Add(int64(size))
 }
 

@@ -23,6 +23,8 @@ const (
 	producerBytes = 2 << 10
 	// appendBytes estimates the memory of an append apart from its entry.
 	appendBytes = 512
+	// metadataAllowance is the part of a topic's maximum message size that is left for the metadata of an entry.
+	metadataAllowance = 2 << 10
 )
 
 // producerTable holds the server's producers. Each is charged to the connection that created it. At
@@ -184,30 +186,46 @@ type converter struct {
 	records record.Converter
 }
 
-// convert returns the message for a batch, which the policies of the topic name allow. When its
-// append has ended, the caller must pass kept to c.overdraft.Repay.
-func (c *converter) convert(name edge.TopicName, b *record.Batch, producer string, sequence int64) (m edge.Message, kept int64, err error) {
+// convert returns the messages for a batch, which the policies of the topic name allow. When their
+// appends have ended, the caller must pass kept to c.overdraft.Repay.
+func (c *converter) convert(name edge.TopicName, b *record.Batch, from record.Origin) (messages []edge.Message, kept int64, err error) {
 	s := c.srv
 	if err := c.overdraft.Begin(s.ctx); err != nil {
-		return m, 0, err
+		return nil, 0, err
 	}
 	defer c.overdraft.End()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	scratch := c.overdraft.Acquire(0)
-	from := record.Origin{Producer: producer, Sequence: sequence, Received: s.broker.Options().Clock().UnixMilli()}
-	// The uplink, rules and MQTT read no more than MaxUncompressedSize.
-	m.Data, err = c.records.Entry(b, from, min(s.opts.MaxMessageSize, s.broker.Options().MaxUncompressedSize), &scratch)
-	if err == nil {
-		err = c.describe(&m, name)
+	// Pulsar consumers accept no more than MaxMessageSize. The uplink, rules and MQTT read no more than MaxUncompressedSize.
+	size := min(s.opts.MaxMessageSize, s.broker.Options().MaxUncompressedSize)
+	limits, policies := record.Limits{Batch: s.maxBatchSize(), Record: size, Entry: size}, s.broker.Catalog().Effective(name)
+	if limit := policies.MessageSize; limit != nil && *limit > 0 {
+		limits.Entry = int(min(int64(size), *limit-min(*limit/2, metadataAllowance)))
+	}
+	from.Received = s.broker.Options().Clock().UnixMilli()
+	entries, err := c.records.Entries(b, from, limits, &scratch)
+	messages = make([]edge.Message, len(entries))
+	for i := 0; i < len(entries) && err == nil; i++ {
+		messages[i].Data = entries[i]
+		err = c.describe(&messages[i], name)
 	}
 	if err != nil {
 		scratch.Release()
-		return edge.Message{}, 0, err
+		return nil, 0, err
 	}
-	m.Lease = scratch.Split(int64(len(m.Data)) + appendBytes)
+	for i := range messages {
+		messages[i].Lease = scratch.Split(int64(len(entries[i])) + appendBytes)
+		kept += messages[i].Lease.Bytes()
+	}
 	scratch.Release()
-	return m, c.overdraft.KeepIfOverdrawn(m.Lease.Bytes()), nil
+	return messages, c.overdraft.KeepIfOverdrawn(kept), nil
+}
+
+// maxBatchSize returns the limit for a batch in bytes. It leaves room for Pulsar's format of a batch of
+// Options.MaxMessageSize. A batch can be in memory three times: as it is sent, uncompressed and converted.
+func (s *Server) maxBatchSize() int {
+	return max(int(min(s.broker.Memory().Limit()/8, 100<<20)), s.opts.MaxMessageSize/4*5)
 }
 
 // describe sets m.Meta and checks the topic's policies. The core checks them too, but reports the

@@ -24,14 +24,12 @@ const (
 	// These apply to the requests that need no authentication. A large token needs a few KiB.
 	maxHandshakeRequest  = 16 << 10
 	maxHandshakeElements = 64
-	// maxRequest applies to all requests but Produce, which may be larger by Options.MaxMessageSize.
-	maxRequest  = 128 << 10
+	// These apply to the other requests. The size of Produce has no limit.
+	maxRequest  = 1 << 20
 	maxElements = 4096
-	// maxDiscarded is the largest Produce request that is read only to be refused. It is the default of
-	// Kafka's socket.request.max.bytes.
-	maxDiscarded = 100 << 20
-	// maxProduceElements allows for 1,000 partitions of different topics.
-	maxProduceElements = 2000
+	// maxPartitionElements applies to the requests in which a client names all its partitions at once. It
+	// cannot send less, so the limit allows for maxMetadataPartitions and their topics.
+	maxPartitionElements = 2 * maxMetadataPartitions
 	// elementBytes is the memory of a decoded element and of its counterpart in the response.
 	elementBytes = 256
 )
@@ -54,6 +52,15 @@ func protocolErrorf(format string, args ...any) error {
 	return closeErrorf(clients.ReasonProtocol, format, args...)
 }
 
+func malformed(h header) error {
+	return protocolErrorf("%s version %d is malformed", keyName(h.key), h.version)
+}
+
+func tooManyElements(key kmsg.Key, elements, limit int64) error {
+	return closeErrorf(clients.ReasonLimit, "%s has %d topics, partitions and other elements, but the limit is %d; send less in one request",
+		keyName(key), elements, limit)
+}
+
 // readRequest reads the next request. It blocks without a deadline until one begins.
 func (c *conn) readRequest() (*exchange, error) {
 	if c.login.expect == expectBareToken {
@@ -70,20 +77,6 @@ func (c *conn) readRequest() (*exchange, error) {
 	if err := c.checkLogin(h.key); err != nil {
 		return nil, err
 	}
-	maxSize, elements, advice := maxRequest, maxElements, "send less in one request"
-	switch {
-	case isHandshake(h.key):
-		maxSize, elements = maxHandshakeRequest, maxHandshakeElements
-	case t.pipelined:
-		maxSize, elements, advice = maxRequest+c.srv.opts.MaxMessageSize, maxProduceElements, advice+" or raise limits.message_size"
-	}
-	if h.size > maxSize {
-		err := closeErrorf(clients.ReasonLimit, "%s has %d bytes, but the limit is %d; %s", keyName(h.key), h.size, maxSize, advice)
-		if h.key == kmsg.Produce && h.size <= maxDiscarded {
-			return c.refuseOversized(h, err)
-		}
-		return nil, err
-	}
 	x := &exchange{header: h}
 	complete := false
 	defer func() {
@@ -91,40 +84,16 @@ func (c *conn) readRequest() (*exchange, error) {
 			x.release()
 		}
 	}()
-	if err := c.readBody(x, t, elements); err != nil {
+	if t.read != nil {
+		err = t.read(c, x)
+	} else {
+		err = c.readBody(x, t)
+	}
+	if err != nil {
 		return nil, err
 	}
 	complete = true
 	return x, nil
-}
-
-// refuseOversized discards the rest of a Produce request that exceeds the size limit, and answers
-// MESSAGE_TOO_LARGE. Without an answer, the client would resend the batch until its delivery timeout,
-// and hold back all later ones. A request for several partitions gets no answer, because it may have
-// no batch that is too large.
-//
-// The connection is closed with cause in either case. Otherwise the next batch in flight could be taken
-// for an idempotent producer's first, and overtake the parts into which the client splits this one.
-func (c *conn) refuseOversized(h header, cause error) (*exchange, error) {
-	start := make([]byte, smallRequest)
-	if c.fill(start) != nil {
-		return nil, cause
-	}
-	topic, partition, ok := scanOnlyPartition(h.version, start)
-	if !ok {
-		return nil, cause
-	}
-	for rest := h.size - len(start); rest > 0; rest -= len(start) {
-		if c.fill(start[:min(rest, len(start))]) != nil {
-			return nil, cause
-		}
-	}
-	answer := kmsg.NewProduceResponseTopicPartition()
-	answer.Partition, answer.BaseOffset, answer.ErrorCode, answer.ErrorMessage = partition, -1, errMessageTooLarge, new(cause.Error())
-	resp := kmsg.NewPtrProduceResponse()
-	resp.Topics = []kmsg.ProduceResponseTopic{{Topic: topic, Partitions: []kmsg.ProduceResponseTopicPartition{answer}}}
-	c.stopReading(cause)
-	return &exchange{header: h, wait: func(context.Context) kmsg.Response { return resp }}, nil
 }
 
 func (c *conn) readHeader() (header, error) {
@@ -152,13 +121,23 @@ func (c *conn) readHeader() (header, error) {
 	return h, err
 }
 
-// readBody reads and decodes the rest of a frame, and sets x.run or x.wait. It takes memory before each
-// allocation and leaves it in x, also after an error.
-func (c *conn) readBody(x *exchange, t *requestType, maxElements int) (err error) {
+// readBody reads and decodes the rest of a frame, and sets x.run. It takes memory before each allocation and
+// leaves it in x, also after an error.
+func (c *conn) readBody(x *exchange, t *requestType) (err error) {
+	sizeLimit, elementLimit := maxRequest, maxElements
+	switch x.key {
+	case kmsg.ApiVersions, kmsg.SASLHandshake, kmsg.SASLAuthenticate:
+		sizeLimit, elementLimit = maxHandshakeRequest, maxHandshakeElements
+	case kmsg.Fetch, kmsg.ListOffsets, kmsg.OffsetCommit, kmsg.OffsetFetch:
+		elementLimit = maxPartitionElements
+	}
+	if x.size > sizeLimit {
+		return closeErrorf(clients.ReasonLimit, "%s has %d bytes, but the limit is %d; send less in one request", keyName(x.key), x.size, sizeLimit)
+	}
 	// A lease makes the client wait while memory is short. The handshake takes none, because a client
 	// without credentials must not delay others.
 	var frame []byte
-	if t.pipelined || x.size > smallRequest && !isHandshake(x.key) {
+	if x.size > smallRequest && !isHandshake(x.key) {
 		frame, x.lease, err = c.receive(x.size)
 	} else {
 		frame = make([]byte, x.size)
@@ -177,53 +156,83 @@ func (c *conn) readBody(x *exchange, t *requestType, maxElements int) (err error
 	clientID, body, elements, ok := scan(req, frame)
 	switch {
 	case !ok:
-		return protocolErrorf("%s version %d is malformed", keyName(x.key), x.version)
-	case elements > maxElements:
-		return closeErrorf(clients.ReasonLimit, "%s has %d topics, partitions and other elements, but the limit is %d; send less in one request",
-			keyName(x.key), elements, maxElements)
+		return malformed(x.header)
+	case elements > elementLimit:
+		return tooManyElements(x.key, int64(elements), int64(elementLimit))
 	}
-	if err := c.chargeRequest(x, elements, t.pipelined); err != nil {
+	if err := c.chargeRequest(x, elements); err != nil {
 		return err
 	}
 	if err := req.ReadFrom(body); err != nil {
 		return protocolErrorf("%s version %d is malformed: %v", keyName(x.key), x.version, err)
 	}
-	c.identify(x.key, clientID)
-
-	if t.pipelined {
-		records := x.lease.Split(int64(x.size))
-		x.wait = t.serve(c, c.handlerContext(), req, records).wait
-		x.pipelinedBytes = x.lease.Bytes() + int64(elements)*explanationBytes
-		c.pipelinedBytes.Add(x.pipelinedBytes)
-	} else {
-		x.run = func(ctx context.Context) reply { return t.serve(c, ctx, req, memory.Lease{}) }
-		x.done = make(chan struct{})
-	}
+	c.identify(x.key, string(clientID))
+	x.run, x.done = func(ctx context.Context) reply { return t.serve(c, ctx, req) }, make(chan struct{})
 	return nil
 }
 
 // chargeRequest takes the memory for decoding a request. It does not wait for a pool, which could
-// deadlock while x has a lease. An ordinary request gives up that lease for a charge: its handler may
+// deadlock while x has a lease. The request gives up that lease for a charge: its handler may
 // block for as long as the client asks, and producers must not wait for that.
-func (c *conn) chargeRequest(x *exchange, elements int, pipelined bool) (err error) {
+func (c *conn) chargeRequest(x *exchange, elements int) (err error) {
 	n := int64(elements * elementBytes)
-	if !pipelined && x.size > smallRequest {
+	if x.size > smallRequest {
 		n += 2 * int64(x.size) // the frame, and the strings that are copied from it
 	}
-	switch {
-	case isHandshake(x.key):
-	case n > smallElements*elementBytes:
-		if x.charge, err = c.srv.broker.Reserve(c.holder, n, "a Kafka request"); err != nil {
-			return closeErrorf(clients.ReasonLimit, "%v", err)
-		}
-	case pipelined: // connectionBytes covers only one request
-		x.lease.GrowTo(int64(x.size) + n + elementBytes)
+	if !isHandshake(x.key) && n > smallElements*elementBytes {
+		err = c.reserveRequest(x, n)
 	}
-	if !pipelined {
-		x.lease.Release()
-		x.lease = memory.Lease{}
+	x.lease.Release()
+	x.lease = memory.Lease{}
+	return err
+}
+
+// reserveRequest replaces the charge of x with one of n bytes.
+func (c *conn) reserveRequest(x *exchange, n int64) (err error) {
+	x.charge.Release()
+	if x.charge, err = c.srv.broker.Reserve(c.holder, n, "a Kafka request"); err != nil {
+		return closeErrorf(clients.ReasonLimit, "%v", err)
 	}
 	return nil
+}
+
+// frameReader reads a frame in parts, for a request that is not in memory as a whole.
+type frameReader struct {
+	conn     *conn
+	x        *exchange
+	left     int // bytes of the frame
+	elements int64
+	scanner  scanner
+}
+
+// fields consumes the fields that read passes over, which must fit into smallRequest. read must copy
+// what it keeps.
+func (r *frameReader) fields(read func(*scanner)) error {
+	c, s, n := r.conn, &r.scanner, min(r.left, smallRequest)
+	if n > c.in.Buffered() {
+		c.startFrameTimeout(n)
+		defer c.setReadDeadline(time.Time{})
+	}
+	buf, err := c.in.Peek(n)
+	if err != nil {
+		return c.explainTimeout(err, n)
+	}
+	s.rest, s.version = buf, r.x.version
+	if read(s); s.failed {
+		return malformed(r.x.header)
+	}
+	n -= len(s.rest)
+	r.left -= n
+	_, err = c.in.Discard(n)
+	return err
+}
+
+// discard consumes n bytes, which must not exceed r.left.
+func (r *frameReader) discard(n int) (err error) {
+	for ; n > 0 && err == nil; n -= smallRequest {
+		err = r.fields(func(s *scanner) { s.skip(min(n, smallRequest)) })
+	}
+	return err
 }
 
 // fill reads len(buf) bytes of the current frame.

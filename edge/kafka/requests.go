@@ -13,7 +13,7 @@ import (
 // requestType describes one kind of request.
 type requestType struct {
 	key kmsg.Key
-	// The versions from min to max are advertised. Those up to unadvertised are served as well, for
+	// The versions from min to max are advertised. All from 0 to unadvertised are answered, for
 	// clients that send the versions of a configured Kafka release without asking, as Sarama does.
 	min, max, unadvertised int16
 	handler
@@ -33,7 +33,7 @@ func requestTypes() []requestType {
 		{kmsg.DescribeConfigs, 1, 2, 4, handleLeased((*conn).describeConfigs)},
 
 		// Producers.
-		{kmsg.Produce, 0, 9, 9, handlePipelined((*conn).produce)},
+		{kmsg.Produce, 0, 9, 9, handler{read: (*conn).produce}},
 		{kmsg.InitProducerID, 0, 2, 4, handle((*conn).initProducerID)},
 
 		// Consumers.
@@ -62,7 +62,7 @@ func (s *Server) requestType(h header) (*requestType, error) {
 		return nil, protocolErrorf("%s is not supported; check the client's protocol, port and features", keyName(h.key))
 	}
 	t := &s.requests[i]
-	if h.version < t.min || h.version > max(t.max, t.unadvertised) && h.key != kmsg.ApiVersions {
+	if h.version < 0 || h.version > max(t.max, t.unadvertised) && h.key != kmsg.ApiVersions {
 		return nil, protocolErrorf("%s version %d is not supported, only %d to %d; let the client negotiate versions, or set it to Kafka 2.8",
 			keyName(h.key), h.version, t.min, t.max)
 	}
@@ -72,16 +72,16 @@ func (s *Server) requestType(h header) (*requestType, error) {
 // handler decodes and answers one kind of request.
 type handler struct {
 	newRequest func() kmsg.Request
-	pipelined  bool
-	// serve owns lease, which covers the records of a pipelined request.
-	serve func(c *conn, ctx context.Context, req kmsg.Request, lease memory.Lease) reply
+	serve      func(c *conn, ctx context.Context, req kmsg.Request) reply
+	// read replaces both for a pipelined request. It reads the rest of the frame, starts the work and sets
+	// x.wait. The connection keeps reading, and calls each wait once, in request order, on another goroutine.
+	read func(c *conn, x *exchange) error
 }
 
-// reply is the outcome of a request: a response, or a function that waits for one or writes one.
+// reply is the outcome of a request: a response, or a function that writes one.
 type reply struct {
 	response kmsg.Response
 	lease    memory.Lease // covers response, and is released after the write
-	wait     func(context.Context) kmsg.Response
 	stream   func(correlationID int32) error
 }
 
@@ -105,7 +105,7 @@ func handle[T any, R request[T]](f func(*conn, context.Context, R) kmsg.Response
 func handleLeased[T any, R request[T]](f func(*conn, context.Context, R) (kmsg.Response, memory.Lease)) handler {
 	return handler{
 		newRequest: func() kmsg.Request { return R(new(T)) },
-		serve: func(c *conn, ctx context.Context, req kmsg.Request, _ memory.Lease) (r reply) {
+		serve: func(c *conn, ctx context.Context, req kmsg.Request) (r reply) {
 			r.response, r.lease = f(c, ctx, req.(R))
 			return r
 		},
@@ -117,21 +117,8 @@ func handleLeased[T any, R request[T]](f func(*conn, context.Context, R) (kmsg.R
 func handleStreamed[T any, R request[T]](f func(c *conn, ctx context.Context, req R, correlationID int32) error) handler {
 	return handler{
 		newRequest: func() kmsg.Request { return R(new(T)) },
-		serve: func(c *conn, ctx context.Context, req kmsg.Request, _ memory.Lease) reply {
+		serve: func(c *conn, ctx context.Context, req kmsg.Request) reply {
 			return reply{stream: func(correlationID int32) error { return f(c, ctx, req.(R), correlationID) }}
-		},
-	}
-}
-
-// handlePipelined adapts a handler that takes over the request's lease and returns before its work
-// is complete. The connection keeps reading, and calls each wait exactly once, in request order, on
-// another goroutine. If wait is nil or returns nil, there is no response.
-func handlePipelined[T any, R request[T]](f func(*conn, context.Context, R, memory.Lease) (wait func(context.Context) kmsg.Response)) handler {
-	return handler{
-		newRequest: func() kmsg.Request { return R(new(T)) },
-		pipelined:  true,
-		serve: func(c *conn, ctx context.Context, req kmsg.Request, lease memory.Lease) reply {
-			return reply{wait: f(c, ctx, req.(R), lease)}
 		},
 	}
 }

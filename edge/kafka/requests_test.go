@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/clients"
 )
@@ -40,7 +41,7 @@ func sampleRequest(t requestType, version int16, n int) kmsg.Request {
 			v.SetInt(1)
 		}
 	}
-	req := t.newRequest()
+	req := t.key.Request()
 	fill(reflect.ValueOf(req).Elem())
 	req.SetVersion(version)
 	return req
@@ -49,7 +50,7 @@ func sampleRequest(t requestType, version int16, n int) kmsg.Request {
 // eachVersion calls visit for every version of every request that is served.
 func eachVersion(visit func(t requestType, version int16)) {
 	for _, t := range requestTypes() {
-		for version := t.min; version <= max(t.max, t.unadvertised); version++ {
+		for version := int16(0); version <= max(t.max, t.unadvertised); version++ {
 			visit(t, version)
 		}
 	}
@@ -60,8 +61,8 @@ func TestEveryServedVersionIsAnswered(t *testing.T) {
 	eachVersion(func(rt requestType, version int16) {
 		for _, n := range []int{0, 2} {
 			c, req := f.dial(), sampleRequest(rt, version, n)
-			if req.Key() != rt.key.Int16() {
-				t.Fatalf("%s has the handler of %T", keyName(rt.key), req)
+			if rt.read == nil && rt.newRequest().Key() != req.Key() {
+				t.Fatalf("%s has the handler of %T", keyName(rt.key), rt.newRequest())
 			}
 			c.receive(req, c.send(req))
 			c.Close()
@@ -100,6 +101,9 @@ func TestTooNewApiVersionsIsAnsweredInVersion0(t *testing.T) {
 // The scanner must agree with kmsg on where each field is, or a count could escape it.
 func TestScannerConsumesExactlyWhatKmsgEncodes(t *testing.T) {
 	eachVersion(func(rt requestType, version int16) {
+		if rt.read != nil {
+			return
+		}
 		for n := range 3 {
 			req := sampleRequest(rt, version, n)
 			data := frame(req, 1)[4+headerSize:]
@@ -136,7 +140,7 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 	for i := range uint32(maxElements) {
 		tagged.UnknownTags.Set(i, nil)
 	}
-	wide := &kmsg.ProduceRequest{Version: 9, Topics: []kmsg.ProduceRequestTopic{{Partitions: make([]kmsg.ProduceRequestTopicPartition, maxProduceElements)}}}
+	wide := &kmsg.ProduceRequest{Version: 9, Topics: []kmsg.ProduceRequestTopic{{Partitions: make([]kmsg.ProduceRequestTopicPartition, maxPartitionElements)}}}
 	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 1 << 20 })
 	malformed := int64(0)
 	for _, tc := range []struct {
@@ -151,7 +155,6 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 		{"HTTP", []byte("GET / HTTP/1.1\r\n\r\n"), clients.ReasonProtocol, "is not supported"},
 		{"unknown request", rawRequest(kmsg.EndTxn, 0), clients.ReasonProtocol, "EndTxn (API key 26) is not supported"},
 		{"new version", rawRequest(kmsg.Metadata, 12), clients.ReasonProtocol, "version 12 is not supported"},
-		{"old version", rawRequest(kmsg.CreateTopics, 1), clients.ReasonProtocol, "version 1 is not supported"},
 		{"negative version", rawRequest(kmsg.ApiVersions, -1), clients.ReasonProtocol, "version -1 is not supported"},
 		{"no body", rawRequest(kmsg.Metadata, 1), clients.ReasonProtocol, "version 1 is malformed"},
 		{"huge array count", rawRequest(kmsg.Metadata, 2, 0x7f, 0xff, 0xff, 0xff), clients.ReasonProtocol, "version 2 is malformed"},
@@ -159,10 +162,9 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 		{"huge tag count", rawRequest(kmsg.Metadata, 9, 0xff, 0xff, 0xff, 0xff, 0x07), clients.ReasonProtocol, "version 9 is malformed"},
 		{"null for a string", rawRequest(kmsg.SASLHandshake, 1, 0xff, 0xff), clients.ReasonProtocol, "version 1 is malformed"},
 		{"many tags", frame(tagged, 1), clients.ReasonLimit, "but the limit is 4096"},
-		{"many partitions", frame(wide, 1), clients.ReasonLimit, "but the limit is 2000"},
+		{"many partitions", frame(wide, 1), clients.ReasonLimit, "but the limit is 20000"},
 		{"large handshake", claiming(kmsg.ApiVersions, 0, 17<<10), clients.ReasonLimit, "but the limit is 16384"},
-		{"large request", claiming(kmsg.Metadata, 1, 129<<10), clients.ReasonLimit, "but the limit is 131072"},
-		{"large Produce", claiming(kmsg.Produce, 3, maxDiscarded+1<<20), clients.ReasonLimit, "limits.message_size"},
+		{"large request", claiming(kmsg.Metadata, 1, 1025<<10), clients.ReasonLimit, "but the limit is 1048576"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c, before := f.dial(), &kmsg.ApiVersionsRequest{}
@@ -188,4 +190,49 @@ func TestUnknownTagsAndTrailingBytesAreIgnored(t *testing.T) {
 	c := serve(t).dial()
 	c.write(rawRequest(kmsg.Metadata, 9, 1, 5, 2, 'h', 'i' /* header tag */, 0, 0, 0, 0, 1, 9, 0 /* body tag */, 0, 0, 0))
 	c.receive(&kmsg.MetadataRequest{Version: 9}, 1)
+}
+
+// Sarama sends the versions of its configured Kafka release without asking, and hides a closed connection.
+func TestVersionsBelowTheAdvertisedOnesAreAnswered(t *testing.T) {
+	f := serve(t)
+	f.source("t").batch(nil, "a", "b")
+	c := f.dial()
+	for version := range int16(2) {
+		req := commitRequest("g", "t", int64(version+1), "")
+		req.Version = version
+		code := call[*kmsg.OffsetCommitResponse](c, req).Topics[0].Partitions[0].ErrorCode
+		fetch := &kmsg.OffsetFetchRequest{Version: version, Group: "g", Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: []int32{0}}}}
+		if got := call[*kmsg.OffsetFetchResponse](c, fetch).Topics[0].Partitions[0].Offset; code != errNone || got != int64(version+1) {
+			t.Errorf("OffsetCommit version %d: got code %d, and then offset %d", version, code, got)
+		}
+	}
+	list := &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: latestTimestamp}}}}}
+	if got := call[*kmsg.ListOffsetsResponse](c, list).Topics[0].Partitions[0].OldStyleOffsets; !slices.Equal(got, []int64{2}) {
+		t.Errorf("ListOffsets version 0: got %v", got)
+	}
+	describe := &kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t"}}}
+	if got := call[*kmsg.DescribeConfigsResponse](c, describe).Resources[0].Configs; len(got) == 0 || !got[0].IsDefault {
+		t.Errorf("DescribeConfigs version 0: got %+v", got)
+	}
+	for version := range int16(4) {
+		req := fetchFrom("t", 0)
+		req.Version = version
+		if got := call[*kmsg.FetchResponse](c, req).Topics[0].Partitions[0]; got.ErrorCode != errUnsupportedVersion {
+			t.Errorf("Fetch version %d: got %+v", version, got)
+		}
+	}
+	f.expectRefusal(clients.ReasonFor(edge.ErrBadRequest), "Kafka 0.11 or later")
+}
+
+func TestRequestsMayNameAllPartitionsOfAMetadataResponse(t *testing.T) {
+	c, n := serve(t).dial(), maxMetadataPartitions
+	commit := commitRequest("g", "t", 0, "")
+	commit.Topics[0].Partitions = slices.Repeat(commit.Topics[0].Partitions, n)
+	for _, req := range []kmsg.Request{
+		unsequenced("a").spread("t", n), fetchFrom("t", make([]int64, n)...), commit,
+		&kmsg.ListOffsetsRequest{Version: 6, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: make([]kmsg.ListOffsetsRequestTopicPartition, n)}}},
+		&kmsg.OffsetFetchRequest{Version: 7, Group: "g", Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: make([]int32, n)}}},
+	} {
+		c.receive(req, c.send(req))
+	}
 }

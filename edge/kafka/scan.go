@@ -15,34 +15,23 @@ import (
 // hundred times its size.
 func scan(req kmsg.Request, frame []byte) (clientID, body []byte, elements int, ok bool) {
 	s := scanner{rest: frame, version: req.GetVersion()}
-	clientID = s.text() // never in the compact form
-	s.flexible = req.IsFlexible()
-	s.tags()
+	clientID = s.header(req.IsFlexible())
 	body = s.rest
 	s.body(kmsg.Key(req.Key()))
 	s.tags()
 	return clientID, body, s.elements, !s.failed // Kafka ignores trailing bytes, and librdkafka sends some
 }
 
-// scanOnlyPartition returns the partition that the start of a Produce frame names. ok is false unless
-// the request has exactly one partition and wants a response.
-func scanOnlyPartition(version int16, start []byte) (topic string, partition int32, ok bool) {
-	s := scanner{rest: start, version: version}
-	s.text()
-	s.flexible = (&kmsg.ProduceRequest{Version: version}).IsFlexible()
+// header passes over the rest of a request's header, and returns the client ID.
+func (s *scanner) header(flexible bool) (clientID []byte) {
+	clientID = s.text() // never in the compact form
+	s.flexible = flexible
 	s.tags()
-	s.textSince(3)
-	acks := s.skip(2)
-	s.skip(4)
-	topics, name, partitions, index := s.length(4), s.text(), s.length(4), s.skip(4)
-	if s.failed || topics != 1 || partitions != 1 || binary.BigEndian.Uint16(acks) == 0 {
-		return "", 0, false
-	}
-	return string(name), int32(binary.BigEndian.Uint32(index)), true
+	return clientID
 }
 
-// body passes over the fields of a request, in the versions up to Kafka 2.8; see "The Messages" in
-// Kafka's protocol guide.
+// body passes over the fields of a request other than Produce, in the versions up to Kafka 2.8; see "The
+// Messages" in Kafka's protocol guide.
 func (s *scanner) body(key kmsg.Key) {
 	text := func() { s.text() }
 	number := func() { s.skip(4) }
@@ -83,10 +72,6 @@ func (s *scanner) body(key kmsg.Key) {
 	case kmsg.DescribeConfigs:
 		s.structs(func() { s.skip(1); s.text(); s.array(text) })
 		s.skip(s.since(1, 1) + s.since(3, 1))
-	case kmsg.Produce:
-		s.textSince(3)
-		s.skip(6)
-		topics(func() { s.skip(4); s.bytes() })
 	case kmsg.InitProducerID:
 		s.text()
 		s.skip(4 + s.since(3, 10))
@@ -189,14 +174,23 @@ func (s *scanner) uvarint() int {
 	return int(v)
 }
 
+// integer reads a signed number of 2 or 4 bytes.
+func (s *scanner) integer(size int) int {
+	switch b := s.skip(size); len(b) {
+	case 2:
+		return int(int16(binary.BigEndian.Uint16(b)))
+	case 4:
+		return int(int32(binary.BigEndian.Uint32(b)))
+	}
+	return 0
+}
+
 // length reads a length that has size bytes unless it is compact. Null counts as 0.
 func (s *scanner) length(size int) (n int) {
 	if s.flexible {
 		n = s.uvarint() - 1
-	} else if b := s.skip(size); len(b) == 2 {
-		n = int(int16(binary.BigEndian.Uint16(b)))
-	} else if len(b) == 4 {
-		n = int(int32(binary.BigEndian.Uint32(b)))
+	} else {
+		n = s.integer(size)
 	}
 	if n < -1 {
 		s.fail()

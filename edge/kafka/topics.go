@@ -33,7 +33,7 @@ var (
 	errBadConfig     = errors.New("invalid topic configuration")
 )
 
-// createTopics handles CreateTopics (versions 2 to 7), for administrators of the tenant. A topic with
+// createTopics handles CreateTopics (versions 0 to 7), for administrators of the tenant. A topic with
 // one partition is created as a non-partitioned topic.
 //
 // Deviations: the replication factor, the replicas of an assignment and the timeout are ignored, as are
@@ -162,7 +162,7 @@ func fromUnits(limit, unit int64) int64 {
 	return limit * unit
 }
 
-// deleteTopics handles DeleteTopics (versions 1 to 6), for administrators of the tenant. As in Kafka,
+// deleteTopics handles DeleteTopics (versions 0 to 6), for administrators of the tenant. As in Kafka,
 // connected clients do not prevent it.
 //
 // Deviations: a topic with messages that the uplink has not forwarded gets POLICY_VIOLATION. Topics
@@ -211,7 +211,7 @@ func (c *conn) deleteTopic(ctx context.Context, topic string) error {
 	return err
 }
 
-// describeConfigs handles DescribeConfigs (versions 1 to 4) for topics on which the client has a
+// describeConfigs handles DescribeConfigs (versions 0 to 4) for topics on which the client has a
 // permission, and for the broker. All values are read-only.
 //
 // Deviations: there are few configurations, and no synonyms or documentation. The retention is that of
@@ -249,7 +249,7 @@ type configValue = kmsg.DescribeConfigsResponseResourceConfig
 
 // newConfigValue returns a configuration. onTopic reports that the topic overrides the default.
 func newConfigValue(name string, value any, onTopic bool) configValue {
-	v := configValue{Name: name, Value: new(fmt.Sprint(value)), ReadOnly: true, Source: kmsg.ConfigSourceDefaultConfig}
+	v := configValue{Name: name, Value: new(fmt.Sprint(value)), ReadOnly: true, IsDefault: !onTopic, Source: kmsg.ConfigSourceDefaultConfig}
 	if onTopic {
 		v.Source = kmsg.ConfigSourceDynamicTopicConfig
 	}

@@ -30,10 +30,12 @@ type Index struct {
 	// reads have stopped, so that a reader that continues there needs no search.
 	hints    [32]boundary
 	nextHint int
+	// The messages from gapFrom up to but not including gapTo are those of the last call of NoteGap.
+	gapFrom, gapTo uint64
 }
 
 // indexBytes is the size of an Index.
-const indexBytes = 900
+const indexBytes = 916
 
 // boundary says that the messages before a position are those below an index.
 type boundary struct {
@@ -288,6 +290,24 @@ func (x *Index) EstimateBytes(from, to uint64) (bytes int64) {
 		}
 	}
 	return bytes
+}
+
+// NoteGap records that readers can use none of the messages from index from up to but not including index to.
+// Only the latest gap is kept.
+func (x *Index) NoteGap(from, to uint64) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.gapFrom, x.gapTo = from, to
+}
+
+// PassGap returns the end of the noted gap if index is in it, and otherwise index.
+func (x *Index) PassGap(index uint64) uint64 {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if index < x.gapFrom {
+		return index
+	}
+	return max(index, x.gapTo)
 }
 
 // CountDelivered adds messages that a reader has sent to its client to the topic's statistics.

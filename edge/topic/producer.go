@@ -115,26 +115,44 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, listene
 // respond: the producer is closed, and ProducerListener.Closed reports that. A message that exceeds
 // the topic's publish rate is queued, and so are the messages after it; see MayRead.
 func (p *Producer) Publish(m edge.Message, done func(edge.Receipt, error)) {
+	p.PublishAll([]edge.Message{m}, done)
+}
+
+// PublishAll is like Publish for messages that get consecutive indexes, and calls done for each. Unless they
+// are throttled, quotas admit all of them or none. A crash or a failed write may leave only the first ones.
+func (p *Producer) PublishAll(messages []edge.Message, done func(edge.Receipt, error)) {
 	t := p.topic
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if limiter := t.publishLimiter.Load(); limiter != nil && limiter.throttle(p, m, done) {
-		return
+	var demand int64
+	for i := range messages {
+		demand += int64(len(messages[i].Data))
 	}
-	p.publishLocked(m, done)
+	for _, m := range messages {
+		if limiter := t.publishLimiter.Load(); limiter == nil || !limiter.throttle(p, m, done) {
+			p.publishLocked(m, demand, done)
+		}
+		demand = admitted
+	}
 }
 
-func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error)) {
+// admitted is the demand of a message that the quotas have admitted together with an earlier one.
+const admitted = -1
+
+// publishLocked appends m if the quotas admit demand bytes.
+func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Receipt, error)) {
 	t := p.topic
 	if err := p.checkMessageLocked(&m); err != nil {
 		t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, err) })
 		return
 	}
 	size := int64(len(m.Data))
-	if err := t.retention.admitLocked(p, size); err != nil {
-		t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrClosed, err)) })
-		t.producers.disconnectAllLocked(err)
-		return
+	if demand != admitted {
+		if err := t.retention.admitLocked(p, demand); err != nil {
+			t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrClosed, err)) })
+			t.producers.disconnectAllLocked(err)
+			return
+		}
 	}
 	seq := p.seq
 	if seq != nil && t.dedup.table.Admit(seq, &m.Meta) {

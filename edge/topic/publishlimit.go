@@ -130,7 +130,7 @@ func (s *throttledSend) resume() {
 	case s.refusal != nil:
 		s.p.topic.log.Barrier(func(error) { s.done(edge.Receipt{}, s.refusal) })
 	default:
-		s.p.publishLocked(s.m, s.done)
+		s.p.publishLocked(s.m, int64(len(s.m.Data)), s.done)
 	}
 }
 

@@ -59,12 +59,27 @@ type client struct {
 	// consume reports to m until ctx is done, and then leaves the group.
 	consume func(ctx context.Context, addr, topic, group string, m *member) error
 
-	noTimestamps  bool // it cannot set a timestamp
-	noNullHeaders bool // it cannot send a header with a null value
+	noTimestamps      bool     // it cannot set a timestamp
+	noNullHeaders     bool     // it cannot send a header with a null value
+	noRepeatedHeaders bool     // its headers are a map
+	noEmptyFields     bool     // it reads an empty key, value or header as null
+	noCodecs          []string // those that it lacks by default
+	givesUp           bool     // its producer reports an error after a few seconds without a broker
 }
 
-func clients(t *testing.T) []client {
-	return []client{kcat(), java(t), franz(), saramaClient("sarama", true), saramaClient("sarama-fixed-versions", false), python(t)}
+// clients returns the clients for a kind of broker. Each needs a broker of its own, so only some are
+// run against Apache Kafka, which is slow to start.
+func clients(t *testing.T, kind string) []client {
+	all := []client{kcat(), java(t), franz(), saramaClient("sarama", true), saramaClient("sarama-fixed-versions", false), python(t)}
+	if kind == wayside {
+		all = append(all, kafkaGo(), kafkaJS(), oldSarama())
+	}
+	return all
+}
+
+// codecs returns those of the given codecs that the client has.
+func (c client) codecs(all ...string) []string {
+	return slices.DeleteFunc(all, func(codec string) bool { return slices.Contains(c.noCodecs, codec) })
 }
 
 // send produces records and waits for their acknowledgements.

@@ -1,12 +1,12 @@
 // Package kafka tests the built broker with unmodified Kafka clients, and runs the same scenarios
 // against Apache Kafka. Start the tests with the run script in this directory.
 //
-// The clients keep their default settings, except that consumers start at the earliest offset and
-// that franz-go, like the others, may create topics.
+// The clients keep their default settings, except that consumers start at the earliest offset, that
+// franz-go and kafka-go, like the others, may create topics, and that kafka-go asks for acknowledgements.
 //
 // # Drivers
 //
-// The Java client and kafka-python run in driver processes:
+// The Java client, kafka-python and KafkaJS run in driver processes:
 //
 //	DRIVER produce ADDRESS TOPIC CODEC
 //	DRIVER consume ADDRESS TOPIC GROUP

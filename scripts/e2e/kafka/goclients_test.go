@@ -101,7 +101,7 @@ func saramaClient(name string, negotiates bool) client {
 		return c
 	}
 	return client{
-		name: name,
+		name: name, givesUp: true,
 		produce: func(_ context.Context, to target, records iter.Seq[record]) error {
 			return saramaProduce(config(), to, records)
 		},

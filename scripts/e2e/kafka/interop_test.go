@@ -16,13 +16,15 @@ import (
 )
 
 func TestBuiltOtherProtocols(t *testing.T) {
-	for _, c := range clients(t) {
+	t.Parallel()
+	for _, c := range clients(t, wayside) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			mqtt := harness.FreeAddr()
 			b := startBroker(t, wayside, "listen.mqtt="+mqtt)
 			t.Run("to-pulsar", func(t *testing.T) { testToPulsar(t, b, c) })
 			t.Run("from-pulsar", func(t *testing.T) { testFromPulsar(t, b, c) })
+			t.Run("gaps", func(t *testing.T) { testGaps(t, b, c) })
 			t.Run("mqtt", func(t *testing.T) { testMQTT(t, b, c, mqtt) })
 		})
 	}
@@ -48,7 +50,7 @@ func testToPulsar(t *testing.T, b *broker, c client) {
 	)
 	keys := []string{"pump", "null value", "empty value", "", "//4="}
 	properties := []map[string]string{0: {"unit": "bar"}, 4: {"binary;base64": "/w=="}}
-	for _, codec := range []string{"none", "zstd"} {
+	for _, codec := range c.codecs("none", "zstd") {
 		start := time.Now().UnixMilli()
 		c.send(t, b, "to-pulsar", codec, records)
 		for i, r := range records {
@@ -60,6 +62,35 @@ func testToPulsar(t *testing.T, b *broker, c client) {
 					codec, r, r.timestamp, m.Key(), m.Payload(), m.IsNullValue(), m.Properties(), at)
 			}
 		}
+	}
+}
+
+// Chunked messages are skipped at the start, in the middle and at the end of a topic.
+func testGaps(t *testing.T, b *broker, c client) {
+	const chunks = 2 // of each large message
+	p, err := harness.NewClient(t, b.wayside.URL).CreateProducer(pulsar.ProducerOptions{Topic: "gaps", EnableChunking: true, DisableBatching: true})
+	harness.Must(t, err)
+	defer p.Close()
+	send := func(payloads ...[]byte) {
+		for _, payload := range payloads {
+			_, err := p.Send(t.Context(), &pulsar.ProducerMessage{Payload: payload})
+			harness.Must(t, err)
+		}
+	}
+	skipped := func() float64 { return b.wayside.Metric("wayside_kafka_skipped_entries_total") }
+	harness.NewConsumer(t, harness.NewClient(t, b.wayside.URL), "gaps", "keep").Close()
+	large := make([]byte, 6<<20)
+	send(large, []byte("a"), large, []byte("b"), large)
+	m := c.join(t, b, "gaps")
+	records := take(t, 2, m)
+	harness.Eventually(t, "the last gap to be skipped", func() bool { return skipped() >= 3*chunks })
+	send([]byte("c"))
+	var got []string
+	for _, r := range append(records, take(t, 1, m)...) {
+		got = append(got, fmt.Sprint(r.offset, "=", string(r.value)))
+	}
+	if want := []string{"2=a", "5=b", "8=c"}; !slices.Equal(got, want) || skipped() != 3*chunks {
+		t.Errorf("got %q and %v skipped entries, want %q and %d", got, skipped(), want, 3*chunks)
 	}
 }
 

@@ -29,6 +29,12 @@ func python(t *testing.T) client {
 	return c
 }
 
+func kafkaJS() client {
+	c := driver("kafkajs", "node", "node/driver.js")
+	c.noNullHeaders, c.noRepeatedHeaders, c.noCodecs, c.givesUp = true, true, []string{"snappy", "lz4", "zstd"}, true
+	return c
+}
+
 // driver returns a client that runs in a driver process. See the package documentation.
 func driver(name, program string, args ...string) client {
 	produce := func(ctx context.Context, to target, records iter.Seq[record]) error {
@@ -151,9 +157,9 @@ func kcat() client {
 
 // kcatProduce starts a process for each run of records that need the same flags.
 func kcatProduce(ctx context.Context, to target, records iter.Seq[record]) error {
-	args := []string{"-P", "-b", to.addr, "-t", to.topic, "-z", to.codec, "-K", "\t"}
+	args := []string{"-P", "-E", "-b", to.addr, "-t", to.topic, "-z", to.codec, "-K", "\t"}
 	if to.kills {
-		args = append(args, "-E", "-X", "enable.idempotence=true", "-X", "reconnect.backoff.max.ms=200")
+		args = append(args, "-X", "enable.idempotence=true", "-X", "reconnect.backoff.max.ms=200")
 	}
 	next, stop := iter.Pull(records)
 	defer stop()

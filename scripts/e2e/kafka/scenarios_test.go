@@ -17,7 +17,8 @@ import (
 func TestBuiltClients(t *testing.T) {
 	for _, kind := range []string{wayside, apache} {
 		t.Run(kind, func(t *testing.T) {
-			for _, c := range clients(t) {
+			t.Parallel()
+			for _, c := range clients(t, kind) {
 				t.Run(c.name, func(t *testing.T) {
 					t.Parallel()
 					b := startBroker(t, kind)
@@ -65,7 +66,7 @@ func wantRecords(t *testing.T, got, want []record, start time.Time) {
 func testCodecs(t *testing.T, b *broker, c client) {
 	var want []record
 	start, stored := time.Now(), 0
-	for _, codec := range []string{"none", "gzip", "snappy", "lz4", "zstd"} {
+	for _, codec := range c.codecs("none", "gzip", "snappy", "lz4", "zstd") {
 		records := numbered(codec, 500)
 		c.send(t, b, "codecs", codec, records)
 		want = append(want, records...)
@@ -96,6 +97,19 @@ func (c client) sendable(records ...record) []record {
 		}
 		if c.noNullHeaders {
 			r.headers = slices.DeleteFunc(slices.Clone(r.headers), func(h header) bool { return h.value == nil })
+		}
+		if c.noRepeatedHeaders {
+			seen := map[string]bool{}
+			r.headers = slices.DeleteFunc(slices.Clone(r.headers), func(h header) (repeated bool) {
+				repeated, seen[h.name] = seen[h.name], true
+				return repeated
+			})
+		}
+		if c.noEmptyFields { // appending nothing to nil gives nil
+			r.key, r.value, r.headers = append([]byte(nil), r.key...), append([]byte(nil), r.value...), slices.Clone(r.headers)
+			for j, h := range r.headers {
+				r.headers[j].value = append([]byte(nil), h.value...)
+			}
 		}
 	}
 	return records

@@ -24,6 +24,11 @@ var (
 	ErrUnreadable = errors.New("entry cannot be converted to Kafka records")
 )
 
+// TooLarge returns ErrTooLarge for a batch of more than limit bytes.
+func TooLarge(limit int) error {
+	return fmt.Errorf("%w: more than %d bytes uncompressed; lower the client's batch size or raise limits.memory", ErrTooLarge, limit)
+}
+
 // The offsets of the fields in the header of a batch.
 const (
 	baseOffsetAt      = 0
@@ -145,9 +150,9 @@ type record struct {
 	headers     reader // valid pairs of name and value
 }
 
-// walk calls visit for each record in plain, which holds the uncompressed records of b. It may
-// visit some records before it finds an error.
-func (b *Batch) walk(plain []byte, visit func(record) error) error {
+// walk calls visit for each record in plain, which holds the uncompressed records of b, except for the
+// first omit ones. It may visit some records before it finds an error.
+func (b *Batch) walk(plain []byte, omit int64, visit func(record) error) error {
 	all := reader{rest: plain}
 	for i := range b.Count {
 		in := reader{rest: all.bytes()}
@@ -167,6 +172,8 @@ func (b *Batch) walk(plain []byte, visit func(record) error) error {
 			return fmt.Errorf("%w: record %d of %d is missing or malformed", ErrCorrupt, i+1, b.Count)
 		case headers > maxHeaders:
 			return fmt.Errorf("%w: a record has %d headers, and the limit is %d", ErrTooLarge, headers, maxHeaders)
+		case int64(i) < omit:
+			continue
 		}
 		r.headerCount = int(headers)
 		if err := visit(r); err != nil {

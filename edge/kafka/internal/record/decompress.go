@@ -44,10 +44,6 @@ func (b budget) alloc(n, inUse int) []byte {
 	return make([]byte, 0, n)
 }
 
-func (b budget) exceeded() error {
-	return fmt.Errorf("%w: more than %d bytes uncompressed; lower the client's batch size or raise limits.message_size", ErrTooLarge, b.limit)
-}
-
 // decompress returns the uncompressed records of a batch. The libraries' stream readers for LZ4 and
 // zstd would allocate as much as a frame header asks for, so both are decoded directly into the result.
 func (c *Converter) decompress(b *Batch, mem budget) (plain []byte, err error) {
@@ -65,7 +61,7 @@ func (c *Converter) decompress(b *Batch, mem budget) (plain []byte, err error) {
 	}
 	switch {
 	case len(plain) > mem.limit || errors.Is(err, ErrTooLarge):
-		return nil, mem.exceeded()
+		return nil, TooLarge(mem.limit)
 	case err != nil:
 		return nil, fmt.Errorf("%w: %s: %w", ErrCorrupt, b.codec, err)
 	}

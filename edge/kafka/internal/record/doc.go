@@ -2,8 +2,8 @@
 // format. It reads and writes message format 2, which the Kafka documentation specifies under
 // "Message Format".
 //
-// [Parse] verifies a produced batch, and a [Converter] encodes it as one entry. [AppendBatch] encodes
-// an entry of any origin as one uncompressed batch.
+// [Parse] verifies a produced batch, and a [Converter] encodes it as one entry, or as several if it is
+// large. [AppendBatch] encodes an entry of any origin as one uncompressed batch.
 //
 //	Kafka                          Pulsar
 //	key                            partition key; base64 and flagged unless it is UTF-8

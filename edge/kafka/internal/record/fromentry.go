@@ -39,7 +39,7 @@ func Sizes(e *edge.Entry, limit int) (batch, scratch int) {
 // decompressed to.
 //
 // It returns dst unchanged and ErrUnreadable for a marker, a chunk, and an entry that is encrypted,
-// malformed or above the limit.
+// malformed, empty or above the limit.
 func AppendBatch(dst []byte, e *edge.Entry, batches *wire.BatchReader, limit int) ([]byte, error) {
 	var m wire.Message
 	if err := parseEntry(&m, e); err != nil {
@@ -64,16 +64,24 @@ func AppendBatch(dst []byte, e *edge.Entry, batches *wire.BatchReader, limit int
 		h.count, h.maxTimestamp = h.count+1, max(h.maxTimestamp, timestamp)
 		dst = appendRecord(dst, s, timestamp-h.baseTimestamp, properties)
 	}
+	if h.count == 0 {
+		return dst[:start], fmt.Errorf("%w: compaction has removed all its messages", ErrUnreadable)
+	}
 	h.put(dst[start:])
 	return dst, nil
 }
 
-// AppendEmptyBatch appends a batch of HeaderSize bytes without records, which makes a consumer skip
-// the offsets from first to last. It covers at most 2³¹ offsets.
-func AppendEmptyBatch(dst []byte, first, last int64) []byte {
+// GapSize is the size in bytes of the batch that AppendGap appends.
+const GapSize = HeaderSize + 7
+
+// AppendGap appends a batch that makes a consumer at offset first skip the offsets up to last, or at most
+// 2³¹ of them. It looks like a batch whose end has been compacted: its only record is before first, so
+// the consumer drops it. kafka-go and KafkaJS never pass a batch without records, and kafka-go would
+// deliver a control record.
+func AppendGap(dst []byte, first, last int64) []byte {
 	start := len(dst)
-	dst = append(dst, make([]byte, HeaderSize)...)
-	header{first: first, last: last, baseTimestamp: -1, maxTimestamp: -1}.put(dst[start:])
+	dst = appendRecord(append(dst, make([]byte, HeaderSize)...), &wire.SingleMessage{NullValue: true}, 0, nil)
+	header{first: first - 1, last: last, baseTimestamp: -1, maxTimestamp: -1, count: 1}.put(dst[start:])
 	return dst
 }
 

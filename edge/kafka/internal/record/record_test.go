@@ -134,7 +134,10 @@ func convert(c *Converter, data []byte, limit int) (entry []byte, charged int64,
 	}
 	lease := memory.NewLimiter(32<<20).ForceAcquire(memory.PoolPublish, 0)
 	defer lease.Release()
-	entry, err = c.Entry(&b, Origin{Producer: "p", Sequence: 7, Received: 99}, limit, &lease)
+	entries, err := c.Entries(&b, Origin{Producer: "p", Sequence: 7, Received: 99}, Limits{limit, limit, limit}, &lease)
+	if len(entries) > 0 {
+		entry = entries[0]
+	}
 	return entry, lease.Bytes(), err
 }
 
@@ -448,7 +451,11 @@ func TestPulsarCompressionAndCompactionKeepOffsets(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got := fetch(t, compacted); !reflect.DeepEqual(got, kept) {
+			if kept == nil {
+				if out, err := AppendBatch(nil, stored(t, compacted), &batches, testLimit); len(out) > 0 || !errors.Is(err, ErrUnreadable) {
+					t.Errorf("%v: got %x and error %v for an entry without messages", kind, out, err)
+				}
+			} else if got := fetch(t, compacted); !reflect.DeepEqual(got, kept) {
 				t.Errorf("%v: got %+v, want %+v", kind, got, kept)
 			}
 		}
@@ -474,10 +481,10 @@ func TestUnreadableEntriesAppendNothing(t *testing.T) {
 	}
 }
 
-func TestEmptyBatchCoversItsOffsets(t *testing.T) {
+func TestGapHasOneRecordBeforeItsOffsets(t *testing.T) {
 	var b kmsg.RecordBatch
-	out := AppendEmptyBatch(nil, 5, 9)
-	if err := b.ReadFrom(out); err != nil || b.FirstOffset != 5 || b.LastOffsetDelta != 4 || b.NumRecords != 0 || uint32(b.CRC) != checksum(out) {
+	out := AppendGap(nil, 5, 9)
+	if err := b.ReadFrom(out); err != nil || len(out) != GapSize || b.FirstOffset != 4 || b.LastOffsetDelta != 5 || b.NumRecords != 1 || uint32(b.CRC) != checksum(out) {
 		t.Errorf("got %+v and error %v", b, err)
 	}
 }

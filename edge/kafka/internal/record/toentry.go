@@ -2,9 +2,11 @@ package record
 
 import (
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"encoding/base64"
 	"encoding/binary"
+	"fmt"
 	"math/bits"
 	"strconv"
 	"unicode/utf8"
@@ -42,30 +44,45 @@ func (c *Converter) Close() {
 	*c = Converter{}
 }
 
-// Origin holds the metadata of an entry that does not come from its batch.
+// Origin holds the metadata of entries that does not come from their batch.
 type Origin struct {
 	Producer string
-	Sequence int64 // ID of the first message
+	Sequence int64 // ID of the first record of the batch
+	Stored   int64 // how many records at the start of the batch to omit; less than its count
 	Received int64 // Unix milliseconds; the publish time if no record has a positive timestamp
 }
 
-// Entry verifies the records of b and encodes them as one batch entry, which does not refer to b.
-// If b is compressed, so is the entry, with LZ4, unless that does not make it smaller.
+// Limits are sizes of uncompressed records, in bytes.
+type Limits struct {
+	Batch  int // bounds all records, in both formats
+	Record int // bounds one record in Pulsar's format
+	Entry  int // bounds the records of an entry that has several
+}
+
+// entryOverhead is what each further entry of a batch counts against Limits.Batch, in bytes.
+const entryOverhead = 1 << 10
+
+// part is a run of records that becomes one entry.
+type part struct {
+	count   int32
+	size    int    // of the uncompressed payload
+	key     []byte // of the first record
+	highest int64  // timestamp
+	meta    *pulsarpb.MessageMetadata
+}
+
+// Entries verifies the records of b and encodes them as batch entries, as few as limits allow. They do
+// not refer to b. If b is compressed, so is each entry, with LZ4, unless that does not make it smaller.
 //
-// limit bounds the uncompressed records in both formats, in bytes. Before each allocation, lease
-// grows to cover it, to little more than twice the limit. The caller releases the lease, also after
-// an error. The errors are ErrCorrupt and ErrTooLarge.
-func (c *Converter) Entry(b *Batch, from Origin, limit int, lease *memory.Lease) ([]byte, error) {
-	mem := budget{limit, lease}
+// Before each allocation, lease grows to cover it, to little more than twice limits.Batch. The caller
+// releases the lease, also after an error. The errors are ErrCorrupt and ErrTooLarge.
+func (c *Converter) Entries(b *Batch, from Origin, limits Limits, lease *memory.Lease) ([][]byte, error) {
+	mem := budget{limits.Batch, lease}
 	plain, err := c.decompress(b, mem)
 	if err != nil {
 		return nil, err
 	}
-	meta, size, err := describe(b, plain, from, mem)
-	if err != nil {
-		return nil, err
-	}
-	head, err := wire.Build(meta, nil)
+	parts, err := divide(b, plain, from.Stored, limits)
 	if err != nil {
 		return nil, err
 	}
@@ -73,70 +90,92 @@ func (c *Converter) Entry(b *Batch, from Origin, limit int, lease *memory.Lease)
 	if b.codec != codecNone {
 		scratch = plain
 	}
-	entry := append(mem.alloc(len(head)+size, cap(scratch)), head...)
-	err = b.walk(plain, func(r record) error {
-		entry = r.appendMessage(entry)
+	entries, inUse, sequence := make([][]byte, len(parts)), cap(scratch), from.Sequence+from.Stored
+	for i := range parts {
+		p := &parts[i]
+		p.meta, sequence = p.describe(from, sequence), sequence+int64(p.count)
+		head, err := wire.Build(p.meta, nil)
+		if err != nil {
+			return nil, err
+		}
+		entries[i] = append(mem.alloc(len(head)+p.size, inUse), head...)
+		inUse += cap(entries[i])
+	}
+	i := 0
+	err = b.walk(plain, from.Stored, func(r record) error {
+		if entries[i] = r.appendMessage(entries[i]); len(entries[i]) == cap(entries[i]) {
+			i++
+		}
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	if scratch != nil {
+	for i, p := range parts {
 		// The records are no longer needed, so their buffer takes the output. Compression fails if
 		// that is too small.
-		if n, err := lz4.CompressBlock(entry[len(head):], scratch, nil); err == nil && 0 < n && n < size {
-			meta.Compression = pulsarpb.CompressionType_LZ4.Enum()
-			if head, err = wire.Build(meta, nil); err != nil {
+		if n := compress(entries[i][len(entries[i])-p.size:], scratch); 0 < n && n < p.size {
+			p.meta.Compression = pulsarpb.CompressionType_LZ4.Enum()
+			head, err := wire.Build(p.meta, nil)
+			if err != nil {
 				return nil, err
 			}
-			entry = append(append(mem.alloc(len(head)+n, cap(scratch)), head...), scratch[:n]...)
+			entries[i] = append(append(mem.alloc(len(head)+n, inUse-cap(entries[i])), head...), scratch[:n]...)
 		}
+		wire.UpdateChecksum(entries[i])
 	}
-	wire.UpdateChecksum(entry)
-	return entry, nil
+	return entries, nil
 }
 
-// describe verifies the records, and returns the metadata of their entry and the size of its
-// uncompressed payload.
-func describe(b *Batch, plain []byte, from Origin, mem budget) (meta *pulsarpb.MessageMetadata, size int, err error) {
-	var (
-		key     []byte
-		highest int64
-	)
-	err = b.walk(plain, func(r record) error {
-		if size == 0 {
-			key = r.key
-		}
+// compress writes src to dst as an LZ4 block and returns its size, or 0 if it does not fit.
+func compress(src, dst []byte) int {
+	if dst == nil {
+		return 0
+	}
+	n, _ := lz4.CompressBlock(src, dst, nil) // n is 0 after an error
+	return n
+}
+
+// divide verifies the records, and assigns all but the first omit ones to entries.
+func divide(b *Batch, plain []byte, omit int64, limits Limits) (parts []part, err error) {
+	total := -entryOverhead
+	err = b.walk(plain, omit, func(r record) error {
 		n := 4 + r.metadataSize() + len(r.value)
-		if n > mem.limit-size {
-			return mem.exceeded()
+		if len(parts) == 0 || parts[len(parts)-1].size+n > limits.Entry {
+			parts, total = append(parts, part{key: r.key}), total+entryOverhead
 		}
-		size, highest = size+n, max(highest, r.timestamp)
+		switch total += n; {
+		case n > limits.Record:
+			return fmt.Errorf("%w: a record needs %d bytes, and limits.message_size is %d; send less or raise it", ErrTooLarge, n, limits.Record)
+		case total > limits.Batch:
+			return TooLarge(limits.Batch)
+		}
+		p := &parts[len(parts)-1]
+		p.count, p.size, p.highest = p.count+1, p.size+n, max(p.highest, r.timestamp)
 		return nil
 	})
-	if err != nil {
-		return nil, 0, err
-	}
-	if highest == 0 {
-		highest = max(from.Received, 0)
-	}
-	meta = &pulsarpb.MessageMetadata{
+	return parts, err
+}
+
+// describe returns the metadata of the entry, whose first message has the ID sequence.
+func (p *part) describe(from Origin, sequence int64) *pulsarpb.MessageMetadata {
+	meta := &pulsarpb.MessageMetadata{
 		ProducerName:       &from.Producer,
-		SequenceId:         new(uint64(from.Sequence)),
-		HighestSequenceId:  new(uint64(from.Sequence) + uint64(b.Count) - 1),
-		PublishTime:        new(uint64(highest)),
-		NumMessagesInBatch: new(b.Count),
-		UncompressedSize:   new(uint32(size)),
+		SequenceId:         new(uint64(sequence)),
+		HighestSequenceId:  new(uint64(sequence) + uint64(p.count) - 1),
+		PublishTime:        new(uint64(cmp.Or(p.highest, max(from.Received, 0)))),
+		NumMessagesInBatch: new(p.count),
+		UncompressedSize:   new(uint32(p.size)),
 	}
 	// As with Pulsar's clients, Key_Shared dispatches a batch by the key of its first message.
-	switch {
+	switch key := p.key; {
 	case key == nil || len(key) > maxEntryKey:
 	case utf8.Valid(key):
 		meta.PartitionKey = new(string(key))
 	default:
 		meta.PartitionKey, meta.PartitionKeyB64Encoded = new(base64.StdEncoding.EncodeToString(key)), new(true)
 	}
-	return meta, size, nil
+	return meta
 }
 
 // The protobuf tags of SingleMessageMetadata and KeyValue. Messages are encoded by hand because
