@@ -226,7 +226,7 @@ kafka:
 
 # Rules that filter, aggregate and reshape the messages of local topics into other local topics, so that the uplink sends
 # less. The order is where, key, deadband or window, select. docs/rules.md explains the expressions. Keys of a rule:
-#   name      Identifies the rule's subscription in each topic. A renamed rule starts again at the earliest message
+#   name      Identifies the rule in the status. A renamed rule keeps its position and its state
 #   from      A topic or pattern, as in uplink.routes. Each matching topic or partition has its own state
 #   to        The local topic for the results. It can contain {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
 #             text that each * matched. It cannot be partitioned

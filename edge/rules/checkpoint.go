@@ -21,12 +21,20 @@ const checkpointBytes = 1 << 20
 // state is what a worker needs besides its engine to continue after a restart. A checkpoint is the
 // state as one line of JSON, followed by the engine's checkpoint. It is the cursor's attachment.
 type state struct {
+	position
+	Correction int64 // ms to add to the stored arrival times
+	Outboxes   [numStreams]outbox
+	// RestoredEnd is set from a restore or a repair of the source until the first input that came after it,
+	// and is the index of that input.
+	RestoredEnd *uint64 `json:",omitempty"`
+}
+
+// position is how far a source is processed.
+type position struct {
 	Incarnation string        // of the source
 	At          edge.Position // the entry of the latest input
 	Partial     bool          // the entry has more messages
 	Next        uint64        // the index after that of the latest input
-	Correction  int64         // ms to add to the stored arrival times
-	Outboxes    [numStreams]outbox
 }
 
 // done returns the position up to which all entries are processed.
@@ -41,7 +49,7 @@ func (s *state) done() edge.Position {
 // subscription.
 func (w *worker) restore(attachment []byte) error {
 	incarnation := w.consumer.Topic().IncarnationID()
-	w.state = state{Incarnation: incarnation, At: edge.Earliest}
+	w.state = state{position: position{Incarnation: incarnation, At: edge.Earliest}}
 	e := engine.New(w.rule.program)
 	header, saved, _ := bytes.Cut(attachment, []byte{'\n'})
 	if attachment != nil {
@@ -50,7 +58,7 @@ func (w *worker) restore(attachment []byte) error {
 			e, err = engine.Restore(saved, w.rule.program)
 		}
 		if err != nil {
-			return fmt.Errorf("%w: %w; rename the rule to start it anew", errBadCheckpoint, err)
+			return fmt.Errorf("%w: %w; to start the rule anew, remove it, reload, and add it again", errBadCheckpoint, err)
 		}
 	}
 	for s := range numStreams {
@@ -68,6 +76,11 @@ func (w *worker) restore(attachment []byte) error {
 			return err
 		}
 	}
+	if attachment == nil {
+		if err := w.inheritPosition(); err != nil {
+			return err
+		}
+	}
 	w.engine, w.granted, w.savedBytes = e, e.Size(), len(attachment)
 	w.buffered = w.Outboxes[results].size() + w.Outboxes[rejections].size()
 	e.Resume(w.Outboxes[results].stored, w.Outboxes[rejections].stored, w)
@@ -75,11 +88,29 @@ func (w *worker) restore(attachment []byte) error {
 		w.markDirty()
 	}
 	if w.Incarnation != incarnation {
-		// A repair may have cut the source short. New input would then be taken for a replay.
-		w.Incarnation, w.unsaved = incarnation, true
-		return w.skipReplay("the store was restored or repaired")
+		w.Incarnation, w.RestoredEnd, w.unsaved = incarnation, new(w.m.restored[w.key.source]), true
 	}
 	return nil
+}
+
+// endRestoredInput is called before the first input that came after a restore or a repair. A repair may
+// have cut the source short, so a replay must end here: it would take new input for the lost one.
+func (w *worker) endRestoredInput() error {
+	if w.publish(); w.err != nil {
+		return w.err
+	}
+	if w.engine.Program().Rule().Window != nil {
+		w.countRepeated(int64(w.engine.Keys()))
+	}
+	w.RestoredEnd = nil
+	return cmp.Or(w.skipReplay("the store was repaired"), w.checkpoint())
+}
+
+// countRepeated counts outputs that stem from restored input.
+func (w *worker) countRepeated(n int64) {
+	if n > 0 && w.RestoredEnd != nil && w.counters.repeated.Add(n) == n {
+		w.log.Warn("a rule continues with the input and the open windows of a restored or repaired store; the original may have sent the same results")
+	}
 }
 
 var errBadCheckpoint = errors.New("cannot read the checkpoint")
@@ -131,6 +162,7 @@ func (w *worker) publish() {
 			w.counters.rejected.Add(messages)
 		}
 		w.published = w.published || messages > 0
+		w.countRepeated(messages)
 		if err != nil {
 			w.err = fmt.Errorf("write to %s: %w", o.Topic, err)
 			return

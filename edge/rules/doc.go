@@ -24,6 +24,15 @@
 // source's backlog quota, at a stop, and before the worker waits, so that processed input does not
 // hold a quota.
 //
+// # Edits
+//
+// A rule's subscription is named after its ID, which a rename keeps. On a topic that a rule no longer
+// reads, its subscription is suspended, drained and deleted, and only the position is remembered. A new
+// subscription with the same source and target starts there. [Manager.Effects] describes an edit.
+//
+// A restored backup is replayed like a store after a crash. The outputs that then follow from its input
+// are counted as repeated, because the original may have written them after the backup.
+//
 // # Errors
 //
 // If a target refuses an output or a checkpoint cannot be saved, the worker keeps its state, leaves

@@ -27,7 +27,7 @@ import (
 // Options configures a Manager.
 type Options struct {
 	Rules  []engine.Rule
-	Store  edge.KV      // the broker's store; required
+	Store  edge.Store   // the broker's store; required
 	Logger *slog.Logger // nil discards the log
 
 	// CheckpointInterval is the longest time for which processed input stays unacknowledged, and
@@ -41,12 +41,21 @@ type Options struct {
 // that was removed while the broker was stopped is found without loading every topic.
 const keyRules = "rules/known"
 
+// knownRule is an element of keyRules.
+type knownRule struct {
+	engine.Rule
+	ID      string `json:"id,omitempty"` // the name if it is missing
+	Removed bool   `json:"removed,omitempty"`
+}
+
 // Manager runs rules on a broker. It is safe for concurrent use.
 type Manager struct {
 	opts      Options
-	current   atomic.Pointer[[]*rule] // replaced under reloadMu
-	broker    *broker.Broker          // set by Start
-	maxOutput int                     // bytes of the largest output; set by Start
+	current   atomic.Pointer[[]*rule]   // replaced under reloadMu
+	lastRun   atomic.Pointer[[]*rule]   // the rules of the last run; nil after Start
+	restored  map[edge.TopicName]uint64 // the next index, at New, of each topic that was ever restored or repaired
+	broker    *broker.Broker            // set by Start
+	maxOutput int                       // bytes of the largest output; set by Start
 	batches   wire.BatchReader
 	largeWork *memory.Overdraft // for the evaluation of large messages
 	rescan    chan struct{}     // capacity one
@@ -64,12 +73,12 @@ type Manager struct {
 
 	mu       sync.Mutex
 	workers  map[workerKey]*worker
-	counters map[string]*counters // by rule name
-	deferred map[string]int       // by rule name: sources without a worker, for lack of memory
+	counters map[string]*counters // by rule ID
+	deferred map[string]int       // by rule ID: sources without a worker, for lack of memory
 }
 
 type workerKey struct {
-	rule   string
+	rule   string // its ID
 	source edge.TopicName
 }
 
@@ -95,59 +104,88 @@ func New(o Options) (*Manager, error) {
 	if err != nil {
 		return nil, err
 	}
-	known, err := m.loadKnown()
-	if err != nil {
+	if err := m.loadKnown(); err != nil {
 		return nil, fmt.Errorf("rules: read the rules of the last run: %w", err)
 	}
-	m.current.Store(&known)
 	m.replaceLocked(all)
+	topics := o.Store.Summaries()
+	m.prunePositions(topics)
+	m.restored = map[edge.TopicName]uint64{}
+	for _, t := range topics {
+		if edge.Restored(t.IncarnationID) {
+			m.restored[t.Name] = t.NextIndex
+		}
+	}
 	m.finish, m.abort = context.WithCancel(context.Background())
 	m.run, m.stop = context.WithCancel(m.finish)
 	return m, nil
 }
 
-func (m *Manager) loadKnown() (known []*rule, err error) {
+// loadKnown sets the current and the removed rules to those of the last run.
+func (m *Manager) loadKnown() error {
 	m.saved = "null"
-	err = m.opts.Store.ScanValues(keyRules, func(_ string, value []byte) bool {
+	err := m.opts.Store.ScanValues(keyRules, func(_ string, value []byte) bool {
 		m.saved = string(value)
 		return false
 	})
-	var specs []engine.Rule
+	var specs []knownRule
+	var known []*rule
 	if err == nil {
 		err = json.Unmarshal([]byte(m.saved), &specs)
 	}
 	for _, spec := range specs {
-		r, err := parse(spec)
+		r, err := parse(spec.Rule)
 		if err != nil {
 			m.opts.Logger.Warn("a rule of the last run is not valid in this version; if it was removed, delete its subscriptions", "rule", spec.Name, "err", err)
 			continue
 		}
-		known = append(known, r)
+		if r.id = cmp.Or(spec.ID, spec.Name); spec.Removed {
+			m.removed = append(m.removed, &removal{rule: r, visited: map[edge.TopicName]bool{}})
+		} else {
+			known = append(known, r)
+		}
 	}
-	return known, err
+	m.current.Store(&known)
+	m.lastRun.Store(&known)
+	return err
 }
 
 // replaceLocked makes all the current rules, and schedules the removal of the others.
 func (m *Manager) replaceLocked(all []*rule) {
-	for _, r := range *m.current.Load() {
-		m.removed = append(m.removed, &removal{rule: r, visited: map[edge.TopicName]bool{}})
+	for _, r := range slices.Backward(*m.current.Load()) { // first, so that assignIDs prefers them
+		m.removed = slices.Insert(m.removed, 0, &removal{rule: r, visited: map[edge.TopicName]bool{}})
 	}
+	assignIDs(all, m.removalsLocked())
 	m.removed = slices.DeleteFunc(m.removed, func(old *removal) bool {
-		return slices.ContainsFunc(all, func(r *rule) bool { return r.Name == old.Name && r.from == old.from })
+		return slices.ContainsFunc(all, func(r *rule) bool { return r.id == old.id && r.from == old.from })
 	})
 	m.saveKnownLocked(all) // before a subscription can be created
 	m.current.Store(&all)
 }
 
+// removals returns the earlier rules that may still have subscriptions.
+func (m *Manager) removals() []*rule {
+	m.reloadMu.Lock()
+	defer m.reloadMu.Unlock()
+	return m.removalsLocked()
+}
+
+func (m *Manager) removalsLocked() (all []*rule) {
+	for _, r := range m.removed {
+		all = append(all, r.rule)
+	}
+	return all
+}
+
 // saveKnownLocked writes keyRules if it has changed. A failure does not stop the rules, because the
 // store may be full; the next scan retries.
 func (m *Manager) saveKnownLocked(current []*rule) {
-	var specs []engine.Rule
+	var specs []knownRule
 	for _, r := range current {
-		specs = append(specs, r.Rule)
+		specs = append(specs, knownRule{r.Rule, r.id, false})
 	}
 	for _, r := range m.removed {
-		specs = append(specs, r.Rule)
+		specs = append(specs, knownRule{r.Rule, r.id, true})
 	}
 	value, err := json.Marshal(specs)
 	if err == nil && string(value) != m.saved {
@@ -164,14 +202,15 @@ func (m *Manager) saveKnownLocked(current []*rule) {
 func (m *Manager) Start(b *broker.Broker) {
 	m.broker, m.maxOutput = b, min(b.Options().MaxMessageSize, maxOutputSize)
 	m.largeWork = b.Memory().NewOverdraft(memory.PoolPublish)
+	m.lastRun.Store(nil)
 	m.wg.Go(m.watch)
 }
 
 // Reload replaces the rules. If one is invalid, it returns the error of Validate and changes
 // nothing. It waits for one commit, but not until the workers have applied the change.
 //
-// A changed rule keeps its position. A removed rule processes its backlog unless it is waiting,
-// closes its windows and deletes its subscriptions. A renamed rule is a new rule.
+// A changed or renamed rule keeps its position. A removed rule processes its backlog, closes its windows
+// and deletes its subscriptions. See [Manager.Effects].
 func (m *Manager) Reload(rules []engine.Rule) error {
 	all, err := parseAll(rules)
 	if err != nil {
@@ -211,17 +250,25 @@ func (m *Manager) InitialSubscriptions(name edge.TopicName) (subscriptions []str
 // SystemSubscription describes the subscriptions that start with api.SubscriptionPrefix, and returns
 // the zero value for all others. It is for broker.Options.SystemSubscription.
 func (m *Manager) SystemSubscription(topic edge.TopicName, subscription string) edge.SystemSubscription {
-	name, ok := strings.CutPrefix(subscription, api.SubscriptionPrefix)
+	id, ok := strings.CutPrefix(subscription, api.SubscriptionPrefix)
 	if !ok {
 		return edge.SystemSubscription{}
 	}
-	return edge.SystemSubscription{Protected: true, TrackGaps: true, Active: m.lookup(workerKey{name, topic}) != nil, Owner: "rule " + name}
+	return edge.SystemSubscription{Protected: true, TrackGaps: true, Active: m.lookup(workerKey{id, topic}) != nil, Owner: "rule " + m.name(id)}
+}
+
+// name returns the name of the current rule with an ID, or else the ID.
+func (m *Manager) name(id string) string {
+	if r := withID(*m.current.Load(), id); r != nil {
+		return r.Name
+	}
+	return id
 }
 
 // lookup returns the current rule of a worker, or nil if it no longer reads that source.
 func (m *Manager) lookup(key workerKey) *rule {
 	for _, r := range *m.current.Load() {
-		if r.Name == key.rule && r.matches(key.source) {
+		if r.id == key.rule && r.matches(key.source) {
 			return r
 		}
 	}
@@ -303,13 +350,13 @@ func (m *Manager) scan() (deferred []workerKey, complete bool) {
 	for _, r := range current {
 		for _, name := range names {
 			if r.matches(name) && !m.startLocked(r, name, workerBytes) {
-				m.deferred[r.Name]++
-				deferred = append(deferred, workerKey{r.Name, name})
+				m.deferred[r.id]++
+				deferred = append(deferred, workerKey{r.id, name})
 			}
 		}
 	}
 	complete = len(deferred) == 0
-	busy := map[string]bool{} // names of the rules that have a worker to finish
+	busy := map[string]bool{} // IDs of the rules that have a worker to finish
 	for _, r := range m.removed {
 		r.started = r.started || m.startRemovalLocked(r, names)
 		complete = complete && r.started
@@ -317,10 +364,10 @@ func (m *Manager) scan() (deferred []workerKey, complete bool) {
 	for key := range m.workers {
 		busy[key.rule] = busy[key.rule] || m.lookup(key) == nil
 	}
-	m.removed = slices.DeleteFunc(m.removed, func(r *removal) bool { return r.started && !busy[r.Name] })
-	for name := range m.counters {
-		if _, found := busy[name]; !found && !slices.ContainsFunc(current, func(r *rule) bool { return r.Name == name }) {
-			delete(m.counters, name)
+	m.removed = slices.DeleteFunc(m.removed, func(r *removal) bool { return r.started && !busy[r.id] })
+	for id := range m.counters {
+		if _, found := busy[id]; !found && withID(current, id) == nil {
+			delete(m.counters, id)
 		}
 	}
 	return deferred, complete
@@ -344,21 +391,26 @@ func (m *Manager) startRemovalLocked(r *removal, names []edge.TopicName) bool {
 // startLocked starts the worker of r for a source unless it is running. It returns false if that
 // needs more than the free memory.
 func (m *Manager) startLocked(r *rule, source edge.TopicName, needs int64) bool {
-	key := workerKey{r.Name, source}
+	key := workerKey{r.id, source}
 	if m.workers[key] != nil {
 		return true
 	}
 	if !m.fits(needs) {
 		return false
 	}
-	m.counters[r.Name] = cmp.Or(m.counters[r.Name], &counters{rejectionLog: rate.Sometimes{Interval: time.Minute}})
-	w := newWorker(m, key, r, m.counters[r.Name])
+	m.counters[r.id] = cmp.Or(m.counters[r.id], &counters{rejectionLog: rate.Sometimes{Interval: time.Minute}})
+	w := newWorker(m, key, r, m.counters[r.id])
 	m.workers[key] = w
 	m.wg.Go(func() {
 		w.run()
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		delete(m.workers, key)
+		for other, w := range m.workers {
+			if other.source == key.source { // it may wait for this one; see errPredecessor
+				async.Signal(w.changed)
+			}
+		}
 		async.Signal(m.rescan) // the topic or the rule may exist again
 	})
 	return true

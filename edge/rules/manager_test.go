@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/edge/rules/api"
@@ -120,18 +119,6 @@ func TestRemovedRuleThatIsHeldCanBeDiscarded(t *testing.T) {
 	h.eventually("the deletion", func() bool { return h.topic("in").Subscriptions().Delete(t.Context(), subscription, true) == nil })
 	h.logged("its last outputs are lost")
 	h.eventually("no status", func() bool { return len(h.m.Status()) == 0 })
-}
-
-func TestRenamedRuleStartsAtTheEarliestMessage(t *testing.T) {
-	h := startHarness(t, copyAll)
-	h.check(h.topic("in").Subscriptions().Create(t.Context(), "keep", edge.Earliest))
-	h.publish("in", "1")
-	h.expect("out", "1")
-	h.reload(engine.Rule{Name: "s", From: "in", To: "out"})
-	h.unsubscribed("in", "r")
-	h.expect("out", "1", "1")
-	h.reload(copyAll)
-	h.expect("out", "1", "1", "1")
 }
 
 func TestFailedCheckpointKeepsOldResultsFromTheNewTarget(t *testing.T) {

@@ -23,9 +23,10 @@ const (
 	maxName = 256
 )
 
-// rule is a validated engine.Rule. It is immutable.
+// rule is a validated engine.Rule. It is immutable once it has its ID.
 type rule struct {
 	engine.Rule
+	id      string // names its subscriptions: the name that it had first; see assignIDs
 	program *engine.Program
 	from    pattern.Pattern
 	targets [numStreams]pattern.Template
@@ -109,7 +110,7 @@ func (r *rule) excludesReserved(local string) bool {
 	return strings.HasPrefix(local, reservedPrefix) && strings.Contains(r.from.Glob().Local(), "*")
 }
 
-func (r *rule) subscription() string { return api.SubscriptionPrefix + r.Name }
+func (r *rule) subscription() string { return api.SubscriptionPrefix + r.id }
 
 // matches reports whether a topic or partition is a source of the rule.
 func (r *rule) matches(name edge.TopicName) bool {

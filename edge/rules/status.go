@@ -16,10 +16,10 @@ import (
 
 // counters are shared by the workers of one rule, and outlive them.
 type counters struct {
-	in, out, bytesIn, bytesOut   atomic.Int64
-	rejected, dropped, evictions atomic.Int64
-	lastRejection                atomic.Pointer[string]
-	rejectionLog                 rate.Sometimes
+	in, out, bytesIn, bytesOut             atomic.Int64
+	rejected, dropped, evictions, repeated atomic.Int64
+	lastRejection                          atomic.Pointer[string]
+	rejectionLog                           rate.Sometimes
 }
 
 // progress is what a worker publishes for Status. It is immutable.
@@ -80,41 +80,48 @@ func (m *Manager) Status() []api.Rule {
 	for _, r := range *m.current.Load() {
 		all = append(all, m.status(r))
 	}
-	return append(all, m.blockedRemovals(all)...)
+	return append(all, m.blockedRemovals()...)
 }
 
-// blockedRemovals returns the name and state of each rule that is not among current and has a worker
-// that cannot finish. Such a rule still has its subscription, which retains the source's messages.
-func (m *Manager) blockedRemovals(current []api.Rule) (blocked []api.Rule) {
+// blockedRemovals returns the name and state of each rule that is no longer current and has a worker
+// that cannot finish. Such a rule still has its subscription, which retains its backlog.
+func (m *Manager) blockedRemovals() (blocked []api.Rule) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for key, w := range m.workers {
 		sameName := func(r api.Rule) bool { return r.Name == key.rule }
-		if p := w.progress.Load(); p.state != api.Running && !slices.ContainsFunc(current, sameName) && !slices.ContainsFunc(blocked, sameName) {
-			blocked = append(blocked, api.Rule{Name: key.rule, From: key.source.String(), Sources: 1, State: p.state, Reason: fmt.Sprintf(
-				"it was removed, but cannot store its last outputs: %s; to discard them, delete the subscription %s of %s with --force",
-				p.reason, api.SubscriptionPrefix+key.rule, key.source)})
+		listed := slices.ContainsFunc(blocked, sameName) || slices.ContainsFunc(*m.current.Load(), func(r *rule) bool { return r.id == key.rule || r.Name == key.rule })
+		if p := w.progress.Load(); p.state != api.Running && !listed {
+			blocked = append(blocked, api.Rule{Name: key.rule, From: key.source.String(), Sources: 1, State: p.state, Reason: removalReason(key, p)})
 		}
 	}
 	slices.SortFunc(blocked, func(a, b api.Rule) int { return cmp.Compare(a.Name, b.Name) })
 	return blocked
 }
 
+func removalReason(key workerKey, p *progress) string {
+	return fmt.Sprintf("it was removed from a topic, but cannot store its last outputs: %s; to discard them, delete the subscription %s of %s with --force",
+		p.reason, api.SubscriptionPrefix+key.rule, key.source)
+}
+
 func (m *Manager) status(r *rule) api.Rule {
 	var workers []*worker
+	state, reason := api.Running, ""
 	m.mu.Lock()
 	for key, w := range m.workers {
-		if key.rule == r.Name && r.matches(key.source) {
+		if key.rule == r.id && r.matches(key.source) {
 			workers = append(workers, w)
+		} else if p := w.progress.Load(); key.rule == r.id && p.state != api.Running {
+			state, reason = p.state, removalReason(key, p)
 		}
 	}
-	c, deferred := cmp.Or(m.counters[r.Name], &counters{}), m.deferred[r.Name]
+	c, deferred := cmp.Or(m.counters[r.id], &counters{}), m.deferred[r.id]
 	m.mu.Unlock()
 
 	s := api.Rule{
-		Name: r.Name, From: r.From, To: r.To, Errors: r.Errors, State: api.Running, Sources: len(workers) + deferred,
+		Name: r.Name, From: r.From, To: r.To, Errors: r.Errors, State: state, Reason: reason, Sources: len(workers) + deferred,
 		In: c.in.Load(), Out: c.out.Load(), BytesIn: c.bytesIn.Load(), BytesOut: c.bytesOut.Load(),
-		Rejected: c.rejected.Load(), Dropped: c.dropped.Load(), Evictions: c.evictions.Load(),
+		Rejected: c.rejected.Load(), Dropped: c.dropped.Load(), Repeated: c.repeated.Load(), Evictions: c.evictions.Load(),
 	}
 	s.BytesSaved = max(s.BytesIn-s.BytesOut, 0)
 	if reason := c.lastRejection.Load(); reason != nil {

@@ -73,13 +73,12 @@ type worker struct {
 	dirty         bool  // input was processed since the checkpoint
 	published     bool  // outputs were stored since the checkpoint
 	sourceDeleted bool
-	removed       bool   // no current rule of this name reads the source
-	removedAt     uint64 // the source's next index at that time
-	rewound       bool   // the latest entry had been processed before
-	granted       int    // bytes of state that need no free memory
-	inputBytes    int    // since the checkpoint
-	buffered      int    // estimated bytes in the outboxes
-	savedBytes    int    // size of the latest checkpoint, which the cursor keeps in memory
+	removed       bool // no current rule with this ID reads the source
+	rewound       bool // the latest entry had been processed before
+	granted       int  // bytes of state that need no free memory
+	inputBytes    int  // since the checkpoint
+	buffered      int  // estimated bytes in the outboxes
+	savedBytes    int  // size of the latest checkpoint, which the cursor keeps in memory
 
 	checkpointTimer, windowTimer *time.Timer
 	lastTimer                    time.Time // when windows were last checked
@@ -88,7 +87,7 @@ type worker struct {
 
 func newWorker(m *Manager, key workerKey, r *rule, c *counters) *worker {
 	w := &worker{
-		m: m, key: key, sourceName: key.source.String(), rule: r, counters: c, log: m.opts.Logger.With("rule", key.rule, "topic", key.source.String()),
+		m: m, key: key, sourceName: key.source.String(), rule: r, counters: c, log: m.opts.Logger.With("rule", r.Name, "topic", key.source.String()),
 		changed: make(chan struct{}, 1), inboxWake: make(chan struct{}, 1), memory: m.broker.ChargeForwarding(workerBytes),
 		checkpointTimer: stoppedTimer(), windowTimer: stoppedTimer(),
 	}
@@ -120,7 +119,9 @@ func (w *worker) run() {
 			return
 		}
 		// Unloading, seeking and deleting close clients. That is no fault if the next attempt succeeds.
-		if transient := errors.Is(err, edge.ErrUnloaded) || errors.Is(err, edge.ErrClosed); !transient || w.backoff > 4*minBackoff {
+		if errors.Is(err, errPredecessor) { // that rule reports it if it is held
+			w.report(nil)
+		} else if transient := errors.Is(err, edge.ErrUnloaded) || errors.Is(err, edge.ErrClosed); !transient || w.backoff > 4*minBackoff {
 			w.report(err)
 		}
 		w.backoff = min(max(2*w.backoff, minBackoff), w.m.opts.RetryInterval)
@@ -323,7 +324,7 @@ func (w *worker) processEntry(e *edge.Entry) error {
 		first = w.Next
 	case order <= 0:
 		if !w.dirty && !w.rewound {
-			w.log.Warn("a rule skips messages that it has already processed; rename it to process them again")
+			w.log.Warn("a rule skips messages that it has already processed")
 		}
 		w.rewound = true
 		w.markDirty() // to move the cursor back
@@ -331,7 +332,14 @@ func (w *worker) processEntry(e *edge.Entry) error {
 	case e.Index > w.Next:
 		w.countDropped()
 	}
-	w.rewound = false
+	if w.rewound = false; w.RestoredEnd != nil && e.Index >= *w.RestoredEnd {
+		if err := w.endRestoredInput(); err != nil {
+			return err
+		}
+		if err := w.prepare(); err != nil { // a replay may have ended
+			return err
+		}
+	}
 	arrival := w.arrival(&e.Meta)
 	if w.err != nil {
 		return w.err
@@ -461,10 +469,13 @@ func (w *worker) countDropped() {
 // applyRule brings the engine and the outboxes up to date with the configuration.
 func (w *worker) applyRule() error {
 	r := w.m.lookup(w.key)
-	if removed := r == nil; removed != w.removed {
-		w.removed, w.removedAt = removed, endIndex(w.consumer.Topic())
+	state := w.progress.Load().state
+	stuck := state != api.Running
+	if w.removed = r == nil; r != w.applied || w.removed {
+		if err := w.setCollecting(!w.removed); err != nil {
+			return err
+		}
 	}
-	stuck := w.progress.Load().state != api.Running
 	switch {
 	case r == w.applied && r != nil:
 		return nil
@@ -473,7 +484,7 @@ func (w *worker) applyRule() error {
 			return w.retarget(r)
 		}
 		return nil
-	case r == nil && !stuck && w.Next < w.removedAt && !w.caughtUp():
+	case r == nil && state != api.WaitingForTime && state != api.WaitingForMemory && !w.caughtUp():
 		return nil // the input from before the removal comes first
 	case r == nil:
 		if err := w.flush(); err != nil {
@@ -492,6 +503,15 @@ func (w *worker) applyRule() error {
 	return nil
 }
 
+// setCollecting resumes or suspends the subscription.
+func (w *worker) setCollecting(on bool) error {
+	if on {
+		return w.consumer.Topic().Subscriptions().Resume(w.m.run, w.rule.subscription())
+	}
+	w.applied = nil // the rule may return unchanged
+	return w.consumer.Topic().Subscriptions().Suspend(w.m.run, w.rule.subscription())
+}
+
 // retarget switches to the topics of r. Outputs that the former topics have refused go there too.
 func (w *worker) retarget(r *rule) error {
 	for s := range numStreams {
@@ -506,6 +526,11 @@ func (w *worker) retarget(r *rule) error {
 		}
 		if w.unsaved { // the former topic has not been offered its outputs yet
 			return w.err
+		}
+		if s == results {
+			if err := w.leaveTarget(); err != nil {
+				return err
+			}
 		}
 		w.publish()
 		o.disconnect()
@@ -529,6 +554,9 @@ func (w *worker) flush() error {
 func (w *worker) unsubscribe() error {
 	if w.dirty && w.checkpoint() != nil { // so that the backlog is only what is not processed
 		return w.err
+	}
+	if err := w.leaveTarget(); err != nil {
+		return err
 	}
 	subscriptions := w.consumer.Topic().Subscriptions()
 	unprocessed := subscriptions.BacklogMessages(w.m.run, w.rule.subscription())

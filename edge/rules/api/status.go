@@ -35,6 +35,9 @@ type Rule struct {
 	// Dropped counts messages that left a source before the rule had processed them: by a quota,
 	// an administrator, corruption or the deletion of the topic.
 	Dropped int64 `json:"dropped"`
+	// Repeated counts outputs that stem from the input in a restored backup. The broker from which it
+	// was taken may have written them too, so this is an upper bound.
+	Repeated int64 `json:"repeated"`
 
 	Keys      int   `json:"keys"`      // keys that have state
 	Evictions int64 `json:"evictions"` // keys whose state was ended early to bound memory

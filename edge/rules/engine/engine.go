@@ -315,7 +315,7 @@ func (e *Engine) SetProgram(p *Program, sink Sink) error {
 	if e.Replaying() {
 		return ErrReplaying
 	}
-	if !e.program.rule.sameState(p.rule) {
+	if !e.program.rule.SameState(p.rule) {
 		if err := e.Flush(sink); err != nil {
 			return err
 		}

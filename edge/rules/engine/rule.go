@@ -164,15 +164,15 @@ func (p *Program) maxKeys() int { return cmp.Or(p.rule.MaxKeys, DefaultMaxKeys) 
 
 // Equal reports whether r and o are the same definition.
 func (r Rule) Equal(o Rule) bool {
-	if !r.sameState(o) {
+	if !r.SameState(o) {
 		return false
 	}
 	r.Deadband, r.Window = o.Deadband, o.Window
 	return r == o
 }
 
-// sameState reports whether key state means the same under both rules.
-func (r Rule) sameState(o Rule) bool {
+// SameState reports whether key state means the same under both rules.
+func (r Rule) SameState(o Rule) bool {
 	if r.Key != o.Key || !reflect.DeepEqual(r.Deadband, o.Deadband) {
 		return false
 	}

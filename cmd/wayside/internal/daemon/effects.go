@@ -89,6 +89,11 @@ func (s *server) effects(old config.Settings, c *config.Config) ([]string, error
 			return nil, exit.New(exit.Usage, "invalid configuration", "mqtt", err.Error())
 		}
 	}
+	ofRules, err := s.rules.Effects(c.Rules, s.broker.Names(""))
+	if err != nil {
+		return nil, err
+	}
+	e.effects = append(e.effects, ofRules...)
 	s.noteStoreEffects(e, &st)
 	s.noteMQTTEffects(e, &st)
 	return e.effects, nil

@@ -46,7 +46,7 @@ func (s *server) stopRules(ctx context.Context) error {
 
 // ruleProblems returns the health problems of the rules.
 func ruleProblems(all []rulesapi.Rule) (l edge.Problems) {
-	var rejected, dropped int64
+	var rejected, dropped, repeated int64
 	var mostRejected, mostDropped rulesapi.Rule
 	for _, r := range all {
 		switch r.State {
@@ -64,11 +64,14 @@ func ruleProblems(all []rulesapi.Rule) (l edge.Problems) {
 		if dropped += r.Dropped; r.Dropped > mostDropped.Dropped {
 			mostDropped = r
 		}
+		repeated += r.Repeated
 	}
 	l.AddIncident("rule_rejected", edge.SeverityWarning, rejected, "message",
 		fmt.Sprintf("rejected by rules and copied to their error topics, including by rule %s (%s); see wayside rules list", mostRejected.Name, mostRejected.LastRejection))
 	l.AddIncident("rule_input_lost", edge.SeverityError, dropped, "message",
 		fmt.Sprintf("dropped before a rule had processed the input, including for rule %s; the log has the cause", mostDropped.Name))
+	l.AddIncident("rule_results_repeated", edge.SeverityWarning, repeated, "result",
+		"written by rules from the input of a restored or repaired store; the cloud may have them already")
 	return l
 }
 
@@ -92,6 +95,8 @@ var ruleMetrics = []struct {
 		value: func(r *rulesapi.Rule) float64 { return float64(r.Rejected) }},
 	{name: "wayside_rule_dropped_total", help: "Messages that left a source before the rule had processed them.", counter: true,
 		value: func(r *rulesapi.Rule) float64 { return float64(r.Dropped) }},
+	{name: "wayside_rule_repeated_total", help: "Outputs from the input of a restored backup, which the original may have written too.", counter: true,
+		value: func(r *rulesapi.Rule) float64 { return float64(r.Repeated) }},
 	{name: "wayside_rule_evictions_total", help: "Keys whose window or deadband was ended early to bound the rule's state.", counter: true,
 		value: func(r *rulesapi.Rule) float64 { return float64(r.Evictions) }},
 	{name: "wayside_rule_keys", help: "Keys that have an open window or a deadband.",

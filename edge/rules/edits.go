@@ -1,0 +1,190 @@
+package rules
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/rules/engine"
+)
+
+// assignIDs gives each of the new rules the ID of the former rule that it continues: one that differs at
+// most in its name, or else one with its name. Any other rule gets an unused ID.
+func assignIDs(all, former []*rule) {
+	hasID := func(list []*rule, id string) bool {
+		return slices.ContainsFunc(list, func(r *rule) bool { return r.id == id })
+	}
+	sameName := func(r, old *rule) bool { return r.Name == old.Name }
+	sameSteps := func(r, old *rule) bool {
+		renamed := old.Rule
+		renamed.Name = r.Name
+		return r.Equal(renamed)
+	}
+	for _, continues := range []func(r, old *rule) bool{func(r, old *rule) bool { return r.Equal(old.Rule) }, sameSteps, sameName} {
+		for _, r := range all {
+			for _, old := range former {
+				if r.id == "" && continues(r, old) && !hasID(all, old.id) {
+					r.id = old.id
+				}
+			}
+		}
+	}
+	for _, r := range all {
+		for id := r.Name; r.id == ""; id += "+" {
+			if !hasID(all, id) && !hasID(former, id) {
+				r.id = id
+			}
+		}
+	}
+}
+
+// Effects returns sentences for the operator about what rules would do to the stored state, if they
+// replaced the current ones. Before Start it compares them with the rules of the last run. topics are
+// the existing topics. It changes nothing. The error is that of Validate.
+func (m *Manager) Effects(rules []engine.Rule, topics []edge.TopicName) (effects []string, err error) {
+	all, err := parseAll(rules)
+	if err != nil {
+		return nil, err
+	}
+	former := *cmp.Or(m.lastRun.Load(), m.current.Load())
+	assignIDs(all, former)
+	topics = slices.SortedFunc(slices.Values(topics), edge.TopicName.Compare)
+	note := func(applies bool, format string, args ...any) {
+		if applies {
+			effects = append(effects, fmt.Sprintf(format, args...))
+		}
+	}
+	for _, r := range all {
+		old := withID(former, r.id)
+		if old != nil {
+			note(r.Name != old.Name, "rule %s is now named %s; it keeps its position, its state and the subscription %s", old.Name, r.Name, r.subscription())
+			note((old.Window != nil || old.Deadband != nil) && !r.SameState(old.Rule),
+				"rule %s keeps its position, but its open windows close early and its deadbands start again", r.Name)
+			note(r.To != old.To, "rule %s writes the results of its backlog and of new messages to %s; earlier results stay in %s", r.Name, r.To, old.To)
+			note(r.Where != old.Where || r.Select != old.Select && r.SameState(old.Rule),
+				"rule %s applies its new expressions to its backlog and to new messages, not to those that it has processed", r.Name)
+		}
+		gained := sourcesOnlyOf(r, old, topics)
+		note(gained != "", "rule %s starts to read %s: it processes the stored messages, except those that an earlier rule has processed for the same target", r.Name, gained)
+	}
+	for _, old := range former {
+		lost := sourcesOnlyOf(old, withID(all, old.id), topics)
+		note(lost != "", "rule %s no longer reads %s: it processes its backlog, closes its windows and collects nothing new; its position is remembered", old.Name, lost)
+	}
+	return effects, nil
+}
+
+func withID(all []*rule, id string) *rule {
+	if i := slices.IndexFunc(all, func(r *rule) bool { return r.id == id }); i >= 0 {
+		return all[i]
+	}
+	return nil
+}
+
+// sourcesOnlyOf describes the topics that r reads and other, which may be nil, does not. It returns "" for none.
+func sourcesOnlyOf(r, other *rule, topics []edge.TopicName) string {
+	topics = slices.DeleteFunc(slices.Clone(topics), func(name edge.TopicName) bool { return !r.matches(name) || other != nil && other.matches(name) })
+	switch len(topics) {
+	case 0:
+		return ""
+	case 1:
+		return topics[0].String()
+	}
+	return fmt.Sprintf("%s and %d more", topics[0], len(topics)-1)
+}
+
+// positionPrefix starts the store's keys for former positions: where a rule has stopped writing the
+// results of a source to a target. A later rule with that source and target starts there, so that the
+// target gets no result twice. The source, the target and the rule's name, if any, follow in the key.
+const positionPrefix = "rules/position/"
+
+func positionKey(parts ...string) string {
+	return positionPrefix + strings.Join(parts, "\x00") + "\x00"
+}
+
+// isOn reports whether p is a position in the topic with the given incarnation ID.
+func (p *position) isOn(incarnation string) bool {
+	return p.Incarnation == incarnation || edge.SameLineage(incarnation, p.Incarnation)
+}
+
+// leaveTarget saves the worker's position as the former one for its target. It blocks on the store.
+func (w *worker) leaveTarget() error {
+	if w.engine == nil || w.Next == 0 || w.sourceDeleted {
+		return nil
+	}
+	return w.savePosition(w.rule.Name, &w.position)
+}
+
+// savePosition saves p as the former position of a rule for the worker's source and target. It blocks on the store.
+func (w *worker) savePosition(name string, p *position) error {
+	key := positionKey(w.sourceName, w.Outboxes[results].Topic.String(), name)
+	value, _ := json.Marshal(p) // cannot fail for this type
+	if err := async.Wait(w.m.finish, func(done func(error)) { w.m.opts.Store.PutValue(key, value, done) }); err != nil {
+		return fmt.Errorf("save the position: %w", err)
+	}
+	return nil
+}
+
+var errPredecessor = errors.New("an earlier rule is still processing its backlog for the same target")
+
+// inheritPosition sets the position of a new subscription to the former one of the rule with its name, or
+// else to the latest of any rule. It returns errPredecessor if that is not known yet.
+func (w *worker) inheritPosition() error {
+	target := w.Outboxes[results].Topic
+	removed := func(id string) bool { return w.m.lookup(workerKey{id, w.key.source}) == nil }
+	for _, r := range append(w.m.removals(), *w.m.current.Load()...) {
+		to, _ := r.target(results, w.key.source)
+		shares := r.id != w.key.rule && r.matches(w.key.source) && to == target
+		// A rule that is removed before it has started leaves its input to the other, which may have returned.
+		if shares && (removed(r.id) || removed(w.key.rule)) && w.consumer.Topic().Subscriptions().Has(r.subscription()) {
+			return errPredecessor
+		}
+	}
+	own, unnamed := positionKey(w.sourceName, target.String(), w.rule.Name), positionKey(w.sourceName, target.String(), "")
+	var chosen string
+	var latest position
+	err := w.m.opts.Store.ScanValues(positionKey(w.sourceName, target.String()), func(key string, value []byte) bool {
+		var p position
+		if json.Unmarshal(value, &p) != nil || !p.isOn(w.Incarnation) {
+			return true
+		}
+		if p.Incarnation = w.Incarnation; p.Next > latest.Next {
+			latest = p
+		}
+		if key == own || chosen != own && p.Next > w.Next {
+			chosen, w.position = key, p
+		}
+		return true
+	})
+	if err != nil || chosen == "" || chosen == unnamed {
+		return err
+	}
+	// This worker goes on from there, so a rule that returns under that name must take the latest position.
+	if err = w.savePosition("", &latest); err == nil {
+		w.m.opts.Store.PutValue(chosen, nil, func(error) {})
+	}
+	return err
+}
+
+// prunePositions deletes the former positions whose topics are deleted or empty.
+func (m *Manager) prunePositions(topics []edge.TopicSummary) {
+	var obsolete []string
+	_ = m.opts.Store.ScanValues(positionPrefix, func(key string, value []byte) bool { // the next start tries again
+		source, _, _ := strings.Cut(key[len(positionPrefix):], "\x00")
+		name, _ := edge.ParseTopicName(source)
+		var p position
+		i := slices.IndexFunc(topics, func(t edge.TopicSummary) bool { return t.Name == name })
+		if i < 0 || json.Unmarshal(value, &p) != nil || !p.isOn(topics[i].IncarnationID) || topics[i].Messages == 0 {
+			obsolete = append(obsolete, key)
+		}
+		return true
+	})
+	for _, key := range obsolete {
+		m.opts.Store.PutValue(key, nil, func(error) {})
+	}
+}
