@@ -315,7 +315,7 @@ uplink:
   schedule: ""
   # Rules that forward local topics to the cloud. Keys of a route:
   #   from               A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters
-  #                      within a part. All partitions of a topic match
+  #                      within a part, and {edge} is the edge ID. All partitions of a topic match
   #   to                 The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
   #                      the text that each * matched. Default: {tenant}/{namespace}/{topic}
   #   forward            stored (the default) forwards every message. acknowledged forwards messages, in order, after a
@@ -335,12 +335,13 @@ uplink:
   #                      Default: {tenant}/{namespace}/wayside.dlq
   #   apply_ttl          true lets a time to live drop messages that have not been forwarded. Default: false
   #   rate_limit         Maximum bytes per second for this route, in addition to uplink.rate_limit. Default: 0, no limit
-  #   name               Identifies the route's cursor in each topic. A renamed route starts again at the earliest
-  #                      message. Default: derived from the from key
+  #   name               Identifies the route in status and commands. A renamed route continues at its position.
+  #                      Default: derived from the from key
   routes: []
   # Cloud topics to copy to local topics, each through a durable subscription in the cloud. Messages from a downlink are
   # not forwarded again, and messages that this device has forwarded are skipped. Keys of a downlink:
-  #   from          One cloud topic with all its partitions, as topic or tenant/namespace/topic. Patterns are not allowed
+  #   from          One cloud topic with all its partitions, as topic or tenant/namespace/topic. It can contain
+  #                 {edge}. Patterns are not allowed
   #   to            The local topic. It can contain {edge}, {tenant}, {namespace} and {topic}.
   #                 Default: {tenant}/{namespace}/{topic}
   #   subscription  The subscription name in the cloud, which must be unique per device. Default: wayside.{edge}

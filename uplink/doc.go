@@ -20,8 +20,9 @@
 //     forwarded. Each gap is reported on the cloud topic wayside.gaps.
 //   - An [Alteration] is a field that the official client cannot send unchanged. It is marked on the
 //     message and counted.
-//   - An orphaned route is no longer configured. Its subscriptions keep their backlog until
-//     [Uplink.DeleteOrphanedRoute].
+//   - A cursor belongs to a local topic and its cloud topic, so routes can be edited freely (package
+//     binding). One that no route serves is orphaned: it keeps its backlog and collects nothing new.
+//     [Effects] describes an edit, and [Suspend] handles the cursors while the uplink is off.
 //   - A [DataCap] limits the bytes per month and the times of day on a metered link.
 //
 // # Design

@@ -2,6 +2,7 @@ package uplink
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/local"
 	"wayside/uplink/internal/plan"
@@ -23,6 +25,7 @@ import (
 type forwarder struct {
 	up              *Uplink
 	route           *route.Rule
+	cursor          string // the ID in its subscription and producer names; see package binding
 	name            edge.TopicName
 	target          edge.TopicName // without a partition suffix
 	deadLetterTopic edge.TopicName
@@ -210,9 +213,9 @@ func (f *forwarder) memoryBytes() int64 {
 	return forwarderBytes + 3*int64(len(f.name.Local)+len(f.target.Local))
 }
 
-func newForwarder(u *Uplink, r *route.Rule, key topicRouteKey, assignment *shard.Assignment, target, deadLetterTopic edge.TopicName) *forwarder {
+func newForwarder(u *Uplink, r *route.Rule, key topicCursorKey, assignment *shard.Assignment, target, deadLetterTopic edge.TopicName) *forwarder {
 	name := key.topic
-	f := &forwarder{up: u, route: r, name: name, target: target, deadLetterTopic: deadLetterTopic}
+	f := &forwarder{up: u, route: r, cursor: key.cursor, name: name, target: target, deadLetterTopic: deadLetterTopic}
 	f.sharder.id, f.sharder.assignment = key.shard, assignment
 	f.mailbox.wake = make(chan struct{}, 1)
 	f.run, f.cancel = context.WithCancel(u.run)
@@ -247,13 +250,21 @@ func (f *forwarder) subscribe() {
 	f.post(event{kind: consumerAttached, consumer: lc, err: err})
 }
 
-// subscribe attaches to the system subscription. If the topic is older than the route, the
-// subscription is created at the earliest message.
+// subscribe attaches to the system subscription. It stops the forwarder instead if the cursor is no
+// longer that of its route, as on a topic that was deleted and created again.
 func (lc *localConsumer) subscribe() error {
 	f := lc.f
 	t, err := f.up.broker.Open(f.run, f.name, false)
 	if err != nil {
 		return err
+	}
+	bindings, err := f.up.cursors.Bind(f.run, f.name)
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(bindings, func(b binding.Binding) bool { return b.ID == f.cursor && b.Rule != nil && b.Route == f.route.Name }) {
+		f.stopRequested.Store(true)
+		return edge.ErrUnloaded
 	}
 	lc.consumer, err = t.Subscribe(f.run, edge.SubscribeOptions{
 		Name: f.subscription(), Type: edge.Exclusive, Durable: true, Consumer: "uplink",
@@ -278,7 +289,7 @@ func (f *forwarder) initConsumer(lc *localConsumer) {
 	f.incarnation = incarnation
 	f.sender.config = producerConfig{}
 	f.planner = plan.Planner[message]{Limits: plan.NewLimits(f.up.opts.BatchMessages, f.up.opts.BatchBytes, f.up.opts.WindowMessages, f.up.opts.WindowBytes), Admit: f.sender.maySend, Compatible: f.sender.config.suits, ProducerName: func(epoch uint64) string {
-		return route.ProducerName(f.up.opts.EdgeID, f.name.String(), incarnation, f.route.Name+f.sharder.id.Suffix(), epoch)
+		return route.ProducerName(f.up.opts.EdgeID, f.name.String(), incarnation, f.cursor+f.sharder.id.Suffix(), epoch)
 	}, Fingerprint: func(it *item) plan.Fingerprint {
 		if it.Msg.precompressed {
 			return plan.Fingerprint{Sum: it.Msg.sum, EventTime: f.up.eventTime(it)}
@@ -290,6 +301,12 @@ func (f *forwarder) initConsumer(lc *localConsumer) {
 	f.planner.Load(stored, f.up.opts.EdgeID, f.sharder.firstTarget(&stored))
 	f.planner.Recovery.LimitTo(nextIndex(f.topic))
 	f.planner.Recovery.SetIncarnation(incarnation, edge.Restored(incarnation), nextIndex(f.topic))
+	if f.planner.Plan.Target != stored.Target {
+		f.planner.Plan.Trim() // a crash has left a watermark, below which new messages would go to the former target
+	}
+	if stored.Target == "" { // the plan is what ties the cursor to its target
+		lc.consumer.SaveAttachment(f.encodePlan(), f.planner.Plan.Next, nil, nil)
+	}
 	f.sharder.assignment.Commit(f.sharder.id, f.planner.Plan.Next)
 	f.reader.decodedBelow, f.skipped, f.skipAt = 0, 0, time.Time{}
 	f.linger.passBelow = max(f.linger.passBelow, f.planner.Plan.BatchesEnd())

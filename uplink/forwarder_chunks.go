@@ -160,7 +160,7 @@ func (a *assembler) expire(now time.Time) {
 			continue
 		}
 		consumer, letterer := a.f.consumer, deadLetterer{f: a.f}
-		name := route.ProducerName(a.f.up.opts.EdgeID, a.f.name.String(), a.f.topic.IncarnationID(), fmt.Sprintf("%s.chunks%s.%s", a.f.route.Name, a.f.sharder.id.Suffix(), c.uuid), 0)
+		name := route.ProducerName(a.f.up.opts.EdgeID, a.f.name.String(), a.f.topic.IncarnationID(), fmt.Sprintf("%s.chunks%s.%s", a.f.cursor, a.f.sharder.id.Suffix(), c.uuid), 0)
 		var entries [][]byte
 		var err error
 		for _, part := range c.parts {

@@ -49,7 +49,7 @@ func (d *deadLetterer) start(it *item) {
 // name returns the producer name. It identifies the topic incarnation whose indexes are the
 // sequence IDs.
 func (d *deadLetterer) name() string {
-	return route.ProducerName(d.f.up.opts.EdgeID, d.f.name.String(), d.f.topic.IncarnationID(), d.f.route.Name+".dlq"+d.f.sharder.id.Suffix(), 0)
+	return route.ProducerName(d.f.up.opts.EdgeID, d.f.name.String(), d.f.topic.IncarnationID(), d.f.cursor+".dlq"+d.f.sharder.id.Suffix(), 0)
 }
 
 // release closes the writer, unless a write is in progress.

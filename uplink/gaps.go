@@ -4,12 +4,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/topic"
+	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 	"wayside/uplink/internal/shard"
@@ -81,8 +81,8 @@ func (gr *gapReporter) reportForwarder(f *forwarder) {
 	}
 }
 
-// reportDeletedTopics reports the gaps of deleted topics. It skips removed routes, whose target is
-// unknown.
+// reportDeletedTopics reports the gaps of deleted topics. It skips those that no route matches, whose
+// target is unknown.
 func (gr *gapReporter) reportDeletedTopics() {
 	all, err := gr.u.broker.OrphanedGaps()
 	if err != nil {
@@ -90,13 +90,14 @@ func (gr *gapReporter) reportDeletedTopics() {
 	}
 	for i := range all {
 		orphan := &all[i]
-		name, _, _ := strings.Cut(strings.TrimPrefix(orphan.Subscription, route.SubscriptionPrefix), "/")
+		id, _ := binding.ID(orphan.Subscription)
 		topic, err := edge.ParseTopicName(orphan.Topic)
 		table := gr.u.routes.Load()
-		route := table.Lookup(name)
-		if err != nil || route == nil {
+		routes := table.Match(topic)
+		if err != nil || len(routes) == 0 {
 			continue
 		}
+		route := routes[max(slices.Index(routes, table.Lookup(id)), 0)]
 		to, _, err := table.Resolve(route, topic)
 		if err != nil || !gr.canReport(route, to) {
 			continue
@@ -211,7 +212,9 @@ func (u *Uplink) TopicDeleted(name edge.TopicName, totals topic.Totals) {
 	for _, sub := range totals.Subscriptions {
 		routes.add(sub.Name, sub.Missing)
 	}
-	for route, missing := range routes {
+	defer u.cursors.TopicDeleted(name)
+	for id, missing := range routes {
+		route := u.cursors.Lookup(nil, name, id).Route
 		u.deleted.add(name.NamespaceName(), route, missing)
 		if n := missing[edge.DropDeleted]; n > 0 {
 			u.opts.Logger.Warn("a deleted topic held messages that will never reach the cloud", "topic", name.String(), "route", route, "messages", n)
@@ -252,16 +255,15 @@ func (u *Uplink) restoreDeletedLosses() {
 	}
 }
 
-// routeLosses holds the losses of one topic by route.
+// routeLosses holds the losses of one topic by cursor.
 type routeLosses map[string][edge.NumDropReasons]int64
 
 // add records the losses of a subscription, if it belongs to a route.
 func (l routeLosses) add(subscription string, lost [edge.NumDropReasons]int64) {
-	name, ok := strings.CutPrefix(subscription, route.SubscriptionPrefix)
+	name, ok := binding.ID(subscription)
 	if !ok || lost == [edge.NumDropReasons]int64{} {
 		return
 	}
-	name, _, _ = strings.Cut(name, "/")
 	missing := l[name]
 	for reason, n := range lost { // all cursors of a route pass the same messages
 		missing[reason] = max(missing[reason], n)

@@ -99,7 +99,7 @@ type Options struct {
 	MaxProducers int
 	ProducerTurn time.Duration
 
-	// Store persists pauses, known routes and shard assignments. If it is nil, they are kept only
+	// Store persists pauses, shard assignments and the last settings. If it is nil, they are kept only
 	// in memory.
 	Store edge.KV
 }

@@ -58,13 +58,9 @@ func (u *Uplink) Pause(ctx context.Context, route string) error {
 	if paused {
 		return nil
 	}
-	since := u.opts.Clock()
-	if err := u.putValue(ctx, pauseKey+route, []byte(since.UTC().Format(time.RFC3339))); err != nil {
+	if err := u.setPause(ctx, route, new(u.opts.Clock())); err != nil {
 		return err
 	}
-	u.mu.Lock()
-	u.pauses[route] = since
-	u.mu.Unlock()
 	u.opts.Logger.Info("uplink paused", "route", orAll(route))
 	u.applyPauses()
 	if route == "" {
@@ -93,15 +89,29 @@ func (u *Uplink) Resume(ctx context.Context, route string) error {
 		}
 	}
 	for _, name := range names {
-		if err := u.putValue(ctx, pauseKey+name, nil); err != nil {
+		if err := u.setPause(ctx, name, nil); err != nil {
 			return err
 		}
-		u.mu.Lock()
-		delete(u.pauses, name)
-		u.mu.Unlock()
 		u.opts.Logger.Info("uplink resumed", "route", orAll(name))
 	}
 	u.applyPauses()
+	return nil
+}
+
+// setPause durably records since when a route is paused, or that it is not if since is nil.
+func (u *Uplink) setPause(ctx context.Context, route string, since *time.Time) error {
+	var value []byte
+	if since != nil {
+		value = []byte(since.UTC().Format(time.RFC3339))
+	}
+	if err := u.opts.putValue(ctx, pauseKey+route, value); err != nil {
+		return err
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if delete(u.pauses, route); since != nil {
+		u.pauses[route] = *since
+	}
 	return nil
 }
 
@@ -133,12 +143,12 @@ func orNone(names []string) string {
 }
 
 // putValue durably stores a value, or deletes the key if value is nil.
-func (u *Uplink) putValue(ctx context.Context, key string, value []byte) error {
-	if u.opts.Store == nil {
+func (o *Options) putValue(ctx context.Context, key string, value []byte) error {
+	if o.Store == nil {
 		return nil
 	}
 	done := make(chan error, 1)
-	u.opts.Store.PutValue(key, value, func(err error) { done <- err })
+	o.Store.PutValue(key, value, func(err error) { done <- err })
 	select {
 	case err := <-done:
 		if err != nil {
@@ -154,8 +164,8 @@ func (u *Uplink) putValue(ctx context.Context, key string, value []byte) error {
 func (u *Uplink) applyPauses() {
 	u.mu.Lock()
 	var changed []*forwarder
-	for key, f := range u.forwardersByKey {
-		if now := u.pauses.pausedSince(key.route) != nil; f.paused.Swap(now) != now {
+	for _, f := range u.forwardersByKey {
+		if now := u.pauses.pausedSince(f.route.Name) != nil; f.paused.Swap(now) != now {
 			changed = append(changed, f)
 		}
 	}

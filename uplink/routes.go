@@ -4,10 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/route"
 )
 
@@ -15,30 +15,34 @@ import (
 // all errors and changes nothing.
 //
 // Rate limits apply at once, and unchanged routes are not interrupted. A changed route stops
-// gracefully on each topic, saves its plan and restarts with the new settings. A removed route
-// keeps its subscriptions until [Uplink.DeleteOrphanedRoute].
+// gracefully on each topic, saves its plan and restarts with the new settings. Reload blocks until the
+// cursors that no route serves are suspended; see [Effects]. It must be called after Start.
 func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	t, err := u.opts.routeTable(routes)
 	if rateLimit < 0 {
 		err = errors.Join(err, fmt.Errorf("rate limit must not be negative, got %d", rateLimit))
 	}
+	if err == nil {
+		err = u.inheritPauses(t)
+	}
 	if err != nil {
 		return fmt.Errorf("uplink: %w", err)
 	}
 	u.mu.Lock()
-	before := u.routes.Swap(t)
-	u.updateLimitersLocked(t)
 	var stopping []*forwarder
 	for _, f := range u.forwardersByKey {
 		if !t.Unchanged(f.route, f.name) {
+			f.stopRequested.Store(true) // before its cursor can be bound to another route
 			stopping = append(stopping, f)
 		}
 	}
+	before := u.routes.Swap(t)
+	u.updateLimitersLocked(t)
 	u.mu.Unlock()
 	for _, f := range stopping {
 		f.requestStop()
 	}
-	u.orphans.recordRoutes()
+	u.cursors.BindAll(u.run)
 	u.SetRateLimit(rateLimit)
 	u.requestRescan()
 	if len(stopping) == 0 { // a stopping forwarder must not start another attempt
@@ -67,7 +71,7 @@ func (u *Uplink) RetryNow(route string) error {
 	u.opts.Logger.Info("uplink retry requested", "route", orAll(route))
 	u.pool.Breaker.RetryNow()
 	for _, f := range u.forwarders() {
-		if (route == "" || f.key().route == route) && f.reporter.state().Failing() {
+		if (route == "" || f.route.Name == route) && f.reporter.state().Failing() {
 			f.retryNow.Store(true)
 			f.wake()
 		}
@@ -106,7 +110,7 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 	if subscription == route.DeadLetterSubscription {
 		return edge.SystemSubscription{Protected: true, Active: u != nil && u.routes.Load().IsDeadLetterTopic(topic)}
 	}
-	name, ok := strings.CutPrefix(subscription, route.SubscriptionPrefix)
+	id, ok := binding.ID(subscription)
 	if !ok {
 		return edge.SystemSubscription{}
 	}
@@ -114,8 +118,7 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 	if u == nil {
 		return policy
 	}
-	name, _, _ = strings.Cut(name, "/") // strip the shard suffix
-	if r := u.routes.Load().Lookup(name); r != nil {
+	if r := u.cursors.Lookup(u.routes.Load(), topic, id).Rule; r != nil {
 		policy.AllowExpiry, policy.Active = r.ApplyTTL, true
 	}
 	return policy

@@ -63,8 +63,8 @@ func TestReload(t *testing.T) {
 	}
 	fx.cloud.until(t, "the removed route to stop", func() bool { return len(fx.up.forwarders()) == 2 })
 	fx.publish("in-a", 9, 12)
-	if b := fx.topic("in-a").Stats().Subscriptions["wayside.uplink.in"].Backlog; b != 3 {
-		t.Errorf("backlog of the removed route is %d, want 3", b)
+	if b := fx.topic("in-a").Stats().Subscriptions["wayside.uplink.in"].Backlog; b != 0 {
+		t.Errorf("backlog of the removed route is %d, want 0", b)
 	}
 	if names := fx.up.InitialSubscriptions(fx.topic("other-b").Name()); len(names) != 1 || names[0] != "wayside.uplink.other" {
 		t.Errorf("InitialSubscriptions = %v", names)

@@ -76,7 +76,11 @@ func (sh *sharder) firstTarget(stored *plan.Plan) string {
 
 // subscription returns the name of the shard's subscription.
 func (f *forwarder) subscription() string {
-	return f.route.UplinkSubscription() + f.sharder.id.Suffix()
+	return f.key().subscription(f.sharder.id)
+}
+
+func (k topicCursorKey) subscription(id shard.ID) string {
+	return route.SubscriptionPrefix + k.cursor + id.Suffix()
 }
 
 // fetchPartitionCount asks the cloud how many partitions the target has: 0 if it is not
@@ -149,7 +153,7 @@ func (sh *sharder) siblings() (all []*forwarder) {
 	sh.f.up.mu.Lock()
 	defer sh.f.up.mu.Unlock()
 	for key, other := range sh.f.up.forwardersByKey {
-		if key.route == sh.f.route.Name && key.topic == sh.f.name {
+		if key.cursor == sh.f.cursor && key.topic == sh.f.name {
 			all = append(all, other)
 		}
 	}
@@ -193,7 +197,7 @@ func (sh *sharder) changeLayout(to *shard.Range, reason string) {
 			}
 		}()
 		if to != nil {
-			if err := sh.f.up.assignments.createCursors(topic, sh.f.route, *to, edge.Latest); err != nil {
+			if err := sh.f.up.assignments.createCursors(topic, sh.f.key(), *to, edge.Latest); err != nil {
 				log.Warn("failed to create shard subscriptions; retrying later", "err", err)
 				return
 			}
@@ -210,7 +214,7 @@ func (sh *sharder) changeLayout(to *shard.Range, reason string) {
 	})
 }
 
-func (f *forwarder) key() topicRouteKey { return topicRouteKey{route: f.route.Name, topic: f.name} }
+func (f *forwarder) key() topicCursorKey { return topicCursorKey{cursor: f.cursor, topic: f.name} }
 
 // finished reports whether the shard has no messages left and will get no more.
 func (sh *sharder) finished() bool {
@@ -226,11 +230,11 @@ func (sh *sharder) removeStaleCursors() {
 	}
 	wanted := map[string]bool{}
 	for _, id := range assignment.Shards() {
-		wanted[sh.f.route.UplinkSubscription()+id.Suffix()] = true
+		wanted[sh.f.key().subscription(id)] = true
 	}
 	var stale []string
 	for name := range topic.Stats().Subscriptions {
-		if strings.HasPrefix(name, sh.f.route.UplinkSubscription()+"/") && !wanted[name] {
+		if strings.HasPrefix(name, route.SubscriptionPrefix+sh.f.cursor+"/") && !wanted[name] {
 			stale = append(stale, name)
 		}
 	}
@@ -297,14 +301,18 @@ func (sh *sharder) checkPartitions(now time.Time) {
 type assignmentStore struct {
 	u *Uplink
 
-	byKey map[topicRouteKey]*shard.Assignment
+	byKey map[topicCursorKey]*shard.Assignment
 }
 
-// assignmentKey is the key prefix in Options.Store for shard assignments, followed by route/topic.
+// assignmentKey is the key prefix in Options.Store for shard assignments, followed by cursor/topic.
 const assignmentKey = "uplink/spread/"
 
-func loadAssignments(o *Options) (map[topicRouteKey]*shard.Assignment, error) {
-	all := map[topicRouteKey]*shard.Assignment{}
+func (k topicCursorKey) assignmentKey() string {
+	return assignmentKey + k.cursor + "/" + k.topic.String()
+}
+
+func loadAssignments(o *Options) (map[topicCursorKey]*shard.Assignment, error) {
+	all := map[topicCursorKey]*shard.Assignment{}
 	if o.Store == nil {
 		return all, nil
 	}
@@ -313,7 +321,7 @@ func loadAssignments(o *Options) (map[topicRouteKey]*shard.Assignment, error) {
 		if !found {
 			return false
 		}
-		route, topic, _ := strings.Cut(suffix, "/")
+		cursor, topic, _ := strings.Cut(suffix, "/")
 		name, err := edge.ParseTopicName(topic)
 		var a *shard.Assignment
 		if err == nil {
@@ -321,10 +329,10 @@ func loadAssignments(o *Options) (map[topicRouteKey]*shard.Assignment, error) {
 		}
 		if err != nil {
 			o.Logger.Error("failed to decode a shard assignment; unconfirmed messages may be duplicated",
-				"route", route, "topic", topic, "err", err)
+				"cursor", cursor, "topic", topic, "err", err)
 			return true
 		}
-		all[topicRouteKey{route: route, topic: name}] = a
+		all[topicCursorKey{cursor: cursor, topic: name}] = a
 		return true
 	})
 	if err != nil {
@@ -334,7 +342,7 @@ func loadAssignments(o *Options) (map[topicRouteKey]*shard.Assignment, error) {
 }
 
 // get returns the assignment of a topic on a route, creating it if necessary, and sets its target.
-func (a *assignmentStore) get(key topicRouteKey, target edge.TopicName) *shard.Assignment {
+func (a *assignmentStore) get(key topicCursorKey, target edge.TopicName) *shard.Assignment {
 	a.u.mu.Lock()
 	defer a.u.mu.Unlock()
 	assignment := a.byKey[key]
@@ -353,9 +361,10 @@ func nextIndex(t *topic.Topic) uint64 {
 }
 
 // createCursors creates the missing subscriptions for the shards of a range.
-func (a *assignmentStore) createCursors(t *topic.Topic, r *route.Rule, st shard.Range, at edge.Position) error {
+func (a *assignmentStore) createCursors(t *topic.Topic, key topicCursorKey, st shard.Range, at edge.Position) error {
+	defer a.u.cursors.Invalidate(key.topic) // an edit may have suspended the other shards
 	for k := range st.Width() {
-		name := r.UplinkSubscription() + shard.ID{Lane: st.Lane, Partition: k}.Suffix()
+		name := key.subscription(shard.ID{Lane: st.Lane, Partition: k})
 		if err := t.Subscriptions().Create(a.u.run, name, at); err != nil && !errors.Is(err, edge.ErrExists) {
 			return err
 		}
@@ -365,16 +374,16 @@ func (a *assignmentStore) createCursors(t *topic.Topic, r *route.Rule, st shard.
 
 // save makes an assignment durable. It retries until it succeeds, because a failed write may or may
 // not have been stored. It returns false if the uplink stops first.
-func (a *assignmentStore) save(key topicRouteKey, assignment *shard.Assignment) bool {
+func (a *assignmentStore) save(key topicCursorKey, assignment *shard.Assignment) bool {
 	for {
-		err := a.u.putValue(a.u.run, assignmentKey+key.route+"/"+key.topic.String(), assignment.Encode())
+		err := a.u.opts.putValue(a.u.run, key.assignmentKey(), assignment.Encode())
 		if err == nil {
 			return true
 		}
 		if a.u.run.Err() != nil {
 			return false
 		}
-		a.u.opts.Logger.Error("failed to save a shard assignment; retrying", "topic", key.topic.String(), "route", key.route, "err", err)
+		a.u.opts.Logger.Error("failed to save a shard assignment; retrying", "topic", key.topic.String(), "cursor", key.cursor, "err", err)
 		if !sleep(a.u.run, saveRetryDelay) {
 			return false
 		}
@@ -395,16 +404,16 @@ func sleep(ctx context.Context, d time.Duration) bool {
 
 // repartition divides the backlog among the partitions. All forwarders of the topic must have
 // stopped.
-func (a *assignmentStore) repartition(key topicRouteKey, r *route.Rule, assignment *shard.Assignment) {
+func (a *assignmentStore) repartition(key topicCursorKey, assignment *shard.Assignment) {
 	defer a.u.requestRescan()
-	for !a.tryRepartition(key, r, assignment) {
+	for !a.tryRepartition(key, assignment) {
 		if !sleep(a.u.run, attachRetryDelay) {
 			return
 		}
 	}
 }
 
-func (a *assignmentStore) tryRepartition(key topicRouteKey, r *route.Rule, assignment *shard.Assignment) bool {
+func (a *assignmentStore) tryRepartition(key topicCursorKey, assignment *shard.Assignment) bool {
 	t, err := a.u.broker.Open(a.u.run, key.topic, false)
 	if errors.Is(err, edge.ErrTopicNotFound) {
 		assignment.FinishRepartition(nil)
@@ -416,15 +425,15 @@ func (a *assignmentStore) tryRepartition(key topicRouteKey, r *route.Rule, assig
 	}
 	for i := range l {
 		if err == nil {
-			err = a.createCursors(t, r, l[i], edge.Earliest)
+			err = a.createCursors(t, key, l[i], edge.Earliest)
 		}
 	}
 	if err == nil {
-		err = a.u.putValue(a.u.run, assignmentKey+key.route+"/"+key.topic.String(), value)
+		err = a.u.opts.putValue(a.u.run, key.assignmentKey(), value)
 	}
 	if err != nil {
 		a.u.opts.Logger.Warn("failed to divide a topic among the cloud's partitions; retrying",
-			"topic", key.topic.String(), "route", key.route, "err", err)
+			"topic", key.topic.String(), "cursor", key.cursor, "err", err)
 		return false
 	}
 	assignment.FinishRepartition(l)
@@ -432,8 +441,22 @@ func (a *assignmentStore) tryRepartition(key topicRouteKey, r *route.Rule, assig
 }
 
 // remove deletes the saved assignment of a deleted topic.
-func (a *assignmentStore) remove(key topicRouteKey, assignment *shard.Assignment) {
+func (a *assignmentStore) remove(key topicCursorKey, assignment *shard.Assignment) {
 	if assignment.MarkDeleted() && a.u.opts.Store != nil {
-		a.u.opts.Store.PutValue(assignmentKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // a leftover is detected by its incarnation ID
+		a.u.opts.Store.PutValue(key.assignmentKey(), nil, func(error) {}) // a leftover is detected by its incarnation ID
 	}
+}
+
+// forget deletes the assignment and the counters of a cursor that is about to be deleted.
+func (a *assignmentStore) forget(ctx context.Context, topic edge.TopicName, cursor string) error {
+	key := topicCursorKey{cursor: cursor, topic: topic}
+	a.u.mu.Lock()
+	assignment := a.byKey[key]
+	delete(a.byKey, key)
+	delete(a.u.totals, key)
+	a.u.mu.Unlock()
+	if assignment == nil || !assignment.MarkDeleted() {
+		return nil
+	}
+	return a.u.opts.putValue(ctx, key.assignmentKey(), nil)
 }

@@ -36,7 +36,7 @@ type Status struct {
 	// Downlinks are in the order of Options.
 	Downlinks      []api.DownlinkStatus
 	Routes         []api.RouteStatus   // in configuration order
-	OrphanedRoutes []api.OrphanedRoute // removed routes that still have subscriptions
+	OrphanedRoutes []api.OrphanedRoute // the backlogs that no route forwards
 	GapError       string              // why gap records cannot be sent, or ""
 	// RateLimit is the current limit for all topics in bytes per second, or 0 if there is none.
 	RateLimit   int64
@@ -86,7 +86,7 @@ func (t *TopicStatus) DueBytes() int64 {
 
 // Status returns a snapshot of the uplink. It reads the statistics of every routed topic.
 func (u *Uplink) Status() Status {
-	st := Status{URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.orphanedRoutes(), Credentials: u.pool.CredentialInfo()}
+	st := Status{URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.cursors.Orphaned(u.run), Credentials: u.pool.CredentialInfo()}
 	if proxy := u.opts.Auth.Proxy; proxy != nil {
 		st.Proxy = proxy.URL
 	}
@@ -351,14 +351,18 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 			all[name] = api.Progress{State: api.Idle}
 		}
 	}
-	block, counted := u.dataCap.Blocked(), map[topicRouteKey]bool{}
+	type topicRoute struct {
+		topic edge.TopicName
+		route string
+	}
+	block, counted := u.dataCap.Blocked(), map[topicRoute]bool{}
 	for _, f := range u.forwarders() {
 		p, wanted := all[f.name]
 		if !wanted {
 			continue
 		}
 		t := f.reporter.status()
-		counted[topicRouteKey{topic: f.name, route: f.route.Name}] = t.counted
+		counted[topicRoute{topic: f.name, route: f.route.Name}] = t.counted
 		if t.counted && t.Backlog == 0 {
 			continue
 		}
@@ -374,7 +378,7 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 	}
 	for name, p := range all {
 		for _, r := range routes.Match(name) {
-			p.Pending = p.Pending || !counted[topicRouteKey{topic: name, route: r.Name}]
+			p.Pending = p.Pending || !counted[topicRoute{topic: name, route: r.Name}]
 		}
 		all[name] = p
 	}

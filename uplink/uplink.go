@@ -13,6 +13,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/datacap"
 	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/downlink"
@@ -29,6 +30,7 @@ type Uplink struct {
 
 	opts           Options
 	routes         atomic.Pointer[route.Table]
+	cursors        binding.Set
 	pool           *remote.Pool
 	downlinks      []*downlink.Worker
 	heldBytes      atomic.Int64      // sum of forwarder.heldBytes
@@ -62,23 +64,22 @@ type Uplink struct {
 	exclusive chan struct{} // capacity one; held by runExclusive
 
 	mu              sync.Mutex
-	forwardersByKey map[topicRouteKey]*forwarder
-	totals          map[topicRouteKey]*counters // by topic and route; they outlive forwarders
-	limits          map[string]*rate.Limiter    // by route name
+	forwardersByKey map[topicCursorKey]*forwarder
+	totals          map[topicCursorKey]*counters // by topic and cursor; they outlive forwarders
+	limits          map[string]*rate.Limiter     // by route name
 	pauses          pauseSet
-	orphans         orphans
 	gapError        string // why gap records cannot be sent, or ""
 	ended           bool   // no more goroutines may start
 	admission       admission
 	assignments     assignmentStore
 }
 
-// topicRouteKey identifies one shard of a topic on a route. With a zero shard it also identifies the
-// whole topic on that route.
-type topicRouteKey struct {
-	route string
-	topic edge.TopicName
-	shard shard.ID
+// topicCursorKey identifies one shard of a topic's cursor. With a zero shard it also identifies the
+// whole cursor.
+type topicCursorKey struct {
+	cursor string // see package binding
+	topic  edge.TopicName
+	shard  shard.ID
 }
 
 // concurrentAttaches bounds how many topics the uplink opens at once when it starts.
@@ -94,17 +95,13 @@ func New(o Options) (*Uplink, error) {
 	if err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	u := &Uplink{opts: o, abort: make(chan struct{}), forwardersByKey: map[topicRouteKey]*forwarder{}, totals: map[topicRouteKey]*counters{}, limits: map[string]*rate.Limiter{},
+	u := &Uplink{opts: o, abort: make(chan struct{}), forwardersByKey: map[topicCursorKey]*forwarder{}, totals: map[topicCursorKey]*counters{}, limits: map[string]*rate.Limiter{},
 		wg: newTaskGroup(), attaches: make(chan struct{}, concurrentAttaches), rescan: make(chan struct{}, 1), exclusive: make(chan struct{}, 1),
 		succeeded: make(chan struct{}, 1)}
 	u.readBacks = make(chan struct{}, maxReadBacks)
-	u.admission.retained = map[topicRouteKey]bool{}
 	u.slots.limit = o.MaxProducers
 	u.routes.Store(t)
 	if u.pauses, err = loadPauses(o.Store); err != nil {
-		return nil, fmt.Errorf("uplink: %w", err)
-	}
-	if u.orphans, err = loadOrphans(o.Store); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	if u.assignments.byKey, err = loadAssignments(&u.opts); err != nil {
@@ -113,7 +110,8 @@ func New(o Options) (*Uplink, error) {
 	if u.dataCap, err = u.newDataCap(len(t.Downlinks)); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	u.admission.u, u.assignments.u, u.orphans.u = u, u, u
+	u.admission.u, u.assignments.u = u, u
+	u.cursors.Routes, u.cursors.Logger, u.cursors.Forget = u.routes.Load, o.Logger, u.assignments.forget
 	u.run, u.stop = context.WithCancel(context.Background())
 	u.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
 	u.SetRateLimit(o.RateLimit)
@@ -128,15 +126,20 @@ func New(o Options) (*Uplink, error) {
 	return u, nil
 }
 
-// Start starts forwarding from b. The caller keeps ownership of b, and must close it after Close.
+// Start starts forwarding from b. It blocks while it applies the routes to the stored cursors. The caller
+// keeps ownership of b, and must close it after Close.
 func (u *Uplink) Start(b *broker.Broker) {
-	u.broker, u.slots.memory = b, b.Memory().Forwarding()
+	u.broker, u.cursors.Broker, u.slots.memory = b, b, b.Memory().Forwarding()
 	u.overdraft = b.Memory().NewOverdraft(memory.PoolUplink)
 	u.entries = remote.NewEntryReader(b.Memory(), &u.unpacker, u.opts.MaxMessageSize)
 	u.deadLetters = dlq.NewQueue(b, u.routes.Load, u.opts.MaxMessageSize, u.opts.Logger)
 	u.downlinkConfig = u.newDownlinkConfig()
 	u.pool.Breaker.DelayAfterBoot(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
-	u.orphans.recordRoutes()
+	if err := u.inheritPauses(u.routes.Load()); err != nil {
+		u.opts.Logger.Error("failed to pass the pause of a route on to its successor", "err", err)
+	}
+	u.cursors.BindAll(u.run)
+	u.opts.saveLastRun(u.run, u.routes.Load())
 	u.restoreDeletedLosses()
 	u.dataCap.Start(b.Clock) // before anything is sent
 	u.wg.Go(func() { u.dataCap.Run(u.run) })
@@ -154,30 +157,32 @@ func (u *Uplink) watch() {
 	watcher := u.broker.WatchAll()
 	wake, stop := watcher.Wake(), watcher.Stop
 	defer stop()
-	var t *route.Table
 	for {
-		if current := u.routes.Load(); current != t {
-			t = current
-			u.admission.forgetRetained() // a route may have been deleted and added again
-		}
-		var deferred int
+		var deferred, failed int
 		var first edge.TopicName
+		t := u.routes.Load()
 		for _, name := range u.broker.Names("") {
-			for _, r := range t.Match(name) {
-				if key := (topicRouteKey{route: r.Name, topic: name}); !u.admission.admits(key) {
-					u.admission.retain(r, key)
-					deferred, first = deferred+1, cmp.Or(first, name)
-				} else if !u.startTopic(t, r, name) {
-					return
-				}
-			}
+			bindings, err := u.cursors.Bindings(u.run, name)
 			if u.stopping() {
 				return
+			}
+			if err != nil {
+				u.opts.Logger.Error("failed to apply the routes to a topic; retrying", "topic", name.String(), "err", err)
+				failed++
+			}
+			for _, b := range bindings {
+				switch key := (topicCursorKey{cursor: b.ID, topic: name}); {
+				case b.Rule == nil:
+				case !u.admission.admits(key):
+					deferred, first = deferred+1, cmp.Or(first, name)
+				case !u.startTopic(t, b.Rule, key):
+					return
+				}
 			}
 		}
 		u.admission.setDeferred(deferred, first)
 		var retry <-chan time.Time
-		if deferred > 0 { // nothing signals that memory is free
+		if deferred+failed > 0 { // nothing signals that memory is free
 			retry = time.After(u.opts.BackoffMax)
 		}
 		select {
@@ -192,17 +197,16 @@ func (u *Uplink) watch() {
 
 // startTopic starts the missing forwarders for a topic's shards. It returns false if the uplink is
 // stopping.
-func (u *Uplink) startTopic(t *route.Table, r *route.Rule, name edge.TopicName) bool {
-	key := topicRouteKey{route: r.Name, topic: name}
+func (u *Uplink) startTopic(t *route.Table, r *route.Rule, key topicCursorKey) bool {
 	u.mu.Lock()
 	f, assignment := u.forwardersByKey[key], u.assignments.byKey[key]
 	u.mu.Unlock()
 	if f != nil && assignment.Unsharded() {
 		return u.run.Err() == nil
 	}
-	to, deadLetterTopic, err := t.Resolve(r, name)
+	to, deadLetterTopic, err := t.Resolve(r, key.topic)
 	if err != nil {
-		u.opts.Logger.Error("failed to resolve the cloud topic; the topic is not forwarded", "topic", name.String(), "err", err)
+		u.opts.Logger.Error("failed to resolve the cloud topic; the topic is not forwarded", "topic", key.topic.String(), "err", err)
 		return true
 	}
 	assignment = u.assignments.get(key, to)
@@ -216,7 +220,7 @@ func (u *Uplink) startTopic(t *route.Table, r *route.Rule, name edge.TopicName) 
 
 // startShard starts the forwarder of a shard unless it exists. It returns false if the uplink is
 // stopping.
-func (u *Uplink) startShard(t *route.Table, key topicRouteKey, create func() *forwarder) bool {
+func (u *Uplink) startShard(t *route.Table, key topicCursorKey, create func() *forwarder) bool {
 	u.mu.Lock()
 	f := u.forwardersByKey[key]
 	u.mu.Unlock()
@@ -243,18 +247,18 @@ func (u *Uplink) startShard(t *route.Table, key topicRouteKey, create func() *fo
 
 // register adds a forwarder. It returns false if t is no longer the current route table; a rescan
 // then follows.
-func (u *Uplink) register(t *route.Table, key topicRouteKey, f *forwarder) bool {
+func (u *Uplink) register(t *route.Table, key topicCursorKey, f *forwarder) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.routes.Load() != t {
 		return false
 	}
-	all := topicRouteKey{route: key.route, topic: key.topic}
+	all := f.key()
 	if u.totals[all] == nil {
 		u.totals[all] = &counters{}
 	}
-	f.counters, f.limiter = u.totals[all], u.limits[key.route]
-	f.paused.Store(u.pauses.pausedSince(key.route) != nil)
+	f.counters, f.limiter = u.totals[all], u.limits[f.route.Name]
+	f.paused.Store(u.pauses.pausedSince(f.route.Name) != nil)
 	f.memory = u.broker.ChargeForwarding(f.memoryBytes())
 	u.forwardersByKey[key] = f
 	return true
@@ -264,7 +268,7 @@ func (u *Uplink) register(t *route.Table, key topicRouteKey, f *forwarder) bool 
 func (u *Uplink) unregister(f *forwarder, deleted bool) {
 	f.cancel()
 	all := f.key()
-	key := topicRouteKey{all.route, all.topic, f.sharder.id}
+	key := topicCursorKey{all.cursor, all.topic, f.sharder.id}
 	u.mu.Lock()
 	if u.forwardersByKey[key] == f {
 		delete(u.forwardersByKey, key)
@@ -276,15 +280,16 @@ func (u *Uplink) unregister(f *forwarder, deleted bool) {
 	}
 	left := 0
 	for other := range u.forwardersByKey {
-		if other.route == all.route && other.topic == all.topic {
+		if other.cursor == all.cursor && other.topic == all.topic {
 			left++
 		}
 	}
 	u.mu.Unlock()
+	u.cursors.Invalidate(f.name) // f may have created a subscription since an edit
 	if deleted {
 		u.assignments.remove(all, f.sharder.assignment)
 	} else if left == 0 && f.sharder.assignment.Repartitioning() && !u.stopping() {
-		u.wg.Go(func() { u.assignments.repartition(all, f.route, f.sharder.assignment) })
+		u.wg.Go(func() { u.assignments.repartition(all, f.sharder.assignment) })
 		return
 	}
 	u.requestRescan()

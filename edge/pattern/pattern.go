@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"wayside/edge"
@@ -19,8 +20,19 @@ type Pattern struct {
 }
 
 // Parse parses a pattern of the form topic, tenant/namespace/topic or
-// persistent://tenant/namespace/topic.
+// persistent://tenant/namespace/topic. It refuses the syntax of other kinds of patterns, and what can
+// never match.
 func Parse(s string) (Pattern, error) {
+	switch {
+	case hasMQTTWildcard(s):
+		return Pattern{}, fmt.Errorf("%q: # and + are MQTT wildcards, but this names topics of the broker: use *, or the topic in which MQTT messages are stored (mqtt.topic, mqtt.mappings)", s)
+	case strings.ContainsAny(s, "{}"):
+		return Pattern{}, fmt.Errorf("%q: unknown placeholder: write the name, or use * for any text", s)
+	case strings.ContainsAny(s, `?[]|^$\,`) || s != strings.TrimSpace(s) || hasRegexpStar(s):
+		return Pattern{}, fmt.Errorf("%q is not a topic or a pattern: * is the only wildcard, and lists and regular expressions are not supported", s)
+	case namesPartition(s):
+		return Pattern{}, fmt.Errorf("%q names a partition and never matches: use the name of the topic, which matches all its partitions", s)
+	}
 	full, found := strings.CutPrefix(s, edge.Persistent+"://")
 	if !found && strings.Contains(s, "://") {
 		return Pattern{}, fmt.Errorf("%q: only persistent topics can be used", s)
@@ -37,6 +49,31 @@ func Parse(s string) (Pattern, error) {
 		return Pattern{}, err
 	}
 	return Pattern{tenant: part[0], namespace: part[1], local: part[2], glob: strings.Join(part, "/"), stars: strings.Count(full, "*")}, nil
+}
+
+// hasMQTTWildcard reports whether s has a # or + other than between two letters or digits.
+func hasMQTTWildcard(s string) bool {
+	isWord := func(i int) bool {
+		return i >= 0 && i < len(s) && (unicode.IsLetter(rune(s[i])) || unicode.IsDigit(rune(s[i])))
+	}
+	for i, r := range s {
+		if (r == '#' || r == '+') && (!isWord(i-1) || !isWord(i+1)) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasRegexpStar reports whether s has a .* that does not follow a word, as in "room-.*".
+func hasRegexpStar(s string) bool {
+	before, _, found := strings.Cut(s, ".*")
+	return found && (before == "" || strings.ContainsAny(before[len(before)-1:], "/-_("))
+}
+
+// namesPartition reports whether s ends like the name of a partition, with or without a wildcard.
+func namesPartition(s string) bool {
+	rest := strings.TrimRight(s, "0123456789*")
+	return rest != s && strings.HasSuffix(rest, "-partition-")
 }
 
 // Glob returns the pattern in the form tenant/namespace/topic.
@@ -145,9 +182,13 @@ func ParseTemplate(s string, from *Pattern) (Template, error) {
 		t.tokens = append(t.tokens, token{name: name})
 		rest = end
 	}
-	sample, err := edge.ParseTopicName(t.fill(func(string) string { return "x" }))
+	text := t.fill(func(string) string { return "x" })
+	if hasMQTTWildcard(text) || strings.ContainsAny(text, "*$") {
+		return t, fmt.Errorf("%q must name one topic, without *, #, + or $; placeholders are written in braces, as {edge}", s)
+	}
+	sample, err := edge.ParseTopicName(text)
 	if err == nil && !sample.IsPersistent() {
-		err = fmt.Errorf("%q: the target must be a persistent topic", s)
+		err = fmt.Errorf("%q: only persistent topics can be used", s)
 	}
 	return t, err
 }

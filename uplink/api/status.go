@@ -170,12 +170,13 @@ type RouteStatus struct {
 	Lingering int64   `json:"lingering,omitempty"`     // see TopicStatus.Lingering
 }
 
-// OrphanedRoute is a route that is no longer configured but whose cursors still hold a backlog.
+// OrphanedRoute is the backlog that a route has left on the topics that it no longer forwards.
 type OrphanedRoute struct {
-	Name     string `json:"name"`
-	Topics   int    `json:"topics"`
-	Messages int64  `json:"messages"`
-	Bytes    int64  `json:"bytes"`
+	Name       string `json:"name"`
+	Configured bool   `json:"configured,omitempty"` // the route still exists, for other topics
+	Topics     int    `json:"topics"`
+	Messages   int64  `json:"messages"`
+	Bytes      int64  `json:"bytes"`
 }
 
 // DataCapStatus describes the use of a metered link. Traffic is counted on the wire, in both

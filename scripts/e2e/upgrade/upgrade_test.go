@@ -27,7 +27,7 @@ const (
 
 func TestRecordArchive(t *testing.T) {
 	archive := harness.Env(t, "WAYSIDE_ARCHIVE")
-	s := startSite(t, t.TempDir())
+	s := startSite(t, t.TempDir(), `"*"`)
 	s.cloud.Request(t, http.MethodPost, "/admin/v2/namespaces/public/default/deduplication", "true")
 	for _, topic := range cloudTopics() {
 		s.cloud.Request(t, http.MethodPut, "/admin/v2/persistent/public/default/"+topic+"/subscription/reader", "")
@@ -61,12 +61,15 @@ func TestBuiltBrokerOpensDirectoriesOfEarlierBuilds(t *testing.T) {
 		t.Fatalf("found no archive: %v", err)
 	}
 	for _, archive := range archives {
-		for _, kills := range []int{0, 2} {
-			t.Run(fmt.Sprintf("%s/%d kills", filepath.Base(archive), kills), func(t *testing.T) {
+		for _, c := range []struct {
+			kills   int
+			sources []string // of the routes; the archives have "*"
+		}{{0, []string{`"*"`}}, {2, []string{`"*"`}}, {1, []string{"readings", "mqtt", `"e*"`}}} {
+			t.Run(fmt.Sprintf("%s/%d kills/%d routes", filepath.Base(archive), c.kills, len(c.sources)), func(t *testing.T) {
 				dir := t.TempDir()
 				tar(t, "--extract", "--no-same-owner", "--file", archive, "--directory", dir)
-				s := startSite(t, dir)
-				for range kills {
+				s := startSite(t, dir, c.sources...)
+				for range c.kills {
 					s.gateway.Kill()
 					s.gateway = harness.StartBrokerWith(t, s.gateway.Config)
 				}
@@ -109,13 +112,16 @@ kafka: {group_expiry: 18250d}
 uplink:
   url: %s
   routes:
-    - {from: "*", to: "public/default/gateway-{topic}"}
 `
 
-func startSite(t *testing.T, dir string) *site {
+func startSite(t *testing.T, dir string, sources ...string) *site {
 	s := &site{t: t, dir: dir, mqtt: harness.FreeAddr(), kafka: harness.FreeAddr()}
 	s.cloud = harness.StartBroker(t, filepath.Join(dir, "cloud"))
-	config := harness.TempFile(t, fmt.Appendf(nil, configTemplate, s.mqtt, s.kafka, s.cloud.URL))
+	text := fmt.Appendf(nil, configTemplate, s.mqtt, s.kafka, s.cloud.URL)
+	for _, from := range sources {
+		text = fmt.Appendf(text, "    - {from: %s, to: \"public/default/gateway-{topic}\"}\n", from)
+	}
+	config := harness.TempFile(t, text)
 	s.gateway = harness.StartBroker(t, filepath.Join(dir, "gateway"), "-c", config)
 	return s
 }

@@ -47,7 +47,7 @@ func (pub *publisher) probe(ctx context.Context, d *route.DownlinkRule) error {
 	if n > 0 {
 		to = to.WithPartition(0)
 	}
-	_, err = pub.producer(ctx, producerKey{topic: to, name: streamName(pub.cfg.URL, d.Source.String(), d.Subscription)})
+	_, err = pub.producer(ctx, producerKey{topic: to, name: streamName(pub.cfg.URL, d.Source.String(), d.Stream)})
 	return err
 }
 

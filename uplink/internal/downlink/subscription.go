@@ -93,7 +93,7 @@ func (s *subscription) addConsumers(d *route.DownlinkRule, known int) (err error
 		if s.partitions > 0 {
 			c.topic = d.Source.WithPartition(i)
 		}
-		c.stream = streamName(s.cfg.URL, c.topic.String(), d.Subscription)
+		c.stream = streamName(s.cfg.URL, c.topic.String(), d.Stream)
 		if c.conn, err = s.brokers.Lookup(c.topic.String()); err != nil {
 			return err
 		}

@@ -10,6 +10,9 @@ func (p *Planner[T]) Load(stored Plan, edgeID, target string) {
 		if stored.edgeID != "" {
 			p.Plan.Epoch++
 		}
+		if stored.Target != target && len(stored.segments) == 0 {
+			p.Plan.lastConfirmed = MessageID{} // it is a position in the former target
+		}
 		p.Plan.edgeID, p.Plan.Target = edgeID, target
 	}
 }

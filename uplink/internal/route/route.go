@@ -3,6 +3,7 @@ package route
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -51,10 +52,10 @@ const (
 
 // Route maps local topics to cloud topics. Only From is required.
 type Route struct {
-	// Name identifies the route's cursors, so a renamed route restarts at the earliest message. The
-	// default is From with "." for "/" and "any" for "*".
+	// Name identifies the route in status and commands. The default is From with "." for "/" and
+	// "any" for "*".
 	Name string
-	// From is a topic or a [pattern.Pattern]. All partitions of a topic match.
+	// From is a topic or a [pattern.Pattern]. It may contain {edge}. All partitions of a topic match.
 	From string
 	// To is the cloud topic. It may contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}
 	// and so on for the captures of From. The default is {tenant}/{namespace}/{topic}.
@@ -106,13 +107,10 @@ type Rule struct {
 	deadLetterGlob     pattern.Glob // matches every dead-letter topic of the route
 }
 
-// UplinkSubscription returns the name of the route's system subscription on each of its topics.
-func (r *Rule) UplinkSubscription() string { return SubscriptionPrefix + r.Name }
-
-func parseRoute(r Route) (*Rule, error) {
+func parseRoute(r Route, edgeID string) (*Rule, error) {
 	c := &Rule{Route: r}
 	c.setDefaults()
-	if err := c.parse(); err != nil {
+	if err := c.parse(edgeID); err != nil {
 		return nil, fmt.Errorf("route %s: %w", c.Name, err)
 	}
 	return c, nil
@@ -136,7 +134,7 @@ func (r *Rule) setDefaults() {
 // maxRouteName keeps subscription names within the broker's limit.
 const maxRouteName = 256
 
-func (r *Rule) parse() (err error) {
+func (r *Rule) parse(edgeID string) (err error) {
 	switch {
 	case r.From == "":
 		return fmt.Errorf("from is missing: the topic or pattern to forward")
@@ -149,7 +147,7 @@ func (r *Rule) parse() (err error) {
 	case len(r.Name) > maxRouteName || strings.ContainsAny(r.Name, "/ \t\n"):
 		return fmt.Errorf("name: at most %d characters, without white space or slashes", maxRouteName)
 	}
-	if r.pattern, err = pattern.Parse(r.From); err != nil {
+	if r.pattern, err = pattern.Parse(strings.ReplaceAll(r.From, "{edge}", edgeID)); err != nil {
 		return fmt.Errorf("from: %w", err)
 	}
 	if r.target, err = pattern.ParseTemplate(r.To, &r.pattern); err != nil {
@@ -204,7 +202,7 @@ const (
 
 // Downlink copies a cloud topic to a local topic. Only From is required.
 type Downlink struct {
-	// From is the cloud topic, with all its partitions. It must not be a pattern.
+	// From is the cloud topic, with all its partitions. It may contain {edge}, but no wildcard.
 	From string
 	// To is the local topic, with {edge}, {tenant}, {namespace} and {topic}. Default:
 	// {tenant}/{namespace}/{topic}.
@@ -222,6 +220,9 @@ const defaultSubscription = "wayside.{edge}"
 type DownlinkRule struct {
 	Downlink
 	Source, Target, DeadLetterTopic edge.TopicName
+	// Stream is part of the local producer names, by which redeliveries are recognized. It is the first
+	// Subscription that copied Source to Target, so that a renamed one stores nothing twice.
+	Stream string
 }
 
 func parseDownlink(d Downlink, edgeID string) (*DownlinkRule, error) {
@@ -239,17 +240,21 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	case strings.Contains(d.From, "*"):
 		return fmt.Errorf("from: %q must be a single topic, not a pattern", d.From)
 	}
-	from, err := pattern.Parse(d.From)
-	if err != nil {
-		return fmt.Errorf("from: %w", err)
+	from := strings.ReplaceAll(d.From, "{edge}", edgeID)
+	if strings.ContainsAny(from, "{}") {
+		return fmt.Errorf("from: %q has a placeholder other than {edge}", d.From)
 	}
-	if d.Source, err = edge.ParseTopicName(string(from.Glob())); err != nil {
+	_, err := pattern.ParseTemplate(from, &pattern.Pattern{})
+	if err == nil {
+		d.Source, err = edge.ParseTopicName(from)
+	}
+	if err != nil {
 		return fmt.Errorf("from: %w", err)
 	}
 	if d.To == "" {
 		d.To = defaultTarget
 	}
-	to, err := pattern.ParseTemplate(d.To, &from)
+	to, err := pattern.ParseTemplate(d.To, &pattern.Pattern{})
 	if err == nil {
 		base, _ := d.Source.Partition()
 		d.Target, err = to.Expand(edgeID, base, nil)
@@ -270,6 +275,7 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	if len(d.Subscription) > maxRouteName || strings.ContainsAny(d.Subscription, "{}/ \t\n") {
 		return fmt.Errorf("subscription: at most %d characters, without white space, slashes or placeholders other than {edge}", maxRouteName)
 	}
+	d.Stream = d.Subscription
 	switch d.Start {
 	case "":
 		d.Start = StartLatest
@@ -280,8 +286,8 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	return nil
 }
 
-// addDownlinks validates the downlinks, individually and against the routes, and adds them to the
-// table.
+// addDownlinks validates the downlinks, and adds them to the table. A route may match their targets,
+// because the uplink skips what a downlink has stored.
 func (t *Table) addDownlinks(all []Downlink, toSelf bool) error {
 	var errs []error
 	seen := map[string]bool{}
@@ -296,25 +302,15 @@ func (t *Table) addDownlinks(all []Downlink, toSelf bool) error {
 			errs = append(errs, fmt.Errorf("downlink %s: duplicate subscription %s would split the messages between two downlinks", d.From, c.Subscription))
 		}
 		seen[key] = true
+		if slices.ContainsFunc(t.Downlinks, func(o *DownlinkRule) bool {
+			return o.Source == c.Source && o.Target == c.Target && o.Stream != c.Stream
+		}) {
+			errs = append(errs, fmt.Errorf("downlink %s: another downlink copies it to %s too, which would store each message twice; remove one", d.From, c.Target))
+		}
 		if toSelf && c.Source == c.Target {
 			errs = append(errs, fmt.Errorf("downlink %s: copies a topic of this broker to itself, which is a loop", d.From))
 		}
 		t.Downlinks = append(t.Downlinks, c)
 	}
-	for _, d := range t.Downlinks {
-		errs = append(errs, t.downlinkLoops(d)...)
-	}
 	return errors.Join(errs...)
-}
-
-// downlinkLoops returns an error for each route that would forward the messages of d back to their
-// source.
-func (t *Table) downlinkLoops(d *DownlinkRule) (errs []error) {
-	base, _ := d.Source.Partition()
-	for _, r := range t.Match(d.Target) {
-		if to, _, err := t.Resolve(r, d.Target); err == nil && to == base {
-			errs = append(errs, fmt.Errorf("downlink %s: writes to %s, which route %s forwards back to %s in a loop", d.From, d.Target, r.Name, base))
-		}
-	}
-	return errs
 }

@@ -75,7 +75,7 @@ func TestRouteValidation(t *testing.T) {
 		{"no source", []Route{{To: "a"}}, []string{"from is missing"}},
 		{"bad source", []Route{{From: "a/b"}}, []string{`"a/b" is neither topic nor`}},
 		{"non-persistent source", []Route{{From: "non-persistent://a/b/c"}}, []string{"only persistent topics can be used"}},
-		{"non-persistent target", []Route{{From: "a", To: "non-persistent://a/b/c"}}, []string{"the target must be a persistent topic"}},
+		{"non-persistent target", []Route{{From: "a", To: "non-persistent://a/b/c"}}, []string{"only persistent topics can be used"}},
 		{"unknown placeholder", []Route{{From: "a", To: "{tpoic}"}}, []string{"unknown placeholder {tpoic}"}},
 		{"capture out of range", []Route{{From: "a-*", To: "{2}"}}, []string{"{2}: the pattern has 1 wildcards"}},
 		{"open brace", []Route{{From: "a", To: "b{topic"}}, []string{"{ without }"}},
@@ -114,7 +114,7 @@ func TestNonLoopingRoutesAreAccepted(t *testing.T) {
 }
 
 func TestInitialSubscriptions(t *testing.T) {
-	table, err := Parse("e", []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", DeadLetterTopic: "sensors/{1}/aside"}}, nil, false)
+	table, err := Parse("e", []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", To: "other", DeadLetterTopic: "sensors/{1}/aside"}}, nil, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,10 +155,13 @@ func TestDownlinkValidation(t *testing.T) {
 		{name: "all at once", d: []Downlink{{}, {From: "a", To: "{x}"}, {From: "b", Start: "now"}, {From: "c", Subscription: "a/{b}"}},
 			want: []string{"from is missing", "unknown placeholder {x}", `start: "now"`, "subscription: at most"}},
 		{name: "twice", d: []Downlink{{From: "a"}, {From: "public/default/a", To: "b"}}, want: []string{"duplicate subscription wayside.edge-1"}},
-		{name: "non-persistent", d: []Downlink{{From: "non-persistent://a/b/c"}, {From: "a", To: "non-persistent://a/b/c"}}, want: []string{"only persistent", "must be a persistent topic"}},
+		{name: "non-persistent", d: []Downlink{{From: "non-persistent://a/b/c"}, {From: "a", To: "non-persistent://a/b/c"}}, want: []string{"from: \"non-persistent", "to: \"non-persistent"}},
 		{name: "partition", d: []Downlink{{From: "a", To: "b-partition-1"}}, want: []string{"names a partition"}},
-		{name: "both ways", d: []Downlink{{From: "a"}}, route: []Route{{From: "*"}}, want: []string{"which route any forwards back to persistent://public/default/a in a loop"}},
-		{name: "both ways by other names", d: []Downlink{{From: "x/y/edge-1-a", To: "in-a"}}, route: []Route{{From: "in-*", To: "x/y/{edge}-{1}"}}, want: []string{"a loop"}},
+		{name: "both ways", d: []Downlink{{From: "a"}}, route: []Route{{From: "*"}}},
+		{name: "both ways by other names", d: []Downlink{{From: "x/y/edge-1-a", To: "in-a"}}, route: []Route{{From: "in-*", To: "x/y/{edge}-{1}"}}},
+		{name: "MQTT filter", d: []Downlink{{From: "#"}, {From: "a/+/b"}}, want: []string{`"#" must name one topic`, `"a/+/b" must name one topic`}},
+		{name: "placeholder", d: []Downlink{{From: "a-{edge}"}, {From: "{topic}"}}, want: []string{"placeholder other than {edge}"}},
+		{name: "two copies", d: []Downlink{{From: "a"}, {From: "a", Subscription: "s"}}, want: []string{"store each message twice"}},
 		{name: "elsewhere", d: []Downlink{{From: "a", To: "b"}}, route: []Route{{From: "b", To: "c"}}},
 		{name: "to itself", d: []Downlink{{From: "a"}}, self: "c:1", want: []string{"of this broker to itself"}},
 	} {
@@ -239,6 +242,29 @@ func TestTableDiff(t *testing.T) {
 			if got := after.Unchanged(before.Lookup(route), name); got != want {
 				t.Errorf("%s: Unchanged(%v) = %v", x.name, name, got)
 			}
+		}
+	}
+}
+
+func TestRoutesThatCannotWorkAreRefused(t *testing.T) {
+	for want, routes := range map[string][]Route{
+		"MQTT wildcards":      {{From: "#"}, {From: "+"}, {From: "sensors/#"}, {From: "home/+/temp"}, {From: "public/default/#"}, {From: "room-+"}},
+		"unknown placeholder": {{From: "{topic}"}, {From: "a", To: "{device}"}},
+		"only wildcard":       {{From: ".*"}, {From: "room-.*"}, {From: "a,b"}, {From: "t?"}, {From: "^a$"}, {From: "t[0-9]"}, {Name: "n", From: "a "}},
+		"names a partition":   {{From: "t-partition-0"}, {From: "t-partition-*"}},
+		"dead-letter topic":   {{From: "wayside.dlq"}, {From: "a", DeadLetterTopic: "a"}},
+		"must name one topic": {{From: "*", To: "*"}, {From: "*", To: "out-$1"}, {From: "a", To: "#"}, {From: "a", To: "${edge}"}},
+	} {
+		for _, r := range routes {
+			if _, err := Parse("edge-1", []Route{r}, nil, false); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%+v: got %v, want %q", r, err, want)
+			}
+		}
+	}
+	table := tableOf(t, Route{From: "{edge}-*"}, Route{From: "a+b"}, Route{From: "plant.*"})
+	for _, topic := range []string{"edge-1-x", "a+b", "plant.x"} {
+		if len(table.Match(topicName(t, topic))) != 1 {
+			t.Errorf("%s has no route", topic)
 		}
 	}
 }

@@ -23,7 +23,7 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*T
 	var errs []error
 	seen := map[string]bool{}
 	for _, r := range routes {
-		c, err := parseRoute(r)
+		c, err := parseRoute(r, edgeID)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -34,6 +34,11 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*T
 		seen[c.Name] = true
 		c.deadLetterGlob = c.deadLetter.Glob(edgeID, &c.pattern)
 		t.Routes = append(t.Routes, c)
+	}
+	for _, r := range t.Routes {
+		if name, err := edge.ParseTopicName(string(r.pattern.Glob())); err == nil && !strings.Contains(r.From, "*") && t.IsDeadLetterTopic(name) {
+			errs = append(errs, fmt.Errorf("route %s: from: %s is a dead-letter topic, which is never forwarded; use wayside uplink dlq retry", r.Name, r.From))
+		}
 	}
 	if toSelf {
 		errs = append(errs, t.loops()...)
@@ -54,14 +59,20 @@ func (t *Table) loops() (errs []error) {
 	return errs
 }
 
-// Match returns the routes of a topic. Dead letter topics have none.
+// Match returns the routes of a topic. Of those with the same target, only the first counts. Dead
+// letter topics have none.
 func (t *Table) Match(name edge.TopicName) []*Rule {
 	if !name.IsPersistent() || t.IsDeadLetterTopic(name) {
 		return nil
 	}
 	var found []*Rule
 	for _, r := range t.Routes {
-		if _, ok := r.pattern.Match(name); ok {
+		sameTarget := func(earlier *Rule) bool {
+			a, _, _ := t.Resolve(earlier, name)
+			b, _, _ := t.Resolve(r, name)
+			return a == b
+		}
+		if _, ok := r.pattern.Match(name); ok && !slices.ContainsFunc(found, sameTarget) {
 			found = append(found, r)
 		}
 	}
@@ -95,7 +106,7 @@ func (t *Table) InitialSubscriptions(name edge.TopicName) []string {
 	}
 	var names []string
 	for _, r := range t.Match(name) {
-		names = append(names, r.UplinkSubscription())
+		names = append(names, SubscriptionPrefix+r.Name)
 	}
 	return names
 }

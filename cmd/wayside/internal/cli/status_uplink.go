@@ -167,6 +167,7 @@ func unmatchedRoutes(s *api.Status) (texts []string) {
 func (p printer) uplinkSummary(s *api.Status) {
 	if s.State == api.Off {
 		p.line("uplink", "off")
+		p.orphaned(s)
 		return
 	}
 	state := string(s.State)
@@ -244,6 +245,10 @@ func (p printer) limits(s *api.Status) {
 	for _, text := range describeDataCap(&s.DataCap) {
 		p.line("", "%s", text)
 	}
+	p.orphaned(s)
+}
+
+func (p printer) orphaned(s *api.Status) {
 	for _, f := range s.OrphanedRoutes {
 		p.line("", "%s", daemon.DescribeOrphanedRoute(f))
 	}

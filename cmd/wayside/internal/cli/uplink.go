@@ -136,8 +136,8 @@ func (a *App) uplinkRoutesCommand() *cobra.Command {
 func (a *App) routesDeleteCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "delete ROUTE",
-		Short:   "Discard the backlog of a route that is no longer configured",
-		Long:    "A route that is removed from the configuration keeps its subscriptions and backlog, so that it can resume if it is added again. This command deletes those subscriptions, after stating how many messages they hold and asking for confirmation. A new route with the same name then starts at the earliest message.",
+		Short:   "Discard the backlog that a removed or narrowed route has left",
+		Long:    "On the topics that it no longer forwards, a route keeps its subscriptions and backlog, so that it can resume if it is restored. This command deletes those subscriptions, after stating how many messages they hold and asking for confirmation. It also works while the uplink is off. A later route for those topics starts at the earliest message.",
 		Example: "  wayside uplink routes delete old-sensors",
 		Args:    exactlyOne("ROUTE"),
 	}

@@ -281,3 +281,26 @@ func TestRouteMistakesAreDiagnosed(t *testing.T) {
 		return strings.Contains(run(t, "", "reload", "--admin", b.admin).stdout, "reloaded") && cloud.metricValue("wayside_messages_in_total") == 1
 	})
 }
+
+// Without the uplink section, the backlog is kept and named, collects nothing, and can be deleted.
+func TestBacklogOfRemovedUplinkIsNamedAndCanBeDeleted(t *testing.T) {
+	file, dir := filepath.Join(t.TempDir(), "w.yaml"), filepath.Join(t.TempDir(), "data")
+	writeUplinkConfig(t, file, "[{from: '*'}]")
+	b := serve(t, dir, "-c", file)
+	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
+	writeUplinkConfig(t, file, "[]")
+	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "route any no longer forwards public/default/a: its backlog of 1 message is kept", "")
+	writeUplinkConfig(t, file, "[{from: a}]")
+	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "route a forwards public/default/a again", "")
+	b.stop()
+	b = serve(t, dir)
+	run(t, "", "produce", "a", "-m", "y", "--url", b.url).want(t, exit.OK, anything, anything)
+	for _, args := range []string{"status", "uplink status", "uplink routes"} {
+		run(t, "", append(strings.Fields(args), "--admin", b.admin)...).want(t, exit.OK, "route a is no longer configured and holds 1 message (", "")
+	}
+	run(t, "", "uplink", "routes", "delete", "a", "--yes", "--admin", b.admin).want(t, exit.OK, "route a deleted, discarding 1 message (", anything)
+	if o := run(t, "", "status", "--admin", b.admin); strings.Contains(o.stdout, "no longer") {
+		t.Errorf("%s", o.stdout)
+	}
+	b.stop()
+}

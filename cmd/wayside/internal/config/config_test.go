@@ -66,7 +66,6 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"uplink scheme", "uplink: {url: \"http://c:1\", routes: [{from: a, to: b}]}\n", "f.yaml:1:15: uplink.url: \"http://c:1\" is not a URL such as pulsar://HOST:PORT or pulsar+ssl://HOST:PORT"},
 		{"password in the URL", "uplink: {url: \"pulsar://me:pw@c:1\", routes: [{from: a, to: b}]}\n", "f.yaml:1:15: uplink.url: must not contain a user name or password"},
 		{"routes without URL", "uplink:\n  routes: [{from: a, to: b}]\n", "f.yaml:2:11: uplink.routes: requires uplink.url (set it to \"\" to disable the uplink)"},
-		{"URL without routes", "uplink:\n  url: pulsar://c:1\n", "f.yaml:2:8: uplink.url: requires at least one entry in uplink.routes or uplink.downlinks"},
 		{"route's key", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, too: b}\n", "f.yaml:4:17: uplink.routes[0].too: unknown key, did you mean uplink.routes[0].to?"},
 		{"placeholder", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: \"{edje}\"}\n", "f.yaml:4:7: uplink.routes[0]: route a: to: \"{edje}\": unknown placeholder {edje}: use {edge}, {tenant}, {namespace}, {topic} or a capture such as {1}"},
 		{"two routes of one name", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b}\n    - {from: a, to: c}\n", "f.yaml:4:5: uplink.routes: route a: duplicate name"},
@@ -298,8 +297,8 @@ func TestDownlinkConfig(t *testing.T) {
 	_, err = Load("", []Override{{"--set", "uplink.downlinks", "[{from: a}]"}}, cmdtest.Env())
 	cmdtest.WantExitError(t, err, exit.Usage, "--set: uplink.downlinks: requires uplink.url (set it to \"\" to disable the uplink)")
 	_, err = Load("", []Override{{"--set", "uplink.url", "pulsar://c:1"}, {"--set", "uplink.routes", "[{from: \"*\"}]"}, {"--set", "uplink.downlinks", "[{from: a}]"}}, cmdtest.Env())
-	if f, ok := err.(*exit.Error); !ok || !strings.Contains(strings.Join(f.Lines, "\n"), "a loop") {
-		t.Errorf("route and downlink on one topic: got %v, want a loop error", err)
+	if err != nil {
+		t.Errorf("route and downlink on one topic: %v", err)
 	}
 }
 

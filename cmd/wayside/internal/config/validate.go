@@ -41,8 +41,6 @@ func (l *Loaded) checkUplink(report func(path, format string, args ...any)) {
 		report("uplink.routes", "requires uplink.url (set it to \"\" to disable the uplink)")
 	case len(u.Downlinks) > 0 && !urlGiven:
 		report("uplink.downlinks", "requires uplink.url (set it to \"\" to disable the uplink)")
-	case u.URL != "" && len(u.Routes)+len(u.Downlinks) == 0:
-		report("uplink.url", "requires at least one entry in uplink.routes or uplink.downlinks")
 	}
 	if len(u.Routes)+len(u.Downlinks) > 0 {
 		l.checkRoutes(report)

@@ -93,7 +93,11 @@ func (s *server) effects(old config.Settings, c *config.Config) ([]string, error
 	if err != nil {
 		return nil, err
 	}
-	e.effects = append(e.effects, ofRules...)
+	ofUplink, err := s.uplinkEffects(c)
+	if err != nil {
+		return nil, err
+	}
+	e.effects = slices.Concat(ofUplink, ofRules)
 	s.noteStoreEffects(e, &st)
 	s.noteMQTTEffects(e, &st)
 	return e.effects, nil

@@ -49,15 +49,15 @@ func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	for _, text := range s.inbound.Warnings() {
 		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)
 	}
+	for _, r := range s.cursors.Orphaned(context.Background()) {
+		l.Add("uplink_route_removed", edge.SeverityInfo, "%s", DescribeOrphanedRoute(r))
+	}
 	if st == nil {
 		return l
 	}
 	l = append(l, st.Problems()...)
 	for _, text := range s.uplinkCredentialWarnings(st) {
 		l.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
-	}
-	for _, f := range st.OrphanedRoutes {
-		l.Add("uplink_route_removed", edge.SeverityInfo, "%s", DescribeOrphanedRoute(f))
 	}
 	return l
 }

@@ -24,16 +24,15 @@ func (s *server) nameHolders(l edge.Problems) {
 			holders := s.broker.Holders(p.Code == "backlog_quota_exceeded")
 			for _, h := range holders[:min(len(holders), maxNamedHolders)] {
 				if h.Bytes >= holders[0].Bytes/20 {
-					p.Message += ". " + describeHolder(h, s.systemSubscription(h.Largest, h.Name).Active)
+					p.Message += ". " + s.describeHolder(h)
 				}
 			}
 		}
 	}
 }
 
-// describeHolder returns a sentence that names h and the command that frees its space. active reports
-// that h is a subscription that the broker itself consumes.
-func describeHolder(h broker.Holder, active bool) string {
+// describeHolder returns a sentence that names h and the command that frees its space.
+func (s *server) describeHolder(h broker.Holder) string {
 	size := units.HumanBytes(h.Bytes)
 	switch {
 	case h.Kind == broker.HeldByQueue:
@@ -47,18 +46,18 @@ func describeHolder(h broker.Holder, active bool) string {
 	if h.Logs > 1 {
 		where += " and " + units.Count(h.Logs-1, "other topic")
 	}
-	who, remedy := describeTopicHolder(h, active)
+	who, remedy := s.describeTopicHolder(h)
 	return fmt.Sprintf("%s holds %s on %s: %s", who, size, where, remedy)
 }
 
-func describeTopicHolder(h broker.Holder, active bool) (who, remedy string) {
+func (s *server) describeTopicHolder(h broker.Holder) (who, remedy string) {
+	active := s.systemSubscription(h.Largest, h.Name).Active // the broker itself consumes it
 	deleteIt := fmt.Sprintf("wayside subscriptions delete %s %s", h.Largest, h.Name)
-	if route, ok := strings.CutPrefix(h.Name, api.SubscriptionPrefix); ok {
-		route, _, _ = strings.Cut(route, "/") // strips the shard
+	if route := s.cursors.RouteOf(h.Largest, h.Name); route != "" {
 		if active {
 			return "Route " + route, "see wayside uplink status or, to discard it, remove the route, reload and run wayside uplink routes delete " + route
 		}
-		return "The removed route " + route, "run wayside uplink routes delete " + route + " or, if the uplink is off, " + deleteIt + " --force"
+		return "The removed route " + route, "run wayside uplink routes delete " + route
 	}
 	if rule, ok := strings.CutPrefix(h.Name, rulesapi.SubscriptionPrefix); ok {
 		if active {

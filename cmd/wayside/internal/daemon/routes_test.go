@@ -12,6 +12,7 @@ import (
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
 	"wayside/edge/listener"
+	"wayside/uplink"
 	"wayside/uplink/api"
 )
 
@@ -44,9 +45,8 @@ func checkExchanges(t *testing.T, routes []rest.Route, prefix string, exchanges 
 // The tests of package cli cover these endpoints with a running uplink.
 func TestControlRoutesValidateRequests(t *testing.T) {
 	const off = `{"reason":"the uplink is off`
-	checkExchanges(t, new(server).controlRoutes(), api.Path, []exchange{
+	checkExchanges(t, (&server{cursors: new(uplink.Cursors)}).controlRoutes(), api.Path, []exchange{
 		{"GET", "/routes", "", 409, off},
-		{"POST", "/routes/delete", `{"route":"a"}`, 409, off},
 		{"POST", "/pause", "", 409, off},
 		{"POST", "/pause", `{"route":"a"}`, 409, off},
 		{"GET", "/pause", "", 405, ""},

@@ -50,7 +50,8 @@ type server struct {
 	store     *boltstore.Store
 	broker    *broker.Broker
 	activity  *activity.Tracker
-	uplink    *uplink.Uplink // nil if disabled
+	uplink    *uplink.Uplink  // nil if disabled
+	cursors   *uplink.Cursors // also if the uplink is disabled; nil until startUplink
 	rules     *rules.Manager
 	health    *healthMonitor
 	history   *history.Recorder

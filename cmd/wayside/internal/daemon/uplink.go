@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -39,13 +40,15 @@ func (s *server) newUplink() (err error) {
 	return nil
 }
 
-// startUplink starts forwarding. The uplink stops before the broker.
+// startUplink starts forwarding, or suspends the cursors of earlier runs. The uplink stops before the broker.
 func (s *server) startUplink() error {
 	if s.uplink == nil {
+		s.cursors = uplink.Suspend(s.broker, uplink.Options{Store: s.store, Logger: s.log})
 		s.log.Info("uplink", "state", "off", "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks))
 		return nil
 	}
 	s.uplink.Start(s.broker)
+	s.cursors = s.uplink.Cursors()
 	s.push("uplink", s.stopUplink)
 	attrs := []any{"state", "on", "target", s.Uplink.URL, "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks), "edge_id", s.edgeID}
 	if s.Uplink.ProxyURL != "" {
@@ -77,7 +80,10 @@ const maxUplinkTopics = 100
 // uplinkStatus returns the uplink section of the status.
 func (s *server) uplinkStatus() *api.Status {
 	if s.uplink == nil {
-		return &api.Status{State: api.Off, EdgeID: s.edgeID, Routes: len(s.Uplink.Routes), Topics: []api.TopicStatus{}, Downlinks: []api.DownlinkStatus{}, ByRoute: []api.RouteStatus{}}
+		return &api.Status{
+			State: api.Off, EdgeID: s.edgeID, Routes: len(s.Uplink.Routes), Topics: []api.TopicStatus{}, Downlinks: []api.DownlinkStatus{},
+			ByRoute: []api.RouteStatus{}, OrphanedRoutes: s.cursors.Orphaned(context.Background()),
+		}
 	}
 	st := s.uplink.Status()
 	r := st.Report(maxUplinkTopics)
@@ -85,8 +91,19 @@ func (s *server) uplinkStatus() *api.Status {
 	return r
 }
 
-// DescribeOrphanedRoute describes the backlog of a removed route and how to discard it.
+// uplinkEffects returns what c does to the uplink's stored state.
+func (s *server) uplinkEffects(c *config.Config) ([]string, error) {
+	o := config.UplinkOptions(c, cmp.Or(c.Edge.ID, s.edgeID))
+	o.Store = s.store
+	return uplink.Effects(context.Background(), s.broker, o)
+}
+
+// DescribeOrphanedRoute describes the backlog that no route forwards, and how to discard it.
 func DescribeOrphanedRoute(r api.OrphanedRoute) string {
-	return fmt.Sprintf("route %s is no longer configured and holds %s (%s) in %s; discard with: wayside uplink routes delete %s",
-		r.Name, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"), r.Name)
+	state, where := "is no longer configured and holds", ""
+	if r.Configured {
+		state, where = "holds", " that it no longer forwards"
+	}
+	return fmt.Sprintf("route %s %s %s (%s) in %s%s; discard with: wayside uplink routes delete %[1]s",
+		r.Name, state, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"), where)
 }

@@ -58,14 +58,17 @@ type controlService struct{ server *server }
 // conflict returns the 409 error for a request that the broker's current state does not allow.
 func conflict(reason string) error { return rest.Errorf(http.StatusConflict, "%s", reason) }
 
-// withUplink calls fn if an uplink is configured, and converts the errors that an operator can
-// act on to 409. That includes a missing topic, because the CLI takes 404 for a missing endpoint.
+// withUplink calls fn if an uplink is configured.
 func (c controlService) withUplink(fn func(*uplink.Uplink) (any, error)) (any, error) {
 	if c.server.uplink == nil {
-		return nil, conflict("the uplink is off: set uplink.url and restart the broker. To discard the backlog of a former route, " +
-			"run wayside subscriptions delete TOPIC wayside.uplink.ROUTE --force")
+		return nil, conflict("the uplink is off: set uplink.url and restart the broker")
 	}
-	value, err := fn(c.server.uplink)
+	return withConflicts(fn(c.server.uplink))
+}
+
+// withConflicts converts the errors that an operator can act on to 409. That includes a missing topic,
+// because the CLI takes 404 for a missing endpoint.
+func withConflicts(value any, err error) (any, error) {
 	if rejected, ok := errors.AsType[api.RequestError](err); ok {
 		return nil, conflict(string(rejected))
 	}
@@ -75,7 +78,12 @@ func (c controlService) withUplink(fn func(*uplink.Uplink) (any, error)) (any, e
 	return value, err
 }
 
-func (c controlService) listRoutes(*http.Request) (any, error) {
+func (c controlService) listRoutes(r *http.Request) (any, error) {
+	if c.server.uplink == nil {
+		if orphaned := c.server.cursors.Orphaned(r.Context()); len(orphaned) > 0 {
+			return api.Routes{Routes: []api.RouteStatus{}, OrphanedRoutes: orphaned}, nil
+		}
+	}
 	return c.withUplink(func(u *uplink.Uplink) (any, error) {
 		st := u.Status()
 		return api.Routes{RateLimit: st.RateLimit, DataCap: st.DataCap, Routes: st.Routes, OrphanedRoutes: st.OrphanedRoutes}, nil
@@ -83,7 +91,7 @@ func (c controlService) listRoutes(*http.Request) (any, error) {
 }
 
 func (c controlService) showOrphanedRoute(r *http.Request) (any, error) {
-	return c.withUplink(func(u *uplink.Uplink) (any, error) { return u.OrphanedRoute(r.Context(), r.URL.Query().Get("route")) })
+	return withConflicts(c.server.cursors.Count(r.Context(), r.URL.Query().Get("route")))
 }
 
 func (c controlService) listUnrouted(*http.Request) (any, error) {
@@ -91,7 +99,7 @@ func (c controlService) listUnrouted(*http.Request) (any, error) {
 }
 
 func (c controlService) deleteRoute(ctx context.Context, req *api.Request) (any, error) {
-	return c.withUplink(func(u *uplink.Uplink) (any, error) { return u.DeleteOrphanedRoute(ctx, req.Route) })
+	return withConflicts(c.server.cursors.Delete(ctx, req.Route))
 }
 
 func (c controlService) pause(ctx context.Context, req *api.Request) (any, error) {

@@ -13,7 +13,7 @@ const explanations = {
   uplink_offline: 'The cloud is unreachable. Messages are kept on disk, and forwarded when the link returns.',
   uplink_refused: 'The cloud rejects the credentials, a topic or a namespace. Messages are kept on disk.',
   uplink_dead_letters: 'Messages could not be forwarded and became dead letters.',
-  uplink_route_removed: 'A route that is no longer configured still has a backlog.',
+  uplink_route_removed: 'A removed or narrowed route still has a backlog.',
   uplink_paused: 'Forwarding is paused. Messages are kept on disk until you resume it.',
   uplink_stalled: 'A local failure has stopped forwarding.',
   uplink_credentials: 'The credentials for the cloud expire soon or cannot be loaded.',

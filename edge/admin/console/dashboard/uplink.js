@@ -130,7 +130,7 @@ function orphanedRoutes(list, post) {
     }
   }
   return list.length > 0 && section('orphaned', 'Orphaned routes',
-    h('p', { class: 'muted' }, 'These routes are no longer configured, but their backlog still uses the buffer. Restore a route to forward it.'),
+    h('p', { class: 'muted' }, 'These routes were removed or narrowed, but their backlog still uses the buffer. Restore a route to forward it.'),
     table('Orphaned routes', ['Route', '#-Topics', '#Backlog', '#Action'], list.map((r) => [
       untrusted(r.name), number(r.topics), [number(r.messages), h('small', null, size(r.bytes))],
       button('Discard', () => discard(r), { class: 'danger', 'data-name': `orphan ${r.name}`, 'aria-label': `Discard the backlog of ${r.name}` }),

@@ -1,0 +1,208 @@
+package uplink
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/route"
+)
+
+// Cursors are the uplink's cursors on all topics. They exist also while the uplink is off.
+type Cursors = binding.Set
+
+// Cursors returns the uplink's cursors. They can be used after Start.
+func (u *Uplink) Cursors() *Cursors { return &u.cursors }
+
+// Suspend takes the place of [Uplink.Start] while the uplink is off: the cursors of earlier runs keep
+// their backlog and collect nothing new. It uses only o.Store and o.Logger, and blocks on the store.
+func Suspend(b *broker.Broker, o Options) *Cursors {
+	none := &route.Table{}
+	c := &Cursors{Broker: b, Logger: o.Logger, Routes: func() *route.Table { return none }}
+	c.Forget = func(ctx context.Context, topic edge.TopicName, id string) error {
+		return o.putValue(ctx, topicCursorKey{cursor: id, topic: topic}.assignmentKey(), nil)
+	}
+	c.BindAll(context.Background())
+	o.URL = ""
+	o.saveLastRun(context.Background(), none)
+	return c
+}
+
+// inheritPauses pauses each route of t that takes over a cursor from a paused route. The pause of that
+// route ends if t does not have it.
+func (u *Uplink) inheritPauses(t *route.Table) error {
+	u.mu.Lock()
+	pauses := maps.Clone(u.pauses)
+	u.mu.Unlock()
+	if delete(pauses, ""); len(pauses) == 0 {
+		return nil
+	}
+	changes, err := binding.Preview(u.run, u.broker, t, false)
+	changes = slices.DeleteFunc(changes, func(c binding.Change) bool { return !pauses.passesTo(c) })
+	for _, c := range changes {
+		err = cmp.Or(err, u.setPause(u.run, c.Route, new(pauses[c.Former])))
+	}
+	for _, c := range changes {
+		if err == nil && t.Lookup(c.Former) == nil {
+			err = u.setPause(u.run, c.Former, nil)
+		}
+	}
+	u.applyPauses()
+	return err
+}
+
+// passesTo reports whether a change moves a cursor away from a paused route.
+func (p pauseSet) passesTo(c binding.Change) bool {
+	_, paused := p[c.Former]
+	return paused && c.Kind == binding.TakenOver
+}
+
+// lastRunKey is the key of a lastRun in Options.Store, as JSON.
+const lastRunKey = "uplink/last-run"
+
+// lastRun holds the settings of the last start that state in the cloud depends on.
+type lastRun struct {
+	URL       string                  `json:"url,omitempty"`
+	EdgeID    string                  `json:"edge,omitempty"`
+	Downlinks map[string]lastDownlink `json:"downlinks,omitempty"` // by downlinkKey, including removed ones
+}
+
+type lastDownlink struct {
+	Source       string `json:"source"`
+	Subscription string `json:"subscription,omitempty"` // "" once it is removed
+	Stream       string `json:"stream"`                 // see route.DownlinkRule.Stream
+}
+
+func downlinkKey(d *route.DownlinkRule) string { return d.Source.String() + " to " + d.Target.String() }
+
+func (o *Options) loadLastRun() (last lastRun) {
+	if o.Store != nil {
+		// Without the value, the downlinks use the names of their current subscriptions.
+		_ = o.Store.ScanValues(lastRunKey, func(_ string, value []byte) bool { return json.Unmarshal(value, &last) == nil })
+	}
+	return last
+}
+
+// saveLastRun records the settings of this run, and gives the downlinks of t their streams.
+func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
+	last := o.loadLastRun()
+	now := lastRun{last.URL, last.EdgeID, map[string]lastDownlink{}}
+	if o.URL != "" {
+		now.URL, now.EdgeID = o.URL, o.EdgeID
+	}
+	for key, d := range last.Downlinks {
+		now.Downlinks[key] = lastDownlink{Source: d.Source, Stream: d.Stream}
+	}
+	for _, d := range t.Downlinks {
+		d.Stream = cmp.Or(last.Downlinks[downlinkKey(d)].Stream, d.Stream)
+		now.Downlinks[downlinkKey(d)] = lastDownlink{d.Source.String(), d.Subscription, d.Stream}
+	}
+	if len(now.Downlinks) == 0 {
+		now.Downlinks = nil
+	}
+	if reflect.DeepEqual(now, last) {
+		return
+	}
+	value, _ := json.Marshal(now) // strings cannot fail
+	if err := o.putValue(ctx, lastRunKey, value); err != nil {
+		o.Logger.Warn("failed to save the uplink's settings; the next start may report their changes again", "err", err)
+	}
+}
+
+// Effects returns sentences about what o does to the state that earlier configurations have stored in b
+// and o.Store. An empty o.URL means that the uplink is off. It changes nothing, and blocks on the store.
+func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string, err error) {
+	t := &route.Table{}
+	if o.URL != "" {
+		if t, err = o.routeTable(o.Routes); err != nil {
+			return nil, fmt.Errorf("uplink: %w", err)
+		}
+	}
+	pauses, err := loadPauses(o.Store)
+	if err != nil {
+		return nil, fmt.Errorf("uplink: %w", err)
+	}
+	changes, err := binding.Preview(ctx, b, t, true)
+	if err != nil {
+		return nil, fmt.Errorf("uplink: %w", err)
+	}
+	for _, c := range changes {
+		effects = append(effects, describeChange(&c))
+		if pauses.passesTo(c) {
+			effects = append(effects, fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s", c.Route, c.Former))
+		}
+	}
+	last := o.loadLastRun()
+	if o.URL != "" && last.URL != "" && o.URL != last.URL {
+		effects = append(effects, fmt.Sprintf("the backlog and all new messages go to %s; what %s has confirmed is not sent again", o.URL, last.URL))
+	}
+	if o.URL != "" && last.EdgeID != "" && o.EdgeID != last.EdgeID {
+		effects = append(effects, fmt.Sprintf("the routes continue at their positions as device %s; unconfirmed sends finish as %s", o.EdgeID, last.EdgeID))
+	}
+	return append(effects, last.downlinkEffects(t)...), nil
+}
+
+func describeChange(c *binding.Change) string {
+	topics := strings.TrimPrefix(c.Topic.String(), edge.Persistent+"://")
+	if c.Topics > 1 {
+		topics += " and " + plural(int64(c.Topics-1), "other topic")
+	}
+	backlog := "backlog of " + plural(c.Messages, "message")
+	switch c.Kind {
+	case binding.Created:
+		return fmt.Sprintf("route %s starts on %s with the messages that are still stored", c.Route, topics)
+	case binding.TakenOver:
+		return fmt.Sprintf("route %s continues on %s where route %s stopped; nothing is sent again", c.Route, topics, c.Former)
+	case binding.Retargeted:
+		return fmt.Sprintf("route %s has a new target for %s (%s instead of %s): its %s goes there, except for unconfirmed sends; nothing is sent again",
+			c.Route, topics, c.To, c.From, backlog)
+	case binding.Resumed:
+		return fmt.Sprintf("route %s forwards %s again: first its kept %s, then the later messages that are still stored", c.Route, topics, backlog)
+	case binding.Deleted:
+		return fmt.Sprintf("the cursor of route %s on %s is deleted, because another one serves the same target", c.Route, topics)
+	}
+	if c.Messages == 0 {
+		return fmt.Sprintf("route %s no longer forwards %s: it has no backlog there and collects nothing new", c.Route, topics)
+	}
+	return fmt.Sprintf("route %s no longer forwards %s: its %s is kept and collects nothing new; restore the route to send it, "+
+		"or discard it with wayside uplink routes delete %[1]s", c.Route, topics, backlog)
+}
+
+func plural(n int64, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprint(n, " ", noun)
+}
+
+// downlinkEffects describes how the downlinks of t differ from those of the last run.
+func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
+	for _, key := range slices.Sorted(maps.Keys(l.Downlinks)) {
+		old := l.Downlinks[key]
+		i := slices.IndexFunc(t.Downlinks, func(d *route.DownlinkRule) bool {
+			return d.Source.String() == old.Source && d.Subscription == old.Subscription
+		})
+		switch {
+		case old.Subscription == "":
+		case i < 0:
+			effects = append(effects, fmt.Sprintf("no downlink reads the subscription %s on the cloud topic %s any more: it keeps collecting there "+
+				"until you restore the downlink, or run pulsar-admin topics unsubscribe -s %[1]s %[2]s", old.Subscription, old.Source))
+		case downlinkKey(t.Downlinks[i]) != key:
+			effects = append(effects, fmt.Sprintf("downlink %s continues at its position and writes to %s; what it has copied stays where it is", old.Source, t.Downlinks[i].Target))
+		}
+	}
+	for _, d := range t.Downlinks {
+		if old := l.Downlinks[downlinkKey(d)]; old.Subscription != "" && old.Subscription != d.Subscription {
+			effects = append(effects, fmt.Sprintf("downlink %s reads the subscription %s, which begins at the %s message if it is new", d.Source, d.Subscription, d.Start))
+		}
+	}
+	return effects
+}

@@ -1,0 +1,81 @@
+package uplink
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"wayside/uplink/api"
+)
+
+func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
+	fx := newEditFixture(t, Route{From: "*"})
+	fx.up.opts.Downlinks = []Downlink{{From: "commands", To: "a/b/c"}}
+	fx.setOutage(true)
+	fx.edit(true, Route{From: "*"})
+	fx.publish("a", 0, 3)
+	fx.publish("b", 0, 2)
+	fx.awaitCursors("b", "any=2")
+	for _, topic := range []string{"a", "b"} {
+		fx.status(topic, func(s TopicStatus) bool { return s.counted && s.State.Failing() })
+	}
+	for _, c := range []struct {
+		change func(*Options)
+		want   []string // the start of each sentence
+	}{
+		{func(*Options) {}, nil},
+		{func(o *Options) { o.Routes = []Route{{From: "a"}} }, []string{
+			"route a continues on public/default/a where route any stopped",
+			"route any no longer forwards public/default/b: its backlog of 2 messages is kept and collects nothing new",
+		}},
+		{func(o *Options) { o.Routes = []Route{{From: "*", To: "x"}} }, []string{
+			"route any has a new target for public/default/a and 1 other topic (persistent://public/default/x instead of persistent://public/default/a): its backlog of 5 messages",
+		}},
+		{func(o *Options) { o.Routes = []Route{{From: "*"}, {From: "b", To: "x"}} }, []string{"route b starts on public/default/b"}},
+		{func(o *Options) { o.URL = "" }, []string{
+			"route any no longer forwards public/default/a and 1 other topic: its backlog of 5 messages is kept",
+			"no downlink reads the subscription wayside.edge-1 on the cloud topic persistent://public/default/commands any more",
+		}},
+		{func(o *Options) { o.URL = "pulsar://other:1" }, []string{"the backlog and all new messages go to pulsar://other:1"}},
+		{func(o *Options) { o.Downlinks = []Downlink{{From: "commands", To: "a/b/d"}} }, []string{"downlink persistent://public/default/commands continues"}},
+		{func(o *Options) { o.EdgeID = "new" }, []string{
+			"the routes continue at their positions as device new", "no downlink reads the subscription wayside.edge-1",
+			"downlink persistent://public/default/commands reads the subscription wayside.new",
+		}},
+		{func(*Options) {}, nil},
+	} {
+		o := fx.up.opts
+		c.change(&o)
+		got, err := Effects(fx.context(), fx.broker, o)
+		ok := err == nil && len(got) == len(c.want)
+		for i := 0; ok && i < len(got); i++ {
+			ok = strings.HasPrefix(got[i], c.want[i])
+		}
+		if !ok {
+			t.Errorf("got %q, %v; want %q", got, err, c.want)
+		}
+	}
+}
+
+// Deleting a route that still exists deletes only the cursors that it no longer serves.
+func TestDeleteOrphanedRoute(t *testing.T) {
+	fx := newEditFixture(t, Route{Name: "r", From: "*"})
+	fx.setOutage(true)
+	for _, topic := range []string{"a", "b", "c"} {
+		fx.publish(topic, 0, 3)
+	}
+	for name, want := range map[string]string{"r": "route r is configured; remove it", "x": "no orphaned route x"} {
+		if _, err := fx.up.Cursors().Delete(fx.context(), name); !errors.As(err, new(api.RequestError)) || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+	fx.edit(false, Route{Name: "r", From: "a"})
+	if got, err := fx.up.Cursors().Delete(fx.context(), "r"); err != nil || got.Topics != 2 || got.Messages != 6 || !got.Configured {
+		t.Errorf("got %+v, %v; want 6 messages in 2 topics", got, err)
+	}
+	fx.awaitCursors("a", "r=3")
+	fx.awaitCursors("b", "")
+	if all := fx.up.Status().OrphanedRoutes; len(all) > 0 {
+		t.Errorf("got %+v, want none", all)
+	}
+}

@@ -1,0 +1,179 @@
+package binding
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"wayside/edge"
+	"wayside/uplink/internal/plan"
+	"wayside/uplink/internal/route"
+)
+
+// labelProperty is the subscription property that holds a label as JSON. A cursor has it only if its
+// ID and its plan do not say the same, because it is written with every commit.
+const labelProperty = "wayside.route"
+
+// label says what a cursor serves.
+type label struct {
+	Route  string `json:"route"`
+	Target string `json:"target,omitempty"` // "" if nothing was ever sent
+	// Former has, for each earlier target, the last entry that it may have received.
+	Former map[string]edge.Position `json:"former,omitempty"`
+}
+
+func (l *label) encode() string {
+	text, _ := json.Marshal(l) // strings and numbers cannot fail
+	return string(text)
+}
+
+// cursor is the stored state of all shards with one ID.
+type cursor struct {
+	id string
+	label
+	subscriptions []string
+	next          uint64 // the lowest plan.Plan.Next of the shards
+	suspended     int    // number of suspended subscriptions
+	keeps         bool   // one of these may have a backlog
+	redundant     bool   // another cursor has got further on the same target
+}
+
+// ID returns the cursor ID in the name of a subscription, and whether that is one of the uplink's.
+func ID(subscription string) (id string, ok bool) {
+	id, ok = strings.CutPrefix(subscription, route.SubscriptionPrefix)
+	id, _, _ = strings.Cut(id, "/") // strips the shard
+	return id, ok
+}
+
+// decodeCursors groups the uplink's subscriptions on a topic, in the order of their names.
+func decodeCursors(states map[string]edge.CursorState) (all []*cursor) {
+	for _, name := range slices.Sorted(maps.Keys(states)) {
+		state := states[name]
+		id, _ := ID(name)
+		p, _ := plan.Decode(state.Attachment) // the forwarder reports a damaged plan
+		i := slices.IndexFunc(all, func(c *cursor) bool { return c.id == id })
+		if i < 0 {
+			i, all = len(all), append(all, &cursor{id: id, label: label{Route: id}, next: p.Next})
+			_ = json.Unmarshal([]byte(state.Properties[labelProperty]), &all[i].label) // most have none
+		}
+		c := all[i]
+		c.subscriptions, c.Target, c.next = append(c.subscriptions, name), cmp.Or(c.Target, p.Target), min(c.next, p.Next)
+		if end := edge.CursorEnd(state.Properties); end != edge.Latest {
+			c.suspended++
+			c.keeps = c.keeps || state.MarkDelete.Less(end)
+		}
+	}
+	return all
+}
+
+// withoutPartition returns the name of the topic that a plan's target may be a partition of.
+func withoutPartition(target string) string {
+	name, err := edge.ParseTopicName(target)
+	if err != nil {
+		return target
+	}
+	base, _ := name.Partition()
+	return base.String()
+}
+
+// want is a route of a topic, and the cursor that match has chosen for it.
+type want struct {
+	route  *route.Rule
+	target string  // "" if the route has no valid target for the topic
+	cursor *cursor // nil if it needs a new one
+}
+
+func (w *want) retargets() bool {
+	return w.cursor.Target != "" && w.target != "" && w.cursor.Target != w.target
+}
+
+func (w *want) relabels() bool { return w.retargets() || w.cursor.Route != w.route.Name }
+
+// matching is the outcome of match for one topic.
+type matching struct {
+	cursors  []*cursor
+	wants    []want
+	unserved []*cursor // to suspend, or to delete if redundant
+}
+
+// match chooses a cursor for each route of a topic, as the package comment describes.
+func match(table *route.Table, name edge.TopicName, states map[string]edge.CursorState) *matching {
+	m := &matching{cursors: decodeCursors(states)}
+	for _, r := range table.Match(name) {
+		w := want{route: r}
+		if to, _, err := table.Resolve(r, name); err == nil {
+			w.target = to.String()
+		}
+		m.wants = append(m.wants, w)
+	}
+	for _, c := range m.cursors {
+		if !slices.ContainsFunc(m.wants, func(w want) bool { return w.target == c.Target }) {
+			c.Target = withoutPartition(c.Target)
+		}
+	}
+	// Earlier builds left a second cursor behind when a route got another name.
+	m.unserved = slices.SortedStableFunc(slices.Values(m.cursors), func(a, b *cursor) int { return cmp.Compare(b.next, a.next) })
+	for i, c := range m.unserved {
+		c.redundant = c.Target != "" && slices.ContainsFunc(m.unserved[:i], func(ahead *cursor) bool { return ahead.Target == c.Target })
+	}
+	m.pair(func(w *want, c *cursor) bool { return c.Target != "" && c.Target == w.target })
+	m.pair(func(w *want, c *cursor) bool { return c.Route == w.route.Name && m.start(w.target, c) == edge.Earliest })
+	m.pair(func(w *want, c *cursor) bool {
+		lostTarget := !c.redundant && (c.suspended == 0 || c.Target == "")
+		return lostTarget && m.start(w.target, c) == edge.Earliest
+	})
+	for _, c := range m.unserved {
+		if c.Target == "" { // it has sent nothing, and its route continues an older cursor
+			c.redundant = slices.ContainsFunc(m.wants, func(w want) bool { return w.route.Name == c.Route && w.cursor != nil })
+		}
+	}
+	return m
+}
+
+// pair gives each want without a cursor the first unserved one that suits it.
+func (m *matching) pair(suits func(*want, *cursor) bool) {
+	for i := range m.wants {
+		w := &m.wants[i]
+		if k := slices.IndexFunc(m.unserved, func(c *cursor) bool { return suits(w, c) }); w.cursor == nil && k >= 0 {
+			w.cursor = m.unserved[k]
+			m.unserved = slices.Delete(m.unserved, k, k+1)
+		}
+	}
+}
+
+// start returns the first entry that no cursor other than except may have sent to a former target.
+func (m *matching) start(target string, except *cursor) edge.Position {
+	at := edge.Earliest
+	for _, c := range m.cursors {
+		if last, ok := c.Former[target]; ok && c != except {
+			at = edge.Max(at, last.Next())
+		}
+	}
+	return at
+}
+
+// newID returns an ID that no cursor of the topic has.
+func (m *matching) newID(r *route.Rule) string {
+	id := r.Name
+	for n := 2; slices.ContainsFunc(m.cursors, func(c *cursor) bool { return c.id == id }); n++ {
+		id = r.Name + "~" + strconv.Itoa(n)
+	}
+	return id
+}
+
+// needsTopic reports whether the topic must be loaded, to change a cursor or to count a kept backlog.
+// If create is set, that includes a missing cursor.
+func (m *matching) needsTopic(create bool) bool {
+	for _, w := range m.wants {
+		if w.cursor == nil && create || w.cursor != nil && (w.relabels() || w.cursor.suspended > 0) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(m.unserved, func(c *cursor) bool { return c.redundant || c.keeps || c.collects() })
+}
+
+// collects reports whether a subscription of the cursor is not suspended.
+func (c *cursor) collects() bool { return c.suspended < len(c.subscriptions) }

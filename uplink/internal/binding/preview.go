@@ -1,0 +1,91 @@
+package binding
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/uplink/internal/route"
+)
+
+// Kind is what an edit does to a cursor.
+type Kind int
+
+// The kinds of a Change. One cursor can be taken over, retargeted and resumed by the same edit.
+const (
+	Created    Kind = iota // Route starts with the stored messages
+	TakenOver              // Route continues the cursor of the route Former
+	Retargeted             // the backlog goes to another cloud topic
+	Resumed                // the kept backlog is sent
+	Suspended              // the backlog is kept
+	Deleted                // the cursor is redundant
+)
+
+// Change is the same effect on one or more topics.
+type Change struct {
+	Kind          Kind
+	Route, Former string
+	Topics        int
+	Messages      int64 // their backlog, if it was counted
+
+	// The first of the topics, and its old and new cloud topic.
+	Topic    edge.TopicName
+	From, To string
+}
+
+// Preview returns what routes would do to the stored cursors, and changes nothing. It blocks on the
+// store. If count is set, it loads the topics whose backlog is retargeted, resumed or suspended.
+func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count bool) (all []Change, err error) {
+	type key struct {
+		kind          Kind
+		route, former string
+	}
+	index := map[key]int{}
+	for _, name := range b.Names("") {
+		states, err := b.SystemCursors(ctx, name, route.SubscriptionPrefix)
+		add := func(k key, c *cursor, to string) {
+			if _, ok := index[k]; !ok {
+				index[k], all = len(all), append(all, Change{Kind: k.kind, Route: k.route, Former: k.former, Topic: name, From: c.Target, To: to})
+			}
+			change := &all[index[k]]
+			if change.Topics++; !count || k.kind < Retargeted || k.kind > Suspended {
+				return
+			}
+			if t, err := b.Open(ctx, name, false); err == nil {
+				messages, _ := backlog(ctx, t, c)
+				change.Messages += messages
+			}
+		}
+		if errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed) { // damaged, or deleted meanwhile
+			continue
+		} else if err != nil {
+			return nil, fmt.Errorf("read the cursors of %s: %w", name, err)
+		}
+		m := match(routes, name, states)
+		for _, w := range m.wants {
+			if w.cursor == nil {
+				add(key{Created, w.route.Name, ""}, &cursor{}, w.target)
+				continue
+			}
+			if w.cursor.Route != w.route.Name {
+				add(key{TakenOver, w.route.Name, w.cursor.Route}, w.cursor, w.target)
+			}
+			if w.retargets() {
+				add(key{Retargeted, w.route.Name, ""}, w.cursor, w.target)
+			}
+			if w.cursor.suspended > 0 {
+				add(key{Resumed, w.route.Name, ""}, w.cursor, w.target)
+			}
+		}
+		for _, c := range m.unserved {
+			if c.redundant {
+				add(key{Deleted, c.Route, ""}, c, "")
+			} else if c.collects() {
+				add(key{Suspended, c.Route, ""}, c, "")
+			}
+		}
+	}
+	return all, nil
+}

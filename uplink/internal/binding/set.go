@@ -1,0 +1,378 @@
+package binding
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/topic"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
+)
+
+// Binding is a cursor of a topic and the route that it belongs to.
+type Binding struct {
+	ID    string
+	Route string      // the name of its current or last route
+	Rule  *route.Rule // nil if the cursor is suspended
+
+	messages, bytes int64 // the backlog of a suspended cursor
+}
+
+// Set binds the cursors of all topics to the routes. It is safe for concurrent use. Its exported
+// fields must be set before any method but Lookup is called.
+type Set struct {
+	Broker *broker.Broker
+	Routes func() *route.Table // returns the current routes
+	Logger *slog.Logger
+	// Forget deletes what is stored about a cursor outside of it. It is called before the cursor is deleted.
+	Forget func(ctx context.Context, topic edge.TopicName, id string) error
+
+	changeMu sync.Mutex // held while the cursors of a topic are read and changed
+
+	mu     sync.Mutex // leaf
+	topics map[edge.TopicName]bound
+}
+
+// bound is the last result of Bind for a topic. It omits suspended cursors without a backlog.
+type bound struct {
+	routes   *route.Table // nil if the topic must be bound again
+	bindings []Binding    // immutable
+}
+
+// BindAll applies the current routes to the cursors of all topics, but creates none. It blocks while
+// it loads the topics whose cursors change. A failure is left to the next call of Bindings.
+func (s *Set) BindAll(ctx context.Context) {
+	for _, name := range s.Broker.Names("") {
+		if _, err := s.bind(ctx, name, false); err != nil && ctx.Err() == nil {
+			s.Logger.Error("failed to apply the routes to a topic", "topic", name.String(), "err", err)
+		}
+	}
+}
+
+// Bindings is like Bind, but returns the last result if that was for the current routes.
+func (s *Set) Bindings(ctx context.Context, name edge.TopicName) ([]Binding, error) {
+	if last := s.last(name); last.routes == s.Routes() {
+		return last.bindings, nil
+	}
+	return s.Bind(ctx, name)
+}
+
+// Bind applies the current routes to the cursors of a topic, and creates the missing ones. It blocks
+// on the store. The caller must not modify the result.
+func (s *Set) Bind(ctx context.Context, name edge.TopicName) ([]Binding, error) {
+	return s.bind(ctx, name, true)
+}
+
+func (s *Set) bind(ctx context.Context, name edge.TopicName, create bool) ([]Binding, error) {
+	s.changeMu.Lock()
+	defer s.changeMu.Unlock()
+	for {
+		result, err := s.tryBind(ctx, name, create)
+		switch {
+		case errors.Is(err, edge.ErrUnloaded) && ctx.Err() == nil:
+			continue
+		case errors.Is(err, edge.ErrTopicNotFound):
+			return nil, nil
+		case err != nil:
+			return nil, err
+		}
+		s.mu.Lock()
+		if s.topics == nil {
+			s.topics = map[edge.TopicName]bound{}
+		}
+		s.topics[name] = result
+		s.mu.Unlock()
+		return result.bindings, nil
+	}
+}
+
+func (s *Set) tryBind(ctx context.Context, name edge.TopicName, create bool) (result bound, err error) {
+	routes := s.Routes()
+	states, err := s.Broker.SystemCursors(ctx, name, route.SubscriptionPrefix)
+	if err != nil {
+		return result, err
+	}
+	m := match(routes, name, states)
+	if m.needsTopic(create) {
+		t, err := s.Broker.Open(ctx, name, false)
+		if err != nil {
+			return result, err
+		}
+		m = match(routes, name, t.Subscriptions().SystemCursors(route.SubscriptionPrefix)) // the load may repair cursors
+		if err := s.apply(ctx, t, m, create); err != nil {
+			return result, err
+		}
+		result.bindings = suspendedCursors(ctx, t)
+	}
+	result.routes = routes
+	for _, w := range m.wants {
+		if w.cursor == nil {
+			result.routes = nil
+			continue
+		}
+		result.bindings = append(result.bindings, Binding{ID: w.cursor.id, Route: w.route.Name, Rule: w.route})
+	}
+	return result, nil
+}
+
+// apply carries out a matching. It releases a backlog only after the wanted cursors hold theirs.
+func (s *Set) apply(ctx context.Context, t *topic.Topic, m *matching, create bool) (err error) {
+	subs := t.Subscriptions()
+	for i := range m.wants {
+		if w := &m.wants[i]; w.cursor != nil {
+			err = errors.Join(err, adopt(ctx, t, w))
+		} else if create {
+			w.cursor = &cursor{id: m.newID(w.route), label: label{Route: w.route.Name, Target: w.target}}
+			var properties map[string]string
+			at := m.start(w.target, nil)
+			if w.cursor.id != w.route.Name || at != edge.Earliest {
+				properties = map[string]string{labelProperty: w.cursor.encode()}
+			}
+			m.cursors = append(m.cursors, w.cursor)
+			err = errors.Join(err, subs.CreateWithProperties(ctx, route.SubscriptionPrefix+w.cursor.id, at, properties))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	for _, c := range m.unserved {
+		if c.redundant {
+			err = errors.Join(err, s.deleteCursor(ctx, t, c))
+			continue
+		}
+		for _, name := range c.subscriptions {
+			err = errors.Join(err, ignoreMissing(subs.Suspend(ctx, name)))
+		}
+	}
+	return err
+}
+
+// adopt makes the cursor of w serve it.
+func adopt(ctx context.Context, t *topic.Topic, w *want) (err error) {
+	c, subs := w.cursor, t.Subscriptions()
+	if w.relabels() {
+		l := label{w.route.Name, w.target, map[string]edge.Position{}}
+		maps.Copy(l.Former, c.Former)
+		if w.retargets() {
+			l.Former[c.Target] = t.Ledgers().End()
+			delete(l.Former, w.target)
+		}
+		err = subs.SetSystemProperty(ctx, c.subscriptions[0], labelProperty, l.encode())
+	}
+	for _, name := range c.subscriptions {
+		err = errors.Join(err, ignoreMissing(subs.Resume(ctx, name)))
+	}
+	return err
+}
+
+// ignoreMissing returns nil for the errors of a subscription that was just deleted, as that of a
+// finished shard is.
+func ignoreMissing(err error) error {
+	if errors.Is(err, edge.ErrSubscriptionNotFound) || errors.Is(err, edge.ErrClosed) {
+		return nil
+	}
+	return err
+}
+
+func (s *Set) deleteCursor(ctx context.Context, t *topic.Topic, c *cursor) error {
+	err := s.Forget(ctx, t.Name(), c.id)
+	for _, name := range slices.Backward(c.subscriptions) { // the first has the label
+		if err == nil {
+			err = ignoreMissing(t.Subscriptions().DeleteSystem(ctx, name))
+		}
+	}
+	return err
+}
+
+// backlog counts the backlog of a cursor. All its shards hold the same entries.
+func backlog(ctx context.Context, t *topic.Topic, c *cursor) (messages, bytes int64) {
+	for _, name := range c.subscriptions {
+		messages, bytes = max(messages, t.Subscriptions().BacklogMessages(ctx, name)), max(bytes, t.SubscriptionStats(name).BacklogBytes)
+	}
+	return messages, bytes
+}
+
+// suspendedCursors returns those that may have a backlog.
+func suspendedCursors(ctx context.Context, t *topic.Topic) (all []Binding) {
+	for _, c := range decodeCursors(t.Subscriptions().SystemCursors(route.SubscriptionPrefix)) {
+		if c.keeps && !c.collects() {
+			b := Binding{ID: c.id, Route: c.Route}
+			b.messages, b.bytes = backlog(ctx, t, c)
+			all = append(all, b)
+		}
+	}
+	return all
+}
+
+func (s *Set) last(name edge.TopicName) bound {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.topics[name]
+}
+
+// Invalidate makes the next call of Bindings read the cursors of a topic again. It does not block.
+func (s *Set) Invalidate(name edge.TopicName) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if last, ok := s.topics[name]; ok {
+		s.topics[name] = bound{bindings: last.bindings}
+	}
+}
+
+// TopicDeleted forgets a topic. It does not block.
+func (s *Set) TopicDeleted(name edge.TopicName) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.topics, name)
+}
+
+// Lookup returns the binding of a cursor as of the last Bind. On a topic that was never bound, as on
+// a new one, the ID is the name of a route in routes, which may be nil. It does not block.
+func (s *Set) Lookup(routes *route.Table, name edge.TopicName, id string) Binding {
+	s.mu.Lock()
+	last, known := s.topics[name]
+	s.mu.Unlock()
+	for _, b := range last.bindings {
+		if b.ID == id {
+			return b
+		}
+	}
+	b := Binding{ID: id, Route: id}
+	if !known && routes != nil {
+		b.Rule = routes.Lookup(id)
+	}
+	return b
+}
+
+// RouteOf returns the name of the current or last route of a subscription, or "" if that is not one of
+// the uplink's. It does not block.
+func (s *Set) RouteOf(name edge.TopicName, subscription string) string {
+	if id, ok := ID(subscription); ok {
+		return s.Lookup(nil, name, id).Route
+	}
+	return ""
+}
+
+// Orphaned returns the backlogs of the suspended cursors by route, sorted by name. It loads no topic,
+// but may read from the store.
+func (s *Set) Orphaned(ctx context.Context) (all []api.OrphanedRoute) {
+	kept := map[edge.TopicName][]Binding{}
+	s.mu.Lock()
+	for name, last := range s.topics {
+		if len(last.bindings) > 0 && last.bindings[0].Rule == nil { // the suspended ones come first
+			kept[name] = last.bindings
+		}
+	}
+	s.mu.Unlock()
+	byName := map[string]api.OrphanedRoute{}
+	for name, bindings := range kept {
+		if t := s.Broker.Loaded(name); t != nil {
+			bindings = s.recount(ctx, t, bindings)
+		} else if !s.Broker.Exists(name) {
+			continue
+		}
+		for _, b := range bindings {
+			if r := byName[b.Route]; b.messages > 0 {
+				byName[b.Route] = api.OrphanedRoute{
+					Name: b.Route, Configured: s.Routes().Lookup(b.Route) != nil,
+					Topics: r.Topics + 1, Messages: r.Messages + b.messages, Bytes: r.Bytes + b.bytes,
+				}
+			}
+		}
+	}
+	return slices.SortedFunc(maps.Values(byName), func(a, b api.OrphanedRoute) int { return strings.Compare(a.Name, b.Name) })
+}
+
+// recount returns the current backlogs of the suspended cursors of a topic. It saves them for the time
+// when the topic is unloaded, unless the bindings are no longer old.
+func (s *Set) recount(ctx context.Context, t *topic.Topic, old []Binding) []Binding {
+	now := append(suspendedCursors(ctx, t), slices.DeleteFunc(slices.Clone(old), func(b Binding) bool { return b.Rule == nil })...)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if last := s.topics[t.Name()]; slices.Equal(last.bindings, old) {
+		s.topics[t.Name()] = bound{last.routes, now}
+	}
+	return now
+}
+
+// Count returns the backlog that Delete would discard. It blocks while it loads the route's topics.
+func (s *Set) Count(ctx context.Context, name string) (api.OrphanedRoute, error) {
+	return s.eachOrphan(ctx, name, func(*topic.Topic, *cursor) error { return nil })
+}
+
+// stopPollInterval is how often Delete checks whether the forwarder of a cursor has stopped.
+const stopPollInterval = 20 * time.Millisecond
+
+// Delete deletes the cursors of a route that it no longer serves, and returns the backlog that it has
+// discarded. It waits for their forwarders to stop. It returns an api.RequestError if there are none.
+func (s *Set) Delete(ctx context.Context, name string) (api.OrphanedRoute, error) {
+	r, err := s.eachOrphan(ctx, name, func(t *topic.Topic, c *cursor) error {
+		if slices.ContainsFunc(c.subscriptions, func(name string) bool { return len(t.SubscriptionStats(name).Consumers) > 0 }) {
+			return edge.ErrTopicInUse
+		}
+		err := s.deleteCursor(ctx, t, c)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if last, ok := s.topics[t.Name()]; ok && err == nil {
+			s.topics[t.Name()] = bound{bindings: slices.DeleteFunc(slices.Clone(last.bindings), func(b Binding) bool { return b.ID == c.id })}
+		}
+		return err
+	})
+	if err == nil {
+		s.Logger.Info("deleted orphaned uplink route", "route", name, "topics", r.Topics, "messages", r.Messages, "bytes", r.Bytes)
+	}
+	return r, err
+}
+
+// eachOrphan calls do for the unserved cursors of a route, and sums their backlog. It repeats a call
+// that fails with edge.ErrTopicInUse.
+func (s *Set) eachOrphan(ctx context.Context, routeName string, do func(*topic.Topic, *cursor) error) (api.OrphanedRoute, error) {
+	r := api.OrphanedRoute{Name: routeName, Configured: s.Routes().Lookup(routeName) != nil}
+	for _, name := range s.Broker.Names("") {
+		err := s.visitOrphans(ctx, name, &r, do)
+		for (errors.Is(err, edge.ErrTopicInUse) || errors.Is(err, edge.ErrUnloaded)) && ctx.Err() == nil {
+			time.Sleep(stopPollInterval)
+			err = s.visitOrphans(ctx, name, &r, do)
+		}
+		if err != nil && !errors.Is(err, edge.ErrTopicNotFound) {
+			return r, fmt.Errorf("route %s on topic %s: %w", routeName, name, err)
+		}
+	}
+	switch {
+	case r.Topics > 0:
+		return r, nil
+	case r.Configured:
+		return r, api.RequestErrorf("route %s is configured; remove it from uplink.routes and reload first", routeName)
+	}
+	return r, api.RequestErrorf("no orphaned route %s; wayside uplink routes lists those with a backlog", routeName)
+}
+
+func (s *Set) visitOrphans(ctx context.Context, name edge.TopicName, sum *api.OrphanedRoute, do func(*topic.Topic, *cursor) error) error {
+	s.changeMu.Lock()
+	defer s.changeMu.Unlock()
+	states, err := s.Broker.SystemCursors(ctx, name, route.SubscriptionPrefix)
+	for _, c := range match(s.Routes(), name, states).unserved {
+		if c.Route != sum.Name {
+			continue
+		}
+		t, err := s.Broker.Open(ctx, name, false)
+		if err != nil {
+			return err
+		}
+		messages, bytes := backlog(ctx, t, c)
+		if err := do(t, c); err != nil {
+			return err
+		}
+		sum.Topics, sum.Messages, sum.Bytes = sum.Topics+1, sum.Messages+messages, sum.Bytes+bytes
+	}
+	return err
+}
