@@ -49,9 +49,6 @@ func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (tar
 
 // DropDeadLetters permanently deletes up to [api.MaxDeadLetterPage] dead letters.
 func (u *Uplink) DropDeadLetters(ctx context.Context, topicName string, ids []string) error {
-	if len(ids) > api.MaxDeadLetterPage {
-		return api.RequestErrorf("cannot drop %d dead letters at once; the limit is %d", len(ids), api.MaxDeadLetterPage)
-	}
 	return u.runExclusive(ctx, func(ctx context.Context) error { return u.deadLetters.Drop(ctx, topicName, ids) })
 }
 

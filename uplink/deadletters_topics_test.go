@@ -2,6 +2,7 @@ package uplink
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"wayside/edge/edgetest"
@@ -106,5 +107,44 @@ func TestDeadLettersOutliveAnEditOfTheirTopic(t *testing.T) {
 				t.Errorf("%s has a route", former)
 			}
 		}
+	}
+}
+
+func TestFormerDeadLetterTopicCollectsNoOtherMessages(t *testing.T) {
+	fx := newFixture(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "dead" })
+	fx.sendMalformed(1)
+	o := fx.up.opts
+	edit := func(topic, effect string) {
+		t.Helper()
+		o.Routes[0].DeadLetterTopic, o.Store = topic, fx.store
+		if got, err := Effects(fx.context(), fx.broker, o); err != nil || len(got) != 1 || !strings.Contains(got[0], effect) {
+			t.Errorf("the effects are %q, %v; want %q", got, err, effect)
+		}
+		fx.reloadRoutes(o.Routes...)
+	}
+	edit("other", "dead no longer takes dead letters")
+	fx.publish("dead", 0, 3)
+	fx.wantDeadLettersOn("dead")
+
+	edit("dead", "dead is reserved for dead letters")
+	fx.sendMalformed(2)
+	fx.restart(o)
+	fx.wantDeadLettersOn("dead", "dead")
+}
+
+func TestDeadLettersCanBeDroppedWhileTheUplinkIsOff(t *testing.T) {
+	fx := newFixture(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "dead" })
+	fx.sendMalformed(1)
+	if err := fx.up.Close(fx.context()); err != nil {
+		t.Fatal(err)
+	}
+	q := SuspendDeadLetters(fx.broker, fx.up.opts)
+	fx.publish("dead", 0, 3)
+	page, err := q.List(fx.context(), api.DeadLetterQuery{Limit: 9})
+	if err != nil || len(page.Messages) != 1 {
+		t.Fatalf("%+v, %v", page, err)
+	}
+	if err := q.Drop(fx.context(), "", idsOf(page)); err != nil {
+		t.Error(err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/route"
 )
 
@@ -34,6 +35,17 @@ func Suspend(b *broker.Broker, o Options) *Cursors {
 	o.URL = ""
 	o.saveLastRun(context.Background(), none)
 	return c
+}
+
+// DeadLetterQueue lists and drops dead letters.
+type DeadLetterQueue = dlq.Queue
+
+// SuspendDeadLetters is like [Suspend] for the dead letters of earlier runs, and returns their queue. It uses
+// only o.MaxMessageSize and o.Logger.
+func SuspendDeadLetters(b *broker.Broker, o Options) *DeadLetterQueue {
+	q := dlq.NewQueue(b, func() *route.Table { return &route.Table{} }, o.MaxMessageSize, o.Logger)
+	q.Apply(context.Background())
+	return q
 }
 
 // inheritPauses pauses each route of t that takes over a cursor from a paused route. The pause of that
@@ -147,7 +159,11 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	if o.URL != "" && last.EdgeID != "" && o.EdgeID != last.EdgeID {
 		effects = append(effects, fmt.Sprintf("the routes continue at their positions as device %s; unconfirmed sends finish as %s", o.EdgeID, last.EdgeID))
 	}
-	return append(effects, last.downlinkEffects(t)...), nil
+	ofDeadLetters, err := dlq.Effects(ctx, b, t)
+	if err != nil {
+		return nil, fmt.Errorf("uplink: %w", err)
+	}
+	return slices.Concat(effects, ofDeadLetters, last.downlinkEffects(t)), nil
 }
 
 func describeChange(c *binding.Change) string {

@@ -43,6 +43,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 		f.requestStop()
 	}
 	u.cursors.BindAll(u.run)
+	u.deadLetters.Apply(u.run)
 	u.SetRateLimit(rateLimit)
 	u.requestRescan()
 	if len(stopping) == 0 { // a stopping forwarder must not start another attempt

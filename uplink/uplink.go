@@ -139,6 +139,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 		u.opts.Logger.Error("failed to pass the pause of a route on to its successor", "err", err)
 	}
 	u.cursors.BindAll(u.run)
+	u.deadLetters.Apply(u.run)
 	u.opts.saveLastRun(u.run, u.routes.Load())
 	u.restoreDeletedLosses()
 	u.dataCap.Start(b.Clock) // before anything is sent

@@ -254,11 +254,11 @@ func (m *Manager) SystemSubscription(topic edge.TopicName, subscription string) 
 	if !ok {
 		return edge.SystemSubscription{}
 	}
-	return edge.SystemSubscription{Protected: true, TrackGaps: true, Active: m.lookup(workerKey{id, topic}) != nil, Owner: "rule " + m.name(id)}
+	return edge.SystemSubscription{Protected: true, TrackGaps: true, Active: m.lookup(workerKey{id, topic}) != nil, Owner: "rule " + m.Name(id)}
 }
 
-// name returns the name of the current rule with an ID, or else the ID.
-func (m *Manager) name(id string) string {
+// Name returns the name of the current rule whose subscription ends with id, or else id. It does not block.
+func (m *Manager) Name(id string) string {
 	if r := withID(*m.current.Load(), id); r != nil {
 		return r.Name
 	}

@@ -125,6 +125,20 @@ func (ss *SubscriptionSet) Resume(ctx context.Context, name string) error {
 	return ss.SetSystemProperty(ctx, name, edge.EndProperty, "")
 }
 
+// ResumeAtEnd is like Resume, but skips the entries that were stored during the suspension.
+func (ss *SubscriptionSet) ResumeAtEnd(ctx context.Context, name string) error {
+	s, err := ss.get(ctx, name)
+	if err != nil || !s.suspended() {
+		return err
+	}
+	s.mu.Lock()
+	if ledgers := ss.topic.log.Ledgers(); s.cursor.End().Less(ledgers.End()) {
+		s.cursor.AckLost(ledgers, []edge.Range{{First: s.cursor.End().Next(), Last: ledgers.End()}})
+	}
+	s.mu.Unlock()
+	return ss.Resume(ctx, name)
+}
+
 // SetSystemProperty sets a property of one of the broker's own subscriptions, or removes it if value is
 // empty. The change becomes durable with the topic's next commit, for which it does not wait.
 func (ss *SubscriptionSet) SetSystemProperty(ctx context.Context, name, key, value string) error {

@@ -5,11 +5,12 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
 	"unicode"
 	"unicode/utf8"
@@ -42,12 +43,10 @@ type Queue struct {
 	maxMessageSize int
 	log            *slog.Logger
 
-	mu       sync.Mutex
-	searched *route.Table            // the routes when former was filled
-	former   map[edge.TopicName]bool // topics that hold dead letters, although searched does not name them
+	former atomic.Pointer[[]edge.TopicName] // see Apply
 }
 
-// NewQueue returns the queue of b. routes returns the current routes.
+// NewQueue returns the queue of b. routes returns the current routes. Call Apply next.
 func NewQueue(b *broker.Broker, routes func() *route.Table, maxMessageSize int, log *slog.Logger) *Queue {
 	return &Queue{broker: b, routes: routes, maxMessageSize: maxMessageSize, log: log}
 }
@@ -61,29 +60,73 @@ type Entry struct {
 	Info     map[string]string // the dead letter properties, without PropertyPrefix
 }
 
-// topics returns the existing dead letter topics, sorted by name, including those of earlier
-// configurations. To find these, the first call after a start or a reload opens each topic with a backlog.
-func (q *Queue) topics(ctx context.Context) (all []edge.TopicName) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	routes := q.routes()
-	search := routes != q.searched
-	if search {
-		q.searched, q.former = routes, map[edge.TopicName]bool{}
-	}
-	for _, s := range q.broker.Summaries() {
-		current := routes.IsDeadLetterTopic(s.Name)
-		if search && !current && s.Subscriptions > 0 && s.BacklogBytes > 0 {
-			if t, err := q.broker.Open(ctx, s.Name, false); err != nil {
-				q.searched = nil // the next call searches again
-			} else if t.Subscriptions().Has(route.DeadLetterSubscription) {
-				q.former[s.Name] = true
+// formerTopics returns the topics that have the subscription for dead letters although routes does not name
+// them, and those of them on which it still collects. It reads from the store, but loads no topic.
+func formerTopics(ctx context.Context, b *broker.Broker, routes *route.Table) (all, collecting []edge.TopicName, err error) {
+	for _, s := range b.Summaries() {
+		if s.Subscriptions == 0 || routes.IsDeadLetterTopic(s.Name) {
+			continue
+		}
+		cursors, readErr := b.SystemCursors(ctx, s.Name, route.DeadLetterSubscription)
+		if c, found := cursors[route.DeadLetterSubscription]; found {
+			if all = append(all, s.Name); edge.CursorEnd(c.Properties) == edge.Latest {
+				collecting = append(collecting, s.Name)
 			}
 		}
-		if current || q.former[s.Name] {
-			all = append(all, s.Name)
-		}
+		err = cmp.Or(err, readErr)
 	}
+	return all, collecting, err
+}
+
+// Apply must be called after each change of the routes. On the topics that they no longer name, the dead
+// letters stay in the queue, and later messages are not collected. It blocks on the store, and logs errors.
+func (q *Queue) Apply(ctx context.Context) {
+	former, collecting, err := formerTopics(ctx, q.broker, q.routes())
+	q.former.Store(&former)
+	for _, name := range collecting {
+		err = errors.Join(err, suspend(ctx, q.broker, name, false))
+	}
+	if err != nil && ctx.Err() == nil {
+		q.log.Error("failed to release a former dead-letter topic; the next reload tries again", "err", err)
+	}
+}
+
+// Effects returns sentences about what routes would do to the existing dead letter topics. It changes nothing.
+func Effects(ctx context.Context, b *broker.Broker, routes *route.Table) (effects []string, err error) {
+	_, released, err := formerTopics(ctx, b, routes)
+	if len(released) > 0 {
+		effects = append(effects, fmt.Sprintf("%s no longer takes dead letters: its dead letters stay in wayside uplink dlq list, and it collects nothing new", describe(released)))
+	}
+	var taken []edge.TopicName
+	for _, s := range b.Summaries() {
+		if base, _ := s.Name.Partition(); base.Local == route.DeadLetterSubscription || !routes.IsDeadLetterTopic(s.Name) {
+			continue
+		}
+		cursors, readErr := b.SystemCursors(ctx, s.Name, route.DeadLetterSubscription)
+		if c, found := cursors[route.DeadLetterSubscription]; !found || edge.CursorEnd(c.Properties) != edge.Latest {
+			taken = append(taken, s.Name)
+		}
+		err = cmp.Or(err, readErr)
+	}
+	if len(taken) > 0 {
+		effects = append(effects, fmt.Sprintf("%s is reserved for dead letters: its other messages do not become dead letters, no route forwards it, and clients cannot publish to it", describe(taken)))
+	}
+	return effects, err
+}
+
+func describe(topics []edge.TopicName) string {
+	if len(topics) == 1 {
+		return topics[0].String()
+	}
+	return fmt.Sprintf("%s (like %d more)", topics[0], len(topics)-1)
+}
+
+// Topics returns the existing dead letter topics, sorted by name, including those of earlier configurations.
+func (q *Queue) Topics() []edge.TopicName {
+	routes, former := q.routes(), *q.former.Load()
+	all := slices.DeleteFunc(q.broker.Names(""), func(name edge.TopicName) bool {
+		return !name.IsPersistent() || !routes.IsDeadLetterTopic(name) && !slices.Contains(former, name)
+	})
 	slices.SortFunc(all, func(a, b edge.TopicName) int { return cmp.Compare(a.String(), b.String()) })
 	return all
 }
@@ -91,7 +134,7 @@ func (q *Queue) topics(ctx context.Context) (all []edge.TopicName) {
 // List returns one page of dead letters.
 func (q *Queue) List(ctx context.Context, query api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
 	page.Messages = []api.DeadLetter{}
-	topics := q.topics(ctx)
+	topics := q.Topics()
 	at, from := edge.TopicName{}, edge.Position{}
 	if query.From != "" {
 		if from, err = parsePosition(query.From); err != nil {
@@ -209,13 +252,13 @@ func (q *Queue) Load(ctx context.Context, topic, id string) (*Entry, error) {
 
 // find returns the topic that has an unacknowledged dead letter at the given position.
 func (q *Queue) find(ctx context.Context, topic string, at edge.Position) (found *topic.Topic, err error) {
-	var topics []edge.TopicName
-	if topic == "" {
-		topics = q.topics(ctx)
-	} else if name, err := edge.ParseTopicName(topic); err != nil {
-		return nil, api.RequestErrorf("invalid topic %s: %v", topic, err)
-	} else {
-		topics = append(topics, name)
+	topics := q.Topics()
+	if topic != "" {
+		name, err := edge.ParseTopicName(topic)
+		if err != nil {
+			return nil, api.RequestErrorf("invalid topic %s: %v", topic, err)
+		}
+		topics = []edge.TopicName{name}
 	}
 	for _, name := range topics {
 		t, err := q.broker.Open(ctx, name, false)
@@ -396,6 +439,9 @@ func (q *Queue) Retry(ctx context.Context, topicName, id string, send func(*Entr
 
 // Drop removes dead letters. It removes none unless it finds all of them.
 func (q *Queue) Drop(ctx context.Context, topicName string, ids []string) error {
+	if len(ids) > api.MaxDeadLetterPage {
+		return api.RequestErrorf("cannot drop %d dead letters at once; the limit is %d", len(ids), api.MaxDeadLetterPage)
+	}
 	found := map[*topic.Topic][]edge.Position{}
 	for _, id := range ids {
 		at, err := parsePosition(id)

@@ -19,21 +19,38 @@ const PropertyPrefix = "wayside.dlq."
 // creates the topic and the subscription that retains dead letters, if they are missing. The messages
 // that the topic already has do not become dead letters. It blocks on the store.
 func OpenProducer(ctx context.Context, b *broker.Broker, topic edge.TopicName, name string) (*inproc.Producer, error) {
-	if partitions, _, _ := b.Describe(topic); partitions > 0 {
-		topic = topic.WithPartition(0)
-	}
-	ctx = catalog.WithSystemTopic(ctx)
+	ctx, topic = catalog.WithSystemTopic(ctx), firstPartition(b, topic)
 	t, err := b.Open(ctx, topic, true)
 	if err != nil {
 		return nil, err
 	}
 	if err = t.Subscriptions().Create(ctx, route.DeadLetterSubscription, edge.Latest); errors.Is(err, edge.ErrExists) {
-		err = t.Subscriptions().Ensure(ctx, route.DeadLetterSubscription) // another writer may still be creating it
+		err = t.Subscriptions().ResumeAtEnd(ctx, route.DeadLetterSubscription) // it waits if another writer is creating it
 	}
 	if err != nil {
 		return nil, err
 	}
 	return local.OpenProducer(ctx, b, topic, name)
+}
+
+func firstPartition(b *broker.Broker, topic edge.TopicName) edge.TopicName {
+	if partitions, _, _ := b.Describe(topic); partitions > 0 {
+		return topic.WithPartition(0)
+	}
+	return topic
+}
+
+// suspend makes a former dead letter topic collect nothing new. If it already does, extend makes it keep
+// the entries since then too.
+func suspend(ctx context.Context, b *broker.Broker, topic edge.TopicName, extend bool) error {
+	t, err := b.Open(ctx, topic, false)
+	if err == nil && extend {
+		err = t.Subscriptions().Resume(ctx, route.DeadLetterSubscription)
+	}
+	if err != nil {
+		return err
+	}
+	return t.Subscriptions().Suspend(ctx, route.DeadLetterSubscription)
 }
 
 // Writer writes dead letters to one topic under one producer name. The zero value is
@@ -56,8 +73,11 @@ func (w *Writer) Write(ctx context.Context, b *broker.Broker, topic edge.TopicNa
 	}
 	m.Meta.Chunk, m.Meta.Schema, m.Meta.DeliverAt = edge.Chunk{}, nil, 0 // these apply to the source topic only
 	m.Meta.Downlink = true                                               // an edit may give the topic a route
-	_, err = w.producer.Publish(ctx, m)
-	return err
+	if _, err = w.producer.Publish(ctx, m); err != nil || b.Options().SystemSubscription(topic, route.DeadLetterSubscription).Active {
+		return err
+	}
+	w.Close() // a reload has named another topic meanwhile, and may have suspended the subscription before this entry
+	return suspend(ctx, b, firstPartition(b, topic), true)
 }
 
 // Close closes the local producer. The writer may be used again, with another topic or name.

@@ -61,7 +61,7 @@ func (s *server) describeTopicHolder(h broker.Holder) (who, remedy string) {
 	}
 	if rule, ok := strings.CutPrefix(h.Name, rulesapi.SubscriptionPrefix); ok {
 		if active {
-			return "Rule " + rule, "see wayside rules list, or remove the rule and run wayside reload"
+			return "Rule " + s.rules.Name(rule), "see wayside rules list, or remove the rule and run wayside reload"
 		}
 		return "The removed rule " + rule, "run " + deleteIt + " --force"
 	}

@@ -45,19 +45,20 @@ type server struct {
 	reloads  chan chan reloadOutcome // requests to the goroutine that owns the configuration
 	stopping chan struct{}           // closed when reloads is no longer read
 
-	dataDir   host.DataDir
-	listeners listeners
-	store     *boltstore.Store
-	broker    *broker.Broker
-	activity  *activity.Tracker
-	uplink    *uplink.Uplink  // nil if disabled
-	cursors   *uplink.Cursors // also if the uplink is disabled; nil until startUplink
-	rules     *rules.Manager
-	health    *healthMonitor
-	history   *history.Recorder
-	edgeID    string
-	tap       tap.Hub
-	clients   *clients.Registry
+	dataDir         host.DataDir
+	listeners       listeners
+	store           *boltstore.Store
+	broker          *broker.Broker
+	activity        *activity.Tracker
+	uplink          *uplink.Uplink          // nil if disabled
+	cursors         *uplink.Cursors         // also if the uplink is disabled; nil until startUplink
+	leftDeadLetters *uplink.DeadLetterQueue // nil unless the uplink is off
+	rules           *rules.Manager
+	health          *healthMonitor
+	history         *history.Recorder
+	edgeID          string
+	tap             tap.Hub
+	clients         *clients.Registry
 
 	admission    *listener.Admission           // shared by the front ends
 	adminServer  atomic.Pointer[admin.Server]  // nil without an HTTP listener, and until it is started

@@ -43,7 +43,8 @@ func (s *server) newUplink() (err error) {
 // startUplink starts forwarding, or suspends the cursors of earlier runs. The uplink stops before the broker.
 func (s *server) startUplink() error {
 	if s.uplink == nil {
-		s.cursors = uplink.Suspend(s.broker, uplink.Options{Store: s.store, Logger: s.log})
+		o := uplink.Options{Store: s.store, Logger: s.log, MaxMessageSize: int(s.Limits.MessageSize)}
+		s.cursors, s.leftDeadLetters = uplink.Suspend(s.broker, o), uplink.SuspendDeadLetters(s.broker, o)
 		s.log.Info("uplink", "state", "off", "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks))
 		return nil
 	}

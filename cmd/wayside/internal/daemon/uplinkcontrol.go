@@ -154,6 +154,11 @@ func (c controlService) trustClock(context.Context, *api.Request) (any, error) {
 	return nil, nil
 }
 
+// hasLeftDeadLetters reports whether the uplink is off, and an earlier run has left a dead-letter topic.
+func (c controlService) hasLeftDeadLetters() bool {
+	return c.server.leftDeadLetters != nil && len(c.server.leftDeadLetters.Topics()) > 0
+}
+
 func (c controlService) listDeadLetters(r *http.Request) (any, error) {
 	params := r.URL.Query()
 	limit, err := strconv.Atoi(params.Get("n"))
@@ -161,11 +166,17 @@ func (c controlService) listDeadLetters(r *http.Request) (any, error) {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be a positive integer")
 	}
 	q := api.DeadLetterQuery{Topic: params.Get("topic"), At: params.Get("at"), From: params.Get("from"), Limit: limit, Reason: params.Get("reason")}
+	if c.hasLeftDeadLetters() {
+		return withConflicts(c.server.leftDeadLetters.List(r.Context(), q))
+	}
 	return c.withUplink(func(u *uplink.Uplink) (any, error) { return u.DeadLetters(r.Context(), q) })
 }
 
 func (c controlService) showDeadLetter(r *http.Request) (any, error) {
 	params := r.URL.Query()
+	if c.hasLeftDeadLetters() {
+		return withConflicts(c.server.leftDeadLetters.Get(r.Context(), params.Get("topic"), params.Get("id")))
+	}
 	return c.withUplink(func(u *uplink.Uplink) (any, error) {
 		return u.DeadLetter(r.Context(), params.Get("topic"), params.Get("id"))
 	})
@@ -199,5 +210,8 @@ func (c controlService) retryDeadLetter(ctx context.Context, req *api.Request) (
 }
 
 func (c controlService) dropDeadLetters(ctx context.Context, req *api.Request) (any, error) {
+	if c.hasLeftDeadLetters() {
+		return withConflicts(nil, c.server.leftDeadLetters.Drop(ctx, req.Topic, req.IDs))
+	}
 	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.DropDeadLetters(ctx, req.Topic, req.IDs) })
 }
