@@ -231,7 +231,7 @@ func TestRecreatedTopicGetsOneCursorAfterAnEdit(t *testing.T) {
 	fx.awaitCursors("t", "t=0")
 }
 
-// Edits meet backlogs, sends in flight, lanes and outages. The broker keeps acknowledged messages, so
+// Edits meet backlogs, sends in flight, lanes, partitions and outages. The broker keeps acknowledged messages, so
 // those that are published without a route arrive too.
 func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
 	layouts := [][]Route{
@@ -240,10 +240,13 @@ func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
 	}
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			random, lanes := rand.New(rand.NewPCG(seed, 0)), seed%2 == 1
+			random, lanes, partitioned := rand.New(rand.NewPCG(seed, 0)), seed%2 == 1, seed%4 >= 2
 			fx := newFixture(t, func(o *Options) {
 				o.Routes, o.Store, o.BatchMessages, o.ReceiptTimeout = layouts[0], &edgetest.MemStore{}, 4, 100*time.Millisecond
 			})
+			if partitioned {
+				fx.cloud.set(func() { fx.cloud.partitions = 2 })
+			}
 			n := 0
 			for ; n < 250; n += 10 {
 				fx.setOutage(random.IntN(4) == 0)
@@ -278,8 +281,17 @@ func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
 			fx.edit(false, layouts[2]...)
 			for _, topic := range []string{"a", "b"} {
 				fx.cloud.until(t, "all cursors to drain", func() bool { return fx.topic(topic).Stats().BacklogSize == 0 })
-				got := strings.Fields(texts(fx.cloud.frames(t, topic, n)))
-				if lanes {
+				var got []string
+				fx.cloud.until(t, "all messages", func() bool {
+					got = nil
+					for name, held := range fx.cloud.topics {
+						if base, _ := mustName(t, name).Partition(); base.Local == topic {
+							got = append(got, strings.Fields(texts(held.frames))...)
+						}
+					}
+					return len(got) >= n
+				})
+				if lanes || partitioned {
 					slices.SortFunc(got, func(a, b string) int { return strings.Compare(fmt.Sprintf("%3s", a), fmt.Sprintf("%3s", b)) })
 				}
 				if strings.Join(got, " ") != count(0, n) {

@@ -79,3 +79,21 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 		t.Errorf("got %+v, want none", all)
 	}
 }
+
+func TestRouteThatReturnsAfterItsDeletionRepeatsNothing(t *testing.T) {
+	r := Route{From: "t", Provenance: ProvenanceNone}
+	fx := newEditFixture(t, r)
+	fx.publish("t", 0, 5)
+	fx.awaitCursors("t", "t=0")
+	fx.edit(false)
+	if _, err := fx.up.Cursors().Delete(fx.context(), "t"); err != nil {
+		t.Fatal(err)
+	}
+	fx.edit(true, r)
+	fx.publish("t", 5, 8)
+	fx.awaitCursors("t", "t=0")
+	fx.expect("t", 8)
+	if st := fx.up.Status(); len(st.Problems()) > 0 {
+		t.Errorf("got %v, want no problems", st.Problems())
+	}
+}

@@ -35,10 +35,11 @@ type cursor struct {
 	id string
 	label
 	subscriptions []string
-	next          uint64 // the lowest plan.Plan.Next of the shards
-	suspended     int    // number of suspended subscriptions
-	keeps         bool   // one of these may have a backlog
-	redundant     bool   // another cursor has got further on the same target
+	next          uint64        // the lowest plan.Plan.Next of the shards
+	mark          edge.Position // their lowest mark-delete position
+	suspended     int           // number of suspended subscriptions
+	keeps         bool          // one of these may have a backlog
+	redundant     bool          // another cursor has got further on the same target
 }
 
 // ID returns the cursor ID in the name of a subscription, and whether that is one of the uplink's.
@@ -56,11 +57,12 @@ func decodeCursors(states map[string]edge.CursorState) (all []*cursor) {
 		p, _ := plan.Decode(state.Attachment) // the forwarder reports a damaged plan
 		i := slices.IndexFunc(all, func(c *cursor) bool { return c.id == id })
 		if i < 0 {
-			i, all = len(all), append(all, &cursor{id: id, label: label{Route: id}, next: p.Next})
+			i, all = len(all), append(all, &cursor{id: id, label: label{Route: id}, next: p.Next, mark: state.MarkDelete})
 			_ = json.Unmarshal([]byte(state.Properties[labelProperty]), &all[i].label) // most have none
 		}
 		c := all[i]
 		c.subscriptions, c.Target, c.next = append(c.subscriptions, name), cmp.Or(c.Target, p.Target), min(c.next, p.Next)
+		c.mark = edge.Min(c.mark, state.MarkDelete)
 		if end := edge.CursorEnd(state.Properties); end != edge.Latest {
 			c.suspended++
 			c.keeps = c.keeps || state.MarkDelete.Less(end)
@@ -95,13 +97,15 @@ func (w *want) relabels() bool { return w.retargets() || w.cursor.Route != w.rou
 // matching is the outcome of match for one topic.
 type matching struct {
 	cursors  []*cursor
+	deleted  map[string]edge.Position // see deletedProperty
 	wants    []want
 	unserved []*cursor // to suspend, or to delete if redundant
 }
 
-// match chooses a cursor for each route of a topic, as the package comment describes.
-func match(table *route.Table, name edge.TopicName, states map[string]edge.CursorState) *matching {
-	m := &matching{cursors: decodeCursors(states)}
+// match chooses a cursor for each route of a topic, as the package comment describes. deleted is nil if
+// the topic is not loaded; it matters only for outcomes that need the topic.
+func match(table *route.Table, name edge.TopicName, states map[string]edge.CursorState, deleted map[string]edge.Position) *matching {
+	m := &matching{cursors: decodeCursors(states), deleted: deleted}
 	for _, r := range table.Match(name) {
 		w := want{route: r}
 		if to, _, err := table.Resolve(r, name); err == nil {
@@ -120,10 +124,10 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 		c.redundant = c.Target != "" && slices.ContainsFunc(m.unserved[:i], func(ahead *cursor) bool { return ahead.Target == c.Target })
 	}
 	m.pair(func(w *want, c *cursor) bool { return c.Target != "" && c.Target == w.target })
-	m.pair(func(w *want, c *cursor) bool { return c.Route == w.route.Name && m.start(w.target, c) == edge.Earliest })
+	m.pair(func(w *want, c *cursor) bool { return c.Route == w.route.Name && m.repeatsNothing(c, w.target) })
 	m.pair(func(w *want, c *cursor) bool {
 		lostTarget := !c.redundant && (c.suspended == 0 || c.Target == "")
-		return lostTarget && m.start(w.target, c) == edge.Earliest
+		return lostTarget && m.repeatsNothing(c, w.target)
 	})
 	for _, c := range m.unserved {
 		if c.Target == "" { // it has sent nothing, and its route continues an older cursor
@@ -144,9 +148,17 @@ func (m *matching) pair(suits func(*want, *cursor) bool) {
 	}
 }
 
+// repeatsNothing reports whether c is past everything that other cursors may have sent to a target.
+func (m *matching) repeatsNothing(c *cursor, target string) bool {
+	return !c.mark.Next().Less(m.start(target, c))
+}
+
 // start returns the first entry that no cursor other than except may have sent to a former target.
 func (m *matching) start(target string, except *cursor) edge.Position {
 	at := edge.Earliest
+	if last, ok := m.deleted[target]; ok {
+		at = last.Next()
+	}
 	for _, c := range m.cursors {
 		if last, ok := c.Former[target]; ok && c != except {
 			at = edge.Max(at, last.Next())

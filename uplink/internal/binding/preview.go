@@ -63,7 +63,7 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 		} else if err != nil {
 			return nil, fmt.Errorf("read the cursors of %s: %w", name, err)
 		}
-		m := match(routes, name, states)
+		m := match(routes, name, states, nil)
 		for _, w := range m.wants {
 			if w.cursor == nil {
 				add(key{Created, w.route.Name, ""}, &cursor{}, w.target)

@@ -2,6 +2,7 @@ package binding
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -101,13 +102,13 @@ func (s *Set) tryBind(ctx context.Context, name edge.TopicName, create bool) (re
 	if err != nil {
 		return result, err
 	}
-	m := match(routes, name, states)
+	m := match(routes, name, states, nil)
 	if m.needsTopic(create) {
 		t, err := s.Broker.Open(ctx, name, false)
 		if err != nil {
 			return result, err
 		}
-		m = match(routes, name, t.Subscriptions().SystemCursors(route.SubscriptionPrefix)) // the load may repair cursors
+		m = match(routes, name, t.Subscriptions().SystemCursors(route.SubscriptionPrefix), deletedTargets(t))
 		if err := s.apply(ctx, t, m, create); err != nil {
 			return result, err
 		}
@@ -319,18 +320,49 @@ func (s *Set) Delete(ctx context.Context, name string) (api.OrphanedRoute, error
 		if slices.ContainsFunc(c.subscriptions, func(name string) bool { return len(t.SubscriptionStats(name).Consumers) > 0 }) {
 			return edge.ErrTopicInUse
 		}
-		err := s.deleteCursor(ctx, t, c)
+		if err := s.deleteCursor(ctx, t, c); err != nil {
+			return err
+		}
+		s.recordTargets(ctx, t, c)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if last, ok := s.topics[t.Name()]; ok && err == nil {
+		if last, ok := s.topics[t.Name()]; ok {
 			s.topics[t.Name()] = bound{bindings: slices.DeleteFunc(slices.Clone(last.bindings), func(b Binding) bool { return b.ID == c.id })}
 		}
-		return err
+		return nil
 	})
 	if err == nil {
 		s.Logger.Info("deleted orphaned uplink route", "route", name, "topics", r.Topics, "messages", r.Messages, "bytes", r.Bytes)
 	}
 	return r, err
+}
+
+// deletedProperty is the topic property that holds label.Former for the cursors that Delete has deleted,
+// as JSON. A later cursor for one of these targets then repeats nothing.
+const deletedProperty = "wayside.forwarded"
+
+func deletedTargets(t *topic.Topic) map[string]edge.Position {
+	targets := map[string]edge.Position{}
+	_ = json.Unmarshal([]byte(t.Properties()[deletedProperty]), &targets) // most topics have none
+	return targets
+}
+
+// recordTargets adds the targets of a deleted cursor to the deletedProperty. A failure is only logged,
+// because a full store must not prevent the deletion.
+func (s *Set) recordTargets(ctx context.Context, t *topic.Topic, c *cursor) {
+	if c.Target == "" {
+		return
+	}
+	targets := map[string]edge.Position{}
+	maps.Copy(targets, deletedTargets(t))
+	for target, last := range c.Former {
+		targets[target] = edge.Max(targets[target], last)
+	}
+	targets[c.Target] = t.Ledgers().End()
+	text, _ := json.Marshal(targets) // strings and numbers cannot fail
+	if err := t.UpdateProperties(ctx, func(p map[string]string) { p[deletedProperty] = string(text) }); err != nil {
+		s.Logger.Warn("failed to record how far a deleted route got; a later route may send its messages again", "topic", t.Name().String(), "err", err)
+	}
 }
 
 // eachOrphan calls do for the unserved cursors of a route, and sums their backlog. It repeats a call
@@ -360,7 +392,7 @@ func (s *Set) visitOrphans(ctx context.Context, name edge.TopicName, sum *api.Or
 	s.changeMu.Lock()
 	defer s.changeMu.Unlock()
 	states, err := s.Broker.SystemCursors(ctx, name, route.SubscriptionPrefix)
-	for _, c := range match(s.Routes(), name, states).unserved {
+	for _, c := range match(s.Routes(), name, states, nil).unserved {
 		if c.Route != sum.Name {
 			continue
 		}

@@ -137,7 +137,7 @@ func (a *App) routesDeleteCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "delete ROUTE",
 		Short:   "Discard the backlog that a removed or narrowed route has left",
-		Long:    "On the topics that it no longer forwards, a route keeps its subscriptions and backlog, so that it can resume if it is restored. This command deletes those subscriptions, after stating how many messages they hold and asking for confirmation. It also works while the uplink is off. A later route for those topics starts at the earliest message.",
+		Long:    "On the topics that it no longer forwards, a route keeps its subscriptions and backlog, so that it can resume if it is restored. This command deletes those subscriptions, after stating how many messages they hold and asking for confirmation. It also works while the uplink is off. A later route to the same cloud topics starts with the messages that follow.",
 		Example: "  wayside uplink routes delete old-sensors",
 		Args:    exactlyOne("ROUTE"),
 	}

@@ -42,10 +42,11 @@ export async function load(key, access, status) {
 
 export function view({ status, data, refresh }) {
   const up = status.sections.uplink
-  if (up.state === 'off') {
-    return [heading('Uplink'), callout('info', h('p', null, 'No uplink is configured. To forward messages to a cloud, set uplink.url and uplink.routes.'))]
-  }
   const post = (action, body, done) => act(() => request(`${path}/${action}`, { post: body }).then(() => done), refresh)
+  if (up.state === 'off') {
+    return [heading('Uplink'), callout('info', h('p', null, 'No uplink is configured. To forward messages to a cloud, set uplink.url and uplink.routes.')),
+      orphanedRoutes(up.orphanedRoutes ?? [], post)]
+  }
   const paused = up.byRoute.filter((r) => r.pausedSince).length
   return [
     heading('Uplink',
