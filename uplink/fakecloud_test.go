@@ -2,6 +2,7 @@ package uplink
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"net"
 	"strings"
@@ -41,6 +42,7 @@ type fakeCloud struct {
 	refuse         func(topic string) (code pulsarpb.ServerError, bad bool) // rejects producers
 	onSend         func(s *fakeSend) fakeAnswer                             // decides the answer to a SEND; nil sends receipts
 
+	refusal      string                        // the message of a rejected producer, "" for a default
 	refuseSchema func(*pulsarpb.Schema) string // returns the error message, "" to accept
 }
 
@@ -267,7 +269,7 @@ func (c *fakeConn) producer(q *pulsarpb.CommandProducer) error {
 		if code == pulsarpb.ServerError_UnknownError {
 			return fmt.Errorf("hang up")
 		}
-		return c.p.Send(&pulsarpb.CommandError{RequestId: q.RequestId, Error: &code, Message: proto.String("injected error")})
+		return c.p.Send(&pulsarpb.CommandError{RequestId: q.RequestId, Error: &code, Message: proto.String(cmp.Or(c.refusal, "injected error"))})
 	}
 	c.peers[c.p].confirm(q.GetProducerId())
 	c.names[q.GetTopic()+name] = c.p

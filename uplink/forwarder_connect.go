@@ -2,6 +2,8 @@ package uplink
 
 import (
 	"context"
+	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,6 +19,7 @@ type sender struct {
 	f *forwarder
 
 	confirmed        bool // a receipt has arrived since the start or the last failure
+	timedOut         bool // the last failure was an overdue receipt, which a new producer does not disprove
 	producer         *remote.Producer
 	previous         *remote.ClosingProducer // the last producer, which may still be closing
 	oversizedBuffer  bool                    // the producer has sent a message larger than largeBatchBuffer in a batch
@@ -127,7 +130,9 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	se.f.consumer.consumer.Wake()
 	se.nextSendAt = now.Add(flushDelay) // until the window shows whether there is a backlog
 	se.f.sharder.checkAt = now.Add(se.f.up.opts.PartitionCheckInterval)
-	se.f.reporter.setState(api.Connected, "")
+	if !se.timedOut || !se.f.reporter.state().Failing() {
+		se.f.reporter.setState(api.Connected, "")
+	}
 	se.f.sharder.openLiveLane()
 	if pr.ConnectionLost() {
 		se.fail(remote.ClassUnreachable, "", now)
@@ -249,6 +254,7 @@ func (se *sender) onReceiptTimeout(now time.Time) {
 	se.watchdog.OnTimeout()
 	se.f.up.pool.OnTimeout(since)
 	se.fail(remote.ClassUnreachable, "no receipt for "+now.Sub(since).Round(time.Second).String(), now)
+	se.timedOut = true
 }
 
 // receiptDeadline returns when to check the watchdog. To save work, it sums the bytes in flight
@@ -271,6 +277,9 @@ func (se *sender) noteReceipts(now time.Time) {
 	se.f.releaseOverdraft()
 	se.f.backoff.Reset()
 	se.noteSuccess()
+	if se.producer != nil { // otherwise a failure has followed the receipts
+		se.f.reporter.clearFailure()
+	}
 	se.f.up.pool.Breaker.OnReceipt(now)
 	se.f.up.window.OnAck(se.lastAcked, now)
 }
@@ -285,6 +294,41 @@ func (se *sender) noteSuccess() {
 	select {
 	case se.f.up.succeeded <- struct{}{}:
 	default:
+	}
+}
+
+// Limits of probeRefusals, which bound its traffic.
+const (
+	probedTopics     = 4   // per round
+	connectingRounds = 120 // consecutive rounds that may open a connection
+)
+
+// probeRefusals repeats some refused requests every RefusalProbeInterval until the uplink stops, so that
+// a refusal ends soon after its cause. A success ends the backoff of the other topics.
+func (u *Uplink) probeRefusals() {
+	for rounds := 0; sleep(u.run, u.opts.RefusalProbeInterval); {
+		refused := slices.DeleteFunc(u.forwarders(), func(f *forwarder) bool { return f.reporter.state() != api.Refused })
+		rand.Shuffle(len(refused), func(i, j int) { refused[i], refused[j] = refused[j], refused[i] })
+		for _, f := range refused[:min(len(refused), probedTopics)] {
+			f.retryNow.Store(true)
+			f.wake()
+		}
+		var reconnects []func()
+		if _, denied, _ := u.pool.Breaker.State(); denied {
+			reconnects = append(reconnects, u.pool.Breaker.RetryNow)
+		}
+		for _, w := range u.downlinks {
+			if w.Status().State == api.Refused {
+				reconnects = append(reconnects, w.RetryNow)
+			}
+		}
+		if rounds = min(rounds, connectingRounds) + 1; len(reconnects) == 0 {
+			rounds = 0
+		} else if rounds <= connectingRounds {
+			for _, retry := range reconnects {
+				retry()
+			}
+		}
 	}
 }
 

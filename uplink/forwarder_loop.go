@@ -41,8 +41,8 @@ func (f *forwarder) loop() {
 		if deleted {
 			f.slot.leavePool()
 		}
-		if f.canExit() && !f.slot.suspended.Load() && f.reporter.state() == api.BackingOff {
-			f.reporter.setState(api.Idle, "") // nothing is left to send, so no attempt would clear the failure
+		if f.idle() && f.consumer != nil && !f.slot.suspended.Load() && len(f.assembler.chunks) == 0 {
+			f.reporter.clearFailure() // nothing is left to send, so no attempt would clear it
 		}
 		if f.canExit() && f.mailbox.tryIdle() { // from here on, a new goroutine may own f
 			f.forgetIfDeleted(deleted)
@@ -350,7 +350,7 @@ func (f *forwarder) backOff(now time.Time, maxDelay time.Duration, state api.Sta
 	if maxDelay > 0 {
 		f.retryAt = now.Add(f.backoff.Next(maxDelay))
 	}
-	f.sender.confirmed = false
+	f.sender.confirmed, f.sender.timedOut = false, false
 	f.reporter.setState(state, reason)
 }
 

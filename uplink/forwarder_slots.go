@@ -307,7 +307,7 @@ func (s *slot) describeQueued(t *TopicStatus) {
 		t.State, t.Reason, t.RetrySeconds = api.Refused, reason, secondsUntil(until)
 	case reason != "":
 		t.State, t.Reason, t.RetrySeconds = api.BackingOff, reason, secondsUntil(until)
-	case !t.State.Failing():
+	case t.State != api.Refused: // any other failure may have ended long before its turn
 		t.State, t.Reason = api.Connecting, "waiting for its turn to open a producer"
 	}
 }

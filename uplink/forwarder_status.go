@@ -77,6 +77,17 @@ func (re *reporter) setState(state api.State, reason string) {
 		"topic", re.f.name.String(), "route", re.f.route.Name, "target", re.f.target.String(), "retry_in", retryIn.String())
 }
 
+// clearFailure ends a failure state, if there is one.
+func (re *reporter) clearFailure() {
+	switch {
+	case !re.state().Failing():
+	case re.f.sender.producer != nil:
+		re.setState(api.Connected, "")
+	default:
+		re.setState(api.Idle, "")
+	}
+}
+
 // setBreakerState sets the state of a topic that waits for the circuit breaker.
 func (re *reporter) setBreakerState() {
 	reason, refused, until := re.f.up.pool.Breaker.State()

@@ -19,6 +19,9 @@ func (s *Status) Problems() edge.Problems {
 	if s.Deferred > 0 {
 		problems.Add("uplink_topics_deferred", edge.SeverityWarning, "%s", deferredReason(s.Deferred))
 	}
+	if s.unresolved != "" {
+		problems.Add("uplink_stalled", edge.SeverityWarning, "a topic is not forwarded: %s", s.unresolved)
+	}
 	var total TopicStatus
 	for i := range s.Topics {
 		t := &s.Topics[i]
@@ -90,10 +93,13 @@ func (s *Status) addConditions(problems *edge.Problems) {
 		}
 	}
 	for i := range s.Topics {
-		if t := &s.Topics[i]; !t.overDataCap {
-			add(t.State, t.Topic, t.Reason)
-		} else {
+		switch t := &s.Topics[i]; {
+		case t.overDataCap:
 			restricted = cmp.Or(restricted, t.Reason)
+		case t.State == api.Refused: // the cause is with the cloud topic
+			add(t.State, t.Topic+" -> "+t.Target, t.Reason)
+		default:
+			add(t.State, t.Topic, t.Reason)
 		}
 	}
 	for i := range s.Downlinks {
@@ -108,6 +114,8 @@ func (s *Status) addConditions(problems *edge.Problems) {
 	}
 	if restricted != "" {
 		problems.Add("uplink_restricted", edge.SeverityInfo, "uplink is held back by uplink.schedule or uplink.data_cap.monthly: %s", restricted)
+	}
+	if s.restricted != "" { // it is the reason of every waiting topic
 		reasons[api.Waiting] = nil
 	}
 	for _, reason := range reasons[api.Waiting] {

@@ -76,6 +76,8 @@ type Options struct {
 	// The retry backoff is randomized. Its upper bound doubles from BackoffMin to BackoffMax, or to
 	// RefusedBackoffMax if the cloud is reachable but refuses the request.
 	BackoffMin, BackoffMax, RefusedBackoffMax time.Duration
+	// RefusalProbeInterval is how often some refused requests are repeated before their backoff ends.
+	RefusalProbeInterval time.Duration
 	// After ReconnectsPerMinute connections within ReconnectWindow, the backoff is at least three
 	// quarters of its maximum. 0 means no limit. ReconnectWindow is one minute except in tests.
 	ReconnectsPerMinute int
@@ -188,6 +190,7 @@ func DefaultOptions() Options {
 		BackoffMin:             time.Second,
 		BackoffMax:             7 * time.Second, // resume within 10s of the cloud's return, including topic loading
 		RefusedBackoffMax:      5 * time.Minute,
+		RefusalProbeInterval:   30 * time.Second,
 		ReconnectsPerMinute:    10,
 		ReconnectWindow:        time.Minute,
 		PartitionCheckInterval: 5 * time.Minute,
@@ -223,7 +226,7 @@ func (o *Options) validate() error {
 	failIf(o.BatchMessages < 1 || o.BatchMessages > o.WindowMessages, "batch of %d messages must be positive and fit the window of %d", o.BatchMessages, o.WindowMessages)
 	failIf(o.BatchBytes < 1 || o.BatchBytes > o.WindowBytes, "batch of %d bytes must be positive and fit the window of %d", o.BatchBytes, o.WindowBytes)
 	for _, d := range []time.Duration{o.ReceiptTimeout, o.ConnectTimeout, o.OperationTimeout, o.KeepAlive,
-		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.PartitionCheckInterval, o.DedupWindow, o.ChunkTimeout, o.TailTimeout, o.GapInterval, o.IdleTimeout, o.ProducerTurn} {
+		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.RefusalProbeInterval, o.PartitionCheckInterval, o.DedupWindow, o.ChunkTimeout, o.TailTimeout, o.GapInterval, o.IdleTimeout, o.ProducerTurn} {
 		failIf(d <= 0, "timeouts and intervals must be positive, got %v", d)
 	}
 	if err := o.DataCap.Validate(); err != nil {

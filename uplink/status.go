@@ -40,9 +40,10 @@ type Status struct {
 	GapError       string              // why gap records cannot be sent, or ""
 	// RateLimit is the current limit for all topics in bytes per second, or 0 if there is none.
 	RateLimit   int64
-	Credentials CredentialInfo // last presented to the cloud
+	Credentials CredentialInfo // last presented to the cloud, or its renewal
 	DataCap     api.DataCapStatus
 
+	unresolved string // why a routed topic has no valid target, or ""
 	restricted string // why the data cap or schedule blocks the link, or ""
 }
 
@@ -127,6 +128,11 @@ func (u *Uplink) Status() Status {
 		st.State, st.Reason, st.Since = api.Waiting, deferredReason(st.Deferred), time.Time{}
 	}
 	st.DataCap, st.Uncounted = u.dataCapStatus(st.Topics), u.uncounted(st.Topics)
+	if st.Uncounted > 0 {
+		if st.unresolved = u.unresolved(); st.unresolved != "" {
+			st.consider(api.Waiting, st.unresolved, time.Time{})
+		}
+	}
 	return st
 }
 
@@ -157,6 +163,19 @@ func (u *Uplink) uncounted(topics []TopicStatus) (n int) {
 		}
 	}
 	return max(n, 0)
+}
+
+// unresolved explains why a routed topic has no valid target, or returns "" if all have one.
+func (u *Uplink) unresolved() string {
+	routes := u.routes.Load()
+	for _, name := range u.broker.Names("") {
+		for _, r := range routes.Match(name) {
+			if _, _, err := routes.Resolve(r, name); err != nil {
+				return err.Error() + "; correct the route, or delete the topic"
+			}
+		}
+	}
+	return ""
 }
 
 const pausedReason = "paused by an operator; run wayside uplink resume"

@@ -148,6 +148,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.wg.Go(func() { u.pool.WatchRoutes(u.run) })
 	u.wg.Go(u.reportGaps)
 	u.wg.Go(u.retryAfterSuccess)
+	u.wg.Go(u.probeRefusals)
 	for _, w := range u.downlinks {
 		u.wg.Go(func() { w.Run(u.downlinkConfig) })
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"time"
 )
@@ -55,4 +56,17 @@ func ExplainVerifyError(e *tls.CertificateVerificationError, now time.Time, caKe
 		return text + " at this time: the system time is " + FormatTime(now)
 	}
 	return text + ": check " + caKey
+}
+
+// ExplainDNS replaces a failure to resolve a host name by an error for operators, and returns any other
+// error unchanged. The resolver's own text, such as "connection refused", seems to be about the host.
+func ExplainDNS(err error) error {
+	e, ok := errors.AsType[*net.DNSError](err)
+	switch {
+	case !ok:
+		return err
+	case e.IsNotFound:
+		return fmt.Errorf("the host name %s does not exist in DNS", e.Name)
+	}
+	return fmt.Errorf("the host name %s cannot be resolved, because %s is unreachable or failing", e.Name, strings.TrimSpace("the DNS server "+e.Server))
 }

@@ -27,7 +27,7 @@ func TestOutageRetriesAreBounded(t *testing.T) {
 		"credentials": {"credentials", 1, harness.Set("uplink.url="+cloud, "uplink.auth.token_file="+token)},
 		"CA":          {"certificate", 1, harness.Set("uplink.url="+secure, "uplink.tls.ca_file="+roots)},
 		"port":        {"refuse", 1, harness.Set("uplink.url=pulsar://127.0.0.1:1")},
-		"name":        {"no such host", 2, harness.Set("uplink.url=pulsar://cloud.invalid:6650")},
+		"name":        {"does not exist in DNS", 2, harness.Set("uplink.url=pulsar://cloud.invalid:6650")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

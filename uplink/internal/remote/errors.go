@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -8,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/edge/listener"
 )
 
 // ErrorClass determines how a forwarder reacts to an error.
@@ -69,17 +72,33 @@ func ClassifyServerError(name string) ErrorClass {
 		return ClassCredentials
 	case "AuthorizationError", "TopicNotFound", "TopicTerminatedError", "ProducerBlockedQuotaExceededError",
 		"ProducerBlockedQuotaExceededException", "ProducerFenced", "IncompatibleSchema", "InvalidTopicName",
-		"NotAllowedError", "UnsupportedVersionError", "MetadataError":
+		"NotAllowedError", "UnsupportedVersionError", "MetadataError", "SubscriptionNotFound", limitReached, subscriptionShared:
 		return ClassRefused
 	}
 	return ClassUnreachable // includes ProducerBusy: a dead connection holds the name for a while
 }
 
+// These names stand for refusals that have no ServerError of their own.
+const (
+	limitReached       = "limit reached"
+	subscriptionShared = "subscription shared"
+)
+
 // ParseServerError extracts the name of a ServerError and its message from the text of an error.
+// Pulsar sends ProducerBusy and ConsumerBusy for several causes. They are returned only for a name that
+// another connection holds.
 func ParseServerError(text string) (name, message string) {
 	if _, after, ok := strings.Cut(text, "server error: "); ok {
 		name, message, _ = strings.Cut(after, ": ")
-		return name, FirstLine(message)
+		switch message = FirstLine(message); {
+		case containsAny(message, " reached max ", "maximum number of "):
+			name = limitReached
+		case containsAny(message, "existing exclusive producer"):
+			name = "ProducerFenced"
+		case containsAny(message, "subscription is of different type"):
+			name = subscriptionShared
+		}
+		return name, message
 	}
 	for word := range strings.FieldsFuncSeq(text, func(r rune) bool { return r < 'A' || r > 'z' || r > 'Z' && r < 'a' }) {
 		if ClassifyServerError(word) != ClassUnreachable {
@@ -130,9 +149,12 @@ func DescribeError(err error, hint string) string {
 	if strings.HasPrefix(message, "Encryption is required") { // the official client never declares a producer as encrypted
 		return "the cloud topic has encryptionRequired, which the uplink cannot satisfy even with encrypted messages; turn it off"
 	}
-	text := describeServerError(name)
+	text := describeServerError(cmp.Or(name, err.Error()))                              // the error of a lookup is a bare name
 	if text == "" && errors.Is(err, pulsar.ErrSchema) && Classify(err) == ClassPoison { // the cloud used another error code
 		text = describeServerError("IncompatibleSchema")
+	}
+	if text == "" && name != "" {
+		text = "the cloud answers with " + name
 	}
 	switch {
 	case text != "" && message != "":
@@ -142,7 +164,7 @@ func DescribeError(err error, hint string) string {
 	case hint != "":
 		return "the cloud cannot be reached: " + hint
 	}
-	return "the cloud cannot be reached: " + withoutCode(FirstLine(err.Error()))
+	return "the cloud cannot be reached: " + withoutCode(FirstLine(listener.ExplainDNS(err).Error()))
 }
 
 // describeServerError explains the ServerError with the given name, or returns "" for an unknown
@@ -163,6 +185,11 @@ func describeServerError(name string) string {
 		"ProducerBusy":                          "an earlier connection still holds the producer's name",
 		"ConsumerBusy":                          "another connection holds the subscription: an earlier one of this device, or another device with the same edge ID",
 		"ServiceNotReady":                       "the cloud is not ready",
+		"TooManyRequests":                       "the cloud is overloaded and limits requests",
+		"PersistenceError":                      "the cloud's storage has failed",
+		"SubscriptionNotFound":                  "the subscription does not exist in the cloud and is not created automatically; create it there",
+		limitReached:                            "a limit of the cloud is reached; raise it, or remove what uses it up",
+		subscriptionShared:                      "other consumers use the cloud subscription; give the downlink its own",
 	}[name]
 }
 

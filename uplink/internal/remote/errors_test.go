@@ -3,6 +3,7 @@ package remote
 import (
 	"errors"
 	"fmt"
+	"net"
 	"testing"
 
 	"github.com/apache/pulsar-client-go/pulsar"
@@ -19,6 +20,23 @@ func TestClassify(t *testing.T) {
 		{pulsar.ErrProducerClosed, ClassUnreachable, "the cloud cannot be reached: producer already been closed"},
 		{errors.New("server error: ProducerBusy: Producer with name 'x' is already connected to topic"), ClassUnreachable,
 			"an earlier connection still holds the producer's name (Producer with name 'x' is already connected to topic)"},
+		{errors.New("server error: ProducerBusy: Topic reached max same address producers limit"), ClassRefused,
+			"a limit of the cloud is reached; raise it, or remove what uses it up (Topic reached max same address producers limit)"},
+		{errors.New("server error: ConsumerBusy: Topic reached max consumers limit"), ClassRefused,
+			"a limit of the cloud is reached; raise it, or remove what uses it up (Topic reached max consumers limit)"},
+		{errors.New("server error: UnknownError: Exceed maximum number of topics in namespace."), ClassRefused,
+			"a limit of the cloud is reached; raise it, or remove what uses it up (Exceed maximum number of topics in namespace.)"},
+		{errors.New("server error: ConsumerBusy: Subscription is of different type"), ClassRefused,
+			"other consumers use the cloud subscription; give the downlink its own (Subscription is of different type)"},
+		{errors.New("server error: SubscriptionNotFound: no"), ClassRefused,
+			"the subscription does not exist in the cloud and is not created automatically; create it there (no)"},
+		{errors.New("server error: PersistenceError: Not enough bookies"), ClassUnreachable, "the cloud's storage has failed (Not enough bookies)"},
+		{errors.New("server error: UnknownError: oops"), ClassUnreachable, "the cloud answers with UnknownError (oops)"},
+		{errors.New("TooManyRequests"), ClassUnreachable, "the cloud is overloaded and limits requests"},
+		{&net.OpError{Op: "dial", Err: &net.DNSError{Err: "read udp: connection refused", Name: "cloud.example", Server: "127.0.0.53:53"}}, ClassUnreachable,
+			"the cloud cannot be reached: the host name cloud.example cannot be resolved, because the DNS server 127.0.0.53:53 is unreachable or failing"},
+		{&net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host", Name: "cloud.example", IsNotFound: true}}, ClassUnreachable,
+			"the cloud cannot be reached: the host name cloud.example does not exist in DNS"},
 		{errors.New("server error: ServiceNotReady: loading\nat java.lang"), ClassUnreachable, "the cloud is not ready (loading)"},
 		{errors.New("server error: AuthorizationError: Client is not authorized to Produce"), ClassRefused,
 			"the cloud does not allow producing to this topic (Client is not authorized to Produce)"},

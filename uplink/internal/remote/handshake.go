@@ -15,6 +15,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"google.golang.org/protobuf/proto"
 
+	"wayside/edge/listener"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -127,7 +128,7 @@ func (p *Pool) explain(err error, host string) *connectError {
 		return &connectError{fmt.Sprintf("TLS with %s: %s", host, text), true}
 	}
 	denied := Classify(err) != ClassUnreachable
-	text := DescribeError(errors.New(p.auth.redact(err.Error())), "")
+	text := DescribeError(errors.New(p.auth.redact(listener.ExplainDNS(err).Error())), "")
 	switch {
 	case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded): // both result from a timeout
 		text = "the cloud cannot be reached: " + host + " does not answer in time"

@@ -18,6 +18,8 @@ import (
 
 	"golang.org/x/oauth2"
 	"golang.org/x/oauth2/clientcredentials"
+
+	"wayside/edge/listener"
 )
 
 const (
@@ -189,7 +191,7 @@ func (s *oauth2Source) explain(address string, err error) error {
 		refusal, proxied := errors.AsType[*ProxyError](e.Err)
 		return &connectError{fmt.Sprintf("the issuer %s cannot be reached: %v", address, e.Err), proxied && refusal.refused()}
 	}
-	text, permanent := FirstLine(err.Error()), true
+	text, permanent := FirstLine(listener.ExplainDNS(err).Error()), true
 	if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
 		text = strings.TrimSpace(fmt.Sprintf("%s %s %s", e.Response.Status, e.ErrorCode, FirstLine(e.ErrorDescription)))
 		permanent = e.Response.StatusCode < http.StatusInternalServerError

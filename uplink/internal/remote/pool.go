@@ -17,6 +17,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"wayside/edge/listener"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/datacap"
 	"wayside/wire"
@@ -297,7 +298,7 @@ func (p *Pool) onClientLog(line string, cause error) {
 		}
 	case cause != nil && (strings.HasPrefix(line, "Failed to connect to broker") || strings.HasPrefix(line, "Failed to configure TLS") ||
 		strings.HasPrefix(line, "Failed to perform initial handshake") || line == "Failed to load auth credentials"):
-		hint = cause.Error()
+		hint = listener.ExplainDNS(cause).Error()
 		if e := p.explain(cause, "the cloud"); e.refused {
 			hint, denied = e.text, true
 		}
@@ -396,8 +397,14 @@ func (p *Pool) PartitionCount(topic string) (int, error) {
 // Redact removes the credentials that were sent to the cloud from text.
 func (p *Pool) Redact(text string) string { return p.auth.redact(text) }
 
-// CredentialInfo describes the token or certificate that was last presented to the cloud.
-func (p *Pool) CredentialInfo() CredentialInfo { return p.auth.currentInfo() }
+// CredentialInfo describes the token or certificate that was last presented to the cloud. If that
+// expires and is not from OAuth2, it is read again, because it may have been renewed.
+func (p *Pool) CredentialInfo() CredentialInfo {
+	if p.cfg.Auth.OAuth2 == nil && !p.auth.currentInfo().NotAfter.IsZero() {
+		_, _ = p.auth.GetData() // after an error, the last valid credential is described
+	}
+	return p.auth.currentInfo()
+}
 
 // ZstdEncoder returns the encoder that all producers share.
 func (p *Pool) ZstdEncoder() (*wire.ZstdEncoder, error) { return p.compressor.encoder() }

@@ -13,6 +13,8 @@ import (
 	"os"
 	"strconv"
 	"strings"
+
+	"wayside/edge/listener"
 )
 
 // maxProxyResponseSize bounds the header of a proxy's response, in bytes.
@@ -87,7 +89,7 @@ func (p *Proxy) dial(ctx context.Context, dialer *net.Dialer, target string) (ne
 		if op, ok := errors.AsType[*net.OpError](err); ok {
 			err = op.Err
 		}
-		e.Problem, e.Advice = "cannot be reached: "+err.Error(), "check uplink.proxy.url and the network connection"
+		e.Problem, e.Advice = "cannot be reached: "+listener.ExplainDNS(err).Error(), "check uplink.proxy.url and the network connection"
 		return nil, e
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })

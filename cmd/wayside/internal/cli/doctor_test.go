@@ -71,7 +71,7 @@ func TestDoctorWithARunningBroker(t *testing.T) {
 	write("pulsar://localhost:1")
 	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "uplink", "is not reachable")
 	write("pulsar://cloud.invalid:6650")
-	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "cloud.invalid cannot be resolved")
+	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "the host name cloud.invalid")
 }
 
 // A server that does not speak TLS is distinguished from an unreachable one.

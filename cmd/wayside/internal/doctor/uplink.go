@@ -54,7 +54,7 @@ func (d *doctor) checkHost(ctx context.Context, hostName string, failure Severit
 	start := time.Now()
 	addresses, err := net.DefaultResolver.LookupHost(ctx, name)
 	if err != nil {
-		d.report(failure, "name", fmt.Sprintf("%s cannot be resolved: %v", name, exit.NetCause(err)), "check the host name in uplink.url, the network connection and /etc/resolv.conf")
+		d.report(failure, "name", exit.NetCause(err).Error(), "check the host name in uplink.url, the network connection and /etc/resolv.conf")
 		return false
 	}
 	d.report(OK, "name", fmt.Sprintf("%s resolved to %s in %v", name, strings.Join(addresses, ", "), time.Since(start).Round(time.Millisecond)), "")

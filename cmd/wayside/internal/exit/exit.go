@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge/listener"
 )
 
 // Exit codes of every command.
@@ -87,13 +88,13 @@ func OSReason(err error) string {
 	return err.Error()
 }
 
-// NetCause unwraps a *net.OpError, dropping the operation and addresses.
+// NetCause unwraps a *net.OpError, dropping the operation and addresses, and explains a DNS failure.
 func NetCause(err error) error {
 	var op *net.OpError
 	if errors.As(err, &op) && op.Err != nil {
-		return op.Err
+		err = op.Err
 	}
-	return err
+	return listener.ExplainDNS(err)
 }
 
 // Lines returns the lines of an *Error, or the text of any other error.

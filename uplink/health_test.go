@@ -1,0 +1,137 @@
+package uplink
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/uplink/api"
+	"wayside/wire/pulsarpb"
+)
+
+// awaitProblem waits for a health problem whose message contains text.
+func (fx *fixture) awaitProblem(code, text string) {
+	fx.t.Helper()
+	fx.awaitHealth(func(l edge.Problems) bool {
+		return slices.ContainsFunc(l, func(p edge.Problem) bool { return p.Code == code && strings.Contains(p.Message, text) })
+	})
+}
+
+func (fx *fixture) awaitHealth(is func(edge.Problems) bool) {
+	fx.t.Helper()
+	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(2 * time.Millisecond) {
+		st := fx.up.Status()
+		if is(st.Problems()) {
+			return
+		}
+		if time.Now().After(deadline) {
+			fx.t.Fatalf("problems: %v", st.Problems())
+		}
+	}
+}
+
+func isHealthy(l edge.Problems) bool { return len(l) == 0 }
+
+func TestProducerBusyForAnotherCauseIsNoEdgeIDConflict(t *testing.T) {
+	for message, want := range map[string]string{
+		"Topic 'persistent://public/default/out-a' reached max producers limit": "a limit of the cloud is reached",
+		"Topic has an existing exclusive producer: other":                       "another producer has exclusive access",
+	} {
+		t.Run(want, func(t *testing.T) {
+			fx := newFixture(t, func(o *Options) { o.KeepAlive = 200 * time.Millisecond })
+			fx.cloud.set(func() { fx.cloud.refuse, fx.cloud.refusal = deny(pulsarpb.ServerError_ProducerBusy), message })
+			fx.publish("in-a", 0, 1)
+			fx.awaitProblem("uplink_refused", "persistent://public/default/out-a: "+want)
+			fx.cloud.set(func() { fx.cloud.refuse = nil })
+			fx.expect("out-a", 1)
+			fx.awaitHealth(isHealthy)
+		})
+	}
+}
+
+func TestRefusalEndsSoonAfterItsCause(t *testing.T) {
+	for _, cause := range []string{"topic", "credentials"} {
+		t.Run(cause, func(t *testing.T) {
+			fx := newFixture(t, func(o *Options) {
+				o.BackoffMin, o.RefusedBackoffMax, o.RefusalProbeInterval = 1000*time.Hour, 1000*time.Hour, 20*time.Millisecond
+				o.Auth.Token = func() (string, error) { return "secret-token", nil }
+			})
+			fx.cloud.set(func() {
+				if fx.cloud.refuse = deny(pulsarpb.ServerError_TopicNotFound); cause == "credentials" {
+					fx.cloud.deny = "expired"
+				}
+			})
+			fx.publish("in-a", 0, 1)
+			fx.status("in-a", inState(api.Refused))
+			fx.cloud.set(func() { fx.cloud.refuse, fx.cloud.deny = nil, "" })
+			fx.awaitHealth(isHealthy)
+			fx.expect("out-a", 1)
+		})
+	}
+}
+
+func TestCloudThatNeverConfirmsStaysAProblem(t *testing.T) {
+	fx := newFixture(t, nil)
+	var states []api.State // at each send
+	fx.cloud.set(func() {
+		fx.cloud.onSend = func(*fakeSend) fakeAnswer {
+			if states = append(states, fx.up.Status().State); len(states) <= 2 {
+				return answerLoss
+			}
+			return answerReceipt
+		}
+	})
+	fx.publish("in-a", 0, 1)
+	fx.expect("out-a", 1)
+	fx.awaitHealth(isHealthy)
+	fx.cloud.set(func() {
+		if want := []api.State{api.Connected, api.BackingOff, api.BackingOff}; !slices.Equal(states, want) {
+			t.Errorf("states at the sends: %v, want %v", states, want)
+		}
+	})
+}
+
+func TestLocalFailureEndsWithTheNextReceipt(t *testing.T) {
+	fx := newFixture(t, nil)
+	fx.publish("in-a", 0, 1)
+	fx.awaitDrained("in-a")
+	fx.up.forwarders()[0].reporter.setState(api.Waiting, "failed to dead-letter a message")
+	fx.publish("in-a", 1, 2)
+	fx.expect("out-a", 2)
+	fx.awaitHealth(isHealthy)
+}
+
+func TestTopicWithoutAValidTargetIsAProblem(t *testing.T) {
+	fx := newFixture(t, func(o *Options) { o.Routes = []Route{{From: "in-*", To: "public/{1}/out"}} })
+	fx.publish("in-a b", 0, 1)
+	fx.awaitProblem("uplink_stalled", "persistent://public/default/in-a b")
+}
+
+func TestTopicThatWaitsForItsTurnIsNotOffline(t *testing.T) {
+	fx := newFixture(t, func(o *Options) {
+		o.MaxProducers, o.ProducerTurn, o.ReceiptTimeout, o.BackoffMin, o.BackoffMax = 1, time.Hour, time.Hour, time.Millisecond, time.Millisecond
+	})
+	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
+	for i := range 2 {
+		fx.publish(fmt.Sprint("in-", i), 0, 1)
+		fx.status(fmt.Sprint("in-", i), inState(api.BackingOff))
+	}
+	fx.cloud.set(func() { fx.cloud.refuse, fx.cloud.onSend = nil, func(*fakeSend) fakeAnswer { return answerNothing } })
+	fx.awaitHealth(isHealthy)
+}
+
+func TestRenewedTokenIsReportedWithoutANewConnection(t *testing.T) {
+	var token atomic.Value
+	token.Store("e30.eyJzdWIiOiJvbGQiLCJleHAiOjF9.x") // {"sub":"old","exp":1}
+	fx := newFixture(t, func(o *Options) { o.Auth.Token = func() (string, error) { return token.Load().(string), nil } })
+	fx.publish("in-a", 0, 1)
+	fx.awaitDrained("in-a")
+	token.Store("e30.eyJzdWIiOiJuZXcifQ.x")
+	if got := fx.up.Status().Credentials.Description; got != "the token for new" {
+		t.Errorf("credentials: %q", got)
+	}
+}
