@@ -1,6 +1,9 @@
 package edge
 
-import "fmt"
+import (
+	"fmt"
+	"strconv"
+)
 
 // Severity ranks a Problem.
 type Severity string
@@ -45,6 +48,20 @@ func (ps *Problems) AddIncident(code string, severity Severity, count int64, uni
 	if count > 0 {
 		*ps = append(*ps, Problem{Code: code, Severity: severity, Message: message, Count: count, Unit: unit})
 	}
+}
+
+// HumanBytes formats n bytes for a message, in binary units with one decimal place.
+func HumanBytes(n int64) string {
+	value, names := float64(n), []string{"B", "KiB", "MiB", "GiB", "TiB"}
+	i := 0
+	for value >= 1024 && i < len(names)-1 {
+		value /= 1024
+		i++
+	}
+	if i == 0 {
+		return strconv.FormatInt(n, 10) + " B"
+	}
+	return strconv.FormatFloat(value, 'f', 1, 64) + " " + names[i]
 }
 
 // Damage reports what a store has found to be unreadable since it was opened. The store

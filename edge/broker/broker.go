@@ -267,7 +267,7 @@ func (h topicHost) NearsStoreQuota(backlog int64) bool { return backlog > h.b.qu
 
 func (h topicHost) CheckDiskFull() error {
 	if h.b.env.DiskFullBackoff() {
-		return h.b.quota.err()
+		return h.b.quota.err(noRoom(new(h.b.store.Stats())), false)
 	}
 	return nil
 }

@@ -18,27 +18,27 @@ func (b *Broker) Health() edge.Problems {
 	if st.Failed != nil {
 		l.Add("storage_failed", edge.SeverityCritical, "publishing is refused: %v; check the storage device with wayside doctor", st.Failed)
 	}
-	severity := edge.SeverityCritical
+	severity, effect := edge.SeverityCritical, "publishing is refused"
 	if b.opts.WhenFull == FullDropOldest { // publishes are still accepted
-		severity = edge.SeverityWarning
+		severity, effect = edge.SeverityWarning, "the oldest messages are dropped"
 	}
 	if atQuota(&st) {
-		l.Add("quota_exceeded", severity, "the store is full: the backlog is %d bytes of a quota of %d; restore the consumer or the uplink, or raise storage.quota",
-			st.BacklogBytes, st.Quota)
+		l.Add("quota_exceeded", severity, "the store is full: the backlog of %s has reached storage.quota (%s); restore the consumer or the uplink, or raise the quota",
+			edge.HumanBytes(st.BacklogBytes), edge.HumanBytes(st.Quota))
 	} else if st.Quota > 0 && st.BacklogBytes > st.Quota/10*8 {
 		l.Add("quota_nearly_full", edge.SeverityWarning, "the backlog uses %d%% of storage.quota; restore the consumer or the uplink, or raise the quota", st.BacklogBytes*100/st.Quota)
 	}
 	if count, first := b.quotaBlockedTopics(); count > 0 {
 		l.Add("backlog_quota_exceeded", edge.SeverityWarning, "a backlog quota refuses producers on %d topic(s), including %s; restore the consumer or the uplink, or raise the quota", count, first)
 	}
+	remedy := "raise the limit"
+	if st.DiskLimited {
+		remedy = "free disk space"
+	}
 	if b.env.DiskFull() {
-		l.Add("disk_full", edge.SeverityCritical, "publishing is refused: no room on the disk or within storage.file_limit; free disk space or raise the limit")
+		l.Add("disk_full", edge.SeverityCritical, "publishing is refused: %s; %s", noRoom(&st), remedy)
 	} else if b.quota.holdsForSpace(&st) || st.OutOfSpace() && st.BacklogBytes >= st.Capacity {
-		where, remedy := "within storage.file_limit", "raise the limit"
-		if st.DiskLimited {
-			where, remedy = "on the disk", "free disk space"
-		}
-		l.Add("disk_full", severity, "publishing is refused on topics with a backlog: no room %s; restore the consumer or the uplink, or %s", where, remedy)
+		l.Add("disk_full", severity, "%s on topics with a backlog: %s; restore the consumer or the uplink, or %s", effect, noRoom(&st), remedy)
 	}
 	if problem := b.pressure.Problem(); problem != "" {
 		l.Add("memory_full", edge.SeverityWarning, "%s", problem)
@@ -46,10 +46,10 @@ func (b *Broker) Health() edge.Problems {
 	if problem := b.pressure.QuotaProblem(); problem != "" {
 		l.Add("limit_reached", edge.SeverityWarning, "%s", problem)
 	}
-	paused := topic.Measure(b.topics.snapshot()).Paused
+	gauges := topic.Measure(b.topics.snapshot())
 	for reason := edge.PausedConsumerUnacked; reason <= edge.PausedReplayLimit; reason++ {
-		if paused[reason] > 0 {
-			l.Add("delivery_paused", edge.SeverityWarning, "delivery is paused on %d subscription(s): %v", paused[reason], reason)
+		if n := gauges.Paused[reason]; n > 0 {
+			l.Add("delivery_paused", edge.SeverityWarning, "delivery is paused on %d subscription(s), including %s: %v", n, gauges.PausedExample[reason], reason)
 		}
 	}
 	if clock := b.clock.Status(); clock.Lost {

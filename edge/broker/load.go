@@ -39,7 +39,7 @@ func (b *Broker) checkNamespace(name edge.TopicName) error {
 	if b.catalog.HasNamespace(name.NamespaceName()) || b.opts.AutoCreateNamespaces {
 		return nil
 	}
-	return fmt.Errorf("%w: Namespace not found %s", edge.ErrNamespaceNotFound, name.NamespaceName())
+	return edge.WithHint(edge.ErrNamespaceNotFound, "Namespace not found: %s", name.NamespaceName())
 }
 
 // loadOrCreate fills a reserved handle. Canceling ctx does not stop the load, because other callers

@@ -86,11 +86,11 @@ func (q *storeQuota) check(size int64, describe func(fullSince time.Time) topic.
 	d := describe(since)
 	switch {
 	case over && !q.fitsAboveQuota(&st, used, d):
-		return q.refusal(d, 2*reservePart(&st))
+		return q.refusal(d, 2*reservePart(&st), quotaReached)
 	case short && !fitsHeadroom(&st, st.FreeBytes-unstored, d):
 		brief := st.Headroom / 2
 		q.noteHeld(need, d.Consumption != topic.Draining || d.Backlog > brief)
-		return q.refusal(d, brief)
+		return q.refusal(d, brief, noRoom(&st))
 	}
 	return nil
 }
@@ -145,19 +145,27 @@ func fitsHeadroom(st *edge.StoreStats, free int64, d topic.Demand) bool {
 
 // refusal returns the error for a topic that may not publish. If it has consumers and a backlog of at
 // most brief bytes, its producers wait whatever the policy, because the backlog is probably not lasting.
-func (q *storeQuota) refusal(d topic.Demand, brief int64) error {
-	if d.Consumption != topic.Unconsumed && d.Backlog <= brief {
-		return edge.ErrQuotaHold
-	}
-	return q.err()
+func (q *storeQuota) refusal(d topic.Demand, brief int64, cause string) error {
+	return q.err(cause, d.Consumption != topic.Unconsumed && d.Backlog <= brief)
 }
 
-// err returns the error that producers get from a full store.
-func (q *storeQuota) err() error {
-	if q.broker.opts.WhenFull == FullFail {
-		return edge.ErrQuotaFail
+// err returns the error that producers get from a full store. If hold is set, they wait whatever the policy.
+func (q *storeQuota) err(cause string, hold bool) error {
+	sentinel := edge.ErrQuotaHold
+	if q.broker.opts.WhenFull == FullFail && !hold {
+		sentinel = edge.ErrQuotaFail
 	}
-	return edge.ErrQuotaHold
+	return edge.WithHint(sentinel, "The store is full, because %s; wayside status shows what holds the space", cause)
+}
+
+const quotaReached = "the backlog has reached storage.quota"
+
+// noRoom names the limit of a store that is out of space.
+func noRoom(st *edge.StoreStats) string {
+	if st.DiskLimited {
+		return "there is no room on the disk"
+	}
+	return "there is no room within storage.file_limit"
 }
 
 // noteHeld records that a topic was held because less than need bytes are free. lasting is false if it waits

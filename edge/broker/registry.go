@@ -157,7 +157,7 @@ func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 		return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 	}
 	if len(r.known)+r.creating >= r.broker.opts.Topics {
-		return fmt.Errorf("%w: the broker has reached its maximum of %d topics", edge.ErrLimit, r.broker.opts.Topics)
+		return r.broker.pressure.LimitReached("Cannot create %s: the broker has reached its maximum of %d topics; delete some", name, r.broker.opts.Topics)
 	}
 	if declared {
 		return nil
@@ -178,7 +178,7 @@ func (r *registry) checkNamespaceLimitLocked(name edge.TopicName, more int) erro
 		}
 	}
 	if total > int(*limit) {
-		return fmt.Errorf("%w: Exceed maximum number of topics in namespace", edge.ErrLimit)
+		return r.broker.pressure.LimitReached("Exceed maximum number of topics in namespace %s, which is %d; delete some, or change its policy", name.NamespaceName(), *limit)
 	}
 	return nil
 }

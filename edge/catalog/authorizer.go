@@ -88,7 +88,7 @@ func (a *Authorizer) AllowNamespace(role, operation, tenant, ns string) error {
 // reported to every role as not found.
 func (a *Authorizer) denial(tenant, operation string) error {
 	if _, ok := a.catalog.Tenant(tenant); !ok {
-		return fmt.Errorf("%w: tenant %s does not exist", edge.ErrNamespaceNotFound, tenant)
+		return edge.WithHint(edge.ErrNamespaceNotFound, "Namespace not found: tenant %s does not exist", tenant)
 	}
 	return fmt.Errorf("%w: Client is not authorized to %s", edge.ErrUnauthorized, cmp.Or(operation, "use the topic"))
 }

@@ -64,9 +64,9 @@ func (p *Policies) BacklogLimits() (size, seconds int64) {
 func (q *BacklogQuota) Err() error {
 	switch q.Policy {
 	case QuotaHold:
-		return edge.ErrQuotaHold
+		return fmt.Errorf("%w: backlog quota exceeded", edge.ErrQuotaHold)
 	case QuotaFail:
-		return edge.ErrQuotaFail
+		return fmt.Errorf("%w: backlog quota exceeded", edge.ErrQuotaFail)
 	}
 	return nil
 }

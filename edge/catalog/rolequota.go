@@ -109,7 +109,7 @@ func (q *RoleQuota) checkLocked(key quotaKey, more int) error {
 		limit, kind = q.limits.Subscriptions, "subscriptions"
 	}
 	if q.counts[key]+more > limit {
-		return edge.WithHint(edge.ErrLimit, "Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role", key.role, q.counts[key], limit, kind)
+		return q.auth.catalog.pressure.LimitReached("Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role", key.role, q.counts[key], limit, kind)
 	}
 	return nil
 }

@@ -1,7 +1,9 @@
 package mqtt
 
 import (
+	"fmt"
 	"maps"
+	"math/bits"
 	"slices"
 	"strings"
 	"time"
@@ -135,6 +137,25 @@ func (sess *session) mayWriteLocked(l *messageLog, name string) bool {
 	return sess.permissionsLocked().produce&(1<<l.number) != 0
 }
 
+// denialLocked says why the session may not use a topic name or filter. It is for reading if l is nil.
+func (sess *session) denialLocked(l *messageLog, name string) string {
+	switch list := sess.srv.acl; {
+	case l != nil && IsReserved(name):
+		return "the topic is reserved for the broker"
+	case list.IsUnavailable():
+		return "mqtt.acl_file cannot be loaded; fix it and run wayside reload"
+	case list != nil && sess.anonymous:
+		return "mqtt.acl_file does not grant that to anonymous clients"
+	case list != nil:
+		return fmt.Sprintf("mqtt.acl_file does not grant that to role %q", sess.role)
+	case l == nil:
+		return fmt.Sprintf("role %q lacks the consume permission on %s", sess.role, sess.srv.logs[bits.TrailingZeros32(sess.srv.logsOf(name))].name)
+	case name == deniedAlias:
+		return "the topic of its alias was denied"
+	}
+	return fmt.Sprintf("role %q lacks the produce permission on %s", sess.role, l.name)
+}
+
 // maySubscribeLocked reports whether a filter can match anything that the session may read.
 func (sess *session) maySubscribeLocked(pattern string) bool {
 	s := sess.srv
@@ -256,7 +277,7 @@ func (sess *session) checkClaimLocked(old *session) (cause string, err error) {
 	switch {
 	case sess.persistent && !granted:
 		return "", &refusal{packet.Errorf(packet.NotAuthorized,
-			"role %q needs a grant in mqtt.acl_file or, without that file, a permission to keep a session", sess.role), clients.ReasonPermission, ""}
+			"only a client that may publish or subscribe can keep a session, and %s", sess.denialLocked(nil, "#")), clients.ReasonPermission, ""}
 	case old == nil || old.role == sess.role || sess.role == "":
 		return "", nil
 	case !granted: // it displaces no other role

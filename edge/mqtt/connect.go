@@ -264,7 +264,7 @@ func (c *conn) prepareSessionLocked(p *packet.Connect, expiry time.Duration) (*s
 	}
 	if p.Will != nil {
 		if l, _ := s.logFor(p.Will.Topic); !sess.mayWriteLocked(l, p.Will.Topic) {
-			denied := packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q", sess.role, abbreviate(p.Will.Topic))
+			denied := packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q: %s", sess.role, abbreviate(p.Will.Topic), sess.denialLocked(l, p.Will.Topic))
 			return nil, nil, &refusal{denied, clients.ReasonPermission, p.Will.Topic}
 		}
 	}

@@ -35,6 +35,7 @@ type messageLog struct {
 
 	producer  *topic.Producer // nil while disconnected
 	refusal   error           // why the topic refuses a producer, or nil if it may accept one later
+	failure   error           // why the last producer has ended, or the last attempt to add one has failed
 	sequence  int64           // the last sequence ID that was used
 	submitted int             // publishes whose callback is outstanding
 	// While there is no producer, QoS 1 and 2 publishes are held. Those that the last producer
@@ -95,7 +96,7 @@ func (l *messageLog) admitLocked(p *publish, store bool) {
 	case l.producer != nil:
 		l.submitLocked(p)
 	case p.isLive():
-		l.countNotStoredLocked(p)
+		l.countNotStoredLocked(p, l.failure)
 		l.router.addLiveLocked(p)
 	default:
 		p.storing = true
@@ -172,11 +173,11 @@ func (l *messageLog) storedLocked(p *publish, at edge.Position) {
 // notStoredLocked handles a failed append of producer.
 func (l *messageLog) notStoredLocked(p *publish, producer *topic.Producer, err error) {
 	if l.producer == producer && (errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrStorage)) {
-		l.dropProducerLocked()
+		l.dropProducerLocked(err)
 	}
 	if p.isLive() {
 		p.storing = false
-		l.countNotStoredLocked(p)
+		l.countNotStoredLocked(p, err)
 		return
 	}
 	l.router.cancelLocked(p)
@@ -191,7 +192,7 @@ func (l *messageLog) notStoredLocked(p *publish, producer *topic.Producer, err e
 func (l *messageLog) postponeLocked(p *publish, list *[]*publish) {
 	switch {
 	case p.conn == nil || p.conn.closed: // a held will would arrive after its client's next messages
-		l.failLocked(p, packet.ServerUnavailable, edge.ErrClosed)
+		l.failLocked(p, packet.ServerUnavailable, l.failure)
 	case l.refusal != nil:
 		l.failLocked(p, refusalReason(l.refusal), l.refusal)
 	default:
@@ -215,7 +216,7 @@ func (c *conn) addHeldLocked(n int64) {
 func (l *messageLog) failLocked(p *publish, reason packet.Reason, err error) {
 	p.storing = false
 	if p.conn == nil || p.isLive() {
-		l.countNotStoredLocked(p)
+		l.countNotStoredLocked(p, err)
 		l.router.addLiveLocked(p)
 		return
 	}
@@ -239,9 +240,10 @@ func (l *messageLog) isRefused() bool {
 	return l.refusal != nil && refusalReason(l.refusal) == packet.ImplementationSpecificError
 }
 
-func (l *messageLog) countNotStoredLocked(p *publish) {
+func (l *messageLog) countNotStoredLocked(p *publish, cause error) {
 	l.srv.counters.Dropped.NotStored++
-	l.srv.logLoss("MQTT message was delivered but not stored, because the store is full, has failed or refuses it", "topic", l.name.String(), "name", abbreviate(p.msg.Topic))
+	l.srv.notStored = cause
+	l.srv.logLoss("MQTT message was delivered but not stored", "topic", l.name.String(), "name", abbreviate(p.msg.Topic), "err", cause)
 }
 
 // releaseHeldLocked removes the held publishes that take selects, and passes them to do in order.
@@ -269,9 +271,9 @@ func (l *messageLog) releaseHeldLocked(take func(*publish) bool, do func(*publis
 	}
 }
 
-func (l *messageLog) dropProducerLocked() {
+func (l *messageLog) dropProducerLocked(cause error) {
 	l.producer.Close(func() {})
-	l.producer = nil
+	l.producer, l.failure = nil, cause
 	async.Signal(l.disconnected)
 	async.Signal(l.srv.checkpointDue) // the router's own backlog counts toward the quota
 }
@@ -279,7 +281,7 @@ func (l *messageLog) dropProducerLocked() {
 // closeLocked removes the producer and the consumer for good.
 func (l *messageLog) closeLocked() {
 	if l.producer != nil {
-		l.dropProducerLocked()
+		l.dropProducerLocked(edge.ErrClosing)
 	}
 	if r := &l.router; r.consumer != nil {
 		r.consumer.Close()
@@ -298,12 +300,12 @@ type producerListener struct {
 
 func (*producerListener) Ready(int64) {}
 
-func (pl *producerListener) Closed(error) {
+func (pl *producerListener) Closed(cause error) {
 	l := pl.log
 	l.srv.callbacks.Do(func() {
 		pl.closed = true
 		if l.producer != nil && l.producer == pl.producer {
-			l.dropProducerLocked()
+			l.dropProducerLocked(cause)
 		}
 	})
 }
@@ -347,7 +349,7 @@ func (l *messageLog) connect() error {
 	if l.router.acked.Less(l.router.routed) { // the router's own backlog may be what exceeds a quota
 		async.Signal(s.checkpointDue)
 	}
-	l.refusal = nil
+	l.refusal, l.failure = nil, err
 	if !errors.Is(err, edge.ErrQuotaHold) && !errors.Is(err, edge.ErrStoreFull) && !errors.Is(err, edge.ErrUnloaded) && s.ctx.Err() == nil {
 		l.refusal = err
 		l.releaseHeldLocked(anyPublish, func(p *publish) { l.failLocked(p, refusalReason(err), err) })

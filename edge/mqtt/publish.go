@@ -148,7 +148,7 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 		return
 	}
 	if !allowed {
-		p.rejectLocked(packet.NotAuthorized, packet.Errorf(packet.NotAuthorized, "role %q needs a grant in mqtt.acl_file or, without that file, the produce permission; or the topic is reserved", sess.role))
+		p.rejectLocked(packet.NotAuthorized, packet.Errorf(packet.NotAuthorized, "%s", sess.denialLocked(l, m.Topic)))
 		return
 	}
 	if err := l.checkPolicies(m); err != nil {

@@ -147,8 +147,8 @@ func (rs *retainedStore) storeLocked(m *message) {
 	if err := rs.admit(m.Topic, o, rs.disownLocked(m.Topic)); err != nil {
 		rs.table.Delete(m.Topic) // the old message is out of date
 		s.counters.Dropped.NotRetained++
-		s.logLoss("MQTT message was delivered but not retained; clear retained messages, free space in the store, or raise mqtt.retained_quota or limits.memory",
-			"name", abbreviate(m.Topic), "err", err)
+		s.notRetained = err
+		s.logLoss("MQTT message was delivered but not retained", "name", abbreviate(m.Topic), "err", err)
 		return
 	}
 	rs.hold(m.Topic, o, 1)
@@ -166,9 +166,9 @@ func (rs *retainedStore) admit(name string, o retainedOwner, old int64) error {
 	case rs.table.Stats().DirtyBytes > limiter.Limit()/4:
 		return errors.New("too many changes wait for the store")
 	case o.bytes > old && !rs.quota.Fits(o.owner, o.bytes):
-		return fmt.Errorf("the publisher's share of mqtt.retained_quota is used up; in bytes, %s", cmp.Or(rs.quota.LargestOwners(), "no owner is known"))
+		return fmt.Errorf("the publisher's share of mqtt.retained_quota is used up; clear retained messages or raise it; in bytes, %s", cmp.Or(rs.quota.LargestOwners(), "no owner is known"))
 	case !rs.hasSpace(o.bytes, old):
-		return errors.New("the store is out of space")
+		return errors.New("the store is out of space; free some")
 	case old > 0:
 		return nil
 	}

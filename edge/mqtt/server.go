@@ -69,13 +69,14 @@ type Server struct {
 	loader        loader
 	buffers       bufferBudget
 
-	acl         *acl.List
-	accessEpoch uint64
-	inflight    int64           // messages in flight on all connections
-	routedBytes int64           // since the last checkpoint
-	routings    uint64          // numbers the calls of routeLocked
-	matches     []*subscription // its scratch space
-	counters    api.Counters
+	acl                    *acl.List
+	accessEpoch            uint64
+	inflight               int64           // messages in flight on all connections
+	routedBytes            int64           // since the last checkpoint
+	routings               uint64          // numbers the calls of routeLocked
+	matches                []*subscription // its scratch space
+	counters               api.Counters
+	notStored, notRetained error // why the last such message was counted
 }
 
 // New returns a server for a broker and its store. It restores the sessions, replays what was not

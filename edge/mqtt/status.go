@@ -210,8 +210,8 @@ func (s *Server) Problems() (problems edge.Problems) {
 	defer s.mu.Unlock()
 	const unit = "MQTT message"
 	drops := &s.counters.Dropped
-	problems.AddIncident("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit, "delivered but not stored or forwarded, because the store was full, had failed or refused them")
-	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit, "delivered but not retained; clear retained messages, free space in the store, or raise mqtt.retained_quota or limits.memory")
+	problems.AddIncident("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit, fmt.Sprint("delivered but not stored or forwarded; the last cause: ", s.notStored))
+	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit, fmt.Sprint("delivered but not retained; the last cause: ", s.notRetained))
 	problems.AddIncident("mqtt_unroutable", edge.SeverityWarning, drops.Unroutable, "message", "not delivered to MQTT subscribers; the log has the reason")
 	for _, kind := range dropKinds(drops) {
 		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {
@@ -223,10 +223,10 @@ func (s *Server) Problems() (problems edge.Problems) {
 	}
 	problems.AddIncident("mqtt_state_damaged", edge.SeverityError, s.state.Stats().Lost+s.retained.table.Stats().Lost, "record",
 		"of MQTT sessions or retained messages lost to storage damage; check the storage device with wayside doctor")
-	if n := s.heldLocked(); n > 0 {
-		problems.Add("mqtt_publishes_held", edge.SeverityWarning, "%d MQTT publishes wait unacknowledged for space in the store", n)
-	}
 	for _, l := range s.logs {
+		if n := len(l.returned) + len(l.held); n > 0 {
+			problems.Add("mqtt_publishes_held", edge.SeverityWarning, "%d MQTT publishes wait unacknowledged for topic %s: %v", n, l.name, l.failure)
+		}
 		refusal := l.checkPolicies(&message{})
 		if l.isRefused() {
 			refusal = l.refusal

@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 
 	"wayside/edge/clients"
@@ -67,7 +66,8 @@ func (sub *subscription) bytes() int64 {
 // reserve charges a new subscription to its session, or returns why it cannot have another.
 func (sub *subscription) reserve() error {
 	if len(sub.session.subscriptions) >= maxSubscriptions {
-		return fmt.Errorf("a session may have at most %d topic filters", maxSubscriptions)
+		return sub.session.srv.broker.Pressure().LimitReached("MQTT session %q has the maximum of %d topic filters; use wildcards",
+			abbreviate(sub.session.clientID), maxSubscriptions)
 	}
 	return sub.session.reserve(sub.bytes(), "an MQTT subscription")
 }
@@ -158,14 +158,14 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 	}
 	switch {
 	case !sess.maySubscribeLocked(sub.filter):
-		c.warn("MQTT subscription denied", "filter", abbreviate(want.Filter), "role", sess.role)
-		c.refuseLocked(clients.ReasonPermission, want.Filter,
-			fmt.Sprintf("SUBSCRIBE refused: role %q needs a grant in mqtt.acl_file or, without that file, the consume permission", sess.role))
+		denial := sess.denialLocked(nil, sub.filter)
+		c.warn("MQTT subscription denied", "filter", abbreviate(want.Filter), "role", sess.role, "err", denial)
+		c.refuseLocked(clients.ReasonPermission, want.Filter, "SUBSCRIBE refused: "+denial)
 		return packet.NotAuthorized
 	case existed: // only its options change
 	default:
 		if err := sub.reserve(); err != nil {
-			c.warn("MQTT subscription refused: no memory for more topic filters", "filter", abbreviate(want.Filter), "err", err)
+			c.warn("MQTT subscription refused", "filter", abbreviate(want.Filter), "err", err)
 			c.refuseLocked(clients.ReasonLimit, want.Filter, "SUBSCRIBE refused: "+errorText(err))
 			return packet.QuotaExceeded
 		}

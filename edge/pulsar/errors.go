@@ -17,7 +17,7 @@ type errorMapping struct {
 	code pulsarpb.ServerError
 	text string
 	// details selects the text that follows the sentinel in the error's message, which the core
-	// writes for clients. Otherwise only text is sent, and internal details go to the log.
+	// writes for clients. Otherwise only text or the hint of an edge.HintError is sent, and internal details go to the log.
 	details bool
 }
 
@@ -87,6 +87,9 @@ func (m *errorMapping) message(err error) string {
 	var errno syscall.Errno
 	if m.code == pulsarpb.ServerError_PersistenceError && errors.As(err, &errno) {
 		return m.text + ": " + errno.Error() // the cause, without file paths
+	}
+	if hint, ok := errors.AsType[*edge.HintError](err); ok && errors.Is(hint, m.err) && !misleading(m.code, hint.Hint) {
+		return truncate(hint.Hint)
 	}
 	if !m.details {
 		return m.text

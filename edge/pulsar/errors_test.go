@@ -19,6 +19,7 @@ func TestMapError(t *testing.T) {
 	}{
 		{fmt.Errorf("open: %w: %q is odd", edge.ErrInvalidTopicName, "x"), pulsarpb.ServerError_InvalidTopicName, `Invalid topic name: "x" is odd`},
 		{fmt.Errorf("%w: Topic not found t", edge.ErrTopicNotFound), pulsarpb.ServerError_TopicNotFound, "Topic not found t"},
+		{fmt.Errorf("%w: on t", edge.WithHint(edge.ErrQuotaHold, "It is full")), pulsarpb.ServerError_ProducerBlockedQuotaExceededError, "It is full"},
 		{edge.ErrTopicNotFound, pulsarpb.ServerError_TopicNotFound, "Topic not found"},
 		{&edge.InUseError{Err: edge.ErrProducerBusy, Resource: "It is taken"}, pulsarpb.ServerError_ProducerBusy, "It is taken"},
 		{fmt.Errorf("add: %w", &edge.InUseError{Err: edge.ErrHashRangeConflict, Resource: "Range conflict"}), pulsarpb.ServerError_ConsumerAssignError, "Range conflict"},

@@ -21,8 +21,8 @@ func TestInvalidTopicNames(t *testing.T) {
 		{"persistent://public/default/a/b", "InvalidTopicName", "Invalid topic name: *"},
 		{"mem://public/default/x", "InvalidTopicName", "Invalid topic name: *"},
 		{"persistent://pub lic/default/x", "InvalidTopicName", "Invalid topic name: *"},
-		{"persistent://public/nowhere/x", "TopicNotFound", "Namespace not found"},
-		{"persistent://nobody/default/x", "TopicNotFound", "Namespace not found"},
+		{"persistent://public/nowhere/x", "TopicNotFound", "Namespace not found: public/nowhere"},
+		{"persistent://nobody/default/x", "TopicNotFound", "Namespace not found: nobody/default"},
 	} {
 		topic := &test.topic
 		failed := `error:` + test.code + ` message:"` + test.text + `"}`
@@ -50,7 +50,7 @@ func TestMetadataOfMissingTopics(t *testing.T) {
 	ask("m", nil, "partitions:0 request_id:1 response:Success")
 	ask(public+"m", proto.Bool(false), missing)
 	ask("persistent://public/nowhere/m", proto.Bool(false), missing)
-	ask("persistent://public/nowhere/m", nil, `request_id:1 response:Failed error:TopicNotFound message:"Namespace not found"`)
+	ask("persistent://public/nowhere/m", nil, `request_id:1 response:Failed error:TopicNotFound message:"Namespace not found: public/nowhere"`)
 	if f.broker.Exists(topicName(t, "m")) {
 		t.Error("PARTITIONED_METADATA created the topic")
 	}

@@ -147,7 +147,7 @@ func (s *Subscription) moveBookmark(next edge.Position, b Bookmark, done func(er
 	case s.fenced != nil:
 		return fmt.Errorf("%w: it is being reset", edge.ErrClosed)
 	case len(s.consumers) > 0 || !s.durable:
-		return fmt.Errorf("%w: it has connected consumers", edge.ErrConsumerBusy)
+		return fmt.Errorf("%w: the subscription has connected consumers", edge.ErrConsumerBusy)
 	}
 	if growth := int64(len(b.Note)) - bookmarkBytes(s.cursor); growth > 0 {
 		if err := s.topic.admitGrowth(s.memory.Owner(), growth, "a subscription's note"); err != nil {

@@ -125,7 +125,7 @@ func (ss *SubscriptionSet) findOrCreate(ctx context.Context, o *edge.SubscribeOp
 	}
 	ss.topic.lastUsed = time.Now()
 	if limit := ss.topic.policies.Load().Consumers; !o.System && limit != nil && *limit > 0 && ss.consumerCountLocked() >= int(*limit) {
-		return nil, false, nil, fmt.Errorf("%w: Topic reached max consumers limit", edge.ErrConsumerBusy)
+		return nil, false, nil, edge.WithHint(edge.ErrConsumerBusy, "Topic reached max consumers limit")
 	}
 	other, err := ss.followedLocked(o.Follow)
 	if err != nil {

@@ -26,7 +26,7 @@ func (ps *producerSet) acquireAccessLocked(p *Producer) error {
 	switch p.opts.Access {
 	case edge.AccessShared:
 		if taken {
-			return fmt.Errorf("%w: Topic has an existing exclusive producer: %s", edge.ErrProducerBusy, ps.exclusiveName())
+			return edge.WithHint(edge.ErrProducerBusy, "Topic has an existing exclusive producer: %s", ps.exclusiveName())
 		}
 		ps.byName[p.key] = p
 		p.epoch = ps.topic.state.Epoch - 1 // Pulsar 4.0.7 also reports it to shared producers
@@ -150,7 +150,7 @@ func (ps *producerSet) checkOpenLocked() error {
 	case ps.topic.state.Terminated:
 		return fmt.Errorf("%w: %s", edge.ErrTerminated, ps.topic.name)
 	case len(ps.byName)+len(ps.waiting) >= catalog.EffectiveLimit(ps.topic.policies.Load().Producers, ps.topic.env.cfg.ProducersPerTopic):
-		return fmt.Errorf("%w: Topic '%s' reached max producers limit", edge.ErrProducerBusy, ps.topic.name)
+		return edge.WithHint(edge.ErrProducerBusy, "Topic '%s' reached max producers limit", ps.topic.name)
 	}
 	return nil
 }

@@ -256,6 +256,8 @@ type Gauges struct {
 	SystemProducers, SystemConsumers int
 	// Paused counts the subscriptions whose delivery is paused, by reason.
 	Paused [edge.NumPauseReasons]int
+	// PausedExample names one of them, with its topic.
+	PausedExample [edge.NumPauseReasons]string
 }
 
 // Measure returns the gauges of topics. It locks each topic and subscription briefly.
@@ -272,16 +274,18 @@ func Measure(topics []*Topic) Gauges {
 		t.mu.Unlock()
 		for _, s := range *t.subs.snapshot.Load() {
 			s.mu.Lock()
-			n := len(s.consumers)
-			g.Paused[s.pauses.currentLocked()]++
+			n, reason := len(s.consumers), s.pauses.currentLocked()
 			s.mu.Unlock()
+			if reason != edge.NotPaused {
+				g.Paused[reason]++
+				g.PausedExample[reason] = max(g.PausedExample[reason], s.name+" of "+t.name.String())
+			}
 			g.Consumers += n
 			if n > 0 && t.IsProtected(s.name) {
 				g.SystemConsumers += n
 			}
 		}
 	}
-	g.Paused[edge.NotPaused] = 0
 	return g
 }
 

@@ -130,7 +130,7 @@ func (re *Retention) checkNewProducer(o *edge.ProducerOptions) error {
 		err = re.checkQuota()
 	}
 	if err != nil {
-		return fmt.Errorf("%w: cannot create producer on topic %s", err, t.name)
+		return fmt.Errorf("cannot create producer on topic %s: %w", t.name, err)
 	}
 	return nil
 }

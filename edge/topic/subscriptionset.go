@@ -36,7 +36,7 @@ type SubscriptionSet struct {
 func (ss *SubscriptionSet) createLocked(ctx context.Context, o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) (*Subscription, error) {
 	switch {
 	case o.Durable && !o.AutoSubscribe:
-		return nil, fmt.Errorf("%w: Subscription does not exist", edge.ErrSubscriptionNotFound)
+		return nil, edge.WithHint(edge.ErrSubscriptionNotFound, "Subscription does not exist and is not created automatically; create it first")
 	case !ss.topic.IsProtected(o.Name) && len(ss.byName) >= catalog.EffectiveLimit(ss.topic.policies.Load().Subscriptions, ss.topic.env.cfg.SubscriptionsPerTopic):
 		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s", edge.ErrNotAllowed, ss.topic.name)
 	}

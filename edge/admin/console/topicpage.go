@@ -68,10 +68,11 @@ type CloudState string
 
 // The cloud states.
 const (
-	CloudLocal   CloudState = "local"   // no route forwards the topic
-	CloudSynced  CloudState = "synced"  // the cloud has confirmed every message
-	CloudPending CloudState = "pending" // messages are being sent, or their route is paused
-	CloudFailing CloudState = "failing" // messages wait because the cloud is unreachable or refuses them
+	CloudLocal     CloudState = "local"     // no route forwards the topic
+	CloudSynced    CloudState = "synced"    // the cloud has confirmed every message
+	CloudPending   CloudState = "pending"   // messages are being sent, or their route is paused
+	CloudBuffering CloudState = "buffering" // messages wait on disk until the cloud can be reached
+	CloudFailing   CloudState = "failing"   // the cloud refuses the messages
 )
 
 func (s *service) topicPage(r *http.Request) (any, error) {
@@ -188,8 +189,10 @@ func (s *service) completeRows(ctx context.Context, role string, rows []TopicRow
 			row.Cloud = CloudLocal
 		case !progress.Pending:
 			row.Cloud = CloudSynced
-		case progress.State.Failing():
+		case progress.State == api.Refused:
 			row.Cloud = CloudFailing
+		case progress.State.Failing():
+			row.Cloud = CloudBuffering
 		default:
 			row.Cloud = CloudPending
 		}

@@ -100,7 +100,8 @@ func TestSilentKeysAppearInEveryView(t *testing.T) {
 }
 
 func TestCloudStates(t *testing.T) {
-	progress := map[string]api.Progress{"synced": {State: api.Idle}, "pending": {Pending: true, State: api.Paused}, "failing": {Pending: true, State: api.Refused}}
+	progress := map[string]api.Progress{"synced": {State: api.Idle}, "pending": {Pending: true, State: api.Paused}, "failing": {Pending: true, State: api.Refused},
+		"buffering": {Pending: true, State: api.BackingOff}}
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
 		o.Progress = func(names []edge.TopicName) map[edge.TopicName]api.Progress {
 			all := map[edge.TopicName]api.Progress{}
@@ -112,7 +113,7 @@ func TestCloudStates(t *testing.T) {
 			return all
 		}
 	})
-	for _, name := range []string{"local", "synced", "pending", "failing"} {
+	for _, name := range []string{"local", "synced", "pending", "buffering", "failing"} {
 		admintest.OpenTopic(t, server, name)
 		if row := getJSON[console.TopicPage](t, server, console.TopicPagePath+"?search="+name).Topics[0]; string(row.Cloud) != name {
 			t.Errorf("topic %s has the state %s", name, row.Cloud)

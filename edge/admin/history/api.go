@@ -6,7 +6,7 @@ import "time"
 const Path = "/admin/v2/wayside/history"
 
 // Report is the history of one range. Its series have the same length and are ordered oldest
-// first. A nil element means that the broker was not running during that step.
+// first. A nil element means that the broker was not running during that step, or crashed before it saved it.
 type Report struct {
 	StepSeconds int64 `json:"stepSeconds"`
 	End         int64 `json:"end"` // of the last step, which is still in progress, in Unix seconds

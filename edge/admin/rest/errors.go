@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 
 	"wayside/edge"
 )
@@ -115,6 +117,10 @@ func asError(err error) *Error {
 	m := mappingFor(err)
 	if hint := (*edge.HintError)(nil); errors.As(err, &hint) {
 		m.reason = hint.Hint
+	} else if slices.Contains([]error{edge.ErrLimit, edge.ErrBadRequest, edge.ErrBadMessage}, m.err) { // the default names no cause
+		if _, cause, ok := strings.Cut(err.Error(), m.err.Error()+": "); ok {
+			m.reason += ": " + cause
+		}
 	}
 	return &Error{Status: m.status, Reason: m.reason, Cause: err}
 }

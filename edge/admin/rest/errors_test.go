@@ -89,6 +89,7 @@ func TestAsError(t *testing.T) {
 		{TopicError(Errorf(http.StatusNotFound, "original reason"), topic), http.StatusNotFound, "original reason"},
 		{SubscriptionError(edge.ErrTopicInUse, topic, "s"), http.StatusPreconditionFailed, "Subscription has active connected consumers"},
 		{SubscriptionError(edge.ErrSubscriptionNotFound, topic, "s"), http.StatusNotFound, "Subscription s not found for topic persistent://a/b/c"},
+		{fmt.Errorf("create: %w: at most 3 tenants", edge.ErrLimit), http.StatusPreconditionFailed, "A limit of this broker was reached: at most 3 tenants"},
 		{&edge.InUseError{Err: edge.ErrConsumerBusy, Resource: "s"}, http.StatusPreconditionFailed, "Subscription has active connected consumers"},
 		{fmt.Errorf("wait: %w", context.DeadlineExceeded), http.StatusServiceUnavailable, "The request timed out; it may still take effect"},
 	} {

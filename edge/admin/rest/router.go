@@ -227,6 +227,9 @@ func (headerRecorder) WriteHeader(int)             {}
 
 // WriteError logs err and writes it as the response.
 func (rt *Router) WriteError(w http.ResponseWriter, r *http.Request, err error) {
+	if namespace := r.PathValue("namespace"); namespace != "" {
+		err = Reword(err, edge.ErrNamespaceNotFound, "Namespace not found: %s/%s", r.PathValue("tenant"), namespace)
+	}
 	e := asError(err)
 	rt.logFailure(r, e.Status, err)
 	body, _ := Marshal(ErrorBody{e.Reason}) // a string is always encodable

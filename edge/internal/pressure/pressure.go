@@ -72,6 +72,16 @@ func (m *Monitor) CheckQuota(q *memory.Quota, o *memory.Owner, n int64, objects,
 	return edge.WithHint(edge.ErrLimit, "%s", reason)
 }
 
+// LimitReached records a refusal because of a fixed limit for QuotaProblem, and returns an error that wraps
+// edge.ErrLimit. The text should name the object, the limit and the remedy. m may be nil.
+func (m *Monitor) LimitReached(format string, args ...any) error {
+	reason := fmt.Sprintf(format, args...)
+	if m != nil {
+		m.lastOverQuota.Store(&refusalRecord{at: time.Now(), reason: reason})
+	}
+	return edge.WithHint(edge.ErrLimit, "%s", reason)
+}
+
 // QuotaProblem returns the message of the health problem limit_reached, or "" if there is none.
 func (m *Monitor) QuotaProblem() string {
 	if r := m.lastOverQuota.Load(); r != nil && time.Since(r.at) < refusalLasts {
@@ -92,11 +102,16 @@ func prefixed(prefix, text string) string {
 type refusalRecord struct {
 	at     time.Time
 	reason string
-	full   interface{ LargestOwners() string }
+	full   interface{ LargestOwners() string } // nil for a fixed limit
 }
 
 // describe adds the largest roles and hosts, which the refused client is not told.
-func (r *refusalRecord) describe() string { return r.reason + prefixed("; ", r.full.LargestOwners()) }
+func (r *refusalRecord) describe() string {
+	if r.full == nil {
+		return r.reason
+	}
+	return r.reason + prefixed("; ", r.full.LargestOwners())
+}
 
 // refusalLasts is how long a refusal degrades health. The official clients retry at least once a minute.
 const refusalLasts = time.Minute

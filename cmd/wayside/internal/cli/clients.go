@@ -20,6 +20,7 @@ import (
 	"wayside/cmd/wayside/internal/manage"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/admin/console"
 	"wayside/edge/clients"
 )
 
@@ -248,16 +249,18 @@ func findClient(ctx context.Context, client *adminclient.Client, name string) (c
 }
 
 // connections prints the clients of all protocols, and whether any need attention.
-func (p printer) connections(s clients.Summary) {
+func (p printer) connections(s clients.Summary, t console.TopicTotals) {
 	var parts []string
 	for _, protocol := range slices.Sorted(maps.Keys(s.ByProtocol)) {
 		if n := s.ByProtocol[protocol]; n > 0 {
 			parts = append(parts, fmt.Sprint(n, " ", protocol))
 		}
 	}
+	connected := fmt.Sprint(s.Total, " connected")
 	if len(parts) > 0 {
-		p.line("", "connected: %s", strings.Join(parts, ", "))
+		connected += " (" + strings.Join(parts, ", ") + ")"
 	}
+	p.line("clients", "%s, %s, %s", connected, units.Count(t.Producers, "producer"), units.Count(t.Consumers, "consumer"))
 	if s.Stuck > 0 {
 		p.line("", "%s with a stuck consumer; see wayside clients list", units.Count(s.Stuck, "client"))
 	}

@@ -41,7 +41,7 @@ func (a *App) historyCommand() *cobra.Command {
 const chartWidth = 48
 
 func (p printer) history(span string, r *history.Report) {
-	p.line("history", "last %s; each column is %v, and blank if the broker was not running", span, time.Duration(int64(len(r.In))*r.StepSeconds/chartWidth)*time.Second)
+	p.line("history", "last %s; each column is %v, and blank if there is no data", span, time.Duration(int64(len(r.In))*r.StepSeconds/chartWidth)*time.Second)
 	in, total, _ := chart(r.In)
 	p.line("in", "|%s| %s", in, units.Count(total, "message"))
 	forwarded, total, _ := chart(r.Forwarded)

@@ -123,20 +123,11 @@ func (p printer) problems(problems edge.Problems) {
 	}
 }
 
-func (p printer) clients(t console.TopicTotals) {
-	clients := ""
-	if t.Clients >= 0 {
-		clients = units.Count(t.Clients, "connection") + ", "
-	}
-	p.line("clients", "%s%s, %s", clients, units.Count(t.Producers, "producer"), units.Count(t.Consumers, "consumer"))
-}
-
 func (p printer) status(url string, s *console.Status) {
 	p.header(url, s)
 	t := s.Topics
 	p.line("topics", "%s, %d open, %s", units.Count(t.Count, "topic"), t.Open, units.Count(t.Subscriptions, "subscription"))
-	p.clients(t)
-	p.connections(s.Clients)
+	p.connections(s.Clients, t)
 	if h := s.Sections.HTTP; h != nil {
 		p.line("http", "%s, %s published, %s", units.Count(h.Connections, "connection"), units.Count(h.Messages, "message"), units.Count(h.Failures, "failed request"))
 	}

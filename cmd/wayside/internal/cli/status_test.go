@@ -31,6 +31,15 @@ func TestStatus(t *testing.T) {
 	run(t, "", "status", "--admin", "http://").want(t, exit.Usage, "", "expected http://HOST:PORT")
 }
 
+func TestStatusCountsTheConnectionsOfAllProtocols(t *testing.T) {
+	var s console.Status
+	var out strings.Builder
+	s.Clients.Total, s.Clients.ByProtocol = 1, map[string]int{"mqtt": 1}
+	if (printer{&out}).status("", &s); !strings.Contains(out.String(), "clients  1 connected (1 mqtt), 0 producers") {
+		t.Error(out.String())
+	}
+}
+
 // A degraded broker makes status exit with 1 and print the reasons.
 func TestStatusDegraded(t *testing.T) {
 	refused := api.Status{URL: "pulsar://cloud:6650", EdgeID: "pump-7", State: "refused", Reason: "the token is not accepted", Topics: []api.TopicStatus{

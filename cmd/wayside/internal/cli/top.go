@@ -175,7 +175,7 @@ func (sn *snapshot) frame(before *snapshot, busiest []console.TopicRow) *frame {
 	f.add("", "", func(w printer) {
 		w.line("in", "%s", sn.rate(before, func(t *console.TopicTotals) (int64, int64) { return t.MessagesIn, t.BytesIn }))
 		w.line("out", "%s", sn.rate(before, func(t *console.TopicTotals) (int64, int64) { return t.MessagesOut, t.BytesOut }))
-		w.clients(s.Topics)
+		w.connections(s.Clients, s.Topics)
 	})
 	f.add(diskStyle(&s.Disk), tty.Red, func(w printer) { w.disk(s.Disk) })
 	if up := s.Sections.Uplink; up != nil {

@@ -172,3 +172,30 @@ func TestJWKSFetchesAreRateLimited(t *testing.T) {
 		}
 	})
 }
+
+func TestWarningFollowsTheFileWithoutAnyClient(t *testing.T) {
+	var c config.Config
+	c.Uplink.TokenFile = filepath.Join(t.TempDir(), "token")
+	_, files := UplinkAuth(&c, slog.New(slog.DiscardHandler))
+	for _, step := range []struct{ text, warning string }{{"", "is empty"}, {"first", ""}, {"", "using the previous"}, {"second", ""}} {
+		cmdtest.WriteFile(t, c.Uplink.TokenFile, []byte(step.text))
+		if got := files[0].Warning(); !strings.Contains(got, step.warning) || step.warning == "" && got != "" {
+			t.Errorf("after %q: %q, want %q", step.text, got, step.warning)
+		}
+	}
+}
+
+func TestServerCertificateThatExpiresSoonIsAWarning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var c config.Config
+		c.TLS.CertFile, c.TLS.KeyFile = filepath.Join(t.TempDir(), "cert"), filepath.Join(t.TempDir(), "key")
+		cert, key := cmdtest.SelfSignedCert(t, "broker")
+		cmdtest.WriteFile(t, c.TLS.CertFile, cert)
+		cmdtest.WriteFile(t, c.TLS.KeyFile, key)
+		in := NewInbound(&c, slog.New(slog.DiscardHandler))
+		fresh := in.Warnings()
+		if time.Sleep(50 * time.Minute); len(fresh) > 0 || !strings.Contains(strings.Join(in.Warnings(), ""), "expires on") {
+			t.Errorf("warnings: %q at first, %q near the end", fresh, in.Warnings())
+		}
+	})
+}

@@ -111,8 +111,11 @@ func unchanged(a, b os.FileInfo) bool {
 	return os.SameFile(a, b) && a.Size() == b.Size() && a.Mode() == b.Mode() && a.ModTime().Equal(b.ModTime())
 }
 
-// Warning returns the problem with the file's current content, or "".
+// Warning reads the file if it has changed, and returns the problem with its content, or "".
 func (f *ReloadingFile) Warning() string {
+	if _, err := f.Read(); err != nil {
+		return f.Key + ": " + err.Error() + "; nothing that needs it works until you fix it"
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.lastError == "" {

@@ -10,6 +10,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/auth"
 	"wayside/edge/listener"
+	"wayside/uplink"
 )
 
 // Inbound holds the TLS configuration and the authenticator for Pulsar and admin listeners.
@@ -79,6 +80,8 @@ func (in *Inbound) Warnings() (all []string) {
 	if c := in.Certificate(); c != nil {
 		if text := listener.ExplainValidity("the server certificate for "+listener.CertificateName(c)+",", c.NotBefore, c.NotAfter, time.Now()); text != "" {
 			all = append(all, text)
+		} else if ExpiresSoon(uplink.CredentialInfo{NotBefore: c.NotBefore, NotAfter: c.NotAfter}) {
+			all = append(all, "the server certificate for "+listener.CertificateName(c)+" expires on "+listener.FormatTime(c.NotAfter)+"; renew it")
 		}
 	}
 	for _, f := range in.Files {

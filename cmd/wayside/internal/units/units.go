@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"wayside/edge"
 )
 
 // unit is a named multiple, of bytes or of nanoseconds.
@@ -160,18 +162,7 @@ func FormatDuration(d time.Duration) string {
 }
 
 // HumanBytes formats n in binary units with one decimal place.
-func HumanBytes(n int64) string {
-	value, names := float64(n), []string{"B", "KiB", "MiB", "GiB", "TiB"}
-	i := 0
-	for value >= 1024 && i < len(names)-1 {
-		value /= 1024
-		i++
-	}
-	if i == 0 {
-		return strconv.FormatInt(n, 10) + " B"
-	}
-	return strconv.FormatFloat(value, 'f', 1, 64) + " " + names[i]
-}
+func HumanBytes(n int64) string { return edge.HumanBytes(n) }
 
 // Count formats a count with a noun: "1 topic", "2 topics", "2 entries".
 func Count[N int | int64](n N, noun string) string {

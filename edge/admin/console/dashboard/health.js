@@ -11,7 +11,7 @@ const fullSoonSeconds = 24 * 3600
 // These replace the messages that can contain a raw error, or that name a command for which the dashboard has a button.
 const explanations = {
   uplink_offline: 'The cloud is unreachable. Messages are kept on disk, and forwarded when the link returns.',
-  uplink_refused: 'The cloud rejects the credentials, a topic or a namespace. Messages are kept on disk.',
+  uplink_refused: 'The cloud refuses the connection or a topic. Messages are kept on disk.',
   uplink_dead_letters: 'Messages could not be forwarded and became dead letters.',
   uplink_route_removed: 'A removed or narrowed route still has a backlog.',
   uplink_paused: 'Forwarding is paused. Messages are kept on disk until you resume it.',
@@ -21,7 +21,6 @@ const explanations = {
   rule_failing: 'A rule is failing and retries. Its input is kept on disk.',
   auth_credentials: 'The server certificate expires soon, or a key or password file cannot be loaded.',
   storage_failed: 'Writes to the data directory fail, so publishes are rejected. Check the storage device.',
-  disk_full: 'The disk or storage.file_limit is full, so publishes are rejected. Free disk space or raise the limit.',
   topic_quarantined: 'A damaged topic rejects writes. Restart the broker to repair it.',
 }
 

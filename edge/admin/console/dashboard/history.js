@@ -12,8 +12,8 @@ const minSteps = 6
 const minPartialSeconds = 60 // a shorter part of a step gives no reliable rate
 const eventsPerPage = 30
 
-// The periods that are shaded, by link state. null means that the broker was not running.
-const shades = new Map([['down', ['error', 'Cloud unavailable']], ['paused', ['warning', 'Forwarding paused']], [null, ['off', 'Broker not running']]])
+// The periods that are shaded, by link state. null means that the broker was not running, or crashed before it saved the step.
+const shades = new Map([['down', ['error', 'Cloud unavailable']], ['paused', ['warning', 'Forwarding paused']], [null, ['off', 'No data']]])
 
 const kinds = {
   start: 'Start', stop: 'Stop', crash: 'Crash', outage: 'Outage', recovered: 'Recovered', drop: 'Loss', refusal: 'Refusal',

@@ -14,7 +14,9 @@ export function load() {
   return request(`admin/v2/wayside/topics?${new URLSearchParams(query)}`)
 }
 
-const cloudStates = { synced: ['ok', 'Synced'], pending: ['info', 'Pending'], failing: ['error', 'Failing'], local: ['off', 'Local only'] }
+const cloudStates = {
+  synced: ['ok', 'Synced'], pending: ['info', 'Pending'], buffering: ['warning', 'Buffering'], failing: ['error', 'Failing'], local: ['off', 'Local only'],
+}
 
 export const cloudBadge = (topic) => badge(...cloudStates[topic.cloud])
 

@@ -79,7 +79,7 @@ function link({ recent }, up) {
   return section('link', 'Link',
     h('p', { class: 'link-state' }, stateBadge(up),
       up.since && linkState(up).level !== 'ok' && h('time', { datetime: up.since }, since(up.since)),
-      h('span', { class: 'muted name' }, up.proxy ? `${up.url} through ${up.proxy}` : up.url, up.proxy && ` through the proxy ${up.proxy}`),
+      h('span', { class: 'muted name' }, up.url, up.proxy && ` through the proxy ${up.proxy}`),
       retries.length > 0 && h('span', { class: 'muted' }, `next attempt in ${duration(Math.min(...retries))}`)),
     figures(
       ['Backlog', number(up.backlog), `${up.backlog === 1 ? 'message' : 'messages'}, ${size(up.backlogBytes)}`],

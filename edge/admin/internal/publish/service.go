@@ -116,7 +116,7 @@ func explain(err error, name edge.TopicName) error {
 	status, reason := rest.Status(err), err.Error()
 	switch {
 	case errors.Is(err, edge.ErrQuotaHold), errors.Is(err, edge.ErrQuotaFail):
-		reason = "The message was not stored, because the store or the backlog quota of " + name.String() + " is full: retry later"
+		reason = "The message was not stored, because the backlog quota of " + name.String() + " is exceeded: retry later"
 	case errors.Is(err, edge.ErrInvalidTopicName):
 		reason += "; to publish to an MQTT topic, use /publish/mqtt?key=NAME"
 	case errors.Is(err, edge.ErrNotAllowed):

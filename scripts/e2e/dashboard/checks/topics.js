@@ -52,7 +52,7 @@ module.exports = {
 
     const page = await open(browser, `${busy}/#/topics`)
     const row = rows(page).filter({ hasText: 'temperature' })
-    await row.getByText('Failing').waitFor()
+    await row.getByText('Buffering').waitFor()
     await row.getByRole('img', { name: /messages in the last 30 minutes/ }).waitFor()
     assert.match(await row.locator('td code').textContent(), /^{"sensor":/)
     await rows(page).filter({ hasText: 'line-10' }).getByText('Synced').first().waitFor()
