@@ -25,6 +25,7 @@ type usage struct {
 	limits    *parsedLimits
 	month     monthUsage
 	previous  monthUsage
+	resetDay  int   // by which month is numbered
 	meterBase int64 // meter total that month.spent already includes
 	reserved  int64 // by sends that have not reached the meter yet
 	bound     int64 // durable upper bound of the month's usage
@@ -55,7 +56,7 @@ func WireCost(bytes, frames int) int64 {
 }
 
 func loadUsage(m *Meter, values edge.KV, limits *parsedLimits) (*usage, error) {
-	a := &usage{meter: m, store: values, limits: limits}
+	a := &usage{meter: m, store: values, limits: limits, resetDay: limits.ResetDay}
 	if values == nil {
 		return a, nil
 	}
@@ -66,8 +67,8 @@ func loadUsage(m *Meter, values edge.KV, limits *parsedLimits) (*usage, error) {
 			n[i], _ = strconv.ParseInt(words[i], 10, 64)
 		}
 		a.month = monthUsage{int(n[0]), n[1]}
-		if len(words) >= len(n) && n[2] == int64(limits.ResetDay) { // a different reset day invalidates the previous month
-			a.previous = monthUsage{int(n[3]), n[4]}
+		if len(words) >= len(n) {
+			a.resetDay, a.previous = int(n[2]), monthUsage{int(n[3]), n[4]}
 		}
 		return false
 	})
@@ -142,7 +143,7 @@ func (u *usage) saveLocked(bound int64) (save func()) {
 	}
 	u.saving = true
 	number := u.month.number
-	value := fmt.Sprintln(number, bound, u.limits.ResetDay, u.previous.number, u.previous.spent)
+	value := fmt.Sprintln(number, bound, u.resetDay, u.previous.number, u.previous.spent)
 	return func() {
 		u.store.PutValue(usageKey, []byte(value), func(err error) {
 			u.mu.Lock()
@@ -164,6 +165,13 @@ func (u *usage) rollOver(now time.Time) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	number, _ := u.limits.month(now)
+	if old := *u.limits; old.ResetDay != u.resetDay { // an edit must not start a new allowance
+		old.ResetDay = u.resetDay
+		if current, _ := old.month(now); current == u.month.number {
+			u.month.number, u.bound = number, 0
+		}
+		u.resetDay, u.previous = u.limits.ResetDay, monthUsage{}
+	}
 	if number == u.month.number {
 		return
 	}
@@ -190,9 +198,6 @@ func (u *usage) state() (limits *parsedLimits, spent int64) {
 func (u *usage) setLimits(limits *parsedLimits) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if limits.ResetDay != u.limits.ResetDay {
-		u.previous = monthUsage{}
-	}
 	u.limits = limits
 }
 

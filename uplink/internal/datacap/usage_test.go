@@ -130,3 +130,22 @@ func TestInFlightBytesCountOnce(t *testing.T) {
 		t.Error("the estimate still counts after the poll")
 	}
 }
+
+func TestChangedResetDayGrantsNoSecondCap(t *testing.T) {
+	store := edgetest.NewMemStore()
+	defer store.Close()
+	now := at("2026-12-10 10:00")
+	fx := openUsage(t, store, Limits{Monthly: 10 << 20, ResetDay: 15})
+	fx.rollOver(now)
+	fx.spend(10_000)
+	restarted := openUsage(t, store, Limits{Monthly: 10 << 20, ResetDay: 5})
+	fx.setLimits(restarted.limits)
+	for how, fx := range map[string]*usageFixture{"reload": fx, "restart": restarted} {
+		fx.rollOver(now)
+		if sum := fx.spend(10_000); sum > 0 {
+			t.Errorf("sent %d more bytes after the %s, want 0", sum, how)
+		}
+		fx.rollOver(at("2027-01-05 00:00"))
+		wantNearlySpent(t, fx.spend(10_000), 10<<20)
+	}
+}
