@@ -179,7 +179,6 @@ func (re *reporter) status() TopicStatus {
 			Refusals: c.refusals.Load(), Repeated: int64(snap.repeated), Reordered: int64(snap.reordered),
 		},
 		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: snap.consumer != nil,
-		newRepeated: c.repeated.Load(), newReordered: c.reordered.Load(),
 	}
 	if !snap.lingerUntil.IsZero() && backlog > snap.inWindow {
 		t.Lingering, t.SendSeconds = backlog-snap.inWindow, secondsUntil(snap.lingerUntil)

@@ -11,6 +11,21 @@ import (
 	"wayside/uplink/internal/remote"
 )
 
+// incidents are sums of counters. They include the topics whose forwarders have stopped, because a count
+// that fell and rose again after an edit would be taken for a new incident.
+type incidents struct{ deadLetters, altered, repeated, reordered, nameConflicts int64 }
+
+func (u *Uplink) incidentsLocked() (sum incidents) {
+	for _, c := range u.totals {
+		sum.deadLetters += c.deadLetters.Load()
+		sum.altered += c.altered.Load()
+		sum.repeated += c.repeated.Load()
+		sum.reordered += c.reordered.Load()
+		sum.nameConflicts += c.nameConflicts.Load()
+	}
+	return sum
+}
+
 // Problems returns the health problems that s shows. Every counter of lost, duplicated or
 // altered messages belongs here.
 func (s *Status) Problems() edge.Problems {
@@ -22,24 +37,15 @@ func (s *Status) Problems() edge.Problems {
 	if s.unresolved != "" {
 		problems.Add("uplink_stalled", edge.SeverityWarning, "a topic is not forwarded: %s", s.unresolved)
 	}
-	var total TopicStatus
-	for i := range s.Topics {
-		t := &s.Topics[i]
-		total.DeadLetters += t.DeadLetters
-		total.Altered += t.Altered
-		total.newRepeated += t.newRepeated
-		total.newReordered += t.newReordered
-		total.NameConflicts += t.NameConflicts
-	}
-	problems.AddIncident("uplink_dead_letters", edge.SeverityError, total.DeadLetters, "message",
+	problems.AddIncident("uplink_dead_letters", edge.SeverityError, s.incidents.deadLetters, "message",
 		"dead-lettered instead of forwarded; see wayside uplink dlq list")
-	problems.AddIncident("uplink_messages_altered", edge.SeverityWarning, total.Altered, "message",
+	problems.AddIncident("uplink_messages_altered", edge.SeverityWarning, s.incidents.altered, "message",
 		"forwarded with a field changed, such as a binary key; the property wayside.altered and wayside status say which")
-	problems.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, total.newRepeated, "message",
+	problems.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, s.incidents.repeated, "message",
 		"resent without proof that the first send was lost; the cloud may hold duplicates, and the log says why")
-	problems.AddIncident("uplink_reordered", edge.SeverityWarning, total.newReordered, "message",
+	problems.AddIncident("uplink_reordered", edge.SeverityWarning, s.incidents.reordered, "message",
 		"stored out of order because the cloud refused a send and accepted later ones; none was lost")
-	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, total.NameConflicts, "producer conflict",
+	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, s.incidents.nameConflicts, "producer conflict",
 		"with another device that uses this edge.id, or with a restored copy of the data; give each device its own edge.id")
 	s.addMissing(&problems)
 	var down api.DownlinkStatus

@@ -135,3 +135,16 @@ func TestRenewedTokenIsReportedWithoutANewConnection(t *testing.T) {
 		t.Errorf("credentials: %q", got)
 	}
 }
+
+// The health monitor would take a count that disappears and returns for a new incident.
+func TestIncidentCountsOutliveTheirRoute(t *testing.T) {
+	fx := newFixture(t, nil)
+	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerRefusal } })
+	fx.publish("in-a", 0, 1)
+	fx.awaitProblem("uplink_dead_letters", "")
+	if err := fx.up.Reload(nil, 0); err != nil {
+		t.Fatal(err)
+	}
+	fx.awaitHealth(func(edge.Problems) bool { return len(fx.up.forwarders()) == 0 })
+	fx.awaitProblem("uplink_dead_letters", "")
+}

@@ -43,6 +43,7 @@ type Status struct {
 	Credentials CredentialInfo // last presented to the cloud, or its renewal
 	DataCap     api.DataCapStatus
 
+	incidents  incidents
 	unresolved string // why a routed topic has no valid target, or ""
 	restricted string // why the data cap or schedule blocks the link, or ""
 }
@@ -70,8 +71,6 @@ type TopicStatus struct {
 	Shards int
 	// Queued reports that the topic waits for its turn to open a producer; see Options.MaxProducers.
 	Queued bool
-
-	newRepeated, newReordered int64 // since the process started
 
 	counted     bool // the backlog is known
 	overDataCap bool // the state is Waiting because of the data cap
@@ -104,7 +103,7 @@ func (u *Uplink) Status() Status {
 		st.LastError = *last
 	}
 	u.mu.Lock()
-	st.GapError = u.gapError
+	st.GapError, st.incidents = u.gapError, u.incidentsLocked()
 	u.mu.Unlock()
 	st.Topics = u.topicStatus()
 	for i := range st.Topics {
