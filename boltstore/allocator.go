@@ -110,7 +110,7 @@ func (a *allocator) reserve(bytes, topics int64) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: data files use %d of %d bytes", edge.ErrStoreFull, a.fileBytes(), a.store.opts.FileLimit)
+	return fmt.Errorf("%w: data files use %d of the %d bytes that the file limit allows", edge.ErrStoreFull, a.fileBytes(), a.store.opts.FileLimit)
 }
 
 // tryReserve grows the file if a metadata write might not find enough contiguous pages. If that

@@ -184,7 +184,7 @@ func TestCorruptMainFileIsRecovered(t *testing.T) {
 		{"foreign bytes", func(b []byte) []byte { return []byte(strings.Repeat("not a store ", 2000)) }, 0, true},
 		{"newer meta page torn", func(b []byte) []byte { b[newerMeta(b)*boltfile.PageSize+40] ^= 1; return b }, all - 3, false},
 		{"older meta page torn", func(b []byte) []byte { b[(1-newerMeta(b))*boltfile.PageSize+40] ^= 1; return b }, all, false},
-		{"both meta pages torn", func(b []byte) []byte { b[40] ^= 1; b[boltfile.PageSize+40] ^= 1; return b }, 0, true},
+		{"both meta pages torn", func(b []byte) []byte { b[40] ^= 1; b[boltfile.PageSize+40] ^= 1; return b }, all, true},
 		{"persisted freelist", withFreeList, all, true},
 		{"root page zeroed", func(b []byte) []byte { clear(b[rootPage(b)*boltfile.PageSize:][:boltfile.PageSize]); return b }, all - 3, false},
 	} {
@@ -615,6 +615,97 @@ func TestCorruptDeletionRecordDeletesNothing(t *testing.T) {
 			must(t, onCommitter(s, s.reclaimer.purge))
 			wantTexts(t, mustOpenLog(t, s, "a"), "one")
 		})
+	}
+}
+
+// A corrupt record of a topic's deletion leaves a bucket without metadata, which looks like a lost topic.
+func TestLostTopicIsReportedOnce(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one")
+	must(t, s.Close())
+	drainJournal(t, o)
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		return errors.Join(tx.Bucket(format.BucketDeleted).Put(format.NumberKey(1), format.NumberKey(9)),
+			tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(1)), format.TopicBucket(tx, 1).Delete(format.KeyTopicMeta))
+	})
+	for start := range 3 {
+		s := mustOpen(t, o)
+		if st := s.Stats(); st.Damage.Uncounted != (start == 0) || len(st.RecoveryNotes) > 0 != (start == 0) {
+			t.Errorf("start %d reports %+v and %q", start, st.Damage, st.RecoveryNotes)
+		}
+		must(t, s.Close())
+	}
+}
+
+// The free pages of a damaged main file hold deleted topics. One of them had the name and the number of a
+// topic that exists now.
+func TestRecoveryDoesNotReviveDeletedTopics(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	for _, name := range []string{"again", "gone"} {
+		l := mustOpenLog(t, s, name, "sub")
+		mustAppend(t, l, "old", strings.Repeat("old", 100_000))
+		must(t, await(l.Roll))
+	}
+	must(t, onCommitter(s, s.checkpointer.flushAll))
+	for _, name := range []string{"again", "gone"} {
+		must(t, await(func(done func(error)) { s.DeleteLog(topicName(name), done) }))
+	}
+	must(t, onCommitter(s, func() error { return s.reclaimer.purgeAll(t.Context()) }))
+	s = reopen(t, s, o)
+	l := mustOpenLog(t, s, "again", "sub")
+	want := []string{"1", strings.Repeat("2", 2000), "3"}
+	for _, text := range want {
+		mustAppend(t, l, text)
+		must(t, await(l.Roll))
+	}
+	must(t, s.Close())
+	drainJournal(t, o)
+	editMain(t, o, func(tx *bbolt.Tx) error { return format.UnshareTopics(tx) }) // both states share the topic's page
+	for name, damage := range map[string]func(o Options){
+		"meta pages": func(o Options) {
+			edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
+		},
+		"page of the topic": func(o Options) {
+			fillPage(t, o, func(tx *bbolt.Tx) *bbolt.Bucket { return format.TopicBucket(tx, l.(*topicLog).Topic.Number) })
+		},
+	} {
+		o := withPath(o, copyDir(t, o.Path))
+		damage(o)
+		s := mustOpen(t, o)
+		if st := s.Stats(); len(s.Summaries()) != 1 || st.Damage.Messages > 0 || st.Damage.Uncounted {
+			t.Errorf("%s: got topics %v and damage %+v", name, s.Summaries(), st.Damage)
+		}
+		wantTexts(t, mustOpenLog(t, s, "again"), want...)
+	}
+}
+
+// A crash at any commit of the recovery, or right after the main file was set aside, must not cost entries.
+func TestInterruptedRecoveryOfTheMainFileResumes(t *testing.T) {
+	clean := spreadOptions(t)
+	stored := populate(t, clean)
+	for name, damage := range map[string]func(b []byte) []byte{
+		"meta pages": func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b },
+		"root pages": func(b []byte) []byte {
+			for slot := range 2 {
+				root := binary.NativeEndian.Uint64(b[slot*boltfile.PageSize+boltPageHeader+16:])
+				clear(b[root*boltfile.PageSize:][:boltfile.PageSize])
+			}
+			return b
+		},
+	} {
+		o := withPath(clean, copyDir(t, clean.Path))
+		edit(t, mainPath(t, o.Path), damage)
+		setAside := copyDir(t, o.Path)
+		must(t, os.Rename(mainPath(t, setAside), filepath.Join(setAside, "wayside-000001.damaged-20260101T000000.db")))
+		for i, dir := range append(crashesDuringRecovery(t, o), setAside) {
+			s := mustOpen(t, withPath(o, dir))
+			if n := verifyEntries(t, s, stored); n != 3*41 {
+				t.Errorf("%s, crash %d: got %d of %d entries; notes %q", name, i, n, 3*41, s.Stats().RecoveryNotes)
+			}
+			must(t, s.Close())
+		}
 	}
 }
 

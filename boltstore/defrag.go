@@ -1,11 +1,14 @@
 package boltstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
+	"slices"
 
 	"wayside/boltstore/fsck"
 	"wayside/boltstore/internal/backup"
@@ -28,15 +31,12 @@ type DefragReport struct {
 //
 // It uses the same steps as a running store, so a crash or the cancellation of ctx leaves the
 // directory consistent. progress, if not nil, receives an estimate of the bytes moved. Defragment
-// returns [edge.ErrStoreFull] if the disk has no space for the next step.
+// returns [edge.ErrStoreFull], before it moves any data, if the disk has too little space.
 func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress backup.Progress) (report DefragReport, err error) {
 	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
-		if list := i.Repairable(); len(list) > 0 {
-			return fmt.Errorf("%w: %v", fsck.ErrNeedsRepair, list[0])
-		}
 		sum := i.Summary()
 		report.Before, report.Live = sum.FileBytes, sum.LiveBytes
-		return nil
+		return i.NeedsRepair()
 	})
 	if err != nil {
 		return report, fmt.Errorf("compact store: %w", err)
@@ -47,11 +47,17 @@ func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Lo
 		return report, fmt.Errorf("compact store: %w", err)
 	}
 	s.table.Retrier.SetBlocking(true)
-	err = s.checkpointer.removeJournal()
-	files := len(s.volumes)
-	if err == nil && !keepAcked && len(s.loss.values) == 0 { // a corrupt value may be a retention policy
+	if !keepAcked && len(s.loss.values) == 0 { // a corrupt value may be a retention policy
 		s.retains, err = catalog.LoadRetention(s)
 	}
+	if err == nil {
+		err = s.reclaimer.checkRoom(ctx)
+	}
+	if err != nil {
+		return report, fmt.Errorf("compact store: %w", errors.Join(err, s.closeFiles()))
+	}
+	err = s.checkpointer.removeJournal()
+	files := len(s.volumes)
 	if err == nil {
 		err = s.reclaimer.defragment(ctx, progress)
 	}
@@ -148,17 +154,61 @@ func (r *reclaimer) newOfflinePass(lastFile uint64) *gcPass {
 	return pass
 }
 
-// rotateIfSparse rotates the main file if relocating its live blocks would save enough space.
-func (r *reclaimer) rotateIfSparse(ctx context.Context, main uint64) error {
-	pass := r.newOfflinePass(main)
-	for t := r.nextTopic(pass); t != nil; t = r.nextTopic(pass) {
-		if err := errors.Join(ctx.Err(), r.survey(pass, t)); err != nil {
-			return err
-		}
+// surveyAll returns the live bytes of each file of a stopped store, and whether relocating those of the main
+// file would save enough space.
+func (r *reclaimer) surveyAll(ctx context.Context) (pass *gcPass, sparse bool, err error) {
+	main, used := r.store.main.Number, r.store.allocator.space.used
+	pass = r.newOfflinePass(main)
+	for t := r.nextTopic(pass); t != nil && err == nil; t = r.nextTopic(pass) {
+		err = errors.Join(ctx.Err(), r.survey(pass, t))
 	}
 	rest := pass.live[main] + pass.live[main]/8 + int64(len(r.store.table.Topics))*bytesPerTopic
-	if gain := r.store.allocator.space.used - rest; gain < max(1<<20, r.store.allocator.space.used/8) {
-		return nil
+	return pass, used-rest >= max(1<<20, used/8), err
+}
+
+// checkRoom returns edge.ErrStoreFull unless the disk has room for each stage of Defragment: the flush of the
+// journal, a new main file, and the relocations from the least live data to the most.
+func (r *reclaimer) checkRoom(ctx context.Context) error {
+	pass, sparse, err := r.surveyAll(ctx)
+	if err != nil {
+		return err
+	}
+	s, sp := r.store, r.store.allocator.space
+	var taken, need int64                                 // of the disk's free space
+	slack := sp.available() - sp.reserve - 2*maxStepBytes // of the main file
+	write := func(bytes int64) {
+		if slack -= bytes + bytes/8; bytes > 0 && slack < 0 {
+			taken, slack = taken-slack, 0
+		}
+		need = max(need, taken)
+	}
+	write(s.table.UnflushedBytes.Load())
+	taken -= s.allocator.journalBytes()
+	files := slices.Collect(maps.Keys(s.volumes))
+	if sparse {
+		fresh := s.opts.space()
+		slack = fresh.reserve - sp.reserve + fresh.step
+		taken += s.allocator.newMainBytes() + fresh.reserve - sp.reserve
+		files, need = append(files, s.main.Number), max(need, taken)
+		pass.live[s.main.Number] += pass.live[format.NoFile]
+	}
+	slices.SortFunc(files, func(a, b uint64) int { return cmp.Compare(pass.live[a], pass.live[b]) })
+	for _, n := range files {
+		if f := s.table.Files.Get(n); f != nil && pass.worthRelocating(n, pass.live[n], f.Size.Load()) {
+			write(pass.live[n])
+			taken -= f.Size.Load()
+		}
+	}
+	if free := vfs.DiskFree(s.opts.Path); free < need {
+		return fmt.Errorf("%w: compaction needs about %d MiB of free disk space, and %d MiB are free", edge.ErrStoreFull, need>>20+1, free>>20)
+	}
+	return nil
+}
+
+// rotateIfSparse rotates the main file if relocating its live blocks would save enough space.
+func (r *reclaimer) rotateIfSparse(ctx context.Context, main uint64) error {
+	if _, sparse, err := r.surveyAll(ctx); err != nil || !sparse {
+		return err
 	}
 	if err := r.store.allocator.rotate(); err != nil {
 		return err

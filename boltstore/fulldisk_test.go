@@ -2,6 +2,7 @@ package boltstore
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -166,5 +167,32 @@ func TestAppendsWaitForASegmentOnAFullDisk(t *testing.T) {
 			stored = append(stored, fillBytes(t, l, 40<<10)...)
 		}
 		wantEntries(t, l, stored)
+	})
+}
+
+// Defragment refuses to start without enough space, and succeeds with the amount that it has asked for.
+func TestDefragmentChecksTheRoomFirst(t *testing.T) {
+	edgetest.OnSmallDisk(t, 96<<20, func(t *testing.T, dir string) {
+		o := withPath(testOptions(t), dir)
+		kept, wanted := populateSparse(t, o, 8<<20)
+		filler := filepath.Join(filepath.Dir(dir), "filler")
+		leave := func(free int64) {
+			must(t, vfs.RemoveIfExists(filler))
+			must(t, os.WriteFile(filler, make([]byte, vfs.DiskFree(dir)-free), 0o600))
+		}
+		leave(3 << 20)
+		files := dataFiles(t, dir)
+		_, err := Defragment(t.Context(), dir, true, discardLogger, nil)
+		var need int64
+		_, text, _ := strings.Cut(fmt.Sprint(err), "needs about")
+		if _, scanErr := fmt.Sscan(text, &need); !errors.Is(err, edge.ErrStoreFull) || scanErr != nil || !slices.Equal(dataFiles(t, dir), files) {
+			t.Fatalf("got %v and files %v, want ErrStoreFull with the amount, and no new file", err, dataFiles(t, dir))
+		}
+		leave(need << 20)
+		report, err := Defragment(t.Context(), dir, true, discardLogger, nil)
+		if must(t, err); report.After >= report.Before {
+			t.Errorf("got %+v, want smaller files", report)
+		}
+		verifyKept(t, mustOpen(t, o), kept, wanted)
 	})
 }

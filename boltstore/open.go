@@ -111,7 +111,7 @@ func (rc *recovery) openFiles() (err error) {
 		}
 	}
 	if rc.store.ids.MainFile > 0 {
-		rc.store.addRecoveryNote("no usable data file was found; the store starts empty")
+		rc.store.addRecoveryNote("no usable data file was found; namespaces, policies and schemas are lost")
 		rc.store.loss.addUncounted()
 	}
 	rc.metadataLost = true
@@ -127,13 +127,13 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err err
 	older, err := rc.checkFile(number)
 	switch {
 	case err == nil:
-		renew := older
+		renew := older || rc.formerMain != nil
 		if older {
 			rc.store.addRecoveryNote(fmt.Sprintf("%s: one of its last two states is damaged; using the other", format.FileName(number)))
 			rc.metadataLost = true // the lost commit may have created a topic
 		}
 		if number < rc.store.ids.MainFile {
-			rc.store.addRecoveryNote(fmt.Sprintf("%s is missing; using the older %s", format.FileName(rc.store.ids.MainFile), format.FileName(number)))
+			rc.store.addRecoveryNote(fmt.Sprintf("%s is missing or unusable; using the older %s", format.FileName(rc.store.ids.MainFile), format.FileName(number)))
 			renew, rc.metadataLost = true, true
 			rc.store.loss.addUncounted()
 		}
@@ -148,6 +148,9 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err err
 	if err != nil {
 		return false, err
 	}
+	if rc.formerMain == nil {
+		rc.formerMain = &format.VolumeMeta{Number: number, Name: name}
+	}
 	rc.store.ids.MainFile = max(rc.store.ids.MainFile, number) // even if the ID file lags: an older file is incomplete
 	next := dir.next
 	dir.next++
@@ -157,7 +160,6 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err err
 		}
 		return false, err
 	}
-	rc.formerMain = number
 	return true, rc.openMain(next, true)
 }
 
@@ -191,10 +193,29 @@ func (rc *recovery) listFiles() (dir directory, err error) {
 		if ok && !aside {
 			dir.files = append(dir.files, n)
 		}
+		if aside && n == rc.store.ids.MainFile {
+			rc.formerMain = &format.VolumeMeta{Number: n, Name: e.Name()}
+		}
 	}
 	dir.next++
 	slices.Sort(dir.files)
-	return dir, nil
+	return dir, rc.resume(&dir)
+}
+
+// resume continues the recovery from a damaged main file if a crash has interrupted it. The ID file then
+// still names the file that was set aside.
+func (rc *recovery) resume(dir *directory) error {
+	f := rc.formerMain
+	if f == nil {
+		return nil
+	}
+	if f.Number+1 == dir.next { // it has no successor yet, so start over
+		rc.formerMain, dir.files = nil, append(dir.files, f.Number)
+		return os.Rename(filepath.Join(rc.store.opts.Path, f.Name), rc.store.path(f.Number))
+	}
+	rc.store.addRecoveryNote(fmt.Sprintf("the interrupted recovery from %s was resumed", f.Name))
+	rc.metadataLost = true
+	return nil
 }
 
 func (s *Store) path(number uint64) string {
@@ -254,7 +275,7 @@ func (rc *recovery) openMain(number uint64, renew bool) error {
 	if err := rc.recoverLedgers(); err != nil {
 		return err
 	}
-	if err := rc.renewIdentity(); err != nil {
+	if err := errors.Join(rc.renewIdentity(), rc.markLostTopics()); err != nil {
 		return err
 	}
 	return rc.store.ids.SetMainFile(number)
@@ -313,12 +334,13 @@ func (rc *recovery) openJournal() error {
 	if rc.store.table.Journal.EndLost() {
 		rc.store.loss.addUncounted()
 	}
+	marks := map[*index.Topic][]format.CursorMark{}
 	if rc.metadataLost {
-		if err := rc.rebuild(); err != nil {
+		if err := rc.rebuild(marks); err != nil {
 			return err
 		}
 	}
-	if err := rc.replay(); err != nil {
+	if err := rc.replay(marks); err != nil {
 		return err
 	}
 	if rc.store.table.Journal.Torn() {
@@ -337,8 +359,10 @@ func (rc *recovery) openJournal() error {
 }
 
 // replay applies the journal to the table and records any gaps.
-func (rc *recovery) replay() error {
-	result, err := rc.store.table.Replay(index.ReplayOptions{Checkpoint: rc.store.checkpointer.lsn, Uptime: rc.store.uptimeBase, IntactCursors: rc.intactCursors, Logger: rc.store.logger()})
+func (rc *recovery) replay(marks map[*index.Topic][]format.CursorMark) error {
+	result, err := rc.store.table.Replay(index.ReplayOptions{
+		Checkpoint: rc.store.checkpointer.lsn, Uptime: rc.store.uptimeBase, IntactCursors: rc.intactCursors, Marks: marks, Logger: rc.store.logger(),
+	})
 	if err != nil {
 		return err
 	}

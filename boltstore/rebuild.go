@@ -4,14 +4,18 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/identity"
 	"wayside/boltstore/internal/index"
 	"wayside/boltstore/internal/journal"
+	"wayside/boltstore/internal/salvage"
 	"wayside/edge"
 )
 
@@ -41,7 +45,10 @@ func (r *rebuilder) record(rec journal.Record) error {
 			r.deleted[key] = incarnation
 			delete(r.found, key)
 		}
-		if kind != format.ChangeTopicHeader || r.known[key] || r.found[key] != nil {
+		if kind != format.ChangeTopicHeader || r.known[key] {
+			return
+		}
+		if t := r.found[key]; t != nil && identity.SameLineage(t.Meta.Incarnation, incarnation) {
 			return
 		}
 		name, open, marks, ok := c.TopicHeader()
@@ -62,8 +69,42 @@ func metaFromJournal(open format.LedgerMeta) format.TopicMeta {
 	return format.TopicMeta{Open: open, TrimmedTotals: open.TotalsBefore(), FlushedTo: open.Info.Start().Next()}
 }
 
-// rebuild recreates lost topics from their headers in the journal.
-func (rc *recovery) rebuild() error {
+// searchFormerMain searches all pages of the main file that was set aside for topics. It adds lost ones to
+// r, and fills marks with the cursors of known topics.
+func (rc *recovery) searchFormerMain(r *rebuilder, marks map[*index.Topic][]format.CursorMark) error {
+	// A deleted topic leaves its metadata in free pages, so that counts only if the list of topics is lost.
+	listLost := rc.store.loss.uncounted || len(rc.store.table.Topics) == 0
+	if rc.formerMain == nil || !listLost && len(rc.intactCursors) == 0 {
+		return nil
+	}
+	f, err := os.Open(filepath.Join(rc.store.opts.Path, rc.formerMain.Name))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	st, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	pages := boltfile.Pages(rc.store.table.Retrier.Reader(f), st.Size())
+	pages.LimitReads()
+	for name, found := range salvage.FindTopics(pages) {
+		t, other := rc.store.table.Topics[name], r.found[found.Number]
+		if t != nil && t.Meta == found.Meta {
+			marks[t] = found.Marks
+		}
+		lost := t == nil && listLost && !r.known[found.Number]
+		if lost && (other == nil || other.Meta.Open.Info.Ledger < found.Meta.Open.Info.Ledger) {
+			r.found[found.Number] = &journalTopic{index.Topic{Number: found.Number, Name: name, Meta: found.Meta}, found.Marks}
+			r.next = max(r.next, found.Number+1)
+		}
+	}
+	return rc.store.table.Retrier.Offline()
+}
+
+// rebuild recreates lost topics from the remains of the main file and from their headers in the journal. It
+// fills marks with cursors for the replay.
+func (rc *recovery) rebuild(marks map[*index.Topic][]format.CursorMark) error {
 	r := rebuilder{known: map[uint64]bool{}, found: map[uint64]*journalTopic{}, deleted: map[uint64]uint64{}}
 	for _, t := range rc.store.table.Topics {
 		r.known[t.Number] = true
@@ -78,7 +119,7 @@ func (rc *recovery) rebuild() error {
 			return nil
 		})
 	})
-	if err != nil {
+	if err := errors.Join(err, rc.searchFormerMain(&r, marks)); err != nil {
 		return err
 	}
 	if _, err := rc.store.table.Journal.Replay(0, r.record); err != nil {
@@ -107,7 +148,7 @@ func (rc *recovery) rebuild() error {
 		}
 	}
 	if len(list) > 0 {
-		rc.store.addRecoveryNote(fmt.Sprintf("%d topics were rebuilt from the journal, without the data in the lost file", len(list)))
+		rc.store.addRecoveryNote(fmt.Sprintf("%d topics were rebuilt from the journal and the remains of the main file", len(list)))
 	}
 	return nil
 }

@@ -46,7 +46,8 @@ type recovery struct {
 	intactCursors    map[*index.Topic]map[string]bool
 	wantCursors      map[*index.Topic]int // number of cursors that such a topic had
 	needsAudit       bool                 // a journal record or a ledger is incomplete
-	formerMain       uint64               // number of the file that was salvaged, 0 for none
+	formerMain       *format.VolumeMeta   // the main file that was set aside, or nil
+	lostTopics       []uint64             // numbers of the buckets without metadata
 	pendingRenewal   format.Renewal       // left by an earlier start, by salvage or by a backup
 	metadataLost     bool                 // topics may be missing from the main file
 	metadataRepaired bool                 // see noteRepair
@@ -84,7 +85,6 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 		}
 		return nil
 	})
-	lost := 0
 	c := tx.Bucket(format.BucketTopics).Cursor()
 	for k, _ := c.First(); k != nil; k, _ = c.Next() {
 		n, ok := format.ParseNumberKey(k)
@@ -95,7 +95,9 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 		name, meta, err := format.ReadTopicMetaCopy(format.TopicBucket(tx, n), n)
 		other := rc.store.table.Topics[name]
 		if err != nil || other != nil && format.TopicBucket(tx, other.Number) != nil {
-			lost++
+			if format.GetValue(format.TopicBucket(tx, n), format.KeyTopicLost) == nil {
+				rc.lostTopics = append(rc.lostTopics, n)
+			}
 			continue
 		}
 		if other != nil { // the same metadata under a corrupt key
@@ -110,12 +112,33 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 	if len(rc.restored) > 0 {
 		rc.noteRepair(fmt.Sprintf("the metadata of %d topics was restored from copies", len(rc.restored)))
 	}
-	if lost = max(lost, len(rc.staleKeys)-len(rc.restored)); lost > 0 {
+	if lost := max(len(rc.lostTopics), len(rc.staleKeys)-len(rc.restored)); lost > 0 {
 		rc.store.addRecoveryNote(fmt.Sprintf("%d topics are lost because their metadata is damaged", lost))
 		rc.store.loss.addUncounted()
 		rc.metadataLost = true
 	}
 	return err
+}
+
+// markLostTopics keeps later starts from reporting the same topics as lost. Their blocks stay in the file.
+func (rc *recovery) markLostTopics() error {
+	err := rc.store.committer.update(func(cb *commitBatch) error {
+		for _, n := range rc.lostTopics {
+			cb.changed = true
+			b, err := format.EnsureBucket(cb.tx.Bucket(format.BucketTopics), format.NumberKey(n))
+			if err == nil && cb.tx.Bucket(format.BucketTopicMeta).Get(format.NumberKey(n)) == nil { // otherwise it was rebuilt
+				err = format.PutNumber(b, format.KeyTopicLost, 1)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil && !vfs.IsFull(err) { // on a full disk the next start tries again
+		return fmt.Errorf("record lost topics: %w", err)
+	}
+	return nil
 }
 
 // misplacedTopicMeta reports whether intact metadata is stored under a corrupt key: the key belongs
@@ -300,7 +323,7 @@ func (rc *recovery) auditRecent() error {
 		}
 		v := l.CurrentView()
 		for i := range v.Ledgers.Len() {
-			if n := v.File(i); n == rc.store.main.Number || n == rc.formerMain || rc.store.table.Files.Get(n) == nil {
+			if n := v.File(i); n == rc.store.main.Number || rc.formerMain != nil && n == rc.formerMain.Number || rc.store.table.Files.Get(n) == nil {
 				if err := l.audit(v.Ledgers.At(i).Ledger); err != nil {
 					return fmt.Errorf("count lost messages of %s: %w", t.Name, err)
 				}
@@ -403,7 +426,7 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 		return false, err
 	}
 	defer f.Close()
-	bf, err := volume.OpenCorrupt(rc.store.table.Retrier.Reader(f))
+	bf, err := volume.OpenCorrupt(f, rc.store.table.Retrier)
 	if err != nil {
 		return false, nil // the root page is unreadable
 	}

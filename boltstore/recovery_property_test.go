@@ -2,6 +2,7 @@ package boltstore
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -26,7 +27,8 @@ import (
 //  2. it serves every entry that Check counts as readable;
 //  3. Stats reports exactly the messages that are missing, or says that it cannot count them;
 //  4. every topic accepts appends, and a second start serves the same entries
-//     and reports no further loss.
+//     and reports no further loss;
+//  5. after a single fault, it serves every entry whose block is untouched.
 //
 // WAYSIDE_RUN=full runs 1,000 stores. WAYSIDE_SEED selects them.
 func TestRecoveryOfRandomlyDamagedStores(t *testing.T) {
@@ -37,17 +39,17 @@ func TestRecoveryOfRandomlyDamagedStores(t *testing.T) {
 	seed := uint64(envNumber("WAYSIDE_SEED", 1))
 	var sum recoverySummary
 	for i := range images {
-		image := buildImage(t, rand.New(rand.NewPCG(seed, uint64(i))), i%2 == 1)
+		image := buildImage(t, rand.New(rand.NewPCG(seed, uint64(i))), i%2 == 1, i%3 != 2)
 		for j := range perImage {
 			t.Run(fmt.Sprintf("%d.%d", i, j), func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, uint64(1000*(i+1)+j)))
 				files := maps.Clone(image.files)
 				var faults []string
-				for range 1 + r.IntN(3) {
+				for range max(1, r.IntN(4)) {
 					faults = append(faults, injectFault(r, files))
 				}
 				t.Logf("seed %d, killed %v: %s", seed, image.killed, strings.Join(faults, "; "))
-				image.verifyRecovery(t, files, &sum)
+				image.verifyRecovery(t, files, len(faults) == 1, &sum)
 			})
 		}
 	}
@@ -72,6 +74,97 @@ type storeImage struct {
 	entries map[edge.Position]storedEntry
 	commits int
 	trimmed map[int64]int64 // messages, by ledger ID
+	blocks  []storedBlock
+}
+
+// storedBlock is a copy of a block in a file.
+type storedBlock struct {
+	file     string
+	from, to int
+	entries  edge.Range
+}
+
+// findBlocks locates all copies of the blocks by their bytes.
+func (image *storeImage) findBlocks() {
+	starts := map[uint32]edge.Position{}
+	for p := range image.entries {
+		starts[format.PositionCRC(p.Ledger, p.Entry, nil)] = p
+	}
+	for name, b := range image.files {
+		for at := 0; at+format.BlockHeaderSize < len(b); at++ {
+			end := at + format.BlockSize(b[at:])
+			blk, position, ok := format.PeekBlock(format.BytesValue(b[at:min(end, len(b))]))
+			if first, known := starts[position]; ok && known {
+				last, from := edge.Position{Ledger: first.Ledger, Entry: first.Entry + int64(blk.Count) - 1}, at
+				if strings.HasPrefix(name, "journal-") {
+					from -= 20 // the change that names its topic and position
+				}
+				image.blocks = append(image.blocks, storedBlock{name, from, end, edge.Range{First: first, Last: last}})
+			}
+		}
+	}
+}
+
+// verifyIntactAreServed verifies that only entries with a damaged copy of their block are missing. The
+// exceptions are a topic whose name is in no file, and the last commit in the journal, which looks like an
+// interrupted write if it is damaged.
+func (image *storeImage) verifyIntactAreServed(t *testing.T, files map[string][]byte, served map[edge.Position]bool) {
+	t.Helper()
+	touched := slices.DeleteFunc(slices.Clone(image.blocks), func(b storedBlock) bool {
+		return len(files[b.file]) >= b.to && bytes.Equal(files[b.file][b.from:b.to], image.files[b.file][b.from:b.to])
+	})
+	all, named := slices.Concat(slices.Collect(maps.Values(files))...), map[string]bool{}
+	var missing []edge.Position
+	for p, e := range image.entries {
+		if _, known := named[e.topic]; !known {
+			named[e.topic] = bytes.Contains(all, []byte("default\x02"+e.topic))
+		}
+		excused := !named[e.topic] || e.commit == image.commits && image.differs(files, "journal-")
+		if !served[p] && !excused && !slices.ContainsFunc(touched, func(b storedBlock) bool { return b.entries.Contains(p) }) {
+			missing = append(missing, p)
+		}
+	}
+	if slices.SortFunc(missing, edge.Position.Compare); len(missing) > 0 {
+		t.Errorf("%d intact entries from %v to %v are not served", len(missing), missing[0], missing[len(missing)-1])
+	}
+}
+
+// TestEveryStructuralPageIsExpendable damages each page of the data files that holds no entries, and the
+// first pages and the tail of every file. WAYSIDE_RUN=full tries all of them instead of a sample.
+func TestEveryStructuralPageIsExpendable(t *testing.T) {
+	seed := uint64(envNumber("WAYSIDE_SEED", 1))
+	r := rand.New(rand.NewPCG(seed, 0))
+	t.Run("one file", func(t *testing.T) { buildImage(t, r, seed%2 == 1, false).damageEachPage(t, r) })
+	t.Run("volumes", func(t *testing.T) { buildImage(t, r, seed%2 == 0, true).damageEachPage(t, r) })
+}
+
+func (image *storeImage) damageEachPage(t *testing.T, r *rand.Rand) {
+	const page = boltfile.PageSize
+	for _, name := range slices.Sorted(maps.Keys(image.files)) {
+		clean := image.files[name]
+		try := func(what string, always bool, damage func(b []byte) []byte) {
+			if sampled := r.IntN(20) == 0; !always && !sampled && os.Getenv("WAYSIDE_RUN") != "full" {
+				return
+			}
+			t.Run(name+" "+what, func(t *testing.T) {
+				files := maps.Clone(image.files)
+				files[name] = damage(bytes.Clone(clean))
+				image.verifyRecovery(t, files, true, new(recoverySummary))
+			})
+		}
+		isData := strings.HasSuffix(name, format.FileSuffix)
+		try("first pages zeroed", isData, func(b []byte) []byte { clear(b[:min(len(b), 2*page)]); return b })
+		for at := 0; at < len(clean); at += page {
+			try(fmt.Sprint("truncated at page ", at/page), isData && at/page == len(clean)/page/2, func(b []byte) []byte { return b[:at] })
+			if !isData || at > page && binary.NativeEndian.Uint64(clean[at:]) != uint64(at/page) {
+				continue
+			}
+			bit := r.IntN(8 * 64)
+			try(fmt.Sprintf("page %d bit %d", at/page, bit), false, func(b []byte) []byte { b[at+bit/8] ^= 1 << (bit % 8); return b })
+			try(fmt.Sprintf("page %d shortened", at/page), false, func(b []byte) []byte { b[at+10] &= b[at+10] - 1; return b })
+			try(fmt.Sprintf("page %d zeroed", at/page), bytes.Contains(clean[at:at+page], format.BucketProducers), func(b []byte) []byte { clear(b[at : at+page]); return b })
+		}
+	}
 }
 
 type storedEntry struct {
@@ -81,7 +174,7 @@ type storedEntry struct {
 }
 
 // buildImage fills a store with a random workload.
-func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
+func buildImage(t *testing.T, r *rand.Rand, killed, rotate bool) *storeImage {
 	o := testOptions(t)
 	o.Quota, o.FileLimit = 4<<20, 8<<20
 	o.JournalBytes, o.JournalSegment = 96<<10, 32<<10
@@ -98,7 +191,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 		l := logs[i]
 		image.appendBurst(t, r, fmt.Sprint("t", i), l)
 		switch closed := l.Ledgers().Closed; {
-		case step == steps/3 || step == 2*steps/3:
+		case rotate && (step == steps/3 || step == 2*steps/3):
 			must(t, onCommitter(s, func() error { return forceRotation(s) }))
 		case r.IntN(15) == 0 && len(closed) > 1:
 			end := closed[0].End()
@@ -119,6 +212,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 	if !killed {
 		must(t, image.readFiles())
 	}
+	image.findBlocks()
 	return image
 }
 
@@ -202,7 +296,7 @@ func injectFault(r *rand.Rand, files map[string][]byte) string {
 	return fmt.Sprintf("%s at %d: %s", name, at, what)
 }
 
-func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, sum *recoverySummary) {
+func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, single bool, sum *recoverySummary) {
 	o := image.options
 	o.Path = t.TempDir()
 	for name, b := range files {
@@ -216,6 +310,9 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 		if !served[p] {
 			t.Fatalf("entry %v of %s passed the check but is not served", p, image.entries[p].topic)
 		}
+	}
+	if single {
+		image.verifyIntactAreServed(t, files, served)
 	}
 
 	var lost int64

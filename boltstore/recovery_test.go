@@ -80,8 +80,7 @@ func firstKey(b *bbolt.Bucket) []byte {
 	return bytes.Clone(k)
 }
 
-// TestRecoveryKeepsReadableEntries damages one structure at a time. Only entries that are
-// themselves unreachable may be lost, and the start reports their number.
+// TestRecoveryKeepsReadableEntries damages one structure at a time. No entry may be lost.
 func TestRecoveryKeepsReadableEntries(t *testing.T) {
 	clean := spreadStore(t)
 	topicA := func(tx *bbolt.Tx) *bbolt.Bucket { return format.TopicBucket(tx, 1) }
@@ -89,15 +88,12 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 	inMain := func(change func(tx *bbolt.Tx) error) func(*testing.T, Options) {
 		return func(t *testing.T, o Options) { editMain(t, o, change) }
 	}
-	for name, c := range map[string]struct {
-		damage   func(t *testing.T, o Options)
-		min, max int // entries of topic a that are lost
-	}{
+	for name, c := range map[string]struct{ damage func(t *testing.T, o Options) }{
 		"page of a ledger": {func(t *testing.T, o Options) {
 			fillPage(t, o, func(tx *bbolt.Tx) *bbolt.Bucket { return blocksOfA(tx).Bucket(firstKey(blocksOfA(tx))) })
-		}, 0, 0},
-		"page of a topic's blocks": {func(t *testing.T, o Options) { fillPage(t, o, blocksOfA) }, 0, 0},
-		"page of a topic":          {func(t *testing.T, o Options) { fillPage(t, o, topicA) }, 80, 80},
+		}},
+		"page of a topic's blocks": {func(t *testing.T, o Options) { fillPage(t, o, blocksOfA) }},
+		"page of a topic":          {func(t *testing.T, o Options) { fillPage(t, o, topicA) }},
 		"topic metadata":           {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(format.BucketTopicMeta), format.NumberKey(1)) })},
 		"ledger metadata": {damage: inMain(func(tx *bbolt.Tx) error {
 			ledgers := topicA(tx).Bucket(format.BucketLedgers)
@@ -111,32 +107,25 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 		"first two pages of a journal segment": {func(t *testing.T, o Options) {
 			segments, _ := filepath.Glob(filepath.Join(o.Path, "journal-*"))
 			edit(t, segments[0], func(b []byte) []byte { clear(b[:boltfile.PageSize+48]); return b })
-		}, 0, 0},
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := withPath(clean, copyDir(t, clean.Path))
 			c.damage(t, o)
 			s := mustOpen(t, o)
 			stats := s.Stats()
-			lost := 0
 			for _, topic := range []string{"a", "b", "c"} {
 				l := mustOpenLog(t, s, topic)
 				entries, _, err := collectServed(l)
-				must(t, err)
-				if topic == "a" {
-					lost = 120 - len(entries)
-				} else if len(entries) != 120 {
-					t.Errorf("healthy topic %s has %d of 120 entries", topic, len(entries))
+				if must(t, err); len(entries) != 120 {
+					t.Errorf("topic %s has %d of 120 entries", topic, len(entries))
 				}
 				if cursors, err := l.Cursors(); err != nil || len(cursors) != 1 {
 					t.Errorf("topic %s has cursors %v: %v", topic, cursors, err)
 				}
 			}
-			if lost < c.min || lost > c.max {
-				t.Errorf("topic a lost %d entries, want %d to %d", lost, c.min, c.max)
-			}
-			if d := stats.Damage; d.Entries != int64(lost) || d.Messages != int64(2*lost) || len(stats.RecoveryNotes) == 0 {
-				t.Errorf("%d entries are lost, the start reported %+v and %q", lost, d, stats.RecoveryNotes)
+			if d := stats.Damage; d.Entries != 0 || d.Messages != 0 || len(stats.RecoveryNotes) == 0 {
+				t.Errorf("nothing is lost, the start reported %+v and %q", d, stats.RecoveryNotes)
 			}
 			var value string
 			must(t, s.ScanValues("key", func(_ string, v []byte) bool { value = string(v); return true }))
@@ -498,7 +487,7 @@ func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
 			t.Errorf("topic b serves entry %v of topic %s", e.Position, e.Data)
 		}
 	}
-	if len(lost) == 0 {
+	if len(lost) == 0 && len(entries) != 10 { // its own blocks may survive in free pages
 		t.Error("topic b reports no lost range")
 	}
 }

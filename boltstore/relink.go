@@ -45,8 +45,10 @@ func (rc *recovery) relinkLedgers() (err error) {
 			return err
 		}
 		listed := append(closed, open)
-		rc.needsAudit = rc.needsAudit || journalIncomplete(t, listed)
-		if open == t.Meta.Open && salvage.Contiguous(t.Meta.TrimmedTotals, listed) {
+		incomplete := journalIncomplete(t, listed)
+		rc.needsAudit = rc.needsAudit || incomplete
+		outdated := rc.formerMain != nil && (incomplete || rc.store.loss.uncounted)
+		if !outdated && open == t.Meta.Open && salvage.Contiguous(t.Meta.TrimmedTotals, listed) {
 			continue
 		}
 		if files == nil {
@@ -54,11 +56,7 @@ func (rc *recovery) relinkLedgers() (err error) {
 				return err
 			}
 		}
-		found, err := rc.findLedgers(t, listed, files)
-		if err == nil {
-			err = rc.replaceLedgers(t, salvage.RebuildLedgerList(&t.Meta, listed, found), files)
-		}
-		if err != nil {
+		if err := rc.relink(t, listed, files, outdated); err != nil {
 			return err
 		}
 		repaired++
@@ -67,6 +65,45 @@ func (rc *recovery) relinkLedgers() (err error) {
 		rc.noteRepair(fmt.Sprintf("the ledger lists of %d topics were rebuilt", repaired))
 	}
 	return nil
+}
+
+// relink rebuilds the ledger list of t. outdated means that the damaged main file may hold blocks that the
+// metadata does not know.
+func (rc *recovery) relink(t *index.Topic, listed []format.LedgerMeta, files []*volume.File, outdated bool) error {
+	meta, journal := t.Meta, edge.Latest
+	if len(t.JournalRefs) > 0 {
+		journal = edge.Position{Ledger: t.JournalRefs[0].Ledger, Entry: t.JournalRefs[0].First}
+	}
+	unlisted := func(id int64) bool {
+		return id > meta.LastTrimmed.Ledger && !slices.ContainsFunc(listed, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == id })
+	}
+	bounds := volume.Bounds{After: meta.LastTrimmed.Ledger, Limit: rc.store.ids.LeaseEnd, FromIndex: uint64(meta.TrimmedTotals.Messages)}
+	// The journal's header of a topic does not say what has been trimmed, but its cursors say what is needed.
+	startUnknown := outdated && bounds.After == 0 && bounds.FromIndex > 0
+	if startUnknown {
+		bounds.After, bounds.FromIndex = max(0, meta.Slowest.Ledger-1), 0
+	}
+	found := map[int64]*salvage.FoundLedger{}
+	for _, f := range files {
+		wanted := unlisted
+		if outdated && f.Number == rc.formerMain.Number {
+			wanted = func(id int64) bool { return id > bounds.After && edge.Position{Ledger: id}.Less(journal) }
+		}
+		if err := rc.findInFile(t, f, bounds, wanted, found); err != nil {
+			return err
+		}
+	}
+	if startUnknown {
+		meta.TrimmedTotals = salvage.Start(meta.TrimmedTotals, found, bounds.After)
+	}
+	if outdated {
+		listed = salvage.CatchUp(listed, found, func(n uint64) bool { return rc.store.table.Files.Get(n) != nil })
+		meta.FlushedTo = edge.Max(meta.FlushedTo, edge.Min(journal, listed[len(listed)-1].Info.End().Next()))
+	}
+	if err := rc.findInJournal(t, unlisted, found); err != nil {
+		return err
+	}
+	return rc.replaceLedgers(t, salvage.RebuildLedgerList(&meta, listed, found), meta.FlushedTo, files)
 }
 
 // openLedger returns the ledger that follows closed. This is a new one if the metadata of t is
@@ -123,51 +160,38 @@ func wholeLedger(id int64) edge.Range {
 	return edge.Range{First: edge.Position{Ledger: id}, Last: edge.Position{Ledger: id, Entry: math.MaxInt32}}
 }
 
-// findLedgers searches files and the journal for ledgers of t that are neither listed nor trimmed.
-func (rc *recovery) findLedgers(t *index.Topic, listed []format.LedgerMeta, files []*volume.File) (map[int64]*salvage.FoundLedger, error) {
-	found := map[int64]*salvage.FoundLedger{}
-	unlisted := func(id int64) bool {
-		return id > t.Meta.LastTrimmed.Ledger && !slices.ContainsFunc(listed, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == id })
-	}
-	for _, f := range files {
-		err := f.Pread(rc.store.table.Retrier, func(tree *boltfile.File, tr *vfs.TolerantReader) error {
-			b, err := tree.Find(format.BucketTopics, format.NumberKey(t.Number), format.BucketBlocks)
-			if err != nil || belongsToOther(tree, t) {
-				return err
-			}
-			for c := b.Seek(nil); c.Valid(); c.Next() {
-				n, ok := format.ParseNumberKey(c.Key())
-				_, err := c.Bucket()
-				id, l := int64(n), &salvage.FoundLedger{File: f.Number}
-				if !ok || err != nil || !unlisted(id) {
-					continue
-				}
-				err = f.ViewVolume(tree, tr, t.Number, id, func(src volume.BlockIter) error {
-					return volume.EachBlock(src, wholeLedger(id), func(blk *format.Block, r edge.Range) error {
-						if !blk.BelongsTo(t.Number) { // a stale page can lead to the blocks of another topic
-							return nil
-						}
-						return l.Add(blk, r)
-					})
-				})
-				if err != nil && !errors.Is(err, edge.ErrCorrupt) {
-					return err
-				}
-				// After an interrupted relocation, two files have blocks of the same ledger.
-				if other := found[id]; l.Entries > 0 && (other == nil || other.Entries <= l.Entries) {
-					found[id] = l
-				}
-			}
+// findInFile adds the wanted ledgers of t in a file to found.
+func (rc *recovery) findInFile(t *index.Topic, f *volume.File, b volume.Bounds, wanted func(int64) bool, found map[int64]*salvage.FoundLedger) error {
+	err := f.Pread(rc.store.table.Retrier, func(tree *boltfile.File, tr *vfs.TolerantReader) error {
+		if belongsToOther(tree, t) {
 			return nil
+		}
+		return f.EachLedger(tree, tr, t.Number, b, wanted, func(id int64, src volume.BlockIter) error {
+			l := &salvage.FoundLedger{File: f.Number}
+			err := volume.EachBlock(src, wholeLedger(id), func(blk *format.Block, r edge.Range) error {
+				if !blk.BelongsTo(t.Number) { // a stale page can lead to the blocks of another topic
+					return nil
+				}
+				return l.Add(blk, r)
+			})
+			// After an interrupted relocation, two files have blocks of the same ledger.
+			if other := found[id]; l.Entries > 0 && (other == nil || other.Entries <= l.Entries) {
+				found[id] = l
+			}
+			return err
 		})
-		if errors.Is(err, vfs.ErrTransientRead) {
-			return nil, err
-		}
-		// The handle caches the file's root, which the next commit may replace.
-		if err := f.Close(); err != nil {
-			return nil, err
-		}
+	})
+	switch {
+	case errors.Is(err, vfs.ErrTransientRead):
+		return err
+	case f.SetAside():
+		return nil // the handle caches the scan for the next topic
 	}
+	return f.Close() // the handle caches the file's root, which the next commit may replace
+}
+
+// findInJournal adds the unlisted ledgers of t in the journal to found.
+func (rc *recovery) findInJournal(t *index.Topic, unlisted func(int64) bool, found map[int64]*salvage.FoundLedger) error {
 	for i, ref := range t.JournalRefs {
 		if !unlisted(ref.Ledger) {
 			continue
@@ -179,10 +203,10 @@ func (rc *recovery) findLedgers(t *index.Topic, listed []format.LedgerMeta, file
 			return volume.EachBlock(src, wholeLedger(ref.Ledger), found[ref.Ledger].Add)
 		})
 		if err != nil {
-			return nil, err
+			return err
 		}
 	}
-	return found, nil
+	return nil
 }
 
 // belongsToOther reports whether a file used t's number for a topic that was deleted since.
@@ -192,7 +216,7 @@ func belongsToOther(tree *boltfile.File, t *index.Topic) bool {
 }
 
 // replaceLedgers replaces the ledger list of t. The last element is the open ledger.
-func (rc *recovery) replaceLedgers(t *index.Topic, list []format.LedgerMeta, files []*volume.File) error {
+func (rc *recovery) replaceLedgers(t *index.Topic, list []format.LedgerMeta, flushedTo edge.Position, files []*volume.File) error {
 	rc.store.allocator.tryReserve(int64(len(list)) * boltfile.PageSize)
 	return rc.store.committer.update(func(cb *commitBatch) error {
 		td, err := cb.loadDelta(t)
@@ -203,7 +227,7 @@ func (rc *recovery) replaceLedgers(t *index.Topic, list []format.LedgerMeta, fil
 		if err != nil {
 			return err
 		}
-		td.meta.Open = list[len(list)-1]
+		td.meta.Open, td.meta.FlushedTo = list[len(list)-1], flushedTo
 		td.setClosed(list[:len(list)-1])
 		for _, lm := range td.closed {
 			if err := format.PutLedger(b, t.Number, &lm); err != nil {

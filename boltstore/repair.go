@@ -31,7 +31,7 @@ type RepairReport struct {
 func Repair(dir string, logger *slog.Logger, progress backup.Progress) (out RepairReport, err error) {
 	repairable := false
 	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
-		repairable = len(i.Repairable()) > 0
+		repairable = i.NeedsRepair() != nil
 		if !i.MainFileCorrupt() {
 			return nil
 		}

@@ -17,8 +17,8 @@ func (i *Inspection) Backup(ctx context.Context, target string, rate int64, prog
 	if err != nil {
 		return err
 	}
-	if list := i.Repairable(); len(list) > 0 || i.tree == nil {
-		return fmt.Errorf("back up store: %w: %v", ErrNeedsRepair, i.findings)
+	if err := i.NeedsRepair(); err != nil {
+		return fmt.Errorf("back up store: %w", err)
 	}
 	b.AddMain(i.main.Number, i.lease, i.handle, i.tree.Size(), nil, nil)
 	if i.table.Journal != nil {

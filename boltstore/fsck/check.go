@@ -29,7 +29,7 @@ func (f Finding) String() string { return strings.Join([]string{f.Problem, f.Sub
 
 const (
 	adviceRepair   = "run wayside store repair, or start the broker to repair it automatically"
-	adviceDataLost = "no action needed; unreadable data is lost and the rest remains available"
+	adviceDataLost = "no action needed; intact entries remain available, and lost ones are listed separately"
 	adviceSkipped  = "no action needed; these entries are lost and subscriptions skip them"
 )
 
@@ -118,7 +118,7 @@ func (v *verifier) checkVolumes() error {
 		}
 		v.inspection.corrupt[n] = true
 		if strings.Contains(vol.Name, format.SetAsideMark) {
-			v.add(Finding{Problem: "a damaged file is in use as a volume", Subject: vol.Name, Advice: "no action needed; it is deleted with its last ledger", Note: true})
+			v.add(Finding{Problem: "a damaged file is in use as a volume", Subject: vol.Name, Advice: "keep it; its entries are still served, and wayside store check says when it can be deleted", Note: true})
 		} else {
 			v.add(Finding{Problem: "a volume is damaged", Subject: fmt.Sprintf("%s, %v", vol.Name, err), Advice: adviceDataLost})
 		}
@@ -145,9 +145,7 @@ func (v *verifier) checkTopic(t *index.Topic) {
 	}
 	ts := v.inspection.loadTopic(t)
 	if ts.err != nil {
-		f := Finding{Problem: "a topic is partly unreadable", Subject: fmt.Sprintf("%s, %v", name, ts.err), Advice: adviceDataLost}
-		f.Repairable = v.inspection.MainFileCorrupt()
-		v.add(f)
+		v.add(Finding{Problem: "a topic is partly unreadable", Subject: fmt.Sprintf("%s, %v", name, ts.err), Advice: "start the broker; it rebuilds the list of ledgers and reports any loss"})
 	}
 	for cursor, err := range ts.corrupt {
 		f := Finding{Problem: "the cursor of a subscription is damaged", Subject: fmt.Sprintf("%s, subscription %s", name, cursor), Advice: "no action needed; the subscription restarts at the earliest message"}
@@ -261,7 +259,11 @@ func (rc *rangeCheck) reportLost() {
 	if rc.lost.Empty() {
 		return
 	}
-	rc.v.add(Finding{Problem: "entries are damaged", Subject: rc.describe(rc.lost), Advice: adviceSkipped})
+	f := Finding{Problem: "entries are damaged", Subject: rc.describe(rc.lost), Advice: adviceSkipped}
+	if rc.v.inspection.NeedsRepair() != nil {
+		f.Advice = "the repair recovers those whose bytes are intact"
+	}
+	rc.v.add(f)
 	rc.lost = edge.Range{Last: edge.Earliest}
 }
 

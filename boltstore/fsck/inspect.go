@@ -94,6 +94,14 @@ func (i *Inspection) Repairable() (list []Finding) {
 	return list
 }
 
+// NeedsRepair returns ErrNeedsRepair with the first finding of Repairable, or nil if there is none.
+func (i *Inspection) NeedsRepair() error {
+	if list := i.Repairable(); len(list) > 0 {
+		return fmt.Errorf("%w: %s: %s", ErrNeedsRepair, list[0].Problem, list[0].Subject)
+	}
+	return nil
+}
+
 // open loads the ID file, the main file and the journal.
 func (i *Inspection) open() error {
 	var files []uint64
@@ -175,7 +183,7 @@ func (i *Inspection) openMain(files []uint64) error {
 	case err != nil:
 		i.corrupt[number] = true
 		i.addFinding(Finding{Problem: "the main file is damaged", Subject: fmt.Sprintf("%s, %v", file.Name(), err), Advice: adviceRepair, Repairable: true})
-		if i.tree, err = volume.OpenCorrupt(f); err != nil {
+		if i.tree, err = volume.OpenCorrupt(f, nil); err != nil {
 			return nil // the file is entirely unreadable
 		}
 		i.tree.LimitReads()
@@ -195,7 +203,7 @@ func (i *Inspection) openMain(files []uint64) error {
 func (i *Inspection) loadMeta() {
 	i.meta, _ = format.ReadStoreMeta(i.tree.RootBucket().Bucket(format.BucketMeta)) // openMain has reported corrupt pages
 	for _, n := range i.meta.Corrupt {
-		i.addFinding(Finding{Problem: "the metadata of a volume is damaged", Subject: format.FileName(n), Advice: "no action needed; the file will not be deleted automatically"})
+		i.addFinding(Finding{Problem: "the metadata of a volume is damaged", Subject: format.FileName(n), Advice: "no action needed; the broker restores it at startup"})
 	}
 	for _, n := range i.meta.Misplaced {
 		i.addFinding(Finding{Problem: "the key of a volume is damaged", Subject: format.FileName(n), Advice: adviceRepair, Repairable: true})
@@ -285,13 +293,13 @@ func (i *Inspection) loadTopic(t *index.Topic) topicState {
 	ts := topicState{cursors: map[string]edge.CursorState{}, corrupt: map[string]error{}}
 	ts.bucket, _ = i.tree.Find(format.BucketTopics, format.NumberKey(t.Number))
 	for _, name := range [][]byte{format.BucketLedgers, format.BucketCursors} {
-		if _, err := i.tree.Find(format.BucketTopics, format.NumberKey(t.Number), name); ts.err == nil {
-			ts.err = err
+		if _, err := i.tree.Find(format.BucketTopics, format.NumberKey(t.Number), name); ts.err == nil && err != nil {
+			ts.err = fmt.Errorf("list of %s: %w", name, err)
 		}
 	}
 	closed, corrupt, err := format.ReadLedgers(ts.bucket, t.Number)
-	if ts.err = errors.Join(ts.err, err); corrupt > 0 {
-		ts.err = errors.Join(ts.err, fmt.Errorf("metadata of %d ledgers: %w", corrupt, edge.ErrCorrupt))
+	if ts.err = cmp.Or(ts.err, err); corrupt > 0 {
+		ts.err = cmp.Or(ts.err, fmt.Errorf("metadata of %d ledgers: %w", corrupt, edge.ErrCorrupt))
 	}
 	ts.reader = new(index.Reader)
 	ts.reader.Init(i.table, t, i.table.AppendDirtyLedgers(closed, t), &t.Meta)
@@ -303,7 +311,7 @@ func (i *Inspection) loadTopic(t *index.Topic) topicState {
 		ts.cursors[name] = ts.reader.CurrentView().UsableCursor(c, err)
 		marks = append(marks, format.NewCursorMark(name, new(ts.cursors[name]), false))
 	})
-	ts.err = errors.Join(ts.err, err)
+	ts.err = cmp.Or(ts.err, err)
 	t.Meta.Cursors, t.Meta.Backlog = len(marks), format.BacklogOf(marks)
 	t.Meta.BacklogBytes = t.Meta.Backlog.Bytes(ts.reader.Ledgers())
 	return ts

@@ -124,20 +124,3 @@ func (c *checker) leaf(p *page, i, depth int) error {
 	}
 	return in.checkOrder(nil, nil)
 }
-
-// markReachable marks a page and its subtree as visited, skipping corrupt pages.
-func (c *checker) markReachable(id uint64, depth int) {
-	p, err := readPage(c.f, id, c.highWater, make([]byte, PageSize))
-	if err != nil || depth >= maxDepth || c.visit(&p) != nil {
-		return
-	}
-	for i := range p.count {
-		_, value, end, flags, child := p.element(i)
-		if flags&flagBucket != 0 && end-value >= bucketHeader {
-			child = native.Uint64(p.b[value:])
-		}
-		if child != 0 {
-			c.markReachable(child, depth+1)
-		}
-	}
-}

@@ -2,7 +2,7 @@ package boltfile
 
 import (
 	"bytes"
-	"errors"
+	"cmp"
 	"fmt"
 	"io"
 	"iter"
@@ -32,6 +32,8 @@ type Bucket struct {
 	file   *File
 	page   uint64
 	inline []byte
+	// Sequence is bbolt's sequence number of a nested bucket.
+	Sequence uint64
 }
 
 // Open returns the newest state of f whose root page is readable.
@@ -98,7 +100,7 @@ func (c *Cursor) descend(b Bucket, key []byte) bool {
 		*c.budget--
 		p, err := c.file.load(b)
 		if err != nil {
-			c.skipErr, c.file.skipped = errors.Join(c.skipErr, err), true
+			c.skipErr, c.file.skipped = cmp.Or(c.skipErr, err), true
 			return len(c.stack) > 0
 		}
 		i := sort.Search(p.count, func(i int) bool { return bytes.Compare(p.key(i), key) > 0 })
@@ -209,11 +211,10 @@ func (c *Cursor) Bucket() (*Bucket, error) {
 	if err != nil {
 		return nil, err
 	}
-	if root := native.Uint64(v); root != 0 {
-		return c.file.BucketAt(root), nil
-	}
-	return &Bucket{file: c.file, inline: v[bucketHeader:]}, nil
+	return &Bucket{file: c.file, page: native.Uint64(v), inline: v[bucketHeader:], Sequence: native.Uint64(v[8:])}, nil
 }
+
+var errNoBucket = fmt.Errorf("no page leads to it: %w", edge.ErrCorrupt)
 
 // Find returns the bucket at a path of keys. It returns edge.ErrCorrupt if the bucket does not
 // exist.
@@ -222,7 +223,7 @@ func (bf *File) Find(path ...[]byte) (*Bucket, error) {
 	for _, key := range path {
 		c := b.Seek(key)
 		if !c.At(key) {
-			return nil, errors.Join(c.skipErr, fmt.Errorf("no bucket %q: %w", key, edge.ErrCorrupt))
+			return nil, cmp.Or(c.skipErr, errNoBucket)
 		}
 		var err error
 		if b, err = c.Bucket(); err != nil {
@@ -234,6 +235,9 @@ func (bf *File) Find(path ...[]byte) (*Bucket, error) {
 
 // At reports whether the cursor is at key.
 func (c *Cursor) At(key []byte) bool { return c.Valid() && bytes.Equal(c.Key(), key) }
+
+// WithRoot returns the state whose top-level buckets are in root, a bucket from Leaves.
+func (bf *File) WithRoot(root *Bucket) *File { return NewFile(bf.f, root.page, bf.highWater) }
 
 // RootBucket returns the bucket that holds the top-level buckets.
 func (bf *File) RootBucket() *Bucket { return bf.BucketAt(bf.root) }
@@ -264,7 +268,7 @@ func (b *Bucket) Bucket(key []byte) *Bucket {
 
 // ForEach calls fn for each readable key, in order. The value is nil for a nested bucket, and
 // empty if it cannot be read. ForEach returns the first error of fn, or else an error that
-// describes the pages that it has skipped.
+// describes the first page that it has skipped.
 func (b *Bucket) ForEach(fn func(k, v []byte) error) error {
 	c := b.Seek(nil)
 	for ; c.Valid(); c.Next() {
@@ -304,27 +308,29 @@ func (bf *File) LimitReads() {
 	bf.pageBudget = &left
 }
 
+// Pages returns a file of the given size in bytes without a root. Only Leaves finds anything in it.
+func Pages(f io.ReaderAt, size int64) *File { return NewFile(f, 0, uint64(size/PageSize)) }
+
 // Size returns the size of the pages in use, in bytes.
 func (bf *File) Size() int64 { return int64(bf.highWater) * PageSize }
 
 // SkippedPages reports whether a cursor has skipped an unreadable page.
 func (bf *File) SkippedPages() bool { return bf.skipped }
 
-// Err describes the pages that the cursor has skipped. It is nil if there are none.
+// Err describes the first page that the cursor has skipped. It is nil if there is none.
 func (c *Cursor) Err() error { return c.skipErr }
 
-// UnreachableLeaves scans the file for leaf pages that the root does not lead to, including free
-// pages. BucketAt reads them.
-func (bf *File) UnreachableLeaves() iter.Seq[uint64] {
-	return func(yield func(uint64) bool) {
-		pages := checker{f: bf.f, highWater: bf.highWater, visited: make([]uint64, bf.highWater/64+1)}
-		pages.markReachable(bf.root, 0)
-		for id := uint64(2); id < bf.highWater; id++ {
-			if pages.visited[id/64]&(1<<(id%64)) != 0 {
-				continue
-			}
-			if p, err := bf.load(Bucket{page: id}); err == nil && p.flags == flagLeaf && !yield(id) {
+// Leaves scans the file for leaf pages, including free ones, and yields each as a bucket.
+func (bf *File) Leaves() iter.Seq[*Bucket] {
+	return func(yield func(*Bucket) bool) {
+		buf := make([]byte, PageSize)
+		for id := uint64(2); id < bf.highWater; {
+			p, err := readPage(bf.f, id, bf.highWater, buf)
+			if err == nil && p.flags == flagLeaf && !yield(bf.BucketAt(id)) {
 				return
+			}
+			if id++; err == nil {
+				id += uint64(p.size/PageSize - 1) // overflow pages hold the bytes of clients
 			}
 		}
 	}

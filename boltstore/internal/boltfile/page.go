@@ -192,20 +192,16 @@ func (p *page) keysEnd() (int, error) {
 
 // ReadMetas returns the valid meta pages, newest first. It returns an error if there are none.
 func ReadMetas(f io.ReaderAt) (metas []MetaPage, err error) {
-	var errs []error
 	for slot := range int64(2) {
 		m, err := readMeta(f, slot)
 		if errors.Is(err, ErrUnsupportedVersion) {
 			return nil, err
 		}
-		if err != nil {
-			errs = append(errs, err)
-			continue
+		if err == nil {
+			metas = append(metas, m)
+		} else if slot == 1 && len(metas) == 0 {
+			return nil, fmt.Errorf("neither meta page is readable: %w", err)
 		}
-		metas = append(metas, m)
-	}
-	if len(metas) == 0 {
-		return nil, errors.Join(errs...)
 	}
 	slices.SortFunc(metas, func(a, b MetaPage) int { return cmp.Compare(b.TxID, a.TxID) })
 	return metas, nil

@@ -28,13 +28,14 @@ import (
 // checksums also cover the ledger ID and the entry ID, which detects a misplaced block. topic is the
 // low 24 bits of the topic number, or 0 if unknown. Numbers are little endian.
 const (
-	blockVersion    = 1
-	blockHeaderSize = 36
-	offsetSize      = 4
-	blockStride     = 16
-	frameHeader     = 8
-	blockTopicMask  = 1<<24 - 1
+	blockVersion   = 1
+	offsetSize     = 4
+	blockStride    = 16
+	frameHeader    = 8
+	blockTopicMask = 1<<24 - 1
 
+	// BlockHeaderSize is the size of the fixed fields of a block, in bytes.
+	BlockHeaderSize = 36
 	// MaxBlockEntries limits the entries in a block, which keeps its offset table small.
 	MaxBlockEntries = 1 << 16
 )
@@ -43,7 +44,7 @@ const (
 // p and the given message index.
 func AppendBlock(b []byte, topic uint64, p edge.Position, index uint64, n int, entry func(int) (*edge.EntryMetadata, []byte)) []byte {
 	start := len(b)
-	offsets := start + blockHeaderSize
+	offsets := start + BlockHeaderSize
 	frames := offsets + (n-1)/blockStride*offsetSize + 4
 	b = append(b, make([]byte, frames-start)...)
 	messages, maxPublishTime := uint64(0), int64(math.MinInt64)
@@ -57,7 +58,7 @@ func AppendBlock(b []byte, topic uint64, p edge.Position, index uint64, n int, e
 		maxPublishTime = max(maxPublishTime, meta.PublishTime)
 	}
 	head := b[start:]
-	binary.LittleEndian.PutUint32(head, uint32(topic&blockTopicMask)<<8|blockVersion)
+	binary.LittleEndian.PutUint32(head, TopicTag(topic)<<8|blockVersion)
 	binary.LittleEndian.PutUint32(head[4:], uint32(n))
 	binary.LittleEndian.PutUint64(head[8:], index)
 	binary.LittleEndian.PutUint64(head[16:], messages)
@@ -139,7 +140,7 @@ type Block struct {
 	FirstIndex     uint64
 	Messages       uint64
 	MaxPublishTime int64
-	topic          uint64 // see BelongsTo
+	TopicTag       uint32 // see TopicTag; 0 if unknown
 	length         int    // size of all frames
 	offsets        []byte
 	Value          BlockValue
@@ -168,41 +169,72 @@ func PeekBlock(value BlockValue) (blk Block, position uint32, ok bool) {
 	return blk, undoCRC(binary.LittleEndian.Uint32(head[n:]), head[:n]), true
 }
 
+// BlockSize returns the size of the block that starts with the BlockHeaderSize bytes of head, or 0 if they
+// are not plausible.
+func BlockSize(head []byte) int {
+	count, length := binary.LittleEndian.Uint32(head[4:]), binary.LittleEndian.Uint32(head[32:])
+	if head[0] != blockVersion || count-1 >= MaxBlockEntries || length > 2*MaxEntrySize {
+		return 0
+	}
+	return (&Block{Count: int(count)}).framesOffset() + int(length)
+}
+
+// EntryOfCRC returns the only entry ID below 2^32 for which PositionCRC(ledger, entry, nil) is position.
+func EntryOfCRC(ledger int64, position uint32) int64 {
+	return int64(undoCRC(position, make([]byte, 8)) ^ undoCRC(PositionCRC(ledger, 0, nil), make([]byte, 8)))
+}
+
+// LedgerOfCRC returns the highest ledger ID up to limit for which PositionCRC(ledger, entry, nil) is position.
+// It is not positive if there is none.
+func LedgerOfCRC(position uint32, entry, limit int64) int64 {
+	for high := limit >> 32; ; high-- {
+		var rest [16]byte
+		binary.LittleEndian.PutUint32(rest[4:], uint32(high))
+		binary.LittleEndian.PutUint64(rest[8:], uint64(entry))
+		if id := high<<32 | int64(undoCRC(position, rest[:])); id <= limit {
+			return id
+		}
+	}
+}
+
 // readBlockHeader parses a header without verifying its checksum, and returns its bytes too.
 func readBlockHeader(value BlockValue) (Block, []byte, error) {
-	head, err := value.Slice(nil, 0, blockHeaderSize)
+	head, err := value.Slice(nil, 0, BlockHeaderSize)
 	if err != nil {
 		return Block{}, nil, err
 	}
 	blk := Block{
 		Value:          value,
-		topic:          uint64(binary.LittleEndian.Uint32(head) >> 8),
+		TopicTag:       binary.LittleEndian.Uint32(head) >> 8,
 		Count:          int(binary.LittleEndian.Uint32(head[4:])),
 		FirstIndex:     binary.LittleEndian.Uint64(head[8:]),
 		Messages:       binary.LittleEndian.Uint64(head[16:]),
 		MaxPublishTime: int64(binary.LittleEndian.Uint64(head[24:])),
 		length:         int(binary.LittleEndian.Uint32(head[32:])),
 	}
-	if head[0] != blockVersion || blk.Count < 1 || blk.Count > MaxBlockEntries || value.Size() != blk.framesOffset()+blk.length {
+	if value.Size() != BlockSize(head) {
 		return Block{}, nil, edge.ErrCorrupt
 	}
 	if head, err = value.Slice(nil, 0, blk.framesOffset()); err != nil {
 		return Block{}, nil, err
 	}
-	blk.offsets = head[blockHeaderSize : len(head)-4]
+	blk.offsets = head[BlockHeaderSize : len(head)-4]
 	return blk, head, nil
 }
 
 // framesOffset returns the offset of the first frame in the value.
 func (blk *Block) framesOffset() int {
-	return blockHeaderSize + (blk.Count-1)/blockStride*offsetSize + 4
+	return BlockHeaderSize + (blk.Count-1)/blockStride*offsetSize + 4
 }
 
 // BelongsTo reports whether the block may be one of the numbered topic. A block's position shows
 // this only if its ledger is known to be the topic's.
 func (blk *Block) BelongsTo(topic uint64) bool {
-	return blk.topic == 0 || blk.topic == topic&blockTopicMask
+	return blk.TopicTag == 0 || blk.TopicTag == TopicTag(topic)
 }
+
+// TopicTag returns the part of a topic number that its blocks store.
+func TopicTag(topic uint64) uint32 { return uint32(topic & blockTopicMask) }
 
 // LastEntry returns the ID of the block's last entry.
 func (blk *Block) LastEntry() int64 { return blk.FirstEntry + int64(blk.Count) - 1 }

@@ -66,7 +66,7 @@ func corruptEachByte(t *testing.T, padding int) {
 		return &edge.EntryMetadata{Messages: 1, Producer: "p", SequenceID: int64(i)}, fmt.Appendf(nil, "data %d%*s", i, padding, "")
 	}
 	clean := AppendBlock(nil, 1, edge.Position{Ledger: 3, Entry: 10}, 100, n, entry)
-	head := blockHeaderSize + 2*offsetSize + 4
+	head := BlockHeaderSize + 2*offsetSize + 4
 	for i := range clean {
 		if bytes.HasPrefix(clean[i:], []byte("   ")) { // test only the end of the padding
 			continue

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"hash/crc32"
+	"math/bits"
 
 	"go.etcd.io/bbolt"
 
@@ -48,6 +49,20 @@ func KeyCRC(topic uint64, key, value []byte) []byte {
 // PutKeyed writes a checksummed value after applying KeyCRC.
 func PutKeyed(b *bbolt.Bucket, topic uint64, key, value []byte) error {
 	return PutValue(b, key, KeyCRC(topic, key, value))
+}
+
+// TopicOfKeyed returns the topic number with which KeyCRC has produced v, or 0 if that is implausibly high.
+// The checksum can then no longer verify v.
+func TopicOfKeyed(key, v []byte) uint64 {
+	n := len(v) - 4
+	if n < 0 {
+		return 0
+	}
+	sum, zero := binary.LittleEndian.Uint32(v[n:])^crc32.Checksum(v[:n], castagnoli), make([]byte, 4)
+	if topic := bits.ReverseBytes32(undoCRC(undoCRC(sum, key), zero) ^ crc32.Checksum(zero, castagnoli)); topic < 1<<20 {
+		return uint64(topic)
+	}
+	return 0
 }
 
 // UnkeyCRC is the inverse of KeyCRC. If v belongs to another topic or key, the result fails

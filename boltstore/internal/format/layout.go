@@ -68,6 +68,7 @@ var (
 // Contents of topics/<n>.
 var (
 	KeyTopicMeta     = []byte("meta")       // a second copy of the topic metadata
+	KeyTopicLost     = []byte("lost")       // the topic has no metadata, and its loss has been reported
 	BucketLedgers    = []byte("ledgers")    // ledger ID -> metadata of a closed ledger
 	BucketBlocks     = []byte("blocks")     // ledger ID/first entry ID/value -> block of entries
 	BucketCursors    = []byte("cursors")    // subscription -> mark-delete position, acknowledged ranges

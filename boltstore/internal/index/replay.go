@@ -17,7 +17,9 @@ type ReplayOptions struct {
 	// IntactCursors holds, for each topic with lost or corrupt cursors, the names of the others.
 	// If it is not empty, all records are applied, to restore as many cursors as possible.
 	IntactCursors map[*Topic]map[string]bool
-	Logger        *slog.Logger
+	// Marks restores the lost cursors that the journal does not mention.
+	Marks  map[*Topic][]format.CursorMark
+	Logger *slog.Logger
 }
 
 // ReplayResult is the outcome of a replay.
@@ -47,7 +49,7 @@ func (tb *Table) Replay(o ReplayOptions) (result ReplayResult, err error) {
 	}
 	for t := range o.IntactCursors {
 		if tb.Topics[t.Name] == t {
-			tb.DirtyOf(t) // the next checkpoint recounts its cursors
+			r.restoreCursors(t, o.Marks[t]) // the next checkpoint recounts its cursors
 		}
 	}
 	return r.result, nil
@@ -69,7 +71,7 @@ func (r *replayer) record(rec journal.Record) error {
 	r.table.LastLSN[rec.At.Segment] = rec.LSN
 	r.now = format.RecordTime(rec.Data)
 	if err := format.EachChange(rec.Data, apply); err != nil {
-		r.opts.Logger.Error("failed to decode journal record", "lsn", rec.LSN)
+		r.opts.Logger.Error("journal record cannot be decoded; some of its changes are lost", "lsn", rec.LSN)
 	}
 	return nil
 }

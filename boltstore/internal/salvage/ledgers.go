@@ -26,6 +26,7 @@ type FoundLedger struct {
 	Entries    int64 // in the blocks that were found
 	last       int64 // ID of the last of these entries
 	begin, end int64 // index of the first message found, and the one after the last
+	bytes      int64 // size of the blocks
 	newest     int64 // latest publish time
 }
 
@@ -35,8 +36,48 @@ func (f *FoundLedger) Add(blk *format.Block, _ edge.Range) error {
 		f.begin = int64(blk.FirstIndex)
 	}
 	f.Entries += int64(blk.Count)
+	f.bytes += int64(blk.Value.Size())
 	f.last, f.end, f.newest = blk.LastEntry(), int64(blk.FirstIndex+blk.Messages), max(f.newest, blk.MaxPublishTime)
 	return nil
+}
+
+// Start moves the totals at which a topic starts back to the oldest found ledger with an ID above after.
+func Start(at format.Totals, found map[int64]*FoundLedger, after int64) format.Totals {
+	for id, f := range found {
+		if id > after && f.begin < at.Messages {
+			share := float64(f.begin) / float64(at.Messages)
+			at = format.Totals{Entries: int64(share * float64(at.Entries)), Messages: f.begin, Bytes: int64(share * float64(at.Bytes))}
+		}
+	}
+	return at
+}
+
+// CatchUp updates the list of a topic whose metadata is older than the blocks that were found. It extends
+// listed ledgers, assigns them to the files that hold them unless hasFile accepts their own, and appends
+// newer ones. RebuildLedgerList must follow.
+func CatchUp(listed []format.LedgerMeta, found map[int64]*FoundLedger, hasFile func(uint64) bool) []format.LedgerMeta {
+	list := slices.Clone(listed)
+	for _, id := range slices.Sorted(maps.Keys(found)) {
+		f, last := found[id], list[len(list)-1]
+		if id > last.Info.Ledger && f.begin >= last.TotalsAfter().Messages {
+			list = append(list, last.Next(id, f.newest))
+			list[len(list)-1].Info.MessagesBefore = f.begin
+		}
+		i := slices.IndexFunc(list, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == id })
+		if i < 0 {
+			continue
+		}
+		lm := &list[i]
+		if !hasFile(lm.File) {
+			lm.File = f.File
+		}
+		if f.last > lm.Info.Last {
+			lm.Info.Last, lm.Info.Messages, lm.Info.Bytes = f.last, f.end-lm.Info.MessagesBefore, max(lm.Info.Bytes, f.bytes)
+			lm.Info.LastTime, lm.MaxPublishTime = f.newest, f.newest
+		}
+	}
+	open := list[len(list)-1]
+	return append(slices.DeleteFunc(list[:len(list)-1], func(lm format.LedgerMeta) bool { return lm.Info.Entries() == 0 }), open)
 }
 
 // RebuildLedgerList returns a contiguous list of the listed ledgers, the found ones that fit
@@ -50,7 +91,6 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 		lm.Info.MessagesBefore = at.Messages
 		list, at, previous = append(list, lm), lm.TotalsAfter(), lm.Info.Ledger
 	}
-	ids := slices.Sorted(maps.Keys(found))
 	for _, next := range listed {
 		end := next.TotalsBefore()
 		// filler is a ledger that reaches from at to the message index upTo.
@@ -78,16 +118,27 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 				at = list[n-1].TotalsAfter()
 			}
 		}
-		for _, id := range ids {
-			if f := found[id]; previous < id && id < next.Info.Ledger && f.Entries > 0 && at.Messages <= f.begin && f.end <= end.Messages {
-				if f.Entries == f.last+1 { // no read of this ledger would notice the loss before it
-					addPlaceholder(f.begin, id)
-				}
-				add(filler(id, f.last, f.end, format.Location{File: f.File, MaxPublishTime: f.newest}))
+		for _, id := range fitting(found, previous, next.Info.Ledger, at.Messages, end.Messages) {
+			f := found[id]
+			if f.Entries == f.last+1 { // no read of this ledger would notice the loss before it
+				addPlaceholder(f.begin, id)
 			}
+			add(filler(id, f.last, f.end, format.Location{File: f.File, MaxPublishTime: f.newest}))
 		}
 		addPlaceholder(end.Messages, next.Info.Ledger)
 		add(next)
 	}
 	return list
+}
+
+// fitting returns, in order, the found ledgers between two ledger IDs that fit between two message indexes.
+// Of two that overlap the newer wins, because the older belongs to a deleted topic with the same number.
+func fitting(found map[int64]*FoundLedger, after, before, from, to int64) (ids []int64) {
+	for _, id := range slices.Backward(slices.Sorted(maps.Keys(found))) {
+		if f := found[id]; after < id && id < before && f.Entries > 0 && from <= f.begin && f.end <= to {
+			ids, to = append(ids, id), f.begin
+		}
+	}
+	slices.Reverse(ids)
+	return ids
 }

@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/vfs"
+	"wayside/edge"
 )
 
 // checkContents verifies that a state has all essential buckets. It returns format.ErrFormat if the
@@ -20,8 +22,8 @@ func checkContents(f io.ReaderAt, m boltfile.MetaPage) error {
 		err = format.CheckVersion(version)
 	}
 	for _, name := range [][]byte{format.BucketTopics, format.BucketTopicMeta, format.BucketCatalog, format.BucketCatalogLarge, format.BucketDeleted} {
-		if err == nil {
-			_, err = bf.Find(name)
+		if _, missing := bf.Find(name); err == nil && missing != nil {
+			err = fmt.Errorf("bucket %s: %w", name, missing)
 		}
 	}
 	return err
@@ -31,7 +33,7 @@ func checkContents(f io.ReaderAt, m boltfile.MetaPage) error {
 func ReadVersion(bf *boltfile.File) (int64, error) {
 	b, err := bf.Find(format.BucketMeta)
 	if err != nil {
-		return 0, err
+		return 0, fmt.Errorf("read format version: %w", err)
 	}
 	n, err := format.DecodeNumber(b.Get(format.KeyFormat))
 	if err != nil {
@@ -40,17 +42,70 @@ func ReadVersion(bf *boltfile.File) (int64, error) {
 	return n, nil
 }
 
+// checkBlocks verifies that the pages of a state lead to all intact blocks of the ledgers in the file. A
+// flipped bit can hide a block in a valid tree, and bbolt would then reuse its pages.
+func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.MetaPage) error {
+	tr := rr.Tolerant(rr.Reader(file))
+	bf, orphans := m.State(tr), orphanIndex{size: size}
+	number, _, _ := format.ParseFileName(filepath.Base(file.Name()))
+	return tr.Result(bf.RootBucket().Bucket(format.BucketTopicMeta).ForEach(func(k, v []byte) error {
+		n, _ := format.ParseNumberKey(k)
+		name, meta, err := format.DecodeTopicMeta(v)
+		if err != nil {
+			return nil // recovery restores it from its copy
+		}
+		hidden := fmt.Errorf("no page leads to some entries of %s: %w", name, edge.ErrCorrupt)
+		b, err := bf.Find(format.BucketTopics, k)
+		if err != nil && len(orphans.blocksOf(tr, n)) > 0 {
+			return hidden
+		}
+		ledgers, _, _ := format.ReadLedgers(b, n) // recovery rebuilds the list
+		for _, lm := range append(ledgers, meta.Open) {
+			flushed := edge.Range{First: lm.Info.Start().Next(), Last: edge.Min(lm.Info.End(), meta.FlushedTo.Before())}
+			if lm.File != number || flushed.Empty() {
+				continue
+			}
+			err := orphans.view(bf, tr, n, lm.Info.Ledger, true, func(src BlockIter) error {
+				return EachBlock(src, flushed, func(blk *format.Block, _ edge.Range) error {
+					if _, isOrphan := blk.Value.(fileValue); isOrphan {
+						return hidden
+					}
+					return nil
+				})
+			})
+			if errors.Is(err, hidden) {
+				return err
+			}
+		}
+		return nil
+	}))
+}
+
 // OpenCorrupt opens a file that has no intact state. It prefers the newest state in which the first
-// page of the topics bucket is readable.
-func OpenCorrupt(f io.ReaderAt) (*boltfile.File, error) {
-	metas, _ := boltfile.ReadMetas(f) // boltfile.Open returns the error
+// page of the topics bucket is readable. Without meta pages it searches for the newest root page, which
+// it recognizes by the transaction ID that format.UnshareTopics records.
+func OpenCorrupt(file *os.File, rr *vfs.ReadRetrier) (*boltfile.File, error) {
+	f := rr.Reader(file)
+	metas, err := boltfile.ReadMetas(f)
 	for _, m := range metas {
 		bf := m.State(f)
 		if bf.RootBucket().Bucket(format.BucketTopics).Seek(nil).Valid() {
 			return bf, nil
 		}
 	}
-	return boltfile.Open(f)
+	st, statErr := file.Stat()
+	if err == nil || statErr != nil {
+		return boltfile.Open(f)
+	}
+	pages := boltfile.Pages(f, st.Size())
+	var newest *boltfile.File
+	var txID uint64
+	for leaf := range pages.Leaves() {
+		if topics := leaf.Bucket(format.BucketTopics); topics != nil && topics.Sequence > txID && leaf.Bucket(format.BucketMeta) != nil {
+			newest, txID, err = pages.WithRoot(leaf), topics.Sequence, nil
+		}
+	}
+	return newest, err
 }
 
 // NewestIntactState returns the valid meta pages of a file, newest first, and the index of the
@@ -69,6 +124,9 @@ func NewestIntactState(file *os.File, rr *vfs.ReadRetrier) (metas []boltfile.Met
 	for i, m := range metas {
 		if err = boltfile.CheckState(f, st.Size(), m); err == nil {
 			err = checkContents(f, m)
+		}
+		if err == nil {
+			err = checkBlocks(file, st.Size(), rr, m)
 		}
 		if err == nil || errors.Is(err, format.ErrFormat) {
 			return metas, i, err

@@ -5,6 +5,6 @@
 // when it is rotated. A [Set] holds the files by number and limits how many volumes are open.
 //
 // A [BlockIter] iterates over the blocks of one ledger. If a corrupt page of a volume cuts intact
-// blocks off from the tree, the iterator finds these orphans by scanning the file, and attributes
+// blocks off from the tree, [EachBlock] finds these orphans by scanning the file, and attributes
 // them to ledgers by their checksums.
 package volume

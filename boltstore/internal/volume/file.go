@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -14,7 +15,9 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/vfs"
+	"wayside/edge"
 )
 
 // File is one bbolt file of the store: either the main file, which is open through bbolt, or a
@@ -39,6 +42,9 @@ type File struct {
 
 // Name returns the base name of the file.
 func (f *File) Name() string { return filepath.Base(f.Path) }
+
+// SetAside reports whether recovery has found the file to be corrupt and renamed it.
+func (f *File) SetAside() bool { return strings.Contains(f.Name(), format.SetAsideMark) }
 
 // isMapped reports whether the file is open through bbolt.
 func (f *File) isMapped() bool {
@@ -112,6 +118,9 @@ func (f *File) openPread(rr *vfs.ReadRetrier) error {
 	}
 	tr := rr.Tolerant(rr.Reader(h))
 	bf, err := boltfile.Open(tr)
+	if errors.Is(err, edge.ErrCorrupt) {
+		bf, err = boltfile.Pages(tr, 0), nil // all blocks are orphans
+	}
 	if err = tr.Result(err); err != nil {
 		return fmt.Errorf("open %s: %w", f.Name(), errors.Join(err, h.Close()))
 	}
@@ -180,6 +189,6 @@ func NewFile(number uint64, path string, size int64) *File {
 
 // Adopt makes f read the state bf of the open file h. f takes ownership of h.
 func (f *File) Adopt(h *os.File, bf *boltfile.File) {
-	f.f, f.tree, f.orphans = h, bf, new(orphanIndex)
+	f.f, f.tree, f.orphans = h, bf, &orphanIndex{size: f.Size.Load()}
 	f.isOpen.Store(true)
 }

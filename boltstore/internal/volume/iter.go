@@ -13,7 +13,7 @@ import (
 )
 
 // BlockIter iterates over the blocks of one ledger in order. It skips the unreadable parts of a
-// volume, and may return earlier blocks after them. [EachBlock] restores the order.
+// volume.
 type BlockIter interface {
 	// SeekEntry moves to the last block whose key is <= entry, or to the first block if there is
 	// none.
@@ -124,7 +124,9 @@ func (f *File) viewLedger(rr *vfs.ReadRetrier, topic uint64, id int64, fn func(s
 	}
 	switch {
 	case !f.isMapped():
-		return f.Pread(rr, func(bf *boltfile.File, tr *vfs.TolerantReader) error { return f.ViewVolume(bf, tr, topic, id, fn) })
+		return f.Pread(rr, func(bf *boltfile.File, tr *vfs.TolerantReader) error {
+			return f.orphans.view(bf, tr, topic, id, true, fn)
+		})
 	case f.faulted.Load():
 		return f.View(func(tx *bbolt.Tx) error { return f.preadTx(rr, tx, viewPread) })
 	}
@@ -147,11 +149,35 @@ func (f *File) viewLedger(rr *vfs.ReadRetrier, topic uint64, id int64, fn func(s
 // part of the range that it covers. Keys have no checksum, so a key is trusted only if its block's
 // checksum confirms it.
 //
-// EachBlock rewinds once to the start of the ledger if the search fails, because a corrupt key may
-// have misled it. In a volume it also rewinds at a later gap, because a corrupt page before the range
-// leads to the orphans, which may fill the gap. A read thus finds whatever an audit finds.
+// In a volume, EachBlock fills gaps with orphans.
 func EachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, covers edge.Range) error) error {
-	_, inVolume := src.(*volumeIter)
+	v, inVolume := src.(*volumeIter)
+	if !inVolume {
+		return eachBlock(src, want, visit)
+	}
+	next := want.First
+	fillGap := func(last edge.Position) error {
+		if last.Less(next) {
+			return nil
+		}
+		return eachBlock(v.orphans(), edge.Range{First: next, Last: last}, visit)
+	}
+	err := eachBlock(src, want, func(blk *format.Block, covers edge.Range) error {
+		if err := fillGap(covers.First.Before()); err != nil {
+			return err
+		}
+		next = covers.Last.Next()
+		return visit(blk, covers)
+	})
+	if err != nil {
+		return err
+	}
+	return fillGap(want.Last)
+}
+
+// eachBlock is EachBlock without orphans. It rewinds once to the start of the ledger if the search fails,
+// because a corrupt key may have misled it.
+func eachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, covers edge.Range) error) error {
 	rewound := src.Trusted()
 	next := want.First
 	for src.SeekEntry(next.Entry); ; {
@@ -176,7 +202,7 @@ func EachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, cov
 			}
 			next = covers.Last.Next()
 		}
-		rewound = rewound || !inVolume
+		rewound = true
 		src.Next()
 	}
 }

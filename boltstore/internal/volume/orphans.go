@@ -1,216 +1,274 @@
 package volume
 
 import (
+	"bytes"
 	"cmp"
-	"maps"
+	"encoding/binary"
+	"errors"
+	"io"
 	"slices"
+	"sort"
 	"sync"
 
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/vfs"
+	"wayside/edge"
 )
 
-// A corrupt page cuts off the pages below it, although their blocks are intact. When a read of a
-// volume encounters such a page, it scans the unreachable pages of the file for these orphans. A
-// block does not store its ledger or first entry, but its checksum covers both. An orphan is
-// attributed to a ledger only if the checksum confirms a position that is known from elsewhere: its
-// key, the start of the ledger, or the boundary of a neighboring block.
+// A corrupt page hides the blocks below it, although their bytes are intact. When a read of a volume
+// misses entries, it searches the bytes of the file for these orphans, without relying on any page. A
+// block stores its topic, but not its ledger or first entry. Its checksum covers both, so either can be
+// computed from the other.
 
-// maxOrphans bounds the index of one corrupt file to about 1 MiB. Further blocks count as lost.
-const maxOrphans = 16 << 10
+const (
+	// maxOrphans bounds the blocks of one topic in one file, and the cached blocks, to 640 KiB each.
+	maxOrphans = 16 << 10
+	// maxOrphanGap is the number of entries that may be missing between two blocks of a ledger. The block
+	// of another ledger seems to start at a random entry below 2^32, so it is rarely this close.
+	maxOrphanGap = 1 << 16
+)
 
-// orphan is a block that is unreachable from the root of its file.
+// orphan is a block that was found by its bytes.
 type orphan struct {
-	page            uint64 // the page that holds the block's key if keyed, or else the block itself
-	first           int64  // ID of the first entry; -1 if neither keyed nor attributed
-	index, messages uint64
-	count           int32
-	position        uint32 // PositionCRC of its ledger and first entry
-	keyed           bool   // page holds its key
+	offset, first int64 // first is set once the ledger is known
+	index         uint64
+	size, count   int32
+	position      uint32 // format.PositionCRC of its ledger and first entry
 }
 
-// orphanIndex caches the orphans of a read-only file. It is safe for concurrent use.
+// follow sets the first entry of o as if it belonged to a ledger, and reports whether that fits the ledger's
+// previous block. The zero orphan precedes all blocks.
+func (o *orphan) follow(ledger int64, previous orphan) bool {
+	o.first = format.EntryOfCRC(ledger, o.position)
+	ahead := o.first - previous.first
+	return ahead >= 0 && uint64(ahead) <= o.index-previous.index && ahead <= int64(previous.count)+maxOrphanGap
+}
+
+// orphanIndex locates the blocks of a read-only file. It is safe for concurrent use.
 type orphanIndex struct {
+	size int64 // of the file
+
 	mu      sync.Mutex
-	scanned bool
-	all     []orphan           // sorted by index
-	ledgers map[int64][]orphan // sorted by first entry
+	topics  []uint32 // for each page: 0 if no block starts there, anyTopic, or 1 + the blocks' topic tag
+	ledgers map[int64][]orphan
+	cached  int
 }
 
-// forLedger returns the orphans of a ledger. reachable iterates over its other blocks. The first call
-// scans the whole file. Nothing is cached if tr reports a transient read error.
-func (x *orphanIndex) forLedger(bf *boltfile.File, id int64, reachable *preadIter, tr *vfs.TolerantReader) []orphan {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if !x.scanned {
-		all := scanOrphans(bf, tr)
+// anyTopic marks a page whose blocks name no topic, or several.
+const anyTopic = 1
+
+// carve visits the blocks that start in a page, and returns the next page in which another may start.
+func carve(f io.ReaderAt, page int64, visit func(o orphan, topic uint32)) (next int64) {
+	// A block is the only value of its bucket. It follows its size, in bbolt's byte order, and its key.
+	const before = 4 + len("value")
+	var buf [before + boltfile.PageSize + format.BlockHeaderSize]byte
+	start := page*boltfile.PageSize - int64(before)
+	if _, err := f.ReadAt(buf[:], start); err != nil {
+		return page + 1
+	}
+	at := int64(before)
+	for ; at < int64(before+boltfile.PageSize); at++ {
+		size := format.BlockSize(buf[at:])
+		if size == 0 {
+			continue
+		}
+		prefix := buf[at-int64(before) : at]
+		sized, keyed := binary.NativeEndian.Uint32(prefix) == uint32(size), bytes.Equal(prefix[4:], format.KeyValue)
+		if !sized && !keyed {
+			continue
+		}
+		o := orphan{offset: start + at, size: int32(size)}
+		if blk, position, ok := format.PeekBlock(fileValue{f, o}); ok {
+			o.index, o.count, o.position = blk.FirstIndex, int32(blk.Count), position
+			visit(o, blk.TopicTag)
+		}
+		if sized {
+			at += int64(size) - 1
+		}
+	}
+	return (start + at) / boltfile.PageSize
+}
+
+// blocksOf returns the blocks of a topic, including those in free pages, sorted by index. The first call
+// scans the file. The caller holds x.mu.
+func (x *orphanIndex) blocksOf(tr *vfs.TolerantReader, topic uint64) (all []orphan) {
+	if x.topics == nil {
+		topics := make([]uint32, x.size/boltfile.PageSize+1)
+		for page := int64(2); page < int64(len(topics)); {
+			page = carve(tr, page, func(_ orphan, tag uint32) {
+				if topics[page] != 0 && topics[page] != tag+1 {
+					tag = 0
+				}
+				topics[page] = tag + 1
+			})
+		}
 		if tr.Err() != nil {
 			return nil
 		}
-		x.scanned, x.all, x.ledgers = true, all, map[int64][]orphan{}
+		x.topics = topics
 	}
-	list, ok := x.ledgers[id]
-	if !ok {
-		if list = attributeOrphans(x.all, id, reachable); tr.Err() == nil {
-			x.ledgers[id] = list
+	own, seen := format.TopicTag(topic), map[orphan]bool{} // free pages hold many copies of a small block
+	for page, mark := range x.topics {
+		if mark != anyTopic && mark != own+1 {
+			continue
 		}
+		carve(tr, int64(page), func(o orphan, tag uint32) {
+			key := orphan{index: o.index, count: o.count, position: o.position}
+			if (tag == 0 || tag == own) && !seen[key] && len(all) < maxOrphans {
+				seen[key], all = true, append(all, o)
+			}
+		})
+	}
+	slices.SortFunc(all, func(a, b orphan) int { return cmp.Or(cmp.Compare(a.index, b.index), cmp.Compare(a.count, b.count)) })
+	return all
+}
+
+// forLedger returns the blocks of a ledger in order. Nothing is cached after a transient read error.
+func (x *orphanIndex) forLedger(tr *vfs.TolerantReader, topic uint64, id int64) []orphan {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	list, ok := x.ledgers[id]
+	if ok {
+		return list
+	}
+	all, start := x.blocksOf(tr, topic), format.PositionCRC(id, 0, nil)
+	var previous orphan
+	for _, o := range all[max(0, slices.IndexFunc(all, func(o orphan) bool { return o.position == start })):] {
+		if o.follow(id, previous) {
+			list, previous = append(list, o), o
+		}
+	}
+	if x.cached += len(list) + 1; x.ledgers == nil || x.cached > maxOrphans {
+		x.ledgers, x.cached = map[int64][]orphan{}, len(list)
+	}
+	if tr.Err() == nil {
+		x.ledgers[id] = list
 	}
 	return list
 }
 
-// attributeOrphans selects the orphans that belong to a ledger and do not duplicate a reachable block.
-func attributeOrphans(all []orphan, id int64, reachable *preadIter) []orphan {
-	entryAt := map[uint64]int64{} // entry IDs at block boundaries, by message index
-	known, found := map[int64]bool{}, map[int64]orphan{}
-	record := func(first, count int64, index, messages uint64) {
-		known[first], entryAt[index], entryAt[index+messages] = true, first, first+count
-	}
-	for reachable.SeekEntry(0); reachable.cur.Valid(); reachable.Next() {
-		first, value, _ := reachable.Current()
-		if blk, err := format.OpenBlock(id, first, value); err == nil {
-			record(first, int64(blk.Count), blk.FirstIndex, blk.Messages)
-		}
-	}
-	try := func(o orphan, first int64) {
-		if first >= 0 && format.PositionCRC(id, first, nil) == o.position && !known[first] {
-			o.first = first
-			found[first] = o
-			record(first, int64(o.count), o.index, o.messages)
-		}
-	}
-	for _, o := range all {
-		if o.keyed {
-			try(o, o.first)
-		} else {
-			try(o, entryAt[o.index]) // 0, the start of the ledger, if no block ends here
-		}
-	}
-	for _, o := range slices.Backward(all) {
-		if end, ok := entryAt[o.index+o.messages]; ok && !o.keyed {
-			try(o, end-int64(o.count))
-		}
-	}
-	return slices.SortedFunc(maps.Values(found), func(a, b orphan) int { return cmp.Compare(a.first, b.first) })
+// Bounds limit the search for the ledgers of a topic.
+type Bounds struct {
+	After, Limit int64  // ledger IDs are above After and at most Limit
+	FromIndex    uint64 // blocks before this message index have been trimmed
 }
 
-// scanOrphans returns the blocks in the unreachable pages of a file, free pages included.
-func scanOrphans(bf *boltfile.File, tr *vfs.TolerantReader) (all []orphan) {
-	seen := map[orphan]bool{} // free pages hold many copies of a leaf
-	for id := range bf.UnreachableLeaves() {
-		if tr.Err() != nil {
-			break
-		}
-		src := preadIter{cur: bf.BucketAt(id).Seek(nil)}
-		for ; src.cur.Valid() && len(all) < maxOrphans; src.Next() {
-			o := orphan{first: -1, keyed: src.cur.IsBucket()}
-			var value format.BlockValue = preadValue{src.cur}
-			if o.keyed {
-				o.first, value, _ = src.Current()
-			}
-			if (o.keyed || src.cur.At(format.KeyValue)) && o.readHeader(value) && !seen[o] {
-				seen[o] = true
-				o.page = id
-				all = append(all, o)
-			}
+// ledgersOf returns the IDs of the ledgers of a topic that have blocks in the file.
+func (x *orphanIndex) ledgersOf(tr *vfs.TolerantReader, topic uint64, b Bounds) (ids []int64) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	var previous orphan
+	ledger := b.After
+	for _, o := range x.blocksOf(tr, topic) {
+		if o.follow(ledger, previous) {
+			previous = o
+		} else if id := o.guessLedger(b, ledger); id > 0 {
+			ids, ledger, previous = append(ids, id), id, o
 		}
 	}
-	slices.SortStableFunc(all, func(a, b orphan) int { return cmp.Compare(a.index, b.index) })
-	return all
+	return ids
 }
 
-// readHeader fills in o from a value, and reports whether the value looks like a block.
-func (o *orphan) readHeader(value format.BlockValue) bool {
-	blk, position, ok := format.PeekBlock(value)
-	o.count, o.index, o.messages, o.position = int32(blk.Count), blk.FirstIndex, blk.Messages, position
-	return ok
+// guessLedger returns the ledger of a block that continues none, or 0, and sets its first entry. That is
+// entry 0 unless the ledger's earlier blocks are lost. The checksum yields a ledger ID for each entry, but
+// wrong ones are random. The guess is thus the lowest entry with an ID that is close to a known one.
+func (o *orphan) guessLedger(b Bounds, known int64) (ledger int64) {
+	best := int64(1 << 26) // of 2^32 checksums, few give a better score by chance
+	for first := int64(0); first < min(best, maxOrphanGap) && b.FromIndex+uint64(first) <= o.index; first++ {
+		id := format.LedgerOfCRC(o.position, first, b.Limit)
+		if score := (first + 1) * min(b.Limit-id, max(id-known, known-id)); id > b.After && score < best {
+			best, ledger, o.first = score, id, first
+		}
+	}
+	return ledger
 }
 
-// volumeIter iterates over a ledger in a read-only file. From the first corrupt page on, it merges
-// the ledger's orphans with the reachable blocks. It ignores what earlier reads have found, so that
-// an entry is not readable in one run and lost in the next.
+// fileValue is the value of an orphan.
+type fileValue struct {
+	f io.ReaderAt
+	orphan
+}
+
+func (v fileValue) Size() int { return int(v.size) }
+
+func (v fileValue) Slice(buf []byte, offset, n int) ([]byte, error) {
+	if n < 0 || offset < 0 || offset+n > v.Size() {
+		return nil, edge.ErrCorrupt
+	}
+	b := vfs.ReadBuffer(buf, n)
+	_, err := v.f.ReadAt(b, v.offset+int64(offset))
+	return b, err
+}
+
+// orphanIter iterates over the orphans of a ledger.
+type orphanIter struct {
+	f    io.ReaderAt
+	list []orphan
+	i    int
+}
+
+func (it *orphanIter) SeekEntry(entry int64) {
+	it.i = max(0, sort.Search(len(it.list), func(i int) bool { return it.list[i].first > entry })-1)
+}
+
+func (it *orphanIter) Trusted() bool { return false } // blocks from different flushes may overlap
+
+func (it *orphanIter) Next() { it.i++ }
+
+func (it *orphanIter) Current() (int64, format.BlockValue, bool) {
+	if it.i >= len(it.list) {
+		return 0, nil, false
+	}
+	return it.list[it.i].first, fileValue{it.f, it.list[it.i]}, true
+}
+
+// volumeIter iterates over the reachable blocks of a ledger in a read-only file. EachBlock fills the gaps
+// between them with orphans.
 type volumeIter struct {
-	file    *boltfile.File
-	tree    preadIter
-	load    func() []orphan // nil once it has been called
-	orphans []orphan
-	i       int // the next orphan
+	preadIter
+	orphans func() *orphanIter
 }
 
-// ViewVolume runs fn on the blocks of a ledger in a read-only file.
-func (f *File) ViewVolume(bf *boltfile.File, tr *vfs.TolerantReader, topic uint64, id int64, fn func(src BlockIter) error) error {
+// view runs fn on the blocks of a ledger. A gap is searched for orphans if a page was unreadable, or if the
+// ledger has to be complete: that is if complete is set, and no blocks were deleted to reclaim space.
+func (x *orphanIndex) view(bf *boltfile.File, tr *vfs.TolerantReader, topic uint64, id int64, complete bool, fn func(BlockIter) error) error {
 	ledger, err := bf.Find(format.BlocksPath(topic, id)...)
-	v := &volumeIter{file: bf, tree: preadIter{ledger: ledger}}
-	v.load = func() []orphan { return f.orphans.forLedger(bf, id, &preadIter{ledger: ledger}, tr) }
-	if v.loadIfCorrupt(); err != nil && len(v.orphans) == 0 {
+	v := &volumeIter{preadIter{ledger: ledger}, func() *orphanIter {
+		ledgers, _ := bf.Find(format.BucketTopics, format.NumberKey(topic), format.BucketLedgers)
+		if err != nil || bf.SkippedPages() || complete && ledgers.Get(format.ReclaimedKey(id)) == nil {
+			return &orphanIter{f: tr, list: x.forLedger(tr, topic, id)}
+		}
+		return &orphanIter{}
+	}}
+	if err != nil && len(v.orphans().list) == 0 {
 		return err
 	}
 	return fn(v)
 }
 
-// loadIfCorrupt loads the orphans once a page has been unreadable. Iteration then continues at the
-// first orphan, even if it precedes blocks that were already returned: the current key may be
-// corrupt, so it cannot tell which orphans to skip.
-func (v *volumeIter) loadIfCorrupt() {
-	if v.load != nil && v.file.SkippedPages() {
-		v.orphans, v.load = v.load(), nil
+// EachLedger runs fn on the blocks of each ledger of a topic in a read-only file, as far as wanted accepts
+// its ID. It may repeat a ledger. In a file that was set aside, it also finds ledgers within b that no page
+// leads to.
+func (f *File) EachLedger(bf *boltfile.File, tr *vfs.TolerantReader, topic uint64, b Bounds, wanted func(id int64) bool, fn func(id int64, src BlockIter) error) error {
+	var ids []int64
+	if f.SetAside() {
+		ids = f.orphans.ledgersOf(tr, topic, b)
 	}
-}
-
-// after returns the index of the first orphan that starts after an entry.
-func (v *volumeIter) after(entry int64) int {
-	i, _ := slices.BinarySearchFunc(v.orphans, entry+1, func(o orphan, e int64) int { return cmp.Compare(o.first, e) })
-	return i
-}
-
-// key returns the key of the current reachable block.
-func (v *volumeIter) key() (first int64, ok bool) {
-	if !v.tree.cur.Valid() {
-		return 0, false
-	}
-	n, _ := format.ParseNumberKey(v.tree.cur.Key())
-	return int64(n), true
-}
-
-func (v *volumeIter) atOrphan() bool {
-	first, ok := v.key()
-	return v.i < len(v.orphans) && (!ok || v.orphans[v.i].first < first)
-}
-
-func (v *volumeIter) SeekEntry(entry int64) {
-	v.tree.SeekEntry(entry)
-	v.loadIfCorrupt()
-	if v.i = v.after(entry); v.i > 0 && entry < v.orphans[v.i-1].first+int64(v.orphans[v.i-1].count) {
-		v.i--
-		if first, ok := v.key(); ok && first < v.orphans[v.i].first {
-			v.tree.Next()
+	blocks, _ := bf.Find(format.BucketTopics, format.NumberKey(topic), format.BucketBlocks)
+	for c := blocks.Seek(nil); c.Valid(); c.Next() {
+		if n, ok := format.ParseNumberKey(c.Key()); ok && !slices.Contains(ids, int64(n)) {
+			ids = append(ids, int64(n))
 		}
 	}
-}
-
-func (v *volumeIter) Trusted() bool { return false }
-
-func (v *volumeIter) Next() {
-	if v.atOrphan() {
-		v.i++
-		return
-	}
-	v.tree.Next()
-	v.loadIfCorrupt()
-}
-
-func (v *volumeIter) Current() (int64, format.BlockValue, bool) {
-	if !v.atOrphan() {
-		return v.tree.Current()
-	}
-	o, bf := v.orphans[v.i], v.file
-	if o.keyed {
-		leaf := preadIter{cur: bf.BucketAt(o.page).Seek(format.NumberKey(uint64(o.first)))}
-		if _, value, ok := leaf.Current(); ok {
-			return o.first, value, true
+	for _, id := range ids {
+		if !wanted(id) {
+			continue
 		}
-	} else if c := bf.BucketAt(o.page).Seek(format.KeyValue); c.Valid() {
-		return o.first, preadValue{c}, true
+		err := f.orphans.view(bf, tr, topic, id, f.SetAside(), func(src BlockIter) error { return fn(id, src) })
+		if err != nil && !errors.Is(err, edge.ErrCorrupt) {
+			return err
+		}
 	}
-	return o.first, format.BytesValue(nil), true
+	return nil
 }

@@ -206,7 +206,7 @@ func (a *App) storeRepairCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "repair DIR",
 		Short:   "Repair a damaged data directory",
-		Long:    "Performs the same recovery as a broker start: renames damaged files with a date suffix, salvages their readable data and replays the journal. It reports what was quarantined and what was lost. No file is deleted, and an intact directory is not changed.\n\nExit status: 0 if the remaining data is consistent.",
+		Long:    "Performs the same recovery as a broker start: renames damaged files with a date suffix, salvages their readable data and replays the journal. It reports what was set aside and what was lost. No file is deleted, and an intact directory is not changed.\n\nExit status: 0 if the remaining data is consistent.",
 		Example: "  wayside store repair /var/lib/wayside",
 		Args:    exactlyOne("DIR"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -237,7 +237,7 @@ func (a *App) storeRepairCommand() *cobra.Command {
 func printRepairResult(w io.Writer, path string, out *boltstore.RepairReport) error {
 	repairable := 0
 	for _, f := range out.Remaining {
-		fmt.Fprintln(w, "lost:", f)
+		fmt.Fprintln(w, "lost:", tty.Escape(f.String()))
 		if f.Repairable {
 			repairable++
 		}
@@ -260,7 +260,7 @@ func (a *App) storeCompactCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "compact DIR",
 		Short:   "Reclaim unused space in a stopped broker's data directory",
-		Long:    "Rewrites files that hold little live data. It is safe to interrupt at any time, even by a power cut. It needs as much free space as the live data of the largest file.\n\nMessages that all subscriptions have acknowledged are deleted and can no longer be read by readers, unless a retention policy or --keep-acked keeps them. Topics without a subscription are not changed.",
+		Long:    "Rewrites files that hold little live data. It is safe to interrupt at any time, even by a power cut. It first checks that the disk has room for the data that it must move, and otherwise says how much it needs.\n\nMessages that all subscriptions have acknowledged are deleted and can no longer be read by readers, unless a retention policy or --keep-acked keeps them. Topics without a subscription are not changed.",
 		Example: "  wayside store compact /var/lib/wayside",
 		Args:    exactlyOne("DIR"),
 	}
