@@ -588,3 +588,65 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 	}
 	return large
 }
+
+// A zeroed page or a flipped bit in a large block, in its header too, costs only the entries that it touches.
+func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
+	for _, inVolume := range []bool{false, true} {
+		o := testOptions(t)
+		s := mustOpen(t, o)
+		l := mustOpenLog(t, s, "a", "sub")
+		var stored []edge.Entry
+		for part := range 2 { // two blocks
+			done := make(chan error, 30)
+			for i := range 30 {
+				m := edge.Message{Data: fmt.Appendf(nil, "<%d %d %600d>", part, i, i), Meta: edge.EntryMetadata{Messages: int32(1 + i%3)}}
+				l.Append(m, func(e edge.Entry, err error) { stored = append(stored, e); done <- err })
+			}
+			for range 30 {
+				must(t, <-done)
+			}
+			must(t, onCommitter(s, s.checkpointer.flushAll))
+		}
+		path := mainPath(t, o.Path)
+		if inVolume {
+			must(t, onCommitter(s, func() error { return forceRotation(s) }))
+		}
+		must(t, s.Close())
+		drainJournal(t, o)
+		clean, err := os.ReadFile(path)
+		must(t, err)
+		for at := 0; at < usedPages(clean)*boltfile.PageSize; at += boltfile.PageSize {
+			if !bytes.Contains(clean[at:at+boltfile.PageSize], []byte("      ")) {
+				continue
+			}
+			for _, size := range []int{boltfile.PageSize, 1} {
+				from, bad := at, bytes.Clone(clean)
+				if clear(bad[at : at+size&^1]); size == 1 {
+					from += 45 // the index in the header of a block
+					bad[from] ^= 1
+				}
+				o := withPath(o, copyDir(t, o.Path))
+				must(t, os.WriteFile(filepath.Join(o.Path, filepath.Base(path)), bad, 0o600))
+				s := mustOpen(t, o)
+				served, _, err := collectServed(mustOpenLog(t, s, "a"))
+				must(t, err)
+				lost := int64(0)
+				for _, e := range stored {
+					i := slices.IndexFunc(served, func(g edge.Entry) bool { return g.Position == e.Position })
+					start := bytes.Index(clean, e.Data)
+					if i < 0 {
+						lost += int64(e.Meta.Messages)
+					}
+					touched := start-40 < from+size && from < start+len(e.Data)
+					if i < 0 && !touched || i >= 0 && (served[i].Index != e.Index || !bytes.Equal(served[i].Data, e.Data)) {
+						t.Fatalf("volume %v, %d bytes at %d: entry %v is missing or altered", inVolume, size, from, e.Position)
+					}
+				}
+				if d := s.Stats().Damage; d.Messages != lost {
+					t.Errorf("volume %v, %d bytes at %d: %d messages are lost, reported %+v", inVolume, size, from, lost, d)
+				}
+				must(t, s.Close())
+			}
+		}
+	}
+}

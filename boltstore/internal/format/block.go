@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"iter"
 	"math"
 	"slices"
 
@@ -22,7 +23,7 @@ import (
 //
 // The block's length is the size of all frames. Frames are grouped into strides of 16, and each
 // stride after the first has an offset. A reader can therefore find an entry without scanning the
-// block, and a corrupt frame length loses at most 15 other entries.
+// block. After a corrupt frame length, it searches the stride for the next intact frame.
 //
 // A frame's length counts the bytes after its crc, and its index is relative to firstIndex. Both
 // checksums also cover the ledger ID and the entry ID, which detects a misplaced block. topic is the
@@ -32,6 +33,7 @@ const (
 	offsetSize     = 4
 	blockStride    = 16
 	frameHeader    = 8
+	minFrameBody   = 16 // the index and the fixed fields of the metadata take more
 	blockTopicMask = 1<<24 - 1
 
 	// BlockHeaderSize is the size of the fixed fields of a block, in bytes.
@@ -297,8 +299,8 @@ func (r *FrameReader) NextEntry() int64 { return r.FirstEntry + int64(r.next) }
 // More reports whether there is another frame.
 func (r *FrameReader) More() bool { return r.next < r.Count }
 
-// ReadFrame returns the next frame. If its length is invalid, ok is false and the reader skips the
-// rest of the stride, whose entries are lost.
+// ReadFrame returns the next frame. If its length is invalid, ok is false and the reader skips to the
+// next intact frame.
 func (r *FrameReader) ReadFrame() (f Frame, ok bool) {
 	f.Entry = r.FirstEntry + int64(r.next)
 	n := r.FrameSize()
@@ -317,7 +319,7 @@ func (r *FrameReader) FrameSize() int {
 		return 0
 	}
 	n := binary.LittleEndian.Uint32(r.buffered)
-	if uint64(n) > uint64(r.to-r.from-frameHeader) {
+	if n < minFrameBody || uint64(n) > uint64(r.to-r.from-frameHeader) {
 		return 0
 	}
 	return frameHeader + int(n)
@@ -337,13 +339,92 @@ func (r *FrameReader) fetch(n int) bool {
 	return err == nil
 }
 
-// skip advances past the next frame, which has n bytes. If n is 0, it advances to the next stride.
+// skip advances past the next frame, which has n bytes. If n is 0, it advances to the next intact frame of the
+// stride, or else to the next stride.
 func (r *FrameReader) skip(n int) {
 	stride := r.next/blockStride + 1
+	if n == 0 && r.resync(stride-1) {
+		return
+	}
 	r.from, r.buffered = r.from+n, r.buffered[min(n, len(r.buffered)):]
 	if r.next++; n == 0 || r.next == stride*blockStride {
 		r.seekStride(stride)
 	}
+}
+
+// MaxSearchBytes limits the search for frames in a damaged block. Only a single entry makes a block larger.
+const MaxSearchBytes = 2 << 20
+
+// resync moves to the first intact frame of a stride that has not been read, and reports whether there is
+// one. It searches the whole stride, because a corrupt length may have led past that frame.
+func (r *FrameReader) resync(stride int) bool {
+	start := r.strideOffset(stride)
+	data, err := r.Value.Slice(nil, r.framesOffset()+start, max(0, min(r.to-start, MaxSearchBytes)))
+	if err != nil {
+		return false
+	}
+	last := r.FirstEntry + int64(min((stride+1)*blockStride, r.Count)) - 1
+	for at, f := range carveFrames(data, r.Ledger) {
+		if r.NextEntry() <= f.Entry && f.Entry <= last && start+at != r.from {
+			r.next, r.from, r.buffered = int(f.Entry-r.FirstEntry), start+at, nil
+			return true
+		}
+	}
+	return false
+}
+
+// carveFrames yields whatever looks like a frame in data, with its offset. Its entry is computed from its
+// checksum, so the caller must verify that it is an expected one.
+func carveFrames(data []byte, ledger int64) iter.Seq2[int, Frame] {
+	return func(yield func(int, Frame) bool) {
+		budget := 4 * len(data) // payloads may imitate many overlapping frames
+		for at := 0; at+frameHeader < len(data) && budget > 0; at++ {
+			n := binary.LittleEndian.Uint32(data[at:])
+			if n < minFrameBody || uint64(n) > uint64(len(data)-at-frameHeader) {
+				continue
+			}
+			f := Frame{crc: binary.LittleEndian.Uint32(data[at+4:]), Body: data[at+frameHeader:][:n]}
+			d := decoder{b: f.Body}
+			if d.uvarint(); decodeEntryMeta(new(edge.EntryMetadata), d.bytes()) != nil {
+				continue
+			}
+			budget -= len(f.Body)
+			if f.Entry = EntryOfCRC(ledger, undoCRC(f.crc, f.Body)); !yield(at, f) {
+				return
+			}
+		}
+	}
+}
+
+// RebuildBlock returns a block of the first run of intact frames in data, the remains of a block whose header
+// is lost. That block held entries of span, from the first one on, which had the given message index. The
+// value is nil if there are no such frames.
+func RebuildBlock(data []byte, topic uint64, span edge.Range, index uint64) (rebuilt RawBlock) {
+	lost := Block{Ledger: span.First.Ledger, FirstIndex: index}
+	var run []Frame
+	var first, last edge.Entry
+	for _, f := range carveFrames(data, lost.Ledger) {
+		e, err := lost.Decode(f)
+		if err != nil || !span.Contains(e.Position) {
+			continue
+		}
+		if e.Index-index < uint64(f.Entry-span.First.Entry) {
+			return rebuilt // the block starts at a later entry, so index is wrong
+		}
+		if run == nil {
+			first = e
+		}
+		if run == nil || last.Position.Next() == e.Position && last.LastIndex()+1 == e.Index {
+			run, last = append(run, f), e
+		}
+	}
+	if run == nil {
+		return rebuilt
+	}
+	return RawBlock{first.Position.Entry, AppendBlock(nil, topic, first.Position, first.Index, len(run), func(i int) (*edge.EntryMetadata, []byte) {
+		last, _ = lost.Decode(run[i]) // it has been decoded before
+		return &last.Meta, last.Data
+	})}
 }
 
 // Decode verifies and decodes a frame. The entry's metadata is a copy, but its data aliases the

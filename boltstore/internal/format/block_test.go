@@ -54,8 +54,8 @@ func TestBlockRoundTrip(t *testing.T) {
 	})
 }
 
-// Corrupting any byte loses at most one stride, and never yields an altered entry.
-func TestCorruptBlockLosesAtMostOneStride(t *testing.T) {
+// Corrupting any byte loses one entry, and never yields an altered entry.
+func TestCorruptBlockLosesOneEntry(t *testing.T) {
 	t.Run("read by strides", func(t *testing.T) { corruptEachByte(t, 0) })
 	t.Run("read by frames", func(t *testing.T) { corruptEachByte(t, MaxStrideRead/blockStride) })
 }
@@ -94,7 +94,7 @@ func corruptEachByte(t *testing.T, padding int) {
 				good++
 			}
 		}
-		if good < n-blockStride || good == n {
+		if good != n-1 {
 			t.Fatalf("byte %d: %d of %d entries are readable", i, good, n)
 		}
 	}

@@ -18,7 +18,7 @@ func TestReadAfterCorruptFrameReportsLostRange(t *testing.T) {
 		t.Fatal(err)
 	}
 	first, _ := new(blk.FramesFrom(0)).ReadFrame()
-	v[len(v)-40*(8+len(first.Body))+3] ^= 0xff // the length in the first frame's 8-byte header
+	clear(v[len(v)-40*(8+len(first.Body)):][:16*(8+len(first.Body))]) // the first stride
 	r, next := readState{maxEntries: 100, maxBytes: 1 << 20}, at(7)
 	if err := r.readBlock(&blk, &next, at(17)); err != nil {
 		t.Fatal(err)

@@ -67,7 +67,7 @@ func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.Meta
 			}
 			err := orphans.view(bf, tr, n, lm.Info.Ledger, true, func(src BlockIter) error {
 				return EachBlock(src, flushed, func(blk *format.Block, _ edge.Range) error {
-					if _, isOrphan := blk.Value.(fileValue); isOrphan {
+					if _, reachable := blk.Value.(preadValue); !reachable {
 						return hidden
 					}
 					return nil
