@@ -51,6 +51,9 @@ func isHandshake(key kmsg.Key) bool {
 	return key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
 }
 
+// inHandshake reports whether a request that checkLogin has passed gets only the memory of the handshake.
+func (c *conn) inHandshake(key kmsg.Key) bool { return isHandshake(key) || !c.login.isAuthenticated() }
+
 // checkLogin returns an error if the client may not send a request now. It may block.
 func (c *conn) checkLogin(key kmsg.Key) error {
 	l := &c.login
@@ -62,8 +65,29 @@ func (c *conn) checkLogin(key kmsg.Key) error {
 		return protocolErrorf("%s was sent between SaslHandshake and SaslAuthenticate", keyName(key))
 	case isHandshake(key), l.isAuthenticated():
 		return nil
+	case key == kmsg.Metadata && isAuthenticationFailure(l.rejected): // see refuseMetadata
+		return nil
 	}
 	return l.rejected
+}
+
+func isAuthenticationFailure(err error) bool {
+	closed, ok := errors.AsType[*closeError](err)
+	return ok && closed.reason == clients.ReasonAuthentication
+}
+
+// refuseMetadata answers a client without an identity, and closes the connection. Some clients retry a
+// closed connection silently and forever, but all report an error for their topics.
+func (c *conn) refuseMetadata(req *kmsg.MetadataRequest) kmsg.Response {
+	c.login.failure = c.login.rejected
+	if len(req.Topics) == 0 {
+		return nil
+	}
+	resp := kmsg.NewPtrMetadataResponse()
+	for _, t := range req.Topics {
+		resp.Topics = append(resp.Topics, kmsg.MetadataResponseTopic{Topic: t.Topic, ErrorCode: errTopicAuthorizationFailed})
+	}
+	return resp
 }
 
 // transportCredentials returns the credentials of a client that does not use SASL.
@@ -112,7 +136,8 @@ func (c *conn) identify(key kmsg.Key, clientID string) {
 		return
 	}
 	c.clientID = clients.Clean(clientID, maxClientText)
-	if c.started = !isHandshake(key); c.started {
+	c.started = !c.inHandshake(key)
+	if c.started {
 		c.nc.SetName(c.clientID)
 		c.listed = c.srv.opts.Clients.Add(c.peer(), c)
 		c.log.Debug("Kafka client connected", "client", c.clientID, "library", c.library, "role", c.role)
@@ -149,7 +174,7 @@ func (c *conn) saslAuthenticate(_ context.Context, req *kmsg.SASLAuthenticateReq
 	}
 	l.failure = c.authenticatePlain(req.SASLAuthBytes)
 	if l.failure != nil {
-		if closed, ok := errors.AsType[*closeError](l.failure); !ok || closed.reason != clients.ReasonAuthentication {
+		if !isAuthenticationFailure(l.failure) {
 			return nil // clients do not retry after a failed authentication, but do after a closed connection
 		}
 		resp.ErrorCode, resp.ErrorMessage = errSASLAuthenticationFailed, new("Authentication failed: invalid user name, password or token")

@@ -1,17 +1,20 @@
 package kafka
 
 import (
+	"context"
 	"crypto/sha1"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
 	"encoding/binary"
+	"errors"
 	"net"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
@@ -100,7 +103,10 @@ func TestRequestsNeedAuthentication(t *testing.T) {
 		if !isHandshake(rt.key) {
 			c := f.dial()
 			call[*kmsg.ApiVersionsResponse](c, &kmsg.ApiVersionsRequest{})
-			c.send(sampleRequest(rt, rt.max, 1))
+			req := sampleRequest(rt, rt.max, 1)
+			if id := c.send(req); rt.key == kmsg.Metadata {
+				c.receive(req, id) // a refusal
+			}
 			c.expectClosed()
 		}
 	}
@@ -257,4 +263,26 @@ func TestRevokedPermissionAppliesToTheNextRequest(t *testing.T) {
 		}
 	}
 	f.expectRefusal(clients.ReasonPermission, `role "alice" lacks the permission`)
+}
+
+// franz-go retries a closed connection forever, and reports nothing.
+func TestClientWithoutCredentialsGetsAnErrorForItsTopics(t *testing.T) {
+	f := serve(t, secured(nil))
+	f.createTopic("t", 0)
+	c := f.dial()
+	resp := call[*kmsg.MetadataResponse](c, metadataFor(true, "t", "missing"))
+	if len(resp.Brokers) != 0 || len(resp.Topics) != 2 || resp.Topics[0].ErrorCode != errTopicAuthorizationFailed || resp.Topics[1].ErrorCode != errTopicAuthorizationFailed {
+		t.Errorf("got %+v", resp)
+	}
+	c.expectClosed()
+	f.expectRefusal(clients.ReasonAuthentication, "authentication failed")
+
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	if err := f.kgo().ProduceSync(ctx, &kgo.Record{Topic: "t"}).FirstErr(); !errors.Is(err, kerr.TopicAuthorizationFailed) {
+		t.Errorf("the producer got error %v", err)
+	}
+	if err := f.kgo(kgo.ConsumeTopics("t"), kgo.ConsumerGroup("g")).PollFetches(ctx).Err(); !errors.Is(err, kerr.TopicAuthorizationFailed) {
+		t.Errorf("the consumer got error %v", err)
+	}
 }

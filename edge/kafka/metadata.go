@@ -39,6 +39,9 @@ type topicInfo struct {
 // Deviations: a created topic is usable at once. Topics beyond maxMetadataPartitions get
 // POLICY_VIOLATION. Authorized operations are never reported.
 func (c *conn) metadata(ctx context.Context, req *kmsg.MetadataRequest) (kmsg.Response, memory.Lease) {
+	if !c.login.isAuthenticated() {
+		return c.refuseMetadata(req), memory.Lease{}
+	}
 	var topics []topicInfo
 	if req.Topics == nil || req.Version == 0 && len(req.Topics) == 0 {
 		select {

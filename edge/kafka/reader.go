@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -125,10 +126,10 @@ func (c *conn) readHeader() (header, error) {
 // leaves it in x, also after an error.
 func (c *conn) readBody(x *exchange, t *requestType) (err error) {
 	sizeLimit, elementLimit := maxRequest, maxElements
-	switch x.key {
-	case kmsg.ApiVersions, kmsg.SASLHandshake, kmsg.SASLAuthenticate:
+	switch {
+	case c.inHandshake(x.key):
 		sizeLimit, elementLimit = maxHandshakeRequest, maxHandshakeElements
-	case kmsg.Fetch, kmsg.ListOffsets, kmsg.OffsetCommit, kmsg.OffsetFetch:
+	case slices.Contains([]kmsg.Key{kmsg.Fetch, kmsg.ListOffsets, kmsg.OffsetCommit, kmsg.OffsetFetch}, x.key):
 		elementLimit = maxPartitionElements
 	}
 	if x.size > sizeLimit {
@@ -137,7 +138,7 @@ func (c *conn) readBody(x *exchange, t *requestType) (err error) {
 	// A lease makes the client wait while memory is short. The handshake takes none, because a client
 	// without credentials must not delay others.
 	var frame []byte
-	if x.size > smallRequest && !isHandshake(x.key) {
+	if x.size > smallRequest && !c.inHandshake(x.key) {
 		frame, x.lease, err = c.receive(x.size)
 	} else {
 		frame = make([]byte, x.size)
@@ -179,7 +180,7 @@ func (c *conn) chargeRequest(x *exchange, elements int) (err error) {
 	if x.size > smallRequest {
 		n += 2 * int64(x.size) // the frame, and the strings that are copied from it
 	}
-	if !isHandshake(x.key) && n > smallElements*elementBytes {
+	if !c.inHandshake(x.key) && n > smallElements*elementBytes {
 		err = c.reserveRequest(x, n)
 	}
 	x.lease.Release()

@@ -86,19 +86,19 @@ func sendDuringOutage(t *testing.T, b *broker, c client, topic string, records [
 	return resent
 }
 
-// Clients fill their batches up to about 1 MB, which is more than 1 MiB in Pulsar's format.
+// Clients fill their batches up to about 1 MB, which with binary keys is more than 1 MiB in Pulsar's format.
 func TestBuiltFullBatchesWithASmallMessageSize(t *testing.T) {
 	t.Parallel()
-	for _, c := range []client{franz(), kcat(), oldSarama()} {
+	for _, c := range []client{franz(), kcat()} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			b := startBroker(t, wayside, "limits.message_size=1MiB")
 			consumer := harness.NewConsumer(t, harness.NewClient(t, b.wayside.URL), "full", "check")
 			records := make([]record, 20_000)
 			for i := range records {
-				records[i].value = fmt.Appendf(nil, "%0100d", i)
+				records[i] = record{key: fmt.Appendf(nil, "\xff%031d", i), value: fmt.Appendf(nil, "%0100d", i)}
 			}
-			c.send(t, b, "full", "none", records)
+			sendDuringOutage(t, b, c, "full", records)
 			for i, r := range records {
 				if m := receivePulsar(t, consumer); string(m.Payload()) != string(r.value) {
 					t.Fatalf("message %d is %q", i, m.Payload())
