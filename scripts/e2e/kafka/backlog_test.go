@@ -11,6 +11,9 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
+// retention keeps the records until a consumer arrives.
+const retention = "namespaces={public/default: {retention: 1h, retention_size: 1GiB}}"
+
 // A producer queues records while the broker is away, and then sends them in its largest requests. After
 // another restart, a consumer reads them as a stored backlog.
 func TestBuiltBacklogs(t *testing.T) {
@@ -19,7 +22,7 @@ func TestBuiltBacklogs(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			const topic, count = "backlog", 20_000
-			b := startBroker(t, wayside, "limits.memory=32MiB", "namespaces={public/default: {retention: 1h, retention_size: 1GiB}}")
+			b := startBroker(t, wayside, "limits.memory=32MiB", retention)
 			b.createTopic(t, topic, 8)
 			records := numbered("back", count) // about 1,000 bytes each
 			resent := sendDuringOutage(t, b, c, topic, records)
@@ -92,13 +95,14 @@ func TestBuiltFullBatchesWithASmallMessageSize(t *testing.T) {
 	for _, c := range []client{franz(), kcat()} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			b := startBroker(t, wayside, "limits.message_size=1MiB")
-			consumer := harness.NewConsumer(t, harness.NewClient(t, b.wayside.URL), "full", "check")
+			b := startBroker(t, wayside, "limits.message_size=1MiB", retention)
+			b.createTopic(t, "full", 1)
 			records := make([]record, 20_000)
 			for i := range records {
 				records[i] = record{key: fmt.Appendf(nil, "\xff%031d", i), value: fmt.Appendf(nil, "%0100d", i)}
 			}
 			sendDuringOutage(t, b, c, "full", records)
+			consumer := harness.NewConsumer(t, harness.NewClient(t, b.wayside.URL), "full", "check")
 			for i, r := range records {
 				if m := receivePulsar(t, consumer); string(m.Payload()) != string(r.value) {
 					t.Fatalf("message %d is %q", i, m.Payload())
