@@ -156,7 +156,8 @@ func (r *reader) openEntry(ref *entryRef, e *edge.Entry, m *wire.Message) []item
 			return nil
 		}
 	}
-	messages, err := r.f.up.unpacker.Iterate(m, r.f.up.opts.MaxUncompressedSize)
+	limit := max(r.f.up.opts.MaxUncompressedSize, len(m.Payload)) // it may have been stored under a higher limit
+	messages, err := r.f.up.unpacker.Iterate(m, limit)
 	switch {
 	case errors.Is(err, wire.ErrTooLarge) && r.exceedsMemory(m) && !m.Batch:
 		return r.storedItem(ref, e, m, r.memoryReason(m))

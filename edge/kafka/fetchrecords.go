@@ -36,7 +36,7 @@ const (
 )
 
 // errLostEntries is why the entries are skipped that the store cannot read.
-var errLostEntries = errors.New("entries are damaged, or were deleted to free disk space")
+var errLostEntries = errors.New("entries are damaged, or were deleted to free disk space or while the listener was off")
 
 // segment is a run of batches of one partition.
 type segment struct {

@@ -8,11 +8,14 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/internal/async"
+	"wayside/edge/kvlog"
+	"wayside/edge/mqtt/api"
 	"wayside/edge/topic"
 )
 
@@ -71,6 +74,43 @@ func Disable(ctx context.Context, b *broker.Broker, store edge.Store) error {
 		}
 	}
 	return replaceLayout(ctx, store, logs, nil)
+}
+
+// DeleteStoredSessions is like [Server.DeleteSessions] for all sessions of a store on which no Server runs.
+// It waits for the disk, and calls must not overlap. The backlog counts each stored message once.
+func DeleteStoredSessions(ctx context.Context, b *broker.Broker, store edge.Store, dryRun bool) (result api.DeleteResult, err error) {
+	logs := []edge.TopicName{edge.TableLogName(stateTable)} // first, because a start deletes queues without a session
+	exists := false
+	for _, summary := range store.Summaries() {
+		id, isQueue := summary.Name.QueueID(queueOwner)
+		if isQueue {
+			logs = append(logs, summary.Name)
+		}
+		if id == messagesLogID {
+			result.Backlog = summary.Entries
+		}
+		exists = exists || summary.Name == logs[0]
+	}
+	if !exists {
+		return result, nil
+	}
+	table, err := kvlog.Open(store, stateTable, kvlog.Options{Account: b.Memory().Pinned(), Logger: b.Options().Logger})
+	if err != nil {
+		return result, fmt.Errorf("open the MQTT sessions: %w", err)
+	}
+	table.Keys(sessionPrefix, func(key string, _ int) bool {
+		if strings.HasPrefix(key, sessionPrefix) {
+			result.Sessions++
+		}
+		return true
+	})
+	err = table.Close(context.WithoutCancel(ctx))
+	for _, name := range logs {
+		if err == nil && !dryRun {
+			err = async.Wait(context.WithoutCancel(ctx), func(done func(error)) { store.DeleteLog(name, done) })
+		}
+	}
+	return result, err
 }
 
 // CheckTopics returns an error if a topic of o exists in a form that cannot store MQTT messages. It does not block.

@@ -74,11 +74,12 @@ func (s *session) rejectConnect(code pulsarpb.ServerError, text string) {
 func (s *session) completeHandshake() {
 	s.listed = s.srv.opts.Clients.Add(s.peer(), s)
 	s.debug("client connected", operation{})
-	s.reader.in.SetLimit(wire.MaxFrame(s.srv.opts.MaxMessageSize))
+	s.messageSize = s.srv.raised.take(s.srv.opts.MaxMessageSize)
+	s.reader.in.SetLimit(wire.MaxFrame(max(s.srv.opts.MaxMessageSize, min(s.messageSize, s.srv.broker.Options().MaxUncompressedSize))))
 	s.out.reply(&pulsarpb.CommandConnected{
 		ServerVersion:   proto.String(s.srv.opts.ServerVersion),
 		ProtocolVersion: proto.Int32(s.protocol),
-		MaxMessageSize:  proto.Int32(int32(s.srv.opts.MaxMessageSize)),
+		MaxMessageSize:  proto.Int32(int32(s.messageSize)),
 		FeatureFlags: &pulsarpb.FeatureFlags{
 			SupportsTopicWatchers:                             proto.Bool(true),
 			SupportsGetPartitionedMetadataWithoutAutoCreation: proto.Bool(true),

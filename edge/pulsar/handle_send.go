@@ -156,7 +156,7 @@ func (h *producerHandler) fillMetadata(m *edge.Message) error {
 		return fmt.Errorf("%w: Only shadow topic supports sending messages with messageId", edge.ErrNotAllowed)
 	case (h.send.HasTxn || w.HasTxn) && !h.s.srv.broker.Options().Transactions:
 		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, txnDisabledMessage)
-	case len(m.Data) > h.s.srv.maxEntrySize():
+	case len(m.Data) > maxEntrySize(h.s.messageSize):
 		return fmt.Errorf("%w: Exceed maximum message size", edge.ErrNotAllowed)
 	case w.CheckBatchCount(maxBatch) != nil:
 		return fmt.Errorf("%w: The batch cannot hold as many messages as it claims", edge.ErrBadMessage)

@@ -34,7 +34,8 @@ type Server struct {
 	requests             listener.Turns // limits the concurrent requests of all sessions
 	logLimiter           listener.LogLimiter
 	listener             *listener.Server
-	coordinatorConnected atomic.Bool    // a client has sent TC_CLIENT_CONNECT_REQUEST
+	coordinatorConnected atomic.Bool // a client has sent TC_CLIENT_CONNECT_REQUEST
+	raised               raisedSize
 	probes               sync.WaitGroup // of liveness
 }
 

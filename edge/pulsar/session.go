@@ -33,6 +33,7 @@ type session struct {
 	serving atomic.Bool   // CONNECT has been accepted
 	removed chan struct{} // closed once the producers and consumers are removed from the core
 
+	oversized    sync.Once // for the first entry above messageSize
 	requests     sync.WaitGroup
 	requestSlots chan struct{} // limits concurrent requests
 
@@ -43,6 +44,8 @@ type session struct {
 	auth     authState
 	memory   memory.Charge // for the connection itself
 	listed   *clients.Entry
+	// messageSize is the maximum that CONNECTED has announced, in bytes.
+	messageSize int
 
 	reader frameReader
 	writer writer

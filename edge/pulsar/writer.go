@@ -3,6 +3,7 @@ package pulsar
 import (
 	"errors"
 	"fmt"
+	"math/bits"
 	"net"
 	"os"
 	"slices"
@@ -295,8 +296,35 @@ const (
 	messageHeaderBytes = 128
 )
 
-// maxEntrySize returns the size in bytes of the largest entry that can be delivered.
-func (s *Server) maxEntrySize() int { return wire.MaxFrame(s.opts.MaxMessageSize) - messageHeaderBytes }
+// maxEntrySize returns the size in bytes of the largest entry that can be delivered to a client that
+// was told a maximum message size.
+func maxEntrySize(messageSize int) int { return wire.MaxFrame(messageSize) - messageHeaderBytes }
+
+// raisedSize lets consumers past an entry that was stored under a higher limit. Official clients close the
+// connection at such a frame. So for each connection that was sent one, a later one is told a larger size.
+type raisedSize struct {
+	mu          sync.Mutex
+	bytes       int
+	connections int
+}
+
+// grant raises the size of one more connection to cover an entry.
+func (r *raisedSize) grant(entryBytes int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.bytes, r.connections = max(r.bytes, 1<<bits.Len(uint(entryBytes))), r.connections+1
+}
+
+// take returns the maximum message size for a new connection.
+func (r *raisedSize) take(configured int) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.connections == 0 {
+		return configured
+	}
+	r.connections--
+	return r.bytes
+}
 
 // maxAckSetWordBytes is the maximum encoded size of one ack_set word.
 const maxAckSetWordBytes = 11
@@ -333,6 +361,9 @@ func (b *writeBatch) full() bool {
 // add appends the MESSAGE frame for one delivery.
 func (b *writeBatch) add(it delivery) {
 	data := it.d.Entry.Data
+	if s := it.consumer.s; len(data) > maxEntrySize(s.messageSize) {
+		s.oversized.Do(func() { s.srv.raised.grant(len(data)) })
+	}
 	b.starts = append(b.starts, b.size)
 	b.items = append(b.items, it)
 	before := len(b.buf)
@@ -357,7 +388,7 @@ func (b *writeBatch) flushBuf() {
 func (b *writeBatch) command(it *delivery) *wire.MessageCommand {
 	d := &it.d
 	b.ackSet = b.ackSet[:0]
-	if len(d.Entry.Data)+maxAckSetWordBytes*len(d.AckSet) <= it.consumer.s.srv.maxEntrySize() { // otherwise the whole batch is delivered
+	if len(d.Entry.Data)+maxAckSetWordBytes*len(d.AckSet) <= maxEntrySize(it.consumer.s.messageSize) { // otherwise the whole batch is delivered
 		for _, w := range d.AckSet {
 			b.ackSet = append(b.ackSet, int64(w))
 		}

@@ -42,6 +42,11 @@ func setBookmark(c *cursor.Cursor, ledgers edge.LedgerList, next edge.Position, 
 	c.SetAttachment(fmt.Appendf(nil, "%s%d %d %s", bookmarkPrefix, b.Index, ledgers.EntriesUpTo(c.MarkDelete()), b.Note))
 }
 
+// HasBookmark reports whether SetBookmark has been used on the subscription with the given state.
+func HasBookmark(c *edge.CursorState) bool {
+	return bytes.HasPrefix(c.Attachment, []byte(bookmarkPrefix))
+}
+
 // bookmarkBytes returns the size of c's attachment if that is a bookmark, or else 0.
 func bookmarkBytes(c *cursor.Cursor) int64 {
 	if !bytes.HasPrefix(c.Attachment(), []byte(bookmarkPrefix)) {

@@ -66,6 +66,9 @@ func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.R
 		case err != nil:
 			return nil, err
 		case wait == nil:
+			if !o.System { // the subscription has a reader again
+				_ = t.subs.Resume(ctx, o.Name) // it fails only if the subscription has closed the consumer too
+			}
 			return c, nil
 		}
 		select {

@@ -199,6 +199,7 @@ func (ss *SubscriptionSet) SetProperties(ctx context.Context, name string, prope
 		}
 		s.fixedMemory = size
 		s.cursor.SetProperties(properties)
+		s.publishEndLocked()
 		s.cursorChangedLocked(done)
 	})
 }

@@ -319,7 +319,7 @@ func (q *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*En
 	}
 	e.Payload = m.Payload
 	if m.Batch && m.NumMessages == 1 && m.EncryptionKeys == 0 {
-		e.openBatch(&m, q.maxMessageSize)
+		e.openBatch(&m, max(q.maxMessageSize, len(m.Payload)))
 	}
 	for _, p := range e.Meta.Properties {
 		if name, ok := strings.CutPrefix(p.GetKey(), PropertyPrefix); ok {

@@ -1,13 +1,23 @@
 package cli
 
 import (
+	"context"
+	"errors"
 	"net/http"
 	"os"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
+	mqttapi "wayside/edge/mqtt/api"
+	"wayside/edge/mqtt/mqtttest"
 )
 
 func writeConfig(t *testing.T, text string) {
@@ -162,5 +172,162 @@ func TestStartLogsWhatAnEditDoesToStoredState(t *testing.T) {
 	b.stop()
 	if b = serve(t, "data", "-c", "f.yaml"); strings.Contains(b.stderr(), "configuration changed") {
 		t.Errorf("a start without an edit reports one:\n%s", b.stderr())
+	}
+}
+
+func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
+	dir, route := t.TempDir(), "uplink.routes=[{from: t}]"
+	b := serve(t, dir, setFlags("uplink.url=pulsar://"+unusedAddress(t), route)...)
+	client := b.client()
+	newConsumer(t, client, "t", "s").Close()
+	want := []string{"first", strings.Repeat("x", 4500<<10), "last"}
+	options := producerOptions("t")
+	options.DisableBatching = true
+	publish(t, newProducer(t, client, options), want...)
+	client.Close()
+	b.stop()
+
+	cloud := serve(t, t.TempDir())
+	arrived := newConsumer(t, cloud.client(), "t", "s")
+	b = serve(t, dir, setFlags("uplink.url="+cloud.url, route, "limits.message_size=64KiB", "limits.memory=16MiB")...)
+	if got := receive(t, arrived, 3); !slices.Equal(got, want) {
+		t.Errorf("the cloud got %.10q", got)
+	}
+	// The consumer reconnects, which may redeliver the first message.
+	local := newConsumer(t, b.client(), "t", "s")
+	for got := []string{}; !slices.Equal(got, want); {
+		select {
+		case m := <-local.Chan():
+			got = slices.Compact(append(got, string(m.Payload())))
+		case <-time.After(cmdtest.Timeout):
+			t.Fatalf("got %.10q", got)
+		}
+	}
+	if _, err := newProducer(t, b.client(), options).Send(t.Context(), &pulsar.ProducerMessage{Payload: make([]byte, 100<<10)}); err == nil {
+		t.Error("a message above the new limit was accepted")
+	}
+}
+
+func TestKafkaGroupCollectsNothingWhileTheListenerIsOff(t *testing.T) {
+	dir, small := t.TempDir(), setFlags("storage.quota=1MiB", "storage.keep_acked=0", "storage.when_full=fail", fastMaintenance)
+	b := serve(t, dir, "--kafka", anyPort)
+	produce := func(key string) {
+		producer := b.kafkaClient("kafka")
+		defer producer.Close()
+		produceRecord(t, producer, key, "1")
+	}
+	// consume reads and commits up to a key, and returns the keys that are not empty.
+	consume := func(last string) (keys []string) {
+		ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
+		defer cancel()
+		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"), kgo.DisableAutoCommit())
+		defer member.Close()
+		for !slices.Contains(keys, last) {
+			fetches := member.PollFetches(ctx)
+			if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
+				t.Fatal(err)
+			}
+			for _, r := range fetches.Records() {
+				if len(r.Key) > 0 {
+					keys = append(keys, string(r.Key))
+				}
+			}
+		}
+		return keys
+	}
+	produce("read")
+	consume("read")
+	produce("unread")
+	b.stop()
+
+	b = serve(t, dir, small...)
+	client := b.client()
+	producer := newProducer(t, client, producerOptions("readings"))
+	for range 40 {
+		publish(t, producer, strings.Repeat("x", 100<<10))
+	}
+	client.Close()
+	b.stop()
+
+	b = serve(t, dir, "--kafka", anyPort)
+	produce("new")
+	b.wantResponse("GET /admin/v2/persistent/public/default/readings/subscription/kafka.display/properties", http.StatusOK, "{}")
+	if got := consume("new"); !slices.Equal(got, []string{"unread", "new"}) {
+		t.Errorf("the group has read %q", got)
+	}
+}
+
+func TestSessionsCanBeDeletedWhileMQTTIsOff(t *testing.T) {
+	dir := t.TempDir()
+	b := serve(t, dir, "--mqtt", anyPort)
+	c := b.connectMQTT("away", "")
+	c.Subscribe("a", 1)
+	c.Disconnect()
+	c = b.connectMQTT("sensor", "")
+	for range 12 {
+		c.Publish(mqtttest.Packet{Topic: "a", QoS: 1, Payload: strings.Repeat("x", 100<<10)})
+	}
+	c.Disconnect()
+	b.stop()
+
+	b = serve(t, dir, setFlags("storage.quota=1MiB", fastMaintenance)...)
+	status := func() string { return run(t, "", "status", "--admin", b.admin).stdout }
+	cmdtest.Eventually(t, "status names the queues", func() bool { return strings.Contains(status(), "MQTT is off") })
+	run(t, "", "mqtt", "delete", "--match", "*", "--yes", "--admin", b.admin).want(t, exit.OK, "2 MQTT sessions deleted", anything)
+	cmdtest.Eventually(t, "the space is free", func() bool { return !strings.Contains(status(), "MQTT is off") })
+	b.stop()
+	b = serve(t, dir, "--mqtt", anyPort)
+	b.wantResponse("GET "+mqttapi.SessionsPath, http.StatusOK, `"total":0`)
+}
+
+// Each step leaves a queued message, a retained one and an open QoS 2 flow for the next configuration.
+func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
+	dir := t.TempDir()
+	var want []string
+	for i, edit := range []string{
+		"mqtt.mappings=[]", "mqtt.mappings=[{filter: a/#, topic: one}, {filter: b/#, topic: two}]", "mqtt.mappings=[{filter: b/#, topic: two}, {filter: a/#, topic: one}]",
+		"mqtt.mappings=[{filter: a/#, topic: two}]", "listen.mqtt=", "mqtt.topic=x/y/z", "mqtt.mappings=[{filter: a/#, topic: one}]", "mqtt.mappings=[]",
+	} {
+		b := serve(t, dir, "--mqtt", anyPort, "--set", edit)
+		if edit == "listen.mqtt=" {
+			b.stop()
+			continue
+		}
+		if i == 0 {
+			away := b.connectMQTT("away", "")
+			away.Subscribe("a/#", 2)
+			away.Disconnect()
+		}
+		c := b.connectMQTT("sensor", "")
+		if len(want) > 0 { // the sensor has missed the PUBREC
+			c.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 7, QoS: 2, Dup: true, Topic: "a/b", Payload: want[len(want)-1]})
+			c.ExpectAck(mqtttest.PUBREC, 7)
+			c.Send(mqtttest.Packet{Type: mqtttest.PUBREL, ID: 7})
+			c.ExpectAck(mqtttest.PUBCOMP, 7)
+			c.Subscribe("a/b", 0)
+			if got := c.Receive().Payload; got != want[len(want)-1] {
+				t.Errorf("%s: the retained message is %q", edit, got)
+			}
+			c.Unsubscribe("a/b")
+		}
+		want = append(want, strconv.Itoa(i))
+		c.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 7, QoS: 2, Retain: true, Topic: "a/b", Payload: strconv.Itoa(i)})
+		c.ExpectAck(mqtttest.PUBREC, 7)
+		if i%2 == 1 {
+			dir = crashImage(t, dir)
+		}
+		c.Close()
+		b.stop()
+	}
+	b := serve(t, dir, "--mqtt", anyPort)
+	b.connectMQTT("other", "").Publish(mqtttest.Packet{Topic: "a/b", QoS: 1, Payload: "end"})
+	away := b.connectMQTT("away", "")
+	for _, payload := range append(want, "end") {
+		if got := away.Expect(mqtttest.PUBLISH).Payload; got != payload {
+			t.Fatalf("received %q, want %q", got, payload)
+		}
+	}
+	for _, former := range []string{"public/default/one", "public/default/two", "x/y/z"} {
+		b.wantResponse("GET /admin/v2/persistent/"+former+"/subscriptions", http.StatusOK, "[]")
 	}
 }

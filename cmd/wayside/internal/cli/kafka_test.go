@@ -80,7 +80,7 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 	b.stop()
 
 	b = serve(t, dir)
-	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, `keep their backlog on 1 topic and do not expire, including subscription "kafka.display"`, "")
+	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, `keep their backlog on 1 topic and collect nothing new, including subscription "kafka.display"`, "")
 	run(t, "", "clients", "groups", "--admin", b.admin).want(t, exit.Failure, "", "the Kafka listener is off")
 	run(t, "", "subscriptions", "delete", "readings", "kafka.display", "--yes", "--admin", b.admin).want(t, exit.OK, anything, anything)
 	if got := status(); strings.Contains(got, "kafka") {

@@ -64,7 +64,8 @@ func (a *App) mqttDeleteCommand() *cobra.Command {
 		Use:   "delete [CLIENT_ID]",
 		Short: "Delete MQTT sessions with their subscriptions and queued messages",
 		Long: "Deletes the session of CLIENT_ID, or all sessions that meet every one of --match, --role and --offline-for. " +
-			"States how many messages would be discarded and asks for confirmation. A connected client is disconnected. It can connect again, and then starts a new session.",
+			"States how many messages would be discarded and asks for confirmation. A connected client is disconnected. It can connect again, and then starts a new session. " +
+			"While MQTT is off, only --match '*' is accepted.",
 		Example: "  wayside mqtt delete plug-7\n  wayside mqtt delete --match 'script-*' --offline-for 7d",
 	}
 	var selection mqttapi.Selection

@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -335,6 +336,26 @@ func TestAdvertisedAddressGetsAPort(t *testing.T) {
 	for _, text := range []string{"a b", "pump:x", "http://pump", "me@pump", "pulsar://pump/topic"} {
 		if checkAdvertised(text) == nil {
 			t.Errorf("checkAdvertised(%q) = nil, want an error", text)
+		}
+	}
+}
+
+// A new key needs a decision about its stored state. A name that ends in * covers the keys that start with it.
+func TestGuaranteesCoverEditsOfEveryKey(t *testing.T) {
+	page, err := os.ReadFile("../../../../docs/delivery-guarantees.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, tables, _ := strings.Cut(string(page), "\n## Edits")
+	tables, _, _ = strings.Cut(tables, "\n## ")
+	names := append(strings.Split(tables, "`"), "rules", "edge.id", "uplink.*") // these have tables of their own
+	for _, k := range Keys() {
+		covers := func(name string) bool {
+			prefix, wildcard := strings.CutSuffix(name, "*")
+			return name == k.Path || wildcard && prefix != "" && strings.HasPrefix(k.Path, prefix)
+		}
+		if !slices.ContainsFunc(names, covers) {
+			t.Errorf("docs/delivery-guarantees.md does not say what an edit of %s does", k.Path)
 		}
 	}
 }

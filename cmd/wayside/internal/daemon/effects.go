@@ -75,6 +75,12 @@ func (e *edit) note(prefixes string, applies bool, format string, args ...any) {
 	}
 }
 
+// lowers reports whether a key had a larger size than it has now.
+func (e *edit) lowers(key string, now int64) bool {
+	old, err := units.ParseSize(strings.Join(e.old[key], ""))
+	return err == nil && now < old
+}
+
 // effects returns sentences about what c does to the stored state that the settings old have left, or an
 // error if c must be refused. It changes nothing, and reads no configuration from s.
 func (s *server) effects(old config.Settings, c *config.Config) ([]string, error) {
@@ -100,6 +106,7 @@ func (s *server) effects(old config.Settings, c *config.Config) ([]string, error
 	e.effects = slices.Concat(ofUplink, ofRules)
 	s.noteStoreEffects(e, &st)
 	s.noteMQTTEffects(e, &st)
+	s.noteKafkaEffects(e)
 	return e.effects, nil
 }
 
@@ -113,6 +120,9 @@ func (s *server) noteStoreEffects(e *edit, st *edge.StoreStats) {
 	e.note(limits, st.BacklogBytes > limit, "the backlog of %s exceeds the limit of %s: %s", units.HumanBytes(st.BacklogBytes), units.HumanBytes(limit), excess)
 	e.note(limits, st.BacklogBytes <= limit && st.FileBytes > e.FileLimit(), "the files take %s and exceed the limit of %s: acknowledged messages are deleted to make room",
 		units.HumanBytes(st.FileBytes), units.HumanBytes(e.FileLimit()))
+	e.note("limits.message_size", e.lowers("limits.message_size", e.Limits.MessageSize) && st.BacklogBytes > 0, "stored messages above the new limit are still delivered and forwarded")
+	e.note("limits.memory", e.lowers("limits.memory", e.Limits.Memory) && st.BacklogBytes > 0,
+		"stored objects and messages are kept; routed topics that no longer fit into memory wait, and a compressed batch or chunked message that does not is dead-lettered")
 	open := len(s.broker.Coordinator().All())
 	e.note("topics.transactions", !e.Topics.Transactions && open > 0, "transactions that are still open are aborted (now %d), and committed ones are kept", open)
 	e.note("auth.enabled", st.BacklogBytes > 0, "subscriptions and their backlog are kept, but clients get other roles: their producers start new deduplication sequences")
@@ -132,9 +142,28 @@ func (s *server) noteStoreEffects(e *edit, st *edge.StoreStats) {
 				name, units.Count(u.topics, "topic"), units.HumanBytes(u.backlog), units.HumanBytes(u.acked))
 		}
 	}
-	kafkaUsed, _ := host.LoadValue(s.store, kafkaUsedKey)
-	e.note("listen.kafka", !e.KafkaEnabled() && kafkaUsed != "", "Kafka is off: its groups keep their offsets and their backlog")
-	e.note("kafka.namespace", kafkaUsed != "", "Kafka clients now name the topics of %s; their groups keep their offsets on the former topics until they expire", e.Kafka.Namespace)
+}
+
+func (s *server) noteKafkaEffects(e *edit) {
+	if !slices.ContainsFunc(e.keys, func(key string) bool { return strings.Contains(key, "kafka") }) {
+		return
+	}
+	var active, suspended int
+	_ = s.eachKafkaGroup(func(_ edge.TopicName, _ string, isSuspended bool) error { // the start reports unreadable cursors
+		if isSuspended {
+			suspended++
+		} else {
+			active++
+		}
+		return nil
+	})
+	on := e.KafkaEnabled()
+	e.note("listen.kafka", !on && active > 0, "Kafka is off: its groups keep their offsets and backlog in %s, and collect nothing new", units.Count(active, "subscription"))
+	e.note("listen.kafka", on && suspended > 0, "Kafka groups get their backlog, and then those later messages that are still stored")
+	e.note("kafka.namespace", on && active+suspended > 0,
+		"Kafka clients now name the topics of %s; groups that have offsets on the former topics hold their backlog until you delete those subscriptions", e.Kafka.Namespace)
+	e.note("kafka.group_expiry", on && active+suspended > 0 && e.Kafka.GroupExpiry > 0,
+		"Kafka groups that have had no member for %s are deleted with their offsets", units.FormatDuration(e.Kafka.GroupExpiry))
 }
 
 func (s *server) noteMQTTEffects(e *edit, st *edge.StoreStats) {

@@ -33,8 +33,12 @@ func (s *server) nameHolders(l edge.Problems) {
 
 // describeHolder returns a sentence that names h and the command that frees its space.
 func (s *server) describeHolder(h broker.Holder) string {
-	size := units.HumanBytes(h.Bytes)
+	size, ofMQTT := units.HumanBytes(h.Bytes), h.Kind == broker.HeldByQueue || h.Kind == broker.HeldByTable
 	switch {
+	case ofMQTT && s.mqttOptions == nil && h.Name == mqtt.RetainedTable:
+		return fmt.Sprintf("Retained MQTT messages hold %s: set listen.mqtt, restart the broker, and clear each with an empty one", size)
+	case ofMQTT && s.mqttOptions == nil:
+		return fmt.Sprintf("MQTT sessions hold %s, but %s", size, mqttOffAdvice)
 	case h.Kind == broker.HeldByQueue:
 		return fmt.Sprintf("The queues of MQTT sessions hold %s: see wayside mqtt sessions, and run wayside mqtt delete CLIENT_ID", size)
 	case h.Kind == broker.HeldByTable && h.Name == mqtt.RetainedTable:

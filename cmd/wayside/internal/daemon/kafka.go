@@ -11,7 +11,6 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/broker"
@@ -22,14 +21,10 @@ import (
 	"wayside/edge/topic"
 )
 
-// kafkaUsedKey is the store value that is set while Kafka groups may have subscriptions. Without it,
-// a start with the listener off does not look for them.
-const kafkaUsedKey = "cmd/kafka-used"
-
-// startKafka serves the Kafka listeners. Without a listener, it finds the groups of earlier runs.
+// startKafka serves the Kafka listeners. Without a listener, it suspends the groups of earlier runs.
 func (s *server) startKafka() error {
-	if err := s.trackKafkaUse(); err != nil {
-		s.log.Warn("failed to keep track of Kafka groups; status may not name them while the listener is off", "err", err)
+	if err := s.switchKafkaGroups(); err != nil {
+		s.log.Warn("failed to suspend or resume some Kafka groups; the next start tries again", "err", err)
 	}
 	if !s.KafkaEnabled() {
 		return nil
@@ -46,21 +41,48 @@ func (s *server) startKafka() error {
 	return nil
 }
 
-// trackKafkaUse maintains kafkaUsedKey, and fills s.keptGroups if the listener is off.
-func (s *server) trackKafkaUse() error {
-	used, err := host.LoadValue(s.store, kafkaUsedKey)
-	switch {
-	case err != nil || s.KafkaEnabled() && used != "":
-		return err
-	case s.KafkaEnabled():
-		return host.StoreValue(s.store, kafkaUsedKey, "true")
-	case used == "":
-		return nil
+// switchKafkaGroups suspends the groups' subscriptions and fills s.keptGroups if the listener is off, and
+// otherwise resumes them. It loads only the topics that it changes.
+func (s *server) switchKafkaGroups() error {
+	ctx, on, kept := context.Background(), s.KafkaEnabled(), map[edge.TopicName]string{}
+	change := (*topic.SubscriptionSet).Suspend
+	if on {
+		change = (*topic.SubscriptionSet).Resume
 	}
-	if found, err := s.keptGroups.find(s.broker); found || err != nil {
-		return err
+	err := s.eachKafkaGroup(func(name edge.TopicName, subscription string, suspended bool) error {
+		if !on {
+			kept[name] = subscription
+		}
+		if suspended != on {
+			return nil
+		}
+		t, err := s.broker.Open(ctx, name, false)
+		if err != nil {
+			return err
+		}
+		return change(t.Subscriptions(), ctx, subscription)
+	})
+	s.keptGroups.mu.Lock()
+	defer s.keptGroups.mu.Unlock()
+	s.keptGroups.byTopic = kept
+	return err
+}
+
+// eachKafkaGroup visits the subscriptions on which Kafka groups have an offset, and continues after errors.
+func (s *server) eachKafkaGroup(visit func(name edge.TopicName, subscription string, suspended bool) error) (first error) {
+	for _, summary := range s.broker.Summaries() {
+		if summary.Subscriptions == 0 {
+			continue
+		}
+		cursors, err := s.broker.SystemCursors(context.Background(), summary.Name, kafkaapi.SubscriptionPrefix)
+		for _, subscription := range slices.Sorted(maps.Keys(cursors)) {
+			if c := cursors[subscription]; topic.HasBookmark(&c) {
+				err = cmp.Or(err, visit(summary.Name, subscription, edge.CursorEnd(c.Properties) != edge.Latest))
+			}
+		}
+		first = cmp.Or(first, err)
 	}
-	return host.StoreValue(s.store, kafkaUsedKey, "")
+	return first
 }
 
 // keptGroups tracks the subscriptions of Kafka groups while the listener is off. They are kept,
@@ -68,26 +90,6 @@ func (s *server) trackKafkaUse() error {
 type keptGroups struct {
 	mu      sync.Mutex
 	byTopic map[edge.TopicName]string // one such subscription of each topic that has any
-}
-
-// find loads each topic that has subscriptions, and reports whether any belongs to a Kafka group.
-func (k *keptGroups) find(b *broker.Broker) (found bool, err error) {
-	byTopic := map[edge.TopicName]string{}
-	for _, summary := range b.Summaries() {
-		if summary.Subscriptions == 0 {
-			continue
-		}
-		t, openErr := b.Open(context.Background(), summary.Name, false)
-		if openErr != nil {
-			err = openErr
-		} else if name := groupSubscription(t); name != "" {
-			byTopic[summary.Name] = name
-		}
-	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.byTopic = byTopic
-	return len(byTopic) > 0, err
 }
 
 // groupSubscription returns the first subscription of a Kafka group on t, or "" if there is none.
@@ -115,7 +117,7 @@ func (k *keptGroups) problems(b *broker.Broker) (l edge.Problems) {
 	maps.DeleteFunc(k.byTopic, func(name edge.TopicName, subscription string) bool { return subscription == "" || !b.Exists(name) })
 	if len(k.byTopic) > 0 {
 		first := slices.MinFunc(slices.Collect(maps.Keys(k.byTopic)), edge.TopicName.Compare)
-		l.Add("kafka_groups_kept", edge.SeverityInfo, "the Kafka listener is off, but its groups keep their backlog on %s and do not expire, including subscription %q of %s; "+
+		l.Add("kafka_groups_kept", edge.SeverityInfo, "the Kafka listener is off, but its groups keep their backlog on %s and collect nothing new, including subscription %q of %s; "+
 			"set listen.kafka, or run wayside subscriptions delete", units.Count(len(k.byTopic), "topic"), k.byTopic[first], first)
 	}
 	return l

@@ -37,19 +37,20 @@ func (s *server) mqttStatus() *mqttapi.Status {
 
 // mqttRoutes returns the admin endpoints below mqttapi.SessionsPath.
 func (s *server) mqttRoutes() []rest.Route {
-	route := func(pattern string, h func(*mqtt.Server, *http.Request) (any, error)) rest.Route {
-		return rest.Route{Pattern: pattern, Permission: rest.Superuser, Handler: func(r *http.Request) (any, error) {
-			server := s.mqttServer.Load()
-			if server == nil {
-				return nil, conflict("MQTT is off: set listen.mqtt and restart the broker")
-			}
-			return h(server, r)
-		}}
+	return []rest.Route{
+		{Pattern: "GET " + mqttapi.SessionsPath, Permission: rest.Superuser, Handler: s.listSessions},
+		{Pattern: "POST " + mqttapi.DeleteSessionPath, Permission: rest.Superuser, Handler: s.deleteSession},
 	}
-	return []rest.Route{route("GET "+mqttapi.SessionsPath, listSessions), route("POST "+mqttapi.DeleteSessionPath, deleteSession)}
 }
 
-func listSessions(server *mqtt.Server, r *http.Request) (any, error) {
+// mqttOffAdvice says how to reach the stored sessions while there is no MQTT listener.
+const mqttOffAdvice = "MQTT is off: set listen.mqtt and restart the broker, or delete all sessions with wayside mqtt delete --match '*'"
+
+func (s *server) listSessions(r *http.Request) (any, error) {
+	server := s.mqttServer.Load()
+	if server == nil {
+		return nil, conflict(mqttOffAdvice)
+	}
 	params := r.URL.Query()
 	from, err := strconv.Atoi(cmp.Or(params.Get("from"), "0"))
 	if err != nil || from < 0 {
@@ -97,16 +98,23 @@ func pageOfSessions(all []mqttapi.Session, search string, byBacklog bool, from, 
 
 // deleteSession answers 409 for an unknown client ID, because the CLI takes 404 for a missing
 // endpoint.
-func deleteSession(server *mqtt.Server, r *http.Request) (any, error) {
+func (s *server) deleteSession(r *http.Request) (any, error) {
 	var req mqttapi.DeleteRequest
 	if err := rest.DecodeStrict(r, &req, "clientId", "match", "role", "offlineSeconds", "dryRun"); err != nil {
 		return nil, err
 	}
+	server := s.mqttServer.Load()
 	switch selects := req.Selection != (mqttapi.Selection{}); {
 	case selects == (req.ClientID != ""), req.DryRun && !selects:
 		return nil, rest.Errorf(http.StatusPreconditionFailed, `Body needs "clientId" alone, or else "match", "role" or "offlineSeconds"`)
 	case req.OfflineSeconds < 0:
 		return nil, rest.Errorf(http.StatusPreconditionFailed, `"offlineSeconds" must not be negative`)
+	case server == nil && req.Selection == mqttapi.Selection{Match: "*"}:
+		s.storedSessionsMu.Lock()
+		defer s.storedSessionsMu.Unlock()
+		return mqtt.DeleteStoredSessions(r.Context(), s.broker, s.store, req.DryRun)
+	case server == nil:
+		return nil, conflict(mqttOffAdvice)
 	case selects:
 		return server.DeleteSessions(req.Selection, req.DryRun)
 	}

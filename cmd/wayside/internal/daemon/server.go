@@ -64,10 +64,11 @@ type server struct {
 	adminServer  atomic.Pointer[admin.Server]  // nil without an HTTP listener, and until it is started
 	pulsarServer atomic.Pointer[pulsar.Server] // nil until it is started, after the health monitor
 
-	mqttOptions *mqtt.Options                // nil if MQTT is off
-	mqttServer  atomic.Pointer[mqtt.Server]  // nil until it is started, after the health monitor
-	acl         *acl.List                    // the content of mqtt.acl_file at the last start or reload
-	aclProblem  atomic.Pointer[edge.Problem] // nil unless the latest read of mqtt.acl_file failed
+	mqttOptions      *mqtt.Options                // nil if MQTT is off
+	mqttServer       atomic.Pointer[mqtt.Server]  // nil until it is started, after the health monitor
+	acl              *acl.List                    // the content of mqtt.acl_file at the last start or reload
+	storedSessionsMu sync.Mutex                   // held to delete the sessions while MQTT is off
+	aclProblem       atomic.Pointer[edge.Problem] // nil unless the latest read of mqtt.acl_file failed
 
 	kafkaServer atomic.Pointer[kafka.Server] // nil if Kafka is off, and until it is started
 	keptGroups  keptGroups                   // empty unless Kafka is off
