@@ -69,10 +69,10 @@ func (a *allocator) measure() error {
 // mainLimit returns the maximum size of the main file. The file must fit into its memory map, which
 // is limited on 32-bit systems.
 func (a *allocator) mainLimit() int64 {
-	limit := a.store.opts.FileLimit - a.volumeBytes() - a.journalShare()
+	limit := a.store.capacity.fileLimit() - a.volumeBytes() - a.journalShare()
 	if !a.store.serving && (a.store.mayHaveLostCommits || len(a.store.recoveryNotes) > 0) {
 		// A salvaged file counts as a volume, but must not make recovery run out of space.
-		limit = a.store.opts.FileLimit + a.journalBytes()
+		limit = a.store.capacity.fileLimit() + a.journalBytes()
 	}
 	if is32bit {
 		return min(limit, 512<<20)
@@ -281,7 +281,7 @@ func (a *allocator) openMain(f *volume.File) error {
 	if st, err := os.Stat(f.Path); is32bit && err == nil && st.Size() > maxMapped {
 		return fmt.Errorf("%s is too large for a 32-bit system (%d bytes, limit %d); run wayside store compact on a 64-bit system", filepath.Base(f.Path), st.Size(), maxMapped)
 	}
-	mapSize := a.store.opts.FileLimit
+	mapSize := max(a.store.opts.FileLimit, 2*a.store.opts.VolumeBytes) // see capacity.fileLimit
 	if is32bit {
 		mapSize = 2 * a.store.opts.VolumeBytes
 	}

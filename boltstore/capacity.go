@@ -21,6 +21,9 @@ const (
 	// minVolume keeps a small store from rotating. It has only a main file, whose free pages can be
 	// reused without relocation.
 	minVolume = 8 << 20
+
+	// allowanceFactor leaves room for a backlog, for its copy in the journal and for garbage collection.
+	allowanceFactor = 3
 )
 
 // capacity divides the room of the store, which is the lesser of Options.FileLimit and what the disk
@@ -32,6 +35,7 @@ type capacity struct {
 
 	room       atomic.Int64 // as of the last call of refresh
 	filled     atomic.Int64 // the volumes and the main file's pages in use
+	allowance  atomic.Int64 // by which the files may exceed Options.FileLimit; see fileLimit
 	reclaiming atomic.Bool  // a purge or a garbage collection pass is in progress
 
 	// Totals of the stored entries.
@@ -64,13 +68,27 @@ func (c *capacity) recount() {
 	for _, t := range c.store.table.Topics {
 		c.count(t.Name, &t.Meta, 1)
 	}
+	if o := &c.store.opts; c.needed() > o.FileLimit-o.journalReserve() {
+		c.allowance.Store(allowanceFactor * c.needed())
+	}
 	c.measure()
 }
+
+// needed estimates the space of the entries that cannot be deleted.
+func (c *capacity) needed() int64 {
+	perByte := float64(c.entries.Load()*entryOverhead) / float64(max(c.bytes.Load(), 1))
+	return int64(float64(c.backlog.Load())*(1+perByte)) + c.tables.Load()
+}
+
+// fileLimit returns the limit in effect. If the store is opened with a limit that is too low for its backlog,
+// no log could be written. It then gets an allowance, which shrinks with the backlog and never grows.
+func (c *capacity) fileLimit() int64 { return c.store.opts.FileLimit + c.allowance.Load() }
 
 // measure updates the filled space, the room and the main file's reserve. The reserve shrinks with the room,
 // because a flush could otherwise not free the journal on a disk that another program has filled.
 func (c *capacity) measure() {
 	a := &c.store.allocator
+	c.allowance.Store(min(c.allowance.Load(), allowanceFactor*c.needed()))
 	c.filled.Store(a.volumeBytes() + a.space.used - a.space.free)
 	c.refresh()
 	a.space.reserve = mainReserve(c.room.Load())
@@ -79,14 +97,14 @@ func (c *capacity) measure() {
 // refresh measures the room. The store's own files count as room, because their space is reused.
 func (c *capacity) refresh() {
 	s := c.store
-	free := min(vfs.DiskFree(s.opts.Path), s.opts.FileLimit)
-	c.room.Store(min(s.opts.FileLimit, free+s.table.Files.DiskBytes()+s.allocator.journalBytes()))
+	free := min(vfs.DiskFree(s.opts.Path), c.fileLimit())
+	c.room.Store(min(c.fileLimit(), free+s.table.Files.DiskBytes()+s.allocator.journalBytes()))
 }
 
 // journalTarget returns the journal size above which the oldest segment is flushed.
 func (c *capacity) journalTarget() int64 {
 	o, room := &c.store.opts, c.room.Load()
-	if room == o.FileLimit {
+	if room >= o.FileLimit {
 		return o.JournalBytes
 	}
 	return min(o.JournalBytes, max(room/8, o.JournalSegment))

@@ -227,6 +227,8 @@ func TestGCOfAFullStoreIsRetriedWithoutACommit(t *testing.T) {
 	o.FileLimit = minFileLimit
 	s, err := openWithoutCommitter(o)
 	must(t, err)
+	s.capacity.allowance.Store(0) // as if the backlog had grown under this limit
+	s.capacity.measure()
 	s.reclaimer.lastCommits = s.commits.Load() // as at the end of a pass
 	if wait := s.reclaimer.nextPassIn(); wait < 0 {
 		t.Error("no further pass is scheduled")

@@ -33,7 +33,7 @@ func (a *allocator) rotateIfDue(need int64) error {
 	if hasRoom && !a.store.snapshotter.awaitsRotation() {
 		return nil
 	}
-	if a.store.table.Files.DiskBytes()-sp.tail()+a.newMainBytes() > a.store.opts.FileLimit-a.store.opts.journalReserve() {
+	if a.store.table.Files.DiskBytes()-sp.tail()+a.newMainBytes() > a.store.capacity.fileLimit()-a.store.opts.journalReserve() {
 		return nil
 	}
 	if c := &a.store.capacity; c.free()-sp.free < c.gcReserve() && !a.store.snapshotter.awaitsRotation() {

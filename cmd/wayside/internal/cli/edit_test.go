@@ -331,3 +331,29 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 		b.wantResponse("GET /admin/v2/persistent/"+former+"/subscriptions", http.StatusOK, "[]")
 	}
 }
+
+func TestFileLimitBelowTheBacklogHoldsOnlyItsProducers(t *testing.T) {
+	dir, message := t.TempDir(), strings.Repeat("x", 1<<20)
+	b := serve(t, dir)
+	client := b.client()
+	newConsumer(t, client, "t", "s").Close()
+	publish(t, newProducer(t, client, producerOptions("t")), slices.Repeat([]string{message}, 20)...)
+	client.Close()
+	b.stop()
+
+	b = serve(t, dir, setFlags("storage.quota=4MiB", "storage.file_limit=8MiB", "storage.when_full=fail", fastMaintenance)...)
+	client = b.client()
+	if _, err := client.CreateProducer(producerOptions("t")); err == nil {
+		t.Error("the topic with the backlog accepts a producer")
+	}
+	commands, producer := newConsumer(t, client, "commands", "s"), newProducer(t, client, producerOptions("commands"))
+	for range 20 {
+		publish(t, producer, message[:10<<10])
+		receive(t, commands, 1)
+	}
+	receive(t, newConsumer(t, client, "t", "s"), 20)
+	cmdtest.Eventually(t, "the drained topic accepts a producer", func() bool {
+		_, err := client.CreateProducer(producerOptions("t"))
+		return err == nil
+	})
+}

@@ -9,6 +9,7 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/rest"
@@ -53,7 +54,11 @@ func (s *server) reload(cfg config.Loaded, err error) (r api.ReloadResult, _ err
 		s.aclProblem.Store(nil)
 	}
 	if server := s.mqttServer.Load(); server != nil {
+		before := server.Stats().PersistentSessions
 		server.EndRevokedSessions()
+		if ended := before - server.Stats().PersistentSessions; ended > 0 {
+			r.Effects = append(r.Effects, "ended "+units.Count(ended, "MQTT session")+" of deleted users or of roles without a grant, with any queued messages")
+		}
 	}
 	s.configMu.Lock()
 	s.Update(&cfg.Config)
