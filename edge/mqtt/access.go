@@ -65,11 +65,17 @@ func (sess *session) permissionsLocked() *accessCache {
 	return &sess.access
 }
 
+// awaitsRoleLocked reports whether the session dates from before authentication was turned on, and its client
+// has not returned. Its permissions are unknown until then.
+func (sess *session) awaitsRoleLocked() bool {
+	return sess.srv.opts.Authenticator != nil && sess.role == "" && sess.conn == nil
+}
+
 // mayReadLocked reports whether the session may receive messages with a topic name.
 func (sess *session) mayReadLocked(name string) bool {
 	s := sess.srv
 	switch {
-	case s.replayOnly: // a queued message is checked again when it is sent
+	case s.replayOnly, sess.awaitsRoleLocked(): // a queued message is checked again when it is sent
 		return true
 	case s.acl != nil:
 		return s.acl.CanRead(sess.client(), name)
@@ -85,7 +91,7 @@ func (sess *session) mayReadLocked(name string) bool {
 func (sess *session) scopeLocked(pattern string) string {
 	s := sess.srv
 	switch {
-	case s.acl != nil && s.acl.CanReadAll(sess.client(), pattern):
+	case sess.awaitsRoleLocked(), s.acl != nil && s.acl.CanReadAll(sess.client(), pattern):
 		return ""
 	case s.acl != nil && s.acl.UsesClientID():
 		return "client " + formatID(sess.id)

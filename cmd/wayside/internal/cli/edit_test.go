@@ -357,3 +357,32 @@ func TestFileLimitBelowTheBacklogHoldsOnlyItsProducers(t *testing.T) {
 		return err == nil
 	})
 }
+
+func TestSessionKeepsCollectingWhenAuthenticationIsTurnedOn(t *testing.T) {
+	t.Chdir(t.TempDir())
+	b := serve(t, "data", "--mqtt", anyPort)
+	c := b.connectMQTT("away", "")
+	c.Subscribe("a/#", 1)
+	c.Disconnect()
+	b.stop()
+
+	const hash = ":{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=\n"
+	cmdtest.WriteFile(t, "users", []byte("sensor"+hash+"panel"+hash))
+	cmdtest.WriteFile(t, "acl", []byte("user sensor\ntopic write a/#\nuser panel\ntopic read a/open\n"))
+	b = serve(t, "data", setFlags("listen.mqtt="+anyPort, "auth.enabled=true", "auth.basic.htpasswd_file=users", "mqtt.acl_file=acl")...)
+	login := func(id, user string) *mqtttest.Client {
+		return mqtttest.Connect(t, b.address("mqtt"), mqtttest.V5, mqtttest.Packet{ClientID: id, UserName: user, Password: "password"})
+	}
+	sensor := login("sensor", "sensor")
+	sensor.Publish(mqtttest.Packet{Topic: "a/secret", QoS: 1, Payload: "denied"})
+	sensor.Publish(mqtttest.Packet{Topic: "a/open", QoS: 1, Payload: "queued"})
+	cmdtest.Eventually(t, "the messages are routed", func() bool { return b.metric("wayside_mqtt_queued_messages") == "2" })
+	panel := login("away", "panel")
+	sensor.Publish(mqtttest.Packet{Topic: "a/secret", QoS: 1, Payload: "denied"})
+	sensor.Publish(mqtttest.Packet{Topic: "a/open", QoS: 1, Payload: "live"})
+	for _, want := range []string{"queued", "live"} {
+		if got := panel.Receive().Payload; got != want {
+			t.Fatalf("received %q, want %q", got, want)
+		}
+	}
+}

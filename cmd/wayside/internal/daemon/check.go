@@ -93,7 +93,8 @@ func findProblems(cfg *config.Loaded) (all []problem) {
 		_, err := creds.ReadACL(cfg.MQTT.ACLFile)
 		report("mqtt.acl_file", err, cfg.MQTT.ACLFile)
 	}
-	for _, text := range inbound.Warnings() { // after a first read, only the certificate's dates remain
+	inbound.Files = nil // only the warning about the certificate's dates remains
+	for _, text := range inbound.Warnings() {
 		all = append(all, problem{"tls.cert_file", text, false})
 	}
 	return append(all, findMistakes(&cfg.Config)...)
