@@ -42,7 +42,8 @@ func newStreams(s *site) []*stream {
 		{name: "mqtt-absent", interval: rarely, publish: s.mqttPublisher("site/meter", 2), local: s.mqttSubscriber("meter", "site/meter"), absent: true},
 		{name: "kafka", interval: often, publish: s.kafkaPublisher("kafka"), local: s.kafkaSubscriber("kafka")},
 		{name: "http", interval: often, publish: s.httpPublisher("site/local/http"), local: s.websocketSubscriber("site/local/http")},
-		{name: "websocket-rule", interval: often, publish: s.websocketPublisher("site/local/readings"), cloud: s.cloudSubscriber("results")},
+		{name: "websocket-rule", interval: often, publish: s.websocketPublisher("site/local/readings"), cloud: s.cloudSubscriber("results"), ruled: true},
+		{name: "downlink", interval: often, publish: s.cloudPublisher("gateway-commands"), local: s.pulsarSubscriber("site/local/commands"), fromCloud: true},
 		{name: "new-topics", interval: rarely, publish: s.pulsarPublisher("installer", numbered("site/local/new-")), creates: true},
 		{name: "new-sessions", interval: rarely, publish: s.mqttNewcomer(), creates: true},
 		{name: "new-users", interval: rarely, publish: s.guest()},
@@ -93,8 +94,20 @@ func (s *site) pulsarClient(user string) (c pulsar.Client, err error) {
 
 // pulsarPublisher publishes to the topic that it gets for each connection.
 func (s *site) pulsarPublisher(user string, topic func() string) publisher {
+	return publishWith(func() (pulsar.Client, error) { return s.pulsarClient(user) }, topic)
+}
+
+func (s *site) cloudClient() (pulsar.Client, error) {
+	return pulsar.NewClient(harness.ClientOptions(s.cloud.URL))
+}
+
+func (s *site) cloudPublisher(topic string) publisher {
+	return publishWith(s.cloudClient, same(s.cloud.namespace+"/"+topic))
+}
+
+func publishWith(connect func() (pulsar.Client, error), topic func() string) publisher {
 	return func(ctx context.Context, next func() []byte) error {
-		client, err := s.pulsarClient(user)
+		client, err := connect()
 		if err != nil {
 			return err
 		}
@@ -117,7 +130,7 @@ func (s *site) pulsarSubscriber(topic string) subscriber {
 }
 
 func (s *site) cloudSubscriber(topic string) subscriber {
-	return subscribeWith(func() (pulsar.Client, error) { return pulsar.NewClient(harness.ClientOptions(s.cloud.URL)) }, s.cloud.namespace+"/"+topic)
+	return subscribeWith(s.cloudClient, s.cloud.namespace+"/"+topic)
 }
 
 func subscribeWith(connect func() (pulsar.Client, error), topic string) subscriber {
@@ -206,9 +219,12 @@ func subscribePacket(filter string, qos byte) mqtttest.Packet {
 
 // mqttSubscriber receives with QoS 2 in a persistent session. It subscribes only once.
 func (s *site) mqttSubscriber(clientID, filter string) subscriber {
-	subscribed, unreleased := false, map[uint16]bool{}
+	subscribed, unreleased, restores := false, map[uint16]bool{}, s.restores.Load()
 	return func(ctx context.Context, ready func(), deliver func(string, []byte)) error {
 		return s.withMQTT(ctx, mqttHost, persistentSession("mqtt", clientID), func(c *mqtttest.Conn) error {
+			if n := s.restores.Load(); n != restores { // the restored session uses its packet IDs again
+				unreleased, restores = map[uint16]bool{}, n
+			}
 			if !subscribed {
 				if err := exchange(c, subscribePacket(filter, 2)); err != nil {
 					return err

@@ -4,9 +4,10 @@
 //
 //   - Bystanders are well-behaved clients of every protocol, each with its own role, address and topics.
 //     They publish numbered messages, receive them, and reconnect now and then. Some topics are routed
-//     to a cloud, and one passes a rule.
+//     to a cloud, one passes a rule, and one comes from the cloud through a downlink.
 //   - Disturbances are clients that create many, large, slow, abandoned or unauthorized things, and
-//     events such as outages, kills, reloads and a full disk. Several run at the same time.
+//     events such as outages, kills, reloads and a full disk. An operator edits routes, downlinks,
+//     rules, mappings, listeners and quotas, and restores backups. Several run at the same time.
 //   - Invariants are checked throughout, and again after the disturbances have ended.
 //
 // The invariants are:
@@ -20,8 +21,10 @@
 //  3. The broker starts within seconds, and exits only when the test stops it.
 //  4. Anonymous memory stays within limits.memory plus a quarter.
 //  5. The bytes written to disk are proportional to what clients send, and the log stays short.
-//  6. After the disturbances, the backlog drains, connections close and health recovers without help.
+//  6. After the disturbances, the backlog drains and connections close without help.
+//  7. No cursor collects messages that nothing will read.
+//  8. Health is never bad for more than a minute without a present cause.
 //
-// To teach the test a feature, add it to the configuration in site_test.go, give it a bystander if it
-// carries messages, and add what a client can do to it to the table in disturbances_test.go.
+// To teach the test a feature, add it to the configuration in edits_test.go with the ways to edit it, give
+// it a bystander if it carries messages, and add what a client can do to it to disturbances_test.go.
 package gateway

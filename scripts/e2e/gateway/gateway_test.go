@@ -48,7 +48,7 @@ func TestBuiltGateway(t *testing.T) {
 
 			s := startSite(t, cfg, clouds.start(t))
 			b := startBystanders(s, rng)
-			stopWatching := watchService(s, b.streams)
+			stopWatching := watchService(s)
 			s.run(steps)
 
 			s.logf("the disturbances have ended")
@@ -57,6 +57,7 @@ func TestBuiltGateway(t *testing.T) {
 			stopWatching()
 			b.finish()
 			s.checkCosts()
+			s.checkCursors()
 			releaseJob()
 			if !t.Failed() {
 				s.checkRecovery(steps)
@@ -72,7 +73,7 @@ type step struct {
 	seed            uint64
 }
 
-// drawSteps returns a schedule of client disturbances and events that overlap.
+// drawSteps returns a schedule of client disturbances, events and edits that overlap.
 func drawSteps(rng *rand.Rand, cfg settings) (steps []step) {
 	between := func(low, high time.Duration) time.Duration {
 		return (low + time.Duration(rng.Int64N(int64(high-low)))).Round(100 * time.Millisecond)
@@ -88,6 +89,7 @@ func drawSteps(rng *rand.Rand, cfg settings) (steps []step) {
 		st.duration = between(time.Second, disturbedFor-st.start)
 		steps = append(steps, st)
 	}
+	steps = append(steps, drawEdits(rng, cfg)...)
 	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.start, b.start) })
 	return steps
 }

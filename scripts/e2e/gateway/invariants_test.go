@@ -61,11 +61,11 @@ func (s *site) eventually(timeout time.Duration, cond func() bool) bool {
 }
 
 // watchService checks that the streams are served, until the returned function is called.
-func watchService(s *site, streams []*stream) (stop func()) {
+func watchService(s *site) (stop func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var watching sync.WaitGroup
 	watching.Go(func() { s.watchMemory(ctx) })
-	for _, st := range streams {
+	for _, st := range s.streams {
 		watching.Go(func() {
 			for pause(ctx, 250*time.Millisecond) && s.checkService(st) {
 			}
@@ -84,9 +84,10 @@ func (s *site) checkService(st *stream) bool {
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
 	st.mu.Lock()
-	waited := min(time.Since(st.lastServed), time.Since(s.started))
+	waited, suspended := min(time.Since(st.lastServed), time.Since(s.started)), st.suspended
 	st.mu.Unlock()
-	if waited < patience/2 {
+	// A downlink depends on the link, on the uplink's backoff and on room in the store. Only its arrivals are checked.
+	if waited < patience/2 || suspended || st.fromCloud {
 		return true
 	}
 	// A routed topic has a backlog of its own while the cloud is away or the uplink catches up. On a disk without a
@@ -191,25 +192,67 @@ func (s *site) checkCosts() {
 	}
 }
 
-// checkRecovery checks that the backlog drains, and that health reports nothing but the traces of the steps.
+// checkCursors checks that no cursor collects messages that nothing will read. It publishes to the topics that only
+// routes and rules read, whatever the edits have left of those, and expects the store's backlog to return to its size.
+func (s *site) checkCursors() {
+	const probeBytes = 64 << 10
+	backlog := func() int64 {
+		var status struct{ Disk struct{ LiveBytes int64 } }
+		s.check(s.admin(http.MethodGet, "wayside/status", "", &status))
+		return status.Disk.LiveBytes
+	}
+	s.awaitDrain()
+	before := backlog()
+	probe := fmt.Sprintf(`{"stream": %q, "n": 0, "padding": %q}`, probeStream, strings.Repeat("x", probeBytes))
+	for _, topic := range []string{
+		"site/up/pulsar", "site/up/mqtt", "site/up/results", "site/local/readings", "noise/up/bulk", "noise/up/results", "noise/local/raw",
+	} {
+		// A store that is full of abandoned objects may refuse a probe, which then adds nothing.
+		_, _, err := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodPost, "http://"+s.listen["http"]+"/publish/"+topic, probe)
+		s.check(err)
+	}
+	if !s.eventually(harness.Timeout, func() bool { return backlog() < before+probeBytes }) {
+		s.failf("a cursor collects messages: the backlog grew from %d to %d bytes; health: %v", before, backlog(), s.problems())
+	}
+}
+
+// awaitDrain waits until the routes and the returned consumers have no backlog.
+func (s *site) awaitDrain() {
+	var left []string
+	if !s.eventually(harness.Timeout, func() bool { left = s.backlogs(); return len(left) == 0 }) {
+		s.failf("the backlog does not drain: %s; health: %v", strings.Join(left, "; "), s.problems())
+	}
+}
+
+// checkRecovery checks that health reports only the losses that the steps explain, and that within a minute it reports
+// nothing without a present cause. The broker is idle, so no problem may need traffic to end.
 func (s *site) checkRecovery(steps []step) {
 	// These incidents count the disturbing clients' own losses. They stay until an operator acknowledges them.
-	expected := []string{
+	incidents := []string{
 		"mqtt_queue_full", "mqtt_session_ended", "mqtt_not_stored", "mqtt_not_retained", "mqtt_denied", "mqtt_unroutable",
 		"rule_rejected", "backlog_dropped",
 	}
 	if s.whenFull == "drop-oldest" {
-		expected = append(expected, "uplink_messages_lost", "rule_input_lost")
+		incidents = append(incidents, "uplink_messages_lost", "rule_input_lost")
 	}
-	for _, st := range steps {
-		if st.abandons {
-			expected = append(expected, "memory_full", "disk_nearly_full")
-		}
+	if s.restores.Load() > 0 {
+		incidents = append(incidents, "rule_results_repeated")
 	}
+	var present []string
+	if slices.ContainsFunc(steps, func(st step) bool { return st.abandons }) {
+		present = []string{"memory_full", "disk_nearly_full"}
+	}
+	s.awaitHealth(append(incidents, present...), time.Minute+patience) // a refusal shows in health for a minute
+	s.check(s.admin(http.MethodPost, "wayside/health/acknowledge", "", nil))
+	s.awaitHealth(present, patience)
+	s.broker.Stop()
+}
+
+// awaitHealth waits until the disturbing connections are closed and health has no problems but the expected ones.
+func (s *site) awaitHealth(expected []string, timeout time.Duration) {
 	var left []string
-	// A refusal shows in health for a minute.
-	recovered := s.eventually(time.Minute+harness.Timeout, func() bool {
-		left = s.backlogs()
+	recovered := s.eventually(timeout, func() bool {
+		left = nil
 		if open := s.broker.Descriptors(); open > idleDescriptors {
 			left = append(left, fmt.Sprint(open, " open descriptors"))
 		}
@@ -223,7 +266,6 @@ func (s *site) checkRecovery(steps []step) {
 	if !recovered {
 		s.failf("the broker did not recover: %s", strings.Join(left, "; "))
 	}
-	s.broker.Stop()
 }
 
 // backlogs describes the subscriptions of routes and returned consumers that still have a backlog.

@@ -30,7 +30,7 @@ const (
 	password = "correct horse"
 	operator = "operator" // the superuser
 	nobody   = "nobody"   // a user without any permission
-	maxSteps = 9          // each step has the users noisy-N and leaver-N
+	maxSteps = 11         // each step has the users noisy-N and leaver-N
 	guests   = 200        // the users guest-N have slow password hashes, and each logs in once
 )
 
@@ -65,41 +65,6 @@ func drawSettings(rng *rand.Rand) settings {
 	return cfg
 }
 
-const configTemplate = `
-edge: {id: gateway}
-listen: {%s}
-tls: {cert_file: %[2]s, key_file: %[2]s}
-auth:
-  enabled: true
-  superuser_roles: [operator]
-  basic: {htpasswd_file: %s}
-storage: {quota: %dMiB, file_limit: %dMiB, when_full: %s}
-limits: {memory: %dMiB}
-namespaces:
-  site/local: {deduplication: true}
-  site/up: {deduplication: true}
-  noise/local: {}
-  noise/up: {}
-  noise/capped: {quota: 2MiB, when_full: hold}
-mqtt:
-  acl_file: %q
-  mappings:
-    - {filter: "tele/#", topic: site/up/mqtt}
-    - {filter: "bulk/#", topic: noise/up/bulk}
-    - {filter: "camera/#", topic: noise/capped/frames}
-    - {filter: "archive/#", topic: noise/local/archive}
-    - {filter: "raw/#", topic: noise/local/raw}
-kafka: {namespace: site/local}
-rules:
-  - {name: readings, from: site/local/readings, to: site/up/results, where: value.n >= 0}
-  - {name: raw, from: noise/local/raw, to: noise/up/results, where: key != "ignored"}
-uplink:
-  url: pulsar://%s
-  routes:
-    - {from: "site/up/*", to: "%[10]s/{topic}"}
-    - {from: "noise/up/*", to: "%[10]s/noise-{topic}"}
-`
-
 // A site is the broker under test with its files and its cloud. Its methods are safe for concurrent use.
 type site struct {
 	settings
@@ -110,16 +75,21 @@ type site struct {
 	listen map[string]string // addresses by the keys of listenerNames
 	cloud  *cloud
 
+	certificate string    // the file with the TLS certificate and its key
+	streams     []*stream // of the bystanders
+
 	sent     atomic.Int64 // bytes that clients have sent
 	requests atomic.Int64 // requests that clients have sent
 
 	abandoners atomic.Int32 // steps that have begun to leave stored objects behind
+	restores   atomic.Int32 // backups that have replaced the data directory
 	diskTaken  atomic.Bool  // another program has filled the disk
 	profiled   sync.Map     // the causes for which saveProfiles has been called
 
 	statusRequests singleflight.Group
 
-	filesMu sync.Mutex // guards grants, and the files that are written from it
+	filesMu sync.Mutex     // guards grants and chosen, and the files that are written from them
+	chosen  map[string]int // the variant of each part of the configuration
 	grants  map[string][]grant
 	hash    []byte // the guests' password hash
 
@@ -145,7 +115,11 @@ func startSite(t *testing.T, cfg settings, c *cloud) *site {
 	var err error
 	s.hash, err = bcrypt.GenerateFromPassword([]byte(password), 9)
 	harness.Must(t, err)
-	s.grants = initialGrants()
+	for _, name := range listenerNames() {
+		s.listen[name] = harness.FreeAddr()
+	}
+	s.certificate, s.grants, s.chosen = harness.CertificateFile(t), initialGrants(), map[string]int{}
+	s.streams = newStreams(s)
 	s.writeUsers()
 	s.writeConfig()
 	t.Cleanup(s.logBrokerOnFailure)
@@ -162,8 +136,8 @@ func initialGrants() map[string][]grant {
 	grants := map[string][]grant{
 		operator:    nil,
 		nobody:      nil,
-		"pulsar":    {{"persistent/site/local/pulsar", ""}, {"persistent/site/up/pulsar", ""}},
-		"mqtt":      {{mqtt, "site/#"}, {"persistent/site/up/mqtt", "tele/#"}},
+		"pulsar":    {{"persistent/site/local/pulsar", ""}, {"persistent/site/up/pulsar", ""}, {"persistent/site/local/commands", ""}},
+		"mqtt":      {{mqtt, "site/#"}, {"persistent/site/up/mqtt", "tele/#"}, {"persistent/site/local/devices", ""}},
 		"kafka":     {{"persistent/site/local/kafka", ""}},
 		"http":      {{"persistent/site/local/http", ""}},
 		"websocket": {{"persistent/site/local/readings", ""}},
@@ -185,20 +159,6 @@ func (s *site) file(name string) string { return filepath.Join(s.dir, name) }
 func (s *site) replaceFile(name, text string) {
 	s.check(os.WriteFile(s.file("new"), []byte(text), 0o600))
 	s.check(os.Rename(s.file("new"), s.file(name)))
-}
-
-func (s *site) writeConfig() {
-	var listen []string
-	for _, name := range listenerNames() {
-		s.listen[name] = harness.FreeAddr()
-		listen = append(listen, fmt.Sprintf("%s: %q", name, s.listen[name]))
-	}
-	acl := ""
-	if s.acl {
-		acl = s.file("acl")
-	}
-	s.replaceFile("wayside.yaml", fmt.Sprintf(configTemplate, strings.Join(listen, ", "), harness.CertificateFile(s.t), s.file("passwd"),
-		s.quotaMiB, s.fileLimitMiB, s.whenFull, s.memoryMiB, acl, s.cloud.link.Addr(), s.cloud.namespace))
 }
 
 // writeUsers writes the password file and the ACL file from s.grants.
@@ -224,7 +184,8 @@ func (s *site) writeUsers() {
 // provision creates the topics, the permissions, and the subscriptions that nobody reads until drain is called.
 func (s *site) provision() {
 	for _, topic := range []string{
-		"site/local/pulsar", "site/up/pulsar", "site/local/kafka", "site/local/http", "site/local/readings", "noise/local/data", "noise/local/idle",
+		"site/local/pulsar", "site/up/pulsar", "site/local/kafka", "site/local/http", "site/local/readings",
+		"site/local/devices", "noise/local/data", "noise/local/idle",
 	} {
 		harness.Must(s.t, s.admin(http.MethodPut, "persistent/"+topic, "", nil))
 	}
@@ -260,7 +221,9 @@ func (s *site) revoke(user string) error {
 	return nil
 }
 
-func (s *site) reload() error { return s.admin(http.MethodPost, "wayside/uplink/reload", "", nil) }
+const reloadPath = "wayside/uplink/reload"
+
+func (s *site) reload() error { return s.admin(http.MethodPost, reloadPath, "", nil) }
 
 // start starts a broker process. The caller holds processMu, or is the only goroutine.
 func (s *site) start(c harness.Config) {
@@ -274,7 +237,10 @@ func (s *site) start(c harness.Config) {
 }
 
 // restart ends the broker with a signal, and starts it again.
-func (s *site) restart(signal syscall.Signal) {
+func (s *site) restart(signal syscall.Signal) { s.restartWith(signal, func(string) {}) }
+
+// restartWith is like restart, and calls between with the data directory while no broker runs.
+func (s *site) restartWith(signal syscall.Signal, between func(dir string)) {
 	s.processMu.Lock()
 	defer s.processMu.Unlock()
 	s.written += s.processWritten()
@@ -283,6 +249,7 @@ func (s *site) restart(signal syscall.Signal) {
 	} else {
 		s.broker.Stop()
 	}
+	between(s.broker.Config.Dir)
 	s.start(s.broker.Config)
 	s.logf("the broker has restarted")
 }

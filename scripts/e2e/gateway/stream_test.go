@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -25,20 +26,30 @@ type subscriber func(ctx context.Context, ready func(), deliver func(id string, 
 // A stream is the sequence of numbered messages of one bystander. A message whose outcome is unknown is not sent
 // again, so no number may arrive twice.
 type stream struct {
-	name     string
-	interval time.Duration
-	publish  publisher
-	local    subscriber // nil if the acknowledgement is all the service that the bystander needs
-	cloud    subscriber // nil unless the topic is routed
-	absent   bool       // the local subscriber is away during the disturbances
-	creates  bool       // it creates a stored object in place of each message
+	name      string
+	interval  time.Duration
+	publish   publisher
+	local     subscriber // nil if the acknowledgement is all the service that the bystander needs
+	cloud     subscriber // nil unless the topic is routed
+	absent    bool       // the local subscriber is away during the disturbances
+	creates   bool       // it creates a stored object in place of each message
+	ruled     bool       // its messages pass a rule before they are routed
+	fromCloud bool       // it publishes in the cloud, and a downlink stores its messages
 
 	mu         sync.Mutex
+	sent       int    // the number of the latest message
+	suspended  bool   // the configuration does not serve it
+	optional   []span // messages that need not arrive
+	rolledBack int    // the number of the latest message at the time of the latest restore
+	disconnect func() // ends the connection of the local subscriber
 	acked      []int
 	receivers  []*receiver
 	lastServed time.Time
 	lastErr    error
 }
+
+// A span is a range of message numbers, including both ends.
+type span struct{ first, last int }
 
 // A receiver records the messages of a stream that have arrived at one subscriber.
 type receiver struct {
@@ -46,6 +57,9 @@ type receiver struct {
 	ids   map[int]string
 	order []int
 }
+
+// probeStream is the stream of messages that belong to no bystander.
+const probeStream = "probe"
 
 type reading struct {
 	Stream string `json:"stream"`
@@ -65,7 +79,7 @@ type bystanders struct {
 }
 
 func startBystanders(s *site, rng *rand.Rand) *bystanders {
-	b := &bystanders{site: s, streams: newStreams(s), ending: make(chan struct{})}
+	b := &bystanders{site: s, streams: s.streams, ending: make(chan struct{})}
 	receiving, stopReceiving := context.WithCancel(s.t.Context())
 	publishing, stopPublishing := context.WithCancel(receiving)
 	b.stopReceiving, b.stopPublishing = stopReceiving, stopPublishing
@@ -93,17 +107,17 @@ func (b *bystanders) stop() {
 
 // publish publishes until ctx ends, with a new connection after each period.
 func (b *bystanders) publish(ctx context.Context, st *stream, period time.Duration) {
-	for n := 0; ctx.Err() == nil; {
+	for ctx.Err() == nil {
 		connected, pending := time.Now(), false
 		err := st.publish(ctx, func() []byte {
 			if pending {
-				st.acknowledged(n)
+				st.acknowledged()
 			}
 			if !pause(ctx, st.interval) || pending && time.Since(connected) > period {
 				return nil
 			}
-			n, pending = n+1, true
-			payload, _ := json.Marshal(reading{st.name, n}) // it cannot fail
+			pending = true
+			payload, _ := json.Marshal(reading{st.name, st.next()}) // it cannot fail
 			b.site.requests.Add(1)
 			return payload
 		})
@@ -117,9 +131,10 @@ func (b *bystanders) subscribe(ctx context.Context, st *stream, name string, rec
 	st.receivers = append(st.receivers, r)
 	subscribed := make(chan struct{})
 	ready := sync.OnceFunc(func() { close(subscribed) })
+	var report sync.Once
 	deliver := func(id string, payload []byte) {
 		if err := st.arrived(r, id, payload); err != nil {
-			b.site.failf("%s: %s: %v", st.name, name, err)
+			report.Do(func() { b.site.failf("%s: %s: %v", st.name, name, err) })
 		}
 	}
 	b.subscribers.Go(func() {
@@ -134,6 +149,9 @@ func (b *bystanders) subscribe(ctx context.Context, st *stream, name string, rec
 		for ctx.Err() == nil {
 			// The period begins when the subscriber is ready, so that slow service is not mistaken for none.
 			connection, disconnect := context.WithCancel(ctx)
+			if name != "cloud" {
+				st.connected(disconnect)
+			}
 			err := receive(connection, func() { ready(); time.AfterFunc(period, disconnect) }, deliver)
 			st.retryAfter(connection, err)
 			disconnect()
@@ -168,25 +186,98 @@ func (st *stream) served() {
 	st.lastServed = time.Now()
 }
 
-func (st *stream) acknowledged(n int) {
+func (st *stream) connected(disconnect func()) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.acked = append(st.acked, n)
+	st.disconnect = disconnect
+}
+
+// next returns the number of a new message.
+func (st *stream) next() int {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.sent++
+	return st.sent
+}
+
+func (st *stream) lastSent() int {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.sent
+}
+
+// acknowledged records the acknowledgement of the latest message.
+func (st *stream) acknowledged() {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.acked = append(st.acked, st.sent)
 	if st.local == nil || st.absent {
 		st.lastServed = time.Now()
 	}
 }
 
+// suspend records that the configuration will not serve the stream. Messages that are stored without a route need not
+// reach the cloud, and neither do those that a rule has yet to process.
+func (st *stream) suspend() {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if !st.suspended && st.cloud != nil {
+		first := st.sent
+		if st.ruled {
+			first = 0
+		}
+		st.optional = append(st.optional, span{first, math.MaxInt})
+	}
+	st.suspended = true
+}
+
+// resume records that the configuration serves the stream.
+func (st *stream) resume() {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if !st.suspended {
+		return
+	}
+	for i := range st.optional {
+		st.optional[i].last = min(st.optional[i].last, st.sent)
+	}
+	st.suspended, st.lastServed = false, time.Now()
+}
+
+// rollBack records the restore of a backup that began after message n was sent. The backup may lack that message and all
+// later ones, and any message of a downlink. The local subscriber starts again, as its position is ahead of the backup's.
+func (st *stream) rollBack(n int) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if st.fromCloud {
+		n = 0
+	}
+	st.optional, st.rolledBack = append(st.optional, span{n, st.sent}), st.sent
+	if st.disconnect != nil {
+		st.disconnect()
+	}
+}
+
+// mayRepeat reports whether a restore excuses a second copy of message n. Local subscriptions return to their positions
+// in the backup, and a publisher resends the message that it had in flight. The caller holds mu.
+func (st *stream) mayRepeat(r *receiver, n int) bool {
+	return n == st.rolledBack || n < st.rolledBack && r.name != "cloud"
+}
+
 // arrived records a message, and returns an error if it should not have arrived.
 func (st *stream) arrived(r *receiver, id string, payload []byte) error {
 	var m reading
-	if json.Unmarshal(payload, &m) != nil || m.Stream != st.name {
+	err := json.Unmarshal(payload, &m)
+	if m.Stream == probeStream {
+		return nil
+	}
+	if err != nil || m.Stream != st.name {
 		return fmt.Errorf("received a message that no permitted client has sent: %.60q", payload)
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if earlier, seen := r.ids[m.N]; seen {
-		if id == "" || id != earlier {
+		if (id == "" || id != earlier) && !st.mayRepeat(r, m.N) {
 			return fmt.Errorf("message %d arrived twice, as %q and as %q", m.N, earlier, id)
 		}
 		return nil
@@ -203,7 +294,8 @@ func (st *stream) compare(r *receiver) (missing []int, ordered bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, n := range st.acked {
-		if _, ok := r.ids[n]; !ok {
+		optional := slices.ContainsFunc(st.optional, func(s span) bool { return s.first <= n && n <= s.last })
+		if _, ok := r.ids[n]; !ok && !optional {
 			missing = append(missing, n)
 		}
 	}

@@ -1,0 +1,261 @@
+package gateway
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"wayside/scripts/e2e/harness"
+)
+
+// configTemplate is the configuration. Each variable is a part (see parts) or a value of the site.
+const configTemplate = `
+edge: {id: gateway}
+listen: {$listeners}
+tls: {cert_file: $certificate, key_file: $certificate}
+auth:
+  enabled: true
+  superuser_roles: [operator]
+  basic: {htpasswd_file: $passwd}
+storage: {quota: ${quota}MiB, file_limit: ${file_limit}MiB, when_full: $when_full}
+limits: {memory: ${memory}MiB}
+namespaces:
+  site/local: {deduplication: true}
+  site/up: {deduplication: true}
+  noise/local: {}
+  noise/up: {}
+  noise/capped: {$namespace_quota}
+mqtt:
+  acl_file: "$acl"
+  mappings: [$mappings, $noise_mappings]
+kafka: {namespace: site/local}
+rules: [$rule, $noise_rule]
+$uplink
+`
+
+// A variant is one way to write a part of the configuration.
+type variant struct {
+	text     string
+	suspends []string // the streams that it does not serve
+}
+
+// parts returns the variants of each part that an edit can replace. The broker starts with the first ones.
+func (s *site) parts() map[string][]variant {
+	texts := func(all ...string) (variants []variant) {
+		for _, text := range all {
+			variants = append(variants, variant{text: text})
+		}
+		return variants
+	}
+	const (
+		pulsar  = `{from: site/up/pulsar, to: $cloud/pulsar}`
+		mqtt    = `{from: "persistent://site/up/mqtt", to: "$cloud/{topic}", compression: lz4}`
+		results = `{from: "site/up/res*", to: "$cloud/res{1}", name: results}`
+		noise   = `{filter: "bulk/#", topic: noise/up/bulk}, {filter: "camera/#", topic: noise/capped/frames}, ` +
+			`{filter: "archive/#", topic: noise/local/archive}`
+	)
+	routed := []string{"pulsar-routed", "mqtt-routed", "websocket-rule"}
+	return map[string][]variant{
+		"uplink": {
+			{text: `uplink: {url: "$url", routes: [$routes, $noise_route], downlinks: [$downlink]}`},
+			{text: `uplink: {url: "$url", routes: [$routes, $noise_route], downlinks: [$downlink], rate_limit: 50MiB}`},
+			{suspends: routed},
+		},
+		"routes": append(texts(
+			`{from: "site/up/*", to: "$cloud/{topic}"}`,
+			`{from: "site/up/*", to: "$cloud/{1}", name: all, linger: 300ms, compression: zstd}`,
+			`{from: "site/u*/*", to: "$cloud/{topic}", name: results, provenance: full, batch_by_key: true}`,
+			pulsar+", "+mqtt+", "+results,
+			results+", "+mqtt+", "+pulsar,
+		), variant{pulsar + ", " + results, routed[1:2]}, variant{results, routed[:2]}),
+		"noise_route": texts(
+			`{from: "noise/up/*", to: "$cloud/noise-{topic}"}`,
+			`{from: "noise/up/*", to: "$cloud/noise-{topic}", order: live-first, dead_letter_topic: noise/local/idle}`,
+			`{from: "noise/up/*", to: "$cloud/moved-{topic}"}`,
+			`{from: noise/up/bulk, to: $cloud/noise-bulk}`,
+			`{from: noise/up/results, to: $cloud/noise-results, name: noise.up.any}`,
+			``,
+		),
+		"downlink": append(texts(
+			`{from: $cloud/gateway-commands, to: site/local/commands, start: earliest}`,
+			`{from: "persistent://$cloud/{edge}-commands", to: site/local/commands, subscription: "wayside.{edge}", start: earliest}`,
+		), variant{suspends: []string{"downlink"}}),
+		"rule": texts(
+			`{name: readings, from: site/local/readings, to: site/up/results, where: value.n >= 0}`,
+			`{name: renamed, from: site/local/readings, to: site/up/results, where: value.n >= 0}`,
+			`{name: readings, from: "site/local/read*", to: site/up/results, where: value.n > -1}`,
+		),
+		"noise_rule": texts(
+			`{name: raw, from: noise/local/raw, to: noise/up/results, where: key != "ignored"}`,
+			`{name: other, from: "noise/local/ra*", to: noise/up/bulk, where: key != "ignored"}`,
+			`{name: raw, from: noise/local/unused, to: noise/up/results, where: key != "ignored"}`,
+			``,
+		),
+		"mappings": texts(
+			`{filter: "tele/#", topic: site/up/mqtt}`,
+			`{filter: "site/#", topic: site/local/devices}, {filter: "tele/+", topic: site/up/mqtt}`,
+			`{filter: "tele/pump", topic: site/up/mqtt}, {filter: "site/meter", topic: site/local/devices}`,
+		),
+		"noise_mappings": texts(noise+`, {filter: "raw/#", topic: noise/local/raw}`, noise, `{filter: "raw/#", topic: noise/up/bulk}, `+noise),
+		"listeners": {
+			{text: s.listenersWithout()},
+			{text: s.listenersWithout("mqtt_ws", "mqtt_wss", "kafka_tls", "http_tls")},
+			{s.listenersWithout("kafka", "kafka_tls"), []string{"kafka"}},
+			{s.listenersWithout("mqtt", "mqtt_tls", "mqtt_ws", "mqtt_wss"), []string{"mqtt", "mqtt-routed", "mqtt-absent", "new-sessions"}},
+		},
+		"quota":           texts(strconv.Itoa(s.quotaMiB), strconv.Itoa(s.quotaMiB*3/4), strconv.Itoa(s.quotaMiB/2)),
+		"namespace_quota": texts("quota: 2MiB, when_full: hold", "quota: 1MiB, when_full: hold", "quota: 4MiB, when_full: fail", ""),
+	}
+}
+
+func (s *site) listenersWithout(off ...string) string {
+	var keys []string
+	for _, name := range listenerNames() {
+		if !slices.Contains(off, name) {
+			keys = append(keys, fmt.Sprintf("%s: %q", name, s.listen[name]))
+		}
+	}
+	return strings.Join(keys, ", ")
+}
+
+// writeConfig writes the configuration with the variants in s.chosen. The caller holds filesMu, or is the only goroutine.
+func (s *site) writeConfig() {
+	values := map[string]string{
+		"certificate": s.certificate, "passwd": s.file("passwd"), "when_full": s.whenFull,
+		"file_limit": strconv.Itoa(s.fileLimitMiB), "memory": strconv.Itoa(s.memoryMiB),
+		"url": "pulsar://" + s.cloud.link.Addr(), "cloud": s.cloud.namespace,
+	}
+	if s.acl {
+		values["acl"] = s.file("acl")
+	}
+	for part, variants := range s.parts() {
+		values[part] = variants[s.chosen[part]].text
+	}
+	text := configTemplate
+	for strings.Contains(text, "$") {
+		text = os.Expand(text, func(name string) string { return values[name] })
+	}
+	s.replaceFile("wayside.yaml", text)
+}
+
+// drawEdits returns what an operator does. Half of the seeds edit by reload only or not at all, because a restart ends
+// a stall before the test can notice it.
+func drawEdits(rng *rand.Rand, cfg settings) (steps []step) {
+	reloads := disturbance{name: "edits by reload", run: func(a *actor) {
+		edit(a, []string{"routes", "routes", "noise_route", "rule", "noise_rule"}, 0)
+	}}
+	restarts := disturbance{name: "edits by reload and restart", run: func(a *actor) {
+		edit(a, append(slices.Sorted(maps.Keys(a.parts())), "routes", "routes"), 3)
+	}}
+	restores := disturbance{name: "a backup is restored", run: backUpAndRestore}
+	for _, d := range pick(rng, nil, []disturbance{reloads}, []disturbance{restarts}, []disturbance{restarts, restores}) {
+		st := step{disturbance: d, start: time.Duration(10+rng.IntN(70)) * 100 * time.Millisecond, seed: rng.Uint64()}
+		st.duration = disturbedFor - st.start
+		if d.name != restores.name || cfg.diskMiB == 0 { // a small disk has no room for the backup
+			steps = append(steps, st)
+		}
+	}
+	return steps
+}
+
+// edit replaces some of the parts every few seconds. It applies one edit in restartEvery by a restart, and none if that
+// is 0. In the end it restores the parts that suspend a bystander, and leaves the others as they are.
+func edit(a *actor, parts []string, restartEvery int) {
+	apply := func(choices map[string]int) {
+		a.describe("%v", choices)
+		restart := restartEvery > 0 && a.rng.IntN(restartEvery) == 0
+		a.applyEdit(choices, restart, pick(a.rng, syscall.SIGTERM, syscall.SIGKILL))
+	}
+	for pause(a.ctx, time.Duration(a.between(500, 3000))*time.Millisecond) {
+		choices := map[string]int{}
+		for range a.between(1, 3) {
+			part := pick(a.rng, parts...)
+			choices[part] = a.rng.IntN(len(a.parts()[part]))
+		}
+		apply(choices)
+	}
+	choices := map[string]int{}
+	for part, variants := range a.parts() {
+		if len(variants[a.chosen[part]].suspends) > 0 {
+			choices[part] = 0
+		}
+	}
+	apply(choices)
+}
+
+// applyEdit chooses variants and applies them. It restarts the broker if asked to, or if the reload says that it must.
+func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Signal) {
+	var suspended []string
+	s.filesMu.Lock()
+	maps.Copy(s.chosen, choices)
+	for part, variants := range s.parts() {
+		suspended = append(suspended, variants[s.chosen[part]].suspends...)
+	}
+	for _, st := range s.streams {
+		if slices.Contains(suspended, st.name) {
+			st.suspend()
+		}
+	}
+	s.writeConfig()
+	s.filesMu.Unlock()
+
+	check := exec.Command(harness.Env(s.t, "WAYSIDE_BINARY"), "config", "check", "-c", s.file("wayside.yaml"))
+	if output, err := check.CombinedOutput(); err != nil {
+		s.failf("config check: %v: %s", err, output)
+	}
+	if !restart {
+		var result struct{ Waiting []string }
+		s.processMu.RLock()
+		s.check(s.admin(http.MethodPost, reloadPath, "", &result))
+		s.processMu.RUnlock()
+		restart = len(result.Waiting) > 0
+	}
+	if restart {
+		s.restart(signal)
+	}
+	for _, st := range s.streams {
+		if !slices.Contains(suspended, st.name) {
+			st.resume()
+		}
+	}
+}
+
+// backUpAndRestore takes a backup of the running broker, and later replaces the data directory with it.
+func backUpAndRestore(a *actor) {
+	backup, sent := a.t.TempDir(), map[*stream]int{}
+	for _, st := range a.streams {
+		sent[st] = st.lastSent()
+	}
+	a.backUp(backup)
+	pause(a.ctx, time.Duration(a.between(1000, 10_000))*time.Millisecond)
+	a.restartWith(pick(a.rng, syscall.SIGTERM, syscall.SIGKILL), func(dir string) {
+		a.check(os.RemoveAll(dir))
+		a.check(os.Rename(backup, dir))
+		a.restores.Add(1)
+		for _, st := range a.streams {
+			st.rollBack(sent[st])
+		}
+	})
+	a.describe("restored")
+}
+
+func (s *site) backUp(to string) {
+	s.processMu.RLock()
+	defer s.processMu.RUnlock()
+	var status struct{ State, Error string }
+	err := s.admin(http.MethodPost, "wayside/backup", fmt.Sprintf(`{"to": %q}`, to), &status)
+	for err == nil && status.State == "running" && pause(s.t.Context(), 100*time.Millisecond) {
+		err = s.admin(http.MethodGet, "wayside/backup", "", &status)
+	}
+	if status.State != "done" {
+		s.failf("backup: %+v: %v", status, err)
+	}
+}
