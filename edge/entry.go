@@ -2,6 +2,7 @@ package edge
 
 import (
 	"fmt"
+	"math"
 	"time"
 
 	"wayside/edge/memory"
@@ -43,6 +44,17 @@ type EntryMetadata struct {
 	Annotation []byte
 
 	Source *SourcePosition // set only in a compacted ledger
+}
+
+// DueTime returns the Unix ms at which the entry may be delivered, or 0 for immediately. If arrival
+// is not nil, the delay counts from the time it returns instead of from the publish time. That does
+// not apply to the entry of a downlink, whose delay began in the cloud.
+func (m *EntryMetadata) DueTime(arrival func(*EntryMetadata) int64) int64 {
+	if arrival == nil || m.DeliverAt == 0 || m.PublishTime == 0 || m.Downlink {
+		return m.DeliverAt
+	}
+	clone := *m // a copy, so that m does not escape to the heap for every entry
+	return arrival(&clone) + min(m.DeliverAt-m.PublishTime, math.MaxInt64/2)
 }
 
 // The properties that give a message an expiry for MQTT subscribers. A rule or the uplink adds the start

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
@@ -362,7 +361,7 @@ func (w *worker) processEntry(e *edge.Entry) error {
 func (w *worker) complete(in *input, meta *edge.EntryMetadata, arrival int64) {
 	in.Topic, in.Arrival, in.DeliverAt = w.sourceName, arrival, meta.DeliverAt
 	if meta.DeliverAt != 0 && w.m.broker.Options().RelativeDelays {
-		in.DeliverAt = dispatch.DueTime(meta, func(*edge.EntryMetadata) int64 { return arrival })
+		in.DeliverAt = meta.DueTime(func(*edge.EntryMetadata) int64 { return arrival })
 	}
 	if in.Properties[edge.ExpiryProperty] != "" && in.Properties[edge.ExpiryStartProperty] == "" && !w.m.broker.Clock().Status().Lost {
 		in.expiryStart = strconv.FormatInt(meta.ExpiryStart(arrival), 10)

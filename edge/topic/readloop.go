@@ -361,7 +361,7 @@ func (l *readLoop) restoreDelayed(p edge.Position, meta edge.EntryMetadata) bool
 	defer s.mu.Unlock()
 	d, ok := s.dispatcher.(*dispatch.Shared)
 	if ok {
-		meta.DeliverAt = dispatch.DueTime(&meta, s.topic.env.arrival)
+		meta.DeliverAt = meta.DueTime(s.topic.env.arrival)
 		d.RestoreDelayed(p, &meta)
 	}
 	return ok && s.closed == nil

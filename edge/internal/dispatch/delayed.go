@@ -1,7 +1,6 @@
 package dispatch
 
 import (
-	"math"
 	"time"
 
 	"wayside/edge"
@@ -62,17 +61,6 @@ func (d *Shared) RestoreDelayed(p edge.Position, meta *edge.EntryMetadata) {
 		return
 	}
 	d.delay(p, meta.KeyHash, meta.DeliverAt)
-}
-
-// DueTime returns the Unix ms at which an entry may be delivered, or 0 for immediately. If arrival
-// is not nil, the delay counts from the time it returns instead of from the publish time. That does
-// not apply to the entry of a downlink, whose delay began in the cloud.
-func DueTime(meta *edge.EntryMetadata, arrival func(*edge.EntryMetadata) int64) int64 {
-	if arrival == nil || meta.DeliverAt == 0 || meta.PublishTime == 0 || meta.Downlink {
-		return meta.DeliverAt
-	}
-	clone := *meta // a copy, so that meta does not escape to the heap for every entry
-	return arrival(&clone) + min(meta.DeliverAt-meta.PublishTime, math.MaxInt64/2)
 }
 
 // Rescan requests another scan of ledgers from a plan that could not be scanned. now is in Unix milliseconds.

@@ -160,7 +160,7 @@ func TestDelayTrackerAgainstMap(t *testing.T) {
 
 func TestRelativeDelayOfADownlinkEntryDoesNotBeginAgain(t *testing.T) {
 	meta := edge.EntryMetadata{PublishTime: 1000, DeliverAt: 3000, Downlink: true}
-	if due := DueTime(&meta, func(*edge.EntryMetadata) int64 { return 9000 }); due != 3000 {
+	if due := meta.DueTime(func(*edge.EntryMetadata) int64 { return 9000 }); due != 3000 {
 		t.Errorf("due at %d, want 3000", due)
 	}
 }

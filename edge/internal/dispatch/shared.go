@@ -183,7 +183,7 @@ func (d *Shared) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memory.Lea
 	if p.redelivery && !d.redeliveries.Contains(at) {
 		return true // acknowledged or delivered during the read
 	}
-	if due := DueTime(&e.Meta, bounds.ReceivedAt); due > bounds.DueMillis && !p.redelivery {
+	if due := e.Meta.DueTime(bounds.ReceivedAt); due > bounds.DueMillis && !p.redelivery {
 		p.Progressed, d.readPos = true, at.Next()
 		d.delay(at, e.Meta.KeyHash, due)
 		return true
