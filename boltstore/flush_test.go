@@ -50,12 +50,13 @@ func TestReadsDuringFlush(t *testing.T) {
 	if raceEnabled {
 		rounds = 20
 	}
-	for i := range rounds {
-		var texts []string
-		for j := range 20 {
-			texts = append(texts, fmt.Sprint(i*20+j, " ", text))
+	for n, deadline := 0, time.Now().Add(time.Minute); n < rounds*20; {
+		// A reader that is descheduled while it pins a segment fills a journal as small as this one.
+		if _, err := tryAppend(l, fmt.Sprint(n, " ", text)); err == nil {
+			n++
+		} else if !errors.Is(err, edge.ErrStoreFull) || time.Now().After(deadline) {
+			t.Fatal(err)
 		}
-		mustAppend(t, l, texts...)
 	}
 	close(done)
 	for range 2 {
