@@ -332,6 +332,19 @@ func TestUnknownFormatIsRefusedUntouched(t *testing.T) {
 	wantFormatError(t, o)
 }
 
+// Builds of format 5 take the metadata of a topic with a suspended cursor for damage, and would repair it.
+func TestIDFileRecordsAFormatThatEarlierBuildsRefuse(t *testing.T) {
+	o := spreadOptions(t)
+	populate(t, o)
+	ids, err := os.ReadFile(filepath.Join(o.Path, identity.FileName))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := binary.LittleEndian.Uint32(ids[boltfile.PageSize+4:]); got <= 5 {
+		t.Errorf("the ID file records format %d", got)
+	}
+}
+
 func wantFormatError(t *testing.T, o Options) {
 	t.Helper()
 	before, err := os.ReadFile(mainPath(t, o.Path))

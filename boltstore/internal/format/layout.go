@@ -14,10 +14,10 @@ import (
 	"wayside/edge"
 )
 
-// Version is the on-disk format that this build writes. It also reads oldestVersion, which differs only in
-// the content of hidden logs. A start records Version in the ID file, so that older builds refuse the directory.
+// Version is the on-disk format that this build writes. It also reads those from oldestVersion on, which lack
+// some values and fields. A start records Version in the ID file, so that older builds refuse the directory.
 const (
-	Version       = 5
+	Version       = 6
 	oldestVersion = 4
 )
 
