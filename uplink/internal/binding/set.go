@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"wayside/edge"
@@ -41,9 +42,11 @@ type Set struct {
 
 	mu     sync.Mutex // leaf
 	topics map[edge.TopicName]bound
+	// invalidations counts the calls of Invalidate, so that a concurrent Bind does not undo one.
+	invalidations atomic.Uint64
 }
 
-// bound is the last result of Bind for a topic. It omits suspended cursors without a backlog.
+// bound is the last result of Bind for a topic. Suspended cursors come first, and are omitted if they have no backlog.
 type bound struct {
 	routes   *route.Table // nil if the topic must be bound again
 	bindings []Binding    // immutable
@@ -74,9 +77,13 @@ func (s *Set) Bind(ctx context.Context, name edge.TopicName) ([]Binding, error) 
 }
 
 func (s *Set) bind(ctx context.Context, name edge.TopicName, create bool) ([]Binding, error) {
+	if !name.IsPersistent() { // it has no cursors, and ends without a call of TopicDeleted
+		return nil, nil
+	}
 	s.changeMu.Lock()
 	defer s.changeMu.Unlock()
 	for {
+		invalidations := s.invalidations.Load()
 		result, err := s.tryBind(ctx, name, create)
 		switch {
 		case errors.Is(err, edge.ErrUnloaded) && ctx.Err() == nil:
@@ -89,6 +96,9 @@ func (s *Set) bind(ctx context.Context, name edge.TopicName, create bool) ([]Bin
 		s.mu.Lock()
 		if s.topics == nil {
 			s.topics = map[edge.TopicName]bound{}
+		}
+		if s.invalidations.Load() != invalidations {
+			result.routes = nil
 		}
 		s.topics[name] = result
 		s.mu.Unlock()
@@ -202,7 +212,7 @@ func backlog(ctx context.Context, t *topic.Topic, c *cursor) (messages, bytes in
 	return messages, bytes
 }
 
-// suspendedCursors returns those that may have a backlog.
+// suspendedCursors returns the suspended cursors of t that may have a backlog.
 func suspendedCursors(ctx context.Context, t *topic.Topic) (all []Binding) {
 	for _, c := range decodeCursors(t.Subscriptions().SystemCursors(route.SubscriptionPrefix)) {
 		if c.keeps && !c.collects() {
@@ -222,6 +232,7 @@ func (s *Set) last(name edge.TopicName) bound {
 
 // Invalidate makes the next call of Bindings read the cursors of a topic again. It does not block.
 func (s *Set) Invalidate(name edge.TopicName) {
+	s.invalidations.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if last, ok := s.topics[name]; ok {
@@ -269,7 +280,7 @@ func (s *Set) Orphaned(ctx context.Context) (all []api.OrphanedRoute) {
 	kept := map[edge.TopicName][]Binding{}
 	s.mu.Lock()
 	for name, last := range s.topics {
-		if len(last.bindings) > 0 && last.bindings[0].Rule == nil { // the suspended ones come first
+		if len(last.bindings) > 0 && last.bindings[0].Rule == nil {
 			kept[name] = last.bindings
 		}
 	}
@@ -294,7 +305,7 @@ func (s *Set) Orphaned(ctx context.Context) (all []api.OrphanedRoute) {
 }
 
 // recount returns the current backlogs of the suspended cursors of a topic. It saves them for the time
-// when the topic is unloaded, unless the bindings are no longer old.
+// when the topic is unloaded, unless its bindings have changed since the caller read old.
 func (s *Set) recount(ctx context.Context, t *topic.Topic, old []Binding) []Binding {
 	now := append(suspendedCursors(ctx, t), slices.DeleteFunc(slices.Clone(old), func(b Binding) bool { return b.Rule == nil })...)
 	s.mu.Lock()
@@ -320,10 +331,14 @@ func (s *Set) Delete(ctx context.Context, name string) (api.OrphanedRoute, error
 		if slices.ContainsFunc(c.subscriptions, func(name string) bool { return len(t.SubscriptionStats(name).Consumers) > 0 }) {
 			return edge.ErrTopicInUse
 		}
+		recordErr := recordTargets(ctx, t, c) // first, because a crash may follow
 		if err := s.deleteCursor(ctx, t, c); err != nil {
 			return err
 		}
-		s.recordTargets(ctx, t, c)
+		if recordErr != nil && recordTargets(ctx, t, c) != nil { // a full store must not prevent the deletion
+			s.Logger.Warn("failed to record how far a deleted route got; a later route may send its messages again",
+				"topic", t.Name().String(), "err", recordErr)
+		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if last, ok := s.topics[t.Name()]; ok {
@@ -347,11 +362,10 @@ func deletedTargets(t *topic.Topic) map[string]edge.Position {
 	return targets
 }
 
-// recordTargets adds the targets of a deleted cursor to the deletedProperty. A failure is only logged,
-// because a full store must not prevent the deletion.
-func (s *Set) recordTargets(ctx context.Context, t *topic.Topic, c *cursor) {
+// recordTargets adds the targets of a cursor to the deletedProperty. It blocks on the store.
+func recordTargets(ctx context.Context, t *topic.Topic, c *cursor) error {
 	if c.Target == "" {
-		return
+		return nil
 	}
 	targets := map[string]edge.Position{}
 	maps.Copy(targets, deletedTargets(t))
@@ -360,9 +374,7 @@ func (s *Set) recordTargets(ctx context.Context, t *topic.Topic, c *cursor) {
 	}
 	targets[c.Target] = t.Ledgers().End()
 	text, _ := json.Marshal(targets) // strings and numbers cannot fail
-	if err := t.UpdateProperties(ctx, func(p map[string]string) { p[deletedProperty] = string(text) }); err != nil {
-		s.Logger.Warn("failed to record how far a deleted route got; a later route may send its messages again", "topic", t.Name().String(), "err", err)
-	}
+	return t.UpdateProperties(ctx, func(p map[string]string) { p[deletedProperty] = string(text) })
 }
 
 // eachOrphan calls do for the unserved cursors of a route, and sums their backlog. It repeats a call
