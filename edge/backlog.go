@@ -17,6 +17,9 @@ func CursorEnd(properties map[string]string) Position {
 	return Latest
 }
 
+// Suspended reports whether the cursor has an EndProperty.
+func (s *CursorState) Suspended() bool { return CursorEnd(s.Properties) != Latest }
+
 // Backlog describes the entries that the cursors of a log hold: all after Slowest, and the kept ones.
 type Backlog struct {
 	// Slowest is the lowest mark-delete position of the cursors that are not suspended.

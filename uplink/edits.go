@@ -142,10 +142,7 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	if err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	changes, err := binding.Preview(ctx, b, t, true)
-	if err != nil {
-		return nil, fmt.Errorf("uplink: %w", err)
-	}
+	changes, _ := binding.Preview(ctx, b, t, true) // unreadable cursors must not stop an edit, and BindAll reports them
 	for _, c := range changes {
 		effects = append(effects, describeChange(&c))
 		if pauses.passesTo(c) {
@@ -159,11 +156,7 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	if o.URL != "" && last.EdgeID != "" && o.EdgeID != last.EdgeID {
 		effects = append(effects, fmt.Sprintf("the routes continue at their positions as device %s; unconfirmed sends finish as %s", o.EdgeID, last.EdgeID))
 	}
-	ofDeadLetters, err := dlq.Effects(ctx, b, t)
-	if err != nil {
-		return nil, fmt.Errorf("uplink: %w", err)
-	}
-	return slices.Concat(effects, ofDeadLetters, last.downlinkEffects(t)), nil
+	return slices.Concat(effects, dlq.Effects(ctx, b, t), last.downlinkEffects(t)), nil
 }
 
 func describeChange(c *binding.Change) string {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/edge"
 	"wayside/uplink/api"
 )
 
@@ -95,5 +96,36 @@ func TestRouteThatReturnsAfterItsDeletionRepeatsNothing(t *testing.T) {
 	fx.expect("t", 8)
 	if st := fx.up.Status(); len(st.Problems()) > 0 {
 		t.Errorf("got %v, want no problems", st.Problems())
+	}
+}
+
+// unreadableCursors is a store that fails to read the cursors of the topic "bad" unless it is loaded.
+type unreadableCursors struct {
+	edge.Store
+	err error
+}
+
+func (s unreadableCursors) Cursors(name edge.TopicName) (map[string]edge.CursorState, error) {
+	if name.Local == "bad" {
+		return nil, s.err
+	}
+	return s.Store.Cursors(name)
+}
+
+// An error of Effects refuses a start or a reload, so one topic must not cause one.
+func TestEffectsPassOverAnUnreadableTopic(t *testing.T) {
+	for _, cause := range []error{edge.ErrCorrupt, edge.ErrClosed, edge.ErrStorage} {
+		fx := newEditFixture(t, Route{From: "*"})
+		for _, topic := range []string{"bad", "good"} {
+			fx.publish(topic, 0, 1)
+			fx.awaitCursors(topic, "any=0")
+		}
+		fx.wrapStore = func(s edge.Store) edge.Store { return unreadableCursors{s, cause} }
+		fx.edit(true, Route{From: "*"})
+		o := fx.up.opts
+		o.Routes = []Route{{From: "good"}}
+		if got, err := Effects(fx.context(), fx.broker, o); err != nil || len(got) == 0 || !strings.HasPrefix(got[0], "route good continues") {
+			t.Errorf("%v: got %q, %v; want the effect on the other topic", cause, got, err)
+		}
 	}
 }

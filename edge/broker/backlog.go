@@ -1,9 +1,11 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -110,6 +112,22 @@ func (b *Broker) SystemCursors(ctx context.Context, name edge.TopicName, prefix 
 		return nil, err
 	}
 	return t.Subscriptions().SystemCursors(prefix), nil
+}
+
+// EachCursor calls visit for each stored subscription whose name starts with prefix. It loads no topic, but
+// waits for the store. It continues after an error, and returns the first.
+func (b *Broker) EachCursor(ctx context.Context, prefix string, visit func(edge.TopicName, string, *edge.CursorState)) (first error) {
+	for _, s := range b.Summaries() {
+		if s.Subscriptions == 0 {
+			continue
+		}
+		cursors, err := b.SystemCursors(ctx, s.Name, prefix)
+		for _, name := range slices.Sorted(maps.Keys(cursors)) {
+			visit(s.Name, name, new(cursors[name]))
+		}
+		first = cmp.Or(first, err)
+	}
+	return first
 }
 
 // Loaded returns a topic if it is loaded, and otherwise nil. It does not block.

@@ -36,8 +36,9 @@ type Change struct {
 }
 
 // Preview returns what routes would do to the stored cursors, and changes nothing. It blocks on the
-// store. If count is set, it loads the topics whose backlog is retargeted, resumed or suspended.
-func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count bool) (all []Change, err error) {
+// store. If count is set, it loads the topics whose backlog is retargeted, resumed or suspended. It omits
+// the topics whose cursors it cannot read, and returns the first such error unless the topic is damaged or deleted.
+func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count bool) (all []Change, first error) {
 	type key struct {
 		kind          Kind
 		route, former string
@@ -45,23 +46,25 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 	index := map[key]int{}
 	for _, name := range b.Names("") {
 		states, err := b.SystemCursors(ctx, name, route.SubscriptionPrefix)
+		if err != nil {
+			if first == nil && !errors.Is(err, edge.ErrCorrupt) && !errors.Is(err, edge.ErrClosed) {
+				first = fmt.Errorf("read the cursors of %s: %w", name, err)
+			}
+			continue
+		}
 		add := func(k key, c *cursor, to string) {
 			if _, ok := index[k]; !ok {
 				index[k], all = len(all), append(all, Change{Kind: k.kind, Route: k.route, Former: k.former, Topic: name, From: c.Target, To: to})
 			}
 			change := &all[index[k]]
-			if change.Topics++; !count || k.kind < Retargeted || k.kind > Suspended {
+			change.Topics++
+			if !count || k.kind != Retargeted && k.kind != Resumed && k.kind != Suspended {
 				return
 			}
 			if t, err := b.Open(ctx, name, false); err == nil {
 				messages, _ := backlog(ctx, t, c)
 				change.Messages += messages
 			}
-		}
-		if errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed) { // damaged, or deleted meanwhile
-			continue
-		} else if err != nil {
-			return nil, fmt.Errorf("read the cursors of %s: %w", name, err)
 		}
 		m := match(routes, name, states, nil)
 		for _, w := range m.wants {
@@ -87,5 +90,5 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 			}
 		}
 	}
-	return all, nil
+	return all, first
 }

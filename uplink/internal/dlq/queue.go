@@ -43,7 +43,7 @@ type Queue struct {
 	maxMessageSize int
 	log            *slog.Logger
 
-	former atomic.Pointer[[]edge.TopicName] // see Apply
+	subscribed atomic.Pointer[map[edge.TopicName]bool] // the result of collecting at the last Apply
 }
 
 // NewQueue returns the queue of b. routes returns the current routes. Call Apply next.
@@ -60,31 +60,27 @@ type Entry struct {
 	Info     map[string]string // the dead letter properties, without PropertyPrefix
 }
 
-// formerTopics returns the topics that have the subscription for dead letters although routes does not name
-// them, and those of them on which it still collects. It reads from the store, but loads no topic.
-func formerTopics(ctx context.Context, b *broker.Broker, routes *route.Table) (all, collecting []edge.TopicName, err error) {
-	for _, s := range b.Summaries() {
-		if s.Subscriptions == 0 || routes.IsDeadLetterTopic(s.Name) {
-			continue
+// collecting has an element for each topic with the subscription for dead letters, which is true unless that
+// is suspended. It reads from the store, and omits the topics for which that fails.
+func collecting(ctx context.Context, b *broker.Broker) (map[edge.TopicName]bool, error) {
+	all := map[edge.TopicName]bool{}
+	err := b.EachCursor(ctx, route.DeadLetterSubscription, func(topic edge.TopicName, name string, c *edge.CursorState) {
+		if name == route.DeadLetterSubscription {
+			all[topic] = !c.Suspended()
 		}
-		cursors, readErr := b.SystemCursors(ctx, s.Name, route.DeadLetterSubscription)
-		if c, found := cursors[route.DeadLetterSubscription]; found {
-			if all = append(all, s.Name); edge.CursorEnd(c.Properties) == edge.Latest {
-				collecting = append(collecting, s.Name)
-			}
-		}
-		err = cmp.Or(err, readErr)
-	}
-	return all, collecting, err
+	})
+	return all, err
 }
 
 // Apply must be called after each change of the routes. On the topics that they no longer name, the dead
 // letters stay in the queue, and later messages are not collected. It blocks on the store, and logs errors.
 func (q *Queue) Apply(ctx context.Context) {
-	former, collecting, err := formerTopics(ctx, q.broker, q.routes())
-	q.former.Store(&former)
-	for _, name := range collecting {
-		err = errors.Join(err, suspend(ctx, q.broker, name, false))
+	topics, err := collecting(ctx, q.broker)
+	q.subscribed.Store(&topics)
+	for name, collects := range topics {
+		if collects && !q.routes().IsDeadLetterTopic(name) {
+			err = errors.Join(err, suspend(ctx, q.broker, name, false))
+		}
 	}
 	if err != nil && ctx.Err() == nil {
 		q.log.Error("failed to release a former dead-letter topic; the next reload tries again", "err", err)
@@ -92,26 +88,27 @@ func (q *Queue) Apply(ctx context.Context) {
 }
 
 // Effects returns sentences about what routes would do to the existing dead letter topics. It changes nothing.
-func Effects(ctx context.Context, b *broker.Broker, routes *route.Table) (effects []string, err error) {
-	_, released, err := formerTopics(ctx, b, routes)
-	if len(released) > 0 {
-		effects = append(effects, fmt.Sprintf("%s no longer takes dead letters: its dead letters stay in wayside uplink dlq list, and it collects nothing new", describe(released)))
-	}
-	var taken []edge.TopicName
-	for _, s := range b.Summaries() {
-		if base, _ := s.Name.Partition(); base.Local == route.DeadLetterSubscription || !routes.IsDeadLetterTopic(s.Name) {
-			continue
+func Effects(ctx context.Context, b *broker.Broker, routes *route.Table) (effects []string) {
+	collects, _ := collecting(ctx, b) // Apply reports unreadable cursors
+	var released, taken []edge.TopicName
+	for _, name := range b.Names("") {
+		base, _ := name.Partition()
+		switch named := routes.IsDeadLetterTopic(name); {
+		case !name.IsPersistent() || base.Local == route.DeadLetterSubscription || named == collects[name]:
+		case named:
+			taken = append(taken, name)
+		default:
+			released = append(released, name)
 		}
-		cursors, readErr := b.SystemCursors(ctx, s.Name, route.DeadLetterSubscription)
-		if c, found := cursors[route.DeadLetterSubscription]; !found || edge.CursorEnd(c.Properties) != edge.Latest {
-			taken = append(taken, s.Name)
+	}
+	note := func(topics []edge.TopicName, text string) {
+		if len(topics) > 0 {
+			effects = append(effects, describe(topics)+" "+text)
 		}
-		err = cmp.Or(err, readErr)
 	}
-	if len(taken) > 0 {
-		effects = append(effects, fmt.Sprintf("%s is reserved for dead letters: its other messages do not become dead letters, no route forwards it, and clients cannot publish to it", describe(taken)))
-	}
-	return effects, err
+	note(released, "no longer takes dead letters: its dead letters stay in wayside uplink dlq list, and it collects nothing new")
+	note(taken, "is reserved for dead letters: its other messages do not become dead letters, no route forwards it, and clients cannot publish to it")
+	return effects
 }
 
 func describe(topics []edge.TopicName) string {
@@ -123,9 +120,10 @@ func describe(topics []edge.TopicName) string {
 
 // Topics returns the existing dead letter topics, sorted by name, including those of earlier configurations.
 func (q *Queue) Topics() []edge.TopicName {
-	routes, former := q.routes(), *q.former.Load()
+	routes, subscribed := q.routes(), *q.subscribed.Load()
 	all := slices.DeleteFunc(q.broker.Names(""), func(name edge.TopicName) bool {
-		return !name.IsPersistent() || !routes.IsDeadLetterTopic(name) && !slices.Contains(former, name)
+		_, wasUsed := subscribed[name]
+		return !name.IsPersistent() || !routes.IsDeadLetterTopic(name) && !wasUsed
 	})
 	slices.SortFunc(all, func(a, b edge.TopicName) int { return cmp.Compare(a.String(), b.String()) })
 	return all

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -11,7 +12,9 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
+	kafkaapi "wayside/edge/kafka/api"
 	"wayside/edge/mqtt"
+	"wayside/edge/topic"
 )
 
 // settingsKey is the store value with the configuration that was last in effect, without its secrets.
@@ -149,13 +152,13 @@ func (s *server) noteKafkaEffects(e *edit) {
 		return
 	}
 	var active, suspended int
-	_ = s.eachKafkaGroup(func(_ edge.TopicName, _ string, isSuspended bool) error { // the start reports unreadable cursors
-		if isSuspended {
+	// The start reports unreadable cursors.
+	_ = s.broker.EachCursor(context.Background(), kafkaapi.SubscriptionPrefix, func(_ edge.TopicName, _ string, c *edge.CursorState) {
+		if topic.HasBookmark(c) && c.Suspended() {
 			suspended++
-		} else {
+		} else if topic.HasBookmark(c) {
 			active++
 		}
-		return nil
 	})
 	on := e.KafkaEnabled()
 	e.note("listen.kafka", !on && active > 0, "Kafka is off: its groups keep their offsets and backlog in %s, and collect nothing new", units.Count(active, "subscription"))

@@ -49,40 +49,26 @@ func (s *server) switchKafkaGroups() error {
 	if on {
 		change = (*topic.SubscriptionSet).Resume
 	}
-	err := s.eachKafkaGroup(func(name edge.TopicName, subscription string, suspended bool) error {
+	var changeErr error
+	err := s.broker.EachCursor(ctx, kafkaapi.SubscriptionPrefix, func(name edge.TopicName, subscription string, c *edge.CursorState) {
+		if !topic.HasBookmark(c) { // no group has committed an offset on it
+			return
+		}
 		if !on {
 			kept[name] = subscription
 		}
-		if suspended != on {
-			return nil
+		if c.Suspended() == on {
+			t, err := s.broker.Open(ctx, name, false)
+			if err == nil {
+				err = change(t.Subscriptions(), ctx, subscription)
+			}
+			changeErr = cmp.Or(changeErr, err)
 		}
-		t, err := s.broker.Open(ctx, name, false)
-		if err != nil {
-			return err
-		}
-		return change(t.Subscriptions(), ctx, subscription)
 	})
 	s.keptGroups.mu.Lock()
 	defer s.keptGroups.mu.Unlock()
 	s.keptGroups.byTopic = kept
-	return err
-}
-
-// eachKafkaGroup visits the subscriptions on which Kafka groups have an offset, and continues after errors.
-func (s *server) eachKafkaGroup(visit func(name edge.TopicName, subscription string, suspended bool) error) (first error) {
-	for _, summary := range s.broker.Summaries() {
-		if summary.Subscriptions == 0 {
-			continue
-		}
-		cursors, err := s.broker.SystemCursors(context.Background(), summary.Name, kafkaapi.SubscriptionPrefix)
-		for _, subscription := range slices.Sorted(maps.Keys(cursors)) {
-			if c := cursors[subscription]; topic.HasBookmark(&c) {
-				err = cmp.Or(err, visit(summary.Name, subscription, edge.CursorEnd(c.Properties) != edge.Latest))
-			}
-		}
-		first = cmp.Or(first, err)
-	}
-	return first
+	return cmp.Or(err, changeErr)
 }
 
 // keptGroups tracks the subscriptions of Kafka groups while the listener is off. They are kept,
