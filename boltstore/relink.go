@@ -81,7 +81,7 @@ func (rc *recovery) relink(t *index.Topic, listed []format.LedgerMeta, files []*
 	// The journal's header of a topic does not say what has been trimmed, but its cursors say what is needed.
 	startUnknown := outdated && bounds.After == 0 && bounds.FromIndex > 0
 	if startUnknown {
-		bounds.After, bounds.FromIndex = max(0, meta.Slowest.Ledger-1), 0
+		bounds.After, bounds.FromIndex = max(0, meta.Backlog.Start().Ledger-1), 0
 	}
 	found := map[int64]*salvage.FoundLedger{}
 	for _, f := range files {

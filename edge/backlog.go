@@ -47,6 +47,14 @@ func (b *Backlog) Add(mark, end Position) {
 // Keeps reports whether a suspended cursor has a backlog.
 func (b *Backlog) Keeps() bool { return b.KeptAfter.Less(b.KeptUpTo) }
 
+// Start returns the position after which the first of the entries lies, or Latest if there are no cursors.
+func (b *Backlog) Start() Position {
+	if b.Keeps() {
+		return Min(b.Slowest, b.KeptAfter)
+	}
+	return b.Slowest
+}
+
 // Bytes estimates the size of the entries.
 func (b *Backlog) Bytes(ledgers LedgerList) int64 {
 	end := ledgers.End()

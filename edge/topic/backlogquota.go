@@ -188,10 +188,8 @@ func (re *Retention) dropOlderThan(ms int64) {
 func (re *Retention) DropOldest(bytes int64, warning string) int64 {
 	ledgers := re.topic.log.Ledgers()
 	subs := *re.topic.subs.snapshot.Load()
-	from := minDurableMarkDelete(subs, ledgers) // non-durable subscriptions do not count toward the quota
-	if held := re.backlog(); held.Keeps() {
-		from = edge.Min(from, held.KeptAfter)
-	}
+	held := re.backlog() // non-durable subscriptions do not count toward the quota
+	from := edge.Min(held.Start(), ledgers.End())
 	upTo := ledgers.PositionAfterBytes(from, bytes)
 	var dropped int64
 	for _, s := range subs {

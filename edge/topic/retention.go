@@ -156,9 +156,12 @@ func (re *Retention) TrimNow(ctx context.Context, all bool) error {
 	return nil
 }
 
-// trim deletes the closed ledgers up to a position, except those that suspended subscriptions keep.
+// trim deletes the closed ledgers up to a position, except those that durable subscriptions hold. It checks
+// all of these, because one may have been resumed since the caller computed the position.
 func (re *Retention) trim(upTo edge.Position, done func(error)) {
-	if held := re.backlog(); held.Keeps() && held.KeptAfter.Less(upTo) {
+	held := re.backlog()
+	upTo = edge.Min(upTo, held.Slowest)
+	if held.Keeps() && held.KeptAfter.Less(upTo) {
 		re.topic.log.TrimBetween(held.KeptUpTo, upTo.Next(), re.onTrimmed)
 		upTo = held.KeptAfter
 	}
