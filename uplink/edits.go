@@ -48,13 +48,14 @@ func SuspendDeadLetters(b *broker.Broker, o Options) *DeadLetterQueue {
 	return q
 }
 
-// inheritPauses pauses each route of t that takes over a cursor from a paused route. The pause of that
-// route ends if t does not have it.
+// inheritPauses pauses each route of t that takes over a cursor from a paused route. If the paused route is
+// not in t, its own pause ends.
 func (u *Uplink) inheritPauses(t *route.Table) error {
 	u.mu.Lock()
 	pauses := maps.Clone(u.pauses)
 	u.mu.Unlock()
-	if delete(pauses, ""); len(pauses) == 0 {
+	delete(pauses, "") // the pause of all routes stays as it is
+	if len(pauses) == 0 {
 		return nil
 	}
 	changes, err := binding.Preview(u.run, u.broker, t, false)

@@ -322,9 +322,10 @@ func (u *Uplink) probeRefusals() {
 				reconnects = append(reconnects, w.RetryNow)
 			}
 		}
-		if rounds = min(rounds, connectingRounds) + 1; len(reconnects) == 0 {
+		if len(reconnects) == 0 {
 			rounds = 0
-		} else if rounds <= connectingRounds {
+		} else if rounds < connectingRounds {
+			rounds++
 			for _, retry := range reconnects {
 				retry()
 			}

@@ -109,7 +109,9 @@ func (u *Uplink) setPause(ctx context.Context, route string, since *time.Time) e
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if delete(u.pauses, route); since != nil {
+	if since == nil {
+		delete(u.pauses, route)
+	} else {
 		u.pauses[route] = *since
 	}
 	return nil

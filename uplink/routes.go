@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -129,7 +130,7 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 // dead-letter topic, or would be forwarded to a gap topic in the cloud. u may be nil.
 func (u *Uplink) InternalTopic(name edge.TopicName) bool {
 	if u == nil {
-		return isInternalTopic(nil, name)
+		return isInternalTopic(&route.Table{}, name)
 	}
 	return isInternalTopic(u.routes.Load(), name)
 }
@@ -137,23 +138,17 @@ func (u *Uplink) InternalTopic(name edge.TopicName) bool {
 // Reserves is like [Uplink.InternalTopic] for the valid routes of o.
 func Reserves(o Options, name edge.TopicName) bool {
 	t, _ := o.routeTable(o.Routes)
-	return isInternalTopic(t, name)
+	return isInternalTopic(cmp.Or(t, &route.Table{}), name)
 }
 
 func isInternalTopic(t *route.Table, name edge.TopicName) bool {
-	if base, _ := name.Partition(); name.IsPersistent() && base.Local == route.DeadLetterSubscription {
-		return true
-	}
-	if t == nil || !name.IsPersistent() {
-		return false
-	}
 	for _, r := range t.Match(name) {
 		to, _, err := t.Resolve(r, name)
 		if base, _ := to.Partition(); err == nil && base.Local == gapTopic {
 			return true
 		}
 	}
-	return t.IsDeadLetterTopic(name)
+	return name.IsPersistent() && t.IsDeadLetterTopic(name)
 }
 
 // retryAfterSuccess ends the backoff of all refused topics after noteSuccess, until

@@ -196,7 +196,8 @@ func (p *producer) publish(name edge.TopicName, from *conn, b *record.Batch, siz
 	p.recent = append(p.recent, a)
 	last := a.end - int64(messages[left-1].Meta.Messages) // the sequence of the last entry
 	link.core.PublishAll(messages, func(receipt edge.Receipt, err error) {
-		if a.err = cmp.Or(a.err, err); err != nil {
+		a.err = cmp.Or(a.err, err)
+		if err != nil {
 			link.broken.Store(true)
 		}
 		if left--; left > 0 {

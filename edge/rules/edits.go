@@ -153,7 +153,8 @@ func (w *worker) inheritPosition() error {
 		if json.Unmarshal(value, &p) != nil || !p.isOn(w.Incarnation) {
 			return true
 		}
-		if p.Incarnation = w.Incarnation; p.Next > latest.Next {
+		p.Incarnation = w.Incarnation
+		if p.Next > latest.Next {
 			latest = p
 		}
 		if key == own || chosen != own && p.Next > w.Next {

@@ -139,7 +139,8 @@ func (m *Manager) loadKnown() error {
 			m.opts.Logger.Warn("a rule of the last run is not valid in this version; if it was removed, delete its subscriptions", "rule", spec.Name, "err", err)
 			continue
 		}
-		if r.id = cmp.Or(spec.ID, spec.Name); spec.Removed {
+		r.id = cmp.Or(spec.ID, spec.Name)
+		if spec.Removed {
 			m.removed = append(m.removed, &removal{rule: r, visited: map[edge.TopicName]bool{}})
 		} else {
 			known = append(known, r)

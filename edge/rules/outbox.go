@@ -119,7 +119,8 @@ func (o *outbox) seal() {
 		PublishTime: new(uint64(o.broker.Clock().Now().Wall)), NumMessagesInBatch: &b.count, UncompressedSize: new(uint32(len(b.data))),
 	}
 	meta.PartitionKey, meta.PartitionKeyB64Encoded, meta.OrderingKey = b.keys()
-	if meta.ReplicateTo = parseClass(b.class).Clusters; b.deliverAt != 0 {
+	meta.ReplicateTo = parseClass(b.class).Clusters
+	if b.deliverAt != 0 {
 		meta.DeliverAtTime = &b.deliverAt
 	}
 	data, _ := wire.Build(&meta, b.data) // cannot fail: the required fields are set

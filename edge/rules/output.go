@@ -84,7 +84,8 @@ func (o *output) size() int {
 // that takes more than half of them, or has more properties than the broker can decode.
 func (o *output) truncate(limit int) {
 	if o.size()-len(o.payload) > limit/2 || len(o.properties) >= wire.MaxListItems {
-		if o.key, o.orderingKey, o.binaryKey = "", "", false; len(o.class) > limit/4 {
+		o.key, o.orderingKey, o.binaryKey = "", "", false
+		if len(o.class) > limit/4 {
 			o.class = localClass
 		}
 		o.properties = slices.DeleteFunc(o.properties, func(p *pulsarpb.KeyValue) bool { return !describesRejection(p.GetKey()) })

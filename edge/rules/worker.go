@@ -331,7 +331,8 @@ func (w *worker) processEntry(e *edge.Entry) error {
 	case e.Index > w.Next:
 		w.countDropped()
 	}
-	if w.rewound = false; w.RestoredEnd != nil && e.Index >= *w.RestoredEnd {
+	w.rewound = false
+	if w.RestoredEnd != nil && e.Index >= *w.RestoredEnd {
 		if err := w.endRestoredInput(); err != nil {
 			return err
 		}
@@ -470,7 +471,8 @@ func (w *worker) applyRule() error {
 	r := w.m.lookup(w.key)
 	state := w.progress.Load().state
 	stuck := state != api.Running
-	if w.removed = r == nil; r != w.applied || w.removed {
+	w.removed = r == nil
+	if r != w.applied || w.removed {
 		if err := w.setCollecting(!w.removed); err != nil {
 			return err
 		}

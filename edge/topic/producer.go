@@ -139,7 +139,7 @@ func (p *Producer) PublishAll(messages []edge.Message, done func(edge.Receipt, e
 // admitted is the demand of a message that the quotas have admitted together with an earlier one.
 const admitted = -1
 
-// publishLocked appends m if the quotas admit demand bytes.
+// publishLocked appends m if the quotas admit demand bytes, or if demand is the constant admitted.
 func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Receipt, error)) {
 	t := p.topic
 	if err := p.checkMessageLocked(&m); err != nil {

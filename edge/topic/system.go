@@ -154,7 +154,8 @@ func (ss *SubscriptionSet) SetSystemProperty(ctx context.Context, name, key, val
 	}
 	properties := map[string]string{}
 	maps.Copy(properties, s.cursor.Properties())
-	if properties[key] = value; value == "" {
+	properties[key] = value
+	if value == "" {
 		delete(properties, key)
 	}
 	s.cursor.SetProperties(properties)

@@ -40,8 +40,8 @@ func firstPartition(b *broker.Broker, topic edge.TopicName) edge.TopicName {
 	return topic
 }
 
-// suspend makes a former dead letter topic collect nothing new. If it already does, extend makes it keep
-// the entries since then too.
+// suspend makes a former dead letter topic collect nothing new. If extend is set and the subscription is
+// suspended already, its backlog is extended to the current end of the topic.
 func suspend(ctx context.Context, b *broker.Broker, topic edge.TopicName, extend bool) error {
 	t, err := b.Open(ctx, topic, false)
 	if err == nil && extend {
@@ -72,7 +72,8 @@ func (w *Writer) Write(ctx context.Context, b *broker.Broker, topic edge.TopicNa
 		return err
 	}
 	m.Meta.Chunk, m.Meta.Schema, m.Meta.DeliverAt = edge.Chunk{}, nil, 0 // these apply to the source topic only
-	m.Meta.Downlink = true                                               // an edit may give the topic a route
+	// An edit may give the topic a route, which must not forward the dead letter.
+	m.Meta.Downlink = true
 	if _, err = w.producer.Publish(ctx, m); err != nil || b.Options().SystemSubscription(topic, route.DeadLetterSubscription).Active {
 		return err
 	}
