@@ -28,7 +28,7 @@
 // # Design
 //
 // The Uplink watches the broker's topics and creates a forwarder for each topic, route and shard.
-// A forwarder is an exclusive consumer of the route's subscription, and consists of these parts:
+// A forwarder is an exclusive consumer of the cursor's subscription, and consists of these parts:
 //
 //   - The reader decodes entries into messages, and the assembler joins chunked ones.
 //   - The planner (package plan) decides what to send next. Its plan is saved in the cursor before
