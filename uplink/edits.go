@@ -161,7 +161,8 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 }
 
 func describeChange(c *binding.Change) string {
-	topics := strings.TrimPrefix(c.Topic.String(), edge.Persistent+"://")
+	short := func(topic string) string { return strings.TrimPrefix(topic, edge.Persistent+"://") }
+	topics := short(c.Topic.String())
 	if c.Topics > 1 {
 		topics += " and " + plural(int64(c.Topics-1), "other topic")
 	}
@@ -169,11 +170,13 @@ func describeChange(c *binding.Change) string {
 	switch c.Kind {
 	case binding.Created:
 		return fmt.Sprintf("route %s starts on %s with the messages that are still stored", c.Route, topics)
+	case binding.Continued:
+		return fmt.Sprintf("route %s starts on %s after the messages that were sent to the same target or discarded earlier", c.Route, topics)
 	case binding.TakenOver:
 		return fmt.Sprintf("route %s continues on %s where route %s stopped; nothing is sent again", c.Route, topics, c.Former)
 	case binding.Retargeted:
-		return fmt.Sprintf("route %s has a new target for %s (%s instead of %s): its %s goes there, except for unconfirmed sends; nothing is sent again",
-			c.Route, topics, c.To, c.From, backlog)
+		return fmt.Sprintf("route %s has a new target for %s (%s instead of %s): its %s and all new ones go there, except those in flight; nothing is sent again",
+			c.Route, topics, short(c.To), short(c.From), backlog)
 	case binding.Resumed:
 		return fmt.Sprintf("route %s forwards %s again: first its kept %s, then the later messages that are still stored", c.Route, topics, backlog)
 	case binding.Deleted:

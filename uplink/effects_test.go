@@ -30,7 +30,7 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 			"route any no longer forwards public/default/b: its backlog of 2 messages is kept and collects nothing new",
 		}},
 		{func(o *Options) { o.Routes = []Route{{From: "*", To: "x"}} }, []string{
-			"route any has a new target for public/default/a and 1 other topic (persistent://public/default/x instead of persistent://public/default/a): its backlog of 5 messages",
+			"route any has a new target for public/default/a and 1 other topic (public/default/x instead of public/default/a): its backlog of 5 messages",
 		}},
 		{func(o *Options) { o.Routes = []Route{{From: "*"}, {From: "b", To: "x"}} }, []string{"route b starts on public/default/b"}},
 		{func(o *Options) { o.URL = "" }, []string{
@@ -56,6 +56,30 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 			t.Errorf("got %q, %v; want %q", got, err, c.want)
 		}
 	}
+}
+
+// A cursor that is behind a deleted route cannot take over its target, and the effects must say so.
+func TestEffectsAccountForADeletedRoute(t *testing.T) {
+	right, typo := Route{From: "t", To: "right"}, Route{From: "t", To: "typo"}
+	fx := newEditFixture(t, right)
+	fx.setOutage(true)
+	fx.publish("t", 0, 3)
+	fx.status("t", func(s TopicStatus) bool { return s.counted && s.State.Failing() })
+	fx.edit(false)
+	if _, err := fx.up.Cursors().Delete(fx.context(), "t"); err != nil {
+		t.Fatal(err)
+	}
+	fx.edit(false, typo)
+	fx.status("t", func(s TopicStatus) bool { return strings.HasSuffix(s.Target, "typo") && s.counted && s.State.Failing() })
+	o := fx.up.opts
+	o.Routes = []Route{right}
+	got, err := Effects(fx.context(), fx.broker, o)
+	if err != nil || len(got) != 2 || !strings.HasPrefix(got[0], "route t starts on public/default/t after the messages that") ||
+		!strings.Contains(got[1], "its backlog of 3 messages is kept") {
+		t.Errorf("got %q, %v", got, err)
+	}
+	fx.edit(false, right)
+	fx.awaitCursors("t", "t=3 t~2=0")
 }
 
 // Deleting a route that still exists deletes only the cursors that it no longer serves.

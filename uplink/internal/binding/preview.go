@@ -16,6 +16,7 @@ type Kind int
 // The kinds of a Change. One cursor can be taken over, retargeted and resumed by the same edit.
 const (
 	Created    Kind = iota // Route starts with the stored messages
+	Continued              // Route starts after those that an earlier cursor has sent to its target or discarded
 	TakenOver              // Route continues the cursor of the route Former
 	Retargeted             // the backlog goes to another cloud topic
 	Resumed                // the kept backlog is sent
@@ -36,8 +37,9 @@ type Change struct {
 }
 
 // Preview returns what routes would do to the stored cursors, and changes nothing. It blocks on the
-// store. If count is set, it loads the topics whose backlog is retargeted, resumed or suspended. It omits
-// the topics whose cursors it cannot read, and returns the first such error unless the topic is damaged or deleted.
+// store, and loads the topics whose cursors change. If count is set, it counts the backlogs that are
+// retargeted, resumed or suspended. It omits the topics whose cursors it cannot read, and returns the
+// first such error unless the topic is damaged or deleted.
 func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count bool) (all []Change, first error) {
 	type key struct {
 		kind          Kind
@@ -67,9 +69,18 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 			}
 		}
 		m := match(routes, name, states, nil)
+		if m.needsTopic(true) {
+			if t, err := b.Open(ctx, name, false); err == nil {
+				m = match(routes, name, states, deletedTargets(t))
+			}
+		}
 		for _, w := range m.wants {
 			if w.cursor == nil {
-				add(key{Created, w.route.Name, ""}, &cursor{}, w.target)
+				kind := Created
+				if m.start(w.target, nil) != edge.Earliest {
+					kind = Continued
+				}
+				add(key{kind, w.route.Name, ""}, &cursor{}, w.target)
 				continue
 			}
 			if w.cursor.Route != w.route.Name {
