@@ -186,6 +186,9 @@ func ParseTemplate(s string, from *Pattern) (Template, error) {
 	if hasMQTTWildcard(text) || strings.ContainsAny(text, "*$") {
 		return t, fmt.Errorf("%q must name one topic, without *, #, + or $; placeholders are written in braces, as {edge}", s)
 	}
+	if strings.Count(text, "/") == 1 { // the error below would quote text, which the user has not written
+		return t, fmt.Errorf("%q is neither topic nor tenant/namespace/topic", s)
+	}
 	sample, err := edge.ParseTopicName(text)
 	if err == nil && !sample.IsPersistent() {
 		err = fmt.Errorf("%q: only persistent topics can be used", s)

@@ -73,6 +73,7 @@ func TestRouteValidation(t *testing.T) {
 		want   []string
 	}{
 		{"no source", []Route{{To: "a"}}, []string{"from is missing"}},
+		{"target without a namespace", []Route{{From: "a", To: "acme/{edge}"}}, []string{`"acme/{edge}" is neither topic nor`}},
 		{"bad source", []Route{{From: "a/b"}}, []string{`"a/b" is neither topic nor`}},
 		{"non-persistent source", []Route{{From: "non-persistent://a/b/c"}}, []string{"only persistent topics can be used"}},
 		{"non-persistent target", []Route{{From: "a", To: "non-persistent://a/b/c"}}, []string{"only persistent topics can be used"}},

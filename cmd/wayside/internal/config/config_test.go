@@ -103,7 +103,9 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"anchor", "log:\n  level: &l info\n  format: json\n", "f.yaml:2:10: log.level: YAML anchors and aliases are not supported"},
 		{"two documents", "log: {level: info}\n---\nlog: {level: warn}\n", "f.yaml:2:1: multiple YAML documents are not supported"},
 		{"tabs", "log:\n\tlevel: info\n\tformat: json\n", "f.yaml:2:1: tab in indentation; use spaces\nf.yaml:3:1: tab in indentation; use spaces"},
-		{"invalid YAML", "log: {level: info\n", "f.yaml:1:1: invalid YAML: did not find expected ',' or '}'"},
+		{"unquoted placeholder", "uplink:\n  routes:\n    - from: a\n      to: {edge}-a\nlog: {}\n", "f.yaml:4:1: invalid YAML: did not find expected key" + syntaxAdvice},
+		{"indentation", "uplink:\n  routes:\n    - from: a\n     to: b\nlog: {}\n", "f.yaml:4:1: invalid YAML: did not find expected '-' indicator" + syntaxAdvice},
+		{"invalid YAML", "log: {level: info\n", "f.yaml:1:1: invalid YAML: did not find expected ',' or '}'" + syntaxAdvice},
 		{
 			"several errors", "storage:\n  qouta: 1GiB\n  quota: 1\n  path: 7\nlog: {level: loud}\n",
 			"f.yaml:2:3: storage.qouta: unknown key, did you mean storage.quota?\n" +

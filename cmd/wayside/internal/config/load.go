@@ -8,7 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
+	"sort"
 	"strings"
 
 	"gopkg.in/yaml.v3"
@@ -150,11 +150,15 @@ func readBounded(name string) ([]byte, error) {
 	return data, nil
 }
 
+// syntaxAdvice follows the parser's message, which names no remedy.
+const syntaxAdvice = "; check the indentation and the space after each colon up to this line, and quote a value that starts with * or {edge}"
+
 // syntaxErrors converts a parser error to positioned errors. It detects tab indentation itself,
 // because the parser reports only the first tab, and obscurely.
 func syntaxErrors(source, text string, err error) []FieldError {
 	var found []FieldError
-	for i, line := range strings.Split(text, "\n") {
+	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
+	for i, line := range lines {
 		indent := line[:len(line)-len(strings.TrimLeft(line, " \t"))]
 		if at := strings.IndexByte(indent, '\t'); at >= 0 && indent != line {
 			found = append(found, FieldError{Position{source, i + 1, at + 1}, "", "tab in indentation; use spaces"})
@@ -163,12 +167,17 @@ func syntaxErrors(source, text string, err error) []FieldError {
 	if len(found) > 0 {
 		return found
 	}
-	message, at := strings.TrimPrefix(err.Error(), "yaml: "), Position{source, 1, 1}
-	line, rest, _ := strings.Cut(strings.TrimPrefix(message, "line "), ": ")
-	if n, err := strconv.Atoi(line); err == nil {
-		at.line, message = n, rest
+	// The parser often names the line on which the enclosing block starts. The mistake is on the first line
+	// that makes the text up to it fail in the same way.
+	before := sort.Search(len(lines)-1, func(i int) bool {
+		partErr := yaml.Unmarshal([]byte(strings.Join(lines[:i+1], "\n")+"\n"), new(yaml.Node))
+		return partErr != nil && partErr.Error() == err.Error()
+	})
+	message := strings.TrimPrefix(err.Error(), "yaml: ")
+	if strings.HasPrefix(message, "line ") {
+		_, message, _ = strings.Cut(message, ": ")
 	}
-	return []FieldError{{at, "", "invalid YAML: " + message}}
+	return []FieldError{{Position{source, before + 1, 1}, "", "invalid YAML: " + message + syntaxAdvice}}
 }
 
 // readOverride sets one key from a flag or a variable. A scalar is used verbatim, and a list or a

@@ -168,7 +168,7 @@ func listChanges(path string, old, now []string) (lines []string) {
 			lines = append(lines, path+": added "+item)
 			continue
 		}
-		lines = append(lines, path+": changed "+removed[i]+" -> "+item)
+		lines = append(lines, path+": changed "+abridge(removed[i], item)+" -> "+abridge(item, removed[i]))
 		removed = slices.Delete(removed, i, i+1)
 	}
 	for _, item := range removed {
@@ -178,4 +178,20 @@ func listChanges(path string, old, now []string) (lines []string) {
 		lines = append(lines, path+": reordered")
 	}
 	return lines
+}
+
+// abridge replaces the keys that an item shares with other at its start and at its end by "...". It keeps
+// the first key.
+func abridge(item, other string) string {
+	a, b := strings.Split(strings.TrimSuffix(item, "}"), ", "), strings.Split(strings.TrimSuffix(other, "}"), ", ")
+	shared := min(len(a), len(b))
+	head, tail := 1, 0
+	for head < shared && a[head] == b[head] {
+		head++
+	}
+	for head+tail < shared && a[len(a)-1-tail] == b[len(b)-1-tail] {
+		tail++
+	}
+	dots := []string{"..."}
+	return strings.Join(slices.Concat(a[:1], dots[:min(head-1, 1)], a[head:len(a)-tail], dots[:min(tail, 1)]), ", ") + "}"
 }
