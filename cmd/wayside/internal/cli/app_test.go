@@ -24,7 +24,7 @@ func TestUsageErrors(t *testing.T) {
 		{"subscribe x", exit.Usage, `wayside: unknown command: subscribe: see wayside --help`},
 		{"config chek", exit.Usage, `wayside: unknown command: config chek: did you mean wayside config check?`},
 		{"serve --lisen :1", exit.Usage, "wayside: invalid usage: unknown flag: --lisen: did you mean --listen?"},
-		{"serve extra", exit.Usage, "wayside: invalid usage: extra: wayside serve takes no arguments; see wayside serve --help"},
+		{"serve extra", exit.Usage, "wayside: invalid usage: extra: wayside serve takes no arguments; pass a configuration file with -c; see wayside serve --help"},
 		{"serve -c", exit.Usage, "wayside: invalid usage: flag needs an argument: 'c' in -c: see wayside serve --help"},
 		{"serve --config=", exit.Usage, "wayside: invalid usage: -c: specify a file"},
 		{"serve -c none.yaml", exit.Usage, "wayside: cannot open the configuration: none.yaml: no such file or directory"},

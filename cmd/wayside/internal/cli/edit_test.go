@@ -104,7 +104,7 @@ func TestReloadAndItsPreviewPrintTheChanges(t *testing.T) {
 	writeConfig(t, "rules: [{name: a, from: a, to: x}, {name: g, from: g, to: h}, {name: e, from: e, to: f}]\nlog: {level: debug}\n"+
 		"uplink: {auth: {token: '${TOKEN}'}}\nlimits: {connections: 7}\n")
 	const applied = `:
-  rules: changed {name: a, from: a, to: b} -> {name: a, from: a, to: x}
+  rules: changed {name: a, ..., to: b} -> {name: a, ..., to: x}
   rules: added {name: g, from: g, to: h}
   rules: removed {name: c, from: c, to: d}
   log.level: info -> debug
@@ -136,7 +136,9 @@ func TestRefusedReloadChangesNothing(t *testing.T) {
 		partitioned: "wide cannot store MQTT messages, because it is partitioned",
 	} {
 		writeConfig(t, "log: {level: debug}\n"+text)
-		run(t, "", "reload", "--admin", b.admin).want(t, exit.Usage, "", want)
+		refused := run(t, "", "reload", "--admin", b.admin)
+		refused.want(t, exit.Usage, "", want)
+		refused.want(t, exit.Usage, "", "nothing was reloaded")
 		run(t, "", "config", "check", "-c", "f.yaml", "--against-running", "--admin", b.admin).want(t, exit.Usage, "", want)
 		b.wantResponse("GET /admin/v2/wayside/config", http.StatusOK, "level: info")
 	}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -10,6 +11,7 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/daemon"
+	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/uplink/api"
 )
@@ -35,14 +37,17 @@ func (a *App) reloadCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "reload",
 		Short:   "Reload the configuration of a running broker",
-		Long:    "Equivalent to sending SIGHUP. It also reads mqtt.acl_file again. If either file is invalid, all errors are reported and nothing changes. Otherwise it prints each change, which of them require a restart, and what they do to stored state.",
-		Example: "  wayside reload",
+		Long:    "The broker reads the file that it was started with, and mqtt.acl_file, as it does on SIGHUP. If either file is invalid, all errors are reported and nothing changes. Otherwise it prints each change, which of them require a restart, and what they do to stored state.",
+		Example: "  wayside config check -c wayside.yaml --against-running   # a preview\n  wayside reload",
 		Args:    noArgs,
 	}
 	asJSON := jsonFlag(c)
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var r api.ReloadResult
 		if err := client.PostUplink(ctx, "reload", api.Request{}, &r); err != nil {
+			if e, ok := errors.AsType[*exit.Error](err); ok && e.Code == exit.Usage {
+				e.Lines = append(e.Lines, "nothing was reloaded; the broker keeps running with its previous configuration")
+			}
 			return err
 		}
 		if *asJSON {

@@ -120,7 +120,7 @@ func suggestSource(from string, topics []string) string {
 			known = append(known, namespace+local)
 		}
 	}
-	return didYouMean(from, known, "a name without a namespace is in public/default, and * is the only wildcard")
+	return didYouMean(from, known, "that is normal until the topic's first message. A name without a namespace is in public/default, and * is the only wildcard")
 }
 
 // uplink prints the uplink section of a status.

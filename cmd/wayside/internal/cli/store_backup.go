@@ -32,7 +32,7 @@ func (a *App) storeBackupCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "backup [DIR] --to TARGET",
 		Short: "Create a point-in-time copy of a data directory",
-		Long:  "To back up a stopped broker, pass its DIR. To back up a running broker, pass --admin instead; TARGET is then a path on the broker's host. TARGET must be empty or not exist. A failed backup leaves no partial copy.\n\nTo restore, run wayside serve --data TARGET. The restored broker has the same topics and edge ID, but uses new ledger and incarnation IDs so that it is not mistaken for the original. It lacks messages published after the backup, and its uplink reads the cloud topics back to skip messages that the original has already forwarded.",
+		Long:  "To back up a stopped broker, pass its DIR. To back up a running broker, pass --admin instead; TARGET is then a path on the broker's host. TARGET must be empty or not exist. A failed backup leaves no partial copy.\n\nTo restore, stop the broker and run wayside serve -c FILE --data TARGET. The backup does not contain the configuration file. The restored broker has the same topics and edge ID, but uses new ledger and incarnation IDs so that it is not mistaken for the original. It lacks messages published after the backup, and its uplink reads the cloud topics back to skip messages that the original has already forwarded.",
 		Example: "  wayside store backup /var/lib/wayside --to /media/usb/wayside-monday\n" +
 			"  wayside store backup --admin http://127.0.0.1:8080 --to /media/usb/wayside-monday --rate 2MiB",
 		Args: func(c *cobra.Command, args []string) error {

@@ -23,7 +23,7 @@ func (a *App) subscriptionsListCommand() *cobra.Command {
 		Use:   "list [TOPIC | TENANT/NAMESPACE]",
 		Short: "List subscriptions with their backlog, and find stuck and abandoned ones",
 		Long: "A subscription is stuck if it has a backlog and a consumer but acknowledges nothing, and abandoned if its backlog has long waited for a consumer. " +
-			"System subscriptions belong to the uplink, the MQTT listener or compaction. The time of the last acknowledgement is lost when the broker restarts or unloads the topic.",
+			"System subscriptions belong to the uplink, rules, the MQTT listener or compaction. The time of the last acknowledgement is lost when the broker restarts or unloads the topic.",
 		Example:    "  wayside subscriptions list\n  wayside subscriptions list temperature --stuck-after 10s --json",
 		Args:       atMost(1, "TOPIC or TENANT/NAMESPACE"),
 		SuggestFor: []string{"ls"},

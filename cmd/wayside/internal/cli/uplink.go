@@ -147,11 +147,11 @@ func (a *App) routesDeleteCommand() *cobra.Command {
 		if err := client.GetUplink(ctx, "routes/orphaned?"+url.Values{"route": args}.Encode(), &r); err != nil {
 			return suggestRoute(ctx, client, args[0], err)
 		}
-		consequences := []string{fmt.Sprintf("Deleting route %s discards its backlog of %s (%s) in %s.", r.Name, units.Count(r.Messages, "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))}
+		consequences := []string{fmt.Sprintf("This discards %[2]s (%[3]s) in %[4]s that route %[1]s no longer forwards.", r.Name, units.Count(r.Messages, "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))}
 		if r.Messages > 0 {
-			consequences = append(consequences, "WARNING: they did NOT reach the cloud on this route. To forward them, add the route to uplink.routes again.")
+			consequences = append(consequences, "WARNING: that backlog did NOT reach the cloud on this route. To forward it, restore the route in uplink.routes as it was.")
 		}
-		if err := a.confirm(ctx, *yes, "delete route "+r.Name, consequences...); err != nil {
+		if err := a.confirm(ctx, *yes, "delete that backlog of route "+r.Name, consequences...); err != nil {
 			return err
 		}
 		if err := client.PostUplink(ctx, "routes/delete", api.Request{Route: args[0]}, &r); err != nil {
@@ -160,7 +160,7 @@ func (a *App) routesDeleteCommand() *cobra.Command {
 		if *asJSON {
 			return a.printJSON(r)
 		}
-		fmt.Fprintf(a.Stdout, "route %s deleted, discarding %s (%s) in %s\n", r.Name, units.Count(r.Messages, "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
+		fmt.Fprintf(a.Stdout, "kept backlog of route %s deleted, discarding %s (%s) in %s\n", r.Name, units.Count(r.Messages, "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
 		return nil
 	})
 }

@@ -132,7 +132,7 @@ func TestUplinkControl(t *testing.T) {
 	writeUplinkConfig(t, file, "[{form: in-a}, {from: x, forward: no}]")
 	o = run(t, "", "reload", "--admin", b.admin)
 	o.want(t, exit.Usage, "", "wayside: request rejected: "+b.admin+": "+file)
-	if strings.Count(o.stderr, "\n") != 2 || !strings.Contains(o.stderr, "did you mean uplink.routes[0].from?") {
+	if strings.Count(o.stderr, "request rejected") != 2 || !strings.Contains(o.stderr, "did you mean uplink.routes[0].from?") {
 		t.Errorf("errors of the file:\n%s", o.stderr)
 	}
 	b.stop()
@@ -178,8 +178,9 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	if body, err := io.ReadAll(response.Body); err != nil || !strings.Contains(string(body), text) {
 		t.Errorf("%s, %v", body, err)
 	}
-	up("routes", "delete", "a").want(t, exit.Usage, "", "discards its backlog of 1 message")
-	up("routes", "delete", "a", "--yes").want(t, exit.OK, "route a deleted, discarding 1 message (", "did NOT reach the cloud")
+	b.command("subscriptions delete in-a wayside.uplink.a").want(t, exit.Failure, "", "command that wayside status shows\n")
+	up("routes", "delete", "a").want(t, exit.Usage, "", "discards 1 message")
+	up("routes", "delete", "a", "--yes").want(t, exit.OK, "backlog of route a deleted, discarding 1 message (", "did NOT reach the cloud")
 	up("routes", "delete", "a").want(t, exit.Failure, "", anything)
 	if o := up("routes"); strings.Contains(o.stdout, "no longer") {
 		t.Errorf("%s", o.stdout)

@@ -27,7 +27,11 @@ func noArgs(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
-	return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes no arguments; ")
+	advice := c.CommandPath() + " takes no arguments; "
+	if c.Flags().Lookup("config") != nil {
+		advice += "pass a configuration file with -c; "
+	}
+	return usageError(c, strings.Join(args, " "), advice)
 }
 
 // renamedCommands maps former command names, which are rejected, to the names to suggest.

@@ -71,7 +71,7 @@ func ruleProblems(all []rulesapi.Rule) (l edge.Problems) {
 	l.AddIncident("rule_input_lost", edge.SeverityError, dropped, "message",
 		fmt.Sprintf("dropped before a rule had processed the input, including for rule %s; the log has the cause", mostDropped.Name))
 	l.AddIncident("rule_results_repeated", edge.SeverityWarning, repeated, "result",
-		"written by rules from the input of a restored or repaired store; the cloud may have them already")
+		"of rules, from the backlog or the open windows of a restored or repaired store, may reach the cloud twice")
 	return l
 }
 

@@ -105,6 +105,6 @@ func DescribeOrphanedRoute(r api.OrphanedRoute) string {
 	if r.Configured {
 		state, where = "holds", " that it no longer forwards"
 	}
-	return fmt.Sprintf("route %s %s %s (%s) in %s%s; discard with: wayside uplink routes delete %[1]s",
+	return fmt.Sprintf("route %s %s %s (%s) in %s%s; restore the route to send that backlog, or discard it with wayside uplink routes delete %[1]s",
 		r.Name, state, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"), where)
 }

@@ -69,13 +69,13 @@ const (
 // systemOwner returns the owner of a system subscription and explains it. For a client's
 // subscription, both are empty.
 func systemOwner(subscription string) (owner, explanation string) {
-	if route, ok := strings.CutPrefix(subscription, api.SubscriptionPrefix); ok {
-		route, _, _ = strings.Cut(route, "/") // a shard follows the slash
-		return ownerUplink, "it holds the messages that route " + route + " has yet to forward to the cloud; to discard them, " +
-			"remove the route from uplink.routes, reload, and run wayside uplink routes delete " + route
+	// The name of a subscription does not follow a renamed route or rule.
+	if strings.HasPrefix(subscription, api.SubscriptionPrefix) {
+		return ownerUplink, "it holds the messages that a route has yet to forward to the cloud; to discard them, " +
+			"remove the route from uplink.routes, reload, and run the wayside uplink routes delete command that wayside status shows"
 	}
-	if rule, ok := strings.CutPrefix(subscription, rulesapi.SubscriptionPrefix); ok {
-		return ownerRules, "it holds the input and the state of rule " + rule + "; to discard them, remove the rule from the configuration and reload"
+	if strings.HasPrefix(subscription, rulesapi.SubscriptionPrefix) {
+		return ownerRules, "it holds the input and the state of a rule; it ends when you remove the rule from the configuration and reload"
 	}
 	switch subscription {
 	case api.DeadLetterSubscription:
@@ -260,7 +260,10 @@ func (b Broker) DeleteSubscription(ctx context.Context, topic edge.TopicName, na
 		loss.kafkaMembers = found[i].kafkaMembers
 	}
 	if owner, explanation := systemOwner(name); owner != "" && !force {
-		return Loss{}, exit.New(exit.Failure, "cannot delete system subscription", name, explanation+"; if that feature is turned off, pass --force")
+		if owner != ownerUplink && owner != ownerRules {
+			explanation += "; if that feature is turned off, pass --force"
+		}
+		return Loss{}, exit.New(exit.Failure, "cannot delete system subscription", name, explanation)
 	}
 	if reason := loss.needsForce(); reason != "" && !force {
 		return Loss{}, exit.New(exit.Failure, "cannot delete subscription", name, reason)
