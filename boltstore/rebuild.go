@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 
 	"go.etcd.io/bbolt"
@@ -90,7 +91,7 @@ func (rc *recovery) searchFormerMain(r *rebuilder, marks map[*index.Topic][]form
 	pages.LimitReads()
 	for name, found := range salvage.FindTopics(pages) {
 		t, other := rc.store.table.Topics[name], r.found[found.Number]
-		if t != nil && t.Meta == found.Meta {
+		if t != nil && reflect.DeepEqual(t.Meta, found.Meta) {
 			marks[t] = found.Marks
 		}
 		lost := t == nil && listLost && !r.known[found.Number]

@@ -1,6 +1,9 @@
 package edge
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // EndProperty is the subscription property of a suspended subscription. Its value is the position of
 // the last entry that the subscription keeps, as in Position.String. Later entries are not its backlog.
@@ -24,33 +27,41 @@ func (s *CursorState) Suspended() bool { return CursorEnd(s.Properties) != Lates
 type Backlog struct {
 	// Slowest is the lowest mark-delete position of the cursors that are not suspended.
 	Slowest Position
-	// The backlogs of suspended cursors lie in (KeptAfter, KeptUpTo]. Both are zero if there are none.
-	KeptAfter, KeptUpTo Position
+	// Kept has the backlogs of suspended cursors, in order and without overlap.
+	Kept []Span
 }
+
+// Span is the entries in (After, UpTo].
+type Span struct{ After, UpTo Position }
 
 // NoBacklog returns the Backlog of a log without cursors.
 func NoBacklog() Backlog { return Backlog{Slowest: Latest} }
 
 // Add adds a cursor with the given mark-delete position and CursorEnd.
 func (b *Backlog) Add(mark, end Position) {
-	switch {
-	case end == Latest:
+	if end == Latest {
 		b.Slowest = Min(b.Slowest, mark)
-	case !mark.Less(end):
-	case b.Keeps():
-		b.KeptAfter, b.KeptUpTo = Min(b.KeptAfter, mark), Max(b.KeptUpTo, end)
-	default:
-		b.KeptAfter, b.KeptUpTo = mark, end
+		return
 	}
+	if !mark.Less(end) {
+		return
+	}
+	var kept []Span
+	for _, s := range b.Kept {
+		if s.UpTo.Less(mark) || end.Less(s.After) {
+			kept = append(kept, s)
+		} else {
+			mark, end = Min(mark, s.After), Max(end, s.UpTo)
+		}
+	}
+	b.Kept = append(kept, Span{mark, end})
+	slices.SortFunc(b.Kept, func(x, y Span) int { return x.After.Compare(y.After) })
 }
-
-// Keeps reports whether a suspended cursor has a backlog.
-func (b *Backlog) Keeps() bool { return b.KeptAfter.Less(b.KeptUpTo) }
 
 // Start returns the position after which the first of the entries lies, or Latest if there are no cursors.
 func (b *Backlog) Start() Position {
-	if b.Keeps() {
-		return Min(b.Slowest, b.KeptAfter)
+	if len(b.Kept) > 0 {
+		return Min(b.Slowest, b.Kept[0].After)
 	}
 	return b.Slowest
 }
@@ -60,8 +71,8 @@ func (b *Backlog) Bytes(ledgers LedgerList) int64 {
 	end := ledgers.End()
 	slowest := Min(b.Slowest, end)
 	n := ledgers.BytesBetween(slowest, end)
-	if b.Keeps() {
-		n += ledgers.BytesBetween(b.KeptAfter, Min(b.KeptUpTo, slowest))
+	for _, s := range b.Kept {
+		n += ledgers.BytesBetween(s.After, Min(s.UpTo, slowest))
 	}
 	return n
 }

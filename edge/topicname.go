@@ -22,6 +22,9 @@ const (
 	NonPersistent = "non-persistent"
 )
 
+// RejectedTopic is the local name of the default topic for the messages that rules reject.
+const RejectedTopic = "wayside.rejected"
+
 const partitionSuffix = "-partition-"
 
 // maxTopicName bounds the full name in bytes, so that it fits in a bucket key.

@@ -284,3 +284,45 @@ func TestSuspendedSubscriptionKeepsItsBacklogAndCollectsNothing(t *testing.T) {
 		t.Errorf("got %v and gaps %v, want %v and none", got, c.Gaps(), want)
 	}
 }
+
+func TestMessagesBetweenTwoKeptBacklogsAreNoBacklog(t *testing.T) {
+	options := func(o *broker.Options) { o.KeepAcked = 0 }
+	k := newKitOn(t, newMemStore(), func(o *broker.Options) { o.KeepAcked = 1 << 20 })
+	topic := k.topic("t")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	for _, name := range []string{"b", "a"} {
+		wantErr(t, "create", topic.Subscriptions().Create(t.Context(), name, topic.Ledgers().End().Next()), nil)
+		k.publishAll(p, messages(10, hundredBytes)...)
+		wantErr(t, "suspend", topic.Subscriptions().Suspend(t.Context(), name), nil)
+		k.publishAll(p, messages(30, hundredBytes)...)
+		wantErr(t, "roll", topic.Subscriptions().Create(t.Context(), "roll", edge.Earliest), nil)
+		wantErr(t, "roll", topic.Retention().TrimNow(t.Context(), false), nil) // the subscription prevents the trim
+		wantErr(t, "roll", topic.Subscriptions().DeleteSystem(t.Context(), "roll"), nil)
+	}
+	if n := k.broker.Summaries()[0].BacklogBytes; n != 2000 {
+		t.Errorf("the backlog is %d bytes, want 2000", n)
+	}
+	k.restart(options)
+	topic = k.topic("t")
+	wantErr(t, "trim", topic.Retention().TrimNow(t.Context(), false), nil)
+	if st := topic.Stats(); st.Entries != 20 || st.Subscriptions["a"].Backlog != 10 || st.Subscriptions["b"].Backlog != 10 {
+		t.Errorf("got %+v, want only the ledgers of the two backlogs of 10", st)
+	}
+}
+
+func TestRejectedMessagesOutliveOtherAcknowledgedOnes(t *testing.T) {
+	k := newKitOn(t, newMemStore(), func(o *broker.Options) { o.KeepAcked = 0 })
+	rejected, other := k.topic("wayside.rejected"), k.topic("t")
+	p, _ := k.producer(rejected, edge.ProducerOptions{})
+	k.publishAll(p, messages(10, hundredBytes)...)
+	p, _ = k.producer(other, edge.ProducerOptions{})
+	k.publishAll(p, messages(10, hundredBytes)...)
+	eventually(t, "the other topic is trimmed", func() bool {
+		k.broker.RunMaintenance(0)
+		return other.Stats().Entries == 0
+	})
+	wantErr(t, "trim", rejected.Retention().TrimNow(t.Context(), false), nil)
+	if n := rejected.Stats().Entries; n != 10 {
+		t.Errorf("%d rejected messages are left, want 10", n)
+	}
+}

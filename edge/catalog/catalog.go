@@ -372,7 +372,7 @@ func LoadRetention(values edge.KV) (func(edge.TopicName) bool, error) {
 
 // Retains reports whether a retention policy keeps the acknowledged messages of a topic.
 func (c *Catalog) Retains(name edge.TopicName) bool {
-	return c.HasPolicies() && c.Effective(name).Retention.Enabled()
+	return (c.HasPolicies() || name.Local == edge.RejectedTopic) && c.Effective(name).Retention.Enabled()
 }
 
 type systemTopicKey struct{}

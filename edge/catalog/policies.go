@@ -217,6 +217,10 @@ var emptyPolicies Policies
 func (c *Catalog) Effective(name edge.TopicName) *Policies {
 	base, _ := name.Partition()
 	ns, topic := c.Policies(name.NamespaceName()), c.Policies(base.String())
+	if base.Local == edge.RejectedTopic && ns.Retention == nil {
+		ns = new(*ns)
+		ns.Retention = &Retention{Minutes: -1, MiB: 1} // a subscription would collect them until the quota is full
+	}
 	if topic == &emptyPolicies {
 		return ns
 	}

@@ -15,7 +15,7 @@ import (
 
 const (
 	// DefaultErrors is the topic for the rejected messages of a rule that names none.
-	DefaultErrors = "{tenant}/{namespace}/wayside.rejected"
+	DefaultErrors = "{tenant}/{namespace}/" + edge.RejectedTopic
 
 	// reservedPrefix starts the names of the broker's own topics, which no wildcard matches.
 	reservedPrefix = "wayside."

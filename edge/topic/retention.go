@@ -122,7 +122,7 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 		if open := i == len(ledgers.Closed); open && s.Entries() <= 0 || floor.Less(s.End()) {
 			break
 		}
-		if held.Keeps() && held.KeptAfter.Less(s.End()) && s.Start().Less(held.KeptUpTo) {
+		if slices.ContainsFunc(held.Kept, func(k edge.Span) bool { return k.After.Less(s.End()) && s.Start().Less(k.UpTo) }) {
 			continue
 		}
 		last = max(last, s.LastTime)
@@ -161,9 +161,11 @@ func (re *Retention) TrimNow(ctx context.Context, all bool) error {
 func (re *Retention) trim(upTo edge.Position, done func(error)) {
 	held := re.backlog()
 	upTo = edge.Min(upTo, held.Slowest)
-	if held.Keeps() && held.KeptAfter.Less(upTo) {
-		re.topic.log.TrimBetween(held.KeptUpTo, upTo.Next(), re.onTrimmed)
-		upTo = held.KeptAfter
+	for _, kept := range slices.Backward(held.Kept) {
+		if kept.After.Less(upTo) {
+			re.topic.log.TrimBetween(kept.UpTo, upTo.Next(), re.onTrimmed)
+			upTo = kept.After
+		}
 	}
 	re.topic.log.Trim(upTo.Next(), func(err error) {
 		re.onTrimmed(err)

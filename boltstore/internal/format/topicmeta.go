@@ -105,8 +105,11 @@ func (m *TopicMeta) Encode(name edge.TopicName) []byte {
 	} {
 		b = binary.AppendVarint(b, v)
 	}
-	if m.Keeps() || m.Skipped != (Totals{}) {
-		b = appendPosition(appendPosition(appendTotals(b, m.Skipped), m.KeptAfter), m.KeptUpTo)
+	if len(m.Kept) > 0 || m.Skipped != (Totals{}) {
+		b = appendTotals(b, m.Skipped)
+	}
+	for _, s := range m.Kept {
+		b = appendPosition(appendPosition(b, s.After), s.UpTo)
 	}
 	return AppendCRC(b)
 }
@@ -128,7 +131,10 @@ func DecodeTopicMeta(v []byte) (edge.TopicName, TopicMeta, error) {
 	m.BacklogBytes, m.LastAppend = d.varint(), d.varint()
 	m.FlushedTo = d.position()
 	if len(d.b) > 0 {
-		m.Skipped, m.KeptAfter, m.KeptUpTo = d.totals(), d.position(), d.position()
+		m.Skipped = d.totals()
+	}
+	for len(d.b) > 0 && !d.bad {
+		m.Add(d.position(), d.position())
 	}
 	if err := d.err(); err != nil {
 		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic metadata: %w", err)

@@ -3,6 +3,7 @@ package salvage
 import (
 	"bytes"
 	"cmp"
+	"reflect"
 
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
@@ -37,7 +38,7 @@ func FindTopics(bf *boltfile.File) map[edge.TopicName]*FoundTopic {
 			if err != nil || n == 0 || old != nil && compareAge(&meta, &old.Meta) < 0 {
 				continue
 			}
-			if old == nil || old.Meta != meta {
+			if old == nil || !reflect.DeepEqual(old.Meta, meta) {
 				found[name] = &FoundTopic{Number: n, Meta: meta}
 			}
 			if t := found[name]; isCopy && t.Marks == nil {
