@@ -87,8 +87,10 @@ func (w *worker) restore(attachment []byte) error {
 	if attachment != nil && (w.buffered > 0 || !bytes.Equal(e.Checkpoint(), saved)) {
 		w.markDirty()
 	}
-	if w.Incarnation != incarnation {
-		w.Incarnation, w.RestoredEnd, w.unsaved = incarnation, new(w.m.restored[w.key.source]), true
+	end, restored := w.m.restored[w.key.source]
+	newerThanBackup := attachment == nil && w.m.opts.Copied && restored
+	if w.Incarnation != incarnation || newerThanBackup {
+		w.Incarnation, w.RestoredEnd, w.unsaved = incarnation, &end, true
 	}
 	return nil
 }

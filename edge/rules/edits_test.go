@@ -300,3 +300,17 @@ func TestWindowThatIsOpenInABackupCountsAsRepeated(t *testing.T) {
 		}
 	}
 }
+
+func TestRuleThatIsNewerThanABackupCountsAsRepeated(t *testing.T) {
+	h := startHarness(t)
+	h.publish("in", "1", "2")
+	restore := h.backUp()
+	h.reload(positive)
+	restore()
+	h.publish("in", "3")
+	h.expect("out", "1", "2", "3")
+	h.processed(3)
+	if s := h.m.Status()[0]; s.Repeated != 2 {
+		t.Errorf("status %+v", s)
+	}
+}

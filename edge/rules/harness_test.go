@@ -81,7 +81,7 @@ func (h *harness) open() {
 	h.check(err)
 	h.store = &faultyStore{Store: store}
 	h.store.left.Store(math.MaxInt64)
-	h.options.Store = h.store
+	h.options.Store, h.options.Copied = h.store, store.Copied()
 	h.m, err = New(h.options)
 	h.check(err)
 	o, m := broker.DefaultOptions(), h.m

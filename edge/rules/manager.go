@@ -29,6 +29,8 @@ type Options struct {
 	Rules  []engine.Rule
 	Store  edge.Store   // the broker's store; required
 	Logger *slog.Logger // nil discards the log
+	// Copied is set at the first start of a restored backup.
+	Copied bool
 
 	// CheckpointInterval is the longest time for which processed input stays unacknowledged, and
 	// would be replayed after a crash. The default is one minute.

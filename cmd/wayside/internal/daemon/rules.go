@@ -14,7 +14,7 @@ import (
 
 // newRules creates the rules without starting them. Like newUplink, it must run before openBroker.
 func (s *server) newRules() (err error) {
-	if s.rules, err = rules.New(rules.Options{Rules: s.Rules, Store: s.store, Logger: s.log}); err != nil {
+	if s.rules, err = rules.New(rules.Options{Rules: s.Rules, Store: s.store, Logger: s.log, Copied: s.store.Copied()}); err != nil {
 		return exit.New(exit.Failure, "cannot start the rules", s.dataDir.Path, err.Error())
 	}
 	return nil
