@@ -3,6 +3,7 @@ package uplink
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -31,6 +32,7 @@ func Suspend(b *broker.Broker, o Options) *Cursors {
 	c.Forget = func(ctx context.Context, topic edge.TopicName, id string) error {
 		return o.putValue(ctx, topicCursorKey{cursor: id, topic: topic}.assignmentKey(), nil)
 	}
+	c.Unpause = func(ctx context.Context, route string) error { return o.putValue(ctx, pauseKey+route, nil) }
 	c.BindAll(context.Background())
 	o.URL = ""
 	o.saveLastRun(context.Background(), none)
@@ -104,7 +106,7 @@ func (o *Options) loadLastRun() (last lastRun) {
 	return last
 }
 
-// saveLastRun records the settings of this run, and gives the downlinks of t their streams.
+// saveLastRun records the settings of this run, and gives the downlinks of t their Stream and LastOpened.
 func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
 	last := o.loadLastRun()
 	now := lastRun{last.URL, last.EdgeID, map[string]lastDownlink{}}
@@ -117,6 +119,9 @@ func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
 	for _, d := range t.Downlinks {
 		d.Stream = cmp.Or(last.Downlinks[downlinkKey(d)].Stream, d.Stream)
 		now.Downlinks[downlinkKey(d)] = lastDownlink{d.Source.String(), d.Subscription, d.Stream}
+		if o.Store != nil { // without the value, a new subscription begins at Start
+			_ = o.Store.ScanValues(o.readKey(d), func(_ string, value []byte) bool { d.LastOpened = string(value); return false })
+		}
 	}
 	if len(now.Downlinks) == 0 {
 		now.Downlinks = nil
@@ -128,6 +133,16 @@ func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
 	if err := o.putValue(ctx, lastRunKey, value); err != nil {
 		o.Logger.Warn("failed to save the uplink's settings; the next start may report their changes again", "err", err)
 	}
+}
+
+// readKey is the key in Options.Store for the subscription that a downlink has last opened.
+func (o *Options) readKey(d *route.DownlinkRule) string {
+	return fmt.Sprintf("uplink/downlink/%x", sha256.Sum256([]byte(o.URL+" "+downlinkKey(d))))
+}
+
+// downlinkOpened implements downlink.Config.Opened.
+func (o *Options) downlinkOpened(ctx context.Context, d *route.DownlinkRule) error {
+	return o.putValue(ctx, o.readKey(d), []byte(d.Subscription))
 }
 
 // Effects returns sentences about what o does to the state that earlier configurations have stored in b
@@ -214,7 +229,8 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 	}
 	for _, d := range t.Downlinks {
 		if old := l.Downlinks[downlinkKey(d)]; old.Subscription != "" && old.Subscription != d.Subscription {
-			effects = append(effects, fmt.Sprintf("downlink %s reads the subscription %s, which begins at the %s message if it is new", d.Source, d.Subscription, d.Start))
+			effects = append(effects, fmt.Sprintf("downlink %s reads the subscription %s, which takes over the messages that wait on %s; "+
+				"keep that one until the downlink has connected", d.Source, d.Subscription, old.Subscription))
 		}
 	}
 	return effects

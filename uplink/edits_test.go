@@ -329,3 +329,21 @@ func TestRouteSkipsWhatADownlinkHasStored(t *testing.T) {
 		t.Errorf("the route has opened %v", got)
 	}
 }
+
+func TestPauseEndsWithItsRoute(t *testing.T) {
+	fx := newEditFixture(t, Route{From: "t"})
+	if err := fx.up.Pause(fx.context(), "t"); err != nil {
+		t.Fatal(err)
+	}
+	fx.publish("t", 0, 3)
+	fx.edit(false)
+	if _, err := fx.up.Cursors().Delete(fx.context(), "t"); err != nil {
+		t.Fatal(err)
+	}
+	for _, restart := range []bool{false, true} {
+		fx.edit(restart, Route{From: "t"})
+		if r := fx.up.Status().Routes[0]; r.State == api.Paused {
+			t.Fatalf("got %+v, want no pause", r)
+		}
+	}
+}

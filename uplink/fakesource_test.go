@@ -161,6 +161,9 @@ func (f *fakeSource) handle(p *wiretest.Peer, c *pulsarpb.BaseCommand) proto.Mes
 			f.consumer = nil
 		}
 		return &pulsarpb.CommandSuccess{RequestId: c.GetCloseConsumer().RequestId}
+	case pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID: // it reports no backlog
+		id := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(7), EntryId: proto.Uint64(0)}
+		return &pulsarpb.CommandGetLastMessageIdResponse{RequestId: c.GetGetLastMessageId().RequestId, LastMessageId: id, ConsumerMarkDeletePosition: id}
 	case pulsarpb.BaseCommand_FLOW:
 		if f.consumer == p {
 			f.permits += int32(c.GetFlow().GetMessagePermits())

@@ -29,6 +29,8 @@ type counters struct {
 	submittedBytes, reconnects, conflicts    atomic.Int64
 	returned, refusals, nameConflicts        atomic.Int64
 	repeated, reordered                      atomic.Int64
+
+	missing [edge.NumDropReasons]int64 // as of the last status; guarded by Uplink.mu
 }
 
 // snapshot is the state that a forwarder publishes for Status.

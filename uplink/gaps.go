@@ -215,6 +215,9 @@ func (u *Uplink) TopicDeleted(name edge.TopicName, totals topic.Totals) {
 	defer u.cursors.TopicDeleted(name)
 	for id, missing := range routes {
 		route := u.cursors.Lookup(nil, name, id).Route
+		u.mu.Lock()
+		delete(u.totals, topicCursorKey{cursor: id, topic: name}) // its losses would count twice
+		u.mu.Unlock()
 		u.deleted.add(name.NamespaceName(), route, missing)
 		if n := missing[edge.DropDeleted]; n > 0 {
 			u.opts.Logger.Warn("a deleted topic held messages that will never reach the cloud", "topic", name.String(), "route", route, "messages", n)

@@ -13,7 +13,10 @@ import (
 
 // incidents are sums of counters. They include the topics whose forwarders have stopped, because a count
 // that fell and rose again after an edit would be taken for a new incident.
-type incidents struct{ deadLetters, altered, repeated, reordered, nameConflicts int64 }
+type incidents struct {
+	deadLetters, altered, repeated, reordered, nameConflicts int64
+	missing                                                  [edge.NumDropReasons]int64
+}
 
 func (u *Uplink) incidentsLocked() (sum incidents) {
 	for _, c := range u.totals {
@@ -22,6 +25,9 @@ func (u *Uplink) incidentsLocked() (sum incidents) {
 		sum.repeated += c.repeated.Load()
 		sum.reordered += c.reordered.Load()
 		sum.nameConflicts += c.nameConflicts.Load()
+		for reason, n := range c.missing {
+			sum.missing[reason] += n
+		}
 	}
 	return sum
 }
@@ -139,10 +145,7 @@ func (s *Status) addMissing(problems *edge.Problems) {
 	var sum int64
 	var causes []string
 	for cause := range edge.NumDropReasons {
-		var n int64
-		for i := range s.Topics {
-			n += s.Topics[i].Missing[cause]
-		}
+		n := s.incidents.missing[cause]
 		for i := range s.Deleted {
 			n += s.Deleted[i].Missing[cause]
 		}

@@ -102,10 +102,10 @@ func (u *Uplink) Status() Status {
 	if last := u.lastError.Load(); last != nil {
 		st.LastError = *last
 	}
+	st.Topics = u.topicStatus()
 	u.mu.Lock()
 	st.GapError, st.incidents = u.gapError, u.incidentsLocked()
 	u.mu.Unlock()
-	st.Topics = u.topicStatus()
 	for i := range st.Topics {
 		t := &st.Topics[i]
 		if since := u.pausedSince(t.Route); since != nil {
@@ -232,6 +232,11 @@ func (u *Uplink) topicStatus() []TopicStatus {
 			all[len(all)-1].join(&t)
 		} else {
 			all = append(all, t)
+		}
+		if last := i+1 == len(forwarders) || f.key() != forwarders[i+1].key(); last {
+			u.mu.Lock()
+			f.counters.missing = all[len(all)-1].Missing
+			u.mu.Unlock()
 		}
 	}
 	return all

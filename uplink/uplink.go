@@ -112,6 +112,7 @@ func New(o Options) (*Uplink, error) {
 	}
 	u.admission.u, u.assignments.u = u, u
 	u.cursors.Routes, u.cursors.Logger, u.cursors.Forget = u.routes.Load, o.Logger, u.assignments.forget
+	u.cursors.Unpause = func(ctx context.Context, route string) error { return u.setPause(ctx, route, nil) }
 	u.run, u.stop = context.WithCancel(context.Background())
 	u.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
 	u.SetRateLimit(o.RateLimit)
@@ -386,7 +387,7 @@ func (u *Uplink) newDownlinkConfig() *downlink.Config {
 	return &downlink.Config{
 		Broker: u.broker, Pool: u.pool, Entries: u.entries, DataCap: u.dataCap, Logger: o.Logger, Clock: o.Clock,
 		Context: u.run, Abort: u.abort, Blocked: u.blockedReason, OnState: u.stateChanged,
-		URL: o.URL, EdgeID: o.EdgeID, Cluster: o.Cluster,
+		URL: o.URL, EdgeID: o.EdgeID, Cluster: o.Cluster, Opened: o.downlinkOpened,
 		MaxMessageSize: o.MaxMessageSize, WindowMessages: o.downlinkWindowMessages(), WindowBytes: o.downlinkWindowBytes(),
 		OperationTimeout: o.OperationTimeout, PartitionCheckInterval: o.PartitionCheckInterval,
 		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax,

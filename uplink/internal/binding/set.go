@@ -37,6 +37,8 @@ type Set struct {
 	Logger *slog.Logger
 	// Forget deletes what is stored about a cursor outside of it. It is called before the cursor is deleted.
 	Forget func(ctx context.Context, topic edge.TopicName, id string) error
+	// Unpause ends the pause of a route. Delete calls it for a route that is not configured.
+	Unpause func(ctx context.Context, route string) error
 
 	changeMu sync.Mutex // held while the cursors of a topic are read and changed
 
@@ -346,6 +348,9 @@ func (s *Set) Delete(ctx context.Context, name string) (api.OrphanedRoute, error
 		}
 		return nil
 	})
+	if err == nil && !r.Configured {
+		_ = s.Unpause(ctx, name) // a full store must not fail the deletion, and health names a pause that remains
+	}
 	if err == nil {
 		s.Logger.Info("deleted orphaned uplink route", "route", name, "topics", r.Topics, "messages", r.Messages, "bytes", r.Bytes)
 	}

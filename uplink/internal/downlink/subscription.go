@@ -1,6 +1,7 @@
 package downlink
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -54,8 +55,9 @@ type frame struct {
 
 // subscribe opens the subscription of d, without permits. It blocks until the cloud has
 // answered or the uplink stops. known is the number of partitions that the topic had before,
-// or 0. Partitions added since are read from their beginning regardless of d.Start.
-func (cfg *Config) subscribe(d *route.DownlinkRule, known int) (*subscription, error) {
+// or 0. Partitions added since are read from their beginning regardless of d.Start. If former is another
+// subscription, the new one takes over its backlog.
+func (cfg *Config) subscribe(d *route.DownlinkRule, known int, former string) (*subscription, error) {
 	// Once it is open, the subscription outlives cfg.Context to send the last acknowledgements.
 	ctx, cancel := context.WithCancel(context.Background())
 	defer context.AfterFunc(cfg.Context, cancel)()
@@ -66,7 +68,7 @@ func (cfg *Config) subscribe(d *route.DownlinkRule, known int) (*subscription, e
 	}
 	s := &subscription{cfg: cfg, brokers: brokers, frames: make(chan frame), cancel: cancel}
 	since := time.Now()
-	if err := s.addConsumers(d, known); err != nil {
+	if err := s.addConsumers(d, known, former); err != nil {
 		brokers.FailOver(err, since)
 		s.close()
 		return nil, err
@@ -82,7 +84,7 @@ func (cfg *Config) subscribe(d *route.DownlinkRule, known int) (*subscription, e
 	return s, nil
 }
 
-func (s *subscription) addConsumers(d *route.DownlinkRule, known int) (err error) {
+func (s *subscription) addConsumers(d *route.DownlinkRule, known int, former string) (err error) {
 	if _, i := d.Source.Partition(); i < 0 {
 		if s.partitions, err = s.brokers.Partitions(d.Source.String()); err != nil {
 			return err
@@ -101,16 +103,72 @@ func (s *subscription) addConsumers(d *route.DownlinkRule, known int) (err error
 		if d.Start == route.StartEarliest || known > 0 && i >= known {
 			position = pulsarpb.CommandSubscribe_Earliest
 		}
-		_, err = c.conn.Request(&pulsarpb.CommandSubscribe{
-			Topic: proto.String(c.topic.String()), Subscription: &d.Subscription, SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
-			ConsumerId: &c.id, RequestId: c.conn.RequestID(), ConsumerName: proto.String("wayside"), InitialPosition: &position,
-		}, pulsarpb.BaseCommand_SUCCESS)
-		if err != nil {
+		var mark *pulsarpb.MessageIdData
+		if former != "" && former != d.Subscription {
+			mark, err = c.backlogStart(former, position)
+			if isRefusal(err) {
+				s.cfg.Logger.Warn("the cloud refuses the former subscription of a downlink; the new one does not take over its messages",
+					"from", c.topic.String(), "former", former, "err", err)
+			} else if err != nil {
+				return err
+			}
+		}
+		if err := c.open(d.Subscription, position, mark); err != nil {
 			return err
 		}
 		s.consumers = append(s.consumers, c)
 	}
 	return nil
+}
+
+// isRefusal reports whether the cloud denies a subscription, or another consumer has it.
+func isRefusal(err error) bool {
+	if !errors.As(err, new(*remote.BrokerError)) {
+		return false
+	}
+	name, _ := remote.ParseServerError(err.Error())
+	return name == "ConsumerBusy" || remote.ClassifyServerError(name) == remote.ClassRefused
+}
+
+// open subscribes. If mark is not nil, the subscription continues after it instead of at position.
+func (c *consumer) open(name string, position pulsarpb.CommandSubscribe_InitialPosition, mark *pulsarpb.MessageIdData) error {
+	if mark != nil {
+		position = pulsarpb.CommandSubscribe_Earliest
+	}
+	_, err := c.conn.Request(&pulsarpb.CommandSubscribe{
+		Topic: proto.String(c.topic.String()), Subscription: &name, SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
+		ConsumerId: &c.id, RequestId: c.conn.RequestID(), ConsumerName: proto.String("wayside"), InitialPosition: &position,
+	}, pulsarpb.BaseCommand_SUCCESS)
+	if err == nil && mark != nil {
+		var reply *pulsarpb.BaseCommand
+		reply, err = c.conn.Request(&pulsarpb.CommandAck{
+			ConsumerId: &c.id, RequestId: c.conn.RequestID(), AckType: pulsarpb.CommandAck_Cumulative.Enum(),
+			MessageId: []*pulsarpb.MessageIdData{{LedgerId: mark.LedgerId, EntryId: mark.EntryId}},
+		}, pulsarpb.BaseCommand_ACK_RESPONSE)
+		if r := reply.GetAckResponse(); r != nil && r.Error != nil {
+			return fmt.Errorf("move the subscription %s to the position of the former one: %.200s", name, r.GetMessage())
+		}
+	}
+	return err
+}
+
+// backlogStart returns the mark-delete position of another subscription, or nil if that has no backlog. If
+// the subscription does not exist, the cloud creates it at position.
+func (c *consumer) backlogStart(name string, position pulsarpb.CommandSubscribe_InitialPosition) (*pulsarpb.MessageIdData, error) {
+	if err := c.open(name, position, nil); err != nil {
+		return nil, err
+	}
+	reply, err := c.conn.Request(&pulsarpb.CommandGetLastMessageId{ConsumerId: &c.id, RequestId: c.conn.RequestID()},
+		pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID_RESPONSE)
+	_, closeErr := c.conn.Request(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: c.conn.RequestID()}, pulsarpb.BaseCommand_SUCCESS)
+	at := func(id *pulsarpb.MessageIdData) edge.Position {
+		return edge.Position{Ledger: int64(id.GetLedgerId()), Entry: int64(id.GetEntryId())}
+	}
+	r := reply.GetGetLastMessageIdResponse()
+	if mark := r.GetConsumerMarkDeletePosition(); closeErr == nil && at(mark).Less(at(r.GetLastMessageId())) {
+		return mark, nil
+	}
+	return nil, cmp.Or(closeErr, err)
 }
 
 // close closes the connections and waits for their readers.

@@ -41,6 +41,8 @@ type Config struct {
 	// OnState is called whenever a downlink sets its state, with the previous state. attrs are for
 	// logging.
 	OnState func(state, old api.State, name edge.TopicName, reason string, attrs ...any)
+	// Opened stores the subscription of d as the LastOpened of later runs. It blocks on the store.
+	Opened func(ctx context.Context, d *route.DownlinkRule) error
 
 	URL, EdgeID, Cluster string
 	MaxMessageSize       int
@@ -75,7 +77,8 @@ type Worker struct {
 	schemas    schemaMapper
 	backoff    flow.Backoff
 	limiter    flow.ReconnectLimiter
-	partitions int // of the cloud topic at the last subscription
+	partitions int    // of the cloud topic at the last subscription
+	lastOpened string // see route.DownlinkRule.LastOpened
 
 	meanSize int                 // moving average of the bytes per message, 0 before the first
 	corrupt  map[uint64]sourceID // by consumer ID, the last entry that may have been damaged in transit
@@ -138,7 +141,7 @@ func NewWorker(d *route.DownlinkRule, now time.Time) *Worker {
 
 // Run consumes the cloud topic, resubscribing after failures, until cfg.Context is canceled.
 func (w *Worker) Run(cfg *Config) {
-	w.cfg = cfg
+	w.cfg, w.lastOpened = cfg, w.rule.LastOpened
 	w.backoff = flow.Backoff{Min: cfg.BackoffMin}
 	w.limiter = flow.ReconnectLimiter{Limit: cfg.ReconnectsPerMinute, Window: cfg.ReconnectWindow}
 	w.publisher = publisher{cfg: cfg, maxProducers: baseProducerCache}
@@ -202,7 +205,7 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 		return nil, max(delay, time.Millisecond), changed
 	}
 	since := time.Now()
-	s, err := w.cfg.subscribe(w.rule, w.partitions)
+	s, err := w.cfg.subscribe(w.rule, w.partitions, w.lastOpened)
 	if err != nil && w.cfg.stopping() {
 		pool.Breaker.OnInconclusive()
 		return nil, 0, nil
@@ -218,6 +221,11 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 		return nil, w.backOff(state, reason, maxDelay), nil
 	}
 	pool.Breaker.OnConnected()
+	if w.lastOpened != w.rule.Subscription {
+		if err := w.cfg.Opened(w.cfg.Context, w.rule); err == nil { // the next subscription tries again
+			w.lastOpened = w.rule.Subscription
+		}
+	}
 	w.partitions = max(w.partitions, s.partitions)
 	w.publisher.maxProducers = baseProducerCache + 2*s.partitions
 	w.setState(api.Connected, "", time.Time{})

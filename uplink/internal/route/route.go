@@ -223,6 +223,8 @@ type DownlinkRule struct {
 	// Stream is part of the local producer names, by which redeliveries are recognized. It is the first
 	// Subscription that copied Source to Target, so that a renamed one stores nothing twice.
 	Stream string
+	// LastOpened is the Subscription that an earlier run has last opened, or "".
+	LastOpened string
 }
 
 func parseDownlink(d Downlink, edgeID string) (*DownlinkRule, error) {

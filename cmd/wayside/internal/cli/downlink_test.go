@@ -2,6 +2,7 @@ package cli
 
 import (
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -103,4 +104,30 @@ func TestMalformedCloudEntryIsDeadLetteredAndReported(t *testing.T) {
 	run(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "1 message dead-lettered (latest: invalid entry", anything)
 	b.waitLog("downlink dead-lettered a cloud entry")
 	b.stop()
+}
+
+// The commands that wait on the former subscription arrive, and those from before it existed do not.
+func TestRenamedDownlinkSubscriptionSkipsNoCommand(t *testing.T) {
+	cloud, dir := serve(t, t.TempDir()), t.TempDir()
+	startEdge := func(id string) *testBroker {
+		e := serve(t, dir, setFlags("edge.id="+id, "uplink.url="+cloud.url, "uplink.downlinks=[{from: commands}]")...)
+		var r api.Status
+		for late := time.Now().Add(cmdtest.Timeout); r.State != "connected" && time.Now().Before(late); {
+			statusSection(t, e, "uplink", &r)
+		}
+		return e
+	}
+	publish := rawPublisher(t, cloud)
+	publish(&pulsarpb.MessageMetadata{}, []byte("early"))
+	e, want := startEdge("pump-7"), ""
+	for _, id := range []string{"pump-8", "pump-7"} {
+		e.stop()
+		publish(&pulsarpb.MessageMetadata{}, []byte("waiting"))
+		e = startEdge(id)
+		publish(&pulsarpb.MessageMetadata{}, []byte(id))
+		want += "waiting\n" + id + "\n"
+		run(t, "", "consume", "commands", "--url", e.url, "--from", "earliest", "-n", strconv.Itoa(strings.Count(want, "\n"))).want(t, exit.OK, want, "")
+	}
+	e.stop()
+	cloud.stop()
 }
