@@ -153,3 +153,12 @@ func TestEffectsPassOverAnUnreadableTopic(t *testing.T) {
 		}
 	}
 }
+
+func TestTopicWithUnreadableCursorsIsAProblem(t *testing.T) {
+	fx := newEditFixture(t, Route{From: "*"})
+	fx.publish("bad", 0, 1)
+	fx.awaitCursors("bad", "any=0")
+	fx.wrapStore = func(s edge.Store) edge.Store { return unreadableCursors{s, edge.ErrStorage} }
+	fx.edit(true, Route{From: "*"})
+	fx.awaitProblem("uplink_stalled", "cannot be applied to persistent://public/default/bad")
+}

@@ -44,7 +44,7 @@ type Status struct {
 	DataCap     api.DataCapStatus
 
 	incidents  incidents
-	unresolved string // why a routed topic has no valid target, or ""
+	unresolved string // why a routed topic has no cursor or no valid target, or ""
 	restricted string // why the data cap or schedule blocks the link, or ""
 }
 
@@ -164,8 +164,11 @@ func (u *Uplink) uncounted(topics []TopicStatus) (n int) {
 	return max(n, 0)
 }
 
-// unresolved explains why a routed topic has no valid target, or returns "" if all have one.
+// unresolved explains why a routed topic has no cursor or no valid target, or returns "" if all have both.
 func (u *Uplink) unresolved() string {
+	if failure := u.bindFailure.Load(); failure != nil {
+		return *failure
+	}
 	routes := u.routes.Load()
 	for _, name := range u.broker.Names("") {
 		for _, r := range routes.Match(name) {

@@ -42,6 +42,7 @@ type Uplink struct {
 	deadLetters    *dlq.Queue          // set by Start
 	downlinkConfig *downlink.Config    // set by Start
 	lastError      atomic.Pointer[LastError]
+	bindFailure    atomic.Pointer[string] // why the last scan could not apply the routes to a topic, or nil
 	unpacker       wire.BatchReader
 	oversized      oversizedQueue
 	broker         *broker.Broker // set by Start
@@ -161,7 +162,8 @@ func (u *Uplink) watch() {
 	wake, stop := watcher.Wake(), watcher.Stop
 	defer stop()
 	for {
-		var deferred, failed int
+		var deferred int
+		var failure *string
 		var first edge.TopicName
 		t := u.routes.Load()
 		for _, name := range u.broker.Names("") {
@@ -169,9 +171,8 @@ func (u *Uplink) watch() {
 			if u.stopping() {
 				return
 			}
-			if err != nil {
-				u.opts.Logger.Error("failed to apply the routes to a topic; retrying", "topic", name.String(), "err", err)
-				failed++
+			if err != nil && failure == nil {
+				failure = new(fmt.Sprintf("the routes cannot be applied to %s: %v", name, err))
 			}
 			for _, b := range bindings {
 				switch key := (topicCursorKey{cursor: b.ID, topic: name}); {
@@ -184,8 +185,11 @@ func (u *Uplink) watch() {
 			}
 		}
 		u.admission.setDeferred(deferred, first)
+		if before := u.bindFailure.Swap(failure); failure != nil && before == nil {
+			u.opts.Logger.Error("a topic is not forwarded; retrying", "reason", *failure)
+		}
 		var retry <-chan time.Time
-		if deferred+failed > 0 { // nothing signals that memory is free
+		if deferred > 0 || failure != nil { // nothing signals that memory is free
 			retry = time.After(u.opts.BackoffMax)
 		}
 		select {
