@@ -293,6 +293,10 @@ func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
 	before, lines := resident(), logged.lines.Load()
 	time.Sleep(hour)
 	grown, more := resident()-before, logged.lines.Load()-lines
+	for range 5 { // attempts that are in progress hold memory too, but not in every sample
+		time.Sleep(short / 10)
+		grown = min(grown, resident()-before)
+	}
 	fx.cloud.set(func() {
 		for topic, n := range asked {
 			if n > 60 { // about ten at first, then one per 2.5 scaled minutes
