@@ -312,14 +312,17 @@ func (f *fetch) readOrder(ctx context.Context) (order []*fetchPartition) {
 func (c *conn) countFetched(p *fetchPartition) {
 	p.index.CountDelivered(p.records, int64(p.bytes))
 	if p.next < p.end {
-		p.index.NoteGap(p.next, p.end) // so that the next fetch neither reads nor counts it again
+		p.index.NoteGap(p.next, p.end) // so that the next fetch does not read it again
 	}
 	c.listed.CountOut(int(p.records))
 	c.srv.stats.recordsOut.Add(p.records)
 	c.srv.stats.bytesOut.Add(int64(p.bytes))
 	if p.skipped > 0 {
+		p.index.Counted.Store(p.end)
 		c.srv.stats.skippedEntries.Add(p.skipped)
+	}
+	if p.whySkipped != nil {
 		c.srv.logLimiter.WarnObject(c.host, "skipped entries that a Kafka consumer cannot read", p.topic,
-			"peer", c.address, "topic", p.topic, "partition", p.partition, "offset", p.offset, "entries", p.skipped, "err", p.whySkipped)
+			"peer", c.address, "topic", p.topic, "partition", p.partition, "offset", p.offset, "err", p.whySkipped)
 	}
 }

@@ -269,8 +269,8 @@ func TestFetchSkipsAndCountsUnreadableEntries(t *testing.T) {
 	s.chunk(10)
 	c.fetchAll(fetchFrom("t", 0))[0].expect(t, 3, "a", "b")
 	c.fetchAll(fetchFrom("t", 3))[0].expect(t, 6)
-	if got := f.server.Status().SkippedEntries; got != 3 || len(f.log.matching("skipped entries")) != 1 {
-		t.Errorf("%d entries were counted as skipped, want 3 and one log line", got)
+	if got := f.server.Status().SkippedEntries; got != 2 || len(f.log.matching("skipped entries")) != 1 {
+		t.Errorf("%d entries were counted as skipped, want the 2 that are not lost, and one log line", got)
 	}
 	c.fetchAll(fetchFrom("t", 4))[0].expect(t, 6)
 
@@ -280,6 +280,23 @@ func TestFetchSkipsAndCountsUnreadableEntries(t *testing.T) {
 	s.batch(nil, "c")
 	c.fetchAll(fetchFrom("t", 6))[0].expect(t, 8)
 	c.fetchAll(fetchFrom("t", 8))[0].expect(t, 10, "c")
+}
+
+func TestSkippedMessageCountsOnceForAllChunksAndConsumers(t *testing.T) {
+	f := serve(t)
+	s := f.source("t")
+	for range 2 {
+		for id := range int32(3) {
+			s.entry(&pulsarpb.MessageMetadata{Uuid: new("u"), ChunkId: &id, NumChunksFromMsg: new(int32(3)), TotalChunkMsgSize: new(int32(3))}, []byte("c"), nil)
+		}
+		s.batch(nil, "a")
+	}
+	for range 2 {
+		f.dial().fetchAll(fetchFrom("t", 0))[0].expect(t, 8, "a", "a")
+	}
+	if got := f.server.Status().SkippedEntries; got != 2 {
+		t.Errorf("%d messages were counted as skipped, want 2", got)
+	}
 }
 
 // These clients ignore the end of a batch, and advance by one offset if all records are below theirs.

@@ -85,7 +85,7 @@ type converted struct {
 	records  int64
 	stopped  bool // at the limit
 
-	skipped    int64 // entries that are lost or cannot be converted
+	skipped    int64 // messages that cannot be converted, and that no earlier fetch has counted
 	whySkipped error
 }
 
@@ -94,7 +94,7 @@ type converted struct {
 // is one batch for that gap, or the client would ask for them forever. The caller must have the turn.
 func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, limit int, whole bool) (converted, error) {
 	r, end := converted{next: from}, to
-	room := max(limit, 0)
+	room, counted := max(limit, 0), x.Counted.Load()
 	lost, err := x.Read(ctx, min(x.PassGap(from), to), to, func(e *edge.Entry) bool {
 		size, scratch := record.Sizes(e, f.maxUncompressed)
 		if size > room && (!whole || r.bytes > 0) {
@@ -103,7 +103,9 @@ func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, 
 		}
 		before := r.bytes
 		if err := f.add(&r, e, size, scratch); err != nil {
-			r.skipped, r.whySkipped = r.skipped+1, err
+			if e.Index >= counted && e.Meta.Chunk.ID == 0 {
+				r.skipped, r.whySkipped = r.skipped+1, err
+			}
 			room -= len(e.Data) // bounds the work of one turn
 		}
 		// Stop if another entry of this size would not fit, instead of reading it in vain.
@@ -115,8 +117,8 @@ func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, 
 	if err != nil {
 		return converted{}, err
 	}
-	if lost > 0 {
-		r.skipped, r.whySkipped = r.skipped+lost, cmp.Or(r.whySkipped, errLostEntries)
+	if lost > 0 { // they are only logged, because health reports them with their cause
+		r.whySkipped = cmp.Or(r.whySkipped, errLostEntries)
 	}
 	r.end = end
 	if r.bytes == 0 && from < end {

@@ -20,6 +20,9 @@ import (
 // A method that takes a context may wait for the store and for memory.PoolRead, so its caller must
 // not hold a lease of that pool. After edge.ErrUnloaded, the caller must open the topic again.
 type Index struct {
+	// Counted belongs to the readers. It is the index below which they have counted the messages that they skip.
+	Counted atomic.Uint64
+
 	topic *Topic
 	// tailing is set if the topic was watched since the last maintenance. New entries are then cached.
 	tailing atomic.Bool
@@ -35,7 +38,7 @@ type Index struct {
 }
 
 // indexBytes is the size of an Index.
-const indexBytes = 916
+const indexBytes = 924
 
 // boundary says that the messages before a position are those below an index.
 type boundary struct {

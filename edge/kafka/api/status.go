@@ -17,7 +17,7 @@ type Status struct {
 	Malformed      int64 `json:"malformed"`      // requests and batches that violate the protocol
 	Duplicates     int64 `json:"duplicates"`     // repeated batches of idempotent producers, which were stored once
 	DroppedBatches int64 `json:"droppedBatches"` // refused batches whose producers are not told, because they use acks=0
-	SkippedEntries int64 `json:"skippedEntries"` // chunked or encrypted entries that a fetch has passed over
+	SkippedEntries int64 `json:"skippedEntries"` // chunked or encrypted messages that fetches have passed over
 	ExpiredGroups  int64 `json:"expiredGroups"`  // groups that were deleted after having no members for too long
 	// ExpiredMessages counts the unread messages of those groups, which are no longer kept for them.
 	ExpiredMessages int64 `json:"expiredMessages"`

@@ -65,9 +65,9 @@ func testToPulsar(t *testing.T, b *broker, c client) {
 	}
 }
 
-// Chunked messages are skipped at the start, in the middle and at the end of a topic.
+// Chunked messages are skipped at the start, in the middle and at the end of a topic. Each has two chunks, and those
+// in the middle take more responses without a record than librdkafka tolerates, unless they are control batches.
 func testGaps(t *testing.T, b *broker, c client) {
-	const chunks = 2 // of each large message
 	p, err := harness.NewClient(t, b.wayside.URL).CreateProducer(pulsar.ProducerOptions{Topic: "gaps", EnableChunking: true, DisableBatching: true})
 	harness.Must(t, err)
 	defer p.Close()
@@ -80,17 +80,17 @@ func testGaps(t *testing.T, b *broker, c client) {
 	skipped := func() float64 { return b.wayside.Metric("wayside_kafka_skipped_entries_total") }
 	harness.NewConsumer(t, harness.NewClient(t, b.wayside.URL), "gaps", "keep").Close()
 	large := make([]byte, 6<<20)
-	send(large, []byte("a"), large, []byte("b"), large)
+	send(large, []byte("a"), large, large, large, large, large, large, large, []byte("b"), large)
 	m := c.join(t, b, "gaps")
 	records := take(t, 2, m)
-	harness.Eventually(t, "the last gap to be skipped", func() bool { return skipped() >= 3*chunks })
+	harness.Eventually(t, "the last gap to be skipped", func() bool { return skipped() >= 9 })
 	send([]byte("c"))
 	var got []string
 	for _, r := range append(records, take(t, 1, m)...) {
 		got = append(got, fmt.Sprint(r.offset, "=", string(r.value)))
 	}
-	if want := []string{"2=a", "5=b", "8=c"}; !slices.Equal(got, want) || skipped() != 3*chunks {
-		t.Errorf("got %q and %v skipped entries, want %q and %d", got, skipped(), want, 3*chunks)
+	if want := []string{"2=a", "17=b", "20=c"}; !slices.Equal(got, want) || skipped() != 9 {
+		t.Errorf("got %q and %v skipped messages, want %q and 9", got, skipped(), want)
 	}
 }
 

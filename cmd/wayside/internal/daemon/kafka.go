@@ -147,7 +147,7 @@ func kafkaStatusProblems(st *kafkaapi.Status, others edge.Problems) (l edge.Prob
 	}
 	l.AddIncident("kafka_batches_dropped", edge.SeverityWarning, st.DroppedBatches, "Kafka write",
 		"refused and lost, because a producer with acks=0 does not retry its batch; the log has the reasons; use acks=all")
-	l.AddIncident("kafka_entries_skipped", edge.SeverityWarning, st.SkippedEntries, "entry",
+	l.AddIncident("kafka_entries_skipped", edge.SeverityWarning, st.SkippedEntries, "message",
 		"skipped for Kafka consumers, which cannot read chunked or encrypted messages; read those with a Pulsar client")
 	l.AddIncident("kafka_group_expired", edge.SeverityWarning, st.ExpiredMessages, "unread record",
 		"no longer kept for a Kafka group that had no members for kafka.group_expiry; the log names the group")

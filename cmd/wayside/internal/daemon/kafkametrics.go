@@ -31,7 +31,7 @@ var kafkaMetrics = []struct {
 		value: func(s *kafkaapi.Status) int64 { return s.Duplicates }},
 	{name: "wayside_kafka_dropped_batches_total", help: "Refused record batches that are lost because their producer uses acks=0.", counter: true,
 		value: func(s *kafkaapi.Status) int64 { return s.DroppedBatches }},
-	{name: "wayside_kafka_skipped_entries_total", help: "Chunked or encrypted entries that were skipped for a Kafka consumer.", counter: true,
+	{name: "wayside_kafka_skipped_entries_total", help: "Chunked or encrypted messages that Kafka consumers have skipped.", counter: true,
 		value: func(s *kafkaapi.Status) int64 { return s.SkippedEntries }},
 	{name: "wayside_kafka_expired_groups_total", help: "Kafka groups that were deleted after kafka.group_expiry without members.", counter: true,
 		value: func(s *kafkaapi.Status) int64 { return s.ExpiredGroups }},

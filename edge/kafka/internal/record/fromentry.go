@@ -72,15 +72,18 @@ func AppendBatch(dst []byte, e *edge.Entry, batches *wire.BatchReader, limit int
 }
 
 // GapSize is the size in bytes of the batch that AppendGap appends.
-const GapSize = HeaderSize + 7
+const GapSize = HeaderSize + 17
 
 // AppendGap appends a batch that makes a consumer at offset first skip the offsets up to last, or at most
 // 2³¹ of them. It looks like a batch whose end has been compacted: its only record is before first, so
 // the consumer drops it. kafka-go and KafkaJS never pass a batch without records, and kafka-go would
-// deliver a control record.
+// deliver a control record at its offset. The record is a commit marker without a transaction, because
+// librdkafka takes other responses without new records for too small a fetch size, and fails after ten.
 func AppendGap(dst []byte, first, last int64) []byte {
 	start := len(dst)
-	dst = appendRecord(append(dst, make([]byte, HeaderSize)...), &wire.SingleMessage{NullValue: true}, 0, nil)
+	marker := wire.SingleMessage{HasKey: true, Key: []byte{0, 0, 0, 1}, Payload: make([]byte, 6)}
+	dst = appendRecord(append(dst, make([]byte, HeaderSize)...), &marker, 0, nil)
+	binary.BigEndian.PutUint16(dst[start+attributesAt:], controlFlag)
 	header{first: first - 1, last: last, baseTimestamp: -1, maxTimestamp: -1, count: 1}.put(dst[start:])
 	return dst
 }

@@ -487,6 +487,10 @@ func TestGapHasOneRecordBeforeItsOffsets(t *testing.T) {
 	if err := b.ReadFrom(out); err != nil || len(out) != GapSize || b.FirstOffset != 4 || b.LastOffsetDelta != 5 || b.NumRecords != 1 || uint32(b.CRC) != checksum(out) {
 		t.Errorf("got %+v and error %v", b, err)
 	}
+	var r kmsg.Record
+	if err := r.ReadFrom(b.Records); err != nil || b.Attributes != controlFlag || string(r.Key) != "\x00\x00\x00\x01" || len(r.Value) != 6 {
+		t.Errorf("got the attributes %#x, the record %+v and error %v, want a commit marker", b.Attributes, r, err)
+	}
 }
 
 // FuzzProducedBatch checks that a batch is either refused, or stored so that it can be fetched and
