@@ -159,7 +159,7 @@ func TestMessagesThatAreNotSelectedAreNotRejected(t *testing.T) {
 	encrypted := []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte("v")}}
 	conditions := []string{
 		`key startsWith "home/" && value > 0`, `!(key != "home/a" || text == "")`, `key == "home/a" ? 0 < value < 9 : false`,
-		`key == "home/a" && properties.x == nil && (value ?? 0) > 0`,
+		`key == "home/a" && properties.x == nil && (value ?? 0) > 0`, `properties.x == nil && key == "home/a" && value > 0`,
 	}
 	var all []engine.Rule
 	for i, where := range conditions {

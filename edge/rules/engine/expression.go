@@ -256,9 +256,6 @@ func (s *scope) variable(name string) (any, error) {
 	case "event_time":
 		return float64(s.EventTime), nil
 	}
-	if err := s.checkProperties(); err != nil {
-		return nil, err
-	}
 	properties := make(map[string]any, len(s.Properties)) // so that a missing property is nil
 	for name, value := range s.Properties {
 		properties[name] = value
