@@ -84,8 +84,12 @@ func (h *state) timeline(since int64) []Event {
 		}
 		// The gap is computed here because the clock may be corrected after the start.
 		if e.kind == KindStart && i > 0 {
-			if before := &h.events[i-1]; before.kind == KindStop || before.kind == KindCrash {
-				out.Text += fmt.Sprintf(" after a gap of %v", roundedDuration(at-h.timeOf(before.stamp)))
+			before := &h.events[i-1]
+			switch gap := roundedDuration(at - h.timeOf(before.stamp)); before.kind {
+			case KindStop:
+				out.Text += fmt.Sprintf(" after a gap of %v", gap)
+			case KindCrash:
+				out.Text += fmt.Sprintf(" after a gap of at most %v", gap)
 			}
 		}
 		list = append(list, out)

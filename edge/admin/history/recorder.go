@@ -125,12 +125,16 @@ func Open(o Options) *Recorder {
 
 // recordCrash ends the history of a process that did not stop cleanly.
 func (h *state) recordCrash(lastRunning time.Time) {
+	until := h.end
+	if h.trusted {
+		until = max(until, lastRunning.UnixMilli())
+	}
 	// A process that ran for so long after its last save was idle, or it would have saved again.
-	if until, steps := lastRunning.UnixMilli(), h.steps[0]; h.trusted && until > h.end+saveInterval+firstSaveDelay && len(steps) > 0 {
+	if steps := h.steps[0]; until > h.end+saveInterval+firstSaveDelay && len(steps) > 0 {
 		last := steps[len(steps)-1]
 		h.record(h.end, until, step{backlog: last.backlog, stored: last.stored, link: last.link})
-		h.end = until
 	}
+	h.end = until
 	h.add(event{stamp: stamp{at: h.end}, kind: KindCrash, severity: Error, count: 1,
 		text: "the broker crashed, was killed or lost power; this is its last record, and it may have run for 10 more minutes"})
 }

@@ -165,9 +165,23 @@ func TestCrashLeavesAnEventAndAGap(t *testing.T) {
 	d := newDevice(epoch)
 	d.run(15*time.Minute, 1) // saved after 1 and 11 minutes
 	d.reboot(epoch.Add(30*time.Minute), true)
-	d.wantEvents(t, "12:00:00 start", "12:11:00 crash", "12:30:00 start 1 Wayside v started after a gap of 19m0s")
+	d.wantEvents(t, "12:00:00 start", "12:11:00 crash", "12:30:00 start 1 Wayside v started after a gap of at most 19m0s")
 	if _, steps := d.received("1h", epoch.Add(12*time.Minute), epoch.Add(30*time.Minute)); steps != 0 {
 		t.Errorf("the gap has %d steps", steps)
+	}
+}
+
+func TestCrashIsDatedByTheLastStoredMessage(t *testing.T) {
+	d := newDevice(epoch)
+	d.run(time.Minute, 1) // saved
+	d.setLink(LinkDown)
+	d.run(9*time.Minute, 1)
+	d.lastRunning = epoch.Add(10 * time.Minute)
+	d.sleep(15 * time.Second)
+	d.start()
+	d.wantEvents(t, "12:00:00 start", "12:10:00 crash", "12:10:15 start 1 Wayside v started after a gap of at most 15s")
+	if _, steps := d.received("1h", epoch.Add(75*time.Second), d.lastRunning); steps != 0 {
+		t.Errorf("the time that was not saved has %d steps, which claim a state of the uplink", steps)
 	}
 }
 

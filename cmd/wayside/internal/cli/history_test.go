@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
@@ -66,5 +67,21 @@ func TestConfigEndpointMasksSecrets(t *testing.T) {
 	var config console.Config
 	if b.getJSON(console.ConfigPath, &config); !strings.Contains(config.YAML, `token: "***"`) || strings.Contains(config.YAML, "hunter2") {
 		t.Errorf("want the configuration with a masked token, got\n%s", config.YAML)
+	}
+}
+
+func TestHistoryDatesACrashByTheLastStoredMessage(t *testing.T) {
+	dir := t.TempDir()
+	b := serve(t, dir)
+	later := time.Now().Truncate(time.Second).Add(time.Second) // events have whole seconds
+	cmdtest.Eventually(t, "the next second", func() bool { return time.Now().After(later) })
+	publish(t, newProducer(t, b.client(), producerOptions("t")), "m")
+	image, copied := crashImage(t, dir), time.Now()
+	cmdtest.Eventually(t, "the next second", func() bool { return time.Since(copied) > time.Second })
+	var r history.Report
+	serve(t, image).getJSON(history.Path, &r)
+	i := slices.IndexFunc(r.Events, func(e history.Event) bool { return e.Kind == history.KindCrash })
+	if i < 0 || r.Events[i].Time.Before(later) || r.Events[i].Time.After(copied) {
+		t.Errorf("got the events %v, want a crash between %v and %v", r.Events, later, copied)
 	}
 }

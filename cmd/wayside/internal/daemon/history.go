@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/units"
@@ -23,10 +24,22 @@ import (
 // historyFile is the name of the history in the data directory. The store ignores it.
 const historyFile = "wayside.history"
 
+// findLastRunning dates the end of the previous process by its last saved time or stored message. It must run
+// before this process stores one.
+func (s *server) findLastRunning() error {
+	s.lastRunning = s.broker.Clock().LastRunning()
+	now := s.broker.Clock().Now().Wall
+	for _, t := range s.broker.Summaries() {
+		if t.LastAppend > s.lastRunning.UnixMilli() && t.LastAppend <= now {
+			s.lastRunning = time.UnixMilli(t.LastAppend)
+		}
+	}
+	return nil
+}
+
 // openHistory starts recording. Without a usable file, the history is kept only in memory.
 func (s *server) openHistory() error {
-	clock := s.broker.Clock()
-	o := history.Options{Sample: s.sample, Now: clock.Now, LastRunning: clock.LastRunning(), Version: host.ReadBuild().Version, Logger: s.log}
+	o := history.Options{Sample: s.sample, Now: s.broker.Clock().Now, LastRunning: s.lastRunning, Version: host.ReadBuild().Version, Logger: s.log}
 	file, err := os.OpenFile(filepath.Join(s.dataDir.Path, historyFile), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		s.log.Warn("failed to open the history file; the history will not survive a restart", "err", err)

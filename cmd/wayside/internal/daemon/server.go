@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"wayside/boltstore"
 	"wayside/cmd/wayside/internal/config"
@@ -56,6 +57,7 @@ type server struct {
 	rules           *rules.Manager
 	health          *healthMonitor
 	history         *history.Recorder
+	lastRunning     time.Time // of the previous process
 	edgeID          string
 	tap             tap.Hub
 	clients         *clients.Registry
@@ -91,7 +93,7 @@ func (s *server) start() error {
 	}
 	for _, step := range []func() error{
 		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials, s.configureMQTT, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.newRules,
-		s.openBroker, s.reportEdits, s.startUplink, s.startRules, s.openHistory, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
+		s.openBroker, s.findLastRunning, s.reportEdits, s.startUplink, s.startRules, s.openHistory, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {
 			return err
