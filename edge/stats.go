@@ -32,6 +32,7 @@ type TopicStats struct {
 type ProducerStats struct {
 	ID                     uint64
 	Name, Address, Version string
+	System                 bool // it belongs to the broker
 	Connected              time.Time
 	Metadata               map[string]string
 	Access                 AccessMode
@@ -71,6 +72,7 @@ type SubscriptionStats struct {
 type ConsumerStats struct {
 	ID                            uint64
 	Name, Address, Version        string
+	System                        bool // it belongs to the broker
 	Connected                     time.Time
 	Metadata                      map[string]string
 	Type                          SubscriptionType

@@ -128,6 +128,7 @@ func (ss *SubscriptionSet) findOrCreate(ctx context.Context, o *edge.SubscribeOp
 	}
 	ss.topic.lastUsed = time.Now()
 	if limit := ss.topic.policies.Load().Consumers; !o.System && limit != nil && *limit > 0 && ss.consumerCountLocked() >= int(*limit) {
+		ss.topic.noteLimit("maxConsumersPerTopic")
 		return nil, false, nil, edge.WithHint(edge.ErrConsumerBusy, "Topic reached max consumers limit")
 	}
 	other, err := ss.followedLocked(o.Follow)

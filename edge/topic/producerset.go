@@ -150,9 +150,15 @@ func (ps *producerSet) checkOpenLocked() error {
 	case ps.topic.state.Terminated:
 		return fmt.Errorf("%w: %s", edge.ErrTerminated, ps.topic.name)
 	case len(ps.byName)+len(ps.waiting) >= catalog.EffectiveLimit(ps.topic.policies.Load().Producers, ps.topic.env.cfg.ProducersPerTopic):
+		ps.topic.noteLimit("maxProducersPerTopic")
 		return edge.WithHint(edge.ErrProducerBusy, "Topic '%s' reached max producers limit", ps.topic.name)
 	}
 	return nil
+}
+
+// noteLimit reports to health that a policy has refused a client. The client gets Pulsar's error instead of this one.
+func (t *Topic) noteLimit(policy string) {
+	_ = t.env.Pressure.LimitReached("%s has reached its %s; close or delete some, or raise that policy", t.name, policy)
 }
 
 // prepare stores the producer's schema and initial subscription.

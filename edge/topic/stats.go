@@ -135,7 +135,7 @@ func (p *Producer) stats(now time.Time) edge.ProducerStats {
 	r := p.rate.perSecond(now, [5]int64{p.msgIn.Load(), p.bytesIn.Load()})
 	return edge.ProducerStats{
 		ID: p.opts.ID, Name: p.name, Address: p.peer.Address(), Version: p.peer.Version(), Connected: p.connected,
-		Metadata: p.opts.Metadata, Access: p.opts.Access,
+		Metadata: p.opts.Metadata, Access: p.opts.Access, System: p.peer.Principal() == edge.SystemPrincipal,
 		MsgIn: p.msgIn.Load(), BytesIn: p.bytesIn.Load(), RateIn: r[0], ThroughputIn: r[1],
 	}
 }
@@ -206,7 +206,7 @@ func (c *Consumer) statsLocked(now time.Time, backlog int64) edge.ConsumerStats 
 		ID: c.opts.ID, Name: c.opts.Consumer, Address: c.peer.Address(), Version: c.peer.Version(), Connected: c.connected,
 		Metadata: c.opts.Metadata, Type: c.opts.Type, Permits: int64(c.flow.Permits()), Unacked: int64(c.flow.Unacked()), Blocked: c.flow.Blocked(),
 		MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(), Redelivered: c.redelivered.Load(),
-		RateOut: r[0], ThroughputOut: r[1], RateRedeliver: r[2],
+		RateOut: r[0], ThroughputOut: r[1], RateRedeliver: r[2], System: c.peer.Principal() == edge.SystemPrincipal,
 		LastAck: c.lastAck.Load(), LastSent: c.lastSent.Load(), LastFlow: c.lastFlow.Load(), Backlog: backlog,
 	}
 	if d, ok := c.sub.dispatcher.(*dispatch.Shared); ok {

@@ -177,6 +177,7 @@ func (s *Subscription) checkConsumerLocked(o *edge.SubscribeOptions) error {
 	case o.Type == edge.KeyShared && (s.sticky != o.Sticky || s.outOfOrder != o.OutOfOrder):
 		return fmt.Errorf("%w: Subscription is of different type: another key-shared mode", edge.ErrTypeMismatch)
 	case len(s.consumers) >= catalog.EffectiveLimit(s.topic.policies.Load().ConsumersPerSubscription, s.topic.env.cfg.ConsumersPerSubscription):
+		s.topic.noteLimit("maxConsumersPerSubscription")
 		return edge.WithHint(edge.ErrConsumerBusy, "Subscription reached max consumers limit")
 	}
 	return nil

@@ -38,6 +38,7 @@ func (ss *SubscriptionSet) createLocked(ctx context.Context, o *edge.SubscribeOp
 	case o.Durable && !o.AutoSubscribe:
 		return nil, edge.WithHint(edge.ErrSubscriptionNotFound, "Subscription does not exist and is not created automatically; create it first")
 	case !ss.topic.IsProtected(o.Name) && len(ss.byName) >= catalog.EffectiveLimit(ss.topic.policies.Load().Subscriptions, ss.topic.env.cfg.SubscriptionsPerTopic):
+		ss.topic.noteLimit("maxSubscriptionsPerTopic")
 		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s", edge.ErrNotAllowed, ss.topic.name)
 	}
 	owner := memory.OwnerFrom(ctx)

@@ -43,7 +43,7 @@ type TopicRow struct {
 	BacklogBytes  int64   `json:"backlogBytes"`
 	StoredBytes   int64   `json:"storedBytes"`
 	Subscriptions int     `json:"subscriptions"`
-	Clients       int     `json:"clients"`    // producers and consumers
+	Clients       int     `json:"clients"`    // producers and consumers, except the broker's own
 	LastAppend    string  `json:"lastAppend"` // RFC 3339; "" if the topic was never written
 
 	// BacklogMessages counts the messages that the slowest subscription has not acknowledged.
@@ -159,12 +159,13 @@ func (s *service) newTopicRow(summary *edge.TopicSummary, silent map[edge.TopicN
 	}
 }
 
-// addStats updates the row of a loaded topic.
+// addStats updates the row of a loaded topic. It modifies stats.
 func (t *TopicRow) addStats(stats *edge.TopicStats) {
 	t.RateIn, t.RateOut, t.BacklogBytes, t.StoredBytes = stats.RateIn, stats.RateOut, stats.BacklogSize, stats.StorageSize
-	t.Subscriptions, t.Clients = len(stats.Subscriptions), len(stats.Publishers)
+	t.Subscriptions = len(stats.Subscriptions)
+	t.Clients = len(slices.DeleteFunc(stats.Publishers, func(p edge.ProducerStats) bool { return p.System }))
 	for _, sub := range stats.Subscriptions {
-		t.Clients += len(sub.Consumers)
+		t.Clients += len(slices.DeleteFunc(sub.Consumers, func(c edge.ConsumerStats) bool { return c.System }))
 	}
 }
 

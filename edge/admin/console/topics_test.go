@@ -15,6 +15,7 @@ import (
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/broker"
+	"wayside/edge/inproc"
 	"wayside/uplink/api"
 )
 
@@ -166,4 +167,22 @@ func TestTailReturnsOnlyLaterMessages(t *testing.T) {
 		t.Errorf("messages = %+v, want the 25 new ones and no subscription", list)
 	}
 	admintest.MustDo(t, server, http.MethodGet, admintest.TopicPath+"/wayside/messages?after=x", "", http.StatusBadRequest)
+}
+
+func TestClientsOfATopicExcludeTheBrokersOwn(t *testing.T) {
+	server, _ := admintest.NewServer(t)
+	topic := admintest.OpenTopic(t, server, topicName)
+	for i, role := range []string{edge.SystemPrincipal, ""} {
+		peer := inproc.Peer{Role: role}
+		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, inproc.Discard{}, peer); err != nil {
+			t.Fatal(err)
+		}
+		o := edge.SubscribeOptions{Name: "s", Type: edge.Shared, Durable: true, AutoSubscribe: true}
+		if _, err := topic.Subscribe(t.Context(), o, &admintest.Receiver{}, peer); err != nil {
+			t.Fatal(err)
+		}
+		if got := getJSON[console.TopicPage](t, server, console.TopicPagePath).Topics[0].Clients; got != 2*i {
+			t.Errorf("with the role %q, the topic has %d clients, want %d", role, got, 2*i)
+		}
+	}
 }
