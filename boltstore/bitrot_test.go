@@ -650,3 +650,53 @@ func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 		}
 	}
 }
+
+// The same holds in the journal, before and after the blocks are flushed.
+func TestDamageInAJournalBlockLosesOnlyTheTouchedEntries(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "sub")
+	var stored []edge.Entry
+	for part, n := range []int{30, 1, 30, 30, 30} {
+		done := make(chan error, n)
+		must(t, onCommitter(s, func() error { // so that the appends share a block
+			for i := range n {
+				m := edge.Message{Data: fmt.Appendf(nil, "<%d %d %600d>", part, i, i), Meta: edge.EntryMetadata{Messages: int32(1 + i%3*(part%2))}}
+				l.Append(m, func(e edge.Entry, err error) { stored = append(stored, e); done <- err })
+			}
+			return nil
+		}))
+		for range n {
+			must(t, <-done)
+		}
+	}
+	crashed := copyDir(t, o.Path)
+	must(t, s.Close())
+	const segment = "journal-000001.seg"
+	for _, dir := range []string{crashed, o.Path} {
+		clean, err := os.ReadFile(filepath.Join(dir, segment))
+		must(t, err)
+		for _, first := range []int{0, 31, 61} { // of a block that another follows
+			to := bytes.Index(clean, stored[first+2].Data)
+			from := bytes.Index(clean, stored[max(first-1, 0)].Data) - 100
+			bad := bytes.Clone(clean)
+			clear(bad[from:to])
+			o := withPath(o, copyDir(t, dir))
+			must(t, os.WriteFile(filepath.Join(o.Path, segment), bad, 0o600))
+			for range 2 {
+				s := mustOpen(t, o)
+				served, _, err := collectServed(mustOpenLog(t, s, "a"))
+				must(t, err)
+				for _, e := range stored[first+3:] {
+					if !slices.ContainsFunc(served, func(g edge.Entry) bool {
+						return g.Position == e.Position && g.Index == e.Index && bytes.Equal(g.Data, e.Data)
+					}) {
+						t.Fatalf("damage before entry %d: entry %v is missing or altered", first+2, e.Position)
+					}
+				}
+				must(t, onCommitter(s, s.checkpointer.flushAll))
+				must(t, s.Close())
+			}
+		}
+	}
+}

@@ -330,7 +330,7 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 	o.JournalBytes = 4 << 20
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
-	mustAppend(t, l, numbered(0, 100)...)
+	mustAppend(t, l, append(append(numbered(0, 50), "damaged"), numbered(51, 100)...)...)
 	s.opts.hooks.failBatch.Store(new(error)) // keep a clean shutdown from checkpointing the records
 	path := filepath.Join(o.Path, "journal-000001.seg")
 	b, err := os.ReadFile(path)
@@ -338,7 +338,7 @@ func TestCorruptJournalRecordIsSkipped(t *testing.T) {
 		t.Fatal(err)
 	}
 	copied := copyDir(t, o.Path)
-	b[8000] ^= 1
+	b[bytes.Index(b, []byte("damaged"))] ^= 1
 	o.Path, o.hooks.failBatch = copied, new(atomic.Pointer[error])
 	if err := os.WriteFile(filepath.Join(o.Path, filepath.Base(path)), b, 0o600); err != nil {
 		t.Fatal(err)

@@ -190,7 +190,7 @@ func (cp *checkpointer) readBlocks(t *index.Topic, maxBytes int, wanted func(*in
 			if err != nil {
 				return err
 			}
-			if ref.Length > memory.Large {
+			if ref.Length > memory.Large && ref.Offset >= 0 {
 				if value, ok := cp.mapBlock(&f, ref); ok {
 					m.put(&opened, value)
 					return nil

@@ -427,6 +427,26 @@ func RebuildBlock(data []byte, topic uint64, span edge.Range, index uint64) (reb
 	})}
 }
 
+// RebuildBefore is like RebuildBlock for a block of which it is only known that next follows it, and that it
+// starts no earlier than the entry from. The value is nil unless the intact frames reach up to next.
+func RebuildBefore(data []byte, topic uint64, from int64, next *Block) (Block, []byte) {
+	last := edge.Position{Ledger: next.Ledger, Entry: next.FirstEntry - 1}
+	rebuild := func(from int64, index uint64) (Block, []byte) {
+		raw := RebuildBlock(data, topic, edge.Range{First: edge.Position{Ledger: last.Ledger, Entry: from}, Last: last}, index)
+		blk, err := OpenBlock(last.Ledger, raw.FirstEntry, BytesValue(raw.Value))
+		if err != nil || blk.LastEntry() != last.Entry {
+			return Block{}, nil
+		}
+		return blk, raw.Value
+	}
+	// The last frame tells how many messages the block had, which also bounds its entries.
+	end, value := rebuild(last.Entry, 0)
+	if value == nil {
+		return Block{}, nil
+	}
+	return rebuild(max(from, last.Entry-int64(end.FirstIndex)), next.FirstIndex-end.FirstIndex-end.Messages)
+}
+
 // Decode verifies and decodes a frame. The entry's metadata is a copy, but its data aliases the
 // frame. The entry is undefined after an error.
 func (blk *Block) Decode(f Frame) (e edge.Entry, err error) {

@@ -17,7 +17,7 @@ type JournalRef struct {
 	Ledger  int64
 	First   int64
 	Segment uint64
-	Offset  int64 // of the encoded block in the segment
+	Offset  int64 // of the encoded block in the segment; -1 if the block was rebuilt
 	Length  int32
 	Count   int32
 }
@@ -33,7 +33,7 @@ var ErrFlushed = errors.New("block is no longer in the journal")
 // journalIter iterates over the unflushed blocks of one ledger.
 type journalIter struct {
 	refs   []JournalRef
-	log    *journal.Log
+	table  *Table
 	pin    *journal.SegmentRef
 	pinned uint64
 	reader *vfs.TolerantReader // reads from pin
@@ -46,7 +46,7 @@ type journalIter struct {
 func (tb *Table) ViewJournal(refs []JournalRef, id int64, fn func(src volume.BlockIter) error) error {
 	from, _ := slices.BinarySearchFunc(refs, id, func(ref JournalRef, id int64) int { return cmp.Compare(ref.Ledger, id) })
 	to, _ := slices.BinarySearchFunc(refs, id+1, func(ref JournalRef, id int64) int { return cmp.Compare(ref.Ledger, id) })
-	src := &journalIter{refs: refs[from:to], log: tb.Journal, reader: tb.Retrier.Tolerant(nil)}
+	src := &journalIter{refs: refs[from:to], table: tb, reader: tb.Retrier.Tolerant(nil)}
 	defer src.release()
 	err := fn(src)
 	if src.err != nil {
@@ -79,9 +79,12 @@ func (it *journalIter) Current() (int64, format.BlockValue, bool) {
 		return 0, nil, false
 	}
 	ref := &it.refs[it.i]
+	if ref.Offset < 0 {
+		return ref.First, format.BytesValue(it.table.rebuilt[edge.Position{Ledger: ref.Ledger, Entry: ref.First}]), true
+	}
 	if it.pin == nil || it.pinned != ref.Segment {
 		it.release()
-		if it.pin = it.log.Pin(ref.Segment); it.pin == nil {
+		if it.pin = it.table.Journal.Pin(ref.Segment); it.pin == nil {
 			it.err = ErrFlushed
 			return 0, nil, false
 		}

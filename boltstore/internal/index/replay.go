@@ -1,6 +1,7 @@
 package index
 
 import (
+	"bytes"
 	"log/slog"
 	"math"
 
@@ -36,10 +37,15 @@ type replayer struct {
 	result ReplayResult
 	topics map[uint64]*Topic
 	now    int64 // time of the last intact record, in Unix milliseconds
+
+	corrupt        []byte // the latest corrupt span
+	corruptSegment uint64
+	rebuiltBytes   int
 }
 
 // Replay applies the journal to the topics that were loaded from the main file. It changes no file.
 func (tb *Table) Replay(o ReplayOptions) (result ReplayResult, err error) {
+	tb.rebuilt = map[edge.Position][]byte{}
 	r := replayer{table: tb, opts: o, topics: map[uint64]*Topic{}}
 	for _, t := range tb.Topics {
 		r.topics[t.Number] = t
@@ -64,7 +70,7 @@ func (r *replayer) record(rec journal.Record) error {
 		}
 	}
 	if rec.Corrupt {
-		r.result.Corrupt = true
+		r.result.Corrupt, r.corrupt, r.corruptSegment = true, bytes.Clone(rec.Data), rec.At.Segment
 		format.CarveBlocks(rec.Data, apply)
 		return nil
 	}
@@ -163,10 +169,35 @@ func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal
 		Segment: at.Segment, Offset: at.Pos + in.Offset + int64(len(in.Body)-blk.Value.Size()), Length: int32(blk.Value.Size()),
 	}
 	if meta := &t.Meta; !l.Last().Less(meta.FlushedTo) && meta.LastTrimmed.Less(l.Last()) {
+		r.rebuildBefore(t, &blk, fresh)
 		r.table.AddJournalRefs(t, l)
 	}
 	if fresh {
 		r.applyEntries(t, &blk, flags, r.now)
+	}
+}
+
+// rebuildBefore fills a gap before the block next with the intact entries of a block whose header was in the
+// latest corrupt span.
+func (r *replayer) rebuildBefore(t *Topic, next *format.Block, fresh bool) {
+	from := edge.Max(edge.Max(t.Meta.FlushedTo, t.Meta.LastTrimmed.Next()), edge.Position{Ledger: next.Ledger})
+	if n := len(t.JournalRefs); n > 0 {
+		from = edge.Max(from, t.JournalRefs[n-1].Last().Next())
+	}
+	if r.corrupt == nil || from.Ledger != next.Ledger || from.Entry >= next.FirstEntry {
+		return
+	}
+	blk, value := format.RebuildBefore(r.corrupt, t.Number, from.Entry, next)
+	if value == nil || r.rebuiltBytes+len(value) > format.MaxSearchBytes {
+		return
+	}
+	r.rebuiltBytes += len(value)
+	r.table.rebuilt[edge.Position{Ledger: blk.Ledger, Entry: blk.FirstEntry}] = value
+	r.table.AddJournalRefs(t, JournalRef{
+		Ledger: blk.Ledger, First: blk.FirstEntry, Count: int32(blk.Count), Segment: r.corruptSegment, Offset: -1, Length: int32(len(value)),
+	})
+	if fresh {
+		r.applyEntries(t, &blk, []byte{0}, r.now) // its flags are lost
 	}
 }
 
