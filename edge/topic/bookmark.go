@@ -93,7 +93,7 @@ func (ss *SubscriptionSet) Bookmark(ctx context.Context, name string) (Bookmark,
 
 // SetBookmark stores b with a durable subscription, and moves its cursor forward or backward to the
 // entry that holds b.Index. It creates a missing subscription if Topic.AutoSubscribes, and returns
-// edge.ErrConsumerBusy if the subscription has consumers.
+// edge.ErrConsumerBusy if the subscription has consumers. It resumes a suspended subscription.
 //
 // It may read from the store, and blocks until a new subscription is durable. Otherwise it queues the
 // write, and synced blocks until that is durable. A bookmark that is already durable is not written.
@@ -111,6 +111,11 @@ func (ss *SubscriptionSet) SetBookmark(ctx context.Context, name string, b Bookm
 		}
 	}
 	s, _ := ss.get(ctx, name) // nil if it is missing
+	if s != nil && s.suspended() {
+		if err := ss.Resume(ctx, name); err != nil {
+			return nil, fmt.Errorf("resume subscription %s: %w", name, err)
+		}
+	}
 	if s != nil && s.isDurableBookmark(b) {
 		done <- nil
 		return synced, nil

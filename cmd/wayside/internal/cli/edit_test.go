@@ -388,3 +388,28 @@ func TestSessionKeepsCollectingWhenAuthenticationIsTurnedOn(t *testing.T) {
 		}
 	}
 }
+
+func TestKafkaGroupCollectsNothingInTheFormerNamespace(t *testing.T) {
+	dir := t.TempDir()
+	b := serve(t, dir, "--kafka", anyPort)
+	readOne := func(topic string) {
+		ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
+		defer cancel()
+		run(t, "1\n", "produce", "readings", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
+		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit())
+		defer member.Close()
+		fetches := member.PollFetches(ctx)
+		if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	const properties = "GET /admin/v2/persistent/public/default/readings/subscription/kafka.display/properties"
+	readOne("readings")
+	for range 2 {
+		b.stop()
+		b = serve(t, dir, "--kafka", anyPort, "--set", "kafka.namespace=public/other", "--set", "namespaces={public/other: {}}")
+		b.wantResponse(properties, http.StatusOK, "wayside.end")
+	}
+	readOne("public/default/readings")
+	b.wantResponse(properties, http.StatusOK, "{}")
+}

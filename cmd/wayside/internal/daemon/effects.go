@@ -42,6 +42,7 @@ func (s *server) reportEdits() error {
 		old = nil // the directory is new, or from a build that did not store them
 	}
 	delete(old, "storage.path") // the directory was moved with its state
+	s.lastSettings = old
 	effects, err := s.effects(old, &s.Config)
 	if err != nil {
 		return err
@@ -164,7 +165,7 @@ func (s *server) noteKafkaEffects(e *edit) {
 	e.note("listen.kafka", !on && active > 0, "Kafka is off: its groups keep their offsets and backlog in %s, and collect nothing new", units.Count(active, "subscription"))
 	e.note("listen.kafka", on && suspended > 0, "Kafka groups get their backlog, and then those later messages that are still stored")
 	e.note("kafka.namespace", on && active+suspended > 0,
-		"Kafka clients now name the topics of %s; groups that have offsets on the former topics hold their backlog until you delete those subscriptions", e.Kafka.Namespace)
+		"Kafka clients now name the topics of %s; on the former topics, groups keep their offsets and backlog, and collect nothing new until they commit there", e.Kafka.Namespace)
 	e.note("kafka.group_expiry", on && active+suspended > 0 && e.Kafka.GroupExpiry > 0,
 		"Kafka groups that have had no member for %s are deleted with their offsets", units.FormatDuration(e.Kafka.GroupExpiry))
 }

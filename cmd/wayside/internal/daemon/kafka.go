@@ -42,13 +42,12 @@ func (s *server) startKafka() error {
 }
 
 // switchKafkaGroups suspends the groups' subscriptions and fills s.keptGroups if the listener is off, and
-// otherwise resumes them. It loads only the topics that it changes.
+// resumes them when it is turned on. It does the same for those in a former and in the current
+// kafka.namespace. It loads only the topics that it changes.
 func (s *server) switchKafkaGroups() error {
 	ctx, on, kept := context.Background(), s.KafkaEnabled(), map[edge.TopicName]string{}
-	change := (*topic.SubscriptionSet).Suspend
-	if on {
-		change = (*topic.SubscriptionSet).Resume
-	}
+	last := func(key string) string { return strings.Trim(strings.Join(s.lastSettings[key], ""), `"`) }
+	wasOff := last("listen.kafka")+last("listen.kafka_tls") == ""
 	var changeErr error
 	err := s.broker.EachCursor(ctx, kafkaapi.SubscriptionPrefix, func(name edge.TopicName, subscription string, c *edge.CursorState) {
 		if !topic.HasBookmark(c) { // no group has committed an offset on it
@@ -57,7 +56,16 @@ func (s *server) switchKafkaGroups() error {
 		if !on {
 			kept[name] = subscription
 		}
-		if c.Suspended() == on {
+		change, suspend := (*topic.SubscriptionSet).Suspend, c.Suspended() && !wasOff
+		if namespace := name.NamespaceName(); !on || namespace == s.Kafka.Namespace {
+			suspend = !on
+		} else if namespace == last("kafka.namespace") {
+			suspend = true
+		}
+		if !suspend {
+			change = (*topic.SubscriptionSet).Resume
+		}
+		if c.Suspended() != suspend {
 			t, err := s.broker.Open(ctx, name, false)
 			if err == nil {
 				err = change(t.Subscriptions(), ctx, subscription)

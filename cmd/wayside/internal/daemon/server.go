@@ -46,6 +46,8 @@ type server struct {
 	reloads  chan chan reloadOutcome // requests to the goroutine that owns the configuration
 	stopping chan struct{}           // closed when reloads is no longer read
 
+	lastSettings config.Settings // of the last run; nil if they are unknown, and until reportEdits
+
 	dataDir         host.DataDir
 	listeners       listeners
 	store           *boltstore.Store
