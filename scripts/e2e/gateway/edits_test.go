@@ -234,7 +234,11 @@ func backUpAndRestore(a *actor) {
 	for _, st := range a.streams {
 		sent[st] = st.lastSent()
 	}
-	a.backUp(backup)
+	for !a.backUp(backup) {
+		if !pause(a.ctx, time.Second) {
+			return
+		}
+	}
 	pause(a.ctx, time.Duration(a.between(1000, 10_000))*time.Millisecond)
 	a.restartWith(pick(a.rng, syscall.SIGTERM, syscall.SIGKILL), func(dir string) {
 		a.check(os.RemoveAll(dir))
@@ -247,7 +251,8 @@ func backUpAndRestore(a *actor) {
 	a.describe("restored")
 }
 
-func (s *site) backUp(to string) {
+// backUp reports whether it has taken a backup. The broker gives one up if publishers would have to wait for it.
+func (s *site) backUp(to string) bool {
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
 	var status struct{ State, Error string }
@@ -255,7 +260,8 @@ func (s *site) backUp(to string) {
 	for err == nil && status.State == "running" && pause(s.t.Context(), 100*time.Millisecond) {
 		err = s.admin(http.MethodGet, "wayside/backup", "", &status)
 	}
-	if status.State != "done" {
+	if status.State != "done" && !strings.Contains(status.Error, "the journal filled up") {
 		s.failf("backup: %+v: %v", status, err)
 	}
+	return status.State == "done"
 }

@@ -212,7 +212,9 @@ func (s *site) checkCursors() {
 		s.check(err)
 	}
 	if !s.eventually(harness.Timeout, func() bool { return backlog() < before+probeBytes }) {
-		s.failf("a cursor collects messages: the backlog grew from %d to %d bytes; health: %v", before, backlog(), s.problems())
+		var status struct{ Topics struct{ Lags []any } }
+		s.check(s.admin(http.MethodGet, "wayside/status", "", &status))
+		s.failf("a cursor collects messages: the backlog grew from %d to %d bytes: %v; health: %v", before, backlog(), status.Topics.Lags, s.problems())
 	}
 }
 
@@ -235,8 +237,8 @@ func (s *site) checkRecovery(steps []step) {
 	if s.whenFull == "drop-oldest" {
 		incidents = append(incidents, "uplink_messages_lost", "rule_input_lost")
 	}
-	if s.restores.Load() > 0 {
-		incidents = append(incidents, "rule_results_repeated")
+	if s.restores.Load() > 0 { // the bystanders' messages must arrive once even so
+		incidents = append(incidents, "rule_results_repeated", "uplink_possible_duplicates")
 	}
 	var present []string
 	if slices.ContainsFunc(steps, func(st step) bool { return st.abandons }) {
