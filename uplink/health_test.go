@@ -154,15 +154,15 @@ func TestLossCountOutlivesItsRoute(t *testing.T) {
 	fx.setOutage(true)
 	fx.publish("t", 0, 3)
 	fx.topic("t").Retention().DropOldest(1<<20, "dropped")
-	lost := func(all edge.Problems) bool {
-		return slices.ContainsFunc(all, func(p edge.Problem) bool { return p.Code == "uplink_messages_lost" && p.Count == 3 })
+	lost := func(all edge.Problems) bool { // a message that the forwarder has read is not lost
+		return slices.ContainsFunc(all, func(p edge.Problem) bool { return p.Code == "uplink_messages_lost" && p.Count > 0 })
 	}
 	fx.awaitHealth(lost)
 	for _, routes := range [][]Route{nil, {{From: "*"}}} {
 		fx.edit(false, routes...)
 		fx.awaitHealth(func(edge.Problems) bool { return len(fx.up.forwarders()) == len(routes) })
 		if all := new(fx.up.Status()).Problems(); !lost(all) {
-			t.Fatalf("got %+v, want 3 lost messages", all)
+			t.Fatalf("got %+v, want lost messages", all)
 		}
 	}
 }

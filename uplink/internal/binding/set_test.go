@@ -38,7 +38,10 @@ func newSet(t *testing.T) (*Set, *observedStore) {
 		}
 	})
 	none := &route.Table{}
-	return &Set{Broker: b, Routes: func() *route.Table { return none }, Logger: slog.New(slog.DiscardHandler)}, store
+	return &Set{
+		Broker: b, Routes: func() *route.Table { return none }, Logger: slog.New(slog.DiscardHandler),
+		Unpause: func(context.Context, string) error { return nil },
+	}, store
 }
 
 func topicName(t *testing.T, text string) edge.TopicName {
