@@ -84,6 +84,7 @@ type site struct {
 	abandoners atomic.Int32 // steps that have begun to leave stored objects behind
 	restores   atomic.Int32 // backups that have replaced the data directory
 	diskTaken  atomic.Bool  // another program has filled the disk
+	processes  sync.Map     // the set of each *harness.Broker that was started
 	profiled   sync.Map     // the causes for which saveProfiles has been called
 
 	statusRequests singleflight.Group
@@ -230,6 +231,7 @@ func (s *site) start(c harness.Config) {
 	began := time.Now()
 	s.broker = harness.StartBrokerWith(s.t, c)
 	s.started = time.Now()
+	s.processes.Store(s.broker, true)
 	s.peaksMiB = append(s.peaksMiB, s.broker.WatchMemory())
 	if took := time.Since(began); took > patience {
 		s.failf("the broker took %v to start", took.Round(time.Second))
@@ -252,6 +254,18 @@ func (s *site) restartWith(signal syscall.Signal, between func(dir string)) {
 	between(s.broker.Config.Dir)
 	s.start(s.broker.Config)
 	s.logf("the broker has restarted")
+}
+
+// hasLogged reports whether any of the broker's processes has logged a text, or does so within seconds.
+func (s *site) hasLogged(text string) bool {
+	return s.eventually(patience/2, func() bool {
+		for b := range s.processes.Range {
+			if strings.Contains(b.(*harness.Broker).Log(), text) {
+				return true
+			}
+		}
+		return false
+	})
 }
 
 // admin sends a request to a path below /admin/v2 as the superuser, and decodes the response into result unless that

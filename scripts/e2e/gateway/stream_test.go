@@ -133,7 +133,7 @@ func (b *bystanders) subscribe(ctx context.Context, st *stream, name string, rec
 	ready := sync.OnceFunc(func() { close(subscribed) })
 	var report sync.Once
 	deliver := func(id string, payload []byte) {
-		if err := st.arrived(r, id, payload); err != nil {
+		if err := st.arrived(b.site, r, id, payload); err != nil {
 			report.Do(func() { b.site.failf("%s: %s: %v", st.name, name, err) })
 		}
 	}
@@ -259,13 +259,17 @@ func (st *stream) rollBack(n int) {
 }
 
 // mayRepeat reports whether a restore excuses a second copy of message n. Local subscriptions return to their positions
-// in the backup, and a publisher resends the message that it had in flight. The caller holds mu.
-func (st *stream) mayRepeat(r *receiver, n int) bool {
-	return n == st.rolledBack || n < st.rolledBack && r.name != "cloud"
+// in the backup, a publisher resends the message that it had in flight, and a rule reports that it repeats results. The
+// caller holds mu.
+func (st *stream) mayRepeat(s *site, r *receiver, n int) bool {
+	if n >= st.rolledBack {
+		return n == st.rolledBack
+	}
+	return r.name != "cloud" || st.ruled && s.hasLogged("the original may have sent the same results")
 }
 
 // arrived records a message, and returns an error if it should not have arrived.
-func (st *stream) arrived(r *receiver, id string, payload []byte) error {
+func (st *stream) arrived(s *site, r *receiver, id string, payload []byte) error {
 	var m reading
 	err := json.Unmarshal(payload, &m)
 	if m.Stream == probeStream {
@@ -277,7 +281,7 @@ func (st *stream) arrived(r *receiver, id string, payload []byte) error {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if earlier, seen := r.ids[m.N]; seen {
-		if (id == "" || id != earlier) && !st.mayRepeat(r, m.N) {
+		if (id == "" || id != earlier) && !st.mayRepeat(s, r, m.N) {
 			return fmt.Errorf("message %d arrived twice, as %q and as %q", m.N, earlier, id)
 		}
 		return nil
