@@ -14,6 +14,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 
 	"wayside/scripts/e2e/harness"
+	"wayside/uplink/api"
 )
 
 const (
@@ -144,6 +145,9 @@ func (s *site) allowedMiB() float64 { return 1.25 * float64(s.memoryMiB) }
 
 // drain lets the absent consumers return. They stay until the test ends.
 func (s *site) drain() {
+	if s.problems().has("quota_exceeded", "disk_full") {
+		s.deleteRemovedRoutes()
+	}
 	client, err := s.pulsarClient(operator)
 	harness.Must(s.t, err)
 	var reading sync.WaitGroup
@@ -158,6 +162,15 @@ func (s *site) drain() {
 			continue
 		}
 		reading.Go(func() { _ = consume(s.t.Context(), consumer, func(string, []byte) {}) }) // it ends with the test
+	}
+}
+
+// deleteRemovedRoutes discards the backlogs that edits have left behind, as health advises.
+func (s *site) deleteRemovedRoutes() {
+	var status struct{ Sections struct{ Uplink api.Status } }
+	s.check(s.admin(http.MethodGet, "wayside/status", "", &status))
+	for _, route := range status.Sections.Uplink.OrphanedRoutes {
+		s.check(s.admin(http.MethodPost, "wayside/uplink/routes/delete", fmt.Sprintf(`{"route": %q}`, route.Name), nil))
 	}
 }
 
@@ -244,6 +257,7 @@ func (s *site) checkRecovery(steps []step) {
 	if slices.ContainsFunc(steps, func(st step) bool { return st.abandons }) {
 		present = []string{"memory_full", "disk_nearly_full"}
 	}
+	s.deleteRemovedRoutes()
 	s.awaitHealth(append(incidents, present...), time.Minute+patience) // a refusal shows in health for a minute
 	s.check(s.admin(http.MethodPost, "wayside/health/acknowledge", "", nil))
 	s.awaitHealth(present, patience)
