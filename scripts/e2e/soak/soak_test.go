@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -43,7 +44,8 @@ type soak struct {
 	dir, config string
 	cuts        []wiretest.Mode
 
-	confirmed           atomic.Int64
+	publishing          sync.Mutex // held to pause the publisher
+	sent, confirmed     atomic.Int64
 	cloud, steady, slow verifier
 	stopSlow            func() // disconnects the slow consumer
 }
@@ -152,7 +154,23 @@ func (s *soak) runRound(round int, duration time.Duration) usage {
 		}
 	}
 	const settled = soakSteps * 85 / 100 // from this step on, all clients are connected
-	return usage{memory, harness.Median(open[settled:]), harness.Median(goroutines[settled:]), files}
+	return usage{memory, s.liveHeapMiB(), harness.Median(open[settled:]), harness.Median(goroutines[settled:]), files}
+}
+
+// liveHeapMiB pauses the publisher, and returns the size of the heap without messages in flight and without garbage.
+// Resident memory varies by more than a slow leak adds to it.
+func (s *soak) liveHeapMiB() float64 {
+	s.publishing.Lock()
+	defer s.publishing.Unlock()
+	for _, v := range []*verifier{&s.cloud, &s.steady, &s.slow} {
+		harness.Eventually(s.t, v.name+" to catch up", func() bool { return v.count.Load() == s.sent.Load() || s.t.Failed() })
+	}
+	least := math.Inf(1)
+	for range 5 { // each profile follows a collection, and pools take two to empty
+		s.Request(s.t, http.MethodGet, "/admin/v2/wayside/profile/heap?gc=1", "")
+		least = min(least, s.Metric("go_memstats_next_gc_bytes")/(1+s.Metric("go_gc_gogc_percent")/100)/(1<<20))
+	}
+	return least
 }
 
 // startPublishing publishes numbered messages until the returned function is called, which returns
@@ -169,7 +187,9 @@ func (s *soak) startPublishing() (stopPublishing func() int64) {
 		tick, began := time.NewTicker(time.Second*soakTopics/soakRate), time.Now()
 		defer tick.Stop()
 		for n := uint64(0); ctx.Err() == nil; <-tick.C {
+			s.publishing.Lock()
 			for ; n < uint64(time.Since(began).Seconds()*soakRate); n++ {
+				s.sent.Add(1)
 				body := make([]byte, soakBytes)
 				binary.BigEndian.PutUint64(body, n)
 				running.Add(1)
@@ -183,6 +203,7 @@ func (s *soak) startPublishing() (stopPublishing func() int64) {
 					s.confirmed.Add(1)
 				})
 			}
+			s.publishing.Unlock()
 		}
 	})
 	s.t.Cleanup(running.Wait)
@@ -249,10 +270,10 @@ func (v *verifier) check(n uint64) error {
 }
 
 // usage holds the resource usage of a round, in the order of usageNames.
-type usage [4]float64
+type usage [5]float64
 
-func usageNames() [4]string {
-	return [4]string{"MiB of memory on average", "descriptors", "goroutines", "MiB of files at most"}
+func usageNames() [5]string {
+	return [5]string{"MiB of memory on average", "MiB of live heap", "descriptors", "goroutines", "MiB of files at most"}
 }
 
 func (u usage) String() string {
@@ -272,27 +293,37 @@ func checkGrowth(t *testing.T, rounds []usage) {
 		for _, u := range rounds {
 			series = append(series, u[i])
 		}
-		report, slope := t.Logf, growth(series)*float64(time.Hour/soakRound)
-		if slope >= soakSlope {
+		const perHour = float64(time.Hour / soakRound)
+		slope, margin := growth(series)
+		report := t.Logf
+		if (slope-margin)*perHour >= soakSlope {
 			report = t.Errorf
 		}
-		report("%s: %.4g to %.4g, %+.2f%% per hour", name, slices.Min(series), slices.Max(series), slope)
+		report("%s: %.4g to %.4g, %+.2f%% ± %.2f per hour", name, slices.Min(series), slices.Max(series), slope*perHour, margin*perHour)
 	}
 }
 
-// growth returns the least-squares slope of a series, in percent of its mean per step.
-func growth(series []float64) float64 {
-	var mean, rise, run float64
+// growth returns the least-squares slope of a series and twice its standard error, in percent of its mean per step.
+func growth(series []float64) (slope, margin float64) {
+	var mean, rise, run, squares float64
+	n := float64(len(series))
 	for i, y := range series {
-		x := float64(i) - float64(len(series)-1)/2
-		mean, rise, run = mean+y/float64(len(series)), rise+x*y, run+x*x
+		x := float64(i) - (n-1)/2
+		mean, rise, run = mean+y/n, rise+x*y, run+x*x
 	}
-	return 100 * rise / run / mean
+	for i, y := range series {
+		residual := y - mean - rise/run*(float64(i)-(n-1)/2)
+		squares += residual * residual
+	}
+	return 100 * rise / run / mean, 200 * math.Sqrt(squares/(n-2)/run) / mean
 }
 
 func TestSoakChecksDetectGrowthDuplicatesAndGaps(t *testing.T) {
-	if got := growth([]float64{98, 99, 100, 101, 102}); math.Abs(got-1) > 1e-9 {
-		t.Errorf("growth = %v, want 1", got)
+	if slope, margin := growth([]float64{98, 99, 100, 101, 102}); math.Abs(slope-1) > 1e-9 || margin > 1e-9 {
+		t.Errorf("growth = %v ± %v, want 1 ± 0", slope, margin)
+	}
+	if slope, margin := growth([]float64{98, 102, 97, 101, 102}); margin < slope {
+		t.Errorf("growth = %v ± %v, want noise", slope, margin)
 	}
 	v := verifier{once: true}
 	if v.check(0) != nil || v.check(0) == nil || v.check(2*soakTopics) == nil {
