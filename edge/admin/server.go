@@ -45,7 +45,8 @@ type Server struct {
 	websocket  *wsapi.Server
 	logLimiter listener.LogLimiter
 	closing    atomic.Bool        // Close has been called
-	stopTraces context.Context    // done when shutdown begins
+	stopping   context.Context    // done when shutdown begins
+	stop       context.CancelFunc // ends stopping
 	cancel     context.CancelFunc // cancels the messages that are being stored
 }
 
@@ -62,6 +63,7 @@ func New(o Options) (*Server, error) {
 	})
 	base, cancel := context.WithCancel(context.Background())
 	s.cancel = cancel
+	s.stopping, s.stop = context.WithCancel(base)
 	httpClients, webSocketClients := o.Registry.FrontEnd(clients.HTTP), o.Registry.FrontEnd(clients.WebSocket)
 	o.Options.Clients = httpClients
 	s.listener = listener.NewServer("HTTP", o.Broker.Memory(), o.Options, s.serveConn)
@@ -73,7 +75,7 @@ func New(o Options) (*Server, error) {
 	})
 	routing := rest.Config{
 		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter,
-		Authenticator: o.Authenticator, KnownHost: o.KnownHost, Timeout: o.RequestTimeout,
+		Authenticator: o.Authenticator, KnownHost: o.KnownHost, Timeout: o.RequestTimeout, Stopping: s.stopping,
 		MaxBody: o.MaxBody, Origins: o.Origins, AdmitData: s.admitData,
 		HTTPClients: httpClients, WebSocketClients: webSocketClients,
 	}
@@ -98,9 +100,6 @@ func New(o Options) (*Server, error) {
 		MaxHeaderBytes:    maxHeader,
 		ErrorLog:          slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
 	}
-	var stop context.CancelFunc
-	s.stopTraces, stop = context.WithCancel(base)
-	s.http.RegisterOnShutdown(stop)
 	return s, nil
 }
 
@@ -176,6 +175,7 @@ func (s *Server) Problems() edge.Problems { return s.listener.Problems() }
 // aborts them and returns an error. Once Close is called, the broker reports that it is not ready.
 func (s *Server) Close(ctx context.Context) error {
 	s.closing.Store(true)
+	s.stop()
 	defer s.cancel()
 	s.listener.Stop()
 	for _, l := range s.endpoints() {

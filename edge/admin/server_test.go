@@ -316,3 +316,43 @@ func TestStoreFailureFailsReadinessButNotLiveness(t *testing.T) {
 	}
 	store.Fail(nil)
 }
+
+// waitingAuthenticator is like a password check that never gets its turn.
+type waitingAuthenticator struct{ waiting chan struct{} }
+
+func (a waitingAuthenticator) Authenticate(ctx context.Context, _ edge.Credentials) (edge.Identity, error) {
+	close(a.waiting)
+	<-ctx.Done()
+	return edge.Identity{}, ctx.Err()
+}
+
+func (waitingAuthenticator) Valid(edge.Identity) bool { return true }
+
+func TestCloseDoesNotWaitForPasswordChecks(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	auth := waitingAuthenticator{make(chan struct{})}
+	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
+		o.Listener, o.Authenticator, o.RequestTimeout = l, auth, time.Hour
+	})
+	served, status := make(chan error, 1), make(chan int, 1)
+	go func() { served <- server.Serve(context.Background()) }()
+	go func() {
+		defer close(status)
+		if got, err := newClient(t).Get("http://user:password@" + l.Addr().String() + "/admin/v2/tenants"); err == nil {
+			status <- got.StatusCode
+			_ = got.Body.Close()
+		}
+	}()
+	<-auth.waiting
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	if err := errors.Join(server.Close(ctx), <-served); err != nil {
+		t.Error(err)
+	}
+	if got := <-status; got != http.StatusServiceUnavailable {
+		t.Errorf("got status %d, want 503", got)
+	}
+}

@@ -34,7 +34,7 @@ func (s *Server) serveTrace(w http.ResponseWriter, r *http.Request) error {
 	watching.Go(func() {
 		select {
 		case <-ctx.Done():
-		case <-s.stopTraces.Done():
+		case <-s.stopping.Done():
 			cancel()
 			_ = control.SetWriteDeadline(time.Now()) // interrupts a blocked write
 		}

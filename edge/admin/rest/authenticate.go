@@ -21,8 +21,13 @@ func Role(r *http.Request) string { return catalog.RoleFrom(r.Context()) }
 
 // authenticate identifies the client of r. The identity's Method is "" for the anonymous role.
 func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
-	identity, err := rt.cfg.Authenticator.Authenticate(r.Context(), Credentials(r))
-	if errors.Is(err, context.DeadlineExceeded) {
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	if rt.cfg.Stopping != nil {
+		defer context.AfterFunc(rt.cfg.Stopping, cancel)()
+	}
+	identity, err := rt.cfg.Authenticator.Authenticate(ctx, Credentials(r))
+	if err != nil && ctx.Err() != nil {
 		return identity, Errorf(http.StatusServiceUnavailable, "Too many passwords are being checked: retry")
 	} else if err != nil {
 		rt.logUnauthenticated(r, err)

@@ -47,6 +47,8 @@ type Config struct {
 
 	// Authenticator identifies clients. If it is nil, all requests are allowed.
 	Authenticator edge.Authenticator
+	// Stopping is done when the shutdown begins. Requests then stop waiting for the Authenticator. It may be nil.
+	Stopping context.Context
 	// KnownHost reports whether a lowercase DNS name belongs to this broker. It may be nil.
 	KnownHost func(name string) bool
 	// Timeout is the deadline of a Handler, including its wait for a concurrency slot.
