@@ -23,7 +23,7 @@ module.exports = {
     const page = await open(browser, small)
     await page.getByRole('heading', { name: 'Publishes are rejected', level: 1 }).waitFor()
     await page.getByRole('region', { name: 'Buffer', exact: true }).getByText('Full', { exact: true }).waitFor()
-    await waitForText(page, /Free disk space|raise storage.quota/)
+    await waitForText(page, /free disk space|raise storage\.(quota|file_limit)/)
     await audit(page, 'full-desktop-light')
     await page.emulateMedia({ colorScheme: 'dark' })
     await page.setViewportSize(PHONE)
