@@ -15,8 +15,8 @@ import (
 )
 
 // ConnBytes is an upper estimate of the heap memory that a Conn needs in addition to the TCP or TLS
-// connection below it; 2.9 KB were measured on a 64-bit system. A Conn has no goroutine.
-const ConnBytes = 3584
+// connection below it; 3.5 KB were measured on a 64-bit system. A Conn has no goroutine.
+const ConnBytes = 4096
 
 var errTextMessage = errors.New("received a WebSocket text message; MQTT needs binary messages")
 
