@@ -127,7 +127,7 @@ limits:
   message_size: 5MiB
   # Limit for the process's anonymous memory (heap and stacks). Buffer sizes and the Go runtime's soft limit derive from
   # it. Mapped files are not counted. Connections, topics, subscriptions and other objects may use five eighths of it
-  # minus 8MiB; further ones are refused. Above about 100MiB, garbage collection also runs less often.
+  # minus 8MiB; further ones are refused. Above 128MiB, garbage collection also runs less often.
   memory: 64MiB
   # Maximum concurrent connections, counted separately for Pulsar, MQTT, Kafka and listen.http. Each is charged to
   # limits.memory; see docs/sizing.md. At the limit, the role or host with the most connections loses one to a smaller one.
