@@ -16,14 +16,19 @@ import (
 // The journal's contents reach the main file in two ways, both in steps between commits.
 //
 // A checkpoint writes the state that recovery would otherwise replay: cursors, producer sequences,
-// and ledger and topic metadata. It runs when enough state is dirty, and before a segment is
-// released.
+// and ledger and topic metadata. It runs when enough state is dirty.
 //
 // A flush moves the blocks of the oldest segment once the journal exceeds its size. Blocks that
-// have been trimmed by then are skipped.
+// have been trimmed by then are skipped. It also writes the state of its topics, so the checkpoint
+// that precedes the release of the segment covers only the other topics.
+//
+// Both write several pages for each topic, however little has changed. With many topics, they must
+// therefore get to each one rarely; see topicsPerInterval and minTopicFlush.
 const (
 	checkpointBytes    = 8 << 20 // journal bytes between checkpoints
 	checkpointInterval = time.Minute
+	topicsPerInterval  = 64       // dirty topics that add checkpointBytes and checkpointInterval once more
+	minTopicFlush      = 64 << 10 // bytes up to which a flush also takes a topic's blocks from newer segments
 	maxDirtyTopics     = 4096     // dirty topics that trigger a checkpoint
 	checkpointMemory   = 1 << 20  // bytes of dirty state that force a checkpoint
 	maxJournalBlocks   = 48 << 10 // unflushed blocks that trigger a flush
@@ -37,8 +42,8 @@ const (
 // speed of the device.
 const (
 	minStepBytes, maxStepBytes               = 128 << 10, 512 << 10
-	minCheckpointTopics, maxCheckpointTopics = 16, 128
-	minFlushTopics, maxFlushTopics           = 4, 64 // each topic takes about 8 random writes
+	minCheckpointTopics, maxCheckpointTopics = 4, 128
+	minFlushTopics, maxFlushTopics           = 2, 64 // each topic takes about 4 random writes
 )
 
 // The number of steps that a batch waits for before its appends may be rejected.
@@ -56,13 +61,13 @@ type checkpointer struct {
 
 	lsn           uint64           // last record covered by a checkpoint
 	dirtyBytes    int64            // journal bytes since the last checkpoint began
-	dirtyMemory   int              // growth of the dirty state since then, in bytes
+	dirtyMemory   int              // size of the dirty state that no checkpoint is writing, in bytes
 	dirtySince    time.Time        // time of the first record since then
 	running       *checkpoint      // nil if no checkpoint is in progress
 	flushDebt     int              // bytes appended to the full journal, less those flushed since
 	lastRecord    int              // size of the last journal record, in bytes
 	flushBuf      []byte           // reused for the blocks of a flush
-	lastFlushTxID uint64           // last bbolt transaction that flushed blocks
+	lastFlushTxID uint64           // last bbolt transaction that flushed blocks or ended a checkpoint
 	rotation      *pendingRotation // nil unless a rotation waits for partly flushed ledgers
 	retryAt       time.Time        // end of the backoff after a failed step
 	refillAt      time.Time        // end of the backoff for refillReserve
@@ -80,7 +85,15 @@ func newCheckpointer(s *Store) checkpointer {
 }
 
 func (cp *checkpointer) checkpointDue() bool {
-	return cp.dirtyBytes >= checkpointBytes || cp.dirtyBytes > 0 && time.Since(cp.dirtySince) >= checkpointInterval || len(cp.store.table.Dirty) >= maxDirtyTopics || cp.dirtyMemory >= checkpointMemory
+	bytes, interval := cp.spacing()
+	periodic := cp.dirtyBytes >= bytes || cp.dirtyBytes > 0 && time.Since(cp.dirtySince) >= interval
+	return periodic || len(cp.store.table.Dirty) >= maxDirtyTopics || cp.dirtyMemory >= checkpointMemory
+}
+
+// spacing returns the journal bytes and the time between periodic checkpoints.
+func (cp *checkpointer) spacing() (bytes int64, interval time.Duration) {
+	n := 1 + len(cp.store.table.Dirty)/topicsPerInterval
+	return int64(n) * checkpointBytes, time.Duration(n) * checkpointInterval
 }
 
 // nextCheckpointIn returns the time until the next periodic checkpoint. It is negative if nothing
@@ -89,7 +102,8 @@ func (cp *checkpointer) nextCheckpointIn() time.Duration {
 	if cp.dirtyBytes == 0 || cp.store.committer.failure() != nil {
 		return -1
 	}
-	return max(0, checkpointInterval-time.Since(cp.dirtySince), time.Until(cp.retryAt))
+	_, interval := cp.spacing()
+	return max(0, interval-time.Since(cp.dirtySince), time.Until(cp.retryAt))
 }
 
 // flushDue reports whether the journal exceeds its size or block limit.
@@ -99,7 +113,8 @@ func (cp *checkpointer) flushDue() bool {
 
 // urgent reports whether the next step must run even though the store is busy.
 func (cp *checkpointer) urgent() bool {
-	return cp.rotation != nil || cp.running != nil || cp.dirtyBytes >= 2*checkpointBytes || cp.dirtyMemory >= checkpointMemory || cp.flushDue()
+	bytes, _ := cp.spacing()
+	return cp.rotation != nil || cp.running != nil || cp.dirtyBytes >= 2*bytes || cp.dirtyMemory >= checkpointMemory || cp.flushDue()
 }
 
 // addFlushDebt changes the flush debt, within bounds that limit the delay of one commit.
@@ -259,16 +274,26 @@ func (cp *checkpointer) onJournalAppend(at journal.Offset, lsn uint64, bytes int
 	cp.store.table.LastLSN[at.Segment] = lsn
 }
 
-// checkpointStep writes the dirty state of some topics. The last step of a checkpoint also records
-// its LSN.
-func (cp *checkpointer) checkpointStep() error {
-	if cp.running == nil {
-		cp.running = &checkpoint{upTo: cp.store.table.Journal.NextLSN() - 1}
-		for t := range cp.store.table.Dirty {
-			cp.running.topics = append(cp.running.topics, t)
-		}
-		cp.dirtyBytes, cp.dirtyMemory = 0, 0
+// beginCheckpoint starts a checkpoint of the records up to an LSN, unless one is in progress.
+func (cp *checkpointer) beginCheckpoint(upTo uint64) {
+	if cp.running != nil {
+		return
 	}
+	dirty := cp.store.table.Dirty
+	topics := index.FirstTopics(dirty, len(dirty), func(t *index.Topic) bool { return dirty[t].FirstLSN <= upTo })
+	cp.running = &checkpoint{upTo: upTo, topics: topics}
+	cp.dirtyBytes, cp.dirtyMemory, cp.dirtySince = boolToInt(upTo+1 < cp.store.table.Journal.NextLSN()), 0, time.Now()
+	for _, state := range dirty {
+		if state.FirstLSN > upTo {
+			cp.dirtyMemory += state.Bytes
+		}
+	}
+}
+
+// checkpointStep writes the dirty state of some topics. If no checkpoint is in progress, it starts one
+// of all records. The last step of a checkpoint also records its LSN.
+func (cp *checkpointer) checkpointStep() error {
+	cp.beginCheckpoint(cp.store.table.Journal.NextLSN() - 1)
 	running := cp.running
 	began := time.Now()
 	n := min(len(running.topics), cp.checkpointTopics.Get())
@@ -296,10 +321,10 @@ func (cp *checkpointer) checkpointStep() error {
 		cp.dirtyBytes = max(cp.dirtyBytes, 1)
 		return fmt.Errorf("checkpoint: %w", err)
 	}
-	cp.checkpointTopics.Observe(n, time.Since(began))
+	cp.checkpointTopics.Observe(n, time.Since(began), cp.store.committer.stepTime())
 	running.topics = running.topics[n:]
 	if last {
-		cp.lsn, cp.running = running.upTo, nil
+		cp.lsn, cp.running, cp.lastFlushTxID = running.upTo, nil, cp.store.committer.lastTxID
 		cp.store.committer.payload = nil // so that an idle store does not keep the memory of a burst
 	}
 	return nil
@@ -353,6 +378,9 @@ func (cb *commitBatch) writeDirtyState(t *index.Topic) error {
 		s.table.Mu.Lock()
 		defer s.table.Mu.Unlock()
 		delete(s.table.Dirty, t)
+		if cp := &s.checkpointer; cp.running == nil { // a checkpoint has subtracted its topics
+			cp.dirtyMemory = max(0, cp.dirtyMemory-dirty.Bytes)
+		}
 	})
 	return nil
 }

@@ -3,6 +3,7 @@ package boltstore
 import (
 	"errors"
 	"fmt"
+	"math"
 	"runtime"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,14 @@ import (
 // backgroundStepInterval is the number of batches between background steps in a busy store.
 const backgroundStepInterval = 8
 
+// Below heavyLoad, even an SD card has time to spare. Steps then take lightStepTime instead of vfs.StepTime, which
+// shortens the wait of an acknowledgement but writes more pages in total.
+const (
+	heavyLoad     = 512 << 10 // appended bytes per second
+	loadWindow    = 10 * time.Second
+	lightStepTime = 40 * time.Millisecond
+)
+
 // committer takes batches from the queue and makes them durable. Its goroutine is the only one
 // that changes stored data; the other parts of a Store run in steps between its commits.
 type committer struct {
@@ -32,7 +41,28 @@ type committer struct {
 	fatal       bool   // the failure lasts until a restart
 	savedLease  int64  // ledger ID lease stored in the main file
 	savedUptime int64
-	payload     []byte // buffer for the current journal record
+	payload     []byte    // buffer for the current journal record
+	load        float64   // appended bytes per second, averaged over loadWindow
+	loadAt      time.Time // time of the last update of load
+	trimTopics  vfs.StepSize
+}
+
+// addLoad records that bytes were appended.
+func (c *committer) addLoad(bytes int) {
+	now := time.Now()
+	c.load = c.load*math.Exp(-now.Sub(c.loadAt).Seconds()/loadWindow.Seconds()) + float64(bytes)/loadWindow.Seconds()
+	c.loadAt = now
+}
+
+// lightlyLoaded reports whether latency matters more than the efficiency of background work.
+func (c *committer) lightlyLoaded() bool { return c.store.serving && c.load < heavyLoad }
+
+// stepTime returns how long a step of background work should take.
+func (c *committer) stepTime() time.Duration {
+	if c.lightlyLoaded() {
+		return lightStepTime
+	}
+	return vfs.StepTime
 }
 
 // run is the committer's main loop. It returns when the queue is closed and empty.
@@ -48,6 +78,7 @@ func (c *committer) run() {
 				c.commitNext()
 			}
 		case closed:
+			c.load = heavyLoad // no acknowledgement waits for these steps
 			c.store.checkpointer.checkpointAll()
 			return
 		case c.backgroundStep():
@@ -68,14 +99,22 @@ func (c *committer) commitNext() {
 	if d := c.store.opts.CommitDelay; d > 0 {
 		c.waitCommitDelay(d)
 	}
-	ops, saves := c.store.queue.take(c.store.opts.BatchBytes, c.store.opts.SaveInterval)
+	ops, saves := c.store.queue.take(c.store.opts.BatchBytes, c.trimTopics.Get(), c.store.opts.SaveInterval)
 	if len(saves) > 0 && len(ops) > 0 && !isJournaled(ops[0]) {
 		c.newBatch(nil, saves).run() // cursors are journaled, but these operations are not
 		saves = nil
 	}
-	c.newBatch(ops, saves).run()
+	cb, began := c.newBatch(ops, saves), time.Now()
+	cb.run()
+	trimmed := len(ops) > 0 && isDeferrable(ops[0])
+	if trimmed {
+		c.trimTopics.Observe(len(cb.deltas), time.Since(began), c.stepTime())
+	}
 	clear(ops)        // the queue shares the array and would retain the operations
 	runtime.Gosched() // let connections send their receipts first
+	if (trimmed || c.store.queue.trimIsNext()) && c.lightlyLoaded() {
+		return // appends wait for a trim or for a step, not for both
+	}
 	if c.batches++; c.batches%backgroundStepInterval == 0 {
 		c.backgroundStep()
 	} else {

@@ -3,7 +3,6 @@ package boltstore
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
 	"time"
@@ -17,23 +16,24 @@ import (
 	"wayside/edge/memory"
 )
 
-// flushStep flushes some blocks of the oldest segment, or releases the segment if none are left. It
-// reports whether there was any work.
+// flushStep flushes some blocks of the oldest segment, or checkpoints and releases the segment if none
+// are left. It reports whether there was any work.
 func (cp *checkpointer) flushStep() (bool, error) {
 	segments := cp.store.table.Journal.Segments()
 	if len(segments) < 2 {
 		return false, nil
 	}
 	oldest := segments[0]
-	if end, ok := cp.store.table.LastLSN[oldest]; ok && end > cp.lsn {
-		if t := cp.store.table.DirtyQuarantined(); t != nil {
-			return false, cp.store.committer.failOnQuarantined(t)
-		}
-		return true, cp.checkpointStep()
-	}
 	batch := cp.store.table.UnflushedTopics(oldest, cp.flushTopics.Get())
 	if i := slices.IndexFunc(batch, func(t *index.Topic) bool { return t.QuarantineErr != nil }); i >= 0 {
 		return false, cp.store.committer.failOnQuarantined(batch[i])
+	}
+	if end := cp.store.table.LastLSN[oldest]; len(batch) == 0 && end > cp.lsn {
+		if t := cp.store.table.DirtyQuarantined(); t != nil {
+			return false, cp.store.committer.failOnQuarantined(t)
+		}
+		cp.beginCheckpoint(end)
+		return true, cp.checkpointStep()
 	}
 	if len(batch) == 0 {
 		if cp.lastFlushTxID == cp.store.committer.lastTxID {
@@ -51,9 +51,17 @@ func (cp *checkpointer) flushStep() (bool, error) {
 	return true, cp.flushBatch(batch, oldest)
 }
 
-// flushBatch flushes one step of the topics' blocks from segments up to and including upTo.
+// flushBatch flushes one step of the topics' blocks from segments up to and including upTo, and
+// newer ones up to minTopicFlush.
 func (cp *checkpointer) flushBatch(batch []*index.Topic, upTo uint64) error {
-	flushes, bytes, err := cp.readStep(batch, func(_ *index.Topic, ref *index.JournalRef) bool { return ref.Segment <= upTo })
+	newer := 0 // bytes from segments after upTo
+	flushes, bytes, err := cp.readStep(batch, func(f *flush, ref *index.JournalRef) bool {
+		if ref.Segment > upTo && f.bytes+int(ref.Length) <= minTopicFlush {
+			newer += int(ref.Length)
+			return true
+		}
+		return ref.Segment <= upTo
+	})
 	defer releaseFlushes(flushes)
 	if err != nil {
 		return err
@@ -63,18 +71,21 @@ func (cp *checkpointer) flushBatch(batch []*index.Topic, upTo uint64) error {
 			return err
 		}
 	}
+	if !cp.store.committer.lightlyLoaded() {
+		cp.addFlushDebt(newer) // they release no segment yet, so the journal could fill up in the meantime
+	}
 	return cp.writeFlushes(flushes, bytes)
 }
 
 // readStep reads one step of the topics' oldest blocks, as far as wanted accepts them. The caller
 // must release the flushes, even after an error.
-func (cp *checkpointer) readStep(batch []*index.Topic, wanted func(*index.Topic, *index.JournalRef) bool) (flushes []flush, bytes int, err error) {
+func (cp *checkpointer) readStep(batch []*index.Topic, wanted func(*flush, *index.JournalRef) bool) (flushes []flush, bytes int, err error) {
 	limit := cp.flushBytes.Get()
 	cp.resetFlushBuf()
 	for _, t := range batch {
-		f, err := cp.readBlocks(t, limit-bytes, func(ref *index.JournalRef) bool { return wanted(t, ref) })
+		f, err := cp.readBlocks(t, max(limit-bytes, minTopicFlush), wanted)
 		flushes = append(flushes, f)
-		if bytes += f.bytes; err != nil || bytes >= limit {
+		if bytes += f.bytes; err != nil || bytes+minTopicFlush/2 >= limit {
 			return flushes, bytes, err
 		}
 	}
@@ -102,8 +113,9 @@ func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
 		return fmt.Errorf("flush journal: %w", err)
 	}
 	cp.addFlushDebt(-bytes)
-	cp.flushBytes.Observe(bytes, time.Since(began))
-	cp.flushTopics.Observe(len(flushes), time.Since(began))
+	took, target := time.Since(began), cp.store.committer.stepTime()
+	cp.flushBytes.Observe(bytes, took, target)
+	cp.flushTopics.Observe(len(flushes), took, target)
 	cp.lastFlushTxID = cp.store.committer.lastTxID
 	return nil
 }
@@ -165,13 +177,13 @@ func (cp *checkpointer) mapBlock(f *flush, ref *index.JournalRef) (value []byte,
 
 // readBlocks reads about maxBytes of a topic's oldest journal blocks, as long as wanted accepts
 // them, and merges small ones. The caller must release the result, even after an error.
-func (cp *checkpointer) readBlocks(t *index.Topic, maxBytes int, wanted func(*index.JournalRef) bool) (flush, error) {
+func (cp *checkpointer) readBlocks(t *index.Topic, maxBytes int, wanted func(*flush, *index.JournalRef) bool) (flush, error) {
 	f := flush{topic: t}
 	m := blockMerger{topic: t.Number, buf: cp.flushBuf}
 	defer func() { cp.flushBuf = m.buf }()
 	for i := range t.JournalRefs {
 		ref := &t.JournalRefs[i]
-		if !wanted(ref) || f.refs > 0 && f.bytes+int(ref.Length) > maxBytes {
+		if !wanted(&f, ref) || f.refs > 0 && f.bytes+int(ref.Length) > maxBytes {
 			break
 		}
 		f.refs++
@@ -280,7 +292,7 @@ func (cp *checkpointer) prepareRotation() {
 	}
 	cp.rotation = &pendingRotation{}
 	if remainder > cp.store.opts.JournalSegment {
-		cp.rotation.toRoll, cp.rotation.segment = slices.Collect(maps.Keys(table.Unflushed)), slices.Max(table.Journal.Segments())
+		cp.rotation.toRoll, cp.rotation.segment = table.UnflushedTopics(math.MaxUint64, math.MaxInt), slices.Max(table.Journal.Segments())
 	}
 }
 
@@ -340,7 +352,7 @@ func (cp *checkpointer) rollLedgers(batch []*index.Topic) error {
 
 // flushLedgers flushes one step of the topics' oldest ledgers in the journal.
 func (cp *checkpointer) flushLedgers(batch ...*index.Topic) error {
-	flushes, bytes, err := cp.readStep(batch, func(t *index.Topic, ref *index.JournalRef) bool { return ref.Ledger == t.JournalRefs[0].Ledger })
+	flushes, bytes, err := cp.readStep(batch, func(f *flush, ref *index.JournalRef) bool { return ref.Ledger == f.topic.JournalRefs[0].Ledger })
 	defer releaseFlushes(flushes)
 	if err != nil {
 		return err

@@ -382,7 +382,7 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 		return fmt.Errorf("relocate ledger %d: %w", rel.ledger, err)
 	}
 	rel.cost += sp.used - sp.free - filled
-	r.stepBytes.Observe(size, time.Since(began))
+	r.stepBytes.Observe(size, time.Since(began), r.store.committer.stepTime())
 	if done {
 		rel.ledger = 0
 	} else {

@@ -67,6 +67,7 @@ func (cb *commitBatch) writeJournal() error {
 	s.commits.Add(1)
 	s.syncs.Add(1)
 	s.checkpointer.onJournalAppend(at, lsn, len(s.committer.payload))
+	s.committer.addLoad(cb.appendBytes)
 	cb.setJournalOffset(at)
 	cb.publish()
 	return nil
@@ -184,7 +185,11 @@ func (cb *commitBatch) applyToDirty(td *topicDelta) {
 	if len(td.dirtyUpdates)+len(td.journalRefs) == 0 {
 		return
 	}
-	dirty := s.table.DirtyOf(td.topic)
+	dirty := s.table.Dirty[td.topic]
+	if dirty == nil {
+		dirty = s.table.DirtyOf(td.topic)
+		dirty.FirstLSN = s.table.Journal.NextLSN() - 1
+	}
 	defer func(before int) { s.checkpointer.dirtyMemory += dirty.Bytes - before }(dirty.Bytes)
 	for _, update := range td.dirtyUpdates {
 		update(dirty)

@@ -306,14 +306,15 @@ func (s *Store) isOpen(t *index.Topic) bool {
 
 // trimOp removes the closed ledgers that end before a position.
 type trimOp struct {
-	topicLog *topicLog
-	before   edge.Position
-	done     func(error)
+	topicLog   *topicLog
+	before     edge.Position
+	done       func(error)
+	deferrable bool // see isDeferrable
 }
 
 // Trim implements edge.Log.
 func (l *topicLog) Trim(before edge.Position, done func(error)) {
-	l.store.queue.put(&trimOp{l, before, done})
+	l.store.queue.put(&trimOp{l, before, done, !l.Ledgers().End().Next().Less(before)})
 }
 
 func (op *trimOp) log() *topicLog { return op.topicLog }
@@ -367,7 +368,7 @@ type trimBetweenOp struct {
 
 // TrimBetween implements edge.Log. It postpones the ledgers that still have entries in the journal.
 func (l *topicLog) TrimBetween(after, before edge.Position, done func(error)) {
-	l.store.queue.put(&trimBetweenOp{trimOp{l, before, done}, after})
+	l.store.queue.put(&trimBetweenOp{trimOp{l, before, done, false}, after})
 }
 
 // apply records the totals of the removed ledgers in their predecessor, so that recovery does not

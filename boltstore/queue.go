@@ -1,6 +1,7 @@
 package boltstore
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -40,6 +41,7 @@ type queue struct {
 	taken     uint64             // operations taken so far, the queue index of ops[0]
 	dirtyLogs []dirtyLog
 	closed    bool
+	trimmed   bool // the last batch began with a deferrable trim
 
 	appends     int // number of appends in ops, except lazy ones
 	bytes       int // total size of all appends in ops
@@ -189,10 +191,11 @@ func (q *queue) markDirty(l *topicLog, name string, state func() edge.CursorStat
 }
 
 // take dequeues the next batch, along with the dirty cursors that piggyback on it or are overdue.
-func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, saves []dirtyCursor) {
+func (q *queue) take(maxBytes, maxTrims int, interval time.Duration) (ops []operation, saves []dirtyCursor) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	n := q.selectBatch(maxBytes)
+	n := q.selectBatch(maxBytes, maxTrims)
+	q.trimmed = n > 0 && isDeferrable(q.ops[0])
 	ops = q.ops[:n:n]
 	q.ops = q.ops[n:]
 	if len(q.ops) == 0 {
@@ -216,16 +219,29 @@ func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, sav
 // A batch has only journaled operations or none. A journaled batch overtakes calls of OpenLog, so
 // that many of them among appends cost few commits. That is safe because OpenLog blocks: a later
 // operation cannot depend on it. Overtaking ends at a cursor deletion, whose queue index is in use.
-func (q *queue) selectBatch(maxBytes int) (n int) {
+//
+// Trims of many topics would make a long transaction. They are therefore taken maxTrims at a time, and
+// appends overtake the others in between.
+func (q *queue) selectBatch(maxBytes, maxTrims int) (n int) {
 	var overtaken []operation
 	var last *topicLog
-	bytes := 0
+	bytes, maxTopics, deferred := 0, maxBatchTopics, false
 	journaled := len(q.ops) > 0 && isJournaled(q.ops[0])
+	next := slices.IndexFunc(q.ops, func(op operation) bool { return !isDeferrable(op) })
+	switch {
+	case next > 0 && overtakesTrims(q.ops[next]) && q.trimmed:
+		journaled = true
+	case next < 0 || next > 0 && overtakesTrims(q.ops[next]):
+		maxTopics = maxTrims
+	}
 	clear(q.seen)
 	for _, op := range q.ops {
-		if _, opens := op.(*openOp); opens && journaled {
-			overtaken = append(overtaken, op)
+		if _, opens := op.(*openOp); journaled && (opens || isDeferrable(op)) {
+			overtaken, deferred = append(overtaken, op), deferred || !opens
 			continue
+		}
+		if deferred && !overtakesTrims(op) {
+			break
 		}
 		if _, deletes := op.(*deleteCursorOp); deletes && len(overtaken) > 0 || isJournaled(op) != journaled {
 			break
@@ -235,7 +251,7 @@ func (q *queue) selectBatch(maxBytes int) (n int) {
 			break
 		}
 		if l := op.log(); l != nil && l != last {
-			if !q.seen[l] && len(q.seen) == maxBatchTopics {
+			if !q.seen[l] && len(q.seen) == maxTopics {
 				break
 			}
 			last, q.seen[l] = l, true
@@ -245,6 +261,28 @@ func (q *queue) selectBatch(maxBytes int) (n int) {
 	}
 	copy(q.ops[n:], overtaken)
 	return n
+}
+
+// isDeferrable reports whether op is a trim that cannot reach the entries of later appends.
+func isDeferrable(op operation) bool {
+	trim, ok := op.(*trimOp)
+	return ok && trim.deferrable
+}
+
+// overtakesTrims reports whether op may run before a deferrable trim that was queued earlier.
+func overtakesTrims(op operation) bool {
+	switch op.(type) {
+	case *appendOp, *saveCursorOp:
+		return true
+	}
+	return false
+}
+
+// trimIsNext reports whether the first queued operation is a deferrable trim.
+func (q *queue) trimIsNext() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.ops) > 0 && isDeferrable(q.ops[0])
 }
 
 // flushesCursors reports whether all dirty cursors of a topic must be saved before op.

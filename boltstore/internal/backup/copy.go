@@ -65,7 +65,7 @@ func (c *throttledCopier) copy(to string, from io.ReaderAt, n int64, urgent func
 			if err := f.Sync(); err != nil {
 				return err
 			}
-			c.step.Observe(unsynced, time.Since(began))
+			c.step.Observe(unsynced, time.Since(began), vfs.StepTime)
 			unsynced = 0
 		}
 	}

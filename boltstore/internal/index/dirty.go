@@ -15,7 +15,8 @@ type DirtyState struct {
 	Producers  map[string]format.ProducerState
 	DroppedAll bool // the producer states in the main file are obsolete
 	Dropped    map[string]bool
-	Bytes      int // estimated memory use of the maps
+	Bytes      int    // estimated memory use of the maps
+	FirstLSN   uint64 // the oldest record that has changed it; 0 if the state was replayed
 }
 
 // dirtyEntryBytes is the estimated memory use of a map entry in DirtyState, excluding its strings.

@@ -1,6 +1,7 @@
 package index
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -114,31 +115,29 @@ func (tb *Table) EachCursor(t *Topic, visit func(name string, c edge.CursorState
 	return tb.ViewTopic(t, func(b *bbolt.Bucket) error { return format.EachNewestCursor(b, t.Number, newer, visit) })
 }
 
-// UnflushedTopics returns at most limit topics that have unflushed blocks in segments <= upTo.
-func (tb *Table) UnflushedTopics(upTo uint64, limit int) (batch []*Topic) {
-	for t := range tb.Unflushed {
-		if t.JournalRefs[0].Segment > upTo {
-			continue
-		}
-		if batch = append(batch, t); len(batch) == limit {
-			break
+// FirstTopics returns the topics of a set that match, in the order of their numbers, and at most limit of them.
+// Topics with adjacent numbers share pages of the main file, so a transaction on them writes fewer.
+func FirstTopics[V any](set map[*Topic]V, limit int, match func(*Topic) bool) (list []*Topic) {
+	for t := range set {
+		if match(t) {
+			list = append(list, t)
 		}
 	}
-	return batch
+	slices.SortFunc(list, func(a, b *Topic) int { return cmp.Compare(a.Number, b.Number) })
+	return list[:min(limit, len(list))]
+}
+
+// UnflushedTopics returns at most limit topics that have unflushed blocks in segments <= upTo.
+func (tb *Table) UnflushedTopics(upTo uint64, limit int) []*Topic {
+	return FirstTopics(tb.Unflushed, limit, func(t *Topic) bool { return t.JournalRefs[0].Segment <= upTo })
 }
 
 // PartlyFlushed returns at most limit topics with a ledger that is partly in the main file and partly
 // in the journal. It returns nil if there are none.
-func (tb *Table) PartlyFlushed(limit int) (batch []*Topic) {
-	for t := range tb.Unflushed {
-		if t.Meta.FlushedTo.Ledger != t.JournalRefs[0].Ledger || t.Meta.FlushedTo.Entry <= 0 {
-			continue
-		}
-		if batch = append(batch, t); len(batch) == limit {
-			break
-		}
-	}
-	return batch
+func (tb *Table) PartlyFlushed(limit int) []*Topic {
+	return FirstTopics(tb.Unflushed, limit, func(t *Topic) bool {
+		return t.Meta.FlushedTo.Ledger == t.JournalRefs[0].Ledger && t.Meta.FlushedTo.Entry > 0
+	})
 }
 
 // DirtyQuarantined returns a quarantined topic whose state is only in the journal, or nil.

@@ -18,8 +18,8 @@ func TestStepSizeFollowsTheDevice(t *testing.T) {
 		{"fast again", 0, 0, 1000, 1000},
 	} {
 		for range 20 {
-			s.Observe(s.Get(), device.fixed+time.Duration(s.Get())*device.perUnit)
-			s.Observe(1, device.fixed) // a remainder must have no effect
+			s.Observe(s.Get(), device.fixed+time.Duration(s.Get())*device.perUnit, StepTime)
+			s.Observe(1, device.fixed, StepTime) // a remainder must have no effect
 		}
 		if got := s.Get(); got < device.min || got > device.max {
 			t.Errorf("%s device: size is %d, want %d to %d", device.name, got, device.min, device.max)
