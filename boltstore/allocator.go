@@ -43,6 +43,9 @@ type allocator struct {
 	store *Store
 
 	space space
+	// rotating is set while a batch is committed in the middle of a rotation. The main file then counts as
+	// a volume already: no ledger in it may grow, and nothing may be flushed to it.
+	rotating bool
 }
 
 func (sp *space) tail() int64 { return sp.size - sp.used }

@@ -210,6 +210,9 @@ func (cp *checkpointer) prepareSegment(appendBytes int) error {
 // truncating the main file's preallocated tail, which the journal does not return. It reports whether
 // it made progress.
 func (cp *checkpointer) freeDiskSpace() bool {
+	if cp.store.allocator.rotating {
+		return false
+	}
 	did, err := cp.flushStep()
 	return did && err == nil || cp.store.allocator.shrink(cp.store.allocator.space.step)
 }
@@ -225,6 +228,11 @@ func (cp *checkpointer) refillReserve() {
 	}
 }
 
+// journalLimit returns the journal size above which appends of the given size wait for flushes.
+func (cp *checkpointer) journalLimit(appendBytes int) int64 {
+	return cp.store.opts.JournalBytes + 2*max(cp.store.opts.JournalSegment, int64(appendBytes))
+}
+
 // reserveJournal makes room in the journal for the given number of appended bytes, or returns
 // edge.ErrStoreFull.
 func (cp *checkpointer) reserveJournal(appendBytes int) error {
@@ -235,7 +243,7 @@ func (cp *checkpointer) reserveJournal(appendBytes int) error {
 	if err := cp.prepareSegment(appendBytes); err != nil {
 		return err
 	}
-	limit := cp.store.opts.JournalBytes + 2*max(cp.store.opts.JournalSegment, int64(appendBytes))
+	limit := cp.journalLimit(appendBytes)
 	for i := 0; i < maxStepsWhenJournalFull || i < maxStepsWhenReclaiming && cp.store.reclaimer.urgent(); i++ {
 		if cp.store.table.Journal.UsedBytes() <= limit {
 			return nil

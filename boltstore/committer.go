@@ -44,6 +44,7 @@ type committer struct {
 	payload     []byte    // buffer for the current journal record
 	load        float64   // appended bytes per second, averaged over loadWindow
 	loadAt      time.Time // time of the last update of load
+	inBatch     bool      // commitQueued is running
 	trimTopics  vfs.StepSize
 }
 
@@ -94,24 +95,12 @@ func (c *committer) groupDelay() time.Duration {
 	return c.delay.wait(queued, ready, time.Now())
 }
 
-// commitNext commits the next batch.
+// commitNext commits the next batch and runs the background work that must keep up with it.
 func (c *committer) commitNext() {
 	if d := c.store.opts.CommitDelay; d > 0 {
 		c.waitCommitDelay(d)
 	}
-	ops, saves := c.store.queue.take(c.store.opts.BatchBytes, c.trimTopics.Get(), c.store.opts.SaveInterval)
-	if len(saves) > 0 && len(ops) > 0 && !isJournaled(ops[0]) {
-		c.newBatch(nil, saves).run() // cursors are journaled, but these operations are not
-		saves = nil
-	}
-	cb, began := c.newBatch(ops, saves), time.Now()
-	cb.run()
-	trimmed := len(ops) > 0 && isDeferrable(ops[0])
-	if trimmed {
-		c.trimTopics.Observe(len(cb.deltas), time.Since(began), c.stepTime())
-	}
-	clear(ops)        // the queue shares the array and would retain the operations
-	runtime.Gosched() // let connections send their receipts first
+	trimmed := c.commitQueued()
 	if (trimmed || c.store.queue.trimIsNext()) && c.lightlyLoaded() {
 		return // appends wait for a trim or for a step, not for both
 	}
@@ -120,6 +109,26 @@ func (c *committer) commitNext() {
 	} else {
 		c.store.checkpointer.keepUp()
 	}
+}
+
+// commitQueued takes a batch from the queue and commits it. It reports whether the batch began with a deferrable trim.
+func (c *committer) commitQueued() (trimmed bool) {
+	c.inBatch = true
+	defer func() { c.inBatch = false }()
+	ops, saves := c.store.queue.take(c.store.opts.BatchBytes, c.trimTopics.Get(), c.store.opts.SaveInterval)
+	if len(saves) > 0 && len(ops) > 0 && !isJournaled(ops[0]) {
+		c.newBatch(nil, saves).run() // cursors are journaled, but these operations are not
+		saves = nil
+	}
+	cb, began := c.newBatch(ops, saves), time.Now()
+	cb.run()
+	trimmed = len(ops) > 0 && isDeferrable(ops[0])
+	if trimmed {
+		c.trimTopics.Observe(len(cb.deltas), time.Since(began), c.stepTime())
+	}
+	clear(ops)        // the queue shares the array and would retain the operations
+	runtime.Gosched() // let connections send their receipts first
+	return trimmed
 }
 
 // waitCommitDelay waits for d or until the store is closing.

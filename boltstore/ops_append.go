@@ -89,7 +89,8 @@ func (cb *commitBatch) rollIfDue(td *topicDelta, size int64) error {
 		return nil
 	}
 	full := open.Info.Entries() >= cb.store.opts.LedgerEntries || open.Info.Bytes+size > cb.store.committer.ledgerBytes()
-	if !full && (open.File == cb.store.main.Number || open.File == format.NoFile) {
+	inMain := open.File == cb.store.main.Number && !cb.store.allocator.rotating
+	if !full && (inMain || open.File == format.NoFile) {
 		return nil
 	}
 	return cb.roll(td)

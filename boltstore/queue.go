@@ -41,7 +41,7 @@ type queue struct {
 	taken     uint64             // operations taken so far, the queue index of ops[0]
 	dirtyLogs []dirtyLog
 	closed    bool
-	trimmed   bool // the last batch began with a deferrable trim
+	overtake  bool // the next batch overtakes the trims at the front of the queue
 
 	appends     int // number of appends in ops, except lazy ones
 	bytes       int // total size of all appends in ops
@@ -195,7 +195,7 @@ func (q *queue) take(maxBytes, maxTrims int, interval time.Duration) (ops []oper
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	n := q.selectBatch(maxBytes, maxTrims)
-	q.trimmed = n > 0 && isDeferrable(q.ops[0])
+	q.overtake = n > 0 && isDeferrable(q.ops[0])
 	ops = q.ops[:n:n]
 	q.ops = q.ops[n:]
 	if len(q.ops) == 0 {
@@ -227,9 +227,9 @@ func (q *queue) selectBatch(maxBytes, maxTrims int) (n int) {
 	var last *topicLog
 	bytes, maxTopics, deferred := 0, maxBatchTopics, false
 	journaled := len(q.ops) > 0 && isJournaled(q.ops[0])
-	next := slices.IndexFunc(q.ops, func(op operation) bool { return !isDeferrable(op) })
+	next := q.firstAfterTrims()
 	switch {
-	case next > 0 && overtakesTrims(q.ops[next]) && q.trimmed:
+	case next > 0 && overtakesTrims(q.ops[next]) && q.overtake:
 		journaled = true
 	case next < 0 || next > 0 && overtakesTrims(q.ops[next]):
 		maxTopics = maxTrims
@@ -276,6 +276,21 @@ func overtakesTrims(op operation) bool {
 		return true
 	}
 	return false
+}
+
+// preferJournaled makes the next batch a journaled one if the order of the operations allows it, and reports
+// whether it does.
+func (q *queue) preferJournaled() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.overtake = true
+	next := q.firstAfterTrims()
+	return next == 0 && isJournaled(q.ops[0]) || next > 0 && overtakesTrims(q.ops[next])
+}
+
+// firstAfterTrims returns the index of the first operation that is not a deferrable trim, or -1.
+func (q *queue) firstAfterTrims() int {
+	return slices.IndexFunc(q.ops, func(op operation) bool { return !isDeferrable(op) })
 }
 
 // trimIsNext reports whether the first queued operation is a deferrable trim.

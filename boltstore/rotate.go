@@ -17,8 +17,10 @@ import (
 )
 
 const (
-	// topicsPerTx is the number of topics that rotation and recovery write in one transaction.
+	// topicsPerTx is the number of topics that recovery writes in one transaction.
 	topicsPerTx = 200
+	// topicsPerCopy is the same for a rotation. It takes about 40 ms on an SD card.
+	topicsPerCopy = 40
 
 	// bytesPerTopic estimates the size of a topic's metadata in a new main file.
 	bytesPerTopic = 2 << 10
@@ -57,8 +59,15 @@ func (a *allocator) rotateIfDue(need int64) error {
 func (a *allocator) rotate() error {
 	old := a.store.main
 	next := old.Number + 1
-	c := metadataCopier{from: old, volume: format.VolumeMeta{Number: old.Number, Name: old.Name()}}
-	err := a.buildMain(next, func(db *bbolt.DB) error { return a.copyMetadata(&c, db) })
+	var c metadataCopier
+	build := func(yield bool) error {
+		c = metadataCopier{from: old, volume: format.VolumeMeta{Number: old.Number, Name: old.Name()}, yield: yield}
+		return a.buildMain(next, func(db *bbolt.DB) error { return a.copyMetadata(&c, db) })
+	}
+	err := build(a.store.serving && !a.store.committer.inBatch)
+	if errors.Is(err, errCopyIsStale) {
+		err = build(false)
+	}
 	if err != nil {
 		if vfs.IsFull(err) {
 			return nil // keep using the old file while it has room
@@ -107,6 +116,33 @@ func (a *allocator) closeAsVolume(f *volume.File, high int64) error {
 type metadataCopier struct {
 	from   *volume.File
 	volume format.VolumeMeta // metadata for the volume that the old file becomes
+	yield  bool              // commit appends between the transactions of the copy
+}
+
+// errCopyIsStale reports that the main file has changed while its metadata was being copied.
+var errCopyIsStale = errors.New("the main file has changed")
+
+// yieldToAppends syncs what has been copied to db and commits one journaled batch, because copying many topics
+// takes seconds. The batch leaves the main file alone, except for a large cursor, which makes the copy stale.
+func (a *allocator) yieldToAppends(db *bbolt.DB) error {
+	if err := db.Sync(); err != nil {
+		return err
+	}
+	c := &a.store.committer
+	if a.store.table.Journal.UsedBytes() > a.store.checkpointer.journalLimit(0) || !a.store.queue.preferJournaled() {
+		return nil
+	}
+	before := c.lastTxID
+	a.rotating = true
+	c.commitQueued()
+	a.rotating = false
+	switch {
+	case c.failure() != nil:
+		return edge.ErrStorage // the cause has been logged
+	case c.lastTxID != before:
+		return errCopyIsStale
+	}
+	return nil
 }
 
 // copyMetadata fills a new main file.
@@ -119,11 +155,14 @@ func (a *allocator) copyMetadata(c *metadataCopier, db *bbolt.DB) error {
 		return err
 	}
 	for len(keys) > 0 {
-		n := min(len(keys), topicsPerTx)
-		if err := c.copyTopics(db, keys[:n]); err != nil {
+		n := min(len(keys), topicsPerCopy)
+		err := c.copyTopics(db, keys[:n])
+		if keys = keys[n:]; err == nil && c.yield && len(keys) > 0 {
+			err = a.yieldToAppends(db)
+		}
+		if err != nil {
 			return err
 		}
-		keys = keys[n:]
 	}
 	list := append(slices.Collect(maps.Values(a.store.volumes)), &c.volume)
 	return db.Update(func(tx *bbolt.Tx) error { return a.writeStoreMeta(tx, list) })

@@ -1,0 +1,198 @@
+package boltstore
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/edge"
+)
+
+// reading returns the message that a topic gets in a round.
+func reading(round int) edge.Message {
+	return edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: fmt.Appendf(nil, "%200d", round)}
+}
+
+// appendRound appends a reading to each log, acknowledges it, and waits until both are durable.
+func appendRound(t *testing.T, logs []edge.Log, round int) {
+	var all sync.WaitGroup
+	all.Add(len(logs))
+	for _, l := range logs {
+		l.Append(reading(round), func(e edge.Entry, err error) {
+			if err != nil {
+				t.Error(err)
+			}
+			l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: e.Position} }, func(error) { all.Done() })
+		})
+	}
+	all.Wait()
+}
+
+// openCrashImage opens a copy of the files of a running store, as a start after a kill would find them.
+func openCrashImage(t *testing.T, s *Store, o Options) *Store {
+	t.Helper()
+	o.Path, o.hooks.commit = filepath.Join(t.TempDir(), "image"), nil
+	must(t, s.table.Journal.Prepare()) // so that no file is renamed during the copy
+	must(t, onCommitter(s, func() error { return os.CopyFS(o.Path, os.DirFS(s.opts.Path)) }))
+	return mustOpen(t, o)
+}
+
+// wantRounds verifies that the topics of openMany have the readings of all rounds, and returns their logs.
+func wantRounds(t *testing.T, s *Store, topics, rounds int) []edge.Log {
+	t.Helper()
+	var want []string
+	for round := range rounds {
+		want = append(want, string(reading(round).Data))
+	}
+	logs := openMany(t, s, topics)
+	for _, l := range logs {
+		wantTexts(t, l, want...)
+	}
+	if notes := s.Stats().RecoveryNotes; len(notes) > 0 {
+		t.Errorf("got recovery notes %q, want none", notes)
+	}
+	return logs
+}
+
+// Writing a topic to the main file takes several pages. That must happen once for each pass through the journal,
+// not for each segment or minute.
+func TestSlowTopicsAreWrittenRarely(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const topics, rounds = 256, 200
+		o := testOptions(t)
+		o.Quota, o.JournalBytes, o.JournalSegment = 1<<30, 6<<20, 1<<20
+		var pageBytes int64
+		o.hooks.sync = func(*os.File) error { return nil }
+		o.hooks.commit = func(tx *bbolt.Tx) error {
+			err := tx.Commit()
+			pageBytes += new(tx.Stats()).GetPageAlloc()
+			return err
+		}
+		s := mustOpen(t, o)
+		logs := openMany(t, s, topics)
+		synctest.Wait()
+		pageBytes = 0
+		for round := range rounds {
+			appendRound(t, logs, round)
+			time.Sleep(time.Second)
+		}
+		synctest.Wait()
+		if n := pageBytes / (topics * rounds); n == 0 || n > 600 {
+			t.Errorf("wrote %d bytes to the main file for each message of 200, want at most 600", n)
+		}
+		// Segments were released after checkpoints that left out the topics with newer state.
+		for _, l := range wantRounds(t, openCrashImage(t, s, o), topics, rounds) {
+			if states, err := l.Cursors(); err != nil || states["sub"].MarkDelete != l.Ledgers().End() {
+				t.Fatalf("got cursors %+v, %v; want one at %v", states, err, l.Ledgers().End())
+			}
+		}
+	})
+}
+
+// A topic that has only saved a cursor has no blocks to flush, but its state must survive the segment too.
+func TestReleasedSegmentsLeaveNoCursorBehind(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	quiet, busy := mustOpenLog(t, s, "quiet", "c"), mustOpenLog(t, s, "busy", "c")
+	for round := range 3 {
+		state := edge.CursorState{Attachment: fmt.Append(nil, round)}
+		must(t, await(func(done func(error)) { quiet.SaveCursor("c", func() edge.CursorState { return state }, done) }))
+		for range 100 {
+			fillBytes(t, busy, 10<<10)
+		}
+		states, err := openCrashImage(t, s, o).Cursors(topicName("quiet"))
+		if err != nil || string(states["c"].Attachment) != fmt.Sprint(round) {
+			t.Fatalf("round %d: got cursors %+v, %v; want the saved state", round, states, err)
+		}
+	}
+}
+
+func TestAppendsOvertakeTrimsOfManyTopics(t *testing.T) {
+	onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {
+		const topics = 64
+		logs := openMany(t, s, topics)
+		appendRound(t, logs, 0)
+		for _, l := range logs {
+			must(t, await(l.Roll))
+		}
+		var all sync.WaitGroup
+		all.Add(topics + 1)
+		trimmed, ahead := 0, 0
+		must(t, onCommitter(s, func() error {
+			for _, l := range logs {
+				l.Trim(l.Ledgers().End().Next(), func(error) { trimmed++; all.Done() })
+			}
+			l.Append(reading(0), func(edge.Entry, error) { ahead = trimmed; all.Done() })
+			return nil
+		}))
+		all.Wait()
+		if ahead != minCheckpointTopics {
+			t.Errorf("the append waited for %d trims, want %d", ahead, minCheckpointTopics)
+		}
+		for _, l := range logs {
+			wantTexts(t, l)
+		}
+	})
+}
+
+// A trim beyond the end of the log must not delete the entries of later appends.
+func TestAppendsDoNotOvertakeATrimThatReachesThem(t *testing.T) {
+	o := testOptions(t)
+	o.LedgerEntries = 1
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a")
+	must(t, onCommitter(s, func() error {
+		l.Barrier(func(error) {})
+		l.Trim(edge.Latest, func(error) {})
+		l.Append(reading(0), func(edge.Entry, error) {})
+		l.Append(reading(1), func(edge.Entry, error) {})
+		return nil
+	}))
+	must(t, await(l.Barrier))
+	wantTexts(t, l, string(reading(0).Data), string(reading(1).Data))
+}
+
+// Appends are committed while a rotation copies the topics, and must not extend the ledgers of the old file. A large
+// cursor changes that file, so the copy must start again.
+func TestRotationOfManyTopicsCommitsAppends(t *testing.T) {
+	for name, attachment := range map[string]int{"small cursor": 10, "large cursor": 8 << 10} {
+		t.Run(name, func(t *testing.T) {
+			const topics = 3 * topicsPerCopy
+			o := testOptions(t)
+			s := mustOpen(t, o)
+			logs := openMany(t, s, topics)
+			appendRound(t, logs, 0)
+			state, committed := edge.CursorState{Attachment: make([]byte, attachment)}, 0
+			must(t, onCommitter(s, func() error {
+				if err := s.checkpointer.flushAll(); err != nil {
+					return err
+				}
+				for _, l := range logs {
+					l.Append(reading(1), func(edge.Entry, error) { committed++ })
+					l.SaveCursor("sub", func() edge.CursorState { return state }, nil)
+				}
+				s.committer.inBatch = false // as between two batches
+				err := s.allocator.rotate()
+				if committed != topics || s.main.Number != 2 {
+					t.Errorf("got %d appends during the rotation to file %d, want %d and 2", committed, s.main.Number, topics)
+				}
+				return err
+			}))
+			image := openCrashImage(t, s, o)
+			must(t, onCommitter(s, s.checkpointer.flushAll))
+			for _, s := range []*Store{image, reopen(t, s, o)} {
+				for _, l := range wantRounds(t, s, topics, 2) {
+					if states, err := l.Cursors(); err != nil || len(states["sub"].Attachment) != attachment {
+						t.Fatalf("got cursors %+v, %v; want the saved state", states, err)
+					}
+				}
+			}
+		})
+	}
+}
