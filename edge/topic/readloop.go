@@ -54,19 +54,21 @@ func (s *Subscription) wake() { s.loop.runner.Wake(s.loop.runFunc) }
 
 // run dispatches until there is nothing to do.
 func (l *readLoop) run() {
-	for l.step() {
+	var p plannedRead // these escape, so the steps share them
+	var bounds dispatch.Bounds
+	for l.step(&bounds, &p) {
 	}
 }
 
 // step plans one read, performs it and dispatches the entries. It returns false when there is
 // nothing to do until the next wake.
-func (l *readLoop) step() bool {
+func (l *readLoop) step(bounds *dispatch.Bounds, p *plannedRead) bool {
 	s := l.sub
-	var p plannedRead
+	*p = plannedRead{}
 	s.mu.Lock()
 	l.ignoreAppends.Store(false) // first, so that an append after boundsLocked wakes the loop
-	bounds := l.boundsLocked()
-	ok := l.planLocked(&bounds, &p)
+	*bounds = l.boundsLocked()
+	ok := l.planLocked(bounds, p)
 	l.ignoreAppends.Store(p.IgnoreAppends)
 	generation := s.readGeneration
 	if ok {
@@ -79,7 +81,7 @@ func (l *readLoop) step() bool {
 	if !ok {
 		return false
 	}
-	batch, lease, err := l.fetch(&bounds, &p)
+	batch, lease, err := l.fetch(bounds, p)
 	if p.compacted != nil && (errors.Is(err, edge.ErrClosed) || errors.Is(err, compaction.ErrLedgerGone)) {
 		return true
 	}
@@ -88,8 +90,8 @@ func (l *readLoop) step() bool {
 		return false
 	}
 	s.mu.Lock()
-	bounds = l.boundsLocked()
-	more := l.assignLocked(&bounds, &p, &batch, generation, &lease)
+	*bounds = l.boundsLocked()
+	more := l.assignLocked(bounds, p, &batch, generation, &lease)
 	receivers := l.unflushed
 	l.unflushed = nil
 	s.mu.Unlock()

@@ -118,6 +118,9 @@ func (s *Subscription) publishMarkDeleteLocked() {
 func (s *Subscription) cursorChangedLocked(done func(error)) {
 	s.publishMarkDeleteLocked()
 	s.chargeLocked()
+	if t := s.topic; len(*t.subs.snapshot.Load()) == 1 && !t.index.Load().isTailing() {
+		t.env.cache.RemoveConsumed(t, s.cursor.MarkDelete())
+	}
 	switch {
 	case s.closed != nil:
 		if done != nil {

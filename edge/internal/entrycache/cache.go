@@ -126,6 +126,15 @@ func (c *Cache[K]) RemoveTopic(topic K) {
 	c.removeTopicLocked(topic)
 }
 
+// RemoveConsumed is like RemoveTopic if the topic has no cached entry after consumed, and does nothing otherwise.
+func (c *Cache[K]) RemoveConsumed(topic K, consumed edge.Position) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if tc := c.topics[topic]; tc != nil && !consumed.Less(tc.entries[len(tc.entries)-1].Position) {
+		c.removeTopicLocked(topic)
+	}
+}
+
 func (c *Cache[K]) removeTopicLocked(topic K) { delete(c.topics, topic) }
 
 // Read is like edge.Reader.Read for cached entries. It stops at the first entry that is not cached,
