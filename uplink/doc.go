@@ -35,7 +35,7 @@
 //     anything is sent, which lets the cloud recognize a resend.
 //   - The sender owns the producer (package remote) and handles receipts.
 //   - The sharder follows the partitions of the cloud topic (package shard).
-//   - The slot limits how many forwarders have a producer open at once.
+//   - The slot limits the memory of all open producers.
 //   - The reporter keeps a snapshot for [Uplink.Status].
 //
 // docs/uplink-algorithm.md explains why delivery is exactly once.

@@ -28,16 +28,28 @@ const (
 type producerConfig struct {
 	remote.Encoding
 	schema remote.Schema // to connect with, for a cloud topic that requires one; usually nil
+	small  bool          // its send queue holds smallProducerMessages
 }
 
-// suits reports whether a producer with this configuration can send it.
-func (c *producerConfig) suits(it *item) bool {
+// suits reports whether the open producer can send it.
+func (se *sender) suits(it *item) bool {
+	c := &se.config
+	if c.small && !se.fitsSmallQueue() {
+		return false
+	}
 	return c.Encoding == it.Msg.encoding && (c.schema == nil || it.Msg.schema != nil)
 }
 
+// fitsSmallQueue reports whether the whole window fits into a small producer. The client would
+// otherwise block a send until earlier ones are confirmed, or enlarge its batch buffer for good.
+func (se *sender) fitsSmallQueue() bool {
+	w := &se.f.planner.Window
+	return len(w.All()) <= smallProducerMessages && w.Bytes <= smallProducerBytes/2
+}
+
 // configure chooses the configuration of the next producer for the first unsent message.
-func (se *sender) configure() producerConfig {
-	var c producerConfig
+func (se *sender) configure(small bool) producerConfig {
+	c := producerConfig{small: small}
 	if rest := se.f.planner.Window.Unsent(); len(rest) > 0 {
 		c.Encoding = rest[0].Msg.encoding
 		if se.f.schemas.required {

@@ -69,6 +69,7 @@ type forwarder struct {
 	retryNow atomic.Bool // set by any goroutine to clear retryAt
 	flushAt  time.Time   // when to flush the open batch, or zero
 	saveAt   time.Time   // when to retry saving the plan, or zero
+	timer    *time.Timer // wakes the forwarder at the earliest deadline; nil before the first
 	now      time.Time   // time of the last scheduling decision
 
 	stopDeadline time.Time // when to stop waiting for receipts after requestStop, or zero
@@ -288,7 +289,7 @@ func (f *forwarder) initConsumer(lc *localConsumer) {
 	incarnation := f.topic.IncarnationID()
 	f.incarnation = incarnation
 	f.sender.config = producerConfig{}
-	f.planner = plan.Planner[message]{Limits: plan.NewLimits(f.up.opts.BatchMessages, f.up.opts.BatchBytes, f.up.opts.WindowMessages, f.up.opts.WindowBytes), Admit: f.sender.maySend, Compatible: f.sender.config.suits, ProducerName: func(epoch uint64) string {
+	f.planner = plan.Planner[message]{Limits: plan.NewLimits(f.up.opts.BatchMessages, f.up.opts.BatchBytes, f.up.opts.WindowMessages, f.up.opts.WindowBytes), Admit: f.sender.maySend, Compatible: f.sender.suits, ProducerName: func(epoch uint64) string {
 		return route.ProducerName(f.up.opts.EdgeID, f.name.String(), incarnation, f.cursor+f.sharder.id.Suffix(), epoch)
 	}, Fingerprint: func(it *item) plan.Fingerprint {
 		if it.Msg.precompressed {

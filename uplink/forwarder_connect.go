@@ -59,7 +59,8 @@ func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 		se.f.backOff(now, se.f.up.opts.BackoffMax, api.Waiting, reason)
 		return false
 	}
-	if !se.f.slot.acquire() {
+	small := se.f.fitsSmallProducer() && se.fitsSmallQueue()
+	if !se.f.slot.acquire(small) {
 		return false
 	}
 	ok, delay, changed := se.f.up.pool.Breaker.Allow(now)
@@ -71,10 +72,13 @@ func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 	se.breakerChanged, se.opening = nil, true
 	se.f.reporter.setState(api.Connecting, "")
 	previous, known := se.previous, se.f.sharder.assignment.Partitions()
-	config := se.configure()
+	config := se.configure(small)
 	opts := remote.ProducerOptions{
 		Topic: spec.Topic, Name: spec.Name, BatchSize: spec.BatchSize, Encoding: config.Encoding, Schema: config.schema,
 		MaxPending: max(se.f.up.opts.WindowMessages, se.f.planner.LargestBatch()),
+	}
+	if small {
+		opts.MaxPending = smallProducerMessages
 	}
 	se.f.up.wg.Go(func() {
 		previous.AwaitClose(se.f.up.opts.OperationTimeout)

@@ -29,12 +29,11 @@ type lingerGate struct {
 type lingerWait struct {
 	first           edge.Position
 	until           time.Time
-	timer           *time.Timer // wakes the forwarder at until
-	messages, bytes int         // delivered and released so far
+	messages, bytes int // delivered and released so far
 }
 
 // waiting reports whether entries are lingering.
-func (g *lingerGate) waiting() bool { return g.wait.timer != nil }
+func (g *lingerGate) waiting() bool { return !g.wait.until.IsZero() }
 
 // admits reports whether the reader may decode e, its next entry. If not, e and all later entries
 // linger, and update must be called.
@@ -57,8 +56,7 @@ func (g *lingerGate) admits(e *edge.Entry, now time.Time) bool {
 	case g.fillsBatch(int(e.Meta.Messages), len(e.Data)):
 		g.passBelow = e.LastIndex() + 1
 	default:
-		left := f.route.Linger - age
-		g.wait = lingerWait{first: e.Position, until: now.Add(left), timer: time.AfterFunc(left, f.wake)}
+		g.wait = lingerWait{first: e.Position, until: now.Add(f.route.Linger - age)}
 	}
 	return !g.waiting()
 }
@@ -123,9 +121,6 @@ func (g *lingerGate) rewind() {
 
 // reset forgets the lingering entries.
 func (g *lingerGate) reset() {
-	if g.waiting() {
-		g.wait.timer.Stop()
-	}
 	g.wait, g.tailAt = lingerWait{}, time.Time{}
 }
 

@@ -10,8 +10,8 @@ import (
 	"wayside/uplink/internal/remote"
 )
 
-// loop is the forwarder's goroutine. It exits when no entries are held and no producer is open. The
-// next delivery or event starts it again.
+// loop is the forwarder's goroutine. It exits when it holds no entries. The next delivery, event or
+// timeout starts it again.
 func (f *forwarder) loop() {
 	var m mailboxContents
 	for {
@@ -36,6 +36,7 @@ func (f *forwarder) loop() {
 		f.reporter.publish(now)
 		if f.idle() { // free the buffers that grew during a backlog
 			m, f.reader.undecoded = mailboxContents{}, nil
+			f.freeBuffers()
 		}
 		deleted := f.deleted
 		if deleted {
@@ -44,11 +45,12 @@ func (f *forwarder) loop() {
 		if f.idle() && f.consumer != nil && !f.slot.suspended.Load() && len(f.assembler.chunks) == 0 {
 			f.reporter.clearFailure() // nothing is left to send, so no attempt would clear it
 		}
+		f.setTimer(f.nextTimeout())
 		if f.canExit() && f.mailbox.tryIdle() { // from here on, a new goroutine may own f
 			f.forgetIfDeleted(deleted)
 			return
 		}
-		f.sleep(f.nextTimeout())
+		f.sleep()
 	}
 }
 
@@ -246,6 +248,7 @@ func (f *forwarder) step() bool {
 	f.planner.Hold, f.sender.shortfall = f.blocked() || now.Before(f.sender.nextSendAt), shortfallNone
 	f.planner.FlushDue = !f.flushAt.IsZero() && !now.Before(f.flushAt)
 	f.planner.MoreExpected = f.linger.expectsMore(now)
+	f.planner.CaughtUp = f.reader.decodedBelow >= nextIndex(f.topic)
 	s := f.planner.Next()
 	if s.Action == plan.ActionWait {
 		return f.planner.Starved && f.reader.decode(now)
@@ -359,13 +362,12 @@ func (f *forwarder) idle() bool {
 	return f.planner.Window.Empty() && len(f.reader.undecoded) == 0 && !f.sender.opening && !f.attaching && !f.deadLetters.busy && !f.planner.Saving
 }
 
-// canExit reports whether the goroutine may exit. The consumer stays attached; its next delivery or
-// its closing starts the goroutine again.
+// canExit reports whether the goroutine may exit. The consumer and the producer stay open.
 func (f *forwarder) canExit() bool {
 	if f.deleted {
 		return f.idle() && f.sender.producer == nil
 	}
-	return f.consumer != nil && f.idle() && f.sender.producer == nil && f.slot.state.Load() < slotHeld && f.skipAt.IsZero() && len(f.assembler.chunks) == 0
+	return f.consumer != nil && f.idle()
 }
 
 // nextTimeout returns the time until the earliest deadline, or 0 if there is none. Deadlines are
@@ -385,8 +387,11 @@ func (f *forwarder) nextTimeout() time.Duration {
 	consider(f.retryAt, waiting && f.sender.producer != nil && now.Before(f.retryAt))
 	consider(f.sender.nextSendAt, waiting && now.Before(f.sender.nextSendAt))
 	consider(now.Add(f.up.window.RetryInterval()), f.sender.queued)
+	consider(f.retryAt, f.slot.suspended.Load() && now.Before(f.retryAt))
+	consider(f.linger.wait.until, f.linger.waiting() && !f.stopping())
 	consider(f.slot.readBy, now.Before(f.slot.readBy))
 	consider(f.slot.turnEnd, f.sender.producer != nil && !f.slot.offered && now.Before(f.slot.turnEnd))
+	consider(f.slot.keepUntil(), f.sender.producer != nil && !f.slot.offered && now.Before(f.slot.keepUntil()))
 	consider(f.stopDeadline, now.Before(f.stopDeadline))
 	consider(f.saveAt, !f.saveAt.IsZero())
 	consider(f.flushAt, !f.flushAt.IsZero())
@@ -405,17 +410,22 @@ func (f *forwarder) nextTimeout() time.Duration {
 	return max(time.Until(next), time.Millisecond)
 }
 
-// sleep waits for a wakeup, or for timeout unless that is 0.
-func (f *forwarder) sleep(timeout time.Duration) {
-	var timer <-chan time.Time
-	if timeout > 0 {
-		t := time.NewTimer(timeout)
-		defer t.Stop()
-		timer = t.C
+// setTimer makes the timer wake the forwarder after timeout, or stops it if that is 0.
+func (f *forwarder) setTimer(timeout time.Duration) {
+	switch {
+	case timeout > 0 && f.timer == nil:
+		f.timer = time.AfterFunc(timeout, f.wake)
+	case timeout > 0:
+		f.timer.Reset(timeout)
+	case f.timer != nil:
+		f.timer.Stop()
 	}
+}
+
+// sleep waits for a wakeup.
+func (f *forwarder) sleep() {
 	select {
 	case <-f.mailbox.wake:
-	case <-timer:
 	case <-f.sender.breakerChanged:
 		f.sender.breakerChanged = nil
 	case <-f.stopped:
@@ -503,6 +513,7 @@ func (f *forwarder) onFinalPlanSaved(e *event, now time.Time) {
 // never started again. The cloud allows one connection per producer name, so exit waits for the
 // producer to close before a successor can start.
 func (f *forwarder) exit() {
+	f.setTimer(0)
 	f.slot.leavePool()
 	f.cancel()
 	late := f.mailbox.take(mailboxContents{}).deliveries

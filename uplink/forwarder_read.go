@@ -27,6 +27,7 @@ type reader struct {
 	decodedBelow    uint64        // every lower index is decoded or belongs to another shard
 	lastPosition    edge.Position // the last decoded entry
 	lastReceiveTime int64         // its receive time in Unix milliseconds
+	lastInterval    time.Duration // from the entry before it
 }
 
 // decodeStep is the maximum number of messages of an entry that become items at once. An item takes
@@ -231,6 +232,7 @@ func (r *reader) finishEntry(e *edge.Entry, items []item, now time.Time) {
 			ref.lease, ref.decodedLease, ref.oversized = memory.Lease{}, memory.Lease{}, nil
 		}
 	}
+	r.lastInterval = time.Duration(e.Meta.ReceiveTime-r.lastReceiveTime) * time.Millisecond
 	r.decodedBelow, r.lastPosition, r.lastReceiveTime = e.LastIndex()+1, e.Position, e.Meta.ReceiveTime
 	r.addItems(ref, permits, items, now)
 }

@@ -26,8 +26,8 @@ func (se *sender) send(s *plan.Step, now time.Time) bool {
 		se.watchdog.Start(now)
 	}
 	se.window.OnSend(items[0].First, alone, now)
-	ctx, cancel := se.producer.SendContext(se.f.up.opts.ReceiptTimeout)
-	defer cancel()
+	ctx, stop := se.producer.SendContext(se.f.up.opts.ReceiptTimeout)
+	defer stop()
 	if first := items[0].First; alone && first+1 < se.f.planner.Recovery.StoredBelow && se.reorderLoggedAt != se.f.planner.Recovery.StoredBelow {
 		se.reorderLoggedAt = se.f.planner.Recovery.StoredBelow
 		se.f.up.opts.Logger.Warn("the cloud refused a send and stored later ones; resending it out of order",

@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"container/list"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -10,19 +11,29 @@ import (
 	"wayside/uplink/api"
 )
 
-// An open producer of the official client costs about 40 KiB, and a forwarder that
-// holds entries costs a goroutine. Both are bounded by Options.MaxProducers,
-// however many topics are routed:
+// An open producer of the official client costs memory, and a forwarder that holds entries costs a
+// goroutine. Both are bounded by Options.MaxProducers, however many topics are routed:
 //
 //   - A forwarder needs a slot to open a producer. Slots are granted in FIFO order.
 //     While others are queued, a holder yields its slot once it has nothing to send
 //     or has had its turn. One that is paused or backing off holds no slot.
+//   - Most of a producer's memory is its send queue. A topic without a backlog gets a small
+//     producer, which takes a fraction of a slot. It queues again when it outgrows that.
 //   - The same number of forwarders may keep entries without a slot. Any more are
 //     suspended: each drops its entries, ends its goroutine, and reads them again when
 //     it is granted a slot.
 //   - Entries cannot drain while the cloud is unreachable, and must not fill the
 //     memory that local consumers read into. So a forwarder counts once more for
 //     every bytesPerWeight that it holds, until it has drained or had its first turn.
+
+// The memory of an open producer in bytes, with its goroutines and the default window.
+const (
+	smallProducerBytes = 16 << 10
+	fullProducerBytes  = 64 << 10
+)
+
+// smallProducerMessages is the length of a small producer's send queue.
+const smallProducerMessages = 16
 
 // bytesPerWeight is how many bytes of entries count like one more forwarder.
 const bytesPerWeight = 16 << 10
@@ -39,60 +50,90 @@ const (
 type slot struct {
 	f *forwarder
 
-	state     atomic.Int32 // written with slotPool.mu held
-	suspended atomic.Bool  // the broker must deliver nothing
-	weight    int          // while queued and until the first offer, guarded by slotPool.mu
+	state     atomic.Int32  // written with slotPool.mu held
+	suspended atomic.Bool   // the broker must deliver nothing
+	weight    int           // while it is queued or counts in slotPool.starting, guarded by slotPool.mu
+	bytes     int64         // the memory that it stands for, guarded by slotPool.mu
+	offer     *list.Element // in slotPool.offers, guarded by slotPool.mu
 
 	// The rest belongs to the forwarder's goroutine.
-	offered  bool        // the slot is in slotPool.offers, or was taken from there
-	standby  int         // its weight in slotPool.standby
-	turnEnd  time.Time   // when the open producer has had its turn
-	lastSend uint64      // sender.lastSend when the producer was opened
-	readBy   time.Time   // after a suspension, the slot is kept for a delivery until then
-	retry    *time.Timer // restarts a suspended forwarder after its backoff
+	offered  bool      // the slot is in slotPool.offers, or was taken from there
+	standby  int       // its weight in slotPool.standby
+	turnEnd  time.Time // when the open producer has had its turn
+	lastSend uint64    // sender.lastSend when the producer was opened
+	readBy   time.Time // after a suspension, the slot is kept for a delivery until then
 }
 
 // slotPool limits the number of open producers. Its methods never block.
 type slotPool struct {
 	limit   int
-	memory  *memory.Account // of all forwarders
+	objects *memory.Account // see budget
 	standby atomic.Int64    // weight of the forwarders that keep entries without a slot
 
 	mu       sync.Mutex
-	held     int          // slots in state slotHeld or slotYielding
-	starting int          // weight of the holders that have not offered their slot yet
-	yielding int          // slots in state slotYielding
+	held     int64        // bytes of the slots in state slotHeld
+	yielding int64        // bytes of the slots in state slotYielding
+	queued   int64        // bytes of the slots in state slotQueued
+	starting int          // weight of the holders that have neither drained nor offered their slot yet
 	queue    []*forwarder // waiting for a slot, oldest first
-	offers   []*forwarder // holders that would yield, oldest first
+	offers   list.List    // the holders (*forwarder) that would yield, oldest first
 }
 
-// acquire reports whether f has a slot. If not, f is queued and is woken when it has one.
-func (p *slotPool) acquire(f *forwarder) bool {
+// acquire reports whether f has a slot for a producer of the given bytes. If not, f is queued and is
+// woken when it has one.
+func (p *slotPool) acquire(f *forwarder, bytes int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if f.slot.state.Load() == slotNone {
-		f.slot.state.Store(slotQueued)
+	s := &f.slot
+	switch state := s.state.Load(); {
+	case state == slotQueued:
+		p.queued, s.bytes = p.queued+bytes-s.bytes, bytes
+	case state == slotHeld && bytes > s.bytes:
+		p.releaseLocked(f)
+	}
+	if s.state.Load() == slotNone {
+		s.state.Store(slotQueued)
+		p.queued, s.bytes = p.queued+bytes, bytes
 		if f.reader.turn.progressAt.IsZero() {
-			f.slot.weight = f.slot.currentWeight()
+			s.weight = s.currentWeight()
 			p.queue = append(p.queue, f)
 		} else { // slot holders may be waiting for its turn in the oversizedQueue to end
 			p.queue = slices.Insert(p.queue, 0, f)
 		}
-		p.balanceLocked()
 	}
-	return f.slot.state.Load() == slotHeld
+	p.balanceLocked()
+	return s.state.Load() == slotHeld
 }
 
 // offer sets whether the holder f would yield its slot to a queued forwarder.
 func (p *slotPool) offer(f *forwarder, willing bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.offers = without(p.offers, f)
+	p.withdrawLocked(f)
 	if willing && f.slot.state.Load() == slotHeld {
 		p.starting -= f.slot.weight
 		f.slot.weight = 0
-		p.offers = append(p.offers, f)
+		f.slot.offer = p.offers.PushBack(f)
 		p.balanceLocked()
+	}
+}
+
+// endStart lets others start, because the holder f has sent the entries that it had.
+func (p *slotPool) endStart(f *forwarder) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if f.slot.state.Load() == slotHeld {
+		p.starting -= f.slot.weight
+		f.slot.weight = 0
+		p.balanceLocked()
+	}
+}
+
+// withdrawLocked removes the offer of f, if it has made one.
+func (p *slotPool) withdrawLocked(f *forwarder) {
+	if f.slot.offer != nil {
+		p.offers.Remove(f.slot.offer)
+		f.slot.offer = nil
 	}
 }
 
@@ -100,45 +141,53 @@ func (p *slotPool) offer(f *forwarder, willing bool) {
 func (p *slotPool) release(f *forwarder) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch f.slot.state.Swap(slotNone) {
-	case slotQueued:
-		p.queue = without(p.queue, f)
-	case slotHeld:
-		p.held--
-		p.starting -= f.slot.weight
-		p.offers = without(p.offers, f)
-	case slotYielding:
-		p.held--
-		p.yielding--
-	}
-	f.slot.weight = 0
+	p.releaseLocked(f)
 	p.balanceLocked()
 }
 
-// balanceLocked grants free slots, and asks one holder to yield for each forwarder
-// that is still queued for lack of one.
-func (p *slotPool) balanceLocked() {
-	slots := p.limit
-	if used, limit := p.memory.Usage(); used > limit/2 { // so many topics need the producers' memory
-		slots = max(1, slots/4)
+func (p *slotPool) releaseLocked(f *forwarder) {
+	switch f.slot.state.Swap(slotNone) {
+	case slotQueued:
+		p.queued -= f.slot.bytes
+		p.queue = slices.DeleteFunc(p.queue, func(other *forwarder) bool { return other == f })
+	case slotHeld:
+		p.held -= f.slot.bytes
+		p.starting -= f.slot.weight
+		p.withdrawLocked(f)
+	case slotYielding:
+		p.yielding -= f.slot.bytes
 	}
-	take := func(from *[]*forwarder, state int32) {
-		f := (*from)[0]
-		(*from)[0], *from = nil, (*from)[1:]
-		f.slot.state.Store(state)
-		f.wake()
-	}
-	for ; len(p.queue) > 0 && p.held < slots && p.starting+p.queue[0].slot.weight <= p.limit; p.held++ {
-		p.starting += p.queue[0].slot.weight
-		take(&p.queue, slotHeld)
-	}
-	for ; len(p.offers) > 0 && slots-p.held+p.yielding < len(p.queue); p.yielding++ {
-		take(&p.offers, slotYielding)
-	}
+	f.slot.weight = 0
 }
 
-func without(all []*forwarder, f *forwarder) []*forwarder {
-	return slices.DeleteFunc(all, func(other *forwarder) bool { return other == f })
+// budget returns the bytes that open producers may take. It falls to an eighth as the broker's objects
+// use up their memory, so that the garbage collector keeps its room.
+func (p *slotPool) budget() int64 {
+	used, limit := p.objects.Usage()
+	least, most := int64(max(1, p.limit/8))*fullProducerBytes, int64(p.limit)*fullProducerBytes
+	return min(least+2*max(0, limit-used), most)
+}
+
+// balanceLocked grants free slots, and asks holders to yield as much as the queued forwarders lack.
+func (p *slotPool) balanceLocked() {
+	budget := p.budget()
+	for len(p.queue) > 0 {
+		s := &p.queue[0].slot
+		if p.held+p.yielding+s.bytes > budget || p.starting+s.weight > p.limit {
+			break
+		}
+		p.queue[0], p.queue = nil, p.queue[1:]
+		p.queued, p.held, p.starting = p.queued-s.bytes, p.held+s.bytes, p.starting+s.weight
+		s.state.Store(slotHeld)
+		s.f.wake()
+	}
+	for p.offers.Len() > 0 && p.held+p.queued > budget {
+		f := p.offers.Front().Value.(*forwarder)
+		p.withdrawLocked(f)
+		p.held, p.yielding = p.held-f.slot.bytes, p.yielding+f.slot.bytes
+		f.slot.state.Store(slotYielding)
+		f.wake()
+	}
 }
 
 // wake makes the forwarder's goroutine run one more iteration, and starts it if necessary.
@@ -151,9 +200,18 @@ func (s *slot) currentWeight() int {
 	return int(min(1+bytes/bytesPerWeight, int64(s.f.up.slots.limit)))
 }
 
-// acquire reports whether the forwarder may open a producer, and queues it otherwise.
-func (s *slot) acquire() bool {
-	if s.f.up.slots.acquire(s.f) {
+// fitsSmallProducer reports whether a small producer can send all that the topic has stored.
+func (f *forwarder) fitsSmallProducer() bool {
+	return nextIndex(f.topic) <= f.planner.Plan.Next+smallProducerMessages
+}
+
+// acquire reports whether the forwarder may open a small or a full producer, and queues it otherwise.
+func (s *slot) acquire(small bool) bool {
+	bytes := int64(fullProducerBytes)
+	if small {
+		bytes = smallProducerBytes
+	}
+	if s.f.up.slots.acquire(s.f, bytes) {
 		return true
 	}
 	s.f.sender.breakerChanged = nil
@@ -183,7 +241,11 @@ func (s *slot) schedule(now time.Time) {
 	if s.f.sender.producer != nil || s.f.sender.opening {
 		s.setStandby(false)
 		hadTurn := !now.Before(s.turnEnd) && (s.f.sender.lastSend != s.lastSend || s.f.sender.shortfall != shortfallNone)
-		if willing := s.f.sender.producer != nil && (s.f.idle() || hadTurn); willing != s.offered {
+		if s.f.sender.producer != nil && s.f.idle() {
+			s.f.up.slots.endStart(s.f)
+		}
+		done := s.f.idle() && !now.Before(s.keepUntil())
+		if willing := s.f.sender.producer != nil && (done || hadTurn); willing != s.offered {
 			s.offered = willing
 			s.f.up.slots.offer(s.f, willing)
 		}
@@ -196,8 +258,6 @@ func (s *slot) schedule(now time.Time) {
 	hasEntries := !s.f.planner.Window.Empty() || len(s.f.reader.undecoded) > 0
 	if hasEntries {
 		s.readBy = time.Time{}
-	} else if s.f.idle() {
-		s.f.freeBuffers()
 	}
 	blocked := s.f.deleted || s.f.blocked() || now.Before(s.f.retryAt)
 	if s.state.Load() != slotNone && (blocked || !hasEntries && !s.suspended.Load() && !now.Before(s.readBy)) {
@@ -212,6 +272,16 @@ func (s *slot) schedule(now time.Time) {
 	if s.suspended.Load() {
 		s.resume(now)
 	}
+}
+
+// keepUntil returns until when an idle forwarder keeps its slot from others. A small producer waits for the
+// next message if that is likely to come soon. Otherwise a topic that sends continuously would open one for each.
+func (s *slot) keepUntil() time.Time {
+	soon := s.f.up.opts.ProducerTurn / 5
+	if !s.f.sender.config.small || s.f.reader.lastInterval > soon {
+		return time.Time{}
+	}
+	return s.f.sender.lastUsed.Add(soon)
 }
 
 // setStandby sets whether the forwarder keeps entries without a slot. It returns
@@ -259,11 +329,15 @@ func (s *slot) suspend(now time.Time) {
 	s.f.attach(now)
 }
 
-// freeBuffers releases what an empty window has grown to during a drain.
-func (f *forwarder) freeBuffers() { f.planner.Window.Free(); f.reader.scratch = nil }
+// freeBuffers releases what an empty window has grown to during a drain. That of a small producer is kept.
+func (f *forwarder) freeBuffers() {
+	if f.sender.producer == nil || !f.sender.config.small {
+		f.planner.Window.Free()
+		f.reader.scratch = nil
+	}
+}
 
 // resume lets the broker deliver to a suspended forwarder again, if it may connect and has a slot.
-// Otherwise it schedules another attempt.
 func (s *slot) resume(now time.Time) {
 	if s.f.consumer == nil || s.f.blocked() {
 		return
@@ -272,26 +346,15 @@ func (s *slot) resume(now time.Time) {
 		s.f.backOff(now, s.f.up.opts.BackoffMax, api.Waiting, reason)
 		s.release()
 	}
-	s.stopRetry()
-	if now.Before(s.f.retryAt) {
-		s.retry = time.AfterFunc(s.f.retryAt.Sub(now), s.f.wake)
-	} else if s.acquire() {
+	if !now.Before(s.f.retryAt) && s.acquire(s.f.fitsSmallProducer()) {
 		s.readBy = now.Add(s.f.up.opts.ProducerTurn)
 		s.suspended.Store(false)
 		s.f.consumer.consumer.Wake()
 	}
 }
 
-func (s *slot) stopRetry() {
-	if s.retry != nil {
-		s.retry.Stop()
-		s.retry = nil
-	}
-}
-
 // leavePool releases everything that a forwarder holds in the pool when it ends.
 func (s *slot) leavePool() {
-	s.stopRetry()
 	s.setStandby(false)
 	s.release()
 }

@@ -26,6 +26,7 @@ func newFewProducersFixture(t *testing.T, change func(*Options)) *fixture {
 	t.Parallel()
 	return newFixture(t, func(o *Options) {
 		o.MaxProducers, o.ReceiptTimeout, o.OperationTimeout = fewProducers, time.Minute, time.Minute
+		o.ProducerTurn = time.Second
 		if change != nil {
 			change(o)
 		}
@@ -70,7 +71,84 @@ func TestTopicsShareFewProducers(t *testing.T) {
 			t.Errorf("%+v", s)
 		}
 	}
-	fx.cloud.until(t, "the other producers to close", func() bool { return len(fx.cloud.names) <= fewProducers })
+	fx.cloud.until(t, "the other producers to close", func() bool { return len(fx.cloud.names) <= fewProducers*smallPerFull })
+}
+
+// smallPerFull is the number of small producers that take one slot.
+const smallPerFull = fullProducerBytes / smallProducerBytes
+
+func TestTopicsWithoutBacklogKeepTheirProducers(t *testing.T) {
+	const topics, rounds = fewProducers * smallPerFull, 5
+	fx := newFewProducersFixture(t, func(o *Options) { o.ProducerTurn = time.Millisecond })
+	for round := range rounds {
+		for i := range topics {
+			fx.publish(fmt.Sprint("in-", i), round, round+1)
+			fx.expect(fmt.Sprint("out-", i), round+1)
+		}
+	}
+	fx.cloud.set(func() {
+		if fx.cloud.creations != topics {
+			t.Errorf("%d topics opened %d producers", topics, fx.cloud.creations)
+		}
+	})
+}
+
+func TestContinuousSendersKeepProducerForTheirTurn(t *testing.T) {
+	const holders, rounds = fewProducers * smallPerFull, 5
+	fx := newFewProducersFixture(t, func(o *Options) { o.ProducerTurn = time.Hour })
+	for round := range rounds {
+		for i := range holders {
+			fx.publish(fmt.Sprint("in-", i), round, round+1)
+			fx.expect(fmt.Sprint("out-", i), round+1)
+		}
+		if round == 1 {
+			fx.publish("in-late", 0, 1)
+			fx.status("in-late", func(s TopicStatus) bool { return s.Queued })
+		}
+	}
+	fx.cloud.set(func() {
+		if fx.cloud.creations != holders {
+			t.Errorf("%d topics opened %d producers", holders, fx.cloud.creations)
+		}
+	})
+}
+
+// The client would block the forwarder on the send that exceeds the small producer's queue.
+func TestSmallProducerIsReplacedForBacklog(t *testing.T) {
+	const backlog = 5 * smallProducerMessages
+	fx := newFewProducersFixture(t, nil)
+	fx.publish("in-a", 0, 1)
+	fx.expect("out-a", 1)
+	fx.batch("in-a", 1, 1+backlog)
+	fx.expect("out-a", 1+backlog)
+	if s := fx.awaitDrained("in-a"); s.Duplicates+s.Reconnects != 0 {
+		t.Errorf("%+v", s)
+	}
+}
+
+func TestIdleOpenProducersTakeWhatTheyCountFor(t *testing.T) {
+	const topics = 300
+	if raceEnabled {
+		t.Skip("the race detector enlarges stacks")
+	}
+	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = CompressionZstd })
+	for i := range topics {
+		fx.publish(fmt.Sprint("in-", i), 0, 1)
+	}
+	for i := range topics {
+		fx.expect(fmt.Sprint("out-", i), 1)
+	}
+	fx.awaitFewActive()
+	open := resident()
+	if err := fx.up.Pause(fx.context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	fx.cloud.until(t, "the producers to close", func() bool { return len(fx.cloud.names) == 0 })
+	perProducer := (open - resident()) / topics
+	t.Logf("%d bytes per producer", perProducer)
+	if perProducer > smallProducerBytes {
+		t.Errorf("a small producer takes %d bytes, but counts for %d", perProducer, smallProducerBytes)
+	}
 }
 
 func TestBlockedTopicsHoldNoProducer(t *testing.T) {

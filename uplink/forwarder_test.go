@@ -93,17 +93,28 @@ func TestMissingReceipt(t *testing.T) {
 	first := true
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
-			if first && s.sequence >= 5 {
+			if first && s.sequence >= 2 {
 				first = false
 				return answerNothing
 			}
 			return answerReceipt
 		}
 	})
-	fx.publish("in-a", 0, 40)
-	fx.expect("out-a", 40)
+	fx.publish("in-a", 0, 6) // too few for a batch
+	fx.expect("out-a", 6)
 	if s := fx.awaitDrained("in-a"); s.Duplicates == 0 {
 		t.Errorf("no duplicates: %+v", s)
+	}
+}
+
+func TestBusyTopicGathersMessagesIntoOneSend(t *testing.T) {
+	const quiet, busy = 3, 12
+	fx := newFixture(t, nil)
+	fx.batch("in-a", 0, quiet)
+	fx.awaitDrained("in-a")
+	fx.batch("in-a", quiet, quiet+busy)
+	if sends := fx.expect("out-a", quiet+busy); len(sends) != quiet+1 {
+		t.Errorf("%d sends, want %d singles and one batch", len(sends), quiet)
 	}
 }
 

@@ -108,6 +108,10 @@ func (mb *mailbox) take(spent mailboxContents) mailboxContents {
 	clear(spent.deliveries)
 	mb.mu.Lock()
 	defer mb.mu.Unlock()
+	select {
+	case <-mb.wake: // the caller is about to do the work
+	default:
+	}
 	m := mb.mailboxContents
 	mb.mailboxContents = mailboxContents{spent.events[:0], spent.deliveries[:0]}
 	return m

@@ -131,7 +131,7 @@ func New(o Options) (*Uplink, error) {
 // Start starts forwarding from b. It blocks while it applies the routes to the stored cursors. The caller
 // keeps ownership of b, and must close it after Close.
 func (u *Uplink) Start(b *broker.Broker) {
-	u.broker, u.cursors.Broker, u.slots.memory = b, b, b.Memory().Forwarding()
+	u.broker, u.cursors.Broker, u.slots.objects = b, b, b.Memory().Objects()
 	u.overdraft = b.Memory().NewOverdraft(memory.PoolUplink)
 	u.entries = remote.NewEntryReader(b.Memory(), &u.unpacker, u.opts.MaxMessageSize)
 	u.deadLetters = dlq.NewQueue(b, u.routes.Load, u.opts.MaxMessageSize, u.opts.Logger)

@@ -159,8 +159,11 @@ func (br *BatchReader) zstdDecoder() (d *zstd.Decoder, err error) {
 	return br.zstd, err
 }
 
-// ZstdEncoder is the encoder type that the official Go client uses.
-type ZstdEncoder = zstd.Encoder
+// The zstd types that the official Go client uses.
+type (
+	ZstdEncoder = zstd.Encoder
+	ZstdDecoder = zstd.Decoder
+)
 
 // NewZstdEncoder returns an encoder with a window of the given size, a power of two. It has memory
 // for one payload at a time, so concurrent callers are serialized.

@@ -7,7 +7,19 @@ func (p *Planner[T]) hasBacklog() bool {
 		return false
 	}
 	rest := p.Window.Unsent()
-	return p.worthBatching(rest, p.batchableCount(rest, full), full)
+	return p.worthBatching(rest, p.batchableCount(rest, full), full) || p.gathers()
+}
+
+// minGathered is the fewest messages per round trip at which a topic without a backlog sends batches.
+// Each batch costs a save of the plan.
+const minGathered = 8
+
+// gathers reports whether the topic is so busy that new messages should wait for the receipts of those
+// in flight, and then be sent as one batch. That saves bytes and CPU time, for a delay of about one
+// round trip. It does not apply to a backlog, where a short batch would stall the pipeline.
+func (p *Planner[T]) gathers() bool {
+	all := p.Window.All()
+	return p.CaughtUp && len(all) >= p.Limits.minGathered && p.batchableCount(all, len(all)) == len(all)
 }
 
 // minShortBatch is the fewest messages that form a short batch when others follow that cannot join
@@ -70,7 +82,8 @@ func (p *Planner[T]) cutBatches(spec ProducerSpec) []segment {
 	full := min(p.fullBatchSize(), spec.BatchSize)
 	for rest := p.unplanned(); len(rest) > 0 && len(p.Plan.segments)+len(batches) < maxPlannedBatches; {
 		n := p.batchableCount(rest, spec.BatchSize)
-		if !p.worthBatching(rest, n, full) {
+		takesWindow := n == len(p.Window.All()) && p.gathers()
+		if !takesWindow && !p.worthBatching(rest, n, full) {
 			break
 		}
 		batches = append(batches, segment{first: rest[0].First, last: rest[n-1].Last, batch: true, producer: spec})

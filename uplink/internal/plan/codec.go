@@ -38,7 +38,11 @@ var errCorrupt = errors.New("uplink plan is damaged")
 // Encode returns the stored form of the plan.
 func (p *Plan) Encode() []byte {
 	ids, producerIndex := p.producers()
-	b := make([]byte, 0, 64+len(p.edgeID)+len(p.Target)+len(p.segments)*6)
+	size := 64 + len(p.edgeID) + len(p.Target) + len(p.incarnation) + len(p.segments)*6
+	for _, id := range ids {
+		size += len(id.Name) + len(id.Topic)
+	}
+	b := make([]byte, 0, size)
 	b = append(b, planVersion)
 	b = binary.AppendUvarint(b, p.Epoch)
 	b = binary.AppendUvarint(b, p.Next)

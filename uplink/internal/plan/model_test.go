@@ -61,6 +61,7 @@ type modelWorld struct {
 	missing       map[uint64]bool // named by a gap
 	throttled     bool            // Admit sometimes refuses, and the cloud keeps its deduplication state
 	shortBatches  int             // batches that were sent with fewer messages than the producer's batch size
+	gathered      int             // batches of a whole window without ShortBatches
 	lingerBelow   int             // with ShortBatches: later entries linger
 }
 
@@ -100,7 +101,7 @@ func (w *modelWorld) start() {
 	w.p = &planner{
 		Admit: func(int, int) bool { return !w.throttled || w.rng.IntN(8) > 0 },
 		Limits: Limits{
-			batchMessages: 2 + w.rng.IntN(9), batchBytes: 20 + w.rng.IntN(80), maxBatchBytes: 120,
+			batchMessages: 2 + w.rng.IntN(9), batchBytes: 20 + w.rng.IntN(80), maxBatchBytes: 120, minGathered: 2 + w.rng.IntN(4),
 			MaxSingles: 1 + w.rng.IntN(12), maxInFlight: 10 + w.rng.IntN(30), watermarkStep: uint64(1 + w.rng.IntN(25)),
 		},
 		ProducerName: func(epoch uint64) string { return fmt.Sprintf("edge:%d", epoch) },
@@ -163,6 +164,7 @@ func (w *modelWorld) deliver() {
 func (w *modelWorld) act() {
 	timedOut := w.p.AwaitingTail && w.rng.IntN(8) == 0
 	w.p.MoreExpected = w.next < w.lingerBelow && !timedOut
+	w.p.CaughtUp = w.next/8%4 != 0 // the entries arrive in bursts
 	s := w.p.Next()
 	switch s.Action {
 	case ActionOpen:
@@ -223,6 +225,9 @@ func (w *modelWorld) send(s Step) {
 	items := w.p.Window.items[w.p.Window.sent-s.Count : w.p.Window.sent]
 	if s.Batch && w.p.ShortBatches && s.Count < w.client.spec.BatchSize {
 		w.shortBatches++
+	}
+	if s.Batch && !w.p.ShortBatches && w.p.CaughtUp && s.Count == len(w.p.Window.All()) && s.Count < w.client.spec.BatchSize {
+		w.gathered++
 	}
 	for i, it := range items {
 		id := it.First
@@ -617,7 +622,7 @@ func TestPlannerModelThrottled(t *testing.T) {
 }
 
 func TestPlannerModel(t *testing.T) {
-	crashes, readBacks, shortBatches := 0, 0, 0
+	crashes, readBacks, shortBatches, gathered := 0, 0, 0, 0
 	for seed := range uint64(400) {
 		w := newModelWorld(seed, 400, false)
 		w.run(6000, true)
@@ -625,12 +630,13 @@ func TestPlannerModel(t *testing.T) {
 		crashes += w.crashes
 		readBacks += w.readBacks
 		shortBatches += w.shortBatches
+		gathered += w.gathered
 		if err := w.verify(); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
 	}
-	if crashes < 1000 || readBacks < 1000 || shortBatches < 1000 {
-		t.Errorf("only %d crashes, %d read-backs and %d short batches: the model is too weak", crashes, readBacks, shortBatches)
+	if crashes < 1000 || readBacks < 1000 || shortBatches < 1000 || gathered < 100 {
+		t.Errorf("only %d crashes, %d read-backs, %d short and %d gathered batches: the model is too weak", crashes, readBacks, shortBatches, gathered)
 	}
 }
 

@@ -45,6 +45,8 @@ type Planner[T any] struct {
 
 	LinkSaturated bool // flush every batch, because an open one would miss its turn on the shared link
 
+	CaughtUp bool // set by the caller while the window ends with the topic's newest message
+
 	ShortBatches bool // set by the caller to batch messages that do not fill a batch
 	MoreExpected bool // with ShortBatches: set by the caller while more messages are about to be added
 	AwaitingTail bool // a short batch waits for those messages
@@ -55,6 +57,7 @@ type Limits struct {
 	batchMessages int    // maximum messages per batch
 	batchBytes    int    // target size of a batch
 	maxBatchBytes int    // maximum size of a batch
+	minGathered   int    // see gathers
 	MaxSingles    int    // maximum singles in flight
 	maxInFlight   int    // maximum messages in flight
 	watermarkStep uint64 // how far ahead the watermark of singles is raised
@@ -65,7 +68,7 @@ type Limits struct {
 func NewLimits(batchMessages, batchBytes, windowMessages, windowBytes int) Limits {
 	return Limits{
 		batchMessages: batchMessages, batchBytes: batchBytes, maxBatchBytes: min(windowBytes, max(2*batchBytes, 192<<10)),
-		MaxSingles: batchMessages, maxInFlight: windowMessages, watermarkStep: uint64(windowMessages),
+		MaxSingles: batchMessages, maxInFlight: windowMessages, watermarkStep: uint64(windowMessages), minGathered: minGathered,
 	}
 }
 

@@ -49,7 +49,7 @@ func (w *Window[T]) grow() {
 	n := len(w.items)
 	more := n / 4
 	if n+more/2 >= cap(w.items) {
-		w.items = append(make([]Item[T], 0, n+more+2), w.items...)
+		w.items = append(make([]Item[T], 0, n+more+1), w.items...)
 	}
 }
 

@@ -12,12 +12,13 @@ import (
 )
 
 // sharedCompressor makes all producers share one compressor. The official client allocates one per
-// producer: 3 MB per core for zstd, and an unused 1 MiB table for lz4. It has no option for
-// sharing, so the private fields of each new producer are replaced. If those differ from v0.21.0,
+// producer: 3 MB per core for zstd, an unused zstd decoder, and an unused 1 MiB table for lz4. It has no
+// option for sharing, so the private fields of each new producer are replaced. If those differ from v0.21.0,
 // they are left unchanged, which only costs memory and fails a test of memory use per topic.
 type sharedCompressor struct {
 	encoder  func() (*wire.ZstdEncoder, error)
-	lz4Slots chan struct{} // bounds the lz4 producers being opened, which still hold their tables
+	decoder  atomic.Pointer[wire.ZstdDecoder] // closed, because a producer does nothing else with it
+	lz4Slots chan struct{}                    // bounds the lz4 producers being opened, which still hold their tables
 }
 
 const (
@@ -44,13 +45,21 @@ func (sc *sharedCompressor) acquire(ctx context.Context, codec Codec) (release f
 	}
 }
 
-// create calls Client.CreateProducer and makes the producer use the shared compressor.
+// create calls Client.CreateProducer and makes the producer use the shared compressor. It also frees what
+// the client allocates for every producer and most never use, including the goroutine that discovers partitions.
 func (sc *sharedCompressor) create(c pulsar.Client, o pulsar.ProducerOptions) (pulsar.Producer, error) {
 	p, err := c.CreateProducer(o)
-	if err != nil || o.CompressionType == pulsar.NoCompression {
-		return p, err
+	if err != nil {
+		return nil, err
+	}
+	if stop := privateField[func()](p, "stopDiscovery"); stop != nil {
+		(*stop)()
+		*stop = func() {}
 	}
 	for _, part := range partitionProducers(p) {
+		if buffer := privateField[[]byte](part, "batchBuilder", "buffer", "data"); buffer != nil {
+			*buffer = nil // it grows with the first batch
+		}
 		sc.share(part, "compressionProvider")
 		sc.share(part, "batchBuilder", "compressionProvider")
 	}
@@ -72,6 +81,11 @@ func partitionProducers(p pulsar.Producer) []pulsar.Producer {
 func (sc *sharedCompressor) share(p pulsar.Producer, path ...string) {
 	if table := privateField[[]int](p, append(path, "hashTable")...); table != nil {
 		*table = nil
+	}
+	if own := privateField[*wire.ZstdDecoder](p, append(path, "decoder")...); own != nil {
+		(*own).Close()
+		sc.decoder.CompareAndSwap(nil, *own)
+		*own = sc.decoder.Load()
 	}
 	if own := privateField[*wire.ZstdEncoder](p, append(path, "encoder")...); own != nil {
 		if shared, err := sc.encoder(); err == nil {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -121,7 +122,10 @@ var (
 )
 
 func (l *slogAdapter) with(fields log.Fields) *slogAdapter {
-	attrs := append([]any(nil), l.attrs...)
+	if !l.out.out.Enabled(context.Background(), slog.LevelDebug) {
+		fields = nil // each producer would keep them
+	}
+	attrs := slices.Clip(l.attrs)
 	for name, value := range fields {
 		attrs = append(attrs, name, value)
 	}

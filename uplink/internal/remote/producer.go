@@ -24,16 +24,15 @@ type Producer struct {
 	LastSequenceID int64    // highest sequence ID that the cloud had for the name, or -1
 	post           func(Result)
 	OpenedAt       time.Time
-	bytes          atomic.Int64   // passed to the client and not yet called back
-	reservedBytes  atomic.Int64   // wire bytes still reserved in the meter
-	failed         atomic.Bool    // a send has failed
-	lost           atomic.Bool    // the connection has ended
-	receipt        batchReceipt   // owned by the connection's reader goroutine, which delivers all receipts
-	flushes        sync.WaitGroup // flushes in progress
-	ctx            context.Context
+	bytes          atomic.Int64    // passed to the client and not yet called back
+	reservedBytes  atomic.Int64    // wire bytes still reserved in the meter
+	failed         atomic.Bool     // a send has failed
+	lost           atomic.Bool     // the connection has ended
+	receipt        batchReceipt    // owned by the connection's reader goroutine, which delivers all receipts
+	flushes        sync.WaitGroup  // flushes in progress
+	ctx            context.Context // canceled when the producer is closed or its connection ends
 	cancel         context.CancelFunc
-	connCtx        context.Context // canceled when the connection ends
-	endConn        context.CancelFunc
+	sendTimer      *time.Timer   // cancels ctx if sends block for too long; nil before the first
 	closed         chan struct{} // closed when the inner Close has returned
 
 	crypto passthroughCrypto // used only for encrypted and precompressed messages
@@ -83,7 +82,6 @@ func (p *Pool) OpenProducer(ctx context.Context, opts ProducerOptions, post func
 	}
 	pr := &Producer{client: c, post: post, OpenedAt: time.Now(), closed: make(chan struct{})}
 	pr.ctx, pr.cancel = context.WithCancel(context.Background())
-	pr.connCtx, pr.endConn = context.WithCancel(ctx)
 	var encryption *pulsar.ProducerEncryptionInfo
 	switch {
 	case opts.Encoding.encryption != "" || opts.Encoding.Precompressed:
@@ -109,7 +107,6 @@ func (p *Pool) OpenProducer(ctx context.Context, opts ProducerOptions, post func
 	})
 	if err != nil {
 		pr.cancel()
-		pr.endConn()
 		pr.release(datacap.ProducerCost)
 		c.release()
 		return nil, err
@@ -166,8 +163,8 @@ func compressionOf(codec Codec) pulsar.CompressionType {
 func (pr *Producer) reconnecting() backoff.Policy {
 	pr.lost.Store(true)
 	pr.client.pool.needsPreflight.Store(true)
-	pr.endConn()
 	pr.post(Result{Producer: pr, Disconnected: true})
+	pr.cancel()
 	<-pr.closed
 	return &backoff.DefaultBackoff{}
 }
@@ -197,7 +194,6 @@ const closeGrace = 250 * time.Millisecond
 // Flush must not be called afterward. It returns nil if the connection has already ended.
 func (pr *Producer) Close() *ClosingProducer {
 	pr.cancel()
-	pr.endConn()
 	pr.client.sendErrors.remove(pr)
 	lost := pr.lost.Load()
 	pr.client.pool.wg.Go(func() {
@@ -240,13 +236,19 @@ func (pr *Producer) Disconnected() bool { return pr.lost.Load() || pr.client.isR
 // HasFailed reports whether a send has failed. Nothing more may be sent then.
 func (pr *Producer) HasFailed() bool { return pr.failed.Load() }
 
-// SendContext returns a context for sends that ends after timeout, or when the producer is closed.
-func (pr *Producer) SendContext(timeout time.Duration) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(pr.ctx, timeout)
+// SendContext returns a context for sends. It ends with the producer, which becomes unusable unless stop is
+// called within timeout. Calls must not overlap.
+func (pr *Producer) SendContext(timeout time.Duration) (ctx context.Context, stop func() bool) {
+	if pr.sendTimer == nil {
+		pr.sendTimer = time.AfterFunc(timeout, pr.cancel)
+	} else {
+		pr.sendTimer.Reset(timeout)
+	}
+	return pr.ctx, pr.sendTimer.Stop
 }
 
 // ConnContext returns a context that ends with the producer or its connection.
-func (pr *Producer) ConnContext() context.Context { return pr.connCtx }
+func (pr *Producer) ConnContext() context.Context { return pr.ctx }
 
 // Partitions returns the number of partitions that the producer writes to, at least 1.
 func (pr *Producer) Partitions() int {

@@ -23,7 +23,7 @@ func TestLostProducersAreClosedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, lost := range []bool{false, true} {
 			wg, p := new(sync.WaitGroup), &closeRecorder{}
-			pr := &Producer{client: &client{pool: NewPool(testConfig("pulsar://c:1"), wg), sendErrors: new(sendErrorRouter), refs: 2}, inner: p, closed: make(chan struct{}), cancel: func() {}, endConn: func() {}}
+			pr := &Producer{client: &client{pool: NewPool(testConfig("pulsar://c:1"), wg), sendErrors: new(sendErrorRouter), refs: 2}, inner: p, closed: make(chan struct{}), cancel: func() {}}
 			pr.lost.Store(lost)
 			begin := time.Now()
 			left := pr.Close()

@@ -5,7 +5,7 @@ import (
 	"wayside/uplink"
 )
 
-// memoryPerProducer is how many bytes of limits.memory allow one open producer in the cloud.
+// memoryPerProducer is how many bytes of limits.memory allow one open producer for a backlog.
 const memoryPerProducer = 256 << 10
 
 // UplinkOptions converts the configuration to uplink options. The caller sets the credentials, the
