@@ -2,7 +2,9 @@ package main
 
 import (
 	"net"
+	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -57,6 +59,30 @@ func TestNullBrokerRejectsMalformedFrames(t *testing.T) {
 		}
 		near.Close()
 	}
+}
+
+// A stallingPublisher takes the given times for its first messages, and no time for the others.
+type stallingPublisher struct {
+	publisher
+	stalls []time.Duration
+}
+
+func (p *stallingPublisher) publish([]byte) error {
+	if len(p.stalls) > 0 {
+		time.Sleep(p.stalls[0])
+		p.stalls = p.stalls[1:]
+	}
+	return nil
+}
+
+func TestStallCountsForEveryMessageThatItDelays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		publishers := []publisher{&stallingPublisher{}, &stallingPublisher{stalls: []time.Duration{2 * time.Second}}}
+		got, err := sendEvenly(publishers, readings(200), 3)
+		if want := []time.Duration{0, 2 * time.Second, 0, time.Second, 0, 0}; err != nil || !slices.Equal(got, want) {
+			t.Errorf("got %v, %v; want %v", got, err, want)
+		}
+	})
 }
 
 func TestWithin(t *testing.T) {

@@ -132,7 +132,7 @@ func parseComparison(args []string) (*comparison, error) {
 	if f.NArg() > 0 || c.reps < 1 || c.warm < 0 || o.duration <= 0 || o.drain < 1 || o.consumers < 2 || o.rate <= 0 {
 		return nil, fmt.Errorf("want positive numbers, at least 2 consumers and no arguments; got arguments %q", f.Args())
 	}
-	if c.sizes, err = parseSizes(*sizes); err != nil {
+	if c.sizes, err = parseNumbers("-sizes", *sizes); err != nil {
 		return nil, err
 	}
 	if c.scenarios, err = selectScenarios(*chosen); err != nil {
@@ -141,16 +141,16 @@ func parseComparison(args []string) (*comparison, error) {
 	return c, nil
 }
 
-func parseSizes(text string) ([]int, error) {
-	var sizes []int
+func parseNumbers(flag, text string) ([]int, error) {
+	var numbers []int
 	for s := range strings.SplitSeq(text, ",") {
-		size, err := strconv.Atoi(s)
-		if err != nil || size < 1 {
-			return nil, fmt.Errorf("-sizes: %q is not a positive number", s)
+		n, err := strconv.Atoi(s)
+		if err != nil || n < 1 {
+			return nil, fmt.Errorf("%s: %q is not a positive number", flag, s)
 		}
-		sizes = append(sizes, size)
+		numbers = append(numbers, n)
 	}
-	return sizes, nil
+	return numbers, nil
 }
 
 // onInterrupt calls cleanup and exits on SIGINT or SIGTERM, until the returned function is called.
@@ -261,8 +261,13 @@ func describeSetup(dir string, f *flag.FlagSet, flags []string, programs ...stri
 	}
 	s.Flags = strings.Join(settings, " ")
 	for _, program := range programs {
-		if version, err := exec.Command(program, "--version").Output(); err == nil {
-			text, _, _ := strings.Cut(string(version), " sha=") // Redis appends build details
+		option := "--version"
+		if filepath.Base(program) == "mosquitto" {
+			option = "-h" // prints the version first, and exits with an error
+		}
+		if version, _ := exec.Command(program, option).Output(); len(version) > 0 {
+			text, _, _ := strings.Cut(string(version), "\n\n")
+			text, _, _ = strings.Cut(text, " sha=") // Redis appends build details
 			s.Programs = append(s.Programs, strings.Join(strings.Fields(text), " "))
 		}
 	}

@@ -2,8 +2,8 @@
 // scripts/bench/run.
 //
 //	bench -wayside FILE [-nats FILE] [-redis FILE] [-mosquitto FILE] [-pulsar SCRIPT] [-kafka SCRIPT] [flags]
-//	bench outage|sensor|restart|memory|backlog -wayside FILE [flags]
-//	bench page RESULTS
+//	bench devices|outage|sensor|restart|memory|backlog -wayside FILE [flags]
+//	bench page|chart|readme RESULTS
 //
 // The script's header describes the modes, and -h lists the flags of each.
 //
@@ -52,21 +52,23 @@ func run(args []string) error {
 		return memory(args[1:])
 	case "backlog":
 		return backlog(args[1:])
+	case "devices":
+		return devices(args[1:])
 	case "outage":
 		return outage(args[1:])
 	case "sensor":
 		return sensor(args[1:])
 	case "restart":
 		return restart(args[1:])
-	case "page":
+	case "page", "chart", "readme":
 		if len(args) != 2 {
-			return errors.New("usage: bench page RESULTS")
+			return errors.New("usage: bench page|chart|readme RESULTS")
 		}
 		results, err := report.Load(args[1])
 		if err != nil {
 			return err
 		}
-		return results.WritePage(os.Stdout)
+		return results.Write(os.Stdout, mode)
 	}
 	return compare(args)
 }

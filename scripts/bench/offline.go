@@ -82,7 +82,7 @@ func (o *siteOptions) measure(flags []string, scenario func(*site, *report.Secti
 		}
 		defer group.remove()
 	}
-	if s.link, err = newLink(); err != nil {
+	if s.link, err = newLink(0, 0); err != nil {
 		return err
 	}
 	defer s.link.close()
@@ -464,14 +464,20 @@ type link struct {
 	listener net.Listener
 	target   atomic.Pointer[string] // HOST:PORT
 	running  sync.WaitGroup
+
+	delay    time.Duration // in each direction; 0 disables the simulation and the counter
+	byteTime time.Duration // for which a byte occupies its direction, which all connections share
+	carried  atomic.Int64  // bytes in both directions
+	mu       sync.Mutex
+	idleAt   [2]time.Time // by direction
 }
 
-func newLink() (*link, error) {
+func newLink(delay, byteTime time.Duration) (*link, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	l := &link{listener: listener}
+	l := &link{listener: listener, delay: delay, byteTime: byteTime}
 	l.running.Go(func() {
 		for {
 			client, err := listener.Accept()
@@ -496,9 +502,42 @@ func (l *link) forward(client net.Conn) {
 	}
 	l.running.Go(func() {
 		defer cloud.Close()
-		_, _ = io.Copy(cloud, client)
+		l.carry(cloud, client, 0)
 	})
-	_, _ = io.Copy(client, cloud)
+	l.carry(client, cloud, 1)
+}
+
+// carry copies one direction of a connection, with the link's delay and rate, until it ends.
+func (l *link) carry(to, from net.Conn, direction int) {
+	if l.delay == 0 {
+		_, _ = io.Copy(to, from)
+		return
+	}
+	type packet struct {
+		data []byte
+		sent time.Time
+	}
+	inFlight := make(chan packet, 1024)
+	l.running.Go(func() {
+		defer close(inFlight)
+		for buffer := make([]byte, 4096); ; {
+			n, err := from.Read(buffer)
+			if err != nil {
+				return
+			}
+			l.carried.Add(int64(n))
+			l.mu.Lock()
+			sent := time.Now().Add(max(time.Until(l.idleAt[direction]), 0) + time.Duration(n)*l.byteTime)
+			l.idleAt[direction] = sent
+			l.mu.Unlock()
+			inFlight <- packet{slices.Clone(buffer[:n]), sent}
+			time.Sleep(time.Until(sent) - 2*l.delay) // the link buffers one round trip
+		}
+	})
+	for p := range inFlight {
+		time.Sleep(time.Until(p.sent) + l.delay)
+		_, _ = to.Write(p.data)
+	}
 }
 
 // close blocks until the clients have disconnected.

@@ -13,24 +13,32 @@ import (
 //go:embed page.md.tmpl
 var pageTemplate string
 
-// WritePage writes the benchmark page as Markdown. Missing sections are marked as not measured.
-func (r Results) WritePage(w io.Writer) error { return r.execute(w, "page", r) }
+// Write writes a document: the benchmark "page" or the table of the "readme" as Markdown, or the
+// "chart" as SVG. The page marks missing sections as not measured.
+func (r Results) Write(w io.Writer, document string) error { return r.execute(w, document, r) }
 
-// WriteTable writes the table of an outage, sensor or restart section as Markdown.
+// WriteTable writes the table of a devices, outage, sensor or restart section as Markdown.
 func (s *Section) WriteTable(w io.Writer) error { return Results{}.execute(w, "table", s) }
 
 func (r Results) execute(w io.Writer, name string, data any) error {
 	t, err := template.New("page").Funcs(template.FuncMap{
-		"targets": r.targets,
-		"rows":    rows,
-		"join":    strings.Join,
-		"number":  number,
-		"count":   func(n int64) string { return number(float64(n)) },
-		"mb":      func(bytes int64) string { return number(float64(bytes)/1e6) + " MB" },
-		"mib":     func(bytes int64) string { return number(float64(bytes)/(1<<20)) + " MiB" },
-		"ms":      func(d time.Duration) string { return fmt.Sprintf("%.1f ms", milliseconds(d)) },
-		"late":    func() time.Duration { return MaxLatency },
-		"window":  func() time.Duration { return Window },
+		"targets":       r.targets,
+		"deviceTargets": r.deviceTargets,
+		"headline":      r.headline,
+		"bars":          r.bars,
+		"step":          func(start, step, i int) int { return start + step*i },
+		"rows":          rows,
+		"join":          strings.Join,
+		"number":        number,
+		"count":         func(n int64) string { return number(float64(n)) },
+		"integer":       func(n int) string { return number(float64(n)) },
+		"wholeMs":       func(d time.Duration) string { return number(milliseconds(d)) },
+		"mebibytes":     func(bytes int64) string { return number(float64(bytes) / (1 << 20)) },
+		"mb":            func(bytes int64) string { return number(float64(bytes)/1e6) + " MB" },
+		"mib":           func(bytes int64) string { return number(float64(bytes)/(1<<20)) + " MiB" },
+		"ms":            func(d time.Duration) string { return fmt.Sprintf("%.1f ms", milliseconds(d)) },
+		"late":          func() time.Duration { return MaxLatency },
+		"window":        func() time.Duration { return Window },
 	}).Parse(pageTemplate)
 	if err != nil {
 		return err

@@ -8,26 +8,60 @@ import (
 	"time"
 )
 
-func pageOf(t *testing.T, file string) string {
+func generate(t *testing.T, file, document string) string {
 	t.Helper()
 	results, err := Load(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var page strings.Builder
-	if err := results.WritePage(&page); err != nil {
+	if err := results.Write(&page, document); err != nil {
 		t.Fatal(err)
 	}
 	return page.String()
 }
 
 func TestPageIsUpToDate(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/benchmarks.md")
-	if err != nil {
-		t.Fatal(err)
+	for document, file := range map[string]string{"page": "docs/benchmarks.md", "chart": "docs/images/benchmark-devices.svg", "readme": "README.md"} {
+		text, err := os.ReadFile("../../../" + file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		want := generate(t, "../results.json", document)
+		if !strings.Contains(string(text), want) || document != "readme" && len(text) != len(want) {
+			t.Errorf("%s differs from the saved results: run scripts/bench/measure page", file)
+		}
 	}
-	if string(page) != pageOf(t, "../results.json") {
-		t.Error("docs/benchmarks.md differs from the saved results: run scripts/bench/measure page")
+}
+
+func TestDeviceTargetsAreJudgedFromSeparatelySavedRows(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "results.json")
+	for _, row := range []*Row{
+		{Name: "forward", Devices: 1000, Failed: true}, // replaced below
+		{Name: "mosquitto", Devices: 1000, CPU: 100 * time.Millisecond},
+		{Name: "forward", Devices: 1000, CPU: 300 * time.Millisecond, GCPercent: 10, Resident: 48 << 20},
+		{Name: "forward-mqtt", Devices: 1000, CPU: 400 * time.Millisecond, GCPercent: 20},
+		{Name: "forward", Devices: 250, CPU: 200 * time.Millisecond},
+		{Name: "forward-32", Devices: 250, CPU: 200 * time.Millisecond, Resident: 80 << 20},
+		{Name: "backlog", Devices: 500, Failed: true},
+	} {
+		row.Messages = 1000
+		if err := Save(file, "card-devices", &Section{Rows: []*Row{row}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	page := generate(t, file, "page")
+	for _, want := range []string{
+		"Mosquitto, Pulsar clients | at most 3.00 | | | 3.00, met |",
+		"Mosquitto, MQTT clients | at most 3.00 | | | 4.00, **missed** |",
+		"Redis, Pulsar clients | at most 2.50 | | failed, **missed** | |",
+		"250 devices | at most 1.20 | | | 1.50, **missed** |",
+		"CPU time | at most 15.0% | 0.0%, met | failed, **missed** | 20.0%, **missed** |",
+		"plus 32 MiB | at most 1.00 | 1.25, **missed** | failed, **missed** | 0.50, met |",
+	} {
+		if !strings.Contains(page, want) {
+			t.Errorf("the page lacks %q", want)
+		}
 	}
 }
 
@@ -50,7 +84,7 @@ func TestTargetsAreJudgedFromSeparatelySavedSections(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	page := pageOf(t, file)
+	page := generate(t, file, "page")
 	for _, want := range []string{
 		"Redis, 1 publisher | at least 2.00 | 2.10 (1.00 to 3.00) | met |",
 		"limit, 1 publisher | at least 0.85 | 0.50 (0.50 to 0.50) | **missed** |",

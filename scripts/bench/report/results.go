@@ -9,13 +9,14 @@ import (
 	"time"
 )
 
-// Results holds the sections by name. A name is "card" or "disk", a dash, and "outage", "publish",
-// "sensor" or "restart".
+// Results holds the sections by name. A name is "card" or "disk", a dash, and "devices", "outage",
+// "publish", "sensor" or "restart".
 type Results map[string]*Section
 
 // A Section is the result of one scenario on one device. Only that scenario's field is set.
 type Section struct {
 	Setup    Setup     `json:"setup"`
+	Rows     []*Row    `json:"rows,omitempty"`
 	Outage   *Outage   `json:"outage,omitempty"`
 	Publish  []Sample  `json:"publish,omitempty"`
 	Sensor   *Sensor   `json:"sensor,omitempty"`
@@ -31,6 +32,7 @@ type Setup struct {
 	FileSystem string    `json:"file_system"`
 	Card       string    `json:"card,omitempty"` // the simulated timing; empty on other devices
 	Flags      string    `json:"flags"`
+	Note       string    `json:"note,omitempty"` // added by hand; the next measurement removes it
 }
 
 // An Outage is a run that builds a backlog and then drains it, with the same publishers throughout.
@@ -105,8 +107,8 @@ func Load(file string) (Results, error) {
 	return results, nil
 }
 
-// Save replaces one section of a results file, which it creates if necessary. Calls for the same
-// file must not overlap.
+// Save replaces one section of a results file, which it creates if necessary. Of a section with
+// rows, it replaces only the given rows. Calls for the same file must not overlap.
 func Save(file, name string, section *Section) error {
 	results, err := Load(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -114,6 +116,9 @@ func Save(file, name string, section *Section) error {
 	}
 	if err != nil {
 		return err
+	}
+	if len(section.Rows) > 0 {
+		section = section.withRowsOf(results.section(name))
 	}
 	results[name] = section
 	data, err := json.MarshalIndent(results, "", " ")

@@ -2,6 +2,7 @@ package report
 
 import (
 	"fmt"
+	"math"
 	"time"
 )
 
@@ -20,7 +21,7 @@ type target struct {
 	bound   float64
 	atLeast bool
 	format  string    // for the bound and the values
-	values  []float64 // one per repetition; their median counts
+	values  []float64 // one per repetition; their median counts. A failed run is +Inf.
 }
 
 // Goal formats the bound.
@@ -33,6 +34,9 @@ func (t target) Goal() string {
 
 // Measured formats the values.
 func (t target) Measured() string {
+	if len(t.values) > 0 && math.IsInf(t.values[0], 1) {
+		return "failed"
+	}
 	return spread(t.values, func(v float64) string { return fmt.Sprintf(t.format, v) })
 }
 
