@@ -90,9 +90,11 @@ type connKey struct{}
 
 // connContext implements http.Server.ConnContext. The context ends when the connection is evicted:
 // net/http does not notice that before the body is read, and waiting handlers would accumulate.
-func connContext(_ context.Context, conn net.Conn) context.Context {
+func connContext(base context.Context, conn net.Conn) context.Context {
 	c := conn.(*httpConn)
-	return context.WithValue(rest.WithConn(c.Context(), c.Conn), connKey{}, c)
+	// With the server, net/http/pprof extends the write timeout by the duration of a profile.
+	ctx := context.WithValue(c.Context(), http.ServerContextKey, base.Value(http.ServerContextKey))
+	return context.WithValue(rest.WithConn(ctx, c.Conn), connKey{}, c)
 }
 
 // ServeHTTP implements http.Handler.

@@ -69,6 +69,20 @@ func TestServeAndClose(t *testing.T) {
 	}
 }
 
+func TestCPUProfileOutlastsWriteTimeout(t *testing.T) {
+	_, url := serve(t, func(o *admin.Options, _ *broker.Options) {
+		o.ReadTimeout, o.RequestTimeout, o.HeaderTimeout = time.Second, 100*time.Millisecond, 800*time.Millisecond
+	})
+	response, err := newClient(t).Get(url + admin.ProfilePath + "/cpu?seconds=2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	if profile, err := io.ReadAll(response.Body); err != nil || response.StatusCode != http.StatusOK || len(profile) == 0 {
+		t.Errorf("status %d, %d bytes, %v", response.StatusCode, len(profile), err)
+	}
+}
+
 func TestAStalledReaderLosesItsTrace(t *testing.T) {
 	hub := new(tap.Hub)
 	_, url := serve(t, func(o *admin.Options, _ *broker.Options) { o.Tap, o.RequestTimeout = hub, 200*time.Millisecond })
