@@ -60,6 +60,7 @@ func (a *allocator) measure() error {
 		return err
 	}
 	a.space.used = tx.Size()
+	boltfile.ReleasePages(tx) // those that the commit has used
 	if err := tx.Rollback(); err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package boltfile
 import (
 	"errors"
 	"fmt"
+	"os"
 	"runtime/debug"
 	"syscall"
 	"time"
@@ -43,8 +44,10 @@ func CatchFaults(fn func() error) (err error) {
 
 // CatchTxFaults is like CatchFaults, for use within tx. A fault outside the transaction's pages is
 // caused by a corrupt page reference, not by the device, and is reported as edge.ErrCorrupt.
+// Afterwards it calls ReleasePages, so fn must leave tx open.
 func CatchTxFaults(tx *bbolt.Tx, fn func() error) error {
 	err := CatchFaults(fn)
+	ReleasePages(tx)
 	if err == nil {
 		return nil
 	}
@@ -53,6 +56,16 @@ func CatchTxFaults(tx *bbolt.Tx, fn func() error) error {
 		return fmt.Errorf("a page reference points outside the main file: %w", edge.ErrCorrupt)
 	}
 	return err
+}
+
+// ReleasePages removes the file's mapped pages from the resident set of the process, in which they would otherwise
+// stay. They remain in the page cache, and data that any transaction has read remains valid. tx must be open, which
+// keeps the mapping in place. The meta pages are left out, because they may be locked in memory.
+func ReleasePages(tx *bbolt.Tx) {
+	meta := int64(max(2*PageSize, os.Getpagesize()))
+	if size := tx.Size() - meta; size > 0 {
+		_, _, _ = syscall.Syscall(syscall.SYS_MADVISE, tx.DB().Info().Data+uintptr(meta), uintptr(size), syscall.MADV_DONTNEED)
+	}
 }
 
 // OpenWritable opens a verified file with bbolt. mapSize should be the file's maximum size, so that
