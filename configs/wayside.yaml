@@ -126,14 +126,14 @@ limits:
   # Maximum message size on the wire, including metadata. At most a quarter of limits.memory.
   message_size: 5MiB
   # Limit for the process's anonymous memory (heap and stacks). Buffer sizes and the Go runtime's soft limit derive from
-  # it. Mapped files are not counted. Connections, topics, subscriptions and other objects may use five eighths of it
-  # minus 8MiB; further ones are refused. Above 128MiB, garbage collection also runs less often.
+  # it. Total resident memory is up to 32MiB more. Connections, topics, subscriptions and other objects may use 36MiB of
+  # 64MiB, or 12MiB of 32MiB; further ones are refused. Above 128MiB, garbage collection also runs less often.
   memory: 64MiB
   # Maximum concurrent connections, counted separately for Pulsar, MQTT, Kafka and listen.http. Each is charged to
   # limits.memory; see docs/sizing.md. At the limit, the role or host with the most connections loses one to a smaller one.
-  connections: 1100
+  connections: 2200
   # Maximum concurrent connections from one remote address, counted separately for Pulsar, MQTT, Kafka and listen.http.
-  connections_per_address: 1100
+  connections_per_address: 2200
   # Maximum number of existing topics created by one role, counting each partition. It applies only with auth.enabled,
   # and not to superusers.
   topics_per_role: 1000

@@ -13,8 +13,8 @@ const (
 	numPools
 )
 
-// fixedCost is the memory in bytes that the runtime, the program and the store take without any client.
-const fixedCost = 8 << 20
+// fixedCost is the memory in bytes that the runtime, the program, the store and the collector take without any client.
+const fixedCost = 12 << 20
 
 // Limiter divides the memory limit into pools and accounts. It is safe for concurrent use.
 type Limiter struct {
@@ -33,8 +33,8 @@ type Limiter struct {
 
 // NewLimiter returns a limiter for limit bytes. Three quarters are divided 4:4:2:1:3 among PoolPublish,
 // PoolRead, PoolSubscription, PoolCache and PoolUplink. Objects borrow from PoolPublish, PoolRead and PoolCache.
-// So that the garbage collector has room, objects may use only five eighths of limit minus a fixed cost of 8 MiB:
-// 12 MiB of 32 MiB, and 32 MiB of 64 MiB. Below 32 MiB, they may use three eighths.
+// So that the garbage collector has room, objects may use only nine sixteenths of limit: 36 MiB of 64 MiB. In a
+// smaller limit, the fixed cost reduces that to no less than three eighths: 12 MiB of 32 MiB.
 func NewLimiter(limit int64) *Limiter {
 	l := &Limiter{limit: limit}
 	rest := limit - limit/4
@@ -42,12 +42,12 @@ func NewLimiter(limit int64) *Limiter {
 		l.pools[pool].id, l.pools[pool].holders, l.pools[pool].limit = Pool(pool), &l.holders, rest*part/14
 		l.pools[pool].turn = &l.turn
 	}
-	l.objects.limit = limit/8*5 - min(limit/4, fixedCost)
+	l.objects.limit = min(max(rest-fixedCost, limit/8*3), limit/16*9)
 	l.objects.purpose = "connections, producers, consumers and loaded topics"
 	// One owner can fill eight ninths of an account, so this leaves it three eighths of objects.
 	l.metadata.limit, l.metadata.purpose = l.objects.limit/64*27, "topics, namespaces, policies and open transactions"
-	// One owner can use two fifths of objects. With the topics that this keeps loaded, pinned still has room.
-	l.forwarding.limit, l.forwarding.purpose = l.objects.limit/40*17, "topics with an uplink route or a rule"
+	// With the topics that this keeps loaded, pinned still has room, and so has the garbage collector.
+	l.forwarding.limit, l.forwarding.purpose = min(l.objects.limit/40*17, limit/16*3), "topics with an uplink route or a rule"
 	l.pinned.limit, l.pinned.purpose = l.objects.limit/8*7, "metadata, MQTT sessions, retained messages and routed topics"
 	l.retained.limit, l.retained.purpose = l.objects.limit/2, KindRetained.String()
 	l.groups.limit, l.groups.purpose = l.objects.limit/4, KindGroups.String()

@@ -19,7 +19,7 @@ import (
 
 // Estimated memory of a connection in bytes, measured on a 64-bit platform.
 const (
-	connectionBytes = 11<<10 + clients.EntryBytes // with its reader's stack, its read buffer and minShare
+	connectionBytes = 15<<10 + clients.EntryBytes // with its reader's stack, its read buffer and minShare
 	tlsBytes        = 24 << 10
 )
 

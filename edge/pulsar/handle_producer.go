@@ -116,7 +116,7 @@ func (h *producerHandler) handleProducer(c *pulsarpb.BaseCommand) error {
 	}
 	var charge memory.Charge
 	if err == nil {
-		charge, err = h.s.reader.reserve(objectBytes(producerBytes, o.Metadata, o.Name, o.InitialSubscription), "a producer")
+		charge, err = h.s.reader.reserve(h.s.objectBytes(producerBytes, o.Metadata, o.Name, o.InitialSubscription), "a producer")
 	}
 	if err != nil {
 		h.s.failRequest(operation{name: "producer", topic: m.GetTopic(), key: "producer", value: m.GetProducerName()}, m.GetRequestId(), err)

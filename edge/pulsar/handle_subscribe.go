@@ -42,7 +42,7 @@ func (h *consumerHandler) handleSubscribe(cmd *pulsarpb.BaseCommand) error {
 	}
 	var charge memory.Charge
 	if err == nil {
-		size := objectBytes(consumerBytes, o.Metadata, o.Name, o.Consumer, m.GetTopic()) + int64(len(o.Ranges))*rangeBytes
+		size := h.s.objectBytes(consumerBytes, o.Metadata, o.Name, o.Consumer, m.GetTopic()) + int64(len(o.Ranges))*rangeBytes
 		charge, err = h.s.reader.reserve(size, "a consumer")
 	}
 	if err != nil {

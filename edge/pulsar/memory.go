@@ -12,7 +12,8 @@ import (
 // Estimated sizes of a connection's objects in bytes, without their strings. They are measured
 // on a 64-bit platform and include the objects' counterparts in the core.
 const (
-	connectionBytes = 13<<10 + clients.EntryBytes // the session and the stack of its reader
+	connectionBytes = 10<<10 + clients.EntryBytes // the session and the stack of its idle reader
+	busyStackBytes  = 4 << 10                     // what that stack grows by when it handles messages
 	tlsBytes        = 24 << 10                    // record buffers, cipher state and larger stacks
 	producerBytes   = 1150                        // with the rate history that a request for statistics adds
 	consumerBytes   = 1150                        // also with its rate history
@@ -20,8 +21,12 @@ const (
 	rangeBytes      = 48 // a Key_Shared hash range
 )
 
-// objectBytes is the memory of a producer or consumer with its metadata and names.
-func objectBytes(base int64, metadata map[string]string, names ...string) int64 {
+// objectBytes is the memory of a producer or consumer with its metadata and names. The first one also
+// pays for the reader's stack, because many clients keep a second connection that only makes lookups.
+func (s *session) objectBytes(base int64, metadata map[string]string, names ...string) int64 {
+	if s.producerCmds.producers.len()+s.consumerCmds.consumers.len() == 0 {
+		base += busyStackBytes
+	}
 	for _, name := range names {
 		base += int64(len(name))
 	}

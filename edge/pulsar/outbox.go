@@ -307,7 +307,7 @@ func (o *outbox) close() {
 
 // inlineBytes is the size of a connection's private control buffers, enough for a few receipts.
 // Beyond that, a pooled buffer is used.
-const inlineBytes = 256
+const inlineBytes = 128
 
 // controlFrames buffers frames without payload (responses and notifications) until they are
 // written. It is double-buffered, so one half can be written while the other fills.

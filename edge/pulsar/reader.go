@@ -24,7 +24,7 @@ type frameReader struct {
 	in      *wire.Reader // reads from src
 	paused  atomic.Bool  // set during pause; read by other goroutines
 	lease   memory.Lease // memory for the current frame
-	scratch [512]byte    // holds the current command if it is small
+	scratch [256]byte    // holds the current command if it is small
 
 	receiving *memory.Transfer
 	body      memory.Body  // what is being received

@@ -159,6 +159,12 @@ func (r *registry[E]) get(id uint64) (e E, ok bool) {
 	return e, ok
 }
 
+func (r *registry[E]) len() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.entries)
+}
+
 // all returns a copy of the entries.
 func (r *registry[E]) all() []E {
 	r.mu.Lock()

@@ -23,7 +23,7 @@ func TestBuiltManyRoutedTopics(t *testing.T) {
 	}{
 		{"offline", smallLimitMiB, 1000, 1, 1000},
 		{"offline", defaultLimitMiB, 1500, 1, 1000},
-		{"online", defaultLimitMiB, 2900, 1, 1000},
+		{"online", defaultLimitMiB, 2400, 1, 1000},
 		{"refusing", smallLimitMiB, 1000, 1, 1000},
 		{"offline", smallLimitMiB, 400, 1000, 20},
 		{"offline", smallLimitMiB, 400, 1, 100_000},

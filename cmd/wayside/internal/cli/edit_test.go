@@ -110,7 +110,7 @@ func TestReloadAndItsPreviewPrintTheChanges(t *testing.T) {
   log.level: info -> debug
 `
 	const waiting = `restart required to apply: limits.connections, uplink.auth.token
-  limits.connections: 1100 -> 7
+  limits.connections: 2200 -> 7
   uplink.auth.token: changed
 `
 	for _, step := range []struct {

@@ -136,8 +136,8 @@ func Default() Config {
 	c.Listen.Admin = "127.0.0.1:8080"
 	c.Limits.MessageSize = 5 << 20
 	c.Limits.Memory = 64 << 20
-	c.Limits.Connections = 1100 // 1,000 devices and the programs that serve them
-	c.Limits.PerAddress = 1100  // they may all be behind one NAT
+	c.Limits.Connections = 2200 // 1,000 devices, two each with some clients, and the programs that serve them
+	c.Limits.PerAddress = 2200  // they may all be behind one NAT
 	c.Limits.RoleTopics = 1000
 	c.Limits.RoleSubscriptions = 5000
 	c.Topics.AutoCreate = true

@@ -2,17 +2,23 @@ package daemon
 
 import (
 	"context"
+	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
+	"sync"
 )
 
 // limitMemory sets the Go runtime's memory limit and GC percentage. Both are process-wide, so
 // shutdown restores them.
 func (s *server) limitMemory() error {
-	limit, percent := debug.SetMemoryLimit(s.Limits.Memory), debug.SetGCPercent(gcPercent(s.Limits.Memory))
+	limit, percent := debug.SetMemoryLimit(-1), debug.SetGCPercent(gcPercent(s.Limits.Memory))
 	if text, _ := s.env("GOGC"); text != "" {
 		debug.SetGCPercent(percent)
 	}
+	l := &softLimit{configured: s.Limits.Memory}
+	l.update()
 	s.push("memory limit", func(context.Context) error {
+		l.stop()
 		debug.SetMemoryLimit(limit)
 		debug.SetGCPercent(percent)
 		return nil
@@ -23,3 +29,54 @@ func (s *server) limitMemory() error {
 // gcPercent returns the default GOGC for a limits.memory. At 200, the heap of a small site stays small, and garbage
 // collection takes about a tenth of the CPU time of a fast drain. A limit above 128 MiB trades more memory for speed.
 func gcPercent(memory int64) int { return int(min(max(200*memory/(128<<20), 200), 400)) }
+
+// The runtime's limit counts about 3 MiB that never become resident, such as the hash table of the profiler.
+const (
+	usualExcess = 2 << 20 // of the runtime's limit over limits.memory; the process then stays below limits.memory
+	maxExcess   = 5 << 20 // with the program's own pages, the process then stays below limits.memory plus 32 MiB
+	minHeadroom = 3 << 20 // of the runtime's limit over the memory in use; the runtime keeps 1 MiB of it free
+)
+
+// runtimeLimit returns the runtime's memory limit. used is the memory that the last collection could not free, and
+// scanned is the part of it that a collection must scan, in bytes. The collector gets room in proportion to its work
+// as far as maxExcess permits, and always enough that it does not run continuously.
+func runtimeLimit(configured, used, scanned int64) int64 {
+	return max(configured+usualExcess, min(used+scanned/2+minHeadroom, configured+maxExcess), used+minHeadroom)
+}
+
+// softLimit applies runtimeLimit after each garbage collection.
+type softLimit struct {
+	configured int64 // limits.memory
+
+	mu      sync.Mutex
+	stopped bool
+}
+
+// update sets the limit, and arranges to run again after the next collection.
+func (l *softLimit) update() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.stopped {
+		return
+	}
+	samples := []metrics.Sample{
+		{Name: "/memory/classes/total:bytes"},
+		{Name: "/memory/classes/heap/released:bytes"},
+		{Name: "/memory/classes/heap/free:bytes"},
+		{Name: "/memory/classes/heap/objects:bytes"},
+		{Name: "/gc/heap/live:bytes"},
+		{Name: "/gc/scan/total:bytes"},
+	}
+	metrics.Read(samples)
+	value := func(i int) int64 { return int64(samples[i].Value.Uint64()) }
+	total, released, free, objects, live, scanned := value(0), value(1), value(2), value(3), value(4), value(5)
+	debug.SetMemoryLimit(runtimeLimit(l.configured, total-released-free-objects+live, scanned))
+	runtime.AddCleanup(new(*byte), (*softLimit).update, l)
+}
+
+// stop prevents further changes to the limit.
+func (l *softLimit) stop() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.stopped = true
+}

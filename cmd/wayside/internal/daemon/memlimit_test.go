@@ -1,10 +1,35 @@
 package daemon
 
 import (
+	"runtime"
+	"runtime/debug"
 	"testing"
 
+	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/units"
 )
+
+func TestRuntimeLimitLeavesTheCollectorRoom(t *testing.T) {
+	for _, c := range []struct{ used, scanned, want int64 }{{10, 2, 66}, {45, 30, 66}, {50, 30, 68}, {60, 36, 69}, {63, 2, 67}, {80, 36, 83}} {
+		if got := runtimeLimit(64<<20, c.used<<20, c.scanned<<20); got != c.want<<20 {
+			t.Errorf("the limit is %s if %d MiB are used and %d MiB scanned, want %d MiB", units.FormatSize(got), c.used, c.scanned, c.want)
+		}
+	}
+}
+
+func TestRuntimeLimitIsUpdatedAfterEachCollection(t *testing.T) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1))
+	l := &softLimit{configured: 3 << 30}
+	l.update()
+	defer l.stop()
+	for range 2 {
+		debug.SetMemoryLimit(1 << 40)
+		cmdtest.Eventually(t, "the limit to be updated", func() bool {
+			runtime.GC()
+			return debug.SetMemoryLimit(-1) == l.configured+usualExcess
+		})
+	}
+}
 
 func TestGCPercentGrowsWithMemory(t *testing.T) {
 	for memory, want := range map[int64]int{16 << 20: 200, 64 << 20: 200, 128 << 20: 200, 192 << 20: 300, 256 << 20: 400, 1 << 40: 400} {

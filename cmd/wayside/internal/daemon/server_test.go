@@ -62,7 +62,7 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 	}
 }
 
-// The runtime's limit stays within limits.memory and is restored at shutdown.
+// The runtime's limit follows limits.memory and is restored at shutdown.
 func TestMemoryLimitIsSet(t *testing.T) {
 	before := debug.SetMemoryLimit(-1)
 	s := &server{env: cmdtest.Env()}
@@ -70,7 +70,7 @@ func TestMemoryLimitIsSet(t *testing.T) {
 	if err := s.limitMemory(); err != nil {
 		t.Fatal(err)
 	}
-	if got := debug.SetMemoryLimit(-1); got > 100<<20 || got < 64<<20 {
+	if got := debug.SetMemoryLimit(-1); got != s.Limits.Memory+usualExcess {
 		t.Errorf("limit %d", got)
 	}
 	if err := s.stop(context.Background()); err != nil {
