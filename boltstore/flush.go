@@ -179,7 +179,7 @@ func (cp *checkpointer) mapBlock(f *flush, ref *index.JournalRef) (value []byte,
 // them, and merges small ones. The caller must release the result, even after an error.
 func (cp *checkpointer) readBlocks(t *index.Topic, maxBytes int, wanted func(*flush, *index.JournalRef) bool) (flush, error) {
 	f := flush{topic: t}
-	m := blockMerger{topic: t.Number, buf: cp.flushBuf}
+	m := blockMerger{topic: t.Number, buf: cp.flushBuf, entries: make([]edge.Entry, 0, min(len(t.JournalRefs), 256))}
 	defer func() { cp.flushBuf = m.buf }()
 	for i := range t.JournalRefs {
 		ref := &t.JournalRefs[i]

@@ -62,6 +62,9 @@ type segment struct {
 // It takes about 26 ms on an SD card.
 const zeroAheadBytes = 256 << 10
 
+// zeros is never modified.
+var zeros [zeroAheadBytes]byte
+
 // zeroAhead is called after a write from start to the page boundary end. If that has left the
 // written part of the file, it writes zeros after it.
 //
@@ -75,7 +78,7 @@ func (s *segment) zeroAhead(start, end int64) error {
 		return nil
 	}
 	s.written = max(end, min(roundUpToPage(start+zeroAheadBytes), s.size))
-	_, err := s.file.WriteAt(make([]byte, s.written-end), end)
+	_, err := s.file.WriteAt(zeros[:s.written-end], end)
 	return err
 }
 
