@@ -72,7 +72,8 @@ func (cp *checkpointer) flushBatch(batch []*index.Topic, upTo uint64) error {
 		}
 	}
 	if !cp.store.committer.lightlyLoaded() {
-		cp.addFlushDebt(newer) // they release no segment yet, so the journal could fill up in the meantime
+		// Newer blocks release no segment yet. If they repaid the debt in full, the journal could fill up meanwhile.
+		cp.addFlushDebt(newer / 2)
 	}
 	return cp.writeFlushes(flushes, bytes)
 }
