@@ -111,6 +111,12 @@ func (cp *checkpointer) flushDue() bool {
 	return cp.store.table.Journal.UsedBytes() > cp.store.capacity.journalTarget() || cp.store.table.JournalBlocks > maxJournalBlocks
 }
 
+// flushOverdue reports whether the journal exceeds its size by more than a segment, or its block limit by a quarter.
+func (cp *checkpointer) flushOverdue() bool {
+	s := cp.store
+	return s.table.Journal.UsedBytes() > s.capacity.journalTarget()+s.opts.JournalSegment || s.table.JournalBlocks > maxJournalBlocks/4*5
+}
+
 // urgent reports whether the next step must run even though the store is busy.
 func (cp *checkpointer) urgent() bool {
 	bytes, _ := cp.spacing()
@@ -276,7 +282,7 @@ func (cp *checkpointer) onJournalAppend(at journal.Offset, lsn uint64, bytes int
 	}
 	cp.dirtyBytes += int64(bytes)
 	cp.lastRecord = bytes
-	if cp.flushDue() {
+	if cp.flushDue() && (!cp.store.committer.lightlyLoaded() || cp.flushOverdue()) { // otherwise one step per commit is enough
 		cp.addFlushDebt(bytes + bytes/8) // the excess lets a flush that has fallen behind catch up
 	}
 	cp.store.table.LastLSN[at.Segment] = lsn
