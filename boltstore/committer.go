@@ -58,10 +58,10 @@ func (c *committer) addLoad(bytes int) {
 // lightlyLoaded reports whether latency matters more than the efficiency of background work.
 func (c *committer) lightlyLoaded() bool { return c.store.serving && c.load < heavyLoad }
 
-// stepTime returns how long a step of background work should take. Steps are also long after a large commit,
-// which shows that appends have piled up: short steps might never catch up with them.
+// stepTime returns how long a step of background work should take. Steps are also long while the flush
+// is overdue, because short ones might never catch up.
 func (c *committer) stepTime() time.Duration {
-	if c.lightlyLoaded() && c.store.checkpointer.lastRecord < minStepBytes/2 {
+	if c.lightlyLoaded() && !c.store.checkpointer.flushOverdue() {
 		return lightStepTime
 	}
 	return vfs.StepTime
