@@ -114,13 +114,15 @@ func (cp *checkpointer) flushDue() bool {
 // flushOverdue reports whether the journal exceeds its size by more than a segment, or its block limit by a quarter.
 func (cp *checkpointer) flushOverdue() bool {
 	s := cp.store
-	return s.table.Journal.UsedBytes() > s.capacity.journalTarget()+s.opts.JournalSegment || s.table.JournalBlocks > maxJournalBlocks/4*5
+	limit := s.capacity.journalTarget() + s.opts.JournalSegment
+	return s.table.Journal.UsedBytes() > limit || s.table.JournalBlocks > maxJournalBlocks/4*5
 }
 
 // urgent reports whether the next step must run even though the store is busy.
 func (cp *checkpointer) urgent() bool {
 	bytes, _ := cp.spacing()
-	return cp.rotation != nil || cp.running != nil || cp.dirtyBytes >= 2*bytes || cp.dirtyMemory >= checkpointMemory || cp.flushDue()
+	checkpointOverdue := cp.dirtyBytes >= 2*bytes || cp.dirtyMemory >= checkpointMemory
+	return cp.rotation != nil || cp.running != nil || checkpointOverdue || cp.flushDue()
 }
 
 // addFlushDebt changes the flush debt, within bounds that limit the delay of one commit.

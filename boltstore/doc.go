@@ -17,25 +17,29 @@
 //     batch. It may delay the batch briefly for publishers that have just been answered (group commit).
 //     Lazy appends start no batch before their deadline.
 //  3. A batch of appends and cursor updates becomes one journal record. Any other batch, such as a
-//     topic creation or a trim, becomes one bbolt transaction.
+//     topic creation or a trim, becomes one bbolt transaction. Trims of many topics take several,
+//     and appends overtake them in between.
 //  4. When the batch is durable, the committer publishes a new view to the readers of each topic
 //     and runs the callbacks in call order.
 //
 // # Background work
 //
 // Between batches, the committer runs steps of the following. Their size follows the measured
-// speed of the device, so that each takes at most about 100 ms:
+// speed of the device, so that each takes about 40 ms under light load, and 100 ms under heavy load:
 //
 //   - A checkpoint writes the state that only the journal holds (cursors, producer sequences,
 //     closed ledgers) to the main file.
 //   - A flush moves the blocks of the oldest journal segment to the main file, so that the segment
-//     can be recycled. Entries that are trimmed before that are written only once.
+//     can be recycled. Entries that are trimmed before that are written only once. Each topic costs
+//     several pages, so a flush also writes the state of its topics and up to 64 KiB of their newer blocks.
+//   - A rotation copies the metadata of all topics, and commits appends between its transactions.
 //   - The reclaimer purges deleted ledgers. When space is short, it also relocates the live blocks of
 //     sparse volumes and deletes acknowledged blocks.
 //   - The allocator extends the main file ahead of need, so that bbolt never encounters a full disk.
 //
-// Once the journal is full, each commit is followed by as many flush steps as it takes to flush as
-// many bytes. Publishers thus slow down to what the device sustains, and do not stall.
+// Once the journal is full, each commit is followed by a flush step. Under heavy load, or if the flush
+// falls behind, there are as many steps as it takes to flush as many bytes. Publishers thus slow down to
+// what the device sustains, and do not stall.
 //
 // # Concurrency
 //

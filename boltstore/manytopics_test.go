@@ -1,6 +1,7 @@
 package boltstore
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -38,8 +39,10 @@ func appendRound(t *testing.T, logs []edge.Log, round int) {
 func openCrashImage(t *testing.T, s *Store, o Options) *Store {
 	t.Helper()
 	o.Path, o.hooks.commit = filepath.Join(t.TempDir(), "image"), nil
-	must(t, s.table.Journal.Prepare()) // so that no file is renamed during the copy
-	must(t, onCommitter(s, func() error { return os.CopyFS(o.Path, os.DirFS(s.opts.Path)) }))
+	must(t, onCommitter(s, func() error {
+		// Once the next segment is prepared, no file is renamed during the copy.
+		return errors.Join(s.table.Journal.Prepare(), os.CopyFS(o.Path, os.DirFS(s.opts.Path)))
+	}))
 	return mustOpen(t, o)
 }
 

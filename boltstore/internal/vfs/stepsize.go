@@ -2,7 +2,7 @@ package vfs
 
 import "time"
 
-// StepTime is how long a step of background work should occupy a busy storage device. An
+// StepTime is how long a step of background work should occupy a heavily loaded storage device. An
 // acknowledgement waits for at most one such step and its own commit.
 //
 // On an SD card, a bbolt transaction costs about 40 ms and 60 KB before it has written any data.
