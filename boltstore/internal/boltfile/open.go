@@ -3,7 +3,6 @@ package boltfile
 import (
 	"errors"
 	"fmt"
-	"os"
 	"runtime/debug"
 	"syscall"
 	"time"
@@ -60,11 +59,12 @@ func CatchTxFaults(tx *bbolt.Tx, fn func() error) error {
 
 // ReleasePages removes the file's mapped pages from the resident set of the process, in which they would otherwise
 // stay. They remain in the page cache, and data that any transaction has read remains valid. tx must be open, which
-// keeps the mapping in place. The meta pages are left out, because they may be locked in memory.
+// keeps the mapping in place. The first MiB is kept: it has the meta pages, which may be locked in memory, and all of
+// a small file.
 func ReleasePages(tx *bbolt.Tx) {
-	meta := int64(max(2*PageSize, os.Getpagesize()))
-	if size := tx.Size() - meta; size > 0 {
-		_, _, _ = syscall.Syscall(syscall.SYS_MADVISE, tx.DB().Info().Data+uintptr(meta), uintptr(size), syscall.MADV_DONTNEED)
+	const kept = 1 << 20
+	if size := tx.Size() - kept; size > 0 {
+		_, _, _ = syscall.RawSyscall(syscall.SYS_MADVISE, tx.DB().Info().Data+kept, uintptr(size), syscall.MADV_DONTNEED)
 	}
 }
 

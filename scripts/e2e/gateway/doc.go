@@ -19,7 +19,8 @@
 //     memory with theirs. All may wait while another program has filled the disk. Health must
 //     then say so.
 //  3. The broker starts within seconds, and exits only when the test stops it.
-//  4. Anonymous memory stays within limits.memory plus a quarter.
+//  4. Anonymous memory stays within limits.memory plus a quarter. All resident memory stays within limits.memory
+//     plus 32 MiB, and that quarter if the limit is below the default.
 //  5. The bytes written to disk are proportional to what clients send, and the log stays short.
 //  6. After the disturbances, the backlog drains and connections close without help.
 //  7. No cursor collects messages that nothing will read.

@@ -141,6 +141,15 @@ func (s *site) watchMemory(ctx context.Context) {
 	}
 }
 
+// allowedTotalMiB returns limits.memory plus 32 MiB. Below the default, a few large messages take a large part of
+// the limit, so the tolerance for anonymous memory applies too.
+func (s *site) allowedTotalMiB() float64 {
+	if s.memoryMiB < defaultMemoryMiB {
+		return s.allowedMiB() + 32
+	}
+	return float64(s.memoryMiB) + 32
+}
+
 func (s *site) allowedMiB() float64 { return 1.25 * float64(s.memoryMiB) }
 
 // drain lets the absent consumers return. They stay until the test ends.
@@ -193,9 +202,14 @@ func (s *site) checkCosts() {
 	}
 	written := s.written + s.processWritten()
 	allowed := float64(fixed + perByte*s.sent.Load() + perRequest*s.requests.Load())
-	s.logf("peak memory %.1f MiB; %.0f MiB written for %d requests with %d MiB", peak, written/mib, s.requests.Load(), s.sent.Load()/mib)
+	total := max(s.totalMiB, s.broker.PeakTotalMiB())
+	s.logf("peak memory %.1f MiB anonymous, %.1f MiB total", peak, total)
+	s.logf("%.0f MiB written for %d requests with %d MiB", written/mib, s.requests.Load(), s.sent.Load()/mib)
 	if peak > s.allowedMiB() {
 		s.failf("anonymous memory reached %.1f MiB with a limit of %d MiB", peak, s.memoryMiB)
+	}
+	if total > s.allowedTotalMiB() {
+		s.failf("total resident memory reached %.1f MiB with a limit of %d MiB", total, s.memoryMiB)
 	}
 	if lines := s.broker.LogLines(); lines > maxLogLines {
 		s.failf("the broker logged %d lines, want at most %d", lines, maxLogLines)

@@ -99,6 +99,7 @@ type site struct {
 	broker    *harness.Broker
 	started   time.Time
 	peaksMiB  []func() float64 // one for each process
+	totalMiB  float64          // the peak resident memory of earlier processes
 	written   float64          // bytes that earlier processes have written
 }
 
@@ -246,6 +247,7 @@ func (s *site) restartWith(signal syscall.Signal, between func(dir string)) {
 	s.processMu.Lock()
 	defer s.processMu.Unlock()
 	s.written += s.processWritten()
+	s.totalMiB = max(s.totalMiB, s.broker.PeakTotalMiB())
 	if signal == syscall.SIGKILL {
 		s.broker.Kill()
 	} else {

@@ -133,6 +133,9 @@ func (b *Broker) ProcValue(file, field string) float64 {
 // MemoryMiB returns the broker's resident anonymous memory.
 func (b *Broker) MemoryMiB() float64 { return b.ProcValue("status", "RssAnon") / 1024 }
 
+// PeakTotalMiB returns the peak of all the broker's resident memory, including its program and mapped files.
+func (b *Broker) PeakTotalMiB() float64 { return b.ProcValue("status", "VmHWM") / 1024 }
+
 // WatchMemory samples MemoryMiB until the broker exits. The returned function reports the peak so far.
 func (b *Broker) WatchMemory() (peakMiB func() float64) {
 	var mu sync.Mutex
