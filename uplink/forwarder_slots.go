@@ -216,8 +216,7 @@ func (s *slot) acquire(small bool) bool {
 	}
 	s.f.sender.breakerChanged = nil
 	s.f.up.slotsLogged.Do(func() {
-		s.f.up.opts.Logger.Info("not all topics with a backlog fit into limits.memory at once; they take turns",
-			"max_producers", s.f.up.slots.limit)
+		s.f.up.opts.Logger.Info("not all topics can have a producer in the cloud at once, so they take turns; if that lasts, raise limits.memory")
 	})
 	return false
 }
@@ -329,13 +328,8 @@ func (s *slot) suspend(now time.Time) {
 	s.f.attach(now)
 }
 
-// freeBuffers releases what an empty window has grown to during a drain. That of a small producer is kept.
-func (f *forwarder) freeBuffers() {
-	if f.sender.producer == nil || !f.sender.config.small {
-		f.planner.Window.Free()
-		f.reader.scratch = nil
-	}
-}
+// freeBuffers releases what an empty window has grown to.
+func (f *forwarder) freeBuffers() { f.planner.Window.Free(); f.reader.scratch = nil }
 
 // resume lets the broker deliver to a suspended forwarder again, if it may connect and has a slot.
 func (s *slot) resume(now time.Time) {
