@@ -34,14 +34,15 @@ func gcPercent(memory int64) int { return int(min(max(200*memory/(128<<20), 200)
 const (
 	usualExcess = 2 << 20 // of the runtime's limit over limits.memory; the process then stays below limits.memory
 	maxExcess   = 5 << 20 // with the program's own pages, the process then stays below limits.memory plus 32 MiB
-	minHeadroom = 3 << 20 // of the runtime's limit over the memory in use; the runtime keeps 1 MiB of it free
+	minHeadroom = 3 << 20 // of the runtime's limit over the memory in use
 )
 
 // runtimeLimit returns the runtime's memory limit. used is the memory that the last collection could not free, and
 // scanned is the part of it that a collection must scan, in bytes. The collector gets room in proportion to its work
 // as far as maxExcess permits, and always enough that it does not run continuously.
 func runtimeLimit(configured, used, scanned int64) int64 {
-	return max(configured+usualExcess, min(used+scanned/2+minHeadroom, configured+maxExcess), used+minHeadroom)
+	least := used + minHeadroom + configured/32 // the runtime keeps 3% of its limit free
+	return max(configured+usualExcess, min(used+scanned/2+minHeadroom, configured+maxExcess), least)
 }
 
 // softLimit applies runtimeLimit after each garbage collection.
