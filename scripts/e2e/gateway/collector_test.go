@@ -120,10 +120,6 @@ func TestBuiltCollectorHasRoomAtTheObjectLimit(t *testing.T) {
 func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 	const workers, messages, maxCollections = 32, 6400, 64
 	devices := make([][]*device, workers)
-	for i := range devices {
-		p := pulsarProtocol()
-		devices[i] = append(devices[i], must(a.connectDevice(p, "pulsar", plainTarget(), p.producer(a.user, plainTarget()))))
-	}
 	var added atomic.Int64
 	var running sync.WaitGroup
 	for worker := range workers {
@@ -140,6 +136,12 @@ func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 		})
 	}
 	running.Wait()
+
+	for i, own := range devices {
+		if p := pulsarProtocol(); len(own) == 0 { // the objects are stored ones, which leave room for connections
+			devices[i] = append(own, must(a.connectDevice(p, "pulsar", plainTarget(), p.producer(a.user, plainTarget()))))
+		}
+	}
 
 	collections := func() int { return strings.Count(a.broker.Log(), "\ngc ") }
 	before := collections()

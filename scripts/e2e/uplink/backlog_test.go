@@ -22,7 +22,7 @@ import (
 const (
 	backlogRoutes = 10
 	backlogBytes  = 1000 // per message
-	backlogMiB    = 24   // limit of anonymous memory
+	backlogMiB    = 32   // limit of anonymous memory, which is limits.memory
 )
 
 // A backlog of gigabytes on ten routes drains within a fixed amount of memory. The time to resume
