@@ -60,7 +60,7 @@ func (a *allocator) measure() error {
 		return err
 	}
 	a.space.used = tx.Size()
-	boltfile.ReleasePages(tx) // those that the commit has used
+	boltfile.ReleasePages(tx) // a commit leaves the pages that it has read resident
 	if err := tx.Rollback(); err != nil {
 		return err
 	}

@@ -27,7 +27,7 @@ import (
 const (
 	checkpointBytes    = 8 << 20 // journal bytes between checkpoints
 	checkpointInterval = time.Minute
-	topicsPerInterval  = 64       // dirty topics that add checkpointBytes and checkpointInterval once more
+	topicsPerInterval  = 64       // for each such number of dirty topics, the two above are added again
 	minTopicFlush      = 64 << 10 // bytes up to which a flush also takes a topic's blocks from newer segments
 	maxDirtyTopics     = 4096     // dirty topics that trigger a checkpoint
 	checkpointMemory   = 1 << 20  // bytes of dirty state that force a checkpoint
@@ -284,7 +284,7 @@ func (cp *checkpointer) onJournalAppend(at journal.Offset, lsn uint64, bytes int
 	}
 	cp.dirtyBytes += int64(bytes)
 	cp.lastRecord = bytes
-	if cp.flushDue() && (!cp.store.committer.lightlyLoaded() || cp.flushOverdue()) { // otherwise one step per commit is enough
+	if cp.flushDue() && !cp.store.committer.favorsLatency() { // otherwise one step per commit is enough
 		cp.addFlushDebt(bytes + bytes/8) // the excess lets a flush that has fallen behind catch up
 	}
 	cp.store.table.LastLSN[at.Segment] = lsn
@@ -298,7 +298,10 @@ func (cp *checkpointer) beginCheckpoint(upTo uint64) {
 	dirty := cp.store.table.Dirty
 	topics := index.FirstTopics(dirty, len(dirty), func(t *index.Topic) bool { return dirty[t].FirstLSN <= upTo })
 	cp.running = &checkpoint{upTo: upTo, topics: topics}
-	cp.dirtyBytes, cp.dirtyMemory, cp.dirtySince = boolToInt(upTo+1 < cp.store.table.Journal.NextLSN()), 0, time.Now()
+	cp.dirtyBytes, cp.dirtyMemory, cp.dirtySince = 0, 0, time.Now()
+	if upTo+1 < cp.store.table.Journal.NextLSN() {
+		cp.dirtyBytes = 1 // the newer records still need a periodic checkpoint
+	}
 	for _, state := range dirty {
 		if state.FirstLSN > upTo {
 			cp.dirtyMemory += state.Bytes
@@ -394,7 +397,7 @@ func (cb *commitBatch) writeDirtyState(t *index.Topic) error {
 		s.table.Mu.Lock()
 		defer s.table.Mu.Unlock()
 		delete(s.table.Dirty, t)
-		if cp := &s.checkpointer; cp.running == nil { // a checkpoint has subtracted its topics
+		if cp := &s.checkpointer; cp.running == nil { // otherwise beginCheckpoint may have subtracted it already
 			cp.dirtyMemory = max(0, cp.dirtyMemory-dirty.Bytes)
 		}
 	})

@@ -28,6 +28,9 @@ const (
 	lightStepTime = 40 * time.Millisecond
 )
 
+// minTrimTopics is the fewest topics whose queued trims share a transaction.
+const minTrimTopics = 4
+
 // committer takes batches from the queue and makes them durable. Its goroutine is the only one
 // that changes stored data; the other parts of a Store run in steps between its commits.
 type committer struct {
@@ -41,11 +44,11 @@ type committer struct {
 	fatal       bool   // the failure lasts until a restart
 	savedLease  int64  // ledger ID lease stored in the main file
 	savedUptime int64
-	payload     []byte    // buffer for the current journal record
-	load        float64   // appended bytes per second, averaged over loadWindow
-	loadAt      time.Time // time of the last update of load
-	inBatch     bool      // commitQueued is running
-	trimTopics  vfs.StepSize
+	payload     []byte       // buffer for the current journal record
+	load        float64      // appended bytes per second, averaged over loadWindow
+	loadAt      time.Time    // time of the last update of load
+	inBatch     bool         // commitQueued is running
+	trimTopics  vfs.StepSize // topics whose trims share a transaction
 }
 
 // addLoad records that bytes were appended.
@@ -55,13 +58,18 @@ func (c *committer) addLoad(bytes int) {
 	c.loadAt = now
 }
 
-// lightlyLoaded reports whether latency matters more than the efficiency of background work.
+// lightlyLoaded reports whether the store is serving clients, and they append less than heavyLoad.
 func (c *committer) lightlyLoaded() bool { return c.store.serving && c.load < heavyLoad }
 
-// stepTime returns how long a step of background work should take. Steps are also long while the flush
-// is overdue, because short ones might never catch up.
+// favorsLatency reports whether background work should run in short steps, one for each commit. It should
+// not while the flush is overdue, because such steps might never catch up.
+func (c *committer) favorsLatency() bool {
+	return c.lightlyLoaded() && !c.store.checkpointer.flushOverdue()
+}
+
+// stepTime returns how long a step of background work should take.
 func (c *committer) stepTime() time.Duration {
-	if c.lightlyLoaded() && !c.store.checkpointer.flushOverdue() {
+	if c.favorsLatency() {
 		return lightStepTime
 	}
 	return vfs.StepTime
@@ -105,7 +113,8 @@ func (c *committer) commitNext() {
 	if (trimmed || c.store.queue.trimIsNext()) && c.lightlyLoaded() {
 		return // appends wait for a trim or for a step, not for both
 	}
-	if c.batches++; c.batches%backgroundStepInterval == 0 {
+	c.batches++
+	if c.batches%backgroundStepInterval == 0 {
 		c.backgroundStep()
 	} else {
 		c.store.checkpointer.keepUp()

@@ -86,7 +86,8 @@ func (cp *checkpointer) readStep(batch []*index.Topic, wanted func(*flush, *inde
 	for _, t := range batch {
 		f, err := cp.readBlocks(t, max(limit-bytes, minTopicFlush), wanted)
 		flushes = append(flushes, f)
-		if bytes += f.bytes; err != nil || bytes+minTopicFlush/2 >= limit {
+		bytes += f.bytes
+		if err != nil || bytes+minTopicFlush/2 >= limit { // the next topic may take minTopicFlush, whatever is left
 			return flushes, bytes, err
 		}
 	}

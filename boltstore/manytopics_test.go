@@ -135,8 +135,8 @@ func TestAppendsOvertakeTrimsOfManyTopics(t *testing.T) {
 			return nil
 		}))
 		all.Wait()
-		if ahead != minCheckpointTopics {
-			t.Errorf("the append waited for %d trims, want %d", ahead, minCheckpointTopics)
+		if ahead != minTrimTopics {
+			t.Errorf("the append waited for %d trims, want %d", ahead, minTrimTopics)
 		}
 		for _, l := range logs {
 			wantTexts(t, l)

@@ -314,7 +314,8 @@ type trimOp struct {
 
 // Trim implements edge.Log.
 func (l *topicLog) Trim(before edge.Position, done func(error)) {
-	l.store.queue.put(&trimOp{l, before, done, !l.Ledgers().End().Next().Less(before)})
+	beyondEnd := l.Ledgers().End().Next().Less(before)
+	l.store.queue.put(&trimOp{topicLog: l, before: before, done: done, deferrable: !beyondEnd})
 }
 
 func (op *trimOp) log() *topicLog { return op.topicLog }
@@ -368,7 +369,7 @@ type trimBetweenOp struct {
 
 // TrimBetween implements edge.Log. It postpones the ledgers that still have entries in the journal.
 func (l *topicLog) TrimBetween(after, before edge.Position, done func(error)) {
-	l.store.queue.put(&trimBetweenOp{trimOp{l, before, done, false}, after})
+	l.store.queue.put(&trimBetweenOp{trimOp{topicLog: l, before: before, done: done}, after})
 }
 
 // apply records the totals of the removed ledgers in their predecessor, so that recovery does not

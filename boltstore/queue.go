@@ -41,7 +41,7 @@ type queue struct {
 	taken     uint64             // operations taken so far, the queue index of ops[0]
 	dirtyLogs []dirtyLog
 	closed    bool
-	overtake  bool // the next batch overtakes the trims at the front of the queue
+	overtake  bool // the next batch may overtake the trims at the front of the queue
 
 	appends     int // number of appends in ops, except lazy ones
 	bytes       int // total size of all appends in ops
@@ -225,22 +225,18 @@ func (q *queue) take(maxBytes, maxTrims int, interval time.Duration) (ops []oper
 func (q *queue) selectBatch(maxBytes, maxTrims int) (n int) {
 	var overtaken []operation
 	var last *topicLog
-	bytes, maxTopics, deferred := 0, maxBatchTopics, false
-	journaled := len(q.ops) > 0 && isJournaled(q.ops[0])
-	next := q.firstAfterTrims()
-	switch {
-	case next > 0 && overtakesTrims(q.ops[next]) && q.overtake:
-		journaled = true
-	case next < 0 || next > 0 && overtakesTrims(q.ops[next]):
+	bytes, maxTopics, passedTrim := 0, maxBatchTopics, false
+	journaled := q.journaledIsNext()
+	if onlyTrims := q.firstAfterTrims() < 0; !journaled && (onlyTrims || q.canOvertakeTrims()) {
 		maxTopics = maxTrims
 	}
 	clear(q.seen)
 	for _, op := range q.ops {
 		if _, opens := op.(*openOp); journaled && (opens || isDeferrable(op)) {
-			overtaken, deferred = append(overtaken, op), deferred || !opens
+			overtaken, passedTrim = append(overtaken, op), passedTrim || !opens
 			continue
 		}
-		if deferred && !overtakesTrims(op) {
+		if passedTrim && !overtakesTrims(op) {
 			break
 		}
 		if _, deletes := op.(*deleteCursorOp); deletes && len(overtaken) > 0 || isJournaled(op) != journaled {
@@ -284,11 +280,21 @@ func (q *queue) preferJournaled() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.overtake = true
-	next := q.firstAfterTrims()
-	return next == 0 && isJournaled(q.ops[0]) || next > 0 && overtakesTrims(q.ops[next])
+	return q.journaledIsNext()
 }
 
-// firstAfterTrims returns the index of the first operation that is not a deferrable trim, or -1.
+// journaledIsNext reports whether the next batch is a journaled one. It requires q.mu.
+func (q *queue) journaledIsNext() bool {
+	return len(q.ops) > 0 && isJournaled(q.ops[0]) || q.overtake && q.canOvertakeTrims()
+}
+
+// canOvertakeTrims reports whether the queue begins with trims that the next operation may overtake. It requires q.mu.
+func (q *queue) canOvertakeTrims() bool {
+	next := q.firstAfterTrims()
+	return next > 0 && overtakesTrims(q.ops[next])
+}
+
+// firstAfterTrims returns the index of the first operation that is not a deferrable trim, or -1. It requires q.mu.
 func (q *queue) firstAfterTrims() int {
 	return slices.IndexFunc(q.ops, func(op operation) bool { return !isDeferrable(op) })
 }

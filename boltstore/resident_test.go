@@ -14,7 +14,11 @@ func mappedKiB(t *testing.T, dir string) (sum int) {
 	t.Helper()
 	text, err := os.ReadFile("/proc/self/smaps")
 	must(t, err)
-	for _, mapping := range strings.Split(string(text), dir+"/")[1:] {
+	mappings := strings.Split(string(text), dir+"/")[1:]
+	if len(mappings) == 0 {
+		t.Fatalf("no file in %s is mapped", dir)
+	}
+	for _, mapping := range mappings {
 		var kib int
 		_, rest, _ := strings.Cut(mapping, "\nRss:")
 		_, err := fmt.Sscan(rest, &kib)

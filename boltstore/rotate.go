@@ -19,7 +19,7 @@ import (
 const (
 	// topicsPerTx is the number of topics that recovery writes in one transaction.
 	topicsPerTx = 200
-	// topicsPerCopy is the same for a rotation. It takes about 40 ms on an SD card.
+	// topicsPerCopy is the number of topics that a rotation writes in one transaction, in about 40 ms on an SD card.
 	topicsPerCopy = 40
 
 	// bytesPerTopic estimates the size of a topic's metadata in a new main file.
@@ -64,7 +64,7 @@ func (a *allocator) rotate() error {
 		c = metadataCopier{from: old, volume: format.VolumeMeta{Number: old.Number, Name: old.Name()}, yield: yield}
 		return a.buildMain(next, func(db *bbolt.DB) error { return a.copyMetadata(&c, db) })
 	}
-	err := build(a.store.serving && !a.store.committer.inBatch)
+	err := build(a.store.serving && !a.store.committer.inBatch) // batches must not nest
 	if errors.Is(err, errCopyIsStale) {
 		err = build(false)
 	}
@@ -156,12 +156,14 @@ func (a *allocator) copyMetadata(c *metadataCopier, db *bbolt.DB) error {
 	}
 	for len(keys) > 0 {
 		n := min(len(keys), topicsPerCopy)
-		err := c.copyTopics(db, keys[:n])
-		if keys = keys[n:]; err == nil && c.yield && len(keys) > 0 {
-			err = a.yieldToAppends(db)
-		}
-		if err != nil {
+		if err := c.copyTopics(db, keys[:n]); err != nil {
 			return err
+		}
+		keys = keys[n:]
+		if c.yield && len(keys) > 0 {
+			if err := a.yieldToAppends(db); err != nil {
+				return err
+			}
 		}
 	}
 	list := append(slices.Collect(maps.Values(a.store.volumes)), &c.volume)

@@ -153,7 +153,7 @@ func newStore(o Options, lock *os.File) *Store {
 	}
 	s.committer.store, s.allocator.store, s.snapshotter.store, s.recovery.store = s, s, s, s
 	s.capacity.store = s
-	s.committer.trimTopics = vfs.StepSize{Min: minCheckpointTopics, Max: maxBatchTopics}
+	s.committer.trimTopics = vfs.StepSize{Min: minTrimTopics, Max: maxBatchTopics}
 	s.capacity.room.Store(o.FileLimit)
 	s.checkpointer = newCheckpointer(s)
 	s.reclaimer = reclaimer{
