@@ -31,7 +31,7 @@ type producerConfig struct {
 	small  bool          // its send queue holds smallProducerMessages
 }
 
-// suits reports whether the open producer can send it.
+// suits reports whether the open producer can send an item.
 func (se *sender) suits(it *item) bool {
 	c := &se.config
 	if c.small && !se.fitsSmallQueue() {

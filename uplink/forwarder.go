@@ -177,7 +177,7 @@ func (lc *localConsumer) Deliver(d edge.Delivery) {
 }
 
 // Flush wakes the forwarder to process the delivered entries.
-func (lc *localConsumer) Flush() { lc.f.up.start(lc.f, lc.f.mailbox.signal()) }
+func (lc *localConsumer) Flush() { lc.f.wake() }
 
 // Estimates of the memory that an entry uses while in flight. Its bytes exist three times: here, in
 // the client's batch and in the client's frame. Each message also has metadata here and in the
@@ -234,6 +234,9 @@ func newForwarder(u *Uplink, r *route.Rule, key topicCursorKey, assignment *shar
 
 // post queues an event for the forwarder's goroutine, and starts the goroutine if necessary.
 func (f *forwarder) post(e event) { f.up.start(f, f.mailbox.post(e)) }
+
+// wake makes the forwarder's goroutine run one more iteration, and starts it if necessary.
+func (f *forwarder) wake() { f.up.start(f, f.mailbox.signal()) }
 
 // attach subscribes in the background, because opening a topic blocks on disk I/O.
 func (f *forwarder) attach(now time.Time) {

@@ -59,7 +59,7 @@ func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 		se.f.backOff(now, se.f.up.opts.BackoffMax, api.Waiting, reason)
 		return false
 	}
-	small := se.f.fitsSmallProducer() && se.fitsSmallQueue()
+	small := !se.f.hasBacklog() && se.fitsSmallQueue()
 	if !se.f.slot.acquire(small) {
 		return false
 	}

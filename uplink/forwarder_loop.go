@@ -34,7 +34,7 @@ func (f *forwarder) loop() {
 			f.up.window.Leave(f.mailbox.wake)
 		}
 		f.reporter.publish(now)
-		if f.idle() { // free the buffers that grew during a backlog
+		if f.idle() { // an idle forwarder keeps no buffers
 			m, f.reader.undecoded = mailboxContents{}, nil
 			f.freeBuffers()
 		}
@@ -382,16 +382,12 @@ func (f *forwarder) nextTimeout() time.Duration {
 	}
 	waiting := f.consumer != nil && !f.planner.Window.Empty() && !f.sender.opening
 	consider(f.attachAt, f.consumer == nil && !f.attaching && !f.deleted)
-	consider(f.retryAt, waiting && f.sender.producer == nil && now.Before(f.retryAt))
+	consider(f.retryAt, (waiting || f.slot.suspended.Load()) && now.Before(f.retryAt))
 	consider(f.sender.breakerRetryAt, waiting && f.sender.producer == nil && f.sender.breakerChanged != nil && !now.Before(f.retryAt))
-	consider(f.retryAt, waiting && f.sender.producer != nil && now.Before(f.retryAt))
 	consider(f.sender.nextSendAt, waiting && now.Before(f.sender.nextSendAt))
 	consider(now.Add(f.up.window.RetryInterval()), f.sender.queued)
-	consider(f.retryAt, f.slot.suspended.Load() && now.Before(f.retryAt))
 	consider(f.linger.wait.until, f.linger.waiting() && !f.stopping())
 	consider(f.slot.readBy, now.Before(f.slot.readBy))
-	consider(f.slot.turnEnd, f.sender.producer != nil && !f.slot.offered && now.Before(f.slot.turnEnd))
-	consider(f.slot.keepUntil(), f.sender.producer != nil && !f.slot.offered && now.Before(f.slot.keepUntil()))
 	consider(f.stopDeadline, now.Before(f.stopDeadline))
 	consider(f.saveAt, !f.saveAt.IsZero())
 	consider(f.flushAt, !f.flushAt.IsZero())
@@ -401,6 +397,8 @@ func (f *forwarder) nextTimeout() time.Duration {
 	due := f.assembler.deadline()
 	consider(due, !due.IsZero())
 	if f.sender.producer != nil {
+		consider(f.slot.turnEnd, !f.slot.offered && now.Before(f.slot.turnEnd))
+		consider(f.slot.keepUntil(), !f.slot.offered && now.Before(f.slot.keepUntil()))
 		consider(f.sender.receiptDeadline(now), f.planner.Window.InFlight > 0 && !f.planner.DeadLettering)
 		consider(f.sender.lastUsed.Add(f.up.opts.IdleTimeout), f.idle())
 	}
@@ -439,7 +437,7 @@ func (f *forwarder) sleep() {
 // matches.
 func (f *forwarder) requestStop() {
 	f.stopRequested.Store(true)
-	f.up.start(f, f.mailbox.signal())
+	f.wake()
 }
 
 // stopping reports whether the uplink or this forwarder is stopping.

@@ -27,7 +27,7 @@ type reader struct {
 	decodedBelow    uint64        // every lower index is decoded or belongs to another shard
 	lastPosition    edge.Position // the last decoded entry
 	lastReceiveTime int64         // its receive time in Unix milliseconds
-	lastInterval    time.Duration // from the entry before it
+	lastInterval    time.Duration // between its receive time and that of the entry before it
 }
 
 // decodeStep is the maximum number of messages of an entry that become items at once. An item takes

@@ -64,9 +64,9 @@ type slot struct {
 	readBy   time.Time // after a suspension, the slot is kept for a delivery until then
 }
 
-// slotPool limits the number of open producers. Its methods never block.
+// slotPool limits the memory of open producers. Its methods never block.
 type slotPool struct {
-	limit   int
+	limit   int             // Options.MaxProducers
 	objects *memory.Account // see budget
 	standby atomic.Int64    // weight of the forwarders that keep entries without a slot
 
@@ -111,10 +111,8 @@ func (p *slotPool) offer(f *forwarder, willing bool) {
 	defer p.mu.Unlock()
 	p.withdrawLocked(f)
 	if willing && f.slot.state.Load() == slotHeld {
-		p.starting -= f.slot.weight
-		f.slot.weight = 0
 		f.slot.offer = p.offers.PushBack(f)
-		p.balanceLocked()
+		p.endStartLocked(f)
 	}
 }
 
@@ -123,10 +121,14 @@ func (p *slotPool) endStart(f *forwarder) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if f.slot.state.Load() == slotHeld {
-		p.starting -= f.slot.weight
-		f.slot.weight = 0
-		p.balanceLocked()
+		p.endStartLocked(f)
 	}
+}
+
+func (p *slotPool) endStartLocked(f *forwarder) {
+	p.starting -= f.slot.weight
+	f.slot.weight = 0
+	p.balanceLocked()
 }
 
 // withdrawLocked removes the offer of f, if it has made one.
@@ -190,9 +192,6 @@ func (p *slotPool) balanceLocked() {
 	}
 }
 
-// wake makes the forwarder's goroutine run one more iteration, and starts it if necessary.
-func (f *forwarder) wake() { f.up.start(f, f.mailbox.signal()) }
-
 // currentWeight is how many forwarders this one counts for, from 1 to the pool's limit. A
 // suspended one is judged by the last entry that it read.
 func (s *slot) currentWeight() int {
@@ -200,9 +199,9 @@ func (s *slot) currentWeight() int {
 	return int(min(1+bytes/bytesPerWeight, int64(s.f.up.slots.limit)))
 }
 
-// fitsSmallProducer reports whether a small producer can send all that the topic has stored.
-func (f *forwarder) fitsSmallProducer() bool {
-	return nextIndex(f.topic) <= f.planner.Plan.Next+smallProducerMessages
+// hasBacklog reports whether the topic has more unconfirmed messages than a small producer can queue.
+func (f *forwarder) hasBacklog() bool {
+	return nextIndex(f.topic) > f.planner.Plan.Next+smallProducerMessages
 }
 
 // acquire reports whether the forwarder may open a small or a full producer, and queues it otherwise.
@@ -239,27 +238,20 @@ func (s *slot) release() {
 func (s *slot) schedule(now time.Time) {
 	if s.f.sender.producer != nil || s.f.sender.opening {
 		s.setStandby(false)
-		hadTurn := !now.Before(s.turnEnd) && (s.f.sender.lastSend != s.lastSend || s.f.sender.shortfall != shortfallNone)
-		if s.f.sender.producer != nil && s.f.idle() {
+		if s.f.idle() {
 			s.f.up.slots.endStart(s.f)
 		}
-		done := s.f.idle() && !now.Before(s.keepUntil())
-		if willing := s.f.sender.producer != nil && (done || hadTurn); willing != s.offered {
-			s.offered = willing
-			s.f.up.slots.offer(s.f, willing)
-		}
+		s.setOffered(s.f.sender.producer != nil && s.wouldYield(now))
 		return
 	}
-	if s.offered {
-		s.offered = false
-		s.f.up.slots.offer(s.f, false)
-	}
+	s.setOffered(false)
 	hasEntries := !s.f.planner.Window.Empty() || len(s.f.reader.undecoded) > 0
 	if hasEntries {
 		s.readBy = time.Time{}
 	}
 	blocked := s.f.deleted || s.f.blocked() || now.Before(s.f.retryAt)
-	if s.state.Load() != slotNone && (blocked || !hasEntries && !s.suspended.Load() && !now.Before(s.readBy)) {
+	needsSlot := hasEntries || s.suspended.Load() || now.Before(s.readBy)
+	if s.state.Load() != slotNone && (blocked || !needsSlot) {
 		if s.state.Load() == slotYielding {
 			s.f.wake() // to queue again
 		}
@@ -270,6 +262,21 @@ func (s *slot) schedule(now time.Time) {
 	}
 	if s.suspended.Load() {
 		s.resume(now)
+	}
+}
+
+// wouldYield reports whether the open producer has had its turn, or has nothing more to send.
+func (s *slot) wouldYield(now time.Time) bool {
+	triedToSend := s.f.sender.lastSend != s.lastSend || s.f.sender.shortfall != shortfallNone
+	hadTurn := triedToSend && !now.Before(s.turnEnd)
+	return hadTurn || s.f.idle() && !now.Before(s.keepUntil())
+}
+
+// setOffered sets whether the forwarder would yield its slot to a queued one.
+func (s *slot) setOffered(willing bool) {
+	if willing != s.offered {
+		s.offered = willing
+		s.f.up.slots.offer(s.f, willing)
 	}
 }
 
@@ -329,7 +336,10 @@ func (s *slot) suspend(now time.Time) {
 }
 
 // freeBuffers releases what an empty window has grown to.
-func (f *forwarder) freeBuffers() { f.planner.Window.Free(); f.reader.scratch = nil }
+func (f *forwarder) freeBuffers() {
+	f.planner.Window.Free()
+	f.reader.scratch = nil
+}
 
 // resume lets the broker deliver to a suspended forwarder again, if it may connect and has a slot.
 func (s *slot) resume(now time.Time) {
@@ -340,7 +350,7 @@ func (s *slot) resume(now time.Time) {
 		s.f.backOff(now, s.f.up.opts.BackoffMax, api.Waiting, reason)
 		s.release()
 	}
-	if !now.Before(s.f.retryAt) && s.acquire(s.f.fitsSmallProducer()) {
+	if !now.Before(s.f.retryAt) && s.acquire(!s.f.hasBacklog()) {
 		s.readBy = now.Add(s.f.up.opts.ProducerTurn)
 		s.suspended.Store(false)
 		s.f.consumer.consumer.Wake()

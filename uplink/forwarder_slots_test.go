@@ -139,6 +139,7 @@ func TestIdleOpenProducersTakeWhatTheyCountFor(t *testing.T) {
 		fx.expect(fmt.Sprint("out-", i), 1)
 	}
 	fx.awaitFewActive()
+	fx.cloud.until(t, "every topic to have a producer", func() bool { return len(fx.cloud.names) == topics })
 	open := resident()
 	if err := fx.up.Pause(fx.context(), ""); err != nil {
 		t.Fatal(err)

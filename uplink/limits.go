@@ -48,7 +48,7 @@ func (u *Uplink) updateLimitersLocked(t *route.Table) {
 func (u *Uplink) notifyRateChanged() {
 	for _, f := range u.forwarders() {
 		f.rateChanged.Store(true)
-		u.start(f, f.mailbox.signal())
+		f.wake()
 	}
 }
 
@@ -113,7 +113,7 @@ func (u *Uplink) onBlock(blocked bool) {
 func (u *Uplink) wakeDataCapWaiters() {
 	for _, f := range u.forwarders() {
 		if shortfall(f.shortfall.Load()) != shortfallNone {
-			u.start(f, f.mailbox.signal())
+			f.wake()
 		}
 	}
 }

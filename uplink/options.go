@@ -96,8 +96,8 @@ type Options struct {
 	GapInterval time.Duration
 	// IdleTimeout is how long a topic keeps its producer open without messages.
 	IdleTimeout time.Duration
-	// MaxProducers limits the producers that topics have open in the cloud, at least 1. That of a topic
-	// without a backlog counts a quarter. When more topics need one, each keeps its own for ProducerTurn.
+	// MaxProducers limits the producers that topics have open in the cloud, at least 1. The producer of a
+	// topic without a backlog counts as a quarter. When more topics need one, each keeps its own for ProducerTurn.
 	MaxProducers int
 	ProducerTurn time.Duration
 

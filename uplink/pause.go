@@ -173,7 +173,7 @@ func (u *Uplink) applyPauses() {
 	}
 	u.mu.Unlock()
 	for _, f := range changed {
-		u.start(f, f.mailbox.signal())
+		f.wake()
 	}
 }
 

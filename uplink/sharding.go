@@ -193,7 +193,7 @@ func (sh *sharder) changeLayout(to *shard.Range, reason string) {
 		defer func() {
 			assignment.Unlock()
 			for _, other := range sh.siblings() { // they may be waiting for the layout, or need to retry
-				sh.f.up.start(other, other.mailbox.signal())
+				other.wake()
 			}
 		}()
 		if to != nil {

@@ -350,7 +350,7 @@ func (u *Uplink) forwarders() []*forwarder {
 func (u *Uplink) Close(ctx context.Context) error {
 	u.stop()
 	for _, f := range u.forwarders() {
-		u.start(f, f.mailbox.signal())
+		f.wake()
 	}
 	done := make(chan struct{})
 	go func() {

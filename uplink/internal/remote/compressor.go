@@ -17,7 +17,7 @@ import (
 // they are left unchanged, which only costs memory and fails a test of memory use per topic.
 type sharedCompressor struct {
 	encoder  func() (*wire.ZstdEncoder, error)
-	decoder  atomic.Pointer[wire.ZstdDecoder] // closed, because a producer does nothing else with it
+	decoder  atomic.Pointer[wire.ZstdDecoder] // already closed; a producer only ever closes its decoder
 	lz4Slots chan struct{}                    // bounds the lz4 producers being opened, which still hold their tables
 }
 

@@ -112,7 +112,7 @@ func (d *logDeduper) admit(key string, now time.Time) (suppressed int, emit bool
 type slogAdapter struct {
 	out        *logDeduper
 	sendErrors *sendErrorRouter // may be nil
-	attrs      []any
+	attrs      []any            // has no spare capacity, because several goroutines append to it
 	cause      error
 }
 
@@ -122,14 +122,13 @@ var (
 )
 
 func (l *slogAdapter) with(fields log.Fields) *slogAdapter {
-	if !l.out.out.Enabled(context.Background(), slog.LevelDebug) {
-		fields = nil // each producer would keep them
+	attrs := l.attrs
+	if l.out.out.Enabled(context.Background(), slog.LevelDebug) { // otherwise each producer would keep them unused
+		for name, value := range fields {
+			attrs = append(attrs, name, value)
+		}
 	}
-	attrs := slices.Clip(l.attrs)
-	for name, value := range fields {
-		attrs = append(attrs, name, value)
-	}
-	return &slogAdapter{out: l.out, sendErrors: l.sendErrors, attrs: attrs, cause: l.cause}
+	return &slogAdapter{out: l.out, sendErrors: l.sendErrors, attrs: slices.Clip(attrs), cause: l.cause}
 }
 
 // SubLogger implements log.Logger.

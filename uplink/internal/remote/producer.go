@@ -236,8 +236,8 @@ func (pr *Producer) Disconnected() bool { return pr.lost.Load() || pr.client.isR
 // HasFailed reports whether a send has failed. Nothing more may be sent then.
 func (pr *Producer) HasFailed() bool { return pr.failed.Load() }
 
-// SendContext returns a context for sends. It ends with the producer, which becomes unusable unless stop is
-// called within timeout. Calls must not overlap.
+// SendContext returns the context for sends, which ends with the producer or its connection. Unless stop is called
+// within timeout, it ends then, and the producer can send nothing more. Calls must not overlap.
 func (pr *Producer) SendContext(timeout time.Duration) (ctx context.Context, stop func() bool) {
 	if pr.sendTimer == nil {
 		pr.sendTimer = time.AfterFunc(timeout, pr.cancel)
