@@ -92,7 +92,7 @@ type connKey struct{}
 // net/http does not notice that before the body is read, and waiting handlers would accumulate.
 func connContext(base context.Context, conn net.Conn) context.Context {
 	c := conn.(*httpConn)
-	// With the server, net/http/pprof extends the write timeout by the duration of a profile.
+	// net/http/pprof needs the server to extend the write timeout by the duration of a profile.
 	ctx := context.WithValue(c.Context(), http.ServerContextKey, base.Value(http.ServerContextKey))
 	return context.WithValue(rest.WithConn(ctx, c.Conn), connKey{}, c)
 }

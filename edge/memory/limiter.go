@@ -33,8 +33,8 @@ type Limiter struct {
 
 // NewLimiter returns a limiter for limit bytes. Three quarters are divided 4:4:2:1:3 among PoolPublish,
 // PoolRead, PoolSubscription, PoolCache and PoolUplink. Objects borrow from PoolPublish, PoolRead and PoolCache.
-// So that the garbage collector has room, objects may use only nine sixteenths of limit: 36 MiB of 64 MiB. In a
-// smaller limit, the fixed cost reduces that to no less than three eighths: 12 MiB of 32 MiB.
+// So that the garbage collector has room, objects may use those three quarters less a fixed cost, but at least three
+// eighths and at most nine sixteenths of limit: 12 MiB of 32 MiB, and 36 MiB of 64 MiB.
 func NewLimiter(limit int64) *Limiter {
 	l := &Limiter{limit: limit}
 	rest := limit - limit/4

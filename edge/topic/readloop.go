@@ -54,7 +54,7 @@ func (s *Subscription) wake() { s.loop.runner.Wake(s.loop.runFunc) }
 
 // run dispatches until there is nothing to do.
 func (l *readLoop) run() {
-	var p plannedRead // these escape, so the steps share them
+	var p plannedRead // the steps share these two, which would otherwise be allocated for each
 	var bounds dispatch.Bounds
 	for l.step(&bounds, &p) {
 	}

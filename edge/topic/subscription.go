@@ -118,8 +118,8 @@ func (s *Subscription) publishMarkDeleteLocked() {
 func (s *Subscription) cursorChangedLocked(done func(error)) {
 	s.publishMarkDeleteLocked()
 	s.chargeLocked()
-	if t := s.topic; len(*t.subs.snapshot.Load()) == 1 && !t.index.Load().isTailing() {
-		t.env.cache.RemoveConsumed(t, s.cursor.MarkDelete())
+	if onlyReader := len(*s.topic.subs.snapshot.Load()) == 1 && !s.topic.index.Load().isTailing(); onlyReader {
+		s.topic.env.cache.RemoveConsumed(s.topic, s.cursor.MarkDelete())
 	}
 	switch {
 	case s.closed != nil:

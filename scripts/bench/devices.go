@@ -27,7 +27,7 @@ import (
 const (
 	linkDelay    = 25 * time.Millisecond // in each direction
 	linkByteTime = 800 * time.Nanosecond // 10 Mbit/s
-	profileTime  = 40 * time.Second      // less than the write timeout of the admin API
+	profileTime  = 40 * time.Second      // of the CPU profile at the end of a row
 	maxLag       = time.Minute           // a row fails if the devices or the cloud fall further behind
 )
 

@@ -13,7 +13,7 @@ import (
 func (s *server) limitMemory() error {
 	limit, percent := debug.SetMemoryLimit(-1), debug.SetGCPercent(gcPercent(s.Limits.Memory))
 	if text, _ := s.env("GOGC"); text != "" {
-		debug.SetGCPercent(percent)
+		debug.SetGCPercent(percent) // the user's setting, which can be read only by replacing it
 	}
 	l := &softLimit{configured: s.Limits.Memory}
 	l.update()
@@ -42,7 +42,8 @@ const (
 // as far as maxExcess permits, and always enough that it does not run continuously.
 func runtimeLimit(configured, used, scanned int64) int64 {
 	least := used + minHeadroom + configured/32 // the runtime keeps 3% of its limit free
-	return max(configured+usualExcess, min(used+scanned/2+minHeadroom, configured+maxExcess), least)
+	wanted := min(used+minHeadroom+scanned/2, configured+maxExcess)
+	return max(configured+usualExcess, wanted, least)
 }
 
 // softLimit applies runtimeLimit after each garbage collection.
@@ -72,7 +73,7 @@ func (l *softLimit) update() {
 	value := func(i int) int64 { return int64(samples[i].Value.Uint64()) }
 	total, released, free, objects, live, scanned := value(0), value(1), value(2), value(3), value(4), value(5)
 	debug.SetMemoryLimit(runtimeLimit(l.configured, total-released-free-objects+live, scanned))
-	runtime.AddCleanup(new(*byte), (*softLimit).update, l)
+	runtime.AddCleanup(new(*byte), (*softLimit).update, l) // the next collection frees this object
 }
 
 // stop prevents further changes to the limit.
