@@ -145,6 +145,9 @@ func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 
 	collections := func() int { return strings.Count(a.broker.Log(), "\ngc ") }
 	before := collections()
+	if added.Load() == 0 || before == 0 {
+		a.t.Fatalf("%d objects and %d collections before the first refusal, which is too few to have filled the memory", added.Load(), before)
+	}
 	var published atomic.Int64
 	for _, own := range devices {
 		running.Go(func() {
