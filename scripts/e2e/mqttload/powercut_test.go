@@ -140,6 +140,9 @@ func (s *site) run(t *testing.T, b *broker) (addrs []string) {
 	return addrs
 }
 
+// serverShuttingDown is a reason code of DISCONNECT (MQTT 5, section 3.14.2.1).
+const serverShuttingDown = 0x8b
+
 // The broker runs under strace, and power cuts are simulated at many points of the recording. For
 // each, the clients are put into the state that the broker's output until then implies, and continue
 // with a broker that starts on what the cut has left. Sessions, subscriptions, messages, retained
@@ -166,6 +169,9 @@ func TestBuiltPowerCut(t *testing.T) {
 			s := newSite()
 			for i, client := range s.sessions() {
 				for _, p := range decode(sent[addrs[i]], client.version) {
+					if p.Type == mqtttest.DISCONNECT && p.Reason == serverShuttingDown {
+						continue // the cut falls into the shutdown that ended the recording
+					}
 					_, err := client.handle(p)
 					harness.Must(t, err)
 				}
