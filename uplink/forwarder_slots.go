@@ -53,7 +53,7 @@ type slot struct {
 	state     atomic.Int32  // written with slotPool.mu held
 	suspended atomic.Bool   // the broker must deliver nothing
 	weight    int           // while it is queued or counts in slotPool.starting, guarded by slotPool.mu
-	bytes     int64         // the memory that it stands for, guarded by slotPool.mu
+	bytes     int64         // the memory that it stands for, written by the forwarder with slotPool.mu held
 	offer     *list.Element // in slotPool.offers, guarded by slotPool.mu
 
 	// The rest belongs to the forwarder's goroutine.
@@ -86,12 +86,9 @@ func (p *slotPool) acquire(f *forwarder, bytes int64) bool {
 	defer p.mu.Unlock()
 	s := &f.slot
 	switch state := s.state.Load(); {
-	case state == slotQueued:
+	case state == slotQueued && bytes > s.bytes: // never less: a suspended forwarder does not know the size of its entries
 		p.queued, s.bytes = p.queued+bytes-s.bytes, bytes
-	case state == slotHeld && bytes > s.bytes:
-		p.releaseLocked(f)
-	}
-	if s.state.Load() == slotNone {
+	case state == slotNone:
 		s.state.Store(slotQueued)
 		p.queued, s.bytes = p.queued+bytes, bytes
 		if f.reader.turn.progressAt.IsZero() {
@@ -143,11 +140,6 @@ func (p *slotPool) withdrawLocked(f *forwarder) {
 func (p *slotPool) release(f *forwarder) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.releaseLocked(f)
-	p.balanceLocked()
-}
-
-func (p *slotPool) releaseLocked(f *forwarder) {
 	switch f.slot.state.Swap(slotNone) {
 	case slotQueued:
 		p.queued -= f.slot.bytes
@@ -160,6 +152,7 @@ func (p *slotPool) releaseLocked(f *forwarder) {
 		p.yielding -= f.slot.bytes
 	}
 	f.slot.weight = 0
+	p.balanceLocked()
 }
 
 // budget returns the bytes that open producers may take. It falls to an eighth as the broker's objects
@@ -209,6 +202,9 @@ func (s *slot) acquire(small bool) bool {
 	bytes := int64(fullProducerBytes)
 	if small {
 		bytes = smallProducerBytes
+	}
+	if s.state.Load() == slotHeld && bytes > s.bytes {
+		s.release() // the full producer gets a turn of its own
 	}
 	if s.f.up.slots.acquire(s.f, bytes) {
 		return true

@@ -276,6 +276,37 @@ func TestBusyTopicsTakeTurns(t *testing.T) {
 	}
 }
 
+// A suspended forwarder sees only the length of its backlog. If it asked for a small producer again, it would
+// find the message too large for that in every turn.
+func TestSuspendedTopicKeepsWaitingForFullProducer(t *testing.T) {
+	fx := newFewProducersFixture(t, func(o *Options) { o.ProducerTurn, o.BatchMessages, o.Routes[0].RateLimit = time.Hour, 10, 1 })
+	fx.padding = 40
+	for i := range fewProducers + 1 { // the last one is on standby
+		topic := fmt.Sprint("in-", i)
+		fx.batch(topic, 0, 200)
+		fx.status(topic, func(s TopicStatus) bool { return s.State == api.Connected || s.Queued })
+	}
+	fx.padding = fewProducers * bytesPerWeight
+	fx.batch("in-large", 0, 1)
+	var large *forwarder
+	fx.eventually("the topic to be suspended", func() bool {
+		for _, large = range fx.up.forwarders() {
+			large.mailbox.mu.Lock()
+			asleep := large.slot.suspended.Load() && !large.mailbox.running
+			large.mailbox.mu.Unlock()
+			if asleep {
+				return true
+			}
+		}
+		return false
+	})
+	fx.up.slots.mu.Lock()
+	defer fx.up.slots.mu.Unlock()
+	if large.slot.bytes != fullProducerBytes {
+		t.Errorf("it waits for a producer of %d bytes", large.slot.bytes)
+	}
+}
+
 // resident returns the bytes in use by the heap and all stacks.
 func resident() int64 {
 	runtime.GC()
