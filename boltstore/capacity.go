@@ -88,7 +88,7 @@ func (c *capacity) fileLimit() int64 { return c.store.opts.FileLimit + c.allowan
 // because a flush could otherwise not free the journal on a disk that another program has filled.
 func (c *capacity) measure() {
 	a := &c.store.allocator
-	c.allowance.Store(min(c.allowance.Load(), allowanceFactor*c.needed()))
+	c.allowance.Store(min(c.allowance.Load(), allowanceFactor*max(0, c.needed()))) // negative before recount
 	c.filled.Store(a.volumeBytes() + a.space.used - a.space.free)
 	c.refresh()
 	a.space.reserve = mainReserve(c.room.Load())

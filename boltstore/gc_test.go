@@ -235,3 +235,16 @@ func TestGCOfAFullStoreIsRetriedWithoutACommit(t *testing.T) {
 	}
 	must(t, s.closeFiles())
 }
+
+// Until recovery ends, the totals hold only the changes of its own commits, which may be negative.
+func TestBacklogThatShrinksDuringRecoveryLeavesTheFileLimit(t *testing.T) {
+	s, err := openWithoutCommitter(testOptions(t))
+	must(t, err)
+	s.capacity.backlog.Store(-1 << 20)
+	s.capacity.measure()
+	s.capacity.recount()
+	if got, want := s.capacity.fileLimit(), s.opts.FileLimit; got != want {
+		t.Errorf("the file limit is %d bytes, want %d", got, want)
+	}
+	must(t, s.closeFiles())
+}
