@@ -342,7 +342,7 @@ const (
 	readBackWindows     = 4 // limit on bytes of other producers' entries, in send windows
 	readBackTimeouts    = 3 // duration, in receipt timeouts
 	maxReadBackAttempts = 5 // failed attempts before the result counts as inconclusive
-	maxReadBacks        = 2 // concurrent read-backs; each has a connection and holds one entry
+	maxReadBacks        = 8 // concurrent read-backs; each has a connection and takes about 7 round trips
 )
 
 // readBack reads the end of the cloud topic. It blocks until it has a result or ctx ends.
