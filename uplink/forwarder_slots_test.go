@@ -279,14 +279,17 @@ func TestBusyTopicsTakeTurns(t *testing.T) {
 // A suspended forwarder sees only the length of its backlog. If it asked for a small producer again, it would
 // find the message too large for that in every turn.
 func TestSuspendedTopicKeepsWaitingForFullProducer(t *testing.T) {
-	fx := newFewProducersFixture(t, func(o *Options) { o.ProducerTurn, o.BatchMessages, o.Routes[0].RateLimit = time.Hour, 10, 1 })
+	fx := newFewProducersFixture(t, func(o *Options) {
+		o.ProducerTurn, o.BatchMessages, o.Routes[0].RateLimit = time.Hour, 10, 1
+	})
 	fx.padding = 40
-	for i := range fewProducers + 1 { // the last one is on standby
+	fx.up.slots.standby.Add(fewProducers) // as if others had taken all places on standby
+	for i := range fewProducers {
 		topic := fmt.Sprint("in-", i)
 		fx.batch(topic, 0, 200)
-		fx.status(topic, func(s TopicStatus) bool { return s.State == api.Connected || s.Queued })
+		fx.status(topic, func(s TopicStatus) bool { return s.State == api.Connected })
 	}
-	fx.padding = fewProducers * bytesPerWeight
+	fx.padding = smallProducerBytes
 	fx.batch("in-large", 0, 1)
 	var large *forwarder
 	fx.eventually("the topic to be suspended", func() bool {
@@ -294,7 +297,7 @@ func TestSuspendedTopicKeepsWaitingForFullProducer(t *testing.T) {
 			large.mailbox.mu.Lock()
 			asleep := large.slot.suspended.Load() && !large.mailbox.running
 			large.mailbox.mu.Unlock()
-			if asleep {
+			if asleep && strings.HasSuffix(large.name.String(), "in-large") {
 				return true
 			}
 		}
