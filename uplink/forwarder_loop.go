@@ -10,7 +10,7 @@ import (
 	"wayside/uplink/internal/remote"
 )
 
-// loop is the forwarder's goroutine. It exits when it holds no entries. The next delivery, event or
+// loop is the forwarder's goroutine. It exits when canExit allows. The next delivery, event or
 // timeout starts it again.
 func (f *forwarder) loop() {
 	var m mailboxContents
@@ -362,12 +362,15 @@ func (f *forwarder) idle() bool {
 	return f.planner.Window.Empty() && len(f.reader.undecoded) == 0 && !f.sender.opening && !f.attaching && !f.deadLetters.busy && !f.planner.Saving
 }
 
-// canExit reports whether the goroutine may exit. The consumer and the producer stay open.
+// canExit reports whether the goroutine may exit. The consumer and the producer stay open. A small
+// producer needs no goroutine to await receipts: when the link stalls, a thousand of them wait at once.
 func (f *forwarder) canExit() bool {
 	if f.deleted {
 		return f.idle() && f.sender.producer == nil
 	}
-	return f.consumer != nil && f.idle()
+	hasSmallProducer := f.sender.producer != nil && f.sender.config.small
+	needsSleep := f.sender.queued || f.stopping() // only sleep notices the shared window and an abort
+	return f.consumer != nil && (f.idle() || hasSmallProducer && !needsSleep)
 }
 
 // nextTimeout returns the time until the earliest deadline, or 0 if there is none. Deadlines are

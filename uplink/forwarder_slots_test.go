@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -111,6 +112,25 @@ func TestContinuousSendersKeepProducerForTheirTurn(t *testing.T) {
 			t.Errorf("%d topics opened %d producers", holders, fx.cloud.creations)
 		}
 	})
+}
+
+func TestTopicsWithoutBacklogAwaitReceiptsWithoutGoroutine(t *testing.T) {
+	const topics = fewProducers * smallPerFull
+	fx := newFewProducersFixture(t, nil)
+	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing } })
+	for i := range topics {
+		fx.publish(fmt.Sprint("in-", i), 0, 1)
+		fx.expect(fmt.Sprint("out-", i), 1)
+	}
+	fx.cloud.until(t, "the goroutines to exit", func() bool {
+		return !slices.ContainsFunc(fx.up.forwarders(), func(f *forwarder) bool {
+			f.mailbox.mu.Lock()
+			defer f.mailbox.mu.Unlock()
+			return f.mailbox.running
+		})
+	})
+	fx.cloud.set(func() { fx.cloud.onSend = nil })
+	fx.cloud.disconnect()
 }
 
 // The client would block the forwarder on the send that exceeds the small producer's queue.
