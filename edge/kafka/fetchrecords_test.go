@@ -27,7 +27,7 @@ type smallSendBuffers struct{ net.Listener }
 func (l smallSendBuffers) Accept() (net.Conn, error) {
 	nc, err := l.Listener.Accept()
 	if err == nil {
-		nc.(*net.TCPConn).SetWriteBuffer(32 << 10)
+		nc.(*net.TCPConn).SetWriteBuffer(128 << 10) // with less than two loopback segments, TCP timers pace the transfer
 	}
 	return nc, err
 }
