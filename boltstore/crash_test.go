@@ -17,7 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"wayside/edge"
-	"wayside/edge/kvlog"
+	"wayside/edge/frontend/mqtt/kvlog"
 )
 
 // TestCrash kills a child process at random times. The child appends, trims, rotates files, deletes

@@ -14,7 +14,7 @@ import (
 
 	"wayside/boltstore/internal/format"
 	"wayside/edge"
-	"wayside/edge/kvlog"
+	"wayside/edge/frontend/mqtt/kvlog"
 )
 
 // crashModel is the expected state of the store, built from the child's output over all rounds.

@@ -13,7 +13,7 @@ import (
 	"wayside/boltstore/disktest"
 	"wayside/boltstore/internal/identity"
 	"wayside/edge"
-	"wayside/edge/kvlog"
+	"wayside/edge/frontend/mqtt/kvlog"
 )
 
 // lieDepth is the number of a file's last synced writes that the simulated device may lose.

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"wayside/edge/kvlog"
+	"wayside/edge/frontend/mqtt/kvlog"
 )
 
 // TestTableMatchesModel compares a kvlog table with a map during random changes, overlapping flushes,

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"wayside/edge/edgetest"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 	"wayside/uplink/api"
 	"wayside/wire/wiretest"
 )

@@ -25,7 +25,7 @@ import (
 
 	"wayside/boltstore"
 	"wayside/edge/edgetest"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/netlink/netnstest"
 	"wayside/wire/wiretest"

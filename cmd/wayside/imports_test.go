@@ -13,7 +13,7 @@ var (
 	// core is the part of the broker that front ends and the uplink are built on.
 	core = []string{
 		"edge", "edge/memory", "edge/broker", "edge/topic", "edge/catalog", "edge/schema", "edge/txn",
-		"edge/clock", "edge/listener", "edge/clients",
+		"edge/clock", "edge/frontend/listener", "edge/frontend/clients",
 	}
 	codec   = []string{"wire", "wire/pulsarpb"}
 	product = []string{"boltstore/...", "edge/...", "uplink/...", "wire/..."}
@@ -47,14 +47,16 @@ var layers = []struct {
 	{"docs/...", nil},
 
 	// Front ends and the uplink never import each other or the store.
-	{"edge/pulsar", slices.Concat(core, codec, []string{"edge/tap", "edge/inproc"})},
-	{"edge/mqtt/...", slices.Concat(core, codec, []string{"edge/tap", "edge/mqtt/...", "edge/inproc", "edge/kvlog", "edge/internal/async"})},
-	{"edge/kafka/api", nil},
-	{"edge/kafka/...", slices.Concat(core, codec, []string{"edge/kafka/...", "edge/inproc", "edge/internal/async"})},
-	{"edge/admin/internal/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/activity", "edge/inproc", "edge/edgetest"})},
-	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/mqtt/api", "edge/kafka/api", "edge/rules/api", "uplink/api"})},
-	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/auth", "edge/pattern"})},
-	{"edge/tap", slices.Concat(codec, []string{"edge/clients"})},
+	{"edge/frontend/pulsar", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/inproc"})},
+	{"edge/frontend/mqtt/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/frontend/mqtt/...", "edge/inproc", "edge/frontend/mqtt/kvlog", "edge/internal/async"})},
+	{"edge/frontend/kafka/api", nil},
+	{"edge/frontend/kafka/...", slices.Concat(core, codec, []string{"edge/frontend/kafka/...", "edge/inproc", "edge/internal/async"})},
+	{"edge/admin/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/activity", "edge/inproc", "edge/edgetest"})},
+	{"edge/frontend/http", slices.Concat(core, codec, []string{"edge/admin/rest", "edge/inproc"})},
+	{"edge/frontend/websocket", slices.Concat(core, codec, []string{"edge/admin/rest", "edge/admin/console", "edge/inproc"})},
+	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/frontend/http", "edge/frontend/websocket", "edge/activity", "edge/inproc", "edge/frontend/mqtt/api", "edge/frontend/kafka/api", "edge/rules/api", "uplink/api"})},
+	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern"})},
+	{"edge/frontend/tap", slices.Concat(codec, []string{"edge/frontend/clients"})},
 	{"edge/inproc", slices.Concat(core, codec)},
 	{"edge/activity", slices.Concat([]string{"edge"}, codec)},
 
@@ -66,29 +68,29 @@ var layers = []struct {
 	{"edge/pattern", []string{"edge"}},
 	{"edge/edgetest/...", core},
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},
-	{"boltstore/...", []string{"edge", "edge/catalog", "edge/memory", "edge/listener", "boltstore/..."}},
+	{"boltstore/...", []string{"edge", "edge/catalog", "edge/memory", "edge/frontend/listener", "boltstore/..."}},
 	{"wire/...", []string{"wire/..."}},
 }
 
 // libraries lists the only packages that may import a library.
 var libraries = map[string][]string{
 	"flag":                                   nil,
-	"net/http/...":                           {"edge/admin/...", "edge/mqtt/websocket", "cmd/...", "uplink/internal/remote"},
-	"github.com/coder/websocket":             {"edge/admin/...", "edge/mqtt/websocket"},
+	"net/http/...":                           {"edge/admin/...", "edge/frontend/http", "edge/frontend/websocket", "edge/frontend/mqtt/websocket", "cmd/...", "uplink/internal/remote"},
+	"github.com/coder/websocket":             {"edge/frontend/websocket", "edge/frontend/mqtt/websocket"},
 	"go.etcd.io/bbolt/...":                   {"boltstore/..."},
 	"github.com/apache/pulsar-client-go/...": {"uplink/internal/remote", "cmd/...", "docs/..."},
 	"github.com/spf13/...":                   {"cmd/..."},
 	"gopkg.in/yaml.v3":                       {"cmd/..."},
-	"google.golang.org/protobuf/...":         {"wire/...", "edge/schema/...", "edge/pulsar", "uplink/...", "edge/admin/internal/admintest", "edge/admin/internal/wsapi"},
-	"github.com/klauspost/compress/...":      {"wire", "edge/kafka/internal/record"},
-	"github.com/pierrec/lz4/...":             {"wire", "edge/kafka/internal/record"},
-	"github.com/twmb/franz-go/pkg/kmsg":      {"edge/kafka/..."},
+	"google.golang.org/protobuf/...":         {"wire/...", "edge/schema/...", "edge/frontend/pulsar", "uplink/...", "edge/admin/admintest", "edge/frontend/websocket"},
+	"github.com/klauspost/compress/...":      {"wire", "edge/frontend/kafka/internal/record"},
+	"github.com/pierrec/lz4/...":             {"wire", "edge/frontend/kafka/internal/record"},
+	"github.com/twmb/franz-go/pkg/kmsg":      {"edge/frontend/kafka/..."},
 	"github.com/twmb/franz-go/pkg/kgo":       nil, // a client for tests only
-	"github.com/golang-jwt/jwt/...":          {"edge/auth"},
-	"github.com/go-jose/...":                 {"edge/auth"},
-	"github.com/tg123/go-htpasswd":           {"edge/auth"},
-	"golang.org/x/crypto/...":                {"edge/auth"},
-	"github.com/google/btree":                {"edge/kvlog"},
+	"github.com/golang-jwt/jwt/...":          {"edge/frontend/auth"},
+	"github.com/go-jose/...":                 {"edge/frontend/auth"},
+	"github.com/tg123/go-htpasswd":           {"edge/frontend/auth"},
+	"golang.org/x/crypto/...":                {"edge/frontend/auth"},
+	"github.com/google/btree":                {"edge/frontend/mqtt/kvlog"},
 	"github.com/expr-lang/expr/...":          {"edge/rules/engine"},
 	"github.com/twmb/avro/...":               nil, // a reference for tests only
 }
@@ -148,9 +150,9 @@ func TestImportRulesRejectWrongImports(t *testing.T) {
 		{"edge", "sync", true},
 		{"edge", "net/http", false},
 		{"edge/topic", "wayside/wire", false},
-		{"edge/pulsar", "wayside/edge/broker", true},
-		{"edge/pulsar", "wayside/boltstore", false},
-		{"edge/pulsar", "wayside/edge/admin", false},
+		{"edge/frontend/pulsar", "wayside/edge/broker", true},
+		{"edge/frontend/pulsar", "wayside/boltstore", false},
+		{"edge/frontend/pulsar", "wayside/edge/admin", false},
 		{"boltstore/fsck", "go.etcd.io/bbolt/errors", true},
 		{"uplink", "go.etcd.io/bbolt/errors", false},
 		{"unlisted", "fmt", false},

@@ -8,10 +8,10 @@ import (
 	"net/http"
 	"sync"
 
-	"wayside/edge/admin/internal/publish"
 	"wayside/edge/admin/rest"
-	"wayside/edge/clients"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/clients"
+	publish "wayside/edge/frontend/http"
+	"wayside/edge/frontend/listener"
 	"wayside/edge/memory"
 )
 

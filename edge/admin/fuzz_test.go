@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/edge/admin/admintest"
 	"wayside/edge/admin/console"
-	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"

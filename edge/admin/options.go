@@ -12,9 +12,9 @@ import (
 	"wayside/edge/admin/metrics"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
-	"wayside/edge/clients"
-	"wayside/edge/listener"
-	"wayside/edge/tap"
+	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/listener"
+	"wayside/edge/frontend/tap"
 	"wayside/uplink/api"
 )
 

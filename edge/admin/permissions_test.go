@@ -16,10 +16,10 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin"
-	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 )
 
 // tokenIsRole authenticates a bearer token as the role of the same name.

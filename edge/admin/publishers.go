@@ -8,7 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
-	"wayside/edge/clients"
+	"wayside/edge/frontend/clients"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/admin/rest"
 )
 

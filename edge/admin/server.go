@@ -16,15 +16,15 @@ import (
 	"wayside/edge/activity"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/internal/backend"
-	"wayside/edge/admin/internal/publish"
 	"wayside/edge/admin/internal/tenancy"
 	"wayside/edge/admin/internal/topics"
-	"wayside/edge/admin/internal/wsapi"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/admin/rest"
-	"wayside/edge/clients"
-	"wayside/edge/listener"
-	"wayside/edge/tap"
+	"wayside/edge/frontend/clients"
+	publish "wayside/edge/frontend/http"
+	"wayside/edge/frontend/listener"
+	"wayside/edge/frontend/tap"
+	wsapi "wayside/edge/frontend/websocket"
 )
 
 // maxHeader bounds the request header in bytes. A topic name of 2 KiB takes 18 KiB if it is escaped

@@ -17,13 +17,13 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/admin/health"
-	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
+	"wayside/edge/frontend/tap"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
-	"wayside/edge/tap"
 	"wayside/wire"
 )
 

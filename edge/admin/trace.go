@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"wayside/edge/admin/rest"
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 )
 
 // serveTrace streams a trace until the client disconnects, a write to it blocks for

@@ -17,7 +17,7 @@ import (
 	"testing"
 
 	"wayside/edge/admin"
-	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/broker"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/clients"
+	"wayside/edge/frontend/clients"
 	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )

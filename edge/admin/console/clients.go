@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"wayside/edge/admin/rest"
-	"wayside/edge/clients"
+	"wayside/edge/frontend/clients"
 )
 
 // defaultClientPage is the number of clients in a response, unless the request asks for another.

@@ -14,8 +14,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"wayside/edge/admin/admintest"
 	"wayside/edge/admin/console"
-	"wayside/edge/admin/internal/admintest"
 	"wayside/wire/pulsarpb"
 )
 

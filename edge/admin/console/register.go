@@ -9,7 +9,7 @@ import (
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/internal/backend"
 	"wayside/edge/admin/rest"
-	"wayside/edge/clients"
+	"wayside/edge/frontend/clients"
 	"wayside/uplink/api"
 )
 

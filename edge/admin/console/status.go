@@ -12,9 +12,9 @@ import (
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
-	"wayside/edge/clients"
-	kafkaapi "wayside/edge/kafka/api"
-	mqttapi "wayside/edge/mqtt/api"
+	"wayside/edge/frontend/clients"
+	kafkaapi "wayside/edge/frontend/kafka/api"
+	mqttapi "wayside/edge/frontend/mqtt/api"
 	rulesapi "wayside/edge/rules/api"
 	"wayside/uplink/api"
 )

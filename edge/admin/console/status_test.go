@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"wayside/edge/admin"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/admin/console"
-	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/broker"
 	"wayside/uplink/api"
 )

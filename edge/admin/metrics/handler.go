@@ -11,7 +11,7 @@ import (
 
 	"wayside/edge/admin/health"
 	"wayside/edge/admin/internal/backend"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 )
 
 // Options configure the handler. Its functions are called concurrently.

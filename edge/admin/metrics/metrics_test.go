@@ -11,7 +11,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"wayside/edge/admin"
-	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/broker"
 )

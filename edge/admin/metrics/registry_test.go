@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"wayside/edge/admin"
-	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/broker"
 )

@@ -9,7 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
-	"wayside/edge/clients"
+	"wayside/edge/frontend/clients"
 )
 
 // errUnauthenticated answers a request whose credentials are missing or invalid.

@@ -10,7 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 	"wayside/edge/memory"
 )
 

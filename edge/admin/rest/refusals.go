@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/clients"
+	"wayside/edge/frontend/clients"
 )
 
 // Peer describes the client of r for the client list.

@@ -8,7 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin"
-	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 )

@@ -13,8 +13,8 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
-	"wayside/edge/clients"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/listener"
 )
 
 // maxSegments bounds the depth of a path, and with it the cost of finding a route.

@@ -16,8 +16,8 @@ import (
 	"go.uber.org/goleak"
 
 	"wayside/edge/admin"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/admin/console"
-	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/broker"
 	"wayside/uplink/api"
 )

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 )
 
 const (

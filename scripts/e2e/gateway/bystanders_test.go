@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
-	"wayside/edge/mqtt/mqtttest"
+	"wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/scripts/e2e/harness"
 )
 

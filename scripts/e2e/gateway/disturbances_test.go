@@ -13,7 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"wayside/edge/mqtt/mqtttest"
+	"wayside/edge/frontend/mqtt/mqtttest"
 	pb "wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/edge/mqtt/mqtttest"
+	"wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/scripts/e2e/harness"
 )
 

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"wayside/edge/mqtt/mqtttest"
+	"wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/scripts/e2e/harness"
 )
 

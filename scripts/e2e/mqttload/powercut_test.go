@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"wayside/boltstore/disktest"
-	"wayside/edge/mqtt/mqtttest"
+	"wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/scripts/e2e/harness"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	pulsarauth "github.com/apache/pulsar-client-go/pulsar/auth"
 
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 )
 
 // authProvider implements the official client's authentication provider. It remembers the secrets

@@ -10,7 +10,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 )
 
 // ErrorClass determines how a forwarder reacts to an error.

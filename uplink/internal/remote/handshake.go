@@ -15,7 +15,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )

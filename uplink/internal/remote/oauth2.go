@@ -19,7 +19,7 @@ import (
 	"golang.org/x/oauth2"
 	"golang.org/x/oauth2/clientcredentials"
 
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 )
 
 const (

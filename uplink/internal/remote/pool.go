@@ -17,7 +17,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/datacap"
 	"wayside/wire"

@@ -14,7 +14,7 @@ import (
 	"strconv"
 	"strings"
 
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 )
 
 // maxProxyResponseSize bounds the header of a proxy's response, in bytes.

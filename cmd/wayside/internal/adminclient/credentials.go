@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/clients"
+	"wayside/edge/frontend/clients"
 	"wayside/uplink"
 )
 

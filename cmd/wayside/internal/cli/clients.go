@@ -21,7 +21,7 @@ import (
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin/console"
-	"wayside/edge/clients"
+	"wayside/edge/frontend/clients"
 )
 
 // shownTopics is the number of topics in a client's row.

@@ -16,8 +16,8 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
-	mqttapi "wayside/edge/mqtt/api"
-	"wayside/edge/mqtt/mqtttest"
+	mqttapi "wayside/edge/frontend/mqtt/api"
+	"wayside/edge/frontend/mqtt/mqtttest"
 )
 
 func writeConfig(t *testing.T, text string) {

@@ -17,7 +17,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
-	mqttapi "wayside/edge/mqtt/api"
+	mqttapi "wayside/edge/frontend/mqtt/api"
 )
 
 func (a *App) mqttCommand() *cobra.Command {

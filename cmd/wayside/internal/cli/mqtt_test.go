@@ -15,8 +15,8 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
-	mqttapi "wayside/edge/mqtt/api"
-	"wayside/edge/mqtt/mqtttest"
+	mqttapi "wayside/edge/frontend/mqtt/api"
+	"wayside/edge/frontend/mqtt/mqtttest"
 )
 
 // anyPort is a listen address with a free port.

@@ -10,8 +10,8 @@ import (
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/edgetest"
-	mqttapi "wayside/edge/mqtt/api"
-	"wayside/edge/mqtt/mqtttest"
+	mqttapi "wayside/edge/frontend/mqtt/api"
+	"wayside/edge/frontend/mqtt/mqtttest"
 )
 
 // serveMQTT starts a broker with an MQTT listener and the given settings.

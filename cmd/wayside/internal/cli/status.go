@@ -24,7 +24,7 @@ import (
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/health"
 	"wayside/edge/admin/history"
-	kafkaapi "wayside/edge/kafka/api"
+	kafkaapi "wayside/edge/frontend/kafka/api"
 )
 
 func (a *App) statusCommand() *cobra.Command {

@@ -13,8 +13,8 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
-	"wayside/edge/auth"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/auth"
+	"wayside/edge/frontend/listener"
 )
 
 // maxKeyFile bounds the size of a key or token file, in bytes.

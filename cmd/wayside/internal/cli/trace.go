@@ -20,7 +20,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/trace"
 	"wayside/cmd/wayside/internal/trace/proxy"
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 )
 
 // traceFlags holds the flags of all trace commands.

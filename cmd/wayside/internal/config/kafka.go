@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/kafka"
+	"wayside/edge/frontend/kafka"
 )
 
 // Kafka is the kafka section. It has no effect without a Kafka listener.

@@ -10,8 +10,8 @@ import (
 
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
-	"wayside/edge/mqtt"
-	"wayside/edge/mqtt/filter"
+	"wayside/edge/frontend/mqtt"
+	"wayside/edge/frontend/mqtt/filter"
 	"wayside/uplink"
 )
 

@@ -5,7 +5,7 @@ import (
 	"os"
 
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/mqtt/acl"
+	"wayside/edge/frontend/mqtt/acl"
 )
 
 // ReadACL reads and parses the file of mqtt.acl_file. Its errors start with the file's name.

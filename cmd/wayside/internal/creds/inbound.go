@@ -8,8 +8,8 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/edge"
-	"wayside/edge/auth"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/auth"
+	"wayside/edge/frontend/listener"
 	"wayside/uplink"
 )
 

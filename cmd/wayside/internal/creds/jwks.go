@@ -13,7 +13,7 @@ import (
 
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
-	"wayside/edge/auth"
+	"wayside/edge/frontend/auth"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"wayside/edge/admin/metrics"
-	"wayside/edge/clients"
+	"wayside/edge/frontend/clients"
 )
 
 // startClientRegistry creates the registry that all front ends report to.

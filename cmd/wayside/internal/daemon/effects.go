@@ -12,8 +12,8 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
-	kafkaapi "wayside/edge/kafka/api"
-	"wayside/edge/mqtt"
+	kafkaapi "wayside/edge/frontend/kafka/api"
+	"wayside/edge/frontend/mqtt"
 	"wayside/edge/topic"
 )
 

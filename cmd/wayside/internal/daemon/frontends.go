@@ -9,9 +9,9 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/admin"
 	"wayside/edge/admin/console"
-	"wayside/edge/clients"
-	"wayside/edge/listener"
-	"wayside/edge/pulsar"
+	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/listener"
+	"wayside/edge/frontend/pulsar"
 )
 
 func (s *server) startFrontEnds() error {

@@ -16,7 +16,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/metrics"
-	"wayside/edge/clients"
+	"wayside/edge/frontend/clients"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )

@@ -8,8 +8,8 @@ import (
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/broker"
-	kafkaapi "wayside/edge/kafka/api"
-	"wayside/edge/mqtt"
+	kafkaapi "wayside/edge/frontend/kafka/api"
+	"wayside/edge/frontend/mqtt"
 	rulesapi "wayside/edge/rules/api"
 	"wayside/uplink/api"
 )

@@ -14,10 +14,10 @@ import (
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/broker"
-	"wayside/edge/clients"
-	"wayside/edge/kafka"
-	kafkaapi "wayside/edge/kafka/api"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/kafka"
+	kafkaapi "wayside/edge/frontend/kafka/api"
+	"wayside/edge/frontend/listener"
 	"wayside/edge/topic"
 )
 

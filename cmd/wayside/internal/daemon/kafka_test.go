@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"wayside/edge"
-	kafkaapi "wayside/edge/kafka/api"
+	kafkaapi "wayside/edge/frontend/kafka/api"
 )
 
 func TestIdleKafkaGroupIsAWarningOnlyWhenSpaceIsShort(t *testing.T) {

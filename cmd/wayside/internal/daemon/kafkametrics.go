@@ -2,7 +2,7 @@ package daemon
 
 import (
 	"wayside/edge/admin/metrics"
-	kafkaapi "wayside/edge/kafka/api"
+	kafkaapi "wayside/edge/frontend/kafka/api"
 )
 
 // kafkaMetrics lists the Kafka metrics without labels of their own.

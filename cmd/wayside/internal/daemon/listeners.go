@@ -14,7 +14,7 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 )
 
 // listeners holds the bound sockets; each may be nil. They are bound before the data directory is

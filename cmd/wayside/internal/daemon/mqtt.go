@@ -8,11 +8,11 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
-	"wayside/edge/clients"
-	"wayside/edge/listener"
-	"wayside/edge/mqtt"
-	"wayside/edge/mqtt/acl"
-	"wayside/edge/mqtt/websocket"
+	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/listener"
+	"wayside/edge/frontend/mqtt"
+	"wayside/edge/frontend/mqtt/acl"
+	"wayside/edge/frontend/mqtt/websocket"
 )
 
 // configureMQTT sets s.mqttOptions and reads the ACL. As with other credential files, an invalid

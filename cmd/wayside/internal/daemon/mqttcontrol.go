@@ -10,8 +10,8 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
-	"wayside/edge/mqtt"
-	mqttapi "wayside/edge/mqtt/api"
+	"wayside/edge/frontend/mqtt"
+	mqttapi "wayside/edge/frontend/mqtt/api"
 )
 
 const (

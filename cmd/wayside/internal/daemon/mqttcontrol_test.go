@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	mqttapi "wayside/edge/mqtt/api"
+	mqttapi "wayside/edge/frontend/mqtt/api"
 )
 
 func TestMQTTRoutesExplainThatMQTTIsOff(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"strconv"
 
 	"wayside/edge/admin/metrics"
-	mqttapi "wayside/edge/mqtt/api"
+	mqttapi "wayside/edge/frontend/mqtt/api"
 )
 
 // mqttMetrics lists the MQTT metrics without labels of their own.

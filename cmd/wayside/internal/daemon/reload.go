@@ -13,7 +13,7 @@ import (
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/rest"
-	"wayside/edge/mqtt/acl"
+	"wayside/edge/frontend/mqtt/acl"
 	"wayside/uplink/api"
 )
 

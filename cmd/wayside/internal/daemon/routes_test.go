@@ -11,7 +11,7 @@ import (
 
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )

@@ -11,7 +11,7 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/creds"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 	"wayside/uplink"
 )
 

@@ -10,7 +10,7 @@ import (
 	"syscall"
 
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/edge/listener"
+	"wayside/edge/frontend/listener"
 )
 
 // Exit codes of every command.

@@ -12,7 +12,7 @@ import (
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin/console"
-	kafkaapi "wayside/edge/kafka/api"
+	kafkaapi "wayside/edge/frontend/kafka/api"
 )
 
 // KafkaGroups returns the named Kafka consumer groups, or all if there are no names. It fails if a

@@ -16,9 +16,9 @@ import (
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin/console"
-	"wayside/edge/clients"
-	kafkaapi "wayside/edge/kafka/api"
-	"wayside/edge/mqtt"
+	"wayside/edge/frontend/clients"
+	kafkaapi "wayside/edge/frontend/kafka/api"
+	"wayside/edge/frontend/mqtt"
 	rulesapi "wayside/edge/rules/api"
 	"wayside/uplink/api"
 )

@@ -7,7 +7,7 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
-	"wayside/edge/mqtt/filter"
+	"wayside/edge/frontend/mqtt/filter"
 )
 
 // Selection says which messages to read.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 )
 
 // analyzer follows the state of all connections of a trace. Its only time is that of the records.

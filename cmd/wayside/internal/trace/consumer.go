@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 )
 
 type consumer struct {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode"
 
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 )
 
 // maxArrows limits the size of a diagram. Notes count as arrows.

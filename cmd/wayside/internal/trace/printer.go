@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 )
 
 // printer writes a trace in one format.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 )
 
 // maxTracked limits the pending SENDs of a producer, the unacknowledged entries of a consumer, and

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 	"wayside/wire/pulsarpb"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/prototext"
 
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"wayside/edge/admin"
-	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/broker"
 )
 

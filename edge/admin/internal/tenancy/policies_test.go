@@ -8,7 +8,7 @@ import (
 	"go.uber.org/goleak"
 
 	"wayside/edge/admin"
-	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/broker"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"wayside/edge/admin"
-	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/admin/internal/topics"
 	"wayside/edge/broker"
 )

@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/admintest"
 	"wayside/wire/pulsarpb"
 )
 

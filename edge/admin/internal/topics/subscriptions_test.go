@@ -9,7 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin"
-	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/admintest"
 	"wayside/edge/broker"
 )
 

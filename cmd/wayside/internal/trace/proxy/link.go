@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )

@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"wayside/edge/tap"
+	"wayside/edge/frontend/tap"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"

@@ -1,0 +1,186 @@
+package auth
+
+import (
+	"bytes"
+	"context"
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/tg123/go-htpasswd"
+	"golang.org/x/crypto/bcrypt"
+
+	"wayside/edge"
+	"wayside/edge/frontend/listener"
+)
+
+// passwordCache holds the parsed htpasswd file and the credentials that have been accepted. bcrypt
+// can take a second on a small device, so hosts take turns to have one hash checked, and accepted
+// credentials are remembered by their HMAC.
+type passwordCache struct {
+	hashing listener.Turns
+
+	mu       sync.Mutex
+	source   []byte                       // file content that users was parsed from
+	users    map[string]string            // user -> hash
+	hashes   []string                     // the values of users, sorted
+	key      []byte                       // HMAC key; regenerated when the file changes
+	accepted map[string][sha256.Size]byte // user -> HMAC
+}
+
+// maxPassword is htpasswd's limit in bytes. It bounds the work of MD5-crypt, which hashes the
+// password thousands of times.
+const maxPassword = 256
+
+func (p *Provider) verifyPassword(ctx context.Context, c edge.Credentials) (string, error) {
+	credentials := string(c.Data)
+	if p.cfg.Htpasswd == nil {
+		return "", errors.New("got a password, but auth.basic.htpasswd_file is not set; if the client sends a token, check that it is complete")
+	}
+	data, err := p.cfg.Htpasswd()
+	if err != nil {
+		return "", err
+	}
+	user, password, ok := strings.Cut(credentials, ":")
+	if !ok || len(password) > maxPassword {
+		return "", fmt.Errorf("basic credentials must be USER:PASSWORD with a password of at most %d bytes", maxPassword)
+	}
+	_, exists, _, accepted := p.passwords.find(data, user, credentials)
+	switch {
+	case accepted:
+		return user, nil
+	case !exists && c.Recheck: // no client can measure the time
+		return "", errUnknownUser
+	}
+	if err := p.passwords.hashing.Take(ctx, c.Host); err != nil {
+		return "", err
+	}
+	err = p.checkPassword(user, password)
+	p.passwords.hashing.Done(c.Host, err != nil)
+	if err != nil {
+		return "", err
+	}
+	return user, nil
+}
+
+// errUnknownUser omits the name, which may be a misplaced secret.
+var errUnknownUser = errors.New("unknown user: the name is not in auth.basic.htpasswd_file")
+
+// checkPassword runs in a turn. During the wait for it, the file may have changed, or another connection
+// may have had the same credentials accepted.
+func (p *Provider) checkPassword(user, password string) error {
+	data, err := p.cfg.Htpasswd()
+	if err != nil {
+		return err
+	}
+	hash, exists, digest, accepted := p.passwords.find(data, user, user+":"+password)
+	switch matched := accepted || matches(hash, password); {
+	case !exists:
+		return errUnknownUser
+	case !matched:
+		return fmt.Errorf("wrong password for user %.64q", user)
+	}
+	p.passwords.remember(data, user, digest)
+	return nil
+}
+
+// find returns the hash of a user, and whether exactly these credentials were accepted before.
+// For a user that does not exist it returns the hash of another, always the same one, so that
+// the time of the check does not reveal which users exist.
+func (c *passwordCache) find(data []byte, user, credentials string) (hash string, exists bool, digest [sha256.Size]byte, accepted bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.loadLocked(data)
+	mac := hmac.New(sha256.New, c.key)
+	mac.Write([]byte(credentials))
+	mac.Sum(digest[:0])
+	accepted = c.accepted[user] == digest
+	if hash, exists = c.users[user]; !exists && len(c.hashes) > 0 {
+		pick := sha256.Sum256(slices.Concat(c.key, []byte(user)))
+		hash = c.hashes[binary.BigEndian.Uint64(pick[:])%uint64(len(c.hashes))]
+	}
+	return hash, exists, digest, accepted
+}
+
+// hashOf returns the hash of a user, or "" if the user does not exist.
+func (c *passwordCache) hashOf(data []byte, user string) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.loadLocked(data)
+	return c.users[user]
+}
+
+// loadLocked parses the file if it has changed.
+func (c *passwordCache) loadLocked(data []byte) {
+	if c.users != nil && bytes.Equal(data, c.source) {
+		return
+	}
+	c.source, c.users, c.accepted = data, parseHtpasswd(data), map[string][sha256.Size]byte{}
+	c.hashes = slices.Sorted(maps.Values(c.users))
+	c.key = make([]byte, sha256.Size)
+	rand.Read(c.key)
+}
+
+func (c *passwordCache) remember(data []byte, user string, digest [sha256.Size]byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if bytes.Equal(data, c.source) { // otherwise the file has changed
+		c.accepted[strings.Clone(user)] = digest
+	}
+}
+
+// parseHtpasswd returns the hash of each user. It skips empty lines and comments.
+func parseHtpasswd(data []byte) map[string]string {
+	users := map[string]string{}
+	for line := range strings.Lines(string(data)) {
+		user, hash, ok := strings.Cut(strings.TrimSpace(line), ":")
+		if ok && !strings.HasPrefix(user, "#") {
+			users[strings.TrimSpace(user)] = strings.TrimSpace(hash)
+		}
+	}
+	return users
+}
+
+// CheckHtpasswd returns an error if an htpasswd file has no users or a hash of an unsupported kind.
+func CheckHtpasswd(data []byte) error {
+	users := parseHtpasswd(data)
+	for user, hash := range users {
+		if !isSupported(hash) {
+			return fmt.Errorf("the hash for user %.64q is not bcrypt, SHA-1, MD5-crypt or a $6$ or $7$ hash of Mosquitto: recreate it with htpasswd -B", user)
+		}
+	}
+	if len(users) == 0 {
+		return errors.New("no USER:HASH lines found: create the file with htpasswd -B")
+	}
+	return nil
+}
+
+func isSupported(hash string) bool {
+	_, isMosquitto := parseMosquittoHash(hash)
+	return isMosquitto || slices.ContainsFunc([]string{"$2", "{SHA}", "$apr1$", "$1$"}, func(prefix string) bool {
+		return strings.HasPrefix(hash, prefix)
+	})
+}
+
+// matches reports whether password matches a bcrypt, SHA-1, MD5-crypt or Mosquitto hash.
+func matches(hash, password string) bool {
+	if h, ok := parseMosquittoHash(hash); ok {
+		return h.matches(password)
+	}
+	if strings.HasPrefix(hash, "$2") { // htpasswd.AcceptBcrypt does not know all bcrypt versions
+		return bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) == nil
+	}
+	for _, parse := range []htpasswd.PasswdParser{htpasswd.AcceptSha, htpasswd.AcceptMd5} {
+		if parsed, _ := parse(hash); parsed != nil {
+			return parsed.MatchesPassword(password)
+		}
+	}
+	return false
+}

@@ -1,0 +1,150 @@
+package auth
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/frontend/listener"
+)
+
+// Config configures a Provider. Each method is enabled by setting its function. The functions are
+// called on every use and may return new content after a file was replaced.
+type Config struct {
+	// AnonymousRole is the role of clients without credentials or with an unknown method. If it is
+	// empty, they are rejected. Invalid credentials are always rejected.
+	AnonymousRole string
+	// Secret returns the key for HMAC tokens. PublicKey returns the key for RSA and ECDSA tokens,
+	// as DER or PEM.
+	Secret, PublicKey func() ([]byte, error)
+	// JWKS returns an issuer's key set as JSON. Its tokens must name Audience, and Issuer if that
+	// is not empty. OnUnknownKey, if set, is called when no key verifies a token. It must not
+	// block.
+	JWKS             func() ([]byte, error)
+	Audience, Issuer string
+	OnUnknownKey     func()
+	// Htpasswd returns lines of user:hash with bcrypt, SHA-1 or MD5-crypt hashes, or with the $6$
+	// and $7$ hashes of mosquitto_passwd.
+	Htpasswd func() ([]byte, error)
+	// ClientCAs returns the CAs for client certificates as PEM.
+	ClientCAs func() ([]byte, error)
+
+	// Clock returns the time against which tokens and certificates expire.
+	Clock func() time.Time
+}
+
+// maxRole limits the length of a role in bytes, because every connection stores one.
+const maxRole = 1 << 10
+
+// New returns a Provider. It does not call any function of the configuration yet.
+func New(cfg Config) *Provider {
+	return &Provider{cfg: cfg}
+}
+
+// Provider implements [edge.Authenticator]. It is safe for concurrent use.
+type Provider struct {
+	cfg       Config
+	passwords passwordCache
+}
+
+// Authenticate verifies credentials and returns the client's identity. Errors never contain
+// secrets. It can block while another password is being checked.
+func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identity edge.Identity, err error) {
+	user, _, _ := strings.Cut(string(c.Data), ":")
+	fingerprint := p.fingerprint(c.Method, user) // before verifying, so that Valid detects a concurrent change
+	switch c.Method {
+	case "token":
+		identity, err = p.verifyToken(strings.TrimSpace(string(c.Data)))
+	case "basic":
+		identity.Role, err = p.verifyPassword(ctx, c)
+	case "tls":
+		identity, err = p.verifyCertificate(c)
+	default:
+		if identity.Role = p.cfg.AnonymousRole; identity.Role == "" {
+			return identity, errors.New("no supported credentials were sent, and auth.anonymous_role is not set")
+		}
+	}
+	switch {
+	case err != nil:
+		return edge.Identity{}, err
+	case identity.Role == edge.SystemPrincipal:
+		return edge.Identity{}, fmt.Errorf("role %q is reserved for the broker", identity.Role)
+	case identity.Role == "" || len(identity.Role) > maxRole:
+		return edge.Identity{}, fmt.Errorf("role has %d bytes, must have 1 to %d", len(identity.Role), maxRole)
+	}
+	identity.Method, identity.Fingerprint = c.Method, fingerprint
+	return identity, nil
+}
+
+// Valid reports whether the identity has not expired and the keys, password or CAs that verified it
+// are unchanged.
+func (p *Provider) Valid(id edge.Identity) bool {
+	return (id.Expires.IsZero() || p.cfg.Clock().Before(id.Expires)) && id.Fingerprint == p.fingerprint(id.Method, id.Role)
+}
+
+// Deleted reports whether the user who has authenticated as role with a method no longer exists: the password
+// file does not name it, or it is no longer the anonymous role. method is "" if it is not known. The result is
+// false in doubt, such as for a token or while the file cannot be read. It does not block.
+func (p *Provider) Deleted(role, method string) bool {
+	c := &p.cfg
+	hasTokens := c.Secret != nil || c.PublicKey != nil || c.JWKS != nil
+	switch {
+	case method == "none":
+		return role != c.AnonymousRole
+	case method == "" && (hasTokens || c.ClientCAs != nil), method != "" && method != "basic", c.Htpasswd == nil:
+		return false
+	}
+	data, err := c.Htpasswd()
+	return err == nil && p.passwords.hashOf(data, role) == ""
+}
+
+// fingerprint hashes the material that verifies the given method and user.
+func (p *Provider) fingerprint(method, user string) [sha256.Size]byte {
+	var all []byte
+	add := func(read func() ([]byte, error)) {
+		if read != nil {
+			data, _ := read() // a read error also fails authentication
+			all = append(all, data...)
+		}
+	}
+	switch method {
+	case "token":
+		add(p.cfg.Secret)
+		add(p.cfg.PublicKey)
+		add(p.cfg.JWKS)
+	case "tls":
+		add(p.cfg.ClientCAs)
+	case "basic":
+		if p.cfg.Htpasswd != nil {
+			data, _ := p.cfg.Htpasswd()
+			all = []byte(p.passwords.hashOf(data, user))
+		}
+	}
+	return sha256.Sum256(all)
+}
+
+func (p *Provider) verifyCertificate(c edge.Credentials) (edge.Identity, error) {
+	if c.TLS == nil || len(c.TLS.VerifiedChains) == 0 || p.cfg.ClientCAs == nil {
+		return edge.Identity{}, errors.New("no client certificate was verified: connect to the TLS port and set tls.client_ca_file")
+	}
+	leaf := c.TLS.PeerCertificates[0]
+	roots, err := p.cfg.ClientCAs()
+	if err != nil {
+		return edge.Identity{}, err
+	}
+	trusted := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: p.cfg.Clock(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	trusted.Roots.AppendCertsFromPEM(roots)
+	for _, c := range c.TLS.PeerCertificates[1:] {
+		trusted.Intermediates.AddCert(c)
+	}
+	// Verify again, because the CA may have been removed since the handshake.
+	if _, err := leaf.Verify(trusted); err != nil {
+		return edge.Identity{}, fmt.Errorf("certificate for %s is no longer valid: %w", listener.CertificateName(leaf), err)
+	}
+	return edge.Identity{Role: leaf.Subject.CommonName, Expires: leaf.NotAfter}, nil
+}

@@ -1,0 +1,137 @@
+package http
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/broker"
+)
+
+// Options configure a Service.
+type Options struct {
+	Broker         *broker.Broker
+	Clock          func() time.Time // supplies publish times
+	MaxMessageSize int              // bytes of payload
+
+	// Timeout bounds each wait of a request: for its topic, for memory and for the sync.
+	Timeout time.Duration
+	// StallTimeout is how long a large body may make no progress.
+	StallTimeout time.Duration
+
+	// Done is called after each authorized request with the number of stored messages, and the error
+	// that the client gets. It must not block.
+	Done func(r *http.Request, topic edge.TopicName, messages int, err error)
+}
+
+// Service holds the state that publish requests share. It is safe for concurrent use.
+type Service struct {
+	opts   Options
+	broker *broker.Broker
+	ctx    context.Context // ends all requests
+	bodies *bodyReader
+
+	decoding chan struct{} // semaphore of one; parsed schemas and JSON values are large
+	turn     atomic.Uint32 // selects the partition of messages without a key
+
+	messages, failures atomic.Int64
+}
+
+// New returns a Service whose requests fail once ctx ends.
+func New(ctx context.Context, o Options) *Service {
+	return &Service{opts: o, broker: o.Broker, ctx: ctx, bodies: newBodyReader(o), decoding: make(chan struct{}, 1)}
+}
+
+// Register adds the routes to rt. It may be called for several routers.
+func (s *Service) Register(rt *rest.Router) {
+	const topic = "/{tenant}/{namespace}/{topic}"
+	rt.HandleData("POST /publish/{topic}", rest.Authenticated, s.handler(s.publishRaw))
+	rt.HandleData("POST /publish"+topic, rest.Produce, s.handler(s.publishRaw))
+	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
+		rt.HandleData("POST /publish/"+domain+topic, rest.Produce, s.handler(s.publishRaw))
+		rt.HandleData("POST /topics/"+domain+topic, rest.Produce, s.handler(s.publishJSON))
+		rt.HandleData("POST /topics/"+domain+topic+"/partitions/{partition}", rest.Produce, s.handler(s.publishJSON))
+	}
+}
+
+// Stats returns the number of messages that were confirmed as stored, and the number of requests
+// that the router admitted and that failed in whole or in part.
+func (s *Service) Stats() (messages, failures int64) { return s.messages.Load(), s.failures.Load() }
+
+// request is one publish request in progress.
+type request struct {
+	*http.Request
+	ctx   context.Context // has the client's role, and outlives the client's connection
+	conn  *http.ResponseController
+	topic edge.TopicName
+
+	stored int // messages
+}
+
+// handler returns the handler that authorizes a request, calls publish and sends its value as JSON.
+func (s *Service) handler(publish func(*request) (any, error)) rest.DataHandler {
+	return func(w http.ResponseWriter, r *http.Request) (err error) {
+		req := &request{Request: r, ctx: rest.OnBehalfOf(s.ctx, r, rest.Role(r)), conn: http.NewResponseController(w)}
+		var value any
+		if req.topic, err = s.authorize(r); err == nil {
+			defer func() { s.opts.Done(r, req.topic, req.stored, err) }()
+			value, err = publish(req)
+		}
+		_ = req.conn.SetWriteDeadline(time.Now().Add(s.opts.Timeout)) // an upload may outlast the server's deadline
+		var body []byte
+		if err == nil {
+			body, err = rest.Marshal(value)
+		}
+		if err != nil {
+			s.failures.Add(1)
+			return explain(err, req.topic)
+		}
+		rest.WriteBody(w, http.StatusOK, "application/json", append(body, '\n'))
+		return nil
+	}
+}
+
+// authorize returns the topic of r, if its client may publish to it.
+func (s *Service) authorize(r *http.Request) (name edge.TopicName, err error) {
+	if r.PathValue("tenant") == "" {
+		name, err = edge.ParseTopicName(r.PathValue("topic"))
+	} else {
+		name, err = rest.TopicName(r)
+	}
+	if err != nil {
+		return name, err
+	}
+	return name, s.broker.Authorizer().AllowProduce(rest.Role(r), "Produce", name)
+}
+
+// explain adapts the status and the reason of an error of the core to a client that publishes.
+func explain(err error, name edge.TopicName) error {
+	if errors.As(err, new(*rest.Error)) || errors.Is(err, edge.ErrUnauthorized) { // the router adds role and topic
+		return err
+	}
+	status, reason := rest.Status(err), err.Error()
+	switch {
+	case errors.Is(err, edge.ErrQuotaHold), errors.Is(err, edge.ErrQuotaFail):
+		reason = "The message was not stored, because the backlog quota of " + name.String() + " is exceeded: retry later"
+	case errors.Is(err, edge.ErrInvalidTopicName):
+		reason += "; to publish to an MQTT topic, use /publish/mqtt?key=NAME"
+	case errors.Is(err, edge.ErrNotAllowed):
+		status = http.StatusBadRequest // 405 would blame the method
+	case errors.Is(err, edge.ErrLimit):
+		status = http.StatusServiceUnavailable
+	case status >= http.StatusInternalServerError, status == http.StatusNotFound:
+		return rest.TopicError(err, name) // the text of err may name files
+	}
+	if errors.As(err, new(*edge.HintError)) {
+		reason = rest.Reason(err)
+	}
+	return &rest.Error{Status: status, Reason: reason, Cause: err}
+}
+
+func badRequest(format string, args ...any) error {
+	return rest.Errorf(http.StatusBadRequest, format, args...)
+}

@@ -1,0 +1,202 @@
+package kafka
+
+// The coordinator's background work: it indexes the groups' subscriptions, and deletes the groups
+// that have been idle for Options.GroupExpiry.
+//
+// Idle time is the server's uptime during which a group has had no member and no commit. The wall
+// clock plays no part, and a device that was switched off for a month loses no group. The time is
+// saved with the group's subscriptions in coarse steps, so a restart only delays the expiry.
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"strings"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/frontend/kafka/api"
+	"wayside/edge/topic"
+)
+
+const (
+	// idleProperty is the subscription property that holds the idle time, as a Go duration.
+	idleProperty = "kafka.idle"
+	// maxIdleStep is the most idle time that a restart forgets.
+	maxIdleStep = time.Hour
+	// The maintenance interval and the step are 1/expirySteps of a short expiry.
+	expirySteps                        = 20
+	minGroupInterval, maxGroupInterval = 10 * time.Millisecond, 5 * time.Second
+)
+
+// run indexes the stored groups, and then maintains them until ctx ends.
+func (co *coordinator) run(ctx context.Context) {
+	co.load(ctx)
+	if ctx.Err() != nil {
+		return
+	}
+	close(co.loaded)
+	tick := time.NewTicker(min(co.idleStep(), maxGroupInterval))
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			co.maintain(ctx)
+		}
+	}
+}
+
+func (co *coordinator) idleStep() time.Duration {
+	if co.srv.opts.GroupExpiry == 0 {
+		return maxIdleStep
+	}
+	return min(max(co.srv.opts.GroupExpiry/expirySteps, minGroupInterval), maxIdleStep)
+}
+
+// load indexes the groups of all stored topics.
+func (co *coordinator) load(ctx context.Context) {
+	for _, summary := range co.srv.broker.Summaries() {
+		if summary.Subscriptions == 0 || ctx.Err() != nil {
+			continue
+		}
+		err := co.withSubscriptions(ctx, summary.Name, func(subs *topic.SubscriptionSet) error { return co.indexTopic(ctx, summary.Name, subs) })
+		if err != nil && !isGone(err) && ctx.Err() == nil {
+			co.srv.log.Warn("failed to read the offsets of Kafka groups; they are listed once the topic is loaded", "topic", summary.Name.String(), "err", err)
+		}
+	}
+}
+
+// indexTopic indexes those subscriptions of a topic that belong to groups.
+func (co *coordinator) indexTopic(ctx context.Context, name edge.TopicName, subs *topic.SubscriptionSet) (err error) {
+	for _, subscription := range subs.Names() {
+		if id, ok := strings.CutPrefix(subscription, api.SubscriptionPrefix); ok && validGroupName(id) {
+			co.mu.Lock()
+			g := co.acquireLocked(id)
+			co.mu.Unlock()
+			err = errors.Join(err, co.index(ctx, g, name, subs))
+			co.release(g)
+		}
+	}
+	return err
+}
+
+// index updates what the coordinator knows about a group's subscription on one topic. subs is nil if
+// the topic is not loaded.
+func (co *coordinator) index(ctx context.Context, g *consumerGroup, name edge.TopicName, subs *topic.SubscriptionSet) (err error) {
+	g.storeMu.Lock()
+	defer g.storeMu.Unlock()
+	var bookmark topic.Bookmark
+	var properties map[string]string
+	switch {
+	case !co.srv.broker.Exists(name):
+		err = edge.ErrTopicNotFound
+	case subs == nil:
+		return nil
+	default:
+		if properties, err = subs.Properties(ctx, g.subscription()); err == nil {
+			bookmark, err = subs.Bookmark(ctx, g.subscription())
+		}
+	}
+	if isGone(err) {
+		co.update(g, func(time.Time) { delete(g.offsets, name) })
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	idle, _ := time.ParseDuration(properties[idleProperty]) // 0 if it is missing
+	co.update(g, func(now time.Time) {
+		_, known := g.offsets[name]
+		if since := now.Add(-max(idle, 0)); !known && since.After(g.idleSince) {
+			g.idleSince = since
+		}
+		g.offsets[name] = groupOffset{bookmark.Index, idle}
+	})
+	return nil
+}
+
+// maintain notices the subscriptions that others have created, moved or deleted, which loads their
+// topics, removes revoked members, and applies the timeouts of members and groups. The next round retries
+// what fails.
+func (co *coordinator) maintain(ctx context.Context) {
+	open := map[edge.TopicName]*topic.SubscriptionSet{}
+	for _, t := range co.srv.broker.OpenTopics() {
+		if t.Name().IsPersistent() {
+			open[t.Name()] = t.Subscriptions()
+			_ = co.indexTopic(ctx, t.Name(), t.Subscriptions())
+		}
+	}
+	co.each(func(g *consumerGroup) {
+		co.dropRevoked(g)
+		var vacant bool
+		co.update(g, func(time.Time) { vacant = g.members.Vacant() })
+		for _, name := range co.topics(g) {
+			if subs := open[name]; subs == nil || !subs.Has(g.subscription()) {
+				_ = co.index(ctx, g, name, subs)
+			} else if !vacant {
+				subs.KeepAlive(g.subscription()) // some clients do not commit while there are no records
+			}
+		}
+		if err := co.age(ctx, g); err != nil && ctx.Err() == nil {
+			co.srv.logLimiter.WarnObject("", "failed to apply kafka.group_expiry; retrying", g.name, "group", g.name, "err", err)
+		}
+	})
+}
+
+// age deletes a group that has expired, or saves its idle time if that has changed by a step.
+func (co *coordinator) age(ctx context.Context, g *consumerGroup) error {
+	var idle time.Duration
+	var offsets map[edge.TopicName]groupOffset
+	co.update(g, func(now time.Time) { idle, offsets = now.Sub(g.idleSince), maps.Clone(g.offsets) })
+	expiry := co.srv.opts.GroupExpiry
+	if expiry > 0 && idle >= expiry && len(offsets) > 0 {
+		return co.expire(ctx, g)
+	}
+	idle = idle.Truncate(co.idleStep())
+	for name, o := range offsets {
+		if idle == o.savedIdle || idle > o.savedIdle && expiry == 0 {
+			continue
+		}
+		err := co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) error {
+			old, err := subs.Properties(ctx, g.subscription())
+			if err != nil {
+				return err
+			}
+			properties := map[string]string{}
+			maps.Copy(properties, old)
+			properties[idleProperty] = idle.String()
+			if err := subs.SetProperties(ctx, g.subscription(), properties); err != nil {
+				return err
+			}
+			return co.index(ctx, g, name, subs)
+		})
+		if err != nil && !isGone(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// expire deletes a group unless it is in use again, and reports the messages that this releases.
+func (co *coordinator) expire(ctx context.Context, g *consumerGroup) error {
+	g.storeMu.Lock()
+	defer g.storeMu.Unlock()
+	expiry := co.srv.opts.GroupExpiry
+	released, err := co.delete(ctx, g, groupView{topics: co.topics(g)}, expiry)
+	if err == nil || released > 0 {
+		co.srv.log.Warn("deleted the offsets of a Kafka group without members; its unread messages are no longer kept for it",
+			"group", g.name, "unread_messages", released, "kafka.group_expiry", expiry.String())
+		co.srv.stats.expiredMessages.Add(released)
+	}
+	switch {
+	case err == nil:
+		co.srv.stats.expiredGroups.Add(1)
+	case errors.Is(err, edge.ErrTopicInUse): // a Pulsar consumer reads the subscription
+		co.update(g, func(now time.Time) { g.idleSince = now })
+	case !errors.Is(err, errGroupInUse):
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,193 @@
+package mqtt
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/mqtt/internal/packet"
+	"wayside/edge/frontend/tap"
+	"wayside/wire"
+)
+
+const (
+	// listedNames and listedNameBytes limit the topic names that a connection remembers for the client list.
+	listedNames     = 3
+	listedNameBytes = 128
+	// takeoverLoopWindow is the longest time between two takeovers of a loop. Client libraries wait up to
+	// two minutes before they reconnect.
+	takeoverLoopWindow = 3 * time.Minute
+)
+
+// listing is the state of a connection for the client list.
+type listing struct {
+	entry      *clients.Entry // nil before CONNACK
+	name, role string         // name is the client ID without secrets
+	published  []string       // the first topic names
+	acks, sent int64
+	tookOverAt time.Duration // since the server started; 0 unless it has replaced another connection
+}
+
+func (l *listing) countPublish(name string) {
+	l.entry.CountIn(1)
+	if len(l.published) < listedNames && len(name) <= listedNameBytes && !slices.Contains(l.published, name) {
+		l.published = append(l.published, strings.Clone(name))
+	}
+}
+
+// identify sets the name and role under which the client is listed and logged. A client ID that repeats
+// the password is hidden. So is one that repeats a refused user name without a password, which may be an
+// access key.
+func (c *conn) identify(p *packet.Connect, authenticated bool) {
+	secret := string(p.Password)
+	if secret == "" && !authenticated {
+		secret = p.UserName
+	}
+	name := abbreviate(packet.RedactClientID(p.ClientID, secret))
+	c.nc.SetName(name)
+	c.srv.mu.Lock()
+	defer c.srv.mu.Unlock()
+	c.listing.name, c.listing.role = name, c.identity.Role
+}
+
+func (c *conn) peerLocked() clients.Peer {
+	p := clients.Peer{Address: c.nc.RemoteAddr().String(), Name: c.listing.name, Role: c.listing.role, TLS: c.nc.TLS() != nil}
+	if c.version != 0 { // MQTT has no field for the library
+		p.Library = "MQTT " + c.version.String()
+		if _, isWebSocket := c.nc.Conn.(interface{ MemoryBytes() int64 }); isWebSocket {
+			p.Library += " over WebSocket"
+		}
+	}
+	return p
+}
+
+// Topics implements clients.Conn.
+func (c *conn) Topics(visit func(name string)) {
+	c.srv.mu.Lock()
+	defer c.srv.mu.Unlock()
+	for _, name := range c.listing.published {
+		visit(name)
+	}
+	for pattern := range c.session.subscriptions {
+		visit(pattern)
+	}
+}
+
+// Consumers implements clients.Conn.
+func (c *conn) Consumers(visit func(clients.Consumer)) {
+	c.srv.mu.Lock()
+	state := clients.Consumer{Unacked: int64(len(c.inflight)), Acks: c.listing.acks, Deliveries: c.listing.sent}
+	state.Starved = c.writing && (len(c.session.outbox) > 0 || c.session.queue.hasUnsent())
+	c.srv.mu.Unlock()
+	visit(state)
+}
+
+// Disconnect implements clients.Conn. The session stays if it is persistent, and the will is published.
+func (c *conn) Disconnect() {
+	c.srv.mu.Lock()
+	defer c.srv.mu.Unlock()
+	c.closeLocked(packet.Errorf(packet.AdministrativeAction, "an administrator has disconnected the client"))
+}
+
+// refusal is a reason for closing a connection that says more than its reason code does.
+type refusal struct {
+	code   *packet.Error
+	reason clients.Reason
+	topic  string
+}
+
+func (r *refusal) Error() string { return r.code.Error() }
+func (r *refusal) Unwrap() error { return r.code }
+
+// refuseLocked records a refusal. It does not log it.
+func (c *conn) refuseLocked(reason clients.Reason, topic, detail string) {
+	if c.listing.entry == nil {
+		c.srv.opts.Clients.Refuse(c.peerLocked(), reason, topic, detail)
+		return
+	}
+	c.listing.entry.Refuse(reason, topic, detail)
+}
+
+// recordCloseLocked records that the connection ends with err, which has the reason code code.
+func (c *conn) recordCloseLocked(code *packet.Error, err error) {
+	if r, ok := errors.AsType[*refusal](err); ok {
+		c.refuseLocked(r.reason, r.topic, code.Text)
+	} else if code.Reason != packet.AdministrativeAction {
+		c.refuseLocked(reasonFor(code.Reason), "", code.Text)
+	}
+}
+
+// noteTakeoverLocked records a loop: c replaces a connection that has recently replaced another. A single
+// takeover is normal after a network outage.
+func (c *conn) noteTakeoverLocked(previous *conn) {
+	c.listing.tookOverAt = c.srv.uptime()
+	if at := previous.listing.tookOverAt; at != 0 && c.listing.tookOverAt-at < takeoverLoopWindow {
+		previous.refuseLocked(clients.ReasonTakeover, "",
+			fmt.Sprintf("replaced again by a connection from %s with the same client ID; give each device its own ID, or check for an unstable network", c.host))
+	}
+}
+
+func reasonFor(code packet.Reason) clients.Reason {
+	switch code {
+	case packet.NotAuthorized:
+		return clients.ReasonPermission
+	case packet.BadAuthenticationMethod:
+		return clients.ReasonAuthentication
+	case packet.QuotaExceeded, packet.PacketTooLarge:
+		return clients.ReasonLimit
+	case packet.KeepAliveTimeout:
+		return clients.ReasonTimeout
+	case packet.ServerUnavailable, packet.UnspecifiedError, packet.ImplementationSpecificError:
+		return clients.ReasonRequest
+	default:
+		return clients.ReasonProtocol
+	}
+}
+
+// errorText returns the message of err without the name of a reason code.
+func errorText(err error) string {
+	if code, ok := errors.AsType[*packet.Error](err); ok {
+		return code.Text
+	}
+	return fmt.Sprint(err)
+}
+
+// tracePacket records a packet if a trace is running. tail is the payload of a PUBLISH if body ends
+// before it.
+func (c *conn) tracePacket(kind tap.Kind, h packet.Header, body, tail []byte) {
+	if !c.tap.On() {
+		return
+	}
+	c.tap.Frame(kind, func(payload bool) wire.Summary {
+		text, topic, ok := packet.Describe(c.version, h, body, tail, payload)
+		if !ok {
+			return wire.SummarizeMalformed(h.Size())
+		}
+		if h.Type == packet.TypeConnect { // the client ID may be a token
+			text = clients.Clean(text, tap.MaxRecordBytes)
+		}
+		return wire.Summary{Command: h.Type.String(), Text: text, Topic: wire.CutName(topic)}
+	})
+}
+
+// traceBatch records the packets in buf, the last of which continues with tail.
+func (c *conn) traceBatch(buf, tail []byte) {
+	if !c.tap.On() {
+		return
+	}
+	for r := bytes.NewBuffer(buf); r.Len() > 0; {
+		h, err := packet.ReadHeader(r)
+		if err != nil {
+			return
+		}
+		if body := r.Next(h.Length); len(body) < h.Length {
+			c.tracePacket(tap.KindBroker, h, body, tail)
+		} else {
+			c.tracePacket(tap.KindBroker, h, body, nil)
+		}
+	}
+}

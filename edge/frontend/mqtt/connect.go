@@ -1,0 +1,359 @@
+package mqtt
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/rand"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"time"
+
+	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/listener"
+	"wayside/edge/frontend/mqtt/internal/packet"
+	"wayside/edge/frontend/tap"
+	"wayside/edge/memory"
+)
+
+// Estimated memory of a connection in bytes, measured on a 64-bit platform.
+const (
+	connectionBytes = 15<<10 + clients.EntryBytes // with its reader's stack, its read buffer and minShare
+	tlsBytes        = 24 << 10
+)
+
+const (
+	// takeoverGrace is how long a connection may take to end by itself when its client ID is used again.
+	// A client that reconnects quickly must not lose the last packets of its previous connection.
+	takeoverGrace = 100 * time.Millisecond
+	// evictionLinger replaces lingerTimeout for a connection whose successor needs its memory.
+	evictionLinger = 10 * time.Millisecond
+	// sendBufferSize keeps PINGRESP from waiting behind a long backlog in the kernel.
+	sendBufferSize = 64 << 10
+	// smallRecordSize fits the TLS buffers of microcontrollers. They request it with an extension that
+	// Go does not support, and use TLS 1.2.
+	smallRecordSize = 1 << 10
+	// tlsHandshakeFlags are the flags of a CONNECT that is really a TLS handshake, which begins with 0x16.
+	tlsHandshakeFlags = 6
+)
+
+// connect reads and answers CONNECT.
+func (c *conn) connect() error {
+	p, err := c.readConnect()
+	if err == nil {
+		err = c.authenticate(&p)
+		c.identify(&p, err == nil)
+	}
+	if err == nil {
+		c.holder.SetRole(c.identity.Role)
+		c.owner = c.holder.Owner()
+		c.evictPredecessor(p.ClientID)
+		err = c.configure(&p)
+	}
+	if err == nil {
+		err = c.openSession(&p)
+	}
+	if code, ok := errors.AsType[*packet.Error](err); ok && c.expectsConnack(code.Reason) {
+		c.srv.mu.Lock()
+		defer c.srv.mu.Unlock()
+		if ack := packet.AppendConnack(nil, max(c.version, packet.V31), &packet.Connack{Reason: code.Reason}); c.fits(len(ack)) {
+			c.sendLocked(ack)
+		}
+	}
+	return err
+}
+
+// expectsConnack reports whether a refusal is answered. A malformed CONNECT is not, and before 5.0
+// neither is one with any other violation.
+func (c *conn) expectsConnack(r packet.Reason) bool {
+	return c.version == packet.V5 && r != packet.MalformedPacket || r == packet.UnsupportedProtocolVersion || c.version != 0 && !isViolation(r)
+}
+
+func (c *conn) readConnect() (p packet.Connect, err error) {
+	s := c.srv
+	h, err := packet.ReadHeader(c.reader)
+	switch {
+	case err == nil && h.Type == packet.TypeConnect && h.Flags == tlsHandshakeFlags:
+		return p, packet.Errorf(packet.MalformedPacket, "the client uses TLS, but this port does not; connect to listen.mqtt_tls or turn TLS off in the client")
+	case errors.As(err, new(*packet.Error)):
+		return p, packet.Errorf(packet.MalformedPacket, "the client does not use MQTT; check its port and protocol (%v)", err)
+	case err != nil:
+		return p, err
+	case h.Type != packet.TypeConnect:
+		return p, packet.Errorf(packet.ProtocolError, "the first packet is not an MQTT CONNECT; check the client's port and its TLS and WebSocket settings")
+	case h.Size() > maxControlPacket:
+		return p, packet.Errorf(packet.PacketTooLarge, "CONNECT has %d bytes, but the limit is %d", h.Size(), maxControlPacket)
+	}
+	var buffer bytes.Buffer // it grows only as data arrives, which the listener charges
+	if _, err := io.CopyN(&buffer, c.reader, int64(h.Length)); err != nil {
+		return p, err
+	}
+	body := buffer.Bytes()
+	c.tracePacket(tap.KindClient, h, body, nil)
+	p, err = packet.ParseConnect(h, body)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c.version = p.Version
+	return p, err
+}
+
+func (c *conn) authenticate(p *packet.Connect) (err error) {
+	switch {
+	case p.HasAuthMethod:
+		return packet.Errorf(packet.BadAuthenticationMethod, "enhanced authentication is not supported; send a password or a token")
+	case p.ClientID == "" && (p.Version == packet.V31 || p.Version == packet.V311 && !p.CleanStart):
+		return packet.Errorf(packet.ClientIDNotValid, "the client ID is empty")
+	}
+	if c.identity, err = c.nc.Authenticate(c.credentials(p)); errors.Is(err, listener.ErrAuthenticationTimeout) {
+		return packet.Errorf(packet.ServerUnavailable, "%v", err)
+	} else if err != nil {
+		return &refusal{packet.Errorf(packet.NotAuthorized, "%v", err), clients.ReasonAuthentication, ""}
+	}
+	return nil
+}
+
+// configure applies the client's settings and reserves the connection's memory.
+func (c *conn) configure(p *packet.Connect) (err error) {
+	c.bridge, c.keepAlive = p.Bridge, time.Duration(p.KeepAlive)*1500*time.Millisecond
+	c.window, c.maxPacketSize = maxInflight, int64(p.MaxPacketSize)
+	if p.ReceiveMaximum > 0 {
+		c.window = min(c.window, int(p.ReceiveMaximum))
+	}
+	n := int64(connectionBytes)
+	if c.identity.Method != "" { // the listener keeps the credentials
+		n += int64(len(p.UserName) + len(p.Password))
+	}
+	if c.nc.TLS() != nil {
+		n += tlsBytes
+	}
+	if secured, ok := c.nc.Conn.(*tls.Conn); ok && secured.ConnectionState().Version <= tls.VersionTLS12 {
+		c.recordSize = smallRecordSize
+	}
+	if tcp, ok := c.nc.Socket().(*net.TCPConn); ok {
+		_ = tcp.SetWriteBuffer(sendBufferSize) // only an optimization
+	}
+	if sized, ok := c.nc.Conn.(interface{ MemoryBytes() int64 }); ok {
+		n += sized.MemoryBytes()
+	}
+	if c.memory, err = c.srv.broker.Reserve(c.holder, n, "an MQTT connection"); err != nil {
+		return packet.Errorf(packet.QuotaExceeded, "%v", err)
+	}
+	return nil
+}
+
+// openSession attaches the connection to a new or existing session and sends CONNACK.
+func (c *conn) openSession(p *packet.Connect) error {
+	s := c.srv
+	ack := &packet.Connack{ReceiveMaximum: maxInflight, TopicAliasMaximum: maxTopicAliases, MaxPacketSize: uint32(s.opts.MaxMessageSize)}
+	if p.ClientID == "" {
+		p.ClientID = "auto-" + rand.Text()
+		ack.AssignedClientID = p.ClientID
+	}
+	expiry := time.Duration(p.SessionExpiry) * time.Second
+	if p.Version < packet.V5 && !p.CleanStart || expiry > s.opts.SessionExpiry {
+		expiry = s.opts.SessionExpiry
+		ack.SessionExpiry = new(uint32(expiry / time.Second))
+	}
+	if !c.fits(len(packet.AppendConnack(nil, c.version, ack))) {
+		ack.ReceiveMaximum, ack.TopicAliasMaximum, ack.MaxPacketSize = 0, 0, 0 // a client can do without them
+		if !c.fits(len(packet.AppendConnack(nil, c.version, ack))) {
+			return packet.Errorf(packet.ImplementationSpecificError, "the client's Maximum Packet Size of %d is too small for CONNACK", c.maxPacketSize)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c.awaitPredecessorLocked(p.ClientID)
+	if c.closed || s.closing {
+		return packet.Errorf(packet.ServerUnavailable, "the broker is stopping")
+	}
+	var predecessor *listener.Conn // after a network outage, it stays open until c takes it over
+	if old := s.sessions.byClientID[p.ClientID]; old != nil && old.conn != nil {
+		predecessor = old.conn.nc
+	}
+	if err := c.nc.Admit(c.identity.Role, predecessor); err != nil {
+		return withReasonCode(err)
+	}
+	sess, w, err := c.prepareSessionLocked(p, expiry)
+	if err != nil {
+		return err
+	}
+	present, replaced := c.takeOverLocked(sess, p.CleanStart)
+	if present != nil {
+		present.setOwner(c.identity)
+		s.sessions.transfer(present, c.owner)
+		sess.memory.Release()
+		sess, ack.SessionPresent = present, p.Version != packet.V31
+	} else {
+		s.sessions.add(sess)
+	}
+	sess.attachLocked(c)
+	sess.expiry, sess.will = expiry, w
+	s.connected++
+	c.timer = s.afterFuncLocked(c.keepAlive, c.checkAliveLocked)
+	// A client that cannot be stored is refused only if it would lose a new persistent session.
+	if err := c.storeSessionLocked(replaced); err != nil && sess.persistent && present == nil && !c.closed {
+		sess.expiry = 0
+		sess.discardWillLocked()
+		return packet.Errorf(packet.ServerUnavailable, "the session cannot be stored: %v", err)
+	}
+	if c.closed {
+		return net.ErrClosed
+	}
+	c.acknowledged = true
+	c.listing.name = cmp.Or(c.listing.name, ack.AssignedClientID)
+	c.listing.entry = s.opts.Clients.Add(c.peerLocked(), c)
+	c.sendLocked(packet.AppendConnack(c.control, c.version, ack))
+	c.offerSharedLocked()
+	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr().String(), "client", c.listing.name, "protocol", c.version.String(),
+		"role", sess.role, "persistent", sess.persistent, "session_present", present != nil)
+	return nil
+}
+
+// evictPredecessor closes the client's previous connection at once if memory is short, and waits until
+// that has freed its memory. After a network outage all clients reconnect while their broken connections
+// are still open, and there may be no room for both.
+func (c *conn) evictPredecessor(clientID string) {
+	s, limiter := c.srv, c.srv.broker.Memory()
+	if limiter.FitsClients(limiter.Objects().Limit() / 8) {
+		return
+	}
+	s.mu.Lock()
+	old := s.sessions.byClientID[clientID]
+	if old == nil || old.conn == nil || old.role != c.identity.Role {
+		s.mu.Unlock()
+		return
+	}
+	previous := old.conn
+	c.closePredecessorLocked(old)
+	_ = previous.nc.SetDeadline(time.Now().Add(evictionLinger)) // fails only if it is closed already
+	s.mu.Unlock()
+	<-previous.freed
+}
+
+// awaitPredecessorLocked gives the current connection of a client ID a moment to end.
+func (c *conn) awaitPredecessorLocked(clientID string) {
+	old := c.srv.sessions.byClientID[clientID]
+	if old == nil || old.conn == nil {
+		return
+	}
+	closed := old.conn.ctx.Done()
+	c.srv.mu.Unlock()
+	defer c.srv.mu.Lock()
+	select {
+	case <-closed:
+	case <-time.After(takeoverGrace):
+	}
+}
+
+// prepareSessionLocked checks permissions and limits. It changes no session, except that it ends one that has no
+// right to the client ID. It returns the session to use if none is resumed, and the will or nil. Their memory is charged.
+func (c *conn) prepareSessionLocked(p *packet.Connect, expiry time.Duration) (*session, *will, error) {
+	s := c.srv
+	sess := &session{srv: s, id: newID(), clientID: p.ClientID, memory: c.holder.NewCharge()}
+	if expiry > 0 {
+		sess = s.newPersistentSession(sess.id, p.ClientID, c.owner)
+	}
+	sess.setOwner(c.identity)
+	old := s.sessions.byClientID[p.ClientID]
+	if cause, err := sess.checkClaimLocked(old); err != nil {
+		return nil, nil, err
+	} else if cause != "" {
+		old.revokeLocked(cause)
+		old = nil
+	}
+	if p.Will != nil {
+		if l, _ := s.logFor(p.Will.Topic); !sess.mayWriteLocked(l, p.Will.Topic) {
+			denied := packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q: %s", sess.role, abbreviate(p.Will.Topic), sess.denialLocked(l, p.Will.Topic))
+			return nil, nil, &refusal{denied, clients.ReasonPermission, p.Will.Topic}
+		}
+	}
+	var w *will
+	err := c.reserveSessionLocked(sess, old)
+	if err == nil && p.Will != nil {
+		w, err = c.reserveWill(p, sess)
+	}
+	if err != nil {
+		sess.memory.Release()
+		return nil, nil, packet.Errorf(packet.QuotaExceeded, "%s", errorText(err))
+	}
+	return sess, w, nil
+}
+
+// reserveSessionLocked charges a session that will replace old, which may be nil.
+func (c *conn) reserveSessionLocked(sess, old *session) error {
+	if !sess.persistent || old != nil && old.persistent { // admitted with the connection, or with old
+		sess.memory.Set(sess.baseBytes())
+		return nil
+	}
+	s := c.srv
+	const remedy = "delete some with wayside mqtt delete, or raise mqtt.sessions"
+	if err := s.broker.Pressure().CheckQuota(s.sessions.quota, c.owner, 1, "persistent MQTT sessions", remedy); err != nil {
+		return err
+	}
+	return sess.reserve(sess.baseBytes(), "a persistent MQTT session")
+}
+
+// reserveWill returns the will of p with its memory charged. Only one that is delayed in a persistent
+// session outlives the connection.
+func (c *conn) reserveWill(p *packet.Connect, sess *session) (*will, error) {
+	w := &will{id: newID(), identity: new(c.identity), delay: time.Duration(p.WillDelay) * time.Second, memory: c.holder.NewCharge()}
+	w.msg = &message{Message: *p.Will, sender: p.ClientID, owner: c.owner}
+	if sess.persistent && w.delay > 0 {
+		w.memory = c.srv.broker.Memory().Pinned().NewOwnedCharge(w.msg.owner, memory.KindSessions)
+	}
+	return w, c.srv.broker.Grow(&w.memory, w.msg.size(), "an MQTT will")
+}
+
+// takeOverLocked closes the connection that uses the client ID of sess (MQTT-3.1.4-3). It returns the
+// session to resume, or ends it and reports whether it was a persistent one.
+func (c *conn) takeOverLocked(sess *session, cleanStart bool) (present *session, replaced bool) {
+	s := c.srv
+	old := s.sessions.byClientID[sess.clientID]
+	if old == nil {
+		return nil, false
+	}
+	if old.conn != nil {
+		c.closePredecessorLocked(old)
+	}
+	if !old.ended && !cleanStart {
+		return old, false
+	}
+	old.endLocked()
+	return nil, old.persistent
+}
+
+// closePredecessorLocked closes the connection of old, whose client ID c uses.
+func (c *conn) closePredecessorLocked(old *session) {
+	s := c.srv
+	s.counters.Takeovers++
+	c.noteTakeoverLocked(old.conn)
+	s.logLimiter.WarnObject("", "same MQTT client ID on two connections; closing the older one. If this repeats, give each device its own ID", old.clientID,
+		"client", c.listing.name, "old", old.address, "new", c.nc.RemoteAddr().String())
+	old.conn.closeLocked(packet.Errorf(packet.SessionTakenOver, "another connection uses the client ID"))
+}
+
+// storeSessionLocked saves the session and its will, if there is anything to save, and waits for the sync.
+func (c *conn) storeSessionLocked(replaced bool) (err error) {
+	sess := c.session
+	if sess.persistent {
+		sess.saveLocked()
+	}
+	if sess.will != nil {
+		sess.will.saveLocked(sess)
+	}
+	if !sess.persistent && sess.will == nil && !replaced {
+		return nil
+	}
+	done := false
+	c.srv.flushState(func(result error) {
+		done, err = true, result
+		c.changed.Signal()
+	})
+	c.throttleLocked(func() bool { return done })
+	failure := err // the callback may still run if the connection was closed
+	if failure != nil {
+		c.warn("failed to store an MQTT session or will; it would not survive a crash", "err", failure)
+	}
+	return failure
+}

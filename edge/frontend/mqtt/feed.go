@@ -1,0 +1,400 @@
+package mqtt
+
+import (
+	"cmp"
+	"math"
+	"math/rand/v2"
+	"slices"
+
+	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/frontend/mqtt/internal/seqlist"
+)
+
+const (
+	firstSeq, lastSeq = math.MinInt64, math.MaxInt64 // the bounds of an unlimited range of sequence numbers
+
+	linkBytes     = 300 // memory of a link and of its feed, without the filter
+	audienceBytes = 200 // memory of an audience without its feeds and its messages
+	pairBytes     = 24  // memory of one feed in an audience
+
+	// A topic name that matches more than cachedFeeds feeds is cached, up to cachedNames short ones.
+	cachedFeeds = 16
+	cachedNames = 256
+	// maxClosedGroupLinks limits the closed links of a shared subscription. A session pays for its own.
+	maxClosedGroupLinks = 16
+)
+
+// feedKey identifies a feed: by a topic filter and a scope, or by a queue and the options of its deliveries.
+type feedKey struct {
+	filter string
+	scope  string // "" if the subscribers may read all that the filter matches; see session.scopeLocked
+
+	queue   *queue
+	options deliveryOptions
+}
+
+// feed is a stream of queued messages. All subscriptions with the same filter share one. A direct feed
+// has no filter, and takes the messages that are addressed to one queue.
+type feed struct {
+	feedKey
+	hash      uint64  // random; the sum over its feeds identifies an audience
+	links     []*link // those of queues with a consumer first
+	active    int     // their number
+	open      int     // links that are not closed
+	audiences []*audience
+	scratch   int64 // belongs to one pass over the feeds
+}
+
+// link puts the messages of a feed with from <= seq < to into a queue. It is closed when its subscription
+// ends or changes, and stays until the queue has passed it.
+type link struct {
+	queue    *queue
+	feed     *feed
+	place    int           // index in feed.links
+	sub      *subscription // nil if the link is closed or the feed is direct
+	from, to int64
+	subscriptionOptions
+}
+
+// audience lists the messages that belong to exactly one set of feeds. Each message is in one audience.
+type audience struct {
+	hash     uint64
+	feeds    []*feed
+	sender   uint64 // ID of the queue whose No Local links skip these messages, or 0
+	messages seqlist.List
+	legacy   *legacyLog // holds the messages, if the shared log does not
+
+	idleAt  uint64 // feedIndex.activations when no queue of it had a consumer
+	cut     int64  // during an eviction: the messages below it are dropped
+	visit   uint64 // the value of feedIndex.visits that covered belongs to
+	covered int64
+}
+
+// feedIndex records which queued messages each queue has to deliver. The work for a new message depends on
+// the distinct filters that match it, and not on the number of their subscribers.
+type feedIndex struct {
+	feeds     map[feedKey]*feed
+	filters   filter.Trie[*feed]
+	audiences map[uint64]*audience // by hash
+	cache     map[string]*audience // by topic name
+	matches   []*feed              // scratch space
+
+	activations uint64 // changes when a feed gets a link with a consumer; never 0
+	visits      uint64 // numbers the passes that must visit a queue or an audience once
+}
+
+func (f *feed) isDirect() bool { return f.queue != nil }
+
+// isVolatile reports whether a restart discards the feed's messages.
+func (f *feed) isVolatile() bool {
+	return f.isDirect() && f.queue.session != nil && (!f.queue.session.persistent || f.options.qos == 0)
+}
+
+func (f *feed) swap(i, j int) {
+	f.links[i], f.links[j] = f.links[j], f.links[i]
+	f.links[i].place, f.links[j].place = i, j
+}
+
+// mayReadLocked reports whether any subscriber of the feed may read a topic name.
+func (f *feed) mayReadLocked(name string) bool {
+	if f.scope == "" {
+		return true
+	}
+	var denied *session
+	for _, l := range f.links {
+		switch {
+		case l.sub == nil, denied != nil && denied.hasAccessOf(l.sub.session):
+		case l.sub.session.mayReadLocked(name), l.sub.session.srv.acl.IsUnavailable(): // it is checked again when it is sent
+			return true
+		default:
+			denied = l.sub.session
+		}
+	}
+	return false
+}
+
+func (l *link) isClosed() bool { return l.to != lastSeq }
+
+// skips reports whether the link ignores all messages of an audience (MQTT-3.8.3-3).
+func (l *link) skips(a *audience) bool { return l.noLocal && a.sender == l.queue.id }
+
+// closedBytes returns what a closed link costs its session.
+func (l *link) closedBytes() int64 { return linkBytes + filter.TrieBytes(l.feed.filter) }
+
+func (l *link) setActive(active bool) {
+	switch f := l.feed; {
+	case active && l.place >= f.active:
+		f.swap(l.place, f.active)
+		f.active++
+		l.queue.srv.queues.activations++
+	case !active && l.place < f.active:
+		f.active--
+		f.swap(l.place, f.active)
+	}
+}
+
+// addLink registers l, and creates its feed if necessary.
+func (ix *feedIndex) addLink(key feedKey, l *link) *link {
+	f := ix.feeds[key]
+	if f == nil {
+		f = &feed{feedKey: key, hash: rand.Uint64()}
+		ix.feeds[key] = f
+		if !f.isDirect() {
+			ix.filters.Add(f.filter, f)
+		}
+	}
+	l.feed, l.place = f, len(f.links)
+	f.links, l.queue.links = append(f.links, l), append(l.queue.links, l)
+	l.setActive(l.queue.active)
+	if l.sub != nil {
+		f.open++
+		ix.cache = nil
+	}
+	if l.noLocal {
+		l.queue.noLocal = true
+	}
+	return l
+}
+
+// removeLink takes l out of its feed, but not out of its queue.
+func (ix *feedIndex) removeLink(l *link) {
+	f := l.feed
+	ix.endSubscription(l)
+	l.setActive(false)
+	f.swap(l.place, len(f.links)-1)
+	f.links = slices.Delete(f.links, len(f.links)-1, len(f.links))
+	if len(f.links) == 0 {
+		delete(ix.feeds, f.feedKey)
+		if !f.isDirect() {
+			ix.filters.Remove(f.filter, f)
+		}
+		f.feedKey, f.links = feedKey{}, nil // audiences may refer to it for long
+	}
+}
+
+func (ix *feedIndex) endSubscription(l *link) {
+	if l.sub != nil {
+		l.sub.link, l.sub = nil, nil
+		l.feed.open--
+		ix.cache = nil
+	}
+}
+
+// directFeed returns the feed for the deliveries to q that have the given options.
+func (ix *feedIndex) directFeed(q *queue, options deliveryOptions) *feed {
+	key := feedKey{queue: q, options: options}
+	if f := ix.feeds[key]; f != nil {
+		return f
+	}
+	return ix.addLink(key, &link{queue: q, from: firstSeq, to: lastSeq}).feed
+}
+
+// audienceOf returns the audience of some feeds, which it creates if necessary. It does not retain feeds.
+func (ix *feedIndex) audienceOf(feeds []*feed, sender uint64) *audience {
+	hash := sender
+	for _, f := range feeds {
+		hash += f.hash
+	}
+	a := ix.audiences[hash]
+	if a == nil {
+		a = &audience{hash: hash, feeds: slices.Clone(feeds), sender: sender}
+		ix.audiences[hash] = a
+		for _, f := range feeds {
+			f.audiences = append(f.audiences, a)
+		}
+	}
+	return a
+}
+
+// matchLocked returns the audience of a new message, or nil if no queue takes it. sender is the queue of
+// its publisher, or nil. A message that was stored earlier also matches the feeds with closed links.
+func (ix *feedIndex) matchLocked(name string, sender *queue, stored bool) *audience {
+	var senderID uint64
+	if sender != nil && sender.noLocal {
+		senderID = sender.id
+	} else if a := ix.cache[name]; a != nil {
+		return a
+	}
+	all := ix.filters.AppendMatches(ix.matches[:0], name)
+	defer clear(all)
+	ix.matches = all
+	feeds := slices.DeleteFunc(all, func(f *feed) bool {
+		if stored && f.open < len(f.links) {
+			return false
+		}
+		first := f.links[0]
+		isOwn := len(f.links) == 1 && first.noLocal && first.queue == sender
+		return f.open == 0 || isOwn || !f.mayReadLocked(name)
+	})
+	if len(feeds) == 0 {
+		return nil
+	}
+	a := ix.audienceOf(feeds, senderID)
+	if senderID == 0 && len(feeds) > cachedFeeds && len(name) <= listedNameBytes {
+		if len(ix.cache) >= cachedNames || ix.cache == nil {
+			ix.cache = map[string]*audience{}
+		}
+		ix.cache[name] = a
+	}
+	return a
+}
+
+// activeLinks returns the links that put a message of a into a queue with a consumer, grouped by queue.
+func (ix *feedIndex) activeLinks(a *audience, seq int64) (links []*link) {
+	if a.idleAt == ix.activations {
+		return nil
+	}
+	idle, repeated := true, false
+	ix.visits++
+	for _, f := range a.feeds {
+		for _, l := range f.links[:f.active] {
+			idle = false
+			if seq >= l.from && seq < l.to && !l.skips(a) {
+				links, repeated = append(links, l), repeated || l.queue.visit == ix.visits
+				l.queue.visit = ix.visits
+			}
+		}
+	}
+	if idle {
+		a.idleAt = ix.activations
+	}
+	if repeated {
+		sortByQueue(links)
+	}
+	return links
+}
+
+func sortByQueue(links []*link) {
+	slices.SortFunc(links, func(a, b *link) int { return cmp.Compare(a.queue.id, b.queue.id) })
+}
+
+// cutQueue splits links, which are grouped by queue, after those of the first queue.
+func cutQueue(links []*link) (first, rest []*link) {
+	n := 1
+	for n < len(links) && links[n].queue == links[0].queue {
+		n++
+	}
+	return links[:n], links[n:]
+}
+
+// deliveriesOf returns the deliveries of m through some links of one queue, which it may reorder. As in
+// deliverOverlappingLocked, there is one for each Subscription Identifier.
+func deliveriesOf(links []*link, m *message) (deliveries []deliveryOptions) {
+	slices.SortFunc(links, func(a, b *link) int { return cmp.Compare(a.id, b.id) })
+	for i, l := range links {
+		switch d := l.optionsFor(m); {
+		case l.feed.isDirect():
+			deliveries = append(deliveries, l.feed.options)
+		case i > 0 && links[i-1].id == l.id:
+			last := &deliveries[len(deliveries)-1]
+			last.qos, last.retain = max(last.qos, d.qos), last.retain || d.retain
+		default:
+			deliveries = append(deliveries, d)
+		}
+	}
+	return deliveries
+}
+
+func (a *audience) total() seqlist.Total { return a.messages.Measure(firstSeq, lastSeq) }
+
+func (a *audience) memory() int64 {
+	return audienceBytes + pairBytes*int64(len(a.feeds)) + a.messages.Memory()
+}
+
+// linkLocked makes the subscription's link agree with its options and its permissions. It reports
+// whether that has changed anything.
+func (sub *subscription) linkLocked() bool {
+	if !sub.isQueued() {
+		had := sub.link != nil
+		sub.unlinkLocked()
+		return had
+	}
+	scope := sub.session.scopeLocked(sub.filter)
+	if l := sub.link; l != nil && l.feed.scope == scope && l.subscriptionOptions == sub.linkOptions() {
+		return false
+	}
+	sub.unlinkLocked()
+	qs := &sub.session.srv.queues
+	from := qs.nextSeq
+	if sub.group != nil && sub.group.queue != nil {
+		// The new member takes over the backlog if the others leave.
+		if i := slices.IndexFunc(sub.group.queue.links, func(l *link) bool { return l.sub != nil && l.feed.scope == scope }); i >= 0 {
+			from = sub.group.queue.links[i].from
+		}
+	}
+	sub.addLinkLocked(scope, from)
+	return true
+}
+
+// isQueued reports whether the subscription's QoS 1 and 2 messages always go through a queue.
+func (sub *subscription) isQueued() bool {
+	return sub.qos > 0 && (sub.session.persistent || sub.group != nil)
+}
+
+func (sub *subscription) linkOptions() subscriptionOptions {
+	if sub.group != nil { // the member that gets a message applies its own options
+		return subscriptionOptions{qos: 1}
+	}
+	return sub.subscriptionOptions
+}
+
+func (sub *subscription) addLinkLocked(scope string, from int64) {
+	l := &link{sub: sub, from: from, to: lastSeq, subscriptionOptions: sub.linkOptions()}
+	if sub.group != nil {
+		l.queue = sub.group.queueLocked()
+	} else {
+		l.queue = sub.session.queueLocked()
+	}
+	sub.link = sub.session.srv.queues.addLink(feedKey{filter: sub.filter, scope: scope}, l)
+}
+
+// unlinkLocked closes the subscription's link, if it has one. The messages that it has queued are still
+// delivered, unless there is no memory to remember the link.
+func (sub *subscription) unlinkLocked() {
+	l := sub.link
+	if l == nil {
+		return
+	}
+	q, qs := l.queue, &sub.session.srv.queues
+	qs.endSubscription(l)
+	l.to, qs.changed = qs.nextSeq, true
+	closed, covered := 0, false
+	if q.group != nil {
+		for _, other := range q.links {
+			covered = covered || other.sub != nil && other.feed == l.feed && other.from <= l.from
+			if other.isClosed() {
+				closed++
+			}
+		}
+	}
+	switch {
+	case covered || l.isPassed(q.firstNeeded()):
+		q.removeLinkLocked(l)
+	case closed <= maxClosedGroupLinks && (q.group != nil || q.session.reserve(l.closedBytes(), "the queue of a removed MQTT subscription") == nil):
+		q.markDirtyLocked()
+		q.flushLocked() // before the subscription's record changes
+	default:
+		q.discardLinkLocked(l)
+	}
+}
+
+// isPassed reports whether a link has no message from seq on.
+func (l *link) isPassed(seq int64) bool {
+	return !slices.ContainsFunc(l.feed.audiences, func(a *audience) bool {
+		return !l.skips(a) && a.messages.Measure(max(seq, l.from), l.to).Count > 0
+	})
+}
+
+// relinkLocked applies a change of the session's permissions to its links.
+func (sess *session) relinkLocked() {
+	changed := false
+	for _, sub := range sess.subscriptions {
+		if sub.linkLocked() && sess.persistent {
+			changed = true
+			sub.saveLocked()
+		}
+	}
+	if changed {
+		sess.srv.state.Flush(nil)
+	}
+}

@@ -1,0 +1,285 @@
+package mqtt
+
+import (
+	"cmp"
+	"slices"
+
+	"wayside/edge"
+	"wayside/edge/frontend/mqtt/internal/seqlist"
+	"wayside/edge/internal/async"
+)
+
+// maxLoad limits the entries or retained messages of one read.
+const maxLoad = 128
+
+// loadTask is work that reads the disk in steps.
+type loadTask interface {
+	// loadLocked does one step. It releases Server.mu while it reads. It returns false if the step has
+	// to be retried later, because there is no memory or the read has failed.
+	loadLocked() bool
+}
+
+// loader runs load tasks in turn on one goroutine, which bounds the memory of reads.
+type loader struct {
+	srv     *Server
+	runner  async.Runner
+	tasks   []loadTask
+	blocked []loadTask
+	starved bool // a task was blocked by the buffer budget since the last maintenance
+	// postponed is set if the last maintenance did not retry the blocked tasks.
+	postponed bool
+}
+
+func (ld *loader) addLocked(t loadTask) {
+	ld.tasks = append(ld.tasks, t)
+	ld.runner.Wake(ld.run)
+}
+
+// resumeLocked retries the blocked tasks.
+func (ld *loader) resumeLocked() {
+	for len(ld.blocked) > 0 {
+		ld.addLocked(popFront(&ld.blocked))
+	}
+}
+
+// demoteLocked puts the blocked queues of the role and the host of a stalled connection last. Otherwise each
+// of them could take the freed memory in turn, and hold it for stallTimeout.
+func (ld *loader) demoteLocked(stalled *conn) {
+	likeness := func(t loadTask) (n int) {
+		q, ok := t.(*queue)
+		if !ok || q.closed {
+			return 0
+		}
+		sess := q.session
+		if q.group != nil {
+			sess = q.group.members[0].session
+		}
+		if sess.role == stalled.session.role {
+			n++
+		}
+		if sess.conn != nil && sess.conn.host == stalled.host {
+			n++
+		}
+		return n
+	}
+	slices.SortStableFunc(ld.blocked, func(a, b loadTask) int { return cmp.Compare(likeness(a), likeness(b)) })
+}
+
+// maintainLocked retries the blocked tasks. If a connection has just been closed for its memory, it skips one
+// interval, so that the first task does not come too early and leave the memory to a later one.
+func (ld *loader) maintainLocked(evicted bool) {
+	ld.postponed = evicted && !ld.postponed
+	if !ld.postponed {
+		ld.starved = false
+		ld.resumeLocked()
+	}
+}
+
+func (ld *loader) run() {
+	s := ld.srv
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for len(ld.tasks) > 0 && s.ctx.Err() == nil {
+		if t := popFront(&ld.tasks); !t.loadLocked() {
+			ld.blocked = append(ld.blocked, t)
+		}
+	}
+}
+
+func (q *queue) needsLoad() bool {
+	return q.active && len(q.ready) == 0 && (len(q.replay) > 0 || q.behind)
+}
+
+// scheduleLocked has the loader refill the queue if necessary.
+func (q *queue) scheduleLocked() {
+	if q != nil && !q.scheduled && q.needsLoad() {
+		q.scheduled = true
+		q.srv.loader.addLocked(q)
+	}
+}
+
+// loadItem is a message to read: for a slot in replay, or else a new one that some links have.
+type loadItem struct {
+	seqlist.Entry
+	audience *audience
+	slot     *slot
+	links    []*link
+}
+
+// loadLocked reads the next messages into ready: those in replay, or else new ones.
+func (q *queue) loadLocked() bool {
+	s, qs := q.srv, &q.srv.queues
+	if q.needsLoad() {
+		generation, moves, maxBytes := q.generation, qs.space.moves, s.buffers.chunk()
+		limit := min(maxBytes/messageBytes, maxLoad)
+		items := q.replayItems(limit)
+		if len(q.replay) == 0 {
+			items = q.newItems(limit)
+			q.behind = len(items) > 0
+		}
+		log, indexes := qs.locate(items)
+		var entries []*edge.Entry
+		var err error
+		if len(indexes) > 0 {
+			s.mu.Unlock()
+			entries, err = readEntries(log, indexes, maxBytes/2)
+			s.mu.Lock()
+		}
+		switch {
+		case q.closed || q.generation != generation || len(items) == 0:
+		case !q.active: // the last member of a group has left, and nothing would free the messages
+		case qs.space.moves != moves && slices.Contains(entries, nil): // it may have been moved meanwhile
+		case err != nil:
+			s.logLimiter.Warn("", "failed to read an MQTT queue; retrying", "err", err)
+			return false
+		case !q.applyLocked(items, entries):
+			s.loader.starved = true
+			return false
+		}
+		if !q.closed {
+			q.wakeConsumersLocked()
+		}
+	}
+	q.scheduled = false
+	q.scheduleLocked()
+	return true
+}
+
+func (q *queue) replayItems(limit int) (items []loadItem) {
+	for _, sl := range q.replay[:min(len(q.replay), limit)] {
+		item := loadItem{slot: sl}
+		if sl.needsEntry() && !sl.finished {
+			item.Entry, _ = sl.audience.messages.Find(sl.seq) // otherwise the read finds another copy, or none
+			item.Seq, item.audience = sl.seq, sl.audience
+		}
+		items = append(items, item)
+	}
+	return items
+}
+
+// newItems returns up to limit durable messages from next on, in order.
+func (q *queue) newItems(limit int) (items []loadItem) {
+	end := q.srv.queues.durableSeq
+	// Each message becomes one item with all its links. Those beyond limit make room for earlier ones.
+	merge := func() {
+		slices.SortFunc(items, func(a, b loadItem) int { return cmp.Compare(a.Seq, b.Seq) })
+		merged := items[:0]
+		for _, item := range items {
+			if n := len(merged); n > 0 && merged[n-1].Seq == item.Seq {
+				merged[n-1].links = append(merged[n-1].links, item.links...)
+			} else {
+				merged = append(merged, item)
+			}
+		}
+		items = merged
+		if len(items) >= limit {
+			items, end = items[:limit], items[limit-1].Seq+1
+		}
+	}
+	for _, l := range q.links {
+		only := []*link{l}
+		for _, a := range l.feed.audiences {
+			if l.skips(a) || a.messages.First() >= end {
+				continue
+			}
+			n := 0
+			for e := range a.messages.From(max(q.next, l.from)) {
+				n++
+				if n > limit || e.Seq >= min(end, l.to) {
+					break
+				}
+				items = append(items, loadItem{Entry: e, audience: a, links: only})
+			}
+			if len(items) >= 2*limit {
+				merge()
+			}
+		}
+	}
+	merge()
+	return items
+}
+
+// locate returns the log of the first item that has to be read, and the indexes of the leading items in it.
+func (qs *queueSet) locate(items []loadItem) (log edge.Log, indexes []int64) {
+	for _, item := range items {
+		if item.audience == nil {
+			continue
+		}
+		own := qs.log
+		if item.audience.legacy != nil {
+			own = item.audience.legacy.log
+		}
+		if log != nil && own != log {
+			break
+		}
+		log, indexes = own, append(indexes, item.At)
+	}
+	return log, indexes
+}
+
+// decode returns the message in the item's entry and its deliveries, or nil if the entry is damaged.
+func (item *loadItem) decode(e *edge.Entry) (*message, []deliveryOptions) {
+	isLegacy := item.audience.legacy != nil
+	if e == nil || !isLegacy && !holdsCopy(e, item.Seq) {
+		return nil, nil
+	}
+	m, err := decodeMessage(e.Data)
+	switch d := (decoder{rest: e.Meta.Annotation}); {
+	case err != nil:
+		return nil, nil
+	case isLegacy:
+		return m, []deliveryOptions{d.deliveryOptions()}
+	case item.slot != nil:
+		return m, []deliveryOptions{item.slot.deliveryOptions}
+	}
+	return m, deliveriesOf(item.links, m)
+}
+
+// applyLocked moves the items that were read to ready, as far as memory allows. It reports whether
+// it has made progress.
+func (q *queue) applyLocked(items []loadItem, entries []*edge.Entry) (progress bool) {
+	for i := range items {
+		item := &items[i]
+		var m *message
+		var deliveries []deliveryOptions
+		if item.audience != nil {
+			if len(entries) == 0 {
+				break
+			}
+			m, deliveries = item.decode(entries[0])
+			entries = entries[1:]
+		}
+		if m != nil && !q.srv.buffers.fits(q.readyBytes, m) {
+			break
+		}
+		progress = true
+		if item.slot == nil {
+			if item.audience.legacy != nil { // its packet ID may be in use
+				q.nextIndex = max(q.nextIndex, item.At)
+			}
+			q.openLocked(item.audience, item.Seq, m, deliveries)
+			if m == nil {
+				q.countDropLocked(dropDamaged, 1)
+				q.markDirtyLocked()
+			}
+			continue
+		}
+		switch sl := popFront(&q.replay); {
+		case sl.finished:
+		case !sl.needsEntry():
+			q.makeReadyLocked(sl, nil)
+		case m != nil:
+			sl.deliveryOptions = deliveries[0]
+			q.makeReadyLocked(sl, m)
+		default:
+			q.countDropLocked(dropDamaged, 1)
+			if q.abandonLocked(sl) {
+				q.makeReadyLocked(sl, nil)
+			}
+		}
+	}
+	if progress && len(q.replay) == 0 && q.behind { // so that later messages need not wait for another step
+		q.behind = len(q.newItems(1)) > 0
+	}
+	return progress
+}

@@ -1,0 +1,400 @@
+package mqtt
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/frontend/mqtt/internal/packet"
+	"wayside/edge/inproc"
+	"wayside/edge/internal/async"
+	"wayside/edge/memory"
+	"wayside/edge/topic"
+	"wayside/wire"
+)
+
+// reconnectInterval is the delay between attempts to add a log's producer or consumer.
+const reconnectInterval = 200 * time.Millisecond
+
+// metadataAllowance is the number of bytes by which an entry may exceed Options.MaxMessageSize.
+// Pulsar clients accept frames of 10 KiB more.
+const metadataAllowance = 8 << 10
+
+// messageLog is a topic that stores MQTT messages, with the server's one producer on it.
+type messageLog struct {
+	srv          *Server
+	name         edge.TopicName
+	key          string // name as a string
+	number       int    // index in Server.logs
+	defaultTopic string // topic name of entries without a key, or ""
+	router       router
+	disconnected chan struct{} // signals that the producer or the consumer is missing
+
+	producer  *topic.Producer // nil while disconnected
+	refusal   error           // why the topic refuses a producer, or nil if it may accept one later
+	failure   error           // why the last producer has ended, or the last attempt to add one has failed
+	sequence  int64           // the last sequence ID that was used
+	submitted int             // publishes whose callback is outstanding
+	// While there is no producer, QoS 1 and 2 publishes are held. Those that the last producer
+	// returned precede those that never reached it.
+	returned, held []*publish
+	heldBytes      int64 // of returned and held
+}
+
+// allowance returns how many bytes the log may hold without leases: an equal part of a sixteenth of
+// the memory.
+func (l *messageLog) allowance() int64 {
+	return l.srv.broker.Memory().Limit() / 16 / int64(len(l.srv.logs))
+}
+
+// isFullLocked reports whether the log holds publishes, and has no room for another size bytes.
+func (l *messageLog) isFullLocked(size int64) bool {
+	return l.heldBytes > 0 && l.heldBytes+size > l.allowance()
+}
+
+// publish is a message from its admission until it is both stored and routed.
+type publish struct {
+	msg    *message // nil once it is stored and routed
+	origin origin
+	size   int64
+	lease  memory.Lease
+	buffer []byte // ends with the payload, and may be overwritten before it; nil once it is
+
+	// For a message from a client.
+	session  *session
+	conn     *conn // the connection to answer
+	qos      byte
+	packetID uint16
+	denied   bool // before its payload was read, which is therefore incomplete
+	repeats  int  // retransmissions that arrived before the answer
+
+	position edge.Position // set once it is stored
+	answered bool          // reason is final
+	reason   packet.Reason
+	routing  *routingItem // its place in the routing order, or nil once it has left
+	storing  bool         // held or submitted
+	counted  bool         // in session.admitted
+}
+
+// isLive reports whether p is routed from memory instead of from the log.
+func (p *publish) isLive() bool { return p.origin.kind == originLive }
+
+// checkPolicies returns an error if the topic's policies refuse a client's message. The core does not check
+// them, because the producer is the broker's own. They also apply to a message that is only queued or retained.
+func (l *messageLog) checkPolicies(m *message) error {
+	return l.srv.broker.Catalog().Effective(l.name).CheckMessage(&edge.Message{Data: m.Payload})
+}
+
+// admitLocked stores and routes p. A QoS 0 message is stored only if store is set.
+func (l *messageLog) admitLocked(p *publish, store bool) {
+	switch {
+	case p.isLive() && !store:
+		l.router.addLiveLocked(p)
+	case l.producer != nil:
+		l.submitLocked(p)
+	case p.isLive():
+		l.countNotStoredLocked(p, l.failure)
+		l.router.addLiveLocked(p)
+	default:
+		p.storing = true
+		l.postponeLocked(p, &l.held)
+	}
+	p.settleLocked()
+}
+
+// submitLocked hands p to the producer.
+func (l *messageLog) submitLocked(p *publish) {
+	m, err := l.newEntry(p)
+	if err != nil {
+		l.failLocked(p, packet.PacketTooLarge, err)
+		return
+	}
+	l.sequence++
+	l.submitted++
+	p.storing = true
+	if p.isLive() {
+		m.Linger = l.srv.opts.QoS0SyncInterval
+		l.router.addLiveLocked(p)
+	} else {
+		l.router.addStoredLocked(p)
+	}
+	producer := l.producer
+	producer.Publish(m, func(receipt edge.Receipt, err error) {
+		l.srv.callbacks.Do(func() {
+			l.submitted--
+			if err == nil {
+				l.storedLocked(p, receipt.Position)
+			} else {
+				l.notStoredLocked(p, producer, err)
+			}
+			p.settleLocked()
+		})
+	})
+}
+
+// newEntry encodes p with the next sequence ID.
+func (l *messageLog) newEntry(p *publish) (edge.Message, error) {
+	data, err := buildEntry(p.msg, l.sequence+1, p.buffer)
+	p.buffer = nil
+	if err != nil {
+		return edge.Message{}, err
+	}
+	if limit := l.srv.opts.MaxMessageSize; len(data) > limit+metadataAllowance {
+		return edge.Message{}, fmt.Errorf("the message needs %d bytes with its properties, but limits.message_size is %d", len(data), limit)
+	}
+	var parsed wire.Message
+	if err := parsed.ParseStored(data); err != nil {
+		return edge.Message{}, err
+	}
+	p.msg.Payload = parsed.Payload // frees the packet's buffer
+	m := edge.Message{Meta: inproc.EntryMetadata(&parsed), Data: data}
+	m.Meta.Producer, m.Meta.Annotation = Subscription, p.origin.encode()
+	m.Meta.ReceiveTime, m.Meta.ReceiveMono, m.Meta.Boot = p.msg.received.Wall, p.msg.received.Up, p.msg.received.Boot
+	return m, nil
+}
+
+func (l *messageLog) storedLocked(p *publish, at edge.Position) {
+	p.storing, p.position = false, at
+	if p.origin.kind == originWill { // the router does this too, unless a quota drops the entry first
+		l.srv.state.Delete(willKey(p.origin.id))
+	}
+	if p.conn == nil || p.isLive() {
+		return
+	}
+	if p.qos == 2 {
+		p.session.noteReceivedLocked(l, at, p.packetID)
+	}
+	p.answerLocked(packet.Success)
+}
+
+// notStoredLocked handles a failed append of producer.
+func (l *messageLog) notStoredLocked(p *publish, producer *topic.Producer, err error) {
+	if l.producer == producer && (errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrStorage)) {
+		l.dropProducerLocked(err)
+	}
+	if p.isLive() {
+		p.storing = false
+		l.countNotStoredLocked(p, err)
+		return
+	}
+	l.router.cancelLocked(p)
+	if errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrStoreFull) { // certainly not stored
+		l.postponeLocked(p, &l.returned)
+	} else {
+		l.failLocked(p, refusalReason(err), err)
+	}
+}
+
+// postponeLocked holds p in list until there is a producer, if that is possible.
+func (l *messageLog) postponeLocked(p *publish, list *[]*publish) {
+	switch {
+	case p.conn == nil || p.conn.closed: // a held will would arrive after its client's next messages
+		l.failLocked(p, packet.ServerUnavailable, l.failure)
+	case l.refusal != nil:
+		l.failLocked(p, refusalReason(l.refusal), l.refusal)
+	default:
+		// Beyond the allowance the connection keeps the lease, and is evicted if others need it.
+		l.heldBytes += p.size
+		if l.heldBytes <= l.allowance() {
+			p.lease.Release()
+			p.lease = memory.Lease{}
+		}
+		p.conn.addHeldLocked(p.lease.Bytes())
+		*list = append(*list, p)
+	}
+}
+
+func (c *conn) addHeldLocked(n int64) {
+	c.heldBytes += n
+	c.holding.Hold(c.heldBytes)
+}
+
+// failLocked gives up storing p. A will or a QoS 0 message is delivered all the same.
+func (l *messageLog) failLocked(p *publish, reason packet.Reason, err error) {
+	p.storing = false
+	if p.conn == nil || p.isLive() {
+		l.countNotStoredLocked(p, err)
+		l.router.addLiveLocked(p)
+		return
+	}
+	p.rejectLocked(reason, err)
+}
+
+// refusalReason returns the reason code for an error of the core.
+func refusalReason(err error) packet.Reason {
+	switch {
+	case errors.Is(err, edge.ErrQuotaFail):
+		return packet.QuotaExceeded
+	case errors.Is(err, edge.ErrStorage):
+		return packet.ServerUnavailable
+	}
+	return packet.ImplementationSpecificError
+}
+
+// isRefused reports whether the topic refuses the producer for a reason that the broker's own health
+// does not cover, such as its schema, an exclusive producer or its termination.
+func (l *messageLog) isRefused() bool {
+	return l.refusal != nil && refusalReason(l.refusal) == packet.ImplementationSpecificError
+}
+
+func (l *messageLog) countNotStoredLocked(p *publish, cause error) {
+	l.srv.counters.Dropped.NotStored++
+	l.srv.notStored = cause
+	l.srv.logLoss("MQTT message was delivered but not stored", "topic", l.name.String(), "name", abbreviate(p.msg.Topic), "err", cause)
+}
+
+// releaseHeldLocked removes the held publishes that take selects, and passes them to do in order.
+func (l *messageLog) releaseHeldLocked(take func(*publish) bool, do func(*publish)) {
+	var taken []*publish
+	for _, list := range []*[]*publish{&l.returned, &l.held} {
+		*list = slices.DeleteFunc(*list, func(p *publish) bool {
+			if !take(p) {
+				return false
+			}
+			taken = append(taken, p)
+			return true
+		})
+	}
+	for _, p := range taken {
+		l.heldBytes -= p.size
+		p.conn.addHeldLocked(-p.lease.Bytes())
+		do(p)
+		p.settleLocked()
+	}
+	if len(taken) > 0 {
+		for c := range l.srv.conns {
+			c.changed.Signal()
+		}
+	}
+}
+
+func (l *messageLog) dropProducerLocked(cause error) {
+	l.producer.Close(func() {})
+	l.producer, l.failure = nil, cause
+	async.Signal(l.disconnected)
+	async.Signal(l.srv.checkpointDue) // the router's own backlog counts toward the quota
+}
+
+// closeLocked removes the producer and the consumer for good.
+func (l *messageLog) closeLocked() {
+	if l.producer != nil {
+		l.dropProducerLocked(edge.ErrClosing)
+	}
+	if r := &l.router; r.consumer != nil {
+		r.consumer.Close()
+		for _, d := range r.inbox.take() {
+			d.Lease.Release()
+		}
+	}
+}
+
+// producerListener implements [edge.ProducerListener] for one producer of a log.
+type producerListener struct {
+	log      *messageLog
+	producer *topic.Producer // set once it has been added
+	closed   bool
+}
+
+func (*producerListener) Ready(int64) {}
+
+func (pl *producerListener) Closed(cause error) {
+	l := pl.log
+	l.srv.callbacks.Do(func() {
+		pl.closed = true
+		if l.producer != nil && l.producer == pl.producer {
+			l.dropProducerLocked(cause)
+		}
+	})
+}
+
+// reconnectLoop restores the producer and the consumer after a full store, a failure or an unload
+// has closed them.
+func (l *messageLog) reconnectLoop() {
+	ctx := l.srv.ctx
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-l.disconnected:
+		}
+		if err := l.connect(); err != nil && ctx.Err() == nil {
+			l.srv.logLimiter.Warn(l.name.String(), "cannot store MQTT messages; retrying", "topic", l.name.String(), "err", err)
+			async.Signal(l.disconnected)
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(reconnectInterval):
+		}
+	}
+}
+
+// connect adds the consumer and then the producer, if they are missing.
+func (l *messageLog) connect() error {
+	s := l.srv
+	t, err := s.broker.Open(catalog.WithSystemTopic(s.ctx), l.name, true)
+	if err == nil {
+		err = l.router.subscribe(t)
+	}
+	if err == nil {
+		err = l.addProducer(t)
+	}
+	if err == nil {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if l.router.acked.Less(l.router.routed) { // the router's own backlog may be what exceeds a quota
+		async.Signal(s.checkpointDue)
+	}
+	l.refusal, l.failure = nil, err
+	if !errors.Is(err, edge.ErrQuotaHold) && !errors.Is(err, edge.ErrStoreFull) && !errors.Is(err, edge.ErrUnloaded) && s.ctx.Err() == nil {
+		l.refusal = err
+		l.releaseHeldLocked(anyPublish, func(p *publish) { l.failLocked(p, refusalReason(err), err) })
+	}
+	return err
+}
+
+func anyPublish(*publish) bool { return true }
+
+// addProducer adds the producer and submits the held publishes.
+func (l *messageLog) addProducer(t *topic.Topic) error {
+	s := l.srv
+	s.mu.Lock()
+	connected, busy := l.producer != nil, l.submitted > 0
+	s.mu.Unlock()
+	if connected {
+		return nil
+	}
+	if busy { // the last producer has yet to return its publishes, which come first
+		async.Signal(l.disconnected)
+		return nil
+	}
+	listener := &producerListener{log: l}
+	opts := edge.ProducerOptions{Name: Subscription, UserProvided: true, System: true, Deduplicate: true}
+	producer, err := t.AddProducer(s.ctx, opts, listener, s.peer())
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	listener.producer = producer
+	if listener.closed {
+		async.Signal(l.disconnected)
+		return nil
+	}
+	l.producer, l.refusal, l.sequence = producer, nil, max(l.sequence, producer.LastSequence())
+	l.releaseHeldLocked(anyPublish, func(p *publish) {
+		if err := l.checkPolicies(p.msg); err != nil { // they have changed during the wait
+			l.failLocked(p, refusalReason(err), err)
+			return
+		}
+		if p.lease.Bytes() == 0 {
+			p.lease = s.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
+		}
+		l.submitLocked(p)
+	})
+	return nil
+}

@@ -1,0 +1,186 @@
+package mqtt
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/frontend/mqtt/internal/packet"
+	"wayside/edge/internal/async"
+	"wayside/edge/memory"
+)
+
+const (
+	maintenanceInterval = time.Second
+
+	// A checkpoint costs a sync. Retained messages change often, so they gather for longer.
+	checkpointInterval         = 10 * time.Second
+	retainedCheckpointInterval = time.Minute
+	maxCheckpointBytes         = 1 << 20
+
+	// While others wait for the buffer budget, a subscriber is disconnected if it holds some and reads
+	// nothing for stallTimeout.
+	stallTimeout = 5 * time.Second
+)
+
+func (s *Server) maintenanceLoop() {
+	tick := time.NewTicker(maintenanceInterval)
+	defer tick.Stop()
+	unconfirmed := false // the last sweep has found sessions that seem revoked
+	for ticks := 1; ; {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-s.maintenanceDue:
+			store := s.store.Stats()
+			s.mu.Lock()
+			s.fitToStoreLocked(store)
+			s.mu.Unlock()
+		case <-tick.C:
+			s.maintain(ticks%int(systemTopicInterval/maintenanceInterval) == 0)
+			if unconfirmed || ticks%int(revocationInterval/maintenanceInterval) == 0 {
+				unconfirmed = s.sweepRevoked(false)
+			}
+			ticks++
+		}
+	}
+}
+
+// fitToStoreLocked limits the hidden logs to the space of the store. The broker does not hold up their
+// appends, so they could otherwise use up its headroom.
+func (s *Server) fitToStoreLocked(store edge.StoreStats) {
+	s.queues.maintainLocked(store)
+	s.retained.fitLocked(&store)
+	s.retained.table.LimitGarbage(store.MaxGarbage())
+	s.state.LimitGarbage(store.MaxGarbage())
+}
+
+func (s *Server) maintain(updateSystemTopics bool) {
+	for _, l := range s.logs {
+		l.router.skipDropped()
+		l.router.noteDelays()
+	}
+	s.queues.createLogs()
+	store := s.store.Stats()
+	limiter := s.broker.Memory()
+	s.mu.Lock()
+	s.accessEpoch++
+	s.fitToStoreLocked(store)
+	readsWait := s.loader.starved || limiter.Contended(memory.PoolRead)
+	evicted := false
+	for c := range s.conns {
+		if !c.acknowledged || c.closed {
+			continue
+		}
+		c.renewWillLocked()
+		c.abandonStaleLocked()
+		c.declareTailLocked()
+		if c.isStuckWriting() && readsWait {
+			evicted = true
+			s.loader.demoteLocked(c)
+			c.holder.RecordStall()
+			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "the client is too slow, and others need its memory"))
+		}
+	}
+	s.loader.maintainLocked(evicted)
+	if updateSystemTopics {
+		s.updateSystemTopicsLocked()
+	}
+	s.mu.Unlock()
+}
+
+// isStuckWriting reports whether the connection holds more than its minimum share without progress.
+// It must be called regularly.
+func (c *conn) isStuckWriting() bool {
+	held := c.writeBytes + c.session.outboxBytes
+	if q := c.session.queue; q != nil {
+		held += q.readyBytes
+	}
+	for _, sl := range c.assigned {
+		held += sl.msg.size()
+	}
+	for _, sub := range c.session.shared {
+		if q := sub.group.queue; q != nil {
+			held += q.readyBytes / int64(len(sub.group.members))
+		}
+	}
+	if held <= 4*minShare {
+		c.lastProgress.Store(int64(c.srv.uptime()))
+	}
+	return c.srv.uptime()-time.Duration(c.lastProgress.Load()) > stallTimeout
+}
+
+// noteRoutedLocked requests a checkpoint once enough bytes would be replayed. They also count toward
+// the store's quota until then.
+func (s *Server) noteRoutedLocked(n int) {
+	if s.routedBytes += int64(n); s.routedBytes >= s.checkpointBytes {
+		async.Signal(s.checkpointDue)
+	}
+}
+
+func (s *Server) checkpointLoop() {
+	tick := time.NewTicker(checkpointInterval)
+	defer tick.Stop()
+	for last := time.Now(); ; {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-s.checkpointDue:
+		case <-tick.C:
+			s.batches.Close() // frees the decompressors
+			if s.retained.table.Stats().DirtyBytes > 0 && time.Since(last) < retainedCheckpointInterval {
+				continue
+			}
+		}
+		last = time.Now()
+		if err := s.checkpoint(s.ctx); err != nil && s.ctx.Err() == nil {
+			s.logLimiter.Warn("", "failed to save the MQTT state; retrying", "err", err)
+		}
+	}
+}
+
+// checkpoint makes everything durable that the routed entries have caused, and then acknowledges them.
+func (s *Server) checkpoint(ctx context.Context) error {
+	routed := make([]edge.Position, len(s.logs))
+	s.mu.Lock()
+	for i, l := range s.logs {
+		routed[i] = l.router.routed
+	}
+	for sess := range s.sessions.unsaved {
+		sess.saveReceivedLocked()
+	}
+	s.routedBytes = 0
+	copies := s.queues.nextSeq
+	s.mu.Unlock()
+	results := make(chan error, 2)
+	s.retained.table.Flush(func(err error) { results <- err })
+	s.state.Flush(func(err error) { results <- err })
+	if err := errors.Join(<-results, <-results); err != nil {
+		return err
+	}
+	s.poll(ctx, func() bool { return s.areDurable(copies) })
+	if !s.areDurable(copies) {
+		return errors.New("queued messages are not stored yet")
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, l := range s.logs {
+		if r := &l.router; r.acked.Less(routed[i]) {
+			r.acked = routed[i]
+			var done func(error)
+			if len(s.queues.legacy) > 0 && !r.replayed.Load() && !routed[i].Less(r.replayEnd) {
+				done = func(err error) { r.replayed.Store(err == nil) }
+			}
+			r.consumer.Ack([]edge.AckID{{Position: routed[i]}}, true, done)
+		}
+	}
+	return nil
+}
+
+// areDurable reports whether the copies below a sequence number are durable.
+func (s *Server) areDurable(seq int64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.queues.durableSeq >= seq
+}

@@ -1,0 +1,205 @@
+package mqtt
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+
+	"wayside/edge"
+	"wayside/edge/clock"
+	"wayside/edge/frontend/mqtt/internal/packet"
+	"wayside/edge/memory"
+)
+
+// message is an application message. All its deliveries share it.
+type message struct {
+	packet.Message
+	sender   string          // client ID of the publisher, or "" if it is not an MQTT client
+	owner    *memory.Owner   // of the retained message that it may become; nil if that is not known
+	received clock.Timestamp // when its expiry interval began
+
+	record []byte       // cached result of encode
+	refs   int          // deliveries that are charged to the buffer budget
+	lease  memory.Lease // held while refs > 0
+	large  bool         // counted in bufferBudget.large
+}
+
+// messageBytes and userPropertyBytes are the memory of a message and a user property without
+// their strings.
+const (
+	messageBytes      = 256
+	userPropertyBytes = 32
+)
+
+// size estimates the message's memory in bytes.
+func (m *message) size() int64 {
+	n := messageBytes + len(m.Topic) + len(m.Payload) + len(m.ContentType) + len(m.ResponseTopic) + len(m.Correlation)
+	for _, p := range m.User {
+		n += userPropertyBytes + len(p.Key) + len(p.Value)
+	}
+	return int64(n)
+}
+
+// setReceived lets the expiry interval of a result of fromPulsar run from the arrival of its entry, less
+// the time that the message had spent on its way there.
+func (m *message) setReceived(meta *edge.EntryMetadata) {
+	waited := (meta.ReceiveTime - cmp.Or(max(m.received.Wall, 0), meta.ExpiryStart(meta.ReceiveTime))) / 1000
+	m.received = clock.Timestamp{Wall: meta.ReceiveTime, Up: meta.ReceiveMono, Boot: meta.Boot}
+	if waited <= 0 {
+		return
+	}
+	if m.Expiry = uint32(max(int64(m.Expiry)-waited, 0)); m.Expiry == 0 { // it has expired, so it must be a second old
+		m.received.Wall, m.received.Up = m.received.Wall-1000, m.received.Up-1000
+	}
+}
+
+// remaining returns the seconds that are left of the message's expiry interval, and whether it has
+// expired. A message that is younger than a second has not.
+func (m *message) remaining(monitor *clock.Monitor) (seconds uint32, expired bool) {
+	if !m.HasExpiry {
+		return 0, false
+	}
+	now := monitor.Snapshot()
+	waited := max(now.Age(&edge.EntryMetadata{ReceiveTime: m.received.Wall, ReceiveMono: m.received.Up, Boot: m.received.Boot}), 0) / 1000
+	return uint32(max(int64(m.Expiry)-waited, 0)), waited >= max(int64(m.Expiry), 1)
+}
+
+// Flags of a record, above the two bits of its QoS.
+const (
+	recordRetain = 4 << iota
+	recordUTF8
+	recordExpiry
+	recordCorrelation
+	recordNotUTF8
+	recordEmptyContentType
+)
+
+// encode returns the record in which queues and tables store the message:
+//
+//	flags(1) topic contentType responseTopic [correlation] [expiry wall up boot] count {key value}... payload
+//
+// Numbers are uvarints, and strings have a uvarint length. The result must not be modified.
+func (m *message) encode() []byte {
+	if m.record != nil {
+		return m.record
+	}
+	flags := m.QoS | flagIf(m.Retain, recordRetain) | flagIf(m.UTF8, recordUTF8) |
+		flagIf(m.HasExpiry, recordExpiry) | flagIf(m.Correlation != nil, recordCorrelation) |
+		flagIf(m.NotUTF8, recordNotUTF8) | flagIf(m.EmptyContentType, recordEmptyContentType)
+	b := append(make([]byte, 0, 128), flags)
+	b = appendString(appendString(appendString(b, m.Topic), m.ContentType), m.ResponseTopic)
+	if m.Correlation != nil {
+		b = appendString(b, string(m.Correlation))
+	}
+	if m.HasExpiry {
+		for _, n := range []uint64{uint64(m.Expiry), uint64(m.received.Wall), uint64(m.received.Up), m.received.Boot} {
+			b = binary.AppendUvarint(b, n)
+		}
+	}
+	b = binary.AppendUvarint(b, uint64(len(m.User)))
+	for _, p := range m.User {
+		b = appendString(appendString(b, p.Key), p.Value)
+	}
+	memory.MakeRoom(len(m.Payload))
+	m.record = append(append(make([]byte, 0, len(b)+len(m.Payload)), b...), m.Payload...)
+	m.Payload = m.record[len(b):] // so that only one copy stays in memory
+	return m.record
+}
+
+// decodeMessage is the inverse of encode. The message refers to record.
+func decodeMessage(record []byte) (*message, error) {
+	if len(record) == 0 {
+		return nil, fmt.Errorf("empty message record: %w", edge.ErrCorrupt)
+	}
+	flags, d := record[0], decoder{rest: record[1:]}
+	m := &message{record: record}
+	m.QoS, m.Retain, m.UTF8, m.HasExpiry = flags&3, flags&recordRetain != 0, flags&recordUTF8 != 0, flags&recordExpiry != 0
+	m.NotUTF8, m.EmptyContentType = flags&recordNotUTF8 != 0, flags&recordEmptyContentType != 0
+	m.Topic, m.ContentType, m.ResponseTopic = d.string(), d.string(), d.string()
+	if flags&recordCorrelation != 0 {
+		m.Correlation = append([]byte{}, d.string()...)
+	}
+	if m.HasExpiry {
+		m.Expiry = uint32(d.number())
+		m.received = clock.Timestamp{Wall: int64(d.number()), Up: int64(d.number()), Boot: d.number()}
+	}
+	for n := d.number(); n > 0 && !d.failed; n-- {
+		m.User = append(m.User, packet.UserProperty{Key: d.string(), Value: d.string()})
+	}
+	m.Payload = d.rest
+	if d.failed {
+		return nil, fmt.Errorf("truncated message record: %w", edge.ErrCorrupt)
+	}
+	return m, nil
+}
+
+func flagIf(set bool, flag byte) byte {
+	if set {
+		return flag
+	}
+	return 0
+}
+
+func appendString(b []byte, s string) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
+}
+
+// decoder reads uvarints and strings. After the input has ended, it sets failed and returns zeros.
+type decoder struct {
+	rest   []byte
+	failed bool
+}
+
+func (d *decoder) number() uint64 {
+	v, n := binary.Uvarint(d.rest)
+	if n <= 0 {
+		d.rest, d.failed = nil, true
+		return 0
+	}
+	d.rest = d.rest[n:]
+	return v
+}
+
+func (d *decoder) string() string {
+	n := d.number()
+	if n > uint64(len(d.rest)) {
+		d.rest, d.failed = nil, true
+		return ""
+	}
+	s := string(d.rest[:n])
+	d.rest = d.rest[n:]
+	return s
+}
+
+// delivery is a message on its way to one subscriber.
+type delivery struct {
+	msg *message
+	deliveryOptions
+}
+
+type deliveryOptions struct {
+	subscriptionID uint32 // 0 for none
+	qos            byte
+	retain         bool
+}
+
+// append encodes the options as two uvarints: the flags, and the Subscription Identifier.
+func (o deliveryOptions) append(b []byte) []byte {
+	return binary.AppendUvarint(append(b, o.qos|flagIf(o.retain, recordRetain)), uint64(o.subscriptionID))
+}
+
+func (d *decoder) deliveryOptions() deliveryOptions {
+	flags := d.number()
+	return deliveryOptions{subscriptionID: uint32(d.number()), qos: byte(flags & 3), retain: flags&recordRetain != 0}
+}
+
+// popFront removes and returns the first element of a FIFO, and frees the array with the last one.
+func popFront[T any](fifo *[]T) T {
+	var zero T
+	first := (*fifo)[0]
+	(*fifo)[0] = zero
+	if *fifo = (*fifo)[1:]; len(*fifo) == 0 {
+		*fifo = nil
+	}
+	return first
+}

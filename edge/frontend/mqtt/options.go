@@ -1,0 +1,120 @@
+package mqtt
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/frontend/listener"
+	"wayside/edge/frontend/mqtt/acl"
+	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/frontend/tap"
+	"wayside/wire"
+)
+
+// MaxMappings is the maximum length of Options.Mappings.
+const MaxMappings = 16
+
+// Subscription is the name of the router's subscription, and of the server's producer, on each log.
+const Subscription = "wayside.mqtt"
+
+// Limits that do not depend on the configuration.
+const (
+	maxControlPacket = 256 << 10       // bytes of a packet other than PUBLISH
+	maxInflight      = 1024            // unacknowledged messages in each direction
+	maxTopicAliases  = 64              // from a client
+	maxSubscriptions = 1<<copyBits - 1 // of one session
+)
+
+// Mapping sends the messages whose topic name matches Filter to the log Topic.
+type Mapping struct {
+	Filter string
+	Topic  edge.TopicName
+	// StoreQoS0 stores QoS 0 messages. Otherwise they are only delivered, unless they are retained.
+	StoreQoS0 bool
+}
+
+// Options configures a Server. Start from DefaultOptions.
+type Options struct {
+	listener.Options
+
+	// Version is published on $SYS/broker/version.
+	Version string
+	// Tap receives the packets of all connections. It may be nil.
+	Tap *tap.Hub
+
+	// Topic is the log of the messages that no mapping matches. The first matching mapping wins.
+	// Logs must be persistent and not partitioned. They are created if necessary.
+	Topic    edge.TopicName
+	Mappings []Mapping
+
+	// QoS0SyncInterval is how long a QoS 0 message may wait for a sync. 0 syncs at once.
+	QoS0SyncInterval time.Duration
+	// Sessions limits the persistent sessions, and SessionExpiry the absence that one survives.
+	Sessions      int
+	SessionExpiry time.Duration
+	// QueueQuota limits all queues together, and RetainedQuota all retained messages, in bytes.
+	QueueQuota, RetainedQuota int64
+
+	// MaxMessageSize limits a PUBLISH packet, in bytes.
+	MaxMessageSize int
+
+	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
+	// It must not block. It may be nil.
+	UserDeleted func(role, method string) bool
+	// ACL decides which topics a client may use. If it is nil, its permissions on the logs do.
+	ACL *acl.List
+}
+
+// DefaultOptions returns the options of an empty configuration.
+func DefaultOptions() Options {
+	return Options{
+		Options:          listener.DefaultOptions(),
+		Version:          "Wayside",
+		Topic:            edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "mqtt"},
+		QoS0SyncInterval: 250 * time.Millisecond,
+		Sessions:         5000,
+		SessionExpiry:    30 * 24 * time.Hour,
+		QueueQuota:       512 << 20,
+		RetainedQuota:    32 << 20,
+		MaxMessageSize:   wire.DefaultMaxMessageSize,
+	}
+}
+
+// SystemSubscription describes the routers' subscriptions, and returns the zero value for all others.
+// The broker that the server runs on needs it in its options.
+func (o *Options) SystemSubscription(topic edge.TopicName, subscription string) edge.SystemSubscription {
+	if subscription != Subscription || !slices.Contains(o.Topics(), topic) {
+		return edge.SystemSubscription{}
+	}
+	return edge.SystemSubscription{Protected: true, Active: true, Owner: "the MQTT listener"}
+}
+
+// Topics returns the distinct logs, the default one first.
+func (o *Options) Topics() []edge.TopicName {
+	names := []edge.TopicName{o.Topic}
+	for _, m := range o.Mappings {
+		if !slices.Contains(names, m.Topic) {
+			names = append(names, m.Topic)
+		}
+	}
+	return names
+}
+
+func (o *Options) validate() error {
+	if len(o.Mappings) > MaxMappings {
+		return fmt.Errorf("there are %d mappings, but the maximum is %d", len(o.Mappings), MaxMappings)
+	}
+	for _, m := range o.Mappings {
+		if err := filter.ValidateFilter(m.Filter); err != nil {
+			return fmt.Errorf("mapping for %q: %w", m.Filter, err)
+		}
+	}
+	for _, name := range o.Topics() {
+		if !name.IsPersistent() || name.LikePartition() {
+			return fmt.Errorf("topic %s cannot store MQTT messages: it must be persistent and not a partition", name)
+		}
+	}
+	return nil
+}

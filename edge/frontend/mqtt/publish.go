@@ -1,0 +1,320 @@
+package mqtt
+
+import (
+	"fmt"
+	"net"
+	"slices"
+
+	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/mqtt/internal/packet"
+	"wayside/edge/frontend/tap"
+	"wayside/edge/memory"
+)
+
+const (
+	// maxAdmittedBytes limits the publishes of one session that are not routed or not answered yet.
+	maxAdmittedBytes = 512 << 10
+	// publishBytes is the memory of a publish in progress, without its message.
+	publishBytes = 600
+	// aliasBytes is the memory of a topic alias, without its name.
+	aliasBytes = 48
+	// maxRepeats limits the retransmissions of an unanswered publish that get an answer of their own.
+	maxRepeats = 16
+	// A PUBLISH of more than largePublish bytes is read behind entryHeadroom bytes, so that it can
+	// become an entry without a copy.
+	largePublish, entryHeadroom = 32 << 10, 1 << 10
+)
+
+// readPublish reads and handles the PUBLISH that begins with h.
+func (c *conn) readPublish(h packet.Header) error {
+	s, sess, size := c.srv, c.session, int64(h.Length)+publishBytes
+	start, err := c.reader.Peek(min(h.Length, readBufferSize))
+	if err != nil {
+		return err
+	}
+	var denied bool
+	s.mu.Lock()
+	open := c.throttleLocked(func() bool {
+		var logIsFull bool
+		denied, logIsFull = c.previewLocked(h, start, size)
+		sessionHasRoom := sess.admitted == 0 || sess.admitted < maxInflight && sess.admittedBytes+size <= maxAdmittedBytes
+		return sessionHasRoom && len(c.answers) <= maxInflight && !s.closing && !logIsFull
+	})
+	s.mu.Unlock()
+	if !open {
+		return net.ErrClosed
+	}
+	p := &publish{session: sess, conn: c, denied: denied}
+	var body []byte
+	var lease memory.Lease
+	defer func() { lease.Release() }()
+	switch {
+	case denied: // only the start is needed for the answer
+		body = slices.Clone(start)
+		_, err = c.reader.Discard(h.Length)
+	case h.Length > largePublish:
+		p.buffer, lease, err = c.readBody(h, entryHeadroom, publishBytes)
+		body = p.buffer[min(entryHeadroom, len(p.buffer)):]
+	default:
+		body, lease, err = c.readBody(h, 0, publishBytes)
+	}
+	if err != nil {
+		return err
+	}
+	c.tracePacket(tap.KindClient, h, body, nil)
+	in, err := packet.ParsePublish(c.version, h, body)
+	if err == nil {
+		err = c.resolveAlias(&in)
+	}
+	if err != nil {
+		return err
+	}
+	p.msg = &message{Message: in.Message, sender: sess.clientID, owner: c.owner, received: s.broker.Clock().Now()}
+	p.size, p.qos, p.packetID = p.msg.size()+publishBytes-messageBytes, in.QoS, in.ID
+	return c.apply(nil, func() { c.publishLocked(p, in.Dup, in.Alias, &lease) })
+}
+
+// previewLocked judges a PUBLISH of size bytes by the start of its body, before it takes memory. It
+// reports whether the client may not publish it, and whether it must stay unread because its log can
+// neither store nor hold it. Both are false if start does not reveal the topic name.
+func (c *conn) previewLocked(h packet.Header, start []byte, size int64) (denied, logIsFull bool) {
+	isFull := func(l *messageLog) bool { return h.QoS() > 0 && l.isFullLocked(size) }
+	if len(start) == h.Length && !slices.ContainsFunc(c.srv.logs, isFull) {
+		return false, false
+	}
+	in, err := packet.ParsePublish(c.version, h, start)
+	if err != nil || c.resolveAlias(&in) != nil {
+		return false, false
+	}
+	l, _ := c.srv.logFor(in.Topic)
+	if in.Topic == deniedAlias || !c.session.mayWriteLocked(l, in.Topic) {
+		return true, false
+	}
+	return false, isFull(l)
+}
+
+// deniedAlias is the topic name of an alias that was set by a PUBLISH without permission. No real name
+// has a null character.
+const deniedAlias = "\x00(the topic of an alias that was denied)"
+
+// resolveAlias replaces the Topic Alias of a PUBLISH without a topic name (section 3.3.2.3.4 of the
+// standard). Afterwards p.Alias is the alias that p sets, or 0.
+func (c *conn) resolveAlias(p *packet.Publish) error {
+	switch {
+	case p.Alias > maxTopicAliases:
+		return packet.Errorf(packet.TopicAliasInvalid, "topic alias %d exceeds the maximum of %d", p.Alias, maxTopicAliases)
+	case p.Alias == 0 || p.Topic != "":
+	case c.aliases[p.Alias] == "":
+		return packet.Errorf(packet.ProtocolError, "topic alias %d is not set", p.Alias)
+	default:
+		p.Topic, p.Alias = c.aliases[p.Alias], 0
+	}
+	return nil
+}
+
+// setAliasLocked sets a Topic Alias, unless that is 0. It keeps the name only if the client may publish
+// to it. If there is no memory, it closes the connection and returns false.
+func (c *conn) setAliasLocked(alias uint16, name string, allowed bool) bool {
+	if alias == 0 {
+		return true
+	}
+	if !allowed {
+		name = deniedAlias
+	}
+	old, exists := c.aliases[alias]
+	growth := int64(len(name) - len(old))
+	if !exists {
+		growth += aliasBytes
+	}
+	if err := c.srv.broker.Grow(&c.memory, growth, "an MQTT topic alias"); err != nil {
+		c.closeLocked(packet.Errorf(packet.QuotaExceeded, "%s", errorText(err)))
+		return false
+	}
+	if c.aliases == nil {
+		c.aliases = map[uint16]string{}
+	}
+	c.aliases[alias] = name
+	return true
+}
+
+// publishLocked admits a message from the client. It takes the memory of p from lease.
+func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.Lease) {
+	s, sess, m := c.srv, c.session, p.msg
+	s.counters.Received[m.QoS]++
+	c.listing.countPublish(m.Topic)
+	l, storeQoS0 := s.logFor(m.Topic)
+	allowed := !p.denied && m.Topic != deniedAlias && sess.mayWriteLocked(l, m.Topic)
+	if !c.setAliasLocked(alias, m.Topic, allowed) || m.QoS > 0 && !c.expectAnswerLocked(p, dup) {
+		return
+	}
+	if !allowed {
+		p.rejectLocked(packet.NotAuthorized, packet.Errorf(packet.NotAuthorized, "%s", sess.denialLocked(l, m.Topic)))
+		return
+	}
+	if err := l.checkPolicies(m); err != nil {
+		p.rejectLocked(refusalReason(err), fmt.Errorf("a policy of topic %s forbids it: %w", l.name, err))
+		return
+	}
+	switch {
+	case m.QoS == 0:
+		p.origin.kind = originLive
+	case m.QoS == 2 && sess.persistent:
+		p.origin = origin{kind: originQoS2, id: sess.id, packetID: p.packetID}
+	default:
+		p.origin.kind = originClient
+	}
+	p.lease, p.counted = lease.Split(p.size), true
+	sess.admitted++
+	sess.admittedBytes += p.size
+	l.admitLocked(p, storeQoS0 || m.Retain)
+}
+
+// expectAnswerLocked queues the answer to a QoS 1 or 2 publish. It returns false if p must not be
+// stored, usually because it is a retransmission.
+func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
+	sess, exactlyOnce := c.session, p.qos == 2
+	if first := sess.unanswered[p.packetID]; first != nil && first.qos == p.qos && (exactlyOnce || dup && first.conn == c) {
+		if first.conn == c {
+			first.repeats = min(first.repeats+1, maxRepeats)
+		} else {
+			first.conn, first.repeats, c.answers = c, 0, append(c.answers, first)
+		}
+		return false
+	}
+	c.answers = append(c.answers, p)
+	if _, known := slices.BinarySearch(sess.received, p.packetID); known && exactlyOnce { // MQTT-4.3.3-10
+		p.answerLocked(packet.Success)
+		return false
+	}
+	if exactlyOnce && c.version == packet.V5 && sess.unreleased() >= maxInflight {
+		c.closeLocked(packet.Errorf(packet.ReceiveMaximumExceeded, "more than %d QoS 2 messages are not released", maxInflight))
+		return false
+	}
+	if exactlyOnce && len(sess.received) >= maxInflight { // before 5.0, only memory limits their number
+		if err := sess.reserve(packetIDBytes, "a QoS 2 message that is not released"); err != nil {
+			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "%s", errorText(err)))
+			return false
+		}
+		sess.memory.Set(sess.memory.Bytes() - packetIDBytes) // it is charged once the message is stored
+	}
+	if sess.unanswered == nil {
+		sess.unanswered = map[uint16]*publish{}
+	}
+	sess.unanswered[p.packetID] = p
+	return true
+}
+
+// unreleased returns the number of inbound QoS 2 messages that have no PUBREL yet. Below maxInflight
+// it may be too high.
+func (sess *session) unreleased() int {
+	n := len(sess.received) + len(sess.unanswered)
+	if n >= maxInflight {
+		for _, p := range sess.unanswered {
+			if p.qos != 2 {
+				n--
+			}
+		}
+	}
+	return n
+}
+
+// answerLocked sends PUBACK or PUBREC for p, after the answers to all earlier publishes (MQTT-4.6.0-2).
+func (p *publish) answerLocked(reason packet.Reason) {
+	c, sess := p.conn, p.session
+	p.answered, p.reason = true, reason
+	if sess.unanswered[p.packetID] == p {
+		delete(sess.unanswered, p.packetID)
+		sess.unanswered = memory.ShrinkMap(sess.unanswered, &sess.unansweredPeak)
+	}
+	for len(c.answers) > 0 && c.answers[0].answered {
+		next := popFront(&c.answers)
+		ack := packet.Ack{Type: packet.TypePuback, ID: next.packetID, Reason: next.reason}
+		if next.qos == 2 {
+			ack.Type = packet.TypePubrec
+		}
+		for range next.repeats + 1 {
+			c.sendLocked(packet.AppendAck(c.control, c.version, ack))
+		}
+	}
+	if sess.conn != nil {
+		sess.conn.changed.Signal()
+	}
+}
+
+// rejectLocked refuses a publish from a client. Before 5.0 an acknowledgement cannot be negative,
+// so the connection is closed. So it is after a storage failure, which makes the client resend.
+func (p *publish) rejectLocked(reason packet.Reason, err error) {
+	c, name, class := p.conn, abbreviate(p.msg.Topic), clients.ReasonFor(err)
+	if class == clients.ReasonRequest {
+		class = reasonFor(reason)
+	}
+	switch {
+	case c.closed:
+	case p.qos > 0 && (c.version < packet.V5 || reason == packet.ServerUnavailable || reason == packet.PacketTooLarge):
+		c.srv.counters.Rejected++
+		c.closeLocked(&refusal{packet.Errorf(reason, "PUBLISH to %q refused: %s", name, errorText(err)), class, name})
+	default:
+		c.srv.counters.Rejected++
+		c.warnAbout("MQTT publish refused", reason.String(), "name", name, "err", err)
+		c.refuseLocked(class, name, "PUBLISH refused: "+errorText(err))
+	}
+	if p.qos > 0 {
+		p.answerLocked(reason)
+	}
+}
+
+// settleLocked frees what p no longer needs.
+func (p *publish) settleLocked() {
+	if p.routing != nil {
+		return
+	}
+	if sess := p.session; p.counted && (p.isLive() || !p.storing) { // QoS 0 does not wait for its sync
+		p.counted = false
+		sess.admitted--
+		sess.admittedBytes -= p.size
+		if sess.conn != nil {
+			sess.conn.changed.Signal()
+		}
+	}
+	if !p.storing {
+		p.lease.Release()
+		p.lease, p.msg, p.buffer = memory.Lease{}, nil, nil
+	}
+}
+
+// releaseLocked handles PUBREL. PUBCOMP allows the client to reuse the packet ID, so it has to wait until
+// a crash cannot bring the ID back.
+func (c *conn) releaseLocked(packetID uint16) {
+	sess := c.session
+	if p := sess.unanswered[packetID]; p != nil && p.qos == 2 && !c.throttleLocked(func() bool { return p.answered }) {
+		return // the client has not waited for PUBREC
+	}
+	if i, found := slices.BinarySearch(sess.received, packetID); found {
+		sess.setReceived(slices.Delete(sess.received, i, i+1))
+	}
+	c.releases = append(c.releases, packetID)
+	c.pendingReplies++
+	c.completeReleasesLocked()
+}
+
+// completeReleasesLocked saves the session's packet IDs once for all waiting PUBRELs, and answers them.
+func (c *conn) completeReleasesLocked() {
+	if c.releasing || len(c.releases) == 0 {
+		return
+	}
+	ids := c.releases
+	c.releases, c.releasing = nil, true
+	if c.session.persistent {
+		c.session.saveReceivedLocked()
+	}
+	c.replyWhenDurableLocked(0, func() []byte {
+		c.pendingReplies -= len(ids)
+		c.releasing = false
+		c.completeReleasesLocked()
+		b := c.control
+		for _, id := range ids {
+			b = packet.AppendAck(b, c.version, packet.Ack{Type: packet.TypePubcomp, ID: id})
+		}
+		return b
+	})
+}

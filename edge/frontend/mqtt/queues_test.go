@@ -1,0 +1,264 @@
+package mqtt_test
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"wayside/edge"
+	"wayside/edge/frontend/mqtt/api"
+	"wayside/edge/frontend/mqtt/kvlog"
+	. "wayside/edge/frontend/mqtt/mqtttest"
+	"wayside/edge/internal/async"
+)
+
+// leave creates a persistent session with subscriptions, and disconnects it.
+func (s *scene) leave(name string, qos byte, filters ...string) {
+	c := s.connect(s.persistent(name))
+	for _, f := range filters {
+		c.Subscribe(f, qos)
+	}
+	c.Disconnect()
+}
+
+// padded returns numbered QoS 1 messages with size more bytes.
+func (s *scene) padded(name string, n, size int) []Packet {
+	messages := s.numbered(name, n, 1)
+	for i := range messages {
+		messages[i].Payload += strings.Repeat(" ", size)
+	}
+	return messages
+}
+
+// queueLogs returns the entries that were ever appended to the logs of queues, and the bytes that they keep
+// the store from reclaiming.
+func (b *testBroker) queueLogs() (appended uint64, stored int64) {
+	for _, summary := range b.store.Summaries() {
+		if _, ok := summary.Name.QueueID("mqtt"); ok {
+			appended, stored = appended+summary.NextIndex, stored+summary.BacklogBytes
+		}
+	}
+	return appended, stored
+}
+
+func TestMessageIsQueuedOnceForAllItsSubscribers(t *testing.T) {
+	const sessions, name = 32, "a/b/c/d/e"
+	for kind, filters := range map[string]func(s *scene, i int) []string{
+		"one filter":  func(s *scene, _ int) []string { return []string{s.topic("a/#")} },
+		"overlapping": func(s *scene, i int) []string { return []string{s.topic("a/#"), s.topic("#"), s.topic(fmt.Sprint(i))} },
+		"groups":      func(s *scene, i int) []string { return []string{fmt.Sprint("$share/", i, "/", s.topic("a/#"))} },
+		"distinct": func(s *scene, i int) []string {
+			levels := strings.Split(name, "/")
+			for bit := range levels {
+				if i&(1<<bit) != 0 {
+					levels[bit] = "+"
+				}
+			}
+			return []string{s.topic(strings.Join(levels, "/"))}
+		},
+	} {
+		t.Run(kind, func(t *testing.T) {
+			b, s := startScene(t, V5)
+			for i := range sessions {
+				s.leave(fmt.Sprint(i), byte(1+i%2), filters(s, i)...)
+			}
+			messages := s.numbered(name, 20, 1)
+			s.pipeline(s.client(), messages)
+			b.eventually("the backlogs", func() bool { return b.server.Stats().QueuedMessages == sessions*20 })
+			b.restart(s)
+			appended, _ := b.queueLogs()
+			s.require(appended == 20, "20 messages were queued in %d entries", appended)
+			for i := range sessions {
+				s.receiveOnly(s.resume(s.persistent(fmt.Sprint(i))), messages...)
+			}
+		})
+	}
+}
+
+func TestMessageIsQueuedOnceForSubscribersThatDoNotAcknowledge(t *testing.T) {
+	b, s := startScene(t, V5, withMemory(8<<20))
+	var clients []*Client
+	for i := range 10 {
+		connect := []func(string, ...Property) Packet{s.persistent, s.clean}[i%2]
+		clients = append(clients, s.connect(connect(fmt.Sprint(i), ReceiveMaximum.Int(1))))
+		clients[i].Subscribe(s.topic("a"), 1)
+	}
+	messages := s.padded("a", 200, 8<<10)
+	s.pipeline(s.client(), messages)
+	for _, c := range clients {
+		s.receiveOnly(c, messages...)
+	}
+	appended, _ := b.queueLogs()
+	s.require(appended <= 3*200, "200 messages were queued in %d entries", appended)
+}
+
+func TestCommandsOutliveTheBacklogOfOthers(t *testing.T) {
+	const quota = 256 << 10
+	b, s := startScene(t, V311, onDisk(64<<20), func(s *settings) { s.mqtt.QueueQuota = quota })
+	s.leave("logger", 1, s.topic("#"), s.topic("data"))
+	s.leave("pump", 1, s.topic("command"))
+	s.leave("valve", 1, s.topic("command"))
+	command, messages, publisher := s.message("command", "open", 1), s.padded("data", 1000, 2<<10), s.client()
+	s.publish(command)
+	for part := range slices.Chunk(messages, 50) {
+		s.pipeline(publisher, part)
+	}
+	b.eventually("the space to be freed", func() bool {
+		_, stored := b.queueLogs()
+		st := b.server.Stats()
+		return stored < 2*quota && st.QueuedBytes <= quota && st.QueuedMessages+st.Dropped.QueueFull == 1003
+	})
+	b.requireProblem(s.persistent("logger").ClientID)
+	kept := int(b.server.Stats().QueuedMessages) - 3
+	b.restart(s)
+	s.receiveOnly(s.resume(s.persistent("pump")), command)
+	s.receiveOnly(s.resume(s.persistent("valve")), command)
+	s.receiveOnly(s.resume(s.persistent("logger")), append([]Packet{command}, messages[1000-kept:]...)...)
+}
+
+// smallDisk is a store whose disk holds much less than its quota.
+type smallDisk struct{ edge.Store }
+
+func (smallDisk) Stats() edge.StoreStats { return edge.StoreStats{Quota: 1 << 30, Capacity: 2 << 20} }
+
+func TestQueuesLoseTheirOldestMessagesOnASmallDisk(t *testing.T) {
+	b, s := startScene(t, V311, func(s *settings) { s.wrap = func(store edge.Store) edge.Store { return smallDisk{store} } })
+	s.absent("a", 1)
+	messages := s.padded("a", 100, 20<<10)
+	s.pipeline(s.client(), messages)
+	b.requireProblem(s.persistent("a").ClientID)
+	b.eventually("the eviction", func() bool {
+		st := b.server.Stats()
+		return st.QueuedBytes <= 1<<20 && st.QueuedMessages+st.Dropped.QueueFull == 100
+	})
+	s.receiveOnly(s.resume(s.persistent("a")), messages[b.server.Stats().Dropped.QueueFull:]...)
+}
+
+// Sessions change their filters, leave and return, while restarts and compactions happen.
+func TestQueuesDeliverWhatMatchedWhenItWasPublished(t *testing.T) {
+	b, s := startScene(t, V311, func(s *settings) { s.mqtt.QueueQuota = 1 << 20 })
+	random := rand.New(rand.NewPCG(1, 2))
+	filters, names := []string{"a/x", "a/y", "b/x", "a/+"}, []string{"a/x", "a/y", "b/x", "busy"}
+	var subscribed [3][4]bool
+	var want [3][]Packet
+	s.leave("busy", 1, s.topic("busy"))
+	for i := range subscribed {
+		s.leave(fmt.Sprint(i), 1)
+	}
+	for step := range 150 {
+		switch i, f := random.IntN(3), random.IntN(4); {
+		case step%40 == 39:
+			b.restart(s)
+		case random.IntN(5) == 0:
+			c := s.resume(s.persistent(fmt.Sprint(i)))
+			s.receiveOnly(c, want[i]...)
+			want[i], subscribed[i][f] = nil, !subscribed[i][f]
+			if subscribed[i][f] {
+				c.Subscribe(s.topic(filters[f]), 1)
+			} else {
+				c.Send(Packet{Type: UNSUBSCRIBE, ID: 1, Filters: []Filter{{Topic: s.topic(filters[f])}}})
+				c.Expect(UNSUBACK)
+			}
+			c.Disconnect()
+		case f == 3:
+			c, messages := s.resume(s.persistent("busy")), s.padded("busy", 10, 10<<10)
+			s.pipeline(s.client(), messages)
+			s.receiveOnly(c, messages...)
+			c.Disconnect()
+		default:
+			m := s.message(names[f], fmt.Sprint(step), 1)
+			s.publish(m)
+			for i, has := range subscribed {
+				if has[f] || has[3] && f < 2 {
+					want[i] = append(want[i], m)
+				}
+			}
+		}
+	}
+	for i := range want {
+		s.receiveOnly(s.resume(s.persistent(fmt.Sprint(i))), want[i]...)
+	}
+}
+
+func TestQueuedMessagesOutliveTheirSubscription(t *testing.T) {
+	b, s := startScene(t, V5)
+	s.leave("other", 1, s.topic("a"))
+	c, messages := s.connect(s.persistent("a", ReceiveMaximum.Int(1))), s.numbered("a", 3, 1)
+	c.Subscribe(s.topic("a"), 1)
+	s.publish(messages...)
+	s.take(c, messages[0])
+	c.Send(Packet{Type: UNSUBSCRIBE, ID: 1, Filters: []Filter{{Topic: s.topic("a")}}})
+	c.Expect(UNSUBACK)
+	s.publish(s.message("a", "too late", 1))
+	b.restart(s)
+	c = s.resume(s.persistent("a"))
+	s.require(c.Receive().Payload == messages[0].Payload, "the message in flight was not sent again")
+	s.receiveOnly(c, messages[1:]...)
+}
+
+func TestQueueOfFormat4IsDeliveredFirstAndDeleted(t *testing.T) {
+	b, s := startScene(t, V311)
+	s.absent("a", 2)
+	b.stop()
+	b.memory = b.memory.Reopen()
+	table, err := kvlog.Open(b.memory, "mqtt-sessions", kvlog.Options{})
+	b.check(err)
+	var name edge.TopicName
+	table.Keys("session/", func(key string, _ int) bool {
+		name = edge.QueueLogName("mqtt", strings.TrimPrefix(key, "session/"))
+		return false
+	})
+	b.check(table.Close(t.Context()))
+	log, err := b.memory.OpenLog(name, []string{"queue"})
+	b.check(err)
+	messages := s.numbered("a", 4, 2)
+	for _, m := range messages {
+		record := slices.Concat(binary.AppendUvarint([]byte{2}, uint64(len(m.Topic))), []byte(m.Topic), []byte{0, 0, 0}, []byte(m.Payload))
+		log.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1, Annotation: []byte{2, 0}}, Data: record}, func(edge.Entry, error) {})
+	}
+	// The first message is finished, the second has had its PUBREC, and the third was sent.
+	cursor := edge.CursorState{MarkDelete: log.Ledgers().Start(), Attachment: []byte{3, 2, 1, 4 | 3, 1, 1, 4 | 1}}
+	log.SaveCursor("queue", func() edge.CursorState { return cursor }, func(error) {})
+	b.check(async.Wait(t.Context(), log.Close))
+	b.check(b.memory.Close())
+	b.start()
+	b.restart(s)
+	newer := s.message("a", "newer", 2)
+	s.publish(newer)
+	c := s.resume(s.persistent("a"))
+	c.ExpectAck(PUBREL, 2)
+	c.Send(Packet{Type: PUBCOMP, ID: 2})
+	for i, want := range []Packet{messages[2], messages[3], newer} {
+		p := c.Receive()
+		s.require(p.Payload == want.Payload && int(p.ID) == 3+i && p.Dup == (i == 0), "got %v, want %v", p, want)
+	}
+	b.eventually("the deletion", func() bool {
+		return !slices.ContainsFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return summary.Name == name })
+	})
+}
+
+func TestSessionsAreDeletedByPatternRoleOrAge(t *testing.T) {
+	b, s := startScene(t, V311)
+	for _, name := range []string{"script-1", "script-2", "pump"} {
+		s.leave(name, 1, s.topic("a"))
+	}
+	s.publish(s.message("a", "x", 1))
+	b.eventually("the backlogs", func() bool { return b.server.Stats().QueuedMessages == 3 })
+	for _, selection := range []api.Selection{{Role: "other"}, {OfflineSeconds: 3600}, {Match: "script"}, {Match: "*pump*1"}} {
+		got, err := b.server.DeleteSessions(selection, false)
+		s.require(err == nil && got.Sessions == 0, "%+v has deleted %+v, %v", selection, got, err)
+	}
+	for _, dryRun := range []bool{true, false} {
+		got, err := b.server.DeleteSessions(api.Selection{Match: "*script-*"}, dryRun)
+		s.require(err == nil && got == api.DeleteResult{Sessions: 2, Backlog: 2}, "got %+v, %v", got, err)
+	}
+	s.require(b.server.Stats().Dropped.SessionEnded == 2, "stats: %+v", b.server.Stats())
+	b.eventually("the last session to be old enough", func() bool {
+		got, _ := b.server.DeleteSessions(api.Selection{OfflineSeconds: 1}, true)
+		return got.Sessions == 1
+	})
+	s.receiveOnly(s.resume(s.persistent("pump")), s.message("a", "x", 1))
+}

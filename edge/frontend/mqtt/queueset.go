@@ -1,0 +1,378 @@
+package mqtt
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"sort"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/frontend/mqtt/internal/seqlist"
+	"wayside/edge/internal/async"
+	"wayside/edge/memory"
+)
+
+const (
+	copyBits   = 16  // low bits of a copy's sequence ID that number the copies of one message
+	entryBytes = 64  // disk space of an entry without its data
+	copyBytes  = 512 // memory of a copy that is not durable yet, without its data
+	// maxAddressees is the number of queues that the annotation of one copy can name.
+	maxAddressees = 15
+)
+
+// The annotation of a copy consists of uvarints: its kind, its sequence number, and what the kind adds.
+const (
+	copyMatched   = iota // for the feeds whose filter matches; adds audience.sender
+	copyAddressed        // for direct feeds; adds the queue ID and the options of each
+	copyUnlisted         // a volatile copy, or one that a compaction has moved; recovery ignores it
+)
+
+// queueSet holds all queues, and the one log in which they share their messages. A message is copied to
+// that log once, and gets a sequence number. A queue is a cursor in the sequence numbers of its feeds.
+type queueSet struct {
+	feedIndex
+	srv    *Server
+	all    map[uint64]*queue
+	memory memory.Charge
+
+	log, cursors edge.Log // nil until they are open
+	copied       []int64  // by log number: the highest sequence ID before the server started
+	nextSeq      int64    // of the next copy
+	durableSeq   int64    // the copies below it are durable
+	end          int64    // index in the log after the last durable entry
+
+	pending   []*queuedCopy // not durable yet
+	submitted int           // leading elements of pending that the log has
+	refused   int           // how many of those it has refused
+	failure   error         // why opening or appending has failed; maintenance retries
+	failedAt  time.Duration // since the server started: the first failure after the last success, or 0
+	copying   int64         // bytes of pending
+	overflow  []*feed       // the volatile feeds that take the message that is being routed
+
+	space      queueSpace
+	legacy     []*queue // those with a legacy log
+	isRestored bool     // the index is complete
+	absent     int64    // open entries of queues without a consumer, as of the last maintenance
+	changed    bool     // maintenance may have something to do
+}
+
+// queuedCopy is a message on its way into the log.
+type queuedCopy struct {
+	seq      int64
+	at       int64 // the index that audience has for it
+	entry    edge.Message
+	msg      *message
+	audience *audience
+	move     *move // set instead of msg and audience if a compaction writes the copy
+}
+
+func newQueueSet(s *Server) queueSet {
+	return queueSet{
+		feedIndex: feedIndex{feeds: map[feedKey]*feed{}, audiences: map[uint64]*audience{}, activations: 1},
+		srv:       s, all: map[uint64]*queue{}, memory: s.broker.Memory().Pinned().NewCharge(),
+		space: queueSpace{limit: s.opts.QueueQuota}, changed: true,
+	}
+}
+
+// createLocked returns a queue for a session or a group.
+func (qs *queueSet) createLocked(id uint64, sess *session, g *group) *queue {
+	q := &queue{srv: qs.srv, id: id, session: sess, group: g, uncertainEnd: firstSeq}
+	qs.all[id] = q
+	q.active = q.hasConsumer()
+	return q
+}
+
+// deleteLocked discards a queue with its backlog. q may be nil.
+func (qs *queueSet) deleteLocked(q *queue) {
+	if q == nil {
+		return
+	}
+	q.closed, qs.changed = true, true
+	delete(qs.all, q.id)
+	for _, l := range q.links {
+		qs.removeLink(l)
+	}
+	for _, sl := range q.ready {
+		sl.unloadLocked(&qs.srv.buffers)
+	}
+	q.links, q.replay, q.ready, q.open, q.behind = nil, nil, nil, nil, false
+	if q.stored {
+		qs.cursors.DeleteCursor(formatID(q.id), func(error) {}) // the next start deletes it otherwise
+	}
+}
+
+// routeLocked copies a QoS 1 or 2 message for the subscriptions that have a link.
+func (qs *queueSet) routeLocked(m *message, src source) {
+	// Copy 0 is the only one of its message. The copies from 1 on are those of replayLocked.
+	if qs.hasCopied(src, 1<<copyBits-1) || qs.hasCopied(src, 0) && !qs.hasCopied(src, 1) {
+		return
+	}
+	var sender *queue
+	if sess := qs.srv.sessions.byClientID[m.sender]; sess != nil {
+		sender = sess.queue
+	}
+	a := qs.matchLocked(m.Topic, sender, false)
+	if a == nil || src.isReplay() && qs.replayLocked(m, src, a) {
+		return
+	}
+	qs.appendLocked(m, a, src, 0, copyMatched, binary.AppendUvarint(nil, a.sender))
+}
+
+// hasCopied reports whether a copy was added before a restart.
+func (qs *queueSet) hasCopied(src source, number int) bool {
+	return qs.copied != nil && src.isReplay() && src.sequence(number) <= qs.copied[src.router.log.number]
+}
+
+// replayLocked handles a replayed message that some links of its audience must not get, because it precedes
+// their subscription or is in their legacy log. It addresses it to the others. It returns false if there is
+// no such link.
+func (qs *queueSet) replayLocked(m *message, src source, a *audience) bool {
+	var links []*link
+	refused := false
+	for _, f := range a.feeds {
+		for _, l := range f.links {
+			switch {
+			case l.sub == nil || l.skips(a):
+			case l.sub.since.covers(src.router.log, src.position) || l.queue.legacy.hasCopied(src):
+				refused = true
+			default:
+				links = append(links, l)
+			}
+		}
+	}
+	if !refused && !qs.hasCopied(src, 1) {
+		return false
+	}
+	var feeds []*feed
+	for sortByQueue(links); len(links) > 0; {
+		var own []*link
+		own, links = cutQueue(links)
+		for _, options := range deliveriesOf(own, m) {
+			feeds = append(feeds, qs.directFeed(own[0].queue, options))
+		}
+	}
+	number := 0
+	for part := range slices.Chunk(feeds, maxAddressees) {
+		number++
+		if !qs.hasCopied(src, number) {
+			qs.addressLocked(m, part, src, number)
+		}
+	}
+	return true
+}
+
+// addressLocked copies m for direct feeds, all of which are volatile or none.
+func (qs *queueSet) addressLocked(m *message, feeds []*feed, src source, number int) {
+	if feeds[0].isVolatile() {
+		qs.appendLocked(m, qs.audienceOf(feeds, 0), src, number, copyUnlisted, nil)
+		return
+	}
+	var addressees []byte
+	for _, f := range feeds {
+		addressees = f.options.append(binary.AppendUvarint(addressees, f.queue.id))
+	}
+	qs.appendLocked(m, qs.audienceOf(feeds, 0), src, number, copyAddressed, addressees)
+}
+
+// addOverflowLocked notes a delivery that does not fit into its session's outbox. All such deliveries of
+// one message share the copy that flushOverflowLocked makes.
+func (qs *queueSet) addOverflowLocked(q *queue, d delivery) {
+	f := qs.directFeed(q, d.deliveryOptions)
+	if i := f.scratch; i >= 0 && i < int64(len(qs.overflow)) && qs.overflow[i] == f { // also through a shared subscription
+		qs.addressLocked(d.msg, []*feed{f}, source{}, 0)
+		return
+	}
+	f.scratch, qs.overflow = int64(len(qs.overflow)), append(qs.overflow, f)
+}
+
+func (qs *queueSet) flushOverflowLocked(m *message) {
+	if len(qs.overflow) > 0 {
+		qs.addressLocked(m, qs.overflow, source{}, 0)
+		clear(qs.overflow)
+		qs.overflow = qs.overflow[:0]
+	}
+}
+
+// appendLocked adds a copy of m for an audience. number distinguishes several copies of a stored message.
+func (qs *queueSet) appendLocked(m *message, a *audience, src source, number int, kind byte, details []byte) {
+	qs.changed = true
+	if src.router == nil && qs.congested() && qs.stalled() { // only a stored message can wait until the store recovers
+		qs.visits++
+		for _, f := range a.feeds {
+			for _, l := range f.links {
+				if !l.isClosed() && !l.skips(a) && l.queue.visit != qs.visits {
+					l.queue.visit = qs.visits
+					l.queue.countDropLocked(dropQueueFull, 1)
+				}
+			}
+		}
+		return
+	}
+	c := &queuedCopy{msg: m, audience: a, entry: newCopyEntry(kind, qs.nextSeq, details, m.encode())}
+	if src.router != nil {
+		meta := &c.entry.Meta
+		c.entry.Sequenced, meta.Producer = true, src.router.incarnation
+		meta.SequenceID, meta.HighestSequenceID = src.sequence(number), src.sequence(number)
+	}
+	qs.enqueueLocked(c)
+	a.messages.Add(seqlist.Entry{Seq: c.seq, At: c.at, Size: storedSize(c.entry.Data)})
+	for _, l := range qs.activeLinks(a, c.seq) {
+		l.queue.awaited = c.seq + 1
+	}
+}
+
+func newCopyEntry(kind byte, seq int64, details, data []byte) edge.Message {
+	annotation := append(binary.AppendUvarint([]byte{kind}, uint64(seq)), details...)
+	return edge.Message{Meta: edge.EntryMetadata{Messages: 1, Annotation: annotation}, Data: data}
+}
+
+func storedSize(data []byte) int64 { return int64(len(data)) + entryBytes }
+
+// enqueueLocked numbers a copy and hands it to the log. A moved copy uses up a sequence number too, so that
+// sequence numbers and indexes advance together.
+func (qs *queueSet) enqueueLocked(c *queuedCopy) {
+	c.seq, c.at = qs.nextSeq, qs.end+int64(len(qs.pending))
+	qs.nextSeq++
+	qs.copying += int64(len(c.entry.Data)) + copyBytes
+	qs.pending = append(qs.pending, c)
+	qs.submitLocked()
+}
+
+// submitLocked hands the pending copies to the log, if it can take them.
+func (qs *queueSet) submitLocked() {
+	for ; qs.log != nil && !qs.stalled() && qs.submitted < len(qs.pending); qs.submitted++ {
+		qs.log.Append(qs.pending[qs.submitted].entry, qs.appended)
+	}
+}
+
+// appended is the callback of an append.
+func (qs *queueSet) appended(_ edge.Entry, err error) { qs.srv.locked(qs.appendedLocked)(err) }
+
+func (qs *queueSet) appendedLocked(err error) {
+	s := qs.srv
+	// A retry would not help a copy that is too large, or a log that is damaged. Its readers count the loss.
+	permanent := qs.refused == 0 && (errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrBadRequest))
+	if err != nil && !permanent {
+		qs.refused++
+		qs.failLocked(err)
+		return
+	}
+	c, at, wasCongested := popFront(&qs.pending), qs.end, qs.congested()
+	qs.submitted--
+	qs.copying -= int64(len(c.entry.Data)) + copyBytes
+	qs.durableSeq, qs.failedAt, qs.changed = c.seq+1, 0, true
+	if wasCongested && !qs.congested() {
+		qs.wakeRouters()
+		s.loader.resumeLocked()
+	}
+	if err == nil {
+		qs.end++
+		qs.noteStoredLocked(storedSize(c.entry.Data))
+	}
+	if c.move != nil {
+		qs.movedLocked(c.move, at)
+		return
+	}
+	if c.at != at {
+		c.audience.messages.Move([]seqlist.Entry{{Seq: c.seq, At: at}})
+	}
+	for links := qs.activeLinks(c.audience, c.seq); len(links) > 0; {
+		var own []*link
+		own, links = cutQueue(links)
+		own[0].queue.offerLocked(c, own)
+	}
+}
+
+func (qs *queueSet) failLocked(err error) {
+	if qs.stalled() {
+		return
+	}
+	qs.failure, qs.failedAt = err, cmp.Or(qs.failedAt, qs.srv.uptime())
+	qs.srv.logLimiter.Warn("", "failed to queue MQTT messages; retrying", "err", err)
+	qs.wakeRouters()
+}
+
+// retryLocked resubmits the pending copies after a failure.
+func (qs *queueSet) retryLocked() {
+	if !qs.stalled() || qs.log == nil || qs.refused < qs.submitted { // the log has yet to refuse the others
+		return
+	}
+	qs.submitted, qs.refused, qs.failure = 0, 0, nil
+	qs.log.Recover(func(error) {})
+	qs.submitLocked()
+}
+
+// stalled reports whether the store refuses copies.
+func (qs *queueSet) stalled() bool { return qs.failure != nil }
+
+// congested reports whether routing has to wait until copies are durable.
+func (qs *queueSet) congested() bool { return qs.copying >= qs.srv.broker.Memory().Limit()/32 }
+
+func (qs *queueSet) wakeRouters() {
+	for _, l := range qs.srv.logs {
+		async.Signal(l.router.wake)
+	}
+}
+
+// positionOf returns the position of the entry with an index, or false if it is not stored.
+func positionOf(ledgers edge.LedgerList, index int64) (edge.Position, bool) {
+	i := sort.Search(ledgers.Len(), func(i int) bool { return ledgers.At(i).EntriesBefore+ledgers.At(i).Entries() > index })
+	if i == ledgers.Len() {
+		return ledgers.End().Next(), false
+	}
+	info := ledgers.At(i)
+	return edge.Position{Ledger: info.Ledger, Entry: info.First + max(index-info.EntriesBefore, 0)}, index >= info.EntriesBefore
+}
+
+// markBefore returns the mark-delete position that keeps the entries from an index on.
+func markBefore(ledgers edge.LedgerList, index int64) edge.Position {
+	p, _ := positionOf(ledgers, index)
+	return p.Before()
+}
+
+// endOf returns the index after the last entry.
+func endOf(ledgers edge.LedgerList) int64 { return ledgers.Open.EntriesBefore + ledgers.Open.Entries() }
+
+// readEntries reads the entries with some indexes, in that order, until it has about maxBytes. It returns
+// an element for each index that it has reached, which is nil if the entry is lost. It may wait for the disk.
+func readEntries(log edge.Log, indexes []int64, maxBytes int) ([]*edge.Entry, error) {
+	ledgers := log.Ledgers()
+	var ranges []edge.Range
+	for _, index := range indexes {
+		switch p, stored := positionOf(ledgers, index); {
+		case !stored:
+		case len(ranges) > 0 && ranges[len(ranges)-1].Last.Next() == p:
+			ranges[len(ranges)-1].Last = p
+		default:
+			ranges = append(ranges, edge.Range{First: p, Last: p})
+		}
+	}
+	result, err := log.Read(ranges, len(indexes)+1, maxBytes)
+	if err != nil {
+		return nil, err
+	}
+	entries := make([]*edge.Entry, 0, len(indexes))
+	for _, index := range indexes {
+		p, stored := positionOf(ledgers, index)
+		var e *edge.Entry
+		if stored && len(result.Entries) > 0 && result.Entries[0].Position == p {
+			e, result.Entries = &result.Entries[0], result.Entries[1:]
+		} else if stored && len(result.Entries) == 0 && !slices.ContainsFunc(result.Lost, func(r edge.Range) bool { return r.Contains(p) }) {
+			break // the read ended here
+		}
+		entries = append(entries, e)
+	}
+	return entries, nil
+}
+
+// holdsCopy reports whether e, which may be nil, is the copy with a sequence number.
+func holdsCopy(e *edge.Entry, seq int64) bool {
+	if e == nil {
+		return false
+	}
+	d := decoder{rest: e.Meta.Annotation}
+	d.number()
+	return int64(d.number()) == seq && !d.failed
+}

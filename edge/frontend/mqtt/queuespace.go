@@ -1,0 +1,396 @@
+package mqtt
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"sort"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/frontend/mqtt/internal/seqlist"
+	"wayside/edge/internal/async"
+)
+
+const (
+	// minQueueSpace is the disk space that the queues keep however full the store is, unless their quota is less.
+	minQueueSpace = 1 << 20
+	// pinnedTimeout is how long a full store may refuse to move the messages that keep dead ones on disk.
+	pinnedTimeout = 5 * time.Second
+)
+
+// queueSpace is the state with which a queueSet limits its disk space. A message is live while an audience
+// lists it. The log can only be trimmed from its start, so a compaction moves the oldest live messages to its
+// end once enough dead ones have gathered behind them.
+type queueSpace struct {
+	limit    int64 // of live: the quota, or less while the store is short of space
+	live     int64 // bytes, as of the last maintenance
+	appended int64 // bytes since then
+	ceiling  int64 // of live while other backlogs fill the store; see holdLocked
+	maxDead  int64 // see edge.StoreStats.MaxGarbage
+
+	offset     int64       // bytes of all entries that the log has ever had
+	milestones []milestone // ascending; the first is not after the first live entry
+
+	compacting bool // a step is in progress
+	moves      int  // completed moves
+
+	saved       milestone // the end of the log when the index was saved
+	savedStart  milestone // the first live entry at that time
+	savedBytes  int64     // size of the saved index
+	savingIndex bool
+	evicted     bool // since the index was saved
+	trimming    bool
+}
+
+// milestone relates an index in the log to queueSpace.offset.
+type milestone struct{ index, offset int64 }
+
+// move is the part of a compaction step that belongs to one audience.
+type move struct {
+	audience *audience
+	entries  []seqlist.Entry
+	stored   int  // leading entries whose At is the new one
+	last     bool // of its step
+}
+
+// threshold returns the number of bytes that are worth trimming.
+func (sp *queueSpace) threshold() int64 { return min(max(sp.limit/16, 4<<10), 1<<20) }
+
+// milestoneOf returns the last milestone that is not after an index.
+func (sp *queueSpace) milestoneOf(index int64) int {
+	return max(sort.Search(len(sp.milestones), func(i int) bool { return sp.milestones[i].index > index })-1, 0)
+}
+
+// noteStoredLocked accounts for a new entry of the log.
+func (qs *queueSet) noteStoredLocked(size int64) {
+	sp := &qs.space
+	sp.offset += size
+	if sp.offset-sp.milestones[len(sp.milestones)-1].offset >= max(sp.threshold()/4, sp.live/1024) {
+		sp.milestones = append(sp.milestones, milestone{qs.end, sp.offset})
+	}
+	sp.appended += size
+	if sp.appended > min(sp.limit/16, 4<<20) {
+		async.Signal(qs.srv.maintenanceDue)
+	}
+}
+
+// holdLocked lowers the limit to the size that the queues had when the store became crowded. Other backlogs
+// thus take nothing from the queues, and the queues do not grow into the store's headroom.
+func (sp *queueSpace) holdLocked(isCrowded bool) {
+	sp.ceiling = min(sp.ceiling, sp.live+sp.live/8) // an eviction does not lower it, but delivery does
+	if !isCrowded || sp.ceiling == 0 {
+		sp.ceiling = max(sp.ceiling, sp.live)
+	}
+	if isCrowded {
+		sp.limit = min(sp.limit, max(sp.ceiling, minQueueSpace))
+	}
+}
+
+// maintainLocked retries failed writes, enforces the limits and frees finished entries.
+func (qs *queueSet) maintainLocked(store edge.StoreStats) {
+	sp := &qs.space
+	qs.retryLocked()
+	qs.absent, qs.cache = 0, nil // permissions may have changed
+	for _, q := range qs.all {
+		if !q.active {
+			qs.absent += int64(len(q.open))
+		}
+		if q.saveWanted {
+			q.saveLocked()
+		}
+	}
+	sp.limit = qs.srv.opts.QueueQuota
+	if isShort := store.Capacity > 0 && store.Capacity < store.Quota; isShort && !qs.srv.replayOnly {
+		// As with the default quotas, the queues get half of the store. Dead entries add up to half as much again.
+		sp.limit = min(sp.limit, max(store.Capacity/2, minQueueSpace))
+	}
+	isCrowded := store.OutOfSpace() && store.BacklogBytes >= store.Capacity && !qs.srv.replayOnly
+	sp.maxDead = store.MaxGarbage()
+	if !qs.changed && sp.live <= sp.limit && !qs.stalled() {
+		return
+	}
+	qs.changed, sp.appended = false, 0
+	memory := qs.sweepLocked()
+	sp.holdLocked(isCrowded)
+	// Pending copies cannot be evicted yet. If they counted, the smallest queues would lose messages in their place.
+	if durable := sp.live - qs.copying; durable > sp.limit {
+		qs.evictLocked(durable-sp.limit+sp.limit/16, func(_ *audience, part seqlist.Total) int64 { return part.Size })
+		memory = qs.sweepLocked()
+	}
+	if limit := qs.srv.broker.Memory().Limit() / 8; memory > limit {
+		qs.evictLocked(memory-limit+limit/16, func(a *audience, part seqlist.Total) int64 {
+			return a.memory() * part.Count / max(a.total().Count, 1)
+		})
+		qs.sweepLocked()
+	}
+	qs.trimLegacyLocked()
+	if qs.log != nil {
+		qs.reclaimLocked()
+	}
+}
+
+// eachFloor calls visit with each audience and the first sequence number that one of the selected queues
+// needs of it. Messages that are not durable yet always count as needed.
+func (qs *queueSet) eachFloor(selected func(*queue) bool, visit func(a *audience, floor int64)) {
+	for _, f := range qs.feeds {
+		f.scratch = lastSeq
+	}
+	for _, q := range qs.all {
+		if selected(q) {
+			first := q.firstNeeded()
+			for _, l := range q.links {
+				l.feed.scratch = min(l.feed.scratch, max(first, l.from))
+			}
+		}
+	}
+	for _, a := range qs.audiences {
+		floor := qs.durableSeq
+		for _, f := range a.feeds {
+			if len(f.links) > 0 {
+				floor = min(floor, f.scratch)
+			}
+		}
+		visit(a, floor)
+	}
+}
+
+// sweepLocked forgets the messages that no queue needs. It returns the memory of the index.
+func (qs *queueSet) sweepLocked() (memory int64) {
+	for _, q := range qs.all {
+		if q.active && !q.hasUnsent() { // it passes the messages that its No Local links skip
+			q.next = max(q.next, qs.durableSeq)
+		}
+		q.pruneLinksLocked()
+	}
+	qs.space.live = 0
+	emptied := map[*feed]struct{}{}
+	qs.eachFloor(func(*queue) bool { return true }, func(a *audience, floor int64) {
+		a.messages.Cut(floor)
+		if total := a.total(); total.Count > 0 {
+			qs.space.live, memory = qs.space.live+total.Size, memory+a.memory()
+			return
+		}
+		delete(qs.audiences, a.hash)
+		for _, f := range a.feeds {
+			emptied[f] = struct{}{}
+		}
+	})
+	for f := range emptied {
+		f.audiences = slices.Clone(slices.DeleteFunc(f.audiences, func(a *audience) bool { return a.total().Count == 0 }))
+	}
+	qs.cache = nil
+	qs.memory.Set(memory + int64(len(qs.all))*queueBytes)
+	return memory
+}
+
+// evictLocked drops messages whose cost adds up to excess. It takes the oldest of those that only the largest
+// queues need, so that a queue loses nothing while much larger ones exist.
+func (qs *queueSet) evictLocked(excess int64, cost func(*audience, seqlist.Total) int64) {
+	weights, level := make(map[*queue]int64, len(qs.all)), int64(0)
+	for _, q := range qs.all {
+		first := q.firstNeeded()
+		qs.visits++
+		var weight int64 // of all that the queue keeps live, which can be more than it delivers
+		for _, l := range q.links {
+			for _, a := range l.feed.audiences {
+				if a.visit != qs.visits {
+					a.visit = qs.visits
+					weight += cost(a, a.messages.Measure(max(first, l.from), lastSeq))
+				}
+			}
+		}
+		weights[q], level = weight, max(level, weight)
+	}
+	for _, a := range qs.audiences {
+		a.cut = firstSeq
+	}
+	type candidate struct {
+		*audience
+		floor int64
+	}
+	for excess > 0 && level > 0 {
+		level = level * 7 / 8
+		var candidates []candidate
+		oldest := qs.durableSeq
+		qs.eachFloor(func(q *queue) bool { return weights[q] <= level }, func(a *audience, floor int64) {
+			if first := max(a.cut, a.messages.First()); first < floor {
+				candidates, oldest = append(candidates, candidate{a, floor}), min(oldest, first)
+			}
+		})
+		costBelow := func(seq int64) (sum int64) {
+			for _, c := range candidates {
+				sum += cost(c.audience, c.messages.Measure(c.cut, min(seq, c.floor)))
+			}
+			return sum
+		}
+		goal, low, high := min(excess, (costBelow(lastSeq)+3)/4), oldest, qs.durableSeq
+		for low < high {
+			if middle := low + (high-low)/2; costBelow(middle) < goal {
+				low = middle + 1
+			} else {
+				high = middle
+			}
+		}
+		excess -= costBelow(low)
+		for _, c := range candidates {
+			c.cut = max(c.cut, min(low, c.floor))
+		}
+	}
+	qs.applyCutsLocked()
+}
+
+// applyCutsLocked drops the messages below audience.cut, and counts them for each queue.
+func (qs *queueSet) applyCutsLocked() {
+	for _, q := range qs.all {
+		q.evictLocked()
+	}
+	for _, a := range qs.audiences {
+		a.messages.Cut(a.cut)
+	}
+	qs.space.evicted, qs.changed = true, true
+}
+
+// lowestLocked returns the audiences of the shared log in the order of their first entries in it, and the
+// size of their messages. Each one's covered is the index of that entry.
+func (qs *queueSet) lowestLocked() (audiences []*audience, live int64) {
+	for _, a := range qs.audiences {
+		if a.legacy == nil && a.total().Count > 0 {
+			_, a.covered = a.messages.Lowest()
+			a.visit, audiences, live = 0, append(audiences, a), live+a.total().Size
+		}
+	}
+	slices.SortFunc(audiences, func(a, b *audience) int { return cmp.Compare(a.covered, b.covered) })
+	return audiences, live
+}
+
+// reclaimLocked starts whichever is due of a compaction step, a save of the index and a trim.
+func (qs *queueSet) reclaimLocked() {
+	sp := &qs.space
+	audiences, live := qs.lowestLocked()
+	start := milestone{qs.end, sp.offset}
+	if len(audiences) > 0 && audiences[0].covered < qs.end {
+		start = milestone{audiences[0].covered, sp.milestones[sp.milestoneOf(audiences[0].covered)].offset}
+	}
+	// A message is moved at most once for half as many dead bytes, which bounds the writes. In a store that is
+	// short of space, it is an eighth.
+	if dead := sp.offset - start.offset - live; dead > sp.threshold()+min(live, sp.limit/2, max(sp.maxDead, live/8)) {
+		switch {
+		case errors.Is(qs.failure, edge.ErrStoreFull) && qs.srv.uptime()-qs.failedAt > pinnedTimeout:
+			qs.dropPinningLocked(start.index + (qs.end-start.index)/16 + 1)
+			return
+		case !sp.compacting && !qs.stalled():
+			sp.compacting = true
+			qs.srv.loader.addLocked(qs)
+		}
+	}
+	// The index is saved for at least four times its size. That also bounds what a start has to read.
+	freed, worthwhile := start.offset-sp.savedStart.offset, max(sp.threshold(), 4*sp.savedBytes)
+	isUrgent := freed > 0 && (sp.evicted || qs.stalled() || live == 0 && freed >= sp.threshold())
+	if isUrgent || max(freed, sp.offset-sp.saved.offset) >= worthwhile {
+		qs.saveIndexLocked(start)
+	}
+	if qs.trimLocked(qs.log, sp.savedStart.index, &sp.trimming) {
+		qs.changed = true
+	}
+}
+
+// dropPinningLocked evicts the messages before an index of the log, because there is no room to move them.
+func (qs *queueSet) dropPinningLocked(index int64) {
+	for _, a := range qs.audiences {
+		a.cut = firstSeq
+		if seq, at := a.messages.Lowest(); a.legacy == nil && at < index {
+			for e := range a.messages.From(seq) {
+				if e.At >= index {
+					break
+				}
+				a.cut = e.Seq + 1
+			}
+		}
+	}
+	qs.applyCutsLocked()
+}
+
+// trimLocked frees the entries of a log before an index once they take the threshold. It reports whether
+// that is in progress, as does *busy.
+func (qs *queueSet) trimLocked(log edge.Log, index int64, busy *bool) bool {
+	ledgers := log.Ledgers()
+	mark := markBefore(ledgers, index)
+	dead := ledgers.BytesBetween(ledgers.Start(), mark) + ledgers.EntriesBetween(ledgers.Start(), mark)*entryBytes
+	if *busy || dead < qs.space.threshold() {
+		return *busy
+	}
+	done := qs.srv.locked(func(error) { *busy = false }) // a failure is retried
+	switch {
+	case len(ledgers.Closed) == 0:
+		log.Roll(done)
+	case !mark.Less(ledgers.Closed[0].End()):
+		log.Trim(mark.Next(), done)
+	default:
+		return false
+	}
+	*busy = true
+	return true
+}
+
+// loadLocked does one step of a compaction: it appends copies of the live messages at the start of the log.
+func (qs *queueSet) loadLocked() bool {
+	s := qs.srv
+	budget := s.broker.Memory().Limit() / 64
+	var moves []*move
+	var indexes []int64
+	audiences, _ := qs.lowestLocked()
+	for i, a := range audiences {
+		// An audience gets a part of the step, and takes its later messages along so that they form one chunk.
+		mv, share := &move{audience: a}, budget/int64(min(len(audiences)-i, 4))
+		seq, _ := a.messages.Lowest()
+		for e := range a.messages.From(seq) {
+			if e.Seq >= qs.durableSeq || share <= 0 {
+				break
+			}
+			mv.entries, indexes = append(mv.entries, e), append(indexes, e.At)
+			share, budget = share-e.Size-copyBytes, budget-e.Size-copyBytes
+		}
+		if len(mv.entries) > 0 {
+			moves = append(moves, mv)
+		}
+		if budget <= 0 {
+			break
+		}
+	}
+	s.mu.Unlock()
+	entries, err := readEntries(qs.log, indexes, int(s.broker.Memory().Limit()/32))
+	s.mu.Lock()
+	if err != nil {
+		s.logLimiter.Warn("", "failed to read an MQTT queue; retrying", "err", err)
+		return false
+	}
+	qs.space.compacting = len(entries) > 0
+	for _, mv := range moves {
+		mv.entries = mv.entries[:min(len(mv.entries), len(entries))]
+		for _, old := range mv.entries {
+			data := []byte{0xff} // not a message, so that its readers count the damage
+			if e := popFront(&entries); holdsCopy(e, old.Seq) {
+				data = e.Data
+			}
+			qs.enqueueLocked(&queuedCopy{move: mv, entry: newCopyEntry(copyUnlisted, old.Seq, nil, data)})
+		}
+		mv.last = len(entries) == 0
+	}
+	return true
+}
+
+// movedLocked records the new index of the next message of a move.
+func (qs *queueSet) movedLocked(mv *move, at int64) {
+	mv.entries[mv.stored].At = at
+	mv.stored++
+	if mv.stored < len(mv.entries) {
+		return
+	}
+	mv.audience.messages.Move(mv.entries)
+	qs.space.moves++
+	if mv.last {
+		qs.space.compacting = false
+		async.Signal(qs.srv.maintenanceDue)
+	}
+}

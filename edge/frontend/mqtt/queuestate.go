@@ -1,0 +1,541 @@
+package mqtt
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+
+	"wayside/edge"
+	"wayside/edge/frontend/mqtt/internal/seqlist"
+)
+
+const (
+	queueOwner = "mqtt" // owner in the names of the queues' logs
+	// The shared log has one cursor, whose attachment is the saved index. The cursors of the queues belong to a
+	// log without entries: unlike an append, a cursor can be saved while the store is full.
+	messagesLogID, cursorsLogID = "messages", "cursors"
+	queueCursor                 = "queue"
+
+	openBatch = 64 // legacy logs that are opened at once, so that they share a commit
+	// longRecovery is the number of entries, or of legacy logs times 100, from which a recovery is logged.
+	longRecovery = 100_000
+)
+
+// legacyLog is the log that one queue had to itself in format 4. It is only read, and deleted once it is empty.
+// Its messages have negative sequence numbers, their index minus end, so that they precede all others.
+type legacyLog struct {
+	log        edge.Log
+	name       edge.TopicName
+	end        int64
+	attachment []byte  // of its cursor; it applies until the queue has saved its own
+	copied     []int64 // as in queueSet
+	audience   *audience
+	start      int64 // the first live index, as saved
+	trimming   bool
+}
+
+// hasCopied reports whether the log, which may be nil, has had a copy of a replayed message.
+func (ll *legacyLog) hasCopied(src source) bool {
+	return ll != nil && src.sequence(0) <= ll.copied[src.router.log.number]
+}
+
+// openedLog is a log with its stored state.
+type openedLog struct {
+	edge.Log
+	cursors map[string]edge.CursorState
+	copied  []int64
+}
+
+func (qs *queueSet) openLog(id string, reserved ...string) (o openedLog, err error) {
+	if o.Log, err = qs.srv.store.OpenLog(edge.QueueLogName(queueOwner, id), reserved); err != nil {
+		return openedLog{}, err
+	}
+	var sequences map[string]edge.SequenceState
+	if o.cursors, err = o.Cursors(); err == nil {
+		sequences, err = o.Sequences()
+	}
+	if err != nil {
+		o.Close(func(error) {})
+		return openedLog{}, err
+	}
+	qs.srv.mu.Lock()
+	defer qs.srv.mu.Unlock()
+	for _, l := range qs.srv.logs {
+		o.copied = append(o.copied, l.router.highestCopiedLocked(sequences))
+	}
+	return o, nil
+}
+
+// highestCopiedLocked returns the highest sequence ID that a queue's log has from the router's topic, or -1.
+// A copy or a repair of the store gives the topic a new incarnation ID but keeps its indexes. Until a message
+// is copied under that ID, the former ones apply, unless the topic has lost the entries that they refer to.
+func (r *router) highestCopiedLocked(sequences map[string]edge.SequenceState) int64 {
+	if state, ok := sequences[r.incarnation]; ok {
+		return state.Highest
+	}
+	highest := int64(-1)
+	for former, state := range sequences {
+		if edge.SameLineage(r.incarnation, former) && state.Highest>>copyBits < r.entriesAtStart {
+			highest = max(highest, state.Highest)
+		}
+	}
+	return highest
+}
+
+// openStored opens a log that exists. It deletes one that is too damaged, and then returns no log.
+func (qs *queueSet) openStored(id string) (openedLog, error) {
+	o, err := qs.openLog(id)
+	if !errors.Is(err, edge.ErrCorrupt) {
+		return o, err
+	}
+	qs.srv.mu.Lock()
+	defer qs.srv.mu.Unlock()
+	qs.srv.countDropLocked(dropDamaged, 1, "queue", id) // the true number is unknown
+	qs.deleteLog(edge.QueueLogName(queueOwner, id))
+	return openedLog{}, nil
+}
+
+func (qs *queueSet) deleteLog(name edge.TopicName) {
+	qs.srv.store.DeleteLog(name, func(err error) {
+		if err != nil {
+			qs.srv.logLimiter.Warn("", "failed to delete an MQTT queue; retrying at the next start", "err", err)
+		}
+	})
+}
+
+// createLogs creates the logs that do not exist yet. After a failure, maintenance calls it again.
+func (qs *queueSet) createLogs() {
+	s := qs.srv
+	if qs.log != nil && qs.cursors != nil { // only this goroutine sets them
+		return
+	}
+	var messages, cursors openedLog
+	var messagesErr, cursorsErr error
+	var wg sync.WaitGroup // both share a commit
+	if qs.log == nil {
+		wg.Go(func() { messages, messagesErr = qs.openLog(messagesLogID, queueCursor) })
+	}
+	if qs.cursors == nil {
+		cursors, cursorsErr = qs.openLog(cursorsLogID)
+	}
+	wg.Wait()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if cursors.Log != nil {
+		qs.cursors = cursors.Log
+		for _, q := range qs.all {
+			if q.nextIndex > 0 || slices.ContainsFunc(q.links, (*link).isClosed) {
+				q.markDirtyLocked()
+			}
+		}
+	}
+	if messages.Log != nil {
+		qs.setLogLocked(messages)
+	}
+	if err := errors.Join(messagesErr, cursorsErr); err != nil {
+		qs.failLocked(err)
+		return
+	}
+	qs.retryLocked()
+}
+
+func (qs *queueSet) setLogLocked(o openedLog) {
+	ledgers, sp := o.Ledgers(), &qs.space
+	qs.log, qs.copied, qs.end = o.Log, o.copied, endOf(ledgers)
+	for i := range ledgers.Len() {
+		info := ledgers.At(i)
+		sp.milestones = append(sp.milestones, milestone{info.EntriesBefore, info.BytesBefore + info.EntriesBefore*entryBytes})
+	}
+	sp.offset = ledgers.Open.BytesBefore + ledgers.Open.Bytes + qs.end*entryBytes
+	sp.saved, sp.savedStart = sp.milestones[0], sp.milestones[0]
+	sp.milestones = append(sp.milestones, milestone{qs.end, sp.offset})
+}
+
+// restore opens the logs, and restores the cursors and the index. The subscriptions must be restored already.
+func (qs *queueSet) restore() error {
+	s := qs.srv
+	var ids []string
+	for _, summary := range s.store.Summaries() {
+		if id, ok := summary.Name.QueueID(queueOwner); ok {
+			ids = append(ids, id)
+		}
+	}
+	if len(ids) > longRecovery/100 {
+		s.opts.Logger.Info("opening the MQTT queues of an earlier version; this ends when they are delivered or deleted", "queues", len(ids))
+	}
+	owners := qs.owners()
+	var messages, cursors openedLog
+	for batch := range slices.Chunk(ids, openBatch) {
+		opened, errs := make([]openedLog, len(batch)), make([]error, len(batch))
+		var wg sync.WaitGroup
+		for i, id := range batch {
+			wg.Go(func() { opened[i], errs[i] = qs.openStored(id) })
+		}
+		wg.Wait()
+		s.mu.Lock()
+		for i, id := range batch {
+			switch o := opened[i]; {
+			case o.Log == nil:
+			case id == messagesLogID:
+				messages = o
+				qs.setLogLocked(o)
+			case id == cursorsLogID:
+				cursors, qs.cursors = o, o.Log
+			default:
+				qs.restoreLegacyLocked(id, o, owners(parseID(id)))
+			}
+		}
+		s.mu.Unlock()
+		if err := errors.Join(errs...); err != nil {
+			return err
+		}
+	}
+	if err := qs.restoreIndex(messages, cursors, owners); err != nil {
+		return fmt.Errorf("read the queued messages: %w", err)
+	}
+	qs.createLogs()
+	return nil
+}
+
+func parseID(digits string) uint64 {
+	id, _ := strconv.ParseUint(digits, 16, 64) // nothing has the ID 0
+	return id
+}
+
+// owners returns a function that returns the queue with an ID, or nil if no session or group has that ID.
+// The function needs Server.mu.
+func (qs *queueSet) owners() func(id uint64) *queue {
+	s := qs.srv
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	groups := make(map[uint64]*group, len(s.groups))
+	for _, named := range s.groups {
+		for _, g := range named {
+			groups[g.id] = g
+		}
+	}
+	return func(id uint64) *queue {
+		if sess := s.sessions.persistent[id]; sess != nil {
+			return sess.queueLocked()
+		}
+		if g := groups[id]; g != nil {
+			return g.queueLocked()
+		}
+		return nil
+	}
+}
+
+// restoreIndex applies the cursors, loads the saved index and adds the entries that were stored after it.
+func (qs *queueSet) restoreIndex(messages, cursors openedLog, owner func(uint64) *queue) error {
+	s := qs.srv
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for name, state := range cursors.cursors {
+		if q := owner(parseID(name)); q != nil {
+			q.restoreLocked(state.Attachment)
+		} else {
+			cursors.DeleteCursor(name, func(error) {})
+		}
+	}
+	if messages.Log != nil {
+		if err := qs.decodeIndexLocked(messages.cursors[queueCursor].Attachment, owner); err != nil {
+			s.countDropLocked(dropDamaged, 1, "queue", messagesLogID) // the moved messages, whose number is unknown
+		}
+		if err := qs.scanLocked(owner); err != nil {
+			return err
+		}
+	}
+	// A crash may have lost copies whose sequence numbers a cursor or a link has passed.
+	for _, q := range qs.all {
+		qs.nextSeq = max(qs.nextSeq, q.next)
+		for _, l := range q.links {
+			qs.nextSeq = max(qs.nextSeq, l.from)
+			if l.isClosed() {
+				qs.nextSeq = max(qs.nextSeq, l.to)
+			}
+		}
+	}
+	qs.durableSeq, qs.cache, qs.isRestored = qs.nextSeq, nil, true
+	for _, q := range qs.all {
+		if q.session != nil && q.session.interrupted {
+			q.uncertainEnd = qs.nextSeq
+		}
+		if len(q.open) > 0 {
+			q.locateSlots()
+			q.requeueLocked(nil)
+			if q.legacy != nil { // before its log is deleted
+				q.markDirtyLocked()
+			}
+		}
+	}
+	return nil
+}
+
+// saveIndexLocked saves the index of the durable entries. Afterwards those before start may be trimmed.
+// The encoding consists of uvarints and strings:
+//
+//	durableSeq end offset startIndex startOffset
+//	feeds { filter scope | "" queue options }... { sender count feed... messages }...
+func (qs *queueSet) saveIndexLocked(start milestone) {
+	sp := &qs.space
+	if sp.savingIndex {
+		qs.changed = true
+		return
+	}
+	for _, q := range qs.all { // the index no longer has the messages that they have passed
+		q.flushLocked()
+	}
+	numbers := map[*feed]int64{}
+	var feeds, audiences []byte
+	for _, a := range qs.audiences {
+		var members []int64
+		for _, f := range a.feeds {
+			if len(f.links) == 0 || f.isVolatile() || a.legacy != nil {
+				continue
+			}
+			if _, known := numbers[f]; !known {
+				numbers[f], feeds = int64(len(numbers)), f.appendKey(feeds)
+			}
+			members = append(members, numbers[f])
+		}
+		if len(members) > 0 {
+			audiences = appendNumbers(appendNumbers(audiences, int64(a.sender), int64(len(members))), members...)
+			audiences = a.messages.Append(audiences, qs.durableSeq)
+		}
+	}
+	end := milestone{qs.end, sp.offset}
+	header := appendNumbers(nil, qs.durableSeq, end.index, end.offset, start.index, start.offset, int64(len(numbers)))
+	state := edge.CursorState{MarkDelete: markBefore(qs.log.Ledgers(), start.index), Attachment: slices.Concat(header, feeds, audiences)}
+	sp.savingIndex, sp.evicted = true, false
+	qs.log.SaveCursor(queueCursor, func() edge.CursorState { return state }, qs.srv.locked(func(err error) {
+		sp.savingIndex, qs.changed = false, true
+		if err == nil {
+			sp.saved, sp.savedStart, sp.savedBytes = end, start, int64(len(state.Attachment))
+			sp.milestones = sp.milestones[sp.milestoneOf(start.index):]
+		}
+	}))
+}
+
+func (f *feed) appendKey(b []byte) []byte {
+	b = appendString(b, f.filter)
+	if f.isDirect() {
+		return f.options.append(appendNumbers(b, int64(f.queue.id)))
+	}
+	return appendString(b, f.scope)
+}
+
+// decodeAddressee returns the direct feed that d names next, or nil if its queue has ended.
+func (qs *queueSet) decodeAddressee(d *decoder, owner func(uint64) *queue) *feed {
+	if q, options := owner(d.number()), d.deliveryOptions(); q != nil {
+		return qs.directFeed(q, options)
+	}
+	return nil
+}
+
+// decodeIndexLocked is the inverse of saveIndexLocked. After an error the index is empty.
+func (qs *queueSet) decodeIndexLocked(b []byte, owner func(uint64) *queue) error {
+	sp := &qs.space
+	if len(b) == 0 && sp.saved.index == 0 { // it has never been saved
+		return nil
+	}
+	d := decoder{rest: b}
+	number := func() int64 { return int64(d.number()) }
+	nextSeq, end, start := number(), milestone{number(), number()}, milestone{number(), number()}
+	var feeds []*feed
+	for n := number(); n > 0 && !d.failed; n-- {
+		if filter := d.string(); filter != "" {
+			feeds = append(feeds, qs.feeds[feedKey{filter: filter, scope: d.string()}])
+		} else {
+			feeds = append(feeds, qs.decodeAddressee(&d, owner))
+		}
+	}
+	var decoded []audience
+	for len(d.rest) > 0 {
+		a := audience{sender: d.number()}
+		for n := number(); n > 0 && !d.failed; n-- {
+			if i := d.number(); i < uint64(len(feeds)) && feeds[i] != nil {
+				a.feeds = append(a.feeds, feeds[i])
+			}
+		}
+		var err error
+		if a.messages, d.rest, err = seqlist.Decode(d.rest); err != nil {
+			return err
+		}
+		decoded = append(decoded, a)
+	}
+	if d.failed {
+		return edge.ErrCorrupt
+	}
+	for i := range decoded {
+		if len(decoded[i].feeds) == 0 {
+			continue
+		}
+		a := qs.audienceOf(decoded[i].feeds, decoded[i].sender)
+		if a.total().Count > 0 { // it differed only in feeds that have ended, and takes no more messages
+			delete(qs.audiences, a.hash)
+			a.hash = newID()
+			qs.audiences[a.hash] = a
+			a = qs.audienceOf(a.feeds, a.sender)
+		}
+		a.messages = decoded[i].messages
+	}
+	qs.nextSeq, sp.saved, sp.savedStart, sp.savedBytes = nextSeq, end, start, int64(len(b))
+	return nil
+}
+
+// scanLocked adds the entries that are newer than the saved index to it. No other goroutine runs yet.
+func (qs *queueSet) scanLocked(owner func(uint64) *queue) error {
+	s := qs.srv
+	next := max(qs.space.saved.index, qs.space.milestones[0].index)
+	if n := qs.end - next; n > longRecovery {
+		s.opts.Logger.Info("indexing the queued MQTT messages", "messages", n)
+	}
+	for next < qs.end {
+		indexes := make([]int64, min(qs.end-next, 4*maxLoad))
+		for i := range indexes {
+			indexes[i] = next + int64(i)
+		}
+		s.mu.Unlock()
+		entries, err := readEntries(qs.log, indexes, inboxBytes)
+		s.mu.Lock()
+		if err != nil {
+			return err
+		}
+		if len(entries) == 0 {
+			return fmt.Errorf("%w: the log returned nothing at index %d", edge.ErrStorage, next)
+		}
+		for _, e := range entries {
+			if e == nil || !qs.indexEntryLocked(e, next, owner) {
+				s.countDropLocked(dropDamaged, 1, "queue", messagesLogID)
+			}
+			next++
+		}
+	}
+	return nil
+}
+
+// indexEntryLocked adds the entry at an index to its audience. It returns false if the entry is malformed.
+func (qs *queueSet) indexEntryLocked(e *edge.Entry, index int64, owner func(uint64) *queue) bool {
+	d := decoder{rest: e.Meta.Annotation}
+	kind, seq := d.number(), int64(d.number())
+	if seq < qs.nextSeq { // moved
+		return !d.failed
+	}
+	qs.nextSeq = seq + 1
+	var a *audience
+	switch kind {
+	case copyMatched:
+		m, err := decodeMessage(e.Data)
+		if err != nil {
+			return false
+		}
+		a = qs.matchLocked(m.Topic, qs.all[d.number()], true)
+	case copyAddressed:
+		var feeds []*feed
+		for len(d.rest) > 0 {
+			if f := qs.decodeAddressee(&d, owner); f != nil {
+				feeds = append(feeds, f)
+			}
+		}
+		if len(feeds) > 0 {
+			a = qs.audienceOf(feeds, 0)
+		}
+	}
+	if a != nil {
+		a.messages.Add(seqlist.Entry{Seq: seq, At: index, Size: storedSize(e.Data)})
+	}
+	return !d.failed
+}
+
+// restoreLegacyLocked gives q the messages of its legacy log, or deletes the log if q is nil. The attachment
+// of the cursor consists of uvarints, with a triple for each run of slots:
+//
+//	nextIndex { nextIndex-index count flags }...
+func (qs *queueSet) restoreLegacyLocked(id string, o openedLog, q *queue) {
+	const runQoS2 = 4
+	name := edge.QueueLogName(queueOwner, id)
+	if q == nil {
+		o.Close(func(error) {})
+		qs.deleteLog(name)
+		return
+	}
+	ledgers, cursor := o.Ledgers(), o.cursors[queueCursor]
+	ll := &legacyLog{log: o.Log, name: name, end: endOf(ledgers), attachment: cursor.Attachment, copied: o.copied}
+	ll.start = max(ledgers.EntriesUpTo(cursor.MarkDelete), ledgers.At(0).EntriesBefore)
+	ll.audience = qs.audienceOf([]*feed{qs.directFeed(q, deliveryOptions{})}, newID())
+	ll.audience.legacy, q.legacy, qs.legacy = ll, ll, append(qs.legacy, q)
+	for i := range ledgers.Len() {
+		info := ledgers.At(i)
+		for index := max(info.EntriesBefore, ll.start); index < info.EntriesBefore+info.Entries(); index++ {
+			ll.audience.messages.Add(seqlist.Entry{Seq: index - ll.end, At: index, Size: info.Bytes/info.Entries() + entryBytes})
+		}
+	}
+	d := decoder{rest: cursor.Attachment}
+	next := int64(d.number())
+	for len(d.rest) > 0 {
+		first, count, flags := next-int64(d.number()), int64(d.number()), byte(d.number())
+		options := deliveryOptions{qos: 1} // the entry has the true ones
+		if flags&runQoS2 != 0 {
+			options.qos = 2
+		}
+		for index := max(first, 0); index < min(first+count, next, ll.end); index++ {
+			q.restoreSlot(index, index-ll.end, flags, options)
+		}
+	}
+	if d.failed {
+		q.open, next = nil, 0
+	}
+	q.nextIndex = min(max(next, ll.start), ll.end)
+	q.next = q.nextIndex - ll.end
+}
+
+// trimLegacyLocked frees the finished entries of the legacy logs, and deletes those that are empty.
+func (qs *queueSet) trimLegacyLocked() {
+	// Until a replay is over for good, a log tells which messages its queue has had.
+	replayed := !slices.ContainsFunc(qs.srv.logs, func(l *messageLog) bool { return !l.router.replayed.Load() })
+	qs.legacy = slices.DeleteFunc(qs.legacy, func(q *queue) bool {
+		ll := q.legacy
+		start := min(ll.audience.messages.First(), 0) + ll.end
+		if start == ll.end && (q.closed || replayed && qs.cursors != nil) {
+			q.flushLocked()
+			q.legacy = nil
+			ll.log.Close(func(error) {})
+			qs.deleteLog(ll.name)
+			return true
+		}
+		if start > ll.start {
+			q.flushLocked()
+			ll.start = start
+			state := edge.CursorState{MarkDelete: markBefore(ll.log.Ledgers(), start), Attachment: ll.attachment}
+			ll.log.SaveCursor(queueCursor, func() edge.CursorState { return state }, func(error) {})
+		}
+		if qs.trimLocked(ll.log, ll.start, &ll.trimming) || start == ll.end {
+			qs.changed = true
+		}
+		return false
+	})
+}
+
+// closeLocked saves the index and closes the logs. closed is done when that has ended.
+func (qs *queueSet) closeLocked(closed *sync.WaitGroup) {
+	logs := []edge.Log{qs.log, qs.cursors}
+	if sp := &qs.space; qs.log != nil && qs.isRestored && (sp.saved.index != qs.end || sp.evicted) {
+		sp.savingIndex = false
+		qs.saveIndexLocked(sp.savedStart)
+	}
+	for _, q := range qs.legacy {
+		logs = append(logs, q.legacy.log)
+	}
+	for _, q := range qs.all {
+		q.closed = true
+	}
+	for _, log := range logs {
+		if log != nil {
+			closed.Add(1)
+			log.Close(func(error) { closed.Done() }) // an unsaved acknowledgement causes a redelivery
+		}
+	}
+	qs.memory.Release()
+}

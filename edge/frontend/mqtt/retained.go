@@ -1,0 +1,390 @@
+package mqtt
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"math"
+	"slices"
+	"strings"
+
+	"wayside/edge"
+	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/frontend/mqtt/internal/packet"
+	"wayside/edge/frontend/mqtt/kvlog"
+	"wayside/edge/memory"
+)
+
+const (
+	maxScanKeys    = 2048 // keys that one step of a scan examines
+	scanBytes      = 160  // memory of a scan
+	scanEntryBytes = 64   // memory of a name in retainedScan.handled, without its bytes
+
+	// Messages of up to smallRetained bytes, such as commands and states, may exceed retainedStore.space.
+	smallRetained      = 1 << 10
+	smallRetainedSpace = 256 << 10
+)
+
+// RetainedTable is the name of the store's table that holds the retained messages.
+const RetainedTable = "mqtt-retained"
+
+// retainedStore holds the retained message of each topic name. It is derived from the logs, and
+// written at the routers' checkpoints.
+type retainedStore struct {
+	srv   *Server
+	table *kvlog.Table
+	scans int   // in progress
+	space int64 // the size in bytes up to which the store has room for the table
+
+	quota *memory.Quota // of Options.RetainedQuota
+	// owners has the messages that were stored since the start, by a hash of the topic name. The others have no owner.
+	owners         map[uint64]retainedOwner
+	ownersPeak     int // for memory.ShrinkMap
+	seed           maphash.Seed
+	otherProtocols *memory.Owner // of all messages that did not arrive over MQTT
+}
+
+// retainedOwner is the owner of a retained message, and the bytes of the quota that the message takes.
+type retainedOwner struct {
+	owner *memory.Owner
+	bytes int64
+}
+
+// retainedOwnerBytes is the memory of an element of retainedStore.owners.
+const retainedOwnerBytes = 48
+
+// open loads the stored messages' names.
+func (rs *retainedStore) open() (err error) {
+	s := rs.srv
+	rs.table, err = kvlog.Open(s.store, RetainedTable, kvlog.Options{Account: s.broker.Memory().Retained(), Logger: s.opts.Logger})
+	if err != nil {
+		return err
+	}
+	rs.quota, rs.owners, rs.seed = memory.NewQuota(s.opts.RetainedQuota), map[uint64]retainedOwner{}, maphash.MakeSeed()
+	rs.space = math.MaxInt64 // until the first maintenance, so that a replay retains what was retained
+	rs.otherProtocols = memory.NewOwner("", "")
+	rs.table.Keys("", func(name string, size int) bool {
+		rs.hold(name, retainedOwner{bytes: int64(len(name) + size)}, 1)
+		return true
+	})
+	return nil
+}
+
+// releaseLocked undoes all calls of hold, before the table is closed.
+func (rs *retainedStore) releaseLocked() {
+	if rs.table != nil {
+		rs.table.Keys("", func(name string, _ int) bool {
+			rs.disownLocked(name)
+			return true
+		})
+	}
+}
+
+// hold counts a message against its owner if sign is 1, and undoes that if sign is -1.
+func (rs *retainedStore) hold(name string, o retainedOwner, sign int64) {
+	limiter := rs.srv.broker.Memory()
+	rs.quota.Add(o.owner, sign*o.bytes)
+	limiter.Attribute(o.owner, memory.KindRetained, sign*kvlog.KeyBytes(name)) // the table charges it
+	if o.owner != nil {
+		limiter.Retained().Add(sign * retainedOwnerBytes)
+	}
+}
+
+// disownLocked stops counting the message of a topic name, and returns the bytes of the quota that it took.
+func (rs *retainedStore) disownLocked(name string) int64 {
+	hash := maphash.String(rs.seed, name)
+	o, owned := rs.owners[hash]
+	if !owned {
+		size, exists := rs.table.Size(name)
+		if !exists {
+			return 0
+		}
+		o.bytes = int64(len(name) + size)
+	}
+	rs.hold(name, o, -1)
+	delete(rs.owners, hash)
+	rs.owners = memory.ShrinkMap(rs.owners, &rs.ownersPeak)
+	return o.bytes
+}
+
+// deleteLocked deletes the retained message of a topic name, if there is one.
+func (rs *retainedStore) deleteLocked(name string) {
+	rs.disownLocked(name)
+	rs.table.Delete(name)
+}
+
+// fitLocked sets the space of the table. It may grow as a backlog may, and a little into the headroom. If
+// the disk or the file limit holds less than the quota, it gets about half of the store at most.
+func (rs *retainedStore) fitLocked(store *edge.StoreStats) {
+	if store.Headroom == 0 { // the store has no limit
+		return
+	}
+	rs.space = rs.table.Stats().Bytes + max(store.Capacity-store.BacklogBytes, store.FreeBytes-store.Headroom/4*3, 0)
+	if store.Capacity < store.Quota {
+		rs.space = min(rs.space, max(store.Capacity, minQueueSpace))
+	}
+}
+
+// hasSpace reports whether the store has room for a message of the given bytes in place of one of old bytes.
+func (rs *retainedStore) hasSpace(bytes, old int64) bool {
+	size := rs.table.Stats().Bytes + bytes - old
+	if bytes <= smallRetained {
+		return old > 0 || size-smallRetainedSpace <= rs.space
+	}
+	return bytes <= old || size <= rs.space
+}
+
+// storeLocked makes m the retained message of its topic. An empty payload deletes it (MQTT-3.3.1-6).
+func (rs *retainedStore) storeLocked(m *message) {
+	s := rs.srv
+	if len(m.Payload) == 0 {
+		rs.deleteLocked(m.Topic)
+		return
+	}
+	record := m.encode()
+	o := retainedOwner{m.owner, int64(len(m.Topic) + len(record))}
+	if err := rs.admit(m.Topic, o, rs.disownLocked(m.Topic)); err != nil {
+		rs.table.Delete(m.Topic) // the old message is out of date
+		s.counters.Dropped.NotRetained++
+		s.notRetained = err
+		s.logLoss("MQTT message was delivered but not retained", "name", abbreviate(m.Topic), "err", err)
+		return
+	}
+	rs.hold(m.Topic, o, 1)
+	if o.owner != nil {
+		rs.owners[maphash.String(rs.seed, m.Topic)] = o
+	}
+	rs.table.Put(m.Topic, record)
+	s.noteRoutedLocked(len(record))
+}
+
+// admit returns an error unless a message may replace one that took old bytes of the quota, or none if old is 0.
+func (rs *retainedStore) admit(name string, o retainedOwner, old int64) error {
+	limiter := rs.srv.broker.Memory()
+	switch {
+	case rs.table.Stats().DirtyBytes > limiter.Limit()/4:
+		return errors.New("too many changes wait for the store")
+	case o.bytes > old && !rs.quota.Fits(o.owner, o.bytes):
+		return fmt.Errorf("the publisher's share of mqtt.retained_quota is used up; clear retained messages or raise it; in bytes, %s", cmp.Or(rs.quota.LargestOwners(), "no owner is known"))
+	case !rs.hasSpace(o.bytes, old):
+		return errors.New("the store is out of space; free some")
+	case old > 0:
+		return nil
+	}
+	full := limiter.Retained().Admit(o.owner, memory.KindRetained, kvlog.KeyBytes(name)+retainedOwnerBytes)
+	return rs.srv.broker.Pressure().Refuse(full, "a retained MQTT message")
+}
+
+// read returns the retained message of a topic name, or nil. It may wait for the disk.
+func (rs *retainedStore) read(name string) (*message, error) {
+	record, ok, err := rs.table.Get(name)
+	if err != nil || !ok {
+		return nil, err
+	}
+	return decodeMessage(record)
+}
+
+// previousLocked returns the retained message of a topic name if a scan may need it before a newer
+// message is delivered. It releases Server.mu while it reads.
+func (rs *retainedStore) previousLocked(name string) *message {
+	if rs.scans == 0 {
+		return nil
+	}
+	s := rs.srv
+	if _, ok := rs.table.Size(name); !ok {
+		return nil
+	}
+	if !slices.ContainsFunc(s.subscriptions.AppendMatches(nil, name), func(sub *subscription) bool { return sub.scan != nil && sub.scan.isAhead(name) }) {
+		return nil
+	}
+	s.mu.Unlock()
+	defer s.mu.Lock()
+	m, _ := rs.read(name) // the newer message replaces one that cannot be read
+	return m
+}
+
+// retainedScan delivers the messages that were retained when a subscription was made, in steps. It
+// keeps no snapshot: if a newer message overtakes it, the retained one is delivered just before that.
+type retainedScan struct {
+	sub     *subscription
+	from    string              // the next name to visit
+	handled map[string]struct{} // names from there on that have had a newer message
+	memory  int64               // charged to the session
+	// done is set if the messages go to the queue of a persistent session. Such a scan does not wait
+	// for the client, and SUBACK waits for it, so that a crash cannot cut it short.
+	done func()
+}
+
+// startScanLocked starts delivering the retained messages of a subscription. It returns nil if there
+// are none.
+func (rs *retainedStore) startScanLocked(sub *subscription) *retainedScan {
+	prefix, found := filter.Prefix(sub.filter), false
+	rs.table.Keys(prefix, func(name string, _ int) bool {
+		found = name == sub.filter || filter.HasWildcard(sub.filter) && strings.HasPrefix(name, prefix)
+		return false
+	})
+	if !found {
+		return nil
+	}
+	sess := sub.session
+	sub.scan = &retainedScan{sub: sub, from: prefix, memory: scanBytes}
+	sess.memory.Set(sess.memory.Bytes() + scanBytes)
+	sess.scans = append(sess.scans, sub.scan)
+	rs.scans++
+	return sub.scan
+}
+
+// stopLocked ends a scan. It may be nil.
+func (sc *retainedScan) stopLocked() {
+	if sc == nil || sc.sub.scan != sc {
+		return
+	}
+	sess := sc.sub.session
+	sc.sub.scan = nil
+	sc.sub.updateRoutingLocked()
+	sess.scans = slices.DeleteFunc(sess.scans, func(other *retainedScan) bool { return other == sc })
+	sess.memory.Set(sess.memory.Bytes() - sc.memory)
+	sess.srv.retained.scans--
+	if sc.done != nil {
+		sc.done()
+	}
+}
+
+// isAhead reports whether the scan has yet to handle a name.
+func (sc *retainedScan) isAhead(name string) bool {
+	_, handled := sc.handled[name]
+	return name >= sc.from && !handled
+}
+
+// precedeLocked delivers previous, the retained message of m's topic or nil, before m is routed.
+func (sc *retainedScan) precedeLocked(m, previous *message) {
+	if previous == nil && !m.Retain || !sc.isAhead(m.Topic) {
+		return
+	}
+	if previous != nil {
+		sc.deliverLocked(previous)
+	}
+	sess, n := sc.sub.session, int64(scanEntryBytes+len(m.Topic))
+	if sess.reserve(n, "an MQTT client that is reading retained messages") != nil {
+		sc.stopLocked()
+		if sess.conn != nil {
+			sess.conn.closeSoonLocked(packet.Errorf(packet.QuotaExceeded, "the client reads its retained messages too slowly for the available memory"))
+		}
+		return
+	}
+	if sc.handled == nil {
+		sc.handled = map[string]struct{}{}
+	}
+	sc.handled[m.Topic], sc.memory = struct{}{}, sc.memory+n
+}
+
+func (sc *retainedScan) deliverLocked(m *message) {
+	sess := sc.sub.session
+	if _, expired := m.remaining(sess.srv.broker.Clock()); expired {
+		sess.srv.retained.deleteLocked(m.Topic)
+	} else if sess.mayReadLocked(m.Topic) {
+		sess.deliverRetainedLocked(sc.sub.deliveryOf(m))
+	}
+}
+
+// stepLocked delivers the next messages. It releases Server.mu while it reads them.
+func (sc *retainedScan) stepLocked() error {
+	s := sc.sub.session.srv
+	names, next := sc.nextNames(s.buffers.chunk() / 2)
+	messages := make([]*message, len(names))
+	var err error
+	s.mu.Unlock()
+	for i := 0; i < len(names) && err == nil; i++ {
+		messages[i], err = s.retained.read(names[i])
+	}
+	s.mu.Lock()
+	if err != nil || sc.sub.scan != sc {
+		return err
+	}
+	for _, m := range messages {
+		if m != nil && sc.isAhead(m.Topic) {
+			sc.deliverLocked(m)
+		}
+	}
+	sc.from = next
+	if next == "" {
+		sc.stopLocked()
+	}
+	return nil
+}
+
+// nextNames returns the next matching names, whose messages take about maxBytes, and the name at
+// which to continue, or "" at the end.
+func (sc *retainedScan) nextNames(maxBytes int) (names []string, next string) {
+	pattern := sc.sub.filter
+	if !filter.HasWildcard(pattern) {
+		return []string{pattern}, ""
+	}
+	prefix, visited := filter.Prefix(pattern), 0
+	sc.sub.session.srv.retained.table.Keys(sc.from, func(name string, size int) bool {
+		if !strings.HasPrefix(name, prefix) {
+			return false
+		}
+		matches := filter.Match(pattern, name) && sc.isAhead(name)
+		if visited++; visited > maxScanKeys || matches && len(names) > 0 && size+messageBytes > maxBytes {
+			next = name
+			return false
+		}
+		if matches {
+			names, maxBytes = append(names, name), maxBytes-size-messageBytes
+		}
+		return true
+	})
+	return names, next
+}
+
+// nextScan returns the scan that may do a step now, or nil.
+func (sess *session) nextScan() *retainedScan {
+	if i := slices.IndexFunc(sess.scans, func(sc *retainedScan) bool { return sc.done != nil }); i >= 0 {
+		return sess.scans[i]
+	}
+	// The others wait until the client has been sent the messages of the previous step.
+	if q := sess.queue; len(sess.scans) == 0 || len(sess.outbox) > 0 || q.hasUnsent() && q.next < sess.scanMark {
+		return nil
+	}
+	return sess.scans[0]
+}
+
+// scheduleScanLocked has the loader continue the session's scans if they can.
+func (sess *session) scheduleScanLocked() {
+	if len(sess.scans) > 0 && !sess.scheduled && sess.nextScan() != nil {
+		sess.scheduled = true
+		sess.srv.loader.addLocked(sess)
+	}
+}
+
+// mustWait reports whether the queues have no room for the messages of another step. While the store
+// refuses copies, a scan that can do without the queue goes on.
+func (sc *retainedScan) mustWait() bool {
+	queues := &sc.sub.session.srv.queues
+	if sc.done != nil {
+		return queues.congested() || queues.stalled()
+	}
+	return queues.congested() && !queues.stalled()
+}
+
+// loadLocked does one step of a scan.
+func (sess *session) loadLocked() bool {
+	s := sess.srv
+	if sc := sess.nextScan(); sc != nil {
+		if sc.mustWait() {
+			return false
+		}
+		if err := sc.stepLocked(); err != nil {
+			s.logLimiter.Warn("", "failed to read a retained MQTT message; retrying", "err", err)
+			return false
+		}
+		if q := sess.queue; q != nil {
+			sess.scanMark = q.awaited
+		}
+	}
+	sess.scheduled = false
+	sess.scheduleScanLocked()
+	return true
+}

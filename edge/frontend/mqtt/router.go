@@ -1,0 +1,633 @@
+package mqtt
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/internal/async"
+	"wayside/edge/memory"
+	"wayside/edge/topic"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+const (
+	inboxBytes    = 256 << 10 // entries that the core may deliver ahead of the router
+	routerPermits = 4096
+	// blockedTicksLimit is the number of maintenance intervals after which health reports a transaction or a lag.
+	blockedTicksLimit = 3
+)
+
+// router consumes a log and routes its messages in order.
+type router struct {
+	log   *messageLog
+	wake  chan struct{}
+	inbox inbox
+
+	consumer    *topic.Consumer // nil before the first subscribe
+	incarnation string          // of the topic
+	replayStart edge.Position   // the first entry that may be replayed
+	replayEnd   edge.Position   // the last entry that was stored before the server started
+	routed      edge.Position   // all entries up to this one are routed
+	acked       edge.Position   // routed as of the last checkpoint
+	replayed    atomic.Bool     // no later start can replay the entries up to replayEnd
+
+	entriesAtStart int64 // the index after replayEnd
+
+	// order holds what the server has admitted to this log and not routed yet, in admission order.
+	order []*routingItem
+	// resolved is the sequence ID up to which no stored publish is awaited any longer.
+	resolved int64
+	busy     bool // a message is being routed, possibly with Server.mu released
+
+	blockedAt    edge.Position // the topic's read limit at the last maintenance
+	blockedTicks int           // maintenance intervals for which a transaction has held it there
+
+	lagMark  edge.Position // an earlier read limit of the topic
+	lagTicks int           // maintenance intervals for which the router has not reached it
+}
+
+// routingItem is a place in the routing order. It is a publish that is awaited from the log, a
+// publish to route from memory, or a barrier.
+type routingItem struct {
+	sequence int64    // of the last entry that had been submitted when the item was added
+	publish  *publish // nil for a barrier or a canceled publish
+	live     bool     // route the publish from memory
+	barrier  func()
+}
+
+// source identifies a stored message.
+type source struct {
+	router   *router // nil if the message is routed from memory
+	position edge.Position
+	index    uint64
+}
+
+// isReplay reports whether the message may have been routed before the server started.
+func (src source) isReplay() bool {
+	return src.router != nil && !src.router.replayEnd.Less(src.position)
+}
+
+// sequence returns the sequence ID of a copy of the message, by which the queues recognize a replay.
+func (src source) sequence(number int) int64 { return int64(src.index)<<copyBits | int64(number) }
+
+// addStoredLocked reserves the place of a publish that the router will read from the log.
+func (r *router) addStoredLocked(p *publish) {
+	p.routing = &routingItem{sequence: r.log.sequence, publish: p}
+	r.order = append(r.order, p.routing)
+}
+
+// cancelLocked gives up the place of a publish that was not stored.
+func (r *router) cancelLocked(p *publish) {
+	if p.routing != nil {
+		p.routing.publish, p.routing = nil, nil
+		async.Signal(r.wake)
+	}
+}
+
+// addLiveLocked routes p from memory, at once if nothing precedes it.
+func (r *router) addLiveLocked(p *publish) {
+	s := r.log.srv
+	// A will can arise in the middle of routing, and a retained scan can make routing read the disk.
+	if p.conn != nil && len(r.order) == 0 && !r.busy && s.retained.scans == 0 && !s.queues.congested() {
+		s.routeLocked(p.msg, source{})
+		return
+	}
+	p.routing = &routingItem{sequence: r.log.sequence, publish: p, live: true}
+	r.order = append(r.order, p.routing)
+	async.Signal(r.wake)
+}
+
+// addBarrierLocked calls fn, with Server.mu held, when everything admitted so far has been routed,
+// except for the last publishes if they are concurrent with a request of sess.
+func (r *router) addBarrierLocked(sess *session, fn func()) {
+	i, sequence := len(r.order), r.log.sequence
+	for ; i > 0 && r.order[i-1].publish.isConcurrentWith(sess); i-- {
+		sequence = r.order[i-1].sequence - 1
+	}
+	if i == 0 {
+		fn()
+		return
+	}
+	r.order = slices.Insert(r.order, i, &routingItem{sequence: sequence, barrier: fn})
+}
+
+// isConcurrentWith reports whether a request of sess may take effect before p, which may be nil. It
+// may if p is another client's and is not acknowledged yet, so SUBACK need not wait for its sync. A
+// retained message keeps its place, because that decides the RETAIN flag of its delivery.
+func (p *publish) isConcurrentWith(sess *session) bool {
+	return p != nil && p.qos > 0 && p.conn != nil && p.session != sess && !p.answered && !p.msg.Retain
+}
+
+// advanceLocked processes the head of the routing order until it has to wait.
+func (r *router) advanceLocked() {
+	s := r.log.srv
+	for len(r.order) > 0 {
+		item := r.order[0]
+		p := item.publish
+		switch {
+		case item.barrier != nil:
+			item.barrier()
+		case p == nil: // canceled
+		case s.queues.stalled() && !item.live: // QoS 0 goes on while the store refuses copies
+		case !item.live && item.sequence > r.resolved: // its entry is still to come
+			return
+		case item.live && s.queues.congested() && !s.queues.stalled():
+			return
+		case item.live:
+			r.routeLocked(p.msg, source{})
+			if p.origin.kind == originWill {
+				s.state.Delete(willKey(p.origin.id))
+				s.state.Flush(nil)
+			}
+		}
+		popFront(&r.order)
+		if p != nil {
+			p.routing = nil
+			p.settleLocked()
+		}
+	}
+}
+
+func (r *router) routeLocked(m *message, src source) {
+	r.busy = true
+	r.log.srv.routeLocked(m, src)
+	r.busy = false
+}
+
+// waitLocked keeps the routing order moving until ready returns true. It returns false if the
+// server is closed.
+func (r *router) waitLocked(ready func() bool) bool {
+	s := r.log.srv
+	for r.advanceLocked(); !ready(); r.advanceLocked() {
+		s.mu.Unlock()
+		select {
+		case <-r.wake:
+		case <-s.ctx.Done():
+		}
+		s.mu.Lock()
+		if s.ctx.Err() != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// run routes until the server is closed.
+func (r *router) run() {
+	s := r.log.srv
+	for {
+		var batch []edge.Delivery
+		s.mu.Lock()
+		open := r.waitLocked(func() bool {
+			batch = r.inbox.take()
+			return len(batch) > 0
+		})
+		consumer := r.consumer
+		s.mu.Unlock()
+		if !open {
+			return
+		}
+		permits := 0
+		for i := range batch {
+			permits += int(batch[i].Entry.Meta.Messages)
+			open = open && r.routeEntry(&batch[i].Entry)
+			batch[i].Lease.Release()
+			batch[i] = edge.Delivery{}
+		}
+		consumer.Flow(permits)
+		if r.inbox.wasFull() {
+			consumer.Wake()
+		}
+	}
+}
+
+// routeEntry routes the messages of an entry. It returns false if the server is closed.
+func (r *router) routeEntry(e *edge.Entry) bool {
+	s := r.log.srv
+	if !r.routed.Less(e.Position) { // redelivered to a new consumer; only this goroutine writes routed
+		return true
+	}
+	from := decodeOrigin(e.Meta.Annotation)
+	skip := from.kind == originLive && r.replayEnd.Less(e.Position)
+	open := true
+	if !skip {
+		err := r.eachMessage(e, from, func(m *message, index uint64) bool {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			open = r.awaitTurnLocked(e, from) && r.waitLocked(func() bool { return !s.queues.congested() })
+			if open {
+				m.owner = r.ownerLocked(e, from)
+				r.routeLocked(m, source{r, e.Position, index})
+			}
+			return open
+		})
+		if err != nil {
+			r.countUnroutable(e, int64(e.Meta.Messages), err)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !open || !r.finishEntryLocked(e, from) {
+		return false
+	}
+	r.routed = e.Position
+	s.noteRoutedLocked(len(e.Data))
+	if r.consumer != nil && r.consumer.Topic().Retention().NearsSizeQuota(s.routedBytes) {
+		async.Signal(s.checkpointDue) // the router's own backlog must not hold up the topic
+	}
+	return true
+}
+
+// awaitTurnLocked waits until everything that was admitted before e has been routed.
+func (r *router) awaitTurnLocked(e *edge.Entry, from origin) bool {
+	return from.kind == originPulsar || r.resolveLocked(e.Meta.SequenceID-1)
+}
+
+// ownerLocked returns the owner of the messages of e, whose turn it is. It is not known in a replay.
+func (r *router) ownerLocked(e *edge.Entry, from origin) *memory.Owner {
+	if from.kind == originPulsar {
+		return r.log.srv.retained.otherProtocols
+	}
+	if len(r.order) > 0 && r.order[0].sequence == e.Meta.SequenceID && r.order[0].publish != nil {
+		return r.order[0].publish.msg.owner
+	}
+	return nil
+}
+
+// resolveLocked waits until the routing order is past a sequence ID. The publishes up to it that the
+// router has not seen were dropped or lost in the log.
+func (r *router) resolveLocked(sequence int64) bool {
+	r.resolved = max(r.resolved, sequence)
+	return r.waitLocked(func() bool { return len(r.order) == 0 || r.order[0].sequence > sequence })
+}
+
+// finishEntryLocked applies an entry's origin, and lets the routing order pass the entry.
+func (r *router) finishEntryLocked(e *edge.Entry, from origin) bool {
+	r.applyOriginLocked(e.Position, from)
+	return from.kind == originPulsar || r.resolveLocked(e.Meta.SequenceID)
+}
+
+// applyOriginLocked records the packet ID, or retires the will, that an entry came from. It is idempotent.
+func (r *router) applyOriginLocked(at edge.Position, from origin) {
+	s := r.log.srv
+	if sess := s.sessions.persistent[from.id]; sess != nil && from.kind == originQoS2 {
+		sess.noteReceivedLocked(r.log, at, from.packetID)
+	} else if from.kind == originWill {
+		s.state.Delete(willKey(from.id))
+	}
+}
+
+// applyUnroutedOrigins applies the origins of the entries that the replay has not reached, because of a
+// full store or an open transaction. Otherwise their QoS 2 messages and wills could be stored again.
+func (r *router) applyUnroutedOrigins() {
+	s := r.log.srv
+	s.mu.Lock()
+	t, routed := r.consumer.Topic(), r.routed
+	s.mu.Unlock()
+	ledgers := t.Ledgers()
+	for at, ok := ledgers.After(routed); ok && !r.replayEnd.Less(at); at, ok = ledgers.After(at) {
+		if e, err := t.Entry(s.ctx, at); err == nil { // the router reports damage when it gets there
+			s.mu.Lock()
+			r.applyOriginLocked(at, decodeOrigin(e.Meta.Annotation))
+			s.mu.Unlock()
+		}
+	}
+}
+
+// eachMessage calls visit for the messages of an entry until it returns false. It skips and counts
+// those that are not valid in MQTT.
+func (r *router) eachMessage(e *edge.Entry, from origin, visit func(m *message, index uint64) bool) error {
+	s := r.log.srv
+	var parsed wire.Message
+	if err := parsed.ParseStored(e.Data); err != nil {
+		return err
+	}
+	if parsed.IsChunk() {
+		return errors.New("the message is chunked")
+	}
+	limit := s.broker.Options().MaxUncompressedSize
+	if parsed.Compression != pulsarpb.CompressionType_NONE {
+		end := r.beginDecompression(min(int64(parsed.UncompressedSize), int64(limit)))
+		defer end()
+	}
+	it, err := s.batches.Iterate(&parsed, max(limit, len(e.Data)))
+	if err != nil {
+		return err
+	}
+	for it.Next() {
+		if it.Message.CompactedOut {
+			continue
+		}
+		m, err := fromPulsar(&it.Message, r.log.defaultTopic)
+		if err == nil && from.kind == originPulsar {
+			m.sender, err = "", r.checkKey(m.Topic)
+		}
+		if err != nil {
+			r.countUnroutable(e, 1, err)
+			continue
+		}
+		if parsed.Batch {
+			m.Payload = bytes.Clone(m.Payload) // a slow subscriber must not keep the whole batch in memory
+		}
+		m.setReceived(&e.Meta)
+		if !visit(m, e.Index+uint64(it.Message.Index)) {
+			break
+		}
+	}
+	return nil
+}
+
+// beginDecompression waits for the router's turn to hold n decompressed bytes. The router that has the turn may
+// wait for a full store, so this one keeps its routing order moving. The wait does not end with the server, or
+// the entry would count as unroutable.
+func (r *router) beginDecompression(n int64) (end func()) {
+	const advanceInterval = 20 * time.Millisecond
+	s := r.log.srv
+	for {
+		ctx, cancel := context.WithTimeout(context.Background(), advanceInterval)
+		end, err := s.decompression.Scratch(ctx, n)
+		cancel()
+		if err == nil {
+			return end
+		}
+		s.mu.Lock()
+		r.advanceLocked()
+		s.mu.Unlock()
+	}
+}
+
+// checkKey returns an error unless a topic name belongs to this log. Otherwise the permission to
+// produce on one log would reach all MQTT topics.
+func (r *router) checkKey(name string) error {
+	if l, _ := r.log.srv.logFor(name); l != r.log {
+		return fmt.Errorf("key %q maps to topic %s; publish it there", abbreviate(name), l.name)
+	}
+	if IsReserved(name) {
+		return fmt.Errorf("key %q is reserved for the broker", abbreviate(name))
+	}
+	return nil
+}
+
+func (r *router) countUnroutable(e *edge.Entry, messages int64, err error) {
+	s := r.log.srv
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.counters.Dropped.Unroutable += messages
+	producer, _ := edge.SplitProducerKey(e.Meta.Producer)
+	s.logLoss("message cannot be delivered to MQTT subscribers", "topic", r.log.name.String(), "id", e.Position.String(), "producer", producer, "err", err)
+}
+
+// subscribe adds the consumer if it is missing.
+func (r *router) subscribe(t *topic.Topic) error {
+	s := r.log.srv
+	if !r.inbox.reopen() {
+		return nil
+	}
+	consumer, err := t.Subscribe(s.ctx, edge.SubscribeOptions{
+		Name: Subscription, Consumer: Subscription, Type: edge.Exclusive, Initial: edge.InitialLatest, Epoch: -1,
+		Durable: true, AutoSubscribe: true, AnySchema: true, System: true,
+	}, &r.inbox, s.peer())
+	if err != nil {
+		r.inbox.Closed(err)
+		return err
+	}
+	markDelete := consumer.LastID().MarkDelete
+	s.mu.Lock()
+	if r.consumer == nil {
+		ledgers := t.Ledgers()
+		r.routed, r.replayStart, r.replayEnd, r.entriesAtStart = markDelete, markDelete.Next(), ledgers.End(), endOf(ledgers)
+		r.replayed.Store(!markDelete.Less(r.replayEnd))
+	}
+	r.consumer, r.incarnation, r.acked = consumer, t.IncarnationID(), markDelete
+	s.mu.Unlock()
+	consumer.Flow(routerPermits)
+	return nil
+}
+
+// hasUnrouted reports whether an entry up to limit is still to be routed.
+func (r *router) hasUnrouted(limit edge.Position) bool {
+	s := r.log.srv
+	s.mu.Lock()
+	t, routed := r.consumer.Topic(), r.routed
+	s.mu.Unlock()
+	next, err := t.Subscriptions().Unacked(s.ctx, Subscription, routed.Next(), 1)
+	return err != nil || len(next) > 0 && !limit.Less(next[0])
+}
+
+// skipDropped ends the wait for a publish that was stored but will never be delivered, because a
+// quota, an administrator or damage has removed it. A later entry would do that too, if one came.
+func (r *router) skipDropped() {
+	s := r.log.srv
+	var sequence int64
+	var at edge.Position
+	s.mu.Lock()
+	for _, item := range r.order {
+		if item.publish != nil && !item.live && !item.publish.storing {
+			sequence, at = item.sequence, item.publish.position
+		}
+	}
+	s.mu.Unlock()
+	if at == (edge.Position{}) || r.hasUnrouted(at) {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r.resolved = max(r.resolved, sequence)
+	async.Signal(r.wake)
+}
+
+// noteDelays measures how long an open transaction has kept the router from reading on, and how far the router
+// lags behind the publishers.
+func (r *router) noteDelays() {
+	s := r.log.srv
+	s.mu.Lock()
+	t := r.consumer.Topic()
+	s.mu.Unlock()
+	ledgers := t.Ledgers()
+	limit := t.ReadLimit()
+	lags := r.hasUnrouted(r.lagMark) // only this goroutine writes lagMark
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if lags {
+		r.lagTicks++
+	} else {
+		r.lagMark, r.lagTicks = limit, 0
+	}
+	if ledgers.EntriesBetween(limit, ledgers.End()) > 0 && limit == r.blockedAt {
+		r.blockedTicks++
+	} else {
+		r.blockedAt, r.blockedTicks = limit, 0
+	}
+}
+
+// inbox implements [edge.Receiver] for a router. It has its own lock, because the core calls it
+// with locks that rank below Server.mu.
+type inbox struct {
+	router *router
+
+	mu         sync.Mutex
+	deliveries []edge.Delivery
+	bytes      int
+	full       bool // WritableBytes has stopped dispatch
+	open       bool // a consumer exists or is being added
+}
+
+func (in *inbox) WritableBytes() int {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.full = in.full || in.bytes >= inboxBytes
+	return inboxBytes - in.bytes
+}
+
+func (in *inbox) Deliver(d edge.Delivery) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.deliveries = append(in.deliveries, d)
+	in.bytes += len(d.Entry.Data) + messageBytes
+	in.full = in.full || in.bytes >= inboxBytes
+}
+
+func (in *inbox) Flush() { async.Signal(in.router.wake) }
+
+func (*inbox) ActiveChanged(bool) {}
+
+func (*inbox) EndReached() {}
+
+func (in *inbox) Closed(error) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.open = false
+	async.Signal(in.router.log.disconnected)
+}
+
+// reopen prepares for a new consumer. It returns false if there is one already.
+func (in *inbox) reopen() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	was := in.open
+	in.open = true
+	return !was
+}
+
+func (in *inbox) take() []edge.Delivery {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	all := in.deliveries
+	in.deliveries, in.bytes = nil, 0
+	return all
+}
+
+// wasFull reports whether dispatch may have stopped since the last call.
+func (in *inbox) wasFull() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	was := in.full
+	in.full = false
+	return was
+}
+
+// logFor returns the log of a topic name, and whether it stores QoS 0 messages.
+func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
+	for i, m := range s.opts.Mappings {
+		if filter.Match(m.Filter, name) {
+			return s.mappedLogs[i], m.StoreQoS0
+		}
+	}
+	return s.logs[0], true
+}
+
+// routeLocked updates the retained message of m's topic and delivers m to the matching connected
+// sessions and to the queues.
+// If a retained scan is in progress, it may release s.mu to read the disk.
+func (s *Server) routeLocked(m *message, src source) {
+	previous := s.retained.previousLocked(m.Topic)
+	matches := s.subscriptions.AppendMatches(s.matches[:0], m.Topic)
+	s.routings++
+	// The first pass finds the matches of each session and group, and the second one delivers.
+	var overlapping []*subscription
+	for _, sub := range matches {
+		if sub.scan != nil {
+			sub.scan.precedeLocked(m, previous)
+		}
+		switch sess := sub.session; {
+		case !sub.acceptsLocked(m, src):
+		case sub.group != nil:
+			sub.group.noteMatch(sub, s.routings)
+		case sess.match.routing != s.routings:
+			sess.match = match{routing: s.routings, first: sub}
+		default:
+			if !sess.match.several {
+				sess.match.several, overlapping = true, append(overlapping, sess.match.first)
+			}
+			overlapping = append(overlapping, sub)
+		}
+	}
+	for _, sub := range matches {
+		switch sess := sub.session; {
+		case sub.group != nil && sub.group.match.first == sub:
+			sub.group.match.first = nil
+			sub.group.deliverLocked(m)
+		case sess.match.first == sub:
+			sess.match.first = nil
+			if !sess.match.several {
+				sess.deliverLocked(sub.deliveryOf(m))
+			}
+		}
+	}
+	deliverOverlappingLocked(overlapping, m)
+	s.queues.flushOverflowLocked(m)
+	if m.QoS > 0 {
+		s.queues.routeLocked(m, src)
+	}
+	clear(matches)
+	s.matches = matches
+	if m.Retain {
+		s.retained.storeLocked(m)
+	}
+}
+
+// acceptsLocked reports whether a message that matches the subscription's filter is delivered for it.
+func (sub *subscription) acceptsLocked(m *message, src source) bool {
+	switch {
+	case sub.noLocal && m.sender == sub.session.clientID: // MQTT-3.8.3-3
+		return false
+	case src.isReplay() && sub.since.covers(src.router.log, src.position): // it precedes the subscription
+		return false
+	}
+	return sub.session.mayReadLocked(m.Topic)
+}
+
+// match is the scratch state of a session or group while one message is routed.
+type match struct {
+	routing uint64 // the value of Server.routings that it belongs to
+	first   *subscription
+	several bool
+}
+
+// deliverOverlappingLocked delivers m to sessions with several matching subscriptions: one copy at the
+// highest QoS (MQTT-3.3.4-2) for each Subscription Identifier. Some clients, such as Node-RED, ignore
+// a PUBLISH with several identifiers.
+func deliverOverlappingLocked(subs []*subscription, m *message) {
+	slices.SortFunc(subs, func(a, b *subscription) int {
+		return cmp.Or(cmp.Compare(a.session.id, b.session.id), cmp.Compare(a.id, b.id))
+	})
+	for i := 0; i < len(subs); {
+		first := subs[i]
+		d := first.deliveryOf(m)
+		for i++; i < len(subs) && subs[i].session == first.session && subs[i].id == first.id; i++ {
+			other := subs[i].deliveryOf(m)
+			d.qos, d.retain = max(d.qos, other.qos), d.retain || other.retain
+		}
+		first.session.deliverLocked(d)
+	}
+}

@@ -1,0 +1,305 @@
+package mqtt
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/clock"
+	"wayside/edge/frontend/mqtt/acl"
+	"wayside/edge/frontend/mqtt/internal/packet"
+	"wayside/edge/memory"
+)
+
+// sessionBytes is the memory of a session without its strings and subscriptions.
+const sessionBytes = 1000
+
+// packetIDBytes is the memory of an element of session.received.
+const packetIDBytes = 2
+
+// session is the state of one client ID (section 4.1 of the standard).
+type session struct {
+	srv          *Server
+	id           uint64 // random; names its records and its queue
+	clientID     string
+	role         string
+	method       string // of its last authentication; "" if it is not known
+	anonymous    bool
+	persistent   bool          // it is stored, and may outlive its connection
+	expiry       time.Duration // how long it does
+	memory       memory.Charge // of its connection or, if it is persistent, of the owner who last connected
+	access       accessCache
+	ended        bool
+	seemsRevoked bool // as of the last sweepRevoked
+
+	conn           *conn // nil while disconnected
+	will           *will // of the connection, or waiting for its delay
+	expiryTimer    *time.Timer
+	expiresAt      time.Time // monotonic
+	disconnectedAt clock.Timestamp
+	interrupted    bool // it was connected when the server last stopped without saving its queue
+
+	// Outbound.
+	subscriptions     map[string]*subscription // by filter, including a $share prefix
+	subscriptionsPeak int                      // for memory.ShrinkMap
+	shared            []*subscription          // the shared ones
+	match             match
+	outbox            []delivery
+	outboxBytes       int64
+	queue             *queue // nil until it is needed
+	scans             []*retainedScan
+	scanMark          int64 // sequence number after the queued messages of the last scan step
+	scheduled         bool  // the loader has the session in its list
+
+	// Inbound.
+	unanswered     map[uint16]*publish // QoS 1 and 2 publishes that are not stored yet, by packet ID
+	unansweredPeak int                 // for memory.ShrinkMap
+	received       []uint16            // QoS 2 packet IDs that await PUBREL, sorted
+	receivedUpTo   positions           // the entries that received reflects
+	admitted       int                 // publishes that are not routed or not answered yet
+	admittedBytes  int64
+
+	// For status.
+	address    string
+	version    packet.Version
+	lastSeen   int64 // Unix milliseconds, as of the last disconnection
+	dropped    int64
+	droppedFor [dropDamaged + 1]bool // by cause
+}
+
+// sessionTable holds all sessions.
+type sessionTable struct {
+	byClientID map[string]*session
+	persistent map[uint64]*session   // by ID
+	unsaved    map[*session]struct{} // those whose QoS 2 packet IDs have changed since they were saved
+	quota      *memory.Quota         // of persistent
+	peak       int                   // for memory.ShrinkMap
+}
+
+// newID returns a random ID for a session, a will or a shared subscription. It is never 0.
+func newID() uint64 { return rand.Uint64() | 1 }
+
+func formatID(id uint64) string { return strconv.FormatUint(id, 16) }
+
+// newPersistentSession returns a session that is not registered or charged yet.
+func (s *Server) newPersistentSession(id uint64, clientID string, owner *memory.Owner) *session {
+	charge := s.broker.Memory().Pinned().NewOwnedCharge(owner, memory.KindSessions)
+	return &session{srv: s, id: id, clientID: clientID, persistent: true, memory: charge}
+}
+
+func (st *sessionTable) add(sess *session) {
+	st.byClientID[sess.clientID] = sess
+	if sess.persistent {
+		st.persistent[sess.id] = sess
+		st.quota.Add(sess.memory.Owner(), 1)
+	}
+}
+
+// transfer makes owner the owner of a registered persistent session.
+func (st *sessionTable) transfer(sess *session, owner *memory.Owner) {
+	st.quota.Add(sess.memory.Owner(), -1)
+	st.quota.Add(owner, 1)
+	sess.memory.SetOwner(owner)
+}
+
+func (st *sessionTable) remove(sess *session) {
+	if sess.persistent {
+		st.quota.Add(sess.memory.Owner(), -1)
+	}
+	delete(st.byClientID, sess.clientID)
+	delete(st.persistent, sess.id)
+	delete(st.unsaved, sess)
+	st.byClientID = memory.ShrinkMap(st.byClientID, &st.peak)
+}
+
+// baseBytes returns the memory of the session without its subscriptions.
+func (sess *session) baseBytes() int64 {
+	return sessionBytes + int64(len(sess.clientID)+len(sess.role))
+}
+
+// reserve charges n more bytes to the session, or returns an error that names object.
+func (sess *session) reserve(n int64, object string) error {
+	return sess.srv.broker.Grow(&sess.memory, n, object)
+}
+
+// setReceived replaces the QoS 2 packet IDs that await PUBREL, and charges their memory.
+func (sess *session) setReceived(ids []uint16) {
+	if len(ids) == 0 {
+		ids = nil
+	}
+	if !sess.ended {
+		sess.memory.Set(sess.memory.Bytes() + packetIDBytes*int64(cap(ids)-cap(sess.received)))
+	}
+	sess.received = ids
+}
+
+// setOwner assigns the session to an identity.
+func (sess *session) setOwner(id edge.Identity) {
+	sess.role, sess.method, sess.anonymous = id.Role, id.Method, id.Method == anonymousMethod
+}
+
+func (sess *session) client() acl.Client {
+	return acl.Client{Role: sess.role, Anonymous: sess.anonymous, ID: sess.clientID}
+}
+
+// deliverLocked adds a delivery of the message that is being routed to the outbox or to the queue.
+func (sess *session) deliverLocked(d delivery) {
+	s := sess.srv
+	// While the store refuses copies, QoS 0 overtakes the queue rather than being lost.
+	bypass := d.qos == 0 && s.queues.stalled()
+	switch {
+	case sess.persistent && d.qos > 0: // the subscription's feed takes it
+	case sess.conn == nil: // QoS 0 is not queued for an absent client
+	case (bypass || !sess.queue.hasUnsent()) && s.buffers.fits(sess.outboxBytes, d.msg):
+		sess.outboxBytes += s.buffers.retain(d.msg)
+		sess.outbox = append(sess.outbox, d)
+		sess.conn.wakeWriterLocked()
+	case bypass:
+		sess.countDropLocked(dropQueueFull, 1)
+	default:
+		s.queues.addOverflowLocked(sess.queueLocked(), d)
+	}
+}
+
+// deliverRetainedLocked is like deliverLocked for a message that only this session gets.
+func (sess *session) deliverRetainedLocked(d delivery) {
+	qs := &sess.srv.queues
+	d.retain = true
+	if sess.persistent && d.qos > 0 {
+		qs.addressLocked(d.msg, []*feed{qs.directFeed(sess.queueLocked(), d.deliveryOptions)}, source{}, 0)
+		return
+	}
+	sess.deliverLocked(d)
+	qs.flushOverflowLocked(d.msg)
+}
+
+// noteConnectionLocked updates the routing and the queues after the client has come or gone.
+func (sess *session) noteConnectionLocked() {
+	for _, sub := range sess.subscriptions {
+		sub.updateRoutingLocked()
+	}
+	sess.queue.noteConsumersLocked()
+	for _, sub := range sess.shared {
+		sub.group.noteMembersLocked()
+	}
+}
+
+// queueLocked returns the session's queue, which it creates if necessary.
+func (sess *session) queueLocked() *queue {
+	if sess.queue == nil {
+		sess.queue = sess.srv.queues.createLocked(sess.id, sess, nil)
+	}
+	return sess.queue
+}
+
+func (sess *session) countDropLocked(cause dropCause, n int64) {
+	sess.dropped += n
+	sess.droppedFor[cause] = sess.droppedFor[cause] || n > 0
+	sess.srv.countDropLocked(cause, n, "client", sess.clientID)
+}
+
+// noteReceivedLocked records the packet ID of a QoS 2 message that is stored at a position. It has no
+// effect the second time, even if the ID was released in between.
+func (sess *session) noteReceivedLocked(l *messageLog, at edge.Position, packetID uint16) {
+	if sess.ended || sess.receivedUpTo.covers(l, at) {
+		return
+	}
+	sess.receivedUpTo.set(l, at)
+	if i, found := slices.BinarySearch(sess.received, packetID); !found {
+		sess.setReceived(slices.Insert(sess.received, i, packetID))
+	}
+	if sess.persistent {
+		sess.srv.sessions.unsaved[sess] = struct{}{}
+	}
+}
+
+// attachLocked makes c the session's connection.
+func (sess *session) attachLocked(c *conn) {
+	sess.conn, c.session = c, sess
+	sess.address, sess.version = c.nc.RemoteAddr().String(), c.version
+	sess.access = accessCache{}
+	sess.stopTimers()
+	sess.discardWillLocked() // MQTT-3.1.3-9
+	sess.noteConnectionLocked()
+}
+
+// detachLocked handles the end of the session's connection.
+func (sess *session) detachLocked() {
+	s, c := sess.srv, sess.conn
+	sess.conn, sess.disconnectedAt = nil, s.broker.Clock().Now()
+	sess.lastSeen = c.lastSeen()
+	for _, d := range sess.outbox {
+		s.buffers.release(d.msg)
+	}
+	sess.outbox, sess.outboxBytes = nil, 0
+	for _, sc := range slices.Clone(sess.scans) {
+		if sc.done == nil {
+			sc.stopLocked()
+		}
+	}
+	sess.noteConnectionLocked()
+	c.returnSharedLocked()
+	if sess.expiry == 0 {
+		sess.endLocked()
+		return
+	}
+	if q := sess.queue; q != nil {
+		q.requeueLocked(c)
+		q.flushLocked() // before the session's record says that the cursor is up to date
+	}
+	sess.saveLocked()
+	s.state.Flush(nil)
+	sess.startTimersLocked(0)
+}
+
+// startTimersLocked schedules the will and the expiry of a session that has been disconnected for elapsed.
+func (sess *session) startTimersLocked(elapsed time.Duration) {
+	s := sess.srv
+	sess.scheduleWillLocked(elapsed)
+	sess.expiresAt = time.Now().Add(sess.expiry - elapsed)
+	var timer *time.Timer
+	timer = s.afterFuncLocked(sess.expiry-elapsed, func() {
+		if sess.expiryTimer == timer {
+			sess.countDropLocked(dropSessionEnded, sess.queue.backlog())
+			sess.endLocked()
+		}
+	})
+	sess.expiryTimer = timer
+}
+
+func (sess *session) stopTimers() {
+	if sess.expiryTimer != nil {
+		sess.expiryTimer.Stop()
+		sess.expiryTimer = nil
+	}
+	if sess.will != nil && sess.will.timer != nil {
+		sess.will.timer.Stop()
+	}
+}
+
+// endLocked deletes a disconnected session, and publishes its will if it still has one.
+func (sess *session) endLocked() {
+	s := sess.srv
+	if sess.ended {
+		return
+	}
+	sess.ended = true
+	sess.stopTimers()
+	if sess.persistent { // first, so that a crash leaves no partial session
+		s.state.Delete(sessionKey(sess.id))
+		s.state.Delete(receivedKey(sess.id))
+	}
+	s.queues.deleteLocked(sess.queue)
+	for _, sub := range slices.Collect(maps.Values(sess.subscriptions)) {
+		sub.removeLocked()
+	}
+	if sess.persistent {
+		s.state.Flush(nil)
+	}
+	s.sessions.remove(sess)
+	sess.memory.Release()
+	sess.publishWillLocked()
+}

@@ -1,0 +1,251 @@
+package mqtt
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/frontend/mqtt/api"
+)
+
+// dropCause is why a delivery to one subscriber was dropped.
+type dropCause int
+
+const (
+	dropQueueFull dropCause = iota
+	dropSessionEnded
+	dropExpired
+	dropTooLarge
+	dropDenied
+	dropUnacknowledged
+	dropDamaged
+)
+
+// dropKind describes a dropCause.
+type dropKind struct {
+	count    *int64
+	code     string // of the health problem; "" for none
+	severity edge.Severity
+	text     string // continues "3 MQTT messages"
+}
+
+func dropKinds(d *api.Drops) [dropDamaged + 1]dropKind {
+	return [...]dropKind{
+		dropQueueFull:      {&d.QueueFull, "mqtt_queue_full", edge.SeverityError, "dropped for slow or absent subscribers; delete unused sessions, or raise mqtt.queue_quota"},
+		dropSessionEnded:   {&d.SessionEnded, "mqtt_session_ended", edge.SeverityWarning, "dropped with a session that expired, was deleted or was revoked"},
+		dropExpired:        {&d.Expired, "", edge.SeverityInfo, "dropped at the end of the expiry interval"},
+		dropTooLarge:       {&d.TooLarge, "mqtt_too_large", edge.SeverityWarning, "dropped for a subscriber with a smaller Maximum Packet Size"},
+		dropDenied:         {&d.Denied, "mqtt_denied", edge.SeverityWarning, "dropped for a client that has lost its permission"},
+		dropUnacknowledged: {&d.Unacknowledged, "mqtt_unacknowledged", edge.SeverityWarning, "sent but never acknowledged; check the subscriber's buffer size"},
+		dropDamaged:        {&d.Damaged, "mqtt_queue_damaged", edge.SeverityError, "lost to storage damage in a queue; check the storage device with wayside doctor"},
+	}
+}
+
+// countDropLocked counts and logs n dropped deliveries. key and subscriber are a log attribute.
+func (s *Server) countDropLocked(cause dropCause, n int64, key, subscriber string) {
+	if n == 0 {
+		return
+	}
+	kind := dropKinds(&s.counters.Dropped)[cause]
+	*kind.count += n
+	level := slog.LevelWarn
+	switch kind.severity {
+	case edge.SeverityInfo:
+		level = slog.LevelInfo
+	case edge.SeverityError, edge.SeverityCritical:
+		level = slog.LevelError
+	case edge.SeverityWarning:
+	}
+	s.logLimiter.LogAt(level, abbreviate(subscriber), kind.text, "MQTT messages "+kind.text, key, abbreviate(subscriber), "messages", n)
+}
+
+// logLoss logs a lost message, at a limited rate.
+func (s *Server) logLoss(message string, args ...any) {
+	s.logLimiter.LogAt(slog.LevelError, "", message, message, args...)
+}
+
+// Stats returns a snapshot of the server. It does not wait for the disk.
+func (s *Server) Stats() api.Stats {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	retained := s.retained.table.Stats()
+	st := api.Stats{
+		Connections: s.connected, Sessions: len(s.sessions.byClientID), PersistentSessions: len(s.sessions.persistent),
+		RetainedMessages: retained.Keys, RetainedBytes: retained.Bytes, RetainedQuota: s.opts.RetainedQuota,
+		QueueQuota: s.opts.QueueQuota, Held: s.heldLocked(), Counters: s.counters,
+	}
+	for _, sess := range s.sessions.byClientID {
+		st.Subscriptions += len(sess.subscriptions)
+	}
+	for _, q := range s.queues.all {
+		st.QueuedMessages += q.backlog()
+	}
+	for _, a := range s.queues.audiences {
+		st.QueuedBytes += a.total().Size
+	}
+	return st
+}
+
+func (s *Server) heldLocked() (n int) {
+	for _, l := range s.logs {
+		n += len(l.returned) + len(l.held)
+	}
+	return n
+}
+
+// Sessions returns all sessions, sorted by client ID. It does not wait for the disk.
+func (s *Server) Sessions() []api.Session {
+	s.mu.Lock()
+	all := make([]api.Session, 0, len(s.sessions.byClientID))
+	for _, sess := range s.sessions.byClientID {
+		all = append(all, sess.statusLocked())
+	}
+	s.mu.Unlock()
+	slices.SortFunc(all, func(a, b api.Session) int { return cmp.Compare(a.ClientID, b.ClientID) })
+	return all
+}
+
+// LargestSessions returns the n sessions with the largest backlogs, in that order and then by client ID.
+// Unlike Sessions, it allocates nothing for the others. It does not wait for the disk.
+func (s *Server) LargestSessions(n int) []api.Session {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	largest := make([]api.Session, 0, n+1)
+	for _, sess := range s.sessions.byClientID {
+		candidate := api.Session{ClientID: sess.clientID, Backlog: sess.backlogLocked()}
+		i, _ := slices.BinarySearchFunc(largest, candidate, func(a, b api.Session) int {
+			return cmp.Or(cmp.Compare(b.Backlog, a.Backlog), cmp.Compare(a.ClientID, b.ClientID))
+		})
+		largest = slices.Insert(largest, i, candidate)[:min(len(largest)+1, n)]
+	}
+	for i := range largest {
+		largest[i] = s.sessions.byClientID[largest[i].ClientID].statusLocked()
+	}
+	return largest
+}
+
+// backlogLocked returns the number of messages that are unsent or unacknowledged.
+func (sess *session) backlogLocked() int64 {
+	n := int64(len(sess.outbox)) + sess.queue.backlog()
+	if sess.conn != nil {
+		for _, sl := range sess.conn.inflight {
+			if sl.queue == nil || sl.queue != sess.queue {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+func (sess *session) statusLocked() api.Session {
+	filters := slices.Sorted(maps.Keys(sess.subscriptions))
+	st := api.Session{
+		ClientID: sess.clientID, Role: sess.role, Persistent: sess.persistent, Address: sess.address,
+		LastSeen: sess.lastSeen, Subscriptions: len(filters), Filters: append([]string{}, filters[:min(len(filters), api.MaxFilters)]...),
+		Backlog: sess.backlogLocked(), BacklogBytes: sess.queue.diskBytes(), Dropped: sess.dropped,
+	}
+	for cause, name := range [len(sess.droppedFor)]string{
+		dropQueueFull: "queueFull", dropSessionEnded: "sessionEnded", dropExpired: "expired", dropTooLarge: "tooLarge",
+		dropDenied: "denied", dropUnacknowledged: "unacknowledged", dropDamaged: "damaged",
+	} {
+		if sess.droppedFor[cause] {
+			st.DropReasons = append(st.DropReasons, name)
+		}
+	}
+	if sess.version != 0 { // unknown until the first connection after a restart
+		st.Protocol = sess.version.String()
+	}
+	c := sess.conn
+	if c == nil {
+		st.ExpiresIn = int64(max(time.Until(sess.expiresAt), 0) / time.Second)
+		return st
+	}
+	st.Connected, st.LastSeen, st.Inflight = true, c.lastSeen(), len(c.inflight)
+	return st
+}
+
+// describeLargestLocked returns a clause that names the queues which hold the most space, or "" if all are empty.
+func (qs *queueSet) describeLargestLocked() string {
+	const named = 3
+	type holder struct {
+		name  string
+		bytes int64
+	}
+	var holders []holder
+	for _, q := range qs.all {
+		switch n := q.diskBytes(); {
+		case n == 0:
+		case q.group != nil:
+			holders = append(holders, holder{q.group.name, n})
+		default:
+			holders = append(holders, holder{q.session.clientID, n})
+		}
+	}
+	if len(holders) == 0 {
+		return ""
+	}
+	slices.SortFunc(holders, func(a, b holder) int { return cmp.Or(cmp.Compare(b.bytes, a.bytes), cmp.Compare(a.name, b.name)) })
+	var names []string
+	for _, h := range holders[:min(len(holders), named)] {
+		names = append(names, fmt.Sprintf("%q (%d KiB)", abbreviate(h.name), (h.bytes+1023)>>10))
+	}
+	text := "; the largest queues are those of " + strings.Join(names, ", ")
+	if len(holders) > named {
+		text += fmt.Sprintf(", among %d", len(holders))
+	}
+	if qs.space.limit < qs.srv.opts.QueueQuota {
+		text += fmt.Sprintf("; the disk or storage.file_limit leaves only %d MiB for all queues", qs.space.limit>>20)
+	}
+	return text + "; free them with wayside mqtt delete"
+}
+
+// Problems returns the server's health problems. It does not wait for the disk.
+func (s *Server) Problems() (problems edge.Problems) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	const unit = "MQTT message"
+	drops := &s.counters.Dropped
+	problems.AddIncident("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit, fmt.Sprint("delivered but not stored or forwarded; the last cause: ", s.notStored))
+	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit, fmt.Sprint("delivered but not retained; the last cause: ", s.notRetained))
+	problems.AddIncident("mqtt_unroutable", edge.SeverityWarning, drops.Unroutable, "message", "not delivered to MQTT subscribers; the log has the reason")
+	for _, kind := range dropKinds(drops) {
+		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {
+			kind.text += s.queues.describeLargestLocked()
+		}
+		if kind.code != "" {
+			problems.AddIncident(kind.code, kind.severity, *kind.count, unit, kind.text)
+		}
+	}
+	problems.AddIncident("mqtt_state_damaged", edge.SeverityError, s.state.Stats().Lost+s.retained.table.Stats().Lost, "record",
+		"of MQTT sessions or retained messages lost to storage damage; check the storage device with wayside doctor")
+	for _, l := range s.logs {
+		if n := len(l.returned) + len(l.held); n > 0 {
+			problems.Add("mqtt_publishes_held", edge.SeverityWarning, "%d MQTT publishes wait unacknowledged for topic %s: %v", n, l.name, l.failure)
+		}
+		refusal := l.checkPolicies(&message{})
+		if l.isRefused() {
+			refusal = l.refusal
+		}
+		if refusal != nil {
+			problems.Add("mqtt_topic_refused", edge.SeverityWarning, "MQTT publishes are refused by topic %s: %v; correct the topic, or map them to another one", l.name, refusal)
+		}
+		if l.router.blockedTicks >= blockedTicksLimit {
+			problems.Add("mqtt_transaction_open", edge.SeverityWarning, "MQTT subscribers wait for an open transaction on topic %s; commit or abort it", l.name)
+		}
+		if l.router.lagTicks >= blockedTicksLimit && !s.queues.stalled() {
+			problems.Add("mqtt_delivery_delayed", edge.SeverityWarning, "messages of topic %s reach MQTT subscribers at least %s late, because they "+
+				"arrive faster than they are delivered; limit its publish rate, or map the busy MQTT topics to another one",
+				l.name, time.Duration(l.router.lagTicks)*maintenanceInterval)
+		}
+	}
+	if s.queues.stalled() {
+		problems.Add("mqtt_queues_stalled", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space%s", s.queues.describeLargestLocked())
+	}
+	problems = append(problems, s.listener.Problems()...)
+	return problems
+}

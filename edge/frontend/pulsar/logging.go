@@ -1,0 +1,74 @@
+package pulsar
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+
+	"wayside/edge"
+	"wayside/edge/frontend/clients"
+	"wayside/wire/pulsarpb"
+)
+
+// operation identifies a client's request in the log.
+type operation struct {
+	name  string // such as "subscribe"; part of the log message, so never client input
+	topic string
+	// key and value name a further object, such as the subscription. Both may be empty.
+	key, value string
+	probe      bool // the client is asking whether the object exists
+}
+
+// operation describes a request that concerns the consumer.
+func (c *consumer) operation(name string) operation {
+	return operation{name: name, topic: c.topic.String(), key: "subscription", value: c.name}
+}
+
+// operation describes a request that concerns the producer.
+func (p *producer) operation(name string) operation {
+	return operation{name: name, topic: p.topic.String(), key: "producer", value: p.name}
+}
+
+// logAttrs returns the client's identity and the objects of op as slog arguments.
+func (s *session) logAttrs(op operation) []any {
+	args := []any{"peer", s.address}
+	for _, pair := range [][2]string{{"client", s.client}, {"role", s.auth.role}, {"topic", op.topic}, {op.key, op.value}} {
+		if pair[1] != "" {
+			args = append(args, pair[0], truncate(pair[1]))
+		}
+	}
+	return args
+}
+
+// debug logs an event of the connection at DEBUG.
+func (s *session) debug(message string, op operation, args ...any) {
+	if log := s.srv.opts.Logger; log.Enabled(s.ctx, slog.LevelDebug) {
+		log.Debug(message, append(s.logAttrs(op), args...)...)
+	}
+}
+
+// logRefusal records a refused request and logs it at WARN with rate limiting. A refusal that is a
+// normal step of the protocol is only logged, at DEBUG.
+func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error) {
+	message, cause := op.name+" refused", truncate(err.Error())
+	if isTransient(err) || op.probe && (errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrSchemaNotFound)) {
+		s.debug(message, op, "code", code.String(), "err", cause)
+		return
+	}
+	s.refuse(clients.ReasonFor(err), op.topic, message+": "+s.explain(op, err))
+	object := s.auth.role + "\x00" + op.topic + "\x00" + code.String()
+	if op.key != "producer" { // many clients choose a new producer name for each attempt
+		object += op.value
+	}
+	s.srv.logLimiter.WarnObject(s.conn.Host(), message, object, append(s.logAttrs(op), "code", code.String(), "err", cause)...)
+}
+
+// isTransient reports whether clients retry err automatically.
+func isTransient(err error) bool {
+	for _, transient := range []error{edge.ErrUnloaded, edge.ErrClosing, edge.ErrClosed, edge.ErrDuplicate, edge.ErrConsumerNotFound, context.Canceled} {
+		if errors.Is(err, transient) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,81 @@
+package tap
+
+import (
+	"encoding/json"
+	"net"
+
+	"wayside/edge/frontend/clients"
+	"wayside/wire"
+)
+
+// Path is the admin endpoint that streams the records of a trace as JSON lines.
+const Path = "/admin/v2/wayside/trace"
+
+// MaxRecordBytes limits an encoded Record, including its newline.
+const MaxRecordBytes = 4 << 10
+
+// Kind is the type of a Record.
+type Kind string
+
+// Kinds of records.
+const (
+	KindOpen   Kind = "open"   // a new connection
+	KindJoin   Kind = "join"   // a connection that was open before; its KindState records follow
+	KindState  Kind = "state"  // a producer or consumer that exists already
+	KindClient Kind = "client" // a frame from the client
+	KindBroker Kind = "broker" // a frame from the broker
+	KindClose  Kind = "close"  // the end of a connection
+	KindMissed Kind = "missed" // records were dropped
+	KindTick   Kind = "tick"   // time has passed
+)
+
+// Protocols of a connection.
+const (
+	Pulsar = "pulsar"
+	MQTT   = "mqtt"
+)
+
+// Record is one event of a trace. For an MQTT packet, only Command, Text, Topic and Malformed of
+// the summary are set.
+type Record struct {
+	Millis int64  `json:"ms"` // since the start of the trace
+	Kind   Kind   `json:"kind"`
+	Conn   uint64 `json:"conn,omitempty"`
+
+	Protocol string `json:"protocol,omitempty"` // of KindOpen and KindJoin
+	Address  string `json:"address,omitempty"`  // likewise; the client's HOST:PORT
+	wire.Summary
+	Unacked int64  `json:"unacked,omitempty"` // of KindState
+	Missed  int64  `json:"missed,omitempty"`  // of KindMissed
+	Fault   string `json:"fault,omitempty"`   // the action that a proxy applied to the frame
+}
+
+// Redact removes the tokens that a client has put in the wrong place, such as its client ID.
+func (r *Record) Redact() {
+	for _, text := range []*string{&r.Text, &r.Topic, &r.Subscription} {
+		*text = clients.Clean(*text, 2*len(*text)) // room for the replacement of invalid UTF-8
+	}
+}
+
+// Line encodes r as a line of JSON. It shortens Text, and then omits IDs, to fit MaxRecordBytes.
+func (r Record) Line() []byte {
+	for {
+		line, _ := json.Marshal(r) // it has only strings and integers
+		switch {
+		case len(line) < MaxRecordBytes:
+		case len(r.Text) > 128:
+			r.Text = r.Text[:len(r.Text)*3/4] + "..."
+			continue
+		case len(r.IDs) > 0:
+			r.IDs, r.MoreIDs = nil, true
+			continue
+		}
+		return append(line, '\n')
+	}
+}
+
+// MatchAddress reports whether filter is empty, or is the HOST:PORT address or its host.
+func MatchAddress(filter, address string) bool {
+	host, _, _ := net.SplitHostPort(address)
+	return filter == "" || filter == address || filter == host
+}
