@@ -1,6 +1,6 @@
 // Package boltstore implements [edge.Store] with a write-ahead journal and bbolt files. A change
 // is confirmed only after it has been synced, so a crash or a power cut loses no confirmed change.
-// The layout of the data directory is described in docs/on-disk-format.md.
+// The layout of the data directory is described in docs/internals/on-disk-format.md.
 //
 // # Files
 //

@@ -36,7 +36,7 @@ mqtt:
     - {filter: "settings/#", topic: plant/settings/current}
 
 # To send one-minute averages instead of every reading, publish the readings to plant/raw/meters, which no route matches.
-# The first route then forwards the results. Try a rule with wayside rules test; see docs/rules.md.
+# The first route then forwards the results. Try a rule with wayside rules test; see docs/guides/rules.md.
 # rules:
 #   - name: power
 #     from: plant/raw/meters

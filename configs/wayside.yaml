@@ -56,7 +56,7 @@ listen:
   # Address for MQTT over WebSocket with TLS (wss://), usually ":8084". Empty disables the listener.
   mqtt_wss: ""
   # Address for Kafka clients, usually ":9092". Without auth.enabled, keep it on loopback or a trusted network. Empty
-  # disables the listener. See docs/kafka.md.
+  # disables the listener. See docs/guides/kafka.md.
   kafka: ""
   # Address for Kafka clients with TLS, usually ":9093". Empty disables the listener.
   kafka_tls: ""
@@ -119,7 +119,7 @@ auth:
     # File of user names and password hashes, written by htpasswd (-B, -s or -m) or by mosquitto_passwd.
     htpasswd_file: ""
   # Roles with all permissions, including tenant management and status. Grant permissions to other roles through the
-  # admin API; see docs/authentication.md.
+  # admin API; see docs/guides/authentication.md.
   superuser_roles: []
 
 limits:
@@ -130,7 +130,7 @@ limits:
   # 64MiB, or 12MiB of 32MiB; further ones are refused. Above 128MiB, garbage collection also runs less often.
   memory: 64MiB
   # Maximum concurrent connections, counted separately for Pulsar, MQTT, Kafka and listen.http. Each is charged to
-  # limits.memory; see docs/sizing.md. At the limit, the role or host with the most connections loses one to a smaller one.
+  # limits.memory; see docs/operations/sizing.md. At the limit, the role or host with the most connections loses one to a smaller one.
   connections: 2200
   # Maximum concurrent connections from one remote address, counted separately for Pulsar, MQTT, Kafka and listen.http.
   connections_per_address: 2200
@@ -184,7 +184,7 @@ schemas:
 
 mqtt:
   # The topic that stores the MQTT messages that no mapping matches. A message's key is its MQTT topic name. The topic
-  # and its namespace are created at startup. It cannot be partitioned. See docs/mqtt.md.
+  # and its namespace are created at startup. It cannot be partitioned. See docs/guides/mqtt.md.
   topic: mqtt
   # Up to 16 rules that store MQTT messages in other topics; the first match applies. For example, {filter: "tele/#",
   # topic: telemetry} and an uplink route from telemetry send only that subtree to the cloud. Keys of a mapping:
@@ -225,7 +225,7 @@ kafka:
   group_expiry: 7d
 
 # Rules that filter, aggregate and reshape the messages of local topics into other local topics, so that the uplink sends
-# less. The order is where, key, deadband or window, select. docs/rules.md explains the expressions. Keys of a rule:
+# less. The order is where, key, deadband or window, select. docs/guides/rules.md explains the expressions. Keys of a rule:
 #   name      Identifies the rule in the status. A renamed rule keeps its position and its state
 #   from      A topic or pattern, as in uplink.routes. Each matching topic or partition has its own state
 #   to        The local topic for the results. It can contain {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
@@ -290,7 +290,7 @@ uplink:
     credentials_file: ""
   # Maximum bytes per second sent to the cloud, including retries. 0: no limit.
   rate_limit: 0
-  # Batching of a backlog. The defaults suit links of up to about 100 Mbit/s; see docs/cloud-connection.md for faster
+  # Batching of a backlog. The defaults suit links of up to about 100 Mbit/s; see docs/guides/cloud-connection.md for faster
   # ones.
   batch:
     # Maximum number of messages in a batch.
@@ -330,7 +330,7 @@ uplink:
   #   batch_by_key       true lets only consecutive messages with the same key share a batch, as Key_Shared
   #                      subscriptions in the cloud require. Alternating keys are then sent singly. Default: false
   #   linger             How long a message may wait on disk for others to fill a batch, up to 24h. This saves much of
-  #                      the traffic of small messages; see docs/metered-links.md. Default: 0, send at once
+  #                      the traffic of small messages; see docs/guides/metered-links.md. Default: 0, send at once
   #   dead_letter_topic  The local topic for messages that the cloud permanently refuses, with the placeholders of to.
   #                      Default: {tenant}/{namespace}/wayside.dlq
   #   apply_ttl          true lets a time to live drop messages that have not been forwarded. Default: false

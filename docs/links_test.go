@@ -34,10 +34,15 @@ func read(t *testing.T, path string) string {
 	return string(data)
 }
 
+func pages() []string {
+	here, _ := filepath.Glob("*.md")
+	below, _ := filepath.Glob("*/*.md")
+	return append(here, below...)
+}
+
 func TestLinksResolve(t *testing.T) {
-	pages, _ := filepath.Glob("*.md")
 	topLevel, _ := filepath.Glob("../*.md")
-	for _, page := range append(pages, topLevel...) {
+	for _, page := range append(pages(), topLevel...) {
 		for _, m := range linkPattern.FindAllStringSubmatch(read(t, page), -1) {
 			target, anchor := page, m[2]
 			if m[1] != "" {
@@ -54,8 +59,7 @@ func TestLinksResolve(t *testing.T) {
 
 func TestIndexListsEveryPage(t *testing.T) {
 	index := read(t, "README.md")
-	pages, _ := filepath.Glob("*.md")
-	for _, page := range pages {
+	for _, page := range pages() {
 		if page != "README.md" && !strings.Contains(index, "]("+page+")") {
 			t.Errorf("README.md does not link to %s", page)
 		}

@@ -20,7 +20,7 @@ const (
 // cause does, or an incident (Count > 0), which is reported until an operator acknowledges it.
 type Problem struct {
 	// Code identifies the kind of problem for scripts and alerts. Codes are stable,
-	// snake_case, and listed in docs/health.md.
+	// snake_case, and listed in docs/reference/health.md.
 	Code     string   `json:"code"`
 	Severity Severity `json:"severity"`
 	// Message is one sentence that says what is wrong and what to do.

@@ -108,7 +108,7 @@ type HashRange struct{ First, Last int }
 // PauseReason is why a subscription with a backlog and permits is sent no new messages.
 type PauseReason uint8
 
-// The reasons. docs/limits.md documents each.
+// The reasons. docs/reference/limits.md documents each.
 const (
 	NotPaused PauseReason = iota
 	PausedConsumerUnacked

@@ -38,7 +38,7 @@
 //   - The slot limits the memory of all open producers.
 //   - The reporter keeps a snapshot for [Uplink.Status].
 //
-// docs/uplink-algorithm.md explains why delivery is exactly once.
+// docs/internals/uplink-algorithm.md explains why delivery is exactly once.
 //
 // # Goroutines
 //

@@ -268,7 +268,7 @@ func (m *message) passthroughFormat() *pulsarpb.MessageMetadata {
 }
 
 // Alteration is a way in which the cloud's copy of a message differs from the local one, because
-// the official client cannot express the original. See docs/message-fidelity.md.
+// the official client cannot express the original. See docs/concepts/message-fidelity.md.
 type Alteration uint8
 
 // The alterations. NumAlterations is their number.

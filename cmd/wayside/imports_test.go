@@ -28,7 +28,7 @@ func cmd(names ...string) (paths []string) {
 }
 
 // layers lists the packages of this module that each package may import. The first matching row
-// applies, and every package must match one. docs/architecture.md has the same rules as a diagram.
+// applies, and every package must match one. docs/internals/architecture.md has the same rules as a diagram.
 var layers = []struct {
 	pkg     string
 	imports []string

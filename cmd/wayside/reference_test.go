@@ -32,9 +32,9 @@ const repoRoot = "../.."
 
 func TestReferenceIsUpToDate(t *testing.T) {
 	for name, want := range map[string]string{
-		"docs/configuration.md": configurationReference(t),
-		"docs/cli.md":           cliReference(),
-		"docs/metrics.md":       metricsReference(),
+		"docs/reference/configuration.md": configurationReference(t),
+		"docs/reference/cli.md":           cliReference(),
+		"docs/reference/metrics.md":       metricsReference(),
 	} {
 		path := filepath.Join(repoRoot, name)
 		if *update {

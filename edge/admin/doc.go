@@ -1,5 +1,5 @@
 // Package admin serves the broker's HTTP API: a subset of Apache Pulsar's admin REST API, health
-// checks, Prometheus metrics, a status document and a web dashboard. docs/http-api.md lists the
+// checks, Prometheus metrics, a status document and a web dashboard. docs/reference/http-api.md lists the
 // endpoints.
 //
 // A [Server] owns the listeners and limits their connections. It passes each request to a

@@ -11,7 +11,7 @@ import (
 	"wayside/edge/admin/rest"
 )
 
-// referenceGroups are the sections of the generated part of docs/http-api.md. A route belongs to
+// referenceGroups are the sections of the generated part of docs/reference/http-api.md. A route belongs to
 // the first section whose prefix it has.
 var referenceGroups = []struct{ title, prefix string }{
 	{"Subscriptions", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/subscription/{subscription}"},
@@ -74,7 +74,7 @@ func routeTables(routes []rest.Route) string {
 
 func TestHTTPReferenceIsUpToDate(t *testing.T) {
 	const (
-		file   = "../../docs/http-api.md"
+		file   = "../../docs/reference/http-api.md"
 		marker = "<!-- The rest of this file is generated: go test ./edge/admin -run TestHTTPReferenceIsUpToDate -update -->\n"
 	)
 	data, err := os.ReadFile(file)

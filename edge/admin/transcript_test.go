@@ -47,7 +47,7 @@ type exchange struct {
 	body, status, response    string
 }
 
-var update = flag.Bool("update", false, "update the transcripts, golden files and docs/http-api.md")
+var update = flag.Bool("update", false, "update the transcripts, golden files and docs/reference/http-api.md")
 
 func runTranscript(t *testing.T, file string) {
 	server, _ := admintest.NewServer(t, func(_ *admin.Options, bo *broker.Options) { bo.Deduplication = true }) // as in the recorded Pulsar

@@ -11,7 +11,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// output is a result or a rejection with all attributes that it inherits. docs/message-fidelity.md lists them.
+// output is a result or a rejection with all attributes that it inherits. docs/concepts/message-fidelity.md lists them.
 type output struct {
 	header
 	sequence, eventTime int64

@@ -2,7 +2,7 @@ package api
 
 import "fmt"
 
-// Path is the prefix of the uplink's endpoints on the admin listener. See docs/http-api.md.
+// Path is the prefix of the uplink's endpoints on the admin listener. See docs/reference/http-api.md.
 const Path = "/admin/v2/wayside/uplink"
 
 // Request is the body of every POST below Path. An endpoint rejects the fields that it does not use.

@@ -1,5 +1,5 @@
 // Package format defines what the store writes: the names of files and buckets, and the encoding of
-// every value and journal payload. docs/on-disk-format.md describes the result. Any incompatible
+// every value and journal payload. docs/internals/on-disk-format.md describes the result. Any incompatible
 // change needs a new [Version].
 //
 // Every value ends in a CRC-32C. The checksum of a value that belongs to a topic also covers the

@@ -35,7 +35,7 @@ const (
 	ManageSubscription // Subscribe, and the subscription is not one of the broker's own
 )
 
-// String returns the name that docs/http-api.md uses.
+// String returns the name that docs/reference/http-api.md uses.
 func (p Permission) String() string {
 	return [...]string{
 		"invalid", "public", "authenticated", "superuser", "txn-owner", "tenant-admin", "list-topics",

@@ -93,7 +93,7 @@ func TestEveryStatementIsTestedOrDocumented(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile("../../../docs/mqtt-conformance.md")
+	page, err := os.ReadFile("../../../docs/reference/mqtt-conformance.md")
 	if err != nil {
 		t.Fatal(err)
 	}

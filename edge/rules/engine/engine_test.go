@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// The examples of docs/rules.md.
+// The examples of docs/guides/rules.md.
 var (
 	hot   = Rule{Name: "hot", Where: "value.f > 190", Key: "value.id", Select: "{c: round((value.f - 32) / 1.8, 1)}"}
 	level = Rule{Name: "level", Key: "value.id", Deadband: &Deadband{Of: "value.cm", Change: 5, Heartbeat: 15 * time.Minute}}

@@ -17,7 +17,7 @@ const (
 	month    = 30 * 24 * time.Hour
 )
 
-// A trafficCase is one row of the table in docs/metered-links.md.
+// A trafficCase is one row of the table in docs/guides/metered-links.md.
 type trafficCase struct {
 	name    string
 	route   string  // more keys of the route, in YAML; "" for an idle connection

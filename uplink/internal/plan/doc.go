@@ -14,6 +14,6 @@
 // ID that the cloud reports. If that proves nothing, it asks for a read-back: a scan of the end of
 // the cloud topic (see [NewScan]).
 //
-// docs/uplink-algorithm.md explains why this is exactly once. The tests run the planner against a
+// docs/internals/uplink-algorithm.md explains why this is exactly once. The tests run the planner against a
 // model of the client and the cloud, with crashes, lost connections and refused sends.
 package plan

@@ -11,6 +11,6 @@
 // Commands return errors of type *exit.Error, which determine the exit code. Both output streams
 // escape control characters, because they show names and payloads that clients choose.
 //
-// docs/cli.md and the manual pages are generated from the help texts. Run scripts/dev/gen after
+// docs/reference/cli.md and the manual pages are generated from the help texts. Run scripts/dev/gen after
 // changing one.
 package cli

@@ -14,7 +14,7 @@ import (
 	rulesapi "wayside/edge/rules/api"
 )
 
-// exampleRules are the examples of docs/rules.md.
+// exampleRules are the examples of docs/guides/rules.md.
 const exampleRules = `rules:
   - name: hot
     from: boilers

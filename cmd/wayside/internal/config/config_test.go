@@ -344,7 +344,7 @@ func TestAdvertisedAddressGetsAPort(t *testing.T) {
 
 // A new key needs a decision about its stored state. A name that ends in * covers the keys that start with it.
 func TestGuaranteesCoverEditsOfEveryKey(t *testing.T) {
-	page, err := os.ReadFile("../../../../docs/delivery-guarantees.md")
+	page, err := os.ReadFile("../../../../docs/concepts/delivery-guarantees.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -357,7 +357,7 @@ func TestGuaranteesCoverEditsOfEveryKey(t *testing.T) {
 			return name == k.Path || wildcard && prefix != "" && strings.HasPrefix(k.Path, prefix)
 		}
 		if !slices.ContainsFunc(names, covers) {
-			t.Errorf("docs/delivery-guarantees.md does not say what an edit of %s does", k.Path)
+			t.Errorf("docs/concepts/delivery-guarantees.md does not say what an edit of %s does", k.Path)
 		}
 	}
 }

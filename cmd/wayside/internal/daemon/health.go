@@ -19,7 +19,7 @@ import (
 
 // problems collects the health problems of every part of the process. Problems of the broker
 // and the store are added in broker.Broker.Health, those of the uplink and the downlinks in
-// uplink.Status.Problems, and all others here. docs/health.md lists the codes.
+// uplink.Status.Problems, and all others here. docs/reference/health.md lists the codes.
 func (s *server) problems() edge.Problems { return s.problemsWith(s.uplinkSnapshot()) }
 
 // uplinkSnapshot returns the status of the uplink, or nil if there is no uplink.

@@ -23,7 +23,7 @@ func (s *server) collectors() []metrics.Collector {
 	return all
 }
 
-// MetricFamilies describes the metrics of a broker with all features enabled. docs/metrics.md is
+// MetricFamilies describes the metrics of a broker with all features enabled. docs/reference/metrics.md is
 // generated from it.
 func MetricFamilies() []*metrics.Family {
 	families := slices.Concat(metrics.BuiltinFamilies(), admin.DataMetricFamilies())

@@ -131,7 +131,7 @@ func (t *test) read(ctx context.Context) {
 		}
 		latest[m.Topic()] = position
 		if n, err := strconv.Atoi(strings.TrimRight(rest, ".")); ours && err == nil {
-			_, text, _ := strings.Cut(m.Properties()["wayside"], ":") // see docs/delivery-guarantees.md
+			_, text, _ := strings.Cut(m.Properties()["wayside"], ":") // see docs/concepts/delivery-guarantees.md
 			index, err := strconv.ParseUint(text, 10, 64)
 			t.tally.arrive(n, index, err == nil, time.Now())
 		}

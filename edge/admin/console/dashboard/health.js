@@ -1,4 +1,4 @@
-// Presents the health report, which the broker computes (see docs/health.md), and the signs of trouble in the rest of the status.
+// Presents the health report, which the broker computes (see docs/reference/health.md), and the signs of trouble in the rest of the status.
 
 import { capitalize, count, estimate, size } from './format.js'
 import { h } from './render.js'

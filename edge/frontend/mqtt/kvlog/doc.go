@@ -10,7 +10,7 @@
 //
 // Put and Delete take effect in memory at once. Nothing is written until Flush, which appends one
 // record for each changed key, in the order of the keys' last changes. A flush is not atomic: a
-// crash may keep only its first records. A record is described in docs/on-disk-format.md.
+// crash may keep only its first records. A record is described in docs/internals/on-disk-format.md.
 //
 // # Compaction
 //
