@@ -13,7 +13,7 @@ var (
 	// core is the part of the broker that front ends and the uplink are built on.
 	core = []string{
 		"edge", "edge/memory", "edge/broker", "edge/topic", "edge/catalog", "edge/schema", "edge/txn",
-		"edge/clock", "edge/frontend/listener", "edge/frontend/clients",
+		"edge/clock", "edge/units", "edge/frontend/listener", "edge/frontend/clients",
 	}
 	codec   = []string{"wire", "wire/pulsarpb"}
 	product = []string{"boltstore/...", "edge/...", "uplink/...", "wire/..."}
@@ -36,13 +36,13 @@ var layers = []struct {
 	// Only the daemon composes the product, and nothing but main imports the command line.
 	{"cmd/wayside", cmd("cli")},
 	{"cmd/wayside/internal/genman", cmd("cli")},
-	{"cmd/wayside/internal/cli", slices.Concat(product, cmd("daemon", "doctor", "bundle", "outage", "trace/...", "manage", "tail", "adminclient", "config", "host", "exit", "units", "tty"), []string{"configs"})},
-	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "units", "tty"))},
-	{"cmd/wayside/internal/outage", slices.Concat(product, cmd("daemon", "creds", "config", "host", "exit", "units"))},
-	{"cmd/wayside/internal/doctor", slices.Concat(product, cmd("adminclient", "creds", "config", "host", "exit", "units"))},
+	{"cmd/wayside/internal/cli", slices.Concat(product, cmd("daemon", "doctor", "bundle", "outage", "trace/...", "manage", "tail", "adminclient", "config", "host", "exit", "tty"), []string{"configs"})},
+	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "tty"))},
+	{"cmd/wayside/internal/outage", slices.Concat(product, cmd("daemon", "creds", "config", "host", "exit"))},
+	{"cmd/wayside/internal/doctor", slices.Concat(product, cmd("adminclient", "creds", "config", "host", "exit"))},
 	{"cmd/wayside/internal/bundle", slices.Concat(product, cmd("adminclient", "config", "host", "exit"))},
-	{"cmd/wayside/internal/manage", slices.Concat(product, cmd("adminclient", "config", "exit", "units", "tty"))},
-	{"cmd/wayside/internal/...", slices.Concat(product, cmd("config", "host", "exit", "units", "tty"))},
+	{"cmd/wayside/internal/manage", slices.Concat(product, cmd("adminclient", "config", "exit", "tty"))},
+	{"cmd/wayside/internal/...", slices.Concat(product, cmd("config", "host", "exit", "tty"))},
 	{"configs", nil},
 	{"docs/...", nil},
 

@@ -19,9 +19,9 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/manage"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin/console"
 	"wayside/edge/frontend/clients"
+	"wayside/edge/units"
 )
 
 // shownTopics is the number of topics in a client's row.

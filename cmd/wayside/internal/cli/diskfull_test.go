@@ -13,8 +13,8 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/edgetest"
+	"wayside/edge/units"
 )
 
 func TestFullDiskRejectsOnlyProducers(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 	"wayside/cmd/wayside/internal/doctor"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 )
 
 func (a *App) doctorCommand() *cobra.Command {

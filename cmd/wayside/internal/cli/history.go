@@ -12,8 +12,8 @@ import (
 
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin/history"
+	"wayside/edge/units"
 )
 
 func (a *App) historyCommand() *cobra.Command {

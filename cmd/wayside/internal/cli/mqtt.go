@@ -16,8 +16,8 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	mqttapi "wayside/edge/frontend/mqtt/api"
+	"wayside/edge/units"
 )
 
 func (a *App) mqttCommand() *cobra.Command {

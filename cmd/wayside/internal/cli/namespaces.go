@@ -10,7 +10,7 @@ import (
 
 	"wayside/cmd/wayside/internal/manage"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 )
 
 func (a *App) namespacesCommand() *cobra.Command {

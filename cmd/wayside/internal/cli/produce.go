@@ -15,7 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 )
 
 // maxLine bounds a line of standard input, in bytes. It is the default message size limit.

@@ -21,10 +21,10 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin/console"
 	rulesapi "wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
+	"wayside/edge/units"
 )
 
 func (a *App) rulesCommand() *cobra.Command {

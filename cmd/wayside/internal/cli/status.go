@@ -19,12 +19,12 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/manage"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/health"
 	"wayside/edge/admin/history"
 	kafkaapi "wayside/edge/frontend/kafka/api"
+	"wayside/edge/units"
 )
 
 func (a *App) statusCommand() *cobra.Command {

@@ -17,8 +17,8 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/manage"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
+	"wayside/edge/units"
 	"wayside/uplink/api"
 )
 

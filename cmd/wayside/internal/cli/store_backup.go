@@ -17,8 +17,8 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin/console"
+	"wayside/edge/units"
 )
 
 type backupFlags struct {

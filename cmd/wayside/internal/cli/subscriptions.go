@@ -9,8 +9,8 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/manage"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
+	"wayside/edge/units"
 )
 
 func (a *App) subscriptionsCommand() *cobra.Command {

@@ -11,10 +11,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/frontend/auth"
 	"wayside/edge/frontend/listener"
+	"wayside/edge/units"
 )
 
 // maxKeyFile bounds the size of a key or token file, in bytes.

@@ -16,8 +16,8 @@ import (
 	"wayside/cmd/wayside/internal/daemon"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin/console"
+	"wayside/edge/units"
 	"wayside/uplink/api"
 )
 

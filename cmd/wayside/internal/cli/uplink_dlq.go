@@ -15,7 +15,7 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 	"wayside/uplink/api"
 )
 

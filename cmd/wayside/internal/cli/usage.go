@@ -12,7 +12,7 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 )
 
 // group returns a command that only holds subcommands.

@@ -15,7 +15,7 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 )
 
 // DataDir inspects the configured data directory. It creates the parents of the per-user default.

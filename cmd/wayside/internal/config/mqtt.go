@@ -8,10 +8,10 @@ import (
 
 	"gopkg.in/yaml.v3"
 
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt"
 	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/units"
 	"wayside/uplink"
 )
 

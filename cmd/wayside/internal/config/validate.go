@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 	"wayside/uplink"
 )
 

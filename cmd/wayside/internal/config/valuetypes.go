@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
+	"wayside/edge/units"
 	"wayside/uplink"
 )
 

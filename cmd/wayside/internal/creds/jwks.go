@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/frontend/auth"
+	"wayside/edge/units"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 )
 
 // problem is a finding about a key. Unless it is fatal, the broker starts and works.

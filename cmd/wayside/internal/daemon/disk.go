@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/metrics"
+	"wayside/edge/units"
 )
 
 const (

@@ -10,11 +10,11 @@ import (
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	kafkaapi "wayside/edge/frontend/kafka/api"
 	"wayside/edge/frontend/mqtt"
 	"wayside/edge/topic"
+	"wayside/edge/units"
 )
 
 // settingsKey is the store value with the configuration that was last in effect, without its secrets.

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
+	"wayside/edge/units"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )

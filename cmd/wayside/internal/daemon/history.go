@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/frontend/clients"
+	"wayside/edge/units"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )

@@ -5,12 +5,12 @@ import (
 	"slices"
 	"strings"
 
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/broker"
 	kafkaapi "wayside/edge/frontend/kafka/api"
 	"wayside/edge/frontend/mqtt"
 	rulesapi "wayside/edge/rules/api"
+	"wayside/edge/units"
 	"wayside/uplink/api"
 )
 

@@ -11,7 +11,6 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/frontend/clients"
@@ -19,6 +18,7 @@ import (
 	kafkaapi "wayside/edge/frontend/kafka/api"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/topic"
+	"wayside/edge/units"
 )
 
 // startKafka serves the Kafka listeners. Without a listener, it suspends the groups of earlier runs.

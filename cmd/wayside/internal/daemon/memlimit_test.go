@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"wayside/cmd/wayside/internal/cmdtest"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 )
 
 func TestRuntimeLimitLeavesTheCollectorRoom(t *testing.T) {

@@ -9,11 +9,11 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/rest"
 	"wayside/edge/frontend/mqtt/acl"
+	"wayside/edge/units"
 	"wayside/uplink/api"
 )
 

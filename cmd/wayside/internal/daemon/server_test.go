@@ -12,10 +12,10 @@ import (
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/broker"
+	"wayside/edge/units"
 )
 
 func TestConfigReachesComponentOptions(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"wayside/boltstore"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 )
 
 func (s *server) openStore() error {

@@ -9,7 +9,7 @@ import (
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )

@@ -15,7 +15,7 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 )
 
 // checkDataDir checks the data directory, or its parent if it does not exist yet.

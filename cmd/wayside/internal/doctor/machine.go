@@ -14,7 +14,7 @@ import (
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 )
 
 // checkLimits checks the open file limit and the available memory.

@@ -11,9 +11,9 @@ import (
 	"wayside/boltstore/fsck"
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin/health"
+	"wayside/edge/units"
 )
 
 // maxStoreFindings bounds the lines that doctor prints for a damaged store.

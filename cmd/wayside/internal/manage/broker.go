@@ -10,8 +10,8 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
+	"wayside/edge/units"
 )
 
 // Broker administers a running broker. Each method blocks for one or more requests.

@@ -10,9 +10,9 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin/console"
 	kafkaapi "wayside/edge/frontend/kafka/api"
+	"wayside/edge/units"
 )
 
 // KafkaGroups returns the named Kafka consumer groups, or all if there are no names. It fails if a

@@ -10,10 +10,10 @@ import (
 	"strconv"
 
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/activity"
 	"wayside/edge/admin/console"
+	"wayside/edge/units"
 )
 
 // maxValueWidth is the number of characters of a value that PrintKeys shows.

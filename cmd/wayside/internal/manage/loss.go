@@ -3,8 +3,8 @@ package manage
 import (
 	"fmt"
 
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
+	"wayside/edge/units"
 )
 
 // Loss counts the messages and clients that a deletion affects.

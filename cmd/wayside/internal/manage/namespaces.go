@@ -14,9 +14,9 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin/console"
+	"wayside/edge/units"
 )
 
 // CheckNamespaceName returns a usage error unless s has the form "tenant/namespace".

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
+	"wayside/edge/units"
 )
 
 // TimeSyntax describes the formats that ParseTime accepts.

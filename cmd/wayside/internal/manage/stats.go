@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
+	"wayside/edge/units"
 )
 
 // Topic holds the statistics of a topic, summed over its partitions.

@@ -13,13 +13,13 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/frontend/clients"
 	kafkaapi "wayside/edge/frontend/kafka/api"
 	"wayside/edge/frontend/mqtt"
 	rulesapi "wayside/edge/rules/api"
+	"wayside/edge/units"
 	"wayside/uplink/api"
 )
 

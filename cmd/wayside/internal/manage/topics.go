@@ -18,9 +18,9 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin/console"
+	"wayside/edge/units"
 )
 
 // TopicQuery selects topics. The zero value selects all, ordered by name.

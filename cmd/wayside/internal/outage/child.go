@@ -17,7 +17,7 @@ import (
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/units"
 )
 
 const (
