@@ -25,11 +25,14 @@ func (s *Server) sections() (all console.Sections) {
 	if s.opts.Sections != nil {
 		all = s.opts.Sections()
 	}
+	if all.Components == nil {
+		all.Components = map[string]any{}
+	}
 	if status := s.dataStatus(); status != (console.HTTPStatus{}) || s.opts.DataListener != nil || s.opts.DataTLSListener != nil {
-		all.HTTP = &status
+		all.Components["http"] = status
 	}
 	if status := s.websocket.Stats(); status != (console.WebSocketStatus{}) {
-		all.WebSocket = &status
+		all.Components["websocket"] = status
 	}
 	return all
 }

@@ -2,6 +2,9 @@ package console
 
 import (
 	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
 	"net/http"
 	"runtime/metrics"
 	"slices"
@@ -13,9 +16,6 @@ import (
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/frontend/clients"
-	kafkaapi "wayside/edge/frontend/kafka/api"
-	mqttapi "wayside/edge/frontend/mqtt/api"
-	rulesapi "wayside/edge/rules/api"
 	"wayside/uplink/api"
 )
 
@@ -44,15 +44,58 @@ type Status struct {
 	Sections Sections `json:"sections,omitzero"`
 }
 
-// Sections are the parts of a Status that come from outside the broker core.
+// Sections are the parts of a Status that come from outside the broker core. In JSON they are one object,
+// with a member for each section.
 type Sections struct {
-	HTTP      *HTTPStatus      `json:"http,omitempty"` // nil without listen.http and before the first request
-	Data      *DataDirStatus   `json:"data,omitempty"`
-	Uplink    *api.Status      `json:"uplink,omitempty"`
-	MQTT      *mqttapi.Status  `json:"mqtt,omitempty"`      // nil if MQTT is off
-	Kafka     *kafkaapi.Status `json:"kafka,omitempty"`     // nil if Kafka is off
-	Rules     []rulesapi.Rule  `json:"rules,omitempty"`     // in the order of the configuration
-	WebSocket *WebSocketStatus `json:"websocket,omitempty"` // nil while all its numbers are 0
+	Data   *DataDirStatus `json:"data"`
+	Uplink *api.Status    `json:"uplink"`
+
+	// Components holds the section of each component under the component's name. A component that is off
+	// has no entry. After decoding, each value is a json.RawMessage; read it with Section.
+	Components map[string]any `json:"-"`
+}
+
+// MarshalJSON implements json.Marshaler.
+func (s Sections) MarshalJSON() ([]byte, error) {
+	all := map[string]any{}
+	maps.Copy(all, s.Components)
+	if s.Data != nil {
+		all["data"] = s.Data
+	}
+	if s.Uplink != nil {
+		all["uplink"] = s.Uplink
+	}
+	return json.Marshal(all)
+}
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (s *Sections) UnmarshalJSON(data []byte) error {
+	var all map[string]json.RawMessage
+	if err := json.Unmarshal(data, &all); err != nil {
+		return err
+	}
+	*s = Sections{Components: map[string]any{}}
+	for name, section := range all {
+		if name != "data" && name != "uplink" {
+			s.Components[name] = section
+		}
+	}
+	type withoutMethods Sections
+	return json.Unmarshal(data, (*withoutMethods)(s))
+}
+
+// Section decodes the section of the named component. It returns nil if s has none, and an error if the
+// section is not a T.
+func Section[T any](s Sections, name string) (*T, error) {
+	var section *T
+	data, err := json.Marshal(s.Components[name])
+	if err == nil {
+		err = json.Unmarshal(data, &section)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("invalid status section %q: %w", name, err)
+	}
+	return section, nil
 }
 
 // HTTPStatus describes the endpoints that carry messages over HTTP.

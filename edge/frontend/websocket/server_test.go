@@ -212,7 +212,7 @@ func TestStatusAndMetricsCountConnections(t *testing.T) {
 		synctest.Wait()
 		var status console.Status
 		must(t, json.Unmarshal(admintest.Get(t, s.Server, console.StatusPath), &status))
-		if got := status.Sections.WebSocket; got == nil || *got != (console.WebSocketStatus{Producers: 1, Readers: 2, Dropped: 1}) {
+		if got, _ := console.Section[console.WebSocketStatus](status.Sections, "websocket"); got == nil || *got != (console.WebSocketStatus{Producers: 1, Readers: 2, Dropped: 1}) {
 			t.Errorf("status: %+v", got)
 		}
 		if n, _ := admintest.MetricValue(admintest.Scrape(t, s.Server)["wayside_websocket_connections"], "type=reader"); n != 2 {

@@ -46,7 +46,10 @@ func (a *App) rulesListCommand() *cobra.Command {
 		if err := client.Call(ctx, http.MethodGet, console.StatusPath, nil, &s); err != nil {
 			return err
 		}
-		all := append([]rulesapi.Rule{}, s.Sections.Rules...)
+		all, err := rulesOf(&s)
+		if err != nil {
+			return err
+		}
 		return a.printResult(*asJSON, all, func() {
 			if len(all) == 0 {
 				fmt.Fprintln(a.Stdout, "no rules")
@@ -55,6 +58,14 @@ func (a *App) rulesListCommand() *cobra.Command {
 			printRules(a.Stdout, "", all)
 		})
 	})
+}
+
+func rulesOf(s *console.Status) ([]rulesapi.Rule, error) {
+	all, err := console.Section[[]rulesapi.Rule](s.Sections, "rules")
+	if all == nil {
+		return []rulesapi.Rule{}, err
+	}
+	return *all, nil
 }
 
 // rules prints the rules section of the status, if there is one.

@@ -10,7 +10,6 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin/console"
 	rulesapi "wayside/edge/rules/api"
 )
 
@@ -118,7 +117,7 @@ func TestRulesAppearInStatusHealthAndMetrics(t *testing.T) {
 		status.want(t, exit.Failure, want, "degraded")
 	}
 	b.wantResponse("GET /metrics", 200, `wayside_rule_rejected_total{cluster="standalone",rule="hot"} 1`)
-	var s console.Status
+	var s struct{ Sections struct{ Rules []any } }
 	if err := json.Unmarshal([]byte(run(t, "", "status", "--json", "--admin", b.admin).stdout), &s); err != nil || len(s.Sections.Rules) != 3 {
 		t.Errorf("status has the rules %+v: %v", s.Sections.Rules, err)
 	}

@@ -24,6 +24,7 @@ import (
 	"wayside/edge/admin/health"
 	"wayside/edge/admin/history"
 	kafkaapi "wayside/edge/frontend/kafka/api"
+	mqttapi "wayside/edge/frontend/mqtt/api"
 	"wayside/edge/units"
 )
 
@@ -81,9 +82,15 @@ func (a *App) status(ctx context.Context, client *adminclient.Client, asJSON boo
 		w.Writer = io.Discard
 	}
 	w.status(url, &s)
-	w.mqtt(s.Sections.MQTT)
-	w.kafka(s.Sections.Kafka)
-	w.rules(s.Sections.Rules)
+	mqtt, mqttErr := console.Section[mqttapi.Status](s.Sections, "mqtt")
+	kafka, kafkaErr := console.Section[kafkaapi.Status](s.Sections, "kafka")
+	rules, rulesErr := rulesOf(&s)
+	if err := errors.Join(mqttErr, kafkaErr, rulesErr); err != nil {
+		return err
+	}
+	w.mqtt(mqtt)
+	w.kafka(kafka)
+	w.rules(rules)
 	w.uplink(s.Sections.Uplink)
 	if !s.Healthy {
 		e := exit.New(exit.Failure, errDegraded.Error(), url, strings.Join(s.Reasons, "; "))
@@ -128,10 +135,10 @@ func (p printer) status(url string, s *console.Status) {
 	t := s.Topics
 	p.line("topics", "%s, %d open, %s", units.Count(t.Count, "topic"), t.Open, units.Count(t.Subscriptions, "subscription"))
 	p.connections(s.Clients, t)
-	if h := s.Sections.HTTP; h != nil {
+	if h, _ := console.Section[console.HTTPStatus](s.Sections, "http"); h != nil {
 		p.line("http", "%s, %s published, %s", units.Count(h.Connections, "connection"), units.Count(h.Messages, "message"), units.Count(h.Failures, "failed request"))
 	}
-	if w := s.Sections.WebSocket; w != nil {
+	if w, _ := console.Section[console.WebSocketStatus](s.Sections, "websocket"); w != nil {
 		p.line("ws", "%s, %s, %s, %d closed after an error", units.Count(w.Producers, "producer"), units.Count(w.Consumers, "consumer"), units.Count(w.Readers, "reader"), w.Dropped)
 	}
 	p.line("rates", "%.1f msg/s in, %.1f msg/s out", t.RateIn, t.RateOut)

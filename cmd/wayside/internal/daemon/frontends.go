@@ -87,7 +87,17 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) error {
 	o.Tap = &s.tap
 	o.Activity, o.Progress = s.activity, s.uplink.Progress
 	o.Sections = func() console.Sections {
-		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), MQTT: s.mqttStatus(), Kafka: s.kafkaStatus(), Rules: s.rules.Status()}
+		components := map[string]any{}
+		if status := s.mqttStatus(); status != nil {
+			components["mqtt"] = status
+		}
+		if status := s.kafkaStatus(); status != nil {
+			components["kafka"] = status
+		}
+		if status := s.rules.Status(); len(status) > 0 {
+			components["rules"] = status
+		}
+		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), Components: components}
 	}
 	o.Collectors = s.collectors()
 	server, err := admin.New(o)

@@ -22,10 +22,14 @@ func (b Broker) KafkaGroups(ctx context.Context, names ...string) ([]kafkaapi.Gr
 	if err := b.get(ctx, console.StatusPath, &status); err != nil {
 		return nil, failed(err, "list the Kafka groups", b.Client.URL)
 	}
-	if status.Sections.Kafka == nil {
+	section, err := console.Section[kafkaapi.Status](status.Sections, "kafka")
+	if err != nil {
+		return nil, err
+	}
+	if section == nil {
 		return nil, exit.New(exit.Failure, "the Kafka listener is off", b.Client.URL, "set listen.kafka, or find the groups of earlier runs with wayside subscriptions list")
 	}
-	all, groups := status.Sections.Kafka.Groups, []kafkaapi.Group{}
+	all, groups := section.Groups, []kafkaapi.Group{}
 	if len(names) == 0 {
 		return append(groups, all...), nil
 	}
