@@ -13,16 +13,13 @@ import (
 //	version (1 byte), Epoch, Next, edgeID, Target
 //	number of producers; for each: Name, Topic, BatchSize
 //	number of segments; for each: gap after the previous one, last-first, producer<<1 | batch
-//	since version 2: foundBelow<<1 | contested, incarnation,
-//	    LastContact (Wall and Up in seconds, Boot in 8 bytes), lastConfirmed (ledger, entry)
-//	since version 3: uncertainEpoch, uncertainBelow, Reordered, Repeated
+//	foundBelow<<1 | contested, incarnation
+//	LastContact (Wall and Up in seconds, Boot in 8 bytes), lastConfirmed (ledger, entry)
+//	uncertainEpoch, uncertainBelow, Reordered, Repeated
 //	CRC-32C of all of the above (4 bytes)
 //
 // Fixed-size numbers are little-endian.
-const (
-	planVersion   = 3
-	oldestVersion = 1
-)
+const planVersion = 3
 
 // Limits of a stored plan. A plan has one segment per batch in the window, and one producer for
 // each change of settings that still has open segments.
@@ -120,17 +117,12 @@ func Decode(b []byte) (Plan, error) {
 	if crc32.Checksum(body, castagnoli()) != binary.LittleEndian.Uint32(b[len(b)-4:]) {
 		return Plan{}, fmt.Errorf("%w: checksum", errCorrupt)
 	}
-	if body[0] > planVersion || body[0] < oldestVersion {
-		return Plan{}, fmt.Errorf("%w: version %d, this build supports up to %d", errCorrupt, body[0], planVersion)
+	if body[0] != planVersion {
+		return Plan{}, fmt.Errorf("%w: version %d, this build supports version %d", errCorrupt, body[0], planVersion)
 	}
 	r := planReader{b: body[1:]}
 	p := r.plan()
-	if body[0] != oldestVersion {
-		r.recoveryState(&p)
-	}
-	if body[0] == planVersion {
-		p.uncertainEpoch, p.uncertainBelow, p.Reordered, p.Repeated = r.number(p.Epoch), r.number(maxIndex), r.number(maxIndex), r.number(maxIndex)
-	}
+	r.recoveryState(&p)
 	if r.bad || len(r.b) > 0 {
 		return Plan{}, fmt.Errorf("%w: malformed", errCorrupt)
 	}
@@ -190,7 +182,7 @@ func (r *planReader) plan() Plan {
 	return p
 }
 
-// recoveryState reads the fields that version 2 added.
+// recoveryState reads the fields that follow the segments.
 func (r *planReader) recoveryState(p *Plan) {
 	bits := r.number(maxIndex<<1 | 1)
 	p.foundBelow, p.contested, p.incarnation = bits>>1, bits&1 == 1, r.text()
@@ -201,6 +193,8 @@ func (r *planReader) recoveryState(p *Plan) {
 	}
 	p.LastContact.Boot, r.b = binary.LittleEndian.Uint64(r.b), r.b[8:]
 	p.lastConfirmed = MessageID{int64(r.number(maxIndex)), int64(r.number(maxIndex))}
+	p.uncertainEpoch, p.uncertainBelow = r.number(p.Epoch), r.number(maxIndex)
+	p.Reordered, p.Repeated = r.number(maxIndex), r.number(maxIndex)
 }
 
 // EncodeFor returns the stored form of the plan of a topic with the given incarnation ID.

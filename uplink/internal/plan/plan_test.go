@@ -8,9 +8,6 @@ import (
 	"wayside/edge/clock"
 )
 
-// sampleRecoveryFields has the encoded size of the version 2 fields of samplePlan.
-var sampleRecoveryFields = make([]byte, 2+2+5+3+8+1+1)
-
 func samplePlan() Plan {
 	a, b := ProducerSpec{"edge:a.0", "persistent://public/default/t", 100}, ProducerSpec{"edge:a.1", "persistent://c/d/t", 7}
 	return Plan{
@@ -39,13 +36,6 @@ func TestPlanRoundTrip(t *testing.T) {
 		if want := asDecoded(p); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%v:\n%+v\n%+v", err, got, want)
 		}
-	}
-	old := samplePlan()
-	b := append([]byte{oldestVersion}, old.Encode()[1:]...)
-	old.foundBelow, old.contested, old.incarnation, old.LastContact, old.lastConfirmed = 0, false, "", clock.Timestamp{}, MessageID{}
-	got, err := Decode(appendCRC(b[:len(b)-4-len(sampleRecoveryFields)-4]))
-	if want := asDecoded(old); err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("version 1: error %v\ngot  %+v\nwant %+v", err, got, want)
 	}
 	if p, err := Decode(nil); err != nil || !reflect.DeepEqual(p, Plan{}) {
 		t.Errorf("%+v, %v", p, err)
