@@ -44,7 +44,7 @@ func (f *fixture) replaceHandler(key kmsg.Key, h handler) {
 }
 
 // ping sends a request that needs authentication and has a small response.
-func (c *client) ping() {
+func (c *testClient) ping() {
 	c.t.Helper()
 	call[*kmsg.MetadataResponse](c, &kmsg.MetadataRequest{Version: 1, Topics: []kmsg.MetadataRequestTopic{}})
 }
@@ -118,7 +118,7 @@ func TestCloseAnswersTheProduceRequestsThatWereRead(t *testing.T) {
 
 func TestBlockedHandlerHoldsNoLeaseAndEndsWithItsConnection(t *testing.T) {
 	f, blocked := serve(t), make(chan struct{})
-	f.replaceHandler(kmsg.Metadata, handle(func(_ *conn, ctx context.Context, _ *kmsg.MetadataRequest) kmsg.Response {
+	f.replaceHandler(kmsg.Metadata, handle(func(ctx context.Context, _ *client, _ *kmsg.MetadataRequest) kmsg.Response {
 		blocked <- struct{}{}
 		<-ctx.Done()
 		return nil
@@ -141,7 +141,7 @@ func TestBlockedHandlerHoldsNoLeaseAndEndsWithItsConnection(t *testing.T) {
 
 func TestPanicClosesOnlyItsConnection(t *testing.T) {
 	f := serve(t)
-	f.replaceHandler(kmsg.Heartbeat, handle(func(*conn, context.Context, *kmsg.HeartbeatRequest) kmsg.Response { panic("in the responder") }))
+	f.replaceHandler(kmsg.Heartbeat, handle(func(context.Context, *client, *kmsg.HeartbeatRequest) kmsg.Response { panic("in the responder") }))
 	f.replaceHandler(kmsg.Produce, handler{read: func(*conn, *exchange) error { panic("in the reader") }})
 	other := f.dial()
 	for _, req := range []kmsg.Request{&kmsg.HeartbeatRequest{}, oneRecord(1)} {
@@ -218,11 +218,11 @@ func (f *fixture) crowd(pool memory.Pool) {
 }
 
 // dialPipe opens a connection without buffers, so that the server's first write blocks.
-func (f *fixture) dialPipe() *client {
+func (f *fixture) dialPipe() *testClient {
 	ours, theirs := net.Pipe()
 	f.t.Cleanup(func() { ours.Close() })
 	listenertest.Hand(f.server.Serve, theirs)
-	return &client{Conn: ours, t: f.t}
+	return &testClient{Conn: ours, t: f.t}
 }
 
 func TestClientsThatDoNotReadAreDisconnected(t *testing.T) {

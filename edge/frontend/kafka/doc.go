@@ -18,10 +18,15 @@
 //
 // requestTypes lists the requests and their versions. Each handler documents how it deviates from
 // Kafka. A request that is unknown, malformed or too large closes the connection, because the protocol
-// has no general error response. To add a request or a version, add it there and to scanner.body.
+// has no general error response. To add a request or a version, add it there and to requestFields.
 //
 // Responses keep the order of the requests. Only Produce requests overlap, so that they share a sync.
 // Permissions are checked for each request.
+//
+// # Connections
+//
+// A conn joins four parts: a connReader and a connWriter for the bytes, a login, and a client. A handler
+// gets only the client. It is a method of what it works on: the Server, the fetcher or the coordinator.
 //
 // # Memory
 //

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"time"
@@ -44,7 +45,7 @@ const (
 // fetch is a Fetch request from its arrival until its response is written. The request's charge
 // covers its partitions.
 type fetch struct {
-	conn               *conn
+	client             *client
 	version            int16
 	code               errorCode // of the whole request
 	minBytes, maxBytes int
@@ -79,9 +80,9 @@ type fetchPartition struct {
 	converted
 }
 
-// fetch handles Fetch.
-func (c *conn) fetch(ctx context.Context, req *kmsg.FetchRequest, correlationID int32) error {
-	f := c.newFetch(req)
+// serveFetch handles Fetch, and writes the frame of the response to w.
+func serveFetch(ctx context.Context, c *client, w io.Writer, req *kmsg.FetchRequest, correlationID int32) error {
+	f := newFetch(c, req)
 	defer f.close()
 	if err := f.wait(ctx); err != nil {
 		return err
@@ -89,12 +90,12 @@ func (c *conn) fetch(ctx context.Context, req *kmsg.FetchRequest, correlationID 
 	if err := f.read(ctx); err != nil {
 		return err
 	}
-	return f.write(ctx, correlationID)
+	return f.write(ctx, w, correlationID)
 }
 
-func (c *conn) newFetch(req *kmsg.FetchRequest) *fetch {
+func newFetch(c *client, req *kmsg.FetchRequest) *fetch {
 	f := &fetch{
-		conn: c, version: req.Version, minBytes: int(req.MinBytes), maxBytes: int(req.MaxBytes),
+		client: c, version: req.Version, minBytes: int(req.MinBytes), maxBytes: int(req.MaxBytes),
 		maxWait: min(time.Duration(req.MaxWaitMillis)*time.Millisecond, maxFetchWait),
 		wake:    make(chan struct{}, 1), charge: c.holder.NewCharge(), records: recordCache{fetcher: c.srv.fetcher},
 	}
@@ -155,14 +156,14 @@ func (f *fetch) poll(ctx context.Context) bool {
 // update sets the bounds or the error code of p. It opens the topic, again if that was unloaded.
 func (f *fetch) update(ctx context.Context, p *fetchPartition) {
 	if f.version < minFetchVersion {
-		f.conn.refuse("consume", p.topic, fmt.Errorf("%w: Fetch version %d is not supported; configure the client for Kafka 0.11 or later", edge.ErrBadRequest, f.version))
+		f.client.refuse("consume", p.topic, fmt.Errorf("%w: Fetch version %d is not supported; configure the client for Kafka 0.11 or later", edge.ErrBadRequest, f.version))
 		p.code = errUnsupportedVersion
 		return
 	}
 	for {
 		if p.index == nil {
 			var t *topic.Topic
-			if t, p.code = f.conn.watch(ctx, p.partitionID, f.wake); t == nil {
+			if t, p.code = f.client.watch(ctx, p.partitionID, f.wake); t == nil {
 				return
 			}
 			p.index = t.Index()
@@ -174,7 +175,7 @@ func (f *fetch) update(ctx context.Context, p *fetchPartition) {
 			p.index = nil
 			continue
 		case err != nil:
-			p.code = f.conn.readFailed(p.topic, err)
+			p.code = f.client.readFailed(p.topic, err)
 		case p.offset < int64(p.bounds.First) || p.offset > int64(p.bounds.Stored):
 			p.code = errOffsetOutOfRange
 		}
@@ -188,9 +189,9 @@ func (p *fetchPartition) hasRecords() bool {
 
 // watch opens a partition that the client may consume and watches its index, which the caller must
 // undo. It returns nil after an error.
-func (c *conn) watch(ctx context.Context, id partitionID, wake chan<- struct{}) (*topic.Topic, errorCode) {
+func (c *client) watch(ctx context.Context, id partitionID, wake chan<- struct{}) (*topic.Topic, errorCode) {
 	for {
-		name, code := c.resolve(ctx, id.topic, id.partition, catalog.Consume)
+		name, code := c.resolve(id.topic, id.partition, catalog.Consume)
 		if code != errNone {
 			return nil, code
 		}
@@ -208,7 +209,7 @@ func (c *conn) watch(ctx context.Context, id partitionID, wake chan<- struct{}) 
 }
 
 // readFailed returns the code for a failure to open or read a topic.
-func (c *conn) readFailed(topic string, err error) errorCode {
+func (c *client) readFailed(topic string, err error) errorCode {
 	switch {
 	case errors.Is(err, edge.ErrMessageNotFound): // trimmed since the bounds were checked
 		return errOffsetOutOfRange
@@ -226,7 +227,7 @@ func (c *conn) readFailed(topic string, err error) errorCode {
 // A response that fits into the write buffer holds no records while its client is slow, so it need not
 // wait for room. Consumers that keep up therefore do not queue behind those that read a backlog.
 func (f *fetch) read(ctx context.Context) error {
-	order, fetcher := f.readOrder(ctx), f.conn.srv.fetcher
+	order, fetcher := f.readOrder(), f.client.srv.fetcher
 	if len(order) == 0 {
 		return nil
 	}
@@ -244,7 +245,7 @@ func (f *fetch) read(ctx context.Context) error {
 
 // readSmall keeps the records if all of them fit into the write buffer, and reports whether they did.
 func (f *fetch) readSmall(ctx context.Context, order []*fetchPartition) bool {
-	overdraft := f.conn.srv.fetcher.overdraft
+	overdraft := f.client.srv.fetcher.overdraft
 	if overdraft.BeginScratch(ctx) != nil {
 		return false
 	}
@@ -265,8 +266,8 @@ func (f *fetch) convert(ctx context.Context, order []*fetchPartition, limit int,
 	room, complete := min(f.maxBytes, limit), true
 	for i, p := range order {
 		var err error
-		if p.converted, err = f.conn.srv.fetcher.convert(ctx, p.index, uint64(p.offset), p.bounds.Readable, min(room, p.maxBytes), whole); err != nil {
-			p.code = f.conn.readFailed(p.topic, err)
+		if p.converted, err = f.client.srv.fetcher.convert(ctx, p.index, uint64(p.offset), p.bounds.Readable, min(room, p.maxBytes), whole); err != nil {
+			p.code = f.client.readFailed(p.topic, err)
 			continue
 		}
 		full := p.stopped && (room <= p.maxBytes || p.bytes == 0)
@@ -285,31 +286,31 @@ func (f *fetch) keep(partitions []*fetchPartition) {
 		for i := range p.segments {
 			all = append(all, &p.segments[i])
 		}
-		f.conn.countFetched(p)
+		f.client.countFetched(p)
 	}
-	f.conn.firstFetched = partitions[0].partitionID
+	f.client.firstFetched = partitions[0].partitionID
 	f.charge.Set(int64(len(all)) * segmentOverhead)
 	f.records.hold(all)
 }
 
 // readOrder returns the partitions that have records, starting after the one that the connection's
 // previous fetch read first. The order is by name, because clients rotate their requests too.
-func (f *fetch) readOrder(ctx context.Context) (order []*fetchPartition) {
+func (f *fetch) readOrder() (order []*fetchPartition) {
 	for i := range f.partitions {
 		p := &f.partitions[i]
 		if p.hasRecords() { // the permission may have been revoked during the wait
-			_, p.code = f.conn.resolve(ctx, p.topic, p.partition, catalog.Consume)
+			_, p.code = f.client.resolve(p.topic, p.partition, catalog.Consume)
 		}
 		if p.hasRecords() {
 			order = append(order, p)
 		}
 	}
 	slices.SortFunc(order, func(a, b *fetchPartition) int { return a.compare(b.partitionID) })
-	next := max(slices.IndexFunc(order, func(p *fetchPartition) bool { return p.compare(f.conn.firstFetched) > 0 }), 0)
+	next := max(slices.IndexFunc(order, func(p *fetchPartition) bool { return p.compare(f.client.firstFetched) > 0 }), 0)
 	return slices.Concat(order[next:], order[:next])
 }
 
-func (c *conn) countFetched(p *fetchPartition) {
+func (c *client) countFetched(p *fetchPartition) {
 	p.index.CountDelivered(p.records, int64(p.bytes))
 	if p.next < p.end {
 		p.index.NoteGap(p.next, p.end) // so that the next fetch does not read it again

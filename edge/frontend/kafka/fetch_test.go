@@ -132,7 +132,7 @@ func decodeFetched(t testing.TB, req *kmsg.FetchRequest, resp kmsg.Response) (al
 	return all
 }
 
-func (c *client) fetchAll(req *kmsg.FetchRequest) []fetched {
+func (c *testClient) fetchAll(req *kmsg.FetchRequest) []fetched {
 	c.t.Helper()
 	return decodeFetched(c.t, req, c.receive(req, c.send(req)))
 }
@@ -444,7 +444,7 @@ func TestIncrementalFetchIsRefused(t *testing.T) {
 	}
 }
 
-func (c *client) offsetAt(topic string, timestamp int64) kmsg.ListOffsetsResponseTopicPartition {
+func (c *testClient) offsetAt(topic string, timestamp int64) kmsg.ListOffsetsResponseTopicPartition {
 	c.t.Helper()
 	req := &kmsg.ListOffsetsRequest{Version: 6, Topics: []kmsg.ListOffsetsRequestTopic{
 		{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: timestamp}}},

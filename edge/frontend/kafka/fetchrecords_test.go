@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"sync"
 	"testing"
 	"time"
 
@@ -21,15 +22,27 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// smallSendBuffers keeps the kernel from taking a whole response off the server, as it does on loopback.
-type smallSendBuffers struct{ net.Listener }
+// pipeListener accepts in-memory connections. Unlike a socket, such a connection has no buffers and no timers: the
+// server's write blocks at the first byte that the client has not read.
+type pipeListener struct {
+	net.Listener
+	conns chan net.Conn
+	done  chan struct{}
+	once  sync.Once
+}
 
-func (l smallSendBuffers) Accept() (net.Conn, error) {
-	nc, err := l.Listener.Accept()
-	if err == nil {
-		nc.(*net.TCPConn).SetWriteBuffer(128 << 10) // with less than two loopback segments, TCP timers pace the transfer
+func (l *pipeListener) Accept() (net.Conn, error) {
+	select {
+	case nc := <-l.conns:
+		return nc, nil
+	case <-l.done:
+		return nil, net.ErrClosed
 	}
-	return nc, err
+}
+
+func (l *pipeListener) Close() error {
+	l.once.Do(func() { close(l.done) })
+	return l.Listener.Close()
 }
 
 // noWriteTimeout keeps stalled clients connected, however long a test takes.
@@ -37,7 +50,7 @@ func noWriteTimeout(o *Options, _ *broker.Options) { o.WriteTimeout = time.Hour 
 
 // stalledFetch is a client that has sent a fetch, and has read only the size of the response.
 type stalledFetch struct {
-	*client
+	*testClient
 	req  *kmsg.FetchRequest
 	size uint32
 }
@@ -45,14 +58,19 @@ type stalledFetch struct {
 // stallFetches returns once the responses to n clients have begun.
 func (f *fixture) stallFetches(n int, req *kmsg.FetchRequest) []stalledFetch {
 	f.t.Helper()
-	defer func(addr string) { f.addr = addr }(f.addr)
-	f.addr = f.listen(func(l net.Listener) net.Listener { return smallSendBuffers{l} })
+	conns := make(chan net.Conn)
+	f.listen(func(l net.Listener) net.Listener {
+		return &pipeListener{Listener: l, conns: conns, done: make(chan struct{})}
+	})
 	all := make([]stalledFetch, n)
 	for i := range all {
-		c := f.dial()
+		near, far := net.Pipe()
+		f.t.Cleanup(func() { near.Close() })
+		conns <- far
+		c := &testClient{Conn: near, t: f.t}
 		c.send(req)
 		c.SetReadDeadline(time.Now().Add(testTimeout))
-		all[i] = stalledFetch{client: c, req: req}
+		all[i] = stalledFetch{testClient: c, req: req}
 		// One at a time, so that the responses do not shrink for a queue.
 		if err := binary.Read(c, binary.BigEndian, &all[i].size); err != nil {
 			f.t.Fatalf("response %d: %v", i, err)
@@ -121,12 +139,13 @@ func TestStalledConsumersHoldLittleMemoryAndDelayNobody(t *testing.T) {
 			if stalled[0].size < 900_000 {
 				t.Fatalf("a response of %d bytes may not stall", stalled[0].size)
 			}
-			// Responses are still being converted until the sockets' buffers are full.
-			f.eventually("the heap has grown by at most 8 MiB", func() bool { return liveHeapBytes()-before <= 8<<20 })
-			f.eventually("a third of the read memory is free", func() bool {
-				used, limit := f.broker.Memory().Usage(memory.PoolRead)
-				return used <= limit*2/3
-			})
+			// Each response is blocked in its first write, so nothing is being converted.
+			if grown := liveHeapBytes() - before; grown > 8<<20 {
+				t.Errorf("the heap has grown by %d bytes, want at most 8 MiB", grown)
+			}
+			if used, limit := f.broker.Memory().Usage(memory.PoolRead); used > limit*2/3 {
+				t.Errorf("%d of %d bytes of read memory are used, want a third to be free", used, limit)
+			}
 
 			c := f.dial()
 			for offset := int64(0); offset < int64(len(values)); {

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/binary"
+	"io"
 )
 
 // The response to Fetch is encoded here and not by kmsg, which needs all records in memory twice.
@@ -12,18 +13,8 @@ import (
 // That buffer is all that a client keeps by not reading.
 const fetchBufferBytes = 16 << 10
 
-// responseWriter writes parts of a response that hold no memory for which others could wait.
-type responseWriter struct{ c *conn }
-
-func (w responseWriter) Write(p []byte) (int, error) {
-	if err := w.c.write(p, 0); err != nil {
-		return 0, err
-	}
-	return len(p), nil
-}
-
 // write writes the frame of the response.
-func (f *fetch) write(ctx context.Context, correlationID int32) error {
+func (f *fetch) write(ctx context.Context, w io.Writer, correlationID int32) error {
 	size := 0
 	_ = f.encode(correlationID, func(fields []byte, p *fetchPartition) error { // cannot fail
 		size += len(fields) + p.bytes
@@ -33,7 +24,7 @@ func (f *fetch) write(ctx context.Context, correlationID int32) error {
 	if buffer > smallResponse && f.charge.TrySet(f.charge.Bytes()+int64(buffer)) != nil {
 		buffer = smallResponse
 	}
-	out := bufio.NewWriterSize(responseWriter{f.conn}, buffer)
+	out := bufio.NewWriterSize(w, buffer)
 	_, _ = out.Write(binary.BigEndian.AppendUint32(nil, uint32(size))) // the next call reports an error
 	err := f.encode(correlationID, func(fields []byte, p *fetchPartition) error {
 		if _, err := out.Write(fields); err != nil {

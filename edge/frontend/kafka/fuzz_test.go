@@ -78,7 +78,7 @@ func FuzzConnection(f *testing.F) {
 		if lines := fx.log.matching("panic in"); len(lines) > 0 {
 			t.Fatal(lines[0])
 		}
-		if secure && c.started && !bytes.Contains(data, []byte(testPassword)) {
+		if secure && c.client.started && !bytes.Contains(data, []byte(testPassword)) {
 			t.Fatal("a request was served without the password")
 		}
 		for rest := nc.output; len(rest) > 0 && !interrupted; {

@@ -147,29 +147,29 @@ func (s *Server) authorizeRoster(role, groupName string, r roster) error {
 }
 
 // checkSharing returns an error unless the client and the members of a subgroup may consume each other's topics.
-func (s *Server) checkSharing(groupName string, client claim, r roster) error {
-	checked := map[string]bool{client.role: true}
+func (s *Server) checkSharing(groupName string, joiner claim, r roster) error {
+	checked := map[string]bool{joiner.role: true}
 	for _, c := range r.claims {
 		if checked[c.role] {
 			continue
 		}
 		checked[c.role] = true
-		if err := s.authorizeTopics(c.role, groupName, client.topics...); err != nil {
+		if err := s.authorizeTopics(c.role, groupName, joiner.topics...); err != nil {
 			return err
 		}
 	}
-	return s.authorizeRoster(client.role, groupName, r)
+	return s.authorizeRoster(joiner.role, groupName, r)
 }
 
 // place returns the subgroup for a client that joins, which may be a new one. A member that no longer fits into
 // its subgroup leaves it, and gets group.ErrUnknownMember so that it joins anew. g.joinMu is held.
-func (co *coordinator) place(g *consumerGroup, client claim) (*group.Group, error) {
+func (co *coordinator) place(g *consumerGroup, joiner claim) (*group.Group, error) {
 	var own, wanting, fitting *group.Group
 	for _, r := range co.dropRevoked(g) {
-		isOwn := r.hasMember(client.memberID)
-		r.claims = slices.DeleteFunc(r.claims, func(c claim) bool { return c.memberID == client.memberID })
-		err := co.srv.checkSharing(g.name, client, r)
-		if r.wantsAny(client.topics) {
+		isOwn := r.hasMember(joiner.memberID)
+		r.claims = slices.DeleteFunc(r.claims, func(c claim) bool { return c.memberID == joiner.memberID })
+		err := co.srv.checkSharing(g.name, joiner, r)
+		if r.wantsAny(joiner.topics) {
 			if err == nil && wanting != nil {
 				err = edge.WithHint(edge.ErrUnauthorized, "the topics are read by roles that may not consume each other's topics; use another group")
 			}
@@ -187,7 +187,7 @@ func (co *coordinator) place(g *consumerGroup, client claim) (*group.Group, erro
 	}
 	sub := cmp.Or(wanting, fitting, new(group.Group))
 	if own != nil && own != sub {
-		co.update(g, func(now time.Time) { _ = own.Leave(now, client.memberID) }) // it may have timed out
+		co.update(g, func(now time.Time) { _ = own.Leave(now, joiner.memberID) }) // it may have timed out
 		return nil, group.ErrUnknownMember
 	}
 	return sub, nil
@@ -215,10 +215,10 @@ func (co *coordinator) dropRevoked(g *consumerGroup) []roster {
 }
 
 // subgroupOf returns the subgroup of a member, if the client may consume its topics.
-func (c *conn) subgroupOf(g *consumerGroup, rosters []roster, memberID string) (*group.Group, error) {
+func (co *coordinator) subgroupOf(c *client, g *consumerGroup, rosters []roster, memberID string) (*group.Group, error) {
 	for _, r := range rosters {
 		if r.hasMember(memberID) {
-			return r.sub, c.srv.authorizeRoster(c.role, g.name, r)
+			return r.sub, co.srv.authorizeRoster(c.role, g.name, r)
 		}
 	}
 	return nil, group.ErrUnknownMember
@@ -226,16 +226,16 @@ func (c *conn) subgroupOf(g *consumerGroup, rosters []roster, memberID string) (
 
 // checkCommit returns an error if the client may not commit offsets on the topics. A client without membership
 // must wait for the members of its role, and for those that consume one of the topics.
-func (c *conn) checkCommit(g *consumerGroup, memberID string, generation int32, topics []edge.TopicName) (err error) {
+func (co *coordinator) checkCommit(c *client, g *consumerGroup, memberID string, generation int32, topics []edge.TopicName) (err error) {
 	if generation >= 0 {
 		err = group.ErrUnknownMember
 	}
-	for _, r := range c.srv.groups.rosters(g) {
+	for _, r := range co.rosters(g) {
 		concerned := r.hasMember(memberID) || generation < 0 && (r.hasRole(c.role) || r.wantsAny(topics))
 		if !concerned {
 			continue
 		}
-		c.srv.groups.update(g, func(now time.Time) { err = r.sub.CheckCommit(now, memberID, generation) })
+		co.update(g, func(now time.Time) { err = r.sub.CheckCommit(now, memberID, generation) })
 		if err != nil {
 			break
 		}
@@ -252,18 +252,18 @@ type groupView struct {
 
 // viewOf returns the client's part of a group. The error wraps edge.ErrUnauthorized if the group is in use, but
 // only on topics that the client may not consume.
-func (c *conn) viewOf(g *consumerGroup) (v groupView, err error) {
+func (co *coordinator) viewOf(c *client, g *consumerGroup) (v groupView, err error) {
 	inUse := false
-	for _, r := range c.srv.groups.rosters(g) {
-		denial := c.srv.authorizeRoster(c.role, g.name, r)
+	for _, r := range co.rosters(g) {
+		denial := co.srv.authorizeRoster(c.role, g.name, r)
 		if denial != nil {
 			v.hidden, err = append(v.hidden, r), denial
 			continue
 		}
 		v.members, inUse = append(v.members, r.sub), inUse || len(r.claims) > 0
 	}
-	for _, name := range c.srv.groups.topics(g) {
-		if denial := c.srv.authorizeTopics(c.role, g.name, name); denial != nil {
+	for _, name := range co.topics(g) {
+		if denial := co.srv.authorizeTopics(c.role, g.name, name); denial != nil {
 			err = denial
 			continue
 		}

@@ -11,7 +11,7 @@ import (
 	"wayside/edge/catalog"
 )
 
-func (c *client) heartbeatCode(group, member string, generation int32) errorCode {
+func (c *testClient) heartbeatCode(group, member string, generation int32) errorCode {
 	c.t.Helper()
 	return call[*kmsg.HeartbeatResponse](c, &kmsg.HeartbeatRequest{Group: group, MemberID: member, Generation: generation}).ErrorCode
 }

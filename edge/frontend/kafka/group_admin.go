@@ -22,7 +22,7 @@ import (
 const groupOperations = 1<<kmsg.ACLOperationRead | 1<<kmsg.ACLOperationDelete | 1<<kmsg.ACLOperationDescribe
 
 // describeGroups handles DescribeGroups. An unknown group is "Dead", and a repeated one is described once.
-func (c *conn) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsRequest) (kmsg.Response, memory.Lease) {
+func (co *coordinator) describeGroups(ctx context.Context, c *client, req *kmsg.DescribeGroupsRequest) (kmsg.Response, memory.Lease) {
 	resp := kmsg.NewPtrDescribeGroupsResponse()
 	seen, size := map[string]bool{}, int64(0)
 	for _, name := range req.Groups {
@@ -32,12 +32,12 @@ func (c *conn) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsReque
 		seen[name] = true
 		d := kmsg.NewDescribeGroupsResponseGroup()
 		d.Group = name
-		err := c.useGroup(ctx, name, false, func(g *consumerGroup) error {
-			v, err := c.viewOf(g)
+		err := co.useGroup(ctx, name, false, func(g *consumerGroup) error {
+			v, err := co.viewOf(c, g)
 			if err != nil {
 				return err
 			}
-			c.srv.groups.update(g, func(time.Time) {
+			co.update(g, func(time.Time) {
 				d.State, d.ProtocolType = v.members.first().State().String(), v.members.first().ProtocolType()
 				for _, sub := range v.members {
 					describeMembers(&d, sub)
@@ -73,16 +73,15 @@ func describeMembers(d *kmsg.DescribeGroupsResponseGroup, g *group.Group) {
 }
 
 // listGroups handles ListGroups. It leaves out the groups that the client may not use.
-func (c *conn) listGroups(ctx context.Context, req *kmsg.ListGroupsRequest) (kmsg.Response, memory.Lease) {
+func (co *coordinator) listGroups(ctx context.Context, c *client, req *kmsg.ListGroupsRequest) (kmsg.Response, memory.Lease) {
 	resp := kmsg.NewPtrListGroupsResponse()
-	co := c.srv.groups
 	if err := co.awaitLoad(ctx); err != nil {
 		resp.ErrorCode = errCoordinatorNotAvailable
 		return resp, memory.Lease{}
 	}
 	size := 0
 	co.each(func(g *consumerGroup) {
-		v, err := c.viewOf(g)
+		v, err := co.viewOf(c, g)
 		listed := kmsg.ListGroupsResponseGroup{Group: g.name}
 		co.update(g, func(time.Time) {
 			listed.ProtocolType, listed.GroupState = v.members.first().ProtocolType(), v.members.first().State().String()
@@ -101,17 +100,17 @@ func (c *conn) listGroups(ctx context.Context, req *kmsg.ListGroupsRequest) (kms
 }
 
 // deleteGroups handles DeleteGroups. It returns when the deletions are durable.
-func (c *conn) deleteGroups(ctx context.Context, req *kmsg.DeleteGroupsRequest) kmsg.Response {
+func (co *coordinator) deleteGroups(ctx context.Context, c *client, req *kmsg.DeleteGroupsRequest) kmsg.Response {
 	resp := kmsg.NewPtrDeleteGroupsResponse()
 	for _, name := range req.Groups {
-		err := c.useGroup(ctx, name, false, func(g *consumerGroup) error {
+		err := co.useGroup(ctx, name, false, func(g *consumerGroup) error {
 			g.storeMu.Lock()
 			defer g.storeMu.Unlock()
-			v, err := c.viewOf(g)
+			v, err := co.viewOf(c, g)
 			if err != nil {
 				return err
 			}
-			released, err := c.srv.groups.delete(ctx, g, v, 0)
+			released, err := co.delete(ctx, g, v, 0)
 			if err == nil {
 				c.log.Info("deleted a Kafka group", "group", name, "unread_messages", released, "role", c.role)
 			}

@@ -37,7 +37,7 @@ var errStaticMember = errors.New("static membership is not supported; remove gro
 
 // groupCode returns the code for an error that concerns a whole group, and records a refusal unless
 // the error is a normal part of the protocol.
-func (c *conn) groupCode(operation, name string, err error) errorCode {
+func (c *client) groupCode(operation, name string, err error) errorCode {
 	var code errorCode
 	switch is := func(target error) bool { return errors.Is(err, target) }; {
 	case err == nil:
@@ -79,19 +79,19 @@ func (c *conn) groupCode(operation, name string, err error) errorCode {
 }
 
 // useGroup acquires a group and calls f, which must check the client's permissions.
-func (c *conn) useGroup(ctx context.Context, name string, create bool, f func(*consumerGroup) error) error {
-	g, err := c.srv.groups.acquire(ctx, name, create)
+func (co *coordinator) useGroup(ctx context.Context, name string, create bool, f func(*consumerGroup) error) error {
+	g, err := co.acquire(ctx, name, create)
 	if err != nil {
 		return err
 	}
-	defer c.srv.groups.release(g)
+	defer co.release(g)
 	return f(g)
 }
 
 // useSubgroup is like useGroup for the subgroup of a member, if the client may use that.
-func (c *conn) useSubgroup(ctx context.Context, name, memberID string, f func(*consumerGroup, *group.Group) error) error {
-	return c.useGroup(ctx, name, false, func(g *consumerGroup) error {
-		sub, err := c.subgroupOf(g, c.srv.groups.rosters(g), memberID)
+func (co *coordinator) useSubgroup(ctx context.Context, c *client, name, memberID string, f func(*consumerGroup, *group.Group) error) error {
+	return co.useGroup(ctx, name, false, func(g *consumerGroup) error {
+		sub, err := co.subgroupOf(c, g, co.rosters(g), memberID)
 		if err != nil {
 			return err
 		}
@@ -141,7 +141,7 @@ func awaitReply[T any](ctx context.Context, co *coordinator, g *consumerGroup, r
 }
 
 // findCoordinator handles FindCoordinator.
-func (c *conn) findCoordinator(_ context.Context, req *kmsg.FindCoordinatorRequest) kmsg.Response {
+func (co *coordinator) findCoordinator(_ context.Context, c *client, req *kmsg.FindCoordinatorRequest) kmsg.Response {
 	const groupKey, transactionKey = 0, 1
 	resp := kmsg.NewPtrFindCoordinatorResponse()
 	resp.NodeID, resp.Port = -1, -1
@@ -159,21 +159,21 @@ func (c *conn) findCoordinator(_ context.Context, req *kmsg.FindCoordinatorReque
 }
 
 // joinGroup handles JoinGroup. It returns when the first phase of the rebalance has ended.
-func (c *conn) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest) (kmsg.Response, memory.Lease) {
+func (co *coordinator) joinGroup(ctx context.Context, c *client, req *kmsg.JoinGroupRequest) (kmsg.Response, memory.Lease) {
 	result := group.JoinResult{MemberID: req.MemberID}
 	r := c.newJoinRequest(req)
-	client := claim{memberID: r.MemberID, role: c.role, topics: c.srv.claimedTopics(r.ProtocolType, r.Protocols)}
-	err := c.srv.authorizeTopics(c.role, req.Group, client.topics...)
+	joiner := claim{memberID: r.MemberID, role: c.role, topics: co.srv.claimedTopics(r.ProtocolType, r.Protocols)}
+	err := co.srv.authorizeTopics(c.role, req.Group, joiner.topics...)
 	if req.InstanceID != nil && *req.InstanceID != "" {
 		err = errStaticMember
 	}
 	if err == nil {
-		err = c.useGroup(ctx, req.Group, req.MemberID == "", func(g *consumerGroup) error {
-			replies, err := c.startJoin(g, client, r)
+		err = co.useGroup(ctx, req.Group, req.MemberID == "", func(g *consumerGroup) error {
+			replies, err := co.startJoin(c, g, joiner, r)
 			if err != nil {
 				return err
 			}
-			if result, err = awaitReply(ctx, c.srv.groups, g, replies); err != nil {
+			if result, err = awaitReply(ctx, co, g, replies); err != nil {
 				return err
 			}
 			return result.Err
@@ -200,7 +200,7 @@ func (c *conn) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest) (kmsg.
 	return resp, lease
 }
 
-func (c *conn) newJoinRequest(req *kmsg.JoinGroupRequest) group.JoinRequest {
+func (c *client) newJoinRequest(req *kmsg.JoinGroupRequest) group.JoinRequest {
 	r := group.JoinRequest{
 		MemberID:       req.MemberID,
 		NewID:          strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxMemberIDPrefix)], "") + "-" + rand.Text(),
@@ -208,7 +208,7 @@ func (c *conn) newJoinRequest(req *kmsg.JoinGroupRequest) group.JoinRequest {
 		ClientID:       c.clientID,
 		Host:           c.host,
 		Role:           c.role,
-		Method:         c.login.identity.Method,
+		Method:         c.method,
 		ProtocolType:   req.ProtocolType,
 		SessionTimeout: time.Duration(req.SessionTimeoutMillis) * time.Millisecond,
 	}
@@ -222,11 +222,10 @@ func (c *conn) newJoinRequest(req *kmsg.JoinGroupRequest) group.JoinRequest {
 }
 
 // startJoin selects the member's subgroup, reserves its memory, and passes r to the state machine.
-func (c *conn) startJoin(g *consumerGroup, client claim, r group.JoinRequest) (<-chan group.JoinResult, error) {
+func (co *coordinator) startJoin(c *client, g *consumerGroup, joiner claim, r group.JoinRequest) (<-chan group.JoinResult, error) {
 	g.joinMu.Lock()
 	defer g.joinMu.Unlock()
-	co := c.srv.groups
-	sub, err := co.place(g, client)
+	sub, err := co.place(g, joiner)
 	if err != nil {
 		return nil, err
 	}
@@ -252,11 +251,10 @@ func (c *conn) startJoin(g *consumerGroup, client claim, r group.JoinRequest) (<
 }
 
 // syncGroup handles SyncGroup. It returns when the leader has sent the assignments.
-func (c *conn) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest) (kmsg.Response, memory.Lease) {
+func (co *coordinator) syncGroup(ctx context.Context, c *client, req *kmsg.SyncGroupRequest) (kmsg.Response, memory.Lease) {
 	resp := kmsg.NewPtrSyncGroupResponse()
 	var lease memory.Lease
-	err := c.useSubgroup(ctx, req.Group, req.MemberID, func(g *consumerGroup, sub *group.Group) error {
-		co := c.srv.groups
+	err := co.useSubgroup(ctx, c, req.Group, req.MemberID, func(g *consumerGroup, sub *group.Group) error {
 		assignments, size := map[string][]byte{}, 0
 		for _, a := range req.GroupAssignment {
 			assignments[a.MemberID] = a.MemberAssignment
@@ -286,24 +284,24 @@ func (c *conn) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest) (kmsg.
 }
 
 // heartbeat handles Heartbeat.
-func (c *conn) heartbeat(ctx context.Context, req *kmsg.HeartbeatRequest) kmsg.Response {
+func (co *coordinator) heartbeat(ctx context.Context, c *client, req *kmsg.HeartbeatRequest) kmsg.Response {
 	resp := kmsg.NewPtrHeartbeatResponse()
-	resp.ErrorCode = c.groupCode("heartbeat", req.Group, c.useSubgroup(ctx, req.Group, req.MemberID, func(g *consumerGroup, sub *group.Group) (err error) {
-		c.srv.groups.update(g, func(now time.Time) { err = sub.Heartbeat(now, req.MemberID, req.Generation) })
+	resp.ErrorCode = c.groupCode("heartbeat", req.Group, co.useSubgroup(ctx, c, req.Group, req.MemberID, func(g *consumerGroup, sub *group.Group) (err error) {
+		co.update(g, func(now time.Time) { err = sub.Heartbeat(now, req.MemberID, req.Generation) })
 		return err
 	}))
 	return resp
 }
 
 // leaveGroup handles LeaveGroup. From version 3 it removes several members, each with its own code.
-func (c *conn) leaveGroup(ctx context.Context, req *kmsg.LeaveGroupRequest) kmsg.Response {
+func (co *coordinator) leaveGroup(ctx context.Context, c *client, req *kmsg.LeaveGroupRequest) kmsg.Response {
 	resp := kmsg.NewPtrLeaveGroupResponse()
-	resp.ErrorCode = c.groupCode("leave group", req.Group, c.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
-		rosters := c.srv.groups.rosters(g)
+	resp.ErrorCode = c.groupCode("leave group", req.Group, co.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
+		rosters := co.rosters(g)
 		leave := func(id string) error {
-			sub, err := c.subgroupOf(g, rosters, id)
+			sub, err := co.subgroupOf(c, g, rosters, id)
 			if err == nil {
-				c.srv.groups.update(g, func(now time.Time) { err = sub.Leave(now, id) })
+				co.update(g, func(now time.Time) { err = sub.Leave(now, id) })
 			}
 			return err
 		}

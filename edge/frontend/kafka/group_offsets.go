@@ -30,11 +30,11 @@ const (
 )
 
 // offsetCommit handles OffsetCommit. The partitions share one sync, except on their first commit.
-func (c *conn) offsetCommit(ctx context.Context, req *kmsg.OffsetCommitRequest) kmsg.Response {
+func (co *coordinator) offsetCommit(ctx context.Context, c *client, req *kmsg.OffsetCommitRequest) kmsg.Response {
 	resp := kmsg.NewPtrOffsetCommitResponse()
 	var permitted []edge.TopicName
 	for _, t := range req.Topics {
-		if name, err := c.srv.parseTopic(t.Topic); err == nil && c.srv.authorizeTopics(c.role, req.Group, name) == nil {
+		if name, err := co.srv.parseTopic(t.Topic); err == nil && co.srv.authorizeTopics(c.role, req.Group, name) == nil {
 			permitted = append(permitted, name)
 		}
 		partitions := make([]kmsg.OffsetCommitResponseTopicPartition, len(t.Partitions))
@@ -45,16 +45,16 @@ func (c *conn) offsetCommit(ctx context.Context, req *kmsg.OffsetCommitRequest) 
 	}
 
 	var waits []func()
-	err := c.useGroup(ctx, req.Group, req.Generation < 0, func(g *consumerGroup) error {
+	err := co.useGroup(ctx, req.Group, req.Generation < 0, func(g *consumerGroup) error {
 		// The lock keeps a commit of this generation from overtaking one of the next.
 		g.storeMu.Lock()
 		defer g.storeMu.Unlock()
-		if err := c.checkCommit(g, req.MemberID, req.Generation, permitted); err != nil {
+		if err := co.checkCommit(c, g, req.MemberID, req.Generation, permitted); err != nil {
 			return err
 		}
 		for i, t := range req.Topics {
 			for j := range t.Partitions {
-				synced, code := c.commit(ctx, g, t.Topic, &t.Partitions[j])
+				synced, code := co.commit(ctx, c, g, t.Topic, &t.Partitions[j])
 				result := &resp.Topics[i].Partitions[j]
 				if result.ErrorCode = code; code == errNone {
 					waits = append(waits, func() { result.ErrorCode = c.offsetCode("commit offset", t.Topic, synced(ctx)) })
@@ -77,8 +77,8 @@ func (c *conn) offsetCommit(ctx context.Context, req *kmsg.OffsetCommitRequest) 
 }
 
 // commit queues the write of one offset, for which synced waits. g.storeMu is held.
-func (c *conn) commit(ctx context.Context, g *consumerGroup, kafkaTopic string, p *kmsg.OffsetCommitRequestTopicPartition) (synced func(context.Context) error, code errorCode) {
-	name, code := c.resolve(ctx, kafkaTopic, p.Partition, catalog.Consume)
+func (co *coordinator) commit(ctx context.Context, c *client, g *consumerGroup, kafkaTopic string, p *kmsg.OffsetCommitRequestTopicPartition) (synced func(context.Context) error, code errorCode) {
+	name, code := c.resolve(kafkaTopic, p.Partition, catalog.Consume)
 	if code != errNone {
 		return nil, code
 	}
@@ -90,8 +90,7 @@ func (c *conn) commit(ctx context.Context, g *consumerGroup, kafkaTopic string, 
 		c.refuse("commit offset", kafkaTopic, fmt.Errorf("%w: group %q: offset metadata has %d bytes, the limit is %d", edge.ErrLimit, g.name, len(bookmark.Note), maxOffsetMetadata))
 		return nil, errOffsetMetadataTooLarge
 	}
-	co := c.srv.groups
-	err := c.srv.authorizeTopics(c.role, g.name, name)
+	err := co.srv.authorizeTopics(c.role, g.name, name)
 	if _, known := g.offsets[name]; err == nil && !known {
 		var room memory.Charge
 		room, err = co.reserve(g, c.holder.Owner(), offsetBytes)
@@ -113,7 +112,7 @@ func (c *conn) commit(ctx context.Context, g *consumerGroup, kafkaTopic string, 
 
 // offsetCode records a refusal, and returns the code for an error that concerns one offset. In these
 // requests, clients retry only after the coordinator's codes.
-func (c *conn) offsetCode(operation, topic string, err error) errorCode {
+func (c *client) offsetCode(operation, topic string, err error) errorCode {
 	if err == nil {
 		return errNone
 	}
@@ -128,15 +127,15 @@ func (c *conn) offsetCode(operation, topic string, err error) errorCode {
 }
 
 // offsetFetch handles OffsetFetch. From version 2, a null list of topics asks for all offsets.
-func (c *conn) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest) (kmsg.Response, memory.Lease) {
+func (co *coordinator) offsetFetch(ctx context.Context, c *client, req *kmsg.OffsetFetchRequest) (kmsg.Response, memory.Lease) {
 	wanted := req.Topics
-	err := c.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
+	err := co.useGroup(ctx, req.Group, false, func(g *consumerGroup) error {
 		if wanted != nil {
 			return nil // each topic is authorized below
 		}
-		v, err := c.viewOf(g)
+		v, err := co.viewOf(c, g)
 		for _, name := range v.topics {
-			topic, partition := c.srv.kafkaName(name)
+			topic, partition := co.srv.kafkaName(name)
 			wanted = append(wanted, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: []int32{partition}})
 		}
 		return err
@@ -161,7 +160,7 @@ func (c *conn) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest) (k
 			seen[key{t.Topic, partition}] = true
 			bookmark, code := topic.Bookmark{Index: noOffset}, groupCode
 			if code == errNone {
-				bookmark, code = c.committed(ctx, req.Group, t.Topic, partition)
+				bookmark, code = co.committed(ctx, c, req.Group, t.Topic, partition)
 			}
 			if code == errCoordinatorNotAvailable {
 				resp.ErrorCode = code // from version 2, clients expect it here
@@ -189,14 +188,14 @@ func (c *conn) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest) (k
 
 // committed reads a group's offset from its subscription. As in Kafka, an unknown partition has no
 // offset and is not an error.
-func (c *conn) committed(ctx context.Context, groupName, kafkaTopic string, partition int32) (bookmark topic.Bookmark, code errorCode) {
+func (co *coordinator) committed(ctx context.Context, c *client, groupName, kafkaTopic string, partition int32) (bookmark topic.Bookmark, code errorCode) {
 	subscription := subscriptionOf(groupName)
 	name, err := c.findPartition(kafkaTopic, partition, catalog.Consume)
 	if err == nil {
-		err = c.srv.broker.Authorizer().AllowConsume(c.role, name, subscription)
+		err = co.srv.broker.Authorizer().AllowConsume(c.role, name, subscription)
 	}
 	if err == nil {
-		err = c.srv.groups.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) (err error) {
+		err = co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) (err error) {
 			bookmark, err = subs.Bookmark(ctx, subscription)
 			return err
 		})

@@ -77,12 +77,12 @@ func commitRequest(group, topic string, offset int64, metadata string) *kmsg.Off
 	}}
 }
 
-func (c *client) commitCode(req *kmsg.OffsetCommitRequest) errorCode {
+func (c *testClient) commitCode(req *kmsg.OffsetCommitRequest) errorCode {
 	c.t.Helper()
 	return call[*kmsg.OffsetCommitResponse](c, req).Topics[0].Partitions[0].ErrorCode
 }
 
-func (c *client) commitOffset(group, topic string, offset int64, metadata string) {
+func (c *testClient) commitOffset(group, topic string, offset int64, metadata string) {
 	c.t.Helper()
 	if code := c.commitCode(commitRequest(group, topic, offset, metadata)); code != errNone {
 		c.t.Fatalf("commit offset %d: error code %d", offset, code)
@@ -90,7 +90,7 @@ func (c *client) commitOffset(group, topic string, offset int64, metadata string
 }
 
 // offsets returns the offsets of partition 0 of the topics, or all, as "topic/partition=offset:metadata".
-func (c *client) offsets(group string, topics ...string) string {
+func (c *testClient) offsets(group string, topics ...string) string {
 	c.t.Helper()
 	req := &kmsg.OffsetFetchRequest{Version: 7, Group: group}
 	for _, topic := range topics {
@@ -125,7 +125,7 @@ func joinRequest(group string, topics ...string) *kmsg.JoinGroupRequest {
 }
 
 // joinAlone makes the client the only member of a stable group, and returns its member ID.
-func (c *client) joinAlone(group string, topics ...string) string {
+func (c *testClient) joinAlone(group string, topics ...string) string {
 	c.t.Helper()
 	joined := call[*kmsg.JoinGroupResponse](c, joinRequest(group, topics...))
 	synced := call[*kmsg.SyncGroupResponse](c, &kmsg.SyncGroupRequest{
@@ -138,12 +138,12 @@ func (c *client) joinAlone(group string, topics ...string) string {
 	return joined.MemberID
 }
 
-func (c *client) deleteGroup(group string) errorCode {
+func (c *testClient) deleteGroup(group string) errorCode {
 	c.t.Helper()
 	return call[*kmsg.DeleteGroupsResponse](c, &kmsg.DeleteGroupsRequest{Groups: []string{group}}).Groups[0].ErrorCode
 }
 
-func (c *client) groupNames() (names []string) {
+func (c *testClient) groupNames() (names []string) {
 	c.t.Helper()
 	for _, g := range call[*kmsg.ListGroupsResponse](c, &kmsg.ListGroupsRequest{}).Groups {
 		names = append(names, g.Group)
@@ -384,7 +384,7 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 			return nil
 		}), nil)
 	}
-	login := func(user string) *client {
+	login := func(user string) *testClient {
 		c := f.dial()
 		call[*kmsg.SASLHandshakeResponse](c, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"})
 		call[*kmsg.SASLAuthenticateResponse](c, &kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00" + user + "\x00secret")})
@@ -462,7 +462,7 @@ func TestGroupsOfOneConnectionLeaveRoomForOthers(t *testing.T) {
 	for name, metadata := range map[string]int{"number": 0, "memory": 20 << 10} {
 		t.Run(name, func(t *testing.T) {
 			f := serve(t)
-			join := func(c *client, group string) errorCode {
+			join := func(c *testClient, group string) errorCode {
 				req := joinRequest(group)
 				req.Protocols[0].Metadata = append(req.Protocols[0].Metadata, make([]byte, metadata)...)
 				return call[*kmsg.JoinGroupResponse](c, req).ErrorCode

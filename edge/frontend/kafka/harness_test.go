@@ -173,22 +173,22 @@ func (l *logBuffer) matching(part string) []string {
 	return slices.DeleteFunc(slices.Clone(l.lines), func(line string) bool { return !strings.Contains(line, part) })
 }
 
-// client is a scripted client. It sends each request in the version that the request has.
-type client struct {
+// testClient is a scripted client. It sends each request in the version that the request has.
+type testClient struct {
 	net.Conn
 	t      testing.TB
 	lastID int32
 }
 
 // dial opens a connection, which is closed at the end of the test.
-func (f *fixture) dial() *client {
+func (f *fixture) dial() *testClient {
 	f.t.Helper()
 	nc, err := net.Dial("tcp", f.addr)
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	f.t.Cleanup(func() { nc.Close() })
-	return &client{Conn: nc, t: f.t}
+	return &testClient{Conn: nc, t: f.t}
 }
 
 // frame encodes a request with its size and header.
@@ -196,7 +196,7 @@ func frame(req kmsg.Request, correlationID int32) []byte {
 	return kmsg.NewRequestFormatter(kmsg.FormatterClientID("test")).AppendRequest(nil, req, correlationID)
 }
 
-func (c *client) write(data []byte) {
+func (c *testClient) write(data []byte) {
 	c.t.Helper()
 	c.SetWriteDeadline(time.Now().Add(testTimeout))
 	if _, err := c.Write(data); err != nil {
@@ -205,7 +205,7 @@ func (c *client) write(data []byte) {
 }
 
 // send writes a request and returns its correlation ID.
-func (c *client) send(req kmsg.Request) int32 {
+func (c *testClient) send(req kmsg.Request) int32 {
 	c.t.Helper()
 	c.lastID++
 	c.write(frame(req, c.lastID))
@@ -213,7 +213,7 @@ func (c *client) send(req kmsg.Request) int32 {
 }
 
 // readFrame returns the next frame without its size.
-func (c *client) readFrame() ([]byte, error) {
+func (c *testClient) readFrame() ([]byte, error) {
 	c.SetReadDeadline(time.Now().Add(testTimeout))
 	var size [4]byte
 	if _, err := io.ReadFull(c, size[:]); err != nil {
@@ -225,7 +225,7 @@ func (c *client) readFrame() ([]byte, error) {
 }
 
 // receive reads the next response, which must answer req and have the given correlation ID.
-func (c *client) receive(req kmsg.Request, correlationID int32) kmsg.Response {
+func (c *testClient) receive(req kmsg.Request, correlationID int32) kmsg.Response {
 	c.t.Helper()
 	data, err := c.readFrame()
 	if err != nil {
@@ -246,13 +246,13 @@ func (c *client) receive(req kmsg.Request, correlationID int32) kmsg.Response {
 }
 
 // call sends a request and returns its response.
-func call[R kmsg.Response](c *client, req kmsg.Request) R {
+func call[R kmsg.Response](c *testClient, req kmsg.Request) R {
 	c.t.Helper()
 	return c.receive(req, c.send(req)).(R)
 }
 
 // expectClosed fails unless the server closes the connection without another response.
-func (c *client) expectClosed() {
+func (c *testClient) expectClosed() {
 	c.t.Helper()
 	if data, err := c.readFrame(); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		c.t.Fatalf("got %x and error %v, want a closed connection", data, err)

@@ -23,12 +23,12 @@ const (
 //
 // The search finds entries by their publish time. That is exact for Kafka producers. For a Pulsar
 // producer that sets event times, the result can have an earlier timestamp than was asked for.
-func (c *conn) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest) kmsg.Response {
+func (f *fetcher) listOffsets(ctx context.Context, c *client, req *kmsg.ListOffsetsRequest) kmsg.Response {
 	resp := kmsg.NewPtrListOffsetsResponse()
 	for _, t := range req.Topics {
 		partitions := make([]kmsg.ListOffsetsResponseTopicPartition, len(t.Partitions))
 		for i, p := range t.Partitions {
-			partitions[i] = c.listOffset(ctx, partitionID{t.Topic, p.Partition}, p.Timestamp)
+			partitions[i] = f.listOffset(ctx, c, partitionID{t.Topic, p.Partition}, p.Timestamp)
 			partitions[i].OldStyleOffsets = []int64{partitions[i].Offset} // version 0
 		}
 		resp.Topics = append(resp.Topics, kmsg.ListOffsetsResponseTopic{Topic: t.Topic, Partitions: partitions})
@@ -36,7 +36,7 @@ func (c *conn) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest) km
 	return resp
 }
 
-func (c *conn) listOffset(ctx context.Context, id partitionID, timestamp int64) kmsg.ListOffsetsResponseTopicPartition {
+func (f *fetcher) listOffset(ctx context.Context, c *client, id partitionID, timestamp int64) kmsg.ListOffsetsResponseTopicPartition {
 	resp := kmsg.ListOffsetsResponseTopicPartition{Partition: id.partition, Offset: -1, Timestamp: -1, LeaderEpoch: -1}
 	if timestamp < earliestTimestamp { // such values belong to later versions
 		resp.ErrorCode = errUnsupportedVersion
@@ -55,7 +55,7 @@ func (c *conn) listOffset(ctx context.Context, id partitionID, timestamp int64) 
 	case timestamp == latestTimestamp:
 		resp.Offset = int64(bounds.Readable)
 	default:
-		resp.Offset, resp.Timestamp, err = c.srv.fetcher.findTimestamp(ctx, t, timestamp, bounds.Readable)
+		resp.Offset, resp.Timestamp, err = f.findTimestamp(ctx, t, timestamp, bounds.Readable)
 	}
 	if errors.Is(err, edge.ErrMessageNotFound) { // trimmed during the search
 		resp.ErrorCode = errNotLeaderOrFollower // the client retries

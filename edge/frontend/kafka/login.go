@@ -2,10 +2,7 @@ package kafka
 
 import (
 	"bytes"
-	"context"
-	"encoding/binary"
 	"errors"
-	"io"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -35,30 +32,30 @@ const (
 	expectBareToken                // after version 0
 )
 
-// loginState is the authentication state of a connection.
-type loginState struct {
+// login authenticates a client, and gives it its role.
+type login struct {
+	client   *client
 	memory   memory.Charge // empty until the client has an identity
 	expect   expectation
-	identity edge.Identity
-	rejected error // why there is no identity without SASL; nil before the first request
-	failure  error // closes the connection after the current response
+	expires  time.Time // when the identity expires, or zero
+	rejected error     // why there is no identity without SASL; nil before the first request
+	failure  error     // closes the connection after the current response
 }
 
-func (l *loginState) isAuthenticated() bool { return l.memory.Bytes() > 0 }
+func (l *login) isAuthenticated() bool { return l.memory.Bytes() > 0 }
 
 // isHandshake reports whether a request needs no authentication.
 func isHandshake(key kmsg.Key) bool {
 	return key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
 }
 
-// inHandshake reports whether a request that checkLogin has passed gets only the memory of the handshake.
-func (c *conn) inHandshake(key kmsg.Key) bool { return isHandshake(key) || !c.login.isAuthenticated() }
+// inHandshake reports whether a request that check has passed gets only the memory of the handshake.
+func (l *login) inHandshake(key kmsg.Key) bool { return isHandshake(key) || !l.isAuthenticated() }
 
-// checkLogin returns an error if the client may not send a request now. It may block.
-func (c *conn) checkLogin(key kmsg.Key) error {
-	l := &c.login
+// check returns an error if the client may not send a request now. It may block.
+func (l *login) check(key kmsg.Key) error {
 	if !l.isAuthenticated() && l.rejected == nil {
-		l.rejected = c.authenticate(c.transportCredentials())
+		l.rejected = l.authenticate(l.transportCredentials())
 	}
 	switch {
 	case l.expect == expectAuthenticate && key != kmsg.SASLAuthenticate:
@@ -78,8 +75,8 @@ func isAuthenticationFailure(err error) bool {
 
 // refuseMetadata answers a client without an identity, and closes the connection. Some clients retry a
 // closed connection silently and forever, but all report an error for their topics.
-func (c *conn) refuseMetadata(req *kmsg.MetadataRequest) kmsg.Response {
-	c.login.failure = c.login.rejected
+func (l *login) refuseMetadata(req *kmsg.MetadataRequest) kmsg.Response {
+	l.failure = l.rejected
 	if len(req.Topics) == 0 {
 		return nil
 	}
@@ -91,8 +88,8 @@ func (c *conn) refuseMetadata(req *kmsg.MetadataRequest) kmsg.Response {
 }
 
 // transportCredentials returns the credentials of a client that does not use SASL.
-func (c *conn) transportCredentials() edge.Credentials {
-	if state := c.nc.TLS(); state != nil && len(state.VerifiedChains) > 0 {
+func (l *login) transportCredentials() edge.Credentials {
+	if state := l.client.nc.TLS(); state != nil && len(state.VerifiedChains) > 0 {
 		return edge.Credentials{Method: "tls"}
 	}
 	return edge.Credentials{Method: "none"}
@@ -100,8 +97,8 @@ func (c *conn) transportCredentials() edge.Credentials {
 
 // authenticate gives the connection the identity that creds prove. It returns a *closeError, or an error of
 // the listener.
-func (c *conn) authenticate(creds edge.Credentials) error {
-	l := &c.login
+func (l *login) authenticate(creds edge.Credentials) error {
+	c := l.client
 	identity, err := c.nc.Authenticate(creds)
 	switch {
 	case errors.Is(err, listener.ErrAuthenticationTimeout):
@@ -116,7 +113,7 @@ func (c *conn) authenticate(creds edge.Credentials) error {
 	if err := c.nc.Admit(c.role, nil); err != nil {
 		return err
 	}
-	l.identity = identity
+	l.expires, c.method = identity.Expires, identity.Method
 	size := int64(connectionBytes + len(creds.Data)) // the listener keeps the credentials
 	if c.nc.TLS() != nil {
 		size += tlsBytes
@@ -130,86 +127,50 @@ func (c *conn) authenticate(creds edge.Credentials) error {
 	return nil
 }
 
-// identify notes the client ID of a request, and lists the client once its handshake is over.
-func (c *conn) identify(key kmsg.Key, clientID string) {
-	if c.started {
-		return
-	}
-	c.clientID = clients.Clean(clientID, maxClientText)
-	c.started = !c.inHandshake(key)
-	if c.started {
-		c.nc.SetName(c.clientID)
-		c.listed = c.srv.opts.Clients.Add(c.peer(), c)
-		c.log.Debug("Kafka client connected", "client", c.clientID, "library", c.library, "role", c.role)
-	}
-}
-
 // saslHandshake handles SaslHandshake (versions 0 and 1). After version 0, the token follows in a frame
 // without a header. An unknown mechanism closes the connection.
 //
 // Deviations: every listener accepts clients with and without SASL. If authentication is off, any
 // credentials are accepted.
-func (c *conn) saslHandshake(_ context.Context, req *kmsg.SASLHandshakeRequest) kmsg.Response {
+func (l *login) saslHandshake(req *kmsg.SASLHandshakeRequest) kmsg.Response {
 	resp := &kmsg.SASLHandshakeResponse{SupportedMechanisms: []string{plainMechanism}}
 	switch {
 	case req.Mechanism != plainMechanism:
 		resp.ErrorCode = errUnsupportedSASLMechanism
-		c.login.failure = closeErrorf(clients.ReasonAuthentication, "SASL mechanism %.40q is not supported; use PLAIN", req.Mechanism)
+		l.failure = closeErrorf(clients.ReasonAuthentication, "SASL mechanism %.40q is not supported; use PLAIN", req.Mechanism)
 	case req.Version == 0:
-		c.login.expect = expectBareToken
+		l.expect = expectBareToken
 	default:
-		c.login.expect = expectAuthenticate
+		l.expect = expectAuthenticate
 	}
 	return resp
 }
 
 // saslAuthenticate handles SaslAuthenticate (versions 0 to 2). The response has the remaining lifetime of
 // a token, so that the client authenticates again in time. A failure closes the connection.
-func (c *conn) saslAuthenticate(_ context.Context, req *kmsg.SASLAuthenticateRequest) kmsg.Response {
-	resp, l := kmsg.NewPtrSASLAuthenticateResponse(), &c.login
+func (l *login) saslAuthenticate(req *kmsg.SASLAuthenticateRequest) kmsg.Response {
+	resp := kmsg.NewPtrSASLAuthenticateResponse()
 	if l.expect != expectAuthenticate {
 		l.failure = protocolErrorf("SaslAuthenticate was sent without SaslHandshake")
 		resp.ErrorCode, resp.ErrorMessage = errIllegalSASLState, new(l.failure.Error())
 		return resp
 	}
-	l.failure = c.authenticatePlain(req.SASLAuthBytes)
+	l.failure = l.authenticatePlain(req.SASLAuthBytes)
 	if l.failure != nil {
 		if !isAuthenticationFailure(l.failure) {
 			return nil // clients do not retry after a failed authentication, but do after a closed connection
 		}
 		resp.ErrorCode, resp.ErrorMessage = errSASLAuthenticationFailed, new("Authentication failed: invalid user name, password or token")
-	} else if !l.identity.Expires.IsZero() {
-		resp.SessionLifetimeMillis = max(time.Until(l.identity.Expires).Milliseconds(), 1)
+	} else if !l.expires.IsZero() {
+		resp.SessionLifetimeMillis = max(time.Until(l.expires).Milliseconds(), 1)
 	}
 	return resp
 }
 
-// readBareToken reads the token that follows version 0 of SaslHandshake. That version has no way to
-// report a failure other than closing the connection.
-func (c *conn) readBareToken() (*exchange, error) {
-	var prefix [4]byte
-	if _, err := io.ReadFull(c.in, prefix[:]); err != nil {
-		return nil, err
-	}
-	size := binary.BigEndian.Uint32(prefix[:])
-	if size > maxHandshakeRequest {
-		return nil, closeErrorf(clients.ReasonLimit, "a SASL token has %d bytes, but the limit is %d", size, maxHandshakeRequest)
-	}
-	token := make([]byte, size)
-	if err := c.fill(token); err != nil {
-		return nil, err
-	}
-	if err := c.authenticatePlain(token); err != nil {
-		return nil, err
-	}
-	accept := func(context.Context) reply { return reply{response: new(kmsg.SASLAuthenticateResponse)} }
-	return &exchange{header: header{key: bareTokenKey}, run: accept, done: make(chan struct{})}, nil
-}
-
 // authenticatePlain verifies a message of the PLAIN mechanism (RFC 4616). As for MQTT, a password that
 // has the form of a JSON Web Token is a token, and its user name is ignored.
-func (c *conn) authenticatePlain(message []byte) error {
-	c.login.expect = expectAnything
+func (l *login) authenticatePlain(message []byte) error {
+	l.expect = expectAnything
 	parts := bytes.SplitN(message, []byte{0}, 4)
 	if len(parts) != 3 {
 		return closeErrorf(clients.ReasonAuthentication, "authentication failed: the SASL PLAIN message is malformed")
@@ -220,5 +181,5 @@ func (c *conn) authenticatePlain(message []byte) error {
 	}
 	var creds edge.Credentials
 	creds.SetPassword(string(user), password)
-	return c.authenticate(creds)
+	return l.authenticate(creds)
 }

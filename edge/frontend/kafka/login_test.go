@@ -43,14 +43,14 @@ func secured(change func(*auth.Config)) option {
 	}
 }
 
-func (c *client) saslPlain(message string) *kmsg.SASLAuthenticateResponse {
+func (c *testClient) saslPlain(message string) *kmsg.SASLAuthenticateResponse {
 	c.t.Helper()
 	call[*kmsg.SASLHandshakeResponse](c, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "PLAIN"})
 	return call[*kmsg.SASLAuthenticateResponse](c, &kmsg.SASLAuthenticateRequest{Version: 1, SASLAuthBytes: []byte(message)})
 }
 
 // loginAs opens a connection that has authenticated with testPassword.
-func (f *fixture) loginAs(user string) *client {
+func (f *fixture) loginAs(user string) *testClient {
 	f.t.Helper()
 	c := f.dial()
 	if resp := c.saslPlain("\x00" + user + "\x00" + testPassword); resp.ErrorCode != errNone {
@@ -68,7 +68,7 @@ func (f *fixture) permit(scope string, permissions catalog.Permissions) {
 }
 
 // expectRole sends a request, and checks the role with which the client is then listed.
-func (f *fixture) expectRole(c *client, role string) {
+func (f *fixture) expectRole(c *testClient, role string) {
 	f.t.Helper()
 	c.ping()
 	all := f.clients.List(clients.Query{N: clients.MaxPage}).Clients
@@ -78,7 +78,7 @@ func (f *fixture) expectRole(c *client, role string) {
 }
 
 // awaitClosed sends requests until the server closes the connection.
-func (f *fixture) awaitClosed(c *client) {
+func (f *fixture) awaitClosed(c *testClient) {
 	f.t.Helper()
 	f.eventually("the connection is closed", func() bool {
 		time.Sleep(f.server.opts.RecheckInterval / 20)
@@ -99,7 +99,7 @@ func TestRealClientAuthenticatesWithAPassword(t *testing.T) {
 
 func TestRequestsNeedAuthentication(t *testing.T) {
 	f := serve(t, secured(nil))
-	for _, rt := range requestTypes() {
+	for _, rt := range new(Server).requestTypes() {
 		if !isHandshake(rt.key) {
 			c := f.dial()
 			call[*kmsg.ApiVersionsResponse](c, &kmsg.ApiVersionsRequest{})
@@ -137,7 +137,7 @@ func TestInvalidCredentialsAreRejectedEvenWithAnAnonymousRole(t *testing.T) {
 
 func TestHandshakeVersion0IsFollowedByABareToken(t *testing.T) {
 	f := serve(t, secured(nil))
-	begin := func(message string) *client {
+	begin := func(message string) *testClient {
 		c := f.dial()
 		call[*kmsg.SASLHandshakeResponse](c, &kmsg.SASLHandshakeRequest{Mechanism: "PLAIN"})
 		c.write(append(binary.BigEndian.AppendUint32(nil, uint32(len(message))), message...))
@@ -190,7 +190,7 @@ func TestExpiredTokenClosesTheConnectionUnlessItIsRenewed(t *testing.T) {
 	f := serve(t, secured(func(c *auth.Config) {
 		*c = auth.ConfigForKey(key, func() time.Time { return time.Now().Add(time.Duration(later.Load())) })
 	}))
-	login := func(c *client, lifetime time.Duration) *client {
+	login := func(c *testClient, lifetime time.Duration) *testClient {
 		token, err := auth.Sign(key, "pump", time.Now().Add(lifetime))
 		if err != nil {
 			t.Fatal(err)
@@ -228,10 +228,10 @@ func TestClientCertificateGivesARoleWhileItIsTrusted(t *testing.T) {
 	f.addr = f.listen(func(l net.Listener) net.Listener {
 		return listener.Endpoint{Listener: l, TLS: &listener.TLS{KeyPair: func() ([]byte, error) { return serverPEM, nil }, ClientCAs: cas, Clock: time.Now}}
 	})
-	dial := func(certs ...tls.Certificate) *client {
+	dial := func(certs ...tls.Certificate) *testClient {
 		config := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1", Certificates: certs}
 		config.RootCAs.AppendCertsFromPEM(serverPEM)
-		return &client{Conn: tls.Client(f.dial().Conn, config), t: t}
+		return &testClient{Conn: tls.Client(f.dial().Conn, config), t: t}
 	}
 
 	without := dial()

@@ -38,21 +38,18 @@ type topicInfo struct {
 //
 // Deviations: a created topic is usable at once. Topics beyond maxMetadataPartitions get
 // POLICY_VIOLATION. Authorized operations are never reported.
-func (c *conn) metadata(ctx context.Context, req *kmsg.MetadataRequest) (kmsg.Response, memory.Lease) {
-	if !c.login.isAuthenticated() {
-		return c.refuseMetadata(req), memory.Lease{}
-	}
+func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequest) (kmsg.Response, memory.Lease) {
 	var topics []topicInfo
 	if req.Topics == nil || req.Version == 0 && len(req.Topics) == 0 {
 		select {
-		case c.srv.listing <- struct{}{}:
-			defer func() { <-c.srv.listing }()
+		case s.listing <- struct{}{}:
+			defer func() { <-s.listing }()
 		case <-ctx.Done():
 			return nil, memory.Lease{}
 		}
-		topics = c.listTopics()
+		topics = s.listTopics(c)
 	} else {
-		topics = c.describeTopics(ctx, req)
+		topics = s.describeTopics(ctx, c, req)
 	}
 	size, total := 0, 0
 	for i := range topics {
@@ -89,8 +86,8 @@ func (c *conn) metadata(ctx context.Context, req *kmsg.MetadataRequest) (kmsg.Re
 }
 
 // listTopics returns the topics that the client may see, sorted by name.
-func (c *conn) listTopics() (topics []topicInfo) {
-	b, namespace := c.srv.broker, c.srv.opts.Namespace
+func (s *Server) listTopics(c *client) (topics []topicInfo) {
+	b, namespace := s.broker, s.opts.Namespace
 	for _, name := range append(b.Names(namespace), b.Catalog().PartitionedTopics(namespace)...) {
 		if name.IsPersistent() && validName(name.Local) && c.allowLookup(name) == nil {
 			n, _ := b.Catalog().Partitions(name)
@@ -102,7 +99,7 @@ func (c *conn) listTopics() (topics []topicInfo) {
 }
 
 // describeTopics returns each topic that req names, once.
-func (c *conn) describeTopics(ctx context.Context, req *kmsg.MetadataRequest) (topics []topicInfo) {
+func (s *Server) describeTopics(ctx context.Context, c *client, req *kmsg.MetadataRequest) (topics []topicInfo) {
 	create := req.AllowAutoTopicCreation || req.Version < 4
 	seen := map[string]bool{}
 	for _, asked := range req.Topics {
@@ -114,7 +111,7 @@ func (c *conn) describeTopics(ctx context.Context, req *kmsg.MetadataRequest) (t
 			continue
 		}
 		seen[t.topic] = true
-		n, err := c.findTopic(ctx, t.topic, create)
+		n, err := s.findTopic(ctx, c, t.topic, create)
 		switch t.code = codeOf(err); {
 		case err == nil:
 			t.partitions = max(n, 1)
@@ -129,21 +126,21 @@ func (c *conn) describeTopics(ctx context.Context, req *kmsg.MetadataRequest) (t
 
 // findTopic returns the number of partitions of a topic, or 0 if it has none. It blocks on the store if
 // it creates the topic.
-func (c *conn) findTopic(ctx context.Context, topic string, create bool) (partitions int, err error) {
-	name, err := c.srv.parseTopic(topic)
+func (s *Server) findTopic(ctx context.Context, c *client, topic string, create bool) (partitions int, err error) {
+	name, err := s.parseTopic(topic)
 	if err == nil {
 		err = c.allowLookup(name)
 	}
 	if err != nil {
 		return 0, err
 	}
-	b := c.srv.broker
+	b := s.broker
 	if partitions, err = b.PartitionMetadata(ctx, name, create); err == nil && partitions == 0 && !b.Exists(name) {
 		_, err = b.Open(ctx, name, create && b.AutoCreates(name))
 	}
 	return partitions, err
 }
 
-func (c *conn) allowLookup(name edge.TopicName) error {
+func (c *client) allowLookup(name edge.TopicName) error {
 	return c.srv.broker.Authorizer().Allow(c.role, "look up", name, catalog.Produce, catalog.Consume)
 }

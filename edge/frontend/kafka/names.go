@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net"
 	"net/netip"
@@ -49,7 +48,7 @@ func (s *Server) kafkaName(name edge.TopicName) (topic string, partition int32) 
 // resolve returns the topic that stores a partition, if it exists and the client may perform action
 // on it. It records a refusal. It does not block, and never creates a topic: only Metadata and
 // CreateTopics do. Handlers call it for every request, so a revoked permission applies at once.
-func (c *conn) resolve(_ context.Context, topic string, partition int32, action catalog.Action) (edge.TopicName, errorCode) {
+func (c *client) resolve(topic string, partition int32, action catalog.Action) (edge.TopicName, errorCode) {
 	name, err := c.findPartition(topic, partition, action)
 	if err != nil {
 		return edge.TopicName{}, c.refuse(string(action), topic, err)
@@ -58,7 +57,7 @@ func (c *conn) resolve(_ context.Context, topic string, partition int32, action 
 	return name, errNone
 }
 
-func (c *conn) findPartition(topic string, partition int32, action catalog.Action) (edge.TopicName, error) {
+func (c *client) findPartition(topic string, partition int32, action catalog.Action) (edge.TopicName, error) {
 	name, err := c.srv.parseTopic(topic)
 	if err != nil {
 		return name, err
@@ -107,7 +106,7 @@ func ParseAdvertised(address string) (host string, port int32, err error) {
 }
 
 // advertised returns the address at which this client reaches the broker.
-func (c *conn) advertised() (host string, port int32) {
+func (c *client) advertised() (host string, port int32) {
 	local, _ := netip.ParseAddrPort(c.nc.LocalAddr().String()) // zero unless the connection is TCP
 	return cmp.Or(c.srv.advertisedHost, local.Addr().WithZone("").String()), cmp.Or(c.srv.advertisedPort, int32(local.Port()))
 }

@@ -20,6 +20,7 @@ const explanationBytes = 256
 // produceRequest is a Produce request from its first byte until its response.
 type produceRequest struct {
 	frameReader
+	client        *client
 	acks          int16
 	transactional bool
 
@@ -46,11 +47,11 @@ type produceRequest struct {
 //   - The size limits also apply to the uncompressed records.
 //   - The response has no log start offset.
 func (c *conn) produce(x *exchange) error {
-	r := &produceRequest{frameReader: frameReader{conn: c, x: x, left: x.size}, resp: kmsg.NewPtrProduceResponse()}
+	r := &produceRequest{frameReader: frameReader{in: &c.in, x: x, left: x.size}, client: &c.client, resp: kmsg.NewPtrProduceResponse()}
 	r.resp.Version = x.version
 	err := r.readTopics()
 	if err == nil && x.charge.Bytes() == 0 { // connectionBytes covers only the request that is being read
-		x.lease, err = c.holder.Acquire(c.ctx, memory.PoolPublish, r.bytes+elementBytes)
+		x.lease, err = c.client.holder.Acquire(c.ctx, memory.PoolPublish, r.bytes+elementBytes)
 	}
 	if err != nil {
 		r.countDropped()
@@ -60,7 +61,7 @@ func (c *conn) produce(x *exchange) error {
 		c.stopReading(r.stop)
 	}
 	x.wait, x.pipelinedBytes = r.wait, x.lease.Bytes()
-	c.pipelinedBytes.Add(x.pipelinedBytes)
+	c.out.pipelinedBytes.Add(x.pipelinedBytes)
 	return nil
 }
 
@@ -78,7 +79,7 @@ func (r *produceRequest) readTopics() error {
 	if err != nil {
 		return err
 	}
-	r.conn.identify(kmsg.Produce, clientID)
+	r.client.identify(clientID, false)
 	if err := r.reserve(topics, int64(topics)*elementBytes); err != nil {
 		return err
 	}
@@ -118,7 +119,7 @@ func (r *produceRequest) reserve(elements int, n int64) (err error) {
 		return tooManyElements(kmsg.Produce, r.elements, maxPartitionElements)
 	}
 	if r.bytes += n; r.bytes > smallElements*(elementBytes+explanationBytes) {
-		err = r.conn.reserveRequest(r.x, r.bytes)
+		err = r.client.reserveRequest(r.x, r.bytes)
 	}
 	return err
 }
@@ -131,7 +132,7 @@ func (r *produceRequest) readPartition(topic string, answer *kmsg.ProduceRespons
 		return err
 	}
 	keep := size
-	if size > r.conn.srv.maxBatchSize() {
+	if size > r.client.srv.maxBatchSize() {
 		keep = record.HeaderSize
 	}
 	a, refusal, err := r.readBatch(topic, answer.Partition, keep, size)
@@ -139,11 +140,11 @@ func (r *produceRequest) readPartition(topic string, answer *kmsg.ProduceRespons
 		return err
 	}
 	if refusal != nil {
-		r.conn.refuseBatch(r.resp, topic, answer, refusal)
+		r.refuseBatch(topic, answer, refusal)
 	} else {
 		r.pending = append(r.pending, pendingBatch{topic, answer, a})
 		if a.core != nil && !a.core.MayRead() {
-			_ = a.core.WaitMayRead(r.conn.requestCtx) // it fails only if the connection is closing
+			_ = a.core.WaitMayRead(r.in.ctx) // it fails only if the connection is closing
 		}
 	}
 	if err := r.discard(size - keep); err != nil {
@@ -157,7 +158,7 @@ func (r *produceRequest) readBatch(topic string, partition int32, n, size int) (
 	if size > r.left {
 		return nil, nil, malformed(r.x.header)
 	}
-	data, lease, err := r.conn.receive(n)
+	data, lease, err := r.in.receive(n)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -170,14 +171,14 @@ func (r *produceRequest) readBatch(topic string, partition int32, n, size int) (
 // wait returns the response once all batches are synced or have failed, or nil for acks=0.
 func (r *produceRequest) wait(ctx context.Context) kmsg.Response {
 	if r.acks == 0 {
-		ctx = r.conn.srv.ctx // a failure must be counted even if the client has left
+		ctx = r.client.srv.ctx // a failure must be counted even if the client has left
 	}
 	for _, b := range r.pending {
 		switch err := b.append.wait(ctx); {
 		case err != nil && errors.Is(err, ctx.Err()): // the connection has ended, and the batch may still be stored
 			b.answer.ErrorCode = errRequestTimedOut
 		case err != nil:
-			r.conn.refuseBatch(r.resp, b.topic, b.answer, err)
+			r.refuseBatch(b.topic, b.answer, err)
 		case b.append.offset < 0:
 			b.answer.ErrorCode = errDuplicateSequenceNumber
 		default:
@@ -196,7 +197,7 @@ func (r *produceRequest) countDropped() {
 	for _, t := range r.resp.Topics {
 		for _, p := range t.Partitions {
 			if r.acks == 0 && p.ErrorCode != errNone && p.ErrorCode != errDuplicateSequenceNumber {
-				r.conn.srv.stats.droppedBatches.Add(1)
+				r.client.srv.stats.droppedBatches.Add(1)
 			}
 		}
 	}
@@ -213,7 +214,7 @@ type pendingBatch struct {
 // header. It uses the server's context, because a client that wants no response may disconnect as soon as it
 // has sent the request.
 func (r *produceRequest) produceBatch(topic string, partition int32, data []byte, size int) (*batchAppend, error) {
-	c := r.conn
+	c := r.client
 	switch {
 	case r.x.version < 3:
 		return nil, batchErrorf(errUnsupportedVersion, "Produce version %d is not supported; configure the client for Kafka 0.11 or later", r.x.version)
@@ -268,7 +269,7 @@ func (r *produceRequest) produceBatch(topic string, partition int32, data []byte
 // observeUnverified keeps a corrupt or oversized first batch of an idempotent client from being overtaken
 // before its retry. The header is unverified, so it changes nothing about a known producer.
 func (r *produceRequest) observeUnverified(topic string, partition int32, data []byte) {
-	c := r.conn
+	c := r.client
 	batch, ok := record.PeekSequence(data)
 	if !ok {
 		return
@@ -285,13 +286,14 @@ func (r *produceRequest) observeUnverified(topic string, partition int32, data [
 }
 
 // refuseBatch records an error and sets it in the answer for a partition.
-func (c *conn) refuseBatch(resp *kmsg.ProduceResponse, topic string, answer *kmsg.ProduceResponseTopicPartition, err error) {
+func (r *produceRequest) refuseBatch(topic string, answer *kmsg.ProduceResponseTopicPartition, err error) {
+	c := r.client
 	c.refuse("produce", topic, err)
 	answer.ErrorCode, answer.ErrorMessage = produceCode(err), new(c.explain(err))
 	switch {
 	case answer.ErrorCode == errCorruptMessage || answer.ErrorCode == errInvalidRecord:
 		c.srv.stats.malformed.Add(1)
-	case answer.ErrorCode == errKafkaStorageError && resp.Version < 4: // the client does not know the code
+	case answer.ErrorCode == errKafkaStorageError && r.resp.Version < 4: // the client does not know the code
 		answer.ErrorCode = errNotLeaderOrFollower
 	}
 }
@@ -335,7 +337,7 @@ func produceCode(err error) errorCode {
 // Kafka.
 //
 // Deviation: a transactional ID gets TRANSACTIONAL_ID_AUTHORIZATION_FAILED, which clients do not retry.
-func (c *conn) initProducerID(_ context.Context, req *kmsg.InitProducerIDRequest) kmsg.Response {
+func initProducerID(_ context.Context, c *client, req *kmsg.InitProducerIDRequest) kmsg.Response {
 	resp := kmsg.NewPtrInitProducerIDResponse()
 	if req.TransactionalID != nil && *req.TransactionalID != "" {
 		c.refuse("InitProducerId", "", record.ErrTransactional)

@@ -72,7 +72,7 @@ func (b rawBatch) to(topic string) *kmsg.ProduceRequest {
 }
 
 // wantAnswer reads the response to a request for one partition and returns its error message.
-func (c *client) wantAnswer(req *kmsg.ProduceRequest, id int32, code errorCode, offset int64) (message string) {
+func (c *testClient) wantAnswer(req *kmsg.ProduceRequest, id int32, code errorCode, offset int64) (message string) {
 	c.t.Helper()
 	got := c.receive(req, id).(*kmsg.ProduceResponse).Topics[0].Partitions[0]
 	if got.ErrorMessage != nil {
@@ -85,14 +85,14 @@ func (c *client) wantAnswer(req *kmsg.ProduceRequest, id int32, code errorCode, 
 }
 
 // wantOffset produces to the topic "t".
-func (c *client) wantOffset(b rawBatch, offset int64) {
+func (c *testClient) wantOffset(b rawBatch, offset int64) {
 	c.t.Helper()
 	req := b.to("t")
 	c.wantAnswer(req, c.send(req), errNone, offset)
 }
 
 // wantCode produces to the topic "t" and returns the error message.
-func (c *client) wantCode(b rawBatch, code errorCode) string {
+func (c *testClient) wantCode(b rawBatch, code errorCode) string {
 	c.t.Helper()
 	req := b.to("t")
 	return c.wantAnswer(req, c.send(req), code, -1)

@@ -153,9 +153,9 @@ func (p *producer) observe(b *record.Batch) error {
 	return nil
 }
 
-// publish queues a batch of size bytes for the topic name, or finds that it is a duplicate. address
-// is that of the client. It may block on the store.
-func (p *producer) publish(name edge.TopicName, from *conn, b *record.Batch, size int) (*batchAppend, error) {
+// publish queues a batch of size bytes for the topic name, or finds that it is a duplicate.
+// It may block on the store.
+func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, size int) (*batchAppend, error) {
 	var refusal error
 	if p.link == nil || p.link.broken.Load() {
 		if err := p.disconnect(); err != nil {
@@ -302,7 +302,7 @@ func (p *producer) closeLink() {
 }
 
 // connect adds a producer to the topic. It sets p.next even if it fails. No append may be pending.
-func (p *producer) connect(name edge.TopicName, from *conn) error {
+func (p *producer) connect(name edge.TopicName, from *client) error {
 	b, ctx := p.srv.broker, memory.WithOwner(p.srv.ctx, from.holder.Owner())
 	opts := edge.ProducerOptions{Unsequenced: true}
 	if p.idempotent() {

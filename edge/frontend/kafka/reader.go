@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"bufio"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -8,11 +9,13 @@ import (
 	"io"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/listener"
 	"wayside/edge/memory"
 )
 
@@ -37,7 +40,7 @@ const (
 
 // header is the fixed part of a request's header; see "Headers" in Kafka's protocol guide.
 type header struct {
-	size          int // of the rest of the frame
+	size          int // the bytes that follow in the frame
 	key           kmsg.Key
 	version       int16
 	correlationID int32
@@ -67,7 +70,7 @@ func (c *conn) readRequest() (*exchange, error) {
 	if c.login.expect == expectBareToken {
 		return c.readBareToken()
 	}
-	h, err := c.readHeader()
+	h, err := c.in.readHeader()
 	if err != nil {
 		return nil, err
 	}
@@ -75,13 +78,13 @@ func (c *conn) readRequest() (*exchange, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := c.checkLogin(h.key); err != nil {
+	if err := c.login.check(h.key); err != nil {
 		return nil, err
 	}
 	x := &exchange{header: h}
-	complete := false
+	complete := false // it also stays false after a panic
 	defer func() {
-		if !complete { // also after a panic
+		if !complete {
 			x.release()
 		}
 	}()
@@ -97,29 +100,18 @@ func (c *conn) readRequest() (*exchange, error) {
 	return x, nil
 }
 
-func (c *conn) readHeader() (header, error) {
-	b, err := c.in.Peek(4)
+// readBareToken verifies the token that follows version 0 of SaslHandshake. That version has no way to
+// report a failure other than closing the connection.
+func (c *conn) readBareToken() (*exchange, error) {
+	token, err := c.in.readToken()
+	if err == nil {
+		err = c.login.authenticatePlain(token)
+	}
 	if err != nil {
-		return header{}, err
+		return nil, err
 	}
-	size := int32(binary.BigEndian.Uint32(b))
-	switch {
-	case b[0] == 0x16 && b[1] == 0x03: // a TLS handshake record; as a size, it exceeds every limit
-		return header{}, protocolErrorf("received TLS instead of the Kafka protocol; use the port of listen.kafka_tls")
-	case size < headerSize+2:
-		return header{}, protocolErrorf("a frame of %d bytes is not a Kafka request; check the client's protocol and port", size)
-	}
-	if b, err = c.in.Peek(4 + headerSize); err != nil {
-		return header{}, err
-	}
-	h := header{
-		size:          int(size) - headerSize,
-		key:           kmsg.Key(binary.BigEndian.Uint16(b[4:])),
-		version:       int16(binary.BigEndian.Uint16(b[6:])),
-		correlationID: int32(binary.BigEndian.Uint32(b[8:])),
-	}
-	_, err = c.in.Discard(len(b))
-	return h, err
+	accept := func(context.Context) reply { return reply{response: new(kmsg.SASLAuthenticateResponse)} }
+	return &exchange{header: header{key: bareTokenKey}, run: accept, done: make(chan struct{})}, nil
 }
 
 // readBody reads and decodes the rest of a frame, and sets x.run. It takes memory before each allocation and
@@ -127,7 +119,7 @@ func (c *conn) readHeader() (header, error) {
 func (c *conn) readBody(x *exchange, t *requestType) (err error) {
 	sizeLimit, elementLimit := maxRequest, maxElements
 	switch {
-	case c.inHandshake(x.key):
+	case c.login.inHandshake(x.key):
 		sizeLimit, elementLimit = maxHandshakeRequest, maxHandshakeElements
 	case slices.Contains([]kmsg.Key{kmsg.Fetch, kmsg.ListOffsets, kmsg.OffsetCommit, kmsg.OffsetFetch}, x.key):
 		elementLimit = maxPartitionElements
@@ -138,17 +130,17 @@ func (c *conn) readBody(x *exchange, t *requestType) (err error) {
 	// A lease makes the client wait while memory is short. The handshake takes none, because a client
 	// without credentials must not delay others.
 	var frame []byte
-	if x.size > smallRequest && !c.inHandshake(x.key) {
-		frame, x.lease, err = c.receive(x.size)
+	if x.size > smallRequest && !c.login.inHandshake(x.key) {
+		frame, x.lease, err = c.in.receive(x.size)
 	} else {
 		frame = make([]byte, x.size)
-		err = c.fill(frame)
+		err = c.in.fill(frame)
 	}
 	if err != nil {
 		return err
 	}
 	if x.key == kmsg.ApiVersions && x.version > t.unadvertised {
-		x.version, x.run, x.done = 0, c.unsupportedAPIVersions, make(chan struct{})
+		x.version, x.run, x.done = 0, c.srv.unsupportedAPIVersions, make(chan struct{})
 		return nil
 	}
 
@@ -167,8 +159,11 @@ func (c *conn) readBody(x *exchange, t *requestType) (err error) {
 	if err := req.ReadFrom(body); err != nil {
 		return protocolErrorf("%s version %d is malformed: %v", keyName(x.key), x.version, err)
 	}
-	c.identify(x.key, string(clientID))
-	x.run, x.done = func(ctx context.Context) reply { return t.serve(c, ctx, req) }, make(chan struct{})
+	c.client.identify(string(clientID), c.login.inHandshake(x.key))
+	x.run, x.done = func(ctx context.Context) reply { return t.serve(ctx, c, req) }, make(chan struct{})
+	if metadata, ok := req.(*kmsg.MetadataRequest); ok && !c.login.isAuthenticated() {
+		x.run = func(context.Context) reply { return reply{response: c.login.refuseMetadata(metadata)} }
+	}
 	return nil
 }
 
@@ -180,8 +175,8 @@ func (c *conn) chargeRequest(x *exchange, elements int) (err error) {
 	if x.size > smallRequest {
 		n += 2 * int64(x.size) // the frame, and the strings that are copied from it
 	}
-	if !c.inHandshake(x.key) && n > smallElements*elementBytes {
-		err = c.reserveRequest(x, n)
+	if !c.login.inHandshake(x.key) && n > smallElements*elementBytes {
+		err = c.client.reserveRequest(x, n)
 	}
 	x.lease.Release()
 	x.lease = memory.Lease{}
@@ -189,7 +184,7 @@ func (c *conn) chargeRequest(x *exchange, elements int) (err error) {
 }
 
 // reserveRequest replaces the charge of x with one of n bytes.
-func (c *conn) reserveRequest(x *exchange, n int64) (err error) {
+func (c *client) reserveRequest(x *exchange, n int64) (err error) {
 	x.charge.Release()
 	if x.charge, err = c.srv.broker.Reserve(c.holder, n, "a Kafka request"); err != nil {
 		return closeErrorf(clients.ReasonLimit, "%v", err)
@@ -197,9 +192,103 @@ func (c *conn) reserveRequest(x *exchange, n int64) (err error) {
 	return nil
 }
 
+// connReader reads the bytes of a connection's requests, and limits the time that they may take. Only setDeadline is
+// safe for concurrent use.
+type connReader struct {
+	nc        *listener.Conn
+	ctx       context.Context // ends when no more requests are wanted
+	timeout   time.Duration   // Options.FrameTimeout
+	buf       *bufio.Reader
+	receiving *memory.Transfer // holds the request that is arriving
+	mu        sync.Mutex       // orders changes of the read deadline
+}
+
+func (r *connReader) readHeader() (header, error) {
+	b, err := r.buf.Peek(4)
+	if err != nil {
+		return header{}, err
+	}
+	size := int32(binary.BigEndian.Uint32(b))
+	switch {
+	case b[0] == 0x16 && b[1] == 0x03: // a TLS handshake record; as a size, it exceeds every limit
+		return header{}, protocolErrorf("received TLS instead of the Kafka protocol; use the port of listen.kafka_tls")
+	case size < headerSize+2:
+		return header{}, protocolErrorf("a frame of %d bytes is not a Kafka request; check the client's protocol and port", size)
+	}
+	if b, err = r.buf.Peek(4 + headerSize); err != nil {
+		return header{}, err
+	}
+	h := header{
+		size:          int(size) - headerSize,
+		key:           kmsg.Key(binary.BigEndian.Uint16(b[4:])),
+		version:       int16(binary.BigEndian.Uint16(b[6:])),
+		correlationID: int32(binary.BigEndian.Uint32(b[8:])),
+	}
+	_, err = r.buf.Discard(len(b))
+	return h, err
+}
+
+// fill reads len(buf) bytes of the current frame.
+func (r *connReader) fill(buf []byte) error {
+	if len(buf) > r.buf.Buffered() {
+		r.startFrameTimeout(len(buf))
+		defer r.setDeadline(time.Time{})
+	}
+	_, err := io.ReadFull(r.buf, buf)
+	return r.explainTimeout(err, len(buf))
+}
+
+// receive is like fill for a buffer of size bytes, which it leases from the publish memory.
+func (r *connReader) receive(size int) ([]byte, memory.Lease, error) {
+	body := memory.Body{From: r.buf, Size: size, Buffered: r.buf.Buffered()}
+	if size > body.Buffered {
+		body.Pause = func(bool) { r.startFrameTimeout(size) } // a wait for memory does not count against the client
+		r.startFrameTimeout(size)
+		defer r.setDeadline(time.Time{})
+	}
+	frame, lease, err := r.receiving.Receive(r.ctx, &body)
+	return frame, lease, r.explainTimeout(err, size)
+}
+
+// startFrameTimeout gives the client FrameTimeout, plus the time that size bytes take at memory.MinRate.
+func (r *connReader) startFrameTimeout(size int) {
+	r.setDeadline(time.Now().Add(r.timeout + time.Duration(size)*time.Second/memory.MinRate))
+}
+
+func (r *connReader) explainTimeout(err error, size int) error {
+	if errors.Is(err, os.ErrDeadlineExceeded) && r.ctx.Err() == nil {
+		return closeErrorf(clients.ReasonTimeout, "the client did not send a request's %d bytes in time; check its network", size)
+	}
+	return err
+}
+
+// setDeadline sets the read deadline, which is in the past once r.ctx has ended.
+func (r *connReader) setDeadline(t time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.ctx.Err() != nil {
+		t = time.Unix(1, 0)
+	}
+	_ = r.nc.SetReadDeadline(t) // fails only on a closed connection, like the next read
+}
+
+// readToken reads the frame without a header that follows version 0 of SaslHandshake.
+func (r *connReader) readToken() ([]byte, error) {
+	var prefix [4]byte
+	if _, err := io.ReadFull(r.buf, prefix[:]); err != nil {
+		return nil, err
+	}
+	size := binary.BigEndian.Uint32(prefix[:])
+	if size > maxHandshakeRequest {
+		return nil, closeErrorf(clients.ReasonLimit, "a SASL token has %d bytes, but the limit is %d", size, maxHandshakeRequest)
+	}
+	token := make([]byte, size)
+	return token, r.fill(token)
+}
+
 // frameReader reads a frame in parts, for a request that is not in memory as a whole.
 type frameReader struct {
-	conn     *conn
+	in       *connReader
 	x        *exchange
 	left     int // bytes of the frame
 	elements int64
@@ -209,22 +298,23 @@ type frameReader struct {
 // fields consumes the fields that read passes over, which must fit into smallRequest. read must copy
 // what it keeps.
 func (r *frameReader) fields(read func(*scanner)) error {
-	c, s, n := r.conn, &r.scanner, min(r.left, smallRequest)
-	if n > c.in.Buffered() {
-		c.startFrameTimeout(n)
-		defer c.setReadDeadline(time.Time{})
+	in, s, n := r.in, &r.scanner, min(r.left, smallRequest)
+	if n > in.buf.Buffered() {
+		in.startFrameTimeout(n)
+		defer in.setDeadline(time.Time{})
 	}
-	buf, err := c.in.Peek(n)
+	buf, err := in.buf.Peek(n)
 	if err != nil {
-		return c.explainTimeout(err, n)
+		return in.explainTimeout(err, n)
 	}
 	s.rest, s.version = buf, r.x.version
-	if read(s); s.failed {
+	read(s)
+	if s.failed {
 		return malformed(r.x.header)
 	}
 	n -= len(s.rest)
 	r.left -= n
-	_, err = c.in.Discard(n)
+	_, err = in.buf.Discard(n)
 	return err
 }
 
@@ -232,40 +322,6 @@ func (r *frameReader) fields(read func(*scanner)) error {
 func (r *frameReader) discard(n int) (err error) {
 	for ; n > 0 && err == nil; n -= smallRequest {
 		err = r.fields(func(s *scanner) { s.skip(min(n, smallRequest)) })
-	}
-	return err
-}
-
-// fill reads len(buf) bytes of the current frame.
-func (c *conn) fill(buf []byte) error {
-	if len(buf) > c.in.Buffered() {
-		c.startFrameTimeout(len(buf))
-		defer c.setReadDeadline(time.Time{})
-	}
-	_, err := io.ReadFull(c.in, buf)
-	return c.explainTimeout(err, len(buf))
-}
-
-// receive is like fill for a buffer of size bytes, which it leases from the publish memory.
-func (c *conn) receive(size int) ([]byte, memory.Lease, error) {
-	body := memory.Body{From: c.in, Size: size, Buffered: c.in.Buffered()}
-	if size > body.Buffered {
-		body.Pause = func(bool) { c.startFrameTimeout(size) } // a wait for memory does not count against the client
-		c.startFrameTimeout(size)
-		defer c.setReadDeadline(time.Time{})
-	}
-	frame, lease, err := c.receiving.Receive(c.requestCtx, &body)
-	return frame, lease, c.explainTimeout(err, size)
-}
-
-// startFrameTimeout gives the client FrameTimeout, plus the time that size bytes take at memory.MinRate.
-func (c *conn) startFrameTimeout(size int) {
-	c.setReadDeadline(time.Now().Add(c.srv.opts.FrameTimeout + time.Duration(size)*time.Second/memory.MinRate))
-}
-
-func (c *conn) explainTimeout(err error, size int) error {
-	if errors.Is(err, os.ErrDeadlineExceeded) && c.requestCtx.Err() == nil {
-		return closeErrorf(clients.ReasonTimeout, "the client did not send a request's %d bytes in time; check its network", size)
 	}
 	return err
 }

@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"context"
+	"io"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -21,36 +22,36 @@ type requestType struct {
 
 // requestTypes returns the requests that the server answers. The table names each type, because
 // kmsg.RequestForKey would link all of Kafka's messages into the program.
-func requestTypes() []requestType {
+func (s *Server) requestTypes() []requestType {
 	return []requestType{
 		// Connections and topics.
-		{kmsg.ApiVersions, 0, 4, 4, handle((*conn).apiVersions)},
-		{kmsg.SASLHandshake, 0, 1, 1, handle((*conn).saslHandshake)},
-		{kmsg.SASLAuthenticate, 0, 1, 2, handle((*conn).saslAuthenticate)},
-		{kmsg.Metadata, 0, 9, 11, handleLeased((*conn).metadata)},
-		{kmsg.CreateTopics, 2, 4, 7, handle((*conn).createTopics)},
-		{kmsg.DeleteTopics, 1, 3, 6, handle((*conn).deleteTopics)},
-		{kmsg.DescribeConfigs, 1, 2, 4, handleLeased((*conn).describeConfigs)},
+		{kmsg.ApiVersions, 0, 4, 4, handle(s.apiVersions)},
+		{kmsg.SASLHandshake, 0, 1, 1, handleLogin((*login).saslHandshake)},
+		{kmsg.SASLAuthenticate, 0, 1, 2, handleLogin((*login).saslAuthenticate)},
+		{kmsg.Metadata, 0, 9, 11, handleLeased(s.metadata)},
+		{kmsg.CreateTopics, 2, 4, 7, handle(s.createTopics)},
+		{kmsg.DeleteTopics, 1, 3, 6, handle(s.deleteTopics)},
+		{kmsg.DescribeConfigs, 1, 2, 4, handleLeased(s.describeConfigs)},
 
 		// Producers.
 		{kmsg.Produce, 0, 9, 9, handler{read: (*conn).produce}},
-		{kmsg.InitProducerID, 0, 2, 4, handle((*conn).initProducerID)},
+		{kmsg.InitProducerID, 0, 2, 4, handle(initProducerID)},
 
 		// Consumers.
-		{kmsg.Fetch, 4, 12, 12, handleStreamed((*conn).fetch)},
-		{kmsg.ListOffsets, 1, 6, 6, handle((*conn).listOffsets)},
+		{kmsg.Fetch, 4, 12, 12, handleStreamed(serveFetch)},
+		{kmsg.ListOffsets, 1, 6, 6, handle(s.fetcher.listOffsets)},
 
 		// Groups.
-		{kmsg.FindCoordinator, 0, 3, 3, handle((*conn).findCoordinator)},
-		{kmsg.JoinGroup, 0, 4, 7, handleLeased((*conn).joinGroup)},
-		{kmsg.SyncGroup, 0, 2, 5, handleLeased((*conn).syncGroup)},
-		{kmsg.Heartbeat, 0, 2, 4, handle((*conn).heartbeat)},
-		{kmsg.LeaveGroup, 0, 2, 4, handle((*conn).leaveGroup)},
-		{kmsg.OffsetCommit, 2, 6, 8, handle((*conn).offsetCommit)},
-		{kmsg.OffsetFetch, 1, 7, 7, handleLeased((*conn).offsetFetch)},
-		{kmsg.DescribeGroups, 0, 4, 5, handleLeased((*conn).describeGroups)},
-		{kmsg.ListGroups, 0, 3, 4, handleLeased((*conn).listGroups)},
-		{kmsg.DeleteGroups, 0, 1, 2, handle((*conn).deleteGroups)},
+		{kmsg.FindCoordinator, 0, 3, 3, handle(s.groups.findCoordinator)},
+		{kmsg.JoinGroup, 0, 4, 7, handleLeased(s.groups.joinGroup)},
+		{kmsg.SyncGroup, 0, 2, 5, handleLeased(s.groups.syncGroup)},
+		{kmsg.Heartbeat, 0, 2, 4, handle(s.groups.heartbeat)},
+		{kmsg.LeaveGroup, 0, 2, 4, handle(s.groups.leaveGroup)},
+		{kmsg.OffsetCommit, 2, 6, 8, handle(s.groups.offsetCommit)},
+		{kmsg.OffsetFetch, 1, 7, 7, handleLeased(s.groups.offsetFetch)},
+		{kmsg.DescribeGroups, 0, 4, 5, handleLeased(s.groups.describeGroups)},
+		{kmsg.ListGroups, 0, 3, 4, handleLeased(s.groups.listGroups)},
+		{kmsg.DeleteGroups, 0, 1, 2, handle(s.groups.deleteGroups)},
 	}
 }
 
@@ -72,7 +73,7 @@ func (s *Server) requestType(h header) (*requestType, error) {
 // handler decodes and answers one kind of request.
 type handler struct {
 	newRequest func() kmsg.Request
-	serve      func(c *conn, ctx context.Context, req kmsg.Request) reply
+	serve      func(ctx context.Context, c *conn, req kmsg.Request) reply
 	// read replaces both for a pipelined request. It reads the rest of the frame, starts the work and sets
 	// x.wait. The connection keeps reading, and calls each wait once, in request order, on another goroutine.
 	read func(c *conn, x *exchange) error
@@ -94,48 +95,56 @@ type request[T any] interface {
 // handle adapts an ordinary handler. It may block; the connection serves no other request meanwhile,
 // and ctx ends when the client disconnects or the server stops. The handler must copy the byte
 // slices of the request that it keeps. The connection sets the version of the response.
-func handle[T any, R request[T]](f func(*conn, context.Context, R) kmsg.Response) handler {
-	return handleLeased(func(c *conn, ctx context.Context, req R) (kmsg.Response, memory.Lease) {
-		return f(c, ctx, req), memory.Lease{}
+func handle[T any, R request[T]](f func(context.Context, *client, R) kmsg.Response) handler {
+	return handleLeased(func(ctx context.Context, c *client, req R) (kmsg.Response, memory.Lease) {
+		return f(ctx, c, req), memory.Lease{}
 	})
 }
 
 // handleLeased is like handle for a handler that also returns the lease of its response's buffers.
 // The lease must be from memory.PoolRead.
-func handleLeased[T any, R request[T]](f func(*conn, context.Context, R) (kmsg.Response, memory.Lease)) handler {
+func handleLeased[T any, R request[T]](f func(context.Context, *client, R) (kmsg.Response, memory.Lease)) handler {
 	return handler{
 		newRequest: func() kmsg.Request { return R(new(T)) },
-		serve: func(c *conn, ctx context.Context, req kmsg.Request) (r reply) {
-			r.response, r.lease = f(c, ctx, req.(R))
+		serve: func(ctx context.Context, c *conn, req kmsg.Request) (r reply) {
+			r.response, r.lease = f(ctx, &c.client, req.(R))
 			return r
 		},
 	}
 }
 
-// handleStreamed is like handle for a handler that writes the frame of its response itself. An error
-// closes the connection.
-func handleStreamed[T any, R request[T]](f func(c *conn, ctx context.Context, req R, correlationID int32) error) handler {
+// handleStreamed is like handle for a handler that writes the frame of its response itself, with the given
+// correlation ID. An error closes the connection.
+func handleStreamed[T any, R request[T]](f func(context.Context, *client, io.Writer, R, int32) error) handler {
 	return handler{
 		newRequest: func() kmsg.Request { return R(new(T)) },
-		serve: func(c *conn, ctx context.Context, req kmsg.Request) reply {
-			return reply{stream: func(correlationID int32) error { return f(c, ctx, req.(R), correlationID) }}
+		serve: func(ctx context.Context, c *conn, req kmsg.Request) reply {
+			return reply{stream: func(correlationID int32) error { return f(ctx, &c.client, &c.out, req.(R), correlationID) }}
 		},
+	}
+}
+
+// handleLogin is like handle for a step of the authentication.
+func handleLogin[T any, R request[T]](f func(*login, R) kmsg.Response) handler {
+	return handler{
+		newRequest: func() kmsg.Request { return R(new(T)) },
+		serve:      func(_ context.Context, c *conn, req kmsg.Request) reply { return reply{response: f(&c.login, req.(R))} },
 	}
 }
 
 // apiVersions handles ApiVersions (versions 0 to 4), which needs no authentication. The response lists
 // no features, so clients use neither the new group protocol nor share groups.
-func (c *conn) apiVersions(_ context.Context, req *kmsg.ApiVersionsRequest) kmsg.Response {
+func (s *Server) apiVersions(_ context.Context, c *client, req *kmsg.ApiVersionsRequest) kmsg.Response {
 	if !c.started && req.ClientSoftwareName != "" {
 		c.library = clients.Clean(req.ClientSoftwareName+" "+req.ClientSoftwareVersion, maxClientText)
 	}
-	return c.srv.advertisedVersions()
+	return s.advertisedVersions()
 }
 
 // unsupportedAPIVersions answers a version of ApiVersions that is too new. The response has version 0,
 // and tells the client which version to retry with (KIP-511).
-func (c *conn) unsupportedAPIVersions(context.Context) reply {
-	resp := c.srv.advertisedVersions()
+func (s *Server) unsupportedAPIVersions(context.Context) reply {
+	resp := s.advertisedVersions()
 	resp.ErrorCode = errUnsupportedVersion
 	resp.ApiKeys = slices.DeleteFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey != kmsg.ApiVersions.Int16() })
 	return reply{response: resp}

@@ -49,7 +49,7 @@ func sampleRequest(t requestType, version int16, n int) kmsg.Request {
 
 // eachVersion calls visit for every version of every request that is served.
 func eachVersion(visit func(t requestType, version int16)) {
-	for _, t := range requestTypes() {
+	for _, t := range new(Server).requestTypes() {
 		for version := int16(0); version <= max(t.max, t.unadvertised); version++ {
 			visit(t, version)
 		}

@@ -17,9 +17,10 @@ func scan(req kmsg.Request, frame []byte) (clientID, body []byte, elements int, 
 	s := scanner{rest: frame, version: req.GetVersion()}
 	clientID = s.header(req.IsFlexible())
 	body = s.rest
-	s.body(kmsg.Key(req.Key()))
+	fields, known := requestFields[kmsg.Key(req.Key())]
+	s.fields(fields)
 	s.tags()
-	return clientID, body, s.elements, !s.failed // Kafka ignores trailing bytes, and librdkafka sends some
+	return clientID, body, s.elements, known && !s.failed // Kafka ignores trailing bytes, and librdkafka sends some
 }
 
 // header passes over the rest of a request's header, and returns the client ID.
@@ -30,108 +31,18 @@ func (s *scanner) header(flexible bool) (clientID []byte) {
 	return clientID
 }
 
-// body passes over the fields of a request other than Produce, in the versions up to Kafka 2.8; see "The
-// Messages" in Kafka's protocol guide.
-func (s *scanner) body(key kmsg.Key) {
-	text := func() { s.text() }
-	number := func() { s.skip(4) }
-	topics := func(partition func()) { s.structs(func() { s.text(); s.structs(partition) }) }
-	topicsWithIndexes := func() { s.structs(func() { s.text(); s.array(number) }) }
-	member := func(instanceSince int16) { // the group, the generation or session timeout, and the member
-		s.text()
-		s.skip(4)
-		s.text()
-		s.textSince(instanceSince)
-	}
-	switch key {
-	case kmsg.ApiVersions:
-		s.textSince(3)
-		s.textSince(3)
-	case kmsg.SASLHandshake:
-		s.text()
-	case kmsg.SASLAuthenticate:
-		s.bytes()
-	case kmsg.Metadata:
-		s.structs(func() { s.skip(s.since(10, 16)); s.text() })
-		s.skip(s.since(4, 1) + s.since(8, 2) - s.since(11, 1))
-	case kmsg.CreateTopics:
-		s.structs(func() {
-			s.text()
-			s.skip(6)
-			s.structs(func() { s.skip(4); s.array(number) })
-			s.structs(func() { s.text(); s.text() })
-		})
-		s.skip(4 + s.since(1, 1))
-	case kmsg.DeleteTopics:
-		if s.version < 6 {
-			s.array(text)
-		} else {
-			s.structs(func() { s.text(); s.skip(16) })
+// fields passes over those fields of a request or of a struct that exist in its version.
+func (s *scanner) fields(fields []field) {
+	for i := range fields {
+		switch f := &fields[i]; {
+		case s.version < f.first || f.end > 0 && s.version >= f.end:
+		case f.kind == kindFixed:
+			s.skip(f.size)
+		case f.kind == kindBytes:
+			s.skip(s.length(f.size))
+		default:
+			s.array(f)
 		}
-		s.skip(4)
-	case kmsg.DescribeConfigs:
-		s.structs(func() { s.skip(1); s.text(); s.array(text) })
-		s.skip(s.since(1, 1) + s.since(3, 1))
-	case kmsg.InitProducerID:
-		s.text()
-		s.skip(4 + s.since(3, 10))
-	case kmsg.Fetch:
-		s.skip(12 + s.since(3, 4) + s.since(4, 1) + s.since(7, 8))
-		topics(func() { s.skip(16 + s.since(5, 8) + s.since(9, 4) + s.since(12, 4)) })
-		if s.version >= 7 {
-			topicsWithIndexes()
-		}
-		s.textSince(11)
-	case kmsg.ListOffsets:
-		s.skip(4 + s.since(2, 1))
-		topics(func() { s.skip(16 - s.since(1, 4) + s.since(4, 4)) })
-	case kmsg.FindCoordinator:
-		s.text()
-		s.skip(s.since(1, 1))
-	case kmsg.JoinGroup:
-		s.text()
-		s.skip(4 + s.since(1, 4))
-		s.text()
-		s.textSince(5)
-		s.text()
-		s.structs(func() { s.text(); s.bytes() })
-	case kmsg.SyncGroup:
-		member(3)
-		s.textSince(5)
-		s.textSince(5)
-		s.structs(func() { s.text(); s.bytes() })
-	case kmsg.Heartbeat:
-		member(3)
-	case kmsg.LeaveGroup:
-		s.text()
-		if s.version < 3 {
-			s.text()
-		} else {
-			s.structs(func() { s.text(); s.text() })
-		}
-	case kmsg.OffsetCommit:
-		if s.version == 0 {
-			s.text()
-		} else {
-			member(7)
-		}
-		s.skip(s.since(2, 8) - s.since(5, 8))
-		topics(func() { s.skip(12 + s.since(1, 8) - s.since(2, 8) + s.since(6, 4)); s.text() })
-	case kmsg.OffsetFetch:
-		s.text()
-		topicsWithIndexes()
-		s.skip(s.since(7, 1))
-	case kmsg.DescribeGroups:
-		s.array(text)
-		s.skip(s.since(3, 1))
-	case kmsg.ListGroups:
-		if s.version >= 4 {
-			s.array(text)
-		}
-	case kmsg.DeleteGroups:
-		s.array(text)
-	default:
-		s.fail()
 	}
 }
 
@@ -145,14 +56,6 @@ type scanner struct {
 }
 
 func (s *scanner) fail() { s.rest, s.failed = nil, true }
-
-// since returns the size of a field that exists from the given version on, or 0.
-func (s *scanner) since(version int16, size int) int {
-	if s.version < version {
-		return 0
-	}
-	return size
-}
 
 func (s *scanner) skip(n int) (skipped []byte) {
 	if n < 0 || n > len(s.rest) {
@@ -200,23 +103,16 @@ func (s *scanner) length(size int) (n int) {
 
 func (s *scanner) text() []byte { return s.skip(s.length(2)) }
 
-func (s *scanner) textSince(version int16) {
-	if s.version >= version {
-		s.text()
-	}
-}
-
-func (s *scanner) bytes() { s.skip(s.length(4)) }
-
-// array passes over an array. element must consume at least one byte.
-func (s *scanner) array(element func()) {
+// array passes over an array. Each element has at least one byte, so a false count ends with the input.
+func (s *scanner) array(f *field) {
 	for n := s.length(4); n > 0 && !s.failed; n-- {
 		s.elements++
-		element()
+		s.fields(f.element)
+		if f.kind == kindStructs {
+			s.tags()
+		}
 	}
 }
-
-func (s *scanner) structs(fields func()) { s.array(func() { fields(); s.tags() }) }
 
 // tags passes over tagged fields. Each counts for its map, and for the further fields that its content
 // could hold.
@@ -228,4 +124,216 @@ func (s *scanner) tags() {
 		s.uvarint()
 		s.elements += 2 + len(s.skip(s.uvarint()))/8
 	}
+}
+
+// field is the type of a field of a request, and the versions that have it.
+type field struct {
+	kind       fieldKind
+	size       int     // bytes of a fixed field, or of the length that precedes a text or a blob
+	element    []field // the fields of each element of an array
+	first, end int16   // end is the first version without the field, or 0
+}
+
+type fieldKind byte
+
+const (
+	kindFixed fieldKind = iota
+	kindBytes
+	kindArray
+	kindStructs // an array whose elements end with tagged fields
+)
+
+// The primitive types. A boolean is an i8.
+var (
+	i8, i16, i32, i64, uuid = field{size: 1}, field{size: 2}, field{size: 4}, field{size: 8}, field{size: 16}
+	text, blob              = field{kind: kindBytes, size: 2}, field{kind: kindBytes, size: 4}
+)
+
+func arrayOf(element field) field { return field{kind: kindArray, element: []field{element}} }
+
+func structs(fields ...field) field { return field{kind: kindStructs, element: fields} }
+
+func (f field) since(first int16) field { return field{f.kind, f.size, f.element, first, 0} }
+
+func (f field) between(first, last int16) field {
+	return field{f.kind, f.size, f.element, first, last + 1}
+}
+
+// requestFields has the fields of each request other than Produce, in the versions up to Kafka 2.8; see "The
+// Messages" in Kafka's protocol guide.
+var requestFields = map[kmsg.Key][]field{
+	kmsg.ApiVersions: {
+		text.since(3), // client_software_name
+		text.since(3), // client_software_version
+	},
+	kmsg.SASLHandshake: {
+		text, // mechanism
+	},
+	kmsg.SASLAuthenticate: {
+		blob, // auth_bytes
+	},
+	kmsg.Metadata: {
+		structs( // topics
+			uuid.since(10), // topic_id
+			text,           // name
+		),
+		i8.since(4),       // allow_auto_topic_creation
+		i8.between(8, 10), // include_cluster_authorized_operations
+		i8.since(8),       // include_topic_authorized_operations
+	},
+	kmsg.CreateTopics: {
+		structs( // topics
+			text, // name
+			i32,  // num_partitions
+			i16,  // replication_factor
+			structs( // assignments
+				i32,          // partition_index
+				arrayOf(i32), // broker_ids
+			),
+			structs( // configs
+				text, // name
+				text, // value
+			),
+		),
+		i32,         // timeout_ms
+		i8.since(1), // validate_only
+	},
+	kmsg.DeleteTopics: {
+		arrayOf(text).between(0, 5), // topic_names
+		structs( // topics
+			text, // name
+			uuid, // topic_id
+		).since(6),
+		i32, // timeout_ms
+	},
+	kmsg.DescribeConfigs: {
+		structs( // resources
+			i8,            // resource_type
+			text,          // resource_name
+			arrayOf(text), // configuration_keys
+		),
+		i8.since(1), // include_synonyms
+		i8.since(3), // include_documentation
+	},
+	kmsg.InitProducerID: {
+		text,         // transactional_id
+		i32,          // transaction_timeout_ms
+		i64.since(3), // producer_id
+		i16.since(3), // producer_epoch
+	},
+	kmsg.Fetch: {
+		i32,          // replica_id
+		i32,          // max_wait_ms
+		i32,          // min_bytes
+		i32.since(3), // max_bytes
+		i8.since(4),  // isolation_level
+		i32.since(7), // session_id
+		i32.since(7), // session_epoch
+		structs( // topics
+			text, // topic
+			structs( // partitions
+				i32,           // partition
+				i32.since(9),  // current_leader_epoch
+				i64,           // fetch_offset
+				i32.since(12), // last_fetched_epoch
+				i64.since(5),  // log_start_offset
+				i32,           // partition_max_bytes
+			),
+		),
+		structs( // forgotten_topics_data
+			text,         // topic
+			arrayOf(i32), // partitions
+		).since(7),
+		text.since(11), // rack_id
+	},
+	kmsg.ListOffsets: {
+		i32,         // replica_id
+		i8.since(2), // isolation_level
+		structs( // topics
+			text, // name
+			structs( // partitions
+				i32,               // partition_index
+				i32.since(4),      // current_leader_epoch
+				i64,               // timestamp
+				i32.between(0, 0), // max_num_offsets
+			),
+		),
+	},
+	kmsg.FindCoordinator: {
+		text,        // key
+		i8.since(1), // key_type
+	},
+	kmsg.JoinGroup: {
+		text,          // group_id
+		i32,           // session_timeout_ms
+		i32.since(1),  // rebalance_timeout_ms
+		text,          // member_id
+		text.since(5), // group_instance_id
+		text,          // protocol_type
+		structs( // protocols
+			text, // name
+			blob, // metadata
+		),
+	},
+	kmsg.SyncGroup: {
+		text,          // group_id
+		i32,           // generation_id
+		text,          // member_id
+		text.since(3), // group_instance_id
+		text.since(5), // protocol_type
+		text.since(5), // protocol_name
+		structs( // assignments
+			text, // member_id
+			blob, // assignment
+		),
+	},
+	kmsg.Heartbeat: {
+		text,          // group_id
+		i32,           // generation_id
+		text,          // member_id
+		text.since(3), // group_instance_id
+	},
+	kmsg.LeaveGroup: {
+		text,               // group_id
+		text.between(0, 2), // member_id
+		structs( // members
+			text, // member_id
+			text, // group_instance_id
+		).since(3),
+	},
+	kmsg.OffsetCommit: {
+		text,              // group_id
+		i32.since(1),      // generation_id
+		text.since(1),     // member_id
+		text.since(7),     // group_instance_id
+		i64.between(2, 4), // retention_time_ms
+		structs( // topics
+			text, // name
+			structs( // partitions
+				i32,               // partition_index
+				i64,               // committed_offset
+				i64.between(1, 1), // commit_timestamp
+				i32.since(6),      // committed_leader_epoch
+				text,              // committed_metadata
+			),
+		),
+	},
+	kmsg.OffsetFetch: {
+		text, // group_id
+		structs( // topics
+			text,         // name
+			arrayOf(i32), // partition_indexes
+		),
+		i8.since(7), // require_stable
+	},
+	kmsg.DescribeGroups: {
+		arrayOf(text), // groups
+		i8.since(3),   // include_authorized_operations
+	},
+	kmsg.ListGroups: {
+		arrayOf(text).since(4), // states_filter
+	},
+	kmsg.DeleteGroups: {
+		arrayOf(text), // groups_names
+	},
 }

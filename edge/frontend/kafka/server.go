@@ -52,7 +52,7 @@ type stats struct {
 // if the namespace or the advertised address is invalid.
 func New(b *broker.Broker, o Options) (*Server, error) {
 	s := &Server{
-		broker: b, opts: o, log: o.Logger, requests: requestTypes(), listing: make(chan struct{}, 1),
+		broker: b, opts: o, log: o.Logger, listing: make(chan struct{}, 1),
 	}
 	s.tenant, s.namespace, _ = strings.Cut(o.Namespace, "/")
 	if !edge.ValidPart(s.tenant) || !edge.ValidPart(s.namespace) {
@@ -68,6 +68,7 @@ func New(b *broker.Broker, o Options) (*Server, error) {
 	s.producers = newProducerTable(s)
 	s.fetcher = newFetcher(b.Memory(), max(b.Options().MaxUncompressedSize, o.MaxMessageSize))
 	s.groups = newCoordinator(s)
+	s.requests = s.requestTypes()
 	return s, nil
 }
 

@@ -38,12 +38,12 @@ var (
 //
 // Deviations: the replication factor, the replicas of an assignment and the timeout are ignored, as are
 // configurations other than those of parseConfigs.
-func (c *conn) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest) kmsg.Response {
+func (s *Server) createTopics(ctx context.Context, c *client, req *kmsg.CreateTopicsRequest) kmsg.Response {
 	resp := kmsg.NewPtrCreateTopicsResponse()
 	for i := range req.Topics {
 		t := kmsg.NewCreateTopicsResponseTopic()
 		t.Topic = req.Topics[i].Topic
-		if n, err := c.createTopic(ctx, &req.Topics[i], req.ValidateOnly); err != nil {
+		if n, err := s.createTopic(ctx, c, &req.Topics[i], req.ValidateOnly); err != nil {
 			t.ErrorCode, t.ErrorMessage = c.refuse("topic creation", t.Topic, err), new(c.explain(err))
 		} else {
 			t.NumPartitions, t.ReplicationFactor = int32(n), 1
@@ -53,8 +53,8 @@ func (c *conn) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest) 
 	return resp
 }
 
-func (c *conn) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic, validateOnly bool) (partitions int, err error) {
-	b := c.srv.broker
+func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopicsRequestTopic, validateOnly bool) (partitions int, err error) {
+	b := s.broker
 	name, err := c.administeredTopic(t.Topic)
 	if err != nil {
 		return 0, err
@@ -68,7 +68,7 @@ func (c *conn) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic
 	if err := catalog.CheckPartitioned(name, partitions); err != nil {
 		return 0, fmt.Errorf("%w: %w", errBadPartitions, err)
 	}
-	retention, messageSize, err := parseConfigs(t.Configs, c.srv.opts.MaxMessageSize)
+	retention, messageSize, err := parseConfigs(t.Configs, s.opts.MaxMessageSize)
 	if err != nil {
 		return 0, err
 	}
@@ -101,7 +101,7 @@ func (c *conn) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic
 }
 
 // administeredTopic returns the name of a topic that the client may create and delete.
-func (c *conn) administeredTopic(topic string) (edge.TopicName, error) {
+func (c *client) administeredTopic(topic string) (edge.TopicName, error) {
 	name, err := c.srv.parseTopic(topic)
 	if err == nil && !c.srv.broker.Authorizer().IsTenantAdmin(c.role, name.Tenant) {
 		err = edge.WithHint(edge.ErrUnauthorized, "only a superuser or an administrator of tenant %s can create and delete its topics", name.Tenant)
@@ -167,7 +167,7 @@ func fromUnits(limit, unit int64) int64 {
 //
 // Deviations: a topic with messages that the uplink has not forwarded gets POLICY_VIOLATION. Topics
 // cannot be named by ID, and the timeout is ignored.
-func (c *conn) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest) kmsg.Response {
+func (s *Server) deleteTopics(ctx context.Context, c *client, req *kmsg.DeleteTopicsRequest) kmsg.Response {
 	topics := req.TopicNames
 	for _, t := range req.Topics { // version 6
 		topics = append(topics, *cmp.Or(t.Topic, new("")))
@@ -175,7 +175,7 @@ func (c *conn) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest) 
 	resp := kmsg.NewPtrDeleteTopicsResponse()
 	for _, topic := range topics {
 		t := kmsg.DeleteTopicsResponseTopic{Topic: &topic}
-		if err := c.deleteTopic(ctx, topic); err != nil {
+		if err := s.deleteTopic(ctx, c, topic); err != nil {
 			t.ErrorCode, t.ErrorMessage = c.refuse("topic deletion", topic, err), new(c.explain(err))
 		}
 		resp.Topics = append(resp.Topics, t)
@@ -183,8 +183,8 @@ func (c *conn) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest) 
 	return resp
 }
 
-func (c *conn) deleteTopic(ctx context.Context, topic string) error {
-	b := c.srv.broker
+func (s *Server) deleteTopic(ctx context.Context, c *client, topic string) error {
+	b := s.broker
 	name, err := c.administeredTopic(topic)
 	if err != nil {
 		return err
@@ -216,7 +216,7 @@ func (c *conn) deleteTopic(ctx context.Context, topic string) error {
 //
 // Deviations: there are few configurations, and no synonyms or documentation. The retention is that of
 // messages which no subscription needs; it is 0 without a policy, although storage.keep_acked may keep them.
-func (c *conn) describeConfigs(ctx context.Context, req *kmsg.DescribeConfigsRequest) (kmsg.Response, memory.Lease) {
+func (s *Server) describeConfigs(ctx context.Context, c *client, req *kmsg.DescribeConfigsRequest) (kmsg.Response, memory.Lease) {
 	const resourceBytes = 768 // in the response
 	lease, err := c.leaseResponse(ctx, len(req.Resources)*resourceBytes)
 	if err != nil {
@@ -228,9 +228,9 @@ func (c *conn) describeConfigs(ctx context.Context, req *kmsg.DescribeConfigsReq
 		var err error
 		switch asked.ResourceType {
 		case kmsg.ConfigResourceTypeTopic:
-			r.Configs, err = c.topicConfigs(asked.ResourceName)
+			r.Configs, err = s.topicConfigs(c, asked.ResourceName)
 		case kmsg.ConfigResourceTypeBroker:
-			r.Configs = c.srv.brokerConfigs()
+			r.Configs = s.brokerConfigs()
 		default:
 			err = fmt.Errorf("%w: only topics and the broker have configurations", edge.ErrBadRequest)
 		}
@@ -256,20 +256,20 @@ func newConfigValue(name string, value any, onTopic bool) configValue {
 	return v
 }
 
-func (c *conn) topicConfigs(topic string) ([]configValue, error) {
-	name, err := c.srv.parseTopic(topic)
+func (s *Server) topicConfigs(c *client, topic string) ([]configValue, error) {
+	name, err := s.parseTopic(topic)
 	if err == nil {
 		err = c.allowLookup(name)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if _, exists, err := c.srv.broker.Describe(name); !exists {
+	if _, exists, err := s.broker.Describe(name); !exists {
 		return nil, cmp.Or(err, edge.ErrTopicNotFound)
 	}
-	own, effective := c.srv.broker.Catalog().Policies(name.String()), c.srv.broker.Catalog().Effective(name)
+	own, effective := s.broker.Catalog().Policies(name.String()), s.broker.Catalog().Effective(name)
 	retention := cmp.Or(effective.Retention, &catalog.Retention{})
-	messageSize := cmp.Or(*cmp.Or(effective.MessageSize, new(int64)), int64(c.srv.opts.MaxMessageSize))
+	messageSize := cmp.Or(*cmp.Or(effective.MessageSize, new(int64)), int64(s.opts.MaxMessageSize))
 	return []configValue{
 		newConfigValue(configCleanupPolicy, "delete", false),
 		newConfigValue(configMaxMessageBytes, messageSize, own.MessageSize != nil),

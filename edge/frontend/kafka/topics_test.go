@@ -24,7 +24,7 @@ func metadataFor(create bool, topics ...string) *kmsg.MetadataRequest {
 }
 
 // expectTopics checks a response that is summarized as "topic:partitions" or "topic!code".
-func (c *client) expectTopics(req *kmsg.MetadataRequest, want string) {
+func (c *testClient) expectTopics(req *kmsg.MetadataRequest, want string) {
 	c.t.Helper()
 	var got []string
 	for _, t := range call[*kmsg.MetadataResponse](c, req).Topics {
@@ -123,14 +123,14 @@ func newTopic(topic string, partitions int32, configs ...string) *kmsg.CreateTop
 	return &kmsg.CreateTopicsRequest{Version: 4, Topics: []kmsg.CreateTopicsRequestTopic{t}}
 }
 
-func (c *client) expectCreation(req *kmsg.CreateTopicsRequest, want errorCode) {
+func (c *testClient) expectCreation(req *kmsg.CreateTopicsRequest, want errorCode) {
 	c.t.Helper()
 	if got := call[*kmsg.CreateTopicsResponse](c, req).Topics[0]; got.ErrorCode != want || (got.ErrorMessage == nil) != (want == errNone) {
 		c.t.Errorf("create %s: got %+v, want error %d", got.Topic, got, want)
 	}
 }
 
-func (c *client) expectDeletion(topic string, want errorCode) {
+func (c *testClient) expectDeletion(topic string, want errorCode) {
 	c.t.Helper()
 	req := &kmsg.DeleteTopicsRequest{Version: 3, TopicNames: []string{topic}}
 	if got := call[*kmsg.DeleteTopicsResponse](c, req).Topics[0].ErrorCode; got != want {
@@ -157,7 +157,7 @@ func TestCreateTopics(t *testing.T) {
 	c.expectTopics(&kmsg.MetadataRequest{Version: 9}, "assigned:2 default:1 three:3")
 }
 
-func (c *client) describeConfigs(kind kmsg.ConfigResourceType, name string, keys ...string) string {
+func (c *testClient) describeConfigs(kind kmsg.ConfigResourceType, name string, keys ...string) string {
 	c.t.Helper()
 	req := &kmsg.DescribeConfigsRequest{Version: 2, Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kind, ResourceName: name, ConfigNames: keys}}}
 	r := call[*kmsg.DescribeConfigsResponse](c, req).Resources[0]

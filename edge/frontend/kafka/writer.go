@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -22,43 +23,56 @@ const (
 	stallCheckInterval = 200 * time.Millisecond
 )
 
-// leaseResponse waits for the memory to build and encode a response of about size bytes. A small one
-// needs no lease, and so does not wait for consumers. It fails only if ctx ends.
-func (c *conn) leaseResponse(ctx context.Context, size int) (memory.Lease, error) {
-	if size <= smallResponse {
-		return memory.Lease{}, nil
-	}
-	return c.srv.broker.Memory().Acquire(ctx, memory.PoolRead, 2*int64(size))
+// connWriter writes a connection's responses, and closes the connection if the client does not read them. Only the
+// responder writes.
+type connWriter struct {
+	nc         *listener.Conn
+	opts       *Options
+	limiter    *memory.Limiter
+	ctx        context.Context // ends with the connection
+	requestCtx context.Context // also ends when the server begins to close
+	cancel     context.CancelCauseFunc
+
+	// sending holds the response that the client does not read, and answering the requests behind it, whose
+	// memory is pipelinedBytes.
+	sending, answering *memory.Transfer
+	pipelinedBytes     atomic.Int64
+
+	// A timer observes the current write instead of a write deadline, because a TLS connection cannot continue
+	// after one has passed.
+	mu       sync.Mutex
+	timer    *time.Timer
+	progress time.Time // when the current chunk began; zero between writes
 }
 
 // writeResponse writes r's response, if it has one, and releases its lease.
-func (c *conn) writeResponse(x *exchange, r *reply) error {
+func (w *connWriter) writeResponse(x *exchange, r *reply) error {
 	defer func() { r.lease.Release() }()
 	if r.stream != nil {
 		return r.stream(x.correlationID)
 	}
-	if r.response == nil || c.ctx.Err() != nil {
+	if r.response == nil || w.ctx.Err() != nil {
 		return nil
 	}
 	frame := encode(x.header, r.response)
 	size := int64(cap(frame))
-	switch limiter := c.srv.broker.Memory(); {
+	switch {
 	case r.lease.Bytes() > size:
 		r.lease.Split(r.lease.Bytes() - size).Release()
 	case r.lease.Bytes() > 0:
 		r.lease.GrowTo(size)
-	case size > smallResponse+x.lease.Bytes()+x.charge.Bytes(): // for example, a description of large groups
+	case size > smallResponse+x.lease.Bytes()+x.charge.Bytes(): // a description of large groups can be that large
 		var ok bool
-		if r.lease, ok = limiter.TryAcquire(memory.PoolRead, size); !ok {
+		if r.lease, ok = w.limiter.TryAcquire(memory.PoolRead, size); !ok {
 			var err error // frame is not kept during the wait
-			if r.lease, err = limiter.Acquire(c.ctx, memory.PoolRead, size); err != nil {
+			if r.lease, err = w.limiter.Acquire(w.ctx, memory.PoolRead, size); err != nil {
 				return err
 			}
 			frame = encode(x.header, r.response)
 		}
 	}
 	r.response = nil // the lease now covers only frame
-	return c.write(frame, r.lease.Bytes())
+	return w.write(frame, r.lease.Bytes())
 }
 
 // encode returns the frame of the response to the request with header h.
@@ -76,25 +90,16 @@ func encode(h header, resp kmsg.Response) []byte {
 	return frame
 }
 
-// stallWatch is the state of a connection's current write. A timer observes it instead of a write
-// deadline, because a TLS connection cannot continue after one has passed.
-type stallWatch struct {
-	mu       sync.Mutex
-	timer    *time.Timer
-	progress time.Time // when the current chunk began; zero between writes
-}
-
 // write writes a frame, for which leased bytes of read memory are held. checkStall closes the
 // connection if the client does not read it.
-func (c *conn) write(frame []byte, leased int64) error {
-	w := &c.writing
+func (w *connWriter) write(frame []byte, leased int64) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	c.sending.Hold(leased)
-	defer c.sending.Hold(0)
-	defer c.answering.Hold(0)
+	w.sending.Hold(leased)
+	defer w.sending.Hold(0)
+	defer w.answering.Hold(0)
 	if w.timer == nil {
-		w.timer = time.AfterFunc(stallCheckInterval, c.checkStall)
+		w.timer = time.AfterFunc(stallCheckInterval, w.checkStall)
 	} else {
 		w.timer.Reset(stallCheckInterval)
 	}
@@ -103,8 +108,8 @@ func (c *conn) write(frame []byte, leased int64) error {
 		n := min(len(frame), writeChunk)
 		w.progress = time.Now()
 		w.mu.Unlock()
-		_, err = c.nc.Write(frame[:n])
-		c.sending.Advance(n)
+		_, err = w.nc.Write(frame[:n])
+		w.sending.Advance(n)
 		w.mu.Lock()
 		frame = frame[n:]
 	}
@@ -114,20 +119,28 @@ func (c *conn) write(frame []byte, leased int64) error {
 }
 
 // checkStall closes the connection if its write has made no progress for WriteTimeout.
-func (c *conn) checkStall() {
-	w, o := &c.writing, &c.srv.opts
+func (w *connWriter) checkStall() {
+	o := w.opts
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.progress.IsZero() {
 		return
 	}
-	c.answering.Hold(c.pipelinedBytes.Load())
+	w.answering.Hold(w.pipelinedBytes.Load())
 	switch stalled := time.Since(w.progress); {
 	case stalled > o.WriteTimeout:
-		c.cancel(closeErrorf(clients.ReasonTimeout, "the client has not read its response for %s", o.WriteTimeout))
-	case c.requestCtx.Err() != nil && stalled > o.SlowClientGrace:
-		c.cancel(listener.ErrServerClosed)
+		w.cancel(closeErrorf(clients.ReasonTimeout, "the client has not read its response for %s", o.WriteTimeout))
+	case w.requestCtx.Err() != nil && stalled > o.SlowClientGrace:
+		w.cancel(listener.ErrServerClosed)
 	default:
 		w.timer.Reset(stallCheckInterval)
 	}
+}
+
+// Write writes a part of a response that holds no memory for which others could wait.
+func (w *connWriter) Write(p []byte) (int, error) {
+	if err := w.write(p, 0); err != nil {
+		return 0, err
+	}
+	return len(p), nil
 }
