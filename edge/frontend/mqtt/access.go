@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"crypto/tls"
 	"fmt"
 	"maps"
 	"math/bits"
@@ -18,8 +19,8 @@ import (
 
 // credentials returns the first credentials that a client has: a token as the password, a user name
 // with a password, or a certificate.
-func (c *conn) credentials(p *packet.Connect) edge.Credentials {
-	creds, state := edge.Credentials{Method: anonymousMethod}, c.nc.TLS()
+func credentials(p *packet.Connect, state *tls.ConnectionState) edge.Credentials {
+	creds := edge.Credentials{Method: anonymousMethod}
 	switch certified := state != nil && len(state.VerifiedChains) > 0; {
 	case len(p.Password) > 0, p.UserName != "" && !certified:
 		creds.SetPassword(p.UserName, p.Password)

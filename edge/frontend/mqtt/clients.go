@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/frontend/tap"
 	"wayside/wire"
@@ -23,13 +24,17 @@ const (
 	takeoverLoopWindow = 3 * time.Minute
 )
 
-// listing is the state of a connection for the client list.
+// listing represents a connection in the client list and in the log. Server.mu guards it.
 type listing struct {
+	sock     *socket
+	registry *clients.FrontEnd
+	log      *listener.LogLimiter
+
 	entry      *clients.Entry // nil before CONNACK
 	name, role string         // name is the client ID without secrets
 	published  []string       // the first topic names
 	acks, sent int64
-	tookOverAt time.Duration // since the server started; 0 unless it has replaced another connection
+	tookOverAt time.Duration // zero unless the connection has replaced another one
 }
 
 func (l *listing) countPublish(name string) {
@@ -42,7 +47,7 @@ func (l *listing) countPublish(name string) {
 // identify sets the name and role under which the client is listed and logged. A client ID that repeats
 // the password is hidden. So is one that repeats a refused user name without a password, which may be an
 // access key.
-func (c *conn) identify(p *packet.Connect, authenticated bool) {
+func (c *conn) identify(p *packet.Connect, role string, authenticated bool) {
 	secret := string(p.Password)
 	if secret == "" && !authenticated {
 		secret = p.UserName
@@ -51,14 +56,14 @@ func (c *conn) identify(p *packet.Connect, authenticated bool) {
 	c.nc.SetName(name)
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
-	c.listing.name, c.listing.role = name, c.identity.Role
+	c.listing.name, c.listing.role = name, role
 }
 
-func (c *conn) peerLocked() clients.Peer {
-	p := clients.Peer{Address: c.nc.RemoteAddr().String(), Name: c.listing.name, Role: c.listing.role, TLS: c.nc.TLS() != nil}
-	if c.version != 0 { // MQTT has no field for the library
-		p.Library = "MQTT " + c.version.String()
-		if _, isWebSocket := c.nc.Conn.(interface{ MemoryBytes() int64 }); isWebSocket {
+func (l *listing) peerLocked() clients.Peer {
+	p := clients.Peer{Address: l.sock.nc.RemoteAddr().String(), Name: l.name, Role: l.role, TLS: l.sock.nc.TLS() != nil}
+	if l.sock.version != 0 { // MQTT has no field for the library
+		p.Library = "MQTT " + l.sock.version.String()
+		if _, isWebSocket := l.sock.nc.Conn.(interface{ MemoryBytes() int64 }); isWebSocket {
 			p.Library += " over WebSocket"
 		}
 	}
@@ -80,8 +85,8 @@ func (c *conn) Topics(visit func(name string)) {
 // Consumers implements clients.Conn.
 func (c *conn) Consumers(visit func(clients.Consumer)) {
 	c.srv.mu.Lock()
-	state := clients.Consumer{Unacked: int64(len(c.inflight)), Acks: c.listing.acks, Deliveries: c.listing.sent}
-	state.Starved = c.writing && (len(c.session.outbox) > 0 || c.session.queue.hasUnsent())
+	state := clients.Consumer{Unacked: int64(len(c.out.inflight)), Acks: c.listing.acks, Deliveries: c.listing.sent}
+	state.Starved = c.out.writing && (len(c.session.outbox) > 0 || c.session.queue.hasUnsent())
 	c.srv.mu.Unlock()
 	visit(state)
 }
@@ -104,30 +109,30 @@ func (r *refusal) Error() string { return r.code.Error() }
 func (r *refusal) Unwrap() error { return r.code }
 
 // refuseLocked records a refusal. It does not log it.
-func (c *conn) refuseLocked(reason clients.Reason, topic, detail string) {
-	if c.listing.entry == nil {
-		c.srv.opts.Clients.Refuse(c.peerLocked(), reason, topic, detail)
+func (l *listing) refuseLocked(reason clients.Reason, topic, detail string) {
+	if l.entry == nil {
+		l.registry.Refuse(l.peerLocked(), reason, topic, detail)
 		return
 	}
-	c.listing.entry.Refuse(reason, topic, detail)
+	l.entry.Refuse(reason, topic, detail)
 }
 
 // recordCloseLocked records that the connection ends with err, which has the reason code code.
-func (c *conn) recordCloseLocked(code *packet.Error, err error) {
+func (l *listing) recordCloseLocked(code *packet.Error, err error) {
 	if r, ok := errors.AsType[*refusal](err); ok {
-		c.refuseLocked(r.reason, r.topic, code.Text)
+		l.refuseLocked(r.reason, r.topic, code.Text)
 	} else if code.Reason != packet.AdministrativeAction {
-		c.refuseLocked(reasonFor(code.Reason), "", code.Text)
+		l.refuseLocked(reasonFor(code.Reason), "", code.Text)
 	}
 }
 
-// noteTakeoverLocked records a loop: c replaces a connection that has recently replaced another. A single
+// noteTakeoverLocked records a loop: the connection replaces one that has recently replaced another. A single
 // takeover is normal after a network outage.
-func (c *conn) noteTakeoverLocked(previous *conn) {
-	c.listing.tookOverAt = c.srv.uptime()
-	if at := previous.listing.tookOverAt; at != 0 && c.listing.tookOverAt-at < takeoverLoopWindow {
-		previous.refuseLocked(clients.ReasonTakeover, "",
-			fmt.Sprintf("replaced again by a connection from %s with the same client ID; give each device its own ID, or check for an unstable network", c.host))
+func (l *listing) noteTakeoverLocked(previous *listing) {
+	l.tookOverAt = time.Since(l.sock.epoch)
+	if previous.tookOverAt != 0 && l.tookOverAt-previous.tookOverAt < takeoverLoopWindow {
+		previous.refuseLocked(clients.ReasonTakeover, "", fmt.Sprintf("replaced again by a connection from %s with the same client ID; "+
+			"give each device its own ID, or check for an unstable network", l.sock.host))
 	}
 }
 
@@ -158,12 +163,12 @@ func errorText(err error) string {
 
 // tracePacket records a packet if a trace is running. tail is the payload of a PUBLISH if body ends
 // before it.
-func (c *conn) tracePacket(kind tap.Kind, h packet.Header, body, tail []byte) {
-	if !c.tap.On() {
+func (sk *socket) tracePacket(kind tap.Kind, h packet.Header, body, tail []byte) {
+	if !sk.tap.On() {
 		return
 	}
-	c.tap.Frame(kind, func(payload bool) wire.Summary {
-		text, topic, ok := packet.Describe(c.version, h, body, tail, payload)
+	sk.tap.Frame(kind, func(payload bool) wire.Summary {
+		text, topic, ok := packet.Describe(sk.version, h, body, tail, payload)
 		if !ok {
 			return wire.SummarizeMalformed(h.Size())
 		}
@@ -175,8 +180,8 @@ func (c *conn) tracePacket(kind tap.Kind, h packet.Header, body, tail []byte) {
 }
 
 // traceBatch records the packets in buf, the last of which continues with tail.
-func (c *conn) traceBatch(buf, tail []byte) {
-	if !c.tap.On() {
+func (sk *socket) traceBatch(buf, tail []byte) {
+	if !sk.tap.On() {
 		return
 	}
 	for r := bytes.NewBuffer(buf); r.Len() > 0; {
@@ -185,9 +190,25 @@ func (c *conn) traceBatch(buf, tail []byte) {
 			return
 		}
 		if body := r.Next(h.Length); len(body) < h.Length {
-			c.tracePacket(tap.KindBroker, h, body, tail)
+			sk.tracePacket(tap.KindBroker, h, body, tail)
 		} else {
-			c.tracePacket(tap.KindBroker, h, body, nil)
+			sk.tracePacket(tap.KindBroker, h, body, nil)
 		}
 	}
 }
+
+// warn logs a warning about the client, at a limited rate. It needs Server.mu.
+func (l *listing) warn(message string, args ...any) { l.warnAbout(message, "", args...) }
+
+// warnAbout is like warn, but logs each kind of a message separately.
+func (l *listing) warnAbout(message, kind string, args ...any) {
+	attrs := []any{"peer", l.sock.nc.RemoteAddr().String()}
+	if name := l.name; name != "" {
+		kind += name
+		attrs = append(attrs, "client", name)
+	}
+	l.log.WarnObject(l.sock.host, message, kind, append(attrs, args...)...)
+}
+
+// abbreviate shortens a string from a client for the log, and removes tokens from it.
+func abbreviate(s string) string { return clients.Clean(s, 200) }

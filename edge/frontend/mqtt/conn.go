@@ -41,90 +41,54 @@ var (
 	errShutdown   = packet.Errorf(packet.ServerShuttingDown, "the broker is stopping")
 )
 
-// conn is a network connection.
+// conn is a client's connection. Its own methods run the reader, which handles the client's packets.
 type conn struct {
 	srv    *Server
 	nc     *listener.Conn
-	host   string
 	ctx    context.Context // canceled when it is closed
 	cancel context.CancelFunc
 	holder *memory.Client
-	tap    *tap.Conn     // set by serve
+	memory memory.Charge // only the reader uses it
 	freed  chan struct{} // closed when serve returns
 
-	// receiving holds the packet that is arriving, sending the payload that is being written, and
-	// holding the publishes that wait for a log beyond its allowance. They are set by serve.
-	receiving, sending, holding *memory.Transfer
+	sock    socket
+	state   connState
+	listing listing
+	in      packetReader
+	out     connWriter
 
-	// Owned by the reader.
-	body    memory.Body
-	reader  *bufio.Reader
-	memory  memory.Charge
-	aliases map[uint16]string // inbound topic aliases
+	// These fields are set before CONNACK, and are constant afterwards.
+	owner     *memory.Owner // the owner of holder
+	session   *session      // nil until CONNECT is accepted
+	bridge    bool
+	keepAlive time.Duration // includes the grace of half an interval; 0 for none
 
-	// Times are durations since the server started.
-	lastRead     atomic.Int64
-	lastProgress atomic.Int64 // when writing messages last began or made progress
-	throttled    atomic.Bool  // the server keeps the reader waiting, so the client cannot time out
-
-	// Set before CONNACK, and constant afterwards.
-	version       packet.Version
-	identity      edge.Identity
-	owner         *memory.Owner // of holder
-	session       *session      // nil until CONNECT is accepted
-	bridge        bool
-	keepAlive     time.Duration // including the grace of half an interval; 0 for none
-	window        int           // limit of inflight
-	maxPacketSize int64         // 0 for none
-	recordSize    int           // limit of a write, or 0
-
-	// Guarded by Server.mu.
-	changed      sync.Cond // the reader waits for it
-	acknowledged bool      // CONNACK is sent
-	closed       bool
-	closeReason  error // makes the timer close the connection
-	timer        *time.Timer
-	listing      listing
-
-	control        []byte     // encoded packets that go ahead of all messages
+	// Server.mu guards these fields.
 	answers        []*publish // QoS 1 and 2 publishes that await their answer, in order
 	releases       []uint16   // PUBREL packet IDs that wait for the next sync
 	releasing      bool       // such a sync is in progress
 	pendingReplies int
-	pendingSubacks int
-
-	inflight     map[uint16]*slot // sent and not finished, by packet ID
-	inflightPeak int              // for memory.ShrinkMap
-	lastPacketID uint16           // of those that are not derived from a queue index
-	assigned     []*slot          // from shared subscriptions, not sent yet
-	sharedTurn   int              // index in session.shared of the one that was last offered room
-
-	writing    bool     // the writer's goroutine exists
-	writeBytes int64    // memory of the write in progress
-	writeTail  *message // whose payload that write includes, or nil
-	heldBytes  int64    // in holding
+	holding        *memory.Transfer // holds the publishes that wait for a log beyond its allowance
+	heldBytes      int64            // their size
 }
 
 func newConn(s *Server, nc *listener.Conn) *conn {
-	c := &conn{srv: s, nc: nc, host: nc.Host(), holder: nc.Client(), freed: make(chan struct{})}
+	holder := nc.Client()
+	c := &conn{srv: s, nc: nc, holder: holder, freed: make(chan struct{}), holding: holder.NewTransfer(memory.PoolPublish)}
 	c.ctx, c.cancel = context.WithCancel(nc.Context())
-	c.reader, c.changed.L = bufio.NewReaderSize(c, readBufferSize), &s.mu
+	c.sock = socket{nc: nc, host: nc.Host(), epoch: s.started}
+	c.state.changed.L = &s.mu
+	c.listing = listing{sock: &c.sock, registry: &s.opts.Clients, log: &s.logLimiter}
+	c.in = packetReader{buf: bufio.NewReaderSize(&c.sock, readBufferSize), receiving: holder.NewTransfer(memory.PoolPublish)}
+	c.in.body = memory.Body{From: c.in.buf, Pause: c.pauseForMemory}
+	c.out = connWriter{srv: s, sock: &c.sock, state: &c.state, listing: &c.listing, sending: holder.NewTransfer(memory.PoolRead)}
 	return c
 }
 
-// Read reads from the network and records the time.
-func (c *conn) Read(b []byte) (int, error) {
-	n, err := c.nc.Read(b)
-	if n > 0 {
-		c.lastRead.Store(int64(c.srv.uptime()))
-	}
-	return n, err
-}
-
-func (c *conn) silence() time.Duration { return c.srv.uptime() - time.Duration(c.lastRead.Load()) }
-
 // lastSeen returns when the client last sent anything, in Unix milliseconds.
-func (c *conn) lastSeen() int64 { return c.srv.broker.Clock().Now().Wall - c.silence().Milliseconds() }
+func (c *conn) lastSeen() int64 {
+	return c.srv.broker.Clock().Now().Wall - c.sock.silence().Milliseconds()
+}
 
 // serve reads packets until the connection ends.
 func (c *conn) serve() {
@@ -136,10 +100,7 @@ func (c *conn) serve() {
 // because the runtime shrinks the stack of a waiting reader only if its frames are small.
 func (c *conn) begin() (end func()) {
 	s := c.srv
-	c.tap = s.opts.Tap.Open(tap.MQTT, c.nc.RemoteAddr().String(), nil)
-	c.receiving, c.holding = c.holder.NewTransfer(memory.PoolPublish), c.holder.NewTransfer(memory.PoolPublish)
-	c.sending = c.holder.NewTransfer(memory.PoolRead)
-	c.body = memory.Body{From: c.reader, Pause: c.pauseForMemory}
+	c.sock.tap = s.opts.Tap.Open(tap.MQTT, c.nc.RemoteAddr().String(), nil)
 	s.mu.Lock()
 	s.conns[c] = struct{}{}
 	if s.closing {
@@ -156,7 +117,7 @@ func (c *conn) begin() (end func()) {
 	})
 	return func() {
 		unwatch()
-		c.tap.Close()
+		c.sock.tap.Close()
 	}
 }
 
@@ -166,10 +127,10 @@ func (c *conn) finish(err error) {
 	s.mu.Lock()
 	c.closeLocked(err)
 	s.mu.Unlock()
-	_, _ = io.Copy(io.Discard, c.reader) // until the client closes, or the deadline
+	_, _ = io.Copy(io.Discard, c.in.buf) // until the client closes, or the deadline
 	s.mu.Lock()
-	for c.writing {
-		c.changed.Wait()
+	for c.out.writing {
+		c.state.changed.Wait()
 	}
 	delete(s.conns, c)
 	s.mu.Unlock()
@@ -199,7 +160,7 @@ func (c *conn) readPackets() (err error) {
 	err = c.connect()
 	for err == nil {
 		var h packet.Header
-		if h, err = packet.ReadHeader(c.reader); err == nil {
+		if h, err = packet.ReadHeader(c.in.buf); err == nil {
 			err = c.readPacket(h)
 		}
 	}
@@ -219,15 +180,15 @@ func (c *conn) readPacket(h packet.Header) error {
 		return c.readPublish(h)
 	}
 	if h.Length <= readBufferSize {
-		body, err := c.reader.Peek(h.Length)
+		body, err := c.in.buf.Peek(h.Length)
 		if err != nil {
 			return err
 		}
 		err = c.handle(h, body)
-		_, _ = c.reader.Discard(h.Length) // it is buffered
+		_, _ = c.in.buf.Discard(h.Length) // it is buffered
 		return err
 	}
-	body, lease, err := c.readBody(h, 0, 0)
+	body, lease, err := c.in.readBody(c.ctx, h, 0, 0)
 	if err != nil {
 		return err
 	}
@@ -241,19 +202,13 @@ func (c *conn) readPacket(h packet.Header) error {
 	return c.handle(h, body)
 }
 
-// readBody returns headroom unused bytes and the rest of a packet, with a lease for those and overhead.
-func (c *conn) readBody(h packet.Header, headroom, overhead int) ([]byte, memory.Lease, error) {
-	c.body.Size, c.body.Buffered, c.body.Headroom, c.body.Overhead = h.Length, c.reader.Buffered(), headroom, overhead
-	return c.receiving.Receive(c.ctx, &c.body)
-}
-
 // pauseForMemory marks the beginning and the end of a wait for publish memory.
 func (c *conn) pauseForMemory(paused bool) {
 	if !paused {
-		c.endThrottle()
+		c.sock.endThrottle()
 		return
 	}
-	c.throttled.Store(true)
+	c.sock.throttled.Store(true)
 	if c.srv.broker.Memory().Contended(memory.PoolPublish) {
 		c.srv.commitLazyAppends() // frees their memory
 	}
@@ -261,46 +216,50 @@ func (c *conn) pauseForMemory(paused bool) {
 
 // handle handles a packet other than the first CONNECT and PUBLISH.
 func (c *conn) handle(h packet.Header, body []byte) error {
-	c.tracePacket(tap.KindClient, h, body, nil)
+	c.sock.tracePacket(tap.KindClient, h, body, nil)
 	switch h.Type {
-	case packet.TypePuback, packet.TypePubrec, packet.TypePubrel, packet.TypePubcomp:
-		p, err := packet.ParseAck(c.version, h, body)
-		return c.apply(err, func() { c.acknowledgeLocked(p) })
+	case packet.TypePuback, packet.TypePubrec, packet.TypePubcomp:
+		p, err := packet.ParseAck(c.sock.version, h, body)
+		return c.apply(err, func() {
+			if err := c.out.acknowledgeLocked(p); err != nil {
+				c.closeLocked(err)
+			}
+		})
+	case packet.TypePubrel:
+		p, err := packet.ParseAck(c.sock.version, h, body)
+		return c.apply(err, func() { c.releaseLocked(p.ID) })
 	case packet.TypeSubscribe:
-		p, err := packet.ParseSubscribe(c.version, h, body)
+		p, err := packet.ParseSubscribe(c.sock.version, h, body)
 		if err == nil {
 			err = c.checkAnswerFits(h.Type, len(p.Subscriptions))
 		}
 		return c.apply(err, func() { c.subscribeLocked(&p) })
 	case packet.TypeUnsubscribe:
-		p, err := packet.ParseUnsubscribe(c.version, h, body)
+		p, err := packet.ParseUnsubscribe(c.sock.version, h, body)
 		if err == nil {
 			err = c.checkAnswerFits(h.Type, len(p.Filters))
 		}
 		return c.apply(err, func() { c.unsubscribeLocked(&p) })
 	case packet.TypePingreq:
-		return c.apply(packet.ParsePingreq(c.version, h), func() { c.sendLocked(packet.AppendPingresp(c.control)) })
+		return c.apply(packet.ParsePingreq(c.sock.version, h), func() { c.out.sendLocked(packet.AppendPingresp(c.out.control)) })
 	case packet.TypeDisconnect:
-		p, err := packet.ParseDisconnect(c.version, h, body)
+		p, err := packet.ParseDisconnect(c.sock.version, h, body)
 		return c.apply(err, func() { c.disconnectLocked(p) })
 	default:
-		if c.version < packet.V5 && h.Type == packet.TypeAuth {
+		if c.sock.version < packet.V5 && h.Type == packet.TypeAuth {
 			return packet.Errorf(packet.MalformedPacket, "reserved packet type %d", h.Type)
 		}
 		return packet.Errorf(packet.ProtocolError, "unexpected %v packet", h.Type)
 	}
 }
 
-// fits reports whether the client accepts a packet of size bytes (MQTT-3.1.2-24).
-func (c *conn) fits(size int) bool { return c.maxPacketSize == 0 || int64(size) <= c.maxPacketSize }
-
 // checkAnswerFits returns an error if the client would not accept the answer to a SUBSCRIBE or
 // UNSUBSCRIBE with that many filters.
 func (c *conn) checkAnswerFits(request packet.Type, filters int) error {
-	if c.fits(packet.Header{Length: 3 + filters}.Size()) { // after the packet ID and the property length
+	if c.sock.fits(packet.Header{Length: 3 + filters}.Size()) { // after the packet ID and the property length
 		return nil
 	}
-	return packet.Errorf(packet.PacketTooLarge, "the answer to %v with %d filters would exceed the client's Maximum Packet Size of %d", request, filters, c.maxPacketSize)
+	return packet.Errorf(packet.PacketTooLarge, "the answer to %v with %d filters would exceed the client's Maximum Packet Size of %d", request, filters, c.sock.maxPacketSize)
 }
 
 // apply returns parseErr if it is set. Otherwise it calls handler with Server.mu held, and waits until
@@ -311,14 +270,14 @@ func (c *conn) apply(parseErr error, handler func()) error {
 	}
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
-	if !c.closed {
+	if !c.state.closed {
 		handler()
 	}
 	c.throttleLocked(func() bool { return c.pendingReplies < maxPendingReplies })
-	for !c.closed && len(c.control) > maxControlBytes { // the client's own fault, so it can time out
-		c.changed.Wait()
+	for !c.state.closed && len(c.out.control) > maxControlBytes { // the client's own fault, so it can time out
+		c.state.changed.Wait()
 	}
-	if c.closed {
+	if c.state.closed {
 		return net.ErrClosed
 	}
 	return nil
@@ -326,19 +285,14 @@ func (c *conn) apply(parseErr error, handler func()) error {
 
 // throttleLocked pauses the reader until ready returns true. It returns false if the connection is closed.
 func (c *conn) throttleLocked(ready func() bool) bool {
-	if !c.closed && !ready() {
-		c.throttled.Store(true)
-		for !c.closed && !ready() {
-			c.changed.Wait()
+	if !c.state.closed && !ready() {
+		c.sock.throttled.Store(true)
+		for !c.state.closed && !ready() {
+			c.state.changed.Wait()
 		}
-		c.endThrottle()
+		c.sock.endThrottle()
 	}
-	return !c.closed
-}
-
-func (c *conn) endThrottle() {
-	c.lastRead.Store(int64(c.srv.uptime()))
-	c.throttled.Store(false)
+	return !c.state.closed
 }
 
 // disconnectLocked handles DISCONNECT.
@@ -359,25 +313,17 @@ func (c *conn) disconnectLocked(p packet.Disconnect) {
 
 // checkAliveLocked runs on the connection's timer. It enforces the keep-alive (MQTT-3.1.2-22).
 func (c *conn) checkAliveLocked() {
-	switch left := c.keepAlive - c.silence(); {
-	case c.closed:
-	case c.closeReason != nil:
-		c.closeLocked(c.closeReason)
+	switch left := c.keepAlive - c.sock.silence(); {
+	case c.state.closed:
+	case c.state.closeReason != nil:
+		c.closeLocked(c.state.closeReason)
 	case c.keepAlive == 0:
-	case c.throttled.Load():
-		c.timer.Reset(c.keepAlive)
+	case c.sock.throttled.Load():
+		c.state.timer.Reset(c.keepAlive)
 	case left > 0:
-		c.timer.Reset(left)
+		c.state.timer.Reset(left)
 	default:
 		c.closeLocked(packet.Errorf(packet.KeepAliveTimeout, "the client has sent nothing for %v", c.keepAlive))
-	}
-}
-
-// closeSoonLocked closes the connection from another goroutine. Routing must not change the sessions.
-func (c *conn) closeSoonLocked(reason error) {
-	if c.closeReason == nil {
-		c.closeReason = reason
-		c.timer.Reset(0)
 	}
 }
 
@@ -385,7 +331,7 @@ func (c *conn) closeSoonLocked(reason error) {
 // logged, and sent to a 5.0 client. reason is nil after DISCONNECT. If the listener has ended the
 // connection, its reason takes precedence.
 func (c *conn) closeLocked(reason error) {
-	if c.closed {
+	if c.state.closed {
 		return
 	}
 	s := c.srv
@@ -393,32 +339,32 @@ func (c *conn) closeLocked(reason error) {
 		reason = withReasonCode(cause)
 	}
 	code, coded := errors.AsType[*packet.Error](reason)
-	if coded && c.acknowledged && c.version == packet.V5 {
-		c.control = packet.AppendDisconnect(c.control, code.Reason)
+	if coded && c.state.acknowledged && c.sock.version == packet.V5 {
+		c.out.control = packet.AppendDisconnect(c.out.control, code.Reason)
 	}
 	c.logCloseLocked(code, reason)
 	c.listing.entry.Remove()
-	c.closed = true
+	c.state.closed = true
 	c.cancel()
 	c.nc.Leave()
-	c.changed.Signal()
+	c.state.changed.Signal()
 	_ = c.nc.SetDeadline(time.Now().Add(lingerTimeout)) // fails only if it is closed already
 	if coded && code.Reason == packet.ReceiveMaximumExceeded {
 		// The client answers many PUBRECs before it sees DISCONNECT.
 		_ = c.nc.SetReadDeadline(time.Now().Add(longLinger))
 	}
 	if c.session != nil {
-		c.timer.Stop()
+		c.state.timer.Stop()
 		s.connected--
 		for _, l := range s.logs {
 			l.releaseHeldLocked(func(p *publish) bool { return p.conn == c }, func(p *publish) { l.failLocked(p, packet.ServerUnavailable, edge.ErrClosed) })
 		}
 		c.renewWillLocked()
 		c.session.detachLocked()
-		s.inflight -= int64(len(c.inflight))
-		c.inflight, c.assigned, c.answers = nil, nil, nil
+		s.inflight -= int64(len(c.out.inflight))
+		c.out.inflight, c.out.assigned, c.answers = nil, nil, nil
 	}
-	c.wakeWriterLocked()
+	c.out.wakeLocked()
 }
 
 func (c *conn) logCloseLocked(code *packet.Error, reason error) {
@@ -432,18 +378,18 @@ func (c *conn) logCloseLocked(code *packet.Error, reason error) {
 	if isViolation(code.Reason) {
 		s.counters.ProtocolErrors++
 	}
-	if !c.acknowledged {
+	if !c.state.acknowledged {
 		s.counters.Refused++
 	}
 	if errors.As(reason, new(*listener.Error)) { // the listener reports it
 		return
 	}
-	c.recordCloseLocked(code, reason)
-	if !c.acknowledged {
-		c.warnAbout("MQTT connection refused", code.Error(), "err", reason)
+	c.listing.recordCloseLocked(code, reason)
+	if !c.state.acknowledged {
+		c.listing.warnAbout("MQTT connection refused", code.Error(), "err", reason)
 		return
 	}
-	c.warnAbout("MQTT connection closed", code.Reason.String(), "err", reason)
+	c.listing.warnAbout("MQTT connection closed", code.Reason.String(), "err", reason)
 }
 
 // isViolation reports whether a reason code blames the client for breaking the protocol.
@@ -457,18 +403,101 @@ func isViolation(r packet.Reason) bool {
 	}
 }
 
-// warn logs a warning about the client, at a limited rate. It needs Server.mu.
-func (c *conn) warn(message string, args ...any) { c.warnAbout(message, "", args...) }
-
-// warnAbout is like warn, but logs each kind of a message separately.
-func (c *conn) warnAbout(message, kind string, args ...any) {
-	attrs := []any{"peer", c.nc.RemoteAddr().String()}
-	if name := c.listing.name; name != "" {
-		kind += name
-		attrs = append(attrs, "client", name)
-	}
-	c.srv.logLimiter.WarnObject(c.host, message, kind, append(attrs, args...)...)
+// connState is how far a connection is from its CONNACK to its end. Server.mu guards it.
+type connState struct {
+	changed        sync.Cond // the reader waits for it
+	acknowledged   bool      // CONNACK is sent
+	pendingSubacks int
+	closed         bool
+	closeReason    error // makes the timer close the connection
+	timer          *time.Timer
 }
 
-// abbreviate shortens a string from a client for the log, and removes tokens from it.
-func abbreviate(s string) string { return clients.Clean(s, 200) }
+// mayDeliver reports whether messages may be sent. They must not overtake CONNACK or SUBACK.
+func (st *connState) mayDeliver() bool {
+	return st.acknowledged && !st.closed && st.closeReason == nil && st.pendingSubacks == 0
+}
+
+// closeSoonLocked closes the connection from another goroutine. Routing must not change the sessions.
+func (st *connState) closeSoonLocked(reason error) {
+	if st.closeReason == nil {
+		st.closeReason = reason
+		st.timer.Reset(0)
+	}
+}
+
+// socket is the network connection, with the limits that CONNECT has set for its packets and the time of the
+// client's last activity. The reader and the writer share it.
+type socket struct {
+	nc    *listener.Conn
+	host  string
+	epoch time.Time // when the server started
+	tap   *tap.Conn // set by serve
+
+	// These fields are set before CONNACK, and are constant afterwards.
+	version       packet.Version
+	maxPacketSize int64 // 0 for none
+	recordSize    int   // limit of a write, or 0
+
+	lastRead  atomic.Int64 // a duration since epoch
+	throttled atomic.Bool  // the server keeps the reader waiting, so the client cannot time out
+}
+
+// Read reads from the network and records the time.
+func (sk *socket) Read(b []byte) (int, error) {
+	n, err := sk.nc.Read(b)
+	if n > 0 {
+		sk.lastRead.Store(int64(time.Since(sk.epoch)))
+	}
+	return n, err
+}
+
+func (sk *socket) silence() time.Duration {
+	return time.Since(sk.epoch) - time.Duration(sk.lastRead.Load())
+}
+
+func (sk *socket) endThrottle() {
+	sk.lastRead.Store(int64(time.Since(sk.epoch)))
+	sk.throttled.Store(false)
+}
+
+// fits reports whether the client accepts a packet of size bytes (MQTT-3.1.2-24).
+func (sk *socket) fits(size int) bool {
+	return sk.maxPacketSize == 0 || int64(size) <= sk.maxPacketSize
+}
+
+// closeWrite tells the client that nothing follows.
+func (sk *socket) closeWrite() {
+	if sk.nc.CloseWrite() != nil {
+		_ = sk.nc.Close()
+	}
+}
+
+// packetReader holds what only the reader needs to receive packets.
+type packetReader struct {
+	buf       *bufio.Reader
+	body      memory.Body
+	receiving *memory.Transfer  // holds the packet that is arriving
+	aliases   map[uint16]string // topic names by Topic Alias
+}
+
+// readBody returns headroom unused bytes and the rest of a packet, with a lease for those and overhead.
+func (r *packetReader) readBody(ctx context.Context, h packet.Header, headroom, overhead int) ([]byte, memory.Lease, error) {
+	r.body.Size, r.body.Buffered, r.body.Headroom, r.body.Overhead = h.Length, r.buf.Buffered(), headroom, overhead
+	return r.receiving.Receive(ctx, &r.body)
+}
+
+// resolveAlias replaces the Topic Alias of a PUBLISH without a topic name (section 3.3.2.3.4 of the
+// standard). Afterwards p.Alias is the alias that p sets, or 0.
+func (r *packetReader) resolveAlias(p *packet.Publish) error {
+	switch {
+	case p.Alias > maxTopicAliases:
+		return packet.Errorf(packet.TopicAliasInvalid, "topic alias %d exceeds the maximum of %d", p.Alias, maxTopicAliases)
+	case p.Alias == 0 || p.Topic != "":
+	case r.aliases[p.Alias] == "":
+		return packet.Errorf(packet.ProtocolError, "topic alias %d is not set", p.Alias)
+	default:
+		p.Topic, p.Alias = r.aliases[p.Alias], 0
+	}
+	return nil
+}

@@ -10,6 +10,7 @@ import (
 	"net"
 	"time"
 
+	"wayside/edge"
 	"wayside/edge/frontend/clients"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/internal/packet"
@@ -40,25 +41,26 @@ const (
 
 // connect reads and answers CONNECT.
 func (c *conn) connect() error {
+	var identity edge.Identity
 	p, err := c.readConnect()
 	if err == nil {
-		err = c.authenticate(&p)
-		c.identify(&p, err == nil)
+		identity, err = c.authenticate(&p)
+		c.identify(&p, identity.Role, err == nil)
 	}
 	if err == nil {
-		c.holder.SetRole(c.identity.Role)
+		c.holder.SetRole(identity.Role)
 		c.owner = c.holder.Owner()
-		c.evictPredecessor(p.ClientID)
-		err = c.configure(&p)
+		c.evictPredecessor(p.ClientID, identity.Role)
+		err = c.configure(&p, identity)
 	}
 	if err == nil {
-		err = c.openSession(&p)
+		err = c.openSession(&p, identity)
 	}
 	if code, ok := errors.AsType[*packet.Error](err); ok && c.expectsConnack(code.Reason) {
 		c.srv.mu.Lock()
 		defer c.srv.mu.Unlock()
-		if ack := packet.AppendConnack(nil, max(c.version, packet.V31), &packet.Connack{Reason: code.Reason}); c.fits(len(ack)) {
-			c.sendLocked(ack)
+		if ack := packet.AppendConnack(nil, max(c.sock.version, packet.V31), &packet.Connack{Reason: code.Reason}); c.sock.fits(len(ack)) {
+			c.out.sendLocked(ack)
 		}
 	}
 	return err
@@ -67,12 +69,12 @@ func (c *conn) connect() error {
 // expectsConnack reports whether a refusal is answered. A malformed CONNECT is not, and before 5.0
 // neither is one with any other violation.
 func (c *conn) expectsConnack(r packet.Reason) bool {
-	return c.version == packet.V5 && r != packet.MalformedPacket || r == packet.UnsupportedProtocolVersion || c.version != 0 && !isViolation(r)
+	return c.sock.version == packet.V5 && r != packet.MalformedPacket || r == packet.UnsupportedProtocolVersion || c.sock.version != 0 && !isViolation(r)
 }
 
 func (c *conn) readConnect() (p packet.Connect, err error) {
 	s := c.srv
-	h, err := packet.ReadHeader(c.reader)
+	h, err := packet.ReadHeader(c.in.buf)
 	switch {
 	case err == nil && h.Type == packet.TypeConnect && h.Flags == tlsHandshakeFlags:
 		return p, packet.Errorf(packet.MalformedPacket, "the client uses TLS, but this port does not; connect to listen.mqtt_tls or turn TLS off in the client")
@@ -86,49 +88,51 @@ func (c *conn) readConnect() (p packet.Connect, err error) {
 		return p, packet.Errorf(packet.PacketTooLarge, "CONNECT has %d bytes, but the limit is %d", h.Size(), maxControlPacket)
 	}
 	var buffer bytes.Buffer // it grows only as data arrives, which the listener charges
-	if _, err := io.CopyN(&buffer, c.reader, int64(h.Length)); err != nil {
+	if _, err := io.CopyN(&buffer, c.in.buf, int64(h.Length)); err != nil {
 		return p, err
 	}
 	body := buffer.Bytes()
-	c.tracePacket(tap.KindClient, h, body, nil)
+	c.sock.tracePacket(tap.KindClient, h, body, nil)
 	p, err = packet.ParseConnect(h, body)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c.version = p.Version
+	c.sock.version = p.Version
 	return p, err
 }
 
-func (c *conn) authenticate(p *packet.Connect) (err error) {
+func (c *conn) authenticate(p *packet.Connect) (identity edge.Identity, err error) {
+	needsID := p.Version == packet.V31 || p.Version == packet.V311 && !p.CleanStart
 	switch {
 	case p.HasAuthMethod:
-		return packet.Errorf(packet.BadAuthenticationMethod, "enhanced authentication is not supported; send a password or a token")
-	case p.ClientID == "" && (p.Version == packet.V31 || p.Version == packet.V311 && !p.CleanStart):
-		return packet.Errorf(packet.ClientIDNotValid, "the client ID is empty")
+		return identity, packet.Errorf(packet.BadAuthenticationMethod, "enhanced authentication is not supported; send a password or a token")
+	case p.ClientID == "" && needsID:
+		return identity, packet.Errorf(packet.ClientIDNotValid, "the client ID is empty")
 	}
-	if c.identity, err = c.nc.Authenticate(c.credentials(p)); errors.Is(err, listener.ErrAuthenticationTimeout) {
-		return packet.Errorf(packet.ServerUnavailable, "%v", err)
+	identity, err = c.nc.Authenticate(credentials(p, c.nc.TLS()))
+	if errors.Is(err, listener.ErrAuthenticationTimeout) {
+		return identity, packet.Errorf(packet.ServerUnavailable, "%v", err)
 	} else if err != nil {
-		return &refusal{packet.Errorf(packet.NotAuthorized, "%v", err), clients.ReasonAuthentication, ""}
+		return identity, &refusal{packet.Errorf(packet.NotAuthorized, "%v", err), clients.ReasonAuthentication, ""}
 	}
-	return nil
+	return identity, nil
 }
 
 // configure applies the client's settings and reserves the connection's memory.
-func (c *conn) configure(p *packet.Connect) (err error) {
+func (c *conn) configure(p *packet.Connect, identity edge.Identity) (err error) {
 	c.bridge, c.keepAlive = p.Bridge, time.Duration(p.KeepAlive)*1500*time.Millisecond
-	c.window, c.maxPacketSize = maxInflight, int64(p.MaxPacketSize)
+	c.out.window, c.sock.maxPacketSize = maxInflight, int64(p.MaxPacketSize)
 	if p.ReceiveMaximum > 0 {
-		c.window = min(c.window, int(p.ReceiveMaximum))
+		c.out.window = min(c.out.window, int(p.ReceiveMaximum))
 	}
 	n := int64(connectionBytes)
-	if c.identity.Method != "" { // the listener keeps the credentials
+	if identity.Method != "" { // the listener keeps the credentials
 		n += int64(len(p.UserName) + len(p.Password))
 	}
 	if c.nc.TLS() != nil {
 		n += tlsBytes
 	}
 	if secured, ok := c.nc.Conn.(*tls.Conn); ok && secured.ConnectionState().Version <= tls.VersionTLS12 {
-		c.recordSize = smallRecordSize
+		c.sock.recordSize = smallRecordSize
 	}
 	if tcp, ok := c.nc.Socket().(*net.TCPConn); ok {
 		_ = tcp.SetWriteBuffer(sendBufferSize) // only an optimization
@@ -143,7 +147,7 @@ func (c *conn) configure(p *packet.Connect) (err error) {
 }
 
 // openSession attaches the connection to a new or existing session and sends CONNACK.
-func (c *conn) openSession(p *packet.Connect) error {
+func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 	s := c.srv
 	ack := &packet.Connack{ReceiveMaximum: maxInflight, TopicAliasMaximum: maxTopicAliases, MaxPacketSize: uint32(s.opts.MaxMessageSize)}
 	if p.ClientID == "" {
@@ -155,32 +159,33 @@ func (c *conn) openSession(p *packet.Connect) error {
 		expiry = s.opts.SessionExpiry
 		ack.SessionExpiry = new(uint32(expiry / time.Second))
 	}
-	if !c.fits(len(packet.AppendConnack(nil, c.version, ack))) {
+	if !c.sock.fits(len(packet.AppendConnack(nil, c.sock.version, ack))) {
 		ack.ReceiveMaximum, ack.TopicAliasMaximum, ack.MaxPacketSize = 0, 0, 0 // a client can do without them
-		if !c.fits(len(packet.AppendConnack(nil, c.version, ack))) {
-			return packet.Errorf(packet.ImplementationSpecificError, "the client's Maximum Packet Size of %d is too small for CONNACK", c.maxPacketSize)
+		if !c.sock.fits(len(packet.AppendConnack(nil, c.sock.version, ack))) {
+			return packet.Errorf(packet.ImplementationSpecificError, "the client's Maximum Packet Size of %d is too small for CONNACK", c.sock.maxPacketSize)
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c.awaitPredecessorLocked(p.ClientID)
-	if c.closed || s.closing {
+	s.awaitPredecessorLocked(p.ClientID)
+	if c.state.closed || s.closing {
 		return packet.Errorf(packet.ServerUnavailable, "the broker is stopping")
 	}
 	var predecessor *listener.Conn // after a network outage, it stays open until c takes it over
 	if old := s.sessions.byClientID[p.ClientID]; old != nil && old.conn != nil {
 		predecessor = old.conn.nc
 	}
-	if err := c.nc.Admit(c.identity.Role, predecessor); err != nil {
+	if err := c.nc.Admit(identity.Role, predecessor); err != nil {
 		return withReasonCode(err)
 	}
-	sess, w, err := c.prepareSessionLocked(p, expiry)
+	request := sessionRequest{Connect: p, srv: s, identity: identity, holder: c.holder, owner: c.owner, expiry: expiry}
+	sess, w, err := request.prepareLocked()
 	if err != nil {
 		return err
 	}
 	present, replaced := c.takeOverLocked(sess, p.CleanStart)
 	if present != nil {
-		present.setOwner(c.identity)
+		present.setOwner(identity)
 		s.sessions.transfer(present, c.owner)
 		sess.memory.Release()
 		sess, ack.SessionPresent = present, p.Version != packet.V31
@@ -190,22 +195,22 @@ func (c *conn) openSession(p *packet.Connect) error {
 	sess.attachLocked(c)
 	sess.expiry, sess.will = expiry, w
 	s.connected++
-	c.timer = s.afterFuncLocked(c.keepAlive, c.checkAliveLocked)
+	c.state.timer = s.afterFuncLocked(c.keepAlive, c.checkAliveLocked)
 	// A client that cannot be stored is refused only if it would lose a new persistent session.
-	if err := c.storeSessionLocked(replaced); err != nil && sess.persistent && present == nil && !c.closed {
+	if err := c.storeSessionLocked(replaced); err != nil && sess.persistent && present == nil && !c.state.closed {
 		sess.expiry = 0
 		sess.discardWillLocked()
 		return packet.Errorf(packet.ServerUnavailable, "the session cannot be stored: %v", err)
 	}
-	if c.closed {
+	if c.state.closed {
 		return net.ErrClosed
 	}
-	c.acknowledged = true
+	c.state.acknowledged = true
 	c.listing.name = cmp.Or(c.listing.name, ack.AssignedClientID)
-	c.listing.entry = s.opts.Clients.Add(c.peerLocked(), c)
-	c.sendLocked(packet.AppendConnack(c.control, c.version, ack))
-	c.offerSharedLocked()
-	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr().String(), "client", c.listing.name, "protocol", c.version.String(),
+	c.listing.entry = s.opts.Clients.Add(c.listing.peerLocked(), c)
+	c.out.sendLocked(packet.AppendConnack(c.out.control, c.sock.version, ack))
+	c.out.offerSharedLocked()
+	s.opts.Logger.Debug("MQTT client connected", "peer", c.nc.RemoteAddr().String(), "client", c.listing.name, "protocol", c.sock.version.String(),
 		"role", sess.role, "persistent", sess.persistent, "session_present", present != nil)
 	return nil
 }
@@ -213,14 +218,14 @@ func (c *conn) openSession(p *packet.Connect) error {
 // evictPredecessor closes the client's previous connection at once if memory is short, and waits until
 // that has freed its memory. After a network outage all clients reconnect while their broken connections
 // are still open, and there may be no room for both.
-func (c *conn) evictPredecessor(clientID string) {
+func (c *conn) evictPredecessor(clientID, role string) {
 	s, limiter := c.srv, c.srv.broker.Memory()
 	if limiter.FitsClients(limiter.Objects().Limit() / 8) {
 		return
 	}
 	s.mu.Lock()
 	old := s.sessions.byClientID[clientID]
-	if old == nil || old.conn == nil || old.role != c.identity.Role {
+	if old == nil || old.conn == nil || old.role != role {
 		s.mu.Unlock()
 		return
 	}
@@ -232,46 +237,56 @@ func (c *conn) evictPredecessor(clientID string) {
 }
 
 // awaitPredecessorLocked gives the current connection of a client ID a moment to end.
-func (c *conn) awaitPredecessorLocked(clientID string) {
-	old := c.srv.sessions.byClientID[clientID]
+func (s *Server) awaitPredecessorLocked(clientID string) {
+	old := s.sessions.byClientID[clientID]
 	if old == nil || old.conn == nil {
 		return
 	}
 	closed := old.conn.ctx.Done()
-	c.srv.mu.Unlock()
-	defer c.srv.mu.Lock()
+	s.mu.Unlock()
+	defer s.mu.Lock()
 	select {
 	case <-closed:
 	case <-time.After(takeoverGrace):
 	}
 }
 
-// prepareSessionLocked checks permissions and limits. It changes no session, except that it ends one that has no
+// sessionRequest is an authenticated CONNECT that has no session yet.
+type sessionRequest struct {
+	*packet.Connect
+	srv      *Server
+	identity edge.Identity
+	holder   *memory.Client
+	owner    *memory.Owner
+	expiry   time.Duration // the Session Expiry Interval that is granted
+}
+
+// prepareLocked checks permissions and limits. It changes no session, except that it ends one that has no
 // right to the client ID. It returns the session to use if none is resumed, and the will or nil. Their memory is charged.
-func (c *conn) prepareSessionLocked(p *packet.Connect, expiry time.Duration) (*session, *will, error) {
-	s := c.srv
-	sess := &session{srv: s, id: newID(), clientID: p.ClientID, memory: c.holder.NewCharge()}
-	if expiry > 0 {
-		sess = s.newPersistentSession(sess.id, p.ClientID, c.owner)
+func (r *sessionRequest) prepareLocked() (*session, *will, error) {
+	s := r.srv
+	sess := &session{srv: s, id: newID(), clientID: r.ClientID, memory: r.holder.NewCharge()}
+	if r.expiry > 0 {
+		sess = s.newPersistentSession(sess.id, r.ClientID, r.owner)
 	}
-	sess.setOwner(c.identity)
-	old := s.sessions.byClientID[p.ClientID]
+	sess.setOwner(r.identity)
+	old := s.sessions.byClientID[r.ClientID]
 	if cause, err := sess.checkClaimLocked(old); err != nil {
 		return nil, nil, err
 	} else if cause != "" {
 		old.revokeLocked(cause)
 		old = nil
 	}
-	if p.Will != nil {
-		if l, _ := s.logFor(p.Will.Topic); !sess.mayWriteLocked(l, p.Will.Topic) {
-			denied := packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q: %s", sess.role, abbreviate(p.Will.Topic), sess.denialLocked(l, p.Will.Topic))
-			return nil, nil, &refusal{denied, clients.ReasonPermission, p.Will.Topic}
+	if r.Will != nil {
+		if l, _ := s.logFor(r.Will.Topic); !sess.mayWriteLocked(l, r.Will.Topic) {
+			denied := packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q: %s", sess.role, abbreviate(r.Will.Topic), sess.denialLocked(l, r.Will.Topic))
+			return nil, nil, &refusal{denied, clients.ReasonPermission, r.Will.Topic}
 		}
 	}
 	var w *will
-	err := c.reserveSessionLocked(sess, old)
-	if err == nil && p.Will != nil {
-		w, err = c.reserveWill(p, sess)
+	err := r.reserveLocked(sess, old)
+	if err == nil && r.Will != nil {
+		w, err = r.reserveWill(sess)
 	}
 	if err != nil {
 		sess.memory.Release()
@@ -280,29 +295,29 @@ func (c *conn) prepareSessionLocked(p *packet.Connect, expiry time.Duration) (*s
 	return sess, w, nil
 }
 
-// reserveSessionLocked charges a session that will replace old, which may be nil.
-func (c *conn) reserveSessionLocked(sess, old *session) error {
+// reserveLocked charges a session that will replace old, which may be nil.
+func (r *sessionRequest) reserveLocked(sess, old *session) error {
 	if !sess.persistent || old != nil && old.persistent { // admitted with the connection, or with old
 		sess.memory.Set(sess.baseBytes())
 		return nil
 	}
-	s := c.srv
+	s := r.srv
 	const remedy = "delete some with wayside mqtt delete, or raise mqtt.sessions"
-	if err := s.broker.Pressure().CheckQuota(s.sessions.quota, c.owner, 1, "persistent MQTT sessions", remedy); err != nil {
+	if err := s.broker.Pressure().CheckQuota(s.sessions.quota, r.owner, 1, "persistent MQTT sessions", remedy); err != nil {
 		return err
 	}
 	return sess.reserve(sess.baseBytes(), "a persistent MQTT session")
 }
 
-// reserveWill returns the will of p with its memory charged. Only one that is delayed in a persistent
+// reserveWill returns the will with its memory charged. Only one that is delayed in a persistent
 // session outlives the connection.
-func (c *conn) reserveWill(p *packet.Connect, sess *session) (*will, error) {
-	w := &will{id: newID(), identity: new(c.identity), delay: time.Duration(p.WillDelay) * time.Second, memory: c.holder.NewCharge()}
-	w.msg = &message{Message: *p.Will, sender: p.ClientID, owner: c.owner}
+func (r *sessionRequest) reserveWill(sess *session) (*will, error) {
+	w := &will{id: newID(), identity: new(r.identity), delay: time.Duration(r.WillDelay) * time.Second, memory: r.holder.NewCharge()}
+	w.msg = &message{Message: *r.Will, sender: r.ClientID, owner: r.owner}
 	if sess.persistent && w.delay > 0 {
-		w.memory = c.srv.broker.Memory().Pinned().NewOwnedCharge(w.msg.owner, memory.KindSessions)
+		w.memory = r.srv.broker.Memory().Pinned().NewOwnedCharge(w.msg.owner, memory.KindSessions)
 	}
-	return w, c.srv.broker.Grow(&w.memory, w.msg.size(), "an MQTT will")
+	return w, r.srv.broker.Grow(&w.memory, w.msg.size(), "an MQTT will")
 }
 
 // takeOverLocked closes the connection that uses the client ID of sess (MQTT-3.1.4-3). It returns the
@@ -327,7 +342,7 @@ func (c *conn) takeOverLocked(sess *session, cleanStart bool) (present *session,
 func (c *conn) closePredecessorLocked(old *session) {
 	s := c.srv
 	s.counters.Takeovers++
-	c.noteTakeoverLocked(old.conn)
+	c.listing.noteTakeoverLocked(&old.conn.listing)
 	s.logLimiter.WarnObject("", "same MQTT client ID on two connections; closing the older one. If this repeats, give each device its own ID", old.clientID,
 		"client", c.listing.name, "old", old.address, "new", c.nc.RemoteAddr().String())
 	old.conn.closeLocked(packet.Errorf(packet.SessionTakenOver, "another connection uses the client ID"))
@@ -348,12 +363,12 @@ func (c *conn) storeSessionLocked(replaced bool) (err error) {
 	done := false
 	c.srv.flushState(func(result error) {
 		done, err = true, result
-		c.changed.Signal()
+		c.state.changed.Signal()
 	})
 	c.throttleLocked(func() bool { return done })
 	failure := err // the callback may still run if the connection was closed
 	if failure != nil {
-		c.warn("failed to store an MQTT session or will; it would not survive a crash", "err", failure)
+		c.listing.warn("failed to store an MQTT session or will; it would not survive a crash", "err", failure)
 	}
 	return failure
 }

@@ -63,7 +63,7 @@ func (s *fuzzServer) isIdle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
-		if c.writing || c.pendingReplies > 0 && !c.closed {
+		if c.out.writing || c.pendingReplies > 0 && !c.state.closed {
 			return false
 		}
 	}
@@ -124,7 +124,7 @@ func (s *fuzzServer) play(t *testing.T, input []byte) {
 		if _, err := r.Peek(1); err != nil {
 			return
 		}
-		p, err := mqtttest.Decode(r, mqtttest.Version(max(c.version, packet.V31)))
+		p, err := mqtttest.Decode(r, mqtttest.Version(max(c.sock.version, packet.V31)))
 		if err != nil || p.Type == mqtttest.DISCONNECT && p.Reason == byte(packet.UnspecifiedError) {
 			t.Fatalf("the server sent %x: %v, %v", nc.output, p, err)
 		}

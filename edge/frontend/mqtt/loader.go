@@ -57,7 +57,7 @@ func (ld *loader) demoteLocked(stalled *conn) {
 		if sess.role == stalled.session.role {
 			n++
 		}
-		if sess.conn != nil && sess.conn.host == stalled.host {
+		if sess.conn != nil && sess.conn.sock.host == stalled.sock.host {
 			n++
 		}
 		return n

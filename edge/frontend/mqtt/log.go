@@ -191,7 +191,7 @@ func (l *messageLog) notStoredLocked(p *publish, producer *topic.Producer, err e
 // postponeLocked holds p in list until there is a producer, if that is possible.
 func (l *messageLog) postponeLocked(p *publish, list *[]*publish) {
 	switch {
-	case p.conn == nil || p.conn.closed: // a held will would arrive after its client's next messages
+	case p.conn == nil || p.conn.state.closed: // a held will would arrive after its client's next messages
 		l.failLocked(p, packet.ServerUnavailable, l.failure)
 	case l.refusal != nil:
 		l.failLocked(p, refusalReason(l.refusal), l.refusal)
@@ -266,7 +266,7 @@ func (l *messageLog) releaseHeldLocked(take func(*publish) bool, do func(*publis
 	}
 	if len(taken) > 0 {
 		for c := range l.srv.conns {
-			c.changed.Signal()
+			c.state.changed.Signal()
 		}
 	}
 }

@@ -70,13 +70,13 @@ func (s *Server) maintain(updateSystemTopics bool) {
 	readsWait := s.loader.starved || limiter.Contended(memory.PoolRead)
 	evicted := false
 	for c := range s.conns {
-		if !c.acknowledged || c.closed {
+		if !c.state.acknowledged || c.state.closed {
 			continue
 		}
 		c.renewWillLocked()
-		c.abandonStaleLocked()
-		c.declareTailLocked()
-		if c.isStuckWriting() && readsWait {
+		c.out.abandonStaleLocked()
+		c.out.declareTailLocked()
+		if c.out.isStuckWriting() && readsWait {
 			evicted = true
 			s.loader.demoteLocked(c)
 			c.holder.RecordStall()
@@ -92,23 +92,23 @@ func (s *Server) maintain(updateSystemTopics bool) {
 
 // isStuckWriting reports whether the connection holds more than its minimum share without progress.
 // It must be called regularly.
-func (c *conn) isStuckWriting() bool {
-	held := c.writeBytes + c.session.outboxBytes
-	if q := c.session.queue; q != nil {
+func (w *connWriter) isStuckWriting() bool {
+	held := w.writeBytes + w.session.outboxBytes
+	if q := w.session.queue; q != nil {
 		held += q.readyBytes
 	}
-	for _, sl := range c.assigned {
+	for _, sl := range w.assigned {
 		held += sl.msg.size()
 	}
-	for _, sub := range c.session.shared {
+	for _, sub := range w.session.shared {
 		if q := sub.group.queue; q != nil {
 			held += q.readyBytes / int64(len(sub.group.members))
 		}
 	}
 	if held <= 4*minShare {
-		c.lastProgress.Store(int64(c.srv.uptime()))
+		w.lastProgress.Store(int64(w.srv.uptime()))
 	}
-	return c.srv.uptime()-time.Duration(c.lastProgress.Load()) > stallTimeout
+	return w.srv.uptime()-time.Duration(w.lastProgress.Load()) > stallTimeout
 }
 
 // noteRoutedLocked requests a checkpoint once enough bytes would be replayed. They also count toward

@@ -28,7 +28,7 @@ const (
 // readPublish reads and handles the PUBLISH that begins with h.
 func (c *conn) readPublish(h packet.Header) error {
 	s, sess, size := c.srv, c.session, int64(h.Length)+publishBytes
-	start, err := c.reader.Peek(min(h.Length, readBufferSize))
+	start, err := c.in.buf.Peek(min(h.Length, readBufferSize))
 	if err != nil {
 		return err
 	}
@@ -51,20 +51,20 @@ func (c *conn) readPublish(h packet.Header) error {
 	switch {
 	case denied: // only the start is needed for the answer
 		body = slices.Clone(start)
-		_, err = c.reader.Discard(h.Length)
+		_, err = c.in.buf.Discard(h.Length)
 	case h.Length > largePublish:
-		p.buffer, lease, err = c.readBody(h, entryHeadroom, publishBytes)
+		p.buffer, lease, err = c.in.readBody(c.ctx, h, entryHeadroom, publishBytes)
 		body = p.buffer[min(entryHeadroom, len(p.buffer)):]
 	default:
-		body, lease, err = c.readBody(h, 0, publishBytes)
+		body, lease, err = c.in.readBody(c.ctx, h, 0, publishBytes)
 	}
 	if err != nil {
 		return err
 	}
-	c.tracePacket(tap.KindClient, h, body, nil)
-	in, err := packet.ParsePublish(c.version, h, body)
+	c.sock.tracePacket(tap.KindClient, h, body, nil)
+	in, err := packet.ParsePublish(c.sock.version, h, body)
 	if err == nil {
-		err = c.resolveAlias(&in)
+		err = c.in.resolveAlias(&in)
 	}
 	if err != nil {
 		return err
@@ -82,8 +82,8 @@ func (c *conn) previewLocked(h packet.Header, start []byte, size int64) (denied,
 	if len(start) == h.Length && !slices.ContainsFunc(c.srv.logs, isFull) {
 		return false, false
 	}
-	in, err := packet.ParsePublish(c.version, h, start)
-	if err != nil || c.resolveAlias(&in) != nil {
+	in, err := packet.ParsePublish(c.sock.version, h, start)
+	if err != nil || c.in.resolveAlias(&in) != nil {
 		return false, false
 	}
 	l, _ := c.srv.logFor(in.Topic)
@@ -97,21 +97,6 @@ func (c *conn) previewLocked(h packet.Header, start []byte, size int64) (denied,
 // has a null character.
 const deniedAlias = "\x00(the topic of an alias that was denied)"
 
-// resolveAlias replaces the Topic Alias of a PUBLISH without a topic name (section 3.3.2.3.4 of the
-// standard). Afterwards p.Alias is the alias that p sets, or 0.
-func (c *conn) resolveAlias(p *packet.Publish) error {
-	switch {
-	case p.Alias > maxTopicAliases:
-		return packet.Errorf(packet.TopicAliasInvalid, "topic alias %d exceeds the maximum of %d", p.Alias, maxTopicAliases)
-	case p.Alias == 0 || p.Topic != "":
-	case c.aliases[p.Alias] == "":
-		return packet.Errorf(packet.ProtocolError, "topic alias %d is not set", p.Alias)
-	default:
-		p.Topic, p.Alias = c.aliases[p.Alias], 0
-	}
-	return nil
-}
-
 // setAliasLocked sets a Topic Alias, unless that is 0. It keeps the name only if the client may publish
 // to it. If there is no memory, it closes the connection and returns false.
 func (c *conn) setAliasLocked(alias uint16, name string, allowed bool) bool {
@@ -121,7 +106,7 @@ func (c *conn) setAliasLocked(alias uint16, name string, allowed bool) bool {
 	if !allowed {
 		name = deniedAlias
 	}
-	old, exists := c.aliases[alias]
+	old, exists := c.in.aliases[alias]
 	growth := int64(len(name) - len(old))
 	if !exists {
 		growth += aliasBytes
@@ -130,10 +115,10 @@ func (c *conn) setAliasLocked(alias uint16, name string, allowed bool) bool {
 		c.closeLocked(packet.Errorf(packet.QuotaExceeded, "%s", errorText(err)))
 		return false
 	}
-	if c.aliases == nil {
-		c.aliases = map[uint16]string{}
+	if c.in.aliases == nil {
+		c.in.aliases = map[uint16]string{}
 	}
-	c.aliases[alias] = name
+	c.in.aliases[alias] = name
 	return true
 }
 
@@ -186,7 +171,7 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 		p.answerLocked(packet.Success)
 		return false
 	}
-	if exactlyOnce && c.version == packet.V5 && sess.unreleased() >= maxInflight {
+	if exactlyOnce && c.sock.version == packet.V5 && sess.unreleased() >= maxInflight {
 		c.closeLocked(packet.Errorf(packet.ReceiveMaximumExceeded, "more than %d QoS 2 messages are not released", maxInflight))
 		return false
 	}
@@ -233,11 +218,11 @@ func (p *publish) answerLocked(reason packet.Reason) {
 			ack.Type = packet.TypePubrec
 		}
 		for range next.repeats + 1 {
-			c.sendLocked(packet.AppendAck(c.control, c.version, ack))
+			c.out.sendLocked(packet.AppendAck(c.out.control, c.sock.version, ack))
 		}
 	}
 	if sess.conn != nil {
-		sess.conn.changed.Signal()
+		sess.conn.state.changed.Signal()
 	}
 }
 
@@ -249,14 +234,14 @@ func (p *publish) rejectLocked(reason packet.Reason, err error) {
 		class = reasonFor(reason)
 	}
 	switch {
-	case c.closed:
-	case p.qos > 0 && (c.version < packet.V5 || reason == packet.ServerUnavailable || reason == packet.PacketTooLarge):
+	case c.state.closed:
+	case p.qos > 0 && (c.sock.version < packet.V5 || reason == packet.ServerUnavailable || reason == packet.PacketTooLarge):
 		c.srv.counters.Rejected++
 		c.closeLocked(&refusal{packet.Errorf(reason, "PUBLISH to %q refused: %s", name, errorText(err)), class, name})
 	default:
 		c.srv.counters.Rejected++
-		c.warnAbout("MQTT publish refused", reason.String(), "name", name, "err", err)
-		c.refuseLocked(class, name, "PUBLISH refused: "+errorText(err))
+		c.listing.warnAbout("MQTT publish refused", reason.String(), "name", name, "err", err)
+		c.listing.refuseLocked(class, name, "PUBLISH refused: "+errorText(err))
 	}
 	if p.qos > 0 {
 		p.answerLocked(reason)
@@ -273,7 +258,7 @@ func (p *publish) settleLocked() {
 		sess.admitted--
 		sess.admittedBytes -= p.size
 		if sess.conn != nil {
-			sess.conn.changed.Signal()
+			sess.conn.state.changed.Signal()
 		}
 	}
 	if !p.storing {
@@ -311,9 +296,9 @@ func (c *conn) completeReleasesLocked() {
 		c.pendingReplies -= len(ids)
 		c.releasing = false
 		c.completeReleasesLocked()
-		b := c.control
+		b := c.out.control
 		for _, id := range ids {
-			b = packet.AppendAck(b, c.version, packet.Ack{Type: packet.TypePubcomp, ID: id})
+			b = packet.AppendAck(b, c.sock.version, packet.Ack{Type: packet.TypePubcomp, ID: id})
 		}
 		return b
 	})

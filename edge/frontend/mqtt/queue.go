@@ -67,7 +67,7 @@ type slot struct {
 	evicted  bool // its entry may be gone, so it cannot be sent again
 	finished bool // no longer in queue.open
 	packetID uint16
-	conn     *conn         // that it is assigned or sent to, or nil
+	writer   *connWriter   // the writer that it is assigned to or was sent by, or nil
 	sentAt   time.Duration // since the server started
 }
 
@@ -148,7 +148,7 @@ func (q *queue) wakeConsumersLocked() {
 	if q.group != nil {
 		q.group.dispatchLocked()
 	} else if c := q.session.conn; c != nil {
-		c.wakeWriterLocked()
+		c.out.wakeLocked()
 	}
 }
 
@@ -233,8 +233,8 @@ func (q *queue) finishLocked(sl *slot) {
 	q.markDirtyLocked()
 }
 
-// requeueLocked moves the ready slots to replay, and also those of c, which may be nil.
-func (q *queue) requeueLocked(c *conn) {
+// requeueLocked moves the ready slots to replay, and also those of w, which may be nil.
+func (q *queue) requeueLocked(w *connWriter) {
 	if q.closed {
 		return
 	}
@@ -242,10 +242,10 @@ func (q *queue) requeueLocked(c *conn) {
 	q.replay, q.ready, q.readyBytes = nil, nil, 0
 	var dropped int64
 	for _, sl := range slices.Clone(q.open) {
-		if sl.conn != nil && sl.conn != c {
+		if sl.writer != nil && sl.writer != w {
 			continue
 		}
-		sl.conn = nil
+		sl.writer = nil
 		sl.unloadLocked(&q.srv.buffers)
 		if sl.evicted && sl.state <= slotSent {
 			dropped++
@@ -424,8 +424,8 @@ func (q *queue) saveLocked() {
 		}
 		for _, sl := range received {
 			sl.state = slotReleased
-			if sl.conn != nil && !sl.finished {
-				sl.conn.sendReleaseLocked(sl.packetID)
+			if sl.writer != nil && !sl.finished {
+				sl.writer.sendReleaseLocked(sl.packetID)
 			}
 		}
 		q.saveWanted = false // the writer asks again if it has to

@@ -156,7 +156,7 @@ func (sess *session) deliverLocked(d delivery) {
 	case (bypass || !sess.queue.hasUnsent()) && s.buffers.fits(sess.outboxBytes, d.msg):
 		sess.outboxBytes += s.buffers.retain(d.msg)
 		sess.outbox = append(sess.outbox, d)
-		sess.conn.wakeWriterLocked()
+		sess.conn.out.wakeLocked()
 	case bypass:
 		sess.countDropLocked(dropQueueFull, 1)
 	default:
@@ -218,8 +218,8 @@ func (sess *session) noteReceivedLocked(l *messageLog, at edge.Position, packetI
 
 // attachLocked makes c the session's connection.
 func (sess *session) attachLocked(c *conn) {
-	sess.conn, c.session = c, sess
-	sess.address, sess.version = c.nc.RemoteAddr().String(), c.version
+	sess.conn, c.session, c.out.session = c, sess, sess
+	sess.address, sess.version = c.nc.RemoteAddr().String(), c.sock.version
 	sess.access = accessCache{}
 	sess.stopTimers()
 	sess.discardWillLocked() // MQTT-3.1.3-9
@@ -241,13 +241,13 @@ func (sess *session) detachLocked() {
 		}
 	}
 	sess.noteConnectionLocked()
-	c.returnSharedLocked()
+	c.out.returnSharedLocked()
 	if sess.expiry == 0 {
 		sess.endLocked()
 		return
 	}
 	if q := sess.queue; q != nil {
-		q.requeueLocked(c)
+		q.requeueLocked(&c.out)
 		q.flushLocked() // before the session's record says that the cursor is up to date
 	}
 	sess.saveLocked()

@@ -127,7 +127,7 @@ func (g *group) dispatchLocked() {
 	q := g.queue
 	for q != nil && len(q.ready) > 0 {
 		m := q.ready[0].msg
-		sub := g.pick(func(sess *session) bool { return sess.conn.acceptsShared() && sess.mayReadLocked(m.Topic) })
+		sub := g.pick(func(sess *session) bool { return sess.conn.out.acceptsShared() && sess.mayReadLocked(m.Topic) })
 		if sub == nil && slices.ContainsFunc(g.members, func(sub *subscription) bool { return sub.session.mayReadLocked(m.Topic) }) {
 			break
 		}
@@ -137,47 +137,47 @@ func (g *group) dispatchLocked() {
 			q.abandonLocked(sl)
 			continue
 		}
-		c := sub.session.conn
-		sl.delivery, sl.conn = sub.deliveryOf(m), c
-		c.assigned = append(c.assigned, sl)
-		c.wakeWriterLocked()
+		w := &sub.session.conn.out
+		sl.delivery, sl.writer = sub.deliveryOf(m), w
+		w.assigned = append(w.assigned, sl)
+		w.wakeLocked()
 	}
 	q.scheduleLocked()
 }
 
 // acceptsShared reports whether the connection can take another message of a shared subscription.
-func (c *conn) acceptsShared() bool {
-	return c.mayDeliver() && len(c.assigned) < maxAssigned && len(c.assigned)+len(c.inflight) < c.currentWindow() &&
-		(len(c.assigned) == 0 || c.assigned[len(c.assigned)-1].msg.size() < minShare)
+func (w *connWriter) acceptsShared() bool {
+	return w.state.mayDeliver() && len(w.assigned) < maxAssigned && len(w.assigned)+len(w.inflight) < w.currentWindow() &&
+		(len(w.assigned) == 0 || w.assigned[len(w.assigned)-1].msg.size() < minShare)
 }
 
 // offerSharedLocked lets the session's shared subscriptions use the room that the connection has, in turn. It
 // stops when the room is used, because a session can have thousands.
-func (c *conn) offerSharedLocked() {
-	if c.closed {
+func (w *connWriter) offerSharedLocked() {
+	if w.state.closed {
 		return
 	}
-	shared := c.session.shared
-	for left := len(shared); left > 0 && c.acceptsShared(); left-- {
-		c.sharedTurn = (c.sharedTurn + 1) % len(shared)
-		shared[c.sharedTurn].group.dispatchLocked()
+	shared := w.session.shared
+	for left := len(shared); left > 0 && w.acceptsShared(); left-- {
+		w.sharedTurn = (w.sharedTurn + 1) % len(shared)
+		shared[w.sharedTurn].group.dispatchLocked()
 	}
 }
 
 // returnSharedLocked gives the messages of a detached connection back to their groups.
-func (c *conn) returnSharedLocked() {
+func (w *connWriter) returnSharedLocked() {
 	queues := map[*queue]struct{}{}
-	for _, sl := range c.assigned {
-		sl.unloadLocked(&c.srv.buffers)
+	for _, sl := range w.assigned {
+		sl.unloadLocked(&w.srv.buffers)
 		queues[sl.queue] = struct{}{}
 	}
-	for _, sl := range c.inflight {
+	for _, sl := range w.inflight {
 		if sl.queue != nil && sl.queue.group != nil {
 			queues[sl.queue] = struct{}{}
 		}
 	}
 	for q := range queues {
-		q.requeueLocked(c)
+		q.requeueLocked(w)
 	}
 }
 

@@ -133,7 +133,7 @@ func (s *Server) LargestSessions(n int) []api.Session {
 func (sess *session) backlogLocked() int64 {
 	n := int64(len(sess.outbox)) + sess.queue.backlog()
 	if sess.conn != nil {
-		for _, sl := range sess.conn.inflight {
+		for _, sl := range sess.conn.out.inflight {
 			if sl.queue == nil || sl.queue != sess.queue {
 				n++
 			}
@@ -165,7 +165,7 @@ func (sess *session) statusLocked() api.Session {
 		st.ExpiresIn = int64(max(time.Until(sess.expiresAt), 0) / time.Second)
 		return st
 	}
-	st.Connected, st.LastSeen, st.Inflight = true, c.lastSeen(), len(c.inflight)
+	st.Connected, st.LastSeen, st.Inflight = true, c.lastSeen(), len(c.out.inflight)
 	return st
 }
 

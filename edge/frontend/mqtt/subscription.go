@@ -137,7 +137,7 @@ func (c *conn) subscribeLocked(p *packet.Subscribe) {
 		return
 	}
 	req := &subscribeRequest{conn: c, id: p.ID, reasons: make([]packet.Reason, len(p.Subscriptions)), waits: 1}
-	c.pendingSubacks++
+	c.state.pendingSubacks++
 	c.pendingReplies += len(req.reasons)
 	for i, want := range p.Subscriptions {
 		options := subscriptionOptions{id: p.SubscriptionID, qos: want.QoS, noLocal: want.NoLocal, retainAsPublished: want.RetainAsPublished}
@@ -159,14 +159,14 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 	switch {
 	case !sess.maySubscribeLocked(sub.filter):
 		denial := sess.denialLocked(nil, sub.filter)
-		c.warn("MQTT subscription denied", "filter", abbreviate(want.Filter), "role", sess.role, "err", denial)
-		c.refuseLocked(clients.ReasonPermission, want.Filter, "SUBSCRIBE refused: "+denial)
+		c.listing.warn("MQTT subscription denied", "filter", abbreviate(want.Filter), "role", sess.role, "err", denial)
+		c.listing.refuseLocked(clients.ReasonPermission, want.Filter, "SUBSCRIBE refused: "+denial)
 		return packet.NotAuthorized
 	case existed: // only its options change
 	default:
 		if err := sub.reserve(); err != nil {
-			c.warn("MQTT subscription refused", "filter", abbreviate(want.Filter), "err", err)
-			c.refuseLocked(clients.ReasonLimit, want.Filter, "SUBSCRIBE refused: "+errorText(err))
+			c.listing.warn("MQTT subscription refused", "filter", abbreviate(want.Filter), "err", err)
+			c.listing.refuseLocked(clients.ReasonLimit, want.Filter, "SUBSCRIBE refused: "+errorText(err))
 			return packet.QuotaExceeded
 		}
 		sub.addLocked(sub.groupIDLocked())
@@ -209,7 +209,7 @@ func (req *subscribeRequest) continueLocked() {
 		// A flush alone may end with a commit that began before the scans' last copies.
 		s.state.Flush(nil)
 		s.queues.log.Barrier(func(error) { s.flushState(req.answerLocked) })
-	case !req.queued && len(req.changed) == 0 && req.conn.pendingSubacks == 1:
+	case !req.queued && len(req.changed) == 0 && req.conn.state.pendingSubacks == 1:
 		req.answerLocked(nil)
 	default:
 		s.flushState(req.answerLocked)
@@ -219,18 +219,18 @@ func (req *subscribeRequest) continueLocked() {
 func (req *subscribeRequest) answerLocked(err error) {
 	c := req.conn
 	if err != nil && len(req.changed) > 0 {
-		c.warn("MQTT subscription refused: it cannot be stored", "err", err)
-		c.refuseLocked(clients.ReasonFor(err), "", "SUBSCRIBE refused: it cannot be stored: "+err.Error())
+		c.listing.warn("MQTT subscription refused: it cannot be stored", "err", err)
+		c.listing.refuseLocked(clients.ReasonFor(err), "", "SUBSCRIBE refused: it cannot be stored: "+err.Error())
 		for i, sub := range req.changed {
 			req.reasons[i] = packet.UnspecifiedError
 			sub.removeLocked()
 		}
 	}
-	c.pendingSubacks--
+	c.state.pendingSubacks--
 	c.pendingReplies -= len(req.reasons)
-	c.sendLocked(packet.AppendSuback(c.control, c.version, req.id, req.reasons))
-	c.changed.Signal()
-	c.offerSharedLocked()
+	c.out.sendLocked(packet.AppendSuback(c.out.control, c.sock.version, req.id, req.reasons))
+	c.state.changed.Signal()
+	c.out.offerSharedLocked()
 }
 
 // unsubscribeLocked handles UNSUBSCRIBE. Messages that are already queued are still delivered.
@@ -247,24 +247,24 @@ func (c *conn) unsubscribeLocked(p *packet.Unsubscribe) {
 		}
 	}
 	id := p.ID
-	c.replyWhenDurableLocked(len(reasons), func() []byte { return packet.AppendUnsuback(c.control, c.version, id, reasons) })
+	c.replyWhenDurableLocked(len(reasons), func() []byte { return packet.AppendUnsuback(c.out.control, c.sock.version, id, reasons) })
 }
 
-// replyWhenDurableLocked sends the packets that build appends to c.control, once the state of a
+// replyWhenDurableLocked sends the packets that build appends to c.out.control, once the state of a
 // persistent session is durable. weight is their share of maxPendingReplies.
 func (c *conn) replyWhenDurableLocked(weight int, build func() []byte) {
 	if !c.session.persistent {
-		c.sendLocked(build())
+		c.out.sendLocked(build())
 		return
 	}
 	c.pendingReplies += weight
 	c.srv.flushState(func(err error) {
 		c.pendingReplies -= weight
-		c.changed.Signal()
+		c.state.changed.Signal()
 		if err != nil {
 			c.closeLocked(errors.Join(errNotDurable, err))
-		} else if !c.closed {
-			c.sendLocked(build())
+		} else if !c.state.closed {
+			c.out.sendLocked(build())
 		}
 	})
 }
@@ -276,7 +276,7 @@ func (c *conn) awaitRoutersLocked() bool {
 	for _, l := range c.srv.logs {
 		l.router.addBarrierLocked(c.session, func() {
 			waits--
-			c.changed.Signal()
+			c.state.changed.Signal()
 		})
 	}
 	return c.throttleLocked(func() bool { return waits == 0 })
