@@ -71,7 +71,8 @@ type Damage struct {
 	// Messages and Entries count stored data that is lost, whether or not a subscription
 	// had acknowledged it. Each message counts once, also across restarts.
 	// If a ledger's metadata is lost too, Entries is an estimate.
-	Messages, Entries int64
+	Messages int64 `metric:"wayside_store_lost_messages_total" help:"Stored messages found to be lost to storage damage."`
+	Entries  int64
 	// Topics lists the topics with the largest losses, largest first, at most MaxDamageTopics.
 	Topics []TopicLoss
 	// Uncounted reports that the records needed to count the loss are themselves lost,
@@ -82,7 +83,7 @@ type Damage struct {
 	TornCommit bool
 	// Metadata counts corrupt or lost subscription states, topic properties, producer
 	// sequences and values.
-	Metadata int64
+	Metadata int64 `metric:"wayside_store_lost_metadata_total" help:"Metadata records found to be lost to storage damage."`
 	// Quarantined counts topics that refuse writes until the next start repairs them.
 	Quarantined int
 	// Values lists the keys of the values that were corrupt at opening. ScanValues skips them.

@@ -245,10 +245,10 @@ type TopicSummary struct {
 
 // StoreStats describes the store as a whole.
 type StoreStats struct {
-	BacklogBytes int64 // bytes that count against Quota
+	BacklogBytes int64 `metric:"wayside_store_live_bytes" help:"Bytes that count toward the storage quota: unacknowledged or retained data."`
 	QueueBytes   int64 // the part of BacklogBytes that is in the queues of front ends
-	FileBytes    int64 // size of the files on disk
-	Quota        int64
+	FileBytes    int64 `metric:"wayside_store_file_bytes" help:"Total size of the store's files in bytes."`
+	Quota        int64 `metric:"wayside_store_quota_bytes" help:"Storage quota in bytes; 0 means no limit."`
 	FileLimit    int64
 	// Capacity estimates the backlog that the store can hold: the least of Quota and of what FileLimit
 	// and the disk allow. Acknowledged entries do not lower it, so it is stable while a backlog is
@@ -262,10 +262,10 @@ type StoreStats struct {
 	DiskLimited   bool // the disk offers less than FileLimit
 	Reclaiming    bool // the store is freeing the space of deleted entries, so FreeBytes may grow
 	Commits       int64
-	Syncs         int64
+	Syncs         int64    `metric:"wayside_store_syncs_total" help:"Syncs of the store to disk."`
 	WrittenData   int64    // bytes of entries committed since startup
 	Failed        error    // why publishes are rejected, or nil
-	RecoveryNotes []string // human-readable descriptions of the recovery steps at startup
+	RecoveryNotes []string `metric:"wayside_store_recovery_notes" help:"Recovery events at startup, such as damage found; wayside status lists them."`
 	Damage        Damage
 }
 

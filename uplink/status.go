@@ -330,6 +330,46 @@ func (s *Status) Report(maxTopics int) *api.Status {
 	return r
 }
 
+// Metrics returns the metrics of s. If there are more than maxTopics topics, it leaves out their names, so
+// that they are summed by namespace and route.
+func (s *Status) Metrics(maxTopics int) *api.Metrics {
+	m := &api.Metrics{Cluster: s.Cluster, Deferred: s.Deferred, DataCap: s.DataCap, State: api.StateMetric{State: s.State, Reason: s.ReasonCode(), One: 1}}
+	type group struct{ namespace, route string }
+	missing := map[group][edge.NumDropReasons]int64{}
+	for _, d := range s.Deleted {
+		missing[group{d.Namespace, d.Route}] = d.Missing
+	}
+	for i := range s.Topics {
+		t := &s.Topics[i]
+		name, _ := edge.ParseTopicName(t.Topic) // The broker has validated the name.
+		topic := api.TopicMetrics{
+			Namespace: name.NamespaceName(), Route: t.Route, Status: &t.TopicStatus, Queued: t.Queued,
+			Connected: t.State == api.Connected, Disconnected: t.State == api.BackingOff || t.State == api.Refused,
+		}
+		if len(s.Topics) <= maxTopics {
+			topic.Topic = t.Topic
+		}
+		if due := t.DueBytes(); due > 0 {
+			topic.Drain = float64(due) / t.Rate
+		}
+		m.Topics = append(m.Topics, topic)
+		sums := missing[group{topic.Namespace, t.Route}]
+		for reason, n := range t.Missing {
+			sums[reason] += n
+		}
+		missing[group{topic.Namespace, t.Route}] = sums
+	}
+	for g, sums := range missing {
+		for reason, n := range sums {
+			m.Missing = append(m.Missing, api.MissingMetric{Namespace: g.namespace, Route: g.route, Reason: edge.DropReason(reason).String(), Messages: n})
+		}
+	}
+	for _, d := range s.Downlinks[:min(len(s.Downlinks), maxTopics)] {
+		m.Downlinks = append(m.Downlinks, api.DownlinkMetrics{From: d.From, To: d.To, Connected: d.State == api.Connected, Status: &d})
+	}
+	return m
+}
+
 // losses sums the lost messages of existing and deleted topics. It returns nil if there are none.
 func (s *Status) losses() *api.Losses {
 	l := &api.Losses{Messages: map[string]int64{}, GapError: s.GapError}

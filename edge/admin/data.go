@@ -4,7 +4,6 @@ import (
 	"net/http"
 
 	"wayside/edge/admin/console"
-	"wayside/edge/admin/metrics"
 	"wayside/edge/admin/rest"
 )
 
@@ -37,36 +36,13 @@ func (s *Server) sections() (all console.Sections) {
 	return all
 }
 
-var (
-	httpConnections = &metrics.Family{Name: "wayside_http_connections", Help: "Number of connections that publish over HTTP or use Pulsar's WebSocket API."}
-	httpMessages    = &metrics.Family{Name: "wayside_http_messages_total", Help: "Messages stored through /publish and the REST producer.", Counter: true}
-	httpFailures    = &metrics.Family{Name: "wayside_http_publish_failures_total", Help: "Requests to /publish and the REST producer that were admitted and then failed, in whole or in part.", Counter: true}
-
-	websocketConnections = &metrics.Family{Name: "wayside_websocket_connections", Help: "Number of connections to Pulsar's WebSocket API, by type: producer, consumer or reader.", Labels: []string{"type"}}
-	websocketDropped     = &metrics.Family{Name: "wayside_websocket_dropped_connections_total", Help: "Connections to Pulsar's WebSocket API that the broker closed because of an error.", Counter: true}
-	websocketDeadLetters = &metrics.Family{Name: "wayside_websocket_dead_lettered_total", Help: "Messages moved by the dead letter policies of WebSocket consumers.", Counter: true}
-)
-
-// DataMetricFamilies describes the metrics of the endpoints that carry messages.
-func DataMetricFamilies() []*metrics.Family {
-	return []*metrics.Family{httpConnections, httpMessages, httpFailures, websocketConnections, websocketDropped, websocketDeadLetters}
+// DataMetrics declares the metrics of the endpoints that carry messages.
+type DataMetrics struct {
+	HTTP      console.HTTPStatus
+	WebSocket console.WebSocketStatus
 }
 
-func (s *Server) dataCollector() metrics.Collector {
-	return metrics.Collector{Families: DataMetricFamilies(), Collect: func(to *metrics.Scrape) {
-		status := s.dataStatus()
-		to.Put(httpConnections, float64(status.Connections))
-		to.Put(httpMessages, float64(status.Messages))
-		to.Put(httpFailures, float64(status.Failures))
-
-		ws := s.websocket.Stats()
-		to.Put(websocketConnections, float64(ws.Producers), "producer")
-		to.Put(websocketConnections, float64(ws.Consumers), "consumer")
-		to.Put(websocketConnections, float64(ws.Readers), "reader")
-		to.Put(websocketDropped, float64(ws.Dropped))
-		to.Put(websocketDeadLetters, float64(ws.DeadLettered))
-	}}
-}
+func (s *Server) dataMetrics() any { return DataMetrics{s.dataStatus(), s.websocket.Stats()} }
 
 // The estimated memory of a connection in net/http, in bytes: buffers, two goroutines and a request.
 const (

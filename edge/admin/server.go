@@ -87,9 +87,7 @@ func New(o Options) (*Server, error) {
 	s.dataRouter = rest.NewRouter(routing)
 	s.registerDataRoutes(s.router)
 	s.registerDataRoutes(s.dataRouter)
-	if err := s.registerRoutes(); err != nil {
-		return nil, err
-	}
+	s.registerRoutes()
 	s.http = &http.Server{
 		Handler:           s,
 		ConnContext:       connContext,
@@ -103,20 +101,17 @@ func New(o Options) (*Server, error) {
 	return s, nil
 }
 
-func (s *Server) registerRoutes() error {
+func (s *Server) registerRoutes() {
 	o, rt := &s.opts, s.router
 	clients := o.Clients
 	if clients == nil {
 		clients = func() int { return -1 }
 	}
 
-	scrape, err := metrics.NewHandler(s.backend, metrics.Options{
+	scrape := metrics.NewHandler(s.backend, metrics.Options{
 		Version: o.Version, MaxTopics: o.MetricsTopics, MaxSubscriptions: o.MetricsSubscriptions,
-		Health: s.health, Clients: clients, Collectors: append(slices.Clip(o.Collectors), s.dataCollector()), LogLimiter: &s.logLimiter,
+		Health: s.health, Clients: clients, Collectors: append(slices.Clip(o.Collectors), s.dataMetrics), LogLimiter: &s.logLimiter,
 	})
-	if err != nil {
-		return fmt.Errorf("set up metrics: %w", err)
-	}
 	const concurrentScrapes = 2
 	scrape = rt.LimitConcurrency(concurrentScrapes, scrape)
 	if o.AuthenticateMetrics {
@@ -137,7 +132,6 @@ func (s *Server) registerRoutes() error {
 	for _, r := range o.Routes {
 		rt.Handle(r.Pattern, r.Permission, r.Handler)
 	}
-	return nil
 }
 
 // Serve serves requests until Close is called, ctx ends or a listener fails. It returns an error

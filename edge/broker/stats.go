@@ -9,15 +9,18 @@ import (
 // Stats is a snapshot of the whole broker.
 type Stats struct {
 	// Topics and Subscriptions count what exists, loaded or not.
-	Topics, Subscriptions int
+	Topics        int `metric:"pulsar_broker_topics_count" help:"Number of topics, counting each partition."`
+	Subscriptions int `metric:"pulsar_broker_subscriptions_count" help:"Number of subscriptions on all topics."`
 	topic.Gauges
 	topic.Counters
 	// The rates are per second, averaged over the last minute or two.
-	RateIn, ThroughputIn, RateOut, ThroughputOut float64
-	// MemoryRefusals counts objects and acknowledgements that were rejected for lack of memory.
-	MemoryRefusals int64
-	// MemoryEvictions counts the connections that were closed because smaller holders needed their memory.
-	MemoryEvictions int64
+	RateIn        float64 `metric:"pulsar_broker_rate_in" help:"Messages published per second."`
+	ThroughputIn  float64 `metric:"pulsar_broker_throughput_in" help:"Bytes published per second."`
+	RateOut       float64 `metric:"pulsar_broker_rate_out" help:"Messages dispatched per second."`
+	ThroughputOut float64 `metric:"pulsar_broker_throughput_out" help:"Bytes dispatched per second."`
+
+	MemoryRefusals  int64 `metric:"wayside_memory_refusals_total" help:"Objects and acknowledgments rejected because of limits.memory."`
+	MemoryEvictions int64 `metric:"wayside_memory_evictions_total" help:"Connections closed because smaller clients needed their memory."`
 	Store           edge.StoreStats
 	Clock           clock.Status
 }

@@ -46,11 +46,11 @@ const (
 
 // Status describes the state of the wall clock.
 type Status struct {
-	Trusted  bool
+	Trusted  bool          `metric:"wayside_clock_trusted" help:"1 if the wall clock is trusted, 0 if not; wayside status shows the reason."`
 	Reason   string        // why the clock is untrusted; "" if it is trusted
 	Lost     bool          // the clock is certainly wrong: it is before a time known to have passed
-	Behind   time.Duration // how far the clock is behind the last known time, or 0
-	Steps    int64         // steps since startup
+	Behind   time.Duration `metric:"wayside_clock_behind_seconds" help:"Seconds by which the wall clock is earlier than the latest recorded time."`
+	Steps    int64         `metric:"wayside_clock_steps_total" help:"Steps of the wall clock."`
 	LastStep time.Duration // size of the last step; negative if backward
 }
 

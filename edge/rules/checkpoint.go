@@ -110,7 +110,7 @@ func (w *worker) endRestoredInput() error {
 
 // countRepeated counts outputs that stem from restored input.
 func (w *worker) countRepeated(n int64) {
-	if n > 0 && w.RestoredEnd != nil && w.counters.repeated.Add(n) == n {
+	if n > 0 && w.RestoredEnd != nil && w.counters.add(&w.counters.totals.Repeated, n) == n {
 		w.log.Warn("a rule continues with the input and the open windows of a restored or repaired store; the original may have sent the same results")
 	}
 }
@@ -158,10 +158,10 @@ func (w *worker) publish() {
 		o := &w.Outboxes[s]
 		messages, size, err := o.publish(w.m.finish)
 		if s == results {
-			w.counters.out.Add(messages)
-			w.counters.bytesOut.Add(size)
+			w.counters.add(&w.counters.totals.Out, messages)
+			w.counters.add(&w.counters.totals.BytesOut, size)
 		} else {
-			w.counters.rejected.Add(messages)
+			w.counters.add(&w.counters.totals.Rejected, messages)
 		}
 		w.published = w.published || messages > 0
 		w.countRepeated(messages)

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
+	"sync"
 
 	"golang.org/x/time/rate"
 
@@ -16,10 +16,18 @@ import (
 
 // counters are shared by the workers of one rule, and outlive them.
 type counters struct {
-	in, out, bytesIn, bytesOut             atomic.Int64
-	rejected, dropped, evictions, repeated atomic.Int64
-	lastRejection                          atomic.Pointer[string]
-	rejectionLog                           rate.Sometimes
+	rejectionLog rate.Sometimes
+
+	mu     sync.Mutex
+	totals api.Rule // Only the counters and LastRejection are set.
+}
+
+// add adds n to a field of c.totals, and returns the sum.
+func (c *counters) add(counter *int64, n int64) int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	*counter += n
+	return *counter
 }
 
 // progress is what a worker publishes for Status. It is immutable.
@@ -52,7 +60,7 @@ func (w *worker) report(err error) {
 	}
 	if w.engine != nil {
 		p.keys = w.engine.Keys()
-		w.counters.evictions.Add(w.engine.Evictions() - w.evictions)
+		w.counters.add(&w.counters.totals.Evictions, w.engine.Evictions()-w.evictions)
 		w.evictions = w.engine.Evictions()
 		_ = w.chargeMemory() // for the outputs that wait
 	}
@@ -67,7 +75,9 @@ func (w *worker) report(err error) {
 
 // noteRejection records the reason for a rejection, and logs it at a limited rate.
 func (w *worker) noteRejection(reason string) {
-	w.counters.lastRejection.Store(&reason)
+	w.counters.mu.Lock()
+	w.counters.totals.LastRejection = reason
+	w.counters.mu.Unlock()
 	w.counters.rejectionLog.Do(func() {
 		w.log.Warn("rule rejected a message; further rejections are logged once a minute", "reason", reason, "copied_to", w.Outboxes[rejections].Topic.String())
 	})
@@ -80,7 +90,11 @@ func (m *Manager) Status() []api.Rule {
 	for _, r := range *m.current.Load() {
 		all = append(all, m.status(r))
 	}
-	return append(all, m.blockedRemovals()...)
+	all = append(all, m.blockedRemovals()...)
+	for i := range all {
+		all[i].Blocked = all[i].State != api.Running
+	}
+	return all
 }
 
 // blockedRemovals returns the name and state of each rule that is no longer current and has a worker
@@ -118,15 +132,12 @@ func (m *Manager) status(r *rule) api.Rule {
 	c, deferred := cmp.Or(m.counters[r.id], &counters{}), m.deferred[r.id]
 	m.mu.Unlock()
 
-	s := api.Rule{
-		Name: r.Name, From: r.From, To: r.To, Errors: r.Errors, State: state, Reason: reason, Sources: len(workers) + deferred,
-		In: c.in.Load(), Out: c.out.Load(), BytesIn: c.bytesIn.Load(), BytesOut: c.bytesOut.Load(),
-		Rejected: c.rejected.Load(), Dropped: c.dropped.Load(), Repeated: c.repeated.Load(), Evictions: c.evictions.Load(),
-	}
+	c.mu.Lock()
+	s := c.totals
+	c.mu.Unlock()
+	s.Name, s.From, s.To, s.Errors = r.Name, r.From, r.To, r.Errors
+	s.State, s.Reason, s.Sources = state, reason, len(workers)+deferred
 	s.BytesSaved = max(s.BytesIn-s.BytesOut, 0)
-	if reason := c.lastRejection.Load(); reason != nil {
-		s.LastRejection = *reason
-	}
 	if deferred > 0 {
 		s.State, s.Reason = api.WaitingForMemory, fmt.Sprintf("no memory to read %d of the source topics; raise limits.memory", deferred)
 	}

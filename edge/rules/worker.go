@@ -384,8 +384,8 @@ func (w *worker) process(in *input) {
 	w.input = in
 	w.engine.Process(in.Message, w)
 	w.input, w.Next = nil, in.Index+1
-	w.counters.in.Add(1)
-	w.counters.bytesIn.Add(int64(len(in.Payload)))
+	w.counters.add(&w.counters.totals.In, 1)
+	w.counters.add(&w.counters.totals.BytesIn, int64(len(in.Payload)))
 }
 
 // arrival returns the arrival time of an entry in Unix ms. What the broker knows about its clock at
@@ -455,7 +455,7 @@ func (w *worker) countDropped() {
 	}
 	for _, gap := range w.consumer.Gaps() {
 		if n := int64(gap.Last+1) - int64(max(gap.First, w.Next)); n > 0 {
-			w.counters.dropped.Add(n)
+			w.counters.add(&w.counters.totals.Dropped, n)
 			message := "messages were dropped before a rule had processed them"
 			if w.engine.Replaying() {
 				message = "messages were dropped before a rule had replayed them after a crash; its results for that time may be repeated or incomplete"

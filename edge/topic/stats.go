@@ -217,15 +217,14 @@ func (c *Consumer) statsLocked(now time.Time, backlog int64) edge.ConsumerStats 
 
 // Counters are the sums over all topics since the broker started.
 type Counters struct {
-	MsgIn, BytesIn, MsgOut, BytesOut int64
-	// Lost counts ranges of entries that were missing or corrupt.
-	Lost int64
-	// Dropped counts entries dropped by a backlog quota or because the store was full.
-	Dropped int64
-	// Duplicates counts messages dropped by deduplication.
-	Duplicates int64
-	// EvictedProducerNames counts unused names whose deduplication state was dropped because of a limit.
-	EvictedProducerNames int64
+	BytesIn, BytesOut int64
+
+	MsgIn                int64 `metric:"wayside_messages_in_total" help:"Messages published."`
+	MsgOut               int64 `metric:"wayside_messages_out_total" help:"Messages dispatched."`
+	Lost                 int64 `metric:"wayside_lost_ranges_total" help:"Ranges of entries found to be missing or corrupt."`
+	Dropped              int64 `metric:"wayside_dropped_entries_total" help:"Entries dropped because of a backlog quota or a full store."`
+	Duplicates           int64 `metric:"wayside_duplicates_total" help:"Messages dropped by deduplication."`
+	EvictedProducerNames int64 `metric:"wayside_producer_names_evicted_total" help:"Unused producer names whose deduplication state was evicted by a limit."`
 	// Pauses counts how often delivery was paused, by reason.
 	Pauses [edge.NumPauseReasons]int64
 }
@@ -251,7 +250,9 @@ func (env *Env) Rates() (msgIn, bytesIn, msgOut, bytesOut float64) {
 
 // Gauges describe the current state of a set of loaded topics.
 type Gauges struct {
-	Open, Producers, Consumers int
+	Open      int
+	Producers int `metric:"pulsar_broker_producers_count" help:"Number of connected producers."`
+	Consumers int `metric:"pulsar_broker_consumers_count" help:"Number of connected consumers."`
 	// SystemProducers and SystemConsumers are the part of Producers and Consumers that belongs to the broker.
 	SystemProducers, SystemConsumers int
 	// Paused counts the subscriptions whose delivery is paused, by reason.

@@ -91,27 +91,27 @@ type TopicStatus struct {
 	RetrySeconds float64 `json:"retrySeconds,omitempty"` // time until the next retry
 	Reason       string  `json:"reason,omitempty"`       // explains State
 
-	Backlog      int64   `json:"backlog"`                // messages that the cloud has not confirmed
-	BacklogBytes int64   `json:"backlogBytes"`           // an estimate of their stored size
-	OldestAge    float64 `json:"oldestSeconds"`          // age of the oldest message in the backlog
-	Rate         float64 `json:"bytesPerSecond"`         // recently confirmed, before compression
+	Backlog      int64   `json:"backlog" metric:"pulsar_replication_backlog" help:"Messages not yet acknowledged by the cloud."`
+	BacklogBytes int64   `json:"backlogBytes" metric:"wayside_uplink_backlog_bytes" help:"Approximate bytes not yet acknowledged by the cloud."`
+	OldestAge    float64 `json:"oldestSeconds" metric:"pulsar_replication_delay_in_seconds" merge:"max" help:"Age of the oldest message that is due."`
+	Rate         float64 `json:"bytesPerSecond" metric:"pulsar_replication_throughput_out" help:"Bytes per second recently confirmed, uncompressed."`
 	Drain        float64 `json:"drainSeconds,omitempty"` // time to send the backlog at Rate
 
 	// Lingering is the part of Backlog that waits for the route's linger time to end. That is not a
 	// fault: State stays Idle or Connected, and OldestAge and Drain leave these messages out.
-	Lingering int64 `json:"lingering,omitempty"`
+	Lingering int64 `json:"lingering,omitempty" metric:"wayside_uplink_lingering_messages" help:"Messages that wait for their route's linger time to end."`
 	// SendSeconds is the longest time until the lingering messages are sent.
 	SendSeconds float64 `json:"sendSeconds,omitempty"`
 
-	Sent           int64 `json:"sent"`        // messages that the cloud confirmed
+	Sent           int64 `json:"sent" metric:"wayside_uplink_sent_total" help:"Messages acknowledged by the cloud."`
 	SentBytes      int64 `json:"sentBytes"`   // their size before compression
 	SubmittedBytes int64 `json:"handedBytes"` // bytes passed to the client library, including resends
 	Duplicates     int64 `json:"duplicates"`  // messages that the cloud already had
-	DeadLetters    int64 `json:"deadLetters"` // messages moved to the dead letter topic
-	LocalOnly      int64 `json:"localOnly"`   // messages skipped because their producer disabled replication
-	Altered        int64 `json:"altered"`     // messages forwarded with at least one field changed
-	Returned       int64 `json:"returned"`    // messages skipped because they came from a downlink
-	Reconnects     int64 `json:"reconnects"`  // producers opened in the cloud
+	DeadLetters    int64 `json:"deadLetters" metric:"wayside_uplink_dead_letters_total" help:"Undeliverable messages moved to the dead letter topic."`
+	LocalOnly      int64 `json:"localOnly" metric:"wayside_uplink_local_only_total" help:"Messages skipped because their producer disabled replication."`
+	Altered        int64 `json:"altered" metric:"wayside_uplink_altered_total" help:"Messages forwarded with a field changed and the property wayside.altered."`
+	Returned       int64 `json:"returned"`   // messages skipped because they came from a downlink
+	Reconnects     int64 `json:"reconnects"` // producers opened in the cloud
 
 	// Conflicts counts changes of the producer name because another sender had used it.
 	Conflicts int64 `json:"conflicts"`
@@ -119,10 +119,10 @@ type TopicStatus struct {
 	NameConflicts int64 `json:"nameConflicts"`
 	// Repeated counts messages that may be in the cloud twice or out of order. They were resent
 	// because a read-back could not establish whether they had arrived. It survives restarts.
-	Repeated int64 `json:"repeated"`
+	Repeated int64 `json:"repeated" metric:"wayside_uplink_repeated_total" help:"Resent messages that may be in the cloud twice."`
 	// Reordered counts messages that the cloud stored after a later one, because it rejected
 	// their first send. Each is in the cloud once. It survives restarts.
-	Reordered int64 `json:"reordered"`
+	Reordered int64 `json:"reordered" metric:"wayside_uplink_reordered_total" help:"Messages that the cloud stored after a later one."`
 	// Refusals counts sends that the cloud answered with an error.
 	Refusals int64 `json:"sendErrors"`
 }
@@ -137,17 +137,17 @@ type DownlinkStatus struct {
 	RetrySeconds float64 `json:"retrySeconds,omitempty"` // time until the next retry
 	Reason       string  `json:"reason,omitempty"`       // explains State
 
-	Received      int64 `json:"received"`      // messages stored locally
+	Received      int64 `json:"received" metric:"wayside_downlink_received_total" help:"Messages received from the cloud and stored."`
 	ReceivedBytes int64 `json:"receivedBytes"` // their stored size
 	Duplicates    int64 `json:"duplicates"`    // redelivered messages that were already stored
 	Own           int64 `json:"own"`           // messages skipped because this device had sent them
 	// DeadLetters counts dead letters. An invalid entry counts once, whatever it claims to hold.
-	DeadLetters int64 `json:"deadLetters"`
+	DeadLetters int64 `json:"deadLetters" metric:"wayside_downlink_dead_letters_total" help:"Cloud messages and invalid entries that were dead-lettered."`
 	// DeadLetterReason is the reason of the latest dead letter.
 	DeadLetterReason string `json:"deadLetterReason,omitempty"`
 	// WithoutSchema counts messages stored without a schema version, because the cloud does
 	// not have the version that they name.
-	WithoutSchema int64 `json:"withoutSchema"`
+	WithoutSchema int64 `json:"withoutSchema" metric:"wayside_downlink_without_schema_total" help:"Messages stored without their schema version."`
 	Reconnects    int64 `json:"reconnects"`
 	LastReceived  Time  `json:"lastReceived,omitzero"`
 }
@@ -182,16 +182,16 @@ type OrphanedRoute struct {
 // DataCapStatus describes the use of a metered link. Traffic is counted on the wire, in both
 // directions.
 type DataCapStatus struct {
-	Wire     int64     `json:"wireBytes"`          // traffic since the process started
-	Monthly  int64     `json:"monthly"`            // the monthly cap; 0 means no cap
-	Spent    int64     `json:"spent"`              // traffic in the current month
+	Wire     int64     `json:"wireBytes" metric:"wayside_uplink_wire_bytes_total" help:"Bytes to and from the cloud, with IP headers and retransmissions."`
+	Monthly  int64     `json:"monthly" metric:"wayside_uplink_data_cap_bytes" help:"Monthly data cap in bytes; 0 if there is none."`
+	Spent    int64     `json:"spent" metric:"wayside_uplink_data_cap_spent_bytes" help:"Bytes of the data cap used in the current month."`
 	Ends     time.Time `json:"monthEnds,omitzero"` // when the cap resets, in the device's time zone
 	Later    int64     `json:"laterBytes"`         // estimated stored size of the backlog that exceeds the cap
 	Schedule string    `json:"schedule,omitempty"` // the schedule; "" means always
 
 	// Forecast is the traffic that the month would have by Ends at the average rate so far, if there
 	// were no cap. It is 0 without a cap and while the clock is not trusted.
-	Forecast int64 `json:"forecast,omitempty"`
+	Forecast int64 `json:"forecast,omitempty" metric:"wayside_uplink_data_cap_forecast_bytes" help:"Bytes that the month would use at the rate so far; 0 if unknown."`
 	// ExhaustedAt is when that rate reaches the cap. It is zero if that is not before Ends, or if
 	// the cap is already reached.
 	ExhaustedAt Time `json:"exhaustedAt,omitzero"`

@@ -100,9 +100,9 @@ func Section[T any](s Sections, name string) (*T, error) {
 
 // HTTPStatus describes the endpoints that carry messages over HTTP.
 type HTTPStatus struct {
-	Connections int   `json:"connections"` // including those of the WebSocket API
-	Messages    int64 `json:"messages"`    // stored through /publish and the REST producer
-	Failures    int64 `json:"failures"`    // publish requests that failed in whole or in part
+	Connections int   `json:"connections" metric:"wayside_http_connections" help:"Connections that publish over HTTP or use the WebSocket API."`
+	Messages    int64 `json:"messages" metric:"wayside_http_messages_total" help:"Messages stored through /publish and the REST producer."`
+	Failures    int64 `json:"failures" metric:"wayside_http_publish_failures_total" help:"Admitted publish requests that failed in whole or in part."`
 }
 
 // DataDirStatus describes the data directory and the wear of its storage device. Sizes are in bytes.
@@ -123,11 +123,11 @@ type DataDirStatus struct {
 
 // WebSocketStatus describes Pulsar's WebSocket API.
 type WebSocketStatus struct {
-	Producers    int   `json:"producers"`
-	Consumers    int   `json:"consumers"`
-	Readers      int   `json:"readers"`
-	Dropped      int64 `json:"dropped"`      // connections that the broker closed because of an error
-	DeadLettered int64 `json:"deadLettered"` // messages that consumers' dead letter policies have moved
+	Producers    int   `json:"producers" metric:"wayside_websocket_connections" by:"type" as:"producer" help:"Connections to the WebSocket API."`
+	Consumers    int   `json:"consumers" metric:"wayside_websocket_connections" by:"type" as:"consumer"`
+	Readers      int   `json:"readers" metric:"wayside_websocket_connections" by:"type" as:"reader"`
+	Dropped      int64 `json:"dropped" metric:"wayside_websocket_dropped_connections_total" help:"Connections that the broker closed because of an error."`
+	DeadLettered int64 `json:"deadLettered" metric:"wayside_websocket_dead_lettered_total" help:"Messages moved by the dead letter policies of consumers."`
 }
 
 // TopicTotals holds sums over all topics and lists those with the largest backlogs.

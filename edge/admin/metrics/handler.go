@@ -1,11 +1,10 @@
 package metrics
 
 import (
-	"errors"
 	"fmt"
 	"net/http"
-	"runtime/debug"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
@@ -31,25 +30,18 @@ type Options struct {
 	LogLimiter *listener.LogLimiter // receives the errors of scrapes
 }
 
-// NewHandler returns the handler of GET /metrics. It fails if a family is invalid or belongs to two
-// collectors. Package admin calls it.
-func NewHandler(b *backend.Backend, opts Options) (http.Handler, error) {
-	registry, err := NewRegistry(b.Cluster, append([]Collector{newBrokerCollector(b, opts).collector(), gcCollector()}, opts.Collectors...)...)
-	if err != nil {
-		return nil, err
-	}
-	if err := errors.Join(
-		registry.Register(collectors.NewGoCollector()),
-		registry.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})),
-	); err != nil {
-		return nil, err
-	}
-	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{
+// NewHandler returns the handler of GET /metrics. Package admin calls it.
+func NewHandler(b *backend.Backend, opts Options) http.Handler {
+	process := prometheus.NewRegistry()
+	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	core := func() any { return sampleBroker(b, &opts) }
+	all := prometheus.Gatherers{process, NewGatherer(b.Cluster, append([]Collector{core}, opts.Collectors...)...)}
+	return promhttp.HandlerFor(all, promhttp.HandlerOpts{
 		ErrorHandling: promhttp.ContinueOnError,
 		ErrorLog:      scrapeLog{opts.LogLimiter},
 		// A zstd encoder allocates several MiB per scrape.
 		OfferedCompressions: []promhttp.Compression{promhttp.Identity, promhttp.Gzip},
-	}), nil
+	})
 }
 
 // scrapeLog logs the errors of promhttp, rate limited.
@@ -58,16 +50,4 @@ type scrapeLog struct{ limiter *listener.LogLimiter }
 // Println implements promhttp.Logger.
 func (l scrapeLog) Println(v ...any) {
 	l.limiter.Warn("metrics", "metrics scrape is incomplete", "err", fmt.Sprintf("%.500s", fmt.Sprint(v...)))
-}
-
-// gcCollector reports the garbage collector's totals as plain counters.
-func gcCollector() Collector {
-	cycles := &Family{Name: "go_gc_cycles_total", Help: "Completed garbage collections.", NoCluster: true, Counter: true}
-	pauses := &Family{Name: "go_gc_pause_seconds_total", Help: "Time spent in garbage collection pauses.", NoCluster: true, Counter: true}
-	return Collector{[]*Family{cycles, pauses}, func(to *Scrape) {
-		var stats debug.GCStats
-		debug.ReadGCStats(&stats)
-		to.Put(cycles, float64(stats.NumGC))
-		to.Put(pauses, stats.PauseTotal.Seconds())
-	}}
 }

@@ -12,7 +12,6 @@ import (
 
 	"wayside/edge/admin"
 	"wayside/edge/admin/admintest"
-	"wayside/edge/admin/metrics"
 	"wayside/edge/broker"
 )
 
@@ -68,8 +67,6 @@ func TestMetricsMatchPulsarNames(t *testing.T) {
 func TestMetricsValues(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
 		o.Clients = func() int { return 7 }
-		extra := &metrics.Family{Name: "wayside_extra", Help: "a \\ and\na line"}
-		o.Collectors = []metrics.Collector{{Families: []*metrics.Family{extra}, Collect: func(to *metrics.Scrape) { to.Put(extra, 3) }}}
 	})
 	const name = "persistent://public/default/t"
 	admintest.AttachClients(t, admintest.OpenTopic(t, server, name))
@@ -93,9 +90,7 @@ func TestMetricsValues(t *testing.T) {
 		{"pulsar_subscription_consumers_count", append(topic, "subscription=shared"), 2},
 		{"pulsar_out_messages_total", append(topic, "subscription=shared"), 4},
 		{"wayside_connections", nil, 7},
-		{"wayside_extra", nil, 3},
 		{"wayside_healthy", nil, 1},
-		{"wayside_topics_open", nil, 1},
 		{"wayside_messages_in_total", nil, 4},
 	} {
 		if got, ok := admintest.MetricValue(families[want.name], want.labels...); !ok || got != want.value {
@@ -153,7 +148,7 @@ func TestScrapeLoadsNoTopic(t *testing.T) {
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/t/subscription/s", `"earliest"`, http.StatusNoContent)
 	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/t/unload", "", http.StatusNoContent)
 	families := admintest.Scrape(t, server)
-	if got, _ := admintest.MetricValue(families["wayside_topics_open"]); got != 0 {
+	if got := server.Options.Broker.Stats().Open; got != 0 {
 		t.Errorf("%v topics are open after a scrape", got)
 	}
 	for name, want := range map[string]float64{
@@ -162,17 +157,5 @@ func TestScrapeLoadsNoTopic(t *testing.T) {
 		if got, ok := admintest.MetricValue(families[name], "topic=persistent://public/default/t"); !ok || got != want {
 			t.Errorf("%s of an unloaded topic is %v, %v, want %v", name, got, ok, want)
 		}
-	}
-}
-
-func TestConflictingCollectorsAreRejected(t *testing.T) {
-	server, _ := admintest.NewServer(t)
-	o := server.Options
-	gauge := func() metrics.Collector {
-		return metrics.Collector{Families: []*metrics.Family{{Name: "wayside_twice"}}}
-	}
-	o.Collectors = []metrics.Collector{gauge(), gauge()}
-	if _, err := admin.New(o); err == nil {
-		t.Error("New accepted two collectors with the same metric")
 	}
 }

@@ -1,221 +1,120 @@
 package metrics
 
 import (
-	"maps"
-	"slices"
-	"strings"
-
 	"wayside/edge"
 	"wayside/edge/admin/internal/backend"
+	"wayside/edge/broker"
 	"wayside/edge/topic"
 )
 
-// Up to Options.MaxTopics topics, each has its own series, labeled with its full name. Above that,
-// the same metrics are sums per namespace without the topic label, as in Pulsar with topic-level
-// metrics disabled. An unloaded topic reports its stored size, backlog and counters, but no rates
-// and no clients.
-
-// topicSample holds the values of one topic, or their sum over a namespace.
+// topicSample holds the metrics of one topic. An unloaded topic has its stored size, backlog and counters,
+// but no rates and no clients.
 type topicSample struct {
-	topics, subscriptions       int
-	producers, consumers        int
-	rateIn, rateOut             float64
-	throughputIn, throughputOut float64
-	messagesIn, bytesIn         int64
-	stored, backlogBytes        int64
-	backlog                     int64 // entries
+	Namespace string `label:"namespace"`
+	// Topic is empty above Options.MaxTopics topics. The metrics are then sums per namespace, as in Pulsar
+	// with topic-level metrics disabled.
+	Topic string `label:"topic"`
+
+	SubscriptionCount int     `metric:"pulsar_subscriptions_count" help:"Number of subscriptions."`
+	Producers         int     `metric:"pulsar_producers_count" help:"Number of connected producers."`
+	Consumers         int     `metric:"pulsar_consumers_count" help:"Number of connected consumers."`
+	RateIn            float64 `metric:"pulsar_rate_in" help:"Messages published per second."`
+	RateOut           float64 `metric:"pulsar_rate_out" help:"Messages dispatched per second."`
+	ThroughputIn      float64 `metric:"pulsar_throughput_in" help:"Bytes published per second."`
+	ThroughputOut     float64 `metric:"pulsar_throughput_out" help:"Bytes dispatched per second."`
+	MsgIn             int64   `metric:"pulsar_in_messages_total" help:"Messages published since the process started."`
+	BytesIn           int64   `metric:"pulsar_in_bytes_total" help:"Bytes published since the process started."`
+	Stored            int64   `metric:"pulsar_storage_size" help:"Bytes stored."`
+	Logical           int64   `metric:"pulsar_storage_logical_size" help:"Bytes stored."`
+	BacklogBytes      int64   `metric:"pulsar_storage_backlog_size" help:"Bytes that the slowest subscription has not acknowledged."`
+	Backlog           int64   `metric:"pulsar_msg_backlog" help:"Unacknowledged entries, summed over all subscriptions; estimated for an unloaded topic."`
+
+	Subscriptions []subscriptionSample
 }
 
-func (s *topicSample) add(o *topicSample) {
-	s.topics += o.topics
-	s.subscriptions += o.subscriptions
-	s.producers += o.producers
-	s.consumers += o.consumers
-	s.rateIn += o.rateIn
-	s.rateOut += o.rateOut
-	s.throughputIn += o.throughputIn
-	s.throughputOut += o.throughputOut
-	s.messagesIn += o.messagesIn
-	s.bytesIn += o.bytesIn
-	s.stored += o.stored
-	s.backlogBytes += o.backlogBytes
-	s.backlog += o.backlog
+// subscriptionSample holds the metrics of one durable subscription.
+type subscriptionSample struct {
+	Name     string `label:"subscription"`
+	MsgOut   int64  `metric:"pulsar_out_messages_total" help:"Messages dispatched since the process started."`
+	BytesOut int64  `metric:"pulsar_out_bytes_total" help:"Bytes dispatched since the process started."`
+	Loaded   *dispatchSample
 }
 
-// topicMetrics are the metrics that exist per topic or per namespace.
-var topicMetrics = []struct {
-	name  string
-	help  string
-	value func(*topicSample) float64
-}{
-	{"pulsar_subscriptions_count", "Number of subscriptions.", func(s *topicSample) float64 { return float64(s.subscriptions) }},
-	{"pulsar_producers_count", "Number of connected producers.", func(s *topicSample) float64 { return float64(s.producers) }},
-	{"pulsar_consumers_count", "Number of connected consumers.", func(s *topicSample) float64 { return float64(s.consumers) }},
-	{"pulsar_rate_in", "Messages published per second.", func(s *topicSample) float64 { return s.rateIn }},
-	{"pulsar_rate_out", "Messages dispatched per second.", func(s *topicSample) float64 { return s.rateOut }},
-	{"pulsar_throughput_in", "Bytes published per second.", func(s *topicSample) float64 { return s.throughputIn }},
-	{"pulsar_throughput_out", "Bytes dispatched per second.", func(s *topicSample) float64 { return s.throughputOut }},
-	{"pulsar_in_messages_total", "Messages published since the process started.", func(s *topicSample) float64 { return float64(s.messagesIn) }},
-	{"pulsar_in_bytes_total", "Bytes published since the process started.", func(s *topicSample) float64 { return float64(s.bytesIn) }},
-	{"pulsar_storage_size", "Bytes stored.", func(s *topicSample) float64 { return float64(s.stored) }},
-	{"pulsar_storage_logical_size", "Bytes stored.", func(s *topicSample) float64 { return float64(s.stored) }},
-	{"pulsar_storage_backlog_size", "Bytes that the slowest subscription has not acknowledged.", func(s *topicSample) float64 { return float64(s.backlogBytes) }},
-	{"pulsar_msg_backlog", "Unacknowledged entries, summed over all subscriptions; estimated for an unloaded topic.", func(s *topicSample) float64 { return float64(s.backlog) }},
+// dispatchSample holds the metrics that a subscription has only while its topic is loaded.
+type dispatchSample struct {
+	Backlog       int64   `metric:"pulsar_subscription_back_log" help:"Unacknowledged entries."`
+	Undelayed     int64   `metric:"pulsar_subscription_back_log_no_delayed" help:"Unacknowledged entries that are not delayed."`
+	Delayed       int64   `metric:"pulsar_subscription_delayed" help:"Entries whose delivery is delayed."`
+	Replay        int64   `metric:"pulsar_subscription_in_replay" help:"Entries awaiting redelivery."`
+	Unacked       int64   `metric:"pulsar_subscription_unacked_messages" help:"Messages delivered and not acknowledged."`
+	Blocked       bool    `metric:"pulsar_subscription_blocked_on_unacked_messages" help:"1 if the limit on unacknowledged messages blocks delivery."`
+	Consumers     int     `metric:"pulsar_subscription_consumers_count" help:"Number of connected consumers."`
+	RateOut       float64 `metric:"pulsar_subscription_msg_rate_out" help:"Messages dispatched per second."`
+	ThroughputOut float64 `metric:"pulsar_subscription_msg_throughput_out" help:"Bytes dispatched per second."`
+	LastAck       int64   `metric:"pulsar_subscription_last_acked_timestamp" help:"Time of the latest acknowledgment in Unix milliseconds."`
+	LastSent      int64   `metric:"pulsar_subscription_last_consumed_timestamp" help:"Time of the latest dispatch in Unix milliseconds."`
+	LastFlow      int64   `metric:"pulsar_subscription_last_consumed_flow_timestamp" help:"Time of the latest flow permits in Unix milliseconds."`
+	LastMove      int64   `metric:"pulsar_subscription_last_mark_delete_advanced_timestamp" help:"Time of the latest advance in Unix milliseconds."`
 }
 
-// subscriptionMetrics are the metrics that exist per subscription.
-var subscriptionMetrics = []struct {
-	name  string
-	help  string
-	value func(*edge.SubscriptionStats) float64
-}{
-	{"pulsar_subscription_back_log", "Unacknowledged entries.", func(s *edge.SubscriptionStats) float64 { return float64(s.Backlog) }},
-	{"pulsar_subscription_back_log_no_delayed", "Unacknowledged entries that are not delayed.", func(s *edge.SubscriptionStats) float64 { return float64(s.Backlog - s.Delayed) }},
-	{"pulsar_subscription_delayed", "Entries whose delivery is delayed.", func(s *edge.SubscriptionStats) float64 { return float64(s.Delayed) }},
-	{"pulsar_subscription_in_replay", "Entries awaiting redelivery.", func(s *edge.SubscriptionStats) float64 { return float64(s.Replay) }},
-	{"pulsar_subscription_unacked_messages", "Messages delivered and not acknowledged.", func(s *edge.SubscriptionStats) float64 { return float64(s.Unacked) }},
-	{"pulsar_subscription_blocked_on_unacked_messages", "1 if delivery is blocked by the limit on unacknowledged messages.", func(s *edge.SubscriptionStats) float64 { return oneIf(s.Blocked) }},
-	{"pulsar_subscription_consumers_count", "Number of connected consumers.", func(s *edge.SubscriptionStats) float64 { return float64(len(s.Consumers)) }},
-	{"pulsar_subscription_msg_rate_out", "Messages dispatched per second.", func(s *edge.SubscriptionStats) float64 { return s.RateOut }},
-	{"pulsar_subscription_msg_throughput_out", "Bytes dispatched per second.", func(s *edge.SubscriptionStats) float64 { return s.ThroughputOut }},
-	{"pulsar_out_messages_total", "Messages dispatched since the process started.", func(s *edge.SubscriptionStats) float64 { return float64(s.MsgOut) }},
-	{"pulsar_out_bytes_total", "Bytes dispatched since the process started.", func(s *edge.SubscriptionStats) float64 { return float64(s.BytesOut) }},
-	{"pulsar_subscription_last_acked_timestamp", "Time of the latest acknowledgment in Unix milliseconds.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastAck) }},
-	{"pulsar_subscription_last_consumed_timestamp", "Time of the latest dispatch in Unix milliseconds.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastSent) }},
-	{"pulsar_subscription_last_consumed_flow_timestamp", "Time of the latest flow permits in Unix milliseconds.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastFlow) }},
-	{"pulsar_subscription_last_mark_delete_advanced_timestamp", "Time at which the mark-delete position last advanced, in Unix milliseconds.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastMove) }},
-}
-
-func oneIf(b bool) float64 {
-	if b {
-		return 1
-	}
-	return 0
-}
-
-// topicFamilies holds the families of topicMetrics and subscriptionMetrics, in the same order.
-type topicFamilies struct {
-	count         *Family // pulsar_topics_count, always per namespace
-	topic         []*Family
-	namespace     []*Family
-	subscriptions []*Family
-}
-
-func newTopicFamilies() topicFamilies {
-	f := topicFamilies{count: &Family{Name: "pulsar_topics_count", Help: "Number of topics, counting each partition.", Labels: []string{"namespace"}}}
-	for _, metric := range topicMetrics {
-		f.topic = append(f.topic, &Family{Name: metric.name, Help: metric.help, Labels: []string{"namespace", "topic"}})
-		f.namespace = append(f.namespace, &Family{Name: metric.name, Help: metric.help, Labels: []string{"namespace"}})
-	}
-	for _, metric := range subscriptionMetrics {
-		f.subscriptions = append(f.subscriptions, &Family{Name: metric.name, Help: metric.help, Labels: []string{"namespace", "topic", "subscription"}})
-	}
-	return f
-}
-
-// collectTopics reports each topic, or the sums per namespace if there are too many topics.
-func (c *brokerCollector) collectTopics(out *Scrape, snapshot *brokerSample) {
-	sums := map[string]*topicSample{}
-	perTopic := len(snapshot.summaries) <= c.opts.MaxTopics
-	perSubscription := perTopic && snapshot.stats.Subscriptions <= c.opts.MaxSubscriptions
+func (s *brokerSample) addTopics(b *broker.Broker, opts *Options) {
+	summaries := b.Summaries()
+	perTopic := len(summaries) <= opts.MaxTopics
+	perSubscription := perTopic && s.Stats.Subscriptions <= opts.MaxSubscriptions
 	open := map[edge.TopicName]*topic.Topic{}
-	for _, t := range c.backend.Broker.OpenTopics() {
+	for _, t := range b.OpenTopics() {
 		open[t.Name()] = t
 	}
-	for i := range snapshot.summaries { // one topic's snapshot at a time, to bound memory
-		summary := &snapshot.summaries[i]
-		ns, values := summary.Name.NamespaceName(), sampleUnloaded(summary)
+	s.Topics = make([]topicSample, len(summaries))
+	for i := range summaries {
+		summary, sample := &summaries[i], &s.Topics[i]
 		if t := open[summary.Name]; t != nil {
-			stats := t.Stats()
-			values = sampleLoaded(&stats)
-			if perSubscription {
-				c.collectSubscriptions(out, ns, summary.Name.String(), stats.Subscriptions)
-			}
+			*sample = sampleLoaded(new(t.Stats()))
 		} else {
-			totals := c.backend.Broker.Totals(summary.Name)
-			values.messagesIn, values.bytesIn = totals.MsgIn, totals.BytesIn
-			if perSubscription {
-				c.collectSubscriptionTotals(out, ns, summary.Name.String(), totals.Subscriptions)
-			}
+			*sample = sampleUnloaded(b, summary)
 		}
-		if sums[ns] == nil {
-			sums[ns] = &topicSample{}
-		}
-		sums[ns].add(&values)
+		sample.Namespace, sample.Logical = summary.Name.NamespaceName(), sample.Stored
 		if perTopic {
-			name := summary.Name.String()
-			for j, metric := range topicMetrics {
-				out.Put(c.topics.topic[j], metric.value(&values), ns, name)
-			}
+			sample.Topic = summary.Name.String()
 		}
+		if !perSubscription {
+			sample.Subscriptions = nil
+		}
+		s.TopicCounts[sample.Namespace]++
+		s.Stored += summary.Bytes
 	}
-	c.collectSums(out, sums, perTopic)
+	s.Logical = s.Stored
 }
 
-func (c *brokerCollector) collectSubscriptions(out *Scrape, ns, topic string, subs map[string]edge.SubscriptionStats) {
-	for _, name := range slices.Sorted(maps.Keys(subs)) {
-		stats := subs[name]
-		if !stats.Durable { // each reader has a new random name
-			continue
-		}
-		for j, metric := range subscriptionMetrics {
-			out.Put(c.topics.subscriptions[j], metric.value(&stats), ns, topic, name)
-		}
+func sampleUnloaded(b *broker.Broker, summary *edge.TopicSummary) topicSample {
+	totals := b.Totals(summary.Name)
+	s := topicSample{
+		SubscriptionCount: summary.Subscriptions, MsgIn: totals.MsgIn, BytesIn: totals.BytesIn,
+		Stored: summary.Bytes, BacklogBytes: summary.BacklogBytes, Backlog: backend.EstimateBacklog(summary),
 	}
-}
-
-// collectSubscriptionTotals reports the counters of the subscriptions of an unloaded topic.
-func (c *brokerCollector) collectSubscriptionTotals(out *Scrape, ns, topic string, subs []topic.SubscriptionTotals) {
-	for _, sub := range subs {
-		stats := edge.SubscriptionStats{MsgOut: sub.MsgOut, BytesOut: sub.BytesOut}
-		for j, metric := range subscriptionMetrics {
-			if strings.HasSuffix(metric.name, "_total") {
-				out.Put(c.topics.subscriptions[j], metric.value(&stats), ns, topic, sub.Name)
-			}
-		}
+	for _, sub := range totals.Subscriptions {
+		s.Subscriptions = append(s.Subscriptions, subscriptionSample{Name: sub.Name, MsgOut: sub.MsgOut, BytesOut: sub.BytesOut})
 	}
-}
-
-func (c *brokerCollector) collectSums(out *Scrape, sums map[string]*topicSample, perTopic bool) {
-	for _, ns := range slices.Sorted(maps.Keys(sums)) {
-		values := sums[ns]
-		out.Put(c.topics.count, float64(values.topics), ns)
-		if perTopic {
-			continue
-		}
-		for j, metric := range topicMetrics {
-			out.Put(c.topics.namespace[j], metric.value(values), ns)
-		}
-	}
-}
-
-func sampleUnloaded(summary *edge.TopicSummary) topicSample {
-	return topicSample{
-		topics:        1,
-		subscriptions: summary.Subscriptions,
-		stored:        summary.Bytes,
-		backlogBytes:  summary.BacklogBytes,
-		backlog:       backend.EstimateBacklog(summary),
-	}
+	return s
 }
 
 func sampleLoaded(stats *edge.TopicStats) topicSample {
 	s := topicSample{
-		topics:        1,
-		subscriptions: len(stats.Subscriptions),
-		producers:     len(stats.Publishers),
-		rateIn:        stats.RateIn,
-		rateOut:       stats.RateOut,
-		throughputIn:  stats.ThroughputIn,
-		throughputOut: stats.ThroughputOut,
-		messagesIn:    stats.MsgIn,
-		bytesIn:       stats.BytesIn,
-		stored:        stats.StorageSize,
-		backlogBytes:  stats.BacklogSize,
+		SubscriptionCount: len(stats.Subscriptions), Producers: len(stats.Publishers),
+		RateIn: stats.RateIn, RateOut: stats.RateOut, ThroughputIn: stats.ThroughputIn, ThroughputOut: stats.ThroughputOut,
+		MsgIn: stats.MsgIn, BytesIn: stats.BytesIn, Stored: stats.StorageSize, BacklogBytes: stats.BacklogSize,
 	}
-	for _, sub := range stats.Subscriptions {
-		s.consumers += len(sub.Consumers)
-		s.backlog += sub.Backlog
+	for name, sub := range stats.Subscriptions {
+		s.Consumers += len(sub.Consumers)
+		s.Backlog += sub.Backlog
+		if !sub.Durable { // Each reader has a new random name.
+			continue
+		}
+		s.Subscriptions = append(s.Subscriptions, subscriptionSample{name, sub.MsgOut, sub.BytesOut, &dispatchSample{
+			Backlog: sub.Backlog, Undelayed: sub.Backlog - sub.Delayed, Delayed: sub.Delayed, Replay: sub.Replay,
+			Unacked: sub.Unacked, Blocked: sub.Blocked, Consumers: len(sub.Consumers), RateOut: sub.RateOut, ThroughputOut: sub.ThroughputOut,
+			LastAck: sub.LastAck, LastSent: sub.LastSent, LastFlow: sub.LastFlow, LastMove: sub.LastMove,
+		}})
 	}
 	return s
 }

@@ -123,7 +123,7 @@ func (c *client) explain(err error) string {
 
 // report counts and records a refusal, and logs it with rate limiting. event must not be client input.
 func (c *client) report(reason clients.Reason, event, topic, detail string) {
-	c.srv.stats.refused.Add(1)
+	c.srv.count(&c.srv.stats.Refused, 1)
 	topic = clients.Clean(topic, maxTopicName)
 	if c.listed != nil {
 		c.listed.Refuse(reason, topic, event+": "+detail)
@@ -147,7 +147,7 @@ func (c *client) logClose(err error) {
 		return
 	}
 	if closed.reason == clients.ReasonProtocol {
-		c.srv.stats.malformed.Add(1)
+		c.srv.count(&c.srv.stats.Malformed, 1)
 	}
 	c.report(closed.reason, "connection closed", "", closed.detail)
 }

@@ -316,11 +316,11 @@ func (c *client) countFetched(p *fetchPartition) {
 		p.index.NoteGap(p.next, p.end) // so that the next fetch does not read it again
 	}
 	c.listed.CountOut(int(p.records))
-	c.srv.stats.recordsOut.Add(p.records)
-	c.srv.stats.bytesOut.Add(int64(p.bytes))
+	c.srv.count(&c.srv.stats.RecordsOut, p.records)
+	c.srv.count(&c.srv.stats.BytesOut, int64(p.bytes))
 	if p.skipped > 0 {
 		p.index.Counted.Store(p.end)
-		c.srv.stats.skippedEntries.Add(p.skipped)
+		c.srv.count(&c.srv.stats.SkippedEntries, p.skipped)
 	}
 	if p.whySkipped != nil {
 		c.srv.logLimiter.WarnObject(c.host, "skipped entries that a Kafka consumer cannot read", p.topic,

@@ -188,11 +188,11 @@ func (co *coordinator) expire(ctx context.Context, g *consumerGroup) error {
 	if err == nil || released > 0 {
 		co.srv.log.Warn("deleted the offsets of a Kafka group without members; its unread messages are no longer kept for it",
 			"group", g.name, "unread_messages", released, "kafka.group_expiry", expiry.String())
-		co.srv.stats.expiredMessages.Add(released)
+		co.srv.count(&co.srv.stats.ExpiredMessages, released)
 	}
 	switch {
 	case err == nil:
-		co.srv.stats.expiredGroups.Add(1)
+		co.srv.count(&co.srv.stats.ExpiredGroups, 1)
 	case errors.Is(err, edge.ErrTopicInUse): // a Pulsar consumer reads the subscription
 		co.update(g, func(now time.Time) { g.idleSince = now })
 	case !errors.Is(err, errGroupInUse):

@@ -197,7 +197,7 @@ func (r *produceRequest) countDropped() {
 	for _, t := range r.resp.Topics {
 		for _, p := range t.Partitions {
 			if r.acks == 0 && p.ErrorCode != errNone && p.ErrorCode != errDuplicateSequenceNumber {
-				r.client.srv.stats.droppedBatches.Add(1)
+				r.client.srv.count(&r.client.srv.stats.DroppedBatches, 1)
 			}
 		}
 	}
@@ -292,7 +292,7 @@ func (r *produceRequest) refuseBatch(topic string, answer *kmsg.ProduceResponseT
 	answer.ErrorCode, answer.ErrorMessage = produceCode(err), new(c.explain(err))
 	switch {
 	case answer.ErrorCode == errCorruptMessage || answer.ErrorCode == errInvalidRecord:
-		c.srv.stats.malformed.Add(1)
+		c.srv.count(&c.srv.stats.Malformed, 1)
 	case answer.ErrorCode == errKafkaStorageError && r.resp.Version < 4: // the client does not know the code
 		answer.ErrorCode = errNotLeaderOrFollower
 	}

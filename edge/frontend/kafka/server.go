@@ -7,7 +7,6 @@ import (
 	"net"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"wayside/edge"
 	"wayside/edge/broker"
@@ -20,7 +19,6 @@ type Server struct {
 	broker *broker.Broker
 	opts   Options
 	log    *slog.Logger
-	stats  stats
 	groups *coordinator
 
 	producers *producerTable
@@ -37,15 +35,9 @@ type Server struct {
 	ctx        context.Context // canceled when Close ends or gives up
 	cancel     context.CancelFunc
 	closeOnce  sync.Once
-}
 
-// stats holds the counters of api.Status.
-type stats struct {
-	recordsIn, recordsOut, bytesIn, bytesOut atomic.Int64
-	refused, malformed, duplicates           atomic.Int64
-	droppedBatches                           atomic.Int64
-	skippedEntries, expiredGroups            atomic.Int64
-	expiredMessages                          atomic.Int64
+	statsMu sync.Mutex
+	stats   api.Status // Only the counters are set; see count.
 }
 
 // New returns a server for the given broker, which the caller must close after the server. It fails
@@ -77,21 +69,18 @@ func (s *Server) Serve(l net.Listener) error { return s.listener.Serve(l) }
 
 // Status returns a snapshot of the server. It does not wait for the disk.
 func (s *Server) Status() api.Status {
-	return api.Status{
-		Connections:     s.listener.Admitted(),
-		RecordsIn:       s.stats.recordsIn.Load(),
-		RecordsOut:      s.stats.recordsOut.Load(),
-		BytesIn:         s.stats.bytesIn.Load(),
-		BytesOut:        s.stats.bytesOut.Load(),
-		Refused:         s.stats.refused.Load(),
-		Malformed:       s.stats.malformed.Load(),
-		Duplicates:      s.stats.duplicates.Load(),
-		DroppedBatches:  s.stats.droppedBatches.Load(),
-		SkippedEntries:  s.stats.skippedEntries.Load(),
-		ExpiredGroups:   s.stats.expiredGroups.Load(),
-		ExpiredMessages: s.stats.expiredMessages.Load(),
-		Groups:          s.groups.status(),
-	}
+	s.statsMu.Lock()
+	status := s.stats
+	s.statsMu.Unlock()
+	status.Connections, status.Groups = s.listener.Admitted(), s.groups.status()
+	return status
+}
+
+// count adds n to a field of s.stats.
+func (s *Server) count(counter *int64, n int64) {
+	s.statsMu.Lock()
+	defer s.statsMu.Unlock()
+	*counter += n
 }
 
 // Problems reports connections that are refused or closed for lack of room.

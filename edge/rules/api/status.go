@@ -15,7 +15,7 @@ const (
 // Rule is the status of one rule, summed over its sources. Counters start with the process.
 type Rule struct {
 	// Name, From, To and Errors are as configured, with the default of Errors applied.
-	Name   string `json:"name"`
+	Name   string `json:"name" label:"rule"`
 	From   string `json:"from"`
 	To     string `json:"to"`
 	Errors string `json:"errors"`
@@ -23,23 +23,24 @@ type Rule struct {
 	State   string `json:"state"`            // Running if all sources are, else the state of one that is not
 	Reason  string `json:"reason,omitempty"` // explains any state but Running
 	Sources int    `json:"sources"`          // existing topics and partitions that match From
+	Blocked bool   `json:"-" metric:"wayside_rule_blocked" help:"1 while the rule is held, is failing, or waits for memory or for the clock."`
 
-	In         int64 `json:"in"`         // messages read, including rejected ones
-	Out        int64 `json:"out"`        // messages stored in To
-	BytesIn    int64 `json:"bytesIn"`    // uncompressed payload bytes of In
-	BytesOut   int64 `json:"bytesOut"`   // payload bytes of Out
+	In         int64 `json:"in" metric:"wayside_rule_in_total" help:"Messages that the rule has read, including rejected ones."`
+	Out        int64 `json:"out" metric:"wayside_rule_out_total" help:"Results that the rule has stored."`
+	BytesIn    int64 `json:"bytesIn" metric:"wayside_rule_in_bytes_total" help:"Uncompressed payload bytes that the rule has read."`
+	BytesOut   int64 `json:"bytesOut" metric:"wayside_rule_out_bytes_total" help:"Payload bytes of the rule's results."`
 	BytesSaved int64 `json:"bytesSaved"` // BytesIn - BytesOut, or 0 if that is negative
 
-	Rejected      int64  `json:"rejected"`                // messages stored in Errors
+	Rejected      int64  `json:"rejected" metric:"wayside_rule_rejected_total" help:"Messages that the rule could not evaluate and copied to its error topic."`
 	LastRejection string `json:"lastRejection,omitempty"` // the reason for the latest of them
 	// Dropped counts messages that left a source before the rule had processed them: by a quota,
 	// an administrator, corruption or the deletion of the topic.
-	Dropped int64 `json:"dropped"`
+	Dropped int64 `json:"dropped" metric:"wayside_rule_dropped_total" help:"Messages that left a source before the rule had processed them."`
 	// Repeated counts outputs that stem from the input in a restored backup. The broker from which it
 	// was taken may have written them too, so this is an upper bound.
-	Repeated int64 `json:"repeated"`
+	Repeated int64 `json:"repeated" metric:"wayside_rule_repeated_total" help:"Outputs from the input of a restored backup, which may exist twice."`
 
-	Keys      int   `json:"keys"`      // keys that have state
-	Evictions int64 `json:"evictions"` // keys whose state was ended early to bound memory
-	Backlog   int64 `json:"backlog"`   // messages in the sources that are not processed yet
+	Keys      int   `json:"keys"` // keys that have state
+	Evictions int64 `json:"evictions" metric:"wayside_rule_evictions_total" help:"Keys whose window or deadband was ended early to bound memory."`
+	Backlog   int64 `json:"backlog" metric:"wayside_rule_backlog" help:"Messages in the sources that the rule has not processed yet."`
 }

@@ -8,21 +8,8 @@ import (
 
 	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin/metrics"
 	"wayside/uplink"
 )
-
-var certificateExpiry = &metrics.Family{
-	Name: "wayside_certificate_expiry_timestamp_seconds", Help: "Expiry time of the server's TLS certificate, in seconds since the Unix epoch.", NoCluster: true,
-}
-
-func (s *server) certificateCollector() metrics.Collector {
-	return metrics.Collector{Families: []*metrics.Family{certificateExpiry}, Collect: func(to *metrics.Scrape) {
-		if c := s.inbound.Certificate(); c != nil {
-			to.Put(certificateExpiry, float64(c.NotAfter.Unix()))
-		}
-	}}
-}
 
 // loadInboundCredentials reads the credential files of the listeners.
 func (s *server) loadInboundCredentials() error {

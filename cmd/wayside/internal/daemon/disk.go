@@ -9,7 +9,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/history"
-	"wayside/edge/admin/metrics"
 	"wayside/edge/units"
 )
 
@@ -83,23 +82,4 @@ func forecastWear(d *console.DataDirStatus, written int64, up time.Duration, tbw
 		perDay := float64(written) * 24 / up.Hours()
 		d.PerDay, d.Years = int64(perDay), float64(d.Endurance)/perDay/365
 	}
-}
-
-var (
-	diskFree     = &metrics.Family{Name: "wayside_disk_free_bytes", Help: "Free bytes on the data directory's file system."}
-	diskWritten  = &metrics.Family{Name: "wayside_disk_written_bytes_total", Help: "Bytes written to the data directory's device by all processes since boot.", Counter: true}
-	diskFlashTBW = &metrics.Family{Name: "wayside_disk_flash_tbw_bytes", Help: "Configured or estimated write endurance of the data directory's device, in bytes. Absent unless the device is flash."}
-	diskWarnings = &metrics.Family{Name: "wayside_disk_warnings", Help: "Number of data directory conditions that risk data loss. See wayside status for details."}
-)
-
-func (s *server) diskCollector() metrics.Collector {
-	return metrics.Collector{Families: []*metrics.Family{diskFree, diskWritten, diskFlashTBW, diskWarnings}, Collect: func(to *metrics.Scrape) {
-		r := s.dataDirStatus()
-		to.Put(diskFree, float64(r.Free))
-		to.Put(diskWritten, float64(host.DeviceBytesWritten(r.Path)))
-		if r.Flash {
-			to.Put(diskFlashTBW, float64(r.Endurance))
-		}
-		to.Put(diskWarnings, float64(len(r.Warnings)))
-	}}
 }

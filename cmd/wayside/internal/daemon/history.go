@@ -3,7 +3,6 @@ package daemon
 import (
 	"context"
 	"fmt"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,7 +13,6 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
 	"wayside/edge/admin/history"
-	"wayside/edge/admin/metrics"
 	"wayside/edge/frontend/clients"
 	"wayside/edge/units"
 	"wayside/uplink"
@@ -138,25 +136,4 @@ func refusalCounters(registry *clients.Registry) (counters []history.Counter) {
 		counters = append(counters, history.Counter{Key: "refusal/" + string(reason), Kind: history.KindRefusal, Severity: history.Warning, Text: text, Total: total})
 	}
 	return counters
-}
-
-var (
-	bufferFree    = &metrics.Family{Name: "wayside_buffer_free_bytes", Help: "Bytes by which the backlog can grow until it reaches the quota, the file limit or the end of the disk."}
-	bufferFull    = &metrics.Family{Name: "wayside_buffer_full_seconds", Help: "Time until the buffer is full at the backlog's current growth; +Inf if it is not growing."}
-	bufferOffline = &metrics.Family{Name: "wayside_buffer_offline_seconds", Help: "Time until the buffer would be full if nothing were forwarded or consumed; +Inf without input."}
-)
-
-func (s *server) forecastCollector() metrics.Collector {
-	orInf := func(seconds *int64) float64 {
-		if seconds == nil {
-			return math.Inf(1)
-		}
-		return float64(*seconds)
-	}
-	return metrics.Collector{Families: []*metrics.Family{bufferFree, bufferFull, bufferOffline}, Collect: func(to *metrics.Scrape) {
-		f, _ := s.history.Current()
-		to.Put(bufferFree, float64(f.FreeBytes))
-		to.Put(bufferFull, orInf(f.SecondsUntilFull))
-		to.Put(bufferOffline, orInf(f.OfflineSeconds))
-	}}
 }

@@ -1,34 +1,83 @@
 package daemon
 
 import (
+	"math"
 	"slices"
 
+	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/admin"
 	"wayside/edge/admin/metrics"
-	"wayside/uplink"
+	"wayside/edge/frontend/clients"
+	kafkaapi "wayside/edge/frontend/kafka/api"
+	mqttapi "wayside/edge/frontend/mqtt/api"
+	rulesapi "wayside/edge/rules/api"
+	"wayside/uplink/api"
 )
 
 // collectors returns the metrics that the daemon adds to those of the admin server.
 func (s *server) collectors() []metrics.Collector {
-	all := []metrics.Collector{s.certificateCollector(), s.diskCollector(), s.clientCollector(), s.forecastCollector(), s.ruleCollector()}
+	all := []metrics.Collector{s.deviceMetrics, func() any { return s.rules.Status() }}
 	if s.uplink != nil {
-		all = append(all, newUplinkMetrics(s.uplink.Status))
+		all = append(all, func() any { return new(s.uplink.Status()).Metrics(maxUplinkTopics) })
 	}
 	if server := s.mqttServer.Load(); server != nil {
-		all = append(all, newMQTTMetrics(server.Stats))
+		all = append(all, func() any { return server.Stats() })
 	}
 	if server := s.kafkaServer.Load(); server != nil {
-		all = append(all, newKafkaMetrics(server.Status))
+		all = append(all, func() any { return server.Status() })
 	}
 	return all
 }
 
 // MetricFamilies describes the metrics of a broker with all features enabled. docs/reference/metrics.md is
 // generated from it.
-func MetricFamilies() []*metrics.Family {
-	families := slices.Concat(metrics.BuiltinFamilies(), admin.DataMetricFamilies())
-	for _, c := range append((&server{uplink: new(uplink.Uplink)}).collectors(), newMQTTMetrics(nil), newKafkaMetrics(nil)) {
-		families = append(families, c.Families...)
+func MetricFamilies() []metrics.Family {
+	all := metrics.BuiltinFamilies()
+	for _, snapshot := range []any{deviceMetrics{}, api.Metrics{}, admin.DataMetrics{}, mqttapi.Stats{}, kafkaapi.Status{}, rulesapi.Rule{}} {
+		all = slices.Concat(all, metrics.Families(snapshot))
 	}
-	return families
+	return all
+}
+
+// deviceMetrics declares the metrics that belong to no component.
+type deviceMetrics struct {
+	DiskFree     int64  `metric:"wayside_disk_free_bytes" help:"Free bytes on the data directory's file system."`
+	DiskWritten  int64  `metric:"wayside_disk_written_bytes_total" help:"Bytes written to the data directory's device by all processes since boot."`
+	Endurance    *int64 `metric:"wayside_disk_flash_tbw_bytes" help:"Configured or estimated write endurance in bytes. Absent unless the device is flash."`
+	DiskWarnings int    `metric:"wayside_disk_warnings" help:"Number of data directory conditions that risk data loss. See wayside status for details."`
+
+	UntilFull float64 `metric:"wayside_buffer_full_seconds" help:"Time until the buffer is full at the backlog's current growth; +Inf if it is not growing."`
+	Offline   float64 `metric:"wayside_buffer_offline_seconds" help:"Time until the buffer would be full if nothing were forwarded or consumed; +Inf without input."`
+
+	Clients  map[string]int           `metric:"wayside_clients" by:"protocol" help:"Number of connected clients."`
+	Stuck    int                      `metric:"wayside_clients_stuck" help:"Clients with a consumer that has messages and has made no progress for 30 seconds."`
+	Refusals map[clients.Reason]int64 `metric:"wayside_client_refusals_total" by:"reason" help:"Connections, requests and messages refused or ended by an error."`
+
+	CertificateExpiry *int64 `metric:"wayside_certificate_expiry_timestamp_seconds" help:"Expiry time of the server's TLS certificate, in Unix seconds."`
+}
+
+func (s *server) deviceMetrics() any {
+	orInf := func(seconds *int64) float64 {
+		if seconds == nil {
+			return math.Inf(1)
+		}
+		return float64(*seconds)
+	}
+	dir, summary, refused := s.dataDirStatus(), s.clients.Summary(), s.clients.RefusedByReason()
+	forecast, _ := s.history.Current()
+	m := deviceMetrics{
+		DiskFree: dir.Free, DiskWritten: host.DeviceBytesWritten(dir.Path), DiskWarnings: len(dir.Warnings),
+		UntilFull: orInf(forecast.SecondsUntilFull), Offline: orInf(forecast.OfflineSeconds),
+		Clients: summary.ByProtocol, Stuck: summary.Stuck, Refusals: map[clients.Reason]int64{},
+	}
+	for _, reason := range clients.Reasons() {
+		m.Refusals[reason] = refused[reason]
+	}
+	if dir.Flash {
+		m.Endurance = &dir.Endurance
+	}
+	if c := s.inbound.Certificate(); c != nil {
+		m.CertificateExpiry = new(c.NotAfter.Unix())
+	}
+	return m
 }

@@ -7,7 +7,6 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
-	"wayside/edge/admin/metrics"
 	"wayside/edge/rules"
 	rulesapi "wayside/edge/rules/api"
 )
@@ -73,52 +72,4 @@ func ruleProblems(all []rulesapi.Rule) (l edge.Problems) {
 	l.AddIncident("rule_results_repeated", edge.SeverityWarning, repeated, "result",
 		"of rules, from the backlog or the open windows of a restored or repaired store, may reach the cloud twice")
 	return l
-}
-
-// ruleMetrics lists the metrics of each rule.
-var ruleMetrics = []struct {
-	name, help string
-	counter    bool
-	value      func(*rulesapi.Rule) float64
-}{
-	{name: "wayside_rule_in_total", help: "Messages that the rule has read, including rejected ones.", counter: true,
-		value: func(r *rulesapi.Rule) float64 { return float64(r.In) }},
-	{name: "wayside_rule_out_total", help: "Results that the rule has stored.", counter: true,
-		value: func(r *rulesapi.Rule) float64 { return float64(r.Out) }},
-	{name: "wayside_rule_in_bytes_total", help: "Uncompressed payload bytes that the rule has read.", counter: true,
-		value: func(r *rulesapi.Rule) float64 { return float64(r.BytesIn) }},
-	{name: "wayside_rule_out_bytes_total", help: "Payload bytes of the rule's results.", counter: true,
-		value: func(r *rulesapi.Rule) float64 { return float64(r.BytesOut) }},
-	{name: "wayside_rule_saved_bytes", help: "Payload bytes read minus those written since the start, or 0 if that is negative.",
-		value: func(r *rulesapi.Rule) float64 { return float64(r.BytesSaved) }},
-	{name: "wayside_rule_rejected_total", help: "Messages that the rule could not evaluate and copied to its error topic.", counter: true,
-		value: func(r *rulesapi.Rule) float64 { return float64(r.Rejected) }},
-	{name: "wayside_rule_dropped_total", help: "Messages that left a source before the rule had processed them.", counter: true,
-		value: func(r *rulesapi.Rule) float64 { return float64(r.Dropped) }},
-	{name: "wayside_rule_repeated_total", help: "Outputs from the input of a restored backup, which the original may have written too.", counter: true,
-		value: func(r *rulesapi.Rule) float64 { return float64(r.Repeated) }},
-	{name: "wayside_rule_evictions_total", help: "Keys whose window or deadband was ended early to bound the rule's state.", counter: true,
-		value: func(r *rulesapi.Rule) float64 { return float64(r.Evictions) }},
-	{name: "wayside_rule_keys", help: "Keys that have an open window or a deadband.",
-		value: func(r *rulesapi.Rule) float64 { return float64(r.Keys) }},
-	{name: "wayside_rule_sources", help: "Topics and partitions that the rule reads.",
-		value: func(r *rulesapi.Rule) float64 { return float64(r.Sources) }},
-	{name: "wayside_rule_backlog", help: "Messages in the sources that the rule has not processed yet.",
-		value: func(r *rulesapi.Rule) float64 { return float64(r.Backlog) }},
-	{name: "wayside_rule_blocked", help: "1 while the rule is held, is failing, or waits for memory or for the clock.",
-		value: func(r *rulesapi.Rule) float64 { return oneIf(r.State != rulesapi.Running) }},
-}
-
-func (s *server) ruleCollector() metrics.Collector {
-	var families []*metrics.Family
-	for _, m := range ruleMetrics {
-		families = append(families, &metrics.Family{Name: m.name, Help: m.help, Counter: m.counter, Labels: []string{"rule"}})
-	}
-	return metrics.Collector{Families: families, Collect: func(to *metrics.Scrape) {
-		for _, r := range s.rules.Status() {
-			for i, m := range ruleMetrics {
-				to.Put(families[i], m.value(&r), r.Name)
-			}
-		}
-	}}
 }

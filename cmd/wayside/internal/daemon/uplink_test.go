@@ -43,12 +43,14 @@ func TestLostMessagesMetric(t *testing.T) {
 
 // Above maxUplinkTopics, per-topic series are replaced by sums per namespace.
 func TestUplinkMetricsAreBounded(t *testing.T) {
+	perTopic := len(metrics.Families(api.TopicMetrics{}))
+	fixed := 2*int(edge.NumDropReasons) + len(metrics.Families(api.DataCapStatus{})) + 3
 	lines := scrapeLines(t, cmdtest.UplinkStatus(maxUplinkTopics))
-	if want := maxUplinkTopics*len(uplinkTopicMetrics) + 2*int(edge.NumDropReasons) + len(dataCapMetrics) + 2; len(lines) != want {
+	if want := maxUplinkTopics*perTopic + fixed; len(lines) != want {
 		t.Errorf("got %d series, want %d", len(lines), want)
 	}
 	lines = scrapeLines(t, cmdtest.UplinkStatus(300))
-	if want := 2*len(uplinkTopicMetrics) + 2*int(edge.NumDropReasons) + len(dataCapMetrics) + 2; len(lines) != want {
+	if want := 2*perTopic + fixed; len(lines) != want {
 		t.Errorf("got %d series, want %d", len(lines), want)
 	}
 	for _, want := range []string{
@@ -68,11 +70,7 @@ func TestUplinkMetricsAreBounded(t *testing.T) {
 // scrapeLines returns the series of a scrape, with sorted labels.
 func scrapeLines(t *testing.T, st uplink.Status) map[string]bool {
 	t.Helper()
-	registry, err := metrics.NewRegistry("standalone", newUplinkMetrics(func() uplink.Status { return st }))
-	if err != nil {
-		t.Fatal(err)
-	}
-	families, err := registry.Gather()
+	families, err := metrics.NewGatherer("standalone", func() any { return st.Metrics(maxUplinkTopics) }).Gather()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,30 +8,29 @@ type Status struct {
 	Connections int `json:"connections"`
 
 	// "In" is from producers and "out" is to consumers. Bytes are those of the record batches.
-	RecordsIn  int64 `json:"recordsIn"`
-	RecordsOut int64 `json:"recordsOut"`
+	RecordsIn  int64 `json:"recordsIn" metric:"wayside_kafka_in_records_total" help:"Records stored for Kafka producers."`
+	RecordsOut int64 `json:"recordsOut" metric:"wayside_kafka_out_records_total" help:"Records sent to Kafka consumers."`
 	BytesIn    int64 `json:"bytesIn"`
 	BytesOut   int64 `json:"bytesOut"`
 
-	Refused        int64 `json:"refused"`        // connections, requests and batches that were refused
-	Malformed      int64 `json:"malformed"`      // requests and batches that violate the protocol
-	Duplicates     int64 `json:"duplicates"`     // repeated batches of idempotent producers, which were stored once
-	DroppedBatches int64 `json:"droppedBatches"` // refused batches whose producers are not told, because they use acks=0
-	SkippedEntries int64 `json:"skippedEntries"` // chunked or encrypted messages that fetches have passed over
-	ExpiredGroups  int64 `json:"expiredGroups"`  // groups that were deleted after having no members for too long
-	// ExpiredMessages counts the unread messages of those groups, which are no longer kept for them.
-	ExpiredMessages int64 `json:"expiredMessages"`
+	Refused         int64 `json:"refused" metric:"wayside_kafka_refused_total" help:"Kafka connections, requests and batches that were refused."`
+	Malformed       int64 `json:"malformed" metric:"wayside_kafka_malformed_total" help:"Kafka requests and batches that violate the protocol."`
+	Duplicates      int64 `json:"duplicates" metric:"wayside_kafka_duplicates_total" help:"Repeated batches of idempotent producers, which were stored once."`
+	DroppedBatches  int64 `json:"droppedBatches" metric:"wayside_kafka_dropped_batches_total" help:"Refused batches that are lost because of acks=0."`
+	SkippedEntries  int64 `json:"skippedEntries" metric:"wayside_kafka_skipped_entries_total" help:"Chunked or encrypted messages that consumers skipped."`
+	ExpiredGroups   int64 `json:"expiredGroups"` // groups that were deleted after having no members for too long
+	ExpiredMessages int64 `json:"expiredMessages" metric:"wayside_kafka_expired_records_total" help:"Unread records of expired groups, no longer kept for them."`
 
 	Groups []Group `json:"groups"`
 }
 
 // Group describes a consumer group.
 type Group struct {
-	Name       string   `json:"name"`
+	Name       string   `json:"name" label:"group"`
 	State      string   `json:"state"`              // as Kafka names it, such as "Stable" or "Empty"
 	Protocol   string   `json:"protocol,omitempty"` // the partition assignor
 	Generation int32    `json:"generation"`
-	Members    []Member `json:"members"`
+	Members    []Member `json:"members" metric:"wayside_kafka_group_members" help:"Members of the group."`
 	Offsets    []Offset `json:"offsets"`
 	// ExpiresInSeconds is the time until a group without members is deleted, or 0 if it does not expire.
 	ExpiresInSeconds int64 `json:"expiresInSeconds,omitempty"`
@@ -57,5 +56,5 @@ type Offset struct {
 	Topic     string `json:"topic"` // as Kafka clients name it
 	Partition int32  `json:"partition"`
 	Offset    int64  `json:"offset"`
-	Lag       int64  `json:"lag"` // records from Offset to the end of the partition
+	Lag       int64  `json:"lag" metric:"wayside_kafka_group_lag" help:"Records after the group's committed offsets, on all its partitions."`
 }

@@ -2,6 +2,7 @@ package api
 
 import (
 	"iter"
+	"reflect"
 	"strings"
 	"time"
 )
@@ -72,15 +73,9 @@ type DeleteResult struct {
 // All yields each counter with its reason, as the label of wayside_mqtt_dropped_total spells it.
 func (d Drops) All() iter.Seq2[string, int64] {
 	return func(yield func(string, int64) bool) {
-		for _, c := range []struct {
-			reason string
-			n      int64
-		}{
-			{"not_stored", d.NotStored}, {"not_retained", d.NotRetained}, {"unroutable", d.Unroutable}, {"queue_full", d.QueueFull},
-			{"session_ended", d.SessionEnded}, {"expired", d.Expired}, {"too_large", d.TooLarge}, {"denied", d.Denied},
-			{"unacknowledged", d.Unacknowledged}, {"damaged", d.Damaged},
-		} {
-			if !yield(c.reason, c.n) {
+		v := reflect.ValueOf(d)
+		for i := range v.NumField() {
+			if !yield(v.Type().Field(i).Tag.Get("as"), v.Field(i).Int()) {
 				return
 			}
 		}

@@ -2,58 +2,57 @@ package api
 
 // Stats is a snapshot of the MQTT server. Counters start at 0 with the process.
 type Stats struct {
-	Connections        int `json:"connections"`
+	Connections        int `json:"connections" metric:"wayside_mqtt_connections" help:"Connected MQTT clients."`
 	Sessions           int `json:"sessions"` // connected or not
-	PersistentSessions int `json:"persistentSessions"`
+	PersistentSessions int `json:"persistentSessions" metric:"wayside_mqtt_persistent_sessions" help:"MQTT sessions that outlive their connection."`
 	Subscriptions      int `json:"subscriptions"`
-	// Held is the number of QoS 1 and 2 publishes that wait for space in the store.
-	Held int `json:"held"`
 
-	// QueuedMessages and QueuedBytes describe the backlog of all sessions and shared subscriptions.
-	QueuedMessages int64 `json:"queuedMessages"`
-	QueuedBytes    int64 `json:"queuedBytes"`
-	QueueQuota     int64 `json:"queueQuota"`
+	Held int `json:"held" metric:"wayside_mqtt_held_messages" help:"QoS 1 and 2 publishes that wait, unacknowledged, for space in the store."`
+
+	QueuedMessages int64 `json:"queuedMessages" metric:"wayside_mqtt_queued_messages" help:"Messages in the queues of sessions and shared subscriptions."`
+	QueuedBytes    int64 `json:"queuedBytes" metric:"wayside_mqtt_queued_bytes" help:"Bytes in the queues of sessions and shared subscriptions."`
+	QueueQuota     int64 `json:"queueQuota" metric:"wayside_mqtt_queue_quota_bytes" help:"The effective mqtt.queue_quota."`
 
 	RetainedMessages int   `json:"retainedMessages"`
-	RetainedBytes    int64 `json:"retainedBytes"`
-	RetainedQuota    int64 `json:"retainedQuota"`
+	RetainedBytes    int64 `json:"retainedBytes" metric:"wayside_mqtt_retained_bytes" help:"Bytes of all retained messages."`
+	RetainedQuota    int64 `json:"retainedQuota" metric:"wayside_mqtt_retained_quota_bytes" help:"The effective mqtt.retained_quota."`
 
 	Counters
 }
 
 // Counters count events since the process started.
 type Counters struct {
-	Received [3]int64 `json:"received"` // PUBLISH packets from clients, by QoS
-	Sent     [3]int64 `json:"sent"`     // PUBLISH packets to clients, by QoS
+	Received [3]int64 `json:"received" metric:"wayside_mqtt_received_total" by:"qos" help:"PUBLISH packets received from MQTT clients."`
+	Sent     [3]int64 `json:"sent" metric:"wayside_mqtt_sent_total" by:"qos" help:"PUBLISH packets sent to MQTT clients."`
 
-	Refused        int64 `json:"refused"`        // connections that were not accepted
-	ProtocolErrors int64 `json:"protocolErrors"` // connections closed for a protocol violation
-	Rejected       int64 `json:"rejected"`       // publishes that were denied or that the store refused
-	Takeovers      int64 `json:"takeovers"`      // connections replaced by one with the same client ID
+	Refused        int64 `json:"refused" metric:"wayside_mqtt_refused_connections_total" help:"MQTT connections that were not accepted."`
+	ProtocolErrors int64 `json:"protocolErrors" metric:"wayside_mqtt_protocol_errors_total" help:"MQTT connections closed for a protocol violation."`
+	Rejected       int64 `json:"rejected" metric:"wayside_mqtt_rejected_total" help:"MQTT publishes that were not authorized or that the store refused."`
+	Takeovers      int64 `json:"takeovers" metric:"wayside_mqtt_takeovers_total" help:"MQTT connections replaced by one with the same client ID."`
 
-	Dropped Drops `json:"dropped"`
+	Dropped Drops `json:"dropped" metric:"wayside_mqtt_dropped_total" by:"reason" help:"Messages not stored, retained or delivered. The MQTT guide lists the reasons."`
 }
 
 // Drops counts messages that did not get everywhere they should, by cause.
 type Drops struct {
 	// NotStored messages were delivered to MQTT subscribers, but not stored or forwarded, because
 	// the store was full or had failed. They are QoS 0 messages and wills.
-	NotStored int64 `json:"notStored"`
+	NotStored int64 `json:"notStored" as:"not_stored"`
 	// NotRetained messages were delivered, but exceeded the limit for retained messages.
-	NotRetained int64 `json:"notRetained"`
+	NotRetained int64 `json:"notRetained" as:"not_retained"`
 	// Unroutable messages of Pulsar producers were not delivered to MQTT subscribers, because they
 	// are encrypted or chunked, or their key or properties are not valid in MQTT.
-	Unroutable int64 `json:"unroutable"`
+	Unroutable int64 `json:"unroutable" as:"unroutable"`
 
 	// The remaining fields count deliveries to one subscriber.
 
-	QueueFull      int64 `json:"queueFull"`      // evicted by the queue quota, or QoS 0 with no space to queue it
-	SessionEnded   int64 `json:"sessionEnded"`   // queued for a persistent session that expired, was deleted or was revoked
-	Expired        int64 `json:"expired"`        // the Message Expiry Interval had passed
-	TooLarge       int64 `json:"tooLarge"`       // larger than the client's Maximum Packet Size
-	Denied         int64 `json:"denied"`         // queued or left as a will, but the client has lost its permission
-	Unacknowledged int64 `json:"unacknowledged"` // sent, but never acknowledged while later ones were
-	Damaged        int64 `json:"damaged"`        // unreadable on disk
+	QueueFull      int64 `json:"queueFull" as:"queue_full"`          // evicted by the queue quota, or QoS 0 with no space to queue it
+	SessionEnded   int64 `json:"sessionEnded" as:"session_ended"`    // queued for a persistent session that expired, was deleted or was revoked
+	Expired        int64 `json:"expired" as:"expired"`               // the Message Expiry Interval had passed
+	TooLarge       int64 `json:"tooLarge" as:"too_large"`            // larger than the client's Maximum Packet Size
+	Denied         int64 `json:"denied" as:"denied"`                 // queued or left as a will, but the client has lost its permission
+	Unacknowledged int64 `json:"unacknowledged" as:"unacknowledged"` // sent, but never acknowledged while later ones were
+	Damaged        int64 `json:"damaged" as:"damaged"`               // unreadable on disk
 }
 
 // Session describes the session of one client ID.
