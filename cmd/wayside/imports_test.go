@@ -44,6 +44,7 @@ var layers = []struct {
 	{"cmd/wayside/internal/manage", slices.Concat(product, cmd("adminclient", "config", "exit", "tty"))},
 	{"cmd/wayside/internal/...", slices.Concat(product, cmd("config", "host", "exit", "tty"))},
 	{"configs", nil},
+	{"internal/...", nil}, // every package may import these
 	{"docs/...", nil},
 
 	// Front ends and the uplink never import each other or the store.
@@ -57,7 +58,7 @@ var layers = []struct {
 	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/frontend/http", "edge/frontend/websocket", "edge/activity", "edge/inproc", "edge/frontend/mqtt/api", "edge/frontend/kafka/api", "edge/rules/api", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern"})},
 	{"edge/frontend/tap", slices.Concat(codec, []string{"edge/frontend/clients"})},
-	{"edge/inproc", slices.Concat(core, codec)},
+	{"edge/inproc", slices.Concat(core, codec, []string{"edge/internal/async"})},
 	{"edge/activity", slices.Concat([]string{"edge"}, codec)},
 
 	// The core knows no protocol and no storage engine.
@@ -110,7 +111,7 @@ func mayImport(pkg, imported string) bool {
 			continue
 		}
 		if isLocal {
-			return matchesAny(local, layer.imports...)
+			return matchesAny(local, "internal/...") || matchesAny(local, layer.imports...)
 		}
 		for library, users := range libraries {
 			if matchesAny(imported, library) {

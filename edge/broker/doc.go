@@ -8,7 +8,7 @@
 //
 // A topic is loaded on first use. It is unloaded when it has been idle for [Options.IdleUnload], when
 // memory runs low, or on request. An unloaded topic costs about 1 KiB. A *topic.Topic can therefore
-// become stale at any time: a caller that gets [edge.ErrUnloaded] opens the topic again and retries.
+// become stale at any time: its methods then return [edge.ErrUnloaded], and [Broker.WithTopic] retries.
 //
 // Unloading and deleting run to completion even if the caller's context is canceled.
 //

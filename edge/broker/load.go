@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"wayside/edge"
@@ -32,6 +33,42 @@ func (b *Broker) Open(ctx context.Context, name edge.TopicName, create bool) (*t
 			return nil, fmt.Errorf("open topic %s: %w", name, ctx.Err())
 		}
 	}
+}
+
+// maxAttempts bounds the calls that WithTopic and Attach make, in case a topic keeps being unloaded or
+// one dead client follows another.
+const maxAttempts = 16
+
+// WithTopic opens a topic as Open does and returns the result of fn. If fn returns edge.ErrUnloaded,
+// WithTopic opens the topic again and repeats the call. It returns that error only if ctx has ended or
+// after 16 attempts.
+func (b *Broker) WithTopic(ctx context.Context, name edge.TopicName, create bool, fn func(*topic.Topic) error) error {
+	for attempt := 1; ; attempt++ {
+		t, err := b.Open(ctx, name, create)
+		if err == nil {
+			err = fn(t)
+		}
+		if !errors.Is(err, edge.ErrUnloaded) || attempt == maxAttempts || ctx.Err() != nil {
+			return err
+		}
+	}
+}
+
+// Attach is WithTopic for a function that adds a producer or a consumer. If another client holds the
+// name or exclusive access, Attach blocks to check whether that client is alive. A dead client is
+// disconnected by the check, and add is called again.
+func (b *Broker) Attach(ctx context.Context, name edge.TopicName, create bool, add func(*topic.Topic) error) (err error) {
+	for range maxAttempts {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		err = b.WithTopic(ctx, name, create, add)
+		inUse, ok := errors.AsType[*edge.InUseError](err)
+		if !ok || inUse.Holder == nil || inUse.Holder.Alive(ctx) {
+			break
+		}
+	}
+	return err
 }
 
 // checkNamespace returns an error unless the topic's namespace exists or is created automatically.

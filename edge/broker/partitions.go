@@ -3,12 +3,12 @@ package broker
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 
 	"wayside/edge"
 	"wayside/edge/catalog"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 // CreatePartitions creates a partitioned topic with n partitions. It blocks on the store.
@@ -93,10 +93,7 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 		return err
 	}
 	for i := current; i < n; i++ {
-		err := b.createWithSubscriptions(ctx, base.WithPartition(i), subs)
-		for errors.Is(err, edge.ErrUnloaded) { // unloaded to reclaim memory
-			err = b.createWithSubscriptions(ctx, base.WithPartition(i), subs)
-		}
+		err := b.WithTopic(ctx, base.WithPartition(i), true, func(t *topic.Topic) error { return ensureSubscriptions(ctx, t, subs) })
 		if err != nil {
 			return err
 		}
@@ -104,11 +101,7 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 	return nil
 }
 
-func (b *Broker) createWithSubscriptions(ctx context.Context, name edge.TopicName, subs []string) error {
-	t, err := b.Open(ctx, name, true)
-	if err != nil {
-		return err
-	}
+func ensureSubscriptions(ctx context.Context, t *topic.Topic, subs []string) error {
 	for _, s := range subs { // exempt from the caller's role quota, so that none is skipped
 		if err := t.Subscriptions().Ensure(catalog.WithRole(ctx, edge.SystemPrincipal), s); err != nil {
 			return err

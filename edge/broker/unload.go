@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
+	"wayside/edge/topic"
 )
 
 // Unload closes a topic and disconnects its clients with edge.ErrUnloaded, so that they reconnect.
@@ -114,15 +115,10 @@ func (b *Broker) Terminate(ctx context.Context, name edge.TopicName) (edge.Posit
 	// last is not a named result: after ctx ends, the detached work may still write it.
 	var last edge.Position
 	err := b.tasks.RunDetached(ctx, func(ctx context.Context) error {
-		for {
-			t, err := b.Open(ctx, name, false)
-			if err != nil {
-				return err
-			}
-			if last, err = t.Terminate(ctx); !errors.Is(err, edge.ErrUnloaded) {
-				return err
-			}
-		}
+		return b.WithTopic(ctx, name, false, func(t *topic.Topic) (err error) {
+			last, err = t.Terminate(ctx)
+			return err
+		})
 	})
 	if err != nil {
 		return edge.Position{}, err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/internal/varint"
 )
 
 // Config describes the machine's clocks.
@@ -236,23 +237,16 @@ func (m *Monitor) encodeLocked() []byte {
 }
 
 func (m *Monitor) decode(b []byte) error {
-	known, n := binary.Varint(b)
-	if n <= 0 {
-		return fmt.Errorf("invalid last known time in %d bytes", len(b))
-	}
-	m.lastKnown = known
-	for b = b[n:]; len(b) > 0 && len(m.boots) < maxBoots; b = b[n:] {
-		if len(b) < 9 {
-			return fmt.Errorf("truncated boot record of %d bytes", len(b))
-		}
-		rec := bootRecord{boot: binary.LittleEndian.Uint64(b)}
-		b = b[8:]
-		if rec.time, n = binary.Varint(b); n <= 0 {
-			return fmt.Errorf("invalid boot time in %d bytes", len(b))
-		}
-		if rec.boot != m.cfg.Boot { // the current boot's time is recomputed
+	d := varint.Decoder{Rest: b}
+	m.lastKnown = d.Int()
+	for len(d.Rest) > 0 && len(m.boots) < maxBoots {
+		rec := bootRecord{d.Fixed64(), d.Int()}
+		if !d.Failed() && rec.boot != m.cfg.Boot { // the current boot's time is recomputed
 			m.boots = append(m.boots, rec)
 		}
+	}
+	if d.Failed() {
+		return fmt.Errorf("invalid clock state of %d bytes", len(b))
 	}
 	return nil
 }

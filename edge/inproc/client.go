@@ -7,7 +7,6 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
-	"wayside/wire"
 )
 
 // Peer is the [edge.Peer] of an in-process client. Its fields appear in topic statistics.
@@ -77,18 +76,9 @@ func (p *Producer) Name() string { return p.core.Name() }
 // the producer was added, or -1.
 func (p *Producer) LastSequence() int64 { return p.core.LastSequence() }
 
-// NewMessage returns a message of this producer, received now. The caller may adjust its Meta
-// before publishing it. data is an entry in Pulsar's format, as wire.Build returns it, and must
-// not be modified afterwards. Its checksum is not verified.
+// NewMessage calls [NewMessage] for a message of this producer that is received now.
 func (p *Producer) NewMessage(data []byte) (edge.Message, error) {
-	var parsed wire.Message
-	if err := parsed.ParseStored(data); err != nil {
-		return edge.Message{}, err
-	}
-	m := edge.Message{Meta: EntryMetadata(&parsed), Data: data}
-	m.Meta.Producer = p.Name()
-	p.broker.Clock().Stamp(&m.Meta)
-	return m, nil
+	return NewMessage(p.Name(), data, p.broker.Clock().Now())
 }
 
 // Publish waits for publish memory, publishes m and blocks until it is durable. If ctx ends

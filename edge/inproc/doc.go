@@ -3,6 +3,6 @@
 // messages.
 //
 // The core stores entries as opaque bytes, together with an [edge.EntryMetadata] that the
-// publisher supplies. [EntryMetadata] derives that value from the Pulsar metadata of an entry.
-// The Pulsar front end uses it too, so an entry is described the same way on every path.
+// publisher supplies. [NewMessage] derives that value from the Pulsar metadata of an entry, so an
+// entry is described the same way on every path. An [Inbox] queues what the core delivers to a consumer.
 package inproc

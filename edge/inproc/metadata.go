@@ -1,12 +1,29 @@
 package inproc
 
 import (
+	"fmt"
+
 	"wayside/edge"
+	"wayside/edge/clock"
 	"wayside/wire"
 )
 
 // maxChunkUUID is the longest UUID, in bytes, for which an entry is treated as a chunk.
 const maxChunkUUID = 1 << 10
+
+// NewMessage returns the message for an entry that the named producer publishes. data is in Pulsar's
+// format, as wire.Build returns it, and must not be modified afterwards. Its checksum is not verified.
+// The error wraps edge.ErrBadMessage. The caller sets the lease, and may adjust the metadata.
+func NewMessage(producer string, data []byte, received clock.Timestamp) (edge.Message, error) {
+	var parsed wire.Message
+	if err := parsed.ParseStored(data); err != nil {
+		return edge.Message{}, fmt.Errorf("%w: %w", edge.ErrBadMessage, err)
+	}
+	m := edge.Message{Meta: EntryMetadata(&parsed), Data: data}
+	m.Meta.Producer = producer
+	m.Meta.ReceiveTime, m.Meta.ReceiveMono, m.Meta.Boot = received.Wall, received.Up, received.Boot
+	return m, nil
+}
 
 // EntryMetadata returns the entry metadata that follows from m. Its byte slices alias m.
 //
@@ -16,7 +33,7 @@ const maxChunkUUID = 1 << 10
 func EntryMetadata(m *wire.Message) edge.EntryMetadata {
 	meta := edge.EntryMetadata{
 		SequenceID:        m.SequenceID,
-		HighestSequenceID: m.SequenceID,
+		HighestSequenceID: max(m.SequenceID, m.HighestSequenceID),
 		Messages:          max(m.NumMessages, 1),
 		Batch:             m.Batch,
 		KeyHash:           m.KeyHash(),

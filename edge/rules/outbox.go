@@ -152,13 +152,11 @@ func (o *outbox) publish(ctx context.Context) (messages, bytes int64, err error)
 	}
 	done := make(chan result, len(o.Entries)) // the callbacks run in order
 	for _, e := range o.Entries {
-		var parsed wire.Message
-		if err := parsed.ParseStored(e.Data); err != nil {
+		m, err := inproc.NewMessage(o.Producer, e.Data, o.broker.Clock().Now())
+		if err != nil {
 			return 0, 0, err
 		}
-		m := edge.Message{Meta: inproc.EntryMetadata(&parsed), Data: e.Data, Lease: o.broker.Memory().ForceAcquire(memory.PoolPublish, int64(len(e.Data)))}
-		m.Meta.Producer, m.Meta.HighestSequenceID = o.Producer, parsed.HighestSequenceID
-		o.broker.Clock().Stamp(&m.Meta)
+		m.Lease = o.broker.Memory().ForceAcquire(memory.PoolPublish, int64(len(e.Data)))
 		count := m.Meta.Messages
 		o.producer.Publish(m, func(receipt edge.Receipt, err error) {
 			if receipt.Duplicate {

@@ -5,11 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"iter"
-	"sync"
 
 	"wayside/edge"
-	"wayside/edge/inproc"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/rules/engine"
 	"wayside/wire"
@@ -22,53 +19,6 @@ const (
 	inboxBytes    = 128 << 10
 	inboxMessages = 2048
 )
-
-// inbox is the edge.Receiver of one consumer. It queues deliveries for the worker's goroutine.
-type inbox struct {
-	inproc.Discard
-	wake chan struct{} // capacity one
-
-	mu     sync.Mutex
-	queue  []edge.Delivery
-	bytes  int
-	closed error
-}
-
-func (in *inbox) WritableBytes() int {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	return inboxBytes - in.bytes
-}
-
-func (in *inbox) Deliver(d edge.Delivery) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.queue, in.bytes = append(in.queue, d), in.bytes+len(d.Entry.Data)
-}
-
-func (in *inbox) Flush() { async.Signal(in.wake) }
-
-func (in *inbox) Closed(reason error) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.closed = reason
-	async.Signal(in.wake)
-}
-
-// take empties the queue. The caller must release the deliveries. err is set if the broker has
-// closed the consumer.
-func (in *inbox) take() (queue []edge.Delivery, err error) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	queue, in.queue, in.bytes = in.queue, nil, 0
-	return queue, in.closed
-}
-
-func release(queue []edge.Delivery) {
-	for i := range queue {
-		queue[i].Lease.Release()
-	}
-}
 
 // input is a message of the source.
 type input struct {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
@@ -59,7 +60,7 @@ type worker struct {
 	rule      *rule           // the latest definition that matched the source
 	applied   *rule           // the definition that the engine and the outboxes follow, or nil
 	consumer  *topic.Consumer // closed while the worker waits to retry
-	inbox     *inbox
+	inbox     *inproc.Inbox
 	inboxWake chan struct{}
 
 	state
@@ -147,8 +148,8 @@ func (w *worker) attempt() error {
 	}
 	defer func() {
 		w.consumer.Close()
-		queue, _ := w.inbox.take()
-		release(queue)
+		queue, _ := w.inbox.Take()
+		inproc.Release(queue)
 	}()
 	attachment := w.consumer.Attachment()
 	if w.engine == nil {
@@ -183,7 +184,7 @@ func (w *worker) subscribe() error {
 		}
 		return errFinished
 	}
-	in := &inbox{wake: w.inboxWake}
+	in := inproc.NewInbox(inboxBytes, w.inboxWake)
 	c, err := t.Subscribe(w.m.run, edge.SubscribeOptions{
 		Name: w.rule.subscription(), Type: edge.Exclusive, Durable: true, Initial: edge.InitialEarliest,
 		Consumer: "rule " + w.key.rule, Epoch: -1, AnySchema: true, AutoSubscribe: r != nil, System: true,
@@ -287,8 +288,8 @@ func (w *worker) caughtUp() bool {
 }
 
 func (w *worker) processQueue() error {
-	queue, closed := w.inbox.take()
-	defer release(queue)
+	queue, closed := w.inbox.Take()
+	defer inproc.Release(queue)
 	if closed != nil {
 		return closed
 	}

@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/rangeset"
+	"wayside/internal/varint"
 )
 
 // EntryInfo describes an entry for GET_LAST_MESSAGE_ID. Ledger 0 means that there is no entry.
@@ -235,11 +236,11 @@ func (b *Buffer) Decode(text string) error {
 	if err != nil {
 		return errCorruptAborted
 	}
-	r := deltaReader{b: raw}
+	d := varint.Decoder{Rest: raw}
 	var last edge.Position
-	for n := r.uvarint(); n > 0 && !r.failed; n-- {
-		first := r.position(last)
-		length := int64(r.uvarint())
+	for n := d.Uint(); n > 0 && !d.Failed(); n-- {
+		first := readDelta(&d, last)
+		length := int64(d.Uint())
 		last = edge.Position{Ledger: first.Ledger, Entry: first.Entry + length - 1}
 		if length <= 0 || last.Entry < first.Entry {
 			return errCorruptAborted
@@ -247,43 +248,24 @@ func (b *Buffer) Decode(text string) error {
 		b.abortedRanges.AddRange(edge.EntryRange{Ledger: first.Ledger, First: first.Entry, Last: last.Entry})
 	}
 	last = edge.Position{}
-	for len(r.b) > 0 && !r.failed {
-		id := edge.TxnID{Most: r.uvarint(), Least: r.uvarint()}
-		first := r.position(last)
+	for len(d.Rest) > 0 {
+		id := edge.TxnID{Most: d.Uint(), Least: d.Uint()}
+		first := readDelta(&d, last)
 		if b.abortedIDs == nil {
 			b.abortedIDs = map[edge.TxnID]edge.Range{}
 		}
-		b.abortedIDs[id] = edge.Range{First: first, Last: r.position(first)}
+		b.abortedIDs[id] = edge.Range{First: first, Last: readDelta(&d, first)}
 		last = first
 	}
-	if r.failed {
+	if d.Failed() {
 		return errCorruptAborted
 	}
 	return nil
 }
 
-// deltaReader reads what appendDelta wrote.
-type deltaReader struct {
-	b      []byte
-	failed bool
-}
-
-func (r *deltaReader) uvarint() uint64 {
-	v, n := binary.Uvarint(r.b)
-	r.b = r.b[max(n, 0):]
-	r.failed = r.failed || n <= 0
-	return v
-}
-
-func (r *deltaReader) varint() int64 {
-	v, n := binary.Varint(r.b)
-	r.b = r.b[max(n, 0):]
-	r.failed = r.failed || n <= 0
-	return v
-}
-
-func (r *deltaReader) position(from edge.Position) edge.Position {
-	ledger, entry := from.Ledger+r.varint(), r.varint()
+// readDelta reads what appendDelta wrote.
+func readDelta(d *varint.Decoder, from edge.Position) edge.Position {
+	ledger, entry := from.Ledger+d.Int(), d.Int()
 	if ledger == from.Ledger {
 		entry += from.Entry
 	}

@@ -13,6 +13,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/memory"
+	"wayside/internal/varint"
 )
 
 // A block encodes consecutive entries of one ledger as one value:
@@ -93,7 +94,7 @@ func appendSizedEntryMeta(b []byte, meta *edge.EntryMetadata) []byte {
 		b[start] = byte(n)
 		return b
 	}
-	return appendBytes(b[:start], append([]byte(nil), b[start+1:]...))
+	return varint.AppendBytes(b[:start], append([]byte(nil), b[start+1:]...))
 }
 
 // PositionCRC returns the checksum of a position followed by b.
@@ -384,8 +385,8 @@ func carveFrames(data []byte, ledger int64) iter.Seq2[int, Frame] {
 				continue
 			}
 			f := Frame{crc: binary.LittleEndian.Uint32(data[at+4:]), Body: data[at+frameHeader:][:n]}
-			d := decoder{b: f.Body}
-			if d.uvarint(); decodeEntryMeta(new(edge.EntryMetadata), d.bytes()) != nil {
+			d := newDecoder(f.Body)
+			if d.Uint(); decodeEntryMeta(new(edge.EntryMetadata), d.bytes()) != nil {
 				continue
 			}
 			budget -= len(f.Body)
@@ -457,13 +458,13 @@ func (blk *Block) Decode(f Frame) (e edge.Entry, err error) {
 // DecodeInto is like Decode, but fills in the empty entry e to avoid copying the large struct.
 func (blk *Block) DecodeInto(e *edge.Entry, f *Frame) error {
 	e.Position = edge.Position{Ledger: blk.Ledger, Entry: f.Entry}
-	d := decoder{b: f.Body}
-	e.Index = blk.FirstIndex + d.uvarint()
+	d := newDecoder(f.Body)
+	e.Index = blk.FirstIndex + d.Uint()
 	meta := d.bytes()
-	if d.bad || PositionCRC(blk.Ledger, f.Entry, f.Body) != f.crc {
+	if d.Failed() || PositionCRC(blk.Ledger, f.Entry, f.Body) != f.crc {
 		return fmt.Errorf("entry %v: %w", e.Position, edge.ErrCorrupt)
 	}
-	e.Data = d.b
+	e.Data = d.Rest
 	return decodeEntryMeta(&e.Meta, meta)
 }
 

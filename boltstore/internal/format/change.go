@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"wayside/edge"
+	"wayside/internal/varint"
 )
 
 // The payload of a journal record is a timestamp, followed by changes to topics:
@@ -51,8 +52,8 @@ func AppendRecordTime(b []byte, now int64) []byte {
 
 // RecordTime is the inverse of AppendRecordTime.
 func RecordTime(payload []byte) int64 {
-	d := decoder{b: payload}
-	return int64(d.uint64())
+	d := newDecoder(payload)
+	return int64(d.Fixed64())
 }
 
 // AppendChange appends a change whose body is appended by body.
@@ -67,15 +68,15 @@ func AppendChange(b []byte, kind byte, topic, incarnation uint64, body func(b []
 
 // parseChange parses the change that starts at an offset in data.
 func parseChange(data []byte, at int) (c Change, ok bool) {
-	d := decoder{b: data[at+1:]}
-	c = Change{Kind: data[at], Topic: d.uvarint(), Incarnation: d.uint64()}
-	n := d.take(4)
-	if d.bad {
+	d := newDecoder(data[at+1:])
+	c = Change{Kind: data[at], Topic: d.Uint(), Incarnation: d.Fixed64()}
+	n := d.Take(4)
+	if d.Failed() {
 		return c, false
 	}
-	c.Offset = int64(len(data) - len(d.b))
-	c.Body = d.take(int(binary.LittleEndian.Uint32(n) & math.MaxInt32))
-	return c, !d.bad
+	c.Offset = int64(len(data) - len(d.Rest))
+	c.Body = d.Take(int(binary.LittleEndian.Uint32(n) & math.MaxInt32))
+	return c, !d.Failed()
 }
 
 // EachChange visits the changes in the payload of a journal record.
@@ -126,60 +127,60 @@ func AppendBlockPrefix(b []byte, first edge.Position, n int, flags func(i int) b
 // Block decodes a ChangeBlock. The block is the end of the body. flags has one byte for all
 // entries, or one for each.
 func (c Change) Block() (b Block, flags []byte, err error) {
-	d := decoder{b: c.Body}
+	d := newDecoder(c.Body)
 	first := d.position()
-	if flags = d.take(1); !d.bad && flags[0] == mixedFlags {
+	if flags = d.Take(1); !d.Failed() && flags[0] == mixedFlags {
 		flags = d.bytes()
 	}
-	if d.bad || len(flags) == 0 {
+	if d.Failed() || len(flags) == 0 {
 		return Block{}, nil, edge.ErrCorrupt
 	}
-	b, err = OpenBlock(first.Ledger, first.Entry, BytesValue(d.b))
+	b, err = OpenBlock(first.Ledger, first.Entry, BytesValue(d.Rest))
 	return b, flags, err
 }
 
 // AppendRoll appends the body of a ChangeRoll.
 func AppendRoll(b []byte, closed *LedgerMeta, next int64) []byte {
-	return binary.AppendVarint(appendBytes(b, closed.encode()), next)
+	return binary.AppendVarint(varint.AppendBytes(b, closed.encode()), next)
 }
 
 // Roll decodes a ChangeRoll.
 func (c Change) Roll() (closed LedgerMeta, next int64, ok bool) {
-	d := decoder{b: c.Body}
+	d := newDecoder(c.Body)
 	closed, err := decodeLedgerMeta(d.bytes())
-	next = d.varint()
-	return closed, next, err == nil && !d.bad
+	next = d.Int()
+	return closed, next, err == nil && !d.Failed()
 }
 
 // AppendCursorChange appends the body of a ChangeCursor, or of a ChangeDeleteCursor or
 // ChangeLargeCursor if state is nil. state comes from EncodeCursor.
 func AppendCursorChange(b []byte, name string, state []byte) []byte {
-	if b = appendBytes(b, name); state != nil {
-		b = appendBytes(b, state)
+	if b = varint.AppendBytes(b, name); state != nil {
+		b = varint.AppendBytes(b, state)
 	}
 	return b
 }
 
 // Cursor is the inverse of AppendCursorChange. The state is a copy.
 func (c Change) Cursor() (name string, state []byte, ok bool) {
-	d := decoder{b: c.Body}
+	d := newDecoder(c.Body)
 	if name = string(d.bytes()); c.Kind == ChangeCursor {
 		state = bytes.Clone(d.bytes())
 	}
-	return name, state, !d.bad
+	return name, state, !d.Failed()
 }
 
 // AppendProducers appends the body of a ChangeDropProducers.
 func AppendProducers(b []byte, names []string) []byte {
 	for _, name := range names {
-		b = appendBytes(b, name)
+		b = varint.AppendBytes(b, name)
 	}
 	return b
 }
 
 // Producers decodes a ChangeDropProducers.
 func (c Change) Producers() (names []string) {
-	for d := (decoder{b: c.Body}); len(d.b) > 0; {
+	for d := newDecoder(c.Body); len(d.Rest) > 0; {
 		names = append(names, string(d.bytes()))
 	}
 	return names
@@ -194,17 +195,17 @@ func AppendTopicHeader(b []byte, name edge.TopicName, open *LedgerMeta, marks []
 		if len(b) > limit {
 			break
 		}
-		b = appendPosition(appendBytes(b, m.Name), m.MarkDelete)
+		b = appendPosition(varint.AppendBytes(b, m.Name), m.MarkDelete)
 	}
 	return b
 }
 
 // TopicHeader decodes a ChangeTopicHeader.
 func (c Change) TopicHeader() (name edge.TopicName, open LedgerMeta, marks []CursorMark, ok bool) {
-	d := decoder{b: c.Body}
+	d := newDecoder(c.Body)
 	name, open = d.topicName(), d.ledgerMeta()
-	for len(d.b) > 0 {
+	for len(d.Rest) > 0 {
 		marks = append(marks, CursorMark{Name: string(d.bytes()), MarkDelete: d.position()})
 	}
-	return name, open, marks, !d.bad
+	return name, open, marks, !d.Failed()
 }

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/edge"
+	"wayside/internal/varint"
 )
 
 // castagnoli is the CRC-32C table. Most target CPUs compute this checksum in hardware.
@@ -16,11 +17,6 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // maxBytesField is the maximum length of a decoded string or bytes field.
 const maxBytesField = 1 << 20
-
-func appendBytes[T string | []byte](b []byte, s T) []byte {
-	b = binary.AppendUvarint(b, uint64(len(s)))
-	return append(b, s...)
-}
 
 // AppendCRC appends the checksum of b to b.
 func AppendCRC(b []byte) []byte {
@@ -74,80 +70,17 @@ func UnkeyCRC(topic uint64, key, v []byte) []byte {
 	return KeyCRC(topic, key, v)
 }
 
-// decoder reads the fields of a value. After the first invalid field, bad is set and all reads
-// return zero values.
-type decoder struct {
-	b   []byte
-	bad bool
-}
+// decoder reads the fields of a value.
+type decoder struct{ varint.Decoder }
 
-func (d *decoder) fail() {
-	d.bad = true
-	d.b = nil
-}
+func newDecoder(b []byte) decoder { return decoder{varint.Decoder{Rest: b}} }
 
-func (d *decoder) uvarint() uint64 {
-	v, n := binary.Uvarint(d.b)
-	if n <= 0 {
-		d.fail()
-		return 0
-	}
-	d.b = d.b[n:]
-	return v
-}
-
-func (d *decoder) varint() int64 {
-	v, n := binary.Varint(d.b)
-	if n <= 0 {
-		d.fail()
-		return 0
-	}
-	d.b = d.b[n:]
-	return v
-}
-
-// count reads the length of a list whose items take at least size bytes each. It fails if the
-// remaining input is too short for them.
-func (d *decoder) count(size int) int {
-	n := d.uvarint()
-	if n > uint64(len(d.b)/size) {
-		d.fail()
-		return 0
-	}
-	return int(n)
-}
-
-// bytes reads a length-prefixed field. The result aliases the input.
-func (d *decoder) bytes() []byte {
-	n := d.uvarint()
-	if n > maxBytesField || n > uint64(len(d.b)) {
-		d.fail()
-		return nil
-	}
-	return d.take(int(n))
-}
-
-func (d *decoder) take(n int) []byte {
-	if n > len(d.b) {
-		d.fail()
-		return nil
-	}
-	v := d.b[:n]
-	d.b = d.b[n:]
-	return v
-}
-
-func (d *decoder) uint64() uint64 {
-	v := d.take(8)
-	if d.bad {
-		return 0
-	}
-	return binary.LittleEndian.Uint64(v)
-}
+// bytes reads a length-prefixed field of at most maxBytesField bytes. The result aliases the input.
+func (d *decoder) bytes() []byte { return d.Take(int(d.UintUpTo(maxBytesField))) }
 
 // err returns edge.ErrCorrupt if a field was invalid or input remains.
 func (d *decoder) err() error {
-	if d.bad || len(d.b) > 0 {
+	if !d.Done() {
 		return edge.ErrCorrupt
 	}
 	return nil

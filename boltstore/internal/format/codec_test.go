@@ -142,7 +142,7 @@ func decodePage(b []byte) error {
 		return edge.ErrCorrupt
 	}
 	s := edge.CursorState{}
-	d := decoder{b: b[1:]}
+	d := newDecoder(b[1:])
 	d.items(b[0], &s)
 	return d.err()
 }

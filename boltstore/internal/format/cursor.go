@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/edge"
+	"wayside/internal/varint"
 )
 
 // The state of a subscription consists of a header and four ascending lists. The journal stores
@@ -47,14 +48,14 @@ func appendCursorHeader(b []byte, s *edge.CursorState) []byte {
 	b = appendPosition(b, s.MarkDelete)
 	b = binary.AppendUvarint(b, uint64(len(s.Properties)))
 	for _, k := range slices.Sorted(maps.Keys(s.Properties)) {
-		b = appendBytes(appendBytes(b, k), s.Properties[k])
+		b = varint.AppendBytes(varint.AppendBytes(b, k), s.Properties[k])
 	}
-	return appendBytes(b, s.Attachment)
+	return varint.AppendBytes(b, s.Attachment)
 }
 
 func (d *decoder) cursorHeader(s *edge.CursorState) {
 	s.MarkDelete = d.position()
-	if n := d.count(2); n > 0 {
+	if n := d.Count(2); n > 0 {
 		s.Properties = make(map[string]string, n)
 		for range n {
 			k := string(d.bytes())
@@ -71,7 +72,7 @@ func appendPosition(b []byte, p edge.Position) []byte {
 }
 
 func (d *decoder) position() edge.Position {
-	return edge.Position{Ledger: d.varint(), Entry: d.varint()}
+	return edge.Position{Ledger: d.Int(), Entry: d.Int()}
 }
 
 // appendPositionDelta appends a position as the difference from the previous one.
@@ -84,11 +85,11 @@ func appendPositionDelta(b []byte, from, to edge.Position) []byte {
 }
 
 func (d *decoder) positionDelta(from edge.Position) edge.Position {
-	to := edge.Position{Ledger: from.Ledger + d.varint()}
+	to := edge.Position{Ledger: from.Ledger + d.Int()}
 	if to.Ledger == from.Ledger {
 		to.Entry = from.Entry
 	}
-	to.Entry += d.varint()
+	to.Entry += d.Int()
 	return to
 }
 
@@ -158,30 +159,30 @@ const minItem = 3
 
 // items reads what appendItems wrote and adds it to the state's list of that kind.
 func (d *decoder) items(kind byte, s *edge.CursorState) {
-	n := d.count(minItem)
+	n := d.Count(minItem)
 	var p edge.Position
 	for range n {
 		p = d.positionDelta(p)
 		switch kind {
 		case listAcked:
-			s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.uvarint())})
+			s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.Uint())})
 		case listDelivered:
-			s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.uvarint())})
+			s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.Uint())})
 		case listAckSets:
 			s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: p, Words: d.words()})
 		case listRedeliveries:
-			s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: p, Count: uint32(d.uvarint())})
+			s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: p, Count: uint32(d.Uint())})
 		}
-		if d.bad {
+		if d.Failed() {
 			return
 		}
 	}
 }
 
 func (d *decoder) words() []uint64 {
-	words := make([]uint64, d.count(8))
+	words := make([]uint64, d.Count(8))
 	for i := range words {
-		words[i] = d.uint64()
+		words[i] = d.Fixed64()
 	}
 	return words
 }
@@ -207,7 +208,7 @@ func DecodeCursor(v []byte) (edge.CursorState, error) {
 	if err != nil || len(b) == 0 || b[0] != cursorInlineKind {
 		return s, fmt.Errorf("cursor: %w", edge.ErrCorrupt)
 	}
-	d := decoder{b: b[1:]}
+	d := newDecoder(b[1:])
 	d.cursorHeader(&s)
 	for _, kind := range []byte{listAcked, listAckSets, listRedeliveries, listDelivered} {
 		d.items(kind, &s)
@@ -297,7 +298,7 @@ func (p cursorPart) decode(s *edge.CursorState, kinds []byte, readHead func(*dec
 	if err != nil || len(b) == 0 || b[0] != cursorInlineKind && b[0] != cursorPagedKind {
 		return edge.ErrCorrupt
 	}
-	d := decoder{b: b[1:]}
+	d := newDecoder(b[1:])
 	readHead(&d)
 	if b[0] == cursorInlineKind {
 		for _, kind := range kinds {
@@ -305,7 +306,7 @@ func (p cursorPart) decode(s *edge.CursorState, kinds []byte, readHead func(*dec
 		}
 		return d.err()
 	}
-	if n, sum := d.uvarint(), d.uint64(); d.err() != nil || n != uint64(len(p.pages)) || sum != sumPages(p.pages) {
+	if n, sum := d.Uint(), d.Fixed64(); d.err() != nil || n != uint64(len(p.pages)) || sum != sumPages(p.pages) {
 		return edge.ErrCorrupt
 	}
 	for _, page := range p.pages {
@@ -313,7 +314,7 @@ func (p cursorPart) decode(s *edge.CursorState, kinds []byte, readHead func(*dec
 		if err != nil || len(page.key) == 0 || !slices.Contains(kinds, page.key[0]) {
 			return edge.ErrCorrupt
 		}
-		d := decoder{b: v}
+		d := newDecoder(v)
 		if d.items(page.key[0], s); d.err() != nil {
 			return edge.ErrCorrupt
 		}
@@ -432,7 +433,7 @@ func readCursor[B BucketReader[B]](b B, topic uint64, key []byte) (s edge.Cursor
 	var fingerprint uint64
 	err = readPart(b, topic, BucketCursors, key).decode(&s, cursorLists, func(d *decoder) {
 		d.cursorHeader(&s)
-		fingerprint = d.uvarint()
+		fingerprint = d.Uint()
 	})
 	if err != nil {
 		return edge.CursorState{}, fmt.Errorf("cursor: %w", err)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"wayside/edge"
+	"wayside/internal/varint"
 )
 
 // Flags in the first field of encoded entry metadata.
@@ -33,7 +34,7 @@ const MaxEntryMetaSize = 256 << 10
 // appendEntryMeta writes the fixed fields, and the tagged ones that are set.
 func appendEntryMeta(b []byte, meta *edge.EntryMetadata) []byte {
 	b = binary.AppendUvarint(b, entryFlags(meta))
-	b = appendBytes(b, meta.Producer)
+	b = varint.AppendBytes(b, meta.Producer)
 	b = binary.AppendVarint(b, meta.SequenceID)
 	b = binary.AppendVarint(b, meta.HighestSequenceID-meta.SequenceID)
 	b = binary.AppendUvarint(b, uint64(max(meta.Messages, 1)))
@@ -88,30 +89,30 @@ func appendTagged(b []byte, meta *edge.EntryMetadata) []byte {
 }
 
 func appendTag(b []byte, tag uint64, value []byte) []byte {
-	return appendBytes(binary.AppendUvarint(b, tag), value)
+	return varint.AppendBytes(binary.AppendUvarint(b, tag), value)
 }
 
 // decodeEntryMeta is the inverse of appendEntryMeta. meta must be empty. The result does not alias b.
 func decodeEntryMeta(meta *edge.EntryMetadata, b []byte) error {
-	d := decoder{b: b}
-	flags := d.uvarint()
+	d := newDecoder(b)
+	flags := d.Uint()
 	meta.Batch = flags&flagBatch != 0
 	meta.Encrypted, meta.InTxn = flags&flagEncrypted != 0, flags&flagInTxn != 0
 	meta.Downlink, meta.Chunk.Sequenced = flags&flagDownlink != 0, flags&flagChunkSequenced != 0
 	meta.Producer = string(d.bytes())
-	meta.SequenceID = d.varint()
-	meta.HighestSequenceID = meta.SequenceID + d.varint()
-	meta.Messages = int32(d.uvarint())
-	meta.KeyHash = uint16(d.uvarint())
-	meta.PublishTime = d.varint()
-	meta.ReceiveTime = meta.PublishTime + d.varint()
-	meta.ReceiveMono = d.varint()
-	meta.Boot = d.uint64()
-	for len(d.b) > 0 {
+	meta.SequenceID = d.Int()
+	meta.HighestSequenceID = meta.SequenceID + d.Int()
+	meta.Messages = int32(d.Uint())
+	meta.KeyHash = uint16(d.Uint())
+	meta.PublishTime = d.Int()
+	meta.ReceiveTime = meta.PublishTime + d.Int()
+	meta.ReceiveMono = d.Int()
+	meta.Boot = d.Fixed64()
+	for len(d.Rest) > 0 {
 		d.tagged(meta)
 	}
 	if meta.Messages < 1 {
-		d.fail()
+		d.Fail()
 	}
 	if err := d.err(); err != nil {
 		return fmt.Errorf("entry metadata: %w", err)
@@ -121,30 +122,30 @@ func decodeEntryMeta(meta *edge.EntryMetadata, b []byte) error {
 
 // tagged reads one tagged field, or skips it if the tag is unknown.
 func (d *decoder) tagged(meta *edge.EntryMetadata) {
-	tag := d.uvarint()
-	v := decoder{b: d.bytes()}
-	if d.bad {
+	tag := d.Uint()
+	v := newDecoder(d.bytes())
+	if d.Failed() {
 		return
 	}
 	switch tag {
 	case tagChunk:
-		meta.Chunk.ID, meta.Chunk.Total = int32(v.varint()), int32(v.varint())
-		meta.Chunk.UUID = string(v.b)
+		meta.Chunk.ID, meta.Chunk.Total = int32(v.Int()), int32(v.Int())
+		meta.Chunk.UUID = string(v.Rest)
 	case tagMarker:
-		meta.Marker = int32(v.varint())
+		meta.Marker = int32(v.Int())
 	case tagTxn:
-		meta.Txn.Most, meta.Txn.Least = v.uint64(), v.uint64()
+		meta.Txn.Most, meta.Txn.Least = v.Fixed64(), v.Fixed64()
 	case tagDeliverAt:
-		meta.DeliverAt = v.varint()
+		meta.DeliverAt = v.Int()
 	case tagSchema:
-		meta.Schema = cloneNonNil(v.b)
+		meta.Schema = cloneNonNil(v.Rest)
 	case tagSource:
-		meta.Source = &edge.SourcePosition{Position: v.position(), Index: v.uvarint()}
+		meta.Source = &edge.SourcePosition{Position: v.position(), Index: v.Uint()}
 	case tagAnnotation:
-		meta.Annotation = cloneNonNil(v.b)
+		meta.Annotation = cloneNonNil(v.Rest)
 	}
-	if v.bad {
-		d.fail()
+	if v.Failed() {
+		d.Fail()
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/internal/varint"
 )
 
 // producerGenerated is the flag for ProducerState.Generated in the first encoded byte.
@@ -28,7 +29,7 @@ func (p *ProducerState) Encode() []byte {
 	b := append(make([]byte, 0, 32), byte(bit(p.Generated, producerGenerated)))
 	b = binary.AppendVarint(b, p.Highest)
 	b = binary.AppendVarint(b, p.LastUsed)
-	b = appendBytes(b, p.ChunkUUID)
+	b = varint.AppendBytes(b, p.ChunkUUID)
 	return AppendCRC(binary.AppendVarint(b, int64(p.ChunkID)))
 }
 
@@ -38,11 +39,11 @@ func DecodeProducer(v []byte) (ProducerState, error) {
 	if err != nil || len(b) == 0 {
 		return ProducerState{}, fmt.Errorf("producer state: %w", edge.ErrCorrupt)
 	}
-	d := decoder{b: b[1:]}
+	d := newDecoder(b[1:])
 	p := ProducerState{}
 	p.Generated = b[0]&producerGenerated != 0
-	p.Highest, p.LastUsed = d.varint(), d.varint()
-	p.ChunkUUID, p.ChunkID = string(d.bytes()), int32(d.varint())
+	p.Highest, p.LastUsed = d.Int(), d.Int()
+	p.ChunkUUID, p.ChunkID = string(d.bytes()), int32(d.Int())
 	return p, d.err()
 }
 

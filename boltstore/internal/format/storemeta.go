@@ -6,6 +6,8 @@ import (
 	"fmt"
 
 	"go.etcd.io/bbolt"
+
+	"wayside/internal/varint"
 )
 
 // VolumeMeta describes a volume, a read-only file that holds ledgers.
@@ -23,7 +25,7 @@ const UnknownLedgers = 1 << 40
 // Encode returns the encoded metadata with a checksum.
 func (v *VolumeMeta) Encode() []byte {
 	b := binary.AppendVarint(binary.AppendVarint(nil, v.Ledgers), v.Bytes)
-	return AppendCRC(appendBytes(b, v.Name))
+	return AppendCRC(varint.AppendBytes(b, v.Name))
 }
 
 func decodeVolume(number uint64, value []byte) (VolumeMeta, error) {
@@ -31,8 +33,8 @@ func decodeVolume(number uint64, value []byte) (VolumeMeta, error) {
 	if err != nil {
 		return VolumeMeta{}, fmt.Errorf("volume %d: %w", number, err)
 	}
-	d := decoder{b: b}
-	v := VolumeMeta{Number: number, Ledgers: d.varint(), Bytes: d.varint(), Name: string(d.bytes())}
+	d := newDecoder(b)
+	v := VolumeMeta{Number: number, Ledgers: d.Int(), Bytes: d.Int(), Name: string(d.bytes())}
 	return v, d.err()
 }
 
@@ -55,8 +57,8 @@ func DecodeNumber(v []byte) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	d := decoder{b: b}
-	n := d.varint()
+	d := newDecoder(b)
+	n := d.Int()
 	return n, d.err()
 }
 

@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/edge"
+	"wayside/internal/varint"
 )
 
 // TopicMeta is the durable summary of a topic. The store keeps it in memory for every topic.
@@ -44,7 +45,7 @@ func appendTotals(b []byte, t Totals) []byte {
 	return binary.AppendVarint(binary.AppendVarint(binary.AppendVarint(b, t.Entries), t.Messages), t.Bytes)
 }
 
-func (d *decoder) totals() Totals { return Totals{d.varint(), d.varint(), d.varint()} }
+func (d *decoder) totals() Totals { return Totals{d.Int(), d.Int(), d.Int()} }
 
 // LedgerMeta is the stored metadata of a ledger.
 type LedgerMeta struct {
@@ -120,20 +121,20 @@ func DecodeTopicMeta(v []byte) (edge.TopicName, TopicMeta, error) {
 	if err != nil || len(b) == 0 || b[0] != topicMetaVersion {
 		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic metadata: %w", edge.ErrCorrupt)
 	}
-	d := decoder{b: b[1:]}
+	d := newDecoder(b[1:])
 	name := d.topicName()
-	m := TopicMeta{Incarnation: d.uint64(), Open: d.ledgerMeta()}
+	m := TopicMeta{Incarnation: d.Fixed64(), Open: d.ledgerMeta()}
 	m.TrimmedTotals = d.totals()
-	m.LastTrimmed = edge.Position{Ledger: d.varint(), Entry: d.varint()}
-	m.ClosedLedgers, m.LastClosed = int(d.varint()), edge.Position{Ledger: d.varint(), Entry: d.varint()}
-	m.Cursors, m.Producers = int(d.varint()), int(d.varint())
-	m.Slowest = edge.Position{Ledger: d.varint(), Entry: d.varint()}
-	m.BacklogBytes, m.LastAppend = d.varint(), d.varint()
+	m.LastTrimmed = edge.Position{Ledger: d.Int(), Entry: d.Int()}
+	m.ClosedLedgers, m.LastClosed = int(d.Int()), edge.Position{Ledger: d.Int(), Entry: d.Int()}
+	m.Cursors, m.Producers = int(d.Int()), int(d.Int())
+	m.Slowest = edge.Position{Ledger: d.Int(), Entry: d.Int()}
+	m.BacklogBytes, m.LastAppend = d.Int(), d.Int()
 	m.FlushedTo = d.position()
-	if len(d.b) > 0 {
+	if len(d.Rest) > 0 {
 		m.Skipped = d.totals()
 	}
-	for len(d.b) > 0 && !d.bad {
+	for len(d.Rest) > 0 && !d.Failed() {
 		m.Add(d.position(), d.position())
 	}
 	if err := d.err(); err != nil {
@@ -144,7 +145,7 @@ func DecodeTopicMeta(v []byte) (edge.TopicName, TopicMeta, error) {
 
 func appendTopicName(b []byte, name edge.TopicName) []byte {
 	for _, part := range []string{name.Domain, name.Tenant, name.Namespace, name.Local} {
-		b = appendBytes(b, part)
+		b = varint.AppendBytes(b, part)
 	}
 	return b
 }
@@ -167,11 +168,11 @@ func appendLedgerMeta(b []byte, lm *LedgerMeta) []byte {
 
 func (d *decoder) ledgerMeta() LedgerMeta {
 	lm := LedgerMeta{Info: edge.LedgerInfo{
-		Ledger: d.varint(), First: d.varint(), Last: d.varint(),
-		EntriesBefore: d.varint(), MessagesBefore: d.varint(), BytesBefore: d.varint(),
-		Messages: d.varint(), Bytes: d.varint(), Created: d.varint(), LastTime: d.varint(),
+		Ledger: d.Int(), First: d.Int(), Last: d.Int(),
+		EntriesBefore: d.Int(), MessagesBefore: d.Int(), BytesBefore: d.Int(),
+		Messages: d.Int(), Bytes: d.Int(), Created: d.Int(), LastTime: d.Int(),
 	}}
-	lm.Location = Location{MaxPublishTime: d.varint(), File: uint64(d.varint())}
+	lm.Location = Location{MaxPublishTime: d.Int(), File: uint64(d.Int())}
 	return lm
 }
 
@@ -189,9 +190,9 @@ func decodeLedgerMeta(v []byte) (LedgerMeta, error) {
 	if err != nil {
 		return LedgerMeta{}, fmt.Errorf("ledger metadata: %w", err)
 	}
-	d := decoder{b: b}
+	d := newDecoder(b)
 	lm := d.ledgerMeta()
-	if len(d.b) > 0 {
+	if len(d.Rest) > 0 {
 		lm.Skipped = d.totals()
 	}
 	if err := d.err(); err != nil {
@@ -292,8 +293,8 @@ func GetAmount(b *bbolt.Bucket, topic uint64, key []byte) Amount {
 	if err != nil {
 		return Amount{}
 	}
-	d := decoder{b: v}
-	return Amount{d.varint(), d.varint()}
+	d := newDecoder(v)
+	return Amount{d.Int(), d.Int()}
 }
 
 // PutAmount writes an amount into a topic's bucket.

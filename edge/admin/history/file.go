@@ -7,6 +7,8 @@ import (
 	"hash/crc32"
 	"io"
 	"slices"
+
+	"wayside/internal/varint"
 )
 
 // File holds the saved history. An *os.File implements it.
@@ -112,49 +114,26 @@ func bit(b bool) int64 {
 	return 0
 }
 
-// decoder reads the body of a slot. After a failure it returns zeros.
-type decoder struct {
-	rest   []byte
-	failed bool
-}
-
-// between reads a number that must be in [low, high].
-func (d *decoder) between(low, high int64) int64 {
-	v, n := binary.Varint(d.rest)
-	if d.failed = d.failed || n <= 0 || v < low || v > high; d.failed {
-		return 0
-	}
-	d.rest = d.rest[n:]
-	return v
-}
+// decoder reads the body of a slot.
+type decoder struct{ varint.Decoder }
 
 // maxTime bounds stored times in ms, so that computing with them cannot overflow.
 const maxTime = 1 << 50
 
-func (d *decoder) time() int64       { return d.between(-maxTime, maxTime) }
-func (d *decoder) number() int64     { return d.between(-1<<63, 1<<63-1) }
-func (d *decoder) flag() bool        { return d.between(0, 1) == 1 }
-func (d *decoder) upTo(high int) int { return int(d.between(0, int64(high))) }
-
-func (d *decoder) text() string {
-	n := d.upTo(maxText)
-	if d.failed = d.failed || n > len(d.rest); d.failed {
-		return ""
-	}
-	text := string(d.rest[:n])
-	d.rest = d.rest[n:]
-	return text
-}
+func (d *decoder) time() int64       { return d.IntBetween(-maxTime, maxTime) }
+func (d *decoder) flag() bool        { return d.IntBetween(0, 1) == 1 }
+func (d *decoder) upTo(high int) int { return int(d.IntBetween(0, int64(high))) }
+func (d *decoder) text() string      { return string(d.Take(d.upTo(maxText))) }
 
 func decode(body []byte) (*state, error) {
-	d := decoder{rest: body}
-	h := &state{boot: uint64(d.number()), offset: d.time(), trusted: d.flag(), stopped: d.flag(), oldEnd: d.time(), begin: d.time(), end: d.time()}
+	d := decoder{varint.Decoder{Rest: body}}
+	h := &state{boot: uint64(d.Int()), offset: d.time(), trusted: d.flag(), stopped: d.flag(), oldEnd: d.time(), begin: d.time(), end: d.time()}
 	for i, r := range ranges {
 		var at int64
 		for range d.upTo(r.steps) {
 			at += d.time()
 			h.steps[i] = append(h.steps[i], step{
-				stamp: stamp{at, d.flag()}, in: d.number(), forwarded: d.number(), backlog: d.number(), stored: d.number(), link: d.upTo(len(links) - 1),
+				stamp: stamp{at, d.flag()}, in: d.Int(), forwarded: d.Int(), backlog: d.Int(), stored: d.Int(), link: d.upTo(len(links) - 1),
 			})
 		}
 	}
@@ -162,14 +141,14 @@ func decode(body []byte) (*state, error) {
 	for range d.upTo(len(kinds) * eventsPerKind) {
 		e := event{
 			stamp: stamp{d.time(), d.flag()}, span: d.time(), kind: kinds[d.upTo(len(kinds)-1)], severity: severities[d.upTo(len(severities)-1)],
-			count: d.number(), text: d.text(),
+			count: d.Int(), text: d.text(),
 		}
 		if perKind[e.kind]++; perKind[e.kind] > eventsPerKind {
 			return nil, errCorrupt
 		}
 		h.events = append(h.events, e)
 	}
-	if d.failed || len(d.rest) > 0 {
+	if !d.Done() {
 		return nil, errCorrupt
 	}
 	return h, nil

@@ -52,24 +52,19 @@ func (s *Service) addProducer(ctx context.Context, r *request, to edge.TopicName
 	}
 	o := edge.ProducerOptions{Name: name, UserProvided: name != "", Unsequenced: name == "", Schema: schema}
 	peer := inproc.Peer{Addr: r.RemoteAddr, Role: rest.Role(r.Request), ClientVersion: "HTTP"}
-	for {
-		t, err := s.broker.Open(ctx, to, s.broker.AutoCreates(to))
-		if err != nil {
-			return nil, err
-		}
-		p := &producer{service: s, topic: to, name: name}
+	p := &producer{service: s, topic: to, name: name}
+	err := s.broker.WithTopic(ctx, to, s.broker.AutoCreates(to), func(t *topic.Topic) (err error) {
 		p.core, err = t.AddProducer(ctx, o, p, peer)
-		switch {
-		case errors.Is(err, edge.ErrUnloaded) && ctx.Err() == nil:
-			continue
-		case err != nil:
-			return nil, err
-		case !p.core.MayRead():
-			p.close()
-			return nil, rest.Errorf(http.StatusTooManyRequests, "The publish rate of %s is exceeded: retry later", to)
-		}
-		return p, nil
+		return err
+	})
+	if err != nil {
+		return nil, err
 	}
+	if !p.core.MayRead() {
+		p.close()
+		return nil, rest.Errorf(http.StatusTooManyRequests, "The publish rate of %s is exceeded: retry later", to)
+	}
+	return p, nil
 }
 
 // close removes the producer, and drops its messages that still wait for a publish rate.
@@ -93,15 +88,12 @@ func (p *producer) publish(entry []byte, lease memory.Lease) *outcome {
 		o.receipt, o.err = receipt, err
 		close(o.done)
 	}
-	m := edge.Message{Data: entry, Lease: lease}
-	var parsed wire.Message
-	if err := parsed.ParseStored(entry); err != nil {
-		p.core.Reject(m, fmt.Errorf("%w: %w", edge.ErrBadMessage, err), done)
+	m, err := inproc.NewMessage(cmp.Or(p.name, unnamedProducer), entry, p.service.broker.Clock().Now())
+	m.Lease = lease
+	if err != nil {
+		p.core.Reject(m, err, done)
 		return o
 	}
-	m.Meta = inproc.EntryMetadata(&parsed)
-	m.Meta.Producer = cmp.Or(p.name, unnamedProducer)
-	p.service.broker.Clock().Stamp(&m.Meta)
 	p.core.Publish(m, done)
 	return o
 }

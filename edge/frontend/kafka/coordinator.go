@@ -250,19 +250,9 @@ func (co *coordinator) topics(g *consumerGroup) []edge.TopicName {
 	return names
 }
 
-// withSubscriptions loads a topic and calls f, and does so again if the topic is unloaded meanwhile.
-func (co *coordinator) withSubscriptions(ctx context.Context, name edge.TopicName, f func(*topic.SubscriptionSet) error) (err error) {
-	const attempts = 3
-	for range attempts {
-		var t *topic.Topic
-		if t, err = co.srv.broker.Open(ctx, name, false); err == nil {
-			err = f(t.Subscriptions())
-		}
-		if !errors.Is(err, edge.ErrUnloaded) {
-			break
-		}
-	}
-	return err
+// withSubscriptions calls broker.Broker.WithTopic for the subscriptions of an existing topic.
+func (co *coordinator) withSubscriptions(ctx context.Context, name edge.TopicName, f func(*topic.SubscriptionSet) error) error {
+	return co.srv.broker.WithTopic(ctx, name, false, func(t *topic.Topic) error { return f(t.Subscriptions()) })
 }
 
 // isGone reports whether err means that a subscription or its topic does not exist.

@@ -189,23 +189,19 @@ func (p *fetchPartition) hasRecords() bool {
 
 // watch opens a partition that the client may consume and watches its index, which the caller must
 // undo. It returns nil after an error.
-func (c *client) watch(ctx context.Context, id partitionID, wake chan<- struct{}) (*topic.Topic, errorCode) {
-	for {
-		name, code := c.resolve(id.topic, id.partition, catalog.Consume)
-		if code != errNone {
-			return nil, code
-		}
-		t, err := c.srv.broker.Open(ctx, name, false)
-		if err == nil {
-			err = t.Index().Watch(wake, memory.OwnerFrom(ctx))
-		}
-		if err == nil {
-			return t, errNone
-		}
-		if !errors.Is(err, edge.ErrUnloaded) {
-			return nil, c.readFailed(id.topic, err)
-		}
+func (c *client) watch(ctx context.Context, id partitionID, wake chan<- struct{}) (watched *topic.Topic, code errorCode) {
+	name, code := c.resolve(id.topic, id.partition, catalog.Consume)
+	if code != errNone {
+		return nil, code
 	}
+	err := c.srv.broker.WithTopic(ctx, name, false, func(t *topic.Topic) error {
+		watched = t
+		return t.Index().Watch(wake, memory.OwnerFrom(ctx))
+	})
+	if err != nil {
+		return nil, c.readFailed(id.topic, err)
+	}
+	return watched, errNone
 }
 
 // readFailed returns the code for a failure to open or read a topic.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"container/list"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -309,11 +308,7 @@ func (p *producer) connect(name edge.TopicName, from *client) error {
 		opts = edge.ProducerOptions{Name: p.name, Deduplicate: true}
 	}
 	p.next = p.storedTo.Load()
-	for {
-		t, err := b.Open(ctx, name, false)
-		if err != nil {
-			return err
-		}
+	return b.WithTopic(ctx, name, false, func(t *topic.Topic) (err error) {
 		if last := t.StoredSequence(edge.ProducerKey(p.key.role, opts.Name)); last >= 0 {
 			if p.storedFrom.Load() == p.next { // it is only the first sequence seen
 				p.storedFrom.Store(0)
@@ -329,10 +324,8 @@ func (p *producer) connect(name edge.TopicName, from *client) error {
 		if err == nil {
 			p.link = link
 		}
-		if !errors.Is(err, edge.ErrUnloaded) || ctx.Err() != nil {
-			return err
-		}
-	}
+		return err
+	})
 }
 
 // busy reports whether an append is pending. Appends finish in order.

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
 	"wayside/edge/frontend/kafka/internal/record"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
-	"wayside/wire"
 )
 
 const (
@@ -207,8 +207,10 @@ func (c *converter) convert(name edge.TopicName, b *record.Batch, from record.Or
 	entries, err := c.records.Entries(b, from, limits, &scratch)
 	messages = make([]edge.Message, len(entries))
 	for i := 0; i < len(entries) && err == nil; i++ {
-		messages[i].Data = entries[i]
-		err = c.describe(&messages[i], name)
+		messages[i], err = inproc.NewMessage(from.Producer, entries[i], s.broker.Clock().Now())
+		if err == nil {
+			err = checkPolicies(&messages[i], policies)
+		}
 	}
 	if err != nil {
 		scratch.Release()
@@ -228,17 +230,9 @@ func (s *Server) maxBatchSize() int {
 	return max(int(min(s.broker.Memory().Limit()/8, 100<<20)), s.opts.MaxMessageSize/4*5)
 }
 
-// describe sets m.Meta and checks the topic's policies. The core checks them too, but reports the
+// checkPolicies checks a message against the topic's policies. The core checks them too, but reports the
 // result only after the producer may have published its next batch.
-func (c *converter) describe(m *edge.Message, name edge.TopicName) error {
-	var parsed wire.Message
-	if err := parsed.ParseStored(m.Data); err != nil {
-		return err
-	}
-	m.Meta = inproc.EntryMetadata(&parsed)
-	m.Meta.Producer, m.Meta.HighestSequenceID = string(parsed.ProducerName), parsed.HighestSequenceID
-	c.srv.broker.Clock().Stamp(&m.Meta)
-	policies := c.srv.broker.Catalog().Effective(name)
+func checkPolicies(m *edge.Message, policies *catalog.Policies) error {
 	if limit := policies.MessageSize; limit != nil && *limit > 0 && int64(len(m.Data)) > *limit {
 		return fmt.Errorf("%w: it needs %d bytes, and the topic's maximum message size is %d", record.ErrTooLarge, len(m.Data), *limit)
 	}

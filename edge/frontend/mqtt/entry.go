@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt/internal/packet"
+	"wayside/internal/varint"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -157,6 +158,6 @@ func (o origin) encode() []byte {
 }
 
 func decodeOrigin(annotation []byte) origin {
-	d := decoder{rest: annotation}
-	return origin{kind: originKind(d.number()), id: d.number(), packetID: uint16(d.number())}
+	d := varint.Decoder{Rest: annotation}
+	return origin{kind: originKind(d.Uint()), id: d.Uint(), packetID: uint16(d.Uint())}
 }

@@ -7,6 +7,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
 	"wayside/edge/internal/async"
+	"wayside/internal/varint"
 )
 
 // maxLoad limits the entries or retained messages of one read.
@@ -224,11 +225,11 @@ func (item *loadItem) decode(e *edge.Entry) (*message, []deliveryOptions) {
 		return nil, nil
 	}
 	m, err := decodeMessage(e.Data)
-	switch d := (decoder{rest: e.Meta.Annotation}); {
+	switch d := (varint.Decoder{Rest: e.Meta.Annotation}); {
 	case err != nil:
 		return nil, nil
 	case isLegacy:
-		return m, []deliveryOptions{d.deliveryOptions()}
+		return m, []deliveryOptions{decodeDeliveryOptions(&d)}
 	case item.slot != nil:
 		return m, []deliveryOptions{item.slot.deliveryOptions}
 	}

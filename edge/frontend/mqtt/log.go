@@ -13,7 +13,6 @@ import (
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
-	"wayside/wire"
 )
 
 // reconnectInterval is the delay between attempts to add a log's producer or consumer.
@@ -145,15 +144,10 @@ func (l *messageLog) newEntry(p *publish) (edge.Message, error) {
 	if limit := l.srv.opts.MaxMessageSize; len(data) > limit+metadataAllowance {
 		return edge.Message{}, fmt.Errorf("the message needs %d bytes with its properties, but limits.message_size is %d", len(data), limit)
 	}
-	var parsed wire.Message
-	if err := parsed.ParseStored(data); err != nil {
-		return edge.Message{}, err
-	}
-	p.msg.Payload = parsed.Payload // frees the packet's buffer
-	m := edge.Message{Meta: inproc.EntryMetadata(&parsed), Data: data}
-	m.Meta.Producer, m.Meta.Annotation = Subscription, p.origin.encode()
-	m.Meta.ReceiveTime, m.Meta.ReceiveMono, m.Meta.Boot = p.msg.received.Wall, p.msg.received.Up, p.msg.received.Boot
-	return m, nil
+	p.msg.Payload = data[len(data)-len(p.msg.Payload):] // frees the packet's buffer
+	m, err := inproc.NewMessage(Subscription, data, p.msg.received)
+	m.Meta.Annotation = p.origin.encode()
+	return m, err
 }
 
 func (l *messageLog) storedLocked(p *publish, at edge.Position) {
@@ -285,9 +279,8 @@ func (l *messageLog) closeLocked() {
 	}
 	if r := &l.router; r.consumer != nil {
 		r.consumer.Close()
-		for _, d := range r.inbox.take() {
-			d.Lease.Release()
-		}
+		queue, _ := r.inbox.Take()
+		inproc.Release(queue)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"wayside/edge/clock"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/memory"
+	"wayside/internal/varint"
 )
 
 // message is an application message. All its deliveries share it.
@@ -87,9 +88,11 @@ func (m *message) encode() []byte {
 		flagIf(m.HasExpiry, recordExpiry) | flagIf(m.Correlation != nil, recordCorrelation) |
 		flagIf(m.NotUTF8, recordNotUTF8) | flagIf(m.EmptyContentType, recordEmptyContentType)
 	b := append(make([]byte, 0, 128), flags)
-	b = appendString(appendString(appendString(b, m.Topic), m.ContentType), m.ResponseTopic)
+	for _, s := range []string{m.Topic, m.ContentType, m.ResponseTopic} {
+		b = varint.AppendBytes(b, s)
+	}
 	if m.Correlation != nil {
-		b = appendString(b, string(m.Correlation))
+		b = varint.AppendBytes(b, m.Correlation)
 	}
 	if m.HasExpiry {
 		for _, n := range []uint64{uint64(m.Expiry), uint64(m.received.Wall), uint64(m.received.Up), m.received.Boot} {
@@ -98,7 +101,7 @@ func (m *message) encode() []byte {
 	}
 	b = binary.AppendUvarint(b, uint64(len(m.User)))
 	for _, p := range m.User {
-		b = appendString(appendString(b, p.Key), p.Value)
+		b = varint.AppendBytes(varint.AppendBytes(b, p.Key), p.Value)
 	}
 	memory.MakeRoom(len(m.Payload))
 	m.record = append(append(make([]byte, 0, len(b)+len(m.Payload)), b...), m.Payload...)
@@ -111,23 +114,23 @@ func decodeMessage(record []byte) (*message, error) {
 	if len(record) == 0 {
 		return nil, fmt.Errorf("empty message record: %w", edge.ErrCorrupt)
 	}
-	flags, d := record[0], decoder{rest: record[1:]}
+	flags, d := record[0], varint.Decoder{Rest: record[1:]}
 	m := &message{record: record}
 	m.QoS, m.Retain, m.UTF8, m.HasExpiry = flags&3, flags&recordRetain != 0, flags&recordUTF8 != 0, flags&recordExpiry != 0
 	m.NotUTF8, m.EmptyContentType = flags&recordNotUTF8 != 0, flags&recordEmptyContentType != 0
-	m.Topic, m.ContentType, m.ResponseTopic = d.string(), d.string(), d.string()
+	m.Topic, m.ContentType, m.ResponseTopic = d.Text(), d.Text(), d.Text()
 	if flags&recordCorrelation != 0 {
-		m.Correlation = append([]byte{}, d.string()...)
+		m.Correlation = append([]byte{}, d.Bytes()...)
 	}
 	if m.HasExpiry {
-		m.Expiry = uint32(d.number())
-		m.received = clock.Timestamp{Wall: int64(d.number()), Up: int64(d.number()), Boot: d.number()}
+		m.Expiry = uint32(d.Uint())
+		m.received = clock.Timestamp{Wall: int64(d.Uint()), Up: int64(d.Uint()), Boot: d.Uint()}
 	}
-	for n := d.number(); n > 0 && !d.failed; n-- {
-		m.User = append(m.User, packet.UserProperty{Key: d.string(), Value: d.string()})
+	for n := d.Uint(); n > 0 && !d.Failed(); n-- {
+		m.User = append(m.User, packet.UserProperty{Key: d.Text(), Value: d.Text()})
 	}
-	m.Payload = d.rest
-	if d.failed {
+	m.Payload = d.Rest
+	if d.Failed() {
 		return nil, fmt.Errorf("truncated message record: %w", edge.ErrCorrupt)
 	}
 	return m, nil
@@ -138,37 +141,6 @@ func flagIf(set bool, flag byte) byte {
 		return flag
 	}
 	return 0
-}
-
-func appendString(b []byte, s string) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
-}
-
-// decoder reads uvarints and strings. After the input has ended, it sets failed and returns zeros.
-type decoder struct {
-	rest   []byte
-	failed bool
-}
-
-func (d *decoder) number() uint64 {
-	v, n := binary.Uvarint(d.rest)
-	if n <= 0 {
-		d.rest, d.failed = nil, true
-		return 0
-	}
-	d.rest = d.rest[n:]
-	return v
-}
-
-func (d *decoder) string() string {
-	n := d.number()
-	if n > uint64(len(d.rest)) {
-		d.rest, d.failed = nil, true
-		return ""
-	}
-	s := string(d.rest[:n])
-	d.rest = d.rest[n:]
-	return s
 }
 
 // delivery is a message on its way to one subscriber.
@@ -188,9 +160,9 @@ func (o deliveryOptions) append(b []byte) []byte {
 	return binary.AppendUvarint(append(b, o.qos|flagIf(o.retain, recordRetain)), uint64(o.subscriptionID))
 }
 
-func (d *decoder) deliveryOptions() deliveryOptions {
-	flags := d.number()
-	return deliveryOptions{subscriptionID: uint32(d.number()), qos: byte(flags & 3), retain: flags&recordRetain != 0}
+func decodeDeliveryOptions(d *varint.Decoder) deliveryOptions {
+	flags := d.Uint()
+	return deliveryOptions{subscriptionID: uint32(d.Uint()), qos: byte(flags & 3), retain: flags&recordRetain != 0}
 }
 
 // popFront removes and returns the first element of a FIFO, and frees the array with the last one.

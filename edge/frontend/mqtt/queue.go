@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
+	"wayside/internal/varint"
 )
 
 const (
@@ -480,7 +481,7 @@ func (q *queue) cursorState() edge.CursorState {
 	for _, l := range q.links {
 		if l.isClosed() {
 			closed++
-			links = appendNumbers(appendString(appendString(links, l.feed.filter), l.feed.scope), l.from, l.to)
+			links = appendNumbers(varint.AppendBytes(varint.AppendBytes(links, l.feed.filter), l.feed.scope), l.from, l.to)
 			links = append(deliveryOptions{l.id, l.qos, l.retainAsPublished}.append(links), flagIf(l.noLocal, 1))
 		}
 	}
@@ -507,24 +508,24 @@ func appendNumbers(b []byte, numbers ...int64) []byte {
 // starts at its first stored message.
 func (q *queue) restoreLocked(attachment []byte) {
 	q.stored = true
-	d := decoder{rest: attachment}
-	next, nextIndex := int64(d.number()), int64(d.number())
-	if d.failed {
+	d := varint.Decoder{Rest: attachment}
+	next, nextIndex := int64(d.Uint()), int64(d.Uint())
+	if d.Failed() {
 		return
 	}
 	q.next, q.nextIndex, q.open = next, nextIndex, nil
-	for n := d.number(); n > 0 && !d.failed; n-- {
-		key, l := feedKey{filter: d.string(), scope: d.string()}, &link{queue: q, from: int64(d.number()), to: int64(d.number())}
-		options := d.deliveryOptions()
-		l.subscriptionOptions = subscriptionOptions{options.subscriptionID, options.qos, d.number() != 0, options.retain}
+	for n := d.Uint(); n > 0 && !d.Failed(); n-- {
+		key, l := feedKey{filter: d.Text(), scope: d.Text()}, &link{queue: q, from: int64(d.Uint()), to: int64(d.Uint())}
+		options := decodeDeliveryOptions(&d)
+		l.subscriptionOptions = subscriptionOptions{options.subscriptionID, options.qos, d.Uint() != 0, options.retain}
 		q.srv.queues.addLink(key, l)
 		if q.session != nil {
 			q.session.memory.Set(q.session.memory.Bytes() + l.closedBytes())
 		}
 	}
-	for len(d.rest) > 0 {
-		index, seq, count, flags := nextIndex-int64(d.number()), next-int64(d.number()), int64(d.number()), byte(d.number())
-		options := d.deliveryOptions()
+	for len(d.Rest) > 0 {
+		index, seq, count, flags := nextIndex-int64(d.Uint()), next-int64(d.Uint()), int64(d.Uint()), byte(d.Uint())
+		options := decodeDeliveryOptions(&d)
 		for i := range min(count, nextIndex-index) {
 			if options.qos > 0 || q.group != nil || seq < 0 { // other QoS 0 messages are volatile
 				q.restoreSlot(index+i, seq+i, flags, options).repeat = flags&runRepeat != 0

@@ -12,6 +12,7 @@ import (
 	"wayside/edge/frontend/mqtt/internal/seqlist"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
+	"wayside/internal/varint"
 )
 
 const (
@@ -372,7 +373,7 @@ func holdsCopy(e *edge.Entry, seq int64) bool {
 	if e == nil {
 		return false
 	}
-	d := decoder{rest: e.Meta.Annotation}
-	d.number()
-	return int64(d.number()) == seq && !d.failed
+	d := varint.Decoder{Rest: e.Meta.Annotation}
+	d.Uint()
+	return int64(d.Uint()) == seq && !d.Failed()
 }

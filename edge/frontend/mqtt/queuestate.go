@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
+	"wayside/internal/varint"
 )
 
 const (
@@ -319,16 +320,16 @@ func (qs *queueSet) saveIndexLocked(start milestone) {
 }
 
 func (f *feed) appendKey(b []byte) []byte {
-	b = appendString(b, f.filter)
+	b = varint.AppendBytes(b, f.filter)
 	if f.isDirect() {
 		return f.options.append(appendNumbers(b, int64(f.queue.id)))
 	}
-	return appendString(b, f.scope)
+	return varint.AppendBytes(b, f.scope)
 }
 
 // decodeAddressee returns the direct feed that d names next, or nil if its queue has ended.
-func (qs *queueSet) decodeAddressee(d *decoder, owner func(uint64) *queue) *feed {
-	if q, options := owner(d.number()), d.deliveryOptions(); q != nil {
+func (qs *queueSet) decodeAddressee(d *varint.Decoder, owner func(uint64) *queue) *feed {
+	if q, options := owner(d.Uint()), decodeDeliveryOptions(d); q != nil {
 		return qs.directFeed(q, options)
 	}
 	return nil
@@ -340,32 +341,32 @@ func (qs *queueSet) decodeIndexLocked(b []byte, owner func(uint64) *queue) error
 	if len(b) == 0 && sp.saved.index == 0 { // it has never been saved
 		return nil
 	}
-	d := decoder{rest: b}
-	number := func() int64 { return int64(d.number()) }
+	d := varint.Decoder{Rest: b}
+	number := func() int64 { return int64(d.Uint()) }
 	nextSeq, end, start := number(), milestone{number(), number()}, milestone{number(), number()}
 	var feeds []*feed
-	for n := number(); n > 0 && !d.failed; n-- {
-		if filter := d.string(); filter != "" {
-			feeds = append(feeds, qs.feeds[feedKey{filter: filter, scope: d.string()}])
+	for n := number(); n > 0 && !d.Failed(); n-- {
+		if filter := d.Text(); filter != "" {
+			feeds = append(feeds, qs.feeds[feedKey{filter: filter, scope: d.Text()}])
 		} else {
 			feeds = append(feeds, qs.decodeAddressee(&d, owner))
 		}
 	}
 	var decoded []audience
-	for len(d.rest) > 0 {
-		a := audience{sender: d.number()}
-		for n := number(); n > 0 && !d.failed; n-- {
-			if i := d.number(); i < uint64(len(feeds)) && feeds[i] != nil {
+	for len(d.Rest) > 0 {
+		a := audience{sender: d.Uint()}
+		for n := number(); n > 0 && !d.Failed(); n-- {
+			if i := d.Uint(); i < uint64(len(feeds)) && feeds[i] != nil {
 				a.feeds = append(a.feeds, feeds[i])
 			}
 		}
 		var err error
-		if a.messages, d.rest, err = seqlist.Decode(d.rest); err != nil {
+		if a.messages, d.Rest, err = seqlist.Decode(d.Rest); err != nil {
 			return err
 		}
 		decoded = append(decoded, a)
 	}
-	if d.failed {
+	if d.Failed() {
 		return edge.ErrCorrupt
 	}
 	for i := range decoded {
@@ -418,10 +419,10 @@ func (qs *queueSet) scanLocked(owner func(uint64) *queue) error {
 
 // indexEntryLocked adds the entry at an index to its audience. It returns false if the entry is malformed.
 func (qs *queueSet) indexEntryLocked(e *edge.Entry, index int64, owner func(uint64) *queue) bool {
-	d := decoder{rest: e.Meta.Annotation}
-	kind, seq := d.number(), int64(d.number())
+	d := varint.Decoder{Rest: e.Meta.Annotation}
+	kind, seq := d.Uint(), int64(d.Uint())
 	if seq < qs.nextSeq { // moved
-		return !d.failed
+		return !d.Failed()
 	}
 	qs.nextSeq = seq + 1
 	var a *audience
@@ -431,10 +432,10 @@ func (qs *queueSet) indexEntryLocked(e *edge.Entry, index int64, owner func(uint
 		if err != nil {
 			return false
 		}
-		a = qs.matchLocked(m.Topic, qs.all[d.number()], true)
+		a = qs.matchLocked(m.Topic, qs.all[d.Uint()], true)
 	case copyAddressed:
 		var feeds []*feed
-		for len(d.rest) > 0 {
+		for len(d.Rest) > 0 {
 			if f := qs.decodeAddressee(&d, owner); f != nil {
 				feeds = append(feeds, f)
 			}
@@ -446,7 +447,7 @@ func (qs *queueSet) indexEntryLocked(e *edge.Entry, index int64, owner func(uint
 	if a != nil {
 		a.messages.Add(seqlist.Entry{Seq: seq, At: index, Size: storedSize(e.Data)})
 	}
-	return !d.failed
+	return !d.Failed()
 }
 
 // restoreLegacyLocked gives q the messages of its legacy log, or deletes the log if q is nil. The attachment
@@ -472,10 +473,10 @@ func (qs *queueSet) restoreLegacyLocked(id string, o openedLog, q *queue) {
 			ll.audience.messages.Add(seqlist.Entry{Seq: index - ll.end, At: index, Size: info.Bytes/info.Entries() + entryBytes})
 		}
 	}
-	d := decoder{rest: cursor.Attachment}
-	next := int64(d.number())
-	for len(d.rest) > 0 {
-		first, count, flags := next-int64(d.number()), int64(d.number()), byte(d.number())
+	d := varint.Decoder{Rest: cursor.Attachment}
+	next := int64(d.Uint())
+	for len(d.Rest) > 0 {
+		first, count, flags := next-int64(d.Uint()), int64(d.Uint()), byte(d.Uint())
 		options := deliveryOptions{qos: 1} // the entry has the true ones
 		if flags&runQoS2 != 0 {
 			options.qos = 2
@@ -484,7 +485,7 @@ func (qs *queueSet) restoreLegacyLocked(id string, o openedLog, q *queue) {
 			q.restoreSlot(index, index-ll.end, flags, options)
 		}
 	}
-	if d.failed {
+	if d.Failed() {
 		q.open, next = nil, 0
 	}
 	q.nextIndex = min(max(next, ll.start), ll.end)

@@ -7,12 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
@@ -186,10 +186,10 @@ func (r *router) waitLocked(ready func() bool) bool {
 func (r *router) run() {
 	s := r.log.srv
 	for {
-		var batch []edge.Delivery
+		var batch []inproc.Queued
 		s.mu.Lock()
 		open := r.waitLocked(func() bool {
-			batch = r.inbox.take()
+			batch, _ = r.inbox.Take()
 			return len(batch) > 0
 		})
 		consumer := r.consumer
@@ -202,12 +202,10 @@ func (r *router) run() {
 			permits += int(batch[i].Entry.Meta.Messages)
 			open = open && r.routeEntry(&batch[i].Entry)
 			batch[i].Lease.Release()
-			batch[i] = edge.Delivery{}
+			batch[i] = inproc.Queued{}
 		}
 		consumer.Flow(permits)
-		if r.inbox.wasFull() {
-			consumer.Wake()
-		}
+		consumer.Wake()
 	}
 }
 
@@ -390,7 +388,7 @@ func (r *router) countUnroutable(e *edge.Entry, messages int64, err error) {
 // subscribe adds the consumer if it is missing.
 func (r *router) subscribe(t *topic.Topic) error {
 	s := r.log.srv
-	if !r.inbox.reopen() {
+	if !r.inbox.open.CompareAndSwap(false, true) {
 		return nil
 	}
 	consumer, err := t.Subscribe(s.ctx, edge.SubscribeOptions{
@@ -470,70 +468,17 @@ func (r *router) noteDelays() {
 	}
 }
 
-// inbox implements [edge.Receiver] for a router. It has its own lock, because the core calls it
-// with locks that rank below Server.mu.
+// inbox is the [edge.Receiver] of a router's successive consumers. The core calls it with locks that
+// rank below Server.mu.
 type inbox struct {
-	router *router
-
-	mu         sync.Mutex
-	deliveries []edge.Delivery
-	bytes      int
-	full       bool // WritableBytes has stopped dispatch
-	open       bool // a consumer exists or is being added
+	*inproc.Inbox
+	disconnected chan struct{}
+	open         atomic.Bool // a consumer exists or is being added
 }
-
-func (in *inbox) WritableBytes() int {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.full = in.full || in.bytes >= inboxBytes
-	return inboxBytes - in.bytes
-}
-
-func (in *inbox) Deliver(d edge.Delivery) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.deliveries = append(in.deliveries, d)
-	in.bytes += len(d.Entry.Data) + messageBytes
-	in.full = in.full || in.bytes >= inboxBytes
-}
-
-func (in *inbox) Flush() { async.Signal(in.router.wake) }
-
-func (*inbox) ActiveChanged(bool) {}
-
-func (*inbox) EndReached() {}
 
 func (in *inbox) Closed(error) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.open = false
-	async.Signal(in.router.log.disconnected)
-}
-
-// reopen prepares for a new consumer. It returns false if there is one already.
-func (in *inbox) reopen() bool {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	was := in.open
-	in.open = true
-	return !was
-}
-
-func (in *inbox) take() []edge.Delivery {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	all := in.deliveries
-	in.deliveries, in.bytes = nil, 0
-	return all
-}
-
-// wasFull reports whether dispatch may have stopped since the last call.
-func (in *inbox) wasFull() bool {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	was := in.full
-	in.full = false
-	return was
+	in.open.Store(false)
+	async.Signal(in.disconnected)
 }
 
 // logFor returns the log of a topic name, and whether it stores QoS 0 messages.

@@ -117,7 +117,8 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	names := o.Topics()
 	for i, name := range names {
 		l := &messageLog{srv: s, name: name, key: name.String(), number: i, disconnected: make(chan struct{}, 1)}
-		l.router.log, l.router.wake, l.router.inbox.router = l, make(chan struct{}, 1), &l.router
+		l.router.log, l.router.wake = l, make(chan struct{}, 1)
+		l.router.inbox = inbox{Inbox: inproc.NewInbox(inboxBytes, l.router.wake), disconnected: l.disconnected}
 		s.logs = append(s.logs, l)
 	}
 	for _, m := range o.Mappings {

@@ -198,17 +198,13 @@ func (p *producer) create(ctx context.Context, name edge.TopicName, o edge.Produ
 	s := p.s
 	b := s.srv.broker
 	var core *topic.Producer
-	err := s.acquireWithLivenessCheck(ctx, func() error {
-		if err := b.StorageFailure(); err != nil {
+	err := b.StorageFailure()
+	if err == nil {
+		err = b.Attach(ctx, name, b.AutoCreates(name), func(t *topic.Topic) (err error) {
+			core, err = t.AddProducer(ctx, o, p, s)
 			return err
-		}
-		topic, err := b.Open(ctx, name, b.AutoCreates(name))
-		if err != nil {
-			return err
-		}
-		core, err = topic.AddProducer(ctx, o, p, s)
-		return err
-	})
+		})
+	}
 	if err != nil {
 		if p.forget(stateCreating) {
 			s.failRequest(p.operation("producer"), p.request, err)

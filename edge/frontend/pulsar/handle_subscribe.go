@@ -82,13 +82,9 @@ func awaitAll(ctx context.Context, all []<-chan struct{}) {
 func (c *consumer) create(ctx context.Context, request uint64, o edge.SubscribeOptions, create bool) {
 	s := c.s
 	var core *topic.Consumer
-	err := s.acquireWithLivenessCheck(ctx, func() error {
-		topic, err := s.srv.broker.Open(ctx, c.topic, create)
-		if err != nil {
-			return err
-		}
-		o.AutoSubscribe = topic.AutoSubscribes()
-		core, err = topic.Subscribe(ctx, o, c, s)
+	err := s.srv.broker.Attach(ctx, c.topic, create, func(t *topic.Topic) (err error) {
+		o.AutoSubscribe = t.AutoSubscribes()
+		core, err = t.Subscribe(ctx, o, c, s)
 		return err
 	})
 	if errors.Is(err, edge.ErrTopicNotFound) {

@@ -33,8 +33,6 @@ const (
 	pingTimeout = 5 * time.Second
 	// closeTimeout limits the last answers and the closing handshake.
 	closeTimeout = 2 * time.Second
-	// maxAttempts limits the attempts to attach to a topic that is unloaded repeatedly.
-	maxAttempts = 16
 )
 
 // Estimated sizes in bytes, in addition to what net/http needs for a connection.
@@ -285,21 +283,9 @@ func (c *conn) Principal() string { return c.role }
 // Version implements edge.Peer.
 func (c *conn) Version() string { return "WebSocket" }
 
-// attach opens a topic and calls add with it. It retries if the topic is unloaded meanwhile, or if a
-// dead client holds the producer name or subscription.
-func (c *conn) attach(name edge.TopicName, add func(*topic.Topic) error) (err error) {
-	b := c.srv.broker
-	for range maxAttempts {
-		var t *topic.Topic
-		if t, err = b.Open(c.ctx, name, b.AutoCreates(name)); err == nil {
-			err = add(t)
-		}
-		inUse, ok := errors.AsType[*edge.InUseError](err)
-		if dead := ok && inUse.Holder != nil && !inUse.Holder.Alive(c.ctx); !dead && !errors.Is(err, edge.ErrUnloaded) {
-			break
-		}
-	}
-	return err
+// attach calls broker.Broker.Attach, and creates the topic if the policies allow that.
+func (c *conn) attach(name edge.TopicName, add func(*topic.Topic) error) error {
+	return c.srv.broker.Attach(c.ctx, name, c.srv.broker.AutoCreates(name), add)
 }
 
 // handOver passes v from the reader to the event loop.

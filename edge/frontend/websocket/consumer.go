@@ -85,7 +85,7 @@ func (co *consumer) readMessage() error {
 
 // heldBytes returns the read memory of the entries that are not sent completely.
 func (co *consumer) heldBytes() int64 {
-	n := co.inbox.leased()
+	n := co.inbox.queue.Leased()
 	if e := co.current; e != nil {
 		n += e.lease.Bytes() - e.Lease.Bytes()
 	}
@@ -236,7 +236,7 @@ func (co *consumer) nextMessage() {
 }
 
 func (co *consumer) dropEntry() {
-	co.inbox.pop()
+	co.inbox.pop(&co.current.delivery)
 	co.current.lease.Release()
 	*co.current = openEntry{} // run may still refer to it
 	co.current = nil
@@ -244,11 +244,10 @@ func (co *consumer) dropEntry() {
 
 // returnEntries releases the memory of all entries that are not sent completely.
 func (co *consumer) returnEntries() {
+	co.inbox.returnAll(co.current)
 	if e := co.current; e != nil {
-		co.inbox.setOldestLease(e.lease) // the inbox releases it
 		*e, co.current = openEntry{}, nil
 	}
-	co.inbox.returnAll()
 }
 
 // sendMessage sends the current message to the client, or to the dead letter topic.

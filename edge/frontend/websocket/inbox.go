@@ -3,12 +3,11 @@ package websocket
 import (
 	"math/bits"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"sync/atomic"
 
 	"wayside/edge"
-	"wayside/edge/memory"
+	"wayside/edge/inproc"
 	"wayside/edge/topic"
 )
 
@@ -22,14 +21,13 @@ const (
 // inbox queues the entries that the core delivers from all partitions. It admits only as many
 // messages as the client can take now, so that the others stay available to other consumers.
 type inbox struct {
+	queue *inproc.Inbox
 	ready chan struct{} // signals the event loop; capacity 1
 
-	mu       sync.Mutex // leaf lock; also guards the fields of sources that say so
-	queue    []delivery
-	credit   int   // messages that the client can take
-	messages int   // in queue
-	bytes    int64 // of the leases in queue
-	blocked  bool  // a source has refused entries and must be woken
+	mu       sync.Mutex // also guards the fields of sources that say so
+	credit   int        // messages that the client can take
+	messages int        // in queue
+	blocked  bool       // a source has refused entries and must be woken
 }
 
 // delivery is an entry together with its origin.
@@ -78,28 +76,21 @@ func (s *source) WritableBytes() int {
 		in.blocked = true
 		return 0
 	}
-	return int(inboxBytes - in.bytes)
+	return in.queue.WritableBytes()
 }
 
 // Deliver implements edge.Receiver.
 func (s *source) Deliver(entry edge.Delivery) {
 	in, d := s.inbox, delivery{entry, s}
-	d.AckSet = slices.Clone(d.AckSet)
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.queue = append(in.queue, d)
+	in.queue.DeliverFrom(s, entry)
 	in.messages += d.messages()
-	in.bytes += d.Lease.Bytes()
 	s.permits -= d.messages()
 }
 
 // Flush implements edge.Receiver.
-func (s *source) Flush() {
-	select {
-	case s.inbox.ready <- struct{}{}:
-	default:
-	}
-}
+func (s *source) Flush() { s.inbox.queue.Flush() }
 
 // ActiveChanged implements edge.Receiver. The API has no message for it.
 func (s *source) ActiveChanged(bool) {}
@@ -113,7 +104,7 @@ func (s *source) Closed(reason error) {
 	s.Flush()
 }
 
-func (in *inbox) hasRoomLocked() bool { return in.messages < in.credit && in.bytes < inboxBytes }
+func (in *inbox) hasRoomLocked() bool { return in.messages < in.credit && in.queue.WritableBytes() > 0 }
 
 // setCredit records how many messages the client can take, and asks the sources for that many.
 func (in *inbox) setCredit(credit int, sources []*source) {
@@ -140,50 +131,31 @@ func (in *inbox) setCredit(credit int, sources []*source) {
 
 // peek returns the oldest delivery. It stays queued until pop.
 func (in *inbox) peek() (delivery, bool) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	if len(in.queue) == 0 {
-		return delivery{}, false
-	}
-	return in.queue[0], true
+	q, ok := in.queue.Peek()
+	from, _ := q.Receiver.(*source)
+	return delivery{q.Delivery, from}, ok
 }
 
-// leased returns the bytes of the queued leases.
-func (in *inbox) leased() int64 {
+// pop removes d, which is the oldest delivery. The caller must release its lease.
+func (in *inbox) pop(d *delivery) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	return in.bytes
-}
-
-// setOldestLease replaces the lease of the oldest delivery, which the caller has extended.
-func (in *inbox) setOldestLease(lease memory.Lease) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.bytes += lease.Bytes() - in.queue[0].Lease.Bytes()
-	in.queue[0].Lease = lease
-}
-
-// pop removes the oldest delivery. The caller must release its lease.
-func (in *inbox) pop() {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	d := &in.queue[0]
+	in.queue.Pop()
 	in.messages -= d.messages()
-	in.bytes -= d.Lease.Bytes()
-	*d = delivery{}
-	if in.queue = in.queue[1:]; len(in.queue) == 0 {
-		in.queue = nil
-	}
 }
 
 // returnAll gives the queued entries back to their subscriptions, and admits no more until the next
 // setCredit. An entry that is being delivered meanwhile is returned too, or it would overtake them.
-func (in *inbox) returnAll() {
+// current is the oldest entry if it is open, or nil.
+func (in *inbox) returnAll(current *openEntry) {
 	in.mu.Lock()
 	in.credit = 0
 	in.mu.Unlock()
 	for d, ok := in.peek(); ok; d, ok = in.peek() {
-		in.pop()
+		if current != nil {
+			d.Lease, current = current.lease, nil // it may have been extended
+		}
+		in.pop(&d)
 		d.source.core.Return([]edge.Delivery{d.Delivery})
 		in.mu.Lock()
 		d.source.permits += d.messages()

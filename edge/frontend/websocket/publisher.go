@@ -8,6 +8,8 @@ import (
 
 	"github.com/twmb/murmur3"
 
+	"google.golang.org/protobuf/proto"
+
 	"wayside/edge"
 	"wayside/edge/inproc"
 	"wayside/edge/topic"
@@ -133,21 +135,19 @@ func (pb *publisher) route(key *string) *target {
 func (pb *publisher) prepare(meta *pulsarpb.MessageMetadata, payload []byte) (*target, edge.Message, error) {
 	t := pb.route(meta.PartitionKey)
 	meta.ProducerName, meta.SequenceId, meta.UncompressedSize = &t.opts.Name, new(uint64(t.sequence+1)), new(uint32(len(payload)))
-	var parsed wire.Message
 	data, err := wire.Build(meta, payload)
-	if err == nil {
-		err = parsed.ParseStored(data)
+	if err != nil {
+		return nil, edge.Message{}, err
 	}
-	if limit := pb.conn.srv.opts.MaxMessageSize; err == nil && len(parsed.Metadata)+len(payload) > limit {
-		err = edge.WithHint(edge.ErrNotAllowed, "The message is larger than %d bytes, which is limits.message_size", limit)
+	srv := pb.conn.srv
+	if limit := srv.opts.MaxMessageSize; proto.Size(meta)+len(payload) > limit {
+		return nil, edge.Message{}, edge.WithHint(edge.ErrNotAllowed, "The message is larger than %d bytes, which is limits.message_size", limit)
 	}
+	m, err := inproc.NewMessage(t.opts.Name, data, srv.broker.Clock().Now())
 	if err != nil {
 		return nil, edge.Message{}, err
 	}
 	t.sequence++
-	m := edge.Message{Meta: inproc.EntryMetadata(&parsed), Data: data}
-	m.Meta.Producer = t.opts.Name
-	pb.conn.srv.broker.Clock().Stamp(&m.Meta)
 	return t, m, nil
 }
 

@@ -14,12 +14,14 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
+	"wayside/edge/inproc"
 	"wayside/edge/topic"
 )
 
 func newConsumer(c *conn, q *params) *consumer {
+	ready := make(chan struct{}, 1)
 	co := &consumer{
-		conn: c, inbox: inbox{ready: make(chan struct{}, 1)}, commands: make(chan command),
+		conn: c, inbox: inbox{queue: inproc.NewInbox(inboxBytes, ready), ready: ready}, commands: make(chan command),
 		unacked: unacked{messages: map[messageID]unackedMessage{}, capacity: unackedStep, timer: time.NewTimer(0)},
 		window:  min(max(q.count("receiverQueueSize", maxWindow), 1), maxWindow),
 		last:    map[int32]messageID{},

@@ -10,6 +10,8 @@ import (
 	"math"
 	"slices"
 	"strings"
+
+	"wayside/internal/varint"
 )
 
 // A checkpoint has this format. Integers are signed varints, strings have such a length first, and
@@ -55,9 +57,9 @@ func (e *Engine) Checkpoint() []byte {
 // Restore returns the engine that wrote checkpoint, with the rule that it had then. It shares current,
 // which may be nil, if that is the same rule. It does not retain checkpoint. Call [Engine.Resume] next.
 func Restore(checkpoint []byte, current *Program) (*Engine, error) {
-	d := &decoder{data: checkpoint}
-	version := d.integer()
-	if !d.failed && version != 1 && version != checkpointVersion {
+	d := newDecoder(checkpoint)
+	version := d.Int()
+	if !d.Failed() && version != 1 && version != checkpointVersion {
 		return nil, fmt.Errorf("the rule's checkpoint has version %d; this release reads only versions up to %d", version, checkpointVersion)
 	}
 	var rule Rule
@@ -71,19 +73,19 @@ func Restore(checkpoint []byte, current *Program) (*Engine, error) {
 		}
 	}
 	e := New(current)
-	e.topic, e.next, e.clock, e.closing = string(d.bytes()), d.integer(), d.integer(), d.integer()
-	keys := d.integer()
+	e.topic, e.next, e.clock, e.closing = string(d.bytes()), d.Int(), d.Int(), d.Int()
+	keys := d.Int()
 	if e.next < 0 || keys < 0 || keys > MaxKeys || keys > 0 && rule.Window == nil && rule.Deadband == nil {
 		return nil, errDamaged
 	}
 	for range keys {
 		k := d.keyState(current, version)
-		if d.failed || e.keys.get(k.key) != nil || e.keys.bytes+k.size() > MaxState {
+		if d.Failed() || e.keys.get(k.key) != nil || e.keys.bytes+k.size() > MaxState {
 			return nil, errDamaged
 		}
 		e.keys.add(k)
 	}
-	if d.failed || len(d.data) > 0 {
+	if !d.Done() {
 		return nil, errDamaged
 	}
 	return e, nil
@@ -109,42 +111,21 @@ func encodeProperties(properties map[string]string) []byte {
 	return bytes.Clone(b) // without spare capacity
 }
 
-// decoder reads a checkpoint. After a failure it returns zero values.
-type decoder struct {
-	data   []byte
-	failed bool
-}
+// decoder reads a checkpoint.
+type decoder struct{ varint.Decoder }
 
-func (d *decoder) fail() { d.data, d.failed = nil, true }
+func newDecoder(b []byte) *decoder { return &decoder{varint.Decoder{Rest: b}} }
 
-func (d *decoder) integer() int64 {
-	n, size := binary.Varint(d.data)
-	if size <= 0 {
-		d.fail()
-		return 0
-	}
-	d.data = d.data[size:]
-	return n
-}
-
-func (d *decoder) take(n int64) (b []byte) {
-	if n < 0 || n > int64(len(d.data)) {
-		d.fail()
-		return nil
-	}
-	b, d.data = d.data[:n], d.data[n:]
-	return b
-}
-
-func (d *decoder) bytes() []byte { return d.take(d.integer()) }
+// bytes reads what appendString wrote. The result aliases the input.
+func (d *decoder) bytes() []byte { return d.Take(int(d.IntBetween(0, math.MaxInt32))) }
 
 // properties reads the rest of the data as the result of encodeProperties.
 func (d *decoder) properties() map[string]string {
-	if len(d.data) == 0 {
+	if len(d.Rest) == 0 {
 		return nil
 	}
 	properties := map[string]string{}
-	for len(d.data) > 0 {
+	for len(d.Rest) > 0 {
 		name := string(d.bytes())
 		properties[name] = string(d.bytes())
 	}
@@ -152,7 +133,7 @@ func (d *decoder) properties() map[string]string {
 }
 
 func (d *decoder) keyState(p *Program, version int64) *keyState {
-	k := &keyState{key: string(d.bytes()), time: d.integer(), start: d.integer(), count: d.integer(), properties: bytes.Clone(d.bytes())}
+	k := &keyState{key: string(d.bytes()), time: d.Int(), start: d.Int(), count: d.Int(), properties: bytes.Clone(d.bytes())}
 	if version == 1 {
 		k.key = stateID(k.key, "")
 	}
@@ -162,16 +143,17 @@ func (d *decoder) keyState(p *Program, version int64) *keyState {
 		numbers, valid = len(p.fields)*statsPerField, valid && k.count > 0
 	}
 	k.numbers = make([]float64, numbers)
-	for i, b := 0, d.take(8*int64(numbers)); len(b) > 0; i, b = i+1, b[8:] {
-		k.numbers[i] = math.Float64frombits(binary.LittleEndian.Uint64(b))
+	for i := range k.numbers {
+		k.numbers[i] = math.Float64frombits(d.Fixed64())
 		valid = valid && isFinite(k.numbers[i])
 	}
 	if version > 1 {
-		k.deliverAt = d.integer()
+		k.deliverAt = d.Int()
 	}
-	properties := decoder{data: k.properties}
-	if properties.properties(); properties.failed || !valid {
-		d.fail()
+	properties := newDecoder(k.properties)
+	properties.properties()
+	if properties.Failed() || !valid {
+		d.Fail()
 	}
 	return k
 }

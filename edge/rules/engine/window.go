@@ -115,7 +115,7 @@ func (e *Engine) closeKey(k *keyState, at int64, sink Sink) {
 	}
 	result := Message{Topic: e.topic, Arrival: at, EventTime: k.start, DeliverAt: k.deliverAt}
 	result.Key, result.Class = splitStateID(k.key)
-	result.Properties = (&decoder{data: k.properties}).properties()
+	result.Properties = newDecoder(k.properties).properties()
 	var err error
 	if result.Payload, err = encodeJSON(value); err == nil {
 		s := newScope(result)

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+
+	"wayside/internal/varint"
 )
 
 // A stored plan has the following fields. Unless noted, numbers are unsigned varints and strings
@@ -43,12 +45,12 @@ func (p *Plan) Encode() []byte {
 	b = append(b, planVersion)
 	b = binary.AppendUvarint(b, p.Epoch)
 	b = binary.AppendUvarint(b, p.Next)
-	b = appendText(b, p.edgeID)
-	b = appendText(b, p.Target)
+	b = varint.AppendBytes(b, p.edgeID)
+	b = varint.AppendBytes(b, p.Target)
 	b = binary.AppendUvarint(b, uint64(len(ids)))
 	for _, id := range ids {
-		b = appendText(b, id.Name)
-		b = appendText(b, id.Topic)
+		b = varint.AppendBytes(b, id.Name)
+		b = varint.AppendBytes(b, id.Topic)
 		b = binary.AppendUvarint(b, uint64(id.BatchSize))
 	}
 	b = binary.AppendUvarint(b, uint64(len(p.segments)))
@@ -60,7 +62,7 @@ func (p *Plan) Encode() []byte {
 		from = s.last + 1
 	}
 	b = binary.AppendUvarint(b, p.foundBelow<<1|bit(p.contested))
-	b = appendText(b, p.incarnation)
+	b = varint.AppendBytes(b, p.incarnation)
 	b = binary.AppendUvarint(b, uint64(max(p.LastContact.Wall, 0)/1000))
 	b = binary.AppendUvarint(b, uint64(max(p.LastContact.Up, 0)/1000))
 	b = binary.LittleEndian.AppendUint64(b, p.LastContact.Boot)
@@ -98,10 +100,6 @@ func bit(set bool) uint64 {
 	return 0
 }
 
-func appendText(b []byte, s string) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
-}
-
 func castagnoli() *crc32.Table { return crc32.MakeTable(crc32.Castagnoli) }
 
 // Decode parses a stored plan. Its segments count as durable and as possibly sent. Empty input
@@ -120,58 +118,36 @@ func Decode(b []byte) (Plan, error) {
 	if body[0] != planVersion {
 		return Plan{}, fmt.Errorf("%w: version %d, this build supports version %d", errCorrupt, body[0], planVersion)
 	}
-	r := planReader{b: body[1:]}
+	r := planReader{varint.Decoder{Rest: body[1:]}}
 	p := r.plan()
 	r.recoveryState(&p)
-	if r.bad || len(r.b) > 0 {
+	if !r.Done() {
 		return Plan{}, fmt.Errorf("%w: malformed", errCorrupt)
 	}
 	return p, nil
 }
 
-// planReader decodes the fields of a stored plan. bad is set by the first missing or invalid one.
-type planReader struct {
-	b   []byte
-	bad bool
-}
+// planReader decodes the fields of a stored plan.
+type planReader struct{ varint.Decoder }
 
-func (r *planReader) number(limit uint64) uint64 {
-	v, n := binary.Uvarint(r.b)
-	if n <= 0 || v > limit {
-		r.bad, r.b = true, nil
-		return 0
-	}
-	r.b = r.b[n:]
-	return v
-}
-
-func (r *planReader) text() string {
-	n := r.number(maxNameSize)
-	if n > uint64(len(r.b)) {
-		r.bad, r.b = true, nil
-		return ""
-	}
-	s := string(r.b[:n])
-	r.b = r.b[n:]
-	return s
-}
+func (r *planReader) text() string { return string(r.Take(int(r.UintUpTo(maxNameSize)))) }
 
 const maxIndex = 1 << 62 // sequence IDs are signed in the cloud
 
 func (r *planReader) plan() Plan {
-	p := Plan{Epoch: r.number(maxIndex), Next: r.number(maxIndex), edgeID: r.text(), Target: r.text()}
-	ids := make([]ProducerSpec, r.number(maxProducers))
+	p := Plan{Epoch: r.UintUpTo(maxIndex), Next: r.UintUpTo(maxIndex), edgeID: r.text(), Target: r.text()}
+	ids := make([]ProducerSpec, r.UintUpTo(maxProducers))
 	for i := range ids {
-		ids[i] = ProducerSpec{r.text(), r.text(), int(r.number(maxSegmentSize))}
+		ids[i] = ProducerSpec{r.text(), r.text(), int(r.UintUpTo(maxSegmentSize))}
 	}
-	n := r.number(maxSegments)
+	n := r.UintUpTo(maxSegments)
 	from := uint64(0)
 	for range n {
-		s := segment{first: from + r.number(maxIndex)}
-		s.last = s.first + r.number(maxSegmentSize)
-		kind := r.number(maxProducers << 1)
-		if r.bad || kind>>1 >= uint64(len(ids)) || s.last > maxIndex {
-			r.bad = true
+		s := segment{first: from + r.UintUpTo(maxIndex)}
+		s.last = s.first + r.UintUpTo(maxSegmentSize)
+		kind := r.UintUpTo(maxProducers << 1)
+		if r.Failed() || kind>>1 >= uint64(len(ids)) || s.last > maxIndex {
+			r.Fail()
 			return Plan{}
 		}
 		s.batch, s.producer = kind&1 == 1, ids[kind>>1]
@@ -184,17 +160,13 @@ func (r *planReader) plan() Plan {
 
 // recoveryState reads the fields that follow the segments.
 func (r *planReader) recoveryState(p *Plan) {
-	bits := r.number(maxIndex<<1 | 1)
+	bits := r.UintUpTo(maxIndex<<1 | 1)
 	p.foundBelow, p.contested, p.incarnation = bits>>1, bits&1 == 1, r.text()
-	p.LastContact.Wall, p.LastContact.Up = int64(r.number(maxIndex/1000))*1000, int64(r.number(maxIndex/1000))*1000
-	if len(r.b) < 8 {
-		r.bad = true
-		return
-	}
-	p.LastContact.Boot, r.b = binary.LittleEndian.Uint64(r.b), r.b[8:]
-	p.lastConfirmed = MessageID{int64(r.number(maxIndex)), int64(r.number(maxIndex))}
-	p.uncertainEpoch, p.uncertainBelow = r.number(p.Epoch), r.number(maxIndex)
-	p.Reordered, p.Repeated = r.number(maxIndex), r.number(maxIndex)
+	p.LastContact.Wall, p.LastContact.Up = int64(r.UintUpTo(maxIndex/1000))*1000, int64(r.UintUpTo(maxIndex/1000))*1000
+	p.LastContact.Boot = r.Fixed64()
+	p.lastConfirmed = MessageID{int64(r.UintUpTo(maxIndex)), int64(r.UintUpTo(maxIndex))}
+	p.uncertainEpoch, p.uncertainBelow = r.UintUpTo(p.Epoch), r.UintUpTo(maxIndex)
+	p.Reordered, p.Repeated = r.UintUpTo(maxIndex), r.UintUpTo(maxIndex)
 }
 
 // EncodeFor returns the stored form of the plan of a topic with the given incarnation ID.

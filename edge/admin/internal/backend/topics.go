@@ -11,28 +11,9 @@ import (
 	"wayside/edge/topic"
 )
 
-// maxAttempts bounds the calls that WithTopic makes while a topic keeps being unloaded.
-const maxAttempts = 5
-
-// WithTopic loads an existing topic and calls fn with it. If fn returns edge.ErrUnloaded, it loads
-// the topic again and repeats the call.
+// WithTopic calls broker.Broker.WithTopic for an existing topic.
 func (b *Backend) WithTopic(ctx context.Context, name edge.TopicName, fn func(*topic.Topic) error) error {
-	return b.WithTopicOrCreate(ctx, name, false, fn)
-}
-
-// WithTopicOrCreate is like WithTopic, but creates a missing topic if create is true.
-func (b *Backend) WithTopicOrCreate(ctx context.Context, name edge.TopicName, create bool, fn func(*topic.Topic) error) error {
-	var err error
-	for range maxAttempts {
-		var t *topic.Topic
-		if t, err = b.Broker.Open(ctx, name, create); err != nil {
-			return err
-		}
-		if err = fn(t); !errors.Is(err, edge.ErrUnloaded) {
-			return err
-		}
-	}
-	return err
+	return b.Broker.WithTopic(ctx, name, false, fn)
 }
 
 // Expand returns the partitions of a partitioned topic, or else name itself.

@@ -101,7 +101,7 @@ func (s *subscriptionService) createSubscription(r *http.Request, name edge.Topi
 	}
 	create := s.Broker.AutoCreates(name)
 	for _, n := range s.Expand(name) {
-		err := s.WithTopicOrCreate(r.Context(), n, create, func(t *topic.Topic) error {
+		err := s.Broker.WithTopic(r.Context(), n, create, func(t *topic.Topic) error {
 			return t.Subscriptions().CreateWithProperties(r.Context(), subscription, at.firstEntry(), at.properties)
 		})
 		err = rest.Reword(err, edge.ErrExists, "Subscription already exists for topic")

@@ -2,8 +2,10 @@ package kvlog
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"wayside/edge/memory"
+	"wayside/internal/varint"
 )
 
 // The kinds of record.
@@ -32,12 +34,9 @@ func (r record) parse() (key, value []byte, ok bool) {
 	if len(r) == 0 || r[0] != kindPut && r[0] != kindDelete {
 		return nil, nil, false
 	}
-	size, n := binary.Uvarint(r[1:])
-	if n <= 0 || size > uint64(len(r)-1-n) {
-		return nil, nil, false
-	}
-	rest := r[1+n:]
-	return rest[:size], rest[size:len(rest):len(rest)], true
+	d := varint.Decoder{Rest: r[1:]}
+	key = d.Bytes()
+	return key, slices.Clip(d.Rest), !d.Failed()
 }
 
 // isTombstone reports whether r, which must be well-formed, deletes its key.

@@ -9,6 +9,8 @@ import (
 	"math"
 	"slices"
 	"sort"
+
+	"wayside/internal/varint"
 )
 
 const (
@@ -251,28 +253,22 @@ func (l *List) Append(b []byte, below int64) []byte {
 
 // Decode is the inverse of Append. It returns the bytes that follow, and does not retain b.
 func Decode(b []byte) (l List, rest []byte, err error) {
-	number := func() int64 {
-		v, n := binary.Varint(b)
-		if n <= 0 {
-			err = errMalformed
-			return 0
-		}
-		b = b[n:]
-		return v
-	}
+	d := varint.Decoder{Rest: b}
 	var before Total
-	for n := number(); n > 0; n-- {
-		c := chunk{first: number(), last: number(), at: number(), Total: Total{number(), number()}, before: before}
-		flags, gaps := number(), number()
-		hasGaps := gaps >= 0 && gaps <= int64(len(b))
-		if err != nil || !hasGaps || c.Count < 1 {
+	for n := d.Int(); n > 0; n-- {
+		c := chunk{first: d.Int(), last: d.Int(), at: d.Int(), Total: Total{d.Int(), d.Int()}, before: before}
+		flags := d.Int()
+		c.gaps = append([]byte(nil), d.Take(int(d.IntBetween(0, int64(len(b)))))...)
+		if d.Failed() || c.Count < 1 {
 			return List{}, nil, errMalformed
 		}
 		c.last, c.aligned, c.packed = c.first+c.last, flags&1 != 0, flags&2 != 0
-		c.gaps, b = append([]byte(nil), b[:gaps]...), b[gaps:]
 		l.chunks, l.gapBytes, before = append(l.chunks, c), l.gapBytes+cap(c.gaps), c.end()
 	}
-	return l, b, err
+	if d.Failed() {
+		return List{}, nil, errMalformed
+	}
+	return l, d.Rest, nil
 }
 
 var errMalformed = errors.New("malformed list of sequence numbers")
