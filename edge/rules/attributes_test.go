@@ -64,6 +64,7 @@ func (h *harness) attributes(name string) (all []string) {
 
 // The cases are the rule columns of the table in docs/concepts/message-fidelity.md. The rules read them after ten seconds.
 func TestAttributesThroughRules(t *testing.T) {
+	t.Parallel()
 	at := func(seconds int64) int64 { return start.UnixMilli() + 1000*seconds }
 	fromCloud := func(m *edge.EntryMetadata) { m.Downlink, m.PublishTime = true, at(-30) }
 	mqtt := "mqtt.qos=2 mqtt.retain=1 mqtt.content_type=t mqtt.response_topic=r"
@@ -125,6 +126,7 @@ func TestAttributesThroughRules(t *testing.T) {
 }
 
 func TestLocalMessagesShareNoStateWithOthers(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, sums, engine.Rule{Name: "d", From: "in", To: "changes", Deadband: &engine.Deadband{Of: "value", Change: 500}})
 	for _, payload := range []string{"100", "1", "200", "2"} {
 		meta := &metadata{PartitionKey: new("k\xff")}
@@ -145,6 +147,7 @@ func TestLocalMessagesShareNoStateWithOthers(t *testing.T) {
 }
 
 func TestRelativeDelayKeepsItsEnd(t *testing.T) {
+	t.Parallel()
 	h := newHarness(t, copyAll)
 	h.brokerOptions = func(o *broker.Options) { o.RelativeDelays = true }
 	h.start()
@@ -156,6 +159,7 @@ func TestRelativeDelayKeepsItsEnd(t *testing.T) {
 }
 
 func TestMessagesThatAreNotSelectedAreNotRejected(t *testing.T) {
+	t.Parallel()
 	encrypted := []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte("v")}}
 	conditions := []string{
 		`key startsWith "home/" && value > 0`, `!(key != "home/a" || text == "")`, `key == "home/a" ? 0 < value < 9 : false`,

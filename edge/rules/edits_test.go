@@ -43,6 +43,7 @@ func eachWayToEdit(t *testing.T, first []engine.Rule, test func(h *harness, edit
 }
 
 func TestEditsNeitherRepeatNorSkipInput(t *testing.T) {
+	t.Parallel()
 	type list = []engine.Rule
 	other, wide := engine.Rule{Name: "o", From: "in", To: "other"}, with(copyAll, "r", "i*")
 	for name, steps := range map[string][]list{
@@ -58,6 +59,7 @@ func TestEditsNeitherRepeatNorSkipInput(t *testing.T) {
 		"where, select":     {{copyAll}, {positive}, {{Name: "r", From: "in", To: "out", Select: "value"}}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			eachWayToEdit(t, steps[0], func(h *harness, edit func(...engine.Rule)) {
 				h.publish("in", "1")
 				h.expect("out", "1")
@@ -85,6 +87,7 @@ func TestEditsNeitherRepeatNorSkipInput(t *testing.T) {
 }
 
 func TestRenamedRuleKeepsItsOpenWindows(t *testing.T) {
+	t.Parallel()
 	eachWayToEdit(t, []engine.Rule{sums}, func(h *harness, edit func(...engine.Rule)) {
 		h.publish("in", "1")
 		h.processed(1)
@@ -100,6 +103,7 @@ func TestRenamedRuleKeepsItsOpenWindows(t *testing.T) {
 }
 
 func TestChangedPeriodCountsEachInputOnce(t *testing.T) {
+	t.Parallel()
 	hourly := sums
 	hourly.Window = &engine.Window{Every: time.Hour, Of: sums.Window.Of}
 	eachWayToEdit(t, []engine.Rule{sums}, func(h *harness, edit func(...engine.Rule)) {
@@ -119,6 +123,7 @@ func TestChangedPeriodCountsEachInputOnce(t *testing.T) {
 }
 
 func TestRuleThatReturnsToAFormerTargetDoesNotRepeatResults(t *testing.T) {
+	t.Parallel()
 	eachWayToEdit(t, []engine.Rule{copyAll}, func(h *harness, edit func(...engine.Rule)) {
 		h.publish("in", "1")
 		h.expect("out", "1")
@@ -132,6 +137,7 @@ func TestRuleThatReturnsToAFormerTargetDoesNotRepeatResults(t *testing.T) {
 }
 
 func TestEditThatIsUndoneWhileTheRuleIsHeldRepeatsNothing(t *testing.T) {
+	t.Parallel()
 	eachWayToEdit(t, []engine.Rule{copyAll}, func(h *harness, edit func(...engine.Rule)) {
 		h.setFull("out", true)
 		h.publish("in", "1")
@@ -147,6 +153,7 @@ func TestEditThatIsUndoneWhileTheRuleIsHeldRepeatsNothing(t *testing.T) {
 }
 
 func TestRulesWithOneTargetReturnToTheirOwnPositions(t *testing.T) {
+	t.Parallel()
 	negative := engine.Rule{Name: "n", From: "in", To: "out", Where: "value < 0"}
 	eachWayToEdit(t, []engine.Rule{positive, negative}, func(h *harness, edit func(...engine.Rule)) {
 		h.publish("in", "1")
@@ -163,6 +170,7 @@ func TestRulesWithOneTargetReturnToTheirOwnPositions(t *testing.T) {
 }
 
 func TestReplayEndsWhereARepairHasCutTheSource(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.publish("in", "1")
 	h.expect("out", "1")
@@ -178,6 +186,7 @@ func TestReplayEndsWhereARepairHasCutTheSource(t *testing.T) {
 }
 
 func TestHeldRuleCollectsNothingOnATopicThatItNoLongerReads(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, with(copyAll, "r", "i*"))
 	h.setFull("out", true)
 	h.publish("in", "1")
@@ -196,6 +205,7 @@ func TestHeldRuleCollectsNothingOnATopicThatItNoLongerReads(t *testing.T) {
 }
 
 func TestPositionOfARemovedRuleEndsWithItsMessages(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.publish("in", "1")
 	h.expect("out", "1")
@@ -214,6 +224,7 @@ func TestPositionOfARemovedRuleEndsWithItsMessages(t *testing.T) {
 }
 
 func TestEffects(t *testing.T) {
+	t.Parallel()
 	wide := with(sums, "r", "i*")
 	h := startHarness(t, wide)
 	h.topic("in")
@@ -256,6 +267,7 @@ func (h *harness) backUp() (restore func()) {
 }
 
 func TestRestoredBackupRepeatsNoStoredResult(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, positive)
 	h.publish("in", "1", "oops", "2")
 	h.publish("in", "3", "-1")
@@ -277,6 +289,7 @@ func TestRestoredBackupRepeatsNoStoredResult(t *testing.T) {
 
 // The original may have closed a window, and forwarded its result, after the backup.
 func TestWindowThatIsOpenInABackupCountsAsRepeated(t *testing.T) {
+	t.Parallel()
 	for _, moreInput := range []bool{false, true} {
 		h := startHarness(t, sums)
 		h.publish("in", "1")
@@ -302,6 +315,7 @@ func TestWindowThatIsOpenInABackupCountsAsRepeated(t *testing.T) {
 }
 
 func TestRuleThatIsNewerThanABackupCountsAsRepeated(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t)
 	h.publish("in", "1", "2")
 	restore := h.backUp()

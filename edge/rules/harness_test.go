@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"log/slog"
 	"math"
@@ -20,11 +21,16 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/edge/rules/api"
-	"wayside/edge/rules/engine"
 	"wayside/edge/topic"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
+
+// TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel overrides that.
+func TestMain(m *testing.M) {
+	flag.Set("test.parallel", "8")
+	m.Run()
+}
 
 // start is the time at which a harness begins. It is the start of a minute.
 var start = time.Date(2033, time.May, 18, 0, 0, 0, 0, time.UTC)
@@ -46,7 +52,7 @@ type harness struct {
 // newHarness returns a harness that is not started.
 func newHarness(t *testing.T, rules ...engine.Rule) *harness {
 	h := &harness{T: t, storeOptions: boltstore.DefaultOptions(), brokerOptions: func(*broker.Options) {}}
-	h.storeOptions.Path, h.storeOptions.JournalBytes = t.TempDir(), 4<<20
+	h.storeOptions.Path, h.storeOptions.JournalBytes = t.TempDir(), 1<<20
 	h.options = Options{Rules: rules, Logger: slog.New(slog.NewTextHandler(&h.log, nil)), CheckpointInterval: time.Hour, RetryInterval: 20 * time.Millisecond}
 	h.up.Store(1000)
 	h.setClock(start)

@@ -25,6 +25,7 @@ var (
 )
 
 func TestFilterCountsAndCopiesRejections(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, positive)
 	h.publish("in", "1", "-20", "oops", "3")
 	h.expect("out", "1", "3")
@@ -45,6 +46,7 @@ func TestFilterCountsAndCopiesRejections(t *testing.T) {
 }
 
 func TestEachMatchingTopicAndPartitionIsASource(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, engine.Rule{Name: "r", From: "*.in", To: "{1}.out", Deadband: &engine.Deadband{Of: "value", Change: 5}})
 	h.check(h.broker.CreatePartitions(t.Context(), h.name("p.in"), 2))
 	h.publish("wayside.in", "1")
@@ -60,6 +62,7 @@ func TestEachMatchingTopicAndPartitionIsASource(t *testing.T) {
 }
 
 func TestCopiesKeepTheirMetadata(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{
 		PartitionKey: new("AAE="), PartitionKeyB64Encoded: new(true), OrderingKey: []byte{0xff}, EventTime: new(uint64(42)),
@@ -88,6 +91,7 @@ func TestCopiesKeepTheirMetadata(t *testing.T) {
 }
 
 func TestUnreadableAndOversizedMessagesAreRejected(t *testing.T) {
+	t.Parallel()
 	h := newHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Select: "text + text"})
 	h.brokerOptions = func(o *broker.Options) { o.MaxMessageSize = 16 << 10 }
 	h.start()
@@ -114,6 +118,7 @@ func TestUnreadableAndOversizedMessagesAreRejected(t *testing.T) {
 }
 
 func TestOnlyCommittedTransactionsAreInput(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, sums)
 	coordinator := h.broker.Coordinator()
 	for i, commit := range []bool{true, false} {
@@ -135,6 +140,7 @@ func TestOnlyCommittedTransactionsAreInput(t *testing.T) {
 }
 
 func TestTimerClosesWindowWithoutFurtherInput(t *testing.T) {
+	t.Parallel()
 	brief := sums
 	brief.Window = &engine.Window{Every: time.Minute, Of: sums.Window.Of, Grace: time.Millisecond}
 	h := startHarness(t, brief)
@@ -146,6 +152,7 @@ func TestTimerClosesWindowWithoutFurtherInput(t *testing.T) {
 }
 
 func TestBacklogGivesTheSameWindowsAsLiveInput(t *testing.T) {
+	t.Parallel()
 	h := newHarness(t, sums)
 	h.open()
 	for _, payload := range []string{"1", "2", "10", "20", "100"} {
@@ -158,6 +165,7 @@ func TestBacklogGivesTheSameWindowsAsLiveInput(t *testing.T) {
 }
 
 func TestWindowsWaitForTimeAndUseTheCorrectedArrival(t *testing.T) {
+	t.Parallel()
 	h := newHarness(t, sums, engine.Rule{Name: "copy", From: "in", To: "copy"})
 	h.setClock(time.Unix(3600, 0))
 	h.start()
@@ -183,6 +191,7 @@ func TestWindowsWaitForTimeAndUseTheCorrectedArrival(t *testing.T) {
 }
 
 func TestRejectionWithTheMostPropertiesIsReadable(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	meta := &pulsarpb.MessageMetadata{}
 	for i := range wire.MaxListItems {

@@ -14,6 +14,7 @@ import (
 )
 
 func TestChangedRuleKeepsOnlyCompatibleState(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, sums)
 	h.publish("in", "1")
 	h.processed(1)
@@ -35,6 +36,7 @@ func TestChangedRuleKeepsOnlyCompatibleState(t *testing.T) {
 }
 
 func TestRuleChangedDuringACrashReplaysWithTheOldText(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, positive)
 	h.publish("in", "-1", "2")
 	h.expect("out", "2")
@@ -48,6 +50,7 @@ func TestRuleChangedDuringACrashReplaysWithTheOldText(t *testing.T) {
 }
 
 func TestReloadReplacesAnUnusableTarget(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.check(h.broker.CreatePartitions(t.Context(), h.name("out"), 2))
 	h.publish("in", "1")
@@ -60,6 +63,7 @@ func TestReloadReplacesAnUnusableTarget(t *testing.T) {
 }
 
 func TestRemovedRuleClosesItsWindowsAndLeavesNothing(t *testing.T) {
+	t.Parallel()
 	elsewhere := sums
 	elsewhere.From = "in2"
 	for name, remove := range map[string]func(h *harness){
@@ -110,6 +114,7 @@ func TestRemovedRuleClosesItsWindowsAndLeavesNothing(t *testing.T) {
 }
 
 func TestRemovedRuleThatIsHeldCanBeDiscarded(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.setFull("out", true)
 	h.publish("in", "1")
@@ -122,6 +127,7 @@ func TestRemovedRuleThatIsHeldCanBeDiscarded(t *testing.T) {
 }
 
 func TestFailedCheckpointKeepsOldResultsFromTheNewTarget(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, sums)
 	h.publish("in", "1")
 	h.processed(1)
@@ -152,12 +158,14 @@ func startWithManySources(t *testing.T) (h *harness, sources []string) {
 }
 
 func TestManySourcesLeaveMemoryForARoutedTarget(t *testing.T) {
+	t.Parallel()
 	h, sources := startWithManySources(t)
 	h.publish(sources[0], "1")
 	h.expect("out", "1")
 }
 
 func TestSourcesWithoutMemoryHaveASubscriptionUntilTheRuleIsRemoved(t *testing.T) {
+	t.Parallel()
 	h, sources := startWithManySources(t)
 	for _, source := range sources {
 		h.eventually("a subscription in "+source, func() bool { return slices.Contains(h.topic(source).Subscriptions().Names(), subscription) })
@@ -174,6 +182,7 @@ func TestSourcesWithoutMemoryHaveASubscriptionUntilTheRuleIsRemoved(t *testing.T
 }
 
 func TestMissingNamespaceOfATargetComesWithAdvice(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, engine.Rule{Name: "r", From: "in", To: "no/such/out"})
 	h.publish("in", "1")
 	if s := h.inState(api.Failing); !strings.Contains(s.Reason, "list it under namespaces") {

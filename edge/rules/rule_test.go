@@ -9,6 +9,7 @@ import (
 )
 
 func TestValidateNamesTheRuleAndField(t *testing.T) {
+	t.Parallel()
 	type rules = []engine.Rule
 	ok := engine.Rule{Name: "ok", From: "x", To: "y"}
 	for name, c := range map[string]struct {

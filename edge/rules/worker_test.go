@@ -22,6 +22,7 @@ import (
 const subscription = api.SubscriptionPrefix + "r"
 
 func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
+	t.Parallel()
 	rounds := 25
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		rounds = 600
@@ -79,6 +80,7 @@ func TestEachInputCountsOnceAcrossCrashes(t *testing.T) {
 }
 
 func TestWindowClosedByTimerIsNotReopenedByReplay(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, sums)
 	h.publish("in", "1")
 	h.processed(1)
@@ -93,6 +95,7 @@ func TestWindowClosedByTimerIsNotReopenedByReplay(t *testing.T) {
 }
 
 func TestStopKeepsWindowsOpenAndNeedsNoReplay(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, sums)
 	h.publish("in", "1")
 	h.processed(1)
@@ -107,6 +110,7 @@ func TestStopKeepsWindowsOpenAndNeedsNoReplay(t *testing.T) {
 }
 
 func TestCheckpointsFollowTimeAndSizeButNotMessages(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	acknowledged := func() bool { return h.topic("in").Retention().BacklogBytes() == 0 }
 	h.publish("in", "1")
@@ -137,6 +141,7 @@ func TestCheckpointsFollowTimeAndSizeButNotMessages(t *testing.T) {
 }
 
 func TestFullTargetHoldsTheRuleAcrossACrash(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.setFull("out", true)
 	h.publish("in", "1", "2")
@@ -157,6 +162,7 @@ func TestFullTargetHoldsTheRuleAcrossACrash(t *testing.T) {
 }
 
 func TestHoldInsideALargeBatchResumesThere(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.setFull("out", true)
 	var payloads []string
@@ -174,6 +180,7 @@ func TestHoldInsideALargeBatchResumesThere(t *testing.T) {
 }
 
 func TestNothingIsPublishedBeforeItsCheckpoint(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, sums)
 	h.publish("in", "1")
 	h.processed(1)
@@ -187,6 +194,7 @@ func TestNothingIsPublishedBeforeItsCheckpoint(t *testing.T) {
 }
 
 func TestQuotaFilledByTheSourceRecovers(t *testing.T) {
+	t.Parallel()
 	h := newHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Select: "1"})
 	h.storeOptions.Quota, h.storeOptions.FileLimit = 256<<10, 1<<30
 	h.open()
@@ -206,6 +214,7 @@ func TestQuotaFilledByTheSourceRecovers(t *testing.T) {
 }
 
 func TestProcessedInputDoesNotFillABacklogQuota(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Where: "false"})
 	in := h.topic("in")
 	h.check(h.broker.UpdatePolicies(t.Context(), in.Name().String(), func(p *catalog.Policies) error {
@@ -219,6 +228,7 @@ func TestProcessedInputDoesNotFillABacklogQuota(t *testing.T) {
 }
 
 func TestQuotaExemptionEndsAtTheAllowance(t *testing.T) {
+	t.Parallel()
 	h := newHarness(t, copyAll)
 	h.storeOptions.Quota, h.storeOptions.FileLimit = 256<<10, 1<<30
 	h.open()
@@ -231,6 +241,7 @@ func TestQuotaExemptionEndsAtTheAllowance(t *testing.T) {
 }
 
 func TestDroppedInputIsCountedAndLaterOutputIsKept(t *testing.T) {
+	t.Parallel()
 	for name, drop := range map[string]func(h *harness) error{
 		"skip": func(h *harness) error { return h.topic("in").Subscriptions().SkipAll(h.Context(), subscription) },
 		"seek": func(h *harness) error {
@@ -259,6 +270,7 @@ func TestDroppedInputIsCountedAndLaterOutputIsKept(t *testing.T) {
 }
 
 func TestCorruptInputIsCounted(t *testing.T) {
+	t.Parallel()
 	h := newHarness(t, copyAll)
 	h.open()
 	h.publish("in", "1")
@@ -275,6 +287,7 @@ func TestCorruptInputIsCounted(t *testing.T) {
 }
 
 func TestDroppingProcessedInputLosesNothing(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, sums)
 	h.publish("in", "1")
 	h.processed(1)
@@ -291,6 +304,7 @@ func TestDroppingProcessedInputLosesNothing(t *testing.T) {
 }
 
 func TestReplayWithoutItsInputIsReportedAndEnds(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.publish("in", "1", "2")
 	h.expect("out", "1", "2")
@@ -305,6 +319,7 @@ func TestReplayWithoutItsInputIsReportedAndEnds(t *testing.T) {
 }
 
 func TestSeekingBackAndUnloadingRepeatNothing(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, sums)
 	h.publish("in", "1")
 	h.processed(1)
@@ -324,6 +339,7 @@ func TestSeekingBackAndUnloadingRepeatNothing(t *testing.T) {
 }
 
 func TestDeletedSourceClosesItsWindowsAndStartsAnew(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, sums)
 	h.publish("in", "1", "2")
 	h.processed(2)
@@ -338,6 +354,7 @@ func TestDeletedSourceClosesItsWindowsAndStartsAnew(t *testing.T) {
 }
 
 func TestBacklogOfADeletedSourceIsCounted(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.setFull("out", true)
 	h.publish("in", "1")
@@ -357,6 +374,7 @@ func TestBacklogOfADeletedSourceIsCounted(t *testing.T) {
 }
 
 func TestDeletedTargetGetsOnlyNewOutput(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.publish("in", "1")
 	h.processed(1)
@@ -371,6 +389,7 @@ func TestDeletedTargetGetsOnlyNewOutput(t *testing.T) {
 }
 
 func TestStateWaitsForMemory(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Key: "text", Deadband: &engine.Deadband{Of: "value", Change: 1}})
 	var payloads []string
 	for i := range 500 {
@@ -396,6 +415,7 @@ func TestStateWaitsForMemory(t *testing.T) {
 }
 
 func TestTargetIsCreatedAlthoughTopicsHaveFilledTheMemory(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Where: "value > 0"})
 	h.publish("in", "0") // creates only the source
 	h.processed(1)
@@ -407,6 +427,7 @@ func TestTargetIsCreatedAlthoughTopicsHaveFilledTheMemory(t *testing.T) {
 }
 
 func TestSourcesWithoutMemoryStartLater(t *testing.T) {
+	t.Parallel()
 	h := newHarness(t, copyAll)
 	h.open()
 	h.publish("in", "1")
@@ -418,6 +439,7 @@ func TestSourcesWithoutMemoryStartLater(t *testing.T) {
 }
 
 func TestClientsCannotUseTheProducerNamesOfRules(t *testing.T) {
+	t.Parallel()
 	h := newHarness(t)
 	h.brokerOptions = func(o *broker.Options) { o.Deduplication = true }
 	h.start()
@@ -428,6 +450,7 @@ func TestClientsCannotUseTheProducerNamesOfRules(t *testing.T) {
 }
 
 func TestCheckpointIsChargedToMemory(t *testing.T) {
+	t.Parallel()
 	h := startHarness(t, copyAll)
 	h.setFull("out", true)
 	const size = 60 << 10

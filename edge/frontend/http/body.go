@@ -78,8 +78,8 @@ type upload struct {
 	ctx     context.Context // ends if the client is evicted, or has waited too long for memory
 	cancel  context.CancelCauseFunc
 	waiting *time.Timer // limits the current wait for memory
-	began   time.Time   // or when the last such wait ended
-	bytes   int64       // since then
+	began   time.Time   // when the body began, or the last such wait ended
+	bytes   int64       // bytes read since then
 }
 
 // Read fails with os.ErrDeadlineExceeded if the body stalls or is slower than minRate.

@@ -186,7 +186,8 @@ func (b *batch) decodeMessage(m *jsonMessage, encoder *schema.TextEncoder, now i
 // decodeLists sets the properties and the replication clusters of m in meta.
 func (b *batch) decodeLists(m *jsonMessage, meta *pulsarpb.MessageMetadata) error {
 	count := func() error {
-		if b.listItems++; b.listItems > maxListItems {
+		b.listItems++
+		if b.listItems > maxListItems {
 			return rest.Errorf(http.StatusRequestEntityTooLarge, "Body has more than %d properties", maxListItems)
 		}
 		return nil

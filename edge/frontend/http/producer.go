@@ -145,7 +145,8 @@ func (s *Service) checkSize(name edge.TopicName, metadata, payload int64) error 
 		return rest.Errorf(http.StatusRequestEntityTooLarge, "The message is larger than limits.message_size, which is %d bytes", limit)
 	}
 	if policy := s.broker.Catalog().Effective(name).MessageSize; policy != nil && *policy > 0 && metadata+payload > *policy {
-		return rest.Errorf(http.StatusRequestEntityTooLarge, "The message is larger than the maximum of %s, which is %d bytes including metadata", name, *policy)
+		return rest.Errorf(http.StatusRequestEntityTooLarge, "The message is larger than the maximum of %s, which is %d bytes including metadata",
+			name, *policy)
 	}
 	return nil
 }

@@ -127,11 +127,13 @@ func parseQuery(raw string) (meta *pulsarpb.MessageMetadata, producerName string
 		case "sequence":
 			meta.SequenceId, err = parseNumber(name, value)
 		case "producer":
-			if producerName = value; value == "" || len(value) > maxProducerName {
+			producerName = value
+			if value == "" || len(value) > maxProducerName {
 				err = badRequest("Parameter producer must have 1 to %d bytes", maxProducerName)
 			}
 		default:
-			err = badRequest("Parameter %.64q is unknown: use key, property=NAME=VALUE, event_time, producer or sequence, and send the message as the body", name)
+			err = badRequest("Parameter %.64q is unknown: use key, property=NAME=VALUE, event_time, producer or sequence, "+
+				"and send the message as the body", name)
 		}
 		if err != nil {
 			return nil, "", err

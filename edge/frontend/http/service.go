@@ -69,7 +69,7 @@ type request struct {
 	conn  *http.ResponseController
 	topic edge.TopicName
 
-	stored int // messages
+	stored int // the number of stored messages
 }
 
 // handler returns the handler that authorizes a request, calls publish and sends its value as JSON.

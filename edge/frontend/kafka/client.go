@@ -36,7 +36,7 @@ type client struct {
 	// fields are constant.
 	started                 bool
 	role, clientID, library string
-	listed                  *clients.Entry // nil before
+	listed                  *clients.Entry // nil until then
 
 	mu     sync.Mutex       // guards topics
 	topics []edge.TopicName // the most recently used ones

@@ -77,7 +77,7 @@ type exchange struct {
 	// pipelinedBytes estimates the publish memory that a pipelined request holds until then.
 	pipelinedBytes int64
 
-	done chan struct{} // closed after that; nil for a pipelined request
+	done chan struct{} // closed once the response is written; nil for a pipelined request
 }
 
 func (x *exchange) release() {

@@ -71,6 +71,7 @@ func (f *fixture) received(n int64) {
 }
 
 func TestResponsesKeepTheOrderOfPipelinedRequests(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 0)
 	c := f.dial()
@@ -93,6 +94,7 @@ func TestResponsesKeepTheOrderOfPipelinedRequests(t *testing.T) {
 }
 
 func TestCloseAnswersTheProduceRequestsThatWereRead(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 0)
 	c := f.dial()
@@ -117,6 +119,7 @@ func TestCloseAnswersTheProduceRequestsThatWereRead(t *testing.T) {
 }
 
 func TestBlockedHandlerHoldsNoLeaseAndEndsWithItsConnection(t *testing.T) {
+	t.Parallel()
 	f, blocked := serve(t), make(chan struct{})
 	f.replaceHandler(kmsg.Metadata, handle(func(ctx context.Context, _ *client, _ *kmsg.MetadataRequest) kmsg.Response {
 		blocked <- struct{}{}
@@ -140,6 +143,7 @@ func TestBlockedHandlerHoldsNoLeaseAndEndsWithItsConnection(t *testing.T) {
 }
 
 func TestPanicClosesOnlyItsConnection(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.replaceHandler(kmsg.Heartbeat, handle(func(context.Context, *client, *kmsg.HeartbeatRequest) kmsg.Response { panic("in the responder") }))
 	f.replaceHandler(kmsg.Produce, handler{read: func(*conn, *exchange) error { panic("in the reader") }})
@@ -159,6 +163,7 @@ func TestPanicClosesOnlyItsConnection(t *testing.T) {
 }
 
 func TestConnectionsAreLimited(t *testing.T) {
+	t.Parallel()
 	f := serve(t, func(o *Options, _ *broker.Options) { o.Connections = 2 })
 	first := f.dial()
 	first.ping()
@@ -176,6 +181,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 }
 
 func TestSilentClientsTimeOut(t *testing.T) {
+	t.Parallel()
 	t.Run("before the first request", func(t *testing.T) {
 		f := serve(t, func(o *Options, _ *broker.Options) { o.HandshakeTimeout = time.Millisecond })
 		f.dial().expectClosed()
@@ -226,6 +232,7 @@ func (f *fixture) dialPipe() *testClient {
 }
 
 func TestClientsThatDoNotReadAreDisconnected(t *testing.T) {
+	t.Parallel()
 	patient := func(o *Options, _ *broker.Options) { o.WriteTimeout, o.SlowClientGrace = time.Hour, time.Millisecond }
 	t.Run("after the write timeout", func(t *testing.T) {
 		f := serve(t, func(o *Options, _ *broker.Options) { o.WriteTimeout = time.Millisecond })
@@ -258,6 +265,7 @@ func TestClientsThatDoNotReadAreDisconnected(t *testing.T) {
 }
 
 func TestClientsAreListedAndCanBeDisconnected(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 2)
 	c := f.dial()

@@ -47,9 +47,9 @@ type coordinator struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup // the goroutine of run
 
-	mu     sync.Mutex // leaf
+	mu     sync.Mutex // no other lock is taken while it is held
 	groups map[string]*consumerGroup
-	quota  *memory.Quota // of groups, by the owners of their charges
+	quota  *memory.Quota // counts the groups by the owners of their charges
 }
 
 // consumerGroup is a group's membership and the index of its offsets.
@@ -153,7 +153,8 @@ func (co *coordinator) acquireLocked(name string) *consumerGroup {
 func (co *coordinator) release(g *consumerGroup) {
 	co.mu.Lock()
 	defer co.mu.Unlock()
-	if g.users--; g.disposable() && time.Since(g.idleSince) >= emptyGroupRetention {
+	g.users--
+	if g.disposable() && time.Since(g.idleSince) >= emptyGroupRetention {
 		co.removeLocked(g)
 	}
 }
@@ -295,7 +296,8 @@ func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView
 		co.update(g, func(time.Time) { delete(g.offsets, name) })
 	}
 	co.update(g, func(time.Time) {
-		if g.deleting = false; err == nil {
+		g.deleting = false
+		if err == nil {
 			g.members = slices.DeleteFunc(g.members, isRelated)
 		}
 		if len(g.members)+len(g.offsets) == 0 {

@@ -24,9 +24,7 @@ const (
 	errRequestTimedOut                    errorCode = 7
 	errMessageTooLarge                    errorCode = 10
 	errOffsetMetadataTooLarge             errorCode = 12
-	errCoordinatorLoadInProgress          errorCode = 14
 	errCoordinatorNotAvailable            errorCode = 15
-	errNotCoordinator                     errorCode = 16
 	errInvalidTopic                       errorCode = 17
 	errInvalidRequiredAcks                errorCode = 21
 	errIllegalGeneration                  errorCode = 22
@@ -44,7 +42,6 @@ const (
 	errInvalidPartitions                  errorCode = 37
 	errInvalidConfig                      errorCode = 40
 	errInvalidRequest                     errorCode = 42
-	errUnsupportedForMessageFormat        errorCode = 43
 	errPolicyViolation                    errorCode = 44
 	errOutOfOrderSequenceNumber           errorCode = 45
 	errDuplicateSequenceNumber            errorCode = 46
@@ -55,7 +52,6 @@ const (
 	errNonEmptyGroup                      errorCode = 68
 	errGroupIDNotFound                    errorCode = 69
 	errFetchSessionIDNotFound             errorCode = 70
-	errUnsupportedCompressionType         errorCode = 76
 	errMemberIDRequired                   errorCode = 79
 	errGroupMaxSizeReached                errorCode = 81
 	errInvalidRecord                      errorCode = 87

@@ -47,14 +47,14 @@ const (
 type fetch struct {
 	client             *client
 	version            int16
-	code               errorCode // of the whole request
+	code               errorCode // the error of the whole request
 	minBytes, maxBytes int
 	maxWait            time.Duration
-	partitions         []fetchPartition // in request order
+	partitions         []fetchPartition // keeps the order of the request
 
 	available int64         // estimated stored bytes, as of the last poll
 	wake      chan struct{} // watches the topics of all partitions
-	charge    memory.Charge // of the segments and the write buffer
+	charge    memory.Charge // covers the segments and the write buffer
 	records   recordCache
 }
 
@@ -106,7 +106,9 @@ func newFetch(c *client, req *kmsg.FetchRequest) *fetch {
 	for _, t := range req.Topics {
 		f.partitions = slices.Grow(f.partitions, len(t.Partitions))
 		for _, p := range t.Partitions {
-			f.partitions = append(f.partitions, fetchPartition{partitionID: partitionID{t.Topic, p.Partition}, offset: p.FetchOffset, maxBytes: int(p.PartitionMaxBytes)})
+			f.partitions = append(f.partitions, fetchPartition{
+				partitionID: partitionID{t.Topic, p.Partition}, offset: p.FetchOffset, maxBytes: int(p.PartitionMaxBytes),
+			})
 		}
 	}
 	return f
@@ -156,14 +158,16 @@ func (f *fetch) poll(ctx context.Context) bool {
 // update sets the bounds or the error code of p. It opens the topic, again if that was unloaded.
 func (f *fetch) update(ctx context.Context, p *fetchPartition) {
 	if f.version < minFetchVersion {
-		f.client.refuse("consume", p.topic, fmt.Errorf("%w: Fetch version %d is not supported; configure the client for Kafka 0.11 or later", edge.ErrBadRequest, f.version))
+		f.client.refuse("consume", p.topic, fmt.Errorf("%w: Fetch version %d is not supported; configure the client for Kafka 0.11 or later",
+			edge.ErrBadRequest, f.version))
 		p.code = errUnsupportedVersion
 		return
 	}
 	for {
 		if p.index == nil {
 			var t *topic.Topic
-			if t, p.code = f.client.watch(ctx, p.partitionID, f.wake); t == nil {
+			t, p.code = f.client.watch(ctx, p.partitionID, f.wake)
+			if t == nil {
 				return
 			}
 			p.index = t.Index()
@@ -309,7 +313,7 @@ func (f *fetch) readOrder() (order []*fetchPartition) {
 func (c *client) countFetched(p *fetchPartition) {
 	p.index.CountDelivered(p.records, int64(p.bytes))
 	if p.next < p.end {
-		p.index.NoteGap(p.next, p.end) // so that the next fetch does not read it again
+		p.index.NoteGap(p.next, p.end) // the next fetch then does not read it again
 	}
 	c.listed.CountOut(int(p.records))
 	c.srv.count(&c.srv.stats.RecordsOut, p.records)

@@ -159,6 +159,7 @@ func (s *source) startFetch(req *kmsg.FetchRequest) (result func() []fetched) {
 }
 
 func TestFetchEncodesEveryVersionAsKmsgDoes(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 2)
 	s := f.source("t-partition-1")
@@ -194,6 +195,7 @@ func TestFetchEncodesEveryVersionAsKmsgDoes(t *testing.T) {
 }
 
 func TestFetchWaitsForMinBytesWithoutBuffers(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 2)
 	first, second := f.source("t-partition-0"), f.source("t-partition-1")
@@ -211,6 +213,7 @@ func TestFetchWaitsForMinBytesWithoutBuffers(t *testing.T) {
 }
 
 func TestFetchReturnsWhatThereIsAfterMaxWait(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.source("t").batch(nil, "a")
 	req, start := fetchFrom("t", 0), time.Now()
@@ -222,6 +225,7 @@ func TestFetchReturnsWhatThereIsAfterMaxWait(t *testing.T) {
 }
 
 func TestFetchRespectsItsLimitsExceptForTheFirstBatch(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	s, c := f.source("t"), f.dial()
 	values := append(s.fill(15, 100_000), s.fill(1, 2<<20)...)
@@ -237,6 +241,7 @@ func TestFetchRespectsItsLimitsExceptForTheFirstBatch(t *testing.T) {
 }
 
 func TestFetchRotatesPartitionsWhateverTheirOrder(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 3)
 	for i := range 3 {
@@ -260,6 +265,7 @@ func TestFetchRotatesPartitionsWhateverTheirOrder(t *testing.T) {
 }
 
 func TestFetchSkipsAndCountsUnreadableEntries(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	s, c := f.source("t"), f.dial()
 	s.batch(nil, "a")
@@ -283,6 +289,7 @@ func TestFetchSkipsAndCountsUnreadableEntries(t *testing.T) {
 }
 
 func TestSkippedMessageCountsOnceForAllChunksAndConsumers(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	s := f.source("t")
 	for range 2 {
@@ -301,6 +308,7 @@ func TestSkippedMessageCountsOnceForAllChunksAndConsumers(t *testing.T) {
 
 // These clients ignore the end of a batch, and advance by one offset if all records are below theirs.
 func TestClientThatCountsOnlyRecordsPassesAGap(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	s, c := f.source("t"), f.dial()
 	for range 2 { // at the start and at the end
@@ -331,6 +339,7 @@ func TestClientThatCountsOnlyRecordsPassesAGap(t *testing.T) {
 }
 
 func TestFetchNeverReturnsOpenOrAbortedTransactions(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	s, c, txns := f.source("t"), f.dial(), f.broker.Coordinator()
 	var id edge.TxnID
@@ -368,6 +377,7 @@ func TestFetchNeverReturnsOpenOrAbortedTransactions(t *testing.T) {
 }
 
 func TestFetchOutsideTheStoredRangeFailsAtOnce(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	s, c := f.source("t"), f.dial()
 	s.batch(nil, "a", "b")
@@ -387,6 +397,7 @@ func TestFetchOutsideTheStoredRangeFailsAtOnce(t *testing.T) {
 }
 
 func TestWaitingFetchSurvivesAnUnloadAndEndsAtADeletion(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 1)
 	s := f.source("t-partition-0")
@@ -409,6 +420,7 @@ func TestWaitingFetchSurvivesAnUnloadAndEndsAtADeletion(t *testing.T) {
 }
 
 func TestFetchNeedsTheConsumePermission(t *testing.T) {
+	t.Parallel()
 	f := serve(t, func(_ *Options, o *broker.Options) { o.Authorize = true })
 	grant := func(action catalog.Action) {
 		err := f.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
@@ -437,6 +449,7 @@ func TestFetchNeedsTheConsumePermission(t *testing.T) {
 }
 
 func TestIncrementalFetchIsRefused(t *testing.T) {
+	t.Parallel()
 	req := fetchFrom("t", 0)
 	req.SessionID, req.SessionEpoch = 7, 1
 	if resp := call[*kmsg.FetchResponse](serve(t).dial(), req); resp.ErrorCode != errFetchSessionIDNotFound {
@@ -453,6 +466,7 @@ func (c *testClient) offsetAt(topic string, timestamp int64) kmsg.ListOffsetsRes
 }
 
 func TestListOffsetsFindsRecordsByTimestamp(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 0)
 	c := f.dial()

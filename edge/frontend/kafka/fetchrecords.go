@@ -83,7 +83,7 @@ type converted struct {
 	end      uint64 // the offsets from next up to here are skipped
 	bytes    int
 	records  int64
-	stopped  bool // at the limit
+	stopped  bool // the limit was reached
 
 	skipped    int64 // messages that cannot be converted, and that no earlier fetch has counted
 	whySkipped error
@@ -109,7 +109,8 @@ func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, 
 			room -= len(e.Data) // bounds the work of one turn
 		}
 		// Stop if another entry of this size would not fit, instead of reading it in vain.
-		if room -= r.bytes - before; room < size && e.LastIndex()+1 < to {
+		room -= r.bytes - before
+		if room < size && e.LastIndex()+1 < to {
 			end, r.stopped = e.LastIndex()+1, true
 		}
 		return !r.stopped
@@ -162,7 +163,7 @@ func (r *converted) extend(s segment, data []byte, to uint64) {
 type recordCache struct {
 	fetcher *fetcher
 
-	mu       sync.Mutex // leaf
+	mu       sync.Mutex // no other lock is taken while it is held
 	segments []*segment // those that have data
 	lease    memory.Lease
 	since    time.Time   // when they were converted

@@ -128,7 +128,7 @@ func liveHeapBytes() int64 {
 }
 
 // Others get their messages while the stalled clients are still connected, so they did not have to
-// wait for a timeout.
+// wait for a timeout. The test measures the heap, so it is not parallel.
 func TestStalledConsumersHoldLittleMemoryAndDelayNobody(t *testing.T) {
 	for name, size := range map[string]int{"small entries": 10_000, "entries above the response limit": 1200_000} {
 		t.Run(name, func(t *testing.T) {
@@ -174,6 +174,7 @@ func TestStalledConsumersHoldLittleMemoryAndDelayNobody(t *testing.T) {
 }
 
 func TestConsumerThatKeepsUpDoesNotQueueBehindBacklogs(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	s := f.source("t")
 	values := s.fill(2000, 10)
@@ -195,6 +196,7 @@ func TestConsumerThatKeepsUpDoesNotQueueBehindBacklogs(t *testing.T) {
 }
 
 func TestEvictedResponseRepeatsItsSkippedEntries(t *testing.T) {
+	t.Parallel()
 	f := serve(t, noWriteTimeout)
 	s := f.source("t")
 	var values []string
@@ -211,6 +213,7 @@ func TestEvictedResponseRepeatsItsSkippedEntries(t *testing.T) {
 }
 
 func TestEvictedResponseEndsTheConnectionIfItsEntriesAreGone(t *testing.T) {
+	t.Parallel()
 	f := serve(t, noWriteTimeout)
 	s := f.source("t")
 	s.fill(100, 10_000)

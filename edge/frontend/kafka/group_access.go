@@ -95,7 +95,7 @@ func (co *coordinator) rosters(g *consumerGroup) (all []roster) {
 			members = append(members, append(sub.Members(), sub.Pending()...))
 		}
 	})
-	for i := range all { // without the lock, because the metadata can be large
+	for i := range all { // the lock is not held, because the metadata can be large
 		for _, m := range members[i] {
 			all[i].claims = append(all[i].claims, claim{m.ID, m.Role, m.Method, co.srv.claimedTopics(m.ProtocolType, m.Protocols)})
 		}
@@ -128,9 +128,11 @@ func (s *Server) authorizeTopics(role, groupName string, names ...edge.TopicName
 		switch {
 		case s.broker.Authorizer().AllowConsume(role, name, subscriptionOf(groupName)) == nil:
 		case name.Local == "":
-			return edge.WithHint(edge.ErrUnauthorized, "role %q names no topic, and may not consume namespace %s; see wayside permissions list", role, name.NamespaceName())
+			return edge.WithHint(edge.ErrUnauthorized, "role %q names no topic, and may not consume namespace %s; see wayside permissions list",
+				role, name.NamespaceName())
 		default:
-			return edge.WithHint(edge.ErrUnauthorized, "role %q may not consume the group's topic %s; see wayside permissions list, or use another group", role, name)
+			return edge.WithHint(edge.ErrUnauthorized, "role %q may not consume the group's topic %s; see wayside permissions list, or use another group",
+				role, name)
 		}
 	}
 	return nil

@@ -29,6 +29,7 @@ func serveRoles(t *testing.T, opts ...option) *fixture {
 }
 
 func TestJoinWithoutATopicNeedsAPermissionOnTheNamespace(t *testing.T) {
+	t.Parallel()
 	f := serveRoles(t)
 	otherType := joinRequest("g", "own")
 	otherType.ProtocolType = "connect"
@@ -46,6 +47,7 @@ func TestJoinWithoutATopicNeedsAPermissionOnTheNamespace(t *testing.T) {
 }
 
 func TestSubscriptionOnAnotherTopicDoesNotAffectAGroup(t *testing.T) {
+	t.Parallel()
 	f := serveRoles(t)
 	own, _ := f.server.parseTopic("own")
 	f.succeed(f.subscriptionsOf(own).Ensure(t.Context(), "kafka.billing"))
@@ -60,6 +62,7 @@ func TestSubscriptionOnAnotherTopicDoesNotAffectAGroup(t *testing.T) {
 }
 
 func TestRolesWithSeparateTopicsShareAGroupID(t *testing.T) {
+	t.Parallel()
 	for _, role := range []string{"owner", "admin"} {
 		f := serveRoles(t, groupExpiry(1<<50))
 		owner, other := f.loginAs(role), f.loginAs("other")
@@ -85,6 +88,7 @@ func TestRolesWithSeparateTopicsShareAGroupID(t *testing.T) {
 }
 
 func TestTopicHasOneRebalancePerGroup(t *testing.T) {
+	t.Parallel()
 	f := serveRoles(t)
 	owner, partner := f.loginAs("owner"), f.loginAs("partner")
 	member := owner.joinAlone("g", "bills")
@@ -101,6 +105,7 @@ func TestTopicHasOneRebalancePerGroup(t *testing.T) {
 }
 
 func TestMemberOfADeletedUserIsRemoved(t *testing.T) {
+	t.Parallel()
 	var deleted atomic.Bool
 	f := serveRoles(t, func(o *Options, _ *broker.Options) {
 		o.UserDeleted = func(role, _ string) bool { return role == "partner" && deleted.Load() }
@@ -111,6 +116,7 @@ func TestMemberOfADeletedUserIsRemoved(t *testing.T) {
 }
 
 func TestMemberIDReservesItsSubgroup(t *testing.T) {
+	t.Parallel()
 	f := serveRoles(t)
 	admin, first, second := f.loginAs("admin"), joinRequest("g", "bills"), joinRequest("g", "own")
 	first.Version, second.Version = 4, 4

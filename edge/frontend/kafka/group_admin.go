@@ -49,7 +49,8 @@ func (co *coordinator) describeGroups(ctx context.Context, c *client, req *kmsg.
 		if errors.Is(err, errNoSuchGroup) {
 			d.State, err = "Dead", nil
 		}
-		if d.ErrorCode = c.groupCode("describe group", name, err); err == nil && req.IncludeAuthorizedOperations {
+		d.ErrorCode = c.groupCode("describe group", name, err)
+		if err == nil && req.IncludeAuthorizedOperations {
 			d.AuthorizedOperations = groupOperations
 		}
 		resp.Groups = append(resp.Groups, d)

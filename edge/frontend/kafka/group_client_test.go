@@ -37,6 +37,7 @@ func expectOffsets(t *testing.T, cl *kgo.Client, from, to int) {
 }
 
 func TestConsumersShareAndTakeOverPartitions(t *testing.T) {
+	t.Parallel()
 	for _, balancer := range []kgo.GroupBalancer{kgo.CooperativeStickyBalancer(), kgo.RangeBalancer()} {
 		t.Run(balancer.ProtocolName(), func(t *testing.T) {
 			f := serve(t)
@@ -83,6 +84,7 @@ func onDisk(t *testing.T, dir string, test func(*fixture)) {
 }
 
 func TestGroupResumesInsideBatchAfterRestartOnDisk(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	onDisk(t, dir, func(f *fixture) {
 		f.createTopic("t", 0)

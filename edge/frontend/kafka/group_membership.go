@@ -111,7 +111,8 @@ func (s *Server) subscribedTopics(protocols []group.Protocol) (names []edge.Topi
 		for ; count > 0 && len(rest) >= 2; count-- {
 			end := min(2+int(binary.BigEndian.Uint16(rest)), len(rest))
 			topic := rest[2:end]
-			if rest = rest[end:]; seen[string(topic)] {
+			rest = rest[end:]
+			if seen[string(topic)] {
 				continue
 			}
 			seen[string(topic)] = true
@@ -151,7 +152,8 @@ func (co *coordinator) findCoordinator(_ context.Context, c *client, req *kmsg.F
 		resp.Host, resp.Port = c.advertised()
 	case transactionKey:
 		resp.ErrorCode, resp.ErrorMessage = errTransactionalIDAuthorizationFailed, new("transactions are not supported")
-		c.refuse("transaction", "", fmt.Errorf("%w: transactions are not supported; remove transactional.id from the client's configuration", edge.ErrNotAllowed))
+		c.refuse("transaction", "", fmt.Errorf("%w: transactions are not supported; remove transactional.id from the client's configuration",
+			edge.ErrNotAllowed))
 	default:
 		resp.ErrorCode = errInvalidRequest
 	}
@@ -192,7 +194,8 @@ func (co *coordinator) joinGroup(ctx context.Context, c *client, req *kmsg.JoinG
 		}
 		lease, err = c.leaseResponse(ctx, size)
 	}
-	if resp.ErrorCode = c.groupCode("join group", req.Group, err); err != nil {
+	resp.ErrorCode = c.groupCode("join group", req.Group, err)
+	if err != nil {
 		resp.Members = nil
 		return resp, lease
 	}

@@ -56,7 +56,8 @@ func (co *coordinator) offsetCommit(ctx context.Context, c *client, req *kmsg.Of
 			for j := range t.Partitions {
 				synced, code := co.commit(ctx, c, g, t.Topic, &t.Partitions[j])
 				result := &resp.Topics[i].Partitions[j]
-				if result.ErrorCode = code; code == errNone {
+				result.ErrorCode = code
+				if code == errNone {
 					waits = append(waits, func() { result.ErrorCode = c.offsetCode("commit offset", t.Topic, synced(ctx)) })
 				}
 			}
@@ -77,7 +78,9 @@ func (co *coordinator) offsetCommit(ctx context.Context, c *client, req *kmsg.Of
 }
 
 // commit queues the write of one offset, for which synced waits. g.storeMu is held.
-func (co *coordinator) commit(ctx context.Context, c *client, g *consumerGroup, kafkaTopic string, p *kmsg.OffsetCommitRequestTopicPartition) (synced func(context.Context) error, code errorCode) {
+func (co *coordinator) commit(ctx context.Context, c *client, g *consumerGroup, kafkaTopic string,
+	p *kmsg.OffsetCommitRequestTopicPartition,
+) (synced func(context.Context) error, code errorCode) {
 	name, code := c.resolve(kafkaTopic, p.Partition, catalog.Consume)
 	if code != errNone {
 		return nil, code
@@ -87,7 +90,8 @@ func (co *coordinator) commit(ctx context.Context, c *client, g *consumerGroup, 
 		bookmark.Note = *p.Metadata
 	}
 	if len(bookmark.Note) > maxOffsetMetadata {
-		c.refuse("commit offset", kafkaTopic, fmt.Errorf("%w: group %q: offset metadata has %d bytes, the limit is %d", edge.ErrLimit, g.name, len(bookmark.Note), maxOffsetMetadata))
+		c.refuse("commit offset", kafkaTopic, fmt.Errorf("%w: group %q: offset metadata has %d bytes, the limit is %d",
+			edge.ErrLimit, g.name, len(bookmark.Note), maxOffsetMetadata))
 		return nil, errOffsetMetadataTooLarge
 	}
 	err := co.srv.authorizeTopics(c.role, g.name, name)
@@ -147,23 +151,19 @@ func (co *coordinator) offsetFetch(ctx context.Context, c *client, req *kmsg.Off
 	resp.ErrorCode = c.groupCode("fetch offset", req.Group, err)
 
 	// A repeated partition is answered once, or its metadata would multiply the request's size.
-	type key struct {
-		topic     string
-		partition int32
-	}
-	seen, size, groupCode := map[key]bool{}, 0, resp.ErrorCode
+	seen, size, groupCode := map[partitionID]bool{}, 0, resp.ErrorCode
 	for _, t := range wanted {
 		for _, partition := range t.Partitions {
-			if seen[key{t.Topic, partition}] {
+			if seen[partitionID{t.Topic, partition}] {
 				continue
 			}
-			seen[key{t.Topic, partition}] = true
+			seen[partitionID{t.Topic, partition}] = true
 			bookmark, code := topic.Bookmark{Index: noOffset}, groupCode
 			if code == errNone {
 				bookmark, code = co.committed(ctx, c, req.Group, t.Topic, partition)
 			}
 			if code == errCoordinatorNotAvailable {
-				resp.ErrorCode = code // from version 2, clients expect it here
+				resp.ErrorCode = code // clients expect it here from version 2
 			}
 			if req.Topics == nil && code == errNone && bookmark.Index == noOffset {
 				continue // deleted since it was indexed
@@ -188,7 +188,8 @@ func (co *coordinator) offsetFetch(ctx context.Context, c *client, req *kmsg.Off
 
 // committed reads a group's offset from its subscription. As in Kafka, an unknown partition has no
 // offset and is not an error.
-func (co *coordinator) committed(ctx context.Context, c *client, groupName, kafkaTopic string, partition int32) (bookmark topic.Bookmark, code errorCode) {
+func (co *coordinator) committed(ctx context.Context, c *client, groupName, kafkaTopic string, partition int32,
+) (bookmark topic.Bookmark, code errorCode) {
 	subscription := subscriptionOf(groupName)
 	name, err := c.findPartition(kafkaTopic, partition, catalog.Consume)
 	if err == nil {

@@ -156,6 +156,7 @@ func groupExpiry(d time.Duration) option {
 }
 
 func TestOffsetsAreExactAndSurviveRestarts(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 0)
 	f.fillPartition("t", 0, 0, 3)
@@ -171,6 +172,7 @@ func TestOffsetsAreExactAndSurviveRestarts(t *testing.T) {
 }
 
 func TestAdministratorMovesAndDeletesOffsets(t *testing.T) {
+	t.Parallel()
 	f := serve(t, groupExpiry(0))
 	name := f.createTopic("t", 0)
 	f.fillPartition("t", 0, 0, 3)
@@ -205,6 +207,7 @@ func TestAdministratorMovesAndDeletesOffsets(t *testing.T) {
 }
 
 func TestCommitIsAnsweredAfterSyncUnlessUnchanged(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 0)
 	c, other := f.dial(), f.dial()
@@ -224,6 +227,7 @@ func TestCommitIsAnsweredAfterSyncUnlessUnchanged(t *testing.T) {
 }
 
 func TestInvalidCommitsChangeNothing(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 0)
 	c := f.dial()
@@ -244,6 +248,7 @@ func TestInvalidCommitsChangeNothing(t *testing.T) {
 }
 
 func TestGroupIsDescribedListedAndDeleted(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 2)
 	c := f.dial()
@@ -264,6 +269,7 @@ func TestGroupIsDescribedListedAndDeleted(t *testing.T) {
 }
 
 func TestUnsupportedCoordinationIsRefused(t *testing.T) {
+	t.Parallel()
 	c := serve(t).dial()
 	found := call[*kmsg.FindCoordinatorResponse](c, &kmsg.FindCoordinatorRequest{Version: 3, CoordinatorKey: "txn", CoordinatorType: 1})
 	wantEqual(t, "transaction", found.ErrorCode, errTransactionalIDAuthorizationFailed)
@@ -277,6 +283,7 @@ func TestUnsupportedCoordinationIsRefused(t *testing.T) {
 }
 
 func TestWaitingJoinEndsAtRebalanceTimeoutOrShutdown(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	stalling, c := joinRequest("g"), f.dial()
 	stalling.RebalanceTimeoutMillis = 100
@@ -291,6 +298,7 @@ func TestWaitingJoinEndsAtRebalanceTimeoutOrShutdown(t *testing.T) {
 }
 
 func TestGroupsAreLimitedAndCharged(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	objects := f.broker.Memory().Objects()
 	c := f.dial()
@@ -329,6 +337,7 @@ func TestGroupsAreLimitedAndCharged(t *testing.T) {
 }
 
 func TestIdleGroupExpiresAndReleasesItsBacklog(t *testing.T) {
+	t.Parallel()
 	f := serve(t, groupExpiry(200*time.Millisecond))
 	name := f.createTopic("t", 0)
 	f.fillPartition("t", 0, 0, 3)
@@ -344,6 +353,7 @@ func TestIdleGroupExpiresAndReleasesItsBacklog(t *testing.T) {
 }
 
 func TestIdleTimeSurvivesRestartsUntilGroupIsUsed(t *testing.T) {
+	t.Parallel()
 	const day = 24 * time.Hour
 	f := serve(t, groupExpiry(7*day))
 	f.createTopic("t", 0)
@@ -377,6 +387,7 @@ func (passwordlessUsers) Authenticate(_ context.Context, c edge.Credentials) (ed
 func (passwordlessUsers) Valid(edge.Identity) bool { return true }
 
 func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
+	t.Parallel()
 	f := serve(t, func(o *Options, bo *broker.Options) { o.Authenticator, bo.Authorize = passwordlessUsers{}, true })
 	grant := func(name edge.TopicName, permissions catalog.Permissions) {
 		wantEqual(t, "grant", f.broker.UpdatePolicies(t.Context(), name.String(), func(p *catalog.Policies) error {
@@ -427,6 +438,7 @@ func TestGroupNeedsConsumePermissionOnAllItsTopics(t *testing.T) {
 }
 
 func TestGroupIsNotDeletedWithATopicThatWasAddedMeanwhile(t *testing.T) {
+	t.Parallel()
 	f := serve(t, secured(nil))
 	subs := f.subscriptionsOf(f.createTopic("private", 0))
 	owner, other := f.loginAs("admin"), f.loginAs("alice")
@@ -447,6 +459,7 @@ func TestGroupIsNotDeletedWithATopicThatWasAddedMeanwhile(t *testing.T) {
 }
 
 func TestMembersKeepSubscriptionFromExpiringByPolicy(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name, c := f.createTopic("t", 0), f.dial()
 	c.commitOffset("g", "t", 0, "")
@@ -459,6 +472,7 @@ func TestMembersKeepSubscriptionFromExpiringByPolicy(t *testing.T) {
 }
 
 func TestGroupsOfOneConnectionLeaveRoomForOthers(t *testing.T) {
+	t.Parallel()
 	for name, metadata := range map[string]int{"number": 0, "memory": 20 << 10} {
 		t.Run(name, func(t *testing.T) {
 			f := serve(t)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"flag"
 	"io"
 	"log/slog"
 	"net"
@@ -26,6 +27,12 @@ import (
 	"wayside/edge/memory"
 )
 
+// TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel overrides that.
+func TestMain(m *testing.M) {
+	flag.Set("test.parallel", "8")
+	goleak.VerifyTestMain(m)
+}
+
 // testTimeout limits every wait for an expected event.
 const testTimeout = 30 * time.Second
 
@@ -47,8 +54,6 @@ type option func(*Options, *broker.Options)
 // serve starts a fixture, which stops at the end of the test.
 func serve(t testing.TB, opts ...option) *fixture {
 	t.Helper()
-	leaks := goleak.IgnoreCurrent()
-	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
 	f := &fixture{t: t, opts: opts, store: edgetest.NewMemStore(), clients: clients.NewRegistry(time.Now), log: &logBuffer{}}
 	f.start()
 	t.Cleanup(func() {

@@ -42,8 +42,9 @@ func (f *fetcher) listOffset(ctx context.Context, c *client, id partitionID, tim
 		resp.ErrorCode = errUnsupportedVersion
 		return resp
 	}
-	var t *topic.Topic
-	if t, resp.ErrorCode = c.watch(ctx, id, nil); t == nil { // keeps the topic loaded
+	t, code := c.watch(ctx, id, nil) // the watch keeps the topic loaded
+	if t == nil {
+		resp.ErrorCode = code
 		return resp
 	}
 	defer t.Index().Unwatch(nil)

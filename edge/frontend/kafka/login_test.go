@@ -89,6 +89,7 @@ func (f *fixture) awaitClosed(c *testClient) {
 }
 
 func TestRealClientAuthenticatesWithAPassword(t *testing.T) {
+	t.Parallel()
 	f := serve(t, secured(nil))
 	f.permit("public/default", catalog.Permissions{"alice": {catalog.Produce}})
 	cl := f.kgo(kgo.SASL(plain.Auth{User: "alice", Pass: testPassword}.AsMechanism()), kgo.AllowAutoTopicCreation())
@@ -98,6 +99,7 @@ func TestRealClientAuthenticatesWithAPassword(t *testing.T) {
 }
 
 func TestRequestsNeedAuthentication(t *testing.T) {
+	t.Parallel()
 	f := serve(t, secured(nil))
 	for _, rt := range new(Server).requestTypes() {
 		if !isHandshake(rt.key) {
@@ -114,6 +116,7 @@ func TestRequestsNeedAuthentication(t *testing.T) {
 }
 
 func TestInvalidCredentialsAreRejectedEvenWithAnAnonymousRole(t *testing.T) {
+	t.Parallel()
 	f := serve(t, secured(func(c *auth.Config) { c.AnonymousRole = "guest" }))
 	f.expectRole(f.dial(), "guest")
 	f.expectRole(f.loginAs("alice"), "alice")
@@ -136,6 +139,7 @@ func TestInvalidCredentialsAreRejectedEvenWithAnAnonymousRole(t *testing.T) {
 }
 
 func TestHandshakeVersion0IsFollowedByABareToken(t *testing.T) {
+	t.Parallel()
 	f := serve(t, secured(nil))
 	begin := func(message string) *testClient {
 		c := f.dial()
@@ -152,6 +156,7 @@ func TestHandshakeVersion0IsFollowedByABareToken(t *testing.T) {
 }
 
 func TestSASLMustFollowItsSequence(t *testing.T) {
+	t.Parallel()
 	f := serve(t, secured(func(c *auth.Config) { c.AnonymousRole = "guest" }))
 	c := f.dial()
 	resp := call[*kmsg.SASLHandshakeResponse](c, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "SCRAM-SHA-256"})
@@ -180,11 +185,13 @@ func TestSASLMustFollowItsSequence(t *testing.T) {
 }
 
 func TestAnyCredentialsAreAcceptedWithoutAuthentication(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.expectRole(f.loginAs("anyone"), "")
 }
 
 func TestExpiredTokenClosesTheConnectionUnlessItIsRenewed(t *testing.T) {
+	t.Parallel()
 	key := auth.NewSecret()
 	var later atomic.Int64
 	f := serve(t, secured(func(c *auth.Config) {
@@ -211,6 +218,7 @@ func TestExpiredTokenClosesTheConnectionUnlessItIsRenewed(t *testing.T) {
 }
 
 func TestClientCertificateGivesARoleWhileItIsTrusted(t *testing.T) {
+	t.Parallel()
 	newCert := func(name string) (tls.Certificate, []byte) {
 		cert, pem, err := wiretest.SelfSignedCert(name, nil)
 		if err != nil {
@@ -250,6 +258,7 @@ func TestClientCertificateGivesARoleWhileItIsTrusted(t *testing.T) {
 }
 
 func TestRevokedPermissionAppliesToTheNextRequest(t *testing.T) {
+	t.Parallel()
 	f := serve(t, secured(nil))
 	f.createTopic("t", 0)
 	c := f.loginAs("alice")
@@ -267,6 +276,7 @@ func TestRevokedPermissionAppliesToTheNextRequest(t *testing.T) {
 
 // franz-go retries a closed connection forever, and reports nothing.
 func TestClientWithoutCredentialsGetsAnErrorForItsTopics(t *testing.T) {
+	t.Parallel()
 	f := serve(t, secured(nil))
 	f.createTopic("t", 0)
 	c := f.dial()

@@ -54,13 +54,15 @@ func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequ
 	size, total := 0, 0
 	for i := range topics {
 		t := &topics[i]
-		if total += t.partitions; total > maxMetadataPartitions && t.code == errNone {
+		total += t.partitions
+		if total > maxMetadataPartitions && t.code == errNone {
 			t.partitions, t.code = 0, errPolicyViolation
 		}
 		size += metadataTopicBytes + len(t.topic) + t.partitions*metadataPartitionBytes
 	}
 	if total > maxMetadataPartitions {
-		c.refuse("metadata", "", fmt.Errorf("%w: the topics have %d partitions, but a response holds %d; ask for fewer topics", edge.ErrLimit, total, maxMetadataPartitions))
+		c.refuse("metadata", "", fmt.Errorf("%w: the topics have %d partitions, but a response holds %d; ask for fewer topics",
+			edge.ErrLimit, total, maxMetadataPartitions))
 	}
 	lease, err := c.leaseResponse(ctx, size)
 	if err != nil {
@@ -112,7 +114,8 @@ func (s *Server) describeTopics(ctx context.Context, c *client, req *kmsg.Metada
 		}
 		seen[t.topic] = true
 		n, err := s.findTopic(ctx, c, t.topic, create)
-		switch t.code = codeOf(err); {
+		t.code = codeOf(err)
+		switch {
 		case err == nil:
 			t.partitions = max(n, 1)
 		case t.code == errUnknownTopicOrPartition && !create: // the client only asks whether it exists

@@ -32,8 +32,12 @@ const maxTopicName = 249
 // validName reports whether Kafka allows the name, and it cannot be mistaken for a partition.
 func validName(local string) bool {
 	_, index := edge.TopicName{Local: local}.Partition()
-	return edge.ValidPart(local) && !strings.ContainsAny(local, "=:") && len(local) <= maxTopicName && local != "." && local != ".." && index < 0
+	isDots := local == "." || local == ".."
+	return isPlainName(local) && len(local) <= maxTopicName && !isDots && index < 0
 }
+
+// isPlainName reports whether s consists of letters, digits and "._-".
+func isPlainName(s string) bool { return edge.ValidPart(s) && !strings.ContainsAny(s, "=:") }
 
 // kafkaName returns the topic and partition by which clients know name.
 func (s *Server) kafkaName(name edge.TopicName) (topic string, partition int32) {
@@ -99,7 +103,7 @@ func ParseAdvertised(address string) (host string, port int32, err error) {
 	} else if number, err = strconv.ParseUint(digits, 10, 16); number == 0 {
 		host = ""
 	}
-	if _, notIP := netip.ParseAddr(host); err != nil || notIP != nil && (!edge.ValidPart(host) || strings.ContainsAny(host, "=:")) {
+	if _, notIP := netip.ParseAddr(host); err != nil || notIP != nil && !isPlainName(host) {
 		return "", 0, fmt.Errorf("advertised address %q: must be HOST or HOST:PORT", address)
 	}
 	return host, int32(number), nil

@@ -115,10 +115,12 @@ func (r *produceRequest) readTopic(t *kmsg.ProduceResponseTopic) error {
 // reserve takes n bytes for more elements of the response. They are not leased, because the request
 // goes on to wait for its client and for the pool.
 func (r *produceRequest) reserve(elements int, n int64) (err error) {
-	if r.elements += int64(elements); r.elements > maxPartitionElements {
+	r.elements += int64(elements)
+	if r.elements > maxPartitionElements {
 		return tooManyElements(kmsg.Produce, r.elements, maxPartitionElements)
 	}
-	if r.bytes += n; r.bytes > smallElements*(elementBytes+explanationBytes) {
+	r.bytes += n
+	if r.bytes > smallElements*(elementBytes+explanationBytes) {
 		err = r.client.reserveRequest(r.x, r.bytes)
 	}
 	return err

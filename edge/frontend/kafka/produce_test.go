@@ -186,6 +186,7 @@ func (f *fixture) awaitPublishMemory() {
 }
 
 func TestFranzGoProducesWithEachCodec(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 2)
 	var want [2][]string
@@ -224,6 +225,7 @@ func (b rawBatch) spread(topic string, n int) *kmsg.ProduceRequest {
 }
 
 func TestLargeProduceRequestIsReadOnePartitionAtATime(t *testing.T) {
+	t.Parallel()
 	const partitions, size = 40, 1 << 20 // more than the memory limit
 	f := serve(t)
 	name := f.createTopic("t", partitions)
@@ -248,6 +250,7 @@ func TestLargeProduceRequestIsReadOnePartitionAtATime(t *testing.T) {
 
 // Clients take a response without an error for a confirmation of all partitions.
 func TestIncompleteProduceRequestIsNotAnswered(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 2)
 	for _, version := range []int16{8, 9} {
@@ -264,6 +267,7 @@ func TestIncompleteProduceRequestIsNotAnswered(t *testing.T) {
 }
 
 func TestOversizedBatchIsRefusedAloneAndNotOvertaken(t *testing.T) {
+	t.Parallel()
 	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 64 << 10 })
 	name := f.createTopic("t", 2)
 	c, req := f.dial(), sequenced(0, "a").spread("t", 2)
@@ -287,6 +291,7 @@ func numberedValues(n int) (values []string) {
 
 // A Pulsar consumer cannot receive an entry above the limit.
 func TestBatchAboveTheMessageSizeIsStoredAsSeveralEntries(t *testing.T) {
+	t.Parallel()
 	const limit = 1 << 20
 	for how, test := range map[string]struct {
 		records int
@@ -332,6 +337,7 @@ func TestBatchAboveTheMessageSizeIsStoredAsSeveralEntries(t *testing.T) {
 }
 
 func TestRetryCompletesABatchOfWhichACrashLeftTheFirstEntries(t *testing.T) {
+	t.Parallel()
 	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 4 << 10 })
 	name, values := f.createTopic("t", 0), numberedValues(100)
 	f.dial().wantOffset(sequenced(0, values[:30]...), 0)
@@ -343,6 +349,7 @@ func TestRetryCompletesABatchOfWhichACrashLeftTheFirstEntries(t *testing.T) {
 }
 
 func TestQuotaAdmitsAllEntriesOfABatchOrNone(t *testing.T) {
+	t.Parallel()
 	f := serve(t, noMaintenance, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 4 << 10 })
 	name, values := f.createTopic("t", 0), numberedValues(1000)
 	f.holdBacklog(name)
@@ -355,6 +362,7 @@ func TestQuotaAdmitsAllEntriesOfABatchOrNone(t *testing.T) {
 }
 
 func TestProduceRefusesBadInputAndStoresNothingOfIt(t *testing.T) {
+	t.Parallel()
 	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 64 << 10 })
 	name := f.createTopic("t", 0)
 	c := f.dial()
@@ -397,6 +405,7 @@ func TestProduceRefusesBadInputAndStoresNothingOfIt(t *testing.T) {
 }
 
 func TestInitProducerIDGivesNewIDsButNoTransactions(t *testing.T) {
+	t.Parallel()
 	c := serve(t).dial()
 	seen := map[int64]bool{}
 	for version := range int16(5) {
@@ -412,6 +421,7 @@ func TestInitProducerIDGivesNewIDsButNoTransactions(t *testing.T) {
 }
 
 func TestProduceWithoutAcksHasNoResponseAndCountsItsLosses(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 0)
 	c := f.dial()
@@ -433,6 +443,7 @@ func TestProduceWithoutAcksHasNoResponseAndCountsItsLosses(t *testing.T) {
 }
 
 func TestBatchesAreQueuedWhileEarlierOnesWaitForTheDisk(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 0)
 	c, retry := f.dial(), f.dial()
@@ -459,6 +470,7 @@ func TestBatchesAreQueuedWhileEarlierOnesWaitForTheDisk(t *testing.T) {
 }
 
 func TestIdempotentProducerStoresOnlyTheNextBatch(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 0)
 	c := f.dial()
@@ -482,6 +494,7 @@ func TestIdempotentProducerStoresOnlyTheNextBatch(t *testing.T) {
 }
 
 func TestSequencesSurviveWrapRestartUnloadAndExpiry(t *testing.T) {
+	t.Parallel()
 	for how, forget := range map[string]func(*fixture, edge.TopicName){
 		"restart": func(f *fixture, _ edge.TopicName) { f.restart() },
 		"expiry":  func(f *fixture, _ edge.TopicName) { f.server.producers.expire(time.Now().Add(producerTimeout)) },
@@ -507,6 +520,7 @@ func TestSequencesSurviveWrapRestartUnloadAndExpiry(t *testing.T) {
 }
 
 func TestRefusedFirstBatchIsNotOvertaken(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	c := f.dial()
 	c.wantCode(sequenced(10, "a"), errUnknownTopicOrPartition)
@@ -525,6 +539,7 @@ func TestRefusedFirstBatchIsNotOvertaken(t *testing.T) {
 }
 
 func TestCorruptFirstBatchIsNotOvertaken(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	c := f.dial()
 	name := f.createTopic("t", 0)
@@ -538,6 +553,7 @@ func TestCorruptFirstBatchIsNotOvertaken(t *testing.T) {
 }
 
 func TestRetriesAfterAFailedAppendKeepTheOrder(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 0)
 	c := f.dial()
@@ -564,6 +580,7 @@ func TestRetriesAfterAFailedAppendKeepTheOrder(t *testing.T) {
 }
 
 func TestFullQuotaRefusesNewBatchesButConfirmsStoredOnes(t *testing.T) {
+	t.Parallel()
 	for policy, code := range map[string]errorCode{catalog.QuotaHold: errKafkaStorageError, catalog.QuotaFail: errPolicyViolation, catalog.QuotaEvict: errNone} {
 		t.Run(policy, func(t *testing.T) {
 			f := serve(t, noMaintenance)
@@ -594,6 +611,7 @@ func TestFullQuotaRefusesNewBatchesButConfirmsStoredOnes(t *testing.T) {
 }
 
 func TestBatchesInFlightBehindARetriableRefusalAreRetriable(t *testing.T) {
+	t.Parallel()
 	f := serve(t, noMaintenance)
 	name := f.createTopic("t", 0)
 	f.holdBacklog(name)
@@ -611,6 +629,7 @@ func TestBatchesInFlightBehindARetriableRefusalAreRetriable(t *testing.T) {
 }
 
 func TestFranzGoStoresEachRecordOnceAndInOrderThroughFaults(t *testing.T) {
+	t.Parallel()
 	f := serve(t, noMaintenance)
 	name := f.createTopic("t", 0)
 	f.holdBacklog(name)
@@ -654,6 +673,7 @@ func TestFranzGoStoresEachRecordOnceAndInOrderThroughFaults(t *testing.T) {
 }
 
 func TestTopicPoliciesApplyToKafkaProducers(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 0)
 	c := f.dial()
@@ -688,6 +708,7 @@ func TestTopicPoliciesApplyToKafkaProducers(t *testing.T) {
 }
 
 func TestPublishRateDelaysBatchesWithoutLosingThem(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	name := f.createTopic("t", 0)
 	f.createTopic("other", 0)
@@ -722,6 +743,7 @@ func TestPublishRateDelaysBatchesWithoutLosingThem(t *testing.T) {
 }
 
 func TestBatchesThatExpandStayWithinTheMemoryLimit(t *testing.T) {
+	t.Parallel()
 	const size, batches = 200 << 10, 30
 	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(8 << 20) })
 	f.createTopic("t", 0)
@@ -749,6 +771,7 @@ func TestBatchesThatExpandStayWithinTheMemoryLimit(t *testing.T) {
 }
 
 func TestProducersAreLimitedAndExpire(t *testing.T) {
+	t.Parallel()
 	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
 	name := f.createTopic("t", 0)
 	table, c := f.server.producers, f.dial()
@@ -768,6 +791,7 @@ func TestProducersAreLimitedAndExpire(t *testing.T) {
 }
 
 func TestIdempotentClientWithoutMemoryMustReconnect(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.createTopic("t", 0)
 	c := f.dial()
@@ -790,6 +814,7 @@ func (r fixedRole) Authenticate(context.Context, edge.Credentials) (edge.Identit
 func (fixedRole) Valid(edge.Identity) bool { return true }
 
 func TestProduceNeedsThePermissionForEveryBatch(t *testing.T) {
+	t.Parallel()
 	f := serve(t, func(o *Options, b *broker.Options) { o.Authenticator, b.Authorize = fixedRole("pump"), true })
 	name := f.createTopic("t", 0)
 	grant := func(action catalog.Action) {
@@ -806,6 +831,7 @@ func TestProduceNeedsThePermissionForEveryBatch(t *testing.T) {
 }
 
 func TestProducerIDBelongsToItsRole(t *testing.T) {
+	t.Parallel()
 	f := serve(t, secured(nil))
 	name := f.createTopic("t", 0)
 	f.permit(name.String(), catalog.Permissions{"alice": {catalog.Produce}})
@@ -819,6 +845,7 @@ func TestProducerIDBelongsToItsRole(t *testing.T) {
 }
 
 func TestFullDiskIsAnsweredAsConfigured(t *testing.T) {
+	t.Parallel()
 	for policy, code := range map[broker.FullPolicy]errorCode{broker.FullHold: errKafkaStorageError, broker.FullFail: errPolicyViolation} {
 		t.Run(fmt.Sprint(code), func(t *testing.T) {
 			f := serve(t, func(_ *Options, o *broker.Options) { o.WhenFull = policy })

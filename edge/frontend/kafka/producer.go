@@ -26,11 +26,11 @@ const (
 
 // producerKey identifies a producer. Clients without idempotence share one per role and host.
 type producerKey struct {
-	topic     string // as the client names it
+	topic     string // the name that the client uses
 	partition int32
 	role      string
 	id        int64  // -1 without idempotence
-	host      string // only without idempotence
+	host      string // set only without idempotence
 }
 
 // producer publishes the batches of one client on one partition. It outlives connections, and
@@ -57,7 +57,7 @@ type producer struct {
 	// Guarded by producerTable.mu.
 	users    int
 	lastUsed time.Time
-	position *list.Element // in producerTable.byUse
+	position *list.Element // its element of producerTable.byUse
 	charge   memory.Charge
 
 	// mu is held from producerTable.acquire to release, also while waiting for the store. The store's
@@ -94,7 +94,7 @@ type batchAppend struct {
 	core          *topic.Producer // nil for a duplicate that is known to be durable
 
 	done   chan struct{} // closed once the following are set
-	offset int64         // of the first record; -1 for a duplicate whose offset is unknown
+	offset int64         // the first record's offset; -1 for a duplicate whose offset is unknown
 	err    error
 }
 
@@ -199,7 +199,8 @@ func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, s
 		if err != nil {
 			link.broken.Store(true)
 		}
-		if left--; left > 0 {
+		left--
+		if left > 0 {
 			return
 		}
 		p.srv.producers.converter.overdraft.Repay(kept)

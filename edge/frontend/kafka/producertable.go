@@ -35,10 +35,10 @@ type producerTable struct {
 	stop      context.CancelFunc
 	wg        sync.WaitGroup
 
-	mu    sync.Mutex // before the locks of the core
+	mu    sync.Mutex // is locked before the locks of the core
 	byKey map[producerKey]*producer
-	byUse list.List // of *producer, least recently used first
-	peak  int       // for memory.ShrinkMap
+	byUse list.List // holds *producer, least recently used first
+	peak  int       // see memory.ShrinkMap
 }
 
 // newProducerTable returns an empty table, which the caller must close.

@@ -57,6 +57,7 @@ func eachVersion(visit func(t requestType, version int16)) {
 }
 
 func TestEveryServedVersionIsAnswered(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	eachVersion(func(rt requestType, version int16) {
 		for _, n := range []int{0, 2} {
@@ -71,6 +72,7 @@ func TestEveryServedVersionIsAnswered(t *testing.T) {
 }
 
 func TestAdvertisedVersions(t *testing.T) {
+	t.Parallel()
 	want := "[0:0-9 1:4-12 2:1-6 3:0-9 8:2-6 9:1-7 10:0-3 11:0-4 12:0-2 13:0-2 14:0-2 15:0-4 16:0-3 17:0-1 18:0-4 19:2-4 20:1-3 22:0-2 32:1-2 36:0-1 42:0-1]"
 	c := serve(t).dial()
 	for version := range int16(5) {
@@ -87,6 +89,7 @@ func TestAdvertisedVersions(t *testing.T) {
 }
 
 func TestTooNewApiVersionsIsAnsweredInVersion0(t *testing.T) {
+	t.Parallel()
 	c := serve(t).dial()
 	id := c.send(&kmsg.ApiVersionsRequest{Version: 99})
 	resp := c.receive(&kmsg.ApiVersionsRequest{}, id).(*kmsg.ApiVersionsResponse)
@@ -100,6 +103,7 @@ func TestTooNewApiVersionsIsAnsweredInVersion0(t *testing.T) {
 
 // The scanner must agree with kmsg on where each field is, or a count could escape it.
 func TestScannerConsumesExactlyWhatKmsgEncodes(t *testing.T) {
+	t.Parallel()
 	eachVersion(func(rt requestType, version int16) {
 		if rt.read != nil {
 			return
@@ -136,6 +140,7 @@ func claiming(key kmsg.Key, version int16, size uint32) []byte {
 }
 
 func TestBadRequestsCloseTheConnection(t *testing.T) {
+	t.Parallel()
 	tagged := &kmsg.MetadataRequest{Version: 9}
 	for i := range uint32(maxElements) {
 		tagged.UnknownTags.Set(i, nil)
@@ -187,6 +192,7 @@ func TestBadRequestsCloseTheConnection(t *testing.T) {
 
 // librdkafka leaves three bytes of a placeholder in its request for all topics.
 func TestUnknownTagsAndTrailingBytesAreIgnored(t *testing.T) {
+	t.Parallel()
 	c := serve(t).dial()
 	c.write(rawRequest(kmsg.Metadata, 9, 1, 5, 2, 'h', 'i' /* header tag */, 0, 0, 0, 0, 1, 9, 0 /* body tag */, 0, 0, 0))
 	c.receive(&kmsg.MetadataRequest{Version: 9}, 1)
@@ -194,6 +200,7 @@ func TestUnknownTagsAndTrailingBytesAreIgnored(t *testing.T) {
 
 // Sarama sends the versions of its configured Kafka release without asking, and hides a closed connection.
 func TestVersionsBelowTheAdvertisedOnesAreAnswered(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	f.source("t").batch(nil, "a", "b")
 	c := f.dial()
@@ -225,6 +232,7 @@ func TestVersionsBelowTheAdvertisedOnesAreAnswered(t *testing.T) {
 }
 
 func TestRequestsMayNameAllPartitionsOfAMetadataResponse(t *testing.T) {
+	t.Parallel()
 	c, n := serve(t).dial(), maxMetadataPartitions
 	commit := commitRequest("g", "t", 0, "")
 	commit.Topics[0].Partitions = slices.Repeat(commit.Topics[0].Partitions, n)

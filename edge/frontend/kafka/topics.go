@@ -59,7 +59,8 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 	if err != nil {
 		return 0, err
 	}
-	switch partitions = int(t.NumPartitions); {
+	partitions = int(t.NumPartitions)
+	switch {
 	case partitions == -1 && len(t.ReplicaAssignment) > 0:
 		partitions = len(t.ReplicaAssignment)
 	case partitions == -1:
@@ -217,7 +218,7 @@ func (s *Server) deleteTopic(ctx context.Context, c *client, topic string) error
 // Deviations: there are few configurations, and no synonyms or documentation. The retention is that of
 // messages which no subscription needs; it is 0 without a policy, although storage.keep_acked may keep them.
 func (s *Server) describeConfigs(ctx context.Context, c *client, req *kmsg.DescribeConfigsRequest) (kmsg.Response, memory.Lease) {
-	const resourceBytes = 768 // in the response
+	const resourceBytes = 768 // the size of one resource in the response
 	lease, err := c.leaseResponse(ctx, len(req.Resources)*resourceBytes)
 	if err != nil {
 		return nil, lease

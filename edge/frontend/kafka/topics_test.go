@@ -40,6 +40,7 @@ func (c *testClient) expectTopics(req *kmsg.MetadataRequest, want string) {
 }
 
 func TestMetadataListsTheTopicsThatKafkaClientsCanUse(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	if err := f.broker.Catalog().EnsureNamespace(t.Context(), "public", "public/other"); err != nil {
 		t.Fatal(err)
@@ -63,6 +64,7 @@ func TestMetadataListsTheTopicsThatKafkaClientsCanUse(t *testing.T) {
 }
 
 func TestMetadataCreatesATopicOnlyIfBothSidesAllowIt(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		request, broker bool
 		partitions      int
@@ -75,6 +77,7 @@ func TestMetadataCreatesATopicOnlyIfBothSidesAllowIt(t *testing.T) {
 }
 
 func TestMetadataRevealsOnlyPermittedTopics(t *testing.T) {
+	t.Parallel()
 	f := serve(t, secured(nil))
 	f.permit(f.createTopic("mine", 2).String(), catalog.Permissions{"alice": {catalog.Consume}})
 	f.createTopic("theirs", 0)
@@ -85,6 +88,7 @@ func TestMetadataRevealsOnlyPermittedTopics(t *testing.T) {
 }
 
 func TestMetadataResponseIsLimited(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	for i := range 11 {
 		name, _ := edge.ParseTopicName(string(rune('a' + i)))
@@ -98,6 +102,7 @@ func TestMetadataResponseIsLimited(t *testing.T) {
 }
 
 func TestAdvertisedAddress(t *testing.T) {
+	t.Parallel()
 	for advertised, want := range map[string]string{"": "127.0.0.1:PORT", "pi.local": "pi.local:PORT", "pi:19092": "pi:19092", "::1": "::1:PORT", "[::1]:5": "::1:5"} {
 		f := serve(t, func(o *Options, _ *broker.Options) { o.Advertised = advertised })
 		_, port, _ := net.SplitHostPort(f.addr)
@@ -139,6 +144,7 @@ func (c *testClient) expectDeletion(topic string, want errorCode) {
 }
 
 func TestCreateTopics(t *testing.T) {
+	t.Parallel()
 	c := serve(t).dial()
 	dryRun, assigned := newTopic("dry", 1), newTopic("assigned", -1)
 	dryRun.ValidateOnly, assigned.Topics[0].ReplicaAssignment = true, make([]kmsg.CreateTopicsRequestTopicReplicaAssignment, 2)
@@ -169,6 +175,7 @@ func (c *testClient) describeConfigs(kind kmsg.ConfigResourceType, name string, 
 }
 
 func TestTopicConfigurationsBecomePolicies(t *testing.T) {
+	t.Parallel()
 	f := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 5000 })
 	c := f.dial()
 	for i, tc := range []struct{ configs, want string }{
@@ -198,6 +205,7 @@ func TestTopicConfigurationsBecomePolicies(t *testing.T) {
 }
 
 func TestDeleteTopicsDisconnectsProducers(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	c := f.dial()
 	for _, partitions := range []int32{1, 2} {
@@ -211,6 +219,7 @@ func TestDeleteTopicsDisconnectsProducers(t *testing.T) {
 }
 
 func TestDeleteTopicsKeepsAnUnforwardedBacklog(t *testing.T) {
+	t.Parallel()
 	f := serve(t, func(_ *Options, o *broker.Options) {
 		o.OnCreate = func(edge.TopicName) []string { return []string{"uplink"} }
 		o.SystemSubscription = func(edge.TopicName, string) edge.SystemSubscription {
@@ -226,6 +235,7 @@ func TestDeleteTopicsKeepsAnUnforwardedBacklog(t *testing.T) {
 }
 
 func TestOnlyAdministratorsCreateAndDeleteTopics(t *testing.T) {
+	t.Parallel()
 	f := serve(t, secured(nil))
 	user, admin := f.loginAs("alice"), f.loginAs("admin")
 	admin.expectCreation(newTopic("t", 1), errNone)

@@ -237,7 +237,7 @@ func (s *Server) sweepRevoked(atOnce bool) (unconfirmed bool) {
 		deleted[user{sess.role, sess.method}] = false
 	}
 	s.mu.Unlock()
-	for u := range deleted { // without the lock, because each call checks the file
+	for u := range deleted { // the lock is not held, because each call checks the file
 		deleted[u] = s.isUserDeleted(u.role, u.method)
 	}
 

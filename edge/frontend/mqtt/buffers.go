@@ -5,9 +5,9 @@ import "wayside/edge/memory"
 // How many bytes one subscriber may have in memory depends on how much of the budget is used, so
 // that slow subscribers leave room for the others.
 const (
-	minShare      = 2 << 10  // always; it is part of connectionBytes
-	normalShare   = 32 << 10 // while less than three quarters are used
-	burstShare    = 1 << 20  // while less than half is used
+	minShare      = 2 << 10  // always applies; it is part of connectionBytes
+	normalShare   = 32 << 10 // applies while less than three quarters are used
+	burstShare    = 1 << 20  // applies while less than half is used
 	deliveryBytes = 64       // memory of a delivery without its message
 )
 
@@ -65,7 +65,8 @@ func (b *bufferBudget) fits(buffered int64, m *message) bool {
 // retain charges a delivery of m, and returns the size of m.
 func (b *bufferBudget) retain(m *message) int64 {
 	size := m.size()
-	if m.refs++; m.refs == 1 {
+	m.refs++
+	if m.refs == 1 {
 		m.lease = b.limiter.ForceAcquire(memory.PoolRead, size)
 		b.used += size
 		m.large = size > b.limit()/2
@@ -80,7 +81,8 @@ func (b *bufferBudget) retain(m *message) int64 {
 // release undoes retain.
 func (b *bufferBudget) release(m *message) {
 	b.used -= deliveryCost(m)
-	if m.refs--; m.refs == 0 {
+	m.refs--
+	if m.refs == 0 {
 		b.used -= m.lease.Bytes()
 		if m.large {
 			b.large -= m.lease.Bytes()

@@ -127,7 +127,7 @@ func (c *conn) finish(err error) {
 	s.mu.Lock()
 	c.closeLocked(err)
 	s.mu.Unlock()
-	_, _ = io.Copy(io.Discard, c.in.buf) // until the client closes, or the deadline
+	_, _ = io.Copy(io.Discard, c.in.buf) // this ends when the client closes, or at the deadline
 	s.mu.Lock()
 	for c.out.writing {
 		c.state.changed.Wait()
@@ -259,7 +259,8 @@ func (c *conn) checkAnswerFits(request packet.Type, filters int) error {
 	if c.sock.fits(packet.Header{Length: 3 + filters}.Size()) { // after the packet ID and the property length
 		return nil
 	}
-	return packet.Errorf(packet.PacketTooLarge, "the answer to %v with %d filters would exceed the client's Maximum Packet Size of %d", request, filters, c.sock.maxPacketSize)
+	return packet.Errorf(packet.PacketTooLarge, "the answer to %v with %d filters would exceed the client's Maximum Packet Size of %d",
+		request, filters, c.sock.maxPacketSize)
 }
 
 // apply returns parseErr if it is set. Otherwise it calls handler with Server.mu held, and waits until
@@ -418,11 +419,11 @@ func (st *connState) mayDeliver() bool {
 	return st.acknowledged && !st.closed && st.closeReason == nil && st.pendingSubacks == 0
 }
 
-// closeSoonLocked closes the connection from another goroutine. Routing must not change the sessions.
-func (st *connState) closeSoonLocked(reason error) {
-	if st.closeReason == nil {
+// closeAfterLocked has the timer close the connection, for callers that must not change the sessions.
+func (st *connState) closeAfterLocked(delay time.Duration, reason error) {
+	if !st.closed && st.closeReason == nil && st.timer != nil {
 		st.closeReason = reason
-		st.timer.Reset(0)
+		st.timer.Reset(delay)
 	}
 }
 

@@ -20,7 +20,7 @@ import (
 
 // Estimated memory of a connection in bytes, measured on a 64-bit platform.
 const (
-	connectionBytes = 15<<10 + clients.EntryBytes // with its reader's stack, its read buffer and minShare
+	connectionBytes = 15<<10 + clients.EntryBytes // includes its reader's stack, its read buffer and minShare
 	tlsBytes        = 24 << 10
 )
 
@@ -69,7 +69,10 @@ func (c *conn) connect() error {
 // expectsConnack reports whether a refusal is answered. A malformed CONNECT is not, and before 5.0
 // neither is one with any other violation.
 func (c *conn) expectsConnack(r packet.Reason) bool {
-	return c.sock.version == packet.V5 && r != packet.MalformedPacket || r == packet.UnsupportedProtocolVersion || c.sock.version != 0 && !isViolation(r)
+	if c.sock.version == packet.V5 {
+		return r != packet.MalformedPacket
+	}
+	return r == packet.UnsupportedProtocolVersion || c.sock.version != 0 && !isViolation(r)
 }
 
 func (c *conn) readConnect() (p packet.Connect, err error) {
@@ -197,7 +200,8 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 	s.connected++
 	c.state.timer = s.afterFuncLocked(c.keepAlive, c.checkAliveLocked)
 	// A client that cannot be stored is refused only if it would lose a new persistent session.
-	if err := c.storeSessionLocked(replaced); err != nil && sess.persistent && present == nil && !c.state.closed {
+	mustBeStored := sess.persistent && present == nil
+	if err := c.storeSessionLocked(replaced); err != nil && mustBeStored && !c.state.closed {
 		sess.expiry = 0
 		sess.discardWillLocked()
 		return packet.Errorf(packet.ServerUnavailable, "the session cannot be stored: %v", err)
@@ -279,7 +283,8 @@ func (r *sessionRequest) prepareLocked() (*session, *will, error) {
 	}
 	if r.Will != nil {
 		if l, _ := s.logFor(r.Will.Topic); !sess.mayWriteLocked(l, r.Will.Topic) {
-			denied := packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q: %s", sess.role, abbreviate(r.Will.Topic), sess.denialLocked(l, r.Will.Topic))
+			denied := packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q: %s",
+				sess.role, abbreviate(r.Will.Topic), sess.denialLocked(l, r.Will.Topic))
 			return nil, nil, &refusal{denied, clients.ReasonPermission, r.Will.Topic}
 		}
 	}

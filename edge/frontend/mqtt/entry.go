@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
@@ -83,10 +84,9 @@ func fromPulsar(single *wire.SingleMessage, defaultTopic string) (*message, erro
 		}
 		m.Topic = string(key)
 	}
+	m.Topic = cmp.Or(m.Topic, defaultTopic)
 	if m.Topic == "" {
-		if m.Topic = defaultTopic; m.Topic == "" {
-			return nil, errors.New("the message has no key; set the key to the MQTT topic name")
-		}
+		return nil, errors.New("the message has no key; set the key to the MQTT topic name")
 	}
 	for _, p := range single.Properties {
 		if err := m.setProperty(p); err != nil {
@@ -136,8 +136,8 @@ func (m *message) setProperty(p wire.Property) (err error) {
 // origin is the annotation of an entry in a log. Only the server can set it.
 type origin struct {
 	kind     originKind
-	id       uint64 // of the session for originQoS2, of the will for originWill
-	packetID uint16 // for originQoS2
+	id       uint64 // the session's ID for originQoS2, the will's for originWill
+	packetID uint16 // set for originQoS2
 }
 
 type originKind byte

@@ -75,8 +75,8 @@ type audience struct {
 type feedIndex struct {
 	feeds     map[feedKey]*feed
 	filters   filter.Trie[*feed]
-	audiences map[uint64]*audience // by hash
-	cache     map[string]*audience // by topic name
+	audiences map[uint64]*audience // keyed by hash
+	cache     map[string]*audience // keyed by topic name
 	matches   []*feed              // scratch space
 
 	activations uint64 // changes when a feed gets a link with a consumer; never 0
@@ -372,7 +372,7 @@ func (sub *subscription) unlinkLocked() {
 		q.removeLinkLocked(l)
 	case closed <= maxClosedGroupLinks && (q.group != nil || q.session.reserve(l.closedBytes(), "the queue of a removed MQTT subscription") == nil):
 		q.markDirtyLocked()
-		q.flushLocked() // before the subscription's record changes
+		q.flushLocked() // this precedes the change of the subscription's record
 	default:
 		q.discardLinkLocked(l)
 	}

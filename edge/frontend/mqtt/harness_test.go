@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"log/slog"
 	"net"
 	"strings"
@@ -23,6 +24,12 @@ import (
 	"wayside/edge/topic"
 	"wayside/wire"
 )
+
+// TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel overrides that.
+func TestMain(m *testing.M) {
+	flag.Set("test.parallel", "8")
+	m.Run()
+}
 
 var errDisk = errors.New("input/output error")
 

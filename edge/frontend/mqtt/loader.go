@@ -279,7 +279,7 @@ func (q *queue) applyLocked(items []loadItem, entries []*edge.Entry) (progress b
 			}
 		}
 	}
-	if progress && len(q.replay) == 0 && q.behind { // so that later messages need not wait for another step
+	if progress && len(q.replay) == 0 && q.behind { // later messages then need not wait for another step
 		q.behind = len(q.newItems(1)) > 0
 	}
 	return progress

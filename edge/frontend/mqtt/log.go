@@ -40,7 +40,7 @@ type messageLog struct {
 	// While there is no producer, QoS 1 and 2 publishes are held. Those that the last producer
 	// returned precede those that never reached it.
 	returned, held []*publish
-	heldBytes      int64 // of returned and held
+	heldBytes      int64 // the size of returned and held
 }
 
 // allowance returns how many bytes the log may hold without leases: an equal part of a sixteenth of
@@ -67,7 +67,7 @@ type publish struct {
 	conn     *conn // the connection to answer
 	qos      byte
 	packetID uint16
-	denied   bool // before its payload was read, which is therefore incomplete
+	denied   bool // it was denied before its payload was read, which is therefore incomplete
 	repeats  int  // retransmissions that arrived before the answer
 
 	position edge.Position // set once it is stored
@@ -75,7 +75,7 @@ type publish struct {
 	reason   packet.Reason
 	routing  *routingItem // its place in the routing order, or nil once it has left
 	storing  bool         // held or submitted
-	counted  bool         // in session.admitted
+	counted  bool         // session.admitted includes it
 }
 
 // isLive reports whether p is routed from memory instead of from the log.
@@ -343,7 +343,8 @@ func (l *messageLog) connect() error {
 		async.Signal(s.checkpointDue)
 	}
 	l.refusal, l.failure = nil, err
-	if !errors.Is(err, edge.ErrQuotaHold) && !errors.Is(err, edge.ErrStoreFull) && !errors.Is(err, edge.ErrUnloaded) && s.ctx.Err() == nil {
+	isTemporary := errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrStoreFull) || errors.Is(err, edge.ErrUnloaded)
+	if !isTemporary && s.ctx.Err() == nil {
 		l.refusal = err
 		l.releaseHeldLocked(anyPublish, func(p *publish) { l.failLocked(p, refusalReason(err), err) })
 	}

@@ -114,7 +114,8 @@ func (w *connWriter) isStuckWriting() bool {
 // noteRoutedLocked requests a checkpoint once enough bytes would be replayed. They also count toward
 // the store's quota until then.
 func (s *Server) noteRoutedLocked(n int) {
-	if s.routedBytes += int64(n); s.routedBytes >= s.checkpointBytes {
+	s.routedBytes += int64(n)
+	if s.routedBytes >= s.checkpointBytes {
 		async.Signal(s.checkpointDue)
 	}
 }

@@ -16,7 +16,7 @@ import (
 type message struct {
 	packet.Message
 	sender   string          // client ID of the publisher, or "" if it is not an MQTT client
-	owner    *memory.Owner   // of the retained message that it may become; nil if that is not known
+	owner    *memory.Owner   // owns the retained message that it may become; nil if that is not known
 	received clock.Timestamp // when its expiry interval began
 
 	record []byte       // cached result of encode
@@ -49,7 +49,8 @@ func (m *message) setReceived(meta *edge.EntryMetadata) {
 	if waited <= 0 {
 		return
 	}
-	if m.Expiry = uint32(max(int64(m.Expiry)-waited, 0)); m.Expiry == 0 { // it has expired, so it must be a second old
+	m.Expiry = uint32(max(int64(m.Expiry)-waited, 0))
+	if m.Expiry == 0 { // it has expired, so it must be a second old
 		m.received.Wall, m.received.Up = m.received.Wall-1000, m.received.Up-1000
 	}
 }
@@ -105,7 +106,7 @@ func (m *message) encode() []byte {
 	}
 	memory.MakeRoom(len(m.Payload))
 	m.record = append(append(make([]byte, 0, len(b)+len(m.Payload)), b...), m.Payload...)
-	m.Payload = m.record[len(b):] // so that only one copy stays in memory
+	m.Payload = m.record[len(b):] // only one copy stays in memory
 	return m.record
 }
 
@@ -170,7 +171,8 @@ func popFront[T any](fifo *[]T) T {
 	var zero T
 	first := (*fifo)[0]
 	(*fifo)[0] = zero
-	if *fifo = (*fifo)[1:]; len(*fifo) == 0 {
+	*fifo = (*fifo)[1:]
+	if len(*fifo) == 0 {
 		*fifo = nil
 	}
 	return first

@@ -23,8 +23,8 @@ const Subscription = "wayside.mqtt"
 const (
 	maxControlPacket = 256 << 10       // bytes of a packet other than PUBLISH
 	maxInflight      = 1024            // unacknowledged messages in each direction
-	maxTopicAliases  = 64              // from a client
-	maxSubscriptions = 1<<copyBits - 1 // of one session
+	maxTopicAliases  = 64              // aliases that one client may set
+	maxSubscriptions = 1<<copyBits - 1 // subscriptions of one session
 )
 
 // Mapping sends the messages whose topic name matches Filter to the log Topic.

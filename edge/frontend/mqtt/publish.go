@@ -158,7 +158,9 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 // stored, usually because it is a retransmission.
 func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 	sess, exactlyOnce := c.session, p.qos == 2
-	if first := sess.unanswered[p.packetID]; first != nil && first.qos == p.qos && (exactlyOnce || dup && first.conn == c) {
+	first := sess.unanswered[p.packetID]
+	isIDInUse := first != nil && first.qos == p.qos
+	if isIDInUse && (exactlyOnce || dup && first.conn == c) {
 		if first.conn == c {
 			first.repeats = min(first.repeats+1, maxRepeats)
 		} else {
@@ -233,9 +235,10 @@ func (p *publish) rejectLocked(reason packet.Reason, err error) {
 	if class == clients.ReasonRequest {
 		class = reasonFor(reason)
 	}
+	canAnswer := c.sock.version == packet.V5 && reason != packet.ServerUnavailable && reason != packet.PacketTooLarge
 	switch {
 	case c.state.closed:
-	case p.qos > 0 && (c.sock.version < packet.V5 || reason == packet.ServerUnavailable || reason == packet.PacketTooLarge):
+	case p.qos > 0 && !canAnswer:
 		c.srv.counters.Rejected++
 		c.closeLocked(&refusal{packet.Errorf(reason, "PUBLISH to %q refused: %s", name, errorText(err)), class, name})
 	default:

@@ -34,7 +34,7 @@ type queue struct {
 
 	// Reading.
 	next          int64   // sequence number
-	nextIndex     int64   // of the next slot
+	nextIndex     int64   // the index of the next slot
 	open          []*slot // ascending
 	replay, ready []*slot
 	readyBytes    int64
@@ -69,7 +69,7 @@ type slot struct {
 	finished bool // no longer in queue.open
 	packetID uint16
 	writer   *connWriter   // the writer that it is assigned to or was sent by, or nil
-	sentAt   time.Duration // since the server started
+	sentAt   time.Duration // the server's uptime
 }
 
 type slotState byte

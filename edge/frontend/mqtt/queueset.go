@@ -25,8 +25,8 @@ const (
 
 // The annotation of a copy consists of uvarints: its kind, its sequence number, and what the kind adds.
 const (
-	copyMatched   = iota // for the feeds whose filter matches; adds audience.sender
-	copyAddressed        // for direct feeds; adds the queue ID and the options of each
+	copyMatched   = iota // goes to the feeds whose filter matches; adds audience.sender
+	copyAddressed        // goes to direct feeds; adds the queue ID and the options of each
 	copyUnlisted         // a volatile copy, or one that a compaction has moved; recovery ignores it
 )
 
@@ -39,8 +39,8 @@ type queueSet struct {
 	memory memory.Charge
 
 	log, cursors edge.Log // nil until they are open
-	copied       []int64  // by log number: the highest sequence ID before the server started
-	nextSeq      int64    // of the next copy
+	copied       []int64  // each log's highest sequence ID before the server started
+	nextSeq      int64    // the sequence number of the next copy
 	durableSeq   int64    // the copies below it are durable
 	end          int64    // index in the log after the last durable entry
 
@@ -48,7 +48,7 @@ type queueSet struct {
 	submitted int           // leading elements of pending that the log has
 	refused   int           // how many of those it has refused
 	failure   error         // why opening or appending has failed; maintenance retries
-	failedAt  time.Duration // since the server started: the first failure after the last success, or 0
+	failedAt  time.Duration // the server's uptime at the first failure after the last success, or 0
 	copying   int64         // bytes of pending
 	overflow  []*feed       // the volatile feeds that take the message that is being routed
 
@@ -181,7 +181,7 @@ func (qs *queueSet) addressLocked(m *message, feeds []*feed, src source, number 
 // one message share the copy that flushOverflowLocked makes.
 func (qs *queueSet) addOverflowLocked(q *queue, d delivery) {
 	f := qs.directFeed(q, d.deliveryOptions)
-	if i := f.scratch; i >= 0 && i < int64(len(qs.overflow)) && qs.overflow[i] == f { // also through a shared subscription
+	if i := f.scratch; i >= 0 && i < int64(len(qs.overflow)) && qs.overflow[i] == f { // a shared subscription delivers it too
 		qs.addressLocked(d.msg, []*feed{f}, source{}, 0)
 		return
 	}

@@ -23,10 +23,10 @@ const (
 // lists it. The log can only be trimmed from its start, so a compaction moves the oldest live messages to its
 // end once enough dead ones have gathered behind them.
 type queueSpace struct {
-	limit    int64 // of live: the quota, or less while the store is short of space
+	limit    int64 // limits live: the quota, or less while the store is short of space
 	live     int64 // bytes, as of the last maintenance
 	appended int64 // bytes since then
-	ceiling  int64 // of live while other backlogs fill the store; see holdLocked
+	ceiling  int64 // limits live while other backlogs fill the store; see holdLocked
 	maxDead  int64 // see edge.StoreStats.MaxGarbage
 
 	offset     int64       // bytes of all entries that the log has ever had
@@ -39,7 +39,7 @@ type queueSpace struct {
 	savedStart  milestone // the first live entry at that time
 	savedBytes  int64     // size of the saved index
 	savingIndex bool
-	evicted     bool // since the index was saved
+	evicted     bool // messages were evicted since the index was saved
 	trimming    bool
 }
 
@@ -51,7 +51,7 @@ type move struct {
 	audience *audience
 	entries  []seqlist.Entry
 	stored   int  // leading entries whose At is the new one
-	last     bool // of its step
+	last     bool // it is the last move of its step
 }
 
 // threshold returns the number of bytes that are worth trimming.
@@ -191,7 +191,7 @@ func (qs *queueSet) evictLocked(excess int64, cost func(*audience, seqlist.Total
 	for _, q := range qs.all {
 		first := q.firstNeeded()
 		qs.visits++
-		var weight int64 // of all that the queue keeps live, which can be more than it delivers
+		var weight int64 // counts all that the queue keeps live, which can be more than it delivers
 		for _, l := range q.links {
 			for _, a := range l.feed.audiences {
 				if a.visit != qs.visits {

@@ -30,8 +30,8 @@ type legacyLog struct {
 	log        edge.Log
 	name       edge.TopicName
 	end        int64
-	attachment []byte  // of its cursor; it applies until the queue has saved its own
-	copied     []int64 // as in queueSet
+	attachment []byte  // its cursor's attachment, which applies until the queue has saved its own
+	copied     []int64 // see queueSet.copied
 	audience   *audience
 	start      int64 // the first live index, as saved
 	trimming   bool
@@ -266,7 +266,7 @@ func (qs *queueSet) restoreIndex(messages, cursors openedLog, owner func(uint64)
 		if len(q.open) > 0 {
 			q.locateSlots()
 			q.requeueLocked(nil)
-			if q.legacy != nil { // before its log is deleted
+			if q.legacy != nil { // the cursor must be saved before its log is deleted
 				q.markDirtyLocked()
 			}
 		}
@@ -499,7 +499,8 @@ func (qs *queueSet) trimLegacyLocked() {
 	qs.legacy = slices.DeleteFunc(qs.legacy, func(q *queue) bool {
 		ll := q.legacy
 		start := min(ll.audience.messages.First(), 0) + ll.end
-		if start == ll.end && (q.closed || replayed && qs.cursors != nil) {
+		isReplaced := replayed && qs.cursors != nil
+		if start == ll.end && (q.closed || isReplaced) {
 			q.flushLocked()
 			q.legacy = nil
 			ll.log.Close(func(error) {})
@@ -522,7 +523,9 @@ func (qs *queueSet) trimLegacyLocked() {
 // closeLocked saves the index and closes the logs. closed is done when that has ended.
 func (qs *queueSet) closeLocked(closed *sync.WaitGroup) {
 	logs := []edge.Log{qs.log, qs.cursors}
-	if sp := &qs.space; qs.log != nil && qs.isRestored && (sp.saved.index != qs.end || sp.evicted) {
+	sp := &qs.space
+	isIndexStale := sp.saved.index != qs.end || sp.evicted
+	if qs.log != nil && qs.isRestored && isIndexStale {
 		sp.savingIndex = false
 		qs.saveIndexLocked(sp.savedStart)
 	}

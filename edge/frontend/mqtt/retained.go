@@ -34,15 +34,15 @@ const RetainedTable = "mqtt-retained"
 type retainedStore struct {
 	srv   *Server
 	table *kvlog.Table
-	scans int   // in progress
+	scans int   // the number of scans in progress
 	space int64 // the size in bytes up to which the store has room for the table
 
-	quota *memory.Quota // of Options.RetainedQuota
+	quota *memory.Quota // divides Options.RetainedQuota among the owners
 	// owners has the messages that were stored since the start, by a hash of the topic name. The others have no owner.
 	owners         map[uint64]retainedOwner
-	ownersPeak     int // for memory.ShrinkMap
+	ownersPeak     int // see memory.ShrinkMap
 	seed           maphash.Seed
-	otherProtocols *memory.Owner // of all messages that did not arrive over MQTT
+	otherProtocols *memory.Owner // owns all messages that did not arrive over MQTT
 }
 
 // retainedOwner is the owner of a retained message, and the bytes of the quota that the message takes.
@@ -62,7 +62,7 @@ func (rs *retainedStore) open() (err error) {
 		return err
 	}
 	rs.quota, rs.owners, rs.seed = memory.NewQuota(s.opts.RetainedQuota), map[uint64]retainedOwner{}, maphash.MakeSeed()
-	rs.space = math.MaxInt64 // until the first maintenance, so that a replay retains what was retained
+	rs.space = math.MaxInt64 // a replay must retain what was retained; maintenance sets the limit
 	rs.otherProtocols = memory.NewOwner("", "")
 	rs.table.Keys("", func(name string, size int) bool {
 		rs.hold(name, retainedOwner{bytes: int64(len(name) + size)}, 1)
@@ -166,7 +166,8 @@ func (rs *retainedStore) admit(name string, o retainedOwner, old int64) error {
 	case rs.table.Stats().DirtyBytes > limiter.Limit()/4:
 		return errors.New("too many changes wait for the store")
 	case o.bytes > old && !rs.quota.Fits(o.owner, o.bytes):
-		return fmt.Errorf("the publisher's share of mqtt.retained_quota is used up; clear retained messages or raise it; in bytes, %s", cmp.Or(rs.quota.LargestOwners(), "no owner is known"))
+		return fmt.Errorf("the publisher's share of mqtt.retained_quota is used up; clear retained messages or raise it; in bytes, %s",
+			cmp.Or(rs.quota.LargestOwners(), "no owner is known"))
 	case !rs.hasSpace(o.bytes, old):
 		return errors.New("the store is out of space; free some")
 	case old > 0:
@@ -269,7 +270,7 @@ func (sc *retainedScan) precedeLocked(m, previous *message) {
 	if sess.reserve(n, "an MQTT client that is reading retained messages") != nil {
 		sc.stopLocked()
 		if sess.conn != nil {
-			sess.conn.state.closeSoonLocked(packet.Errorf(packet.QuotaExceeded, "the client reads its retained messages too slowly for the available memory"))
+			sess.conn.state.closeAfterLocked(0, packet.Errorf(packet.QuotaExceeded, "the client reads its retained messages too slowly for the available memory"))
 		}
 		return
 	}
@@ -327,7 +328,9 @@ func (sc *retainedScan) nextNames(maxBytes int) (names []string, next string) {
 			return false
 		}
 		matches := filter.Match(pattern, name) && sc.isAhead(name)
-		if visited++; visited > maxScanKeys || matches && len(names) > 0 && size+messageBytes > maxBytes {
+		isFull := len(names) > 0 && size+messageBytes > maxBytes
+		visited++
+		if visited > maxScanKeys || matches && isFull {
 			next = name
 			return false
 		}
@@ -345,7 +348,8 @@ func (sess *session) nextScan() *retainedScan {
 		return sess.scans[i]
 	}
 	// The others wait until the client has been sent the messages of the previous step.
-	if q := sess.queue; len(sess.scans) == 0 || len(sess.outbox) > 0 || q.hasUnsent() && q.next < sess.scanMark {
+	isQueued := sess.queue.hasUnsent() && sess.queue.next < sess.scanMark
+	if len(sess.scans) == 0 || len(sess.outbox) > 0 || isQueued {
 		return nil
 	}
 	return sess.scans[0]

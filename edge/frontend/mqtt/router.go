@@ -34,7 +34,7 @@ type router struct {
 	inbox inbox
 
 	consumer    *topic.Consumer // nil before the first subscribe
-	incarnation string          // of the topic
+	incarnation string          // the topic's incarnation ID
 	replayStart edge.Position   // the first entry that may be replayed
 	replayEnd   edge.Position   // the last entry that was stored before the server started
 	routed      edge.Position   // all entries up to this one are routed
@@ -59,7 +59,7 @@ type router struct {
 // routingItem is a place in the routing order. It is a publish that is awaited from the log, a
 // publish to route from memory, or a barrier.
 type routingItem struct {
-	sequence int64    // of the last entry that had been submitted when the item was added
+	sequence int64    // the ID of the last entry that had been submitted when the item was added
 	publish  *publish // nil for a barrier or a canceled publish
 	live     bool     // route the publish from memory
 	barrier  func()
@@ -98,7 +98,9 @@ func (r *router) cancelLocked(p *publish) {
 func (r *router) addLiveLocked(p *publish) {
 	s := r.log.srv
 	// A will can arise in the middle of routing, and a retained scan can make routing read the disk.
-	if p.conn != nil && len(r.order) == 0 && !r.busy && s.retained.scans == 0 && !s.queues.congested() {
+	isIdle := len(r.order) == 0 && !r.busy
+	mayRouteNow := p.conn != nil && s.retained.scans == 0
+	if isIdle && mayRouteNow && !s.queues.congested() {
 		s.routeLocked(p.msg, source{})
 		return
 	}

@@ -34,7 +34,7 @@ type Server struct {
 	opts       Options
 	started    time.Time
 	logs       []*messageLog // the default one first
-	mappedLogs []*messageLog // by index in Options.Mappings
+	mappedLogs []*messageLog // the log of each of Options.Mappings
 	state      *kvlog.Table
 	// checkpointBytes is the number of routed bytes that causes a checkpoint.
 	checkpointBytes int64
@@ -44,8 +44,8 @@ type Server struct {
 	logLimiter    listener.LogLimiter
 	listener      *listener.Server
 	batches       wire.BatchReader
-	decompression *memory.Overdraft // of the routers
-	writeBatches  sync.Pool         // of *writeBatch
+	decompression *memory.Overdraft // the routers share it
+	writeBatches  sync.Pool         // holds *writeBatch
 
 	ctx            context.Context // canceled at the end of Close
 	cancel         context.CancelFunc
@@ -63,7 +63,7 @@ type Server struct {
 
 	sessions      sessionTable
 	subscriptions filter.Trie[*subscription]
-	groups        map[string][]*group // by name
+	groups        map[string][]*group // keyed by name
 	retained      retainedStore
 	queues        queueSet
 	loader        loader
@@ -72,7 +72,7 @@ type Server struct {
 	acl                    *acl.List
 	accessEpoch            uint64
 	inflight               int64           // messages in flight on all connections
-	routedBytes            int64           // since the last checkpoint
+	routedBytes            int64           // bytes routed since the last checkpoint
 	routings               uint64          // numbers the calls of routeLocked
 	matches                []*subscription // its scratch space
 	counters               api.Counters

@@ -26,25 +26,25 @@ type session struct {
 	id           uint64 // random; names its records and its queue
 	clientID     string
 	role         string
-	method       string // of its last authentication; "" if it is not known
+	method       string // the method of its last authentication; "" if it is not known
 	anonymous    bool
 	persistent   bool          // it is stored, and may outlive its connection
-	expiry       time.Duration // how long it does
-	memory       memory.Charge // of its connection or, if it is persistent, of the owner who last connected
+	expiry       time.Duration // how long it outlives its connection
+	memory       memory.Charge // charges its connection or, if it is persistent, the owner who last connected
 	access       accessCache
 	ended        bool
-	seemsRevoked bool // as of the last sweepRevoked
+	seemsRevoked bool // the last sweepRevoked has found a cause to end it
 
 	conn           *conn // nil while disconnected
-	will           *will // of the connection, or waiting for its delay
+	will           *will // the connection's will, or one that waits for its delay
 	expiryTimer    *time.Timer
 	expiresAt      time.Time // monotonic
 	disconnectedAt clock.Timestamp
 	interrupted    bool // it was connected when the server last stopped without saving its queue
 
 	// Outbound.
-	subscriptions     map[string]*subscription // by filter, including a $share prefix
-	subscriptionsPeak int                      // for memory.ShrinkMap
+	subscriptions     map[string]*subscription // keyed by filter, including a $share prefix
+	subscriptionsPeak int                      // see memory.ShrinkMap
 	shared            []*subscription          // the shared ones
 	match             match
 	outbox            []delivery
@@ -56,7 +56,7 @@ type session struct {
 
 	// Inbound.
 	unanswered     map[uint16]*publish // QoS 1 and 2 publishes that are not stored yet, by packet ID
-	unansweredPeak int                 // for memory.ShrinkMap
+	unansweredPeak int                 // see memory.ShrinkMap
 	received       []uint16            // QoS 2 packet IDs that await PUBREL, sorted
 	receivedUpTo   positions           // the entries that received reflects
 	admitted       int                 // publishes that are not routed or not answered yet
@@ -67,16 +67,16 @@ type session struct {
 	version    packet.Version
 	lastSeen   int64 // Unix milliseconds, as of the last disconnection
 	dropped    int64
-	droppedFor [dropDamaged + 1]bool // by cause
+	droppedFor [dropDamaged + 1]bool // indexed by cause
 }
 
 // sessionTable holds all sessions.
 type sessionTable struct {
 	byClientID map[string]*session
-	persistent map[uint64]*session   // by ID
+	persistent map[uint64]*session   // keyed by ID
 	unsaved    map[*session]struct{} // those whose QoS 2 packet IDs have changed since they were saved
-	quota      *memory.Quota         // of persistent
-	peak       int                   // for memory.ShrinkMap
+	quota      *memory.Quota         // limits persistent
+	peak       int                   // see memory.ShrinkMap
 }
 
 // newID returns a random ID for a session, a will or a shared subscription. It is never 0.
@@ -248,7 +248,7 @@ func (sess *session) detachLocked() {
 	}
 	if q := sess.queue; q != nil {
 		q.requeueLocked(&c.out)
-		q.flushLocked() // before the session's record says that the cursor is up to date
+		q.flushLocked() // this precedes the session's record, which says that the cursor is up to date
 	}
 	sess.saveLocked()
 	s.state.Flush(nil)
@@ -288,7 +288,7 @@ func (sess *session) endLocked() {
 	}
 	sess.ended = true
 	sess.stopTimers()
-	if sess.persistent { // first, so that a crash leaves no partial session
+	if sess.persistent { // these go first, so that a crash leaves no partial session
 		s.state.Delete(sessionKey(sess.id))
 		s.state.Delete(receivedKey(sess.id))
 	}

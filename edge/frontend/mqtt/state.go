@@ -36,7 +36,7 @@ type sessionRecord struct {
 	ClientID       string          `json:"client"`
 	Role           string          `json:"role,omitempty"`
 	Method         string          `json:"method,omitempty"`
-	Host           string          `json:"host,omitempty"` // of the last connection
+	Host           string          `json:"host,omitempty"` // the host of the last connection
 	Anonymous      bool            `json:"anonymous,omitempty"`
 	Expiry         int64           `json:"expiry"`                // seconds
 	DisconnectedAt clock.Timestamp `json:"disconnected,omitzero"` // zero while connected
@@ -50,8 +50,8 @@ type subscriptionRecord struct {
 	RetainAsPublished bool      `json:"retainAsPublished,omitempty"`
 	Group             uint64    `json:"group,omitempty"`
 	Since             positions `json:"since"`
-	From              int64     `json:"from,omitempty"`  // of its link
-	Scope             string    `json:"scope,omitempty"` // of its feed
+	From              int64     `json:"from,omitempty"`  // see link.from
+	Scope             string    `json:"scope,omitempty"` // see feedKey.scope
 }
 
 type receivedRecord struct {

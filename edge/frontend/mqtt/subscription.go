@@ -17,11 +17,11 @@ const subscriptionBytes = 200
 // subscription is a session's subscription to a topic filter.
 type subscription struct {
 	session *session
-	key     string // as the client wrote it
+	key     string // the filter as the client wrote it
 	filter  string // without the prefix of a shared subscription
 	group   *group // nil unless it is shared
 	subscriptionOptions
-	since positions // for a restored subscription: it applies to the entries after these
+	since positions // a restored subscription applies to the entries after these
 	scan  *retainedScan
 	link  *link // nil unless it isQueued
 }
@@ -125,7 +125,7 @@ type subscribeRequest struct {
 	conn    *conn
 	id      uint16
 	reasons []packet.Reason
-	changed map[int]*subscription // of a persistent session, by index in reasons
+	changed map[int]*subscription // a persistent session's changes, keyed by index in reasons
 	waits   int                   // scans that SUBACK waits for, and the handler itself
 	queued  bool                  // there were such scans
 }
@@ -187,7 +187,8 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 		sub.saveLocked()
 	}
 	queued := sess.persistent && sub.qos > 0 && sub.group == nil
-	if sub.group == nil && (want.RetainHandling == 0 || want.RetainHandling == 1 && !existed) {
+	wantsRetained := want.RetainHandling == 0 || want.RetainHandling == 1 && !existed
+	if sub.group == nil && wantsRetained {
 		s.deliverSystemTopicsLocked(sub)
 		sub.scan.stopLocked()
 		if sc := s.retained.startScanLocked(sub); sc != nil && queued {
@@ -200,7 +201,8 @@ func (req *subscribeRequest) addLocked(i int, want packet.Subscription, options 
 
 // continueLocked sends SUBACK once the scans have ended and the changes are durable.
 func (req *subscribeRequest) continueLocked() {
-	if req.waits--; req.waits > 0 {
+	req.waits--
+	if req.waits > 0 {
 		return
 	}
 	s := req.conn.srv

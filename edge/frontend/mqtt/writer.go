@@ -61,6 +61,8 @@ type writeBatch struct {
 	denied bool     // a delivery was left out for lack of permission
 }
 
+func (b *writeBatch) hasRoom(limit int) bool { return len(b.buf) < limit && b.tail == nil }
+
 // writeLoop writes until nothing is left.
 func (w *connWriter) writeLoop() {
 	s := w.srv
@@ -124,9 +126,8 @@ func (w *connWriter) flushLocked(batch *writeBatch) bool {
 		s.loader.starved = false
 		s.loader.resumeLocked()
 	}
-	if err != nil && !w.state.closed && w.state.closeReason == nil && w.state.timer != nil {
-		w.state.closeReason = err
-		w.state.timer.Reset(lingerTimeout) // the reader may still find a DISCONNECT
+	if err != nil {
+		w.state.closeAfterLocked(lingerTimeout, err) // the reader may still find a DISCONNECT
 	}
 	return err == nil
 }
@@ -148,7 +149,8 @@ func (w *connWriter) write(b []byte) error {
 		if err != nil {
 			return err
 		}
-		if b = b[n:]; len(b) > 0 {
+		b = b[n:]
+		if len(b) > 0 {
 			w.lastProgress.Store(int64(w.srv.uptime()))
 			w.sending.Advance(n)
 		}
@@ -167,7 +169,7 @@ func (w *connWriter) fillLocked(batch *writeBatch, limit int) {
 		w.control = nil
 	}
 	control := len(batch.buf)
-	for w.state.mayDeliver() && len(batch.buf) < limit && batch.tail == nil && w.addNextLocked(batch, limit) {
+	for w.state.mayDeliver() && batch.hasRoom(limit) && w.addNextLocked(batch, limit) {
 	}
 	if batch.denied {
 		batch.denied = false
@@ -261,7 +263,8 @@ func (w *connWriter) addDirectLocked(batch *writeBatch, limit int, d delivery) {
 func (w *connWriter) addSlotLocked(batch *writeBatch, limit int, sl *slot) {
 	q := sl.queue
 	own := q.session != nil
-	if sl.state <= slotSent && (sl.qos == 0 || own && !w.session.persistent) {
+	isNeverResent := sl.qos == 0 || own && !w.session.persistent
+	if sl.state <= slotSent && isNeverResent {
 		d := sl.delivery
 		sl.msg = nil
 		q.finishLocked(sl)
@@ -356,7 +359,8 @@ func (w *connWriter) acknowledgeLocked(ack packet.Ack) error {
 	case sl == nil:
 		// If the ID belongs to a message that is about to be resent, PUBREL would make the client
 		// accept that a second time.
-		if ack.Type == packet.TypePubrec && ack.Reason < packet.UnspecifiedError && !(w.session.persistent && w.session.queue.hasUnsent()) {
+		mayBeResent := w.session.persistent && w.session.queue.hasUnsent()
+		if ack.Type == packet.TypePubrec && !ack.Reason.Failed() && !mayBeResent {
 			w.sendReleaseLocked(ack.ID)
 		}
 	case ack.Type == packet.TypePuback && sl.qos == 1, ack.Type == packet.TypePubcomp && sl.state == slotReleased:
@@ -364,7 +368,7 @@ func (w *connWriter) acknowledgeLocked(ack packet.Ack) error {
 	case ack.Type != packet.TypePubrec || sl.qos != 2:
 		return packet.Errorf(packet.ProtocolError, "unexpected %v for the QoS %d message with packet ID %d", ack.Type, sl.qos, ack.ID)
 	case sl.state == slotReceived: // repeated; PUBREL follows the save
-	case ack.Reason >= packet.UnspecifiedError: // MQTT-4.3.3-4
+	case ack.Reason.Failed(): // MQTT-4.3.3-4
 		w.finishLocked(sl)
 	case sl.queue == nil || sl.state == slotReleased:
 		sl.state = slotReleased

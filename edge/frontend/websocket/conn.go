@@ -61,14 +61,14 @@ type conn struct {
 
 	ws     *websocket.Conn
 	holder *memory.Client
-	charge memory.Charge // event loop only
+	charge memory.Charge // only the event loop uses it
 	active atomic.Bool   // something has arrived since the last keepalive check
 	paused atomic.Bool   // the reader waits for the broker, so it cannot see pongs
-	in     input         // reader only
-	out    output        // event loop only
+	in     input         // only the reader uses it
+	out    output        // only the event loop uses it
 
 	listed    *clients.Entry // set before the event loop starts
-	mu        sync.Mutex     // leaf
+	mu        sync.Mutex     // no other lock is taken while it is held
 	consumers map[edge.TopicName]*topic.Consumer
 }
 

@@ -37,12 +37,12 @@ type consumer struct {
 
 	commands    chan command
 	inbox       inbox
-	sources     []*source // by partition
+	sources     []*source // indexed by partition
 	current     *openEntry
 	deadLetters publisher // opened on first use
 
-	unacked    unacked             // unless onlyCounts
-	permits    int                 // pull mode only
+	unacked    unacked             // unused if onlyCounts
+	permits    int                 // used only in pull mode
 	unanswered int                 // if onlyCounts: messages without a response
 	last       map[int32]messageID // readers only: by partition, the message that was sent last or after which to start
 }
@@ -297,7 +297,7 @@ func (co *consumer) handle(cmd command) error {
 	switch {
 	case err != nil:
 		return closef(websocket.StatusInvalidFramePayloadData, "%v", err)
-	case s == nil || id.index >= 0 && (id.index >= id.size || id.size > edge.MaxBatchMessages):
+	case s == nil, id.index >= 0 && (id.index >= id.size || id.size > edge.MaxBatchMessages):
 		return closef(websocket.StatusInvalidFramePayloadData, "Message ID %.40q has an invalid partition or batch index", cmd.MessageID)
 	case cmd.Type != "negativeAcknowledge":
 		co.ack(s, id)

@@ -24,8 +24,8 @@ import (
 type messageID struct {
 	position  edge.Position
 	partition int32 // -1 unless the topic is a partition
-	index     int32 // in the batch; -1 if the entry is not a batch
-	size      int32 // of the batch; 0 if the entry is not a batch
+	index     int32 // its index in the batch; -1 if the entry is not a batch
+	size      int32 // the number of messages in the batch; 0 if the entry is not a batch
 }
 
 // String encodes id with the same fields as the Java client's MessageId.toByteArray.

@@ -46,7 +46,7 @@ type send struct {
 
 	target   *target
 	message  edge.Message
-	core     *topic.Producer // of the last attempt
+	core     *topic.Producer // the producer of the last attempt
 	attempts int
 	done     chan struct{} // closed when receipt and err are set
 	receipt  edge.Receipt

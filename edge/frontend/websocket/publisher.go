@@ -36,7 +36,7 @@ type target struct {
 	topic    edge.TopicName
 	opts     edge.ProducerOptions
 	core     *topic.Producer // replaced after the broker has closed it
-	sequence int64           // of the last message
+	sequence int64           // the sequence ID of the last message
 }
 
 func (t *target) bytes() int { return partitionBytes + len(t.topic.Local) }
@@ -76,7 +76,8 @@ func (pb *publisher) add(name edge.TopicName) error {
 		pb.conn.unreserve(size)
 		return err
 	}
-	if t.sequence = t.core.LastSequence(); pb.initialSequence != nil {
+	t.sequence = t.core.LastSequence()
+	if pb.initialSequence != nil {
 		t.sequence = *pb.initialSequence
 	}
 	pb.targets = append(pb.targets, t)

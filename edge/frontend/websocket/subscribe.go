@@ -49,11 +49,13 @@ func openConsumer(c *conn, r *http.Request) (endpoint, error) {
 	}
 	co.pull = strings.EqualFold(q.Get("pullMode"), "true")
 	co.nackDelay = q.millis("negativeAckRedeliveryDelay", 60_000)
-	if co.ackTimeout = q.millis("ackTimeoutMillis", 0); co.ackTimeout > 0 && co.ackTimeout < time.Second {
+	co.ackTimeout = q.millis("ackTimeoutMillis", 0)
+	if co.ackTimeout > 0 && co.ackTimeout < time.Second {
 		q.invalid("ackTimeoutMillis must be 0 or at least 1000")
 	}
 	if q.Has("maxRedeliverCount") || q.Has("deadLetterTopic") {
-		if co.maxRedeliveries = q.count("maxRedeliverCount", 0); co.maxRedeliveries == 0 {
+		co.maxRedeliveries = q.count("maxRedeliverCount", 0)
+		if co.maxRedeliveries == 0 {
 			q.invalid("a dead letter policy needs a maxRedeliverCount of at least 1")
 		}
 		name, err := edge.ParseTopicName(cmp.Or(q.name("deadLetterTopic"), c.topic.String()+"-"+subscription+"-DLQ"))
@@ -113,7 +115,7 @@ func (co *consumer) open(q *params) (endpoint, error) {
 		co.close()
 		return nil, err
 	}
-	co.opts.Initial, co.opts.Start = edge.InitialEarliest, nil // for partitions that are added later
+	co.opts.Initial, co.opts.Start = edge.InitialEarliest, nil // this applies to partitions that are added later
 	if !c.topic.IsPersistent() {                               // it drops messages for a consumer without permits
 		co.inbox.setCredit(co.credit(), co.sources)
 	}

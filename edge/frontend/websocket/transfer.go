@@ -169,7 +169,8 @@ func (out *output) end() error {
 		out.flush()
 		out.err = cmp.Or(out.err, out.fragments.Close())
 	}
-	if out.buf, out.fragments = out.buf[:0], nil; cap(out.buf) > smallText {
+	out.buf, out.fragments = out.buf[:0], nil
+	if cap(out.buf) > smallText {
 		out.buf = nil
 	}
 	return out.err

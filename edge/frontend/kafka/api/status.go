@@ -27,7 +27,7 @@ type Status struct {
 // Group describes a consumer group.
 type Group struct {
 	Name       string   `json:"name" label:"group"`
-	State      string   `json:"state"`              // as Kafka names it, such as "Stable" or "Empty"
+	State      string   `json:"state"`              // Kafka's name for it, such as "Stable" or "Empty"
 	Protocol   string   `json:"protocol,omitempty"` // the partition assignor
 	Generation int32    `json:"generation"`
 	Members    []Member `json:"members" metric:"wayside_kafka_group_members" help:"Members of the group."`
@@ -53,7 +53,7 @@ type Member struct {
 
 // Offset is a group's committed offset on one partition.
 type Offset struct {
-	Topic     string `json:"topic"` // as Kafka clients name it
+	Topic     string `json:"topic"` // the name that Kafka clients use
 	Partition int32  `json:"partition"`
 	Offset    int64  `json:"offset"`
 	Lag       int64  `json:"lag" metric:"wayside_kafka_group_lag" help:"Records after the group's committed offsets, on all its partitions."`

@@ -25,7 +25,7 @@ func Parse(data []byte) (*List, error) {
 
 type parser struct {
 	list *List
-	user string // from the last user line; empty before the first
+	user string // the name in the last user line; empty before the first
 }
 
 func (p *parser) parseLine(line string) error {

@@ -56,7 +56,8 @@ func ValidateFilter(filter string) error {
 		return fmt.Errorf("topic filter %w", err)
 	}
 	group, rest, shared := SplitShared(filter)
-	if shared && (group == "" || HasWildcard(group) || rest == "") { // [MQTT-4.8.2-1], [MQTT-4.8.2-2]
+	isValidGroup := group != "" && !HasWildcard(group)
+	if shared && (!isValidGroup || rest == "") { // [MQTT-4.8.2-1], [MQTT-4.8.2-2]
 		return errors.New(`shared subscription must have the form "$share/group/filter", with no wildcard in the group`)
 	}
 	for more := true; more; {

@@ -35,7 +35,7 @@ type compaction struct {
 	// Owned by the compaction's goroutine. They outlast a failure, so that a retry on a nearly full
 	// disk does not copy the same records again.
 	end      edge.Position // the ledgers before it will be trimmed; zero if not chosen yet
-	boundary edge.Position // the same for the current round
+	boundary edge.Position // the ledgers before it are trimmed in the current round
 }
 
 // location is a live record that a compaction will copy.
@@ -64,7 +64,8 @@ func (t *Table) LimitGarbage(bytes int64) {
 func (t *Table) compactIfDueLocked() {
 	c, live := &t.compaction, t.index.liveBytes
 	allowed := max(min(live, cmp.Or(c.limit, live)), live/maxAmplification, minGarbage)
-	if !c.running && t.logBytes >= c.retryAt && (c.forced || t.logBytes-live > allowed) {
+	isDue := c.forced || t.logBytes-live > allowed
+	if isDue && !c.running && t.logBytes >= c.retryAt {
 		c.running = t.tasks.Go(t.runCompaction)
 		c.forced = false
 	}
@@ -143,7 +144,8 @@ func (t *Table) compactRound(ctx context.Context) error {
 func (t *Table) copyPass(ctx context.Context) (found bool, err error) {
 	for from, more := "", true; more; {
 		var step []location
-		if step, from, more = t.nextStep(from); len(step) == 0 {
+		step, from, more = t.nextStep(from)
+		if len(step) == 0 {
 			continue
 		}
 		found = true
@@ -164,7 +166,8 @@ func (t *Table) nextStep(from string) (step []location, next string, more bool) 
 	defer t.mu.Unlock()
 	keys, bytes := 0, 0
 	t.index.ascend(from, func(it *item) bool {
-		if keys++; keys > stepKeys || len(step) == stepRecords || bytes >= stepBytes {
+		keys++
+		if keys > stepKeys || len(step) == stepRecords || bytes >= stepBytes {
 			next, more = it.key, true
 			return false
 		}

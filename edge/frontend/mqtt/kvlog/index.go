@@ -11,9 +11,9 @@ import (
 // item is the state of a key that has a durable value, a change that is not durable yet, or both.
 type item struct {
 	key      string
-	position edge.Position // of the durable value; zero if there is none
+	position edge.Position // locates the durable value; zero if there is none
 	change   *write        // the newest change, until it is durable
-	size     int32         // of the durable value
+	size     int32         // bytes of the durable value
 	inFlight int32         // number of the key's records that the store has not confirmed
 }
 

@@ -95,7 +95,7 @@ func Open(store edge.Store, name string, o Options) (*Table, error) {
 	t.tasks = async.NewGroup()
 	t.mu.Lock()
 	defer t.unlock()
-	t.compaction.forced = t.lost > 0 // so that the next Open does not report the loss again
+	t.compaction.forced = t.lost > 0 // the next Open then does not report the loss again
 	t.compactIfDueLocked()
 	return t, nil
 }

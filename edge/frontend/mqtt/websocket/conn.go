@@ -23,9 +23,9 @@ var errTextMessage = errors.New("received a WebSocket text message; MQTT needs b
 // Conn is a net.Conn that reads and writes the payload of binary WebSocket messages. One goroutine may
 // read while another writes. Every error is permanent, a timeout included. The owner must call Close.
 type Conn struct {
-	transport net.Conn
-	ws        *websocket.Conn
-	outer     *listener.Conn
+	net.Conn // the transport
+	ws       *websocket.Conn
+	outer    *listener.Conn
 
 	message io.Reader // the rest of the current message; nil between messages
 	readErr error
@@ -102,12 +102,7 @@ func (c *Conn) setWriting(writing bool) {
 	if writing {
 		deadline = c.writeDeadline
 	}
-	_ = c.transport.SetWriteDeadline(deadline) // fails only after Close, as the write then does
-}
-
-// SetReadDeadline sets the deadline of the current and of future Read calls.
-func (c *Conn) SetReadDeadline(t time.Time) error {
-	return c.transport.SetReadDeadline(t)
+	_ = c.Conn.SetWriteDeadline(deadline) // fails only after Close, as the write then does
 }
 
 // SetWriteDeadline sets the deadline of the current and of future Write calls.
@@ -118,7 +113,7 @@ func (c *Conn) SetWriteDeadline(t time.Time) error {
 	if !c.writing {
 		return nil
 	}
-	return c.transport.SetWriteDeadline(t)
+	return c.Conn.SetWriteDeadline(t)
 }
 
 // SetDeadline sets the read and the write deadline.
@@ -138,19 +133,9 @@ func (c *Conn) CloseWrite() error {
 // Close closes the connection and interrupts Read and Write. It never waits for the client, and
 // therefore sends no close frame.
 func (c *Conn) Close() error {
-	err := c.transport.Close()
+	err := c.Conn.Close()
 	_ = c.ws.CloseNow()
 	return err
-}
-
-// LocalAddr returns the local address of the socket.
-func (c *Conn) LocalAddr() net.Addr {
-	return c.transport.LocalAddr()
-}
-
-// RemoteAddr returns the remote address of the socket.
-func (c *Conn) RemoteAddr() net.Addr {
-	return c.transport.RemoteAddr()
 }
 
 // MemoryBytes returns ConnBytes, so that a server can charge it without knowing the transport.

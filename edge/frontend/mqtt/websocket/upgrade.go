@@ -90,7 +90,7 @@ func (o *Options) upgrade(c *listener.Conn) (*Conn, error) {
 		return nil, fmt.Errorf("%.200s", err) // The text quotes the request.
 	}
 	ws.SetReadLimit(-1) // Messages are streamed, and the MQTT server limits the size of packets.
-	return &Conn{transport: t, ws: ws, outer: c}, nil
+	return &Conn{Conn: t, ws: ws, outer: c}, nil
 }
 
 // selectSubprotocol returns "mqtt" [MQTT-6.0.0-4], or else the name that MQTT 3.1 clients use, or ""
@@ -117,7 +117,9 @@ func (o *Options) checkOrigin(r *http.Request) error {
 		return nil
 	}
 	host := hostname(&url.URL{Host: r.Host})
-	if page, err := url.Parse(origin); err == nil && host != "" && hostname(page) == host && !o.mayBeRebound(r, host) {
+	page, err := url.Parse(origin)
+	isOwnHost := err == nil && host != "" && hostname(page) == host
+	if isOwnHost && !o.mayBeRebound(r, host) {
 		return nil
 	}
 	return fmt.Errorf("origin %.100q is not allowed: add it to mqtt.ws_origins", origin)

@@ -10,7 +10,7 @@ import (
 // Limits of a group. The session timeouts are Kafka's defaults.
 const (
 	MaxMembers        = 100 // including clients that have received a member ID but not joined yet
-	MaxProtocols      = 16  // of one member
+	MaxProtocols      = 16  // the protocols of one member
 	MinSessionTimeout = 6 * time.Second
 	MaxSessionTimeout = 30 * time.Minute
 )
@@ -112,8 +112,8 @@ type Group struct {
 	state        State
 	generation   int32
 	protocolType string
-	protocol     string    // of the current generation
-	members      []*member // in order of arrival; the first is the leader
+	protocol     string    // the protocol of the current generation
+	members      []*member // keeps the order of arrival; the first is the leader
 	pending      []pendingMember
 	// deadline ends the current phase of a rebalance. Members that have not sent the phase's request
 	// by then are removed.
@@ -162,7 +162,8 @@ func (g *Group) Join(now time.Time, r JoinRequest, reply func(JoinResult)) {
 		return
 	}
 	if r.MemberID == "" {
-		if r.MemberID = r.NewID; r.RequireID {
+		r.MemberID = r.NewID
+		if r.RequireID {
 			next := member{Member: Member{ID: r.NewID}}
 			next.update(&r)
 			g.pending = append(g.pending, pendingMember{next.Member, now.Add(r.SessionTimeout)})
@@ -182,7 +183,8 @@ func (g *Group) Join(now time.Time, r JoinRequest, reply func(JoinResult)) {
 
 	// An unchanged member has only missed its answer. The exception is the leader of a stable group,
 	// which rejoins to assign partitions that were added.
-	if !changed && (g.state == CompletingRebalance || g.state == Stable && m != g.members[0]) {
+	isStableFollower := g.state == Stable && m != g.members[0]
+	if !changed && (g.state == CompletingRebalance || isStableFollower) {
 		m.answerJoin(now, g.joinResult(m))
 		return
 	}
@@ -199,7 +201,7 @@ func (g *Group) checkJoin(m *member, r *JoinRequest) error {
 		return ErrFull
 	case r.MemberID != "" && m == nil && !slices.ContainsFunc(g.pending, func(p pendingMember) bool { return p.ID == r.MemberID }):
 		return ErrUnknownMember
-	case r.ProtocolType == "" || len(r.Protocols) > MaxProtocols || others && r.ProtocolType != g.protocolType,
+	case r.ProtocolType == "", len(r.Protocols) > MaxProtocols, others && r.ProtocolType != g.protocolType,
 		!slices.ContainsFunc(r.Protocols, func(p Protocol) bool { return g.supports(p.Name, m) }):
 		return ErrInconsistentProtocol
 	}

@@ -67,8 +67,8 @@ const (
 type Batch struct {
 	ProducerID    int64 // negative unless the producer is idempotent
 	ProducerEpoch int16
-	BaseSequence  int32 // of the first record; not negative if the producer is idempotent
-	Count         int32 // of records, from 1 to edge.MaxBatchMessages
+	BaseSequence  int32 // the first record's; not negative if the producer is idempotent
+	Count         int32 // the number of records, from 1 to edge.MaxBatchMessages
 
 	codec         codec
 	baseTimestamp int64
@@ -110,15 +110,9 @@ func Parse(data []byte) (Batch, error) {
 		return Batch{}, fmt.Errorf("%w: a request may have only one batch per partition", ErrInvalid)
 	}
 	attributes, lastOffsetDelta := be.Uint16(data[attributesAt:]), int32(be.Uint32(data[lastOffsetDeltaAt:]))
-	b := Batch{
-		ProducerID:    int64(be.Uint64(data[producerIDAt:])),
-		ProducerEpoch: int16(be.Uint16(data[producerEpochAt:])),
-		BaseSequence:  int32(be.Uint32(data[baseSequenceAt:])),
-		Count:         int32(be.Uint32(data[countAt:])),
-		codec:         codec(attributes & codecMask),
-		baseTimestamp: int64(be.Uint64(data[baseTimestampAt:])),
-		records:       data[HeaderSize:],
-	}
+	b, sequenced := PeekSequence(data)
+	b.Count, b.baseTimestamp = int32(be.Uint32(data[countAt:])), int64(be.Uint64(data[baseTimestampAt:]))
+	b.codec, b.records = codec(attributes&codecMask), data[HeaderSize:]
 	switch {
 	case attributes&controlFlag != 0:
 		return Batch{}, fmt.Errorf("%w: clients may not write control records", ErrInvalid)
@@ -132,7 +126,7 @@ func Parse(data []byte) (Batch, error) {
 		return Batch{}, fmt.Errorf("%w: it claims %d records and a last offset delta of %d", ErrCorrupt, b.Count, lastOffsetDelta)
 	case b.Count > edge.MaxBatchMessages:
 		return Batch{}, fmt.Errorf("%w: %d records, and the limit is %d; lower the client's batch size", ErrTooLarge, b.Count, edge.MaxBatchMessages)
-	case b.ProducerID >= 0 && (b.ProducerEpoch < 0 || b.BaseSequence < 0):
+	case b.ProducerID >= 0 && !sequenced:
 		return Batch{}, fmt.Errorf("%w: producer %d has epoch %d and sequence %d", ErrInvalid, b.ProducerID, b.ProducerEpoch, b.BaseSequence)
 	}
 	return b, nil

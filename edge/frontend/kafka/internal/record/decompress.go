@@ -100,7 +100,8 @@ func (c *Converter) decodeGzip(src []byte, mem budget) ([]byte, error) {
 		}
 		for len(dst) < cap(dst) {
 			n, err := c.gzip.Read(dst[len(dst):cap(dst)])
-			if dst = dst[:len(dst)+n]; err == io.EOF {
+			dst = dst[:len(dst)+n]
+			if err == io.EOF {
 				return dst, nil
 			} else if err != nil {
 				return nil, err
@@ -119,7 +120,8 @@ func (c *Converter) decodeZstd(src []byte, mem budget) ([]byte, error) {
 	}
 	guess := 8 * uint64(len(src))
 	if header.HasFCS {
-		if guess = header.FrameContentSize; guess > uint64(mem.limit) {
+		guess = header.FrameContentSize
+		if guess > uint64(mem.limit) {
 			return nil, ErrTooLarge
 		}
 	}
@@ -241,7 +243,7 @@ func walkLZ4(src []byte, visit func(block []byte, compressed bool) error) error 
 			in.take(n)
 		}
 	}
-	in.take(int64(len(frameMagic)) + 3) // with the flags, the block size and the header's checksum
+	in.take(int64(len(frameMagic)) + 3) // the flags, the block size and the header's checksum follow
 	skipIf(contentSize, 8)
 	for {
 		size := in.uint32(binary.LittleEndian)

@@ -65,9 +65,9 @@ const entryOverhead = 1 << 10
 // part is a run of records that becomes one entry.
 type part struct {
 	count   int32
-	size    int    // of the uncompressed payload
-	key     []byte // of the first record
-	highest int64  // timestamp
+	size    int    // bytes of the uncompressed payload
+	key     []byte // the key of the first record
+	highest int64  // the highest timestamp
 	meta    *pulsarpb.MessageMetadata
 }
 
@@ -103,7 +103,8 @@ func (c *Converter) Entries(b *Batch, from Origin, limits Limits, lease *memory.
 	}
 	i := 0
 	err = b.walk(plain, from.Stored, func(r record) error {
-		if entries[i] = r.appendMessage(entries[i]); len(entries[i]) == cap(entries[i]) {
+		entries[i] = r.appendMessage(entries[i])
+		if len(entries[i]) == cap(entries[i]) {
 			i++
 		}
 		return nil
@@ -144,7 +145,8 @@ func divide(b *Batch, plain []byte, omit int64, limits Limits) (parts []part, er
 		if len(parts) == 0 || parts[len(parts)-1].size+n > limits.Entry {
 			parts, total = append(parts, part{key: r.key}), total+entryOverhead
 		}
-		switch total += n; {
+		total += n
+		switch {
 		case n > limits.Record:
 			return fmt.Errorf("%w: a record needs %d bytes, and limits.message_size is %d; send less or raise it", ErrTooLarge, n, limits.Record)
 		case total > limits.Batch:
@@ -206,7 +208,8 @@ func (r record) appendMessage(dst []byte) []byte {
 	}
 	if r.key != nil {
 		key := newText(r.key)
-		if dst = key.append(append(dst, tagKey)); key.base64 {
+		dst = key.append(append(dst, tagKey))
+		if key.base64 {
 			dst = append(dst, tagKeyBase64, 1)
 		}
 	}
@@ -231,7 +234,8 @@ func (r record) metadataSize() int {
 	}
 	if r.key != nil {
 		key := newText(r.key)
-		if size += fieldSize(key.size()); key.base64 {
+		size += fieldSize(key.size())
+		if key.base64 {
 			size += 2
 		}
 	}

@@ -13,7 +13,7 @@ func TestEncodersProduceTheBytesOfTheStandard(t *testing.T) {
 	longID := strings.Repeat("x", 200)
 	connack := Connack{SessionPresent: true, AssignedClientID: longID, SessionExpiry: new(uint32), ReceiveMaximum: 1024, TopicAliasMaximum: 64, MaxPacketSize: 65536}
 	publish := Publish{Message: fullMessage, Dup: true, ID: 258, Alias: 3, SubscriptionID: 128}
-	reasons := []Reason{Success, GrantedQoS2, NotAuthorized}
+	reasons := []Reason{Success, 2, NotAuthorized}
 	for name, c := range map[string]struct {
 		got  []byte
 		want string

@@ -125,19 +125,23 @@ func (d *decoder) property(id byte, p *properties) {
 		}
 		m.User = append(m.User, UserProperty{d.string("user property name"), d.string("user property value")})
 	case propSubscriptionID:
-		if p.subscriptionID = uint32(d.varint("subscription identifier")); p.subscriptionID == 0 { // section 3.8.2.1.2
+		p.subscriptionID = uint32(d.varint("subscription identifier"))
+		if p.subscriptionID == 0 { // section 3.8.2.1.2
 			d.failf(ProtocolError, "subscription identifier is 0")
 		}
 	case propReceiveMaximum:
-		if p.receiveMaximum = d.uint16("receive maximum"); p.receiveMaximum == 0 { // section 3.1.2.11.3
+		p.receiveMaximum = d.uint16("receive maximum")
+		if p.receiveMaximum == 0 { // section 3.1.2.11.3
 			d.failf(ProtocolError, "receive maximum is 0")
 		}
 	case propMaxPacketSize:
-		if p.maxPacketSize = d.uint32("maximum packet size"); p.maxPacketSize == 0 { // section 3.1.2.11.4
+		p.maxPacketSize = d.uint32("maximum packet size")
+		if p.maxPacketSize == 0 { // section 3.1.2.11.4
 			d.failf(ProtocolError, "maximum packet size is 0")
 		}
 	case propTopicAlias:
-		if p.topicAlias = d.uint16("topic alias"); p.topicAlias == 0 { // [MQTT-3.3.2-8], section 3.3.4
+		p.topicAlias = d.uint16("topic alias")
+		if p.topicAlias == 0 { // [MQTT-3.3.2-8], section 3.3.4
 			d.failf(TopicAliasInvalid, "topic alias is 0")
 		}
 	case propSessionExpiry:

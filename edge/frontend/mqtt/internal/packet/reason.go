@@ -5,11 +5,9 @@ import "fmt"
 // Reason is an MQTT 5.0 reason code. In a SUBACK, the values 0 to 2 are the granted QoS.
 type Reason byte
 
-// The reason codes (section 2.4), except for those of enhanced authentication.
+// The reason codes (section 2.4) that the server sends or checks.
 const (
 	Success                           Reason = 0x00
-	GrantedQoS1                       Reason = 0x01
-	GrantedQoS2                       Reason = 0x02
 	DisconnectWithWill                Reason = 0x04
 	NoMatchingSubscribers             Reason = 0x10
 	NoSubscriptionExisted             Reason = 0x11
@@ -28,32 +26,20 @@ const (
 	BadAuthenticationMethod           Reason = 0x8C
 	KeepAliveTimeout                  Reason = 0x8D
 	SessionTakenOver                  Reason = 0x8E
-	TopicFilterInvalid                Reason = 0x8F
 	TopicNameInvalid                  Reason = 0x90
 	PacketIDInUse                     Reason = 0x91
 	PacketIDNotFound                  Reason = 0x92
 	ReceiveMaximumExceeded            Reason = 0x93
 	TopicAliasInvalid                 Reason = 0x94
 	PacketTooLarge                    Reason = 0x95
-	MessageRateTooHigh                Reason = 0x96
 	QuotaExceeded                     Reason = 0x97
 	AdministrativeAction              Reason = 0x98
 	PayloadFormatInvalid              Reason = 0x99
-	RetainNotSupported                Reason = 0x9A
-	QoSNotSupported                   Reason = 0x9B
-	UseAnotherServer                  Reason = 0x9C
-	ServerMoved                       Reason = 0x9D
-	SharedSubscriptionsNotSupported   Reason = 0x9E
-	ConnectionRateExceeded            Reason = 0x9F
-	MaximumConnectTime                Reason = 0xA0
-	SubscriptionIDsNotSupported       Reason = 0xA1
 	WildcardSubscriptionsNotSupported Reason = 0xA2
 )
 
 var reasonNames = map[Reason]string{
 	Success:                           "success",
-	GrantedQoS1:                       "granted QoS 1",
-	GrantedQoS2:                       "granted QoS 2",
 	DisconnectWithWill:                "disconnect with will message",
 	NoMatchingSubscribers:             "no matching subscribers",
 	NoSubscriptionExisted:             "no subscription existed",
@@ -72,25 +58,15 @@ var reasonNames = map[Reason]string{
 	BadAuthenticationMethod:           "bad authentication method",
 	KeepAliveTimeout:                  "keep alive timeout",
 	SessionTakenOver:                  "session taken over",
-	TopicFilterInvalid:                "topic filter invalid",
 	TopicNameInvalid:                  "topic name invalid",
 	PacketIDInUse:                     "packet identifier in use",
 	PacketIDNotFound:                  "packet identifier not found",
 	ReceiveMaximumExceeded:            "receive maximum exceeded",
 	TopicAliasInvalid:                 "topic alias invalid",
 	PacketTooLarge:                    "packet too large",
-	MessageRateTooHigh:                "message rate too high",
 	QuotaExceeded:                     "quota exceeded",
 	AdministrativeAction:              "administrative action",
 	PayloadFormatInvalid:              "payload format invalid",
-	RetainNotSupported:                "retain not supported",
-	QoSNotSupported:                   "QoS not supported",
-	UseAnotherServer:                  "use another server",
-	ServerMoved:                       "server moved",
-	SharedSubscriptionsNotSupported:   "shared subscriptions not supported",
-	ConnectionRateExceeded:            "connection rate exceeded",
-	MaximumConnectTime:                "maximum connect time",
-	SubscriptionIDsNotSupported:       "subscription identifiers not supported",
 	WildcardSubscriptionsNotSupported: "wildcard subscriptions not supported",
 }
 
@@ -126,8 +102,8 @@ func (r Reason) validIn(t Type) bool {
 
 // Error is a reason to refuse or close a connection.
 type Error struct {
-	Reason Reason // for the CONNACK or DISCONNECT packet
-	Text   string // for the log
+	Reason Reason // goes into the CONNACK or DISCONNECT packet
+	Text   string // goes into the log
 }
 
 // Errorf returns an Error whose text is formatted as by fmt.Sprintf.

@@ -9,7 +9,7 @@ import (
 // Subscription is a topic filter with its options (section 3.8.3.1). Before MQTT 5.0 the only option
 // is QoS.
 type Subscription struct {
-	Filter            string // with the "$share/group/" prefix, if it has one
+	Filter            string // includes the "$share/group/" prefix, if it has one
 	QoS               byte
 	RetainHandling    byte // send retained messages: 0 always, 1 for a new subscription, 2 never
 	NoLocal           bool
@@ -20,7 +20,7 @@ type Subscription struct {
 type Subscribe struct {
 	ID             uint16
 	SubscriptionID uint32         // 0 if absent
-	Subscriptions  []Subscription // at least one
+	Subscriptions  []Subscription // never empty
 }
 
 // The subscription options.
@@ -78,7 +78,7 @@ func AppendSuback(dst []byte, v Version, id uint16, reasons []Reason) []byte {
 // Unsubscribe is an UNSUBSCRIBE packet (section 3.10).
 type Unsubscribe struct {
 	ID      uint16
-	Filters []string // at least one
+	Filters []string // never empty
 }
 
 // ParseUnsubscribe parses an UNSUBSCRIBE packet.

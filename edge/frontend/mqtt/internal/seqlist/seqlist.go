@@ -15,8 +15,8 @@ import (
 
 const (
 	chunkEntries = 256
-	chunkSize    = 128 << 10 // of the messages in a chunk with more than one
-	chunkMemory  = 100       // without its gaps
+	chunkSize    = 128 << 10 // limits the bytes of a chunk that has more than one message
+	chunkMemory  = 100       // the memory of a chunk without its gaps
 )
 
 // Entry describes one message.
@@ -39,7 +39,7 @@ type List struct {
 type chunk struct {
 	first, last int64 // sequence numbers
 	at          int64 // location of the first entry
-	before      Total // of the earlier chunks, including those that were cut
+	before      Total // sums the earlier chunks, including those that were cut
 	Total
 	gaps []byte // a uvarint for each entry but the first: Seq minus the one before; nil if all are 1
 	// The locations are as far apart as the sequence numbers, or consecutive, or both.
