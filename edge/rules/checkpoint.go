@@ -7,11 +7,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
 	"wayside/edge/rules/engine"
+	"wayside/edge/topic"
 	"wayside/wire"
 )
 
@@ -31,7 +33,7 @@ type state struct {
 
 // position is how far a source is processed.
 type position struct {
-	Incarnation string        // of the source
+	Incarnation string        // the source's incarnation ID
 	At          edge.Position // the entry of the latest input
 	Partial     bool          // the entry has more messages
 	Next        uint64        // the index after that of the latest input
@@ -45,15 +47,183 @@ func (s *state) done() edge.Position {
 	return s.At
 }
 
+// sink is the engine.Sink of a worker. It publishes the engine's outputs, and saves its checkpoints with the state.
+type sink struct {
+	m        *Manager
+	log      *slog.Logger
+	counters *counters
+	engine   *engine.Engine
+	cursor   *topic.Consumer // saves the checkpoints; nil once the source is deleted
+	input    *input          // the message that the engine is processing, or nil
+
+	state
+	since      changes
+	timer      *time.Timer // fires when since is overdue
+	unsaved    bool        // nothing may be published before a checkpoint is durable
+	err        error       // ends the worker's current attempt; set by publish and Save
+	buffered   int         // estimated bytes in the outboxes
+	savedBytes int         // size of the latest checkpoint, which the cursor keeps in memory
+}
+
+// changes is what has happened since the latest checkpoint.
+type changes struct {
+	processed  bool // the position or the engine's state has changed
+	published  bool // outputs were stored
+	overdue    bool // Options.CheckpointInterval has passed since processed was set
+	inputBytes int
+}
+
+func (c changes) any() bool { return c.processed || c.published }
+
+// isCheckpointDue reports whether a replay from the latest checkpoint would be too long, or unsafe.
+func (k *sink) isCheckpointDue() bool {
+	// A target may have been deleted, and with it the sequences that a replay would need.
+	lostResults, lostRejections := k.Outboxes[results].wasClosed(), k.Outboxes[rejections].wasClosed()
+	isUnsafe := (lostResults || lostRejections) && k.since.any()
+	return isUnsafe || k.since.overdue || k.since.inputBytes >= checkpointBytes
+}
+
+func (k *sink) close() {
+	k.Outboxes[results].disconnect()
+	k.Outboxes[rejections].disconnect()
+	k.timer.Stop()
+}
+
+// countRepeated counts outputs that stem from restored input.
+func (k *sink) countRepeated(n int64) {
+	if n > 0 && k.RestoredEnd != nil && k.counters.add(&k.counters.totals.Repeated, n) == n {
+		k.log.Warn("a rule continues with the input and the open windows of a restored or repaired store; the original may have sent the same results")
+	}
+}
+
+var errBadCheckpoint = errors.New("cannot read the checkpoint")
+
+// skipReplay gives up a replay, if there is one.
+func (k *sink) skipReplay(reason string) error {
+	if k.engine.Replaying() {
+		k.log.Error("a rule cannot replay its input after a crash; outputs since its last checkpoint may be repeated", "reason", reason)
+	}
+	return k.engine.SkipReplay(k)
+}
+
+// Emit implements engine.Sink. If the outputs cannot be published, it sets k.err and keeps them.
+func (k *sink) Emit(out engine.Output) {
+	o := newOutput(&out, k.input)
+	if o.size() > k.m.maxOutput || len(o.properties) > wire.MaxListItems {
+		if out.Rejected == "" {
+			out.Rejected = fmt.Sprintf("the output is larger than %d bytes", k.m.maxOutput)
+			o.properties = nil
+			o.addProperty(engine.ErrorProperty, out.Rejected)
+			o.addProperty(engine.RuleProperty, k.engine.Program().Rule().Name)
+		}
+		o.truncate(k.m.maxOutput)
+	}
+	s := results
+	if out.Rejected != "" {
+		s = rejections
+		k.noteRejection(out.Rejected)
+	}
+	k.Outboxes[s].add(&o, k.m.maxOutput)
+	k.buffered += o.size() + outputOverhead
+	if k.buffered >= outboxBytes {
+		k.publish()
+	}
+}
+
+// publish blocks until all outputs are durable, or sets k.err. It does nothing after an error.
+func (k *sink) publish() {
+	if k.err != nil || k.unsaved || k.buffered == 0 {
+		return
+	}
+	// Rejections go first. The engine skips a result that Emit has rejected once a later one is stored.
+	for _, s := range []stream{rejections, results} {
+		o := &k.Outboxes[s]
+		messages, size, err := o.publish(k.m.finish)
+		if s == results {
+			k.counters.add(&k.counters.totals.Out, messages)
+			k.counters.add(&k.counters.totals.BytesOut, size)
+		} else {
+			k.counters.add(&k.counters.totals.Rejected, messages)
+		}
+		k.since.published = k.since.published || messages > 0
+		k.countRepeated(messages)
+		if err != nil {
+			k.err = fmt.Errorf("write to %s: %w", o.Topic, err)
+			return
+		}
+	}
+	k.buffered = 0
+}
+
+// Save implements engine.Sink, but never fails, so that the engine's state survives any error.
+// Outputs that cannot be published become part of the checkpoint. If that cannot be written, Save
+// sets k.err and k.unsaved: nothing is then published until a later checkpoint is durable.
+func (k *sink) Save(engineState []byte) error {
+	k.publish()
+	for s := range k.Outboxes {
+		k.Outboxes[s].seal()
+	}
+	if k.cursor == nil {
+		k.unsaved = false // nothing can be replayed
+		return nil
+	}
+	header, err := json.Marshal(&k.state)
+	if err == nil {
+		attachment := bytes.Join([][]byte{header, engineState}, []byte{'\n'})
+		k.savedBytes = len(attachment)
+		err = async.Wait(k.m.finish, func(done func(error)) {
+			k.cursor.SaveAttachment(attachment, k.Next, new(k.done()), done)
+		})
+	}
+	k.unsaved = err != nil
+	if k.unsaved {
+		k.err = cmp.Or(k.err, fmt.Errorf("save the checkpoint: %w", err))
+		return nil
+	}
+	k.since = changes{}
+	k.timer.Stop()
+	return nil
+}
+
+// checkpoint saves the current state, and returns k.err.
+func (k *sink) checkpoint() error {
+	_ = k.Save(k.engine.Checkpoint()) // it reports a failure in k.err
+	return k.err
+}
+
+// markDirty schedules a checkpoint.
+func (k *sink) markDirty() {
+	if !k.since.processed {
+		k.since.processed = true
+		k.timer.Reset(k.m.opts.CheckpointInterval)
+	}
+}
+
+func stoppedTimer() *time.Timer {
+	t := time.NewTimer(time.Hour)
+	t.Stop()
+	return t
+}
+
+// noteRejection records the reason for a rejection, and logs it at a limited rate.
+func (k *sink) noteRejection(reason string) {
+	k.counters.mu.Lock()
+	k.counters.totals.LastRejection = reason
+	k.counters.mu.Unlock()
+	k.counters.rejectionLog.Do(func() {
+		k.log.Warn("rule rejected a message; further rejections are logged once a minute", "reason", reason, "copied_to", k.Outboxes[rejections].Topic.String())
+	})
+}
+
 // restore initializes the state and the engine from the cursor's attachment, which is nil for a new
 // subscription.
 func (w *worker) restore(attachment []byte) error {
-	incarnation := w.consumer.Topic().IncarnationID()
-	w.state = state{position: position{Incarnation: incarnation, At: edge.Earliest}}
+	k, incarnation := &w.sink, w.source.consumer.Topic().IncarnationID()
+	k.state = state{position: position{Incarnation: incarnation, At: edge.Earliest}}
 	e := engine.New(w.rule.program)
 	header, saved, _ := bytes.Cut(attachment, []byte{'\n'})
 	if attachment != nil {
-		err := json.Unmarshal(header, &w.state)
+		err := json.Unmarshal(header, &k.state)
 		if err == nil {
 			e, err = engine.Restore(saved, w.rule.program)
 		}
@@ -62,8 +232,8 @@ func (w *worker) restore(attachment []byte) error {
 		}
 	}
 	for s := range numStreams {
-		o := &w.Outboxes[s]
-		o.broker, o.wake = w.m.broker, w.inboxWake
+		o := &k.Outboxes[s]
+		o.broker, o.wake = w.m.broker, w.source.wake
 		if attachment == nil {
 			// A random name has no sequences from an earlier subscription or an earlier source.
 			o.Producer = edge.RuleProducerPrefix + rand.Text()[:16]
@@ -81,16 +251,17 @@ func (w *worker) restore(attachment []byte) error {
 			return err
 		}
 	}
-	w.engine, w.granted, w.savedBytes = e, e.Size(), len(attachment)
-	w.buffered = w.Outboxes[results].size() + w.Outboxes[rejections].size()
-	e.Resume(w.Outboxes[results].stored, w.Outboxes[rejections].stored, w)
-	if attachment != nil && (w.buffered > 0 || !bytes.Equal(e.Checkpoint(), saved)) {
-		w.markDirty()
+	w.engine, k.engine = e, e
+	w.memory.granted, k.savedBytes = e.Size(), len(attachment)
+	k.buffered = k.Outboxes[results].size() + k.Outboxes[rejections].size()
+	e.Resume(k.Outboxes[results].stored, k.Outboxes[rejections].stored, k)
+	if attachment != nil && (k.buffered > 0 || !bytes.Equal(e.Checkpoint(), saved)) {
+		k.markDirty()
 	}
 	end, restored := w.m.restored[w.key.source]
 	newerThanBackup := attachment == nil && w.m.opts.Copied && restored
-	if w.Incarnation != incarnation || newerThanBackup {
-		w.Incarnation, w.RestoredEnd, w.unsaved = incarnation, &end, true
+	if k.Incarnation != incarnation || newerThanBackup {
+		k.Incarnation, k.RestoredEnd, k.unsaved = incarnation, &end, true
 	}
 	return nil
 }
@@ -98,126 +269,13 @@ func (w *worker) restore(attachment []byte) error {
 // endRestoredInput is called before the first input that came after a restore or a repair. A repair may
 // have cut the source short, so a replay must end here: it would take new input for the lost one.
 func (w *worker) endRestoredInput() error {
-	if w.publish(); w.err != nil {
-		return w.err
+	w.sink.publish()
+	if w.sink.err != nil {
+		return w.sink.err
 	}
 	if w.engine.Program().Rule().Window != nil {
-		w.countRepeated(int64(w.engine.Keys()))
+		w.sink.countRepeated(int64(w.engine.Keys()))
 	}
-	w.RestoredEnd = nil
-	return cmp.Or(w.skipReplay("the store was repaired"), w.checkpoint())
-}
-
-// countRepeated counts outputs that stem from restored input.
-func (w *worker) countRepeated(n int64) {
-	if n > 0 && w.RestoredEnd != nil && w.counters.add(&w.counters.totals.Repeated, n) == n {
-		w.log.Warn("a rule continues with the input and the open windows of a restored or repaired store; the original may have sent the same results")
-	}
-}
-
-var errBadCheckpoint = errors.New("cannot read the checkpoint")
-
-// skipReplay gives up a replay, if there is one.
-func (w *worker) skipReplay(reason string) error {
-	if w.engine.Replaying() {
-		w.log.Error("a rule cannot replay its input after a crash; outputs since its last checkpoint may be repeated", "reason", reason)
-	}
-	return w.engine.SkipReplay(w)
-}
-
-// Emit implements engine.Sink. If the outputs cannot be published, it sets w.err and keeps them.
-func (w *worker) Emit(out engine.Output) {
-	o := newOutput(&out, w.input)
-	if o.size() > w.m.maxOutput || len(o.properties) > wire.MaxListItems {
-		if out.Rejected == "" {
-			out.Rejected = fmt.Sprintf("the output is larger than %d bytes", w.m.maxOutput)
-			o.properties = nil
-			o.addProperty(engine.ErrorProperty, out.Rejected)
-			o.addProperty(engine.RuleProperty, w.engine.Program().Rule().Name)
-		}
-		o.truncate(w.m.maxOutput)
-	}
-	s := results
-	if out.Rejected != "" {
-		s = rejections
-		w.noteRejection(out.Rejected)
-	}
-	w.Outboxes[s].add(&o, w.m.maxOutput)
-	if w.buffered += o.size() + outputOverhead; w.buffered >= outboxBytes {
-		w.publish()
-	}
-}
-
-// publish blocks until all outputs are durable, or sets w.err. It does nothing after an error.
-func (w *worker) publish() {
-	if w.err != nil || w.unsaved || w.buffered == 0 {
-		return
-	}
-	// Rejections go first. The engine skips a result that Emit has rejected once a later one is stored.
-	for _, s := range []stream{rejections, results} {
-		o := &w.Outboxes[s]
-		messages, size, err := o.publish(w.m.finish)
-		if s == results {
-			w.counters.add(&w.counters.totals.Out, messages)
-			w.counters.add(&w.counters.totals.BytesOut, size)
-		} else {
-			w.counters.add(&w.counters.totals.Rejected, messages)
-		}
-		w.published = w.published || messages > 0
-		w.countRepeated(messages)
-		if err != nil {
-			w.err = fmt.Errorf("write to %s: %w", o.Topic, err)
-			return
-		}
-	}
-	w.buffered = 0
-}
-
-// Save implements engine.Sink, but never fails, so that the engine's state survives any error.
-// Outputs that cannot be published become part of the checkpoint. If that cannot be written, Save
-// sets w.err and w.unsaved: nothing is then published until a later checkpoint is durable.
-func (w *worker) Save(engineState []byte) error {
-	w.publish()
-	for s := range w.Outboxes {
-		w.Outboxes[s].seal()
-	}
-	if w.sourceDeleted {
-		w.unsaved = false // nothing can be replayed
-		return nil
-	}
-	header, err := json.Marshal(&w.state)
-	if err == nil {
-		attachment := bytes.Join([][]byte{header, engineState}, []byte{'\n'})
-		w.savedBytes = len(attachment)
-		err = async.Wait(w.m.finish, func(done func(error)) {
-			w.consumer.SaveAttachment(attachment, w.Next, new(w.done()), done)
-		})
-	}
-	if w.unsaved = err != nil; w.unsaved {
-		w.err = cmp.Or(w.err, fmt.Errorf("save the checkpoint: %w", err))
-		return nil
-	}
-	w.dirty, w.published, w.inputBytes = false, false, 0
-	w.checkpointTimer.Stop()
-	return nil
-}
-
-// checkpoint saves the current state, and returns w.err.
-func (w *worker) checkpoint() error {
-	_ = w.Save(w.engine.Checkpoint()) // it reports a failure in w.err
-	return w.err
-}
-
-// markDirty schedules a checkpoint.
-func (w *worker) markDirty() {
-	if !w.dirty {
-		w.dirty = true
-		w.checkpointTimer.Reset(w.m.opts.CheckpointInterval)
-	}
-}
-
-func stoppedTimer() *time.Timer {
-	t := time.NewTimer(time.Hour)
-	t.Stop()
-	return t
+	w.sink.RestoredEnd = nil
+	return cmp.Or(w.sink.skipReplay("the store was repaired"), w.sink.checkpoint())
 }

@@ -70,11 +70,13 @@ func (m *Manager) Effects(rules []engine.Rule, topics []edge.TopicName) (effects
 				"rule %s applies its new expressions to its backlog and to new messages, not to those that it has processed", r.Name)
 		}
 		gained := sourcesOnlyOf(r, old, topics)
-		note(gained != "", "rule %s starts to read %s: it processes the stored messages, except those that an earlier rule has processed for the same target", r.Name, gained)
+		note(gained != "", "rule %s starts to read %s: it processes the stored messages, "+
+			"except those that an earlier rule has processed for the same target", r.Name, gained)
 	}
 	for _, old := range former {
 		lost := sourcesOnlyOf(old, withID(all, old.id), topics)
-		note(lost != "", "rule %s no longer reads %s: it processes its backlog, closes its windows and collects nothing new; its position is remembered", old.Name, lost)
+		note(lost != "", "rule %s no longer reads %s: it processes its backlog, closes its windows "+
+			"and collects nothing new; its position is remembered", old.Name, lost)
 	}
 	return effects, nil
 }
@@ -114,15 +116,15 @@ func (p *position) isOn(incarnation string) bool {
 
 // leaveTarget saves the worker's position as the former one for its target. It blocks on the store.
 func (w *worker) leaveTarget() error {
-	if w.engine == nil || w.Next == 0 || w.sourceDeleted {
+	if w.engine == nil || w.sink.Next == 0 || w.phase == phaseSourceDeleted {
 		return nil
 	}
-	return w.savePosition(w.rule.Name, &w.position)
+	return w.savePosition(w.rule.Name, &w.sink.position)
 }
 
 // savePosition saves p as the former position of a rule for the worker's source and target. It blocks on the store.
 func (w *worker) savePosition(name string, p *position) error {
-	key := positionKey(w.sourceName, w.Outboxes[results].Topic.String(), name)
+	key := positionKey(w.sourceName, w.sink.Outboxes[results].Topic.String(), name)
 	value, _ := json.Marshal(p) // cannot fail for this type
 	if err := async.Wait(w.m.finish, func(done func(error)) { w.m.opts.Store.PutValue(key, value, done) }); err != nil {
 		return fmt.Errorf("save the position: %w", err)
@@ -135,13 +137,14 @@ var errPredecessor = errors.New("an earlier rule is still processing its backlog
 // inheritPosition sets the position of a new subscription to the former one of the rule with its name, or
 // else to the latest of any rule. It returns errPredecessor if that is not known yet.
 func (w *worker) inheritPosition() error {
-	target := w.Outboxes[results].Topic
+	target := w.sink.Outboxes[results].Topic
 	removed := func(id string) bool { return w.m.lookup(workerKey{id, w.key.source}) == nil }
 	for _, r := range append(w.m.removals(), *w.m.current.Load()...) {
 		to, _ := r.target(results, w.key.source)
 		shares := r.id != w.key.rule && r.matches(w.key.source) && to == target
 		// A rule that is removed before it has started leaves its input to the other, which may have returned.
-		if shares && (removed(r.id) || removed(w.key.rule)) && w.consumer.Topic().Subscriptions().Has(r.subscription()) {
+		isPredecessor := shares && (removed(r.id) || removed(w.key.rule))
+		if isPredecessor && w.source.consumer.Topic().Subscriptions().Has(r.subscription()) {
 			return errPredecessor
 		}
 	}
@@ -150,15 +153,15 @@ func (w *worker) inheritPosition() error {
 	var latest position
 	err := w.m.opts.Store.ScanValues(positionKey(w.sourceName, target.String()), func(key string, value []byte) bool {
 		var p position
-		if json.Unmarshal(value, &p) != nil || !p.isOn(w.Incarnation) {
+		if json.Unmarshal(value, &p) != nil || !p.isOn(w.sink.Incarnation) {
 			return true
 		}
-		p.Incarnation = w.Incarnation
+		p.Incarnation = w.sink.Incarnation
 		if p.Next > latest.Next {
 			latest = p
 		}
-		if key == own || chosen != own && p.Next > w.Next {
-			chosen, w.position = key, p
+		if key == own || chosen != own && p.Next > w.sink.Next {
+			chosen, w.sink.position = key, p
 		}
 		return true
 	})
@@ -180,7 +183,8 @@ func (m *Manager) prunePositions(topics []edge.TopicSummary) {
 		name, _ := edge.ParseTopicName(source)
 		var p position
 		i := slices.IndexFunc(topics, func(t edge.TopicSummary) bool { return t.Name == name })
-		if i < 0 || json.Unmarshal(value, &p) != nil || !p.isOn(topics[i].IncarnationID) || topics[i].Messages == 0 {
+		hasMessages := i >= 0 && topics[i].Messages > 0
+		if !hasMessages || json.Unmarshal(value, &p) != nil || !p.isOn(topics[i].IncarnationID) {
 			obsolete = append(obsolete, key)
 		}
 		return true

@@ -21,6 +21,7 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/edge/rules/api"
+	"wayside/edge/rules/engine"
 	"wayside/edge/topic"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"

@@ -59,7 +59,7 @@ type Manager struct {
 	broker    *broker.Broker            // set by Start
 	maxOutput int                       // bytes of the largest output; set by Start
 	batches   wire.BatchReader
-	largeWork *memory.Overdraft // for the evaluation of large messages
+	largeWork *memory.Overdraft // covers the evaluation of large messages
 	rescan    chan struct{}     // capacity one
 	charged   atomic.Int64      // bytes of all workers
 
@@ -75,8 +75,8 @@ type Manager struct {
 
 	mu       sync.Mutex
 	workers  map[workerKey]*worker
-	counters map[string]*counters // by rule ID
-	deferred map[string]int       // by rule ID: sources without a worker, for lack of memory
+	counters map[string]*counters // keyed by rule ID
+	deferred map[string]int       // each rule's sources that have no worker for lack of memory
 }
 
 type workerKey struct {
@@ -138,7 +138,8 @@ func (m *Manager) loadKnown() error {
 	for _, spec := range specs {
 		r, err := parse(spec.Rule)
 		if err != nil {
-			m.opts.Logger.Warn("a rule of the last run is not valid in this version; if it was removed, delete its subscriptions", "rule", spec.Name, "err", err)
+			m.opts.Logger.Warn("a rule of the last run is not valid in this version; if it was removed, delete its subscriptions",
+				"rule", spec.Name, "err", err)
 			continue
 		}
 		r.id = cmp.Or(spec.ID, spec.Name)

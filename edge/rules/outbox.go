@@ -140,7 +140,8 @@ func (o *outbox) size() int {
 // publish blocks until all outputs are durable, and returns the messages and payload bytes that it
 // has stored. After an error the others remain, and the target's deduplication makes a retry safe.
 func (o *outbox) publish(ctx context.Context) (messages, bytes int64, err error) {
-	if o.seal(); len(o.Entries) == 0 {
+	o.seal()
+	if len(o.Entries) == 0 {
 		return 0, 0, nil
 	}
 	if err := o.connect(ctx); err != nil {
@@ -188,7 +189,7 @@ func (o *outbox) publish(ctx context.Context) (messages, bytes int64, err error)
 
 // connect adds the producer unless it is connected. It creates the topic if necessary.
 func (o *outbox) connect(ctx context.Context) error {
-	if o.wasClosed(); o.producer != nil {
+	if !o.wasClosed() && o.producer != nil {
 		return nil
 	}
 	if partitions, _, _ := o.broker.Describe(o.Topic); partitions > 0 {
@@ -229,7 +230,8 @@ func (o *outbox) disconnect() {
 
 // readStored sets o.stored. It does not create the topic.
 func (o *outbox) readStored(ctx context.Context) error {
-	if o.stored = -1; !o.broker.Exists(o.Topic) {
+	o.stored = -1
+	if !o.broker.Exists(o.Topic) {
 		return nil
 	}
 	t, err := o.broker.Open(ctx, o.Topic, false)

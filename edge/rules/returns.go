@@ -31,8 +31,8 @@ func CheckReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(edg
 		example, _ := edge.ParseTopicName(strings.ReplaceAll(r.From, "*", "x")) // an invalid name matches no rule
 		for _, source := range append(slices.Clip(inputs), example) {
 			if path := findPath(r.targetsOf(source), source, next, map[edge.TopicName]bool{}); path != nil {
-				err := fieldError("", fmt.Errorf("the output can return to this rule in a loop through the uplink (%s -> %s): change a target, a route or a downlink",
-					source, strings.Join(path, " -> ")))
+				err := fieldError("", fmt.Errorf("the output can return to this rule in a loop through the uplink (%s -> %s): "+
+					"change a target, a route or a downlink", source, strings.Join(path, " -> ")))
 				err.Rule = i
 				return err
 			}

@@ -140,8 +140,8 @@ func checkLoops(all []*rule) error {
 	for i, r := range all {
 		for s := range numStreams {
 			if path := pathTo(r, all, r, s, map[*rule]bool{}); path != nil {
-				err := fieldError(streamFields[s], fmt.Errorf("the output can return to this rule in a loop (%s -> %s): write to a topic that its from cannot match, for example in another namespace",
-					r.Name, strings.Join(path, " -> ")))
+				err := fieldError(streamFields[s], fmt.Errorf("the output can return to this rule in a loop (%s -> %s): "+
+					"write to a topic that its from cannot match, for example in another namespace", r.Name, strings.Join(path, " -> ")))
 				err.Rule = i
 				return err
 			}

@@ -7,8 +7,10 @@ import (
 	"iter"
 
 	"wayside/edge"
+	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/edge/rules/engine"
+	"wayside/edge/topic"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -20,10 +22,61 @@ const (
 	inboxMessages = 2048
 )
 
+// sourceReader is a worker's subscription to its source, with the consumer of the current attempt.
+type sourceReader struct {
+	ctx      context.Context
+	name     string
+	wake     chan struct{}   // capacity one; signaled when the inbox has changed
+	consumer *topic.Consumer // closed while the worker waits to retry
+	inbox    *inproc.Inbox
+}
+
+// open replaces the consumer. It creates a missing subscription if create is set.
+func (s *sourceReader) open(t *topic.Topic, consumerName string, create bool) error {
+	inbox := inproc.NewInbox(inboxBytes, s.wake)
+	consumer, err := t.Subscribe(s.ctx, edge.SubscribeOptions{
+		Name: s.name, Type: edge.Exclusive, Durable: true, Initial: edge.InitialEarliest,
+		Consumer: consumerName, Epoch: -1, AnySchema: true, AutoSubscribe: create, System: true,
+	}, inbox, peer)
+	if err == nil {
+		s.consumer, s.inbox = consumer, inbox
+	}
+	return err
+}
+
+// close closes the consumer, and releases the deliveries that wait.
+func (s *sourceReader) close() {
+	s.consumer.Close()
+	queue, _ := s.inbox.Take()
+	inproc.Release(queue)
+}
+
+// endsAt reports whether no message follows a position, and none waits in the inbox.
+func (s *sourceReader) endsAt(p edge.Position) bool {
+	rest, err := s.consumer.Topic().Subscriptions().Unacked(s.ctx, s.name, p.Next(), 1)
+	return err == nil && len(rest) == 0 && s.inbox.WritableBytes() == inboxBytes
+}
+
+// setCollecting resumes or suspends the subscription.
+func (s *sourceReader) setCollecting(on bool) error {
+	if on {
+		return s.consumer.Topic().Subscriptions().Resume(s.ctx, s.name)
+	}
+	return s.consumer.Topic().Subscriptions().Suspend(s.ctx, s.name)
+}
+
+// delete deletes the subscription, and returns the number of messages in its backlog.
+func (s *sourceReader) delete() (backlog int64, err error) {
+	subscriptions := s.consumer.Topic().Subscriptions()
+	backlog = subscriptions.BacklogMessages(s.ctx, s.name)
+	s.consumer.Close()
+	return backlog, subscriptions.DeleteSystem(s.ctx, s.name)
+}
+
 // input is a message of the source.
 type input struct {
 	engine.Message
-	properties  []wire.Property // in order, with repeated names
+	properties  []wire.Property // keeps the order and repeated names
 	expiryStart string          // the edge.ExpiryStartProperty to add to a copy, or ""
 	orderingKey string
 	binaryKey   bool // the key is base64
@@ -32,7 +85,7 @@ type input struct {
 
 // class holds the attributes of a message that even the result of a window inherits.
 type class struct {
-	Clusters  []string `json:"c,omitempty"` // to which the producer has restricted replication
+	Clusters  []string `json:"c,omitempty"` // the producer has restricted replication to these
 	BinaryKey bool     `json:"b,omitempty"` // set only for a window that keeps the message's key
 }
 
@@ -124,7 +177,7 @@ func newInput(s *wire.SingleMessage, index uint64, class string) input {
 // unreadable returns an entry as one message with the payload as it is stored.
 func unreadable(e *edge.Entry, parsed *wire.Message, reason string) input {
 	s, err := parsed.AsSingle()
-	if err != nil { // too many properties
+	if err != nil { // the message has too many properties
 		s = wire.SingleMessage{Payload: parsed.Payload}
 	}
 	in := newInput(&s, e.LastIndex(), classOf(parsed))

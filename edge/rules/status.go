@@ -41,7 +41,7 @@ type progress struct {
 // report publishes the worker's progress, and logs a change of its state. err is why it waits, or
 // nil.
 func (w *worker) report(err error) {
-	p := &progress{state: api.Failing, next: w.Next}
+	p := &progress{state: api.Failing, next: w.sink.Next}
 	switch {
 	case err == nil:
 		p.state = api.Running
@@ -55,14 +55,14 @@ func (w *worker) report(err error) {
 	if err != nil {
 		p.reason = err.Error()
 	}
-	if w.consumer != nil && !w.sourceDeleted {
-		p.source = w.consumer.Topic()
+	if w.source.consumer != nil && w.phase != phaseSourceDeleted {
+		p.source = w.source.consumer.Topic()
 	}
 	if w.engine != nil {
 		p.keys = w.engine.Keys()
 		w.counters.add(&w.counters.totals.Evictions, w.engine.Evictions()-w.evictions)
 		w.evictions = w.engine.Evictions()
-		_ = w.chargeMemory() // for the outputs that wait
+		_ = w.chargeMemory() // this charges the outputs that wait
 	}
 	switch former := w.progress.Swap(p); {
 	case former.state == p.state:
@@ -71,16 +71,6 @@ func (w *worker) report(err error) {
 	default:
 		w.log.Warn("rule cannot proceed; its input waits in the source topic", "state", p.state, "err", err)
 	}
-}
-
-// noteRejection records the reason for a rejection, and logs it at a limited rate.
-func (w *worker) noteRejection(reason string) {
-	w.counters.mu.Lock()
-	w.counters.totals.LastRejection = reason
-	w.counters.mu.Unlock()
-	w.counters.rejectionLog.Do(func() {
-		w.log.Warn("rule rejected a message; further rejections are logged once a minute", "reason", reason, "copied_to", w.Outboxes[rejections].Topic.String())
-	})
 }
 
 // Status returns the status of each current rule, in the order of the configuration, followed by
@@ -104,7 +94,8 @@ func (m *Manager) blockedRemovals() (blocked []api.Rule) {
 	defer m.mu.Unlock()
 	for key, w := range m.workers {
 		sameName := func(r api.Rule) bool { return r.Name == key.rule }
-		listed := slices.ContainsFunc(blocked, sameName) || slices.ContainsFunc(*m.current.Load(), func(r *rule) bool { return r.id == key.rule || r.Name == key.rule })
+		listed := slices.ContainsFunc(blocked, sameName) ||
+			slices.ContainsFunc(*m.current.Load(), func(r *rule) bool { return r.id == key.rule || r.Name == key.rule })
 		if p := w.progress.Load(); p.state != api.Running && !listed {
 			blocked = append(blocked, api.Rule{Name: key.rule, From: key.source.String(), Sources: 1, State: p.state, Reason: removalReason(key, p)})
 		}

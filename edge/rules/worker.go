@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -16,7 +15,6 @@ import (
 	"wayside/edge/memory"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
-	"wayside/edge/topic"
 )
 
 const (
@@ -44,8 +42,17 @@ var (
 	errNoMemory = errors.New("no memory for the rule's state; raise limits.memory or lower max_keys")
 )
 
-// worker runs one rule on one source. Except for key, changed and progress, its fields belong to its
-// goroutine.
+// phase is what a worker is working toward.
+type phase int
+
+const (
+	phaseActive        phase = iota
+	phaseRemoved             // no current rule with its ID reads the source; it finishes the backlog, unless the rule returns
+	phaseSourceDeleted       // it only has to publish its last outputs
+)
+
+// worker runs one rule on one source: it passes the messages of its subscription to the engine, whose outputs and
+// checkpoints go to the sink. Except for key, changed and progress, its fields belong to its goroutine.
 type worker struct {
 	m          *Manager
 	key        workerKey
@@ -54,44 +61,33 @@ type worker struct {
 	counters   *counters
 	changed    chan struct{} // capacity one; signaled after a reload or a step of the clock
 	progress   atomic.Pointer[progress]
-	memory     memory.Charge
-	charged    int64 // bytes in memory and in Manager.charged
 
-	rule      *rule           // the latest definition that matched the source
-	applied   *rule           // the definition that the engine and the outboxes follow, or nil
-	consumer  *topic.Consumer // closed while the worker waits to retry
-	inbox     *inproc.Inbox
-	inboxWake chan struct{}
+	source sourceReader
+	engine *engine.Engine // nil until the first consumer has subscribed
+	sink   sink
+	memory stateCharge
 
-	state
-	engine    *engine.Engine // nil until the first consumer has subscribed
-	input     *input         // the message that the engine is processing, or nil
-	evictions int64          // of the engine, already counted
+	phase     phase
+	rule      *rule // the latest definition that matched the source
+	applied   *rule // the definition that the engine and the outboxes follow, or nil
+	rewound   bool  // the latest entry had been processed before
+	evictions int64 // the engine's evictions that are already counted
+	backoff   time.Duration
 
-	err           error // ends the current attempt; set by publish and Save
-	unsaved       bool  // nothing may be published before a checkpoint is durable
-	dirty         bool  // input was processed since the checkpoint
-	published     bool  // outputs were stored since the checkpoint
-	sourceDeleted bool
-	removed       bool // no current rule with this ID reads the source
-	rewound       bool // the latest entry had been processed before
-	granted       int  // bytes of state that need no free memory
-	inputBytes    int  // since the checkpoint
-	buffered      int  // estimated bytes in the outboxes
-	savedBytes    int  // size of the latest checkpoint, which the cursor keeps in memory
-
-	checkpointTimer, windowTimer *time.Timer
-	lastTimer                    time.Time // when windows were last checked
-	backoff                      time.Duration
+	windowTimer *time.Timer
+	lastTimer   time.Time // when windows were last checked
 }
 
 func newWorker(m *Manager, key workerKey, r *rule, c *counters) *worker {
+	log := m.opts.Logger.With("rule", r.Name, "topic", key.source.String())
 	w := &worker{
-		m: m, key: key, sourceName: key.source.String(), rule: r, counters: c, log: m.opts.Logger.With("rule", r.Name, "topic", key.source.String()),
-		changed: make(chan struct{}, 1), inboxWake: make(chan struct{}, 1), memory: m.broker.ChargeForwarding(workerBytes),
-		checkpointTimer: stoppedTimer(), windowTimer: stoppedTimer(),
+		m: m, key: key, sourceName: key.source.String(), log: log, counters: c, changed: make(chan struct{}, 1),
+		source: sourceReader{ctx: m.run, name: r.subscription(), wake: make(chan struct{}, 1)},
+		sink:   sink{m: m, log: log, counters: c, timer: stoppedTimer()},
+		memory: stateCharge{m: m, charge: m.broker.ChargeForwarding(workerBytes)},
+		rule:   r, windowTimer: stoppedTimer(),
 	}
-	w.setCharge(workerBytes)
+	m.charged.Add(workerBytes)
 	w.progress.Store(&progress{state: api.Running})
 	return w
 }
@@ -100,12 +96,9 @@ func newWorker(m *Manager, key workerKey, r *rule, c *counters) *worker {
 // the outboxes outlive each attempt, so only a restart needs a replay.
 func (w *worker) run() {
 	defer func() {
-		w.Outboxes[results].disconnect()
-		w.Outboxes[rejections].disconnect()
-		w.checkpointTimer.Stop()
+		w.sink.close()
 		w.windowTimer.Stop()
-		w.m.charged.Add(-w.charged)
-		w.memory.Release()
+		w.memory.release()
 	}()
 	for {
 		err := w.attempt()
@@ -113,7 +106,7 @@ func (w *worker) run() {
 			return
 		}
 		if w.m.run.Err() != nil {
-			if w.sourceDeleted {
+			if w.phase == phaseSourceDeleted {
 				w.log.Error("the last outputs for a deleted topic are lost", "err", err)
 			}
 			return
@@ -129,7 +122,7 @@ func (w *worker) run() {
 		case <-time.After(w.backoff):
 		case <-w.changed:
 		case <-w.m.run.Done():
-			if !w.sourceDeleted {
+			if w.phase != phaseSourceDeleted {
 				return
 			}
 		}
@@ -140,29 +133,27 @@ func (w *worker) run() {
 // checkpoint, so that no processed input counts against a quota while the worker waits, and closes
 // the consumer, so that no delivery holds memory.
 func (w *worker) attempt() error {
-	w.err = nil
+	w.sink.err = nil
 	if err := w.subscribe(); errors.Is(err, edge.ErrTopicNotFound) {
 		return w.finishDeleted()
 	} else if err != nil {
 		return err
 	}
-	defer func() {
-		w.consumer.Close()
-		queue, _ := w.inbox.Take()
-		inproc.Release(queue)
-	}()
-	attachment := w.consumer.Attachment()
+	defer w.source.close()
+	attachment := w.source.consumer.Attachment()
 	if w.engine == nil {
-		if err := w.restore(attachment); err != nil && w.m.lookup(w.key) == nil && (attachment == nil || errors.Is(err, errBadCheckpoint)) {
-			return w.unsubscribe()
-		} else if err != nil {
+		if err := w.restore(attachment); err != nil {
+			hasNoState := attachment == nil || errors.Is(err, errBadCheckpoint)
+			if hasNoState && w.m.lookup(w.key) == nil {
+				return w.unsubscribe()
+			}
 			return err
 		}
 	}
-	w.unsaved = w.unsaved || attachment == nil
+	w.sink.unsaved = w.sink.unsaved || attachment == nil
 	err := w.consume()
-	if (w.dirty || w.published) && !errors.Is(err, errFinished) {
-		_ = w.checkpoint() // the next attempt or a replay makes up for a failure
+	if w.sink.since.any() && !errors.Is(err, errFinished) {
+		_ = w.sink.checkpoint() // the next attempt or a replay makes up for a failure
 	}
 	return err
 }
@@ -171,43 +162,38 @@ func (w *worker) attempt() error {
 // if there is a new topic of that name.
 func (w *worker) subscribe() error {
 	t, err := w.m.broker.Open(w.m.run, w.key.source, false)
-	if w.sourceDeleted || err == nil && w.engine != nil && t.IncarnationID() != w.Incarnation {
+	isReplaced := err == nil && w.engine != nil && t.IncarnationID() != w.sink.Incarnation
+	if w.phase == phaseSourceDeleted || isReplaced {
 		return edge.ErrTopicNotFound
 	} else if err != nil {
 		return err
 	}
 	r := w.m.lookup(w.key)
 	w.rule = cmp.Or(r, w.rule)
-	if r == nil && !slices.Contains(t.Subscriptions().Names(), w.rule.subscription()) {
-		if w.buffered > 0 {
+	if r == nil && !t.Subscriptions().Has(w.source.name) {
+		if w.sink.buffered > 0 {
 			w.log.Error("the subscription of a removed rule was deleted; its last outputs are lost")
 		}
 		return errFinished
 	}
-	in := inproc.NewInbox(inboxBytes, w.inboxWake)
-	c, err := t.Subscribe(w.m.run, edge.SubscribeOptions{
-		Name: w.rule.subscription(), Type: edge.Exclusive, Durable: true, Initial: edge.InitialEarliest,
-		Consumer: "rule " + w.key.rule, Epoch: -1, AnySchema: true, AutoSubscribe: r != nil, System: true,
-	}, in, peer)
-	if err == nil {
-		w.consumer, w.inbox = c, in
-	}
+	err = w.source.open(t, "rule "+w.key.rule, r != nil)
+	w.sink.cursor = w.source.consumer
 	return err
 }
 
 // consume is the worker's event loop. While there is no input, it runs only to close windows and to
 // save one checkpoint.
 func (w *worker) consume() error {
-	if w.unsaved && w.checkpoint() != nil {
-		return w.err
+	if w.sink.unsaved && w.sink.checkpoint() != nil {
+		return w.sink.err
 	}
-	if err := w.prepare(); err != nil { // before anything is read
+	if err := w.prepare(); err != nil { // this precedes the first read
 		return err
 	}
 	if w.progress.Load().source == nil {
 		w.report(nil) // the backlog is known now
 	}
-	w.consumer.Flow(inboxMessages)
+	w.source.consumer.Flow(inboxMessages)
 	for timerDue := true; ; {
 		if err := w.step(timerDue); err != nil {
 			return err
@@ -215,13 +201,13 @@ func (w *worker) consume() error {
 		w.backoff, timerDue = 0, false
 		w.report(nil)
 		select {
-		case <-w.inboxWake:
+		case <-w.source.wake:
 		case <-w.changed:
 			timerDue = true
 		case <-w.windowTimer.C:
 			timerDue = true
-		case <-w.checkpointTimer.C:
-			w.inputBytes = checkpointBytes
+		case <-w.sink.timer.C:
+			w.sink.since.overdue = true
 		case <-w.m.run.Done():
 			return w.m.run.Err()
 		}
@@ -235,8 +221,9 @@ func (w *worker) prepare() error {
 	if err := w.applyRule(); err != nil {
 		return err
 	}
-	if w.publish(); w.err != nil {
-		return w.err
+	w.sink.publish()
+	if w.sink.err != nil {
+		return w.sink.err
 	}
 	if w.engine.Program().Rule().Window != nil && !w.engine.Replaying() {
 		if clock := w.m.broker.Clock().Status(); clock.Lost {
@@ -255,7 +242,7 @@ func (w *worker) step(timerDue bool) error {
 		return err
 	}
 	if w.engine.Replaying() && w.caughtUp() {
-		if err := w.skipReplay("the input was dropped"); err != nil {
+		if err := w.sink.skipReplay("the input was dropped"); err != nil {
 			return err
 		}
 	}
@@ -265,35 +252,33 @@ func (w *worker) step(timerDue bool) error {
 	if err := w.closeWindows(timerDue); err != nil {
 		return err
 	}
-	w.publish()
-	// The target may have been deleted, and with it the sequences that a replay would need.
-	lostResults, lostRejections := w.Outboxes[results].wasClosed(), w.Outboxes[rejections].wasClosed()
-	if w.inputBytes >= checkpointBytes || (lostResults || lostRejections) && (w.dirty || w.published) || w.dirty && w.blocksProducers() {
-		return w.checkpoint()
+	w.sink.publish()
+	if w.sink.isCheckpointDue() || w.sink.since.processed && w.blocksProducers() {
+		return w.sink.checkpoint()
 	}
-	return w.err
+	return w.sink.err
 }
 
 // blocksProducers reports whether a checkpoint could relieve a quota that is reached, or is needed
 // to keep the processed input below the source's quota.
 func (w *worker) blocksProducers() bool {
-	retention := w.consumer.Topic().Retention()
-	return retention.NearsSizeQuota(int64(w.inputBytes)) || (w.m.broker.StoreFull() || retention.QuotaBlocked()) && w.caughtUp()
+	retention := w.source.consumer.Topic().Retention()
+	if retention.NearsSizeQuota(int64(w.sink.since.inputBytes)) {
+		return true
+	}
+	return (w.m.broker.StoreFull() || retention.QuotaBlocked()) && w.caughtUp()
 }
 
 // caughtUp reports whether every stored message of the source is processed.
-func (w *worker) caughtUp() bool {
-	rest, err := w.consumer.Topic().Subscriptions().Unacked(w.m.run, w.rule.subscription(), w.done().Next(), 1)
-	return err == nil && len(rest) == 0 && w.inbox.WritableBytes() == inboxBytes
-}
+func (w *worker) caughtUp() bool { return w.source.endsAt(w.sink.done()) }
 
 func (w *worker) processQueue() error {
-	queue, closed := w.inbox.Take()
+	queue, closed := w.source.inbox.Take()
 	defer inproc.Release(queue)
 	if closed != nil {
 		return closed
 	}
-	if err := w.prepare(); err != nil { // after take, so that a reload applies to all later messages
+	if err := w.prepare(); err != nil { // this follows Take, so that a reload applies to all later messages
 		return err
 	}
 	permits := 0
@@ -301,8 +286,8 @@ func (w *worker) processQueue() error {
 		permits += int(queue[i].Entry.Meta.Messages)
 	}
 	if permits > 0 { // read the next entries meanwhile
-		w.consumer.Flow(permits)
-		w.consumer.Wake()
+		w.source.consumer.Flow(permits)
+		w.source.consumer.Wake()
 	}
 	for i := range queue {
 		replaying := w.engine.Replaying()
@@ -319,21 +304,21 @@ func (w *worker) processQueue() error {
 
 func (w *worker) processEntry(e *edge.Entry) error {
 	first := e.Index
-	switch order := e.Position.Compare(w.At); {
-	case order == 0 && w.Partial:
-		first = w.Next
+	switch order := e.Position.Compare(w.sink.At); {
+	case order == 0 && w.sink.Partial:
+		first = w.sink.Next
 	case order <= 0:
-		if !w.dirty && !w.rewound {
+		if !w.sink.since.processed && !w.rewound {
 			w.log.Warn("a rule skips messages that it has already processed")
 		}
 		w.rewound = true
-		w.markDirty() // to move the cursor back
+		w.sink.markDirty() // the checkpoint moves the cursor back
 		return nil
-	case e.Index > w.Next:
+	case e.Index > w.sink.Next:
 		w.countDropped()
 	}
 	w.rewound = false
-	if w.RestoredEnd != nil && e.Index >= *w.RestoredEnd {
+	if w.sink.RestoredEnd != nil && e.Index >= *w.sink.RestoredEnd {
 		if err := w.endRestoredInput(); err != nil {
 			return err
 		}
@@ -342,21 +327,21 @@ func (w *worker) processEntry(e *edge.Entry) error {
 		}
 	}
 	arrival := w.arrival(&e.Meta)
-	if w.err != nil {
-		return w.err
+	if w.sink.err != nil {
+		return w.sink.err
 	}
-	w.markDirty()
-	w.At, w.Partial, w.Next = e.Position, true, first
+	w.sink.markDirty()
+	w.sink.At, w.sink.Partial, w.sink.Next = e.Position, true, first
 	for in, err := range w.m.messages(w.m.run, e, first) {
-		if err = cmp.Or(err, w.err); err != nil {
+		if err = cmp.Or(err, w.sink.err); err != nil {
 			return err
 		}
 		w.complete(&in, &e.Meta, arrival)
 		w.process(&in)
 	}
-	w.Partial, w.Next = false, e.LastIndex()+1
-	w.inputBytes += len(e.Data)
-	return cmp.Or(w.err, w.chargeMemory())
+	w.sink.Partial, w.sink.Next = false, e.LastIndex()+1
+	w.sink.since.inputBytes += len(e.Data)
+	return cmp.Or(w.sink.err, w.chargeMemory())
 }
 
 // complete sets the fields of a message that depend on its entry and on the rule.
@@ -377,14 +362,14 @@ func (w *worker) process(in *input) {
 	if size := w.engine.WorkingMemory(in.Message); size > largeWorkBytes {
 		end, err := w.m.largeWork.Scratch(w.m.finish, int64(size))
 		if err != nil {
-			w.err = err
+			w.sink.err = err
 			return
 		}
 		defer end()
 	}
-	w.input = in
-	w.engine.Process(in.Message, w)
-	w.input, w.Next = nil, in.Index+1
+	w.sink.input = in
+	w.engine.Process(in.Message, &w.sink)
+	w.sink.input, w.sink.Next = nil, in.Index+1
 	w.counters.add(&w.counters.totals.In, 1)
 	w.counters.add(&w.counters.totals.BytesIn, int64(len(in.Payload)))
 }
@@ -393,29 +378,30 @@ func (w *worker) process(in *input) {
 // that time can change, but a replay needs the same result. So a new correction is checkpointed first.
 func (w *worker) arrival(meta *edge.EntryMetadata) int64 {
 	correction := w.m.broker.Clock().ReceivedAt(meta) - meta.ReceiveTime
-	if change := correction - w.Correction; max(change, -change) > clockTolerance && !w.engine.Replaying() {
-		if w.Correction = correction; max(correction, -correction) <= clockTolerance {
-			w.Correction = 0
+	if change := correction - w.sink.Correction; max(change, -change) > clockTolerance && !w.engine.Replaying() {
+		w.sink.Correction = correction
+		if max(correction, -correction) <= clockTolerance {
+			w.sink.Correction = 0
 		}
-		_ = w.checkpoint() // the caller checks w.err
+		_ = w.sink.checkpoint() // the caller checks w.sink.err
 	}
-	return meta.ReceiveTime + w.Correction
+	return meta.ReceiveTime + w.sink.Correction
 }
 
 // closeWindows closes the windows that are due, if timerDue is set, and sets the timer for the next.
 func (w *worker) closeWindows(timerDue bool) (err error) {
 	w.windowTimer.Stop()
-	poll := w.engine.Replaying() || w.removed // nothing signals that the rest of the input was dropped
+	poll := w.engine.Replaying() || w.phase == phaseRemoved // nothing signals that the rest of the input was dropped
 	if _, open := w.engine.NextDeadline(); !open && !poll {
 		return nil
 	}
 	var stamp edge.EntryMetadata
 	w.m.broker.Clock().Stamp(&stamp)
-	now := w.m.broker.Clock().ReceivedAt(&stamp) // before caughtUp
+	now := w.m.broker.Clock().ReceivedAt(&stamp) // this must precede caughtUp
 	if timerDue {
 		w.lastTimer = time.Now()
 		if !w.engine.Replaying() && w.caughtUp() {
-			err = w.engine.Advance(now, w)
+			err = w.engine.Advance(now, &w.sink)
 		}
 	}
 	spacing := timerSpacing - time.Since(w.lastTimer)
@@ -427,35 +413,23 @@ func (w *worker) closeWindows(timerDue bool) (err error) {
 	return err
 }
 
-// chargeMemory updates the worker's charge. It returns errNoMemory if the state has outgrown the
-// memory that is free. A state that does not grow never has to wait.
+// chargeMemory updates the worker's charge. The error is errNoMemory.
 func (w *worker) chargeMemory() error {
-	size := w.engine.Size()
-	w.setCharge(int64(workerBytes + size + w.buffered + w.savedBytes))
-	if size > max(w.granted, freeStateBytes) && !w.m.fits(0) {
-		return errNoMemory
-	}
-	w.granted = max(size, min(w.granted, 2*size))
-	return nil
-}
-
-func (w *worker) setCharge(n int64) {
-	w.memory.Set(n)
-	w.m.charged.Add(n - w.charged)
-	w.charged = n
+	return w.memory.update(w.engine.Size(), w.sink.buffered+w.sink.savedBytes)
 }
 
 // countDropped counts and logs the input that was dropped from the subscription. It saves a
 // checkpoint first: a replay must not see messages that the engine has passed over.
 func (w *worker) countDropped() {
-	if !w.consumer.HasGaps() {
+	if !w.source.consumer.HasGaps() {
 		return
 	}
-	if _ = w.checkpoint(); w.unsaved {
+	_ = w.sink.checkpoint()
+	if w.sink.unsaved {
 		return
 	}
-	for _, gap := range w.consumer.Gaps() {
-		if n := int64(gap.Last+1) - int64(max(gap.First, w.Next)); n > 0 {
+	for _, gap := range w.source.consumer.Gaps() {
+		if n := int64(gap.Last+1) - int64(max(gap.First, w.sink.Next)); n > 0 {
 			w.counters.add(&w.counters.totals.Dropped, n)
 			message := "messages were dropped before a rule had processed them"
 			if w.engine.Replaying() {
@@ -463,7 +437,7 @@ func (w *worker) countDropped() {
 			}
 			w.log.Error(message, "messages", n, "reason", gap.Reason.String())
 		}
-		w.consumer.AckGap(gap, nil)
+		w.source.consumer.AckGap(gap, nil)
 	}
 }
 
@@ -472,12 +446,16 @@ func (w *worker) applyRule() error {
 	r := w.m.lookup(w.key)
 	state := w.progress.Load().state
 	stuck := state != api.Running
-	w.removed = r == nil
-	if r != w.applied || w.removed {
-		if err := w.setCollecting(!w.removed); err != nil {
+	w.phase = phaseActive
+	if r == nil {
+		w.phase, w.applied = phaseRemoved, nil // the rule may return unchanged
+	}
+	if r == nil || r != w.applied {
+		if err := w.source.setCollecting(r != nil); err != nil {
 			return err
 		}
 	}
+	takesInput := state != api.WaitingForTime && state != api.WaitingForMemory
 	switch {
 	case r == w.applied && r != nil:
 		return nil
@@ -486,7 +464,7 @@ func (w *worker) applyRule() error {
 			return w.retarget(r)
 		}
 		return nil
-	case r == nil && state != api.WaitingForTime && state != api.WaitingForMemory && !w.caughtUp():
+	case r == nil && takesInput && !w.caughtUp():
 		return nil // the input from before the removal comes first
 	case r == nil:
 		if err := w.flush(); err != nil {
@@ -494,30 +472,21 @@ func (w *worker) applyRule() error {
 		}
 		return w.unsubscribe()
 	}
-	if err := w.engine.SetProgram(r.program, w); err != nil {
+	if err := w.engine.SetProgram(r.program, &w.sink); err != nil {
 		return err
 	}
 	if err := w.retarget(r); err != nil {
 		return err
 	}
 	w.rule, w.applied = r, r
-	w.granted = w.engine.Size() // a lower max_keys needs input to take effect
+	w.memory.granted = w.engine.Size() // a lower max_keys needs input to take effect
 	return nil
-}
-
-// setCollecting resumes or suspends the subscription.
-func (w *worker) setCollecting(on bool) error {
-	if on {
-		return w.consumer.Topic().Subscriptions().Resume(w.m.run, w.rule.subscription())
-	}
-	w.applied = nil // the rule may return unchanged
-	return w.consumer.Topic().Subscriptions().Suspend(w.m.run, w.rule.subscription())
 }
 
 // retarget switches to the topics of r. Outputs that the former topics have refused go there too.
 func (w *worker) retarget(r *rule) error {
 	for s := range numStreams {
-		o := &w.Outboxes[s]
+		o := &w.sink.Outboxes[s]
 		former := o.Topic
 		name, err := r.target(s, w.key.source)
 		if err != nil {
@@ -526,18 +495,18 @@ func (w *worker) retarget(r *rule) error {
 		if name == former {
 			continue
 		}
-		if w.unsaved { // the former topic has not been offered its outputs yet
-			return w.err
+		if w.sink.unsaved { // the former topic has not been offered its outputs yet
+			return w.sink.err
 		}
 		if s == results {
 			if err := w.leaveTarget(); err != nil {
 				return err
 			}
 		}
-		w.publish()
+		w.sink.publish()
 		o.disconnect()
-		o.Topic, w.err, w.unsaved = name, nil, true
-		if err := w.checkpoint(); err != nil {
+		o.Topic, w.sink.err, w.sink.unsaved = name, nil, true
+		if err := w.sink.checkpoint(); err != nil {
 			return err
 		}
 		o.forget(w.m.run, former)
@@ -547,23 +516,21 @@ func (w *worker) retarget(r *rule) error {
 
 // flush closes all windows and publishes all outputs.
 func (w *worker) flush() error {
-	err := w.engine.Flush(w)
-	w.publish()
-	return cmp.Or(err, w.err)
+	err := w.engine.Flush(&w.sink)
+	w.sink.publish()
+	return cmp.Or(err, w.sink.err)
 }
 
 // unsubscribe deletes the subscription of a removed rule. It returns errFinished on success.
 func (w *worker) unsubscribe() error {
-	if w.dirty && w.checkpoint() != nil { // so that the backlog is only what is not processed
-		return w.err
+	if w.sink.since.processed && w.sink.checkpoint() != nil { // the backlog is then only what is not processed
+		return w.sink.err
 	}
 	if err := w.leaveTarget(); err != nil {
 		return err
 	}
-	subscriptions := w.consumer.Topic().Subscriptions()
-	unprocessed := subscriptions.BacklogMessages(w.m.run, w.rule.subscription())
-	w.consumer.Close()
-	if err := subscriptions.DeleteSystem(w.m.run, w.rule.subscription()); err != nil {
+	unprocessed, err := w.source.delete()
+	if err != nil {
 		return fmt.Errorf("delete the subscription: %w", err)
 	}
 	level := slog.LevelInfo
@@ -579,14 +546,14 @@ func (w *worker) finishDeleted() error {
 	if w.engine == nil {
 		return errFinished
 	}
-	w.sourceDeleted, w.unsaved = true, false
+	w.phase, w.sink.cursor, w.sink.unsaved = phaseSourceDeleted, nil, false
 	w.countDropped()
 	if r := w.m.lookup(w.key); r != nil && w.backoff > minBackoff { // a reload may have fixed the target
 		if err := w.retarget(r); err != nil {
 			return err
 		}
 	}
-	if err := w.skipReplay("the topic was deleted"); err != nil {
+	if err := w.sink.skipReplay("the topic was deleted"); err != nil {
 		return err
 	}
 	if err := w.flush(); err != nil {
@@ -596,10 +563,35 @@ func (w *worker) finishDeleted() error {
 }
 
 func (w *worker) finish() error {
-	for s := range w.Outboxes {
-		if o := &w.Outboxes[s]; w.engine != nil {
+	for s := range w.sink.Outboxes {
+		if o := &w.sink.Outboxes[s]; w.engine != nil {
 			o.forget(w.m.run, o.Topic)
 		}
 	}
 	return errFinished
+}
+
+// stateCharge is the memory of one worker. It also counts in Manager.charged.
+type stateCharge struct {
+	m       *Manager
+	charge  memory.Charge
+	granted int // bytes of state that need no free memory
+}
+
+// update charges the bytes of the engine's state and of the sink. It returns errNoMemory if the state has
+// outgrown the memory that is free. A state that does not grow never has to wait.
+func (c *stateCharge) update(state, sink int) error {
+	n := int64(workerBytes + state + sink)
+	c.m.charged.Add(n - c.charge.Bytes())
+	c.charge.Set(n)
+	if state > max(c.granted, freeStateBytes) && !c.m.fits(0) {
+		return errNoMemory
+	}
+	c.granted = max(state, min(c.granted, 2*state))
+	return nil
+}
+
+func (c *stateCharge) release() {
+	c.m.charged.Add(-c.charge.Bytes())
+	c.charge.Release()
 }

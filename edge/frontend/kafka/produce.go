@@ -73,7 +73,7 @@ func (r *produceRequest) readTopics() error {
 		clientID = string(s.header(r.resp.IsFlexible()))
 		r.transactional = s.version >= 3 && len(s.text()) > 0
 		r.acks = int16(s.integer(2))
-		s.skip(4) // the timeout
+		s.Take(4) // the timeout
 		topics = s.length(4)
 	})
 	if err != nil {

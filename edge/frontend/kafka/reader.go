@@ -307,12 +307,12 @@ func (r *frameReader) fields(read func(*scanner)) error {
 	if err != nil {
 		return in.explainTimeout(err, n)
 	}
-	s.rest, s.version = buf, r.x.version
+	s.Rest, s.version = buf, r.x.version
 	read(s)
-	if s.failed {
+	if s.Failed() {
 		return malformed(r.x.header)
 	}
-	n -= len(s.rest)
+	n -= len(s.Rest)
 	r.left -= n
 	_, err = in.buf.Discard(n)
 	return err
@@ -321,7 +321,7 @@ func (r *frameReader) fields(read func(*scanner)) error {
 // discard consumes n bytes, which must not exceed r.left.
 func (r *frameReader) discard(n int) (err error) {
 	for ; n > 0 && err == nil; n -= smallRequest {
-		err = r.fields(func(s *scanner) { s.skip(min(n, smallRequest)) })
+		err = r.fields(func(s *scanner) { s.Take(min(n, smallRequest)) })
 	}
 	return err
 }

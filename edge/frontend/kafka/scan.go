@@ -5,6 +5,8 @@ import (
 	"math"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"wayside/internal/varint"
 )
 
 // scan checks the structure of a frame before kmsg decodes it into req, whose version must be set. It
@@ -14,13 +16,13 @@ import (
 // tagged field becomes a map, and the response repeats both. Unchecked, a request could take a
 // hundred times its size.
 func scan(req kmsg.Request, frame []byte) (clientID, body []byte, elements int, ok bool) {
-	s := scanner{rest: frame, version: req.GetVersion()}
+	s := scanner{Decoder: varint.Decoder{Rest: frame}, version: req.GetVersion()}
 	clientID = s.header(req.IsFlexible())
-	body = s.rest
+	body = s.Rest
 	fields, known := requestFields[kmsg.Key(req.Key())]
 	s.fields(fields)
 	s.tags()
-	return clientID, body, s.elements, known && !s.failed // Kafka ignores trailing bytes, and librdkafka sends some
+	return clientID, body, s.elements, known && !s.Failed() // Kafka ignores trailing bytes, and librdkafka sends some
 }
 
 // header passes over the rest of a request's header, and returns the client ID.
@@ -37,9 +39,9 @@ func (s *scanner) fields(fields []field) {
 		switch f := &fields[i]; {
 		case s.version < f.first || f.end > 0 && s.version >= f.end:
 		case f.kind == kindFixed:
-			s.skip(f.size)
+			s.Take(f.size)
 		case f.kind == kindBytes:
-			s.skip(s.length(f.size))
+			s.Take(s.length(f.size))
 		default:
 			s.array(f)
 		}
@@ -48,38 +50,18 @@ func (s *scanner) fields(fields []field) {
 
 // scanner passes over the protocol's primitive types. After a failure it has no input left.
 type scanner struct {
-	rest     []byte
+	varint.Decoder
 	version  int16
 	flexible bool // lengths are compact, and structs end with tagged fields (KIP-482)
 	elements int
-	failed   bool
-}
-
-func (s *scanner) fail() { s.rest, s.failed = nil, true }
-
-func (s *scanner) skip(n int) (skipped []byte) {
-	if n < 0 || n > len(s.rest) {
-		s.fail()
-		return nil
-	}
-	skipped, s.rest = s.rest[:n], s.rest[n:]
-	return skipped
 }
 
 // uvarint reads a number that must fit into an int32.
-func (s *scanner) uvarint() int {
-	v, n := binary.Uvarint(s.rest)
-	if n <= 0 || n > binary.MaxVarintLen32 || v > math.MaxInt32 {
-		s.fail()
-		return 0
-	}
-	s.skip(n)
-	return int(v)
-}
+func (s *scanner) uvarint() int { return int(s.UintUpTo(math.MaxInt32)) }
 
 // integer reads a signed number of 2 or 4 bytes.
 func (s *scanner) integer(size int) int {
-	switch b := s.skip(size); len(b) {
+	switch b := s.Take(size); len(b) {
 	case 2:
 		return int(int16(binary.BigEndian.Uint16(b)))
 	case 4:
@@ -96,16 +78,16 @@ func (s *scanner) length(size int) (n int) {
 		n = s.integer(size)
 	}
 	if n < -1 {
-		s.fail()
+		s.Fail()
 	}
 	return max(n, 0)
 }
 
-func (s *scanner) text() []byte { return s.skip(s.length(2)) }
+func (s *scanner) text() []byte { return s.Take(s.length(2)) }
 
 // array passes over an array. Each element has at least one byte, so a false count ends with the input.
 func (s *scanner) array(f *field) {
-	for n := s.length(4); n > 0 && !s.failed; n-- {
+	for n := s.length(4); n > 0 && !s.Failed(); n-- {
 		s.elements++
 		s.fields(f.element)
 		if f.kind == kindStructs {
@@ -120,9 +102,9 @@ func (s *scanner) tags() {
 	if !s.flexible {
 		return
 	}
-	for n := s.uvarint(); n > 0 && !s.failed; n-- {
+	for n := s.uvarint(); n > 0 && !s.Failed(); n-- {
 		s.uvarint()
-		s.elements += 2 + len(s.skip(s.uvarint()))/8
+		s.elements += 2 + len(s.Take(s.uvarint()))/8
 	}
 }
 

@@ -160,7 +160,8 @@ func (c *conn) expectAnswerLocked(p *publish, dup bool) bool {
 	sess, exactlyOnce := c.session, p.qos == 2
 	first := sess.unanswered[p.packetID]
 	isIDInUse := first != nil && first.qos == p.qos
-	if isIDInUse && (exactlyOnce || dup && first.conn == c) {
+	isDuplicate := isIDInUse && dup && first.conn == c
+	if isIDInUse && exactlyOnce || isDuplicate {
 		if first.conn == c {
 			first.repeats = min(first.repeats+1, maxRepeats)
 		} else {

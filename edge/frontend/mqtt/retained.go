@@ -270,7 +270,8 @@ func (sc *retainedScan) precedeLocked(m, previous *message) {
 	if sess.reserve(n, "an MQTT client that is reading retained messages") != nil {
 		sc.stopLocked()
 		if sess.conn != nil {
-			sess.conn.state.closeAfterLocked(0, packet.Errorf(packet.QuotaExceeded, "the client reads its retained messages too slowly for the available memory"))
+			sess.conn.state.closeAfterLocked(0, packet.Errorf(packet.QuotaExceeded,
+				"the client reads its retained messages too slowly for the available memory"))
 		}
 		return
 	}

@@ -24,9 +24,9 @@ type inbox struct {
 	queue *inproc.Inbox
 	ready chan struct{} // signals the event loop; capacity 1
 
-	mu       sync.Mutex // also guards the fields of sources that say so
+	mu       sync.Mutex // it also guards the fields of sources that say so
 	credit   int        // messages that the client can take
-	messages int        // in queue
+	messages int        // the number of queued messages
 	blocked  bool       // a source has refused entries and must be woken
 }
 

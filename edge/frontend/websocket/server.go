@@ -27,7 +27,7 @@ type Options struct {
 	Logger         *slog.Logger
 	LogLimiter     *listener.LogLimiter
 	Clients        clients.FrontEnd
-	MaxMessageSize int // in bytes
+	MaxMessageSize int // bytes
 }
 
 // Server serves the WebSocket API on any number of routers. It is safe for concurrent use.

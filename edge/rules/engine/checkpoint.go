@@ -75,7 +75,11 @@ func Restore(checkpoint []byte, current *Program) (*Engine, error) {
 	e := New(current)
 	e.topic, e.next, e.clock, e.closing = string(d.bytes()), d.Int(), d.Int(), d.Int()
 	keys := d.Int()
-	if e.next < 0 || keys < 0 || keys > MaxKeys || keys > 0 && rule.Window == nil && rule.Deadband == nil {
+	maxKeys := int64(MaxKeys)
+	if rule.Window == nil && rule.Deadband == nil {
+		maxKeys = 0
+	}
+	if e.next < 0 || keys < 0 || keys > maxKeys {
 		return nil, errDamaged
 	}
 	for range keys {

@@ -34,7 +34,7 @@ type Message struct {
 	EventTime  int64  // Unix ms, or 0
 	Index      uint64 // position among the messages of the source, below 2^47; may have gaps
 	Unreadable string // if not empty, why Payload cannot be used, such as "encrypted"
-	Opaque     bool   // with Unreadable: Key, Properties and EventTime cannot be used either
+	Opaque     bool   // if Unreadable is set, Key, Properties and EventTime cannot be used either
 	DeliverAt  int64  // Unix ms, or 0
 
 	// Class is UTF-8 text that stands for the attributes which a result must inherit, such as "stay local".
@@ -67,7 +67,7 @@ type Output struct {
 	At         int64  // Unix ms: the arrival that caused the output, or the window's deadline
 	Key        string
 	Payload    []byte
-	Properties map[string]string // of a rejection: with RuleProperty and ErrorProperty
+	Properties map[string]string // those of a rejection include RuleProperty and ErrorProperty
 	EventTime  int64             // Unix ms, or 0; for a window its start
 	DeliverAt  int64             // Unix ms, or 0; for a window the latest of its messages
 	Class      string
@@ -94,7 +94,7 @@ type Engine struct {
 	keys    table
 	next    int64  // sequence of the next output
 	clock   int64  // the latest arrival since the clock last jumped back
-	topic   string // of the latest input
+	topic   string // the topic of the latest input
 	closing int64  // a checkpointed event closes the windows due by this time; or noEvent
 
 	lastResult, lastRejection int64 // the sequences that the targets had at Resume

@@ -85,14 +85,16 @@ func (x *expression) compile(source string, want []reflect.Kind) error {
 		return err
 	}
 	s := sandbox{expression: x}
-	if ast.Walk(&tree.Node, &s); s.err != nil {
+	ast.Walk(&tree.Node, &s)
+	if s.err != nil {
 		return s.err
 	}
 	t, err := checker.Check(tree, config)
 	if err != nil {
 		return err
 	}
-	if t != nil && t.Kind() != reflect.Interface && len(want) > 0 && !slices.Contains(want, t.Kind()) {
+	isKnown := t != nil && t.Kind() != reflect.Interface
+	if isKnown && len(want) > 0 && !slices.Contains(want, t.Kind()) {
 		return fmt.Errorf("expected %s, got %s", describeKind(want[0]), describeKind(t.Kind()))
 	}
 	ast.Walk(&tree.Node, loadPatcher{}) // after the check, which needs the types of the variables
@@ -216,7 +218,8 @@ func load(args []any) (value any, err error) {
 	if !ok {
 		return args[0], nil
 	}
-	if value, v.scope.loadErr = v.scope.variable(v.name); v.scope.loadErr == nil {
+	value, v.scope.loadErr = v.scope.variable(v.name)
+	if v.scope.loadErr == nil {
 		v.scope.env[v.name] = value
 	}
 	return value, v.scope.loadErr
@@ -237,7 +240,9 @@ func newScope(m Message) *scope {
 }
 
 func (s *scope) variable(name string) (any, error) {
-	if name == "value" || name == "text" || s.Opaque && name != "topic" && name != "arrival" {
+	isOfMessage := name != "topic" && name != "arrival"
+	isPayload := name == "value" || name == "text"
+	if isPayload || s.Opaque && isOfMessage {
 		if err := s.checkPayload(); err != nil {
 			return nil, err
 		}
@@ -256,7 +261,7 @@ func (s *scope) variable(name string) (any, error) {
 	case "event_time":
 		return float64(s.EventTime), nil
 	}
-	properties := make(map[string]any, len(s.Properties)) // so that a missing property is nil
+	properties := make(map[string]any, len(s.Properties)) // a missing property is then nil
 	for name, value := range s.Properties {
 		properties[name] = value
 	}

@@ -17,7 +17,7 @@ const maxParts = 4096
 // function is a function that expressions can call. None of expr's own are used, because they
 // return platform-sized integers or have no limit on their results.
 type function struct {
-	parameters       string // for error messages
+	parameters       string // appears in error messages
 	minArgs, maxArgs int
 	allocates        bool // it builds a string or list
 	call             func(args []any) (any, error)
@@ -71,7 +71,8 @@ func onNumbers(f func([]float64) float64) func([]any) (any, error) {
 func onString(f func(string) string) func([]any) (any, error) {
 	return func(args []any) (any, error) {
 		s, err := as[string](args[0])
-		if s = f(s); len(s) > MaxPayload {
+		s = f(s)
+		if len(s) > MaxPayload {
 			return nil, errTooLarge
 		}
 		return s, err

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	maxDepth        = 64 // of lists and objects in a payload; bounds the stack
+	maxDepth        = 64 // limits the nesting of lists and objects in a payload, and thus the stack
 	maxExactInteger = 1 << 53
 )
 
@@ -93,7 +93,8 @@ func convertNumbers(value any) any {
 // encodeJSON encodes value with sorted keys. Unlike encoding/json, it stops at MaxPayload bytes.
 func encodeJSON(value any) ([]byte, error) {
 	e := jsonEncoder{buf: make([]byte, 0, 64)}
-	if e.value(value); e.full() {
+	e.value(value)
+	if e.full() {
 		return nil, e.err
 	}
 	return e.buf, nil
@@ -154,9 +155,9 @@ func (e *jsonEncoder) number(x float64) {
 	switch size := math.Abs(x); {
 	case !isFinite(x):
 		e.err = errNotFinite
-	case x == 0: // also -0
+	case x == 0: // this includes -0
 		e.buf = append(e.buf, '0')
-	case size < 1e-6 || size > maxExactInteger: // with an exponent, so that the next rule can compute with it
+	case size < 1e-6 || size > maxExactInteger: // an exponent lets the next rule compute with it
 		e.buf = strconv.AppendFloat(e.buf, x, 'e', -1, 64)
 	default:
 		e.buf = strconv.AppendFloat(e.buf, x, 'f', -1, 64)

@@ -13,7 +13,7 @@ import (
 
 // Defaults and limits of a rule.
 const (
-	DefaultGrace   = 5 * time.Second // for the configuration to put into Window.Grace
+	DefaultGrace   = 5 * time.Second // the configuration puts it into Window.Grace
 	DefaultMaxKeys = 1000
 	MaxKeys        = 10000    // upper limit of Rule.MaxKeys
 	MaxState       = 1 << 20  // bytes of key state in one Engine
@@ -62,7 +62,7 @@ type Window struct {
 type Error struct {
 	Rule   int    // index in a list of rules; Compile leaves it 0
 	Field  string // configuration key within the rule, such as "where" or "window.of.w"
-	Offset int    // in characters from the start of the expression, or -1
+	Offset int    // characters from the start of the expression, or -1
 	Err    error
 }
 
@@ -77,7 +77,7 @@ type Program struct {
 	where, key, deadband, time, output *expression
 
 	fieldNames []string      // the keys of Window.Of, sorted
-	fields     []*expression // in the same order
+	fields     []*expression // has the order of fieldNames
 	temporary  int           // most strings or lists that one of the expressions builds
 }
 
@@ -94,7 +94,8 @@ func Compile(r Rule) (*Program, error) {
 			return nil
 		}
 		x, err := compileExpression(field, source, want)
-		if first = err; err == nil {
+		first = err
+		if err == nil {
 			p.temporary = max(p.temporary, x.temporary)
 		}
 		return x

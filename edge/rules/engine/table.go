@@ -24,7 +24,7 @@ type keyState struct {
 	// For a window only.
 	start, count int64
 	deliverAt    int64
-	properties   []byte // from encodeProperties
+	properties   []byte // a result of encodeProperties
 
 	older, newer *keyState
 	heapIndex    int

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"math"
 
 	"wayside/edge"
+	"wayside/internal/varint"
 	"wayside/wire"
 )
 
@@ -147,22 +149,22 @@ type record struct {
 // walk calls visit for each record in plain, which holds the uncompressed records of b, except for the
 // first omit ones. It may visit some records before it finds an error.
 func (b *Batch) walk(plain []byte, omit int64, visit func(record) error) error {
-	all := reader{rest: plain}
+	all := newReader(plain)
 	for i := range b.Count {
-		in := reader{rest: all.bytes()}
-		in.take(1) // attributes, which are unused
-		r := record{timestamp: b.baseTimestamp + in.varint()}
-		in.varint() // the offset delta; offsets follow from the order
+		in := newReader(all.bytes())
+		in.Take(1) // attributes, which are unused
+		r := record{timestamp: b.baseTimestamp + in.Int()}
+		in.Int() // the offset delta; offsets follow from the order
 		r.key, r.value = in.bytes(), in.bytes()
-		headers := in.varint()
+		headers := in.Int()
 		r.headers = in
-		for n := headers; n > 0 && !in.failed; n-- {
+		for n := headers; n > 0 && !in.Failed(); n-- {
 			if name, _ := in.bytes(), in.bytes(); name == nil {
-				in.failed = true
+				in.Fail()
 			}
 		}
 		switch {
-		case in.failed || headers < 0 || len(in.rest) > 0:
+		case in.Failed() || headers < 0 || len(in.Rest) > 0:
 			return fmt.Errorf("%w: record %d of %d is missing or malformed", ErrCorrupt, i+1, b.Count)
 		case headers > maxHeaders:
 			return fmt.Errorf("%w: a record has %d headers, and the limit is %d", ErrTooLarge, headers, maxHeaders)
@@ -174,52 +176,28 @@ func (b *Batch) walk(plain []byte, omit int64, visit func(record) error) error {
 			return err
 		}
 	}
-	if len(all.rest) > 0 {
-		return fmt.Errorf("%w: %d bytes follow the last of %d records", ErrCorrupt, len(all.rest), b.Count)
+	if len(all.Rest) > 0 {
+		return fmt.Errorf("%w: %d bytes follow the last of %d records", ErrCorrupt, len(all.Rest), b.Count)
 	}
 	return nil
 }
 
-// reader consumes fields in place. A field that is malformed or incomplete sets failed, and is
-// returned as the zero value.
-type reader struct {
-	rest   []byte
-	failed bool
-}
+// reader consumes fields in place.
+type reader struct{ varint.Decoder }
 
-func (r *reader) take(n int64) []byte {
-	if n < 0 || n > int64(len(r.rest)) {
-		r.failed = true
-		return nil
-	}
-	b := r.rest[:n:n]
-	r.rest = r.rest[n:]
-	return b
-}
-
-// varint reads a zigzag-encoded integer.
-func (r *reader) varint() int64 {
-	v, n := binary.Varint(r.rest)
-	if n <= 0 {
-		r.failed = true
-		return 0
-	}
-	r.rest = r.rest[n:]
-	return v
-}
+func newReader(b []byte) reader { return reader{varint.Decoder{Rest: b}} }
 
 // bytes reads a length and that many bytes. It returns nil for null.
 func (r *reader) bytes() []byte {
-	n := r.varint()
-	if n == -1 {
-		return nil
+	if n := r.IntBetween(-1, math.MaxInt32); n >= 0 {
+		return r.Take(int(n))
 	}
-	return r.take(n)
+	return nil
 }
 
 // uint32 reads an integer of four bytes.
 func (r *reader) uint32(order binary.ByteOrder) uint32 {
-	if b := r.take(4); b != nil {
+	if b := r.Take(4); b != nil {
 		return order.Uint32(b)
 	}
 	return 0

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 
 	"github.com/klauspost/compress/snappy"
 	"github.com/klauspost/compress/zstd"
@@ -176,11 +177,11 @@ func walkSnappy(src []byte, visit func(block []byte) error) error {
 	if !framed {
 		return visit(src)
 	}
-	in := reader{rest: rest}
-	in.take(8)
-	for len(in.rest) > 0 {
-		block := in.take(int64(in.uint32(binary.BigEndian)))
-		if in.failed {
+	in := newReader(rest)
+	in.Take(8)
+	for len(in.Rest) > 0 {
+		block := in.Take(int(in.uint32(binary.BigEndian)))
+		if in.Failed() {
 			return errFraming
 		}
 		if err := visit(block); err != nil {
@@ -237,18 +238,18 @@ func walkLZ4(src []byte, visit func(block []byte, compressed bool) error) error 
 	if ok, _ := lz4.ValidFrameHeader(src); !ok || !bytes.HasPrefix(src, []byte(frameMagic)) {
 		return errFraming
 	}
-	in, flags := reader{rest: src}, src[len(frameMagic)]
-	skipIf := func(flag byte, n int64) {
+	in, flags := newReader(src), src[len(frameMagic)]
+	skipIf := func(flag byte, n int) {
 		if flags&flag != 0 {
-			in.take(n)
+			in.Take(n)
 		}
 	}
-	in.take(int64(len(frameMagic)) + 3) // the flags, the block size and the header's checksum follow
+	in.Take(len(frameMagic) + 3) // the flags, the block size and the header's checksum follow
 	skipIf(contentSize, 8)
 	for {
 		size := in.uint32(binary.LittleEndian)
-		block := in.take(int64(size &^ uncompressed))
-		if size == 0 || in.failed {
+		block := in.Take(int(size &^ uncompressed))
+		if size == 0 || in.Failed() {
 			break
 		}
 		if err := visit(block, size&uncompressed == 0); err != nil {
@@ -257,7 +258,7 @@ func walkLZ4(src []byte, visit func(block []byte, compressed bool) error) error 
 		skipIf(blockChecksum, 4)
 	}
 	skipIf(contentChecksum, 4)
-	if in.failed || len(in.rest) > 0 || flags&dictionary != 0 {
+	if in.Failed() || len(in.Rest) > 0 || flags&dictionary != 0 {
 		return errFraming
 	}
 	return nil
@@ -267,11 +268,11 @@ func walkLZ4(src []byte, visit func(block []byte, compressed bool) error) error 
 // lengths of the literals and matches, as in the "LZ4 Block Format Description".
 func lz4BlockSize(block []byte) (size int64, ok bool) {
 	const minMatch = 4
-	in := reader{rest: block}
+	in := newReader(block)
 	length := func(nibble byte) int64 {
 		n := int64(nibble)
 		for more := nibble == 15; more; {
-			b := in.take(1)
+			b := in.Take(1)
 			if b == nil {
 				break
 			}
@@ -279,13 +280,13 @@ func lz4BlockSize(block []byte) (size int64, ok bool) {
 		}
 		return n
 	}
-	for len(in.rest) > 0 && !in.failed {
-		token := in.take(1)[0]
-		size += int64(len(in.take(length(token >> 4))))
-		if len(in.rest) > 0 { // the last sequence has no match
-			in.take(2) // the offset
+	for len(in.Rest) > 0 && !in.Failed() {
+		token := in.Take(1)[0]
+		size += int64(len(in.Take(int(min(length(token>>4), math.MaxInt32)))))
+		if len(in.Rest) > 0 { // the last sequence has no match
+			in.Take(2) // the offset
 			size += minMatch + length(token&15)
 		}
 	}
-	return size, !in.failed
+	return size, !in.Failed()
 }
