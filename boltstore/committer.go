@@ -47,7 +47,7 @@ type committer struct {
 	payload     []byte       // buffer for the current journal record
 	load        float64      // appended bytes per second, averaged over loadWindow
 	loadAt      time.Time    // time of the last update of load
-	inBatch     bool         // commitQueued is running
+	inBatch     bool         // commitOps is running
 	trimTopics  vfs.StepSize // topics whose trims share a transaction
 }
 
@@ -109,8 +109,8 @@ func (c *committer) commitNext() {
 	if d := c.store.opts.CommitDelay; d > 0 {
 		c.waitCommitDelay(d)
 	}
-	trimmed := c.commitQueued()
-	if (trimmed || c.store.queue.trimIsNext()) && c.lightlyLoaded() {
+	c.commitQueued()
+	if c.commitTrims() && c.favorsLatency() {
 		return // appends wait for a trim or for a step, not for both
 	}
 	c.batches++
@@ -121,24 +121,36 @@ func (c *committer) commitNext() {
 	}
 }
 
-// commitQueued takes a batch from the queue and commits it. It reports whether the batch began with a deferrable trim.
-func (c *committer) commitQueued() (trimmed bool) {
+// commitQueued takes a batch from the queue and commits it.
+func (c *committer) commitQueued() {
+	c.commitOps(c.store.queue.take(c.store.opts.BatchBytes, c.store.opts.SaveInterval))
+}
+
+// commitTrims commits one step of the deferred trims, and reports whether that changed a topic.
+func (c *committer) commitTrims() bool {
+	began := time.Now()
+	topics := c.commitOps(c.store.queue.takeTrims(c.trimTopics.Get()))
+	c.trimTopics.Observe(topics, time.Since(began), c.stepTime())
+	return topics > 0
+}
+
+// commitOps commits operations and cursors from the queue. It returns the number of topics that the
+// operations have changed.
+func (c *committer) commitOps(ops []operation, saves []dirtyCursor) (topics int) {
+	if len(ops)+len(saves) == 0 {
+		return 0
+	}
 	c.inBatch = true
 	defer func() { c.inBatch = false }()
-	ops, saves := c.store.queue.take(c.store.opts.BatchBytes, c.trimTopics.Get(), c.store.opts.SaveInterval)
 	if len(saves) > 0 && len(ops) > 0 && !isJournaled(ops[0]) {
 		c.newBatch(nil, saves).run() // cursors are journaled, but these operations are not
 		saves = nil
 	}
-	cb, began := c.newBatch(ops, saves), time.Now()
+	cb := c.newBatch(ops, saves)
 	cb.run()
-	trimmed = len(ops) > 0 && isDeferrable(ops[0])
-	if trimmed {
-		c.trimTopics.Observe(len(cb.deltas), time.Since(began), c.stepTime())
-	}
 	clear(ops)        // the queue shares the array and would retain the operations
 	runtime.Gosched() // let connections send their receipts first
-	return trimmed
+	return len(cb.deltas)
 }
 
 // waitCommitDelay waits for d or until the store is closing.

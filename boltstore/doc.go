@@ -17,8 +17,8 @@
 //     batch. It may delay the batch briefly for publishers that have just been answered (group commit).
 //     Lazy appends start no batch before their deadline.
 //  3. A batch of appends and cursor updates becomes one journal record. Any other batch, such as a
-//     topic creation or a trim, becomes one bbolt transaction. Trims of many topics take several,
-//     and appends overtake them in between.
+//     topic creation or a trim, becomes one bbolt transaction. Trims wait in a separate list, and
+//     one short transaction of them follows each batch.
 //  4. When the batch is durable, the committer publishes a new view to the readers of each topic
 //     and runs the callbacks in call order.
 //

@@ -12,6 +12,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
 
@@ -116,30 +117,74 @@ func TestReleasedSegmentsLeaveNoCursorBehind(t *testing.T) {
 	}
 }
 
+// queueTrims gives many topics a closed ledger each. It queues their trims and then calls next, both between two
+// commits. It returns when all trims have succeeded. trimmed is their number so far, for use in callbacks.
+func queueTrims(t *testing.T, s *Store, next func(logs []edge.Log, trimmed *int)) []edge.Log {
+	logs := openMany(t, s, 64)
+	appendRound(t, logs, 0)
+	for _, l := range logs {
+		must(t, await(l.Roll))
+	}
+	var all sync.WaitGroup
+	all.Add(len(logs))
+	trimmed := 0
+	must(t, onCommitter(s, func() error {
+		s.opts.hooks.commit = func(tx *bbolt.Tx) error { // a slow device keeps the steps at their minimum size
+			time.Sleep(vfs.StepTime)
+			return tx.Commit()
+		}
+		for _, l := range logs {
+			l.Trim(l.Ledgers().End().Next(), func(err error) {
+				if err != nil {
+					t.Error(err)
+				}
+				trimmed++
+				all.Done()
+			})
+		}
+		next(logs, &trimmed)
+		return nil
+	}))
+	all.Wait()
+	return logs
+}
+
+// The broker trims thousands of topics at once. Whatever else is queued, an append must wait for a few of them only.
 func TestAppendsOvertakeTrimsOfManyTopics(t *testing.T) {
-	onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {
-		const topics = 64
-		logs := openMany(t, s, topics)
-		appendRound(t, logs, 0)
-		for _, l := range logs {
-			must(t, await(l.Roll))
-		}
-		var all sync.WaitGroup
-		all.Add(topics + 1)
-		trimmed, ahead := 0, 0
-		must(t, onCommitter(s, func() error {
-			for _, l := range logs {
-				l.Trim(l.Ledgers().End().Next(), func(error) { trimmed++; all.Done() })
-			}
-			l.Append(reading(0), func(edge.Entry, error) { ahead = trimmed; all.Done() })
-			return nil
-		}))
-		all.Wait()
-		if ahead != minTrimTopics {
-			t.Errorf("the append waited for %d trims, want %d", ahead, minTrimTopics)
-		}
-		for _, l := range logs {
-			wantTexts(t, l)
+	for name, between := range map[string]func(s *Store, l edge.Log){
+		"nothing":       func(*Store, edge.Log) {},
+		"roll":          func(_ *Store, l edge.Log) { l.Roll(nil) },
+		"barrier":       func(_ *Store, l edge.Log) { l.Barrier(nil) },
+		"properties":    func(_ *Store, l edge.Log) { l.SetProperties([]byte("p"), nil) },
+		"catalog value": func(s *Store, _ edge.Log) { s.PutValue("key", []byte("value"), nil) },
+		"pulse":         func(s *Store, _ edge.Log) { s.Pulse(func(error) {}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			onSlowDisk(t, func(t *testing.T, s *Store, l edge.Log) {
+				ahead := make(chan int, 1)
+				logs := queueTrims(t, s, func(_ []edge.Log, trimmed *int) {
+					between(s, l)
+					l.Append(reading(0), func(edge.Entry, error) { ahead <- *trimmed })
+				})
+				if n := <-ahead; n > 2*minTrimTopics {
+					t.Errorf("the append waited for %d trims, want at most a step of %d for each earlier batch", n, minTrimTopics)
+				}
+				for _, l := range logs {
+					wantTexts(t, l)
+				}
+			})
+		})
+	}
+}
+
+func TestCloseFollowsTheTrimOfItsLog(t *testing.T) {
+	onSlowDisk(t, func(t *testing.T, s *Store, _ edge.Log) {
+		ahead := make(chan int, 1)
+		queueTrims(t, s, func(logs []edge.Log, trimmed *int) {
+			logs[len(logs)-1].Close(func(error) { ahead <- *trimmed })
+		})
+		if n := <-ahead; n != minTrimTopics+1 {
+			t.Errorf("Close waited for %d trims, want one step and its own", n)
 		}
 	})
 }

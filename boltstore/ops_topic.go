@@ -306,17 +306,18 @@ func (s *Store) isOpen(t *index.Topic) bool {
 
 // trimOp removes the closed ledgers that end before a position.
 type trimOp struct {
-	topicLog   *topicLog
-	before     edge.Position
-	done       func(error)
-	deferrable bool // see isDeferrable
+	topicLog *topicLog
+	before   edge.Position
+	done     func(error)
 }
 
 // Trim implements edge.Log.
 func (l *topicLog) Trim(before edge.Position, done func(error)) {
-	beyondEnd := l.Ledgers().End().Next().Less(before)
-	l.store.queue.put(&trimOp{topicLog: l, before: before, done: done, deferrable: !beyondEnd})
+	l.store.queue.put(&trimOp{l, before, done})
 }
+
+// withinLog reports whether the trim ends within the entries that are already committed.
+func (op *trimOp) withinLog() bool { return !op.topicLog.Ledgers().End().Next().Less(op.before) }
 
 func (op *trimOp) log() *topicLog { return op.topicLog }
 
@@ -369,7 +370,7 @@ type trimBetweenOp struct {
 
 // TrimBetween implements edge.Log. It postpones the ledgers that still have entries in the journal.
 func (l *topicLog) TrimBetween(after, before edge.Position, done func(error)) {
-	l.store.queue.put(&trimBetweenOp{trimOp{topicLog: l, before: before, done: done}, after})
+	l.store.queue.put(&trimBetweenOp{trimOp{l, before, done}, after})
 }
 
 // apply records the totals of the removed ledgers in their predecessor, so that recovery does not

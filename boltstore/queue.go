@@ -32,24 +32,34 @@ type dirtyCursor struct {
 
 // queue holds the pending operations and the dirty cursors. It has no limit itself: the memory
 // leases of the appended messages bound its size.
+//
+// A trim writes several pages of the main file, and the broker trims thousands of topics at once. Trims
+// therefore wait in a separate list, from which the committer takes a few after each batch. A trim runs after
+// all earlier operations. Of the later ones, only the closing of its log waits for it.
 type queue struct {
 	wake chan struct{} // capacity 1
 
 	mu        sync.Mutex // guards the fields below and each log's dirty cursors
 	ops       []operation
+	trims     []deferredTrim
 	seen      map[*topicLog]bool // scratch space for selectBatch
 	taken     uint64             // operations taken so far, the queue index of ops[0]
 	dirtyLogs []dirtyLog
 	closed    bool
-	overtake  bool // the next batch may overtake the trims at the front of the queue
 
 	appends     int // number of appends in ops, except lazy ones
 	bytes       int // total size of all appends in ops
 	wakeAppends int // an append wakes the committer at this count
-	wakeBytes   int // or at this total size
+	wakeBytes   int // an append also wakes it at this total size
 
 	lazyAppends  int       // number of lazy appends in ops
 	lazyDeadline time.Time // when the first of them must be committed; valid if there are any
+}
+
+// deferredTrim is a trim that may run once the given number of operations have been taken.
+type deferredTrim struct {
+	op    operation
+	after uint64
 }
 
 // dirtyLog is a log with dirty cursors and the time at which the first became dirty.
@@ -100,6 +110,13 @@ func (q *queue) put(op operation) {
 
 // putLocked enqueues op and reports whether the committer must be woken.
 func (q *queue) putLocked(op operation) (wake bool) {
+	if _, closes := op.(*closeOp); closes {
+		op.log().closing = true
+	}
+	if isDeferrable(op) && !op.log().closing {
+		q.trims = append(q.trims, deferredTrim{op, q.taken + uint64(len(q.ops))})
+		return true
+	}
 	q.ops = append(q.ops, op)
 	q.countLocked(op, 1)
 	a, ok := op.(*appendOp)
@@ -140,7 +157,8 @@ func (q *queue) setWakeThreshold(appends, bytes int) (queued int, ready bool) {
 // readyLocked reports whether the next batch must not be delayed: it is full, an operation other
 // than an append is queued, or the queue is closed.
 func (q *queue) readyLocked() bool {
-	return q.bytes >= q.wakeBytes || q.appends+q.lazyAppends < len(q.ops) || q.closed
+	onlyAppends := q.appends+q.lazyAppends == len(q.ops) && len(q.trims) == 0
+	return q.bytes >= q.wakeBytes || !onlyAppends || q.closed
 }
 
 // queuedAppends returns the number of appends in the queue, except lazy ones.
@@ -191,11 +209,10 @@ func (q *queue) markDirty(l *topicLog, name string, state func() edge.CursorStat
 }
 
 // take dequeues the next batch, along with the dirty cursors that piggyback on it or are overdue.
-func (q *queue) take(maxBytes, maxTrims int, interval time.Duration) (ops []operation, saves []dirtyCursor) {
+func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, saves []dirtyCursor) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	n := q.selectBatch(maxBytes, maxTrims)
-	q.overtake = n > 0 && isDeferrable(q.ops[0])
+	n := q.selectBatch(maxBytes)
 	ops = q.ops[:n:n]
 	q.ops = q.ops[n:]
 	if len(q.ops) == 0 {
@@ -205,12 +222,38 @@ func (q *queue) take(maxBytes, maxTrims int, interval time.Duration) (ops []oper
 	q.wakeAppends = 0
 	for _, op := range ops {
 		q.countLocked(op, -1)
-		flushAll := flushesCursors(op)
-		if l := op.log(); l != nil && len(l.dirty) > 0 && (flushAll || !l.largeCursors && len(l.dirty) <= maxPiggybacked) {
+	}
+	return ops, q.takeOverdue(interval, q.takePiggybacked(ops))
+}
+
+// takeTrims dequeues the oldest deferred trims that may run, along with the dirty cursors of their logs. It
+// exceeds maxTrims only for logs that are waiting to be closed.
+func (q *queue) takeTrims(maxTrims int) (ops []operation, saves []dirtyCursor) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.trims = slices.DeleteFunc(q.trims, func(t deferredTrim) bool {
+		fits := len(ops) < maxTrims || t.op.log().closing && len(ops) < maxBatchTopics
+		if !fits || t.after > q.taken {
+			return false
+		}
+		ops = append(ops, t.op)
+		return true
+	})
+	return ops, q.takePiggybacked(ops)
+}
+
+// takePiggybacked dequeues the dirty cursors that are saved along with ops.
+func (q *queue) takePiggybacked(ops []operation) (saves []dirtyCursor) {
+	for _, op := range ops {
+		l := op.log()
+		if l == nil || len(l.dirty) == 0 {
+			continue
+		}
+		if cheap := !l.largeCursors && len(l.dirty) <= maxPiggybacked; cheap || flushesCursors(op) {
 			saves = q.takeDirty(l, saves)
 		}
 	}
-	return ops, q.takeOverdue(interval, saves)
+	return saves
 }
 
 // selectBatch moves the operations of the next batch to the front of the queue and returns their
@@ -219,35 +262,29 @@ func (q *queue) take(maxBytes, maxTrims int, interval time.Duration) (ops []oper
 // A batch has only journaled operations or none. A journaled batch overtakes calls of OpenLog, so
 // that many of them among appends cost few commits. That is safe because OpenLog blocks: a later
 // operation cannot depend on it. Overtaking ends at a cursor deletion, whose queue index is in use.
-//
-// Trims of many topics would make a long transaction. They are therefore taken maxTrims at a time, and
-// appends overtake the others in between.
-func (q *queue) selectBatch(maxBytes, maxTrims int) (n int) {
+func (q *queue) selectBatch(maxBytes int) (n int) {
 	var overtaken []operation
 	var last *topicLog
-	bytes, maxTopics, passedTrim := 0, maxBatchTopics, false
-	journaled := q.journaledIsNext()
-	if onlyTrims := q.firstAfterTrims() < 0; !journaled && (onlyTrims || q.canOvertakeTrims()) {
-		maxTopics = maxTrims
-	}
+	bytes, journaled := 0, len(q.ops) > 0 && isJournaled(q.ops[0])
 	clear(q.seen)
 	for _, op := range q.ops {
-		if _, opens := op.(*openOp); journaled && (opens || isDeferrable(op)) {
-			overtaken, passedTrim = append(overtaken, op), passedTrim || !opens
+		if _, opens := op.(*openOp); journaled && opens {
+			overtaken = append(overtaken, op)
 			continue
 		}
-		if passedTrim && !overtakesTrims(op) {
+		if _, deletes := op.(*deleteCursorOp); deletes && len(overtaken) > 0 {
 			break
 		}
-		if _, deletes := op.(*deleteCursorOp); deletes && len(overtaken) > 0 || isJournaled(op) != journaled {
+		if isJournaled(op) != journaled || q.waitsForTrim(op) {
 			break
 		}
 		size := op.size()
-		if bytes += size; n > 0 && bytes > maxBytes && size > 0 {
+		bytes += size
+		if n > 0 && bytes > maxBytes && size > 0 {
 			break
 		}
 		if l := op.log(); l != nil && l != last {
-			if !q.seen[l] && len(q.seen) == maxTopics {
+			if !q.seen[l] && len(q.seen) == maxBatchTopics {
 				break
 			}
 			last, q.seen[l] = l, true
@@ -261,49 +298,21 @@ func (q *queue) selectBatch(maxBytes, maxTrims int) (n int) {
 
 // isDeferrable reports whether op is a trim that cannot reach the entries of later appends.
 func isDeferrable(op operation) bool {
-	trim, ok := op.(*trimOp)
-	return ok && trim.deferrable
+	trim, ok := op.(interface{ withinLog() bool })
+	return ok && trim.withinLog()
 }
 
-// overtakesTrims reports whether op may run before a deferrable trim that was queued earlier.
-func overtakesTrims(op operation) bool {
-	switch op.(type) {
-	case *appendOp, *saveCursorOp:
-		return true
-	}
-	return false
+// waitsForTrim reports whether op closes a log that has a deferred trim.
+func (q *queue) waitsForTrim(op operation) bool {
+	_, closes := op.(*closeOp)
+	return closes && slices.ContainsFunc(q.trims, func(t deferredTrim) bool { return t.op.log() == op.log() })
 }
 
-// preferJournaled makes the next batch a journaled one if the order of the operations allows it, and reports
-// whether it does.
-func (q *queue) preferJournaled() bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.overtake = true
-	return q.journaledIsNext()
-}
-
-// journaledIsNext reports whether the next batch is a journaled one. It requires q.mu.
+// journaledIsNext reports whether the next batch is a journaled one.
 func (q *queue) journaledIsNext() bool {
-	return len(q.ops) > 0 && isJournaled(q.ops[0]) || q.overtake && q.canOvertakeTrims()
-}
-
-// canOvertakeTrims reports whether the queue begins with trims that the next operation may overtake. It requires q.mu.
-func (q *queue) canOvertakeTrims() bool {
-	next := q.firstAfterTrims()
-	return next > 0 && overtakesTrims(q.ops[next])
-}
-
-// firstAfterTrims returns the index of the first operation that is not a deferrable trim, or -1. It requires q.mu.
-func (q *queue) firstAfterTrims() int {
-	return slices.IndexFunc(q.ops, func(op operation) bool { return !isDeferrable(op) })
-}
-
-// trimIsNext reports whether the first queued operation is a deferrable trim.
-func (q *queue) trimIsNext() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return len(q.ops) > 0 && isDeferrable(q.ops[0])
+	return len(q.ops) > 0 && isJournaled(q.ops[0])
 }
 
 // flushesCursors reports whether all dirty cursors of a topic must be saved before op.
@@ -377,7 +386,7 @@ func (q *queue) setLargeCursors(l *topicLog, large bool) {
 func (q *queue) next(interval time.Duration) (due time.Duration, closed bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.ops) > q.lazyAppends || q.bytes >= edge.MaxLingerBytes {
+	if len(q.ops) > q.lazyAppends || len(q.trims) > 0 || q.bytes >= edge.MaxLingerBytes {
 		return 0, q.closed
 	}
 	due = -1

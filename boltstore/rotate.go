@@ -129,7 +129,7 @@ func (a *allocator) yieldToAppends(db *bbolt.DB) error {
 		return err
 	}
 	c := &a.store.committer
-	if a.store.table.Journal.UsedBytes() > a.store.checkpointer.journalLimit(0) || !a.store.queue.preferJournaled() {
+	if a.store.table.Journal.UsedBytes() > a.store.checkpointer.journalLimit(0) || !a.store.queue.journaledIsNext() {
 		return nil
 	}
 	before := c.lastTxID
