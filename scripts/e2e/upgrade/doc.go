@@ -1,7 +1,10 @@
 // Package upgrade checks that the built broker opens the data directories of earlier builds with nothing lost or
 // repeated.
 //
-// Each archive in testdata is named after the commit that wrote it. It holds the directory of a gateway that was killed
-// during a cloud outage, and that of the second Wayside that was its cloud. Every consumer has a backlog: a route, a
-// Pulsar subscription, MQTT sessions, a shared subscription and a Kafka group. "run record COMMIT" adds an archive.
+// Each archive in testdata is named after its on-disk format and the commit that wrote it. It holds the directory of a
+// gateway that was killed while the cloud's receipts were lost, and that of the second Wayside that was its cloud. The
+// gateway has open send plans, a retained message and an open window of a rule. Every consumer has a backlog: a route, a
+// Pulsar subscription, MQTT sessions, a shared subscription and a Kafka group.
+//
+// "run record COMMIT" adds an archive. A test in boltstore/internal/format requires one for every earlier format.
 package upgrade

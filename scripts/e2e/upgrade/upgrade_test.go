@@ -2,8 +2,12 @@ package upgrade
 
 import (
 	"context"
+	"encoding/binary"
+	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -15,76 +19,132 @@ import (
 
 	"wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/scripts/e2e/harness"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
 )
 
 // Every stream has the messages 0 to total-1. The archives depend on these numbers.
 const (
 	consumed  = 40  // the local consumers have finished those below
-	forwarded = 100 // the cloud has those below
+	forwarded = 100 // the cloud has confirmed those below, and has stored some more
 	recorded  = 200 // the earlier build has acknowledged those below
 	total     = 210
 )
 
+// allTopics is the source of the one route with which the archives were written.
+const allTopics = `"*"`
+
 func TestRecordArchive(t *testing.T) {
-	archive := harness.Env(t, "WAYSIDE_ARCHIVE")
-	s := startSite(t, t.TempDir(), `"*"`)
+	commit := harness.Env(t, "WAYSIDE_COMMIT")
+	s := newSite(t)
+	link := s.start(allTopics)
 	s.cloud.Request(t, http.MethodPost, "/admin/v2/namespaces/public/default/deduplication", "true")
 	for _, topic := range cloudTopics() {
 		s.cloud.Request(t, http.MethodPut, "/admin/v2/persistent/public/default/"+topic+"/subscription/reader", "")
 	}
-	s.gateway.Request(t, http.MethodPut, "/admin/v2/persistent/public/default/readings/subscription/reader", "")
+	for _, topic := range []string{"readings", "totals"} {
+		s.gateway.Request(t, http.MethodPut, "/admin/v2/persistent/public/default/"+topic+"/subscription/reader", "")
+	}
 	for _, session := range sessions() {
 		c := s.resume(session.id)
 		c.Subscribe(session.filter, session.qos)
 		c.Disconnect()
 	}
+	awaitInCloud := func(n int) {
+		for _, topic := range cloudTopics() {
+			consumer := harness.NewConsumer(t, s.cloud.Client(), topic, "recorder")
+			harness.Receive(t, consumer, n)
+			consumer.Close()
+		}
+	}
 	s.publish(0, consumed)
 	s.consume(0, consumed)
 	s.publish(consumed, forwarded)
-	client := s.cloud.Client()
-	for _, topic := range cloudTopics() {
-		consumer := harness.NewConsumer(t, client, topic, "recorder")
-		harness.Receive(t, consumer, forwarded)
-		consumer.Close()
-	}
-	s.gateway.Stop() // it saves the acknowledgements
-	s.cloud.Stop()
+	awaitInCloud(forwarded)
+	s.gateway.Stop() // it saves the acknowledgements and the rule's window
+
+	// Without receipts, the send plans stay open.
+	link.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool { return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT })
 	s.gateway = harness.StartBrokerWith(t, s.gateway.Config)
 	s.publish(forwarded, recorded)
+	awaitInCloud(1)
 	s.gateway.Kill()
+	s.cloud.Stop()
+	archive := fmt.Sprintf("testdata/format%d-%s.tar.gz", s.format(), commit)
 	tar(t, "--create", "--gzip", "--owner=0", "--group=0", "--numeric-owner", "--file", archive, "--directory", s.dir, "gateway", "cloud")
 }
 
 func TestBuiltBrokerOpensDirectoriesOfEarlierBuilds(t *testing.T) {
-	archives, err := filepath.Glob("testdata/*.tar.gz")
-	if len(archives) == 0 {
-		t.Fatalf("found no archive: %v", err)
-	}
-	for _, archive := range archives {
-		for _, c := range []struct {
+	for _, archive := range archives(t) {
+		for name, c := range map[string]struct {
 			kills   int
-			sources []string // of the routes; the archives have "*"
-		}{{0, []string{`"*"`}}, {2, []string{`"*"`}}, {1, []string{"readings", "mqtt", `"e*"`}}} {
-			t.Run(fmt.Sprintf("%s/%d kills/%d routes", filepath.Base(archive), c.kills, len(c.sources)), func(t *testing.T) {
-				dir := t.TempDir()
-				tar(t, "--extract", "--no-same-owner", "--file", archive, "--directory", dir)
-				s := startSite(t, dir, c.sources...)
+			copied  bool
+			sources []string
+		}{
+			"in place":      {sources: []string{allTopics}},
+			"copied":        {copied: true, sources: []string{allTopics}},
+			"killed twice":  {kills: 2, sources: []string{allTopics}},
+			"edited routes": {kills: 1, sources: []string{"readings", "mqtt", `"e*"`}},
+		} {
+			t.Run(filepath.Base(archive)+"/"+name, func(t *testing.T) {
+				t.Parallel()
+				s := extractSite(t, archive)
+				if !c.copied {
+					s.eraseFingerprint()
+				}
+				s.start(c.sources...)
 				for range c.kills {
 					s.gateway.Kill()
 					s.gateway = harness.StartBrokerWith(t, s.gateway.Config)
 				}
-				s.checkRetained(recorded - 1)
-				s.publish(recorded, total)
-				s.consume(consumed, total)
-				for _, topic := range cloudTopics() {
-					s.expect("the cloud's "+topic, 0, total, harness.Receive(t, harness.NewConsumer(t, s.cloud.Client(), topic, "reader"), total))
-				}
-				if line := harness.FindLine(s.gateway.Log(), `"level":"ERROR"`); line != "" {
-					t.Errorf("the broker logged: %s", line)
-				}
+				s.verify()
 			})
 		}
 	}
+}
+
+// The build in WAYSIDE_EARLIER must have an earlier format than the one under test.
+func TestEarlierBuildRefusesAnUpgradedDirectory(t *testing.T) {
+	earlier := harness.Env(t, "WAYSIDE_EARLIER")
+	for _, archive := range archives(t) {
+		s := extractSite(t, archive)
+		s.eraseFingerprint()
+		s.start(allTopics)
+		s.gateway.Kill()
+		before := readFiles(t, s.gatewayDir())
+		p, err := harness.Start(harness.Config{Command: []string{earlier}, Dir: s.gatewayDir()})
+		if err == nil {
+			p.Kill()
+		}
+		if harness.FindLine(fmt.Sprint(err), "written by another version") == "" {
+			t.Errorf("%s: got %v, want a refusal", archive, err)
+		}
+		if !maps.Equal(before, readFiles(t, s.gatewayDir())) {
+			t.Errorf("%s: the earlier build has changed the directory", archive)
+		}
+	}
+}
+
+func archives(t *testing.T) []string {
+	list, err := filepath.Glob("testdata/*.tar.gz")
+	if len(list) == 0 {
+		t.Fatalf("found no archive: %v", err)
+	}
+	return list
+}
+
+// readFiles returns the content of each file in dir, by name.
+func readFiles(t *testing.T, dir string) map[string]string {
+	entries, err := os.ReadDir(dir)
+	harness.Must(t, err)
+	files := map[string]string{}
+	for _, e := range entries {
+		data, err := os.ReadFile(filepath.Join(dir, e.Name()))
+		harness.Must(t, err)
+		files[e.Name()] = string(data)
+	}
+	return files
 }
 
 func cloudTopics() []string { return []string{"gateway-readings", "gateway-mqtt", "gateway-events"} }
@@ -104,26 +164,111 @@ type site struct {
 	mqtt, kafka    string // the gateway's addresses
 }
 
+// The last reading belongs to a later period, and so closes the rule's window.
 const configTemplate = `
 edge: {id: gateway}
 listen: {mqtt: %q, kafka: %q}
+storage: {quota: 64MiB, segment_size: 1MiB}
 mqtt: {session_expiry: 18250d}
 kafka: {group_expiry: 18250d}
+rules:
+  - {name: sum, from: readings, to: totals, window: {every: 24h, time: "value < %d ? 0 : 86400000", of: {n: value}}}
 uplink:
-  url: %s
+  url: pulsar://%s
   routes:
 `
 
-func startSite(t *testing.T, dir string, sources ...string) *site {
-	s := &site{t: t, dir: dir, mqtt: harness.FreeAddr(), kafka: harness.FreeAddr()}
-	s.cloud = harness.StartBroker(t, filepath.Join(dir, "cloud"))
-	text := fmt.Appendf(nil, configTemplate, s.mqtt, s.kafka, s.cloud.URL)
+func newSite(t *testing.T) *site {
+	return &site{t: t, dir: t.TempDir(), mqtt: harness.FreeAddr(), kafka: harness.FreeAddr()}
+}
+
+func extractSite(t *testing.T, archive string) *site {
+	s := newSite(t)
+	tar(t, "--extract", "--no-same-owner", "--file", archive, "--directory", s.dir)
+	return s
+}
+
+func (s *site) gatewayDir() string { return filepath.Join(s.dir, "gateway") }
+
+// start starts the cloud, and a gateway with a route for each source. It returns the link between them.
+func (s *site) start(sources ...string) *wiretest.Proxy {
+	s.cloud = harness.StartBroker(s.t, filepath.Join(s.dir, "cloud"), harness.Set("storage.quota=64MiB", "storage.segment_size=1MiB")...)
+	link := s.cloud.Proxy()
+	s.startGateway(nil, link.Addr(), sources...)
+	return link
+}
+
+// startGateway starts the gateway. wrapper, unless nil, is a command that executes it.
+func (s *site) startGateway(wrapper []string, cloudAddr string, sources ...string) {
+	text := fmt.Appendf(nil, configTemplate, s.mqtt, s.kafka, total-1, cloudAddr)
 	for _, from := range sources {
 		text = fmt.Appendf(text, "    - {from: %s, to: \"public/default/gateway-{topic}\"}\n", from)
 	}
-	config := harness.TempFile(t, text)
-	s.gateway = harness.StartBroker(t, filepath.Join(dir, "gateway"), "-c", config)
-	return s
+	s.gateway = harness.StartBrokerWith(s.t, harness.Config{
+		Command: append(wrapper, harness.Env(s.t, "WAYSIDE_BINARY")),
+		Dir:     s.gatewayDir(),
+		Args:    []string{"-c", harness.TempFile(s.t, text)},
+	})
+}
+
+// The ID file has two slots; see docs/internals/on-disk-format.md. Offsets are relative to a slot.
+const (
+	idFile                             = "wayside.ids"
+	idSlotSize                         = 4096
+	formatOffset                       = 4
+	fingerprintOffset, fingerprintSize = 64, 16
+)
+
+// format returns the on-disk format of the gateway's directory.
+func (s *site) format() uint32 {
+	ids, err := os.ReadFile(filepath.Join(s.gatewayDir(), idFile))
+	harness.Must(s.t, err)
+	return binary.LittleEndian.Uint32(ids[idSlotSize+formatOffset:])
+}
+
+// eraseFingerprint keeps the gateway from recognizing its directory as a copy, which it is not in a real upgrade.
+func (s *site) eraseFingerprint() {
+	path := filepath.Join(s.gatewayDir(), idFile)
+	ids, err := os.ReadFile(path)
+	harness.Must(s.t, err)
+	for slot := range slices.Chunk(ids, idSlotSize) {
+		clear(slot[fingerprintOffset:][:fingerprintSize])
+	}
+	harness.Must(s.t, os.WriteFile(path, ids, 0o600))
+}
+
+// verify publishes the remaining messages, and checks that every consumer gets the rest of its stream exactly once.
+func (s *site) verify() {
+	s.checkRetained(recorded - 1)
+	s.publish(recorded, total)
+	s.consume(consumed, total)
+	s.checkWindow(total - 1)
+	for _, topic := range cloudTopics() {
+		consumer := harness.NewConsumer(s.t, s.cloud.Client(), topic, "reader")
+		s.expect("the cloud's "+topic, 0, total, harness.Receive(s.t, consumer, total))
+	}
+	if line := harness.FindLine(s.gateway.Log(), `"level":"ERROR"`); line != "" {
+		s.t.Errorf("the broker logged: %s", line)
+	}
+}
+
+// checkWindow checks that the rule has counted each of the first n readings once. They may be spread over two
+// results, because the archive's window closes by itself once it is old enough.
+func (s *site) checkWindow(n int) {
+	consumer := harness.NewConsumer(s.t, s.gateway.Client(), "totals", "reader")
+	defer consumer.Close()
+	count, sum := 0, 0.0
+	for count < n {
+		var result struct {
+			Count int
+			N     struct{ Sum float64 }
+		}
+		harness.Must(s.t, json.Unmarshal([]byte(harness.Receive(s.t, consumer, 1)[0]), &result))
+		count, sum = count+result.Count, sum+result.N.Sum
+	}
+	if want := float64(n * (n - 1) / 2); count != n || sum != want {
+		s.t.Errorf("the rule has counted %d readings with the sum %v, want %d and %v", count, sum, n, want)
+	}
 }
 
 type session struct {
