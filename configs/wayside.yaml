@@ -19,10 +19,11 @@ storage:
   path: /var/lib/wayside
   # Maximum backlog of all topics together: the bytes that at least one subscription has not acknowledged.
   quota: 1GiB
-  # Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: twice the quota, and at
-  # least 64MiB more than the quota. The journal can exceed its share, and the files this limit, if a segment or a message is larger
-  # than a 32nd of the limit, while the journal's transfer to the main file lags, or by acknowledgements in a full store.
-  # A damaged file that recovery keeps can exceed it too, as can a backlog from before the limit was lowered.
+  # Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: twice the quota, and
+  # at least 64MiB more than the quota. The journal can exceed its share, and the files this limit, if a segment or a
+  # message is larger than a 32nd of the limit, while the journal's transfer to the main file lags, or by
+  # acknowledgements in a full store. A damaged file that recovery keeps can exceed it too, as can a backlog from before
+  # the limit was lowered.
   file_limit: 0
   # Bytes of acknowledged messages that stay available to readers and seeks, as far as disk space allows.
   keep_acked: 32MiB
@@ -36,8 +37,8 @@ storage:
   # two spare segments. 0: a quarter of the journal, at most 16MiB.
   segment_size: 0
   # The storage device's rated lifetime writes (TBW), such as 17TB, for the wear forecast in status, dashboard and
-  # metrics. 0: 250 times the size of the file system, which is typical of a consumer SD card, if the
-  # device is recognized as flash. Any other value also declares that it is flash.
+  # metrics. 0: 250 times the size of the file system, which is typical of a consumer SD card, if the device is
+  # recognized as flash. Any other value also declares that it is flash.
   flash_tbw: 0
 
 listen:
@@ -46,20 +47,9 @@ listen:
   pulsar: "127.0.0.1:6650"
   # Address for Pulsar clients with TLS (pulsar+ssl://), usually ":6651". Empty disables the listener.
   pulsar_tls: ""
-  # Address for MQTT clients, usually ":1883". Without auth.enabled, keep it on loopback or a trusted network. Empty
-  # disables the listener.
-  mqtt: ""
-  # Address for MQTT clients with TLS, usually ":8883". Empty disables the listener.
-  mqtt_tls: ""
-  # Address for MQTT over WebSocket (ws://), usually ":8083". Empty disables the listener.
-  mqtt_ws: ""
-  # Address for MQTT over WebSocket with TLS (wss://), usually ":8084". Empty disables the listener.
-  mqtt_wss: ""
-  # Address for Kafka clients, usually ":9092". Without auth.enabled, keep it on loopback or a trusted network. Empty
-  # disables the listener. See docs/guides/kafka.md.
-  kafka: ""
-  # Address for Kafka clients with TLS, usually ":9093". Empty disables the listener.
-  kafka_tls: ""
+  # The host, HOST:PORT or pulsar:// URL that topic lookups return. TLS clients get the same host with the port of
+  # listen.pulsar_tls. If empty, clients stay on the address that they dialed.
+  advertised: ""
   # Address for the dashboard, health checks, metrics and admin API. Without auth.enabled, keep it on loopback or a
   # trusted network. Empty disables the listener.
   admin: "127.0.0.1:8080"
@@ -77,9 +67,20 @@ listen:
   # Origins of the web pages that may publish over HTTP or use Pulsar's WebSocket API, such as [http://hmi.local:1880].
   # Pages of other origins get 403. "*" allows every page, including any site that a user on your network visits.
   http_origins: []
-  # The host, HOST:PORT or pulsar:// URL that topic lookups return. TLS clients get the same host with the port of
-  # listen.pulsar_tls. If empty, clients stay on the address that they dialed.
-  advertised: ""
+  # Address for MQTT clients, usually ":1883". Without auth.enabled, keep it on loopback or a trusted network. Empty
+  # disables the listener.
+  mqtt: ""
+  # Address for MQTT clients with TLS, usually ":8883". Empty disables the listener.
+  mqtt_tls: ""
+  # Address for MQTT over WebSocket (ws://), usually ":8083". Empty disables the listener.
+  mqtt_ws: ""
+  # Address for MQTT over WebSocket with TLS (wss://), usually ":8084". Empty disables the listener.
+  mqtt_wss: ""
+  # Address for Kafka clients, usually ":9092". Without auth.enabled, keep it on loopback or a trusted network. Empty
+  # disables the listener. See docs/guides/kafka.md.
+  kafka: ""
+  # Address for Kafka clients with TLS, usually ":9093". Empty disables the listener.
+  kafka_tls: ""
 
 tls:
   # Server certificate for the TLS listeners, in PEM, followed by its chain. Replace the file in place to renew it
@@ -88,14 +89,16 @@ tls:
   # Private key of tls.cert_file, in unencrypted PEM.
   key_file: ""
   # CA certificates that verify client certificates. With auth.enabled, every certificate of these CAs logs in without a
-  # password, with its common name as the role. Without it, the TLS listeners require one. Empty disables client certificates.
+  # password, with its common name as the role. Without it, the TLS listeners require one. Empty disables client
+  # certificates.
   client_ca_file: ""
 
 auth:
   # Require clients and admin requests to authenticate, and enforce the permissions of their roles. Key and password
   # files can be replaced without a restart.
   enabled: false
-  # Require credentials for /metrics, which contains the names of all topics. Any role but the anonymous one is accepted.
+  # Require credentials for /metrics, which contains the names of all topics. Any role but the anonymous one is
+  # accepted.
   authenticate_metrics: false
   # Role of clients without credentials. If empty, they are rejected.
   anonymous_role: ""
@@ -130,7 +133,8 @@ limits:
   # 64MiB, or 12MiB of 32MiB; further ones are refused. Above 128MiB, garbage collection also runs less often.
   memory: 64MiB
   # Maximum concurrent connections, counted separately for Pulsar, MQTT, Kafka and listen.http. Each is charged to
-  # limits.memory; see docs/operations/sizing.md. At the limit, the role or host with the most connections loses one to a smaller one.
+  # limits.memory; see docs/operations/sizing.md. At the limit, the role or host with the most connections loses one to
+  # a smaller one.
   connections: 2200
   # Maximum concurrent connections from one remote address, counted separately for Pulsar, MQTT, Kafka and listen.http.
   connections_per_address: 2200
@@ -162,14 +166,14 @@ topics:
   # This lets a cloud setup script run unchanged.
   ignore_unsupported_policies: false
 
-# Namespaces to create at startup, as "tenant/namespace": {key: value}. A policy that is set here cannot be changed through
-# the admin API. A topic's policy overrides that of its namespace. Keys:
-#   ttl             Expire unacknowledged messages after this time, except for the uplink. 0s: never
-#   retention       Keep acknowledged messages for this time
-#   retention_size  Keep up to this many bytes of acknowledged messages per topic. It can be set without retention
-#   quota           Maximum backlog per topic, within storage.quota
-#   when_full       Action at that quota: hold, fail or drop-oldest. Default: storage.when_full
-#   deduplication   Overrides topics.deduplication
+# Namespaces to create at startup, as "tenant/namespace": {key: value}. A policy that is set here cannot be changed
+# through the admin API. A topic's policy overrides that of its namespace. Keys:
+#   ttl             Expire unacknowledged messages after this time, except for the uplink. 0s: never.
+#   retention       Keep acknowledged messages for this time.
+#   retention_size  Keep up to this many bytes of acknowledged messages per topic. It can be set without retention.
+#   quota           Maximum backlog per topic, within storage.quota.
+#   when_full       Action at that quota: hold, fail or drop-oldest. Default: storage.when_full.
+#   deduplication   Overrides topics.deduplication.
 namespaces: {}
 
 schemas:
@@ -188,12 +192,13 @@ mqtt:
   topic: mqtt
   # Up to 16 rules that store MQTT messages in other topics; the first match applies. For example, {filter: "tele/#",
   # topic: telemetry} and an uplink route from telemetry send only that subtree to the cloud. Keys of a mapping:
-  #   filter      An MQTT topic filter, with + and # as wildcards
-  #   topic       The topic that stores the matching messages, as topic or tenant/namespace/topic
+  #   filter      An MQTT topic filter, with + and # as wildcards.
+  #   topic       The topic that stores the matching messages, as topic or tenant/namespace/topic.
   #   store_qos0  false delivers QoS 0 messages to MQTT subscribers without storing them, unless they are retained.
   #               Default: true
   mappings: []
-  # QoS 0 messages cause at most one sync in this time, so a crash can lose those of the last interval. 0s: sync at once.
+  # QoS 0 messages cause at most one sync in this time, so a crash can lose those of the last interval. 0s: sync at
+  # once.
   qos0_sync_interval: 250ms
   # Maximum number of persistent MQTT sessions.
   sessions: 5000
@@ -216,38 +221,39 @@ kafka:
   # The namespace of the topics that Kafka clients name, as tenant/namespace. It is created at startup. Kafka clients
   # reach the topics of other namespaces as tenant/namespace/topic, but cannot list them.
   namespace: public/default
-  # The HOST or HOST:PORT to which Kafka clients are directed after their first connection. What is missing is taken from
-  # the local address of the client's connection, which is wrong behind NAT or a container's port mapping. A port
+  # The HOST or HOST:PORT to which Kafka clients are directed after their first connection. What is missing is taken
+  # from the local address of the client's connection, which is wrong behind NAT or a container's port mapping. A port
   # requires that only one of listen.kafka and listen.kafka_tls is set.
   advertised: ""
-  # Time after which a Kafka consumer group without members is deleted with its offsets, which releases its backlog.
-  # 0s: never.
+  # Time after which a Kafka consumer group without members is deleted with its offsets, which releases its backlog. 0s:
+  # never.
   group_expiry: 7d
 
-# Rules that filter, aggregate and reshape the messages of local topics into other local topics, so that the uplink sends
-# less. The order is where, key, deadband or window, select. docs/guides/rules.md explains the expressions. Keys of a rule:
-#   name      Identifies the rule in the status. A renamed rule keeps its position and its state
-#   from      A topic or pattern, as in uplink.routes. Each matching topic or partition has its own state
+# Rules that filter, aggregate and reshape the messages of local topics into other local topics, so that the uplink
+# sends less. The order is where, key, deadband or window, select. docs/guides/rules.md explains the expressions. Keys
+# of a rule:
+#   name      Identifies the rule in the status. A renamed rule keeps its position and its state.
+#   from      A topic or pattern, as in uplink.routes. Each matching topic or partition has its own state.
 #   to        The local topic for the results. It can contain {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
-#             text that each * matched. It cannot be partitioned
-#   where     A condition. Messages for which it is false are dropped. Default: all pass
-#   key       The key of the state and of the result. Default: the message's key
-#   deadband  {of, change, heartbeat} passes a key's first message, then each whose number `of` is at least `change`
-#             away from the last one passed, or that arrives `heartbeat` after it (default: never)
+#             text that each * matched. It cannot be partitioned.
+#   where     A condition. Messages for which it is false are dropped. Default: all pass.
+#   key       The key of the state and of the result. Default: the message's key.
+#   deadband  {of, change, heartbeat} passes a key's first message, then each whose number of is at least change away
+#             from the last one passed, or that arrives heartbeat after it (default: never).
 #   window    {every, of: {NAME: number}, time, grace} gives one result for each key and period, with start, end, count,
 #             and min, max, sum, avg and last of each NAME. time is in ms since 1970 (default: the arrival time). grace
-#             is how long a window stays open after its period (default: 5s)
-#   select    The result, as JSON. Default: the unchanged message, or the window's result
+#             is how long a window stays open after its period (default: 5s).
+#   select    The result, as JSON. Default: the unchanged message, or the window's result.
 #   max_keys  Maximum number of keys with state for each source, at most 10000. Default: 1000
-#   errors    The local topic for messages that cannot be evaluated, with the placeholders of to.
-#             Default: {tenant}/{namespace}/wayside.rejected
+#   errors    The local topic for messages that cannot be evaluated, with the placeholders of to. Default:
+#             {tenant}/{namespace}/wayside.rejected
 rules: []
 
 uplink:
-  # Service URL of the cloud cluster: pulsar://HOST:PORT or pulsar+ssl://HOST:PORT. Empty disables the uplink.
+  # Service URL of the cloud cluster: pulsar://HOST:PORT or pulsar+ssl://HOST:PORT. Empty disables the uplink. Set at
+  # most one of the methods in uplink.auth. Their files are read for each connection, so they can be replaced in place.
+  # If a file is missing or invalid, the previous credentials stay in use and status reports it.
   url: ""
-  # Credentials for the cloud; set at most one method. The files are read for each connection, so they can be replaced
-  # in place. If a file is missing or invalid, the previous credentials stay in use and status reports it.
   auth:
     # Token for the cloud, as ${NAME} to read it from an environment variable. Do not write the token itself here.
     token: ""
@@ -290,10 +296,9 @@ uplink:
     credentials_file: ""
   # Maximum bytes per second sent to the cloud, including retries. 0: no limit.
   rate_limit: 0
-  # Batching of a backlog. The defaults suit links of up to about 100 Mbit/s; see docs/guides/cloud-connection.md for faster
-  # ones.
   batch:
-    # Maximum number of messages in a batch.
+    # Maximum number of messages in a batch of a backlog. The defaults of uplink.batch suit links of up to about 100
+    # Mbit/s; see docs/guides/cloud-connection.md for faster ones.
     messages: 100
     # Target size of a batch before compression. If message sizes vary, a batch can reach twice this size or 192KiB.
     size: 32KiB
@@ -305,8 +310,9 @@ uplink:
   # topic back before it resends unconfirmed messages.
   dedup_window: 5h
   data_cap:
-    # Bytes that the link may carry per month in both directions, counted as a provider does: whole IP packets, including
-    # TLS and retransmissions. At the cap all connections close until the next month. 0: no cap. Otherwise at least 1MiB.
+    # Bytes that the link may carry per month in both directions, counted as a provider does: whole IP packets,
+    # including TLS and retransmissions. At the cap all connections close until the next month. 0: no cap. Otherwise at
+    # least 1MiB.
     monthly: 0
     # Day of the month on which the data cap resets, 1 to 31. Shorter months use their last day.
     reset_day: 1
@@ -314,38 +320,40 @@ uplink:
   # by commas. Empty: always.
   schedule: ""
   # Rules that forward local topics to the cloud. Keys of a route:
-  #   from               A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters
-  #                      within a part, and {edge} is the edge ID. All partitions of a topic match
+  #   name               Identifies the route in status and commands. A renamed route continues at its position.
+  #                      Default: derived from the from key.
+  #   from               A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters within
+  #                      a part, and {edge} is the edge ID. All partitions of a topic match.
   #   to                 The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
   #                      the text that each * matched. Default: {tenant}/{namespace}/{topic}
-  #   forward            stored (the default) forwards every message. acknowledged forwards messages, in order, after a
-  #                      local subscription has acknowledged them
-  #   subscription       The local subscription for forward: acknowledged
-  #   compression        none (the default), lz4 or zstd
-  #   provenance         Properties to add to each message: none, id (the default, one short property) or full
-  #   order              fifo (the default) keeps all messages in order. live-first sends new messages ahead of the
-  #                      backlog after an outage. Each lane is ordered and named in the property wayside.lane
+  #   forward            stored forwards every message. acknowledged forwards messages, in order, after a local
+  #                      subscription has acknowledged them. Default: stored
+  #   subscription       The local subscription for forward: acknowledged.
+  #   compression        none, lz4 or zstd. Default: none
+  #   provenance         Properties to add to each message: none, id (one short property) or full. Default: id
+  #   order              fifo keeps all messages in order. live-first sends new messages ahead of the backlog after an
+  #                      outage. Each lane is ordered and named in the property wayside.lane. Default: fifo
   #   mix_ordering_keys  true lets messages with different ordering keys share a batch. This saves bandwidth, but a
-  #                      Key_Shared subscription in the cloud dispatches the whole batch to one consumer. Default: false
+  #                      Key_Shared subscription in the cloud dispatches the whole batch to one consumer. Default:
+  #                      false.
   #   batch_by_key       true lets only consecutive messages with the same key share a batch, as Key_Shared
-  #                      subscriptions in the cloud require. Alternating keys are then sent singly. Default: false
+  #                      subscriptions in the cloud require. Alternating keys are then sent singly. Default: false.
   #   linger             How long a message may wait on disk for others to fill a batch, up to 24h. This saves much of
-  #                      the traffic of small messages; see docs/guides/metered-links.md. Default: 0, send at once
+  #                      the traffic of small messages; see docs/guides/metered-links.md. Default: 0, send at once.
   #   dead_letter_topic  The local topic for messages that the cloud permanently refuses, with the placeholders of to.
   #                      Default: {tenant}/{namespace}/wayside.dlq
-  #   apply_ttl          true lets a time to live drop messages that have not been forwarded. Default: false
-  #   rate_limit         Maximum bytes per second for this route, in addition to uplink.rate_limit. Default: 0, no limit
-  #   name               Identifies the route in status and commands. A renamed route continues at its position.
-  #                      Default: derived from the from key
+  #   apply_ttl          true lets a time to live drop messages that have not been forwarded. Default: false.
+  #   rate_limit         Maximum bytes per second for this route, in addition to uplink.rate_limit. Default: 0, no
+  #                      limit.
   routes: []
   # Cloud topics to copy to local topics, each through a durable subscription in the cloud. Messages from a downlink are
   # not forwarded again, and messages that this device has forwarded are skipped. Keys of a downlink:
-  #   from          One cloud topic with all its partitions, as topic or tenant/namespace/topic. It can contain
-  #                 {edge}. Patterns are not allowed
-  #   to            The local topic. It can contain {edge}, {tenant}, {namespace} and {topic}.
-  #                 Default: {tenant}/{namespace}/{topic}
+  #   from          One cloud topic with all its partitions, as topic or tenant/namespace/topic. It can contain {edge}.
+  #                 Patterns are not allowed.
+  #   to            The local topic. It can contain {edge}, {tenant}, {namespace} and {topic}. Default:
+  #                 {tenant}/{namespace}/{topic}
   #   subscription  The subscription name in the cloud, which must be unique per device. Default: wayside.{edge}
-  #   start         The initial position of a new subscription: latest (the default) or earliest
+  #   start         The initial position of a new subscription: latest or earliest. Default: latest
   downlinks: []
 
 log:

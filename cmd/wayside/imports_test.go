@@ -13,7 +13,7 @@ var (
 	// core is the part of the broker that front ends and the uplink are built on.
 	core = []string{
 		"edge", "edge/memory", "edge/broker", "edge/topic", "edge/catalog", "edge/schema", "edge/txn",
-		"edge/clock", "edge/units", "edge/frontend/listener", "edge/frontend/clients",
+		"edge/clock", "edge/units", "edge/setting", "edge/frontend/listener", "edge/frontend/clients",
 	}
 	codec   = []string{"wire", "wire/pulsarpb"}
 	product = []string{"boltstore/...", "edge/...", "uplink/...", "wire/..."}
@@ -36,27 +36,27 @@ var layers = []struct {
 	// Only the daemon composes the product, and nothing but main imports the command line.
 	{"cmd/wayside", cmd("cli")},
 	{"cmd/wayside/internal/genman", cmd("cli")},
-	{"cmd/wayside/internal/cli", slices.Concat(product, cmd("daemon", "doctor", "bundle", "outage", "trace/...", "manage", "tail", "adminclient", "config", "host", "exit", "tty"), []string{"configs"})},
+	{"cmd/wayside/internal/cli", slices.Concat(product, cmd("daemon", "doctor", "bundle", "outage", "trace/...", "manage", "tail", "adminclient", "config", "host", "exit", "tty"))},
 	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "tty"))},
 	{"cmd/wayside/internal/outage", slices.Concat(product, cmd("daemon", "creds", "config", "host", "exit"))},
 	{"cmd/wayside/internal/doctor", slices.Concat(product, cmd("adminclient", "creds", "config", "host", "exit"))},
 	{"cmd/wayside/internal/bundle", slices.Concat(product, cmd("adminclient", "config", "host", "exit"))},
 	{"cmd/wayside/internal/manage", slices.Concat(product, cmd("adminclient", "config", "exit", "tty"))},
-	{"cmd/wayside/internal/...", slices.Concat(product, cmd("config", "host", "exit", "tty"))},
-	{"configs", nil},
+	{"cmd/wayside/internal/...", slices.Concat(product, cmd("components", "config", "host", "exit", "tty"))},
 	{"internal/...", nil}, // every package may import these
 	{"docs/...", nil},
 
 	// Front ends and the uplink never import each other or the store.
 	{"edge/frontend/pulsar", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/inproc"})},
-	{"edge/frontend/mqtt/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/frontend/mqtt/...", "edge/inproc", "edge/frontend/mqtt/kvlog", "edge/internal/async"})},
+	{"edge/frontend/mqtt/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/frontend/mqtt/...", "edge/inproc", "edge/component", "edge/admin/rest", "edge/internal/async"})},
 	{"edge/frontend/kafka/api", nil},
-	{"edge/frontend/kafka/...", slices.Concat(core, codec, []string{"edge/frontend/kafka/...", "edge/inproc", "edge/internal/async"})},
-	{"edge/admin/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/activity", "edge/inproc", "edge/edgetest"})},
-	{"edge/frontend/http", slices.Concat(core, codec, []string{"edge/admin/rest", "edge/inproc"})},
-	{"edge/frontend/websocket", slices.Concat(core, codec, []string{"edge/admin/rest", "edge/admin/console", "edge/inproc"})},
-	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/frontend/http", "edge/frontend/websocket", "edge/activity", "edge/inproc", "edge/frontend/mqtt/api", "edge/frontend/kafka/api", "edge/rules/api", "uplink/api"})},
+	{"edge/frontend/kafka/...", slices.Concat(core, codec, []string{"edge/frontend/kafka/...", "edge/component", "edge/inproc", "edge/internal/async"})},
+	{"edge/admin/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/activity", "edge/inproc", "edge/edgetest", "edge/component", "edge/frontend/http", "edge/frontend/websocket"})},
+	{"edge/frontend/http", slices.Concat(core, codec, []string{"edge/admin/rest", "edge/admin/console", "edge/component", "edge/inproc"})},
+	{"edge/frontend/websocket", slices.Concat(core, codec, []string{"edge/admin/rest", "edge/admin/console", "edge/component", "edge/inproc"})},
+	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/activity", "edge/inproc", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern"})},
+	{"edge/component", slices.Concat(core, []string{"edge/admin/rest", "edge/frontend/tap"})},
 	{"edge/frontend/tap", slices.Concat(codec, []string{"edge/frontend/clients"})},
 	{"edge/inproc", slices.Concat(core, codec, []string{"edge/internal/async"})},
 	{"edge/activity", slices.Concat([]string{"edge"}, codec)},
@@ -65,7 +65,7 @@ var layers = []struct {
 	{"edge/memory", nil},
 	{"edge/rules/engine", nil},
 	{"edge/rules/api", nil},
-	{"edge/rules", slices.Concat(core, codec, []string{"edge/rules/...", "edge/pattern", "edge/inproc", "edge/internal/async"})},
+	{"edge/rules", slices.Concat(core, codec, []string{"edge/rules/...", "edge/component", "edge/pattern", "edge/inproc", "edge/internal/async"})},
 	{"edge/pattern", []string{"edge"}},
 	{"edge/edgetest/...", core},
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},
@@ -76,7 +76,7 @@ var layers = []struct {
 // libraries lists the only packages that may import a library.
 var libraries = map[string][]string{
 	"flag":                                   nil,
-	"net/http/...":                           {"edge/admin/...", "edge/frontend/http", "edge/frontend/websocket", "edge/frontend/mqtt/websocket", "cmd/...", "uplink/internal/remote"},
+	"net/http/...":                           {"edge/admin/...", "edge/frontend/http", "edge/frontend/websocket", "edge/frontend/mqtt/...", "cmd/...", "uplink/internal/remote"},
 	"github.com/coder/websocket":             {"edge/frontend/websocket", "edge/frontend/mqtt/websocket"},
 	"go.etcd.io/bbolt/...":                   {"boltstore/..."},
 	"github.com/apache/pulsar-client-go/...": {"uplink/internal/remote", "cmd/...", "docs/..."},

@@ -10,7 +10,6 @@ import (
 
 	"wayside/edge/admin/rest"
 	"wayside/edge/frontend/clients"
-	publish "wayside/edge/frontend/http"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/memory"
 )
@@ -19,7 +18,7 @@ import (
 // request and never a connection, so it stays pending until it makes an authorized request to a data endpoint.
 func (s *Server) serveConn(c *listener.Conn) {
 	c.ClearDeadline()
-	conn := &httpConn{Conn: c, router: s.router, clients: s.publishers.clients, sniffed: c.TLS() != nil, closed: make(chan struct{})}
+	conn := &httpConn{Conn: c, router: s.router, clients: s.clients, sniffed: c.TLS() != nil, closed: make(chan struct{})}
 	if l := c.Listener(); l == s.opts.DataListener || l == s.opts.DataTLSListener {
 		conn.router = s.dataRouter
 	}
@@ -99,7 +98,6 @@ func connContext(base context.Context, conn net.Conn) context.Context {
 
 // ServeHTTP implements http.Handler.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	publish.NormalizeURL(r.URL)
 	c, ok := r.Context().Value(connKey{}).(*httpConn)
 	if !ok {
 		s.router.ServeHTTP(w, r)

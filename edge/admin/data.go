@@ -3,46 +3,8 @@ package admin
 import (
 	"net/http"
 
-	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
 )
-
-// registerDataRoutes registers the endpoints that carry messages. It is called for the router of
-// the admin listeners and for that of the data listeners.
-func (s *Server) registerDataRoutes(rt *rest.Router) {
-	s.publish.Register(rt)
-	s.websocket.Register(rt)
-}
-
-func (s *Server) dataStatus() console.HTTPStatus {
-	messages, failures := s.publish.Stats()
-	return console.HTTPStatus{Connections: s.listener.Admitted(), Messages: messages, Failures: failures}
-}
-
-// sections returns Options.Sections, and the status of the data endpoints once they are in use.
-func (s *Server) sections() (all console.Sections) {
-	if s.opts.Sections != nil {
-		all = s.opts.Sections()
-	}
-	if all.Components == nil {
-		all.Components = map[string]any{}
-	}
-	if status := s.dataStatus(); status != (console.HTTPStatus{}) || s.opts.DataListener != nil || s.opts.DataTLSListener != nil {
-		all.Components["http"] = status
-	}
-	if status := s.websocket.Stats(); status != (console.WebSocketStatus{}) {
-		all.Components["websocket"] = status
-	}
-	return all
-}
-
-// DataMetrics declares the metrics of the endpoints that carry messages.
-type DataMetrics struct {
-	HTTP      console.HTTPStatus
-	WebSocket console.WebSocketStatus
-}
-
-func (s *Server) dataMetrics() any { return DataMetrics{s.dataStatus(), s.websocket.Stats()} }
 
 // The estimated memory of a connection in net/http, in bytes: buffers, two goroutines and a request.
 const (

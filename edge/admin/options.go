@@ -84,7 +84,7 @@ type Options struct {
 	Clients func() int
 	// Registry lists the clients of all front ends, and receives those of this server. It may be nil.
 	Registry *clients.Registry
-	// Sections supplies the optional parts of the status. It may be nil, and is called concurrently.
+	// Sections supplies the optional parts of the status. It is called concurrently.
 	Sections func() console.Sections
 	// History supplies the history, and the forecast and recent rates of the status. It may be nil.
 	History *history.Recorder
@@ -104,6 +104,8 @@ type Options struct {
 	Tap *tap.Hub
 	// Routes are additional endpoints, such as those of the uplink.
 	Routes []rest.Route
+	// Services create the endpoints that carry messages. New calls each once.
+	Services []func(rest.Host) rest.Service
 }
 
 // DefaultOptions returns the default options.
@@ -112,6 +114,7 @@ func DefaultOptions() Options {
 		Options:              listener.DefaultOptions(),
 		Tap:                  new(tap.Hub),
 		Clock:                time.Now,
+		Sections:             func() console.Sections { return console.Sections{} },
 		Cluster:              "standalone",
 		Version:              "unknown",
 		PulsarPort:           6650,

@@ -21,10 +21,8 @@ import (
 	"wayside/edge/admin/metrics"
 	"wayside/edge/admin/rest"
 	"wayside/edge/frontend/clients"
-	publish "wayside/edge/frontend/http"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/tap"
-	wsapi "wayside/edge/frontend/websocket"
 )
 
 // maxHeader bounds the request header in bytes. A topic name of 2 KiB takes 18 KiB if it is escaped
@@ -39,10 +37,9 @@ type Server struct {
 	dataRouter *rest.Router // serves the data listeners
 	listener   *listener.Server
 	handover   handover
-	publish    *publish.Service
-	publishers publishers
+	clients    clients.FrontEnd
+	services   []rest.Service
 	http       *http.Server
-	websocket  *wsapi.Server
 	logLimiter listener.LogLimiter
 	closing    atomic.Bool        // Close has been called
 	stopping   context.Context    // done when shutdown begins
@@ -50,8 +47,8 @@ type Server struct {
 	cancel     context.CancelFunc // cancels the messages that are being stored
 }
 
-// New returns a server that is ready for Serve. It fails if the collectors in o conflict.
-func New(o Options) (*Server, error) {
+// New returns a server that is ready for Serve.
+func New(o Options) *Server {
 	if o.Registry == nil {
 		o.Registry = clients.NewRegistry(o.Clock)
 	}
@@ -68,25 +65,26 @@ func New(o Options) (*Server, error) {
 	o.Options.Clients = httpClients
 	s.listener = listener.NewServer("HTTP", o.Broker.Memory(), o.Options, s.serveConn)
 	s.handover = handover{make(chan net.Conn), make(chan struct{})}
-	s.publishers = publishers{clients: httpClients, byKey: map[publisherKey]*publisher{}}
-	s.publish = publish.New(base, publish.Options{
-		Broker: o.Broker, Clock: o.Clock, MaxMessageSize: o.MaxMessageSize, Timeout: o.RequestTimeout, StallTimeout: o.StallTimeout,
-		Done: s.publishers.done,
-	})
+	s.clients = httpClients
 	routing := rest.Config{
 		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter,
 		Authenticator: o.Authenticator, KnownHost: o.KnownHost, Timeout: o.RequestTimeout, Stopping: s.stopping,
 		MaxBody: o.MaxBody, Origins: o.Origins, AdmitData: s.admitData,
 		HTTPClients: httpClients, WebSocketClients: webSocketClients,
 	}
-	s.websocket = wsapi.New(wsapi.Options{
-		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter, MaxMessageSize: o.MaxMessageSize,
-		Clients: webSocketClients,
-	})
 	s.router = rest.NewRouter(routing)
 	s.dataRouter = rest.NewRouter(routing)
-	s.registerDataRoutes(s.router)
-	s.registerDataRoutes(s.dataRouter)
+	host := rest.Host{
+		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter, Clients: o.Registry, Clock: o.Clock, Aborted: base,
+		MaxMessageSize: o.MaxMessageSize, Timeout: o.RequestTimeout, StallTimeout: o.StallTimeout,
+		Dedicated: o.DataListener != nil || o.DataTLSListener != nil, Connections: s.listener.Admitted,
+	}
+	for _, newService := range o.Services {
+		service := newService(host)
+		service.Register(s.router)
+		service.Register(s.dataRouter)
+		s.services = append(s.services, service)
+	}
 	s.registerRoutes()
 	s.http = &http.Server{
 		Handler:           s,
@@ -98,7 +96,7 @@ func New(o Options) (*Server, error) {
 		MaxHeaderBytes:    maxHeader,
 		ErrorLog:          slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
 	}
-	return s, nil
+	return s
 }
 
 func (s *Server) registerRoutes() {
@@ -110,7 +108,7 @@ func (s *Server) registerRoutes() {
 
 	scrape := metrics.NewHandler(s.backend, metrics.Options{
 		Version: o.Version, MaxTopics: o.MetricsTopics, MaxSubscriptions: o.MetricsSubscriptions,
-		Health: s.health, Clients: clients, Collectors: append(slices.Clip(o.Collectors), s.dataMetrics), LogLimiter: &s.logLimiter,
+		Health: s.health, Clients: clients, Collectors: o.Collectors, LogLimiter: &s.logLimiter,
 	})
 	const concurrentScrapes = 2
 	scrape = rt.LimitConcurrency(concurrentScrapes, scrape)
@@ -123,7 +121,7 @@ func (s *Server) registerRoutes() {
 	console.Register(rt, s.backend, console.Options{
 		Version: o.Version, Clock: o.Clock, StatusTopics: o.StatusTopics, History: o.History, ResidentMemory: o.ResidentMemory,
 		Activity: cmp.Or(o.Activity, activity.NewTracker(activity.Uptime())), Progress: o.Progress,
-		Health: s.health, Clients: clients, Sections: s.sections, Registry: o.Registry,
+		Health: s.health, Clients: clients, Sections: o.Sections, Registry: o.Registry,
 	})
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)
 	topics.Register(rt, s.backend)
@@ -158,7 +156,10 @@ func (s *Server) Serve(ctx context.Context) error {
 
 func (s *Server) endpoints() []listener.Endpoint {
 	o := &s.opts
-	all := []listener.Endpoint{{Listener: o.Listener}, {Listener: o.TLSListener, TLS: o.TLS}, {Listener: o.DataListener}, {Listener: o.DataTLSListener, TLS: o.TLS}}
+	all := []listener.Endpoint{
+		{Listener: o.Listener}, {Listener: o.TLSListener, TLS: o.TLS},
+		{Listener: o.DataListener}, {Listener: o.DataTLSListener, TLS: o.TLS},
+	}
 	return slices.DeleteFunc(all, func(e listener.Endpoint) bool { return e.Listener == nil })
 }
 
@@ -175,9 +176,14 @@ func (s *Server) Close(ctx context.Context) error {
 	for _, l := range s.endpoints() {
 		_ = l.Close() // Serve may never have been called
 	}
-	websockets := make(chan error, 1) // net/http does not track hijacked connections
-	go func() { websockets <- s.websocket.Close(ctx) }()
-	err := cmp.Or(s.http.Shutdown(ctx), <-websockets)
+	results := make(chan error, len(s.services)) // net/http does not track hijacked connections
+	for _, service := range s.services {
+		go func() { results <- service.Shutdown(ctx) }()
+	}
+	err := s.http.Shutdown(ctx)
+	for range s.services {
+		err = cmp.Or(err, <-results)
+	}
 	if err != nil {
 		s.cancel()
 		_ = s.http.Close()

@@ -220,12 +220,16 @@ func (m *Manager) Reload(rules []engine.Rule) error {
 	if err != nil {
 		return err
 	}
+	m.replace(all)
+	return nil
+}
+
+func (m *Manager) replace(all []*rule) {
 	m.reloadMu.Lock()
 	m.replaceLocked(all)
 	m.reloadMu.Unlock()
 	m.wakeWorkers()
 	async.Signal(m.rescan)
-	return nil
 }
 
 // ClockChanged is a callback for broker.Options.OnClockStep. It makes the rules recompute when their

@@ -13,8 +13,13 @@ import (
 
 	"wayside/edge/activity"
 	"wayside/edge/admin"
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
+	"wayside/edge/component"
 	"wayside/edge/edgetest"
+	publish "wayside/edge/frontend/http"
+	"wayside/edge/frontend/websocket"
 )
 
 // Paths that many tests use. The namespace always exists; the topic has to be created.
@@ -59,11 +64,26 @@ func NewServer(t testing.TB, change ...func(*admin.Options, *broker.Options)) (*
 		}
 	})
 	o.Broker = broker
-	s, err := admin.New(o)
-	if err != nil {
-		t.Fatal(err)
+	o = withComponents(t, o)
+	return &Server{Server: admin.New(o), Broker: o.Broker, Options: o}, store
+}
+
+// withComponents adds HTTP publishing and the WebSocket API to o, as the daemon does.
+func withComponents(t testing.TB, o admin.Options) admin.Options {
+	env := component.Env{Mount: func(s func(rest.Host) rest.Service) { o.Services = append(o.Services, s) }}
+	all, sections := []component.Component{publish.NewComponent(), websocket.NewComponent()}, o.Sections
+	for _, c := range all {
+		if err := c.Start(&env); err != nil {
+			t.Fatal(err)
+		}
+		o.Collectors = append(o.Collectors, c.Metrics)
 	}
-	return &Server{Server: s, Broker: o.Broker, Options: o}, store
+	o.Sections = func() console.Sections {
+		s := sections()
+		s.Components = component.Status(all)
+		return s
+	}
+	return o
 }
 
 // Do sends a request with the Host header broker.test:8080. For a non-empty body, contentType

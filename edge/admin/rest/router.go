@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"net/url"
 	"path"
 	"slices"
 	"strings"
@@ -70,6 +71,7 @@ type Router struct {
 	routes    []Route
 	data      map[string]bool // the patterns of HandleData
 	dataRoots []string        // the first segments of their paths
+	rewrites  []func(*url.URL)
 	origins   http.CrossOriginProtection
 	bodies    *requestSlots // of requests with a large body
 	reads     *requestSlots // of GET requests below /admin/
@@ -79,6 +81,9 @@ type Router struct {
 func NewRouter(cfg Config) *Router {
 	return &Router{cfg: cfg, data: map[string]bool{}, bodies: newRequestSlots(1), reads: newRequestSlots(concurrentReads)}
 }
+
+// Rewrite adds a function that may change the URL of each request before it is routed.
+func (rt *Router) Rewrite(rewrite func(*url.URL)) { rt.rewrites = append(rt.rewrites, rewrite) }
 
 // Routes returns the pattern and permission of each route. Their Handler fields are nil.
 func (rt *Router) Routes() []Route { return slices.Clone(rt.routes) }
@@ -169,6 +174,9 @@ func (rt *Router) HandleSubscription(method, suffix string, p Permission, h Subs
 // ServeHTTP implements http.Handler. Unlike http.ServeMux, it answers 404 and 405 with JSON
 // and never redirects.
 func (rt *Router) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	for _, rewrite := range rt.rewrites {
+		rewrite(r.URL)
+	}
 	if rt.cfg.Authenticator == nil { // otherwise authorize checks the host of anonymous requests
 		if err := rt.checkHost(r); err != nil {
 			rt.WriteError(w, r, err)

@@ -24,7 +24,7 @@ type bodyReader struct {
 	maxCopied int64
 }
 
-func newBodyReader(o Options) *bodyReader {
+func newBodyReader(o rest.Host) *bodyReader {
 	limiter := o.Broker.Memory()
 	return &bodyReader{memory: limiter, timeout: o.Timeout, stall: o.StallTimeout, maxCopied: limiter.Limit() / 32}
 }

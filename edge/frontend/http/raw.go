@@ -25,10 +25,10 @@ type rawResponse struct {
 	Duplicate bool   `json:"duplicate,omitempty"`
 }
 
-// NormalizeURL rewrites /publish/persistent://tenant/namespace/topic, whose empty path segment no
+// normalizeURL rewrites /publish/persistent://tenant/namespace/topic, whose empty path segment no
 // route can match, to /publish/persistent/tenant/namespace/topic. It escapes the slash of /publish/a/b,
 // so that the response explains the invalid topic name. It leaves other URLs unchanged.
-func NormalizeURL(u *url.URL) {
+func normalizeURL(u *url.URL) {
 	if name, ok := strings.CutPrefix(u.EscapedPath(), "/publish/"); ok && strings.Count(name, "/") == 1 && !strings.HasSuffix(name, "/") {
 		u.RawPath = "/publish/" + strings.Replace(name, "/", "%2F", 1)
 	}

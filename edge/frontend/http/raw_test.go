@@ -273,10 +273,7 @@ func TestMessageThatTimesOutBehindAPublishRateIsDropped(t *testing.T) {
 
 	o := r.Options
 	o.Listener, o.DataListener, o.RequestTimeout = nil, nil, 10*time.Millisecond
-	impatient, err := admin.New(o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	impatient := admin.New(o)
 	defer impatient.Close(t.Context())
 	if got := admintest.Do(impatient, "POST", "/publish/t", "", "y"); got.Code != 503 || got.Header().Get("Retry-After") == "" {
 		t.Errorf("response = %d %s, want 503 with Retry-After", got.Code, got.Body)

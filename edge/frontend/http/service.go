@@ -8,32 +8,19 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
+	"wayside/edge/frontend/clients"
 )
-
-// Options configure a Service.
-type Options struct {
-	Broker         *broker.Broker
-	Clock          func() time.Time // supplies publish times
-	MaxMessageSize int              // bytes of payload
-
-	// Timeout bounds each wait of a request: for its topic, for memory and for the sync.
-	Timeout time.Duration
-	// StallTimeout is how long a large body may make no progress.
-	StallTimeout time.Duration
-
-	// Done is called after each authorized request with the number of stored messages, and the error
-	// that the client gets. It must not block.
-	Done func(r *http.Request, topic edge.TopicName, messages int, err error)
-}
 
 // Service holds the state that publish requests share. It is safe for concurrent use.
 type Service struct {
-	opts   Options
-	broker *broker.Broker
-	ctx    context.Context // ends all requests
-	bodies *bodyReader
+	opts       rest.Host
+	broker     *broker.Broker
+	ctx        context.Context // ends all requests
+	bodies     *bodyReader
+	publishers publishers
 
 	decoding chan struct{} // semaphore of one; parsed schemas and JSON values are large
 	turn     atomic.Uint32 // selects the partition of messages without a key
@@ -41,13 +28,20 @@ type Service struct {
 	messages, failures atomic.Int64
 }
 
-// New returns a Service whose requests fail once ctx ends.
-func New(ctx context.Context, o Options) *Service {
-	return &Service{opts: o, broker: o.Broker, ctx: ctx, bodies: newBodyReader(o), decoding: make(chan struct{}, 1)}
+// New returns a Service whose requests fail once h.Aborted is done.
+func New(h rest.Host) *Service {
+	return &Service{
+		opts: h, broker: h.Broker, ctx: h.Aborted, bodies: newBodyReader(h), decoding: make(chan struct{}, 1),
+		publishers: publishers{clients: h.Clients.FrontEnd(clients.HTTP), byKey: map[publisherKey]*publisher{}},
+	}
 }
+
+// Shutdown implements rest.Service. Requests end by themselves.
+func (s *Service) Shutdown(context.Context) error { return nil }
 
 // Register adds the routes to rt. It may be called for several routers.
 func (s *Service) Register(rt *rest.Router) {
+	rt.Rewrite(normalizeURL)
 	const topic = "/{tenant}/{namespace}/{topic}"
 	rt.HandleData("POST /publish/{topic}", rest.Authenticated, s.handler(s.publishRaw))
 	rt.HandleData("POST /publish"+topic, rest.Produce, s.handler(s.publishRaw))
@@ -58,9 +52,10 @@ func (s *Service) Register(rt *rest.Router) {
 	}
 }
 
-// Stats returns the number of messages that were confirmed as stored, and the number of requests
-// that the router admitted and that failed in whole or in part.
-func (s *Service) Stats() (messages, failures int64) { return s.messages.Load(), s.failures.Load() }
+// Status returns a snapshot of the counters.
+func (s *Service) Status() console.HTTPStatus {
+	return console.HTTPStatus{Connections: s.opts.Connections(), Messages: s.messages.Load(), Failures: s.failures.Load()}
+}
 
 // request is one publish request in progress.
 type request struct {
@@ -78,7 +73,7 @@ func (s *Service) handler(publish func(*request) (any, error)) rest.DataHandler 
 		req := &request{Request: r, ctx: rest.OnBehalfOf(s.ctx, r, rest.Role(r)), conn: http.NewResponseController(w)}
 		var value any
 		if req.topic, err = s.authorize(r); err == nil {
-			defer func() { s.opts.Done(r, req.topic, req.stored, err) }()
+			defer func() { s.publishers.done(r, req.topic, req.stored, err) }()
 			value, err = publish(req)
 		}
 		_ = req.conn.SetWriteDeadline(time.Now().Add(s.opts.Timeout)) // an upload may outlast the server's deadline

@@ -131,7 +131,7 @@ func (c *conn) serve(w http.ResponseWriter, r *http.Request, e endpoint) {
 	}
 	defer func() { _ = ws.CloseNow() }() // net/http does not close a hijacked connection
 	c.ws = ws
-	c.listed = c.srv.opts.Clients.Add(rest.Peer(r, c.role), c)
+	c.listed = c.srv.clients.Add(rest.Peer(r, c.role), c)
 	close(c.upgraded)
 
 	var wg sync.WaitGroup

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"net/http"
 	"slices"
@@ -17,22 +16,13 @@ import (
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/frontend/clients"
-	"wayside/edge/frontend/listener"
 	"wayside/wire"
 )
 
-// Options configure a Server. Only Clients may be unset.
-type Options struct {
-	Broker         *broker.Broker
-	Logger         *slog.Logger
-	LogLimiter     *listener.LogLimiter
-	Clients        clients.FrontEnd
-	MaxMessageSize int // bytes
-}
-
 // Server serves the WebSocket API on any number of routers. It is safe for concurrent use.
 type Server struct {
-	opts     Options
+	opts     rest.Host
+	clients  clients.FrontEnd
 	broker   *broker.Broker
 	batches  wire.BatchReader
 	handlers sync.WaitGroup
@@ -45,8 +35,8 @@ type Server struct {
 }
 
 // New returns a server without routes.
-func New(o Options) *Server {
-	return &Server{opts: o, broker: o.Broker, conns: map[*conn]struct{}{}}
+func New(h rest.Host) *Server {
+	return &Server{opts: h, broker: h.Broker, clients: h.Clients.FrontEnd(clients.WebSocket), conns: map[*conn]struct{}{}}
 }
 
 // The kinds of connections, named as in their paths.
@@ -138,10 +128,10 @@ func (s *Server) remove(c *conn) {
 	s.handlers.Done()
 }
 
-// Close closes all connections and waits for their goroutines. Producers first get the answers to the
-// messages that are being stored. If ctx ends, Close disconnects the remaining clients and returns
+// Shutdown closes all connections and waits for their goroutines. Producers first get the answers to the
+// messages that are being stored. If ctx ends, it disconnects the remaining clients and returns
 // an error. It may be called more than once.
-func (s *Server) Close(ctx context.Context) error {
+func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.closed = true
 	conns := slices.Collect(maps.Keys(s.conns))

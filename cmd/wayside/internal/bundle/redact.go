@@ -68,7 +68,7 @@ func newRedactor(c *config.Config, token string) redactor {
 	_ = json.Unmarshal(readSecret(c.Uplink.OAuth2KeyFile), &oauth2) // doctor reports an invalid file
 	r.known = slices.DeleteFunc(append(r.known, oauth2.Secret), func(s string) bool { return len(s) < minSecret })
 	slices.SortFunc(r.known, func(a, b string) int { return len(b) - len(a) })
-	for _, k := range config.Keys() {
+	for _, k := range new(config.Default()).Keys() {
 		r.configKeys = append(r.configKeys, k.Path)
 	}
 	return r

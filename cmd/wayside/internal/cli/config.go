@@ -17,7 +17,6 @@ import (
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/daemon"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/configs"
 	"wayside/uplink/api"
 )
 
@@ -80,7 +79,7 @@ func (a *App) configCommand() *cobra.Command {
 		Example: "  wayside config default > wayside.yaml",
 		Args:    noArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			_, err := io.WriteString(c.OutOrStdout(), configs.Default())
+			_, err := io.WriteString(c.OutOrStdout(), config.DefaultFile())
 			return err
 		},
 	}, a.configCheckCommand(), a.configShowCommand())

@@ -8,12 +8,11 @@ import (
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/configs"
 )
 
 func TestConfigCommands(t *testing.T) {
 	run(t, "", "config", "check").want(t, exit.OK, "built-in defaults: ok\n", "")
-	if res := run(t, "", "config", "default"); res.stdout != configs.Default() || res.code != exit.OK {
+	if res := run(t, "", "config", "default"); res.stdout != config.DefaultFile() || res.code != exit.OK {
 		t.Errorf("exit %d, %q", res.code, res.stdout)
 	}
 	cmdtest.ChdirWithConfig(t, "storage: {quota: 2GiB}\nuplink:\n  url: pulsar+ssl://cloud:6651\n  auth: {token: \"${TOKEN}\"}\n  routes:\n    - {from: \"a/b/*\", to: \"{edge}\", compression: lz4}\n")

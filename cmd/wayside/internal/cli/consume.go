@@ -14,11 +14,11 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/spf13/cobra"
 
-	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/manage"
 	"wayside/cmd/wayside/internal/tail"
 	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge/frontend/mqtt"
 )
 
 type consumeFlags struct {
@@ -125,7 +125,7 @@ func parseSelection(args, filters []string) (s tail.Selection, err error) {
 		}
 	}
 	if len(s.Topics)+len(s.Patterns) == 0 {
-		name, err := parseTopicName(config.Default().MQTT.Topic)
+		name, err := parseTopicName(mqtt.DefaultOptions().Topic.String())
 		s.Add(name)
 		return s, err
 	}

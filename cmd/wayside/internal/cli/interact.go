@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/manage"
 	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge/setting"
 )
 
 // jsonFlag adds --json to c. The command then prints its result with printJSON.
@@ -83,7 +83,7 @@ func notFound(kind, name string, known []string, listCommand string) error {
 
 // didYouMean suggests the known name that is closest to name, or returns fallback if none is close.
 func didYouMean(name string, known []string, fallback string) string {
-	if suggestion := config.Suggest(name, known); suggestion != "" {
+	if suggestion := setting.Suggest(name, known); suggestion != "" {
 		return "did you mean " + suggestion + "?"
 	}
 	return fallback

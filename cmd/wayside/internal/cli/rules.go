@@ -22,6 +22,8 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge/admin/console"
+	"wayside/edge/component"
+	"wayside/edge/rules"
 	rulesapi "wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 	"wayside/edge/units"
@@ -125,18 +127,18 @@ func (a *App) rulesTestCommand() *cobra.Command {
 			return err
 		}
 		var names []string
-		for _, r := range cfg.Rules {
+		for _, r := range component.Find[*rules.Component](cfg.Components).Rules {
 			names = append(names, r.Name)
 		}
 		i := slices.Index(names, args[0])
 		if i < 0 {
 			return exit.New(exit.Usage, "rule not found in "+cfg.Source(), args[0], didYouMean(args[0], names, "pass the file that defines it with -c"))
 		}
-		program, err := engine.Compile(cfg.Rules[i])
+		program, err := engine.Compile(component.Find[*rules.Component](cfg.Components).Rules[i])
 		if err != nil {
 			return exit.New(exit.Usage, "invalid configuration", "rule "+args[0], err.Error())
 		}
-		in := samples{parse: parseSample, key: *key, topic: cfg.Rules[i].From}
+		in := samples{parse: parseSample, key: *key, topic: component.Find[*rules.Component](cfg.Components).Rules[i].From}
 		if name, err := parseTopicName(in.topic); err == nil {
 			in.topic = name.String()
 		}

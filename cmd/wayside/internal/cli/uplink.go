@@ -12,11 +12,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/adminclient"
-	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/daemon"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge/admin/console"
+	"wayside/edge/setting"
 	"wayside/edge/units"
 	"wayside/uplink/api"
 )
@@ -178,7 +178,7 @@ func suggestRoute(ctx context.Context, client *adminclient.Client, name string, 
 	for _, r := range all.OrphanedRoutes {
 		known = append(known, r.Name)
 	}
-	if config.Suggest(name, known) == "" || slices.Contains(known, name) {
+	if setting.Suggest(name, known) == "" || slices.Contains(known, name) {
 		return err
 	}
 	return notFound("route", name, known, "wayside uplink routes")

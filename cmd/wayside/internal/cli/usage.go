@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/setting"
 	"wayside/edge/units"
 )
 
@@ -63,7 +63,7 @@ func unknownCommand(c *cobra.Command, args []string) error {
 	advice := "see " + c.CommandPath() + " --help"
 	if renamed, ok := renamedCommands[group+args[0]]; ok {
 		advice = "did you mean wayside " + renamed + "?"
-	} else if suggestion := config.Suggest(typed, known); suggestion != "" {
+	} else if suggestion := setting.Suggest(typed, known); suggestion != "" {
 		advice = "did you mean " + c.CommandPath() + " " + suggestion + "?"
 	}
 	return exit.New(exit.Usage, "unknown command", group+args[0], advice)
@@ -77,7 +77,7 @@ func flagError(c *cobra.Command, err error) error {
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok && unknown.GetSpecifiedShortnames() == "" {
 		var known []string
 		c.Flags().VisitAll(func(f *pflag.Flag) { known = append(known, f.Name) })
-		if suggestion := config.Suggest(unknown.GetSpecifiedName(), known); suggestion != "" {
+		if suggestion := setting.Suggest(unknown.GetSpecifiedName(), known); suggestion != "" {
 			return exit.New(exit.Usage, "invalid usage", err.Error(), "did you mean --"+suggestion+"?")
 		}
 	}

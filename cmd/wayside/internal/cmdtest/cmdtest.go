@@ -14,8 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"gopkg.in/yaml.v3"
-
 	"wayside/cmd/wayside/internal/exit"
 )
 
@@ -51,19 +49,6 @@ func WantExitError(t *testing.T, err error, code int, want string) {
 	if got := strings.Join(f.Lines, "\n"); got != want || f.Code != code {
 		t.Errorf("exit %d:\n%s\nwant exit %d:\n%s", f.Code, got, code, want)
 	}
-}
-
-// YAMLComment returns the comment above the key at path, or "" if the key is missing.
-func YAMLComment(n *yaml.Node, path []string) string {
-	for i := 0; i+1 < len(n.Content); i += 2 {
-		if n.Content[i].Value == path[0] {
-			if len(path) == 1 {
-				return n.Content[i].HeadComment
-			}
-			return YAMLComment(n.Content[i+1], path[1:])
-		}
-	}
-	return ""
 }
 
 // WriteFile writes a file or fails the test.

@@ -1,173 +1,147 @@
 package config
 
 import (
+	"fmt"
+	"slices"
+	"strings"
 	"time"
 
+	"wayside/cmd/wayside/internal/components"
 	"wayside/edge"
-	"wayside/edge/rules/engine"
+	"wayside/edge/component"
+	"wayside/edge/setting"
 )
 
-// Config is the broker's configuration. Sizes are in bytes. configs/wayside.yaml documents the
-// keys, and fields.go binds them to these fields.
+// Config is the broker's configuration. Sizes are in bytes. The keys method of each section describes its fields.
 type Config struct {
-	Edge struct {
-		ID string // empty: use the ID saved in the store
-	}
-	Storage struct {
-		Path        string
-		Quota       int64
-		FileLimit   int64 // 0: see Config.FileLimit
-		KeepAcked   int64
-		WhenFull    string // hold, fail or drop-oldest
-		CommitDelay time.Duration
-		FlashTBW    int64 // 0: estimated from the volume size
-		SegmentSize int64 // 0: derived from the journal size
-	}
-	Listen struct {
-		Pulsar, PulsarTLS string // at most one may be empty (disabled)
-		Admin, AdminTLS   string // empty: disabled
-		HTTP, HTTPTLS     string // empty: disabled
-		MQTT, MQTTTLS     string // empty: disabled
-		MQTTWS, MQTTWSS   string // MQTT over WebSocket; empty: disabled
-		Kafka, KafkaTLS   string // empty: disabled
-		Advertised        string // empty: clients keep the address they dialed
+	Edge       struct{ ID string }
+	Storage    Storage
+	Listen     Listen
+	TLS        TLS
+	Auth       Auth
+	Limits     Limits
+	Topics     Topics
+	Namespaces map[string]Namespace // by tenant/namespace
+	Schemas    Schemas
+	Uplink     Uplink
+	Log        struct{ Level, Format string }
 
-		AdminHosts  []string // DNS names accepted in unauthenticated admin requests
-		HTTPOrigins []string // web origins that may publish and consume
-	}
-	TLS  struct{ CertFile, KeyFile, ClientCAFile string }
-	Auth struct {
-		Enabled                                    bool
-		Anonymous                                  string // role of clients without credentials; empty rejects them
-		SecretKeyFile, PublicKeyFile, PasswordFile string
-		JWKSFile, JWKSURL, Audience, Issuer        string
-		Superusers                                 []string // roles
-		Metrics                                    bool     // /metrics requires credentials
-	}
-	Limits struct {
-		MessageSize                   int64
-		Memory                        int64
-		Connections                   int64
-		PerAddress                    int64 // connections per remote address
-		RoleTopics, RoleSubscriptions int64
-	}
-	Topics struct {
-		AutoCreate                bool
-		AutoPartitions            int64
-		AutoCreateNamespaces      bool
-		BacklogCheckInterval      time.Duration
-		Deduplication             bool
-		Transactions              bool
-		DelayedDelivery           string // absolute or relative
-		IgnoreUnsupportedPolicies bool
-	}
-	Namespaces []Namespace
-	MQTT       MQTT
-	Kafka      Kafka
-	Schemas    struct {
-		Compatibility string // name of a strategy
-		AutoUpdate    bool
-		Required      bool
-	}
-	Rules  []engine.Rule
-	Uplink struct {
-		URL string // empty: uplink disabled
-		// At most one authentication method is set: token, certificate, password or OAuth2.
-		Token, TokenFile                       string
-		CertFile, KeyFile                      string
-		User, Password, PasswordFile           string
-		Issuer, Audience, Scope, OAuth2KeyFile string
-
-		ProxyURL, ProxyCredentialsFile string // an empty URL: direct connections
-
-		CAFile      string
-		ServerName  string
-		RateLimit   int64         // bytes per second; 0: unlimited
-		DedupWindow time.Duration // how long the cloud remembers sequence IDs
-		BatchCount  int64         // maximum messages per batch
-		BatchSize   int64         // target bytes per batch
-		InFlight    int64         // maximum unconfirmed batches
-		MonthlyCap  int64         // bytes per month; 0: unlimited
-		CapResetDay int64         // day of the month
-		Schedule    string        // empty: always
-		Routes      []Route
-		Downlinks   []Downlink
-	}
-	Log struct {
-		Level  string
-		Format string
-	}
+	// Components hold the values of their own keys. A copy of the Config shares them; see [Config.Clone].
+	Components []component.Component `json:"-"`
 }
 
-// Route is one entry of uplink.routes.
-type Route struct {
-	Name            string // empty: derived from From
-	From            string
-	To              string
-	Forward         string // stored or acknowledged
-	Subscription    string // only if Forward is acknowledged
-	Compression     string
-	Provenance      string
-	Order           string // fifo or live-first
-	MixOrderingKeys bool
-	BatchByKey      bool
-	Linger          time.Duration // 0: send at once
-	DeadLetterTopic string
-	ApplyTTL        bool
-	RateLimit       int64 // bytes per second; 0: unlimited
-}
-
-// Downlink is one entry of uplink.downlinks.
-type Downlink struct {
-	From         string
-	To           string
-	Subscription string
-	Start        string // earliest or latest
-}
-
-// Default returns the default configuration. A test checks that it matches configs/wayside.yaml.
+// Default returns the default configuration.
 func Default() Config {
-	var c Config
-	c.Storage.Path = "/var/lib/wayside"
-	c.Storage.Quota = 1 << 30
-	c.Storage.KeepAcked = 32 << 20
-	c.Storage.WhenFull = "hold"
-	c.Listen.Pulsar = "127.0.0.1:6650"
-	c.Listen.Admin = "127.0.0.1:8080"
-	c.Limits.MessageSize = 5 << 20
-	c.Limits.Memory = 64 << 20
-	c.Limits.Connections = 2200 // 1,000 devices, two each with some clients, and the programs that serve them
-	c.Limits.PerAddress = 2200  // they may all be behind one NAT
-	c.Limits.RoleTopics = 1000
-	c.Limits.RoleSubscriptions = 5000
-	c.Topics.AutoCreate = true
-	c.Topics.BacklogCheckInterval = 5 * time.Second
-	c.Topics.DelayedDelivery = "absolute"
-	c.Schemas.Compatibility = edge.Full.String()
-	c.Schemas.AutoUpdate = true
-	c.MQTT.Topic = "mqtt"
-	c.MQTT.QoS0SyncInterval = 250 * time.Millisecond
-	c.MQTT.Sessions, c.MQTT.SessionExpiry = 5000, 30*24*time.Hour
-	c.MQTT.RetainedQuota = 32 << 20
-	c.Kafka.Namespace, c.Kafka.GroupExpiry = "public/default", 7*24*time.Hour
-	c.Uplink.DedupWindow = 5 * time.Hour
-	c.Uplink.BatchCount, c.Uplink.BatchSize, c.Uplink.InFlight = 100, 32<<10, 6
-	c.Uplink.CapResetDay = 1
-	c.Log.Level = "info"
-	c.Log.Format = "text"
+	c := Config{Components: components.New()}
+	setting.SetDefaults(c.allKeys())
 	return c
 }
 
-func defaultDownlink() Downlink {
-	return Downlink{To: "{tenant}/{namespace}/{topic}", Subscription: "wayside.{edge}", Start: "latest"}
+// allKeys returns the keys of the core and the components, bound to c, section by section.
+func (c *Config) allKeys() []setting.Key {
+	all := []setting.Key{{Path: "edge.id", Value: setting.Text(&c.Edge.ID, "a name", checkEdgeID),
+		Help: `The device's name in the cloud. It may contain letters, digits and _ - = : . and must be unique in the
+		fleet. If empty, the first start generates one from the host name and eight random hex digits, and stores it.`}}
+	all = slices.Concat(all, c.Storage.keys(), c.Listen.keys(), c.TLS.keys(), c.Auth.keys(), c.Limits.keys(), c.Topics.keys())
+	all = append(append(all, namespacesKey(&c.Namespaces)), c.Schemas.keys()...)
+	for _, part := range c.Components {
+		all = append(all, part.Keys()...)
+	}
+	all = slices.Concat(all, c.Uplink.keys(), []setting.Key{
+		{Path: "log.level", Value: setting.Enum(&c.Log.Level, "debug", "info", "warn", "error"), Default: "info", Reloadable: true,
+			Help: `Minimum log level: debug, info, warn or error.`},
+		{Path: "log.format", Value: setting.Enum(&c.Log.Format, "text", "json"), Default: "text",
+			Help: `Format of the log on standard error: text or json.`},
+	})
+	rank := map[string]int{} // of each section, by its first key
+	for i, k := range slices.Backward(all) {
+		rank[section(k.Path)] = i
+	}
+	slices.SortStableFunc(all, func(a, b setting.Key) int { return rank[section(a.Path)] - rank[section(b.Path)] })
+	return all
 }
 
-func defaultRoute() Route {
-	return Route{
-		To: "{tenant}/{namespace}/{topic}", Forward: "stored", Compression: "none", Provenance: "id", Order: "fifo",
-		DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq",
+func section(path string) string {
+	name, _, _ := strings.Cut(path, ".")
+	return name
+}
+
+// Keys returns the keys that are shown to users, bound to c, in the order of the default file.
+func (c *Config) Keys() []setting.Key {
+	return slices.DeleteFunc(c.allKeys(), func(k setting.Key) bool { return k.Help == "" })
+}
+
+// Clone returns a copy of c with components of its own, which are not running.
+func (c *Config) Clone() Config {
+	clone := Default()
+	from := c.allKeys()
+	for i, k := range clone.allKeys() {
+		k.Value.CopyFrom(from[i].Value)
+	}
+	return clone
+}
+
+// checkEdgeID accepts only IDs that are valid in a topic name, because routes substitute the ID there.
+func checkEdgeID(s string) error {
+	const maxEdgeID = 128 // the ID is part of every producer name and many topic names
+	if s != "" && !edge.ValidPart(s) {
+		return fmt.Errorf("%q must contain only letters, digits and '_-=:.'", s)
+	}
+	if len(s) > maxEdgeID {
+		return fmt.Errorf("length %d exceeds the maximum of %d bytes", len(s), maxEdgeID)
+	}
+	return nil
+}
+
+// Storage is the storage section.
+type Storage struct {
+	Path, WhenFull              string
+	Quota, FileLimit, KeepAcked int64
+	SegmentSize, FlashTBW       int64
+	CommitDelay                 time.Duration
+}
+
+func (s *Storage) keys() []setting.Key {
+	const (
+		minQuota       = 1 << 20          // one commit group
+		minFileLimit   = 2 << 20          // the store needs this much to open
+		maxCommitDelay = 10 * time.Second // the clients' default send timeout is 30s
+		minSegment     = 64 << 10         // creating a segment costs three fsyncs
+		maxSegment     = 256 << 20        // the journal has at least two segments
+	)
+	return []setting.Key{
+		{Path: "storage.path", Value: setting.NonEmpty(&s.Path, "a directory path"), Default: "/var/lib/wayside",
+			Help: `The data directory. It is created if its parent exists. If this key is not set and an ordinary user
+			cannot write to the default, $XDG_DATA_HOME/wayside or ~/.local/share/wayside is used.`},
+		{Path: "storage.quota", Value: setting.Size(&s.Quota, minQuota, setting.MaxDisk), Default: "1GiB",
+			Help: `Maximum backlog of all topics together: the bytes that at least one subscription has not
+			acknowledged.`},
+		{Path: "storage.file_limit", Value: setting.SizeOrZero(&s.FileLimit, minFileLimit, setting.MaxDisk),
+			Help: `Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: twice
+			the quota, and at least 64MiB more than the quota. The journal can exceed its share, and the files this
+			limit, if a segment or a message is larger than a 32nd of the limit, while the journal's transfer to the
+			main file lags, or by acknowledgements in a full store. A damaged file that recovery keeps can exceed it
+			too, as can a backlog from before the limit was lowered.`},
+		{Path: "storage.keep_acked", Value: setting.Size(&s.KeepAcked, 0, setting.MaxDisk), Default: "32MiB",
+			Help: `Bytes of acknowledged messages that stay available to readers and seeks, as far as disk space
+			allows.`},
+		{Path: "storage.when_full", Value: whenFull(&s.WhenFull), Default: "hold",
+			Help: `Action on topics with a backlog when the quota, the file limit or the disk is full: hold (producers
+			wait), fail (producers are refused) or drop-oldest (the largest backlogs lose their oldest messages).`},
+		{Path: "storage.commit_delay", Value: setting.Duration(&s.CommitDelay, 0, maxCommitDelay),
+			Help: `Time to wait for more writes before each sync, to reduce flash wear. Receipts are delayed too, so no
+			acknowledged message is at risk. At most 10s.`},
+		{Path: "storage.segment_size", Value: setting.SizeOrZero(&s.SegmentSize, minSegment, maxSegment),
+			Help: `Size of a journal segment file. Larger segments need fewer syncs; smaller ones suit a small disk. The
+			journal keeps two spare segments. 0: a quarter of the journal, at most 16MiB.`},
+		{Path: "storage.flash_tbw", Value: setting.SizeOrZero(&s.FlashTBW, 1<<30, 1<<56),
+			Help: `The storage device's rated lifetime writes (TBW), such as 17TB, for the wear forecast in status,
+			dashboard and metrics. 0: 250 times the size of the file system, which is typical of a consumer SD card, if
+			the device is recognized as flash. Any other value also declares that it is flash.`},
 	}
 }
+
+func whenFull(p *string) setting.Value { return setting.Enum(p, "hold", "fail", "drop-oldest") }
 
 // minFileSlack is the least that the default file limit adds to the quota, in bytes. The journal, garbage
 // collection and a few large messages on topics without a backlog need it.
@@ -181,6 +155,101 @@ func (c *Config) FileLimit() int64 {
 	return c.Storage.Quota + max(c.Storage.Quota, minFileSlack)
 }
 
+// Limits is the limits section.
+type Limits struct {
+	MessageSize, Memory           int64
+	Connections, PerAddress       int
+	RoleTopics, RoleSubscriptions int
+}
+
+func (l *Limits) keys() []setting.Key {
+	const (
+		minMemory      = 16 << 20 // the idle process needs half of this
+		maxConnections = 100_000  // file descriptors limit them
+		maxPerRole     = 100_000  // the broker's topic limit
+		// The default is enough for 1,000 devices with two connections each, which may all be behind one NAT.
+		connections = "2200"
+	)
+	return []setting.Key{
+		{Path: "limits.message_size", Value: setting.Size(&l.MessageSize, 1<<10, 64<<20), Default: "5MiB",
+			Help: `Maximum message size on the wire, including metadata. At most a quarter of limits.memory.`},
+		{Path: "limits.memory", Value: setting.Size(&l.Memory, minMemory, 1<<40), Default: "64MiB",
+			Help: `Limit for the process's anonymous memory (heap and stacks). Buffer sizes and the Go runtime's soft
+			limit derive from it. Total resident memory is up to 32MiB more. Connections, topics, subscriptions and
+			other objects may use 36MiB of 64MiB, or 12MiB of 32MiB; further ones are refused. Above 128MiB, garbage
+			collection also runs less often.`},
+		{Path: "limits.connections", Value: setting.Int(&l.Connections, 1, maxConnections), Default: connections,
+			Help: `Maximum concurrent connections, counted separately for Pulsar, MQTT, Kafka and listen.http. Each is
+			charged to limits.memory; see docs/operations/sizing.md. At the limit, the role or host with the most
+			connections loses one to a smaller one.`},
+		{Path: "limits.connections_per_address", Value: setting.Int(&l.PerAddress, 1, maxConnections), Default: connections,
+			Help: `Maximum concurrent connections from one remote address, counted separately for Pulsar, MQTT, Kafka
+			and listen.http.`},
+		{Path: "limits.topics_per_role", Value: setting.Int(&l.RoleTopics, 1, maxPerRole), Default: "1000",
+			Help: `Maximum number of existing topics created by one role, counting each partition. It applies only with
+			auth.enabled, and not to superusers.`},
+		{Path: "limits.subscriptions_per_role", Value: setting.Int(&l.RoleSubscriptions, 1, maxPerRole), Default: "5000",
+			Help: `Maximum number of existing durable subscriptions created by one role. It applies only with
+			auth.enabled, and not to superusers.`},
+	}
+}
+
 // MaxUncompressedSize returns the most bytes that the broker decompresses an entry to: a
 // quarter of limits.memory, which is also the largest allowed limits.message_size.
 func (c *Config) MaxUncompressedSize() int { return int(min(c.Limits.Memory/4, 1<<30)) }
+
+// Topics is the topics section.
+type Topics struct {
+	AutoCreate, AutoCreateNamespaces bool
+	AutoPartitions                   int
+	BacklogCheckInterval             time.Duration
+	Deduplication, Transactions      bool
+	DelayedDelivery                  string
+	IgnoreUnsupportedPolicies        bool
+}
+
+func (t *Topics) keys() []setting.Key {
+	const maxPartitions = 1024 // the broker's limit
+	return []setting.Key{
+		{Path: "topics.auto_create", Value: setting.Bool(&t.AutoCreate), Default: "true",
+			Help: `Let producers and consumers create missing topics.`},
+		{Path: "topics.auto_partitions", Value: setting.Int(&t.AutoPartitions, 0, maxPartitions),
+			Help: `Number of partitions of an automatically created topic. 0 creates a non-partitioned topic.`},
+		{Path: "topics.auto_create_namespaces", Value: setting.Bool(&t.AutoCreateNamespaces),
+			Help: `Also create the missing tenant and namespace of a topic. Otherwise only public/default exists
+			initially.`},
+		{Path: "topics.backlog_check_interval", Value: setting.Duration(&t.BacklogCheckInterval, 100*time.Millisecond, time.Hour), Default: "5s",
+			Help: `Interval at which quotas are enforced, acknowledged data is trimmed and idle topics are unloaded.`},
+		{Path: "topics.deduplication", Value: setting.Bool(&t.Deduplication),
+			Help: `Discard resent messages on all topics, by producer name and sequence ID.`},
+		{Path: "topics.transactions", Value: setting.Bool(&t.Transactions),
+			Help: `Allow Pulsar transactions. An open transaction delays all later messages of its topics, on every
+			protocol. If false, the broker aborts the open ones when it starts.`},
+		{Path: "topics.delayed_delivery", Value: setting.Enum(&t.DelayedDelivery, "absolute", "relative"), Default: "absolute",
+			Help: `When a delayed message is due. absolute: at its delivery time, as in Pulsar. relative: at its arrival
+			time plus the difference between its delivery and publish times, which is correct even if the producer's
+			clock is wrong.`},
+		{Path: "topics.ignore_unsupported_policies", Value: setting.Bool(&t.IgnoreUnsupportedPolicies),
+			Help: `Store policies for tiered storage and bookie groups, without effect and with a warning, instead of
+			refusing them. This lets a cloud setup script run unchanged.`},
+	}
+}
+
+// Schemas is the schemas section.
+type Schemas struct {
+	Compatibility        string
+	AutoUpdate, Required bool
+}
+
+func (s *Schemas) keys() []setting.Key {
+	return []setting.Key{
+		{Path: "schemas.compatibility", Value: setting.Enum(&s.Compatibility, edge.SchemaStrategyNames()...), Default: "FULL",
+			Help: `Default compatibility strategy for new schema versions: FULL, BACKWARD, FORWARD, FULL_TRANSITIVE,
+			BACKWARD_TRANSITIVE, FORWARD_TRANSITIVE, ALWAYS_COMPATIBLE or ALWAYS_INCOMPATIBLE. Namespace and topic
+			policies override it.`},
+		{Path: "schemas.auto_update", Value: setting.Bool(&s.AutoUpdate), Default: "true",
+			Help: `Let producers and consumers register new schemas. Otherwise only administrators can.`},
+		{Path: "schemas.required", Value: setting.Bool(&s.Required),
+			Help: `Refuse producers without a schema on topics that have one.`},
+	}
+}

@@ -8,11 +8,10 @@ import (
 	"strings"
 	"testing"
 
-	"gopkg.in/yaml.v3"
-
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/configs"
+	"wayside/edge/setting"
+	"wayside/uplink"
 )
 
 func TestLoadReportsErrorsWithPositions(t *testing.T) {
@@ -30,7 +29,7 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"JWKS without audience", "auth: {enabled: true, token: {jwks_file: x}}\n", "default: auth.token.audience: is required with a JWKS, to reject tokens issued for other services"},
 		{"JWKS over plain HTTP", "auth: {token: {jwks_url: http://issuer}}\n", "f.yaml:1:26: auth.token.jwks_url: must use https:// unless the host is a loopback address"},
 		{"namespace without tenant", "namespaces: {line: {}}\n", "f.yaml:1:14: namespaces.line: expected TENANT/NAMESPACE, using only letters, digits and '_-=:.'"},
-		{"when_full without quota", "namespaces: {a/b: {when_full: fail}}\n", "f.yaml:1:14: namespaces.a/b.when_full: requires quota"},
+		{"when_full without quota", "namespaces: {a/b: {when_full: fail}}\n", "f.yaml:1:31: namespaces.a/b.when_full: requires quota"},
 		{"no Pulsar listener", "listen: {pulsar: \"\"}\n", "f.yaml:1:18: listen.pulsar: must be set unless listen.pulsar_tls is set"},
 		{"origin with a path", "listen: {http_origins: [\"http://hmi/\"]}\n", "f.yaml:1:25: listen.http_origins[0]: expected SCHEME://HOST[:PORT] without a path, or \"*\", got the string http://hmi/"},
 		{"shared address", "listen: {pulsar: \":8443\", admin_tls: \":8443\"}\ntls: {cert_file: x, key_file: x}\n", "f.yaml:1:38: listen.admin_tls: :8443 is already used by listen.pulsar"},
@@ -71,9 +70,9 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"placeholder", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: \"{edje}\"}\n", "f.yaml:4:7: uplink.routes[0]: route a: to: \"{edje}\": unknown placeholder {edje}: use {edge}, {tenant}, {namespace}, {topic} or a capture such as {1}"},
 		{"two routes of one name", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b}\n    - {from: a, to: c}\n", "f.yaml:4:5: uplink.routes: route a: duplicate name"},
 		{"loop", "uplink:\n  url: pulsar://localhost:6650\n  routes:\n    - {from: \"a*\", to: \"a-{topic}\"}\n", "f.yaml:4:5: uplink.routes: route aany: writes to this broker, where route aany forwards a* in a loop"},
-		{"route without source", "uplink:\n  url: pulsar://c:1\n  routes:\n    - to: a\n", "f.yaml:4:7: uplink.routes[0]: missing from, the topic or pattern to forward"},
+		{"route without source", "uplink:\n  url: pulsar://c:1\n  routes:\n    - to: a\n", "f.yaml:4:7: uplink.routes[0]: missing from, expected a topic or pattern"},
 		{"route without subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, forward: acknowledged}\n", "f.yaml:4:7: uplink.routes[0]: missing subscription, which forward: acknowledged requires"},
-		{"route with subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, subscription: c}\n", "f.yaml:4:7: uplink.routes[0].subscription: requires forward: acknowledged"},
+		{"route with subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, subscription: c}\n", "f.yaml:4:38: uplink.routes[0].subscription: requires forward: acknowledged"},
 		{"route as text", "uplink:\n  url: pulsar://c:1\n  routes: [a]\n", "f.yaml:3:12: uplink.routes[0]: expected a mapping, got the string a"},
 		{"routes as group", "uplink:\n  url: pulsar://c:1\n  routes: {from: a}\n", "f.yaml:3:11: uplink.routes: expected a list of routes, got a mapping"},
 		{"literal secret", "uplink: {auth: {token: abc}}\n", "f.yaml:1:24: uplink.auth.token: literal secrets are not allowed; use a ${NAME} environment reference or a file"},
@@ -168,17 +167,17 @@ func TestConfigPrecedence(t *testing.T) {
 	want.Storage.Quota, want.Storage.KeepAcked, want.Storage.Path = 3<<30, 0, "12"
 	want.Log.Level = "warn"
 	want.Uplink.URL, want.Uplink.Token = "pulsar://cloud:6650", "s3cret"
-	want.Uplink.Routes = []Route{
+	want.Uplink.Routes = []uplink.Route{
 		{From: "a", To: "x-{edge}", Forward: "stored", Compression: "none", Provenance: "id", Order: "fifo", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
 		{From: "b", To: "y", Forward: "acknowledged", Subscription: "archive", Compression: "zstd", Provenance: "id", Order: "fifo", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
 	}
-	if !reflect.DeepEqual(cfg.Config, want) {
+	if !reflect.DeepEqual(cfg.Settings(), want.Settings()) {
 		t.Errorf("got %+v\nwant %+v", cfg.Config, want)
 	}
 	for path, from := range map[string]string{
 		"storage.quota": "--set", "storage.path": "--data", "log.level": "f.yaml:5:10", "log.format": "default", "uplink.routes[1]": "f.yaml:11:7",
 	} {
-		if got := cfg.origin(path).String(); got != from {
+		if got := cfg.position(path, 0).String(); got != from {
 			t.Errorf("origin of %s is %s, want %s", path, got, from)
 		}
 	}
@@ -196,42 +195,35 @@ func TestEmptyUplinkURLKeepsRoutes(t *testing.T) {
 	}
 }
 
-func TestDefaultFileMatchesDefaults(t *testing.T) {
-	cmdtest.ChdirWithConfig(t, configs.Default())
+func TestDefaultFileLoadsAsTheDefaults(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, DefaultFile())
 	cfg, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
-		t.Fatal(err)
+		t.Fatal(exit.Lines(err))
 	}
-	if want := Default(); cfg.Edge != want.Edge || cfg.Storage != want.Storage || !reflect.DeepEqual(cfg.Listen, want.Listen) || cfg.Limits != want.Limits ||
-		cfg.Topics != want.Topics || !reflect.DeepEqual(cfg.MQTT, want.MQTT) || cfg.Kafka != want.Kafka || cfg.Log != want.Log || len(cfg.Uplink.Routes)+len(cfg.Uplink.Downlinks) != 0 || cfg.Uplink.URL != "" {
-		t.Errorf("the file has %+v\nwant %+v", cfg.Config, want)
+	if changes := new(Default()).Settings().Changes(cfg.Settings()); len(changes) > 0 {
+		t.Errorf("the file changes %q", changes)
 	}
-	var document yaml.Node
-	if err := yaml.Unmarshal([]byte(configs.Default()), &document); err != nil {
-		t.Fatal(err)
-	}
-	for _, k := range allFields() {
-		comment := cmdtest.YAMLComment(document.Content[0], strings.Split(k.path, "."))
-		if comment == "" {
-			t.Errorf("%s has no comment in configs/wayside.yaml", k.path)
-		}
-		if k.get != nil {
-			continue
-		}
-		members := map[string][]string{"uplink.routes": pathsOf(routeFields()), "uplink.downlinks": pathsOf(downlinkFields()), "namespaces": pathsOf(namespaceFields()), "mqtt.mappings": pathsOf(mappingFields()), "rules": pathsOf(ruleFields())}
-		for _, member := range members[k.path] {
-			if !strings.Contains(comment, "  "+member+" ") {
-				t.Errorf("the comment of %s does not explain %s", k.path, member)
-			}
+	for _, k := range cfg.allKeys() {
+		if !cfg.isSet(k.Path) {
+			t.Errorf("%s has no help, so the file omits it", k.Path)
 		}
 	}
 }
 
-func pathsOf[T any](keys []field[T]) (paths []string) {
-	for _, k := range keys {
-		paths = append(paths, k.path)
+func TestCloneSharesNoValueThatAReloadChanges(t *testing.T) {
+	running := Default()
+	edited, err := Load("", []Override{{"--set", "log.level", "debug"}, {"--set", "mqtt.sessions", "7"}}, cmdtest.Env())
+	if err != nil {
+		t.Fatal(err)
 	}
-	return paths
+	if changes := new(edited.Clone()).Settings().Changes(edited.Settings()); len(changes) > 0 {
+		t.Errorf("a clone differs in %q", changes)
+	}
+	clone := running.Clone()
+	if waiting := clone.Update(&edited.Config); !slices.Equal(waiting, []string{"mqtt.sessions"}) || clone.Log.Level != "debug" || running.Log.Level != "info" {
+		t.Errorf("waiting %q, levels %s and %s", waiting, clone.Log.Level, running.Log.Level)
+	}
 }
 
 func TestShippedConfigsLoad(t *testing.T) {
@@ -248,20 +240,9 @@ func TestSuggest(t *testing.T) {
 		"quota": "quota", "Quota": "quota", "qouta": "quota", "quotas": "quota", "pth": "path", "whenfull": "when_full", "commit-delay": "commit_delay",
 		"x": "", "": "", "everything": "",
 	} {
-		if got := Suggest(name, known); got != want {
+		if got := setting.Suggest(name, known); got != want {
 			t.Errorf("Suggest(%q) = %q, want %q", name, got, want)
 		}
-	}
-}
-
-func TestFormerKeysSuggestTheirNewNames(t *testing.T) {
-	for old, current := range renamedKeys {
-		prefix, o := "", Override{"--set", old, "x"}
-		if !strings.Contains(old, ".") {
-			prefix, o = "uplink.routes[0].", Override{"--set", "uplink.routes", "[{" + old + ": x}]"}
-		}
-		_, err := Load("", []Override{o}, cmdtest.Env())
-		cmdtest.WantExitError(t, err, exit.Usage, "--set: "+prefix+old+": unknown key, did you mean "+prefix+current+"?")
 	}
 }
 
@@ -271,12 +252,12 @@ func TestDownlinkConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err.(*exit.Error).Lines)
 	}
-	want := []Downlink{
+	want := []uplink.Downlink{
 		{From: "a", To: "{tenant}/{namespace}/{topic}", Subscription: "wayside.{edge}", Start: "latest"},
 		{From: "x/y/b", To: "n/s/{edge}-{topic}", Subscription: "mine", Start: "earliest"},
 	}
-	if !reflect.DeepEqual(cfg.Uplink.Downlinks, want) || cfg.origin("uplink.downlinks[1]").String() != "f.yaml:6:7" {
-		t.Errorf("%+v at %v", cfg.Uplink.Downlinks, cfg.origin("uplink.downlinks[1]"))
+	if !reflect.DeepEqual(cfg.Uplink.Downlinks, want) || cfg.position("uplink.downlinks[1]", 0).String() != "f.yaml:6:7" {
+		t.Errorf("%+v at %v", cfg.Uplink.Downlinks, cfg.position("uplink.downlinks[1]", 0))
 	}
 	other := cfg.Config
 	other.Uplink.Downlinks = want[:1]
@@ -351,7 +332,7 @@ func TestGuaranteesCoverEditsOfEveryKey(t *testing.T) {
 	_, tables, _ := strings.Cut(string(page), "\n## Edits")
 	tables, _, _ = strings.Cut(tables, "\n## ")
 	names := append(strings.Split(tables, "`"), "rules", "edge.id", "uplink.*") // these have tables of their own
-	for _, k := range Keys() {
+	for _, k := range new(Default()).Keys() {
 		covers := func(name string) bool {
 			prefix, wildcard := strings.CutSuffix(name, "*")
 			return name == k.Path || wildcard && prefix != "" && strings.HasPrefix(k.Path, prefix)

@@ -2,12 +2,15 @@ package config
 
 import (
 	"fmt"
-	"net/url"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"gopkg.in/yaml.v3"
+
+	"wayside/edge/setting"
 )
 
 // Position is the source of a value: a location in a file, a flag or an environment variable.
@@ -44,7 +47,7 @@ type decoder struct {
 	source  string
 	lines   []string // the text of a file; nil for a flag or a variable
 	env     func(string) (string, bool)
-	origins map[string]Position // by key path, for every value that was set
+	origins map[string]origin // by key path, for every value that was set
 	errs    []FieldError
 
 	literalSecrets bool // the source is an environment variable, which may hold a secret itself
@@ -61,70 +64,137 @@ func (d *decoder) position(n *yaml.Node) Position {
 	return Position{d.source, n.Line, n.Column}
 }
 
-// readGroup decodes a mapping of keys and nested groups into to. A null node changes nothing.
-func readGroup[T any](d *decoder, to T, n *yaml.Node, prefix, group string, keys []field[T]) {
-	if n.Kind == yaml.ScalarNode && n.Tag == "!!null" {
+// origin is the place at which a value was set.
+type origin struct {
+	*decoder
+	node *yaml.Node
+}
+
+// readGroup decodes a mapping of keys and nested sections. path is that of the mapping, and section the start of
+// the keys' paths that leads to it. A null node changes nothing.
+func (d *decoder) readGroup(n *yaml.Node, path, section string, keys []setting.Key) {
+	if n.Tag == "!!null" {
 		return
 	}
 	if n.Kind != yaml.MappingNode {
-		d.report(n, strings.TrimSuffix(prefix+group, "."), "expected a mapping, got %s", describe(n))
+		d.report(n, path, "expected a mapping, got %s", describe(n))
 		return
 	}
+	d.eachEntry(n, path, func(name, value *yaml.Node) {
+		member, full := join(section, name.Value), join(path, name.Value)
+		switch i := indexOf(keys, member); {
+		case i >= 0:
+			d.readKey(value, full, keys[i])
+		case !isSection(keys, member):
+			d.report(name, full, "unknown key%s", suggestKey(keys, strings.TrimSuffix(full, member), member))
+		case !d.refuseAnchor(value, full):
+			d.readGroup(value, full, member, keys)
+		}
+	})
+}
+
+// eachEntry calls visit for each entry of a mapping, except that it reports those that are duplicates.
+func (d *decoder) eachEntry(n *yaml.Node, path string, visit func(name, value *yaml.Node)) {
 	seen := map[string]int{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
-		name, value := n.Content[i], n.Content[i+1]
-		path := join(group, name.Value)
+		name := n.Content[i]
 		if first, ok := seen[name.Value]; ok {
-			d.report(name, prefix+path, "duplicate key, first set on line %d", first)
+			d.report(name, join(path, name.Value), "duplicate key, first set on line %d", first)
 			continue
 		}
 		seen[name.Value] = name.Line
-		readMember(d, to, name, value, prefix, path, keys)
+		visit(name, n.Content[i+1])
 	}
 }
 
-func readMember[T any](d *decoder, to T, name, value *yaml.Node, prefix, path string, keys []field[T]) {
-	at := slices.IndexFunc(keys, func(k field[T]) bool { return k.path == path })
-	switch {
-	case value.Kind == yaml.AliasNode || value.Anchor != "":
-		d.report(value, prefix+path, "YAML anchors and aliases are not supported")
-	case at >= 0:
-		readKey(d, to, value, prefix+path, keys[at])
-	case isGroup(keys, path):
-		readGroup(d, to, value, prefix, path, keys)
-	default:
-		d.report(name, prefix+path, "unknown key%s", suggestKey(keys, prefix, path))
+func (d *decoder) refuseAnchor(n *yaml.Node, path string) (refused bool) {
+	if n.Kind != yaml.AliasNode && n.Anchor == "" {
+		return false
 	}
+	d.report(n, path, "YAML anchors and aliases are not supported")
+	return true
 }
 
-// readKey decodes one value. It checks the YAML type first, to distinguish `id: 12` from `id:
-// "12"`.
-func readKey[T any](d *decoder, to T, n *yaml.Node, path string, k field[T]) {
+// tags returns the YAML tags that a kind of value accepts. They distinguish `id: 12` from `id: "12"`.
+func tags(kind setting.Kind) []string {
+	switch kind {
+	case setting.KindBool:
+		return []string{"!!bool"}
+	case setting.KindInteger:
+		return []string{"!!int"}
+	case setting.KindNumber:
+		return []string{"!!float", "!!int"}
+	case setting.KindQuantity:
+		return []string{"!!str", "!!int"}
+	case setting.KindList:
+		return []string{"!!seq"}
+	case setting.KindMap:
+		return []string{"!!map"}
+	case setting.KindGroup:
+		return []string{"!!map", "!!null"}
+	}
+	return []string{"!!str"}
+}
+
+// readKey decodes the value of k, which is at path.
+func (d *decoder) readKey(n *yaml.Node, path string, k setting.Key) {
+	v := k.Value
 	switch {
+	case v.Kind == setting.KindIgnored, d.refuseAnchor(n, path):
 	case d.startsWithTag(n):
 		d.report(n, path, "a value that starts with ! needs quotes")
-		return
-	case n.Kind == yaml.ScalarNode && n.Tag == "!!null":
-		d.report(n, path, "missing value, expected %s", k.expected)
-		return
-	case !slices.Contains(k.tags, n.Tag) && k.secret: // do not print a numeric password
-		d.report(n, path, "invalid secret, expected %s", k.expected)
-		return
-	case !slices.Contains(k.tags, n.Tag):
-		d.report(n, path, "expected %s, got %s", k.expected, describe(n))
-		return
+	case slices.Contains(tags(v.Kind), n.Tag):
+		d.readValue(n, path, k)
+	case n.Tag == "!!null":
+		d.report(n, path, "missing value, expected %s", v.Expected)
+	case k.Secret: // do not print a numeric password
+		d.report(n, path, "invalid secret, expected %s", v.Expected)
+	default:
+		d.report(n, path, "expected %s, got %s", v.Expected, describe(n))
 	}
-	d.origins[path] = d.position(n)
-	if k.decodeList != nil {
-		k.decodeList(d, to, n, path)
-		return
+}
+
+// readValue decodes a node that has the right tag.
+func (d *decoder) readValue(n *yaml.Node, path string, k setting.Key) {
+	v := k.Value
+	if v.Reset != nil {
+		v.Reset()
+		maps.DeleteFunc(d.origins, func(p string, _ origin) bool { return strings.HasPrefix(p, path+"[") || strings.HasPrefix(p, path+".") })
 	}
-	text, err := d.expand(n.Value, k.secret)
-	if err == nil {
-		err = k.set(to, text)
-	}
-	if err != nil {
-		d.report(n, path, "%v", err)
+	d.origins[path] = origin{d, n}
+	switch v.Kind {
+	case setting.KindList:
+		for i, item := range n.Content {
+			element, add := v.New("")
+			d.readKey(item, fmt.Sprintf("%s[%d]", path, i), setting.Key{Value: element})
+			add()
+		}
+	case setting.KindMap:
+		d.eachEntry(n, path, func(name, value *yaml.Node) {
+			element, add := v.New(name.Value)
+			d.readKey(value, join(path, name.Value), setting.Key{Value: element})
+			add()
+			if element.Kind == setting.KindGroup {
+				d.origins[join(path, name.Value)] = origin{d, name}
+			}
+		})
+	case setting.KindGroup:
+		before, members := len(d.errs), v.Members()
+		d.readGroup(n, path, "", members)
+		decoded := len(d.errs) == before
+		for _, m := range members {
+			if _, isSet := d.origins[join(path, m.Path)]; decoded && m.Required && !isSet {
+				d.report(n, path, "missing %s, expected %s", m.Path, m.Value.Expected)
+			}
+		}
+	default:
+		text, err := d.expand(n.Value, k.Secret)
+		if err == nil {
+			err = v.Set(text)
+		}
+		if err != nil {
+			d.report(n, path, "%v", err)
+		}
 	}
 }
 
@@ -149,82 +219,6 @@ func (d *decoder) expand(text string, secret bool) (string, error) {
 	return value, nil
 }
 
-// readRoutes reads uplink.routes. Each route starts from the defaults.
-func readRoutes(d *decoder, to *Config, n *yaml.Node, path string) {
-	to.Uplink.Routes = nil
-	for i, item := range n.Content {
-		route, prefix := defaultRoute(), fmt.Sprintf("%s[%d]", path, i)
-		before := len(d.errs)
-		readGroup(d, &route, item, prefix+".", "", routeFields())
-		if len(d.errs) == before {
-			d.checkRoute(item, prefix, route)
-		}
-		d.origins[prefix] = d.position(item)
-		to.Uplink.Routes = append(to.Uplink.Routes, route)
-	}
-}
-
-// readRoles reads auth.superuser_roles.
-func readRoles(d *decoder, to *Config, n *yaml.Node, path string) {
-	to.Auth.Superusers = nil
-	for i, item := range n.Content {
-		if item.Tag != "!!str" || item.Value == "" {
-			d.report(item, fmt.Sprintf("%s[%d]", path, i), "expected a role name, got %s", describe(item))
-		}
-		to.Auth.Superusers = append(to.Auth.Superusers, item.Value)
-	}
-}
-
-// readAdminHosts reads listen.admin_hosts.
-func readAdminHosts(d *decoder, to *Config, n *yaml.Node, path string) {
-	to.Listen.AdminHosts = nil
-	for i, item := range n.Content {
-		if item.Tag != "!!str" || item.Value == "" || checkHost(item.Value) != nil || strings.Contains(item.Value, "*") {
-			d.report(item, fmt.Sprintf("%s[%d]", path, i), "expected a host name without port or wildcard, got %s", describe(item))
-		}
-		to.Listen.AdminHosts = append(to.Listen.AdminHosts, item.Value)
-	}
-}
-
-// readOrigins reads a list of web origins (RFC 6454).
-func readOrigins(d *decoder, n *yaml.Node, path string) (origins []string) {
-	for i, item := range n.Content {
-		u, err := url.Parse(item.Value)
-		isOrigin := err == nil && u.Host != "" && strings.EqualFold(item.Value, u.Scheme+"://"+u.Host) && !strings.Contains(u.Host, "*")
-		if item.Tag != "!!str" || !isOrigin && item.Value != "*" {
-			d.report(item, fmt.Sprintf("%s[%d]", path, i), `expected SCHEME://HOST[:PORT] without a path, or "*", got %s`, describe(item))
-		}
-		origins = append(origins, item.Value)
-	}
-	return origins
-}
-
-// readDownlinks reads uplink.downlinks. Each downlink starts from the defaults.
-func readDownlinks(dec *decoder, to *Config, n *yaml.Node, path string) {
-	to.Uplink.Downlinks = nil
-	for i, item := range n.Content {
-		d, prefix := defaultDownlink(), fmt.Sprintf("%s[%d]", path, i)
-		before := len(dec.errs)
-		readGroup(dec, &d, item, prefix+".", "", downlinkFields())
-		if len(dec.errs) == before && d.From == "" {
-			dec.report(item, prefix, "missing from, the cloud topic to read")
-		}
-		dec.origins[prefix] = dec.position(item)
-		to.Uplink.Downlinks = append(to.Uplink.Downlinks, d)
-	}
-}
-
-func (d *decoder) checkRoute(n *yaml.Node, path string, route Route) {
-	switch {
-	case route.From == "":
-		d.report(n, path, "missing from, the topic or pattern to forward")
-	case route.Forward == "acknowledged" && route.Subscription == "":
-		d.report(n, path, "missing subscription, which forward: acknowledged requires")
-	case route.Forward != "acknowledged" && route.Subscription != "":
-		d.report(n, path+".subscription", "requires forward: acknowledged")
-	}
-}
-
 func join(group, name string) string {
 	if group == "" {
 		return name
@@ -232,48 +226,31 @@ func join(group, name string) string {
 	return group + "." + name
 }
 
-func isGroup[T any](keys []field[T], path string) bool {
-	return slices.ContainsFunc(keys, func(k field[T]) bool { return strings.HasPrefix(k.path, path+".") })
+func indexOf(keys []setting.Key, path string) int {
+	return slices.IndexFunc(keys, func(k setting.Key) bool { return k.Path == path })
 }
 
-// renamedKeys maps former key names, which are rejected, to the names to suggest.
-var renamedKeys = map[string]string{
-	"auth.token.key_set_file":   "auth.token.jwks_file",
-	"auth.token.key_set_url":    "auth.token.jwks_url",
-	"storage.endurance":         "storage.flash_tbw",
-	"topics.delays":             "topics.delayed_delivery",
-	"topics.keep_moot_policies": "topics.ignore_unsupported_policies",
-	"uplink.budget":             "uplink.data_cap.monthly",
-	"uplink.budget_day":         "uplink.data_cap.reset_day",
-	"uplink.cloud_memory":       "uplink.dedup_window",
-	"uplink.hours":              "uplink.schedule",
-
-	// Keys of a route.
-	"by":     "subscription",
-	"expire": "apply_ttl",
-	"lanes":  "order",
-	"park":   "dead_letter_topic",
+func isSection(keys []setting.Key, path string) bool {
+	return slices.ContainsFunc(keys, func(k setting.Key) bool { return strings.HasPrefix(k.Path, path+".") })
 }
 
-// suggestKey returns a "did you mean" suffix for an unknown key, or "". In order, it tries the
-// key's new name, a similar sibling, the same name in another group, and any similar key.
-func suggestKey[T any](keys []field[T], prefix, path string) string {
+// suggestKey returns a "did you mean" suffix for an unknown key, or "". In order, it tries a
+// similar sibling, the same name in another group, and any similar key.
+func suggestKey(keys []setting.Key, prefix, path string) string {
 	group, name := "", path
 	if i := strings.LastIndex(path, "."); i >= 0 {
 		group, name = path[:i+1], path[i+1:]
 	}
 	var siblings, all []string
 	for _, k := range keys {
-		all = append(all, k.path)
-		if rest, ok := strings.CutPrefix(k.path, group); ok {
+		all = append(all, k.Path)
+		if rest, ok := strings.CutPrefix(k.Path, group); ok {
 			member, _, _ := strings.Cut(rest, ".")
 			siblings = append(siblings, member)
 		}
 	}
 	suggestion := ""
-	if renamed := renamedKeys[path]; slices.Contains(all, renamed) {
-		suggestion = renamed
-	} else if near := Suggest(name, siblings); near != "" {
+	if near := setting.Suggest(name, siblings); near != "" {
 		suggestion = group + near
 	}
 	for _, p := range all {
@@ -282,7 +259,7 @@ func suggestKey[T any](keys []field[T], prefix, path string) string {
 		}
 	}
 	if suggestion == "" {
-		suggestion = Suggest(path, all)
+		suggestion = setting.Suggest(path, all)
 	}
 	if suggestion == "" {
 		return ""
@@ -306,4 +283,49 @@ func describe(n *yaml.Node) string {
 		return "no value"
 	}
 	return "the tag " + n.Tag
+}
+
+// positionIn returns the position of the character with the given index in the value of the scalar
+// n, or that of n if it is unknown.
+//
+// The parser keeps no positions within a value. But quoting, indentation and folding only add
+// characters and change white space, so the other characters appear in the file in the same order.
+func (d *decoder) positionIn(n *yaml.Node, offset int) Position {
+	at := d.position(n)
+	inFile := at.line > 0 && at.line <= len(d.lines)
+	if !inFile || offset < 0 || n.Value == "" {
+		return at
+	}
+	value := []rune(n.Value)
+	wanted := slices.DeleteFunc(value[:min(offset+1, len(value))], unicode.IsSpace)
+	line, skip := n.Line, n.Column-1
+	switch {
+	case n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0: // the value starts below the | or >
+		line, skip = line+1, 0
+	case n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) != 0:
+		skip++
+	}
+	for ; line <= len(d.lines) && len(wanted) > 0; line, skip = line+1, 0 {
+		for i, r := range []rune(d.lines[line-1]) {
+			if i < skip || r != wanted[0] {
+				continue
+			}
+			wanted = wanted[1:]
+			if len(wanted) == 0 {
+				return Position{d.source, line, i + 1}
+			}
+		}
+	}
+	return at
+}
+
+// startsWithTag reports whether the scalar n is written with a leading "!". YAML takes that for a
+// tag and removes it, which would silently negate the condition "! value.ok".
+func (d *decoder) startsWithTag(n *yaml.Node) bool {
+	if n.Kind != yaml.ScalarNode || n.Line == 0 || n.Line > len(d.lines) {
+		return false
+	}
+	line := []rune(d.lines[n.Line-1])
+	text := string(line[min(n.Column-1, len(line)):])
+	return strings.HasPrefix(text, "!") && !strings.HasPrefix(text, "!!")
 }

@@ -6,16 +6,10 @@
 // line, its column and, for an unknown key, a suggestion. Validation across keys runs only after
 // all keys have been decoded.
 //
-// Each key is declared once, as a field that binds a dotted path and a value type to a member of
-// Config. Decoding, --set, the WAYSIDE_* variables, "wayside config show", reloading and the
-// generated reference all work from that list. Secrets are accepted only from the environment, or
-// in files of their own.
+// Each key is declared once, as a [setting.Key]: those of the core in this package, next to their
+// fields, and those of a component in its own package. Decoding, --set, the WAYSIDE_* variables,
+// "wayside config show", reloading, configs/wayside.yaml and the reference page all work from these
+// declarations. Secrets are accepted only from the environment, or in files of their own.
 //
-// # Adding a key
-//
-//   - Add a member to [Config], and its default to [Default].
-//   - Bind it in fields.go.
-//   - Add it with a comment to configs/wayside.yaml, and run "make gen".
-//   - If it can change without a restart, add it to Config.apply.
-//   - Pass it to its component in package daemon.
+// To add a key, declare it, use its field, and run "make gen".
 package config

@@ -3,6 +3,8 @@ package config
 import (
 	"slices"
 	"strings"
+
+	"wayside/edge/setting"
 )
 
 // envPrefix starts the name of every environment variable that Wayside defines.
@@ -17,21 +19,21 @@ const (
 	EnvCAFile    = envPrefix + "CA_FILE"    // the file with the CAs that verify the broker
 )
 
-// envName returns the environment variable that sets a key.
-func envName(path string) string {
+// EnvName returns the environment variable that sets a key.
+func EnvName(path string) string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(path, ".", "_"))
 }
 
 // readEnvironment sets each key whose variable is defined, even if its value is empty.
 func (l *Loaded) readEnvironment(env func(string) (string, bool)) (errs []FieldError) {
-	for _, k := range allFields() {
-		name := envName(k.path)
+	for _, k := range l.allKeys() {
+		name := EnvName(k.Path)
 		value, ok := env(name)
 		if !ok {
 			continue
 		}
 		d := &decoder{source: name, env: env, origins: l.origins, literalSecrets: true}
-		d.readOverride(&l.Config, Override{Flag: name, Path: k.path, Value: value})
+		d.readOverride(&l.Config, Override{Flag: name, Path: k.Path, Value: value})
 		errs, l.fromEnv = append(errs, d.errs...), true
 	}
 	return errs
@@ -48,7 +50,7 @@ func AssumeSecrets(env func(string) (string, bool)) func(string) (string, bool) 
 }
 
 func isKeyVariable(name string) bool {
-	return slices.ContainsFunc(allFields(), func(k field[*Config]) bool { return envName(k.path) == name })
+	return slices.ContainsFunc(new(Default()).allKeys(), func(k setting.Key) bool { return EnvName(k.Path) == name })
 }
 
 // CheckEnvironment sets Warnings to the [EnvWarnings] of the variables that Load has not read.
@@ -65,8 +67,8 @@ func (l *Loaded) CheckEnvironment(environ []string) {
 // contain no values.
 func EnvWarnings(environ []string) (warnings []string) {
 	known := []string{EnvConfig, EnvURL, EnvAdminURL, EnvTokenFile, EnvCAFile}
-	for _, k := range allFields() {
-		known = append(known, envName(k.path))
+	for _, k := range new(Default()).allKeys() {
+		known = append(known, EnvName(k.Path))
 	}
 	for _, entry := range environ {
 		name, _, _ := strings.Cut(entry, "=")
@@ -82,11 +84,11 @@ func EnvWarnings(environ []string) (warnings []string) {
 }
 
 // suggestEnv returns the known variable that name probably stands for, or "". It allows fewer edits
-// than Suggest, because an unknown variable need not be a mistake.
+// than setting.Suggest, because an unknown variable need not be a mistake.
 func suggestEnv(name string, known []string) string {
 	rest := strings.TrimPrefix(name, envPrefix)
-	nearest := slices.MinFunc(known, func(a, b string) int { return editDistance(name, a) - editDistance(name, b) })
-	if editDistance(name, nearest) <= min(len(rest)/6+1, 3) {
+	nearest := slices.MinFunc(known, func(a, b string) int { return setting.EditDistance(name, a) - setting.EditDistance(name, b) })
+	if setting.EditDistance(name, nearest) <= min(len(rest)/6+1, 3) {
 		return nearest
 	}
 	section, key, _ := strings.Cut(rest, "_")

@@ -49,11 +49,11 @@ func TestErrorsNameTheVariable(t *testing.T) {
 
 func TestEveryKeyHasItsOwnVariable(t *testing.T) {
 	names := []string{EnvConfig, EnvURL, EnvAdminURL, EnvTokenFile, EnvCAFile}
-	for _, k := range Keys() {
-		if slices.Contains(names, k.Env) {
-			t.Errorf("%s of %s is taken", k.Env, k.Path)
+	for _, k := range new(Default()).Keys() {
+		if slices.Contains(names, EnvName(k.Path)) {
+			t.Errorf("%s of %s is taken", EnvName(k.Path), k.Path)
 		}
-		names = append(names, k.Env)
+		names = append(names, EnvName(k.Path))
 	}
 }
 

@@ -8,11 +8,8 @@ import (
 
 // FuzzConfig checks that any input either loads or yields errors with a message and a position.
 func FuzzConfig(f *testing.F) {
-	defaults := Default()
-	for _, k := range allFields() {
-		if k.get != nil {
-			f.Add(k.path + ": " + yamlScalar(k.tags, k.get(&defaults)))
-		}
+	for _, k := range new(Default()).Keys() {
+		f.Add(k.Path + ": " + format(k.Value))
 	}
 	f.Add("uplink:\n  url: pulsar+ssl://a:1,b:2\n  routes:\n  - {from: a/*/c*, to: \"{edge}-{1}\", forward: acknowledged, subscription: s}\n")
 	f.Add("uplink: {url: \"pulsar://a\", downlinks: [{from: a, to: b}], schedule: 22:00-06:00, auth: {token: \"${T}\"}}")
@@ -21,10 +18,10 @@ func FuzzConfig(f *testing.F) {
 	f.Add("auth: {enabled: true, token: {jwks_url: \"https://a/k\", audience: e}}")
 	f.Add("a: &x [*x]\n\tb: !!seq |\n c\n---\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		cfg := Loaded{Config: Default(), origins: map[string]Position{}}
+		cfg := Loaded{Config: Default(), origins: map[string]origin{}}
 		d := &decoder{source: "f.yaml", env: cmdtest.Env("T", "secret"), origins: cfg.origins}
 		if d.readText(&cfg.Config, []byte(text)) == nil && len(d.errs) == 0 {
-			d.errs = cfg.validate()
+			d.errs = cfg.locate(cfg.validate())
 			cfg.StaticPolicies()
 		}
 		for _, p := range d.errs {

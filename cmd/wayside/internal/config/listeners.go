@@ -1,44 +1,102 @@
 package config
 
 import (
+	"cmp"
+	"fmt"
 	"net"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
 
 	"wayside/cmd/wayside/internal/host"
+	"wayside/edge/setting"
 )
 
-// ListenerSpec is a configured listener.
+// Listen is the core's part of the listen section. Components declare their own addresses in it.
+type Listen struct {
+	Pulsar, PulsarTLS, Admin, AdminTLS, HTTP, HTTPTLS string
+	Advertised                                        string
+	AdminHosts, HTTPOrigins                           []string
+}
+
+func (l *Listen) keys() []setting.Key {
+	secure := &setting.Listener{TLS: true}
+	hostName := func(p *string) setting.Value {
+		return setting.Text(p, "a host name without port or wildcard", checkAdminHost)
+	}
+	return []setting.Key{
+		{Path: "listen.pulsar", Value: setting.Address(&l.Pulsar), Default: "127.0.0.1:6650", Listener: &setting.Listener{Flag: "--listen", Port: 6650},
+			Help: `Address for Pulsar clients. The default accepts clients on this machine only. To accept remote
+			clients use ":6650" (all addresses) and set auth.enabled. Empty disables the listener, which requires
+			listen.pulsar_tls.`},
+		{Path: "listen.pulsar_tls", Value: setting.Address(&l.PulsarTLS), Listener: secure,
+			Help: `Address for Pulsar clients with TLS (pulsar+ssl://), usually ":6651". Empty disables the listener.`},
+		{Path: "listen.advertised", Value: setting.Text(&l.Advertised, "a host or a pulsar:// URL", checkAdvertised),
+			Help: `The host, HOST:PORT or pulsar:// URL that topic lookups return. TLS clients get the same host with
+			the port of listen.pulsar_tls. If empty, clients stay on the address that they dialed.`},
+		{Path: "listen.admin", Value: setting.Address(&l.Admin), Default: "127.0.0.1:8080", Listener: &setting.Listener{Flag: "--admin"},
+			Help: `Address for the dashboard, health checks, metrics and admin API. Without auth.enabled, keep it on
+			loopback or a trusted network. Empty disables the listener.`},
+		{Path: "listen.admin_tls", Value: setting.Address(&l.AdminTLS), Listener: secure,
+			Help: `Address for the admin API with TLS (https://), usually ":8443". Empty disables the listener.`},
+		{Path: "listen.admin_hosts", Value: setting.List(&l.AdminHosts, "a list of host names", hostName),
+			Help: `DNS names under which the admin and HTTP listeners accept requests without credentials, such as
+			[pump-7.local]. Other names get 403, which protects against DNS rebinding. Always accepted: IP addresses,
+			localhost, the hosts of those listeners and of listen.advertised, and the names in tls.cert_file.`},
+		{Path: "listen.http", Value: setting.Address(&l.HTTP), Listener: &setting.Listener{},
+			Help: `Address for devices that publish over HTTP or use Pulsar's WebSocket API, such as ":8081". It serves
+			no admin API, dashboard or metrics. The admin listeners serve the same endpoints. Empty disables the
+			listener.`},
+		{Path: "listen.http_tls", Value: setting.Address(&l.HTTPTLS), Listener: secure,
+			Help: `Address for the endpoints of listen.http with TLS (https:// and wss://). Empty disables the
+			listener.`},
+		{Path: "listen.http_origins", Value: setting.Origins(&l.HTTPOrigins),
+			Help: `Origins of the web pages that may publish over HTTP or use Pulsar's WebSocket API, such as
+			[http://hmi.local:1880]. Pages of other origins get 403. "*" allows every page, including any site that a
+			user on your network visits.`},
+	}
+}
+
+// ListenerSpec is a configured listener. Its Flag is never empty.
 type ListenerSpec struct {
-	Address, Key, Flag string
-	TLS                bool
+	setting.Listener
+	Address, Key string
 }
 
 // Listeners returns the enabled listeners.
-func (c *Config) Listeners() []ListenerSpec {
-	all := []ListenerSpec{
-		{Address: c.Listen.Pulsar, Key: "listen.pulsar", Flag: "--listen"},
-		{Address: c.Listen.PulsarTLS, Key: "listen.pulsar_tls", Flag: "--set", TLS: true},
-		{Address: c.Listen.MQTT, Key: "listen.mqtt", Flag: "--mqtt"},
-		{Address: c.Listen.MQTTTLS, Key: "listen.mqtt_tls", Flag: "--set", TLS: true},
-		{Address: c.Listen.MQTTWS, Key: "listen.mqtt_ws", Flag: "--set"},
-		{Address: c.Listen.MQTTWSS, Key: "listen.mqtt_wss", Flag: "--set", TLS: true},
-		{Address: c.Listen.Kafka, Key: "listen.kafka", Flag: "--kafka"},
-		{Address: c.Listen.KafkaTLS, Key: "listen.kafka_tls", Flag: "--set", TLS: true},
-		{Address: c.Listen.Admin, Key: "listen.admin", Flag: "--admin"},
-		{Address: c.Listen.AdminTLS, Key: "listen.admin_tls", Flag: "--set", TLS: true},
-		{Address: c.Listen.HTTP, Key: "listen.http", Flag: "--set"},
-		{Address: c.Listen.HTTPTLS, Key: "listen.http_tls", Flag: "--set", TLS: true},
+func (c *Config) Listeners() (all []ListenerSpec) {
+	for _, k := range c.Keys() {
+		if k.Listener != nil && k.Value.Get() != "" {
+			spec := ListenerSpec{*k.Listener, k.Value.Get(), k.Path}
+			spec.Flag = cmp.Or(spec.Flag, "--set")
+			all = append(all, spec)
+		}
 	}
-	return slices.DeleteFunc(all, func(l ListenerSpec) bool { return l.Address == "" })
+	return all
+}
+
+// Protocol returns the name that the listeners of one front end share: "mqtt" for listen.mqtt_tls.
+func (l *ListenerSpec) Protocol() string {
+	name, _, _ := strings.Cut(strings.TrimPrefix(l.Key, "listen."), "_")
+	return name
+}
+
+// RemoteHint says how to accept remote clients if this listener is on loopback and has no TLS counterpart.
+// Otherwise it returns "".
+func (l *ListenerSpec) RemoteHint(c *Config, scope string) string {
+	hasTLS := slices.ContainsFunc(c.Listeners(), func(other ListenerSpec) bool { return other.Key == l.Key+"_tls" })
+	if scope != host.ScopeLocal || l.Port == 0 || hasTLS {
+		return ""
+	}
+	return fmt.Sprintf(`to accept remote clients, set %s to ":%d" (or pass %s :%[2]d) and set auth.enabled`, l.Key, l.Port, l.Flag)
 }
 
 // conflictsWith reports whether two listeners cannot both be bound. An unspecified host stands for all
 // addresses of both IP versions.
 func (l *ListenerSpec) conflictsWith(other ListenerSpec) bool {
 	split := func(address string) (name string, port int) {
-		name, digits, _ := net.SplitHostPort(address) // validated by checkAddress
+		name, digits, _ := net.SplitHostPort(address) // validated by setting.Address
 		port, _ = strconv.Atoi(digits)
 		switch ip := net.ParseIP(name); {
 		case ip.IsUnspecified():
@@ -67,21 +125,6 @@ func (c *Config) LocalAdminURL() string {
 		name = "127.0.0.1"
 	}
 	return "http://" + net.JoinHostPort(name, port)
-}
-
-// RemoteHint says how to accept remote Pulsar, MQTT or Kafka clients if this listener is on
-// loopback and has no TLS counterpart. Otherwise it returns "".
-func (l *ListenerSpec) RemoteHint(c *Config, scope string) string {
-	switch {
-	case scope != host.ScopeLocal:
-	case l.Key == "listen.pulsar" && c.Listen.PulsarTLS == "":
-		return `to accept remote clients, set listen.pulsar to ":6650" (or pass --listen :6650) and set auth.enabled`
-	case l.Key == "listen.mqtt" && c.Listen.MQTTTLS == "":
-		return `to accept remote clients, set listen.mqtt to ":1883" (or pass --mqtt :1883) and set auth.enabled`
-	case l.Key == "listen.kafka" && c.Listen.KafkaTLS == "":
-		return `to accept remote clients, set listen.kafka to ":9092" (or pass --kafka :9092) and set auth.enabled`
-	}
-	return ""
 }
 
 // AuthMode describes how this listener authenticates clients. scope is its host.Scope.
@@ -126,10 +169,12 @@ func selfAddresses(c *Config) (all []string) {
 			continue
 		}
 		hosts := []string{hostName}
-		if ip := net.ParseIP(hostName); hostName == "" || ip != nil && (ip.IsUnspecified() || ip.IsLoopback()) {
+		ip := net.ParseIP(hostName)
+		everywhere := hostName == "" || ip.IsUnspecified()
+		if everywhere || ip.IsLoopback() {
 			hosts = append(hosts, "localhost", "127.0.0.1", "::1")
 		}
-		if ip := net.ParseIP(hostName); hostName == "" || ip != nil && ip.IsUnspecified() {
+		if everywhere {
 			hosts = append(hosts, host.Addresses()...)
 		}
 		for _, h := range hosts {
@@ -141,4 +186,77 @@ func selfAddresses(c *Config) (all []string) {
 		}
 	}
 	return all
+}
+
+// checkListeners checks that addresses are distinct and that the TLS keys match the listeners.
+func (l *Loaded) checkListeners(problems *setting.Problems) {
+	tlsKey, all := "", l.Listeners()
+	for i, spec := range all {
+		if j := slices.IndexFunc(all[:i], spec.conflictsWith); j >= 0 {
+			problems.Add(spec.Key, "%s is already used by %s", spec.Address, all[j].Key)
+		}
+		if spec.TLS {
+			tlsKey = spec.Key
+		}
+	}
+	if l.Listen.Pulsar == "" && l.Listen.PulsarTLS == "" {
+		problems.Add("listen.pulsar", "must be set unless listen.pulsar_tls is set")
+	}
+	for _, f := range []struct{ path, value string }{{"tls.cert_file", l.TLS.CertFile}, {"tls.key_file", l.TLS.KeyFile}} {
+		if tlsKey != "" && f.value == "" {
+			problems.Add(tlsKey, "requires %s", f.path)
+		}
+	}
+	for _, f := range []struct{ path, value string }{
+		{"tls.cert_file", l.TLS.CertFile}, {"tls.key_file", l.TLS.KeyFile}, {"tls.client_ca_file", l.TLS.ClientCAFile},
+	} {
+		if tlsKey == "" && f.value != "" {
+			problems.Add(f.path, "requires a TLS listener, such as listen.pulsar_tls")
+		}
+	}
+}
+
+// checkAdvertised accepts a host, HOST:PORT or a pulsar:// URL.
+func checkAdvertised(s string) error {
+	switch {
+	case s == "":
+		return nil
+	case strings.Contains(s, "://"):
+		return checkAdvertisedURL(s)
+	case strings.ContainsAny(s, " /@"):
+		return fmt.Errorf("%q is neither a host nor HOST:PORT", s)
+	}
+	if checkAdvertisedURL("pulsar://"+WithPort(s, 1)) != nil || strings.Count(s, ":") > 1 && net.ParseIP(AdvertisedHost(s)) == nil {
+		return fmt.Errorf("%q is neither a host nor HOST:PORT with a port from 1 to 65535", s)
+	}
+	return nil
+}
+
+func checkAdvertisedURL(s string) error {
+	if err := setting.CheckNoUserInfo(s); err != nil {
+		return err
+	}
+	u, err := url.Parse(s)
+	if err != nil || u.Hostname() == "" || strings.TrimSuffix(s, "/") != "pulsar://"+u.Host {
+		return fmt.Errorf("%q is not a URL such as pulsar://HOST:PORT", s)
+	}
+	if port, err := strconv.ParseUint(cmp.Or(u.Port(), "1"), 10, 16); err != nil || port == 0 {
+		return fmt.Errorf("%q has an invalid port, expected 1 to 65535", s)
+	}
+	return nil
+}
+
+// checkHost accepts a host name without a port.
+func checkHost(s string) error {
+	if strings.ContainsAny(s, " /:@,") {
+		return fmt.Errorf("expected a host name without scheme or port, got %q", s)
+	}
+	return nil
+}
+
+func checkAdminHost(s string) error {
+	if s == "" || checkHost(s) != nil || strings.Contains(s, "*") {
+		return fmt.Errorf("expected a host name without port or wildcard, got the string %s", s)
+	}
+	return nil
 }

@@ -3,11 +3,9 @@ package config
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"sort"
 	"strings"
 
@@ -15,6 +13,7 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
+	"wayside/edge/setting"
 	"wayside/edge/units"
 )
 
@@ -54,7 +53,7 @@ type Loaded struct {
 
 	fromEnv bool     // a variable has set a key
 	envRead []string // the variables that Load has read, including ${NAME} references
-	origins map[string]Position
+	origins map[string]origin
 	perUser bool // Storage.Path is the per-user default, whose parents are created on demand
 }
 
@@ -74,7 +73,7 @@ func Load(file string, overrides []Override, lookupEnv func(string) (string, boo
 
 // Load is like the function [Load], but opens no file.
 func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
-	l := Loaded{Config: Default(), Input: in, origins: map[string]Position{}}
+	l := Loaded{Config: Default(), Input: in, origins: map[string]origin{}}
 	env := func(name string) (string, bool) {
 		value, ok := lookupEnv(name)
 		if ok {
@@ -97,8 +96,7 @@ func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
 		errs = append(errs, d.errs...)
 	}
 	if len(errs) == 0 {
-		l.fitRetainedQuota()
-		errs = l.validate()
+		errs = l.locate(l.validate())
 	}
 	if len(errs) > 0 {
 		return l, exitError(errs)
@@ -127,7 +125,7 @@ func (d *decoder) readText(to *Config, data []byte) error {
 		return nil
 	}
 	d.lines = strings.Split(string(data), "\n")
-	readGroup(d, to, document.Content[0], "", "", allFields())
+	d.readGroup(document.Content[0], "", "", to.allKeys())
 	if err := decoder.Decode(&second); err == nil {
 		d.report(&second, "", "multiple YAML documents are not supported")
 	}
@@ -183,10 +181,10 @@ func syntaxErrors(source, text string, err error) []FieldError {
 // readOverride sets one key from a flag or a variable. A scalar is used verbatim, and a list or a
 // mapping is parsed as YAML.
 func (d *decoder) readOverride(to *Config, o Override) {
-	keys, at := allFields(), &yaml.Node{}
-	i := slices.IndexFunc(keys, func(k field[*Config]) bool { return k.path == o.Path })
+	keys, at := to.allKeys(), &yaml.Node{}
+	i := indexOf(keys, o.Path)
 	switch {
-	case i < 0 && isGroup(keys, o.Path):
+	case i < 0 && isSection(keys, o.Path):
 		d.report(at, o.Path, "is a section; specify one of its keys")
 		return
 	case i < 0:
@@ -194,17 +192,17 @@ func (d *decoder) readOverride(to *Config, o Override) {
 		return
 	}
 	k := keys[i]
-	value := &yaml.Node{Kind: yaml.ScalarNode, Tag: k.tags[0], Value: o.Value}
-	if k.decodeList != nil {
+	value := &yaml.Node{Kind: yaml.ScalarNode, Tag: tags(k.Value.Kind)[0], Value: o.Value}
+	if k.Value.New != nil {
 		var document yaml.Node
 		if err := yaml.Unmarshal([]byte(o.Value), &document); err != nil || len(document.Content) == 0 {
-			d.report(at, o.Path, "expected %s in YAML syntax", k.expected)
+			d.report(at, o.Path, "expected %s in YAML syntax", k.Value.Expected)
 			return
 		}
 		value = document.Content[0]
 		clearPositions(value)
 	}
-	readKey(d, to, value, o.Path, k)
+	d.readKey(value, o.Path, k)
 }
 
 // clearPositions removes line and column numbers, which are meaningless for a flag.
@@ -215,17 +213,36 @@ func clearPositions(n *yaml.Node) {
 	}
 }
 
-// origin returns the position at which a key was set.
-func (l *Loaded) origin(path string) Position {
-	if at, ok := l.origins[path]; ok {
-		return at
-	}
-	return Position{source: "default"}
+func (l *Loaded) isSet(path string) bool {
+	_, ok := l.origins[path]
+	return ok
 }
 
-// Problem returns an error at the position at which a key was set.
-func (l *Loaded) Problem(path, format string, args ...any) FieldError {
-	return FieldError{l.origin(path), path, fmt.Sprintf(format, args...)}
+// position returns the place at which a key was set, or else the list item or group that contains it. If column
+// is not 0, it selects that character of the value.
+func (l *Loaded) position(path string, column int) Position {
+	for {
+		if at, ok := l.origins[path]; ok {
+			return at.positionIn(at.node, column-1)
+		}
+		parent := strings.LastIndex(path, ".")
+		if parent < 0 {
+			return Position{source: "default"}
+		}
+		path, column = path[:parent], 0
+	}
+}
+
+// Locate adds to p the position at which its key was set.
+func (l *Loaded) Locate(p setting.Problem) FieldError {
+	return FieldError{l.position(p.Path, p.Column), p.Path, p.Message}
+}
+
+func (l *Loaded) locate(problems setting.Problems) (errs []FieldError) {
+	for _, p := range problems {
+		errs = append(errs, l.Locate(p))
+	}
+	return errs
 }
 
 // UsesUserDataDir reports whether [Loaded.UseUserDataDir] has switched the data directory.
@@ -234,12 +251,12 @@ func (l *Loaded) UsesUserDataDir() bool { return l.perUser }
 // UseUserDataDir switches to the per-user data directory if storage.path is not set and this user
 // cannot use the system-wide default.
 func (l *Loaded) UseUserDataDir(env func(string) (string, bool)) {
-	if _, configured := l.origins["storage.path"]; configured {
+	if l.isSet("storage.path") {
 		return
 	}
 	if dir := host.UserDataDir(l.Storage.Path, os.Geteuid(), env); dir != "" {
 		l.Storage.Path, l.perUser = dir, true
-		l.origins["storage.path"] = Position{source: "default for this user"}
+		l.origins["storage.path"] = origin{&decoder{source: "default for this user"}, new(yaml.Node)}
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/component"
+	"wayside/edge/frontend/mqtt"
 	"wayside/uplink"
 )
 
@@ -22,7 +24,7 @@ func TestMQTTErrorsHavePositions(t *testing.T) {
 		{"no filter", "mqtt:\n  mappings:\n    - {topic: t}\n", "f.yaml:3:7: mqtt.mappings[0]: missing filter"},
 		{"no topic", "mqtt:\n  mappings:\n    - {filter: a}\n", "f.yaml:3:7: mqtt.mappings[0]: missing topic"},
 		{"shadowed mapping", "mqtt:\n  mappings:\n    - {filter: a/#, topic: t}\n    - {filter: a/+, topic: u}\n", `f.yaml:4:7: mqtt.mappings[1]: never applies, because the earlier filter "a/#"`},
-		{"too many mappings", "mqtt:\n  mappings: [" + strings.Repeat("{}, ", 17) + "]\n", "f.yaml:2:13: mqtt.mappings: 17 mappings exceed the maximum of 16"},
+		{"too many mappings", "mqtt:\n  mappings: [" + strings.Repeat("{filter: a, topic: t}, ", 17) + "]\n", "f.yaml:2:13: mqtt.mappings: 17 mappings exceed the maximum of 16"},
 		{"ACL without authentication", "mqtt: {acl_file: acl}\n", "f.yaml:1:18: mqtt.acl_file: requires auth.enabled: true"},
 		{"queues above the quota", on + "mqtt: {queue_quota: 2GiB}\n", "f.yaml:2:21: mqtt.queue_quota: 2GiB exceeds storage.quota (1GiB)"},
 		{"retained above the quota", on + "mqtt: {retained_quota: 2GiB}\n", "f.yaml:2:24: mqtt.retained_quota: 2GiB exceeds storage.quota (1GiB)"},
@@ -57,7 +59,7 @@ func TestMQTTQuotasFollowTheStorageQuota(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if o := MQTTOptions(&cfg.Config); o.QueueQuota != c.queue || o.RetainedQuota != c.retained {
+		if o := mqttOptions(&cfg); o.QueueQuota != c.queue || o.RetainedQuota != c.retained {
 			t.Errorf("%q: quotas are %d and %d, want %d and %d", c.text, o.QueueQuota, o.RetainedQuota, c.queue, c.retained)
 		}
 	}
@@ -73,11 +75,11 @@ func TestPrintedMQTTSectionLoadsUnchanged(t *testing.T) {
 	cfg.Print(&text)
 	cmdtest.ChdirWithConfig(t, text.String())
 	again, err := Load("f.yaml", nil, cmdtest.Env())
-	want := []Mapping{{"+/a", "t", false}, {"#", "a/b/c", true}}
-	if err != nil || !reflect.DeepEqual(again.MQTT, cfg.MQTT) || !reflect.DeepEqual(again.MQTT.Mappings, want) {
-		t.Errorf("got %+v, %v from:\n%s", again.MQTT, err, &text)
+	o := mqttOptions(&again)
+	if err != nil || len(o.Mappings) != 2 || o.Mappings[0].StoreQoS0 || !reflect.DeepEqual(again.Settings(), cfg.Settings()) {
+		t.Errorf("got %+v, %v from:\n%s", o, err, &text)
 	}
-	again.MQTT.Mappings[0].StoreQoS0 = true
+	o.Mappings[0].StoreQoS0 = true
 	if got := cfg.Update(&again.Config); !reflect.DeepEqual(got, []string{"mqtt.mappings"}) {
 		t.Errorf("keys that need a restart: %q, want mqtt.mappings", got)
 	}
@@ -89,8 +91,12 @@ func TestSamplesForwardMQTTMessages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if o := MQTTOptions(&cfg.Config); !cfg.MQTTEnabled() || !uplink.Forwards(UplinkOptions(&cfg.Config, "edge"), o.Topic) {
+		if o := mqttOptions(&cfg); cfg.Settings().Text("listen.mqtt") == "" || !uplink.Forwards(UplinkOptions(&cfg.Config, "edge"), o.Topic) {
 			t.Errorf("%s: MQTT is off, or no route matches %v", name, o.Topic)
 		}
 	}
+}
+
+func mqttOptions(cfg *Loaded) mqtt.Options {
+	return component.Find[*mqtt.Component](cfg.Components).Options(cfg.Site())
 }

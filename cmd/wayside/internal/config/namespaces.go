@@ -2,113 +2,84 @@ package config
 
 import (
 	"cmp"
-	"fmt"
-	"io"
+	"maps"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
-	"gopkg.in/yaml.v3"
-
-	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/setting"
 )
 
-// maxAge bounds TTLs and retention times, which Pulsar's tools store as 32-bit seconds.
-const maxAge = 50 * 365 * 24 * time.Hour
-
-// Namespace is one entry of the namespaces key.
+// Namespace is one entry of the namespaces key. The stored policies apply to the fields that are nil or empty.
 type Namespace struct {
-	Name                 string   // tenant/namespace
-	ExplicitKeys         []string // keys set in the file; the stored policies apply to the others
-	TTL, Retention       time.Duration
-	RetentionSize, Quota int64
-	WhenFull             string // empty: use storage.when_full
-	Deduplication        bool
+	TTL, Retention       *time.Duration
+	RetentionSize, Quota *int64
+	WhenFull             string
+	Deduplication        *bool
 }
 
-func namespaceFields() []field[*Namespace] {
-	return []field[*Namespace]{
-		bind("ttl", durationType(0, maxAge), func(n *Namespace) *time.Duration { return &n.TTL }),
-		bind("retention", durationType(time.Minute, maxAge), func(n *Namespace) *time.Duration { return &n.Retention }),
-		bind("retention_size", sizeType(1<<20, maxDisk, false), func(n *Namespace) *int64 { return &n.RetentionSize }),
-		bind("quota", sizeType(1<<10, maxDisk, false), func(n *Namespace) *int64 { return &n.Quota }),
-		bind("when_full", enumType("hold", "fail", "drop-oldest"), func(n *Namespace) *string { return &n.WhenFull }),
-		bind("deduplication", boolType(), func(n *Namespace) *bool { return &n.Deduplication }),
+func namespacesKey(p *map[string]Namespace) setting.Key {
+	age := func(p **time.Duration, minimum time.Duration) setting.Value {
+		return setting.Optional(p, func(p *time.Duration) setting.Value { return setting.Duration(p, minimum, setting.MaxAge) })
 	}
+	size := func(p **int64, minimum int64) setting.Value {
+		return setting.Optional(p, func(p *int64) setting.Value { return setting.Size(p, minimum, setting.MaxDisk) })
+	}
+	namespace := func(n *Namespace) setting.Value {
+		return setting.Group([]setting.Key{
+			{Path: "ttl", Value: age(&n.TTL, 0),
+				Help: `Expire unacknowledged messages after this time, except for the uplink. 0s: never.`},
+			{Path: "retention", Value: age(&n.Retention, time.Minute), Help: `Keep acknowledged messages for this time.`},
+			{Path: "retention_size", Value: size(&n.RetentionSize, 1<<20),
+				Help: `Keep up to this many bytes of acknowledged messages per topic. It can be set without retention.`},
+			{Path: "quota", Value: size(&n.Quota, 1<<10), Help: `Maximum backlog per topic, within storage.quota.`},
+			{Path: "when_full", Value: whenFull(&n.WhenFull),
+				Help: `Action at that quota: hold, fail or drop-oldest. Default: storage.when_full.`},
+			{Path: "deduplication", Value: setting.Optional(&n.Deduplication, setting.Bool),
+				Help: `Overrides topics.deduplication.`},
+		})
+	}
+	return setting.Key{Path: "namespaces", Value: setting.Map(p, "a mapping of TENANT/NAMESPACE to policies", namespace),
+		Help: `Namespaces to create at startup, as "tenant/namespace": {key: value}. A policy that is set here cannot be
+		changed through the admin API. A topic's policy overrides that of its namespace. Keys:`}
 }
 
-func readNamespaces(d *decoder, to *Config, n *yaml.Node, path string) {
-	to.Namespaces = nil
-	seen := map[string]bool{}
-	for i := 0; i+1 < len(n.Content); i += 2 {
-		name, group := n.Content[i], n.Content[i+1]
-		ns, prefix := Namespace{Name: name.Value}, join(path, name.Value)
-		readGroup(d, &ns, group, prefix+".", "", namespaceFields())
-		for k := 0; k < len(group.Content); k += 2 {
-			ns.ExplicitKeys = append(ns.ExplicitKeys, group.Content[k].Value)
+func (l *Loaded) checkNamespaces(problems *setting.Problems) {
+	for _, name := range slices.Sorted(maps.Keys(l.Namespaces)) {
+		ns, path := l.Namespaces[name], "namespaces."+name
+		if setting.CheckNamespace(name) != nil {
+			problems.Add(path, "expected TENANT/NAMESPACE, using only letters, digits and '_-=:.'")
+		} else if ns.WhenFull != "" && ns.Quota == nil {
+			problems.Add(path+".when_full", "requires quota")
 		}
-		slices.Sort(ns.ExplicitKeys)
-		switch tenant, local, _ := strings.Cut(ns.Name, "/"); {
-		case !edge.ValidPart(tenant) || !edge.ValidPart(local):
-			d.report(name, prefix, "expected TENANT/NAMESPACE, using only letters, digits and '_-=:.'")
-		case seen[ns.Name]:
-			d.report(name, prefix, "duplicate namespace")
-		case ns.isSet("when_full") && !ns.isSet("quota"):
-			d.report(name, prefix+".when_full", "requires quota")
-		}
-		seen[ns.Name], d.origins[prefix] = true, d.position(name)
-		to.Namespaces = append(to.Namespaces, ns)
 	}
-}
-
-func (n *Namespace) isSet(key string) bool { return slices.Contains(n.ExplicitKeys, key) }
-
-func (l *Loaded) printNamespaces(w io.Writer, name string) {
-	if len(l.Namespaces) == 0 {
-		printLine(w, name+" {}", l.origin("namespaces"))
-		return
-	}
-	fmt.Fprintln(w, name)
-	for _, ns := range l.Namespaces {
-		printLine(w, "  "+strconv.Quote(ns.Name)+": "+ns.policies(), l.origin(join("namespaces", ns.Name)))
-	}
-}
-
-// policies formats the keys that are set on one line.
-func (n *Namespace) policies() string {
-	return flowMapping(n, slices.DeleteFunc(namespaceFields(), func(k field[*Namespace]) bool { return !n.isSet(k.path) }))
 }
 
 // StaticPolicies converts the configured namespaces to broker policies. Values are rounded up to
-// the policies' coarser units, so that no message is deleted earlier than configured. The result
-// includes the namespaces of the MQTT and Kafka topics, which must exist when the listeners start.
+// the policies' coarser units, so that no message is deleted earlier than configured.
 func (c *Config) StaticPolicies() map[string]*catalog.Policies {
-	ceilDiv := func(n, unit int64) int64 { return (n + unit - 1) / unit }
 	policy := map[string]string{"hold": catalog.QuotaHold, "fail": catalog.QuotaFail, "drop-oldest": catalog.QuotaEvict}
 	all := map[string]*catalog.Policies{}
-	for _, topic := range c.MQTTTopics() {
-		all[topic.NamespaceName()] = &catalog.Policies{}
-	}
-	if c.KafkaEnabled() {
-		all[c.Kafka.Namespace] = &catalog.Policies{}
-	}
-	for _, ns := range c.Namespaces {
-		p := &catalog.Policies{}
-		if ns.isSet("ttl") {
-			p.TTL = new(ceilDiv(int64(ns.TTL), int64(time.Second)))
+	for name, ns := range c.Namespaces {
+		p := &catalog.Policies{Deduplication: ns.Deduplication}
+		if ns.TTL != nil {
+			p.TTL = new(inUnits(ns.TTL, time.Second))
 		}
-		if ns.isSet("retention") || ns.isSet("retention_size") {
-			p.Retention = &catalog.Retention{Minutes: cmp.Or(ceilDiv(int64(ns.Retention), int64(time.Minute)), -1), MiB: cmp.Or(ceilDiv(ns.RetentionSize, 1<<20), -1)}
+		if ns.Retention != nil || ns.RetentionSize != nil {
+			p.Retention = &catalog.Retention{Minutes: inUnits(ns.Retention, time.Minute), MiB: inUnits(ns.RetentionSize, 1<<20)}
 		}
-		if ns.isSet("quota") {
-			p.BacklogSize = &catalog.BacklogQuota{Size: ns.Quota, Time: -1, Policy: policy[cmp.Or(ns.WhenFull, c.Storage.WhenFull)]}
+		if ns.Quota != nil {
+			p.BacklogSize = &catalog.BacklogQuota{Size: *ns.Quota, Time: -1, Policy: policy[cmp.Or(ns.WhenFull, c.Storage.WhenFull)]}
 		}
-		if ns.isSet("deduplication") {
-			p.Deduplication = &ns.Deduplication
-		}
-		all[ns.Name] = p
+		all[name] = p
 	}
 	return all
+}
+
+// inUnits returns *n in whole units, rounded up. If n is nil it returns -1, which is Pulsar's value for no limit.
+func inUnits[N ~int64](n *N, unit N) int64 {
+	if n == nil {
+		return -1
+	}
+	return int64((*n + unit - 1) / unit)
 }

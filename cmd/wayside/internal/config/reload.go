@@ -5,15 +5,23 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"wayside/edge/setting"
 )
 
 // Update copies the reloadable keys of from into c. It returns the other keys that differ, which
 // take effect only after a restart; the result is never nil.
 func (c *Config) Update(from *Config) (needRestart []string) {
 	needRestart = []string{}
-	for _, path := range c.Settings().ChangedKeys(from.Settings()) {
-		if !c.apply(path, from) {
-			needRestart = append(needRestart, path)
+	wanted := from.Keys()
+	for i, k := range c.Keys() {
+		uplinkOff := section(k.Path) == "uplink" && c.Uplink.URL == ""
+		switch {
+		case slices.Equal(settingText(k.Value), settingText(wanted[i].Value)):
+		case k.Reloadable && !uplinkOff:
+			k.Value.CopyFrom(wanted[i].Value)
+		default:
+			needRestart = append(needRestart, k.Path)
 		}
 	}
 	return needRestart
@@ -22,112 +30,67 @@ func (c *Config) Update(from *Config) (needRestart []string) {
 // Reloaded returns the configuration that is in effect after a reload of from, and the keys that
 // need a restart. It fails if the reloaded keys cannot work together with the others.
 func (l *Loaded) Reloaded(from *Loaded) (next Config, needRestart []string, err error) {
-	mixed := Loaded{Config: l.Config}
+	mixed := Loaded{Config: l.Clone(), origins: l.origins}
 	needRestart = mixed.Update(&from.Config)
-	mixed.checkRuleReturns(func(path, format string, args ...any) {
-		err = exitError([]FieldError{from.Problem(path, format+" with the downlinks that are running; restart the broker instead", args...)})
-	})
+	var problems setting.Problems
+	mixed.checkComponents(&problems)
+	if len(problems) > 0 {
+		problems[0].Message += " while the keys that need a restart keep their values; restart the broker instead"
+		err = exitError(from.locate(problems[:1]))
+	}
 	return mixed.Config, needRestart, err
 }
 
-// apply copies one key and reports whether it is reloadable. Uplink keys are reloadable only
-// while the uplink is enabled.
-func (c *Config) apply(path string, from *Config) bool {
-	if strings.HasPrefix(path, "uplink.") && c.Uplink.URL == "" {
-		return false
-	}
-	switch path {
-	case "log.level":
-		c.Log.Level = from.Log.Level
-	case "rules":
-		c.Rules = from.Rules
-	case "uplink.rate_limit":
-		c.Uplink.RateLimit = from.Uplink.RateLimit
-	case "uplink.data_cap.monthly":
-		c.Uplink.MonthlyCap = from.Uplink.MonthlyCap
-	case "uplink.data_cap.reset_day":
-		c.Uplink.CapResetDay = from.Uplink.CapResetDay
-	case "uplink.schedule":
-		c.Uplink.Schedule = from.Uplink.Schedule
-	case "uplink.routes":
-		c.Uplink.Routes = from.Uplink.Routes
-	default:
-		return false
-	}
-	return true
-}
-
-// KeyInfo describes a configuration key for the generated reference.
-type KeyInfo struct {
-	Path       string // such as "storage.quota"
-	Env        string // the variable that sets it, such as "WAYSIDE_STORAGE_QUOTA"
-	Type       string // accepted values, such as "true or false"
-	Default    string // as written in a file; empty if there is none
-	Reloadable bool   // applied by a reload, without a restart
-}
-
-// Keys returns all keys in the order of the default file.
-func Keys() []KeyInfo {
-	defaults, running := Default(), Default()
-	running.Uplink.URL = "pulsar://cloud"
-	var all []KeyInfo
-	for _, k := range allFields() {
-		info := KeyInfo{Path: k.path, Env: envName(k.path), Type: k.expected, Reloadable: running.apply(k.path, &defaults)}
-		if k.get != nil {
-			info.Default = k.get(&defaults)
-		}
-		all = append(all, info)
-	}
-	return all
-}
-
-// Settings holds the value of each key as text. A list has one element for each of its items.
+// Settings holds the value of each key as text. A list or a map of groups has one element for each of them.
 type Settings map[string][]string
 
 // Settings returns the values of all keys, including secrets.
 func (c *Config) Settings() Settings {
-	s := Settings{
-		"mqtt.mappings":    listItems(c.MQTT.Mappings, Mapping{StoreQoS0: true}, mappingFields()),
-		"rules":            listItems(c.Rules, defaultRule(), ruleFields()),
-		"uplink.routes":    listItems(c.Uplink.Routes, defaultRoute(), routeFields()),
-		"uplink.downlinks": listItems(c.Uplink.Downlinks, defaultDownlink(), downlinkFields()),
-		"namespaces":       nil,
-	}
-	for _, ns := range c.Namespaces {
-		s["namespaces"] = append(s["namespaces"], ns.Name+" "+ns.policies())
-	}
-	slices.Sort(s["namespaces"])
-	for _, k := range allFields() {
-		if k.get != nil {
-			s[k.path] = []string{k.get(c)}
-		}
+	s := Settings{}
+	for _, k := range c.Keys() {
+		s[k.Path] = settingText(k.Value)
 	}
 	return s
 }
 
-// listItems formats each item with the keys that differ from their defaults.
-func listItems[T any](list []T, defaults T, keys []field[*T]) (items []string) {
-	for i := range list {
-		isDefault := func(k field[*T]) bool { return k.get(&list[i]) == k.get(&defaults) }
-		items = append(items, flowMapping(&list[i], slices.DeleteFunc(slices.Clone(keys), isDefault)))
+// settingText returns the entry of Settings for v. It omits the members of a group that have their default.
+func settingText(v setting.Value) (items []string) {
+	if v.Get != nil {
+		return []string{v.Get()}
+	}
+	defaults := itemKeys(v)
+	if defaults == nil {
+		return []string{format(v)}
+	}
+	for _, item := range v.Members() {
+		var changed []setting.Key
+		for i, m := range item.Value.Members() {
+			if format(m.Value) != format(defaults[i].Value) {
+				changed = append(changed, m)
+			}
+		}
+		items = append(items, strings.TrimSpace(item.Path+" "+format(setting.Group(changed))))
 	}
 	return items
 }
 
+// Text returns the value of a scalar key, or "" if s does not have it.
+func (s Settings) Text(path string) string { return strings.Join(s[path], "") }
+
 // DeleteSecrets removes the keys that can hold a secret.
 func (s Settings) DeleteSecrets() {
-	for _, k := range allFields() {
-		if k.secret {
-			delete(s, k.path)
+	for _, k := range new(Default()).Keys() {
+		if k.Secret {
+			delete(s, k.Path)
 		}
 	}
 }
 
 // ChangedKeys lists the keys of s that have another value in to, in the order of the default file.
 func (s Settings) ChangedKeys(to Settings) (changed []string) {
-	for _, k := range allFields() {
-		if old, known := s[k.path]; known && !slices.Equal(old, to[k.path]) {
-			changed = append(changed, k.path)
+	for _, k := range new(Default()).Keys() {
+		if old, known := s[k.Path]; known && !slices.Equal(old, to[k.Path]) {
+			changed = append(changed, k.Path)
 		}
 	}
 	return changed
@@ -136,15 +99,15 @@ func (s Settings) ChangedKeys(to Settings) (changed []string) {
 // Changes describes each difference from s to another configuration in one line, without secrets.
 func (s Settings) Changes(to Settings) (lines []string) {
 	changed := s.ChangedKeys(to)
-	for _, k := range allFields() {
-		switch old, now := s[k.path], to[k.path]; {
-		case !slices.Contains(changed, k.path):
-		case k.secret:
-			lines = append(lines, k.path+": changed")
-		case k.get == nil:
-			lines = append(lines, listChanges(k.path, old, now)...)
+	for _, k := range new(Default()).Keys() {
+		switch old, now := s[k.Path], to[k.Path]; {
+		case !slices.Contains(changed, k.Path):
+		case k.Secret:
+			lines = append(lines, k.Path+": changed")
+		case itemKeys(k.Value) != nil:
+			lines = append(lines, listChanges(k.Path, old, now)...)
 		default:
-			lines = append(lines, fmt.Sprintf("%s: %s -> %s", k.path, cmp.Or(strings.Join(old, ""), `""`), cmp.Or(now[0], `""`)))
+			lines = append(lines, fmt.Sprintf("%s: %s -> %s", k.Path, cmp.Or(strings.Join(old, ""), `""`), cmp.Or(now[0], `""`)))
 		}
 	}
 	return lines

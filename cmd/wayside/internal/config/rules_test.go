@@ -7,6 +7,8 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/component"
+	"wayside/edge/rules"
 )
 
 func TestRuleErrorsPointAtTheirCause(t *testing.T) {
@@ -68,7 +70,9 @@ rules:
 	first.Print(&shown)
 	cmdtest.WriteFile(t, "shown.yaml", []byte(shown.String()))
 	second, err := Load("shown.yaml", nil, cmdtest.Env())
-	if err != nil || !reflect.DeepEqual(first.Rules, second.Rules) {
+	if err != nil || !reflect.DeepEqual(rulesOf(&first), rulesOf(&second)) {
 		t.Errorf("%v: the rules differ after loading\n%s", err, &shown)
 	}
 }
+
+func rulesOf(cfg *Loaded) any { return component.Find[*rules.Component](cfg.Components).Rules }

@@ -7,90 +7,149 @@ import (
 	"strings"
 
 	"gopkg.in/yaml.v3"
+
+	"wayside/edge/setting"
 )
+
+// writeKeys writes the lines that open the sections of each key, and then calls write with the key's indentation
+// and the last part of its path. gap is written before each top-level entry.
+func writeKeys(w io.Writer, keys []setting.Key, gap string, write func(indent, name string, k setting.Key)) {
+	previous := ""
+	for _, k := range keys {
+		if section(k.Path) != section(previous) {
+			fmt.Fprint(w, gap)
+		}
+		parts := strings.Split(k.Path, ".")
+		last := len(parts) - 1
+		for i, part := range parts[:last] {
+			if !strings.HasPrefix(previous, strings.Join(parts[:i+1], ".")+".") {
+				fmt.Fprintf(w, "%s%s:\n", strings.Repeat("  ", i), part)
+			}
+		}
+		write(strings.Repeat("  ", last), parts[last], k)
+		previous = k.Path
+	}
+}
 
 // Print writes the effective configuration as YAML, with the source of each value in a comment.
 func (l *Loaded) Print(w io.Writer) {
-	group := ""
-	for _, k := range allFields() {
-		indent := ""
-		for i, part := range strings.Split(k.path, ".") {
-			depth := strings.Join(strings.SplitN(k.path, ".", i+2)[:i+1], ".")
-			if depth != k.path && !strings.HasPrefix(group+".", depth+".") {
-				fmt.Fprintf(w, "%s%s:\n", indent, part)
-			}
-			if depth == k.path {
-				l.printField(w, indent+part+":", k)
-			}
-			indent += "  "
+	line := func(text, path string) {
+		from := l.position(path, 0)
+		if from.line > 0 {
+			from.source += ":" + strconv.Itoa(from.line)
 		}
-		group = k.path
+		fmt.Fprintf(w, "%-42s # %s\n", text, from.source)
 	}
+	writeKeys(w, l.Keys(), "", func(indent, name string, k setting.Key) {
+		switch v := k.Value; {
+		case k.Secret && v.Get() != "":
+			line(indent+name+`: "***"`, k.Path)
+		case itemKeys(v) == nil || len(v.Members()) == 0:
+			line(indent+name+": "+format(v), k.Path)
+		default:
+			fmt.Fprintf(w, "%s%s:\n", indent, name)
+			for i, item := range v.Members() {
+				if v.Kind == setting.KindMap {
+					line(indent+"  "+strconv.Quote(item.Path)+": "+format(item.Value), join(k.Path, item.Path))
+				} else {
+					line(indent+"  - "+format(item.Value), fmt.Sprintf("%s[%d]", k.Path, i))
+				}
+			}
+		}
+	})
 }
 
-func (l *Loaded) printField(w io.Writer, name string, k field[*Config]) {
-	switch k.path {
-	case "namespaces":
-		l.printNamespaces(w, name)
-		return
-	case "mqtt.mappings":
-		printList(l, w, name, k.path, l.MQTT.Mappings, mappingFields())
-		return
-	case "rules":
-		printList(l, w, name, k.path, l.Rules, ruleFields())
-		return
-	case "uplink.routes":
-		printList(l, w, name, k.path, l.Uplink.Routes, routeFields())
-		return
-	case "uplink.downlinks":
-		printList(l, w, name, k.path, l.Uplink.Downlinks, downlinkFields())
-		return
-	}
-	value := yamlScalar(k.tags, k.get(&l.Config))
-	if k.secret && k.get(&l.Config) != "" {
-		value = `"***"`
-	}
-	printLine(w, name+" "+value, l.origin(k.path))
+const defaultFileHeader = `# Wayside's configuration, with every key and its default. Your own file needs only the keys that differ.
+#
+# Sizes: 512KiB, 32MiB, 2GiB (powers of two), 512KB, 32MB, 2GB (powers of ten), or a number of bytes.
+# Durations: 500ms, 90s, 15m, 36h, 7d.
+#
+# Flags override the file:     wayside serve -c FILE --set storage.quota=2GiB
+# So does the environment:     WAYSIDE_STORAGE_QUOTA=2GiB wayside serve -c FILE
+# Validate a file:             wayside config check -c FILE
+# Print the effective values:  wayside config show -c FILE
+`
+
+// DefaultFile returns a configuration file with every key, its description and its default.
+func DefaultFile() string {
+	var text strings.Builder
+	text.WriteString(defaultFileHeader)
+	writeKeys(&text, new(Default()).Keys(), "\n", func(indent, name string, k setting.Key) {
+		for _, line := range Describe(k, 118-len(indent)) {
+			fmt.Fprintf(&text, "%s# %s\n", indent, line)
+		}
+		value := format(k.Value)
+		if k.Listener != nil { // an IPv6 address that replaces it needs the quotes
+			value = strconv.Quote(k.Value.Get())
+		}
+		fmt.Fprintf(&text, "%s%s: %s\n", indent, name, value)
+	})
+	return text.String()
 }
 
-// printList prints a list of mappings, one per line.
-func printList[T any](cfg *Loaded, w io.Writer, name, path string, list []T, keys []field[*T]) {
-	if len(list) == 0 {
-		printLine(w, name+" []", cfg.origin(path))
-		return
+// Describe returns the help of k in lines of at most width columns. The keys of its items follow as an
+// indented table.
+func Describe(k setting.Key, width int) []string {
+	lines, members, column := wrap(k.Help, width), itemKeys(k.Value), 0
+	for _, m := range members {
+		column = max(column, len(m.Path))
 	}
-	fmt.Fprintln(w, name)
-	indent := name[:len(name)-len(strings.TrimLeft(name, " "))]
-	for i := range list {
-		printLine(w, indent+"  - "+flowMapping(&list[i], keys), cfg.origin(fmt.Sprintf("%s[%d]", path, i)))
-	}
-}
-
-// flowMapping formats the keys of from that are not empty on one line.
-func flowMapping[T any](from T, keys []field[T]) string {
-	var members []string
-	for _, k := range keys {
-		if text := k.get(from); text != "" {
-			members = append(members, k.path+": "+yamlScalar(k.tags, text))
+	for _, m := range members {
+		help, name := m.Help, m.Path
+		if m.Default != "" {
+			help += " Default: " + m.Default
+		}
+		for _, line := range wrap(help, width-column-4) {
+			lines, name = append(lines, fmt.Sprintf("  %-*s  %s", column, name, line)), ""
 		}
 	}
-	return "{" + strings.Join(members, ", ") + "}"
+	return lines
 }
 
-func printLine(w io.Writer, text string, from Position) {
-	if from.line > 0 {
-		fmt.Fprintf(w, "%-42s # %s:%d\n", text, from.source, from.line)
-		return
+func wrap(text string, width int) (lines []string) {
+	for word := range strings.FieldsSeq(text) {
+		if last := len(lines) - 1; last >= 0 && len(lines[last])+1+len(word) <= width {
+			lines[last] += " " + word
+		} else {
+			lines = append(lines, word)
+		}
 	}
-	fmt.Fprintf(w, "%-42s # %s\n", text, from.source)
+	return lines
 }
 
-// yamlScalar formats a scalar, quoting strings that YAML could misread.
-func yamlScalar(tags []string, text string) string {
-	if len(tags) > 1 || tags[0] != "!!str" {
-		return text
+// itemKeys returns the members of a new element if v is a list or a map of groups, and otherwise nil.
+func itemKeys(v setting.Value) []setting.Key {
+	if v.New == nil {
+		return nil
 	}
-	return yamlString(text)
+	if element, _ := v.New(""); element.Kind == setting.KindGroup {
+		return element.Members()
+	}
+	return nil
+}
+
+// format returns v as YAML on one line, or "" if it is absent. A group omits the members that are empty.
+func format(v setting.Value) string {
+	switch {
+	case v.Absent:
+		return ""
+	case v.Kind == setting.KindText:
+		return yamlString(v.Get())
+	case v.Get != nil:
+		return v.Get()
+	}
+	var items []string
+	for _, m := range v.Members() {
+		if text := format(m.Value); v.Kind == setting.KindList {
+			items = append(items, text)
+		} else if text != "" && text != `""` {
+			items = append(items, yamlString(m.Path)+": "+text)
+		}
+	}
+	if v.Kind == setting.KindList {
+		return "[" + strings.Join(items, ", ") + "]"
+	}
+	return "{" + strings.Join(items, ", ") + "}"
 }
 
 func yamlString(text string) string {

@@ -1,9 +1,203 @@
 package config
 
 import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
 	"wayside/cmd/wayside/internal/host"
+	"wayside/edge"
+	"wayside/edge/setting"
 	"wayside/uplink"
 )
+
+// Uplink is the uplink section.
+type Uplink struct {
+	URL string
+	// At most one authentication method is set: token, certificate, password or OAuth2.
+	Token, TokenFile                       string
+	CertFile, KeyFile                      string
+	User, Password, PasswordFile           string
+	Issuer, Audience, Scope, OAuth2KeyFile string
+
+	CAFile, ServerName             string
+	ProxyURL, ProxyCredentialsFile string
+	RateLimit, BatchSize           int64
+	BatchCount, InFlight           int
+	DedupWindow                    time.Duration
+	DataCap                        uplink.DataCap
+	Routes                         []uplink.Route
+	Downlinks                      []uplink.Downlink
+}
+
+func (u *Uplink) keys() []setting.Key {
+	const (
+		maxBatchCount = 1000      // the default of the official clients
+		maxBatchSize  = 512 << 10 // two batches must cross a 256 kbit/s link within the keepalive timeout
+		minInFlight   = 4         // a full batch is sent when the next starts, and a backlog lane gets a quarter of the window
+	)
+	address := setting.Key{Path: "uplink.url", Value: setting.Text(&u.URL, "a pulsar:// or pulsar+ssl:// URL", checkUplinkURL),
+		Help: `Service URL of the cloud cluster: pulsar://HOST:PORT or pulsar+ssl://HOST:PORT. Empty disables the
+		uplink. Set at most one of the methods in uplink.auth. Their files are read for each connection, so they can be
+		replaced in place. If a file is missing or invalid, the previous credentials stay in use and status reports it.`}
+	return slices.Concat([]setting.Key{address}, u.authKeys(), []setting.Key{
+		{Path: "uplink.tls.ca_file", Value: setting.File(&u.CAFile),
+			Help: `CA certificates that verify the cloud's certificate. The file is read for each connection. If empty,
+			the system CAs are used.`},
+		{Path: "uplink.tls.server_name", Value: setting.Text(&u.ServerName, "a host name", checkHost),
+			Help: `Name that the cloud's certificate must cover, also sent as SNI. Set it when you connect through a
+			forwarded port. If empty, the host in uplink.url is used.`},
+		{Path: "uplink.proxy.url", Value: setting.Text(&u.ProxyURL, "an http:// URL", checkProxyURL),
+			Help: `HTTP proxy for all connections to the cloud and its OAuth2 issuer, as http://HOST:PORT. It must allow
+			CONNECT to their ports, and it resolves their names. If empty, the uplink connects directly.`},
+		{Path: "uplink.proxy.credentials_file", Value: setting.File(&u.ProxyCredentialsFile),
+			Help: `File with USER:PASSWORD for Basic authentication to the proxy. The file is read for each connection.`},
+		{Path: "uplink.rate_limit", Value: rateLimit(&u.RateLimit), Reloadable: true,
+			Help: `Maximum bytes per second sent to the cloud, including retries. 0: no limit.`},
+		{Path: "uplink.batch.messages", Value: setting.Int(&u.BatchCount, 10, maxBatchCount), Default: "100",
+			Help: `Maximum number of messages in a batch of a backlog. The defaults of uplink.batch suit links of up to
+			about 100 Mbit/s; see docs/guides/cloud-connection.md for faster ones.`},
+		{Path: "uplink.batch.size", Value: setting.Size(&u.BatchSize, 8<<10, maxBatchSize), Default: "32KiB",
+			Help: `Target size of a batch before compression. If message sizes vary, a batch can reach twice this size
+			or 192KiB.`},
+		{Path: "uplink.batch.in_flight", Value: setting.Int(&u.InFlight, minInFlight, 32), Default: "6",
+			Help: `Initial number of unconfirmed batches. On a fast link the window grows to six times the bytes. A
+			higher value may need a higher limits.memory; the error gives the amount.`},
+		{Path: "uplink.dedup_window", Value: setting.Duration(&u.DedupWindow, time.Minute, 365*24*time.Hour), Default: "5h",
+			Help: `Time for which the cloud is known to remember the sequence ID of a disconnected producer. Keep it
+			below the cloud's brokerDeduplicationProducerInactivityTimeoutMinutes (6h by default). After a longer
+			outage, the uplink reads the topic back before it resends unconfirmed messages.`},
+		{Path: "uplink.data_cap.monthly", Value: setting.SizeOrZero(&u.DataCap.Monthly, uplink.MinDataCap, setting.MaxDisk), Reloadable: true,
+			Help: `Bytes that the link may carry per month in both directions, counted as a provider does: whole IP
+			packets, including TLS and retransmissions. At the cap all connections close until the next month. 0: no
+			cap. Otherwise at least 1MiB.`},
+		{Path: "uplink.data_cap.reset_day", Value: setting.Int(&u.DataCap.ResetDay, 1, 31), Default: "1", Reloadable: true,
+			Help: `Day of the month on which the data cap resets, 1 to 31. Shorter months use their last day.`},
+		{Path: "uplink.schedule", Value: setting.Text(&u.DataCap.Schedule, "time ranges such as 22:00-06:00", checkSchedule), Reloadable: true,
+			Help: `Times of day during which the link may be used, in the machine's time zone: 22:00-06:00, or several
+			ranges separated by commas. Empty: always.`},
+		{Path: "uplink.routes", Value: setting.List(&u.Routes, "a list of routes", route), Reloadable: true,
+			Help: `Rules that forward local topics to the cloud. Keys of a route:`},
+		{Path: "uplink.downlinks", Value: setting.List(&u.Downlinks, "a list of downlinks", downlink),
+			Help: `Cloud topics to copy to local topics, each through a durable subscription in the cloud. Messages from
+			a downlink are not forwarded again, and messages that this device has forwarded are skipped. Keys of a
+			downlink:`},
+	})
+}
+
+func (u *Uplink) authKeys() []setting.Key {
+	secret := func(p *string) setting.Value { return setting.Text(p, "a ${NAME} environment reference", nil) }
+	return []setting.Key{
+		{Path: "uplink.auth.token", Value: secret(&u.Token), Secret: true,
+			Help: `Token for the cloud, as ${NAME} to read it from an environment variable. Do not write the token
+			itself here.`},
+		{Path: "uplink.auth.token_file", Value: setting.File(&u.TokenFile), Help: `File that contains the token for the cloud.`},
+		{Path: "uplink.auth.tls.cert_file", Value: setting.File(&u.CertFile),
+			Help: `Client certificate for the cloud, in PEM, followed by its chain. It requires pulsar+ssl://.`},
+		{Path: "uplink.auth.tls.key_file", Value: setting.File(&u.KeyFile),
+			Help: `Private key of the client certificate, in unencrypted PEM.`},
+		{Path: "uplink.auth.basic.user", Value: anyName(&u.User), Help: `User name for basic authentication with the cloud.`},
+		{Path: "uplink.auth.basic.password", Value: secret(&u.Password), Secret: true,
+			Help: `Password for basic authentication, as ${NAME} to read it from an environment variable. Do not write
+			the password itself here.`},
+		{Path: "uplink.auth.basic.password_file", Value: setting.File(&u.PasswordFile),
+			Help: `File that contains the password for basic authentication.`},
+		{Path: "uplink.auth.oauth2.issuer", Value: setting.Text(&u.Issuer, "an https:// URL", checkIssuer),
+			Help: `URL of the OAuth2 issuer for the client credentials flow. If empty, the issuer in the key file is
+			used.`},
+		{Path: "uplink.auth.oauth2.audience", Value: anyName(&u.Audience),
+			Help: `Audience to request OAuth2 tokens for, if the issuer requires one.`},
+		{Path: "uplink.auth.oauth2.scope", Value: anyName(&u.Scope),
+			Help: `Space-separated OAuth2 scopes to request, in addition to those in the key file.`},
+		{Path: "uplink.auth.oauth2.key_file", Value: setting.File(&u.OAuth2KeyFile),
+			Help: `OAuth2 key file in the format of Pulsar's clients: JSON with client_id and client_secret.`},
+	}
+}
+
+// sameTopic is the template of a topic with the same name on the other side.
+const sameTopic = "{tenant}/{namespace}/{topic}"
+
+func route(r *uplink.Route) setting.Value {
+	return setting.Group([]setting.Key{
+		{Path: "name", Value: setting.NonEmpty(&r.Name, "a name"),
+			Help: `Identifies the route in status and commands. A renamed route continues at its position. Default:
+			derived from the from key.`},
+		{Path: "from", Value: setting.NonEmpty(&r.From, "a topic or pattern"), Required: true,
+			Help: `A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters within a
+			part, and {edge} is the edge ID. All partitions of a topic match.`},
+		{Path: "to", Value: setting.NonEmpty(&r.To, "a topic template"), Default: sameTopic,
+			Help: `The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
+			text that each * matched.`},
+		{Path: "forward", Value: setting.Enum(&r.Forward, "stored", "acknowledged"), Default: "stored",
+			Help: `stored forwards every message. acknowledged forwards messages, in order, after a local subscription
+			has acknowledged them.`},
+		{Path: "subscription", Value: setting.NonEmpty(&r.Subscription, "a subscription name"),
+			Help: `The local subscription for forward: acknowledged.`},
+		{Path: "compression", Value: setting.Enum(&r.Compression, "none", "lz4", "zstd"), Default: "none",
+			Help: `none, lz4 or zstd.`},
+		{Path: "provenance", Value: setting.Enum(&r.Provenance, "none", "id", "full"), Default: "id",
+			Help: `Properties to add to each message: none, id (one short property) or full.`},
+		{Path: "order", Value: setting.Enum(&r.Order, "fifo", "live-first"), Default: "fifo",
+			Help: `fifo keeps all messages in order. live-first sends new messages ahead of the backlog after an outage.
+			Each lane is ordered and named in the property wayside.lane.`},
+		{Path: "mix_ordering_keys", Value: setting.Bool(&r.MixOrderingKeys),
+			Help: `true lets messages with different ordering keys share a batch. This saves bandwidth, but a Key_Shared
+			subscription in the cloud dispatches the whole batch to one consumer. Default: false.`},
+		{Path: "batch_by_key", Value: setting.Bool(&r.BatchByKey),
+			Help: `true lets only consecutive messages with the same key share a batch, as Key_Shared subscriptions in
+			the cloud require. Alternating keys are then sent singly. Default: false.`},
+		{Path: "linger", Value: setting.Duration(&r.Linger, 0, 24*time.Hour),
+			Help: `How long a message may wait on disk for others to fill a batch, up to 24h. This saves much of the
+			traffic of small messages; see docs/guides/metered-links.md. Default: 0, send at once.`},
+		{Path: "dead_letter_topic", Value: setting.NonEmpty(&r.DeadLetterTopic, "a topic template"), Default: "{tenant}/{namespace}/wayside.dlq",
+			Help: `The local topic for messages that the cloud permanently refuses, with the placeholders of to.`},
+		{Path: "apply_ttl", Value: setting.Bool(&r.ApplyTTL),
+			Help: `true lets a time to live drop messages that have not been forwarded. Default: false.`},
+		{Path: "rate_limit", Value: rateLimit(&r.RateLimit),
+			Help: `Maximum bytes per second for this route, in addition to uplink.rate_limit. Default: 0, no limit.`},
+	})
+}
+
+func downlink(d *uplink.Downlink) setting.Value {
+	return setting.Group([]setting.Key{
+		{Path: "from", Value: setting.NonEmpty(&d.From, "a cloud topic"), Required: true,
+			Help: `One cloud topic with all its partitions, as topic or tenant/namespace/topic. It can contain {edge}.
+			Patterns are not allowed.`},
+		{Path: "to", Value: setting.NonEmpty(&d.To, "a topic template"), Default: sameTopic,
+			Help: `The local topic. It can contain {edge}, {tenant}, {namespace} and {topic}.`},
+		{Path: "subscription", Value: setting.NonEmpty(&d.Subscription, "a name"), Default: "wayside.{edge}",
+			Help: `The subscription name in the cloud, which must be unique per device.`},
+		{Path: "start", Value: setting.Enum(&d.Start, "latest", "earliest"), Default: "latest",
+			Help: `The initial position of a new subscription: latest or earliest.`},
+	})
+}
+
+func rateLimit(p *int64) setting.Value { return setting.SizeOrZero(p, 1<<10, setting.MaxDisk) }
+
+func checkSchedule(s string) error { return uplink.DataCap{Schedule: s}.Validate() }
+
+func checkUplinkURL(s string) error {
+	if s == "" {
+		return nil
+	}
+	if err := setting.CheckNoUserInfo(s); err != nil {
+		return err
+	}
+	_, err := uplink.Hosts(s)
+	return err
+}
+
+func checkProxyURL(s string) error {
+	if s == "" {
+		return nil
+	}
+	if err := setting.CheckNoUserInfo(s); err != nil {
+		return fmt.Errorf("%w; use uplink.proxy.credentials_file", err)
+	}
+	_, err := (&uplink.Proxy{URL: s}).Address()
+	return err
+}
 
 // memoryPerProducer is how many bytes of limits.memory allow one open producer for a backlog.
 const memoryPerProducer = 256 << 10
@@ -11,39 +205,25 @@ const memoryPerProducer = 256 << 10
 // UplinkOptions converts the configuration to uplink options. The caller sets the credentials, the
 // store and the logger.
 func UplinkOptions(c *Config, edgeID string) uplink.Options {
-	o := uplink.DefaultOptions()
-	o.URL, o.EdgeID = c.Uplink.URL, edgeID
-	o.RateLimit, o.DedupWindow = c.Uplink.RateLimit, c.Uplink.DedupWindow
-	o.BatchMessages, o.WindowMessages = int(c.Uplink.BatchCount), int(c.Uplink.BatchCount*c.Uplink.InFlight)
-	o.BatchBytes, o.WindowBytes = int(c.Uplink.BatchSize), int(c.Uplink.BatchSize*c.Uplink.InFlight)
-	o.DataCap, o.Descriptors = c.DataCap(), host.VisitDescriptors
+	o, u := uplink.DefaultOptions(), &c.Uplink
+	o.URL, o.EdgeID, o.Routes, o.Downlinks = u.URL, edgeID, u.Routes, u.Downlinks
+	o.RateLimit, o.DedupWindow = u.RateLimit, u.DedupWindow
+	o.BatchMessages, o.WindowMessages = u.BatchCount, u.BatchCount*u.InFlight
+	o.BatchBytes, o.WindowBytes = int(u.BatchSize), int(u.BatchSize)*u.InFlight
+	o.DataCap, o.Descriptors = u.DataCap, host.VisitDescriptors
 	o.MaxMessageSize, o.MaxUncompressedSize = int(c.Limits.MessageSize), c.MaxUncompressedSize()
 	o.MaxProducers = int(max(1, c.Limits.Memory/memoryPerProducer))
 	o.SelfAddresses = selfAddresses(c)
-	o.Routes = UplinkRoutes(c)
-	for _, d := range c.Uplink.Downlinks {
-		o.Downlinks = append(o.Downlinks, uplink.Downlink{From: d.From, To: d.To, Subscription: d.Subscription, Start: uplink.Start(d.Start)})
-	}
 	return o
 }
 
-// DataCap returns the uplink's data cap and schedule.
-func (c *Config) DataCap() uplink.DataCap {
-	return uplink.DataCap{Monthly: c.Uplink.MonthlyCap, ResetDay: int(c.Uplink.CapResetDay), Schedule: c.Uplink.Schedule}
-}
+// routes implements component.Routes.
+type routes struct{ *Config }
 
-// UplinkRoutes converts the configured routes.
-func UplinkRoutes(c *Config) (all []uplink.Route) {
-	for _, r := range c.Uplink.Routes {
-		all = append(all, r.toUplink())
-	}
-	return all
-}
+// options uses a placeholder for an edge ID that is not configured.
+func (r routes) options() uplink.Options { return UplinkOptions(r.Config, cmp.Or(r.Edge.ID, "edge")) }
 
-func (r *Route) toUplink() uplink.Route {
-	return uplink.Route{
-		Name: r.Name, From: r.From, To: r.To, Forward: uplink.Forward(r.Forward), Subscription: r.Subscription,
-		Compression: uplink.Compression(r.Compression), Provenance: uplink.Provenance(r.Provenance), DeadLetterTopic: r.DeadLetterTopic, RateLimit: r.RateLimit, ApplyTTL: r.ApplyTTL,
-		Order: uplink.Order(r.Order), MixOrderingKeys: r.MixOrderingKeys, BatchByKey: r.BatchByKey, Linger: r.Linger,
-	}
-}
+func (r routes) Forwards(t edge.TopicName) bool              { return uplink.Forwards(r.options(), t) }
+func (r routes) Reserves(t edge.TopicName) bool              { return uplink.Reserves(r.options(), t) }
+func (r routes) DownlinkTargets() []edge.TopicName           { return uplink.DownlinkTargets(r.options()) }
+func (r routes) ReturnsTo(t edge.TopicName) []edge.TopicName { return uplink.ReturnsTo(r.options(), t) }

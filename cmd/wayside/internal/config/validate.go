@@ -2,118 +2,79 @@ package config
 
 import (
 	"fmt"
-	"slices"
+	"os"
 	"strings"
 
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/component"
+	"wayside/edge/setting"
 	"wayside/edge/units"
 	"wayside/uplink"
 )
 
-// validate checks the constraints that involve more than one key.
-func (l *Loaded) validate() []FieldError {
-	var found []FieldError
-	report := func(path, format string, args ...any) {
-		found = append(found, l.Problem(path, format, args...))
+// Site returns the part of c that components depend on.
+func (c *Config) Site() *component.Site {
+	return &component.Site{
+		AuthEnabled: c.Auth.Enabled, StorageQuota: c.Storage.Quota, MaxMessageSize: int(c.Limits.MessageSize),
+		UplinkEnabled: c.Uplink.URL != "", Routes: routes{c}, ReadFile: readFile,
 	}
+}
+
+func readFile(name string) ([]byte, error) {
+	data, err := os.ReadFile(name)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %s", name, exit.OSReason(err))
+	}
+	return data, nil
+}
+
+// validate checks the constraints that involve more than one key.
+func (l *Loaded) validate() (problems setting.Problems) {
+	l.checkSizes(&problems)
+	l.checkListeners(&problems)
+	l.checkAuth(&problems)
+	l.checkNamespaces(&problems)
+	l.checkUplink(&problems)
+	l.checkComponents(&problems)
+	return problems
+}
+
+func (l *Loaded) checkComponents(problems *setting.Problems) {
+	site := l.Site()
+	site.IsSet = l.isSet
+	for _, c := range l.Components {
+		c.Validate(site, problems)
+	}
+}
+
+func (l *Loaded) checkSizes(problems *setting.Problems) {
+	// The send window needs this many bytes of limits.memory for each of its bytes, and for each of its messages.
+	const memoryPerByte, memoryPerMessage = 80, 24 << 10
+	size, u := units.FormatSize, &l.Uplink
 	if l.Storage.FileLimit != 0 && l.Storage.FileLimit < l.Storage.Quota {
-		report("storage.file_limit", "%s is less than storage.quota (%s)", units.FormatSize(l.Storage.FileLimit), units.FormatSize(l.Storage.Quota))
+		problems.Add("storage.file_limit", "%s is less than storage.quota (%s)", size(l.Storage.FileLimit), size(l.Storage.Quota))
 	}
 	if l.Limits.MessageSize > l.Limits.Memory/4 {
-		report("limits.message_size", "%s exceeds a quarter of limits.memory (%s)", units.FormatSize(l.Limits.MessageSize), units.FormatSize(l.Limits.Memory))
+		problems.Add("limits.message_size", "%s exceeds a quarter of limits.memory (%s)", size(l.Limits.MessageSize), size(l.Limits.Memory))
 	}
-	if minimum := l.Uplink.InFlight * max(l.Uplink.BatchSize*memoryPerByte, l.Uplink.BatchCount*memoryPerMessage); minimum > l.Limits.Memory {
-		report("limits.memory", "%s is too small for uplink.batch, which needs %dMiB", units.FormatSize(l.Limits.Memory), (minimum-1)>>20+1)
+	if minimum := int64(u.InFlight) * max(u.BatchSize*memoryPerByte, int64(u.BatchCount)*memoryPerMessage); minimum > l.Limits.Memory {
+		problems.Add("limits.memory", "%s is too small for uplink.batch, which needs %dMiB", size(l.Limits.Memory), (minimum-1)>>20+1)
 	}
-	l.checkListeners(report)
-	l.checkAuth(report)
-	l.checkMQTT(report)
-	l.checkKafka(report)
-	l.checkUplink(report)
-	l.checkRuleReturns(report)
-	return found
 }
 
-func (l *Loaded) checkUplink(report func(path, format string, args ...any)) {
+func (l *Loaded) checkUplink(problems *setting.Problems) {
 	u := l.Uplink
-	_, urlGiven := l.origins["uplink.url"]
+	urlGiven := l.isSet("uplink.url")
 	switch {
 	case len(u.Routes) > 0 && !urlGiven:
-		report("uplink.routes", "requires uplink.url (set it to \"\" to disable the uplink)")
+		problems.Add("uplink.routes", "requires uplink.url (set it to \"\" to disable the uplink)")
 	case len(u.Downlinks) > 0 && !urlGiven:
-		report("uplink.downlinks", "requires uplink.url (set it to \"\" to disable the uplink)")
+		problems.Add("uplink.downlinks", "requires uplink.url (set it to \"\" to disable the uplink)")
 	}
 	if len(u.Routes)+len(u.Downlinks) > 0 {
-		l.checkRoutes(report)
+		l.checkRoutes(problems)
 	}
-	l.checkUplinkAuth(report)
-}
-
-// checkListeners checks that addresses are distinct and that the TLS keys match the listeners.
-func (l *Loaded) checkListeners(report func(path, format string, args ...any)) {
-	tlsKey, all := "", l.Listeners()
-	for i, spec := range all {
-		if j := slices.IndexFunc(all[:i], spec.conflictsWith); j >= 0 {
-			report(spec.Key, "%s is already used by %s", spec.Address, all[j].Key)
-		}
-		if spec.TLS {
-			tlsKey = spec.Key
-		}
-	}
-	if l.Listen.Pulsar == "" && l.Listen.PulsarTLS == "" {
-		report("listen.pulsar", "must be set unless listen.pulsar_tls is set")
-	}
-	for _, f := range []struct{ path, value string }{{"tls.cert_file", l.TLS.CertFile}, {"tls.key_file", l.TLS.KeyFile}} {
-		if tlsKey != "" && f.value == "" {
-			report(tlsKey, "requires %s", f.path)
-		}
-	}
-	for _, f := range []struct{ path, value string }{
-		{"tls.cert_file", l.TLS.CertFile}, {"tls.key_file", l.TLS.KeyFile}, {"tls.client_ca_file", l.TLS.ClientCAFile},
-	} {
-		if tlsKey == "" && f.value != "" {
-			report(f.path, "requires a TLS listener, such as listen.pulsar_tls")
-		}
-	}
-}
-
-// checkAuth checks that some client can authenticate, and that no auth key is silently ignored.
-func (l *Loaded) checkAuth(report func(path, format string, args ...any)) {
-	a := &l.Auth
-	if a.Enabled && a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.JWKSFile+a.JWKSURL+a.PasswordFile+l.TLS.ClientCAFile == "" {
-		report("auth.enabled", "requires one of auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role")
-	}
-	if a.Metrics && !a.Enabled {
-		report("auth.authenticate_metrics", "requires auth.enabled: true")
-	}
-	l.checkJWKS(report)
-	if _, isSet := l.origins["auth.enabled"]; isSet {
-		return
-	}
-	for _, f := range []struct{ path, value string }{
-		{"auth.anonymous_role", a.Anonymous}, {"auth.token.secret_key_file", a.SecretKeyFile}, {"auth.token.public_key_file", a.PublicKeyFile},
-		{"auth.token.jwks_file", a.JWKSFile}, {"auth.token.jwks_url", a.JWKSURL},
-		{"auth.basic.htpasswd_file", a.PasswordFile}, {"auth.superuser_roles", strings.Join(a.Superusers, ",")},
-	} {
-		if f.value != "" {
-			report(f.path, "requires auth.enabled: true")
-		}
-	}
-}
-
-func (l *Loaded) checkJWKS(report func(path, format string, args ...any)) {
-	const needsJWKS = "requires auth.token.jwks_file or auth.token.jwks_url"
-	switch a := &l.Auth; {
-	case a.JWKSFile != "" && a.JWKSURL != "":
-		report("auth.token.jwks_url", "cannot be combined with auth.token.jwks_file")
-	case a.JWKSFile+a.JWKSURL != "":
-		if a.Audience == "" {
-			report("auth.token.audience", "is required with a JWKS, to reject tokens issued for other services")
-		}
-	case a.Audience != "":
-		report("auth.token.audience", needsJWKS)
-	case a.Issuer != "":
-		report("auth.token.issuer", needsJWKS)
-	}
+	l.checkUplinkAuth(problems)
 }
 
 // uplinkAuthMethods lists the key prefix and the required key of each uplink authentication method.
@@ -126,13 +87,13 @@ var uplinkAuthMethods = []struct{ group, required string }{
 }
 
 // checkUplinkAuth checks that at most one authentication method is set and that it is complete.
-func (l *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) {
+func (l *Loaded) checkUplinkAuth(problems *setting.Problems) {
 	set := map[string]bool{}
 	var order []string
-	for _, k := range uplinkFields() {
-		if k.decodeList == nil && k.get(&l.Config) != "" {
-			set[k.path] = true
-			order = append(order, k.path)
+	for _, k := range l.Uplink.keys() {
+		if k.Value.Get != nil && k.Value.Get() != "" {
+			set[k.Path] = true
+			order = append(order, k.Path)
 		}
 	}
 	previous := ""
@@ -142,10 +103,10 @@ func (l *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) 
 				continue
 			}
 			if previous != "" {
-				report(path, "cannot be combined with %s", previous)
+				problems.Add(path, "cannot be combined with %s", previous)
 			}
 			if !set[method.required] {
-				report(path, "requires %s", method.required)
+				problems.Add(path, "requires %s", method.required)
 			}
 			previous = path
 			break
@@ -153,50 +114,50 @@ func (l *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) 
 	}
 	switch u := &l.Uplink; {
 	case u.CertFile != "" && u.KeyFile == "":
-		report("uplink.auth.tls.cert_file", "requires uplink.auth.tls.key_file")
+		problems.Add("uplink.auth.tls.cert_file", "requires uplink.auth.tls.key_file")
 	case u.Password != "" && u.PasswordFile != "":
-		report("uplink.auth.basic.password", "cannot be combined with uplink.auth.basic.password_file")
+		problems.Add("uplink.auth.basic.password", "cannot be combined with uplink.auth.basic.password_file")
 	case u.User != "" && u.Password+u.PasswordFile == "":
-		report("uplink.auth.basic.user", "requires uplink.auth.basic.password_file")
+		problems.Add("uplink.auth.basic.user", "requires uplink.auth.basic.password_file")
 	}
 	if l.Uplink.ProxyCredentialsFile != "" && l.Uplink.ProxyURL == "" {
-		report("uplink.proxy.credentials_file", "requires uplink.proxy.url")
+		problems.Add("uplink.proxy.credentials_file", "requires uplink.proxy.url")
 	}
 	if l.Uplink.URL == "" || strings.HasPrefix(l.Uplink.URL, "pulsar+ssl://") {
 		return
 	}
 	for _, path := range []string{"uplink.auth.tls.cert_file", "uplink.tls.ca_file", "uplink.tls.server_name"} {
 		if set[path] {
-			report(path, "requires a pulsar+ssl:// URL, but uplink.url is %s", l.Uplink.URL)
+			problems.Add(path, "requires a pulsar+ssl:// URL, but uplink.url is %s", l.Uplink.URL)
 		}
 	}
 }
 
 // checkRoutes validates each route and downlink alone, so that errors have a position, and then all
 // together to detect duplicate names and loops.
-func (l *Loaded) checkRoutes(report func(path, format string, args ...any)) {
-	o := UplinkOptions(&l.Config, "edge")
-	if l.Edge.ID != "" {
-		o.EdgeID = l.Edge.ID
-	}
-	valid := true
-	for i := range o.Routes {
+func (l *Loaded) checkRoutes(problems *setting.Problems) {
+	o, before := routes{&l.Config}.options(), len(*problems)
+	checkAlone := func(path string, routes []uplink.Route, downlinks []uplink.Downlink) {
 		single := o
-		single.Routes, single.Downlinks, single.SelfAddresses = o.Routes[i:i+1], nil, nil
+		single.Routes, single.Downlinks, single.SelfAddresses = routes, downlinks, nil
 		for _, text := range uplinkErrors(single) {
-			valid = false
-			report(fmt.Sprintf("uplink.routes[%d]", i), "%s", text)
+			problems.Add(path, "%s", text)
+		}
+	}
+	for i, r := range o.Routes {
+		switch path, follows := fmt.Sprintf("uplink.routes[%d]", i), r.Forward == "acknowledged"; {
+		case follows && r.Subscription == "":
+			problems.Add(path, "missing subscription, which forward: acknowledged requires")
+		case !follows && r.Subscription != "":
+			problems.Add(path+".subscription", "requires forward: acknowledged")
+		default:
+			checkAlone(path, o.Routes[i:i+1], nil)
 		}
 	}
 	for i := range o.Downlinks {
-		single := o
-		single.Routes, single.Downlinks, single.SelfAddresses = nil, o.Downlinks[i:i+1], nil
-		for _, text := range uplinkErrors(single) {
-			valid = false
-			report(fmt.Sprintf("uplink.downlinks[%d]", i), "%s", text)
-		}
+		checkAlone(fmt.Sprintf("uplink.downlinks[%d]", i), nil, o.Downlinks[i:i+1])
 	}
-	if !valid {
+	if len(*problems) > before {
 		return
 	}
 	for _, text := range uplinkErrors(o) {
@@ -204,7 +165,7 @@ func (l *Loaded) checkRoutes(report func(path, format string, args ...any)) {
 		if strings.HasPrefix(text, "downlink ") {
 			path = "uplink.downlinks"
 		}
-		report(path, "%s", text)
+		problems.Add(path, "%s", text)
 	}
 }
 

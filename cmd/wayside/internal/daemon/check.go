@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
+	"wayside/edge/setting"
 	"wayside/edge/units"
 )
 
@@ -41,7 +43,7 @@ func checkNewProblems(running, cfg *config.Loaded) error {
 func describeProblems(cfg *config.Loaded, all []problem) (warnings []string, err error) {
 	var lines []string
 	for _, p := range all {
-		if line := cfg.Problem(p.key, "%s", p.message).String(); p.fatal {
+		if line := cfg.Locate(setting.Problem{Path: p.key, Message: p.message}).String(); p.fatal {
 			lines = append(lines, line)
 		} else {
 			warnings = append(warnings, line)
@@ -53,27 +55,47 @@ func describeProblems(cfg *config.Loaded, all []problem) (warnings []string, err
 	return warnings, err
 }
 
-func findProblems(cfg *config.Loaded) (all []problem) {
-	// If this user cannot use the data directory, the broker runs as another one, who may have more permissions.
-	otherUser := cfg.UsesUserDataDir() || host.BelongsToAnother(cfg.Storage.Path)
-	report := func(key string, err error, paths ...string) {
-		denied := func(path string) bool { return errors.Is(unix.Access(path, unix.R_OK), fs.ErrPermission) }
-		if otherUser && slices.ContainsFunc(paths, denied) {
-			all = append(all, problem{key, "not checked, because this user cannot read it; run the check as the broker's user", false})
-		} else if err != nil {
-			all = append(all, problem{key, err.Error(), true})
-		}
+// checker collects the problems of a configuration. It implements component.Checker.
+type checker struct {
+	otherUser bool // the broker runs as another user, who may have more permissions
+	problems  []problem
+}
+
+func (c *checker) warn(key string, message ...string) {
+	c.problems = append(c.problems, problem{key: key, message: strings.Join(message, " ")})
+}
+
+// report adds err, unless it is nil or caused by this user's lack of access to one of the paths.
+func (c *checker) report(key string, err error, paths ...string) {
+	denied := func(path string) bool { return errors.Is(unix.Access(path, unix.R_OK), fs.ErrPermission) }
+	if c.otherUser && slices.ContainsFunc(paths, denied) {
+		c.warn(key, "not checked, because this user cannot read it; run the check as the broker's user")
+	} else if err != nil {
+		c.problems = append(c.problems, problem{key, err.Error(), true})
 	}
-	if !otherUser {
+}
+
+func (c *checker) File(key, name string, load func() error, _ string) { c.report(key, load(), name) }
+func (c *checker) Note(_, _ string)                                   {}
+
+func (c *checker) Advertised(key, address, _ string) {
+	if net.ParseIP(config.AdvertisedHost(address)).IsUnspecified() {
+		c.warn(key, "other machines cannot connect to an unspecified address; give this machine's name, or leave it empty")
+	}
+}
+
+func findProblems(cfg *config.Loaded) []problem {
+	c := &checker{otherUser: cfg.UsesUserDataDir() || host.BelongsToAnother(cfg.Storage.Path)}
+	if !c.otherUser {
 		_, err := host.InspectDataDir(cfg.Storage.Path)
-		report("storage.path", err)
+		c.report("storage.path", err)
 	} else if !cfg.UsesUserDataDir() {
-		all = append(all, problem{"storage.path", "not checked, because this user cannot write there; run the check as the broker's user", false})
+		c.warn("storage.path", "not checked, because this user cannot write there; run the check as the broker's user")
 	}
 	for _, spec := range cfg.Listeners() {
 		name, _, _ := net.SplitHostPort(spec.Address) // validated by config.Load
 		if l, err := net.Listen("tcp", net.JoinHostPort(name, "0")); err != nil {
-			report(spec.Key, errors.New("this machine cannot listen on "+spec.Address+": "+exit.NetCause(err).Error()))
+			c.report(spec.Key, errors.New("this machine cannot listen on "+spec.Address+": "+exit.NetCause(err).Error()))
 		} else {
 			_ = l.Close() // it has no connections
 		}
@@ -87,33 +109,31 @@ func findProblems(cfg *config.Loaded) (all []problem) {
 	}
 	for _, f := range files {
 		_, err := f.Read()
-		report(f.KeyOf(err), err, f.Paths...)
-	}
-	if cfg.MQTTEnabled() && cfg.MQTT.ACLFile != "" {
-		_, err := creds.ReadACL(cfg.MQTT.ACLFile)
-		report("mqtt.acl_file", err, cfg.MQTT.ACLFile)
+		c.report(f.KeyOf(err), err, f.Paths...)
 	}
 	inbound.Files = nil // only the warning about the certificate's dates remains
 	for _, text := range inbound.Warnings() {
-		all = append(all, problem{"tls.cert_file", text, false})
+		c.warn("tls.cert_file", text)
 	}
-	return append(all, findMistakes(&cfg.Config)...)
+	c.findMistakes(&cfg.Config)
+	for _, part := range cfg.Components {
+		part.Check(cfg.Site(), c)
+	}
+	return c.problems
 }
 
-// findMistakes returns the values that are valid but can hardly be meant.
-func findMistakes(c *config.Config) (all []problem) {
-	warn := func(applies bool, key string, message ...string) {
-		if applies {
-			all = append(all, problem{key: key, message: strings.Join(message, " ")})
+// findMistakes warns of the values that are valid but can hardly be meant.
+func (c *checker) findMistakes(cfg *config.Config) {
+	c.Advertised("listen.advertised", cfg.Listen.Advertised, "")
+	if cfg.Auth.Enabled && len(cfg.Auth.Superusers) == 0 {
+		c.warn("auth.enabled", "without auth.superuser_roles, no client can grant permissions or read the status")
+	}
+	if cfg.Storage.SegmentSize > cfg.FileLimit()/4 {
+		c.warn("storage.segment_size", "the journal keeps several segments, so the files will exceed their limit of", units.FormatSize(cfg.FileLimit()))
+	}
+	for _, name := range slices.Sorted(maps.Keys(cfg.Namespaces)) {
+		if quota := cfg.Namespaces[name].Quota; quota != nil && *quota > cfg.Storage.Quota {
+			c.warn("namespaces."+name+".quota", "never applies, because storage.quota is only", units.FormatSize(cfg.Storage.Quota))
 		}
 	}
-	const unspecified = "other machines cannot connect to an unspecified address; give this machine's name, or leave it empty"
-	warn(net.ParseIP(config.AdvertisedHost(c.Listen.Advertised)).IsUnspecified(), "listen.advertised", unspecified)
-	warn(net.ParseIP(config.AdvertisedHost(c.Kafka.Advertised)).IsUnspecified(), "kafka.advertised", unspecified)
-	warn(c.Auth.Enabled && len(c.Auth.Superusers) == 0, "auth.enabled", "without auth.superuser_roles, no client can grant permissions or read the status")
-	warn(c.Storage.SegmentSize > c.FileLimit()/4, "storage.segment_size", "the journal keeps several segments, so the files will exceed their limit of", units.FormatSize(c.FileLimit()))
-	for _, ns := range c.Namespaces {
-		warn(ns.Quota > c.Storage.Quota, "namespaces."+ns.Name+".quota", "never applies, because storage.quota is only", units.FormatSize(c.Storage.Quota))
-	}
-	return all
 }

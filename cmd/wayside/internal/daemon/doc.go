@@ -1,19 +1,17 @@
-// Package daemon assembles a broker from its components and manages its lifetime.
+// Package daemon wires the core and the components into a broker, and manages its lifetime. It names no
+// component: it runs those of the configuration, which come from package components.
 //
 // # Startup
 //
-// [Run] starts the components from the inside out:
+// [Run] starts the parts from the inside out:
 //
 //  1. Check the data directory, bind the listeners and read the credential files. Nothing has been
 //     written so far.
 //  2. Set the memory limit, open the store and resolve the edge ID.
-//  3. Create the uplink and the rules, open the broker, and start them. They are created first
-//     because the broker asks them which subscriptions a new topic needs.
-//  4. Open the history, start the health monitor and the front ends, and notify systemd. The
-//     monitor also samples the history. MQTT is the first front end, so that the wills of a
-//     previous run precede every new message.
-//
-// A new front end is started in startFrontEnds.
+//  3. Create the uplink, open the components, and then open the broker, which asks both of them
+//     which subscriptions a new topic needs. Start the uplink.
+//  4. Open the history and start the health monitor, which also samples the history.
+//  5. Start the components, the Pulsar listeners and the HTTP server, and notify systemd.
 //
 // # Shutdown
 //
@@ -32,6 +30,5 @@
 // # Endpoints and metrics
 //
 // The daemon supplies the parts of the admin API that involve more than the broker: uplink control,
-// MQTT sessions, backups, health, and the metrics of the uplink, the rules, MQTT, Kafka, the disk
-// and the TLS certificate.
+// backups, health, and the metrics of the uplink, the disk and the TLS certificate.
 package daemon

@@ -7,55 +7,26 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
+	"wayside/edge"
 	"wayside/edge/admin"
 	"wayside/edge/admin/console"
+	"wayside/edge/component"
 	"wayside/edge/frontend/clients"
-	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/pulsar"
 )
 
+// startFrontEnds starts those of the core: the Pulsar protocol and the HTTP server.
 func (s *server) startFrontEnds() error {
-	s.admission = listener.NewAdmission(s.broker.Memory(), openFileLimit())
-	if err := s.startMQTT(); err != nil {
-		return err
-	}
-	if err := s.startKafka(); err != nil {
-		return err
-	}
-	pulsarServer, err := s.startPulsar()
-	if err != nil {
-		return err
-	}
-	s.pulsarServer.Store(pulsarServer)
-	if err := s.startAdmin(pulsarServer); err != nil {
-		return err
-	}
-	s.listeners.logAddresses(s.log, &s.Config)
-	return nil
-}
-
-func (s *server) startPulsar() (*pulsar.Server, error) {
 	server, err := pulsar.New(s.broker, s.pulsarOptions())
 	if err != nil {
-		return nil, exit.New(exit.Usage, "invalid configuration", "listen.advertised", err.Error())
+		return exit.New(exit.Usage, "invalid configuration", "listen.advertised", err.Error())
 	}
-	stop := func(ctx context.Context) error { return s.closeClients(ctx, server.Close) }
-	s.serveEndpoints("clients", server.Serve, stop, listener.Endpoint{Listener: s.listeners.pulsar}, s.secure(s.listeners.pulsarTLS))
-	return server, nil
-}
-
-// closeClients gives clients clientsTimeout to read their pending responses, and then disconnects
-// them so that the remaining shutdown steps have time. Unacknowledged messages are redelivered
-// later.
-func (s *server) closeClients(ctx context.Context, closing func(context.Context) error) error {
-	clientsCtx, cancel := context.WithTimeout(ctx, clientsTimeout)
-	defer cancel()
-	err := closing(clientsCtx)
-	if err != nil && clientsCtx.Err() != nil && ctx.Err() == nil {
-		s.log.Warn("disconnected clients that did not read their pending responses", "after", clientsTimeout)
-		return nil
-	}
-	return err
+	s.serve(server.Serve, s.endpoint("listen.pulsar"), s.endpoint("listen.pulsar_tls"))
+	s.push("clients", func(ctx context.Context) error { return component.CloseClients(ctx, s.log, server.Close) })
+	s.problemSources.add(func(edge.Problems) edge.Problems { return server.Problems() })
+	s.startAdmin(server)
+	s.listeners.logAddresses(s.log, &s.Config)
+	return nil
 }
 
 func (s *server) pulsarOptions() pulsar.Options {
@@ -68,54 +39,34 @@ func (s *server) pulsarOptions() pulsar.Options {
 	return o
 }
 
-func (s *server) startAdmin(pulsarServer *pulsar.Server) error {
-	if cmp.Or(s.listeners.admin, s.listeners.adminTLS, s.listeners.http, s.listeners.httpTLS) == nil {
-		return nil
+func (s *server) startAdmin(pulsarServer *pulsar.Server) {
+	o, l := admin.DefaultOptions(), s.listeners
+	o.Listener, o.TLSListener, o.DataListener, o.DataTLSListener = l["listen.admin"], l["listen.admin_tls"], l["listen.http"], l["listen.http_tls"]
+	if cmp.Or(o.Listener, o.TLSListener, o.DataListener, o.DataTLSListener) == nil {
+		return
 	}
-	o := admin.DefaultOptions()
-	o.Listener, o.TLSListener = s.listeners.admin, s.listeners.adminTLS
 	o.Options, o.Broker, o.TLS = s.listenerOptions(clients.HTTP), s.broker, s.inbound.TLS
-	o.DataListener, o.DataTLSListener, o.Origins = s.listeners.http, s.listeners.httpTLS, s.Listen.HTTPOrigins
+	o.Origins, o.Services = s.Listen.HTTPOrigins, s.services
 	o.MaxMessageSize = int(s.Limits.MessageSize)
 	o.Version, o.IgnoreUnsupportedPolicies = host.ReadBuild().Version, s.Topics.IgnoreUnsupportedPolicies
-	o.PulsarPort, o.PulsarTLSPort = portOf(s.listeners.pulsar), portOf(s.listeners.pulsarTLS)
+	o.PulsarPort, o.PulsarTLSPort = l.port("listen.pulsar"), l.port("listen.pulsar_tls")
 	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Clients, o.Registry = pulsarServer.Sessions, s.clients
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
-	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.mqttRoutes(), s.startBackups().routes())
+	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.routes, s.startBackups().routes())
 	o.Health, o.History, o.ResidentMemory = s.health, s.history, host.ResidentMemory
 	o.Tap = &s.tap
 	o.Activity, o.Progress = s.activity, s.uplink.Progress
 	o.Sections = func() console.Sections {
-		components := map[string]any{}
-		if status := s.mqttStatus(); status != nil {
-			components["mqtt"] = status
-		}
-		if status := s.kafkaStatus(); status != nil {
-			components["kafka"] = status
-		}
-		if status := s.rules.Status(); len(status) > 0 {
-			components["rules"] = status
-		}
-		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), Components: components}
+		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus(), Components: component.Status(s.Components)}
 	}
 	o.Collectors = s.collectors()
-	server, err := admin.New(o)
-	if err != nil {
-		return exit.New(exit.Failure, "cannot start the admin server", s.Listen.Admin, err.Error())
-	}
-	s.adminServer.Store(server)
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
+	server := admin.New(o)
+	s.problemSources.add(func(edge.Problems) edge.Problems { return server.Problems() })
+	s.serving.Go(func() {
 		if err := server.Serve(context.Background()); err != nil {
 			s.listenerErrs <- err
 		}
-	}()
-	s.push("admin", func(ctx context.Context) error {
-		err := server.Close(ctx)
-		<-ended
-		return err
 	})
-	return nil
+	s.push("admin", server.Close)
 }

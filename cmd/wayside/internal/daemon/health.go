@@ -19,7 +19,8 @@ import (
 
 // problems collects the health problems of every part of the process. Problems of the broker
 // and the store are added in broker.Broker.Health, those of the uplink and the downlinks in
-// uplink.Status.Problems, and all others here. docs/reference/health.md lists the codes.
+// uplink.Status.Problems, those of a component in its
+// Problems method, and all others here. docs/reference/health.md lists the codes.
 func (s *server) problems() edge.Problems { return s.problemsWith(s.uplinkSnapshot()) }
 
 // uplinkSnapshot returns the status of the uplink, or nil if there is no uplink.
@@ -37,15 +38,7 @@ func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	measureBuffer(new(s.store.Stats())).addProblems(&l, &dir)
 	s.nameHolders(l)
 	l = append(l, s.dataDir.Problems()...)
-	if clients := s.pulsarServer.Load(); clients != nil {
-		l = append(l, clients.Problems()...)
-	}
-	if server := s.adminServer.Load(); server != nil {
-		l = append(l, server.Problems()...)
-	}
-	l = append(l, s.mqttProblems()...)
-	l = append(l, s.kafkaProblems(l)...)
-	l = append(l, ruleProblems(s.rules.Status())...)
+	l = append(l, s.problemSources.collect(l)...)
 	for _, text := range s.inbound.Warnings() {
 		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)
 	}
@@ -58,6 +51,28 @@ func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	l = append(l, st.Problems()...)
 	for _, text := range s.uplinkCredentialWarnings(st) {
 		l.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
+	}
+	return l
+}
+
+// problemSources holds the Problems methods of the servers, which start after the health monitor.
+type problemSources struct {
+	mu  sync.Mutex
+	all []func(ofCore edge.Problems) edge.Problems
+}
+
+func (p *problemSources) add(source func(edge.Problems) edge.Problems) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.all = append(p.all, source)
+}
+
+func (p *problemSources) collect(ofCore edge.Problems) (l edge.Problems) {
+	p.mu.Lock()
+	all := p.all
+	p.mu.Unlock()
+	for _, source := range all {
+		l = append(l, source(ofCore)...)
 	}
 	return l
 }

@@ -85,12 +85,6 @@ func (s *server) sample() history.Sample {
 			sample.Conditions = append(sample.Conditions, p)
 		}
 	}
-	if server := s.mqttServer.Load(); server != nil { // the only drops that are not incidents
-		sample.Counters = append(sample.Counters, history.Counter{
-			Key: "mqtt_expired", Kind: history.KindDrop, Severity: history.Info, Total: server.Stats().Dropped.Expired,
-			Text: "MQTT messages dropped at the end of their expiry interval",
-		})
-	}
 	return sample
 }
 

@@ -4,27 +4,21 @@ import (
 	"math"
 	"slices"
 
+	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/edge/admin"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/frontend/clients"
-	kafkaapi "wayside/edge/frontend/kafka/api"
-	mqttapi "wayside/edge/frontend/mqtt/api"
-	rulesapi "wayside/edge/rules/api"
 	"wayside/uplink/api"
 )
 
 // collectors returns the metrics that the daemon adds to those of the admin server.
 func (s *server) collectors() []metrics.Collector {
-	all := []metrics.Collector{s.deviceMetrics, func() any { return s.rules.Status() }}
+	all := []metrics.Collector{s.deviceMetrics}
 	if s.uplink != nil {
 		all = append(all, func() any { return new(s.uplink.Status()).Metrics(maxUplinkTopics) })
 	}
-	if server := s.mqttServer.Load(); server != nil {
-		all = append(all, func() any { return server.Stats() })
-	}
-	if server := s.kafkaServer.Load(); server != nil {
-		all = append(all, func() any { return server.Status() })
+	for _, c := range s.Components {
+		all = append(all, c.Metrics)
 	}
 	return all
 }
@@ -32,9 +26,9 @@ func (s *server) collectors() []metrics.Collector {
 // MetricFamilies describes the metrics of a broker with all features enabled. docs/reference/metrics.md is
 // generated from it.
 func MetricFamilies() []metrics.Family {
-	all := metrics.BuiltinFamilies()
-	for _, snapshot := range []any{deviceMetrics{}, api.Metrics{}, admin.DataMetrics{}, mqttapi.Stats{}, kafkaapi.Status{}, rulesapi.Rule{}} {
-		all = slices.Concat(all, metrics.Families(snapshot))
+	all := slices.Concat(metrics.BuiltinFamilies(), metrics.Families(deviceMetrics{}), metrics.Families(api.Metrics{}))
+	for _, c := range config.Default().Components {
+		all = append(all, metrics.Families(c.Metrics())...)
 	}
 	return all
 }

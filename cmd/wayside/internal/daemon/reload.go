@@ -3,7 +3,6 @@ package daemon
 import (
 	"cmp"
 	"net/http"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -12,15 +11,13 @@ import (
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/rest"
-	"wayside/edge/frontend/mqtt/acl"
-	"wayside/edge/units"
 	"wayside/uplink/api"
 )
 
-// reload applies the reloadable keys of cfg and the MQTT ACL, and reports what has changed. If err is
+// reload applies the reloadable keys of cfg, and reports what has changed. If err is
 // not nil or the edit is refused, that is logged and nothing changes.
 func (s *server) reload(cfg config.Loaded, err error) (r api.ReloadResult, _ error) {
-	var list *acl.List
+	var applies []func() (changes, effects []string)
 	if err == nil {
 		err = checkNewProblems(&s.Loaded, &cfg)
 	}
@@ -28,15 +25,10 @@ func (s *server) reload(cfg config.Loaded, err error) (r api.ReloadResult, _ err
 		r, err = s.preview(&cfg)
 	}
 	if err == nil {
-		list, err = s.readACL()
+		applies, err = s.prepareComponents(&cfg.Config)
 	}
 	if err == nil {
 		err = s.reloadUplink(&cfg.Config)
-	}
-	if err == nil {
-		// Rules come last: config.Load has validated them, so this step cannot fail after the uplink
-		// has changed, and a new rule's first result finds its route.
-		err = s.rules.Reload(cfg.Rules)
 	}
 	if err != nil {
 		for _, line := range exit.Lines(err) {
@@ -45,20 +37,9 @@ func (s *server) reload(cfg config.Loaded, err error) (r api.ReloadResult, _ err
 		s.history.Add(history.KindReload, history.Warning, "the configuration was not reloaded, because it is invalid; see the log")
 		return r, err
 	}
-	if list != nil {
-		if !reflect.DeepEqual(list, s.acl) {
-			r.Changes = append(r.Changes, "mqtt.acl_file: the rules in "+s.MQTT.ACLFile+" have changed")
-		}
-		s.acl = list
-		s.mqttServer.Load().SetACL(list)
-		s.aclProblem.Store(nil)
-	}
-	if server := s.mqttServer.Load(); server != nil {
-		before := server.Stats().PersistentSessions
-		server.EndRevokedSessions()
-		if ended := before - server.Stats().PersistentSessions; ended > 0 {
-			r.Effects = append(r.Effects, "ended "+units.Count(ended, "MQTT session")+" of deleted users or of roles without a grant, with any queued messages")
-		}
+	for _, apply := range applies { // after the uplink, so that what a component publishes finds its new route
+		changes, effects := apply()
+		r.Changes, r.Effects = append(r.Changes, changes...), append(r.Effects, effects...)
 	}
 	s.configMu.Lock()
 	s.Update(&cfg.Config)
@@ -76,11 +57,26 @@ func (s *server) reload(cfg config.Loaded, err error) (r api.ReloadResult, _ err
 	return r, nil
 }
 
+// prepareComponents calls PrepareReload on each component, and returns the functions that apply the reload.
+func (s *server) prepareComponents(next *config.Config) (applies []func() (changes, effects []string), _ error) {
+	for i, c := range s.Components {
+		apply, err := c.PrepareReload(next.Components[i])
+		if err != nil {
+			return nil, asUsageError(err)
+		}
+		if apply != nil {
+			applies = append(applies, apply)
+		}
+	}
+	return applies, nil
+}
+
 // preview returns what a reload of cfg and a later restart would do, or the reason for which either is
 // refused. It changes nothing, and may run on any goroutine.
 func (s *server) preview(cfg *config.Loaded) (r api.ReloadResult, err error) {
 	s.configMu.Lock()
 	running := s.Loaded
+	running.Config = s.Clone()
 	s.configMu.Unlock()
 	next, waiting, err := running.Reloaded(cfg)
 	if err != nil {
@@ -103,10 +99,10 @@ func (s *server) reloadUplink(from *config.Config) error {
 	if s.uplink == nil {
 		return nil
 	}
-	if err := s.uplink.Reload(config.UplinkRoutes(from), from.Uplink.RateLimit); err != nil {
+	if err := s.uplink.Reload(from.Uplink.Routes, from.Uplink.RateLimit); err != nil {
 		return err
 	}
-	return s.uplink.SetDataCap(from.DataCap()) // validated by config.Load
+	return s.uplink.SetDataCap(from.Uplink.DataCap) // validated by config.Load
 }
 
 // configRoutes returns the endpoints that show the configuration in effect and preview another.

@@ -17,8 +17,6 @@ import (
 const (
 	// stopTimeout bounds the whole graceful shutdown.
 	stopTimeout = 10 * time.Second
-	// clientsTimeout bounds the part of it that closes client connections.
-	clientsTimeout = stopTimeout / 2
 	// abortGrace is how long the shutdown steps may take to return after an abort.
 	abortGrace = 2 * time.Second
 )

@@ -88,26 +88,3 @@ func TestShutdownHasADeadline(t *testing.T) {
 		close(stuck)
 	})
 }
-
-func TestStuckClientsLeaveTimeForTheRest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &server{log: slog.New(slog.DiscardHandler)}
-		stuck := func(ctx context.Context) error {
-			<-ctx.Done()
-			return ctx.Err()
-		}
-		start := time.Now()
-		if err := s.closeClients(t.Context(), stuck); err != nil || time.Since(start) != clientsTimeout {
-			t.Errorf("%v after %v", err, time.Since(start))
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), clientsTimeout/2)
-		defer cancel()
-		if err := s.closeClients(ctx, stuck); err == nil {
-			t.Error("got nil for an aborted shutdown, want an error")
-		}
-		broken := errors.New("broken")
-		if err := s.closeClients(t.Context(), func(context.Context) error { return broken }); !errors.Is(err, broken) {
-			t.Errorf("got %v, want the close error", err)
-		}
-	})
-}

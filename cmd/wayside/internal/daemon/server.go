@@ -1,11 +1,10 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
-	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"wayside/boltstore"
@@ -15,25 +14,22 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
 	"wayside/edge/activity"
-	"wayside/edge/admin"
 	"wayside/edge/admin/history"
+	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
+	"wayside/edge/component"
 	"wayside/edge/frontend/clients"
-	"wayside/edge/frontend/kafka"
 	"wayside/edge/frontend/listener"
-	"wayside/edge/frontend/mqtt"
-	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/pulsar"
 	"wayside/edge/frontend/tap"
 	"wayside/edge/memory"
-	"wayside/edge/rules"
-	rulesapi "wayside/edge/rules/api"
 	"wayside/edge/topic"
 	"wayside/uplink"
 	"wayside/wire"
 )
 
-// server holds the components of a running broker.
+// server holds the parts of a running broker.
 type server struct {
 	config.Loaded
 	shutdownStack
@@ -56,7 +52,6 @@ type server struct {
 	uplink          *uplink.Uplink          // nil if disabled
 	cursors         *uplink.Cursors         // also if the uplink is disabled; nil until startUplink
 	leftDeadLetters *uplink.DeadLetterQueue // nil unless the uplink is off
-	rules           *rules.Manager
 	health          *healthMonitor
 	history         *history.Recorder
 	lastRunning     time.Time // of the previous process
@@ -64,18 +59,14 @@ type server struct {
 	tap             tap.Hub
 	clients         *clients.Registry
 
-	admission    *listener.Admission           // shared by the front ends
-	adminServer  atomic.Pointer[admin.Server]  // nil without an HTTP listener, and until it is started
-	pulsarServer atomic.Pointer[pulsar.Server] // nil until it is started, after the health monitor
+	admission      *listener.Admission // shared by the front ends
+	serving        sync.WaitGroup      // counts the goroutines that accept connections
+	problemSources problemSources
 
-	mqttOptions      *mqtt.Options                // nil if MQTT is off
-	mqttServer       atomic.Pointer[mqtt.Server]  // nil until it is started, after the health monitor
-	acl              *acl.List                    // the content of mqtt.acl_file at the last start or reload
-	storedSessionsMu sync.Mutex                   // held to delete the sessions while MQTT is off
-	aclProblem       atomic.Pointer[edge.Problem] // nil unless the latest read of mqtt.acl_file failed
-
-	kafkaServer atomic.Pointer[kafka.Server] // nil if Kafka is off, and until it is started
-	keptGroups  keptGroups                   // empty unless Kafka is off
+	shared   component.Env
+	hooks    hooks
+	routes   []rest.Route                   // added by components
+	services []func(rest.Host) rest.Service // added by components
 
 	uplinkChanged chan struct{} // wakes the health monitor; nil without an uplink
 
@@ -84,7 +75,7 @@ type server struct {
 	ready       bool // start succeeded; keep the data directory
 }
 
-// start starts the components in the order that the package comment describes. After a failure,
+// start starts the parts in the order that the package comment describes. After a failure,
 // those that were started are on the shutdown stack.
 func (s *server) start() error {
 	build := host.ReadBuild()
@@ -94,8 +85,10 @@ func (s *server) start() error {
 		s.log.Warn("misspelled environment variable", "problem", warning)
 	}
 	for _, step := range []func() error{
-		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials, s.configureMQTT, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.newRules,
-		s.openBroker, s.findLastRunning, s.reportEdits, s.startUplink, s.startRules, s.openHistory, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
+		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
+		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
+		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startUplink,
+		s.openHistory, s.startHealthMonitor, s.startComponents, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {
 			return err
@@ -117,11 +110,12 @@ func (s *server) checkDataDir() (err error) {
 }
 
 func (s *server) bindListeners() (err error) {
-	if s.listeners, err = listen(&s.Loaded); err != nil {
+	if s.listeners, err = listen(s.Listeners()); err != nil {
 		return err
 	}
 	s.push("listeners", func(context.Context) error {
 		s.listeners.close()
+		s.serving.Wait()
 		return nil
 	})
 	return nil
@@ -133,6 +127,7 @@ func (s *server) openBroker() (err error) {
 		return exit.New(exit.Failure, "cannot read the data directory", s.dataDir.Path, err.Error())
 	}
 	s.push("broker", s.broker.Close)
+	s.shared.Broker, s.admission = s.broker, listener.NewAdmission(s.broker.Memory(), openFileLimit())
 	return nil
 }
 
@@ -142,7 +137,7 @@ func (s *server) brokerOptions() broker.Options {
 	o.Synchronized, o.EarliestTime = host.ClockSynchronized, host.EarliestTime()
 	o.Memory = memory.NewLimiter(s.Limits.Memory)
 	o.AutoCreate, o.AutoCreateNamespaces = s.Topics.AutoCreate, s.Topics.AutoCreateNamespaces
-	o.AutoPartitions = int(s.Topics.AutoPartitions)
+	o.AutoPartitions = s.Topics.AutoPartitions
 	o.Deduplication, o.Namespaces = s.Topics.Deduplication, s.StaticPolicies()
 	o.Transactions, o.Marker = s.Topics.Transactions, pulsar.Marker
 	o.RelativeDelays = s.Topics.DelayedDelivery == "relative"
@@ -155,7 +150,7 @@ func (s *server) brokerOptions() broker.Options {
 	o.MaxUncompressedSize = s.MaxUncompressedSize()
 	o.BatchCodec = &batchCodec{limit: o.MaxUncompressedSize}
 	o.Authorize, o.Superusers = s.Auth.Enabled, s.Auth.Superusers
-	o.TopicsPerRole, o.SubscriptionsPerRole = int(s.Limits.RoleTopics), int(s.Limits.RoleSubscriptions)
+	o.TopicsPerRole, o.SubscriptionsPerRole = s.Limits.RoleTopics, s.Limits.RoleSubscriptions
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required
 	o.InternalTopic, o.OnStored = s.uplink.InternalTopic, s.activity.Observe
@@ -163,32 +158,13 @@ func (s *server) brokerOptions() broker.Options {
 		s.uplink.TopicDeleted(name, totals)
 		s.activity.ForgetTopic(name)
 	}
-	o.OnCreate, o.SystemSubscription = s.initialSubscriptions, s.systemSubscription
-	o.OnClockStep = func() {
-		s.uplink.ClockChanged()
-		s.rules.ClockChanged()
+	o.OnCreate, o.SystemSubscription, o.OnClockStep = s.hooks.initialSubscriptions, s.hooks.systemSubscription, s.hooks.clockChanged
+	for _, h := range s.hooks {
+		for _, name := range h.Namespaces {
+			o.Namespaces[name] = cmp.Or(o.Namespaces[name], new(catalog.Policies))
+		}
 	}
 	return o
-}
-
-// initialSubscriptions is the callback for broker.Options.OnCreate.
-func (s *server) initialSubscriptions(topic edge.TopicName) []string {
-	names := s.rules.InitialSubscriptions(topic)
-	if s.uplink != nil {
-		names = append(names, s.uplink.InitialSubscriptions(topic)...)
-	}
-	return names
-}
-
-// systemSubscription is the callback for broker.Options.SystemSubscription.
-func (s *server) systemSubscription(topic edge.TopicName, name string) edge.SystemSubscription {
-	switch {
-	case s.mqttOptions != nil && name == mqtt.Subscription:
-		return s.mqttOptions.SystemSubscription(topic, name)
-	case strings.HasPrefix(name, rulesapi.SubscriptionPrefix):
-		return s.rules.SystemSubscription(topic, name)
-	}
-	return s.uplink.SystemSubscription(topic, name)
 }
 
 // batchCodec gives topic compaction access to the messages in an entry.

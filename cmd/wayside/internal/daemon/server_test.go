@@ -25,7 +25,7 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 	}
 	defer l.Close()
 	s := &server{log: slog.New(slog.DiscardHandler), env: cmdtest.Env()}
-	s.listeners.pulsar, s.dataDir.Path = l, "/data"
+	s.listeners, s.dataDir.Path = listeners{"listen.pulsar": l}, "/data"
 	s.Storage.Quota, s.Storage.FileLimit, s.Storage.KeepAcked, s.Storage.CommitDelay = 11, 12, 13, 14*time.Second
 	s.Storage.SegmentSize = 100_000
 	s.Limits.MessageSize, s.Limits.Memory, s.Limits.Connections = 21, 22<<20, 23

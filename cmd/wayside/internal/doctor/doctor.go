@@ -53,7 +53,10 @@ func Run(ctx context.Context, cfg config.Loaded, opts Options, report func(Findi
 	for _, warning := range d.Warnings {
 		d.report(Warn, "configuration", warning, "")
 	}
-	for _, check := range []func(context.Context){d.checkDataDir, d.checkStore, d.checkLimits, d.checkClock, d.checkPorts, d.checkAdvertised, d.checkInboundAuth, d.checkMQTT, d.checkKafka, d.checkUplink, d.checkCloudPolicies} {
+	for _, check := range []func(context.Context){
+		d.checkDataDir, d.checkStore, d.checkLimits, d.checkClock, d.checkPorts, d.checkAdvertised, d.checkInboundAuth,
+		d.checkComponents, d.checkUplink, d.checkCloudPolicies,
+	} {
 		if ctx.Err() != nil {
 			return exit.New(exit.Failure, "stopped", "doctor", "run it again")
 		}
@@ -64,4 +67,37 @@ func Run(ctx context.Context, cfg config.Loaded, opts Options, report func(Findi
 
 func (d *doctor) report(severity Severity, check, text, advice string) {
 	d.emit(Finding{severity, check, text, advice})
+}
+
+func (d *doctor) checkComponents(ctx context.Context) {
+	for _, c := range d.Components {
+		c.Check(d.Site(), componentChecker{ctx, d, c.Name()})
+	}
+}
+
+// componentChecker implements component.Checker for the component with the given name.
+type componentChecker struct {
+	ctx    context.Context
+	doctor *doctor
+	name   string
+}
+
+func (c componentChecker) File(key, _ string, load func() error, advice string) {
+	if err := load(); err != nil {
+		c.doctor.report(Fail, c.name, key+": "+err.Error(), advice)
+	} else {
+		c.doctor.report(OK, c.name, key+" is valid", "")
+	}
+}
+
+func (c componentChecker) Advertised(_, address, advice string) {
+	c.doctor.checkAdvertisedHost(c.ctx, c.name, address, advice)
+}
+
+func (c componentChecker) Note(message, advice string) {
+	severity := Note
+	if advice == "" {
+		severity = OK
+	}
+	c.doctor.report(severity, c.name, message, advice)
 }

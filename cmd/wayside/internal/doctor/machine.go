@@ -19,14 +19,13 @@ import (
 
 // checkLimits checks the open file limit and the available memory.
 func (d *doctor) checkLimits(context.Context) {
-	const spare = 100 // for the store, the listeners and the uplink
-	clients := d.Limits.Connections
-	if d.MQTTEnabled() { // MQTT has its own limit, and a reconnecting client briefly has two connections
-		clients *= 3
+	const spare = 100              // for the store, the listeners and the uplink
+	protocols := map[string]bool{} // each has its own limit
+	for _, l := range d.Listeners() {
+		protocols[l.Protocol()] = true
 	}
-	if d.KafkaEnabled() { // so has Kafka
-		clients += d.Limits.Connections
-	}
+	delete(protocols, "admin")
+	clients := d.Limits.Connections * len(protocols)
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err == nil {
 		if need := uint64(clients) + spare; files.Cur < need {

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/adminclient"
-	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
+	"wayside/edge/setting"
 	"wayside/edge/units"
 )
 
@@ -55,7 +55,7 @@ func isNotFound(err error) bool { return adminclient.Rejected(err, http.StatusNo
 // notFound returns the error for an unknown name. It suggests the closest known name, or else gives
 // the advice.
 func notFound(kind, name string, known []string, advice string) error {
-	if suggestion := config.Suggest(name, known); suggestion != "" {
+	if suggestion := setting.Suggest(name, known); suggestion != "" {
 		advice = "did you mean " + suggestion + "?"
 	}
 	return exit.New(exit.Failure, kind+" not found", name, advice)

@@ -18,6 +18,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/units"
+	"wayside/uplink"
 )
 
 const (
@@ -57,8 +58,8 @@ func childConfig(device *config.Config, id, dir, address, cloudTopic string) con
 	c.Limits.Memory, c.Limits.MessageSize = device.Limits.Memory, 64<<10
 	c.Topics.Deduplication = device.Topics.Deduplication
 	c.Uplink = device.Uplink
-	c.Uplink.Routes, c.Uplink.Downlinks = []config.Route{{From: childTopic, To: cloudTopic}}, nil
-	c.Uplink.MonthlyCap, c.Uplink.Schedule = 0, ""
+	c.Uplink.Routes, c.Uplink.Downlinks = []uplink.Route{{From: childTopic, To: cloudTopic}}, nil
+	c.Uplink.DataCap.Monthly, c.Uplink.DataCap.Schedule = 0, ""
 	c.Log.Level = "warn"
 	return c
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/config"
+	"wayside/uplink"
 )
 
 func TestVerdictFollowsReceiptsAndArrivals(t *testing.T) {
@@ -96,19 +97,19 @@ func TestPublishingPausesWithoutReceipts(t *testing.T) {
 
 func TestChildSharesOnlyTheCloudConnection(t *testing.T) {
 	device := config.Default()
-	device.Edge.ID, device.Listen.MQTT, device.Listen.HTTP = "pump", ":1883", ":8081"
-	device.Uplink.URL, device.Uplink.Token, device.Uplink.Schedule = "pulsar://cloud", "secret", "01:00-02:00"
-	device.Uplink.Routes, device.Uplink.Downlinks = []config.Route{{From: "*"}}, []config.Downlink{{From: "commands"}}
+	device.Edge.ID, device.Listen.HTTP = "pump", ":8081"
+	device.Uplink.URL, device.Uplink.Token, device.Uplink.DataCap.Schedule = "pulsar://cloud", "secret", "01:00-02:00"
+	device.Uplink.Routes, device.Uplink.Downlinks = []uplink.Route{{From: "*"}}, []uplink.Downlink{{From: "commands"}}
 	sent := childConfig(&device, "id", "/dir", "127.1.2.3:4", "cloud-topic")
 
-	var c config.Config
-	if text, err := json.Marshal(sent); err != nil || json.Unmarshal(text, &c) != nil || !reflect.DeepEqual(c, sent) {
+	c := config.Default()
+	if text, err := json.Marshal(sent); err != nil || json.Unmarshal(text, &c) != nil || !reflect.DeepEqual(c.Settings(), sent.Settings()) {
 		t.Fatalf("the configuration does not survive JSON (%v): %+v", err, c)
 	}
 	if l := c.Listeners(); len(l) != 1 || l[0].Address != "127.1.2.3:4" || c.Edge.ID != "id" || c.Storage.Path != "/dir/data" {
 		t.Errorf("listeners %v, edge ID %q, data in %q", l, c.Edge.ID, c.Storage.Path)
 	}
-	if u := c.Uplink; u.Token != "secret" || u.Schedule != "" || len(u.Downlinks) > 0 || len(u.Routes) != 1 || u.Routes[0].To != "cloud-topic" {
+	if u := c.Uplink; u.Token != "secret" || u.DataCap.Schedule != "" || len(u.Downlinks) > 0 || len(u.Routes) != 1 || u.Routes[0].To != "cloud-topic" {
 		t.Errorf("uplink = %+v", u)
 	}
 }

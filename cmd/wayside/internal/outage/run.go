@@ -288,7 +288,7 @@ func (t *test) printPlan() {
 	fmt.Fprintf(t.Progress, "They are forwarded to %s at %s, and read back with the subscription %s.\n", t.CloudTopic, t.Config.Uplink.URL, t.name)
 	fmt.Fprintf(t.Progress, "Expect about %s of traffic to the cloud and as much from it. Other consumers of that topic will see the messages.\n",
 		units.HumanBytes(int64(t.messages)*wireSize))
-	if t.URL == "" && (t.Config.Uplink.MonthlyCap > 0 || t.Config.Uplink.Schedule != "") {
+	if t.URL == "" && (t.Config.Uplink.DataCap.Monthly > 0 || t.Config.Uplink.DataCap.Schedule != "") {
 		t.warn("the test ignores uplink.data_cap and uplink.schedule, and its traffic does not count toward the cap")
 	}
 }

@@ -26,7 +26,7 @@ import (
 // It blocks until the broker has stopped. The process must then exit, because a read of in may
 // still be in progress.
 func ServeChild(ctx context.Context, in io.Reader, out, log io.Writer) error {
-	var cfg config.Loaded
+	cfg := config.Loaded{Config: config.Default()}
 	requests := json.NewDecoder(in)
 	err := requests.Decode(&cfg.Config)
 	dir := filepath.Dir(cfg.Storage.Path)

@@ -10,10 +10,10 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
-	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
+	"wayside/edge/setting"
 	"wayside/uplink"
 )
 
@@ -140,7 +140,7 @@ func (t *tailer) ready(ctx context.Context, name edge.TopicName, first bool) boo
 		for _, other := range all {
 			known = append(known, other.Local)
 		}
-		if suggestion := config.Suggest(name.Local, known); suggestion != "" {
+		if suggestion := setting.Suggest(name.Local, known); suggestion != "" {
 			fmt.Fprintf(t.Notices, "did you mean %s?\n", tty.Escape(suggestion))
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"wayside/cmd/wayside/internal/config"
+	"wayside/edge/setting"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -81,7 +81,7 @@ func lookUp(kind, name string, values map[string]int32) (int32, error) {
 		return v, nil
 	}
 	names := slices.Sorted(maps.Keys(values))
-	if similar := config.Suggest(name, names); similar != "" {
+	if similar := setting.Suggest(name, names); similar != "" {
 		return 0, fmt.Errorf("unknown %s %q; did you mean %s?", kind, name, similar)
 	}
 	return 0, fmt.Errorf("unknown %s %q; expected one of %s", kind, name, strings.Join(names, ", "))

@@ -1,4 +1,4 @@
-package admin
+package http
 
 import (
 	"net/http"
@@ -9,6 +9,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/rest"
 	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/listener"
 )
 
 const (
@@ -41,10 +42,10 @@ type publisher struct {
 	// Guarded by publishers.mu.
 	topics []string
 	last   time.Time
-	conn   *httpConn // of the last request; may be nil
+	conn   *listener.Conn // of the last request; may be nil
 }
 
-// done implements publish.Options.Done.
+// done records an authorized request, with the number of stored messages and the error that the client gets.
 func (ps *publishers) done(r *http.Request, topic edge.TopicName, messages int, err error) {
 	host, _ := rest.SplitHostPort(r.RemoteAddr)
 	key := publisherKey{host, rest.Role(r)}
@@ -61,7 +62,7 @@ func (ps *publishers) done(r *http.Request, topic edge.TopicName, messages int, 
 		p.entry, ps.byKey[key] = ps.clients.Add(peer, p), p
 	}
 	p.last = time.Now()
-	p.conn, _ = r.Context().Value(connKey{}).(*httpConn)
+	p.conn = rest.Conn(r)
 	if len(p.topics) < publisherTopics {
 		if name := clients.Clean(topic.String(), publisherTopicBytes); !slices.Contains(p.topics, name) {
 			p.topics = append(p.topics, name)

@@ -1,21 +1,21 @@
-package daemon
+package rules
 
 import (
 	"fmt"
 	"slices"
 	"testing"
 
-	rulesapi "wayside/edge/rules/api"
+	"wayside/edge/rules/api"
 )
 
 func TestRuleStatesAndLossesBecomeHealthProblems(t *testing.T) {
 	var got []string
-	for _, p := range ruleProblems([]rulesapi.Rule{
-		{State: rulesapi.Running, Rejected: 2},
-		{State: rulesapi.WaitingForTime, Rejected: 3},
-		{State: rulesapi.WaitingForMemory},
-		{State: rulesapi.Held, Dropped: 7},
-		{State: rulesapi.Failing, Repeated: 1},
+	for _, p := range statusProblems([]api.Rule{
+		{State: api.Running, Rejected: 2},
+		{State: api.WaitingForTime, Rejected: 3},
+		{State: api.WaitingForMemory},
+		{State: api.Held, Dropped: 7},
+		{State: api.Failing, Repeated: 1},
 	}) {
 		got = append(got, fmt.Sprintf("%s %s %d", p.Code, p.Severity, p.Count))
 	}

@@ -1,4 +1,4 @@
-package config
+package setting
 
 import "strings"
 
@@ -7,16 +7,16 @@ import "strings"
 func Suggest(name string, known []string) string {
 	best, minimum := "", len(name)/3+1
 	for _, k := range known {
-		if d := editDistance(strings.ToLower(name), strings.ToLower(k)); d <= minimum && (best == "" || d < minimum) {
+		if d := EditDistance(strings.ToLower(name), strings.ToLower(k)); d <= minimum && (best == "" || d < minimum) {
 			best, minimum = k, d
 		}
 	}
 	return best
 }
 
-// editDistance returns the number of insertions, deletions, substitutions and adjacent
+// EditDistance returns the number of insertions, deletions, substitutions and adjacent
 // transpositions that turn a into b.
-func editDistance(a, b string) int {
+func EditDistance(a, b string) int {
 	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range last {
 		last[j] = j

@@ -1,19 +1,23 @@
-package daemon
+package mqtt
 
 import (
 	"fmt"
+	"net/http/httptest"
 	"reflect"
 	"strings"
 	"testing"
 
-	mqttapi "wayside/edge/frontend/mqtt/api"
+	"wayside/edge/admin/rest"
+	"wayside/edge/frontend/mqtt/api"
 )
 
 func TestMQTTRoutesExplainThatMQTTIsOff(t *testing.T) {
-	checkExchanges(t, new(server).mqttRoutes(), mqttapi.SessionsPath, []exchange{
-		{"GET", "", "", 409, "MQTT is off"},
-		{"POST", "/delete", `{"clientId":"a"}`, 409, "MQTT is off"},
-	})
+	for _, route := range NewComponent().routes() {
+		_, err := route.Handler(httptest.NewRequest("POST", "/", strings.NewReader(`{"clientId":"a"}`)))
+		if route.Permission != rest.Superuser || rest.Status(err) != 409 || !strings.Contains(rest.Reason(err), "MQTT is off") {
+			t.Errorf("%s: permission %v, error %v", route.Pattern, route.Permission, err)
+		}
+	}
 }
 
 func TestSessionPagesAreSortedAndFiltered(t *testing.T) {
@@ -29,7 +33,7 @@ func TestSessionPagesAreSortedAndFiltered(t *testing.T) {
 		{"", false, 9, 2, "3 3"},
 		{"PLUG", true, 0, 3, "2 0 Plug-b plug-a"},
 	} {
-		page := pageOfSessions([]mqttapi.Session{{ClientID: "plug-a"}, {ClientID: "pump", Backlog: 1}, {ClientID: "Plug-b"}}, c.search, c.byBacklog, c.from, c.n)
+		page := pageOfSessions([]api.Session{{ClientID: "plug-a"}, {ClientID: "pump", Backlog: 1}, {ClientID: "Plug-b"}}, c.search, c.byBacklog, c.from, c.n)
 		got := fmt.Sprint(page.Total, page.From)
 		for _, s := range page.Sessions {
 			got += " " + s.ClientID
@@ -42,9 +46,9 @@ func TestSessionPagesAreSortedAndFiltered(t *testing.T) {
 
 func TestSessionPagesAreBoundedInBytes(t *testing.T) {
 	long := strings.Repeat("x", 65535)
-	all := make([]mqttapi.Session, 100)
+	all := make([]api.Session, 100)
 	for i := range all {
-		all[i] = mqttapi.Session{ClientID: long, Filters: []string{long}}
+		all[i] = api.Session{ClientID: long, Filters: []string{long}}
 	}
 	page := pageOfSessions(all, "", false, 0, 100)
 	if len(page.Sessions) != 2 || page.Sessions[0].ClientID != long || len(page.Sessions[0].Filters[0]) > 2*maxListedFilter {
@@ -53,7 +57,7 @@ func TestSessionPagesAreBoundedInBytes(t *testing.T) {
 }
 
 func TestEveryMQTTDropHasAReason(t *testing.T) {
-	var drops mqttapi.Drops
+	var drops api.Drops
 	fields := reflect.ValueOf(&drops).Elem()
 	for i := range fields.NumField() {
 		fields.Field(i).SetInt(1 << i)

@@ -1,23 +1,23 @@
-package daemon
+package kafka
 
 import (
 	"strings"
 	"testing"
 
 	"wayside/edge"
-	kafkaapi "wayside/edge/frontend/kafka/api"
+	"wayside/edge/frontend/kafka/api"
 )
 
 func TestIdleKafkaGroupIsAWarningOnlyWhenSpaceIsShort(t *testing.T) {
-	st := &kafkaapi.Status{Groups: []kafkaapi.Group{
-		{Name: "active", Members: make([]kafkaapi.Member, 1), Offsets: []kafkaapi.Offset{{Lag: 900}}},
-		{Name: "done", Offsets: []kafkaapi.Offset{{Offset: 5}}},
-		{Name: "small", Offsets: []kafkaapi.Offset{{Lag: 4}}},
-		{Name: "large", Offsets: []kafkaapi.Offset{{Lag: 3}, {Lag: 2}}},
+	st := &api.Status{Groups: []api.Group{
+		{Name: "active", Members: make([]api.Member, 1), Offsets: []api.Offset{{Lag: 900}}},
+		{Name: "done", Offsets: []api.Offset{{Offset: 5}}},
+		{Name: "small", Offsets: []api.Offset{{Lag: 4}}},
+		{Name: "large", Offsets: []api.Offset{{Lag: 3}, {Lag: 2}}},
 	}}
 	const want = `"large" has no members and holds a backlog of 5 records, the largest of 2 such groups`
 	for other, severity := range map[string]edge.Severity{"clock_wrong": edge.SeverityInfo, "quota_nearly_full": edge.SeverityWarning} {
-		got := kafkaStatusProblems(st, edge.Problems{{Code: other}})
+		got := statusProblems(st, edge.Problems{{Code: other}})
 		if len(got) != 1 || got[0].Severity != severity || !strings.Contains(got[0].Message, want) {
 			t.Errorf("with %s: got %+v, want one %s that contains %q", other, got, severity, want)
 		}
@@ -25,7 +25,7 @@ func TestIdleKafkaGroupIsAWarningOnlyWhenSpaceIsShort(t *testing.T) {
 }
 
 func TestSkippedEntriesAndExpiredGroupsAreIncidents(t *testing.T) {
-	got := kafkaStatusProblems(&kafkaapi.Status{SkippedEntries: 3, ExpiredGroups: 1, ExpiredMessages: 2}, nil)
+	got := statusProblems(&api.Status{SkippedEntries: 3, ExpiredGroups: 1, ExpiredMessages: 2}, nil)
 	if len(got) != 2 || got[0].Code != "kafka_entries_skipped" || got[0].Count != 3 || got[1].Code != "kafka_group_expired" || got[1].Count != 2 {
 		t.Errorf("got %+v", got)
 	}

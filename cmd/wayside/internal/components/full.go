@@ -1,0 +1,19 @@
+//go:build !lean
+
+package components
+
+import (
+	"wayside/edge/component"
+	"wayside/edge/frontend/kafka"
+	"wayside/edge/frontend/websocket"
+	"wayside/edge/rules"
+)
+
+// optional returns the components that the lean build leaves out.
+func optional() []component.Component {
+	return []component.Component{
+		kafka.NewComponent(),
+		rules.NewComponent(),
+		websocket.NewComponent(),
+	}
+}

@@ -1,0 +1,110 @@
+package daemon
+
+import (
+	"errors"
+	"fmt"
+	"net"
+
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/component"
+	"wayside/edge/frontend/listener"
+	"wayside/edge/setting"
+)
+
+// openComponents prepares the components. It runs before openBroker, because the broker needs their hooks.
+func (s *server) openComponents() error {
+	s.shared = component.Env{
+		Site: *s.Site(), Log: s.log, Version: host.ReadBuild().Version, Tap: &s.tap,
+		FirstStart: !s.dataDir.Exists, Restored: s.store.Copied(), Store: s.store,
+		Previous:    func(path string) string { return s.lastSettings.Text(path) },
+		UserDeleted: s.inbound.UserDeleted, KnownHost: s.knownHosts(),
+		ListenerOptions: s.listenerOptions, Endpoint: s.endpoint, Serve: s.serve,
+		Handle: func(routes ...rest.Route) { s.routes = append(s.routes, routes...) },
+		Mount:  func(newService func(rest.Host) rest.Service) { s.services = append(s.services, newService) },
+	}
+	for _, c := range s.Components {
+		h, err := c.Open(&s.shared)
+		if err != nil {
+			return s.startError(c, err)
+		}
+		s.hooks = append(s.hooks, h)
+	}
+	ofUplink := component.Hooks{SystemSubscription: s.uplink.SystemSubscription, ClockChanged: s.uplink.ClockChanged}
+	if s.uplink != nil {
+		ofUplink.InitialSubscriptions = s.uplink.InitialSubscriptions
+	}
+	s.hooks = append(s.hooks, ofUplink)
+	return nil
+}
+
+func (s *server) startComponents() error {
+	for _, c := range s.Components {
+		if err := c.Start(&s.shared); err != nil {
+			return s.startError(c, err)
+		}
+		s.push(c.Name(), c.Close)
+		s.problemSources.add(c.Problems)
+	}
+	return nil
+}
+
+func (s *server) startError(c component.Component, err error) error {
+	if _, isProblem := errors.AsType[*setting.Problem](err); isProblem {
+		return asUsageError(err)
+	}
+	return exit.New(exit.Failure, "cannot start "+c.Name(), s.dataDir.Path, err.Error())
+}
+
+// asUsageError converts a component's report of a mistake in the configuration. It returns other errors unchanged.
+func asUsageError(err error) error {
+	if p, ok := errors.AsType[*setting.Problem](err); ok {
+		return &exit.Error{Code: exit.Usage, Lines: []string{fmt.Sprintf("cannot use %v", p)}}
+	}
+	return err
+}
+
+// serve implements component.Env.Serve.
+func (s *server) serve(serve func(net.Listener) error, endpoints ...listener.Endpoint) {
+	for _, e := range endpoints {
+		if e.Listener == nil {
+			continue
+		}
+		s.serving.Go(func() {
+			if err := serve(e); !errors.Is(err, listener.ErrServerClosed) {
+				s.listenerErrs <- err
+			}
+		})
+	}
+}
+
+// hooks holds those of the uplink and the components. Its methods call all of them.
+type hooks []component.Hooks
+
+func (all hooks) initialSubscriptions(topic edge.TopicName) (names []string) {
+	for _, h := range all {
+		if h.InitialSubscriptions != nil {
+			names = append(names, h.InitialSubscriptions(topic)...)
+		}
+	}
+	return names
+}
+
+func (all hooks) systemSubscription(topic edge.TopicName, name string) (system edge.SystemSubscription) {
+	for _, h := range all {
+		if h.SystemSubscription != nil && system == (edge.SystemSubscription{}) {
+			system = h.SystemSubscription(topic, name)
+		}
+	}
+	return system
+}
+
+func (all hooks) clockChanged() {
+	for _, h := range all {
+		if h.ClockChanged != nil {
+			h.ClockChanged()
+		}
+	}
+}

@@ -1,9 +1,0 @@
-package configs
-
-import _ "embed"
-
-//go:embed wayside.yaml
-var wayside string
-
-// Default returns the text of the default configuration file, including its comments.
-func Default() string { return wayside }

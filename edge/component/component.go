@@ -1,0 +1,123 @@
+package component
+
+import (
+	"context"
+	"fmt"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/setting"
+	"wayside/edge/units"
+)
+
+// Component is an optional part of the broker. Embed [Base] for the methods that it does not need.
+//
+// An error of type *setting.Problem from any method is reported as a mistake in the configuration.
+type Component interface {
+	// Name is the component's section in the status, such as "mqtt".
+	Name() string
+	// Keys declares the configuration keys, bound to this value.
+	Keys() []setting.Key
+	// Validate checks the constraints between keys, once all have been decoded. It must not block.
+	Validate(site *Site, problems *setting.Problems)
+	// Check examines the machine for wayside doctor and wayside config check.
+	Check(site *Site, checker Checker)
+
+	// Open reads stored state and files, and returns what the broker must know. It starts no goroutine.
+	// env.Broker is nil during the call.
+	Open(env *Env) (Hooks, error)
+	// Start starts the component. After an error, it must have released everything.
+	Start(env *Env) error
+	// Close stops the component and waits for its goroutines. It gives up when ctx ends.
+	Close(ctx context.Context) error
+
+	// Effects notes what the change to next, which has the receiver's type, does to stored state. It changes
+	// nothing. An error refuses the edit.
+	Effects(edit *Edit, next Component) error
+	// PrepareReload does the part of a reload that can fail. Unless another part refuses the reload, apply is then
+	// called, and returns sentences about what it has done beyond the changes of keys. apply may be nil.
+	PrepareReload(next Component) (apply func() (changes, effects []string), err error)
+
+	// Status returns the section of the status, which is encoded as JSON, or nil for none.
+	Status() any
+	// Metrics returns a snapshot whose tags declare the metrics; see package metrics. Before Open, and while the
+	// component is off, it returns a nil pointer of that type, from which the reference page is generated.
+	Metrics() any
+	// Problems returns the component's health problems, given those of the core.
+	Problems(ofCore edge.Problems) edge.Problems
+}
+
+// Find returns the component of type T, or the zero value if there is none.
+func Find[T Component](all []Component) (found T) {
+	for _, c := range all {
+		if found, ok := c.(T); ok {
+			return found
+		}
+	}
+	return found
+}
+
+// Status returns the status section of each component that has one, by name.
+func Status(all []Component) map[string]any {
+	sections := map[string]any{}
+	for _, c := range all {
+		if status := c.Status(); status != nil {
+			sections[c.Name()] = status
+		}
+	}
+	return sections
+}
+
+// Hooks connect a component with the broker's topics. Each may be nil. The functions are called concurrently
+// until the broker has closed, and must not block.
+type Hooks struct {
+	// Namespaces are created before the component starts.
+	Namespaces []string
+	// InitialSubscriptions returns the subscriptions that must be created with a new topic.
+	InitialSubscriptions func(edge.TopicName) []string
+	// SystemSubscription describes the component's own subscriptions, and returns the zero value for all others.
+	SystemSubscription func(topic edge.TopicName, subscription string) edge.SystemSubscription
+	// ClockChanged is called after a step of the wall clock.
+	ClockChanged func()
+	// DescribeHolder returns a sentence that names a holder of disk space and says how to free the space. It
+	// returns "" if the holder is not the component's.
+	DescribeHolder func(broker.Holder) string
+}
+
+// DescribeBacklog returns the sentence of Hooks.DescribeHolder for a holder of space in topics.
+func DescribeBacklog(h broker.Holder, who, remedy string) string {
+	where := h.Largest.String()
+	if h.Logs > 1 {
+		where += " and " + units.Count(h.Logs-1, "other topic")
+	}
+	return fmt.Sprintf("%s holds %s on %s: %s", who, units.HumanBytes(h.Bytes), where, remedy)
+}
+
+// DeleteCommand returns the command that deletes the subscription of h on its largest topic.
+func DeleteCommand(h broker.Holder) string {
+	return fmt.Sprintf("wayside subscriptions delete %s %s", h.Largest, h.Name)
+}
+
+// LacksSpace reports whether p is a condition in which a backlog holds producers, or soon will.
+func LacksSpace(p edge.Problem) bool {
+	switch p.Code {
+	case "quota_nearly_full", "quota_exceeded", "backlog_quota_exceeded", "disk_nearly_full", "disk_full":
+		return true
+	}
+	return false
+}
+
+// Base implements every method of Component but Name and Start, and does nothing.
+type Base struct{}
+
+func (Base) Keys() []setting.Key                  { return nil }
+func (Base) Validate(*Site, *setting.Problems)    {}
+func (Base) Check(*Site, Checker)                 {}
+func (Base) Open(*Env) (Hooks, error)             { return Hooks{}, nil }
+func (Base) Close(context.Context) error          { return nil }
+func (Base) Effects(*Edit, Component) error       { return nil }
+func (Base) Status() any                          { return nil }
+func (Base) Metrics() any                         { return struct{}{} }
+func (Base) Problems(edge.Problems) edge.Problems { return nil }
+
+func (Base) PrepareReload(Component) (func() (changes, effects []string), error) { return nil, nil }

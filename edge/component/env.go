@@ -1,0 +1,128 @@
+package component
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/broker"
+	"wayside/edge/frontend/listener"
+	"wayside/edge/frontend/tap"
+)
+
+// Site is the part of the core's configuration that components depend on.
+type Site struct {
+	AuthEnabled    bool
+	StorageQuota   int64 // bytes
+	MaxMessageSize int   // bytes
+	UplinkEnabled  bool
+	Routes         Routes
+
+	// IsSet reports whether a file, a variable or a flag has set a key. It is nil outside Validate.
+	IsSet func(path string) bool
+	// ReadFile reads a file that a key names. Its errors start with the file's name.
+	ReadFile func(name string) ([]byte, error)
+}
+
+// Routes answers questions about the configured routes and downlinks, also if the uplink is off.
+type Routes interface {
+	// Forwards reports whether a route matches the topic.
+	Forwards(edge.TopicName) bool
+	// Reserves reports whether the topic is used for dead letters or gap records.
+	Reserves(edge.TopicName) bool
+	// DownlinkTargets returns the local topics that downlinks write to.
+	DownlinkTargets() []edge.TopicName
+	// ReturnsTo returns the local topics on which the forwarded messages of a topic arrive again.
+	ReturnsTo(edge.TopicName) []edge.TopicName
+}
+
+// Checker receives the checks of a component. wayside config check runs only those that need no network.
+type Checker interface {
+	// File checks the file that a key names. If load fails, the configuration is refused, and doctor adds advice.
+	File(key, name string, load func() error, advice string)
+	// Advertised checks that the HOST or HOST:PORT of a key, unless it is empty, leads clients to this machine.
+	Advertised(key, address, advice string)
+	// Note reports a fact to doctor. With advice, it is something that the user may want to change.
+	Note(message, advice string)
+}
+
+// Env is what the daemon gives to the components that it runs. Its fields do not change after Start.
+type Env struct {
+	Site
+	Log        *slog.Logger
+	Version    string // of this program
+	FirstStart bool   // the data directory is new, so a person is probably watching
+	Restored   bool   // this is the first start of a restored backup
+	Store      edge.Store
+	Broker     *broker.Broker // nil until Open has returned
+	Tap        *tap.Hub
+
+	// Previous returns the value that a key had in the last run, or "" if that is unknown. It is valid from Start.
+	Previous func(path string) string
+	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
+	UserDeleted func(role, method string) bool
+	// KnownHost reports whether a lowercase DNS name belongs to this broker.
+	KnownHost func(name string) bool
+
+	// The remaining functions may be called only in Start.
+
+	// ListenerOptions returns the limits, authenticator, log and client list for a protocol, such as "mqtt".
+	ListenerOptions func(protocol string) listener.Options
+	// Endpoint returns the bound socket of an address key, with TLS if the key says so. Its Listener is nil if
+	// the key is empty.
+	Endpoint func(path string) listener.Endpoint
+	// Serve calls serve on a goroutine for each endpoint that has a listener. Close must make it return
+	// listener.ErrServerClosed; any other result stops the broker.
+	Serve func(serve func(net.Listener) error, endpoints ...listener.Endpoint)
+	// Handle adds endpoints to the admin API.
+	Handle func(routes ...rest.Route)
+	// Mount adds endpoints that carry messages to all HTTP listeners. newService is called after Start, and
+	// only if there is such a listener. Status and Metrics are not called otherwise.
+	Mount func(newService func(rest.Host) rest.Service)
+}
+
+// clientsTimeout is how long a shutdown waits for clients to read their pending responses.
+const clientsTimeout = 5 * time.Second
+
+// CloseClients calls the Close method of a front end with a deadline that leaves time for the rest of the
+// shutdown. It is not an error if clients are disconnected then: unacknowledged messages are redelivered later.
+func CloseClients(ctx context.Context, log *slog.Logger, closeServer func(context.Context) error) error {
+	clientsCtx, cancel := context.WithTimeout(ctx, clientsTimeout)
+	defer cancel()
+	err := closeServer(clientsCtx)
+	if err != nil && clientsCtx.Err() != nil && ctx.Err() == nil {
+		log.Warn("disconnected clients that did not read their pending responses", "after", clientsTimeout)
+		return nil
+	}
+	return err
+}
+
+// Edit is a change of the configuration, and collects sentences about its effects on stored state.
+type Edit struct {
+	*Site            // after the change
+	Changed []string // the paths of the keys that differ
+	Effects []string
+}
+
+// Changes reports whether the edit changes a key that starts with one of the space-separated prefixes.
+func (e *Edit) Changes(prefixes string) bool {
+	for prefix := range strings.FieldsSeq(prefixes) {
+		if slices.ContainsFunc(e.Changed, func(path string) bool { return strings.HasPrefix(path, prefix) }) {
+			return true
+		}
+	}
+	return false
+}
+
+// Note adds a sentence if applies is set and [Edit.Changes] reports true for prefixes.
+func (e *Edit) Note(prefixes string, applies bool, format string, args ...any) {
+	if applies && e.Changes(prefixes) {
+		e.Effects = append(e.Effects, fmt.Sprintf(format, args...))
+	}
+}

@@ -1,0 +1,103 @@
+package component
+
+import (
+	"slices"
+	"strings"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/setting"
+)
+
+// Missing takes the place of a component that the build leaves out. It refuses a configuration that needs the
+// component, and keeps the subscriptions that a full build has left, as if the component were switched off.
+type Missing struct {
+	Base
+	Section string // the component's name
+	Title   string // its name in a sentence, such as "Kafka"
+
+	// Addresses and Lists are the keys that switch the component on unless they are empty. Ignored are its other
+	// keys, so that a copy of the full build's default file loads.
+	Addresses, Lists, Ignored []string
+
+	Subscriptions Subscriptions
+	// System describes the subscriptions to the broker.
+	System edge.SystemSubscription
+
+	needed []string // the keys that are not empty
+	broker *broker.Broker
+}
+
+// Name implements Component.
+func (m *Missing) Name() string { return m.Section }
+
+// Keys implements Component. They have no help, so they are not shown.
+func (m *Missing) Keys() (keys []setting.Key) {
+	ignored := setting.Value{Kind: setting.KindIgnored}
+	for _, path := range m.Ignored {
+		keys = append(keys, setting.Key{Path: path, Value: ignored})
+	}
+	for _, path := range m.Addresses {
+		v := setting.Text(new(string), "HOST:PORT or :PORT", func(address string) error {
+			m.setNeeded(path, address != "")
+			return nil
+		})
+		keys = append(keys, setting.Key{Path: path, Value: v})
+	}
+	for _, path := range m.Lists {
+		v := setting.Value{Kind: setting.KindList, Expected: "a list", Reset: func() { m.setNeeded(path, false) }}
+		v.New = func(string) (setting.Value, func()) { return ignored, func() { m.setNeeded(path, true) } }
+		keys = append(keys, setting.Key{Path: path, Value: v})
+	}
+	return keys
+}
+
+func (m *Missing) setNeeded(path string, needed bool) {
+	m.needed = slices.DeleteFunc(m.needed, func(p string) bool { return p == path })
+	if needed {
+		m.needed = append(m.needed, path)
+	}
+}
+
+// Validate implements Component.
+func (m *Missing) Validate(_ *Site, problems *setting.Problems) {
+	for _, path := range m.needed {
+		problems.Add(path, "this is a lean build without %s; remove the key, or install the full build", m.Title)
+	}
+}
+
+// Open implements Component.
+func (m *Missing) Open(*Env) (Hooks, error) {
+	return Hooks{
+		SystemSubscription: func(_ edge.TopicName, subscription string) edge.SystemSubscription {
+			if !strings.HasPrefix(subscription, m.Subscriptions.Prefix) {
+				return edge.SystemSubscription{}
+			}
+			return m.System
+		},
+		DescribeHolder: func(h broker.Holder) string {
+			if !strings.HasPrefix(h.Name, m.Subscriptions.Prefix) {
+				return ""
+			}
+			return DescribeBacklog(h, "A subscription of "+m.Title, "install the full build, or run "+DeleteCommand(h)+" --force")
+		},
+	}, nil
+}
+
+// Start implements Component.
+func (m *Missing) Start(env *Env) error {
+	m.broker = env.Broker
+	if err := m.Subscriptions.Switch(m.broker, func(edge.TopicName, bool) bool { return true }); err != nil {
+		env.Log.Warn("failed to suspend the subscriptions of a missing component; the next start tries again", "component", m.Section, "err", err)
+	}
+	return nil
+}
+
+// Problems implements Component.
+func (m *Missing) Problems(edge.Problems) (l edge.Problems) {
+	if kept := m.Subscriptions.DescribeSuspended(m.broker); kept != "" {
+		l.Add("component_missing", edge.SeverityInfo, "this is a lean build, so the subscriptions of %s %s; "+
+			"install the full build, or run wayside subscriptions delete --force", m.Title, kept)
+	}
+	return l
+}

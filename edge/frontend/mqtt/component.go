@@ -1,0 +1,255 @@
+package mqtt
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/component"
+	"wayside/edge/frontend/mqtt/acl"
+	"wayside/edge/frontend/mqtt/api"
+	"wayside/edge/frontend/mqtt/websocket"
+	"wayside/edge/setting"
+	"wayside/edge/units"
+)
+
+// Component attaches a [Server] to the daemon. Its methods implement [component.Component].
+type Component struct {
+	component.Base
+	address, addressTLS, addressWS, addressWSS string
+	aclFile                                    string
+	wsOrigins                                  []string
+	opts                                       Options
+
+	env        *component.Env
+	server     *Server                      // nil if MQTT is off
+	acl        *acl.List                    // the content of aclFile at the last start or reload
+	aclProblem atomic.Pointer[edge.Problem] // nil unless the latest read of aclFile failed
+	deleteMu   sync.Mutex                   // held to delete the stored sessions while MQTT is off
+}
+
+// NewComponent returns the component with its default configuration, in which MQTT is off.
+func NewComponent() *Component { return &Component{opts: DefaultOptions()} }
+
+func (c *Component) Name() string  { return "mqtt" }
+func (c *Component) enabled() bool { return c.address+c.addressTLS+c.addressWS+c.addressWSS != "" }
+
+// readACL reads and parses mqtt.acl_file. Its errors start with the file's name.
+func (c *Component) readACL(site *component.Site) (*acl.List, error) {
+	data, err := site.ReadFile(c.aclFile)
+	if err != nil {
+		return nil, err
+	}
+	list, err := acl.Parse(data)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", c.aclFile, err)
+	}
+	return list, nil
+}
+
+// Check examines who may use the listeners, and whether their messages reach the cloud.
+func (c *Component) Check(site *component.Site, checker component.Checker) {
+	if !c.enabled() {
+		return
+	}
+	if c.aclFile != "" {
+		load := func() error {
+			_, err := c.readACL(site)
+			return err
+		}
+		checker.File("mqtt.acl_file", c.aclFile, load, "install a valid file; a broker that starts without one denies all MQTT topics")
+	} else if site.AuthEnabled {
+		checker.Note("without mqtt.acl_file, clients need the produce and consume permissions on "+shortName(c.opts.Topic),
+			"grant them through the admin API, or set mqtt.acl_file")
+	}
+	if !site.UplinkEnabled {
+		return
+	}
+	for _, name := range c.opts.Topics() {
+		if site.Routes.Forwards(name) {
+			checker.Note("the messages in "+name.String()+" are forwarded to the cloud", "")
+		} else {
+			checker.Note("the messages in "+name.String()+" stay on this device", "to forward them, add the topic to uplink.routes")
+		}
+	}
+}
+
+// Open reads the ACL. As with other credential files, an invalid one is fatal only on the first start. Later
+// starts deny all MQTT topics and serve everything else.
+func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) {
+	c.env, hooks.DescribeHolder = env, c.describeHolder
+	if !c.enabled() {
+		return hooks, nil
+	}
+	hooks.SystemSubscription = c.opts.SystemSubscription
+	for _, name := range c.opts.Topics() {
+		hooks.Namespaces = append(hooks.Namespaces, name.NamespaceName())
+	}
+	if c.aclFile == "" {
+		return hooks, nil
+	}
+	c.acl, err = c.readACL(&env.Site)
+	if err != nil && env.FirstStart {
+		return hooks, &setting.Problem{Path: "mqtt.acl_file", Message: err.Error()}
+	}
+	if err != nil {
+		const denied = "MQTT clients can neither publish nor subscribe"
+		c.acl = acl.Unavailable()
+		env.Log.Error("failed to load mqtt.acl_file; "+denied, "problem", err)
+		c.aclProblem.Store(aclProblem(edge.SeverityError, err, denied))
+	}
+	return hooks, nil
+}
+
+func aclProblem(severity edge.Severity, err error, consequence string) *edge.Problem {
+	message := fmt.Sprintf("mqtt.acl_file: %v; %s until you fix it and run wayside reload", err, consequence)
+	return &edge.Problem{Code: "mqtt_acl", Severity: severity, Message: message}
+}
+
+// Start recovers the sessions and serves the listeners. Without a listener, it removes the subscriptions of an
+// earlier run, whose backlog would otherwise fill the quota.
+func (c *Component) Start(env *component.Env) (err error) {
+	env.Handle(c.routes()...)
+	if !c.enabled() {
+		if err := Disable(context.Background(), env.Broker, env.Store); err != nil {
+			env.Log.Warn("failed to delete the subscriptions of the disabled MQTT listener; the next start tries again", "err", err)
+		}
+		return nil
+	}
+	o := c.Options(&env.Site)
+	o.Options, o.UserDeleted, o.ACL = env.ListenerOptions(c.Name()), env.UserDeleted, c.acl
+	o.Version, o.Tap = "Wayside "+env.Version, env.Tap
+	if c.server, err = New(env.Broker, env.Store, o); err != nil {
+		return err
+	}
+	upgrader := websocket.Options{Origins: c.wsOrigins, KnownHost: env.KnownHost}
+	ws, wss := env.Endpoint("listen.mqtt_ws"), env.Endpoint("listen.mqtt_wss")
+	ws.Upgrade, wss.Upgrade = upgrader.Upgrade, upgrader.Upgrade
+	env.Serve(c.server.Serve, env.Endpoint("listen.mqtt"), env.Endpoint("listen.mqtt_tls"), ws, wss)
+	return nil
+}
+
+func (c *Component) Close(ctx context.Context) error {
+	if c.server == nil {
+		return nil
+	}
+	return c.server.Close(ctx)
+}
+
+// PrepareReload reads the ACL again. The reload also ends the sessions of users that are gone.
+func (c *Component) PrepareReload(component.Component) (apply func() (changes, effects []string), err error) {
+	if c.server == nil {
+		return nil, nil
+	}
+	var list *acl.List
+	if c.aclFile != "" {
+		if list, err = c.readACL(&c.env.Site); err != nil {
+			c.aclProblem.CompareAndSwap(nil, aclProblem(edge.SeverityWarning, err, "using the previous content"))
+			return nil, &setting.Problem{Path: "mqtt.acl_file", Message: err.Error()}
+		}
+	}
+	return func() (changes, effects []string) {
+		if list != nil {
+			if !reflect.DeepEqual(list, c.acl) {
+				changes = []string{"mqtt.acl_file: the rules in " + c.aclFile + " have changed"}
+			}
+			c.acl = list
+			c.server.SetACL(list)
+			c.aclProblem.Store(nil)
+		}
+		before := c.server.Stats().PersistentSessions
+		c.server.EndRevokedSessions()
+		if ended := before - c.server.Stats().PersistentSessions; ended > 0 {
+			effects = []string{"ended " + units.Count(ended, "MQTT session") + " of deleted users or of roles without a grant, with any queued messages"}
+		}
+		return changes, effects
+	}, nil
+}
+
+func (c *Component) Effects(e *component.Edit, to component.Component) error {
+	next := to.(*Component)
+	on, o := next.enabled(), next.Options(e.Site)
+	if on {
+		if err := o.CheckTopics(c.env.Broker); err != nil {
+			return &setting.Problem{Path: "the mqtt section", Message: err.Error()}
+		}
+	}
+	all := c.env.Store.Summaries()
+	retained := slices.IndexFunc(all, func(t edge.TopicSummary) bool { return t.Name.IsTable() && t.Name.Local == RetainedTable })
+	if retained < 0 { // MQTT has never run
+		return nil
+	}
+	queued := c.env.Store.Stats().QueueBytes
+	e.Note("listen.mqtt", !on, "MQTT is off: its retained messages and its sessions with %s of queued messages are kept, "+
+		"and collect nothing new", units.HumanBytes(queued))
+	if !on {
+		return nil
+	}
+	e.Note("mqtt.topic mqtt.mappings", true, "stored MQTT messages stay in their topics, and only new ones follow the new mappings; "+
+		"sessions, queues and retained messages are kept")
+	e.Note("mqtt.topic mqtt.mappings", e.AuthEnabled && next.aclFile == "",
+		"MQTT sessions end with their queues if their role has no permission on any of the new topics")
+	e.Note("mqtt.acl_file auth.", e.AuthEnabled, "MQTT sessions end with their queues if their user is gone or their role has no grant")
+	e.Note("mqtt.queue_quota storage.quota listen.mqtt", queued > o.QueueQuota,
+		"the MQTT queues hold %s and exceed their quota of %s: the largest lose their oldest messages",
+		units.HumanBytes(queued), units.HumanBytes(o.QueueQuota))
+	e.Note("mqtt.retained_quota storage.quota", all[retained].Bytes > o.RetainedQuota,
+		"retained MQTT messages are kept, but no new ones are retained above mqtt.retained_quota")
+	e.Note("mqtt.session_expiry", true, "MQTT sessions that have been absent for more than %s end with their queues",
+		units.FormatDuration(o.SessionExpiry))
+	return nil
+}
+
+// describeHolder implements component.Hooks.DescribeHolder. All queues and tables are MQTT's.
+func (c *Component) describeHolder(h broker.Holder) string {
+	const deleteSessions = "see wayside mqtt sessions, and run wayside mqtt delete CLIENT_ID"
+	size, isLog := units.HumanBytes(h.Bytes), h.Kind == broker.HeldByBacklog && h.Name == Subscription
+	switch {
+	case isLog && c.enabled() && slices.Contains(c.opts.Topics(), h.Largest):
+		return component.DescribeBacklog(h, "The MQTT listener", "it frees the space once it has delivered the messages")
+	case isLog:
+		return component.DescribeBacklog(h, "The subscription of a former MQTT mapping", "run "+component.DeleteCommand(h)+" --force")
+	case h.Kind != broker.HeldByQueue && h.Kind != broker.HeldByTable:
+		return ""
+	case h.Name == RetainedTable && !c.enabled():
+		return "Retained MQTT messages hold " + size + ": set listen.mqtt, restart the broker, and clear each with an empty one"
+	case h.Name == RetainedTable:
+		return "Retained MQTT messages hold " + size + ": clear each with an empty one, as in mosquitto_pub -r -n -t TOPIC"
+	case !c.enabled():
+		return "MQTT sessions hold " + size + ", but " + offAdvice
+	case h.Kind == broker.HeldByQueue:
+		return "The queues of MQTT sessions hold " + size + ": " + deleteSessions
+	}
+	return "The state of MQTT sessions holds " + size + ": " + deleteSessions
+}
+
+func (c *Component) Problems(edge.Problems) (l edge.Problems) {
+	if c.server != nil {
+		l = c.server.Problems()
+	}
+	if p := c.aclProblem.Load(); p != nil {
+		l = append(l, *p)
+	}
+	return l
+}
+
+func (c *Component) Status() any {
+	if c.server == nil {
+		return nil
+	}
+	const listed = 5
+	largest := pageOfSessions(c.server.LargestSessions(listed), "", true, 0, listed)
+	return api.Status{Stats: c.server.Stats(), Largest: largest.Sessions}
+}
+
+func (c *Component) Metrics() any {
+	if c.server == nil {
+		return (*api.Stats)(nil)
+	}
+	return c.server.Stats()
+}

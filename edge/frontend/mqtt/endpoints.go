@@ -1,0 +1,115 @@
+package mqtt
+
+import (
+	"cmp"
+	"errors"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/frontend/mqtt/api"
+)
+
+const (
+	// defaultSessionPage is the number of sessions in a response, unless the request asks for another.
+	defaultSessionPage = 20
+	// maxPageIDBytes ends a page early. Client IDs can have 64 KiB each, and are never truncated
+	// because a deletion needs them.
+	maxPageIDBytes = 64 << 10
+	// maxListedFilter is the length in bytes at which a listed topic filter is truncated.
+	maxListedFilter = 128
+)
+
+// routes returns the admin endpoints below api.SessionsPath.
+func (c *Component) routes() []rest.Route {
+	return []rest.Route{
+		{Pattern: "GET " + api.SessionsPath, Permission: rest.Superuser, Handler: c.listSessions},
+		{Pattern: "POST " + api.DeleteSessionPath, Permission: rest.Superuser, Handler: c.deleteSession},
+	}
+}
+
+// offAdvice says how to reach the stored sessions while there is no MQTT listener.
+const offAdvice = "MQTT is off: set listen.mqtt and restart the broker, or delete all sessions with wayside mqtt delete --match '*'"
+
+func (c *Component) listSessions(r *http.Request) (any, error) {
+	if c.server == nil {
+		return nil, rest.Errorf(http.StatusConflict, offAdvice)
+	}
+	params := r.URL.Query()
+	from, err := strconv.Atoi(cmp.Or(params.Get("from"), "0"))
+	if err != nil || from < 0 {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter from must be a non-negative integer")
+	}
+	n, err := strconv.Atoi(cmp.Or(params.Get("n"), strconv.Itoa(defaultSessionPage)))
+	if err != nil || n < 1 || n > api.MaxSessionPage {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be an integer from 1 to %d", api.MaxSessionPage)
+	}
+	order := cmp.Or(params.Get("sort"), "id")
+	if order != "id" && order != "backlog" {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter sort must be id or backlog")
+	}
+	return pageOfSessions(c.server.Sessions(), params.Get("search"), order == "backlog", from, n), nil
+}
+
+// pageOfSessions returns up to n of the sessions whose client ID contains search, starting at index
+// from. It modifies all.
+func pageOfSessions(all []api.Session, search string, byBacklog bool, from, n int) api.SessionPage {
+	if search = strings.ToLower(search); search != "" {
+		all = slices.DeleteFunc(all, func(s api.Session) bool { return !strings.Contains(strings.ToLower(s.ClientID), search) })
+	}
+	slices.SortFunc(all, func(a, b api.Session) int {
+		if byBacklog && a.Backlog != b.Backlog {
+			return cmp.Compare(b.Backlog, a.Backlog)
+		}
+		return strings.Compare(a.ClientID, b.ClientID)
+	})
+	page := api.SessionPage{Total: len(all), From: min(from, len(all)), Sessions: []api.Session{}}
+	idBytes := 0
+	for _, s := range all[page.From:] {
+		if len(page.Sessions) == n || idBytes >= maxPageIDBytes {
+			break
+		}
+		idBytes += len(s.ClientID)
+		filters := make([]string, len(s.Filters))
+		for i, f := range s.Filters {
+			filters[i] = f
+			if len(f) > maxListedFilter {
+				filters[i] = strings.ToValidUTF8(f[:maxListedFilter], "") + "..."
+			}
+		}
+		s.Filters = filters
+		page.Sessions = append(page.Sessions, s)
+	}
+	return page
+}
+
+// deleteSession answers 409 for an unknown client ID, because the CLI takes 404 for a missing
+// endpoint.
+func (c *Component) deleteSession(r *http.Request) (any, error) {
+	var req api.DeleteRequest
+	if err := rest.DecodeStrict(r, &req, "clientId", "match", "role", "offlineSeconds", "dryRun"); err != nil {
+		return nil, err
+	}
+	switch selects := req.Selection != (api.Selection{}); {
+	case selects == (req.ClientID != ""), req.DryRun && !selects:
+		return nil, rest.Errorf(http.StatusPreconditionFailed, `Body needs "clientId" alone, or else "match", "role" or "offlineSeconds"`)
+	case req.OfflineSeconds < 0:
+		return nil, rest.Errorf(http.StatusPreconditionFailed, `"offlineSeconds" must not be negative`)
+	case c.server == nil && req.Selection == api.Selection{Match: "*"}:
+		c.deleteMu.Lock()
+		defer c.deleteMu.Unlock()
+		return DeleteStoredSessions(r.Context(), c.env.Broker, c.env.Store, req.DryRun)
+	case c.server == nil:
+		return nil, rest.Errorf(http.StatusConflict, offAdvice)
+	case selects:
+		return c.server.DeleteSessions(req.Selection, req.DryRun)
+	}
+	err := c.server.DeleteSession(req.ClientID)
+	if errors.Is(err, edge.ErrSubscriptionNotFound) {
+		return nil, rest.Errorf(http.StatusConflict, "no MQTT session has this client ID; list them with wayside mqtt sessions")
+	}
+	return nil, err
+}

@@ -1,0 +1,214 @@
+package rules
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/component"
+	"wayside/edge/rules/api"
+	"wayside/edge/rules/engine"
+	"wayside/edge/setting"
+	"wayside/edge/units"
+)
+
+// Component attaches a [Manager] to the daemon. Its methods implement [component.Component].
+type Component struct {
+	component.Base
+	// Rules is the value of the rules key.
+	Rules []engine.Rule
+
+	env     *component.Env
+	manager *Manager
+}
+
+// NewComponent returns the component without rules.
+func NewComponent() *Component { return new(Component) }
+
+func (c *Component) Name() string { return "rules" }
+
+func (c *Component) Keys() []setting.Key {
+	return []setting.Key{{Path: "rules", Value: setting.List(&c.Rules, "a list of rules", ruleValue), Reloadable: true,
+		Help: `Rules that filter, aggregate and reshape the messages of local topics into other local topics, so that
+		the uplink sends less. The order is where, key, deadband or window, select. docs/guides/rules.md explains the
+		expressions. Keys of a rule:`}}
+}
+
+// ruleValue declares the keys of a rule. The function Validate checks their ranges.
+func ruleValue(r *engine.Rule) setting.Value {
+	return setting.Group([]setting.Key{
+		{Path: "name", Value: setting.NonEmpty(&r.Name, "a name"), Required: true,
+			Help: `Identifies the rule in the status. A renamed rule keeps its position and its state.`},
+		{Path: "from", Value: setting.NonEmpty(&r.From, "a topic or pattern"), Required: true,
+			Help: `A topic or pattern, as in uplink.routes. Each matching topic or partition has its own state.`},
+		{Path: "to", Value: setting.NonEmpty(&r.To, "a topic template"), Required: true,
+			Help: `The local topic for the results. It can contain {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
+			the text that each * matched. It cannot be partitioned.`},
+		{Path: "where", Value: expression(&r.Where),
+			Help: `A condition. Messages for which it is false are dropped. Default: all pass.`},
+		{Path: "key", Value: expression(&r.Key), Help: `The key of the state and of the result. Default: the message's key.`},
+		{Path: "deadband", Value: setting.Optional(&r.Deadband, deadbandValue),
+			Help: `{of, change, heartbeat} passes a key's first message, then each whose number of is at least change
+			away from the last one passed, or that arrives heartbeat after it (default: never).`},
+		{Path: "window", Value: setting.Optional(&r.Window, windowValue),
+			Help: `{every, of: {NAME: number}, time, grace} gives one result for each key and period, with start, end,
+			count, and min, max, sum, avg and last of each NAME. time is in ms since 1970 (default: the arrival time).
+			grace is how long a window stays open after its period (default: 5s).`},
+		{Path: "select", Value: expression(&r.Select),
+			Help: `The result, as JSON. Default: the unchanged message, or the window's result.`},
+		{Path: "max_keys", Value: setting.Int(&r.MaxKeys, 1, engine.MaxKeys), Default: strconv.Itoa(engine.DefaultMaxKeys),
+			Help: `Maximum number of keys with state for each source, at most 10000.`},
+		{Path: "errors", Value: setting.NonEmpty(&r.Errors, "a topic template"), Default: DefaultErrors,
+			Help: `The local topic for messages that cannot be evaluated, with the placeholders of to.`},
+	})
+}
+
+func deadbandValue(d *engine.Deadband) setting.Value {
+	return setting.Group([]setting.Key{
+		{Path: "of", Value: expression(&d.Of), Required: true},
+		{Path: "change", Value: setting.Number(&d.Change), Required: true},
+		{Path: "heartbeat", Value: setting.Duration(&d.Heartbeat, 0, setting.MaxAge)},
+	})
+}
+
+func windowValue(w *engine.Window) setting.Value {
+	return setting.Group([]setting.Key{
+		{Path: "every", Value: setting.Duration(&w.Every, 0, setting.MaxAge), Required: true},
+		{Path: "of", Value: setting.Map(&w.Of, "a mapping of names to expressions", expression)},
+		{Path: "time", Value: expression(&w.Time)},
+		{Path: "grace", Value: setting.Duration(&w.Grace, 0, setting.MaxAge), Default: units.FormatDuration(engine.DefaultGrace)},
+	})
+}
+
+func expression(p *string) setting.Value {
+	return setting.NonEmpty(p, "an expression, in quotes if it is not a YAML string")
+}
+
+// Validate compiles each rule alone, so that every invalid one is reported. It then checks them together for
+// duplicate names, and for loops, which may lead through the uplink.
+func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
+	valid := true
+	for i := range c.Rules {
+		valid = report(problems, i, Validate(c.Rules[i:i+1])) && valid
+	}
+	if valid && len(c.Rules) > 0 && report(problems, 0, Validate(c.Rules)) {
+		report(problems, 0, CheckReturns(c.Rules, site.Routes.DownlinkTargets(), site.Routes.ReturnsTo))
+	}
+}
+
+// report adds err, which is about the rules from index first, to problems. It returns true if err is nil.
+func report(problems *setting.Problems, first int, err error) (ok bool) {
+	if e, ok := errors.AsType[*engine.Error](err); ok {
+		path := strings.TrimSuffix(fmt.Sprintf("rules[%d].%s", first+e.Rule, e.Field), ".")
+		*problems = append(*problems, setting.Problem{Path: path, Column: e.Offset + 1, Message: e.Err.Error()})
+	} else if err != nil {
+		problems.Add("rules", "%v", err)
+	}
+	return err == nil
+}
+
+func (c *Component) Open(env *component.Env) (component.Hooks, error) {
+	m, err := New(Options{Rules: c.Rules, Store: env.Store, Logger: env.Log, Copied: env.Restored})
+	c.env, c.manager = env, m
+	return component.Hooks{
+		InitialSubscriptions: m.InitialSubscriptions, SystemSubscription: m.SystemSubscription,
+		ClockChanged: m.ClockChanged, DescribeHolder: c.describeHolder,
+	}, err
+}
+
+func (c *Component) describeHolder(h broker.Holder) string {
+	id, ok := strings.CutPrefix(h.Name, api.SubscriptionPrefix)
+	switch {
+	case !ok:
+		return ""
+	case c.manager.SystemSubscription(h.Largest, h.Name).Active:
+		return component.DescribeBacklog(h, "Rule "+c.manager.Name(id), "see wayside rules list, or remove the rule and run wayside reload")
+	}
+	return component.DescribeBacklog(h, "The removed rule "+id, "run "+component.DeleteCommand(h)+" --force")
+}
+
+func (c *Component) Start(env *component.Env) error {
+	c.manager.Start(env.Broker)
+	if len(c.Rules) > 0 {
+		env.Log.Info("rules", "count", len(c.Rules))
+	}
+	return nil
+}
+
+// Close waits two seconds for the last checkpoints. A missing one is not an error, because it only makes the
+// next start replay more input.
+func (c *Component) Close(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	if c.manager.Close(ctx) != nil {
+		c.env.Log.Info("stopped waiting for the rules; the next start continues from their previous checkpoints")
+	}
+	return nil
+}
+
+func (c *Component) Effects(e *component.Edit, next component.Component) error {
+	effects, err := c.manager.Effects(next.(*Component).Rules, c.env.Broker.Names(""))
+	e.Effects = append(e.Effects, effects...)
+	return err
+}
+
+func (c *Component) PrepareReload(next component.Component) (apply func() (changes, effects []string), err error) {
+	all, err := parseAll(next.(*Component).Rules)
+	return func() (_, _ []string) {
+		c.manager.replace(all)
+		return nil, nil
+	}, err
+}
+
+func (c *Component) Status() any {
+	if all := c.manager.Status(); len(all) > 0 {
+		return all
+	}
+	return nil
+}
+
+func (c *Component) Problems(edge.Problems) edge.Problems { return statusProblems(c.manager.Status()) }
+
+func (c *Component) Metrics() any {
+	if c.manager == nil {
+		return []api.Rule(nil)
+	}
+	return c.manager.Status()
+}
+
+// statusProblems returns the health problems of the rules.
+func statusProblems(all []api.Rule) (l edge.Problems) {
+	var rejected, dropped, repeated int64
+	var mostRejected, mostDropped api.Rule
+	for _, r := range all {
+		switch r.State {
+		case api.Running:
+		case api.WaitingForTime:
+			l.Add("rule_waiting_for_time", edge.SeverityInfo, "rule %s waits until the clock is set", r.Name)
+		case api.Failing:
+			l.Add("rule_failing", edge.SeverityWarning, "rule %s is failing and retries: %s", r.Name, r.Reason)
+		default:
+			l.Add("rule_held", edge.SeverityWarning, "rule %s is %s: %s", r.Name, r.State, r.Reason)
+		}
+		if rejected += r.Rejected; r.Rejected > mostRejected.Rejected {
+			mostRejected = r
+		}
+		if dropped += r.Dropped; r.Dropped > mostDropped.Dropped {
+			mostDropped = r
+		}
+		repeated += r.Repeated
+	}
+	l.AddIncident("rule_rejected", edge.SeverityWarning, rejected, "message",
+		fmt.Sprintf("rejected by rules and copied to their error topics, including by rule %s (%s); see wayside rules list",
+			mostRejected.Name, mostRejected.LastRejection))
+	l.AddIncident("rule_input_lost", edge.SeverityError, dropped, "message",
+		fmt.Sprintf("dropped before a rule had processed the input, including for rule %s; the log has the cause", mostDropped.Name))
+	l.AddIncident("rule_results_repeated", edge.SeverityWarning, repeated, "result",
+		"of rules, from the backlog or the open windows of a restored or repaired store, may reach the cloud twice")
+	return l
+}
