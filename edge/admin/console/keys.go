@@ -77,7 +77,7 @@ func (s *service) forgetSilentKeys(_ *http.Request, name edge.TopicName) (any, e
 
 // notATopic returns the error for a name that has no log of its own.
 func (s *service) notATopic(name edge.TopicName) error {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return rest.Errorf(http.StatusMethodNotAllowed, "Topic %s is partitioned; name one partition, such as %s", name, name.WithPartition(0))
 	}
 	return edge.ErrTopicNotFound

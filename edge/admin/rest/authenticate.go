@@ -94,7 +94,10 @@ func (rt *Router) RequireCredentials(next http.Handler) http.Handler {
 func (rt *Router) checkHost(r *http.Request) error {
 	host, _ := SplitHostPort(r.Host)
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
-	if _, err := netip.ParseAddr(host); err == nil || host == "" || host == "localhost" || rt.cfg.KnownHost != nil && rt.cfg.KnownHost(host) {
+	_, err := netip.ParseAddr(host)
+	known := rt.cfg.KnownHost != nil && rt.cfg.KnownHost(host)
+	needsNoDNS := err == nil || host == "" || host == "localhost"
+	if known || needsNoDNS {
 		return nil
 	}
 	return Errorf(http.StatusForbidden, "Host %.100q is not allowed without authentication: use an IP address, or add the name to listen.admin_hosts", host)

@@ -113,7 +113,7 @@ func (rt *Router) writeDataError(w http.ResponseWriter, r *http.Request, err err
 		w.Header().Set("Retry-After", retryAfter)
 	}
 	if r.ContentLength != 0 {
-		w.Header().Set("Connection", "close") // or net/http would wait for the unread body first
+		w.Header().Set("Connection", "close") // Otherwise net/http would wait for the unread body first.
 	}
 	rt.WriteError(w, r, err)
 }
@@ -130,7 +130,8 @@ func (rt *Router) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 	}
 	if !slices.ContainsFunc(rt.cfg.Origins, func(allowed string) bool { return allowed == "*" || strings.EqualFold(allowed, origin) }) {
 		if origin == "null" { // the configuration cannot list it
-			return Errorf(http.StatusForbidden, "Pages from files or sandboxes are not allowed: serve the page over HTTP, and add its origin to listen.http_origins")
+			return Errorf(http.StatusForbidden,
+				"Pages from files or sandboxes are not allowed: serve the page over HTTP, and add its origin to listen.http_origins")
 		}
 		return Errorf(http.StatusForbidden, "Origin %.100q is not allowed: add it to listen.http_origins", origin)
 	}

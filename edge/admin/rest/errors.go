@@ -111,11 +111,11 @@ func Errorf(status int, format string, args ...any) error {
 // asError returns the *Error in the chain of err, or else derives one from errorMappings. The hint
 // of an edge.HintError replaces the default reason.
 func asError(err error) *Error {
-	if e := (*Error)(nil); errors.As(err, &e) {
+	if e, ok := errors.AsType[*Error](err); ok {
 		return e
 	}
 	m := mappingFor(err)
-	if hint := (*edge.HintError)(nil); errors.As(err, &hint) {
+	if hint, ok := errors.AsType[*edge.HintError](err); ok {
 		m.reason = hint.Hint
 	} else if slices.Contains([]error{edge.ErrLimit, edge.ErrBadRequest, edge.ErrBadMessage}, m.err) { // the default names no cause
 		if _, cause, ok := strings.Cut(err.Error(), m.err.Error()+": "); ok {
@@ -143,7 +143,7 @@ func mappingFor(err error) errorMapping {
 // Reword returns an *Error with the status of sentinel and a formatted reason, if err matches
 // sentinel and is not an *Error yet. Otherwise it returns err, which may be nil.
 func Reword(err, sentinel error, format string, args ...any) error {
-	if e := (*Error)(nil); errors.As(err, &e) || !errors.Is(err, sentinel) {
+	if _, worded := errors.AsType[*Error](err); worded || !errors.Is(err, sentinel) {
 		return err
 	}
 	return &Error{Status: mappingFor(sentinel).status, Reason: fmt.Sprintf(format, args...), Cause: err}

@@ -30,8 +30,8 @@ func TopicName(r *http.Request) (edge.TopicName, error) {
 		domain = edge.NonPersistent
 	}
 	tenant, namespace, local := r.PathValue("tenant"), r.PathValue("namespace"), r.PathValue("topic")
-	if !edge.ValidPart(tenant) || !edge.ValidPart(namespace) {
-		return edge.TopicName{}, Errorf(http.StatusPreconditionFailed, "Namespace name is not valid")
+	if _, err := NamespaceName(r); err != nil {
+		return edge.TopicName{}, err
 	}
 	if !utf8.ValidString(local) {
 		return edge.TopicName{}, Errorf(http.StatusPreconditionFailed, "Topic name is not valid UTF-8")
@@ -81,7 +81,7 @@ func BoolParamOr(r *http.Request, name string, absent bool) bool {
 func DecodeBody(r *http.Request, value any) (present bool, err error) {
 	data, err := io.ReadAll(r.Body)
 	if err != nil {
-		if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
+		if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {
 			return false, Errorf(http.StatusRequestEntityTooLarge, "Body is larger than %d bytes", tooLarge.Limit)
 		}
 		return false, Errorf(http.StatusBadRequest, "Body could not be read")
@@ -121,14 +121,14 @@ func DecodeStrict(r *http.Request, value any, allowed ...string) error {
 	return nil
 }
 
-// UnmarshalKnown is like json.Unmarshal, but fails for a non-empty object without any field of T.
-// Such an object would otherwise be applied as the zero value of T.
-func UnmarshalKnown[T any](data []byte, value *T) error {
+// UnmarshalKnown is like json.Unmarshal, but fails for a non-empty object without any field of value.
+// Such an object would otherwise be applied as the zero value.
+func UnmarshalKnown(data []byte, value any) error {
 	if err := json.Unmarshal(data, value); err != nil {
 		return err
 	}
 	var fields map[string]json.RawMessage
-	typ := reflect.TypeFor[T]()
+	typ := reflect.TypeOf(value).Elem()
 	if typ.Kind() != reflect.Struct || json.Unmarshal(data, &fields) != nil || len(fields) == 0 {
 		return nil
 	}
@@ -146,19 +146,13 @@ func UnmarshalKnown[T any](data []byte, value *T) error {
 // isJSONType reports whether a body with this content type is read as JSON. That includes a missing
 // type and text/plain, which Pulsar also accepts.
 func isJSONType(contentType string) bool {
-	if contentType == "" {
-		return true
-	}
-	media, _, err := mime.ParseMediaType(contentType)
-	if err != nil {
-		return false
-	}
-	return media == "text/plain" || media == "application/json" || media == "text/json" || strings.HasSuffix(media, "+json")
+	media, _, err := mime.ParseMediaType(cmp.Or(contentType, "application/json"))
+	return err == nil && (slices.Contains([]string{"text/plain", "application/json", "text/json"}, media) || strings.HasSuffix(media, "+json"))
 }
 
 // describeJSONError describes err in terms of the JSON document instead of Go types.
 func describeJSONError(err error) string {
-	if t := (*json.UnmarshalTypeError)(nil); errors.As(err, &t) {
+	if t, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		where := "the value"
 		if t.Field != "" {
 			where = strconv.Quote(t.Field)
@@ -250,7 +244,8 @@ func CoerceScalars(raw json.RawMessage) json.RawMessage {
 func coerceScalar(raw json.RawMessage) json.RawMessage {
 	var text string
 	if json.Unmarshal(raw, &text) == nil {
-		if text = strings.ToLower(strings.TrimSpace(text)); text == "true" || text == "false" {
+		text = strings.ToLower(strings.TrimSpace(text))
+		if text == "true" || text == "false" {
 			return json.RawMessage(text)
 		}
 	}

@@ -73,8 +73,8 @@ type Router struct {
 	dataRoots []string        // the first segments of their paths
 	rewrites  []func(*url.URL)
 	origins   http.CrossOriginProtection
-	bodies    *requestSlots // of requests with a large body
-	reads     *requestSlots // of GET requests below /admin/
+	bodies    *requestSlots // These slots are for requests with a large body.
+	reads     *requestSlots // These slots are for GET requests below /admin/.
 }
 
 // NewRouter returns a Router without routes.
@@ -254,14 +254,16 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 	if role == edge.SystemPrincipal { // the default of a request that was refused before authentication
 		role = ""
 	}
-	args := []any{"method", fmt.Sprintf(longest, r.Method), "path", path, "from", r.RemoteAddr, "role", role, "status", status, "err", fmt.Sprintf(longest, err)}
+	args := []any{
+		"method", fmt.Sprintf(longest, r.Method), "path", path, "from", r.RemoteAddr, "role", role, "status", status, "err", fmt.Sprintf(longest, err),
+	}
 	kind := rt.requestKind(r)
 	message := kind + " refused"
+	readsObject := isRead(r) && !rt.isData(r) && !strings.HasPrefix(path, "/lookup/")
 	switch {
-	case status == http.StatusUnauthorized: // logged by authenticate, which knows the cause
+	case status == http.StatusUnauthorized: // authenticate, which knows the cause, has logged it.
 		return
-	case status == http.StatusNotFound && isRead(r) && !rt.isData(r) && !strings.HasPrefix(path, "/lookup/"),
-		errors.Is(r.Context().Err(), context.Canceled): // tools probe for objects, and clients disconnect
+	case status == http.StatusNotFound && readsObject, errors.Is(r.Context().Err(), context.Canceled): // tools probe for objects, and clients disconnect
 		rt.cfg.Logger.Debug(message, args...)
 		return
 	case status >= http.StatusInternalServerError:

@@ -66,6 +66,7 @@ func (b *Backend) TopicBundle(name edge.TopicName) (string, error) {
 		return "", err
 	}
 	boundaries := all.Boundaries
-	i, _ := slices.BinarySearch(boundaries[1:len(boundaries)-1], fmt.Sprintf("0x%08x/", crc32.ChecksumIEEE([]byte(name.String())))) // the "/" sorts the hash after an equal boundary
+	hash := fmt.Sprintf("0x%08x/", crc32.ChecksumIEEE([]byte(name.String()))) // The "/" sorts it after an equal boundary.
+	i, _ := slices.BinarySearch(boundaries[1:len(boundaries)-1], hash)
 	return boundaries[i] + "_" + boundaries[i+1], nil
 }

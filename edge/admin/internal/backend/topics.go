@@ -29,11 +29,19 @@ func (b *Backend) Expand(name edge.TopicName) []edge.TopicName {
 	return names
 }
 
+// IsPartitioned reports whether name is a partitioned topic.
+func (b *Backend) IsPartitioned(name edge.TopicName) bool {
+	_, ok := b.Broker.Catalog().Partitions(name)
+	return ok
+}
+
 // ForEachPartition calls WithTopic for each name in Expand(name) and stops at the first error,
-// which it rewords for the subscription.
+// which it rewords for that name, and for the subscription unless that is "".
 func (b *Backend) ForEachPartition(r *http.Request, name edge.TopicName, subscription string, fn func(*topic.Topic) error) error {
 	for _, n := range b.Expand(name) {
-		if err := b.WithTopic(r.Context(), n, fn); err != nil {
+		if err := b.WithTopic(r.Context(), n, fn); err != nil && subscription == "" {
+			return rest.TopicError(err, n)
+		} else if err != nil {
 			return rest.SubscriptionError(err, n, subscription)
 		}
 	}
@@ -42,7 +50,7 @@ func (b *Backend) ForEachPartition(r *http.Request, name edge.TopicName, subscri
 
 // CheckTopicExists returns edge.ErrTopicNotFound unless name is a topic or a partitioned topic.
 func (b *Backend) CheckTopicExists(name edge.TopicName) error {
-	if _, ok := b.Broker.Catalog().Partitions(name); !ok && !b.Broker.Exists(name) {
+	if !b.IsPartitioned(name) && !b.Broker.Exists(name) {
 		return edge.ErrTopicNotFound
 	}
 	return nil
@@ -57,7 +65,8 @@ func IsGone(err error) bool {
 // for every subscription except the uplink's.
 func ClearBacklog(ctx context.Context, t *topic.Topic, only string) error {
 	for _, sub := range t.Subscriptions().Names() {
-		if only != "" && sub != only || only == "" && t.IsProtected(sub) {
+		selected := sub == only || only == "" && !t.IsProtected(sub)
+		if !selected {
 			continue
 		}
 		if err := t.Subscriptions().SkipAll(ctx, sub); err != nil && !IsGone(err) {

@@ -1,7 +1,9 @@
 package tenancy
 
 import (
+	"cmp"
 	"encoding/json"
+	"maps"
 	"net/http"
 
 	"wayside/edge"
@@ -17,29 +19,14 @@ const (
 
 // backlogQuotaRoutes registers the backlog quotas of namespaces and topics. The parameter
 // backlogQuotaType selects the type and defaults to size. GET returns both types.
-func (s *policyService) backlogQuotaRoutes(rt *rest.Router) {
-	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
-	rt.Handle("GET"+ns+"backlogQuotaMap", rest.TenantAdmin, func(r *http.Request) (any, error) {
-		name, err := s.ExistingNamespace(r)
-		if err != nil {
-			return nil, err
-		}
-		return quotaMap(s.Broker.Catalog().Policies(name)), nil
+func (s *service) backlogQuotaRoutes(rt *rest.Router) {
+	s.handleNamespace(rt, "GET", "/backlogQuotaMap", func(_ *http.Request, ns string) (any, error) {
+		return quotaMap(s.Broker.Catalog().Policies(ns)), nil
 	})
-	for _, method := range []string{"POST", "DELETE"} {
-		rt.Handle(method+ns+"backlogQuota", rest.TenantAdmin, func(r *http.Request) (any, error) {
-			name, err := s.ExistingNamespace(r)
-			if err != nil {
-				return nil, err
-			}
-			return nil, s.changeQuota(r, func(change func(*catalog.Policies) error) error { return s.updatePolicies(r, name, change) })
-		})
-	}
 	rt.HandlePersistentTopic("GET", "/backlogQuotaMap", rest.TenantAdmin, s.topicQuotas)
 	for _, method := range []string{"POST", "DELETE"} {
-		rt.HandlePersistentTopic(method, "/backlogQuota", rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) {
-			return nil, s.changeQuota(r, func(change func(*catalog.Policies) error) error { return s.updateTopicPolicies(r, name, change) })
-		})
+		s.handleNamespace(rt, method, "/backlogQuota", s.changeQuota)
+		rt.HandlePersistentTopic(method, "/backlogQuota", rest.TenantAdmin, s.onTopic(s.changeQuota))
 	}
 }
 
@@ -61,58 +48,46 @@ func quotaMap(p *catalog.Policies) map[string]backlogQuota {
 	return m
 }
 
-func (s *policyService) topicQuotas(r *http.Request, name edge.TopicName) (any, error) {
-	if err := s.checkPolicyTarget(name); err != nil {
-		return nil, err
-	}
-	if !rest.BoolParam(r, "applied") {
-		return quotaMap(s.Broker.Catalog().Policies(name.String())), nil
-	}
+func (s *service) topicQuotas(r *http.Request, name edge.TopicName) (any, error) {
 	m := map[string]backlogQuota{}
-	for _, kind := range []string{sizeQuota, ageQuota} {
-		m[kind] = backlogQuota{-1, -1, -1, catalog.QuotaHold}
+	if rest.BoolParam(r, "applied") {
+		none := backlogQuota{-1, -1, -1, catalog.QuotaHold}
+		m[sizeQuota], m[ageQuota] = none, none
 	}
-	for kind, quota := range quotaMap(s.Broker.Catalog().Effective(name)) {
-		m[kind] = quota
-	}
-	return m, nil
+	maps.Copy(m, quotaMap(s.topicPolicies(r, name)))
+	return m, s.checkPolicyTarget(name)
 }
 
-// changeQuota sets or removes the quota that the request selects. It calls update to edit the
-// policies of the namespace or topic.
-func (s *policyService) changeQuota(r *http.Request, update func(func(*catalog.Policies) error) error) error {
-	field, err := quotaField(r.URL.Query().Get("backlogQuotaType"))
-	if err != nil {
-		return err
+// changeQuota sets or removes the quota that the request selects.
+func (s *service) changeQuota(r *http.Request, scope string) (_ any, err error) {
+	var data []byte
+	if r.Method != http.MethodDelete {
+		if data, err = rest.DecodeValue(r); err != nil {
+			return nil, err
+		}
 	}
-	if r.Method == http.MethodDelete {
-		return update(func(p *catalog.Policies) error { *field(p) = nil; return nil })
-	}
-	data, err := rest.DecodeValue(r)
-	if err != nil {
-		return err
-	}
-	quota, err := parseQuota(data)
-	if err != nil {
-		return err
-	}
-	return update(func(p *catalog.Policies) error { *field(p) = quota; return nil })
+	return nil, s.updatePolicies(r, scope, func(p *catalog.Policies) error { return setQuota(p, r.URL.Query().Get("backlogQuotaType"), data) })
 }
 
-func quotaField(kind string) (func(*catalog.Policies) **catalog.BacklogQuota, error) {
+// setQuota sets the quota of a type to the JSON value data, or removes it if data is nil.
+func setQuota(p *catalog.Policies, kind string, data []byte) (err error) {
 	switch kind {
 	case "", sizeQuota:
-		return func(p *catalog.Policies) **catalog.BacklogQuota { return &p.BacklogSize }, nil
+		p.BacklogSize, err = parseQuota(data)
 	case ageQuota:
-		return func(p *catalog.Policies) **catalog.BacklogQuota { return &p.BacklogAge }, nil
+		p.BacklogAge, err = parseQuota(data)
 	default:
-		return nil, rest.Errorf(http.StatusNotFound, "Unknown backlog quota type %q", kind)
+		err = rest.Errorf(http.StatusNotFound, "Unknown backlog quota type %q", kind)
 	}
+	return err
 }
 
 func parseQuota(data []byte) (*catalog.BacklogQuota, error) {
+	if data == nil {
+		return nil, nil
+	}
 	var in struct {
-		Limit, LimitSize, LimitTime *int64
+		Limit, LimitSize, LimitTime int64
 		Policy                      string
 	}
 	if err := json.Unmarshal(data, &in); err != nil {
@@ -123,14 +98,5 @@ func parseQuota(data []byte) (*catalog.BacklogQuota, error) {
 	default:
 		return nil, rest.Errorf(http.StatusBadRequest, "Backlog quota needs a policy: %s, %s or %s", catalog.QuotaHold, catalog.QuotaFail, catalog.QuotaEvict)
 	}
-	out := &catalog.BacklogQuota{Policy: in.Policy}
-	for _, v := range []*int64{in.Limit, in.LimitSize} { // limitSize takes precedence
-		if v != nil && (out.Size == 0 || *v != 0) {
-			out.Size = *v
-		}
-	}
-	if in.LimitTime != nil {
-		out.Time = *in.LimitTime
-	}
-	return out, nil
+	return &catalog.BacklogQuota{Policy: in.Policy, Size: cmp.Or(in.LimitSize, in.Limit), Time: in.LimitTime}, nil
 }

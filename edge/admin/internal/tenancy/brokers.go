@@ -15,36 +15,36 @@ const pulsarVersion = "4.0.7"
 // brokerRoutes registers the broker list, the leader, the version and the configuration. This
 // broker is the only member of any cluster name. configuration/runtime returns the Pulsar settings
 // that have an equivalent here; pulsar-admin reads the cluster name from it.
-func (s *clusterService) brokerRoutes(rt *rest.Router) {
+func (s *service) brokerRoutes(rt *rest.Router) {
 	rt.Handle("GET /admin/v2/brokers", rest.Superuser, s.listBrokers)
 	rt.Handle("GET /admin/v2/brokers/{cluster}", rest.Superuser, s.listBrokers)
 	rt.Handle("GET /admin/v2/brokers/leaderBroker", rest.Superuser, s.leaderBroker)
 	rt.Handle("GET /admin/v2/brokers/configuration/runtime", rest.Superuser, s.runtimeConfiguration)
-	rt.Handle("GET /admin/v2/brokers/configuration", rest.Superuser, func(*http.Request) (any, error) { return []string{autoSubscriptions, sheddingExclusions}, nil })
+	rt.Handle("GET /admin/v2/brokers/configuration", rest.Superuser, constant([]string{autoSubscriptions, sheddingExclusions}))
 	rt.Handle("GET /admin/v2/brokers/configuration/values", rest.Superuser, s.dynamicSettings)
 	rt.Handle("POST /admin/v2/brokers/configuration/{name}/{value}", rest.Superuser, s.updateSetting)
 	rt.Handle("DELETE /admin/v2/brokers/configuration/{name}", rest.Superuser, s.updateSetting)
-	rt.Handle("GET /admin/v2/brokers/version", rest.Authenticated, func(*http.Request) (any, error) { return rest.Text(pulsarVersion), nil })
+	rt.Handle("GET /admin/v2/brokers/version", rest.Authenticated, constant(rest.Text(pulsarVersion)))
 }
 
 // unimplementedBrokerPaths are Pulsar endpoints that would otherwise match brokers/{cluster}.
 var unimplementedBrokerPaths = []string{"internal-configuration", "backlog-quota-check", "shutdown"}
 
-func (s *clusterService) listBrokers(r *http.Request) (any, error) {
+func (s *service) listBrokers(r *http.Request) (any, error) {
 	if slices.Contains(unimplementedBrokerPaths, r.PathValue("cluster")) {
 		return nil, rest.ErrNotFound
 	}
 	return []string{s.BrokerID(r)}, nil
 }
 
-func (s *clusterService) leaderBroker(r *http.Request) (any, error) {
+func (s *service) leaderBroker(r *http.Request) (any, error) {
 	return struct {
 		ServiceURL string `json:"serviceUrl"`
 		BrokerID   string `json:"brokerId"`
 	}{s.Addresses(r).HTTPURL(), s.BrokerID(r)}, nil
 }
 
-func (s *clusterService) runtimeConfiguration(*http.Request) (any, error) {
+func (s *service) runtimeConfiguration(*http.Request) (any, error) {
 	o := s.Broker.Options()
 	auto := s.Broker.Catalog().Policies(catalog.BrokerScope).AutoSubscriptions
 	return map[string]string{
@@ -67,7 +67,7 @@ const (
 	sheddingExclusions = "loadBalancerSheddingExcludedNamespaces"
 )
 
-func (s *clusterService) dynamicSettings(*http.Request) (any, error) {
+func (s *service) dynamicSettings(*http.Request) (any, error) {
 	all := map[string]any{}
 	for _, name := range []string{autoSubscriptions, sheddingExclusions} {
 		if value := passthroughValue(s.Broker.Catalog().Policies(catalog.BrokerScope), name); value != nil {
@@ -78,7 +78,7 @@ func (s *clusterService) dynamicSettings(*http.Request) (any, error) {
 }
 
 // updateSetting sets a dynamic setting, or resets it if the path has no value.
-func (s *clusterService) updateSetting(r *http.Request) (any, error) {
+func (s *service) updateSetting(r *http.Request) (any, error) {
 	name := r.PathValue("name")
 	if name != autoSubscriptions && name != sheddingExclusions {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Can't update non-dynamic configuration")

@@ -10,14 +10,14 @@ import (
 // clusterRoutes registers the endpoints of the only cluster. No other cluster can be created,
 // because nothing would replicate to it. Creating this cluster fails with 409, which setup scripts
 // expect.
-func (s *clusterService) clusterRoutes(rt *rest.Router) {
-	rt.Handle("GET /admin/v2/clusters", rest.Authenticated, func(*http.Request) (any, error) { return []string{s.Cluster}, nil })
+func (s *service) clusterRoutes(rt *rest.Router) {
+	rt.Handle("GET /admin/v2/clusters", rest.Authenticated, constant([]string{s.Cluster}))
 	rt.Handle("GET /admin/v2/clusters/{cluster}", rest.Superuser, s.getCluster)
 	rt.Handle("PUT /admin/v2/clusters/{cluster}", rest.Superuser, s.putCluster)
 
 	// A single broker has no resource groups, failure domains or peer clusters.
-	rt.Handle("GET /admin/v2/resourcegroups", rest.Superuser, func(*http.Request) (any, error) { return []string{}, nil })
-	rt.Handle("GET /admin/v2/clusters/{cluster}/failureDomains", rest.Superuser, func(*http.Request) (any, error) { return struct{}{}, nil })
+	rt.Handle("GET /admin/v2/resourcegroups", rest.Superuser, constant([]string{}))
+	rt.Handle("GET /admin/v2/clusters/{cluster}/failureDomains", rest.Superuser, constant(struct{}{}))
 	rt.Handle("GET /admin/v2/clusters/{cluster}/peers", rest.Superuser, func(r *http.Request) (any, error) {
 		_, err := s.getCluster(r)
 		return rest.Empty{}, err
@@ -35,7 +35,7 @@ type clusterData struct {
 	ClientTLSWithKeyStore bool   `json:"brokerClientTlsEnabledWithKeyStore"`
 }
 
-func (s *clusterService) getCluster(r *http.Request) (any, error) {
+func (s *service) getCluster(r *http.Request) (any, error) {
 	if r.PathValue("cluster") != s.Cluster {
 		return nil, rest.Errorf(http.StatusNotFound, "Cluster does not exist")
 	}
@@ -48,7 +48,7 @@ func (s *clusterService) getCluster(r *http.Request) (any, error) {
 	}, nil
 }
 
-func (s *clusterService) putCluster(r *http.Request) (any, error) {
+func (s *service) putCluster(r *http.Request) (any, error) {
 	if _, err := rest.DecodeBody(r, &struct{}{}); err != nil {
 		return nil, err
 	}

@@ -11,13 +11,16 @@ import (
 // schema, each prefixed with its length as a big-endian uint32. Over HTTP it is an object with the
 // fields key and value. Each is an object for a structured schema and a string otherwise.
 
+// keyValueParts is the HTTP form.
+type keyValueParts struct {
+	Key   json.RawMessage `json:"key"`
+	Value json.RawMessage `json:"value"`
+}
+
 // encodeKeyValue converts the HTTP form to the stored form. It returns false if text is not an
 // object.
 func encodeKeyValue(text string) ([]byte, bool) {
-	var parts struct {
-		Key   json.RawMessage `json:"key"`
-		Value json.RawMessage `json:"value"`
-	}
+	var parts keyValueParts
 	if err := json.Unmarshal([]byte(text), &parts); err != nil {
 		return nil, false
 	}
@@ -49,16 +52,10 @@ func partDefinition(part json.RawMessage) []byte {
 
 // decodeKeyValue converts the stored form to the HTTP form.
 func decodeKeyValue(data []byte) string {
-	object := struct {
-		Key   json.RawMessage `json:"key"`
-		Value json.RawMessage `json:"value"`
-	}{}
+	var object keyValueParts
 	object.Key, data = cutPart(data)
 	object.Value, _ = cutPart(data)
-	text, err := rest.Marshal(object)
-	if err != nil { // unreachable: both parts are valid JSON
-		return ""
-	}
+	text, _ := rest.Marshal(object) // Both parts are valid JSON.
 	return string(text)
 }
 
@@ -78,9 +75,6 @@ func cutPart(data []byte) (part json.RawMessage, remainder []byte) {
 	if len(schema) > 0 && schema[0] == '{' && json.Valid(schema) {
 		return json.RawMessage(schema), remainder
 	}
-	quoted, err := rest.Marshal(string(schema))
-	if err != nil { // unreachable: a string is always encodable
-		return empty, remainder
-	}
+	quoted, _ := rest.Marshal(string(schema)) // A string is always encodable.
 	return quoted, remainder
 }

@@ -1,6 +1,7 @@
 package tenancy
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -8,64 +9,12 @@ import (
 	"slices"
 	"strconv"
 
-	"wayside/edge/admin/internal/backend"
 	"wayside/edge/admin/rest"
 	"wayside/edge/catalog"
 )
 
 // maxBundles bounds the bundles of a namespace, because responses list every boundary.
 const maxBundles = 1024
-
-// namespacePolicies is the policies object of a namespace, as Pulsar 4.0.7 encodes it. Unsupported
-// policies have their unset value.
-type namespacePolicies struct {
-	Auth                    authPolicies            `json:"auth_policies"`
-	ReplicationClusters     []string                `json:"replication_clusters"`
-	AllowedClusters         []string                `json:"allowed_clusters"`
-	Bundles                 backend.Bundles         `json:"bundles"`
-	BacklogQuota            map[string]backlogQuota `json:"backlog_quota_map"`
-	ClusterDispatchRate     struct{}                `json:"clusterDispatchRate"`
-	TopicDispatchRate       map[string]any          `json:"topicDispatchRate"`
-	SubscriptionDispatch    map[string]any          `json:"subscriptionDispatchRate"`
-	ReplicatorDispatchRate  map[string]any          `json:"replicatorDispatchRate"`
-	ClusterSubscribeRate    map[string]any          `json:"clusterSubscribeRate"`
-	PublishMaxMessageRate   map[string]any          `json:"publishMaxMessageRate"`
-	LatencyStatsSampleRate  struct{}                `json:"latency_stats_sample_rate"`
-	Deleted                 bool                    `json:"deleted"`
-	EncryptionRequired      bool                    `json:"encryption_required"`
-	SubscriptionAuthMode    string                  `json:"subscription_auth_mode"`
-	OffloadThreshold        int64                   `json:"offload_threshold"`
-	OffloadThresholdSeconds int64                   `json:"offload_threshold_in_seconds"`
-	SchemaAutoUpdate        *string                 `json:"schema_auto_update_compatibility_strategy,omitempty"`
-	SchemaCompatibility     string                  `json:"schema_compatibility_strategy"`
-	AllowAutoUpdateSchema   bool                    `json:"is_allow_auto_update_schema"`
-	SchemaEnforced          bool                    `json:"schema_validation_enforced"`
-	SubscriptionTypes       []string                `json:"subscription_types_enabled"`
-	Properties              map[string]string       `json:"properties"`
-	Migrated                bool                    `json:"migrated"`
-	optionalPolicies
-}
-
-// optionalPolicies are the fields of namespacePolicies that are omitted when unset.
-type optionalPolicies struct {
-	Retention                *catalog.Retention         `json:"retention_policies,omitempty"`
-	TTL                      *int64                     `json:"message_ttl_in_seconds,omitempty"`
-	Deduplication            *bool                      `json:"deduplicationEnabled,omitempty"`
-	Producers                *int64                     `json:"max_producers_per_topic,omitempty"`
-	Consumers                *int64                     `json:"max_consumers_per_topic,omitempty"`
-	ConsumersPerSubscription *int64                     `json:"max_consumers_per_subscription,omitempty"`
-	Subscriptions            *int64                     `json:"max_subscriptions_per_topic,omitempty"`
-	UnackedPerConsumer       *int64                     `json:"max_unacked_messages_per_consumer,omitempty"`
-	UnackedPerSubscription   *int64                     `json:"max_unacked_messages_per_subscription,omitempty"`
-	DelayedDelivery          *catalog.DelayedDelivery   `json:"delayed_delivery_policies,omitempty"`
-	Topics                   *int64                     `json:"max_topics_per_namespace,omitempty"`
-	AutoTopics               *catalog.AutoTopics        `json:"autoTopicCreationOverride,omitempty"`
-	AutoSubscriptions        *catalog.AutoSubscriptions `json:"autoSubscriptionCreationOverride,omitempty"`
-	InactiveTopics           *catalog.InactiveTopics    `json:"inactive_topic_policies,omitempty"`
-	SubscriptionExpiry       *int64                     `json:"subscription_expiration_time_minutes,omitempty"`
-	Persistence              any                        `json:"persistence,omitempty"`
-	SnapshotInterval         any                        `json:"deduplicationSnapshotIntervalSeconds,omitempty"`
-}
 
 // authPolicies holds the permissions of a namespace, its topics and its subscriptions.
 type authPolicies struct {
@@ -92,18 +41,15 @@ var namespaceDataFields = []string{"replication_clusters", "bundles", "propertie
 // unsupportedFields are the fields of the policies object that request features this broker lacks.
 // As in Pulsar, unknown fields are ignored.
 var unsupportedFields = []string{
-	"allowed_clusters", "antiAffinityGroup",
-	"clusterDispatchRate",
-	"dispatcherPauseOnAckStatePersistentEnabled", "entryFilters",
-	"migrated", "offload_deletion_lag_ms", "offload_policies", "offload_threshold",
-	"offload_threshold_in_seconds",
+	"allowed_clusters", "antiAffinityGroup", "clusterDispatchRate", "dispatcherPauseOnAckStatePersistentEnabled", "entryFilters",
+	"migrated", "offload_deletion_lag_ms", "offload_policies", "offload_threshold", "offload_threshold_in_seconds",
 	"resource_group_name", "subscription_auth_mode",
 }
 
 // decodeNamespace reads the body that creates a namespace. It returns the encoded namespaceData,
 // which is nil without a body, and the policies. Fields that are null or have their default count
 // as absent, because clients send all fields. Any other value of an unsupported field is an error.
-func (s *policyService) decodeNamespace(r *http.Request) ([]byte, *catalog.Policies, error) {
+func (s *service) decodeNamespace(r *http.Request) ([]byte, *catalog.Policies, error) {
 	policies := &catalog.Policies{}
 	var fields map[string]json.RawMessage
 	present, err := rest.DecodeBody(r, &fields)
@@ -123,7 +69,7 @@ func (s *policyService) decodeNamespace(r *http.Request) ([]byte, *catalog.Polic
 }
 
 // parsePolicies sets policies from the fields of a policies object.
-func (s *policyService) parsePolicies(fields map[string]json.RawMessage, policies *catalog.Policies) error {
+func (s *service) parsePolicies(fields map[string]json.RawMessage, policies *catalog.Policies) error {
 	for _, pol := range s.policyTable() {
 		data := fields[pol.field]
 		if pol.byCluster && data != nil {
@@ -133,15 +79,15 @@ func (s *policyService) parsePolicies(fields map[string]json.RawMessage, policie
 			}
 			data = perCluster[s.Cluster]
 		}
-		if data == nil || string(data) == "null" || string(data) == "false" && pol.noDelete || isNonPositive(data) {
+		absent := pol.namespace == "" || pol.field == "" || data == nil
+		off := string(data) == "false" && pol.unsetValue == any(false)
+		unset := string(data) == "null" || isNonPositive(data)
+		if absent || unset || off {
 			continue
 		}
-		if err := pol.apply(policies, data); err != nil {
+		if err := pol.set(policies, data); err != nil {
 			return err
 		}
-	}
-	if err := parseSchemaPolicies(fields, policies); err != nil {
-		return err
 	}
 	var auth authPolicies
 	if data := fields["auth_policies"]; data != nil && json.Unmarshal(data, &auth) != nil {
@@ -155,11 +101,7 @@ func (s *policyService) parsePolicies(fields map[string]json.RawMessage, policie
 		return rest.Errorf(http.StatusBadRequest, "backlog_quota_map must be an object")
 	}
 	for kind, data := range quotas {
-		field, err := quotaField(kind)
-		if err != nil {
-			return err
-		}
-		if *field(policies), err = parseQuota(data); err != nil {
+		if err := setQuota(policies, kind, data); err != nil {
 			return err
 		}
 	}
@@ -174,12 +116,9 @@ func isNonPositive(data []byte) bool {
 
 // encodeNamespaceData validates and encodes the fields of namespaceData. It deletes all other keys
 // from fields.
-func (s *policyService) encodeNamespaceData(tenant string, fields map[string]json.RawMessage) ([]byte, error) {
+func (s *service) encodeNamespaceData(tenant string, fields map[string]json.RawMessage) ([]byte, error) {
 	maps.DeleteFunc(fields, func(name string, _ json.RawMessage) bool { return !slices.Contains(namespaceDataFields, name) })
-	raw, err := rest.Marshal(fields)
-	if err != nil {
-		return nil, fmt.Errorf("encode policies: %w", err)
-	}
+	raw, _ := rest.Marshal(fields) // Every field is valid JSON.
 	var nsData namespaceData
 	if err := json.Unmarshal(raw, &nsData); err != nil {
 		return nil, rest.InvalidBody(err)
@@ -193,53 +132,57 @@ func (s *policyService) encodeNamespaceData(tenant string, fields map[string]jso
 	return rest.Marshal(nsData)
 }
 
-// policiesObject returns the policies object of a namespace. The caller sets Auth and Bundles.
-func (s *policyService) policiesObject(stored []byte, policies *catalog.Policies) (namespacePolicies, error) {
-	var nsData namespaceData
-	if err := json.Unmarshal(stored, &nsData); err != nil {
-		return namespacePolicies{}, fmt.Errorf("read stored policies: %w", err)
+func decodeNamespaceData(stored []byte) (data namespaceData, err error) {
+	if err := json.Unmarshal(stored, &data); err != nil {
+		return data, fmt.Errorf("read stored data of the namespace: %w", err)
 	}
-	p := namespacePolicies{
-		ReplicationClusters:     nsData.ReplicationClusters,
-		AllowedClusters:         []string{},
-		SubscriptionAuthMode:    "None",
-		OffloadThreshold:        -1,
-		OffloadThresholdSeconds: -1,
-		EncryptionRequired:      policies.EncryptionRequired != nil && *policies.EncryptionRequired,
-		SubscriptionTypes:       []string{},
-		Properties:              nsData.Properties,
-		BacklogQuota:            quotaMap(policies),
-		TopicDispatchRate:       byCluster(s, policies.DispatchRate),
-		SubscriptionDispatch:    byCluster(s, policies.SubscriptionRate),
-		ReplicatorDispatchRate:  byCluster(s, policies.ReplicatorRate),
-		ClusterSubscribeRate:    byCluster(s, policies.SubscribeRate),
-		PublishMaxMessageRate:   byCluster(s, policies.PublishRate),
-		optionalPolicies: optionalPolicies{
-			policies.Retention, policies.TTL, policies.Deduplication, policies.Producers, policies.Consumers,
-			policies.ConsumersPerSubscription, policies.Subscriptions, policies.UnackedPerConsumer, policies.UnackedPerSubscription,
-			policies.DelayedDelivery, policies.Topics, policies.AutoTopics, policies.AutoSubscriptions, policies.InactiveTopics, policies.SubscriptionExpiry,
-			passthroughValue(policies, "persistence"), passthroughValue(policies, "deduplicationSnapshotInterval"),
-		},
-	}
-	if policies.SubscriptionTypes != nil {
-		p.SubscriptionTypes = *policies.SubscriptionTypes
-	}
-	formatSchemaPolicies(&p, policies, s.Broker.Options().SchemaAutoUpdate)
-	if p.Properties == nil {
-		p.Properties = map[string]string{}
-	}
-	if len(p.ReplicationClusters) == 0 {
-		p.ReplicationClusters = []string{s.Cluster}
-	}
-	return p, nil
+	data.Properties = rest.NonNilMap(data.Properties)
+	return data, nil
 }
 
-// byCluster returns a map from the cluster name to r, which is empty if r is nil.
-func byCluster[T any](s *policyService, r *T) map[string]any {
-	if r == nil {
-		return map[string]any{}
+// namespaceData returns the data of an existing namespace.
+func (s *service) namespaceData(ns string) (namespaceData, error) {
+	stored, _ := s.Broker.Catalog().NamespaceData(ns)
+	return decodeNamespaceData(stored)
+}
+
+// policiesObject returns the policies object of an existing namespace, as Pulsar 4.0.7 encodes it.
+func (s *service) policiesObject(ns string) (map[string]any, error) {
+	data, dataErr := s.namespaceData(ns)
+	bundles, bundlesErr := s.NamespaceBundles(ns)
+	if err := cmp.Or(dataErr, bundlesErr); err != nil {
+		return nil, err
 	}
-	return map[string]any{s.Cluster: r}
+	if len(data.ReplicationClusters) == 0 {
+		data.ReplicationClusters = []string{s.Cluster}
+	}
+	policies := s.Broker.Catalog().Policies(ns)
+	object := map[string]any{
+		"auth_policies":               s.authPolicies(ns),
+		"backlog_quota_map":           quotaMap(policies),
+		"bundles":                     bundles,
+		"is_allow_auto_update_schema": s.Broker.Options().SchemaAutoUpdate,
+		"properties":                  data.Properties,
+		"replication_clusters":        data.ReplicationClusters,
+
+		// These belong to features that this broker lacks.
+		"allowed_clusters": []string{}, "clusterDispatchRate": struct{}{}, "latency_stats_sample_rate": struct{}{},
+		"deleted": false, "migrated": false, "subscription_auth_mode": "None", "offload_threshold": -1, "offload_threshold_in_seconds": -1,
+	}
+	for _, pol := range s.policyTable() {
+		switch value := pol.get(policies); {
+		case pol.field == "":
+		case pol.byCluster && value == nil:
+			object[pol.field] = struct{}{}
+		case pol.byCluster:
+			object[pol.field] = map[string]any{s.Cluster: value}
+		case value != nil:
+			object[pol.field] = value
+		case pol.unsetValue != nil:
+			object[pol.field] = pol.unsetValue
+		}
+	}
+	return object, nil
 }
 
 // isDefault reports whether value is equivalent to an unset policy.

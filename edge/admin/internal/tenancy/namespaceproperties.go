@@ -2,8 +2,6 @@ package tenancy
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
 	"maps"
 	"net/http"
 
@@ -12,77 +10,51 @@ import (
 
 // namespacePropertyRoutes registers the properties of namespaces. PUT merges into the existing
 // ones.
-func (s *namespaceService) namespacePropertyRoutes(rt *rest.Router) {
-	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
-	rt.Handle("GET"+ns+"properties", rest.TenantAdmin, func(r *http.Request) (any, error) {
-		return s.updateProperties(r, nil)
+func (s *service) namespacePropertyRoutes(rt *rest.Router) {
+	s.handleNamespace(rt, "GET", "/properties", func(_ *http.Request, ns string) (any, error) {
+		data, err := s.namespaceData(ns)
+		return data.Properties, err
 	})
-	rt.Handle("PUT"+ns+"properties", rest.TenantAdmin, func(r *http.Request) (any, error) {
+	s.handleNamespace(rt, "PUT", "/properties", func(r *http.Request, ns string) (any, error) {
 		properties, err := rest.DecodeProperties(r)
-		if err == nil {
-			_, err = s.updateProperties(r, func(current map[string]string) { maps.Copy(current, properties) })
+		if err != nil {
+			return nil, err
 		}
-		return nil, err
+		return nil, s.updateProperties(r, ns, func(current map[string]string) { maps.Copy(current, properties) })
 	})
-	rt.Handle("DELETE"+ns+"properties", rest.TenantAdmin, func(r *http.Request) (any, error) {
-		_, err := s.updateProperties(r, func(current map[string]string) { clear(current) })
-		return nil, err
+	s.handleNamespace(rt, "DELETE", "/properties", func(r *http.Request, ns string) (any, error) {
+		return nil, s.updateProperties(r, ns, func(current map[string]string) { clear(current) })
 	})
-	rt.Handle("PUT"+ns+"property/{key}/{value}", rest.TenantAdmin, func(r *http.Request) (any, error) {
-		_, err := s.updateProperties(r, func(current map[string]string) { current[r.PathValue("key")] = r.PathValue("value") })
-		return nil, err
+	s.handleNamespace(rt, "PUT", "/property/{key}/{value}", func(r *http.Request, ns string) (any, error) {
+		return nil, s.updateProperties(r, ns, func(current map[string]string) { current[r.PathValue("key")] = r.PathValue("value") })
 	})
-	rt.Handle("GET"+ns+"property/{key}", rest.TenantAdmin, s.namespaceProperty(nil))
-	rt.Handle("DELETE"+ns+"property/{key}", rest.TenantAdmin, s.namespaceProperty(func(current map[string]string, key string) { delete(current, key) }))
+	s.handleNamespace(rt, "GET", "/property/{key}", s.namespaceProperty)
+	s.handleNamespace(rt, "DELETE", "/property/{key}", s.namespaceProperty)
 }
 
-// namespaceProperty returns a handler that applies change, if not nil, to one property. It answers
-// with the previous value, unquoted as in Pulsar.
-func (s *namespaceService) namespaceProperty(change func(map[string]string, string)) rest.Handler {
-	return func(r *http.Request) (any, error) {
-		key := r.PathValue("key")
-		previous, err := s.updateProperties(r, nil)
-		value, ok := previous[key]
-		if err == nil && ok && change != nil {
-			_, err = s.updateProperties(r, func(current map[string]string) { change(current, key) })
-		}
-		if !ok {
-			return rest.Empty{}, err
-		}
-		return rest.Text(value), err
+// namespaceProperty answers with the value of one property, unquoted as in Pulsar. DELETE also removes it.
+func (s *service) namespaceProperty(r *http.Request, ns string) (any, error) {
+	key := r.PathValue("key")
+	data, err := s.namespaceData(ns)
+	value, ok := data.Properties[key]
+	if !ok {
+		return rest.Empty{}, err
 	}
+	if r.Method == http.MethodDelete {
+		err = s.updateProperties(r, ns, func(current map[string]string) { delete(current, key) })
+	}
+	return rest.Text(value), err
 }
 
-// updateProperties applies change, if not nil, to the properties of a namespace and returns them.
-func (s *namespaceService) updateProperties(r *http.Request, change func(map[string]string)) (map[string]string, error) {
-	ns, err := s.ExistingNamespace(r)
-	if err != nil {
-		return nil, err
-	}
-	var nsData namespaceData
-	read := func(stored []byte) error {
-		if err := json.Unmarshal(stored, &nsData); err != nil {
-			return fmt.Errorf("read stored data of namespace %s: %w", ns, err)
-		}
-		nsData.Properties = rest.NonNilMap(nsData.Properties)
-		return nil
-	}
-	if change == nil {
-		stored, _ := s.Broker.Catalog().NamespaceData(ns)
-		err = read(stored)
-		return nsData.Properties, err
-	}
-	err = s.Broker.RunDetached(r.Context(), func(ctx context.Context) error {
+func (s *service) updateProperties(r *http.Request, ns string, change func(map[string]string)) error {
+	return s.Broker.RunDetached(r.Context(), func(ctx context.Context) error {
 		return s.Broker.Catalog().UpdateNamespaceData(ctx, ns, func(stored []byte) ([]byte, error) {
-			if err := read(stored); err != nil {
+			data, err := decodeNamespaceData(stored)
+			if err != nil {
 				return nil, err
 			}
-			change(nsData.Properties)
-			return rest.Marshal(nsData)
+			change(data.Properties)
+			return rest.Marshal(data)
 		})
 	})
-	if err != nil {
-		return nil, err // the change may still be running and write k
-	}
-	return nsData.Properties, nil
 }

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"reflect"
 	"strconv"
+	"strings"
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
@@ -16,127 +18,95 @@ import (
 // policy describes the endpoints of one policy of namespaces, topics or both.
 type policy struct {
 	namespace, topic string // the path suffixes; "" if the policy does not exist at that level
-	field            string // the field in the namespace's policies object
-	byCluster        bool   // that field maps cluster names to values
-	topicMethod      string // the HTTP method that sets it on a topic
-	namespaceMethod  string // the HTTP method that sets it on a namespace
-	unsetStatus      int    // the status of a bodiless GET response for an unset topic policy: 200 or 204
-	get              func(*catalog.Policies) any
-	set              func(*catalog.Policies, []byte) error
-	unset            func(*catalog.Policies)
-	defaultValue     any  // the value that applies if the policy is unset; nil if there is none
-	unsetValue       any  // the GET response if the policy is unset; nil for no body
-	emptyUnsets      bool // setting the policy without a body unsets it
-	plainText        bool // the body is plain text, not JSON
-	noDelete         bool // the namespace policy has no DELETE endpoint
+	// field is the policy's JSON name, both in catalog.Policies and in a namespace's policies object.
+	field     string
+	byCluster bool // the policies object maps cluster names to values
+
+	// check validates a new value, which is a pointer, and may normalize it. It may return errUnset. It may be nil.
+	check func(value any) error
+	// accept is set for a policy that the core does not interpret. It returns the JSON to store, or nil.
+	accept func(data []byte) ([]byte, error)
+
+	defaultValue any  // the value that applies if the policy is unset; nil if there is none
+	unsetValue   any  // the GET response if the policy is unset; nil for no body
+	noContent    bool // a GET response without a body has status 204, at the lowest level that has the policy
+	put          bool // PUT instead of POST sets it on a namespace
+	emptyUnsets  bool // setting the policy without a body unsets it
+	plainText    bool // the body is plain text, not JSON
+	noDelete     bool // the namespace policy has no DELETE endpoint
 }
 
-// newPolicy returns the policy that is stored in one field of catalog.Policies. check validates a
-// new value and may normalize it.
-func newPolicy[T any](namespace, topic, jsonField string, field func(*catalog.Policies) **T, check func(*T) error, defaultValue any) policy {
-	return policy{
-		namespace: namespace, topic: topic, field: jsonField, topicMethod: http.MethodPost, namespaceMethod: http.MethodPost, unsetStatus: http.StatusOK, defaultValue: defaultValue,
-		get: func(p *catalog.Policies) any {
-			if v := *field(p); v != nil {
-				return v
-			}
-			return nil
-		},
-		set: func(p *catalog.Policies, data []byte) error {
-			value := new(T)
-			if err := rest.UnmarshalKnown(data, value); err != nil {
-				return rest.InvalidBody(err)
-			}
-			if err := check(value); err != nil {
-				return err
-			}
-			*field(p) = value
-			return nil
-		},
-		unset: func(p *catalog.Policies) { *field(p) = nil },
-	}
+// errUnset is returned by a check for a value that unsets the policy.
+var errUnset = errors.New("the value unsets the policy")
+
+// typed converts a function to a policy.check.
+func typed[T any](check func(*T) error) func(any) error {
+	return func(value any) error { return check(value.(*T)) }
 }
 
-func (pol policy) withUnsetStatus(status int) policy {
-	pol.unsetStatus = status
-	return pol
-}
-
-func (pol policy) withDefault(value any) policy {
-	pol.defaultValue = value
-	return pol
-}
-
-func (pol policy) withUnsetValue(value any) policy {
-	pol.unsetValue = value
-	return pol
-}
-
-func (pol policy) unsetOnEmptyBody() policy {
-	pol.emptyUnsets = true
-	return pol
-}
-
-func (pol policy) withoutDelete() policy {
-	pol.noDelete = true
-	return pol
-}
-
-func (pol policy) withNamespacePut() policy {
-	pol.namespaceMethod = http.MethodPut
-	return pol
-}
-
-func (pol policy) keyedByCluster() policy {
-	pol.byCluster = true
-	return pol
-}
-
-func acceptAny[T any](*T) error { return nil }
-
-// limitPolicy returns a policy that is a maximum count, where 0 means no limit.
-func limitPolicy(namespace, topic, jsonField string, field func(*catalog.Policies) **int64) policy {
-	return newPolicy(namespace, topic, jsonField, field, func(n *int64) error {
-		if *n < 0 {
-			return rest.Errorf(http.StatusPreconditionFailed, "%s must be 0 or more", cmp.Or(topic, namespace))
-		}
-		return nil
-	}, 0)
-}
-
-// policyRoutes registers the endpoints of every row of the policy table.
-func (s *policyService) policyRoutes(rt *rest.Router) {
-	rt.HandlePersistentTopic("DELETE", "/policies", rest.TenantAdmin, s.deleteTopicPolicies)
-	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
-	for _, pol := range s.policyTable() {
-		if pol.namespace != "" {
-			rt.Handle("GET"+ns+pol.namespace, rest.TenantAdmin, func(r *http.Request) (any, error) { return s.getNamespacePolicy(r, pol) })
-			rt.Handle(pol.namespaceMethod+ns+pol.namespace, rest.TenantAdmin, func(r *http.Request) (any, error) { return s.setNamespacePolicy(r, pol) })
-			if !pol.noDelete {
-				rt.Handle("DELETE"+ns+pol.namespace, rest.TenantAdmin, func(r *http.Request) (any, error) { return s.deleteNamespacePolicy(r, pol) })
-			}
-		}
-		if pol.namespace == "offloadPolicies" { // Pulsar uses a separate path to delete this policy
-			rt.Handle("DELETE"+ns+"removeOffloadPolicies", rest.TenantAdmin, func(r *http.Request) (any, error) { return s.deleteNamespacePolicy(r, pol) })
-		}
-		if pol.topic != "" {
-			s.topicPolicyRoutes(rt, pol)
+// fieldOf returns the field of p that holds the policy. It is a pointer, which is nil if the policy is unset.
+func (pol *policy) fieldOf(p *catalog.Policies) reflect.Value {
+	for field, value := range reflect.ValueOf(p).Elem().Fields() {
+		if name, _, _ := strings.Cut(field.Tag.Get("json"), ","); name == pol.field {
+			return value
 		}
 	}
+	panic("tenancy: catalog.Policies has no field " + pol.field)
 }
 
-// deleteTopicPolicies unsets all policies of a topic except its permissions.
-func (s *policyService) deleteTopicPolicies(r *http.Request, name edge.TopicName) (any, error) {
-	return nil, s.updateTopicPolicies(r, name, func(p *catalog.Policies) error {
-		*p = catalog.Policies{Permissions: p.Permissions, SubscriptionRoles: p.SubscriptionRoles}
+// get returns the value of the policy in p, or nil if it is unset.
+func (pol *policy) get(p *catalog.Policies) any {
+	if pol.accept != nil {
+		return passthroughValue(p, cmp.Or(pol.namespace, pol.topic))
+	}
+	if field := pol.fieldOf(p); !field.IsNil() {
+		return field.Interface()
+	}
+	return nil
+}
+
+// set sets the policy in p to the JSON value data, or unsets it if data is nil or an empty list.
+func (pol *policy) set(p *catalog.Policies, data []byte) (err error) {
+	if string(bytes.Join(bytes.Fields(data), nil)) == "[]" {
+		data = nil
+	}
+	if pol.accept != nil {
+		if data != nil {
+			data, err = pol.accept(data)
+		}
+		setPassthroughValue(p, cmp.Or(pol.namespace, pol.topic), data)
+		return err
+	}
+	field := pol.fieldOf(p)
+	field.SetZero()
+	if data == nil {
 		return nil
-	})
+	}
+	value := reflect.New(field.Type().Elem())
+	if err := rest.UnmarshalKnown(data, value.Interface()); err != nil {
+		return rest.InvalidBody(err)
+	}
+	if pol.check != nil {
+		err = pol.check(value.Interface())
+	}
+	if errors.Is(err, errUnset) {
+		return nil
+	}
+	field.Set(value)
+	return err
 }
 
-// decodePolicyBody returns the JSON value that a request sets, or nil if it unsets the policy.
-// Numbers and booleans may be quoted.
-func decodePolicyBody(r *http.Request, pol policy) ([]byte, error) {
-	if pol.plainText {
+// decode returns the JSON value that a request sets, or nil if it unsets the policy. Numbers and booleans may be quoted.
+func (pol *policy) decode(r *http.Request) ([]byte, error) {
+	switch text := r.URL.Query().Get(pol.topic); {
+	case r.Method == http.MethodDelete:
+		return nil, nil
+	case text != "" && r.PathValue("topic") != "": // Pulsar's clients send the messageTTL of a topic that way.
+		if _, err := strconv.ParseInt(text, 10, 64); err != nil {
+			return nil, rest.Errorf(http.StatusNotFound, "%q is not a number", text)
+		}
+		return []byte(text), nil
+	case pol.plainText:
 		data, err := io.ReadAll(r.Body)
 		if err != nil {
 			return nil, rest.Errorf(http.StatusBadRequest, "Body could not be read")
@@ -150,137 +120,115 @@ func decodePolicyBody(r *http.Request, pol policy) ([]byte, error) {
 	return data, err
 }
 
-func (s *policyService) getNamespacePolicy(r *http.Request, pol policy) (any, error) {
-	ns, err := s.ExistingNamespace(r)
-	if err != nil {
-		return nil, err
-	}
-	if v := pol.get(s.Broker.Catalog().Policies(ns)); v != nil {
-		return v, nil
-	}
-	switch {
+// response returns the answer to a GET. If the policy is unset in p and applied is true, that is its default.
+func (pol *policy) response(p *catalog.Policies, applied, noContent bool) any {
+	switch v := pol.get(p); {
+	case v != nil:
+		return v
+	case applied && pol.defaultValue != nil:
+		return pol.defaultValue
 	case pol.unsetValue != nil:
-		return pol.unsetValue, nil
-	case pol.topic == "" && pol.defaultValue != nil:
-		return pol.defaultValue, nil
-	}
-	return rest.Empty{}, nil
-}
-
-func (s *policyService) setNamespacePolicy(r *http.Request, pol policy) (any, error) {
-	ns, err := s.ExistingNamespace(r)
-	if err != nil {
-		return nil, err
-	}
-	data, err := decodePolicyBody(r, pol)
-	if err != nil {
-		return nil, err
-	}
-	return nil, s.updatePolicies(r, ns, func(p *catalog.Policies) error { return pol.apply(p, data) })
-}
-
-// apply sets the policy to data, or unsets it if data is nil or an empty list.
-func (pol policy) apply(p *catalog.Policies, data []byte) error {
-	if data == nil || string(bytes.Join(bytes.Fields(data), nil)) == "[]" {
-		pol.unset(p)
+		return pol.unsetValue
+	case noContent:
 		return nil
 	}
-	return pol.set(p, data)
+	return rest.Empty{}
 }
 
-func (s *policyService) deleteNamespacePolicy(r *http.Request, pol policy) (any, error) {
-	ns, err := s.ExistingNamespace(r)
-	if err != nil {
-		return nil, err
+// policyRoutes registers the endpoints of every row of the policy table.
+func (s *service) policyRoutes(rt *rest.Router) {
+	rt.HandlePersistentTopic("DELETE", "/policies", rest.TenantAdmin, s.onTopic(s.deleteTopicPolicies))
+	for _, pol := range s.policyTable() {
+		change := func(r *http.Request, scope string) (any, error) {
+			data, err := pol.decode(r)
+			if err != nil {
+				return nil, err
+			}
+			return nil, s.updatePolicies(r, scope, func(p *catalog.Policies) error { return pol.set(p, data) })
+		}
+		if pol.namespace != "" {
+			s.namespacePolicyRoutes(rt, pol, change)
+		}
+		if pol.topic != "" {
+			rt.HandleTopic("GET", "/"+pol.topic, rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) {
+				return pol.response(s.topicPolicies(r, name), rest.BoolParam(r, "applied"), pol.noContent), s.checkPolicyTarget(name)
+			})
+			rt.HandleTopic("POST", "/"+pol.topic, rest.TenantAdmin, s.onTopic(change))
+			rt.HandleTopic("DELETE", "/"+pol.topic, rest.TenantAdmin, s.onTopic(change))
+		}
 	}
-	return nil, s.updatePolicies(r, ns, func(p *catalog.Policies) error { pol.unset(p); return nil })
+}
+
+func (s *service) namespacePolicyRoutes(rt *rest.Router, pol *policy, change scopeHandler) {
+	s.handleNamespace(rt, "GET", "/"+pol.namespace, func(_ *http.Request, ns string) (any, error) {
+		lowest := pol.topic == ""
+		return pol.response(s.Broker.Catalog().Policies(ns), lowest, lowest && pol.noContent), nil
+	})
+	method := "POST"
+	if pol.put {
+		method = "PUT"
+	}
+	s.handleNamespace(rt, method, "/"+pol.namespace, change)
+	if !pol.noDelete {
+		s.handleNamespace(rt, "DELETE", "/"+pol.namespace, change)
+	}
+	if pol.namespace == "offloadPolicies" { // Pulsar uses a separate path to delete this policy.
+		s.handleNamespace(rt, "DELETE", "/removeOffloadPolicies", change)
+	}
+}
+
+// deleteTopicPolicies unsets all policies of a topic except its permissions.
+func (s *service) deleteTopicPolicies(r *http.Request, scope string) (any, error) {
+	return nil, s.updatePolicies(r, scope, func(p *catalog.Policies) error {
+		*p = catalog.Policies{Permissions: p.Permissions, SubscriptionRoles: p.SubscriptionRoles}
+		return nil
+	})
 }
 
 // updatePolicies applies change to the policies of scope, which is a namespace or a topic. It
 // rejects a result whose retention size does not exceed its backlog quota.
-func (s *policyService) updatePolicies(r *http.Request, scope string, change func(*catalog.Policies) error) error {
+func (s *service) updatePolicies(r *http.Request, scope string, change func(*catalog.Policies) error) error {
 	return s.Broker.UpdatePolicies(r.Context(), scope, func(p *catalog.Policies) error {
 		before := *p
 		if err := change(p); err != nil {
 			return err
 		}
-		if p.Retention == nil || p.BacklogSize == nil || p.Retention.MiB < 0 || p.BacklogSize.Size <= 0 || p.Retention.MiB<<20 > p.BacklogSize.Size {
+		hasRetention := p.Retention != nil && p.Retention.MiB >= 0
+		hasQuota := p.BacklogSize != nil && p.BacklogSize.Size > 0
+		switch {
+		case !hasRetention || !hasQuota || p.Retention.MiB<<20 > p.BacklogSize.Size:
 			return nil
-		}
-		if before.Retention == p.Retention {
-			return rest.Errorf(http.StatusPreconditionFailed, "Backlog Quota exceeds configured retention quota for namespace. Please increase retention quota and retry")
+		case before.Retention == p.Retention:
+			return rest.Errorf(http.StatusPreconditionFailed,
+				"Backlog Quota exceeds configured retention quota for namespace. Please increase retention quota and retry")
 		}
 		return rest.Errorf(http.StatusPreconditionFailed, "Retention Quota must exceed configured backlog quota for namespace.")
 	})
 }
 
-func (s *policyService) topicPolicyRoutes(rt *rest.Router, pol policy) {
-	rt.HandleTopic("GET", "/"+pol.topic, rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) { return s.getTopicPolicy(r, name, pol) })
-	rt.HandleTopic(pol.topicMethod, "/"+pol.topic, rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) {
-		data, err := decodeTopicPolicy(r, pol)
-		if err != nil {
+// onTopic returns a handler that calls h for a topic that can have policies.
+func (s *service) onTopic(h scopeHandler) rest.TopicHandler {
+	return func(r *http.Request, name edge.TopicName) (any, error) {
+		if err := s.checkPolicyTarget(name); err != nil {
 			return nil, err
 		}
-		return nil, s.updateTopicPolicies(r, name, func(p *catalog.Policies) error { return pol.apply(p, data) })
-	})
-	rt.HandleTopic("DELETE", "/"+pol.topic, rest.TenantAdmin, func(r *http.Request, name edge.TopicName) (any, error) {
-		return nil, s.updateTopicPolicies(r, name, func(p *catalog.Policies) error { pol.unset(p); return nil })
-	})
-}
-
-// decodeTopicPolicy is like decodePolicyBody, but prefers a query parameter with the name of the
-// policy. Pulsar's clients send messageTTL that way.
-func decodeTopicPolicy(r *http.Request, pol policy) ([]byte, error) {
-	if text := r.URL.Query().Get(pol.topic); text != "" {
-		if _, err := strconv.ParseInt(text, 10, 64); err != nil {
-			return nil, rest.Errorf(http.StatusNotFound, "%q is not a number", text)
-		}
-		return []byte(text), nil
+		return h(r, name.String())
 	}
-	return decodePolicyBody(r, pol)
 }
 
 // checkPolicyTarget returns an error if name does not exist or is a partition. Partitions use the
 // policies of their partitioned topic.
-func (s *policyService) checkPolicyTarget(name edge.TopicName) error {
-	_, partitioned := s.Broker.Catalog().Partitions(name)
-	base, index := name.Partition()
-	if index >= 0 {
-		if _, ok := s.Broker.Catalog().Partitions(base); ok {
-			return rest.Errorf(http.StatusPreconditionFailed, "Not allowed to set/get topic policy for a partition")
-		}
+func (s *service) checkPolicyTarget(name edge.TopicName) error {
+	if base, index := name.Partition(); index >= 0 && s.IsPartitioned(base) {
+		return rest.Errorf(http.StatusPreconditionFailed, "Not allowed to set/get topic policy for a partition")
 	}
-	if !partitioned && !s.Broker.Exists(name) {
-		return edge.ErrTopicNotFound
-	}
-	return nil
+	return s.CheckTopicExists(name)
 }
 
-func (s *policyService) getTopicPolicy(r *http.Request, name edge.TopicName, pol policy) (any, error) {
-	if err := s.checkPolicyTarget(name); err != nil {
-		return nil, err
-	}
-	policies := s.Broker.Catalog().Policies(name.String())
+// topicPolicies returns the policies of a topic. With the parameter applied, they include those that it inherits.
+func (s *service) topicPolicies(r *http.Request, name edge.TopicName) *catalog.Policies {
 	if rest.BoolParam(r, "applied") {
-		policies = s.Broker.Catalog().Effective(name)
+		return s.Broker.Catalog().Effective(name)
 	}
-	v := pol.get(policies)
-	switch {
-	case v != nil:
-		return v, nil
-	case rest.BoolParam(r, "applied") && pol.defaultValue != nil:
-		return pol.defaultValue, nil
-	case pol.unsetValue != nil:
-		return pol.unsetValue, nil
-	case pol.unsetStatus == http.StatusNoContent:
-		return nil, nil
-	}
-	return rest.Empty{}, nil
-}
-
-func (s *policyService) updateTopicPolicies(r *http.Request, name edge.TopicName, change func(*catalog.Policies) error) error {
-	if err := s.checkPolicyTarget(name); err != nil {
-		return err
-	}
-	return s.updatePolicies(r, name.String(), change)
+	return s.Broker.Catalog().Policies(name.String())
 }

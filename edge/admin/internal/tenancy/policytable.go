@@ -1,6 +1,7 @@
 package tenancy
 
 import (
+	"cmp"
 	"math"
 	"net/http"
 	"slices"
@@ -10,46 +11,85 @@ import (
 	"wayside/edge/catalog"
 )
 
-// policyTable returns all policies that have the generic endpoints. Each row starts with the
-// namespace path, the topic path and the field in the policies object.
-func (s *policyService) policyTable() []policy {
-	return append(s.unsupportedPolicyTable(),
-		newPolicy("retention", "retention", "retention_policies", func(p *catalog.Policies) **catalog.Retention { return &p.Retention }, checkRetention, catalog.Retention{}),
-		newPolicy("messageTTL", "messageTTL", "message_ttl_in_seconds", func(p *catalog.Policies) **int64 { return &p.TTL }, checkTTL, 0),
-		newPolicy("compactionThreshold", "compactionThreshold", "compaction_threshold", func(p *catalog.Policies) **int64 { return &p.CompactionThreshold }, checkCompactionThreshold, 0).withNamespacePut(),
-		newPolicy("deduplication", "deduplicationEnabled", "deduplicationEnabled", func(p *catalog.Policies) **bool { return &p.Deduplication }, acceptAny, s.Broker.Options().Deduplication),
-		limitPolicy("maxProducersPerTopic", "maxProducers", "max_producers_per_topic", func(p *catalog.Policies) **int64 { return &p.Producers }),
-		limitPolicy("maxConsumersPerTopic", "maxConsumers", "max_consumers_per_topic", func(p *catalog.Policies) **int64 { return &p.Consumers }),
-		limitPolicy("maxConsumersPerSubscription", "maxConsumersPerSubscription", "max_consumers_per_subscription",
-			func(p *catalog.Policies) **int64 { return &p.ConsumersPerSubscription }).withUnsetStatus(http.StatusNoContent),
-		limitPolicy("maxSubscriptionsPerTopic", "maxSubscriptionsPerTopic", "max_subscriptions_per_topic",
-			func(p *catalog.Policies) **int64 { return &p.Subscriptions }).withUnsetStatus(http.StatusNoContent),
-		limitPolicy("maxUnackedMessagesPerConsumer", "maxUnackedMessagesOnConsumer", "max_unacked_messages_per_consumer",
-			func(p *catalog.Policies) **int64 { return &p.UnackedPerConsumer }).withDefault(s.Broker.Options().UnackedPerConsumer),
-		limitPolicy("maxUnackedMessagesPerSubscription", "maxUnackedMessagesOnSubscription", "max_unacked_messages_per_subscription",
-			func(p *catalog.Policies) **int64 { return &p.UnackedPerSubscription }).withDefault(s.Broker.Options().UnackedPerSubscription),
-		limitPolicy("maxTopicsPerNamespace", "", "max_topics_per_namespace", func(p *catalog.Policies) **int64 { return &p.Topics }),
-		newPolicy("dispatchRate", "dispatchRate", "topicDispatchRate", func(p *catalog.Policies) **catalog.DispatchRate { return &p.DispatchRate }, clampDispatchRate, catalog.DispatchRate{Period: 1}).keyedByCluster(),
-		newPolicy("subscriptionDispatchRate", "subscriptionDispatchRate", "subscriptionDispatchRate",
-			func(p *catalog.Policies) **catalog.DispatchRate { return &p.SubscriptionRate }, clampDispatchRate, catalog.DispatchRate{Period: 1}).keyedByCluster(),
-		newPolicy("replicatorDispatchRate", "replicatorDispatchRate", "replicatorDispatchRate",
-			func(p *catalog.Policies) **catalog.DispatchRate { return &p.ReplicatorRate }, clampDispatchRate, catalog.DispatchRate{Period: 1}).keyedByCluster().unsetOnEmptyBody(),
-		newPolicy("subscribeRate", "subscribeRate", "clusterSubscribeRate",
-			func(p *catalog.Policies) **catalog.SubscribeRate { return &p.SubscribeRate }, clampSubscribeRate, catalog.SubscribeRate{Period: 30}).keyedByCluster().unsetOnEmptyBody(),
-		newPolicy("publishRate", "publishRate", "publishMaxMessageRate", func(p *catalog.Policies) **catalog.PublishRate { return &p.PublishRate }, acceptAny, nil).keyedByCluster().withUnsetStatus(http.StatusNoContent).unsetOnEmptyBody(),
-		newPolicy("subscriptionTypesEnabled", "subscriptionTypesEnabled", "subscription_types_enabled",
-			func(p *catalog.Policies) **[]string { return &p.SubscriptionTypes }, checkSubscriptionTypes, nil).withUnsetValue([]string{}),
-		newPolicy("", "maxMessageSize", "", func(p *catalog.Policies) **int64 { return &p.MessageSize }, s.checkMessageSize, nil).withUnsetStatus(http.StatusNoContent),
-		newPolicy("encryptionRequired", "", "encryption_required", func(p *catalog.Policies) **bool { return &p.EncryptionRequired }, acceptAny, nil).withUnsetValue(false).withoutDelete(),
-		newPolicy("delayedDelivery", "delayedDelivery", "delayed_delivery_policies",
-			func(p *catalog.Policies) **catalog.DelayedDelivery { return &p.DelayedDelivery }, acceptAny, catalog.DelayedDelivery{Tick: 1000, Active: true}).unsetOnEmptyBody(),
-		newPolicy("autoTopicCreation", "", "autoTopicCreationOverride", func(p *catalog.Policies) **catalog.AutoTopics { return &p.AutoTopics }, checkAutoTopics, nil),
-		newPolicy("autoSubscriptionCreation", "autoSubscriptionCreation", "autoSubscriptionCreationOverride",
-			func(p *catalog.Policies) **catalog.AutoSubscriptions { return &p.AutoSubscriptions }, acceptAny, catalog.AutoSubscriptions{Allow: true}),
-		newPolicy("inactiveTopicPolicies", "inactiveTopicPolicies", "inactive_topic_policies",
-			func(p *catalog.Policies) **catalog.InactiveTopics { return &p.InactiveTopics }, checkInactiveTopics, catalog.InactiveTopics{Mode: catalog.InactiveUnsubscribed, Seconds: 60}),
-		newPolicy("subscriptionExpirationTime", "", "subscription_expiration_time_minutes", func(p *catalog.Policies) **int64 { return &p.SubscriptionExpiry }, checkSubscriptionExpiry, nil),
-	)
+// policyTable returns all policies that have the generic endpoints.
+func (s *service) policyTable() []*policy {
+	o := s.Broker.Options()
+	return slices.Concat(s.unsupportedPolicies(), s.schemaPolicies(), ratePolicies(), []*policy{
+		{namespace: "retention", topic: "retention", field: "retention_policies", check: typed(checkRetention), defaultValue: catalog.Retention{}},
+		{
+			namespace: "messageTTL", topic: "messageTTL", field: "message_ttl_in_seconds", defaultValue: 0,
+			check: notNegative("Invalid value for message TTL, message TTL must >= 0"),
+		},
+		{
+			namespace: "compactionThreshold", topic: "compactionThreshold", field: "compaction_threshold", defaultValue: 0, put: true,
+			check: notNegative("Invalid value for compactionThreshold"),
+		},
+		{namespace: "deduplication", topic: "deduplicationEnabled", field: "deduplicationEnabled", defaultValue: o.Deduplication},
+		limit(0, policy{namespace: "maxProducersPerTopic", topic: "maxProducers", field: "max_producers_per_topic"}),
+		limit(0, policy{namespace: "maxConsumersPerTopic", topic: "maxConsumers", field: "max_consumers_per_topic"}),
+		limit(0, policy{namespace: "maxConsumersPerSubscription", topic: "maxConsumersPerSubscription", field: "max_consumers_per_subscription", noContent: true}),
+		limit(0, policy{namespace: "maxSubscriptionsPerTopic", topic: "maxSubscriptionsPerTopic", field: "max_subscriptions_per_topic", noContent: true}),
+		limit(0, policy{namespace: "maxTopicsPerNamespace", field: "max_topics_per_namespace"}),
+		limit(o.UnackedPerConsumer, policy{
+			namespace: "maxUnackedMessagesPerConsumer", topic: "maxUnackedMessagesOnConsumer", field: "max_unacked_messages_per_consumer",
+		}),
+		limit(o.UnackedPerSubscription, policy{
+			namespace: "maxUnackedMessagesPerSubscription", topic: "maxUnackedMessagesOnSubscription", field: "max_unacked_messages_per_subscription",
+		}),
+		{
+			namespace: "subscriptionTypesEnabled", topic: "subscriptionTypesEnabled", field: "subscription_types_enabled",
+			check: typed(checkSubscriptionTypes), unsetValue: []string{},
+		},
+		{topic: "maxMessageSize", field: "maxMessageSize", check: typed(s.checkMessageSize), noContent: true},
+		{namespace: "encryptionRequired", field: "encryption_required", unsetValue: false, noDelete: true},
+		{
+			namespace: "delayedDelivery", topic: "delayedDelivery", field: "delayed_delivery_policies",
+			defaultValue: catalog.DelayedDelivery{Tick: 1000, Active: true}, emptyUnsets: true,
+		},
+		{namespace: "autoTopicCreation", field: "autoTopicCreationOverride", check: typed(checkAutoTopics)},
+		{
+			namespace: "autoSubscriptionCreation", topic: "autoSubscriptionCreation", field: "autoSubscriptionCreationOverride",
+			defaultValue: catalog.AutoSubscriptions{Allow: true},
+		},
+		{
+			namespace: "inactiveTopicPolicies", topic: "inactiveTopicPolicies", field: "inactive_topic_policies",
+			check: typed(checkInactiveTopics), defaultValue: catalog.InactiveTopics{Mode: catalog.InactiveUnsubscribed, Seconds: 60},
+		},
+		{
+			namespace: "subscriptionExpirationTime", field: "subscription_expiration_time_minutes",
+			check: notNegative("Invalid value for subscription expiration time"),
+		},
+	})
+}
+
+func ratePolicies() []*policy {
+	dispatch, unlimited := typed(clampDispatchRate), catalog.DispatchRate{Period: 1}
+	all := []*policy{
+		{topic: "dispatchRate", field: "topicDispatchRate", check: dispatch, defaultValue: unlimited},
+		{topic: "subscriptionDispatchRate", field: "subscriptionDispatchRate", check: dispatch, defaultValue: unlimited},
+		{topic: "replicatorDispatchRate", field: "replicatorDispatchRate", check: dispatch, defaultValue: unlimited, emptyUnsets: true},
+		{topic: "subscribeRate", field: "clusterSubscribeRate", check: typed(clampSubscribeRate), defaultValue: catalog.SubscribeRate{Period: 30}, emptyUnsets: true},
+		{topic: "publishRate", field: "publishMaxMessageRate", noContent: true, emptyUnsets: true},
+	}
+	for _, pol := range all {
+		pol.namespace, pol.byCluster = pol.topic, true
+	}
+	return all
+}
+
+// limit completes a policy that is a maximum count, where 0 means no limit.
+func limit(defaultValue int, pol policy) *policy {
+	pol.defaultValue, pol.check = defaultValue, notNegative(cmp.Or(pol.topic, pol.namespace)+" must be 0 or more")
+	return &pol
+}
+
+func notNegative(reason string) func(any) error {
+	return typed(func(n *int64) error {
+		if *n < 0 {
+			return rest.Errorf(http.StatusPreconditionFailed, "%s", reason)
+		}
+		return nil
+	})
 }
 
 func checkRetention(r *catalog.Retention) error {
@@ -72,29 +112,8 @@ func checkInactiveTopics(p *catalog.InactiveTopics) error {
 	return nil
 }
 
-func checkSubscriptionExpiry(minutes *int64) error {
-	if *minutes < 0 {
-		return rest.Errorf(http.StatusPreconditionFailed, "Invalid value for subscription expiration time")
-	}
-	return nil
-}
-
-func checkCompactionThreshold(bytes *int64) error {
-	if *bytes < 0 {
-		return rest.Errorf(http.StatusPreconditionFailed, "Invalid value for compactionThreshold")
-	}
-	return nil
-}
-
-func checkTTL(seconds *int64) error {
-	if *seconds < 0 {
-		return rest.Errorf(http.StatusPreconditionFailed, "Invalid value for message TTL, message TTL must >= 0")
-	}
-	return nil
-}
-
 func clampDispatchRate(r *catalog.DispatchRate) error {
-	r.Period = min(max(r.Period, 1), math.MaxInt32) // so that it fits in a time.Duration
+	r.Period = min(max(r.Period, 1), math.MaxInt32) // The period must fit in a time.Duration
 	return nil
 }
 
@@ -116,9 +135,10 @@ func checkSubscriptionTypes(names *[]string) error {
 	return nil
 }
 
-func (s *policyService) checkMessageSize(n *int64) error {
+func (s *service) checkMessageSize(n *int64) error {
 	if *n < 0 || *n > int64(s.Broker.Options().MaxMessageSize) {
-		return rest.Errorf(http.StatusPreconditionFailed, "topic-level maxMessageSize must be greater than or equal to 0 and must be smaller than that in the broker-level")
+		return rest.Errorf(http.StatusPreconditionFailed,
+			"topic-level maxMessageSize must be greater than or equal to 0 and must be smaller than that in the broker-level")
 	}
 	return nil
 }

@@ -7,22 +7,35 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/admin/internal/backend"
 	"wayside/edge/admin/rest"
 )
+
+// schemaService implements the endpoints of the schema registry.
+type schemaService struct{ *backend.Backend }
 
 // schemaRoutes registers the schema registry. The topic need not exist, and partitions share the
 // schema of their partitioned topic. Versions start at 0, and a deletion uses up a version.
 // Uploading an existing schema returns its version; an incompatible one fails with 409.
 func (s *schemaService) schemaRoutes(rt *rest.Router) {
-	const topic = " /admin/v2/schemas/{tenant}/{namespace}/{topic}"
-	rt.Handle("GET"+topic+"/schema", rest.Lookup, s.getSchema)
-	rt.Handle("GET"+topic+"/schema/{version}", rest.Lookup, s.getSchema)
-	rt.Handle("GET"+topic+"/schemas", rest.Lookup, s.listSchemas)
-	rt.Handle("GET"+topic+"/metadata", rest.Lookup, s.schemaMetadata)
-	rt.Handle("POST"+topic+"/schema", rest.UploadSchema, s.postSchema)
-	rt.Handle("DELETE"+topic+"/schema", rest.TenantAdmin, s.deleteSchema)
-	rt.Handle("POST"+topic+"/version", rest.Lookup, s.schemaVersion)
-	rt.Handle("POST"+topic+"/compatibility", rest.Produce, s.schemaCompatibility)
+	handle := func(method, suffix string, p rest.Permission, h rest.TopicHandler) {
+		rt.Handle(method+" /admin/v2/schemas/{tenant}/{namespace}/{topic}"+suffix, p, func(r *http.Request) (any, error) {
+			name, err := rest.TopicName(r)
+			if err != nil {
+				return nil, err
+			}
+			base, _ := name.Partition()
+			return h(r, base)
+		})
+	}
+	handle("GET", "/schema", rest.Lookup, s.getSchema)
+	handle("GET", "/schema/{version}", rest.Lookup, s.getSchema)
+	handle("GET", "/schemas", rest.Lookup, s.listSchemas)
+	handle("GET", "/metadata", rest.Lookup, s.schemaMetadata)
+	handle("POST", "/schema", rest.UploadSchema, s.postSchema)
+	handle("DELETE", "/schema", rest.TenantAdmin, s.deleteSchema)
+	handle("POST", "/version", rest.Lookup, s.schemaVersion)
+	handle("POST", "/compatibility", rest.Produce, s.schemaCompatibility)
 }
 
 const keyValue = "KEY_VALUE"
@@ -42,31 +55,18 @@ func newSchemaData(schema edge.Schema, version int64) schemaData {
 		Type:       edge.SchemaTypeName(schema.Type),
 		Timestamp:  schema.Created,
 		Data:       string(schema.Data),
-		Properties: schema.Properties,
+		Properties: rest.NonNilMap(schema.Properties),
 	}
 	if d.Type == keyValue {
 		d.Data = decodeKeyValue(schema.Data)
 	}
-	if d.Properties == nil {
-		d.Properties = map[string]string{}
-	}
 	return d
 }
 
-// schemaTopic returns the topic in the path of r, without a partition suffix.
-func schemaTopic(r *http.Request) (edge.TopicName, error) {
-	name, err := rest.TopicName(r)
-	base, _ := name.Partition()
-	return base, err
-}
-
-func (s *schemaService) getSchema(r *http.Request) (any, error) {
-	name, err := schemaTopic(r)
-	if err != nil {
-		return nil, err
-	}
+func (s *schemaService) getSchema(r *http.Request, name edge.TopicName) (any, error) {
 	version := int64(-1)
 	if text := r.PathValue("version"); text != "" {
+		var err error
 		if version, err = strconv.ParseInt(text, 10, 64); err != nil || version < 0 {
 			return nil, edge.ErrSchemaNotFound
 		}
@@ -82,22 +82,16 @@ func (s *schemaService) getSchema(r *http.Request) (any, error) {
 }
 
 // listSchemas returns all versions since the last deletion, as Pulsar does.
-func (s *schemaService) listSchemas(r *http.Request) (any, error) {
-	name, err := schemaTopic(r)
-	if err != nil {
-		return nil, err
-	}
+func (s *schemaService) listSchemas(r *http.Request, name edge.TopicName) (any, error) {
 	live, first, err := s.Broker.Schemas().History(r.Context(), name)
 	if err != nil {
 		return nil, err
 	}
-	all := struct {
-		Responses []schemaData `json:"getSchemaResponses"`
-	}{[]schemaData{}}
+	all := []schemaData{}
 	for i, schema := range live {
-		all.Responses = append(all.Responses, newSchemaData(schema, first+int64(i)))
+		all = append(all, newSchemaData(schema, first+int64(i)))
 	}
-	return all, nil
+	return map[string]any{"getSchemaResponses": all}, nil
 }
 
 // schemaLocator is Pulsar's position of a schema version. Here the ledger is always 0 and the entry
@@ -108,11 +102,7 @@ type schemaLocator struct {
 	Version int64 `json:"version"`
 }
 
-func (s *schemaService) schemaMetadata(r *http.Request) (any, error) {
-	name, err := schemaTopic(r)
-	if err != nil {
-		return nil, err
-	}
+func (s *schemaService) schemaMetadata(r *http.Request, name edge.TopicName) (any, error) {
 	_, last, err := s.Broker.Schemas().Get(r.Context(), name, -1)
 	switch {
 	case errors.Is(err, edge.ErrSchemaNotFound):
@@ -168,11 +158,7 @@ type versionResponse struct {
 	Version int64 `json:"version"`
 }
 
-func (s *schemaService) postSchema(r *http.Request) (any, error) {
-	name, err := schemaTopic(r)
-	if err != nil {
-		return nil, err
-	}
+func (s *schemaService) postSchema(r *http.Request, name edge.TopicName) (any, error) {
 	if !s.Broker.Catalog().HasNamespace(name.NamespaceName()) {
 		return nil, rest.Errorf(http.StatusNotFound, "Namespace does not exist")
 	}
@@ -184,34 +170,21 @@ func (s *schemaService) postSchema(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, schemaError(err)
 	}
-	return struct {
-		Version versionResponse `json:"version"`
-	}{versionResponse{v}}, nil
+	return map[string]any{"version": versionResponse{v}}, nil
 }
 
 // deleteSchema returns the version of the deletion. With force it removes the history, so that
 // versions start at 0 again, and returns -1.
-func (s *schemaService) deleteSchema(r *http.Request) (any, error) {
-	name, err := schemaTopic(r)
-	if err != nil {
-		return nil, err
-	}
+func (s *schemaService) deleteSchema(r *http.Request, name edge.TopicName) (any, error) {
 	if rest.BoolParam(r, "force") {
 		return versionResponse{-1}, s.Broker.Schemas().Purge(r.Context(), name)
 	}
 	v, err := s.Broker.Schemas().Delete(r.Context(), name)
-	if err != nil {
-		return nil, err
-	}
-	return versionResponse{v}, nil
+	return versionResponse{v}, err
 }
 
 // schemaVersion returns the version of a definition, or -1 if it is not registered.
-func (s *schemaService) schemaVersion(r *http.Request) (any, error) {
-	name, err := schemaTopic(r)
-	if err != nil {
-		return nil, err
-	}
+func (s *schemaService) schemaVersion(r *http.Request, name edge.TopicName) (any, error) {
 	schema, err := decodeSchema(r, name)
 	if err != nil {
 		return nil, err
@@ -222,11 +195,7 @@ func (s *schemaService) schemaVersion(r *http.Request) (any, error) {
 
 // schemaCompatibility reports whether an upload would succeed, with status 202 as in Pulsar. An
 // incompatible schema also gets 202, whereas Pulsar answers 500.
-func (s *schemaService) schemaCompatibility(r *http.Request) (any, error) {
-	name, err := schemaTopic(r)
-	if err != nil {
-		return nil, err
-	}
+func (s *schemaService) schemaCompatibility(r *http.Request, name edge.TopicName) (any, error) {
 	schema, err := decodeSchema(r, name)
 	if err == nil {
 		err = s.Broker.Schemas().CheckUpload(r.Context(), name, &schema)

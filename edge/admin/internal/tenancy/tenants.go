@@ -12,7 +12,7 @@ import (
 
 // tenantRoutes registers the life cycle of tenants: PUT creates and POST updates. Forced deletion
 // is disabled, as it is by default in Pulsar.
-func (s *namespaceService) tenantRoutes(rt *rest.Router) {
+func (s *service) tenantRoutes(rt *rest.Router) {
 	rt.Handle("GET /admin/v2/tenants", rest.Superuser, func(*http.Request) (any, error) { return s.Broker.Catalog().Tenants(), nil })
 	rt.Handle("GET /admin/v2/tenants/{tenant}", rest.TenantAdmin, s.getTenant)
 	rt.Handle("PUT /admin/v2/tenants/{tenant}", rest.Superuser, s.putTenant)
@@ -26,7 +26,7 @@ type tenantData struct {
 	AllowedClusters []string `json:"allowedClusters"`
 }
 
-func (s *namespaceService) getTenant(r *http.Request) (any, error) {
+func (s *service) getTenant(r *http.Request) (any, error) {
 	t, ok := s.Broker.Catalog().Tenant(r.PathValue("tenant"))
 	if !ok {
 		return nil, edge.ErrTenantNotFound
@@ -37,7 +37,7 @@ func (s *namespaceService) getTenant(r *http.Request) (any, error) {
 	return tenantData{rest.NonNil(t.AdminRoles), t.AllowedClusters}, nil
 }
 
-func (s *namespaceService) putTenant(r *http.Request) (any, error) {
+func (s *service) putTenant(r *http.Request) (any, error) {
 	name := r.PathValue("tenant")
 	if !edge.ValidPart(name) {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Tenant name is not valid")
@@ -52,7 +52,7 @@ func (s *namespaceService) putTenant(r *http.Request) (any, error) {
 	return nil, s.Broker.RunDetached(r.Context(), func(ctx context.Context) error { return s.Broker.Catalog().PutTenant(ctx, name, t) })
 }
 
-func (s *namespaceService) postTenant(r *http.Request) (any, error) {
+func (s *service) postTenant(r *http.Request) (any, error) {
 	t, err := s.decodeTenant(r)
 	if err != nil {
 		return nil, err
@@ -65,7 +65,7 @@ func (s *namespaceService) postTenant(r *http.Request) (any, error) {
 }
 
 // decodeTenant reads the request body, which must allow this cluster and no other.
-func (s *namespaceService) decodeTenant(r *http.Request) (catalog.Tenant, error) {
+func (s *service) decodeTenant(r *http.Request) (catalog.Tenant, error) {
 	var t tenantData
 	present, err := rest.DecodeBody(r, &t)
 	problem := ""
@@ -87,7 +87,7 @@ func (s *namespaceService) decodeTenant(r *http.Request) (catalog.Tenant, error)
 	return catalog.Tenant{AdminRoles: rest.NonNil(t.AdminRoles), AllowedClusters: t.AllowedClusters}, nil
 }
 
-func (s *namespaceService) deleteTenant(r *http.Request) (any, error) {
+func (s *service) deleteTenant(r *http.Request) (any, error) {
 	name := r.PathValue("tenant")
 	if _, ok := s.Broker.Catalog().Tenant(name); ok && rest.BoolParam(r, "force") {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Broker doesn't allow forced deletion of tenants")

@@ -21,7 +21,7 @@ func (s *messageService) backlogRoutes(rt *rest.Router) {
 // messageIDByTime returns the first message published at or after a time. If there is none, it
 // returns the ID that the next message will get.
 func (s *messageService) messageIDByTime(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"Get message ID by timestamp on a partitioned topic is not allowed, please try do it on specific topic partition")
 	}
@@ -40,7 +40,7 @@ func (s *messageService) messageIDByTime(r *http.Request, name edge.TopicName) (
 
 // backlogSize returns the number of bytes stored after a message.
 func (s *messageService) backlogSize(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "calculate backlog size is not allowed for partitioned-topic")
 	}
 	at := resetPosition{position: edge.Earliest}
@@ -59,7 +59,7 @@ func (s *messageService) backlogSize(r *http.Request, name edge.TopicName) (any,
 // analyzeBacklog counts a subscription's backlog. The parameters waysideFrom and waysideTo, each
 // "ledger:entry" and inclusive, restrict it to a range.
 func (s *messageService) analyzeBacklog(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Analyze backlog on a partitioned topic is not allowed")
 	}
 	within := edge.Range{Last: edge.Latest}

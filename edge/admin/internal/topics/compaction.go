@@ -1,7 +1,6 @@
 package topics
 
 import (
-	"errors"
 	"net/http"
 
 	"wayside/edge"
@@ -24,20 +23,12 @@ type taskStatus struct {
 }
 
 func (s *topicService) compact(r *http.Request, name edge.TopicName) (any, error) {
-	for _, n := range s.Expand(name) {
-		err := s.WithTopic(r.Context(), n, (*topic.Topic).Compact)
-		if errors.Is(err, edge.ErrExists) {
-			return nil, rest.Errorf(http.StatusConflict, "Compaction already in progress")
-		}
-		if err != nil {
-			return nil, rest.TopicError(err, n)
-		}
-	}
-	return nil, nil
+	err := s.ForEachPartition(r, name, "", (*topic.Topic).Compact)
+	return nil, rest.Reword(err, edge.ErrExists, "Compaction already in progress")
 }
 
 func (s *topicService) compactionStatus(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return nil, edge.ErrTopicNotFound
 	}
 	var response taskStatus

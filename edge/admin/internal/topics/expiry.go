@@ -27,15 +27,9 @@ func (s *subscriptionService) expire(r *http.Request, name edge.TopicName, subsc
 	if err != nil {
 		return nil, err
 	}
-	for _, n := range s.Expand(name) {
-		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
-			return t.Subscriptions().Expire(r.Context(), subscription, seconds)
-		})
-		if err != nil {
-			return nil, rest.SubscriptionError(expiryError(err, "timestamp", n, subscription), n, subscription)
-		}
-	}
-	return nil, nil
+	return nil, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
+		return expiryError(t.Subscriptions().Expire(r.Context(), subscription, seconds), "timestamp", t.Name(), subscription)
+	})
 }
 
 func secondsParam(r *http.Request) (int64, error) {
@@ -61,16 +55,12 @@ func expiryError(err error, by string, name edge.TopicName, subscription string)
 }
 
 func (s *subscriptionService) expireUpTo(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Expire message at position is not supported for partitioned-topic")
 	}
-	var at resetPosition
-	present, err := rest.DecodeBody(r, &at)
+	at, err := decodePosition(r)
 	if err != nil {
 		return nil, err
-	}
-	if !present {
-		return nil, rest.Errorf(http.StatusBadRequest, "Body must be a message ID")
 	}
 	upTo := at.position
 	if at.excluded {
@@ -87,31 +77,24 @@ func (s *subscriptionService) expireAll(r *http.Request, name edge.TopicName) (a
 	if err != nil {
 		return nil, err
 	}
-	for _, n := range s.Expand(name) {
-		var nothingExpired error
-		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
-			for _, sub := range t.Subscriptions().Names() {
-				if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription || s.Broker.Authorizer().AllowManage(rest.Role(r), n, sub) != nil {
-					continue
-				}
-				err := t.Subscriptions().Expire(r.Context(), sub, seconds)
-				if errors.Is(err, edge.ErrNothingToExpire) && nothingExpired == nil {
-					nothingExpired = expiryError(err, "timestamp", n, sub)
-				} else if err != nil && nothingExpired == nil {
-					return err
-				}
+	return nil, s.ForEachPartition(r, name, "", func(t *topic.Topic) (nothingExpired error) {
+		for _, sub := range t.Subscriptions().Names() {
+			if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription || s.Broker.Authorizer().AllowManage(rest.Role(r), t.Name(), sub) != nil {
+				continue
 			}
-			return nothingExpired
-		})
-		if err != nil {
-			return nil, rest.TopicError(err, n)
+			err := t.Subscriptions().Expire(r.Context(), sub, seconds)
+			if errors.Is(err, edge.ErrNothingToExpire) && nothingExpired == nil {
+				nothingExpired = expiryError(err, "timestamp", t.Name(), sub)
+			} else if err != nil && nothingExpired == nil {
+				return err
+			}
 		}
-	}
-	return nil, nil
+		return nothingExpired
+	})
 }
 
 func (s *subscriptionService) skip(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Skip messages on a partitioned topic is not allowed")
 	}
 	n, err := strconv.ParseInt(r.PathValue("n"), 10, 32)

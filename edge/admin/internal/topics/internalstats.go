@@ -14,7 +14,7 @@ import (
 // their idle values. As in Pulsar, the open ledger appears in Ledgers with 0 entries, and
 // CurrentEntries and CurrentSize describe it.
 type internalStats struct {
-	EntriesAdded      int64                  `json:"entriesAddedCounter"` // since the topic was created
+	EntriesAdded      int64                  `json:"entriesAddedCounter"` // It counts since the topic was created.
 	Entries           int64                  `json:"numberOfEntries"`
 	Size              int64                  `json:"totalSize"`
 	CurrentEntries    int64                  `json:"currentLedgerEntries"`
@@ -70,11 +70,7 @@ func (s *statsService) getInternalStats(r *http.Request, name edge.TopicName) (a
 }
 
 func (s *statsService) getPartitionedInternalStats(r *http.Request, name edge.TopicName) (any, error) {
-	n, err := s.partitionCount(name)
-	if err != nil {
-		return nil, err
-	}
-	metadata, err := newPartitionMetadata(s.Broker, name, n)
+	metadata, err := s.partitionMetadata(name)
 	if err != nil {
 		return nil, err
 	}
@@ -163,17 +159,9 @@ const maxAckedRanges = 1000
 // formatAckedRanges formats individually acknowledged ranges as Pulsar does, open below and closed
 // above: "[(5:1..5:3],(5:6..5:7]]".
 func formatAckedRanges(ranges []edge.EntryRange) string {
-	var b strings.Builder
-	b.WriteByte('[')
-	for i, r := range ranges {
-		if i == maxAckedRanges {
-			break
-		}
-		if i > 0 {
-			b.WriteByte(',')
-		}
-		fmt.Fprintf(&b, "(%d:%d..%d:%d]", r.Ledger, r.First-1, r.Ledger, r.Last)
+	var parts []string
+	for _, r := range ranges[:min(len(ranges), maxAckedRanges)] {
+		parts = append(parts, fmt.Sprintf("(%d:%d..%d:%d]", r.Ledger, r.First-1, r.Ledger, r.Last))
 	}
-	b.WriteByte(']')
-	return b.String()
+	return "[" + strings.Join(parts, ",") + "]"
 }

@@ -1,12 +1,13 @@
 package topics
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"net/http"
 	"strconv"
 	"strings"
+	"unicode/utf16"
 	"unicode/utf8"
 
 	"wayside/edge"
@@ -30,7 +31,7 @@ func (s *messageService) messageRoutes(rt *rest.Router) {
 }
 
 func (s *messageService) peek(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Peek messages on a partitioned topic is not allowed")
 	}
 	n, err := strconv.ParseInt(r.PathValue("n"), 10, 32)
@@ -63,17 +64,14 @@ func (s *messageService) messageByID(r *http.Request, name edge.TopicName) (any,
 // examine returns the n-th entry from the end, or from the start with initialPosition=earliest. If
 // there are fewer entries, it returns the one at the other end.
 func (s *messageService) examine(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"Examine messages on a partitioned topic is not allowed, please try examine message on specific topic partition")
 	}
 	query := r.URL.Query()
-	n := int64(1)
-	if text := query.Get("messagePosition"); text != "" {
-		var err error
-		if n, err = strconv.ParseInt(text, 10, 64); err != nil {
-			return nil, edge.ErrMessageNotFound
-		}
+	n, err := strconv.ParseInt(cmp.Or(query.Get("messagePosition"), "1"), 10, 64)
+	if err != nil {
+		return nil, edge.ErrMessageNotFound
 	}
 	return s.serveEntry(r, name, func(t *topic.Topic) (edge.Entry, error) {
 		p, ok := backend.NthPosition(t.Ledgers(), max(n, 1), query.Get("initialPosition") == "earliest")
@@ -196,10 +194,7 @@ func setPropertyHeader(b *rest.Binary, properties []wire.Property) {
 	for _, p := range properties {
 		object[string(p.Key)] = string(p.Value)
 	}
-	text, err := rest.Marshal(object)
-	if err != nil { // unreachable: strings are always encodable
-		return
-	}
+	text, _ := rest.Marshal(object)                                        // Strings are always encodable.
 	b.Header["X-Pulsar-PROPERTY"] = []string{escapeNonASCII(string(text))} // pulsar-admin requires this capitalization
 }
 
@@ -208,14 +203,12 @@ func setPropertyHeader(b *rest.Binary, properties []wire.Property) {
 func escapeNonASCII(text string) string {
 	var b strings.Builder
 	for _, r := range text {
-		switch {
-		case r < utf8.RuneSelf:
+		if r < utf8.RuneSelf {
 			b.WriteRune(r)
-		case r > math.MaxUint16:
-			r -= 0x10000
-			fmt.Fprintf(&b, `\u%04x\u%04x`, 0xd800+r>>10, 0xdc00+r&0x3ff)
-		default:
-			fmt.Fprintf(&b, `\u%04x`, r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			fmt.Fprintf(&b, `\u%04x`, unit)
 		}
 	}
 	return b.String()

@@ -120,7 +120,7 @@ func (s *topicService) updatePartitions(r *http.Request, name edge.TopicName) (a
 }
 
 func (s *topicService) deletePartitions(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); !ok {
+	if !s.IsPartitioned(name) {
 		if s.Broker.Exists(name) {
 			return nil, rest.Errorf(http.StatusConflict,
 				"%s is a non-partitioned topic. Instead of calling delete-partitioned-topic please call delete.", name)

@@ -41,7 +41,7 @@ func (s *topicService) putSubscriptionProperties(r *http.Request, name edge.Topi
 }
 
 func (s *topicService) getProperties(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		properties, err := s.Broker.Catalog().PartitionProperties(name)
 		if properties == nil && err == nil {
 			return rest.Empty{}, nil
@@ -70,7 +70,7 @@ func (s *topicService) deleteProperty(r *http.Request, name edge.TopicName) (any
 }
 
 func (s *topicService) changeProperties(r *http.Request, name edge.TopicName, change func(map[string]string)) error {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, change)
 	}
 	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {

@@ -54,7 +54,7 @@ func (s *statsService) getStats(r *http.Request, name edge.TopicName) (any, erro
 			return nil, err
 		}
 	}
-	if rest.BoolParam(r, "waysideCountMessages") { // for the dashboard and the command line
+	if rest.BoolParam(r, "waysideCountMessages") { // The command line asks for this.
 		if err := s.countMessages(r.Context(), name, stats.Subscriptions, &view); err != nil {
 			return nil, err
 		}
@@ -102,7 +102,7 @@ func (s *statsService) addEarliestTimes(r *http.Request, name edge.TopicName, vi
 
 // topicStats returns the statistics of a non-partitioned topic or of a partition.
 func (s *statsService) topicStats(r *http.Request, name edge.TopicName) (edge.TopicStats, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return edge.TopicStats{}, edge.ErrTopicNotFound
 	}
 	if !s.Broker.Catalog().HasNamespace(name.NamespaceName()) {
@@ -120,17 +120,13 @@ func deduplicationStatus(on bool) string {
 
 // getPartitionedStats returns the sum over the partitions, skipping deleted ones.
 func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName) (any, error) {
-	n, err := s.partitionCount(name)
+	metadata, err := s.partitionMetadata(name)
 	if err != nil {
 		return nil, err
 	}
 	options, budget, perPartition := parseStatsOptions(r), s.newStatsBudget(), rest.BoolParamOr(r, "perPartition", true)
 	sum := newTopicStats(edge.TopicStats{Epoch: -1, QuotaSize: -1, QuotaTime: -1}, options)
-	sum.OldestAge = 0 // as in Pulsar
-	metadata, err := newPartitionMetadata(s.Broker, name, n)
-	if err != nil {
-		return nil, err
-	}
+	sum.OldestAge = 0 // Pulsar reports 0 here.
 	response := partitionedStats{Metadata: metadata, Partitions: map[string]topicStats{}}
 	for _, partition := range s.Expand(name) {
 		stats, err := s.topicStats(r, partition)
@@ -159,16 +155,16 @@ func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName)
 	return response, nil
 }
 
-// partitionCount returns the number of partitions, or a 404 error if name is not partitioned.
-func (s *statsService) partitionCount(name edge.TopicName) (int, error) {
+// partitionMetadata describes a partitioned topic, or returns a 404 error if name is not partitioned.
+func (s *statsService) partitionMetadata(name edge.TopicName) (partitionMetadata, error) {
 	if !s.Broker.Catalog().HasNamespace(name.NamespaceName()) {
-		return 0, edge.ErrNamespaceNotFound
+		return partitionMetadata{}, edge.ErrNamespaceNotFound
 	}
 	n, ok := s.Broker.Catalog().Partitions(name)
 	if !ok {
-		return 0, rest.Errorf(http.StatusNotFound, "Partitioned Topic %s not found", name)
+		return partitionMetadata{}, rest.Errorf(http.StatusNotFound, "Partitioned Topic %s not found", name)
 	}
-	return n, nil
+	return newPartitionMetadata(s.Broker, name, n)
 }
 
 // newTopicStats converts a snapshot to Pulsar's form.
@@ -199,7 +195,7 @@ func newTopicStats(t edge.TopicStats, o statsOptions) topicStats {
 	}
 	if !t.Name.IsPersistent() && t.Name.Local != "" {
 		v.DropRate = new(rate(t.DropRate))
-		v.QuotaSize, v.QuotaTime, v.OldestAge = 0, 0, 0 // as in Pulsar
+		v.QuotaSize, v.QuotaTime, v.OldestAge = 0, 0, 0 // Pulsar reports 0 here.
 	}
 	if t.Epoch >= 0 {
 		v.TopicEpoch = &t.Epoch

@@ -14,7 +14,7 @@ const (
 	subscriptionStatsBytes = 2500
 	consumerStatsBytes     = 1500
 	publisherStatsBytes    = 1200
-	textCopies             = 4 // of each name and property
+	textCopies             = 4 // Each name and property is copied so often.
 )
 
 // statsBudget is the memory that one statistics response may still use, in bytes.
@@ -40,7 +40,8 @@ func (b *statsBudget) charge(t *edge.TopicStats, o statsOptions) error {
 			}
 		}
 	}
-	if *b -= statsBudget(n); *b < 0 {
+	*b -= statsBudget(n)
+	if *b < 0 {
 		return rest.Errorf(http.StatusPreconditionFailed, "Not enough memory for these statistics: a response may use a fifth of limits.memory; "+
 			"set excludePublishers=true, excludeConsumers=true or perPartition=false, or raise limits.memory")
 	}

@@ -17,7 +17,8 @@ func (s *topicService) stubRoutes(rt *rest.Router) {
 		if !s.Broker.Exists(name) {
 			return nil, edge.ErrTopicNotFound
 		}
-		return map[string]any{"status": "NOT_RUN", "lastError": "", "firstUnoffloadedMessage": messageID{Ledger: -1, Entry: -1, Partition: -1, BatchIndex: -1}}, nil
+		none := messageID{Ledger: -1, Entry: -1, Partition: -1, BatchIndex: -1}
+		return map[string]any{"status": "NOT_RUN", "lastError": "", "firstUnoffloadedMessage": none}, nil
 	})
 	rt.HandlePersistentTopic("GET", "/shadowSource", rest.TenantAdmin, func(_ *http.Request, name edge.TopicName) (any, error) {
 		return rest.Empty{}, s.CheckTopicExists(name)

@@ -28,17 +28,12 @@ func (s *subscriptionService) subscriptionRoutes(rt *rest.Router) {
 
 func (s *subscriptionService) listSubscriptions(r *http.Request, name edge.TopicName) (any, error) {
 	names := []string{}
-	for _, n := range s.Expand(name) {
-		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
-			names = append(names, t.Subscriptions().Names()...)
-			return nil
-		})
-		if err != nil {
-			return nil, rest.TopicError(err, n)
-		}
-	}
+	err := s.ForEachPartition(r, name, "", func(t *topic.Topic) error {
+		names = append(names, t.Subscriptions().Names()...)
+		return nil
+	})
 	slices.Sort(names)
-	return slices.Compact(names), nil
+	return slices.Compact(names), err
 }
 
 // resetPosition is the position in a request body at which a subscription starts.
@@ -82,10 +77,20 @@ func (p *resetPosition) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
+// decodePosition reads a body that must be a position.
+func decodePosition(r *http.Request) (p resetPosition, err error) {
+	present, err := rest.DecodeBody(r, &p)
+	if err == nil && !present {
+		err = rest.Errorf(http.StatusBadRequest, "Body must be a message ID")
+	}
+	return p, err
+}
+
 // firstEntry returns the first entry to deliver. Excluding one message of a batch does not exclude
 // its entry.
 func (p resetPosition) firstEntry() edge.Position {
-	if p.excluded && !p.batch && p.position != edge.Latest && p.position != edge.Earliest {
+	isEntry := p.position != edge.Latest && p.position != edge.Earliest
+	if isEntry && p.excluded && !p.batch {
 		return p.position.Next()
 	}
 	return p.position
@@ -119,7 +124,7 @@ func (s *subscriptionService) createSubscription(r *http.Request, name edge.Topi
 }
 
 func (s *subscriptionService) deleteSubscription(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	_, partitioned := s.Broker.Catalog().Partitions(name)
+	partitioned := s.IsPartitioned(name)
 	deleted := false
 	for _, n := range s.Expand(name) {
 		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
@@ -147,16 +152,12 @@ func (s *subscriptionService) resetToTime(r *http.Request, name edge.TopicName, 
 }
 
 func (s *subscriptionService) resetToID(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Reset-cursor at position is not allowed for partitioned-topic")
 	}
-	var to resetPosition
-	present, err := rest.DecodeBody(r, &to)
+	to, err := decodePosition(r)
 	if err != nil {
 		return nil, err
-	}
-	if !present {
-		return nil, rest.Errorf(http.StatusBadRequest, "Body must be a message ID")
 	}
 	return nil, s.reset(r, name, subscription, edge.SeekTarget{Position: to.firstEntry()})
 }

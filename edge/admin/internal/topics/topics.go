@@ -65,8 +65,7 @@ func (s *topicService) lastMessageID(r *http.Request, name edge.TopicName) (any,
 		last := t.LastID()
 		id = newMessageID(name, last.Last)
 		if last.Batch {
-			zero := 0
-			id.BatchIndex, id.Outstanding, id.OriginalSize = int(last.Messages)-1, &zero, &zero
+			id.BatchIndex, id.Outstanding, id.OriginalSize = int(last.Messages)-1, new(0), new(0)
 		}
 		return nil
 	})
@@ -128,7 +127,7 @@ func (s *topicService) checkPartitionName(name edge.TopicName) error {
 }
 
 func (s *topicService) deleteTopic(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusConflict,
 			"%s is a partitioned topic, instead of calling delete topic, please call delete-partitioned-topic.", name)
 	}
@@ -158,7 +157,7 @@ func (s *topicService) countClients(ctx context.Context, name edge.TopicName) in
 // unloadTopic closes a topic and disconnects its clients, which then reconnect. It skips deleted
 // partitions.
 func (s *topicService) unloadTopic(r *http.Request, name edge.TopicName) (any, error) {
-	_, partitioned := s.Broker.Catalog().Partitions(name)
+	partitioned := s.IsPartitioned(name)
 	for _, n := range s.Expand(name) {
 		err := s.Broker.Unload(r.Context(), n)
 		if err != nil && !(partitioned && errors.Is(err, edge.ErrTopicNotFound)) {
@@ -172,14 +171,11 @@ func (s *topicService) terminateTopic(r *http.Request, name edge.TopicName) (any
 	if !name.IsPersistent() {
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Need to provide a persistent topic name")
 	}
-	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+	if s.IsPartitioned(name) {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Termination of a partitioned topic is not allowed")
 	}
 	last, err := s.Broker.Terminate(r.Context(), name)
-	if err != nil {
-		return nil, err
-	}
-	return newMessageID(name, last), nil
+	return newMessageID(name, last), err
 }
 
 func (s *topicService) terminatePartitions(r *http.Request, name edge.TopicName) (any, error) {
@@ -204,13 +200,7 @@ func (s *topicService) trimTopic(r *http.Request, name edge.TopicName) (any, err
 	if !name.IsPersistent() {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Trim on a non-persistent topic is not allowed")
 	}
-	for _, n := range s.Expand(name) {
-		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error { return t.Retention().TrimNow(r.Context(), false) })
-		if err != nil {
-			return nil, rest.TopicError(err, n)
-		}
-	}
-	return rest.Empty{}, nil
+	return rest.Empty{}, s.ForEachPartition(r, name, "", func(t *topic.Topic) error { return t.Retention().TrimNow(r.Context(), false) })
 }
 
 // truncateTopic clears the backlog of every subscription except the uplink's, and then deletes all
@@ -219,16 +209,10 @@ func (s *topicService) truncateTopic(r *http.Request, name edge.TopicName) (any,
 	if !name.IsPersistent() {
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Need to provide a persistent topic name")
 	}
-	for _, n := range s.Expand(name) {
-		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
-			if err := backend.ClearBacklog(r.Context(), t, ""); err != nil {
-				return err
-			}
-			return t.Retention().TrimNow(r.Context(), true)
-		})
-		if err != nil {
-			return nil, rest.TopicError(err, n)
+	return nil, s.ForEachPartition(r, name, "", func(t *topic.Topic) error {
+		if err := backend.ClearBacklog(r.Context(), t, ""); err != nil {
+			return err
 		}
-	}
-	return nil, nil
+		return t.Retention().TrimNow(r.Context(), true)
+	})
 }
