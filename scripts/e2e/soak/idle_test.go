@@ -12,20 +12,23 @@ import (
 func TestBuiltIdle(t *testing.T) {
 	t.Parallel()
 	cloud := harness.FindPulsar(t).URL
-	t.Run("alone", func(t *testing.T) { measureIdle(t, 8) })
-	t.Run("uplink", func(t *testing.T) {
-		measureIdle(t, 14, "--set", "uplink.url="+cloud, "--set", "uplink.routes=[{from: idle}]")
-	})
+	t.Run("alone", func(t *testing.T) { measureIdle(t, 8, "") })
+	t.Run("uplink", func(t *testing.T) { measureIdle(t, 14, cloud) })
 }
 
-func measureIdle(t *testing.T, maxMiB float64, args ...string) {
+// measureIdle measures a broker that has stored one message, and has forwarded it unless cloud is empty.
+func measureIdle(t *testing.T, maxMiB float64, cloud string) {
 	t.Parallel()
+	var args []string
+	if cloud != "" {
+		args = harness.Set("uplink.url="+cloud, "uplink.routes=[{from: idle}]")
+	}
 	const maxCPUPercent, page, timeSaveInterval, pagesPerCommit = 0.2, 4096, 10 * time.Minute, 12
 	duration, strict := harness.Duration(t, 10*time.Second)
 	p := harness.StartBroker(t, t.TempDir(), args...)
 	harness.Run(t, "produce", "idle", "-m", "one", "--url", p.URL).Want(t, harness.ExitOK, harness.Any, harness.Any)
-	if len(args) > 0 {
-		harness.Eventually(t, "the message to be forwarded", func() bool { return p.Metric("wayside_uplink_sent_total") == 1 })
+	if cloud != "" { // polling the broker would fill its heap with the garbage of the requests
+		harness.Run(t, "consume", "idle", "--from", "earliest", "-n", "1", "--url", cloud).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	}
 	time.Sleep(min(duration/2, 5*time.Minute)) // lets the broker flush the message and unload its topic
 	cpuSeconds, written, syncs := p.Metric("process_cpu_seconds_total"), p.ProcValue("io", "write_bytes"), p.Metric("wayside_store_syncs_total")
