@@ -43,7 +43,7 @@ var layers = []struct {
 	{"cmd/wayside/internal/bundle", slices.Concat(product, cmd("adminclient", "config", "host", "exit"))},
 	{"cmd/wayside/internal/manage", slices.Concat(product, cmd("adminclient", "config", "exit", "tty"))},
 	{"cmd/wayside/internal/...", slices.Concat(product, cmd("components", "config", "host", "exit", "tty"))},
-	{"internal/...", nil}, // every package may import these
+	{"edge/varint", nil}, // every package may import it
 	{"docs/...", nil},
 
 	// Front ends and the uplink never import each other or the store.
@@ -111,7 +111,7 @@ func mayImport(pkg, imported string) bool {
 			continue
 		}
 		if isLocal {
-			return matchesAny(local, "internal/...") || matchesAny(local, layer.imports...)
+			return local == "edge/varint" || matchesAny(local, layer.imports...)
 		}
 		for library, users := range libraries {
 			if matchesAny(imported, library) {

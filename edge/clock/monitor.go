@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // Config describes the machine's clocks.

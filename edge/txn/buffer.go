@@ -9,7 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/rangeset"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // EntryInfo describes an entry for GET_LAST_MESSAGE_ID. Ledger 0 means that there is no entry.

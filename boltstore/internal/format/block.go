@@ -13,7 +13,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/memory"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // A block encodes consecutive entries of one ledger as one value:

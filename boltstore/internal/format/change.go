@@ -6,7 +6,7 @@ import (
 	"math"
 
 	"wayside/edge"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // The payload of a journal record is a timestamp, followed by changes to topics:

@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/edge"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // castagnoli is the CRC-32C table. Most target CPUs compute this checksum in hardware.

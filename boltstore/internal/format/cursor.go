@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/edge"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // The state of a subscription consists of a header and four ascending lists. The journal stores

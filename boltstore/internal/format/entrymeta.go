@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"wayside/edge"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // Flags in the first field of encoded entry metadata.

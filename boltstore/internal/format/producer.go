@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // producerGenerated is the flag for ProducerState.Generated in the first encoded byte.

@@ -7,7 +7,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // VolumeMeta describes a volume, a read-only file that holds ledgers.

@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/edge"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // TopicMeta is the durable summary of a topic. The store keeps it in memory for every topic.

@@ -8,7 +8,7 @@ import (
 	"io"
 	"slices"
 
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // File holds the saved history. An *os.File implements it.

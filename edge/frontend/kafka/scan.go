@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // scan checks the structure of a frame before kmsg decodes it into req, whose version must be set. It

@@ -7,7 +7,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
 	"wayside/edge/internal/async"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // maxLoad limits the entries or retained messages of one read.

@@ -13,7 +13,7 @@ import (
 	"wayside/edge/clock"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/memory"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )

@@ -8,7 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 	"wayside/edge/frontend/mqtt/internal/seqlist"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 const (

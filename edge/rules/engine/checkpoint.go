@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // A checkpoint has this format. Integers are signed varints, strings have such a length first, and

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // A stored plan has the following fields. Unless noted, numbers are unsigned varints and strings

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"wayside/edge/memory"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 // The kinds of record.

@@ -8,7 +8,7 @@ import (
 	"math"
 
 	"wayside/edge"
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 	"wayside/wire"
 )
 

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"sort"
 
-	"wayside/internal/varint"
+	"wayside/edge/varint"
 )
 
 const (
