@@ -6,7 +6,7 @@
 run: ## start a broker and simulated sensors; needs only Go
 	@scripts/dev/playground
 
-build: ## build bin/wayside for this machine
+build: ## build bin/wayside for this machine; TAGS=lean leaves out Kafka, rules and the WebSocket API
 	@scripts/dev/build
 
 test: ## run the fast tests; needs only Go

@@ -180,14 +180,15 @@ on_exit() {
 }
 
 # compile OUTPUT [BUILD-ARGUMENTS] builds the product. Releases and tests both use it, so the shipped binary is the
-# tested one. GOOS, GOARCH and GOARM select the platform. The go command stamps version and commit from Git. GOFLAGS
+# tested one. GOOS, GOARCH and GOARM select the platform, and TAGS=lean the lean build.
+# The go command stamps version and commit from Git. GOFLAGS
 # is replaced so that the caller's settings cannot change the result, and so that a checkout that Git refuses to read
 # still builds.
 compile() {
   local vcs=false
   need go
   ! git -C "$ROOT" rev-parse HEAD >/dev/null 2>&1 || vcs=auto
-  (cd "$ROOT" && GOFLAGS=-buildvcs=$vcs go build -trimpath -ldflags '-s -w' "${@:2}" -o "$1" ./cmd/wayside)
+  (cd "$ROOT" && GOFLAGS=-buildvcs=$vcs go build -trimpath -ldflags '-s -w' -tags "${TAGS:-}" "${@:2}" -o "$1" ./cmd/wayside)
 }
 
 # compile_fakeclock OUTPUT builds the product with a patched time.Now, so that a test can step the wall clock of that one

@@ -104,6 +104,35 @@ func TestBuiltBrokerOpensDirectoriesOfEarlierBuilds(t *testing.T) {
 	}
 }
 
+// The lean build in WAYSIDE_LEAN runs on the directory for a while. The full build then finds its rule and its Kafka
+// group where it left them.
+func TestLeanBuildKeepsTheStateOfMissingComponents(t *testing.T) {
+	lean := harness.Env(t, "WAYSIDE_LEAN")
+	s := extractSite(t, slices.Max(archives(t)))
+	s.eraseFingerprint()
+	start := func(settings ...string) (*harness.Process, error) {
+		settings = append(settings, "edge.id=gateway", "storage.quota=64MiB", "storage.keep_acked=0", "topics.backlog_check_interval=100ms")
+		return harness.Start(harness.Config{Command: []string{lean}, Dir: s.gatewayDir(), Args: harness.Set(settings...)})
+	}
+	for _, setting := range []string{"listen.kafka=" + s.kafka, "rules=[{name: sum, from: a, to: b}]"} {
+		if _, err := start(setting); harness.FindLine(fmt.Sprint(err), "this is a lean build without") == "" {
+			t.Fatalf("%s: got %v, want a refusal", setting, err)
+		}
+	}
+	p, err := start("listen.kafka=", "rules=[]", "kafka.group_expiry=1s") // as in a default file, these need no component
+	harness.Must(t, err)
+	defer p.Kill()
+	status := harness.Run(t, "status", "--admin", p.Admin).Stdout
+	for _, component := range []string{"Kafka", "rules"} {
+		if harness.FindLine(status, "component_missing", "subscriptions of "+component) == "" {
+			t.Errorf("the status does not report the subscriptions of %s:\n%s", component, status)
+		}
+	}
+	harness.Must(t, p.Shutdown(os.Interrupt))
+	s.start(allTopics)
+	s.verify()
+}
+
 // The build in WAYSIDE_EARLIER must have an earlier format than the one under test.
 func TestEarlierBuildRefusesAnUpgradedDirectory(t *testing.T) {
 	earlier := harness.Env(t, "WAYSIDE_EARLIER")
