@@ -196,10 +196,8 @@ func (u *Uplink) outgoingDeadLetter(ctx context.Context, e *dlq.Entry) (out *rem
 		if err != nil {
 			return nil, encoding, api.RequestErrorf("invalid source topic: %v", err)
 		}
-		raw, _ := hex.DecodeString(version) // load rejects an invalid version by its length
-		base, _ := source.Partition()
-		s := schemaCache{run: ctx, registry: u.broker.Schemas(), base: base}
-		cached, err := s.load(raw)
+		raw, _ := hex.DecodeString(version) // loadSchema rejects an invalid version by its length
+		cached, err := u.loadSchema(ctx, source, raw)
 		if err != nil {
 			return nil, encoding, api.RequestErrorf("failed to load the message's schema: %v", err)
 		}

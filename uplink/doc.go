@@ -28,15 +28,21 @@
 // # Design
 //
 // The Uplink watches the broker's topics and creates a forwarder for each topic, route and shard.
-// A forwarder is an exclusive consumer of the cursor's subscription, and consists of these parts:
+// A forwarder is an exclusive consumer of the cursor's subscription. It coordinates the following
+// parts. Each owns its fields, and uses only parts that are listed before it:
 //
-//   - The reader decodes entries into messages, and the assembler joins chunked ones.
+//   - The stream names the topic, route and shard, and has the mailbox and the link.
 //   - The planner (package plan) decides what to send next. Its plan is saved in the cursor before
 //     anything is sent, which lets the cloud recognize a resend.
-//   - The sender owns the producer (package remote) and handles receipts.
-//   - The sharder follows the partitions of the cloud topic (package shard).
-//   - The slot limits the memory of all open producers.
+//   - The budget limits the bytes that the broker delivers and that are in flight.
 //   - The reporter keeps a snapshot for [Uplink.Status].
+//   - The cursor commits finished messages and saves the plan.
+//   - The deadLetterer stores the messages that cannot be sent.
+//   - The reader decodes entries into messages. It delays them for a route's linger time, and joins
+//     chunked ones.
+//   - The slot limits the memory of all open producers.
+//   - The sharder follows the partitions of the cloud topic (package shard).
+//   - The sender owns the producer (package remote) and handles receipts.
 //
 // docs/internals/uplink-algorithm.md explains why delivery is exactly once.
 //
@@ -46,6 +52,6 @@
 // parts. Other goroutines post events to its mailbox and never block there. Operations that wait,
 // such as opening a topic or a producer, run on goroutines of their own, for which Close waits.
 //
-// All topics share one connection pool with its circuit breaker, one send window (package flow),
-// and the uplink's pool of the broker's memory limit.
+// All topics share the link: one connection pool with its circuit breaker, one send window (package
+// flow), and the uplink's pool of the broker's memory limit.
 package uplink

@@ -43,21 +43,21 @@ func (se *sender) suits(it *item) bool {
 // fitsSmallQueue reports whether the whole window fits into a small producer. The client would
 // otherwise block a send until earlier ones are confirmed, or enlarge its batch buffer for good.
 func (se *sender) fitsSmallQueue() bool {
-	w := &se.f.planner.Window
+	w := &se.planner.Window
 	return len(w.All()) <= smallProducerMessages && w.Bytes <= smallProducerBytes/2
 }
 
 // configure chooses the configuration of the next producer for the first unsent message.
 func (se *sender) configure(small bool) producerConfig {
 	c := producerConfig{small: small}
-	if rest := se.f.planner.Window.Unsent(); len(rest) > 0 {
+	if rest := se.planner.Window.Unsent(); len(rest) > 0 {
 		c.Encoding = rest[0].Msg.encoding
-		if se.f.schemas.required {
+		if se.schemaRequired {
 			c.schema = rest[0].Msg.schema
 		}
 	}
 	se.config = c
-	c.Compression = cmp.Or(c.Compression, remote.Codec(se.f.route.Compression))
+	c.Compression = cmp.Or(c.Compression, remote.Codec(se.route.Compression))
 	return c
 }
 
@@ -114,13 +114,13 @@ const precompressAbove = 1 << 20
 // form, so that the decompressed copy can be freed. Sends and dead letters use that form as it is.
 // stored is the entry's payload if that is a zstd frame of this message alone, and nil otherwise.
 // sizeHint is the expected compressed size in bytes.
-func (r *reader) precompress(it *item, stored []byte, sizeHint int) {
+func (l *link) precompress(it *item, stored []byte, sizeHint int) {
 	m := &it.Msg
 	if !m.recompress || it.BatchOfOne || len(m.payload) <= precompressAbove {
 		return
 	}
 	if stored == nil {
-		encoder, err := r.f.up.pool.ZstdEncoder()
+		encoder, err := l.pool.ZstdEncoder()
 		if err != nil {
 			return // the client compresses it
 		}

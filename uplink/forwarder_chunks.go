@@ -15,7 +15,9 @@ import (
 
 // assembler joins the chunks of chunked messages.
 type assembler struct {
-	f *forwarder
+	*stream
+	budget *budget
+	cursor *cursor
 
 	chunks []*chunkAssembly // incomplete messages
 }
@@ -44,8 +46,8 @@ const maxAssembledChunks = 1024
 // maxSize returns the size limit of an assembled message in bytes. All copies of it must fit into
 // the uplink's memory pool.
 func (a *assembler) maxSize() int {
-	_, share := a.f.up.broker.Memory().Usage(memory.PoolUplink)
-	return min(a.f.up.opts.MaxMessageSize, int(share/copiesOfEntry))
+	_, share := a.link.broker.Memory().Usage(memory.PoolUplink)
+	return min(a.link.opts.MaxMessageSize, int(share/copiesOfEntry))
 }
 
 // add adds a chunk. After the last chunk, it replaces the payload of m by the whole message and
@@ -69,7 +71,7 @@ func (a *assembler) add(ref *entryRef, e *edge.Entry, m *wire.Message, now time.
 			return false, fmt.Sprintf("it is a chunk of a message that began while %d others were incomplete", maxAssemblies)
 		}
 		i = len(a.chunks)
-		a.chunks = append(a.chunks, &chunkAssembly{uuid: string(m.UUID), total: total, deadline: now.Add(a.f.up.opts.ChunkTimeout)})
+		a.chunks = append(a.chunks, &chunkAssembly{uuid: string(m.UUID), total: total, deadline: now.Add(a.link.opts.ChunkTimeout)})
 	}
 	if i < 0 {
 		return false, "it is a chunk of a message whose first chunk is missing"
@@ -89,7 +91,7 @@ func (a *assembler) add(ref *entryRef, e *edge.Entry, m *wire.Message, now time.
 		ref.entry = &kept
 		ref.isChunk = true
 		c.parts = append(c.parts, ref)
-		a.f.addHeldBytes(-ref.bytes) // it must not block the delivery of later chunks
+		a.budget.addHeldBytes(-ref.bytes) // it must not block the delivery of later chunks
 		return false, ""
 	}
 	if c.bytes != c.total {
@@ -139,64 +141,65 @@ func (a *assembler) deadline() (due time.Time) {
 
 // restMayBeUnread reports whether the missing chunks of c may have arrived in time and still be
 // unread. A forwarder stops reading while it cannot send, for example during an outage.
-func (a *assembler) restMayBeUnread(c *chunkAssembly) bool {
-	return a.f.reader.decodedBelow < nextIndex(a.f.topic) && a.f.reader.lastReceiveTime-c.parts[0].receiveTime < a.f.up.opts.ChunkTimeout.Milliseconds()
+func (a *assembler) restMayBeUnread(c *chunkAssembly, lastReceiveTime int64) bool {
+	return a.cursor.decodedBelow < nextIndex(a.cursor.topic) && lastReceiveTime-c.parts[0].receiveTime < a.link.opts.ChunkTimeout.Milliseconds()
 }
 
 // expire dead-letters the chunks of messages that have timed out. Later indexes may be
 // dead-lettered already, so each message needs its own producer name to avoid deduplication.
-func (a *assembler) expire(now time.Time) {
+// lastReceiveTime is that of the last decoded entry, in Unix milliseconds.
+func (a *assembler) expire(lastReceiveTime int64, now time.Time) {
 	for _, c := range a.chunks {
 		if c.abandoned || now.Before(c.deadline) {
 			continue
 		}
-		if a.restMayBeUnread(c) {
-			c.deadline = now.Add(a.f.up.opts.ChunkTimeout)
+		if a.restMayBeUnread(c, lastReceiveTime) {
+			c.deadline = now.Add(a.link.opts.ChunkTimeout)
 			continue
 		}
 		c.abandoned = true
-		if !a.f.sharder.assignment.Current().Owns(a.f.sharder.id, c.parts[0].entry.Index, nil, nil) {
-			a.f.post(event{kind: chunksDeadLettered, consumer: a.f.consumer, chunks: c}) // another shard dead-letters it
+		if !a.assignment.Current().Owns(a.shard, c.parts[0].entry.Index, nil, nil) {
+			a.mailbox.post(event{kind: chunksDeadLettered, consumer: a.cursor.consumer, chunks: c}) // another shard dead-letters it
 			continue
 		}
-		consumer, letterer := a.f.consumer, deadLetterer{f: a.f}
-		name := route.ProducerName(a.f.up.opts.EdgeID, a.f.name.String(), a.f.topic.IncarnationID(), fmt.Sprintf("%s.chunks%s.%s", a.f.cursor, a.f.sharder.id.Suffix(), c.uuid), 0)
+		consumer, letterer := a.cursor.consumer, deadLetterer{stream: a.stream, cursor: a.cursor}
+		name := route.ProducerName(a.link.opts.EdgeID, a.name.String(), a.cursor.topic.IncarnationID(), fmt.Sprintf("%s.chunks%s.%s", a.cursorID, a.shard.Suffix(), c.uuid), 0)
 		var entries [][]byte
 		var err error
 		for _, part := range c.parts {
-			it := part.undecodedItem(part.entry, fmt.Sprintf("it is a chunk of a message of which only %d chunks arrived within %v", len(c.parts), a.f.up.opts.ChunkTimeout))[0]
+			it := part.undecodedItem(part.entry, fmt.Sprintf("it is a chunk of a message of which only %d chunks arrived within %v", len(c.parts), a.link.opts.ChunkTimeout))[0]
 			data, problem := letterer.entry(&it, name)
 			if problem != nil {
 				err = problem
 			}
 			entries = append(entries, data)
 		}
-		a.f.up.wg.Go(func() {
+		a.link.wg.Go(func() {
 			for _, data := range entries {
 				if err == nil {
-					err = letterer.writer.Write(a.f.run, a.f.up.broker, a.f.deadLetterTopic, name, data)
+					err = letterer.writer.Write(a.run, a.link.broker, a.deadLetterTopic, name, data)
 				}
 			}
 			letterer.writer.Close()
-			a.f.post(event{kind: chunksDeadLettered, consumer: consumer, chunks: c, err: err})
+			a.mailbox.post(event{kind: chunksDeadLettered, consumer: consumer, chunks: c, err: err})
 		})
 	}
 }
 
-func (a *assembler) onDeadLettered(e *event, now time.Time) {
-	i := slices.Index(a.chunks, e.chunks)
+func (r *reader) onChunksDeadLettered(e *event, now time.Time) {
+	i := slices.Index(r.assembler.chunks, e.chunks)
 	if i < 0 { // the consumer was closed meanwhile
 		return
 	}
 	c := e.chunks
 	if e.err != nil {
-		c.abandoned, c.deadline = false, now.Add(a.f.up.opts.BackoffMax)
-		a.f.reporter.setState(api.Waiting, "failed to dead-letter the chunks of a message: "+e.err.Error())
+		c.abandoned, c.deadline = false, now.Add(r.link.opts.BackoffMax)
+		r.reporter.setState(api.Waiting, "failed to dead-letter the chunks of a message: "+e.err.Error())
 		return
 	}
-	a.f.counters.deadLetters.Add(int64(len(c.parts)))
-	a.f.up.opts.Logger.Warn("dead-lettered an incomplete chunked message", "topic", a.f.name.String(),
-		"chunks", len(c.parts), "dead_letter_topic", a.f.deadLetterTopic.String())
-	a.drop(i)
-	a.f.reader.skipTo(a.f.reader.lastPosition, now)
+	r.counters.deadLetters.Add(int64(len(c.parts)))
+	r.link.opts.Logger.Warn("dead-lettered an incomplete chunked message", "topic", r.name.String(),
+		"chunks", len(c.parts), "dead_letter_topic", r.deadLetterTopic.String())
+	r.assembler.drop(i)
+	r.cursor.skipTo(r.assembler.ackLimit(r.lastPosition), now)
 }

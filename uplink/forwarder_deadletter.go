@@ -20,36 +20,38 @@ import (
 // Deduplication therefore prevents a second copy after a crash between the write and the cursor
 // update.
 type deadLetterer struct {
-	f      *forwarder
+	*stream
+	cursor *cursor
+
 	busy   bool // a write is in progress, and its goroutine owns writer
 	writer dlq.Writer
 }
 
 // start writes an item to the dead letter topic in the background, and posts deadLetterStored.
 func (d *deadLetterer) start(it *item) {
-	f, consumer, name := d.f, d.f.consumer, d.name()
+	consumer, name := d.cursor.consumer, d.producerName()
 	d.busy = true
 	data, err := d.entry(it, name)
 	if m := &it.Msg; err == nil && !it.Undecoded && !m.recompress && len(m.payload) > precompressAbove {
 		m.payload = data[len(data)-len(m.payload):] // free the original while the store makes its copy
 		it.Msg.detach()
 	}
-	f.up.wg.Go(func() {
+	d.link.wg.Go(func() {
 		if err == nil {
-			err = d.writer.Write(f.run, f.up.broker, f.deadLetterTopic, name, data)
+			err = d.writer.Write(d.run, d.link.broker, d.deadLetterTopic, name, data)
 		}
 		if err != nil {
 			d.writer.Close()
-			err = fmt.Errorf("write to %s: %w", f.deadLetterTopic, err)
+			err = fmt.Errorf("write to %s: %w", d.deadLetterTopic, err)
 		}
-		f.post(event{kind: deadLetterStored, consumer: consumer, err: err})
+		d.mailbox.post(event{kind: deadLetterStored, consumer: consumer, err: err})
 	})
 }
 
-// name returns the producer name. It identifies the topic incarnation whose indexes are the
+// producerName returns the producer name. It identifies the topic incarnation whose indexes are the
 // sequence IDs.
-func (d *deadLetterer) name() string {
-	return route.ProducerName(d.f.up.opts.EdgeID, d.f.name.String(), d.f.topic.IncarnationID(), d.f.cursor+".dlq"+d.f.sharder.id.Suffix(), 0)
+func (d *deadLetterer) producerName() string {
+	return route.ProducerName(d.link.opts.EdgeID, d.name.String(), d.cursor.topic.IncarnationID(), d.cursorID+".dlq"+d.shard.Suffix(), 0)
 }
 
 // release closes the writer, unless a write is in progress.
@@ -70,7 +72,7 @@ func (d *deadLetterer) entry(it *item, name string) ([]byte, error) {
 	case !it.Undecoded:
 		d.describe(meta, it)
 		if it.Msg.recompress { // uncompressed, it might exceed limits.message_size
-			encoder, err := d.f.up.pool.ZstdEncoder()
+			encoder, err := d.link.pool.ZstdEncoder()
 			if err != nil {
 				return nil, err
 			}
@@ -92,7 +94,7 @@ func (d *deadLetterer) entry(it *item, name string) ([]byte, error) {
 	}
 	meta.ProducerName = proto.String(name)
 	meta.SequenceId = proto.Uint64(it.First)
-	meta.PublishTime = proto.Uint64(uint64(d.f.up.opts.Clock().UnixMilli()))
+	meta.PublishTime = proto.Uint64(uint64(d.link.opts.Clock().UnixMilli()))
 	meta.Properties = append(meta.Properties, d.reason(it)...)
 	memory.MakeRoom(len(payload))
 	return wire.Build(meta, payload)
@@ -107,14 +109,14 @@ func decodable(data []byte) bool {
 // describe copies to meta the fields that are needed to retry a decoded message.
 func (d *deadLetterer) describe(meta *pulsarpb.MessageMetadata, it *item) {
 	m := &it.Msg
-	for key, value := range d.f.sender.properties(it) { // as they would be sent to the cloud
+	for key, value := range d.properties(it, d.cursor.incarnation) { // as they would be sent to the cloud
 		meta.Properties = append(meta.Properties, local.Property(key, value))
 	}
 	if len(m.key) > 0 {
 		meta.PartitionKey = proto.String(string(m.key))
 	}
 	meta.OrderingKey = m.orderingKey
-	meta.EventTime = proto.Uint64(uint64(d.f.up.eventTime(it)))
+	meta.EventTime = proto.Uint64(uint64(d.link.eventTime(it)))
 	meta.ReplicateTo = m.replicateTo
 	if m.null {
 		meta.NullValue = proto.Bool(true)
@@ -137,12 +139,12 @@ func (d *deadLetterer) describe(meta *pulsarpb.MessageMetadata, it *item) {
 func (d *deadLetterer) reason(it *item) []*pulsarpb.KeyValue {
 	all := []*pulsarpb.KeyValue{
 		local.Property(dlq.PropertyPrefix+"reason", it.DeadLetter),
-		local.Property(dlq.PropertyPrefix+"topic", d.f.name.String()),
-		local.Property(dlq.PropertyPrefix+"target", d.f.planner.Plan.Target),
+		local.Property(dlq.PropertyPrefix+"topic", d.name.String()),
+		local.Property(dlq.PropertyPrefix+"target", d.cursor.planner.Plan.Target),
 		local.Property(dlq.PropertyPrefix+"entry", it.Msg.entry.position.String()),
 		local.Property(dlq.PropertyPrefix+"index", strconv.FormatUint(it.First, 10)),
 		local.Property(dlq.PropertyPrefix+"messages", strconv.FormatUint(it.Last-it.First+1, 10)),
-		local.Property(dlq.PropertyPrefix+"route", d.f.route.Name),
+		local.Property(dlq.PropertyPrefix+"route", d.route.Name),
 	}
 	if it.Undecoded {
 		all = append(all, local.Property(dlq.PropertyPrefix+"whole", "true"))

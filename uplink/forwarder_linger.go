@@ -15,10 +15,12 @@ import (
 //
 // The gate only delays entries. It has no durable state, and no part in exactly-once delivery.
 type lingerGate struct {
-	f *forwarder
+	*stream
+	budget   *budget
+	reporter *reporter
+	cursor   *cursor
 
-	flush     atomic.Bool // set by any goroutine: what is stored now must not wait
-	rewinding atomic.Bool // the broker must deliver nothing
+	flush atomic.Bool // set by any goroutine: what is stored now must not wait
 
 	passBelow uint64     // entries that start at a lower index do not wait
 	wait      lingerWait // zero unless entries are lingering
@@ -36,27 +38,26 @@ type lingerWait struct {
 func (g *lingerGate) waiting() bool { return !g.wait.until.IsZero() }
 
 // admits reports whether the reader may decode e, its next entry. If not, e and all later entries
-// linger, and update must be called.
-func (g *lingerGate) admits(e *edge.Entry, now time.Time) bool {
-	f := g.f
+// linger, and update must be called. assembling reports that a chunked message is incomplete.
+func (g *lingerGate) admits(e *edge.Entry, assembling bool, now time.Time) bool {
 	switch {
 	case g.waiting():
 		return false
-	case f.route.Linger == 0, e.Index < g.passBelow, len(f.assembler.chunks) > 0: // chunks would time out
+	case g.route.Linger == 0, e.Index < g.passBelow, assembling: // chunks would time out
 		return true
 	}
-	age, known := f.up.broker.Clock().Since(clock.Timestamp{Wall: e.Meta.ReceiveTime, Up: e.Meta.ReceiveMono, Boot: e.Meta.Boot})
-	next := max(nextIndex(f.topic), e.LastIndex()+1)
+	age, known := g.link.broker.Clock().Since(clock.Timestamp{Wall: e.Meta.ReceiveTime, Up: e.Meta.ReceiveMono, Boot: e.Meta.Boot})
+	next := max(nextIndex(g.cursor.topic), e.LastIndex()+1)
 	stored, batch := next-e.Index, uint64(g.batchMessages())
 	switch {
-	case !known || age >= f.route.Linger:
+	case !known || age >= g.route.Linger:
 		g.passBelow = next
-	case stored >= batch && f.route.Forward == ForwardStored:
+	case stored >= batch && g.route.Forward == ForwardStored:
 		g.passBelow = next - stored%batch
 	case g.fillsBatch(int(e.Meta.Messages), len(e.Data)):
 		g.passBelow = e.LastIndex() + 1
 	default:
-		g.wait = lingerWait{first: e.Position, until: now.Add(f.route.Linger - age)}
+		g.wait = lingerWait{first: e.Position, until: now.Add(g.route.Linger - age)}
 	}
 	return !g.waiting()
 }
@@ -64,57 +65,56 @@ func (g *lingerGate) admits(e *edge.Entry, now time.Time) bool {
 // batchMessages returns how many messages of the topic fill a batch for each of its partitions in
 // the cloud. The broker delivers no more than a window before they are committed.
 func (g *lingerGate) batchMessages() int {
-	o := &g.f.up.opts
-	return min(o.BatchMessages*g.f.sharder.assignment.Width(), o.WindowMessages)
+	o := &g.link.opts
+	return min(o.BatchMessages*g.assignment.Width(), o.WindowMessages)
 }
 
 // fillsBatch reports whether messages with a stored size of bytes are enough to end the wait. A
 // small backlog quota ends it early, because it would refuse producers or drop the messages.
 func (g *lingerGate) fillsBatch(messages, bytes int) bool {
 	size := bytes + messages*messageOverhead
-	return messages >= g.batchMessages() || size >= g.f.up.opts.BatchBytes*g.f.sharder.assignment.Width() ||
-		g.f.topic.Retention().NearsSizeQuota(int64(size))
+	return messages >= g.batchMessages() || size >= g.link.opts.BatchBytes*g.assignment.Width() ||
+		g.cursor.topic.Retention().NearsSizeQuota(int64(size))
 }
 
 // update counts and releases the lingering entries that were delivered, and ends the wait if it is
-// due.
-func (g *lingerGate) update(now time.Time) {
-	f, w := g.f, &g.wait
+// due. It returns undecoded unless it has released them.
+func (g *lingerGate) update(undecoded []edge.Delivery, now time.Time) []edge.Delivery {
+	w := &g.wait
 	// Only a send can show that a failure is over, so a failing topic does not wait.
-	due := g.flush.Swap(false) || g.waiting() && (!now.Before(w.until) || f.reporter.state().Failing())
+	due := g.flush.Swap(false) || g.waiting() && (!now.Before(w.until) || g.reporter.state().Failing())
 	if due {
-		g.passBelow = nextIndex(f.topic)
+		g.passBelow = nextIndex(g.cursor.topic)
 	}
 	if !g.waiting() {
-		return
+		return undecoded
 	}
-	for i := range f.reader.undecoded {
-		d := &f.reader.undecoded[i]
+	for i := range undecoded {
+		d := &undecoded[i]
 		w.messages, w.bytes = w.messages+unacked(d), w.bytes+len(d.Entry.Data)
 		if !due && g.fillsBatch(w.messages, w.bytes) {
 			due, g.passBelow = true, d.Entry.LastIndex()+1
 		}
-		d.Lease.Release()
-		f.roomFreed = true
-		f.addHeldBytes(-int64(len(d.Entry.Data)))
+		g.cursor.roomFreed = true
 	}
-	f.reader.undecoded = nil
+	g.budget.discard(undecoded)
 	if due {
 		g.rewind()
 	}
+	return nil
 }
 
 // rewind ends the wait, and makes the broker deliver the lingering entries again.
 func (g *lingerGate) rewind() {
-	f, consumer := g.f, g.f.consumer.consumer
-	g.rewinding.Store(true)
+	consumer := g.cursor.consumer.consumer
+	g.budget.rewinding.Store(true)
 	consumer.ReturnReleased(g.wait.first, g.wait.messages, g.wait.bytes)
-	late := f.mailbox.takeDeliveries() // all from before the rewind
+	late := g.mailbox.takeDeliveries() // all from before the rewind
 	for i := range late {
-		f.addHeldBytes(-int64(len(late[i].Entry.Data)))
+		g.budget.addHeldBytes(-int64(len(late[i].Entry.Data)))
 	}
 	consumer.Return(late)
-	g.rewinding.Store(false)
+	g.budget.rewinding.Store(false)
 	g.reset()
 	consumer.Wake()
 }
@@ -126,17 +126,19 @@ func (g *lingerGate) reset() {
 
 // expectsMore reports whether the reader is about to add more messages to the window.
 func (g *lingerGate) expectsMore(now time.Time) bool {
-	f := g.f
-	return f.route.Linger > 0 && !g.waiting() && f.reader.decodedBelow < nextIndex(f.topic) && (g.tailAt.IsZero() || now.Before(g.tailAt))
+	if g.route.Linger == 0 || g.waiting() {
+		return false
+	}
+	return g.cursor.decodedBelow < nextIndex(g.cursor.topic) && (g.tailAt.IsZero() || now.Before(g.tailAt))
 }
 
 // timeTail starts or stops the timeout of a short batch that waits for more messages.
-func (g *lingerGate) timeTail(now time.Time) {
+func (g *lingerGate) timeTail(awaitingTail bool, now time.Time) {
 	switch {
-	case !g.f.planner.AwaitingTail:
+	case !awaitingTail:
 		g.tailAt = time.Time{}
 	case g.tailAt.IsZero():
-		g.tailAt = now.Add(g.f.up.opts.TailTimeout)
+		g.tailAt = now.Add(g.link.opts.TailTimeout)
 	}
 }
 
@@ -148,8 +150,8 @@ func (u *Uplink) Flush(route string) error {
 	}
 	for _, f := range u.forwarders() {
 		if f.route.Linger > 0 && (route == "" || f.route.Name == route) {
-			f.linger.flush.Store(true)
-			f.wake()
+			f.reader.linger.flush.Store(true)
+			f.mailbox.wake()
 		}
 	}
 	return nil

@@ -27,13 +27,16 @@ func (f *forwarder) loop() {
 			}
 		} else {
 			f.sender.checkTimeouts(now)
+			if f.sender.producer != nil && f.idle() && !now.Before(f.sender.idleDeadline()) {
+				f.closeUnused()
+			}
 			f.work(now)
-			f.slot.schedule(f.now)
+			f.scheduleSlot(f.now)
 		}
 		if queued && !f.sender.queued {
-			f.up.window.Leave(f.mailbox.wake)
+			f.link.window.Leave(f.mailbox.wakeups)
 		}
-		f.reporter.publish(now)
+		f.publishStatus(now)
 		if f.idle() { // an idle forwarder keeps no buffers
 			m, f.reader.undecoded = mailboxContents{}, nil
 			f.freeBuffers()
@@ -42,12 +45,15 @@ func (f *forwarder) loop() {
 		if deleted {
 			f.slot.leavePool()
 		}
-		if f.idle() && f.consumer != nil && !f.slot.suspended.Load() && len(f.assembler.chunks) == 0 {
-			f.reporter.clearFailure() // nothing is left to send, so no attempt would clear it
+		reading := f.cursor.consumer != nil && !f.budget.suspended.Load()
+		if reading && f.idle() && len(f.reader.assembler.chunks) == 0 {
+			f.reporter.clearFailure(f.sender.producer != nil) // nothing is left to send, so no attempt would clear it
 		}
 		f.setTimer(f.nextTimeout())
 		if f.canExit() && f.mailbox.tryIdle() { // from here on, a new goroutine may own f
-			f.forgetIfDeleted(deleted)
+			if deleted {
+				f.up.unregister(f, true) // this starts a rescan, in case the topic was created again
+			}
 			return
 		}
 		f.sleep()
@@ -56,8 +62,8 @@ func (f *forwarder) loop() {
 
 // drainMailbox processes the deliveries and events in m.
 func (f *forwarder) drainMailbox(m *mailboxContents, now time.Time) {
-	if f.retryNow.Swap(false) {
-		f.retryAt = time.Time{}
+	if f.retry.cleared.Swap(false) {
+		f.retry.at = time.Time{}
 	}
 	if len(f.reader.undecoded) == 0 {
 		f.reader.undecoded, m.deliveries = m.deliveries, f.reader.undecoded
@@ -67,7 +73,7 @@ func (f *forwarder) drainMailbox(m *mailboxContents, now time.Time) {
 		f.handle(&m.events[i], now)
 	}
 	f.sender.noteReceipts(now)
-	f.commit()
+	f.cursor.commit()
 }
 
 func (f *forwarder) handle(e *event, now time.Time) {
@@ -93,10 +99,10 @@ func (f *forwarder) handle(e *event, now time.Time) {
 	case deadLetterStored:
 		f.onDeadLetterStored(e, now)
 	case chunksDeadLettered:
-		f.assembler.onDeadLettered(e, now)
+		f.reader.onChunksDeadLettered(e, now)
 	case partitionsChanged:
-		if e.consumer == f.consumer {
-			f.sharder.onPartitionsChanged(e.partitions, now)
+		if e.consumer == f.cursor.consumer {
+			f.onPartitionsChanged(e.partitions, now)
 		}
 	case finalPlanSaved:
 		f.onFinalPlanSaved(e, now)
@@ -110,7 +116,7 @@ const attachRetryDelay = 2 * time.Second
 func (f *forwarder) onAttached(e *event, now time.Time) {
 	if e.err == nil {
 		f.initConsumer(e.consumer)
-		if !f.slot.suspended.Load() {
+		if !f.budget.suspended.Load() {
 			f.reporter.setState(api.Idle, "") // until there is something to send
 		}
 		return
@@ -128,15 +134,13 @@ func (f *forwarder) onAttached(e *event, now time.Time) {
 // onConsumerClosed handles the loss of the consumer when the topic is unloaded or deleted, or the
 // cursor is reset.
 func (f *forwarder) onConsumerClosed(e *event, now time.Time) {
-	if e.consumer != f.consumer {
+	if e.consumer != f.cursor.consumer {
 		return
 	}
-	if f.sender.producer != nil {
-		f.sender.closeProducer()
-	}
+	f.sender.closeProducer()
 	f.deadLetters.release()
 	f.releaseConsumer()
-	f.deleted = !f.up.broker.Exists(f.name)
+	f.deleted = !f.link.broker.Exists(f.name)
 	f.attachAt = now
 }
 
@@ -145,13 +149,17 @@ const saveRetryDelay = time.Second
 
 func (f *forwarder) onSaved(e *event, now time.Time) {
 	switch {
-	case e.consumer != f.consumer:
+	case e.consumer != f.cursor.consumer:
 	case e.err == nil:
 		f.planner.OnSaved()
 	default:
-		f.saveAt = now.Add(saveRetryDelay)
-		f.reporter.setState(api.Waiting, "failed to save the plan: "+e.err.Error())
+		f.onSaveFailed(e.err, now)
 	}
+}
+
+func (f *forwarder) onSaveFailed(err error, now time.Time) {
+	f.saveAt = now.Add(saveRetryDelay)
+	f.reporter.setState(api.Waiting, "failed to save the plan: "+err.Error())
 }
 
 // retrySave lets the planner repeat a failed save once saveAt has passed.
@@ -168,7 +176,7 @@ func (f *forwarder) retrySave(now time.Time) {
 
 func (f *forwarder) onDeadLetterStored(e *event, now time.Time) {
 	f.deadLetters.busy = false
-	if e.consumer != f.consumer {
+	if e.consumer != f.cursor.consumer {
 		f.deadLetters.release()
 		return
 	}
@@ -178,37 +186,39 @@ func (f *forwarder) onDeadLetterStored(e *event, now time.Time) {
 		return
 	}
 	f.planner.OnDeadLetterFailed()
-	f.retryAt = now.Add(f.backoff.Next(f.up.opts.BackoffMax))
+	f.retry.at = now.Add(f.retry.backoff.Next(f.link.opts.BackoffMax))
 	f.reporter.setState(api.Waiting, "failed to dead-letter a message: "+e.err.Error())
 }
 
 // work decodes entries and executes the planner's steps until the planner has to wait.
 func (f *forwarder) work(now time.Time) {
 	f.attach(now)
-	if f.consumer == nil {
+	if f.cursor.consumer == nil {
 		return
 	}
 	f.retrySave(now)
-	if f.rateChanged.Swap(false) {
+	if f.sender.rateChanged.Swap(false) {
 		f.sender.nextSendAt = now.Add(f.sender.rateLimitDelay(now))
 	}
 	for f.planner.BatchReady() && f.step() { // send ready batches before spending time on decoding
 	}
 	f.reader.decode(now)
-	f.assembler.expire(now)
-	f.sharder.checkPartitions(now)
+	f.reader.assembler.expire(f.reader.lastReceiveTime, now)
+	if f.sender.producer != nil && !f.sender.opening {
+		f.sharder.checkPartitions(now)
+	}
 	for f.step() {
 	}
 	now = f.now
-	f.linger.update(now)
-	f.linger.timeTail(now)
-	f.shortfall.Store(int32(f.sender.shortfall))
-	f.commit()
-	f.requestEntries()
-	if f.sharder.assignment.Prunable() {
+	f.reader.undecoded = f.reader.linger.update(f.reader.undecoded, now)
+	f.reader.linger.timeTail(f.planner.AwaitingTail, now)
+	f.sender.lastShortfall.Store(int32(f.sender.shortfall))
+	f.cursor.commit()
+	f.cursor.requestEntries()
+	if f.assignment.Prunable() {
 		f.sharder.changeLayout(nil, "")
 	}
-	if f.sharder.finished() && !f.sharder.done.Swap(true) {
+	if f.shardFinished() && !f.sharder.done.Swap(true) {
 		f.requestStop()
 	}
 	f.closeIfBlocked()
@@ -219,7 +229,7 @@ func (f *forwarder) work(now time.Time) {
 		f.flushAt = now.Add(flushDelay)
 	}
 	f.completePlannedBatch(now)
-	f.reader.yieldOversized(now)
+	f.yieldOversized(now)
 	if f.reader.decoding.entry != nil && f.planner.Window.Empty() { // no receipt will prompt the next step
 		f.reader.memoryRetryAt = now
 	}
@@ -228,17 +238,17 @@ func (f *forwarder) work(now time.Time) {
 // completePlannedBatch requests the missing messages of a planned batch from the broker.
 func (f *forwarder) completePlannedBatch(now time.Time) {
 	if f.planner.Starved && f.sender.producer != nil {
-		f.starved.Store(f.planner.StarvedUntil + 1)
-		if f.up.overdraft.TryBeginScratch() {
-			f.hasTurn.Store(true)
+		f.budget.starved.Store(f.planner.StarvedUntil + 1)
+		if f.link.overdraft.TryBeginScratch() {
+			f.budget.hasTurn.Store(true)
 		}
 		f.reader.memoryRetryAt = now.Add(memoryRetryDelay)
-		f.consumer.consumer.Wake()
+		f.cursor.consumer.consumer.Wake()
 		return
 	}
-	f.starved.Store(0)
+	f.budget.starved.Store(0)
 	if f.planner.Window.Empty() { // the rest was dropped or found in the cloud, so no receipt will release it
-		f.releaseOverdraft()
+		f.budget.releaseOverdraft()
 	}
 }
 
@@ -247,8 +257,8 @@ func (f *forwarder) step() bool {
 	now := f.now
 	f.planner.Hold, f.sender.shortfall = f.blocked() || now.Before(f.sender.nextSendAt), shortfallNone
 	f.planner.FlushDue = !f.flushAt.IsZero() && !now.Before(f.flushAt)
-	f.planner.MoreExpected = f.linger.expectsMore(now)
-	f.planner.CaughtUp = f.reader.decodedBelow >= nextIndex(f.topic)
+	f.planner.MoreExpected = f.reader.linger.expectsMore(now)
+	f.planner.CaughtUp = f.cursor.decodedBelow >= nextIndex(f.cursor.topic)
 	s := f.planner.Next()
 	if s.Action == plan.ActionWait {
 		return f.planner.Starved && f.reader.decode(now)
@@ -264,71 +274,13 @@ func (f *forwarder) step() bool {
 // is flushed.
 const flushDelay = 20 * time.Millisecond
 
-// commit releases finished messages and advances the cursor, without waiting for an fsync. If a
-// crash loses the update, the messages are resent and the cloud deduplicates them.
-func (f *forwarder) commit() {
-	if f.consumer == nil {
-		return
-	}
-	var released entryRef // collects the memory, to release it at once
-	moved := f.planner.Commit(func(it *item) {
-		f.permits += int(it.Last - it.First + 1)
-		f.reporter.countAltered(it)
-		if it.Found {
-			f.counters.duplicates.Add(1)
-		}
-		if it.Repeated {
-			f.counters.repeated.Add(1)
-		}
-		if it.Reordered {
-			f.counters.reordered.Add(1)
-		}
-		if it.Msg.entry.refs--; it.Msg.entry.refs == 0 {
-			f.ackPosition, f.ackUpTo = it.Msg.entry.ackPosition, &f.ackPosition
-			released.merge(it.Msg.entry)
-		}
-	})
-	f.drop(&released)
-	if f.planner.Window.Empty() && !f.planner.DeadLettering {
-		f.planner.Plan.Commit(f.reader.decodedBelow)
-	}
-	f.sender.draining = f.sender.draining && len(f.planner.Window.Unsent()) > 0
-	skipped := f.ackUpTo != nil
-	if moved || f.skippedDue() {
-		f.consumer.consumer.SaveAttachment(f.encodePlan(), f.planner.Plan.Next, f.ackUpTo, nil)
-		f.ackUpTo, f.skipped, f.skipAt = nil, 0, time.Time{}
-		f.sharder.assignment.Commit(f.sharder.id, f.planner.Plan.Next)
-	}
-	f.roomFreed = f.roomFreed || moved || skipped
-}
-
-// requestEntries returns flow permits and wakes the dispatcher. It is called after the sends, so
-// that reading does not compete with them for the CPU.
-func (f *forwarder) requestEntries() {
-	if f.permits > 0 {
-		f.consumer.consumer.Flow(f.permits)
-		f.permits = 0
-	}
-	if f.roomFreed && f.full.Swap(false) {
-		f.consumer.consumer.Wake()
-	}
-	f.roomFreed = false
-}
-
-// encodePlan returns the plan in its on-disk format.
-func (f *forwarder) encodePlan() []byte { return f.planner.Plan.EncodeFor(f.incarnation) }
-
 // execute performs one step. It returns false if further steps have to wait.
 func (f *forwarder) execute(s *plan.Step, now time.Time) bool {
 	switch s.Action {
 	case plan.ActionOpen:
 		return f.sender.connect(s.Producer, now)
 	case plan.ActionSave:
-		consumer := f.consumer
-		consumer.consumer.SaveAttachment(f.encodePlan(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
-			f.post(event{kind: planSaved, consumer: consumer, err: err})
-		})
-		f.ackUpTo = nil
+		f.cursor.sync(planSaved)
 	case plan.ActionSend:
 		return f.sender.send(s, now)
 	case plan.ActionFlush:
@@ -336,9 +288,9 @@ func (f *forwarder) execute(s *plan.Step, now time.Time) bool {
 	case plan.ActionReadBack:
 		f.sender.readBack()
 	case plan.ActionCommit:
-		f.commit()
+		f.cursor.commit()
 	case plan.ActionDeadLetter:
-		if f.deadLetters.busy || now.Before(f.retryAt) {
+		if f.deadLetters.busy || now.Before(f.retry.at) {
 			f.planner.OnDeadLetterFailed()
 			return false
 		}
@@ -347,19 +299,9 @@ func (f *forwarder) execute(s *plan.Step, now time.Time) bool {
 	return true
 }
 
-// backOff sets the state and delays the next producer by an exponential backoff of up to maxDelay.
-// If maxDelay is 0, only the circuit breaker delays it.
-func (f *forwarder) backOff(now time.Time, maxDelay time.Duration, state api.State, reason string) {
-	if maxDelay > 0 {
-		f.retryAt = now.Add(f.backoff.Next(maxDelay))
-	}
-	f.sender.confirmed, f.sender.timedOut = false, false
-	f.reporter.setState(state, reason)
-}
-
 // idle reports whether the forwarder has no messages and no operation in progress.
 func (f *forwarder) idle() bool {
-	return f.planner.Window.Empty() && len(f.reader.undecoded) == 0 && !f.sender.opening && !f.attaching && !f.deadLetters.busy && !f.planner.Saving
+	return !f.hasEntries() && !f.attaching && !f.awaitsResult()
 }
 
 // canExit reports whether the goroutine may exit. The consumer and the producer stay open. A small
@@ -370,7 +312,7 @@ func (f *forwarder) canExit() bool {
 	}
 	hasSmallProducer := f.sender.producer != nil && f.sender.config.small
 	needsSleep := f.sender.queued || f.stopping() // only sleep notices the shared window and an abort
-	return f.consumer != nil && (f.idle() || hasSmallProducer && !needsSleep)
+	return f.cursor.consumer != nil && (f.idle() || hasSmallProducer && !needsSleep)
 }
 
 // nextTimeout returns the time until the earliest deadline, or 0 if there is none. Deadlines are
@@ -383,27 +325,28 @@ func (f *forwarder) nextTimeout() time.Duration {
 			next = t
 		}
 	}
-	waiting := f.consumer != nil && !f.planner.Window.Empty() && !f.sender.opening
-	consider(f.attachAt, f.consumer == nil && !f.attaching && !f.deleted)
-	consider(f.retryAt, (waiting || f.slot.suspended.Load()) && now.Before(f.retryAt))
-	consider(f.sender.breakerRetryAt, waiting && f.sender.producer == nil && f.sender.breakerChanged != nil && !now.Before(f.retryAt))
+	waiting := f.cursor.consumer != nil && !f.planner.Window.Empty() && !f.sender.opening
+	consider(f.attachAt, f.needsConsumer())
+	consider(f.retry.at, (waiting || f.budget.suspended.Load()) && now.Before(f.retry.at))
+	awaitsBreaker := f.sender.producer == nil && f.sender.breakerChanged != nil
+	consider(f.sender.breakerRetryAt, waiting && awaitsBreaker && !now.Before(f.retry.at))
 	consider(f.sender.nextSendAt, waiting && now.Before(f.sender.nextSendAt))
-	consider(now.Add(f.up.window.RetryInterval()), f.sender.queued)
-	consider(f.linger.wait.until, f.linger.waiting() && !f.stopping())
+	consider(now.Add(f.link.window.RetryInterval()), f.sender.queued)
+	consider(f.reader.linger.wait.until, f.reader.linger.waiting() && !f.stopping())
 	consider(f.slot.readBy, now.Before(f.slot.readBy))
 	consider(f.stopDeadline, now.Before(f.stopDeadline))
 	consider(f.saveAt, !f.saveAt.IsZero())
 	consider(f.flushAt, !f.flushAt.IsZero())
-	consider(f.linger.tailAt, !f.linger.tailAt.IsZero() && !f.stopping())
+	consider(f.reader.linger.tailAt, !f.reader.linger.tailAt.IsZero() && !f.stopping())
 	consider(f.reader.memoryRetryAt, !f.reader.memoryRetryAt.IsZero())
-	consider(f.skipAt, !f.skipAt.IsZero())
-	due := f.assembler.deadline()
+	consider(f.cursor.skipAt, !f.cursor.skipAt.IsZero())
+	due := f.reader.assembler.deadline()
 	consider(due, !due.IsZero())
 	if f.sender.producer != nil {
 		consider(f.slot.turnEnd, !f.slot.offered && now.Before(f.slot.turnEnd))
-		consider(f.slot.keepUntil(), !f.slot.offered && now.Before(f.slot.keepUntil()))
+		consider(f.keepSlotUntil(), !f.slot.offered && now.Before(f.keepSlotUntil()))
 		consider(f.sender.receiptDeadline(now), f.planner.Window.InFlight > 0 && !f.planner.DeadLettering)
-		consider(f.sender.lastUsed.Add(f.up.opts.IdleTimeout), f.idle())
+		consider(f.sender.idleDeadline(), f.idle())
 	}
 	if next.IsZero() {
 		return 0
@@ -415,7 +358,7 @@ func (f *forwarder) nextTimeout() time.Duration {
 func (f *forwarder) setTimer(timeout time.Duration) {
 	switch {
 	case timeout > 0 && f.timer == nil:
-		f.timer = time.AfterFunc(timeout, f.wake)
+		f.timer = time.AfterFunc(timeout, f.mailbox.wake)
 	case timeout > 0:
 		f.timer.Reset(timeout)
 	case f.timer != nil:
@@ -426,7 +369,7 @@ func (f *forwarder) setTimer(timeout time.Duration) {
 // sleep waits for a wakeup.
 func (f *forwarder) sleep() {
 	select {
-	case <-f.mailbox.wake:
+	case <-f.mailbox.wakeups:
 	case <-f.sender.breakerChanged:
 		f.sender.breakerChanged = nil
 	case <-f.stopped:
@@ -436,27 +379,17 @@ func (f *forwarder) sleep() {
 	}
 }
 
-// requestStop stops the forwarder gracefully. A rescan then starts a new one if a route still
-// matches.
-func (f *forwarder) requestStop() {
-	f.stopRequested.Store(true)
-	f.wake()
-}
-
-// stopping reports whether the uplink or this forwarder is stopping.
-func (f *forwarder) stopping() bool { return f.up.stopping() || f.stopRequested.Load() }
-
 // finish advances a graceful stop and reports whether it is complete. It waits for outstanding
 // receipts until the deadline, and then saves the final plan.
 func (f *forwarder) finish(now time.Time) bool {
 	if f.stopDeadline.IsZero() && f.stopRequested.Load() {
-		f.stopDeadline = now.Add(f.up.opts.ReceiptTimeout)
+		f.stopDeadline = now.Add(f.link.opts.ReceiptTimeout)
 	}
 	late := f.up.aborted() || !f.stopDeadline.IsZero() && !now.Before(f.stopDeadline)
 	if late {
 		f.cancel()
 	}
-	if f.consumer != nil && f.sender.producer != nil && !late {
+	if f.cursor.consumer != nil && f.sender.producer != nil && !late {
 		f.planner.Hold = true
 		for s := f.planner.Next(); s.Action == plan.ActionSave || s.Action == plan.ActionFlush; s = f.planner.Next() {
 			f.execute(&s, now)
@@ -468,17 +401,15 @@ func (f *forwarder) finish(now time.Time) bool {
 	if f.sender.opening || f.attaching || f.deadLetters.busy {
 		return false
 	}
-	if f.sender.producer != nil {
-		f.sender.closeProducer()
-	}
+	f.sender.closeProducer()
 	f.deadLetters.release()
 	f.planner.Plan.Trim()
-	if f.consumer != nil && !f.up.stopping() && !f.saveFinalPlan(now) {
+	if f.cursor.consumer != nil && !f.link.stopping() && !f.saveFinalPlan(now) {
 		return false
 	}
-	if f.consumer != nil {
-		f.consumer.consumer.SaveAttachment(f.encodePlan(), f.planner.Plan.Next, f.ackUpTo, nil)
-		f.consumer.consumer.Close()
+	if f.cursor.consumer != nil {
+		f.cursor.save(nil)
+		f.cursor.consumer.consumer.Close()
 		f.releaseConsumer()
 	}
 	return true
@@ -491,22 +422,17 @@ func (f *forwarder) saveFinalPlan(now time.Time) bool {
 		return f.savedFinal
 	}
 	f.savingFinal = true
-	consumer := f.consumer
-	consumer.consumer.SaveAttachment(f.encodePlan(), f.planner.Plan.Next, f.ackUpTo, func(err error) {
-		f.post(event{kind: finalPlanSaved, consumer: consumer, err: err})
-	})
-	f.ackUpTo = nil
+	f.cursor.sync(finalPlanSaved)
 	return false
 }
 
 func (f *forwarder) onFinalPlanSaved(e *event, now time.Time) {
-	if e.consumer != f.consumer {
+	if e.consumer != f.cursor.consumer {
 		return
 	}
 	f.savingFinal, f.savedFinal = false, e.err == nil
 	if e.err != nil {
-		f.saveAt = now.Add(saveRetryDelay)
-		f.reporter.setState(api.Waiting, "failed to save the plan: "+e.err.Error())
+		f.onSaveFailed(e.err, now)
 	}
 }
 
@@ -518,14 +444,11 @@ func (f *forwarder) exit() {
 	f.slot.leavePool()
 	f.cancel()
 	late := f.mailbox.take(mailboxContents{}).deliveries
-	for i := range late {
-		late[i].Lease.Release()
-		f.addHeldBytes(-int64(len(late[i].Entry.Data)))
-	}
-	if f.stopRequested.Load() && !f.up.stopping() {
-		f.sender.previous.AwaitClose(f.up.opts.OperationTimeout)
+	f.budget.discard(late)
+	if f.stopRequested.Load() && !f.link.stopping() {
+		f.sender.previous.AwaitClose(f.link.opts.OperationTimeout)
 		if f.sharder.done.Load() {
-			f.sharder.removeCursor(f.topic, f.subscription())
+			f.sharder.removeCursor(f.cursor.topic, f.subscription())
 		}
 		f.up.unregister(f, false)
 	}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"wayside/edge"
@@ -16,15 +15,22 @@ import (
 
 // reader decodes the entries that the broker delivers into items of the planner's window.
 type reader struct {
-	f *forwarder
+	*stream
+	planner  *planner
+	budget   *budget
+	reporter *reporter
+	cursor   *cursor
+
+	linger    lingerGate
+	assembler assembler
+	schemas   schemaCache
 
 	undecoded       []edge.Delivery // delivered and not yet completely decoded
 	scratch         []item          // reusable buffer of nextItems
 	decoding        decoding
-	turn            oversizedTurn
 	begun           bool          // the planner has seen the first entry of this consumer
 	memoryRetryAt   time.Time     // when to retry reserving memory
-	decodedBelow    uint64        // every lower index is decoded or belongs to another shard
+	schemaFailed    bool          // the last lookup of a schema failed
 	lastPosition    edge.Position // the last decoded entry
 	lastReceiveTime int64         // its receive time in Unix milliseconds
 	lastInterval    time.Duration // between its receive time and that of the entry before it
@@ -61,10 +67,10 @@ func (r *reader) decode(now time.Time) (progress bool) {
 	defer func() { r.undecoded = slices.Delete(r.undecoded, 0, done) }()
 	for done < len(r.undecoded) && r.wantsMessages() {
 		d := &r.undecoded[done]
-		if r.decoding.entry == nil && !r.f.linger.admits(&d.Entry, now) {
+		if r.decoding.entry == nil && !r.linger.admits(&d.Entry, len(r.assembler.chunks) > 0, now) {
 			return progress
 		}
-		layout, known := r.f.sharder.assignment.Resolve(d.Entry.LastIndex())
+		layout, known := r.assignment.Resolve(d.Entry.LastIndex())
 		if !known {
 			return progress // the forwarder is woken once the partition layout is saved
 		}
@@ -91,14 +97,14 @@ func (r *reader) decode(now time.Time) (progress bool) {
 
 // wantsMessages reports whether the window has room for more items.
 func (r *reader) wantsMessages() bool {
-	w, limit := &r.f.planner.Window, r.f.up.opts.WindowMessages
+	w, limit := &r.planner.Window, r.link.opts.WindowMessages
 	switch {
-	case w.Empty(), r.f.planner.Starved && w.Newest().Last < r.f.planner.StarvedUntil:
+	case w.Empty(), r.planner.Starved && w.Newest().Last < r.planner.StarvedUntil:
 		return true
-	case r.decoding.entry != nil && (r.f.sender.producer == nil || !r.decoding.charged || len(w.All()) >= limit):
+	case r.decoding.entry != nil && (!r.budget.open.Load() || !r.decoding.charged || len(w.All()) >= limit):
 		return false
 	}
-	return w.Bytes < r.f.sender.windowBytes()
+	return w.Bytes < r.budget.windowBytes()
 }
 
 // beginEntry starts decoding an entry. It returns an item if the entry is forwarded or
@@ -116,17 +122,17 @@ func (r *reader) beginEntry(d *edge.Delivery, layout shard.Layout, now time.Time
 	}
 	r.begin(e)
 	r.decoding = decoding{entry: ref, header: header, charged: d.Lease.Bytes() >= entryMemoryCost(e), permits: unacked(d)}
-	committed := e.LastIndex() < r.f.planner.Plan.Next // it was reread only because of an earlier chunk
+	committed := e.LastIndex() < r.planner.Plan.Next // it was reread only because of an earlier chunk
 	switch {
 	case forward:
 		items = r.openEntry(ref, e, &m)
 	case e.Meta.Downlink: // it is a dead letter, or came from the cloud and would loop
-		r.f.counters.returned.Add(int64(unacked(d)))
+		r.counters.returned.Add(int64(unacked(d)))
 	case err != nil:
 		items = ref.undecodedItem(e, "its metadata is malformed: "+err.Error())
-	case !committed && layout.Owns(r.f.sharder.id, e.Index, nil, nil) && (!e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()):
-		if n := int64(unacked(d)); r.f.counters.localOnly.Add(n) == n {
-			r.f.up.opts.Logger.Info("messages with replication disabled are not forwarded", "topic", r.f.name.String(), "route", r.f.route.Name)
+	case !committed && layout.Owns(r.shard, e.Index, nil, nil) && (!e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()):
+		if n := int64(unacked(d)); r.counters.localOnly.Add(n) == n {
+			r.logger().Info("messages with replication disabled are not forwarded")
 		}
 	}
 	if committed {
@@ -150,15 +156,15 @@ func (r *reader) openEntry(ref *entryRef, e *edge.Entry, m *wire.Message) []item
 		return r.encryptedItem(ref, e, m)
 	}
 	if e.Meta.Chunk.IsChunk() {
-		switch complete, reason := r.f.assembler.add(ref, e, m, r.f.now); {
+		switch complete, reason := r.assembler.add(ref, e, m, r.now); {
 		case reason != "":
 			return ref.undecodedItem(e, reason)
 		case !complete:
 			return nil
 		}
 	}
-	limit := max(r.f.up.opts.MaxUncompressedSize, len(m.Payload)) // it may have been stored under a higher limit
-	messages, err := r.f.up.unpacker.Iterate(m, limit)
+	limit := max(r.link.opts.MaxUncompressedSize, len(m.Payload)) // it may have been stored under a higher limit
+	messages, err := r.link.unpacker.Iterate(m, limit)
 	switch {
 	case errors.Is(err, wire.ErrTooLarge) && r.exceedsMemory(m) && !m.Batch:
 		return r.storedItem(ref, e, m, r.memoryReason(m))
@@ -178,11 +184,11 @@ func (r *reader) openEntry(ref *entryRef, e *edge.Entry, m *wire.Message) []item
 
 // exceedsMemory reports whether an entry is too large to be decompressed.
 func (r *reader) exceedsMemory(m *wire.Message) bool {
-	return m.Compression != 0 && int64(m.UncompressedSize) > int64(r.f.up.opts.MaxUncompressedSize)
+	return m.Compression != 0 && int64(m.UncompressedSize) > int64(r.link.opts.MaxUncompressedSize)
 }
 
 func (r *reader) memoryReason(m *wire.Message) string {
-	return fmt.Sprintf("its uncompressed size of %d bytes exceeds %d, a quarter of limits.memory", m.UncompressedSize, r.f.up.opts.MaxUncompressedSize)
+	return fmt.Sprintf("its uncompressed size of %d bytes exceeds %d, a quarter of limits.memory", m.UncompressedSize, r.link.opts.MaxUncompressedSize)
 }
 
 // nextItems decodes up to decodeStep messages. It skips those that were committed before a restart,
@@ -193,7 +199,7 @@ func (r *reader) nextItems(d *edge.Delivery) []item {
 		s := &messages.Message
 		i := s.Index
 		acked := d.AckSet != nil && (i/64 >= len(d.AckSet) || d.AckSet[i/64]&(1<<(i%64)) == 0)
-		if acked || s.CompactedOut || d.Entry.Index+uint64(i) < r.f.planner.Plan.Next {
+		if acked || s.CompactedOut || d.Entry.Index+uint64(i) < r.planner.Plan.Next {
 			continue
 		}
 		items = append(items, item{Msg: message{entry: r.decoding.entry}})
@@ -206,16 +212,16 @@ func (r *reader) nextItems(d *edge.Delivery) []item {
 // addPartialEntry adds items of an entry that has more messages to decode. They get a separate
 // entryRef, which owns no memory and does not move the cursor past the entry.
 func (r *reader) addPartialEntry(e *edge.Entry, items []item) {
-	r.decodedBelow = e.Index + uint64(r.decoding.messages.Message.Index) + 1
+	r.cursor.decodedBelow = e.Index + uint64(r.decoding.messages.Message.Index) + 1
 	owner := r.decoding.entry
 	if len(items) > 0 {
 		ref := &entryRef{
-			position: e.Position, ackPosition: r.f.assembler.ackLimit(e.Position.Before()), refs: len(items),
+			position: e.Position, ackPosition: r.assembler.ackLimit(e.Position.Before()), refs: len(items),
 			publishTime: owner.publishTime, receiveTime: owner.receiveTime, receiveMono: owner.receiveMono, boot: owner.boot, producer: owner.producer,
 		}
 		for i := range items {
 			items[i].Msg.entry = ref
-			r.f.planner.Window.Add(&items[i])
+			r.planner.Window.Add(&items[i])
 		}
 		r.decoding.permits -= len(items)
 	}
@@ -226,28 +232,32 @@ func (r *reader) addPartialEntry(e *edge.Entry, items []item) {
 func (r *reader) finishEntry(e *edge.Entry, items []item, now time.Time) {
 	ref, permits := r.decoding.entry, r.decoding.permits
 	r.decoding = decoding{}
-	if w := &r.f.planner.Window; len(items) == 0 && !w.Empty() {
+	if w := &r.planner.Window; len(items) == 0 && !w.Empty() {
 		if last := w.Newest().Msg.entry; last.position == ref.position { // an earlier step still uses the memory
 			last.lease, last.decodedLease, last.oversized = ref.lease, ref.decodedLease, ref.oversized
 			ref.lease, ref.decodedLease, ref.oversized = memory.Lease{}, memory.Lease{}, nil
 		}
 	}
 	r.lastInterval = time.Duration(e.Meta.ReceiveTime-r.lastReceiveTime) * time.Millisecond
-	r.decodedBelow, r.lastPosition, r.lastReceiveTime = e.LastIndex()+1, e.Position, e.Meta.ReceiveTime
+	r.cursor.decodedBelow, r.lastPosition, r.lastReceiveTime = e.LastIndex()+1, e.Position, e.Meta.ReceiveTime
 	r.addItems(ref, permits, items, now)
 }
 
-// dropUndecoded releases the entries that were delivered and are not completely decoded.
-func (r *reader) dropUndecoded() {
+// release releases the entries that were delivered and are not in the window.
+func (r *reader) release() {
+	for len(r.assembler.chunks) > 0 {
+		r.assembler.drop(0)
+	}
 	for i := range r.undecoded {
 		ref := r.decoding.entry
 		if i > 0 || ref == nil {
 			ref = r.newEntryRef(&r.undecoded[i])
 		}
-		r.f.drop(ref)
+		r.budget.drop(ref)
 	}
-	r.undecoded, r.decoding = nil, decoding{}
-	r.f.up.oversized.leave(r.f)
+	r.undecoded, r.decoding, r.memoryRetryAt = nil, decoding{}, time.Time{}
+	r.link.oversized.leave(r.budget)
+	r.linger.reset()
 }
 
 // begin passes a consumer's first entry to the planner, which detects a cursor reset. A chunk may
@@ -259,11 +269,10 @@ func (r *reader) begin(e *edge.Entry) {
 	r.begun = true
 	first, last := e.Index, e.LastIndex()
 	if e.Meta.Chunk.IsChunk() {
-		last = max(last, r.f.planner.Plan.Next)
+		last = max(last, r.planner.Plan.Next)
 	}
-	if r.f.planner.Begin(first, last) {
-		r.f.up.opts.Logger.Warn("cursor was moved back; resending messages under a new producer name",
-			"topic", r.f.name.String(), "route", r.f.route.Name, "from", first)
+	if r.planner.Begin(first, last) {
+		r.logger().Warn("cursor was moved back; resending messages under a new producer name", "from", first)
 	}
 }
 
@@ -273,95 +282,32 @@ func (r *reader) addItems(ref *entryRef, permits int, items []item, now time.Tim
 	taken := 0
 	for i := range items {
 		taken += int(items[i].Last - items[i].First + 1)
-		r.f.planner.Window.Add(&items[i])
+		r.planner.Window.Add(&items[i])
 	}
 	clear(r.scratch)
-	ref.refs, ref.ackPosition = len(items), r.f.assembler.ackLimit(ref.position)
-	r.f.permits += permits - taken
+	ref.refs, ref.ackPosition = len(items), r.assembler.ackLimit(ref.position)
+	r.cursor.permits += permits - taken
 	if ref.refs > 0 {
 		return
 	}
-	r.skipTo(ref.position, now)
+	r.cursor.skipTo(ref.ackPosition, now)
 	if !ref.isChunk {
-		r.f.drop(ref)
-	}
-}
-
-// skipTo lets the cursor advance to an entry that has nothing to forward, once all items in the
-// window are committed.
-func (r *reader) skipTo(p edge.Position, now time.Time) {
-	p = r.f.assembler.ackLimit(p)
-	if w := &r.f.planner.Window; w.Empty() {
-		r.f.ackPosition, r.f.ackUpTo = p, &r.f.ackPosition
-		r.f.skip(now)
-	} else {
-		last := w.Newest().Msg.entry
-		last.ackPosition = edge.Max(last.ackPosition, p)
+		r.budget.drop(ref)
 	}
 }
 
 // filterShard removes the items that belong to other shards.
 func (r *reader) filterShard(l shard.Layout, items []item) []item {
-	if len(l) == 1 && l[0].Lane == r.f.sharder.id.Lane && l[0].Width() == 1 {
+	if len(l) == 1 && l[0].Lane == r.shard.Lane && l[0].Width() == 1 {
 		return items
 	}
 	kept := items[:0]
 	for i := range items {
-		if it := &items[i]; l.Owns(r.f.sharder.id, it.First, it.Msg.orderingKey, it.Msg.key) {
+		if it := &items[i]; l.Owns(r.shard, it.First, it.Msg.orderingKey, it.Msg.key) {
 			kept = append(kept, *it)
 		}
 	}
 	return kept
-}
-
-// oversizedQueue orders the forwarders whose next entry, with the copies that forwarding
-// makes of it, does not fit into the uplink's memory pool. Only the first may decode and send
-// such an entry, so the pool is exceeded by the copies of one entry and no topic starves.
-type oversizedQueue struct {
-	mu         sync.Mutex
-	forwarders []*forwarder
-}
-
-// oversizedRetryInterval is how often a queued forwarder checks whether the pool has room again.
-const oversizedRetryInterval = time.Second
-
-// enter adds f unless it is queued already, and reports whether it is first.
-func (q *oversizedQueue) enter(f *forwarder) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if !f.reader.turn.queued {
-		f.reader.turn.queued = true
-		q.forwarders = append(q.forwarders, f)
-	}
-	return q.forwarders[0] == f
-}
-
-// leave removes f, if it is queued, and wakes the next forwarder. It must be called on the
-// goroutine of f.
-func (q *oversizedQueue) leave(f *forwarder) {
-	if !f.reader.turn.queued {
-		return
-	}
-	f.reader.turn = oversizedTurn{}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	i := slices.Index(q.forwarders, f)
-	if q.forwarders = slices.Delete(q.forwarders, i, i+1); i == 0 && len(q.forwarders) > 0 {
-		q.forwarders[0].wake()
-	}
-}
-
-func (q *oversizedQueue) contended() bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return len(q.forwarders) > 1
-}
-
-// oversizedTurn is a forwarder's state in the oversizedQueue.
-type oversizedTurn struct {
-	queued     bool
-	progressAt time.Time // when it took its turn or last committed a message; zero while it waits
-	next       uint64    // Plan.Next at that time
 }
 
 // takeMemory charges the memory that an entry needs beyond its stored bytes when it is decompressed or
@@ -376,60 +322,35 @@ func (r *reader) takeMemory(ref *entryRef, e *edge.Entry, m *wire.Message, now t
 		if !c.Last() {
 			return true
 		}
-		more += int64(min(max(int(m.TotalChunkSize), 0), r.f.assembler.maxSize()))
+		more += int64(min(max(int(m.TotalChunkSize), 0), r.assembler.maxSize()))
 	}
 	// The pool admits any size while it is unused, which must not make a second oversized entry.
-	_, pool := r.f.up.broker.Memory().Usage(memory.PoolUplink)
+	_, pool := r.link.broker.Memory().Usage(memory.PoolUplink)
 	fits := copiesOfEntry*(int64(len(e.Data))+more) <= pool
 	if fits && more == 0 {
 		return true
 	}
 	var lease memory.Lease
 	ok := false
-	if overdraft := r.f.planner.Starved && r.f.hasTurn.Load(); fits || overdraft {
-		lease, ok = r.f.acquireMemory(copiesOfEntry*more, overdraft)
+	if overdraft := r.planner.Starved && r.budget.hasTurn.Load(); fits || overdraft {
+		lease, ok = r.budget.acquireMemory(copiesOfEntry*more, overdraft)
 	}
 	switch {
 	case ok:
-		if r.turn.progressAt.IsZero() {
-			r.f.up.oversized.leave(r.f)
+		if r.budget.turn.progressAt.IsZero() {
+			r.link.oversized.leave(r.budget)
 		}
-	case !r.f.planner.Window.Empty():
+	case !r.planner.Window.Empty():
 		r.memoryRetryAt = now.Add(memoryRetryDelay)
 		return false
-	case !r.f.up.oversized.enter(r.f):
+	case !r.link.oversized.enter(r.budget):
 		r.memoryRetryAt = now.Add(oversizedRetryInterval)
 		return false
 	default:
-		ref.oversized, r.turn.progressAt, r.turn.next = r.f, now, r.f.planner.Plan.Next
+		ref.oversized, r.budget.turn.progressAt, r.budget.turn.next = r.budget, now, r.planner.Plan.Next
 	}
 	ref.decodedLease = lease
 	ref.bytes += more
-	r.f.addHeldBytes(more)
+	r.budget.addHeldBytes(more)
 	return true
-}
-
-// yieldOversized releases an oversized entry that makes no progress while other topics wait
-// for their turn, for example because the cloud refuses this topic or its route is paused.
-// The forwarder subscribes again and rereads the entry.
-func (r *reader) yieldOversized(now time.Time) {
-	t := &r.turn
-	if t.progressAt.IsZero() {
-		return
-	}
-	if t.next != r.f.planner.Plan.Next {
-		t.progressAt, t.next = now, r.f.planner.Plan.Next
-	}
-	if r.memoryRetryAt.IsZero() {
-		r.memoryRetryAt = now.Add(min(oversizedRetryInterval, r.f.up.opts.ReceiptTimeout))
-	}
-	busy := r.f.planner.Window.InFlight > 0 || r.f.sender.opening || r.f.planner.Saving || r.f.deadLetters.busy
-	if busy || now.Sub(t.progressAt) < r.f.up.opts.ReceiptTimeout || !r.f.up.oversized.contended() {
-		return
-	}
-	r.f.up.opts.Logger.Debug("releasing a large entry so that another topic can use the memory", "topic", r.f.name.String(), "route", r.f.route.Name)
-	if r.f.sender.producer != nil {
-		r.f.sender.closeProducer()
-	}
-	r.f.slot.suspend(now)
 }

@@ -19,21 +19,20 @@ const memoryRetryDelay = 200 * time.Millisecond
 // send passes messages to the producer. After an immediate failure it skips the rest, which are
 // then in doubt like all other unconfirmed sends.
 func (se *sender) send(s *plan.Step, now time.Time) bool {
-	w := &se.f.planner.Window
+	w := &se.planner.Window
 	items := w.LastSent(s.Count)
 	alone := w.InFlight == s.Count
 	if alone {
 		se.watchdog.Start(now)
 	}
-	se.window.OnSend(items[0].First, alone, now)
-	ctx, stop := se.producer.SendContext(se.f.up.opts.ReceiptTimeout)
+	se.budget.window.OnSend(items[0].First, alone, now)
+	ctx, stop := se.producer.SendContext(se.link.opts.ReceiptTimeout)
 	defer stop()
-	if first := items[0].First; alone && first+1 < se.f.planner.Recovery.StoredBelow && se.reorderLoggedAt != se.f.planner.Recovery.StoredBelow {
-		se.reorderLoggedAt = se.f.planner.Recovery.StoredBelow
-		se.f.up.opts.Logger.Warn("the cloud refused a send and stored later ones; resending it out of order",
-			"topic", se.f.name.String(), "route", se.f.route.Name, "index", first, "stored_up_to", se.reorderLoggedAt-1)
+	if first := items[0].First; alone && first+1 < se.planner.Recovery.StoredBelow && se.reorderLoggedAt != se.planner.Recovery.StoredBelow {
+		se.reorderLoggedAt = se.planner.Recovery.StoredBelow
+		se.logger().Warn("the cloud refused a send and stored later ones; resending it out of order", "index", first, "stored_up_to", se.reorderLoggedAt-1)
 	}
-	se.lastSend = se.f.up.window.OnSend(se.f.mailbox.wake, plan.TotalSize(items), now)
+	se.lastSend = se.link.window.OnSend(se.mailbox.wakeups, plan.TotalSize(items), now)
 	for i := range items {
 		se.lastSend += uint64(items[i].Size)
 		items[i].Msg.sendEnd = se.lastSend
@@ -55,13 +54,13 @@ func (se *sender) send(s *plan.Step, now time.Time) bool {
 			frames = 0
 		}
 	}
-	se.f.up.dataCap.Release(se.reserved)
+	se.link.dataCap.Release(se.reserved)
 	se.reserved = 0
 	if s.Flush && !se.producer.HasFailed() {
 		se.producer.Flush()
 	}
 	se.lastUsed = now
-	se.f.counters.submittedBytes.Add(int64(bytes))
+	se.counters.submittedBytes.Add(int64(bytes))
 	se.nextSendAt = now.Add(se.chargeRateLimits(bytes, now))
 	return true
 }
@@ -89,15 +88,15 @@ func (se *sender) onSendResult(e *event, now time.Time) {
 		return
 	}
 	var sent, bytes int64
-	w := &se.f.planner.Window
-	windowFull := (4*w.SentBytes >= 3*se.windowBytes() || 4*w.InFlight >= 3*se.f.planner.Limits.MaxSingles) && !now.Before(se.nextSendAt)
+	w := &se.planner.Window
+	windowFull := (4*w.SentBytes >= 3*se.budget.windowBytes() || 4*w.InFlight >= 3*se.planner.Limits.MaxSingles) && !now.Before(se.nextSendAt)
 	for i := range len(e.before) + 1 {
 		index := e.index
 		if i < len(e.before) {
 			index = e.before[i]
 		}
 		it := w.At(index)
-		switch se.f.planner.OnReceipt(index, e.id) {
+		switch se.planner.OnReceipt(index, e.id) {
 		case plan.ReceiptConflict:
 			se.onSequenceConflict(index, now)
 			return
@@ -107,17 +106,17 @@ func (se *sender) onSendResult(e *event, now time.Time) {
 		case plan.ReceiptUnexpected:
 			continue
 		case plan.ReceiptDuplicate:
-			se.f.counters.duplicates.Add(1)
-			se.window.OnDuplicate(index)
+			se.counters.duplicates.Add(1)
+			se.budget.window.OnDuplicate(index)
 		case plan.ReceiptStored:
-			se.window.OnAck(index, windowFull, now)
+			se.budget.window.OnAck(index, windowFull, now)
 			sent, bytes = sent+1, bytes+int64(it.Size)
 		}
 		se.ackedBytes, se.lastAcked = se.ackedBytes+it.Size, it.Msg.sendEnd
 	}
-	se.f.planner.Limits.MaxSingles = min(se.window.Scale(se.f.up.opts.BatchMessages), se.f.up.opts.WindowMessages)
-	se.f.counters.sent.Add(sent)
-	se.f.counters.sentBytes.Add(bytes)
+	se.planner.Limits.MaxSingles = min(se.budget.window.Scale(se.link.opts.BatchMessages), se.link.opts.WindowMessages)
+	se.counters.sent.Add(sent)
+	se.counters.sentBytes.Add(bytes)
 }
 
 // onSequenceConflict handles a cloud that knows a sequence ID which was never sent under this
@@ -134,11 +133,11 @@ const maxEpochJump = 1 << 20
 // onNameConflict gives up the producer name and continues with a new epoch.
 func (se *sender) onNameConflict(now time.Time, cause string, attrs ...any) {
 	const explanation = ": another device uses the same edge ID, or an old copy of the data was restored"
-	se.f.up.opts.Logger.Error(cause+explanation+"; continuing under a new producer name", append([]any{"topic", se.f.name.String(), "route", se.f.route.Name, "name", se.f.planner.CurrentName()}, attrs...)...)
-	se.f.counters.conflicts.Add(1)
-	se.f.counters.nameConflicts.Add(1)
-	se.f.planner.Recovery.OnNameConflict(nextIndex(se.f.topic), rand.Uint64N(maxEpochJump))
-	se.f.backOff(now, se.f.up.opts.BackoffMax, api.BackingOff, cause+explanation)
+	se.link.opts.Logger.Error(cause+explanation+"; continuing under a new producer name", append([]any{"topic", se.name.String(), "route", se.route.Name, "name", se.planner.CurrentName()}, attrs...)...)
+	se.counters.conflicts.Add(1)
+	se.counters.nameConflicts.Add(1)
+	se.planner.Recovery.OnNameConflict(nextIndex(se.cursor.topic), rand.Uint64N(maxEpochJump))
+	se.backOff(now, se.link.opts.BackoffMax, api.BackingOff, cause+explanation)
 }
 
 // shortfall is the reason why a data cap reservation was denied.
@@ -153,7 +152,7 @@ const (
 // reserveDataCap reserves the wire cost of a send and reports whether it was granted.
 func (se *sender) reserveDataCap(bytes, frames int) bool {
 	bytesOnWire := datacap.WireCost(bytes, frames)
-	granted, final := se.f.up.dataCap.Reserve(bytesOnWire)
+	granted, final := se.link.dataCap.Reserve(bytesOnWire)
 	switch {
 	case granted:
 		se.reserved, se.shortfall = bytesOnWire, shortfallNone
@@ -172,12 +171,12 @@ const trickleBytes = 4 << 10
 // fitsWindow reports whether the topic's window has room for a send. A large send may overshoot the
 // window. Otherwise each would be in flight alone, and the window could never grow.
 func (se *sender) fitsWindow(bytes, frames int) bool {
-	w, window := &se.f.planner.Window, se.windowBytes()
-	if se.window.Draining && w.InFlight > 0 {
-		se.f.planner.FlushDue = true // no next batch will close the open one
+	w, window := &se.planner.Window, se.budget.windowBytes()
+	if se.budget.window.Draining && w.InFlight > 0 {
+		se.planner.FlushDue = true // no next batch will close the open one
 		return false
 	}
-	if frames == 1 && (w.InFlight <= se.f.planner.OpenBatch || bytes > window/4 && w.SentBytes < window) {
+	if frames == 1 && (w.InFlight <= se.planner.OpenBatch || bytes > window/4 && w.SentBytes < window) {
 		return true
 	}
 	return w.SentBytes+bytes <= window
@@ -188,12 +187,12 @@ func (se *sender) maySend(bytes, frames int) bool {
 	if !se.fitsWindow(bytes, frames) {
 		return false
 	}
-	se.draining = se.draining || se.f.planner.Window.Bytes > trickleBytes || se.f.full.Load()
-	if se.queued || se.draining && !se.f.up.window.Admit(se.f.mailbox.wake, bytes, se.f.now) {
-		se.queued, se.f.planner.FlushDue = true, true // no next batch will close the open one soon
+	se.budget.draining = se.budget.draining || se.planner.Window.Bytes > trickleBytes || se.budget.full.Load()
+	if se.queued || se.budget.draining && !se.link.window.Admit(se.mailbox.wakeups, bytes, se.now) {
+		se.queued, se.planner.FlushDue = true, true // no next batch will close the open one soon
 		return false
 	}
-	se.f.planner.LinkSaturated = se.f.up.window.Saturated(bytes)
+	se.planner.LinkSaturated = se.link.window.Saturated(bytes)
 	return se.reserveDataCap(bytes, frames)
 }
 
@@ -206,16 +205,16 @@ func (se *sender) sendFailed(e *event, now time.Time) {
 	kind, reason := remote.Classify(e.err), remote.DescribeError(e.err, "")
 	tooLarge := remote.IsTooLarge(e.err)
 	if refusal, ok := errors.AsType[*remote.SendError](e.err); ok {
-		se.f.counters.refusals.Add(1)
+		se.counters.refusals.Add(1)
 		kind, reason = se.classifySendError(refusal)
 	}
 	if kind != remote.ClassPoison {
 		se.fail(kind, reason, now)
 		return
 	}
-	se.f.up.window.OnLoss(se.lastSend) // no receipt will free its share of the send window
+	se.link.window.OnLoss(se.lastSend) // no receipt will free its share of the send window
 	se.closeProducer()
-	se.f.planner.OnRejected(e.index, reason, tooLarge)
+	se.planner.OnRejected(e.index, reason, tooLarge)
 }
 
 // classifySendError classifies a SEND_ERROR and describes it.
@@ -236,13 +235,4 @@ func (se *sender) classifySendError(e *remote.SendError) (class remote.ErrorClas
 	}
 	se.refusals = 0
 	return remote.ClassPoison, reason
-}
-
-// windowBytes returns the limit on unconfirmed bytes. The backlog lane of a live-first route gets a
-// small window, which leaves bandwidth for new messages.
-func (se *sender) windowBytes() int {
-	if se.f.route.Order == OrderLiveFirst && se.f.sharder.assignment.Current().Last().Lane != se.f.sharder.id.Lane {
-		return se.f.up.opts.WindowBytes / 4
-	}
-	return se.window.Scale(se.f.up.opts.WindowBytes)
 }

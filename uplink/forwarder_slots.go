@@ -48,13 +48,13 @@ const (
 
 // slot is a forwarder's part in the slotPool.
 type slot struct {
-	f *forwarder
+	*stream
+	budget *budget
 
-	state     atomic.Int32  // written with slotPool.mu held
-	suspended atomic.Bool   // the broker must deliver nothing
-	weight    int           // while it is queued or counts in slotPool.starting, guarded by slotPool.mu
-	bytes     int64         // the memory that it stands for, written by the forwarder with slotPool.mu held
-	offer     *list.Element // in slotPool.offers, guarded by slotPool.mu
+	state  atomic.Int32  // written with slotPool.mu held
+	weight int           // while it is queued or counts in slotPool.starting, guarded by slotPool.mu
+	bytes  int64         // the memory that it stands for, written by the forwarder with slotPool.mu held
+	offer  *list.Element // in slotPool.offers, guarded by slotPool.mu
 
 	// The rest belongs to the forwarder's goroutine.
 	offered  bool      // the slot is in slotPool.offers, or was taken from there
@@ -68,90 +68,90 @@ type slot struct {
 type slotPool struct {
 	limit   int             // Options.MaxProducers
 	objects *memory.Account // see budget
+	logged  sync.Once       // it logs that topics have to wait for a slot
 	standby atomic.Int64    // weight of the forwarders that keep entries without a slot
 
 	mu       sync.Mutex
-	held     int64        // bytes of the slots in state slotHeld
-	yielding int64        // bytes of the slots in state slotYielding
-	queued   int64        // bytes of the slots in state slotQueued
-	starting int          // weight of the holders that have neither drained nor offered their slot yet
-	queue    []*forwarder // waiting for a slot, oldest first
-	offers   list.List    // the holders (*forwarder) that would yield, oldest first
+	held     int64     // bytes of the slots in state slotHeld
+	yielding int64     // bytes of the slots in state slotYielding
+	queued   int64     // bytes of the slots in state slotQueued
+	starting int       // weight of the holders that have neither drained nor offered their slot yet
+	queue    []*slot   // the queued slots, oldest first
+	offers   list.List // the holders (*slot) that would yield, oldest first
 }
 
-// acquire reports whether f has a slot for a producer of the given bytes. If not, f is queued and is
-// woken when it has one.
-func (p *slotPool) acquire(f *forwarder, bytes int64) bool {
+// acquire reports whether s is held for a producer of the given bytes. If not, s is queued, and its
+// forwarder is woken when s is granted.
+func (p *slotPool) acquire(s *slot, bytes int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := &f.slot
 	switch state := s.state.Load(); {
 	case state == slotQueued && bytes > s.bytes: // never less: a suspended forwarder does not know the size of its entries
 		p.queued, s.bytes = p.queued+bytes-s.bytes, bytes
 	case state == slotNone:
 		s.state.Store(slotQueued)
 		p.queued, s.bytes = p.queued+bytes, bytes
-		if f.reader.turn.progressAt.IsZero() {
+		if s.budget.turn.progressAt.IsZero() {
 			s.weight = s.currentWeight()
-			p.queue = append(p.queue, f)
+			p.queue = append(p.queue, s)
 		} else { // slot holders may be waiting for its turn in the oversizedQueue to end
-			p.queue = slices.Insert(p.queue, 0, f)
+			p.queue = slices.Insert(p.queue, 0, s)
 		}
 	}
 	p.balanceLocked()
 	return s.state.Load() == slotHeld
 }
 
-// offer sets whether the holder f would yield its slot to a queued forwarder.
-func (p *slotPool) offer(f *forwarder, willing bool) {
+// offer sets whether the holder of s would yield it to a queued forwarder.
+func (p *slotPool) offer(s *slot, willing bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.withdrawLocked(f)
-	if willing && f.slot.state.Load() == slotHeld {
-		f.slot.offer = p.offers.PushBack(f)
-		p.endStartLocked(f)
+	p.withdrawLocked(s)
+	if willing && s.state.Load() == slotHeld {
+		s.offer = p.offers.PushBack(s)
+		p.endStartLocked(s)
 	}
 }
 
-// endStart lets others start, because the holder f has sent the entries that it had.
-func (p *slotPool) endStart(f *forwarder) {
+// endStart lets others start, because the holder of s has sent the entries that it had.
+func (p *slotPool) endStart(s *slot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if f.slot.state.Load() == slotHeld {
-		p.endStartLocked(f)
+	if s.state.Load() == slotHeld {
+		p.endStartLocked(s)
 	}
 }
 
-func (p *slotPool) endStartLocked(f *forwarder) {
-	p.starting -= f.slot.weight
-	f.slot.weight = 0
+func (p *slotPool) endStartLocked(s *slot) {
+	p.starting -= s.weight
+	s.weight = 0
 	p.balanceLocked()
 }
 
-// withdrawLocked removes the offer of f, if it has made one.
-func (p *slotPool) withdrawLocked(f *forwarder) {
-	if f.slot.offer != nil {
-		p.offers.Remove(f.slot.offer)
-		f.slot.offer = nil
+// withdrawLocked removes the offer of s, if it has made one.
+func (p *slotPool) withdrawLocked(s *slot) {
+	if s.offer != nil {
+		p.offers.Remove(s.offer)
+		s.offer = nil
 	}
 }
 
-// release gives up f's slot or its place in the queue.
-func (p *slotPool) release(f *forwarder) {
+// release gives up a slot or its place in the queue.
+func (p *slotPool) release(s *slot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch f.slot.state.Swap(slotNone) {
+	switch s.state.Swap(slotNone) {
 	case slotQueued:
-		p.queued -= f.slot.bytes
-		p.queue = slices.DeleteFunc(p.queue, func(other *forwarder) bool { return other == f })
+		p.queued -= s.bytes
+		p.queue = slices.DeleteFunc(p.queue, func(other *slot) bool { return other == s })
 	case slotHeld:
-		p.held -= f.slot.bytes
-		p.starting -= f.slot.weight
-		p.withdrawLocked(f)
+		p.held -= s.bytes
+		p.starting -= s.weight
+		p.withdrawLocked(s)
 	case slotYielding:
-		p.yielding -= f.slot.bytes
+		p.yielding -= s.bytes
 	}
-	f.slot.weight = 0
+	s.weight = 0
 	p.balanceLocked()
 }
 
@@ -167,34 +167,29 @@ func (p *slotPool) budget() int64 {
 func (p *slotPool) balanceLocked() {
 	budget := p.budget()
 	for len(p.queue) > 0 {
-		s := &p.queue[0].slot
+		s := p.queue[0]
 		if p.held+p.yielding+s.bytes > budget || p.starting+s.weight > p.limit {
 			break
 		}
 		p.queue[0], p.queue = nil, p.queue[1:]
 		p.queued, p.held, p.starting = p.queued-s.bytes, p.held+s.bytes, p.starting+s.weight
 		s.state.Store(slotHeld)
-		s.f.wake()
+		s.mailbox.wake()
 	}
 	for p.offers.Len() > 0 && p.held+p.queued > budget {
-		f := p.offers.Front().Value.(*forwarder)
-		p.withdrawLocked(f)
-		p.held, p.yielding = p.held-f.slot.bytes, p.yielding+f.slot.bytes
-		f.slot.state.Store(slotYielding)
-		f.wake()
+		s := p.offers.Front().Value.(*slot)
+		p.withdrawLocked(s)
+		p.held, p.yielding = p.held-s.bytes, p.yielding+s.bytes
+		s.state.Store(slotYielding)
+		s.mailbox.wake()
 	}
 }
 
 // currentWeight is how many forwarders this one counts for, from 1 to the pool's limit. A
 // suspended one is judged by the last entry that it read.
 func (s *slot) currentWeight() int {
-	bytes := max(s.f.heldBytes.Load(), s.f.lastCost.Load()/copiesOfEntry)
-	return int(min(1+bytes/bytesPerWeight, int64(s.f.up.slots.limit)))
-}
-
-// hasBacklog reports whether the topic has more unconfirmed messages than a small producer can queue.
-func (f *forwarder) hasBacklog() bool {
-	return nextIndex(f.topic) > f.planner.Plan.Next+smallProducerMessages
+	bytes := max(s.budget.heldBytes.Load(), s.budget.lastCost.Load()/copiesOfEntry)
+	return int(min(1+bytes/bytesPerWeight, int64(s.link.slots.limit)))
 }
 
 // acquire reports whether the forwarder may open a small or a full producer, and queues it otherwise.
@@ -206,90 +201,40 @@ func (s *slot) acquire(small bool) bool {
 	if s.state.Load() == slotHeld && bytes > s.bytes {
 		s.release() // the full producer gets a turn of its own
 	}
-	if s.f.up.slots.acquire(s.f, bytes) {
+	if s.link.slots.acquire(s, bytes) {
 		return true
 	}
-	s.f.sender.breakerChanged = nil
-	s.f.up.slotsLogged.Do(func() {
-		s.f.up.opts.Logger.Info("not all topics can have a producer in the cloud at once, so they take turns; if that lasts, raise limits.memory")
+	s.link.slots.logged.Do(func() {
+		s.link.opts.Logger.Info("not all topics can have a producer in the cloud at once, so they take turns; if that lasts, raise limits.memory")
 	})
 	return false
 }
 
 // beginTurn notes that a producer was opened. Further producers in the same slot share its turn.
-func (s *slot) beginTurn(now time.Time) {
+func (s *slot) beginTurn(lastSend uint64, now time.Time) {
 	if s.turnEnd.IsZero() {
-		s.turnEnd, s.lastSend = now.Add(s.f.up.opts.ProducerTurn), s.f.sender.lastSend
+		s.turnEnd, s.lastSend = now.Add(s.link.opts.ProducerTurn), lastSend
 	}
 }
 
 // release gives up the forwarder's slot, or its place in the queue, and ends its turn.
 func (s *slot) release() {
 	s.turnEnd = time.Time{}
-	s.f.up.slots.release(s.f)
-}
-
-// schedule offers or releases the forwarder's slot, and suspends or resumes the
-// forwarder. It runs after each round of work.
-func (s *slot) schedule(now time.Time) {
-	if s.f.sender.producer != nil || s.f.sender.opening {
-		s.setStandby(false)
-		if s.f.idle() {
-			s.f.up.slots.endStart(s.f)
-		}
-		s.setOffered(s.f.sender.producer != nil && s.wouldYield(now))
-		return
-	}
-	s.setOffered(false)
-	hasEntries := !s.f.planner.Window.Empty() || len(s.f.reader.undecoded) > 0
-	if hasEntries {
-		s.readBy = time.Time{}
-	}
-	blocked := s.f.deleted || s.f.blocked() || now.Before(s.f.retryAt)
-	needsSlot := hasEntries || s.suspended.Load() || now.Before(s.readBy)
-	if s.state.Load() != slotNone && (blocked || !needsSlot) {
-		if s.state.Load() == slotYielding {
-			s.f.wake() // to queue again
-		}
-		s.release()
-	}
-	if !s.setStandby(hasEntries && s.state.Load() != slotHeld) && s.maySuspend() {
-		s.suspend(now)
-	}
-	if s.suspended.Load() {
-		s.resume(now)
-	}
-}
-
-// wouldYield reports whether the open producer has had its turn, or has nothing more to send.
-func (s *slot) wouldYield(now time.Time) bool {
-	triedToSend := s.f.sender.lastSend != s.lastSend || s.f.sender.shortfall != shortfallNone
-	hadTurn := triedToSend && !now.Before(s.turnEnd)
-	return hadTurn || s.f.idle() && !now.Before(s.keepUntil())
+	s.link.slots.release(s)
 }
 
 // setOffered sets whether the forwarder would yield its slot to a queued one.
 func (s *slot) setOffered(willing bool) {
 	if willing != s.offered {
 		s.offered = willing
-		s.f.up.slots.offer(s.f, willing)
+		s.link.slots.offer(s, willing)
 	}
-}
-
-// keepUntil returns until when an idle forwarder keeps its slot from others. A small producer waits for the
-// next message if that is likely to come soon. Otherwise a topic that sends continuously would open one for each.
-func (s *slot) keepUntil() time.Time {
-	soon := s.f.up.opts.ProducerTurn / 5
-	if !s.f.sender.config.small || s.f.reader.lastInterval > soon {
-		return time.Time{}
-	}
-	return s.f.sender.lastUsed.Add(soon)
 }
 
 // setStandby sets whether the forwarder keeps entries without a slot. It returns
 // false if too many do so already.
 func (s *slot) setStandby(on bool) bool {
-	pool := &s.f.up.slots
+	pool := &s.link.slots
 	if on == (s.standby > 0) {
 		return true
 	}
@@ -304,55 +249,6 @@ func (s *slot) setStandby(on bool) bool {
 	return !on
 }
 
-// maySuspend reports whether the saved plan holds all that is known about the
-// forwarder's entries. Unconfirmed sends are in the plan, but the decision to
-// dead-letter a message is kept only in memory.
-func (s *slot) maySuspend() bool {
-	w := &s.f.planner.Window
-	return s.f.consumer != nil && !s.f.deadLetters.busy && !s.f.planner.Saving && !s.f.planner.Dirty &&
-		!slices.ContainsFunc(w.All(), func(it item) bool { return it.Msg.sendEnd != 0 && it.DeadLetter != "" })
-}
-
-// suspend drops the forwarder's entries. It closes the consumer as a clean stop does and subscribes
-// again, so the broker redelivers them after resume.
-func (s *slot) suspend(now time.Time) {
-	consumer := s.f.consumer
-	s.f.reporter.publish(now)
-	s.suspended.Store(true)
-	s.f.planner.Plan.Trim()
-	consumer.consumer.SaveAttachment(s.f.encodePlan(), s.f.planner.Plan.Next, s.f.ackUpTo, nil)
-	consumer.consumer.Close()
-	s.f.reader.undecoded = append(s.f.reader.undecoded, s.f.mailbox.takeDeliveries()...)
-	s.f.onConsumerClosed(&event{consumer: consumer}, now)
-	s.f.freeBuffers()
-	s.f.reporter.mu.Lock()
-	s.f.reporter.snapshot.consumer = consumer // Status still finds the backlog through it
-	s.f.reporter.mu.Unlock()
-	s.f.attach(now)
-}
-
-// freeBuffers releases what an empty window has grown to.
-func (f *forwarder) freeBuffers() {
-	f.planner.Window.Free()
-	f.reader.scratch = nil
-}
-
-// resume lets the broker deliver to a suspended forwarder again, if it may connect and has a slot.
-func (s *slot) resume(now time.Time) {
-	if s.f.consumer == nil || s.f.blocked() {
-		return
-	}
-	if reason := s.f.up.blockedReason(); reason != "" && !now.Before(s.f.retryAt) {
-		s.f.backOff(now, s.f.up.opts.BackoffMax, api.Waiting, reason)
-		s.release()
-	}
-	if !now.Before(s.f.retryAt) && s.acquire(!s.f.hasBacklog()) {
-		s.readBy = now.Add(s.f.up.opts.ProducerTurn)
-		s.suspended.Store(false)
-		s.f.consumer.consumer.Wake()
-	}
-}
-
 // leavePool releases everything that a forwarder holds in the pool when it ends.
 func (s *slot) leavePool() {
 	s.setStandby(false)
@@ -365,7 +261,7 @@ func (s *slot) describeQueued(t *TopicStatus) {
 	if t.Queued = s.state.Load() == slotQueued; !t.Queued {
 		return
 	}
-	switch reason, refused, until := s.f.up.pool.Breaker.State(); {
+	switch reason, refused, until := s.link.pool.Breaker.State(); {
 	case reason != "" && refused:
 		t.State, t.Reason, t.RetrySeconds = api.Refused, reason, secondsUntil(until)
 	case reason != "":
@@ -373,4 +269,100 @@ func (s *slot) describeQueued(t *TopicStatus) {
 	case t.State != api.Refused: // any other failure may have ended long before its turn
 		t.State, t.Reason = api.Connecting, "waiting for its turn to open a producer"
 	}
+}
+
+// scheduleSlot offers or releases the forwarder's slot, and suspends or resumes the
+// forwarder. It runs after each round of work.
+func (f *forwarder) scheduleSlot(now time.Time) {
+	if f.sender.producer != nil || f.sender.opening {
+		f.slot.setStandby(false)
+		if f.idle() {
+			f.link.slots.endStart(&f.slot)
+		}
+		f.slot.setOffered(f.sender.producer != nil && f.wouldYield(now))
+		return
+	}
+	f.slot.setOffered(false)
+	hasEntries := f.hasEntries()
+	if hasEntries {
+		f.slot.readBy = time.Time{}
+	}
+	blocked := f.deleted || f.blocked() || now.Before(f.retry.at)
+	needsSlot := hasEntries || f.budget.suspended.Load() || now.Before(f.slot.readBy)
+	if f.slot.state.Load() != slotNone && (blocked || !needsSlot) {
+		if f.slot.state.Load() == slotYielding {
+			f.mailbox.wake() // to queue again
+		}
+		f.slot.release()
+	}
+	if !f.slot.setStandby(hasEntries && f.slot.state.Load() != slotHeld) && f.maySuspend() {
+		f.suspend(now)
+	}
+	if f.budget.suspended.Load() {
+		f.resume(now)
+	}
+}
+
+// wouldYield reports whether the open producer has had its turn, or has nothing more to send.
+func (f *forwarder) wouldYield(now time.Time) bool {
+	triedToSend := f.sender.lastSend != f.slot.lastSend || f.sender.shortfall != shortfallNone
+	hadTurn := triedToSend && !now.Before(f.slot.turnEnd)
+	return hadTurn || f.idle() && !now.Before(f.keepSlotUntil())
+}
+
+// keepSlotUntil returns until when an idle forwarder keeps its slot from others. A small producer waits for the
+// next message if that is likely to come soon. Otherwise a topic that sends continuously would open one for each.
+func (f *forwarder) keepSlotUntil() time.Time {
+	soon := f.link.opts.ProducerTurn / 5
+	if !f.sender.config.small || f.reader.lastInterval > soon {
+		return time.Time{}
+	}
+	return f.sender.lastUsed.Add(soon)
+}
+
+// maySuspend reports whether the saved plan holds all that is known about the
+// forwarder's entries. Unconfirmed sends are in the plan, but the decision to
+// dead-letter a message is kept only in memory.
+func (f *forwarder) maySuspend() bool {
+	unsaved := f.deadLetters.busy || f.planner.Saving || f.planner.Dirty
+	refused := func(it item) bool { return it.Msg.sendEnd != 0 && it.DeadLetter != "" }
+	return f.cursor.consumer != nil && !unsaved && !slices.ContainsFunc(f.planner.Window.All(), refused)
+}
+
+// suspend drops the forwarder's entries. It closes the consumer as a clean stop does and subscribes
+// again, so the broker redelivers them after resume.
+func (f *forwarder) suspend(now time.Time) {
+	consumer := f.cursor.consumer
+	f.publishStatus(now)
+	f.budget.suspended.Store(true)
+	f.planner.Plan.Trim()
+	f.cursor.save(nil)
+	consumer.consumer.Close()
+	f.reader.undecoded = append(f.reader.undecoded, f.mailbox.takeDeliveries()...)
+	f.onConsumerClosed(&event{consumer: consumer}, now)
+	f.freeBuffers()
+	f.reporter.setConsumer(consumer) // Status still finds the backlog through it
+	f.attach(now)
+}
+
+// resume lets the broker deliver to a suspended forwarder again, if it may connect and has a slot.
+func (f *forwarder) resume(now time.Time) {
+	if f.cursor.consumer == nil || f.blocked() {
+		return
+	}
+	if reason := f.link.blockedReason(); reason != "" && !now.Before(f.retry.at) {
+		f.sender.backOff(now, f.link.opts.BackoffMax, api.Waiting, reason)
+		f.slot.release()
+	}
+	if !now.Before(f.retry.at) && f.sender.acquireSlot(!f.cursor.hasBacklog()) {
+		f.slot.readBy = now.Add(f.link.opts.ProducerTurn)
+		f.budget.suspended.Store(false)
+		f.cursor.consumer.consumer.Wake()
+	}
+}
+
+// freeBuffers releases what an empty window has grown to.
+func (f *forwarder) freeBuffers() {
+	f.planner.Window.Free()
+	f.reader.scratch = nil
 }

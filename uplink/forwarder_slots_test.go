@@ -41,7 +41,7 @@ func (fx *fixture) awaitFewActive() {
 		active := 0
 		for _, f := range fx.up.forwarders() {
 			f.mailbox.mu.Lock()
-			if f.mailbox.running || f.heldBytes.Load() > 0 {
+			if f.mailbox.running || f.budget.heldBytes.Load() > 0 {
 				active++
 			}
 			f.mailbox.mu.Unlock()
@@ -315,7 +315,7 @@ func TestSuspendedTopicKeepsWaitingForFullProducer(t *testing.T) {
 	fx.eventually("the topic to be suspended", func() bool {
 		for _, large = range fx.up.forwarders() {
 			large.mailbox.mu.Lock()
-			asleep := large.slot.suspended.Load() && !large.mailbox.running
+			asleep := large.budget.suspended.Load() && !large.mailbox.running
 			large.mailbox.mu.Unlock()
 			if asleep && strings.HasSuffix(large.name.String(), "in-large") {
 				return true
@@ -366,7 +366,7 @@ func TestFiveHundredTopics(t *testing.T) {
 	took, cpu := time.Since(begin), cpuTime()-cpu
 	fx.cloud.until(t, "all topics to be idle", func() bool {
 		for _, f := range fx.up.forwarders() {
-			if f.reporter.status().State != api.Idle {
+			if f.status().State != api.Idle {
 				return false
 			}
 		}

@@ -13,7 +13,8 @@ import (
 
 // reporter keeps the snapshot of a forwarder that other goroutines read for Status.
 type reporter struct {
-	f *forwarder
+	*stream
+	retry *retryTimer
 
 	deadLetterLoggedAt time.Time
 	mu                 sync.Mutex
@@ -56,6 +57,19 @@ func (re *reporter) state() api.State {
 	return re.snapshot.state
 }
 
+// consumer returns the consumer through which other goroutines reach the subscription, or nil.
+func (re *reporter) consumer() *localConsumer {
+	re.mu.Lock()
+	defer re.mu.Unlock()
+	return re.snapshot.consumer
+}
+
+func (re *reporter) setConsumer(lc *localConsumer) {
+	re.mu.Lock()
+	defer re.mu.Unlock()
+	re.snapshot.consumer = lc
+}
+
 // setState records a state and its reason.
 func (re *reporter) setState(state api.State, reason string) {
 	re.mu.Lock()
@@ -65,25 +79,25 @@ func (re *reporter) setState(state api.State, reason string) {
 		return // keep a failure's reason, and do not report a replaced producer
 	}
 	if old.state != state {
-		re.snapshot.since = re.f.up.opts.Clock()
+		re.snapshot.since = re.link.opts.Clock()
 	}
 	re.snapshot.state, re.snapshot.reason = state, reason
 	re.snapshot.until = time.Time{}
 	if state.Failing() {
-		_, _, breakerUntil := re.f.up.pool.Breaker.State()
-		re.snapshot.until = flow.Later(re.f.retryAt, breakerUntil)
+		_, _, breakerUntil := re.link.pool.Breaker.State()
+		re.snapshot.until = flow.Later(re.retry.at, breakerUntil)
 	}
 	retryIn := max(0, time.Until(re.snapshot.until)).Round(time.Second)
 	re.mu.Unlock()
-	re.f.up.stateChanged(state, old.state, re.f.name, reason,
-		"topic", re.f.name.String(), "route", re.f.route.Name, "target", re.f.target.String(), "retry_in", retryIn.String())
+	re.link.stateChanged(state, old.state, re.name, reason,
+		"topic", re.name.String(), "route", re.route.Name, "target", re.target.String(), "retry_in", retryIn.String())
 }
 
-// clearFailure ends a failure state, if there is one.
-func (re *reporter) clearFailure() {
+// clearFailure ends a failure state, if there is one. connected reports whether a producer is open.
+func (re *reporter) clearFailure(connected bool) {
 	switch {
 	case !re.state().Failing():
-	case re.f.sender.producer != nil:
+	case connected:
 		re.setState(api.Connected, "")
 	default:
 		re.setState(api.Idle, "")
@@ -92,7 +106,7 @@ func (re *reporter) clearFailure() {
 
 // setBreakerState sets the state of a topic that waits for the circuit breaker.
 func (re *reporter) setBreakerState() {
-	reason, refused, until := re.f.up.pool.Breaker.State()
+	reason, refused, until := re.link.pool.Breaker.State()
 	if reason == "" { // another topic is making the first attempt
 		re.setState(api.Connecting, "")
 		return
@@ -109,30 +123,30 @@ func (re *reporter) setBreakerState() {
 
 // countDeadLetter counts a dead letter, and logs at most one per minute.
 func (re *reporter) countDeadLetter(it *item, now time.Time) {
-	n := re.f.counters.deadLetters.Add(1)
+	n := re.counters.deadLetters.Add(1)
 	if !re.deadLetterLoggedAt.IsZero() && now.Sub(re.deadLetterLoggedAt) < time.Minute {
 		return
 	}
 	re.deadLetterLoggedAt = now
-	re.f.up.opts.Logger.Warn("dead-lettered a message that cannot be forwarded", "topic", re.f.name.String(),
-		"index", it.First, "reason", it.DeadLetter, "dead_letter_topic", re.f.deadLetterTopic.String(), "total", n)
+	re.link.opts.Logger.Warn("dead-lettered a message that cannot be forwarded", "topic", re.name.String(),
+		"index", it.First, "reason", it.DeadLetter, "dead_letter_topic", re.deadLetterTopic.String(), "total", n)
 }
 
 // publish refreshes the snapshot.
-func (re *reporter) publish(now time.Time) {
+func (re *reporter) publish(p *planner, lingerUntil time.Time, suspended bool, now time.Time) {
 	re.mu.Lock()
 	defer re.mu.Unlock()
 	snap := &re.snapshot
-	snap.next, snap.reordered, snap.repeated = re.f.planner.Plan.Next, re.f.planner.Plan.Reordered, re.f.planner.Plan.Repeated
-	snap.lingerUntil, snap.inWindow = re.f.linger.wait.until, int64(len(re.f.planner.Window.All()))
-	if !re.f.slot.suspended.Load() {
+	snap.next, snap.reordered, snap.repeated = p.Plan.Next, p.Plan.Reordered, p.Plan.Repeated
+	snap.lingerUntil, snap.inWindow = lingerUntil, int64(len(p.Window.All()))
+	if !suspended {
 		snap.oldest = 0
 	}
-	if w := &re.f.planner.Window; !w.Empty() {
+	if w := &p.Window; !w.Empty() {
 		snap.oldest = w.Oldest().Msg.entry.publishTime
 	}
 	if passed := now.Sub(snap.lastAt); passed >= time.Second {
-		sent := re.f.counters.sentBytes.Load()
+		sent := re.counters.sentBytes.Load()
 		if !snap.lastAt.IsZero() {
 			snap.rate = float64(sent-snap.last) / passed.Seconds()
 		}
@@ -150,10 +164,10 @@ func (re *reporter) backlog(t *topic.Topic, sub *edge.SubscriptionStats, next ui
 	if sub.Backlog == 0 || all <= 0 {
 		return 0, 0
 	}
-	if re.f.sharder.assignment.Unsharded() {
+	if re.assignment.Unsharded() {
 		return all, sub.BacklogBytes
 	}
-	messages = min(all, int64(re.f.sharder.assignment.Remaining(re.f.sharder.id, nextIndex(t))))
+	messages = min(all, int64(re.assignment.Remaining(re.shard, nextIndex(t))))
 	return messages, int64(float64(sub.BacklogBytes) / float64(all) * float64(messages))
 }
 
@@ -165,15 +179,15 @@ func (re *reporter) status() TopicStatus {
 	var backlog, backlogBytes int64 // read before the counters, so that no message is missing from both
 	if snap.consumer != nil {
 		topic := snap.consumer.consumer.Topic()
-		sub = topic.SubscriptionStats(re.f.subscription())
+		sub = topic.SubscriptionStats(re.subscription())
 		backlog, backlogBytes = re.backlog(topic, &sub, snap.next)
 	} else {
 		sub.Missing = re.savedMissing()
 	}
-	c := re.f.counters
+	c := re.counters
 	t := TopicStatus{
 		TopicStatus: api.TopicStatus{
-			Route: re.f.route.Name, Topic: re.f.name.String(), Target: re.f.target.String(),
+			Route: re.route.Name, Topic: re.name.String(), Target: re.target.String(),
 			State: snap.state, Since: api.NewTime(snap.since), RetrySeconds: secondsUntil(snap.until), Reason: snap.reason,
 			Backlog: backlog, BacklogBytes: backlogBytes,
 			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), SubmittedBytes: c.submittedBytes.Load(), Duplicates: c.duplicates.Load(),
@@ -189,13 +203,8 @@ func (re *reporter) status() TopicStatus {
 	for a := range t.AlteredBy {
 		t.AlteredBy[a] = c.alteredBy[a].Load()
 	}
-	re.f.slot.describeQueued(&t)
-	if shortfall(re.f.shortfall.Load()) == shortfallMonth {
-		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message exceeds the remaining monthly data cap"
-		t.overDataCap = true
-	}
 	if snap.oldest > 0 {
-		t.OldestAge = max(0, re.f.up.opts.Clock().Sub(time.UnixMilli(snap.oldest)).Seconds())
+		t.OldestAge = max(0, re.link.opts.Clock().Sub(time.UnixMilli(snap.oldest)).Seconds())
 	}
 	if time.Since(snap.lastAt) < 5*time.Second {
 		t.Rate = snap.rate
@@ -205,8 +214,8 @@ func (re *reporter) status() TopicStatus {
 
 // savedMissing returns the losses of a forwarder that is not attached to its topic.
 func (re *reporter) savedMissing() (missing [edge.NumDropReasons]int64) {
-	for _, sub := range re.f.up.broker.Totals(re.f.name).Subscriptions {
-		if sub.Name == re.f.subscription() {
+	for _, sub := range re.link.broker.Totals(re.name).Subscriptions {
+		if sub.Name == re.subscription() {
 			return sub.Missing
 		}
 	}

@@ -65,16 +65,14 @@ type gapReporter struct {
 
 // reportForwarder reports the gaps of one forwarder's cursor.
 func (gr *gapReporter) reportForwarder(f *forwarder) {
-	f.reporter.mu.Lock()
-	consumer := f.reporter.snapshot.consumer
-	f.reporter.mu.Unlock()
+	consumer := f.reporter.consumer()
 	if consumer == nil || !consumer.consumer.HasGaps() || !gr.canReport(f.route, f.target) {
 		return
 	}
-	topic, l := consumer.consumer.Topic(), f.sharder.assignment.Current()
-	r := gapRecord{Topic: f.name.String(), Incarnation: topic.IncarnationID(), Target: f.sharder.cloudTopic(f.sharder.assignment.Partitions()).String()}
+	topic, l := consumer.consumer.Topic(), f.assignment.Current()
+	r := gapRecord{Topic: f.name.String(), Incarnation: topic.IncarnationID(), Target: f.sharder.cloudTopic(f.assignment.Partitions()).String()}
 	for _, g := range consumer.consumer.Gaps() {
-		if n := l.CountAtLeastOne(f.sharder.id, g.First, g.Last+1); n > 0 && !gr.send(&r, f.target, f.subscription(), &g, n) {
+		if n := l.CountAtLeastOne(f.shard, g.First, g.Last+1); n > 0 && !gr.send(&r, f.target, f.subscription(), &g, n) {
 			return
 		}
 		consumer.consumer.AckGap(g, nil)

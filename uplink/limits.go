@@ -47,14 +47,14 @@ func (u *Uplink) updateLimitersLocked(t *route.Table) {
 // notifyRateChanged makes all forwarders recompute their rate limit delay.
 func (u *Uplink) notifyRateChanged() {
 	for _, f := range u.forwarders() {
-		f.rateChanged.Store(true)
-		f.wake()
+		f.sender.rateChanged.Store(true)
+		f.mailbox.wake()
 	}
 }
 
 // chargeRateLimits charges sent bytes to both limiters and returns the delay until the next send.
 func (se *sender) chargeRateLimits(bytes int, now time.Time) time.Duration {
-	return max(reserveRate(se.f.up.limiter, bytes, now), reserveRate(se.f.limiter, bytes, now))
+	return max(reserveRate(se.link.limiter, bytes, now), reserveRate(se.limiter, bytes, now))
 }
 
 func reserveRate(l *rate.Limiter, bytes int, now time.Time) time.Duration {
@@ -70,7 +70,7 @@ func reserveRate(l *rate.Limiter, bytes int, now time.Time) time.Duration {
 // rateLimitDelay returns the remaining delay from earlier sends at the current limits.
 func (se *sender) rateLimitDelay(now time.Time) time.Duration {
 	longest := time.Duration(0)
-	for _, l := range []*rate.Limiter{se.f.up.limiter, se.f.limiter} {
+	for _, l := range []*rate.Limiter{se.link.limiter, se.limiter} {
 		if limit := l.Limit(); limit != rate.Inf {
 			if owed := -l.TokensAt(now); owed > 0 {
 				longest = max(longest, time.Duration(owed/float64(limit)*float64(time.Second)))
@@ -102,7 +102,7 @@ func (u *Uplink) newDataCap(downlinks int) (*datacap.Controller, error) {
 // onBlock is called when the data cap or the schedule blocks or unblocks the link.
 func (u *Uplink) onBlock(blocked bool) {
 	for _, f := range u.forwarders() {
-		f.wake()
+		f.mailbox.wake()
 	}
 	if blocked {
 		u.pool.Disconnect() // stop the keepalives too, once the last producer is closed
@@ -112,8 +112,8 @@ func (u *Uplink) onBlock(blocked bool) {
 // wakeDataCapWaiters wakes the forwarders whose data cap reservation was denied.
 func (u *Uplink) wakeDataCapWaiters() {
 	for _, f := range u.forwarders() {
-		if shortfall(f.shortfall.Load()) != shortfallNone {
-			f.wake()
+		if shortfall(f.sender.lastShortfall.Load()) != shortfallNone {
+			f.mailbox.wake()
 		}
 	}
 }

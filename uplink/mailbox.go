@@ -53,43 +53,46 @@ type mailboxContents struct {
 // mailbox passes events and entries to a forwarder's goroutine. It never blocks the caller. Its
 // size is bounded by the forwarder's outstanding requests.
 type mailbox struct {
-	wake chan struct{} // capacity one
+	wakeups chan struct{} // capacity one
+	start   func()        // starts the forwarder's goroutine
 
 	mu sync.Mutex
 	mailboxContents
 	running bool // the forwarder's goroutine is running or about to start
 }
 
-// post queues an event, and reports whether the caller must start the goroutine.
-func (mb *mailbox) post(e event) (start bool) {
-	mb.mu.Lock()
-	mb.events = append(mb.events, e)
-	return mb.signalAndUnlock()
-}
-
-// deliver queues an entry. The caller must call signal after the last one.
+// deliver queues an entry. The caller must call wake after the last one.
 func (mb *mailbox) deliver(d *edge.Delivery) {
 	mb.mu.Lock()
 	mb.deliveries = append(mb.deliveries, *d)
 	mb.mu.Unlock()
 }
 
-// signal wakes the goroutine, and reports whether the caller must start it.
-func (mb *mailbox) signal() (start bool) {
+// post queues an event, and wakes the goroutine.
+func (mb *mailbox) post(e event) {
 	mb.mu.Lock()
-	return mb.signalAndUnlock()
+	mb.events = append(mb.events, e)
+	mb.wakeAndUnlock()
 }
 
-// signalAndUnlock is like signal, but requires mb.mu to be held and releases it.
-func (mb *mailbox) signalAndUnlock() bool {
-	start := !mb.running
+// wake makes the goroutine run one more iteration, and starts it if necessary.
+func (mb *mailbox) wake() {
+	mb.mu.Lock()
+	mb.wakeAndUnlock()
+}
+
+// wakeAndUnlock is like wake, but requires mb.mu to be held and releases it.
+func (mb *mailbox) wakeAndUnlock() {
+	wasRunning := mb.running
 	mb.running = true
 	select {
-	case mb.wake <- struct{}{}:
+	case mb.wakeups <- struct{}{}:
 	default:
 	}
 	mb.mu.Unlock()
-	return start
+	if !wasRunning {
+		mb.start()
+	}
 }
 
 // takeDeliveries removes and returns the entries, and leaves the events.
@@ -109,7 +112,7 @@ func (mb *mailbox) take(spent mailboxContents) mailboxContents {
 	mb.mu.Lock()
 	defer mb.mu.Unlock()
 	select {
-	case <-mb.wake: // the caller is about to do the work
+	case <-mb.wakeups: // the caller is about to do the work
 	default:
 	}
 	m := mb.mailboxContents
@@ -121,7 +124,7 @@ func (mb *mailbox) take(spent mailboxContents) mailboxContents {
 func (mb *mailbox) tryIdle() bool {
 	mb.mu.Lock()
 	defer mb.mu.Unlock()
-	if len(mb.events) > 0 || len(mb.deliveries) > 0 || len(mb.wake) > 0 {
+	if len(mb.events) > 0 || len(mb.deliveries) > 0 || len(mb.wakeups) > 0 {
 		return false
 	}
 	mb.running, mb.mailboxContents = false, mailboxContents{}

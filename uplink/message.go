@@ -58,8 +58,8 @@ type entryRef struct {
 	entry        *edge.Entry   // set only for a chunk or an undecoded entry
 	lease        memory.Lease  // for the stored entry
 	decodedLease memory.Lease  // for the decompressed or assembled payload
-	oversized    *forwarder    // if not nil, has its turn in the oversizedQueue for this entry
-	bytes        int64         // its contribution to forwarder.heldBytes
+	oversized    *budget       // the holder of the turn in the oversizedQueue for this entry, or nil
+	bytes        int64         // its contribution to budget.heldBytes
 	refs         int           // number of its items in the window
 	isChunk      bool          // held by the assembler, outside the window
 }
@@ -69,7 +69,7 @@ func (r *reader) newEntryRef(d *edge.Delivery) *entryRef {
 	ref.position, ref.ackPosition, ref.publishTime = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
 	ref.lease, ref.bytes = d.Lease, int64(len(d.Entry.Data))
 	ref.receiveTime, ref.receiveMono, ref.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
-	if r.f.route.Provenance == ProvenanceFull {
+	if r.route.Provenance == ProvenanceFull {
 		ref.producer, _ = edge.SplitProducerKey(d.Entry.Meta.Producer)
 	}
 	return ref
@@ -84,8 +84,8 @@ func (ref *entryRef) release() {
 // releaseDecoded releases the memory of the decompressed or assembled payload.
 func (ref *entryRef) releaseDecoded() {
 	ref.decodedLease.Release()
-	if f := ref.oversized; f != nil {
-		f.up.oversized.leave(f)
+	if b := ref.oversized; b != nil {
+		b.link.oversized.leave(b)
 	}
 }
 
@@ -142,13 +142,13 @@ func (r *reader) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 	it.First = e.Index + uint64(s.Index)
 	it.Last, it.Size = it.First, m.size()
 	it.BatchKey, it.SchemaType = header.schema.batchKey, header.schema.schemaType
-	if !r.f.route.MixOrderingKeys {
+	if !r.route.MixOrderingKeys {
 		it.BatchKey += "\x00" + string(m.orderingKey)
 	}
 	// Pulsar dispatches an entry by its ordering key, or else by its key. The client gives a batch
 	// the key of its first message and no ordering key.
 	ownOrderingKey := false
-	if r.f.route.BatchByKey {
+	if r.route.BatchByKey {
 		it.BatchKey = header.schema.batchKey + "\x00" + string(m.key)
 		ownOrderingKey = len(m.orderingKey) > 0 && !bytes.Equal(m.orderingKey, m.key)
 	}
@@ -156,16 +156,16 @@ func (r *reader) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 	// The client writes a schema version only into a batch, and a delivery time or a list of
 	// clusters only into a single.
 	unbatched := m.deliverAt != 0 || m.replicateTo != nil
-	tooLargeForBatch := m.format != nil || m.recompress && len(m.payload) > r.f.up.opts.MaxMessageSize
+	tooLargeForBatch := m.format != nil || m.recompress && len(m.payload) > r.link.opts.MaxMessageSize
 	it.BatchOfOne = m.schema != nil && !unbatched && !tooLargeForBatch
 	it.Unbatchable = unbatched || m.recompress || m.format != nil || ownOrderingKey
 	switch {
 	case m.encrypted():
 		it.Msg.encoding, it.BatchOfOne = remote.EncryptedEncoding(m.format), e.Meta.Batch
-	case m.recompress && r.f.route.Compression != CompressionZstd:
+	case m.recompress && r.route.Compression != CompressionZstd:
 		it.Msg.encoding.Compression = remote.CodecZstd
 	}
-	if schema, ok := m.schema.(*schemaState); ok && schema.refusal != "" && r.f.now.Sub(schema.refusedAt) < schemaRefusalTTL {
+	if schema, ok := m.schema.(*schemaState); ok && schema.refusal != "" && r.now.Sub(schema.refusedAt) < schemaRefusalTTL {
 		it.DeadLetter = schema.refusal
 	}
 
@@ -175,14 +175,14 @@ func (r *reader) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 	m.altered.addIf(s.HasKey && !s.NullKey && len(s.Key) == 0 || s.HasOrderingKey && len(s.OrderingKey) == 0, AlteredEmptyKey)
 	m.altered.addIf(clampTime(m.eventTime) != m.eventTime, AlteredEventTime)
 	m.altered.addIf(clampTime(m.deliverAt) != m.deliverAt, AlteredDeliverAt)
-	r.precompress(it, header.zstdPayload, len(e.Data))
+	r.link.precompress(it, header.zstdPayload, len(e.Data))
 }
 
 // properties returns the producer's properties and those that the uplink adds.
 // It completes the message's alterations.
-func (se *sender) properties(it *item) map[string]string {
+func (s *stream) properties(it *item, incarnation string) map[string]string {
 	m := &it.Msg
-	if len(m.properties) == 0 && m.altered == 0 && se.f.route.Provenance == ProvenanceNone {
+	if len(m.properties) == 0 && m.altered == 0 && s.route.Provenance == ProvenanceNone {
 		return nil
 	}
 	all := map[string]string{}
@@ -191,22 +191,22 @@ func (se *sender) properties(it *item) map[string]string {
 	}
 	m.altered.addIf(len(all) < len(m.properties), AlteredDuplicateProperty)
 	if all[edge.ExpiryProperty] != "" && all[edge.ExpiryStartProperty] == "" {
-		all[edge.ExpiryStartProperty] = strconv.FormatInt(se.f.up.receiveTime(m.entry), 10)
+		all[edge.ExpiryStartProperty] = strconv.FormatInt(s.link.receiveTime(m.entry), 10)
 	}
-	if se.f.route.Provenance != ProvenanceNone {
-		m.setProperty(all, plan.OriginProperty, se.f.incarnation+":"+strconv.FormatUint(it.First, 10))
-		if se.f.route.Order == OrderLiveFirst {
-			m.setProperty(all, "wayside.lane", strconv.Itoa(se.f.sharder.id.Lane))
+	if s.route.Provenance != ProvenanceNone {
+		m.setProperty(all, plan.OriginProperty, incarnation+":"+strconv.FormatUint(it.First, 10))
+		if s.route.Order == OrderLiveFirst {
+			m.setProperty(all, "wayside.lane", strconv.Itoa(s.shard.Lane))
 		}
 	}
-	if se.f.route.Provenance == ProvenanceFull {
+	if s.route.Provenance == ProvenanceFull {
 		ref := it.Msg.entry
 		entry := ref.position.String()
 		if m.batchIndex >= 0 {
 			entry += ":" + strconv.Itoa(int(m.batchIndex))
 		}
-		m.setProperty(all, "wayside.edge", se.f.up.opts.EdgeID)
-		m.setProperty(all, "wayside.topic", se.f.name.String())
+		m.setProperty(all, "wayside.edge", s.link.opts.EdgeID)
+		m.setProperty(all, "wayside.topic", s.name.String())
 		m.setProperty(all, "wayside.entry", entry)
 		m.setProperty(all, "wayside.published", strconv.FormatInt(ref.publishTime, 10))
 		m.setProperty(all, "wayside.producer", ref.producer)
@@ -252,7 +252,7 @@ func (se *sender) outgoing(it *item) remote.Message {
 	m := &it.Msg
 	out := remote.Message{
 		SequenceID: int64(it.First), Key: string(m.key), OrderingKey: string(m.orderingKey),
-		Properties: se.properties(it), EventTime: time.UnixMilli(se.f.up.eventTime(it)),
+		Properties: se.properties(it, se.cursor.incarnation), EventTime: time.UnixMilli(se.link.eventTime(it)),
 		Schema: m.schema, ReplicationClusters: m.replicateTo,
 	}
 	out.SetPayload(m.payload, m.null, m.passthroughFormat())
@@ -322,17 +322,24 @@ func (set alterations) String() string {
 	return strings.Join(names, ",")
 }
 
+// fingerprint returns what a read-back recognizes the message by.
+func (l *link) fingerprint(it *item) plan.Fingerprint {
+	if it.Msg.precompressed {
+		return plan.Fingerprint{Sum: it.Msg.sum, EventTime: l.eventTime(it)}
+	}
+	return plan.NewFingerprint(string(it.Msg.key), it.Msg.payload, l.eventTime(it))
+}
+
 // countAltered counts a committed message that reached the cloud with alterations. It logs the
 // first message of each kind for a topic.
-func (re *reporter) countAltered(it *item) {
+func (s *stream) countAltered(it *item) {
 	if it.Msg.altered == 0 || it.DeadLetter != "" {
 		return
 	}
-	re.f.counters.altered.Add(1)
+	s.counters.altered.Add(1)
 	for a := range NumAlterations {
-		if it.Msg.altered.has(a) && re.f.counters.alteredBy[a].Add(1) == 1 {
-			re.f.up.opts.Logger.Warn("message could not be forwarded unchanged; it is marked with the property "+alteredProperty,
-				"topic", re.f.name.String(), "route", re.f.route.Name, "index", it.First, "alteration", a.String())
+		if it.Msg.altered.has(a) && s.counters.alteredBy[a].Add(1) == 1 {
+			s.logger().Warn("message could not be forwarded unchanged; it is marked with the property "+alteredProperty, "index", it.First, "alteration", a.String())
 		}
 	}
 }

@@ -173,25 +173,6 @@ func (u *Uplink) applyPauses() {
 	}
 	u.mu.Unlock()
 	for _, f := range changed {
-		f.wake()
-	}
-}
-
-// blocked reports whether sending is stopped by a pause or the data cap, or because another topic
-// is waiting for the producer's slot.
-func (f *forwarder) blocked() bool {
-	return f.paused.Load() || f.up.dataCap.Blocked() != nil || f.slot.state.Load() == slotYielding
-}
-
-// closeIfBlocked closes the producer of a blocked forwarder once nothing is in flight.
-func (f *forwarder) closeIfBlocked() {
-	if !f.blocked() {
-		return
-	}
-	f.sender.breakerChanged = nil
-	if f.sender.producer != nil && f.planner.Window.InFlight == 0 && !f.planner.Saving {
-		f.sender.closeProducer()
-		f.deadLetters.release()
-		f.reporter.setState(api.Idle, "")
+		f.mailbox.wake()
 	}
 }

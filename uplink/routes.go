@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 
 	"wayside/edge"
@@ -74,8 +75,7 @@ func (u *Uplink) RetryNow(route string) error {
 	u.pool.Breaker.RetryNow()
 	for _, f := range u.forwarders() {
 		if (route == "" || f.route.Name == route) && f.reporter.state().Failing() {
-			f.retryNow.Store(true)
-			f.wake()
+			f.retryNow()
 		}
 	}
 	if route == "" {
@@ -91,8 +91,7 @@ func (u *Uplink) RetryNow(route string) error {
 func (u *Uplink) retryRefused() (found bool) {
 	for _, f := range u.forwarders() {
 		if f.reporter.state() == api.Refused {
-			f.retryNow.Store(true)
-			f.wake()
+			f.retryNow()
 			found = true
 		}
 	}
@@ -185,4 +184,47 @@ func (u *Uplink) Unrouted(limit int) api.Unrouted {
 		r.Topics = append(r.Topics, name.String())
 	}
 	return r
+}
+
+// ClockChanged is the callback for broker.Options.OnClockStep. It reconnects at once, because
+// certificates and tokens that failed their date check may be valid now. u may be nil.
+func (u *Uplink) ClockChanged() {
+	if u != nil {
+		u.pool.Breaker.RetryNow()
+	}
+}
+
+// Limits of probeRefusals, which bound its traffic.
+const (
+	probedTopics     = 4   // per round
+	connectingRounds = 120 // consecutive rounds that may open a connection
+)
+
+// probeRefusals repeats some refused requests every RefusalProbeInterval until the uplink stops, so that
+// a refusal ends soon after its cause. A success ends the backoff of the other topics.
+func (u *Uplink) probeRefusals() {
+	for rounds := 0; sleep(u.run, u.opts.RefusalProbeInterval); {
+		refused := slices.DeleteFunc(u.forwarders(), func(f *forwarder) bool { return f.reporter.state() != api.Refused })
+		rand.Shuffle(len(refused), func(i, j int) { refused[i], refused[j] = refused[j], refused[i] })
+		for _, f := range refused[:min(len(refused), probedTopics)] {
+			f.retryNow()
+		}
+		var reconnects []func()
+		if _, denied, _ := u.pool.Breaker.State(); denied {
+			reconnects = append(reconnects, u.pool.Breaker.RetryNow)
+		}
+		for _, w := range u.downlinks {
+			if w.Status().State == api.Refused {
+				reconnects = append(reconnects, w.RetryNow)
+			}
+		}
+		if len(reconnects) == 0 {
+			rounds = 0
+		} else if rounds < connectingRounds {
+			rounds++
+			for _, retry := range reconnects {
+				retry()
+			}
+		}
+	}
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/schema"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/remote"
 )
@@ -26,15 +25,7 @@ type schemaState struct {
 
 // schemaCache caches the schemas of one topic by version. The client stores a hash in each schema
 // object, so each version has exactly one object.
-type schemaCache struct {
-	run      context.Context
-	registry *schema.Registry
-	base     edge.TopicName
-	known    map[string]cachedSchema
-
-	required   bool // the cloud topic refuses producers without a schema
-	unreadable bool // the last lookup failed
-}
+type schemaCache map[string]cachedSchema
 
 type cachedSchema struct {
 	object               remote.Schema
@@ -48,27 +39,28 @@ const schemaVersionBytes = 8
 // maxSchemas limits the cached versions. The cache is cleared when it is full.
 const maxSchemas = 64
 
-// find returns the schema of a version, with a nil object if the registry does not have it.
+// findSchema returns the schema of a version, with a nil object if the registry does not have it.
 // Messages with different batch keys cannot share a batch. Those with different schema types cannot
 // share a producer, because the client caches schemas by their text and ignores their type.
-func (s *schemaCache) find(version []byte) (cachedSchema, error) {
-	if found, ok := s.known[string(version)]; ok || len(version) != schemaVersionBytes {
+func (r *reader) findSchema(version []byte) (cachedSchema, error) {
+	if found, ok := r.schemas[string(version)]; ok || len(version) != schemaVersionBytes {
 		return found, nil
 	}
-	cached, err := s.load(version)
+	cached, err := r.link.loadSchema(r.run, r.name, version)
 	if err != nil && !errors.Is(err, edge.ErrSchemaNotFound) {
 		return cached, err
 	}
-	if s.known == nil || len(s.known) >= maxSchemas {
-		s.known = map[string]cachedSchema{}
+	if r.schemas == nil || len(r.schemas) >= maxSchemas {
+		r.schemas = schemaCache{}
 	}
-	s.known[string(version)] = cached
+	r.schemas[string(version)] = cached
 	return cached, nil
 }
 
 // topicHasSchema reports whether the local topic is known to have a schema.
-func (s *schemaCache) topicHasSchema() bool {
-	latest, _, err := s.registry.Get(s.run, s.base, -1)
+func (s *stream) topicHasSchema() bool {
+	base, _ := s.name.Partition()
+	latest, _, err := s.link.broker.Schemas().Get(s.run, base, -1)
 	return err == nil && !latest.Deleted
 }
 
@@ -76,28 +68,27 @@ func (s *schemaCache) topicHasSchema() bool {
 // retry and returns false.
 func (r *reader) readSchema(e *edge.Entry, header *entryHeader, now time.Time) bool {
 	var err error
-	if header.schema, err = r.f.schemas.find(e.Meta.Schema); err != nil {
-		r.f.schemas.unreadable, r.memoryRetryAt = true, now.Add(r.f.up.opts.BackoffMin)
-		if r.f.run.Err() == nil {
-			r.f.reporter.setState(api.Waiting, "failed to read the schema of the next message; retrying: "+err.Error())
+	if header.schema, err = r.findSchema(e.Meta.Schema); err != nil {
+		r.schemaFailed, r.memoryRetryAt = true, now.Add(r.link.opts.BackoffMin)
+		if r.run.Err() == nil {
+			r.reporter.setState(api.Waiting, "failed to read the schema of the next message; retrying: "+err.Error())
 		}
 		return false
 	}
-	if r.f.schemas.unreadable {
-		r.f.schemas.unreadable = false
-		if r.f.sender.producer != nil {
-			r.f.reporter.setState(api.Connected, "")
-		}
+	if r.schemaFailed && r.budget.open.Load() {
+		r.reporter.setState(api.Connected, "")
 	}
+	r.schemaFailed = false
 	return true
 }
 
-// load reads a schema from the registry. A version is a non-negative big-endian int64.
-func (s *schemaCache) load(version []byte) (cachedSchema, error) {
+// loadSchema reads a topic's schema from the registry. A version is a non-negative big-endian int64.
+func (l *link) loadSchema(ctx context.Context, topic edge.TopicName, version []byte) (cachedSchema, error) {
 	if len(version) != schemaVersionBytes || version[0]&0x80 != 0 {
 		return cachedSchema{}, edge.ErrSchemaNotFound
 	}
-	stored, _, err := s.registry.Get(s.run, s.base, int64(binary.BigEndian.Uint64(version)))
+	base, _ := topic.Partition()
+	stored, _, err := l.broker.Schemas().Get(ctx, base, int64(binary.BigEndian.Uint64(version)))
 	if err != nil {
 		return cachedSchema{}, err
 	}
@@ -125,7 +116,7 @@ const (
 // handleUnsendable handles a send that the client rejected because of the message's schema. It
 // reports whether it did; otherwise the caller must classify the error.
 func (se *sender) handleUnsendable(e *event, now time.Time) bool {
-	it := se.f.planner.Window.At(e.index)
+	it := se.planner.Window.At(e.index)
 	if it == nil || it.Msg.schema == nil {
 		return false
 	}
@@ -133,7 +124,7 @@ func (se *sender) handleUnsendable(e *event, now time.Time) bool {
 	if errors.Is(e.err, remote.ErrMessageTooLarge) && it.BatchOfOne && it.Msg.recompress {
 		it.BatchOfOne = false
 		it.Msg.altered.addIf(true, AlteredSchemaVersion)
-		se.f.reader.precompress(it, nil, len(it.Msg.payload))
+		se.link.precompress(it, nil, len(it.Msg.payload))
 		se.closeProducer()
 		return true
 	}
@@ -162,7 +153,7 @@ func (se *sender) handleUnsendable(e *event, now time.Time) bool {
 // handleSchemaRequired handles a producer that the cloud refused because of a schema, or because
 // the topic enforces schemas and the producer had none. It reports whether it did.
 func (se *sender) handleSchemaRequired(err error, now time.Time) bool {
-	rest := se.f.planner.Window.Unsent()
+	rest := se.planner.Window.Unsent()
 	if len(rest) == 0 || !remote.IsPermanentSchemaError(err.Error()) {
 		return false
 	}
@@ -170,13 +161,13 @@ func (se *sender) handleSchemaRequired(err error, now time.Time) bool {
 	case used != nil:
 		se.refuseSchema(used.(*schemaState), err.Error(), now)
 	case rest[0].Msg.schema != nil:
-		se.f.schemas.required = true
-	case se.f.schemas.topicHasSchema():
+		se.schemaRequired = true
+	case se.topicHasSchema():
 		rest[0].DeadLetter = "it has no schema, and the cloud topic requires one"
 	default:
 		return false // no message of the topic can be sent, so it waits for the operator
 	}
-	se.f.up.pool.Breaker.OnInconclusive()
+	se.link.pool.Breaker.OnInconclusive()
 	return true
 }
 
@@ -186,9 +177,9 @@ func (se *sender) refuseSchema(schema *schemaState, answer string, now time.Time
 	answer = remote.FirstLine(answer)
 	schema.refusal = "the cloud refuses its schema: " + answer[:min(len(answer), maxSchemaReason)]
 	schema.refusals, schema.refusedAt = 0, now
-	rest := se.f.planner.Window.Unsent()
+	rest := se.planner.Window.Unsent()
 	for i := range rest {
-		if it := &rest[i]; it.Msg.schema == remote.Schema(schema) && it.DeadLetter == "" && !se.f.planner.Recovery.InCloud(it) {
+		if it := &rest[i]; it.Msg.schema == remote.Schema(schema) && it.DeadLetter == "" && !se.planner.Recovery.InCloud(it) {
 			it.DeadLetter = schema.refusal
 		}
 	}

@@ -18,30 +18,32 @@ import (
 // sharder keeps a forwarder's shard in step with the partitions of the cloud topic and with
 // the lanes of its route.
 type sharder struct {
-	f *forwarder
+	*stream
+	up      *Uplink // it has the forwarders of the other shards, and saves the assignment
+	planner *planner
+	retry   *retryTimer
+	cursor  *cursor
 
-	id         shard.ID
-	assignment *shard.Assignment
-	checkAt    time.Time   // when to refresh the target's partition count
-	done       atomic.Bool // the shard is finished
+	checkAt time.Time   // when to refresh the target's partition count
+	done    atomic.Bool // the shard is finished
 }
 
 // cloudTopic returns the topic that the shard writes to if the target has the given partition
 // count.
 func (sh *sharder) cloudTopic(partitions int) edge.TopicName {
 	if partitions == 0 {
-		return sh.f.target
+		return sh.target
 	}
-	if _, k := sh.f.name.Partition(); k >= 0 {
-		return sh.f.target.WithPartition(k % partitions)
+	if _, k := sh.name.Partition(); k >= 0 {
+		return sh.target.WithPartition(k % partitions)
 	}
-	return sh.f.target.WithPartition(sh.id.Partition % partitions)
+	return sh.target.WithPartition(sh.shard.Partition % partitions)
 }
 
 // fromPartition reports whether the source is a partition of a local topic. Its
 // messages are not divided by key: they all go to one cloud partition, in order.
 func (sh *sharder) fromPartition() bool {
-	_, k := sh.f.name.Partition()
+	_, k := sh.name.Partition()
 	return k >= 0
 }
 
@@ -49,11 +51,11 @@ func (sh *sharder) fromPartition() bool {
 // itself. ok is false for the target of an earlier configuration.
 func (sh *sharder) partitionOf(topic string) (k int, ok bool) {
 	name, err := edge.ParseTopicName(topic)
-	if err != nil || name == sh.f.target {
+	if err != nil || name == sh.target {
 		return -1, err == nil
 	}
 	base, k := name.Partition()
-	return k, base == sh.f.target
+	return k, base == sh.target
 }
 
 // obsolete reports whether a cloud topic that was planned for must not be written
@@ -74,11 +76,6 @@ func (sh *sharder) firstTarget(stored *plan.Plan) string {
 	return sh.cloudTopic(sh.assignment.Partitions()).String()
 }
 
-// subscription returns the name of the shard's subscription.
-func (f *forwarder) subscription() string {
-	return f.key().subscription(f.sharder.id)
-}
-
 func (k topicCursorKey) subscription(id shard.ID) string {
 	return route.SubscriptionPrefix + k.cursor + id.Suffix()
 }
@@ -91,7 +88,7 @@ func (sh *sharder) fetchPartitionCount(topic string) (int, error) {
 	if _, ok := sh.partitionOf(topic); !ok {
 		return n, nil
 	}
-	count, err := sh.f.up.pool.PartitionCount(sh.f.target.String())
+	count, err := sh.link.pool.PartitionCount(sh.target.String())
 	if err != nil {
 		return n, err
 	}
@@ -105,16 +102,15 @@ func (sh *sharder) setPartitionCount(n int, now time.Time) {
 	assignment.SetPartitions(n)
 	if sh.fromPartition() {
 		// Unconfirmed messages are resent to their old partition, which deduplicates them.
-		sh.f.planner.Load(sh.f.planner.Plan, sh.f.up.opts.EdgeID, sh.cloudTopic(n).String())
+		sh.planner.Load(sh.planner.Plan, sh.link.opts.EdgeID, sh.cloudTopic(n).String())
 		return
 	}
 	last := assignment.Current().Last()
 	width := sh.affordableWidth(min(n, shard.MaxPartitions), last.Width())
 	repartition := assignment.BeginRepartition(width)
-	sh.f.planner.Retarget(sh.cloudTopic(n).String())
+	sh.planner.Retarget(sh.cloudTopic(n).String())
 	if repartition {
-		sh.f.up.opts.Logger.Info("cloud topic is partitioned; forwarding each partition separately",
-			"topic", sh.f.name.String(), "route", sh.f.route.Name, "target", sh.f.target.String(), "partitions", n)
+		sh.logger().Info("cloud topic is partitioned; forwarding each partition separately", "target", sh.target.String(), "partitions", n)
 		for _, other := range sh.siblings() {
 			other.requestStop()
 		}
@@ -123,37 +119,28 @@ func (sh *sharder) setPartitionCount(n int, now time.Time) {
 	if last.Partitions != width {
 		sh.changeLayout(&shard.Range{Lane: last.Lane, Partitions: width}, "the partition count of the cloud topic changed")
 	}
-	sh.f.retryAt = now.Add(sh.f.up.opts.BackoffMin)
+	sh.retry.at = now.Add(sh.link.opts.BackoffMin)
 }
 
 // affordableWidth returns how many cloud partitions to divide the topic among: the wanted
 // number, or the current one if limits.memory has no room for a forwarder for each. Half of
 // the room is kept for new topics.
 func (sh *sharder) affordableWidth(wanted, current int) int {
-	used, limit := sh.f.up.broker.Memory().Forwarding().Usage()
-	if wanted <= current || used+int64(wanted-current)*sh.f.memoryBytes() <= limit/2 {
+	used, limit := sh.link.broker.Memory().Forwarding().Usage()
+	if wanted <= current || used+int64(wanted-current)*sh.memoryBytes() <= limit/2 {
 		return wanted
 	}
-	sh.f.up.opts.Logger.Warn("not enough memory to use all partitions of the cloud topic; raise limits.memory",
-		"topic", sh.f.name.String(), "target", sh.f.target.String(), "partitions", wanted, "using", current)
+	sh.link.opts.Logger.Warn("not enough memory to use all partitions of the cloud topic; raise limits.memory",
+		"topic", sh.name.String(), "target", sh.target.String(), "partitions", wanted, "using", current)
 	return current
-}
-
-// onPartitionsChanged applies a partition count from checkPartitions. It closes the producer if the
-// shard's cloud topic changes.
-func (sh *sharder) onPartitionsChanged(n int, now time.Time) {
-	if sh.f.sender.producer != nil && sh.cloudTopic(n).String() != sh.f.planner.Plan.Target {
-		sh.f.sender.closeProducer()
-	}
-	sh.setPartitionCount(n, now)
 }
 
 // siblings returns the forwarders of all shards of this topic and route, including this one.
 func (sh *sharder) siblings() (all []*forwarder) {
-	sh.f.up.mu.Lock()
-	defer sh.f.up.mu.Unlock()
-	for key, other := range sh.f.up.forwardersByKey {
-		if key.cursor == sh.f.cursor && key.topic == sh.f.name {
+	sh.up.mu.Lock()
+	defer sh.up.mu.Unlock()
+	for key, other := range sh.up.forwardersByKey {
+		if key.cursor == sh.cursorID && key.topic == sh.name {
 			all = append(all, other)
 		}
 	}
@@ -164,15 +151,15 @@ func (sh *sharder) siblings() (all []*forwarder) {
 // two batches.
 func (sh *sharder) openLiveLane() {
 	l := sh.assignment.Current()
-	if last := l.Last(); sh.f.route.Order != OrderLiveFirst || sh.id != (shard.ID{Lane: last.Lane}) || sh.f.topic == nil {
+	if last := l.Last(); sh.route.Order != OrderLiveFirst || sh.shard != (shard.ID{Lane: last.Lane}) || sh.cursor.topic == nil {
 		return
 	}
-	if n := l.Count(sh.id, sh.f.planner.Plan.Next, nextIndex(sh.f.topic)); n < uint64(2*sh.f.up.opts.BatchMessages) {
+	if n := l.Count(sh.shard, sh.planner.Plan.Next, nextIndex(sh.cursor.topic)); n < uint64(2*sh.link.opts.BatchMessages) {
 		return
 	}
 	taken := map[int]bool{}
 	for _, other := range sh.siblings() {
-		taken[other.sharder.id.Lane] = true
+		taken[other.shard.Lane] = true
 	}
 	if lane := sh.assignment.FreeLane(taken); lane >= 0 {
 		sh.changeLayout(&shard.Range{Lane: lane, Partitions: l.Last().Partitions}, "new messages are sent ahead of the backlog")
@@ -184,57 +171,50 @@ func (sh *sharder) openLiveLane() {
 // shards get their subscriptions first, so that their messages are retained. The layout is durable
 // before any message is sent under it.
 func (sh *sharder) changeLayout(to *shard.Range, reason string) {
-	topic, assignment := sh.f.topic, sh.assignment
+	topic, assignment := sh.cursor.topic, sh.assignment
 	if topic == nil || !assignment.TryLock() {
 		return
 	}
-	log := sh.f.up.opts.Logger.With("topic", sh.f.name.String(), "route", sh.f.route.Name)
-	sh.f.up.wg.Go(func() {
+	log := sh.logger()
+	sh.link.wg.Go(func() {
 		defer func() {
 			assignment.Unlock()
 			for _, other := range sh.siblings() { // they may be waiting for the layout, or need to retry
-				other.wake()
+				other.mailbox.wake()
 			}
 		}()
 		if to != nil {
-			if err := sh.f.up.assignments.createCursors(topic, sh.f.key(), *to, edge.Latest); err != nil {
+			if err := sh.up.assignments.createCursors(topic, sh.key(), *to, edge.Latest); err != nil {
 				log.Warn("failed to create shard subscriptions; retrying later", "err", err)
 				return
 			}
 		}
 		assignment.Stage(to, nextIndex(topic))
-		if !sh.f.up.assignments.save(sh.f.key(), assignment) {
+		if !sh.up.assignments.save(sh.key(), assignment) {
 			return // the uplink is stopping; the staged messages stay unsent
 		}
 		assignment.ApplyStaged()
 		if to != nil {
 			log.Info("shard layout changed: "+reason, "lane", to.Lane, "partitions", to.Partitions, "from", to.From)
 		}
-		sh.f.up.requestRescan()
+		sh.up.requestRescan()
 	})
-}
-
-func (f *forwarder) key() topicCursorKey { return topicCursorKey{cursor: f.cursor, topic: f.name} }
-
-// finished reports whether the shard has no messages left and will get no more.
-func (sh *sharder) finished() bool {
-	return sh.id != (shard.ID{}) && sh.f.consumer != nil && sh.f.planner.Window.Empty() && len(sh.f.reader.undecoded)+len(sh.f.assembler.chunks) == 0 && !sh.assignment.Current().Uses(sh.id)
 }
 
 // removeStaleCursors deletes the subscriptions of shards that finished just before the last
 // shutdown.
 func (sh *sharder) removeStaleCursors() {
-	topic, assignment := sh.f.topic, sh.assignment
-	if sh.id != (shard.ID{}) || !assignment.TryLock() {
+	topic, assignment := sh.cursor.topic, sh.assignment
+	if sh.shard != (shard.ID{}) || !assignment.TryLock() {
 		return
 	}
 	wanted := map[string]bool{}
 	for _, id := range assignment.Shards() {
-		wanted[sh.f.key().subscription(id)] = true
+		wanted[sh.key().subscription(id)] = true
 	}
 	var stale []string
 	for name := range topic.Stats().Subscriptions {
-		if strings.HasPrefix(name, route.SubscriptionPrefix+sh.f.cursor+"/") && !wanted[name] {
+		if strings.HasPrefix(name, route.SubscriptionPrefix+sh.cursorID+"/") && !wanted[name] {
 			stale = append(stale, name)
 		}
 	}
@@ -242,7 +222,7 @@ func (sh *sharder) removeStaleCursors() {
 		assignment.Unlock()
 		return
 	}
-	sh.f.up.wg.Go(func() {
+	sh.link.wg.Go(func() {
 		defer assignment.Unlock()
 		for _, name := range stale {
 			sh.removeCursor(topic, name)
@@ -251,47 +231,29 @@ func (sh *sharder) removeStaleCursors() {
 }
 
 func (sh *sharder) removeCursor(t *topic.Topic, name string) {
-	err := t.Subscriptions().DeleteSystem(sh.f.up.run, name)
-	if err != nil && !errors.Is(err, edge.ErrSubscriptionNotFound) && sh.f.up.run.Err() == nil {
-		sh.f.up.opts.Logger.Warn("failed to delete an unused shard subscription; it retains messages until the next start",
-			"topic", sh.f.name.String(), "subscription", name, "err", err)
+	err := t.Subscriptions().DeleteSystem(sh.link.run, name)
+	if err != nil && !errors.Is(err, edge.ErrSubscriptionNotFound) && sh.link.run.Err() == nil {
+		sh.link.opts.Logger.Warn("failed to delete an unused shard subscription; it retains messages until the next start",
+			"topic", sh.name.String(), "subscription", name, "err", err)
 	}
-}
-
-// Cursor updates for entries of other shards are batched, because each would cost a write.
-const (
-	skipInterval = time.Second
-	maxSkipped   = 256
-)
-
-// skip counts an entry that has no messages for this shard.
-func (f *forwarder) skip(now time.Time) {
-	if f.skipped++; f.skipAt.IsZero() {
-		f.skipAt = now.Add(skipInterval)
-	}
-}
-
-// skippedDue reports whether the cursor should now advance past the skipped entries.
-func (f *forwarder) skippedDue() bool {
-	return f.ackUpTo != nil && (f.skipped >= maxSkipped || f.sharder.assignment.Unsharded() || !f.skipAt.IsZero() && !f.now.Before(f.skipAt))
 }
 
 // checkPartitions refreshes the target's partition count in the background when that is due.
 func (sh *sharder) checkPartitions(now time.Time) {
-	if sh.f.sender.producer == nil || sh.id.Partition > 0 || sh.checkAt.IsZero() || now.Before(sh.checkAt) || sh.f.sender.opening {
+	if sh.shard.Partition > 0 || sh.checkAt.IsZero() || now.Before(sh.checkAt) {
 		return
 	}
-	sh.checkAt = now.Add(sh.f.up.opts.PartitionCheckInterval)
+	sh.checkAt = now.Add(sh.link.opts.PartitionCheckInterval)
 	known := sh.assignment.Partitions()
 	if known == 0 {
 		sh.checkAt = time.Time{}
 		return
 	}
-	target, consumer := sh.f.planner.Plan.Target, sh.f.consumer
+	target, consumer := sh.planner.Plan.Target, sh.cursor.consumer
 	partial := !sh.fromPartition() && sh.assignment.Width() < min(known, shard.MaxPartitions) // see affordableWidth
-	sh.f.up.wg.Go(func() {
+	sh.link.wg.Go(func() {
 		if n, err := sh.fetchPartitionCount(target); err == nil && (n != known || partial) {
-			sh.f.post(event{kind: partitionsChanged, consumer: consumer, partitions: n})
+			sh.mailbox.post(event{kind: partitionsChanged, consumer: consumer, partitions: n})
 		}
 	})
 }
@@ -354,12 +316,6 @@ func (a *assignmentStore) get(key topicCursorKey, target edge.TopicName) *shard.
 	return assignment
 }
 
-// nextIndex returns the index that the next message of t will get.
-func nextIndex(t *topic.Topic) uint64 {
-	open := t.Ledgers().Open
-	return uint64(open.MessagesBefore + open.Messages)
-}
-
 // createCursors creates the missing subscriptions for the shards of a range.
 func (a *assignmentStore) createCursors(t *topic.Topic, key topicCursorKey, st shard.Range, at edge.Position) error {
 	defer a.u.cursors.Invalidate(key.topic) // an edit may have suspended the other shards
@@ -387,18 +343,6 @@ func (a *assignmentStore) save(key topicCursorKey, assignment *shard.Assignment)
 		if !sleep(a.u.run, saveRetryDelay) {
 			return false
 		}
-	}
-}
-
-// sleep waits for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
 

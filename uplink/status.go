@@ -123,7 +123,7 @@ func (u *Uplink) Status() Status {
 		st.Downlinks = append(st.Downlinks, d)
 		st.consider(d.State, d.Reason, d.Since.Time)
 	}
-	if st.Deferred = int(u.admission.deferred.Load()); st.Deferred > 0 && severity(st.State) < severity(api.Paused) {
+	if st.Deferred = int(u.deferred.Load()); st.Deferred > 0 && severity(st.State) < severity(api.Paused) {
 		st.State, st.Reason, st.Since = api.Waiting, deferredReason(st.Deferred), time.Time{}
 	}
 	st.DataCap, st.Uncounted = u.dataCapStatus(st.Topics), u.uncounted(st.Topics)
@@ -230,7 +230,7 @@ func (u *Uplink) topicStatus() []TopicStatus {
 		return cmp.Or(strings.Compare(a.route.Name, b.route.Name), a.name.Compare(b.name))
 	})
 	for i, f := range forwarders {
-		t := f.reporter.status()
+		t := f.status()
 		if i > 0 && f.key() == forwarders[i-1].key() {
 			all[len(all)-1].join(&t)
 		} else {
@@ -265,21 +265,6 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	}
 	if outranks(other.State, other.Since.Time, t.State, t.Since.Time) {
 		t.State, t.Reason, t.Since, t.RetrySeconds = other.State, other.Reason, other.Since, other.RetrySeconds
-	}
-}
-
-// stateChanged records the last error, and calls Options.OnStateChange if a topic or downlink has
-// entered or left a failure state.
-func (u *Uplink) stateChanged(state, old api.State, name edge.TopicName, reason string, attrs ...any) {
-	if state.Failing() && reason != "" {
-		u.lastError.Store(&LastError{u.opts.Clock(), name.String(), reason})
-	}
-	if state == old || !state.Failing() && !old.Failing() {
-		return
-	}
-	u.opts.Logger.Debug("uplink state changed", append(attrs, "reason", reason, "state", string(state))...)
-	if u.opts.OnStateChange != nil {
-		u.opts.OnStateChange()
 	}
 }
 
@@ -427,7 +412,7 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 		if !wanted {
 			continue
 		}
-		t := f.reporter.status()
+		t := f.status()
 		counted[topicRoute{topic: f.name, route: f.route.Name}] = t.counted
 		if t.counted && t.Backlog == 0 {
 			continue

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,64 +16,41 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/uplink/internal/binding"
-	"wayside/uplink/internal/datacap"
 	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/downlink"
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 	"wayside/uplink/internal/shard"
-	"wayside/wire"
 )
 
 // Uplink forwards local topics to the cloud and runs the downlinks.
 type Uplink struct {
-	deleted deletedLosses
+	link
 
-	opts           Options
 	routes         atomic.Pointer[route.Table]
 	cursors        binding.Set
-	pool           *remote.Pool
 	downlinks      []*downlink.Worker
-	heldBytes      atomic.Int64      // sum of forwarder.heldBytes
-	overdraft      *memory.Overdraft // see forwarder.holdsOverdraft
-	limiter        *rate.Limiter
-	dataCap        *datacap.Controller
-	window         *flow.SharedWindow
-	entries        *remote.EntryReader // set by Start
-	deadLetters    *dlq.Queue          // set by Start
-	downlinkConfig *downlink.Config    // set by Start
-	lastError      atomic.Pointer[LastError]
+	deadLetters    *dlq.Queue             // Start sets it
+	downlinkConfig *downlink.Config       // Start sets it
 	bindFailure    atomic.Pointer[string] // why the last scan could not apply the routes to a topic, or nil
-	unpacker       wire.BatchReader
-	oversized      oversizedQueue
-	broker         *broker.Broker // set by Start
+	deferred       atomic.Int64           // the number of topics that wait for memory
+	deleted        deletedLosses
 
-	run      context.Context // canceled when the uplink stops
-	stop     context.CancelFunc
-	abort    chan struct{} // closed when Close stops waiting for receipts
-	wg       *taskGroup
-	attaches chan struct{} // semaphore, see concurrentAttaches
-	rescan   chan struct{} // capacity one; see requestRescan
-
+	stop      context.CancelFunc // it cancels run
+	abort     chan struct{}      // it is closed when Close stops waiting for receipts
 	abortOnce sync.Once
-
-	slots       slotPool
-	slotsLogged sync.Once     // logs that topics have to wait for a slot
-	succeeded   chan struct{} // capacity one: a topic got its first receipt, or its first after a failure
-
-	readBacks chan struct{} // semaphore, see maxReadBacks
-
-	exclusive chan struct{} // capacity one; held by runExclusive
+	attaches  chan struct{} // a semaphore; see concurrentAttaches
+	rescan    chan struct{} // capacity one; see requestRescan
+	exclusive chan struct{} // a semaphore of one; see runExclusive
 
 	mu              sync.Mutex
 	forwardersByKey map[topicCursorKey]*forwarder
-	totals          map[topicCursorKey]*counters // by topic and cursor; they outlive forwarders
-	limits          map[string]*rate.Limiter     // by route name
+	totals          map[topicCursorKey]*counters // the counters of each topic and cursor, which outlive forwarders
+	limits          map[string]*rate.Limiter     // the limiter of each route
 	pauses          pauseSet
 	gapError        string // why gap records cannot be sent, or ""
 	ended           bool   // no more goroutines may start
-	admission       admission
 	assignments     assignmentStore
 }
 
@@ -96,10 +75,12 @@ func New(o Options) (*Uplink, error) {
 	if err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	u := &Uplink{opts: o, abort: make(chan struct{}), forwardersByKey: map[topicCursorKey]*forwarder{}, totals: map[topicCursorKey]*counters{}, limits: map[string]*rate.Limiter{},
-		wg: newTaskGroup(), attaches: make(chan struct{}, concurrentAttaches), rescan: make(chan struct{}, 1), exclusive: make(chan struct{}, 1),
-		succeeded: make(chan struct{}, 1)}
-	u.readBacks = make(chan struct{}, maxReadBacks)
+	u := &Uplink{
+		abort: make(chan struct{}), attaches: make(chan struct{}, concurrentAttaches),
+		rescan: make(chan struct{}, 1), exclusive: make(chan struct{}, 1),
+		forwardersByKey: map[topicCursorKey]*forwarder{}, totals: map[topicCursorKey]*counters{}, limits: map[string]*rate.Limiter{},
+	}
+	u.link = link{opts: o, wg: newTaskGroup(), readBacks: make(chan struct{}, maxReadBacks), succeeded: make(chan struct{}, 1)}
 	u.slots.limit = o.MaxProducers
 	u.routes.Store(t)
 	if u.pauses, err = loadPauses(o.Store); err != nil {
@@ -111,7 +92,7 @@ func New(o Options) (*Uplink, error) {
 	if u.dataCap, err = u.newDataCap(len(t.Downlinks)); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	u.admission.u, u.assignments.u = u, u
+	u.assignments.u = u
 	u.cursors.Routes, u.cursors.Logger, u.cursors.Forget = u.routes.Load, o.Logger, u.assignments.forget
 	u.cursors.Unpause = func(ctx context.Context, route string) error { return u.setPause(ctx, route, nil) }
 	u.run, u.stop = context.WithCancel(context.Background())
@@ -177,14 +158,14 @@ func (u *Uplink) watch() {
 			for _, b := range bindings {
 				switch key := (topicCursorKey{cursor: b.ID, topic: name}); {
 				case b.Rule == nil:
-				case !u.admission.admits(key):
+				case !u.admits(key):
 					deferred, first = deferred+1, cmp.Or(first, name)
 				case !u.startTopic(t, b.Rule, key):
 					return
 				}
 			}
 		}
-		u.admission.setDeferred(deferred, first)
+		u.setDeferred(deferred, first)
 		if before := u.bindFailure.Swap(failure); failure != nil && before == nil {
 			u.opts.Logger.Error("a topic is not forwarded; retrying", "reason", *failure)
 		}
@@ -199,6 +180,41 @@ func (u *Uplink) watch() {
 		case <-u.run.Done():
 			return
 		}
+	}
+}
+
+// A forwarder keeps its topic loaded, and a route can match more stored topics than fit into
+// limits.memory. Those beyond the limit are deferred: they get their subscription, which retains
+// their messages on disk, but no forwarder until memory is free.
+
+// deferredReason describes n deferred topics.
+func deferredReason(n int) string {
+	return fmt.Sprintf("%d routed topic(s) do not fit into limits.memory and are not forwarded; their messages are kept on disk; "+
+		"raise limits.memory, narrow the routes, or delete topics or subscriptions", n)
+}
+
+// admits reports whether a topic has forwarders on a route already, or there is memory for them.
+func (u *Uplink) admits(key topicCursorKey) bool {
+	u.mu.Lock()
+	running, assignment := u.forwardersByKey[key] != nil, u.assignments.byKey[key]
+	u.mu.Unlock()
+	if running {
+		return true
+	}
+	shards := 1
+	if assignment != nil {
+		shards = len(assignment.Shards())
+	}
+	return u.broker.Memory().FitsForwarding(int64(shards) * forwarderBytes)
+}
+
+// setDeferred records the number of deferred topics, and logs when it changes from or to zero.
+func (u *Uplink) setDeferred(n int, first edge.TopicName) {
+	switch before := u.deferred.Swap(int64(n)); {
+	case n > 0 && before == 0:
+		u.opts.Logger.Warn(deferredReason(n), "first_topic", first.String())
+	case n == 0 && before > 0:
+		u.opts.Logger.Info("all routed topics fit into limits.memory again")
 	}
 }
 
@@ -264,7 +280,7 @@ func (u *Uplink) register(t *route.Table, key topicCursorKey, f *forwarder) bool
 	if u.totals[all] == nil {
 		u.totals[all] = &counters{}
 	}
-	f.counters, f.limiter = u.totals[all], u.limits[f.route.Name]
+	f.counters, f.sender.limiter = u.totals[all], u.limits[f.route.Name]
 	f.paused.Store(u.pauses.pausedSince(f.route.Name) != nil)
 	f.memory = u.broker.ChargeForwarding(f.memoryBytes())
 	u.forwardersByKey[key] = f
@@ -275,7 +291,7 @@ func (u *Uplink) register(t *route.Table, key topicCursorKey, f *forwarder) bool
 func (u *Uplink) unregister(f *forwarder, deleted bool) {
 	f.cancel()
 	all := f.key()
-	key := topicCursorKey{all.cursor, all.topic, f.sharder.id}
+	key := topicCursorKey{all.cursor, all.topic, f.shard}
 	u.mu.Lock()
 	if u.forwardersByKey[key] == f {
 		delete(u.forwardersByKey, key)
@@ -294,9 +310,9 @@ func (u *Uplink) unregister(f *forwarder, deleted bool) {
 	u.mu.Unlock()
 	u.cursors.Invalidate(f.name) // f may have created a subscription since an edit
 	if deleted {
-		u.assignments.remove(all, f.sharder.assignment)
-	} else if left == 0 && f.sharder.assignment.Repartitioning() && !u.stopping() {
-		u.wg.Go(func() { u.assignments.repartition(all, f.sharder.assignment) })
+		u.assignments.remove(all, f.assignment)
+	} else if left == 0 && f.assignment.Repartitioning() && !u.stopping() {
+		u.wg.Go(func() { u.assignments.repartition(all, f.assignment) })
 		return
 	}
 	u.requestRescan()
@@ -310,19 +326,14 @@ func (u *Uplink) requestRescan() {
 	}
 }
 
-// start starts the goroutine of f if needed is set, unless the uplink is closed.
-func (u *Uplink) start(f *forwarder, needed bool) {
-	if !needed {
-		return
-	}
+// start starts the goroutine of f, unless the uplink is closed.
+func (u *Uplink) start(f *forwarder) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if !u.ended {
 		u.wg.Go(f.loop)
 	}
 }
-
-func (u *Uplink) stopping() bool { return u.run.Err() != nil }
 
 // aborted reports whether Close has stopped waiting for receipts.
 func (u *Uplink) aborted() bool {
@@ -337,11 +348,7 @@ func (u *Uplink) aborted() bool {
 func (u *Uplink) forwarders() []*forwarder {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	all := make([]*forwarder, 0, len(u.forwardersByKey))
-	for _, f := range u.forwardersByKey {
-		all = append(all, f)
-	}
-	return all
+	return slices.AppendSeq(make([]*forwarder, 0, len(u.forwardersByKey)), maps.Values(u.forwardersByKey))
 }
 
 // Close stops sending, waits for outstanding receipts until ctx ends, saves the plans and
@@ -350,7 +357,7 @@ func (u *Uplink) forwarders() []*forwarder {
 func (u *Uplink) Close(ctx context.Context) error {
 	u.stop()
 	for _, f := range u.forwarders() {
-		f.wake()
+		f.mailbox.wake()
 	}
 	done := make(chan struct{})
 	go func() {

@@ -3,6 +3,7 @@ package uplink
 import (
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -93,4 +94,33 @@ func TestClockStepEndsBackoff(t *testing.T) {
 	fx.cloud.set(func() { fx.cloud.deny = "" })
 	ahead.Store(int64(time.Hour))
 	fx.expect("out-a", 1)
+}
+
+// A sync.WaitGroup panics in this situation.
+func TestTaskGroupAllowsGoDuringWait(t *testing.T) {
+	g := newTaskGroup()
+	stop := make(chan struct{})
+	var both sync.WaitGroup
+	for range 2 {
+		both.Go(func() {
+			for {
+				select {
+				case <-stop:
+					return
+				default:
+					g.Go(func() {})
+				}
+			}
+		})
+	}
+	for range 1000 {
+		g.Wait()
+	}
+	close(stop)
+	both.Wait()
+	ended := false
+	g.Go(func() { ended = true })
+	if g.Wait(); !ended {
+		t.Error("Wait returned before the goroutine finished")
+	}
 }
