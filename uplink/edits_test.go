@@ -71,6 +71,7 @@ func (fx *fixture) expectRange(topic string, from, to int) {
 }
 
 func TestEditedRouteKeepsCursorAndProducerName(t *testing.T) {
+	t.Parallel()
 	byReloadAndRestart(t, func(t *testing.T, restart bool) {
 		fx := newEditFixture(t, Route{From: "*"})
 		n := 0
@@ -90,6 +91,7 @@ func TestEditedRouteKeepsCursorAndProducerName(t *testing.T) {
 }
 
 func TestUnservedCursorKeepsItsBacklogAndCollectsNothing(t *testing.T) {
+	t.Parallel()
 	byReloadAndRestart(t, func(t *testing.T, restart bool) {
 		fx := newEditFixture(t, Route{Name: "r", From: "*"})
 		fx.brokerOptions = func(o *broker.Options) { o.KeepAcked = 0 }
@@ -128,6 +130,7 @@ func TestUnservedCursorKeepsItsBacklogAndCollectsNothing(t *testing.T) {
 }
 
 func TestChangedTargetGetsTheBacklogAndNothingTwice(t *testing.T) {
+	t.Parallel()
 	byReloadAndRestart(t, func(t *testing.T, restart bool) {
 		a, b := Route{Name: "a", From: "t", To: "a"}, Route{Name: "b", From: "public/*/t", To: "b"}
 		fx := newEditFixture(t, a)
@@ -156,6 +159,7 @@ func TestChangedTargetGetsTheBacklogAndNothingTwice(t *testing.T) {
 
 // An earlier build gave a narrowed route a second cursor, and left the first behind.
 func TestSecondCursorForOneTargetIsDeleted(t *testing.T) {
+	t.Parallel()
 	for _, from := range []string{"t", "*", "public/*/t"} {
 		fx := newEditFixture(t, Route{From: "*"})
 		fx.publish("t", 0, 5)
@@ -197,6 +201,7 @@ func (fx *fixture) storedCursor(topic, id string, change func(edge.Log)) edge.Cu
 }
 
 func TestRenamedRouteStaysPaused(t *testing.T) {
+	t.Parallel()
 	byReloadAndRestart(t, func(t *testing.T, restart bool) {
 		fx := newEditFixture(t, Route{From: "*"})
 		if err := fx.up.Pause(fx.context(), "any"); err != nil {
@@ -218,6 +223,7 @@ func TestRenamedRouteStaysPaused(t *testing.T) {
 }
 
 func TestRecreatedTopicGetsOneCursorAfterAnEdit(t *testing.T) {
+	t.Parallel()
 	fx := newEditFixture(t, Route{From: "*"})
 	fx.publish("t", 0, 3)
 	fx.awaitCursors("t", "any=0")
@@ -234,6 +240,7 @@ func TestRecreatedTopicGetsOneCursorAfterAnEdit(t *testing.T) {
 // Edits meet backlogs, sends in flight, lanes, partitions and outages. The broker keeps acknowledged messages, so
 // those that are published without a route arrive too.
 func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
+	t.Parallel()
 	layouts := [][]Route{
 		{{From: "*"}}, {{From: "a"}}, {{From: "b"}, {From: "a"}}, {{From: "a"}, {From: "*"}}, nil,
 		{{Name: "a", From: "b"}, {Name: "b", From: "a"}}, {{Name: "any", From: "b"}},

@@ -60,6 +60,7 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 
 // A cursor that is behind a deleted route cannot take over its target, and the effects must say so.
 func TestEffectsAccountForADeletedRoute(t *testing.T) {
+	t.Parallel()
 	right, typo := Route{From: "t", To: "right"}, Route{From: "t", To: "typo"}
 	fx := newEditFixture(t, right)
 	fx.setOutage(true)
@@ -106,6 +107,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 }
 
 func TestRouteThatReturnsAfterItsDeletionRepeatsNothing(t *testing.T) {
+	t.Parallel()
 	r := Route{From: "t", Provenance: ProvenanceNone}
 	fx := newEditFixture(t, r)
 	fx.publish("t", 0, 5)
@@ -138,6 +140,7 @@ func (s unreadableCursors) Cursors(name edge.TopicName) (map[string]edge.CursorS
 
 // An error of Effects refuses a start or a reload, so one topic must not cause one.
 func TestEffectsPassOverAnUnreadableTopic(t *testing.T) {
+	t.Parallel()
 	for _, cause := range []error{edge.ErrCorrupt, edge.ErrClosed, edge.ErrStorage} {
 		fx := newEditFixture(t, Route{From: "*"})
 		for _, topic := range []string{"bad", "good"} {
@@ -155,6 +158,7 @@ func TestEffectsPassOverAnUnreadableTopic(t *testing.T) {
 }
 
 func TestTopicWithUnreadableCursorsIsAProblem(t *testing.T) {
+	t.Parallel()
 	fx := newEditFixture(t, Route{From: "*"})
 	fx.publish("bad", 0, 1)
 	fx.awaitCursors("bad", "any=0")

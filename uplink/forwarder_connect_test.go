@@ -18,6 +18,7 @@ import (
 
 // A refused topic reports the reason and does not block other topics.
 func TestRefusedTopicWaits(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() {
 		fx.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
@@ -57,6 +58,7 @@ func TestTopicsWaitingForFirstAttemptReportConnecting(t *testing.T) {
 }
 
 func TestClosedConnectionsAreRetriedWithBackoff(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
 		o.BackoffMin, o.BackoffMax = 10*time.Millisecond, 300*time.Millisecond
 		o.ReconnectsPerMinute, o.ReconnectWindow = 5, time.Second
@@ -77,6 +79,7 @@ func TestClosedConnectionsAreRetriedWithBackoff(t *testing.T) {
 }
 
 func TestRateLimitCoversAllTopics(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.RateLimit, o.WindowBytes, o.BatchBytes = 20_000, 4_000, 2_000 })
 	begin := time.Now()
 	payload := make([]byte, 900)
@@ -92,6 +95,7 @@ func TestRateLimitCoversAllTopics(t *testing.T) {
 }
 
 func TestStopWaitsForReceipts(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer { return answerNothing }
@@ -116,6 +120,7 @@ func TestStopWaitsForReceipts(t *testing.T) {
 // When credentials or certificates become invalid, one connection retries with a growing backoff,
 // regardless of the number of topics. Three seconds represent five minutes.
 func TestAuthFailuresAreRetriedWithBackoff(t *testing.T) {
+	t.Parallel()
 	const topics = 60
 	for _, fault := range []string{"credentials", "trust"} {
 		t.Run(fault, func(t *testing.T) {
@@ -161,6 +166,7 @@ func TestAuthFailuresAreRetriedWithBackoff(t *testing.T) {
 }
 
 func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
+	t.Parallel()
 	const topics = 10
 	fx := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = 1000*time.Hour, 1000*time.Hour })
 	fx.cloud.set(func() {
@@ -222,6 +228,7 @@ func newProxiedFixture(t *testing.T, hosts func(live string) string) *fixture {
 }
 
 func TestLiveHostIsUsed(t *testing.T) {
+	t.Parallel()
 	silent := silentHost(t)
 	for name, hosts := range map[string]string{
 		"dead first":   deadHost + ",LIVE",
@@ -243,6 +250,7 @@ func TestLiveHostIsUsed(t *testing.T) {
 }
 
 func TestFailoverBetweenHosts(t *testing.T) {
+	t.Parallel()
 	var hosts [2]*wiretest.Proxy
 	fx := newProxiedFixture(t, func(live string) string {
 		hosts = [2]*wiretest.Proxy{proxyTo(t, live), proxyTo(t, live)}
@@ -291,6 +299,7 @@ func TestErrorNamesEveryHost(t *testing.T) {
 
 // A host that completes the handshake but answers no lookup is skipped.
 func TestHostThatCannotServeIsSkipped(t *testing.T) {
+	t.Parallel()
 	fx := newProxiedFixture(t, func(live string) string {
 		broken, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: live})
 		if err != nil {

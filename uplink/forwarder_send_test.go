@@ -18,6 +18,7 @@ import (
 
 // By default a batch has one ordering key, as Key_Shared consumers in the cloud require.
 func TestMixOrderingKeys(t *testing.T) {
+	t.Parallel()
 	const n, run = 60, 15 // run is the number of consecutive messages per key
 	for _, mix := range []bool{false, true} {
 		fx := newFixture(t, func(o *Options) { o.BatchMessages, o.Routes[0].MixOrderingKeys = 10, mix })
@@ -47,6 +48,7 @@ func TestMixOrderingKeys(t *testing.T) {
 // After the edge ID changes, unconfirmed messages are resent under the old producer name, and later
 // ones use the new name.
 func TestEdgeIDChangeWithUnconfirmedBatches(t *testing.T) {
+	t.Parallel()
 	const n = 200
 	var o Options
 	fx := newFixture(t, func(given *Options) {
@@ -76,6 +78,7 @@ func TestEdgeIDChangeWithUnconfirmedBatches(t *testing.T) {
 // After a restart with less memory, the planned batches of all topics exceed the limit. They are
 // sent one after another, and new batches follow the new limits.
 func TestPlannedBatchesDrainAfterLimitsShrink(t *testing.T) {
+	t.Parallel()
 	const topics, wide, n = 12, 200, 600
 	compressor, err := wire.NewZstdEncoder(1 << 16)
 	if err != nil {
@@ -133,6 +136,7 @@ func TestPlannedBatchesDrainAfterLimitsShrink(t *testing.T) {
 
 // Messages larger than half a window do not wait for each other's receipts.
 func TestLargeMessagesArePipelined(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	fx.padding = fx.up.opts.WindowBytes * 9 / 10
 	fx.cloud.set(func() { fx.cloud.onSend = withholdFrom(1) })
@@ -161,6 +165,7 @@ func newSlowLinkFixture(t *testing.T, l *slowLink, change func(*Options)) *fixtu
 
 // Many topics with a backlog queue no more data on a slow link than a single topic may.
 func TestManyTopicsShareOneWindow(t *testing.T) {
+	t.Parallel()
 	const topics, each, window = 25, 30, 24 << 10
 	l := &slowLink{rate: 250_000}
 	fx := newSlowLinkFixture(t, l, func(o *Options) { o.WindowBytes, o.BatchBytes = window, window/6 })
@@ -187,6 +192,7 @@ func TestManyTopicsShareOneWindow(t *testing.T) {
 // The cloud refuses one send and stores those after it. It also denies reading, so the uplink
 // cannot find out which arrived: it must resend them all, and count that.
 func TestRefusedSendIsResentWhenReadBackIsDenied(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 10, 11)
 	fx.awaitDrained("in-a")
@@ -218,6 +224,7 @@ func TestRefusedSendIsResentWhenReadBackIsDenied(t *testing.T) {
 
 // Retrying would cost a backoff for each such message.
 func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLongDelay } })
 	fx.publish("in-a", 0, 1)
@@ -228,6 +235,7 @@ func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
 
 // A send that is not allowed concerns its topic. The link works, so other topics need not wait.
 func TestDisallowedSendDoesNotHoldBackOtherTopics(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerRefusal } })
 	fx.publish("in-a", 0, 1)

@@ -224,6 +224,7 @@ func TestTopicsThatCannotConnectReleaseTheirSlots(t *testing.T) {
 
 // During an outage, large entries of many topics leave memory for local consumers.
 func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
+	t.Parallel()
 	const topics = 40
 	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute })
 	fx.cloud.set(func() { fx.cloud.deny = "not yet" })
@@ -245,6 +246,7 @@ func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 
 // Routed topics stay loaded, so their number is limited before clients run out of memory.
 func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.brokerOptions = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
 	fx.restart(fx.up.opts)
@@ -346,6 +348,8 @@ func TestFiveHundredTopics(t *testing.T) {
 	topics := 500
 	if raceEnabled {
 		topics = 50
+	} else if testing.Short() {
+		topics = 150
 	}
 	fx := newFixture(t, func(o *Options) {
 		o.Routes, o.IdleTimeout = nil, 500*time.Millisecond
@@ -395,7 +399,7 @@ func (c *lineCounter) Write(b []byte) (int, error) {
 // Topics that are refused for an hour, scaled to four seconds, are retried rarely. Neither the log
 // nor memory grows with the attempts.
 func TestLongRefusalKeepsLogAndMemoryBounded(t *testing.T) {
-	const each, short, hour = 10, 300 * time.Millisecond, 12 * 300 * time.Millisecond // short represents five minutes
+	const each, short, hour = 10, 120 * time.Millisecond, 12 * 120 * time.Millisecond // short represents five minutes
 	reasons := map[string]pulsarpb.ServerError{
 		"forbidden": pulsarpb.ServerError_AuthorizationError, "full": pulsarpb.ServerError_ProducerBlockedQuotaExceededException,
 		"fenced": pulsarpb.ServerError_ProducerFenced, "terminated": pulsarpb.ServerError_TopicTerminatedError,

@@ -117,6 +117,7 @@ func TestNullAndEmptyValuesStayDistinct(t *testing.T) {
 }
 
 func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
+	t.Parallel()
 	fx := newSchemaFixture(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
 	version := fx.addSchema("in-a", 1, "")
 	cases := []struct {
@@ -168,6 +169,7 @@ func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
 }
 
 func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = CompressionLZ4 })
 	var sent []*pulsarpb.MessageMetadata
 	for i, meta := range []*pulsarpb.MessageMetadata{
@@ -203,6 +205,7 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 }
 
 func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
+	t.Parallel()
 	fx := newSchemaFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.maxMessageSize = 1 << 20 })
 	large := bytes.Repeat([]byte(`{"celsius":21.5},`), 6_200_000/17)
@@ -219,6 +222,7 @@ func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
 }
 
 func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.MaxUncompressedSize = 1 << 20 })
 	fx.cloud.set(func() { fx.cloud.maxMessageSize = 2000 })
 	long := []*pulsarpb.KeyValue{local.Property("long", strings.Repeat("x", 3000))}
@@ -246,6 +250,7 @@ func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 }
 
 func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
+	t.Parallel()
 	for _, refusal := range []string{
 		"org.apache.avro.AvroTypeException: Non-numeric default value for long: null",
 		"java.lang.StackOverflowError",
@@ -278,6 +283,7 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 }
 
 func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
+	t.Parallel()
 	fx := newSchemaFixture(t, nil)
 	failures := 5
 	fx.cloud.set(func() {
@@ -297,6 +303,7 @@ func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
 
 // The official client caches schema versions by the definition's text alone.
 func TestSchemasWithEqualTextKeepTheirOwnVersions(t *testing.T) {
+	t.Parallel()
 	fx := newSchemaFixture(t, nil)
 	for i, version := range [][]byte{fx.addSchema("in-a", 1, ""), nil, fx.addSchema("in-a", 8, ""), fx.addSchema("in-a", 2, "same"), fx.addSchema("in-a", 4, "same")} {
 		fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, fmt.Append(nil, i))
@@ -323,6 +330,7 @@ func (v failingValues) ScanValues(from string, visit func(string, []byte) bool) 
 }
 
 func TestUnreadableSchemaHoldsMessageBack(t *testing.T) {
+	t.Parallel()
 	var failing atomic.Bool
 	fx := newFixture(t, nil)
 	fx.wrapStore = func(s edge.Store) edge.Store { return failingValues{s, &failing} }
@@ -365,6 +373,7 @@ func TestHugeBatchIsNotDecodedAtOnce(t *testing.T) {
 }
 
 func TestHugeBatchResumesAfterCrash(t *testing.T) {
+	t.Parallel()
 	const n = 5000
 	fx := newFixture(t, nil)
 	var first *fakeConn // the cloud may still be reading its sends after the crash
@@ -423,6 +432,7 @@ func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 // The topic that holds the large entry must not wait for a producer slot that is held by a topic
 // which waits for the memory. Only the receipt timeout would end that wait.
 func TestLargeEntriesDrainWithoutTimeouts(t *testing.T) {
+	t.Parallel()
 	const topics, size = 4, 4 << 20
 	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.Routes[0].Compression = time.Hour, CompressionZstd })
 	if err := fx.up.Pause(t.Context(), ""); err != nil {

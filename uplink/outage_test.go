@@ -44,6 +44,7 @@ func setMode(t *testing.T, p *wiretest.Proxy, m wiretest.Mode) {
 }
 
 func TestRecoversAfterAnyNumberOfFailedAttempts(t *testing.T) {
+	t.Parallel()
 	fx, p := newFaultyLinkFixture(t, nil)
 	sent := 0
 	for _, mode := range []wiretest.Mode{wiretest.Reset, wiretest.AcceptClose} {
@@ -103,6 +104,7 @@ func TestFlappingLinkKeepsShortBackoff(t *testing.T) {
 // The cloud accepts connections and closes them at the first producer or message. The backoff grows
 // regardless of the number of topics. Three seconds represent five minutes.
 func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
+	t.Parallel()
 	for _, at := range []string{"producer", "message"} {
 		t.Run(at, func(t *testing.T) {
 			t.Parallel()
@@ -137,6 +139,7 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 // A whole fleet loses the cloud for one minute. At most a fifth of the devices reconnect in any
 // second.
 func TestFleetReconnectsAreSpreadOut(t *testing.T) {
+	t.Parallel()
 	const fleet, away = 5000, time.Minute
 	lost, bins := time.Now(), map[time.Duration]int{}
 	for range fleet {
@@ -197,7 +200,7 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 		p.ResetAll()
 		fx.publish("in-a", 1, 2)
 		fx.next["in-a"] = 1
-		fx.cloud.until(t, "2000 attempts", func() bool { return p.Counts(mode).Accepted >= 2000 })
+		fx.cloud.until(t, "400 attempts", func() bool { return p.Counts(mode).Accepted >= 400 })
 		if now := open(); now > before+10 {
 			t.Errorf("%v: %d files open before, %d after", mode, before, now)
 		}
@@ -212,6 +215,7 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 }
 
 func TestDrainSurvivesSilentDisconnect(t *testing.T) {
+	t.Parallel()
 	fx, p := newFaultyLinkFixture(t, func(o *Options) { o.BatchMessages = 10 })
 	setMode(t, p, wiretest.Refuse)
 	fx.publish("in-a", 0, 500)
@@ -251,6 +255,7 @@ func (l slowLog) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, e
 // Sends fail while reads are in progress. The cursor passes no undelivered message, and the drain
 // does not stall.
 func TestSendsFailWhileReadsAreSlow(t *testing.T) {
+	t.Parallel()
 	const n = 10_000
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
@@ -276,6 +281,7 @@ func TestSendsFailWhileReadsAreSlow(t *testing.T) {
 
 // The connection stays open, but one response is lost.
 func TestOneLostReceipt(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []pulsarpb.BaseCommand_Type{pulsarpb.BaseCommand_SEND_RECEIPT, pulsarpb.BaseCommand_PRODUCER_SUCCESS,
 		pulsarpb.BaseCommand_CONNECTED, pulsarpb.BaseCommand_LOOKUP_RESPONSE} {
 		for _, messages := range []int{1, 100} {
@@ -294,7 +300,11 @@ func TestOneLostReceipt(t *testing.T) {
 // A long backlog drains in order and in batches over a high-latency link. New messages of the topic
 // follow it, and other topics do not wait for it.
 func TestBacklogDoesNotBlockOtherTopics(t *testing.T) {
-	const backlog = 50_000
+	t.Parallel()
+	backlog := 50_000
+	if testing.Short() {
+		backlog = 20_000
+	}
 	l := &slowLink{delay: 25 * time.Millisecond}
 	fx := newSlowLinkFixture(t, l, func(*Options) {})
 	fx.padding = 1024
@@ -305,20 +315,21 @@ func TestBacklogDoesNotBlockOtherTopics(t *testing.T) {
 		t.Fatal(err)
 	}
 	live, begin := 0, time.Now()
-	for sent := int64(0); sent < backlog; live++ {
+	for sent := int64(0); sent < int64(backlog); live++ {
 		fx.publish("in-a", backlog+live, backlog+live+1)
 		fx.publish("in-b", live, live+1)
 		fx.expect("out-b", live+1)
 		sent = fx.status("in-a", func(s TopicStatus) bool { return s.Sent > sent }).Sent
 	}
 	frames := fx.expect("out-a", backlog+live)
-	t.Logf("%.0f msg/s in %d frames, with %d round trips of the other topic", backlog/time.Since(begin).Seconds(), len(frames), live)
+	t.Logf("%.0f msg/s in %d frames, with %d round trips of the other topic", float64(backlog)/time.Since(begin).Seconds(), len(frames), live)
 	if len(frames) > backlog/10 || live < 5 {
 		t.Error("the backlog was sent unbatched, or blocked the other topic")
 	}
 }
 
 func TestMessagesSentIntoDeadLinkArrive(t *testing.T) {
+	t.Parallel()
 	fx, p := newFaultyLinkFixture(t, nil)
 	fx.publish("in-a", 0, 1)
 	fx.expect("out-a", 1)

@@ -153,6 +153,7 @@ func refusedWith(text string) func(TopicStatus) bool {
 }
 
 func TestProxyReachesBrokerThatLookupNames(t *testing.T) {
+	t.Parallel()
 	p := startFakeProxy(t)
 	service, cert, serviceCA := p.startBroker(t, "service.invalid", "service.invalid")
 	owner, _, ownerCA := p.startBroker(t, "owner.invalid", "owner.invalid")
@@ -180,6 +181,7 @@ func TestProxyReachesBrokerBehindPulsarProxy(t *testing.T) {
 
 // The preflight tests only the service URL, so a refusal by the owner comes from the relay.
 func TestProxyKeepsTLSVerification(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		name, serviceCert, ownerCert string
 		trustOwner                   bool
@@ -228,6 +230,7 @@ func TestBrokerThatProxyForbidsIsNotDialedDirectly(t *testing.T) {
 }
 
 func TestProxyCarriesOAuth2Requests(t *testing.T) {
+	t.Parallel()
 	p, issuer := startFakeProxy(t), startIssuer(t)
 	fx := newFixture(t, func(o *Options) {
 		o.Auth.Proxy = p.options()

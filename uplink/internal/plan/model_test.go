@@ -608,9 +608,17 @@ func TestPlannerLosesNothingToRefusedSends(t *testing.T) {
 	}
 }
 
+// seeds returns n, or a quarter of it in a short run.
+func seeds(n uint64) uint64 {
+	if testing.Short() {
+		return n / 4
+	}
+	return n
+}
+
 // Delaying sends through Admit does not affect the guarantees.
 func TestPlannerModelThrottled(t *testing.T) {
-	for seed := range uint64(200) {
+	for seed := range seeds(200) {
 		w := newModelWorld(seed, 400, false)
 		w.throttled = true
 		w.run(6000, true)
@@ -623,7 +631,7 @@ func TestPlannerModelThrottled(t *testing.T) {
 
 func TestPlannerModel(t *testing.T) {
 	crashes, readBacks, shortBatches, gathered := 0, 0, 0, 0
-	for seed := range uint64(400) {
+	for seed := range seeds(400) {
 		w := newModelWorld(seed, 400, false)
 		w.run(6000, true)
 		w.run(40000, false)
@@ -635,7 +643,7 @@ func TestPlannerModel(t *testing.T) {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
 	}
-	if crashes < 1000 || readBacks < 1000 || shortBatches < 1000 || gathered < 100 {
+	if min(crashes, readBacks, shortBatches) < int(seeds(1000)) || gathered < int(seeds(100)) {
 		t.Errorf("only %d crashes, %d read-backs, %d short and %d gathered batches: the model is too weak", crashes, readBacks, shortBatches, gathered)
 	}
 }

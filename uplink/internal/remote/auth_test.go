@@ -25,7 +25,7 @@ func TestSecretsAreRedacted(t *testing.T) {
 		w.Header().Set("Content-Type", "application/json") // one document serves as both responses
 		fmt.Fprintf(w, `{"token_endpoint": "http://%s/token", "access_token": "issued-token", "expires_in": 3600}`, r.Host)
 	}))
-	defer issuer.Close()
+	t.Cleanup(issuer.Close)
 	key := fmt.Appendf(nil, `{"client_id": "pump-7", "client_secret": %q, "issuer_url": %q}`, secret, issuer.URL)
 	for name, auth := range map[string]Auth{
 		"token":  {Token: func() (string, error) { return secret, nil }},
@@ -33,6 +33,7 @@ func TestSecretsAreRedacted(t *testing.T) {
 		"oauth2": {OAuth2: &OAuth2{Key: func() ([]byte, error) { return key, nil }}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			cloud := startDenyingBroker(t, func(data string) string { return "no authentication by " + data + ", that is " + secret })
 			var output bytes.Buffer
 			cfg := testConfig(cloud)
@@ -103,7 +104,7 @@ func TestOAuth2AcceptsJSONLabeledAsText(t *testing.T) {
 		w.Header().Set("Content-Type", "text/plain") // one document serves as both responses
 		fmt.Fprintf(w, `{"token_endpoint": "http://%s/token", "access_token": "issued-token", "expires_in": 3600}`, r.Host)
 	}))
-	defer issuer.Close()
+	t.Cleanup(issuer.Close)
 	key := fmt.Appendf(nil, `{"client_id": "pump-7", "client_secret": "secret", "issuer_url": %q}`, issuer.URL)
 	cfg := testConfig("pulsar://127.0.0.1:1")
 	cfg.Auth = Auth{OAuth2: &OAuth2{Key: func() ([]byte, error) { return key, nil }}}
