@@ -10,6 +10,9 @@
 //	m.Start(b)
 //	defer m.Close(ctx) // before b is closed
 //
+// A worker passes the messages of its sourceReader to the engine. Its sink publishes the outputs and saves the
+// checkpoints, and its stateCharge accounts for the memory.
+//
 // # Each input counts once
 //
 //  1. Outputs carry the engine's sequences, under a producer name that is chosen with the

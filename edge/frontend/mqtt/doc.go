@@ -60,7 +60,8 @@
 // core, and is never held while waiting for a socket or the disk. A method whose name ends in Locked
 // needs it. The store's callbacks take it briefly.
 //
-// A connection has a reader goroutine, and a writer goroutine while there is something to write.
+// A connection has a reader goroutine, and a goroutine for its connWriter while there is something to write.
+// The two share a socket, a connState and a listing, none of which refers to the connection.
 // Each log has a router and a goroutine that reconnects it to its topic. One loader reads queues and
 // retained messages for all sessions. Maintenance and checkpoints have a goroutine each.
 package mqtt

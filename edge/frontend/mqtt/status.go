@@ -29,20 +29,22 @@ const (
 // dropKind describes a dropCause.
 type dropKind struct {
 	count    *int64
-	code     string // of the health problem; "" for none
+	code     string // the code of the health problem; "" for none
 	severity edge.Severity
 	text     string // continues "3 MQTT messages"
 }
 
 func dropKinds(d *api.Drops) [dropDamaged + 1]dropKind {
 	return [...]dropKind{
-		dropQueueFull:      {&d.QueueFull, "mqtt_queue_full", edge.SeverityError, "dropped for slow or absent subscribers; delete unused sessions, or raise mqtt.queue_quota"},
+		dropQueueFull: {&d.QueueFull, "mqtt_queue_full", edge.SeverityError,
+			"dropped for slow or absent subscribers; delete unused sessions, or raise mqtt.queue_quota"},
 		dropSessionEnded:   {&d.SessionEnded, "mqtt_session_ended", edge.SeverityWarning, "dropped with a session that expired, was deleted or was revoked"},
 		dropExpired:        {&d.Expired, "", edge.SeverityInfo, "dropped at the end of the expiry interval"},
 		dropTooLarge:       {&d.TooLarge, "mqtt_too_large", edge.SeverityWarning, "dropped for a subscriber with a smaller Maximum Packet Size"},
 		dropDenied:         {&d.Denied, "mqtt_denied", edge.SeverityWarning, "dropped for a client that has lost its permission"},
 		dropUnacknowledged: {&d.Unacknowledged, "mqtt_unacknowledged", edge.SeverityWarning, "sent but never acknowledged; check the subscriber's buffer size"},
-		dropDamaged:        {&d.Damaged, "mqtt_queue_damaged", edge.SeverityError, "lost to storage damage in a queue; check the storage device with wayside doctor"},
+		dropDamaged: {&d.Damaged, "mqtt_queue_damaged", edge.SeverityError,
+			"lost to storage damage in a queue; check the storage device with wayside doctor"},
 	}
 }
 
@@ -210,8 +212,10 @@ func (s *Server) Problems() (problems edge.Problems) {
 	defer s.mu.Unlock()
 	const unit = "MQTT message"
 	drops := &s.counters.Dropped
-	problems.AddIncident("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit, fmt.Sprint("delivered but not stored or forwarded; the last cause: ", s.notStored))
-	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit, fmt.Sprint("delivered but not retained; the last cause: ", s.notRetained))
+	problems.AddIncident("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit,
+		fmt.Sprint("delivered but not stored or forwarded; the last cause: ", s.notStored))
+	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit,
+		fmt.Sprint("delivered but not retained; the last cause: ", s.notRetained))
 	problems.AddIncident("mqtt_unroutable", edge.SeverityWarning, drops.Unroutable, "message", "not delivered to MQTT subscribers; the log has the reason")
 	for _, kind := range dropKinds(drops) {
 		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {
@@ -232,7 +236,8 @@ func (s *Server) Problems() (problems edge.Problems) {
 			refusal = l.refusal
 		}
 		if refusal != nil {
-			problems.Add("mqtt_topic_refused", edge.SeverityWarning, "MQTT publishes are refused by topic %s: %v; correct the topic, or map them to another one", l.name, refusal)
+			problems.Add("mqtt_topic_refused", edge.SeverityWarning,
+				"MQTT publishes are refused by topic %s: %v; correct the topic, or map them to another one", l.name, refusal)
 		}
 		if l.router.blockedTicks >= blockedTicksLimit {
 			problems.Add("mqtt_transaction_open", edge.SeverityWarning, "MQTT subscribers wait for an open transaction on topic %s; commit or abort it", l.name)
@@ -244,7 +249,8 @@ func (s *Server) Problems() (problems edge.Problems) {
 		}
 	}
 	if s.queues.stalled() {
-		problems.Add("mqtt_queues_stalled", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space%s", s.queues.describeLargestLocked())
+		problems.Add("mqtt_queues_stalled", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space%s",
+			s.queues.describeLargestLocked())
 	}
 	problems = append(problems, s.listener.Problems()...)
 	return problems
