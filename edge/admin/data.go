@@ -9,7 +9,7 @@ import (
 // The estimated memory of a connection in net/http, in bytes: buffers, two goroutines and a request.
 const (
 	dataConnBytes    = 32 << 10
-	dataConnTLSBytes = 40 << 10 // in addition
+	dataConnTLSBytes = 40 << 10 // TLS adds this much.
 )
 
 // maxKeptAlive is the number of admitted connections above which each is closed after its response.

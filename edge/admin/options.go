@@ -68,10 +68,10 @@ type Options struct {
 	IgnoreUnsupportedPolicies bool
 
 	MaxBody        int64         // the largest request body, in bytes, except for messages
-	HeaderTimeout  time.Duration // for reading the request header
-	ReadTimeout    time.Duration // for reading the header and the body
-	RequestTimeout time.Duration // for the handler, including its waits for the disk
-	StallTimeout   time.Duration // for each read of a large message, instead of ReadTimeout
+	HeaderTimeout  time.Duration // limits reading the request header
+	ReadTimeout    time.Duration // limits reading the header and the body
+	RequestTimeout time.Duration // limits the handler, including its waits for the disk
+	StallTimeout   time.Duration // limits each read of a large message, instead of ReadTimeout
 	IdleTimeout    time.Duration // closes a connection that has no requests
 
 	// MetricsTopics and MetricsSubscriptions bound the size of a scrape. See MaxTopics and

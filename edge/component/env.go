@@ -56,7 +56,7 @@ type Checker interface {
 type Env struct {
 	Site
 	Log        *slog.Logger
-	Version    string // of this program
+	Version    string // the program's version
 	FirstStart bool   // the data directory is new, so a person is probably watching
 	Restored   bool   // this is the first start of a restored backup
 	Store      edge.Store

@@ -18,7 +18,7 @@ import (
 // Subscriptions are those that a component has on any topic. While the component is off they are suspended, so
 // that one start without it neither loses their position and backlog nor lets them fill the quota.
 type Subscriptions struct {
-	Prefix string // of their names
+	Prefix string // Prefix starts their names.
 	// Owns tells them from a client's subscriptions with the same prefix. If it is nil, there are no such.
 	Owns func(*edge.CursorState) bool
 

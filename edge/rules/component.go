@@ -195,10 +195,12 @@ func statusProblems(all []api.Rule) (l edge.Problems) {
 		default:
 			l.Add("rule_held", edge.SeverityWarning, "rule %s is %s: %s", r.Name, r.State, r.Reason)
 		}
-		if rejected += r.Rejected; r.Rejected > mostRejected.Rejected {
+		rejected += r.Rejected
+		if r.Rejected > mostRejected.Rejected {
 			mostRejected = r
 		}
-		if dropped += r.Dropped; r.Dropped > mostDropped.Dropped {
+		dropped += r.Dropped
+		if r.Dropped > mostDropped.Dropped {
 			mostDropped = r
 		}
 		repeated += r.Repeated

@@ -29,9 +29,9 @@ type Host struct {
 	// Aborted is done when the shutdown no longer waits for requests.
 	Aborted context.Context
 
-	MaxMessageSize int           // in bytes
-	Timeout        time.Duration // for each wait of a request: for its topic, for memory and for the sync
-	StallTimeout   time.Duration // for each read of a large message
+	MaxMessageSize int           // bytes
+	Timeout        time.Duration // limits each wait of a request: for its topic, for memory and for the sync
+	StallTimeout   time.Duration // limits each read of a large message
 
 	// Dedicated is set if a listener serves only services.
 	Dedicated bool

@@ -57,7 +57,8 @@ func (c *Component) listSessions(r *http.Request) (any, error) {
 // pageOfSessions returns up to n of the sessions whose client ID contains search, starting at index
 // from. It modifies all.
 func pageOfSessions(all []api.Session, search string, byBacklog bool, from, n int) api.SessionPage {
-	if search = strings.ToLower(search); search != "" {
+	search = strings.ToLower(search)
+	if search != "" {
 		all = slices.DeleteFunc(all, func(s api.Session) bool { return !strings.Contains(strings.ToLower(s.ClientID), search) })
 	}
 	slices.SortFunc(all, func(a, b api.Session) int {

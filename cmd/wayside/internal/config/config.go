@@ -21,7 +21,7 @@ type Config struct {
 	Auth       Auth
 	Limits     Limits
 	Topics     Topics
-	Namespaces map[string]Namespace // by tenant/namespace
+	Namespaces map[string]Namespace // The key is tenant/namespace.
 	Schemas    Schemas
 	Uplink     Uplink
 	Log        struct{ Level, Format string }
@@ -53,7 +53,7 @@ func (c *Config) allKeys() []setting.Key {
 		{Path: "log.format", Value: setting.Enum(&c.Log.Format, "text", "json"), Default: "text",
 			Help: `Format of the log on standard error: text or json.`},
 	})
-	rank := map[string]int{} // of each section, by its first key
+	rank := map[string]int{} // A section's rank is the index of its first key.
 	for i, k := range slices.Backward(all) {
 		rank[section(k.Path)] = i
 	}

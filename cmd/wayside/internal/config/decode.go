@@ -47,7 +47,7 @@ type decoder struct {
 	source  string
 	lines   []string // the text of a file; nil for a flag or a variable
 	env     func(string) (string, bool)
-	origins map[string]origin // by key path, for every value that was set
+	origins map[string]origin // has the path of every value that was set
 	errs    []FieldError
 
 	literalSecrets bool // the source is an environment variable, which may hold a secret itself
@@ -207,7 +207,7 @@ func (d *decoder) expand(text string, secret bool) (string, error) {
 	switch {
 	case !secret && match != nil:
 		return "", fmt.Errorf("%s: environment references are allowed only for secrets", text)
-	case !secret || text == "" || match == nil && d.literalSecrets:
+	case !secret, text == "", match == nil && d.literalSecrets:
 		return text, nil
 	case match == nil:
 		return "", fmt.Errorf("literal secrets are not allowed; use a ${NAME} environment reference or a file")

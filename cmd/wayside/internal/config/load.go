@@ -21,7 +21,8 @@ import (
 func (l *Loaded) DataDir() (host.DataDir, error) {
 	if l.perUser {
 		if err := os.MkdirAll(filepath.Dir(l.Storage.Path), 0o700); err != nil {
-			return host.DataDir{}, exit.New(exit.Failure, "cannot create the data directory", l.Storage.Path, exit.OSReason(err)+"; choose another directory with --data")
+			return host.DataDir{}, exit.New(exit.Failure, "cannot create the data directory", l.Storage.Path,
+				exit.OSReason(err)+"; choose another directory with --data")
 		}
 	}
 	return host.InspectDataDir(l.Storage.Path)
@@ -32,7 +33,7 @@ const maxConfigFile = 1 << 20
 
 // Override is a value given by a flag.
 type Override struct {
-	Flag  string `json:"flag"` // as typed, for messages
+	Flag  string `json:"flag"` // appears in messages
 	Path  string `json:"key"`
 	Value string `json:"value"`
 }

@@ -31,7 +31,7 @@ type ReloadingFile struct {
 	lastError string // problem with the current content, if any
 
 	// Every connection checks its credentials periodically, so Read skips files that are unchanged.
-	stats      []os.FileInfo // of Paths, before they were last read; nil elements for errors
+	stats      []os.FileInfo // describes Paths before they were last read; nil stands for an error
 	statsSince time.Time     // when stats last changed
 	settled    bool          // lastGood is current for as long as stats is
 }
@@ -45,7 +45,8 @@ const settleTime = 2 * time.Second
 func (f *ReloadingFile) Read() ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.updateStatsLocked(); f.settled {
+	f.updateStatsLocked()
+	if f.settled {
 		return f.lastGood, nil
 	}
 	age := time.Since(f.statsSince)
@@ -72,7 +73,8 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 		if f.lastGood != nil && !bytes.Equal(data, f.lastGood) {
 			f.log.Info("reloaded credential file", "key", f.Key, "file", f.Paths[0])
 		}
-		if f.lastError = ""; !bytes.Equal(data, f.lastGood) {
+		f.lastError = ""
+		if !bytes.Equal(data, f.lastGood) {
 			f.lastGood = data
 		}
 		f.settled = age > settleTime

@@ -45,7 +45,8 @@ func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rel
 			return u.User, password, err
 		}
 	case u.OAuth2KeyFile != "":
-		a.OAuth2 = &uplink.OAuth2{Issuer: u.Issuer, Audience: u.Audience, Scope: u.Scope, Key: reloading("uplink.auth.oauth2.key_file", checkOAuth2KeyFile, u.OAuth2KeyFile)}
+		key := reloading("uplink.auth.oauth2.key_file", checkOAuth2KeyFile, u.OAuth2KeyFile)
+		a.OAuth2 = &uplink.OAuth2{Issuer: u.Issuer, Audience: u.Audience, Scope: u.Scope, Key: key}
 	}
 	if u.CAFile != "" {
 		a.Roots = reloading("uplink.tls.ca_file", checkCABundle, u.CAFile)

@@ -54,9 +54,11 @@ func (b bufferSpace) addProblems(l *edge.Problems, dir *host.DataDir) {
 	switch crowded := b.used > b.capacity/10*8; {
 	case hasProblem(*l, "disk_full"):
 	case b.limit == history.LimitDisk && (crowded || dir.Free < dir.Capacity/10):
-		l.Add(code, edge.SeverityWarning, "the disk has only %s free and will be full before storage.quota is reached; free disk space", units.HumanBytes(dir.Free))
+		l.Add(code, edge.SeverityWarning, "the disk has only %s free and will be full before storage.quota is reached; free disk space",
+			units.HumanBytes(dir.Free))
 	case b.limit == history.LimitFile && crowded:
-		l.Add(code, edge.SeverityWarning, "storage.file_limit leaves room for only %s more; restore the consumer or the uplink, or raise the limit", units.HumanBytes(b.free()))
+		l.Add(code, edge.SeverityWarning, "storage.file_limit leaves room for only %s more; restore the consumer or the uplink, or raise the limit",
+			units.HumanBytes(b.free()))
 	}
 }
 
@@ -68,7 +70,8 @@ func (s *server) dataDirStatus() console.DataDirStatus {
 	dir := s.currentDataDir()
 	r := console.DataDirStatus{EdgeID: s.edgeID, Path: dir.Path, FileSystem: dir.FileSystem, Free: dir.Free, Volume: dir.Capacity, Warnings: dir.Warnings()}
 	// A configured endurance declares a device to be flash that cannot be recognized.
-	if r.Flash = s.Storage.FlashTBW > 0 || host.OnFlash(dir.Path); r.Flash {
+	r.Flash = s.Storage.FlashTBW > 0 || host.OnFlash(dir.Path)
+	if r.Flash {
 		forecastWear(&r, host.DeviceBytesWritten(dir.Path), host.SinceBoot(), s.Storage.FlashTBW)
 	}
 	return r

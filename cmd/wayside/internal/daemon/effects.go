@@ -97,7 +97,8 @@ func noteStoreEffects(e *component.Edit, old config.Settings, c *config.Config, 
 		units.HumanBytes(st.FileBytes), units.HumanBytes(c.FileLimit()))
 	e.Note("limits.message_size", lowered("limits.message_size", c.Limits.MessageSize), "stored messages above the new limit are still delivered and forwarded")
 	e.Note("limits.memory", lowered("limits.memory", c.Limits.Memory),
-		"stored objects and messages are kept; routed topics that no longer fit into memory wait, and a compressed batch or chunked message that does not is dead-lettered")
+		"stored objects and messages are kept; routed topics that no longer fit into memory wait, "+
+			"and a compressed batch or chunked message that does not is dead-lettered")
 	e.Note("auth.enabled", st.BacklogBytes > 0,
 		"subscriptions and their backlog are kept, but clients get other roles: their producers start new deduplication sequences")
 }

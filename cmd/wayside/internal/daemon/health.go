@@ -14,7 +14,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/units"
 	"wayside/uplink"
-	"wayside/uplink/api"
 )
 
 // problems collects the health problems of every part of the process. Problems of the broker
@@ -93,7 +92,7 @@ const (
 type incident struct {
 	Code     string        `json:"code"`
 	Severity edge.Severity `json:"severity"`
-	Message  string        `json:"message"` // of the latest occurrence
+	Message  string        `json:"message"` // describes the latest occurrence
 	Unit     string        `json:"unit,omitempty"`
 	Count    int64         `json:"count"`
 	Last     time.Time     `json:"last"` // when the count was last seen to grow
@@ -123,7 +122,7 @@ type healthMonitor struct {
 	saved  string     // the stored value
 
 	mu        sync.Mutex       // held during collect, so that counters are seen in order
-	counters  map[string]int64 // by code, as last collected
+	counters  map[string]int64 // maps each code to its last collected count
 	incidents []incident
 }
 
@@ -287,7 +286,7 @@ type conditionLog struct {
 	log    *slog.Logger
 	uplink *uplink.Uplink // nil if there is none
 
-	causes      map[string][]string // by code of a current condition: the causes logged so far
+	causes      map[string][]string // maps the code of a current condition to its logged causes
 	outageStart time.Time           // zero while the uplink works
 	peakBacklog int64               // messages, during the outage
 }
@@ -332,7 +331,7 @@ func (c *conditionLog) trackOutage(ongoing bool, now time.Time) {
 	case c.outageStart.IsZero():
 		c.outageStart = now
 	// A paused or restarting uplink reports no outage either, but has not reached the cloud.
-	case !ongoing && (st.State == api.Connected || st.State == api.Idle && backlog == 0 && st.Uncounted == 0):
+	case !ongoing && linkIsUp(&st, backlog):
 		c.log.Info("uplink recovered", "duration", now.Sub(c.outageStart).Round(time.Second).String(), "backlog", backlog, "peak_backlog", c.peakBacklog)
 		c.outageStart, c.peakBacklog = time.Time{}, 0
 	}

@@ -95,10 +95,16 @@ func linkState(st *uplink.Status, backlog int64) history.Link {
 		return history.LinkPaused
 	case st.State.Failing():
 		return history.LinkDown
-	case st.State == api.Connected || st.State == api.Idle && backlog == 0 && st.Uncounted == 0:
+	case linkIsUp(st, backlog):
 		return history.LinkUp
 	}
 	return ""
+}
+
+// linkIsUp reports whether the uplink has reached the cloud, or has nothing to send.
+func linkIsUp(st *uplink.Status, backlog int64) bool {
+	drained := backlog == 0 && st.Uncounted == 0
+	return st.State == api.Connected || st.State == api.Idle && drained
 }
 
 // incidentCounter converts an incident. All of MQTT's are drops, and so are all others that are errors.
@@ -127,7 +133,9 @@ func refusalCounters(registry *clients.Registry) (counters []history.Counter) {
 			r := &recent[i]
 			text += fmt.Sprintf(", last %s: %s", strings.TrimSpace(r.Protocol+" "+r.Address+" "+r.Name), r.Detail)
 		}
-		counters = append(counters, history.Counter{Key: "refusal/" + string(reason), Kind: history.KindRefusal, Severity: history.Warning, Text: text, Total: total})
+		counters = append(counters, history.Counter{
+			Key: "refusal/" + string(reason), Kind: history.KindRefusal, Severity: history.Warning, Text: text, Total: total,
+		})
 	}
 	return counters
 }

@@ -92,7 +92,7 @@ type logLimiter struct {
 }
 
 type logBucket struct {
-	start               time.Time // of the current window
+	start               time.Time // when the current window began
 	written, suppressed int
 }
 

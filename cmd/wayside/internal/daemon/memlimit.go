@@ -32,9 +32,9 @@ func gcPercent(memory int64) int { return int(min(max(200*memory/(128<<20), 200)
 
 // The runtime's limit counts about 3 MiB that never become resident, such as the hash table of the profiler.
 const (
-	usualExcess = 2 << 20 // of the runtime's limit over limits.memory; the process then stays below limits.memory
-	maxExcess   = 5 << 20 // with the program's own pages, the process then stays below limits.memory plus 32 MiB
-	minHeadroom = 3 << 20 // of the runtime's limit over the memory in use
+	usualExcess = 2 << 20 // With this much over limits.memory, the process stays below limits.memory.
+	maxExcess   = 5 << 20 // With this much, the total with the program's pages stays within 32 MiB more.
+	minHeadroom = 3 << 20 // The runtime's limit exceeds the memory in use by at least this much.
 )
 
 // runtimeLimit returns the runtime's memory limit. used is the memory that the last collection could not free, and

@@ -41,11 +41,11 @@ type deviceMetrics struct {
 	DiskWarnings int    `metric:"wayside_disk_warnings" help:"Number of data directory conditions that risk data loss. See wayside status for details."`
 
 	UntilFull float64 `metric:"wayside_buffer_full_seconds" help:"Time until the buffer is full at the backlog's current growth; +Inf if it is not growing."`
-	Offline   float64 `metric:"wayside_buffer_offline_seconds" help:"Time until the buffer would be full if nothing were forwarded or consumed; +Inf without input."`
+	Offline   float64 `metric:"wayside_buffer_offline_seconds" help:"Time until the buffer is full if nothing leaves it; +Inf without input."`
 
 	Clients  map[string]int           `metric:"wayside_clients" by:"protocol" help:"Number of connected clients."`
 	Stuck    int                      `metric:"wayside_clients_stuck" help:"Clients with a consumer that has messages and has made no progress for 30 seconds."`
-	Refusals map[clients.Reason]int64 `metric:"wayside_client_refusals_total" by:"reason" help:"Connections, requests and messages refused or ended by an error."`
+	Refusals map[clients.Reason]int64 `metric:"wayside_client_refusals_total" by:"reason" help:"Connections, requests and messages that were refused."`
 
 	CertificateExpiry *int64 `metric:"wayside_certificate_expiry_timestamp_seconds" help:"Expiry time of the server's TLS certificate, in Unix seconds."`
 }

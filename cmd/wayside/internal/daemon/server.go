@@ -42,7 +42,7 @@ type server struct {
 	reloads  chan chan reloadOutcome // requests to the goroutine that owns the configuration
 	stopping chan struct{}           // closed when reloads is no longer read
 
-	lastSettings config.Settings // of the last run; nil if they are unknown, and until reportEdits
+	lastSettings config.Settings // reportEdits sets those of the last run, if they are known
 
 	dataDir         host.DataDir
 	listeners       listeners
@@ -54,7 +54,7 @@ type server struct {
 	leftDeadLetters *uplink.DeadLetterQueue // nil unless the uplink is off
 	health          *healthMonitor
 	history         *history.Recorder
-	lastRunning     time.Time // of the previous process
+	lastRunning     time.Time // when the previous process was last seen running
 	edgeID          string
 	tap             tap.Hub
 	clients         *clients.Registry

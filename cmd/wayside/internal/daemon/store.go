@@ -51,7 +51,8 @@ func (s *server) openStoreError(err error) error {
 	case errors.Is(err, boltstore.ErrLocked):
 		return s.dataDir.InUseError(" or choose another directory with --data")
 	case errors.Is(err, boltstore.ErrFormat):
-		return exit.New(exit.Failure, "data directory was written by another version", s.dataDir.Path, "drain it with the build that wrote it, then start with an empty directory")
+		return exit.New(exit.Failure, "data directory was written by another version", s.dataDir.Path,
+			"it was not changed; install the build that wrote it, or a later one")
 	case errors.Is(err, os.ErrPermission):
 		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path, err.Error()+"; change the owner of its files to this user")
 	}
@@ -72,7 +73,8 @@ func (s *server) resolveEdgeID() error {
 	if err != nil {
 		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path, err.Error())
 	}
-	if s.edgeID = id.Name; id.Warning != "" {
+	s.edgeID = id.Name
+	if id.Warning != "" {
 		s.dataDir.CloneWarning = id.Warning
 		s.log.Warn(id.Warning, "path", s.dataDir.Path)
 	}

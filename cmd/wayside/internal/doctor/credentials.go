@@ -44,7 +44,9 @@ func (d *doctor) checkInboundAuth(ctx context.Context) {
 		}
 	}
 	if c := inbound.Certificate(); c != nil {
-		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "this broker's certificate for " + listener.CertificateName(c), NotBefore: c.NotBefore, NotAfter: c.NotAfter})
+		d.checkExpiry("certificate", uplink.CredentialInfo{
+			Description: "this broker's certificate for " + listener.CertificateName(c), NotBefore: c.NotBefore, NotAfter: c.NotAfter,
+		})
 		d.checkCertificateHost(c)
 	}
 }

@@ -62,7 +62,8 @@ func (d *doctor) checkMount(at string, dir *host.DataDir) {
 		d.report(Note, "mount", "cannot read the mount options: "+err.Error(), "")
 		return
 	}
-	options := mountOptions(string(text), fmt.Sprintf("%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)))) //nolint:unconvert // the field type depends on the architecture
+	//nolint:unconvert // the field type depends on the architecture
+	options := mountOptions(string(text), fmt.Sprintf("%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev))))
 	// The options may be those of another mount of the device, such as a container's read-only root.
 	options = slices.DeleteFunc(options, func(option string) bool { return option == "ro" })
 	switch {
@@ -103,7 +104,8 @@ func directorySize(path string) (size int64) {
 func (d *doctor) checkSpace(dir *host.DataDir) {
 	limit := d.FileLimit()
 	used := directorySize(dir.Path)
-	text := fmt.Sprintf("%s free of %s; the store uses %s and may grow to %s", units.HumanBytes(dir.Free), units.HumanBytes(dir.Capacity), units.HumanBytes(used), units.HumanBytes(limit))
+	text := fmt.Sprintf("%s free of %s; the store uses %s and may grow to %s",
+		units.HumanBytes(dir.Free), units.HumanBytes(dir.Capacity), units.HumanBytes(used), units.HumanBytes(limit))
 	switch {
 	case dir.Free+used < d.Storage.Quota:
 		d.report(Warn, "space", text, "lower storage.quota or free some space; producers block when the disk is full")
@@ -138,14 +140,16 @@ func (d *doctor) checkSyncLatency(ctx context.Context, at string, dir *host.Data
 	text := fmt.Sprintf("fsync latency: median %v, max %v", median.Round(time.Microsecond), worst.Round(time.Microsecond))
 	switch {
 	case median < minPlausibleSync && !dir.Volatile:
-		d.report(Warn, "sync", text+"; implausibly fast, so acknowledged messages may not be durable", "check that the device or hypervisor honors cache flushes")
+		d.report(Warn, "sync", text+"; implausibly fast, so acknowledged messages may not be durable",
+			"check that the device or hypervisor honors cache flushes")
 	case worst > slowSync:
 		d.report(Warn, "sync", text, "this adds to publish latency; use faster storage, or set storage.commit_delay to reduce wear")
 	default:
 		d.report(OK, "sync", text, "")
 	}
 	if appended := appends[len(appends)/2]; median*11/10 < appended {
-		d.report(OK, "recycling", fmt.Sprintf("reusing journal segments is faster than appending, which takes %v", appended.Round(time.Microsecond)), "")
+		d.report(OK, "recycling", fmt.Sprintf("reusing journal segments is faster than appending, which takes %v",
+			appended.Round(time.Microsecond)), "")
 	} else {
 		d.report(Note, "recycling", fmt.Sprintf("reusing journal segments is no faster than appending, which takes %v; no action needed", appended.Round(time.Microsecond)), "")
 	}

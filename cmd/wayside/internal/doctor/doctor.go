@@ -42,7 +42,7 @@ type doctor struct {
 	config.Loaded
 	Options
 	emit  func(Finding)
-	proxy *uplink.Proxy // for requests to CloudAdmin; may be nil
+	proxy *uplink.Proxy // carries the requests to CloudAdmin; may be nil
 }
 
 // Run checks the installation that cfg describes and calls report for each finding, in

@@ -19,7 +19,7 @@ import (
 
 // checkLimits checks the open file limit and the available memory.
 func (d *doctor) checkLimits(context.Context) {
-	const spare = 100              // for the store, the listeners and the uplink
+	const spare = 100              // The store, the listeners and the uplink need these.
 	protocols := map[string]bool{} // each has its own limit
 	for _, l := range d.Listeners() {
 		protocols[l.Protocol()] = true
@@ -39,11 +39,12 @@ func (d *doctor) checkLimits(context.Context) {
 	if free == 0 {
 		return
 	}
+	text := fmt.Sprintf("%s is available, limits.memory is %s", units.HumanBytes(free), units.HumanBytes(d.Limits.Memory))
 	if free < d.Limits.Memory {
-		d.report(Warn, "memory", fmt.Sprintf("%s is available, limits.memory is %s", units.HumanBytes(free), units.HumanBytes(d.Limits.Memory)), "lower limits.memory, or free some memory")
+		d.report(Warn, "memory", text, "lower limits.memory, or free some memory")
 		return
 	}
-	d.report(OK, "memory", fmt.Sprintf("%s is available, limits.memory is %s", units.HumanBytes(free), units.HumanBytes(d.Limits.Memory)), "")
+	d.report(OK, "memory", text, "")
 }
 
 // memoryAvailable returns the kernel's MemAvailable, or 0 if it is unknown.
@@ -63,7 +64,8 @@ func (d *doctor) checkClock(context.Context) {
 	timestamp := now.UTC().Format(time.RFC3339)
 	switch {
 	case now.Before(host.EarliestTime()):
-		d.report(Fail, "clock", timestamp+" is in the past: TLS certificates will be rejected and messages will get wrong timestamps", "set the clock or enable NTP")
+		d.report(Fail, "clock", timestamp+" is in the past: TLS certificates will be rejected and messages will get wrong timestamps",
+			"set the clock or enable NTP")
 	case !host.ClockSynchronized():
 		d.report(Note, "clock", timestamp+", not synchronized", "enable NTP if a network is available (systemd-timesyncd, chrony)")
 	default:
@@ -84,7 +86,8 @@ func (d *doctor) checkPorts(context.Context) {
 			continue
 		}
 		if authMode := p.AuthMode(&d.Config, scope); strings.HasPrefix(authMode, "off,") {
-			d.report(Warn, p.Key, p.Address+state+"open to "+scope+" without authentication", "set auth.enabled, restrict access with a firewall, or listen on 127.0.0.1")
+			d.report(Warn, p.Key, p.Address+state+"open to "+scope+" without authentication",
+				"set auth.enabled, restrict access with a firewall, or listen on 127.0.0.1")
 			continue
 		}
 		d.report(OK, p.Key, p.Address+state+scope, p.RemoteHint(&d.Config, scope))

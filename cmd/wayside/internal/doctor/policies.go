@@ -80,7 +80,9 @@ func (d *doctor) checkRetention(ctx context.Context, t cloudTarget) error {
 		return nil
 	}
 	defaults, defaultsErr := d.cloudDefaults(ctx)
-	if policy == nil && defaultsErr == nil && cmp.Or(defaults["defaultRetentionTimeInMinutes"], "0") != "0" && cmp.Or(defaults["defaultRetentionSizeInMB"], "0") != "0" {
+	isSet := func(name string) bool { return cmp.Or(defaults[name], "0") != "0" }
+	hasDefault := defaultsErr == nil && isSet("defaultRetentionTimeInMinutes") && isSet("defaultRetentionSizeInMB")
+	if policy == nil && hasDefault {
 		d.report(OK, check, t.String()+" has the cloud's default retention", "")
 		return nil
 	}
@@ -89,11 +91,13 @@ func (d *doctor) checkRetention(ctx context.Context, t cloudTarget) error {
 	case err != nil:
 		return err
 	case unsubscribed != "" && policy == nil && defaultsErr != nil:
-		d.report(Warn, check, unsubscribed+" has no subscription and no retention policy: the cloud discards its messages unless it has a default retention, which was not verified", advice)
+		d.report(Warn, check, unsubscribed+" has no subscription and no retention policy: "+
+			"the cloud discards its messages unless it has a default retention, which was not verified", advice)
 	case unsubscribed != "":
 		d.report(Fail, check, unsubscribed+" has neither retention nor a subscription: the cloud discards its messages", advice)
 	case t.wildcard():
-		d.report(Warn, check, t.String()+" has no retention: existing topics have subscriptions, but the cloud would discard the messages of a new topic", advice)
+		d.report(Warn, check, t.String()+" has no retention: existing topics have subscriptions, "+
+			"but the cloud would discard the messages of a new topic", advice)
 	default:
 		d.report(OK, check, t.String()+" has a subscription", "")
 	}
@@ -104,7 +108,8 @@ func (d *doctor) checkRetention(ctx context.Context, t cloudTarget) error {
 // or "" if all have one.
 func (d *doctor) unsubscribedTopic(ctx context.Context, t cloudTarget) (string, error) {
 	var plain, partitioned []string
-	if err := errors.Join(d.cloudGet(ctx, "persistent/"+t.namespace, &plain), d.cloudGet(ctx, "persistent/"+t.namespace+"/partitioned", &partitioned)); err != nil {
+	path := "persistent/" + t.namespace
+	if err := errors.Join(d.cloudGet(ctx, path, &plain), d.cloudGet(ctx, path+"/partitioned", &partitioned)); err != nil {
 		return "", err
 	}
 	pattern, err := regexp.Compile("^" + strings.ReplaceAll(regexp.QuoteMeta(t.topic), `\*`, ".*") + "$")
@@ -114,10 +119,13 @@ func (d *doctor) unsubscribedTopic(ctx context.Context, t cloudTarget) (string, 
 	checked := 0
 	for _, full := range append(partitioned, plain...) {
 		name, err := edge.ParseTopicName(full)
-		if _, partition := name.Partition(); err != nil || t.wildcard() && partition >= 0 || strings.HasPrefix(name.Local, "__") || !pattern.MatchString(name.Local) {
+		_, partition := name.Partition()
+		internal := strings.HasPrefix(name.Local, "__") || t.wildcard() && partition >= 0
+		if err != nil || internal || !pattern.MatchString(name.Local) {
 			continue
 		}
-		if checked++; checked > maxCheckedTopics {
+		checked++
+		if checked > maxCheckedTopics {
 			return "", fmt.Errorf("no retention, and more than %d topics to check for subscriptions", maxCheckedTopics)
 		}
 		var subscriptions []string
@@ -191,7 +199,8 @@ func (d *doctor) cloudGet(ctx context.Context, path string, value any) error {
 	status, raw, err := client.Do(ctx, http.MethodGet, "/admin/v2/"+path, nil)
 	switch {
 	case err != nil:
-		return errors.New(strings.NewReplacer("--admin", "--cloud-admin", "; check that it is running and that the address matches listen.admin", "").Replace(err.Error()))
+		forCloud := strings.NewReplacer("--admin", "--cloud-admin", "; check that it is running and that the address matches listen.admin", "")
+		return errors.New(forCloud.Replace(err.Error()))
 	case status == http.StatusNotFound:
 		return fmt.Errorf("%s: %w", path, errNotFound)
 	case status != http.StatusOK && status != http.StatusNoContent:

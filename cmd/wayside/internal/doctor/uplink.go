@@ -91,7 +91,8 @@ func (d *doctor) checkTunnel(ctx context.Context, proxy *uplink.Proxy, hostName 
 func (d *doctor) checkUplinkCredentials() uplink.Auth {
 	auth, files := creds.UplinkAuth(&d.Config, slog.New(slog.DiscardHandler))
 	d.checkFiles(files, "install a valid file; until then, nothing is forwarded")
-	if strings.HasPrefix(d.Uplink.URL, "pulsar://") && (auth.Token != nil || auth.Basic != nil || auth.OAuth2 != nil) {
+	sendsSecret := auth.Token != nil || auth.Basic != nil || auth.OAuth2 != nil
+	if sendsSecret && strings.HasPrefix(d.Uplink.URL, "pulsar://") {
 		d.report(Warn, "credentials", "sent to "+d.Uplink.URL+" without encryption", "use pulsar+ssl://")
 	}
 	return auth

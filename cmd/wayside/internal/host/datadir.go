@@ -39,7 +39,9 @@ type DataDir struct {
 // system or may write to it, so that a problem with it never switches a broker to an empty store.
 func UserDataDir(system string, uid int, env func(string) (string, bool)) string {
 	info, err := os.Stat(system)
-	if uid == 0 || err == nil && (ownerOf(info) == uid || !errors.Is(unix.Access(system, unix.W_OK), fs.ErrPermission)) {
+	denied := errors.Is(unix.Access(system, unix.W_OK), fs.ErrPermission)
+	usable := err == nil && (ownerOf(info) == uid || !denied)
+	if uid == 0 || usable {
 		return ""
 	}
 	if base, _ := env("XDG_DATA_HOME"); filepath.IsAbs(base) {
@@ -98,7 +100,8 @@ func (d *DataDir) inspectParent() error {
 		return exit.New(exit.Failure, "parent of the data directory is a file", parent, "choose another directory with --data or storage.path")
 	}
 	if err := unix.Access(parent, unix.W_OK|unix.X_OK); err != nil {
-		return exit.New(exit.Failure, "cannot create the data directory", d.Path, permissionAdvice(err, parent, info, "create "+d.Path+" as root and chown it to this user"))
+		return exit.New(exit.Failure, "cannot create the data directory", d.Path,
+			permissionAdvice(err, parent, info, "create "+d.Path+" as root and chown it to this user"))
 	}
 	return d.StatFileSystem(parent)
 }
@@ -181,7 +184,8 @@ func (d *DataDir) Problems() (problems edge.Problems) {
 		problems.Add(risk, edge.SeverityInfo, "data directory is on %s; its contents will be lost on reboot", d.FileSystem)
 	}
 	if d.unmounted != "" {
-		problems.Add(misplaced, edge.SeverityWarning, "data directory is not on its volume: %s is in /etc/fstab but not mounted; mount it and restart the broker", d.unmounted)
+		problems.Add(misplaced, edge.SeverityWarning,
+			"data directory is not on its volume: %s is in /etc/fstab but not mounted; mount it and restart the broker", d.unmounted)
 	}
 	if now, _ := os.Stat(d.Path); d.Opened != nil && !os.SameFile(d.Opened, now) {
 		problems.Add(misplaced, edge.SeverityWarning, "data directory was moved, deleted or unmounted; move it back, or the next start will not find its data")
@@ -272,7 +276,8 @@ func lockOwner(locks string, info fs.FileInfo) string {
 	device := fmt.Sprintf("%02x:%02x", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev))) //nolint:unconvert // the field type depends on the architecture
 	for line := range strings.Lines(locks) {
 		fields := strings.Fields(line)
-		if len(fields) > 5 && fields[1] == "FLOCK" && fields[3] == "WRITE" && fields[5] == device+":"+inode {
+		isWriteLock := len(fields) > 5 && fields[1] == "FLOCK" && fields[3] == "WRITE"
+		if isWriteLock && fields[5] == device+":"+inode {
 			return fields[4]
 		}
 	}
@@ -304,7 +309,7 @@ func (d *DataDir) StoreError(summary string, err error) error {
 	case errors.Is(err, fsck.ErrNoStore):
 		summary, advice = "not a Wayside data directory", "specify the directory given by storage.path or --data"
 	case errors.Is(err, boltstore.ErrFormat):
-		summary, advice = "data directory was written by another version", "drain it with the build that wrote it, then start with an empty directory"
+		summary, advice = "data directory was written by another version", "it was not changed; install the build that wrote it, or a later one"
 	case errors.Is(err, os.ErrPermission):
 		advice += "; run this command as the owner of its files"
 	case errors.Is(err, fsck.ErrNeedsRepair):

@@ -49,7 +49,8 @@ func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machi
 	default:
 		id.Name = newEdgeID(hostname)
 		if stored != "" {
-			id.Warning = fmt.Sprintf("data directory is a copy from another machine, so the edge ID is now %s; if this device replaces the original, set edge.id to %s", id.Name, stored)
+			id.Warning = fmt.Sprintf("data directory is a copy from another machine, so the edge ID is now %s; "+
+				"if this device replaces the original, set edge.id to %s", id.Name, stored)
 		}
 		if err := StoreValue(values, edgeIDKey, id.Name); err != nil {
 			return EdgeID{}, fmt.Errorf("save edge ID: %w", err)

@@ -64,7 +64,8 @@ func sysfsDevice(path string) string {
 	if unix.Stat(path, &st) != nil {
 		return ""
 	}
-	link := fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev))) //nolint:unconvert // the field type depends on the architecture
+	//nolint:unconvert // the field type depends on the architecture
+	link := fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)))
 	device, err := filepath.EvalSymlinks(link)
 	if err != nil {
 		return ""
