@@ -31,7 +31,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of storage.quota"
-          description: wayside top shows the lagging subscription. Restore its consumer or the link, or raise the quota.
+          description: wayside subscriptions list shows the lagging subscription. Restore its consumer or the link, or raise the quota.
       - alert: WaysideBufferFullSoon
         expr: wayside_buffer_full_seconds < 6 * 3600
         for: 10m

@@ -34,14 +34,15 @@ var layers = []struct {
 	imports []string
 }{
 	// Only the daemon composes the product, and nothing but main imports the command line.
-	{"cmd/wayside", cmd("cli")},
+	{"cmd/wayside", cmd("cli", "command")},
 	{"cmd/wayside/internal/genman", cmd("cli")},
-	{"cmd/wayside/internal/cli", slices.Concat(product, cmd("daemon", "doctor", "bundle", "outage", "trace/...", "manage", "tail", "adminclient", "config", "host", "exit", "tty"))},
+	{"cmd/wayside/internal/cli", cmd("command/...", "host", "exit", "tty")},
+	{"cmd/wayside/internal/command", slices.Concat(core, []string{"edge/admin/console", "edge/setting"}, cmd("adminclient", "config", "exit", "tty"))},
+	{"cmd/wayside/internal/command/...", slices.Concat(product, cmd("command", "command/messages", "command/store", "command/uplink",
+		"daemon", "doctor", "bundle", "adminclient", "creds", "config", "host", "exit", "tty"))},
 	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "tty"))},
-	{"cmd/wayside/internal/outage", slices.Concat(product, cmd("daemon", "creds", "config", "host", "exit"))},
 	{"cmd/wayside/internal/doctor", slices.Concat(product, cmd("adminclient", "creds", "config", "host", "exit"))},
 	{"cmd/wayside/internal/bundle", slices.Concat(product, cmd("adminclient", "config", "host", "exit"))},
-	{"cmd/wayside/internal/manage", slices.Concat(product, cmd("adminclient", "config", "exit", "tty"))},
 	{"cmd/wayside/internal/...", slices.Concat(product, cmd("components", "config", "host", "exit", "tty"))},
 	{"edge/varint", nil}, // every package may import it
 	{"docs/...", nil},

@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"wayside/cmd/wayside/internal/cli"
+	"wayside/cmd/wayside/internal/command"
 )
 
 func main() {
@@ -18,6 +19,6 @@ func main() {
 	}
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
-	app := &cli.App{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Env: os.LookupEnv, Environ: os.Environ(), Signals: signals}
-	os.Exit(app.Run(context.Background(), os.Args[1:]))
+	env := command.Env{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, LookupEnv: os.LookupEnv, Environ: os.Environ(), Signals: signals}
+	os.Exit(cli.Run(context.Background(), env, os.Args[1:]))
 }

@@ -1,5 +1,5 @@
 // Package console serves Wayside's own view of the broker: the status document that
-// "wayside status" and "wayside top" read, and the web dashboard.
+// "wayside status" reads, and the web dashboard.
 //
 // The dashboard is a set of static files, embedded in the binary, whose entry point is
 // dashboard/main.js. The files contain no data and need no credentials. The page reads the same

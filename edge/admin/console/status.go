@@ -2,6 +2,7 @@ package console
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -13,6 +14,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/health"
 	"wayside/edge/admin/history"
+	"wayside/edge/admin/internal/backend"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/frontend/clients"
@@ -132,22 +134,21 @@ type WebSocketStatus struct {
 
 // TopicTotals holds sums over all topics and lists those with the largest backlogs.
 type TopicTotals struct {
-	Count         int               `json:"count"`
-	Open          int               `json:"open"`
-	Producers     int               `json:"producers"`
-	Consumers     int               `json:"consumers"` // excluding the uplink's
-	Subscriptions int               `json:"subscriptions"`
-	Clients       int               `json:"clients"` // Pulsar connections; -1 if unknown
-	RateIn        float64           `json:"rateIn"`  // messages per second, averaged over one to two minutes
-	RateOut       float64           `json:"rateOut"`
-	MessagesIn    int64             `json:"messagesIn"`
-	BytesIn       int64             `json:"bytesIn"`
-	MessagesOut   int64             `json:"messagesOut"`
-	BytesOut      int64             `json:"bytesOut"`
-	BacklogBytes  int64             `json:"backlogBytes"` // not yet acknowledged by every subscription
-	Largest       []TopicStatus     `json:"largest"`      // the largest backlog first; bounded
-	Omitted       int               `json:"omitted"`      // topics with a backlog that Largest omits
-	Lags          []SubscriptionLag `json:"lags"`         // subscriptions of the topics in Largest, the largest backlog first; bounded
+	Count         int           `json:"count"`
+	Open          int           `json:"open"`
+	Producers     int           `json:"producers"`
+	Consumers     int           `json:"consumers"` // excluding the uplink's
+	Subscriptions int           `json:"subscriptions"`
+	Clients       int           `json:"clients"` // Pulsar connections; -1 if unknown
+	RateIn        float64       `json:"rateIn"`  // messages per second, averaged over one to two minutes
+	RateOut       float64       `json:"rateOut"`
+	MessagesIn    int64         `json:"messagesIn"`
+	BytesIn       int64         `json:"bytesIn"`
+	MessagesOut   int64         `json:"messagesOut"`
+	BytesOut      int64         `json:"bytesOut"`
+	BacklogBytes  int64         `json:"backlogBytes"` // not yet acknowledged by every subscription
+	Largest       []TopicStatus `json:"largest"`      // the largest backlog first; bounded
+	Omitted       int           `json:"omitted"`      // topics with a backlog that Largest omits
 
 	// SilentKeys counts the message keys, such as sensors and MQTT topics, that have published
 	// regularly and then stopped. If it is not 0, the dashboard's overview shows a warning that links
@@ -273,13 +274,29 @@ func (s *service) topicTotals(stats broker.Stats) TopicTotals {
 		sum.Largest = append(sum.Largest, t)
 	}
 	sum.Omitted = len(backlogged) - listed
-	sum.Lags = s.lags(sum.Largest)
+	s.countBacklogs(sum.Largest)
 	for name, n := range s.opts.Activity.SilentKeys() {
 		if s.Broker.Exists(name) {
 			sum.SilentKeys += n
 		}
 	}
 	return sum
+}
+
+// countBacklogs replaces the estimated backlog of each loaded topic with a count.
+func (s *service) countBacklogs(topics []TopicStatus) {
+	listed := map[string]*TopicStatus{}
+	for i := range topics {
+		listed[topics[i].Name] = &topics[i]
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), backend.CountTimeout)
+	defer cancel()
+	for _, t := range s.Broker.OpenTopics() {
+		if status := listed[t.Name().String()]; status != nil {
+			status.BacklogMessages = t.Subscriptions().LargestBacklog(ctx)
+			status.BacklogEstimated = ctx.Err() != nil
+		}
+	}
 }
 
 func topicStatus(summary edge.TopicSummary) TopicStatus {

@@ -49,9 +49,6 @@ func TestStatus(t *testing.T) {
 	if fmt.Sprint(names) != "[large30 middle20]" {
 		t.Errorf("largest backlogs = %v, want [large30 middle20]", names)
 	}
-	if l := topics.Lags; len(l) != 2 || l[0] != (console.SubscriptionLag{Topic: "persistent://public/default/large", Subscription: "s", Backlog: 1, BacklogBytes: 30}) {
-		t.Errorf("unexpected lags %+v", l)
-	}
 	if got.Disk.LiveBytes != 51 || got.Disk.Commits == 0 || got.Disk.RecoveryNotes == nil {
 		t.Errorf("unexpected disk status %+v", got.Disk)
 	}

@@ -208,7 +208,7 @@ func statusProblems(st *api.Status, others edge.Problems) (l edge.Problems) {
 			more = fmt.Sprintf(", the largest of %d such groups", len(idle))
 		}
 		l.Add("kafka_group_idle", severity, "Kafka group %q has no members and holds a backlog of %s%s; "+
-			"start its consumer or delete the group; see wayside clients groups",
+			"start its consumer or delete the group; see wayside kafka groups",
 			g.Name, units.Count(g.Lag(), "record"), more)
 	}
 	l.AddIncident("kafka_batches_dropped", edge.SeverityWarning, st.DroppedBatches, "Kafka write",

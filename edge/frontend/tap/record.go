@@ -45,9 +45,8 @@ type Record struct {
 	Protocol string `json:"protocol,omitempty"` // of KindOpen and KindJoin
 	Address  string `json:"address,omitempty"`  // likewise; the client's HOST:PORT
 	wire.Summary
-	Unacked int64  `json:"unacked,omitempty"` // of KindState
-	Missed  int64  `json:"missed,omitempty"`  // of KindMissed
-	Fault   string `json:"fault,omitempty"`   // the action that a proxy applied to the frame
+	Unacked int64 `json:"unacked,omitempty"` // of KindState
+	Missed  int64 `json:"missed,omitempty"`  // of KindMissed
 }
 
 // Redact removes the tokens that a client has put in the wrong place, such as its client ID.

@@ -239,9 +239,9 @@ func (s *site) checkCursors() {
 		s.check(err)
 	}
 	if !s.eventually(harness.Timeout, func() bool { return backlog() < before+probeBytes }) {
-		var status struct{ Topics struct{ Lags []any } }
+		var status struct{ Topics struct{ Largest []any } }
 		s.check(s.admin(http.MethodGet, "wayside/status", "", &status))
-		s.failf("a cursor collects messages: the backlog grew from %d to %d bytes: %v; health: %v", before, backlog(), status.Topics.Lags, s.problems())
+		s.failf("a cursor collects messages: the backlog grew from %d to %d bytes: %v; health: %v", before, backlog(), status.Topics.Largest, s.problems())
 	}
 }
 

@@ -444,7 +444,6 @@ func wantDegraded(t *testing.T, b *harness.Broker, codes ...string) {
 	})
 	for _, code := range codes {
 		harness.Run(t, "status", "--admin", b.AdminURL).Want(t, harness.ExitFailed, code, harness.Any)
-		harness.Run(t, "top", "-n", "1", "--admin", b.AdminURL).Want(t, harness.ExitOK, code, "")
 	}
 	if got := b.Metric("wayside_healthy"); got != 0 {
 		t.Errorf("wayside_healthy = %v, want 0", got)

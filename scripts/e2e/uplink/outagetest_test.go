@@ -228,7 +228,7 @@ func (s *outageSetup) start(args ...string) *outageRun {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Minute)
 	r := &outageRun{t: s.t, stdout: s.dir + "/stdout", stderr: s.dir + "/stderr"}
 	r.cmd = exec.CommandContext(ctx, harness.Env(s.t, "WAYSIDE_BINARY"),
-		append([]string{"outage-test", "-c", s.dir + "/wayside.yaml", "--to", s.topic, "--duration", "3s", "--json"}, args...)...)
+		append([]string{"outage-test", "-c", s.dir + "/wayside.yaml", "--cloud-topic", s.topic, "--duration", "3s", "--json"}, args...)...)
 	r.cmd.Env, r.cmd.SysProcAttr = append([]string{}, s.env...), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	for name, stream := range map[string]*io.Writer{r.stdout: &r.cmd.Stdout, r.stderr: &r.cmd.Stderr} {
 		f, err := os.Create(name)

@@ -402,7 +402,7 @@ func (s *Set) eachOrphan(ctx context.Context, routeName string, do func(*topic.T
 	case r.Configured:
 		return r, api.RequestErrorf("route %s is configured; remove it from uplink.routes and reload first", routeName)
 	}
-	return r, api.RequestErrorf("no orphaned route %s; wayside uplink routes lists those with a backlog", routeName)
+	return r, api.RequestErrorf("no orphaned route %s; wayside uplink status lists those with a backlog", routeName)
 }
 
 func (s *Set) visitOrphans(ctx context.Context, name edge.TopicName, sum *api.OrphanedRoute, do func(*topic.Topic, *cursor) error) error {

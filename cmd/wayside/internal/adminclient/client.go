@@ -99,11 +99,13 @@ func (c *Client) send(ctx context.Context, method, path string, body io.Reader) 
 	}
 	response, err := (&http.Client{Transport: transport}).Do(request)
 	if err != nil {
-		return nil, exit.New(exit.Unreachable, "broker not reachable", c.URL, fmt.Sprintf("%v; check that it is running and that the address matches listen.admin", exit.NetCause(err)))
+		return nil, exit.New(exit.Unreachable, "broker not reachable", c.URL,
+			fmt.Sprintf("%v; check that it is running and that the address matches listen.admin", exit.NetCause(err)))
 	}
 	if response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden {
 		response.Body.Close()
-		return nil, exit.New(exit.Failure, "access denied", c.URL, fmt.Sprintf("the broker returned %s; pass a superuser token with --token-file", response.Status))
+		return nil, exit.New(exit.Failure, "access denied", c.URL,
+			fmt.Sprintf("the broker returned %s; pass a superuser token with --token-file", response.Status))
 	}
 	return response, nil
 }
@@ -125,21 +127,28 @@ func (c *Client) Stream(ctx context.Context, path string) (io.ReadCloser, error)
 	return nil, exit.New(exit.Failure, "request rejected", c.URL, rejection.Reason)
 }
 
-// Status returns the broker's status document as JSON.
-func (c *Client) Status(ctx context.Context) ([]byte, error) {
+// Status returns the broker's status document, decoded and as JSON.
+func (c *Client) Status(ctx context.Context) (s *console.Status, raw []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
-	status, raw, err := c.Do(ctx, http.MethodGet, console.StatusPath, nil)
-	if err == nil && status != http.StatusOK {
-		err = unexpectedStatus(c.URL, status)
+	code, raw, err := c.Do(ctx, http.MethodGet, console.StatusPath, nil)
+	if err != nil {
+		return nil, nil, err
 	}
-	return raw, err
+	if code != http.StatusOK {
+		return nil, nil, unexpectedStatus(c.URL, code)
+	}
+	s = new(console.Status)
+	if err := json.Unmarshal(raw, s); err != nil {
+		return nil, nil, exit.New(exit.Unreachable, "invalid status response", c.URL, err.Error())
+	}
+	return s, raw, nil
 }
 
-// Call sends a control request and decodes the response into result, unless result is nil. If the
-// broker rejects the request, the error has one line for each line of its reason.
-func (c *Client) Call(ctx context.Context, method, path string, body []byte, result any) error {
-	err := c.exchange(ctx, method, path, body, result)
+// Call is like Request, for the endpoints that only Wayside has. If the broker rejects the request,
+// the error has one line for each line of its reason.
+func (c *Client) Call(ctx context.Context, method, path string, body, result any) error {
+	err := c.Request(ctx, method, path, body, result)
 	rejection, ok := errors.AsType[*Rejection](err)
 	if !ok {
 		return err
@@ -158,7 +167,7 @@ func (c *Client) Call(ctx context.Context, method, path string, body []byte, res
 }
 
 // Backup starts (POST), polls (GET) or cancels (DELETE) a backup and returns its status.
-func (c *Client) Backup(ctx context.Context, method string, body []byte) (s console.BackupStatus, err error) {
+func (c *Client) Backup(ctx context.Context, method string, body any) (s console.BackupStatus, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
 	err = c.Call(ctx, method, console.BackupPath, body, &s)
@@ -172,11 +181,7 @@ func (c *Client) GetUplink(ctx context.Context, path string, result any) error {
 
 // PostUplink calls a POST endpoint of the uplink API with request as the JSON body.
 func (c *Client) PostUplink(ctx context.Context, path string, request, result any) error {
-	body, err := json.Marshal(request)
-	if err != nil {
-		return exit.New(exit.Failure, "cannot encode the request", c.URL, err.Error())
-	}
-	return c.Call(ctx, http.MethodPost, api.Path+"/"+path, body, result)
+	return c.Call(ctx, http.MethodPost, api.Path+"/"+path, request, result)
 }
 
 func unexpectedStatus(url string, status int) error {

@@ -36,14 +36,9 @@ func (c *Client) Request(ctx context.Context, method, path string, body, result 
 			return exit.New(exit.Failure, "cannot encode the request", c.URL, err.Error())
 		}
 	}
-	return c.exchange(ctx, method, path, data, result)
-}
-
-// exchange is like Request, for a body that is already encoded.
-func (c *Client) exchange(ctx context.Context, method, path string, body []byte, result any) error {
 	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
 	defer cancel()
-	status, raw, err := c.Do(ctx, method, path, bytes.NewReader(body))
+	status, raw, err := c.Do(ctx, method, path, bytes.NewReader(data))
 	if err != nil {
 		return err
 	}

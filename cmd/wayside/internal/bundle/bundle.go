@@ -209,7 +209,8 @@ func pack(files []file, modified time.Time) ([]byte, error) {
 	compressor := gzip.NewWriter(&b)
 	w := tar.NewWriter(compressor)
 	for _, f := range files {
-		if err := w.WriteHeader(&tar.Header{Name: directory + f.name, Mode: 0o600, Size: int64(len(f.text)), ModTime: modified.Truncate(time.Second)}); err != nil {
+		header := &tar.Header{Name: directory + f.name, Mode: 0o600, Size: int64(len(f.text)), ModTime: modified.Truncate(time.Second)}
+		if err := w.WriteHeader(header); err != nil {
 			return nil, err
 		}
 		if _, err := w.Write([]byte(f.text)); err != nil {

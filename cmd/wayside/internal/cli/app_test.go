@@ -2,7 +2,6 @@ package cli
 
 import (
 	"encoding/json"
-	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -11,10 +10,12 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/spf13/cobra"
 
+	"wayside/cmd/wayside/internal/command/messages"
 	"wayside/cmd/wayside/internal/exit"
 )
 
 func TestUsageErrors(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		args string
 		code int
@@ -47,8 +48,8 @@ func TestUsageErrors(t *testing.T) {
 		{"topics peek x -n 21", exit.Usage, "expected 1 to 20"},
 		{"namespaces craete a/b", exit.Usage, "did you mean wayside namespaces create?"},
 		{"subscriptions delete x", exit.Usage, "missing SUBSCRIPTION"},
-		{"subscriptions reset x y", exit.Usage, "--to: expected earliest, latest, a message ID"},
-		{"subscriptions reset x y --to lastest", exit.Usage, "did you mean latest?"},
+		{"subscriptions reset x y z", exit.Usage, "z: expected earliest, latest, a message ID"},
+		{"subscriptions reset x y lastest", exit.Usage, "did you mean latest?"},
 		{"permissions grant r", exit.Usage, "missing ACTION"},
 		{"permissions grant r produce,consum", exit.Usage, "action consum: did you mean consume?"},
 		{"permissions grant r produce --topic=", exit.Usage, "invalid topic"},
@@ -67,20 +68,12 @@ func TestUsageErrors(t *testing.T) {
 }
 
 func TestVersionCompletionAndHelp(t *testing.T) {
+	t.Parallel()
 	run(t, "", "version").want(t, exit.OK, "wayside ", "")
 	run(t, "", "--version").want(t, exit.OK, run(t, "", "version").stdout, "")
 	run(t, "", "version", "--json").want(t, exit.OK, `"platform":"linux/`, "")
 	run(t, "", "completion", "bash").want(t, exit.OK, "bash completion", "")
 	run(t, "").want(t, exit.OK, "Usage:", "")
-}
-
-func TestFormerCommandsSuggestTheirNewNames(t *testing.T) {
-	for old, current := range renamedCommands {
-		for _, rest := range []string{"", " x", " --admin localhost:1"} {
-			run(t, "", strings.Fields(old+rest)...).want(t, exit.Usage, "", "unknown command: "+old+": did you mean wayside "+current+"?")
-		}
-		run(t, "", strings.Fields(current+" --help")...).want(t, exit.OK, "Usage:\n  wayside "+current+" ", "")
-	}
 }
 
 // hostile has an escape sequence, a bell, DEL, an 8-bit CSI, a right-to-left override and a forged line.
@@ -100,6 +93,7 @@ func wantEscaped(t *testing.T, what, text string) {
 }
 
 func TestUntrustedTextIsEscaped(t *testing.T) {
+	t.Parallel()
 	dir, topic := t.TempDir(), "t"+hostile
 	b := serve(t, dir, setFlags("log.level=debug", "uplink.url=pulsar://"+unusedAddress(t), `uplink.routes=[{from: "*"}]`)...)
 	c := b.client()
@@ -112,14 +106,13 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 	for _, args := range [][]string{
 		{"status", "--admin", b.admin},
 		{"status", "--json", "--admin", b.admin},
-		{"top", "-n", "1", "--admin", b.admin},
 		{"consume", topic, "-s", "s" + hostile, "--url", b.url}, // refused: the subscription is exclusive
 		{"consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url},
 	} {
 		res := run(t, "", args...)
 		wantEscaped(t, strings.Join(args[:2], " "), res.stdout+res.stderr)
 	}
-	var m jsonMessage
+	var m messages.JSON
 	res := run(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url)
 	if err := json.Unmarshal([]byte(res.stdout), &m); err != nil || *m.Payload != hostile || m.Properties[hostile] != hostile {
 		t.Errorf("escaping changed the JSON values: %q, %v", res.stdout, err)
@@ -134,11 +127,12 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 }
 
 func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
+	t.Parallel()
 	// These print only progress or a confirmation, or their output is a file's content.
 	noData := []string{
 		"serve", "demo", "produce", "clock trust", "config check", "config default", "mqtt delete", "token keygen", "token create",
 		"healthcheck", "store backup", "store compact", "store repair",
-		"uplink pause", "uplink resume", "uplink rate", "uplink wait", "uplink dlq retry", "uplink dlq drop",
+		"uplink pause", "uplink resume", "uplink retry", "uplink rate", "uplink wait", "uplink dlq retry", "uplink dlq drop",
 	}
 	var visit func(*cobra.Command)
 	visit = func(c *cobra.Command) {
@@ -155,7 +149,7 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 			_, line, _ = strings.Cut(line, "wayside ")
 			line, _, _ = strings.Cut(line, " | ")
 			line, _, _ = strings.Cut(line, "&&")
-			used, args, err := new(App).Command().Find(strings.Fields(line))
+			used, args, err := Commands().Find(strings.Fields(line))
 			if err == nil {
 				err = used.ParseFlags(args)
 			}
@@ -169,16 +163,5 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 			t.Errorf("%s has no --json", c.CommandPath())
 		}
 	}
-	visit(new(App).Command())
-}
-
-func TestAdviceFitsTheError(t *testing.T) {
-	for want, err := range map[string]error{
-		"first; second": errors.Join(errors.New("first"), errors.New("second")),
-		"AuthorizationError: the name is reserved": errors.New("AuthorizationError: the name is reserved"),
-	} {
-		if got := withAdvice(err); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
-	}
+	visit(Commands())
 }

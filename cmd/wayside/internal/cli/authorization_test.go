@@ -9,8 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/golang-jwt/jwt/v5"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/golang-jwt/jwt/v5"
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
@@ -130,6 +131,7 @@ var roles = []string{"none", "wrong", "expired", "other", "producer", "consumer"
 
 // A denied command must not close the connection.
 func TestPulsarPermissionsByRole(t *testing.T) {
+	t.Parallel()
 	b := serveWithAuth(t)
 	const topic = "persistent://plant/line/t"
 	id := func(n uint64) *uint64 { return &n }
@@ -185,6 +187,7 @@ func TestPulsarPermissionsByRole(t *testing.T) {
 }
 
 func TestHTTPPermissionsByRole(t *testing.T) {
+	t.Parallel()
 	b := serveWithAuth(t)
 	const topic = "/admin/v2/persistent/plant/line/t"
 	for _, action := range []struct{ request, allowed string }{
@@ -260,6 +263,7 @@ func TestHTTPPermissionsByRole(t *testing.T) {
 // Revoking a permission closes exactly the producers and consumers that needed it. The connection
 // stays open, as in Pulsar.
 func TestRevokedPermissionsCloseProducersAndConsumers(t *testing.T) {
+	t.Parallel()
 	g := serveWithAuth(t)
 	const ns, topic = "/admin/v2/namespaces/plant/line", "persistent://plant/line/t"
 	ask := func(request string) {
@@ -323,6 +327,7 @@ func TestRevokedPermissionsCloseProducersAndConsumers(t *testing.T) {
 
 // Grants survive a restart and are deleted with their topic.
 func TestPermissionsSurviveRestart(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	cmdtest.WriteFile(t, filepath.Join(dir, "secret"), testSecret)
 	args := []string{"--set", "auth.enabled=true", "--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}
@@ -349,6 +354,7 @@ func TestPermissionsSurviveRestart(t *testing.T) {
 }
 
 func TestTransactionsAreOffByDefault(t *testing.T) {
+	t.Parallel()
 	b := serveWithAuth(t)
 	p, _ := b.dial("root")
 	got := b.roundTrip(p, &pulsarpb.CommandTcClientConnectRequest{RequestId: proto.Uint64(1), TcId: proto.Uint64(0)})
@@ -360,6 +366,7 @@ func TestTransactionsAreOffByDefault(t *testing.T) {
 // Transaction IDs are easy to guess, so other roles must not extend or end a transaction. The owner
 // is limited to its own permissions.
 func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
+	t.Parallel()
 	b := serveWithAuth(t, "--set", "topics.transactions=true")
 	id := func(n uint64) *uint64 { return &n }
 	owner, _ := b.dial("producer")
@@ -394,6 +401,7 @@ func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
 // Every role can read a transaction's metadata, as on Pulsar, but sees only the topics on
 // which it has a permission. Only the owner and superusers can abort it.
 func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
+	t.Parallel()
 	b := serveWithAuth(t, "--set", "topics.transactions=true")
 	id := proto.Uint64
 	root, _ := b.dial("root")
@@ -449,6 +457,7 @@ func TestUnknownTenantIsNotFoundForEveryRole(t *testing.T) {
 }
 
 func TestDashboardReflectsRolePermissions(t *testing.T) {
+	t.Parallel()
 	b := serveWithAuth(t)
 	for role, want := range map[string]struct {
 		topics int
@@ -475,6 +484,7 @@ func TestDashboardReflectsRolePermissions(t *testing.T) {
 }
 
 func TestOnlyConsumersSeeKeysAndValues(t *testing.T) {
+	t.Parallel()
 	b := serveWithAuth(t)
 	const path = "/admin/v2/persistent/plant/line/t"
 	b.request("producer", "POST "+path+`/wayside/messages {"key":"secret-key","payload":"secret-value"}`)
@@ -506,7 +516,7 @@ func (b *authBroker) statusWithHost(role, host, request string) int {
 	if token := b.tokens[role]; token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
-	response, err := http.DefaultClient.Do(r)
+	response, err := httpClient.Do(r)
 	if err != nil {
 		b.t.Fatal(err)
 	}

@@ -73,6 +73,9 @@ func TestBundleHoldsNoPlantedSecret(t *testing.T) {
 			"WAYSIDE_UPLINK_AUTH_OAUTH2_KEY_FILE", file("client", `{"client_id":"pump","client_secret":"oauth`+secretMarker+`"}`)},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "token" {
+				skipIfShort(t)
+			}
 			variables := append(credentials, "OTHER", "other"+secretMarker, "WAYSIDE_TOKEN_FILE", file("root", root))
 			args := serveArgs(t.TempDir(), setFlags(common...)...)
 			b := &authBroker{start(t, cmdtest.Env(variables...), args...).ready(), map[string]string{"root": root, "wrong": root + secretMarker}}
@@ -140,6 +143,7 @@ func TestBundleIsPrivateAndReplacesNoFile(t *testing.T) {
 }
 
 func TestHealthcheckNeedsNoCredentials(t *testing.T) {
+	t.Parallel()
 	b := serveWithAuth(t)
 	_, port, _ := strings.Cut(b.address("admin"), ":")
 	runWithEnv(t, cmdtest.Env("WAYSIDE_LISTEN_ADMIN", ":"+port), "", "healthcheck").want(t, exit.OK, "ok\n", "")

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"encoding/json"
-	"fmt"
 	"net"
 	"net/http"
 	"path/filepath"
@@ -11,10 +10,12 @@ import (
 	"testing"
 
 	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/command/messages"
 	"wayside/cmd/wayside/internal/exit"
 )
 
 func TestClientCommandsReportAnUnreachableBroker(t *testing.T) {
+	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -27,31 +28,24 @@ func TestClientCommandsReportAnUnreachableBroker(t *testing.T) {
 	}
 }
 
-// The demo receives its own readings and prints a summary after SIGINT.
+// The demo publishes readings, and prints a summary after SIGINT.
 func TestDemo(t *testing.T) {
+	t.Parallel()
 	b := serve(t, t.TempDir())
 	d := start(t, cmdtest.Env(), "demo", "--url", b.url, "--sensors", "6", "--rate", "50")
-	d.waitFor("a line of statistics", func() bool { return strings.Contains(d.stdout.String(), "received, latency") })
+	run(t, "", "consume", "humidity", "-n", "1", "--from", "earliest", "--url", b.url).want(t, exit.OK, `"unit":"%"`, anything)
 	d.signals <- syscall.SIGINT
 	if code := d.wait(); code != exit.OK {
 		t.Errorf("exit %d: %s", code, d.stderr())
 	}
-	var published, confirmed, seen int
-	lines := strings.Split(strings.TrimSpace(d.stdout.String()), "\n")
-	if _, err := parseDemoSummary(lines[len(lines)-1], &published, &confirmed, &seen); err != nil {
-		t.Fatal(err)
+	if out := d.stdout.String(); strings.Count(out, " confirmed in ") != 3 || strings.Contains(out, "humidity: 0 ") {
+		t.Errorf("unexpected summary:\n%s", out)
 	}
-	if published == 0 || confirmed != published || seen == 0 {
-		t.Errorf("%d published, %d confirmed, %d received", published, confirmed, seen)
-	}
-}
-
-func parseDemoSummary(line string, published, confirmed, seen *int) (int, error) {
-	return fmt.Sscanf(line, "%d published, %d confirmed, %d received", published, confirmed, seen)
 }
 
 // Messages and acknowledgements both survive restarts.
 func TestServeProduceConsume(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-n", "0", "--from", "elsewhere").
@@ -78,7 +72,7 @@ func checkMessages(t *testing.T, lines string, payloads ...string) {
 		t.Fatalf("%d messages, want %d:\n%s", len(got), len(payloads), lines)
 	}
 	for i, line := range got {
-		var m jsonMessage
+		var m messages.JSON
 		if err := json.Unmarshal([]byte(line), &m); err != nil {
 			t.Fatal(err)
 		}
@@ -90,6 +84,7 @@ func checkMessages(t *testing.T, lines string, payloads ...string) {
 
 // The official client sends a nil payload as a null value, which compaction takes for a deletion.
 func TestProduceSendsEmptyLineAsEmptyValue(t *testing.T) {
+	t.Parallel()
 	b := serve(t, t.TempDir())
 	defer b.stop()
 	reader := newConsumer(t, b.client(), "in", "check")
@@ -105,6 +100,7 @@ func TestProduceSendsEmptyLineAsEmptyValue(t *testing.T) {
 }
 
 func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
+	t.Parallel()
 	for _, partitions := range []string{"0", "2"} {
 		b := serve(t, t.TempDir(), setFlags("topics.auto_partitions="+partitions)...)
 		c := start(t, cmdtest.Env(), "consume", "temprature", "-n", "1", "--url", b.url)
@@ -123,6 +119,7 @@ func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
 }
 
 func TestClientErrorsIncludeAdvice(t *testing.T) {
+	t.Parallel()
 	b, dir := serveWithAuth(t), t.TempDir()
 	b.tokens["key"] = "\x01\xfe"
 	for _, c := range []struct {
@@ -149,6 +146,7 @@ func TestClientErrorsIncludeAdvice(t *testing.T) {
 // The uplink, doctor and the client commands all use the one host of a service
 // URL that works.
 func TestServiceURLWithDeadHosts(t *testing.T) {
+	t.Parallel()
 	cloud := serve(t, t.TempDir())
 	defer cloud.stop()
 	reader := newConsumer(t, cloud.client(), "in", "check")
@@ -169,6 +167,7 @@ func TestServiceURLWithDeadHosts(t *testing.T) {
 }
 
 func TestTLSNameMismatchAdviceNamesTheURLFlag(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b, url, _ := serveTLS(t, dir)
 	defer b.stop()

@@ -23,6 +23,7 @@ import (
 )
 
 func TestFirstStartFailsWithoutUplinkCredentials(t *testing.T) {
+	t.Parallel()
 	root := t.TempDir()
 	missing := filepath.Join(root, "none")
 	for _, keys := range [][]string{
@@ -45,6 +46,7 @@ func TestFirstStartFailsWithoutUplinkCredentials(t *testing.T) {
 // A device that has run before keeps serving if a power cut damages a credential file. If the file
 // is damaged while it runs, the previous content stays in use.
 func TestServesWithoutCredentials(t *testing.T) {
+	t.Parallel()
 	const secret = "hunter2-hunter2"
 	root := t.TempDir()
 	password := filepath.Join(root, "password")
@@ -91,6 +93,7 @@ func TestServesWithoutCredentials(t *testing.T) {
 // Both listeners accept an issuer's token, with the JWKS from a file, from a URL, or from the cache
 // while the issuer is down.
 func TestJWKSIsCachedAcrossRestarts(t *testing.T) {
+	t.Parallel()
 	key, _ := rsa.GenerateKey(rand.Reader, 2048)
 	set := fmt.Sprintf(`{"keys":[{"kty":"RSA","n":%q,"e":"AQAB"}]}`, base64.RawURLEncoding.EncodeToString(key.N.Bytes()))
 	token, _ := jwt.NewWithClaims(jwt.SigningMethodRS256, jwt.MapClaims{"sub": "pump", "aud": "edge"}).SignedString(key)
@@ -136,6 +139,7 @@ func wantNoSecret(t *testing.T, output string, more ...string) {
 // The device presents each kind of credential to a cloud that rejects it, and receives invalid
 // credentials itself. Neither side may reveal them in responses or debug logs.
 func TestSecretsNeverAppearInOutput(t *testing.T) {
+	t.Parallel()
 	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
 			w.WriteHeader(http.StatusUnauthorized)

@@ -140,6 +140,9 @@ func TestStartsOnAFullDisk(t *testing.T) {
 func TestAcknowledgedDataDoesNotFillASmallDisk(t *testing.T) {
 	for _, size := range []int64{16 << 20, 32 << 20} {
 		t.Run(units.FormatSize(size), func(t *testing.T) {
+			if size > 16<<20 {
+				skipIfShort(t)
+			}
 			edgetest.OnSmallDisk(t, size, func(t *testing.T, dir string) {
 				b := serve(t, dir, "--set", "storage.when_full=fail")
 				c := b.client()

@@ -36,6 +36,7 @@ func wantLine(t *testing.T, text string, words ...string) {
 }
 
 func TestDoctorPassesOnAFreshInstallation(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	text := runDoctor(t, exit.OK, "--data", dir)
 	for _, thing := range []string{"data directory", "mount", "space", "sync", "recycling", "open files", "memory", "clock", "listen.pulsar", "listen.admin", "uplink"} {
@@ -50,6 +51,7 @@ func TestDoctorPassesOnAFreshInstallation(t *testing.T) {
 }
 
 func TestDoctorWithARunningBroker(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b := serve(t, dir)
 	defer b.stop()
@@ -76,6 +78,7 @@ func TestDoctorWithARunningBroker(t *testing.T) {
 
 // A server that does not speak TLS is distinguished from an unreachable one.
 func TestDoctorDetectsAWrongProtocol(t *testing.T) {
+	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -118,6 +121,7 @@ func TestDoctorOnBadDisks(t *testing.T) {
 }
 
 func TestDoctorFindsADamagedStore(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b := serve(t, dir)
 	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
@@ -143,6 +147,7 @@ func TestDoctorFindsADamagedStore(t *testing.T) {
 }
 
 func TestDoctorChecksTheAdvertisedHostAgainstTheCertificate(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	cert, key := cmdtest.SelfSignedCert(t, "broker") // valid for 127.0.0.1
 	cmdtest.WriteFile(t, filepath.Join(dir, "cert"), cert)
@@ -154,6 +159,7 @@ func TestDoctorChecksTheAdvertisedHostAgainstTheCertificate(t *testing.T) {
 }
 
 func TestDoctorReportsUnverifiedCloudPolicies(t *testing.T) {
+	t.Parallel()
 	cloud := serve(t, t.TempDir())
 	args := append(setFlags("uplink.url="+cloud.url, "uplink.routes=[{from: a}]"), "--data", t.TempDir())
 	for _, extra := range [][]string{nil, {"--cloud-admin", "http://" + unusedAddress(t)}} {
@@ -166,6 +172,7 @@ func TestDoctorReportsUnverifiedCloudPolicies(t *testing.T) {
 }
 
 func TestDoctorChecksCredentialFiles(t *testing.T) {
+	t.Parallel()
 	root := t.TempDir()
 	token := filepath.Join(root, "token")
 	args := []string{"--data", filepath.Join(root, "data"), "--set", "uplink.url=pulsar://localhost:1", "--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.auth.token_file=" + token}

@@ -20,6 +20,7 @@ import (
 // A downlink delivers messages from a second broker, including those published while the edge was
 // stopped.
 func TestDownlink(t *testing.T) {
+	t.Parallel()
 	root := t.TempDir()
 	cloud := serve(t, filepath.Join(root, "cloud"))
 	startEdge := func() *testBroker {
@@ -92,6 +93,7 @@ func downlinkFrom(cloud *testBroker) []string {
 // An entry that crashes the official client is dead-lettered and reported, and both the target
 // topic and the dead-letter topic can be consumed.
 func TestMalformedCloudEntryIsDeadLetteredAndReported(t *testing.T) {
+	t.Parallel()
 	cloud := serve(t, t.TempDir())
 	publish := rawPublisher(t, cloud)
 	publish(&pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(1)}, []byte("\x7f\xff\xff\xffxxxx"))
@@ -108,6 +110,7 @@ func TestMalformedCloudEntryIsDeadLetteredAndReported(t *testing.T) {
 
 // The commands that wait on the former subscription arrive, and those from before it existed do not.
 func TestRenamedDownlinkSubscriptionSkipsNoCommand(t *testing.T) {
+	t.Parallel()
 	cloud, dir := serve(t, t.TempDir()), t.TempDir()
 	startEdge := func(id string) *testBroker {
 		e := serve(t, dir, setFlags("edge.id="+id, "uplink.url="+cloud.url, "uplink.downlinks=[{from: commands}]")...)

@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"context"
-	"errors"
 	"net/http"
 	"os"
 	"slices"
@@ -12,7 +10,6 @@ import (
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
@@ -63,7 +60,7 @@ func TestConfigCheckRefusesWhatCannotWork(t *testing.T) {
 
 		"listen: {mqtt: ':6650'}":              "listen.mqtt: :6650 is already used by listen.pulsar",
 		"listen: {http: 'localhost:8080'}":     "listen.http: localhost:8080 is already used by listen.admin",
-		"listen: {kafka: '[::]:06650'}":        "listen.kafka: [::]:06650 is already used by listen.pulsar",
+		"listen: {mqtt: '[::]:06650'}":         "listen.mqtt: [::]:06650 is already used by listen.pulsar",
 		"listen: {mqtt: '192.0.2.1:1883'}":     "f.yaml:1:16: listen.mqtt: this machine cannot listen on 192.0.2.1:1883",
 		"listen: {advertised: ':6650'}":        "listen.advertised: ",
 		"listen: {advertised: 'pulsar://a:0'}": "listen.advertised: ",
@@ -87,43 +84,6 @@ func TestConfigCheckRefusesWhatCannotWork(t *testing.T) {
 	if _, err := os.Stat("data"); err == nil {
 		t.Error("a check has created the data directory")
 	}
-}
-
-func TestReloadAndItsPreviewPrintTheChanges(t *testing.T) {
-	const rules = "rules: [{name: a, from: a, to: b}, {name: c, from: c, to: d}, {name: e, from: e, to: f}]\n"
-	cmdtest.ChdirWithConfig(t, rules)
-	env := cmdtest.Env("TOKEN", secretMarker)
-	b := start(t, env, serveArgs("data", "-c", "f.yaml")...).ready()
-	reload := func() result { return run(t, "", "reload", "--admin", b.admin) }
-	preview := func() result {
-		return run(t, "", "config", "check", "-c", "f.yaml", "--data", "data", "--against-running", "--admin", b.admin)
-	}
-	preview().want(t, exit.OK, "f.yaml: ok\nnothing would change\n", "")
-	reload().want(t, exit.OK, "f.yaml: reloaded\nnothing changed\n", "")
-
-	writeConfig(t, "rules: [{name: a, from: a, to: x}, {name: g, from: g, to: h}, {name: e, from: e, to: f}]\nlog: {level: debug}\n"+
-		"uplink: {auth: {token: '${TOKEN}'}}\nlimits: {connections: 7}\n")
-	const applied = `:
-  rules: changed {name: a, ..., to: b} -> {name: a, ..., to: x}
-  rules: added {name: g, from: g, to: h}
-  rules: removed {name: c, from: c, to: d}
-  log.level: info -> debug
-`
-	const waiting = `restart required to apply: limits.connections, uplink.auth.token
-  limits.connections: 2200 -> 7
-  uplink.auth.token: changed
-`
-	for _, step := range []struct {
-		run   func() result
-		title string
-	}{{preview, "a reload would change"}, {reload, "changed"}} {
-		got := step.run()
-		got.want(t, exit.OK, step.title+applied, "")
-		got.want(t, exit.OK, waiting, "")
-	}
-	b.waitLog("configuration changed", "change", "log.level: info -> debug")
-	reload().want(t, exit.OK, "f.yaml: reloaded\n"+waiting, "")
-	wantNoSecret(t, b.stderr())
 }
 
 func TestRefusedReloadChangesNothing(t *testing.T) {
@@ -178,6 +138,7 @@ func TestStartLogsWhatAnEditDoesToStoredState(t *testing.T) {
 }
 
 func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
+	t.Parallel()
 	dir, route := t.TempDir(), "uplink.routes=[{from: t}]"
 	b := serve(t, dir, setFlags("uplink.url=pulsar://"+unusedAddress(t), route)...)
 	client := b.client()
@@ -210,56 +171,8 @@ func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
 	}
 }
 
-func TestKafkaGroupCollectsNothingWhileTheListenerIsOff(t *testing.T) {
-	dir, small := t.TempDir(), setFlags("storage.quota=1MiB", "storage.keep_acked=0", "storage.when_full=fail", fastMaintenance)
-	b := serve(t, dir, "--kafka", anyPort)
-	produce := func(key string) {
-		producer := b.kafkaClient("kafka")
-		defer producer.Close()
-		produceRecord(t, producer, key, "1")
-	}
-	// consume reads and commits up to a key, and returns the keys that are not empty.
-	consume := func(last string) (keys []string) {
-		ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
-		defer cancel()
-		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"), kgo.DisableAutoCommit())
-		defer member.Close()
-		for !slices.Contains(keys, last) {
-			fetches := member.PollFetches(ctx)
-			if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
-				t.Fatal(err)
-			}
-			for _, r := range fetches.Records() {
-				if len(r.Key) > 0 {
-					keys = append(keys, string(r.Key))
-				}
-			}
-		}
-		return keys
-	}
-	produce("read")
-	consume("read")
-	produce("unread")
-	b.stop()
-
-	b = serve(t, dir, small...)
-	client := b.client()
-	producer := newProducer(t, client, producerOptions("readings"))
-	for range 40 {
-		publish(t, producer, strings.Repeat("x", 100<<10))
-	}
-	client.Close()
-	b.stop()
-
-	b = serve(t, dir, "--kafka", anyPort)
-	produce("new")
-	b.wantResponse("GET /admin/v2/persistent/public/default/readings/subscription/kafka.display/properties", http.StatusOK, "{}")
-	if got := consume("new"); !slices.Equal(got, []string{"unread", "new"}) {
-		t.Errorf("the group has read %q", got)
-	}
-}
-
 func TestSessionsCanBeDeletedWhileMQTTIsOff(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b := serve(t, dir, "--mqtt", anyPort)
 	c := b.connectMQTT("away", "")
@@ -284,6 +197,7 @@ func TestSessionsCanBeDeletedWhileMQTTIsOff(t *testing.T) {
 
 // Each step leaves a queued message, a retained one and an open QoS 2 flow for the next configuration.
 func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	var want []string
 	for i, edit := range []string{
@@ -335,6 +249,7 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 }
 
 func TestFileLimitBelowTheBacklogHoldsOnlyItsProducers(t *testing.T) {
+	t.Parallel()
 	dir, message := t.TempDir(), strings.Repeat("x", 1<<20)
 	b := serve(t, dir)
 	client := b.client()
@@ -387,29 +302,4 @@ func TestSessionKeepsCollectingWhenAuthenticationIsTurnedOn(t *testing.T) {
 			t.Fatalf("received %q, want %q", got, want)
 		}
 	}
-}
-
-func TestKafkaGroupCollectsNothingInTheFormerNamespace(t *testing.T) {
-	dir := t.TempDir()
-	b := serve(t, dir, "--kafka", anyPort)
-	readOne := func(topic string) {
-		ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
-		defer cancel()
-		run(t, "1\n", "produce", "readings", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
-		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit())
-		defer member.Close()
-		fetches := member.PollFetches(ctx)
-		if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	const properties = "GET /admin/v2/persistent/public/default/readings/subscription/kafka.display/properties"
-	readOne("readings")
-	for range 2 {
-		b.stop()
-		b = serve(t, dir, "--kafka", anyPort, "--set", "kafka.namespace=public/other", "--set", "namespaces={public/other: {}}")
-		b.wantResponse(properties, http.StatusOK, "wayside.end")
-	}
-	readOne("public/default/readings")
-	b.wantResponse(properties, http.StatusOK, "{}")
 }

@@ -9,10 +9,12 @@ import (
 	"testing"
 
 	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/exit"
 )
 
 func TestClientCommandsReadTheEnvironment(t *testing.T) {
+	t.Parallel()
 	b, tokenFile := serveWithAuth(t), filepath.Join(t.TempDir(), "token")
 	cmdtest.WriteFile(t, tokenFile, []byte(b.tokens["root"]))
 	env := cmdtest.Env("WAYSIDE_URL", b.url, "WAYSIDE_ADMIN_URL", b.admin, "WAYSIDE_TOKEN_FILE", tokenFile)
@@ -26,6 +28,7 @@ func TestClientCommandsReadTheEnvironment(t *testing.T) {
 }
 
 func TestDegradedStatusDoesNotBlameTheEnvironment(t *testing.T) {
+	t.Parallel()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, `{"healthy":false,"reasons":["disk failed"]}`)
 	}))
@@ -57,9 +60,9 @@ func TestDoctorDoesNotSendTheBrokersTokenToTheCloud(t *testing.T) {
 func TestVariablesOverrideTheFileAfterAReload(t *testing.T) {
 	const text = "storage: {quota: %s}\nlimits: {connections: %d}\n"
 	cmdtest.ChdirWithConfig(t, fmt.Sprintf(text, "2GiB", 10))
-	b := startFunc(t, cmdtest.Env("WAYSIDE_CONFIG", "f.yaml", "WAYSIDE_STORAGE_QUOTA", "64MiB"), func(ctx context.Context, app *App) int {
+	b := startFunc(t, cmdtest.Env("WAYSIDE_CONFIG", "f.yaml", "WAYSIDE_STORAGE_QUOTA", "64MiB"), func(ctx context.Context, app command.Env) int {
 		app.Environ = []string{"WAYSIDE_LOG_LEVEX=debug"}
-		return app.Run(ctx, serveArgs(t.TempDir()))
+		return Run(ctx, app, serveArgs(t.TempDir()))
 	}).ready()
 	b.waitLog("misspelled environment variable", "problem", "unknown environment variable WAYSIDE_LOG_LEVEX is ignored, did you mean WAYSIDE_LOG_LEVEL?")
 	cmdtest.WriteFile(t, "f.yaml", fmt.Appendf(nil, text, "3GiB", 20))
@@ -67,11 +70,13 @@ func TestVariablesOverrideTheFileAfterAReload(t *testing.T) {
 }
 
 func TestATokenInPlaceOfItsFileIsNotRepeated(t *testing.T) {
+	t.Parallel()
 	got := runWithEnv(t, cmdtest.Env("WAYSIDE_TOKEN_FILE", "eyJhbGciOiJIUzI1NiJ9.e30.c2lnbmF0dXJl"), "", "status")
 	got.want(t, exit.Usage, "", "cannot read the token: [redacted]: expected the name of a file")
 }
 
 func TestAPasswordInTheAdminURLIsNotRepeated(t *testing.T) {
+	t.Parallel()
 	got := runWithEnv(t, cmdtest.Env("WAYSIDE_ADMIN_URL", "http://me:"+secretMarker+"%@127.0.0.1:1"), "", "status")
 	got.want(t, exit.Usage, "", "--admin http://127.0.0.1:1")
 	wantNoSecret(t, got.stderr)

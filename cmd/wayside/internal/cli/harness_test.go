@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -24,17 +25,32 @@ import (
 	"go.uber.org/goleak"
 
 	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/exit"
 )
 
 // TestMain checks for goroutine leaks, except for two in the client library: a closed producer's
 // timeout goroutine lingers for the send timeout, and a consumer that is closed right after
 // connecting blocks forever.
+//
+// The tests mostly wait for timers and the disk, so more of them run at a time than there are cores. A test
+// that starts a process is not parallel, because the child briefly inherits the locks and ports of the others.
 func TestMain(m *testing.M) {
+	_ = flag.Set("test.parallel", "8") // The command line is parsed later, and overrides this.
 	const client = "github.com/apache/pulsar-client-go/pulsar."
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction(client+"(*partitionProducer).failTimeoutMessages"),
 		goleak.IgnoreTopFunction(client+"(*partitionConsumer).grabConn.func1"))
 }
+
+func skipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("takes several seconds")
+	}
+}
+
+// httpClient keeps no connections, so tests do not affect each other through it.
+var httpClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 
 // anything matches any output in result.want.
 const anything = "*"
@@ -56,8 +72,8 @@ func runWithEnv(t *testing.T, env func(string) (string, bool), stdin string, arg
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
 	var stdout, stderr bytes.Buffer
-	app := &App{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr, Env: env}
-	code := app.Run(ctx, args)
+	app := command.Env{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr, LookupEnv: env}
+	code := Run(ctx, app, args)
 	if ctx.Err() != nil {
 		t.Errorf("wayside %s timed out", strings.Join(args, " "))
 	}
@@ -100,11 +116,11 @@ type process struct {
 // start runs a command in the background until the test ends.
 func start(t *testing.T, env func(string) (string, bool), args ...string) *process {
 	t.Helper()
-	return startFunc(t, env, func(ctx context.Context, app *App) int { return app.Run(ctx, args) })
+	return startFunc(t, env, func(ctx context.Context, app command.Env) int { return Run(ctx, app, args) })
 }
 
 // startFunc is like start but runs a function.
-func startFunc(t *testing.T, env func(string) (string, bool), run func(context.Context, *App) int) *process {
+func startFunc(t *testing.T, env func(string) (string, bool), run func(context.Context, command.Env) int) *process {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &process{t: t, signals: make(chan os.Signal, 2), cancel: cancel, ended: make(chan struct{})}
@@ -112,7 +128,7 @@ func startFunc(t *testing.T, env func(string) (string, bool), run func(context.C
 	r, w := io.Pipe()
 	var reading sync.WaitGroup
 	reading.Go(func() { p.collect(r) })
-	app := &App{Stdin: strings.NewReader(""), Stdout: lockedWriter{p}, Stderr: w, Env: env, Signals: p.signals}
+	app := command.Env{Stdin: strings.NewReader(""), Stdout: lockedWriter{p}, Stderr: w, LookupEnv: env, Signals: p.signals}
 	go func() {
 		defer close(p.ended)
 		p.code = run(ctx, app)
@@ -337,8 +353,7 @@ func bodies(prefix string, n int) (list []string) {
 // get sends a GET request to the admin listener.
 func (b *testBroker) get(path string) (status int, body string) {
 	b.t.Helper()
-	defer http.DefaultClient.CloseIdleConnections()
-	response, err := http.Get(b.admin + path)
+	response, err := httpClient.Get(b.admin + path)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -469,10 +484,11 @@ func (b *testBroker) metricValue(name string) float64 {
 
 const fastMaintenance = "topics.backlog_check_interval=100ms"
 
-// unusedAddress returns a loopback address on which nothing listens.
+// unusedAddress returns a loopback address on which nothing listens. Its host is not 127.0.0.1, so the
+// broker of another test cannot take the port.
 func unusedAddress(t *testing.T) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := net.Listen("tcp", "127.0.0.2:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -519,4 +535,31 @@ func statusSection(t *testing.T, b *testBroker, name string, to any) {
 	if err := json.Unmarshal(s.Sections[name], to); err != nil {
 		t.Fatalf("section %s: %v", name, err)
 	}
+}
+
+// createSubscription creates a topic and a subscription without consumers.
+func createSubscription(t *testing.T, b *testBroker, topic, subscription string) {
+	t.Helper()
+	path := "/admin/v2/persistent/public/default/" + topic
+	for _, p := range []string{path, path + "/subscription/" + subscription} {
+		request, err := http.NewRequest(http.MethodPut, b.admin+p, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		response, err := httpClient.Do(request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		response.Body.Close()
+		if response.StatusCode != http.StatusNoContent {
+			t.Fatalf("%s: %s", p, response.Status)
+		}
+	}
+}
+
+func configFile(t *testing.T, text string) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "f.yaml")
+	cmdtest.WriteFile(t, file, []byte(text))
+	return file
 }

@@ -50,11 +50,9 @@ func (b *testBroker) wantHealth(codes ...string) {
 	})
 	text := run(t, "", "status", "--admin", b.admin)
 	text.want(t, e, word, anything)
-	top := run(t, "", "top", "-n", "1", "--admin", b.admin)
-	top.want(t, exit.OK, word, "")
 	for _, code := range codes {
-		if !strings.Contains(text.stdout, code) || !strings.Contains(top.stdout, code) {
-			t.Errorf("%s is missing from status or top:\n%s\n%s", code, text.stdout, top.stdout)
+		if !strings.Contains(text.stdout, code) {
+			t.Errorf("%s is missing from status:\n%s", code, text.stdout)
 		}
 	}
 	if got := b.metric("wayside_healthy"); got != gauge {
@@ -71,6 +69,7 @@ func (b *testBroker) wantHealth(codes ...string) {
 }
 
 func TestOfflineCloudDegradesHealthButNotReadiness(t *testing.T) {
+	t.Parallel()
 	address := unusedAddress(t)
 	b := serve(t, t.TempDir(), setFlags("uplink.url=pulsar://"+address, "uplink.routes=[{from: a}, {from: b}]")...)
 	b.wantHealth()
@@ -87,6 +86,7 @@ func TestOfflineCloudDegradesHealthButNotReadiness(t *testing.T) {
 }
 
 func TestRefusedUplinkDegradesHealth(t *testing.T) {
+	t.Parallel()
 	cloud := serve(t, t.TempDir())
 	b := serve(t, t.TempDir(), setFlags("uplink.url="+cloud.url, `uplink.routes=[{from: a, to: "public/missing/{topic}"}]`)...)
 	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
@@ -94,6 +94,7 @@ func TestRefusedUplinkDegradesHealth(t *testing.T) {
 }
 
 func TestLossDegradesHealthAcrossRestartsUntilAcknowledged(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b := serve(t, dir)
 	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
@@ -113,6 +114,7 @@ func TestLossDegradesHealthAcrossRestartsUntilAcknowledged(t *testing.T) {
 }
 
 func TestEachNewDeadLetterDegradesHealth(t *testing.T) {
+	t.Parallel()
 	cloud := serve(t, t.TempDir(), setFlags("limits.message_size=64KiB")...)
 	b := serve(t, t.TempDir(), setFlags("uplink.url="+cloud.url, "uplink.routes=[{from: a}]")...)
 	for range 2 {

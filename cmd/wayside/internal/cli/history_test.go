@@ -14,6 +14,7 @@ import (
 )
 
 func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
+	t.Parallel()
 	dir, args := t.TempDir(), setFlags("uplink.url=pulsar://127.0.0.1:1", "uplink.routes=[{from: t}]")
 	report := func(b *testBroker) (r history.Report, kinds []history.Kind) {
 		b.getJSON(history.Path, &r)
@@ -57,6 +58,7 @@ func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
 }
 
 func TestConfigEndpointMasksSecrets(t *testing.T) {
+	t.Parallel()
 	env := func(name string) (string, bool) {
 		if name == "CLOUD_TOKEN" {
 			return "hunter2", true
@@ -71,6 +73,7 @@ func TestConfigEndpointMasksSecrets(t *testing.T) {
 }
 
 func TestHistoryDatesACrashByTheLastStoredMessage(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b := serve(t, dir)
 	later := time.Now().Truncate(time.Second).Add(time.Second) // events have whole seconds

@@ -15,6 +15,7 @@ import (
 )
 
 func TestMessagesFromTheHTTPListenersReachAPulsarConsumer(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b, _, _ := serveTLS(t, dir, "--set", "listen.http=127.0.0.1:0", "--set", "listen.http_tls=127.0.0.1:0")
 	t.Cleanup(b.stop) // after the clients are closed

@@ -1,3 +1,5 @@
+//go:build !lean
+
 package cli
 
 import (
@@ -5,8 +7,10 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -37,6 +41,7 @@ func produceRecord(t *testing.T, c *kgo.Client, key, value string) {
 }
 
 func TestBothKafkaListenersStoreInTheKafkaNamespace(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b, _, _ := serveTLS(t, dir, append(setFlags("listen.kafka_tls="+anyPort, "kafka.namespace=plant/logs"), "--kafka", anyPort)...)
 	pem, err := os.ReadFile(filepath.Join(dir, "cert"))
@@ -55,6 +60,7 @@ func TestBothKafkaListenersStoreInTheKafkaNamespace(t *testing.T) {
 }
 
 func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b := serve(t, dir, "--kafka", anyPort)
 	producer := b.kafkaClient("kafka")
@@ -66,8 +72,8 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 	if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
 		t.Fatal(err)
 	}
-	run(t, "", "clients", "groups", "display", "--admin", b.admin).want(t, exit.OK, "panel", "")
-	run(t, "", "clients", "groups", "displai", "--admin", b.admin).want(t, exit.Failure, "", "did you mean display?")
+	run(t, "", "kafka", "groups", "display", "--admin", b.admin).want(t, exit.OK, "panel", "")
+	run(t, "", "kafka", "groups", "displai", "--admin", b.admin).want(t, exit.Failure, "", "did you mean display?")
 	member.Close()
 	produceRecord(t, producer, "b", "2")
 	producer.Close()
@@ -81,7 +87,7 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 
 	b = serve(t, dir)
 	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, `keep their backlog on 1 topic and collect nothing new, including subscription "kafka.display"`, "")
-	run(t, "", "clients", "groups", "--admin", b.admin).want(t, exit.Failure, "", "the Kafka listener is off")
+	run(t, "", "kafka", "groups", "--admin", b.admin).want(t, exit.Failure, "", "the Kafka listener is off")
 	run(t, "", "subscriptions", "delete", "readings", "kafka.display", "--yes", "--admin", b.admin).want(t, exit.OK, anything, anything)
 	if got := status(); strings.Contains(got, "kafka") {
 		t.Errorf("status still mentions Kafka:\n%s", got)
@@ -90,6 +96,7 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 }
 
 func TestSubscriptionCommandsTreatKafkaMembersAsConsumers(t *testing.T) {
+	t.Parallel()
 	b := serve(t, t.TempDir(), "--kafka", anyPort)
 	subscriptions := func(args ...string) result {
 		return run(t, "", append(append([]string{"subscriptions"}, args...), "--admin", b.admin)...)
@@ -107,8 +114,8 @@ func TestSubscriptionCommandsTreatKafkaMembersAsConsumers(t *testing.T) {
 	producer.Close()
 
 	subscriptions("list", "--abandoned-after", "0s", "--stuck-after", "1h", "--json").want(t, exit.OK, `"state":"ok"`, "")
-	subscriptions("list", "readings", "--abandoned-after", "0s", "--stuck-after", "0s").want(t, exit.OK, "wayside clients groups live", "")
-	subscriptions("reset", "readings", "kafka.live", "--to", "earliest").want(t, exit.Failure, "", "stop the group's consumers")
+	subscriptions("list", "readings", "--abandoned-after", "0s", "--stuck-after", "0s").want(t, exit.OK, "wayside kafka groups live", "")
+	subscriptions("reset", "readings", "kafka.live", "earliest").want(t, exit.Failure, "", "stop the group's consumers")
 	subscriptions("delete", "readings", "kafka.live", "--yes").want(t, exit.Failure, "", "has 1 member; stop the group's consumers, or pass --force")
 	subscriptions("delete", "readings", "kafka.live", "--yes", "--force").want(t, exit.OK, "deleted", "next commit")
 
@@ -120,7 +127,83 @@ func TestSubscriptionCommandsTreatKafkaMembersAsConsumers(t *testing.T) {
 	}
 	member.Close()
 	subscriptions("list", "--abandoned-after", "0s").want(t, exit.OK, "ABANDONED", "")
-	subscriptions("reset", "readings", "kafka.live", "--to", "earliest").want(t, exit.OK, "2 in the backlog", "")
+	subscriptions("reset", "readings", "kafka.live", "earliest").want(t, exit.OK, "2 in the backlog", "")
 	subscriptions("delete", "readings", "kafka.live", "--yes").want(t, exit.OK, "deleted", anything)
 	b.stop()
+}
+
+func TestKafkaGroupCollectsNothingWhileTheListenerIsOff(t *testing.T) {
+	t.Parallel()
+	dir, small := t.TempDir(), setFlags("storage.quota=1MiB", "storage.keep_acked=0", "storage.when_full=fail", fastMaintenance)
+	b := serve(t, dir, "--kafka", anyPort)
+	produce := func(key string) {
+		producer := b.kafkaClient("kafka")
+		defer producer.Close()
+		produceRecord(t, producer, key, "1")
+	}
+	// consume reads and commits up to a key, and returns the keys that are not empty.
+	consume := func(last string) (keys []string) {
+		ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
+		defer cancel()
+		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics("readings"), kgo.DisableAutoCommit())
+		defer member.Close()
+		for !slices.Contains(keys, last) {
+			fetches := member.PollFetches(ctx)
+			if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
+				t.Fatal(err)
+			}
+			for _, r := range fetches.Records() {
+				if len(r.Key) > 0 {
+					keys = append(keys, string(r.Key))
+				}
+			}
+		}
+		return keys
+	}
+	produce("read")
+	consume("read")
+	produce("unread")
+	b.stop()
+
+	b = serve(t, dir, small...)
+	client := b.client()
+	producer := newProducer(t, client, producerOptions("readings"))
+	for range 40 {
+		publish(t, producer, strings.Repeat("x", 100<<10))
+	}
+	client.Close()
+	b.stop()
+
+	b = serve(t, dir, "--kafka", anyPort)
+	produce("new")
+	b.wantResponse("GET /admin/v2/persistent/public/default/readings/subscription/kafka.display/properties", http.StatusOK, "{}")
+	if got := consume("new"); !slices.Equal(got, []string{"unread", "new"}) {
+		t.Errorf("the group has read %q", got)
+	}
+}
+
+func TestKafkaGroupCollectsNothingInTheFormerNamespace(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	b := serve(t, dir, "--kafka", anyPort)
+	readOne := func(topic string) {
+		ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
+		defer cancel()
+		run(t, "1\n", "produce", "readings", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
+		member := b.kafkaClient("kafka", kgo.ConsumerGroup("display"), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit())
+		defer member.Close()
+		fetches := member.PollFetches(ctx)
+		if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	const properties = "GET /admin/v2/persistent/public/default/readings/subscription/kafka.display/properties"
+	readOne("readings")
+	for range 2 {
+		b.stop()
+		b = serve(t, dir, "--kafka", anyPort, "--set", "kafka.namespace=public/other", "--set", "namespaces={public/other: {}}")
+		b.wantResponse(properties, http.StatusOK, "wayside.end")
+	}
+	readOne("public/default/readings")
+	b.wantResponse(properties, http.StatusOK, "{}")
 }

@@ -20,6 +20,7 @@ import (
 )
 
 func TestConnectionLimitPerAddress(t *testing.T) {
+	t.Parallel()
 	b := serve(t, t.TempDir(), setFlags("limits.connections_per_address=1")...)
 	from := func(host byte) *wiretest.Peer {
 		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}).Dial("tcp", b.address("pulsar"))
@@ -44,6 +45,7 @@ func TestConnectionLimitPerAddress(t *testing.T) {
 
 // The limits apply to both the Pulsar protocol and the admin API.
 func TestTopicAndSubscriptionLimitsPerRole(t *testing.T) {
+	t.Parallel()
 	b := serveWithAuth(t, setFlags("limits.topics_per_role=1", "limits.subscriptions_per_role=1")...)
 	p, _ := b.dial("tenantadmin")
 	for i, step := range []struct{ topic, subscription, want string }{
@@ -131,7 +133,7 @@ func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 		strings.NewReader(`{"limitSize":2000,"policy":"consumer_backlog_eviction"}`))
 	request.Header.Set("Content-Type", "application/json")
 	request.Close = true
-	response, err := http.DefaultClient.Do(request)
+	response, err := httpClient.Do(request)
 	if err != nil || response.StatusCode != http.StatusNoContent {
 		t.Fatal(response, err)
 	}
@@ -148,6 +150,7 @@ func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 }
 
 func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
+	t.Parallel()
 	const rounds, each = 30, 1000
 	b := serve(t, t.TempDir())
 	c := b.client()
@@ -209,6 +212,7 @@ func (b *testBroker) wantPoolsWithinLimits() {
 }
 
 func TestStatsReportAnExceededQuota(t *testing.T) {
+	t.Parallel()
 	const topic = "/admin/v2/persistent/public/default/"
 	b := serve(t, t.TempDir(), setFlags("topics.backlog_check_interval=1h")...)
 	c := b.client()

@@ -59,6 +59,7 @@ func newTLSClient(t *testing.T, url, roots string, change func(*pulsar.ClientOpt
 // Plain and TLS clients share topics with either lookup protocol. A renewed certificate applies to
 // new connections and does not close existing ones.
 func TestTLSAndPlainClientsShareTopics(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	roots := filepath.Join(dir, "cert")
 	b, url, admin := serveTLS(t, dir)
@@ -88,6 +89,7 @@ func TestTLSAndPlainClientsShareTopics(t *testing.T) {
 }
 
 func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
+	t.Parallel()
 	for _, advertised := range []string{"", "edge.example", "pulsar://edge.example:16650"} {
 		dir := t.TempDir()
 		b, url, admin := serveTLS(t, dir, "--set", "listen.advertised="+advertised)
@@ -123,6 +125,7 @@ func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 }
 
 func TestMissingCertificateFailsOnlyTheFirstStart(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	none := filepath.Join(dir, "none")
 	args := []string{"--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "tls.cert_file=" + none, "--set", "tls.key_file=" + none}
@@ -138,6 +141,7 @@ func TestMissingCertificateFailsOnlyTheFirstStart(t *testing.T) {
 }
 
 func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	device, key := cmdtest.SelfSignedCert(t, "root")
 	cmdtest.WriteFile(t, filepath.Join(dir, "device"), device)
@@ -173,6 +177,7 @@ func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
 }
 
 func TestChangedClientCAsCloseOnlyUntrustedConnections(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	cas := filepath.Join(dir, "cas")
 	kept, keptKey := cmdtest.SelfSignedCert(t, "kept")
@@ -224,6 +229,7 @@ func TestChangedClientCAsCloseOnlyUntrustedConnections(t *testing.T) {
 // HTTP lookups return the advertised address verbatim. A host without a port gets the listener's
 // port.
 func TestAdvertisedOverHTTP(t *testing.T) {
+	t.Parallel()
 	for _, advertised := range []string{"edge.example", "edge.example:16650", "pulsar://edge.example:16650", "fe80::1", "[fe80::1]:7"} {
 		b := serve(t, filepath.Join(t.TempDir(), "data"), "--set", "listen.advertised="+advertised)
 		port := b.url[strings.LastIndex(b.url, ":")+1:]
@@ -256,6 +262,7 @@ func lookupOverHTTP(t *testing.T, admin string) string {
 
 // Lookups must not redirect a client to an address that it cannot reach.
 func TestClientsWorkThroughAForwardedPort(t *testing.T) {
+	t.Parallel()
 	b := serve(t, t.TempDir(), setFlags("topics.auto_partitions=3")...)
 	forward, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: b.address("pulsar"), Raw: true})
 	if err != nil {
@@ -281,6 +288,7 @@ func TestClientsWorkThroughAForwardedPort(t *testing.T) {
 // broker's keepalive would detect that, and its pending message is stored. A live producer keeps
 // its name.
 func TestHalfOpenConnectionReleasesProducerName(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	b := serve(t, t.TempDir())
 	link, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(b.url, "pulsar://"), Raw: true})

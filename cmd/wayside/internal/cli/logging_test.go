@@ -32,6 +32,7 @@ lines:
 }
 
 func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
+	t.Parallel()
 	b := serveWithAuth(t, setFlags("log.level=debug")...)
 	const topic = "persistent://public/default/t"
 	root, _ := b.dial("root")
@@ -87,6 +88,7 @@ func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
 }
 
 func TestOutageAndRecoveryAreLoggedOnce(t *testing.T) {
+	t.Parallel()
 	address := unusedAddress(t)
 	b := serve(t, t.TempDir(), setFlags("uplink.url=pulsar://"+address, "uplink.routes=[{from: t-*}]")...)
 	for _, topic := range []string{"t-1", "t-2", "t-3"} {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"path/filepath"
 	"slices"
@@ -13,11 +14,12 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
-	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/command/topics"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/cmd/wayside/internal/manage"
 	"wayside/edge/admin/console"
+	"wayside/uplink/api"
 )
 
 // command runs an admin command against b. line is split at spaces, and the arguments follow it.
@@ -71,11 +73,11 @@ func TestTopicCommands(t *testing.T) {
 	publishBatch(t, c, "temperature", "a", "b", "c")
 	publishBatch(t, c, "wide-partition-1", "d", "e")
 	b.command("topics stats temperature").want(t, exit.OK, "3 messages (", "")
-	if m := commandJSON[[]manage.Message](b, "topics peek temperature -n 2"); len(m) != 2 || *m[0].Payload != "b" || *m[1].Payload != "c" {
+	if m := commandJSON[[]topics.Message](b, "topics peek temperature -n 2"); len(m) != 2 || *m[0].Payload != "b" || *m[1].Payload != "c" {
 		t.Errorf("%+v", m)
 	}
 	b.command("topics peek wide").want(t, exit.OK, " in partition-1", "")
-	if topic := commandJSON[manage.Topic](b, "topics stats wide"); topic.Partitions != 25 || topic.StoredMessages != 2 {
+	if topic := commandJSON[topics.Topic](b, "topics stats wide"); topic.Partitions != 25 || topic.StoredMessages != 2 {
 		t.Errorf("%+v", topic)
 	}
 
@@ -98,8 +100,8 @@ func TestConfirmationOnATerminal(t *testing.T) {
 	}{{"\n", exit.Failure}, {"yesterday\n", exit.Failure}, {"y\n", exit.OK}} {
 		keys.WriteString(c.answer)
 		var out bytes.Buffer
-		app := &App{Stdin: terminal, Stdout: &out, Stderr: &out, Env: cmdtest.Env()}
-		code := app.Run(t.Context(), []string{"topics", "delete", "x", "--admin", b.admin})
+		app := command.Env{Stdin: terminal, Stdout: &out, Stderr: &out, LookupEnv: cmdtest.Env()}
+		code := Run(t.Context(), app, []string{"topics", "delete", "x", "--admin", b.admin})
 		if code != c.code || !strings.Contains(out.String(), "Really delete topic x? [y/N]") {
 			t.Errorf("%q: exit %d: %s", c.answer, code, &out)
 		}
@@ -114,21 +116,21 @@ func TestSubscriptionCommands(t *testing.T) {
 	createSubscription(t, b, "t", "archive")
 	consumer := newConsumer(t, c, "t", "display")
 	publishBatch(t, c, "t", "a", "b", "c")
-	first := commandJSON[[]manage.Message](b, "topics peek t")[0].Published
+	first := commandJSON[[]topics.Message](b, "topics peek t")[0].Published
 	cmdtest.Eventually(t, "the clock advances", func() bool { return time.Since(first) > 2*time.Millisecond })
 	publishBatch(t, c, "t", "d", "e")
-	d := commandJSON[[]manage.Message](b, "topics peek t")[3]
+	d := commandJSON[[]topics.Message](b, "topics peek t")[3]
 
-	cmdtest.Eventually(t, "delivery", func() bool { return commandJSON[[]manage.Subscription](b, "subscriptions list t")[1].Unacked == 5 })
+	cmdtest.Eventually(t, "delivery", func() bool { return commandJSON[[]topics.Subscription](b, "subscriptions list t")[1].Unacked == 5 })
 	res := b.command("subscriptions list --stuck-after 0 --abandoned-after 0")
 	res.want(t, exit.OK, "archive on t is abandoned: it has no consumer", "")
 	res.want(t, exit.OK, "received 5 messages without acknowledging them", "")
 	receive(t, consumer, 5)
-	if s := commandJSON[[]manage.Subscription](b, "subscriptions list public/default --stuck-after 0"); s[0].State != "no consumer" || s[0].Backlog != 5 || s[1].State != "ok" || s[1].LastAck.IsZero() {
+	if s := commandJSON[[]topics.Subscription](b, "subscriptions list public/default --stuck-after 0"); s[0].State != "no consumer" || s[0].Backlog != 5 || s[1].State != "ok" || s[1].LastAck.IsZero() {
 		t.Errorf("%+v", s)
 	}
 
-	reset := func(args string) result { return b.command("subscriptions reset t archive --to " + args) }
+	reset := func(args string) result { return b.command("subscriptions reset t archive " + args) }
 	reset("latest").want(t, exit.Usage, "", "discards 5 unacknowledged messages")
 	reset(d.ID).want(t, exit.Usage, "", "discards 3 unacknowledged messages")
 	reset(d.ID+" -y").want(t, exit.OK, "3 messages skipped, 2 in the backlog", anything)
@@ -136,7 +138,7 @@ func TestSubscriptionCommands(t *testing.T) {
 	reset(d.Published.Format(time.RFC3339Nano)+" -y").want(t, exit.OK, "3 messages skipped, 2 in the backlog", anything)
 	reset("earliest").want(t, exit.OK, "5 in the backlog", "")
 	reset("999:0 -y").want(t, exit.Failure, "", "message not found: 999:0")
-	b.command("subscriptions reset t archiv --to latest").want(t, exit.Failure, "", "subscription not found: archiv: did you mean archive?")
+	b.command("subscriptions reset t archiv latest").want(t, exit.Failure, "", "subscription not found: archiv: did you mean archive?")
 
 	b.command("subscriptions delete t display -y").want(t, exit.Failure, "", "in use by 1 client")
 	b.command("subscriptions delete t archive").want(t, exit.Usage, "", "discards 5 messages")
@@ -146,8 +148,8 @@ func TestSubscriptionCommands(t *testing.T) {
 	newConsumer(t, c, "p", "s").Close()
 	publishBatch(t, c, "p-partition-0", "a", "b")
 	publishBatch(t, c, "p-partition-1", "c")
-	b.command("subscriptions reset p s --to 1:0").want(t, exit.Usage, "", "as in p-partition-0")
-	b.command("subscriptions reset p s --to latest -y").want(t, exit.OK, "3 messages skipped, 0 in the backlog", anything)
+	b.command("subscriptions reset p s 1:0").want(t, exit.Usage, "", "as in p-partition-0")
+	b.command("subscriptions reset p s latest -y").want(t, exit.OK, "3 messages skipped, 0 in the backlog", anything)
 	b.command("subscriptions delete p s -y").want(t, exit.OK, anything, anything)
 	b.command("subscriptions list p").want(t, exit.OK, "no subscriptions", "")
 }
@@ -162,7 +164,7 @@ func TestSubscriptionsListBlamesAnActiveConsumerThatDoesNotAcknowledge(t *testin
 			t.Fatal(err)
 		}
 		publishBatch(t, c, topic, "a", "b", "c")
-		cmdtest.Eventually(t, "delivery", func() bool { return commandJSON[[]manage.Subscription](b, "subscriptions list", topic)[0].Unacked == 3 })
+		cmdtest.Eventually(t, "delivery", func() bool { return commandJSON[[]topics.Subscription](b, "subscriptions list", topic)[0].Unacked == 3 })
 		b.command("subscriptions list --stuck-after 0", topic).want(t, exit.OK, "received 3 messages without acknowledging them", "")
 		consumer.Close()
 	}
@@ -183,7 +185,7 @@ func TestResetCountsALongBacklog(t *testing.T) {
 	createSubscription(t, b, "t", "s")
 	ids := publish(t, newProducer(t, b.client(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true, SendTimeout: cmdtest.Timeout}), bodies("m", 10_010)...)
 	id := ids[10_005]
-	b.command("subscriptions reset t s -y --to", fmt.Sprint(id.LedgerID(), ":", id.EntryID())).want(t, exit.OK, "10005 messages skipped, 5 in the backlog", anything)
+	b.command("subscriptions reset t s -y", fmt.Sprint(id.LedgerID(), ":", id.EntryID())).want(t, exit.OK, "10005 messages skipped, 5 in the backlog", anything)
 }
 
 func TestMessagesForTheCloudAreProtected(t *testing.T) {
@@ -195,7 +197,7 @@ func TestMessagesForTheCloudAreProtected(t *testing.T) {
 	publishBatch(t, b.client(), "plant/line/t", "a", "b", "c")
 
 	cmdtest.Eventually(t, "the uplink reports the failure", func() bool {
-		r := commandJSON[uplinkReport](b, "uplink status")
+		r := commandJSON[api.Status](b, "uplink status")
 		return len(r.Topics) == 1 && r.Topics[0].Reason != "" && r.Uncounted == 0
 	})
 	res := b.command("uplink status")
@@ -204,7 +206,7 @@ func TestMessagesForTheCloudAreProtected(t *testing.T) {
 
 	b.command("subscriptions list").want(t, exit.OK, "system (uplink)", "")
 	for _, s := range []string{"plant/line/t wayside.uplink.sensors", "mqtt wayside.mqtt"} {
-		b.command("subscriptions reset -y --to latest "+s).want(t, exit.Failure, "", "cannot reset system subscription")
+		b.command("subscriptions reset -y "+s, "latest").want(t, exit.Failure, "", "cannot reset system subscription")
 		b.command("subscriptions delete -y "+s).want(t, exit.Failure, "", "cannot delete system subscription")
 		b.command("subscriptions delete -y --force "+s).want(t, exit.Failure, "", "cannot delete subscription")
 	}
@@ -217,28 +219,28 @@ func TestMessagesForTheCloudAreProtected(t *testing.T) {
 	b.command("topics delete plant/line/t --force -y --json").want(t, exit.OK, `"notInCloud":3`, anything)
 }
 
+// hookedWriter calls a function before its first write.
+type hookedWriter struct {
+	first func()
+	text  strings.Builder
+}
+
+func (w *hookedWriter) Write(p []byte) (int, error) {
+	if w.text.Len() == 0 {
+		w.first()
+	}
+	return w.text.Write(p)
+}
+
 func TestDeleteTopicKeepsMessagesThatArriveDuringTheConfirmation(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir(), setFlags("uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{from: t}]`)...)
 	b.command("topics create t").want(t, exit.OK, anything, "")
-	name, _ := parseTopicName("t")
-	broker := manage.Broker{Client: adminclient.New(b.admin, adminclient.Credentials{})}
-	_, err := broker.DeleteTopic(t.Context(), name, false, func(string, ...string) error {
-		publishBatch(t, b.client(), "t", "a")
-		return nil
-	})
-	if err == nil || !strings.Contains(err.Error(), "holds messages for the cloud") {
-		t.Errorf("error = %v, want a refusal", err)
-	}
+	stderr := &hookedWriter{first: func() { publishBatch(t, b.client(), "t", "a") }} // The first write states the consequences.
+	env := command.Env{Stdout: io.Discard, Stderr: stderr, LookupEnv: cmdtest.Env()}
+	code := Run(t.Context(), env, []string{"topics", "delete", "t", "--yes", "--admin", b.admin})
+	result{code: code, stderr: stderr.text.String()}.want(t, exit.Failure, "", "holds messages for the cloud")
 	b.command("topics stats t").want(t, exit.OK, "1 message pending", "")
-}
-
-func TestSuggestedRouteSources(t *testing.T) {
-	for from, want := range map[string]string{"*": "plant/line/*?", "pump": "plant/line/pump?", "plant/lien/*": "plant/line/*?", "plant/#": "only wildcard"} {
-		if got := suggestSource(from, []string{"persistent://plant/line/pump"}); !strings.HasSuffix(got, want) {
-			t.Errorf("%s: %s", from, got)
-		}
-	}
 }
 
 func TestNamespaceCommands(t *testing.T) {
@@ -247,7 +249,7 @@ func TestNamespaceCommands(t *testing.T) {
 	b.command("namespaces create acme/line").want(t, exit.OK, "created in a new tenant", "")
 	b.command("namespaces create acme/line").want(t, exit.Failure, "", "already exists")
 	b.command("topics create acme/line/t -p 2").want(t, exit.OK, anything, "")
-	if all := commandJSON[[]manage.Namespace](b, "namespaces"); all[0].Name != "acme/line" || all[0].Topics != 1 {
+	if all := commandJSON[[]topics.Namespace](b, "namespaces list"); all[0].Name != "acme/line" || all[0].Topics != 1 {
 		t.Errorf("%+v", all)
 	}
 	b.wantResponse("POST /admin/v2/namespaces/acme/line/messageTTL 60", http.StatusNoContent, "")
@@ -304,7 +306,7 @@ func TestAdminCommandsHandleHostileNames(t *testing.T) {
 	}
 	for _, args := range [][]string{
 		{"topics list"}, {"topics stats", topic}, {"topics peek", topic}, {"topics stats", topic + "x"}, {"uplink status"},
-		{"subscriptions list --abandoned-after 0"}, {"subscriptions reset --to latest", topic, hostile}, {"topics delete --force", topic},
+		{"subscriptions list --abandoned-after 0"}, {"subscriptions reset", topic, hostile, "latest"}, {"topics delete --force", topic},
 		{"permissions grant", hostile, "produce", "--topic", topic}, {"namespaces show public/default"},
 	} {
 		for _, format := range []string{"", " --json"} {
@@ -315,7 +317,7 @@ func TestAdminCommandsHandleHostileNames(t *testing.T) {
 	for _, name := range []string{"..", "a/b?c"} {
 		b.command("subscriptions delete -y --force", topic, name).want(t, exit.OK, "deleted", anything)
 	}
-	if left := commandJSON[[]manage.Subscription](b, "subscriptions list", topic); len(left) != 1 || left[0].Name != hostile {
+	if left := commandJSON[[]topics.Subscription](b, "subscriptions list", topic); len(left) != 1 || left[0].Name != hostile {
 		t.Errorf("%+v", left)
 	}
 }

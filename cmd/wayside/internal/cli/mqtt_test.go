@@ -30,6 +30,7 @@ func (b *testBroker) connectMQTT(clientID, password string) *mqtttest.Client {
 }
 
 func TestEveryMQTTListenerStoresKeyedMessages(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b, _, _ := serveTLS(t, dir, append(setFlags("listen.mqtt_tls="+anyPort, "listen.mqtt_ws="+anyPort, "listen.mqtt_wss="+anyPort,
 		`mqtt.ws_origins=["https://hmi.example"]`), "--mqtt", anyPort)...)
@@ -76,6 +77,7 @@ func TestEveryMQTTListenerStoresKeyedMessages(t *testing.T) {
 }
 
 func TestMQTTMappingsSelectWhatReachesTheCloud(t *testing.T) {
+	t.Parallel()
 	cloud := serve(t, t.TempDir())
 	arrivals := newConsumer(t, cloud.client(), "telemetry", "s")
 	b := serve(t, t.TempDir(), setFlags("listen.mqtt="+anyPort, `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`,
@@ -92,6 +94,7 @@ func TestMQTTMappingsSelectWhatReachesTheCloud(t *testing.T) {
 }
 
 func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b := serve(t, dir, "--mqtt", anyPort)
 	const hostile = "../\u202e?a=%"
@@ -131,6 +134,7 @@ func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
 }
 
 func TestMQTTTopicsAreCreatedWhateverTheTopicSettings(t *testing.T) {
+	t.Parallel()
 	b := serve(t, t.TempDir(), setFlags("listen.mqtt="+anyPort, "mqtt.topic=plant/line/mqtt", "topics.auto_create=false", "topics.auto_partitions=4")...)
 	b.connectMQTT("plug", "").Publish(mqtttest.Packet{Topic: "a", Payload: "stored", QoS: 1})
 	run(t, "", "consume", "plant/line/mqtt", "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, "stored", "")
@@ -138,6 +142,7 @@ func TestMQTTTopicsAreCreatedWhateverTheTopicSettings(t *testing.T) {
 
 // After a network outage, the broker still has the old connection of each client.
 func TestMQTTClientReconnectsAtTheConnectionLimit(t *testing.T) {
+	t.Parallel()
 	b := serve(t, t.TempDir(), setFlags("listen.mqtt="+anyPort, "limits.connections=3")...)
 	for _, id := range []string{"a", "b", "c", "a"} {
 		b.connectMQTT(id, "")
@@ -154,6 +159,7 @@ func TestMQTTClientReconnectsAtTheConnectionLimit(t *testing.T) {
 }
 
 func TestDisabledMQTTLeavesNoSubscription(t *testing.T) {
+	t.Parallel()
 	const subscriptions = "GET /admin/v2/persistent/public/default/mqtt/subscriptions"
 	dir := t.TempDir()
 	b := serve(t, dir, "--mqtt", anyPort)
@@ -167,6 +173,7 @@ func TestDisabledMQTTLeavesNoSubscription(t *testing.T) {
 }
 
 func TestBrokenACLNeverWidensAccess(t *testing.T) {
+	t.Parallel()
 	const success, denied = 0, 0x87
 	dir := t.TempDir()
 	file := filepath.Join(dir, "acl")
@@ -216,6 +223,7 @@ func TestBrokenACLNeverWidensAccess(t *testing.T) {
 }
 
 func TestDoctorChecksTheACLAndTheRoutesOfMQTTTopics(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	res := run(t, "", append([]string{"doctor", "--data", dir, "--listen", anyPort, "--admin", anyPort, "--mqtt", anyPort}, setFlags(
 		"auth.enabled=true", "auth.anonymous_role=guest", "mqtt.acl_file="+filepath.Join(dir, "none"), "mqtt.mappings=[{filter: a, topic: up}]",
@@ -226,6 +234,7 @@ func TestDoctorChecksTheACLAndTheRoutesOfMQTTTopics(t *testing.T) {
 }
 
 func TestDoctorSaysWhatTheClientCAAdmits(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	res := run(t, "", append([]string{"doctor", "--data", dir, "--listen", anyPort, "--admin", anyPort}, setFlags(
 		"auth.enabled=true", "auth.basic.htpasswd_file="+filepath.Join(dir, "passwd"), "listen.mqtt_tls="+anyPort,

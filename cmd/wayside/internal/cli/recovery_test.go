@@ -20,6 +20,7 @@ import (
 
 // A power cut can leave a store file zeroed or truncated. The broker must still start.
 func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	for _, topic := range []string{"a", "b"} {
@@ -73,6 +74,7 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 
 // If IDs were reused after a crash, consumers that remember a higher ID would ignore new messages.
 func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
+	t.Parallel()
 	const topic = "persistent://public/default/ids"
 	dir := filepath.Join(t.TempDir(), "data")
 	quick := []string{"--set", "storage.keep_acked=0", "--set", "topics.backlog_check_interval=100ms"}
@@ -115,12 +117,11 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			response, err := http.DefaultClient.Do(request)
+			response, err := httpClient.Do(request)
 			if err != nil || response.StatusCode != http.StatusNoContent {
 				t.Fatal(response, err)
 			}
 			response.Body.Close()
-			http.DefaultClient.CloseIdleConnections()
 			again := crashImage(t, dir)
 			b.stop()
 			b = serve(t, again, quick...)
@@ -135,6 +136,7 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 }
 
 func TestCorruptRecordLosesOnlyItself(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	c := b.client()
@@ -192,6 +194,7 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 // The test fills one page of the main file with 0xFF while the topics are stored partly in that
 // file and partly in the journal.
 func TestDamagedPageAffectsOnlyItsTopic(t *testing.T) {
+	t.Parallel()
 	const topics, perTopic = 4, 700
 	dir, settings := t.TempDir(), setFlags("storage.quota=4MiB", "storage.file_limit=16MiB") // the journal is too small for topic 0
 	b := serve(t, dir, settings...)

@@ -1,9 +1,10 @@
+//go:build !lean
+
 package cli
 
 import (
 	"encoding/json"
 	"fmt"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -34,14 +35,8 @@ const exampleRules = `rules:
     select: '{t: value.start, n: value.count, avg: value.w.avg, max: value.w.max}'
 `
 
-func configFile(t *testing.T, text string) string {
-	t.Helper()
-	file := filepath.Join(t.TempDir(), "f.yaml")
-	cmdtest.WriteFile(t, file, []byte(text))
-	return file
-}
-
 func TestRulesTestPrintsTheDocumentedExamples(t *testing.T) {
+	t.Parallel()
 	file := configFile(t, exampleRules)
 	for _, c := range []struct {
 		name, in, out string
@@ -82,12 +77,14 @@ func TestRulesTestPrintsTheDocumentedExamples(t *testing.T) {
 }
 
 func TestRulesTestReadsTheMetadataOfJSONInput(t *testing.T) {
+	t.Parallel()
 	file := configFile(t, `rules: [{name: r, from: a, to: b, select: '[topic, properties.unit, arrival, event_time, text]'}]`)
 	in := `{"topic":"t","key":"k","properties":{"unit":"C"},"published":"1970-01-01T00:00:01.25Z","event":"1970-01-01T00:00:00.5Z","payload_base64":"aGk="}`
 	run(t, in, "rules", "test", "r", "-c", file, "--json").want(t, exit.OK, `1.25 k ["t","C",1250,500,"hi"]`+"\n", "")
 }
 
 func TestRulesTestExplainsWrongUsage(t *testing.T) {
+	t.Parallel()
 	file := configFile(t, exampleRules)
 	run(t, "", "rules", "test", "powr", "-c", file).want(t, exit.Usage, "", "did you mean power?")
 	run(t, "\n{}\n", "rules", "test", "hot", "-c", file).want(t, exit.Usage, "", "line 2: expected SECONDS PAYLOAD")
@@ -104,6 +101,7 @@ func listRules(t *testing.T, b *testBroker) (all []rulesapi.Rule) {
 }
 
 func TestRulesAppearInStatusHealthAndMetrics(t *testing.T) {
+	t.Parallel()
 	b := serve(t, t.TempDir(), "-c", configFile(t, exampleRules))
 	run(t, `{"id":"a","f":180}`+"\noops\n"+`{"id":"a","f":203.5}`+"\n", "produce", "boilers", "--url", b.url).want(t, exit.OK, "3 confirmed", "")
 	run(t, "", "consume", "alarms", "--url", b.url, "--from", "earliest", "-n", "1", "--keys").want(t, exit.OK, `a {"c":95.3}`, anything)
@@ -126,6 +124,7 @@ func TestRulesAppearInStatusHealthAndMetrics(t *testing.T) {
 }
 
 func TestInvalidReloadChangesNeitherRulesNorAnythingElse(t *testing.T) {
+	t.Parallel()
 	file := configFile(t, "")
 	write := func(level, routes, rules string) {
 		cmdtest.WriteFile(t, file, fmt.Appendf(nil, "log: {level: %s}\nuplink: {url: \"pulsar://127.0.0.1:1\", routes: [%s]}\nrules: [%s]\n", level, routes, rules))
@@ -156,6 +155,7 @@ func TestInvalidReloadChangesNeitherRulesNorAnythingElse(t *testing.T) {
 }
 
 func TestRemovedRuleWithRefusedOutputStaysInHealthUntilItIsDiscarded(t *testing.T) {
+	t.Parallel()
 	file := configFile(t, "rules: [{name: lost, from: a, to: no/such/topic}]")
 	b := serve(t, t.TempDir(), "-c", file)
 	run(t, "", "produce", "a", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
@@ -169,4 +169,41 @@ func TestRemovedRuleWithRefusedOutputStaysInHealthUntilItIsDiscarded(t *testing.
 		return len(listRules(t, b)) == 0
 	})
 	b.stop()
+}
+
+func TestReloadAndItsPreviewPrintTheChanges(t *testing.T) {
+	const rules = "rules: [{name: a, from: a, to: b}, {name: c, from: c, to: d}, {name: e, from: e, to: f}]\n"
+	cmdtest.ChdirWithConfig(t, rules)
+	env := cmdtest.Env("TOKEN", secretMarker)
+	b := start(t, env, serveArgs("data", "-c", "f.yaml")...).ready()
+	reload := func() result { return run(t, "", "reload", "--admin", b.admin) }
+	preview := func() result {
+		return run(t, "", "config", "check", "-c", "f.yaml", "--data", "data", "--against-running", "--admin", b.admin)
+	}
+	preview().want(t, exit.OK, "f.yaml: ok\nnothing would change\n", "")
+	reload().want(t, exit.OK, "f.yaml: reloaded\nnothing changed\n", "")
+
+	writeConfig(t, "rules: [{name: a, from: a, to: x}, {name: g, from: g, to: h}, {name: e, from: e, to: f}]\nlog: {level: debug}\n"+
+		"uplink: {auth: {token: '${TOKEN}'}}\nlimits: {connections: 7}\n")
+	const applied = `:
+  rules: changed {name: a, ..., to: b} -> {name: a, ..., to: x}
+  rules: added {name: g, from: g, to: h}
+  rules: removed {name: c, from: c, to: d}
+  log.level: info -> debug
+`
+	const waiting = `restart required to apply: limits.connections, uplink.auth.token
+  limits.connections: 2200 -> 7
+  uplink.auth.token: changed
+`
+	for _, step := range []struct {
+		run   func() result
+		title string
+	}{{preview, "a reload would change"}, {reload, "changed"}} {
+		got := step.run()
+		got.want(t, exit.OK, step.title+applied, "")
+		got.want(t, exit.OK, waiting, "")
+	}
+	b.waitLog("configuration changed", "change", "log.level: info -> debug")
+	reload().want(t, exit.OK, "f.yaml: reloaded\n"+waiting, "")
+	wantNoSecret(t, b.stderr())
 }

@@ -19,6 +19,7 @@ import (
 )
 
 func TestStartupLogLines(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	for message, attributes := range map[string][]string{
@@ -42,6 +43,7 @@ func TestStartupLogLines(t *testing.T) {
 
 // A second instance on the same data directory fails at once and changes nothing.
 func TestSecondInstanceFailsOnALockedDataDir(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	second := filepath.Join(dir, "journal-000002.seg") // preallocated in the background after startup
@@ -68,6 +70,7 @@ func TestSecondInstanceFailsOnALockedDataDir(t *testing.T) {
 }
 
 func TestStartFailsIfAPortIsInUse(t *testing.T) {
+	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -88,6 +91,7 @@ func TestStartFailsIfAPortIsInUse(t *testing.T) {
 }
 
 func TestBadDataDirectory(t *testing.T) {
+	t.Parallel()
 	root := t.TempDir()
 	file := filepath.Join(root, "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -110,6 +114,7 @@ func TestBadDataDirectory(t *testing.T) {
 
 // A failed first start removes the data directory that it created.
 func TestFailedStartRemovesTheDataDir(t *testing.T) {
+	t.Parallel()
 	root := t.TempDir()
 	dir := filepath.Join(root, "data")
 	res := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error",
@@ -121,6 +126,7 @@ func TestFailedStartRemovesTheDataDir(t *testing.T) {
 }
 
 func TestBadConfigurationTouchesNothing(t *testing.T) {
+	t.Parallel()
 	root := t.TempDir()
 	file := filepath.Join(root, "f.yaml")
 	if err := os.WriteFile(file, []byte("storage:\n  qouta: 1GiB\nlog:\n  level: loud\n"), 0o600); err != nil {
@@ -139,6 +145,7 @@ func TestBadConfigurationTouchesNothing(t *testing.T) {
 
 // The edge ID is generated once and saved in the store. A configured ID overrides it.
 func TestEdgeIDIsPersistent(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	first := edgeIDOf(t, dir)
 	machine, err := os.Hostname()
@@ -169,6 +176,7 @@ func edgeIDOf(t *testing.T, dir string, args ...string) string {
 }
 
 func TestSIGINTAndCancellationStopTheBroker(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	b.signals <- syscall.SIGINT
@@ -185,6 +193,7 @@ func TestSIGINTAndCancellationStopTheBroker(t *testing.T) {
 
 // SIGHUP applies reloadable keys and logs the others. An invalid file changes nothing.
 func TestReload(t *testing.T) {
+	t.Parallel()
 	root := t.TempDir()
 	file := filepath.Join(root, "f.yaml")
 	write := func(text string) {
@@ -210,6 +219,7 @@ func TestReload(t *testing.T) {
 
 // SIGHUP applies new routes. An invalid set changes nothing.
 func TestReloadRoutes(t *testing.T) {
+	t.Parallel()
 	root := t.TempDir()
 	file := filepath.Join(root, "f.yaml")
 	cloud := serve(t, filepath.Join(root, "cloud"), "--set", "topics.deduplication=true")
@@ -246,6 +256,7 @@ func TestReloadRoutes(t *testing.T) {
 }
 
 func TestListensOnLoopbackByDefault(t *testing.T) {
+	t.Parallel()
 	for _, address := range []string{config.Default().Listen.Pulsar, config.Default().Listen.Admin} {
 		if !strings.HasPrefix(address, "127.0.0.1:") {
 			t.Errorf("default address %q is not on loopback", address)
@@ -260,6 +271,7 @@ func TestListensOnLoopbackByDefault(t *testing.T) {
 }
 
 func TestSystemdNotifications(t *testing.T) {
+	t.Parallel()
 	m := cmdtest.ListenNotifySocket(t, "40000")
 	b := start(t, m.Env, "serve", "--data", filepath.Join(t.TempDir(), "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.format=json")
 	for _, want := range []string{"READY=1", "WATCHDOG=1", "WATCHDOG=1"} {

@@ -69,48 +69,53 @@ func (b *testBroker) wantCommandsDelivered() {
 	panel.Disconnect()
 }
 
-func TestOutageHoldsUpOnlyTheRoutedTopic(t *testing.T) {
-	outage := func(t *testing.T, dir, code string, prepare func(), limits ...string) {
-		cloudAddress := unusedAddress(t)
-		settings := append(limits, "storage.when_full=fail", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`,
-			"uplink.url=pulsar://"+cloudAddress, "uplink.routes=[{from: telemetry}]")
-		b := serveMQTT(t, dir, settings...)
-		prepare()
-		stored := publishUntilRefused(t, b.connectMQTT("sensor", ""), "tele/a")
-		if stored < 100 {
-			t.Fatalf("only %d messages were stored", stored)
-		}
-		b.wantInHealth(code, "Route telemetry holds", "wayside uplink routes delete telemetry")
-		b.wantCommandsDelivered()
-		b.stop()
-
-		cloud := serve(t, t.TempDir(), "--listen", cloudAddress)
-		arrivals := newConsumer(t, cloud.client(), "telemetry", "s")
-		b = serveMQTT(t, dir, settings...)
-		defer b.stop()
-		for i, got := range receive(t, arrivals, stored) {
-			if got != sensorMessage("", i).Payload {
-				t.Fatalf("message %d of the cloud is %.10q", i, got)
-			}
-		}
-		sensor := b.connectMQTT("sensor", "")
-		cmdtest.Eventually(t, "the routed topic accepts messages", func() bool {
-			sensor.Send(sensorMessage("tele/a", stored))
-			return sensor.Expect(mqtttest.PUBACK).Reason < 0x80
-		})
-		b.wantReady()
+// fillDuringOutage fills the store with a routed topic, and requires that this holds up no other topic.
+func fillDuringOutage(t *testing.T, dir, code string, limits ...string) {
+	cloudAddress := unusedAddress(t)
+	settings := append(limits, "storage.when_full=fail", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`,
+		"uplink.url=pulsar://"+cloudAddress, "uplink.routes=[{from: telemetry}]")
+	b := serveMQTT(t, dir, settings...)
+	stored := publishUntilRefused(t, b.connectMQTT("sensor", ""), "tele/a")
+	if stored < 100 {
+		t.Fatalf("only %d messages were stored", stored)
 	}
-	t.Run("quota", func(t *testing.T) { outage(t, t.TempDir(), "quota_exceeded", func() {}, "storage.quota=4MiB") })
+	b.wantInHealth(code, "Route telemetry holds", "wayside uplink routes delete telemetry")
+	b.wantCommandsDelivered()
+	b.stop()
+
+	cloud := serve(t, t.TempDir(), "--listen", cloudAddress)
+	arrivals := newConsumer(t, cloud.client(), "telemetry", "s")
+	b = serveMQTT(t, dir, settings...)
+	defer b.stop()
+	for i, got := range receive(t, arrivals, stored) {
+		if got != sensorMessage("", i).Payload {
+			t.Fatalf("message %d of the cloud is %.10q", i, got)
+		}
+	}
+	sensor := b.connectMQTT("sensor", "")
+	cmdtest.Eventually(t, "the routed topic accepts messages", func() bool {
+		sensor.Send(sensorMessage("tele/a", stored))
+		return sensor.Expect(mqtttest.PUBACK).Reason < 0x80
+	})
+	b.wantReady()
+}
+
+func TestOutageHoldsUpOnlyTheRoutedTopic(t *testing.T) {
+	t.Parallel()
+	t.Run("quota", func(t *testing.T) { fillDuringOutage(t, t.TempDir(), "quota_exceeded", "storage.quota=4MiB") })
 	t.Run("file_limit", func(t *testing.T) {
-		outage(t, t.TempDir(), "no room within storage.file_limit", func() {}, "storage.quota=4MiB", "storage.file_limit=4MiB")
+		fillDuringOutage(t, t.TempDir(), "no room within storage.file_limit", "storage.quota=4MiB", "storage.file_limit=4MiB")
 	})
-	t.Run("small_disk", func(t *testing.T) {
-		edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) { outage(t, dir, "no room on the disk", func() {}) })
-	})
+}
+
+func TestOutageOnASmallDiskHoldsUpOnlyTheRoutedTopic(t *testing.T) {
+	skipIfShort(t)
+	edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) { fillDuringOutage(t, dir, "no room on the disk") })
 }
 
 // The journal's segments are sized for the whole disk, and must not count as all that is left of it.
 func TestStoreDrainsOnADiskThatAnotherProgramFilled(t *testing.T) {
+	skipIfShort(t)
 	edgetest.OnSmallDisk(t, 384<<20, func(t *testing.T, dir string) {
 		b := serveMQTT(t, dir, "storage.when_full=fail", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`)
 		defer b.stop()
@@ -131,6 +136,7 @@ func TestStoreDrainsOnADiskThatAnotherProgramFilled(t *testing.T) {
 }
 
 func TestHealthNamesTheCommandThatFreesTheStore(t *testing.T) {
+	t.Parallel()
 	dir, settings := t.TempDir(), []string{"storage.quota=2MiB", "storage.when_full=fail", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`}
 	b := serveMQTT(t, dir, settings...)
 	c := b.client()
@@ -146,42 +152,50 @@ func TestHealthNamesTheCommandThatFreesTheStore(t *testing.T) {
 	b.wantReady()
 }
 
-// The messages are several times what the store holds.
-func TestAbsentSubscriberDoesNotStopPublishers(t *testing.T) {
-	flood := func(t *testing.T, dir string, retain bool, limits ...string) {
-		const messages, topics = 3000, 230
-		b := serveMQTT(t, dir, limits...)
-		defer b.stop()
-		absent := b.connectMQTT("absent", "")
-		absent.Subscribe("data/#", 1)
-		absent.Disconnect()
-		sensor := b.connectMQTT("sensor", "")
-		for i := range messages {
-			m := sensorMessage(fmt.Sprint("data/", i%topics), i)
-			m.Retain, m.ID = retain, sensor.NextID()
-			sensor.Publish(m)
-		}
-		b.wantCommandsDelivered()
-		b.wantInHealth("mqtt_queue_full", `\"absent\"`, "wayside mqtt delete")
-		var report struct{ Sections struct{ MQTT mqttapi.Status } }
-		status := &report.Sections.MQTT
-		cmdtest.Eventually(t, "each message is queued or counted", func() bool {
-			err := json.Unmarshal([]byte(run(t, "", "status", "--json", "--admin", b.admin).stdout), &report)
-			return err == nil && status.QueuedMessages+status.Dropped.QueueFull == messages
-		})
-		if status.QueuedMessages < 50 || retain && status.RetainedMessages != topics {
-			t.Errorf("%d messages are queued and %d retained", status.QueuedMessages, status.RetainedMessages)
-		}
-		absent = b.connectMQTT("absent", "")
-		for i, last := 0, -1; last != messages-1; i++ { // the queue has the newest messages
-			previous := last
-			if _, err := fmt.Sscan(absent.Receive().Payload, &last); err != nil || i > 0 && last != previous+1 {
-				t.Fatalf("got message %d after %d: %v", last, previous, err)
-			}
+// floodAbsentSubscriber publishes more messages for an absent MQTT client than the store holds.
+func floodAbsentSubscriber(t *testing.T, dir string, messages int, retain bool, limits ...string) {
+	const topics = 230
+	b := serveMQTT(t, dir, limits...)
+	defer b.stop()
+	absent := b.connectMQTT("absent", "")
+	absent.Subscribe("data/#", 1)
+	absent.Disconnect()
+	sensor := b.connectMQTT("sensor", "")
+	for i := range messages {
+		m := sensorMessage(fmt.Sprint("data/", i%topics), i)
+		m.Retain, m.ID = retain, sensor.NextID()
+		sensor.Publish(m)
+	}
+	b.wantCommandsDelivered()
+	b.wantInHealth("mqtt_queue_full", `\"absent\"`, "wayside mqtt delete")
+	var report struct{ Sections struct{ MQTT mqttapi.Status } }
+	status := &report.Sections.MQTT
+	cmdtest.Eventually(t, "each message is queued or counted", func() bool {
+		err := json.Unmarshal([]byte(run(t, "", "status", "--json", "--admin", b.admin).stdout), &report)
+		return err == nil && status.QueuedMessages+status.Dropped.QueueFull == int64(messages)
+	})
+	if status.QueuedMessages < 50 || retain && status.RetainedMessages != topics {
+		t.Errorf("%d messages are queued and %d retained", status.QueuedMessages, status.RetainedMessages)
+	}
+	absent = b.connectMQTT("absent", "")
+	for i, last := 0, -1; last != messages-1; i++ { // the queue has the newest messages
+		previous := last
+		if _, err := fmt.Sscan(absent.Receive().Payload, &last); err != nil || i > 0 && last != previous+1 {
+			t.Fatalf("got message %d after %d: %v", last, previous, err)
 		}
 	}
-	t.Run("retained", func(t *testing.T) { flood(t, t.TempDir(), true, "storage.quota=8MiB", "storage.file_limit=16MiB") })
-	t.Run("small_disk", func(t *testing.T) {
-		edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) { flood(t, dir, false) })
-	})
+}
+
+func TestAbsentSubscriberDoesNotStopPublishers(t *testing.T) {
+	t.Parallel()
+	messages := 3000
+	if testing.Short() {
+		messages = 1200
+	}
+	floodAbsentSubscriber(t, t.TempDir(), messages, true, "storage.quota=8MiB", "storage.file_limit=16MiB")
+}
+
+func TestAbsentSubscriberDoesNotFillASmallDisk(t *testing.T) {
+	skipIfShort(t)
+	edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) { floodAbsentSubscriber(t, dir, 3000, false) })
 }

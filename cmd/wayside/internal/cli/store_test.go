@@ -2,10 +2,7 @@ package cli
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,10 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/command/store"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge"
 	"wayside/edge/admin/console"
 )
 
@@ -32,6 +28,7 @@ func populatedDataDir(t *testing.T) string {
 }
 
 func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
+	t.Parallel()
 	dir, nothing := filepath.Join(t.TempDir(), "data"), t.TempDir()
 	b := serve(t, dir)
 	defer b.stop()
@@ -55,9 +52,10 @@ func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
 }
 
 func TestStoreStatCheckCompact(t *testing.T) {
+	t.Parallel()
 	dir := populatedDataDir(t)
 	run(t, "", "store", "stat", dir).want(t, exit.OK, "persistent://public/default/pump, ", "")
-	var r storeReport
+	var r store.Report
 	res := run(t, "", "store", "stat", dir, "--json", "-n", "1")
 	if err := json.Unmarshal([]byte(res.stdout), &r); err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 || len(r.RecoveryNotes) > 0 {
 		t.Errorf("%v: %s", err, res.stdout)
@@ -73,6 +71,7 @@ func TestStoreStatCheckCompact(t *testing.T) {
 
 // check detects a main file whose meta pages are zeroed, and repair quarantines it.
 func TestStoreRepairQuarantinesADamagedFile(t *testing.T) {
+	t.Parallel()
 	dir := populatedDataDir(t)
 	paths, err := filepath.Glob(filepath.Join(dir, "wayside-*.db"))
 	if err != nil || len(paths) != 1 {
@@ -101,6 +100,7 @@ func TestStoreRepairQuarantinesADamagedFile(t *testing.T) {
 }
 
 func TestStoreBackup(t *testing.T) {
+	t.Parallel()
 	dir, target := populatedDataDir(t), filepath.Join(t.TempDir(), "copy")
 	run(t, "", "store", "backup", dir, "--to", target).want(t, exit.OK, target+": backup of "+dir, "")
 	run(t, "", "store", "backup", dir, "--to", target).want(t, exit.Failure, "", "it is not empty")
@@ -115,6 +115,7 @@ func TestStoreBackup(t *testing.T) {
 }
 
 func TestBackupOfARunningBroker(t *testing.T) {
+	t.Parallel()
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
 	run(t, "", "produce", "pump", "-m", "one", "--url", b.url).want(t, exit.OK, anything, anything)
 	dir := t.TempDir()
@@ -137,7 +138,7 @@ func TestBackupOfARunningBroker(t *testing.T) {
 
 	slow := start(t, cmdtest.Env(), append(backup, filepath.Join(dir, "slow"), "--rate", "1")...)
 	status := func() (s console.BackupStatus) {
-		response, err := http.Get(b.admin + console.BackupPath)
+		response, err := httpClient.Get(b.admin + console.BackupPath)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -176,37 +177,8 @@ func TestBackupOfARunningBroker(t *testing.T) {
 	run(t, "", append(backup, target)...).want(t, exit.Unreachable, "", "broker not reachable")
 }
 
-// A signal during the initial request also cancels the backup.
-func TestEarlySignalCancelsBackup(t *testing.T) {
-	var requests []string
-	broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		requests = append(requests, r.Method)
-		json.NewEncoder(w).Encode(console.BackupStatus{State: console.BackupRunning, To: "/b"})
-	}))
-	defer broker.Close()
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	err := (&App{}).backupOnline(ctx, adminclient.New(broker.URL, adminclient.Credentials{}), console.BackupRequest{To: "/b"})
-	if got := strings.Join(requests, " "); got != "POST DELETE" || err == nil {
-		t.Errorf("got requests %q and error %v, want POST DELETE and an error", got, err)
-	}
-}
-
-func TestStoreStatMarksTruncatedPendingSets(t *testing.T) {
-	report := storeReport{Largest: []storeTopicReport{{Pending: []storePendingReport{
-		{Subscription: "complete", Entries: 3, Ranges: 2},
-		{Subscription: "truncated", Entries: 300, Ranges: edge.MaxDeliveredRanges},
-	}}}}
-	var out strings.Builder
-	report.print(printer{&out})
-	for _, want := range []string{"complete: 3 entries pending", "truncated: at least 300 entries pending"} {
-		if !strings.Contains(out.String(), want) {
-			t.Errorf("output lacks %q:\n%s", want, &out)
-		}
-	}
-}
-
 func TestStoreCommandsRunByRootPreserveTheOwner(t *testing.T) {
+	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("requires root")
 	}

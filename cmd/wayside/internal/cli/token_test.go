@@ -14,6 +14,7 @@ import (
 
 // A token that is signed with a generated key passes verify and is accepted by a broker.
 func TestTokenCommands(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	secret, private := filepath.Join(dir, "secret"), filepath.Join(dir, "private")
 	run(t, "", "token", "keygen", secret).want(t, exit.OK, "", "")

@@ -48,6 +48,7 @@ func stopTrace(t *testing.T, p *process, file string, secrets ...string) {
 }
 
 func TestTraceShowsTLSAndMQTTClientsWithoutSecrets(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b, url, _ := serveTLS(t, dir, "--mqtt", anyPort)
 	t.Cleanup(b.stop) // after the clients are closed
@@ -80,10 +81,11 @@ func TestTraceShowsTLSAndMQTTClientsWithoutSecrets(t *testing.T) {
 }
 
 func TestAStalledTraceHoldsNeitherPublishersNorShutdown(t *testing.T) {
+	t.Parallel()
 	b := serve(t, t.TempDir(), "--mqtt", anyPort)
 	var traces [2]*http.Response
 	for i := range traces {
-		response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get(b.admin + tap.Path)
+		response, err := httpClient.Get(b.admin + tap.Path)
 		if err != nil || response.StatusCode != http.StatusOK {
 			t.Fatal(response, err)
 		}
@@ -107,26 +109,14 @@ func TestAStalledTraceHoldsNeitherPublishersNorShutdown(t *testing.T) {
 	b.stop() // the other trace is still stalled
 }
 
-func TestAClientSurvivesAFaultOfTheTraceProxy(t *testing.T) {
-	b := serve(t, t.TempDir())
-	t.Cleanup(b.stop)
-	dir := t.TempDir()
-	p := start(t, cmdtest.Env(), "trace", "proxy", "--to", b.url, "--listen", anyPort, "--fault", "SEND#1:close", "--write", filepath.Join(dir, "trace"))
-	p.waitFor("the address", func() bool { return len(p.lines) > 0 })
-	cmdtest.WriteFile(t, filepath.Join(dir, "token"), []byte("hunter2.hunter2.hunter2"))
-	run(t, "", "produce", "t", "--url", strings.Fields(p.stderr())[3], "--token-file", filepath.Join(dir, "token"), "-m", "private").want(t, exit.OK, "1 confirmed", "")
-	waitTrace(p, "FAULT close", "< SEND_RECEIPT", "auth_data:<")
-	stopTrace(t, p, filepath.Join(dir, "trace"), "hunter2", "private")
-}
-
 func TestTraceExitStatus(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "trace")
 	cmdtest.WriteFile(t, file, []byte(`{"kind":"open","protocol":"pulsar"}`+"\n"+`{"kind":"client","command":"FLOW"}`))
 	run(t, "", "trace", "read", file).want(t, exit.OK, "VIOLATION before_connect", "violations: 1")
 	run(t, "", "trace", "read", file, "--strict", "--format", "json").want(t, exit.Failure, `"code":"before_connect"`, "protocol violated")
 	run(t, "", "trace", "read", file, "--write", file).want(t, exit.Usage, "", "file exists")
 	run(t, "", "trace", "read", file, "--command", "sned").want(t, exit.Usage, "", "did you mean SEND?")
-	run(t, "", "trace", "proxy", "--to", "pulsar://localhost", "--fault", "SEND:explode").want(t, exit.Usage, "", "error=CODE; see wayside trace proxy --help")
 	run(t, "", "trace", "read", file, "--client", "pump").want(t, exit.Usage, "", "a port; see wayside trace read --help")
 	run(t, "", "trace", "--admin", unusedAddress(t)).want(t, exit.Unreachable, "", "broker not reachable")
 }

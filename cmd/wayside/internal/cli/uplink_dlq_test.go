@@ -8,11 +8,13 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/cmd/wayside/internal/command/messages"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/uplink/api"
 )
 
 func TestDLQCommands(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "w.yaml")
 	writeUplinkConfig(t, file, "[{name: a, from: in-a}]")
 	// Only an authenticated administrator can publish dead letters.
@@ -57,7 +59,7 @@ func TestDLQCommands(t *testing.T) {
 	dlq("retry", second[0], third).want(t, exit.Failure, second[0]+": sent to persistent://public/default/local\n1 message processed\n",
 		"wayside: retry failed, message kept: "+third+": the dead letter cannot be retried: it has no target\n")
 	o = run(t, "", "consume", "local", "--url", b.url, "-s", "x", "--from", "earliest", "-n", "1", "--json")
-	var m jsonMessage
+	var m messages.JSON
 	if err := json.Unmarshal([]byte(o.stdout), &m); err != nil || *m.Payload != "down" || m.Properties["unit"] != "C" || len(m.Properties) != 1 {
 		t.Errorf("%s, %v", o.stdout, err)
 	}
@@ -75,6 +77,7 @@ func TestDLQCommands(t *testing.T) {
 }
 
 func TestDLQRetryAllPagesAndStopsWhenOffline(t *testing.T) {
+	t.Parallel()
 	requests := ""
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var answer any

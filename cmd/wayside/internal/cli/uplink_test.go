@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/admin/console"
 	"wayside/uplink/api"
@@ -22,6 +23,7 @@ import (
 // A broker forwards to a second one, in order, including messages published while that was down. A
 // route with forward: acknowledged waits for the local acknowledgement.
 func TestUplink(t *testing.T) {
+	t.Parallel()
 	root := t.TempDir()
 	cloud := serve(t, filepath.Join(root, "cloud"), "--set", "topics.deduplication=true")
 	address := strings.TrimPrefix(cloud.url, "pulsar://")
@@ -57,11 +59,10 @@ func checkReport(t *testing.T, e *testBroker) {
 	}
 	res := run(t, "", "status", "--admin", e.admin)
 	res.want(t, exit.OK, "persistent://public/default/temperature -> persistent://public/default/pump-7-temperature: ", "")
-	response, err := http.Get(e.admin + "/metrics")
+	response, err := httpClient.Get(e.admin + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer http.DefaultClient.CloseIdleConnections()
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
 	if err != nil {
@@ -89,7 +90,13 @@ func writeUplinkConfig(t *testing.T, file, routes string) {
 	}
 }
 
+// routeTable returns the lines of the table of routes in the output of uplink status.
+func routeTable(status result) []string {
+	return strings.Split(strings.TrimSpace(strings.Split(status.stdout, "\n\n")[1]), "\n")
+}
+
 func TestUplinkControl(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "w.yaml")
 	b := serveOffline(t, file, "[{name: a, from: in-a, rate_limit: 2KiB}, {name: b, from: in-b}]")
 	up := func(args ...string) result {
@@ -97,23 +104,23 @@ func TestUplinkControl(t *testing.T) {
 	}
 	up("pause", "b").want(t, exit.OK, "route b: paused\n", "")
 	up("resume").want(t, exit.OK, "all routes: resumed\n", "")
-	if o := up("routes"); strings.Contains(o.stdout, "paused") {
+	if o := up("status"); strings.Contains(o.stdout, "paused") {
 		t.Errorf("after the resume:\n%s", o.stdout)
 	}
 	up("pause", "a").want(t, exit.OK, "route a: paused\n", "") // before the route has a topic to connect
 	run(t, "", "produce", "in-a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
 	up("pause", "c").want(t, exit.Failure, "", "wayside: request rejected: "+b.admin+": no route c is configured; configured routes: a, b\n")
-	o := up("routes")
+	o := up("status")
 	o.want(t, exit.OK, "ROUTE  STATE   TOPICS  BACKLOG  BYTES", "")
-	lines := strings.Split(o.stdout, "\n")
-	if f := strings.Fields(lines[1]); len(lines) != 4 || f[0] != "a" || f[1] != "paused" || f[2] != "1" || f[3] != "1" || !strings.Contains(lines[1], "2.0 KiB/s") || !strings.HasSuffix(lines[1], "Z") {
+	lines := routeTable(o)
+	if f := strings.Fields(lines[1]); len(lines) != 3 || f[0] != "a" || f[1] != "paused" || f[2] != "1" || f[3] != "1" || !strings.Contains(lines[1], "2.0 KiB/s") || !strings.Contains(lines[1], "Z  in-a") {
 		t.Errorf("routes:\n%s", o.stdout)
 	}
 	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "         a      paused ", "")
 	up("rate", "64KiB").want(t, exit.OK, "all routes: limited to 64.0 KiB/s, until the next reload or restart\n", "")
-	up("routes").want(t, exit.OK, "global rate limit: 64.0 KiB/s\n", "")
+	up("status").want(t, exit.OK, "global rate limit: 64.0 KiB/s\n", "")
 	up("rate", "off").want(t, exit.OK, "all routes: no limit, until the next reload or restart\n", "")
-	if o := up("routes"); strings.Contains(o.stdout, "global rate limit") {
+	if o := up("status"); strings.Contains(o.stdout, "global rate limit") {
 		t.Errorf("without a limit:\n%s", o.stdout)
 	}
 	up("rate", "64kib").want(t, exit.Usage, "", "did you mean KiB?")
@@ -124,7 +131,7 @@ func TestUplinkControl(t *testing.T) {
 	up("rate", "64KiB").want(t, exit.OK, anything, "")
 	writeUplinkConfig(t, file, "[{name: a, from: in-a}]\nstorage: {keep_acked: 16MiB}")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "restart required to apply: storage.keep_acked\n", "")
-	if o := up("routes"); strings.Count(o.stdout, "\n") != 2 {
+	if o := up("status"); len(routeTable(o)) != 2 || strings.Contains(o.stdout, "global rate limit") {
 		t.Errorf("after the reload:\n%s", o.stdout)
 	}
 	up("pause").want(t, exit.OK, "all routes: paused\n", "")
@@ -141,8 +148,9 @@ func TestUplinkControl(t *testing.T) {
 
 // Without an uplink, the uplink commands fail and reload still works.
 func TestControlWithoutUplink(t *testing.T) {
+	t.Parallel()
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
-	for _, args := range []string{"pause", "resume", "rate off", "routes"} {
+	for _, args := range []string{"pause", "resume", "rate off"} {
 		run(t, "", append(strings.Fields("uplink "+args), "--admin", b.admin)...).want(t, exit.Failure, "", "the uplink is off: set uplink.url")
 	}
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "built-in defaults: reloaded\n", "")
@@ -151,6 +159,7 @@ func TestControlWithoutUplink(t *testing.T) {
 
 // Status, health and the route list report a removed route until it is deleted.
 func TestDeleteOrphanedRoute(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "w.yaml")
 	b := serveOffline(t, file, "[{name: a, from: in-a}, {name: b, from: in-b}]")
 	up := func(args ...string) result {
@@ -163,17 +172,16 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	writeUplinkConfig(t, file, "[{name: b, from: in-b}]")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, anything, "")
 	const text = "route a is no longer configured and holds 1 message ("
-	for end := time.Now().Add(cmdtest.Timeout); !strings.Contains(up("routes").stdout, text); {
+	for end := time.Now().Add(cmdtest.Timeout); !strings.Contains(up("status").stdout, text); {
 		if time.Now().After(end) {
-			t.Fatalf("%s", up("routes").stdout)
+			t.Fatalf("%s", up("status").stdout)
 		}
 	}
 	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, text, "")
-	response, err := http.Get(b.admin + "/readyz")
+	response, err := httpClient.Get(b.admin + "/readyz")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer http.DefaultClient.CloseIdleConnections()
 	defer response.Body.Close()
 	if body, err := io.ReadAll(response.Body); err != nil || !strings.Contains(string(body), text) {
 		t.Errorf("%s, %v", body, err)
@@ -182,19 +190,20 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 	up("routes", "delete", "a").want(t, exit.Usage, "", "discards 1 message")
 	up("routes", "delete", "a", "--yes").want(t, exit.OK, "backlog of route a deleted, discarding 1 message (", "did NOT reach the cloud")
 	up("routes", "delete", "a").want(t, exit.Failure, "", anything)
-	if o := up("routes"); strings.Contains(o.stdout, "no longer") {
+	if o := up("status"); strings.Contains(o.stdout, "no longer") {
 		t.Errorf("%s", o.stdout)
 	}
 	b.stop()
 }
 
 func TestDataCapIsShownAndReloaded(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "w.yaml")
 	b := serveOffline(t, file, "[{name: a, from: in-a}]\n  data_cap: {monthly: 500MB, reset_day: 15}\n  schedule: \"00:00-24:00\"")
 	up := func(args ...string) result {
 		return run(t, "", append(append([]string{"uplink"}, args...), "--admin", b.admin)...)
 	}
-	for _, o := range []result{up("routes"), run(t, "", "status", "--admin", b.admin)} {
+	for _, o := range []result{up("status"), run(t, "", "status", "--admin", b.admin)} {
 		o.want(t, exit.OK, " of 476.8 MiB used, resets on 20", "")
 		o.want(t, exit.OK, "-15\n", "")
 		o.want(t, exit.OK, "schedule: 00:00-24:00\n", "")
@@ -203,13 +212,14 @@ func TestDataCapIsShownAndReloaded(t *testing.T) {
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.Usage, "", `"22-6" is not a time of day such as 22:00-06:00`)
 	writeUplinkConfig(t, file, "[{name: a, from: in-a}]")
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, file+": reloaded\n", "")
-	if o := up("routes"); strings.Contains(o.stdout, "data cap") || strings.Contains(o.stdout, "schedule") {
+	if o := up("status"); strings.Contains(o.stdout, "data cap") || strings.Contains(o.stdout, "schedule") {
 		t.Errorf("without a data cap:\n%s", o.stdout)
 	}
 	b.stop()
 }
 
 func TestUplinkWaitShowsProgress(t *testing.T) {
+	t.Parallel()
 	cloud := serve(t, t.TempDir())
 	run(t, "", "uplink", "wait", "--admin", cloud.admin).want(t, exit.Failure, "", "the broker has no uplink")
 	b := serve(t, t.TempDir(), setFlags("uplink.url="+cloud.url, "uplink.routes=[{from: t}]")...)
@@ -217,9 +227,9 @@ func TestUplinkWaitShowsProgress(t *testing.T) {
 	run(t, "a\nb\nc\n", "produce", "t", "--url", b.url).want(t, exit.OK, anything, anything)
 	run(t, "", "uplink", "wait", "--timeout", "100ms", "--admin", b.admin).want(t, exit.Failure, "", "timed out")
 	_, terminal, output := openPty(t)
-	drain := startFunc(t, cmdtest.Env(), func(ctx context.Context, app *App) int {
+	drain := startFunc(t, cmdtest.Env(), func(ctx context.Context, app command.Env) int {
 		app.Stderr = terminal
-		return app.Run(ctx, []string{"uplink", "wait", "--admin", b.admin})
+		return Run(ctx, app, []string{"uplink", "wait", "--admin", b.admin})
 	})
 	cmdtest.Eventually(t, "the progress bar", func() bool { return strings.Contains(output.text(), " B left  paused by an operator") })
 	run(t, "", "uplink", "resume", "--admin", b.admin).want(t, exit.OK, "resumed", "")
@@ -229,6 +239,7 @@ func TestUplinkWaitShowsProgress(t *testing.T) {
 }
 
 func TestUplinkWaitOutlastsARefusalThatIsBeingRetried(t *testing.T) {
+	t.Parallel()
 	var polls atomic.Int32
 	admin := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		var s console.Status
@@ -244,6 +255,7 @@ func TestUplinkWaitOutlastsARefusalThatIsBeingRetried(t *testing.T) {
 
 // Right after a start, the backlog is unknown rather than empty.
 func TestUplinkWaitIncludesUncountedTopics(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	b := serve(t, dir)
 	b.wantResponse("PUT /admin/v2/persistent/public/default/a/partitions 100", 204, "")
@@ -258,6 +270,7 @@ func TestUplinkWaitIncludesUncountedTopics(t *testing.T) {
 }
 
 func TestRouteMistakesAreDiagnosed(t *testing.T) {
+	t.Parallel()
 	cloud := serve(t, t.TempDir())
 	args := serveArgs(t.TempDir(), setFlags("uplink.url="+cloud.url, `uplink.routes=[{from: tmep}, {from: "h*", to: "public/plant/{topic}"}]`)...)
 	run(t, "", append([]string{"doctor"}, args[1:]...)...).want(t, exit.Failure, "public/plant/hwayside: the namespace or topic does not exist", anything)
@@ -285,6 +298,7 @@ func TestRouteMistakesAreDiagnosed(t *testing.T) {
 
 // Without the uplink section, the backlog is kept and named, collects nothing, and can be deleted.
 func TestBacklogOfRemovedUplinkIsNamedAndCanBeDeleted(t *testing.T) {
+	t.Parallel()
 	file, dir := filepath.Join(t.TempDir(), "w.yaml"), filepath.Join(t.TempDir(), "data")
 	writeUplinkConfig(t, file, "[{from: '*'}]")
 	b := serve(t, dir, "-c", file)
@@ -296,7 +310,7 @@ func TestBacklogOfRemovedUplinkIsNamedAndCanBeDeleted(t *testing.T) {
 	b.stop()
 	b = serve(t, dir)
 	run(t, "", "produce", "a", "-m", "y", "--url", b.url).want(t, exit.OK, anything, anything)
-	for _, args := range []string{"status", "uplink status", "uplink routes"} {
+	for _, args := range []string{"status", "uplink status"} {
 		run(t, "", append(strings.Fields(args), "--admin", b.admin)...).want(t, exit.OK, "route a is no longer configured and holds 1 message (", "")
 	}
 	run(t, "", "uplink", "routes", "delete", "a", "--yes", "--admin", b.admin).want(t, exit.OK, "route a deleted, discarding 1 message (", anything)

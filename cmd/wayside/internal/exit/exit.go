@@ -16,7 +16,7 @@ import (
 // Exit codes of every command.
 const (
 	OK          = 0
-	Failure     = 1 // for status: the broker is degraded
+	Failure     = 1 // For status, it means that the broker is degraded.
 	Usage       = 2 // invalid usage or configuration
 	Unreachable = 3 // the broker cannot be reached
 	InUse       = 4 // another process has locked the data directory
@@ -26,7 +26,7 @@ const (
 type Error struct {
 	Code  int
 	Lines []string // each "summary: subject: advice"
-	Cause error    // for errors.Is, may be nil
+	Cause error    // Cause is for errors.Is, and may be nil.
 }
 
 func (e *Error) Error() string { return e.Lines[0] }

@@ -26,7 +26,7 @@ func main() {
 }
 
 func generate(dir string) error {
-	root := new(cli.App).Command()
+	root := cli.Commands()
 	root.InitDefaultCompletionCmd()
 	root.DisableAutoGenTag = true
 	return doc.GenManTree(root, &doc.GenManHeader{Section: "1", Source: "Wayside", Manual: "Wayside Manual"}, dir)

@@ -21,25 +21,24 @@ type Progress struct {
 	drawing sync.WaitGroup
 
 	mu          sync.Mutex
-	done, total int64 // in any unit; total is 0 if unknown
+	done, total int64 // Any unit will do. An unknown total is 0.
 	status      string
 }
 
 // StartProgress starts drawing a bar. The caller must call Stop before it prints anything else.
 func StartProgress(out io.Writer, label string) *Progress {
 	p := &Progress{label: label, start: time.Now(), stopped: make(chan struct{})}
-	if t := (&Screen{out: Unescaped(out), outFD: terminalFD(out)}); t.outFD >= 0 {
-		p.drawing.Go(func() { p.draw(t) })
+	if IsTerminal(out) {
+		p.drawing.Go(func() { p.draw(Unescaped(out)) })
 	}
 	return p
 }
 
-func (p *Progress) draw(s *Screen) {
+func (p *Progress) draw(out io.Writer) {
 	const wipe = "\r\x1b[K"
-	defer fmt.Fprint(s.out, wipe)
+	defer fmt.Fprint(out, wipe)
 	for {
-		width, _ := s.Size()
-		fmt.Fprintf(s.out, "%s%.*s", wipe, width-1, p.line(time.Since(p.start)))
+		fmt.Fprintf(out, "%s%.*s", wipe, terminalWidth(out)-1, p.line(time.Since(p.start)))
 		select {
 		case <-time.After(redrawInterval):
 		case <-p.stopped:

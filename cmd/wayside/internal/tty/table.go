@@ -22,3 +22,21 @@ func Table(w io.Writer, indent string, rows [][]string) {
 		fmt.Fprintln(w, indent+strings.TrimRight(line, " \n"))
 	}
 }
+
+// Tables writes each table that has more rows than its header, after an empty line.
+func Tables(w io.Writer, tables ...[][]string) {
+	for _, rows := range tables {
+		if len(rows) > 1 {
+			fmt.Fprintln(w)
+			Table(w, "", rows)
+		}
+	}
+}
+
+// Indent aligns a Table with the text of a Line.
+const Indent = "         "
+
+// Line writes one line of a report: a label, which is empty on a continuation line, and escaped text.
+func Line(w io.Writer, label, format string, args ...any) {
+	fmt.Fprintf(w, "%-*s%s\n", len(Indent), label, Escape(fmt.Sprintf(format, args...)))
+}

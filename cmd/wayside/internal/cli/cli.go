@@ -1,0 +1,104 @@
+// Package cli is the root of the wayside program's commands. It only lists them: package command says
+// how they are written, and the packages below it implement them.
+package cli
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/command/clients"
+	"wayside/cmd/wayside/internal/command/doctor"
+	"wayside/cmd/wayside/internal/command/messages"
+	"wayside/cmd/wayside/internal/command/mqtt"
+	"wayside/cmd/wayside/internal/command/outage"
+	servecmd "wayside/cmd/wayside/internal/command/serve"
+	"wayside/cmd/wayside/internal/command/status"
+	"wayside/cmd/wayside/internal/command/store"
+	"wayside/cmd/wayside/internal/command/token"
+	"wayside/cmd/wayside/internal/command/topics"
+	"wayside/cmd/wayside/internal/command/trace"
+	"wayside/cmd/wayside/internal/command/uplink"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/tty"
+)
+
+// Run runs one command and returns its exit code. args excludes the program name. Canceling ctx stops the
+// command as a signal does. Both output streams escape control characters, because they show names and
+// payloads that clients choose.
+func Run(ctx context.Context, env command.Env, args []string) int {
+	env.Stdout, env.Stderr = tty.EscapingWriter{W: env.Stdout}, tty.EscapingWriter{W: env.Stderr}
+	root := newRoot(&env)
+	root.SetArgs(args)
+	c, err := root.ExecuteContextC(ctx)
+	return exit.Print(env.Stderr, env.NameVariables(c, err))
+}
+
+// Commands returns the root of the command tree, to generate the documentation from.
+func Commands() *cobra.Command { return newRoot(new(command.Env)) }
+
+func newRoot(env *command.Env) *cobra.Command {
+	env.Components = append([]command.Component{mqtt.Component()}, optionalComponents()...)
+	root := &cobra.Command{
+		Use:   "wayside",
+		Short: "A store-and-forward edge broker for Apache Pulsar",
+		Long: "Wayside is a store-and-forward message broker. It serves Apache Pulsar, MQTT and Kafka clients, and forwards topics to a cloud cluster.\n\n" +
+			"Exit status: 0 success, 1 failure (for status: degraded), 2 invalid usage or configuration, 3 broker unreachable, 4 data directory in use.",
+		Args: command.Unknown,
+
+		PersistentPreRun: env.ApplyVariables,
+		SilenceErrors:    true,
+		SilenceUsage:     true,
+	}
+	root.SetIn(env.Stdin)
+	root.SetOut(env.Stdout)
+	root.SetErr(env.Stderr)
+	root.SetFlagErrorFunc(command.FlagError)
+	addVersionFlag(env, root)
+	clientCommands := []*cobra.Command{
+		status.Command(env), status.HistoryCommand(env), servecmd.ReloadCommand(env), servecmd.ClockCommand(env),
+		uplink.Command(env), clients.Command(env), trace.Command(env),
+		messages.ProduceCommand(env), messages.ConsumeCommand(env), messages.DemoCommand(env),
+		topics.Command(env), topics.SubscriptionsCommand(env), topics.NamespacesCommand(env), topics.PermissionsCommand(env),
+	}
+	env.AddAuthFlags(clientCommands...)
+	root.AddCommand(clientCommands...)
+	root.AddCommand(
+		servecmd.Command(env), servecmd.ConfigCommand(env), servecmd.HealthcheckCommand(env),
+		doctor.Command(env), store.Command(env), token.Command(env), outage.Command(env), versionCommand(env),
+	)
+	for i := range env.Components {
+		root.AddCommand(env.Components[i].Command(env))
+	}
+	return root
+}
+
+func versionCommand(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:     "version",
+		Short:   "Print version, commit, Go version and platform",
+		Example: "  wayside version\n  wayside --version",
+		Args:    command.NoArgs,
+	}
+	asJSON := command.JSONFlag(c)
+	c.RunE = func(*cobra.Command, []string) error {
+		build := host.ReadBuild()
+		return env.PrintResult(*asJSON, build, env.Sentence("%s", build))
+	}
+	return c
+}
+
+// addVersionFlag makes root print the version for --version, and its help otherwise.
+func addVersionFlag(env *command.Env, root *cobra.Command) {
+	version := root.Flags().Bool("version", false, "print the version")
+	root.RunE = func(c *cobra.Command, _ []string) error {
+		if !*version {
+			return c.Help()
+		}
+		fmt.Fprintln(env.Stdout, host.ReadBuild())
+		return nil
+	}
+}

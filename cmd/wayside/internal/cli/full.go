@@ -1,0 +1,14 @@
+//go:build !lean
+
+package cli
+
+import (
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/command/kafka"
+	"wayside/cmd/wayside/internal/command/rules"
+)
+
+// optionalComponents returns the components that the lean build leaves out.
+func optionalComponents() []command.Component {
+	return []command.Component{kafka.Component(), rules.Component()}
+}

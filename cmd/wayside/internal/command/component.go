@@ -1,0 +1,63 @@
+package command
+
+import (
+	"context"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/edge/admin/console"
+)
+
+// Component is the command line's view of a component of the broker. Only Command and PrintStatus are required.
+type Component struct {
+	// Command returns the component's group of commands.
+	Command func(*Env) *cobra.Command
+	// PrintStatus writes the component's lines of wayside status, if it has a section.
+	PrintStatus func(io.Writer, console.Sections) error
+
+	// Protocol is the name of the protocol that the component serves, such as "MQTT". In lower case, it is
+	// also a flag of serve, a key below listen, and the protocol in the list of clients.
+	Protocol string
+	// Owner describes the component's system subscriptions.
+	Owner Owner
+	// Groups returns the consumer groups of the subscriptions that stand for one, by subscription.
+	Groups func(ctx context.Context, client *adminclient.Client, subscriptions []string) (map[string]ConsumerGroup, error)
+}
+
+// Owner describes a part of the broker that has system subscriptions, which commands protect.
+type Owner struct {
+	Name string
+	// Subscription is the name of its subscription. If it ends with a dot, it is the prefix of several.
+	Subscription string
+	// Purpose explains such a subscription, and what to do instead of changing it.
+	Purpose string
+	// TopicUse, unless empty, explains why a topic with such a subscription is deleted only with --force.
+	// TopicLoss is then a sentence about what the deletion does.
+	TopicUse, TopicLoss string
+}
+
+// Owns reports whether a subscription belongs to o.
+func (o Owner) Owns(subscription string) bool {
+	if o.HasSeveral() {
+		return strings.HasPrefix(subscription, o.Subscription)
+	}
+	return o.Subscription != "" && subscription == o.Subscription
+}
+
+// HasSeveral reports whether Subscription is a prefix.
+func (o Owner) HasSeveral() bool { return strings.HasSuffix(o.Subscription, ".") }
+
+// ConsumerGroup is a set of clients that commit their position to a subscription without being its consumers,
+// so the statistics of the topic omit them.
+type ConsumerGroup struct {
+	Protocol string
+	Members  []GroupMember
+	// Command shows the group.
+	Command string
+}
+
+// GroupMember is a client in a ConsumerGroup.
+type GroupMember struct{ Name, Address string }

@@ -1,0 +1,14 @@
+// Package command holds what the commands of the wayside program share: their view of the process,
+// common flags, the checks of arguments, and output.
+//
+// Each package below it implements one group of commands, as functions that take an [Env] and return a
+// cobra command. Package cli lists them. A [Component] adds its commands, its lines of the status and
+// its special subscriptions from one such package, so no other command knows it.
+//
+// Commands reach a broker in one of three ways: through the admin API (status, topics and most others),
+// through the Pulsar protocol (produce, consume, demo), or by opening the data directory of a stopped
+// broker (store). They return errors of type *exit.Error, which determine the exit code.
+//
+// docs/reference/cli.md and the manual pages are generated from the help texts. Run scripts/dev/gen after
+// changing one.
+package command

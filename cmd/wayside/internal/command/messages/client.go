@@ -1,0 +1,153 @@
+// Package messages implements the commands that use the Pulsar protocol: produce, consume and demo. They
+// work with Apache Pulsar too.
+package messages
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	pulsarlog "github.com/apache/pulsar-client-go/pulsar/log"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/uplink"
+)
+
+const (
+	dialTimeout       = 5 * time.Second  // This bounds connecting to a broker.
+	operationTimeout  = 15 * time.Second // This bounds creating a producer or a consumer.
+	closeTimeout      = 5 * time.Second  // This bounds flushing and closing after a signal.
+	clientMemoryLimit = 8 << 20          // This bounds the bytes of pending messages.
+)
+
+// clientFlags holds the flags of commands that use the Pulsar protocol.
+type clientFlags struct {
+	url     string
+	verbose bool
+}
+
+func (f *clientFlags) add(c *cobra.Command) {
+	c.Flags().StringVar(&f.url, "url", "pulsar://localhost:6650", "service `URL` of a Wayside or Pulsar broker")
+	command.BindEnv(c.Flags(), "url", config.EnvURL)
+	c.Flags().BoolVarP(&f.verbose, "verbose", "v", false, "write client logs to standard error")
+}
+
+// connect returns a Pulsar client. It dials the broker first in order to fail fast, because the
+// client library would retry for a long time.
+func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Client, error) {
+	credentials := env.Credentials
+	hosts, err := uplink.Hosts(f.url)
+	if err != nil {
+		return nil, command.Invalid("--url "+f.url, "expected pulsar://HOST:PORT")
+	}
+	if err := host.DialAny(ctx, hosts...); err != nil {
+		return nil, exit.New(exit.Unreachable, "broker not reachable", f.url,
+			fmt.Sprintf("%v; start a broker with wayside serve, or set --url", exit.NetCause(err)))
+	}
+	hostURL, err := f.handshake(ctx, credentials)
+	if err != nil {
+		return nil, err
+	}
+	logger := slog.New(slog.DiscardHandler)
+	if f.verbose {
+		logger = slog.New(slog.NewTextHandler(env.Stderr, nil))
+	}
+	var authentication pulsar.Authentication
+	if credentials.TokenFile != "" {
+		authentication = pulsar.NewAuthenticationTokenFromFile(credentials.TokenFile)
+	}
+	client, err := pulsar.NewClient(pulsar.ClientOptions{
+		URL:            hostURL,
+		Authentication: authentication,
+
+		TLSTrustCertsFilePath: credentials.CAFile, TLSValidateHostname: true,
+
+		ConnectionTimeout: dialTimeout,
+		OperationTimeout:  operationTimeout,
+		MemoryLimitBytes:  clientMemoryLimit,
+		Logger:            pulsarlog.NewLoggerWithSlog(logger),
+		MetricsRegisterer: prometheus.NewRegistry(),
+		Description:       "wayside",
+	})
+	if err != nil {
+		return nil, exit.New(exit.Failure, "cannot create the client", f.url, err.Error())
+	}
+	return client, nil
+}
+
+// handshake verifies TLS and the credentials, and explains a failure better than the client library
+// does. It returns the URL of a working host.
+func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Credentials) (string, error) {
+	if _, err := credentials.ReadToken(); err != nil {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	hostURL, err := uplink.Handshake(ctx, f.url, credentials.PulsarAuth())
+	if err != nil {
+		// The error is worded for the uplink, whose settings do not apply here.
+		replacer := strings.NewReplacer(
+			"the cloud", "the broker",
+			"in uplink.auth", "with --token-file",
+			"uplink.tls.ca_file", "--ca-file",
+			"check the address, or set uplink.tls.server_name", "use a name from the certificate in --url",
+			"see uplink.auth.tls", "this command cannot present one",
+		)
+		return "", exit.New(exit.Failure, "connection rejected", f.url, replacer.Replace(err.Error()))
+	}
+	return hostURL, nil
+}
+
+// withAdvice returns the text of a client error, with advice for common causes.
+func withAdvice(err error) string {
+	switch text := strings.ReplaceAll(err.Error(), "\n", "; "); { // joined errors have a line each
+	case strings.Contains(text, "AuthorizationError") && !strings.Contains(text, "is reserved"):
+		return text + "; the role lacks permission: grant it with wayside permissions grant"
+	case strings.Contains(text, "TopicNotFound"):
+		return text + "; check the topic name and that its namespace exists with wayside namespaces list"
+	case strings.Contains(text, "Quota"), errors.Is(err, context.DeadlineExceeded), errors.Is(err, pulsar.ErrSendTimeout):
+		return text + "; the broker may be full or unable to write: see wayside status"
+	default:
+		return text
+	}
+}
+
+// withGracePeriod returns a context that ends closeTimeout after ctx, so that a signal does not
+// cancel sends in flight.
+func withGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
+	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() {
+		timer := time.AfterFunc(closeTimeout, cancel)
+		context.AfterFunc(graceCtx, func() { timer.Stop() })
+	})
+	return graceCtx, func() {
+		stop()
+		cancel()
+	}
+}
+
+// closeWithTimeout calls closers in order and waits at most closeTimeout. The client's Close
+// methods can block if the broker is gone.
+func closeWithTimeout(closers ...func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for _, c := range closers {
+			c()
+		}
+	}()
+	select {
+	case <-done:
+	case <-time.After(closeTimeout):
+	}
+}

@@ -1,0 +1,216 @@
+package messages
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/spf13/cobra"
+	"golang.org/x/time/rate"
+
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/exit"
+)
+
+// maxLine bounds a line of standard input, in bytes. It is the default message size limit.
+const maxLine = 5 << 20
+
+type produceFlags struct {
+	clientFlags
+	texts      []string
+	key        string
+	properties []string
+	count      int
+	rate       float64
+}
+
+// ProduceCommand returns wayside produce.
+func ProduceCommand(env *command.Env) *cobra.Command {
+	f := &produceFlags{}
+	c := &cobra.Command{
+		Use:   "produce TOPIC",
+		Short: "Publish messages from standard input or from flags",
+		Long: "Each -m value, or else each line of standard input, becomes one message. " +
+			"With -n, the -m values are repeated until COUNT messages are sent, and at most COUNT lines of standard input are read.",
+		Example: "  wayside produce temperature -m 21.5\n  sensor | wayside produce plant/line-1/vibration -k motor-7",
+		Args:    command.Exactly("TOPIC"),
+	}
+	f.add(c)
+	flags := c.Flags()
+	flags.StringArrayVarP(&f.texts, "message", "m", nil, "publish `TEXT` as a message (repeatable)")
+	flags.StringVarP(&f.key, "key", "k", "", "set the message `KEY`")
+	flags.StringArrayVarP(&f.properties, "property", "p", nil, "set the message property `NAME=VALUE` (repeatable)")
+	flags.IntVarP(&f.count, "count", "n", 0, "publish `COUNT` messages")
+	flags.Float64Var(&f.rate, "rate", 0, "publish at most `N` messages per second (0: unlimited)")
+	c.RunE = func(c *cobra.Command, args []string) error { return produce(c.Context(), env, args[0], f) }
+	return c
+}
+
+func produce(ctx context.Context, env *command.Env, topicArg string, f *produceFlags) error {
+	name, err := command.ParseTopic(topicArg)
+	if err != nil {
+		return err
+	}
+	topic := name.String()
+	properties, err := parseProperties(f.properties)
+	if err != nil {
+		return err
+	}
+	if f.count < 0 || f.rate < 0 {
+		return command.Invalid("-n and --rate", "must not be negative")
+	}
+	ctx, cancel := env.SignalContext(ctx)
+	defer cancel()
+	client, err := f.connect(ctx, env)
+	if err != nil {
+		return err
+	}
+	producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: topic})
+	if err != nil {
+		closeWithTimeout(client.Close)
+		return exit.New(exit.Failure, "cannot publish", topic, withAdvice(err))
+	}
+	defer closeWithTimeout(producer.Close, client.Close)
+	p := &publisher{producer: producer, key: f.key, properties: properties, limiter: newRateLimiter(f.rate)}
+	start := time.Now()
+	err = p.publishAll(ctx, f.payloads(ctx, env))
+	err = p.finish(env.Stdout, topic, time.Since(start), err)
+	if err != nil && ctx.Err() == nil {
+		err = errors.Join(err, persistenceError(client, topic))
+	}
+	return err
+}
+
+// persistenceError returns the error with which the broker refuses a new producer because it cannot store
+// messages, or nil. The client hides that error while it reconnects, and reports only a timeout.
+func persistenceError(client pulsar.Client, topic string) error {
+	result := make(chan error, 1)
+	closeWithTimeout(func() {
+		producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: topic})
+		result <- err
+		if err == nil {
+			producer.Close()
+		}
+	})
+	select {
+	case err := <-result:
+		if err != nil && strings.Contains(err.Error(), "PersistenceError") {
+			return exit.New(exit.Failure, "cannot publish", topic, err.Error())
+		}
+	default:
+	}
+	return nil
+}
+
+func parseProperties(list []string) (map[string]string, error) {
+	properties := map[string]string{}
+	for _, s := range list {
+		name, value, ok := strings.Cut(s, "=")
+		if !ok || name == "" {
+			return nil, command.Invalid("-p "+s, "expected -p NAME=VALUE")
+		}
+		properties[name] = value
+	}
+	return properties, nil
+}
+
+// newRateLimiter returns a limiter for perSecond messages per second. Zero means unlimited.
+func newRateLimiter(perSecond float64) *rate.Limiter {
+	if perSecond == 0 {
+		return rate.NewLimiter(rate.Inf, 0)
+	}
+	return rate.NewLimiter(rate.Limit(perSecond), 1)
+}
+
+// payloads yields the -m values or the lines of standard input, as many as -n asks for.
+func (f *produceFlags) payloads(ctx context.Context, env *command.Env) iter.Seq2[[]byte, error] {
+	return func(yield func([]byte, error) bool) {
+		if len(f.texts) > 0 {
+			for i := range cmp.Or(f.count, len(f.texts)) {
+				if !yield([]byte(f.texts[i%len(f.texts)]), nil) {
+					return
+				}
+			}
+			return
+		}
+		read := 0
+		for line, err := range env.Lines(ctx, maxLine) {
+			read++
+			if !yield(line, err) || read == f.count {
+				return
+			}
+		}
+	}
+}
+
+// publisher sends messages and counts receipts.
+type publisher struct {
+	producer   pulsar.Producer
+	key        string
+	properties map[string]string
+	limiter    *rate.Limiter
+
+	mu        sync.Mutex
+	confirmed int
+	failed    int
+	failure   error // first send error
+}
+
+// publishAll sends until the payloads or ctx end, and then waits for the receipts.
+func (p *publisher) publishAll(ctx context.Context, payloads iter.Seq2[[]byte, error]) error {
+	sending, cancel := withGracePeriod(ctx)
+	defer cancel()
+	for data, err := range payloads {
+		if err != nil {
+			return errors.Join(err, p.flush(context.WithoutCancel(ctx)))
+		}
+		if p.limiter.Wait(ctx) != nil {
+			break
+		}
+		p.send(sending, &pulsar.ProducerMessage{Payload: data, Key: p.key, Properties: p.properties})
+	}
+	return p.flush(context.WithoutCancel(ctx))
+}
+
+func (p *publisher) send(ctx context.Context, m *pulsar.ProducerMessage) {
+	p.producer.SendAsync(ctx, m, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { p.count(err) })
+}
+
+func (p *publisher) flush(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	if err := p.producer.FlushWithCtx(ctx); err != nil {
+		return exit.New(exit.Failure, "some messages were not confirmed", p.producer.Topic(), withAdvice(err))
+	}
+	return nil
+}
+
+func (p *publisher) count(err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err == nil {
+		p.confirmed++
+		return
+	}
+	p.failed++
+	if p.failure == nil {
+		p.failure = err
+	}
+}
+
+func (p *publisher) finish(w io.Writer, topic string, took time.Duration, err error) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	fmt.Fprintf(w, "%d confirmed in %v\n", p.confirmed, took.Round(time.Millisecond))
+	if p.failed > 0 {
+		return exit.New(exit.Failure, fmt.Sprintf("%d of %d messages not confirmed", p.failed, p.failed+p.confirmed), topic, withAdvice(p.failure))
+	}
+	return err
+}

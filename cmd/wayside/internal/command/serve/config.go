@@ -1,0 +1,122 @@
+package serve
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+
+	"github.com/spf13/cobra"
+	"gopkg.in/yaml.v3"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/daemon"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/uplink/api"
+)
+
+// ConfigCommand returns wayside config.
+func ConfigCommand(env *command.Env) *cobra.Command {
+	return command.Group("config", "Print and validate the configuration", &cobra.Command{
+		Use:     "default",
+		Short:   "Print the default configuration file with comments",
+		Example: "  wayside config default > wayside.yaml",
+		Args:    command.NoArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			_, err := io.WriteString(c.OutOrStdout(), config.DefaultFile())
+			return err
+		},
+	}, configCheckCommand(env), configShowCommand(env))
+}
+
+func configCheckCommand(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "check",
+		Short: "Validate a configuration and report all errors",
+		Long: "It also checks the files, the data directory and the listen addresses that the configuration names. " +
+			"What only the broker's user can read is skipped with a warning. " +
+			"With --against-running it prints what a reload and a restart would change in the running broker and its stored state, " +
+			"and changes nothing. " +
+			"The broker applies its own flags and environment to the file. It is found through --admin, $" + config.EnvAdminURL + " or listen.admin.",
+		Example: "  wayside config check -c /etc/wayside/wayside.yaml\n  wayside config check -c edited.yaml --against-running",
+		Args:    command.NoArgs,
+	}
+	f := env.AddServeFlags(c)
+	preview := c.Flags().Bool("against-running", false, "preview the configuration on the running broker")
+	elsewhere := c.Flags().Bool("other-machine", false, "skip the files, directories, addresses and secrets, which exist only on the target machine")
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		adminURL, _ := env.LookupEnv(config.EnvAdminURL)
+		if *preview && f.File == "" {
+			return command.Invalid("--against-running", "name the edited file with -c")
+		}
+		if admin := c.Flags().Lookup("admin"); *preview && admin.Changed { // it names the broker, as for other commands
+			adminURL, admin.Changed = admin.Value.String(), false
+		}
+		local := *env
+		if *preview || *elsewhere {
+			local.LookupEnv = config.AssumeSecrets(env.LookupEnv)
+		}
+		cfg, err := f.Load(&local)
+		env.Warn(cfg.Warnings)
+		if err == nil && !*elsewhere {
+			var warnings []string
+			warnings, err = daemon.Check(&cfg)
+			env.Warn(warnings)
+		}
+		switch {
+		case err != nil:
+			return err
+		case *preview:
+			return previewConfig(c.Context(), env, cmp.Or(adminURL, cfg.LocalAdminURL(), command.DefaultAdminURL), cfg.Input)
+		}
+		fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", cfg.Source())
+		return nil
+	}
+	return c
+}
+
+// previewConfig prints what the broker at url would do with a configuration.
+func previewConfig(ctx context.Context, env *command.Env, url string, in config.Input) error {
+	ctx, cancel := env.SignalContext(ctx)
+	defer cancel()
+	var r api.ReloadResult
+	if err := adminclient.New(url, env.Credentials).Call(ctx, http.MethodPost, daemon.PreviewPath, in, &r); err != nil {
+		return err
+	}
+	printEdit(env, &r, "ok", "nothing would change", "a reload would change")
+	return nil
+}
+
+func configShowCommand(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:     "show",
+		Short:   "Show the effective configuration and the source of each value, with secrets masked",
+		Example: "  wayside config show -c /etc/wayside/wayside.yaml",
+		Args:    command.NoArgs,
+	}
+	asJSON := c.Flags().Bool("json", false, "print the values as JSON, without their sources")
+	f := env.AddServeFlags(c)
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		cfg, err := f.Load(env)
+		env.Warn(cfg.Warnings)
+		if err != nil {
+			return err
+		}
+		if !*asJSON {
+			cfg.Print(c.OutOrStdout())
+			return nil
+		}
+		var text bytes.Buffer
+		var values map[string]any
+		cfg.Print(&text)
+		if err := yaml.Unmarshal(text.Bytes(), &values); err != nil {
+			return exit.New(exit.Failure, "cannot convert the configuration to JSON", cfg.Source(), err.Error())
+		}
+		return env.PrintJSON(values)
+	}
+	return c
+}

@@ -1,0 +1,237 @@
+// Package status implements wayside status and wayside history, which report on a running broker.
+package status
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"math"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/command"
+	uplinkcmd "wayside/cmd/wayside/internal/command/uplink"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge"
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/health"
+	"wayside/edge/admin/history"
+	"wayside/edge/frontend/clients"
+	"wayside/edge/units"
+)
+
+// Command returns wayside status.
+func Command(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:     "status",
+		Short:   "Show health, topics, backlog, disk, components and uplink of a running broker",
+		Long:    "Exit status: 0 healthy, 1 degraded, 3 broker unreachable.",
+		Example: "  wayside status\n  watch wayside status\n  wayside status --admin pump-7:8080 --token-file ops.token --json",
+		Args:    command.NoArgs,
+	}
+	asJSON := c.Flags().Bool("json", false, "print the full status as JSON")
+	c.AddCommand(acknowledgeCommand(env))
+	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+		s, raw, err := client.Status(ctx)
+		if err != nil {
+			return err
+		}
+		if *asJSON {
+			fmt.Fprintln(env.Stdout, strings.TrimSpace(string(raw)))
+		} else if err := printStatus(env, client.URL, s); err != nil {
+			return exit.New(exit.Unreachable, "invalid status response", client.URL, err.Error())
+		}
+		if s.Healthy {
+			return nil
+		}
+		degraded := exit.New(exit.Failure, command.ErrDegraded.Error(), client.URL, strings.Join(s.Reasons, "; "))
+		degraded.Cause = command.ErrDegraded
+		return degraded
+	})
+}
+
+func acknowledgeCommand(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "acknowledge",
+		Short: "Clear past incidents, such as lost messages, from the broker's health",
+		Long: "Incidents degrade health until they are acknowledged, also across restarts. " +
+			"Ongoing problems and metric counters are not affected.",
+		Example: "  wayside status acknowledge",
+		Args:    command.NoArgs,
+	}
+	return env.Query(c, func(ctx context.Context, client *adminclient.Client, _ []string) (any, func(), error) {
+		var cleared edge.Problems
+		if err := client.Call(ctx, http.MethodPost, health.AcknowledgePath, nil, &cleared); err != nil {
+			return nil, nil, err
+		}
+		return append(edge.Problems{}, cleared...), func() {
+			fmt.Fprintln(env.Stdout, units.Count(len(cleared), "incident"), "acknowledged")
+			printProblems(env.Stdout, cleared)
+		}, nil
+	})
+}
+
+// printHeader prints the broker's version, address and health.
+func printHeader(w io.Writer, url string, s *console.Status) {
+	tty.Line(w, "wayside", "%s at %s, up %v", s.Version, url, time.Duration(s.UptimeSeconds)*time.Second)
+	if s.Healthy {
+		tty.Line(w, "health", "healthy")
+	} else {
+		tty.Line(w, "health", "DEGRADED")
+	}
+	printProblems(w, s.Problems)
+	if slices.ContainsFunc(s.Problems, func(item edge.Problem) bool { return item.Count > 0 }) {
+		tty.Line(w, "", "clear past incidents with: wayside status acknowledge")
+	}
+}
+
+func printProblems(w io.Writer, problems edge.Problems) {
+	for _, item := range problems {
+		tty.Line(w, "", "%s %s: %s", strings.ToUpper(string(item.Severity)), item.Code, item.Message)
+	}
+}
+
+func printStatus(env *command.Env, url string, s *console.Status) error {
+	w := env.Stdout
+	printHeader(w, url, s)
+	t := s.Topics
+	tty.Line(w, "topics", "%s, %d open, %s", units.Count(t.Count, "topic"), t.Open, units.Count(t.Subscriptions, "subscription"))
+	printConnections(w, s.Clients, t)
+	if h, _ := console.Section[console.HTTPStatus](s.Sections, "http"); h != nil {
+		tty.Line(w, "http", "%s, %s published, %s",
+			units.Count(h.Connections, "connection"), units.Count(h.Messages, "message"), units.Count(h.Failures, "failed request"))
+	}
+	if ws, _ := console.Section[console.WebSocketStatus](s.Sections, "websocket"); ws != nil {
+		tty.Line(w, "ws", "%s, %s, %s, %d closed after an error",
+			units.Count(ws.Producers, "producer"), units.Count(ws.Consumers, "consumer"), units.Count(ws.Readers, "reader"), ws.Dropped)
+	}
+	tty.Line(w, "rates", "%.1f msg/s in, %.1f msg/s out", t.RateIn, t.RateOut)
+	if t.SilentKeys > 0 {
+		tty.Line(w, "", "%s; see wayside topics list", units.Count(t.SilentKeys, "silent key"))
+	}
+	printBacklog(w, t)
+	printDisk(w, s.Disk)
+	printForecast(w, s.Forecast)
+	tty.Line(w, "memory", "%s heap, %s stacks", units.HumanBytes(int64(s.Memory.Heap)), units.HumanBytes(int64(s.Memory.Stacks)))
+	if n := s.Memory.EvictedProducerNames; n > 0 {
+		tty.Line(w, "", "%s evicted from deduplication", units.Count(int(n), "unused producer name"))
+	}
+	printDataDir(w, s.Sections.Data)
+	for i := range env.Components {
+		if err := env.Components[i].PrintStatus(w, s.Sections); err != nil {
+			return err
+		}
+	}
+	uplinkcmd.PrintStatus(w, s.Sections.Uplink)
+	return nil
+}
+
+func printDataDir(w io.Writer, d *console.DataDirStatus) {
+	if d == nil {
+		return
+	}
+	tty.Line(w, "data", "%s on %s, %s free", d.Path, d.FileSystem, units.HumanBytes(d.Free))
+	for _, warning := range d.Warnings {
+		tty.Line(w, "", "WARNING: %s", warning)
+	}
+	if d.PerDay > 0 {
+		tty.Line(w, "flash", "%s", describeFlashLife(d))
+	}
+}
+
+func printBacklog(w io.Writer, t console.TopicTotals) {
+	tty.Line(w, "backlog", "%s", units.HumanBytes(t.BacklogBytes))
+	for _, topic := range t.Largest {
+		messages := units.Count(topic.BacklogMessages, "message")
+		if topic.BacklogEstimated {
+			messages = "about " + messages
+		}
+		tty.Line(w, "", "%10s  %s, %s, %s",
+			units.HumanBytes(topic.BacklogBytes), topic.Name, units.Count(topic.Subscriptions, "subscription"), messages)
+	}
+	if t.Omitted > 0 {
+		tty.Line(w, "", "%s omitted", units.Count(t.Omitted, "topic"))
+	}
+}
+
+func printDisk(w io.Writer, d console.DiskStatus) {
+	quota := ""
+	if d.Quota > 0 {
+		quota = fmt.Sprintf(" of %s quota (%.0f%%)", units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
+	}
+	tty.Line(w, "disk", "%s unacknowledged%s, %s on disk", units.HumanBytes(d.LiveBytes), quota, units.HumanBytes(d.FileBytes))
+	for _, loss := range d.LostByTopic {
+		tty.Line(w, "", "%s of %s lost to storage damage", units.Count(loss.Messages, "message"), loss.Topic)
+	}
+}
+
+func printForecast(w io.Writer, f history.Forecast) {
+	limit := map[history.Limit]string{history.LimitQuota: "storage.quota",
+		history.LimitFile: "storage.file_limit", history.LimitDisk: "the disk"}[f.LimitedBy]
+	room := fmt.Sprintf("%s left, limited by %s", units.HumanBytes(f.FreeBytes), limit)
+	switch {
+	case limit == "": // There is no forecast yet.
+	case f.FreeBytes == 0:
+		tty.Line(w, "buffer", "FULL, limited by %s", limit)
+	case f.SecondsUntilFull != nil:
+		tty.Line(w, "buffer", "full in %s at %s/s; %s", roughDuration(*f.SecondsUntilFull), units.HumanBytes(int64(math.Ceil(f.Growth))), room)
+	case f.OfflineSeconds != nil:
+		tty.Line(w, "buffer", "not growing, would last %s offline; %s", roughDuration(*f.OfflineSeconds), room)
+	default:
+		tty.Line(w, "buffer", "not growing; %s", room)
+	}
+}
+
+// roughDuration formats an estimate in its largest unit that has at least two.
+func roughDuration(seconds int64) string {
+	const minute, hour, day, year = 60, 3600, 86400, 365 * 86400
+	switch {
+	case seconds > year:
+		return "over a year"
+	case seconds >= 2*day:
+		return units.Count(seconds/day, "day")
+	case seconds >= 2*hour:
+		return units.Count(seconds/hour, "hour")
+	case seconds >= 2*minute:
+		return units.Count(seconds/minute, "minute")
+	}
+	return units.Count(seconds, "second")
+}
+
+func describeFlashLife(d *console.DataDirStatus) string {
+	lifetime := fmt.Sprintf("%.1f years", d.Years)
+	if d.Years >= 20 {
+		lifetime = "over 20 years"
+	}
+	return fmt.Sprintf("%s written per day by all processes; a device rated for %s lasts %s",
+		units.HumanBytes(d.PerDay), units.HumanBytes(d.Endurance), lifetime)
+}
+
+// printConnections prints the clients of all protocols, and whether any need attention.
+func printConnections(w io.Writer, s clients.Summary, t console.TopicTotals) {
+	var parts []string
+	for _, protocol := range slices.Sorted(maps.Keys(s.ByProtocol)) {
+		if n := s.ByProtocol[protocol]; n > 0 {
+			parts = append(parts, fmt.Sprint(n, " ", protocol))
+		}
+	}
+	connected := fmt.Sprint(s.Total, " connected")
+	if len(parts) > 0 {
+		connected += " (" + strings.Join(parts, ", ") + ")"
+	}
+	tty.Line(w, "clients", "%s, %s, %s", connected, units.Count(t.Producers, "producer"), units.Count(t.Consumers, "consumer"))
+	if s.Stuck > 0 {
+		tty.Line(w, "", "%s with a stuck consumer; see wayside clients list", units.Count(s.Stuck, "client"))
+	}
+	if s.Refused > 0 {
+		tty.Line(w, "", "%s in the last 5 minutes, %d since the start; see wayside clients refusals",
+			units.Count(s.RecentlyRefused, "refusal"), s.Refused)
+	}
+}

@@ -1,0 +1,81 @@
+package topics
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/url"
+	"slices"
+	"strconv"
+
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge"
+	"wayside/edge/activity"
+	"wayside/edge/admin/console"
+	"wayside/edge/units"
+)
+
+// maxValueWidth is the number of characters of a value that printKeys shows.
+const maxValueWidth = 60
+
+// Keys returns the keys of a topic that contain search, the silent ones first. A key appears once
+// for each partition that has received it.
+func (b broker) Keys(ctx context.Context, name edge.TopicName, search string) (console.KeyPage, error) {
+	all := console.KeyPage{Keys: []console.KeyRow{}}
+	partitions, err := b.Partitions(ctx, name)
+	if err != nil {
+		return all, err
+	}
+	query := url.Values{"search": {search}, "n": {strconv.Itoa(activity.MaxKeys)}}
+	for _, partition := range partitions {
+		var page console.KeyPage
+		err := b.get(ctx, topicPath(partition)+console.KeysSuffix+"?"+query.Encode(), &page)
+		switch {
+		case isNotFound(err) && partition == name:
+			return all, b.topicNotFound(ctx, name)
+		case err != nil && !isNotFound(err): // a partition may not have been created yet
+			return all, failed(err, "list keys", command.ShortName(partition.String()))
+		}
+		all.Keys, all.Total, all.Silent = append(all.Keys, page.Keys...), all.Total+page.Total, all.Silent+page.Silent
+		all.Sampled, all.Incomplete = all.Sampled || page.Sampled, all.Incomplete || page.Incomplete
+	}
+	slices.SortStableFunc(all.Keys, func(a, b console.KeyRow) int {
+		return cmp.Or(-cmp.Compare(keyState(&a), keyState(&b)), cmp.Compare(a.Key, b.Key))
+	})
+	return all, nil
+}
+
+func keyState(k *console.KeyRow) string {
+	if k.Silent {
+		return "silent"
+	}
+	return "ok"
+}
+
+// printKeys writes a table of keys.
+func printKeys(w io.Writer, page console.KeyPage) {
+	rows := [][]string{{"KEY", "STATE", "AGE", "INTERVAL", "MESSAGES", "LAST VALUE"}}
+	for i := range page.Keys {
+		k, interval := &page.Keys[i], "-"
+		if k.IntervalSeconds > 0 {
+			interval = units.Seconds(k.IntervalSeconds)
+		}
+		rows = append(rows, []string{
+			cmp.Or(k.Key, "(no key)"), keyState(k), units.Seconds(k.AgeSeconds), interval,
+			fmt.Sprint(k.Messages), tty.Truncate(cmp.Or(k.Value, "-"), maxValueWidth),
+		})
+	}
+	if len(page.Keys) == 0 {
+		fmt.Fprintln(w, "no keys since the broker started")
+	} else {
+		tty.Table(w, "", rows)
+	}
+	if page.Sampled {
+		fmt.Fprintln(w, "the broker has not inspected every recent message; ages may be too high, and no further key is marked as silent")
+	}
+	if page.Incomplete {
+		fmt.Fprintf(w, "some keys are missing; the broker tracks at most %d\n", activity.MaxKeys)
+	}
+}

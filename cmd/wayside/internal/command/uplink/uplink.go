@@ -1,0 +1,237 @@
+// Package uplink implements wayside uplink, which shows and controls forwarding to the cloud, and prints
+// the uplink's lines of wayside status.
+package uplink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/daemon"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge/setting"
+	"wayside/edge/units"
+	"wayside/uplink/api"
+)
+
+// Command returns wayside uplink.
+func Command(env *command.Env) *cobra.Command {
+	pause := routeCommand(env, "paused", &cobra.Command{
+		Use:   "pause [ROUTE]",
+		Short: "Pause forwarding on one route or on all routes",
+		Long: "Waits for sends in flight to complete. Other messages stay in the backlog until wayside uplink resume. " +
+			"A pause persists across restarts.",
+		Example: "  wayside uplink pause\n  wayside uplink pause sensors",
+	})
+	resume := routeCommand(env, "resumed", &cobra.Command{
+		Use:     "resume [ROUTE]",
+		Short:   "Resume forwarding on one route or on all routes",
+		Long:    "Without ROUTE, all paused routes are resumed.",
+		Example: "  wayside uplink resume\n  wayside uplink resume sensors",
+	})
+	retry := routeCommand(env, "retrying now", &cobra.Command{
+		Use:     "retry [ROUTE]",
+		Short:   "End the backoff and connect to the cloud now",
+		Long:    "Without ROUTE, all routes and downlinks are retried. The command does not wait for the result; wayside status shows it.",
+		Example: "  wayside uplink retry && wayside uplink wait --timeout 1m",
+	})
+	routes := command.Group("routes", "Manage the backlog of former routes", routesDeleteCommand(env))
+	return command.Group("uplink", "Control the uplink of a running broker",
+		statusCommand(env), pause, resume, retry, rateCommand(env), routes, waitCommand(env), dlqCommand(env))
+}
+
+// routeCommand completes c as a command that calls the endpoint of its name, for one route or for all.
+func routeCommand(env *command.Env, outcome string, c *cobra.Command) *cobra.Command {
+	c.Args = command.AtMost(1, "ROUTE")
+	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		name, route := "all routes", ""
+		if len(args) == 1 && args[0] != "" {
+			name, route = "route "+args[0], args[0]
+		}
+		if err := client.PostUplink(ctx, c.Name(), api.Request{Route: route}, nil); err != nil {
+			return suggestRoute(ctx, client, route, err)
+		}
+		fmt.Fprintf(env.Stdout, "%s: %s\n", name, outcome)
+		return nil
+	})
+}
+
+func rateCommand(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "rate BYTES|off",
+		Short: "Set the global uplink rate limit in bytes per second",
+		Long: "The limit applies until the next reload or restart, which restores uplink.rate_limit. " +
+			"BYTES is measured before compression and may have a unit, such as 64KiB or 1MB.",
+		Example: "  wayside uplink rate 64KiB\n  wayside uplink rate off",
+		Args:    command.Exactly("BYTES|off"),
+	}
+	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		limit, err := int64(0), error(nil)
+		if args[0] != "off" {
+			limit, err = units.ParseSize(args[0])
+			if err == nil && limit < 1 {
+				err = errors.New("use off to remove the limit")
+			}
+			if err != nil {
+				return command.Invalid(args[0], err.Error())
+			}
+		}
+		if err := client.PostUplink(ctx, "rate", api.Request{Rate: &limit}, nil); err != nil {
+			return err
+		}
+		text := "no limit"
+		if limit > 0 {
+			text = "limited to " + units.HumanBytes(limit) + "/s"
+		}
+		fmt.Fprintf(env.Stdout, "all routes: %s, until the next reload or restart\n", text)
+		return nil
+	})
+}
+
+func routesDeleteCommand(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "delete ROUTE",
+		Short: "Discard the backlog that a removed or narrowed route has left",
+		Long: "On the topics that it no longer forwards, a route keeps its subscriptions and backlog, " +
+			"so that it can resume if it is restored. This command deletes those subscriptions, " +
+			"after stating how many messages they hold and asking for confirmation. It also works while the uplink is off. " +
+			"A later route to the same cloud topics starts with the messages that follow.",
+		Example: "  wayside uplink routes delete old-sensors",
+		Args:    command.Exactly("ROUTE"),
+	}
+	yes := command.YesFlag(c)
+	return env.Query(c, func(ctx context.Context, client *adminclient.Client, args []string) (any, func(), error) {
+		var r api.OrphanedRoute
+		if err := client.GetUplink(ctx, "routes/orphaned?"+url.Values{"route": args}.Encode(), &r); err != nil {
+			return nil, nil, suggestRoute(ctx, client, args[0], err)
+		}
+		consequences := []string{"This discards " + describeKept(&r) + " that route " + r.Name + " no longer forwards."}
+		if r.Messages > 0 {
+			consequences = append(consequences,
+				"WARNING: that backlog did NOT reach the cloud on this route. To forward it, restore the route in uplink.routes as it was.")
+		}
+		if err := env.Confirm(ctx, *yes, "delete that backlog of route "+r.Name, consequences...); err != nil {
+			return nil, nil, err
+		}
+		if err := client.PostUplink(ctx, "routes/delete", api.Request{Route: args[0]}, &r); err != nil {
+			return nil, nil, err
+		}
+		return r, env.Sentence("kept backlog of route %s deleted, discarding %s", r.Name, describeKept(&r)), nil
+	})
+}
+
+func describeKept(r *api.OrphanedRoute) string {
+	return fmt.Sprintf("%s (%s) in %s", units.Count(r.Messages, "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
+}
+
+// suggestRoute returns the error of a request for a route, or a suggestion if name is misspelled.
+func suggestRoute(ctx context.Context, client *adminclient.Client, name string, err error) error {
+	var all api.Routes
+	if len(name) < 2 || client.GetUplink(ctx, "routes", &all) != nil { // any single character is close to any other
+		return err
+	}
+	var known []string
+	for _, r := range all.Routes {
+		known = append(known, r.Name)
+	}
+	for _, r := range all.OrphanedRoutes {
+		known = append(known, r.Name)
+	}
+	if setting.Suggest(name, known) == "" || slices.Contains(known, name) {
+		return err
+	}
+	return command.NotFound("route", name, known, "see wayside uplink status")
+}
+
+const (
+	// drainPollInterval is how often uplink wait polls the backlog.
+	drainPollInterval = 500 * time.Millisecond
+	// refusedPolls is how many polls in a row must find the uplink refused before uplink wait fails.
+	// After a reload, the status shows the old refusal until the retry has succeeded.
+	refusedPolls = 10
+)
+
+func waitCommand(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "wait",
+		Short: "Wait until the uplink backlog is empty",
+		Long: "Shows progress. Lingering messages are sent at once, if your role is a superuser. " +
+			"Run it before you decommission a device or replace its storage, after stopping the producers.",
+		Example: "  wayside uplink wait --timeout 2h",
+		Args:    command.NoArgs,
+	}
+	var limit time.Duration
+	c.Flags().Var((*command.Duration)(&limit), "timeout", "fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
+	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+		if limit > 0 {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, limit)
+			defer cancel()
+		}
+		bar := tty.StartProgress(env.Stderr, "drain")
+		last, err := awaitDrain(ctx, client, bar)
+		bar.Stop()
+		if err != nil {
+			return err
+		}
+		fmt.Fprintln(env.Stdout, "the uplink backlog is empty; run wayside uplink dlq list to check for dead letters")
+		for _, text := range unmatchedRoutes(last) {
+			fmt.Fprintln(env.Stdout, text)
+		}
+		for _, orphaned := range last.OrphanedRoutes {
+			fmt.Fprintln(env.Stdout, daemon.DescribeOrphanedRoute(orphaned))
+		}
+		return nil
+	})
+}
+
+func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progress) (*api.Status, error) {
+	refused := 0
+	for peak := int64(0); ; command.Sleep(ctx, drainPollInterval) {
+		r, err := fetchStatus(ctx, client)
+		switch {
+		case errors.Is(ctx.Err(), context.DeadlineExceeded):
+			return nil, exit.New(exit.Failure, "timed out before the backlog was forwarded", client.URL, "see wayside status")
+		case ctx.Err() != nil:
+			return nil, exit.New(exit.Failure, "interrupted", client.URL, "see wayside status for the remaining backlog")
+		case err != nil:
+			return nil, err
+		case r.State == api.Off:
+			return nil, exit.New(exit.Failure, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes")
+		case r.Backlog == 0 && r.Uncounted == 0:
+			return r, nil
+		case r.Backlog == 0 && r.Uncounted == r.Deferred:
+			return nil, exit.New(exit.Failure, "limits.memory has no room to forward "+units.Count(r.Deferred, "topic"),
+				r.URL, "raise limits.memory, or narrow the routes")
+		case r.State != api.Refused:
+			refused = 0
+		default:
+			refused++
+			if refused == refusedPolls {
+				return nil, exit.New(exit.Failure, "the cloud refused the uplink", r.URL, r.Reason+"; fix the cause, then run wayside reload")
+			}
+		}
+		detail := r.Reason
+		if r.Lingering > 0 {
+			if err := client.PostUplink(ctx, "flush", api.Request{}, nil); err != nil && detail == "" {
+				detail = "waiting for the linger time: " + err.Error()
+			}
+		}
+		if r.Uncounted > 0 {
+			detail = "and " + units.Count(r.Uncounted, "topic") + " not counted yet; check the log if this persists"
+		} else if detail == "" && r.Drain > 0 {
+			detail = fmt.Sprint("about ", time.Duration(r.Drain+1)*time.Second)
+		}
+		peak = max(peak, r.BacklogBytes)
+		bar.Set(peak-r.BacklogBytes, peak)
+		bar.SetStatus(fmt.Sprintf("%s left  %s", units.HumanBytes(r.BacklogBytes), detail))
+	}
+}
