@@ -40,7 +40,7 @@ func (c *Credentials) SetPassword(user string, password []byte) {
 // Identity is the result of a successful authentication.
 type Identity struct {
 	Role        string    // never empty
-	Method      string    // as in its Credentials
+	Method      string    // the method of its Credentials
 	Expires     time.Time // wall-clock time; zero means never
 	Fingerprint [32]byte  // identifies the keys, passwords or CAs that verified it
 }

@@ -12,8 +12,8 @@ import (
 // fills it in, and the store saves it with the entry's bytes. Times are Unix milliseconds.
 type EntryMetadata struct {
 	Producer          string // producer name; its ProducerKey if the entry is deduplicated
-	SequenceID        int64  // of the first message
-	HighestSequenceID int64  // of the last message; SequenceID if the producer did not set it
+	SequenceID        int64  // the first message's ID
+	HighestSequenceID int64  // the last message's ID; SequenceID if the producer did not set it
 	Messages          int32  // >= 1; the unit of permits and indexes
 	Batch             bool   // the entry is a batch, possibly of one message
 
@@ -29,10 +29,10 @@ type EntryMetadata struct {
 	Txn    TxnID // valid if InTxn
 	InTxn  bool
 
-	PublishTime int64 // by the producer's clock
+	PublishTime int64 // the producer's clock sets it
 	DeliverAt   int64 // 0 for immediate delivery
 
-	ReceiveTime int64  // by the broker's wall clock
+	ReceiveTime int64  // the broker's wall clock sets it
 	ReceiveMono int64  // ms since boot at receipt; with Boot, it can correct ReceiveTime
 	Boot        uint64 // boot ID at receipt
 
@@ -50,15 +50,16 @@ type EntryMetadata struct {
 // is not nil, the delay counts from the time it returns instead of from the publish time. That does
 // not apply to the entry of a downlink, whose delay began in the cloud.
 func (m *EntryMetadata) DueTime(arrival func(*EntryMetadata) int64) int64 {
-	if arrival == nil || m.DeliverAt == 0 || m.PublishTime == 0 || m.Downlink {
+	hasDelay := m.DeliverAt != 0 && m.PublishTime != 0
+	if arrival == nil || !hasDelay || m.Downlink {
 		return m.DeliverAt
 	}
 	clone := *m // a copy, so that m does not escape to the heap for every entry
 	return arrival(&clone) + min(m.DeliverAt-m.PublishTime, math.MaxInt64/2)
 }
 
-// The properties that give a message an expiry for MQTT subscribers. A rule or the uplink adds the start
-// to its copy of such a message, so that the interval does not begin again with each copy.
+// The properties that give a message an expiry for MQTT subscribers. A component that copies such a
+// message adds the start, so that the interval does not begin again with each copy.
 const (
 	ExpiryProperty      = "mqtt.expiry"       // the interval, in seconds
 	ExpiryStartProperty = "mqtt.expiry_start" // Unix ms; if it is missing, see EntryMetadata.ExpiryStart
@@ -79,13 +80,13 @@ const MaxAnnotation = 255
 
 // SourcePosition locates the original of an entry in a compacted ledger. It is immutable.
 type SourcePosition struct {
-	Position Position // in the topic's log
+	Position Position // the position in the topic's log
 	Index    uint64   // index of the original's first message
 }
 
 // Chunk identifies a part of a chunked message.
 type Chunk struct {
-	UUID  string // of the whole message
+	UUID  string // identifies the whole message
 	ID    int32  // 0 to Total-1
 	Total int32  // number of chunks; 0 if the entry is not a chunk
 	// Sequenced means that the chunk has a distinct sequence ID and is deduplicated like a whole

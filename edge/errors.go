@@ -3,6 +3,7 @@ package edge
 import (
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // Sentinel errors. Errors from the core wrap one of them, and front ends map them to protocol
@@ -61,10 +62,14 @@ var (
 	ErrLogFailed = errors.New("an earlier write failed")
 
 	// Individual messages.
-	ErrDuplicate  = errors.New("duplicate")
 	ErrChecksum   = errors.New("checksum mismatch")
 	ErrBadMessage = errors.New("message metadata is unusable")
 )
+
+// IsAny reports whether err wraps one of targets.
+func IsAny(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
+}
 
 // HintError wraps a sentinel error with a sentence that advises the user.
 type HintError struct {

@@ -17,8 +17,8 @@ type LedgerInfo struct {
 	MessagesBefore int64 // the index of its first message
 	BytesBefore    int64
 
-	Messages int64 // in the ledger
-	Bytes    int64 // in the ledger, data only
+	Messages int64 // the ledger's messages
+	Bytes    int64 // the size of their data
 	Created  int64 // wall clock, Unix ms
 	LastTime int64 // publish time of the last entry, Unix ms
 }
@@ -137,10 +137,6 @@ func (ll LedgerList) AtOrBefore(p Position) (Position, bool) {
 	return Position{}, false
 }
 
-// MarkBefore returns the mark-delete position that makes p the next entry. As in Pulsar, it is in
-// the same ledger as p.
-func (ll LedgerList) MarkBefore(p Position) Position { return p.Before() }
-
 // EntriesUpTo counts the entries ever stored at or before p, including removed ones.
 func (ll LedgerList) EntriesUpTo(p Position) int64 {
 	i := ll.Search(p.Ledger)
@@ -154,19 +150,8 @@ func (ll LedgerList) EntriesUpTo(p Position) int64 {
 	return info.EntriesBefore + max(0, min(p.Entry, info.Last)-info.First+1)
 }
 
-// BytesUpTo is like EntriesUpTo for bytes. Inside a ledger it estimates from the average entry
-// size.
-func (ll LedgerList) BytesUpTo(p Position) int64 {
-	i := ll.Search(p.Ledger)
-	if i == ll.Len() {
-		return ll.Open.BytesBefore + ll.Open.Bytes
-	}
-	info := ll.At(i)
-	return info.BytesBefore + info.bytesOf(ll.EntriesUpTo(p)-info.EntriesBefore)
-}
-
-// MessagesUpTo is like BytesUpTo for messages. The result is the index of the first message after
-// p.
+// MessagesUpTo is like EntriesUpTo for messages. The result is the index of the first message after
+// p. Inside a ledger it is estimated from the average batch size.
 func (ll LedgerList) MessagesUpTo(p Position) int64 {
 	i := ll.Search(p.Ledger)
 	if i == ll.Len() {

@@ -84,15 +84,6 @@ func TestLedgerListEnds(t *testing.T) {
 	}
 }
 
-func TestMarkBefore(t *testing.T) {
-	s := ledgertest.ModelOf(3, 2).Ledgers
-	for p, want := range map[edge.Position]edge.Position{{1, 0}: {1, -1}, {1, 2}: {1, 1}, {2, 0}: {2, -1}} {
-		if got := s.MarkBefore(p); got != want {
-			t.Errorf("MarkBefore(%v) = %v, want %v", p, got, want)
-		}
-	}
-}
-
 func TestLedgerListAgainstModel(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		topic := ledgertest.NewModel(1)
@@ -161,9 +152,6 @@ func TestLedgerListCountsUpTo(t *testing.T) {
 	} {
 		if got := topic.Ledgers.EntriesUpTo(c.p); got != c.entries {
 			t.Errorf("EntriesUpTo(%v) = %d, want %d", c.p, got, c.entries)
-		}
-		if got := topic.Ledgers.BytesUpTo(c.p); got != 10*c.entries {
-			t.Errorf("BytesUpTo(%v) = %d, want %d", c.p, got, 10*c.entries)
 		}
 	}
 }

@@ -59,7 +59,8 @@ type Receipt struct {
 // A client that published under such a name would make deduplication drop their messages.
 const InternalProducerPrefix = "wayside.down:"
 
-// RuleProducerPrefix starts the names of the producers of rules.
+// RuleProducerPrefix starts the names of the producers of rules. It stays reserved in a build without
+// rules, so that their stored deduplication state is not evicted.
 const RuleProducerPrefix = "wayside.rule:"
 
 // MQTTProducer is the name of the MQTT listener's producers.

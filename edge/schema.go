@@ -1,5 +1,9 @@
 package edge
 
+import (
+	"slices"
+)
+
 // Schema is one version of a topic's schema. Versions are numbered from 0.
 type Schema struct {
 	Name       string            `json:"name"`
@@ -33,12 +37,8 @@ func SchemaTypeNumber(name string) (int32, bool) {
 	if name == "BYTES" {
 		return 0, true
 	}
-	for n, known := range schemaTypes {
-		if known == name {
-			return int32(n), true
-		}
-	}
-	return 0, false
+	n := slices.Index(schemaTypes, name)
+	return int32(max(n, 0)), n >= 0
 }
 
 // SchemaStrategy is a Pulsar schema compatibility strategy.
@@ -67,12 +67,8 @@ func SchemaStrategyNames() []string { return strategyNames[1:] }
 
 // ParseSchemaStrategy returns the strategy with the given Pulsar name, if there is one.
 func ParseSchemaStrategy(name string) (SchemaStrategy, bool) {
-	for n, known := range strategyNames {
-		if known == name {
-			return SchemaStrategy(n), true
-		}
-	}
-	return StrategyUndefined, false
+	n := slices.Index(strategyNames, name)
+	return SchemaStrategy(max(n, 0)), n >= 0
 }
 
 // String returns Pulsar's name for the strategy.

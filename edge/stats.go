@@ -8,7 +8,7 @@ type TopicStats struct {
 
 	Name                                         TopicName
 	IncarnationID                                string
-	MsgIn, BytesIn, MsgOut, BytesOut             int64 // since the process started
+	MsgIn, BytesIn, MsgOut, BytesOut             int64 // totals since the process started
 	RateIn, ThroughputIn, RateOut, ThroughputOut float64
 	StorageSize, BacklogSize                     int64
 	Entries                                      int64
@@ -25,7 +25,7 @@ type TopicStats struct {
 	DropRate                                     float64
 	RateLimited                                  int64 // times that the publish rate limit started throttling
 	Compaction                                   CompactionStatus
-	CompactedEntries, CompactedBytes             int64 // of the compacted ledger; CompactedBytes is 0 until it is first opened
+	CompactedEntries, CompactedBytes             int64 // the compacted ledger's size; CompactedBytes is 0 until it is first opened
 }
 
 // ProducerStats is a snapshot of a producer.
@@ -83,7 +83,7 @@ type ConsumerStats struct {
 	RateRedeliver                 float64
 	LastAck, LastSent, LastFlow   int64
 	Ranges                        []HashRange // Key_Shared only
-	Backlog                       int64       // of the subscription, in entries
+	Backlog                       int64       // the subscription's backlog, in entries
 }
 
 // CompactionStatus describes the current or last compaction of a topic.

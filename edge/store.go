@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"bytes"
 	"math"
 	"strconv"
 )
@@ -44,6 +45,17 @@ type KV interface {
 	ScanValues(prefix string, visit func(key string, value []byte) bool) error
 	// PutValue sets a value, or deletes it if value is nil. done runs as described for Log.
 	PutValue(key string, value []byte, done func(error))
+}
+
+// GetValue returns a copy of the value of key, or nil if there is none. It may read from the disk.
+func GetValue(kv KV, key string) (value []byte, err error) {
+	err = kv.ScanValues(key, func(found string, v []byte) bool {
+		if found == key { // the scan also matches longer keys
+			value = bytes.Clone(v)
+		}
+		return false
+	})
+	return value, err
 }
 
 // Log is one topic's ordered list of ledgers, together with its cursors and producer state.
@@ -236,7 +248,7 @@ type TopicSummary struct {
 	IncarnationID string
 	End           Position // last entry, or the start of the open ledger if there is none
 	Entries       int64    // currently stored
-	Messages      int64    // in those entries
+	Messages      int64    // the messages in those entries
 	Bytes         int64    // currently stored, data only
 	BacklogBytes  int64    // the part of Bytes that cursors hold; see Backlog
 	NextIndex     uint64   // index of the next message

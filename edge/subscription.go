@@ -36,7 +36,7 @@ const (
 // SubscribeOptions are the settings of a new consumer and, if it is created, of its subscription.
 type SubscribeOptions struct {
 	ID            uint64 // chosen by the client; for stats
-	Name          string // of the subscription
+	Name          string // the subscription's name
 	Type          SubscriptionType
 	Durable       bool
 	Consumer      string // consumer name; may be empty and need not be unique
@@ -46,7 +46,7 @@ type SubscribeOptions struct {
 	Rollback      time.Duration
 	ReadCompacted bool
 	Metadata      map[string]string
-	Properties    map[string]string // of the subscription; set at creation
+	Properties    map[string]string // the subscription gets them at creation
 	Sticky        bool              // Key_Shared with explicit Ranges
 	Ranges        []HashRange
 	OutOfOrder    bool  // Key_Shared may reorder a key when its consumer changes
@@ -78,9 +78,9 @@ type SeekTarget struct {
 // LastID is the response to GET_LAST_MESSAGE_ID.
 type LastID struct {
 	Last       Position // Earliest if the topic is empty
-	Messages   int32    // of the last entry
+	Messages   int32    // the messages in the last entry
 	Batch      bool     // the last entry is a batch
-	MarkDelete Position // of the subscription
+	MarkDelete Position // the subscription's mark-delete position
 }
 
 // SystemSubscription describes the special rules for one of the broker's own subscriptions. The
@@ -96,7 +96,7 @@ type SystemSubscription struct {
 	// Active means that the broker is consuming the subscription or will do so. Only its owner may
 	// then delete it.
 	Active bool
-	// Owner names the consumer in error messages, for example "the MQTT listener" or "rule hot". It
+	// Owner names the consumer in error messages, for example "the MQTT listener". It
 	// is empty for the uplink's subscriptions.
 	Owner string
 }
@@ -125,10 +125,11 @@ var pauseTexts = [NumPauseReasons]struct{ label, description string }{
 	PausedConsumerUnacked:     {"consumer_unacked", "a consumer has reached its limit of unacknowledged messages"},
 	PausedSubscriptionUnacked: {"subscription_unacked", "the subscription has reached its limit of unacknowledged messages"},
 	PausedPendingMemory:       {"pending_memory", "the memory for unacknowledged messages is used up; acknowledge them or raise limits.memory"},
-	PausedAckMemory:           {"ack_memory", "the memory for individually acknowledged ranges is used up; acknowledge the oldest messages or raise limits.memory"},
-	PausedReplayLimit:         {"replay_limit", "too many messages are queued for a slow consumer"},
-	PausedTransaction:         {"transaction", "an open transaction holds back later messages until it ends or times out"},
-	PausedDispatchRate:        {"dispatch_rate", "the dispatch rate limit is reached"},
+	PausedAckMemory: {"ack_memory",
+		"the memory for individually acknowledged ranges is used up; acknowledge the oldest messages or raise limits.memory"},
+	PausedReplayLimit:  {"replay_limit", "too many messages are queued for a slow consumer"},
+	PausedTransaction:  {"transaction", "an open transaction holds back later messages until it ends or times out"},
+	PausedDispatchRate: {"dispatch_rate", "the dispatch rate limit is reached"},
 }
 
 // Label returns the reason's value in metrics and logs.

@@ -22,7 +22,8 @@ const (
 	NonPersistent = "non-persistent"
 )
 
-// RejectedTopic is the local name of the default topic for the messages that rules reject.
+// RejectedTopic is the local name of a topic for the messages that a component of the broker rejects.
+// Unless its namespace has a retention policy, it retains 1 MiB.
 const RejectedTopic = "wayside.rejected"
 
 const partitionSuffix = "-partition-"
@@ -58,7 +59,8 @@ func NewTopicName(domain, tenant, namespace, local string) (TopicName, error) {
 	case domain != Persistent && domain != NonPersistent:
 		return TopicName{}, fmt.Errorf("%w: unknown domain %q", ErrInvalidTopicName, domain)
 	case !ValidPart(tenant) || !ValidPart(namespace):
-		return TopicName{}, fmt.Errorf("%w: tenant %q and namespace %q may contain only _-=:. as well as letters and digits", ErrInvalidTopicName, tenant, namespace)
+		return TopicName{}, fmt.Errorf("%w: tenant %q and namespace %q may contain only _-=:. as well as letters and digits",
+			ErrInvalidTopicName, tenant, namespace)
 	case strings.TrimSpace(local) == "":
 		return TopicName{}, fmt.Errorf("%w: empty topic in %s/%s", ErrInvalidTopicName, tenant, namespace)
 	case strings.Contains(local, "/"):

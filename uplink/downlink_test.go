@@ -376,7 +376,7 @@ func TestDownlinkDoesNotReadOversizedEntry(t *testing.T) {
 func FuzzDownlinkEntry(f *testing.F) {
 	for _, c := range invalidEntries() {
 		if m, err := wire.ParseMessage(c.data); err == nil && len(c.data) < 100 {
-			f.Add(c.data[m.MetadataAt-4:], int64(0))
+			f.Add(c.data[len(c.data)-len(m.Payload)-len(m.Metadata)-4:], int64(0))
 		}
 	}
 	f.Add(batchEntry("a", strings.Repeat("b", 300), "c")[6:], int64(6))

@@ -98,7 +98,7 @@ func (b *budget) releaseOverdraft() {
 // set.
 func (b *budget) acquireMemory(n int64, overdraft bool) (memory.Lease, bool) {
 	if overdraft {
-		return b.link.overdraft.Acquire(n), true
+		return b.link.broker.Memory().ForceAcquire(memory.PoolUplink, n), true
 	}
 	return b.link.broker.Memory().TryAcquire(memory.PoolUplink, n)
 }

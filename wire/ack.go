@@ -17,17 +17,13 @@ const (
 	// MaxAckWords limits the ack_set words of one command over all its IDs. A thousand batches of a
 	// thousand messages need 16,000.
 	MaxAckWords = 1 << 16
-	// Capacities that Redeliver.Shrink retains.
-	retainedIDs, retainedWords = 8, 16
-	// Capacity that Ack.Shrink retains. It is larger because connections share Acks.
+	// retainedAckIDs is the capacity that Ack.Shrink retains.
 	retainedAckIDs = 256
 )
 
 // MessageID is a decoded MessageIdData.
 type MessageID struct {
 	Ledger, Entry int64
-	Partition     int32 // -1 when absent
-	BatchIndex    int32 // -1 when absent
 	BatchSize     int32 // 0 when absent
 	// AckSet has one bit per message of the batch, least significant first. A set bit means
 	// unacknowledged. If it is empty, the ID refers to the whole entry.
@@ -61,19 +57,15 @@ func ParseAck(cmd []byte, a *Ack) error {
 	if a.IDs, err = growForIDs(a.IDs, sub, 3, typ); err != nil {
 		return err
 	}
-	var f field
 	var has uint32
-	for all := fields(sub); ; {
-		ok, bad := all.next(&f)
-		if bad {
-			return malformed(typ, "invalid protobuf")
-		}
-		if !ok {
-			break
-		}
+	f := scanner{rest: sub}
+	for f.next() {
 		if err := a.set(&f, &has); err != nil {
 			return fmt.Errorf("wire: %s: message_id %d: %w", typ, len(a.IDs), err)
 		}
+	}
+	if f.bad {
+		return malformed(typ, "invalid protobuf")
 	}
 	a.HasValidationError = has&(1<<4) != 0
 	a.HasTxn = has&(1<<6) != 0 && has&(1<<7) != 0
@@ -94,7 +86,7 @@ func (a *Ack) Shrink() {
 	}
 }
 
-func (a *Ack) set(f *field, has *uint32) (err error) {
+func (a *Ack) set(f *scanner, has *uint32) (err error) {
 	switch {
 	case f.varint(1):
 		a.ConsumerID = f.v
@@ -131,27 +123,16 @@ func growForIDs(ids []MessageID, sub []byte, num protowire.Number, typ pulsarpb.
 // parseID parses a MessageIdData and appends its ack_set to words. If words is reallocated, earlier
 // AckSets keep the old array and stay valid.
 func parseID(b []byte, words []int64) (MessageID, []int64, error) {
-	id := MessageID{Partition: -1, BatchIndex: -1}
+	var id MessageID
 	from := len(words)
-	var f field
 	var ledger, entry bool
-	for all := fields(b); ; {
-		ok, bad := all.next(&f)
-		if bad {
-			return id, words, ErrMalformed
-		}
-		if !ok {
-			break
-		}
+	f := scanner{rest: b}
+	for f.next() {
 		switch {
 		case f.varint(1):
 			id.Ledger, ledger = int64(f.v), true
 		case f.varint(2):
 			id.Entry, entry = int64(f.v), true
-		case f.varint(3):
-			id.Partition = int32(f.v)
-		case f.varint(4):
-			id.BatchIndex = int32(f.v)
 		case f.varint(6):
 			id.BatchSize = int32(f.v)
 		case f.num == 5:
@@ -161,7 +142,7 @@ func parseID(b []byte, words []int64) (MessageID, []int64, error) {
 			}
 		}
 	}
-	if !ledger || !entry {
+	if f.bad || !ledger || !entry {
 		return id, words, ErrMalformed
 	}
 	if from < len(words) {
@@ -171,7 +152,7 @@ func parseID(b []byte, words []int64) (MessageID, []int64, error) {
 }
 
 // appendWords appends ack_set words in packed or unpacked encoding.
-func appendWords(words []int64, f *field) ([]int64, error) {
+func appendWords(words []int64, f *scanner) ([]int64, error) {
 	switch f.typ {
 	case protowire.VarintType:
 		if len(words) == MaxAckWords {
@@ -194,14 +175,12 @@ func appendWords(words []int64, f *field) ([]int64, error) {
 }
 
 // Redeliver is a REDELIVER_UNACKNOWLEDGED_MESSAGES command. Without IDs it refers to all of the
-// consumer's unacknowledged messages. Its slices are reused by the next ParseRedeliver.
+// consumer's unacknowledged messages.
 type Redeliver struct {
 	ConsumerID       uint64
 	IDs              []MessageID
 	ConsumerEpoch    int64
 	HasConsumerEpoch bool
-
-	words []int64
 }
 
 // ParseRedeliver parses a serialized BaseCommand into r, with the same limits and errors as
@@ -212,26 +191,20 @@ func ParseRedeliver(cmd []byte, r *Redeliver) error {
 	if err != nil {
 		return err
 	}
-	*r = Redeliver{IDs: r.IDs[:0], words: r.words[:0]}
+	*r = Redeliver{}
 	if r.IDs, err = growForIDs(r.IDs, sub, 2, typ); err != nil {
 		return err
 	}
-	var f field
 	var consumer bool
-	for all := fields(sub); ; {
-		ok, bad := all.next(&f)
-		if bad {
-			return malformed(typ, "invalid protobuf")
-		}
-		if !ok {
-			break
-		}
+	var words []int64
+	f := scanner{rest: sub}
+	for f.next() {
 		switch {
 		case f.varint(1):
 			r.ConsumerID, consumer = f.v, true
 		case f.bytes(2):
 			var id MessageID
-			if id, r.words, err = parseID(f.b, r.words); err != nil {
+			if id, words, err = parseID(f.b, words); err != nil {
 				return fmt.Errorf("wire: %s: message_id %d: %w", typ, len(r.IDs), err)
 			}
 			r.IDs = append(r.IDs, id)
@@ -239,18 +212,11 @@ func ParseRedeliver(cmd []byte, r *Redeliver) error {
 			r.ConsumerEpoch, r.HasConsumerEpoch = int64(f.v), true
 		}
 	}
+	if f.bad {
+		return malformed(typ, "invalid protobuf")
+	}
 	if !consumer {
 		return malformed(typ, "consumer_id missing")
 	}
 	return nil
-}
-
-// Shrink drops slices that a large command has grown.
-func (r *Redeliver) Shrink() {
-	if cap(r.IDs) > retainedIDs {
-		r.IDs = nil
-	}
-	if cap(r.words) > retainedWords {
-		r.words = nil
-	}
 }

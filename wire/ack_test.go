@@ -118,9 +118,6 @@ func TestParseAckLimits(t *testing.T) {
 		}
 	}
 	r := wire.Redeliver{IDs: make([]wire.MessageID, 100)}
-	if r.Shrink(); cap(r.IDs) > 8 {
-		t.Errorf("cap(IDs) = %d after Shrink", cap(r.IDs))
-	}
 	redeliver := &pulsarpb.CommandRedeliverUnacknowledgedMessages{ConsumerId: proto.Uint64(1), MessageIds: ackOf(append(ids, nil)...).MessageId}
 	if err := wire.ParseRedeliver(commandBytes(t, redeliver), &r); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("redeliver: %v", err)

@@ -18,13 +18,10 @@ func TestHotPathDoesNotAllocate(t *testing.T) {
 	keyedEntry := build(t, keyed, "x")
 	ackCommand := commandBytes(t, ackOf(set, nil, set))
 	flowCommand := commandBytes(t, &pulsarpb.CommandFlow{ConsumerId: proto.Uint64(1), MessagePermits: proto.Uint32(500)})
-	redeliverCommand := commandBytes(t, &pulsarpb.CommandRedeliverUnacknowledgedMessages{
-		ConsumerId: proto.Uint64(1), MessageIds: ackOf(set, nil).MessageId, ConsumerEpoch: proto.Uint64(3)})
 	var (
 		s    wire.Send
 		f    wire.Flow
 		a    wire.Ack
-		r    wire.Redeliver
 		m    wire.Message
 		out  = make([]byte, 0, 1024)
 		head = wire.MessageCommand{ConsumerID: 1, Ledger: 5, Entry: -1, Partition: -1, RedeliveryCount: 2, AckSet: set, HasEpoch: true}
@@ -33,7 +30,6 @@ func TestHotPathDoesNotAllocate(t *testing.T) {
 		"ParseSend":       func() error { return wire.ParseSend(send.CommandBytes, &s) },
 		"ParseFlow":       func() error { return wire.ParseFlow(flowCommand, &f) },
 		"ParseAck":        func() error { return wire.ParseAck(ackCommand, &a) },
-		"ParseRedeliver":  func() error { return wire.ParseRedeliver(redeliverCommand, &r) },
 		"ParseMessage":    func() (err error) { m, err = wire.ParseMessage(send.Entry); return err },
 		"CheckBatchCount": func() error { return m.CheckBatchCount(1000) },
 		"KeyHash": func() error {

@@ -76,7 +76,7 @@ type Iterator struct {
 
 	rest        []byte
 	next, count int
-	sequence    int64 // of the batch
+	sequence    int64 // the batch's sequence ID
 	batch       bool
 }
 
@@ -171,7 +171,7 @@ func (br *BatchReader) decompress(m *Message, limit int) ([]byte, error) {
 // decompression buffer that is never reused. The Properties slice itself is valid only until the
 // next message is read.
 type SingleMessage struct {
-	Index      int // in the batch, from 0
+	Index      int // the index in the batch, from 0
 	Payload    []byte
 	Properties []Property
 	SequenceID int64 // the entry's sequence ID plus Index, if the message has none
@@ -199,16 +199,14 @@ func cutSingle(b []byte, s *SingleMessage) (rest []byte, err error) {
 	if len(b) < sizeField {
 		return nil, fmt.Errorf("wire: truncated batch: %w", ErrCount)
 	}
-	size := binary.BigEndian.Uint32(b)
-	b = b[sizeField:]
-	if uint64(size) > uint64(len(b)) {
-		return nil, fmt.Errorf("wire: batched metadata of %d bytes, %d left: %w", size, len(b), ErrMetadata)
+	metadata, b, ok := cutSized(b)
+	if !ok {
+		return nil, fmt.Errorf("wire: truncated batched metadata: %w", ErrMetadata)
 	}
 	*s = SingleMessage{Index: s.Index, Properties: s.Properties[:0], skipProperties: s.skipProperties}
-	if err := s.scan(b[:size]); err != nil {
+	if err := s.scan(metadata); err != nil {
 		return nil, err
 	}
-	b = b[size:]
 	if s.payloadSize < 0 || int64(s.payloadSize) > int64(len(b)) {
 		return nil, fmt.Errorf("wire: batched payload of %d bytes, %d left: %w", s.payloadSize, len(b), ErrMetadata)
 	}
@@ -218,26 +216,20 @@ func cutSingle(b []byte, s *SingleMessage) (rest []byte, err error) {
 
 // scan parses SingleMessageMetadata. payload_size is required.
 func (s *SingleMessage) scan(b []byte) error {
-	var f field
-	for all := fields(b); ; {
-		ok, bad := all.next(&f)
-		if bad {
-			return fmt.Errorf("wire: batched message: %w", ErrMetadata)
-		}
-		if !ok {
-			break
-		}
-		if s.set(&f); len(s.Properties) > MaxListItems {
+	f := scanner{rest: b}
+	for f.next() {
+		s.set(&f)
+		if len(s.Properties) > MaxListItems {
 			return errListItems
 		}
 	}
-	if !s.hasPayloadSize || s.malformedNested {
+	if f.bad || !s.hasPayloadSize || s.malformedNested {
 		return fmt.Errorf("wire: batched message: %w", ErrMetadata)
 	}
 	return nil
 }
 
-func (s *SingleMessage) set(f *field) {
+func (s *SingleMessage) set(f *scanner) {
 	switch {
 	case f.bytes(1) && !s.skipProperties:
 		p, ok := parseProperty(f.b)
@@ -283,22 +275,20 @@ func (m *Message) AsSingle() (SingleMessage, error) {
 	if m.ListItems == 0 {
 		return s, nil
 	}
-	var f field
-	for all := fields(m.Metadata); ; {
-		if ok, _ := all.next(&f); !ok {
-			return s, nil
-		}
+	f := scanner{rest: m.Metadata}
+	for f.next() {
 		if f.bytes(4) {
 			p, _ := parseProperty(f.b)
 			s.Properties = append(s.Properties, p)
 		}
 	}
+	return s, nil
 }
 
 // MessageKey is the part of a message that compaction needs.
 type MessageKey struct {
-	Index     int    // in the batch; 0 if not batched
-	Key       []byte // as in the metadata; refers to the entry or a decompression buffer
+	Index     int    // the index in the batch; 0 if not batched
+	Key       []byte // the key is not decoded, and refers to the entry or a decompression buffer
 	HasKey    bool   // the message has a key
 	Tombstone bool   // the payload is empty or null, which deletes the key
 }
@@ -329,15 +319,13 @@ func (m *Message) isTombstone() bool {
 	if m.NullValue || len(m.Payload) == 0 {
 		return true
 	}
-	var f field
-	for all := fields(m.Metadata); ; {
-		if ok, _ := all.next(&f); !ok {
-			return false
-		}
+	f := scanner{rest: m.Metadata}
+	for f.next() {
 		if f.varint(fieldUncompressedSize) {
 			return f.v == 0
 		}
 	}
+	return false
 }
 
 // fieldUncompressedSize is uncompressed_size of MessageMetadata.
@@ -409,17 +397,13 @@ const compactedOut = "\x00\x00\x00\x04\x18\x00\x20\x01"
 func (m *Message) metadataWithSize(size int) []byte {
 	out := make([]byte, 0, len(m.Metadata)+binary.MaxVarintLen32)
 	had := m.Compression != pulsarpb.CompressionType_NONE
-	var f field
-	for all := fields(m.Metadata); ; {
-		before := all
-		if ok, _ := all.next(&f); !ok {
-			break
-		}
+	f := scanner{rest: m.Metadata}
+	for before := f.rest; f.next(); before = f.rest {
 		if f.num == fieldUncompressedSize {
 			had = true
 			continue
 		}
-		out = append(out, before[:len(before)-len(all)]...)
+		out = append(out, before[:len(before)-len(f.rest)]...)
 	}
 	if had {
 		out = protowire.AppendTag(out, fieldUncompressedSize, protowire.VarintType)
@@ -435,6 +419,6 @@ func assemble(metadata, payload []byte) []byte {
 	out = binary.BigEndian.AppendUint32(out, 0)
 	out = binary.BigEndian.AppendUint32(out, uint32(len(metadata)))
 	out = append(append(out, metadata...), payload...)
-	binary.BigEndian.PutUint32(out[magicLength:], crc32c(out[checksumLength:]))
+	UpdateChecksum(out)
 	return out
 }

@@ -80,7 +80,8 @@ func putPrefix(b []byte, command, entry int) {
 func checkCommand(c *pulsarpb.BaseCommand) error {
 	m := c.ProtoReflect()
 	f := m.Descriptor().Fields().ByNumber(protoreflect.FieldNumber(c.GetType()))
-	if c == nil || c.Type == nil || f == nil || f.Kind() != protoreflect.MessageKind || !m.Has(f) {
+	knownType := c != nil && c.Type != nil && f != nil
+	if !knownType || f.Kind() != protoreflect.MessageKind || !m.Has(f) {
 		return malformed(c.GetType(), "unknown type or missing command")
 	}
 	return nil

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/klauspost/compress/snappy"
-	"github.com/klauspost/compress/zstd"
 	"github.com/pierrec/lz4/v4"
 
 	"wayside/wire/pulsarpb"
@@ -45,8 +44,7 @@ func encodeZlib(plain []byte) ([]byte, error) {
 const zstdWindow = 128 << 10
 
 func encodeZstd(plain []byte) ([]byte, error) {
-	w, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithLowerEncoderMem(true),
-		zstd.WithWindowSize(zstdWindow), zstd.WithEncoderLevel(zstd.SpeedFastest))
+	w, err := NewZstdEncoder(zstdWindow)
 	if err != nil {
 		return nil, err
 	}

@@ -2,7 +2,6 @@ package wire
 
 import (
 	"encoding/binary"
-	"encoding/hex"
 	"fmt"
 	"math"
 	"strconv"
@@ -42,10 +41,7 @@ func (d *dumper) appendBroken(dst, b []byte, err error) []byte {
 	if d.hideUnparsed {
 		return fmt.Appendf(dst, "? malformed <%d bytes>", len(b))
 	}
-	dst = append(dst, "? "...)
-	dst = append(dst, err.Error()...)
-	dst = append(dst, ": "...)
-	dst = hex.AppendEncode(dst, b[:min(len(b), dumpHex)])
+	dst = fmt.Appendf(dst, "? %v: %x", err, b[:min(len(b), dumpHex)])
 	if len(b) > dumpHex {
 		dst = append(dst, "..."...)
 	}
@@ -77,22 +73,18 @@ func (d *dumper) command(f Frame) {
 
 // namedCommand returns the type of a serialized BaseCommand and the command of that type.
 func namedCommand(cmd []byte) (num protowire.Number, sub []byte, ok bool) {
-	var f field
-	var subs [128][]byte // by field number; all known types are below 128
-	for all := fields(cmd); ; {
-		more, bad := all.next(&f)
-		if bad {
-			return 0, nil, false
-		}
-		if !more {
-			break
-		}
+	var subs [128][]byte // the index is the field number; all known types are below 128
+	f := scanner{rest: cmd}
+	for f.next() {
 		switch {
 		case f.varint(1):
 			num = protowire.Number(f.v)
 		case f.typ == protowire.BytesType && int(f.num) < len(subs):
 			subs[f.num] = f.b
 		}
+	}
+	if f.bad {
+		return 0, nil, false
 	}
 	if num > 0 && int(num) < len(subs) {
 		sub = subs[num]
@@ -107,7 +99,7 @@ func (d *dumper) entry(b []byte) {
 		return
 	}
 	checksum := "absent"
-	if len(b) >= checksumLength && binary.BigEndian.Uint16(b) == magicChecksum {
+	if HasChecksum(b) {
 		checksum = "ok"
 		if crc32c(b[checksumLength:]) != binary.BigEndian.Uint32(b[magicLength:]) {
 			checksum = "BAD"
@@ -165,8 +157,8 @@ func (d *dumper) payload(m *Message) {
 		}
 		d.out = strconv.AppendInt(append(d.out, " ["...), int64(i), 10)
 		d.out = append(d.out, "]{"...)
-		size := binary.BigEndian.Uint32(b)
-		d.message((*pulsarpb.SingleMessageMetadata)(nil).ProtoReflect().Descriptor(), b[sizeField:sizeField+size])
+		metadata, _, _ := cutSized(b)
+		d.message((*pulsarpb.SingleMessageMetadata)(nil).ProtoReflect().Descriptor(), metadata)
 		d.out = append(d.out, '}')
 		d.preview(s.Payload)
 		b = rest
@@ -181,16 +173,8 @@ func (d *dumper) preview(b []byte) {
 
 // message writes the fields of a serialized message, unknown ones by number.
 func (d *dumper) message(desc protoreflect.MessageDescriptor, b []byte) {
-	var f field
-	for all, first := fields(b), true; ; first = false {
-		ok, bad := all.next(&f)
-		if bad {
-			d.out = d.appendBroken(append(d.out, ' '), all, ErrMalformed)
-			return
-		}
-		if !ok {
-			return
-		}
+	f := scanner{rest: b}
+	for first := true; f.next(); first = false {
 		if !first {
 			d.out = append(d.out, ' ')
 		}
@@ -200,10 +184,13 @@ func (d *dumper) message(desc protoreflect.MessageDescriptor, b []byte) {
 		}
 		d.field(desc.Fields().ByNumber(f.num), &f)
 	}
+	if f.bad {
+		d.out = d.appendBroken(append(d.out, ' '), f.rest, ErrMalformed)
+	}
 }
 
 // field writes one field. desc is nil for an unknown field.
-func (d *dumper) field(desc protoreflect.FieldDescriptor, f *field) {
+func (d *dumper) field(desc protoreflect.FieldDescriptor, f *scanner) {
 	if desc == nil {
 		d.out = strconv.AppendInt(d.out, int64(f.num), 10)
 	} else {
@@ -211,7 +198,8 @@ func (d *dumper) field(desc protoreflect.FieldDescriptor, f *field) {
 	}
 	switch f.typ {
 	case protowire.VarintType:
-		d.varint(desc, f.v)
+		d.out = append(d.out, ':')
+		d.number(desc, f.v)
 	case protowire.Fixed64Type:
 		d.out = strconv.AppendFloat(append(d.out, ':'), math.Float64frombits(f.v), 'g', -1, 64)
 	case protowire.BytesType:
@@ -219,11 +207,6 @@ func (d *dumper) field(desc protoreflect.FieldDescriptor, f *field) {
 	default:
 		d.out = append(d.out, ":?"...)
 	}
-}
-
-func (d *dumper) varint(desc protoreflect.FieldDescriptor, v uint64) {
-	d.out = append(d.out, ':')
-	d.number(desc, v)
 }
 
 func (d *dumper) number(desc protoreflect.FieldDescriptor, v uint64) {

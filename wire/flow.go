@@ -8,30 +8,26 @@ type Flow struct {
 	Permits    uint32
 }
 
-// ParseFlow parses a serialized BaseCommand into f. Both fields are required.
-func ParseFlow(cmd []byte, f *Flow) error {
+// ParseFlow parses a serialized BaseCommand into flow. Both fields are required.
+func ParseFlow(cmd []byte, flow *Flow) error {
 	const typ = pulsarpb.BaseCommand_FLOW
 	sub, err := subCommand(cmd, typ)
 	if err != nil {
 		return err
 	}
-	*f = Flow{}
-	var x field
+	*flow = Flow{}
 	var hasConsumer, hasPermits bool
-	for all := fields(sub); ; {
-		ok, bad := all.next(&x)
-		if bad {
-			return malformed(typ, "invalid protobuf")
-		}
-		if !ok {
-			break
-		}
+	f := scanner{rest: sub}
+	for f.next() {
 		switch {
-		case x.varint(1):
-			f.ConsumerID, hasConsumer = x.v, true
-		case x.varint(2):
-			f.Permits, hasPermits = uint32(x.v), true
+		case f.varint(1):
+			flow.ConsumerID, hasConsumer = f.v, true
+		case f.varint(2):
+			flow.Permits, hasPermits = uint32(f.v), true
 		}
+	}
+	if f.bad {
+		return malformed(typ, "invalid protobuf")
 	}
 	if !hasConsumer || !hasPermits {
 		return malformed(typ, "consumer_id or messagePermits missing")

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"slices"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -178,8 +179,8 @@ func FuzzEntry(f *testing.F) {
 		if err == nil && meta != nil && len(meta)+len(rest)+6 != len(entry) {
 			t.Fatalf("%d bytes split into %d and %d", len(entry), len(meta), len(rest))
 		}
-		if m, err := wire.ParseMessage(entry); err == nil && len(m.Payload)+m.PayloadAt != len(entry) {
-			t.Fatalf("payload of %d at %d of %d", len(m.Payload), m.PayloadAt, len(entry))
+		if m, err := wire.ParseMessage(entry); err == nil && !bytes.HasSuffix(entry, slices.Concat(m.Metadata, m.Payload)) {
+			t.Fatalf("payload of %d and metadata of %d in %d", len(m.Payload), len(m.Metadata), len(entry))
 		}
 		wire.Dump(frameOf(t, send, entry))
 	})

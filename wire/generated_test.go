@@ -66,9 +66,9 @@ func compareSend(t testing.TB, cmd []byte, c *pulsarpb.CommandSend) {
 	}
 	want := wire.Send{
 		ProducerID: c.GetProducerId(), SequenceID: int64(c.GetSequenceId()),
-		HighestSequenceID: int64(c.GetHighestSequenceId()), HasHighest: c.HighestSequenceId != nil,
-		NumMessages: c.GetNumMessages(), IsChunk: c.GetIsChunk(), Marker: c.GetMarker(), HasMessageID: c.MessageId != nil,
-		TxnLeast: c.GetTxnidLeastBits(), TxnMost: c.GetTxnidMostBits(),
+		HighestSequenceID: int64(c.GetHighestSequenceId()),
+		HasMessageID:      c.MessageId != nil,
+		TxnLeast:          c.GetTxnidLeastBits(), TxnMost: c.GetTxnidMostBits(),
 		HasTxn: c.TxnidLeastBits != nil && c.TxnidMostBits != nil,
 	}
 	if got != want {
@@ -125,8 +125,8 @@ func compareIDs(t testing.TB, got []wire.MessageID, want []*pulsarpb.MessageIdDa
 	}
 	for i, w := range want {
 		g := got[i]
-		if g.Ledger != int64(w.GetLedgerId()) || g.Entry != int64(w.GetEntryId()) || g.Partition != w.GetPartition() ||
-			g.BatchIndex != w.GetBatchIndex() || g.BatchSize != w.GetBatchSize() || !slices.Equal(g.AckSet, w.GetAckSet()) {
+		if g.Ledger != int64(w.GetLedgerId()) || g.Entry != int64(w.GetEntryId()) ||
+			g.BatchSize != w.GetBatchSize() || !slices.Equal(g.AckSet, w.GetAckSet()) {
 			t.Errorf("id %d: %+v, want %v", i, g, w)
 		}
 	}
@@ -147,11 +147,9 @@ func compareMessage(t testing.TB, m *wire.Message) {
 		{"producer", string(m.ProducerName), c.GetProducerName()},
 		{"sequence", m.SequenceID, int64(c.GetSequenceId())},
 		{"highest", m.HighestSequenceID, int64(c.GetHighestSequenceId())},
-		{"has highest", m.HasHighest, c.HighestSequenceId != nil},
 		{"publish time", m.PublishTime, int64(c.GetPublishTime())},
 		{"event time", m.EventTime, int64(c.GetEventTime())},
 		{"deliver at", m.DeliverAt, c.GetDeliverAtTime()},
-		{"has deliver at", m.HasDeliverAt, c.DeliverAtTime != nil},
 		{"key", string(m.PartitionKey), c.GetPartitionKey()},
 		{"has key", m.HasPartitionKey, c.PartitionKey != nil},
 		{"base64", m.PartitionKeyB64, c.GetPartitionKeyB64Encoded()},
@@ -179,8 +177,5 @@ func compareMessage(t testing.TB, m *wire.Message) {
 		if x.got != x.want {
 			t.Errorf("%s: %v, want %v", x.name, x.got, x.want)
 		}
-	}
-	if len(m.Metadata) != m.PayloadAt-m.MetadataAt {
-		t.Errorf("metadata of %d bytes from %d to %d", len(m.Metadata), m.MetadataAt, m.PayloadAt)
 	}
 }

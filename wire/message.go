@@ -22,20 +22,16 @@ const (
 // flag has its default value when absent.
 type Message struct {
 	HasChecksum bool
-	// Metadata is the serialized MessageMetadata and Payload the rest of the entry. MetadataAt and
-	// PayloadAt are their offsets in the entry.
-	Metadata, Payload     []byte
-	MetadataAt, PayloadAt int
+	// Metadata is the serialized MessageMetadata and Payload the rest of the entry.
+	Metadata, Payload []byte
 
 	ProducerName      []byte
 	SequenceID        int64
 	HighestSequenceID int64
-	HasHighest        bool
 
-	PublishTime  int64 // Unix milliseconds, by the producer's clock
-	EventTime    int64 // Unix milliseconds; 0 if unset
-	DeliverAt    int64 // Unix milliseconds
-	HasDeliverAt bool
+	PublishTime int64 // Unix milliseconds, by the producer's clock
+	EventTime   int64 // Unix milliseconds; 0 if unset
+	DeliverAt   int64 // Unix milliseconds
 
 	PartitionKey     []byte
 	HasPartitionKey  bool
@@ -108,20 +104,13 @@ func HasChecksum(data []byte) bool {
 // verified on arrival and are protected by the store's checksum. After an error, m is undefined.
 func (m *Message) ParseStored(data []byte) error {
 	*m = Message{HasChecksum: HasChecksum(data)}
-	at := 0
 	if m.HasChecksum {
-		at = checksumLength
+		data = data[checksumLength:]
 	}
-	if len(data)-at < sizeField {
-		return fmt.Errorf("wire: entry of %d bytes: %w", len(data), ErrMetadata)
+	var ok bool
+	if m.Metadata, m.Payload, ok = cutSized(data); !ok {
+		return fmt.Errorf("wire: truncated entry of %d bytes: %w", len(data), ErrMetadata)
 	}
-	size := binary.BigEndian.Uint32(data[at:])
-	m.MetadataAt = at + sizeField
-	if uint64(size) > uint64(len(data)-m.MetadataAt) {
-		return fmt.Errorf("wire: metadata of %d bytes in an entry of %d: %w", size, len(data), ErrMetadata)
-	}
-	m.PayloadAt = m.MetadataAt + int(size)
-	m.Metadata, m.Payload = data[m.MetadataAt:m.PayloadAt:m.PayloadAt], data[m.PayloadAt:]
 	return m.scan()
 }
 
@@ -151,16 +140,9 @@ func crc32c(b []byte) uint32 {
 // fields are checked at every depth.
 func (m *Message) scan() error {
 	m.NumMessages = 1
-	var f field
 	var has uint64
-	for all := fields(m.Metadata); ; {
-		ok, bad := all.next(&f)
-		if bad {
-			return fmt.Errorf("wire: %w: invalid protobuf", ErrMetadata)
-		}
-		if !ok {
-			break
-		}
+	f := scanner{rest: m.Metadata}
+	for f.next() {
 		good := true
 		switch f.typ {
 		case protowire.VarintType:
@@ -177,6 +159,9 @@ func (m *Message) scan() error {
 			has |= present(&f)
 		}
 	}
+	if f.bad {
+		return fmt.Errorf("wire: %w: invalid protobuf", ErrMetadata)
+	}
 	m.setPresence(has)
 	const required = 1<<1 | 1<<2 | 1<<3
 	if has&required != required {
@@ -187,7 +172,7 @@ func (m *Message) scan() error {
 
 // present returns the presence bit of a field numbered below 64, or 0 if it has the wrong wire
 // type.
-func present(f *field) uint64 {
+func present(f *scanner) uint64 {
 	const byteFields = 1<<1 | 1<<4 | 1<<5 | 1<<6 | 1<<7 | 1<<13 | 1<<14 | 1<<15 | 1<<16 | 1<<18 | 1<<26
 	bit := uint64(1) << f.num
 	if (bit&byteFields != 0) == (f.typ == protowire.BytesType) {
@@ -202,13 +187,11 @@ func (m *Message) setPresence(has uint64) {
 	m.Batch = has&(1<<11) != 0
 	m.HasSchemaVersion = has&(1<<16) != 0
 	m.HasOrderingKey = has&(1<<18) != 0
-	m.HasDeliverAt = has&(1<<19) != 0
 	m.HasMarker = has&(1<<20) != 0
 	m.HasTxn = has&(1<<22) != 0 && has&(1<<23) != 0
-	m.HasHighest = has&(1<<24) != 0
 }
 
-func (m *Message) setNumber(f *field) {
+func (m *Message) setNumber(f *scanner) {
 	switch f.num {
 	case 2:
 		m.SequenceID = int64(f.v)
@@ -248,7 +231,7 @@ func (m *Message) setNumber(f *field) {
 }
 
 // setBytes returns false if a list element is malformed.
-func (m *Message) setBytes(f *field) bool {
+func (m *Message) setBytes(f *scanner) bool {
 	switch f.num {
 	case 1:
 		m.ProducerName = f.b
@@ -282,15 +265,13 @@ func (m *Message) ReplicateTo() (clusters []string) {
 	if !m.HasReplicateTo {
 		return nil
 	}
-	var f field
-	for all := fields(m.Metadata); ; {
-		if ok, _ := all.next(&f); !ok {
-			return clusters
-		}
+	f := scanner{rest: m.Metadata}
+	for f.next() {
 		if f.bytes(7) {
 			clusters = append(clusters, string(f.b))
 		}
 	}
+	return clusters
 }
 
 // Property is a key-value pair that a producer attached to a message.
@@ -300,16 +281,9 @@ type Property struct {
 
 // parseProperty parses a KeyValue. Both fields are required.
 func parseProperty(b []byte) (p Property, ok bool) {
-	var f field
 	var key, value bool
-	for all := fields(b); ; {
-		ok, bad := all.next(&f)
-		if bad {
-			return p, false
-		}
-		if !ok {
-			return p, key && value
-		}
+	f := scanner{rest: b}
+	for f.next() {
 		switch {
 		case f.bytes(1):
 			p.Key, key = f.b, true
@@ -317,32 +291,20 @@ func parseProperty(b []byte) (p Property, ok bool) {
 			p.Value, value = f.b, true
 		}
 	}
+	return p, key && value && !f.bad
 }
 
-// scanEncryptionKey validates an EncryptionKeys message. Its key and value are required.
+// scanEncryptionKey validates an EncryptionKeys message. It begins like a KeyValue.
 func (m *Message) scanEncryptionKey(b []byte) bool {
-	var f field
-	var key, value bool
-	for all := fields(b); ; {
-		ok, bad := all.next(&f)
-		if bad {
-			return false
-		}
-		if !ok {
-			return key && value
-		}
-		switch {
-		case f.bytes(1):
-			key = true
-		case f.bytes(2):
-			value = true
-		case f.bytes(3):
+	_, ok := parseProperty(b)
+	f := scanner{rest: b}
+	for ok && f.next() {
+		if f.bytes(3) {
 			m.ListItems++
-			if _, ok := parseProperty(f.b); !ok {
-				return false
-			}
+			_, ok = parseProperty(f.b)
 		}
 	}
+	return ok
 }
 
 // SplitBrokerEntry splits the payload of a MESSAGE into the serialized BrokerEntryMetadata
@@ -352,14 +314,18 @@ func SplitBrokerEntry(b []byte) (meta, entry []byte, err error) {
 	if len(b) < magicLength || binary.BigEndian.Uint16(b) != magicEntry {
 		return nil, b, nil
 	}
-	b = b[magicLength:]
-	if len(b) < sizeField {
+	meta, entry, ok := cutSized(b[magicLength:])
+	if !ok {
 		return nil, nil, fmt.Errorf("wire: truncated broker entry metadata: %w", ErrMetadata)
 	}
-	size := binary.BigEndian.Uint32(b)
-	b = b[sizeField:]
-	if uint64(size) > uint64(len(b)) {
-		return nil, nil, fmt.Errorf("wire: broker entry metadata of %d bytes, %d left: %w", size, len(b), ErrMetadata)
+	return meta, entry, nil
+}
+
+// cutSized splits off a field that is preceded by its size. ok is false if b is too short.
+func cutSized(b []byte) (field, rest []byte, ok bool) {
+	if len(b) < sizeField || uint64(binary.BigEndian.Uint32(b)) > uint64(len(b)-sizeField) {
+		return nil, nil, false
 	}
-	return b[:size:size], b[size:], nil
+	end := sizeField + int(binary.BigEndian.Uint32(b))
+	return b[sizeField:end:end], b[end:], true
 }

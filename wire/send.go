@@ -5,14 +5,10 @@ import "wayside/wire/pulsarpb"
 // Send is a SEND command without its entry.
 type Send struct {
 	ProducerID uint64
-	SequenceID int64 // of the entry's first message
+	SequenceID int64 // the ID of the entry's first message
 	// HighestSequenceID is the sequence ID of the last message. Of the official clients only Java
 	// sends it, and only for batches.
 	HighestSequenceID int64
-	HasHighest        bool
-	NumMessages       int32 // as claimed by the client; 1 when absent
-	IsChunk           bool
-	Marker            bool
 	HasMessageID      bool // shadow topics only
 	TxnLeast, TxnMost uint64
 	HasTxn            bool // both transaction fields are present
@@ -26,20 +22,15 @@ func ParseSend(cmd []byte, s *Send) error {
 	if err != nil {
 		return err
 	}
-	*s = Send{NumMessages: 1}
-	var f field
+	*s = Send{}
 	var has uint32
-	for all := fields(sub); ; {
-		ok, bad := all.next(&f)
-		if bad {
-			return malformed(typ, "not protobuf")
-		}
-		if !ok {
-			break
-		}
+	f := scanner{rest: sub}
+	for f.next() {
 		s.set(&f, &has)
 	}
-	s.HasHighest = has&(1<<6) != 0
+	if f.bad {
+		return malformed(typ, "not protobuf")
+	}
 	s.HasTxn = has&(1<<4) != 0 && has&(1<<5) != 0
 	if has&(1<<1) == 0 || has&(1<<2) == 0 {
 		return malformed(typ, "producer_id or sequence_id missing")
@@ -48,24 +39,18 @@ func ParseSend(cmd []byte, s *Send) error {
 }
 
 // set stores one field and sets the bit for its number in has.
-func (s *Send) set(f *field, has *uint32) {
+func (s *Send) set(f *scanner, has *uint32) {
 	switch {
 	case f.varint(1):
 		s.ProducerID = f.v
 	case f.varint(2):
 		s.SequenceID = int64(f.v)
-	case f.varint(3):
-		s.NumMessages = int32(f.v)
 	case f.varint(4):
 		s.TxnLeast = f.v
 	case f.varint(5):
 		s.TxnMost = f.v
 	case f.varint(6):
 		s.HighestSequenceID = int64(f.v)
-	case f.varint(7):
-		s.IsChunk = f.v != 0
-	case f.varint(8):
-		s.Marker = f.v != 0
 	case f.bytes(9):
 		s.HasMessageID = true
 	default:

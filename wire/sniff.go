@@ -3,6 +3,7 @@ package wire
 import (
 	"bytes"
 	"fmt"
+	"slices"
 )
 
 // WrongProtocolError means that a connection starts with a recognized protocol other than Pulsar's.
@@ -52,13 +53,8 @@ func recognize(b []byte) (protocol, hint string) {
 
 // isHTTP recognizes the first four bytes of a request method or of the HTTP/2 preface.
 func isHTTP(b []byte) bool {
-	methods := [...]string{"GET ", "POST", "PUT ", "HEAD", "DELE", "OPTI", "PATC", "CONN", "TRAC", "PRI "}
-	for _, m := range methods {
-		if string(b[:len(m)]) == m {
-			return true
-		}
-	}
-	return false
+	methods := []string{"GET ", "POST", "PUT ", "HEAD", "DELE", "OPTI", "PATC", "CONN", "TRAC", "PRI "}
+	return slices.Contains(methods, string(b[:4]))
 }
 
 // isMQTT recognizes a CONNECT packet: the packet type, the remaining length, then the

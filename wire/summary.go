@@ -19,7 +19,7 @@ const maxSummaryRanges = 100
 // follow the state of a connection. Names are cut at 256 bytes.
 type Summary struct {
 	Command string `json:"command,omitempty"` // the name of the type; "?" if it cannot be parsed
-	Text    string `json:"text,omitempty"`    // as by Dump
+	Text    string `json:"text,omitempty"`    // the format is that of Dump
 	// Malformed means that the command or its entry cannot be parsed, or lacks a required field.
 	Malformed   bool `json:"malformed,omitempty"`
 	BadChecksum bool `json:"badChecksum,omitempty"`
@@ -36,7 +36,7 @@ type Summary struct {
 	Sequence     uint64 `json:"sequence,omitempty"`
 	Highest      uint64 `json:"highest,omitempty"` // the last sequence ID of a batch
 	Permits      int64  `json:"permits,omitempty"`
-	Messages     int64  `json:"messages,omitempty"` // in the entry of a SEND or MESSAGE
+	Messages     int64  `json:"messages,omitempty"` // the messages in the entry of a SEND or MESSAGE
 	Redeliveries uint64 `json:"redeliveries,omitempty"`
 	Cumulative   bool   `json:"cumulative,omitempty"`
 	// IDs are the entries that a MESSAGE, an ACK or a redelivery request names, as ranges of ledger,
@@ -79,13 +79,9 @@ func Summarize(cmd, entry []byte, payload bool) Summary {
 }
 
 func (s *Summary) scan(desc protoreflect.MessageDescriptor, b []byte) {
-	var f field
-	var seen uint64 // by field number
-	for all := fields(b); ; {
-		ok, bad := all.next(&f)
-		if s.Malformed = bad; !ok {
-			break
-		}
+	var seen uint64 // has a bit for each field number
+	f := scanner{rest: b}
+	for f.next() {
 		fd := desc.Fields().ByNumber(f.num)
 		if fd == nil {
 			continue
@@ -102,6 +98,7 @@ func (s *Summary) scan(desc protoreflect.MessageDescriptor, b []byte) {
 			s.addID(f.b)
 		}
 	}
+	s.Malformed = f.bad
 	for i, required := 0, desc.RequiredNumbers(); i < required.Len(); i++ {
 		s.Malformed = s.Malformed || seen&(1<<required.Get(i)) == 0
 	}
@@ -134,13 +131,10 @@ func (s *Summary) setNumber(name protoreflect.Name, v uint64) {
 
 // addID adds a serialized MessageIdData to s.IDs.
 func (s *Summary) addID(b []byte) {
-	var f field
 	var ledger, entry int64
 	partial := false
-	for all := fields(b); ; {
-		if ok, _ := all.next(&f); !ok {
-			break
-		}
+	f := scanner{rest: b}
+	for f.next() {
 		switch {
 		case f.varint(1):
 			ledger = int64(f.v)

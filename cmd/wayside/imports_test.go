@@ -48,7 +48,7 @@ var layers = []struct {
 	{"docs/...", nil},
 
 	// Front ends and the uplink never import each other or the store.
-	{"edge/frontend/pulsar", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/inproc"})},
+	{"edge/frontend/pulsar", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/inproc", "edge/internal/async"})},
 	{"edge/frontend/mqtt/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/frontend/mqtt/...", "edge/inproc", "edge/component", "edge/admin/rest", "edge/internal/async"})},
 	{"edge/frontend/kafka/api", nil},
 	{"edge/frontend/kafka/...", slices.Concat(core, codec, []string{"edge/frontend/kafka/...", "edge/component", "edge/inproc", "edge/internal/async"})},

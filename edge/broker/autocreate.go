@@ -21,7 +21,8 @@ func (b *Broker) AutoCreates(name edge.TopicName) bool {
 // non-partitioned one. Partitions, internal topics, and clients' retry and dead letter topics are
 // never partitioned.
 func (b *Broker) AutoPartitions(name edge.TopicName) int {
-	if _, i := name.Partition(); i >= 0 || strings.HasSuffix(name.Local, "-DLQ") || strings.HasSuffix(name.Local, "-RETRY") || b.auth.IsInternalTopic(name) {
+	holdsFailures := strings.HasSuffix(name.Local, "-DLQ") || strings.HasSuffix(name.Local, "-RETRY")
+	if _, i := name.Partition(); i >= 0 || holdsFailures || b.auth.IsInternalTopic(name) {
 		return 0
 	}
 	n := b.opts.AutoPartitions
@@ -45,7 +46,8 @@ func (b *Broker) PartitionMetadata(ctx context.Context, name edge.TopicName, cre
 	if !create || !b.AutoCreates(name) {
 		return 0, edge.ErrTopicNotFound
 	}
-	if n = b.AutoPartitions(name); n == 0 {
+	n = b.AutoPartitions(name)
+	if n == 0 {
 		return 0, nil
 	}
 	if err := b.CreatePartitions(ctx, name, n); !errors.Is(err, edge.ErrExists) {

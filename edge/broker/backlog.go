@@ -78,7 +78,8 @@ func (b *Broker) CountBacklog(ctx context.Context, summary *edge.TopicSummary) (
 	if t := b.topics.loaded(name); t != nil {
 		return t.Subscriptions().LargestBacklog(ctx), ctx.Err() == nil
 	}
-	if messages, exact = b.EstimateBacklog(summary); exact || ctx.Err() != nil {
+	messages, exact = b.EstimateBacklog(summary)
+	if exact || ctx.Err() != nil {
 		return messages, exact
 	}
 	var counted int64 // not a result: after ctx ends, the detached work may still write it

@@ -60,7 +60,10 @@ func New(store edge.Store, o Options) (*Broker, error) {
 	b := &Broker{
 		opts: o, store: store, limiter: o.Memory, pressure: pressure.NewMonitor(o.Memory), tasks: tasks, ctx: tasks.Context(),
 	}
-	b.topics = registry{broker: b, known: map[edge.TopicName]*memory.Charge{}, handles: map[edge.TopicName]*topicHandle{}, watchers: map[*TopicWatcher]struct{}{}}
+	b.topics = registry{
+		broker: b, known: map[edge.TopicName]*memory.Charge{}, handles: map[edge.TopicName]*topicHandle{},
+		watchers: map[*TopicWatcher]struct{}{},
+	}
 	b.monitor = monitor{broker: b, trimDue: make(chan struct{}, 1), ttlAppliedUpTo: map[edge.TopicName]edge.Position{}}
 	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1), base: -1}
 	b.quota.smallBytes.Store(math.MaxInt64)
@@ -145,13 +148,11 @@ func (b *Broker) loadMetadata() error {
 // countStart increments the stored count of broker starts and returns its previous value.
 func (b *Broker) countStart() (n int64, err error) {
 	const key = "catalog/boots"
-	err = b.store.ScanValues(key, func(_ string, value []byte) bool {
-		n, _ = strconv.ParseInt(string(value), 10, 64)
-		return false
-	})
+	value, err := edge.GetValue(b.store, key)
 	if err != nil {
 		return 0, err
 	}
+	n, _ = strconv.ParseInt(string(value), 10, 64)
 	return n, async.Wait(b.ctx, func(done func(error)) { b.store.PutValue(key, strconv.AppendInt(nil, n+1, 10), done) })
 }
 

@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"syscall"
@@ -72,7 +71,7 @@ func (b *Broker) Health() edge.Problems {
 // nil otherwise. A full disk is not a failure: storage.when_full decides what producers see then.
 func (b *Broker) StorageFailure() error {
 	err := b.store.Stats().Failed
-	if err == nil || errors.Is(err, edge.ErrStoreFull) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+	if err == nil || edge.IsAny(err, edge.ErrStoreFull, syscall.ENOSPC, syscall.EDQUOT) {
 		return nil
 	}
 	return fmt.Errorf("%w: %w", edge.ErrStorage, err)

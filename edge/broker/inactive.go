@@ -2,7 +2,6 @@ package broker
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"wayside/edge"
@@ -46,7 +45,8 @@ func (m *monitor) deleteInactive(now time.Time) {
 		if t != nil {
 			in.observe(t, now)
 		}
-		if p := policies.InactiveTopics; p.Applies(&summary) && now.Sub(in.topicSince) >= time.Duration(p.Seconds)*time.Second && !policies.Retention.Covers(now.Sub(in.topicSince)) {
+		p, idle := policies.InactiveTopics, now.Sub(in.topicSince)
+		if p.Applies(&summary) && idle >= time.Duration(p.Seconds)*time.Second && !policies.Retention.Covers(idle) {
 			m.logDeletion(m.broker.Delete(m.broker.ctx, summary.Name, false), "topic", summary.Name, "")
 			continue
 		}
@@ -104,7 +104,7 @@ func (m *monitor) logDeletion(err error, what string, topic edge.TopicName, subs
 	switch {
 	case err == nil:
 		log.Info("deleted an inactive " + what)
-	case errors.Is(err, edge.ErrTopicInUse), errors.Is(err, edge.ErrUnforwardedBacklog), errors.Is(err, context.Canceled), errors.Is(err, edge.ErrClosing):
+	case edge.IsAny(err, edge.ErrTopicInUse, edge.ErrUnforwardedBacklog, context.Canceled, edge.ErrClosing):
 	default:
 		log.Warn("failed to delete an inactive "+what, "err", err)
 	}

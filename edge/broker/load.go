@@ -97,8 +97,10 @@ func (b *Broker) loadOrCreate(ctx context.Context, name edge.TopicName, h *topic
 func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory.Charge) (*topic.Topic, error) {
 	b.reclaimer.reclaim(recordBytes(name)+topic.BaseBytes, nil)
 	if !catalog.IsSystemTopic(ctx) {
-		if err := b.checkForwardingMemory(name, record.Owner()); err != nil {
-			return nil, err
+		// A topic that gets a system subscription stays loaded, which must leave memory for clients.
+		forwarding := b.limiter.Forwarding()
+		if !forwarding.HasRoomFor(record.Owner(), memory.KindTopics) && b.opts.OnCreate != nil && len(b.opts.OnCreate(name)) > 0 {
+			return nil, b.pressure.Refuse(forwarding, "a new topic with an uplink route or another built-in consumer")
 		}
 		if err := b.pressure.Refuse(record.TrySet(recordBytes(name)), "a new topic"); err != nil {
 			return nil, err
@@ -166,7 +168,8 @@ func (b *Broker) CreateTopic(ctx context.Context, name edge.TopicName) error {
 	return err
 }
 
-// Lookup returns an error if a topic lookup must fail. The topic itself need not exist.
+// Lookup returns an error unless the topic's namespace exists or is created automatically. The topic
+// itself need not exist. The transaction coordinator's topic can always be looked up.
 func (b *Broker) Lookup(name edge.TopicName) error {
 	if name.IsCoordinator() {
 		return nil

@@ -2,7 +2,6 @@ package broker
 
 import (
 	"cmp"
-	"context"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -90,10 +89,7 @@ func (m *monitor) unloadIdle(t *topic.Topic, now time.Time, minIdle time.Duratio
 		return
 	}
 	m.broker.backlogs.save(m.broker.ctx, h.topic)
-	if err := h.topic.Close(context.Background(), edge.ErrUnloaded); err != nil {
-		m.broker.opts.Logger.Error("failed to unload an idle topic", "topic", t.Name().String(), "err", err)
-	}
-	m.broker.topics.release(t.Name(), h)
+	m.broker.topics.closeIdle(h)
 }
 
 // scheduleTrim sets how many stored bytes cause a trim between two maintenance rounds.

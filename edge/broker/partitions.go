@@ -28,10 +28,11 @@ func (b *Broker) CreatePartitions(ctx context.Context, base edge.TopicName, n in
 	if err != nil {
 		return err
 	}
-	if err := b.declarePartitioned(ctx, base, n); err != nil {
-		return err
+	err = b.declarePartitioned(ctx, base, n)
+	for i := 0; i < n && err == nil; i++ {
+		_, err = b.Open(ctx, base.WithPartition(i), true)
 	}
-	return b.createPartitions(ctx, base, 0, n)
+	return err
 }
 
 // checkPartitionMemory refuses n new partitions that would not all fit into memory.
@@ -61,16 +62,6 @@ func (b *Broker) declarePartitioned(ctx context.Context, base edge.TopicName, n 
 		return fmt.Errorf("%w: %s", edge.ErrExists, base)
 	}
 	return b.catalog.AddPartitioned(ctx, base, n)
-}
-
-// createPartitions creates the partitions in [from, n).
-func (b *Broker) createPartitions(ctx context.Context, base edge.TopicName, from, n int) error {
-	for i := from; i < n; i++ {
-		if _, err := b.Open(ctx, base.WithPartition(i), true); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // UpdatePartitions raises the number of partitions to n, which may equal the current number. New
@@ -116,28 +107,26 @@ func (b *Broker) DeletePartitions(ctx context.Context, base edge.TopicName, forc
 	if !ok {
 		return fmt.Errorf("%w: Partitioned Topic %s not found", edge.ErrTopicNotFound, base)
 	}
-	return b.tasks.RunDetached(ctx, func(ctx context.Context) error { return b.removePartitions(ctx, base, n, force) })
-}
-
-func (b *Broker) removePartitions(ctx context.Context, base edge.TopicName, n int, force bool) error {
 	names := make([]edge.TopicName, n)
 	for i := range names {
 		names[i] = base.WithPartition(i)
 	}
-	handles, err := b.sealAll(ctx, names, force)
-	if err != nil {
-		return err
-	}
-	err = b.catalog.DeletePartitioned(ctx, base)
-	for i, h := range handles {
-		if err == nil {
-			err = b.removeSealed(ctx, names[i], h)
-		} else {
-			b.topics.unseal(names[i], h)
+	return b.tasks.RunDetached(ctx, func(ctx context.Context) error {
+		handles, err := b.sealAll(ctx, names, force)
+		if err != nil {
+			return err
 		}
-	}
-	if err != nil {
-		return err
-	}
-	return b.deleteTopicMetadata(ctx, base)
+		err = b.catalog.DeletePartitioned(ctx, base)
+		for i, h := range handles {
+			if err == nil {
+				err = b.removeSealed(ctx, names[i], h)
+			} else {
+				b.topics.unseal(names[i], h)
+			}
+		}
+		if err != nil {
+			return err
+		}
+		return b.deleteTopicMetadata(ctx, base)
+	})
 }

@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -58,16 +57,6 @@ func (b *Broker) ChargeForwarding(n int64) memory.Charge {
 	return c
 }
 
-// checkForwardingMemory refuses a new topic that the uplink would keep loaded, if that would leave
-// too little memory for clients.
-func (b *Broker) checkForwardingMemory(name edge.TopicName, owner *memory.Owner) error {
-	forwarding := b.limiter.Forwarding()
-	if forwarding.HasRoomFor(owner, memory.KindTopics) || b.opts.OnCreate == nil || len(b.opts.OnCreate(name)) == 0 {
-		return nil
-	}
-	return b.pressure.Refuse(forwarding, "a new topic with an uplink route or a rule")
-}
-
 // reclaim unloads idle topics other than keep, least recently opened first, until n more
 // bytes cause no pressure or none is left. It waits for the store; no lock may be held.
 //
@@ -114,25 +103,13 @@ func (r *reclaimer) runPass(n int64, keep *topic.Topic) {
 			t := idle[0]
 			bytes, _ := t.MemoryUse()
 			idle, freed = idle[1:], freed+bytes
-			unloading.Go(func() { r.evict(t) })
+			unloading.Go(func() { r.broker.topics.evict(t) })
 		}
 		unloading.Wait()
 	}
 	if r.broker.pressure.High(n) {
 		r.lastFailed = time.Now()
 	}
-}
-
-// evict unloads t if it is still loaded and idle.
-func (r *reclaimer) evict(t *topic.Topic) {
-	h := r.broker.topics.tryBeginEvict(t)
-	if h == nil {
-		return
-	}
-	if err := t.Close(context.Background(), edge.ErrUnloaded); err != nil {
-		r.broker.opts.Logger.Error("failed to unload an idle topic", "topic", t.Name().String(), "err", err)
-	}
-	r.broker.topics.release(t.Name(), h)
 }
 
 const (

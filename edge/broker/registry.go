@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
@@ -40,11 +41,19 @@ type topicHandle struct {
 	released chan struct{} // closed when the handle is removed or replaced
 }
 
+// openTopicLocked returns the topic if it is loaded and not closing, or else nil.
+func (h *topicHandle) openTopicLocked() *topic.Topic {
+	if h.closing || !async.IsClosed(h.ready) {
+		return nil
+	}
+	return h.topic
+}
+
 // loaded returns a topic if it is loaded, even while it is closing, or else nil.
 func (r *registry) loaded(name edge.TopicName) *topic.Topic {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if h := r.handles[name]; h != nil && isClosed(h.ready) {
+	if h := r.handles[name]; h != nil && async.IsClosed(h.ready) {
 		return h.topic
 	}
 	return nil
@@ -61,24 +70,33 @@ func (r *registry) finishLoad(name edge.TopicName, h *topicHandle, creator *memo
 	if h.err != nil {
 		delete(r.handles, name)
 	} else {
-		h.topic.InitPolicies()
 		r.addLocked(name, creator)
-		h.topic.SetOwner(r.known[name].Owner())
+		h.topic.Activate(r.known[name].Owner())
 	}
 	close(h.ready)
 }
 
-// tryBeginEvict seals t and returns its handle if t is still loaded and idle, or else nil. Unlike
-// beginClose it never waits for another goroutine's handle, whose owner may be waiting in reclaim.
-func (r *registry) tryBeginEvict(t *topic.Topic) *topicHandle {
+// evict unloads t if it is still loaded and idle. Unlike beginClose it never waits for another
+// goroutine's handle, whose owner may be waiting in reclaim.
+func (r *registry) evict(t *topic.Topic) {
 	r.mu.Lock()
-	defer r.mu.Unlock()
 	h := r.handles[t.Name()]
-	if h == nil || h.closing || !isClosed(h.ready) || h.topic != t || !t.SealIdle(time.Now(), math.MinInt64) {
-		return nil
+	if h == nil || h.openTopicLocked() != t || !t.SealIdle(time.Now(), math.MinInt64) {
+		r.mu.Unlock()
+		return
 	}
 	h.closing = true
-	return h
+	r.mu.Unlock()
+	r.closeIdle(h)
+}
+
+// closeIdle closes the sealed topic of a closing handle, and releases the handle.
+func (r *registry) closeIdle(h *topicHandle) {
+	name := h.topic.Name()
+	if err := h.topic.Close(context.Background(), edge.ErrUnloaded); err != nil {
+		r.broker.opts.Logger.Error("failed to unload an idle topic", "topic", name.String(), "err", err)
+	}
+	r.release(name, h)
 }
 
 // markDeleted records that a topic no longer exists.
@@ -113,15 +131,13 @@ func (r *registry) lookupOrReserve(name edge.TopicName, create bool) (handle *to
 		return nil, false, nil, edge.ErrClosing
 	}
 	if h, ok := r.handles[name]; ok {
-		if h.closing {
-			return h, false, h.released, nil
+		switch {
+		case h.closing:
+			wait = h.released
+		case !async.IsClosed(h.ready):
+			wait = h.ready
 		}
-		select {
-		case <-h.ready:
-			return h, false, nil, nil
-		default:
-			return h, false, h.ready, nil
-		}
+		return h, false, wait, nil
 	}
 	_, known := r.known[name]
 	if !known {
@@ -178,7 +194,8 @@ func (r *registry) checkNamespaceLimitLocked(name edge.TopicName, more int) erro
 		}
 	}
 	if total > int(*limit) {
-		return r.broker.pressure.LimitReached("Exceed maximum number of topics in namespace %s, which is %d; delete some, or change its policy", name.NamespaceName(), *limit)
+		return r.broker.pressure.LimitReached("Exceed maximum number of topics in namespace %s, which is %d; delete some, or change its policy",
+			name.NamespaceName(), *limit)
 	}
 	return nil
 }
@@ -206,15 +223,10 @@ func (r *registry) beginClose(ctx context.Context, name edge.TopicName, hold boo
 		wait := h.ready
 		if h.closing {
 			wait = h.released
-		}
-		select {
-		case <-wait:
-			if !h.closing {
-				h.closing = true
-				r.mu.Unlock()
-				return h, nil
-			}
-		default:
+		} else if async.IsClosed(wait) {
+			h.closing = true
+			r.mu.Unlock()
+			return h, nil
 		}
 		r.mu.Unlock()
 		select {
@@ -288,12 +300,8 @@ func (r *registry) snapshot() []*topic.Topic {
 	defer r.mu.Unlock()
 	ts := make([]*topic.Topic, 0, len(r.handles))
 	for _, h := range r.handles {
-		select {
-		case <-h.ready:
-			if h.topic != nil && !h.closing {
-				ts = append(ts, h.topic)
-			}
-		default:
+		if t := h.openTopicLocked(); t != nil {
+			ts = append(ts, t)
 		}
 	}
 	return ts
@@ -326,13 +334,4 @@ func (r *registry) namesLocked(namespace string) []edge.TopicName {
 func sortedNames(names []edge.TopicName) []edge.TopicName {
 	slices.SortFunc(names, edge.TopicName.Compare)
 	return names
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }

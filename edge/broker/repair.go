@@ -18,7 +18,12 @@ import (
 func (b *Broker) replaceCorruptValues() (edge.KV, error) {
 	unsaved := map[string][]byte{}
 	for _, key := range b.store.Stats().Damage.Values {
-		value, action, err := b.replacementFor(key)
+		var err error
+		value, action := catalog.ReplaceCorrupt(key, b.Summaries)
+		if id, ok := txn.ParseRecordKey(key); ok {
+			value, err = txn.RebuildRecord(id, b.scanAllTopics)
+			action = "the transaction is aborted, unless a topic has already committed it"
+		}
 		if err == nil {
 			err = async.Wait(b.ctx, func(done func(error)) { b.store.PutValue(key, value, done) })
 			if errors.Is(err, edge.ErrStoreFull) {
@@ -47,16 +52,6 @@ func (o overlayKV) ScanValues(prefix string, visit func(key string, value []byte
 		}
 	}
 	return o.KV.ScanValues(prefix, visit)
-}
-
-// replacementFor returns the value to store under a corrupt key, or nil, and describes its effect.
-func (b *Broker) replacementFor(key string) (value []byte, action string, err error) {
-	if id, ok := txn.ParseRecordKey(key); ok {
-		value, err = txn.RebuildRecord(id, b.scanAllTopics)
-		return value, "the transaction is aborted, unless a topic has already committed it", err
-	}
-	value, action = catalog.ReplaceCorrupt(key, b.Summaries)
-	return value, action, nil
 }
 
 // scanAllTopics visits the metadata of every stored entry, topic by topic. No topic may be loaded.

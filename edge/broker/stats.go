@@ -42,7 +42,7 @@ func (b *Broker) Stats() Stats {
 
 // Totals returns the counters of a topic without loading it. They are zero for a missing topic.
 func (b *Broker) Totals(name edge.TopicName) topic.Totals {
-	if t := b.topics.loaded(name); t != nil { // also while it closes, because it saves its totals last
+	if t := b.topics.loaded(name); t != nil { // a closing topic counts too, because it saves its totals last
 		return t.Totals()
 	}
 	return b.env.SavedTotals(name)

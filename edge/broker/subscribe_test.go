@@ -250,8 +250,8 @@ func TestAttachmentIsSavedWithAck(t *testing.T) {
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 	c.Flow(10)
 	in.await(t, 4)
-	if c.Attachment() != nil || c.Topic() != topic || c.Subscription().Name() != "s" {
-		t.Fatalf("unexpected attachment %q, topic %v or subscription %s", c.Attachment(), c.Topic().Name(), c.Subscription().Name())
+	if c.Attachment() != nil || c.Topic() != topic {
+		t.Fatalf("unexpected attachment %q or topic %v", c.Attachment(), c.Topic().Name())
 	}
 	done := make(chan error, 1)
 	beyond := edge.Position{Ledger: at[3].Ledger + 1}

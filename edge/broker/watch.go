@@ -29,7 +29,7 @@ type TopicWatcher struct {
 	// guarded by the registry's lock
 	events []TopicEvent
 	missed bool          // the queue has overflowed
-	memory memory.Charge // of events
+	memory memory.Charge // covers events
 }
 
 // Watch returns the sorted topics of a namespace, and a watcher for all later changes of that list.

@@ -69,7 +69,10 @@ func (a *Authorizer) IsTenantAdmin(role, tenant string) bool {
 // request in the error. It does not block.
 func (a *Authorizer) Allow(role, operation string, name edge.TopicName, actions ...Action) error {
 	base, _ := name.Partition()
-	if a.IsTenantAdmin(role, name.Tenant) || name.IsCoordinator() || a.catalog.isGranted(name.NamespaceName(), role, actions) || a.catalog.isGranted(base.String(), role, actions) {
+	if a.IsTenantAdmin(role, name.Tenant) || name.IsCoordinator() {
+		return nil
+	}
+	if a.catalog.isGranted(name.NamespaceName(), role, actions) || a.catalog.isGranted(base.String(), role, actions) {
 		return nil
 	}
 	return a.denial(name.Tenant, operation)
@@ -163,7 +166,9 @@ func (c *Catalog) TopicPermissions(ns string) map[string]Permissions {
 	defer c.mu.RUnlock()
 	all := map[string]Permissions{}
 	for scope, p := range c.policies {
-		if name, err := edge.ParseTopicName(scope); p.Permissions != nil && strings.Contains(scope, "://") && err == nil && name.NamespaceName() == ns {
+		name, err := edge.ParseTopicName(scope)
+		isTopic := err == nil && strings.Contains(scope, "://")
+		if isTopic && p.Permissions != nil && name.NamespaceName() == ns {
 			all[scope] = *p.Permissions
 		}
 	}

@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,7 +23,7 @@ import (
 // A method that changes it blocks until the change is durable.
 type Catalog struct {
 	store    edge.KV
-	static   map[string]*Policies // from the configuration file, by namespace; read-only
+	static   map[string]*Policies // the configuration file's policies, by namespace; read-only
 	shadowed map[string]*Policies // the stored policies of the static namespaces at startup
 
 	writeMu sync.Mutex // serializes changes; held until the commit
@@ -30,11 +31,11 @@ type Catalog struct {
 	pressure *pressure.Monitor // limits changes; nil while loading
 
 	mu              sync.RWMutex     // leaf lock
-	entries         map[string]entry // by key
+	entries         map[string]entry // the memory of each stored key
 	tenants         map[string]Tenant
 	namespaces      map[string][]byte
 	partitionCounts map[edge.TopicName]int
-	policies        map[string]*Policies // by namespace or base topic name
+	policies        map[string]*Policies // the key is a namespace or a base topic name
 }
 
 // Tenant holds the settings of a Pulsar tenant.
@@ -66,14 +67,7 @@ func Load(store edge.KV, mem *pressure.Monitor) (*Catalog, error) {
 		tenants: map[string]Tenant{}, namespaces: map[string][]byte{},
 		entries: map[string]entry{}, partitionCounts: map[edge.TopicName]int{}, policies: map[string]*Policies{},
 	}
-	var decodeErr error
-	err := store.ScanValues("catalog/", func(key string, value []byte) bool {
-		decodeErr = c.load(key, value)
-		return decodeErr == nil
-	})
-	if err == nil {
-		err = decodeErr
-	}
+	err := c.loadAll("catalog/")
 	if err != nil {
 		return nil, err
 	}
@@ -130,6 +124,15 @@ func (c *Catalog) charge(e entry, sign int64) {
 	c.pressure.RequestReclaim()
 }
 
+// loadAll loads the values whose keys start with prefix.
+func (c *Catalog) loadAll(prefix string) (decodeErr error) {
+	err := c.store.ScanValues(prefix, func(key string, value []byte) bool {
+		decodeErr = c.load(key, value)
+		return decodeErr == nil
+	})
+	return cmp.Or(err, decodeErr)
+}
+
 func (c *Catalog) load(key string, value []byte) error {
 	c.setEntryLocked(key, entry{bytes: entryBytes(key, value)})
 	var err error
@@ -146,7 +149,10 @@ func (c *Catalog) load(key string, value []byte) error {
 			c.partitionCounts[name], err = strconv.Atoi(string(value))
 		}
 	case strings.HasPrefix(key, keyPolicies):
-		err = c.loadPolicies(key[len(keyPolicies):], value)
+		p := &Policies{}
+		if err = json.Unmarshal(value, p); err == nil {
+			c.policies[key[len(keyPolicies):]] = p
+		}
 	}
 	if err != nil {
 		return fmt.Errorf("load catalog key %q: %w", key, err)
@@ -360,14 +366,13 @@ func ReplaceCorrupt(key string, topics func() []edge.TopicSummary) (value []byte
 // LoadRetention reads the policies from a store that no broker is using. It returns a function that
 // reports whether a topic has a retention policy.
 func LoadRetention(values edge.KV) (func(edge.TopicName) bool, error) {
-	c := &Catalog{policies: map[string]*Policies{}, entries: map[string]entry{}}
-	var decodeErr error
-	err := values.ScanValues(keyPolicies, func(key string, value []byte) bool {
-		decodeErr = c.load(key, value)
-		return decodeErr == nil
-	})
-	static, staticErr := readStaticRetention(values)
-	return c.Retains, errors.Join(err, decodeErr, staticErr, json.Unmarshal(static, &c.policies))
+	c := &Catalog{store: values, policies: map[string]*Policies{}, entries: map[string]entry{}}
+	err := c.loadAll(keyPolicies)
+	static, staticErr := edge.GetValue(values, keyStaticRetention)
+	if static != nil {
+		staticErr = json.Unmarshal(static, &c.policies)
+	}
+	return c.Retains, errors.Join(err, staticErr)
 }
 
 // Retains reports whether a retention policy keeps the acknowledged messages of a topic.

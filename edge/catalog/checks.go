@@ -28,12 +28,14 @@ func (p *Policies) CheckProducer(t edge.TopicName, o *edge.ProducerOptions) erro
 // message, not its producer. Chunks are exempt from the size limit.
 func (p *Policies) CheckMessage(m *edge.Message) error {
 	meta, d := &m.Meta, p.DelayedDelivery
+	tooLarge := p.MessageSize != nil && *p.MessageSize > 0 && int64(len(m.Data)) > *p.MessageSize
+	limitsDelay := d != nil && d.Active && d.MaxDelay > 0
 	switch {
 	case p.requiresEncryption() && !meta.Encrypted:
 		return fmt.Errorf("%w: Messages must be encrypted", edge.ErrBadMessage)
-	case p.MessageSize != nil && *p.MessageSize > 0 && int64(len(m.Data)) > *p.MessageSize && meta.Chunk.Total == 0:
+	case tooLarge && !meta.Chunk.IsChunk():
 		return fmt.Errorf("%w: Exceed maximum message size", edge.ErrNotAllowed)
-	case d != nil && d.Active && d.MaxDelay > 0 && meta.DeliverAt-meta.PublishTime > d.MaxDelay:
+	case limitsDelay && meta.DeliverAt-meta.PublishTime > d.MaxDelay:
 		return fmt.Errorf("%w: Exceeds max allowed delivery delay of %d milliseconds", edge.ErrNotAllowed, d.MaxDelay)
 	}
 	return nil
@@ -41,7 +43,8 @@ func (p *Policies) CheckMessage(m *edge.Message) error {
 
 // CheckSubscriptionType returns an error if the policies do not allow the subscription type.
 func (p *Policies) CheckSubscriptionType(t edge.TopicName, o *edge.SubscribeOptions) error {
-	if p.SubscriptionTypes != nil && !o.System && o.Type.Valid() && !slices.Contains(*p.SubscriptionTypes, o.Type.String()) {
+	restricted := p.SubscriptionTypes != nil && !o.System
+	if restricted && o.Type.Valid() && !slices.Contains(*p.SubscriptionTypes, o.Type.String()) {
 		text := fmt.Sprintf("Topic[{%s}] doesn't support %s sub type!", t, o.Type) // Pulsar's wording
 		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, text)
 	}

@@ -41,16 +41,9 @@ const maxPartitionProperties = edge.MaxProperties / 2
 // PartitionProperties reads the properties of a partitioned topic from the store. It returns nil if
 // none were ever set.
 func (c *Catalog) PartitionProperties(base edge.TopicName) (properties map[string]string, err error) {
-	key := keyPartitionProperties + base.String()
-	var decodeErr error
-	err = c.store.ScanValues(key, func(found string, value []byte) bool {
-		if found == key { // the scan also matches longer keys
-			decodeErr = json.Unmarshal(value, &properties)
-		}
-		return false
-	})
-	if err == nil {
-		err = decodeErr
+	value, err := edge.GetValue(c.store, keyPartitionProperties+base.String())
+	if value != nil {
+		err = json.Unmarshal(value, &properties)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: read properties of %s: %w", edge.ErrStorage, base, err)

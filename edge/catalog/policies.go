@@ -130,7 +130,7 @@ type DispatchRate struct {
 type AutoTopics struct {
 	Allow      bool   `json:"allowAutoTopicCreation"`
 	Type       string `json:"topicType,omitempty"`            // AutoPartitioned, AutoPlain, or "" for the broker's default
-	Partitions int64  `json:"defaultNumPartitions,omitempty"` // for AutoPartitioned
+	Partitions int64  `json:"defaultNumPartitions,omitempty"` // applies only to AutoPartitioned
 }
 
 // Values of AutoTopics.Type.
@@ -225,15 +225,6 @@ func (c *Catalog) Effective(name edge.TopicName) *Policies {
 		return ns
 	}
 	return topic.inherit(ns)
-}
-
-func (c *Catalog) loadPolicies(scope string, value []byte) error {
-	p := &Policies{}
-	if err := json.Unmarshal(value, p); err != nil {
-		return err
-	}
-	c.policies[scope] = p
-	return nil
 }
 
 // UpdatePolicies applies change to a copy of the policies of scope and saves the result.

@@ -109,7 +109,8 @@ func (q *RoleQuota) checkLocked(key quotaKey, more int) error {
 		limit, kind = q.limits.Subscriptions, "subscriptions"
 	}
 	if q.counts[key]+more > limit {
-		return q.auth.catalog.pressure.LimitReached("Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role", key.role, q.counts[key], limit, kind)
+		return q.auth.catalog.pressure.LimitReached("Role %s has created %d of at most %d %s: delete some, or raise limits.%[4]s_per_role",
+			key.role, q.counts[key], limit, kind)
 	}
 	return nil
 }
@@ -176,7 +177,8 @@ func (q *RoleQuota) removeLocked(res Resource) {
 		delete(q.owners, res.Topic)
 	}
 	key := quotaKey{role, res.Subscription != ""}
-	if q.counts[key]--; q.counts[key] == 0 {
+	q.counts[key]--
+	if q.counts[key] == 0 {
 		delete(q.counts, key)
 	}
 	if res.Topic.IsPersistent() {

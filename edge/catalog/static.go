@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -35,20 +34,11 @@ func (c *Catalog) ApplyStatic(ctx context.Context, namespaces map[string]*Polici
 		}
 	}
 	encoded, _ := json.Marshal(retentions) // cannot fail
-	if stored, _ := readStaticRetention(c.store); !bytes.Equal(stored, encoded) {
+	stored, _ := edge.GetValue(c.store, keyStaticRetention)
+	if cmp.Or(string(stored), "{}") != string(encoded) {
 		err = errors.Join(err, c.put(ctx, keyStaticRetention, encoded, func() {}))
 	}
 	return err
-}
-
-// readStaticRetention returns the JSON value of keyStaticRetention.
-func readStaticRetention(values edge.KV) (raw []byte, err error) {
-	raw = []byte("{}")
-	err = values.ScanValues(keyStaticRetention, func(_ string, value []byte) bool {
-		raw = bytes.Clone(value)
-		return false
-	})
-	return raw, err
 }
 
 // withoutStatic returns p as it is stored, without the static overlay. It fails if p changes a
@@ -58,8 +48,12 @@ func (c *Catalog) withoutStatic(scope string, p Policies) (Policies, error) {
 	if f == nil {
 		return p, nil
 	}
-	key := cmp.Or(restoreShadowed(&p.TTL, f.TTL, shadowed.TTL, "ttl"), restoreShadowed(&p.Retention, f.Retention, shadowed.Retention, "retention"),
-		restoreShadowed(&p.BacklogSize, f.BacklogSize, shadowed.BacklogSize, "quota"), restoreShadowed(&p.Deduplication, f.Deduplication, shadowed.Deduplication, "deduplication"))
+	key := cmp.Or(
+		restoreShadowed(&p.TTL, f.TTL, shadowed.TTL, "ttl"),
+		restoreShadowed(&p.Retention, f.Retention, shadowed.Retention, "retention"),
+		restoreShadowed(&p.BacklogSize, f.BacklogSize, shadowed.BacklogSize, "quota"),
+		restoreShadowed(&p.Deduplication, f.Deduplication, shadowed.Deduplication, "deduplication"),
+	)
 	if key != "" {
 		return p, edge.WithHint(edge.ErrNotAllowed, "The %s of %s is set in the configuration file, under namespaces: change it there", key, scope)
 	}

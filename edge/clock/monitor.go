@@ -70,7 +70,7 @@ type Monitor struct {
 	steppedBack bool          // accept the clock once it has settled, even if it is before lastKnown
 	savedAt     time.Duration // uptime at the last save; 0 if a save is due
 	saving      bool
-	status      Status // as of the last check
+	status      Status // the result of the last check
 }
 
 // Load reads the last known time and the boot records from a store and checks the clock
@@ -81,16 +81,12 @@ func Load(values edge.KV, cfg Config) (*Monitor, error) {
 		cfg.SinceBoot = func() time.Duration { return cfg.Now().Sub(began) }
 	}
 	m := &Monitor{cfg: cfg, store: values}
-	var decodeErr error
-	err := values.ScanValues(keyState, func(_ string, value []byte) bool {
-		decodeErr = m.decode(value)
-		return false
-	})
+	state, err := edge.GetValue(values, keyState)
 	if err != nil {
 		return nil, err
 	}
-	if decodeErr != nil {
-		cfg.Logger.Warn("stored clock state is corrupt; resetting it", "err", decodeErr)
+	if state != nil && !m.decode(state) {
+		cfg.Logger.Warn("stored clock state is corrupt; resetting it", "bytes", len(state))
 		m.lastKnown, m.boots = 0, nil
 	}
 	m.saved = m.lastKnown
@@ -236,7 +232,8 @@ func (m *Monitor) encodeLocked() []byte {
 	return b
 }
 
-func (m *Monitor) decode(b []byte) error {
+// decode is the inverse of encodeLocked. It reports whether b is valid.
+func (m *Monitor) decode(b []byte) bool {
 	d := varint.Decoder{Rest: b}
 	m.lastKnown = d.Int()
 	for len(d.Rest) > 0 && len(m.boots) < maxBoots {
@@ -245,10 +242,7 @@ func (m *Monitor) decode(b []byte) error {
 			m.boots = append(m.boots, rec)
 		}
 	}
-	if d.Failed() {
-		return fmt.Errorf("invalid clock state of %d bytes", len(b))
-	}
-	return nil
+	return !d.Failed()
 }
 
 // Stamp sets the receive time of an entry, with the uptime and boot ID that can correct it later.

@@ -44,7 +44,8 @@ func EntryMetadata(m *wire.Message) edge.EntryMetadata {
 	if m.HasSchemaVersion {
 		meta.Schema = m.SchemaVersion
 	}
-	if m.IsChunk() && len(m.UUID) <= maxChunkUUID && m.ChunkID >= 0 && m.ChunkID < m.NumChunks {
+	consistent := len(m.UUID) <= maxChunkUUID && m.ChunkID >= 0 && m.ChunkID < m.NumChunks
+	if m.IsChunk() && consistent {
 		meta.Chunk = edge.Chunk{UUID: string(m.UUID), ID: m.ChunkID, Total: m.NumChunks}
 	}
 	return meta

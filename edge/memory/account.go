@@ -15,7 +15,7 @@ type Account struct {
 	used    atomic.Int64
 
 	mu    sync.Mutex // makes Add atomic with respect to Limiter.Pin and to changes of users
-	users *userList  // of a topic; nil without any
+	users *userList  // the users of a topic; nil if there are none
 }
 
 // Usage returns the bytes that are charged to the account, and its limit. The first may

@@ -34,7 +34,7 @@ func (l *Limiter) ClientCapacity() int64 {
 	return max(l.objects.limit-l.pinned.Used()-l.groups.Used(), l.objects.limit/8)
 }
 
-// FitsClients reports whether n more bytes fit into Objects, regardless of who asks.
+// FitsClients reports whether n more bytes fit into Objects, regardless of the fair-share rules.
 func (l *Limiter) FitsClients(n int64) bool { return l.objects.Used()+n <= l.capacity(0) }
 
 // evictions are the notifications that must be delivered once holderTree.mu is released.
@@ -58,20 +58,20 @@ func (l *Limiter) makeRoomLocked(node *holder, d demand, evicted *evictions) boo
 		return false
 	}
 	for free() < d.margin {
-		rival := node.rival(resourceObjects, size)
-		if rival == nil {
+		dominant := node.dominantHolder(resourceObjects, size)
+		if dominant == nil {
 			return false
 		}
-		victim := rival.largestClient(resourceObjects)
+		victim := dominant.largestClient(resourceObjects)
 		*evicted = append(*evicted, victim.evictLocked(victim.largestShareLocked(resourceObjects)))
 	}
 	return true
 }
 
 // isSmallLocked reports whether a connection, with n more bytes of a resource of the given capacity,
-// is a small holder: it has a rival, or at most an equal share among all clients and a newcomer.
+// is a small holder: it has a dominant holder, or holds at most an equal share among all clients and a new one.
 func (t *holderTree) isSmallLocked(node *holder, r resource, n, capacity int64) bool {
-	return node.held[r].bytes+n <= capacity/min(t.clients+1, smallDivisor) || node.rival(r, n) != nil
+	return node.held[r].bytes+n <= capacity/min(t.clients+1, smallDivisor) || node.dominantHolder(r, n) != nil
 }
 
 // growObjects charges n more bytes to the client if the fair-share rule allows it.
@@ -104,17 +104,17 @@ func (l *Limiter) makeRoom(o *Owner, d demand) bool {
 	if c := o.client; c != nil {
 		return !c.evicted && l.makeRoomLocked(&c.node, d, &evicted)
 	}
-	var standIn holder
-	standIn.attach(t.root.child(holderKey{name: o.role}).child(holderKey{name: o.host}))
-	defer standIn.detach()
-	return l.makeRoomLocked(&standIn, d, &evicted)
+	var placeholder holder
+	placeholder.attach(t.root.child(holderKey{name: o.role}).child(holderKey{name: o.host}))
+	defer placeholder.detach()
+	return l.makeRoomLocked(&placeholder, d, &evicted)
 }
 
 // Admit returns nil if o may add n bytes of a kind of state to a, or else the account without room.
 // It charges nothing, but may evict connections that hold far more than o. It does not block.
 func (a *Account) Admit(o *Owner, kind Kind, n int64) (full *Account) {
 	l := a.limiter
-	s := l.owned.with(o, kind, n)
+	s := l.owned.usageWith(o, kind, n)
 	for ; a != &l.objects; a = a.parent.Load() {
 		if !a.leavesMargin(s, n) {
 			return a
@@ -129,10 +129,10 @@ func (a *Account) Admit(o *Owner, kind Kind, n int64) (full *Account) {
 
 // HasRoomFor reports whether a itself, regardless of its ancestors, is within what o may fill.
 func (a *Account) HasRoomFor(o *Owner, kind Kind) bool {
-	return a.leavesMargin(a.limiter.owned.with(o, kind, 0), 0)
+	return a.leavesMargin(a.limiter.owned.usageWith(o, kind, 0), 0)
 }
 
-func (a *Account) leavesMargin(s standing, n int64) bool {
+func (a *Account) leavesMargin(s ownerUsage, n int64) bool {
 	if !a.mixed {
 		s.kind = 0
 	}

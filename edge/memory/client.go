@@ -151,7 +151,7 @@ func (c *Client) RecordStall() {
 type Evictions struct {
 	Count int64
 	Last  time.Time // zero if there was none
-	Cause error     // of the last one
+	Cause error     // the cause of the last one
 }
 
 // Evictions returns the evictions so far.

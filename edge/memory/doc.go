@@ -8,23 +8,24 @@
 // and the last user of the buffer releases the lease. A caller that finds a pool exhausted
 // waits, which is how backpressure reaches clients.
 //
-// A slow client can hold leases of PoolPublish and PoolRead for long. Its connection declares them
-// as a [Transfer], and these rules keep it from delaying others:
+// A slow client can hold leases of PoolPublish and PoolRead for a long time. Its connection records
+// them as a [Transfer], and these rules keep it from delaying other clients:
 //
-//   - A large request is for more than a quarter of the pool's capacity. It is granted if it leaves
-//     a quarter free. Otherwise large requests take turns, even above the limit. The broker's own
-//     requests do not wait for slow transfers, and a client's request passes one of them.
-//   - Requests above [Large] that exceed their pool also take turns with those of the other pools, of at
-//     most half a second each.
-//   - A quarter of the capacity is reserved for other requests, whatever large leases hold. A transfer
-//     may use it only if another role, host or connection holds more than twice as much.
-//   - A tiny request, for up to 1/512 of the limit, passes all others and may use another eighth.
-//   - While slow transfers hold much of the pool, the waiters of smaller holders go first.
+//   - A request is large if it exceeds a quarter of the pool's capacity. It is granted if a quarter stays
+//     free. Otherwise large requests are granted one at a time, even above the limit. The broker's own
+//     requests do not wait for slow transfers, and a client's request may bypass one of them.
+//   - Only one pool at a time may exceed its limit for a request above [Large], for up to half a second.
+//   - A quarter of the capacity is reserved for requests that are not large. A transfer may use this
+//     reserve only if another role, host or connection holds more than twice as much as its own.
+//   - A tiny request, for up to 1/512 of the limit, bypasses the queue and may exceed the capacity by an eighth.
+//   - While slow transfers hold much of the pool, the clients that hold the least are served first.
 //   - If a request still waits for transfers, the clients below [MinRate] are evicted. If there are
-//     none, slow clients of a role or host that holds more than twice as much are evicted.
+//     none, the slow clients of a role or host that holds more than twice as much are evicted.
 //
-// Work that needs more memory while it holds some, such as decompression, uses [Limiter.Extend] if it knows
-// the size and may wait, and otherwise an [Overdraft]. [Limiter.ForceAcquire] only records memory that exists.
+// Work that needs more memory while it holds some, such as decompression, would deadlock in a full pool.
+// If it knows the size and may wait, it calls [Limiter.Extend], which is an ordinary large request.
+// Otherwise it takes the memory without waiting, by [Limiter.ForceAcquire] or [Lease.GrowTo]. Unless that
+// memory is allocated already, the caller must hold an [Overdraft], a lock that bounds the excess.
 //
 // # Objects
 //
@@ -35,7 +36,7 @@
 //	objects           connections, producers, consumers, watchers, and:
 //	├─ each topic     its loaded state: subscriptions, acknowledgement state,
 //	│                 properties, deduplication state
-//	├─ groups         Kafka consumer groups
+//	├─ groups         consumer groups that a front end coordinates
 //	└─ pinned         state that stays in memory without clients: MQTT sessions, and:
 //	   ├─ metadata    topic records, tenants, namespaces, policies, open transactions
 //	   ├─ forwarding  the uplink's state of routed topics
@@ -52,14 +53,15 @@
 //
 // There are no fixed shares, because a thousand sensors may have one role or one address.
 //
-// What ends with a connection is charged to its [Client]. Clients form a tree of roles, hosts and
-// connections, and a loaded topic is attributed to a [User]. The last sixteenth of objects is
-// reserved for small holders. When that is used up too, a connection of a role, host or connection that
-// holds more than twice as much as the newcomer's is evicted.
+// Memory that is released with a connection is charged to its [Client]. Clients form a tree of roles,
+// hosts and connections, and a loaded topic is attributed to a [User]. The last sixteenth of objects is
+// reserved for clients that hold little. When that is used up too, a new request evicts a connection
+// whose role, host or own usage is more than twice that of the requester.
 //
-// What can outlive a connection cannot be evicted, so it must leave room in advance. It has an [Owner]
-// and a [Kind], and is admitted only if every account keeps a margin free: 1/32 of the sum of what the
-// kind, the role, the host and the connection hold, each taken as its geometric mean with the account's usage.
-// Whoever fills an account therefore leaves room for anyone who differs in one of the four, and so do a second
-// and a third owner who take what they can. A [Quota] applies the same rule to other limits.
+// State that can outlive a connection cannot be evicted, so it must leave room in advance. It has an
+// [Owner] and a [Kind], and is admitted only if every account keeps a margin free. The margin is 1/32 of
+// the sum of four terms, for the kind, the role, the host and the connection. Each term is the geometric
+// mean of that usage and the account's. An owner that fills an account therefore leaves room for any owner
+// that differs in one of the four, even after several have filled it. A [Quota] applies the same rule
+// to limits other than memory.
 package memory

@@ -25,24 +25,24 @@ type holderTree struct {
 type holder struct {
 	key      holderKey
 	parent   *holder
-	children map[holderKey]*holder // of the root and of a role
-	peak     int                   // for ShrinkMap
+	children map[holderKey]*holder // only the root and roles have any
+	peak     int                   // the state of ShrinkMap
 	refs     int                   // attached children, including connections
-	client   *Client               // of a connection
+	client   *Client               // nil unless it is a connection
 	held     [numResources]holding
 }
 
 // holderKey identifies a role or a host among its siblings.
 type holderKey struct {
 	name string
-	// pending marks the stand-in role of the connections that have not authenticated.
+	// pending marks the placeholder role of the connections that have not authenticated.
 	pending bool
 }
 
 // holding is a holder's use of one resource, including that of its descendants.
 type holding struct {
 	bytes   int64
-	index   int        // in the parent's holders, if bytes is positive
+	index   int        // its index in the parent's holders, if bytes is positive
 	holders holderHeap // the children that hold any
 }
 
@@ -134,15 +134,15 @@ func (h *holder) largestClient(r resource) *Client {
 	return h.client
 }
 
-// rival returns the role, host or connection that must yield r to h: the largest sibling of h or of
+// dominantHolder returns the role, host or connection from which h may take r: the largest sibling of h or of
 // an ancestor, outermost first, that holds more than twice as much as that one would with n more
 // bytes. The factor keeps holders of similar size from displacing each other in turn. It returns nil
 // if there is none, which means that h is itself among the largest holders at every level.
-func (h *holder) rival(r resource, n int64) *holder {
+func (h *holder) dominantHolder(r resource, n int64) *holder {
 	if h.parent == nil {
 		return nil
 	}
-	if outer := h.parent.rival(r, n); outer != nil {
+	if outer := h.parent.dominantHolder(r, n); outer != nil {
 		return outer
 	}
 	if largest := h.parent.largestChild(r); largest != nil && largest.held[r].bytes > 2*(h.held[r].bytes+n) {

@@ -29,8 +29,8 @@ func (l *Limiter) TryAcquire(pool Pool, n int64) (Lease, bool) {
 	return st.tryGrantLocked(&request{n: n, cannotWait: true})
 }
 
-// ForceAcquire reserves n bytes without blocking, even above the pool's limit. It is for memory that
-// is already allocated. See Overdraft for memory that is not.
+// ForceAcquire reserves n bytes without blocking, even above the pool's limit. Unless the memory
+// is already allocated, the caller must hold an Overdraft.
 func (l *Limiter) ForceAcquire(pool Pool, n int64) Lease {
 	lease := Lease{pool: &l.pools[pool]}
 	lease.GrowTo(n)
@@ -38,8 +38,8 @@ func (l *Limiter) ForceAcquire(pool Pool, n int64) Lease {
 }
 
 // Extend blocks until the lease, which must be empty or from the pool, has at least n bytes. Callers
-// cannot deadlock although they wait while they hold memory: if the bytes are not free, the lease
-// takes its turn as a large one. After an error, which wraps ctx.Err(), the lease is unchanged.
+// cannot deadlock although they wait while they hold memory: if the bytes are not free, the request
+// is queued as a large one. After an error, which wraps ctx.Err(), the lease is unchanged.
 func (l *Limiter) Extend(ctx context.Context, pool Pool, lease *Lease, n int64) (err error) {
 	if n > lease.n {
 		*lease, err = l.pools[pool].acquire(ctx, request{n: n - lease.n, held: *lease}, nil)

@@ -19,7 +19,7 @@ const fixedCost = 12 << 20
 // Limiter divides the memory limit into pools and accounts. It is safe for concurrent use.
 type Limiter struct {
 	pools      [numPools]poolState
-	turn       largeTurn
+	overcommit overcommitLock
 	limit      int64
 	objects    Account
 	pinned     Account
@@ -27,8 +27,8 @@ type Limiter struct {
 	forwarding Account
 	retained   Account
 	groups     Account
-	holders    holderTree // of what ends with a connection
-	owned      holdings   // of what can outlive it
+	holders    holderTree // tracks memory that is released with a connection
+	owned      usageTable // tracks memory that can outlive a connection
 }
 
 // NewLimiter returns a limiter for limit bytes. Three quarters are divided 4:4:2:1:3 among PoolPublish,
@@ -40,14 +40,15 @@ func NewLimiter(limit int64) *Limiter {
 	rest := limit - limit/4
 	for pool, part := range [numPools]int64{4, 4, 2, 1, 3} {
 		l.pools[pool].id, l.pools[pool].holders, l.pools[pool].limit = Pool(pool), &l.holders, rest*part/14
-		l.pools[pool].turn = &l.turn
+		l.pools[pool].overcommit = &l.overcommit
 	}
 	l.objects.limit = min(max(rest-fixedCost, limit/8*3), limit/16*9)
 	l.objects.purpose = "connections, producers, consumers and loaded topics"
-	// One owner can fill eight ninths of an account, so this leaves it three eighths of objects.
+	// One owner can fill eight ninths of an account, so it can use three eighths of objects for metadata.
 	l.metadata.limit, l.metadata.purpose = l.objects.limit/64*27, "topics, namespaces, policies and open transactions"
-	// With the topics that this keeps loaded, pinned still has room, and so has the garbage collector.
-	l.forwarding.limit, l.forwarding.purpose = min(l.objects.limit/40*17, limit/16*3), "topics with an uplink route or a rule"
+	// This limit leaves room in pinned for the routed topics themselves, and room for the garbage collector.
+	l.forwarding.limit = min(l.objects.limit/40*17, limit/16*3)
+	l.forwarding.purpose = "topics with an uplink route or another built-in consumer"
 	l.pinned.limit, l.pinned.purpose = l.objects.limit/8*7, "metadata, MQTT sessions, retained messages and routed topics"
 	l.retained.limit, l.retained.purpose = l.objects.limit/2, KindRetained.String()
 	l.groups.limit, l.groups.purpose = l.objects.limit/4, KindGroups.String()
@@ -86,7 +87,7 @@ func (l *Limiter) Forwarding() *Account { return &l.forwarding }
 // Retained returns the part of Pinned that holds the index of retained MQTT messages.
 func (l *Limiter) Retained() *Account { return &l.retained }
 
-// Groups returns the part of Objects that holds Kafka consumer groups.
+// Groups returns the part of Objects that holds the consumer groups that a front end coordinates.
 func (l *Limiter) Groups() *Account { return &l.groups }
 
 // borrowed returns how much of the pool objects have borrowed: nothing while they use up to a third

@@ -5,14 +5,14 @@ import (
 	"sync/atomic"
 )
 
-// Overdraft lets the goroutines of one component exceed a pool, for work such as decompression. They hold
-// leases already, so they could deadlock if they waited for more. Two rules bound the excess: one of them
-// has the turn at a time, and no turn begins while the results of earlier turns keep more than a quarter
-// of the pool. It is safe for concurrent use.
+// Overdraft is a lock for the goroutines of one component that call Limiter.ForceAcquire for work such as
+// decompression. They hold leases already, so they could deadlock if they waited for more. It bounds the
+// excess over the pool's limit in two ways: one goroutine holds it at a time, and Begin waits while the
+// results of earlier work keep more than a quarter of the pool. It is safe for concurrent use.
 type Overdraft struct {
 	pool    *poolState
-	turn    gate
-	next    gate          // held by the caller of Begin that is next
+	lock    fifoMutex
+	next    fifoMutex     // held by the caller of Begin that is next
 	waiting atomic.Int64  // callers that wait in Begin
 	kept    atomic.Int64  // bytes
 	repaid  chan struct{} // capacity one; signaled when kept falls
@@ -20,13 +20,13 @@ type Overdraft struct {
 
 // NewOverdraft returns an overdraft of the pool.
 func (l *Limiter) NewOverdraft(pool Pool) *Overdraft {
-	return &Overdraft{pool: &l.pools[pool], turn: make(gate, 1), next: make(gate, 1), repaid: make(chan struct{}, 1)}
+	return &Overdraft{pool: &l.pools[pool], lock: make(fifoMutex, 1), next: make(fifoMutex, 1), repaid: make(chan struct{}, 1)}
 }
 
-// gate is a mutex whose waiters are served in order and can give up. Its capacity is one.
-type gate chan struct{}
+// fifoMutex is a mutex whose waiters are served in order and can give up. Its capacity is one.
+type fifoMutex chan struct{}
 
-func (g gate) acquire(ctx context.Context) error {
+func (g fifoMutex) acquire(ctx context.Context) error {
 	select {
 	case g <- struct{}{}:
 		return nil
@@ -35,9 +35,9 @@ func (g gate) acquire(ctx context.Context) error {
 	}
 }
 
-func (g gate) release() { <-g }
+func (g fifoMutex) release() { <-g }
 
-// Begin blocks until the overdraft is not Full and the caller has the turn, or returns the cause of ctx.
+// Begin blocks until the overdraft is not Full and the caller holds the lock, or returns the cause of ctx.
 // The caller must call End.
 func (o *Overdraft) Begin(ctx context.Context) error {
 	o.waiting.Add(1)
@@ -47,7 +47,7 @@ func (o *Overdraft) Begin(ctx context.Context) error {
 	}
 	defer o.next.release()
 	for {
-		if err := o.turn.acquire(ctx); err != nil || !o.Full() {
+		if err := o.lock.acquire(ctx); err != nil || !o.Full() {
 			return err
 		}
 		o.End()
@@ -59,44 +59,37 @@ func (o *Overdraft) Begin(ctx context.Context) error {
 	}
 }
 
-// BeginScratch is like Begin for work that keeps nothing after its turn. It does not wait while the
+// BeginScratch is like Begin for work that keeps nothing after End. It does not wait while the
 // overdraft is Full.
-func (o *Overdraft) BeginScratch(ctx context.Context) error { return o.turn.acquire(ctx) }
+func (o *Overdraft) BeginScratch(ctx context.Context) error { return o.lock.acquire(ctx) }
 
 // TryBeginScratch is like BeginScratch, but returns false instead of blocking.
 func (o *Overdraft) TryBeginScratch() bool {
 	select {
-	case o.turn <- struct{}{}:
+	case o.lock <- struct{}{}:
 		return true
 	default:
 		return false
 	}
 }
 
-// End ends the turn. Any goroutine may call it.
-func (o *Overdraft) End() { o.turn.release() }
+// End releases the lock. Any goroutine may call it.
+func (o *Overdraft) End() { o.lock.release() }
 
-// Acquire reserves n bytes without blocking, even above the pool's limit. The lease may grow by GrowTo.
-// The caller must have the turn.
-func (o *Overdraft) Acquire(n int64) Lease {
-	lease := Lease{pool: o.pool}
-	lease.GrowTo(n)
-	return lease
-}
-
-// Scratch combines BeginScratch and Acquire. The caller must call end, which releases the bytes and the turn.
+// Scratch calls BeginScratch and reserves n bytes. The caller must call end, which releases the bytes and the lock.
 func (o *Overdraft) Scratch(ctx context.Context, n int64) (end func(), err error) {
 	if err := o.BeginScratch(ctx); err != nil {
 		return nil, err
 	}
-	lease := o.Acquire(n)
+	lease := Lease{pool: o.pool}
+	lease.GrowTo(n)
 	return func() {
 		lease.Release()
 		o.End()
 	}, nil
 }
 
-// Keep records that n leased bytes outlast the caller's turn, until they are passed to Repay.
+// Keep records that n leased bytes stay in use after End, until they are passed to Repay.
 func (o *Overdraft) Keep(n int64) { o.kept.Add(n) }
 
 // KeepIfOverdrawn calls Keep only if the pool is above its capacity, and returns the bytes to repay.

@@ -67,16 +67,16 @@ func (k Kind) String() string {
 	return [numKinds]string{
 		KindTopics: "topics", KindSubscriptions: "subscriptions", KindCatalog: "tenants, namespaces and policies",
 		KindTransactions: "open transactions", KindSessions: "persistent MQTT sessions and their wills",
-		KindRetained: "retained MQTT messages", KindGroups: "Kafka consumer groups",
+		KindRetained: "retained MQTT messages", KindGroups: "consumer groups",
 	}[k]
 }
 
-// marginDivisor sets the part of each of its holdings that an owner must leave free for others.
+// marginDivisor sets the fraction of its usage that an owner must leave free for others.
 const marginDivisor = 32
 
-// holdings records how much of one resource each kind, role, host and owner holds. It is safe for
+// usageTable records how much of one resource each kind, role, host and owner holds. It is safe for
 // concurrent use, and every operation takes constant time.
-type holdings struct {
+type usageTable struct {
 	mu           sync.Mutex // leaf lock
 	kinds        [numKinds]int64
 	roles, hosts tally[string]
@@ -86,7 +86,7 @@ type holdings struct {
 // tally holds an amount for each key other than the zero value.
 type tally[K comparable] struct {
 	amounts map[K]int64
-	peak    int // for ShrinkMap
+	peak    int // the state of ShrinkMap
 	// largest is the key with the largest amount, unless that amount has fallen since the others
 	// last changed.
 	largest K
@@ -110,7 +110,7 @@ func (t *tally[K]) add(key K, n int64) {
 	}
 }
 
-func (h *holdings) add(o *Owner, kind Kind, n int64) {
+func (h *usageTable) add(o *Owner, kind Kind, n int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.kinds[kind] += n
@@ -121,12 +121,12 @@ func (h *holdings) add(o *Owner, kind Kind, n int64) {
 	}
 }
 
-// standing is what an owner's kind, role and host and the owner itself hold. Those that are not
-// known hold nothing.
-type standing struct{ kind, role, host, own int64 }
+// ownerUsage is the usage of an owner's kind, of its role, of its host and of the owner itself. The usage
+// of an unknown role or host is zero.
+type ownerUsage struct{ kind, role, host, own int64 }
 
-// with returns the standing that o would have with n more.
-func (h *holdings) with(o *Owner, kind Kind, n int64) (s standing) {
+// usageWith returns the usage that o would have after adding n.
+func (h *usageTable) usageWith(o *Owner, kind Kind, n int64) (s ownerUsage) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if kind != noKind {
@@ -145,11 +145,11 @@ func (h *holdings) with(o *Owner, kind Kind, n int64) (s standing) {
 	return s
 }
 
-// margin returns how much must stay free of a resource of which used is in use. An owner that
-// differs from a large holder in any one respect needs a smaller margin, and so still finds room.
-// Each holding counts as its geometric mean with used, so that a second and a third large holder, who
-// get only what the first has left, do not leave next to nothing.
-func (s standing) margin(used int64) int64 {
+// margin returns how much of a resource must stay free, given its total usage. An owner that differs
+// from a large one in kind, role, host or connection needs a smaller margin, and so still finds room.
+// Each term is a geometric mean with used. With a plain sum, a second and a third large owner, which
+// get only what the first has left, would leave almost nothing free.
+func (s ownerUsage) margin(used int64) int64 {
 	var sum float64
 	for _, held := range []int64{s.kind, s.role, s.host, s.own} {
 		sum += math.Sqrt(float64(max(min(held, used), 0)) * float64(used))
@@ -158,7 +158,7 @@ func (s standing) margin(used int64) int64 {
 }
 
 // largestKind returns the kind that holds the most, and that amount.
-func (h *holdings) largestKind() (kind Kind, n int64) {
+func (h *usageTable) largestKind() (kind Kind, n int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for k, amount := range h.kinds {
@@ -170,7 +170,7 @@ func (h *holdings) largestKind() (kind Kind, n int64) {
 }
 
 // describeLargest names the largest role and host with their amounts, or returns "".
-func (h *holdings) describeLargest(format func(int64) string) string {
+func (h *usageTable) describeLargest(format func(int64) string) string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	role, host := h.roles.largest, h.hosts.largest
@@ -193,7 +193,7 @@ type Quota struct {
 
 	mu   sync.Mutex // before held.mu
 	used int64
-	held holdings
+	held usageTable
 }
 
 // NewQuota returns an unused quota of limit units.
@@ -204,7 +204,7 @@ func (q *Quota) Fits(o *Owner, n int64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	used := q.used + n
-	return used+q.held.with(o, noKind, n).margin(used) <= q.limit
+	return used+q.held.usageWith(o, noKind, n).margin(used) <= q.limit
 }
 
 // Add records that o holds n more units, without a check. n may be negative.

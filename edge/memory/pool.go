@@ -10,35 +10,35 @@ import (
 
 // poolState decides which requests for a Pool are granted. The package documentation has the rules.
 type poolState struct {
-	id      Pool
-	limit   int64
-	objects *Account // borrows from this pool; may be nil
-	holders *holderTree
-	turn    *largeTurn
+	id         Pool
+	limit      int64
+	objects    *Account // borrows from this pool; may be nil
+	holders    *holderTree
+	overcommit *overcommitLock
 	// hasReserve is set for the pools whose leases a slow client can hold. The others grant a request
 	// that does not fit only while they are unused.
 	hasReserve bool
 
-	mu        sync.Mutex // precedes holders.mu
-	used      int64
-	large     int64     // the part of used that large leases hold
-	extending int64     // the part of large whose owners wait for more
-	waiters   []*waiter // in the order in which they are served
-	timer     *time.Timer
-	hadTurn   bool // it has taken the largeTurn and not ended it
+	mu             sync.Mutex // precedes holders.mu
+	used           int64
+	large          int64     // the part of used that large leases hold
+	extending      int64     // the part of large whose owners wait for more
+	waiters        []*waiter // they are served in this order
+	timer          *time.Timer
+	overcommitting bool // it has taken the overcommitLock and not released it
 
 	transfers    []*Transfer // those that hold bytes
 	transferring int64       // their sum
 	slow         int64       // the part of transferring that slow transfers hold
-	largestSlow  *Transfer   // as of the last review; may be nil
+	largestSlow  *Transfer   // the last review found it; may be nil
 }
 
 // request asks for n more bytes.
 type request struct {
 	n          int64
-	held       Lease     // which the bytes are added to
-	client     *Client   // whose pace decides when they are released, or nil
-	transfer   *Transfer // of that client, which gets the bytes; may be nil
+	held       Lease     // the lease that the bytes are added to
+	client     *Client   // the client whose speed decides when they are released, or nil
+	transfer   *Transfer // that client's transfer, which gets the bytes; may be nil
 	cannotWait bool
 	large      bool
 	rank       rank
@@ -101,10 +101,11 @@ func (st *poolState) tryGrantLocked(r *request) (Lease, bool) {
 		st.rankLocked(r)
 	}
 	precedes := func(w *waiter) bool { return w.large == r.large && w.rank <= r.rank && st.isEligible(&w.request) }
-	if !st.isEligible(r) || !st.fits(r) || !st.isTiny(r) && slices.ContainsFunc(st.waiters, precedes) {
+	if !st.isEligible(r) || !st.fits(r) {
 		return Lease{}, false
 	}
-	if !st.takeTurnLocked(r) {
+	mustQueue := !st.isTiny(r) && slices.ContainsFunc(st.waiters, precedes)
+	if mustQueue || !st.tryOvercommitLocked(r) {
 		return Lease{}, false
 	}
 	return st.grantLocked(r), true
@@ -209,7 +210,7 @@ func (st *poolState) replaceLocked(old, next Lease) {
 
 // grantWaitersLocked grants the waiting requests that fit, in order within each size class.
 func (st *poolState) grantWaitersLocked() {
-	st.endTurnLocked()
+	st.endOvercommitLocked()
 	var largeWaits, smallWaits bool
 	st.waiters = slices.DeleteFunc(st.waiters, func(w *waiter) bool {
 		r, classWaits := &w.request, &smallWaits
@@ -219,8 +220,8 @@ func (st *poolState) grantWaitersLocked() {
 		eligible := st.isEligible(r)
 		isNext := eligible && (!*classWaits || st.isTiny(r))
 		switch {
-		case isNext && st.fits(r) && st.takeTurnLocked(r):
-		case r.held.n > 0 && st.mayOverdraw(r) && st.takeTurnLocked(r): // the others may wait for the memory that it holds
+		case isNext && st.fits(r) && st.tryOvercommitLocked(r):
+		case r.held.n > 0 && st.mayOverdraw(r) && st.tryOvercommitLocked(r): // the others may wait for the memory that it holds
 			r.large = true
 		default:
 			*classWaits = *classWaits || eligible

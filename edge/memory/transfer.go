@@ -14,8 +14,8 @@ const (
 	maxLead, maxLag = time.Second, 500 * time.Millisecond
 	// slowAfter is the time within which a transfer must move as many bytes as it holds, or it is slow.
 	slowAfter = 250 * time.Millisecond
-	// patience is how long a request waits before clients are evicted for it.
-	patience = 300 * time.Millisecond
+	// evictAfter is how long a request waits before clients are evicted for it.
+	evictAfter = 300 * time.Millisecond
 	// reviewInterval is the time between reviews of a pool while requests wait.
 	reviewInterval = 100 * time.Millisecond
 	// smallTransfer is the size in bytes up to which a transfer is no reason to evict its client.
@@ -31,8 +31,8 @@ type Transfer struct {
 
 	// Guarded by pool.mu.
 	bytes  int64
-	index  int       // in pool.transfers, if bytes is positive
-	due    time.Time // until when the client has kept up with MinRate
+	index  int       // its index in pool.transfers, if bytes is positive
+	due    time.Time // the client has kept up with MinRate until this time
 	since  time.Time // when moved was zero
 	moved  int64
 	slow   bool
@@ -113,14 +113,14 @@ func (t *Transfer) setSlowLocked(slow bool) {
 
 func (t *Transfer) isStalled(now time.Time) bool { return !t.paused && now.Sub(t.due) > maxLag }
 
-// rank orders the requests for a pool by the outermost level of the tree at which they have a rival.
+// rank orders the requests for a pool by the outermost level of the tree at which they have a dominant holder.
 type rank int
 
 const (
-	rankRole rank = iota // also for the broker's own requests
+	rankRole rank = iota // the broker's own requests have this rank too
 	rankHost
 	rankConnection
-	rankLargest // without a rival
+	rankLargest // the request has no dominant holder
 )
 
 func (st *poolState) rankLocked(r *request) {
@@ -129,12 +129,12 @@ func (st *poolState) rankLocked(r *request) {
 	}
 	st.holders.mu.Lock()
 	defer st.holders.mu.Unlock()
-	switch rival := r.client.node.rival(resource(st.id), r.n); {
-	case rival == nil:
+	switch dominant := r.client.node.dominantHolder(resource(st.id), r.n); {
+	case dominant == nil:
 		r.rank = rankLargest
-	case rival.client != nil:
+	case dominant.client != nil:
 		r.rank = rankConnection
-	case rival.parent == &st.holders.root:
+	case dominant.parent == &st.holders.root:
 		r.rank = rankRole
 	default:
 		r.rank = rankHost
@@ -186,12 +186,12 @@ func (st *poolState) sortWaitersLocked() {
 }
 
 // evictForLocked evicts clients for the waiters of one size class, if transfers are what they wait
-// for: first those that have stalled, and then slow ones of the first waiter's rival role or host.
+// for: first those that have stalled, and then slow ones of the role or host that dominates the first waiter.
 func (st *poolState) evictForLocked(large bool, now time.Time) (evicted evictions) {
 	var first *waiter
 	var wanted int64
 	for _, w := range st.waiters {
-		if w.large == large && now.Sub(w.since) >= patience {
+		if w.large == large && now.Sub(w.since) >= evictAfter {
 			first, wanted = cmp.Or(first, w), wanted+w.n
 		}
 	}
@@ -229,10 +229,10 @@ func (st *poolState) evictForLocked(large bool, now time.Time) (evicted eviction
 		return evicted
 	}
 	// A small request has the reserve, so no large transfer is evicted for it. A large one passes the largest.
-	rival := first.client.node.rival(r, first.n)
+	dominant := first.client.node.dominantHolder(r, first.n)
 	for _, t := range candidates {
-		isInTheWay := (t.slow || t.paused) && st.isLarge(t.bytes) == large && (!large || t != st.largestSlow)
-		if tree.evicted[r] < first.n && isInTheWay && t.client.node.isBelow(rival) {
+		blocksRequest := (t.slow || t.paused) && st.isLarge(t.bytes) == large && (!large || t != st.largestSlow)
+		if tree.evicted[r] < first.n && blocksRequest && t.client.node.isBelow(dominant) {
 			evict(t, "was slow, and its role or host held the largest share")
 		}
 	}

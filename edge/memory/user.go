@@ -3,8 +3,8 @@ package memory
 import "container/list"
 
 // User records that a producer, consumer or reader of a connection keeps a topic loaded. Unless the
-// topic is pinned, the connection that has used it longest is taken to hold its users' part of the topic's
-// memory, so that it cannot hold large topics with small objects. The zero value records nothing.
+// topic is pinned, the connection that has used it longest is charged its share of the topic's
+// memory, so that a client cannot keep large topics loaded with small objects. The zero value records nothing.
 type User struct {
 	account *Account
 	element *list.Element
@@ -15,7 +15,7 @@ type userList struct {
 	all        list.List // the *Client of each User, oldest first
 	oldest     *Client   // the one that has had users for the longest time, or nil
 	ofOldest   int64     // the users that it has
-	attributed int64     // the bytes that it is taken to hold
+	attributed int64     // the bytes that are attributed to it
 }
 
 // AddUser adds the connection of o, if it has one, to the users of a topic's account. The caller must
@@ -73,7 +73,7 @@ func (a *Account) countUserLocked(c *Client, delta int64) {
 	}
 }
 
-// attributeLocked brings the bytes that the oldest connection is taken to hold up to date.
+// attributeLocked updates the bytes that are attributed to the oldest connection.
 func (a *Account) attributeLocked() {
 	users := a.users
 	if users == nil {

@@ -14,7 +14,7 @@ import (
 // Pattern matches topic names. A * matches and captures one or more characters within the tenant,
 // namespace or topic.
 type Pattern struct {
-	tenant, namespace, local string // as written
+	tenant, namespace, local string // the parts of the pattern's text
 	glob                     string // tenant/namespace/topic
 	stars                    int
 }
@@ -25,7 +25,8 @@ type Pattern struct {
 func Parse(s string) (Pattern, error) {
 	switch {
 	case hasMQTTWildcard(s):
-		return Pattern{}, fmt.Errorf("%q: # and + are MQTT wildcards, but this names topics of the broker: use *, or the topic in which MQTT messages are stored (mqtt.topic, mqtt.mappings)", s)
+		return Pattern{}, fmt.Errorf("%q: # and + are MQTT wildcards, but this names topics of the broker: use *, "+
+			"or the topic in which MQTT messages are stored (mqtt.topic, mqtt.mappings)", s)
 	case strings.ContainsAny(s, "{}"):
 		return Pattern{}, fmt.Errorf("%q: unknown placeholder: write the name, or use * for any text", s)
 	case strings.ContainsAny(s, `?[]|^$\,`) || s != strings.TrimSpace(s) || hasRegexpStar(s):
@@ -57,7 +58,8 @@ func hasMQTTWildcard(s string) bool {
 		return i >= 0 && i < len(s) && (unicode.IsLetter(rune(s[i])) || unicode.IsDigit(rune(s[i])))
 	}
 	for i, r := range s {
-		if (r == '#' || r == '+') && (!isWord(i-1) || !isWord(i+1)) {
+		inWord := isWord(i-1) && isWord(i+1)
+		if (r == '#' || r == '+') && !inWord {
 			return true
 		}
 	}
@@ -154,7 +156,7 @@ type Template struct {
 
 type token struct {
 	text string
-	name string // of a placeholder, "" for fixed text
+	name string // the placeholder's name, or "" for fixed text
 }
 
 // ParseTemplate parses s and checks that it can expand to a valid topic name for the topics that

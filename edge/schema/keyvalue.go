@@ -39,7 +39,8 @@ func cutPart(data []byte) (part, rest []byte, ok bool) {
 		return nil, nil, false
 	}
 	n := uint64(binary.BigEndian.Uint32(data))
-	if data = data[4:]; n > uint64(len(data)) {
+	data = data[4:]
+	if n > uint64(len(data)) {
 		return nil, nil, false
 	}
 	return data[:n], data[n:], true

@@ -53,7 +53,8 @@ func rootMessage(data []byte) (string, error) {
 	path := strings.TrimPrefix(strings.TrimPrefix(d.Type, stringField(root, fieldFilePackage)), ".")
 	message, number := root, protowire.Number(fieldFileMessage)
 	for name := range strings.SplitSeq(path, ".") {
-		if message = findMessage(message, number, name); message == nil {
+		message = findMessage(message, number, name)
+		if message == nil {
 			return "", invalid("protobuf root message descriptor is null: %.80q is not in file %.80q", d.Type, d.File)
 		}
 		number = fieldMessageNested

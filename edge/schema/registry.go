@@ -39,7 +39,7 @@ type Registry struct {
 	writeMu sync.Mutex    // serializes changes, and is held until they are durable
 	quota   *memory.Quota // the stored bytes of all topics
 
-	stored map[string]storedValue // by key; guarded by writeMu
+	stored map[string]storedValue // the size of each stored key; writeMu guards it
 }
 
 // storedValue describes the stored versions of a topic. They count against the owner who has added the last.
@@ -125,16 +125,9 @@ func (r *Registry) withVersions(ctx context.Context, name edge.TopicName, fn fun
 
 // readVersions reads all versions of a topic's schema from the store.
 func (r *Registry) readVersions(base edge.TopicName) (list []edge.Schema, err error) {
-	key := keySchema + base.String()
-	var decodeErr error
-	err = r.cfg.Store.ScanValues(key, func(found string, value []byte) bool {
-		if found == key { // the scan also matches longer keys
-			decodeErr = json.Unmarshal(value, &list)
-		}
-		return false
-	})
-	if err == nil && decodeErr != nil {
-		err = decodeErr
+	value, err := edge.GetValue(r.cfg.Store, keySchema+base.String())
+	if value != nil {
+		err = json.Unmarshal(value, &list)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: read schemas of %s: %w", edge.ErrStorage, base, err)
@@ -157,10 +150,12 @@ func liveVersions(list []edge.Schema) (live []edge.Schema, first int64) {
 func (r *Registry) Get(ctx context.Context, name edge.TopicName, version int64) (s edge.Schema, at int64, err error) {
 	err = r.withVersions(ctx, name, func(list []edge.Schema) error {
 		latest := int64(len(list)) - 1
-		if at = version; version < 0 {
+		at = version
+		if version < 0 {
 			at = latest
 		}
-		if at < 0 || at > latest || version >= 0 && list[at].Deleted {
+		exists := at >= 0 && at <= latest
+		if !exists || version >= 0 && list[at].Deleted {
 			return fmt.Errorf("%w: %s", edge.ErrSchemaNotFound, name)
 		}
 		s = list[at]
@@ -329,7 +324,8 @@ func (r *Registry) RegisterProducer(ctx context.Context, name edge.TopicName, s 
 	}
 	live, _, err := r.History(ctx, name)
 	if err == nil && len(live) > 0 {
-		err = fmt.Errorf("%w: Producers cannot connect or send message without a schema to topics with a schema when SchemaValidationEnforced is enabled", edge.ErrIncompatibleSchema)
+		err = fmt.Errorf("%w: Producers cannot connect or send message without a schema to topics with a schema when "+
+			"SchemaValidationEnforced is enabled", edge.ErrIncompatibleSchema)
 	}
 	return -1, err
 }

@@ -20,7 +20,7 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 	s.noteTime(&c.lastAck, &s.lastAck)
 	s.mu.Lock()
 	s.ackedAt = time.Now()
-	if s.closed != nil || s.fenced != nil || c.removed {
+	if !s.acceptsLocked(c) {
 		s.mu.Unlock()
 		if done != nil {
 			done(edge.ErrClosed)
@@ -111,7 +111,7 @@ func (s *Subscription) afterAckLocked(bounds *dispatch.Bounds, changed bool) boo
 	return s.pauses.reason.EndsWithAck() || s.dispatcher.Unblocked()
 }
 
-// Attachment returns the state that the uplink or a rule stores with the cursor, or nil if there is none.
+// Attachment returns the state that a system consumer stores with the cursor, or nil if there is none.
 func (c *Consumer) Attachment() []byte {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
@@ -125,7 +125,7 @@ func (c *Consumer) Attachment() []byte {
 func (c *Consumer) SaveAttachment(attachment []byte, next uint64, upTo *edge.Position, done func(error)) {
 	s := c.sub
 	s.mu.Lock()
-	if s.closed != nil || s.fenced != nil || c.removed {
+	if !s.acceptsLocked(c) {
 		s.mu.Unlock()
 		if done != nil {
 			done(edge.ErrClosed)
@@ -190,8 +190,7 @@ func (s *Subscription) ackExceedsLocked(bounds *dispatch.Bounds, p edge.Position
 func (s *Subscription) disconnectAfterRefusedAckLocked(c *Consumer, err error) {
 	s.topic.env.logLimiter.Warn(s.topic.name.String(), "acknowledgement refused; closing the consumer so that its messages are redelivered",
 		"topic", s.topic.name.String(), "subscription", s.name, "peer", c.peer.Address(), "err", err)
-	s.removeConsumerLocked(c)
-	c.receiver.Closed(err)
+	s.disconnectLocked(c, err)
 }
 
 // Redeliver requests the redelivery of unacknowledged entries. On Shared and Key_Shared
@@ -201,7 +200,7 @@ func (s *Subscription) disconnectAfterRefusedAckLocked(c *Consumer, err error) {
 func (c *Consumer) Redeliver(ids []edge.Position, epoch int64) {
 	s := c.sub
 	s.mu.Lock()
-	if c.removed || s.closed != nil || s.fenced != nil {
+	if !s.acceptsLocked(c) {
 		s.mu.Unlock()
 		return
 	}

@@ -40,7 +40,7 @@ func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bo
 // backlog returns the entries that the durable subscriptions hold.
 func (re *Retention) backlog() edge.Backlog {
 	held := edge.NoBacklog()
-	for _, s := range *re.topic.subs.snapshot.Load() {
+	for _, s := range re.topic.subs.all() {
 		if end := s.end.Load(); end != nil {
 			held.Add(*s.markDelete.Load(), *end)
 		} else if s.durable {
@@ -60,7 +60,7 @@ func (re *Retention) BacklogBytes() int64 {
 // producer, because none adds to it.
 func (re *Retention) growingBytes() int64 {
 	ledgers := re.topic.log.Ledgers()
-	return ledgers.BytesBetween(minDurableMarkDelete(*re.topic.subs.snapshot.Load(), ledgers), ledgers.End())
+	return ledgers.BytesBetween(minDurableMarkDelete(re.topic.subs.all(), ledgers), ledgers.End())
 }
 
 // exceedsAge reports whether the oldest unacknowledged entry exceeds the age quota. It reads from
@@ -187,7 +187,7 @@ func (re *Retention) dropOlderThan(ms int64) {
 // subscription, and returns the actual number. It logs warning if it drops any entry.
 func (re *Retention) DropOldest(bytes int64, warning string) int64 {
 	ledgers := re.topic.log.Ledgers()
-	subs := *re.topic.subs.snapshot.Load()
+	subs := re.topic.subs.all()
 	held := re.backlog() // non-durable subscriptions do not count toward the quota
 	from := edge.Min(held.Start(), ledgers.End())
 	upTo := ledgers.PositionAfterBytes(from, bytes)

@@ -23,7 +23,8 @@ func (t *Topic) Compaction() edge.CompactionStatus { return t.compactor.Status()
 // creates the compaction subscription, which keeps that data from being trimmed.
 func (t *Topic) compactIfDue(now time.Time) {
 	threshold := t.policies.Load().CompactionThreshold
-	if threshold == nil || *threshold <= 0 || !t.name.IsPersistent() || !t.compactor.CanAutoStart(now) {
+	enabled := threshold != nil && *threshold > 0 && t.name.IsPersistent()
+	if !enabled || !t.compactor.CanAutoStart(now) {
 		return
 	}
 	t.mu.Lock()
@@ -107,7 +108,7 @@ func (c compactionSource) OpenCursor(ctx context.Context) (compaction.SaveFunc, 
 		if s.closed != nil {
 			return s.closed
 		}
-		s.subType, s.typed = edge.Exclusive, s.typed || len(s.consumers) == 0 // as Pulsar's compactor does
+		s.subType, s.typed = edge.Exclusive, s.typed || len(s.consumers) == 0 // Pulsar's compactor does the same
 		s.switchCompactedLocked(state, done)
 		return nil
 	}, nil
@@ -122,16 +123,9 @@ func (c compactionSource) IfOpen(fn func() error) error {
 	return fn()
 }
 
-func (c compactionSource) CountLost(n int64) {
-	c.t.counts.lost.Add(n)
-	c.t.env.counts.lost.Add(n)
-}
+func (c compactionSource) CountLost(n int64) { c.t.env.counts.lost.Add(n) }
 
-func (c compactionSource) WakeReaders() {
-	for _, s := range *c.t.subs.snapshot.Load() {
-		s.wake()
-	}
-}
+func (c compactionSource) WakeReaders() { c.t.subs.wakeAll() }
 
 // A consumer with ReadCompacted reads the compacted ledger up to the compaction horizon, and the
 // topic's log after it. Entries that compaction removed count as acknowledged once the read
@@ -243,7 +237,8 @@ func (c *compactedReader) ackLocked(bounds *dispatch.Bounds, parts []edge.AckID,
 	}
 	for i := range parts {
 		p := parts[i].Position
-		if p.Ledger >= 0 && (cumulative || !bounds.Ledgers.Start().Less(p) && parts[i].AckSet == nil) {
+		wholeTrimmedEntry := !bounds.Ledgers.Start().Less(p) && parts[i].AckSet == nil
+		if p.Ledger >= 0 && (cumulative || wholeTrimmedEntry) {
 			c.cursor.Ack(p, cumulative)
 			acked = true
 		}
@@ -282,7 +277,8 @@ func (c *compactedReader) adjustLastIDLocked(id *edge.LastID) {
 		}
 	}
 	if c.cursor != nil {
-		if id.MarkDelete = c.cursor.MarkDelete(); id.MarkDelete == edge.Earliest {
+		id.MarkDelete = c.cursor.MarkDelete()
+		if id.MarkDelete == edge.Earliest {
 			id.MarkDelete = st.First.Before()
 		}
 	}

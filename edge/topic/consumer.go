@@ -3,6 +3,7 @@ package topic
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -127,7 +128,9 @@ func (ss *SubscriptionSet) findOrCreate(ctx context.Context, o *edge.SubscribeOp
 		return nil, false, nil, ss.topic.closed
 	}
 	ss.topic.lastUsed = time.Now()
-	if limit := ss.topic.policies.Load().Consumers; !o.System && limit != nil && *limit > 0 && ss.consumerCountLocked() >= int(*limit) {
+	limit := ss.topic.policies.Load().Consumers
+	limited := !o.System && limit != nil && *limit > 0
+	if limited && ss.consumerCountLocked() >= int(*limit) {
 		ss.topic.noteLimit("maxConsumersPerTopic")
 		return nil, false, nil, edge.WithHint(edge.ErrConsumerBusy, "Topic reached max consumers limit")
 	}
@@ -135,7 +138,8 @@ func (ss *SubscriptionSet) findOrCreate(ctx context.Context, o *edge.SubscribeOp
 	if err != nil {
 		return nil, false, nil, err
 	}
-	if s = ss.byName[o.Name]; s == nil {
+	s = ss.byName[o.Name]
+	if s == nil {
 		if s, err = ss.createLocked(ctx, o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
 			return nil, false, nil, err
 		}
@@ -194,9 +198,6 @@ func (ss *SubscriptionSet) followedLocked(name string) (*Subscription, error) {
 	}
 	return nil, fmt.Errorf("%w: cannot follow subscription %s", edge.ErrSubscriptionNotFound, name)
 }
-
-// Subscription returns the consumer's subscription.
-func (c *Consumer) Subscription() *Subscription { return c.sub }
 
 // Topic returns the consumer's topic.
 func (c *Consumer) Topic() *Topic { return c.sub.topic }
@@ -258,25 +259,15 @@ func (t *Topic) markUsed() {
 func (t *Topic) inUse() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if entries, _, _ := t.log.Ledgers().Totals(); entries > 0 || len(t.producers.byName)+len(t.producers.waiting) > 0 {
+	if entries, _, _ := t.log.Ledgers().Totals(); entries > 0 || t.producers.countLocked() > 0 {
 		return true
 	}
-	for _, s := range t.subs.byName {
-		if s.hasTypedConsumer() {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(t.subs.all(), (*Subscription).hasTypedConsumer)
 }
 
 // hasTypedConsumer reports whether any consumer requires a specific schema.
 func (s *Subscription) hasTypedConsumer() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, c := range s.consumers {
-		if !c.opts.AnySchema {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(s.consumers, func(c *Consumer) bool { return !c.opts.AnySchema })
 }

@@ -117,11 +117,11 @@ type Env struct {
 	cache    *entrycache.Cache[*Topic]
 
 	throttleQuota throttleQuota
-	diskFull      diskFullState
-	unstored      atomic.Int64  // see UnstoredBytes
-	stopping      atomic.Bool   // the front ends are about to close
-	nameCount     atomic.Int64  // number of generated producer names
-	joinCount     atomic.Uint64 // number of consumers that have joined, which orders them
+	diskFullAt    atomic.Pointer[time.Time] // the last rejected append; nil after a successful one
+	unstored      atomic.Int64              // see UnstoredBytes
+	stopping      atomic.Bool               // the front ends are about to close
+	nameCount     atomic.Int64              // number of generated producer names
+	joinCount     atomic.Uint64             // number of consumers that have joined, which orders them
 
 	counts       counters
 	archive      totalsArchive

@@ -241,7 +241,7 @@ func (x *Index) Read(ctx context.Context, from, to uint64, visit func(*edge.Entr
 	if err != nil {
 		return 0, err
 	}
-	var start, end boundary // of the last entry that was read
+	var start, end boundary // they enclose the last entry that was read
 	defer func() { x.remember(start, end) }()
 	for more := from < to; more; {
 		p, ok := ledgers.AtOrAfter(next)

@@ -10,7 +10,7 @@ import (
 // platform and include the share of the maps that hold the objects.
 const (
 	BaseBytes         = 1800
-	subscriptionBytes = 1600 // with the largest dispatcher
+	subscriptionBytes = 1600 // includes the largest dispatcher
 )
 
 // storedPropertiesBytes also counts the copies that the store makes to save the properties.
@@ -20,13 +20,6 @@ func storedPropertiesBytes(m map[string]string) int64 { return 2 * memory.Proper
 func (t *Topic) Pin() { t.env.limiter.Pin(t.account) }
 
 func (t *Topic) isPinned() bool { return t.env.limiter.IsPinned(t.account) }
-
-// SetOwner makes o, the topic's creator, the owner of its properties and producer names.
-func (t *Topic) SetOwner(o *memory.Owner) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.memory.SetOwner(o)
-}
 
 // admitClient refuses a new client of t if memory.Account.AdmitUser does. It leaves room for n more
 // bytes if it can, and may wait while idle topics are unloaded.

@@ -82,7 +82,7 @@ func (t *Topic) deliverNonPersistent(e *edge.Entry) {
 	if e.Meta.Marker != 0 {
 		return
 	}
-	for _, s := range *t.subs.snapshot.Load() {
+	for _, s := range t.subs.all() {
 		if !s.deliverNonPersistent(e) {
 			t.counts.dropped.Add(int64(e.Meta.Messages))
 		}

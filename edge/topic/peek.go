@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math/bits"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/clock"
 	"wayside/edge/internal/async"
+	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )
@@ -105,7 +105,7 @@ const maxAnalyzed = 10_000
 // Backlog is the result of SubscriptionSet.Analyze.
 type Backlog struct {
 	Entries, Messages int64
-	First, Last       edge.Position // of the counted entries
+	First, Last       edge.Position // the range of the counted entries
 	Truncated         bool          // the scan stopped before the end of the backlog
 }
 
@@ -124,10 +124,12 @@ func (ss *SubscriptionSet) Analyze(ctx context.Context, name string, within edge
 		}
 		for _, r := range ranges {
 			err := ss.topic.log.Scan(r, func(p edge.Position, meta edge.EntryMetadata) bool {
-				if done = within.Last.Less(p); done {
+				done = within.Last.Less(p)
+				if done {
 					return false
 				}
-				if b.Truncated = b.Entries == maxAnalyzed || ctx.Err() != nil; b.Truncated {
+				b.Truncated = b.Entries == maxAnalyzed || ctx.Err() != nil
+				if b.Truncated {
 					return false
 				}
 				if b.Entries == 0 {
@@ -210,9 +212,7 @@ func (ss *SubscriptionSet) SetProperties(ctx context.Context, name string, prope
 // If the ledger has batches it reads the first unacknowledged entry, and falls back to the average
 // batch size if ctx ends first. Entries acknowledged out of order count with that average too.
 func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription string) int64 {
-	ss.topic.mu.Lock()
-	s := ss.byName[subscription]
-	ss.topic.mu.Unlock()
+	s := ss.find(subscription)
 	if s == nil {
 		return 0
 	}
@@ -220,10 +220,7 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 	ledgers := ss.topic.log.Ledgers().UpTo(s.cursor.End())
 	entries := s.cursor.Backlog(ledgers)
 	first, ok := s.cursor.FirstUnacked(ledgers)
-	var rest int64 // unacknowledged messages of a partly acknowledged first entry
-	for _, word := range s.cursor.AckSet(first) {
-		rest += int64(bits.OnesCount64(word))
-	}
+	rest := int64(cursor.AckSetLen(s.cursor.AckSet(first))) // unacknowledged messages of a partly acknowledged first entry
 	s.mu.Unlock()
 	if !ok || entries == 0 {
 		return entries
@@ -247,11 +244,8 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 // LargestBacklog returns BacklogMessages of the subscription with the most unacknowledged entries.
 func (ss *SubscriptionSet) LargestBacklog(ctx context.Context) int64 {
 	slowest, most := "", int64(0)
-	for _, s := range *ss.snapshot.Load() {
-		s.mu.Lock()
-		entries := s.cursor.Backlog(ss.topic.log.Ledgers())
-		s.mu.Unlock()
-		if entries > most {
+	for _, s := range ss.all() {
+		if _, entries, _ := s.progress(); entries > most {
 			slowest, most = s.name, entries
 		}
 	}
@@ -291,36 +285,27 @@ type entrySample struct {
 
 // sampleFirst describes the first unacknowledged entry, which is at p, or returns nil if it cannot
 // be read. It remembers the result, so that polling a stalled subscription does not read the disk.
+// It returns when ctx ends, even if the disk hangs, and only one such read runs at a time.
 func (s *Subscription) sampleFirst(ctx context.Context, p edge.Position) *entrySample {
 	if known := s.firstUnacked.Load(); known != nil && known.position == p {
 		return known
 	}
-	e, ok := s.topic.sampleEntry(ctx, p)
-	if !ok {
+	env := s.topic.env
+	select {
+	case env.sampling <- struct{}{}:
+	case <-ctx.Done():
+		return nil
+	}
+	var e edge.Entry
+	err := env.Tasks.RunDetached(ctx, func(context.Context) (err error) {
+		defer func() { <-env.sampling }()
+		e, err = s.topic.Entry(ctx, p)
+		return err
+	})
+	if err != nil {
 		return nil
 	}
 	sample := &entrySample{p, e.Index, e.Meta.Messages, clock.Timestamp{Wall: e.Meta.ReceiveTime, Up: e.Meta.ReceiveMono, Boot: e.Meta.Boot}}
 	s.firstUnacked.Store(sample)
 	return sample
-}
-
-// sampleEntry reads an entry for statistics. It returns when ctx ends, even if the disk hangs,
-// and only one such read runs at a time.
-func (t *Topic) sampleEntry(ctx context.Context, p edge.Position) (edge.Entry, bool) {
-	env := t.env
-	select {
-	case env.sampling <- struct{}{}:
-	case <-ctx.Done():
-		return edge.Entry{}, false
-	}
-	var e edge.Entry
-	err := env.Tasks.RunDetached(ctx, func(context.Context) (err error) {
-		defer func() { <-env.sampling }()
-		e, err = t.Entry(ctx, p)
-		return err
-	})
-	if err != nil {
-		return edge.Entry{}, false
-	}
-	return e, true
 }

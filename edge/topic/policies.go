@@ -18,7 +18,7 @@ func (t *Topic) ApplyPermissions() {
 		}
 	}
 	t.mu.Unlock()
-	for _, s := range *t.subs.snapshot.Load() {
+	for _, s := range t.subs.all() {
 		s.applyPermissions()
 	}
 }
@@ -35,8 +35,7 @@ func (s *Subscription) applyPermissions() {
 	had := len(s.consumers)
 	for _, c := range slices.Clone(s.consumers) {
 		if err := s.authorize(c); err != nil {
-			s.removeConsumerLocked(c)
-			c.receiver.Closed(err)
+			s.disconnectLocked(c, err)
 		}
 	}
 	left := len(s.consumers)
@@ -62,7 +61,7 @@ func (t *Topic) ApplyPolicies() {
 	t.applyPublishRate()
 	t.producers.applyEncryptionPolicy()
 	t.ApplyPermissions()
-	for _, s := range *t.subs.snapshot.Load() {
+	for _, s := range t.subs.all() {
 		s.applyPolicies()
 		s.wake() // a dispatch rate may have been lifted
 	}

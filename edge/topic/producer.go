@@ -74,8 +74,8 @@ func (p *Producer) Ready() bool {
 // peer of the role, which may still be alive, holds the name. After edge.ErrUnloaded, the caller must open the
 // topic again.
 func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, listener edge.ProducerListener, peer edge.Peer) (*Producer, error) {
-	if err := checkProducerName(&o); err != nil {
-		return nil, err
+	if !o.System && edge.IsInternalProducer(o.Name) {
+		return nil, edge.WithHint(edge.ErrNotAllowed, "Producer name %s is reserved for the broker: use another name", o.Name)
 	}
 	if err := t.retention.checkNewProducer(&o); err != nil {
 		return nil, err
@@ -85,7 +85,10 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, listene
 	} else if err := t.admitClient(memory.OwnerFrom(ctx), 0, "a producer"); err != nil {
 		return nil, err
 	}
-	p := &Producer{topic: t, opts: o, name: o.Name, listener: listener, peer: peer, connected: t.env.cfg.Clock(), schemaVersion: -1, epoch: -1, lastSequence: -1}
+	p := &Producer{
+		topic: t, opts: o, name: o.Name, listener: listener, peer: peer, connected: t.env.cfg.Clock(),
+		schemaVersion: -1, epoch: -1, lastSequence: -1,
+	}
 	if p.name == "" {
 		p.name = t.env.producerName()
 	}
@@ -233,7 +236,7 @@ func (p *Producer) checkMessageLocked(m *edge.Message) error {
 		return fmt.Errorf("%w: Only the broker writes transaction markers", edge.ErrNotAllowed)
 	}
 	// A marker is delivered to no subscription, so the uplink would never see it.
-	if m.Meta.Marker != 0 && slices.ContainsFunc(*t.subs.snapshot.Load(), (*Subscription).isForUplink) {
+	if m.Meta.Marker != 0 && slices.ContainsFunc(t.subs.all(), (*Subscription).isForUplink) {
 		return fmt.Errorf("%w: a message with marker_type cannot be forwarded from %s; publish it without", edge.ErrNotAllowed, t.name)
 	}
 	if m.Meta.InTxn {
@@ -250,7 +253,9 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 	p.bytesIn.Add(int64(len(e.Data)))
 	p.topic.counts.addIn(n, int64(len(e.Data)))
 	p.topic.env.counts.addIn(n, int64(len(e.Data)))
-	p.topic.env.diskFull.clear()
+	if p.topic.env.diskFullAt.Load() != nil {
+		p.topic.env.diskFullAt.Store(nil)
+	}
 	if observe := p.topic.env.cfg.OnStored; observe != nil && e.Meta.Marker == 0 {
 		data := e.Data
 		if e.Meta.InTxn {

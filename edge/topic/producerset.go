@@ -3,6 +3,8 @@ package topic
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"wayside/edge"
@@ -13,7 +15,7 @@ import (
 // producerSet holds the producers of a topic and enforces their access modes. Topic.mu guards it.
 type producerSet struct {
 	topic     *Topic
-	byName    map[string]*Producer // by Producer.key
+	byName    map[string]*Producer // the key is Producer.key
 	waiting   []*Producer          // waiting to become exclusive
 	exclusive *Producer            // the exclusive producer, or nil
 	failing   bool                 // an append has failed and Log.Recover is queued
@@ -105,7 +107,8 @@ func (ps *producerSet) persistEpoch(ctx context.Context, p *Producer) error {
 // promoteWaitingLocked makes the first waiting producer exclusive if the topic has no other
 // producer.
 func (ps *producerSet) promoteWaitingLocked() {
-	if ps.exclusive != nil || ps.topic.closed != nil || ps.topic.state.Terminated || len(ps.byName) > 0 {
+	taken := ps.exclusive != nil || len(ps.byName) > 0
+	if taken || ps.topic.closed != nil || ps.topic.state.Terminated {
 		return
 	}
 	for len(ps.waiting) > 0 {
@@ -149,7 +152,7 @@ func (ps *producerSet) checkOpenLocked() error {
 		return ps.topic.closed
 	case ps.topic.state.Terminated:
 		return fmt.Errorf("%w: %s", edge.ErrTerminated, ps.topic.name)
-	case len(ps.byName)+len(ps.waiting) >= catalog.EffectiveLimit(ps.topic.policies.Load().Producers, ps.topic.env.cfg.ProducersPerTopic):
+	case ps.countLocked() >= catalog.EffectiveLimit(ps.topic.policies.Load().Producers, ps.topic.env.cfg.ProducersPerTopic):
 		ps.topic.noteLimit("maxProducersPerTopic")
 		return edge.WithHint(edge.ErrProducerBusy, "Topic '%s' reached max producers limit", ps.topic.name)
 	}
@@ -255,7 +258,7 @@ func (ps *producerSet) onAppendFailed(cause error) {
 		ps.topic.mu.Unlock()
 	})
 	ps.topic.dedup.table.Rollback()
-	ps.logFailureLocked(len(ps.byName)+len(ps.waiting), cause)
+	ps.logFailureLocked(ps.countLocked(), cause)
 	ps.disconnectAllLocked(fmt.Errorf("%w: %w", edge.ErrStorage, cause))
 }
 
@@ -300,22 +303,16 @@ func (ps *producerSet) removeLocked(p *Producer) {
 		delete(ps.byName, p.key)
 		ps.byName = memory.ShrinkMap(ps.byName, &ps.topic.peaks.producers)
 	}
-	for i, q := range ps.waiting {
-		if q == p {
-			ps.waiting = append(ps.waiting[:i], ps.waiting[i+1:]...)
-			break
-		}
-	}
+	ps.waiting = slices.DeleteFunc(ps.waiting, func(q *Producer) bool { return q == p })
 	if ps.exclusive == p {
 		ps.exclusive = nil
 	}
 	ps.promoteWaitingLocked()
 }
 
+func (ps *producerSet) countLocked() int { return len(ps.byName) + len(ps.waiting) }
+
 func (ps *producerSet) allLocked() []*Producer {
-	all := make([]*Producer, 0, len(ps.byName)+len(ps.waiting))
-	for _, p := range ps.byName {
-		all = append(all, p)
-	}
+	all := slices.AppendSeq(make([]*Producer, 0, ps.countLocked()), maps.Values(ps.byName))
 	return append(all, ps.waiting...)
 }

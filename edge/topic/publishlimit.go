@@ -60,7 +60,8 @@ func (l *publishLimiter) throttle(p *Producer, m edge.Message, done func(edge.Re
 		return true
 	}
 	if len(l.queue) == 0 {
-		if l.bucket.Refill(time.Now()); l.bucket.Delay() == 0 {
+		l.bucket.Refill(time.Now())
+		if l.bucket.Delay() == 0 {
 			l.bucket.Consume(&m)
 			return false
 		}
@@ -106,8 +107,11 @@ func (l *publishLimiter) onTimer() {
 func (l *publishLimiter) release(all bool) {
 	l.bucket.Refill(time.Now())
 	n := 0
-	for ; len(l.queue) > 0 && (all || !l.queue[0].isMessage() || l.bucket.Delay() == 0); n++ {
+	for ; len(l.queue) > 0; n++ {
 		send := l.queue[0]
+		if !all && send.isMessage() && l.bucket.Delay() > 0 {
+			break
+		}
 		l.queue[0] = throttledSend{}
 		l.queue = l.queue[1:]
 		l.uncount(&send)
@@ -187,7 +191,8 @@ func (p *Producer) addExcessLocked(n int64) {
 			time.AfterFunc(0, func() { // the caller may hold t.mu
 				t.mu.Lock()
 				defer t.mu.Unlock()
-				t.env.logLimiter.Warn(t.name.String(), "closed a producer that exceeds its topic's publish rate, because others need its memory", "topic", t.name.String())
+				t.env.logLimiter.Warn(t.name.String(), "closed a producer that exceeds its topic's publish rate, because others need its memory",
+					"topic", t.name.String())
 				t.producers.disconnectLocked(p, fmt.Errorf("%w: %w", edge.ErrClosed, cause))
 			})
 		})

@@ -15,6 +15,7 @@ import (
 	"wayside/edge/internal/dispatch"
 	"wayside/edge/internal/ratelimit"
 	"wayside/edge/memory"
+	"wayside/edge/txn"
 )
 
 // readLoop drives a subscription's dispatcher: it asks for a plan, reads the planned entries with
@@ -39,7 +40,7 @@ type plannedRead struct {
 	compacted *compaction.Ledger // nil to read the topic
 	// readTo is set by a read of the compacted ledger: each entry up to it was returned or compacted away.
 	readTo edge.Position
-	client *memory.Client // on whose share the read counts, or nil
+	client *memory.Client // the connection whose share the read counts against, or nil
 }
 
 // memoryRetry is the retry delay while other subscriptions hold the memory that dispatch needs.
@@ -137,12 +138,14 @@ func (l *readLoop) planLocked(bounds *dispatch.Bounds, p *plannedRead) bool {
 	if compacted != nil {
 		bounds.CompactionHorizon = &compacted.State().Horizon
 	}
-	if p.Plan = s.dispatcher.Plan(bounds); p.Compacted {
+	p.Plan = s.dispatcher.Plan(bounds)
+	if p.Compacted {
 		p.compacted = compacted
 	}
 	s.pauses.reason = p.Paused
 	shouldRead := len(p.Ranges) > 0 && p.MaxEntries > 0 && l.limitRateLocked(bounds, p)
-	if s.pauses.reason == edge.NotPaused && len(p.Ranges) == 0 && p.MaxEntries > 0 && l.blockedByTransactionLocked(bounds) {
+	starved := len(p.Ranges) == 0 && p.MaxEntries > 0
+	if s.pauses.reason == edge.NotPaused && starved && l.blockedByTransactionLocked(bounds) {
 		s.pauses.reason = edge.PausedTransaction
 	}
 	if s.pauses.reason == edge.PausedPendingMemory || s.pauses.reason == edge.PausedAckMemory { // other subscriptions may free memory
@@ -213,7 +216,6 @@ func (l *readLoop) assignLocked(bounds *dispatch.Bounds, p *plannedRead, result 
 // skipLostLocked acknowledges ranges that are missing or corrupt.
 func (l *readLoop) skipLostLocked(bounds *dispatch.Bounds, lost []edge.Range) {
 	s := l.sub
-	s.topic.counts.lost.Add(int64(len(lost)))
 	s.topic.env.counts.lost.Add(int64(len(lost)))
 	s.topic.env.cfg.Logger.Warn("skipping missing or corrupt entries",
 		"topic", s.topic.name.String(), "subscription", s.name, "first", lost[0].First.String(),
@@ -253,14 +255,12 @@ func (s *Subscription) clientLocked() *memory.Client {
 // fetch returns the planned entries from the cache, or else from the log.
 func (l *readLoop) fetch(bounds *dispatch.Bounds, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
 	t, env := l.sub.topic, l.sub.topic.env
+	bytes := int64(dispatch.MaxReadBytes)
 	if p.compacted == nil {
 		if entries, bytes, ok := env.cache.Read(t, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes); ok {
 			lease, err := env.acquireRead(env.ctx, p.client, bytes)
 			return edge.ReadResult{Entries: entries}, lease, err
 		}
-	}
-	bytes := int64(dispatch.MaxReadBytes)
-	if p.compacted == nil {
 		bytes = t.estimateRead(env.ctx, bounds.Ledgers, p.Ranges, p.MaxEntries)
 	}
 	return env.read(env.ctx, p.client, bytes, func() (edge.ReadResult, error) { return l.readLog(p) })
@@ -291,7 +291,9 @@ func (env *Env) acquireRead(ctx context.Context, client *memory.Client, n int64)
 
 // read reserves the estimated bytes and calls readLog. Any excess is charged at once, so that further
 // readers wait. It holds no read slot while it waits for memory, which would delay smaller reads.
-func (env *Env) read(ctx context.Context, client *memory.Client, bytes int64, readLog func() (edge.ReadResult, error)) (result edge.ReadResult, lease memory.Lease, err error) {
+func (env *Env) read(
+	ctx context.Context, client *memory.Client, bytes int64, readLog func() (edge.ReadResult, error),
+) (result edge.ReadResult, lease memory.Lease, err error) {
 	if lease, err = env.acquireRead(ctx, client, bytes); err != nil {
 		return result, lease, err
 	}
@@ -385,7 +387,7 @@ const transactionLogDelay = 5 * time.Second
 // pauseTracker records, counts and logs why a subscription delivers no new messages. sub.mu guards it.
 type pauseTracker struct {
 	sub    *Subscription
-	reason edge.PauseReason // as of the last plan
+	reason edge.PauseReason // the result of the last plan
 	since  time.Time
 	logged bool
 }
@@ -411,7 +413,8 @@ func (p *pauseTracker) log(now time.Time) {
 // logLocked logs each pause once, and at most one per minute for a subscription.
 func (p *pauseTracker) logLocked(now time.Time) {
 	reason := p.currentLocked()
-	if reason == edge.NotPaused || p.logged || reason == edge.PausedTransaction && now.Sub(p.since) < transactionLogDelay {
+	inGracePeriod := reason == edge.PausedTransaction && now.Sub(p.since) < transactionLogDelay
+	if reason == edge.NotPaused || p.logged || inGracePeriod {
 		return
 	}
 	level := slog.LevelWarn
@@ -429,14 +432,9 @@ func (p *pauseTracker) currentLocked() edge.PauseReason {
 }
 
 // blockedByTransactionLocked reports whether an open transaction hides stored entries.
-func (l *readLoop) blockedByTransactionLocked(bounds *dispatch.Bounds) bool {
-	x := l.sub.topic.txns.buffer.Load()
-	if x == nil {
-		return false
-	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.buf.ReadLimit(bounds.Ledgers.End()).Less(bounds.Ledgers.End())
+func (l *readLoop) blockedByTransactionLocked(bounds *dispatch.Bounds) (blocked bool) {
+	l.sub.topic.txns.withBuffer(func(buf *txn.Buffer) { blocked = buf.ReadLimit(bounds.Ledgers.End()).Less(bounds.Ledgers.End()) })
+	return blocked
 }
 
 // logLimited logs a pause unless one was logged for the subscription within the last minute, and

@@ -36,8 +36,7 @@ func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consume
 	}
 	s.fenced = make(chan struct{})
 	for _, c := range s.consumersToDisconnectLocked() {
-		s.removeConsumerLocked(c)
-		c.receiver.Closed(edge.ErrUnloaded)
+		s.disconnectLocked(c, edge.ErrUnloaded)
 	}
 	s.mu.Unlock()
 
@@ -93,7 +92,7 @@ func (s *Subscription) reset(next edge.Position, ackSet []uint64, done func(erro
 		return
 	}
 	s.cursor.Reset(s.topic.log.Ledgers(), next, cursor.ClampAckSet(ledgers, next, ackSet))
-	if bookmarkBytes(s.cursor) > 0 { // also if the cursor stays: the bookmark may be inside the batch
+	if bookmarkBytes(s.cursor) > 0 { // the bookmark may be inside the batch, so drop it even if the cursor stays
 		s.cursor.SetAttachment(nil)
 	}
 	updateGaps(s.cursor)

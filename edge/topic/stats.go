@@ -97,7 +97,7 @@ func (t *Topic) Stats() edge.TopicStats {
 	st.Created = t.state.Created
 	st.Waiting, st.Terminated, st.Epoch, st.Properties = len(t.producers.waiting), t.state.Terminated, t.state.Epoch-1, t.state.Properties
 	producers := t.producers.allLocked()
-	subs := *t.subs.snapshot.Load()
+	subs := t.subs.all()
 	if limiter := t.publishLimiter.Load(); limiter != nil {
 		st.RateLimited = limiter.timesLimited
 	}
@@ -117,7 +117,7 @@ func (t *Topic) Stats() edge.TopicStats {
 // SubscriptionStats returns a snapshot of one subscription, or the zero value if it does not exist.
 // It costs much less than Stats.
 func (t *Topic) SubscriptionStats(name string) edge.SubscriptionStats {
-	for _, s := range *t.subs.snapshot.Load() {
+	for _, s := range t.subs.all() {
 		if s.name == name {
 			return s.stats(time.Now(), t.log.Ledgers())
 		}
@@ -183,7 +183,8 @@ func (c *Consumer) Progress() clients.Consumer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	single, isSingle := s.dispatcher.(*dispatch.SingleActive)
-	if c.removed || !s.topic.name.IsPersistent() || isSingle && single.Active() != c.flow {
+	standby := isSingle && single.Active() != c.flow
+	if c.removed || !s.topic.name.IsPersistent() || standby {
 		return p
 	}
 	ledgers := s.topic.log.Ledgers()
@@ -266,14 +267,14 @@ func Measure(topics []*Topic) Gauges {
 	g := Gauges{Open: len(topics)}
 	for _, t := range topics {
 		t.mu.Lock()
-		g.Producers += len(t.producers.byName) + len(t.producers.waiting)
+		g.Producers += t.producers.countLocked()
 		for _, p := range t.producers.byName {
 			if p.opts.System {
 				g.SystemProducers++
 			}
 		}
 		t.mu.Unlock()
-		for _, s := range *t.subs.snapshot.Load() {
+		for _, s := range t.subs.all() {
 			s.mu.Lock()
 			n, reason := len(s.consumers), s.pauses.currentLocked()
 			s.mu.Unlock()
@@ -303,7 +304,7 @@ type Totals struct {
 type SubscriptionTotals struct {
 	Name             string
 	MsgOut, BytesOut int64
-	Missing          [edge.NumDropReasons]int64 // as in SubscriptionStats
+	Missing          [edge.NumDropReasons]int64 // see SubscriptionStats.Missing
 
 	redelivered, expired int64
 }
@@ -399,8 +400,11 @@ func (t *Topic) Totals() Totals {
 		MsgIn: c.msgIn.Load(), BytesIn: c.bytesIn.Load(), MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(),
 		committed: t.txns.committed.Load(), aborted: t.txns.aborted.Load(),
 	}
-	for _, s := range *t.subs.snapshot.Load() {
-		one := SubscriptionTotals{MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), redelivered: s.redelivered.Load(), expired: s.expired.Load()}
+	for _, s := range t.subs.all() {
+		one := SubscriptionTotals{
+			MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(),
+			redelivered: s.redelivered.Load(), expired: s.expired.Load(),
+		}
 		s.mu.Lock()
 		one.Missing = s.gaps.reported
 		gaps := slices.Clone(s.cursor.Gaps)

@@ -2,7 +2,9 @@ package topic
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -28,8 +30,8 @@ type Demand struct {
 }
 
 const (
-	// drainTimeout is how long a subscription counts as Draining after an acknowledgement. Kafka
-	// clients commit every 5 seconds by default.
+	// drainTimeout is how long a subscription counts as Draining after an acknowledgement. Some
+	// clients acknowledge only every 5 seconds.
 	drainTimeout = 15 * time.Second
 	// refusalMemory is how long new producers are judged by the size of a message that was refused.
 	// They would otherwise be admitted only to send it again.
@@ -44,9 +46,9 @@ func (s *Subscription) consumption(end edge.Position, since time.Time) Consumpti
 	s.mu.Unlock()
 	upToDate := !ackedAt.IsZero() && !s.markDelete.Load().Less(end)
 	ackedLately := ackedAt.After(since) && time.Since(ackedAt) < drainTimeout
-	isRouter := system.Owner != "" && !system.TrackGaps // it acknowledges only at its checkpoints
+	routing := system.Owner != "" && !system.TrackGaps && consumers > 0 // it acknowledges only at its checkpoints
 	switch index := s.topic.index.Load(); {
-	case upToDate || ackedLately || isRouter && consumers > 0:
+	case upToDate || ackedLately || routing:
 		return Draining
 	case s.isForUplink(): // it is connected during an outage too
 		return Unconsumed
@@ -58,7 +60,7 @@ func (s *Subscription) consumption(end edge.Position, since time.Time) Consumpti
 
 // keepsBacklog reports whether the topic has a subscription that collects.
 func (re *Retention) keepsBacklog() bool {
-	return slices.ContainsFunc(*re.topic.subs.snapshot.Load(), (*Subscription).collects)
+	return slices.ContainsFunc(re.topic.subs.all(), (*Subscription).collects)
 }
 
 // checkStoreQuota returns an error if the store is too full for a message of size bytes on this topic.
@@ -70,7 +72,7 @@ func (re *Retention) checkStoreQuota(size int64, drains bool) error {
 	}
 	return t.env.Host.CheckStoreQuota(size, func(fullSince time.Time) Demand {
 		d, end := Demand{Backlog: re.growingBytes(), Message: size, Consumption: Draining}, t.log.Ledgers().End()
-		for _, s := range *t.subs.snapshot.Load() {
+		for _, s := range t.subs.all() {
 			if s.collects() {
 				d.Consumption = min(d.Consumption, s.consumption(end, fullSince))
 			}
@@ -150,7 +152,7 @@ func (re *Retention) EnforceStoreQuota() {
 // there is none.
 func (re *Retention) SlowestSubscription() (name string) {
 	ledgers, most := re.topic.log.Ledgers(), int64(-1)
-	for _, s := range *re.topic.subs.snapshot.Load() {
+	for _, s := range re.topic.subs.all() {
 		end := cmp.Or(s.end.Load(), &edge.Latest)
 		if bytes := ledgers.BytesBetween(*s.markDelete.Load(), *end); s.durable && bytes > most {
 			name, most = s.name, bytes
@@ -162,14 +164,14 @@ func (re *Retention) SlowestSubscription() (name string) {
 // ReaderBytes returns the size of the acknowledged entries that are kept only for readers, which
 // are non-durable subscriptions.
 func (re *Retention) ReaderBytes() int64 {
-	ledgers, subs := re.topic.log.Ledgers(), *re.topic.subs.snapshot.Load()
+	ledgers, subs := re.topic.log.Ledgers(), re.topic.subs.all()
 	return ledgers.BytesBetween(minMarkDelete(subs, ledgers), minDurableMarkDelete(subs, ledgers))
 }
 
 // SkipReaders moves the slowest readers past about the given number of ReaderBytes, so that these can
 // be trimmed. It counts and logs the entries that they miss.
 func (re *Retention) SkipReaders(bytes int64) {
-	ledgers, subs := re.topic.log.Ledgers(), *re.topic.subs.snapshot.Load()
+	ledgers, subs := re.topic.log.Ledgers(), re.topic.subs.all()
 	upTo := edge.Min(ledgers.PositionAfterBytes(minMarkDelete(subs, ledgers), bytes), minDurableMarkDelete(subs, ledgers))
 	var dropped int64
 	for _, s := range subs {
@@ -182,3 +184,40 @@ func (re *Retention) SkipReaders(bytes int64) {
 		env.logLimiter.Warn(name, "the store is out of space; a slow reader skips the oldest messages", "topic", name, "entries", dropped)
 	}
 }
+
+const (
+	// diskFullTimeout is how long the disk counts as full after a rejected append, unless an append
+	// succeeds. Active producers retry much sooner.
+	diskFullTimeout = 30 * time.Second
+	// diskFullBackoff is how long new producers are rejected after a rejected append. It matches
+	// the interval at which the store rechecks free space.
+	diskFullBackoff = time.Second
+)
+
+// rejectedWithin reports whether the store has rejected an append for lack of space within d, and has
+// stored nothing since.
+func (env *Env) rejectedWithin(d time.Duration) bool {
+	at := env.diskFullAt.Load()
+	return at != nil && time.Since(*at) < d
+}
+
+// logFailureLocked logs a failed append at a limited rate, because clients retry several times per
+// second. The limit is per topic, except that all topics share one while the disk is full.
+func (ps *producerSet) logFailureLocked(producers int, cause error) {
+	env, name := ps.topic.env, ps.topic.name.String()
+	source := name
+	if errors.Is(cause, edge.ErrStoreFull) {
+		env.diskFullAt.Store(new(time.Now()))
+		source = ""
+	}
+	env.logLimiter.LogAt(slog.LevelError, source, "append", "publishing failed; disconnecting the topic's producers",
+		"topic", name, "producers", producers, "err", cause)
+}
+
+// DiskFull reports whether the store has recently rejected an append for lack of space and has
+// stored nothing since.
+func (env *Env) DiskFull() bool { return env.rejectedWithin(diskFullTimeout) }
+
+// DiskFullBackoff reports whether the store rejected an append for lack of space so recently that a
+// new producer would fail too.
+func (env *Env) DiskFullBackoff() bool { return env.rejectedWithin(diskFullBackoff) }

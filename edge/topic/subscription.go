@@ -37,7 +37,7 @@ type Subscription struct {
 	typed          bool // subType is valid: a consumer has connected since the load
 	sticky         bool
 	outOfOrder     bool
-	consumers      []*Consumer // by priority, then by arrival
+	consumers      []*Consumer // sorted by priority, then by arrival
 	dispatcher     dispatch.Dispatcher
 	readGeneration uint64        // incremented to invalidate a running read
 	follow         *Subscription // if set, read only up to its mark-delete position
@@ -92,9 +92,6 @@ func (s *Subscription) snapshot() edge.CursorState {
 	return state
 }
 
-// Name returns the subscription's name.
-func (s *Subscription) Name() string { return s.name }
-
 func (s *Subscription) publishMarkDeleteLocked() {
 	mark := s.cursor.MarkDelete()
 	old := s.markDelete.Load()
@@ -118,7 +115,7 @@ func (s *Subscription) publishMarkDeleteLocked() {
 func (s *Subscription) cursorChangedLocked(done func(error)) {
 	s.publishMarkDeleteLocked()
 	s.chargeLocked()
-	if onlyReader := len(*s.topic.subs.snapshot.Load()) == 1 && !s.topic.index.Load().isTailing(); onlyReader {
+	if onlyReader := len(s.topic.subs.all()) == 1 && !s.topic.index.Load().isTailing(); onlyReader {
 		s.topic.env.cache.RemoveConsumed(s.topic, s.cursor.MarkDelete())
 	}
 	switch {
@@ -238,6 +235,17 @@ func (s *Subscription) removeConsumerLocked(c *Consumer) {
 	}
 }
 
+// disconnectLocked removes a consumer and tells its receiver why.
+func (s *Subscription) disconnectLocked(c *Consumer, reason error) {
+	s.removeConsumerLocked(c)
+	c.receiver.Closed(reason)
+}
+
+// acceptsLocked reports whether c may change the cursor.
+func (s *Subscription) acceptsLocked(c *Consumer) bool {
+	return s.closed == nil && s.fenced == nil && !c.removed
+}
+
 // close disconnects all consumers and makes all later operations fail with reason.
 func (s *Subscription) close(reason error) {
 	s.mu.Lock()
@@ -276,7 +284,8 @@ func (s *Subscription) followLocked(other *Subscription) {
 	if s.follow != nil {
 		s.follow.setFollower(s, false)
 	}
-	if s.follow = other; other != nil {
+	s.follow = other
+	if other != nil {
 		other.setFollower(s, true)
 	}
 }

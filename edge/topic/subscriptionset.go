@@ -31,13 +31,24 @@ type SubscriptionSet struct {
 	subscribeLimiter ratelimit.SubscribeLimiter
 }
 
+// all returns the subscriptions without taking a lock. The caller must not modify the slice.
+func (ss *SubscriptionSet) all() []*Subscription { return *ss.snapshot.Load() }
+
+// find returns a subscription, even if it is fenced, or nil. Topic.mu must not be held.
+func (ss *SubscriptionSet) find(name string) *Subscription {
+	ss.topic.mu.Lock()
+	defer ss.topic.mu.Unlock()
+	return ss.byName[name]
+}
+
 // createLocked adds a new subscription whose cursor is positioned by start. The subscription stays
 // fenced until saveNew returns. Topic.mu is held.
 func (ss *SubscriptionSet) createLocked(ctx context.Context, o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) (*Subscription, error) {
+	limit := catalog.EffectiveLimit(ss.topic.policies.Load().Subscriptions, ss.topic.env.cfg.SubscriptionsPerTopic)
 	switch {
 	case o.Durable && !o.AutoSubscribe:
 		return nil, edge.WithHint(edge.ErrSubscriptionNotFound, "Subscription does not exist and is not created automatically; create it first")
-	case !ss.topic.IsProtected(o.Name) && len(ss.byName) >= catalog.EffectiveLimit(ss.topic.policies.Load().Subscriptions, ss.topic.env.cfg.SubscriptionsPerTopic):
+	case !ss.topic.IsProtected(o.Name) && len(ss.byName) >= limit:
 		ss.topic.noteLimit("maxSubscriptionsPerTopic")
 		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s", edge.ErrNotAllowed, ss.topic.name)
 	}
@@ -130,24 +141,18 @@ func (s *Subscription) rollBack(by time.Duration) error {
 }
 
 // Names returns the sorted names of the durable subscriptions.
-func (ss *SubscriptionSet) Names() []string {
-	ss.topic.mu.Lock()
-	defer ss.topic.mu.Unlock()
-	durable := map[string]struct{}{}
-	for name, s := range ss.byName {
+func (ss *SubscriptionSet) Names() (names []string) {
+	for _, s := range ss.all() {
 		if s.durable {
-			durable[name] = struct{}{}
+			names = append(names, s.name)
 		}
 	}
-	return slices.Sorted(maps.Keys(durable))
+	slices.Sort(names)
+	return names
 }
 
 // Has reports whether a subscription exists. It does not block.
-func (ss *SubscriptionSet) Has(name string) bool {
-	ss.topic.mu.Lock()
-	defer ss.topic.mu.Unlock()
-	return ss.byName[name] != nil
-}
+func (ss *SubscriptionSet) Has(name string) bool { return ss.find(name) != nil }
 
 // Create creates a durable subscription whose next entry is at, which may be edge.Earliest or
 // edge.Latest. It returns edge.ErrExists if the subscription exists.
@@ -173,7 +178,7 @@ func (ss *SubscriptionSet) create(ctx context.Context, o *edge.SubscribeOptions,
 		defer ss.topic.mu.Unlock()
 		return ss.topic.closed
 	}
-	ss.topic.lastUsed = time.Now() // also if it exists, so that reclaim does not wait for this caller
+	ss.topic.lastUsed = time.Now() // set even if the subscription exists, so that reclaim does not wait for this caller
 	if ss.byName[o.Name] != nil {
 		defer ss.topic.mu.Unlock()
 		return fmt.Errorf("%w: Subscription already exists for topic", edge.ErrExists)
@@ -205,9 +210,7 @@ func (ss *SubscriptionSet) Ensure(ctx context.Context, name string) error {
 // get returns a subscription, waiting while it is fenced.
 func (ss *SubscriptionSet) get(ctx context.Context, name string) (*Subscription, error) {
 	for {
-		ss.topic.mu.Lock()
-		s := ss.byName[name]
-		ss.topic.mu.Unlock()
+		s := ss.find(name)
 		if s == nil {
 			return nil, fmt.Errorf("%w: Subscription %s not found for topic %s", edge.ErrSubscriptionNotFound, name, ss.topic.name)
 		}
@@ -236,7 +239,7 @@ type SubscriptionUse struct {
 // Expirable lists the subscriptions to which an expiration policy applies: the durable
 // ones that belong to clients.
 func (ss *SubscriptionSet) Expirable() (list []SubscriptionUse) {
-	for _, s := range *ss.snapshot.Load() {
+	for _, s := range ss.all() {
 		if s.durable && s.name != edge.CompactionSubscription && !ss.topic.IsProtected(s.name) {
 			s.mu.Lock()
 			list = append(list, SubscriptionUse{s.name, len(s.consumers) > 0, s.lastDisconnect})
@@ -249,9 +252,7 @@ func (ss *SubscriptionSet) Expirable() (list []SubscriptionUse) {
 // KeepAlive restarts the inactivity of a subscription whose clients read without a Consumer, as if
 // one had just left. It does not block.
 func (ss *SubscriptionSet) KeepAlive(name string) {
-	ss.topic.mu.Lock()
-	defer ss.topic.mu.Unlock()
-	if s := ss.byName[name]; s != nil {
+	if s := ss.find(name); s != nil {
 		s.mu.Lock()
 		s.lastDisconnect = time.Now()
 		s.mu.Unlock()
@@ -373,8 +374,7 @@ func (s *Subscription) disconnectConsumers(reason error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, c := range slices.Clone(s.consumers) {
-		s.removeConsumerLocked(c)
-		c.receiver.Closed(reason)
+		s.disconnectLocked(c, reason)
 	}
 }
 
@@ -416,10 +416,7 @@ func (ss *SubscriptionSet) removeIfAbandoned(s *Subscription, now time.Time) {
 
 // updateSnapshotLocked rebuilds ss.snapshot. Topic.mu is held, or the topic is not shared yet.
 func (ss *SubscriptionSet) updateSnapshotLocked() {
-	list := make([]*Subscription, 0, len(ss.byName))
-	for _, s := range ss.byName {
-		list = append(list, s)
-	}
+	list := slices.AppendSeq(make([]*Subscription, 0, len(ss.byName)), maps.Values(ss.byName))
 	ss.snapshot.Store(&list)
 }
 

@@ -33,7 +33,7 @@ func (s *Subscription) isForUplink() bool {
 }
 
 // isForFrontEnd reports whether a front end delivers to all of its clients through the subscription,
-// or a rule reads it. Dispatch rates do not apply to it.
+// or another component with an Owner reads it. Dispatch rates do not apply to it.
 func (s *Subscription) isForFrontEnd() bool { return s.topic.systemSubscription(s.name).Owner != "" }
 
 // ExemptFromTTL reports whether messages never expire on a subscription.
@@ -44,7 +44,7 @@ func (t *Topic) ExemptFromTTL(subscription string) bool {
 
 // expirable returns the subscriptions on which messages expire.
 func (re *Retention) expirable() []*Subscription {
-	return slices.DeleteFunc(slices.Clone(*re.topic.subs.snapshot.Load()), func(s *Subscription) bool { return re.topic.ExemptFromTTL(s.name) })
+	return slices.DeleteFunc(slices.Clone(re.topic.subs.all()), func(s *Subscription) bool { return re.topic.ExemptFromTTL(s.name) })
 }
 
 // checkForwarded returns an error if the subscription is protected and has a backlog, which
@@ -54,18 +54,19 @@ func (s *Subscription) checkForwarded() error {
 	if !r.Protected {
 		return nil
 	}
-	s.mu.Lock()
-	n := s.cursor.Backlog(s.topic.log.Ledgers())
-	s.mu.Unlock()
-	switch {
+	switch _, n, _ := s.progress(); {
 	case n == 0:
 		return nil
 	case r.Owner != "":
-		return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds messages for %s (subscription %s, backlog %d): try again later, or delete by force", s.topic.name, r.Owner, s.name, n)
+		return edge.WithHint(edge.ErrUnforwardedBacklog,
+			"Topic %s holds messages for %s (subscription %s, backlog %d): try again later, or delete by force", s.topic.name, r.Owner, s.name, n)
 	case !r.TrackGaps:
-		return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds dead letters (backlog %d): see wayside uplink dlq list, or delete by force", s.topic.name, n)
+		return edge.WithHint(edge.ErrUnforwardedBacklog,
+			"Topic %s holds dead letters (backlog %d): see wayside uplink dlq list, or delete by force", s.topic.name, n)
+	default:
+		return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds messages for the cloud (subscription %s, backlog %d): "+
+			"wait until the uplink has forwarded them, or delete by force", s.topic.name, s.name, n)
 	}
-	return edge.WithHint(edge.ErrUnforwardedBacklog, "Topic %s holds messages for the cloud (subscription %s, backlog %d): wait until the uplink has forwarded them, or delete by force", s.topic.name, s.name, n)
 }
 
 // checkDeletable returns an error if a client may not delete the subscription. One that its owner
@@ -80,7 +81,8 @@ func (s *Subscription) checkDeletable(force bool) error {
 	}
 	switch {
 	case r.Active && r.TrackGaps:
-		return edge.WithHint(edge.ErrUnforwardedBacklog, "Subscription %s belongs to the uplink: remove its route from uplink.routes, reload, and use wayside uplink routes delete", s.name)
+		return edge.WithHint(edge.ErrUnforwardedBacklog,
+			"Subscription %s belongs to the uplink: remove its route from uplink.routes, reload, and use wayside uplink routes delete", s.name)
 	case r.Active:
 		return edge.WithHint(edge.ErrUnforwardedBacklog, "Subscription %s retains dead letters and cannot be deleted: use wayside uplink dlq drop", s.name)
 	}
@@ -178,7 +180,7 @@ func (s *Subscription) publishEndLocked() {
 // SystemCursors returns the current state of the durable subscriptions whose names start with prefix.
 func (ss *SubscriptionSet) SystemCursors(prefix string) map[string]edge.CursorState {
 	all := map[string]edge.CursorState{}
-	for _, s := range *ss.snapshot.Load() {
+	for _, s := range ss.all() {
 		if s.durable && strings.HasPrefix(s.name, prefix) {
 			all[s.name] = s.snapshot()
 		}
@@ -189,7 +191,7 @@ func (ss *SubscriptionSet) SystemCursors(prefix string) map[string]edge.CursorSt
 // DropSystemBacklogs drops the backlog of each subscription that tracks gaps, and records it as a
 // gap.
 func (ss *SubscriptionSet) DropSystemBacklogs() {
-	for _, s := range *ss.snapshot.Load() {
+	for _, s := range ss.all() {
 		if ss.topic.systemSubscription(s.name).TrackGaps {
 			s.drop(edge.Latest, edge.DropDeleted, nil)
 		}
@@ -200,23 +202,12 @@ func (ss *SubscriptionSet) DropSystemBacklogs() {
 // by subscription name.
 func (ss *SubscriptionSet) PendingGaps() map[string][]edge.Gap {
 	all := map[string][]edge.Gap{}
-	for _, s := range *ss.snapshot.Load() {
+	for _, s := range ss.all() {
 		if gaps := s.cursor.Gaps; len(gaps) > 0 && s.isForUplink() {
 			all[s.name] = gaps.All()
 		}
 	}
 	return all
-}
-
-// checkProducerName rejects a client's producer that claims an internal name.
-func checkProducerName(o *edge.ProducerOptions) error {
-	switch {
-	case o.System || !edge.IsInternalProducer(o.Name):
-		return nil
-	case strings.HasPrefix(o.Name, edge.InternalProducerPrefix):
-		return edge.WithHint(edge.ErrNotAllowed, "Producer names starting with %s are reserved for the broker: use another name", edge.InternalProducerPrefix)
-	}
-	return edge.WithHint(edge.ErrNotAllowed, "Producer name %s is reserved for the broker: use another name", o.Name)
 }
 
 // checkPropertyKeys rejects the subscription properties in which cursors store their own state.

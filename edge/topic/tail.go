@@ -45,13 +45,11 @@ func (l *logTail) lastEntry() txn.EntryInfo {
 // or it was trimmed.
 func (l *logTail) lastVisible() (txn.EntryInfo, bool) {
 	last := l.lastEntry()
-	if x := l.topic.txns.buffer.Load(); x != nil {
-		x.mu.Lock()
-		if held, ok := x.buf.LastVisible(); ok {
+	l.topic.txns.withBuffer(func(buf *txn.Buffer) {
+		if held, ok := buf.LastVisible(); ok {
 			last = held
 		}
-		x.mu.Unlock()
-	}
+	})
 	return last, l.topic.log.Ledgers().Contains(last.Position)
 }
 
@@ -119,13 +117,8 @@ func (l *logTail) readLimit(ledgers edge.LedgerList) edge.Position {
 	l.mu.Lock()
 	end := edge.Min(ledgers.End(), l.visible)
 	l.mu.Unlock()
-	x := l.topic.txns.buffer.Load()
-	if x == nil {
-		return end
-	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.buf.ReadLimit(end)
+	l.topic.txns.withBuffer(func(buf *txn.Buffer) { end = buf.ReadLimit(end) })
+	return end
 }
 
 // findLastBatch is the number of entries that findLast scans at a time, after trying the very last

@@ -24,13 +24,12 @@ import (
 // Topic is a loaded topic: a log with its producers and subscriptions. It is safe for concurrent use.
 // After the broker has unloaded it, its methods return edge.ErrUnloaded.
 type Topic struct {
-	env       *Env
-	name      edge.TopicName
-	partition int // index, or -1 if the topic is not a partition
-	log       edge.Log
-	counts    counters
+	env    *Env
+	name   edge.TopicName
+	log    edge.Log
+	counts counters
 
-	account    *memory.Account // of the topic and its subscriptions
+	account    *memory.Account // covers the topic and its subscriptions
 	lastOpened atomic.Int64    // nanoseconds after Env.started
 
 	policies atomic.Pointer[catalog.Policies] // the effective policies; never nil
@@ -51,15 +50,15 @@ type Topic struct {
 	closed    error      // why the topic accepts no more clients
 	lastUsed  time.Time  // when a client last connected or left
 	state     topicState
-	memory    memory.Charge                 // of the topic itself
-	peaks     struct{ producers, subs int } // for memory.ShrinkMap
+	memory    memory.Charge                 // covers the topic without its subscriptions
+	peaks     struct{ producers, subs int } // the state of memory.ShrinkMap
 	producers producerSet
 	dedup     deduplicator
 	subs      SubscriptionSet
 }
 
 // Load reads the state, producers and cursors of a topic from its open log. It blocks on the store.
-// The caller must call InitPolicies before it hands the topic to clients.
+// The caller must call Activate before it hands the topic to clients.
 func Load(env *Env, name edge.TopicName, log edge.Log) (*Topic, error) {
 	t := &Topic{env: env, name: name, log: log, lastUsed: time.Now()}
 	t.tail = logTail{topic: t, visible: log.Ledgers().End()}
@@ -69,7 +68,6 @@ func Load(env *Env, name edge.TopicName, log edge.Log) (*Topic, error) {
 	t.account = env.limiter.NewTopicAccount()
 	t.memory = t.account.NewOwnedCharge(nil, memory.KindTopics)
 	t.compactor = env.Compaction.NewCompactor(compactionSource{t})
-	_, t.partition = name.Partition()
 	if err := t.loadState(); err != nil {
 		return nil, err
 	}
@@ -133,7 +131,7 @@ func (t *Topic) onAppended(e *edge.Entry) (kept bool) {
 	}
 	t.tail.setLast(e.Position, &e.Meta)
 	t.env.Host.NoteStored(int64(len(e.Data)))
-	if t.index.Load().isTailing() || slices.ContainsFunc(*t.subs.snapshot.Load(), func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
+	if t.index.Load().isTailing() || slices.ContainsFunc(t.subs.all(), func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
 		t.env.cache.Put(t, e)
 		kept = true
 	}
@@ -146,17 +144,12 @@ func (t *Topic) wakeReaders() {
 	if !t.name.IsPersistent() {
 		return
 	}
-	for _, s := range *t.subs.snapshot.Load() {
+	for _, s := range t.subs.all() {
 		if !s.loop.ignoreAppends.Load() {
 			s.wake()
 		}
 	}
 	t.index.Load().notify()
-}
-
-// clientCountLocked counts producers and consumers.
-func (t *Topic) clientCountLocked() int {
-	return len(t.producers.byName) + len(t.producers.waiting) + t.subs.consumerCountLocked()
 }
 
 // Seal makes the topic reject new clients. Without force, it fails if the topic has clients or a
@@ -176,7 +169,7 @@ func (t *Topic) Seal(force bool) error {
 // checkDeletableLocked returns an error if the topic has clients other than the uplink, or a
 // backlog that the uplink has not forwarded.
 func (t *Topic) checkDeletableLocked() error {
-	n := len(t.producers.byName) + len(t.producers.waiting)
+	n := t.producers.countLocked()
 	for _, s := range t.subs.byName {
 		n += s.clientCount()
 	}
@@ -207,9 +200,9 @@ func (t *Topic) Close(ctx context.Context, reason error) error {
 	t.mu.Lock()
 	t.closed = reason
 	t.memory.Release()
-	subs := append(t.subs.stopping, *t.subs.snapshot.Load()...)
+	subs := append(t.subs.stopping, t.subs.all()...)
 	t.subs.stopping = nil
-	for _, s := range *t.subs.snapshot.Load() {
+	for _, s := range t.subs.all() {
 		s.close(reason)
 	}
 	t.producers.disconnectAllLocked(reason)
@@ -252,9 +245,7 @@ func (t *Topic) Terminate(ctx context.Context) (edge.Position, error) {
 	}
 	err := async.Wait(ctx, t.log.Barrier) // wait for the appends in flight
 	t.terminated.Store(true)
-	for _, s := range *t.subs.snapshot.Load() {
-		s.wake()
-	}
+	t.subs.wakeAll()
 	if err != nil {
 		return edge.Position{}, fmt.Errorf("terminate topic %s: %w", t.name, err)
 	}
@@ -269,7 +260,8 @@ func (t *Topic) IdleSince() (since time.Time, idle bool) {
 }
 
 func (t *Topic) idleLocked() bool {
-	if t.closed != nil || t.clientCountLocked() > 0 || t.index.Load().isWatched() || t.compactor.Status().Running {
+	hasClients := t.producers.countLocked()+t.subs.consumerCountLocked() > 0 || t.index.Load().isWatched()
+	if t.closed != nil || hasClients || t.compactor.Status().Running {
 		return false
 	}
 	for _, s := range t.subs.byName {
@@ -287,18 +279,22 @@ func (t *Topic) Unseal() {
 	t.closed = nil
 }
 
-// InitPolicies gives a newly loaded topic its policies, before it has clients. The broker calls it
-// under the lock that makes the topic visible, so that the topic cannot miss a change.
-func (t *Topic) InitPolicies() {
+// Activate gives a newly loaded topic its policies, before it has clients, and makes its creator the
+// owner of its properties and producer names. The broker calls it under the lock that makes the topic
+// visible, so that the topic cannot miss a change of the policies.
+func (t *Topic) Activate(creator *memory.Owner) {
 	t.policies.Store(t.env.Catalog.Effective(t.name))
 	t.applyPublishRate()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.memory.SetOwner(creator)
 }
 
 // Maintain does the topic's periodic work: it removes abandoned readers, applies the TTL, backlog
 // quota and retention policies, and starts a compaction that is due. If storeFull is set, retention
 // keeps only half of its data. It may read from the store.
 func (t *Topic) Maintain(now time.Time, storeFull bool) {
-	for _, s := range *t.subs.snapshot.Load() {
+	for _, s := range t.subs.all() {
 		t.subs.removeIfAbandoned(s, now)
 		s.pauses.log(now)
 	}

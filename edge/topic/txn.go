@@ -35,25 +35,24 @@ func (t *Topic) ReadLimit() edge.Position { return t.tail.readLimit(t.log.Ledger
 
 // IsAborted reports whether an entry belongs to an aborted transaction. Subscriptions acknowledge
 // such entries without delivering them.
-func (t *Topic) IsAborted(p edge.Position, meta *edge.EntryMetadata) bool {
-	locked := t.txns.buffer.Load()
-	if locked == nil {
-		return false
+func (t *Topic) IsAborted(p edge.Position, meta *edge.EntryMetadata) (aborted bool) {
+	t.txns.withBuffer(func(buf *txn.Buffer) { aborted = buf.IsAborted(p, meta) })
+	return aborted
+}
+
+// withBuffer calls fn with the buffer's lock held, unless the topic has never had a transaction.
+func (t *txnState) withBuffer(fn func(*txn.Buffer)) {
+	if locked := t.buffer.Load(); locked != nil {
+		locked.mu.Lock()
+		defer locked.mu.Unlock()
+		fn(&locked.buf)
 	}
-	locked.mu.Lock()
-	defer locked.mu.Unlock()
-	return locked.buf.IsAborted(p, meta)
 }
 
 // counts returns the numbers of the topic's open, committed and aborted transactions.
 func (t *txnState) counts() (open, committed, aborted int64) {
-	locked := t.buffer.Load()
-	if locked == nil {
-		return 0, t.committed.Load(), t.aborted.Load()
-	}
-	locked.mu.Lock()
-	defer locked.mu.Unlock()
-	return int64(locked.buf.OpenCount()), t.committed.Load(), t.aborted.Load()
+	t.withBuffer(func(buf *txn.Buffer) { open = int64(buf.OpenCount()) })
+	return open, t.committed.Load(), t.aborted.Load()
 }
 
 // bufferLocked returns the transaction buffer, creating it if necessary. Topic.mu is held, or the
@@ -79,7 +78,8 @@ func (t *txnState) checkPublishLocked(id edge.TxnID) error {
 	locked.mu.Lock()
 	defer locked.mu.Unlock()
 	if !locked.buf.Admits(id) {
-		return fmt.Errorf("%w: topic %s has too many aborted transactions; retry after their entries are consumed and trimmed", edge.ErrNotAllowed, t.topic.name)
+		return fmt.Errorf("%w: topic %s has too many aborted transactions; retry after their entries are consumed and trimmed",
+			edge.ErrNotAllowed, t.topic.name)
 	}
 	return nil
 }
@@ -87,15 +87,11 @@ func (t *txnState) checkPublishLocked(id edge.TxnID) error {
 // trimAborted trims acknowledged ledgers early once the table of aborted transactions is half full.
 // A transaction stays in that table as long as its entries are stored.
 func (t *txnState) trimAborted() {
-	locked := t.buffer.Load()
-	if locked == nil {
-		return
-	}
-	ledgers := t.topic.log.Ledgers()
-	locked.mu.Lock()
-	locked.buf.Trim(ledgers.Start())
-	crowded := locked.buf.Crowded()
-	locked.mu.Unlock()
+	ledgers, crowded := t.topic.log.Ledgers(), false
+	t.withBuffer(func(buf *txn.Buffer) {
+		buf.Trim(ledgers.Start())
+		crowded = buf.Crowded()
+	})
 	switch {
 	case !crowded:
 	case len(ledgers.Closed) > 0:
@@ -116,23 +112,18 @@ func (t *txnState) beginAppendLocked(id edge.TxnID) {
 
 // onAppended runs on the store's goroutine when an entry of a transaction is durable.
 func (t *txnState) onAppended(e *edge.Entry) {
-	last, x := t.topic.tail.lastEntry(), t.buffer.Load()
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.buf.Appended(e.Meta.Txn, e.Position, last)
+	last := t.topic.tail.lastEntry()
+	t.withBuffer(func(buf *txn.Buffer) { buf.Appended(e.Meta.Txn, e.Position, last) })
 }
 
 // onAppendFailed runs on the store's goroutine when an entry of a transaction could not be stored.
 func (t *txnState) onAppendFailed(id edge.TxnID) {
-	locked := t.buffer.Load()
-	locked.mu.Lock()
-	locked.buf.AppendFailed(id)
-	locked.mu.Unlock()
+	t.withBuffer(func(buf *txn.Buffer) { buf.AppendFailed(id) })
 	t.topic.subs.wakeAll()
 }
 
 func (ss *SubscriptionSet) wakeAll() {
-	for _, s := range *ss.snapshot.Load() {
+	for _, s := range ss.all() {
 		s.wake()
 	}
 	ss.topic.index.Load().notify()
@@ -142,13 +133,11 @@ func (ss *SubscriptionSet) wakeAll() {
 // edge.ErrUnloaded, the caller must open the topic again and retry.
 func (t *Topic) EndTxn(ctx context.Context, part *txn.Part) error {
 	if part.Published {
-		var err error
+		end := t.txns.abortEntries
 		if part.Commit {
-			err = t.txns.commitEntries(ctx, part.ID)
-		} else {
-			err = t.txns.abortEntries(ctx, part.ID)
+			end = t.txns.commitEntries
 		}
-		if err != nil {
+		if err := end(ctx, part.ID); err != nil {
 			return err
 		}
 		t.subs.wakeAll()
@@ -169,10 +158,7 @@ func (t *Topic) EndTxn(ctx context.Context, part *txn.Part) error {
 }
 
 func (t *txnState) endAcks(part *txn.Part, name string, done func(error)) {
-	t.topic.mu.Lock()
-	s := t.topic.subs.byName[name]
-	t.topic.mu.Unlock()
-	switch {
+	switch s := t.topic.subs.find(name); {
 	case s == nil:
 		done(nil)
 	case part.Commit:
@@ -187,12 +173,10 @@ func (t *txnState) commitEntries(ctx context.Context, id edge.TxnID) error {
 	if err := async.Wait(ctx, func(done func(error)) { t.appendMarker(id, txn.MarkerCommit, done) }); err != nil {
 		return err
 	}
-	if locked := t.buffer.Load(); locked != nil {
-		locked.mu.Lock()
-		locked.buf.End(id)
+	t.withBuffer(func(buf *txn.Buffer) {
+		buf.End(id)
 		t.committed.Add(1)
-		locked.mu.Unlock()
-	}
+	})
 	return nil
 }
 
@@ -211,11 +195,10 @@ func (t *txnState) abortEntries(ctx context.Context, id edge.TxnID) error {
 	if err := t.topic.tail.repairLast(); err != nil {
 		return err
 	}
-	locked := t.buffer.Load()
-	locked.mu.Lock()
-	locked.buf.End(id)
-	t.aborted.Add(1)
-	locked.mu.Unlock()
+	t.withBuffer(func(buf *txn.Buffer) {
+		buf.End(id)
+		t.aborted.Add(1)
+	})
 	return nil
 }
 
@@ -253,10 +236,8 @@ func (t *txnState) appendMarker(id edge.TxnID, marker int32, done func(error)) {
 	t.topic.log.Append(t.newMarker(id, marker), func(e edge.Entry, err error) {
 		switch {
 		case err == nil:
-			if locked := t.buffer.Load(); locked != nil && marker == txn.MarkerAbort {
-				locked.mu.Lock()
-				locked.buf.AbortMarkerStored(e.Position)
-				locked.mu.Unlock()
+			if marker == txn.MarkerAbort {
+				t.withBuffer(func(buf *txn.Buffer) { buf.AbortMarkerStored(e.Position) })
 			}
 			t.topic.onAppended(&e)
 			t.topic.wakeReaders()

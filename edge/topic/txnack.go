@@ -83,12 +83,13 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 // subscription. It returns nil and no error if there is nothing to add.
 func (a *txnAcks) joinLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cumulative bool) (*txn.AckSet, error) {
 	s := a.sub
+	ignoredCumulative := cumulative && (len(parts) != 1 || s.subType.IsShared())
 	switch {
-	case s.closed != nil || s.fenced != nil || c.removed:
+	case !s.acceptsLocked(c):
 		return nil, edge.ErrClosed
 	case !s.durable || !s.topic.name.IsPersistent():
 		return nil, fmt.Errorf("%w: Server don't support transaction ack", edge.ErrNotAllowed)
-	case len(parts) == 0 || cumulative && (len(parts) != 1 || s.subType.IsShared()):
+	case len(parts) == 0 || ignoredCumulative:
 		return nil, nil
 	}
 	ledgers := s.topic.log.Ledgers()

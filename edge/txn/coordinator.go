@@ -48,7 +48,7 @@ type Coordinator struct {
 
 	mu        sync.Mutex // leaf lock; held while queuing writes, to keep them in order
 	open      map[uint64]*transaction
-	quota     *memory.Quota // of open
+	quota     *memory.Quota // limits the size of open
 	next      uint64        // next transaction ID
 	leased    uint64        // IDs below this are reserved in the store
 	nameBytes int           // bytes of names in all records
@@ -230,7 +230,8 @@ func (c *Coordinator) add(id edge.TxnID, joining []participant, done func(error)
 		err = c.addMembersLocked(tx, joining)
 	}
 	if err == nil {
-		if tx.pendingJoins = append(tx.pendingJoins, done); !tx.saving {
+		tx.pendingJoins = append(tx.pendingJoins, done)
+		if !tx.saving {
 			c.saveMembersLocked(tx)
 		}
 	}
@@ -244,7 +245,8 @@ func (c *Coordinator) saveMembersLocked(tx *transaction) {
 	tx.pendingJoins, tx.saving = nil, true
 	c.saveLocked(tx, func(err error) {
 		c.mu.Lock()
-		if tx.saving = false; len(tx.pendingJoins) > 0 {
+		tx.saving = false
+		if len(tx.pendingJoins) > 0 {
 			c.saveMembersLocked(tx)
 		}
 		c.mu.Unlock()

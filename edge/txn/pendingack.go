@@ -17,7 +17,7 @@ import (
 type PendingAcks struct {
 	sets                    map[edge.TxnID]*AckSet
 	whole                   rangeset.Set               // entries that a transaction holds entirely
-	batches                 map[edge.Position][]uint64 // for partly held batches, the messages that no transaction holds
+	batches                 map[edge.Position][]uint64 // the messages of partly held batches that no transaction holds
 	words                   int                        // total length of the values of batches
 	numAckSets, ackSetWords int                        // number and total length of the ack sets of all transactions
 	keyHashes               map[edge.Position]uint16   // key hashes of held entries; Key_Shared only
@@ -26,7 +26,7 @@ type PendingAcks struct {
 // AckSet holds the acknowledgements of one transaction.
 type AckSet struct {
 	Whole      rangeset.Set
-	Batches    map[edge.Position][]uint64 // for partly held batches, the messages that it does not hold
+	Batches    map[edge.Position][]uint64 // the messages of partly held batches that it does not hold
 	Cumulative *edge.AckID                // its cumulative acknowledgement, or nil
 
 	Key     string        // store key
@@ -70,7 +70,8 @@ func (a *PendingAcks) Unacked(p edge.Position, ackSet []uint64) (left []uint64, 
 // Add records a transaction's acknowledgement of an entry, except for the messages in ackSet.
 func (a *PendingAcks) Add(id edge.TxnID, p edge.Position, ackSet []uint64) {
 	set := a.Of(id)
-	if ackSet = cursor.TrimAckSet(ackSet); len(ackSet) > 0 {
+	ackSet = cursor.TrimAckSet(ackSet)
+	if len(ackSet) > 0 {
 		ackSet = cursor.IntersectAckSets(set.Batches[p], ackSet)
 	}
 	a.count(set.Batches[p], -1)
@@ -173,8 +174,10 @@ func (a *PendingAcks) CheckAck(c *cursor.Cursor, id edge.TxnID, ack *edge.AckID)
 	held, ok := a.batches[p]
 	switch {
 	case a.whole.Contains(p):
-	case ok && len(ackSet) > 0 && overlap(held, ackSet, ack.Size):
-	case ok && len(ackSet) == 0 && (ack.Size > 0 || !a.heldOnlyBy(id, p)):
+	case !ok:
+		return nil
+	case len(ackSet) > 0 && overlap(held, ackSet, ack.Size):
+	case len(ackSet) == 0 && (ack.Size > 0 || !a.heldOnlyBy(id, p)):
 	default:
 		return nil
 	}
@@ -344,7 +347,8 @@ func (a *PendingAcks) Bytes() int64 {
 	if a == nil || len(a.sets) == 0 {
 		return 0
 	}
-	return int64(len(a.sets))*txnBytes + int64(a.whole.NumRanges()+len(a.keyHashes))*txnAckBytes + int64(a.numAckSets)*txnAckSetBytes + int64(a.ackSetWords)*txnAckWordBytes
+	return int64(len(a.sets))*txnBytes + int64(a.whole.NumRanges()+len(a.keyHashes))*txnAckBytes +
+		int64(a.numAckSets)*txnAckSetBytes + int64(a.ackSetWords)*txnAckWordBytes
 }
 
 // Sizes of acknowledgements in a transaction, in bytes. Each is kept for the transaction, for

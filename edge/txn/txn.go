@@ -36,7 +36,7 @@ type Info struct {
 	State         State
 	Opened        time.Time     // the broker's startup time if the transaction is older
 	Timeout       time.Duration // after which it is aborted
-	Topics        []string      // as the client named them
+	Topics        []string      // the names that the client sent
 	Subscriptions []Member
 }
 

@@ -72,7 +72,6 @@ var errorMappings = []errorMapping{
 	{edge.ErrStorage, http.StatusServiceUnavailable, "The store failed: see the broker's log"},
 	{edge.ErrCorrupt, http.StatusServiceUnavailable, "Stored data is corrupt: see the broker's log"},
 
-	{edge.ErrDuplicate, http.StatusConflict, "Duplicate"},
 	{edge.ErrChecksum, http.StatusBadRequest, "Checksum does not match"},
 	{edge.ErrBadMessage, http.StatusBadRequest, "Message metadata is invalid"},
 }

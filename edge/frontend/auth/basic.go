@@ -102,7 +102,8 @@ func (c *passwordCache) find(data []byte, user, credentials string) (hash string
 	mac.Write([]byte(credentials))
 	mac.Sum(digest[:0])
 	accepted = c.accepted[user] == digest
-	if hash, exists = c.users[user]; !exists && len(c.hashes) > 0 {
+	hash, exists = c.users[user]
+	if !exists && len(c.hashes) > 0 {
 		pick := sha256.Sum256(slices.Concat(c.key, []byte(user)))
 		hash = c.hashes[binary.BigEndian.Uint64(pick[:])%uint64(len(c.hashes))]
 	}

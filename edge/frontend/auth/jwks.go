@@ -50,7 +50,8 @@ func parseJWKS(data []byte) (keys []signingKey, err error) {
 		case *ecdsa.PublicKey:
 			keys = append(keys, signingKey{k.KeyID, key})
 		case *rsa.PublicKey:
-			if bits := key.N.BitLen(); bits > 0 && bits <= maxRSABits && key.E > 0 && key.E <= math.MaxInt32 {
+			validModulus := key.N.BitLen() > 0 && key.N.BitLen() <= maxRSABits
+			if validModulus && key.E > 0 && key.E <= math.MaxInt32 {
 				keys = append(keys, signingKey{k.KeyID, key})
 			}
 		}
@@ -102,7 +103,8 @@ func (p *Provider) verifyIssued(t *jwt.Token) error {
 	}
 	id, _ := t.Header["kid"].(string)
 	for _, k := range keys {
-		if (k.id == id || k.id == "" || id == "") && signedWith(t, k.key) {
+		mayMatch := k.id == id || k.id == "" || id == ""
+		if mayMatch && signedWith(t, k.key) {
 			return p.checkAudience(t)
 		}
 	}

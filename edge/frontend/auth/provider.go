@@ -65,7 +65,8 @@ func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identi
 	case "tls":
 		identity, err = p.verifyCertificate(c)
 	default:
-		if identity.Role = p.cfg.AnonymousRole; identity.Role == "" {
+		identity.Role = p.cfg.AnonymousRole
+		if identity.Role == "" {
 			return identity, errors.New("no supported credentials were sent, and auth.anonymous_role is not set")
 		}
 	}
@@ -137,7 +138,10 @@ func (p *Provider) verifyCertificate(c edge.Credentials) (edge.Identity, error) 
 	if err != nil {
 		return edge.Identity{}, err
 	}
-	trusted := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: p.cfg.Clock(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	trusted := x509.VerifyOptions{
+		Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: p.cfg.Clock(),
+		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
 	trusted.Roots.AppendCertsFromPEM(roots)
 	for _, c := range c.TLS.PeerCertificates[1:] {
 		trusted.Intermediates.AddCert(c)

@@ -30,8 +30,8 @@ const (
 // Peer identifies a client as far as it is known.
 type Peer struct {
 	Address string `json:"address"`           // "ip:port", or only the IP address of an HTTP publisher
-	Name    string `json:"name,omitempty"`    // the client ID of an MQTT or Kafka client
-	Library string `json:"library,omitempty"` // as the client reports it, or the version of its protocol
+	Name    string `json:"name,omitempty"`    // the client ID, if the protocol has one
+	Library string `json:"library,omitempty"` // the name that the client reports, or the version of its protocol
 	Role    string `json:"role,omitempty"`
 	TLS     bool   `json:"tls,omitempty"`
 }
@@ -51,7 +51,7 @@ type Client struct {
 	RateOut     float64 `json:"rateOut"`
 	MessagesIn  int64   `json:"messagesIn"`
 	MessagesOut int64   `json:"messagesOut"`
-	Unacked     int64   `json:"unacked"` // as of the last sample
+	Unacked     int64   `json:"unacked"` // the count at the last sample
 
 	Problem     string    `json:"problem,omitempty"` // explains a stuck consumer
 	LastError   string    `json:"lastError,omitempty"`
@@ -89,7 +89,7 @@ const (
 	ReasonLimit          Reason = "limit"    // connections, memory, message size or rate
 	ReasonQuota          Reason = "quota"    // the store or a backlog quota is full
 	ReasonSchema         Reason = "schema"
-	ReasonTimeout        Reason = "timeout"  // of the keepalive, a handshake or a transfer
+	ReasonTimeout        Reason = "timeout"  // the keepalive, a handshake or a transfer timed out
 	ReasonTakeover       Reason = "takeover" // clients with the same MQTT client ID keep replacing each other
 	ReasonStorage        Reason = "storage"
 	ReasonRequest        Reason = "request" // any other, such as a missing topic or a subscription in use
@@ -118,7 +118,7 @@ type Refusal struct {
 
 // RefusalList holds the recent refusals, the newest first.
 type RefusalList struct {
-	Total    int64     `json:"total"` // since the process started, including repetitions
+	Total    int64     `json:"total"` // the count since the process started, including repetitions
 	Refusals []Refusal `json:"refusals"`
 }
 
@@ -126,7 +126,7 @@ type RefusalList struct {
 type Summary struct {
 	Total           int            `json:"total"`
 	ByProtocol      map[string]int `json:"byProtocol"`      // has a key for each front end
-	Refused         int64          `json:"refused"`         // since the process started
-	RecentlyRefused int64          `json:"recentlyRefused"` // in the last 5 minutes
+	Refused         int64          `json:"refused"`         // the count since the process started
+	RecentlyRefused int64          `json:"recentlyRefused"` // the count in the last 5 minutes
 	Stuck           int            `json:"stuck"`           // clients with a stuck consumer
 }

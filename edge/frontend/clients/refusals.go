@@ -15,21 +15,18 @@ import (
 
 // ReasonFor returns the reason for an error of the core.
 func ReasonFor(err error) Reason {
-	is := func(targets ...error) bool {
-		return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
-	}
 	switch {
-	case is(edge.ErrUnauthorized):
+	case errors.Is(err, edge.ErrUnauthorized):
 		return ReasonPermission
-	case is(edge.ErrQuotaHold, edge.ErrQuotaFail, edge.ErrStoreFull):
+	case edge.IsAny(err, edge.ErrQuotaHold, edge.ErrQuotaFail, edge.ErrStoreFull):
 		return ReasonQuota
-	case is(edge.ErrLimit):
+	case errors.Is(err, edge.ErrLimit):
 		return ReasonLimit
-	case is(edge.ErrIncompatibleSchema, edge.ErrInvalidSchema, edge.ErrSchemaNotFound):
+	case edge.IsAny(err, edge.ErrIncompatibleSchema, edge.ErrInvalidSchema, edge.ErrSchemaNotFound):
 		return ReasonSchema
-	case is(edge.ErrStorage, edge.ErrLogFailed, edge.ErrCorrupt):
+	case edge.IsAny(err, edge.ErrStorage, edge.ErrLogFailed, edge.ErrCorrupt):
 		return ReasonStorage
-	case is(edge.ErrChecksum, edge.ErrBadMessage):
+	case edge.IsAny(err, edge.ErrChecksum, edge.ErrBadMessage):
 		return ReasonProtocol
 	}
 	return ReasonRequest

@@ -26,7 +26,7 @@ type Registry struct {
 	mu         sync.Mutex // leaf
 	lastID     uint64
 	entries    map[uint64]*Entry
-	peak       int // for memory.ShrinkMap
+	peak       int // the state of memory.ShrinkMap
 	byProtocol map[string]int
 	stuck      int // entries that have a problem
 }
@@ -78,7 +78,8 @@ func (r *Registry) setProblemLocked(e *Entry, problem string) {
 	if e.problem != "" {
 		r.stuck--
 	}
-	if e.problem = problem; problem != "" {
+	e.problem = problem
+	if problem != "" {
 		r.stuck++
 	}
 }

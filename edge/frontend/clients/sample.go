@@ -18,7 +18,7 @@ const sampleInterval = 5 * time.Second
 
 // sample holds a client's counters at one time.
 type sample struct {
-	at      time.Duration // since the registry was created
+	at      time.Duration // the time since the registry was created
 	in, out int64
 }
 
@@ -79,7 +79,7 @@ type stuckCheck struct {
 
 	stuck   int // number of stuck consumers
 	worst   Consumer
-	longest time.Duration // for which worst has made no progress
+	longest time.Duration // how long worst has made no progress
 }
 
 func (s *stuckCheck) visit(c Consumer) {
@@ -121,7 +121,8 @@ func (s *stuckCheck) explain() string {
 	}
 	text := fmt.Sprintf("%s has accepted no messages for %v, although some are waiting. Check that the application still receives.", subject, waited)
 	if c.Unacked > 0 {
-		text = fmt.Sprintf("%s has acknowledged nothing for %v (%d unacknowledged). Check that the application processes and acknowledges its messages.", subject, waited, c.Unacked)
+		text = fmt.Sprintf("%s has acknowledged nothing for %v (%d unacknowledged). Check that the application processes "+
+			"and acknowledges its messages.", subject, waited, c.Unacked)
 	}
 	if s.stuck > 1 {
 		text += fmt.Sprintf(" In total, %d consumers of this client are stuck.", s.stuck)

@@ -73,7 +73,7 @@ func (f *fetcher) responseLimit() int {
 // reserve charges n bytes that the caller is about to allocate in its turn. It does not block.
 func (f *fetcher) reserve(n int) memory.Lease {
 	memory.MakeRoom(n)
-	return f.overdraft.Acquire(int64(n))
+	return f.limiter.ForceAcquire(memory.PoolRead, int64(n))
 }
 
 // converted is the result of fetcher.convert.
@@ -183,7 +183,7 @@ func (rc *recordCache) holdLocked(segments []*segment) {
 	for _, s := range segments {
 		bytes += int64(cap(s.data))
 	}
-	rc.segments, rc.since, rc.lease = segments, time.Now(), rc.fetcher.overdraft.Acquire(bytes)
+	rc.segments, rc.since, rc.lease = segments, time.Now(), rc.fetcher.limiter.ForceAcquire(memory.PoolRead, bytes)
 	rc.fetcher.overdraft.Keep(bytes)
 	if rc.timer == nil {
 		rc.timer = time.AfterFunc(evictionInterval, rc.check)

@@ -196,7 +196,7 @@ func (c *converter) convert(name edge.TopicName, b *record.Batch, from record.Or
 	defer c.overdraft.End()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	scratch := c.overdraft.Acquire(0)
+	scratch := s.broker.Memory().ForceAcquire(memory.PoolPublish, 0)
 	// Pulsar consumers accept no more than MaxMessageSize. The uplink, rules and MQTT read no more than MaxUncompressedSize.
 	size := min(s.opts.MaxMessageSize, s.broker.Options().MaxUncompressedSize)
 	limits, policies := record.Limits{Batch: s.maxBatchSize(), Record: size, Entry: size}, s.broker.Catalog().Effective(name)

@@ -46,12 +46,12 @@ const (
 type Admission struct {
 	limiter    *memory.Limiter
 	maxWaiting int
-	handshakes Turns // of TLS
+	handshakes Turns // limits concurrent TLS handshakes
 
 	mu      sync.Mutex
 	sources map[sourceKey]*source
 	waiting int
-	used    int64       // by pending connections
+	used    int64       // the bytes of pending connections
 	closing int64       // the part of used that evicted connections have yet to release
 	timer   *time.Timer // runs tick; nil unless connections wait
 }
@@ -63,7 +63,7 @@ type sourceKey struct {
 
 type source struct {
 	waiting, pending []*Conn // oldest first
-	bytes            int64   // of pending
+	bytes            int64   // the memory of the pending connections
 	active           time.Time
 }
 
@@ -173,7 +173,8 @@ func (a *Admission) tick() {
 			continue
 		}
 		if c := src.waiting[0]; c.isOverdue() {
-			c.srv.note(&c.srv.handshakeTrouble, "connections from %s have waited for over %v, because too many handshakes are in progress", c.host, c.srv.opts.HandshakeTimeout)
+			c.srv.note(&c.srv.handshakeTrouble, "connections from %s have waited for over %v, because too many handshakes are in progress",
+				c.host, c.srv.opts.HandshakeTimeout)
 		}
 		if len(src.pending) == 0 || time.Since(src.active) < stallTime {
 			continue
@@ -235,7 +236,8 @@ func (a *Admission) resize(c *Conn, received int64) {
 // evictLocked closes a waiting or pending connection to make room.
 func (a *Admission) evictLocked(c *Conn) {
 	c.srv.note(&c.srv.handshakeTrouble, "connections from %s are closed because too many have not completed their handshake", c.host)
-	c.abort(&Error{clients.ReasonLimit, "too many pending connections from this host", "they have not completed their handshake, and other connections need the room"})
+	c.abort(&Error{clients.ReasonLimit, "too many pending connections from this host",
+		"they have not completed their handshake, and other connections need the room"})
 	a.removeLocked(c)
 }
 

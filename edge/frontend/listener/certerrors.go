@@ -20,7 +20,8 @@ func ExplainValidity(subject string, notBefore, notAfter, now time.Time) string 
 	case notBefore.Sub(now) > time.Minute: // tolerate clock skew
 		return fmt.Sprintf("%s is not valid before %s, but the system time is %s: set the clock", subject, FormatTime(notBefore), FormatTime(now))
 	case !notAfter.IsZero() && now.After(notAfter):
-		return fmt.Sprintf("%s expired on %s and the system time is %s: renew it, or set the clock if it is wrong", subject, FormatTime(notAfter), FormatTime(now))
+		return fmt.Sprintf("%s expired on %s and the system time is %s: renew it, or set the clock if it is wrong",
+			subject, FormatTime(notAfter), FormatTime(now))
 	}
 	return ""
 }
@@ -41,7 +42,7 @@ func CertificateName(c *x509.Certificate) string {
 // ExplainVerifyError describes why a peer's certificate was rejected. caKey is the configuration
 // key of the trusted CAs.
 func ExplainVerifyError(e *tls.CertificateVerificationError, now time.Time, caKey string) string {
-	expired := strings.Contains(e.Error(), "expired") // or not yet valid; otherwise an expired extra certificate is harmless
+	expired := strings.Contains(e.Error(), "expired") // it also says so if it is not yet valid; otherwise an expired extra certificate is harmless
 	for _, c := range e.UnverifiedCertificates {
 		if text := ExplainValidity("certificate for "+CertificateName(c), c.NotBefore, c.NotAfter, now); expired && text != "" {
 			return text

@@ -38,7 +38,7 @@ type Conn struct {
 	ctx      context.Context
 	cancel   context.CancelCauseFunc
 	client   *memory.Client
-	deadline *time.Timer // of the handshake
+	deadline *time.Timer // ends a handshake that takes too long
 
 	served, admitted atomic.Bool
 	busy             atomic.Bool  // the client waits for the broker

@@ -28,7 +28,7 @@ type login struct {
 	identity    edge.Identity
 	credentials edge.Credentials // without TLS
 	failures    int              // rechecks since the credentials have stopped being valid
-	err         error            // of the first of them
+	err         error            // the error of the first of them
 }
 
 // Authenticate verifies credentials, whose TLS and Host it sets, and calls Watch if they are valid. The identity
@@ -110,7 +110,8 @@ func (s *Server) recheck(c *Conn, rejected []*login) []*login {
 	s.mu.Lock()
 	l, challenge, counted := c.login, c.challenge, c.counted
 	s.mu.Unlock()
-	if l == nil || !counted || l.err == nil && s.opts.Authenticator.Valid(l.identity) {
+	hasLogin := l != nil && counted
+	if !hasLogin || l.err == nil && s.opts.Authenticator.Valid(l.identity) {
 		return rejected
 	}
 	isSame := func(other *login) bool {

@@ -10,7 +10,7 @@ import (
 type census struct {
 	size   int
 	groups map[string]*census
-	conns  []*Conn // of a host, oldest first
+	conns  []*Conn // a host's connections, oldest first
 }
 
 // add adds c below the given path of groups.

@@ -165,5 +165,6 @@ func (t *TLS) explainOwnCert(serverName string) string {
 	if serverName != "" && c.VerifyHostname(serverName) != nil {
 		return fmt.Sprintf(": %s does not cover %s, the name that the client uses", what, serverName)
 	}
-	return fmt.Sprintf(": %s is issued by %s and valid until %s, and the system time is %s; check that the client trusts this CA", what, c.Issuer, FormatTime(c.NotAfter), FormatTime(now))
+	return fmt.Sprintf(": %s is issued by %s and valid until %s, and the system time is %s; check that the client trusts this CA",
+		what, c.Issuer, FormatTime(c.NotAfter), FormatTime(now))
 }

@@ -15,7 +15,7 @@ type Turns struct {
 
 	mu      sync.Mutex
 	running int
-	queues  []*turnQueue // of the hosts that are waiting, in the order of their next turns
+	queues  []*turnQueue // one for each waiting host, in the order of their next turns
 }
 
 type turnQueue struct {

@@ -7,7 +7,7 @@ import "wayside/wire/pulsarpb"
 type commandSpec struct {
 	// handle receives the decoded command.
 	handle func(c *pulsarpb.BaseCommand) error
-	// scan is used instead of handle for high-volume commands, which are parsed without allocating.
+	// scan is used instead of handle for high-volume commands, which have hand-written parsers.
 	// cmd is valid until scan returns.
 	scan        func(h *consumerHandler, cmd []byte) error
 	hasPayload  bool   // followed by an entry; handled by handleSend
@@ -32,7 +32,7 @@ func (s *session) commandFor(t pulsarpb.BaseCommand_Type) commandSpec {
 	case pulsarpb.BaseCommand_PING:
 		return commandSpec{handle: s.handlePing, hasResponse: true, preAuth: true}
 	case pulsarpb.BaseCommand_PONG:
-		return commandSpec{handle: s.handlePong, preAuth: true}
+		return commandSpec{handle: func(*pulsarpb.BaseCommand) error { return nil }, preAuth: true}
 
 	case pulsarpb.BaseCommand_LOOKUP:
 		return commandSpec{handle: s.handleLookup, hasResponse: true}
@@ -87,19 +87,8 @@ func (s *session) commandFor(t pulsarpb.BaseCommand_Type) commandSpec {
 	case pulsarpb.BaseCommand_END_TXN_ON_PARTITION, pulsarpb.BaseCommand_END_TXN_ON_SUBSCRIPTION:
 		return commandSpec{handle: s.txnCmds.refuseBrokerCommand, hasResponse: true}
 
-	case pulsarpb.BaseCommand_CONNECTED, pulsarpb.BaseCommand_SEND_RECEIPT, pulsarpb.BaseCommand_SEND_ERROR,
-		pulsarpb.BaseCommand_MESSAGE, pulsarpb.BaseCommand_SUCCESS, pulsarpb.BaseCommand_ERROR,
-		pulsarpb.BaseCommand_PRODUCER_SUCCESS, pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE,
-		pulsarpb.BaseCommand_LOOKUP_RESPONSE, pulsarpb.BaseCommand_CONSUMER_STATS_RESPONSE,
-		pulsarpb.BaseCommand_REACHED_END_OF_TOPIC, pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID_RESPONSE,
-		pulsarpb.BaseCommand_ACTIVE_CONSUMER_CHANGE, pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE,
-		pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE, pulsarpb.BaseCommand_AUTH_CHALLENGE,
-		pulsarpb.BaseCommand_ACK_RESPONSE, pulsarpb.BaseCommand_GET_OR_CREATE_SCHEMA_RESPONSE,
-		pulsarpb.BaseCommand_NEW_TXN_RESPONSE, pulsarpb.BaseCommand_ADD_PARTITION_TO_TXN_RESPONSE,
-		pulsarpb.BaseCommand_ADD_SUBSCRIPTION_TO_TXN_RESPONSE, pulsarpb.BaseCommand_END_TXN_RESPONSE,
-		pulsarpb.BaseCommand_END_TXN_ON_PARTITION_RESPONSE, pulsarpb.BaseCommand_END_TXN_ON_SUBSCRIPTION_RESPONSE,
-		pulsarpb.BaseCommand_TC_CLIENT_CONNECT_RESPONSE, pulsarpb.BaseCommand_WATCH_TOPIC_LIST_SUCCESS,
-		pulsarpb.BaseCommand_WATCH_TOPIC_UPDATE, pulsarpb.BaseCommand_TOPIC_MIGRATED:
+	}
+	if _, known := pulsarpb.BaseCommand_Type_name[int32(t)]; known {
 		return commandSpec{refusal: refusalBrokerOnly}
 	}
 	return commandSpec{refusal: refusalUnknown}

@@ -63,7 +63,6 @@ func errorMappings() []errorMapping {
 		{edge.ErrLogFailed, pulsarpb.ServerError_PersistenceError, storage, false},
 		{edge.ErrStorage, pulsarpb.ServerError_PersistenceError, storage, false},
 		{edge.ErrCorrupt, pulsarpb.ServerError_PersistenceError, "Stored data is corrupt", false},
-		{edge.ErrDuplicate, pulsarpb.ServerError_PersistenceError, "Cannot determine yet whether the message is a duplicate", false},
 		{edge.ErrChecksum, pulsarpb.ServerError_ChecksumError, "Checksum failed on the broker", false},
 		{edge.ErrBadMessage, pulsarpb.ServerError_MetadataError, "Invalid message metadata", true},
 		{context.Canceled, pulsarpb.ServerError_ServiceNotReady, "The request was canceled", false},

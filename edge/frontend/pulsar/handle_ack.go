@@ -109,7 +109,8 @@ type ackScratch struct {
 func (s *Server) putAckScratch(a *ackScratch) {
 	const maxRetained = 256
 	a.cmd.Shrink()
-	if clear(a.ids); cap(a.ids) > maxRetained {
+	clear(a.ids)
+	if cap(a.ids) > maxRetained {
 		a.ids = nil
 	}
 	s.ackScratch.Put(a)
@@ -123,11 +124,10 @@ func (s *Server) putAckScratch(a *ackScratch) {
 // Failover subscriptions, the list is ignored, all unacknowledged messages are redelivered, and
 // MESSAGE carries the new epoch. There is no response, and an unknown consumer is ignored.
 func (h *consumerHandler) handleRedeliver(cmd []byte) error {
-	m := &h.redeliver
-	if err := wire.ParseRedeliver(cmd, m); err != nil {
+	var m wire.Redeliver
+	if err := wire.ParseRedeliver(cmd, &m); err != nil {
 		return err
 	}
-	defer h.shrinkRedeliver()
 	c, ok := h.find(m.ConsumerID)
 	if !ok {
 		return nil
@@ -136,23 +136,10 @@ func (h *consumerHandler) handleRedeliver(cmd []byte) error {
 	if m.HasConsumerEpoch {
 		epoch = m.ConsumerEpoch
 	}
-	if len(m.IDs) == 0 {
-		c.core.Redeliver(nil, epoch)
-		return nil
-	}
-	h.positions = h.positions[:0]
+	positions := slices.Grow([]edge.Position(nil), len(m.IDs)) // nil means all
 	for i := range m.IDs {
-		h.positions = append(h.positions, edge.Position{Ledger: m.IDs[i].Ledger, Entry: m.IDs[i].Entry})
+		positions = append(positions, edge.Position{Ledger: m.IDs[i].Ledger, Entry: m.IDs[i].Entry})
 	}
-	c.core.Redeliver(h.positions, epoch)
+	c.core.Redeliver(positions, epoch)
 	return nil
-}
-
-// shrinkRedeliver drops slices that a large command has grown.
-func (h *consumerHandler) shrinkRedeliver() {
-	const maxRetained = 8
-	h.redeliver.Shrink()
-	if cap(h.positions) > maxRetained {
-		h.positions = nil
-	}
 }

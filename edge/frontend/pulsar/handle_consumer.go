@@ -19,10 +19,6 @@ type consumerHandler struct {
 	s            *session
 	consumers    registry[*consumer]
 	pendingSeeks []pendingSeek
-
-	// Reused by handleRedeliver.
-	redeliver wire.Redeliver
-	positions []edge.Position
 }
 
 // consumer is a client's consumer on one connection. It receives deliveries and events from the

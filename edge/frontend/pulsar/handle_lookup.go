@@ -71,7 +71,11 @@ func serviceURL(scheme, address, defaultPort string) (string, error) {
 // never use ServiceNotReady or TooManyRequests, on which clients close the connection.
 func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 	m := c.GetLookupTopic()
-	if err := s.lookup(m.GetTopic()); err != nil {
+	name, err := s.readableTopic("Lookup", m.GetTopic())
+	if err == nil {
+		err = s.srv.broker.Lookup(name)
+	}
+	if err != nil {
 		code, text := mapLookupError(err)
 		s.logRefusal(operation{name: "lookup", topic: m.GetTopic()}, code, err)
 		s.out.reply(&pulsarpb.CommandLookupTopicResponse{
@@ -109,15 +113,13 @@ func (s *session) serviceURLs() (url, urlTLS string) {
 	return url, urlTLS
 }
 
-func (s *session) lookup(topic string) error {
+// readableTopic parses the name of a topic on which the client may produce or consume.
+func (s *session) readableTopic(request, topic string) (edge.TopicName, error) {
 	name, err := edge.ParseTopicName(topic)
 	if err == nil {
-		err = s.srv.broker.Authorizer().Allow(s.auth.role, "Lookup", name, catalog.Produce, catalog.Consume)
+		err = s.srv.broker.Authorizer().Allow(s.auth.role, request, name, catalog.Produce, catalog.Consume)
 	}
-	if err != nil {
-		return err
-	}
-	return s.srv.broker.Lookup(name)
+	return name, err
 }
 
 // mapLookupError is like mapError, but avoids the codes on which clients close the connection.
@@ -142,12 +144,14 @@ func mapLookupError(err error) (pulsarpb.ServerError, string) {
 // disabled, so that clients get a clear error from TC_CLIENT_CONNECT_REQUEST.
 func (s *session) handlePartitionedMetadata(c *pulsarpb.BaseCommand) error {
 	m := c.GetPartitionMetadata()
-	name, err := edge.ParseTopicName(m.GetTopic())
-	switch n, known, bad := s.knownPartitions(name, err); {
-	case bad != nil:
-		s.replyPartitions(m, 0, bad)
-	case known:
-		s.replyPartitions(m, n, nil)
+	name, err := s.readableTopic("Get Partition Metadata", m.GetTopic())
+	if err != nil {
+		s.replyPartitions(m, 0, err)
+		return nil
+	}
+	switch n, known, err := s.srv.broker.Describe(name); {
+	case err != nil || known:
+		s.replyPartitions(m, n, err)
 	case s.srv.broker.AutoPartitions(name) == 0:
 		s.resolvePartitions(s.ctx, m, name)
 	default:
@@ -161,16 +165,6 @@ func (s *session) handlePartitionedMetadata(c *pulsarpb.BaseCommand) error {
 func (s *session) resolvePartitions(ctx context.Context, m *pulsarpb.CommandPartitionedTopicMetadata, name edge.TopicName) {
 	n, err := s.srv.broker.PartitionMetadata(ctx, name, m.GetMetadataAutoCreationEnabled())
 	s.replyPartitions(m, n, err)
-}
-
-func (s *session) knownPartitions(name edge.TopicName, err error) (int, bool, error) {
-	if err == nil {
-		err = s.srv.broker.Authorizer().Allow(s.auth.role, "Get Partition Metadata", name, catalog.Produce, catalog.Consume)
-	}
-	if err != nil {
-		return 0, false, err
-	}
-	return s.srv.broker.Describe(name)
 }
 
 func (s *session) replyPartitions(m *pulsarpb.CommandPartitionedTopicMetadata, n int, err error) {

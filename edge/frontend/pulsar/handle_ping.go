@@ -24,8 +24,6 @@ func (s *session) handlePing(*pulsarpb.BaseCommand) error {
 	return nil
 }
 
-func (s *session) handlePong(*pulsarpb.BaseCommand) error { return nil }
-
 // keepalive is the state of the periodic PING.
 type keepalive struct {
 	pinged bool

@@ -34,7 +34,7 @@ type producer struct {
 	handle
 	s          *session
 	topic      edge.TopicName
-	name       string           // as requested; empty if the broker chooses it
+	name       string           // the requested name; empty if the broker chooses it
 	request    uint64           // request ID of the PRODUCER command
 	core       *topic.Producer  // set before the state becomes stateReady
 	waiting    atomic.Bool      // waiting for exclusive access; a SEND is a protocol error

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/catalog"
 	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
@@ -38,9 +37,7 @@ func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 	if err == nil {
 		found, version, err = s.findSchema(ctx, m)
 	}
-	needed := lease.Split(int64(2 * schemaBytes(found)))
-	lease.Release()
-	lease = needed
+	lease.ShrinkTo(int64(2 * schemaBytes(found)))
 	if err != nil {
 		lease.Release()
 		code, text := s.reportError(operation{name: "schema request", topic: m.GetTopic(), probe: true}, err)
@@ -60,10 +57,7 @@ func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 
 // findSchema returns the requested schema, named after its topic.
 func (s *session) findSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) (found edge.Schema, version int64, err error) {
-	name, err := edge.ParseTopicName(m.GetTopic())
-	if err == nil {
-		err = s.srv.broker.Authorizer().Allow(s.auth.role, "GetSchema", name, catalog.Produce, catalog.Consume)
-	}
+	name, err := s.readableTopic("GetSchema", m.GetTopic())
 	if err != nil {
 		return found, 0, err
 	}
@@ -72,7 +66,8 @@ func (s *session) findSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) 
 		if len(m.SchemaVersion) == 0 {
 			return found, 0, fmt.Errorf("%w: Empty schema version", edge.ErrIncompatibleSchema)
 		}
-		if requested = versionOf(m.SchemaVersion); requested < 0 {
+		requested = versionOf(m.SchemaVersion)
+		if requested < 0 {
 			return found, 0, fmt.Errorf("%w: Topic not found or no-schema %s", edge.ErrSchemaNotFound, name)
 		}
 	}

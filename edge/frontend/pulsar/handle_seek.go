@@ -3,8 +3,10 @@ package pulsar
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 	"wayside/wire/pulsarpb"
 )
 
@@ -59,15 +61,7 @@ type pendingSeek struct {
 
 // addPendingSeek records the request that c queued last, and drops finished ones.
 func (h *consumerHandler) addPendingSeek(c *consumer) {
-	running := h.pendingSeeks[:0]
-	for _, r := range h.pendingSeeks {
-		select {
-		case <-r.done:
-		default:
-			running = append(running, r)
-		}
-	}
-	clear(h.pendingSeeks[len(running):])
+	running := slices.DeleteFunc(h.pendingSeeks, func(r pendingSeek) bool { return async.IsClosed(r.done) })
 	h.pendingSeeks = append(running, pendingSeek{c, c.lastRequest})
 }
 

@@ -254,13 +254,7 @@ func (h *producerHandler) deviceFailed(err error) bool {
 // closesProducer reports whether the core closes the producer after err, so that CLOSE_PRODUCER
 // replaces the response.
 func closesProducer(err error) bool {
-	for _, e := range []error{
+	return edge.IsAny(err,
 		edge.ErrClosed, edge.ErrUnloaded, edge.ErrTerminated, edge.ErrClosing, edge.ErrFenced,
-		edge.ErrStorage, edge.ErrStoreFull, edge.ErrLogFailed, edge.ErrQuotaHold, edge.ErrQuotaFail,
-	} {
-		if errors.Is(err, e) {
-			return true
-		}
-	}
-	return false
+		edge.ErrStorage, edge.ErrStoreFull, edge.ErrLogFailed, edge.ErrQuotaHold, edge.ErrQuotaFail)
 }

@@ -197,7 +197,8 @@ func (h *consumerHandler) handleUnsubscribe(cmd *pulsarpb.BaseCommand) error {
 			c.forget(stateReady)
 			h.s.replySuccess(m.GetRequestId())
 		case errors.Is(err, edge.ErrTopicInUse):
-			h.s.refuseRequest(c.operation("unsubscribe"), m.GetRequestId(), pulsarpb.ServerError_MetadataError, "Unconnected or shared consumer attempting to unsubscribe")
+			h.s.refuseRequest(c.operation("unsubscribe"), m.GetRequestId(), pulsarpb.ServerError_MetadataError,
+				"Unconnected or shared consumer attempting to unsubscribe")
 		default:
 			h.s.failRequest(c.operation("unsubscribe"), m.GetRequestId(), asConsumerNotFound(err))
 		}

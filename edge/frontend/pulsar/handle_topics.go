@@ -28,7 +28,7 @@ import (
 // belongs to the reader goroutine.
 type topicListHandler struct {
 	s       *session
-	watches map[uint64]*topicWatch // by watcher ID; nil until first used
+	watches map[uint64]*topicWatch // the key is the watcher ID; nil until first used
 }
 
 // maxPattern is Pulsar's limit for the length of a topics pattern, in characters.
@@ -50,7 +50,7 @@ const maxPatternCost = 256
 func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 	m := c.GetGetTopicsOfNamespace()
 	if err := h.authorizeList("GetTopicsOfNamespace", m.GetNamespace()); err != nil {
-		h.s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), err)
+		h.s.failRequest(listOperation(m.GetNamespace()), m.GetRequestId(), err)
 		return nil
 	}
 	pattern, filtered := compilePattern(m.GetTopicsPattern())
@@ -95,19 +95,23 @@ func (h *topicListHandler) acquireListMemory(names []edge.TopicName) (memory.Lea
 	return h.s.reader.acquireReplyMemory(2 * size)
 }
 
+func listOperation(namespace string) operation {
+	return operation{name: "topic list", key: "namespace", value: namespace}
+}
+
 // failList responds to edge.ErrLimit from acquireListMemory. Other errors are returned and end the
 // session.
 func (h *topicListHandler) failList(namespace string, request uint64, err error) error {
 	if !errors.Is(err, edge.ErrLimit) {
 		return err
 	}
-	h.s.failRequest(operation{name: "topic list", key: "namespace", value: namespace}, request, err)
+	h.s.failRequest(listOperation(namespace), request, err)
 	return nil
 }
 
 // listBytes returns an upper estimate of the encoded size of names.
 func listBytes(names []edge.TopicName) int {
-	const overhead = len("://") + len("//") + 4 // with the field's tag and length
+	const overhead = len("://") + len("//") + 4 // 4 bytes are the field's tag and length
 	size := 0
 	for _, n := range names {
 		size += len(n.Domain) + len(n.Tenant) + len(n.Namespace) + len(n.Local) + overhead
@@ -165,12 +169,12 @@ func withoutScheme(pattern string) string {
 // filterTopics filters names in place by mode and, if it is not nil, by pattern.
 func filterTopics(all []edge.TopicName, mode pulsarpb.CommandGetTopicsOfNamespace_Mode, pattern *regexp.Regexp) []edge.TopicName {
 	return slices.DeleteFunc(all, func(n edge.TopicName) bool {
-		if mode == pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT && !n.IsPersistent() ||
-			mode == pulsarpb.CommandGetTopicsOfNamespace_NON_PERSISTENT && n.IsPersistent() {
-			return true
+		excludedBy := pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT
+		if n.IsPersistent() {
+			excludedBy = pulsarpb.CommandGetTopicsOfNamespace_NON_PERSISTENT
 		}
 		base, _ := n.Partition()
-		return pattern != nil && !pattern.MatchString(base.NamespaceName()+"/"+base.Local)
+		return mode == excludedBy || pattern != nil && !pattern.MatchString(base.NamespaceName()+"/"+base.Local)
 	})
 }
 
@@ -232,13 +236,13 @@ func (h *topicListHandler) handleWatch(c *pulsarpb.BaseCommand) error {
 	m := c.GetWatchTopicList()
 	pattern, err := h.checkWatch(m)
 	if err != nil {
-		h.s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), err)
+		h.s.failRequest(listOperation(m.GetNamespace()), m.GetRequestId(), err)
 		return nil
 	}
 	charge, err := h.s.reader.reserve(watcherBytes, "a watcher")
 	if err != nil {
 		_, text, _ := mapError(err)
-		h.s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), fmt.Errorf("%w: %s: %s", edge.ErrLimit, unableToWatch, text))
+		h.s.failRequest(listOperation(m.GetNamespace()), m.GetRequestId(), fmt.Errorf("%w: %s: %s", edge.ErrLimit, unableToWatch, text))
 		return nil
 	}
 	defer charge.Release()
@@ -348,11 +352,9 @@ func (w *topicWatch) await(ctx context.Context) bool {
 		return false
 	}
 	for w.s.slots.congested() {
-		timer := time.NewTimer(congestionPollInterval)
 		select {
-		case <-timer.C:
+		case <-time.After(congestionPollInterval):
 		case <-ctx.Done():
-			timer.Stop()
 			return false
 		}
 	}

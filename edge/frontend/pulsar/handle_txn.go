@@ -101,7 +101,8 @@ func (h *txnHandler) handleNewTxn(c *pulsarpb.BaseCommand) error {
 	coordinator := m.GetTcId()
 	respond := func(id edge.TxnID, err error) {
 		r := &pulsarpb.CommandNewTxnResponse{RequestId: m.RequestId, TxnidMostBits: &coordinator}
-		if r.Error, r.Message = h.errorFields(id, err); err == nil {
+		r.Error, r.Message = h.errorFields(id, err)
+		if err == nil {
 			r.TxnidLeastBits = &id.Least
 		}
 		h.s.out.reply(r)

@@ -2,7 +2,6 @@ package pulsar
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 
 	"wayside/edge"
@@ -51,7 +50,8 @@ func (s *session) debug(message string, op operation, args ...any) {
 // normal step of the protocol is only logged, at DEBUG.
 func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error) {
 	message, cause := op.name+" refused", truncate(err.Error())
-	if isTransient(err) || op.probe && (errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrSchemaNotFound)) {
+	clientRetries := edge.IsAny(err, edge.ErrUnloaded, edge.ErrClosing, edge.ErrClosed, edge.ErrConsumerNotFound, context.Canceled)
+	if clientRetries || op.probe && edge.IsAny(err, edge.ErrTopicNotFound, edge.ErrSchemaNotFound) {
 		s.debug(message, op, "code", code.String(), "err", cause)
 		return
 	}
@@ -61,14 +61,4 @@ func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error)
 		object += op.value
 	}
 	s.srv.logLimiter.WarnObject(s.conn.Host(), message, object, append(s.logAttrs(op), "code", code.String(), "err", cause)...)
-}
-
-// isTransient reports whether clients retry err automatically.
-func isTransient(err error) bool {
-	for _, transient := range []error{edge.ErrUnloaded, edge.ErrClosing, edge.ErrClosed, edge.ErrDuplicate, edge.ErrConsumerNotFound, context.Canceled} {
-		if errors.Is(err, transient) {
-			return true
-		}
-	}
-	return false
 }

@@ -15,8 +15,8 @@ const (
 	connectionBytes = 10<<10 + clients.EntryBytes // the session and the stack of its idle reader
 	busyStackBytes  = 4 << 10                     // what that stack grows by when it handles messages
 	tlsBytes        = 24 << 10                    // record buffers, cipher state and larger stacks
-	producerBytes   = 1150                        // with the rate history that a request for statistics adds
-	consumerBytes   = 1150                        // also with its rate history
+	producerBytes   = 1150                        // includes the rate history that a request for statistics adds
+	consumerBytes   = 1150                        // includes its rate history too
 	watcherBytes    = 8 << 10
 	rangeBytes      = 48 // a Key_Shared hash range
 )
@@ -69,7 +69,7 @@ const bufferSize = 64 << 10
 
 // entryPool recycles the buffers that SEND payloads are read into, by size class. A buffer is
 // returned only if the core did not retain the entry.
-type entryPool [numClasses]sync.Pool // of *entryBuffer
+type entryPool [numClasses]sync.Pool // each holds *entryBuffer
 
 type entryBuffer struct {
 	class int

@@ -208,10 +208,6 @@ func (o *outbox) sendPing() {
 	o.wake()
 }
 
-// notifyLocked schedules the notifications of n. The caller must not add n twice and must wake the
-// writer.
-func (o *outbox) notifyLocked(n notifier) { o.notifiers = append(o.notifiers, n) }
-
 // flushLocked encodes the pending PING and notifications as control frames.
 func (o *outbox) flushLocked() {
 	if o.ping {

@@ -28,7 +28,7 @@ type frameReader struct {
 
 	receiving *memory.Transfer
 	body      memory.Body  // what is being received
-	entry     *entryBuffer // from allocEntry
+	entry     *entryBuffer // the last result of allocEntry
 }
 
 func (r *frameReader) init(s *session) {
@@ -45,15 +45,8 @@ var errReadTimeout = errors.New("read timed out")
 
 // run handles frames until the connection ends, and returns the reason.
 func (r *frameReader) run() (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			func() {
-				defer r.s.recoverPanic()
-				panic(p)
-			}()
-			err = errPanic
-		}
-	}()
+	err = errPanic // every return replaces it
+	defer r.s.recoverPanic()
 	for {
 		h, err := r.in.Next()
 		if err == nil {
@@ -278,7 +271,7 @@ type connReader struct {
 	limit       time.Duration // time allowed for the rest of the frame; 0 between frames
 	frameStart  time.Time     // first socket read for this frame; zero until then
 	lastData    time.Time     // last time data arrived
-	hasNewData  bool          // since the last call of updateDeadline
+	hasNewData  bool          // data has arrived since the last call of updateDeadline
 	deadline    time.Time     // read deadline set on conn
 
 	mu      sync.Mutex // serializes changes of the read deadline

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 )
 
@@ -59,7 +60,7 @@ func (h *handle) notifyLocked(o *outbox, n notifier) {
 	case !h.responded || h.notifying || !n.hasNotifications():
 	case h.confirmed.Load():
 		h.notifying = true
-		o.notifyLocked(n)
+		o.notifiers = append(o.notifiers, n)
 	case h.timer == nil:
 		h.timer = time.AfterFunc(confirmDelay, func() { h.confirm(o, n) })
 	}
@@ -117,17 +118,8 @@ func (h *handle) forget(from int32) bool {
 
 // removeIfDone removes the handle from its registry if it is forgotten and its creation has ended.
 func (h *handle) removeIfDone() {
-	if h.forgotten.Load() && h.isDone() {
+	if h.forgotten.Load() && async.IsClosed(h.done) {
 		h.remove()
-	}
-}
-
-func (h *handle) isDone() bool {
-	select {
-	case <-h.done:
-		return true
-	default:
-		return false
 	}
 }
 
@@ -148,7 +140,7 @@ type registry[E hasHandle] struct {
 
 	mu      sync.Mutex // leaf lock
 	entries map[uint64]E
-	peak    int // for memory.ShrinkMap
+	peak    int // the state of memory.ShrinkMap
 	sweepAt int // size at which checkLimit next removes stale entries
 }
 
@@ -211,7 +203,7 @@ func (r *registry[E]) sweep() {
 func (r *registry[E]) sweepLocked() {
 	now := time.Now()
 	for _, e := range r.entries {
-		if h := e.base(); h.isDone() && h.stale(now) {
+		if h := e.base(); async.IsClosed(h.done) && h.stale(now) {
 			r.removeLocked(h)
 		}
 	}

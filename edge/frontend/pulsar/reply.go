@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 	"wayside/wire/pulsarpb"
 )
 
@@ -170,9 +171,6 @@ func (s *replySlots) stored(bytes int) {
 
 func (s *replySlots) wake() {
 	if s.waiting.Load() {
-		select {
-		case s.freed <- struct{}{}:
-		default:
-		}
+		async.Signal(s.freed)
 	}
 }

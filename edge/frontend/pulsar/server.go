@@ -18,14 +18,14 @@ type Server struct {
 	broker *broker.Broker
 	opts   Options
 
-	url, urlTLS          string // for LOOKUP responses
+	url, urlTLS          string // LOOKUP responds with these
 	proxied              bool   // clients keep using the address that they dialed
 	deliveryBytes        int64
 	maxStoreBytes        int64 // per connection: bytes of entries queued for the store
 	readBuffers          *wire.BufferPool
 	writeBuffers         *wire.BufferPool
 	entryBuffers         entryPool
-	queueChunks          sync.Pool // of *queueChunk
+	queueChunks          sync.Pool // holds *queueChunk
 	batches              sync.Pool
 	ackScratch           sync.Pool
 	listLock             semaphore      // held while building a topic list, which can be large
@@ -36,7 +36,7 @@ type Server struct {
 	listener             *listener.Server
 	coordinatorConnected atomic.Bool // a client has sent TC_CLIENT_CONNECT_REQUEST
 	raised               raisedSize
-	probes               sync.WaitGroup // of liveness
+	probes               sync.WaitGroup // the running liveness probes
 }
 
 // New returns a server for the given broker, which the caller must close after the server. It fails

@@ -33,7 +33,7 @@ type session struct {
 	serving atomic.Bool   // CONNECT has been accepted
 	removed chan struct{} // closed once the producers and consumers are removed from the core
 
-	oversized    sync.Once // for the first entry above messageSize
+	oversized    sync.Once // runs for the first entry above messageSize
 	requests     sync.WaitGroup
 	requestSlots chan struct{} // limits concurrent requests
 
@@ -42,7 +42,7 @@ type session struct {
 	protocol int32
 	java     bool
 	auth     authState
-	memory   memory.Charge // for the connection itself
+	memory   memory.Charge // covers the connection without its objects
 	listed   *clients.Entry
 	// messageSize is the maximum that CONNECTED has announced, in bytes.
 	messageSize int

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"wayside/edge"
 	"wayside/edge/frontend/tap"
 	"wayside/wire"
 )
@@ -31,7 +32,7 @@ func (s *session) traceRefused(h wire.Header) {
 // traceBadHeader records the failure to read a frame's header, if the client's data caused it.
 func (s *session) traceBadHeader(err error) {
 	_, wrongProtocol := errors.AsType[*wire.WrongProtocolError](err)
-	if s.tap.On() && (wrongProtocol || errors.Is(err, wire.ErrMalformed) || errors.Is(err, wire.ErrTooLarge)) {
+	if s.tap.On() && (wrongProtocol || edge.IsAny(err, wire.ErrMalformed, wire.ErrTooLarge)) {
 		s.tap.Frame(tap.KindClient, func(bool) wire.Summary { return wire.SummarizeMalformed(0) })
 	}
 }

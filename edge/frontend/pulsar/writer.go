@@ -32,8 +32,8 @@ type writer struct {
 
 // writeTimeouts limits how long a write may make no progress.
 type writeTimeouts struct {
-	stall     time.Duration // until queued entries are returned
-	close     time.Duration // until the connection is closed
+	stall     time.Duration // then queued entries are returned
+	close     time.Duration // then the connection is closed
 	resumable bool          // a timed-out write can be continued; false for TLS
 }
 
@@ -93,7 +93,10 @@ func (w *writer) work() bool {
 // flush writes until the outbox is empty.
 func (w *writer) flush() error {
 	for {
-		b, done := w.nextBatch()
+		b, dropped, done := w.nextBatch()
+		for _, lease := range dropped {
+			lease.Release()
+		}
 		if b == nil {
 			if done {
 				return errDrained
@@ -115,17 +118,9 @@ func (w *writer) flush() error {
 // errDrained ends the writer after outbox.closeWhenDrained.
 var errDrained = errors.New("outbox drained")
 
-// nextBatch takes the content of the next write from the outbox, or returns nil if it is empty.
-// done reports that the connection should then be closed.
-func (w *writer) nextBatch() (b *writeBatch, done bool) {
-	b, dropped, done := w.collect()
-	for _, g := range dropped {
-		g.Release()
-	}
-	return b, done
-}
-
-func (w *writer) collect() (b *writeBatch, dropped []memory.Lease, done bool) {
+// nextBatch takes the content of the next write from the outbox, or returns nil if it is empty. done
+// reports that the connection should then be closed. The caller must release the dropped leases.
+func (w *writer) nextBatch() (b *writeBatch, dropped []memory.Lease, done bool) {
 	o := w.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -215,7 +210,8 @@ func (w *writer) writeOnce(b *writeBatch) (n int, err error) {
 	}
 	if parts <= 1 {
 		n, err = w.out.conn.Write(b.vec[0][:min(len(b.vec[0]), maxWrite)])
-		if b.vec[0] = b.vec[0][n:]; len(b.vec[0]) == 0 {
+		b.vec[0] = b.vec[0][n:]
+		if len(b.vec[0]) == 0 {
 			b.vec = b.vec[1:]
 		}
 		return n, err
@@ -257,7 +253,8 @@ func (w *writer) finish(b *writeBatch, ok bool) []*consumer {
 		o.stalled = false
 		o.free.Add(pausedBias)
 	}
-	if o.leased -= b.control.lease.Bytes(); freed > 0 || b.control.lease.Bytes() > 0 {
+	o.leased -= b.control.lease.Bytes()
+	if freed > 0 || b.control.lease.Bytes() > 0 {
 		o.updateTransferLocked()
 	}
 	wake := o.takeUnblockedLocked()
@@ -347,7 +344,8 @@ type writeBatch struct {
 }
 
 func (b *writeBatch) allocBuffer(pool *wire.BufferPool) {
-	if b.pooled = pool.Get()[:0]; b.pooled != nil {
+	b.pooled = pool.Get()[:0]
+	if b.pooled != nil {
 		b.buf = b.pooled
 		return
 	}
@@ -449,7 +447,8 @@ func (b *writeBatch) truncate() []delivery {
 	rest := make([][]byte, 0, 2)
 	for _, v := range b.vec {
 		v = v[:min(len(v), left)]
-		if left -= len(v); len(v) == 0 {
+		left -= len(v)
+		if len(v) == 0 {
 			continue
 		}
 		if len(v) <= bufferSize { // may be part of the pooled buffer

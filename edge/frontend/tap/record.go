@@ -38,15 +38,15 @@ const (
 // Record is one event of a trace. For an MQTT packet, only Command, Text, Topic and Malformed of
 // the summary are set.
 type Record struct {
-	Millis int64  `json:"ms"` // since the start of the trace
+	Millis int64  `json:"ms"` // the time since the start of the trace
 	Kind   Kind   `json:"kind"`
 	Conn   uint64 `json:"conn,omitempty"`
 
-	Protocol string `json:"protocol,omitempty"` // of KindOpen and KindJoin
-	Address  string `json:"address,omitempty"`  // likewise; the client's HOST:PORT
+	Protocol string `json:"protocol,omitempty"` // set for KindOpen and KindJoin
+	Address  string `json:"address,omitempty"`  // the client's HOST:PORT; set like Protocol
 	wire.Summary
-	Unacked int64 `json:"unacked,omitempty"` // of KindState
-	Missed  int64 `json:"missed,omitempty"`  // of KindMissed
+	Unacked int64 `json:"unacked,omitempty"` // set for KindState
+	Missed  int64 `json:"missed,omitempty"`  // set for KindMissed
 }
 
 // Redact removes the tokens that a client has put in the wrong place, such as its client ID.

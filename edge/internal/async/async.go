@@ -29,6 +29,16 @@ func Signal(c chan<- struct{}) {
 	}
 }
 
+// IsClosed reports whether a channel on which nothing is sent has been closed.
+func IsClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
 // Group tracks the background goroutines of a broker, so that closing the broker can wait for them.
 type Group struct {
 	ctx    context.Context

@@ -7,7 +7,7 @@ import "sync"
 type Runner struct {
 	mu      sync.Mutex // leaf lock
 	running bool
-	woken   bool // since the last call began
+	woken   bool // Wake was called after the last call of fn began
 	stopped bool
 	wg      sync.WaitGroup
 }

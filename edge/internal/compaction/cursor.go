@@ -50,7 +50,8 @@ func (c *Cursor) MarkDelivered(p edge.Position) {
 		return
 	}
 	c.lastDelivered = p
-	if c.overflowed = c.overflowed || len(c.pending) >= maxPending; !c.overflowed {
+	c.overflowed = c.overflowed || len(c.pending) >= maxPending
+	if !c.overflowed {
 		c.pending = append(c.pending, p)
 	}
 }

@@ -43,7 +43,7 @@ func newLedger(owner *Compactor, state State, l edge.Log) *Ledger {
 // State describes a compacted ledger. It is saved as the attachment of the compaction cursor.
 type State struct {
 	Side          int           `json:"side"`  // 0 or 1: selects one of the topic's two log names
-	IncarnationID string        `json:"birth"` // of the ledger's log
+	IncarnationID string        `json:"birth"` // identifies the ledger's log
 	Horizon       edge.Position `json:"horizon"`
 	Entries       int64         `json:"entries"`
 	First         edge.Position `json:"first"` // original position of the first copy
@@ -122,7 +122,8 @@ func (cl *Ledger) open() (edge.Log, error) {
 		return nil, fmt.Errorf("open compacted ledger of %s: %w: %w", cl.owner.topic.Name(), edge.ErrStorage, err)
 	}
 	entries, _, _ := l.Ledgers().Totals()
-	if incarnation := l.IncarnationID(); incarnation == cl.state.IncarnationID || edge.SameLineage(incarnation, cl.state.IncarnationID) { // a restore or a recovery changes the ID
+	// A restore or a recovery changes the ID.
+	if id := l.IncarnationID(); id == cl.state.IncarnationID || edge.SameLineage(id, cl.state.IncarnationID) {
 		return l, nil
 	}
 	cfg.Store.DeleteLog(name, func(error) {})
@@ -150,7 +151,8 @@ func (cl *Ledger) retire() {
 	cl.owner.mu.Unlock()
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
-	if cl.retired = true; cl.pins == 0 {
+	cl.retired = true
+	if cl.pins == 0 {
 		cl.deleteLocked()
 	}
 }
@@ -179,7 +181,8 @@ func (cl *Ledger) Bytes() (n int64) {
 func (cl *Ledger) Close(done func(error)) {
 	cl.mu.Lock()
 	l := cl.log
-	if cl.log = nil; cl.failed == nil {
+	cl.log = nil
+	if cl.failed == nil {
 		cl.failed = edge.ErrUnloaded
 	}
 	cl.mu.Unlock()
@@ -193,8 +196,8 @@ func (cl *Ledger) Close(done func(error)) {
 // ReadHint caches a reader's position in a Ledger, so that sequential reads need no search.
 type ReadHint struct {
 	ledger  *Ledger
-	from    edge.Position // in the topic
-	copyPos edge.Position // of the first copy at or after from
+	from    edge.Position // a position in the topic
+	copyPos edge.Position // the position of the first copy at or after from
 }
 
 // Read returns the copies at or after the topic position from, with their original positions and
@@ -226,7 +229,8 @@ func (cl *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes 
 		}
 		at = nextReadPosition(&result, end)
 		cl.countLost(&result)
-		if list = toSourcePositions(result.Entries, from); len(list) > 0 {
+		list = toSourcePositions(result.Entries, from)
+		if len(list) > 0 {
 			break
 		}
 	}

@@ -46,7 +46,7 @@ func (r *run) repairIfDamaged() error {
 		return err
 	}
 	w.state.Repairs = old.state.Repairs + 1
-	repair := *r // with its own count of removed messages
+	repair := *r // the copy has its own count of removed messages
 	repair.repairing = true
 	if err := r.commit(w, repair.rebuild(l, w)); err != nil {
 		return err

@@ -30,7 +30,7 @@ type run struct {
 	ctx         context.Context
 	save        SaveFunc
 	index       *keyIndex
-	chunkSeed   maphash.Seed        // for chunkedID
+	chunkSeed   maphash.Seed        // the seed of chunkedID
 	openChunked map[uint64]struct{} // incomplete chunked messages
 	removed     int64               // messages
 
@@ -204,8 +204,9 @@ func (r *run) buildIndex(dirty edge.Range, addKeys bool) (edge.Position, error) 
 	return r.forEach(r.c.topic.Log(), dirty, func(e *edge.Entry) (bool, error) {
 		meta := &e.Meta
 		r.trackChunk(meta)
+		earlyChunk := meta.Chunk.IsChunk() && !meta.Chunk.Last()
 		switch {
-		case r.isInvisible(e) || meta.Chunk.IsChunk() && !meta.Chunk.Last() || exceedsIndex(e):
+		case r.isInvisible(e) || earlyChunk || exceedsIndex(e):
 			return true, nil
 		case addKeys && !r.index.hasRoom(int(meta.Messages)):
 			return false, nil
@@ -261,12 +262,13 @@ func (r *run) copyOld(old *Ledger, w *writer) error {
 	_, err = r.forEach(l, edge.Range{First: ledgers.Start().Next(), Last: ledgers.End()}, func(e *edge.Entry) (bool, error) {
 		missing--
 		restored := []edge.Entry{*e}
-		if restored = toSourcePositions(restored, edge.Earliest); len(restored) == 0 {
+		restored = toSourcePositions(restored, edge.Earliest)
+		if len(restored) == 0 {
 			return true, nil
 		}
 		return true, r.copyEntry(w, &restored[0], false)
 	})
-	if err == nil && missing > 0 { // since repairIfDamaged
+	if err == nil && missing > 0 { // entries were lost after repairIfDamaged
 		return fmt.Errorf("%w: %d compacted entries became unreadable; compact again to repair them", edge.ErrStorage, missing)
 	}
 	return err

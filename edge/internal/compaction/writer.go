@@ -80,7 +80,8 @@ func (w *writer) append(ctx context.Context, e *edge.Entry, data []byte, last in
 		<-w.inFlight
 		return err
 	}
-	if w.state.Entries++; w.state.Entries == 1 {
+	w.state.Entries++
+	if w.state.Entries == 1 {
 		w.state.First = e.Position
 	}
 	w.state.Last, w.state.LastIndex = e.Position, last

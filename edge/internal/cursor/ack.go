@@ -11,7 +11,6 @@ import (
 type AckResult struct {
 	Complete bool // the entry became fully acknowledged
 	Changed  bool // the cursor changed
-	Moved    bool // the mark-delete position advanced
 	// Freed is the number of newly acknowledged messages. The cursor knows it only for an entry
 	// that already had an ack set. Otherwise it is -1; see FreedOf.
 	Freed     int
@@ -51,7 +50,6 @@ func (c *Cursor) Ack(ledgers edge.LedgerList, p edge.Position, ackSet []uint64) 
 	if next, _ := ledgers.After(c.markDelete); next == p {
 		c.setMarkDelete(p)
 		c.skipAcked(ledgers)
-		out.Moved = true
 		return out
 	}
 	c.dropEntryState(edge.Range{First: p, Last: p})
@@ -128,7 +126,7 @@ func (c *Cursor) Reset(ledgers edge.LedgerList, next edge.Position, ackSet []uin
 		c.markDelete = ledgers.End()
 		return
 	}
-	c.markDelete = ledgers.MarkBefore(p)
+	c.markDelete = p.Before() // as in Pulsar, it is in the same ledger as p
 	if words := TrimAckSet(ackSet); p == next && len(words) > 0 {
 		c.setAckSet(p, slices.Clone(words))
 	}

@@ -21,9 +21,9 @@ type Cursor struct {
 	markDelete        edge.Position
 	end               edge.Position // edge.CursorEnd of props
 	individuallyAcked rangeset.Set
-	ackSets           rangeset.BlockList[edge.BatchAckSet]     // of partly acknowledged entries
+	ackSets           rangeset.BlockList[edge.BatchAckSet]     // the ack sets of partly acknowledged entries
 	ackSetWords       int                                      // total length of ackSets
-	redeliveryCounts  rangeset.BlockList[edge.RedeliveryCount] // of unacknowledged entries
+	redeliveryCounts  rangeset.BlockList[edge.RedeliveryCount] // only unacknowledged entries have one
 	props             map[string]string                        // copy-on-write
 	attachment        []byte                                   // copy-on-write
 	Gaps              GapList                                  // used by subscriptions that track gaps
@@ -188,8 +188,8 @@ func (c *Cursor) AckedRanges() []edge.EntryRange { return c.individuallyAcked.Al
 
 // Estimated memory in bytes, including the copy in the snapshot that the store saves.
 const (
-	RangeBytes  = 48 // of an acknowledged range or a redelivery count
-	ackSetBytes = 96 // of a partly acknowledged batch, without its words
+	RangeBytes  = 48 // an acknowledged range or a redelivery count
+	ackSetBytes = 96 // a partly acknowledged batch, without its words
 )
 
 // AckBytes estimates the memory of the acknowledged ranges and ack sets.

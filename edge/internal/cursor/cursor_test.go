@@ -20,14 +20,14 @@ func TestAckCrossesLedgerBoundaries(t *testing.T) {
 		{edge.Position{Ledger: 1, Entry: 1}, AckResult{Complete: true, Changed: true, Freed: -1}, edge.Position{Ledger: 1, Entry: -1}},
 		{edge.Position{Ledger: 1, Entry: 1}, AckResult{}, edge.Position{Ledger: 1, Entry: -1}},
 		{edge.Position{Ledger: 2, Entry: 0}, AckResult{Complete: true, Changed: true, Freed: -1}, edge.Position{Ledger: 1, Entry: -1}},
-		{edge.Position{Ledger: 1, Entry: 0}, AckResult{Complete: true, Changed: true, Moved: true, Freed: -1}, edge.Position{Ledger: 2, Entry: 0}},
+		{edge.Position{Ledger: 1, Entry: 0}, AckResult{Complete: true, Changed: true, Freed: -1}, edge.Position{Ledger: 2, Entry: 0}},
 		{edge.Position{Ledger: 1, Entry: 0}, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
 		{edge.Position{Ledger: 2, Entry: -1}, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
 		{edge.Position{Ledger: 2, Entry: 2}, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
 		{edge.Position{Ledger: 9, Entry: 0}, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
 		{edge.Latest, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
 		{edge.Earliest, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
-		{edge.Position{Ledger: 2, Entry: 1}, AckResult{Complete: true, Changed: true, Moved: true, Freed: -1}, edge.Position{Ledger: 2, Entry: 1}},
+		{edge.Position{Ledger: 2, Entry: 1}, AckResult{Complete: true, Changed: true, Freed: -1}, edge.Position{Ledger: 2, Entry: 1}},
 	} {
 		if got := c.Ack(ledgers, step.p, nil); got != step.want || c.MarkDelete() != step.mark {
 			t.Errorf("Ack(%v) = %+v and mark-delete %v, want %+v and %v", step.p, got, c.MarkDelete(), step.want, step.mark)

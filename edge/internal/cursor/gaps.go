@@ -53,7 +53,8 @@ func (l *GapList) add(g gap) {
 			*l = l.insert(i, before)
 			i += len(*l) - n
 		}
-		if g.trimBefore(old.Last + 1); g.First > g.Last {
+		g.trimBefore(old.Last + 1)
+		if g.First > g.Last {
 			return
 		}
 	}

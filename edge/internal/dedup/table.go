@@ -32,7 +32,7 @@ const (
 // Table holds the sequences of a topic by producer name.
 type Table struct {
 	sequences map[string]*Sequence
-	peak      int   // for memory.ShrinkMap
+	peak      int   // the state of memory.ShrinkMap
 	bytes     int64 // estimated memory of sequences
 	frozenAt  int64 // the size that Excess restores; 0 if not frozen
 	lruClock  int64 // counts calls of Acquire

@@ -12,7 +12,7 @@ import (
 // are deferred, so that they do not block other consumers. The zero value is empty. The
 // subscription's lock guards it.
 type chunkOwners struct {
-	owners   map[uint64]*Consumer        // by chunkKey
+	owners   map[uint64]*Consumer        // the key is a chunkKey
 	deferred map[*Consumer]*rangeset.Set // chunks waiting for their owner
 }
 
@@ -77,7 +77,8 @@ func (o *chunkOwners) removeConsumer(c *Consumer) {
 // drop removes the deferred entries in a range.
 func (o *chunkOwners) drop(dropped edge.Range) {
 	for c, r := range o.deferred {
-		if r.RemoveRange(dropped); r.Len() == 0 {
+		r.RemoveRange(dropped)
+		if r.Len() == 0 {
 			delete(o.deferred, c)
 		}
 	}

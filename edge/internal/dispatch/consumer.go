@@ -33,10 +33,10 @@ type Consumer struct {
 	joinOrder uint64
 	ring      ringDistance
 
-	permits             int  // in messages; negative after a batch that exceeded them
+	permits             int  // counts messages; negative after a batch that exceeded them
 	permitsWhileBlocked int  // added to permits when the consumer is unblocked
 	unacked             int  // messages, counted for Shared and Key_Shared only
-	blocked             bool // at the limit of unacknowledged messages
+	blocked             bool // it has reached the limit of unacknowledged messages
 	missedEntry         bool // was not ready when an entry with one of its keys was offered
 	roleNotified        bool // knows whether it is the active consumer
 }

@@ -57,7 +57,9 @@ func (d *Shared) nextDue(bounds *Bounds) time.Time {
 // RestoreDelayed tracks a delayed entry that a scan has found, unless it is already pending,
 // queued, acknowledged or still unread.
 func (d *Shared) RestoreDelayed(p edge.Position, meta *edge.EntryMetadata) {
-	if _, held := d.pending[p]; held || d.redeliveries.Contains(p) || !p.Less(d.readPos) || d.cursor.Acked(p) {
+	_, pending := d.pending[p]
+	tracked := pending || d.redeliveries.Contains(p)
+	if tracked || !p.Less(d.readPos) || d.cursor.Acked(p) {
 		return
 	}
 	d.delay(p, meta.KeyHash, meta.DeliverAt)

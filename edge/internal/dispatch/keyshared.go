@@ -43,7 +43,10 @@ func (k *keySharedState) addConsumer(c *Consumer) error {
 	err := k.selector.addSticky(c, c.opts.Ranges)
 	var conflict *rangeConflict[*Consumer]
 	if errors.As(err, &conflict) {
-		return &edge.InUseError{Err: edge.ErrHashRangeConflict, Resource: "Range conflict with consumer " + conflict.holder.opts.Consumer, Holder: conflict.holder.peer}
+		return &edge.InUseError{
+			Err: edge.ErrHashRangeConflict, Resource: "Range conflict with consumer " + conflict.holder.opts.Consumer,
+			Holder: conflict.holder.peer,
+		}
 	}
 	return err
 }
@@ -67,7 +70,8 @@ func (k *keySharedState) removeQueued(p edge.Position) {
 		return
 	}
 	delete(k.queued, p)
-	if k.queuedPerHash[keyHash]--; k.queuedPerHash[keyHash] == 0 {
+	k.queuedPerHash[keyHash]--
+	if k.queuedPerHash[keyHash] == 0 {
 		delete(k.queuedPerHash, keyHash)
 	}
 }
@@ -90,7 +94,8 @@ func (k *keySharedState) addPending(keyHash uint16, c *Consumer) {
 
 func (k *keySharedState) removePending(keyHash uint16) {
 	owner := k.owners[keyHash]
-	if owner.entries--; owner.entries <= 0 {
+	owner.entries--
+	if owner.entries <= 0 {
 		delete(k.owners, keyHash)
 		if k.queuedPerHash[keyHash] > 0 {
 			k.allBlocked, k.unblocked = false, true

@@ -173,7 +173,8 @@ func (d *Shared) releaseMemory() {
 func (d *Shared) shrinkMaps() {
 	d.pending, d.delayedHashes, d.chunks.owners = memory.CompactMap(d.pending), memory.CompactMap(d.delayedHashes), memory.CompactMap(d.chunks.owners)
 	if k := d.keys; k != nil {
-		k.queued, k.queuedPerHash, k.owners, k.blockedHashes = memory.CompactMap(k.queued), memory.CompactMap(k.queuedPerHash), memory.CompactMap(k.owners), memory.CompactMap(k.blockedHashes)
+		k.queued, k.queuedPerHash = memory.CompactMap(k.queued), memory.CompactMap(k.queuedPerHash)
+		k.owners, k.blockedHashes = memory.CompactMap(k.owners), memory.CompactMap(k.blockedHashes)
 	}
 }
 
@@ -264,7 +265,8 @@ func (d *Shared) ApplyLimits() {
 // Delivered implements Dispatcher.
 func (d *Shared) Delivered(edge.LedgerList) (ranges []edge.EntryRange) {
 	for r := range d.delivered.From(edge.Position{}) {
-		if ranges = append(ranges, r); len(ranges) == edge.MaxDeliveredRanges {
+		ranges = append(ranges, r)
+		if len(ranges) == edge.MaxDeliveredRanges {
 			break
 		}
 	}

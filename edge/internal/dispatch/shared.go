@@ -24,7 +24,7 @@ type Shared struct {
 	keys          *keySharedState          // nil unless Key_Shared
 	chunks        chunkOwners
 	unacked       int  // messages held by all consumers
-	blocked       bool // at the subscription's unacked limit
+	blocked       bool // the subscription has reached its limit of unacknowledged messages
 	unblocked     bool // a consumer or the subscription was unblocked since the last Unblocked call
 	turn          int  // round robin: index of the current or last consumer, initially -1
 	turnRemaining int  // messages left in the current turn
@@ -107,7 +107,7 @@ func (d *Shared) Unblocked() bool {
 // Plan implements Dispatcher.
 func (d *Shared) Plan(bounds *Bounds) Plan {
 	d.releaseMemory()
-	d.turnRemaining = 0 // as in Pulsar, every read starts with the next consumer
+	d.turnRemaining = 0 // every read starts with the next consumer, as in Pulsar
 	permits, blocked := 0, false
 	for _, c := range d.consumers {
 		if c.ready() {
@@ -126,11 +126,13 @@ func (d *Shared) Plan(bounds *Bounds) Plan {
 		return p
 	}
 	p.MaxEntries = bounds.EntriesFor(permits)
-	if p.Ranges = d.nextRedeliveries(p.MaxEntries); len(p.Ranges) > 0 {
+	p.Ranges = d.nextRedeliveries(p.MaxEntries)
+	if len(p.Ranges) > 0 {
 		p.redelivery = true
 		return p
 	}
-	if p.Paused = d.pauseReason(bounds); p.Paused == edge.NotPaused {
+	p.Paused = d.pauseReason(bounds)
+	if p.Paused == edge.NotPaused {
 		p.Ranges = d.unread(bounds, d.readPos)
 	}
 	if len(p.Ranges) > 0 {
@@ -141,7 +143,8 @@ func (d *Shared) Plan(bounds *Bounds) Plan {
 
 // limitToMemory lowers p.MaxEntries to the number of entries that there is memory to track.
 func (d *Shared) limitToMemory(p *Plan) {
-	if p.MaxEntries = min(p.MaxEntries, max(d.reserveMemory(p.MaxEntries), minOutstanding-d.outstanding())); p.MaxEntries <= 0 {
+	p.MaxEntries = min(p.MaxEntries, max(d.reserveMemory(p.MaxEntries), minOutstanding-d.outstanding()))
+	if p.MaxEntries <= 0 {
 		p.Paused = edge.PausedPendingMemory
 	}
 }
@@ -267,7 +270,8 @@ func (d *Shared) chooseForChunk(chunk *edge.Chunk) (c, owner *Consumer) {
 	c, ok := d.chunks.owners[id]
 	switch {
 	case !ok:
-		if c = d.chooseRoundRobin(1); c == nil {
+		c = d.chooseRoundRobin(1)
+		if c == nil {
 			return nil, nil
 		}
 		d.chunks.assign(id, c)
@@ -289,7 +293,8 @@ func (d *Shared) chooseRoundRobin(messages int) *Consumer {
 		return nil
 	}
 	level := list[first].opts.Priority
-	if d.turnRemaining > 0 && d.turn >= 0 && d.turn < len(list) && list[d.turn].opts.Priority == level && list[d.turn].ready() {
+	hasTurn := d.turnRemaining > 0 && d.turn >= 0 && d.turn < len(list)
+	if hasTurn && list[d.turn].opts.Priority == level && list[d.turn].ready() {
 		d.turnRemaining -= messages
 		return list[d.turn]
 	}

@@ -220,7 +220,8 @@ func (d *SingleActive) Delivered(ledgers edge.LedgerList) (ranges []edge.EntryRa
 	for _, r := range d.cursor.Unacked(ledgers, edge.Earliest, edge.MaxDeliveredRanges) {
 		r.Last = edge.Min(r.Last, d.readPos.Before())
 		for piece := range ledgers.Split(r) {
-			if ranges = append(ranges, piece); len(ranges) == edge.MaxDeliveredRanges {
+			ranges = append(ranges, piece)
+			if len(ranges) == edge.MaxDeliveredRanges {
 				return ranges
 			}
 		}

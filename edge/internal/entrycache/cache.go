@@ -93,7 +93,8 @@ func (c *Cache[K]) evictOldest() bool {
 	k.lease.Release()
 	if tc := c.topics[k.topic]; tc != nil && tc.entries[0].Position == k.position {
 		tc.entries[0] = edge.Entry{}
-		if tc.entries = tc.entries[1:]; len(tc.entries) == 0 {
+		tc.entries = tc.entries[1:]
+		if len(tc.entries) == 0 {
 			delete(c.topics, k.topic)
 		}
 	}
@@ -149,7 +150,8 @@ func (c *Cache[K]) Read(topic K, want []edge.Range, maxEntries, maxBytes int) (l
 	for _, w := range want {
 		for p := w.First; !w.Last.Less(p); p = p.Next() {
 			e := tc.at(p)
-			if e == nil || len(list) == maxEntries || len(list) > 0 && bytes >= int64(maxBytes) {
+			full := len(list) == maxEntries || len(list) > 0 && bytes >= int64(maxBytes)
+			if e == nil || full {
 				return list, bytes, len(list) > 0
 			}
 			if cap(list) == 0 {

@@ -1,5 +1,5 @@
-// Package pressure decides when the memory for objects is too low, and reports the objects that
-// were rejected for lack of it.
+// Package pressure tells the broker when to unload idle topics to free memory. It also creates the errors
+// for requests that exceed a memory limit or a quota, and records them for the health status.
 package pressure
 
 import (
@@ -42,8 +42,8 @@ func (m *Monitor) ReclaimRequests() <-chan struct{} { return m.reclaim }
 // Refusals returns the number of errors that Refuse has returned.
 func (m *Monitor) Refusals() int64 { return m.refusals.Load() }
 
-// Refuse counts and returns the error for an object that does not fit into the
-// account full. It returns nil if full is nil.
+// Refuse records that an object does not fit into an account, and returns an error that wraps
+// edge.ErrLimit. full is that account. If it is nil, the object fits and Refuse returns nil.
 func (m *Monitor) Refuse(full *memory.Account, object string) error {
 	if full == nil {
 		return nil
@@ -84,7 +84,7 @@ func (m *Monitor) LimitReached(format string, args ...any) error {
 
 // QuotaProblem returns the message of the health problem limit_reached, or "" if there is none.
 func (m *Monitor) QuotaProblem() string {
-	if r := m.lastOverQuota.Load(); r != nil && time.Since(r.at) < refusalLasts {
+	if r := m.lastOverQuota.Load(); r != nil && time.Since(r.at) < refusalWindow {
 		return "a client was refused within the last minute: " + r.describe()
 	}
 	return ""
@@ -105,7 +105,7 @@ type refusalRecord struct {
 	full   interface{ LargestOwners() string } // nil for a fixed limit
 }
 
-// describe adds the largest roles and hosts, which the refused client is not told.
+// describe returns the reason for an operator. Unlike the client's error, it names the largest roles and hosts.
 func (r *refusalRecord) describe() string {
 	if r.full == nil {
 		return r.reason
@@ -113,15 +113,15 @@ func (r *refusalRecord) describe() string {
 	return r.reason + prefixed("; ", r.full.LargestOwners())
 }
 
-// refusalLasts is how long a refusal degrades health. The official clients retry at least once a minute.
-const refusalLasts = time.Minute
+// refusalWindow is how long a refusal degrades health. The official clients retry at least once a minute.
+const refusalWindow = time.Minute
 
 // stallAfter is how long a message may wait for a buffer before that degrades health.
 const stallAfter = 3 * time.Second
 
 // Problem returns the message of the health problem memory_full, or "" if there is none.
-// Usage alone does not show every refusal: an object can be larger than what is free, and a
-// topic that was loaded for a refused client is unloaded again.
+// It reports recent refusals as well as high usage, because usage can be low after a refusal: the
+// object may have been large, or the topic that was loaded for it may be unloaded again.
 func (m *Monitor) Problem() string {
 	for _, a := range []*memory.Account{m.limiter.Objects(), m.limiter.Pinned(), m.limiter.Metadata(), m.limiter.Forwarding()} {
 		if used, limit := a.Usage(); used > limit-limit/32 {
@@ -129,10 +129,10 @@ func (m *Monitor) Problem() string {
 				a.Purpose(), limit>>10, prefixed(", of which ", a.LargestUse()), prefixed("; ", a.LargestOwners()))
 		}
 	}
-	if r := m.lastRefusal.Load(); r != nil && time.Since(r.at) < refusalLasts {
+	if r := m.lastRefusal.Load(); r != nil && time.Since(r.at) < refusalWindow {
 		return "within the last minute there was not enough memory for " + r.describe()
 	}
-	if e := m.limiter.Evictions(); e.Count > 0 && time.Since(e.Last) < refusalLasts {
+	if e := m.limiter.Evictions(); e.Count > 0 && time.Since(e.Last) < refusalWindow {
 		return "within the last minute a connection was " + e.Cause.Error()
 	}
 	for _, p := range []struct {
@@ -154,8 +154,8 @@ func (m *Monitor) Problem() string {
 }
 
 // High reports whether idle topics must be unloaded before n more bytes are charged.
-// The last eighth of the limit is kept free of them for callers that cannot wait. Metadata
-// counts twice, because housekeeping and listings copy it.
+// Idle topics may not use the last eighth of the limit, which is reserved for callers that cannot
+// wait for an unload. Metadata counts twice, because maintenance and listings copy it.
 func (m *Monitor) High(n int64) bool {
 	used, limit := m.limiter.Objects().Usage()
 	return used+n+m.limiter.Metadata().Used() > limit-limit/8

@@ -14,7 +14,7 @@ const maxSubscribers = 1024
 // It is not safe for concurrent use.
 type SubscribeLimiter struct {
 	since  time.Time        // start of the period
-	counts map[uint32]int64 // by a hash of the consumer's identity
+	counts map[uint32]int64 // the key is a hash of the consumer's identity
 }
 
 // Allow counts one attempt of the given consumer and reports whether r permits it.

@@ -13,7 +13,8 @@ func CheckDefaults(root *Schema) error {
 	check, seen := defaultCheck{Budget: NewBudget(), strict: true}, map[*Schema]bool{}
 	for todo := []*Schema{root}; len(todo) > 0; {
 		n := todo[len(todo)-1]
-		if todo = todo[:len(todo)-1]; n == nil || seen[n] {
+		todo = todo[:len(todo)-1]
+		if n == nil || seen[n] {
 			continue
 		}
 		seen[n] = true
@@ -43,7 +44,8 @@ type defaultCheck struct {
 
 // valid reports whether value is a valid default for type s.
 func (c defaultCheck) valid(s *Schema, value any, depth int) bool {
-	if c.steps--; c.steps < 0 || depth > maxDepth {
+	c.steps--
+	if c.steps < 0 || depth > maxDepth {
 		return false
 	}
 	object, isObject := value.(map[string]any)
@@ -67,7 +69,8 @@ func (c defaultCheck) valid(s *Schema, value any, depth int) bool {
 		}
 		return isObject || !c.strict
 	case "array", "map":
-		if c.strict && (s.kind == "array" && !isList || s.kind == "map" && !isObject) {
+		wrongShape := s.kind == "array" && !isList || s.kind == "map" && !isObject
+		if c.strict && wrongShape {
 			return false
 		}
 		for _, item := range object {

@@ -86,7 +86,8 @@ func (s *Schema) appendUnion(out []byte, value any) ([]byte, error) {
 	object, _ := value.(map[string]any)
 	for i, branch := range s.branches {
 		inner, selected := object[branch.label()]
-		if selected && len(object) == 1 || value == nil && branch.kind == "null" {
+		isNull := value == nil && branch.kind == "null"
+		if selected && len(object) == 1 || isNull {
 			return branch.appendValue(binary.AppendVarint(out, int64(i)), inner)
 		}
 	}

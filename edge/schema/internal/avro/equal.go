@@ -17,10 +17,15 @@ type equality struct {
 	seen map[pair]bool
 }
 
+// sameOutline reports whether two types have the same kind, size and symbols, and as many fields and branches.
+func sameOutline(a, b *Schema) bool {
+	sameCounts := len(a.fields) == len(b.fields) && len(a.branches) == len(b.branches) && a.size == b.size
+	return a.kind == b.kind && sameCounts && slices.Equal(a.symbols, b.symbols)
+}
+
 func (e *equality) equal(a, b *Schema) bool {
-	if a.kind != b.kind || a.name != b.name || a.namespace != b.namespace || a.size != b.size ||
-		len(a.fields) != len(b.fields) || len(a.branches) != len(b.branches) ||
-		!slices.Equal(a.symbols, b.symbols) || !equalValues(a.props, b.props) {
+	sameName := a.name == b.name && a.namespace == b.namespace
+	if !sameName || !sameOutline(a, b) || !equalValues(a.props, b.props) {
 		return false
 	}
 	p := pair{a, b}
@@ -28,12 +33,14 @@ func (e *equality) equal(a, b *Schema) bool {
 		return true
 	}
 	e.seen[p] = true
-	if e.steps--; e.steps < 0 {
+	e.steps--
+	if e.steps < 0 {
 		return false
 	}
 	for i := range a.fields {
 		f, g := &a.fields[i], &b.fields[i]
-		if f.name != g.name || orderOf(f) != orderOf(g) || !equalValues(f.props, g.props) || !e.equal(f.typ, g.typ) {
+		sameAttributes := f.name == g.name && orderOf(f) == orderOf(g) && equalValues(f.props, g.props)
+		if !sameAttributes || !e.equal(f.typ, g.typ) {
 			return false
 		}
 	}

@@ -67,14 +67,16 @@ func stripComments(data []byte) []byte {
 		case inString && c == '\\':
 			i++
 		case c == '"':
-			if inString = !inString; !inString && level == 0 {
+			inString = !inString
+			if !inString && level == 0 {
 				return data
 			}
 		case inString:
 		case c == '{' || c == '[':
 			level++
 		case c == '}' || c == ']':
-			if level--; level <= 0 {
+			level--
+			if level <= 0 {
 				return data
 			}
 		case c == '/':

@@ -279,7 +279,7 @@ func readFloat(text string) (any, error) {
 		}
 		_, err := strconv.ParseFloat(s, 64)
 		wrong := err != nil && !errors.Is(err, strconv.ErrRange)
-		if wrong || digits[0] != '.' && (digits[0] < '0' || digits[0] > '9') || strings.Contains(s, "_") {
+		if wrong || strings.IndexByte(".0123456789", digits[0]) < 0 || strings.Contains(s, "_") {
 			return nil, fmt.Errorf("default %.40q is not a number", text)
 		}
 	} else if digits == "NaN" {
@@ -346,7 +346,8 @@ func readAliases(obj map[string]any) (aliases []string, err error) {
 // Multilingual Plane, not starting with a digit. Namespaces are not checked.
 func validName(name string) bool {
 	for i, r := range name {
-		if r != '_' && !unicode.IsLetter(r) && (i == 0 || !unicode.IsDigit(r)) || r > 0xffff {
+		allowed := r == '_' || unicode.IsLetter(r) || i > 0 && unicode.IsDigit(r)
+		if !allowed || r > 0xffff {
 			return false
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 )
 
@@ -91,7 +90,8 @@ func (r *resolution) fullName(writer *Schema) string {
 }
 
 func (r *resolution) resolve(reader, writer *Schema) error {
-	if r.steps--; r.steps < 0 {
+	r.steps--
+	if r.steps < 0 {
 		return ErrTooComplex
 	}
 	switch {
@@ -130,9 +130,7 @@ func (r *resolution) resolveUnion(reader, writer *Schema) error {
 // sameShape reports whether two types have the same structure and short names. Field names and
 // namespaces are ignored.
 func (r *resolution) sameShape(reader, writer *Schema, seen map[pair]bool) bool {
-	if reader.kind != writer.kind || reader.name != shortName(r.fullName(writer)) || reader.size != writer.size ||
-		len(reader.fields) != len(writer.fields) || len(reader.branches) != len(writer.branches) ||
-		!slices.Equal(reader.symbols, writer.symbols) {
+	if !sameOutline(reader, writer) || reader.name != shortName(r.fullName(writer)) {
 		return false
 	}
 	p := pair{reader, writer}
@@ -140,7 +138,8 @@ func (r *resolution) sameShape(reader, writer *Schema, seen map[pair]bool) bool 
 		return true
 	}
 	seen[p] = true
-	if r.steps--; r.steps < 0 {
+	r.steps--
+	if r.steps < 0 {
 		return false
 	}
 	for i := range reader.fields {

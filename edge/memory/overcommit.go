@@ -5,19 +5,19 @@ import (
 	"time"
 )
 
-// maxTurn is how long a pool can keep the largeTurn. It is limited because the lease may wait for a
-// client, for the cloud, or for the request that waits for it.
-const maxTurn = 500 * time.Millisecond
+// maxOvercommit is how long a pool can hold the overcommitLock. The lock expires because the release of a lease
+// may depend on a client, on the cloud, or on a request that waits for the lock.
+const maxOvercommit = 500 * time.Millisecond
 
-// largeTurn makes the pools take turns at exceeding their capacity for a message above Large. Each stage
+// overcommitLock lets one pool at a time exceed its capacity for a message above Large. Each stage
 // of such a message has a copy, so storing one while others are read and forwarded would exceed the limit.
-type largeTurn struct {
+type overcommitLock struct {
 	mu     sync.Mutex // follows poolState.mu
 	holder claim
 	next   claim // the pool that waits; it asks again at each review
 }
 
-// claim is a pool's right to the turn. The zero value has expired.
+// claim is a pool's hold on the lock, or its place in the queue. The zero value has expired.
 type claim struct {
 	pool  *poolState
 	until time.Time
@@ -27,14 +27,14 @@ func (c claim) excludes(st *poolState, now time.Time) bool {
 	return c.pool != st && now.Before(c.until)
 }
 
-// takeTurnLocked reports whether r, which the pool would grant, may be granted now. A request that cannot
+// tryOvercommitLocked reports whether r, which the pool would grant, may be granted now. A request that cannot
 // wait always may.
-func (st *poolState) takeTurnLocked(r *request) bool {
+func (st *poolState) tryOvercommitLocked(r *request) bool {
 	becomesLarge := r.held.n <= Large && r.held.n+r.n > Large
 	if !becomesLarge || st.used+r.n <= st.shared() {
 		return true
 	}
-	t, now := st.turn, time.Now()
+	t, now := st.overcommit, time.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
@@ -47,18 +47,18 @@ func (st *poolState) takeTurnLocked(r *request) bool {
 	default:
 		t.next = claim{}
 	}
-	t.holder = claim{st, now.Add(maxTurn)}
-	st.hadTurn = true
+	t.holder = claim{st, now.Add(maxOvercommit)}
+	st.overcommitting = true
 	return true
 }
 
-// endTurnLocked passes the turn on if the pool has released its large leases.
-func (st *poolState) endTurnLocked() {
-	if !st.hadTurn || st.large > Large {
+// endOvercommitLocked releases the lock if the pool has released its large leases.
+func (st *poolState) endOvercommitLocked() {
+	if !st.overcommitting || st.large > Large {
 		return
 	}
-	st.hadTurn = false
-	t := st.turn
+	st.overcommitting = false
+	t := st.overcommit
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.holder.pool != st {

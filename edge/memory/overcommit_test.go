@@ -38,8 +38,8 @@ func TestPoolsTakeTurnsAtLargeMessagesWhileMemoryIsShort(t *testing.T) {
 		}
 		began := time.Now()
 		<-published // the read lease is never released
-		if waited := time.Since(began); waited < maxTurn || waited > maxTurn+reviewInterval {
-			t.Errorf("the publish waited %v for a stalled read, want %v", waited, maxTurn)
+		if waited := time.Since(began); waited < maxOvercommit || waited > maxOvercommit+reviewInterval {
+			t.Errorf("the publish waited %v for a stalled read, want %v", waited, maxOvercommit)
 		}
 	})
 }
