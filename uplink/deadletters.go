@@ -17,16 +17,6 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// DeadLetters returns one page of the dead letters that match q.
-func (u *Uplink) DeadLetters(ctx context.Context, q api.DeadLetterQuery) (api.DeadLetterPage, error) {
-	return u.deadLetters.List(ctx, q)
-}
-
-// DeadLetter returns one dead letter. topicName may be empty if only one topic has the ID.
-func (u *Uplink) DeadLetter(ctx context.Context, topicName, id string) (api.DeadLetter, error) {
-	return u.deadLetters.Get(ctx, topicName, id)
-}
-
 // RetryDeadLetter resends a dead letter to its original target and, on success, removes it from the
 // dead letter topic. After an error the dead letter is kept, and linkDown reports that retrying
 // others would fail too.
@@ -37,7 +27,8 @@ func (u *Uplink) DeadLetter(ctx context.Context, topicName, id string) (api.Dead
 func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (target string, linkDown bool, err error) {
 	err = u.runExclusive(ctx, func(ctx context.Context) error {
 		return u.deadLetters.Retry(ctx, topicName, id, func(e *dlq.Entry) (err error) {
-			if target = e.Info["target"]; e.FromDownlink() {
+			target = e.Info["target"]
+			if e.FromDownlink() {
 				return u.downlinkConfig.Republish(ctx, e)
 			}
 			linkDown, err = u.resend(ctx, e)
@@ -98,7 +89,8 @@ func (u *Uplink) resend(ctx context.Context, e *dlq.Entry) (linkDown bool, err e
 
 // sendOne sends m with a temporary producer and waits for the receipt. It fails if the topic has
 // more than maxPartitions partitions. linkDown reports that the failure is not specific to m.
-func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, encoding remote.Encoding, m *remote.Message, maxPartitions int) (linkDown bool, err error) {
+func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, encoding remote.Encoding, m *remote.Message,
+	maxPartitions int) (linkDown bool, err error) {
 	size := m.PayloadSize() + messageOverhead
 	for key, value := range m.Properties {
 		size += len(key) + len(value)
@@ -134,8 +126,6 @@ func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, encodi
 // earlier attempt stored the message.
 func (u *Uplink) awaitReceipt(ctx context.Context, began time.Time, size int, events <-chan remote.Result) (linkDown bool, err error) {
 	w := flow.Watchdog{Timeout: u.opts.ReceiptTimeout, Since: time.Now()}
-	t := time.NewTimer(time.Until(w.Deadline(size)))
-	defer t.Stop()
 	reason := "timed out waiting for a receipt from the cloud"
 	select {
 	case res := <-events:
@@ -149,7 +139,7 @@ func (u *Uplink) awaitReceipt(ctx context.Context, began time.Time, size int, ev
 			return u.describeSendFailure(res.Err, began)
 		}
 		reason = "the connection to the cloud was closed"
-	case <-t.C:
+	case <-time.After(time.Until(w.Deadline(size))):
 	case <-ctx.Done():
 	}
 	return true, api.RequestErrorf("%s; the message is kept, and a retry is safe if the cloud has deduplication enabled", reason)
@@ -208,7 +198,8 @@ func (u *Uplink) outgoingDeadLetter(ctx context.Context, e *dlq.Entry) (out *rem
 	if keepsVersion || e.Meta.NumMessagesInBatch != nil {
 		out.DeliverAt = time.Time{}
 	}
-	if codec == pulsarpb.CompressionType_ZSTD && !m.encrypted() && size > precompressAbove && !out.DeliverAt.IsZero() {
+	largeZstd := codec == pulsarpb.CompressionType_ZSTD && size > precompressAbove
+	if largeZstd && !m.encrypted() && !out.DeliverAt.IsZero() {
 		m.payload, m.precompressed, encoding.Precompressed = e.Payload, true, true
 		out.SetPayload(m.payload, m.null, m.passthroughFormat())
 	}

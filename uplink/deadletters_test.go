@@ -225,7 +225,7 @@ func (fx *fixture) list(q api.DeadLetterQuery) api.DeadLetterPage {
 	if q.Limit == 0 {
 		q.Limit = 100
 	}
-	page, err := fx.up.DeadLetters(fx.context(), q)
+	page, err := fx.up.DeadLetters().List(fx.context(), q)
 	if err != nil {
 		fx.t.Fatal(err)
 	}
@@ -272,13 +272,13 @@ func TestListDeadLetters(t *testing.T) {
 	if got := fx.list(api.DeadLetterQuery{Reason: "encrypted", Topic: "dead-a"}); !reflect.DeepEqual(idsOf(got), paged[3:]) {
 		t.Errorf("by reason: %v", idsOf(got))
 	}
-	shown, err := fx.up.DeadLetter(fx.context(), "", paged[0])
+	shown, err := fx.up.DeadLetters().Get(fx.context(), "", paged[0])
 	if err != nil || shown.Payload != "2" || shown.Key != "k2" || shown.Properties["wayside.dlq.route"] != "in-any" {
 		t.Errorf("%+v, %v", shown, err)
 	}
 	var requestErr api.RequestError
 	for _, id := range []string{"x", "1", "-1:0", "999:0"} {
-		if _, err := fx.up.DeadLetter(fx.context(), "", id); !errors.As(err, &requestErr) {
+		if _, err := fx.up.DeadLetters().Get(fx.context(), "", id); !errors.As(err, &requestErr) {
 			t.Errorf("%s: %v", id, err)
 		}
 	}

@@ -141,7 +141,7 @@ func TestDeadLettersCanBeDroppedWhileTheUplinkIsOff(t *testing.T) {
 	if err := fx.up.Close(fx.context()); err != nil {
 		t.Fatal(err)
 	}
-	q := SuspendDeadLetters(fx.broker, fx.up.opts)
+	_, q := Suspend(fx.broker, fx.up.opts)
 	fx.publish("dead", 0, 3)
 	page, err := q.List(fx.context(), api.DeadLetterQuery{Limit: 9})
 	if err != nil || len(page.Messages) != 1 {

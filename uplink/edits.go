@@ -13,6 +13,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/units"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/route"
@@ -21,12 +22,19 @@ import (
 // Cursors are the uplink's cursors on all topics. They exist also while the uplink is off.
 type Cursors = binding.Set
 
+// DeadLetterQueue lists and drops dead letters. It exists also while the uplink is off.
+type DeadLetterQueue = dlq.Queue
+
+// DeadLetters returns the uplink's dead letters. They can be used after Start.
+func (u *Uplink) DeadLetters() *DeadLetterQueue { return u.deadLetters }
+
 // Cursors returns the uplink's cursors. They can be used after Start.
 func (u *Uplink) Cursors() *Cursors { return &u.cursors }
 
-// Suspend takes the place of [Uplink.Start] while the uplink is off: the cursors of earlier runs keep
-// their backlog and collect nothing new. It uses only o.Store and o.Logger, and blocks on the store.
-func Suspend(b *broker.Broker, o Options) *Cursors {
+// Suspend takes the place of [Uplink.Start] while the uplink is off: the cursors and dead-letter topics of
+// earlier runs keep their backlog and collect nothing new. It uses only o.Store, o.Logger and o.MaxMessageSize,
+// and blocks on the store.
+func Suspend(b *broker.Broker, o Options) (*Cursors, *DeadLetterQueue) {
 	none := &route.Table{}
 	c := &Cursors{Broker: b, Logger: o.Logger, Routes: func() *route.Table { return none }}
 	c.Forget = func(ctx context.Context, topic edge.TopicName, id string) error {
@@ -36,18 +44,9 @@ func Suspend(b *broker.Broker, o Options) *Cursors {
 	c.BindAll(context.Background())
 	o.URL = ""
 	o.saveLastRun(context.Background(), none)
-	return c
-}
-
-// DeadLetterQueue lists and drops dead letters.
-type DeadLetterQueue = dlq.Queue
-
-// SuspendDeadLetters is like [Suspend] for the dead letters of earlier runs, and returns their queue. It uses
-// only o.MaxMessageSize and o.Logger.
-func SuspendDeadLetters(b *broker.Broker, o Options) *DeadLetterQueue {
-	q := dlq.NewQueue(b, func() *route.Table { return &route.Table{} }, o.MaxMessageSize, o.Logger)
+	q := dlq.NewQueue(b, c.Routes, o.MaxMessageSize, o.Logger)
 	q.Apply(context.Background())
-	return q
+	return c, q
 }
 
 // inheritPauses pauses each route of t that takes over a cursor from a paused route. If the paused route is
@@ -87,7 +86,7 @@ const lastRunKey = "uplink/last-run"
 type lastRun struct {
 	URL       string                  `json:"url,omitempty"`
 	EdgeID    string                  `json:"edge,omitempty"`
-	Downlinks map[string]lastDownlink `json:"downlinks,omitempty"` // by downlinkKey, including removed ones
+	Downlinks map[string]lastDownlink `json:"downlinks,omitempty"` // It is indexed by downlinkKey, and keeps removed ones.
 }
 
 type lastDownlink struct {
@@ -99,10 +98,8 @@ type lastDownlink struct {
 func downlinkKey(d *route.DownlinkRule) string { return d.Source.String() + " to " + d.Target.String() }
 
 func (o *Options) loadLastRun() (last lastRun) {
-	if o.Store != nil {
-		// Without the value, the downlinks use the names of their current subscriptions.
-		_ = o.Store.ScanValues(lastRunKey, func(_ string, value []byte) bool { return json.Unmarshal(value, &last) == nil })
-	}
+	// Without the value, the downlinks use the names of their current subscriptions.
+	_ = o.Store.ScanValues(lastRunKey, func(_ string, value []byte) bool { return json.Unmarshal(value, &last) == nil })
 	return last
 }
 
@@ -119,9 +116,8 @@ func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
 	for _, d := range t.Downlinks {
 		d.Stream = cmp.Or(last.Downlinks[downlinkKey(d)].Stream, d.Stream)
 		now.Downlinks[downlinkKey(d)] = lastDownlink{d.Source.String(), d.Subscription, d.Stream}
-		if o.Store != nil { // without the value, a new subscription begins at Start
-			_ = o.Store.ScanValues(o.readKey(d), func(_ string, value []byte) bool { d.LastOpened = string(value); return false })
-		}
+		// Without the value, a new subscription begins at Start.
+		_ = o.Store.ScanValues(o.readKey(d), func(_ string, value []byte) bool { d.LastOpened = string(value); return false })
 	}
 	if len(now.Downlinks) == 0 {
 		now.Downlinks = nil
@@ -179,9 +175,9 @@ func describeChange(c *binding.Change) string {
 	short := func(topic string) string { return strings.TrimPrefix(topic, edge.Persistent+"://") }
 	topics := short(c.Topic.String())
 	if c.Topics > 1 {
-		topics += " and " + plural(int64(c.Topics-1), "other topic")
+		topics += " and " + units.Count(c.Topics-1, "other topic")
 	}
-	backlog := "backlog of " + plural(c.Messages, "message")
+	backlog := "backlog of " + units.Count(c.Messages, "message")
 	switch c.Kind {
 	case binding.Created:
 		return fmt.Sprintf("route %s starts on %s with the messages that are still stored", c.Route, topics)
@@ -190,7 +186,8 @@ func describeChange(c *binding.Change) string {
 	case binding.TakenOver:
 		return fmt.Sprintf("route %s continues on %s where route %s stopped; nothing is sent again", c.Route, topics, c.Former)
 	case binding.Retargeted:
-		return fmt.Sprintf("route %s has a new target for %s (%s instead of %s): its %s and all new ones go there, except those in flight; nothing is sent again",
+		return fmt.Sprintf("route %s has a new target for %s (%s instead of %s): its %s and all new ones go there, "+
+			"except those in flight; nothing is sent again",
 			c.Route, topics, short(c.To), short(c.From), backlog)
 	case binding.Resumed:
 		return fmt.Sprintf("route %s forwards %s again: first its kept %s, then the later messages that are still stored", c.Route, topics, backlog)
@@ -202,13 +199,6 @@ func describeChange(c *binding.Change) string {
 	}
 	return fmt.Sprintf("route %s no longer forwards %s: its %s is kept and collects nothing new; restore the route to send it, "+
 		"or discard it with wayside uplink routes delete %[1]s", c.Route, topics, backlog)
-}
-
-func plural(n int64, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprint(n, " ", noun)
 }
 
 // downlinkEffects describes how the downlinks of t differ from those of the last run.
@@ -224,7 +214,8 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 			effects = append(effects, fmt.Sprintf("no downlink reads the subscription %s on the cloud topic %s any more: it keeps collecting there "+
 				"until you restore the downlink, or run pulsar-admin topics unsubscribe -s %[1]s %[2]s", old.Subscription, old.Source))
 		case downlinkKey(t.Downlinks[i]) != key:
-			effects = append(effects, fmt.Sprintf("downlink %s continues at its position and writes to %s; what it has copied stays where it is", old.Source, t.Downlinks[i].Target))
+			effects = append(effects, fmt.Sprintf("downlink %s continues at its position and writes to %s; what it has copied stays where it is",
+				old.Source, t.Downlinks[i].Target))
 		}
 	}
 	for _, d := range t.Downlinks {

@@ -27,7 +27,7 @@ const (
 // producerConfig is the part of a producer's options that does not affect deduplication.
 type producerConfig struct {
 	remote.Encoding
-	schema remote.Schema // to connect with, for a cloud topic that requires one; usually nil
+	schema remote.Schema // the schema to connect with if the cloud topic requires one, or nil
 	small  bool          // its send queue holds smallProducerMessages
 }
 
@@ -89,10 +89,12 @@ func (r *reader) storedItem(ref *entryRef, e *edge.Entry, m *wire.Message, reaso
 // encryptedItem returns the item for an end-to-end encrypted entry.
 func (r *reader) encryptedItem(ref *entryRef, e *edge.Entry, m *wire.Message) []item {
 	const limitation = "; the official client cannot forward that"
+	needsSingle := e.Meta.DeliverAt > 0 || m.HasReplicateTo
+	plainBatchOfOne := m.NumMessages == 1 && m.Compression == 0 && !needsSingle
 	switch {
 	case e.Meta.Chunk.IsChunk():
 		return ref.undecodedItem(e, "it is a chunk of an encrypted message"+limitation)
-	case m.Batch && (m.NumMessages != 1 || m.Compression != 0 || e.Meta.DeliverAt > 0 || m.HasReplicateTo):
+	case m.Batch && !plainBatchOfOne:
 		return ref.undecodedItem(e, "it is an encrypted batch"+limitation+", so disable batching in the producer")
 	case pulsarpb.CompressionType_name[int32(m.Compression)] == "":
 		return ref.undecodedItem(e, fmt.Sprintf("its compression type %d is unknown", m.Compression))

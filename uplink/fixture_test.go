@@ -53,9 +53,15 @@ func testOptions(url string, routes ...route.Route) Options {
 	o.ReceiptTimeout, o.OperationTimeout = 500*time.Millisecond, time.Second
 	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 5*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
 	o.ReconnectsPerMinute, o.Auth.Proxy = 0, proxyOfRun()
-	o.IdleTimeout, o.GapInterval = time.Hour, 20*time.Millisecond
+	o.IdleTimeout, o.GapInterval, o.Store = time.Hour, 20*time.Millisecond, noStore{}
 	return o
 }
+
+// noStore forgets every value, so that a restart ends a pause.
+type noStore struct{}
+
+func (noStore) ScanValues(string, func(string, []byte) bool) error { return nil }
+func (noStore) PutValue(_ string, _ []byte, done func(error))      { done(nil) }
 
 func newFixture(t *testing.T, change func(*Options)) *fixture {
 	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
@@ -68,10 +74,10 @@ func newFixture(t *testing.T, change func(*Options)) *fixture {
 	return fx
 }
 
-// start starts a broker and an uplink. If o.Store is set, it is replaced by the open store, because
+// start starts a broker and an uplink. Unless o.Store is a noStore, it is replaced by the open store, because
 // a restart closes the one that the caller saw.
 func (fx *fixture) start(o Options) {
-	if o.Store != nil {
+	if o.Store != (noStore{}) {
 		o.Store = fx.store
 	}
 	if o.Logger == nil || testing.Verbose() {

@@ -30,7 +30,7 @@ type assembler struct {
 // chunkAssembly is an incomplete chunked message.
 type chunkAssembly struct {
 	uuid      string
-	parts     []*entryRef // in order, with entryRef.entry set
+	parts     []*entryRef // the chunks in order, with entryRef.entry set
 	bytes     int         // payload bytes so far
 	total     int         // payload bytes according to the header
 	deadline  time.Time
@@ -163,11 +163,13 @@ func (a *assembler) expire(lastReceiveTime int64, now time.Time) {
 			continue
 		}
 		consumer, letterer := a.cursor.consumer, deadLetterer{stream: a.stream, cursor: a.cursor}
-		name := route.ProducerName(a.link.opts.EdgeID, a.name.String(), a.cursor.topic.IncarnationID(), fmt.Sprintf("%s.chunks%s.%s", a.cursorID, a.shard.Suffix(), c.uuid), 0)
+		id := fmt.Sprintf("%s.chunks%s.%s", a.cursorID, a.shard.Suffix(), c.uuid)
+		name := route.ProducerName(a.link.opts.EdgeID, a.name.String(), a.cursor.topic.IncarnationID(), id, 0)
+		reason := fmt.Sprintf("it is a chunk of a message of which only %d chunks arrived within %v", len(c.parts), a.link.opts.ChunkTimeout)
 		var entries [][]byte
 		var err error
 		for _, part := range c.parts {
-			it := part.undecodedItem(part.entry, fmt.Sprintf("it is a chunk of a message of which only %d chunks arrived within %v", len(c.parts), a.link.opts.ChunkTimeout))[0]
+			it := part.undecodedItem(part.entry, reason)[0]
 			data, problem := letterer.entry(&it, name)
 			if problem != nil {
 				err = problem

@@ -151,7 +151,7 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	}
 	se.budget.open.Store(true)
 	se.cursor.consumer.consumer.Wake()
-	se.nextSendAt = now.Add(flushDelay) // until the window shows whether there is a backlog
+	se.nextSendAt = now.Add(flushDelay) // By then the window shows whether there is a backlog.
 	se.sharder.checkAt = now.Add(se.link.opts.PartitionCheckInterval)
 	if !se.timedOut || !se.reporter.state().Failing() {
 		se.reporter.setState(api.Connected, "")
@@ -256,7 +256,7 @@ func (se *sender) postResult(r remote.Result) {
 	if r.Disconnected {
 		kind = producerLost
 	}
-	se.mailbox.post(event{kind: kind, producer: r.Producer, index: r.Index, before: r.Before, id: plan.MessageID{Ledger: r.ID.Ledger, Entry: r.ID.Entry}, err: r.Err})
+	se.mailbox.post(event{kind: kind, producer: r.Producer, index: r.Index, before: r.Before, id: plan.MessageID(r.ID), err: r.Err})
 }
 
 // checkTimeouts closes the producer if a receipt is overdue, or if it holds an oversized buffer.
@@ -357,7 +357,8 @@ func (se *sender) onReadBack(result *plan.ReadBackResult, now time.Time) {
 	}
 	if result.Err != nil {
 		result.Inconclusive = "failed to read the cloud topic: " + se.link.pool.Redact(result.Err.Error())
-		if se.readBackFailures++; se.readBackFailures < maxReadBackAttempts {
+		se.readBackFailures++
+		if se.readBackFailures < maxReadBackAttempts {
 			se.fail(remote.ClassUnreachable, result.Inconclusive, now)
 			return
 		}

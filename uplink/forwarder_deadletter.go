@@ -32,7 +32,9 @@ func (d *deadLetterer) start(it *item) {
 	consumer, name := d.cursor.consumer, d.producerName()
 	d.busy = true
 	data, err := d.entry(it, name)
-	if m := &it.Msg; err == nil && !it.Undecoded && !m.recompress && len(m.payload) > precompressAbove {
+	m := &it.Msg
+	endsWithPayload := err == nil && !it.Undecoded && !m.recompress
+	if endsWithPayload && len(m.payload) > precompressAbove {
 		m.payload = data[len(data)-len(m.payload):] // free the original while the store makes its copy
 		it.Msg.detach()
 	}
@@ -109,7 +111,7 @@ func decodable(data []byte) bool {
 // describe copies to meta the fields that are needed to retry a decoded message.
 func (d *deadLetterer) describe(meta *pulsarpb.MessageMetadata, it *item) {
 	m := &it.Msg
-	for key, value := range d.properties(it, d.cursor.incarnation) { // as they would be sent to the cloud
+	for key, value := range d.properties(it, d.cursor.incarnation) { // The cloud would get the same ones.
 		meta.Properties = append(meta.Properties, local.Property(key, value))
 	}
 	if len(m.key) > 0 {

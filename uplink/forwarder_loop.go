@@ -50,7 +50,7 @@ func (f *forwarder) loop() {
 			f.reporter.clearFailure(f.sender.producer != nil) // nothing is left to send, so no attempt would clear it
 		}
 		f.setTimer(f.nextTimeout())
-		if f.canExit() && f.mailbox.tryIdle() { // from here on, a new goroutine may own f
+		if f.canExit() && f.mailbox.tryIdle() { // A new goroutine may own f from here on.
 			if deleted {
 				f.up.unregister(f, true) // this starts a rescan, in case the topic was created again
 			}
@@ -117,7 +117,7 @@ func (f *forwarder) onAttached(e *event, now time.Time) {
 	if e.err == nil {
 		f.initConsumer(e.consumer)
 		if !f.budget.suspended.Load() {
-			f.reporter.setState(api.Idle, "") // until there is something to send
+			f.reporter.setState(api.Idle, "") // It stays idle until there is something to send.
 		}
 		return
 	}

@@ -55,7 +55,7 @@ type entryHeader struct {
 	schema      cachedSchema
 	replicateTo []string
 	compressed  bool
-	zstdPayload []byte // as stored, if the entry is one zstd-compressed message
+	zstdPayload []byte // the stored payload, if the entry is one zstd-compressed message
 	altered     alterations
 }
 
@@ -85,7 +85,8 @@ func (r *reader) decode(now time.Time) (progress bool) {
 			items = r.nextItems(d)
 		}
 		progress = true
-		if items = r.filterShard(layout, items); r.decoding.messages.Remaining() > 0 {
+		items = r.filterShard(layout, items)
+		if r.decoding.messages.Remaining() > 0 {
 			r.addPartialEntry(&d.Entry, items)
 			continue
 		}
@@ -97,11 +98,12 @@ func (r *reader) decode(now time.Time) (progress bool) {
 
 // wantsMessages reports whether the window has room for more items.
 func (r *reader) wantsMessages() bool {
-	w, limit := &r.planner.Window, r.link.opts.WindowMessages
+	w := &r.planner.Window
+	mayContinueEntry := r.budget.open.Load() && r.decoding.charged && len(w.All()) < r.link.opts.WindowMessages
 	switch {
 	case w.Empty(), r.planner.Starved && w.Newest().Last < r.planner.StarvedUntil:
 		return true
-	case r.decoding.entry != nil && (!r.budget.open.Load() || !r.decoding.charged || len(w.All()) >= limit):
+	case r.decoding.entry != nil && !mayContinueEntry:
 		return false
 	}
 	return w.Bytes < r.budget.windowBytes()
@@ -123,6 +125,7 @@ func (r *reader) beginEntry(d *edge.Delivery, layout shard.Layout, now time.Time
 	r.begin(e)
 	r.decoding = decoding{entry: ref, header: header, charged: d.Lease.Bytes() >= entryMemoryCost(e), permits: unacked(d)}
 	committed := e.LastIndex() < r.planner.Plan.Next // it was reread only because of an earlier chunk
+	endsMessage := !e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()
 	switch {
 	case forward:
 		items = r.openEntry(ref, e, &m)
@@ -130,7 +133,7 @@ func (r *reader) beginEntry(d *edge.Delivery, layout shard.Layout, now time.Time
 		r.counters.returned.Add(int64(unacked(d)))
 	case err != nil:
 		items = ref.undecodedItem(e, "its metadata is malformed: "+err.Error())
-	case !committed && layout.Owns(r.shard, e.Index, nil, nil) && (!e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()):
+	case !committed && layout.Owns(r.shard, e.Index, nil, nil) && endsMessage:
 		if n := int64(unacked(d)); r.counters.localOnly.Add(n) == n {
 			r.logger().Info("messages with replication disabled are not forwarded")
 		}

@@ -133,8 +133,7 @@ const maxEpochJump = 1 << 20
 // onNameConflict gives up the producer name and continues with a new epoch.
 func (se *sender) onNameConflict(now time.Time, cause string, attrs ...any) {
 	const explanation = ": another device uses the same edge ID, or an old copy of the data was restored"
-	se.link.opts.Logger.Error(cause+explanation+"; continuing under a new producer name", append([]any{"topic", se.name.String(), "route", se.route.Name, "name", se.planner.CurrentName()}, attrs...)...)
-	se.counters.conflicts.Add(1)
+	se.logger().With("name", se.planner.CurrentName()).Error(cause+explanation+"; continuing under a new producer name", attrs...)
 	se.counters.nameConflicts.Add(1)
 	se.planner.Recovery.OnNameConflict(nextIndex(se.cursor.topic), rand.Uint64N(maxEpochJump))
 	se.backOff(now, se.link.opts.BackoffMax, api.BackingOff, cause+explanation)
@@ -145,8 +144,8 @@ type shortfall int32
 
 const (
 	shortfallNone      shortfall = iota
-	shortfallTemporary           // until the persisted usage bound is raised, or measurements replace estimates
-	shortfallMonth               // until the next month
+	shortfallTemporary           // it lasts until the persisted usage bound is raised, or measurements replace estimates
+	shortfallMonth               // it lasts until the next month
 )
 
 // reserveDataCap reserves the wire cost of a send and reports whether it was granted.
@@ -176,7 +175,8 @@ func (se *sender) fitsWindow(bytes, frames int) bool {
 		se.planner.FlushDue = true // no next batch will close the open one
 		return false
 	}
-	if frames == 1 && (w.InFlight <= se.planner.OpenBatch || bytes > window/4 && w.SentBytes < window) {
+	mayOvershoot := bytes > window/4 && w.SentBytes < window
+	if frames == 1 && (w.InFlight <= se.planner.OpenBatch || mayOvershoot) {
 		return true
 	}
 	return w.SentBytes+bytes <= window
@@ -230,7 +230,8 @@ func (se *sender) classifySendError(e *remote.SendError) (class remote.ErrorClas
 	case se.refusedSequence != e.Sequence:
 		se.refusedSequence, se.refusals = e.Sequence, 0
 	}
-	if se.refusals++; se.refusals < maxRefusals {
+	se.refusals++
+	if se.refusals < maxRefusals {
 		return remote.ClassRefused, reason
 	}
 	se.refusals = 0

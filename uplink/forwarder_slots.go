@@ -54,7 +54,7 @@ type slot struct {
 	state  atomic.Int32  // written with slotPool.mu held
 	weight int           // while it is queued or counts in slotPool.starting, guarded by slotPool.mu
 	bytes  int64         // the memory that it stands for, written by the forwarder with slotPool.mu held
-	offer  *list.Element // in slotPool.offers, guarded by slotPool.mu
+	offer  *list.Element // its element of slotPool.offers, guarded by slotPool.mu
 
 	// The rest belongs to the forwarder's goroutine.
 	offered  bool      // the slot is in slotPool.offers, or was taken from there
@@ -258,14 +258,13 @@ func (s *slot) leavePool() {
 // describeQueued fills in the state of a topic that waits for a slot. While the
 // cloud is unreachable, that is the reason; the slots just happen to be taken.
 func (s *slot) describeQueued(t *TopicStatus) {
-	if t.Queued = s.state.Load() == slotQueued; !t.Queued {
+	t.Queued = s.state.Load() == slotQueued
+	if !t.Queued {
 		return
 	}
-	switch reason, refused, until := s.link.pool.Breaker.State(); {
-	case reason != "" && refused:
-		t.State, t.Reason, t.RetrySeconds = api.Refused, reason, secondsUntil(until)
+	switch reason, state, until := s.link.pool.Breaker.State(); {
 	case reason != "":
-		t.State, t.Reason, t.RetrySeconds = api.BackingOff, reason, secondsUntil(until)
+		t.State, t.Reason, t.RetrySeconds = state, reason, secondsUntil(until)
 	case t.State != api.Refused: // any other failure may have ended long before its turn
 		t.State, t.Reason = api.Connecting, "waiting for its turn to open a producer"
 	}
@@ -291,7 +290,7 @@ func (f *forwarder) scheduleSlot(now time.Time) {
 	needsSlot := hasEntries || f.budget.suspended.Load() || now.Before(f.slot.readBy)
 	if f.slot.state.Load() != slotNone && (blocked || !needsSlot) {
 		if f.slot.state.Load() == slotYielding {
-			f.mailbox.wake() // to queue again
+			f.mailbox.wake() // The next round queues it again.
 		}
 		f.slot.release()
 	}

@@ -27,11 +27,11 @@ type counters struct {
 	alteredBy          [NumAlterations]atomic.Int64
 
 	sent, sentBytes, duplicates, deadLetters atomic.Int64
-	submittedBytes, reconnects, conflicts    atomic.Int64
+	submittedBytes, reconnects               atomic.Int64
 	returned, refusals, nameConflicts        atomic.Int64
 	repeated, reordered                      atomic.Int64
 
-	missing [edge.NumDropReasons]int64 // as of the last status; guarded by Uplink.mu
+	missing [edge.NumDropReasons]int64 // the losses at the last status, which Uplink.mu guards
 }
 
 // snapshot is the state that a forwarder publishes for Status.
@@ -106,19 +106,13 @@ func (re *reporter) clearFailure(connected bool) {
 
 // setBreakerState sets the state of a topic that waits for the circuit breaker.
 func (re *reporter) setBreakerState() {
-	reason, refused, until := re.link.pool.Breaker.State()
-	if reason == "" { // another topic is making the first attempt
-		re.setState(api.Connecting, "")
-		return
-	}
-	state := api.BackingOff
-	if refused {
-		state = api.Refused
-	}
+	reason, state, until := re.link.pool.Breaker.State()
 	re.setState(state, reason)
-	re.mu.Lock()
-	re.snapshot.until = until
-	re.mu.Unlock()
+	if state.Failing() { // Otherwise another topic is making the first attempt.
+		re.mu.Lock()
+		re.snapshot.until = until
+		re.mu.Unlock()
+	}
 }
 
 // countDeadLetter counts a dead letter, and logs at most one per minute.
@@ -191,8 +185,9 @@ func (re *reporter) status() TopicStatus {
 			State: snap.state, Since: api.NewTime(snap.since), RetrySeconds: secondsUntil(snap.until), Reason: snap.reason,
 			Backlog: backlog, BacklogBytes: backlogBytes,
 			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), SubmittedBytes: c.submittedBytes.Load(), Duplicates: c.duplicates.Load(),
-			DeadLetters: c.deadLetters.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), NameConflicts: c.nameConflicts.Load(),
-			Refusals: c.refusals.Load(), Repeated: int64(snap.repeated), Reordered: int64(snap.reordered),
+			DeadLetters: c.deadLetters.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(),
+			NameConflicts: c.nameConflicts.Load(),
+			Refusals:      c.refusals.Load(), Repeated: int64(snap.repeated), Reordered: int64(snap.reordered),
 		},
 		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: snap.consumer != nil,
 	}

@@ -181,7 +181,7 @@ func TestForeignDuplicateIsNotTreatedAsReceipt(t *testing.T) {
 	if frames[0].producer == frames[3].producer {
 		t.Errorf("producer name is still %s, want a new one", frames[0].producer)
 	}
-	if s := fx.awaitDrained("in-a"); s.Conflicts != 1 {
+	if s := fx.awaitDrained("in-a"); s.NameConflicts != 1 {
 		t.Errorf("%+v", s)
 	}
 }

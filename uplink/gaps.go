@@ -24,7 +24,7 @@ const gapTopic = "wayside.gaps"
 type gapRecord struct {
 	Edge        string `json:"edge"`
 	Topic       string `json:"topic"`  // local topic
-	Incarnation string `json:"birth"`  // as in the wayside property of the topic's messages
+	Incarnation string `json:"birth"`  // the ID in the wayside property of the topic's messages
 	Target      string `json:"target"` // cloud topic
 	From        uint64 `json:"from"`   // first index, as in the wayside property
 	To          uint64 `json:"to"`     // last index, inclusive
@@ -72,7 +72,7 @@ func (gr *gapReporter) reportForwarder(f *forwarder) {
 	topic, l := consumer.consumer.Topic(), f.assignment.Current()
 	r := gapRecord{Topic: f.name.String(), Incarnation: topic.IncarnationID(), Target: f.sharder.cloudTopic(f.assignment.Partitions()).String()}
 	for _, g := range consumer.consumer.Gaps() {
-		if n := l.CountAtLeastOne(f.shard, g.First, g.Last+1); n > 0 && !gr.send(&r, f.target, f.subscription(), &g, n) {
+		if n := l.Count(f.shard, g.First, g.Last+1, 1); n > 0 && !gr.send(&r, f.target, f.subscription(), &g, n) {
 			return
 		}
 		consumer.consumer.AckGap(g, nil)

@@ -8,7 +8,6 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
-	"wayside/uplink/internal/remote"
 )
 
 // incidents are sums of counters. They include the topics whose forwarders have stopped, because a count
@@ -98,7 +97,7 @@ func (s *Status) addConditions(problems *edge.Problems) {
 		}
 		last[state] = reason
 		known := slices.ContainsFunc(reasons[state], func(text string) bool {
-			return strings.HasSuffix(remote.WithoutNumbers(text), remote.WithoutNumbers(reason))
+			return strings.HasSuffix(withoutNumbers(text), withoutNumbers(reason))
 		})
 		if !known && len(reasons[state]) < maxReasons {
 			reasons[state] = append(reasons[state], topic+": "+reason)
@@ -149,7 +148,8 @@ func (s *Status) addMissing(problems *edge.Problems) {
 		for i := range s.Deleted {
 			n += s.Deleted[i].Missing[cause]
 		}
-		if sum += n; n > 0 {
+		sum += n
+		if n > 0 {
 			causes = append(causes, cause.String())
 		}
 	}
@@ -160,4 +160,15 @@ func (s *Status) addMissing(problems *edge.Problems) {
 			Message: fmt.Sprintf("will never reach the cloud (%s); the cloud topic wayside.gaps lists them", strings.Join(causes, ", ")),
 		})
 	}
+}
+
+// withoutNumbers removes all digits, so that lines that differ only in ports, IDs and counts
+// compare equal.
+func withoutNumbers(s string) string {
+	return strings.Map(func(r rune) rune {
+		if r >= '0' && r <= '9' {
+			return -1
+		}
+		return r
+	}, s)
 }

@@ -463,6 +463,6 @@ func TestCloudReload(t *testing.T) {
 		}
 	}
 	for _, s := range fx.up.Status().Topics {
-		t.Logf("%s: %d sent, %d duplicates, %d conflicts, %d dead letters", s.Topic, s.Sent, s.Duplicates, s.Conflicts, s.DeadLetters)
+		t.Logf("%s: %d sent, %d duplicates, %d conflicts, %d dead letters", s.Topic, s.Sent, s.Duplicates, s.NameConflicts, s.DeadLetters)
 	}
 }

@@ -17,9 +17,6 @@ func (u *Uplink) SetRateLimit(bytesPerSecond int64) {
 	u.notifyRateChanged()
 }
 
-// RateLimit returns the current limit for all topics in bytes per second, or 0 if there is none.
-func (u *Uplink) RateLimit() int64 { return rateOf(u.limiter) }
-
 func limitOf(bytesPerSecond int64) rate.Limit {
 	if bytesPerSecond <= 0 {
 		return rate.Inf

@@ -121,10 +121,8 @@ func (l *link) readBack(ctx context.Context, q *plan.ReadBackQuery) plan.ReadBac
 	ctx, cancel := context.WithTimeout(ctx, readBackTimeouts*l.opts.ReceiptTimeout)
 	defer cancel()
 	s := plan.NewScan(q, l.entries.Open)
-	visit := func(at remote.MessageID, entry []byte) bool {
-		return s.Visit(plan.MessageID{Ledger: at.Ledger, Entry: at.Entry}, entry)
-	}
-	return s.Result(markDenied(l.pool.ReadTail(ctx, l.entries, q.Topic, remote.MessageID{Ledger: q.Start.Ledger, Entry: q.Start.Entry}, visit)))
+	visit := func(at edge.Position, entry []byte) bool { return s.Visit(plan.MessageID(at), entry) }
+	return s.Result(markDenied(l.pool.ReadTail(ctx, l.entries, q.Topic, edge.Position(q.Start), visit)))
 }
 
 // markDenied replaces an authentication or authorization error by plan.ErrReadDenied.
@@ -137,10 +135,8 @@ func markDenied(err error) error {
 
 // sleep waits for d. It returns false if ctx ends first.
 func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
-	case <-t.C:
+	case <-time.After(d):
 		return true
 	case <-ctx.Done():
 		return false
@@ -175,7 +171,8 @@ func (g *taskGroup) Go(f func()) {
 func (g *taskGroup) done() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.n--; g.n == 0 {
+	g.n--
+	if g.n == 0 {
 		g.empty.Broadcast()
 	}
 }

@@ -33,14 +33,14 @@ type event struct {
 	kind       eventKind
 	producer   *remote.Producer
 	consumer   *localConsumer
-	spec       plan.ProducerSpec // for producerOpened
-	began      time.Time         // for producerOpened: start of the attempt
+	spec       plan.ProducerSpec // the settings of producerOpened
+	began      time.Time         // the start of the attempt of producerOpened
 	index      uint64
-	before     []uint64             // for a receipt: the other indexes of its batch
+	before     []uint64             // the other indexes of a confirmed batch
 	partitions int                  // partition count of the target
-	chunks     *chunkAssembly       // for chunksDeadLettered
-	readback   *plan.ReadBackResult // for readBackDone
-	id         plan.MessageID       // for a receipt: the message ID in the cloud
+	chunks     *chunkAssembly       // the message of chunksDeadLettered
+	readback   *plan.ReadBackResult // the result of readBackDone
+	id         plan.MessageID       // the message ID in a receipt
 	err        error
 }
 

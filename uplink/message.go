@@ -23,7 +23,7 @@ type item = plan.Item[message]
 // the decompressed entry.
 type message struct {
 	entry    *entryRef       // its source entry
-	encoding remote.Encoding // required of its producer
+	encoding remote.Encoding // the encoding that its producer needs
 	sendEnd  uint64          // end of its last send in the shared window; 0 before the first
 
 	payload     []byte
@@ -51,13 +51,13 @@ type entryRef struct {
 	position     edge.Position
 	ackPosition  edge.Position // where its commit moves the cursor: position, or that of skipped entries after it
 	publishTime  int64         // Unix milliseconds
-	receiveTime  int64         // by the broker's clock, in Unix milliseconds
+	receiveTime  int64         // the time by the broker's clock, in Unix milliseconds
 	receiveMono  int64         // receive time since boot
 	boot         uint64        // boot ID for receiveMono
 	producer     string        // set only for ProvenanceFull
 	entry        *edge.Entry   // set only for a chunk or an undecoded entry
-	lease        memory.Lease  // for the stored entry
-	decodedLease memory.Lease  // for the decompressed or assembled payload
+	lease        memory.Lease  // the memory of the stored entry
+	decodedLease memory.Lease  // the memory of the decompressed or assembled payload
 	oversized    *budget       // the holder of the turn in the oversizedQueue for this entry, or nil
 	bytes        int64         // its contribution to budget.heldBytes
 	refs         int           // number of its items in the window
@@ -339,7 +339,8 @@ func (s *stream) countAltered(it *item) {
 	s.counters.altered.Add(1)
 	for a := range NumAlterations {
 		if it.Msg.altered.has(a) && s.counters.alteredBy[a].Add(1) == 1 {
-			s.logger().Warn("message could not be forwarded unchanged; it is marked with the property "+alteredProperty, "index", it.First, "alteration", a.String())
+			s.logger().Warn("message could not be forwarded unchanged; it is marked with the property "+alteredProperty,
+				"index", it.First, "alteration", a.String())
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"wayside/uplink/internal/route"
 )
 
-// Options configure an Uplink. DefaultOptions fills in all but URL, EdgeID and Routes.
+// Options configure an Uplink. DefaultOptions fills in all but URL, EdgeID, Routes and Store.
 type Options struct {
 	// URL is the cloud's service URL, pulsar://HOST:PORT or pulsar+ssl://HOST:PORT. Multiple hosts
 	// are separated by commas.
@@ -101,8 +101,7 @@ type Options struct {
 	MaxProducers int
 	ProducerTurn time.Duration
 
-	// Store persists pauses, shard assignments and the last settings. If it is nil, they are kept only
-	// in memory.
+	// Store persists pauses, shard assignments and the last settings. New, Suspend and Effects require it.
 	Store edge.KV
 }
 
@@ -151,10 +150,10 @@ const (
 
 	ProvenanceID   = route.ProvenanceID   // the topic's incarnation ID and the message's index
 	ProvenanceNone = route.ProvenanceNone // nothing
-	ProvenanceFull = route.ProvenanceFull // also the device, topic, entry, publish time and producer
+	ProvenanceFull = route.ProvenanceFull // the same, and the device, topic, entry, publish time and producer
 
-	StartLatest   = route.StartLatest   // with the next message that is published
-	StartEarliest = route.StartEarliest // with the oldest message that the cloud has
+	StartLatest   = route.StartLatest   // the next message that is published
+	StartEarliest = route.StartEarliest // the oldest message that the cloud has
 )
 
 // MinDataCap is the smallest DataCap.Monthly, in bytes.
@@ -223,10 +222,12 @@ func (o *Options) validate() error {
 	failIf(o.EdgeID == "" || len(o.EdgeID) > maxEdgeID, "edge id is %d bytes long, must be 1 to %d", len(o.EdgeID), maxEdgeID)
 	failIf(o.MaxProducers < 1, "MaxProducers must be at least 1, got %d", o.MaxProducers)
 	failIf(o.RateLimit < 0, "rate limit must not be negative, got %d", o.RateLimit)
-	failIf(o.BatchMessages < 1 || o.BatchMessages > o.WindowMessages, "batch of %d messages must be positive and fit the window of %d", o.BatchMessages, o.WindowMessages)
+	failIf(o.BatchMessages < 1 || o.BatchMessages > o.WindowMessages,
+		"batch of %d messages must be positive and fit the window of %d", o.BatchMessages, o.WindowMessages)
 	failIf(o.BatchBytes < 1 || o.BatchBytes > o.WindowBytes, "batch of %d bytes must be positive and fit the window of %d", o.BatchBytes, o.WindowBytes)
 	for _, d := range []time.Duration{o.ReceiptTimeout, o.ConnectTimeout, o.OperationTimeout, o.KeepAlive,
-		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.RefusalProbeInterval, o.PartitionCheckInterval, o.DedupWindow, o.ChunkTimeout, o.TailTimeout, o.GapInterval, o.IdleTimeout, o.ProducerTurn} {
+		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.RefusalProbeInterval, o.PartitionCheckInterval, o.DedupWindow,
+		o.ChunkTimeout, o.TailTimeout, o.GapInterval, o.IdleTimeout, o.ProducerTurn} {
 		failIf(d <= 0, "timeouts and intervals must be positive, got %v", d)
 	}
 	if err := o.DataCap.Validate(); err != nil {

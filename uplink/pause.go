@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -18,16 +19,9 @@ const pauseKey = "uplink/paused/"
 
 func loadPauses(values edge.KV) (pauseSet, error) {
 	p := pauseSet{}
-	if values == nil {
-		return p, nil
-	}
 	err := values.ScanValues(pauseKey, func(key string, value []byte) bool {
-		route, found := strings.CutPrefix(key, pauseKey)
-		if !found {
-			return false
-		}
 		since, _ := time.Parse(time.RFC3339, string(value)) // an invalid time still means paused
-		p[route] = since
+		p[strings.TrimPrefix(key, pauseKey)] = since
 		return true
 	})
 	if err != nil {
@@ -61,7 +55,7 @@ func (u *Uplink) Pause(ctx context.Context, route string) error {
 	if err := u.setPause(ctx, route, new(u.opts.Clock())); err != nil {
 		return err
 	}
-	u.opts.Logger.Info("uplink paused", "route", orAll(route))
+	u.opts.Logger.Info("uplink paused", "route", cmp.Or(route, "all"))
 	u.applyPauses()
 	if route == "" {
 		u.pool.Disconnect() // stop the keepalives too, once the last producer is closed
@@ -92,7 +86,7 @@ func (u *Uplink) Resume(ctx context.Context, route string) error {
 		if err := u.setPause(ctx, name, nil); err != nil {
 			return err
 		}
-		u.opts.Logger.Info("uplink resumed", "route", orAll(name))
+		u.opts.Logger.Info("uplink resumed", "route", cmp.Or(name, "all"))
 	}
 	u.applyPauses()
 	return nil
@@ -117,13 +111,6 @@ func (u *Uplink) setPause(ctx context.Context, route string, since *time.Time) e
 	return nil
 }
 
-func orAll(route string) string {
-	if route == "" {
-		return "all"
-	}
-	return route
-}
-
 // checkRouteName returns an error if route is neither empty nor configured.
 func (u *Uplink) checkRouteName(route string) error {
 	t := u.routes.Load()
@@ -134,21 +121,11 @@ func (u *Uplink) checkRouteName(route string) error {
 	for _, r := range t.Routes {
 		names = append(names, r.Name)
 	}
-	return api.RequestErrorf("no route %s is configured; configured routes: %s", route, orNone(names))
-}
-
-func orNone(names []string) string {
-	if len(names) == 0 {
-		return "none"
-	}
-	return strings.Join(names, ", ")
+	return api.RequestErrorf("no route %s is configured; configured routes: %s", route, cmp.Or(strings.Join(names, ", "), "none"))
 }
 
 // putValue durably stores a value, or deletes the key if value is nil.
 func (o *Options) putValue(ctx context.Context, key string, value []byte) error {
-	if o.Store == nil {
-		return nil
-	}
 	done := make(chan error, 1)
 	o.Store.PutValue(key, value, func(err error) { done <- err })
 	select {

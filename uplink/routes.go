@@ -71,7 +71,7 @@ func (u *Uplink) RetryNow(route string) error {
 	if reason := u.blockedReason(); reason != "" {
 		return api.RequestErrorf("the uplink cannot retry now: %s", reason)
 	}
-	u.opts.Logger.Info("uplink retry requested", "route", orAll(route))
+	u.opts.Logger.Info("uplink retry requested", "route", cmp.Or(route, "all"))
 	u.pool.Breaker.RetryNow()
 	for _, f := range u.forwarders() {
 		if (route == "" || f.route.Name == route) && f.reporter.state().Failing() {
@@ -173,7 +173,8 @@ func (u *Uplink) Unrouted(limit int) api.Unrouted {
 	for _, name := range u.broker.Names("") {
 		base, _ := name.Partition()
 		isDownlink := slices.ContainsFunc(table.Downlinks, func(d *route.DownlinkRule) bool { return d.Target == base })
-		if name.IsPersistent() && !isDownlink && !table.IsDeadLetterTopic(name) && len(table.Match(name)) == 0 {
+		routable := name.IsPersistent() && !table.IsDeadLetterTopic(name)
+		if routable && !isDownlink && len(table.Match(name)) == 0 {
 			names = append(names, base)
 		}
 	}
@@ -210,7 +211,7 @@ func (u *Uplink) probeRefusals() {
 			f.retryNow()
 		}
 		var reconnects []func()
-		if _, denied, _ := u.pool.Breaker.State(); denied {
+		if _, state, _ := u.pool.Breaker.State(); state == api.Refused {
 			reconnects = append(reconnects, u.pool.Breaker.RetryNow)
 		}
 		for _, w := range u.downlinks {

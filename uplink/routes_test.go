@@ -21,7 +21,7 @@ func TestInvalidReloadReportsAllErrorsAndChangesNothing(t *testing.T) {
 			t.Errorf("got %v, want it to contain %q", err, want)
 		}
 	}
-	if fx.up.routes.Load() != before || fx.up.RateLimit() != 0 {
+	if fx.up.routes.Load() != before || fx.up.Status().RateLimit != 0 {
 		t.Error("a failed Reload changed the routes or the rate limit")
 	}
 	fx.publish("in-a", 3, 5)
@@ -118,7 +118,7 @@ func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
 	})
 	fx.cloud.set(func() { mute = false })
 	s := fx.awaitDrained("in-a")
-	if s.Duplicates != 6 || s.Conflicts != 0 {
+	if s.Duplicates != 6 || s.NameConflicts != 0 {
 		t.Errorf("%+v", s)
 	}
 	fx.expect("out-a", 7)

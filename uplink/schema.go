@@ -140,7 +140,8 @@ func (se *sender) handleUnsendable(e *event, now time.Time) bool {
 			se.fail(remote.Classify(e.err), "failed to register a schema with the cloud: "+remote.FirstLine(text), now)
 			return true
 		}
-		if schema.refusals++; schema.refusals < maxSchemaRefusals {
+		schema.refusals++
+		if schema.refusals < maxSchemaRefusals {
 			se.fail(remote.ClassUnreachable, "the cloud refused a schema: "+remote.FirstLine(text), now)
 			return true
 		}

@@ -84,15 +84,10 @@ func (k topicCursorKey) subscription(id shard.ID) string {
 // partitioned or does not exist yet. For a topic that is not part of the target it
 // returns the known count without asking.
 func (sh *sharder) fetchPartitionCount(topic string) (int, error) {
-	n := sh.assignment.Partitions()
 	if _, ok := sh.partitionOf(topic); !ok {
-		return n, nil
+		return sh.assignment.Partitions(), nil
 	}
-	count, err := sh.link.pool.PartitionCount(sh.target.String())
-	if err != nil {
-		return n, err
-	}
-	return count, nil
+	return sh.link.pool.PartitionCount(sh.target.String())
 }
 
 // setPartitionCount applies a new partition count of the target. It affects new messages, and also
@@ -154,7 +149,7 @@ func (sh *sharder) openLiveLane() {
 	if last := l.Last(); sh.route.Order != OrderLiveFirst || sh.shard != (shard.ID{Lane: last.Lane}) || sh.cursor.topic == nil {
 		return
 	}
-	if n := l.Count(sh.shard, sh.planner.Plan.Next, nextIndex(sh.cursor.topic)); n < uint64(2*sh.link.opts.BatchMessages) {
+	if n := l.Count(sh.shard, sh.planner.Plan.Next, nextIndex(sh.cursor.topic), 0); n < uint64(2*sh.link.opts.BatchMessages) {
 		return
 	}
 	taken := map[int]bool{}
@@ -275,15 +270,8 @@ func (k topicCursorKey) assignmentKey() string {
 
 func loadAssignments(o *Options) (map[topicCursorKey]*shard.Assignment, error) {
 	all := map[topicCursorKey]*shard.Assignment{}
-	if o.Store == nil {
-		return all, nil
-	}
 	err := o.Store.ScanValues(assignmentKey, func(key string, value []byte) bool {
-		suffix, found := strings.CutPrefix(key, assignmentKey)
-		if !found {
-			return false
-		}
-		cursor, topic, _ := strings.Cut(suffix, "/")
+		cursor, topic, _ := strings.Cut(strings.TrimPrefix(key, assignmentKey), "/")
 		name, err := edge.ParseTopicName(topic)
 		var a *shard.Assignment
 		if err == nil {
@@ -386,7 +374,7 @@ func (a *assignmentStore) tryRepartition(key topicCursorKey, assignment *shard.A
 
 // remove deletes the saved assignment of a deleted topic.
 func (a *assignmentStore) remove(key topicCursorKey, assignment *shard.Assignment) {
-	if assignment.MarkDeleted() && a.u.opts.Store != nil {
+	if assignment.MarkDeleted() {
 		a.u.opts.Store.PutValue(key.assignmentKey(), nil, func(error) {}) // a leftover is detected by its incarnation ID
 	}
 }

@@ -35,7 +35,7 @@ type Status struct {
 	Topics    []TopicStatus // sorted by route, then by topic
 	// Downlinks are in the order of Options.
 	Downlinks      []api.DownlinkStatus
-	Routes         []api.RouteStatus   // in configuration order
+	Routes         []api.RouteStatus   // the routes in configuration order
 	OrphanedRoutes []api.OrphanedRoute // the backlogs that no route forwards
 	GapError       string              // why gap records cannot be sent, or ""
 	// RateLimit is the current limit for all topics in bytes per second, or 0 if there is none.
@@ -86,7 +86,10 @@ func (t *TopicStatus) DueBytes() int64 {
 
 // Status returns a snapshot of the uplink. It reads the statistics of every routed topic.
 func (u *Uplink) Status() Status {
-	st := Status{URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.cursors.Orphaned(u.run), Credentials: u.pool.CredentialInfo()}
+	st := Status{
+		URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: rateOf(u.limiter),
+		Routes: u.routeStatus(), OrphanedRoutes: u.cursors.Orphaned(u.run), Credentials: u.pool.CredentialInfo(),
+	}
 	if proxy := u.opts.Auth.Proxy; proxy != nil {
 		st.Proxy = proxy.URL
 	}
@@ -123,12 +126,14 @@ func (u *Uplink) Status() Status {
 		st.Downlinks = append(st.Downlinks, d)
 		st.consider(d.State, d.Reason, d.Since.Time)
 	}
-	if st.Deferred = int(u.deferred.Load()); st.Deferred > 0 && severity(st.State) < severity(api.Paused) {
+	st.Deferred = int(u.deferred.Load())
+	if st.Deferred > 0 && severity(st.State) < severity(api.Paused) {
 		st.State, st.Reason, st.Since = api.Waiting, deferredReason(st.Deferred), time.Time{}
 	}
 	st.DataCap, st.Uncounted = u.dataCapStatus(st.Topics), u.uncounted(st.Topics)
 	if st.Uncounted > 0 {
-		if st.unresolved = u.unresolved(); st.unresolved != "" {
+		st.unresolved = u.unresolved()
+		if st.unresolved != "" {
 			st.consider(api.Waiting, st.unresolved, time.Time{})
 		}
 	}
@@ -422,7 +427,8 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 		} else if block != nil {
 			t.State, t.Reason = api.Waiting, block.Reason
 		}
-		if p.Pending = true; severity(t.State) > severity(p.State) {
+		p.Pending = true
+		if severity(t.State) > severity(p.State) {
 			p.State, p.Reason = t.State, t.Reason
 		}
 		all[f.name] = p

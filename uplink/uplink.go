@@ -3,6 +3,7 @@ package uplink
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -70,6 +71,9 @@ const concurrentAttaches = 4
 func New(o Options) (*Uplink, error) {
 	if err := o.validate(); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
+	}
+	if o.Store == nil {
+		return nil, errors.New("uplink: Options.Store is not set")
 	}
 	t, err := o.routeTable(o.Routes)
 	if err != nil {

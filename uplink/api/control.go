@@ -7,7 +7,7 @@ const Path = "/admin/v2/wayside/uplink"
 
 // Request is the body of every POST below Path. An endpoint rejects the fields that it does not use.
 type Request struct {
-	Route string `json:"route,omitempty"` // for pause, resume, retry and flush, "" means all routes
+	Route string `json:"route,omitempty"` // "" means all routes for pause, resume, retry and flush
 	Rate  *int64 `json:"rate,omitempty"`  // 0 means no limit
 
 	Topic string   `json:"topic,omitempty"` // the dead letter topic; "" finds it by ID

@@ -29,7 +29,7 @@ type DeadLetter struct {
 	Target          string  `json:"target"`          // the destination topic
 	Index           string  `json:"index,omitempty"` // its index in a local source topic
 	Reason          string  `json:"reason"`
-	Size            int     `json:"size"`           // of the payload
+	Size            int     `json:"size"`           // the bytes of the payload
 	Time            Time    `json:"deadLetteredAt"` // when it was dead-lettered; for a downlink, its publish time
 	AgeSeconds      float64 `json:"ageSeconds"`
 	Downlink        bool    `json:"down"`                   // the source topic is in the cloud

@@ -63,7 +63,7 @@ type Status struct {
 	DeadLetters  int64            `json:"deadLetters"`
 	LocalOnly    int64            `json:"localOnly"`
 	Altered      int64            `json:"altered"`
-	AlteredBy    map[string]int64 `json:"alteredBy,omitempty"` // by kind; a message can have several
+	AlteredBy    map[string]int64 `json:"alteredBy,omitempty"` // the counts by kind; a message can have several
 
 	Topics    []TopicStatus    `json:"topics"`              // bounded; failing topics and large backlogs take precedence
 	Omitted   int              `json:"omitted"`             // number of topics that Topics omits
@@ -113,9 +113,7 @@ type TopicStatus struct {
 	Returned       int64 `json:"returned"`   // messages skipped because they came from a downlink
 	Reconnects     int64 `json:"reconnects"` // producers opened in the cloud
 
-	// Conflicts counts changes of the producer name because another sender had used it.
-	Conflicts int64 `json:"conflicts"`
-	// NameConflicts counts the conflicts that were caused by another device with the same edge ID.
+	// NameConflicts counts changes of the producer name because another device or copy of the data had used it.
 	NameConflicts int64 `json:"nameConflicts"`
 	// Repeated counts messages that may be in the cloud twice or out of order. They were resent
 	// because a read-back could not establish whether they had arrived. It survives restarts.
@@ -166,7 +164,7 @@ type RouteStatus struct {
 	RateLimit    int64   `json:"rateLimit"`            // 0 means no limit
 	PausedSince  Time    `json:"pausedSince,omitzero"` // zero if the route is not paused
 
-	Linger    float64 `json:"lingerSeconds,omitempty"` // as configured; 0 sends at once
+	Linger    float64 `json:"lingerSeconds,omitempty"` // the configured time; 0 sends at once
 	Lingering int64   `json:"lingering,omitempty"`     // see TopicStatus.Lingering
 }
 
@@ -199,7 +197,7 @@ type DataCapStatus struct {
 
 // Losses counts the messages that will never reach the cloud.
 type Losses struct {
-	Messages map[string]int64 `json:"messages"`           // by reason
+	Messages map[string]int64 `json:"messages"`           // the counts by reason
 	Gaps     int              `json:"gaps"`               // gap records that are not sent yet
 	GapError string           `json:"gapError,omitempty"` // why gap records cannot be sent
 }

@@ -99,7 +99,7 @@ type matching struct {
 	cursors  []*cursor
 	deleted  map[string]edge.Position // see deletedProperty
 	wants    []want
-	unserved []*cursor // to suspend, or to delete if redundant
+	unserved []*cursor // the cursors to suspend, or to delete if redundant
 }
 
 // match chooses a cursor for each route of a topic, as the package comment describes. deleted is nil if
@@ -118,7 +118,7 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 			c.Target = withoutPartition(c.Target)
 		}
 	}
-	// Earlier builds left a second cursor behind when a route got another name.
+	// Builds without labels left a second cursor behind when a route got another name, and their data must open.
 	m.unserved = slices.SortedStableFunc(slices.Values(m.cursors), func(a, b *cursor) int { return cmp.Compare(b.next, a.next) })
 	for i, c := range m.unserved {
 		c.redundant = c.Target != "" && slices.ContainsFunc(m.unserved[:i], func(ahead *cursor) bool { return ahead.Target == c.Target })
@@ -180,7 +180,8 @@ func (m *matching) newID(r *route.Rule) string {
 // If create is set, that includes a missing cursor.
 func (m *matching) needsTopic(create bool) bool {
 	for _, w := range m.wants {
-		if w.cursor == nil && create || w.cursor != nil && (w.relabels() || w.cursor.suspended > 0) {
+		changes := w.cursor != nil && (w.relabels() || w.cursor.suspended > 0)
+		if changes || w.cursor == nil && create {
 			return true
 		}
 	}

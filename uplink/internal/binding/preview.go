@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"wayside/edge"
 	"wayside/edge/broker"
@@ -60,7 +61,7 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 			}
 			change := &all[index[k]]
 			change.Topics++
-			if !count || k.kind != Retargeted && k.kind != Resumed && k.kind != Suspended {
+			if !count || !slices.Contains([]Kind{Retargeted, Resumed, Suspended}, k.kind) {
 				return
 			}
 			if t, err := b.Open(ctx, name, false); err == nil {

@@ -16,7 +16,7 @@ import (
 
 // Config holds the dependencies of a Controller.
 type Config struct {
-	// Store keeps the month's usage across restarts. It may be nil.
+	// Store keeps the month's usage across restarts.
 	Store edge.KV
 	// Descriptors visits every open file descriptor of the process. If it is nil, nothing is counted.
 	Descriptors func(visit func(fd int)) error
@@ -116,18 +116,14 @@ const (
 // Run blocks and unblocks the link according to the limits, until ctx is canceled.
 func (c *Controller) Run(ctx context.Context) {
 	for {
-		delay := c.evaluate()
-		t := time.NewTimer(delay)
-		if delay == 0 { // no limits are set
-			t.Stop()
+		var next <-chan time.Time
+		if delay := c.evaluate(); delay > 0 { // Otherwise no limits are set.
+			next = time.After(delay)
 		}
 		select {
-		case <-t.C:
+		case <-next:
 		case <-c.limitsChanged:
 		case <-ctx.Done():
-		}
-		t.Stop()
-		if ctx.Err() != nil {
 			return
 		}
 	}

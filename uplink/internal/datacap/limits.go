@@ -32,6 +32,14 @@ type parsedLimits struct {
 // timeRange is a half-open range of minutes after midnight. It spans midnight if from > to.
 type timeRange struct{ from, to int }
 
+// minutes returns the length of the range.
+func (r timeRange) minutes() int {
+	if r.from > r.to {
+		return r.to + minutesPerDay - r.from
+	}
+	return r.to - r.from
+}
+
 // Validate returns an error that lists every invalid field.
 func (l Limits) Validate() error {
 	_, err := l.parse()
@@ -49,7 +57,8 @@ func (l Limits) parse() (*parsedLimits, error) {
 		errs = append(errs, fmt.Errorf("reset day %d is not a day of the month", l.ResetDay))
 	}
 	for _, text := range strings.Split(l.Schedule, ",") {
-		if text = strings.TrimSpace(text); text == "" && l.Schedule == "" {
+		text = strings.TrimSpace(text)
+		if text == "" && l.Schedule == "" {
 			break
 		}
 		from, to, _ := strings.Cut(text, "-")
@@ -85,7 +94,7 @@ func (l *parsedLimits) restricts() bool { return l.Monthly > 0 || len(l.ranges) 
 func (l *parsedLimits) inSchedule(now time.Time) bool {
 	at := now.Hour()*60 + now.Minute()
 	for _, r := range l.ranges {
-		if r.from < r.to && r.from <= at && at < r.to || r.from > r.to && (r.from <= at || at < r.to) {
+		if sinceStart := (at - r.from + minutesPerDay) % minutesPerDay; sinceStart < r.minutes() {
 			return true
 		}
 	}

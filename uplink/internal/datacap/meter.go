@@ -121,9 +121,13 @@ func (m *Meter) Poll() error {
 		if err != nil {
 			return // not a socket
 		}
-		if stats := m.conns[cookie]; stats == nil {
+		stats := m.conns[cookie]
+		if stats == nil {
 			fresh = append(fresh, fd)
-		} else if stats.round = m.round; stats.outgoing {
+			return
+		}
+		stats.round = m.round
+		if stats.outgoing {
 			m.measure(fd, cookie, stats)
 		}
 	})

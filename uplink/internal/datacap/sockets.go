@@ -78,14 +78,14 @@ func listenClosedConns() (*os.File, error) {
 type closedConn struct {
 	cookie uint64
 	to     peer
-	bytes  int64 // on the wire
+	bytes  int64 // the traffic on the wire
 }
 
 // Offsets in a sock_diag message, which consists of struct nlmsghdr, struct inet_diag_msg and
 // attributes.
 const (
 	diagFamily = 16
-	diagPort   = diagFamily + 6 // of the peer
+	diagPort   = diagFamily + 6 // the port of the peer
 	diagPeer   = diagFamily + 24
 	diagCookie = diagFamily + 44
 	diagAttrs  = diagFamily + 72

@@ -2,9 +2,6 @@ package datacap
 
 import (
 	"fmt"
-	"math"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -18,16 +15,16 @@ import (
 // can therefore waste one step, but never exceed the cap.
 type usage struct {
 	meter  *Meter
-	store  edge.KV // nil disables persistence
-	notify func()  // called when the bound has been raised
+	store  edge.KV
+	notify func() // called when the bound has been raised
 
 	mu        sync.Mutex
 	limits    *parsedLimits
 	month     monthUsage
 	previous  monthUsage
-	resetDay  int   // by which month is numbered
+	resetDay  int   // the reset day by which month is numbered
 	meterBase int64 // meter total that month.spent already includes
-	reserved  int64 // by sends that have not reached the meter yet
+	reserved  int64 // the bytes of sends that have not reached the meter yet
 	bound     int64 // durable upper bound of the month's usage
 	saving    bool
 	polledAt  time.Time
@@ -57,19 +54,9 @@ func WireCost(bytes, frames int) int64 {
 
 func loadUsage(m *Meter, values edge.KV, limits *parsedLimits) (*usage, error) {
 	a := &usage{meter: m, store: values, limits: limits, resetDay: limits.ResetDay}
-	if values == nil {
-		return a, nil
-	}
 	err := values.ScanValues(usageKey, func(_ string, value []byte) bool {
-		words := strings.Fields(string(value))
-		var n [5]int64
-		for i := range min(len(words), len(n)) {
-			n[i], _ = strconv.ParseInt(words[i], 10, 64)
-		}
-		a.month = monthUsage{int(n[0]), n[1]}
-		if len(words) >= len(n) {
-			a.resetDay, a.previous = int(n[2]), monthUsage{int(n[3]), n[4]}
-		}
+		// A field that cannot be parsed keeps its default, as do those after it.
+		_, _ = fmt.Sscan(string(value), &a.month.number, &a.month.spent, &a.resetDay, &a.previous.number, &a.previous.spent)
 		return false
 	})
 	if err != nil {
@@ -103,7 +90,8 @@ func (u *usage) reserve(cost int64) (granted, final bool) {
 	}
 	wanted := u.spentLocked() + u.reserved + cost
 	save := func() {}
-	if final = wanted > u.limits.limit(); !final {
+	final = wanted > u.limits.limit()
+	if !final {
 		save = u.raiseLocked(wanted)
 		granted = wanted <= u.bound
 	}
@@ -128,9 +116,6 @@ func (u *usage) release(cost int64) {
 // raiseLocked keeps the stored bound most of a step above wanted. The caller must call save after
 // releasing the lock.
 func (u *usage) raiseLocked(wanted int64) (save func()) {
-	if u.store == nil {
-		u.bound = math.MaxInt64
-	}
 	if u.saving || wanted+u.step()*5/8 <= u.bound || u.bound >= u.limits.limit() {
 		return func() {}
 	}
@@ -138,9 +123,6 @@ func (u *usage) raiseLocked(wanted int64) (save func()) {
 }
 
 func (u *usage) saveLocked(bound int64) (save func()) {
-	if u.store == nil {
-		return func() {}
-	}
 	u.saving = true
 	number := u.month.number
 	value := fmt.Sprintln(number, bound, u.resetDay, u.previous.number, u.previous.spent)
@@ -152,7 +134,7 @@ func (u *usage) saveLocked(bound int64) (save func()) {
 				u.bound = bound
 			}
 			u.mu.Unlock()
-			if err == nil { // also after a rollover, so that waiters request the new month's bound
+			if err == nil { // Waiters are also notified after a rollover, so that they request the new month's bound.
 				u.notify()
 			}
 		})

@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"wayside/edge"
 	"wayside/edge/edgetest"
 )
 
@@ -112,13 +111,15 @@ func TestClockAheadGrantsNoSecondCap(t *testing.T) {
 
 // A send counts with its estimate until the kernel's counters replace it.
 func TestInFlightBytesCountOnce(t *testing.T) {
-	var none edge.KV
+	store := edgetest.NewMemStore()
+	defer store.Close()
 	p, _ := Limits{Monthly: 10 << 20}.parse()
-	a, err := loadUsage(newMeter(nil), none, p)
+	a, err := loadUsage(newMeter(nil), store, p)
 	if err != nil {
 		t.Fatal(err)
 	}
 	a.rollOver(at("2026-12-05 10:00"))
+	a.bound = p.limit() // No reservation waits for the store.
 	a.meter.Reserve(9 << 20)
 	if granted, final := a.reserve(1 << 20); granted || !final {
 		t.Error("a reservation above the cap was not refused as final")

@@ -285,13 +285,11 @@ func (q *Queue) find(ctx context.Context, topic string, at edge.Position) (found
 }
 
 func parsePosition(id string) (p edge.Position, err error) {
-	ledger, entry, ok := strings.Cut(id, ":")
-	if ok {
-		if p.Ledger, err = strconv.ParseInt(ledger, 10, 64); err == nil {
-			p.Entry, err = strconv.ParseInt(entry, 10, 64)
-		}
+	ledger, entry, _ := strings.Cut(id, ":")
+	if p.Ledger, err = strconv.ParseInt(ledger, 10, 64); err == nil {
+		p.Entry, err = strconv.ParseInt(entry, 10, 64)
 	}
-	if !ok || err != nil || p.Ledger < 0 || p.Entry < 0 {
+	if err != nil || p.Ledger < 0 || p.Entry < 0 {
 		return p, api.RequestErrorf("invalid dead letter ID %q: expected ledger:entry", id)
 	}
 	return p, nil
@@ -331,7 +329,7 @@ func (q *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*En
 func (e *Entry) openBatch(m *wire.Message, limit int) {
 	var unpacker wire.BatchReader
 	defer unpacker.Close()
-	_ = unpacker.UnpackParsed(m, limit, func(s wire.SingleMessage) error { // on error it stays a batch
+	_ = unpacker.UnpackParsed(m, limit, func(s wire.SingleMessage) error { // It stays a batch after an error.
 		e.Payload = append([]byte(nil), s.Payload...)
 		meta := pulsarpb.MessageMetadata{ProducerName: e.Meta.ProducerName, SequenceId: e.Meta.SequenceId, PublishTime: e.Meta.PublishTime}
 		for _, p := range s.Properties {
@@ -403,11 +401,9 @@ func excerpt(b []byte) (text string, isHex bool) {
 	for i := 0; i < utf8.UTFMax && len(cut) > 0 && !utf8.Valid(cut); i++ {
 		cut = cut[:len(cut)-1] // drop a truncated character
 	}
-	if len(cut) == 0 && len(b) > 0 || !utf8.Valid(cut) || len(b) < maxExcerpt && len(cut) < len(b) {
-		return hex.EncodeToString(b), true
-	}
+	lostBytes := len(cut) < len(b) && (len(cut) == 0 || len(b) < maxExcerpt) // Only a full excerpt can end within a character.
 	unprintable := func(r rune) bool { return !unicode.IsPrint(r) && r != '\n' && r != '\t' && r != '\r' }
-	if strings.IndexFunc(string(cut), unprintable) >= 0 {
+	if lostBytes || !utf8.Valid(cut) || strings.ContainsFunc(string(cut), unprintable) {
 		return hex.EncodeToString(b), true
 	}
 	return string(cut), false

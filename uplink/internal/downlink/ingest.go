@@ -50,7 +50,7 @@ type ingestion struct {
 	entry  *pendingEntry
 
 	permits    int          // the message count that the entry claims, 0 if it is unreadable
-	partitions int          // of the local topic
+	partitions int          // the partition count of the local topic
 	schema     mappedSchema // zero without a schema version
 }
 
@@ -59,7 +59,8 @@ type ingestion struct {
 func (in *ingestion) run() (err error) {
 	w, cfg, f := in.worker, in.worker.cfg, in.frame
 	if f.size > len(f.data) {
-		return in.deadLetter(fmt.Sprintf("the entry has %d bytes and limits.memory allows %d; only its first %d bytes were kept", f.size, cfg.Entries.MaxEntrySize(), len(f.data)))
+		return in.deadLetter(fmt.Sprintf("the entry has %d bytes and limits.memory allows %d; only its first %d bytes were kept",
+			f.size, cfg.Entries.MaxEntrySize(), len(f.data)))
 	}
 	m, err := parseCloudEntry(f.data)
 	if err != nil {
@@ -81,7 +82,8 @@ func (in *ingestion) run() (err error) {
 	}
 	partition, mixed, err := in.inspect(&m)
 	if int64(m.UncompressedSize) > int64(cfg.Entries.MaxUncompressedSize()) && errors.Is(err, wire.ErrTooLarge) {
-		return in.deadLetter(fmt.Sprintf("the entry has %d bytes uncompressed and limits.memory allows %d", m.UncompressedSize, cfg.Entries.MaxUncompressedSize()))
+		return in.deadLetter(fmt.Sprintf("the entry has %d bytes uncompressed and limits.memory allows %d",
+			m.UncompressedSize, cfg.Entries.MaxUncompressedSize()))
 	}
 	meta := &pulsarpb.MessageMetadata{}
 	if err == nil {
@@ -123,7 +125,8 @@ func (in *ingestion) retryCorrupt(err error) bool {
 // partition of the first message and whether other messages belong to other partitions.
 func (in *ingestion) inspect(m *wire.Message) (partition int, mixed bool, err error) {
 	partition = in.partitionOf(m.PartitionKey, m.OrderingKey)
-	if m.EncryptionKeys > 0 || m.IsChunk() || !m.Batch && m.UncompressedSize == 0 {
+	opaque := m.EncryptionKeys > 0 || m.IsChunk()
+	if opaque || !m.Batch && m.UncompressedSize == 0 {
 		return partition, false, nil
 	}
 	err = in.worker.cfg.Entries.Open(m, func(s wire.SingleMessage) error {
@@ -273,7 +276,9 @@ func (in *ingestion) markRefused(meta *pulsarpb.MessageMetadata) {
 
 func (in *ingestion) deadLetterProperties(reason string) []*pulsarpb.KeyValue {
 	return []*pulsarpb.KeyValue{
-		local.Property(dlq.PropertyPrefix+"reason", reason), local.Property(dlq.PropertyPrefix+"topic", in.entry.consumer.topic.String()), local.Property(dlq.PropertyPrefix+"target", in.worker.rule.Target.String()),
+		local.Property(dlq.PropertyPrefix+"reason", reason),
+		local.Property(dlq.PropertyPrefix+"topic", in.entry.consumer.topic.String()),
+		local.Property(dlq.PropertyPrefix+"target", in.worker.rule.Target.String()),
 	}
 }
 
@@ -284,10 +289,13 @@ func (in *ingestion) deadLetter(reason string) error {
 	in.schema = mappedSchema{}
 	meta := &pulsarpb.MessageMetadata{
 		ProducerName: proto.String("wayside"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(cfg.Clock().UnixMilli())),
-		Properties: append(in.deadLetterProperties(reason), local.Property(dlq.PropertyPrefix+"whole", "true"), local.Property(SourceProperty, in.entry.id.property(cfg.Cluster, -1))),
+		Properties: append(in.deadLetterProperties(reason), local.Property(dlq.PropertyPrefix+"whole", "true"),
+			local.Property(SourceProperty, in.entry.id.property(cfg.Cluster, -1))),
 	}
 	// The last index sorts after any of the entry's messages that were dead-lettered singly.
-	return in.publishMessage(localEntry{topic: in.worker.rule.DeadLetterTopic, meta: meta, payload: in.frame.data, index: lastPartIndex, messages: 1, deadLetter: reason})
+	return in.publishMessage(localEntry{
+		topic: in.worker.rule.DeadLetterTopic, meta: meta, payload: in.frame.data, index: lastPartIndex, messages: 1, deadLetter: reason,
+	})
 }
 
 // localEntry is an entry to publish on a local topic.
@@ -295,7 +303,7 @@ type localEntry struct {
 	topic      edge.TopicName
 	meta       *pulsarpb.MessageMetadata
 	payload    []byte
-	index      int    // of its first message within the cloud entry; see sourceID.sequence
+	index      int    // the index of its first message within the cloud entry; see sourceID.sequence
 	messages   int    // number of messages that it completes
 	sequenced  bool   // see edge.Chunk.Sequenced
 	deadLetter string // the reason, "" for none

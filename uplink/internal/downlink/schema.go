@@ -17,7 +17,7 @@ import (
 type schemaMapper struct {
 	cfg      *Config
 	from, to edge.TopicName
-	cache    map[string]mappedSchema // by cloud version
+	cache    map[string]mappedSchema // the key is the cloud's version
 
 	failing      string // the version for which the cloud returns errors, "" for none
 	failingSince time.Time

@@ -49,7 +49,7 @@ type frame struct {
 	// The remaining fields are set for a MESSAGE. The receiver releases lease.
 	consumer *consumer
 	data     []byte // the entry; only its beginning if size exceeds MaxEntrySize
-	size     int    // of the whole entry, in bytes
+	size     int    // the bytes of the whole entry
 	lease    memory.Lease
 }
 
@@ -161,11 +161,8 @@ func (c *consumer) backlogStart(name string, position pulsarpb.CommandSubscribe_
 	reply, err := c.conn.Request(&pulsarpb.CommandGetLastMessageId{ConsumerId: &c.id, RequestId: c.conn.RequestID()},
 		pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID_RESPONSE)
 	_, closeErr := c.conn.Request(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: c.conn.RequestID()}, pulsarpb.BaseCommand_SUCCESS)
-	at := func(id *pulsarpb.MessageIdData) edge.Position {
-		return edge.Position{Ledger: int64(id.GetLedgerId()), Entry: int64(id.GetEntryId())}
-	}
 	r := reply.GetGetLastMessageIdResponse()
-	if mark := r.GetConsumerMarkDeletePosition(); closeErr == nil && at(mark).Less(at(r.GetLastMessageId())) {
+	if mark := r.GetConsumerMarkDeletePosition(); closeErr == nil && remote.PositionOf(mark).Less(remote.PositionOf(r.GetLastMessageId())) {
 		return mark, nil
 	}
 	return nil, cmp.Or(closeErr, err)
@@ -182,7 +179,8 @@ func (s *subscription) close() {
 func (s *subscription) read(ctx context.Context, conn *remote.Conn) {
 	for {
 		var f frame
-		if f.cmd, f.err = conn.Next(); f.err == nil && f.cmd.GetType() == pulsarpb.BaseCommand_MESSAGE {
+		f.cmd, f.err = conn.Next()
+		if f.err == nil && f.cmd.GetType() == pulsarpb.BaseCommand_MESSAGE {
 			if id := f.cmd.GetMessage().GetConsumerId(); id < uint64(len(s.consumers)) && s.consumers[id].conn == conn {
 				f.consumer, f.size = s.consumers[id], conn.Reader.Left()
 				f.data, f.lease, f.err = s.cfg.Entries.Read(ctx, conn)

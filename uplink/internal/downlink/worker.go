@@ -77,11 +77,11 @@ type Worker struct {
 	schemas    schemaMapper
 	backoff    flow.Backoff
 	limiter    flow.ReconnectLimiter
-	partitions int    // of the cloud topic at the last subscription
+	partitions int    // the partition count of the cloud topic at the last subscription
 	lastOpened string // see route.DownlinkRule.LastOpened
 
 	meanSize int                 // moving average of the bytes per message, 0 before the first
-	corrupt  map[uint64]sourceID // by consumer ID, the last entry that may have been damaged in transit
+	corrupt  map[uint64]sourceID // the last entry of each consumer ID that may have been damaged in transit
 	// permitsUnknown is set after an entry for which the broker may have deducted any number
 	// of permits. Subscribing again resets them.
 	permitsUnknown bool
@@ -89,7 +89,7 @@ type Worker struct {
 	inFlight, inFlightBytes int // local entries that are published and not yet durable
 	storeErr                error
 
-	lastLogged map[string]time.Time // by log message, see logLimited
+	lastLogged map[string]time.Time // the key is the log message; see logLimited
 
 	wake  chan struct{} // capacity one: results is not empty
 	retry chan struct{} // capacity one: end the backoff
@@ -110,8 +110,8 @@ type pendingEntry struct {
 // publishResult is the outcome of publishing one local entry.
 type publishResult struct {
 	entry      *pendingEntry
-	messages   int    // that the local entry completes; 0 for a chunk other than the last
-	bytes      int    // of the local entry
+	messages   int    // the messages that the local entry completes; 0 for a chunk other than the last
+	bytes      int    // the size of the local entry
 	deadLetter string // the reason, "" for an entry on the target topic
 	noSchema   bool   // the cloud does not have the entry's schema version
 	duplicate  bool
@@ -135,7 +135,10 @@ const (
 func NewWorker(d *route.DownlinkRule, now time.Time) *Worker {
 	return &Worker{
 		rule: d, wake: make(chan struct{}, 1), retry: make(chan struct{}, 1), corrupt: map[uint64]sourceID{}, lastLogged: map[string]time.Time{},
-		status: api.DownlinkStatus{From: d.Source.String(), To: d.Target.String(), Subscription: d.Subscription, State: api.Connecting, Since: api.NewTime(now)},
+		status: api.DownlinkStatus{
+			From: d.Source.String(), To: d.Target.String(), Subscription: d.Subscription,
+			State: api.Connecting, Since: api.NewTime(now),
+		},
 	}
 }
 
@@ -152,14 +155,12 @@ func (w *Worker) Run(cfg *Config) {
 			delay = w.serve(s)
 		}
 		w.publisher.close()
-		t := time.NewTimer(delay)
 		select {
-		case <-t.C:
+		case <-time.After(delay):
 		case <-changed:
 		case <-w.retry:
 		case <-w.cfg.Context.Done():
 		}
-		t.Stop()
 	}
 }
 
@@ -197,10 +198,8 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 	}
 	ok, delay, changed := pool.Breaker.Allow(time.Now())
 	if !ok {
-		if reason, refused, until := pool.Breaker.State(); refused {
-			w.setState(api.Refused, reason, until)
-		} else if reason != "" {
-			w.setState(api.BackingOff, reason, until)
+		if reason, state, until := pool.Breaker.State(); reason != "" {
+			w.setState(state, reason, until)
 		}
 		return nil, max(delay, time.Millisecond), changed
 	}
@@ -355,7 +354,8 @@ func (w *Worker) receive(s *subscription, f *frame) error {
 	if err := in.run(); err != nil {
 		return err
 	}
-	if w.release(e); e.refs == 0 { // nothing was published, so no result will send the acknowledgement
+	w.release(e)
+	if e.refs == 0 { // nothing was published, so no result will send the acknowledgement
 		if err := f.consumer.flushAcks(); err != nil {
 			return err
 		}
@@ -442,7 +442,8 @@ func (w *Worker) drainResults(s *subscription) error {
 
 // release drops a reference to an entry and queues its acknowledgement after the last.
 func (w *Worker) release(e *pendingEntry) {
-	if e.refs--; e.refs == 0 {
+	e.refs--
+	if e.refs == 0 {
 		id := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(e.id.ledger)), EntryId: proto.Uint64(uint64(e.id.entry))}
 		e.consumer.acks = append(e.consumer.acks, id)
 	}

@@ -67,7 +67,7 @@ func (w *AdaptiveWindow) OnAck(index uint64, full bool, now time.Time) {
 	case rtt > 2*w.baseRTT+2*jitter:
 		w.percent.Store(max(percent*2/3, minPercent))
 	case !full || slower > w.baseRTT*3/2+jitter:
-	case w.remeasured || w.baseRTT <= 2*jitter: // on a saturated link the RTT grows with the window; stay below the shrink threshold
+	case w.remeasured || w.baseRTT <= 2*jitter: // The RTT of a saturated link grows with the window, and must stay below the shrink threshold.
 		w.percent.Store(min(percent*3/2, percent*int64(w.baseRTT*7/4+jitter)/int64(max(slower, 1)), maxPercent))
 	case now.Sub(w.firstAckAt) >= warmup:
 		w.Draining, w.remeasured = true, true

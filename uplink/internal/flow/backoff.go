@@ -30,7 +30,7 @@ func (b *Backoff) Reset() { b.attempts = 0 }
 type ReconnectLimiter struct {
 	Limit  int // events per Window; 0 means no limit
 	Window time.Duration
-	times  []time.Time // of the last Limit events, oldest first
+	times  []time.Time // the last Limit events, oldest first
 }
 
 // Record records an event.

@@ -24,7 +24,7 @@ type SharedWindow struct {
 	lastWait       time.Duration // the wait for the last receipt
 	lastSender     waiter
 	lastOtherSend  uint64   // the last send of any sender other than lastSender
-	queue          []waiter // at most one per forwarder
+	queue          []waiter // the waiting senders, at most one per forwarder
 	sentBeforeHead uint64   // the value of sent when queue[0] reached the head
 	size           AdaptiveWindow
 }
@@ -76,7 +76,8 @@ func (w *SharedWindow) OnSend(sender waiter, bytes int, now time.Time) uint64 {
 		w.lastSender, w.lastOtherSend = sender, before
 	}
 	w.sent, w.sentAt = before+uint64(bytes), now
-	if !w.size.Draining || before == w.acked || len(w.queue) > 0 && w.queue[0] == sender { // a send that ignored the drain is not a valid probe
+	headsQueue := len(w.queue) > 0 && w.queue[0] == sender
+	if !w.size.Draining || before == w.acked || headsQueue { // a send that ignored the drain is not a valid probe
 		w.size.OnSend(before+1, before == w.acked, now)
 	}
 	w.leaveLocked(sender)

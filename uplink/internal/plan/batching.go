@@ -26,10 +26,18 @@ func (p *Planner[T]) gathers() bool {
 // it. A short batch takes a round trip by itself, whereas singles are pipelined.
 const minShortBatch = 4
 
+// allowsShortBatch reports whether messages that do not fill a batch may form one now.
+func (p *Planner[T]) allowsShortBatch() bool { return p.ShortBatches && !p.MoreExpected }
+
+// skipsCloud reports whether an item must not be sent: it is a dead letter, or the cloud has it.
+func (p *Planner[T]) skipsCloud(it *Item[T]) bool {
+	return it.DeadLetter != "" || p.Recovery.InCloud(it)
+}
+
 // worthBatching reports whether the first n of the remaining items should form a batch. Two
 // BatchOfOne items are enough, because as singles only one of them can be in flight.
 func (p *Planner[T]) worthBatching(rest []Item[T], n, full int) bool {
-	if p.ShortBatches && !p.MoreExpected && (n >= minShortBatch || n == len(rest)) {
+	if p.allowsShortBatch() && (n >= minShortBatch || n == len(rest)) {
 		return true
 	}
 	return n >= full || n > 1 && (rest[0].BatchOfOne || TotalSize(rest[:n]) >= p.Limits.batchBytes)
@@ -108,7 +116,8 @@ func (p *Planner[T]) batchableCount(rest []Item[T], count int) int {
 	for n < len(rest) && n < count {
 		it := &rest[n]
 		bytes += it.Size
-		if it.Unbatchable || it.DeadLetter != "" || p.Recovery.InCloud(it) || it.BatchKey != rest[0].BatchKey || n > 0 && bytes > p.Limits.maxBatchBytes {
+		joins := !it.Unbatchable && !p.skipsCloud(it) && it.BatchKey == rest[0].BatchKey
+		if !joins || n > 0 && bytes > p.Limits.maxBatchBytes {
 			break
 		}
 		n++

@@ -19,7 +19,7 @@ type segment struct {
 	// The remaining fields are not stored.
 	durableBelow   uint64 // lower indexes are in the durable plan and may be sent
 	savingBelow    uint64 // lower indexes are in the save in progress
-	sentBelow      uint64 // for singles: lower indexes may have been sent and must be resent singly
+	sentBelow      uint64 // lower indexes of singles may have been sent and must be resent singly
 	inheritedBelow uint64 // lower indexes may have been sent before the last restart; 0 for none
 }
 
@@ -75,7 +75,8 @@ func (p *Plan) BatchesEnd() (end uint64) {
 
 // Commit advances Next to next, unless it is already higher, and drops the segments below it.
 func (p *Plan) Commit(next uint64) {
-	if p.Next = max(p.Next, next); p.Next >= p.foundBelow {
+	p.Next = max(p.Next, next)
+	if p.Next >= p.foundBelow {
 		p.foundBelow, p.contested = 0, false
 	}
 	n := 0

@@ -28,7 +28,7 @@ type Planner[T any] struct {
 
 	Fingerprint    func(*Item[T]) Fingerprint
 	Recovery       Recovery[T]
-	largest        sendSize      // of the open producer's sends
+	largest        sendSize      // the maximum of the open producer's sends
 	producer       *ProducerSpec // the open producer, or nil
 	schemaType     string        // the schema type that the open producer has used
 	sendingBatches bool          // the sends in flight are batches, not singles
@@ -48,7 +48,7 @@ type Planner[T any] struct {
 	CaughtUp bool // set by the caller while the window ends with the topic's newest message
 
 	ShortBatches bool // set by the caller to batch messages that do not fill a batch
-	MoreExpected bool // with ShortBatches: set by the caller while more messages are about to be added
+	MoreExpected bool // the caller sets it with ShortBatches while more messages are about to be added
 	AwaitingTail bool // a short batch waits for those messages
 }
 
@@ -106,10 +106,10 @@ const (
 type Step struct {
 	Action     Action
 	Count      int
-	Batch      bool         // for ActionSend: one batch of Count messages rather than singles
-	SequenceID uint64       // of the batch
-	Flush      bool         // for ActionSend: close the batch afterward
-	Producer   ProducerSpec // for ActionOpen
+	Batch      bool         // ActionSend sends one batch of Count messages rather than singles
+	SequenceID uint64       // the sequence ID of the batch
+	Flush      bool         // ActionSend closes the batch afterward
+	Producer   ProducerSpec // the producer of ActionOpen
 }
 
 // Next returns the next step, which the caller must carry out. It reports the results with the On
@@ -189,7 +189,8 @@ func (p *Planner[T]) forward(it *Item[T]) Step {
 		p.AwaitingTail = p.Window.InFlight == 0
 		return p.drain()
 	}
-	if s != nil && neverSent && p.hasBacklog() && s.producer.Name == p.CurrentName() {
+	unusedSingles := s != nil && neverSent
+	if unusedSingles && p.hasBacklog() && s.producer.Name == p.CurrentName() {
 		if p.Window.InFlight > 0 {
 			return p.drain()
 		}
@@ -250,7 +251,8 @@ func (p *Planner[T]) sendBatch(s *segment) Step {
 	}
 	largest := grow(p.largest, p.Window.Unsent()[:n])
 	probe := largest != p.largest
-	if p.Window.InFlight > 0 && (probe || p.Window.InFlight+n > p.Limits.maxInFlight) || !p.admitNext(n, 1) {
+	needsEmptyLink := probe || p.Window.InFlight+n > p.Limits.maxInFlight
+	if needsEmptyLink && p.Window.InFlight > 0 || !p.admitNext(n, 1) {
 		return p.drain()
 	}
 	p.largest = largest
@@ -320,10 +322,12 @@ func (p *Planner[T]) sendableSingles(s *segment) int {
 	n := 0
 	for rest := p.Window.Unsent(); n < len(rest); {
 		it := &rest[n]
-		if it.First >= s.durableBelow || it.DeadLetter != "" || p.Recovery.InCloud(it) || !p.fits(s, it) || p.Window.InFlight+n >= p.Limits.MaxSingles {
+		sendable := it.First < s.durableBelow && !p.skipsCloud(it) && p.fits(s, it)
+		if !sendable || p.Window.InFlight+n >= p.Limits.MaxSingles {
 			break
 		}
-		if n > 0 && it.First >= s.sentBelow && p.ShortBatches && !p.MoreExpected && p.batchableCount(rest[n:], minShortBatch) == minShortBatch {
+		mayStartBatch := n > 0 && it.First >= s.sentBelow && p.allowsShortBatch()
+		if mayStartBatch && p.batchableCount(rest[n:], minShortBatch) == minShortBatch {
 			break // a batch starts here
 		}
 		if probe := it.Size > p.largest.longest; probe || it.BatchOfOne {
@@ -340,7 +344,8 @@ func (p *Planner[T]) sendableSingles(s *segment) int {
 // planSegments creates segments for unplanned messages.
 func (p *Planner[T]) planSegments(it *Item[T]) Step {
 	spec := ProducerSpec{p.CurrentName(), p.Plan.Target, p.fullBatchSize()}
-	if p.producer == nil || p.producer.Name != spec.Name || p.producer.Topic != spec.Topic || p.producer.BatchSize > p.Limits.batchMessages {
+	isOpen := p.producer != nil && p.producer.Name == spec.Name && p.producer.Topic == spec.Topic
+	if !isOpen || p.producer.BatchSize > p.Limits.batchMessages {
 		return p.reopen(spec)
 	}
 	if p.hasBacklog() && (p.Window.InFlight == 0 || p.sendingBatches) {

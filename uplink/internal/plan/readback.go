@@ -126,7 +126,8 @@ func (s *Scan) origin(single *wire.SingleMessage) (uint64, bool) {
 func (s *Scan) record(index uint64, f Fingerprint) {
 	own := f == Fingerprint{}
 	s.anchored = s.anchored || index == s.first && s.ordered
-	if _, seen := s.found[index]; index >= s.from && index < s.To && (own || !seen) {
+	wanted := index >= s.from && index < s.To
+	if _, seen := s.found[index]; wanted && (own || !seen) {
 		s.found[index] = FoundMessage{fingerprint: f, reordered: own && index+1 < s.storedBelow}
 	}
 	if own {

@@ -186,7 +186,8 @@ func (r *Recovery[T]) OnNameConflict(end, epochs uint64) {
 // that was restored from a backup has a new ID, and its original may have sent the backlog since.
 // An older ID in the plan reveals that. If the backup predates the first plan, only restored does.
 func (r *Recovery[T]) SetIncarnation(incarnation string, restored bool, end uint64) {
-	if r.p.Plan.incarnation != incarnation && (r.p.Plan.incarnation != "" || restored) && r.p.Plan.Next < end && !r.p.Plan.contested {
+	isCopy := r.p.Plan.incarnation != incarnation && (r.p.Plan.incarnation != "" || restored)
+	if isCopy && r.p.Plan.Next < end && !r.p.Plan.contested {
 		r.OnNameConflict(end, 0)
 	}
 	if r.p.Plan.foundBelow == 0 || r.p.Plan.incarnation == "" {
@@ -196,7 +197,7 @@ func (r *Recovery[T]) SetIncarnation(incarnation string, restored bool, end uint
 
 // Fingerprint distinguishes different messages that have the same index.
 type Fingerprint struct {
-	Sum       uint32 // of key and payload
+	Sum       uint32 // the checksum of key and payload
 	EventTime int64  // Unix milliseconds
 }
 

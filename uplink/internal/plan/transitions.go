@@ -221,7 +221,8 @@ func (p *Planner[T]) Commit(visit func(*Item[T])) (moved bool) {
 		}
 		moved = true
 	}
-	if p.Plan.Commit(p.Plan.Next); p.Plan.foundBelow == 0 {
+	p.Plan.Commit(p.Plan.Next)
+	if p.Plan.foundBelow == 0 {
 		p.Recovery.foundMessages = nil
 	}
 	return moved
@@ -272,7 +273,8 @@ func (p *Planner[T]) HeadBytes() int {
 			continue
 		}
 		if s == nil {
-			if s = p.Plan.find(it.First); s == nil || !s.batch {
+			s = p.Plan.find(it.First)
+			if s == nil || !s.batch {
 				return it.Size
 			}
 		}

@@ -11,7 +11,7 @@ type Item[T any] struct {
 	Size        int    // bytes in a batch, header included
 	Unbatchable bool   // never shares a batch
 	BatchKey    string // equal for all messages of a batch: schema version, and ordering key or key
-	BatchOfOne  bool   // as a single, it is sent in a batch of one to keep its schema version or encrypted framing
+	BatchOfOne  bool   // a single is sent in a batch of one to keep its schema version or encrypted framing
 	SchemaType  string // a producer can use only one schema type
 	DeadLetter  string // the reason to dead-letter it; "" to forward it
 	Undecoded   bool   // a raw entry rather than a decoded message
@@ -113,7 +113,8 @@ func (w *Window[T]) rewind() {
 func (w *Window[T]) Pop() {
 	size := w.items[w.head].Size
 	w.items[w.head] = Item[T]{}
-	if w.head++; w.head <= w.sent {
+	w.head++
+	if w.head <= w.sent {
 		w.SentBytes -= size
 	}
 	w.Bytes -= size

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -144,12 +145,7 @@ func (ap *authProvider) validityHint() string {
 func (ap *authProvider) addSecret(secret string) {
 	ap.mu.Lock()
 	defer ap.mu.Unlock()
-	for _, known := range ap.secrets {
-		if known == secret {
-			return
-		}
-	}
-	if secret != "" {
+	if secret != "" && !slices.Contains(ap.secrets, secret) {
 		ap.secrets = append(ap.secrets[max(0, len(ap.secrets)-maxSecrets+1):], secret)
 	}
 }
@@ -203,7 +199,8 @@ func describeTLSError(err error, clientHint string, now time.Time) string {
 	var alert *net.OpError
 	switch {
 	case errors.As(err, &name):
-		return fmt.Sprintf("the server certificate is for %s, not for %s: check the address, or set uplink.tls.server_name", listener.CertificateName(name.Certificate), name.Host)
+		return fmt.Sprintf("the server certificate is for %s, not for %s: check the address, or set uplink.tls.server_name",
+			listener.CertificateName(name.Certificate), name.Host)
 	case errors.As(err, &chain):
 		return listener.ExplainVerifyError(chain, now, "uplink.tls.ca_file")
 	case errors.As(err, &record):

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
 
+	"wayside/uplink/api"
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/netlink"
 )
@@ -78,7 +79,8 @@ const (
 func (cb *CircuitBreaker) onNewRoute(now time.Time) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
-	if cb.tripped && !cb.refused && cb.earlyRetryAt.IsZero() && !now.Before(cb.bootWindowEnd) && cb.earlyRetries.AllowN(now, 1) {
+	awaitsBackoff := cb.tripped && !cb.refused && cb.earlyRetryAt.IsZero()
+	if awaitsBackoff && !now.Before(cb.bootWindowEnd) && cb.earlyRetries.AllowN(now, 1) {
 		cb.earlyRetryAt = now.Add(earlyRetryDelay + rand.N(earlyRetryDelay))
 		cb.wakeLocked()
 	}
@@ -160,6 +162,10 @@ func (cb *CircuitBreaker) tripLocked(now, since time.Time, waited time.Duration,
 func (cb *CircuitBreaker) OnConnected() {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+	cb.closeLocked()
+}
+
+func (cb *CircuitBreaker) closeLocked() {
 	if cb.tripped {
 		cb.tripped, cb.probing, cb.earlyRetryAt = false, false, time.Time{}
 		cb.wakeLocked()
@@ -177,10 +183,7 @@ func (cb *CircuitBreaker) OnReceipt(now time.Time) {
 	cb.backoff.Reset()
 	cb.lastReceipt = now
 	cb.reason = ""
-	if cb.tripped {
-		cb.tripped, cb.probing, cb.earlyRetryAt = false, false, time.Time{}
-		cb.wakeLocked()
-	}
+	cb.closeLocked()
 }
 
 // NoReceiptSince reports whether no topic has had a receipt strictly after t.
@@ -190,15 +193,20 @@ func (cb *CircuitBreaker) NoReceiptSince(t time.Time) bool {
 	return !cb.lastReceipt.After(t)
 }
 
-// State returns why the breaker is tripped and when the next attempt is due. reason is "" if it is
-// closed or no attempt has failed yet.
-func (cb *CircuitBreaker) State() (reason string, refused bool, until time.Time) {
+// State returns why the breaker is tripped, the state of the topics that wait for it, and when the next attempt
+// is due. reason is "" and the state is Connecting if it is closed or no attempt has failed yet.
+func (cb *CircuitBreaker) State() (reason string, state api.State, until time.Time) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
-	if !cb.tripped {
-		return "", false, time.Time{}
+	switch {
+	case !cb.tripped:
+		return "", api.Connecting, time.Time{}
+	case cb.reason == "":
+		return "", api.Connecting, cb.dueLocked()
+	case cb.refused:
+		return cb.reason, api.Refused, cb.dueLocked()
 	}
-	return cb.reason, cb.refused, cb.dueLocked()
+	return cb.reason, api.BackingOff, cb.dueLocked()
 }
 
 // RetryNow allows an immediate attempt, for example after an operator has changed the

@@ -34,7 +34,7 @@ type Conn struct {
 	Reader *wire.Reader
 	host   int // index in Pool.hosts; set by handshake
 
-	deadline       time.Time // of the current request, zero if there is none
+	deadline       time.Time // the deadline of the current request, or zero
 	lastRequestID  uint64
 	MaxMessageSize int // announced by the broker, in bytes; 0 if it did not
 

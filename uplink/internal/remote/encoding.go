@@ -113,7 +113,7 @@ const bypassAbove = 256 << 10
 type payloadBypass struct {
 	crypto.MessageCrypto // nil: a producer calls only Encrypt
 
-	payloads sync.Map // by token
+	payloads sync.Map // the key is a bypassToken
 	// failed stops the sends that are queued behind a payload that the client has rejected. It learns the
 	// size only after Encrypt, when Send has returned.
 	failed atomic.Bool

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -116,19 +117,7 @@ func FirstLine(s string) string {
 
 // withoutCode removes the result code that the official client appends to its error messages.
 func withoutCode(s string) string {
-	sentence, code, ok := cutLast(s, ": ")
-	isLetter := func(r rune) bool { return r >= 'A' && r <= 'Z' || r >= 'a' && r <= 'z' }
-	if !ok || code == "" || code[0] < 'A' || code[0] > 'Z' || strings.IndexFunc(code, func(r rune) bool { return !isLetter(r) }) >= 0 {
-		return s
-	}
-	return sentence
-}
-
-func cutLast(s, sep string) (before, after string, found bool) {
-	if i := strings.LastIndex(s, sep); i >= 0 {
-		return s[:i], s[i+len(sep):], true
-	}
-	return s, "", false
+	return regexp.MustCompile(`: [A-Z][A-Za-z]*$`).ReplaceAllString(s, "")
 }
 
 // DescribeError explains err to the user. hint is the connection failure from the client's log,
@@ -183,13 +172,14 @@ func describeServerError(name string) string {
 		"NotAllowedError":                       "the cloud does not allow the operation",
 		"MetadataError":                         "the cloud has no such namespace, or cannot read its metadata",
 		"ProducerBusy":                          "an earlier connection still holds the producer's name",
-		"ConsumerBusy":                          "another connection holds the subscription: an earlier one of this device, or another device with the same edge ID",
-		"ServiceNotReady":                       "the cloud is not ready",
-		"TooManyRequests":                       "the cloud is overloaded and limits requests",
-		"PersistenceError":                      "the cloud's storage has failed",
-		"SubscriptionNotFound":                  "the subscription does not exist in the cloud and is not created automatically; create it there",
-		limitReached:                            "a limit of the cloud is reached; raise it, or remove what uses it up",
-		subscriptionShared:                      "other consumers use the cloud subscription; give the downlink its own",
+		"ConsumerBusy": "another connection holds the subscription: an earlier one of this device, " +
+			"or another device with the same edge ID",
+		"ServiceNotReady":      "the cloud is not ready",
+		"TooManyRequests":      "the cloud is overloaded and limits requests",
+		"PersistenceError":     "the cloud's storage has failed",
+		"SubscriptionNotFound": "the subscription does not exist in the cloud and is not created automatically; create it there",
+		limitReached:           "a limit of the cloud is reached; raise it, or remove what uses it up",
+		subscriptionShared:     "other consumers use the cloud subscription; give the downlink its own",
 	}[name]
 }
 

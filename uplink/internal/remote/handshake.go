@@ -59,7 +59,7 @@ func (p *Pool) handshake(ctx context.Context) (*Conn, error) {
 	}
 	n, first := len(p.hosts), int(p.host.Load())
 	results, errs := make(chan attempt, n), make([]error, n)
-	cancels := map[int]context.CancelFunc{} // of the attempts in progress, by host
+	cancels := map[int]context.CancelFunc{} // It has the attempts in progress, by host.
 	defer func() {
 		for _, cancel := range cancels {
 			cancel()
@@ -88,7 +88,7 @@ func (p *Pool) handshake(ctx context.Context) (*Conn, error) {
 			cancel := cancels[a.host]
 			delete(cancels, a.host)
 			if a.err == nil {
-				a.conn.host, a.conn.cancel = a.host, cancel // which also cancels the connection's own context
+				a.conn.host, a.conn.cancel = a.host, cancel // This also cancels the connection's own context.
 				p.host.Store(int32(a.host))
 				return a.conn, nil
 			}
@@ -128,17 +128,19 @@ func (p *Pool) explain(err error, host string) *connectError {
 		return &connectError{fmt.Sprintf("TLS with %s: %s", host, text), true}
 	}
 	denied := Classify(err) != ClassUnreachable
+	closedByPeer := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
+	notPulsar := errors.Is(err, wire.ErrTooLarge) || errors.Is(err, wire.ErrMalformed)
 	text := DescribeError(errors.New(p.auth.redact(listener.ExplainDNS(err).Error())), "")
 	switch {
 	case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded): // both result from a timeout
 		text = "the cloud cannot be reached: " + host + " does not answer in time"
 	case denied:
 		p.auth.oauth2.invalidate()
-		if text += p.auth.validityHint(); p.auth.Name() == "" || p.auth.Name() == "none" {
+		text += p.auth.validityHint()
+		if p.auth.Name() == "" {
 			text += ": no credentials are set in uplink.auth"
 		}
-	case p.Breaker.NoReceiptSince(time.Unix(0, 0)) && // never a receipt yet
-		(errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, wire.ErrTooLarge) || errors.Is(err, wire.ErrMalformed)):
+	case p.Breaker.NoReceiptSince(time.Unix(0, 0)) && (closedByPeer || notPulsar): // There has never been a receipt.
 		if errors.Is(err, wire.ErrTooLarge) {
 			text = "the cloud cannot be reached: the server does not speak the Pulsar protocol"
 		}
@@ -150,7 +152,7 @@ func (p *Pool) explain(err error, host string) *connectError {
 
 // ProbeResult is the result of Probe.
 type ProbeResult struct {
-	Subject     string    // of the cloud's certificate, "" without TLS
+	Subject     string    // the subject of the cloud's certificate, or "" without TLS
 	Expires     time.Time // zero without TLS
 	Credentials CredentialInfo
 	Topic       string // the last topic queried, "" if none was
@@ -205,8 +207,9 @@ func (p *Pool) ListTopics(ctx context.Context, namespace string) ([]string, erro
 		return nil, err
 	}
 	defer conn.close()
-	answer, err := conn.Request(&pulsarpb.CommandGetTopicsOfNamespace{Namespace: &namespace, RequestId: conn.RequestID(), Mode: pulsarpb.CommandGetTopicsOfNamespace_ALL.Enum()},
-		pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE)
+	answer, err := conn.Request(&pulsarpb.CommandGetTopicsOfNamespace{
+		Namespace: &namespace, RequestId: conn.RequestID(), Mode: pulsarpb.CommandGetTopicsOfNamespace_ALL.Enum(),
+	}, pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE)
 	return answer.GetGetTopicsOfNamespaceResponse().GetTopics(), err
 }
 
@@ -217,8 +220,9 @@ func (p *Pool) TopicMissing(ctx context.Context, topic string) (bool, error) {
 		return false, err
 	}
 	defer conn.close()
-	answer, err := conn.Request(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: conn.RequestID(), MetadataAutoCreationEnabled: proto.Bool(false)},
-		pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE)
+	answer, err := conn.Request(&pulsarpb.CommandPartitionedTopicMetadata{
+		Topic: &topic, RequestId: conn.RequestID(), MetadataAutoCreationEnabled: proto.Bool(false),
+	}, pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE)
 	if err != nil || answer.GetPartitionMetadataResponse().GetError() != pulsarpb.ServerError_TopicNotFound {
 		return false, err
 	}

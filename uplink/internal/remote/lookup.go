@@ -161,7 +161,8 @@ func (p *Pool) GetSchema(ctx context.Context, topic string, version []byte) (*ed
 	}
 	defer brokers.Close()
 	c := brokers.service
-	reply, err := c.Request(&pulsarpb.CommandGetSchema{RequestId: c.RequestID(), Topic: &topic, SchemaVersion: version}, pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE)
+	reply, err := c.Request(&pulsarpb.CommandGetSchema{RequestId: c.RequestID(), Topic: &topic, SchemaVersion: version},
+		pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE)
 	if err != nil {
 		return nil, err
 	}

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -86,10 +87,7 @@ func (s *oauth2Source) invalidate() {
 // requestToken discovers the issuer's token endpoint and requests a token.
 func (s *oauth2Source) requestToken(key *oauth2KeyFile) (token string, lifetime time.Duration, err error) {
 	o := s.cfg.Auth.OAuth2
-	issuer := o.Issuer
-	if issuer == "" {
-		issuer = key.Issuer
-	}
+	issuer := cmp.Or(o.Issuer, key.Issuer)
 	if issuer == "" {
 		return "", 0, errors.New("neither the configuration nor the key file names an issuer")
 	}

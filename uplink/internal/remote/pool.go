@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -78,11 +79,10 @@ type Pool struct {
 	Breaker    *CircuitBreaker
 	compressor *sharedCompressor
 	auth       *authProvider
-	log        *logDeduper
 	wg         runner         // closes clients and producers in the background
 	meter      *datacap.Meter // may be nil
 
-	hosts []string     // of the service URL
+	hosts []string     // the hosts of the service URL
 	host  atomic.Int32 // index of the preferred host: the last one that worked
 
 	preflightMu    sync.Mutex
@@ -123,13 +123,8 @@ func NewPool(config Config, wg runner) *Pool {
 		pool.meter = cfg.DataCap.Meter()
 	}
 	pool.needsPreflight.Store(true)
-	pool.log = newLogDeduper(cfg.Logger, pool.onClientLog, pool.auth.redact)
-	pool.log.onConnected = pool.onConnected
 	return pool
 }
-
-// onConnected polls the meter for each new connection, so that a short-lived one is counted.
-func (p *Pool) onConnected() { _ = p.meter.Poll() }
 
 // acquire returns the current client, creating it if necessary. The caller must release it.
 func (p *Pool) acquire() (*client, error) {
@@ -181,7 +176,7 @@ func (p *Pool) dial(host int, roots []byte, sendErrors *sendErrorRouter) (pulsar
 		OperationTimeout:  p.cfg.OperationTimeout,
 		KeepAliveInterval: p.cfg.KeepAlive,
 		MemoryLimitBytes:  p.cfg.ClientMemory,
-		Logger:            &slogAdapter{out: p.log, sendErrors: sendErrors},
+		Logger:            &slogAdapter{pool: p, sendErrors: sendErrors},
 		// The client's metrics are unused, and two clients cannot share a registry.
 		MetricsRegisterer:  prometheus.NewRegistry(),
 		MetricsCardinality: pulsar.MetricsCardinalityNone,
@@ -278,26 +273,28 @@ func (p *Pool) OnTimeout(since time.Time) {
 // Disconnect retires the current client, which closes when its last user releases it.
 func (p *Pool) Disconnect() {
 	p.mu.Lock()
-	c := p.current
-	p.mu.Unlock()
-	if c != nil {
-		c.retire()
+	defer p.mu.Unlock()
+	if p.current != nil {
+		p.current.retireLocked()
 	}
 }
 
 // onClientLog extracts the cause of a connection failure from the client's log.
 func (p *Pool) onClientLog(line string, cause error) {
 	hint, denied := "", false
+	startsLine := func(prefix string) bool { return strings.HasPrefix(line, prefix) }
 	switch {
 	case strings.Contains(line, relayFailed):
 		return
 	case strings.HasPrefix(line, "Failed to establish connection with broker: "):
 		hint = strings.Trim(strings.TrimPrefix(line, "Failed to establish connection with broker: "), "'")
-		if denied = mentionsCredentials(hint); denied {
+		denied = containsAny(hint, "authent", "token", "credential", "password", "certificate")
+		if denied {
 			hint = describeServerError("AuthenticationError") + " (" + FirstLine(hint) + ")" + p.auth.validityHint()
 		}
-	case cause != nil && (strings.HasPrefix(line, "Failed to connect to broker") || strings.HasPrefix(line, "Failed to configure TLS") ||
-		strings.HasPrefix(line, "Failed to perform initial handshake") || line == "Failed to load auth credentials"):
+	case cause != nil && slices.ContainsFunc([]string{
+		"Failed to connect to broker", "Failed to configure TLS", "Failed to perform initial handshake", "Failed to load auth credentials",
+	}, startsLine):
 		hint = listener.ExplainDNS(cause).Error()
 		if e := p.explain(cause, "the cloud"); e.refused {
 			hint, denied = e.text, true
@@ -315,16 +312,6 @@ func (p *Pool) setHint(hint string, denied bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.hint, p.hintAt, p.denied = p.auth.redact(FirstLine(hint)), time.Now(), denied
-}
-
-func mentionsCredentials(text string) bool {
-	text = strings.ToLower(text)
-	for _, word := range []string{"authent", "token", "credential", "password", "certificate"} {
-		if strings.Contains(text, word) {
-			return true
-		}
-	}
-	return false
 }
 
 // Describe explains the failure of an operation that started at since. denied reports whether

@@ -9,6 +9,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 
+	"wayside/edge"
 	"wayside/uplink/internal/datacap"
 	"wayside/wire/pulsarpb"
 )
@@ -51,7 +52,7 @@ type ProducerOptions struct {
 	BatchSize   int // messages at which the client closes a batch
 	MaxPending  int // messages
 	Encoding    Encoding
-	Schema      Schema // to connect with, for a topic that requires one; usually nil
+	Schema      Schema // the schema to connect with if the topic requires one, or nil
 }
 
 // Result is the outcome of a send, or the end of the producer's connection.
@@ -59,14 +60,11 @@ type Result struct {
 	Producer *Producer
 	// Disconnected is set if the connection has ended. The remaining fields are then zero.
 	Disconnected bool
-	Index        uint64    // of the message; for a receipt, the last one of its batch
-	Before       []uint64  // for a receipt, the other indexes of the batch
-	ID           MessageID // for a receipt; {-1, -1} if the cloud dropped the send as a duplicate
+	Index        uint64        // the index of the message, which in a receipt is the last of its batch
+	Before       []uint64      // the other indexes of a confirmed batch
+	ID           edge.Position // the position in a receipt, or {-1, -1} if the cloud dropped the send as a duplicate
 	Err          error
 }
-
-// MessageID is the position of an entry in a cloud topic.
-type MessageID struct{ Ledger, Entry int64 }
 
 // OpenProducer creates a producer. It blocks until the cloud answers. post receives the results
 // on the goroutines of the client, and must not block.
@@ -269,7 +267,7 @@ type Message struct {
 	Schema              Schema
 	ReplicationClusters []string
 
-	payload    []byte      // for the client, which sends nil as a null value
+	payload    []byte      // the payload for the client, which sends nil as a null value
 	ciphertext *ciphertext // replaces payload; nil unless the message is encrypted or precompressed
 }
 
@@ -321,7 +319,7 @@ func (pr *Producer) Send(ctx context.Context, index uint64, size, frames int, m 
 	if m.ciphertext != nil {
 		pr.crypto.push(m.ciphertext)
 	}
-	isUnbatched := m.DeliverAt.UnixNano() >= 0 // as the client decides it
+	isUnbatched := m.DeliverAt.UnixNano() >= 0 // The client uses the same test.
 	if pr.bypass != nil && isUnbatched && len(m.payload) > bypassAbove {
 		p.Payload, p.bypassed = pr.bypass.add(m.payload), true
 	}
@@ -349,7 +347,7 @@ func (p *pendingSend) onResult(id pulsar.MessageID, _ *pulsar.ProducerMessage, e
 		r.before = append(r.before, p.index)
 		return
 	}
-	res := Result{Producer: pr, Index: p.index, Before: r.before, ID: MessageID{id.LedgerID(), id.EntryID()}}
+	res := Result{Producer: pr, Index: p.index, Before: r.before, ID: edge.Position{Ledger: id.LedgerID(), Entry: id.EntryID()}}
 	pr.bytes.Add(-r.bytes)
 	pr.release(r.cost)
 	*r = batchReceipt{}

@@ -33,10 +33,11 @@ type Proxy struct {
 // URL, which may contain a password by mistake.
 func (p *Proxy) Address() (string, error) {
 	u, err := url.Parse(p.URL)
+	isHTTP := err == nil && u.Scheme == "http"
 	switch {
 	case strings.Contains(p.URL, "@"):
 		return "", errors.New("must not contain a user name or password")
-	case err == nil && u.Scheme == "http" && u.Hostname() != "" && strings.TrimSuffix(p.URL, "/") == "http://"+u.Host:
+	case isHTTP && u.Hostname() != "" && strings.TrimSuffix(p.URL, "/") == "http://"+u.Host:
 		if port, err := strconv.ParseUint(u.Port(), 10, 16); err == nil && port > 0 {
 			return u.Host, nil
 		}
@@ -47,7 +48,7 @@ func (p *Proxy) Address() (string, error) {
 // ProxyError is a failure to open a tunnel. Its text contains nothing that the proxy has sent
 // except the status code, because a proxy may quote the credentials.
 type ProxyError struct {
-	Proxy, Target string // as host:port
+	Proxy, Target string // both are host:port
 	Status        int    // the HTTP status code; 0 if there was no valid response
 	Problem       string // what happened, as a predicate of "the proxy"
 	Advice        string // what the operator can do
@@ -130,7 +131,8 @@ func (e *ProxyError) explain(err error, sentCredentials bool) {
 	case err != nil:
 		e.Problem, e.Advice = "sent no valid HTTP response", "check that uplink.proxy.url is an HTTP proxy, and that it accepts this device"
 	case unauthorized && sentCredentials:
-		e.Problem, e.Advice = "does not accept the credentials ("+status+")", "check uplink.proxy.credentials_file, and that the proxy offers Basic authentication"
+		e.Problem = "does not accept the credentials (" + status + ")"
+		e.Advice = "check uplink.proxy.credentials_file, and that the proxy offers Basic authentication"
 	case unauthorized:
 		e.Problem, e.Advice = "requires credentials ("+status+")", "set uplink.proxy.credentials_file"
 	case e.refused():

@@ -1,13 +1,13 @@
 package remote
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
 
 	"google.golang.org/protobuf/proto"
 
+	"wayside/edge"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -80,13 +80,16 @@ func (r *EntryReader) Open(m *wire.Message, visit func(wire.SingleMessage) error
 	return r.unpacker.UnpackParsed(m, limit, visit)
 }
 
+// noEntry precedes every entry of a cloud topic.
+var noEntry = edge.Position{Ledger: -1, Entry: -1}
+
 // tailPermits is how many messages ReadTail asks for ahead of the one that it is reading.
 const tailPermits = 100
 
 // ReadTail passes the entries of a cloud topic to visit, from position from (inclusive; zero for
 // the earliest) to the entry that was last when the call began, or until visit returns false. entry
 // is valid only during the call. It uses a non-durable subscription on a separate connection.
-func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string, from MessageID, visit func(at MessageID, entry []byte) bool) error {
+func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string, from edge.Position, visit func(at edge.Position, entry []byte) bool) error {
 	brokers, err := p.OpenBrokerSet(ctx)
 	if err != nil {
 		return err
@@ -100,7 +103,7 @@ func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string,
 	if err != nil {
 		return err
 	}
-	for at, used := (MessageID{-1, -1}), uint32(tailPermits); at.compare(end) < 0; {
+	for at, used := noEntry, uint32(tailPermits); at.Less(end); {
 		if used >= tailPermits/2 {
 			if err := conn.Send(&pulsarpb.CommandFlow{ConsumerId: proto.Uint64(0), MessagePermits: &used}); err != nil {
 				return err
@@ -118,7 +121,7 @@ func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string,
 		if err != nil {
 			return err
 		}
-		at, used = fromProto(cmd.GetMessage().GetMessageId()), used+permitsOf(entry)
+		at, used = PositionOf(cmd.GetMessage().GetMessageId()), used+permitsOf(entry)
 		more := visit(at, entry)
 		lease.Release()
 		if !more {
@@ -129,11 +132,10 @@ func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string,
 }
 
 // openReader subscribes as consumer 0 and returns the position of the last entry that it will
-// receive, or {-1, -1} if there is none.
-func openReader(conn *Conn, topic string, from MessageID) (end MessageID, err error) {
-	none := MessageID{-1, -1}
-	if from == (MessageID{}) {
-		from = none
+// receive, or noEntry if there is none.
+func openReader(conn *Conn, topic string, from edge.Position) (end edge.Position, err error) {
+	if from == (edge.Position{}) {
+		from = noEntry
 	}
 	// With a batch index, the broker starts at the entry itself instead of after it.
 	start := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(from.Ledger)), EntryId: proto.Uint64(uint64(from.Entry)), BatchIndex: proto.Int32(0)}
@@ -143,17 +145,19 @@ func openReader(conn *Conn, topic string, from MessageID) (end MessageID, err er
 		Durable: proto.Bool(false), StartMessageId: start,
 	}, pulsarpb.BaseCommand_SUCCESS)
 	if err != nil {
-		return none, err
+		return noEntry, err
 	}
 	reply, err := conn.Request(&pulsarpb.CommandGetLastMessageId{ConsumerId: proto.Uint64(0), RequestId: conn.RequestID()},
 		pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID_RESPONSE)
 	if err != nil {
-		return none, err
+		return noEntry, err
 	}
 	r := reply.GetGetLastMessageIdResponse()
-	end = fromProto(r.GetLastMessageId())
-	if mark := r.GetConsumerMarkDeletePosition(); end.Entry < 0 || end.compare(from) < 0 || mark != nil && fromProto(mark).compare(end) >= 0 {
-		return none, nil
+	end = PositionOf(r.GetLastMessageId())
+	mark := r.GetConsumerMarkDeletePosition()
+	startsAfterEnd := end.Less(from) || mark != nil && !PositionOf(mark).Less(end)
+	if end.Entry < 0 || startsAfterEnd {
+		return noEntry, nil
 	}
 	return end, nil
 }
@@ -167,10 +171,7 @@ func permitsOf(entry []byte) uint32 {
 	return uint32(max(m.NumMessages, 1))
 }
 
-func fromProto(id *pulsarpb.MessageIdData) MessageID {
-	return MessageID{int64(id.GetLedgerId()), int64(id.GetEntryId())}
-}
-
-func (id MessageID) compare(other MessageID) int {
-	return cmp.Or(cmp.Compare(id.Ledger, other.Ledger), cmp.Compare(id.Entry, other.Entry))
+// PositionOf returns the entry that a message ID of the cloud names.
+func PositionOf(id *pulsarpb.MessageIdData) edge.Position {
+	return edge.Position{Ledger: int64(id.GetLedgerId()), Entry: int64(id.GetEntryId())}
 }

@@ -50,7 +50,7 @@ const (
 // client certificate. It therefore serves only connections whose CONNECT carries a random secret.
 type relay struct {
 	pool     *Pool
-	host     string // of the service URL, as host:port
+	host     string // the host:port of the service URL
 	secret   string // ends the client's version string; never sent to the cloud
 	listener net.Listener
 
@@ -148,7 +148,8 @@ func (r *relay) serve(ctx context.Context, client net.Conn) {
 	if err != nil {
 		return
 	}
-	if connect.ProxyToBrokerUrl = nil; proxyTo != "" {
+	connect.ProxyToBrokerUrl = nil
+	if proxyTo != "" {
 		connect.ProxyToBrokerUrl = &proxyTo
 	}
 	cloud, err := r.pool.connect(ctx, host)
@@ -170,7 +171,7 @@ func (r *relay) serve(ctx context.Context, client net.Conn) {
 	// The client gives up on a silent connection after two keepalive intervals. The timeout covers
 	// the case that the other goroutine is blocked in a write and does not notice.
 	down := newFramePipe(client, cloud, 3*r.pool.cfg.KeepAlive)
-	if err = down.copyFrame(r.rewrite); err != nil { // with TLS 1.3, this is where a client certificate is rejected
+	if err = down.copyFrame(r.rewrite); err != nil { // TLS 1.3 rejects a client certificate at this point.
 		r.refuse(ctx, client, host, err)
 	}
 	for err == nil {
@@ -312,7 +313,7 @@ func readCommand(frames *wire.Reader, h wire.Header) (*pulsarpb.BaseCommand, err
 // from the source, so frames that arrive together leave together.
 type framePipe struct {
 	src     net.Conn
-	timeout time.Duration // of each read; 0 for none
+	timeout time.Duration // the timeout of each read, or 0
 	frames  *wire.Reader
 	dst     *bufio.Writer
 	chunk   [4 << 10]byte

@@ -46,7 +46,7 @@ func (e *SendError) endsConnection() bool {
 // logger, where the router intercepts them.
 type sendErrorRouter struct {
 	mu        sync.Mutex
-	producers map[uint64]*Producer // by producer ID
+	producers map[uint64]*Producer // the key is the producer ID
 }
 
 // receivedCommand is the format of the client's debug line whose first argument is the command.

@@ -1,6 +1,7 @@
 package route
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -47,7 +48,7 @@ type Provenance string
 const (
 	ProvenanceNone Provenance = "none"
 	ProvenanceID   Provenance = "id"   // the incarnation ID and message index, and the lane on a live-first route
-	ProvenanceFull Provenance = "full" // also the edge ID, topic, position, publish time, producer name and sequence ID
+	ProvenanceFull Provenance = "full" // the same, and the edge ID, topic, position, publish time, producer name and sequence ID
 )
 
 // Route maps local topics to cloud topics. Only From is required.
@@ -108,27 +109,15 @@ type Rule struct {
 }
 
 func parseRoute(r Route, edgeID string) (*Rule, error) {
+	r.Name = cmp.Or(r.Name, strings.NewReplacer("/", ".", "*", "any").Replace(strings.TrimPrefix(r.From, edge.Persistent+"://")))
+	r.To, r.DeadLetterTopic = cmp.Or(r.To, defaultTarget), cmp.Or(r.DeadLetterTopic, defaultDeadLetterTopic)
+	r.Forward, r.Order = cmp.Or(r.Forward, ForwardStored), cmp.Or(r.Order, OrderFIFO)
+	r.Compression, r.Provenance = cmp.Or(r.Compression, CompressionNone), cmp.Or(r.Provenance, ProvenanceID)
 	c := &Rule{Route: r}
-	c.setDefaults()
 	if err := c.parse(edgeID); err != nil {
 		return nil, fmt.Errorf("route %s: %w", c.Name, err)
 	}
 	return c, nil
-}
-
-func (r *Rule) setDefaults() {
-	set := func(s *string, value string) {
-		if *s == "" {
-			*s = value
-		}
-	}
-	set(&r.Name, strings.NewReplacer("/", ".", "*", "any").Replace(strings.TrimPrefix(r.From, edge.Persistent+"://")))
-	set(&r.To, defaultTarget)
-	set(&r.DeadLetterTopic, defaultDeadLetterTopic)
-	set((*string)(&r.Forward), string(ForwardStored))
-	set((*string)(&r.Compression), string(CompressionNone))
-	set((*string)(&r.Provenance), string(ProvenanceID))
-	set((*string)(&r.Order), string(OrderFIFO))
 }
 
 // maxRouteName keeps subscription names within the broker's limit.
@@ -160,32 +149,20 @@ func (r *Rule) parse(edgeID string) (err error) {
 }
 
 func (r *Rule) validateEnums() error {
-	switch r.Forward {
-	case ForwardStored:
-		if r.Subscription != "" {
-			return fmt.Errorf("subscription requires forward: acknowledged")
-		}
-	case ForwardAcknowledged:
-		if r.Subscription == "" {
-			return fmt.Errorf("subscription is missing: forward: acknowledged requires a local subscription")
-		}
-		if strings.HasPrefix(r.Subscription, SubscriptionPrefix) {
-			return fmt.Errorf("subscription: %s is reserved for the uplink", r.Subscription)
-		}
-	default:
+	switch {
+	case r.Forward != ForwardStored && r.Forward != ForwardAcknowledged:
 		return fmt.Errorf("forward: %q is neither stored nor acknowledged", r.Forward)
-	}
-	switch r.Compression {
-	case CompressionNone, CompressionLZ4, CompressionZstd:
-	default:
+	case r.Forward == ForwardStored && r.Subscription != "":
+		return fmt.Errorf("subscription requires forward: acknowledged")
+	case r.Forward == ForwardAcknowledged && r.Subscription == "":
+		return fmt.Errorf("subscription is missing: forward: acknowledged requires a local subscription")
+	case strings.HasPrefix(r.Subscription, SubscriptionPrefix):
+		return fmt.Errorf("subscription: %s is reserved for the uplink", r.Subscription)
+	case !slices.Contains([]Compression{CompressionNone, CompressionLZ4, CompressionZstd}, r.Compression):
 		return fmt.Errorf("compression: %q is not one of none, lz4, zstd", r.Compression)
-	}
-	if r.Order != OrderFIFO && r.Order != OrderLiveFirst {
+	case r.Order != OrderFIFO && r.Order != OrderLiveFirst:
 		return fmt.Errorf("order: %q is neither fifo nor live-first", r.Order)
-	}
-	switch r.Provenance {
-	case ProvenanceNone, ProvenanceID, ProvenanceFull:
-	default:
+	case !slices.Contains([]Provenance{ProvenanceNone, ProvenanceID, ProvenanceFull}, r.Provenance):
 		return fmt.Errorf("provenance: %q is not one of none, id, full", r.Provenance)
 	}
 	return nil
@@ -196,8 +173,8 @@ type Start string
 
 // The values of Start.
 const (
-	StartLatest   Start = "latest"   // after the newest message
-	StartEarliest Start = "earliest" // at the oldest retained message
+	StartLatest   Start = "latest"   // the message after the newest one
+	StartEarliest Start = "earliest" // the oldest retained message
 )
 
 // Downlink copies a cloud topic to a local topic. Only From is required.
@@ -227,14 +204,6 @@ type DownlinkRule struct {
 	LastOpened string
 }
 
-func parseDownlink(d Downlink, edgeID string) (*DownlinkRule, error) {
-	c := &DownlinkRule{Downlink: d}
-	if err := c.parse(edgeID); err != nil {
-		return nil, fmt.Errorf("downlink %s: %w", d.From, err)
-	}
-	return c, nil
-}
-
 func (d *DownlinkRule) parse(edgeID string) error {
 	switch {
 	case d.From == "":
@@ -253,9 +222,7 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	if err != nil {
 		return fmt.Errorf("from: %w", err)
 	}
-	if d.To == "" {
-		d.To = defaultTarget
-	}
+	d.To = cmp.Or(d.To, defaultTarget)
 	to, err := pattern.ParseTemplate(d.To, &pattern.Pattern{})
 	if err == nil {
 		base, _ := d.Source.Partition()
@@ -270,10 +237,7 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	if d.DeadLetterTopic, err = edge.ParseTopicName(d.Target.NamespaceName() + "/" + DeadLetterSubscription); err != nil {
 		return fmt.Errorf("to: %w", err)
 	}
-	if d.Subscription == "" {
-		d.Subscription = defaultSubscription
-	}
-	d.Subscription = strings.ReplaceAll(d.Subscription, "{edge}", edgeID)
+	d.Subscription = strings.ReplaceAll(cmp.Or(d.Subscription, defaultSubscription), "{edge}", edgeID)
 	if len(d.Subscription) > maxRouteName || strings.ContainsAny(d.Subscription, "{}/ \t\n") {
 		return fmt.Errorf("subscription: at most %d characters, without white space, slashes or placeholders other than {edge}", maxRouteName)
 	}
@@ -294,9 +258,9 @@ func (t *Table) addDownlinks(all []Downlink, toSelf bool) error {
 	var errs []error
 	seen := map[string]bool{}
 	for _, d := range all {
-		c, err := parseDownlink(d, t.edgeID)
-		if err != nil {
-			errs = append(errs, err)
+		c := &DownlinkRule{Downlink: d}
+		if err := c.parse(t.edgeID); err != nil {
+			errs = append(errs, fmt.Errorf("downlink %s: %w", d.From, err))
 			continue
 		}
 		key := c.Source.String() + " " + c.Subscription
@@ -307,7 +271,8 @@ func (t *Table) addDownlinks(all []Downlink, toSelf bool) error {
 		if slices.ContainsFunc(t.Downlinks, func(o *DownlinkRule) bool {
 			return o.Source == c.Source && o.Target == c.Target && o.Stream != c.Stream
 		}) {
-			errs = append(errs, fmt.Errorf("downlink %s: another downlink copies it to %s too, which would store each message twice; remove one", d.From, c.Target))
+			errs = append(errs, fmt.Errorf("downlink %s: another downlink copies it to %s too, which would store each message twice; remove one",
+				d.From, c.Target))
 		}
 		if toSelf && c.Source == c.Target {
 			errs = append(errs, fmt.Errorf("downlink %s: copies a topic of this broker to itself, which is a loop", d.From))

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -28,7 +29,7 @@ func (id ID) Suffix() string {
 type Range struct {
 	From       uint64
 	Lane       int
-	Partitions int // among which its messages are divided; 0 if they are not
+	Partitions int // the partitions among which its messages are divided; 0 if they are not
 }
 
 // Width returns the number of shards that share the range.
@@ -101,12 +102,13 @@ func (l Layout) end(i int) uint64 {
 // Last returns the range for new messages.
 func (l Layout) Last() Range { return l[len(l)-1] }
 
-// Count estimates how many messages in [from, to) belong to shard id.
-func (l Layout) Count(id ID, from, to uint64) (n uint64) {
+// Count estimates how many messages in [from, to) belong to shard id. Each range of the shard that
+// overlaps them counts for no less than floor.
+func (l Layout) Count(id ID, from, to, floor uint64) (n uint64) {
 	for i := range l {
 		a, b := max(from, l[i].From), min(to, l.end(i))
 		if l[i].Lane == id.Lane && id.Partition < l[i].Width() && a < b {
-			n += (b - a) / uint64(l[i].Width())
+			n += max(floor, (b-a)/uint64(l[i].Width()))
 		}
 	}
 	return n
@@ -133,12 +135,7 @@ func (l Layout) repartition(partitions int, next func(lane int) uint64) (divided
 
 // Uses reports whether shard id has a part in any range.
 func (l Layout) Uses(id ID) bool {
-	for i := range l {
-		if l[i].Lane == id.Lane && id.Partition < l[i].Width() {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(l, func(r Range) bool { return r.Lane == id.Lane && id.Partition < r.Width() })
 }
 
 // Assignment holds the layout of one topic on one route. A message that may have been sent never
@@ -148,8 +145,8 @@ func (l Layout) Uses(id ID) bool {
 type Assignment struct {
 	mu             sync.Mutex
 	target         string // the cloud topic
-	partitionCount int    // of target; 0 if it is not partitioned
-	incarnation    string // of the local topic; "" until it is known
+	partitionCount int    // the partitions of target; 0 if it is not partitioned
+	incarnation    string // the ID of the local topic; "" until it is known
 	layout         Layout
 	staged         Layout // the next layout, not yet durable
 	pendingRange   *Range // the new range in staged, whose messages must wait
@@ -175,12 +172,10 @@ func (a *Assignment) Shards() []ID {
 		return nil
 	}
 	all := []ID{{}}
-	seen := map[ID]bool{{}: true}
 	for i := range a.layout {
 		for k := range a.layout[i].Width() {
 			id := ID{a.layout[i].Lane, k}
-			if !seen[id] && id.Lane != noLane {
-				seen[id] = true
+			if id.Lane != noLane && !slices.Contains(all, id) {
 				all = append(all, id)
 			}
 		}
@@ -451,18 +446,6 @@ func (a *Assignment) Repartitioning() bool {
 	return a.repartitionTo > 0
 }
 
-// CountAtLeastOne is like Count, but counts at least one message for each range of id that overlaps
-// [from, to).
-func (l Layout) CountAtLeastOne(id ID, from, to uint64) (n uint64) {
-	for i := range l {
-		a, b := max(from, l[i].From), min(to, l.end(i))
-		if l[i].Lane == id.Lane && id.Partition < l[i].Width() && a < b {
-			n += max(1, (b-a)/uint64(l[i].Width()))
-		}
-	}
-	return n
-}
-
 // SetPartitions records how many partitions the target has.
 func (a *Assignment) SetPartitions(n int) {
 	a.mu.Lock()
@@ -494,7 +477,7 @@ func (a *Assignment) Repartitioned() (Layout, []byte) {
 func (a *Assignment) Remaining(id ID, end uint64) uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.layout.Count(id, a.committed[id], end)
+	return a.layout.Count(id, a.committed[id], end, 0)
 }
 
 // MarkDeleted reports whether the store has a value for a, which the caller must delete.

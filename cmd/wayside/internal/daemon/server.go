@@ -44,20 +44,20 @@ type server struct {
 
 	lastSettings config.Settings // reportEdits sets those of the last run, if they are known
 
-	dataDir         host.DataDir
-	listeners       listeners
-	store           *boltstore.Store
-	broker          *broker.Broker
-	activity        *activity.Tracker
-	uplink          *uplink.Uplink          // nil if disabled
-	cursors         *uplink.Cursors         // also if the uplink is disabled; nil until startUplink
-	leftDeadLetters *uplink.DeadLetterQueue // nil unless the uplink is off
-	health          *healthMonitor
-	history         *history.Recorder
-	lastRunning     time.Time // when the previous process was last seen running
-	edgeID          string
-	tap             tap.Hub
-	clients         *clients.Registry
+	dataDir     host.DataDir
+	listeners   listeners
+	store       *boltstore.Store
+	broker      *broker.Broker
+	activity    *activity.Tracker
+	uplink      *uplink.Uplink          // nil if disabled
+	cursors     *uplink.Cursors         // also if the uplink is disabled; nil until startUplink
+	deadLetters *uplink.DeadLetterQueue // startUplink sets it, also if the uplink is off.
+	health      *healthMonitor
+	history     *history.Recorder
+	lastRunning time.Time // when the previous process was last seen running
+	edgeID      string
+	tap         tap.Hub
+	clients     *clients.Registry
 
 	admission      *listener.Admission // shared by the front ends
 	serving        sync.WaitGroup      // counts the goroutines that accept connections

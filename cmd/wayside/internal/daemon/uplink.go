@@ -44,12 +44,12 @@ func (s *server) newUplink() (err error) {
 func (s *server) startUplink() error {
 	if s.uplink == nil {
 		o := uplink.Options{Store: s.store, Logger: s.log, MaxMessageSize: int(s.Limits.MessageSize)}
-		s.cursors, s.leftDeadLetters = uplink.Suspend(s.broker, o), uplink.SuspendDeadLetters(s.broker, o)
+		s.cursors, s.deadLetters = uplink.Suspend(s.broker, o)
 		s.log.Info("uplink", "state", "off", "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks))
 		return nil
 	}
 	s.uplink.Start(s.broker)
-	s.cursors = s.uplink.Cursors()
+	s.cursors, s.deadLetters = s.uplink.Cursors(), s.uplink.DeadLetters()
 	s.push("uplink", s.stopUplink)
 	attrs := []any{"state", "on", "target", s.Uplink.URL, "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks), "edge_id", s.edgeID}
 	if s.Uplink.ProxyURL != "" {

@@ -154,9 +154,13 @@ func (c controlService) trustClock(context.Context, *api.Request) (any, error) {
 	return nil, nil
 }
 
-// hasLeftDeadLetters reports whether the uplink is off, and an earlier run has left a dead-letter topic.
-func (c controlService) hasLeftDeadLetters() bool {
-	return c.server.leftDeadLetters != nil && len(c.server.leftDeadLetters.Topics()) > 0
+// withDeadLetters calls fn if an uplink is configured, or an earlier run has left a dead-letter topic.
+func (c controlService) withDeadLetters(fn func(*uplink.DeadLetterQueue) (any, error)) (any, error) {
+	queue := c.server.deadLetters
+	if queue != nil && len(queue.Topics()) > 0 {
+		return withConflicts(fn(queue))
+	}
+	return c.withUplink(func(*uplink.Uplink) (any, error) { return fn(queue) })
 }
 
 func (c controlService) listDeadLetters(r *http.Request) (any, error) {
@@ -166,19 +170,13 @@ func (c controlService) listDeadLetters(r *http.Request) (any, error) {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be a positive integer")
 	}
 	q := api.DeadLetterQuery{Topic: params.Get("topic"), At: params.Get("at"), From: params.Get("from"), Limit: limit, Reason: params.Get("reason")}
-	if c.hasLeftDeadLetters() {
-		return withConflicts(c.server.leftDeadLetters.List(r.Context(), q))
-	}
-	return c.withUplink(func(u *uplink.Uplink) (any, error) { return u.DeadLetters(r.Context(), q) })
+	return c.withDeadLetters(func(queue *uplink.DeadLetterQueue) (any, error) { return queue.List(r.Context(), q) })
 }
 
 func (c controlService) showDeadLetter(r *http.Request) (any, error) {
 	params := r.URL.Query()
-	if c.hasLeftDeadLetters() {
-		return withConflicts(c.server.leftDeadLetters.Get(r.Context(), params.Get("topic"), params.Get("id")))
-	}
-	return c.withUplink(func(u *uplink.Uplink) (any, error) {
-		return u.DeadLetter(r.Context(), params.Get("topic"), params.Get("id"))
+	return c.withDeadLetters(func(queue *uplink.DeadLetterQueue) (any, error) {
+		return queue.Get(r.Context(), params.Get("topic"), params.Get("id"))
 	})
 }
 
@@ -210,8 +208,8 @@ func (c controlService) retryDeadLetter(ctx context.Context, req *api.Request) (
 }
 
 func (c controlService) dropDeadLetters(ctx context.Context, req *api.Request) (any, error) {
-	if c.hasLeftDeadLetters() {
-		return withConflicts(nil, c.server.leftDeadLetters.Drop(ctx, req.Topic, req.IDs))
+	if u := c.server.uplink; u != nil { // It waits for a retry that is in progress.
+		return withConflicts(nil, u.DropDeadLetters(ctx, req.Topic, req.IDs))
 	}
-	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.DropDeadLetters(ctx, req.Topic, req.IDs) })
+	return c.withDeadLetters(func(queue *uplink.DeadLetterQueue) (any, error) { return nil, queue.Drop(ctx, req.Topic, req.IDs) })
 }
