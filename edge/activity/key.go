@@ -26,7 +26,7 @@ const (
 // value is the start of a payload.
 type value struct {
 	schema int64 // version, or -1
-	size   int32 // of the whole payload; -1 if the payload cannot be read
+	size   int32 // the size of the whole payload; -1 if the payload cannot be read
 	data   [maxValueBytes]byte
 }
 
@@ -48,16 +48,16 @@ func (v *value) export() Value {
 // keyRecord is the state of one key of one topic. Its times are readings of Tracker.now.
 type keyRecord struct {
 	topic *topicRecord
-	hash  uint64 // of the topic and the whole key
+	hash  uint64 // the hash of the topic and the whole key
 
 	firstSeen, lastSeen time.Duration
 	lastReport          time.Duration // start of the last burst
 	messages            int64
-	intervals           [8]uint32 // between the last reports, in milliseconds, newest first
+	intervals           [8]uint32 // the times between the last reports, in milliseconds, newest first
 	numIntervals        uint8
 	wasSilent           bool // it was silent when an entry of its topic was skipped
 
-	nameSize int32 // of the whole key
+	nameSize int32 // the length of the whole key
 	name     [maxKeyBytes]byte
 	value    value
 }

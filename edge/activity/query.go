@@ -12,7 +12,7 @@ import (
 // Value is the payload of a message.
 type Value struct {
 	Prefix []byte // its first bytes, at most 128; the caller owns them
-	Size   int    // in bytes; -1 if it is unknown, encrypted, chunked or too large to decompress
+	Size   int    // its size in bytes; -1 if it is unknown, encrypted, chunked or too large to decompress
 	Schema int64  // the schema version, or -1
 }
 
@@ -31,12 +31,12 @@ type Topic struct {
 
 // Key is the state of one message key. Messages without a key have the empty key.
 type Key struct {
-	Name      string // at most its first 96 bytes
+	Name      string // the first 96 bytes of the key
 	Truncated bool   // the key is longer than Name
 	Last      Value
-	Age       time.Duration // of the last message
+	Age       time.Duration // the age of the last message
 	Interval  time.Duration // the usual time between messages; 0 if it is not known yet
-	Messages  int64         // since the key is tracked
+	Messages  int64         // the number of messages since the key is tracked
 	Silent    bool
 }
 

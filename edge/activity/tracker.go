@@ -20,7 +20,7 @@ const (
 	MaxKeys   = 2048 // over all topics
 	Minutes   = 30   // the length of Topic.PerMinute
 
-	retention  = 7 * 24 * time.Hour // of a key or topic without messages
+	retention  = 7 * 24 * time.Hour // how long a key or topic without messages is kept
 	protection = 24 * time.Hour     // how long a silent key or an idle topic is safe from eviction
 
 	evictionSamples = 8 // keys among which the one to evict is chosen
@@ -176,7 +176,10 @@ func (tr *Tracker) keyLocked(t *topicRecord, now time.Duration, key []byte) *key
 	if len(tr.keys) < MaxKeys {
 		k = new(keyRecord)
 		tr.keys = append(tr.keys, k)
-	} else if k = tr.evictLocked(now); k == nil {
+	} else {
+		k = tr.evictLocked(now)
+	}
+	if k == nil {
 		t.lastEviction = now
 		return nil
 	}

@@ -31,7 +31,8 @@ func (s *service) listClients(r *http.Request) (any, error) {
 	q := clients.Query{Search: r.URL.Query().Get("search"), Protocol: r.URL.Query().Get("protocol"), From: from, N: n}
 	if q.Protocol != "" {
 		if known := slices.Sorted(maps.Keys(s.opts.Registry.Summary().ByProtocol)); !slices.Contains(known, q.Protocol) {
-			return nil, rest.Errorf(http.StatusPreconditionFailed, "Protocol %.32q is unknown or turned off: use one of %s", q.Protocol, strings.Join(known, ", "))
+			return nil, rest.Errorf(http.StatusPreconditionFailed,
+				"Protocol %.32q is unknown or turned off: use one of %s", q.Protocol, strings.Join(known, ", "))
 		}
 	}
 	return s.opts.Registry.List(q), nil

@@ -36,7 +36,7 @@ type KeyRow struct {
 	Key             string  `json:"key"`                     // "" for messages without a key; ends in "…" if truncated
 	Value           string  `json:"value"`                   // the start of the payload as one line of printable text
 	Payload         []byte  `json:"payload"`                 // the start of the payload
-	Size            int     `json:"size"`                    // of the whole payload, in bytes; -1 if it cannot be read
+	Size            int     `json:"size"`                    // the size of the whole payload in bytes; -1 if it cannot be read
 	Schema          *int64  `json:"schemaVersion,omitempty"` // nil without a schema
 	AgeSeconds      float64 `json:"ageSeconds"`
 	IntervalSeconds float64 `json:"intervalSeconds,omitempty"` // the key's usual interval; 0 if it is not known yet

@@ -37,7 +37,7 @@ type RecentMessage struct {
 	Key        string            `json:"key,omitempty"`
 	Properties map[string]string `json:"properties,omitempty"`
 	Schema     *uint64           `json:"schemaVersion,omitempty"`
-	Size       int               `json:"size"`              // of the whole payload, in bytes
+	Size       int               `json:"size"`              // the size of the whole payload in bytes
 	Payload    []byte            `json:"payload"`           // a prefix of the payload
 	Problem    string            `json:"problem,omitempty"` // why Payload is missing
 }
@@ -62,14 +62,15 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 		list = list[:0]
 		ledgers, read, room := t.Ledgers(), 0, maxRecentBytes
 		total, _, _ := ledgers.Totals()
-		for n := int64(1); n <= min(total, 10*maxRecentMessages) && len(list) < count && read < maxRead && room > 0; n++ {
+		wantsMore := func() bool { return len(list) < count && read < maxRead && room > 0 }
+		for n := int64(1); n <= min(total, 10*maxRecentMessages) && wantsMore(); n++ {
 			p, _ := backend.NthPosition(ledgers, n, false)
 			if !after.Less(p) {
 				break
 			}
 			e, err := t.Entry(r.Context(), p)
 			if errors.Is(err, edge.ErrMessageNotFound) && !t.Ledgers().Contains(p) {
-				break // trimmed meanwhile
+				break // The entry was trimmed meanwhile.
 			}
 			if err != nil {
 				return err
@@ -101,7 +102,10 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 // newestInEntry returns the last count messages of an entry, newest first. It decompresses at most
 // limit bytes. For an entry that cannot be decoded, it returns one message with a Problem.
 func newestInEntry(e *edge.Entry, m *wire.Message, limit, count int) []RecentMessage {
-	base := RecentMessage{ID: e.Position.String(), Index: e.Index, Published: rest.FormatMillis(m.PublishTime), Producer: prefix(m.ProducerName, maxTextField), Key: prefix(m.PartitionKey, maxTextField), Size: len(m.Payload)}
+	base := RecentMessage{
+		ID: e.Position.String(), Index: e.Index, Published: rest.FormatMillis(m.PublishTime),
+		Producer: prefix(m.ProducerName, maxTextField), Key: prefix(m.PartitionKey, maxTextField), Size: len(m.Payload),
+	}
 	maxPayload := maxPlainPayload
 	if len(m.SchemaVersion) == 8 {
 		base.Schema, maxPayload = new(binary.BigEndian.Uint64(m.SchemaVersion)), maxSchemaPayload
@@ -125,7 +129,8 @@ func newestInEntry(e *edge.Entry, m *wire.Message, limit, count int) []RecentMes
 				name := prefix(p.Key, remaining)
 				value := prefix(p.Value, remaining-len(name))
 				msg.Properties[name] = value
-				if remaining -= 1 + len(name) + len(value); remaining <= 0 {
+				remaining -= 1 + len(name) + len(value)
+				if remaining <= 0 {
 					break
 				}
 			}

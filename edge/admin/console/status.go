@@ -31,7 +31,7 @@ type Status struct {
 	Cluster       string `json:"cluster"`
 	Time          string `json:"time"`          // the broker's clock, RFC 3339
 	Clock         string `json:"clock"`         // why the clock is not trusted; "" if it is
-	UptimeSeconds int64  `json:"uptimeSeconds"` // of the admin server
+	UptimeSeconds int64  `json:"uptimeSeconds"` // the age of the admin server
 	health.Report
 
 	Topics TopicTotals  `json:"topics"`
@@ -115,7 +115,7 @@ type DataDirStatus struct {
 	Free       int64    `json:"free"`
 	Volume     int64    `json:"volume"`                   // size of the file system
 	Flash      bool     `json:"flash"`                    // the device is flash; otherwise the wear fields are 0
-	Written    int64    `json:"written,omitempty"`        // to the device since boot, by all programs
+	Written    int64    `json:"written,omitempty"`        // bytes written to the device since boot, by all programs
 	UpSeconds  int64    `json:"machineSeconds,omitempty"` // time since boot
 	PerDay     int64    `json:"writtenPerDay,omitempty"`  // average since boot; 0 if not known yet
 	Endurance  int64    `json:"flashTbw,omitempty"`       // total writes that the device is rated for
@@ -190,10 +190,10 @@ type DiskStatus struct {
 
 // MemoryStatus describes the memory of the process.
 type MemoryStatus struct {
-	Heap   uint64       `json:"heap"`   // heap objects, including garbage that is not yet swept
-	Stacks uint64       `json:"stacks"` // goroutine stacks
-	System uint64       `json:"system"` // all memory mapped by the Go runtime
-	Shares []PoolStatus `json:"shares"`
+	Heap   uint64              `json:"heap"`   // heap objects, including garbage that is not yet swept
+	Stacks uint64              `json:"stacks"` // goroutine stacks
+	System uint64              `json:"system"` // all memory mapped by the Go runtime
+	Shares []backend.PoolUsage `json:"shares"`
 
 	RSS       int64 `json:"rss"`       // resident set size, including mapped files; 0 if unknown
 	Anonymous int64 `json:"anonymous"` // the part of RSS that the kernel cannot reclaim
@@ -201,13 +201,6 @@ type MemoryStatus struct {
 	// EvictedProducerNames counts the unused producer names whose deduplication state was
 	// dropped because of a limit, since the start.
 	EvictedProducerNames int64 `json:"evictedProducerNames"`
-}
-
-// PoolStatus is the use of one part of the memory limit.
-type PoolStatus struct {
-	Name  string `json:"name"`
-	Used  int64  `json:"used"`
-	Limit int64  `json:"limit"`
 }
 
 func (s *service) statusRoutes(rt *rest.Router) {
@@ -335,28 +328,13 @@ func diskStatus(store edge.StoreStats) DiskStatus {
 	return d
 }
 
-// memoryMetrics are the runtime metrics of a MemoryStatus. Reading them does not stop the world.
-var memoryMetrics = [...]string{
-	"/memory/classes/heap/objects:bytes",
-	"/memory/classes/heap/stacks:bytes",
-	"/memory/classes/total:bytes",
-}
-
+// memoryStatus reads runtime metrics, which does not stop the world.
 func (s *service) memoryStatus() MemoryStatus {
-	var samples [len(memoryMetrics)]metrics.Sample
-	for i, name := range memoryMetrics {
-		samples[i].Name = name
+	samples := []metrics.Sample{
+		{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}, {Name: "/memory/classes/total:bytes"},
 	}
-	metrics.Read(samples[:])
-	report := MemoryStatus{
-		Heap:   samples[0].Value.Uint64(),
-		Stacks: samples[1].Value.Uint64(),
-		System: samples[2].Value.Uint64(),
-	}
-	for _, u := range s.MemoryUsage() {
-		report.Shares = append(report.Shares, PoolStatus(u))
-	}
-	return report
+	metrics.Read(samples)
+	return MemoryStatus{Heap: samples[0].Value.Uint64(), Stacks: samples[1].Value.Uint64(), System: samples[2].Value.Uint64(), Shares: s.MemoryUsage()}
 }
 
 // ConfigPath is where a GET returns the Config. The process that loaded the configuration serves it

@@ -90,7 +90,7 @@ func (s *service) stuckFor(ctx context.Context, t *topic.Topic, name string, sub
 	}
 	oldest := slices.MinFunc(sub.Consumers, func(a, b edge.ConsumerStats) int { return a.Connected.Compare(b.Connected) })
 	stuck := min(s.opts.Clock().Sub(oldest.Connected), time.Since(sub.AckedAt))
-	if stuck >= clients.StuckAfter { // on a quiet topic, the only message may have just arrived
+	if stuck >= clients.StuckAfter { // The only message of a quiet topic may have just arrived.
 		stuck = min(stuck, t.Subscriptions().BacklogAge(ctx, name))
 	}
 	if stuck < clients.StuckAfter {

@@ -32,7 +32,7 @@ type TopicPage struct {
 	Total      int        `json:"total"` // topics that match the search
 	From       int        `json:"from"`
 	Topics     []TopicRow `json:"topics"`
-	SilentKeys int        `json:"silentKeys"` // of all topics that match the search
+	SilentKeys int        `json:"silentKeys"` // the sum over all topics that match the search
 }
 
 // TopicRow describes one topic. A topic that is not loaded has no rates and no clients.

@@ -9,7 +9,7 @@ const Path = "/admin/v2/wayside/history"
 // first. A nil element means that the broker was not running during that step, or crashed before it saved it.
 type Report struct {
 	StepSeconds int64 `json:"stepSeconds"`
-	End         int64 `json:"end"` // of the last step, which is still in progress, in Unix seconds
+	End         int64 `json:"end"` // the end of the last step, which is still in progress, in Unix seconds
 
 	In          []*int64 `json:"in"`          // messages stored during the step
 	Forwarded   []*int64 `json:"forwarded"`   // messages that the cloud confirmed during the step
@@ -27,7 +27,7 @@ type Link string
 const (
 	LinkOff    Link = "off"    // no uplink is configured
 	LinkUp     Link = "up"     // nothing prevents forwarding
-	LinkPaused Link = "paused" // by an operator, the schedule or the data cap
+	LinkPaused Link = "paused" // an operator, the schedule or the data cap holds messages back
 	LinkDown   Link = "down"   // the cloud is unreachable or refuses, or a local problem prevents forwarding
 )
 
@@ -60,11 +60,11 @@ const (
 
 // Event is one item of the timeline. Repetitions in close succession are combined into one.
 type Event struct {
-	Time     time.Time `json:"time"`           // of the first occurrence
-	Until    time.Time `json:"until,omitzero"` // of the latest occurrence, if that was later
+	Time     time.Time `json:"time"`           // the time of the first occurrence
+	Until    time.Time `json:"until,omitzero"` // the time of the latest occurrence, if that was later
 	Kind     Kind      `json:"kind"`
 	Severity Severity  `json:"severity"`
-	Text     string    `json:"text"`  // of the latest occurrence
+	Text     string    `json:"text"`  // the text of the latest occurrence
 	Count    int64     `json:"count"` // occurrences; for KindDrop, what was lost
 }
 
@@ -86,8 +86,8 @@ type Forecast struct {
 	// if there is no input.
 	OfflineSeconds *int64  `json:"offlineSeconds,omitempty"`
 	LimitedBy      Limit   `json:"limitedBy"`            // the limit that is reached first
-	FreeBytes      int64   `json:"freeBytes"`            // by how much the backlog can still grow
-	Growth         float64 `json:"growthBytesPerSecond"` // of the backlog; negative while it drains
+	FreeBytes      int64   `json:"freeBytes"`            // the room that is left for the backlog
+	Growth         float64 `json:"growthBytesPerSecond"` // the growth of the backlog; negative while it drains
 }
 
 // Rates are in messages per second, averaged over about 10 seconds.

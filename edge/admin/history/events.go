@@ -49,7 +49,8 @@ func (h *state) add(e event) (combined bool) {
 			other.count += e.count
 			return true
 		}
-		if n++; n == 1 || h.timeOf(other.stamp)+other.span <= h.timeOf(h.events[oldest].stamp)+h.events[oldest].span {
+		n++
+		if n == 1 || h.timeOf(other.stamp)+other.span <= h.timeOf(h.events[oldest].stamp)+h.events[oldest].span {
 			oldest = i
 		}
 	}

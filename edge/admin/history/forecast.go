@@ -76,7 +76,9 @@ func (e *estimator) forecast(free int64, limit Limit, link Link) Forecast {
 	input := e.perSecond(e.last.written-base.written, base)
 	// Messages in flight are part of the backlog. While the link works, growth therefore counts only
 	// if it is a notable part of the input and two samples show it.
-	if f.Growth > 0 && link != LinkDown && link != LinkPaused && (f.Growth < input/10 || e.previous.stored <= base.stored) {
+	linkWorks := link != LinkDown && link != LinkPaused
+	notable := f.Growth >= input/10 && e.previous.stored > base.stored
+	if f.Growth > 0 && linkWorks && !notable {
 		f.Growth = 0
 	}
 	seconds := func(rate float64) *int64 {

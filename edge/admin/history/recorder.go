@@ -32,7 +32,7 @@ type Sample struct {
 	WrittenBytes  int64 // counter of stored bytes
 	Backlog       int64 // messages that are not in the cloud yet, except lingering ones
 	StoredBytes   int64 // what counts toward the quota
-	FreeBytes     int64 // by how much StoredBytes can grow
+	FreeBytes     int64 // the room that is left for StoredBytes
 	LimitedBy     Limit
 	// LingeringBytes is the part of StoredBytes that the uplink holds back on purpose. It is not growth.
 	LingeringBytes int64
@@ -65,7 +65,7 @@ type Options struct {
 	File File
 	// LastRunning is the latest time at which the previous process is known to have run, or zero.
 	LastRunning time.Time
-	Version     string // of this program
+	Version     string // the version of this program
 	Logger      *slog.Logger
 }
 
@@ -75,7 +75,7 @@ type Recorder struct {
 	opts Options
 
 	// Owned by the goroutine that calls Tick.
-	sequence uint32 // of the last successful save
+	sequence uint32 // the number of the last successful save
 	saveAt   int64  // the earliest time of the next save, in ms since boot
 	failing  bool   // the last save failed
 
@@ -84,8 +84,8 @@ type Recorder struct {
 	dirty      bool   // there was activity since the last save
 	last       Sample // its Link is never ""
 	estimator  estimator
-	totals     map[string]int64 // by Counter.Key
-	conditions []string         // codes
+	totals     map[string]int64 // the last total of each Counter.Key
+	conditions []string         // the codes of the current conditions
 }
 
 // Open loads the saved history, records the start and saves it. A file that cannot be read or
@@ -107,7 +107,8 @@ func Open(o Options) *Recorder {
 			h.recordCrash(o.LastRunning)
 		}
 	}
-	if saved == nil || now.Boot == 0 || now.Boot != h.boot || now.Up < h.end-h.offset {
+	sameBoot := now.Boot != 0 && now.Boot == h.boot && now.Up >= h.end-h.offset
+	if saved == nil || !sameBoot {
 		h.endBoot()
 		h.boot, h.offset, h.begin = now.Boot, now.Wall-now.Up, now.Wall
 	}
@@ -205,7 +206,8 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 			text: fmt.Sprintf("the system clock was stepped by %v; the history since the boot was moved with it", roundedDuration(by))})
 	}
 	at := max(now.Up+h.offset, h.end)
-	if s.Link = cmp.Or(s.Link, r.last.Link); len(r.estimator.short) == 0 {
+	s.Link = cmp.Or(s.Link, r.last.Link)
+	if len(r.estimator.short) == 0 {
 		r.last.Link = s.Link // nothing precedes the first sample
 	}
 	// A sum over topics shrinks when one is deleted.
@@ -214,7 +216,9 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 	h.record(at, at, step{link: slices.Index(links, s.Link)})
 	r.dirty = r.dirty || in > 0 || forwarded > 0 || s.Link != r.last.Link
 	total := r.estimator.last
-	r.estimator.add(point{up: now.Up, in: total.in + in, forwarded: total.forwarded + forwarded, written: s.WrittenBytes, stored: max(s.StoredBytes-s.LingeringBytes, 0)})
+	r.estimator.add(point{
+		up: now.Up, in: total.in + in, forwarded: total.forwarded + forwarded, written: s.WrittenBytes, stored: max(s.StoredBytes-s.LingeringBytes, 0),
+	})
 
 	r.trackLinkLocked(at, &s)
 	r.trackConditionsLocked(at, s.Conditions)

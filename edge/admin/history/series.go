@@ -8,7 +8,7 @@ import (
 // ranges lists the resolutions at which the history is kept.
 var ranges = [...]struct {
 	name  string
-	width int64 // of a step, in ms
+	width int64 // the length of a step, in ms
 	steps int
 }{
 	{"1h", 15_000, 240},

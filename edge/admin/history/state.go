@@ -11,7 +11,7 @@ type state struct {
 	begin, end int64 // the first and the last sample of the current boot
 
 	steps  [len(ranges)][]step // oldest first
-	events []event             // in the order of their first occurrence
+	events []event             // Events are in the order of their first occurrence.
 }
 
 // stamps calls visit for the stamp of each record.

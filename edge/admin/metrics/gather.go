@@ -35,7 +35,7 @@ func NewGatherer(cluster string, collectors ...Collector) prometheus.Gatherer {
 	return prometheus.GathererFunc(func() (all []*dto.MetricFamily, err error) {
 		out := &scrape{families: map[string]*dto.MetricFamily{}, values: map[seriesKey]*float64{}, omitted: &omitted}
 		for _, c := range collectors {
-			err = errors.Join(err, out.collect(c, labelSet{}.with("cluster", cluster)))
+			err = errors.Join(err, out.collect(c, labelSet{}.plus("cluster", cluster)))
 		}
 		for _, f := range out.families {
 			all = append(all, f)
@@ -50,8 +50,8 @@ type labelSet struct {
 	key   string
 }
 
-// with returns s with one more label, unless value is empty. A value that is not UTF-8 is quoted as a Go string.
-func (s labelSet) with(name, value string) labelSet {
+// plus returns s with one more label, unless value is empty. A value that is not UTF-8 is quoted as a Go string.
+func (s labelSet) plus(name, value string) labelSet {
 	if value == "" {
 		return s
 	}

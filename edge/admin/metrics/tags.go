@@ -95,11 +95,11 @@ func (l *layout) collect(out *scrape, v reflect.Value, labels labelSet) {
 		}
 	case v.Kind() == reflect.Struct:
 		for _, f := range l.labels {
-			labels = labels.with(f.name, v.Field(f.index).String())
+			labels = labels.plus(f.name, v.Field(f.index).String())
 		}
 		for i := range l.metrics {
 			f := &l.metrics[i]
-			f.collect(out, v.Field(f.index), labels.with(f.by, f.as))
+			f.collect(out, v.Field(f.index), labels.plus(f.by, f.as))
 		}
 		for _, f := range l.nested {
 			f.layout.collect(out, v.Field(f.index), labels)
@@ -116,16 +116,16 @@ func (f *field) collect(out *scrape, v reflect.Value, labels labelSet) {
 		}
 	case kind == reflect.Array:
 		for i := range v.Len() {
-			f.collect(out, v.Index(i), labels.with(f.by, strconv.Itoa(i)))
+			f.collect(out, v.Index(i), labels.plus(f.by, strconv.Itoa(i)))
 		}
 	case kind == reflect.Map:
 		for entry := v.MapRange(); entry.Next(); {
-			f.collect(out, entry.Value(), labels.with(f.by, entry.Key().String()))
+			f.collect(out, entry.Value(), labels.plus(f.by, entry.Key().String()))
 		}
 	case kind == reflect.Struct:
 		for i := range v.NumField() {
 			member := v.Type().Field(i)
-			f.collect(out, v.Field(i), labels.with(f.by, cmp.Or(member.Tag.Get("as"), member.Name)))
+			f.collect(out, v.Field(i), labels.plus(f.by, cmp.Or(member.Tag.Get("as"), member.Name)))
 		}
 	default:
 		out.put(f, labels, number(v))

@@ -2,8 +2,10 @@
 // and errors quote them, so all are untrusted.
 
 import { request } from './broker.js'
+import * as components from './components.js'
 import { act, confirm } from './dialog.js'
 import { clock, count, number, rate, shortName } from './format.js'
+import { present } from './health.js'
 import { h } from './render.js'
 import { ago, badge, button, figures, heading, pager, section, segments, table, topicLink, untrusted } from './ui.js'
 
@@ -13,12 +15,13 @@ const shownTopics = 3
 const fewRefusals = 5
 const allRefusals = 200
 
-const protocols = { pulsar: 'Pulsar', mqtt: 'MQTT', kafka: 'Kafka', websocket: 'WebSocket', http: 'HTTP' }
+const protocols = { pulsar: 'Pulsar', websocket: 'WebSocket', http: 'HTTP' }
 const reasons = {
   authentication: 'Authentication', permission: 'Permission', tls: 'TLS', protocol: 'Protocol', limit: 'Limit', quota: 'Quota', schema: 'Schema',
   timeout: 'Timeout', takeover: 'Duplicate ID', storage: 'Storage', request: 'Request',
 }
-const protocolName = (protocol) => protocols[protocol] ?? protocol
+const protocolName = (protocol) => protocols[protocol] ?? components[protocol]?.page.label ?? protocol
+const traits = (client) => components[client.protocol]?.client ?? {}
 
 const query = { search: '', protocol: '', from: 0, n: pageSize }
 let refusalLimit = fewRefusals
@@ -41,8 +44,7 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
     refresh()
   }
   const summary = status.clients
-  const present = Object.keys(summary.byProtocol).sort((a, b) => summary.byProtocol[b] - summary.byProtocol[a])
-  const { mqtt, kafka } = status.sections ?? {}
+  const busiest = Object.keys(summary.byProtocol).sort((a, b) => summary.byProtocol[b] - summary.byProtocol[a])
   return [
     heading('Clients', h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
       h('label', { for: 'client-search' }, 'Search clients and refusals'),
@@ -51,15 +53,14 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
         value: query.search, oninput: (e) => change({ search: e.target.value.trim() }),
       }))),
     figures(
-      ['Connected', number(summary.total), present.filter((p) => summary.byProtocol[p]).map((p) => `${number(summary.byProtocol[p])} ${protocolName(p)}`).join(', ')],
+      ['Connected', number(summary.total), busiest.filter((p) => summary.byProtocol[p]).map((p) => `${number(summary.byProtocol[p])} ${protocolName(p)}`).join(', ')],
       ['Stuck consumers', summary.stuck ? badge('warning', `${number(summary.stuck)} stuck`) : '0', 'no progress for 30 s'],
       ['Refused in 5 min', summary.recentlyRefused ? badge('warning', `${number(summary.recentlyRefused)} refused`) : '0', `${number(summary.refused)} since the start`],
-      mqtt && ['MQTT sessions', number(mqtt.sessions), h('a', { href: '#/mqtt' }, 'Sessions and queues')],
-      kafka && ['Kafka groups', number(kafka.groups?.length ?? 0), h('a', { href: '#/kafka' }, 'Members and lag')]),
+      ...present(status).map(([, c, own]) => c.clientsFigure?.(own))),
     refusalSection(refusals, refresh),
     section('connections', 'Connections',
       h('div', { class: 'search client-filter' },
-        segments('Protocol', [['', 'All'], ...Object.keys({ ...protocols, ...summary.byProtocol }).filter((p) => p in summary.byProtocol).map((p) => [p, protocolName(p)])],
+        segments('Protocol', [['', 'All'], ...Object.keys({ pulsar: 0, ...components, ...protocols, ...summary.byProtocol }).filter((p) => p in summary.byProtocol).map((p) => [p, protocolName(p)])],
           query.protocol, (protocol) => change({ protocol })),
         h('p', { class: 'muted', role: 'status' },
           page.total > page.clients.length ? `${number(page.from + 1)}–${number(page.from + page.clients.length)} of ${number(page.total)}` : count(page.total, 'client'))),
@@ -73,11 +74,11 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
 /** identity is the name or address of a client, and below it what else is known. */
 const identity = (c) => [
   h('strong', null, untrusted(c.name || c.address, 60)),
-  h('small', null, [c.name && c.address, !(c.protocol === 'mqtt' && c.library) && protocolName(c.protocol), c.library, c.tls && 'TLS', c.role && `role ${c.role}`]
+  h('small', null, [c.name && c.address, !(traits(c).libraryNamesProtocol && c.library) && protocolName(c.protocol), c.library, c.tls && 'TLS', c.role && `role ${c.role}`]
     .filter(Boolean).map((text, i) => [i > 0 && ' · ', untrusted(text, 50)])),
 ]
 
-const topicName = (c, name) => (c.protocol === 'mqtt' || name.endsWith('…') ? untrusted(shortName(name)) : topicLink(name, c.id))
+const topicName = (c, name) => (traits(c).ownTopicNames || name.endsWith('…') ? untrusted(shortName(name)) : topicLink(name, c.id))
 
 function row(c, refresh) {
   const topics = c.topics.slice(0, shownTopics)
@@ -95,9 +96,7 @@ function row(c, refresh) {
 }
 
 async function disconnect(c, refresh) {
-  const consequence = c.protocol === 'mqtt'
-    ? `Its will is published. Unless its session is persistent, the messages queued for it are discarded (${number(c.unacked)} unacknowledged).`
-    : 'No stored message is discarded. Unacknowledged messages of a durable subscription are delivered again.'
+  const consequence = traits(c).disconnection?.(c) ?? 'No stored message is discarded. Unacknowledged messages of a durable subscription are delivered again.'
   const body = ['This closes the connection of ', h('strong', null, untrusted(c.name || c.address)), `. ${consequence} Most clients reconnect by themselves.`]
   if (!await confirm({ title: 'Disconnect this client?', body, action: 'Disconnect' })) return
   act(async () => {

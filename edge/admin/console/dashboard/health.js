@@ -1,5 +1,6 @@
 // Presents the health report, which the broker computes (see docs/reference/health.md), and the signs of trouble in the rest of the status.
 
+import * as components from './components.js'
 import { capitalize, count, estimate, size } from './format.js'
 import { h } from './render.js'
 import { callout, details } from './ui.js'
@@ -17,32 +18,28 @@ const explanations = {
   uplink_paused: 'Forwarding is paused. Messages are kept on disk until you resume it.',
   uplink_stalled: 'A local failure has stopped forwarding.',
   uplink_credentials: 'The credentials for the cloud expire soon or cannot be loaded.',
-  rule_rejected: 'Rules could not evaluate some messages, and copied them to their error topics.',
-  rule_failing: 'A rule is failing and retries. Its input is kept on disk.',
   auth_credentials: 'The server certificate expires soon, or a key or password file cannot be loaded.',
   storage_failed: 'Writes to the data directory fail, so publishes are rejected. Check the storage device.',
   topic_quarantined: 'A damaged topic rejects writes. Restart the broker to repair it.',
 }
 
-const links = {
-  clients: ['#/clients', 'Show clients'], mqtt: ['#/mqtt', 'Show MQTT sessions'], topics: ['#/topics', 'Show topics'],
-  kafka: ['#/kafka', 'Show Kafka groups'], rules: ['#/rules', 'Show rules'], uplink: ['#/uplink', 'Show uplink'], system: ['#/system', 'Show system'],
-}
+const linkTexts = { clients: 'Show clients', topics: 'Show topics', uplink: 'Show uplink', system: 'Show system' }
+
+const explain = (code) => explanations[code] ?? components[pageOf(code)]?.explanations?.[code]
 
 function pageOf(code) {
+  const component = Object.keys(components).find((name) => components[name].page.codes.test(code))
+  if (component) return component
   if (/^(up|down)link_/.test(code)) return 'uplink'
   if (/connections_refused|delivery_paused/.test(code)) return 'clients'
-  if (/^rule_/.test(code)) return 'rules'
-  if (/^mqtt_/.test(code)) return 'mqtt'
-  if (/^kafka_/.test(code)) return 'kafka'
   return /quota|topic/.test(code) ? 'topics' : 'system'
 }
 
 /** reported returns the problems of a report, which is the status or the response of /readyz. */
 export const reported = (report) => report.problems.map((p) => ({
   level: levels[p.severity],
-  text: explanations[p.code] ?? capitalize(p.message || p.code),
-  detail: `${p.severity}: ${p.code}${p.code in explanations && p.message ? `\n${p.message}` : ''}`,
+  text: explain(p.code) ?? capitalize(p.message || p.code),
+  detail: `${p.severity}: ${p.code}${explain(p.code) && p.message ? `\n${p.message}` : ''}`,
   page: pageOf(p.code),
   incident: p.count > 0,
 }))
@@ -55,10 +52,13 @@ export function diskIsLow({ sections, forecast }) {
 
 export const fillsSoon = ({ forecast }) => forecast?.secondsUntilFull < fullSoonSeconds
 
+/** present returns the name, the module and the status section of each component that is on. */
+export const present = (status) => Object.entries(components).map(([name, c]) => [name, c, status.sections?.[name]]).filter(([, , own]) => own)
+
 /** observed returns what needs a look although it does not degrade the broker's health. */
 function observed(status) {
   const { clients, topics, forecast, ready } = status
-  const { data, uplink, rules = [] } = status.sections ?? {}
+  const { data, uplink } = status.sections ?? {}
   const unmatched = topics.count > 0 && !uplink?.uncounted ? uplink?.byRoute?.filter((r) => r.topics === 0) ?? [] : []
   const warn = (page, text) => ({ level: 'warning', page, text })
   const diskReported = status.problems.some((p) => p.code === 'disk_nearly_full')
@@ -70,7 +70,7 @@ function observed(status) {
     topics.silentKeys > 0 && warn('topics', `${count(topics.silentKeys, 'sensor')} stopped publishing.`),
     uplink?.dataCap.exhaustedAt && warn('uplink', 'At the current rate, the data cap is reached before the month ends.'),
     ...unmatched.map((r) => ({ level: 'info', page: 'uplink', text: `Route “${r.name}” matches no topic, so it forwards nothing.` })),
-    ...rules.filter((r) => topics.count > 0 && r.sources === 0).map((r) => ({ level: 'info', page: 'rules', text: `Rule “${r.name}” matches no topic.` })),
+    ...present(status).flatMap(([page, c, own]) => (c.observed?.(own, status) ?? []).map((text) => ({ level: 'info', page, text }))),
   ].filter(Boolean)
 }
 
@@ -82,7 +82,7 @@ export const problems = (status, ready) =>
 export const problemList = (list, linked) => list.length > 0 && h('ul', { class: 'problems', 'aria-label': 'Problems' }, list.map((p) =>
   h('li', { key: p.detail?.split('\n')[0] ?? p.page }, callout(p.level,
     h('p', { class: 'name' }, p.text),
-    linked && h('a', { href: links[p.page][0] }, links[p.page][1]),
+    linked && h('a', { href: `#/${p.page}` }, linkTexts[p.page] ?? components[p.page].page.link),
     p.detail && details('Details', h('pre', { tabindex: 0 }, p.detail),
       linked && p.incident && h('p', null, 'This is a past incident. ', h('a', { href: '#/system' }, 'Acknowledge it'), ' to clear it.'))))))
 

@@ -5,6 +5,10 @@ import { problemList, reported } from './health.js'
 import { h } from './render.js'
 import { badge, figures, heading, pager, section, table, untrusted } from './ui.js'
 
+export const page = { label: 'Kafka', link: 'Show Kafka groups', codes: /^kafka_/, parent: 'clients' }
+
+export const clientsFigure = (kafka) => ['Kafka groups', number(kafka.groups?.length ?? 0), h('a', { href: '#/kafka' }, 'Members and lag')]
+
 const pageSize = 20
 const shownPerGroup = 4
 
@@ -21,7 +25,7 @@ export function view({ status, draw }) {
     problemList(reported(status).filter((p) => p.page === 'kafka')),
     kafka
       ? [totals(kafka), groupSection(kafka.groups ?? [], draw)]
-      : section('no-kafka', 'The Kafka listener is off', h('p', null, 'To accept Kafka clients, set listen.kafka and restart the broker.')),
+      : section('no-kafka', 'The Kafka listener is off', h('p', null, 'To accept Kafka clients, set listen.kafka and restart the broker. The lean build has no Kafka listener.')),
   ]
 }
 

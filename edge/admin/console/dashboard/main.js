@@ -8,14 +8,12 @@
 
 import { cached, HTTPError, request, setToken, token } from './broker.js'
 import * as clients from './clients.js'
+import * as components from './components.js'
 import { clock } from './format.js'
 import { summary } from './health.js'
 import * as history from './history.js'
-import * as kafka from './kafka.js'
-import * as mqtt from './mqtt.js'
 import * as overview from './overview.js'
 import { h, render } from './render.js'
-import * as rules from './rules.js'
 import * as system from './system.js'
 import * as topic from './topic.js'
 import * as topics from './topics.js'
@@ -29,12 +27,10 @@ const pages = [
   { path: 'history', label: 'History', icon: 'history', module: history, superuser: true, tabbed: true },
   { path: 'topics', label: 'Topics', icon: 'topics', module: topics },
   { path: 'clients', label: 'Clients', icon: 'clients', module: clients, superuser: true },
-  { path: 'rules', label: 'Rules', icon: 'rules', module: rules, superuser: true },
+  ...Object.entries(components).map(([name, module]) => ({ ...module.page, path: name, section: name, module, superuser: true })),
   { path: 'uplink', label: 'Uplink', icon: 'cloud', module: uplink, superuser: true },
   { path: 'system', label: 'System', icon: 'system', module: system, superuser: true },
   { path: 'topic', label: 'Topic', parent: 'topics', module: topic },
-  { path: 'mqtt', label: 'MQTT', parent: 'clients', module: mqtt, superuser: true },
-  { path: 'kafka', label: 'Kafka', parent: 'clients', module: kafka, superuser: true },
 ]
 
 const pollMillis = 2000 // from a response to the next request; longer if the broker is slow
@@ -96,7 +92,7 @@ function draw() {
   render(head,
     h('a', { class: 'brand', href: '#/' }, h('img', { src: 'dashboard/icon.svg', alt: '', width: 26, height: 26 }), 'Wayside'),
     h('span', { class: 'device' }, device),
-    h('nav', { class: 'tabs', 'aria-label': 'Pages' }, pages.filter((p) => p.icon).map((p) =>
+    h('nav', { class: 'tabs', 'aria-label': 'Pages' }, pages.filter((p) => p.icon && (!p.section || state.status?.sections?.[p.section])).map((p) =>
       h('a', { href: `#/${p.path}`, 'aria-current': p.path === (page.parent ?? page.path) ? 'page' : null }, icon(p.icon), p.label))),
     h('span', { class: 'state', role: 'status' }, health && h('a', { href: '#/' }, badge(health.level, health.label))),
     state.access?.enabled && button(state.access.role ? `${state.access.role}: change token` : 'Sign in with a token', changeToken, { class: 'plain' }))

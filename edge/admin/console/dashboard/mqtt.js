@@ -6,6 +6,16 @@ import { count, duration, number, size } from './format.js'
 import { h } from './render.js'
 import { ago, bar, button, figures, heading, pager, table, untrusted } from './ui.js'
 
+export const page = { label: 'MQTT', link: 'Show MQTT sessions', codes: /^mqtt_/, parent: 'clients' }
+
+export const clientsFigure = (mqtt) => ['MQTT sessions', number(mqtt.sessions), h('a', { href: '#/mqtt' }, 'Sessions and queues')]
+
+export const client = {
+  libraryNamesProtocol: true, // The library of an MQTT client is its protocol version.
+  ownTopicNames: true, // MQTT topics and filters have no page.
+  disconnection: (c) => `Its will is published. Unless its session is persistent, the messages queued for it are discarded (${number(c.unacked)} unacknowledged).`,
+}
+
 const path = 'admin/v2/wayside/mqtt/sessions'
 const pageSize = 20
 const shownFilters = 5
@@ -13,11 +23,9 @@ const shownFilters = 5
 // Sorted by client ID at first, so that rows keep their place.
 const query = { search: '', sort: 'id', from: 0, n: pageSize }
 
-export const title = () => 'MQTT'
-
 export async function load() {
-  const page = await request(`${path}?${new URLSearchParams(query)}`)
-  if (page.sessions.length > 0 || query.from === 0) return page
+  const list = await request(`${path}?${new URLSearchParams(query)}`)
+  if (list.sessions.length > 0 || query.from === 0) return list
   query.from = 0 // the sessions of this page have ended
   return load()
 }
@@ -32,7 +40,7 @@ const describeDrops = (dropped) => Object.entries(dropped).filter(([, n]) => n >
 
 const sum = (numbers) => numbers.reduce((a, b) => a + b, 0)
 
-export const mqttFigures = (m) => figures(
+const totals = (m) => figures(
   ['Connections', number(m.connections), `${count(m.sessions, 'session')}, ${number(m.persistentSessions)} persistent`],
   ['Received', number(sum(m.received)), `${number(sum(m.sent))} sent`],
   ['Queued', number(m.queuedMessages), `${size(m.queuedBytes)} of ${size(m.queueQuota)}`, bar('Queue quota in use', m.queuedBytes, m.queueQuota)],
@@ -41,19 +49,19 @@ export const mqttFigures = (m) => figures(
   m.held > 0 && ['Held', number(m.held), 'until the store has space'],
 )
 
-export function view({ data: page, status, refresh, draw }) {
+export function view({ data: list, status, refresh, draw }) {
   const change = (part) => {
     Object.assign(query, { from: 0 }, part)
     draw()
     refresh()
   }
-  const end = page.from + page.sessions.length
-  const paged = page.total > page.sessions.length
+  const end = list.from + list.sessions.length
+  const paged = list.total > list.sessions.length
   const sortKeys = { 0: 'id', 3: 'backlog' }
   return [
     h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/clients' }, '← Clients')),
     heading('MQTT'),
-    status?.sections?.mqtt && mqttFigures(status.sections.mqtt),
+    status?.sections?.mqtt && totals(status.sections.mqtt),
     h('section', { 'aria-labelledby': 'sessions' }, h('h2', { id: 'sessions' }, 'Sessions'),
       h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
         h('label', { for: 'client' }, 'Search client IDs'),
@@ -61,14 +69,14 @@ export function view({ data: page, status, refresh, draw }) {
           id: 'client', key: 'client', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 200, placeholder: 'Search client IDs', value: query.search,
           oninput: (e) => change({ search: e.target.value.trim() }),
         }),
-        h('p', { class: 'muted', role: 'status' }, paged ? `${number(page.from + 1)}–${number(end)} of ${number(page.total)}` : count(page.total, 'session'))),
-      page.total === 0 && h('p', { class: 'empty' }, query.search ? `No client IDs match “${query.search}”.` : 'No MQTT client has a session.'),
-      page.total > 0 && table('Sessions', ['Client', '-Filters', '-Last seen', '#Backlog', '#-Dropped', '#Action'], page.sessions.map((s) => row(s, refresh)), {
+        h('p', { class: 'muted', role: 'status' }, paged ? `${number(list.from + 1)}–${number(end)} of ${number(list.total)}` : count(list.total, 'session'))),
+      list.total === 0 && h('p', { class: 'empty' }, query.search ? `No client IDs match “${query.search}”.` : 'No MQTT client has a session.'),
+      list.total > 0 && table('Sessions', ['Client', '-Filters', '-Last seen', '#Backlog', '#-Dropped', '#Action'], list.sessions.map((s) => row(s, refresh)), {
         sortable: (i) => i in sortKeys,
         direction: (i) => (sortKeys[i] === query.sort ? (i ? 'descending' : 'ascending') : null),
         sortBy: (i) => change({ sort: sortKeys[i] }),
       }),
-      pager('Pages of sessions', page, page.sessions.length, pageSize, (from) => change({ from }))),
+      pager('Pages of sessions', list, list.sessions.length, pageSize, (from) => change({ from }))),
   ]
 }
 

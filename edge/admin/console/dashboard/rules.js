@@ -5,6 +5,17 @@ import { problemList, reported } from './health.js'
 import { h } from './render.js'
 import { badge, callout, figures, heading, section, topicLink, untrusted } from './ui.js'
 
+export const page = { label: 'Rules', link: 'Show rules', codes: /^rule_/, icon: 'M4 5h16l-6 7.5V18l-4 2v-7.5z' }
+
+export const explanations = {
+  rule_rejected: 'Rules could not evaluate some messages, and copied them to their error topics.',
+  rule_failing: 'A rule is failing and retries. Its input is kept on disk.',
+}
+
+export const observed = (rules, { topics }) => rules.filter((r) => topics.count > 0 && r.sources === 0).map((r) => `Rule “${r.name}” matches no topic.`)
+
+export const subscriptionPrefix = ['wayside.rule.', 'rule ']
+
 const levels = { running: 'ok', failing: 'error' }
 
 const example = `rules:
@@ -28,7 +39,7 @@ export function view({ status }) {
 const introduction = () => section('no-rules', 'No rules are configured',
   h('p', null, 'A rule filters or aggregates one local topic into another, so that the uplink has less to send. This one writes a summary of each meter once a minute:'),
   h('pre', { tabindex: 0 }, example),
-  h('p', null, 'Add it to the configuration file, try it with “wayside rules test power -c FILE”, and apply it with “wayside reload”. Then route power-1m to the cloud instead of meters.'))
+  h('p', null, 'Add it to the configuration file, try it with “wayside rules test power -c FILE”, and apply it with “wayside reload”. Then route power-1m to the cloud instead of meters. The lean build has no rules.'))
 
 /** qualify returns a name as tenant/namespace/topic. */
 const qualify = (name) => (name.includes('/') ? name.replace('persistent://', '') : `public/default/${name}`)

@@ -1,13 +1,14 @@
 // The page of one topic: statistics, keys, a plot, the live tail, subscriptions and a form to publish a test message.
 
 import { request, topicPath, HTTPError } from './broker.js'
+import * as components from './components.js'
 import { act, confirm } from './dialog.js'
 import { count, duration, number, rate, shortName, size } from './format.js'
 import { h } from './render.js'
 import { formatMessage } from './schema.js'
 import { Tail, keyLabel, list, plot, unavailable } from './tail.js'
 import { activity, backlog, cloudBadge } from './topics.js'
-import { ago, badge, button, callout, details, figures, heading, section, subscriptionLabel, table, untrusted } from './ui.js'
+import { ago, badge, button, callout, details, figures, heading, section, table, untrusted } from './ui.js'
 
 export const title = shortName
 
@@ -142,4 +143,11 @@ function publishForm(topic, refresh, draw) {
       h('label', { for: 'key' }, 'Key (optional)'), h('input', { id: 'key', name: 'key', autocomplete: 'off', spellcheck: 'false' }),
       h('button', { type: 'submit' }, 'Publish')),
     h('p', { role: 'status', class: own.sent?.failed ? 'failed' : null }, own.sent?.text))
+}
+
+/** subscriptionLabel shows the broker's own subscriptions by what they belong to. */
+function subscriptionLabel(name) {
+  const owners = [['wayside.uplink.', 'uplink route '], ...Object.values(components).map((c) => c.subscriptionPrefix).filter(Boolean)]
+  const [prefix, label] = owners.find(([p]) => name.startsWith(p)) ?? ['', '']
+  return label + name.slice(prefix.length)
 }

@@ -17,7 +17,6 @@ const icons = {
   history: `${circle}M12 7v5l3.5 2`,
   topics: 'M4 6h16M4 12h16M4 18h10',
   clients: 'M7 7h10v10H7zM10 3v4M14 3v4M10 17v4M14 17v4M3 10h4M3 14h4M17 10h4M17 14h4',
-  rules: 'M4 5h16l-6 7.5V18l-4 2v-7.5z',
   cloud: 'M7 19a4.5 4.5 0 0 1-.6-8.96 6 6 0 0 1 11.6 1.03A4 4 0 0 1 17.5 19z',
   buffer: 'M4 6c0-4 16-4 16 0s-16 4-16 0v12c0 4 16 4 16 0V6M4 12c0 4 16 4 16 0',
   system: 'M4 7h9M17 7h3M4 17h3M11 17h9M15 4.5v5M9 14.5v5',
@@ -25,8 +24,9 @@ const icons = {
   arrow: 'M4 12h16M14 6l6 6-6 6',
 }
 
-/** icon is decorative: the text beside it must say the same. The name is a level or another key of icons. */
-export const icon = (name) => h('svg', { class: `icon icon-${name}`, viewBox: '0 0 24 24', 'aria-hidden': 'true' }, h('path', { d: icons[name] }))
+/** icon is decorative: the text beside it must say the same. The name is a level, another key of icons, or an SVG path. */
+export const icon = (name) =>
+  h('svg', { class: name in icons ? `icon icon-${name}` : 'icon', viewBox: '0 0 24 24', 'aria-hidden': 'true' }, h('path', { d: icons[name] ?? name }))
 
 /** badge shows a state with the color and the icon of its level. */
 export const badge = (level, text) => h('span', { class: `badge ${level}` }, icon(level), text)
@@ -87,9 +87,6 @@ export function ago(at) {
   const seconds = (brokerTime - Date.parse(at)) / 1000
   return !at ? 'never' : seconds < 5 ? 'now' : `${duration(seconds)} ago`
 }
-
-/** subscriptionLabel shows the broker's own subscriptions by their route or rule. */
-export const subscriptionLabel = (subscription) => subscription.replace(/^wayside\.uplink\./, 'uplink route ').replace(/^wayside\.rule\./, 'rule ')
 
 export const stateLabels = {
   off: 'Off', idle: 'Idle', connecting: 'Connecting', connected: 'Connected', 'backing off': 'Offline',

@@ -46,9 +46,9 @@ func (b *Backend) LockEntries(ctx context.Context) (unlock func(), err error) {
 
 // PoolUsage is the use of one part of the memory limit, in bytes.
 type PoolUsage struct {
-	Name  string `label:"share"`
-	Used  int64  `metric:"wayside_memory_share_used_bytes" help:"Bytes in use in one share of the memory limit."`
-	Limit int64  `metric:"wayside_memory_share_limit_bytes" help:"Size of one share of the memory limit in bytes."`
+	Name  string `json:"name" label:"share"`
+	Used  int64  `json:"used" metric:"wayside_memory_share_used_bytes" help:"Bytes in use in one share of the memory limit."`
+	Limit int64  `json:"limit" metric:"wayside_memory_share_limit_bytes" help:"Size of one share of the memory limit in bytes."`
 }
 
 // MemoryUsage returns the use of the memory pools and of the main accounts. The accounts that
