@@ -93,8 +93,12 @@ func FuzzPolicy(f *testing.F) {
 		}
 	}
 	slices.Sort(setters)
+	bodies := []string{"1", `{"ratePeriodInSecond":0}`, "-1", "true", `"None"`, `["Shared"]`, `{"retentionTimeInMinutes":1,"retentionSizeInMB":1}`}
+	if testing.Short() {
+		bodies = bodies[:2]
+	}
 	for i := range setters {
-		for _, body := range []string{"1", "-1", "true", `"None"`, `["Shared"]`, `{"ratePeriodInSecond":0}`, `{"retentionTimeInMinutes":1,"retentionSizeInMB":1}`} {
+		for _, body := range bodies {
 			f.Add(uint8(i), body)
 		}
 	}

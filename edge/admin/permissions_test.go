@@ -46,6 +46,7 @@ const permissionsHeader = `# The outcome of the permission check of every route.
 // TestRoutePermissions compares the outcome of every route's permission check, for each kind of
 // role and target, with testdata/permissions.golden.
 func TestRoutePermissions(t *testing.T) {
+	t.Parallel()
 	server, _ := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) {
 		o.Authenticator, bo.Authorize, bo.Superusers = tokenIsRole{}, true, []string{"root"}
 	})
@@ -85,8 +86,9 @@ func TestRoutePermissions(t *testing.T) {
 		line := ""
 		for _, target := range [][3]string{{"acme", "t", "s"}, {"acme", "t", "reserved"}, {"acme", "none", "__compaction"}, {"none", "t", "s"}, {"acme", "%ff", "s"}} {
 			fill := strings.NewReplacer("{tenant}", target[0], "{namespace}", "plant", "{topic}", target[1], "{subscription}", target[2], "{$}", "")
+			filled := wildcard.ReplaceAllString(fill.Replace(path), "0")
 			for _, role := range []string{"", "stranger", "producer", "consumer", "admin", "root"} {
-				if status := send(stub, role, method, wildcard.ReplaceAllString(fill.Replace(path), "0"), ""); status < 400 {
+				if status := send(stub, role, method, filled, ""); status < 400 {
 					line += "+"
 				} else {
 					line += strconv.Itoa(status % 10)

@@ -70,6 +70,7 @@ func TestServeAndClose(t *testing.T) {
 }
 
 func TestCPUProfileOutlastsWriteTimeout(t *testing.T) {
+	t.Parallel()
 	_, url := serve(t, func(o *admin.Options, _ *broker.Options) {
 		o.ReadTimeout, o.RequestTimeout, o.HeaderTimeout = time.Second, 100*time.Millisecond, 800*time.Millisecond
 	})
@@ -109,6 +110,7 @@ func TestAStalledReaderLosesItsTrace(t *testing.T) {
 }
 
 func TestStalledClientsYieldTheirSlots(t *testing.T) {
+	t.Parallel()
 	const host = " HTTP/1.1\r\nHost: localhost\r\n"
 	for name, test := range map[string]struct{ stalled, method, path, body string }{
 		"unread response": {"GET /admin/large" + host + "\r\n", "GET", "/admin/v2/clusters", ""},

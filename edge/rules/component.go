@@ -189,7 +189,7 @@ func statusProblems(all []api.Rule) (l edge.Problems) {
 		switch r.State {
 		case api.Running:
 		case api.WaitingForTime:
-			l.Add("rule_waiting_for_time", edge.SeverityInfo, "rule %s waits until the clock is set", r.Name)
+			l.Add("rule_held", edge.SeverityInfo, "rule %s waits until the clock is set", r.Name)
 		case api.Failing:
 			l.Add("rule_failing", edge.SeverityWarning, "rule %s is failing and retries: %s", r.Name, r.Reason)
 		default:

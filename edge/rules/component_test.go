@@ -20,7 +20,7 @@ func TestRuleStatesAndLossesBecomeHealthProblems(t *testing.T) {
 		got = append(got, fmt.Sprintf("%s %s %d", p.Code, p.Severity, p.Count))
 	}
 	want := []string{
-		"rule_waiting_for_time info 0", "rule_held warning 0", "rule_held warning 0", "rule_failing warning 0",
+		"rule_held info 0", "rule_held warning 0", "rule_held warning 0", "rule_failing warning 0",
 		"rule_rejected warning 5", "rule_input_lost error 7", "rule_results_repeated warning 1",
 	}
 	if !slices.Equal(got, want) {

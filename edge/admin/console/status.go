@@ -113,13 +113,11 @@ type DataDirStatus struct {
 	Path       string   `json:"path"`
 	FileSystem string   `json:"fileSystem"`
 	Free       int64    `json:"free"`
-	Volume     int64    `json:"volume"`                   // size of the file system
-	Flash      bool     `json:"flash"`                    // the device is flash; otherwise the wear fields are 0
-	Written    int64    `json:"written,omitempty"`        // bytes written to the device since boot, by all programs
-	UpSeconds  int64    `json:"machineSeconds,omitempty"` // time since boot
-	PerDay     int64    `json:"writtenPerDay,omitempty"`  // average since boot; 0 if not known yet
-	Endurance  int64    `json:"flashTbw,omitempty"`       // total writes that the device is rated for
-	Years      float64  `json:"flashYears,omitempty"`     // expected life of a new device at PerDay
+	Volume     int64    `json:"volume"`                  // size of the file system
+	Flash      bool     `json:"flash"`                   // the device is flash; otherwise the wear fields are 0
+	PerDay     int64    `json:"writtenPerDay,omitempty"` // average since boot; 0 if not known yet
+	Endurance  int64    `json:"flashTbw,omitempty"`      // total writes that the device is rated for
+	Years      float64  `json:"flashYears,omitempty"`    // expected life of a new device at PerDay
 	Warnings   []string `json:"warnings"`
 }
 
@@ -181,11 +179,8 @@ type DiskStatus struct {
 	RecoveryNotes []string `json:"recoveryNotes"`     // repairs made when the store was opened
 
 	// The storage damage found since startup; see edge.Damage.
-	LostMessages  int64            `json:"lostMessages"`
-	LostEntries   int64            `json:"lostEntries"`
-	LostUncounted bool             `json:"lostUncounted"` // more may be lost than could be counted
-	LostMetadata  int64            `json:"lostMetadata"`
-	LostByTopic   []edge.TopicLoss `json:"lostByTopic"` // largest first; bounded
+	LostMessages int64            `json:"lostMessages"`
+	LostByTopic  []edge.TopicLoss `json:"lostByTopic"` // largest first; bounded
 }
 
 // MemoryStatus describes the memory of the process.
@@ -316,11 +311,8 @@ func diskStatus(store edge.StoreStats) DiskStatus {
 		Syncs:         store.Syncs,
 		RecoveryNotes: rest.NonNil(store.RecoveryNotes),
 
-		LostMessages:  store.Damage.Messages,
-		LostEntries:   store.Damage.Entries,
-		LostUncounted: store.Damage.Uncounted,
-		LostMetadata:  store.Damage.Metadata,
-		LostByTopic:   rest.NonNil(store.Damage.Topics),
+		LostMessages: store.Damage.Messages,
+		LostByTopic:  rest.NonNil(store.Damage.Topics),
 	}
 	if store.Failed != nil {
 		d.Failure = store.Failed.Error()

@@ -143,7 +143,8 @@ func decode(body []byte) (*state, error) {
 			stamp: stamp{d.time(), d.flag()}, span: d.time(), kind: kinds[d.upTo(len(kinds)-1)], severity: severities[d.upTo(len(severities)-1)],
 			count: d.Int(), text: d.text(),
 		}
-		if perKind[e.kind]++; perKind[e.kind] > eventsPerKind {
+		perKind[e.kind]++
+		if perKind[e.kind] > eventsPerKind {
 			return nil, errCorrupt
 		}
 		h.events = append(h.events, e)

@@ -181,7 +181,7 @@ func (c *Component) Problems(ofCore edge.Problems) (l edge.Problems) {
 		return append(c.server.Problems(), statusProblems(new(c.server.Status()), ofCore)...)
 	}
 	if kept := c.groups.DescribeSuspended(c.env.Broker); kept != "" {
-		l.Add("kafka_groups_kept", edge.SeverityInfo,
+		l.Add("kafka_group_idle", edge.SeverityInfo,
 			"the Kafka listener is off, but its groups %s; set listen.kafka, or run wayside subscriptions delete", kept)
 	}
 	return l

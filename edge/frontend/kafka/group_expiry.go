@@ -191,11 +191,9 @@ func (co *coordinator) expire(ctx context.Context, g *consumerGroup) error {
 		co.srv.count(&co.srv.stats.ExpiredMessages, released)
 	}
 	switch {
-	case err == nil:
-		co.srv.count(&co.srv.stats.ExpiredGroups, 1)
 	case errors.Is(err, edge.ErrTopicInUse): // a Pulsar consumer reads the subscription
 		co.update(g, func(now time.Time) { g.idleSince = now })
-	case !errors.Is(err, errGroupInUse):
+	case err != nil && !errors.Is(err, errGroupInUse):
 		return err
 	}
 	return nil

@@ -346,7 +346,7 @@ func TestIdleGroupExpiresAndReleasesItsBacklog(t *testing.T) {
 	live.MemberID, live.Generation = c.joinAlone("live", "t"), 1
 	wantEqual(t, "commit", c.commitCode(live), errNone)
 	c.commitOffset("idle", "t", 10, "")
-	f.eventually("a group expires", func() bool { return f.server.Status().ExpiredGroups > 0 })
+	f.eventually("a group expires", func() bool { return f.server.Status().ExpiredMessages > 0 })
 	wantEqual(t, "subscriptions", fmt.Sprint(f.subscriptionsOf(name).Names()), "[kafka.live]")
 	wantEqual(t, "released messages", f.server.Status().ExpiredMessages, 20)
 	f.eventually("the expiry is logged", func() bool { return len(f.log.matching("group=idle unread_messages=20")) == 1 })

@@ -225,10 +225,10 @@ func (s *Server) Problems() (problems edge.Problems) {
 		problems.Add("connections_refused", edge.SeverityWarning, "%s; close clients or raise the limit", t.text)
 	}
 	if t := s.handshakeTrouble.Load(); t.isWithin(recently) {
-		problems.Add("handshakes_overloaded", edge.SeverityWarning, "%s; check that host", t.text)
+		problems.Add("connections_refused", edge.SeverityWarning, "%s; check that host", t.text)
 	}
 	if t := s.acceptTrouble.Load(); t.isWithin(recently) {
-		problems.Add("accept_failed", edge.SeverityWarning, "%s; check the limit of open files with wayside doctor", t.text)
+		problems.Add("connections_refused", edge.SeverityWarning, "%s; check the limit of open files with wayside doctor", t.text)
 	}
 	return problems
 }

@@ -192,7 +192,7 @@ func TestStalledHandshakesAreBoundedAndDelayNobodyElse(t *testing.T) {
 					}
 					time.Sleep(stallTime)
 				}
-				s.wantProblem("handshakes_overloaded", "from 10.0.0.")
+				s.wantProblem("connections_refused", "from 10.0.0.")
 				time.Sleep(time.Minute)
 				if p := s.Problems(); len(p) > 0 || len(s.snapshot()) != s.Admitted() {
 					s.t.Errorf("after a minute: %v, %d connections", p, len(s.snapshot()))
@@ -294,7 +294,7 @@ func TestFailedAcceptIsReportedAndRetried(t *testing.T) {
 	runSite(t, nil, func(s *site) {
 		s.l.conns <- syscall.EMFILE
 		s.connect(1, 1, "a")
-		s.wantProblem("accept_failed", "too many open files")
+		s.wantProblem("connections_refused", "too many open files")
 	})
 }
 

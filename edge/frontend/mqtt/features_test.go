@@ -125,10 +125,10 @@ func TestHealthReportsATransactionThatDelaysSubscribers(t *testing.T) {
 
 	m := s.message("a", "delayed", 1)
 	s.publish(m)
-	b.eventually("the problem", func() bool { return b.hasProblem("mqtt_transaction_open") })
+	b.eventually("the problem", func() bool { return b.hasProblem("mqtt_delivery_delayed") })
 	b.check(async.Wait(t.Context(), func(done func(error)) { txns.End(id, false, done) }))
 	s.receive(c, m)
-	b.eventually("the problem to end", func() bool { return !b.hasProblem("mqtt_transaction_open") })
+	b.eventually("the problem to end", func() bool { return !b.hasProblem("mqtt_delivery_delayed") })
 }
 
 // publishInTransaction publishes a message on the default log in a transaction, which stays open.

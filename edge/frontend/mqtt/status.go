@@ -43,7 +43,7 @@ func dropKinds(d *api.Drops) [dropDamaged + 1]dropKind {
 		dropTooLarge:       {&d.TooLarge, "mqtt_too_large", edge.SeverityWarning, "dropped for a subscriber with a smaller Maximum Packet Size"},
 		dropDenied:         {&d.Denied, "mqtt_denied", edge.SeverityWarning, "dropped for a client that has lost its permission"},
 		dropUnacknowledged: {&d.Unacknowledged, "mqtt_unacknowledged", edge.SeverityWarning, "sent but never acknowledged; check the subscriber's buffer size"},
-		dropDamaged: {&d.Damaged, "mqtt_queue_damaged", edge.SeverityError,
+		dropDamaged: {&d.Damaged, "", edge.SeverityError,
 			"lost to storage damage in a queue; check the storage device with wayside doctor"},
 	}
 }
@@ -167,7 +167,7 @@ func (sess *session) statusLocked() api.Session {
 		st.ExpiresIn = int64(max(time.Until(sess.expiresAt), 0) / time.Second)
 		return st
 	}
-	st.Connected, st.LastSeen, st.Inflight = true, c.lastSeen(), len(c.out.inflight)
+	st.Connected, st.LastSeen = true, c.lastSeen()
 	return st
 }
 
@@ -225,8 +225,8 @@ func (s *Server) Problems() (problems edge.Problems) {
 			problems.AddIncident(kind.code, kind.severity, *kind.count, unit, kind.text)
 		}
 	}
-	problems.AddIncident("mqtt_state_damaged", edge.SeverityError, s.state.Stats().Lost+s.retained.table.Stats().Lost, "record",
-		"of MQTT sessions or retained messages lost to storage damage; check the storage device with wayside doctor")
+	problems.AddIncident("mqtt_storage_damaged", edge.SeverityError, drops.Damaged+s.state.Stats().Lost+s.retained.table.Stats().Lost, "record",
+		"of MQTT queues, sessions or retained messages lost to storage damage; check the storage device with wayside doctor")
 	for _, l := range s.logs {
 		if n := len(l.returned) + len(l.held); n > 0 {
 			problems.Add("mqtt_publishes_held", edge.SeverityWarning, "%d MQTT publishes wait unacknowledged for topic %s: %v", n, l.name, l.failure)
@@ -240,7 +240,7 @@ func (s *Server) Problems() (problems edge.Problems) {
 				"MQTT publishes are refused by topic %s: %v; correct the topic, or map them to another one", l.name, refusal)
 		}
 		if l.router.blockedTicks >= blockedTicksLimit {
-			problems.Add("mqtt_transaction_open", edge.SeverityWarning, "MQTT subscribers wait for an open transaction on topic %s; commit or abort it", l.name)
+			problems.Add("mqtt_delivery_delayed", edge.SeverityWarning, "MQTT subscribers wait for an open transaction on topic %s; commit or abort it", l.name)
 		}
 		if l.router.lagTicks >= blockedTicksLimit && !s.queues.stalled() {
 			problems.Add("mqtt_delivery_delayed", edge.SeverityWarning, "messages of topic %s reach MQTT subscribers at least %s late, because they "+
@@ -249,7 +249,7 @@ func (s *Server) Problems() (problems edge.Problems) {
 		}
 	}
 	if s.queues.stalled() {
-		problems.Add("mqtt_queues_stalled", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space%s",
+		problems.Add("mqtt_delivery_delayed", edge.SeverityWarning, "MQTT subscribers wait because their messages cannot be queued; free disk space%s",
 			s.queues.describeLargestLocked())
 	}
 	problems = append(problems, s.listener.Problems()...)

@@ -121,7 +121,7 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 				defer conn.Close()
 				_, _ = conn.Write([]byte(request)) // the broker may have closed it
 			}
-			b.wantHealth("handshakes_overloaded")
+			b.wantHealth("connections_refused")
 		})
 	}
 }

@@ -216,7 +216,7 @@ func TestDamagedPageAffectsOnlyItsTopic(t *testing.T) {
 		t.Fatal(err)
 	}
 	lost := int(status.Disk.LostMessages)
-	if lost == 0 || len(status.Disk.LostByTopic) != 1 || status.Disk.LostUncounted {
+	if lost == 0 || len(status.Disk.LostByTopic) != 1 {
 		t.Fatalf("status reports %+v", status.Disk)
 	}
 	b.wantHealth("messages_lost", "storage_damaged")

@@ -80,7 +80,7 @@ func (s *server) dataDirStatus() console.DataDirStatus {
 // forecastWear fills in the write rate and the expected flash lifetime. If tbw is 0, it is
 // estimated from the volume size.
 func forecastWear(d *console.DataDirStatus, written int64, up time.Duration, tbw int64) {
-	d.Written, d.UpSeconds, d.Endurance = written, int64(up.Seconds()), cmp.Or(tbw, d.Volume*defaultFullWrites)
+	d.Endurance = cmp.Or(tbw, d.Volume*defaultFullWrites)
 	if written > 0 && up >= minUptimeForForecast {
 		perDay := float64(written) * 24 / up.Hours()
 		d.PerDay, d.Years = int64(perDay), float64(d.Endurance)/perDay/365

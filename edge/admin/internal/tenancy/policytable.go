@@ -27,7 +27,9 @@ func (s *service) policyTable() []*policy {
 		{namespace: "deduplication", topic: "deduplicationEnabled", field: "deduplicationEnabled", defaultValue: o.Deduplication},
 		limit(0, policy{namespace: "maxProducersPerTopic", topic: "maxProducers", field: "max_producers_per_topic"}),
 		limit(0, policy{namespace: "maxConsumersPerTopic", topic: "maxConsumers", field: "max_consumers_per_topic"}),
-		limit(0, policy{namespace: "maxConsumersPerSubscription", topic: "maxConsumersPerSubscription", field: "max_consumers_per_subscription", noContent: true}),
+		limit(0, policy{
+			namespace: "maxConsumersPerSubscription", topic: "maxConsumersPerSubscription", field: "max_consumers_per_subscription", noContent: true,
+		}),
 		limit(0, policy{namespace: "maxSubscriptionsPerTopic", topic: "maxSubscriptionsPerTopic", field: "max_subscriptions_per_topic", noContent: true}),
 		limit(0, policy{namespace: "maxTopicsPerNamespace", field: "max_topics_per_namespace"}),
 		limit(o.UnackedPerConsumer, policy{
@@ -68,7 +70,10 @@ func ratePolicies() []*policy {
 		{topic: "dispatchRate", field: "topicDispatchRate", check: dispatch, defaultValue: unlimited},
 		{topic: "subscriptionDispatchRate", field: "subscriptionDispatchRate", check: dispatch, defaultValue: unlimited},
 		{topic: "replicatorDispatchRate", field: "replicatorDispatchRate", check: dispatch, defaultValue: unlimited, emptyUnsets: true},
-		{topic: "subscribeRate", field: "clusterSubscribeRate", check: typed(clampSubscribeRate), defaultValue: catalog.SubscribeRate{Period: 30}, emptyUnsets: true},
+		{
+			topic: "subscribeRate", field: "clusterSubscribeRate", check: typed(clampSubscribeRate),
+			defaultValue: catalog.SubscribeRate{Period: 30}, emptyUnsets: true,
+		},
 		{topic: "publishRate", field: "publishMaxMessageRate", noContent: true, emptyUnsets: true},
 	}
 	for _, pol := range all {

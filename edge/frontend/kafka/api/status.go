@@ -18,7 +18,6 @@ type Status struct {
 	Duplicates      int64 `json:"duplicates" metric:"wayside_kafka_duplicates_total" help:"Repeated batches of idempotent producers, which were stored once."`
 	DroppedBatches  int64 `json:"droppedBatches" metric:"wayside_kafka_dropped_batches_total" help:"Refused batches that are lost because of acks=0."`
 	SkippedEntries  int64 `json:"skippedEntries" metric:"wayside_kafka_skipped_entries_total" help:"Chunked or encrypted messages that consumers skipped."`
-	ExpiredGroups   int64 `json:"expiredGroups"` // groups that were deleted after having no members for too long
 	ExpiredMessages int64 `json:"expiredMessages" metric:"wayside_kafka_expired_records_total" help:"Unread records of expired groups, no longer kept for them."`
 
 	Groups []Group `json:"groups"`

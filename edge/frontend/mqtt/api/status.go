@@ -76,7 +76,6 @@ type Session struct {
 
 	Backlog      int64 `json:"backlog"`      // messages that are unsent or unacknowledged
 	BacklogBytes int64 `json:"backlogBytes"` // size of those that are on disk
-	Inflight     int   `json:"inflight"`     // sent and not acknowledged
 	Dropped      int64 `json:"dropped"`      // deliveries dropped since the process started
 	// DropReasons names the causes of Dropped by the JSON keys of Drops.
 	DropReasons []string `json:"dropReasons,omitempty"`
