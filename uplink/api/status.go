@@ -135,10 +135,9 @@ type DownlinkStatus struct {
 	RetrySeconds float64 `json:"retrySeconds,omitempty"` // time until the next retry
 	Reason       string  `json:"reason,omitempty"`       // explains State
 
-	Received      int64 `json:"received" metric:"wayside_downlink_received_total" help:"Messages received from the cloud and stored."`
-	ReceivedBytes int64 `json:"receivedBytes"` // their stored size
-	Duplicates    int64 `json:"duplicates"`    // redelivered messages that were already stored
-	Own           int64 `json:"own"`           // messages skipped because this device had sent them
+	Received   int64 `json:"received" metric:"wayside_downlink_received_total" help:"Messages received from the cloud and stored."`
+	Duplicates int64 `json:"duplicates"` // redelivered messages that were already stored
+	Own        int64 `json:"own"`        // messages skipped because this device had sent them
 	// DeadLetters counts dead letters. An invalid entry counts once, whatever it claims to hold.
 	DeadLetters int64 `json:"deadLetters" metric:"wayside_downlink_dead_letters_total" help:"Cloud messages and invalid entries that were dead-lettered."`
 	// DeadLetterReason is the reason of the latest dead letter.

@@ -1,6 +1,10 @@
 package history
 
-import "time"
+import (
+	"time"
+
+	"wayside/edge"
+)
 
 // Path is where a GET returns a Report. The parameter range is 1h (the default), 24h or 7d.
 const Path = "/admin/v2/wayside/history"
@@ -48,24 +52,14 @@ const (
 	KindClock     Kind = "clock" // the wall clock was stepped
 )
 
-// Severity ranks an Event.
-type Severity string
-
-// The severities of events.
-const (
-	Info    Severity = "info"
-	Warning Severity = "warning"
-	Error   Severity = "error"
-)
-
 // Event is one item of the timeline. Repetitions in close succession are combined into one.
 type Event struct {
-	Time     time.Time `json:"time"`           // the time of the first occurrence
-	Until    time.Time `json:"until,omitzero"` // the time of the latest occurrence, if that was later
-	Kind     Kind      `json:"kind"`
-	Severity Severity  `json:"severity"`
-	Text     string    `json:"text"`  // the text of the latest occurrence
-	Count    int64     `json:"count"` // occurrences; for KindDrop, what was lost
+	Time     time.Time     `json:"time"`           // the time of the first occurrence
+	Until    time.Time     `json:"until,omitzero"` // the time of the latest occurrence, if that was later
+	Kind     Kind          `json:"kind"`
+	Severity edge.Severity `json:"severity"`
+	Text     string        `json:"text"`  // the text of the latest occurrence
+	Count    int64         `json:"count"` // occurrences; for KindDrop, what was lost
 }
 
 // Limit names what bounds the buffer.

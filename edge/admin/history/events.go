@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"wayside/edge"
 )
 
 const (
@@ -19,7 +21,7 @@ const (
 // The file stores the indexes in these lists.
 var (
 	kinds      = []Kind{KindStart, KindStop, KindCrash, KindOutage, KindRecovered, KindDrop, KindRefusal, KindHealth, KindReload, KindClock}
-	severities = []Severity{Info, Warning, Error}
+	severities = []edge.Severity{edge.SeverityInfo, edge.SeverityWarning, edge.SeverityError}
 )
 
 // event is an Event as it is recorded.
@@ -27,7 +29,7 @@ type event struct {
 	stamp
 	span     int64 // ms from the first to the latest occurrence
 	kind     Kind
-	severity Severity
+	severity edge.Severity
 	text     string
 	count    int64
 	key      string // events of one kind and key are combined, unless it is ""; not saved

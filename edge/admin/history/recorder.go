@@ -50,7 +50,7 @@ type Sample struct {
 type Counter struct {
 	Key      string // identifies the counter; the number of keys must be bounded
 	Kind     Kind
-	Severity Severity
+	Severity edge.Severity
 	Text     string // describes the latest occurrence
 	Total    int64
 }
@@ -117,7 +117,7 @@ func Open(o Options) *Recorder {
 	if h.outage() != nil {
 		r.last.Link = LinkDown
 	}
-	r.addLocked(h.end, event{kind: KindStart, severity: Info, text: "Wayside " + o.Version + " started"})
+	r.addLocked(h.end, event{kind: KindStart, severity: edge.SeverityInfo, text: "Wayside " + o.Version + " started"})
 	r.sampleLocked(now)
 	r.save()
 	r.saveAt = now.Up + firstSaveDelay
@@ -136,7 +136,7 @@ func (h *state) recordCrash(lastRunning time.Time) {
 		h.record(h.end, until, step{backlog: last.backlog, stored: last.stored, link: last.link})
 	}
 	h.end = until
-	h.add(event{stamp: stamp{at: h.end}, kind: KindCrash, severity: Error, count: 1,
+	h.add(event{stamp: stamp{at: h.end}, kind: KindCrash, severity: edge.SeverityError, count: 1,
 		text: "the broker crashed, was killed or lost power; this is its last record, and it may have run for 10 more minutes"})
 }
 
@@ -158,7 +158,7 @@ func (r *Recorder) Tick() {
 func (r *Recorder) Close() {
 	r.mu.Lock()
 	r.sampleLocked(r.opts.Now())
-	r.addLocked(r.state.end, event{kind: KindStop, severity: Info, text: "the broker stopped"})
+	r.addLocked(r.state.end, event{kind: KindStop, severity: edge.SeverityInfo, text: "the broker stopped"})
 	r.state.stopped = true
 	r.mu.Unlock()
 	r.save()
@@ -187,13 +187,16 @@ func (r *Recorder) save() {
 }
 
 // Add records an event that occurs now. Close repetitions of the same text are combined.
-func (r *Recorder) Add(kind Kind, severity Severity, text string) {
+func (r *Recorder) Add(kind Kind, severity edge.Severity, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.addLocked(r.opts.Now().Up+r.state.offset, event{kind: kind, severity: severity, text: text, key: text})
 }
 
 func (r *Recorder) addLocked(at int64, e event) (combined bool) {
+	if e.severity == edge.SeverityCritical { // The file has no such severity.
+		e.severity = edge.SeverityError
+	}
 	e.at, e.count, r.dirty = at, max(e.count, 1), true
 	return r.state.add(e)
 }
@@ -202,7 +205,7 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 	h, s := &r.state, r.opts.Sample()
 	if by := now.Wall - now.Up - h.offset; by > stepTolerance || by < -stepTolerance {
 		h.shift(by)
-		r.addLocked(now.Up+h.offset, event{kind: KindClock, severity: Info,
+		r.addLocked(now.Up+h.offset, event{kind: KindClock, severity: edge.SeverityInfo,
 			text: fmt.Sprintf("the system clock was stepped by %v; the history since the boot was moved with it", roundedDuration(by))})
 	}
 	at := max(now.Up+h.offset, h.end)
@@ -239,16 +242,16 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 func (r *Recorder) trackLinkLocked(at int64, s *Sample) {
 	switch outage := r.state.outage(); {
 	case outage == nil && s.Link == LinkDown:
-		r.addLocked(at, event{kind: KindOutage, severity: Warning, text: "the uplink is down: " + s.LinkReason})
+		r.addLocked(at, event{kind: KindOutage, severity: edge.SeverityWarning, text: "the uplink is down: " + s.LinkReason})
 	case outage != nil && s.Link == LinkUp:
 		length := roundedDuration(at - r.state.timeOf(outage.stamp))
 		text := fmt.Sprintf("the uplink recovered after %v", length)
 		if s.LinkIdle && s.Forwarded <= r.last.Forwarded { // the backlog was discarded, for example
 			text = fmt.Sprintf("the uplink has nothing left to send after %v; the cloud may still be unreachable", length)
 		}
-		r.addLocked(at, event{kind: KindRecovered, severity: Info, text: text})
+		r.addLocked(at, event{kind: KindRecovered, severity: edge.SeverityInfo, text: text})
 	case outage != nil && s.Link == LinkOff:
-		r.addLocked(at, event{kind: KindRecovered, severity: Info, text: "the uplink was turned off"})
+		r.addLocked(at, event{kind: KindRecovered, severity: edge.SeverityInfo, text: "the uplink was turned off"})
 	}
 }
 
@@ -262,7 +265,7 @@ func (r *Recorder) trackConditionsLocked(at int64, conditions edge.Problems) {
 		if !slices.Contains(codes, p.Code) {
 			codes = append(codes, p.Code)
 		}
-		if known || !r.addLocked(at, event{kind: KindHealth, severity: SeverityOf(p.Severity), text: p.Code + ": " + p.Message, key: p.Code}) {
+		if known || !r.addLocked(at, event{kind: KindHealth, severity: p.Severity, text: p.Code + ": " + p.Message, key: p.Code}) {
 			continue
 		}
 		for i, e := range slices.Backward(r.state.events) {
@@ -274,21 +277,10 @@ func (r *Recorder) trackConditionsLocked(at int64, conditions edge.Problems) {
 	}
 	for _, code := range r.conditions {
 		if !slices.Contains(codes, code) {
-			r.addLocked(at, event{kind: KindHealth, severity: Info, text: resolved + code, key: resolved + code})
+			r.addLocked(at, event{kind: KindHealth, severity: edge.SeverityInfo, text: resolved + code, key: resolved + code})
 		}
 	}
 	r.conditions = codes
-}
-
-// SeverityOf converts the severity of a health problem.
-func SeverityOf(s edge.Severity) Severity {
-	switch s {
-	case edge.SeverityInfo:
-		return Info
-	case edge.SeverityWarning:
-		return Warning
-	}
-	return Error
 }
 
 // Current returns the forecast and the recent rates, as of at most two seconds ago.

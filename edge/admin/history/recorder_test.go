@@ -235,7 +235,7 @@ func TestBootWithoutACorrectClockKeepsItsPlace(t *testing.T) {
 func TestRepetitionsAreCombined(t *testing.T) {
 	d := newDevice(epoch)
 	for i := range int64(100) {
-		d.sample.Counters = []Counter{{Key: "k", Kind: KindDrop, Severity: Error, Text: fmt.Sprint("lost ", i), Total: 3 * (i + 1)}}
+		d.sample.Counters = []Counter{{Key: "k", Kind: KindDrop, Severity: edge.SeverityError, Text: fmt.Sprint("lost ", i), Total: 3 * (i + 1)}}
 		if d.sample.Conditions = nil; i%2 == 1 {
 			d.sample.Conditions.Add("flaps", edge.SeverityWarning, "again")
 		}
@@ -247,7 +247,7 @@ func TestRepetitionsAreCombined(t *testing.T) {
 func TestFloodEvictsOnlyItsOwnKind(t *testing.T) {
 	d := newDevice(epoch)
 	for i := range 1000 {
-		d.Add(KindRefusal, Warning, fmt.Sprint(i))
+		d.Add(KindRefusal, edge.SeverityWarning, fmt.Sprint(i))
 	}
 	if r, _ := d.Report("1h"); len(r.Events) != eventsPerKind+1 || r.Events[0].Text != "999" || r.Events[eventsPerKind].Kind != KindStart {
 		t.Errorf("got %+v", r.Events)
@@ -260,7 +260,7 @@ func TestLargestHistoryFitsInASlot(t *testing.T) {
 	for i := range int64(400) {
 		h.record(i*1_800_000, (i+1)*1_800_000, step{})
 		for _, kind := range kinds {
-			h.add(event{stamp: stamp{at: maxTime}, span: maxTime, kind: kind, severity: Error, count: big, text: strings.Repeat("x", 1000)})
+			h.add(event{stamp: stamp{at: maxTime}, span: maxTime, kind: kind, severity: edge.SeverityError, count: big, text: strings.Repeat("x", 1000)})
 		}
 	}
 	for _, steps := range h.steps {

@@ -507,7 +507,6 @@ func (w *Worker) record(result *publishResult) {
 			s.DeadLetterReason = result.deadLetter
 		default:
 			s.Received += n
-			s.ReceivedBytes += int64(result.bytes)
 			s.LastReceived = api.NewTime(w.cfg.Clock())
 			if result.noSchema {
 				s.WithoutSchema += n

@@ -109,7 +109,7 @@ func linkIsUp(st *uplink.Status, backlog int64) bool {
 
 // incidentCounter converts an incident. All of MQTT's are drops, and so are all others that are errors.
 func incidentCounter(p edge.Problem) history.Counter {
-	c := history.Counter{Key: p.Code, Kind: history.KindHealth, Severity: history.SeverityOf(p.Severity), Text: singleLine(p.Message), Total: p.Count}
+	c := history.Counter{Key: p.Code, Kind: history.KindHealth, Severity: p.Severity, Text: singleLine(p.Message), Total: p.Count}
 	if p.Unit != "" {
 		_, plural, _ := strings.Cut(units.Count(2, p.Unit), " ")
 		c.Text = plural + " " + c.Text
@@ -117,7 +117,7 @@ func incidentCounter(p edge.Problem) history.Counter {
 	if p.Durable {
 		c.Text += "; a restart counts those again that are not listed yet"
 	}
-	if c.Severity == history.Error || strings.HasPrefix(p.Code, "mqtt_") {
+	if c.Severity == edge.SeverityError || strings.HasPrefix(p.Code, "mqtt_") {
 		c.Kind = history.KindDrop
 	}
 	return c
@@ -134,7 +134,7 @@ func refusalCounters(registry *clients.Registry) (counters []history.Counter) {
 			text += fmt.Sprintf(", last %s: %s", strings.TrimSpace(r.Protocol+" "+r.Address+" "+r.Name), r.Detail)
 		}
 		counters = append(counters, history.Counter{
-			Key: "refusal/" + string(reason), Kind: history.KindRefusal, Severity: history.Warning, Text: text, Total: total,
+			Key: "refusal/" + string(reason), Kind: history.KindRefusal, Severity: edge.SeverityWarning, Text: text, Total: total,
 		})
 	}
 	return counters

@@ -8,6 +8,7 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/rest"
@@ -34,7 +35,7 @@ func (s *server) reload(cfg config.Loaded, err error) (r api.ReloadResult, _ err
 		for _, line := range exit.Lines(err) {
 			s.log.Error("failed to reload the configuration", "problem", line)
 		}
-		s.history.Add(history.KindReload, history.Warning, "the configuration was not reloaded, because it is invalid; see the log")
+		s.history.Add(history.KindReload, edge.SeverityWarning, "the configuration was not reloaded, because it is invalid; see the log")
 		return r, err
 	}
 	for _, apply := range applies { // after the uplink, so that what a component publishes finds its new route
@@ -48,7 +49,7 @@ func (s *server) reload(cfg config.Loaded, err error) (r api.ReloadResult, _ err
 	s.level.Set(min(s.level.Level(), logLevel(s.Log.Level))) // the report appears if either level shows it
 	s.logEdit(r.Changes, r.Effects)
 	s.log.Info("configuration reloaded", "from", r.From, "changes", len(r.Changes))
-	s.history.Add(history.KindReload, history.Info, "the configuration was reloaded from "+r.From)
+	s.history.Add(history.KindReload, edge.SeverityInfo, "the configuration was reloaded from "+r.From)
 	if len(r.Waiting) > 0 {
 		s.log.Warn("some configuration changes require a restart", "keys", strings.Join(r.Waiting, ", "),
 			"changes", strings.Join(r.RestartChanges, "; "), "effects", strings.Join(r.RestartEffects, "; "))

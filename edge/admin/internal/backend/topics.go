@@ -39,9 +39,10 @@ func (b *Backend) IsPartitioned(name edge.TopicName) bool {
 // which it rewords for that name, and for the subscription unless that is "".
 func (b *Backend) ForEachPartition(r *http.Request, name edge.TopicName, subscription string, fn func(*topic.Topic) error) error {
 	for _, n := range b.Expand(name) {
-		if err := b.WithTopic(r.Context(), n, fn); err != nil && subscription == "" {
+		switch err := b.WithTopic(r.Context(), n, fn); {
+		case err != nil && subscription == "":
 			return rest.TopicError(err, n)
-		} else if err != nil {
+		case err != nil:
 			return rest.SubscriptionError(err, n, subscription)
 		}
 	}
