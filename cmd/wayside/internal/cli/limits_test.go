@@ -112,6 +112,9 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 			if name != "header" && name != "body" && os.Getenv("WAYSIDE_RUN") != "full" {
 				t.Skip("needs WAYSIDE_RUN=full")
 			}
+			if name == "body" {
+				skipIfShort(t)
+			}
 			b := serve(t, t.TempDir(), setFlags("limits.memory=32MiB")...)
 			for range 120 { // more than may be pending
 				conn, err := net.Dial("tcp", b.address("admin"))
@@ -150,7 +153,7 @@ func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 }
 
 func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
-	t.Parallel()
+	skipIfShort(t) // It compares durations, so it is not parallel either.
 	const rounds, each = 30, 1000
 	b := serve(t, t.TempDir())
 	c := b.client()

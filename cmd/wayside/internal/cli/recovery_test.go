@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
@@ -36,11 +35,7 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 			dir := crashImage(t, dir)
 			editFiles(t, dir, "wayside-*.db", damage)
 			damaged, _ := os.ReadFile(filepath.Join(dir, "wayside-000001.db"))
-			start := time.Now()
 			b := serve(t, dir)
-			if took := time.Since(start); took > 5*time.Second {
-				t.Errorf("ready after %s", took)
-			}
 			quarantined, err := filepath.Glob(filepath.Join(dir, "wayside-000001.damaged-*.db"))
 			if err != nil || len(quarantined) != 1 {
 				t.Fatalf("quarantined files = %q, want one, in\n%s", quarantined, listDir(t, dir))

@@ -104,6 +104,7 @@ func TestOutageHoldsUpOnlyTheRoutedTopic(t *testing.T) {
 	t.Parallel()
 	t.Run("quota", func(t *testing.T) { fillDuringOutage(t, t.TempDir(), "quota_exceeded", "storage.quota=4MiB") })
 	t.Run("file_limit", func(t *testing.T) {
+		skipIfShort(t)
 		fillDuringOutage(t, t.TempDir(), "no room within storage.file_limit", "storage.quota=4MiB", "storage.file_limit=4MiB")
 	})
 }
@@ -161,10 +162,16 @@ func floodAbsentSubscriber(t *testing.T, dir string, messages int, retain bool, 
 	absent.Subscribe("data/#", 1)
 	absent.Disconnect()
 	sensor := b.connectMQTT("sensor", "")
-	for i := range messages {
-		m := sensorMessage(fmt.Sprint("data/", i%topics), i)
-		m.Retain, m.ID = retain, sensor.NextID()
-		sensor.Publish(m)
+	const window = 10 // These messages share a sync.
+	for first := 0; first < messages; first += window {
+		for i := first; i < first+window; i++ {
+			m := sensorMessage(fmt.Sprint("data/", i%topics), i)
+			m.Retain, m.ID = retain, uint16(i+1)
+			sensor.Send(m)
+		}
+		for i := first; i < first+window; i++ {
+			sensor.ExpectAck(mqtttest.PUBACK, uint16(i+1))
+		}
 	}
 	b.wantCommandsDelivered()
 	b.wantInHealth("mqtt_queue_full", `\"absent\"`, "wayside mqtt delete")

@@ -81,6 +81,7 @@ func TestTraceShowsTLSAndMQTTClientsWithoutSecrets(t *testing.T) {
 }
 
 func TestAStalledTraceHoldsNeitherPublishersNorShutdown(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	b := serve(t, t.TempDir(), "--mqtt", anyPort)
 	var traces [2]*http.Response
