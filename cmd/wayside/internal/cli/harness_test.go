@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -411,13 +412,28 @@ func crashImage(t *testing.T, dir string) string {
 			continue // a new segment was renamed meanwhile
 		}
 		if err == nil {
-			err = os.WriteFile(filepath.Join(to, e.Name()), b, 0o600)
+			err = writeSparse(filepath.Join(to, e.Name()), b)
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
 	return to
+}
+
+// writeSparse writes a file without its blocks of zeros. The store's files are mostly reserved space.
+func writeSparse(path string, content []byte) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	zeros := make([]byte, 64<<10)
+	for at := 0; at < len(content) && err == nil; at += len(zeros) {
+		if block := content[at:min(at+len(zeros), len(content))]; !bytes.Equal(block, zeros) {
+			_, err = f.WriteAt(block, int64(at))
+		}
+	}
+	return errors.Join(err, f.Truncate(int64(len(content))), f.Close())
 }
 
 // editFiles applies change to the files that match a glob and returns how many were modified.
@@ -437,7 +453,7 @@ func editFiles(t *testing.T, dir, match string, change func(b []byte) []byte) (c
 			continue
 		}
 		changed++
-		if err := os.WriteFile(path, is, 0o600); err != nil {
+		if err := writeSparse(path, is); err != nil {
 			t.Fatal(err)
 		}
 	}
