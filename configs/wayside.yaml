@@ -132,11 +132,10 @@ limits:
   # it. Total resident memory is up to 32MiB more. Connections, topics, subscriptions and other objects may use 36MiB of
   # 64MiB, or 12MiB of 32MiB; further ones are refused. Above 128MiB, garbage collection also runs less often.
   memory: 64MiB
-  # Maximum concurrent connections, counted separately for Pulsar, MQTT, Kafka and listen.http. Each is charged to
-  # limits.memory; see docs/operations/sizing.md. At the limit, the role or host with the most connections loses one to
-  # a smaller one.
+  # Maximum concurrent connections, counted separately for each protocol. Each is charged to limits.memory; see
+  # docs/operations/sizing.md. At the limit, the role or host with the most connections loses one to a smaller one.
   connections: 2200
-  # Maximum concurrent connections from one remote address, counted separately for Pulsar, MQTT, Kafka and listen.http.
+  # Maximum concurrent connections from one remote address, counted separately for each protocol.
   connections_per_address: 2200
   # Maximum number of existing topics created by one role, counting each partition. It applies only with auth.enabled,
   # and not to superusers.

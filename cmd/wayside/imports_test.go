@@ -19,6 +19,37 @@ var (
 	product = []string{"boltstore/...", "edge/...", "uplink/...", "wire/..."}
 )
 
+// forComponents is what a component may import, apart from its own packages.
+var forComponents = slices.Concat(core, codec, []string{
+	"edge/component", "edge/inproc", "edge/pattern", "edge/internal/async", "edge/frontend/tap", "edge/admin/rest",
+})
+
+// componentOf returns the name and the folder of the component that pkg belongs to, or empty strings. Every folder of
+// edge/frontend is a component unless it is listed here.
+func componentOf(pkg string) (name, folder string) {
+	if matchesAny(pkg, "edge/rules/...") {
+		return "rules", "edge/rules"
+	}
+	rest, isFrontEnd := strings.CutPrefix(pkg, "edge/frontend/")
+	name, _, _ = strings.Cut(rest, "/")
+	if !isFrontEnd || slices.Contains([]string{"pulsar", "listener", "auth", "clients", "tap"}, name) {
+		return "", ""
+	}
+	return name, "edge/frontend/" + name
+}
+
+// usersOf returns the only packages that may import a component. This is what makes it removable.
+func usersOf(name, folder string) []string {
+	users := append(cmd("components", "command/"+name), folder+"/...")
+	switch name {
+	case "mqtt":
+		return append(users, cmd("command/messages")...) // wayside consume takes MQTT topic filters
+	case "http", "websocket":
+		return append(users, "edge/admin/admintest")
+	}
+	return users
+}
+
 // cmd returns the paths of packages below cmd/wayside/internal.
 func cmd(names ...string) (paths []string) {
 	for _, name := range names {
@@ -47,14 +78,9 @@ var layers = []struct {
 	{"edge/varint", nil}, // every package may import it
 	{"docs/...", nil},
 
-	// Front ends and the uplink never import each other or the store.
+	// The front ends of the core and the uplink never import each other or the store.
 	{"edge/frontend/pulsar", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/inproc", "edge/internal/async"})},
-	{"edge/frontend/mqtt/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/frontend/mqtt/...", "edge/inproc", "edge/component", "edge/admin/rest", "edge/internal/async"})},
-	{"edge/frontend/kafka/api", nil},
-	{"edge/frontend/kafka/...", slices.Concat(core, codec, []string{"edge/frontend/kafka/...", "edge/component", "edge/inproc", "edge/internal/async"})},
-	{"edge/admin/admintest", slices.Concat(core, codec, []string{"edge/admin/...", "edge/activity", "edge/inproc", "edge/edgetest", "edge/component", "edge/frontend/http", "edge/frontend/websocket"})},
-	{"edge/frontend/http", slices.Concat(core, codec, []string{"edge/admin/rest", "edge/admin/console", "edge/component", "edge/inproc"})},
-	{"edge/frontend/websocket", slices.Concat(core, codec, []string{"edge/admin/rest", "edge/admin/console", "edge/component", "edge/inproc"})},
+	{"edge/admin/admintest", slices.Concat(codec, []string{"edge/..."})},
 	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/activity", "edge/inproc", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern"})},
 	{"edge/component", slices.Concat(core, []string{"edge/admin/rest", "edge/frontend/tap"})},
@@ -65,8 +91,6 @@ var layers = []struct {
 	// The core knows no protocol and no storage engine.
 	{"edge/memory", nil},
 	{"edge/rules/engine", nil},
-	{"edge/rules/api", nil},
-	{"edge/rules", slices.Concat(core, codec, []string{"edge/rules/...", "edge/component", "edge/pattern", "edge/inproc", "edge/internal/async"})},
 	{"edge/pattern", []string{"edge"}},
 	{"edge/edgetest/...", core},
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},
@@ -107,6 +131,12 @@ func matchesAny(pkg string, patterns ...string) bool {
 // mayImport reports whether pkg, a path relative to the module, may import the given import path.
 func mayImport(pkg, imported string) bool {
 	local, isLocal := strings.CutPrefix(imported, "wayside/")
+	if name, folder := componentOf(local); isLocal && name != "" {
+		return matchesAny(pkg, usersOf(name, folder)...)
+	}
+	if name, _ := componentOf(pkg); isLocal && name != "" && pkg != "edge/rules/engine" {
+		return local == "edge/varint" || matchesAny(local, forComponents...)
+	}
 	for _, layer := range layers {
 		if !matchesAny(pkg, layer.pkg) {
 			continue
@@ -155,12 +185,30 @@ func TestImportRulesRejectWrongImports(t *testing.T) {
 		{"edge/frontend/pulsar", "wayside/edge/broker", true},
 		{"edge/frontend/pulsar", "wayside/boltstore", false},
 		{"edge/frontend/pulsar", "wayside/edge/admin", false},
+		{"edge/frontend/toy", "wayside/edge/component", true},
+		{"edge/frontend/toy", "wayside/uplink", false},
+		{"edge/frontend/toy", "wayside/edge/frontend/mqtt/filter", false},
+		{"edge/admin/console", "wayside/edge/rules/api", false},
+		{"cmd/wayside/internal/daemon", "wayside/edge/frontend/toy", false},
+		{"cmd/wayside/internal/command/toy", "wayside/edge/frontend/toy/api", true},
 		{"boltstore/fsck", "go.etcd.io/bbolt/errors", true},
 		{"uplink", "go.etcd.io/bbolt/errors", false},
 		{"unlisted", "fmt", false},
 	} {
 		if got := mayImport(c.pkg, c.imported); got != c.want {
 			t.Errorf("mayImport(%q, %q) = %t, want %t", c.pkg, c.imported, got, c.want)
+		}
+	}
+}
+
+func TestLeanBuildLinksNoOptionalComponent(t *testing.T) {
+	out, err := exec.Command("go", "list", "-deps", "-tags", "lean", ".").Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	for pkg := range strings.FieldsSeq(string(out)) {
+		if name, _ := componentOf(strings.TrimPrefix(pkg, "wayside/")); !slices.Contains([]string{"", "mqtt", "http"}, name) {
+			t.Errorf("the lean build links %s", pkg)
 		}
 	}
 }

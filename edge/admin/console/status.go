@@ -100,13 +100,6 @@ func Section[T any](s Sections, name string) (*T, error) {
 	return section, nil
 }
 
-// HTTPStatus describes the endpoints that carry messages over HTTP.
-type HTTPStatus struct {
-	Connections int   `json:"connections" metric:"wayside_http_connections" help:"Connections that publish over HTTP or use the WebSocket API."`
-	Messages    int64 `json:"messages" metric:"wayside_http_messages_total" help:"Messages stored through /publish and the REST producer."`
-	Failures    int64 `json:"failures" metric:"wayside_http_publish_failures_total" help:"Admitted publish requests that failed in whole or in part."`
-}
-
 // DataDirStatus describes the data directory and the wear of its storage device. Sizes are in bytes.
 type DataDirStatus struct {
 	EdgeID     string   `json:"edgeId"`
@@ -119,15 +112,6 @@ type DataDirStatus struct {
 	Endurance  int64    `json:"flashTbw,omitempty"`      // total writes that the device is rated for
 	Years      float64  `json:"flashYears,omitempty"`    // expected life of a new device at PerDay
 	Warnings   []string `json:"warnings"`
-}
-
-// WebSocketStatus describes Pulsar's WebSocket API.
-type WebSocketStatus struct {
-	Producers    int   `json:"producers" metric:"wayside_websocket_connections" by:"type" as:"producer" help:"Connections to the WebSocket API."`
-	Consumers    int   `json:"consumers" metric:"wayside_websocket_connections" by:"type" as:"consumer"`
-	Readers      int   `json:"readers" metric:"wayside_websocket_connections" by:"type" as:"reader"`
-	Dropped      int64 `json:"dropped" metric:"wayside_websocket_dropped_connections_total" help:"Connections that the broker closed because of an error."`
-	DeadLettered int64 `json:"deadLettered" metric:"wayside_websocket_dead_lettered_total" help:"Messages moved by the dead letter policies of consumers."`
 }
 
 // TopicTotals holds sums over all topics and lists those with the largest backlogs.

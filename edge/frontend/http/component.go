@@ -1,7 +1,6 @@
 package http
 
 import (
-	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
 	"wayside/edge/component"
 )
@@ -11,6 +10,13 @@ import (
 type Component struct {
 	component.Base
 	service *Service // nil without an HTTP listener
+}
+
+// Status describes the endpoints that carry messages over HTTP.
+type Status struct {
+	Connections int   `json:"connections" metric:"wayside_http_connections" help:"Connections that publish over HTTP or use the WebSocket API."`
+	Messages    int64 `json:"messages" metric:"wayside_http_messages_total" help:"Messages stored through /publish and the REST producer."`
+	Failures    int64 `json:"failures" metric:"wayside_http_publish_failures_total" help:"Admitted publish requests that failed in whole or in part."`
 }
 
 // NewComponent returns the component.
@@ -28,7 +34,7 @@ func (c *Component) Start(env *component.Env) error {
 
 // Status returns nil without listen.http and before the first request.
 func (c *Component) Status() any {
-	if status := c.service.Status(); status != (console.HTTPStatus{}) || c.service.opts.Dedicated {
+	if status := c.service.Status(); status != (Status{}) || c.service.opts.Dedicated {
 		return status
 	}
 	return nil
@@ -36,7 +42,7 @@ func (c *Component) Status() any {
 
 func (c *Component) Metrics() any {
 	if c.service == nil {
-		return (*console.HTTPStatus)(nil)
+		return (*Status)(nil)
 	}
 	return c.service.Status()
 }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/frontend/clients"
@@ -53,8 +52,8 @@ func (s *Service) Register(rt *rest.Router) {
 }
 
 // Status returns a snapshot of the counters.
-func (s *Service) Status() console.HTTPStatus {
-	return console.HTTPStatus{Connections: s.opts.Connections(), Messages: s.messages.Load(), Failures: s.failures.Load()}
+func (s *Service) Status() Status {
+	return Status{Connections: s.opts.Connections(), Messages: s.messages.Load(), Failures: s.failures.Load()}
 }
 
 // request is one publish request in progress.

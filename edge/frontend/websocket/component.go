@@ -1,7 +1,6 @@
 package websocket
 
 import (
-	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
 	"wayside/edge/component"
 )
@@ -11,6 +10,15 @@ import (
 type Component struct {
 	component.Base
 	server *Server // nil without an HTTP listener
+}
+
+// Status describes Pulsar's WebSocket API.
+type Status struct {
+	Producers    int   `json:"producers" metric:"wayside_websocket_connections" by:"type" as:"producer" help:"Connections to the WebSocket API."`
+	Consumers    int   `json:"consumers" metric:"wayside_websocket_connections" by:"type" as:"consumer"`
+	Readers      int   `json:"readers" metric:"wayside_websocket_connections" by:"type" as:"reader"`
+	Dropped      int64 `json:"dropped" metric:"wayside_websocket_dropped_connections_total" help:"Connections that the broker closed because of an error."`
+	DeadLettered int64 `json:"deadLettered" metric:"wayside_websocket_dead_lettered_total" help:"Messages moved by the dead letter policies of consumers."`
 }
 
 // NewComponent returns the component.
@@ -28,7 +36,7 @@ func (c *Component) Start(env *component.Env) error {
 
 // Status returns nil while all its numbers are 0.
 func (c *Component) Status() any {
-	if status := c.server.Stats(); status != (console.WebSocketStatus{}) {
+	if status := c.server.Stats(); status != (Status{}) {
 		return status
 	}
 	return nil
@@ -36,7 +44,7 @@ func (c *Component) Status() any {
 
 func (c *Component) Metrics() any {
 	if c.server == nil {
-		return (*console.WebSocketStatus)(nil)
+		return (*Status)(nil)
 	}
 	return c.server.Stats()
 }

@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 
 	"wayside/edge"
-	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/frontend/clients"
@@ -156,8 +155,8 @@ func (s *Server) Shutdown(ctx context.Context) error {
 }
 
 // Stats returns a snapshot of the connections and counters.
-func (s *Server) Stats() console.WebSocketStatus {
-	st := console.WebSocketStatus{Dropped: s.dropped.Load(), DeadLettered: s.deadLettered.Load()}
+func (s *Server) Stats() Status {
+	st := Status{Dropped: s.dropped.Load(), DeadLettered: s.deadLettered.Load()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {

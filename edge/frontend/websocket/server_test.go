@@ -21,6 +21,7 @@ import (
 	"wayside/edge/admin/console"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	wsapi "wayside/edge/frontend/websocket"
 )
 
 func TestHandshakeErrors(t *testing.T) {
@@ -212,7 +213,7 @@ func TestStatusAndMetricsCountConnections(t *testing.T) {
 		synctest.Wait()
 		var status console.Status
 		must(t, json.Unmarshal(admintest.Get(t, s.Server, console.StatusPath), &status))
-		if got, _ := console.Section[console.WebSocketStatus](status.Sections, "websocket"); got == nil || *got != (console.WebSocketStatus{Producers: 1, Readers: 2, Dropped: 1}) {
+		if got, _ := console.Section[wsapi.Status](status.Sections, "websocket"); got == nil || *got != (wsapi.Status{Producers: 1, Readers: 2, Dropped: 1}) {
 			t.Errorf("status: %+v", got)
 		}
 		if n, _ := admintest.MetricValue(admintest.Scrape(t, s.Server)["wayside_websocket_connections"], "type=reader"); n != 2 {

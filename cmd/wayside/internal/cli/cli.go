@@ -11,6 +11,7 @@ import (
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/command/clients"
 	"wayside/cmd/wayside/internal/command/doctor"
+	"wayside/cmd/wayside/internal/command/http"
 	"wayside/cmd/wayside/internal/command/messages"
 	"wayside/cmd/wayside/internal/command/mqtt"
 	"wayside/cmd/wayside/internal/command/outage"
@@ -41,7 +42,7 @@ func Run(ctx context.Context, env command.Env, args []string) int {
 func Commands() *cobra.Command { return newRoot(new(command.Env)) }
 
 func newRoot(env *command.Env) *cobra.Command {
-	env.Components = append([]command.Component{mqtt.Component()}, optionalComponents()...)
+	env.Components = append([]command.Component{http.Component(), mqtt.Component()}, optionalComponents()...)
 	root := &cobra.Command{
 		Use:   "wayside",
 		Short: "A store-and-forward edge broker for Apache Pulsar",
@@ -71,7 +72,9 @@ func newRoot(env *command.Env) *cobra.Command {
 		doctor.Command(env), store.Command(env), token.Command(env), outage.Command(env), versionCommand(env),
 	)
 	for i := range env.Components {
-		root.AddCommand(env.Components[i].Command(env))
+		if commands := env.Components[i].Command; commands != nil {
+			root.AddCommand(commands(env))
+		}
 	}
 	return root
 }

@@ -11,7 +11,7 @@ import (
 	"wayside/edge/admin/console"
 )
 
-// Component is the command line's view of a component of the broker. Only Command and PrintStatus are required.
+// Component is the command line's view of a component of the broker. Only PrintStatus is required.
 type Component struct {
 	// Command returns the component's group of commands.
 	Command func(*Env) *cobra.Command

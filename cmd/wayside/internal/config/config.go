@@ -179,12 +179,11 @@ func (l *Limits) keys() []setting.Key {
 			other objects may use 36MiB of 64MiB, or 12MiB of 32MiB; further ones are refused. Above 128MiB, garbage
 			collection also runs less often.`},
 		{Path: "limits.connections", Value: setting.Int(&l.Connections, 1, maxConnections), Default: connections,
-			Help: `Maximum concurrent connections, counted separately for Pulsar, MQTT, Kafka and listen.http. Each is
+			Help: `Maximum concurrent connections, counted separately for each protocol. Each is
 			charged to limits.memory; see docs/operations/sizing.md. At the limit, the role or host with the most
 			connections loses one to a smaller one.`},
 		{Path: "limits.connections_per_address", Value: setting.Int(&l.PerAddress, 1, maxConnections), Default: connections,
-			Help: `Maximum concurrent connections from one remote address, counted separately for Pulsar, MQTT, Kafka
-			and listen.http.`},
+			Help: `Maximum concurrent connections from one remote address, counted separately for each protocol.`},
 		{Path: "limits.topics_per_role", Value: setting.Int(&l.RoleTopics, 1, maxPerRole), Default: "1000",
 			Help: `Maximum number of existing topics created by one role, counting each partition. It applies only with
 			auth.enabled, and not to superusers.`},

@@ -104,14 +104,6 @@ func printStatus(env *command.Env, url string, s *console.Status) error {
 	t := s.Topics
 	tty.Line(w, "topics", "%s, %d open, %s", units.Count(t.Count, "topic"), t.Open, units.Count(t.Subscriptions, "subscription"))
 	printConnections(w, s.Clients, t)
-	if h, _ := console.Section[console.HTTPStatus](s.Sections, "http"); h != nil {
-		tty.Line(w, "http", "%s, %s published, %s",
-			units.Count(h.Connections, "connection"), units.Count(h.Messages, "message"), units.Count(h.Failures, "failed request"))
-	}
-	if ws, _ := console.Section[console.WebSocketStatus](s.Sections, "websocket"); ws != nil {
-		tty.Line(w, "ws", "%s, %s, %s, %d closed after an error",
-			units.Count(ws.Producers, "producer"), units.Count(ws.Consumers, "consumer"), units.Count(ws.Readers, "reader"), ws.Dropped)
-	}
 	tty.Line(w, "rates", "%.1f msg/s in, %.1f msg/s out", t.RateIn, t.RateOut)
 	if t.SilentKeys > 0 {
 		tty.Line(w, "", "%s; see wayside topics list", units.Count(t.SilentKeys, "silent key"))
