@@ -21,6 +21,5 @@
 //
 // # Adding a front end
 //
-// Embed [Base], declare an address key with a [setting.Listener], and call [Env.Serve] in Start. The package's
-// example is a complete front end.
+// Embed [Base], declare an address key with a [setting.Listener], and call [Env.Serve] in Start.
 package component
