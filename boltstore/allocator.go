@@ -140,12 +140,12 @@ func (a *allocator) growTo(size int64) error {
 	if time.Now().Before(sp.retryAt) {
 		return fmt.Errorf("%w: the disk is full", edge.ErrStoreFull)
 	}
-	if st, err := sp.handle.Stat(); err != nil {
+	st, err := sp.handle.Stat()
+	if err != nil {
 		return fmt.Errorf("grow main file: %w", err)
-	} else {
-		sp.size = max(sp.size, st.Size()/boltfile.PageSize*boltfile.PageSize) // never overwrite existing pages
 	}
-	err := a.extend(sp.handle, sp.size, size)
+	sp.size = max(sp.size, st.Size()/boltfile.PageSize*boltfile.PageSize) // never overwrite existing pages
+	err = a.extend(sp.handle, sp.size, size)
 	if st, serr := sp.handle.Stat(); serr == nil {
 		sp.size = st.Size() / boltfile.PageSize * boltfile.PageSize
 	}
@@ -283,7 +283,8 @@ func (a *allocator) finishMain(temp string) error {
 // openMain opens f for writing and makes it the main file.
 func (a *allocator) openMain(f *volume.File) error {
 	if st, err := os.Stat(f.Path); is32bit && err == nil && st.Size() > maxMapped {
-		return fmt.Errorf("%s is too large for a 32-bit system (%d bytes, limit %d); run wayside store compact on a 64-bit system", filepath.Base(f.Path), st.Size(), maxMapped)
+		return fmt.Errorf("%s is too large for a 32-bit system (%d bytes, limit %d); run wayside store compact on a 64-bit system",
+			filepath.Base(f.Path), st.Size(), maxMapped)
 	}
 	mapSize := max(a.store.opts.FileLimit, 2*a.store.opts.VolumeBytes) // see capacity.fileLimit
 	if is32bit {

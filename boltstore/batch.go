@@ -13,7 +13,6 @@ import (
 	"wayside/boltstore/internal/index"
 	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
-	"wayside/edge/memory"
 )
 
 // commitBatch holds the operations of one commit and their effects on topics. The effects become
@@ -66,11 +65,14 @@ func (cb *commitBatch) run() {
 		cb.propagateFailures()
 		cb.collectCursors()
 		began := time.Now()
-		if err = cb.write(); cb.appends > 0 && cb.store.opts.CommitDelay == 0 {
+		err = cb.write()
+		if cb.appends > 0 && cb.store.opts.CommitDelay == 0 {
 			cb.store.committer.delay.onCommit(cb.appends, cb.store.queue.queuedAppends(), began, time.Now())
 		}
 	}
-	cb.store.committer.dropLargePayload()
+	if c := &cb.store.committer; cap(c.payload) > 2*cb.store.opts.BatchBytes {
+		c.payload = nil // it has grown for a large message
+	}
 	if err != nil {
 		cb.fail(err)
 	}
@@ -82,12 +84,13 @@ func (cb *commitBatch) run() {
 func (cb *commitBatch) prepare() {
 	cb.piggybacked = slices.DeleteFunc(cb.piggybacked, func(d dirtyCursor) bool { return d.log.closed })
 	for i, op := range cb.ops {
-		if cb.errs[i] = op.prepare(cb); cb.errs[i] == nil {
+		cb.errs[i] = op.prepare(cb)
+		if cb.errs[i] == nil {
 			cb.addSize(op)
 		}
 	}
 	for _, d := range cb.piggybacked {
-		cb.addCursorSave(d.log, d.name, d.state)
+		cb.addCursorWrite(cursorWrite{log: d.log, name: d.name, getState: d.state})
 	}
 }
 
@@ -119,7 +122,8 @@ func (cb *commitBatch) reserveSpace() error {
 		return err
 	}
 	if cb.journaled {
-		if cb.errNoSpace = cb.store.checkpointer.reserveJournal(cb.appendBytes); cb.errNoSpace != nil {
+		cb.errNoSpace = cb.store.checkpointer.reserveJournal(cb.appendBytes)
+		if cb.errNoSpace != nil {
 			cb.store.reclaimer.expedite()
 		}
 		return nil
@@ -202,7 +206,7 @@ func (cb *commitBatch) write() error {
 		return cb.writeJournal()
 	}
 	for {
-		err := cb.attempt()
+		err := cb.attempt(nil)
 		if err == nil || !cb.quarantineAndRetry(err) && !cb.growAndRetry(err) {
 			return err
 		}
@@ -228,13 +232,22 @@ func (cb *commitBatch) growAndRetry(err error) bool {
 // maxGrowRetries limits how often a batch is retried after growing the main file.
 const maxGrowRetries = 4
 
-func (cb *commitBatch) attempt() error {
-	if err := cb.begin(); err != nil {
-		return err
+// attempt runs before, unless it is nil, and the batch's operations in one transaction. It commits that if anything
+// has changed.
+func (cb *commitBatch) attempt(before func(cb *commitBatch) error) (err error) {
+	if cb.tx, err = cb.store.main.DB.Begin(true); err != nil {
+		return fmt.Errorf("begin transaction: %w", err)
 	}
-	err := cb.store.table.Retrier.Classify(boltfile.CatchTxFaults(cb.tx, cb.apply))
+	err = boltfile.CatchTxFaults(cb.tx, func() error {
+		if before != nil {
+			if err := before(cb); err != nil {
+				return err
+			}
+		}
+		return cb.apply()
+	})
 	if err != nil || !cb.changed {
-		return joinRollback(err, cb.tx)
+		return errors.Join(cb.store.table.Retrier.Classify(err), boltfile.CatchFaults(cb.tx.Rollback))
 	}
 	cb.current = nil
 	if err := cb.store.committer.commit(cb.tx); err != nil {
@@ -242,30 +255,6 @@ func (cb *commitBatch) attempt() error {
 	}
 	cb.publish()
 	return nil
-}
-
-func (cb *commitBatch) begin() (err error) {
-	cb.tx, err = cb.store.main.DB.Begin(true)
-	if err != nil {
-		return fmt.Errorf("begin transaction: %w", err)
-	}
-	return nil
-}
-
-// resetPayload prepares the buffer for a journal record of about expected bytes.
-func (c *committer) resetPayload(expected int) {
-	if expected > cap(c.payload) {
-		memory.MakeRoom(expected)
-		c.payload = make([]byte, 0, expected)
-	}
-	c.payload = c.payload[:0]
-}
-
-// dropLargePayload releases a buffer that has grown for a large message.
-func (c *committer) dropLargePayload() {
-	if cap(c.payload) > 2*c.store.opts.BatchBytes {
-		c.payload = nil
-	}
 }
 
 // applyAll applies the operations that have not been rejected.
@@ -305,7 +294,6 @@ func (cb *commitBatch) publish() {
 	s.table.Mu.Lock()
 	for _, t := range cb.deltas {
 		existed := s.table.Topics[t.topic.Name] == t.topic
-		s.activeTopics += t.activeAfter() - boolToInt(existed && t.topic.Meta.Open.Info.Entries() > 0)
 		if !t.deleted {
 			s.capacity.count(t.topic.Name, &t.meta, 1)
 		}
@@ -317,11 +305,10 @@ func (cb *commitBatch) publish() {
 		if t.flushedRefs > 0 {
 			s.table.DropJournalRefs(t.topic, t.flushedRefs)
 		}
-		switch {
-		case t.deleted:
+		if t.deleted {
 			delete(s.table.Topics, t.topic.Name)
 			s.committer.forgetTopic(t.topic)
-		case s.table.Topics[t.topic.Name] != t.topic:
+		} else {
 			s.table.Topics[t.topic.Name] = t.topic
 		}
 	}
@@ -338,13 +325,6 @@ func (cb *commitBatch) publish() {
 	}
 }
 
-func boolToInt(b bool) int64 {
-	if b {
-		return 1
-	}
-	return 0
-}
-
 // topicDelta is the state that a topic will have after the current batch.
 type topicDelta struct {
 	topic         *index.Topic
@@ -355,7 +335,7 @@ type topicDelta struct {
 	closedChanged bool
 	marks         []format.CursorMark // all cursors, if marksChanged
 	marksChanged  bool
-	sequenced     map[string][]*appendOp    // deduplicated appends by producer name
+	sequenced     []*appendOp               // appends that advance the sequence ID of their producer
 	journalRefs   []index.JournalRef        // blocks in the batch's journal record
 	flushedRefs   int                       // number of leading topic.JournalRefs to drop
 	dirtyUpdates  []func(*index.DirtyState) // changes for the next checkpoint
@@ -374,6 +354,14 @@ func (cb *commitBatch) delta(t *index.Topic) *topicDelta {
 	cb.deltas = append(cb.deltas, td)
 	cb.changed = true
 	return td
+}
+
+// meta returns the metadata of t as of this point in the batch.
+func (cb *commitBatch) meta(t *index.Topic) *format.TopicMeta {
+	if td := cb.byTopic[t]; td != nil {
+		return &td.meta
+	}
+	return &t.Meta
 }
 
 // closedLedgers returns the closed ledgers as of this point in the batch. The caller may modify the
@@ -455,10 +443,6 @@ func (cb *commitBatch) writeDelta(td *topicDelta) error {
 		return err
 	}
 	td.meta.BacklogBytes = td.backlogBytes()
-	return cb.writeTopicMeta(td)
-}
-
-func (cb *commitBatch) writeTopicMeta(td *topicDelta) error {
 	return format.PutTopicMeta(cb.tx, td.topic.Number, td.meta.Encode(td.topic.Name))
 }
 
@@ -482,10 +466,6 @@ func (td *topicDelta) backlogBytes() int64 {
 		ledgers.Closed = td.log.CurrentView().Ledgers.Closed
 	}
 	return td.meta.Backlog.Bytes(ledgers)
-}
-
-func (td *topicDelta) activeAfter() int64 {
-	return boolToInt(!td.deleted && td.meta.Open.Info.Entries() > 0)
 }
 
 // publishView updates the view that readers of the topic use.
@@ -538,7 +518,8 @@ func (cb *commitBatch) reset() {
 	for _, undo := range cb.onFailure {
 		undo()
 	}
-	cb.onFailure, cb.onCommit, cb.deltas, cb.volumes, cb.checkpointed, cb.dataBytes, cb.changed = nil, nil, nil, nil, nil, 0, false
+	cb.onFailure, cb.onCommit, cb.deltas, cb.volumes, cb.checkpointed = nil, nil, nil, nil, nil
+	cb.dataBytes, cb.changed = 0, false
 	clear(cb.byTopic)
 	clear(cb.created)
 }

@@ -24,12 +24,13 @@ import (
 // TestBitRotInPages corrupts random pages and bits of the main file. The store must open, serve only
 // entries that were stored, and not loop.
 func TestBitRotInPages(t *testing.T) {
+	t.Parallel()
 	o := spreadOptions(t)
 	stored := populate(t, o)
 	clean := o.Path
 	r := rand.New(rand.NewPCG(uint64(envNumber("WAYSIDE_ROT_SEED", 1)), 0))
 	total, worst := 0, 1000
-	rounds := envNumber("WAYSIDE_ROT_ROUNDS", 40)
+	rounds := envNumber("WAYSIDE_ROT_ROUNDS", fewerIfShort(40))
 	for range rounds {
 		o.Path = copyDir(t, clean)
 		edit(t, mainPath(t, o.Path), func(b []byte) []byte { return corruptRandomPages(r, b) })
@@ -80,12 +81,13 @@ func corruptRandomPages(r *rand.Rand, b []byte) []byte {
 // after a failed commit, bbolt walks the pages where a panic cannot be recovered. The process then
 // exits, and the next start checks the file.
 func TestBitRotWhileOpen(t *testing.T) {
+	t.Parallel()
 	o := spreadOptions(t)
 	stored := populate(t, o)
 	o.hooks.commit = (*bbolt.Tx).Rollback // opening a topic whose buckets seem to be missing writes
 	clean := o.Path
 	r := rand.New(rand.NewPCG(2, 0))
-	for range envNumber("WAYSIDE_ROT_ROUNDS", 40) / 2 {
+	for range envNumber("WAYSIDE_ROT_ROUNDS", fewerIfShort(40)) / 2 {
 		o.Path = copyDir(t, clean)
 		s, err := Open(o)
 		if err != nil {
@@ -118,6 +120,7 @@ func TestBitRotWhileOpen(t *testing.T) {
 // TestCorruptTopicIsQuarantined corrupts one topic's page while the store is open. Appends to that
 // topic fail, and other appends in the same commit succeed.
 func TestCorruptTopicIsQuarantined(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	good, bad := mustOpenLog(t, s, "good"), mustOpenLog(t, s, "bad")
@@ -177,8 +180,12 @@ func TestCorruptTopicIsQuarantined(t *testing.T) {
 //
 // By default the test samples the bytes. Set WAYSIDE_ROT_ALL to corrupt every byte.
 func TestEveryByteOfASmallStore(t *testing.T) {
+	t.Parallel()
 	small := newSmallStore(t)
 	step := 997
+	if testing.Short() {
+		step = 9973
+	}
 	if os.Getenv("WAYSIDE_ROT_ALL") != "" {
 		step = 1
 	}
@@ -510,10 +517,11 @@ func (fx *storeFixture) verifyAppends(s *Store) error {
 // with several volumes. Each trial flips a random bit, zeroes a page or replaces it with another.
 // WAYSIDE_ROT_ROUNDS sets the number of trials, and WAYSIDE_ROT_MIB the size of the store.
 func TestRandomCorruptionOfALargeStore(t *testing.T) {
+	t.Parallel()
 	large := newLargeStore(t, envNumber("WAYSIDE_ROT_MIB", 4))
 	r := rand.New(rand.NewPCG(uint64(envNumber("WAYSIDE_ROT_SEED", 1)), 5))
 	names, sum := large.names(), corruptionStats{}
-	for range envNumber("WAYSIDE_ROT_ROUNDS", 40) {
+	for range envNumber("WAYSIDE_ROT_ROUNDS", fewerIfShort(40)) {
 		name := names[r.IntN(len(names))]
 		bad := bytes.Clone(large.files[name])
 		if len(bad) < boltfile.PageSize {
@@ -591,6 +599,7 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 
 // A zeroed page or a flipped bit in a large block, in its header too, costs only the entries that it touches.
 func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
+	t.Parallel()
 	for _, inVolume := range []bool{false, true} {
 		o := testOptions(t)
 		s := mustOpen(t, o)
@@ -653,6 +662,7 @@ func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 
 // The same holds in the journal, before and after the blocks are flushed.
 func TestDamageInAJournalBlockLosesOnlyTheTouchedEntries(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "sub")

@@ -33,15 +33,16 @@ const (
 type capacity struct {
 	store *Store
 
-	room       atomic.Int64 // as of the last call of refresh
+	room       atomic.Int64 // the result of the last call of refresh
 	filled     atomic.Int64 // the volumes and the main file's pages in use
-	allowance  atomic.Int64 // by which the files may exceed Options.FileLimit; see fileLimit
+	allowance  atomic.Int64 // the files may exceed Options.FileLimit by this; see fileLimit
 	reclaiming atomic.Bool  // a purge or a garbage collection pass is in progress
 
 	// Totals of the stored entries.
 	backlog, queued atomic.Int64
-	entries, bytes  atomic.Int64 // of topics and queues
-	tables          atomic.Int64 // including entryOverhead
+	entries, bytes  atomic.Int64 // the totals of topics and queues
+	tables          atomic.Int64 // the size of tables, including entryOverhead
+	activeTopics    atomic.Int64 // the topics whose open ledger has entries
 }
 
 // count adds the entries of a log to the totals (sign 1) or subtracts them (sign -1).
@@ -49,6 +50,9 @@ func (c *capacity) count(name edge.TopicName, meta *format.TopicMeta, sign int64
 	c.backlog.Add(sign * meta.BacklogBytes)
 	if name.IsHidden() {
 		c.queued.Add(sign * meta.BacklogBytes)
+	}
+	if meta.Open.Info.Entries() > 0 {
+		c.activeTopics.Add(sign)
 	}
 	stored := meta.Stored()
 	entries, bytes := stored.Entries, stored.Bytes
@@ -62,7 +66,7 @@ func (c *capacity) count(name edge.TopicName, meta *format.TopicMeta, sign int64
 
 // recount computes the totals after recovery, which changes topics without a commit.
 func (c *capacity) recount() {
-	for _, total := range []*atomic.Int64{&c.backlog, &c.queued, &c.entries, &c.bytes, &c.tables} {
+	for _, total := range []*atomic.Int64{&c.backlog, &c.queued, &c.entries, &c.bytes, &c.tables, &c.activeTopics} {
 		total.Store(0)
 	}
 	for _, t := range c.store.table.Topics {

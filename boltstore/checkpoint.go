@@ -5,6 +5,8 @@ import (
 	"maps"
 	"time"
 
+	"go.etcd.io/bbolt"
+
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/index"
@@ -27,7 +29,7 @@ import (
 const (
 	checkpointBytes    = 8 << 20 // journal bytes between checkpoints
 	checkpointInterval = time.Minute
-	topicsPerInterval  = 64       // for each such number of dirty topics, the two above are added again
+	topicsPerInterval  = 64       // each such number of dirty topics adds the two above again
 	minTopicFlush      = 64 << 10 // bytes up to which a flush also takes a topic's blocks from newer segments
 	maxDirtyTopics     = 4096     // dirty topics that trigger a checkpoint
 	checkpointMemory   = 1 << 20  // bytes of dirty state that force a checkpoint
@@ -141,7 +143,10 @@ func (cp *checkpointer) keepUp() {
 	rest := max(0, cp.flushDebt-2*cp.lastRecord)
 	for steps := 2 * cp.lastRecord / cp.flushBytes.Get(); cp.urgent(); steps-- {
 		before := cp.flushDebt
-		if !cp.step() || cp.flushDebt <= rest || cp.flushDebt == before && steps <= 1 {
+		if !cp.step() || cp.flushDebt <= rest {
+			return
+		}
+		if cp.flushDebt == before && steps <= 1 {
 			return
 		}
 	}
@@ -153,7 +158,8 @@ func (cp *checkpointer) step() (progressed bool) {
 		return false
 	}
 	// A flush must not take the space that garbage collection needs while that has work.
-	if r := &cp.store.reclaimer; cp.flushDue() && cp.dirtyMemory < checkpointMemory && r.urgent() && r.work() {
+	flushIsNext := cp.flushDue() && cp.dirtyMemory < checkpointMemory
+	if r := &cp.store.reclaimer; flushIsNext && r.urgent() && r.work() {
 		return true
 	}
 	if time.Now().Before(cp.retryAt) {
@@ -319,13 +325,7 @@ func (cp *checkpointer) checkpointStep() error {
 	batch := running.topics[:n]
 	last := n == len(running.topics)
 	cp.store.allocator.tryReserve(int64(n) * cursorBytes)
-	err := cp.store.committer.updateSkippingCorrupt(func(cb *commitBatch, at **index.Topic) error {
-		for _, *at = range batch {
-			if err := cb.checkpointTopic(*at); err != nil {
-				return err
-			}
-		}
-		*at = nil
+	err := cp.store.committer.updateTopics(batch, (*commitBatch).checkpointTopic, func(cb *commitBatch) error {
 		if cp.store.table.DirtyQuarantined() != nil {
 			running.upTo = cp.lsn // the next start must replay the later records
 		}
@@ -344,21 +344,17 @@ func (cp *checkpointer) checkpointStep() error {
 	running.topics = running.topics[n:]
 	if last {
 		cp.lsn, cp.running, cp.lastFlushTxID = running.upTo, nil, cp.store.committer.lastTxID
-		cp.store.committer.payload = nil // so that an idle store does not keep the memory of a burst
+		cp.store.committer.payload = nil // an idle store must not keep the memory of a burst
 	}
 	return nil
 }
 
-// checkpointTopic writes the metadata and the dirty state of t.
-func (cb *commitBatch) checkpointTopic(t *index.Topic) error {
-	if cb.store.table.Topics[t.Name] != t || t.QuarantineErr != nil {
-		return nil
-	}
-	td, err := cb.loadDelta(t)
-	if err == nil && cb.store.logs[t] == nil { // recount the cursors of a topic that is not open
+// checkpointTopic recounts the cursors of a topic that is not open. Loading td has written its dirty state.
+func (cb *commitBatch) checkpointTopic(td *topicDelta) error {
+	if cb.store.logs[td.topic] == nil {
 		td.marks, td.marksChanged = td.log.marks, true
 	}
-	return err
+	return nil
 }
 
 // writeDirtyState writes the closed ledgers, cursors and producer sequences of t that only the
@@ -383,7 +379,7 @@ func (cb *commitBatch) writeDirtyState(t *index.Topic) error {
 			return err
 		}
 	}
-	if err := cb.writeDirtyCursors(t, dirty); err != nil {
+	if err := writeDirtyCursors(b, t, dirty); err != nil {
 		return err
 	}
 	if cb.checkpointed == nil {
@@ -404,11 +400,10 @@ func (cb *commitBatch) writeDirtyState(t *index.Topic) error {
 	return nil
 }
 
-func (cb *commitBatch) writeDirtyCursors(t *index.Topic, dirty *index.DirtyState) error {
-	b, err := cb.bucket(t)
-	if err == nil { // reads the topic's page, so that corruption in it is attributed to t
-		_, err = format.EnsureBucket(b, format.BucketCursors)
-	}
+// writeDirtyCursors writes the dirty cursors of t to its bucket b.
+func writeDirtyCursors(b *bbolt.Bucket, t *index.Topic, dirty *index.DirtyState) error {
+	// This reads the topic's page, so that corruption in it is attributed to t.
+	_, err := format.EnsureBucket(b, format.BucketCursors)
 	if err != nil {
 		return err
 	}
@@ -458,9 +453,14 @@ func (cb *commitBatch) writeDirtyProducers(td *topicDelta, dirty *index.DirtySta
 	return nil
 }
 
+// coversJournal reports whether the main file has the state of every journal record.
+func (cp *checkpointer) coversJournal() bool {
+	return len(cp.store.table.Dirty) == 0 && cp.running == nil && cp.lsn+1 >= cp.store.table.Journal.NextLSN()
+}
+
 // checkpointReplayed runs checkpoints until they cover every journal record.
 func (cp *checkpointer) checkpointReplayed() error {
-	for len(cp.store.table.Dirty) > 0 || cp.running != nil || cp.lsn+1 < cp.store.table.Journal.NextLSN() {
+	for !cp.coversJournal() {
 		if err := cp.checkpointStep(); err != nil {
 			return err
 		}

@@ -107,7 +107,10 @@ func (c *committer) groupDelay() time.Duration {
 // commitNext commits the next batch and runs the background work that must keep up with it.
 func (c *committer) commitNext() {
 	if d := c.store.opts.CommitDelay; d > 0 {
-		c.waitCommitDelay(d)
+		select {
+		case <-time.After(d):
+		case <-c.store.closing.Done():
+		}
 	}
 	c.commitQueued()
 	if c.commitTrims() && c.favorsLatency() {
@@ -153,27 +156,13 @@ func (c *committer) commitOps(ops []operation, saves []dirtyCursor) (topics int)
 	return len(cb.deltas)
 }
 
-// waitCommitDelay waits for d or until the store is closing.
-func (c *committer) waitCommitDelay(d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-c.store.closing:
-	}
-}
-
 // idle waits for new work, a retry, a checkpoint, garbage collection or the commit that is due after
 // wait. A negative wait means that there is nothing to commit.
 func (c *committer) idle(wait time.Duration) {
-	if retry, ok := c.retryIn(); ok && (wait < 0 || retry < wait) {
-		wait = retry
-	}
-	if due := c.store.checkpointer.nextCheckpointIn(); due >= 0 && (wait < 0 || due < wait) {
-		wait = due
-	}
-	if due := c.store.reclaimer.nextPassIn(); due >= 0 && (wait < 0 || due < wait) {
-		wait = due
+	for _, due := range []time.Duration{c.retryIn(), c.store.checkpointer.nextCheckpointIn(), c.store.reclaimer.nextPassIn()} {
+		if due >= 0 && (wait < 0 || due < wait) {
+			wait = due
+		}
 	}
 	c.sleep(wait)
 }
@@ -222,7 +211,7 @@ func (c *committer) commit(tx *bbolt.Tx) error {
 		return commit()
 	})
 	if tx.DB() != nil {
-		err = joinRollback(err, tx) // a panic left it open
+		err = errors.Join(err, boltfile.CatchFaults(tx.Rollback)) // a panic left it open
 	}
 	if err == nil {
 		c.lastTxID = uint64(id)
@@ -252,10 +241,9 @@ const syncsPerCommit = 2
 // refers to a journal segment or a volume that the previous commit has made obsolete.
 func (c *committer) commitEmpty() error {
 	c.store.allocator.tryReserve(0)
-	err := c.update(func(cb *commitBatch) error {
-		cb.changed = true
+	err := c.write(func(tx *bbolt.Tx) error {
 		// The write gives the new state a root page of its own.
-		return format.PutNumber(cb.tx.Bucket(format.BucketMeta), format.KeyLease, c.store.ids.LeaseEnd)
+		return format.PutNumber(tx.Bucket(format.BucketMeta), format.KeyLease, c.store.ids.LeaseEnd)
 	})
 	if vfs.IsFull(err) {
 		return nil // the caller is about to free space
@@ -291,31 +279,23 @@ func (c *committer) markMetaSaved() {
 // update runs apply in a transaction that has no queued operations, and commits it if anything
 // changed.
 func (c *committer) update(apply func(cb *commitBatch) error) error {
-	cb := c.newBatch(nil, nil)
-	if err := cb.begin(); err != nil {
-		return err
-	}
-	err := boltfile.CatchTxFaults(cb.tx, func() error {
-		if err := apply(cb); err != nil {
-			return err
-		}
-		return cb.apply()
+	return c.newBatch(nil, nil).attempt(apply)
+}
+
+// write is like update for changes that bypass the state in memory. It always commits.
+func (c *committer) write(apply func(tx *bbolt.Tx) error) error {
+	return c.update(func(cb *commitBatch) error {
+		cb.changed = true
+		return apply(cb.tx)
 	})
-	if err != nil || !cb.changed {
-		return joinRollback(c.store.table.Retrier.Classify(err), cb.tx)
-	}
-	if err := c.commit(cb.tx); err != nil {
-		return err
-	}
-	cb.publish()
-	return nil
 }
 
 // ledgerBytes returns the size at which a ledger is closed: a quarter of each active topic's share
 // of the quota, up to Options.LedgerBytes. Acknowledged entries are trimmed by the ledger, so a ledger
 // must also be small relative to the headroom.
 func (c *committer) ledgerBytes() int64 {
-	limit := min(c.store.opts.LedgerBytes, c.store.opts.Quota/(4*max(1, c.store.activeTopics)), c.store.capacity.headroom()/8)
+	share := c.store.opts.Quota / max(1, c.store.capacity.activeTopics.Load())
+	limit := min(c.store.opts.LedgerBytes, share/4, c.store.capacity.headroom()/8)
 	return max(limit, minLedgerBytes)
 }
 

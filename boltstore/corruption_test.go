@@ -169,6 +169,7 @@ func verifyEntries(t testing.TB, s *Store, stored map[string][]edge.Entry) (foun
 // An invalid freelist makes bbolt panic on open, so a file with a persisted freelist is never
 // opened. That must not lose any messages.
 func TestCorruptMainFileIsRecovered(t *testing.T) {
+	t.Parallel()
 	o := spreadOptions(t)
 	stored := populate(t, o)
 	all := 3 * 41
@@ -252,6 +253,7 @@ func usedPages(b []byte) int {
 // Topics get new incarnation IDs if the recovered state may be older than the last confirmed
 // commit.
 func TestIncarnationsAreRenewedAfterCorruption(t *testing.T) {
+	t.Parallel()
 	o := spreadOptions(t)
 	populate(t, o)
 	s := mustOpen(t, o)
@@ -279,6 +281,7 @@ func TestIncarnationsAreRenewedAfterCorruption(t *testing.T) {
 // TestCorruptEntryIsSkipped flips a bit in one entry. That entry is reported as lost, and all
 // others are served.
 func TestCorruptEntryIsSkipped(t *testing.T) {
+	t.Parallel()
 	o := spreadOptions(t)
 	stored := populate(t, o)
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
@@ -308,6 +311,7 @@ func TestCorruptEntryIsSkipped(t *testing.T) {
 }
 
 func TestUnknownFormatIsRefusedUntouched(t *testing.T) {
+	t.Parallel()
 	o := spreadOptions(t)
 	populate(t, o)
 	stored := func(n int64) []byte {
@@ -332,34 +336,38 @@ func TestUnknownFormatIsRefusedUntouched(t *testing.T) {
 	wantFormatError(t, o)
 }
 
-// Builds of format 5 take the metadata of a topic with a suspended cursor for damage, and would repair it.
-func TestIDFileRecordsAFormatThatEarlierBuildsRefuse(t *testing.T) {
-	o := spreadOptions(t)
-	populate(t, o)
-	ids, err := os.ReadFile(filepath.Join(o.Path, identity.FileName))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got := binary.LittleEndian.Uint32(ids[boltfile.PageSize+4:]); got <= 5 {
-		t.Errorf("the ID file records format %d", got)
+// The ID file alone must make a build refuse a newer directory, because the main file keeps the format that created it.
+func TestNewerFormatInTheIDFileIsRefusedUntouched(t *testing.T) {
+	t.Parallel()
+	for slot := range 2 {
+		o := testOptions(t)
+		populate(t, o)
+		edit(t, filepath.Join(o.Path, identity.FileName), func(b []byte) []byte {
+			head := b[slot*boltfile.PageSize:][:32]
+			if got := binary.LittleEndian.Uint32(head[4:]); got != format.Version {
+				t.Errorf("the ID file records format %d, want %d", got, format.Version)
+			}
+			binary.LittleEndian.PutUint32(head[4:], format.Version+1)
+			format.AppendCRC(head) // it writes into b
+			return b
+		})
+		wantFormatError(t, o)
 	}
 }
 
 func wantFormatError(t *testing.T, o Options) {
 	t.Helper()
-	before, err := os.ReadFile(mainPath(t, o.Path))
-	if err != nil {
-		t.Fatal(err)
-	}
+	before := dirSnapshot(t, o.Path)
 	if _, err := Open(o); !errors.Is(err, ErrFormat) {
 		t.Fatalf("Open() = %v, want ErrFormat", err)
 	}
-	if after, err := os.ReadFile(mainPath(t, o.Path)); err != nil || !bytes.Equal(before, after) {
-		t.Fatalf("the main file was modified (%v)", err)
+	if !maps.Equal(before, dirSnapshot(t, o.Path)) {
+		t.Fatal("the directory was modified")
 	}
 }
 
 func TestDirectoryIsLockedWhileOpen(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	if _, err := Open(o); !errors.Is(err, ErrLocked) {
@@ -373,6 +381,7 @@ func TestDirectoryIsLockedWhileOpen(t *testing.T) {
 
 // TestLedgerIDsAreNotReusedAfterFileLoss destroys each copy of the ledger ID lease in turn.
 func TestLedgerIDsAreNotReusedAfterFileLoss(t *testing.T) {
+	t.Parallel()
 	for name, lose := range map[string]func(dir string) error{
 		"main file": func(dir string) error { return os.Remove(filepath.Join(dir, format.FileName(1))) },
 		"ID file":   func(dir string) error { return os.Remove(filepath.Join(dir, identity.FileName)) },
@@ -414,6 +423,7 @@ func TestLedgerIDsAreNotReusedAfterFileLoss(t *testing.T) {
 // TestOlderFormatIsRefusedUntouched opens directories as format 3 left them. The ID file alone
 // must be enough, because a start would otherwise replace a corrupt main file.
 func TestOlderFormatIsRefusedUntouched(t *testing.T) {
+	t.Parallel()
 	for _, state := range []string{"intact", "corrupt main file", "empty ID file"} {
 		t.Run(state, func(t *testing.T) {
 			o := testOptions(t)
@@ -488,6 +498,7 @@ func topicBuckets(tx *bbolt.Tx) (list []*bbolt.Bucket) {
 // TestMisplacedValuesAreRejected copies valid values of one topic into the bucket of another, as
 // happens when a disk returns a stale page. They must not be served.
 func TestMisplacedValuesAreRejected(t *testing.T) {
+	t.Parallel()
 	o := spreadOptions(t)
 	populate(t, o)
 	s := mustOpen(t, o)
@@ -543,6 +554,7 @@ func TestMisplacedValuesAreRejected(t *testing.T) {
 // A value in place of a topic's cursors bucket affects only that topic and does not prevent the
 // start.
 func TestValueInPlaceOfABucketIsRepaired(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	o.JournalBytes = 4 << 20
 	s := mustOpen(t, o)
@@ -568,6 +580,7 @@ func TestValueInPlaceOfABucketIsRepaired(t *testing.T) {
 
 // A volume that is missing from the volume list is kept while a topic refers to it.
 func TestUnlistedVolumeIsKept(t *testing.T) {
+	t.Parallel()
 	small := newSmallStore(t)
 	o := small.o
 	o.Path = t.TempDir()
@@ -589,6 +602,7 @@ func TestUnlistedVolumeIsKept(t *testing.T) {
 // The key of a volume's metadata has no checksum. Under another number, the volume would appear to
 // be unused, or would take the place of the main file.
 func TestVolumeUnderACorruptKeyIsKept(t *testing.T) {
+	t.Parallel()
 	small := newSmallStore(t)
 	for _, wrong := range []uint64{0, 2, 9} {
 		o := small.o
@@ -611,6 +625,7 @@ func TestVolumeUnderACorruptKeyIsKept(t *testing.T) {
 
 // A corrupt key in the list of buckets to purge must not delete the topic or ledger that it names.
 func TestCorruptDeletionRecordDeletesNothing(t *testing.T) {
+	t.Parallel()
 	topic, other := format.NumberKey(1), format.NumberKey(9)
 	for name, record := range map[string]struct{ key, value []byte }{
 		"topic":  {topic, other},
@@ -633,6 +648,7 @@ func TestCorruptDeletionRecordDeletesNothing(t *testing.T) {
 
 // A corrupt record of a topic's deletion leaves a bucket without metadata, which looks like a lost topic.
 func TestLostTopicIsReportedOnce(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one")
@@ -654,6 +670,7 @@ func TestLostTopicIsReportedOnce(t *testing.T) {
 // The free pages of a damaged main file hold deleted topics. One of them had the name and the number of a
 // topic that exists now.
 func TestRecoveryDoesNotReviveDeletedTopics(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	for _, name := range []string{"again", "gone"} {
@@ -696,6 +713,7 @@ func TestRecoveryDoesNotReviveDeletedTopics(t *testing.T) {
 
 // A crash at any commit of the recovery, or right after the main file was set aside, must not cost entries.
 func TestInterruptedRecoveryOfTheMainFileResumes(t *testing.T) {
+	t.Parallel()
 	clean := spreadOptions(t)
 	stored := populate(t, clean)
 	for name, damage := range map[string]func(b []byte) []byte{
@@ -724,6 +742,7 @@ func TestInterruptedRecoveryOfTheMainFileResumes(t *testing.T) {
 
 // A corrupt key in the list of buckets to purge must not keep a topic from being rebuilt.
 func TestCorruptDeletionRecordDoesNotPreventRebuild(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one")
@@ -737,6 +756,7 @@ func TestCorruptDeletionRecordDoesNotPreventRebuild(t *testing.T) {
 
 // A salvaged file is a volume whose name cannot be derived from its number.
 func TestSetAsideVolumeWithCorruptMetadataIsFound(t *testing.T) {
+	t.Parallel()
 	const name = "wayside-000001.damaged-20260101T000000.db"
 	for _, damaged := range []string{"key", "value"} {
 		t.Run(damaged, func(t *testing.T) {
@@ -764,6 +784,7 @@ func TestSetAsideVolumeWithCorruptMetadataIsFound(t *testing.T) {
 
 // Missing topic metadata is reported, and the topic's number is not reused.
 func TestMissingTopicMetaIsReported(t *testing.T) {
+	t.Parallel()
 	o := spreadOptions(t)
 	populate(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(3)) })
@@ -776,6 +797,7 @@ func TestMissingTopicMetaIsReported(t *testing.T) {
 
 // A stale page can leave buckets where the topic metadata and its copy belong.
 func TestBucketsInPlaceOfTopicMetadataAreReplaced(t *testing.T) {
+	t.Parallel()
 	o := spreadOptions(t)
 	stored := populate(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error {

@@ -10,6 +10,8 @@ import (
 	"os"
 	"slices"
 
+	"go.etcd.io/bbolt"
+
 	"wayside/boltstore/fsck"
 	"wayside/boltstore/internal/backup"
 	"wayside/boltstore/internal/format"
@@ -123,7 +125,8 @@ func (r *reclaimer) defragment(ctx context.Context, progress backup.Progress) er
 			if more, err = r.advance(pass); err != nil {
 				return err
 			}
-			if moved = pass.relocation != nil; moved && progress != nil {
+			moved = pass.relocation != nil
+			if moved && progress != nil {
 				left := r.bytesToRelocate(pass, stepped)
 				total, stepped = max(total, left), stepped+int64(r.stepBytes.Get())
 				progress(total-left, total)
@@ -174,10 +177,11 @@ func (r *reclaimer) checkRoom(ctx context.Context) error {
 		return err
 	}
 	s, sp := r.store, r.store.allocator.space
-	var taken, need int64                                 // of the disk's free space
-	slack := sp.available() - sp.reserve - 2*maxStepBytes // of the main file
+	var taken, need int64                                 // bytes of the disk's free space
+	slack := sp.available() - sp.reserve - 2*maxStepBytes // unused bytes in the main file
 	write := func(bytes int64) {
-		if slack -= bytes + bytes/8; bytes > 0 && slack < 0 {
+		slack -= bytes + bytes/8
+		if bytes > 0 && slack < 0 {
 			taken, slack = taken-slack, 0
 		}
 		need = max(need, taken)
@@ -242,8 +246,10 @@ func (cp *checkpointer) removeJournal() error {
 		return err
 	}
 	cp.lsn = 0
-	return cp.store.committer.update(func(cb *commitBatch) error {
-		cb.changed = true
-		return format.DeleteKey(cb.tx.Bucket(format.BucketMeta), format.KeyCheckpoint)
-	})
+	return cp.store.committer.write(deleteCheckpoint)
+}
+
+// deleteCheckpoint makes the next start replay the whole journal.
+func deleteCheckpoint(tx *bbolt.Tx) error {
+	return format.DeleteKey(tx.Bucket(format.BucketMeta), format.KeyCheckpoint)
 }

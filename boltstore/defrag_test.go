@@ -91,6 +91,7 @@ func verifyKept(t testing.TB, s *Store, kept []edge.Entry, wanted map[edge.Posit
 }
 
 func TestDefragmentFreesSpace(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("slow: compacts every store layout four times")
 	}
@@ -132,6 +133,7 @@ func TestDefragmentFreesSpace(t *testing.T) {
 }
 
 func TestRelocationSurvivesRotation(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	o.LedgerBytes = 8 << 20
 	kept, wanted := populateSparse(t, o, 12<<20)
@@ -170,6 +172,7 @@ func (c *cancelAfter) Err() error {
 
 // An interruption at any step loses nothing, and a later call finishes the work.
 func TestDefragmentCanBeInterrupted(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	o.VolumeBytes = 1 << 20
 	kept, wanted := populateSparse(t, o, 4<<20)
@@ -197,6 +200,7 @@ func TestDefragmentCanBeInterrupted(t *testing.T) {
 }
 
 func TestDefragmentRefusesLockedOrCorruptStore(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	populate(t, o)
 	s := mustOpen(t, o)
@@ -220,6 +224,7 @@ func TestDefragmentRefusesLockedOrCorruptStore(t *testing.T) {
 }
 
 func TestRepair(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	stored := populate(t, o)
 	before := dirSnapshot(t, o.Path)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/index"
 	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
@@ -62,13 +61,13 @@ func (c *committer) failUntilRestart(err error) error {
 	return err
 }
 
-// retryIn returns the time until the next repair attempt, or false if none is scheduled.
-func (c *committer) retryIn() (time.Duration, bool) {
+// retryIn returns the time until the next repair attempt. It is negative if none is scheduled.
+func (c *committer) retryIn() time.Duration {
 	f := c.failing.Load()
 	if f == nil || c.fatal {
-		return 0, false
+		return -1
 	}
-	return max(0, time.Until(f.next)), true
+	return max(0, time.Until(f.next))
 }
 
 // repairIfDue attempts a repair if the backoff has expired, and reports whether it succeeded.
@@ -113,11 +112,6 @@ func (c *committer) repair() error {
 	return nil
 }
 
-// joinRollback rolls tx back and joins any error with err.
-func joinRollback(err error, tx interface{ Rollback() error }) error {
-	return errors.Join(err, boltfile.CatchFaults(tx.Rollback))
-}
-
 // forgetTopic drops the journal state of a deleted topic. The caller holds the table's mutex.
 func (c *committer) forgetTopic(t *index.Topic) {
 	delete(c.store.table.Dirty, t)
@@ -128,19 +122,39 @@ func (c *committer) forgetTopic(t *index.Topic) {
 	}
 }
 
-// updateSkippingCorrupt is like update for a transaction on several topics. apply must set *at to
-// the topic that it is working on. If that topic is corrupt, it is quarantined and the transaction
-// is retried.
-func (c *committer) updateSkippingCorrupt(apply func(cb *commitBatch, at **index.Topic) error) error {
-	for {
-		var at *index.Topic
-		err := c.update(func(cb *commitBatch) error { return apply(cb, &at) })
-		if at == nil || !errors.Is(err, edge.ErrCorrupt) {
-			return err
+// updateTopics is like update for a transaction on several topics. It calls apply for each one that is neither deleted
+// nor quarantined, and then finish, unless that is nil. If a topic is corrupt, it is quarantined and the transaction is
+// retried.
+func (c *committer) updateTopics(topics []*index.Topic, apply topicUpdate, finish func(cb *commitBatch) error) error {
+	var at *index.Topic
+	err := c.update(func(cb *commitBatch) error {
+		for _, at = range topics {
+			if c.store.table.Topics[at.Name] != at || at.QuarantineErr != nil {
+				continue
+			}
+			td, err := cb.loadDelta(at)
+			if err == nil {
+				err = apply(cb, td)
+			}
+			if err != nil {
+				return err
+			}
 		}
-		c.quarantine(at, err)
+		at = nil
+		if finish == nil {
+			return nil
+		}
+		return finish(cb)
+	})
+	if at == nil || !errors.Is(err, edge.ErrCorrupt) {
+		return err
 	}
+	c.quarantine(at, err)
+	return c.updateTopics(topics, apply, finish)
 }
+
+// topicUpdate changes one topic, whose state is td, in the transaction of cb.
+type topicUpdate func(cb *commitBatch, td *topicDelta) error
 
 // quarantine makes a topic with corrupt pages reject changes until the next start has repaired the
 // file. Its entries and cursors stay in the journal and remain readable.

@@ -99,18 +99,13 @@ func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
 		return err
 	}
 	began := time.Now()
-	err := cp.store.committer.updateSkippingCorrupt(func(cb *commitBatch, at **index.Topic) error {
-		for i := range flushes {
-			if *at = flushes[i].topic; (*at).QuarantineErr != nil {
-				continue
-			}
-			if err := cb.flushBlocks(&flushes[i]); err != nil {
-				return err
-			}
-		}
-		*at = nil
-		return nil
-	})
+	topics := make([]*index.Topic, len(flushes))
+	for i := range flushes {
+		topics[i] = flushes[i].topic
+	}
+	err := cp.store.committer.updateTopics(topics, func(cb *commitBatch, td *topicDelta) error {
+		return cb.flushBlocks(td, &flushes[slices.Index(topics, td.topic)])
+	}, nil)
 	if err != nil {
 		return fmt.Errorf("flush journal: %w", err)
 	}
@@ -125,7 +120,8 @@ func (cp *checkpointer) writeFlushes(flushes []flush, bytes int) error {
 // resetFlushBuf empties flushBuf for the next transaction, and replaces it if it has grown for a
 // large message.
 func (cp *checkpointer) resetFlushBuf() {
-	if cp.flushBuf = cp.flushBuf[:0]; cap(cp.flushBuf) == 0 || cap(cp.flushBuf) > 2*cp.store.opts.BatchBytes {
+	cp.flushBuf = cp.flushBuf[:0]
+	if cap(cp.flushBuf) == 0 || cap(cp.flushBuf) > 2*cp.store.opts.BatchBytes {
 		cp.flushBuf = make([]byte, 0, maxStepBytes+maxStepBytes/8)
 	}
 }
@@ -216,26 +212,23 @@ func (cp *checkpointer) readBlocks(t *index.Topic, maxBytes int, wanted func(*fl
 			return m.add(&opened)
 		})
 		if errors.Is(err, edge.ErrCorrupt) {
-			cp.store.logger().Error("journal entries are damaged and lost", "topic", t.Name.String(), "entry", edge.Position{Ledger: ref.Ledger, Entry: ref.First}.String(), "count", ref.Count)
+			cp.store.logger().Error("journal entries are damaged and lost", "topic", t.Name.String(),
+				"entry", edge.Position{Ledger: ref.Ledger, Entry: ref.First}.String(), "count", ref.Count)
 			continue
 		}
 		if err != nil {
 			return f, err
 		}
 	}
-	f.blocks = m.finish()
+	m.flush()
+	f.blocks = m.out
 	return f, nil
 }
 
 // flushBlocks writes the blocks of f to the transaction. A ledger that had no file is assigned to
 // the main file.
-func (cb *commitBatch) flushBlocks(f *flush) error {
-	t, main := f.topic, cb.store.main.Number
-	td, err := cb.loadDelta(t)
-	if err != nil {
-		return err
-	}
-	b, err := cb.bucket(t)
+func (cb *commitBatch) flushBlocks(td *topicDelta, f *flush) error {
+	b, err := cb.bucket(f.topic)
 	if err != nil {
 		return err
 	}
@@ -244,7 +237,7 @@ func (cb *commitBatch) flushBlocks(f *flush) error {
 		if err := format.PutBlocks(b, block.ledger, []format.RawBlock{block.RawBlock}); err != nil {
 			return err
 		}
-		if err := cb.assignFile(td, b, block.ledger, main); err != nil {
+		if err := cb.assignFile(td, b, block.ledger, cb.store.main.Number); err != nil {
 			return err
 		}
 	}
@@ -333,23 +326,8 @@ func (cp *checkpointer) flushPartialStep() (bool, error) {
 // rollLedgers closes the topics' open ledgers in one transaction, unless they are empty.
 func (cp *checkpointer) rollLedgers(batch []*index.Topic) error {
 	cp.store.allocator.tryReserve(int64(len(batch)) * cursorBytes)
-	return cp.store.committer.updateSkippingCorrupt(func(cb *commitBatch, at **index.Topic) error {
-		for _, t := range batch {
-			if cp.store.table.Topics[t.Name] != t || t.QuarantineErr != nil || t.Meta.Open.Info.Entries() == 0 {
-				continue
-			}
-			*at = t
-			td, err := cb.loadDelta(t)
-			if err == nil {
-				err = cb.roll(td)
-			}
-			if err != nil {
-				return err
-			}
-		}
-		*at = nil
-		return nil
-	})
+	batch = slices.DeleteFunc(slices.Clone(batch), func(t *index.Topic) bool { return t.Meta.Open.Info.Entries() == 0 })
+	return cp.store.committer.updateTopics(batch, (*commitBatch).roll, nil)
 }
 
 // flushLedgers flushes one step of the topics' oldest ledgers in the journal.
@@ -382,7 +360,7 @@ func (cp *checkpointer) flushAll() error {
 // contents. The next start then does not encounter corruption in them again.
 func (cp *checkpointer) releaseFlushed() error {
 	list := cp.store.table.Journal.Segments()
-	if len(list) == 0 || len(cp.store.table.Dirty) > 0 || cp.running != nil || cp.lsn+1 < cp.store.table.Journal.NextLSN() || cp.store.committer.failure() != nil {
+	if len(list) == 0 || !cp.coversJournal() || cp.store.committer.failure() != nil {
 		return nil
 	}
 	if err := cp.store.committer.commitEmpty(); err != nil {
@@ -404,23 +382,14 @@ type blockMerger struct {
 }
 
 func (m *blockMerger) add(blk *format.Block) error {
-	walk := blk.FramesFrom(blk.FirstEntry)
-	for walk.More() {
-		f, ok := walk.ReadFrame()
-		if !ok {
-			continue
-		}
-		e, err := blk.Decode(f)
-		if err != nil {
-			continue
-		}
-		if n := len(m.entries); n > 0 && (m.entries[n-1].Position.Next() != e.Position || m.entries[n-1].LastIndex()+1 != e.Index || m.bytes >= maxMergedBlock) {
+	return blk.EachEntry(wholeLedger(blk.Ledger), func(e *edge.Entry) error {
+		if n := len(m.entries); n > 0 && (!format.Follows(&m.entries[n-1], e) || m.bytes >= maxMergedBlock) {
 			m.flush()
 		}
-		m.entries = append(m.entries, e)
+		m.entries = append(m.entries, *e)
 		m.bytes += len(e.Data) + frameOverhead
-	}
-	return nil
+		return nil
+	})
 }
 
 // copy adds a copy of a block without decoding it. Corruption is preserved for readers to detect.
@@ -471,9 +440,4 @@ func (m *blockMerger) flush() {
 	value = value[start:len(value):len(value)]
 	m.out = append(m.out, flushedBlock{first.Position.Ledger, format.RawBlock{FirstEntry: first.Position.Entry, Value: value}})
 	m.entries, m.bytes = m.entries[:0], 0
-}
-
-func (m *blockMerger) finish() []flushedBlock {
-	m.flush()
-	return m.out
 }

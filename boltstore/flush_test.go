@@ -182,7 +182,7 @@ func TestDeletedTopicNumbersAreNotReused(t *testing.T) {
 		if _, err := format.MakeTopicBucket(tx, dead); err != nil {
 			return err
 		}
-		return tx.Bucket(format.BucketDeleted).Put(format.NumberKey(dead), []byte{})
+		return tx.Bucket(format.BucketDeleted).Put(format.NumberKey(dead), format.NumberKey(dead))
 	})
 	if err := errors.Join(err, db.Close()); err != nil {
 		t.Fatal(err)

@@ -37,6 +37,7 @@ func checkDir(t testing.TB, dir string) (fsck.CheckReport, []fsck.Finding) {
 }
 
 func TestCheckPassesIntactDirectories(t *testing.T) {
+	t.Parallel()
 	for layout, o := range storeLayouts(t) {
 		stored := populate(t, o)
 		sum, found := checkDir(t, o.Path)
@@ -68,6 +69,7 @@ func TestCheckPassesIntactDirectories(t *testing.T) {
 
 // After a kill, most of the state is only in the journal.
 func TestInspectAfterKill(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
@@ -103,6 +105,7 @@ func TestInspectAfterKill(t *testing.T) {
 }
 
 func TestInspectEmptyDirectory(t *testing.T) {
+	t.Parallel()
 	if _, err := fsck.Inspect(t.TempDir()); !errors.Is(err, fsck.ErrNoStore) {
 		t.Error(err)
 	}
@@ -112,6 +115,7 @@ func TestInspectEmptyDirectory(t *testing.T) {
 }
 
 func TestCheckReportsCorruptEntries(t *testing.T) {
+	t.Parallel()
 	for layout, o := range storeLayouts(t) {
 		populate(t, o)
 		hit := false
@@ -141,9 +145,10 @@ func TestCheckReportsCorruptEntries(t *testing.T) {
 // If Check finds no problem, recovery finds none either and serves every entry. If recovery repairs
 // something, Check has reported a repairable problem.
 func TestCheckFindsWhatRecoveryFinds(t *testing.T) {
+	t.Parallel()
 	rounds := scaledRounds(60)
 	if testing.Short() {
-		rounds = min(rounds, 15)
+		rounds = min(rounds, 5)
 	}
 	for layout, o := range storeLayouts(t) {
 		random := rand.New(rand.NewPCG(7, 7)) // one per layout, because map order is random

@@ -61,7 +61,7 @@ type reclaimer struct {
 	lastCommits   int64     // the same for Store.commits
 	wastedAt      time.Time // when a relocation last took about as much space as it freed
 	backoff       time.Duration
-	stepBytes     vfs.StepSize // of a relocation
+	stepBytes     vfs.StepSize // the bytes that a step of a relocation copies
 }
 
 // spaceIsShort reports whether a garbage collection pass is needed.
@@ -88,7 +88,8 @@ func (r *reclaimer) maxLive() float64 {
 // changed since the last one. A full store gets no commits, so its passes are always repeated.
 func (r *reclaimer) nextPassIn() time.Duration {
 	unchanged := r.store.commits.Load() == r.lastCommits && !r.store.capacity.full()
-	if unchanged || !r.spaceIsShort() || r.purging || r.store.committer.failure() != nil {
+	blocked := r.purging || r.store.committer.failure() != nil
+	if unchanged || blocked || !r.spaceIsShort() {
 		return -1
 	}
 	return max(0, time.Until(r.nextPass))
@@ -251,10 +252,7 @@ func (pass *gcPass) worthRelocating(number uint64, live, size int64) bool {
 // ledgersAndCursors reads a topic's closed ledgers and, unless it retains acknowledged entries, its
 // cursors.
 func (r *reclaimer) ledgersAndCursors(t *index.Topic) (ledgers []format.LedgerMeta, states []edge.CursorState, err error) {
-	err = r.store.table.ViewTopic(t, func(b *bbolt.Bucket) error {
-		ledgers, _, err = format.ReadLedgers(b, t.Number)
-		return err
-	})
+	ledgers, err = r.store.table.StoredLedgers(t)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -273,12 +271,12 @@ func (r *reclaimer) ledgersAndCursors(t *index.Topic) (ledgers []format.LedgerMe
 // relocation is the state of moving a volume's live blocks to the main file.
 type relocation struct {
 	volume    uint64
-	size      int64 // of the volume
+	size      int64 // the size of the volume
 	cost      int64 // the space that the copies have taken so far
 	topic     *index.Topic
 	ledger    int64 // current ledger, 0 for none
 	nextEntry int64 // entries before it have been copied
-	lastEntry int64 // of the current ledger
+	lastEntry int64 // the last entry of the current ledger
 	target    uint64
 	live      *gcplan.LiveSet
 	dead      format.Amount // acknowledged blocks before nextEntry, which were not copied
@@ -292,7 +290,8 @@ func (r *reclaimer) relocateStep(pass *gcPass) (more bool, err error) {
 			return true, r.relocateBlocks(rel)
 		}
 		if rel.topic == nil {
-			if rel.topic = r.nextTopic(pass); rel.topic == nil {
+			rel.topic = r.nextTopic(pass)
+			if rel.topic == nil {
 				if r.store.volumes[rel.volume] != nil {
 					r.unrelocatable[rel.volume] = true // its ledger count is wrong, so it cannot be deleted
 				}
@@ -469,7 +468,8 @@ func (r *reclaimer) deleteDeadStep(pass *gcPass) (more bool, err error) {
 			continue
 		}
 		found, err := r.deleteDeadBlocks(t)
-		if pass.freed = pass.freed || found; found || err != nil {
+		pass.freed = pass.freed || found
+		if found || err != nil {
 			return true, err
 		}
 	}

@@ -36,7 +36,8 @@ func (c *groupCommitDelay) onCommit(answered, queued int, began, ended time.Time
 	c.answered, c.expected = answered, answered+queued
 	delay := max(c.commitTime/2, min(time.Duration(c.expected)*delayPerAppend, maxDelay))
 	c.until = ended.Add(delay)
-	if c.skip = max(c.skip-1, 0); c.skip > 0 || delay < minDelay {
+	c.skip = max(c.skip-1, 0)
+	if c.skip > 0 || delay < minDelay {
 		c.expected = 0
 	}
 }

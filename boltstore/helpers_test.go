@@ -234,6 +234,21 @@ func onCommitter(s *Store, fn func() error) error {
 	return await(func(done func(error)) { s.Pulse(func(error) { done(fn()) }) })
 }
 
+// fewerIfShort returns n, or a quarter of it with -short.
+func fewerIfShort(n int) int {
+	if testing.Short() {
+		return n / 4
+	}
+	return n
+}
+
+func boolToInt(b bool) int64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
 func envNumber(name string, fallback int) int {
 	if n, err := strconv.Atoi(os.Getenv(name)); err == nil {
 		return n

@@ -7,6 +7,7 @@ import (
 	"wayside/boltstore/internal/index"
 	"wayside/boltstore/internal/journal"
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // payloadHeaderSize is the space before a record's changes: the frame header and the time.
@@ -25,9 +26,12 @@ func isJournaled(op operation) bool {
 func (cb *commitBatch) beginPayload() {
 	// The sizes exclude the change headers. Without spare room for those, append would copy the
 	// payload.
-	cb.store.committer.resetPayload(cb.appendBytes + cb.appendBytes/64 + cb.otherBytes + payloadHeaderSize + journal.Padding)
-	b := append(cb.store.committer.payload[:0], make([]byte, journal.FrameHeaderSize)...)
-	cb.store.committer.payload = format.AppendRecordTime(b, cb.now)
+	c, size := &cb.store.committer, cb.appendBytes+cb.appendBytes/64+cb.otherBytes+payloadHeaderSize+journal.Padding
+	if size > cap(c.payload) {
+		memory.MakeRoom(size)
+		c.payload = make([]byte, 0, size)
+	}
+	c.payload = format.AppendRecordTime(c.payload[:journal.FrameHeaderSize], cb.now) // the journal fills in the header
 }
 
 // appendChange appends a change to the journal record. body appends the change's body.
@@ -57,20 +61,30 @@ func (cb *commitBatch) writeJournal() error {
 		return nil
 	}
 	cb.journalTopicHeaders()
-	at, lsn, err := s.table.Journal.Append(s.committer.payload)
+	at, err := s.committer.appendRecord()
 	if err != nil {
-		if s.table.Journal.Failed() != nil {
-			s.committer.setFailure(err)
-		}
 		return err
 	}
 	s.commits.Add(1)
-	s.syncs.Add(1)
-	s.checkpointer.onJournalAppend(at, lsn, len(s.committer.payload))
 	s.committer.addLoad(cb.appendBytes)
 	cb.setJournalOffset(at)
 	cb.publish()
 	return nil
+}
+
+// appendRecord makes the current journal record durable and returns its location.
+func (c *committer) appendRecord() (journal.Offset, error) {
+	at, lsn, err := c.store.table.Journal.Append(c.payload)
+	if err != nil {
+		if c.store.table.Journal.Failed() != nil {
+			c.setFailure(err)
+		}
+		return at, err
+	}
+	c.store.syncs.Add(1)
+	c.store.checkpointer.onJournalAppend(at, lsn, len(c.payload))
+	c.lastSegment = at.Segment
+	return at, nil
 }
 
 // journalBlocks encodes a topic's pending appends into the journal record.
@@ -83,7 +97,8 @@ func (cb *commitBatch) journalBlocks(td *topicDelta) {
 		cb.appendChange(format.ChangeBlock, td, func(b []byte) []byte {
 			b = format.AppendBlockPrefix(b, first, len(ops), func(i int) byte { return flagsOf(ops[i]) })
 			at = len(b)
-			return format.AppendBlock(b, td.topic.Number, first, in, len(ops), func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].msg.Meta, ops[i].msg.Data })
+			entry := func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].msg.Meta, ops[i].msg.Data }
+			return format.AppendBlock(b, td.topic.Number, first, in, len(ops), entry)
 		})
 		td.journalRefs = append(td.journalRefs, index.JournalRef{
 			Ledger: first.Ledger, First: first.Entry, Count: int32(len(ops)),
@@ -165,7 +180,6 @@ const largeCursorBytes = 64 << 10
 
 // setJournalOffset completes the batch's block references with the location of its record.
 func (cb *commitBatch) setJournalOffset(at journal.Offset) {
-	cb.store.committer.lastSegment = at.Segment
 	for _, td := range cb.deltas {
 		if td.hasHeader {
 			td.topic.HeaderSegment = at.Segment
@@ -195,10 +209,8 @@ func (cb *commitBatch) applyToDirty(td *topicDelta) {
 		update(dirty)
 	}
 	uptime := s.uptime()
-	for _, ops := range td.sequenced { // excludes appends that precede a drop of their producer
-		for _, op := range ops {
-			dirty.AdvanceProducer(&op.msg.Meta, op.msg.Generated, uptime)
-		}
+	for _, op := range td.sequenced { // it excludes appends that precede a drop of their producer
+		dirty.AdvanceProducer(&op.msg.Meta, op.msg.Generated, uptime)
 	}
 }
 
@@ -254,15 +266,7 @@ func (cb *commitBatch) journalDeletions() {
 			cb.appendChange(format.ChangeDeleteTopic, td, func(b []byte) []byte { return b })
 		}
 	}
-	at, lsn, err := s.table.Journal.Append(s.committer.payload)
-	if err != nil {
+	if _, err := s.committer.appendRecord(); err != nil {
 		s.logger().Warn("failed to journal a topic deletion; the topic may reappear if the main file is lost", "err", err)
-		if s.table.Journal.Failed() != nil {
-			s.committer.setFailure(err)
-		}
-		return
 	}
-	s.syncs.Add(1)
-	s.checkpointer.onJournalAppend(at, lsn, len(s.committer.payload))
-	s.committer.lastSegment = at.Segment
 }

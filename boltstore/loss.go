@@ -58,9 +58,6 @@ func (t *lossTable) addUncounted() {
 func (t *lossTable) addMetadata(what string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.metadata == nil {
-		t.metadata = map[string]bool{}
-	}
 	if len(t.metadata) < maxLostMetadata {
 		t.metadata[what] = true
 	}
@@ -79,9 +76,6 @@ func (t *lossTable) covers(id ledgerID, r edge.Range) bool {
 func (t *lossTable) put(id ledgerID, l ledgerLoss) (grown bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.ledgers == nil {
-		t.ledgers = map[ledgerID]*ledgerLoss{}
-	}
 	var old format.Amount
 	if before := t.ledgers[id]; before != nil {
 		old, l.earlier = before.lost, before.earlier
@@ -152,7 +146,8 @@ func (l *topicLog) audit(id int64) error {
 		var reclaimed format.Amount
 		if err == nil && len(loss.missing) > 0 {
 			err = s.table.ViewTopic(l.Topic, func(b *bbolt.Bucket) error {
-				reclaimed, loss.earlier = format.GetAmount(b, l.Topic.Number, format.ReclaimedKey(id)), format.GetAmount(b, l.Topic.Number, format.LostKey(id))
+				reclaimed = format.GetAmount(b, l.Topic.Number, format.ReclaimedKey(id))
+				loss.earlier = format.GetAmount(b, l.Topic.Number, format.LostKey(id))
 				return nil
 			})
 		}
@@ -168,7 +163,7 @@ func (l *topicLog) audit(id int64) error {
 		}
 		loss.lost = loss.lost.Minus(reclaimed)
 		if s.loss.put(ledgerID{l.Topic.Number, id}, *loss) {
-			s.queue.put(&lossOp{l.Topic, id, loss.lost})
+			s.queue.put(&lossOp{topic: l.Topic, id: id, lost: loss.lost})
 			s.logger().Error("stored messages are damaged and lost", "topic", l.Topic.Name.String(), "ledger", id,
 				"messages", loss.lost.Messages, "entries", loss.lost.Entries)
 		}
@@ -188,16 +183,13 @@ func (l *topicLog) stale() bool {
 // lossOp stores how much of a ledger has been reported as lost. If it fails, the next run
 // reports the loss again.
 type lossOp struct {
+	baseOp
 	topic *index.Topic
 	id    int64
 	lost  format.Amount
 }
 
-func (op *lossOp) log() *topicLog { return nil }
-
 func (op *lossOp) size() int { return boltfile.PageSize }
-
-func (op *lossOp) finish(error) {}
 
 func (op *lossOp) prepare(cb *commitBatch) error {
 	cb.needsCommit = true

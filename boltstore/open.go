@@ -18,6 +18,7 @@ import (
 	"wayside/boltstore/internal/journal"
 	"wayside/boltstore/internal/vfs"
 	"wayside/boltstore/internal/volume"
+	"wayside/edge"
 )
 
 // Open opens the store in o.Path, creating the directory if necessary. It returns [ErrLocked] if
@@ -133,7 +134,8 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err err
 			rc.metadataLost = true // the lost commit may have created a topic
 		}
 		if number < rc.store.ids.MainFile {
-			rc.store.addRecoveryNote(fmt.Sprintf("%s is missing or unusable; using the older %s", format.FileName(rc.store.ids.MainFile), format.FileName(number)))
+			rc.store.addRecoveryNote(fmt.Sprintf("%s is missing or unusable; using the older %s",
+				format.FileName(rc.store.ids.MainFile), format.FileName(number)))
 			renew, rc.metadataLost = true, true
 			rc.store.loss.addUncounted()
 		}
@@ -308,15 +310,6 @@ func (rc *recovery) loadDeleted(tx *bbolt.Tx) error {
 	})
 }
 
-// intern returns the shared copy of text.
-func intern(texts map[string]string, text string) string {
-	if t, ok := texts[text]; ok {
-		return t
-	}
-	texts[text] = text
-	return text
-}
-
 // openJournal opens and replays the journal, then runs a checkpoint.
 func (rc *recovery) openJournal() error {
 	o := journal.DefaultOptions()
@@ -345,7 +338,8 @@ func (rc *recovery) openJournal() error {
 	}
 	if rc.store.table.Journal.Torn() {
 		rc.store.loss.tornCommit = true
-		rc.store.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut", "commit", rc.store.table.Journal.NextLSN())
+		rc.store.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut",
+			"commit", rc.store.table.Journal.NextLSN())
 	}
 	if err := rc.store.checkpointer.startJournal(); vfs.IsFull(err) {
 		rc.store.logger().Warn("disk is full; stored messages are readable, but new ones are rejected until space is freed", "err", err)
@@ -374,10 +368,6 @@ func (rc *recovery) replay(marks map[*index.Topic][]format.CursorMark) error {
 	rc.needsAudit = rc.needsAudit || result.Corrupt
 	if result.NextLedger > 0 {
 		rc.store.ids.SkipTo(result.NextLedger)
-	}
-	rc.store.activeTopics = 0
-	for _, t := range rc.store.table.Topics {
-		rc.store.activeTopics += boolToInt(t.Meta.Open.Info.Entries() > 0)
 	}
 	return nil
 }
@@ -408,8 +398,7 @@ func (rc *recovery) openVolumes(intact bool) error {
 			rc.store.addRecoveryNote(fmt.Sprintf("volume %s is missing and its ledgers are lost: %v", v.Name, err))
 			continue // it stays listed until its last ledger is trimmed
 		}
-		f := volume.NewFile(number, path, st.Size())
-		rc.store.table.Files.Put(f, false)
+		rc.store.table.Files.Put(volume.NewFile(number, path, st.Size()), false)
 	}
 	return rc.resolveUnlisted(unlisted, intact)
 }
@@ -437,17 +426,16 @@ func (rc *recovery) resolveUnlisted(found map[uint64]*format.VolumeMeta, intact 
 		rc.store.mayHaveLostCommits = true // the rest of the main file may be outdated too
 		st, err := os.Stat(path)
 		if err == nil {
-			err = rc.store.committer.update(func(cb *commitBatch) error {
-				cb.changed = true
-				return errors.Join(format.RequestRenewal(cb.tx, format.RenewRequired), format.PutValue(cb.tx.Bucket(format.BucketMeta), format.VolumeKey(n), v.Encode()))
+			err = rc.store.committer.write(func(tx *bbolt.Tx) error {
+				err := format.PutValue(tx.Bucket(format.BucketMeta), format.VolumeKey(n), v.Encode())
+				return errors.Join(err, format.RequestRenewal(tx, format.RenewRequired))
 			})
 		}
 		if err != nil {
 			return fmt.Errorf("register volume: %w", err)
 		}
-		f := volume.NewFile(n, path, st.Size())
 		rc.store.volumes[n] = v
-		rc.store.table.Files.Put(f, false)
+		rc.store.table.Files.Put(volume.NewFile(n, path, st.Size()), false)
 	}
 	return nil
 }
@@ -456,13 +444,10 @@ func (rc *recovery) resolveUnlisted(found map[uint64]*format.VolumeMeta, intact 
 // counts become unknown.
 func (rc *recovery) countLedgers(files map[uint64]*format.VolumeMeta) {
 	for _, t := range rc.store.table.Topics {
-		var ledgers []format.LedgerMeta
-		err := rc.store.main.View(func(tx *bbolt.Tx) (err error) {
-			if b := format.TopicBucket(tx, t.Number); b != nil {
-				ledgers, _, err = format.ReadLedgers(b, t.Number)
-			}
-			return err
-		})
+		ledgers, err := rc.store.table.StoredLedgers(t)
+		if errors.Is(err, edge.ErrClosed) {
+			err = nil // a topic without a bucket has no closed ledgers
+		}
 		for _, v := range files {
 			for _, lm := range append(ledgers, t.Meta.Open) {
 				v.AddLedger(&lm)

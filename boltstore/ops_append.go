@@ -66,7 +66,7 @@ func (op *appendOp) apply(cb *commitBatch) error {
 	td.meta.LastAppend = cb.now
 	cb.dataBytes += int64(len(op.msg.Data))
 	if op.msg.Sequenced && meta.Producer != "" {
-		td.addSequenced(op)
+		td.sequenced = append(td.sequenced, op)
 	}
 	return nil
 }
@@ -99,30 +99,21 @@ func (cb *commitBatch) rollIfDue(td *topicDelta, size int64) error {
 // barrierOp completes after all earlier operations. If recover is set, it also clears the log's
 // failed state.
 type barrierOp struct {
-	topicLog *topicLog
-	recover  bool
-	done     func(error)
+	baseOp
+	recover bool
 }
 
 // Barrier implements edge.Log.
 func (l *topicLog) Barrier(done func(error)) {
-	l.store.queue.put(&barrierOp{topicLog: l, done: done})
+	l.store.queue.put(&barrierOp{baseOp{l, done}, false})
 }
 
 // Recover implements edge.Log.
 func (l *topicLog) Recover(done func(error)) {
-	l.store.queue.put(&barrierOp{topicLog: l, recover: true, done: done})
+	l.store.queue.put(&barrierOp{baseOp{l, done}, true})
 }
 
-func (op *barrierOp) log() *topicLog { return op.topicLog }
-
-func (op *barrierOp) size() int { return 0 }
-
 func (op *barrierOp) prepare(*commitBatch) error { return op.topicLog.checkUsable("barrier") }
-
-func (op *barrierOp) apply(*commitBatch) error { return nil }
-
-func (op *barrierOp) finish(err error) { callDone(op.done, err) }
 
 // checkUsable returns edge.ErrClosed if the log is closed, or the error of a quarantined topic.
 func (l *topicLog) checkUsable(step string) error {
@@ -130,10 +121,4 @@ func (l *topicLog) checkUsable(step string) error {
 		return fmt.Errorf("%s on %s: %w", step, l.Topic.Name, edge.ErrClosed)
 	}
 	return l.Topic.QuarantineErr
-}
-
-func callDone(done func(error), err error) {
-	if done != nil {
-		done(err)
-	}
 }

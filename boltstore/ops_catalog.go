@@ -13,21 +13,17 @@ import (
 
 // catalogOp sets a catalog value, or deletes it if value is nil.
 type catalogOp struct {
+	baseOp
 	key   string
 	value []byte
-	done  func(error)
 }
 
 // PutValue implements edge.KV.
 func (s *Store) PutValue(key string, value []byte, done func(error)) {
-	s.queue.put(&catalogOp{key, slices.Clone(value), done})
+	s.queue.put(&catalogOp{baseOp{done: done}, key, slices.Clone(value)})
 }
 
-func (op *catalogOp) log() *topicLog { return nil }
-
 func (op *catalogOp) size() int { return len(op.value) }
-
-func (op *catalogOp) finish(err error) { callDone(op.done, err) }
 
 func (op *catalogOp) prepare(cb *commitBatch) error {
 	if op.key == "" || len(op.key) > edge.MaxValueKey || len(op.value) > edge.MaxValue {
@@ -41,10 +37,8 @@ func (op *catalogOp) apply(cb *commitBatch) error {
 	cb.changed = true
 	key := []byte(op.key)
 	large := cb.tx.Bucket(format.BucketCatalogLarge)
-	if large.Bucket(key) != nil {
-		if err := large.DeleteBucket(key); err != nil {
-			return err
-		}
+	if err := format.DeleteKey(large, key); err != nil {
+		return err
 	}
 	switch {
 	case op.value == nil:
@@ -80,7 +74,8 @@ func (s *Store) ScanValues(prefix string, visit func(key string, value []byte) b
 			size := 0
 			c := tx.Bucket(format.BucketCatalog).Cursor()
 			for k, v := c.Seek(from); bytes.HasPrefix(k, []byte(prefix)) && k != nil; k, v = c.Next() {
-				if more = size > scanBytes; more {
+				if size > scanBytes {
+					more = true
 					return nil
 				}
 				from = append(append(from[:0:0], k...), 0)

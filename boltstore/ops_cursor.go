@@ -5,10 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"go.etcd.io/bbolt"
-
 	"wayside/boltstore/internal/format"
-	"wayside/boltstore/internal/index"
 	"wayside/edge"
 )
 
@@ -21,11 +18,7 @@ type cursorWrite struct {
 	value    []byte // state encoded for the journal; nil if too large
 }
 
-// addCursorSave adds a cursor save to the batch, replacing any earlier change to that cursor.
-func (cb *commitBatch) addCursorSave(l *topicLog, name string, getState func() edge.CursorState) {
-	cb.addCursorWrite(cursorWrite{log: l, name: name, getState: getState})
-}
-
+// addCursorWrite adds a change of a cursor to the batch, replacing any earlier one.
 func (cb *commitBatch) addCursorWrite(c cursorWrite) {
 	id := cursorID{c.log, c.name}
 	if i, ok := cb.cursorIndex[id]; ok {
@@ -59,10 +52,9 @@ const cursorWeight = 256
 
 // saveCursorOp is a cursor save with a completion callback.
 type saveCursorOp struct {
-	topicLog *topicLog
-	name     string
-	state    func() edge.CursorState
-	done     func(error)
+	baseOp
+	name  string
+	state func() edge.CursorState
 }
 
 // SaveCursor implements edge.Log.
@@ -71,44 +63,31 @@ func (l *topicLog) SaveCursor(name string, state func() edge.CursorState, done f
 		l.store.queue.markDirty(l, name, state)
 		return
 	}
-	l.store.queue.put(&saveCursorOp{l, name, state, done})
+	l.store.queue.put(&saveCursorOp{baseOp{l, done}, name, state})
 }
 
-func (op *saveCursorOp) log() *topicLog { return op.topicLog }
-
 func (op *saveCursorOp) size() int { return cursorWeight }
-
-func (op *saveCursorOp) apply(*commitBatch) error { return nil }
-
-func (op *saveCursorOp) finish(err error) { callDone(op.done, err) }
 
 func (op *saveCursorOp) prepare(cb *commitBatch) error {
 	if err := op.topicLog.checkUsable("save cursor"); err != nil {
 		return err
 	}
-	cb.addCursorSave(op.topicLog, op.name, op.state)
+	cb.addCursorWrite(cursorWrite{log: op.topicLog, name: op.name, getState: op.state})
 	return nil
 }
 
 // deleteCursorOp removes a cursor.
 type deleteCursorOp struct {
-	topicLog *topicLog
-	name     string
-	done     func(error)
+	baseOp
+	name string
 }
 
 // DeleteCursor implements edge.Log.
 func (l *topicLog) DeleteCursor(name string, done func(error)) {
-	l.store.queue.putDelete(&deleteCursorOp{l, name, done})
+	l.store.queue.put(&deleteCursorOp{baseOp{l, done}, name})
 }
 
-func (op *deleteCursorOp) log() *topicLog { return op.topicLog }
-
 func (op *deleteCursorOp) size() int { return cursorWeight }
-
-func (op *deleteCursorOp) apply(*commitBatch) error { return nil }
-
-func (op *deleteCursorOp) finish(err error) { callDone(op.done, err) }
 
 func (op *deleteCursorOp) prepare(cb *commitBatch) error {
 	if err := op.topicLog.checkUsable("delete cursor"); err != nil {
@@ -118,25 +97,16 @@ func (op *deleteCursorOp) prepare(cb *commitBatch) error {
 	return nil
 }
 
-// writeCursor saves or deletes one cursor in the transaction.
+// writeCursor saves one cursor in the transaction.
 func (cb *commitBatch) writeCursor(c cursorWrite) error {
 	td := cb.delta(c.log.Topic)
-	if td.deleted {
-		return nil
-	}
 	b, err := cb.bucket(td.topic)
 	if err != nil {
 		return err
 	}
-	if c.state == nil {
-		td.deleteMark(c.name)
-		err = format.DeleteCursor(b, c.name)
-	} else {
-		_, fits := format.EncodeCursor(c.state)
-		err = format.PutCursor(b, td.topic.Number, c.name, c.state)
-		td.setMark(format.NewCursorMark(c.name, c.state, !fits))
-	}
-	if err != nil {
+	_, fits := format.EncodeCursor(c.state)
+	td.setMark(format.NewCursorMark(c.name, c.state, !fits))
+	if err := format.PutCursor(b, td.topic.Number, c.name, c.state); err != nil {
 		return fmt.Errorf("cursor %q of %s: %w", c.name, td.topic.Name, err)
 	}
 	return nil
@@ -159,13 +129,10 @@ func (td *topicDelta) deleteMark(name string) {
 	}
 }
 
-// loadMarks reads the mark-delete positions of a topic's cursors.
-func loadMarks(topic *bbolt.Bucket, key uint64, v *index.View) (marks []format.CursorMark, err error) {
-	err = format.EachCursor(topic, key, func(name string, s edge.CursorState, err error) {
-		i, _ := format.FindCursorMark(marks, name)
-		marks = slices.Insert(marks, i, format.NewCursorMark(name, new(v.UsableCursor(s, err)), false))
-	})
-	return marks, err
+// addMark adds the mark-delete position of a cursor that was read with the error err.
+func (l *topicLog) addMark(name string, s edge.CursorState, err error) {
+	i, _ := format.FindCursorMark(l.marks, name)
+	l.marks = slices.Insert(l.marks, i, format.NewCursorMark(name, new(l.CurrentView().UsableCursor(s, err)), false))
 }
 
 // Cursors implements edge.Store.
@@ -203,11 +170,11 @@ func (l *topicLog) Cursors() (map[string]edge.CursorState, error) {
 	}
 	for name, err := range damaged {
 		l.store.loss.addMetadata(l.Topic.Name.String() + " subscription " + name)
+		text := "subscription state is damaged; delivery restarts at the first message"
 		if errors.Is(err, format.ErrPendingLost) {
-			l.store.logger().Error("pending set is corrupt; acknowledged parts of batches will be redelivered", "topic", l.Topic.Name.String(), "subscription", name)
-			continue
+			text = "pending set is corrupt; acknowledged parts of batches will be redelivered"
 		}
-		l.store.logger().Error("subscription state is damaged; delivery restarts at the first message", "topic", l.Topic.Name.String(), "subscription", name)
+		l.store.logger().Error(text, "topic", l.Topic.Name.String(), "subscription", name)
 	}
 	return states, nil
 }

@@ -12,15 +12,6 @@ import (
 	"wayside/edge"
 )
 
-// addSequenced records an append that advances its producer's sequence ID.
-func (td *topicDelta) addSequenced(op *appendOp) {
-	if td.sequenced == nil {
-		td.sequenced = map[string][]*appendOp{}
-	}
-	name := op.msg.Meta.Producer
-	td.sequenced[name] = append(td.sequenced[name], op)
-}
-
 // subBucket returns a bucket nested in the bucket of t, creating it if necessary.
 func (cb *commitBatch) subBucket(t *index.Topic, key []byte) (*bbolt.Bucket, error) {
 	b, err := cb.bucket(t)
@@ -87,22 +78,14 @@ func (l *topicLog) Sequences() (map[string]edge.SequenceState, error) {
 
 // dropProducersOp deletes the deduplication state of producers.
 type dropProducersOp struct {
-	topicLog *topicLog
-	all      bool
-	names    []string
-	done     func(error)
+	baseOp
+	names []string // nil means all producers
 }
 
 // DropSequences implements edge.Log.
 func (l *topicLog) DropSequences(names []string, done func(error)) {
-	l.store.queue.put(&dropProducersOp{l, names == nil, slices.Clone(names), done})
+	l.store.queue.put(&dropProducersOp{baseOp{l, done}, slices.Clone(names)})
 }
-
-func (op *dropProducersOp) log() *topicLog { return op.topicLog }
-
-func (op *dropProducersOp) size() int { return 0 }
-
-func (op *dropProducersOp) finish(err error) { callDone(op.done, err) }
 
 func (op *dropProducersOp) prepare(cb *commitBatch) error {
 	cb.needsCommit = true
@@ -111,12 +94,9 @@ func (op *dropProducersOp) prepare(cb *commitBatch) error {
 
 func (op *dropProducersOp) apply(cb *commitBatch) error {
 	td := cb.delta(op.topicLog.Topic)
-	if op.all {
-		td.sequenced = nil
-	}
-	for _, name := range op.names {
-		delete(td.sequenced, name)
-	}
+	td.sequenced = slices.DeleteFunc(td.sequenced, func(a *appendOp) bool {
+		return op.names == nil || slices.Contains(op.names, a.msg.Meta.Producer)
+	})
 	cb.journalDropProducers(td, op.names)
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sort"
 
 	"go.etcd.io/bbolt"
 
@@ -140,10 +141,7 @@ func (cb *commitBatch) registerLog(t *index.Topic, log *topicLog) {
 // loadLog writes the dirty state of t, then returns a log with its closed ledgers and mark-delete
 // positions.
 func (cb *commitBatch) loadLog(t *index.Topic) (*topicLog, error) {
-	meta := &t.Meta
-	if td := cb.byTopic[t]; td != nil {
-		meta = &td.meta
-	}
+	meta := cb.meta(t)
 	b, err := cb.bucket(t)
 	if err != nil {
 		return nil, err
@@ -159,8 +157,7 @@ func (cb *commitBatch) loadLog(t *index.Topic) (*topicLog, error) {
 		cb.store.reportLostMetadata(t, "ledger list, which the next start rebuilds")
 	}
 	log := cb.store.newLog(t, closed, meta)
-	log.marks, err = loadMarks(b, t.Number, log.CurrentView())
-	return log, err
+	return log, format.EachCursor(b, t.Number, log.addMark)
 }
 
 // loadLog is like commitBatch.loadLog, but writes nothing. Only the committer may call it.
@@ -170,11 +167,7 @@ func (s *Store) loadLog(t *index.Topic) (*topicLog, error) {
 		return nil, err
 	}
 	log := s.newLog(t, closed, &t.Meta)
-	err = s.table.EachCursor(t, func(name string, c edge.CursorState, err error) {
-		i, _ := format.FindCursorMark(log.marks, name)
-		log.marks = slices.Insert(log.marks, i, format.NewCursorMark(name, new(log.CurrentView().UsableCursor(c, err)), false))
-	})
-	return log, err
+	return log, s.table.EachCursor(t, log.addMark)
 }
 
 // openReadOnly completes op without a commit, after its batch has failed with cause. An existing
@@ -196,19 +189,10 @@ func (op *openOp) openReadOnly(cause error) error {
 }
 
 // closeOp closes a log after saving its dirty cursors.
-type closeOp struct {
-	topicLog *topicLog
-	done     func(error)
-}
+type closeOp struct{ baseOp }
 
 // Close implements edge.Log.
-func (l *topicLog) Close(done func(error)) { l.store.queue.put(&closeOp{l, done}) }
-
-func (op *closeOp) log() *topicLog { return op.topicLog }
-
-func (op *closeOp) size() int { return 0 }
-
-func (op *closeOp) apply(*commitBatch) error { return nil }
+func (l *topicLog) Close(done func(error)) { l.store.queue.put(&closeOp{baseOp{l, done}}) }
 
 func (op *closeOp) prepare(cb *commitBatch) error {
 	op.topicLog.closed = true
@@ -216,37 +200,27 @@ func (op *closeOp) prepare(cb *commitBatch) error {
 }
 
 func (op *closeOp) finish(err error) {
-	op.topicLog.unregister()
-	callDone(op.done, err)
-}
-
-// unregister removes a closed log, so that its topic can be opened again.
-func (l *topicLog) unregister() {
-	s := l.store
+	l, s := op.topicLog, op.topicLog.store
 	s.table.Mu.Lock()
-	defer s.table.Mu.Unlock()
 	if s.logs[l.Topic] == l {
-		delete(s.logs, l.Topic)
+		delete(s.logs, l.Topic) // the topic can now be opened again
 	}
+	s.table.Mu.Unlock()
+	op.baseOp.finish(err)
 }
 
 // deleteOp removes a topic.
 type deleteOp struct {
-	store *Store
-	name  edge.TopicName
-	done  func(error)
+	baseOp
+	name edge.TopicName
 }
 
 // DeleteLog implements edge.Store.
 func (s *Store) DeleteLog(name edge.TopicName, done func(error)) {
-	s.queue.put(&deleteOp{s, name, done})
+	s.queue.put(&deleteOp{baseOp{done: done}, name})
 }
 
-func (op *deleteOp) log() *topicLog { return nil }
-
 func (op *deleteOp) size() int { return boltfile.PageSize }
-
-func (op *deleteOp) finish(err error) { callDone(op.done, err) }
 
 func (op *deleteOp) prepare(cb *commitBatch) error {
 	if l := cb.store.logs[cb.store.table.Topics[op.name]]; l != nil {
@@ -306,24 +280,19 @@ func (s *Store) isOpen(t *index.Topic) bool {
 
 // trimOp removes the closed ledgers that end before a position.
 type trimOp struct {
-	topicLog *topicLog
-	before   edge.Position
-	done     func(error)
+	baseOp
+	before edge.Position
 }
 
 // Trim implements edge.Log.
 func (l *topicLog) Trim(before edge.Position, done func(error)) {
-	l.store.queue.put(&trimOp{l, before, done})
+	l.store.queue.put(&trimOp{baseOp{l, done}, before})
 }
 
 // withinLog reports whether the trim ends within the entries that are already committed.
 func (op *trimOp) withinLog() bool { return !op.topicLog.Ledgers().End().Next().Less(op.before) }
 
-func (op *trimOp) log() *topicLog { return op.topicLog }
-
 func (op *trimOp) size() int { return boltfile.PageSize }
-
-func (op *trimOp) finish(err error) { callDone(op.done, err) }
 
 func (op *trimOp) prepare(cb *commitBatch) error {
 	cb.needsCommit = true
@@ -354,9 +323,8 @@ func (op *trimOp) apply(cb *commitBatch) error {
 	}
 	td.meta.LastTrimmed = list[n-1].Info.End()
 	td.meta.FlushedTo = edge.Max(td.meta.FlushedTo, td.meta.LastTrimmed.Next())
-	for td.flushedRefs = 0; td.flushedRefs < len(td.topic.JournalRefs) && !td.meta.LastTrimmed.Less(td.topic.JournalRefs[td.flushedRefs].Last()); {
-		td.flushedRefs++
-	}
+	refs := td.topic.JournalRefs
+	td.flushedRefs = sort.Search(len(refs), func(i int) bool { return td.meta.LastTrimmed.Less(refs[i].Last()) })
 	td.setClosed(list[n:])
 	cb.onCommit = append(cb.onCommit, cb.store.reclaimer.expedite)
 	return nil
@@ -370,7 +338,7 @@ type trimBetweenOp struct {
 
 // TrimBetween implements edge.Log. It postpones the ledgers that still have entries in the journal.
 func (l *topicLog) TrimBetween(after, before edge.Position, done func(error)) {
-	l.store.queue.put(&trimBetweenOp{trimOp{l, before, done}, after})
+	l.store.queue.put(&trimBetweenOp{trimOp{baseOp{l, done}, before}, after})
 }
 
 // apply records the totals of the removed ledgers in their predecessor, so that recovery does not
@@ -428,19 +396,12 @@ func (cb *commitBatch) dropLedger(td *topicDelta, lm *format.LedgerMeta) error {
 }
 
 // rollOp closes the open ledger.
-type rollOp struct {
-	topicLog *topicLog
-	done     func(error)
-}
+type rollOp struct{ baseOp }
 
 // Roll implements edge.Log.
-func (l *topicLog) Roll(done func(error)) { l.store.queue.put(&rollOp{l, done}) }
-
-func (op *rollOp) log() *topicLog { return op.topicLog }
+func (l *topicLog) Roll(done func(error)) { l.store.queue.put(&rollOp{baseOp{l, done}}) }
 
 func (op *rollOp) size() int { return boltfile.PageSize }
-
-func (op *rollOp) finish(err error) { callDone(op.done, err) }
 
 func (op *rollOp) prepare(cb *commitBatch) error {
 	cb.needsCommit = true
@@ -448,36 +409,25 @@ func (op *rollOp) prepare(cb *commitBatch) error {
 }
 
 func (op *rollOp) apply(cb *commitBatch) error {
-	td := cb.byTopic[op.topicLog.Topic]
-	if td == nil {
-		if op.topicLog.Topic.Meta.Open.Info.Entries() == 0 {
-			return nil
-		}
-		td = cb.delta(op.topicLog.Topic)
-	}
-	if td.meta.Open.Info.Entries() == 0 {
+	t := op.topicLog.Topic
+	if cb.meta(t).Open.Info.Entries() == 0 {
 		return nil
 	}
-	return cb.roll(td)
+	return cb.roll(cb.delta(t))
 }
 
 // propertiesOp sets a topic's properties.
 type propertiesOp struct {
-	topicLog *topicLog
-	value    []byte
-	done     func(error)
+	baseOp
+	value []byte
 }
 
 // SetProperties implements edge.Log.
 func (l *topicLog) SetProperties(value []byte, done func(error)) {
-	l.store.queue.put(&propertiesOp{l, slices.Clone(value), done})
+	l.store.queue.put(&propertiesOp{baseOp{l, done}, slices.Clone(value)})
 }
 
-func (op *propertiesOp) log() *topicLog { return op.topicLog }
-
 func (op *propertiesOp) size() int { return len(op.value) }
-
-func (op *propertiesOp) finish(err error) { callDone(op.done, err) }
 
 func (op *propertiesOp) prepare(cb *commitBatch) error {
 	if len(op.value) > edge.MaxProperties {
@@ -517,19 +467,11 @@ func (l *topicLog) Properties() (value []byte, err error) {
 }
 
 // pulseOp belongs to no topic and changes nothing.
-type pulseOp struct{ done func(error) }
+type pulseOp struct{ baseOp }
 
 // Pulse is a liveness check that writes nothing: done runs when the committer reaches it in the
 // queue. Its error is nil, [edge.ErrClosing], or a failure that lasts until a restart.
-func (s *Store) Pulse(done func(error)) { s.queue.put(&pulseOp{done}) }
-
-func (op *pulseOp) log() *topicLog { return nil }
-
-func (op *pulseOp) size() int { return 0 }
-
-func (op *pulseOp) apply(*commitBatch) error { return nil }
-
-func (op *pulseOp) finish(err error) { op.done(err) }
+func (s *Store) Pulse(done func(error)) { s.queue.put(&pulseOp{baseOp{done: done}}) }
 
 func (op *pulseOp) prepare(cb *commitBatch) error {
 	if cb.store.committer.fatal {

@@ -125,9 +125,10 @@ func (o Options) withLimits() (Options, error) {
 		o.JournalSegment = min(max(o.JournalBytes/4/boltfile.PageSize*boltfile.PageSize, minJournalSegment), 16<<20)
 	}
 	if o.JournalBytes <= 0 || o.JournalSegment < 0 || o.JournalSegment%boltfile.PageSize != 0 {
-		return o, fmt.Errorf("store: JournalBytes (%d) must be positive, and JournalSegment (%d) a positive multiple of 4 KiB", o.JournalBytes, o.JournalSegment)
+		return o, fmt.Errorf("store: JournalBytes (%d) must be positive, and JournalSegment (%d) a positive multiple of 4 KiB",
+			o.JournalBytes, o.JournalSegment)
 	}
-	o.SaveInterval += o.CommitDelay // so that cursors can piggyback on a delayed batch
+	o.SaveInterval += o.CommitDelay // cursors can then piggyback on a delayed batch
 	return o, nil
 }
 

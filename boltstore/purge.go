@@ -7,7 +7,6 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
@@ -30,24 +29,17 @@ func (cb *commitBatch) markDeleted(path []byte) error {
 // purge runs one purge step in a separate transaction. It clears r.purging when nothing is left.
 func (r *reclaimer) purge() error {
 	r.store.allocator.tryReserve(0)
-	tx, err := r.store.main.DB.Begin(true)
-	if err != nil {
-		return err
-	}
-	more := false
-	err = boltfile.CatchTxFaults(tx, func() (err error) {
-		more, err = purgeStep(tx, purgeBlocks)
+	purged := false
+	err := r.store.committer.update(func(cb *commitBatch) (err error) {
+		cb.changed, err = purgeStep(cb.tx, purgeBlocks)
+		purged = cb.changed && err == nil
 		return err
 	})
-	if err != nil || !more {
-		r.purging = false
-		err = joinRollback(r.store.table.Retrier.Classify(err), tx)
-		if errors.Is(err, edge.ErrCorrupt) {
-			return errors.Join(err, r.skipDeleted())
-		}
-		return err
+	r.purging = purged // a failed commit is retried
+	if !purged && errors.Is(err, edge.ErrCorrupt) {
+		return errors.Join(err, r.skipDeleted())
 	}
-	return r.store.committer.commit(tx)
+	return err
 }
 
 // skipDeleted abandons the first deleted bucket, which is corrupt, so that the others can be
@@ -76,7 +68,8 @@ func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
 	path = bytes.Clone(path)
 	const keyLen = 8
 	topic := format.LookupBucket(tx.Bucket(format.BucketTopics), path[:min(keyLen, len(path))])
-	if topic == nil || len(path) != keyLen && len(path) != 2*keyLen || !format.ValidDeletion(path, value) {
+	validPath := len(path) == keyLen || len(path) == 2*keyLen
+	if topic == nil || !validPath || !format.ValidDeletion(path, value) {
 		return true, format.DeleteKey(deleted, path)
 	}
 	var done bool

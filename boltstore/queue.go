@@ -1,6 +1,7 @@
 package boltstore
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -21,6 +22,24 @@ type operation interface {
 	apply(g *commitBatch) error
 	// finish reports the result to the caller after the commit.
 	finish(err error)
+}
+
+// baseOp is embedded in operations. By default, an operation has no size, applies nothing and passes its result to done.
+type baseOp struct {
+	topicLog *topicLog   // nil if the operation belongs to no open log
+	done     func(error) // may be nil
+}
+
+func (op *baseOp) log() *topicLog { return op.topicLog }
+
+func (op *baseOp) size() int { return 0 }
+
+func (op *baseOp) apply(*commitBatch) error { return nil }
+
+func (op *baseOp) finish(err error) {
+	if op.done != nil {
+		op.done(err)
+	}
 }
 
 // dirtyCursor is a cursor with unwritten changes.
@@ -81,10 +100,6 @@ const maxOverdueCursors = 256
 // writes.
 const maxPiggybacked = 4
 
-func newQueue() *queue {
-	return &queue{wake: make(chan struct{}, 1), seen: map[*topicLog]bool{}}
-}
-
 func (q *queue) signal() {
 	select {
 	case q.wake <- struct{}{}:
@@ -95,23 +110,26 @@ func (q *queue) signal() {
 // put enqueues op, or fails it with edge.ErrClosing if the queue is closed.
 func (q *queue) put(op operation) {
 	q.mu.Lock()
-	if !q.closed {
-		wake := q.putLocked(op)
-		q.mu.Unlock()
-		if wake {
-			q.signal()
-		}
-		return
+	defer q.mu.Unlock()
+	if q.closed {
+		go op.finish(edge.ErrClosing) // the caller may hold a lock that the callback needs
+	} else if q.putLocked(op) {
+		q.signal()
 	}
-	q.mu.Unlock()
-	// The caller may hold a lock that the callback needs.
-	go op.finish(edge.ErrClosing)
 }
 
 // putLocked enqueues op and reports whether the committer must be woken.
 func (q *queue) putLocked(op operation) (wake bool) {
-	if _, closes := op.(*closeOp); closes {
-		op.log().closing = true
+	switch op := op.(type) {
+	case *closeOp:
+		op.topicLog.closing = true
+	case *deleteCursorOp: // it discards the cursor's unwritten changes, and later saves must not overtake it
+		l := op.topicLog
+		delete(l.dirty, op.name)
+		if l.deletes == nil {
+			l.deletes = map[string]uint64{}
+		}
+		l.deletes[op.name] = q.taken + uint64(len(q.ops))
 	}
 	if isDeferrable(op) && !op.log().closing {
 		q.trims = append(q.trims, deferredTrim{op, q.taken + uint64(len(q.ops))})
@@ -166,26 +184,6 @@ func (q *queue) queuedAppends() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.appends
-}
-
-// putDelete enqueues the deletion of a cursor. It discards the cursor's unwritten changes and keeps
-// later saves from overtaking the deletion.
-func (q *queue) putDelete(op *deleteCursorOp) {
-	q.mu.Lock()
-	if q.closed {
-		q.mu.Unlock()
-		go op.finish(edge.ErrClosing)
-		return
-	}
-	l := op.topicLog
-	delete(l.dirty, op.name)
-	if l.deletes == nil {
-		l.deletes = map[string]uint64{}
-	}
-	l.deletes[op.name] = q.taken + uint64(len(q.ops))
-	q.putLocked(op)
-	q.mu.Unlock()
-	q.signal()
 }
 
 // markDirty schedules a cursor to be written within the save interval.
@@ -344,11 +342,7 @@ func (q *queue) takeOverdue(interval time.Duration, saves []dirtyCursor) []dirty
 
 // takeDirty moves a log's dirty cursors to saves, except those whose deletion is still queued.
 func (q *queue) takeDirty(l *topicLog, saves []dirtyCursor) []dirtyCursor {
-	for name, order := range l.deletes {
-		if order < q.taken {
-			delete(l.deletes, name)
-		}
-	}
+	maps.DeleteFunc(l.deletes, func(_ string, order uint64) bool { return order < q.taken })
 	for name, state := range l.dirty {
 		if _, waits := l.deletes[name]; waits {
 			continue
@@ -401,13 +395,10 @@ func (q *queue) next(interval time.Duration) (due time.Duration, closed bool) {
 	return due, q.closed
 }
 
-// close rejects further operations. Those already queued are still committed. It reports whether
-// this was the first call.
-func (q *queue) close() (first bool) {
+// close rejects further operations. Those already queued are still committed.
+func (q *queue) close() {
 	q.mu.Lock()
-	first = !q.closed
+	defer q.mu.Unlock()
 	q.closed = true
-	q.mu.Unlock()
 	q.signal()
-	return first
 }

@@ -112,18 +112,14 @@ func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 	if err := s.table.ViewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, vfs.ErrTransientRead) {
 		t.Errorf("ViewLedger() = %v, want ErrTransientRead", err)
 	}
-	change := func(cb *commitBatch, at **index.Topic) (err error) {
-		if a.QuarantineErr == nil {
-			*at = a
-			_, err = cb.bucket(a)
-		}
-		return err
+	change := func() error {
+		return s.committer.updateTopics([]*index.Topic{a}, (*commitBatch).checkpointTopic, nil)
 	}
-	if err := s.committer.updateSkippingCorrupt(change); !errors.Is(err, vfs.ErrTransientRead) || a.QuarantineErr != nil {
+	if err := change(); !errors.Is(err, vfs.ErrTransientRead) || a.QuarantineErr != nil {
 		t.Errorf("update returned %v with quarantine error %v, want ErrTransientRead and no quarantine", err, a.QuarantineErr)
 	}
 	must(t, os.WriteFile(s.main.Path, whole, 0o600))
-	must(t, s.committer.updateSkippingCorrupt(change))
+	must(t, change())
 	must(t, s.closeFiles())
 }
 

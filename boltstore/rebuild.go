@@ -40,34 +40,27 @@ func (r *rebuilder) record(rec journal.Record) error {
 		return nil
 	}
 	return format.EachChange(rec.Data, func(c format.Change) {
-		kind, key, incarnation := c.Kind, c.Topic, c.Incarnation
+		key := c.Topic
 		r.next = max(r.next, key+1)
-		if kind == format.ChangeDeleteTopic {
-			r.deleted[key] = incarnation
+		if c.Kind == format.ChangeDeleteTopic {
+			r.deleted[key] = c.Incarnation
 			delete(r.found, key)
 		}
-		if kind != format.ChangeTopicHeader || r.known[key] {
+		if c.Kind != format.ChangeTopicHeader || r.known[key] {
 			return
 		}
-		if t := r.found[key]; t != nil && identity.SameLineage(t.Meta.Incarnation, incarnation) {
+		if t := r.found[key]; t != nil && identity.SameLineage(t.Meta.Incarnation, c.Incarnation) {
 			return
 		}
 		name, open, marks, ok := c.TopicHeader()
 		if !ok {
 			return
 		}
-		t := journalTopic{index.Topic{Number: key, Name: name}, marks}
-		t.Meta = metaFromJournal(open)
-		t.Meta.Incarnation = incarnation
-		r.found[key] = &t
+		// The ledger keeps its totals, so that entries outside the journal are reported as lost.
+		open.File = format.NoFile
+		meta := format.TopicMeta{Incarnation: c.Incarnation, Open: open, TrimmedTotals: open.TotalsBefore(), FlushedTo: open.Info.Start().Next()}
+		r.found[key] = &journalTopic{index.Topic{Number: key, Name: name, Meta: meta}, marks}
 	})
-}
-
-// metaFromJournal returns the metadata of a topic of which only the open ledger is known. The
-// ledger keeps its totals, so that entries outside the journal are reported as lost.
-func metaFromJournal(open format.LedgerMeta) format.TopicMeta {
-	open.File = format.NoFile
-	return format.TopicMeta{Open: open, TrimmedTotals: open.TotalsBefore(), FlushedTo: open.Info.Start().Next()}
 }
 
 // searchFormerMain searches all pages of the main file that was set aside for topics. It adds lost ones to
@@ -130,23 +123,16 @@ func (rc *recovery) rebuild(marks map[*index.Topic][]format.CursorMark) error {
 	if err := rc.redoDeletions(r.deleted); err != nil {
 		return fmt.Errorf("replay topic deletions: %w", err)
 	}
-	names := map[edge.TopicName]bool{}
-	for name := range rc.store.table.Topics {
-		names[name] = true
-	}
-	keys := slices.Sorted(maps.Keys(r.found))
-	slices.Reverse(keys) // the newest topic with a given name wins
 	var list []*journalTopic
-	for _, key := range keys {
-		if t := r.found[key]; !names[t.Name] {
-			names[t.Name] = true
+	for _, key := range slices.Backward(slices.Sorted(maps.Keys(r.found))) { // the newest topic with a given name wins
+		if t := r.found[key]; rc.store.table.Topics[t.Name] == nil {
+			rc.store.table.Topics[t.Name], rc.intactCursors[&t.Topic] = &t.Topic, nil
+			rc.store.ids.SkipTo(t.Meta.Open.Info.Ledger + 1)
 			list = append(list, t)
 		}
 	}
-	for batch := range slices.Chunk(list, topicsPerTx) {
-		if err := rc.createFromJournal(batch); err != nil {
-			return fmt.Errorf("rebuild topics from the journal: %w", err)
-		}
+	if err := updateInChunks(rc.store, list, rc.createFromJournal); err != nil {
+		return fmt.Errorf("rebuild topics from the journal: %w", err)
 	}
 	if len(list) > 0 {
 		rc.store.addRecoveryNote(fmt.Sprintf("%d topics were rebuilt from the journal and the remains of the main file", len(list)))
@@ -162,54 +148,20 @@ func (rc *recovery) redoDeletions(deleted map[uint64]uint64) error {
 			list = append(list, t)
 		}
 	}
-	for batch := range slices.Chunk(list, topicsPerTx) {
-		err := rc.store.committer.update(func(cb *commitBatch) error {
-			for _, t := range batch {
-				if err := (&deleteOp{store: rc.store, name: t.Name}).apply(cb); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return updateInChunks(rc.store, list, func(cb *commitBatch, t *index.Topic) error { return (&deleteOp{name: t.Name}).apply(cb) })
 }
 
-// createFromJournal writes topics into the main file.
-func (rc *recovery) createFromJournal(batch []*journalTopic) error {
-	rc.store.allocator.tryReserve(int64(len(batch)) * cursorBytes)
-	err := rc.store.committer.update(func(cb *commitBatch) error {
-		cb.changed = true
-		for _, t := range batch {
-			if err := rc.putFromJournal(cb.tx, t); err != nil {
-				return err
-			}
-		}
-		// A crash must not keep the next start from replaying these topics in full.
-		return format.DeleteKey(cb.tx.Bucket(format.BucketMeta), format.KeyCheckpoint)
-	})
-	if err != nil {
-		return err
-	}
-	for _, t := range batch {
-		rc.store.table.Topics[t.Name] = &t.Topic
-		rc.store.ids.SkipTo(t.Meta.Open.Info.Ledger + 1)
-		rc.intactCursors[&t.Topic] = nil
-	}
-	return nil
-}
-
-func (rc *recovery) putFromJournal(tx *bbolt.Tx, t *journalTopic) error {
+// createFromJournal writes a topic into the main file.
+func (rc *recovery) createFromJournal(cb *commitBatch, t *journalTopic) error {
+	tx := cb.tx
 	if b := format.TopicBucket(tx, t.Number); b != nil { // only the topic metadata was lost
 		ledgers, _, err := format.ReadLedgers(b, t.Number)
 		for _, lm := range slices.Backward(ledgers) {
 			if lm.Info.Ledger >= t.Meta.Open.Info.Ledger {
 				err = errors.Join(err, format.DeleteKey(b.Bucket(format.BucketLedgers), format.LedgerKey(lm.Info.Ledger))) // the replay adds it again
 			} else {
-				t.Meta.ClosedLedgers, t.Meta.TrimmedTotals, t.Meta.LastClosed = t.Meta.ClosedLedgers+1, lm.TotalsBefore(), edge.Max(t.Meta.LastClosed, lm.Info.End())
+				t.Meta.ClosedLedgers++
+				t.Meta.TrimmedTotals, t.Meta.LastClosed = lm.TotalsBefore(), edge.Max(t.Meta.LastClosed, lm.Info.End())
 			}
 		}
 		if err != nil {
@@ -225,5 +177,5 @@ func (rc *recovery) putFromJournal(tx *bbolt.Tx, t *journalTopic) error {
 			return err
 		}
 	}
-	return nil
+	return deleteCheckpoint(tx) // a crash must not keep the next start from replaying the topic in full
 }

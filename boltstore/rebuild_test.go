@@ -15,6 +15,7 @@ import (
 // TestRebuildAfterMainFileLoss destroys the main file of a store whose data is all in the journal,
 // after a clean stop and after a kill. Topics, entries and cursors must be rebuilt.
 func TestRebuildAfterMainFileLoss(t *testing.T) {
+	t.Parallel()
 	for _, damage := range []string{"zeros", "missing", "cut"} {
 		t.Run(damage, func(t *testing.T) {
 			o := testOptions(t)
@@ -91,6 +92,7 @@ func verifyRebuilt(t *testing.T, s *Store, what string, stored map[string][]stri
 // TestRebuildFromPartialJournal destroys the main file after part of a topic was flushed to it. The
 // entries still in the journal must be recovered.
 func TestRebuildFromPartialJournal(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
@@ -133,6 +135,7 @@ func TestRebuildFromPartialJournal(t *testing.T) {
 // them recreated. The deletions in the journal must apply, even if an older file that has the
 // topics becomes the main file.
 func TestRebuildKeepsTopicsDeleted(t *testing.T) {
+	t.Parallel()
 	for what, older := range map[string]bool{"no file": false, "an older file": true} {
 		o := testOptions(t)
 		o.JournalBytes, o.BatchBytes, o.VolumeBytes = 4<<20, 64<<10, 1<<20

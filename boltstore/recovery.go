@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"unique"
 
 	"go.etcd.io/bbolt"
 
@@ -64,11 +65,10 @@ func (rc *recovery) noteRepair(note string) {
 // loadTopics fills the table from the topic-meta bucket. Missing or corrupt metadata is read from
 // the copy in the topic's bucket.
 func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
-	parts := map[string]string{}
 	used, recorded := rc.store.committer.savedLease, map[uint64]bool{}
 	add := func(n uint64, name edge.TopicName, meta format.TopicMeta) *index.Topic {
 		for _, part := range []*string{&name.Domain, &name.Tenant, &name.Namespace} {
-			*part = intern(parts, *part)
+			*part = unique.Make(*part).Value()
 		}
 		rc.store.table.Topics[name] = &index.Topic{Number: n, Name: name, Meta: meta}
 		used, recorded[n] = max(used, meta.Open.Info.Ledger+1), true
@@ -77,7 +77,8 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 	err := tx.Bucket(format.BucketTopicMeta).ForEach(func(k, v []byte) error {
 		n, ok := format.ParseNumberKey(k)
 		name, meta, err := format.DecodeTopicMeta(v)
-		if ok && err == nil && !misplacedTopicMeta(tx, n, name, rc.store.table.Topics[name]) && !outdatedTopicMeta(tx, n, &meta) {
+		intact := ok && err == nil
+		if intact && !misplacedTopicMeta(tx, n, name, rc.store.table.Topics[name]) && !outdatedTopicMeta(tx, n, &meta) {
 			add(n, name, meta)
 			rc.store.nextTopic = max(rc.store.nextTopic, n+1)
 		} else {
@@ -106,9 +107,6 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 		rc.restored = append(rc.restored, add(n, name, meta))
 	}
 	rc.store.ids.SkipTo(used)
-	for _, t := range rc.store.table.Topics {
-		rc.store.activeTopics += boolToInt(t.Meta.Open.Info.Entries() > 0)
-	}
 	if len(rc.restored) > 0 {
 		rc.noteRepair(fmt.Sprintf("the metadata of %d topics was restored from copies", len(rc.restored)))
 	}
@@ -135,10 +133,15 @@ func (rc *recovery) markLostTopics() error {
 		}
 		return nil
 	})
-	if err != nil && !vfs.IsFull(err) { // on a full disk the next start tries again
-		return fmt.Errorf("record lost topics: %w", err)
+	return unlessFull("record lost topics", err)
+}
+
+// unlessFull adds the name of a repair to its error. It returns nil for a full disk, because the next start tries again.
+func unlessFull(repair string, err error) error {
+	if err == nil || vfs.IsFull(err) {
+		return nil
 	}
-	return nil
+	return fmt.Errorf("%s: %w", repair, err)
 }
 
 // misplacedTopicMeta reports whether intact metadata is stored under a corrupt key: the key belongs
@@ -187,32 +190,36 @@ func (rc *recovery) repairTopics() error {
 		rc.noteRepair(fmt.Sprintf("%d topics have damaged metadata", incomplete))
 	}
 	if err == nil && (len(rc.staleKeys) > 0 || rc.metadataRepaired) {
-		err = rc.store.committer.update(func(cb *commitBatch) (err error) {
-			cb.changed = true
+		err = rc.store.committer.write(func(tx *bbolt.Tx) (err error) {
 			if rc.metadataRepaired {
-				err = format.RequestRenewal(cb.tx, format.RenewIfPossible)
+				err = format.RequestRenewal(tx, format.RenewIfPossible)
 			}
 			for _, k := range rc.staleKeys {
-				err = errors.Join(err, format.DeleteKey(cb.tx.Bucket(format.BucketTopicMeta), k))
+				err = errors.Join(err, format.DeleteKey(tx.Bucket(format.BucketTopicMeta), k))
 			}
 			return err
 		})
 	}
-	for batch := range slices.Chunk(todo, topicsPerTx) {
-		if err != nil {
-			break
-		}
-		rc.store.allocator.tryReserve(int64(len(batch)) * cursorBytes)
-		err = rc.store.committer.update(func(cb *commitBatch) (err error) {
+	if err == nil {
+		err = updateInChunks(rc.store, todo, func(cb *commitBatch, t *index.Topic) error { return rc.completeTopic(cb.tx, t) })
+	}
+	return unlessFull("repair topics", err)
+}
+
+// updateInChunks calls apply for each topic, in as few transactions as topicsPerTx allows.
+func updateInChunks[T any](s *Store, topics []T, apply func(cb *commitBatch, t T) error) error {
+	for batch := range slices.Chunk(topics, topicsPerTx) {
+		s.allocator.tryReserve(int64(len(batch)) * cursorBytes)
+		err := s.committer.update(func(cb *commitBatch) (err error) {
 			cb.changed = true
 			for _, t := range batch {
-				err = errors.Join(err, rc.completeTopic(cb.tx, t))
+				err = errors.Join(err, apply(cb, t))
 			}
 			return err
 		})
-	}
-	if err != nil && !vfs.IsFull(err) { // on a full disk the next start tries again
-		return fmt.Errorf("repair topics: %w", err)
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -223,10 +230,7 @@ func (rc *recovery) checkCursors(t *index.Topic, b *bbolt.Bucket) {
 	if b != nil {
 		corrupt = format.EachCursor(b, t.Number, func(name string, _ edge.CursorState, err error) { intact[name] = !errors.Is(err, edge.ErrCorrupt) }) != nil
 	}
-	for _, ok := range intact {
-		corrupt = corrupt || !ok
-	}
-	if corrupt || len(intact) < t.Meta.Cursors {
+	if corrupt || slices.Contains(slices.Collect(maps.Values(intact)), false) || len(intact) < t.Meta.Cursors {
 		rc.intactCursors[t], rc.wantCursors[t] = intact, t.Meta.Cursors
 	}
 }
@@ -271,8 +275,8 @@ func (rc *recovery) recoverLedgers() error {
 	if err := rc.relinkLedgers(); err != nil {
 		return fmt.Errorf("restore ledger metadata: %w", err)
 	}
-	if err := rc.recountVolumes(); err != nil && !vfs.IsFull(err) {
-		return fmt.Errorf("count the ledgers of volumes: %w", err)
+	if err := unlessFull("count the ledgers of volumes", rc.recountVolumes()); err != nil {
+		return err
 	}
 	if err := rc.rejoinLedgers(); err != nil {
 		return fmt.Errorf("move salvaged ledgers: %w", err)
@@ -301,7 +305,9 @@ func (rc *recovery) rejoinLedgers() error {
 				return err
 			}
 		}
-		for rel := (&relocation{volume: v.File(i), topic: t, ledger: id, lastEntry: v.Ledgers.At(i).Last, target: rc.store.main.Number, live: &gcplan.LiveSet{}}); rel.ledger != 0; {
+		rel := &relocation{volume: v.File(i), target: rc.store.main.Number, topic: t, live: &gcplan.LiveSet{}}
+		rel.ledger, rel.lastEntry = id, v.Ledgers.At(i).Last
+		for rel.ledger != 0 {
 			if err := rc.store.reclaimer.relocateBlocks(rel); err != nil {
 				return err
 			}
@@ -323,7 +329,9 @@ func (rc *recovery) auditRecent() error {
 		}
 		v := l.CurrentView()
 		for i := range v.Ledgers.Len() {
-			if n := v.File(i); n == rc.store.main.Number || rc.formerMain != nil && n == rc.formerMain.Number || rc.store.table.Files.Get(n) == nil {
+			n := v.File(i)
+			wasMain := rc.formerMain != nil && n == rc.formerMain.Number
+			if n == rc.store.main.Number || wasMain || rc.store.table.Files.Get(n) == nil {
 				if err := l.audit(v.Ledgers.At(i).Ledger); err != nil {
 					return fmt.Errorf("count lost messages of %s: %w", t.Name, err)
 				}
@@ -379,10 +387,9 @@ func (rc *recovery) repairVolumeKeys() error {
 		return nil
 	}
 	rc.noteRepair(fmt.Sprintf("the keys of %d volumes were restored", len(rc.misplacedVolumes)))
-	err := rc.store.committer.update(func(cb *commitBatch) error {
-		cb.changed = true
-		meta := cb.tx.Bucket(format.BucketMeta)
-		err := format.RequestRenewal(cb.tx, format.RenewIfPossible)
+	err := rc.store.committer.write(func(tx *bbolt.Tx) error {
+		meta := tx.Bucket(format.BucketMeta)
+		err := format.RequestRenewal(tx, format.RenewIfPossible)
 		for wrong := range rc.misplacedVolumes {
 			err = errors.Join(err, format.DeleteKey(meta, format.VolumeKey(wrong)))
 		}
@@ -391,10 +398,7 @@ func (rc *recovery) repairVolumeKeys() error {
 		}
 		return err
 	})
-	if err != nil && !vfs.IsFull(err) { // on a full disk the next start tries again
-		return fmt.Errorf("repair the list of volumes: %w", err)
-	}
-	return nil
+	return unlessFull("repair the list of volumes", err)
 }
 
 // noteLostValues records the keys that ScanValues skips: those without an intact copy, and those in
@@ -481,20 +485,14 @@ func (rc *recovery) volumeCandidates() ([]*format.VolumeMeta, error) {
 // from a lost commit is reused. If it is interrupted, the next start repeats it.
 func (rc *recovery) renewIncarnations(need format.Renewal) error {
 	all := slices.Collect(maps.Values(rc.store.table.Topics))
-	err := rc.store.committer.update(func(cb *commitBatch) error {
-		cb.changed = true
-		return format.RequestRenewal(cb.tx, need)
-	})
+	err := rc.store.committer.write(func(tx *bbolt.Tx) error { return format.RequestRenewal(tx, need) })
 	for batch := range slices.Chunk(all, topicsPerTx) {
 		if err == nil {
-			err = rc.renewBatch(batch)
+			err = rc.store.committer.updateTopics(batch, (*commitBatch).renewIncarnation, nil)
 		}
 	}
 	if err == nil {
-		err = rc.store.committer.update(func(cb *commitBatch) error {
-			cb.changed = true
-			return cb.tx.Bucket(format.BucketMeta).Delete(format.KeyRenewIncarnations)
-		})
+		err = rc.store.committer.write(func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketMeta).Delete(format.KeyRenewIncarnations) })
 	}
 	if err != nil {
 		return fmt.Errorf("renew incarnation IDs: %w", err)
@@ -502,28 +500,7 @@ func (rc *recovery) renewIncarnations(need format.Renewal) error {
 	return nil
 }
 
-// renewBatch renews some topics in one transaction. A corrupt topic is quarantined instead.
-func (rc *recovery) renewBatch(batch []*index.Topic) error {
-	return rc.store.committer.updateSkippingCorrupt(func(cb *commitBatch, at **index.Topic) error {
-		for _, t := range batch {
-			if t.QuarantineErr != nil {
-				continue
-			}
-			*at = t
-			if err := cb.renewIncarnation(t); err != nil {
-				return err
-			}
-		}
-		*at = nil
-		return nil
-	})
-}
-
-func (cb *commitBatch) renewIncarnation(t *index.Topic) error {
-	td, err := cb.loadDelta(t)
-	if err != nil {
-		return err
-	}
+func (cb *commitBatch) renewIncarnation(td *topicDelta) (err error) {
 	td.meta.Incarnation = identity.RenewIncarnation(td.meta.Incarnation)
 	if td.meta.Open.Info.Entries() > 0 {
 		return cb.roll(td)
@@ -558,12 +535,14 @@ func (rc *recovery) renewIdentity() error {
 		return err
 	case err == nil:
 		commit()
-		rc.store.logger().Warn("data directory is a copy; its topics have new incarnation IDs to distinguish them from the original", "path", rc.store.opts.Path)
+		rc.store.logger().Warn("data directory is a copy; its topics have new incarnation IDs to distinguish them from the original",
+			"path", rc.store.opts.Path)
 	case damaged || !vfs.IsFull(err):
 		return err
 	default:
 		rc.store.copied = false
-		rc.store.logger().Warn("data directory is a copy, but keeps the original's incarnation IDs because the disk is too full to renew them", "path", rc.store.opts.Path)
+		rc.store.logger().Warn("data directory is a copy, but keeps the original's incarnation IDs because the disk is too full to renew them",
+			"path", rc.store.opts.Path)
 	}
 	return nil
 }

@@ -32,6 +32,7 @@ import (
 //
 // WAYSIDE_RUN=full runs 1,000 stores. WAYSIDE_SEED selects them.
 func TestRecoveryOfRandomlyDamagedStores(t *testing.T) {
+	t.Parallel()
 	images, perImage := 2, 12
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		images, perImage = 40, 25
@@ -132,6 +133,7 @@ func (image *storeImage) verifyIntactAreServed(t *testing.T, files map[string][]
 // TestEveryStructuralPageIsExpendable damages each page of the data files that holds no entries, and the
 // first pages and the tail of every file. WAYSIDE_RUN=full tries all of them instead of a sample.
 func TestEveryStructuralPageIsExpendable(t *testing.T) {
+	t.Parallel()
 	seed := uint64(envNumber("WAYSIDE_SEED", 1))
 	r := rand.New(rand.NewPCG(seed, 0))
 	t.Run("one file", func(t *testing.T) { buildImage(t, r, seed%2 == 1, false).damageEachPage(t, r) })

@@ -82,6 +82,7 @@ func firstKey(b *bbolt.Bucket) []byte {
 
 // TestRecoveryKeepsReadableEntries damages one structure at a time. No entry may be lost.
 func TestRecoveryKeepsReadableEntries(t *testing.T) {
+	t.Parallel()
 	clean := spreadStore(t)
 	topicA := func(tx *bbolt.Tx) *bbolt.Bucket { return format.TopicBucket(tx, 1) }
 	blocksOfA := func(tx *bbolt.Tx) *bbolt.Bucket { return topicA(tx).Bucket(format.BucketBlocks) }
@@ -138,6 +139,7 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 
 // TestCorruptEntryIsCountedOnce reads a corrupt batch several times.
 func TestCorruptEntryIsCountedOnce(t *testing.T) {
+	t.Parallel()
 	o := spreadStore(t)
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
 		b[bytes.Index(b, []byte("        7"))] ^= 1
@@ -159,6 +161,7 @@ func TestCorruptEntryIsCountedOnce(t *testing.T) {
 // TestTruncatedVolumeIsSkipped cuts off the end of a volume, and its root page with it.
 // Readers must get past it instead of failing forever.
 func TestTruncatedVolumeIsSkipped(t *testing.T) {
+	t.Parallel()
 	o := spreadStore(t)
 	s := mustOpen(t, o)
 	must(t, errors.Join(onCommitter(s, func() error { return forceRotation(s) }), s.Close()))
@@ -173,6 +176,7 @@ func TestTruncatedVolumeIsSkipped(t *testing.T) {
 // TestReclaimedEntriesAreNotCountedAsLost reads a ledger whose acknowledged entries were deleted to
 // free space.
 func TestReclaimedEntriesAreNotCountedAsLost(t *testing.T) {
+	t.Parallel()
 	o := spreadStore(t)
 	s := mustOpen(t, o)
 	s.Retain(func(edge.TopicName) bool { return false })
@@ -188,6 +192,7 @@ func TestReclaimedEntriesAreNotCountedAsLost(t *testing.T) {
 
 // TestMissingJournalTailIsReported removes or truncates the newest segment after a crash.
 func TestMissingJournalTailIsReported(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one", "two")
@@ -207,6 +212,7 @@ func TestMissingJournalTailIsReported(t *testing.T) {
 // TestCorruptDeduplicationFlagDoesNotPreventStart marks an entry without a producer as sequenced.
 // The flag precedes the block in a journal record, so the block's checksum does not cover it.
 func TestCorruptDeduplicationFlagDoesNotPreventStart(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "sub")
@@ -231,6 +237,7 @@ func TestCorruptDeduplicationFlagDoesNotPreventStart(t *testing.T) {
 // TestQuarantineKeepsJournalEntries damages a topic's page while the store runs. The
 // topic's entries in the journal stay readable, and survive the repair at the next start.
 func TestQuarantineKeepsJournalEntries(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	good, bad := mustOpenLog(t, s, "good", "sub"), mustOpenLog(t, s, "bad", "sub")
@@ -263,6 +270,7 @@ func TestQuarantineKeepsJournalEntries(t *testing.T) {
 
 // TestTopicOpensWhileWritesFail opens and reads an unloaded topic on a read-only file system.
 func TestTopicOpensWhileWritesFail(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	var readOnly atomic.Bool
 	o.hooks.sync = func(*os.File) error {
@@ -303,6 +311,7 @@ func TestTopicOpensWhileWritesFail(t *testing.T) {
 
 // TestCorruptValuesOnAFullDisk opens a store that has no space to commit their repair.
 func TestCorruptValuesOnAFullDisk(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	for _, key := range []string{"both copies", "key", "one copy"} {
@@ -340,6 +349,7 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 // TestDamagedIndexPageLosesNoEntries overwrites each page between the root of a file and the blocks
 // of a ledger. Two topics have blocks of the same sizes and message indexes.
 func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	o.hooks.sync = func(*os.File) error { return nil }
 	s := mustOpen(t, o)
@@ -432,6 +442,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 // TestBlockWithCorruptKeyIsFoundAsOrphan damages both the key and the page number of a block in a
 // volume, as one flipped bit in the element's offset does.
 func TestBlockWithCorruptKeyIsFoundAsOrphan(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "sub")
@@ -464,6 +475,7 @@ func TestBlockWithCorruptKeyIsFoundAsOrphan(t *testing.T) {
 // TestRecoveryDoesNotAdoptAnotherTopicsLedger covers a device that has lost a write: the page with
 // a topic's blocks then still has its previous content, which can be the blocks of another topic.
 func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
+	t.Parallel()
 	o := testOptions(t)
 	o.LedgerEntries = 4
 	s := mustOpen(t, o)
@@ -510,6 +522,7 @@ func crashesDuringRecovery(t *testing.T, o Options) (dirs []string) {
 // TestRepairedMetadataRenewsIncarnations covers a device that has lost writes. A topic's last
 // entries can then be missing without a trace, and damage to other metadata is the only evidence.
 func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
+	t.Parallel()
 	clean := testOptions(t)
 	clean.LedgerEntries = 4
 	s := mustOpen(t, clean)
@@ -580,6 +593,7 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 // TestRecoveryWithStaleTopicMetadata covers a device that has lost the writes of a topic's metadata
 // but not those of its other pages.
 func TestRecoveryWithStaleTopicMetadata(t *testing.T) {
+	t.Parallel()
 	clean := testOptions(t)
 	clean.LedgerEntries = 4
 	appendAndStop := func(n int) {
@@ -620,7 +634,9 @@ func TestRecoveryWithStaleTopicMetadata(t *testing.T) {
 	})
 	t.Run("it has been deleted", func(t *testing.T) {
 		o := withPath(clean, copyDir(t, clean.Path))
-		editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketDeleted).Put(format.NumberKey(1), []byte{}) })
+		editMain(t, o, func(tx *bbolt.Tx) error {
+			return tx.Bucket(format.BucketDeleted).Put(format.NumberKey(1), format.NumberKey(1))
+		})
 		if s := mustOpen(t, o); len(s.Summaries()) != 0 {
 			t.Errorf("got topics %v, want none: their pages are about to be freed", s.Summaries())
 		}

@@ -260,7 +260,8 @@ func (rc *recovery) recountVolumes() error {
 	}
 	rc.countLedgers(counted)
 	for n, v := range counted {
-		if v.Ledgers == 0 && rc.store.loss.uncounted && v.Name == format.FileName(n) && rc.store.table.Files.Get(n) != nil {
+		inPlace := v.Name == format.FileName(n) && rc.store.table.Files.Get(n) != nil
+		if v.Ledgers == 0 && rc.store.loss.uncounted && inPlace {
 			// The file may hold entries of a topic whose metadata is lost.
 			if _, err := rc.setAside(n); err != nil {
 				return err

@@ -53,26 +53,12 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, progress 
 		return ErrBackupInProgress
 	}
 	defer s.snapshotter.mu.Unlock()
-	select {
-	case <-s.closing:
+	if s.closing.Err() != nil {
 		return edge.ErrClosing
-	default:
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	watched := make(chan struct{})
-	go func() {
-		defer close(watched)
-		select {
-		case <-s.closing:
-			cancel(edge.ErrClosing)
-		case <-ctx.Done():
-		}
-	}()
-	defer func() {
-		cancel(nil)
-		<-watched
-	}()
+	defer context.AfterFunc(s.closing, func() { cancel(edge.ErrClosing) })()
 	b, err := backup.New(ctx, s.opts.Path, target, rate, progress)
 	if err != nil {
 		return err
@@ -196,8 +182,10 @@ func (s *snapshotter) copyMain(b *backup.Backup) error {
 	if err != nil {
 		return err
 	}
-	b.AddMain(s.store.main.Number, s.store.ids.LeaseEnd, f, s.store.allocator.space.used, s.journalUrgent, func() error { return errors.Join(f.Close(), os.Remove(path)) })
-	_, err = io.CopyBuffer(struct{ io.Writer }{f}, io.NewSectionReader(s.store.allocator.space.handle, 0, s.store.allocator.space.used), make([]byte, 256<<10))
+	sp := &s.store.allocator.space
+	release := func() error { return errors.Join(f.Close(), os.Remove(path)) }
+	b.AddMain(s.store.main.Number, s.store.ids.LeaseEnd, f, sp.used, s.journalUrgent, release)
+	_, err = io.CopyBuffer(struct{ io.Writer }{f}, io.NewSectionReader(sp.handle, 0, sp.used), make([]byte, 256<<10))
 	return err
 }
 

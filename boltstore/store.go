@@ -2,6 +2,7 @@ package boltstore
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -26,7 +27,8 @@ type Store struct {
 	lock    *os.File
 	queue   *queue
 	started time.Time
-	closing chan struct{} // closed when Close is called
+	closing context.Context // canceled with edge.ErrClosing when Close is called
+	cancel  context.CancelCauseFunc
 	done    chan struct{} // closed when the committer has exited
 
 	// The table's mutex also guards logs and retains.
@@ -50,11 +52,10 @@ type Store struct {
 	uptimeBase         int64 // uptime of earlier runs, in seconds
 
 	// Owned by the committer's goroutine.
-	main         *volume.File
-	volumes      map[uint64]*format.VolumeMeta
-	ids          *identity.Allocator
-	nextTopic    uint64
-	activeTopics int64 // number of topics whose open ledger has entries
+	main      *volume.File
+	volumes   map[uint64]*format.VolumeMeta
+	ids       *identity.Allocator
+	nextTopic uint64
 
 	committer    committer
 	checkpointer checkpointer
@@ -115,9 +116,8 @@ func (s *Store) Stats() edge.StoreStats {
 
 // Close implements edge.Store. It waits for reads in progress.
 func (s *Store) Close() error {
-	if s.queue.close() {
-		close(s.closing)
-	}
+	s.queue.close()
+	s.cancel(edge.ErrClosing)
 	<-s.done
 	s.snapshotter.mu.Lock() // wait for a running backup; no new one can start
 	defer s.snapshotter.mu.Unlock()
@@ -146,13 +146,15 @@ func (s *Store) uptime() int64 { return s.uptimeBase + int64(time.Since(s.starte
 // newStore returns a store that has the directory's lock, but no open files.
 func newStore(o Options, lock *os.File) *Store {
 	s := &Store{
-		opts: o, lock: lock, queue: newQueue(), started: time.Now(),
-		table:   index.NewTable(vfs.NewReadRetrier(o.Path, o.hooks.readTimeout, o.hooks.read)),
-		closing: make(chan struct{}), done: make(chan struct{}),
-		logs: map[*index.Topic]*topicLog{}, volumes: map[uint64]*format.VolumeMeta{}, nextTopic: 1,
+		opts: o, lock: lock, started: time.Now(), done: make(chan struct{}),
+		table: index.NewTable(vfs.NewReadRetrier(o.Path, o.hooks.readTimeout, o.hooks.read)),
+		queue: &queue{wake: make(chan struct{}, 1), seen: map[*topicLog]bool{}},
+		loss:  lossTable{ledgers: map[ledgerID]*ledgerLoss{}, metadata: map[string]bool{}},
+		logs:  map[*index.Topic]*topicLog{}, volumes: map[uint64]*format.VolumeMeta{}, nextTopic: 1,
 	}
 	s.committer.store, s.allocator.store, s.snapshotter.store, s.recovery.store = s, s, s, s
 	s.capacity.store = s
+	s.closing, s.cancel = context.WithCancelCause(context.Background())
 	s.committer.trimTopics = vfs.StepSize{Min: minTrimTopics, Max: maxBatchTopics}
 	s.capacity.room.Store(o.FileLimit)
 	s.checkpointer = newCheckpointer(s)

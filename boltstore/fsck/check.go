@@ -60,7 +60,8 @@ func (i *Inspection) Check(report func(Finding)) (CheckReport, error) {
 	}
 	for _, name := range i.setAside {
 		if !i.isVolume(name) {
-			v.add(Finding{Problem: "a damaged file was set aside", Subject: name, Advice: "delete it unless you want to recover data from it manually", Note: true})
+			v.add(Finding{Problem: "a damaged file was set aside", Subject: name,
+				Advice: "delete it unless you want to recover data from it manually", Note: true})
 		}
 	}
 	return v.sum, nil
@@ -86,7 +87,8 @@ type verifier struct {
 
 // countEntry counts a verified entry and reports progress.
 func (v *verifier) countEntry() {
-	if v.sum.Entries++; v.inspection.Progress != nil {
+	v.sum.Entries++
+	if v.inspection.Progress != nil {
 		v.inspection.Progress(v.sum.Entries, v.total)
 	}
 }
@@ -118,7 +120,8 @@ func (v *verifier) checkVolumes() error {
 		}
 		v.inspection.corrupt[n] = true
 		if strings.Contains(vol.Name, format.SetAsideMark) {
-			v.add(Finding{Problem: "a damaged file is in use as a volume", Subject: vol.Name, Advice: "keep it; its entries are still served, and wayside store check says when it can be deleted", Note: true})
+			v.add(Finding{Problem: "a damaged file is in use as a volume", Subject: vol.Name,
+				Advice: "keep it; its entries are still served, and wayside store check says when it can be deleted", Note: true})
 		} else {
 			v.add(Finding{Problem: "a volume is damaged", Subject: fmt.Sprintf("%s, %v", vol.Name, err), Advice: adviceDataLost})
 		}
@@ -131,7 +134,8 @@ func (v *verifier) checkCatalog() {
 	root := v.inspection.tree.RootBucket()
 	_ = format.ForEach(root.Bucket(format.BucketCatalog), func(k, stored []byte) { // corrupt pages have been reported
 		if _, err := format.ReadCatalogValue(root, k, stored); err != nil || !format.CatalogValueIntact(k, stored) {
-			v.add(Finding{Problem: "a catalog value is damaged", Subject: fmt.Sprintf("%q", k), Advice: "start the broker; it restores the value from its copy or logs which setting to apply again"})
+			v.add(Finding{Problem: "a catalog value is damaged", Subject: fmt.Sprintf("%q", k),
+				Advice: "start the broker; it restores the value from its copy or logs which setting to apply again"})
 		}
 	})
 }
@@ -145,10 +149,12 @@ func (v *verifier) checkTopic(t *index.Topic) {
 	}
 	ts := v.inspection.loadTopic(t)
 	if ts.err != nil {
-		v.add(Finding{Problem: "a topic is partly unreadable", Subject: fmt.Sprintf("%s, %v", name, ts.err), Advice: "start the broker; it rebuilds the list of ledgers and reports any loss"})
+		v.add(Finding{Problem: "a topic is partly unreadable", Subject: fmt.Sprintf("%s, %v", name, ts.err),
+			Advice: "start the broker; it rebuilds the list of ledgers and reports any loss"})
 	}
 	for cursor, err := range ts.corrupt {
-		f := Finding{Problem: "the cursor of a subscription is damaged", Subject: fmt.Sprintf("%s, subscription %s", name, cursor), Advice: "no action needed; the subscription restarts at the earliest message"}
+		f := Finding{Problem: "the cursor of a subscription is damaged", Subject: fmt.Sprintf("%s, subscription %s", name, cursor),
+			Advice: "no action needed; the subscription restarts at the earliest message"}
 		if errors.Is(err, format.ErrPendingLost) {
 			f.Problem, f.Advice = "the pending set of a subscription is damaged", "no action needed; acknowledged parts of batches are redelivered"
 		}
@@ -156,7 +162,8 @@ func (v *verifier) checkTopic(t *index.Topic) {
 	}
 	_ = format.EachProducer(ts.bucket, t.Number, func(producer string, _ format.ProducerState, err error) { // corrupt pages have been reported
 		if err != nil {
-			v.add(Finding{Problem: "the deduplication state of a producer is damaged", Subject: fmt.Sprintf("%s, producer %s", name, producer), Advice: "no action needed; messages that the producer resends may be stored twice"})
+			v.add(Finding{Problem: "the deduplication state of a producer is damaged", Subject: fmt.Sprintf("%s, producer %s", name, producer),
+				Advice: "no action needed; messages that the producer resends may be stored twice"})
 		}
 	})
 	if _, err := format.ReadProperties(ts.bucket, t.Number); err != nil {
@@ -216,11 +223,13 @@ func (rc *rangeCheck) gap(upTo edge.Position) {
 	missing := edge.Range{First: rc.next, Last: upTo.Before()}
 	rc.next = upTo
 	inJournal := !missing.First.Less(rc.state.reader.CurrentView().FlushedTo)
-	if rc.unreadable || inJournal || !rc.reclaimed || rc.v.inspection.corrupt[rc.file] {
+	damaged := rc.unreadable || rc.v.inspection.corrupt[rc.file]
+	if damaged || inJournal || !rc.reclaimed {
 		rc.addLost(missing)
 		return
 	}
-	rc.v.add(Finding{Problem: "entries are missing", Subject: rc.describe(missing), Advice: "no action needed; they were deleted after all subscriptions acknowledged them, or were lost earlier", Note: true})
+	rc.v.add(Finding{Problem: "entries are missing", Subject: rc.describe(missing),
+		Advice: "no action needed; they were deleted after all subscriptions acknowledged them, or were lost earlier", Note: true})
 }
 
 func (rc *rangeCheck) checkBlock(blk *format.Block, covers edge.Range) {

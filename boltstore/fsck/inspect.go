@@ -140,7 +140,8 @@ func (i *Inspection) readIDs() (exists bool, err error) {
 		return true, err
 	}
 	if err == nil && !intact {
-		i.addFinding(Finding{Problem: "the ID file is damaged", Subject: identity.FileName, Advice: "no action needed; the broker rewrites it at startup"})
+		i.addFinding(Finding{Problem: "the ID file is damaged", Subject: identity.FileName,
+			Advice: "no action needed; the broker rewrites it at startup"})
 	}
 	return err == nil, nil
 }
@@ -161,7 +162,8 @@ func (i *Inspection) Scan(name edge.TopicName, visit func(edge.Position, edge.En
 // openMain opens the data file with the highest number. files must be sorted.
 func (i *Inspection) openMain(files []uint64) error {
 	if len(files) == 0 {
-		i.addFinding(Finding{Problem: "the main file is missing", Subject: i.dir, Advice: "restore it from a backup; otherwise the broker starts with a new main file", Repairable: true})
+		i.addFinding(Finding{Problem: "the main file is missing", Subject: i.dir,
+			Advice: "restore it from a backup; otherwise the broker starts with a new main file", Repairable: true})
 		return nil
 	}
 	number := files[len(files)-1]
@@ -182,7 +184,8 @@ func (i *Inspection) openMain(files []uint64) error {
 		return err
 	case err != nil:
 		i.corrupt[number] = true
-		i.addFinding(Finding{Problem: "the main file is damaged", Subject: fmt.Sprintf("%s, %v", file.Name(), err), Advice: adviceRepair, Repairable: true})
+		i.addFinding(Finding{Problem: "the main file is damaged", Subject: fmt.Sprintf("%s, %v", file.Name(), err),
+			Advice: adviceRepair, Repairable: true})
 		if i.tree, err = volume.OpenCorrupt(f, nil); err != nil {
 			return nil // the file is entirely unreadable
 		}
@@ -191,11 +194,13 @@ func (i *Inspection) openMain(files []uint64) error {
 		m := metas[at]
 		i.tree = m.State(f)
 		if volume.MayHaveLostState(metas, at) {
-			i.addFinding(Finding{Problem: "one of the last two states of the main file is damaged, so the other is used", Subject: file.Name(), Advice: adviceRepair, Repairable: true})
+			i.addFinding(Finding{Problem: "one of the last two states of the main file is damaged, so the other is used", Subject: file.Name(),
+				Advice: adviceRepair, Repairable: true})
 		}
 	}
 	if main := i.lastMain; number < main {
-		i.addFinding(Finding{Problem: "the newest data file is missing, so an older one is used", Subject: format.FileName(main), Advice: "restore the file if you have it; otherwise " + adviceRepair, Repairable: true})
+		i.addFinding(Finding{Problem: "the newest data file is missing, so an older one is used", Subject: format.FileName(main),
+			Advice: "restore the file if you have it; otherwise " + adviceRepair, Repairable: true})
 	}
 	return nil
 }
@@ -203,7 +208,8 @@ func (i *Inspection) openMain(files []uint64) error {
 func (i *Inspection) loadMeta() {
 	i.meta, _ = format.ReadStoreMeta(i.tree.RootBucket().Bucket(format.BucketMeta)) // openMain has reported corrupt pages
 	for _, n := range i.meta.Corrupt {
-		i.addFinding(Finding{Problem: "the metadata of a volume is damaged", Subject: format.FileName(n), Advice: "no action needed; the broker restores it at startup"})
+		i.addFinding(Finding{Problem: "the metadata of a volume is damaged", Subject: format.FileName(n),
+			Advice: "no action needed; the broker restores it at startup"})
 	}
 	for _, n := range i.meta.Misplaced {
 		i.addFinding(Finding{Problem: "the key of a volume is damaged", Subject: format.FileName(n), Advice: adviceRepair, Repairable: true})
@@ -219,7 +225,8 @@ func (i *Inspection) loadTopics() {
 		}
 		name, meta, err := format.DecodeTopicMeta(v)
 		if err != nil {
-			i.addFinding(Finding{Problem: "the metadata of a topic is damaged", Subject: fmt.Sprintf("topic number %d", n), Advice: adviceRepair, Repairable: true})
+			i.addFinding(Finding{Problem: "the metadata of a topic is damaged", Subject: fmt.Sprintf("topic number %d", n),
+				Advice: adviceRepair, Repairable: true})
 			return
 		}
 		i.table.Topics[name] = &index.Topic{Number: n, Name: name, Meta: meta}
@@ -230,18 +237,19 @@ func (i *Inspection) loadTopics() {
 // findVolumes registers the volumes that the main file lists, and reports missing and unused ones.
 func (i *Inspection) findVolumes(files []uint64) {
 	for n, v := range i.meta.Volumes {
-		f := &volume.File{Number: n, Path: filepath.Join(i.dir, v.Name)}
-		st, err := os.Stat(f.Path)
+		path := filepath.Join(i.dir, v.Name)
+		st, err := os.Stat(path)
 		if err != nil {
-			i.addFinding(Finding{Problem: "a volume is missing", Subject: fmt.Sprintf("%s with %d ledgers", v.Name, v.Ledgers), Advice: "restore the file if you have it; otherwise its entries are lost"})
+			i.addFinding(Finding{Problem: "a volume is missing", Subject: fmt.Sprintf("%s with %d ledgers", v.Name, v.Ledgers),
+				Advice: "restore the file if you have it; otherwise its entries are lost"})
 			continue
 		}
-		f.Size.Store(st.Size())
-		i.table.Files.Put(f, false)
+		i.table.Files.Put(volume.NewFile(n, path, st.Size()), false)
 	}
 	for _, n := range files {
 		if n < i.main.Number && i.meta.Volumes[n] == nil {
-			i.addFinding(Finding{Problem: "a volume is no longer needed", Subject: format.FileName(n), Advice: "no action needed; the broker deletes it at startup", Note: true})
+			i.addFinding(Finding{Problem: "a volume is no longer needed", Subject: format.FileName(n),
+				Advice: "no action needed; the broker deletes it at startup", Note: true})
 		}
 	}
 }
@@ -250,7 +258,8 @@ func (i *Inspection) findVolumes(files []uint64) {
 func (i *Inspection) readJournal() error {
 	if exists, err := journal.Exists(i.dir); err != nil || !exists {
 		if i.meta.Checkpoint > 0 && err == nil {
-			i.addFinding(Finding{Problem: "the journal is missing", Subject: i.dir, Advice: "restore the journal-*.seg files if you have them; otherwise their entries are lost"})
+			i.addFinding(Finding{Problem: "the journal is missing", Subject: i.dir,
+				Advice: "restore the journal-*.seg files if you have them; otherwise their entries are lost"})
 		}
 		return err
 	}
@@ -284,7 +293,7 @@ type topicState struct {
 	bucket  *boltfile.Bucket // nil if it is unreachable
 	reader  *index.Reader
 	cursors map[string]edge.CursorState
-	corrupt map[string]error // by subscription
+	corrupt map[string]error // the errors of corrupt cursors, by subscription
 	err     error            // non-nil if the topic is partly unreadable
 }
 
@@ -298,7 +307,8 @@ func (i *Inspection) loadTopic(t *index.Topic) topicState {
 		}
 	}
 	closed, corrupt, err := format.ReadLedgers(ts.bucket, t.Number)
-	if ts.err = cmp.Or(ts.err, err); corrupt > 0 {
+	ts.err = cmp.Or(ts.err, err)
+	if corrupt > 0 {
 		ts.err = cmp.Or(ts.err, fmt.Errorf("metadata of %d ledgers: %w", corrupt, edge.ErrCorrupt))
 	}
 	ts.reader = new(index.Reader)

@@ -93,12 +93,7 @@ func (b *Backup) checkSpace() error {
 	for _, p := range b.parts {
 		b.copier.total += p.bytes
 	}
-	var st syscall.Statfs_t
-	parent := filepath.Dir(b.target)
-	if err := syscall.Statfs(parent, &st); err != nil {
-		return err
-	}
-	free := int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // the field types vary by architecture
+	free := vfs.DiskFree(filepath.Dir(b.target))
 	if need := b.copier.total + b.copier.total/64 + spaceMargin; free < need {
 		return fmt.Errorf("%w: %s: %d bytes are free, but %d are needed", ErrBadTarget, b.target, free, need)
 	}

@@ -60,7 +60,8 @@ func (c *throttledCopier) copy(to string, from io.ReaderAt, n int64, urgent func
 			return err
 		}
 		at += int64(len(piece))
-		if unsynced += len(piece); unsynced+len(buf) > c.step.Get() && at < n {
+		unsynced += len(piece)
+		if unsynced+len(buf) > c.step.Get() && at < n {
 			began := time.Now()
 			if err := f.Sync(); err != nil {
 				return err
@@ -92,10 +93,8 @@ func (c *throttledCopier) wait(n int64, urgent bool) error {
 		return nil
 	}
 	due := time.Duration(float64(c.done-c.unthrottled) / float64(c.rate) * float64(time.Second))
-	t := time.NewTimer(due - time.Since(c.start))
-	defer t.Stop()
 	select {
-	case <-t.C:
+	case <-time.After(due - time.Since(c.start)):
 		return nil
 	case <-c.ctx.Done():
 		return context.Cause(c.ctx)

@@ -83,10 +83,10 @@ func (p *page) checkOrder(low, high []byte) error {
 	}
 	before := low
 	for i := range p.count {
-		from, to, _, _, _ := p.element(i)
-		key := p.b[from:to]
+		key := p.key(i)
 		n := bytes.Compare(before, key)
-		if n > 0 || n == 0 && i > 0 || high != nil && bytes.Compare(key, high) >= 0 {
+		ascending := n < 0 || n == 0 && i == 0
+		if !ascending || high != nil && bytes.Compare(key, high) >= 0 {
 			return p.corrupt("has keys out of order")
 		}
 		before = key
@@ -97,8 +97,7 @@ func (p *page) checkOrder(low, high []byte) error {
 func (c *checker) branch(p *page, i int, high []byte, depth int) error {
 	from, to, _, _, child := p.element(i)
 	if i+1 < p.count {
-		next, end, _, _, _ := p.element(i + 1)
-		high = p.b[next:end]
+		high = p.key(i + 1)
 	}
 	return c.page(child, p.b[from:to], high, depth+1)
 }

@@ -81,8 +81,7 @@ func (b *Bucket) Seek(key []byte) *Cursor {
 	bf := b.file
 	c := &Cursor{file: bf, budget: bf.pageBudget}
 	if c.budget == nil {
-		own := bf.highWater
-		c.budget = &own
+		c.budget = new(bf.highWater)
 	}
 	if c.descend(*b, key) {
 		c.advanceToElement()
@@ -274,7 +273,8 @@ func (b *Bucket) ForEach(fn func(k, v []byte) error) error {
 	for ; c.Valid(); c.Next() {
 		var v []byte
 		if !c.IsBucket() {
-			if v, _ = c.Value(MaxValueSize); v == nil {
+			v, _ = c.Value(MaxValueSize)
+			if v == nil {
 				v = []byte{}
 			}
 		}
@@ -319,10 +319,7 @@ func (bf *File) WithReader(f io.ReaderAt) *File {
 
 // LimitReads bounds the pages that all traversals together may read to a multiple of the file's
 // size. It is for corrupt files, whose buckets may form a cycle.
-func (bf *File) LimitReads() {
-	left := 16 * bf.highWater
-	bf.pageBudget = &left
-}
+func (bf *File) LimitReads() { bf.pageBudget = new(16 * bf.highWater) }
 
 // Pages returns a file of the given size in bytes without a root. Only Leaves finds anything in it.
 func Pages(f io.ReaderAt, size int64) *File { return NewFile(f, 0, uint64(size/PageSize)) }
@@ -345,7 +342,8 @@ func (bf *File) Leaves() iter.Seq[*Bucket] {
 			if err == nil && p.flags == flagLeaf && !yield(bf.BucketAt(id)) {
 				return
 			}
-			if id++; err == nil {
+			id++
+			if err == nil {
 				id += uint64(p.size/PageSize - 1) // overflow pages hold the bytes of clients
 			}
 		}

@@ -91,7 +91,8 @@ func OpenWritable(path string, mapSize int64) (*bbolt.DB, error) {
 		if !errors.Is(err, syscall.ENOMEM) || mapSize == 0 {
 			return nil, err
 		}
-		if mapSize /= 2; mapSize < 1<<20 {
+		mapSize /= 2
+		if mapSize < 1<<20 {
 			mapSize = 0
 		}
 	}

@@ -86,7 +86,7 @@ type page struct {
 	id    uint64
 	flags uint16
 	count int
-	size  int // in bytes, including overflow pages
+	size  int // the size in bytes, including overflow pages
 	b     []byte
 }
 

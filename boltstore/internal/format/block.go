@@ -348,7 +348,8 @@ func (r *FrameReader) skip(n int) {
 		return
 	}
 	r.from, r.buffered = r.from+n, r.buffered[min(n, len(r.buffered)):]
-	if r.next++; n == 0 || r.next == stride*blockStride {
+	r.next++
+	if n == 0 || r.next == stride*blockStride {
 		r.seekStride(stride)
 	}
 }
@@ -386,11 +387,13 @@ func carveFrames(data []byte, ledger int64) iter.Seq2[int, Frame] {
 			}
 			f := Frame{crc: binary.LittleEndian.Uint32(data[at+4:]), Body: data[at+frameHeader:][:n]}
 			d := newDecoder(f.Body)
-			if d.Uint(); decodeEntryMeta(new(edge.EntryMetadata), d.bytes()) != nil {
+			d.Uint() // the message index
+			if decodeEntryMeta(new(edge.EntryMetadata), d.bytes()) != nil {
 				continue
 			}
 			budget -= len(f.Body)
-			if f.Entry = EntryOfCRC(ledger, undoCRC(f.crc, f.Body)); !yield(at, f) {
+			f.Entry = EntryOfCRC(ledger, undoCRC(f.crc, f.Body))
+			if !yield(at, f) {
 				return
 			}
 		}
@@ -415,7 +418,7 @@ func RebuildBlock(data []byte, topic uint64, span edge.Range, index uint64) (reb
 		if run == nil {
 			first = e
 		}
-		if run == nil || last.Position.Next() == e.Position && last.LastIndex()+1 == e.Index {
+		if run == nil || Follows(&last, &e) {
 			run, last = append(run, f), e
 		}
 	}
@@ -426,6 +429,11 @@ func RebuildBlock(data []byte, topic uint64, span edge.Range, index uint64) (reb
 		last, _ = lost.Decode(run[i]) // it has been decoded before
 		return &last.Meta, last.Data
 	})}
+}
+
+// Follows reports whether next can follow e in a block: there is no gap between their positions or their indexes.
+func Follows(e, next *edge.Entry) bool {
+	return e.Position.Next() == next.Position && e.LastIndex()+1 == next.Index
 }
 
 // RebuildBefore is like RebuildBlock for a block of which it is only known that next follows it, and that it
@@ -488,12 +496,13 @@ func undoCRC(sum uint32, b []byte) uint32 {
 // during the call.
 func (blk *Block) EachEntry(covers edge.Range, visit func(*edge.Entry) error) error {
 	var e edge.Entry
-	for frames := blk.FramesFrom(covers.First.Entry); frames.More(); {
+	for frames := blk.FramesFrom(max(covers.First.Entry, blk.FirstEntry)); frames.More(); {
 		f, ok := frames.ReadFrame()
 		if f.Entry > covers.Last.Entry {
 			break
 		}
-		if e = (edge.Entry{}); !ok || f.Entry < covers.First.Entry || blk.DecodeInto(&e, &f) != nil {
+		e = edge.Entry{}
+		if !ok || f.Entry < covers.First.Entry || blk.DecodeInto(&e, &f) != nil {
 			continue
 		}
 		if err := visit(&e); err != nil {

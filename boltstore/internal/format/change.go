@@ -41,7 +41,7 @@ type Change struct {
 	Kind        byte
 	Topic       uint64
 	Incarnation uint64 // the topic's incarnation ID
-	Offset      int64  // of the body in the record's payload
+	Offset      int64  // the offset of the body in the record's payload
 	Body        []byte
 }
 
@@ -129,7 +129,8 @@ func AppendBlockPrefix(b []byte, first edge.Position, n int, flags func(i int) b
 func (c Change) Block() (b Block, flags []byte, err error) {
 	d := newDecoder(c.Body)
 	first := d.position()
-	if flags = d.Take(1); !d.Failed() && flags[0] == mixedFlags {
+	flags = d.Take(1)
+	if !d.Failed() && flags[0] == mixedFlags {
 		flags = d.bytes()
 	}
 	if d.Failed() || len(flags) == 0 {
@@ -155,7 +156,8 @@ func (c Change) Roll() (closed LedgerMeta, next int64, ok bool) {
 // AppendCursorChange appends the body of a ChangeCursor, or of a ChangeDeleteCursor or
 // ChangeLargeCursor if state is nil. state comes from EncodeCursor.
 func AppendCursorChange(b []byte, name string, state []byte) []byte {
-	if b = varint.AppendBytes(b, name); state != nil {
+	b = varint.AppendBytes(b, name)
+	if state != nil {
 		b = varint.AppendBytes(b, state)
 	}
 	return b
@@ -164,7 +166,8 @@ func AppendCursorChange(b []byte, name string, state []byte) []byte {
 // Cursor is the inverse of AppendCursorChange. The state is a copy.
 func (c Change) Cursor() (name string, state []byte, ok bool) {
 	d := newDecoder(c.Body)
-	if name = string(d.bytes()); c.Kind == ChangeCursor {
+	name = string(d.bytes())
+	if c.Kind == ChangeCursor {
 		state = bytes.Clone(d.bytes())
 	}
 	return name, state, !d.Failed()

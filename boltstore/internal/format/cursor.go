@@ -192,7 +192,8 @@ func (d *decoder) words() []uint64 {
 // not cost a transaction.
 func EncodeCursor(s *edge.CursorState) (value []byte, fits bool) {
 	b := appendCursorHeader(append(make([]byte, 0, 128), cursorInlineKind), s)
-	if b, fits = appendLists(b, s, []byte{listAcked, listAckSets, listRedeliveries}, MaxInlineCursor); fits {
+	b, fits = appendLists(b, s, []byte{listAcked, listAckSets, listRedeliveries}, MaxInlineCursor)
+	if fits {
 		b, fits = appendLists(b, s, []byte{listDelivered}, len(b)+maxJournalDelivered)
 	}
 	if !fits {
@@ -263,7 +264,7 @@ func isPageBoundary(p edge.Position) bool {
 // cursorPart is a cursor or a pending set as a data file stores it.
 type cursorPart struct {
 	value []byte
-	pages []cursorPage // in key order; nil if value contains the lists
+	pages []cursorPage // the pages in key order, or nil if value contains the lists
 }
 
 // encodePart encodes a header and some lists of s. The value of a paged part contains the
@@ -295,7 +296,7 @@ func sumPages(pages []cursorPage) (sum uint64) {
 // decode adds the lists of p to s. readHead reads the header.
 func (p cursorPart) decode(s *edge.CursorState, kinds []byte, readHead func(*decoder)) error {
 	b, err := CheckCRC(p.value)
-	if err != nil || len(b) == 0 || b[0] != cursorInlineKind && b[0] != cursorPagedKind {
+	if err != nil || len(b) == 0 || !slices.Contains([]byte{cursorInlineKind, cursorPagedKind}, b[0]) {
 		return edge.ErrCorrupt
 	}
 	d := newDecoder(b[1:])
@@ -315,7 +316,8 @@ func (p cursorPart) decode(s *edge.CursorState, kinds []byte, readHead func(*dec
 			return edge.ErrCorrupt
 		}
 		d := newDecoder(v)
-		if d.items(page.key[0], s); d.err() != nil {
+		d.items(page.key[0], s)
+		if d.err() != nil {
 			return edge.ErrCorrupt
 		}
 	}
@@ -407,7 +409,8 @@ func putPages(b *bbolt.Bucket, pages []cursorPage) error {
 // readPart is the inverse of putPart. It leaves the detection of missing data to decode.
 func readPart[B BucketReader[B]](b B, topic uint64, bucket, key []byte) (p cursorPart) {
 	b = LookupBucket(b, bucket)
-	if p.value = GetValue(b, key); p.value == nil {
+	p.value = GetValue(b, key)
+	if p.value == nil {
 		paged := LookupBucket(b, key)
 		p.value = GetValue(paged, keyHead)
 		_ = ForEach(paged, func(k, _ []byte) {
@@ -479,15 +482,7 @@ func NewCursorMark(name string, s *edge.CursorState, large bool) CursorMark {
 
 // FindCursorMark searches marks, which must be sorted by name, like slices.BinarySearch.
 func FindCursorMark(marks []CursorMark, name string) (int, bool) {
-	return slices.BinarySearchFunc(marks, name, func(m CursorMark, name string) int {
-		switch {
-		case m.Name < name:
-			return -1
-		case m.Name > name:
-			return 1
-		}
-		return 0
-	})
+	return slices.BinarySearchFunc(marks, name, func(m CursorMark, name string) int { return strings.Compare(m.Name, name) })
 }
 
 // BacklogOf returns the entries that the cursors hold.

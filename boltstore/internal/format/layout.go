@@ -25,17 +25,13 @@ const (
 // been changed.
 var ErrFormat = errors.New("unsupported store format")
 
-// CheckVersion returns ErrFormat, with advice, unless v is a supported version. Version 0 means
-// an old format that did not record its version in every file.
+// CheckVersion returns ErrFormat, with advice, unless v is a supported version.
 func CheckVersion(v int64) error {
 	if v >= oldestVersion && v <= Version {
 		return nil
 	}
-	found := "an older format"
-	if v != 0 {
-		found = fmt.Sprint("format ", v)
-	}
-	return fmt.Errorf("%w: found %s, this build needs format %d; drain the data directory with the build that wrote it, then start with an empty one", ErrFormat, found, Version)
+	const advice = "drain the data directory with the build that wrote it, then start with an empty one"
+	return fmt.Errorf("%w: found format %d, this build reads formats %d to %d; %s", ErrFormat, v, oldestVersion, Version, advice)
 }
 
 // Top-level buckets. Numbers in keys are 8 bytes, big endian, so that they sort.
@@ -110,8 +106,8 @@ func LostKey(id int64) []byte { return append(LedgerKey(id), suffixLost...) }
 func ReclaimedKey(id int64) []byte { return append(LedgerKey(id), suffixReclaimed...) }
 
 // ValidDeletion reports whether a record of BucketDeleted may be trusted. Its value repeats its key,
-// so that a corrupt key deletes nothing. Earlier versions wrote empty values.
-func ValidDeletion(key, value []byte) bool { return len(value) == 0 || slices.Equal(key, value) }
+// so that a corrupt key deletes nothing.
+func ValidDeletion(key, value []byte) bool { return slices.Equal(key, value) }
 
 // VolumeKey returns the key of a volume's metadata in the meta bucket.
 func VolumeKey(n uint64) []byte { return slices.Concat(prefixVolume, NumberKey(n)) }
@@ -255,11 +251,9 @@ func FileName(number uint64) string {
 
 // ParseFileName returns the number in a data file's name, and whether the file was set aside.
 func ParseFileName(name string) (number uint64, aside, ok bool) {
-	digits, ok := strings.CutPrefix(name, FilePrefix)
-	if !ok {
-		return 0, false, false
-	}
-	if digits, ok = strings.CutSuffix(digits, FileSuffix); !ok {
+	digits, hasPrefix := strings.CutPrefix(name, FilePrefix)
+	digits, hasSuffix := strings.CutSuffix(digits, FileSuffix)
+	if !hasPrefix || !hasSuffix {
 		return 0, false, false
 	}
 	digits, _, aside = strings.Cut(digits, SetAsideMark)

@@ -105,7 +105,7 @@ func RequestRenewal(tx *bbolt.Tx, r Renewal) error {
 type StoreMeta struct {
 	Version    int64
 	Lease      int64  // ledger IDs below it may have been used
-	Uptime     int64  // in seconds
+	Uptime     int64  // the time that brokers have run on the store, in seconds
 	Checkpoint uint64 // last journal record whose state is in the file
 	Renewal    Renewal
 	Volumes    map[uint64]*VolumeMeta

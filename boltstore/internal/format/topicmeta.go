@@ -57,7 +57,7 @@ type LedgerMeta struct {
 type Location struct {
 	File           uint64 // number of the file that holds the entries
 	MaxPublishTime int64  // latest publish time of the entries
-	Skipped        Totals // of the ledgers that were trimmed between this one and the next
+	Skipped        Totals // the totals of the ledgers that were trimmed between this one and the next
 }
 
 // NoFile is the file number of a ledger that has no entries in any data file.
@@ -102,7 +102,8 @@ func (m *TopicMeta) Encode(name edge.TopicName) []byte {
 	b = appendLedgerMeta(b, &m.Open)
 	for _, v := range []int64{
 		m.TrimmedTotals.Entries, m.TrimmedTotals.Messages, m.TrimmedTotals.Bytes, m.LastTrimmed.Ledger, m.LastTrimmed.Entry,
-		int64(m.ClosedLedgers), m.LastClosed.Ledger, m.LastClosed.Entry, int64(m.Cursors), int64(m.Producers), m.Slowest.Ledger, m.Slowest.Entry, m.BacklogBytes, m.LastAppend, m.FlushedTo.Ledger, m.FlushedTo.Entry,
+		int64(m.ClosedLedgers), m.LastClosed.Ledger, m.LastClosed.Entry, int64(m.Cursors), int64(m.Producers),
+		m.Slowest.Ledger, m.Slowest.Entry, m.BacklogBytes, m.LastAppend, m.FlushedTo.Ledger, m.FlushedTo.Entry,
 	} {
 		b = binary.AppendVarint(b, v)
 	}

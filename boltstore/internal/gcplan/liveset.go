@@ -18,7 +18,7 @@ const maxCursors = 256
 
 // NewLiveSet returns the live set for the cursors of a topic. It retains states.
 func NewLiveSet(states []edge.CursorState) *LiveSet {
-	if len(states) == 0 || len(states) > maxCursors {
+	if len(states) > maxCursors {
 		return &LiveSet{}
 	}
 	return &LiveSet{states}
@@ -46,7 +46,11 @@ func isAcked(s *edge.CursorState, ledger, first, last int64) bool {
 	i, _ := slices.BinarySearchFunc(s.IndividuallyAcked, edge.Position{Ledger: ledger, Entry: first}, func(r edge.EntryRange, p edge.Position) int {
 		return edge.Position{Ledger: r.Ledger, Entry: r.Last}.Compare(p)
 	})
-	return i < len(s.IndividuallyAcked) && s.IndividuallyAcked[i].Ledger == ledger && s.IndividuallyAcked[i].First <= first && last <= s.IndividuallyAcked[i].Last
+	if i == len(s.IndividuallyAcked) {
+		return false
+	}
+	r := s.IndividuallyAcked[i]
+	return r.Ledger == ledger && r.First <= first && last <= r.Last
 }
 
 // LiveEntries returns an upper bound on the number of live entries in a ledger.

@@ -42,12 +42,13 @@ func fingerprintOf(f *os.File, deviceID string) dirFingerprint {
 // differences that are multiples of 15 minutes, because file systems that store local time shift it
 // with the time zone.
 func (fp dirFingerprint) differs(current dirFingerprint) bool {
-	return fp.created != 0 && current.created != 0 && (current.created-fp.created)%int64(15*time.Minute) != 0 ||
-		fp.device != 0 && current.device != 0 && fp.device != current.device
+	otherFile := fp.created != 0 && current.created != 0 && (current.created-fp.created)%int64(15*time.Minute) != 0
+	otherDevice := fp.device != 0 && current.device != 0 && fp.device != current.device
+	return otherFile || otherDevice
 }
 
-// or returns fp with its unknown fields taken from other.
-func (fp dirFingerprint) or(other dirFingerprint) dirFingerprint {
+// withFallback returns fp with its unknown fields taken from other.
+func (fp dirFingerprint) withFallback(other dirFingerprint) dirFingerprint {
 	return dirFingerprint{cmp.Or(fp.created, other.created), cmp.Or(fp.device, other.device)}
 }
 

@@ -50,7 +50,7 @@ func Open(dir, deviceID string, rr *vfs.ReadRetrier) (*Allocator, error) {
 	if err := a.read(rr); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	a.fingerprint = a.fingerprint.or(a.recorded)
+	a.fingerprint = a.fingerprint.withFallback(a.recorded)
 	if st, err := f.Stat(); err == nil && st.Size() == 0 { // allocate both slots before the disk can fill up
 		for slot := range int64(2) { // separately, or newer kernels cache and dirty both as one folio
 			if _, err := f.WriteAt(make([]byte, slotSize), slot*slotSize); err != nil {

@@ -17,7 +17,7 @@ type JournalRef struct {
 	Ledger  int64
 	First   int64
 	Segment uint64
-	Offset  int64 // of the encoded block in the segment; -1 if the block was rebuilt
+	Offset  int64 // the offset of the encoded block in the segment, or -1 if it was rebuilt
 	Length  int32
 	Count   int32
 }
@@ -84,7 +84,8 @@ func (it *journalIter) Current() (int64, format.BlockValue, bool) {
 	}
 	if it.pin == nil || it.pinned != ref.Segment {
 		it.release()
-		if it.pin = it.table.Journal.Pin(ref.Segment); it.pin == nil {
+		it.pin = it.table.Journal.Pin(ref.Segment)
+		if it.pin == nil {
 			it.err = ErrFlushed
 			return 0, nil, false
 		}
@@ -111,15 +112,14 @@ func (v *journalValue) Slice(buf []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > v.length {
 		return nil, edge.ErrCorrupt
 	}
-	if v.cached != nil {
-		return v.cached[offset : offset+n], nil
-	}
-	if v.length <= maxCachedValue {
+	if v.cached == nil && v.length <= maxCachedValue {
 		all := make([]byte, v.length)
 		if _, err := v.reader.ReadAt(all, v.offset); err != nil {
 			return nil, err
 		}
 		v.cached = all
+	}
+	if v.cached != nil {
 		return v.cached[offset : offset+n], nil
 	}
 	b := vfs.ReadBuffer(buf, n)

@@ -63,7 +63,7 @@ type readState struct {
 	maxBytes   int
 	bytes      int
 	framesSeen int    // frames inspected, including corrupt ones
-	buffer     []byte // for strides and frames
+	buffer     []byte // strides and frames are read into it
 }
 
 // maxFramesPerRead limits the frames that one call inspects, so that a long corrupt range does not
@@ -353,7 +353,8 @@ func (rd *Reader) collectLedger(v *View, i int, part edge.Range, minPublishTime 
 				return nil
 			}
 			return blk.EachEntry(covers, func(e *edge.Entry) error {
-				if batch = append(batch, scannedEntry{e.Position, e.Meta}); len(batch) >= scanBatch {
+				batch = append(batch, scannedEntry{e.Position, e.Meta})
+				if len(batch) >= scanBatch {
 					return ErrStop
 				}
 				return nil

@@ -118,7 +118,8 @@ func (r *replayer) apply(t *Topic, c format.Change, fresh bool, at journal.Offse
 
 // roll closes a topic's open ledger, unless the main file already has it as closed.
 func (r *replayer) roll(t *Topic, old format.LedgerMeta, next, now int64) {
-	if r.catchUp(t, old); t.Meta.Open.Info.Ledger == old.Info.Ledger {
+	r.catchUp(t, old)
+	if t.Meta.Open.Info.Ledger == old.Info.Ledger {
 		r.catchUp(t, old.Next(next, now))
 	}
 }

@@ -154,7 +154,8 @@ func (tb *Table) DirtyQuarantined() *Topic {
 func (tb *Table) DropJournalRefs(t *Topic, n int) {
 	tb.JournalBlocks -= n
 	tb.UnflushedBytes.Add(-totalLength(t.JournalRefs[:n]))
-	if t.JournalRefs = slices.Clone(t.JournalRefs[n:]); len(t.JournalRefs) == 0 {
+	t.JournalRefs = slices.Clone(t.JournalRefs[n:])
+	if len(t.JournalRefs) == 0 {
 		t.JournalRefs = nil
 		delete(tb.Unflushed, t)
 	}
@@ -177,12 +178,18 @@ func totalLength(blocks []JournalRef) (n int64) {
 	return n
 }
 
-// ClosedLedgers lists the closed ledgers of t, including those that are only in the journal.
-func (tb *Table) ClosedLedgers(t *Topic) (closed []format.LedgerMeta, err error) {
+// StoredLedgers lists the closed ledgers of t in the main file.
+func (tb *Table) StoredLedgers(t *Topic) (closed []format.LedgerMeta, err error) {
 	err = tb.ViewTopic(t, func(b *bbolt.Bucket) error {
 		closed, _, err = format.ReadLedgers(b, t.Number)
 		return err
 	})
+	return closed, err
+}
+
+// ClosedLedgers is like StoredLedgers, but includes the ledgers that are only in the journal.
+func (tb *Table) ClosedLedgers(t *Topic) ([]format.LedgerMeta, error) {
+	closed, err := tb.StoredLedgers(t)
 	return tb.AppendDirtyLedgers(closed, t), err
 }
 

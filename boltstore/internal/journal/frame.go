@@ -59,8 +59,9 @@ func parseFrame(b []byte, salt uint64, limit int64) (frame, bool) {
 		lsn:    binary.LittleEndian.Uint64(b[16:]),
 		kind:   b[24],
 	}
-	ok := binary.LittleEndian.Uint64(b) == salt && f.length >= 0 && frameSize(f.length) <= limit && (f.kind == kindRecord || f.kind == kindLink && f.length == linkSize)
-	return f, ok
+	fits := f.length >= 0 && frameSize(f.length) <= limit
+	validKind := f.kind == kindRecord || f.kind == kindLink && f.length == linkSize
+	return f, binary.LittleEndian.Uint64(b) == salt && fits && validKind
 }
 
 // verify reports whether the frame in b matches its checksum.

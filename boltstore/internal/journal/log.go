@@ -275,7 +275,7 @@ func (l *Log) append(buf []byte) (Offset, error) {
 	finishFrame(buf, s.salt, l.nextLSN, kindRecord)
 	l.linkBuf = appendLink(l.linkBuf[:0], s.salt, l.nextLSN, end)
 	at := Offset{s.number, l.offset + frameSize(linkSize) + FrameHeaderSize}
-	both := slices.Insert(buf, 0, l.linkBuf...) // in place if capacity allows, because a record can be several MiB
+	both := slices.Insert(buf, 0, l.linkBuf...) // a record can be several MiB, so this uses its spare capacity
 	err := l.writeAndSync(both)
 	copy(buf, both[len(l.linkBuf):])
 	if err != nil {
@@ -399,15 +399,10 @@ func (l *Log) Prepare() error { return l.prealloc.prepare() }
 // Exists reports whether a directory holds a journal.
 func Exists(dir string) (bool, error) {
 	names, err := os.ReadDir(dir)
-	if err != nil {
-		return false, err
-	}
-	for _, e := range names {
-		if _, ok := parseFileNumber(e.Name(), segmentPrefix); ok {
-			return true, nil
-		}
-	}
-	return false, nil
+	return slices.ContainsFunc(names, func(e os.DirEntry) bool {
+		_, ok := parseFileNumber(e.Name(), segmentPrefix)
+		return ok
+	}), err
 }
 
 // Remove closes the journal and deletes its files.

@@ -179,7 +179,8 @@ func (p *preallocator) blankFile(size, minSize int64) (f spareFile, err error) {
 		if short, ok := p.takeRecycled(minSize); ok {
 			return short, nil
 		}
-		if size /= 2; size < minSize {
+		size /= 2
+		if size < minSize {
 			break
 		}
 	}

@@ -64,7 +64,8 @@ func (l *Log) Torn() bool { return l.torn }
 // gapsAfterCheckpoint returns the parts of the gaps that follow the checkpoint.
 func (r *replayer) gapsAfterCheckpoint() (list []Gap) {
 	for _, g := range r.gaps {
-		if g.First = max(g.First, r.checkpoint+1); g.First <= g.Last {
+		g.First = max(g.First, r.checkpoint+1)
+		if g.First <= g.Last {
 			list = append(list, g)
 		}
 	}
@@ -284,12 +285,10 @@ func (s *segment) findSalt(from, limit int64, accept func(at int64) bool) (at in
 			if j < 0 {
 				break
 			}
-			if i += j; from+int64(i) == align(from+int64(i)) {
-				if accept(from + int64(i)) {
-					return from + int64(i), true
-				}
+			if at := from + int64(i+j); at == align(at) && accept(at) {
+				return at, true
 			}
-			i++
+			i += j + 1
 		}
 		if n <= FrameHeaderSize {
 			break
@@ -378,12 +377,13 @@ func (s *segment) bitFlipped(at, limit int64) bool {
 		return ok && diff == 0
 	}
 	if ok && bits.OnesCount32(diff) == 1 {
-		return true // in the checksum itself
+		return true // the flipped bit is in the checksum itself
 	}
 	// An error in the k-th bit from the end has the syndrome of a 1 that is shifted k times.
 	end := at + FrameHeaderSize + int64(length)
 	for k, e := int64(0), uint32(1); ok && k < 8*(end-at-16); k++ {
-		if e = e>>1 ^ crc32.Castagnoli&-(e&1); e == diff {
+		e = e>>1 ^ crc32.Castagnoli&-(e&1)
+		if e == diff {
 			// A sector that was never written may differ by one bit if it is blank, or
 			// holds only a few bytes of the frame.
 			from := (end - 1 - k/8) &^ (sectorSize - 1)

@@ -94,15 +94,10 @@ func segmentName(number uint64) string {
 
 // parseFileNumber returns the number in the name of a segment file with the given prefix.
 func parseFileNumber(name, prefix string) (uint64, bool) {
-	digits, ok := strings.CutPrefix(name, prefix)
-	if !ok {
-		return 0, false
-	}
-	if digits, ok = strings.CutSuffix(digits, segmentSuffix); !ok {
-		return 0, false
-	}
+	digits, hasPrefix := strings.CutPrefix(name, prefix)
+	digits, hasSuffix := strings.CutSuffix(digits, segmentSuffix)
 	n, err := strconv.ParseUint(digits, 10, 64)
-	return n, err == nil
+	return n, hasPrefix && hasSuffix && err == nil
 }
 
 // newSalt returns a random non-zero salt. Clients cannot predict it, so a payload cannot forge a

@@ -23,7 +23,7 @@ func Contiguous(at format.Totals, ledgers []format.LedgerMeta) bool {
 // FoundLedger summarizes the blocks of a ledger that is missing from its topic's ledger list.
 type FoundLedger struct {
 	File       uint64
-	Entries    int64 // in the blocks that were found
+	Entries    int64 // the number of entries in the blocks that were found
 	last       int64 // ID of the last of these entries
 	begin, end int64 // index of the first message found, and the one after the last
 	bytes      int64 // size of the blocks
@@ -135,7 +135,9 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 // Of two that overlap the newer wins, because the older belongs to a deleted topic with the same number.
 func fitting(found map[int64]*FoundLedger, after, before, from, to int64) (ids []int64) {
 	for _, id := range slices.Backward(slices.Sorted(maps.Keys(found))) {
-		if f := found[id]; after < id && id < before && f.Entries > 0 && from <= f.begin && f.end <= to {
+		f := found[id]
+		idFits, indexesFit := after < id && id < before, from <= f.begin && f.end <= to
+		if idFits && indexesFit && f.Entries > 0 {
 			ids, to = append(ids, id), f.begin
 		}
 	}

@@ -35,7 +35,8 @@ func FindTopics(bf *boltfile.File) map[edge.TopicName]*FoundTopic {
 			}
 			name, meta, err := format.DecodeTopicMeta(v)
 			old := found[name]
-			if err != nil || n == 0 || old != nil && compareAge(&meta, &old.Meta) < 0 {
+			outdated := old != nil && compareAge(&meta, &old.Meta) < 0
+			if err != nil || n == 0 || outdated {
 				continue
 			}
 			if old == nil || !reflect.DeepEqual(old.Meta, meta) {

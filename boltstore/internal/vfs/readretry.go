@@ -35,7 +35,7 @@ type ReadRetrier struct {
 	offlineErr error // once set, all further reads return it
 
 	mu      sync.Mutex
-	failing []failingFile // at most maxFailingFiles
+	failing []failingFile // the list has at most maxFailingFiles
 }
 
 const (
@@ -236,7 +236,8 @@ func (tr *TolerantReader) ReadAt(b []byte, at int64) (done int, err error) {
 		if tr.transient != nil {
 			return 0, tr.transient
 		}
-		if done += n; !readFailed(err) {
+		done += n
+		if !readFailed(err) {
 			clear(b[done:]) // truncation is corruption, so a retry would not help
 			return len(b), nil
 		}

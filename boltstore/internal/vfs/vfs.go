@@ -24,15 +24,20 @@ func LockDir(dir string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open lock file: %w", err)
 	}
-	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+	return flock(f, syscall.LOCK_EX)
+}
+
+// flock locks the lock file f without blocking. It closes f if that fails.
+func flock(f *os.File, how int) (*os.File, error) {
+	err := syscall.Flock(int(f.Fd()), how|syscall.LOCK_NB)
 	if err == nil {
 		return f, nil
 	}
 	f.Close()
 	if err == syscall.EWOULDBLOCK {
-		return nil, fmt.Errorf("%s: %w", dir, ErrLocked)
+		return nil, fmt.Errorf("%s: %w", filepath.Dir(f.Name()), ErrLocked)
 	}
-	return nil, fmt.Errorf("lock %s: %w", dir, err)
+	return nil, fmt.Errorf("lock %s: %w", f.Name(), err)
 }
 
 // ErrLocked reports a directory that is locked by another process or another store.
@@ -78,13 +83,7 @@ func LockDirShared(dir string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB); err == syscall.EWOULDBLOCK {
-		err = fmt.Errorf("%s: %w", dir, ErrLocked)
-	}
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return f, nil
+	return flock(f, syscall.LOCK_SH)
 }
 
 // RemoveIfExists is like os.Remove, but succeeds if path does not exist.

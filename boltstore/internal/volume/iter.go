@@ -41,7 +41,8 @@ func (m *mmapIter) SeekEntry(entry int64) {
 	case k == nil:
 		k, _ = m.cur.Last()
 	default:
-		if k, _ = m.cur.Prev(); k == nil {
+		k, _ = m.cur.Prev()
+		if k == nil {
 			k, _ = m.cur.First()
 		}
 	}
@@ -187,8 +188,9 @@ func eachBlock(src BlockIter, want edge.Range, visit func(blk *format.Block, cov
 		if ok {
 			blk, err = format.OpenBlock(next.Ledger, first, value)
 		}
+		hasNext := err == nil && first <= next.Entry && next.Entry <= blk.LastEntry()
 		switch {
-		case !rewound && (err != nil || first > next.Entry || blk.LastEntry() < next.Entry):
+		case !rewound && !hasNext:
 			rewound = true
 			src.SeekEntry(0)
 			continue

@@ -47,10 +47,10 @@ func (o *orphan) follow(ledger int64, previous orphan) bool {
 
 // orphanIndex locates the blocks of a read-only file. It is safe for concurrent use.
 type orphanIndex struct {
-	size int64 // of the file
+	size int64 // the size of the file in bytes
 
 	mu      sync.Mutex
-	topics  []uint32 // for each page: 0 if no block starts there, anyTopic, or 1 + the blocks' topic tag
+	topics  []uint32 // each page has 0 if no block starts there, anyTopic, or 1 + the blocks' topic tag
 	ledgers map[int64][]orphan
 	cached  int
 	// The last result of rebuild, and the position of the damaged block.
@@ -118,7 +118,7 @@ func (x *orphanIndex) blocksOf(tr *vfs.TolerantReader, topic uint64) (all []orph
 		}
 		carve(tr, int64(page), func(o orphan, tag uint32) {
 			key := orphan{index: o.index, count: o.count, position: o.position}
-			if (tag == 0 || tag == own) && !seen[key] && len(all) < maxOrphans {
+			if matches := tag == 0 || tag == own; matches && !seen[key] && len(all) < maxOrphans {
 				seen[key], all = true, append(all, o)
 			}
 		})
@@ -142,7 +142,8 @@ func (x *orphanIndex) forLedger(tr *vfs.TolerantReader, topic uint64, id int64) 
 			list, previous = append(list, o), o
 		}
 	}
-	if x.cached += len(list) + 1; x.ledgers == nil || x.cached > maxOrphans {
+	x.cached += len(list) + 1
+	if x.ledgers == nil || x.cached > maxOrphans {
 		x.ledgers, x.cached = map[int64][]orphan{}, len(list)
 	}
 	if tr.Err() == nil {
@@ -177,7 +178,7 @@ func (x *orphanIndex) ledgersOf(tr *vfs.TolerantReader, topic uint64, b Bounds) 
 // entry 0 unless the ledger's earlier blocks are lost. The checksum yields a ledger ID for each entry, but
 // wrong ones are random. The guess is thus the lowest entry with an ID that is close to a known one.
 func (o *orphan) guessLedger(b Bounds, known int64) (ledger int64) {
-	best := int64(1 << 26) // of 2^32 checksums, few give a better score by chance
+	best := int64(1 << 26) // few of the 2^32 checksums give a better score by chance
 	for first := int64(0); first < min(best, maxOrphanGap) && b.FromIndex+uint64(first) <= o.index; first++ {
 		id := format.LedgerOfCRC(o.position, first, b.Limit)
 		if score := (first + 1) * min(b.Limit-id, max(id-known, known-id)); id > b.After && score < best {
@@ -252,7 +253,8 @@ func (x *orphanIndex) view(bf *boltfile.File, tr *vfs.TolerantReader, topic uint
 // orphans returns the blocks that may fill a gap. The file is scanned only if the gap may be damage.
 func (v *volumeIter) orphans() *orphanIter {
 	ledgers, _ := v.file.Find(format.BucketTopics, format.NumberKey(v.topic), format.BucketLedgers)
-	if v.ledger == nil || v.file.SkippedPages() || v.complete && ledgers.Get(format.ReclaimedKey(v.id)) == nil {
+	damaged := v.ledger == nil || v.file.SkippedPages()
+	if damaged || v.complete && ledgers.Get(format.ReclaimedKey(v.id)) == nil {
 		return &orphanIter{f: v.tr, list: v.index.forLedger(v.tr, v.topic, v.id)}
 	}
 	return &orphanIter{}
@@ -270,7 +272,8 @@ func (v *volumeIter) Current() (int64, format.BlockValue, bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.rebuiltAt != at {
-		if x.rebuilt, x.rebuiltAt = v.rebuild(at), at; v.tr.Err() != nil {
+		x.rebuilt, x.rebuiltAt = v.rebuild(at), at
+		if v.tr.Err() != nil {
 			x.rebuiltAt = edge.Position{}
 		}
 	}
@@ -309,7 +312,8 @@ func (v *volumeIter) rebuild(first edge.Position) (none format.RawBlock) {
 // EachLedger runs fn on the blocks of each ledger of a topic in a read-only file, as far as wanted accepts
 // its ID. It may repeat a ledger. In a file that was set aside, it also finds ledgers within b that no page
 // leads to.
-func (f *File) EachLedger(bf *boltfile.File, tr *vfs.TolerantReader, topic uint64, b Bounds, wanted func(id int64) bool, fn func(id int64, src BlockIter) error) error {
+func (f *File) EachLedger(bf *boltfile.File, tr *vfs.TolerantReader, topic uint64, b Bounds,
+	wanted func(id int64) bool, fn func(id int64, src BlockIter) error) error {
 	var ids []int64
 	if f.SetAside() {
 		ids = f.orphans.ledgersOf(tr, topic, b)

@@ -3,6 +3,8 @@ package volume
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 
 	"wayside/boltstore/internal/vfs"
@@ -46,17 +48,7 @@ func (s *Set) Get(number uint64) *File {
 	return s.files[number]
 }
 
-// acquire returns a file for reading, and closes the least recently used volumes if too many are
-// open.
-func (s *Set) acquire(number uint64) (*File, error) {
-	f := s.Get(number)
-	if f == nil {
-		return nil, fmt.Errorf("file %d: %w", number, edge.ErrClosed)
-	}
-	s.evict(f)
-	return f, nil
-}
-
+// evict closes the least recently used volumes if too many are open.
 func (s *Set) evict(except *File) {
 	for range maxOpenVolumes {
 		idle := s.leastRecentlyUsed(except)
@@ -108,10 +100,7 @@ func (s *Set) DiskBytes() (n int64) {
 // CloseAll closes all files. They remain in the set.
 func (s *Set) CloseAll() error {
 	s.mu.Lock()
-	files := make([]*File, 0, len(s.files))
-	for _, f := range s.files {
-		files = append(files, f)
-	}
+	files := slices.Collect(maps.Values(s.files))
 	s.mu.Unlock()
 	var errs []error
 	for _, f := range files {
@@ -124,10 +113,11 @@ func (s *Set) CloseAll() error {
 // edge.ErrClosed if the ledger no longer exists, and vfs.ErrTransientRead if the results of fn must
 // be discarded.
 func (s *Set) ViewLedger(rr *vfs.ReadRetrier, number, topic uint64, id int64, fn func(src BlockIter) error) error {
-	f, err := s.acquire(number)
-	if err != nil {
-		return err
+	f := s.Get(number)
+	if f == nil {
+		return fmt.Errorf("file %d: %w", number, edge.ErrClosed)
 	}
+	s.evict(f)
 	for {
 		if err := f.viewLedger(rr, topic, id, fn); !errors.Is(err, ErrRoleChanged) {
 			return rr.Classify(err)
