@@ -2,6 +2,7 @@ package broker_test
 
 import (
 	"slices"
+	"strconv"
 	"testing"
 
 	"wayside/edge"
@@ -14,7 +15,7 @@ import (
 // Acknowledged entries stay readable up to Options.KeepAcked. Beyond that, the oldest ledgers
 // across all topics are trimmed.
 func TestNewestAcknowledgedDataIsKept(t *testing.T) {
-	const entry = 100
+	const entry, minute = 100, 60_000
 	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 3 * edgetest.MemRollAfter * entry })
 	stored := func(topic *topic.Topic) int64 {
 		_, _, bytes := topic.Ledgers().Totals()
@@ -28,8 +29,8 @@ func TestNewestAcknowledgedDataIsKept(t *testing.T) {
 		p.Close(nil)
 	}
 	a, b := k.topic("a"), k.topic("b")
-	fill(a, 2, 10)
-	fill(b, 1, 5)
+	fill(a, 2, 10*minute)
+	fill(b, 1, 5*minute)
 	k.broker.RunMaintenance(0)
 	if stored(a) != 2*edgetest.MemRollAfter || stored(b) != edgetest.MemRollAfter {
 		t.Fatalf("%d and %d entries are stored, want none trimmed", stored(a), stored(b))
@@ -45,6 +46,34 @@ func TestNewestAcknowledgedDataIsKept(t *testing.T) {
 	late, in := k.subscribe(a, subscription("late", edge.Exclusive))
 	late.Flow(5000)
 	in.await(t, 3*edgetest.MemRollAfter)
+}
+
+// Each trimmed ledger costs several pages of the store, however small it is. Devices that always publish in the same
+// order must not make maintenance close the same, nearly empty ledgers in every round.
+func TestTopicsThatPublishInTurnAreTrimmedRarely(t *testing.T) {
+	const topics, keptRounds, rounds, entry = 20, 10, 50, 100
+	k := newKit(t, func(o *broker.Options) { o.KeepAcked = topics * keptRounds * entry })
+	var list []*topic.Topic
+	var producers []*topic.Producer
+	for i := range topics {
+		list = append(list, k.topic(strconv.Itoa(i)))
+		p, _ := k.producer(list[i], edge.ProducerOptions{})
+		producers = append(producers, p)
+	}
+	ledgers := map[[2]int64]bool{}
+	for round := range rounds {
+		for i, p := range producers {
+			at := k.publishAll(p, messages(1, func(_ int, m *edge.Message) {
+				m.Data, m.Meta.PublishTime = make([]byte, entry), int64(1000*round+i+1)
+			})...)
+			ledgers[[2]int64{int64(i), at[0].Ledger}] = true
+		}
+		k.broker.RunMaintenance(0)
+		barrier(t, k, list[0])
+	}
+	if n, limit := len(ledgers), topics*(1+rounds/keptRounds); n <= topics || n > limit {
+		t.Errorf("the topics have had %d ledgers, want between %d and %d", n, topics+1, limit)
+	}
 }
 
 // Acknowledged data never exceeds the free space, so that it cannot fill the store.

@@ -80,6 +80,23 @@ type trimmableLedger struct {
 	lastPublishTime int64 // the latest up to this ledger, in Unix milliseconds
 }
 
+// compareForTrim orders ledgers by age. Within a minute, open ledgers follow the closed ones, and the largest comes
+// first. Their exact times only reflect the order in which devices publish, so they would select the same, nearly
+// empty ledgers in every round, and each trim costs the store several pages.
+func compareForTrim(a, b trimmableLedger) int {
+	const minute = 60_000
+	sameMinute := a.lastPublishTime/minute == b.lastPublishTime/minute
+	switch {
+	case sameMinute && a.open && b.open:
+		return cmp.Compare(b.bytes, a.bytes)
+	case sameMinute && a.open:
+		return 1
+	case sameMinute && b.open:
+		return -1
+	}
+	return cmp.Compare(a.lastPublishTime, b.lastPublishTime)
+}
+
 // TrimOldest deletes up to excess bytes of fully acknowledged ledgers, oldest first across all
 // topics. An open ledger is rolled over instead, so that the next call can delete it.
 func TrimOldest(topics []*Topic, excess int64) {
@@ -90,7 +107,7 @@ func TrimOldest(topics []*Topic, excess int64) {
 	for _, t := range topics {
 		candidates = t.retention.appendTrimmable(candidates)
 	}
-	slices.SortStableFunc(candidates, func(a, b trimmableLedger) int { return cmp.Compare(a.lastPublishTime, b.lastPublishTime) })
+	slices.SortStableFunc(candidates, compareForTrim)
 	upTo := map[*Topic]edge.Position{}
 	for i := range candidates {
 		l := &candidates[i]
