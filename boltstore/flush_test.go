@@ -47,7 +47,7 @@ func TestReadsDuringFlush(t *testing.T) {
 	}
 	text := strings.Repeat("x", 2000)
 	rounds := 60
-	if raceEnabled {
+	if raceEnabled || testing.Short() {
 		rounds = 20
 	}
 	for n, deadline := 0, time.Now().Add(time.Minute); n < rounds*20; {
@@ -64,7 +64,7 @@ func TestReadsDuringFlush(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if s.main.Number == 1 && !raceEnabled {
+	if s.main.Number == 1 && rounds == 60 {
 		t.Error("the main file was never rotated")
 	}
 	if err := readWhole(l); err != nil {

@@ -16,7 +16,6 @@ type topicLog struct {
 	deletes      map[string]uint64 // queue index of each pending cursor deletion
 	queuedDirty  bool              // listed in queue.dirtyLogs
 	largeCursors bool              // cursors are too large to piggyback on every commit
-	closing      bool              // a closeOp has been queued
 
 	// Owned by the committer.
 	marks  []format.CursorMark // mark-delete positions, sorted by cursor name

@@ -177,16 +177,20 @@ func TestAppendsOvertakeTrimsOfManyTopics(t *testing.T) {
 	}
 }
 
-func TestCloseFollowsTheTrimOfItsLog(t *testing.T) {
-	onSlowDisk(t, func(t *testing.T, s *Store, _ edge.Log) {
-		ahead := make(chan int, 1)
-		queueTrims(t, s, func(logs []edge.Log, trimmed *int) {
-			logs[len(logs)-1].Close(func(error) { ahead <- *trimmed })
+func TestBarrierAndCloseFollowTheTrimOfTheirLog(t *testing.T) {
+	for _, call := range []func(edge.Log, func(error)){edge.Log.Barrier, edge.Log.Close} {
+		onSlowDisk(t, func(t *testing.T, s *Store, _ edge.Log) {
+			ahead := make(chan int, 1)
+			queueTrims(t, s, func(logs []edge.Log, trimmed *int) {
+				last := logs[len(logs)-1]
+				call(last, func(error) { ahead <- *trimmed })
+				last.Trim(edge.Earliest, nil) // the call must not wait for a later trim, which waits for the call
+			})
+			if n := <-ahead; n != minTrimTopics+1 {
+				t.Errorf("the call waited for %d trims, want one step and that of its log", n)
+			}
 		})
-		if n := <-ahead; n != minTrimTopics+1 {
-			t.Errorf("Close waited for %d trims, want one step and its own", n)
-		}
-	})
+	}
 }
 
 // A trim beyond the end of the log must not delete the entries of later appends.

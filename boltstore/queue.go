@@ -54,7 +54,7 @@ type dirtyCursor struct {
 //
 // A trim writes several pages of the main file, and the broker trims thousands of topics at once. Trims
 // therefore wait in a separate list, from which the committer takes a few after each batch. A trim runs after
-// all earlier operations. Of the later ones, only the closing of its log waits for it.
+// all earlier operations. Of the later ones, only a barrier or the closing of its log waits for it.
 type queue struct {
 	wake chan struct{} // capacity 1
 
@@ -77,8 +77,9 @@ type queue struct {
 
 // deferredTrim is a trim that may run once the given number of operations have been taken.
 type deferredTrim struct {
-	op    operation
-	after uint64
+	op      operation
+	after   uint64
+	awaited bool // a later operation waits for it
 }
 
 // dirtyLog is a log with dirty cursors and the time at which the first became dirty.
@@ -121,8 +122,10 @@ func (q *queue) put(op operation) {
 // putLocked enqueues op and reports whether the committer must be woken.
 func (q *queue) putLocked(op operation) (wake bool) {
 	switch op := op.(type) {
-	case *closeOp:
-		op.topicLog.closing = true
+	case *closeOp, *barrierOp:
+		for i := range q.trims {
+			q.trims[i].awaited = q.trims[i].awaited || q.trims[i].op.log() == op.log()
+		}
 	case *deleteCursorOp: // it discards the cursor's unwritten changes, and later saves must not overtake it
 		l := op.topicLog
 		delete(l.dirty, op.name)
@@ -131,8 +134,8 @@ func (q *queue) putLocked(op operation) (wake bool) {
 		}
 		l.deletes[op.name] = q.taken + uint64(len(q.ops))
 	}
-	if isDeferrable(op) && !op.log().closing {
-		q.trims = append(q.trims, deferredTrim{op, q.taken + uint64(len(q.ops))})
+	if isDeferrable(op) {
+		q.trims = append(q.trims, deferredTrim{op: op, after: q.taken + uint64(len(q.ops))})
 		return true
 	}
 	q.ops = append(q.ops, op)
@@ -225,12 +228,12 @@ func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, sav
 }
 
 // takeTrims dequeues the oldest deferred trims that may run, along with the dirty cursors of their logs. It
-// exceeds maxTrims only for logs that are waiting to be closed.
+// exceeds maxTrims only for those that are awaited.
 func (q *queue) takeTrims(maxTrims int) (ops []operation, saves []dirtyCursor) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.trims = slices.DeleteFunc(q.trims, func(t deferredTrim) bool {
-		fits := len(ops) < maxTrims || t.op.log().closing && len(ops) < maxBatchTopics
+		fits := len(ops) < maxTrims || t.awaited && len(ops) < maxBatchTopics
 		if !fits || t.after > q.taken {
 			return false
 		}
@@ -265,7 +268,7 @@ func (q *queue) selectBatch(maxBytes int) (n int) {
 	var last *topicLog
 	bytes, journaled := 0, len(q.ops) > 0 && isJournaled(q.ops[0])
 	clear(q.seen)
-	for _, op := range q.ops {
+	for i, op := range q.ops {
 		if _, opens := op.(*openOp); journaled && opens {
 			overtaken = append(overtaken, op)
 			continue
@@ -273,7 +276,7 @@ func (q *queue) selectBatch(maxBytes int) (n int) {
 		if _, deletes := op.(*deleteCursorOp); deletes && len(overtaken) > 0 {
 			break
 		}
-		if isJournaled(op) != journaled || q.waitsForTrim(op) {
+		if isJournaled(op) != journaled || q.waitsForTrim(op, q.taken+uint64(i)) {
 			break
 		}
 		size := op.size()
@@ -300,10 +303,13 @@ func isDeferrable(op operation) bool {
 	return ok && trim.withinLog()
 }
 
-// waitsForTrim reports whether op closes a log that has a deferred trim.
-func (q *queue) waitsForTrim(op operation) bool {
-	_, closes := op.(*closeOp)
-	return closes && slices.ContainsFunc(q.trims, func(t deferredTrim) bool { return t.op.log() == op.log() })
+// waitsForTrim reports whether op, which has the given queue index, must wait for an earlier trim of its log.
+func (q *queue) waitsForTrim(op operation, index uint64) bool {
+	switch op.(type) {
+	case *closeOp, *barrierOp:
+		return slices.ContainsFunc(q.trims, func(t deferredTrim) bool { return t.op.log() == op.log() && t.after <= index })
+	}
+	return false
 }
 
 // journaledIsNext reports whether the next batch is a journaled one.

@@ -72,8 +72,8 @@ type Log interface {
 	// IncarnationID distinguishes the log from every earlier log of the same name, on any disk.
 	// A log that was restored from a copy or repaired gets a related ID; see SameLineage.
 	IncarnationID() string
-	// Trim deletes the closed ledgers that end before the position. Later changes other than Close
-	// may overtake it, but it never deletes their entries.
+	// Trim deletes the closed ledgers that end before the position. Later calls other than Barrier,
+	// Recover and Close may overtake it, but it never deletes their entries.
 	Trim(before Position, done func(error))
 	// TrimBetween is like Trim, but keeps the ledgers that start before after, of which there must be
 	// one. A store may postpone a ledger that it has written recently to a later call.
