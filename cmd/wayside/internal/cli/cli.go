@@ -33,7 +33,7 @@ import (
 func Run(ctx context.Context, env command.Env, args []string) int {
 	env.Stdout, env.Stderr = tty.EscapingWriter{W: env.Stdout}, tty.EscapingWriter{W: env.Stderr}
 	root := newRoot(&env)
-	root.SetArgs(args)
+	root.SetArgs(append([]string{}, args...)) // For nil, cobra would read os.Args.
 	c, err := root.ExecuteContextC(ctx)
 	return exit.Print(env.Stderr, env.NameVariables(c, err))
 }

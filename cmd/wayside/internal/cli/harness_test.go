@@ -37,7 +37,7 @@ import (
 // The tests mostly wait for timers and the disk, so more of them run at a time than there are cores. A test
 // that starts a process is not parallel, because the child briefly inherits the locks and ports of the others.
 func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "8") // The command line is parsed later, and overrides this.
+	_ = flag.Set("test.parallel", "4") // The command line is parsed later, and overrides this.
 	const client = "github.com/apache/pulsar-client-go/pulsar."
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction(client+"(*partitionProducer).failTimeoutMessages"),
 		goleak.IgnoreTopFunction(client+"(*partitionConsumer).grabConn.func1"))
