@@ -11,8 +11,8 @@
 // # Reading
 //
 // A [Reader] reads frames and checks every length before anything is allocated for it. High-volume
-// commands are parsed without allocation by [ParseSend], [ParseAck], [ParseFlow] and
-// [ParseRedeliver]; all others by [Decode]. [ParseMessage] verifies an entry and parses its
+// commands are parsed by [ParseSend], [ParseAck], [ParseFlow] and [ParseRedeliver], the first three
+// without allocation; all others by [Decode]. [ParseMessage] verifies an entry and parses its
 // metadata without touching the payload. A [BatchReader] decompresses the payload and splits it
 // into messages.
 //

@@ -192,31 +192,33 @@ func TestClockIsTrustedAgainAfterWrongForwardStep(t *testing.T) {
 
 // Messages from a client whose clock is a year ahead must still expire, or the disk would fill.
 func TestTTLUsesBrokerReceiveTime(t *testing.T) {
-	now := &fakeClock{}
-	k := newKit(t, func(o *broker.Options) { o.Clock, o.KeepAcked = now.time, 0 })
-	topic := k.topic("ttl")
-	k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(5)) })
-	k.subscribe(topic, subscription("s", edge.Shared))
-	p, _ := k.producer(topic, edge.ProducerOptions{})
-	ahead := func(_ int, m *edge.Message) {
-		m.Meta.ReceiveTime = now.time().UnixMilli()
-		m.Meta.PublishTime = now.time().AddDate(1, 0, 0).UnixMilli()
-	}
-	k.publishAll(p, messages(2_500, ahead)...)
-	k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
-	now.advance(5 * time.Second)
-	k.broker.RunMaintenance(0)
-	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2_501 {
-		t.Errorf("backlog after 5s = %d, want 2501", n)
-	}
-	now.advance(time.Second)
-	k.broker.RunMaintenance(0)
-	if st := topic.Stats().Subscriptions["s"]; st.Backlog != 0 || st.Expired != 2_501 {
-		t.Errorf("backlog = %d, expired = %d; want 0 and 2501", st.Backlog, st.Expired)
-	}
-	eventually(t, "the expired ledgers are trimmed", func() bool {
+	synctest.Test(t, func(t *testing.T) {
+		now := &fakeClock{}
+		k := newKit(t, func(o *broker.Options) { o.Clock, o.KeepAcked = now.time, 0 })
+		topic := k.topic("ttl")
+		k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(5)) })
+		k.subscribe(topic, subscription("s", edge.Shared))
+		p, _ := k.producer(topic, edge.ProducerOptions{})
+		ahead := func(_ int, m *edge.Message) {
+			m.Meta.ReceiveTime = now.time().UnixMilli()
+			m.Meta.PublishTime = now.time().AddDate(1, 0, 0).UnixMilli()
+		}
+		k.publishAll(p, messages(2_500, ahead)...)
+		k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
+		now.advance(5 * time.Second)
 		k.broker.RunMaintenance(0)
-		return topic.Stats().Entries < 1_000
+		if n := topic.Stats().Subscriptions["s"].Backlog; n != 2_501 {
+			t.Errorf("backlog after 5s = %d, want 2501", n)
+		}
+		now.advance(time.Second)
+		k.broker.RunMaintenance(0)
+		if st := topic.Stats().Subscriptions["s"]; st.Backlog != 0 || st.Expired != 2_501 {
+			t.Errorf("backlog = %d, expired = %d; want 0 and 2501", st.Backlog, st.Expired)
+		}
+		eventually(t, "the expired ledgers are trimmed", func() bool {
+			k.broker.RunMaintenance(0)
+			return topic.Stats().Entries < 1_000
+		})
 	})
 }
 

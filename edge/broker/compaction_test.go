@@ -514,7 +514,7 @@ func TestCompactionAgainstModel(t *testing.T) {
 		newest[key] = n
 		return fmt.Sprintf("%s=%d", key, n)
 	}
-	for range 300 {
+	for range rounds(300) {
 		switch rnd.IntN(12) {
 		case 0:
 			k.mustCompact(topic)

@@ -33,6 +33,9 @@ func (k *kit) send(p *topic.Producer, m edge.Message) edge.Receipt {
 }
 
 func TestGeneratedProducerNamesAreEvictedFirst(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills the table of producer names twice")
+	}
 	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
 	to := k.topic("names")
 	named := func(name string) *topic.Producer {

@@ -376,24 +376,26 @@ func TestDamagedEntriesAreSkippedByEveryType(t *testing.T) {
 }
 
 func TestManyDelayedEntriesAreAllDelivered(t *testing.T) {
-	k := newKit(t, nil)
-	topic := k.topic("delays")
-	p, _ := k.producer(topic, edge.ProducerOptions{})
-	const n = 12_000 // more than are tracked individually
-	due := time.Now().Add(300 * time.Millisecond).UnixMilli()
-	var last <-chan publishResult
-	for i := range n {
-		m := message("x")
-		m.Meta.DeliverAt = due + int64(i%50)
-		last = send(p, m)
-	}
-	recv(t, last)
-	c, in := k.subscribe(topic, subscription("s", edge.Shared))
-	c.Flow(2 * n)
-	in.await(t, n)
-	if got := len(in.all()); got != n {
-		t.Fatalf("got %d deliveries, want %d", got, n)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		k := newKit(t, nil)
+		topic := k.topic("delays")
+		p, _ := k.producer(topic, edge.ProducerOptions{})
+		const n = 12_000 // more than are tracked individually
+		due := time.Now().Add(300 * time.Millisecond).UnixMilli()
+		var last <-chan publishResult
+		for i := range n {
+			m := message("x")
+			m.Meta.DeliverAt = due + int64(i%50)
+			last = send(p, m)
+		}
+		recv(t, last)
+		c, in := k.subscribe(topic, subscription("s", edge.Shared))
+		c.Flow(2 * n)
+		in.await(t, n)
+		if got := len(in.all()); got != n {
+			t.Fatalf("got %d deliveries, want %d", got, n)
+		}
+	})
 }
 
 // publishAll publishes messages in a pipeline, waits for the receipts and returns the positions.
@@ -470,6 +472,7 @@ func TestEntryDamagedBeforeRedeliveryIsSkippedOnce(t *testing.T) {
 // A subscription with many individually acknowledged ranges must still deliver the entries between
 // them to a new consumer.
 func TestManyAckRangesDoNotStallSubscription(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := newKit(t, nil)
@@ -518,27 +521,29 @@ func TestIdleConsumersTakeNoMemory(t *testing.T) {
 }
 
 func TestReleasedMemoryResumesOtherSubscriptions(t *testing.T) {
-	k := newKit(t, func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
-	greedy, modest := k.topic("greedy"), k.topic("modest")
-	p, _ := k.producer(greedy, edge.ProducerOptions{})
-	k.publishAll(p, messages(3_000, nil)...)
-	c, in := k.subscribe(greedy, subscription("s", edge.Shared))
-	c.Flow(10_000)
-	full := func(topic *topic.Topic) func() bool {
-		return func() bool { return strings.Contains(topic.Stats().Subscriptions["s"].Paused, "memory") }
-	}
-	eventually(t, "the first subscription is paused for memory", full(greedy))
-	q, _ := k.producer(modest, edge.ProducerOptions{})
-	k.publishAll(q, messages(100, nil)...)
-	d, inD := k.subscribe(modest, subscription("s", edge.Shared))
-	d.Flow(100)
-	eventually(t, "the second subscription is paused for memory", full(modest))
-	c.Ack(ackIDs(in.from(0)...), false, nil) // causes no event on the second subscription
-	start := time.Now()
-	inD.await(t, 100)
-	if took := time.Since(start); took > waitTimeout/2 {
-		t.Fatalf("resuming took %v", took)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		k := newKit(t, func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
+		greedy, modest := k.topic("greedy"), k.topic("modest")
+		p, _ := k.producer(greedy, edge.ProducerOptions{})
+		k.publishAll(p, messages(3_000, nil)...)
+		c, in := k.subscribe(greedy, subscription("s", edge.Shared))
+		c.Flow(10_000)
+		full := func(topic *topic.Topic) func() bool {
+			return func() bool { return strings.Contains(topic.Stats().Subscriptions["s"].Paused, "memory") }
+		}
+		eventually(t, "the first subscription is paused for memory", full(greedy))
+		q, _ := k.producer(modest, edge.ProducerOptions{})
+		k.publishAll(q, messages(100, nil)...)
+		d, inD := k.subscribe(modest, subscription("s", edge.Shared))
+		d.Flow(100)
+		eventually(t, "the second subscription is paused for memory", full(modest))
+		c.Ack(ackIDs(in.from(0)...), false, nil) // causes no event on the second subscription
+		start := time.Now()
+		inD.await(t, 100)
+		if took := time.Since(start); took > waitTimeout/2 {
+			t.Fatalf("resuming took %v", took)
+		}
+	})
 }
 
 // countingClock is a settable wall clock that counts its reads.
@@ -553,6 +558,7 @@ func (c *countingClock) now() time.Time {
 }
 
 func TestDelayedEntriesBeyondTrackerLimitAreDelivered(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []edge.SubscriptionType{edge.Shared, edge.KeyShared} {
 		for _, apart := range []int64{0, 1} {
 			t.Run(fmt.Sprint(kind, " ", apart, " ms apart"), func(t *testing.T) {

@@ -534,3 +534,11 @@ func (s *boltStore) Fail(err error) {
 func (s *boltStore) Damage(edge.TopicName, edge.Position) {
 	s.t.Skip("only MemStore can damage an entry by its position")
 }
+
+// rounds returns how often a test repeats a step that depends on chance: n times, or a fifth of that with -short.
+func rounds(n int) int {
+	if testing.Short() {
+		return n / 5
+	}
+	return n
+}

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"wayside/edge"
@@ -82,16 +83,18 @@ func alternatelyDelayed(n int) []edge.Message {
 }
 
 func TestDelayedMessagesDoNotHoldBackImmediateOnes(t *testing.T) {
-	k := newKit(t, nil)
-	topic := k.topic("t")
-	p, _ := k.producer(topic, edge.ProducerOptions{})
-	k.publishAll(p, alternatelyDelayed(30_000)...)
-	c, in := k.subscribe(topic, subscription("s", edge.Shared))
-	c.Flow(1000)
-	k.ackAsDelivered(c, in, 15_000)
-	if backlog := topic.Stats().Subscriptions["s"].Backlog; in.count() != 15_000 || backlog != 15_000 {
-		t.Errorf("%d delivered and a backlog of %d, want 15000 each", in.count(), backlog)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		k := newKit(t, nil)
+		topic := k.topic("t")
+		p, _ := k.producer(topic, edge.ProducerOptions{})
+		k.publishAll(p, alternatelyDelayed(30_000)...)
+		c, in := k.subscribe(topic, subscription("s", edge.Shared))
+		c.Flow(1000)
+		k.ackAsDelivered(c, in, 15_000)
+		if backlog := topic.Stats().Subscriptions["s"].Backlog; in.count() != 15_000 || backlog != 15_000 {
+			t.Errorf("%d delivered and a backlog of %d, want 15000 each", in.count(), backlog)
+		}
+	})
 }
 
 func TestDelayedMessagesLeaveMemoryForOtherDeliveries(t *testing.T) {
@@ -143,6 +146,7 @@ func (l *lockedLog) contains(s string) bool {
 }
 
 func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
+	t.Parallel()
 	consume := func(k *kit, topic *topic.Topic, o edge.SubscribeOptions, list []edge.Message) (*topic.Consumer, *inbox) {
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		k.publishAll(p, list...)

@@ -29,7 +29,12 @@ var (
 // TestSubscriptionAgainstModel runs random operations on a real subscription and checks them
 // against edgetest.Model. The seed selects the subscription type. Time is simulated.
 func TestSubscriptionAgainstModel(t *testing.T) {
-	for seed := *modelFirstSeed; seed < *modelFirstSeed+*modelSeeds; seed++ {
+	t.Parallel()
+	seeds := *modelSeeds
+	if testing.Short() {
+		seeds = min(seeds, 15)
+	}
+	for seed := *modelFirstSeed; seed < *modelFirstSeed+seeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { newModelRun(t, seed).run(150) })
 		})

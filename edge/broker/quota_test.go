@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"wayside/edge"
@@ -176,28 +177,30 @@ func TestCreatePartitionsWaitsForConcurrentOpen(t *testing.T) {
 }
 
 func TestPartitionCountNeverDecreases(t *testing.T) {
-	k := newKit(t, nil)
-	for _, name := range []string{"a", "b", "c", "d", "e", "f", "g", "h"} {
-		base := k.name(name)
-		if err := k.broker.CreatePartitions(t.Context(), base, 2); err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		k := newKit(t, nil)
+		for _, name := range []string{"a", "b", "c", "d", "e", "f", "g", "h"} {
+			base := k.name(name)
+			if err := k.broker.CreatePartitions(t.Context(), base, 2); err != nil {
+				t.Fatal(err)
+			}
+			if err := k.broker.Unload(t.Context(), base.WithPartition(0)); err != nil {
+				t.Fatal(err)
+			}
+			hook := func(edge.TopicName) { <-time.After(5 * time.Millisecond) } // long enough for both updates to start
+			k.hooks.open.Store(&hook)
+			more := goErr(func() error { return k.broker.UpdatePartitions(t.Context(), base, 9) })
+			less := goErr(func() error { return k.broker.UpdatePartitions(t.Context(), base, 3) })
+			if err := recv(t, more); err != nil {
+				t.Fatal(err)
+			}
+			_ = recv(t, less)
+			k.hooks.open.Store(nil)
+			if n, _ := k.broker.Catalog().Partitions(base); n != 9 {
+				t.Fatalf("%s has %d partitions, want 9", name, n)
+			}
 		}
-		if err := k.broker.Unload(t.Context(), base.WithPartition(0)); err != nil {
-			t.Fatal(err)
-		}
-		hook := func(edge.TopicName) { <-time.After(5 * time.Millisecond) } // long enough for both updates to start
-		k.hooks.open.Store(&hook)
-		more := goErr(func() error { return k.broker.UpdatePartitions(t.Context(), base, 9) })
-		less := goErr(func() error { return k.broker.UpdatePartitions(t.Context(), base, 3) })
-		if err := recv(t, more); err != nil {
-			t.Fatal(err)
-		}
-		_ = recv(t, less)
-		k.hooks.open.Store(nil)
-		if n, _ := k.broker.Catalog().Partitions(base); n != 9 {
-			t.Fatalf("%s has %d partitions, want 9", name, n)
-		}
-	}
+	})
 }
 
 // burstKit starts a broker with a quota of 100,000 bytes and a topic whose consumer has no permits.
@@ -403,43 +406,45 @@ func (k *kit) failPublish(topic *topic.Topic, cause error) {
 // When the store is full, the broker trims acknowledged entries, reports a health problem and
 // briefly rejects producers. It logs each kind of failure only once.
 func TestFullStoreTrimsAcknowledgedEntries(t *testing.T) {
-	log := &logCounter{}
-	k := newKit(t, func(o *broker.Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
-	to := k.topic("short")
-	p, _ := k.producer(to, edge.ProducerOptions{})
-	k.publish(p, "a", "b", "c")
-	kept := func() (n int64) {
-		for _, summary := range k.broker.Summaries() {
-			n += summary.Bytes
+	synctest.Test(t, func(t *testing.T) {
+		log := &logCounter{}
+		k := newKit(t, func(o *broker.Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+		to := k.topic("short")
+		p, _ := k.producer(to, edge.ProducerOptions{})
+		k.publish(p, "a", "b", "c")
+		kept := func() (n int64) {
+			for _, summary := range k.broker.Summaries() {
+				n += summary.Bytes
+			}
+			return n
 		}
-		return n
-	}
-	k.broker.RunMaintenance(0)
-	if kept() == 0 || len(k.broker.Health()) != 0 {
-		t.Fatalf("before the store is full: %d bytes stored, health %v; want data and no problems", kept(), k.broker.Health())
-	}
-	k.failPublish(to, edge.ErrStoreFull)
-	if why := k.broker.Health(); len(why) != 1 || !strings.Contains(why[0].Message, "no room") {
-		t.Errorf("health = %v, want one problem about the full store", why)
-	}
-	if _, err := to.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); !errors.Is(err, edge.ErrQuotaHold) {
-		t.Errorf("producer right after the failure: got %v, want ErrQuotaHold", err)
-	}
-	eventually(t, "acknowledged entries are trimmed", func() bool { k.broker.RunMaintenance(0); return kept() == 0 })
-	var again *topic.Producer
-	eventually(t, "a producer is admitted again", func() bool {
-		var err error
-		again, err = to.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
-		return err == nil
+		k.broker.RunMaintenance(0)
+		if kept() == 0 || len(k.broker.Health()) != 0 {
+			t.Fatalf("before the store is full: %d bytes stored, health %v; want data and no problems", kept(), k.broker.Health())
+		}
+		k.failPublish(to, edge.ErrStoreFull)
+		if why := k.broker.Health(); len(why) != 1 || !strings.Contains(why[0].Message, "no room") {
+			t.Errorf("health = %v, want one problem about the full store", why)
+		}
+		if _, err := to.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); !errors.Is(err, edge.ErrQuotaHold) {
+			t.Errorf("producer right after the failure: got %v, want ErrQuotaHold", err)
+		}
+		eventually(t, "acknowledged entries are trimmed", func() bool { k.broker.RunMaintenance(0); return kept() == 0 })
+		var again *topic.Producer
+		eventually(t, "a producer is admitted again", func() bool {
+			var err error
+			again, err = to.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{})
+			return err == nil
+		})
+		k.publish(again, "d")
+		if why := k.broker.Health(); len(why) != 0 {
+			t.Errorf("health after recovery = %v, want no problems", why)
+		}
+		for range 3 {
+			k.failPublish(to, errors.New("a broken disk"))
+		}
+		if n := log.count("publishing failed"); n != 2 {
+			t.Errorf("got %d log lines about failures, want 2 (one per kind)", n)
+		}
 	})
-	k.publish(again, "d")
-	if why := k.broker.Health(); len(why) != 0 {
-		t.Errorf("health after recovery = %v, want no problems", why)
-	}
-	for range 3 {
-		k.failPublish(to, errors.New("a broken disk"))
-	}
-	if n := log.count("publishing failed"); n != 2 {
-		t.Errorf("got %d log lines about failures, want 2 (one per kind)", n)
-	}
 }

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"wayside/edge"
@@ -199,18 +200,21 @@ func TestShutdownDuringCompactionSwitch(t *testing.T) {
 
 // TestCorruptPolicyRetainsEverything corrupts both copies of a retention policy.
 func TestCorruptPolicyRetainsEverything(t *testing.T) {
-	k := newBoltKit(t)
-	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: 60, MiB: -1} })
-	p, _ := k.producer(k.topic("retained"), edge.ProducerOptions{})
-	k.publish(p, "one")
-	k.corrupt("*.db", "retentionTimeInMinutes")
-	if !slices.ContainsFunc(k.broker.Health(), func(p edge.Problem) bool { return p.Code == "metadata_lost" }) {
-		t.Errorf("health is %v", k.broker.Health())
-	}
-	k.must(k.topic("retained").Retention().TrimNow(t.Context(), false))
-	if n := k.topic("retained").Stats().Entries; n != 1 {
-		t.Errorf("%d entries are left, want 1", n)
-	}
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		k := newBoltKit(t)
+		k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: 60, MiB: -1} })
+		p, _ := k.producer(k.topic("retained"), edge.ProducerOptions{})
+		k.publish(p, "one")
+		k.corrupt("*.db", "retentionTimeInMinutes")
+		if !slices.ContainsFunc(k.broker.Health(), func(p edge.Problem) bool { return p.Code == "metadata_lost" }) {
+			t.Errorf("health is %v", k.broker.Health())
+		}
+		k.must(k.topic("retained").Retention().TrimNow(t.Context(), false))
+		if n := k.topic("retained").Stats().Entries; n != 1 {
+			t.Errorf("%d entries are left, want 1", n)
+		}
+	})
 }
 
 func TestInactiveTopicIsKeptForItsRetentionTime(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"wayside/edge"
 	"wayside/edge/broker"
@@ -44,76 +45,81 @@ func (w *worker) work() (messages int) {
 
 // Batches can drive permits below zero. The subscription must not stall.
 func TestNegativePermitsRecover(t *testing.T) {
-	const batches, size, queue = 1000, 100, 10
-	k := newKit(t, nil)
-	topic := k.topic("t")
-	p, _ := k.producer(topic, edge.ProducerOptions{})
-	var workers []*worker
-	for range 3 {
-		c, in := k.subscribe(topic, subscription("s", edge.Shared))
-		workers = append(workers, &worker{Consumer: c, in: in})
-	}
-	k.publishAll(p, messages(batches, func(_ int, m *edge.Message) { m.Meta.Messages, m.Meta.Batch = size, true })...)
-	for _, w := range workers {
-		w.Flow(queue)
-	}
-	sleeper, got := workers[0], 0
-	eventually(t, "all messages are delivered", func() bool {
-		// This worker pauses twice, each time until the others have consumed a fifth of the
-		// messages.
-		sleeper.paused = got > batches*size/5 && got < batches*size*2/5 || got > batches*size*3/5 && got < batches*size*4/5
+	synctest.Test(t, func(t *testing.T) {
+		const size, queue = 100, 10
+		batches := rounds(1000)
+		k := newKit(t, nil)
+		topic := k.topic("t")
+		p, _ := k.producer(topic, edge.ProducerOptions{})
+		var workers []*worker
+		for range 3 {
+			c, in := k.subscribe(topic, subscription("s", edge.Shared))
+			workers = append(workers, &worker{Consumer: c, in: in})
+		}
+		k.publishAll(p, messages(batches, func(_ int, m *edge.Message) { m.Meta.Messages, m.Meta.Batch = size, true })...)
 		for _, w := range workers {
-			got += w.work()
-			if permits := w.Stats().Permits; permits > queue || permits <= queue-size-1 {
-				t.Fatalf("a consumer with a queue of %d has %d permits", queue, permits)
+			w.Flow(queue)
+		}
+		sleeper, got := workers[0], 0
+		eventually(t, "all messages are delivered", func() bool {
+			// This worker pauses twice, each time until the others have consumed a fifth of the
+			// messages.
+			sleeper.paused = got > batches*size/5 && got < batches*size*2/5 || got > batches*size*3/5 && got < batches*size*4/5
+			for _, w := range workers {
+				got += w.work()
+				if permits := w.Stats().Permits; permits > queue || permits <= queue-size-1 {
+					t.Fatalf("a consumer with a queue of %d has %d permits", queue, permits)
+				}
+			}
+			return got == batches*size
+		})
+		eventually(t, "the backlog is empty", func() bool { return topic.Stats().Subscriptions["s"].Backlog == 0 })
+		for i, w := range workers {
+			if st := w.Stats(); st.Permits != queue || st.Unacked != 0 || w.done == 0 {
+				t.Errorf("consumer %d ends with %d permits, %d unacknowledged, after %d batches", i, st.Permits, st.Unacked, w.done)
 			}
 		}
-		return got == batches*size
 	})
-	eventually(t, "the backlog is empty", func() bool { return topic.Stats().Subscriptions["s"].Backlog == 0 })
-	for i, w := range workers {
-		if st := w.Stats(); st.Permits != queue || st.Unacked != 0 || w.done == 0 {
-			t.Errorf("consumer %d ends with %d permits, %d unacknowledged, after %d batches", i, st.Permits, st.Unacked, w.done)
-		}
-	}
 }
 
 // Adding a Key_Shared consumer must not stall delivery.
 func TestNewKeySharedConsumerGetsKeysWithoutPendingEntries(t *testing.T) {
-	const keys, held, more = 100, 500, 500
-	for round := range 20 {
-		k := newKit(t, nil)
-		topic := k.topic("t")
-		p, _ := k.producer(topic, edge.ProducerOptions{})
-		slot := func(i int) uint16 { return uint16(1 + i%keys*650) }
-		all := messages(held+more, func(i int, m *edge.Message) { m.Meta.KeyHash = slot(i) })
-		c1, in1 := k.subscribe(topic, subscription("s", edge.KeyShared))
-		c1.Flow(1000)
-		k.publishAll(p, all[:held]...)
-		in1.await(t, held)
-		c2, in2 := k.subscribe(topic, subscription("s", edge.KeyShared))
-		c2.Flow(10_000)
-		k.publishAll(p, all[held:]...)
-		acked := map[uint16]int{} // acks per key by the first consumer
-		for i := range round * 25 {
-			k.ack(c1, in1.from(i)[0])
-			acked[slot(i)]++
-		}
-		for _, n := range acked {
-			if n == held/keys { // this key has no pending entries
-				in2.await(t, 1)
+	synctest.Test(t, func(t *testing.T) {
+		const keys, held, more = 100, 500, 500
+		for acks := held - 25; acks >= 0; acks -= held / rounds(20) {
+			k := newKit(t, nil)
+			topic := k.topic("t")
+			p, _ := k.producer(topic, edge.ProducerOptions{})
+			slot := func(i int) uint16 { return uint16(1 + i%keys*650) }
+			all := messages(held+more, func(i int, m *edge.Message) { m.Meta.KeyHash = slot(i) })
+			c1, in1 := k.subscribe(topic, subscription("s", edge.KeyShared))
+			c1.Flow(1000)
+			k.publishAll(p, all[:held]...)
+			in1.await(t, held)
+			c2, in2 := k.subscribe(topic, subscription("s", edge.KeyShared))
+			c2.Flow(10_000)
+			k.publishAll(p, all[held:]...)
+			acked := map[uint16]int{} // acks per key by the first consumer
+			for i := range acks {
+				k.ack(c1, in1.from(i)[0])
+				acked[slot(i)]++
 			}
-		}
-		for _, d := range in2.all() {
-			if s := d.Entry.Meta.KeyHash; acked[s] < held/keys {
-				t.Fatalf("round %d: the new consumer got %s while the previous owner has its key pending", round, d.Entry.Data)
+			for _, n := range acked {
+				if n == held/keys { // this key has no pending entries
+					in2.await(t, 1)
+				}
 			}
+			for _, d := range in2.all() {
+				if s := d.Entry.Meta.KeyHash; acked[s] < held/keys {
+					t.Fatalf("after %d acks, the new consumer got %s while the previous owner has its key pending", acks, d.Entry.Data)
+				}
+			}
+			c1.Close()
+			in2.await(t, held+more-acks) // all unacknowledged messages
+			wantKeyOrder(t, in2)
+			k.stop()
 		}
-		c1.Close()
-		in2.await(t, held+more-round*25) // all unacknowledged messages
-		wantKeyOrder(t, in2)
-		k.stop()
-	}
+	})
 }
 
 // wantKeyOrder checks that the entries of each key were delivered once and in order.
@@ -159,60 +165,62 @@ func TestUnackedLimitIsReported(t *testing.T) {
 
 // Consumer churn must not leave the dispatcher waiting for a read that is no longer pending.
 func TestDispatchContinuesAfterConsumerChurn(t *testing.T) {
-	k := newKit(t, nil)
-	k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.TTL = new(int64(5)) })
-	topic := k.topic("t")
-	p, _ := k.producer(topic, edge.ProducerOptions{})
-	var clients sync.WaitGroup
-	const lives, each = 50, 20
-	for i := range lives {
-		clients.Go(func() {
-			rnd := rand.New(rand.NewPCG(uint64(i), 0))
-			for range each {
-				in := &inbox{writable: -1}
-				c, err := topic.Subscribe(t.Context(), subscription("s", edge.Shared), in, &peer{})
-				if err != nil {
-					t.Error(err)
-					return
+	synctest.Test(t, func(t *testing.T) {
+		k := newKit(t, nil)
+		k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.TTL = new(int64(5)) })
+		topic := k.topic("t")
+		p, _ := k.producer(topic, edge.ProducerOptions{})
+		var clients sync.WaitGroup
+		lives, each := 50, rounds(20)
+		for i := range lives {
+			clients.Go(func() {
+				rnd := rand.New(rand.NewPCG(uint64(i), 0))
+				for range each {
+					in := &inbox{writable: -1}
+					c, err := topic.Subscribe(t.Context(), subscription("s", edge.Shared), in, &peer{})
+					if err != nil {
+						t.Error(err)
+						return
+					}
+					c.Flow(1 + rnd.IntN(20))
+					for range rnd.IntN(3) {
+						p.Publish(message("x"), func(edge.Receipt, error) {})
+					}
+					if got := in.all(); len(got) > 0 && rnd.IntN(2) == 0 {
+						c.Ack(ackIDs(got[0].Entry.Position), false, nil)
+					}
+					if i == 0 {
+						k.broker.RunMaintenance(0) // expires messages
+					}
+					c.Close()
 				}
-				c.Flow(1 + rnd.IntN(20))
-				for range rnd.IntN(3) {
-					p.Publish(message("x"), func(edge.Receipt, error) {})
-				}
-				if got := in.all(); len(got) > 0 && rnd.IntN(2) == 0 {
-					c.Ack(ackIDs(got[0].Entry.Position), false, nil)
-				}
-				if i == 0 {
-					k.broker.RunMaintenance(0) // expires messages
-				}
-				c.Close()
-			}
-		})
-	}
-	clients.Wait()
-	k.publish(p, "last")
-	stay := []*worker{{}, {}}
-	for _, w := range stay {
-		w.Consumer, w.in = k.subscribe(topic, subscription("s", edge.Shared))
-		w.Flow(10)
-	}
-	eventually(t, "the backlog is empty", func() bool {
-		for _, w := range stay {
-			w.work()
+			})
 		}
-		return topic.Stats().Subscriptions["s"].Backlog == 0
+		clients.Wait()
+		k.publish(p, "last")
+		stay := []*worker{{}, {}}
+		for _, w := range stay {
+			w.Consumer, w.in = k.subscribe(topic, subscription("s", edge.Shared))
+			w.Flow(10)
+		}
+		eventually(t, "the backlog is empty", func() bool {
+			for _, w := range stay {
+				w.work()
+			}
+			return topic.Stats().Subscriptions["s"].Backlog == 0
+		})
+		// From here on, only the message or its permit wakes the dispatcher.
+		for _, w := range stay {
+			w.Close()
+		}
+		c, in := k.subscribe(topic, subscription("s", edge.Shared))
+		for n := range rounds(1000) {
+			published := send(p, message("x"))
+			c.Flow(1)
+			recv(t, published)
+			in.await(t, n+1)
+		}
 	})
-	// From here on, only the message or its permit wakes the dispatcher.
-	for _, w := range stay {
-		w.Close()
-	}
-	c, in := k.subscribe(topic, subscription("s", edge.Shared))
-	for n := range 1000 {
-		published := send(p, message("x"))
-		c.Flow(1)
-		recv(t, published)
-		in.await(t, n+1)
-	}
 }
 
 // As in Pulsar, only negative acknowledgements increase the redelivery count. The count is kept per
@@ -320,7 +328,7 @@ func TestKeyUnblocksWhenItsQueuedEntryIsAcked(t *testing.T) {
 
 // Each key's messages must be delivered completely and in order.
 func TestKeyOrderHoldsWhenOwnerLeavesDuringRead(t *testing.T) {
-	for seed := range uint64(40) {
+	for seed := range uint64(rounds(40)) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		k := newKit(t, nil)
 		topic := k.topic("amid")

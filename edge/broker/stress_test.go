@@ -32,6 +32,7 @@ var (
 //   - Every backlog drains once the faults stop.
 //   - No memory or goroutine leaks.
 func TestStressWithStoreFaults(t *testing.T) {
+	t.Parallel()
 	for seed := *stressFirst; seed < *stressFirst+*stressSeeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { newStress(t, seed).run() })
 	}

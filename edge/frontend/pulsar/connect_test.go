@@ -298,35 +298,37 @@ func TestExpiredTokensAreChallenged(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			d := &expiringAuth{}
 			d.now.Store(1)
-			f := serve(t, func(o *Options, _ *broker.Options) {
+			recheck := func(o *Options, _ *broker.Options) {
 				o.Authenticator, o.RecheckInterval = d, 200*time.Millisecond
-			})
-			c := f.dial()
-			c.send(tokenConnectCmd("rw 1000", !test.noRefresh))
-			c.expect("CONNECTED *")
-			c.withProducer("t")
-			d.now.Store(2000)
-			if test.noRefresh {
-				c.expectClosed()
-				return
 			}
-			c.expect(`AUTH_CHALLENGE {server_version:"Wayside" challenge {auth_method_name:"token" auth_data:<17 bytes>} protocol_version:21}`)
-			c.publish(1, 0, "with an expired token")
-			c.expect("SEND_RECEIPT *")
-			if test.answer != "" {
-				c.send(&pulsarpb.CommandAuthResponse{Response: &pulsarpb.AuthData{AuthMethodName: &test.method, AuthData: []byte(test.answer)}})
-			}
-			if test.want != "" {
-				c.expect(test.want)
-			}
-			if !test.stays {
-				c.expectClosed()
-				return
-			}
-			c.publish(1, 1, "after")
-			c.expect("SEND_RECEIPT *")
-			d.now.Store(4000) // the new token expires too
-			c.expect("AUTH_CHALLENGE *")
+			inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
+				c := dial()
+				c.send(tokenConnectCmd("rw 1000", !test.noRefresh))
+				c.expect("CONNECTED *")
+				c.withProducer("t")
+				d.now.Store(2000)
+				if test.noRefresh {
+					c.expectClosed()
+					return
+				}
+				c.expect(`AUTH_CHALLENGE {server_version:"Wayside" challenge {auth_method_name:"token" auth_data:<17 bytes>} protocol_version:21}`)
+				c.publish(1, 0, "with an expired token")
+				c.expect("SEND_RECEIPT *")
+				if test.answer != "" {
+					c.send(&pulsarpb.CommandAuthResponse{Response: &pulsarpb.AuthData{AuthMethodName: &test.method, AuthData: []byte(test.answer)}})
+				}
+				if test.want != "" {
+					c.expect(test.want)
+				}
+				if !test.stays {
+					c.expectClosed()
+					return
+				}
+				c.publish(1, 1, "after")
+				c.expect("SEND_RECEIPT *")
+				d.now.Store(4000) // the new token expires too
+				c.expect("AUTH_CHALLENGE *")
+			}, recheck)
 		})
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 // The Go client blocks its event loop until these responses arrive.
 func TestCloseCommandsAlwaysSucceed(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	c := f.connect()
 	closeAll := func(request uint64) {
@@ -148,6 +149,7 @@ func TestPermitsAndAckSetsCountMessages(t *testing.T) {
 }
 
 func TestActiveConsumerChangeFollowsSuccess(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	if err := f.broker.CreatePartitions(t.Context(), topicName(t, "active"), 1); err != nil {
 		t.Fatal(err)
@@ -198,6 +200,7 @@ func TestCommandsForClosedConsumersAreIgnored(t *testing.T) {
 }
 
 func TestUnsubscribe(t *testing.T) {
+	t.Parallel()
 	r, c, _ := newSeekFixture(t)
 	d := r.connect()
 	c.withConsumer("seeks", "a", exclusive, 1)

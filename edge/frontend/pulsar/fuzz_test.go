@@ -164,6 +164,12 @@ func newFuzzFixture(f *testing.F) *fixture {
 	if r.server, err = New(r.broker, so); err != nil {
 		f.Fatal(err)
 	}
+	f.Cleanup(func() {
+		if err := r.broker.Close(context.Background()); err != nil {
+			f.Error(err)
+		}
+		r.store.Close()
+	})
 	return r
 }
 

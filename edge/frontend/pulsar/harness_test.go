@@ -26,6 +26,8 @@ import (
 	"wayside/wire/wiretest"
 )
 
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
 // testTimeout limits every wait for an expected event.
 const testTimeout = 10 * time.Second
 
@@ -68,8 +70,6 @@ type option func(*Options, *broker.Options)
 
 func newFixture(t *testing.T, opts ...option) *fixture {
 	t.Helper()
-	leaks := goleak.IgnoreCurrent()
-	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
 	f := &fixture{t: t, store: edgetest.NewMemStore(), log: &logBuffer{}}
 	bo, so := broker.DefaultOptions(), DefaultOptions()
 	bo.FailoverDelay = time.Millisecond
@@ -401,9 +401,9 @@ func (p *pipeListener) Close() error {
 func (p *pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
 
 // inBubble runs test in a synctest bubble. dial opens an in-memory connection.
-func inBubble(t *testing.T, test func(t *testing.T, f *fixture, dial func() *client)) {
+func inBubble(t *testing.T, test func(t *testing.T, f *fixture, dial func() *client), opts ...option) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t)
+		f := newFixture(t, opts...)
 		p := newPipeListener()
 		go f.server.Serve(p)
 		test(t, f, func() *client {

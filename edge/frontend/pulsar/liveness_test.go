@@ -20,6 +20,7 @@ func livenessTimeout(d time.Duration) option {
 }
 
 func TestResponsiveConsumerKeepsExclusiveAccess(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	c := f.connect().withConsumer("seat", "s", exclusive, 4)
 	d := f.connect()

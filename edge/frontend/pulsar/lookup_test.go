@@ -208,6 +208,7 @@ func TestShortAndFullNamesAreEquivalent(t *testing.T) {
 
 // A client that reconnects while its topic is being deleted must not get a permanent error.
 func TestRequestsWaitForTopicDeletion(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	c := f.connect().withConsumer("going", "s", shared, 1)
 	f.store.Hold() // the deletion waits for its commit

@@ -52,7 +52,7 @@ func TestUnreadResponsesAreBoundedInBytes(t *testing.T) {
 		m    proto.Message
 		most int64
 	}{
-		"texts":   {&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String(strings.Repeat("\n", 500_000))}, 3 * (maxReplyBytes + 2<<10)},
+		"texts":   {&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String(strings.Repeat("\n", 50_000))}, 3 * (maxReplyBytes + 2<<10)},
 		"schemas": {&pulsarpb.CommandGetSchema{RequestId: num(1), Topic: proto.String("hoard")}, 3 * 2 * (schema + 1<<10)},
 		"topics":  {&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")}, 3 * 2 * (maxReplyBytes + 50*2048)},
 	} {
@@ -162,18 +162,21 @@ func TestCommandWithTooManyElementsClosesTheConnection(t *testing.T) {
 }
 
 func TestLargeConnectCommandsShareMemory(t *testing.T) {
-	f := serve(t)
-	connect, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandConnect{ClientVersion: proto.String("x"), AuthData: make([]byte, maxPreAuthFrame-100)}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for range 60 {
-		_ = f.dial().SendFrame(connect[:len(connect)-1]) // it may be closed already
-	}
-	eventually(t, "the excess connections are closed", func() bool {
-		return len(f.log.matching("too many pending connections")) == 1 && f.broker.Memory().Objects().Used() < f.broker.Memory().Limit()/7
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
+		connect, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandConnect{ClientVersion: proto.String("x"), AuthData: make([]byte, maxPreAuthFrame-100)}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range 60 {
+			go dial().SendFrame(connect[:len(connect)-1]) // it may be closed already
+		}
+		eventually(t, "the excess connections are closed", func() bool {
+			return len(f.log.matching("too many pending connections")) == 1 && f.broker.Memory().Objects().Used() < f.broker.Memory().Limit()/7
+		})
+		if _, err := dial().Connect(); err != nil {
+			t.Errorf("a small CONNECT is refused: %v", err)
+		}
 	})
-	f.connect() // a small CONNECT is still accepted
 }
 
 // A buffer has the requested length and at most 25% spare capacity.

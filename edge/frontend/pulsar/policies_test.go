@@ -62,19 +62,24 @@ func TestThrottledSendsDoNotBlockTheConnection(t *testing.T) {
 }
 
 func TestPublishRateLimit(t *testing.T) {
-	f := serve(t)
-	c := f.connect().withProducer("slow")
-	f.publishRate("slow", &catalog.PublishRate{Messages: 50})
-	begun := time.Now()
-	for i := range 100 {
-		c.publish(1, uint64(i), "m")
-	}
-	for i := range 100 {
-		c.expect(receiptOf(i))
-	}
-	if elapsed := time.Since(begun); elapsed < 950*time.Millisecond || elapsed > 3*time.Second {
-		t.Errorf("100 messages took %v at 50 per second", elapsed)
-	}
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
+		c := dial()
+		if _, err := c.Connect(); err != nil {
+			t.Fatal(err)
+		}
+		c.withProducer("slow")
+		f.publishRate("slow", &catalog.PublishRate{Messages: 50})
+		begun := time.Now()
+		for i := range 100 {
+			c.publish(1, uint64(i), "m")
+		}
+		for i := range 100 {
+			c.expect(receiptOf(i))
+		}
+		if elapsed := time.Since(begun); elapsed < 950*time.Millisecond || elapsed > 3*time.Second {
+			t.Errorf("100 messages took %v at 50 per second", elapsed)
+		}
+	})
 }
 
 // Throttled sends use all reply slots, which pauses reading. Their memory is released however the
@@ -159,6 +164,7 @@ func TestThrottledSendsLeaveMemoryForOthers(t *testing.T) {
 
 // The responses match Pulsar 4.0.7.
 func TestEncryptionRequiredPolicy(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	c := f.connect().withProducer("e")
 	f.setPolicies("", func(p *catalog.Policies) { p.EncryptionRequired = new(true) })

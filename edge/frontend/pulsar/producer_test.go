@@ -35,6 +35,7 @@ func TestInitialSubscriptionIsCreated(t *testing.T) {
 }
 
 func TestAccessModes(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	c, d := f.connect(), f.connect()
 	with := func(mode pulsarpb.ProducerAccessMode, producer, request uint64) *pulsarpb.CommandProducer {
@@ -104,6 +105,7 @@ func TestProducerSuccessAlwaysHasSchemaVersion(t *testing.T) {
 }
 
 func TestWaitForExclusiveGetsTwoResponses(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	owner := f.connect()
 	m := producerCmd("turns", 1, 1)

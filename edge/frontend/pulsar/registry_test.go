@@ -112,6 +112,7 @@ func TestSendAfterCloseProducerClosesTheConnection(t *testing.T) {
 }
 
 func TestSendsAfterTheBrokersCloseAreIgnored(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	c := f.connect().withProducer("unloaded").withConsumer("unloaded", "s", shared, 1)
 	c.send(flowCmd(1, 10))
@@ -134,6 +135,7 @@ func TestSendsAfterTheBrokersCloseAreIgnored(t *testing.T) {
 }
 
 func TestClosingIDsClosedByBrokerSucceeds(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	c := f.connect().withProducer("unloaded").withConsumer("unloaded", "s", shared, 1)
 	f.unload("unloaded")
@@ -251,6 +253,7 @@ func TestActiveChangesAreCoalesced(t *testing.T) {
 }
 
 func TestUnloadClosesManyConsumers(t *testing.T) {
+	t.Parallel()
 	f := serve(t)
 	c := f.connect()
 	const n = 300

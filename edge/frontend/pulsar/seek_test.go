@@ -97,6 +97,7 @@ func TestSeekWithoutTarget(t *testing.T) {
 }
 
 func TestSeekClosesAllSharedConsumers(t *testing.T) {
+	t.Parallel()
 	r, c, l := newSeekFixture(t)
 	d := r.connect().withConsumer("seeks", "s", shared, 1)
 	c.withConsumer("seeks", "s", shared, 1)
@@ -106,6 +107,7 @@ func TestSeekClosesAllSharedConsumers(t *testing.T) {
 }
 
 func TestSeekByStandbyClosesTheActiveOne(t *testing.T) {
+	t.Parallel()
 	r, c, l := newSeekFixture(t)
 	named := func(name string) *pulsarpb.CommandSubscribe {
 		m := subscribeCmd("seeks", "f", failover, 2, 75)
@@ -292,6 +294,7 @@ func TestEmptyTopicHasNoMessageAvailable(t *testing.T) {
 }
 
 func TestReaderContinuesAfterSeekToMiddle(t *testing.T) {
+	t.Parallel()
 	for _, size := range []int{0, 5} {
 		t.Run(fmt.Sprint("batches of ", size), func(t *testing.T) {
 			f := serve(t)

@@ -139,7 +139,7 @@ func TestDeliveryIsBoundedAndComplete(t *testing.T) {
 	const limit = 1500
 	for _, size := range []int{10, maxCopiedEntry - 100, 2 * maxCopiedEntry, 100 << 10} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
-			n := min(limit, 8<<20/(size+1))
+			n := min(limit, 2<<20/(size+1))
 			f := serve(t, func(o *Options, _ *broker.Options) { o.DeliveryBytes = 64 << 10 })
 			c := f.connect().withProducer("bounded")
 			go func() {

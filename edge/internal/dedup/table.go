@@ -173,27 +173,29 @@ func (t *Table) StaleGenerated() []string {
 
 // unused returns the names without a producer, in eviction order. It omits the names of the
 // broker's own producers.
-func (t *Table) unused() (names []string) {
+func (t *Table) unused() []string {
+	type candidate struct {
+		name     string
+		sequence *Sequence
+		rank     int // the number of its role's names that are evicted after it
+	}
+	var all []candidate
 	for name, s := range t.sequences {
 		if s.users == 0 && !edge.IsInternalProducer(name) {
-			names = append(names, name)
+			all = append(all, candidate{name: name, sequence: s})
 		}
 	}
-	slices.SortFunc(names, func(a, b string) int { return t.sequences[a].compare(t.sequences[b]) })
-	// A name's rank is the number of its role's names that are evicted after it.
-	type ranked struct {
-		name string
-		rank int
-	}
-	all, counts := make([]ranked, len(names)), map[string]int{}
-	for i, name := range slices.Backward(names) {
-		_, owner := edge.SplitProducerKey(name)
-		all[i] = ranked{name, counts[owner]}
+	slices.SortFunc(all, func(a, b candidate) int { return a.sequence.compare(b.sequence) })
+	counts := map[string]int{}
+	for i, c := range slices.Backward(all) {
+		_, owner := edge.SplitProducerKey(c.name)
+		all[i].rank = counts[owner]
 		counts[owner]++
 	}
-	slices.SortStableFunc(all, func(a, b ranked) int { return b.rank - a.rank })
-	for i, r := range all {
-		names[i] = r.name
+	slices.SortStableFunc(all, func(a, b candidate) int { return b.rank - a.rank })
+	names := make([]string, len(all))
+	for i, c := range all {
+		names[i] = c.name
 	}
 	return names
 }
