@@ -55,7 +55,7 @@ type Options struct {
 	// role other than a superuser has created; see catalog.WithRole.
 	TopicsPerRole, SubscriptionsPerRole int
 
-	SchemaChecker    edge.SchemaChecker  // nil treats only identical schemas as compatible
+	SchemaChecker    edge.SchemaChecker  // nil means schema.Checker
 	SchemaStrategy   edge.SchemaStrategy // default compatibility strategy
 	SchemaAutoUpdate bool                // clients may register new schemas
 	SchemaEnforced   bool                // reject producers without a schema on topics that have one

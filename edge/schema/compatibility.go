@@ -34,9 +34,7 @@ func incompatible(format string, args ...any) error {
 }
 
 // Validate implements edge.SchemaChecker.
-func (c Checker) Validate(s *edge.Schema) error {
-	return validate(s)
-}
+func (c Checker) Validate(s *edge.Schema) error { return validate(s) }
 
 func validate(s *edge.Schema) error {
 	switch t := s.Type; {

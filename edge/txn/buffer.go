@@ -186,11 +186,7 @@ func (b *Buffer) mayBeAborted(p edge.Position) bool {
 // Trim drops the records of aborted entries at or before start.
 func (b *Buffer) Trim(start edge.Position) {
 	b.abortedRanges.RemoveUpTo(start)
-	for id, r := range b.abortedIDs {
-		if !start.Less(r.Last) {
-			delete(b.abortedIDs, id)
-		}
-	}
+	maps.DeleteFunc(b.abortedIDs, func(_ edge.TxnID, r edge.Range) bool { return !start.Less(r.Last) })
 }
 
 // Encode returns the aborted transactions as base64 text.
@@ -203,11 +199,7 @@ func (b *Buffer) Encode() string {
 		v = binary.AppendUvarint(v, uint64(r.Len()))
 		last = r.End()
 	}
-	ids := make([]edge.TxnID, 0, len(b.abortedIDs))
-	for id := range b.abortedIDs {
-		ids = append(ids, id)
-	}
-	slices.SortFunc(ids, func(x, y edge.TxnID) int { return b.abortedIDs[x].First.Compare(b.abortedIDs[y].First) })
+	ids := slices.SortedFunc(maps.Keys(b.abortedIDs), func(x, y edge.TxnID) int { return b.abortedIDs[x].First.Compare(b.abortedIDs[y].First) })
 	last = edge.Position{}
 	for _, id := range ids {
 		v = binary.AppendUvarint(v, id.Most)

@@ -1,6 +1,7 @@
 package txn
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"strconv"
@@ -71,15 +72,7 @@ func (c *Coordinator) deleteRecordsLocked(tx *transaction) {
 }
 
 // ReadAcks reads the stored acknowledgements under key. It returns nil if there are none.
-func (c *Coordinator) ReadAcks(key string) (raw []byte, err error) {
-	err = c.cfg.Store.ScanValues(key, func(k string, v []byte) bool {
-		if k == key {
-			raw = v
-		}
-		return false
-	})
-	return raw, err
-}
+func (c *Coordinator) ReadAcks(key string) ([]byte, error) { return edge.GetValue(c.cfg.Store, key) }
 
 // Load returns a coordinator with the stored transactions. The timeouts of open ones restart.
 func Load(cfg Config) (*Coordinator, error) {
@@ -98,10 +91,7 @@ func Load(cfg Config) (*Coordinator, error) {
 		}
 		return loadErr == nil
 	})
-	if err == nil {
-		err = loadErr
-	}
-	if err != nil {
+	if err = cmp.Or(err, loadErr); err != nil {
 		return nil, err
 	}
 	for _, tx := range c.open {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"hash/maphash"
+	"slices"
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
@@ -314,10 +315,8 @@ func (r *run) copyEntry(w *writer, e *edge.Entry, fresh bool) error {
 // filterBatch re-encodes a batch with only the messages in keep, which must be ascending.
 func (r *run) filterBatch(e *edge.Entry, keep []int) ([]byte, error) {
 	data, err := r.c.svc.cfg.Codec.FilterBatch(e.Data, func(i int) bool {
-		for len(keep) > 0 && keep[0] < i {
-			keep = keep[1:]
-		}
-		return len(keep) > 0 && keep[0] == i
+		_, found := slices.BinarySearch(keep, i)
+		return found
 	})
 	if err != nil {
 		return nil, fmt.Errorf("filter batch %s: %w", e.Position, err)

@@ -1,6 +1,7 @@
 package compaction
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -115,10 +116,7 @@ func (w *writer) wait(err error) error {
 	for range maxAppendsInFlight {
 		w.inFlight <- struct{}{}
 	}
-	if err == nil {
-		err = w.failure()
-	}
-	return err
+	return cmp.Or(err, w.failure())
 }
 
 // discard deletes the unfinished ledger.

@@ -98,8 +98,8 @@ func (c *Cursor) setMarkDelete(p edge.Position) {
 }
 
 // skipAcked advances the mark-delete position over the individually acknowledged entries that
-// directly follow it, and reports whether it moved.
-func (c *Cursor) skipAcked(ledgers edge.LedgerList) bool {
+// directly follow it.
+func (c *Cursor) skipAcked(ledgers edge.LedgerList) {
 	to := c.markDelete
 	for acked := range c.individuallyAcked.From(to) {
 		if next, ok := ledgers.After(to); !ok || next.Less(acked.Start()) {
@@ -107,11 +107,9 @@ func (c *Cursor) skipAcked(ledgers edge.LedgerList) bool {
 		}
 		to = acked.End()
 	}
-	if to == c.markDelete {
-		return false
+	if to != c.markDelete {
+		c.setMarkDelete(to)
 	}
-	c.setMarkDelete(to)
-	return true
 }
 
 // Reset seeks to the first stored entry at or after next, or to the end if there is none. It drops
@@ -137,14 +135,14 @@ func (c *Cursor) Reset(ledgers edge.LedgerList, next edge.Position, ackSet []uin
 func (c *Cursor) AdvanceToTrimmed(ledgers edge.LedgerList) {
 	c.setMarkDelete(edge.Max(c.markDelete, ledgers.Start()))
 	for i := 0; i+1 < ledgers.Len(); i++ {
-		c.prune(ledgers, edge.Range{First: ledgers.At(i).End(), Last: ledgers.At(i + 1).Start()})
+		c.prune(edge.Range{First: ledgers.At(i).End(), Last: ledgers.At(i + 1).Start()})
 	}
-	c.prune(ledgers, edge.Range{First: ledgers.Open.End(), Last: edge.Latest})
+	c.prune(edge.Range{First: ledgers.Open.End(), Last: edge.Latest})
 	c.skipAcked(ledgers)
 }
 
 // prune drops the state after gap.First up to gap.Last, a range without stored entries.
-func (c *Cursor) prune(ledgers edge.LedgerList, gap edge.Range) {
+func (c *Cursor) prune(gap edge.Range) {
 	gap.First = gap.First.Next()
 	c.dropEntryState(gap)
 	c.individuallyAcked.RemoveRange(gap)

@@ -3,6 +3,7 @@ package dispatch
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"maps"
 
 	"wayside/edge"
 	"wayside/edge/internal/rangeset"
@@ -67,11 +68,7 @@ func (o *chunkOwners) takeDeferred(c *Consumer, visit func(edge.Position)) {
 
 // removeConsumer releases the messages that c owns.
 func (o *chunkOwners) removeConsumer(c *Consumer) {
-	for id, owner := range o.owners {
-		if owner == c {
-			delete(o.owners, id)
-		}
-	}
+	maps.DeleteFunc(o.owners, func(_ uint64, owner *Consumer) bool { return owner == c })
 }
 
 // drop removes the deferred entries in a range.

@@ -121,9 +121,6 @@ func (d *delayTracker) ledgersToScan() []int64 {
 	return out
 }
 
-// clear empties the tracker.
-func (d *delayTracker) clear() { *d = delayTracker{} }
-
 // len returns the number of individually tracked entries.
 func (d *delayTracker) len() int { return d.byDue.Len() }
 

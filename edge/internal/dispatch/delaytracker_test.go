@@ -37,7 +37,7 @@ func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 	}
 	d.add(edge.Position{Ledger: 1, Entry: 1}, 5)
 	d.addOverflow(3, 6)
-	d.clear()
+	d = delayTracker{}
 	if _, ok := d.nextDue(); ok || d.len() != 0 {
 		t.Error("the tracker is not empty after clear")
 	}

@@ -123,7 +123,7 @@ func (k *keySharedState) readyConsumer(keyHash uint16) *Consumer {
 
 // choose is like readyConsumer, but returns nil if the entry would overtake another with the same
 // hash.
-func (k *keySharedState) choose(p edge.Position, keyHash uint16, redelivery bool) *Consumer {
+func (k *keySharedState) choose(keyHash uint16, redelivery bool) *Consumer {
 	if !k.outOfOrder {
 		if _, ok := k.blockedHashes[keyHash]; ok {
 			return nil

@@ -100,7 +100,7 @@ func (d *Shared) Reset() {
 		d.removePending(p, ack)
 	}
 	d.redeliveries.Clear()
-	d.delayed.clear()
+	d.delayed = delayTracker{}
 	clear(d.delayedHashes)
 	d.chunks = chunkOwners{}
 	if d.keys != nil {

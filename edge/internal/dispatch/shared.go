@@ -187,7 +187,7 @@ func (d *Shared) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memory.Lea
 		return true // acknowledged or delivered during the read
 	}
 	if due := e.Meta.DueTime(bounds.ReceivedAt); due > bounds.DueMillis && !p.redelivery {
-		p.Progressed, d.readPos = true, at.Next()
+		d.Skip(p, at)
 		d.delay(at, e.Meta.KeyHash, due)
 		return true
 	}
@@ -198,12 +198,7 @@ func (d *Shared) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memory.Lea
 	if c == nil {
 		return d.setAside(p, e, owner)
 	}
-	p.Progressed = true
-	if p.redelivery {
-		d.dequeue(at)
-	} else {
-		d.readPos = at.Next()
-	}
+	d.Skip(p, at)
 	d.deliver(bounds, c, e, lease)
 	return true
 }
@@ -257,7 +252,7 @@ func (d *Shared) deliver(bounds *Bounds, c *Consumer, e *edge.Entry, lease *memo
 func (d *Shared) choose(e *edge.Entry, redelivery bool) (c, owner *Consumer) {
 	switch {
 	case d.keys != nil:
-		return d.keys.choose(e.Position, e.Meta.KeyHash, redelivery), nil
+		return d.keys.choose(e.Meta.KeyHash, redelivery), nil
 	case e.Meta.Chunk.IsChunk():
 		return d.chooseForChunk(&e.Meta.Chunk)
 	}

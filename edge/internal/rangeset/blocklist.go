@@ -153,13 +153,4 @@ func (l *BlockList[T]) shrinkBlock(b int) {
 }
 
 // All returns a copy of the elements, in order.
-func (l *BlockList[T]) All() []T {
-	if l.n == 0 {
-		return nil
-	}
-	out := make([]T, 0, l.n)
-	for _, b := range l.blocks {
-		out = append(out, b...)
-	}
-	return out
-}
+func (l *BlockList[T]) All() []T { return slices.Concat(l.blocks...) }

@@ -174,12 +174,10 @@ func (s *Set) Clear() { *s = Set{} }
 func (s *Set) Head(count int) []edge.Range {
 	var out []edge.Range
 	left := int64(count)
-	for at := (Index{}); left > 0; at = s.list.Next(at) {
-		rng := s.list.At(at)
-		if rng == nil {
+	for cut := range s.From(edge.Position{}) {
+		if left <= 0 {
 			break
 		}
-		cut := *rng
 		cut.Last = min(cut.Last, cut.First+left-1)
 		left -= cut.Len()
 		out = append(out, cut.Range())
