@@ -61,7 +61,7 @@ func New(o Options) *Server {
 	base, cancel := context.WithCancel(context.Background())
 	s.cancel = cancel
 	s.stopping, s.stop = context.WithCancel(base)
-	httpClients, webSocketClients := o.Registry.FrontEnd(clients.HTTP), o.Registry.FrontEnd(clients.WebSocket)
+	httpClients, webSocketClients := o.Registry.FrontEnd(rest.ProtocolHTTP), o.Registry.FrontEnd(rest.ProtocolWebSocket)
 	o.Options.Clients = httpClients
 	s.listener = listener.NewServer("HTTP", o.Broker.Memory(), o.Options, s.serveConn)
 	s.handover = handover{make(chan net.Conn), make(chan struct{})}

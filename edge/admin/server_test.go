@@ -97,7 +97,7 @@ func TestAStalledReaderLosesItsTrace(t *testing.T) {
 	if response.StatusCode != http.StatusOK {
 		t.Fatal(response.Status)
 	}
-	conn, frame := hub.Open(tap.Pulsar, "192.0.2.7:1", nil), wire.Summary{Text: strings.Repeat("x", 2000)}
+	conn, frame := hub.Open("pulsar", "192.0.2.7:1", nil), wire.Summary{Text: strings.Repeat("x", 2000)}
 	defer conn.Close()
 	for deadline := time.Now().Add(time.Minute); conn.On(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {

@@ -8,6 +8,12 @@ import (
 	"wayside/edge/frontend/clients"
 )
 
+// The protocols under which the HTTP server's clients are listed.
+const (
+	ProtocolHTTP      = "http"
+	ProtocolWebSocket = "websocket" // requests for an upgrade to WebSocket
+)
+
 // Peer describes the client of r for the client list.
 func Peer(r *http.Request, role string) clients.Peer {
 	return clients.Peer{Address: r.RemoteAddr, Library: r.UserAgent(), Role: role, TLS: r.TLS != nil}

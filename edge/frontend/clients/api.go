@@ -18,15 +18,6 @@ const (
 	MaxRefusals = 200
 )
 
-// The protocols of the built-in front ends.
-const (
-	Pulsar    = "pulsar"
-	MQTT      = "mqtt" // over TCP, TLS or WebSocket
-	Kafka     = "kafka"
-	WebSocket = "websocket" // Pulsar's WebSocket API
-	HTTP      = "http"
-)
-
 // Peer identifies a client as far as it is known.
 type Peer struct {
 	Address string `json:"address"`           // "ip:port", or only the IP address of an HTTP publisher
@@ -38,8 +29,8 @@ type Peer struct {
 
 // Client describes a connected client.
 type Client struct {
-	ID       string `json:"id"` // opaque; it identifies the connection
-	Protocol string `json:"protocol"`
+	ID       string `json:"id"`       // opaque; it identifies the connection
+	Protocol string `json:"protocol"` // the name that the front end gave to [Registry.FrontEnd]
 	Peer
 	ConnectedAt time.Time `json:"connectedAt"`
 
@@ -108,7 +99,7 @@ func Reasons() []Reason {
 type Refusal struct {
 	Time      time.Time `json:"time"`
 	FirstTime time.Time `json:"firstTime"`
-	Protocol  string    `json:"protocol"`
+	Protocol  string    `json:"protocol"` // the name that the front end gave to [Registry.FrontEnd]
 	Peer
 	Topic  string `json:"topic,omitempty"`
 	Reason Reason `json:"reason"`

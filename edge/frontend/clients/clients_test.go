@@ -54,7 +54,7 @@ func TestRepeatedRefusalsAreCounted(t *testing.T) {
 	r := NewRegistry(time.Now)
 	for i := range 3 {
 		for _, user := range []string{"pump1", "pump2"} {
-			r.FrontEnd(Pulsar).Refuse(Peer{Address: fmt.Sprint("10.0.0.1:", 1000+i)}, ReasonAuthentication, "", fmt.Sprintf("user %q at 10:0%d", user, i))
+			r.FrontEnd("pulsar").Refuse(Peer{Address: fmt.Sprint("10.0.0.1:", 1000+i)}, ReasonAuthentication, "", fmt.Sprintf("user %q at 10:0%d", user, i))
 		}
 	}
 	list := r.Refusals("", MaxRefusals)
@@ -71,7 +71,7 @@ func TestRepeatedRefusalsAreCounted(t *testing.T) {
 
 func TestNoisyDeviceEvictsOnlyItsOwnRefusals(t *testing.T) {
 	r := NewRegistry(time.Now)
-	f := r.FrontEnd(MQTT)
+	f := r.FrontEnd("mqtt")
 	f.Refuse(Peer{Address: "10.0.0.1:1", Name: "quiet-elsewhere"}, ReasonAuthentication, "", "unknown user")
 	f.Refuse(Peer{Address: "10.0.0.2:1", Name: "quiet-same-host"}, ReasonAuthentication, "", "wrong password")
 	for i := range 3 * MaxRefusals {
@@ -86,8 +86,8 @@ func TestTokensAreNeverStored(t *testing.T) {
 	r := NewRegistry(time.Now)
 	for _, text := range []string{token, "Bearer " + token + " x", "id-" + token[:40], strings.Repeat("x", maxName-20) + token} {
 		peer := Peer{Address: "10.0.0.1:1", Name: text, Library: text, Role: text}
-		r.FrontEnd(MQTT).Refuse(peer, ReasonAuthentication, text, text)
-		r.FrontEnd(MQTT).Add(peer, &fakeConn{topics: []string{text}}).Refuse(ReasonPermission, text, text)
+		r.FrontEnd("mqtt").Refuse(peer, ReasonAuthentication, text, text)
+		r.FrontEnd("mqtt").Add(peer, &fakeConn{topics: []string{text}}).Refuse(ReasonPermission, text, text)
 	}
 	all, _ := json.Marshal([]any{r.Refusals("", MaxRefusals), r.List(Query{N: MaxPage})})
 	if strings.Contains(string(all), "eyJ") || !strings.Contains(string(all), "Bearer [redacted] x") {
@@ -112,7 +112,7 @@ func TestRecentRefusalsExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := run(t)
 		for range 2 {
-			r.FrontEnd(HTTP).Refuse(Peer{}, ReasonLimit, "", "full")
+			r.FrontEnd("http").Refuse(Peer{}, ReasonLimit, "", "full")
 			advance(3 * time.Minute)
 		}
 		if s := r.Summary(); s.Refused != 2 || s.RecentlyRefused != 1 {
@@ -123,9 +123,9 @@ func TestRecentRefusalsExpire(t *testing.T) {
 
 func TestReconnectedClientKeepsItsLastError(t *testing.T) {
 	r := NewRegistry(time.Now)
-	r.FrontEnd(MQTT).Refuse(Peer{Address: "10.0.0.1:1", Name: "pump"}, ReasonTimeout, "", "silent")
-	r.FrontEnd(MQTT).Add(Peer{Address: "10.0.0.1:2", Name: "pump"}, &fakeConn{})
-	r.FrontEnd(MQTT).Add(Peer{Address: "10.0.0.1:3", Name: "valve"}, &fakeConn{})
+	r.FrontEnd("mqtt").Refuse(Peer{Address: "10.0.0.1:1", Name: "pump"}, ReasonTimeout, "", "silent")
+	r.FrontEnd("mqtt").Add(Peer{Address: "10.0.0.1:2", Name: "pump"}, &fakeConn{})
+	r.FrontEnd("mqtt").Add(Peer{Address: "10.0.0.1:3", Name: "valve"}, &fakeConn{})
 	if got := r.List(Query{N: 2}).Clients; got[0].LastError != "silent" || got[1].LastError != "" {
 		t.Errorf("got %+v", got)
 	}
@@ -146,8 +146,8 @@ func TestOnlyConsumersWithoutProgressAreStuck(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := run(t)
-			r.FrontEnd(Pulsar).Add(Peer{Name: "older"}, &fakeConn{})
-			e := r.FrontEnd(Pulsar).Add(Peer{}, &fakeConn{consumer: c.consumer})
+			r.FrontEnd("pulsar").Add(Peer{Name: "older"}, &fakeConn{})
+			e := r.FrontEnd("pulsar").Add(Peer{}, &fakeConn{consumer: c.consumer})
 			if advance(StuckAfter); r.Summary().Stuck != 0 {
 				t.Errorf("%s: stuck too early", name)
 			}
@@ -166,7 +166,7 @@ func TestOnlyConsumersWithoutProgressAreStuck(t *testing.T) {
 func TestRatesFollowTheTraffic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := run(t)
-		e := r.FrontEnd(Pulsar).Add(Peer{}, &fakeConn{})
+		e := r.FrontEnd("pulsar").Add(Peer{}, &fakeConn{})
 		advance(time.Second / 2)
 		for range 20 {
 			e.CountIn(10)
@@ -188,9 +188,9 @@ func TestListExaminesOnlyItsPage(t *testing.T) {
 		for j := range MaxTopics + 1 {
 			conns[i].topics = append(conns[i].topics, fmt.Sprintf("t/%d/%d", i, MaxTopics-j))
 		}
-		r.FrontEnd([]string{MQTT, Pulsar}[i%2]).Add(Peer{}, &conns[i])
+		r.FrontEnd([]string{"mqtt", "pulsar"}[i%2]).Add(Peer{}, &conns[i])
 	}
-	page := r.List(Query{Protocol: MQTT, From: 1, N: 2})
+	page := r.List(Query{Protocol: "mqtt", From: 1, N: 2})
 	if c := page.Clients[0]; page.Total != 550 || len(page.Clients) != 2 || c.Topics[0] != "t/2/0" || !c.MoreTopics || len(c.Topics) != MaxTopics {
 		t.Errorf("got %+v", page)
 	}

@@ -10,7 +10,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
-	"wayside/edge/frontend/clients"
 )
 
 // Service holds the state that publish requests share. It is safe for concurrent use.
@@ -31,7 +30,7 @@ type Service struct {
 func New(h rest.Host) *Service {
 	return &Service{
 		opts: h, broker: h.Broker, ctx: h.Aborted, bodies: newBodyReader(h), decoding: make(chan struct{}, 1),
-		publishers: publishers{clients: h.Clients.FrontEnd(clients.HTTP), byKey: map[publisherKey]*publisher{}},
+		publishers: publishers{clients: h.Clients.FrontEnd(rest.ProtocolHTTP), byKey: map[publisherKey]*publisher{}},
 	}
 }
 

@@ -18,6 +18,9 @@ import (
 	"wayside/edge/units"
 )
 
+// Protocol names this front end in the client list and in traces.
+const Protocol = "mqtt"
+
 // Component attaches a [Server] to the daemon. Its methods implement [component.Component].
 type Component struct {
 	component.Base
@@ -36,7 +39,7 @@ type Component struct {
 // NewComponent returns the component with its default configuration, in which MQTT is off.
 func NewComponent() *Component { return &Component{opts: DefaultOptions()} }
 
-func (c *Component) Name() string  { return "mqtt" }
+func (c *Component) Name() string  { return Protocol }
 func (c *Component) enabled() bool { return c.address+c.addressTLS+c.addressWS+c.addressWSS != "" }
 
 // readACL reads and parses mqtt.acl_file. Its errors start with the file's name.

@@ -100,7 +100,7 @@ func (c *conn) serve() {
 // because the runtime shrinks the stack of a waiting reader only if its frames are small.
 func (c *conn) begin() (end func()) {
 	s := c.srv
-	c.sock.tap = s.opts.Tap.Open(tap.MQTT, c.nc.RemoteAddr().String(), nil)
+	c.sock.tap = s.opts.Tap.Open(Protocol, c.nc.RemoteAddr().String(), nil)
 	s.mu.Lock()
 	s.conns[c] = struct{}{}
 	if s.closing {

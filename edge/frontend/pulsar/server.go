@@ -13,6 +13,9 @@ import (
 	"wayside/wire"
 )
 
+// Protocol names this front end in the client list and in traces.
+const Protocol = "pulsar"
+
 // Server serves a Broker over the Pulsar binary protocol. It is safe for concurrent use.
 type Server struct {
 	broker *broker.Broker

@@ -86,7 +86,7 @@ func (s *session) serve() {
 // begin starts the session, and returns the function that ends it. This work is kept out of serve, because
 // the runtime shrinks the stack of a waiting reader only if its frames are small.
 func (s *session) begin() (end func(error)) {
-	s.tap = s.srv.opts.Tap.Open(tap.Pulsar, s.address, s.traceState)
+	s.tap = s.srv.opts.Tap.Open(Protocol, s.address, s.traceState)
 	s.srv.connections.Add(1)
 	s.writer.tick.Reset(s.srv.opts.KeepAlive)
 	unwatch := context.AfterFunc(s.conn.Stopping(), s.reader.src.stop)

@@ -29,12 +29,6 @@ const (
 	KindTick   Kind = "tick"   // time has passed
 )
 
-// Protocols of a connection.
-const (
-	Pulsar = "pulsar"
-	MQTT   = "mqtt"
-)
-
 // Record is one event of a trace. For an MQTT packet, only Command, Text, Topic and Malformed of
 // the summary are set.
 type Record struct {

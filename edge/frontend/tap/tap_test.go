@@ -14,7 +14,7 @@ import (
 func TestAnUnreadTraceCountsFramesWithoutDescribingThem(t *testing.T) {
 	var h Hub
 	trace, _ := h.Start(Options{})
-	c := h.Open(Pulsar, "192.0.2.7:1", nil)
+	c := h.Open("pulsar", "192.0.2.7:1", nil)
 	described := 0
 	for range 1000 {
 		c.Frame(KindClient, func(bool) wire.Summary {
@@ -42,7 +42,7 @@ func TestAnUnreadTraceCountsFramesWithoutDescribingThem(t *testing.T) {
 
 func TestTheTapIsOnOnlyWhileOneOrTwoTracesRun(t *testing.T) {
 	var h Hub
-	c := h.Open(MQTT, "192.0.2.7:1", nil)
+	c := h.Open("mqtt", "192.0.2.7:1", nil)
 	first, _ := h.Start(Options{})
 	second, _ := h.Start(Options{})
 	if _, err := h.Start(Options{}); !errors.Is(err, ErrBusy) {
@@ -60,7 +60,7 @@ func TestTokensInNamesDoNotEnterATrace(t *testing.T) {
 	const token = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJwdW1wIn0.c2lnbmF0dXJl"
 	var h Hub
 	trace, _ := h.Start(Options{})
-	h.Open(MQTT, "192.0.2.7:1", nil).Frame(KindClient, func(bool) wire.Summary {
+	h.Open("mqtt", "192.0.2.7:1", nil).Frame(KindClient, func(bool) wire.Summary {
 		return wire.Summary{Text: "client_id:" + token + " clean_start", Topic: token, Subscription: token}
 	})
 	ctx, cancel := context.WithCancel(t.Context())

@@ -35,7 +35,7 @@ type Server struct {
 
 // New returns a server without routes.
 func New(h rest.Host) *Server {
-	return &Server{opts: h, broker: h.Broker, clients: h.Clients.FrontEnd(clients.WebSocket), conns: map[*conn]struct{}{}}
+	return &Server{opts: h, broker: h.Broker, clients: h.Clients.FrontEnd(rest.ProtocolWebSocket), conns: map[*conn]struct{}{}}
 }
 
 // The kinds of connections, named as in their paths.

@@ -10,8 +10,8 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin"
 	"wayside/edge/admin/console"
+	"wayside/edge/admin/rest"
 	"wayside/edge/component"
-	"wayside/edge/frontend/clients"
 	"wayside/edge/frontend/pulsar"
 )
 
@@ -31,7 +31,7 @@ func (s *server) startFrontEnds() error {
 
 func (s *server) pulsarOptions() pulsar.Options {
 	o := pulsar.DefaultOptions()
-	o.Options = s.listenerOptions(clients.Pulsar)
+	o.Options = s.listenerOptions(pulsar.Protocol)
 	o.MaxMessageSize = int(s.Limits.MessageSize)
 	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Tap = &s.tap
@@ -45,7 +45,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	if cmp.Or(o.Listener, o.TLSListener, o.DataListener, o.DataTLSListener) == nil {
 		return
 	}
-	o.Options, o.Broker, o.TLS = s.listenerOptions(clients.HTTP), s.broker, s.inbound.TLS
+	o.Options, o.Broker, o.TLS = s.listenerOptions(rest.ProtocolHTTP), s.broker, s.inbound.TLS
 	o.Origins, o.Services = s.Listen.HTTPOrigins, s.services
 	o.MaxMessageSize = int(s.Limits.MessageSize)
 	o.Version, o.IgnoreUnsupportedPolicies = host.ReadBuild().Version, s.Topics.IgnoreUnsupportedPolicies

@@ -17,7 +17,9 @@ import (
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge/admin/rest"
 	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/pulsar"
 )
 
 // shownTopics is the number of topics in a client's row.
@@ -38,7 +40,7 @@ func listCommand(env *command.Env) *cobra.Command {
 		Args:    command.NoArgs,
 	}
 	search := c.Flags().String("search", "", "list only clients whose ID, address, name, library, role or topics contain `TEXT`")
-	protocols := []string{clients.Pulsar, clients.WebSocket, clients.HTTP}
+	protocols := []string{pulsar.Protocol, rest.ProtocolWebSocket, rest.ProtocolHTTP}
 	for i := range env.Components {
 		if name := env.Components[i].Protocol; name != "" {
 			protocols = append(protocols, strings.ToLower(name))
@@ -171,7 +173,7 @@ func disconnectCommand(env *command.Env) *cobra.Command {
 			return nil, nil, err
 		}
 		consequence := "No stored message is discarded. Unacknowledged messages of a durable subscription are delivered again."
-		if target.Protocol == clients.MQTT {
+		if target.Protocol == "mqtt" {
 			consequence = fmt.Sprintf("Its will is published. Unless its session is persistent, the messages queued for it are discarded (%d unacknowledged).",
 				target.Unacked)
 		}

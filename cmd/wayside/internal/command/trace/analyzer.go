@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"wayside/edge/frontend/pulsar"
 	"wayside/edge/frontend/tap"
 )
 
@@ -105,7 +106,7 @@ func (a *analyzer) applyToConn(r *tap.Record) event {
 	c := a.conns[r.Conn]
 	if c == nil || r.Kind == tap.KindOpen || r.Kind == tap.KindJoin {
 		c = &conn{
-			id: r.Conn, address: r.Address, pulsar: r.Protocol == tap.Pulsar,
+			id: r.Conn, address: r.Address, pulsar: r.Protocol == pulsar.Protocol,
 			joined: r.Kind != tap.KindOpen, connected: r.Kind != tap.KindOpen,
 			requests: map[requestKey]request{}, producers: map[uint64]*producer{}, consumers: map[uint64]*consumer{},
 		}

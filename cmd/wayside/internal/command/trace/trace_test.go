@@ -35,7 +35,7 @@ func script(t testing.TB, text string) (file []byte) {
 		case "missed":
 			r.Missed = 7
 		case "open", "join":
-			r.Protocol, r.Address, conn = tap.Pulsar, "192.0.2.7:4000", conn+1
+			r.Protocol, r.Address, conn = "pulsar", "192.0.2.7:4000", conn+1
 		case ">", "<":
 			r.Kind, r.Summary = map[string]tap.Kind{">": tap.KindClient, "<": tap.KindBroker}[word], summarize(t, command)
 		}
