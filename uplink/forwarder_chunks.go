@@ -199,7 +199,7 @@ func (r *reader) onChunksDeadLettered(e *event, now time.Time) {
 		r.reporter.setState(api.Waiting, "failed to dead-letter the chunks of a message: "+e.err.Error())
 		return
 	}
-	r.counters.deadLetters.Add(int64(len(c.parts)))
+	r.counters.Update(func(total *api.TopicCounters) { total.DeadLetters += int64(len(c.parts)) })
 	r.link.opts.Logger.Warn("dead-lettered an incomplete chunked message", "topic", r.name.String(),
 		"chunks", len(c.parts), "dead_letter_topic", r.deadLetterTopic.String())
 	r.assembler.drop(i)

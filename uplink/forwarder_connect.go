@@ -234,7 +234,7 @@ func (se *sender) fail(class remote.ErrorClass, reason string, now time.Time) {
 	if class == remote.ClassUnreachable && se.link.pool.Breaker.NoReceiptSince(pr.OpenedAt) {
 		se.link.pool.Breaker.OnFailure(now, pr.OpenedAt, false, reason)
 	}
-	se.counters.reconnects.Add(1)
+	se.counters.Update(func(total *api.TopicCounters) { total.Reconnects++ })
 	se.reconnects.Record(now)
 	se.backOff(now, maxDelay, state, reason)
 	se.retry.at = flow.Later(se.retry.at, now.Add(se.reconnects.Delay(now, se.link.opts.BackoffMax)))

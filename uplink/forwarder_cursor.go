@@ -5,6 +5,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/topic"
+	"wayside/uplink/api"
 )
 
 // cursor is a forwarder's position in the local topic. It commits finished messages, saves the plan in
@@ -64,13 +65,13 @@ func (c *cursor) commit() {
 		c.permits += int(it.Last - it.First + 1)
 		c.countAltered(it)
 		if it.Found {
-			c.counters.duplicates.Add(1)
+			c.counters.Update(func(total *api.TopicCounters) { total.Duplicates++ })
 		}
 		if it.Repeated {
-			c.counters.repeated.Add(1)
+			c.counters.Update(func(total *api.TopicCounters) { total.Repeated++ })
 		}
 		if it.Reordered {
-			c.counters.reordered.Add(1)
+			c.counters.Update(func(total *api.TopicCounters) { total.Reordered++ })
 		}
 		it.Msg.entry.refs--
 		if it.Msg.entry.refs == 0 {

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 	"wayside/uplink/internal/shard"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -130,13 +131,14 @@ func (r *reader) beginEntry(d *edge.Delivery, layout shard.Layout, now time.Time
 	case forward:
 		items = r.openEntry(ref, e, &m)
 	case e.Meta.Downlink: // it is a dead letter, or came from the cloud and would loop
-		r.counters.returned.Add(int64(unacked(d)))
+		r.counters.Update(func(total *api.TopicCounters) { total.Returned += int64(unacked(d)) })
 	case err != nil:
 		items = ref.undecodedItem(e, "its metadata is malformed: "+err.Error())
 	case !committed && layout.Owns(r.shard, e.Index, nil, nil) && endsMessage:
-		if n := int64(unacked(d)); r.counters.localOnly.Add(n) == n {
+		if r.counters.Load().LocalOnly == 0 {
 			r.logger().Info("messages with replication disabled are not forwarded")
 		}
+		r.counters.Update(func(total *api.TopicCounters) { total.LocalOnly += int64(unacked(d)) })
 	}
 	if committed {
 		items, r.decoding.messages = nil, wire.Iterator{}

@@ -60,7 +60,7 @@ func (se *sender) send(s *plan.Step, now time.Time) bool {
 		se.producer.Flush()
 	}
 	se.lastUsed = now
-	se.counters.submittedBytes.Add(int64(bytes))
+	se.counters.Update(func(total *api.TopicCounters) { total.SubmittedBytes += int64(bytes) })
 	se.nextSendAt = now.Add(se.chargeRateLimits(bytes, now))
 	return true
 }
@@ -106,7 +106,7 @@ func (se *sender) onSendResult(e *event, now time.Time) {
 		case plan.ReceiptUnexpected:
 			continue
 		case plan.ReceiptDuplicate:
-			se.counters.duplicates.Add(1)
+			se.counters.Update(func(total *api.TopicCounters) { total.Duplicates++ })
 			se.budget.window.OnDuplicate(index)
 		case plan.ReceiptStored:
 			se.budget.window.OnAck(index, windowFull, now)
@@ -115,8 +115,10 @@ func (se *sender) onSendResult(e *event, now time.Time) {
 		se.ackedBytes, se.lastAcked = se.ackedBytes+it.Size, it.Msg.sendEnd
 	}
 	se.planner.Limits.MaxSingles = min(se.budget.window.Scale(se.link.opts.BatchMessages), se.link.opts.WindowMessages)
-	se.counters.sent.Add(sent)
-	se.counters.sentBytes.Add(bytes)
+	se.counters.Update(func(total *api.TopicCounters) {
+		total.Sent += sent
+		total.SentBytes += bytes
+	})
 }
 
 // onSequenceConflict handles a cloud that knows a sequence ID which was never sent under this
@@ -134,7 +136,7 @@ const maxEpochJump = 1 << 20
 func (se *sender) onNameConflict(now time.Time, cause string, attrs ...any) {
 	const explanation = ": another device uses the same edge ID, or an old copy of the data was restored"
 	se.logger().With("name", se.planner.CurrentName()).Error(cause+explanation+"; continuing under a new producer name", attrs...)
-	se.counters.nameConflicts.Add(1)
+	se.counters.Update(func(total *api.TopicCounters) { total.NameConflicts++ })
 	se.planner.Recovery.OnNameConflict(nextIndex(se.cursor.topic), rand.Uint64N(maxEpochJump))
 	se.backOff(now, se.link.opts.BackoffMax, api.BackingOff, cause+explanation)
 }
@@ -205,7 +207,7 @@ func (se *sender) sendFailed(e *event, now time.Time) {
 	kind, reason := remote.Classify(e.err), remote.DescribeError(e.err, "")
 	tooLarge := remote.IsTooLarge(e.err)
 	if refusal, ok := errors.AsType[*remote.SendError](e.err); ok {
-		se.counters.refusals.Add(1)
+		se.counters.Update(func(total *api.TopicCounters) { total.Refusals++ })
 		kind, reason = se.classifySendError(refusal)
 	}
 	if kind != remote.ClassPoison {

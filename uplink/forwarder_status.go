@@ -23,13 +23,8 @@ type reporter struct {
 
 // counters are the totals of a topic on a route since the process started. Its shards share them.
 type counters struct {
-	localOnly, altered atomic.Int64
-	alteredBy          [NumAlterations]atomic.Int64
-
-	sent, sentBytes, duplicates, deadLetters atomic.Int64
-	submittedBytes, reconnects               atomic.Int64
-	returned, refusals, nameConflicts        atomic.Int64
-	repeated, reordered                      atomic.Int64
+	edge.Counters[api.TopicCounters]
+	alteredBy [NumAlterations]atomic.Int64
 
 	missing [edge.NumDropReasons]int64 // the losses at the last status, which Uplink.mu guards
 }
@@ -47,7 +42,7 @@ type snapshot struct {
 	lingerUntil         time.Time // when the lingering messages are due; zero if there are none
 	inWindow            int64     // messages that have left the lingerGate and are not committed
 	rate                float64
-	last                int64 // counters.sentBytes at lastAt
+	last                int64 // SentBytes at lastAt
 	lastAt              time.Time
 }
 
@@ -117,7 +112,11 @@ func (re *reporter) setBreakerState() {
 
 // countDeadLetter counts a dead letter, and logs at most one per minute.
 func (re *reporter) countDeadLetter(it *item, now time.Time) {
-	n := re.counters.deadLetters.Add(1)
+	var n int64
+	re.counters.Update(func(total *api.TopicCounters) {
+		total.DeadLetters++
+		n = total.DeadLetters
+	})
 	if !re.deadLetterLoggedAt.IsZero() && now.Sub(re.deadLetterLoggedAt) < time.Minute {
 		return
 	}
@@ -140,7 +139,7 @@ func (re *reporter) publish(p *planner, lingerUntil time.Time, suspended bool, n
 		snap.oldest = w.Oldest().Msg.entry.publishTime
 	}
 	if passed := now.Sub(snap.lastAt); passed >= time.Second {
-		sent := re.counters.sentBytes.Load()
+		sent := re.counters.Load().SentBytes
 		if !snap.lastAt.IsZero() {
 			snap.rate = float64(sent-snap.last) / passed.Seconds()
 		}
@@ -184,17 +183,14 @@ func (re *reporter) status() TopicStatus {
 			Route: re.route.Name, Topic: re.name.String(), Target: re.target.String(),
 			State: snap.state, Since: api.NewTime(snap.since), RetrySeconds: secondsUntil(snap.until), Reason: snap.reason,
 			Backlog: backlog, BacklogBytes: backlogBytes,
-			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), SubmittedBytes: c.submittedBytes.Load(), Duplicates: c.duplicates.Load(),
-			DeadLetters: c.deadLetters.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(),
-			NameConflicts: c.nameConflicts.Load(),
-			Refusals:      c.refusals.Load(), Repeated: int64(snap.repeated), Reordered: int64(snap.reordered),
+			TopicCounters: c.Load(),
 		},
 		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: snap.consumer != nil,
 	}
 	if !snap.lingerUntil.IsZero() && backlog > snap.inWindow {
 		t.Lingering, t.SendSeconds = backlog-snap.inWindow, secondsUntil(snap.lingerUntil)
 	}
-	t.LocalOnly, t.Altered = c.localOnly.Load(), c.altered.Load()
+	t.Repeated, t.Reordered = int64(snap.repeated), int64(snap.reordered) // The plan keeps these across restarts.
 	for a := range t.AlteredBy {
 		t.AlteredBy[a] = c.alteredBy[a].Load()
 	}

@@ -19,11 +19,12 @@ type incidents struct {
 
 func (u *Uplink) incidentsLocked() (sum incidents) {
 	for _, c := range u.totals {
-		sum.deadLetters += c.deadLetters.Load()
-		sum.altered += c.altered.Load()
-		sum.repeated += c.repeated.Load()
-		sum.reordered += c.reordered.Load()
-		sum.nameConflicts += c.nameConflicts.Load()
+		total := c.Load()
+		sum.deadLetters += total.DeadLetters
+		sum.altered += total.Altered
+		sum.repeated += total.Repeated
+		sum.reordered += total.Reordered
+		sum.nameConflicts += total.NameConflicts
 		for reason, n := range c.missing {
 			sum.missing[reason] += n
 		}

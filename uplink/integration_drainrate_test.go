@@ -47,7 +47,7 @@ func (fx *fixture) awaitSent(limit int) int {
 	for late := time.After(10 * time.Minute); ; {
 		sent := 0
 		for _, f := range fx.up.forwarders() {
-			sent += int(f.counters.sent.Load() + f.counters.duplicates.Load())
+			sent += int(f.counters.Load().Sent + f.counters.Load().Duplicates)
 		}
 		if sent >= limit {
 			return sent

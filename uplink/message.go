@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/remote"
 	"wayside/wire"
@@ -336,7 +337,7 @@ func (s *stream) countAltered(it *item) {
 	if it.Msg.altered == 0 || it.DeadLetter != "" {
 		return
 	}
-	s.counters.altered.Add(1)
+	s.counters.Update(func(total *api.TopicCounters) { total.Altered++ })
 	for a := range NumAlterations {
 		if it.Msg.altered.has(a) && s.counters.alteredBy[a].Add(1) == 1 {
 			s.logger().Warn("message could not be forwarded unchanged; it is marked with the property "+alteredProperty,

@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
+	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 	"wayside/edge/topic"
 	"wayside/wire"
@@ -91,9 +92,13 @@ func (k *sink) close() {
 
 // countRepeated counts outputs that stem from restored input.
 func (k *sink) countRepeated(n int64) {
-	if n > 0 && k.RestoredEnd != nil && k.counters.add(&k.counters.totals.Repeated, n) == n {
+	if n <= 0 || k.RestoredEnd == nil {
+		return
+	}
+	if k.counters.Load().Repeated == 0 {
 		k.log.Warn("a rule continues with the input and the open windows of a restored or repaired store; the original may have sent the same results")
 	}
+	k.counters.Update(func(total *api.Rule) { total.Repeated += n })
 }
 
 var errBadCheckpoint = errors.New("cannot read the checkpoint")
@@ -140,10 +145,12 @@ func (k *sink) publish() {
 		o := &k.Outboxes[s]
 		messages, size, err := o.publish(k.m.finish)
 		if s == results {
-			k.counters.add(&k.counters.totals.Out, messages)
-			k.counters.add(&k.counters.totals.BytesOut, size)
+			k.counters.Update(func(total *api.Rule) {
+				total.Out += messages
+				total.BytesOut += size
+			})
 		} else {
-			k.counters.add(&k.counters.totals.Rejected, messages)
+			k.counters.Update(func(total *api.Rule) { total.Rejected += messages })
 		}
 		k.since.published = k.since.published || messages > 0
 		k.countRepeated(messages)
@@ -207,9 +214,7 @@ func stoppedTimer() *time.Timer {
 
 // noteRejection records the reason for a rejection, and logs it at a limited rate.
 func (k *sink) noteRejection(reason string) {
-	k.counters.mu.Lock()
-	k.counters.totals.LastRejection = reason
-	k.counters.mu.Unlock()
+	k.counters.Update(func(total *api.Rule) { total.LastRejection = reason })
 	k.counters.rejectionLog.Do(func() {
 		k.log.Warn("rule rejected a message; further rejections are logged once a minute", "reason", reason, "copied_to", k.Outboxes[rejections].Topic.String())
 	})

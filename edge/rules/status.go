@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 
 	"golang.org/x/time/rate"
 
@@ -16,18 +15,8 @@ import (
 
 // counters are shared by the workers of one rule, and outlive them.
 type counters struct {
+	edge.Counters[api.Rule]
 	rejectionLog rate.Sometimes
-
-	mu     sync.Mutex
-	totals api.Rule // Only the counters and LastRejection are set.
-}
-
-// add adds n to a field of c.totals, and returns the sum.
-func (c *counters) add(counter *int64, n int64) int64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	*counter += n
-	return *counter
 }
 
 // progress is what a worker publishes for Status. It is immutable.
@@ -60,7 +49,7 @@ func (w *worker) report(err error) {
 	}
 	if w.engine != nil {
 		p.keys = w.engine.Keys()
-		w.counters.add(&w.counters.totals.Evictions, w.engine.Evictions()-w.evictions)
+		w.counters.Update(func(total *api.Rule) { total.Evictions += w.engine.Evictions() - w.evictions })
 		w.evictions = w.engine.Evictions()
 		_ = w.chargeMemory() // this charges the outputs that wait
 	}
@@ -123,9 +112,7 @@ func (m *Manager) status(r *rule) api.Rule {
 	c, deferred := cmp.Or(m.counters[r.id], &counters{}), m.deferred[r.id]
 	m.mu.Unlock()
 
-	c.mu.Lock()
-	s := c.totals
-	c.mu.Unlock()
+	s := c.Load()
 	s.Name, s.From, s.To, s.Errors = r.Name, r.From, r.To, r.Errors
 	s.State, s.Reason, s.Sources = state, reason, len(workers)+deferred
 	s.BytesSaved = max(s.BytesIn-s.BytesOut, 0)

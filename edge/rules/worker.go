@@ -370,8 +370,10 @@ func (w *worker) process(in *input) {
 	w.sink.input = in
 	w.engine.Process(in.Message, &w.sink)
 	w.sink.input, w.sink.Next = nil, in.Index+1
-	w.counters.add(&w.counters.totals.In, 1)
-	w.counters.add(&w.counters.totals.BytesIn, int64(len(in.Payload)))
+	w.counters.Update(func(total *api.Rule) {
+		total.In++
+		total.BytesIn += int64(len(in.Payload))
+	})
 }
 
 // arrival returns the arrival time of an entry in Unix ms. What the broker knows about its clock at
@@ -430,7 +432,7 @@ func (w *worker) countDropped() {
 	}
 	for _, gap := range w.source.consumer.Gaps() {
 		if n := int64(gap.Last+1) - int64(max(gap.First, w.sink.Next)); n > 0 {
-			w.counters.add(&w.counters.totals.Dropped, n)
+			w.counters.Update(func(total *api.Rule) { total.Dropped += n })
 			message := "messages were dropped before a rule had processed them"
 			if w.engine.Replaying() {
 				message = "messages were dropped before a rule had replayed them after a crash; its results for that time may be repeated or incomplete"

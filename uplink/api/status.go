@@ -103,6 +103,11 @@ type TopicStatus struct {
 	// SendSeconds is the longest time until the lingering messages are sent.
 	SendSeconds float64 `json:"sendSeconds,omitempty"`
 
+	TopicCounters
+}
+
+// TopicCounters are the totals of one topic on one route.
+type TopicCounters struct {
 	Sent           int64 `json:"sent" metric:"wayside_uplink_sent_total" help:"Messages acknowledged by the cloud."`
 	SentBytes      int64 `json:"sentBytes"`   // their size before compression
 	SubmittedBytes int64 `json:"handedBytes"` // bytes passed to the client library, including resends

@@ -159,6 +159,6 @@ func (s *Service) awaitAll(ctx context.Context, outcomes []*outcome) ([]jsonResu
 	if len(errs) == len(outcomes) {
 		return nil, errs[0]
 	}
-	s.failures.Add(1)
+	s.stats.Update(func(total *Status) { total.Failures++ })
 	return results, nil
 }

@@ -117,7 +117,7 @@ func (s *Service) await(ctx context.Context, o *outcome) (id string, err error) 
 	at := edge.Earliest
 	if !o.receipt.Duplicate {
 		at = o.receipt.Position
-		s.messages.Add(1)
+		s.stats.Update(func(total *Status) { total.Messages++ })
 	}
 	_, partition := o.topic.Partition()
 	return fmt.Sprintf("%d:%d:%d", at.Ledger, at.Entry, partition), nil

@@ -23,7 +23,7 @@ type Service struct {
 	decoding chan struct{} // semaphore of one; parsed schemas and JSON values are large
 	turn     atomic.Uint32 // selects the partition of messages without a key
 
-	messages, failures atomic.Int64
+	stats edge.Counters[Status]
 }
 
 // New returns a Service whose requests fail once h.Aborted is done.
@@ -52,7 +52,9 @@ func (s *Service) Register(rt *rest.Router) {
 
 // Status returns a snapshot of the counters.
 func (s *Service) Status() Status {
-	return Status{Connections: s.opts.Connections(), Messages: s.messages.Load(), Failures: s.failures.Load()}
+	status := s.stats.Load()
+	status.Connections = s.opts.Connections()
+	return status
 }
 
 // request is one publish request in progress.
@@ -80,7 +82,7 @@ func (s *Service) handler(publish func(*request) (any, error)) rest.DataHandler 
 			body, err = rest.Marshal(value)
 		}
 		if err != nil {
-			s.failures.Add(1)
+			s.stats.Update(func(total *Status) { total.Failures++ })
 			return explain(err, req.topic)
 		}
 		rest.WriteBody(w, http.StatusOK, "application/json", append(body, '\n'))

@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/frontend/clients"
+	"wayside/edge/frontend/kafka/api"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/memory"
 )
@@ -123,7 +124,7 @@ func (c *client) explain(err error) string {
 
 // report counts and records a refusal, and logs it with rate limiting. event must not be client input.
 func (c *client) report(reason clients.Reason, event, topic, detail string) {
-	c.srv.count(&c.srv.stats.Refused, 1)
+	c.srv.stats.Update(func(total *api.Status) { total.Refused++ })
 	topic = clients.Clean(topic, maxTopicName)
 	if c.listed != nil {
 		c.listed.Refuse(reason, topic, event+": "+detail)
@@ -147,7 +148,7 @@ func (c *client) logClose(err error) {
 		return
 	}
 	if closed.reason == clients.ReasonProtocol {
-		c.srv.count(&c.srv.stats.Malformed, 1)
+		c.srv.stats.Update(func(total *api.Status) { total.Malformed++ })
 	}
 	c.report(closed.reason, "connection closed", "", closed.detail)
 }

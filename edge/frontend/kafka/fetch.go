@@ -14,6 +14,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/frontend/kafka/api"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
@@ -316,11 +317,13 @@ func (c *client) countFetched(p *fetchPartition) {
 		p.index.NoteGap(p.next, p.end) // the next fetch then does not read it again
 	}
 	c.listed.CountOut(int(p.records))
-	c.srv.count(&c.srv.stats.RecordsOut, p.records)
-	c.srv.count(&c.srv.stats.BytesOut, int64(p.bytes))
+	c.srv.stats.Update(func(total *api.Status) {
+		total.RecordsOut += p.records
+		total.BytesOut += int64(p.bytes)
+	})
 	if p.skipped > 0 {
 		p.index.Counted.Store(p.end)
-		c.srv.count(&c.srv.stats.SkippedEntries, p.skipped)
+		c.srv.stats.Update(func(total *api.Status) { total.SkippedEntries += p.skipped })
 	}
 	if p.whySkipped != nil {
 		c.srv.logLimiter.WarnObject(c.host, "skipped entries that a Kafka consumer cannot read", p.topic,

@@ -188,7 +188,7 @@ func (co *coordinator) expire(ctx context.Context, g *consumerGroup) error {
 	if err == nil || released > 0 {
 		co.srv.log.Warn("deleted the offsets of a Kafka group without members; its unread messages are no longer kept for it",
 			"group", g.name, "unread_messages", released, "kafka.group_expiry", expiry.String())
-		co.srv.count(&co.srv.stats.ExpiredMessages, released)
+		co.srv.stats.Update(func(total *api.Status) { total.ExpiredMessages += released })
 	}
 	switch {
 	case errors.Is(err, edge.ErrTopicInUse): // a Pulsar consumer reads the subscription

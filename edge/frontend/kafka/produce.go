@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/frontend/kafka/api"
 	"wayside/edge/frontend/kafka/internal/record"
 	"wayside/edge/memory"
 )
@@ -199,7 +200,7 @@ func (r *produceRequest) countDropped() {
 	for _, t := range r.resp.Topics {
 		for _, p := range t.Partitions {
 			if r.acks == 0 && p.ErrorCode != errNone && p.ErrorCode != errDuplicateSequenceNumber {
-				r.client.srv.count(&r.client.srv.stats.DroppedBatches, 1)
+				r.client.srv.stats.Update(func(total *api.Status) { total.DroppedBatches++ })
 			}
 		}
 	}
@@ -294,7 +295,7 @@ func (r *produceRequest) refuseBatch(topic string, answer *kmsg.ProduceResponseT
 	answer.ErrorCode, answer.ErrorMessage = produceCode(err), new(c.explain(err))
 	switch {
 	case answer.ErrorCode == errCorruptMessage || answer.ErrorCode == errInvalidRecord:
-		c.srv.count(&c.srv.stats.Malformed, 1)
+		c.srv.stats.Update(func(total *api.Status) { total.Malformed++ })
 	case answer.ErrorCode == errKafkaStorageError && r.resp.Version < 4: // the client does not know the code
 		answer.ErrorCode = errNotLeaderOrFollower
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/frontend/kafka/api"
 	"wayside/edge/frontend/kafka/internal/record"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
@@ -167,7 +168,7 @@ func (p *producer) publish(name edge.TopicName, from *client, b *record.Batch, s
 		sequence = widenSequence(b.BaseSequence, p.next)
 		// A stored batch is confirmed even if the topic accepts no more.
 		if original, err := p.findOriginal(sequence, sequence+int64(b.Count)); original != nil || err != nil {
-			p.srv.count(&p.srv.stats.Duplicates, 1)
+			p.srv.stats.Update(func(total *api.Status) { total.Duplicates++ })
 			return original, err
 		}
 	}
@@ -243,8 +244,10 @@ func (p *producer) onStored(a *batchAppend, first int64, receipt edge.Receipt, s
 	if first == a.sequence {
 		a.offset = int64(receipt.Index)
 	}
-	p.srv.count(&p.srv.stats.RecordsIn, a.end-first)
-	p.srv.count(&p.srv.stats.BytesIn, int64(size))
+	p.srv.stats.Update(func(total *api.Status) {
+		total.RecordsIn += a.end - first
+		total.BytesIn += int64(size)
+	})
 }
 
 // findOriginal returns the append of an earlier batch with these sequences, or nil if there is none.

@@ -36,8 +36,7 @@ type Server struct {
 	cancel     context.CancelFunc
 	closeOnce  sync.Once
 
-	statsMu sync.Mutex
-	stats   api.Status // Only the counters are set; see count.
+	stats edge.Counters[api.Status]
 }
 
 // New returns a server for the given broker, which the caller must close after the server. It fails
@@ -69,18 +68,9 @@ func (s *Server) Serve(l net.Listener) error { return s.listener.Serve(l) }
 
 // Status returns a snapshot of the server. It does not wait for the disk.
 func (s *Server) Status() api.Status {
-	s.statsMu.Lock()
-	status := s.stats
-	s.statsMu.Unlock()
+	status := s.stats.Load()
 	status.Connections, status.Groups = s.listener.Admitted(), s.groups.status()
 	return status
-}
-
-// count adds n to a field of s.stats.
-func (s *Server) count(counter *int64, n int64) {
-	s.statsMu.Lock()
-	defer s.statsMu.Unlock()
-	*counter += n
 }
 
 // Problems reports connections that are refused or closed for lack of room.

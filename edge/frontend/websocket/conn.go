@@ -198,7 +198,7 @@ func (c *conn) logClosed(err error) {
 		c.srv.opts.Logger.Debug("WebSocket connection closed", args...)
 		return
 	}
-	c.srv.dropped.Add(1)
+	c.srv.stats.Update(func(total *Status) { total.Dropped++ })
 	if errors.As(err, new(*listener.Error)) { // the listener reports it
 		return
 	}

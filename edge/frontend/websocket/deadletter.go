@@ -20,7 +20,7 @@ const deadLetterRetry = 5 * time.Second
 func (co *consumer) deadLetter(e *openEntry) {
 	err := co.publishDeadLetter(e)
 	if err == nil {
-		co.conn.srv.deadLettered.Add(1)
+		co.conn.srv.stats.Update(func(total *Status) { total.DeadLettered++ })
 		co.ack(e.source, e.id())
 		return
 	}

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
@@ -26,7 +25,7 @@ type Server struct {
 	batches  wire.BatchReader
 	handlers sync.WaitGroup
 
-	dropped, deadLettered atomic.Int64
+	stats edge.Counters[Status]
 
 	mu     sync.Mutex
 	conns  map[*conn]struct{}
@@ -156,7 +155,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 
 // Stats returns a snapshot of the connections and counters.
 func (s *Server) Stats() Status {
-	st := Status{Dropped: s.dropped.Load(), DeadLettered: s.deadLettered.Load()}
+	st := s.stats.Load()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {

@@ -32,7 +32,10 @@ func TestStatus(t *testing.T) {
 func TestStatusDegraded(t *testing.T) {
 	t.Parallel()
 	refused := api.Status{URL: "pulsar://cloud:6650", EdgeID: "pump-7", State: "refused", Reason: "the token is not accepted", Topics: []api.TopicStatus{
-		{Topic: "persistent://a/b/c", Target: "persistent://a/b/d", State: "refused", Backlog: 3, OldestAge: 7200, Rate: 2048, BacklogBytes: 4096, Drain: 2, RetrySeconds: 12, DeadLetters: 1},
+		{
+			Topic: "persistent://a/b/c", Target: "persistent://a/b/d", State: "refused", Backlog: 3, OldestAge: 7200, Rate: 2048, BacklogBytes: 4096, Drain: 2, RetrySeconds: 12,
+			TopicCounters: api.TopicCounters{DeadLetters: 1},
+		},
 	}, Omitted: 4}
 	degraded := func(reasons ...string) (s console.Status) {
 		for _, r := range reasons {

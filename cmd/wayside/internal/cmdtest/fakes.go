@@ -57,7 +57,8 @@ func UplinkStatus(n int) uplink.Status {
 	for i := range n {
 		topic := fmt.Sprintf("persistent://public/%s/t%d", []string{"a", "b"}[i%2], i)
 		st.Topics = append(st.Topics, uplink.TopicStatus{TopicStatus: api.TopicStatus{
-			Route: "r", Topic: topic, State: api.Connected, Backlog: 2, BacklogBytes: int64(i), OldestAge: float64(i), Sent: 3,
+			Route: "r", Topic: topic, State: api.Connected, Backlog: 2, BacklogBytes: int64(i), OldestAge: float64(i),
+			TopicCounters: api.TopicCounters{Sent: 3},
 		}})
 	}
 	st.Topics[n-1].State, st.Topics[n-1].BacklogBytes = api.Refused, 0

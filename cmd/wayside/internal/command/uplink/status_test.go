@@ -42,7 +42,8 @@ func TestStatusPrintsUplink(t *testing.T) {
 	st := cmdtest.UplinkStatus(2)
 	st.State, st.Reason, st.Since, st.URL = api.Waiting, "the data cap is reached", since, "pulsar://cloud"
 	st.Topics[0] = uplink.TopicStatus{TopicStatus: api.TopicStatus{
-		Topic: "t", Target: "u", State: api.Connected, Backlog: 10, BacklogBytes: 60 << 10, Rate: 1 << 10, OldestAge: 7200, Sent: 7, Duplicates: 3, DeadLetters: 1,
+		Topic: "t", Target: "u", State: api.Connected, Backlog: 10, BacklogBytes: 60 << 10, Rate: 1 << 10, OldestAge: 7200,
+		TopicCounters: api.TopicCounters{Sent: 7, Duplicates: 3, DeadLetters: 1},
 	}}
 	st.Topics[1].Reason = "no such namespace"
 	st.DataCap = api.DataCapStatus{Monthly: 100 << 20, Spent: 99 << 20, Ends: since.AddDate(0, 0, 8), Later: 5 << 20}
