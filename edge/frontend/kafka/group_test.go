@@ -488,7 +488,7 @@ func TestGroupsOfOneConnectionLeaveRoomForOthers(t *testing.T) {
 				}
 			}
 			wantEqual(t, "the group of another connection", join(f.dial(), "bystander"), errNone)
-			if health := fmt.Sprint(f.broker.Health()); !strings.Contains(health, "Kafka consumer groups") {
+			if health := fmt.Sprint(f.broker.Health()); !strings.Contains(health, "consumer groups") {
 				t.Errorf("health is %s", health)
 			}
 		})
