@@ -847,3 +847,24 @@ func FuzzCheckedFile(f *testing.F) {
 		}
 	})
 }
+
+// A start must not take a file that was set aside for an interrupted recovery of a later main file with its number.
+func TestRotationSkipsTheNumberOfAFileThatWasSetAside(t *testing.T) {
+	t.Parallel()
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	rotate := func() error { return errors.Join(s.checkpointer.flushAll(), s.allocator.rotate()) }
+	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "old")
+	must(t, errors.Join(onCommitter(s, rotate), s.Close()))
+	edit(t, mainPath(t, o.Path), func(b []byte) []byte { return make([]byte, len(b)) })
+	s = mustOpen(t, o) // it falls back to the first file
+	must(t, onCommitter(s, rotate))
+	mustAppend(t, mustOpenLog(t, s, "b", "sub"), "new")
+	must(t, onCommitter(s, s.checkpointer.flushAll))
+	s = reopen(t, s, o)
+	if notes := s.Stats().RecoveryNotes; len(notes) > 0 {
+		t.Errorf("got recovery notes %q, want none", notes)
+	}
+	wantTexts(t, mustOpenLog(t, s, "a"), "old")
+	wantTexts(t, mustOpenLog(t, s, "b"), "new")
+}

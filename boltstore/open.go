@@ -105,6 +105,7 @@ func (rc *recovery) openFiles() (err error) {
 		return err
 	}
 	dir.next = max(dir.next, rc.store.ids.MainFile+1)
+	rc.store.firstUnusedFile = dir.next
 	for _, number := range slices.Backward(dir.files) {
 		opened, err := rc.tryMain(number, &dir)
 		if err != nil || opened {
@@ -208,7 +209,8 @@ func (rc *recovery) listFiles() (dir directory, err error) {
 // still names the file that was set aside.
 func (rc *recovery) resume(dir *directory) error {
 	f := rc.formerMain
-	if f == nil {
+	if f == nil || slices.Contains(dir.files, f.Number) { // earlier builds could give its number to a later main file
+		rc.formerMain = nil
 		return nil
 	}
 	if f.Number+1 == dir.next { // it has no successor yet, so start over
@@ -280,7 +282,7 @@ func (rc *recovery) openMain(number uint64, renew bool) error {
 	if err := errors.Join(rc.renewIdentity(), rc.markLostTopics()); err != nil {
 		return err
 	}
-	return rc.store.ids.SetMainFile(number)
+	return rc.store.ids.SetMainFile(rc.store.main.Number) // recovery may have rotated the file
 }
 
 // loadMain loads the metadata of the store, its volumes and all topics.

@@ -58,7 +58,7 @@ func (a *allocator) rotateIfDue(need int64) error {
 // everything except the entries. Its rename is the commit point.
 func (a *allocator) rotate() error {
 	old := a.store.main
-	next := old.Number + 1
+	next := max(old.Number+1, a.store.firstUnusedFile)
 	var c metadataCopier
 	build := func(yield bool) error {
 		c = metadataCopier{from: old, volume: format.VolumeMeta{Number: old.Number, Name: old.Name()}, yield: yield}

@@ -46,10 +46,11 @@ type Store struct {
 
 	// Set while the store opens, and constant afterwards.
 	recoveryNotes      []string
-	copied             bool  // the directory is a copy that has not been opened here before
-	mayHaveLostCommits bool  // confirmed commits may be lost, so IDs must not continue from the files
-	serving            bool  // opening has finished
-	uptimeBase         int64 // uptime of earlier runs, in seconds
+	copied             bool   // the directory is a copy that has not been opened here before
+	mayHaveLostCommits bool   // confirmed commits may be lost, so IDs must not continue from the files
+	serving            bool   // opening has finished
+	firstUnusedFile    uint64 // lower file numbers may belong to files that were set aside
+	uptimeBase         int64  // uptime of earlier runs, in seconds
 
 	// Owned by the committer's goroutine.
 	main      *volume.File
