@@ -22,8 +22,6 @@ type Options struct {
 	// EdgeID identifies this device in the cloud, in 1 to 256 bytes. It must be unique, or devices
 	// can lose each other's data. Changing it changes the producer names.
 	EdgeID string
-	// Cluster names the cloud in status and metrics.
-	Cluster string
 	// Listener is the advertised listener to request from the cloud, or "" for the default.
 	Listener string
 	// SelfAddresses are this broker's host:port addresses. They are used to detect routing loops.
@@ -173,7 +171,6 @@ func (o *Options) downlinkWindowBytes() int { return min(o.WindowBytes, defaultW
 // DefaultOptions returns the default settings.
 func DefaultOptions() Options {
 	return Options{
-		Cluster:                "cloud",
 		Logger:                 slog.New(slog.DiscardHandler),
 		Clock:                  time.Now,
 		WindowMessages:         defaultWindowMessages,

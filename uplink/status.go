@@ -23,9 +23,8 @@ type Status struct {
 	// no room for them. Their messages are retained. They are in Uncounted and not in Topics.
 	Deferred int
 
-	URL     string
-	Proxy   string // URL of the HTTP proxy, "" if there is none
-	Cluster string
+	URL   string
+	Proxy string // URL of the HTTP proxy, "" if there is none
 	// State is the most severe state of any topic or downlink, and Reason explains it.
 	State  api.State
 	Reason string
@@ -87,7 +86,7 @@ func (t *TopicStatus) DueBytes() int64 {
 // Status returns a snapshot of the uplink. It reads the statistics of every routed topic.
 func (u *Uplink) Status() Status {
 	st := Status{
-		URL: u.opts.URL, Cluster: u.opts.Cluster, State: api.Idle, RateLimit: rateOf(u.limiter),
+		URL: u.opts.URL, State: api.Idle, RateLimit: rateOf(u.limiter),
 		Routes: u.routeStatus(), OrphanedRoutes: u.cursors.Orphaned(u.run), Credentials: u.pool.CredentialInfo(),
 	}
 	if proxy := u.opts.Auth.Proxy; proxy != nil {
@@ -323,7 +322,7 @@ func (s *Status) Report(maxTopics int) *api.Status {
 // Metrics returns the metrics of s. If there are more than maxTopics topics, it leaves out their names, so
 // that they are summed by namespace and route.
 func (s *Status) Metrics(maxTopics int) *api.Metrics {
-	m := &api.Metrics{Cluster: s.Cluster, Deferred: s.Deferred, DataCap: s.DataCap, State: api.StateMetric{State: s.State, Reason: s.ReasonCode(), One: 1}}
+	m := &api.Metrics{Cluster: api.Cluster, Deferred: s.Deferred, DataCap: s.DataCap, State: api.StateMetric{State: s.State, Reason: s.ReasonCode(), One: 1}}
 	type group struct{ namespace, route string }
 	missing := map[group][edge.NumDropReasons]int64{}
 	for _, d := range s.Deleted {

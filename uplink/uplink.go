@@ -402,7 +402,7 @@ func (u *Uplink) newDownlinkConfig() *downlink.Config {
 	return &downlink.Config{
 		Broker: u.broker, Pool: u.pool, Entries: u.entries, DataCap: u.dataCap, Logger: o.Logger, Clock: o.Clock,
 		Context: u.run, Abort: u.abort, Blocked: u.blockedReason, OnState: u.stateChanged,
-		URL: o.URL, EdgeID: o.EdgeID, Cluster: o.Cluster, Opened: o.downlinkOpened,
+		URL: o.URL, EdgeID: o.EdgeID, Opened: o.downlinkOpened,
 		MaxMessageSize: o.MaxMessageSize, WindowMessages: o.downlinkWindowMessages(), WindowBytes: o.downlinkWindowBytes(),
 		OperationTimeout: o.OperationTimeout, PartitionCheckInterval: o.PartitionCheckInterval,
 		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax,

@@ -2,6 +2,9 @@ package api
 
 import "time"
 
+// Cluster is the name of the cloud in metrics and in the property that a downlink adds.
+const Cluster = "cloud"
+
 // State is the state of a forwarded topic, a downlink, a route or the whole uplink.
 type State string
 

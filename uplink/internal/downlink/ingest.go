@@ -257,7 +257,7 @@ func setSingleMetadata(meta *pulsarpb.MessageMetadata, s *wire.SingleMessage) {
 // batch that it was split from, or -1.
 func (in *ingestion) storeMessage(meta *pulsarpb.MessageMetadata, payload []byte, partition, batchIndex int) error {
 	meta.Properties = slices.DeleteFunc(meta.Properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == SourceProperty })
-	meta.Properties = append(meta.Properties, local.Property(SourceProperty, in.entry.id.property(in.worker.cfg.Cluster, batchIndex)))
+	meta.Properties = append(meta.Properties, local.Property(SourceProperty, in.entry.id.property(batchIndex)))
 	in.markRefused(meta)
 	e := localEntry{topic: in.target(partition), meta: meta, payload: payload, index: max(batchIndex, 0), messages: 1, deadLetter: in.schema.refusal}
 	if meta.GetNumChunksFromMsg() > 1 {
@@ -290,7 +290,7 @@ func (in *ingestion) deadLetter(reason string) error {
 	meta := &pulsarpb.MessageMetadata{
 		ProducerName: proto.String("wayside"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(cfg.Clock().UnixMilli())),
 		Properties: append(in.deadLetterProperties(reason), local.Property(dlq.PropertyPrefix+"whole", "true"),
-			local.Property(SourceProperty, in.entry.id.property(cfg.Cluster, -1))),
+			local.Property(SourceProperty, in.entry.id.property(-1))),
 	}
 	// The last index sorts after any of the entry's messages that were dead-lettered singly.
 	return in.publishMessage(localEntry{

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 )
 
 // sourceID is an entry's position in the cloud. It is the same on every delivery, and higher
@@ -59,8 +60,8 @@ func streamName(cloud, topic, subscription string) string {
 const SourceProperty = "wayside.down"
 
 // property returns the value of SourceProperty. batchIndex is -1 for an unbatched message.
-func (id sourceID) property(cluster string, batchIndex int) string {
-	s := cluster + ":" + id.String()
+func (id sourceID) property(batchIndex int) string {
+	s := api.Cluster + ":" + id.String()
 	if batchIndex >= 0 {
 		s += ":" + strconv.Itoa(batchIndex)
 	}

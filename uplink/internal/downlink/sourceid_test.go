@@ -50,7 +50,7 @@ func TestProducerNameIdentifiesSource(t *testing.T) {
 func TestGoldenDownlinkProducerName(t *testing.T) {
 	id := sourceID{ledger: 7, entry: 9, publishTime: 1_700_000_000_000}
 	name := id.producer(streamName("pulsar://cloud:6650", "persistent://public/default/t", "wayside.edge-1"))
-	got := fmt.Sprint(name, " ", id.sequence(2), " ", id.property("cloud", 2))
+	got := fmt.Sprint(name, " ", id.sequence(2), " ", id.property(2))
 	if want := "wayside.down:9jqxt6Qi4bvSErTE:7.78703 9437186 cloud:7:9:2"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

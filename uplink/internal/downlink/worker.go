@@ -44,8 +44,8 @@ type Config struct {
 	// Opened stores the subscription of d as the LastOpened of later runs. It blocks on the store.
 	Opened func(ctx context.Context, d *route.DownlinkRule) error
 
-	URL, EdgeID, Cluster string
-	MaxMessageSize       int
+	URL, EdgeID    string
+	MaxMessageSize int
 	// WindowMessages and WindowBytes bound the prefetch of one downlink.
 	WindowMessages, WindowBytes int
 

@@ -201,15 +201,7 @@ func (c *Conn) Next() (*pulsarpb.BaseCommand, error) {
 		if _, known := pulsarpb.BaseCommand_Type_name[int32(h.Type)]; !known && h.Type != 0 {
 			continue // a command of a later protocol version
 		}
-		mayBeLarge := h.Type == pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE || h.Type == pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE
-		if h.Command > maxSchemaResponseSize || h.Command > maxCommandSize && !mayBeLarge {
-			return nil, fmt.Errorf("%v command of %d bytes: %w", h.Type, h.Command, wire.ErrTooLarge)
-		}
-		raw := make([]byte, h.Command)
-		if err := c.Reader.ReadBody(raw); err != nil {
-			return nil, err
-		}
-		cmd, err := wire.Decode(raw)
+		cmd, err := readCommand(c.Reader, h)
 		if err != nil {
 			return nil, err
 		}
@@ -228,6 +220,19 @@ func (c *Conn) Next() (*pulsarpb.BaseCommand, error) {
 			return nil, err
 		}
 	}
+}
+
+// readCommand reads and decodes the command of the frame that h describes.
+func readCommand(frames *wire.Reader, h wire.Header) (*pulsarpb.BaseCommand, error) {
+	mayBeLarge := h.Type == pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE || h.Type == pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE
+	if h.Command > maxSchemaResponseSize || h.Command > maxCommandSize && !mayBeLarge {
+		return nil, fmt.Errorf("%v command of %d bytes: %w", h.Type, h.Command, wire.ErrTooLarge)
+	}
+	raw := make([]byte, h.Command)
+	if err := frames.ReadBody(raw); err != nil {
+		return nil, err
+	}
+	return wire.Decode(raw)
 }
 
 // reauthenticate answers an authentication challenge with the current credentials.

@@ -297,18 +297,6 @@ func (r *relay) removeSecret(cmd *pulsarpb.BaseCommand) error {
 	return nil
 }
 
-// readCommand reads and decodes the command of the frame that h describes.
-func readCommand(frames *wire.Reader, h wire.Header) (*pulsarpb.BaseCommand, error) {
-	if h.Command > maxCommandSize {
-		return nil, fmt.Errorf("%v command of %d bytes: %w", h.Type, h.Command, wire.ErrTooLarge)
-	}
-	raw := make([]byte, h.Command)
-	if err := frames.ReadBody(raw); err != nil {
-		return nil, err
-	}
-	return wire.Decode(raw)
-}
-
 // A framePipe copies frames in one direction, in constant memory. It flushes only before it reads
 // from the source, so frames that arrive together leave together.
 type framePipe struct {

@@ -53,7 +53,7 @@ func (s *NotifySocket) Receive(within time.Duration) string {
 // UplinkStatus returns a status with n topics in two namespaces. The last topic is refused, and the
 // one before it is backing off.
 func UplinkStatus(n int) uplink.Status {
-	st := uplink.Status{Cluster: "cloud", State: api.Refused, Reason: "no"}
+	st := uplink.Status{State: api.Refused, Reason: "no"}
 	for i := range n {
 		topic := fmt.Sprintf("persistent://public/%s/t%d", []string{"a", "b"}[i%2], i)
 		st.Topics = append(st.Topics, uplink.TopicStatus{TopicStatus: api.TopicStatus{

@@ -113,7 +113,7 @@ func TestUplinkStateMetricHasFixedReasons(t *testing.T) {
 	} {
 		line := "wayside_uplink_state cluster=standalone reason=" + want + " remote_cluster=cloud state="
 		found := false
-		for got := range scrapeLines(t, uplink.Status{Cluster: "cloud", State: state, Reason: "dial tcp 192.0.2.1:6650: secret"}) {
+		for got := range scrapeLines(t, uplink.Status{State: state, Reason: "dial tcp 192.0.2.1:6650: secret"}) {
 			found = found || strings.HasPrefix(got, line)
 			if strings.Contains(got, "secret") {
 				t.Errorf("error text in a label: %s", got)
