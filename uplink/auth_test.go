@@ -63,7 +63,6 @@ func newTLSFixture(t *testing.T, clients bool, change func(*Options, tls.Certifi
 }
 
 func TestTokenOverTLS(t *testing.T) {
-	t.Parallel()
 	var asked atomic.Int64
 	fx := newTLSFixture(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
 		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
@@ -92,7 +91,6 @@ func TestClientCertificate(t *testing.T) {
 }
 
 func TestUntrustedServerCertificateIsRejected(t *testing.T) {
-	t.Parallel()
 	fx := newTLSFixture(t, false, func(*Options, tls.Certificate, []byte) {})
 	fx.publish("in-a", 0, 1)
 	s := fx.status("in-a", inState(api.Refused))
@@ -107,7 +105,6 @@ func basic(user, password string) func() (string, string, error) {
 }
 
 func TestRejectedCredentialsAreReported(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Auth.Basic = basic("me", "wrong") })
 	fx.cloud.set(func() { fx.cloud.deny = "Failed to authenticate" })
 	fx.publish("in-a", 0, 1)
@@ -124,7 +121,6 @@ func TestRejectedCredentialsAreReported(t *testing.T) {
 
 // Unreadable credentials are reported with the cause, and read again on the next attempt.
 func TestUnreadableCredentials(t *testing.T) {
-	t.Parallel()
 	var readable atomic.Bool
 	read := func() error {
 		if readable.Load() {
@@ -271,7 +267,6 @@ func (i *fakeIssuer) key(secret string) []byte {
 // A token is cached for all connections until it expires, the cloud rejects it or the key file
 // changes.
 func TestOAuth2(t *testing.T) {
-	t.Parallel()
 	is := startIssuer(t)
 	var secret sync.Map
 	secret.Store(0, "s1")
@@ -329,7 +324,6 @@ func TestOAuth2(t *testing.T) {
 // An unavailable issuer causes a normal backoff. An issuer that rejects the client causes the
 // refused state.
 func TestOAuth2IssuerFailures(t *testing.T) {
-	t.Parallel()
 	is := startIssuer(t)
 	is.set(func() { is.down = true })
 	fx := newFixture(t, func(o *Options) {
@@ -352,7 +346,6 @@ func TestOAuth2IssuerFailures(t *testing.T) {
 // A certificate error names the subject, the validity dates, the host and the system time, and
 // mentions the clock if that may be the cause.
 func TestCertificateErrorsAreExplained(t *testing.T) {
-	t.Parallel()
 	now := time.Now()
 	day := 24 * time.Hour
 	dated := func(from, until time.Duration) func(*x509.Certificate) {

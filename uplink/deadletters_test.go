@@ -73,7 +73,6 @@ func reasonOf(t *testing.T, m *wire.Message) string {
 
 // Only the oversized message is dead-lettered, even if it was part of a batch.
 func TestTooLargeMessageIsDeadLettered(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.BatchMessages = 6 })
 	fx.cloud.set(func() {
 		fx.cloud.maxMessageSize = 2000
@@ -98,7 +97,6 @@ func TestTooLargeMessageIsDeadLettered(t *testing.T) {
 }
 
 func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 1)
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
@@ -129,7 +127,6 @@ func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
 
 // The client detects an oversized batch only when it closes it. No later batch may overtake it.
 func TestBatchFoundTooLargeLate(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
 		o.BatchMessages, o.BatchBytes, o.Routes[0].Provenance = 10, 100<<10, ProvenanceNone
 	})
@@ -153,7 +150,6 @@ func TestBatchFoundTooLargeLate(t *testing.T) {
 
 // The cloud refuses a message with an error that the official client does not report.
 func TestRefusedMessageIsDeadLettered(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
@@ -177,7 +173,6 @@ func TestRefusedMessageIsDeadLettered(t *testing.T) {
 // Processing an entry again, as after a crash before the cursor is saved, does not duplicate its
 // dead letter.
 func TestDeadLetterIsStoredOnce(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
@@ -241,7 +236,6 @@ func idsOf(page api.DeadLetterPage) (ids []string) {
 
 // Dead letters are listed by page, across all dead letter topics, and can be filtered by reason.
 func TestListDeadLetters(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "dead-{1}" })
 	createDeadLetters(t, fx)
 	all := fx.list(api.DeadLetterQuery{})
@@ -287,7 +281,6 @@ func TestListDeadLetters(t *testing.T) {
 // A retry reaches the target even after a higher index, and removes the dead letter only after the
 // receipt. A failed retry keeps it.
 func TestRetryDeadLetter(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
 	allow := createDeadLetters(t, fx)
 	ids := idsOf(fx.list(api.DeadLetterQuery{}))
@@ -351,8 +344,9 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	allow := createDeadLetters(t, fx)
 	allow()
 	ids := idsOf(fx.list(api.DeadLetterQuery{}))
+	producers := 0
 	fx.cloud.set(func() {
-		fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
+		fx.cloud.onSend, producers = func(*fakeSend) fakeAnswer { return answerNothing }, len(fx.cloud.names)
 	})
 	_, linkDown, err := fx.up.RetryDeadLetter(fx.context(), "", ids[0])
 	if err == nil || !linkDown || !strings.Contains(err.Error(), "timed out waiting for a receipt") {
@@ -361,6 +355,7 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	if left := fx.list(api.DeadLetterQuery{}); len(left.Messages) != 4 {
 		t.Errorf("got %d dead letters, want 4", len(left.Messages))
 	}
+	fx.cloud.until(t, "the producer of the retry to close", func() bool { return len(fx.cloud.names) <= producers })
 	fx.cloud.set(func() { fx.cloud.onSend = nil })
 	if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", ids[0]); err != nil {
 		t.Error(err)
@@ -376,7 +371,6 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 
 // A precompressed message keeps its payload and key when it is dead-lettered and retried.
 func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.maxMessageSize = 1 << 20 })
 	payload := make([]byte, 2*precompressAbove)
@@ -399,7 +393,6 @@ func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
 
 // The official client learns the size of a large message late, when later ones are already queued.
 func TestLargeMessagesArriveIntactOrAreDeadLetteredInOrder(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = CompressionNone })
 	fx.cloud.set(func() { fx.cloud.maxMessageSize = 400 << 10 })
 	accepted := bytes.Repeat([]byte("large"), 60<<10)

@@ -39,7 +39,6 @@ func (fx *fixture) reloadRoutes(routes ...Route) {
 }
 
 func TestExistingTopicKeepsDeadLettersButNotItsOlderMessages(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("dead", 0, 3)
 	if err := fx.broker.CreatePartitions(fx.context(), mustName(t, "parts"), 2); err != nil {
@@ -83,7 +82,6 @@ func TestExistingTopicKeepsTheDeadLettersOfADownlink(t *testing.T) {
 }
 
 func TestDeadLettersOutliveAnEditOfTheirTopic(t *testing.T) {
-	t.Parallel()
 	for _, former := range []string{"dead", route.DeadLetterSubscription} {
 		for _, restart := range []bool{false, true} {
 			all := Route{From: "*", To: "out-{1}", DeadLetterTopic: former, Provenance: ProvenanceNone}
@@ -113,7 +111,6 @@ func TestDeadLettersOutliveAnEditOfTheirTopic(t *testing.T) {
 }
 
 func TestFormerDeadLetterTopicCollectsNoOtherMessages(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "dead" })
 	fx.sendMalformed(1)
 	o := fx.up.opts

@@ -69,7 +69,6 @@ func TestDownlinkComparesWholeDeviceID(t *testing.T) {
 
 // A reply that copies the properties of a downlink message is forwarded.
 func TestReplyWithDownlinkPropertiesIsForwarded(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property(downlink.SourceProperty, "cloud:1:2")}}, edge.EntryMetadata{}, []byte("0"))
 	fx.publish("in-a", 1, 2)
@@ -223,7 +222,6 @@ func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
 }
 
 func TestDownlinkReplacesSilentConnection(t *testing.T) {
-	t.Parallel()
 	f := startFakeSource(t)
 	fx := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.KeepAlive = 50 * time.Millisecond })
 	fx.eventually("a keepalive", func() (connected bool) {
@@ -242,7 +240,6 @@ func TestDownlinkReplacesSilentConnection(t *testing.T) {
 
 // A schema that the cloud keeps failing to return does not block the topic forever.
 func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
-	t.Parallel()
 	f := startFakeSource(t)
 	f.locked(func() {
 		f.intercept = func(p *wiretest.Peer, c *pulsarpb.BaseCommand) bool {
@@ -351,7 +348,6 @@ func checkInvalidEntries(t *testing.T, fx *fixture, cases []invalidEntry, publis
 }
 
 func TestDownlinkDeadLettersInvalidEntries(t *testing.T) {
-	t.Parallel()
 	f := startFakeSource(t)
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
 	checkInvalidEntries(t, fx, invalidEntries(), f.publish)
@@ -361,7 +357,6 @@ func TestDownlinkDeadLettersInvalidEntries(t *testing.T) {
 // An entry that does not fit into memory is skipped on the wire and leaves a dead letter
 // with its beginning.
 func TestDownlinkDoesNotReadOversizedEntry(t *testing.T) {
-	t.Parallel()
 	f := startFakeSource(t)
 	f.publish(plainEntry(strings.Repeat("x", 11<<20)), plainEntry("next"))
 	fx := newDownlinkFixture(t, f.url(), "t", nil)

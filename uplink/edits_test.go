@@ -201,7 +201,6 @@ func (fx *fixture) storedCursor(topic, id string, change func(edge.Log)) edge.Cu
 }
 
 func TestRenamedRouteStaysPaused(t *testing.T) {
-	t.Parallel()
 	byReloadAndRestart(t, func(t *testing.T, restart bool) {
 		fx := newEditFixture(t, Route{From: "*"})
 		if err := fx.up.Pause(fx.context(), "any"); err != nil {
@@ -223,7 +222,6 @@ func TestRenamedRouteStaysPaused(t *testing.T) {
 }
 
 func TestRecreatedTopicGetsOneCursorAfterAnEdit(t *testing.T) {
-	t.Parallel()
 	fx := newEditFixture(t, Route{From: "*"})
 	fx.publish("t", 0, 3)
 	fx.awaitCursors("t", "any=0")

@@ -60,7 +60,6 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 
 // A cursor that is behind a deleted route cannot take over its target, and the effects must say so.
 func TestEffectsAccountForADeletedRoute(t *testing.T) {
-	t.Parallel()
 	right, typo := Route{From: "t", To: "right"}, Route{From: "t", To: "typo"}
 	fx := newEditFixture(t, right)
 	fx.setOutage(true)
@@ -107,7 +106,6 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 }
 
 func TestRouteThatReturnsAfterItsDeletionRepeatsNothing(t *testing.T) {
-	t.Parallel()
 	r := Route{From: "t", Provenance: ProvenanceNone}
 	fx := newEditFixture(t, r)
 	fx.publish("t", 0, 5)
@@ -158,7 +156,6 @@ func TestEffectsPassOverAnUnreadableTopic(t *testing.T) {
 }
 
 func TestTopicWithUnreadableCursorsIsAProblem(t *testing.T) {
-	t.Parallel()
 	fx := newEditFixture(t, Route{From: "*"})
 	fx.publish("bad", 0, 1)
 	fx.awaitCursors("bad", "any=0")

@@ -18,7 +18,6 @@ import (
 
 // A refused topic reports the reason and does not block other topics.
 func TestRefusedTopicWaits(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() {
 		fx.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
@@ -95,7 +94,6 @@ func TestRateLimitCoversAllTopics(t *testing.T) {
 }
 
 func TestStopWaitsForReceipts(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer { return answerNothing }

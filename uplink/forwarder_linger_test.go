@@ -58,7 +58,6 @@ func wantBatchSizes(t *testing.T, frames []fakeEntry, want ...int) {
 }
 
 func TestLingerSendsFullBatchesAndFlushSendsTheRest(t *testing.T) {
-	t.Parallel()
 	fx, _ := newLingerFixture(t, nil)
 	fx.publish("in-a", 0, 23)
 	fx.awaitLingering("in-a", 3)
@@ -84,7 +83,6 @@ func TestLingerEndsWhenBatchSizeIsReached(t *testing.T) {
 }
 
 func TestLingerEndsBeforeABacklogQuotaIsFull(t *testing.T) {
-	t.Parallel()
 	fx, _ := newLingerFixture(t, nil)
 	err := fx.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
 		p.BacklogSize = &catalog.BacklogQuota{Size: 5000, Policy: catalog.QuotaFail}
@@ -102,7 +100,6 @@ func TestLingerEndsBeforeABacklogQuotaIsFull(t *testing.T) {
 }
 
 func TestLingerEndsAfterItsTime(t *testing.T) {
-	t.Parallel()
 	const linger = 100 * time.Millisecond
 	fx, _ := newLingerFixture(t, func(o *Options) { o.Routes[0].Linger = linger })
 	for i := range 2 {
@@ -117,7 +114,6 @@ func TestLingerEndsAfterItsTime(t *testing.T) {
 }
 
 func TestLingeringHoldsNoMemoryAndNoProducerAndIsHealthy(t *testing.T) {
-	t.Parallel()
 	fx, _ := newLingerFixture(t, func(o *Options) { o.MaxProducers = 1 })
 	for _, name := range []string{"a", "b", "c"} { // each needs the slot of the one before
 		fx.publish("in-"+name, 0, 14)
@@ -141,7 +137,6 @@ func TestLingeringHoldsNoMemoryAndNoProducerAndIsHealthy(t *testing.T) {
 
 // The time counts from when a message was stored, not from the start or the reload.
 func TestStopKeepsLingeringMessagesAndTheirAge(t *testing.T) {
-	t.Parallel()
 	fx, o := newLingerFixture(t, nil)
 	setUptime(fx, time.Minute)
 	fx.restart(o)
@@ -166,7 +161,6 @@ func setUptime(fx *fixture, up time.Duration) {
 }
 
 func TestUnconfirmedShortBatchIsResentAtOnceAfterRestart(t *testing.T) {
-	t.Parallel()
 	fx, o := newLingerFixture(t, nil)
 	setUptime(fx, time.Minute)
 	fx.restart(o)
@@ -190,7 +184,6 @@ func TestUnconfirmedShortBatchIsResentAtOnceAfterRestart(t *testing.T) {
 
 // Without a send, the status would report the failure for the rest of the linger time.
 func TestLostConnectionEndsLinger(t *testing.T) {
-	t.Parallel()
 	fx, _ := newLingerFixture(t, nil)
 	fx.publish("in-a", 0, 12)
 	fx.awaitLingering("in-a", 2)
@@ -201,7 +194,6 @@ func TestLostConnectionEndsLinger(t *testing.T) {
 
 // Each flush rewinds the subscription while the broker is delivering.
 func TestFlushesDuringPublishingLoseNothing(t *testing.T) {
-	t.Parallel()
 	const n = 1500 // more than the flow permits
 	fx, _ := newLingerFixture(t, nil)
 	var done atomic.Bool
@@ -229,7 +221,6 @@ func TestFlushesDuringPublishingLoseNothing(t *testing.T) {
 }
 
 func TestBatchByKey(t *testing.T) {
-	t.Parallel()
 	fx, _ := newLingerFixture(t, func(o *Options) { o.BatchMessages, o.Routes[0].BatchByKey = 100, true })
 	// A capital letter is a message with the key a and that ordering key.
 	const keys = "aaaaababbbbbXXXXcc"
@@ -259,7 +250,6 @@ func TestBatchByKey(t *testing.T) {
 }
 
 func TestOpenTransactionDoesNotHoldBackAShortBatch(t *testing.T) {
-	t.Parallel()
 	fx, _ := newLingerFixture(t, func(o *Options) { o.TailTimeout = time.Millisecond })
 	fx.batch("in-a", 0, 3)
 	txn := fx.beginTxn("in-a")

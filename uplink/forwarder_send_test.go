@@ -18,7 +18,6 @@ import (
 
 // By default a batch has one ordering key, as Key_Shared consumers in the cloud require.
 func TestMixOrderingKeys(t *testing.T) {
-	t.Parallel()
 	const n, run = 60, 15 // run is the number of consecutive messages per key
 	for _, mix := range []bool{false, true} {
 		fx := newFixture(t, func(o *Options) { o.BatchMessages, o.Routes[0].MixOrderingKeys = 10, mix })
@@ -48,7 +47,6 @@ func TestMixOrderingKeys(t *testing.T) {
 // After the edge ID changes, unconfirmed messages are resent under the old producer name, and later
 // ones use the new name.
 func TestEdgeIDChangeWithUnconfirmedBatches(t *testing.T) {
-	t.Parallel()
 	const n = 200
 	var o Options
 	fx := newFixture(t, func(given *Options) {
@@ -136,7 +134,6 @@ func TestPlannedBatchesDrainAfterLimitsShrink(t *testing.T) {
 
 // Messages larger than half a window do not wait for each other's receipts.
 func TestLargeMessagesArePipelined(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	fx.padding = fx.up.opts.WindowBytes * 9 / 10
 	fx.cloud.set(func() { fx.cloud.onSend = withholdFrom(1) })
@@ -192,7 +189,6 @@ func TestManyTopicsShareOneWindow(t *testing.T) {
 // The cloud refuses one send and stores those after it. It also denies reading, so the uplink
 // cannot find out which arrived: it must resend them all, and count that.
 func TestRefusedSendIsResentWhenReadBackIsDenied(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 10, 11)
 	fx.awaitDrained("in-a")
@@ -224,7 +220,6 @@ func TestRefusedSendIsResentWhenReadBackIsDenied(t *testing.T) {
 
 // Retrying would cost a backoff for each such message.
 func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLongDelay } })
 	fx.publish("in-a", 0, 1)
@@ -235,7 +230,6 @@ func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
 
 // A send that is not allowed concerns its topic. The link works, so other topics need not wait.
 func TestDisallowedSendDoesNotHoldBackOtherTopics(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerRefusal } })
 	fx.publish("in-a", 0, 1)

@@ -19,7 +19,6 @@ import (
 // The official client closes batches exactly at the planned bounds: a full batch at the next
 // message, and the last at a flush.
 func TestBacklogIsSentInPlannedBatches(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 50, 100<<10 })
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.publish("in-a", 0, 730)
@@ -90,7 +89,6 @@ func TestBatchedMessagesGetTopicWideIndexes(t *testing.T) {
 // After a receipt timeout, a new producer resends the unconfirmed messages and the cloud
 // deduplicates them.
 func TestMissingReceipt(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	first := true
 	fx.cloud.set(func() {
@@ -110,7 +108,6 @@ func TestMissingReceipt(t *testing.T) {
 }
 
 func TestBusyTopicGathersMessagesIntoOneSend(t *testing.T) {
-	t.Parallel()
 	const quiet, busy = 3, 12
 	fx := newFixture(t, nil)
 	fx.batch("in-a", 0, quiet)
@@ -122,7 +119,6 @@ func TestBusyTopicGathersMessagesIntoOneSend(t *testing.T) {
 }
 
 func TestRepeatedDisconnectsLoseNothing(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.BatchMessages = 20 })
 	for i := range 30 {
 		fx.publish("in-a", i*30, i*30+30)
@@ -134,7 +130,6 @@ func TestRepeatedDisconnectsLoseNothing(t *testing.T) {
 
 // Planned batches keep their bounds when the settings change with a restart.
 func TestRestartKeepsBounds(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.BatchMessages, o.ReceiptTimeout = 40, time.Minute })
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing } })
 	for i := range 8 {
@@ -159,7 +154,6 @@ func TestRestartKeepsBounds(t *testing.T) {
 // A duplicate receipt for a message that was never sent is a name conflict. The message is resent
 // under a new producer name.
 func TestForeignDuplicateIsNotTreatedAsReceipt(t *testing.T) {
-	t.Parallel()
 	// A timeout on a slow machine would cause a resend, for which a duplicate receipt is valid.
 	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	fx.publish("in-a", 0, 3)
@@ -239,7 +233,6 @@ func (receiver) Closed(error) {}
 // After a cursor reset, messages are resent under a new producer name, so that the cloud does not
 // deduplicate them.
 func TestCursorResetResendsUnderNewName(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 6)
 	first := fx.expect("out-a", 6)
@@ -257,7 +250,6 @@ func TestCursorResetResendsUnderNewName(t *testing.T) {
 }
 
 func TestRecreatedTopicIsNotDeduplicated(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 3)
 	fx.expect("out-a", 3)
@@ -282,7 +274,6 @@ func TestNewRouteStartsAtEarliestMessage(t *testing.T) {
 
 // An idle topic closes its producer and keeps no goroutine; the next message wakes it.
 func TestIdleTopicCostsNothing(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.IdleTimeout = 30 * time.Millisecond })
 	fx.publish("in-a", 0, 3)
 	fx.expect("out-a", 3)
@@ -302,7 +293,6 @@ func TestIdleTopicCostsNothing(t *testing.T) {
 
 // Delayed messages keep their delivery time and are sent unbatched.
 func TestDeliveryTimesAreKept(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.BatchMessages = 5 })
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.publish("in-a", 0, 20)
@@ -320,7 +310,6 @@ func TestDeliveryTimesAreKept(t *testing.T) {
 }
 
 func TestOutOfRangeTimesAreClamped(t *testing.T) {
-	t.Parallel()
 	const latest = 9223372036854
 	for given, want := range map[int64]int64{-1: 0, math.MinInt64: 0, latest: latest, latest + 1: latest, math.MaxInt64: latest} {
 		fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Hour })
@@ -334,7 +323,6 @@ func TestOutOfRangeTimesAreClamped(t *testing.T) {
 }
 
 func TestProvenance(t *testing.T) {
-	t.Parallel()
 	for _, c := range []struct {
 		how  Provenance
 		want int
@@ -354,7 +342,6 @@ func TestProvenance(t *testing.T) {
 }
 
 func TestSchemasAreForwarded(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	name, _ := edge.ParseTopicName("in-a")
 	if _, err := fx.broker.Schemas().Register(fx.context(), name, edge.Schema{Name: "s", Type: 2, Data: []byte(`{"type":"record","name":"r","fields":[]}`)}, false); err != nil {
@@ -426,7 +413,6 @@ func (fx *fixture) endTxn(id edge.TxnID, commit bool) {
 // Only committed messages are forwarded, in topic order and never past an open transaction. Aborted
 // messages and markers are skipped. This also holds across a restart.
 func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 4, 100<<10 })
 	n := 0
 	put := func(id *edge.TxnID) {
@@ -472,7 +458,6 @@ func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
 
 // A planned batch is resent whole even if the window has become smaller than the batch.
 func TestBatchWiderThanTheWindow(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.BatchMessages, o.ReceiptTimeout = 50, time.Minute })
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
@@ -504,7 +489,6 @@ func TestBatchWiderThanTheWindow(t *testing.T) {
 }
 
 func TestUnreadablePlanStartsNewEpoch(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 3)
 	first := fx.expect("out-a", 3)
@@ -545,7 +529,6 @@ func corruptPlan(t *testing.T, fx *fixture, topic, subscription string) {
 
 // Each local partition is forwarded to the cloud partition with the same number.
 func TestPartitionsAreMirrored(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.partitions = 3 })
 	for i := range 3 {
@@ -588,7 +571,6 @@ func (fx *fixture) putFromDownlink(topic string, i int) {
 // Messages from a downlink are not forwarded. The cursor passes them, but only after earlier
 // messages.
 func TestDownlinkMessagesAreNotForwarded(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() {
 		fx.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }

@@ -72,7 +72,6 @@ func (fx *fixture) awaitAccounted(topic string, n int) (records []gapRecord) {
 // During a long outage, a small quota evicts the oldest messages. Evicted messages are reported,
 // and all others arrive.
 func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
-	t.Parallel()
 	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	fx.brokerOptions = func(o *broker.Options) { o.MaintenanceInterval = 2 * time.Millisecond }
 	fx.start(testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}))
@@ -102,7 +101,6 @@ func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 // Crashes between a drop and the receipt of its gap record lose no record. A batch that had arrived
 // is not duplicated when its first messages are dropped locally.
 func TestNoGapIsLostInACrash(t *testing.T) {
-	t.Parallel()
 	for _, late := range []bool{false, true} {
 		fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 		fx.cloud.set(func() { // store everything, confirm nothing
@@ -128,6 +126,7 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 		}
 		fx.cloud.set(func() { fx.cloud.onSend = nil })
 		fx.restart(o)
+		fx.cloud.frames(t, gapTopic, 1) // All messages may arrive before the record does.
 		records := fx.awaitAccounted("out-a", n)
 		if len(records) != 1 || records[0].To != 49 || records[0].Unsure != 50 || records[0].Reason != "skipped" {
 			t.Errorf("%+v", records)
@@ -162,7 +161,6 @@ func TestRefusedGapRecordsDoNotBlockForwarding(t *testing.T) {
 // Deleting a topic with an unforwarded backlog requires force. The lost messages are then reported,
 // even after a restart.
 func TestDeletedTopicBacklogIsReportedAsGap(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.publish("in-a", 0, 30)

@@ -99,7 +99,6 @@ func TestGoldenProducerNames(t *testing.T) {
 }
 
 func TestGoldenBatch(t *testing.T) {
-	t.Parallel()
 	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
 	var payload []byte
 	for i := range 3 {
@@ -170,7 +169,6 @@ producer=e:NPSQ_v-1nhfkx8v-TZIhowl73ck sequence=2 batch=1
 }
 
 func TestGoldenDeadLetterRetry(t *testing.T) {
-	t.Parallel()
 	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLongDelay } })
 	fx.publishFixed("a", "k", "0", local.Property("unit", "bar"))

@@ -37,7 +37,6 @@ func (fx *fixture) awaitHealth(is func(edge.Problems) bool) {
 func isHealthy(l edge.Problems) bool { return len(l) == 0 }
 
 func TestProducerBusyForAnotherCauseIsNoEdgeIDConflict(t *testing.T) {
-	t.Parallel()
 	for message, want := range map[string]string{
 		"Topic 'persistent://public/default/out-a' reached max producers limit": "a limit of the cloud is reached",
 		"Topic has an existing exclusive producer: other":                       "another producer has exclusive access",
@@ -55,7 +54,6 @@ func TestProducerBusyForAnotherCauseIsNoEdgeIDConflict(t *testing.T) {
 }
 
 func TestRefusalEndsSoonAfterItsCause(t *testing.T) {
-	t.Parallel()
 	for _, cause := range []string{"topic", "credentials"} {
 		t.Run(cause, func(t *testing.T) {
 			fx := newFixture(t, func(o *Options) {
@@ -99,7 +97,6 @@ func TestCloudThatNeverConfirmsStaysAProblem(t *testing.T) {
 }
 
 func TestLocalFailureEndsWithTheNextReceipt(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 1)
 	fx.awaitDrained("in-a")
@@ -129,7 +126,6 @@ func TestTopicThatWaitsForItsTurnIsNotOffline(t *testing.T) {
 }
 
 func TestRenewedTokenIsReportedWithoutANewConnection(t *testing.T) {
-	t.Parallel()
 	var token atomic.Value
 	token.Store("e30.eyJzdWIiOiJvbGQiLCJleHAiOjF9.x") // {"sub":"old","exp":1}
 	fx := newFixture(t, func(o *Options) { o.Auth.Token = func() (string, error) { return token.Load().(string), nil } })
@@ -143,7 +139,6 @@ func TestRenewedTokenIsReportedWithoutANewConnection(t *testing.T) {
 
 // The health monitor would take a count that disappears and returns for a new incident.
 func TestIncidentCountsOutliveTheirRoute(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerRefusal } })
 	fx.publish("in-a", 0, 1)

@@ -117,7 +117,6 @@ func TestNullAndEmptyValuesStayDistinct(t *testing.T) {
 }
 
 func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
-	t.Parallel()
 	fx := newSchemaFixture(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
 	version := fx.addSchema("in-a", 1, "")
 	cases := []struct {
@@ -169,7 +168,6 @@ func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
 }
 
 func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = CompressionLZ4 })
 	var sent []*pulsarpb.MessageMetadata
 	for i, meta := range []*pulsarpb.MessageMetadata{
@@ -222,7 +220,6 @@ func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
 }
 
 func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.MaxUncompressedSize = 1 << 20 })
 	fx.cloud.set(func() { fx.cloud.maxMessageSize = 2000 })
 	long := []*pulsarpb.KeyValue{local.Property("long", strings.Repeat("x", 3000))}
@@ -250,7 +247,6 @@ func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 }
 
 func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
-	t.Parallel()
 	for _, refusal := range []string{
 		"org.apache.avro.AvroTypeException: Non-numeric default value for long: null",
 		"java.lang.StackOverflowError",
@@ -283,7 +279,6 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 }
 
 func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
-	t.Parallel()
 	fx := newSchemaFixture(t, nil)
 	failures := 5
 	fx.cloud.set(func() {
@@ -303,7 +298,6 @@ func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
 
 // The official client caches schema versions by the definition's text alone.
 func TestSchemasWithEqualTextKeepTheirOwnVersions(t *testing.T) {
-	t.Parallel()
 	fx := newSchemaFixture(t, nil)
 	for i, version := range [][]byte{fx.addSchema("in-a", 1, ""), nil, fx.addSchema("in-a", 8, ""), fx.addSchema("in-a", 2, "same"), fx.addSchema("in-a", 4, "same")} {
 		fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, fmt.Append(nil, i))
@@ -330,7 +324,6 @@ func (v failingValues) ScanValues(from string, visit func(string, []byte) bool) 
 }
 
 func TestUnreadableSchemaHoldsMessageBack(t *testing.T) {
-	t.Parallel()
 	var failing atomic.Bool
 	fx := newFixture(t, nil)
 	fx.wrapStore = func(s edge.Store) edge.Store { return failingValues{s, &failing} }

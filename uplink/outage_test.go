@@ -139,7 +139,6 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 // A whole fleet loses the cloud for one minute. At most a fifth of the devices reconnect in any
 // second.
 func TestFleetReconnectsAreSpreadOut(t *testing.T) {
-	t.Parallel()
 	const fleet, away = 5000, time.Minute
 	lost, bins := time.Now(), map[time.Duration]int{}
 	for range fleet {
@@ -219,9 +218,7 @@ func TestDrainSurvivesSilentDisconnect(t *testing.T) {
 	fx, p := newFaultyLinkFixture(t, func(o *Options) { o.BatchMessages = 10 })
 	setMode(t, p, wiretest.Refuse)
 	fx.publish("in-a", 0, 500)
-	if s := fx.up.Status().Topics[0]; s.Backlog != 500 {
-		t.Errorf("%+v", s)
-	}
+	fx.status("in-a", func(s TopicStatus) bool { return s.Backlog == 500 })
 	p.SetRate(20 << 10)
 	setMode(t, p, wiretest.Pass)
 	fx.cloud.frames(t, "out-a", 20)

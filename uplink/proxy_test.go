@@ -153,7 +153,6 @@ func refusedWith(text string) func(TopicStatus) bool {
 }
 
 func TestProxyReachesBrokerThatLookupNames(t *testing.T) {
-	t.Parallel()
 	p := startFakeProxy(t)
 	service, cert, serviceCA := p.startBroker(t, "service.invalid", "service.invalid")
 	owner, _, ownerCA := p.startBroker(t, "owner.invalid", "owner.invalid")
@@ -181,7 +180,6 @@ func TestProxyReachesBrokerBehindPulsarProxy(t *testing.T) {
 
 // The preflight tests only the service URL, so a refusal by the owner comes from the relay.
 func TestProxyKeepsTLSVerification(t *testing.T) {
-	t.Parallel()
 	for _, tc := range []struct {
 		name, serviceCert, ownerCert string
 		trustOwner                   bool
@@ -230,7 +228,6 @@ func TestBrokerThatProxyForbidsIsNotDialedDirectly(t *testing.T) {
 }
 
 func TestProxyCarriesOAuth2Requests(t *testing.T) {
-	t.Parallel()
 	p, issuer := startFakeProxy(t), startIssuer(t)
 	fx := newFixture(t, func(o *Options) {
 		o.Auth.Proxy = p.options()

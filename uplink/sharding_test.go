@@ -98,7 +98,6 @@ func newShardingFixture(t *testing.T, change func(*Options)) (*fixture, func() O
 // The backlog and new messages are divided by key, across restarts, disconnects and an increase in
 // partitions.
 func TestPartitionedTarget(t *testing.T) {
-	t.Parallel()
 	fx, options := newShardingFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.partitions = 3 })
 	fx.publishKeyed("in-a", 0, 200)
@@ -279,7 +278,6 @@ func wantExisting(t *testing.T, topics []string, n int) {
 }
 
 func TestEveryCombinationOfPartitionCounts(t *testing.T) {
-	t.Parallel()
 	for _, local := range []int{0, 1, 3} {
 		for _, cloud := range []int{0, 1, 2, 3, 5, shard.MaxPartitions + 6} {
 			t.Run(fmt.Sprintf("%d to %d", local, cloud), func(t *testing.T) {
@@ -303,7 +301,6 @@ func TestEveryCombinationOfPartitionCounts(t *testing.T) {
 // Messages that the cloud stored without a receipt are not sent to another
 // partition when the partition count has grown in the meantime.
 func TestPartitionCountGrowsWhileSendsAreUnconfirmed(t *testing.T) {
-	t.Parallel()
 	for _, c := range []struct{ local, before, after int }{{0, 1, 3}, {3, 1, 3}, {3, 2, 4}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			t.Parallel()
@@ -330,7 +327,6 @@ func TestPartitionCountGrowsWhileSendsAreUnconfirmed(t *testing.T) {
 // A cloud topic that is created again with fewer partitions gets no messages
 // on partitions that it no longer has.
 func TestTargetIsRecreatedWithFewerPartitions(t *testing.T) {
-	t.Parallel()
 	for _, c := range []struct{ local, after int }{{0, 0}, {0, 2}, {3, 0}, {3, 2}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			t.Parallel()
@@ -420,7 +416,6 @@ func keyIf(i int) []byte {
 // Each partition drains independently, across bursts and disconnects. A partition that is missing
 // in the cloud reports its backlog and blocks no other.
 func TestPartitionsDrainIndependently(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.BatchMessages = 20 })
 	fx.cloud.set(func() {
 		fx.cloud.partitions = 4

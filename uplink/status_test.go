@@ -8,7 +8,6 @@ import (
 )
 
 func TestBacklogCountsMessagesNotEntries(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	awaitBacklog := func(n int64) {
 		t.Helper()
@@ -57,7 +56,6 @@ func TestFailureBeginsWithItsFirstTopic(t *testing.T) {
 }
 
 func TestTopicWithNothingToSendIsNotOfflineAfterADisconnect(t *testing.T) {
-	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 1)
 	fx.expect("out-a", 1)
