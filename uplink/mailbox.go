@@ -54,11 +54,11 @@ type mailboxContents struct {
 // size is bounded by the forwarder's outstanding requests.
 type mailbox struct {
 	wakeups chan struct{} // capacity one
-	start   func()        // starts the forwarder's goroutine
+	start   func()        // It starts the forwarder's goroutine, and takes Uplink.mu.
 
 	mu sync.Mutex
 	mailboxContents
-	running bool // the forwarder's goroutine is running or about to start
+	running bool // the forwarder's goroutine is running
 }
 
 // deliver queues an entry. The caller must call wake after the last one.
@@ -71,26 +71,27 @@ func (mb *mailbox) deliver(d *edge.Delivery) {
 // post queues an event, and wakes the goroutine.
 func (mb *mailbox) post(e event) {
 	mb.mu.Lock()
+	defer mb.mu.Unlock()
 	mb.events = append(mb.events, e)
-	mb.wakeAndUnlock()
+	mb.wakeLocked()
 }
 
 // wake makes the goroutine run one more iteration, and starts it if necessary.
 func (mb *mailbox) wake() {
 	mb.mu.Lock()
-	mb.wakeAndUnlock()
+	defer mb.mu.Unlock()
+	mb.wakeLocked()
 }
 
-// wakeAndUnlock is like wake, but requires mb.mu to be held and releases it.
-func (mb *mailbox) wakeAndUnlock() {
-	wasRunning := mb.running
-	mb.running = true
+// wakeLocked starts the goroutine with mu held. Otherwise Uplink.Close could find it marked as
+// running, and yet have nothing to wait for.
+func (mb *mailbox) wakeLocked() {
 	select {
 	case mb.wakeups <- struct{}{}:
 	default:
 	}
-	mb.mu.Unlock()
-	if !wasRunning {
+	if !mb.running {
+		mb.running = true
 		mb.start()
 	}
 }
