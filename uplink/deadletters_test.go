@@ -6,7 +6,9 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -18,6 +20,7 @@ import (
 	"wayside/uplink/internal/local"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
 )
 
 func testContext(d time.Duration) (context.Context, context.CancelFunc) {
@@ -344,9 +347,9 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	allow := createDeadLetters(t, fx)
 	allow()
 	ids := idsOf(fx.list(api.DeadLetterQuery{}))
-	producers := 0
+	var before map[string]*wiretest.Peer
 	fx.cloud.set(func() {
-		fx.cloud.onSend, producers = func(*fakeSend) fakeAnswer { return answerNothing }, len(fx.cloud.names)
+		fx.cloud.onSend, before = func(*fakeSend) fakeAnswer { return answerNothing }, maps.Clone(fx.cloud.names)
 	})
 	_, linkDown, err := fx.up.RetryDeadLetter(fx.context(), "", ids[0])
 	if err == nil || !linkDown || !strings.Contains(err.Error(), "timed out waiting for a receipt") {
@@ -355,7 +358,9 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	if left := fx.list(api.DeadLetterQuery{}); len(left.Messages) != 4 {
 		t.Errorf("got %d dead letters, want 4", len(left.Messages))
 	}
-	fx.cloud.until(t, "the producer of the retry to close", func() bool { return len(fx.cloud.names) <= producers })
+	fx.cloud.until(t, "the producer of the retry to close", func() bool {
+		return !slices.ContainsFunc(slices.Collect(maps.Keys(fx.cloud.names)), func(name string) bool { return before[name] == nil })
+	})
 	fx.cloud.set(func() { fx.cloud.onSend = nil })
 	if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", ids[0]); err != nil {
 		t.Error(err)

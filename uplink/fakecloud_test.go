@@ -442,7 +442,7 @@ func texts(frames []fakeEntry) string {
 func (fc *fakeCloud) until(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	deadline := time.After(60 * time.Second)
-	for {
+	for poll := 2 * time.Millisecond; ; poll = min(poll+poll/4, 50*time.Millisecond) {
 		fc.mu.Lock()
 		ok, changed := is(), fc.changed
 		fc.mu.Unlock()
@@ -451,7 +451,7 @@ func (fc *fakeCloud) until(t *testing.T, what string, is func() bool) {
 		}
 		select {
 		case <-changed:
-		case <-time.After(50 * time.Millisecond): // the condition may depend on other state
+		case <-time.After(poll): // the condition may depend on other state
 		case <-deadline:
 			t.Fatalf("timed out waiting for %s", what)
 		}
