@@ -61,7 +61,9 @@ func testOptions(url string, routes ...route.Route) Options {
 type noStore struct{}
 
 func (noStore) ScanValues(string, func(string, []byte) bool) error { return nil }
-func (noStore) PutValue(_ string, _ []byte, done func(error))      { done(nil) }
+func (noStore) PutValue(_ string, _ []byte, done func(error)) {
+	time.AfterFunc(2*time.Millisecond, func() { done(nil) }) // A real store takes time too.
+}
 
 func newFixture(t *testing.T, change func(*Options)) *fixture {
 	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
