@@ -17,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"wayside/edge"
+	"wayside/edge/edgetest"
 	"wayside/edge/frontend/mqtt/kvlog"
 )
 
@@ -146,6 +147,7 @@ func TestMain(m *testing.M) {
 	if dir := os.Getenv(crashDirEnv); dir != "" {
 		crashChild(dir)
 	}
+	edgetest.PreferMemoryForTempFiles()
 	goleak.VerifyTestMain(m)
 }
 

@@ -5,6 +5,8 @@ package uplink
 import (
 	"flag"
 	"testing"
+
+	"wayside/edge/edgetest"
 )
 
 // TestMain lets a short run have more parallel tests than cores, because they mostly wait for timeouts.
@@ -13,5 +15,6 @@ func TestMain(m *testing.M) {
 	if testing.Short() && !raceEnabled {
 		_ = flag.Set("test.parallel", "8") // Package testing defines the flag.
 	}
+	edgetest.PreferMemoryForTempFiles()
 	m.Run()
 }

@@ -19,6 +19,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/edgetest"
 	"wayside/edge/inproc"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
@@ -30,6 +31,7 @@ import (
 // TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel overrides that.
 func TestMain(m *testing.M) {
 	flag.Set("test.parallel", "8")
+	edgetest.PreferMemoryForTempFiles()
 	m.Run()
 }
 

@@ -9,9 +9,14 @@ import (
 	"testing"
 
 	"go.uber.org/goleak"
+
+	"wayside/edge/edgetest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	edgetest.PreferMemoryForTempFiles()
+	goleak.VerifyTestMain(m)
+}
 
 // fixture is a log in a temporary directory, and the records that were successfully appended.
 type fixture struct {

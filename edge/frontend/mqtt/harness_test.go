@@ -28,6 +28,7 @@ import (
 // TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel overrides that.
 func TestMain(m *testing.M) {
 	flag.Set("test.parallel", "8")
+	edgetest.PreferMemoryForTempFiles()
 	m.Run()
 }
 
