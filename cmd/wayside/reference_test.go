@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -153,41 +152,48 @@ const metricsIntro = `# Metrics reference
 
 The admin listener serves these metrics at /metrics in the Prometheus text format, together with the standard Go runtime and
 process metrics. Metrics that Apache Pulsar also has keep Pulsar's names. Each also has the label cluster. With many topics, per-topic
-series are replaced by sums per namespace, which lack the label topic. Uplink and downlink metrics exist only if an uplink is configured, and MQTT
-and Kafka metrics only with their listeners.
+series are replaced by sums per namespace, which lack the label topic. Uplink and downlink metrics exist only if an uplink is configured.
+The last sections are those of the components, whose metrics exist only while they are on.
 `
 
-func metricsReference() string {
-	byName := map[string]metrics.Family{}
-	for _, f := range daemon.MetricFamilies() {
-		byName[f.Name] = f
-	}
-	// A metric is listed in the first section that has a prefix of its name.
-	sections := []struct {
-		title    string
-		prefixes []string
-		rows     string
-	}{
+// metricSection is a section of the metrics reference.
+type metricSection struct {
+	title    string
+	prefixes []string
+	families []metrics.Family
+}
+
+// metricSections returns the sections of the core, followed by one for each component.
+func metricSections() []metricSection {
+	sections := []metricSection{
 		{title: "Uplink", prefixes: []string{"wayside_uplink_", "pulsar_replication_"}},
 		{title: "Downlinks", prefixes: []string{"wayside_downlink_"}},
-		{title: "Rules", prefixes: []string{"wayside_rule_"}},
-		{title: "MQTT", prefixes: []string{"wayside_mqtt_"}},
-		{title: "Kafka", prefixes: []string{"wayside_kafka_"}},
 		{title: "Storage", prefixes: []string{"wayside_store_", "wayside_disk_"}},
 		{title: "Broker", prefixes: []string{"wayside_", "pulsar_broker_"}},
 		{title: "Topics and subscriptions", prefixes: []string{""}},
 	}
-	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		for i := range sections {
-			if slices.ContainsFunc(sections[i].prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
-				sections[i].rows += describeMetric(byName[name])
-				break
-			}
+	for _, f := range daemon.CoreMetrics() { // The first section with a prefix of its name lists it.
+		i := slices.IndexFunc(sections, func(s metricSection) bool {
+			return slices.ContainsFunc(s.prefixes, func(prefix string) bool { return strings.HasPrefix(f.Name, prefix) })
+		})
+		sections[i].families = append(sections[i].families, f)
+	}
+	for _, c := range config.Default().Components {
+		if families := metrics.Families(c.Metrics()); len(families) > 0 {
+			sections = append(sections, metricSection{title: c.Name(), families: families})
 		}
 	}
+	return sections
+}
+
+func metricsReference() string {
 	text := metricsIntro
-	for _, s := range sections {
-		text += "\n## " + s.title + "\n\n| Name | Type | Labels | Description |\n|---|---|---|---|\n" + s.rows
+	for _, s := range metricSections() {
+		text += "\n## " + s.title + "\n\n| Name | Type | Labels | Description |\n|---|---|---|---|\n"
+		slices.SortFunc(s.families, func(a, b metrics.Family) int { return strings.Compare(a.Name, b.Name) })
+		for _, f := range s.families {
+			text += describeMetric(f)
+		}
 	}
 	return text
 }
@@ -203,11 +209,13 @@ func describeMetric(f metrics.Family) string {
 
 func TestMetricsAreDeclaredOnceWithHelp(t *testing.T) {
 	seen := map[string]bool{}
-	for _, f := range daemon.MetricFamilies() {
-		if seen[f.Name] || f.Help == "" {
-			t.Errorf("%s is declared twice or has no help text", f.Name)
+	for _, s := range metricSections() {
+		for _, f := range s.families {
+			if seen[f.Name] || f.Help == "" {
+				t.Errorf("%s is declared twice or has no help text", f.Name)
+			}
+			seen[f.Name] = true
 		}
-		seen[f.Name] = true
 	}
 }
 

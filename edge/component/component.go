@@ -40,11 +40,11 @@ type Component interface {
 
 	// Status returns the section of the status, which is encoded as JSON, or nil for none.
 	Status() any
-	// Metrics returns a snapshot whose tags declare the metrics; see package metrics. Before Open, and while the
-	// component is off, it returns a nil pointer of that type, from which the reference page is generated.
+	// Metrics returns a snapshot whose tags declare the metrics; see package metrics. It is also called before
+	// Open, to generate the reference page from that type. A nil pointer of the type has no series.
 	Metrics() any
 	// Problems returns the component's health problems, given those of the core.
-	Problems(ofCore edge.Problems) edge.Problems
+	Problems(coreProblems edge.Problems) edge.Problems
 }
 
 // Find returns the component of type T, or the zero value if there is none.

@@ -16,10 +16,21 @@
 //  4. Status, Metrics, Problems, Effects and PrepareReload, on any goroutine.
 //  5. Close, in reverse order, if Start has succeeded.
 //
+// The daemon never changes the keys of a running component, so it can read them without a lock. It gets the new
+// values of its reloadable keys as the argument of PrepareReload.
+//
 // A component that is switched off goes through the same steps, because an earlier run may have left state.
 // [Missing] takes the place of one that is not in the build.
 //
 // # Adding a front end
 //
-// Embed [Base], declare an address key with a [setting.Listener], and call [Env.Serve] in Start.
+// The example in example_test.go is a complete front end. Copy it to a package in edge/frontend, add it to the list
+// in cmd/wayside/internal/components, and run "make gen". A front end does the following:
+//
+//  1. It embeds [Base], and declares an address key with a [setting.Listener]. The daemon binds that address.
+//  2. In Start, it creates a [listener.Server] from Env.ListenerOptions, and passes it to Env.Serve.
+//  3. For each connection, it calls [listener.Conn.Authenticate] and [listener.Conn.Admit], and charges its buffers
+//     with [broker.Broker.Reserve].
+//  4. For each request, it asks [broker.Broker.Authorizer]. Neither the broker nor package inproc does that for it.
+//  5. It publishes through package inproc, and acknowledges only what that reports as durable.
 package component

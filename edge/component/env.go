@@ -16,7 +16,7 @@ import (
 	"wayside/edge/frontend/tap"
 )
 
-// Site is the part of the core's configuration that components depend on.
+// Site is the part of the core's configuration that components depend on. In an [Env], it is that of the start.
 type Site struct {
 	AuthEnabled    bool
 	StorageQuota   int64 // bytes

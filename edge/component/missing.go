@@ -17,7 +17,7 @@ type Missing struct {
 	Title   string // its name in a sentence, such as "Kafka"
 
 	// Addresses and Lists are the keys that switch the component on unless they are empty. Ignored are its other
-	// keys, so that a copy of the full build's default file loads.
+	// keys, so that a copy of the full build's default file loads. The first address has the flag --Section.
 	Addresses, Lists, Ignored []string
 
 	Subscriptions Subscriptions
@@ -37,12 +37,16 @@ func (m *Missing) Keys() (keys []setting.Key) {
 	for _, path := range m.Ignored {
 		keys = append(keys, setting.Key{Path: path, Value: ignored})
 	}
-	for _, path := range m.Addresses {
+	for i, path := range m.Addresses {
 		v := setting.Text(new(string), "HOST:PORT or :PORT", func(address string) error {
 			m.setNeeded(path, address != "")
 			return nil
 		})
-		keys = append(keys, setting.Key{Path: path, Value: v})
+		key := setting.Key{Path: path, Value: v}
+		if i == 0 {
+			key.Listener = &setting.Listener{Flag: "--" + m.Section, Purpose: "listen for " + m.Title + " clients"}
+		}
+		keys = append(keys, key)
 	}
 	for _, path := range m.Lists {
 		v := setting.Value{Kind: setting.KindList, Expected: "a list", Reset: func() { m.setNeeded(path, false) }}

@@ -7,6 +7,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
+	"wayside/wire"
 )
 
 // Peer is the [edge.Peer] of an in-process client. Its fields appear in topic statistics.
@@ -112,3 +113,23 @@ func (p *Producer) PublishAsync(m edge.Message, done func(edge.Receipt, error)) 
 // Close removes the producer from its topic, after any messages that a publish rate limit
 // has delayed. It does not block.
 func (p *Producer) Close() { p.core.Close(func() {}) }
+
+// PublishOnce publishes one message on t through a producer of its own, and blocks as [Producer.Publish] does. An
+// empty key sets no key, and payload is copied. The message is never deduplicated. The caller must have checked
+// that the peer may produce.
+func PublishOnce(ctx context.Context, b *broker.Broker, t *topic.Topic, peer Peer, key string, payload []byte) (edge.Receipt, error) {
+	p, err := NewProducer(ctx, b, t, edge.ProducerOptions{Unsequenced: true}, peer)
+	if err != nil {
+		return edge.Receipt{}, err
+	}
+	defer p.Close()
+	data, err := wire.BuildPlain(p.Name(), b.Options().Clock().UnixMilli(), key, payload)
+	if err != nil {
+		return edge.Receipt{}, err
+	}
+	m, err := p.NewMessage(data)
+	if err != nil {
+		return edge.Receipt{}, err
+	}
+	return p.Publish(ctx, m)
+}

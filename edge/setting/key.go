@@ -18,7 +18,7 @@ type Key struct {
 	Help string
 
 	Required   bool // a group must have this member
-	Reloadable bool // a reload applies the key; others need a restart
+	Reloadable bool // a reload applies the key, through a component's PrepareReload; others need a restart
 	Secret     bool // the value is read only from the environment, and is never printed
 	// Listener is set if the value is an address that the daemon binds. Its Value is an [Address].
 	Listener *Listener
@@ -26,9 +26,11 @@ type Key struct {
 
 // Listener describes the listener of an address key.
 type Listener struct {
-	TLS  bool
-	Flag string // the flag of wayside serve that sets the key, such as "--mqtt"; may be empty
-	Port int    // the protocol's usual port, which is suggested for remote clients; 0 suggests none
+	TLS bool
+	// Flag, unless it is empty, adds a flag that sets the key to wayside serve, such as "--mqtt". Its help is
+	// Purpose, such as "listen for MQTT clients", followed by "on ADDR".
+	Flag, Purpose string
+	Port          int // the protocol's usual port, which is suggested for remote clients; 0 suggests none
 }
 
 // Kind is the shape of a value in a file.

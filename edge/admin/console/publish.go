@@ -7,7 +7,6 @@ import (
 	"wayside/edge/admin/rest"
 	"wayside/edge/inproc"
 	"wayside/edge/topic"
-	"wayside/wire"
 )
 
 // publishRequest is a text message to publish. The server's body limit bounds its size.
@@ -29,21 +28,7 @@ func (s *service) publish(r *http.Request, name edge.TopicName) (any, error) {
 	var receipt edge.Receipt
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		peer := inproc.Peer{Addr: r.RemoteAddr, Role: rest.Role(r), ClientVersion: "wayside dashboard"}
-		// The producer name is generated, so deduplication never drops the message.
-		producer, err := inproc.NewProducer(r.Context(), s.Broker, t, edge.ProducerOptions{PeerKey: new(byte)}, peer)
-		if err != nil {
-			return err
-		}
-		defer producer.Close()
-		data, err := wire.BuildPlain(producer.Name(), s.opts.Clock().UnixMilli(), p.Key, []byte(*p.Payload))
-		if err != nil {
-			return err
-		}
-		m, err := producer.NewMessage(data)
-		if err != nil {
-			return err
-		}
-		receipt, err = producer.Publish(r.Context(), m)
+		receipt, err = inproc.PublishOnce(r.Context(), s.Broker, t, peer, p.Key, []byte(*p.Payload))
 		return err
 	})
 	return map[string]string{"id": receipt.Position.String()}, err

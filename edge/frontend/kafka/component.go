@@ -38,7 +38,8 @@ func (c *Component) enabled() bool { return c.address+c.addressTLS != "" }
 func (c *Component) Keys() []setting.Key {
 	o := &c.opts
 	return []setting.Key{
-		{Path: "listen.kafka", Value: setting.Address(&c.address), Listener: &setting.Listener{Flag: "--kafka", Port: 9092},
+		{Path: "listen.kafka", Value: setting.Address(&c.address),
+			Listener: &setting.Listener{Flag: "--kafka", Purpose: "listen for Kafka clients", Port: 9092},
 			Help: `Address for Kafka clients, usually ":9092". Without auth.enabled, keep it on loopback or a trusted
 			network. Empty disables the listener. See docs/guides/kafka.md.`},
 		{Path: "listen.kafka_tls", Value: setting.Address(&c.addressTLS), Listener: &setting.Listener{TLS: true},
@@ -176,9 +177,9 @@ func (c *Component) Status() any {
 	return c.server.Status()
 }
 
-func (c *Component) Problems(ofCore edge.Problems) (l edge.Problems) {
+func (c *Component) Problems(coreProblems edge.Problems) (l edge.Problems) {
 	if c.server != nil {
-		return append(c.server.Problems(), statusProblems(new(c.server.Status()), ofCore)...)
+		return append(c.server.Problems(), statusProblems(new(c.server.Status()), coreProblems)...)
 	}
 	if kept := c.groups.DescribeSuspended(c.env.Broker); kept != "" {
 		l.Add("kafka_group_idle", edge.SeverityInfo,

@@ -12,7 +12,9 @@
 //
 // The Servers of a process share one [Admission], which bounds the first two stages. In every stage,
 // the largest holder loses a connection when a smaller one needs room. The Server logs, records and
-// reports each connection that it refuses or closes, so a front end only tells the client why.
+// reports each connection that it refuses or closes, so a front end only tells the client why. The front
+// end passes its own refusals, including an error of Authenticate, to [Conn.Report]. It must also end a
+// blocked read when [Conn.Stopping] ends. Package component has an example.
 //
 // [Turns] shares CPU time among hosts, and [LogLimiter] keeps clients that retry in a loop from
 // flooding the log. [ExplainVerifyError] and [ExplainValidity] turn certificate errors into advice.

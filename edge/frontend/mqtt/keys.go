@@ -18,7 +18,8 @@ func (c *Component) Keys() []setting.Key {
 	const minQuota = 64 << 10
 	o, secure := &c.opts, &setting.Listener{TLS: true}
 	return []setting.Key{
-		{Path: "listen.mqtt", Value: setting.Address(&c.address), Listener: &setting.Listener{Flag: "--mqtt", Port: 1883},
+		{Path: "listen.mqtt", Value: setting.Address(&c.address),
+			Listener: &setting.Listener{Flag: "--mqtt", Purpose: "listen for MQTT clients", Port: 1883},
 			Help: `Address for MQTT clients, usually ":1883". Without auth.enabled, keep it on loopback or a trusted
 			network. Empty disables the listener.`},
 		{Path: "listen.mqtt_tls", Value: setting.Address(&c.addressTLS), Listener: secure,

@@ -12,17 +12,16 @@ import (
 	"wayside/edge/admin/console"
 )
 
-// optionalComponents returns stand-ins for those of full.go, so that their commands and flags explain what is missing.
+// optionalComponents returns stand-ins for those of full.go, so that their commands explain what is missing.
 func optionalComponents() []command.Component {
-	return []command.Component{missing("kafka", "Kafka"), missing("rules", "")}
+	return []command.Component{missing("kafka"), missing("rules")}
 }
 
-func missing(name, protocol string) command.Component {
+func missing(name string) command.Component {
 	refuse := func(*cobra.Command, []string) error {
 		return exit.New(exit.Usage, "this is a lean build", "wayside "+name, "install the full build to use this command")
 	}
 	return command.Component{
-		Protocol:    protocol,
 		PrintStatus: func(io.Writer, console.Sections) error { return nil },
 		Command: func(*command.Env) *cobra.Command {
 			return &cobra.Command{Use: name, Hidden: true, DisableFlagParsing: true, RunE: refuse}

@@ -18,9 +18,6 @@ type Component struct {
 	// PrintStatus writes the component's lines of wayside status, if it has a section.
 	PrintStatus func(io.Writer, console.Sections) error
 
-	// Protocol is the name of the protocol that the component serves, such as "MQTT". In lower case, it is
-	// also a flag of serve, a key below listen, and the protocol in the list of clients.
-	Protocol string
 	// Owner describes the component's system subscriptions.
 	Owner Owner
 	// Groups returns the consumer groups of the subscriptions that stand for one, by subscription.

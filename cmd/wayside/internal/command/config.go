@@ -32,16 +32,11 @@ func AddConfigFlags(c *cobra.Command) *ConfigFlags {
 	return f
 }
 
-// AddServeFlags is like AddConfigFlags, and also adds a flag for the address of each listener.
-func (env *Env) AddServeFlags(c *cobra.Command) *ConfigFlags {
+// AddServeFlags is like AddConfigFlags, and also adds the flags that the keys of listeners declare.
+func AddServeFlags(c *cobra.Command) *ConfigFlags {
 	f := AddConfigFlags(c)
-	f.add("listen", "listen.pulsar", "listen for Pulsar clients on `ADDR`")
-	f.add("admin", "listen.admin", "serve the admin API and metrics on `ADDR`")
-	for i := range env.Components {
-		if protocol := env.Components[i].Protocol; protocol != "" {
-			name := strings.ToLower(protocol)
-			f.add(name, "listen."+name, "listen for "+protocol+" clients on `ADDR`")
-		}
+	for _, k := range config.ListenerFlags() {
+		f.add(strings.TrimPrefix(k.Listener.Flag, "--"), k.Path, k.Listener.Purpose+" on `ADDR`")
 	}
 	return f
 }

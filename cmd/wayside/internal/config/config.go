@@ -26,7 +26,7 @@ type Config struct {
 	Uplink     Uplink
 	Log        struct{ Level, Format string }
 
-	// Components hold the values of their own keys. A copy of the Config shares them; see [Config.Clone].
+	// Components hold the values of their own keys. A copy of the Config shares them.
 	Components []component.Component `json:"-"`
 }
 
@@ -71,8 +71,8 @@ func (c *Config) Keys() []setting.Key {
 	return slices.DeleteFunc(c.allKeys(), func(k setting.Key) bool { return k.Help == "" })
 }
 
-// Clone returns a copy of c with components of its own, which are not running.
-func (c *Config) Clone() Config {
+// clone returns a copy of c with components of its own, which are not running.
+func (c *Config) clone() Config {
 	clone := Default()
 	from := c.allKeys()
 	for i, k := range clone.allKeys() {

@@ -211,18 +211,21 @@ func TestDefaultFileLoadsAsTheDefaults(t *testing.T) {
 	}
 }
 
-func TestCloneSharesNoValueThatAReloadChanges(t *testing.T) {
-	running := Default()
+func TestReloadDoesNotModifyTheRunningConfiguration(t *testing.T) {
+	running := Loaded{Config: Default()}
 	edited, err := Load("", []Override{{"--set", "log.level", "debug"}, {"--set", "mqtt.sessions", "7"}}, cmdtest.Env())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if changes := new(edited.Clone()).Settings().Changes(edited.Settings()); len(changes) > 0 {
+	if changes := new(edited.clone()).Settings().Changes(edited.Settings()); len(changes) > 0 {
 		t.Errorf("a clone differs in %q", changes)
 	}
-	clone := running.Clone()
-	if waiting := clone.Update(&edited.Config); !slices.Equal(waiting, []string{"mqtt.sessions"}) || clone.Log.Level != "debug" || running.Log.Level != "info" {
-		t.Errorf("waiting %q, levels %s and %s", waiting, clone.Log.Level, running.Log.Level)
+	next, waiting, err := running.Reloaded(&edited)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !slices.Equal(waiting, []string{"mqtt.sessions"}) || next.Log.Level != "debug" || running.Log.Level != "info" {
+		t.Errorf("waiting %q, levels %s and %s", waiting, next.Log.Level, running.Log.Level)
 	}
 }
 

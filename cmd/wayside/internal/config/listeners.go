@@ -26,7 +26,8 @@ func (l *Listen) keys() []setting.Key {
 		return setting.Text(p, "a host name without port or wildcard", checkAdminHost)
 	}
 	return []setting.Key{
-		{Path: "listen.pulsar", Value: setting.Address(&l.Pulsar), Default: "127.0.0.1:6650", Listener: &setting.Listener{Flag: "--listen", Port: 6650},
+		{Path: "listen.pulsar", Value: setting.Address(&l.Pulsar), Default: "127.0.0.1:6650",
+			Listener: &setting.Listener{Flag: "--listen", Purpose: "listen for Pulsar clients", Port: 6650},
 			Help: `Address for Pulsar clients. The default accepts clients on this machine only. To accept remote
 			clients use ":6650" (all addresses) and set auth.enabled. Empty disables the listener, which requires
 			listen.pulsar_tls.`},
@@ -35,7 +36,8 @@ func (l *Listen) keys() []setting.Key {
 		{Path: "listen.advertised", Value: setting.Text(&l.Advertised, "a host or a pulsar:// URL", checkAdvertised),
 			Help: `The host, HOST:PORT or pulsar:// URL that topic lookups return. TLS clients get the same host with
 			the port of listen.pulsar_tls. If empty, clients stay on the address that they dialed.`},
-		{Path: "listen.admin", Value: setting.Address(&l.Admin), Default: "127.0.0.1:8080", Listener: &setting.Listener{Flag: "--admin"},
+		{Path: "listen.admin", Value: setting.Address(&l.Admin), Default: "127.0.0.1:8080",
+			Listener: &setting.Listener{Flag: "--admin", Purpose: "serve the admin API and metrics"},
 			Help: `Address for the dashboard, health checks, metrics and admin API. Without auth.enabled, keep it on
 			loopback or a trusted network. Empty disables the listener.`},
 		{Path: "listen.admin_tls", Value: setting.Address(&l.AdminTLS), Listener: secure,
@@ -74,6 +76,21 @@ func (c *Config) Listeners() (all []ListenerSpec) {
 		}
 	}
 	return all
+}
+
+// ListenerFlags returns the address keys that have a flag, including those of the components that the build lacks.
+func ListenerFlags() []setting.Key {
+	return slices.DeleteFunc(new(Default()).allKeys(), func(k setting.Key) bool { return k.Listener == nil || k.Listener.Flag == "" })
+}
+
+// ComponentProtocols returns the names of the components that have a listener.
+func ComponentProtocols() (names []string) {
+	for _, c := range Default().Components {
+		if slices.ContainsFunc(c.Keys(), func(k setting.Key) bool { return k.Listener != nil }) {
+			names = append(names, c.Name())
+		}
+	}
+	return names
 }
 
 // Protocol returns the name that the listeners of one front end share: "mqtt" for listen.mqtt_tls.

@@ -80,7 +80,7 @@ func TestPrintedMQTTSectionLoadsUnchanged(t *testing.T) {
 		t.Errorf("got %+v, %v from:\n%s", o, err, &text)
 	}
 	o.Mappings[0].StoreQoS0 = true
-	if got := cfg.Update(&again.Config); !reflect.DeepEqual(got, []string{"mqtt.mappings"}) {
+	if _, got, _ := cfg.Reloaded(&again); !reflect.DeepEqual(got, []string{"mqtt.mappings"}) {
 		t.Errorf("keys that need a restart: %q, want mqtt.mappings", got)
 	}
 }

@@ -9,13 +9,15 @@ import (
 	"wayside/edge/setting"
 )
 
-// Update copies the reloadable keys of from into c. It returns the other keys that differ, which
-// take effect only after a restart; the result is never nil.
-func (c *Config) Update(from *Config) (needRestart []string) {
-	needRestart = []string{}
+// Reloaded returns the configuration that is in effect after a reload of from, and the keys that differ but need a
+// restart; that list is never nil. It fails if the reloaded keys cannot work together with the others. It does not
+// modify l.
+func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err error) {
+	next, needRestart = new(*l), []string{}
+	next.Config = l.clone()
 	wanted := from.Keys()
-	for i, k := range c.Keys() {
-		uplinkOff := section(k.Path) == "uplink" && c.Uplink.URL == ""
+	for i, k := range next.Keys() {
+		uplinkOff := section(k.Path) == "uplink" && l.Uplink.URL == ""
 		switch {
 		case slices.Equal(settingText(k.Value), settingText(wanted[i].Value)):
 		case k.Reloadable && !uplinkOff:
@@ -24,21 +26,13 @@ func (c *Config) Update(from *Config) (needRestart []string) {
 			needRestart = append(needRestart, k.Path)
 		}
 	}
-	return needRestart
-}
-
-// Reloaded returns the configuration that is in effect after a reload of from, and the keys that
-// need a restart. It fails if the reloaded keys cannot work together with the others.
-func (l *Loaded) Reloaded(from *Loaded) (next Config, needRestart []string, err error) {
-	mixed := Loaded{Config: l.Clone(), origins: l.origins}
-	needRestart = mixed.Update(&from.Config)
 	var problems setting.Problems
-	mixed.checkComponents(&problems)
+	next.checkComponents(&problems)
 	if len(problems) > 0 {
 		problems[0].Message += " while the keys that need a restart keep their values; restart the broker instead"
-		err = exitError(from.locate(problems[:1]))
+		return nil, nil, exitError(from.locate(problems[:1]))
 	}
-	return mixed.Config, needRestart, err
+	return next, needRestart, nil
 }
 
 // Settings holds the value of each key as text. A list or a map of groups has one element for each of them.

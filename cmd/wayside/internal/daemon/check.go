@@ -104,8 +104,8 @@ func findProblems(cfg *config.Loaded) []problem {
 	inbound := creds.NewInbound(&cfg.Config, discard)
 	files := inbound.Files
 	if cfg.Uplink.URL != "" {
-		_, ofUplink := creds.UplinkAuth(&cfg.Config, discard)
-		files = slices.Concat(files, ofUplink)
+		_, uplinkFiles := creds.UplinkAuth(&cfg.Config, discard)
+		files = slices.Concat(files, uplinkFiles)
 	}
 	for _, f := range files {
 		_, err := f.Read()

@@ -16,7 +16,7 @@ import (
 
 // openComponents prepares the components. It runs before openBroker, because the broker needs their hooks.
 func (s *server) openComponents() error {
-	s.shared = component.Env{
+	s.componentEnv = component.Env{
 		Site: *s.Site(), Log: s.log, Version: host.ReadBuild().Version, Tap: &s.tap,
 		FirstStart: !s.dataDir.Exists, Restored: s.store.Copied(), Store: s.store,
 		Previous:    func(path string) string { return s.lastSettings.Text(path) },
@@ -26,23 +26,23 @@ func (s *server) openComponents() error {
 		Mount:  func(newService func(rest.Host) rest.Service) { s.services = append(s.services, newService) },
 	}
 	for _, c := range s.Components {
-		h, err := c.Open(&s.shared)
+		h, err := c.Open(&s.componentEnv)
 		if err != nil {
 			return s.startError(c, err)
 		}
 		s.hooks = append(s.hooks, h)
 	}
-	ofUplink := component.Hooks{SystemSubscription: s.uplink.SystemSubscription, ClockChanged: s.uplink.ClockChanged}
+	uplinkHooks := component.Hooks{SystemSubscription: s.uplink.SystemSubscription, ClockChanged: s.uplink.ClockChanged}
 	if s.uplink != nil {
-		ofUplink.InitialSubscriptions = s.uplink.InitialSubscriptions
+		uplinkHooks.InitialSubscriptions = s.uplink.InitialSubscriptions
 	}
-	s.hooks = append(s.hooks, ofUplink)
+	s.hooks = append(s.hooks, uplinkHooks)
 	return nil
 }
 
 func (s *server) startComponents() error {
 	for _, c := range s.Components {
-		if err := c.Start(&s.shared); err != nil {
+		if err := c.Start(&s.componentEnv); err != nil {
 			return s.startError(c, err)
 		}
 		s.push(c.Name(), c.Close)

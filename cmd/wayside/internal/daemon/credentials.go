@@ -3,7 +3,6 @@ package daemon
 import (
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
 	"wayside/cmd/wayside/internal/creds"
@@ -42,14 +41,7 @@ func (s *server) startJWKSRefresh() error {
 		return nil
 	}
 	k.Load(s.store)
-	ctx, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	wg.Go(func() { k.Run(ctx, s.store) })
-	s.push("JWKS refresh", func(context.Context) error {
-		cancel()
-		wg.Wait()
-		return nil
-	})
+	s.runUntilStop("JWKS refresh", func(ctx context.Context) { k.Run(ctx, s.store) })
 	return nil
 }
 

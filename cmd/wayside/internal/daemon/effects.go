@@ -18,7 +18,7 @@ const settingsKey = "cmd/settings"
 
 // saveSettings stores the configuration in effect if it has changed, for reportEdits at the next start.
 func (s *server) saveSettings() {
-	settings := s.Settings()
+	settings := s.current.Load().Settings()
 	settings.DeleteSecrets()
 	value, _ := json.Marshal(settings) // strings cannot fail
 	stored, err := host.LoadValue(s.store, settingsKey)

@@ -57,7 +57,7 @@ func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 // problemSources holds the Problems methods of the servers, which start after the health monitor.
 type problemSources struct {
 	mu  sync.Mutex
-	all []func(ofCore edge.Problems) edge.Problems
+	all []func(coreProblems edge.Problems) edge.Problems
 }
 
 func (p *problemSources) add(source func(edge.Problems) edge.Problems) {
@@ -66,12 +66,12 @@ func (p *problemSources) add(source func(edge.Problems) edge.Problems) {
 	p.all = append(p.all, source)
 }
 
-func (p *problemSources) collect(ofCore edge.Problems) (l edge.Problems) {
+func (p *problemSources) collect(coreProblems edge.Problems) (l edge.Problems) {
 	p.mu.Lock()
 	all := p.all
 	p.mu.Unlock()
 	for _, source := range all {
-		l = append(l, source(ofCore)...)
+		l = append(l, source(coreProblems)...)
 	}
 	return l
 }
@@ -131,13 +131,8 @@ func (s *server) startHealthMonitor() error {
 	m := &healthMonitor{collect: s.problems, onCheck: s.history.Tick, values: s.store, now: time.Now, log: s.log}
 	m.load()
 	s.health = m
-	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() { m.run(ctx, s.uplinkChanged, &conditionLog{log: s.log, uplink: s.uplink}) })
-	s.push("health monitor", func(context.Context) error {
-		cancel()
-		running.Wait()
-		return nil
+	s.runUntilStop("health monitor", func(ctx context.Context) {
+		m.run(ctx, s.uplinkChanged, &conditionLog{log: s.log, uplink: s.uplink})
 	})
 	return nil
 }

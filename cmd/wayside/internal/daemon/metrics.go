@@ -4,7 +4,6 @@ import (
 	"math"
 	"slices"
 
-	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/frontend/clients"
@@ -23,14 +22,10 @@ func (s *server) collectors() []metrics.Collector {
 	return all
 }
 
-// MetricFamilies describes the metrics of a broker with all features enabled. docs/reference/metrics.md is
+// CoreMetrics describes the metrics of a broker with an uplink and without components. docs/reference/metrics.md is
 // generated from it.
-func MetricFamilies() []metrics.Family {
-	all := slices.Concat(metrics.BuiltinFamilies(), metrics.Families(deviceMetrics{}), metrics.Families(api.Metrics{}))
-	for _, c := range config.Default().Components {
-		all = append(all, metrics.Families(c.Metrics())...)
-	}
-	return all
+func CoreMetrics() []metrics.Family {
+	return slices.Concat(metrics.BuiltinFamilies(), metrics.Families(deviceMetrics{}), metrics.Families(api.Metrics{}))
 }
 
 // deviceMetrics declares the metrics that belong to no component.

@@ -15,22 +15,10 @@ import (
 	"wayside/uplink/api"
 )
 
-// reload applies the reloadable keys of cfg, and reports what has changed. If err is
-// not nil or the edit is refused, that is logged and nothing changes.
-func (s *server) reload(cfg config.Loaded, err error) (r api.ReloadResult, _ error) {
-	var applies []func() (changes, effects []string)
-	if err == nil {
-		err = checkNewProblems(&s.Loaded, &cfg)
-	}
-	if err == nil {
-		r, err = s.preview(&cfg)
-	}
-	if err == nil {
-		applies, err = s.prepareComponents(&cfg.Config)
-	}
-	if err == nil {
-		err = s.reloadUplink(&cfg.Config)
-	}
+// reload applies the reloadable keys of the configuration that load returns, and reports what has changed. An
+// error is also logged, and changes nothing.
+func (s *server) reload(load func() (config.Loaded, error)) (api.ReloadResult, error) {
+	r, err := s.applyReload(load)
 	if err != nil {
 		for _, line := range exit.Lines(err) {
 			s.log.Error("failed to reload the configuration", "problem", line)
@@ -38,15 +26,9 @@ func (s *server) reload(cfg config.Loaded, err error) (r api.ReloadResult, _ err
 		s.history.Add(history.KindReload, edge.SeverityWarning, "the configuration was not reloaded, because it is invalid; see the log")
 		return r, err
 	}
-	for _, apply := range applies { // after the uplink, so that what a component publishes finds its new route
-		changes, effects := apply()
-		r.Changes, r.Effects = append(r.Changes, changes...), append(r.Effects, effects...)
-	}
-	s.configMu.Lock()
-	s.Update(&cfg.Config)
-	s.configMu.Unlock()
 	s.saveSettings()
-	s.level.Set(min(s.level.Level(), logLevel(s.Log.Level))) // the report appears if either level shows it
+	level := logLevel(s.current.Load().Log.Level)
+	s.level.Set(min(s.level.Level(), level)) // The report appears if either level shows it.
 	s.logEdit(r.Changes, r.Effects)
 	s.log.Info("configuration reloaded", "from", r.From, "changes", len(r.Changes))
 	s.history.Add(history.KindReload, edge.SeverityInfo, "the configuration was reloaded from "+r.From)
@@ -54,7 +36,35 @@ func (s *server) reload(cfg config.Loaded, err error) (r api.ReloadResult, _ err
 		s.log.Warn("some configuration changes require a restart", "keys", strings.Join(r.Waiting, ", "),
 			"changes", strings.Join(r.RestartChanges, "; "), "effects", strings.Join(r.RestartEffects, "; "))
 	}
-	s.level.Set(logLevel(s.Log.Level))
+	s.level.Set(level)
+	return r, nil
+}
+
+// applyReload runs every check before it changes anything.
+func (s *server) applyReload(load func() (config.Loaded, error)) (r api.ReloadResult, _ error) {
+	cfg, err := load()
+	if err != nil {
+		return r, err
+	}
+	if err := checkNewProblems(s.current.Load(), &cfg); err != nil {
+		return r, err
+	}
+	next, r, err := s.preview(&cfg)
+	if err != nil {
+		return r, err
+	}
+	applies, err := s.prepareComponents(&next.Config)
+	if err != nil {
+		return r, err
+	}
+	if err := s.reloadUplink(&next.Config); err != nil {
+		return r, err
+	}
+	for _, apply := range applies { // The uplink is first, so that what a component publishes finds its new route.
+		changes, effects := apply()
+		r.Changes, r.Effects = append(r.Changes, changes...), append(r.Effects, effects...)
+	}
+	s.current.Store(next)
 	return r, nil
 }
 
@@ -72,27 +82,24 @@ func (s *server) prepareComponents(next *config.Config) (applies []func() (chang
 	return applies, nil
 }
 
-// preview returns what a reload of cfg and a later restart would do, or the reason for which either is
-// refused. It changes nothing, and may run on any goroutine.
-func (s *server) preview(cfg *config.Loaded) (r api.ReloadResult, err error) {
-	s.configMu.Lock()
-	running := s.Loaded
-	running.Config = s.Clone()
-	s.configMu.Unlock()
+// preview returns the configuration after a reload of cfg, and what that reload and a later restart would do, or
+// the reason for which either is refused. It changes nothing, and may run on any goroutine.
+func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadResult, err error) {
+	running := s.current.Load()
 	next, waiting, err := running.Reloaded(cfg)
 	if err != nil {
-		return r, err
+		return nil, r, err
 	}
 	before, after := running.Settings(), next.Settings()
 	r = api.ReloadResult{From: cfg.Source(), Waiting: waiting, Changes: before.Changes(after), RestartChanges: after.Changes(cfg.Settings())}
 	if len(r.Changes) > 0 {
-		r.Effects, err = s.effects(before, &next)
+		r.Effects, err = s.effects(before, &next.Config)
 	}
 	if len(waiting) > 0 && err == nil {
 		r.RestartEffects, err = s.effects(after, &cfg.Config)
 		r.RestartEffects = slices.DeleteFunc(r.RestartEffects, func(e string) bool { return slices.Contains(r.Effects, e) })
 	}
-	return r, err
+	return next, r, err
 }
 
 // reloadUplink applies the routes, the rate limit and the data cap.
@@ -108,13 +115,17 @@ func (s *server) reloadUplink(from *config.Config) error {
 
 // configRoutes returns the endpoints that show the configuration in effect and preview another.
 func (s *server) configRoutes() []rest.Route {
-	return []rest.Route{{Pattern: "GET " + console.ConfigPath, Permission: rest.Superuser, Handler: func(*http.Request) (any, error) {
-		s.configMu.Lock()
-		defer s.configMu.Unlock()
-		var text strings.Builder
-		s.Print(&text)
-		return console.Config{Source: s.Source(), YAML: text.String()}, nil
-	}}, {Pattern: "POST " + PreviewPath, Permission: rest.Superuser, Handler: s.previewInput}}
+	return []rest.Route{
+		{Pattern: "GET " + console.ConfigPath, Permission: rest.Superuser, Handler: s.showConfig},
+		{Pattern: "POST " + PreviewPath, Permission: rest.Superuser, Handler: s.previewInput},
+	}
+}
+
+func (s *server) showConfig(*http.Request) (any, error) {
+	var text strings.Builder
+	current := s.current.Load()
+	current.Print(&text)
+	return console.Config{Source: current.Source(), YAML: text.String()}, nil
 }
 
 // PreviewPath is where a POST of a [config.Input] returns the [api.ReloadResult] that it would have.
@@ -132,7 +143,7 @@ func (s *server) previewInput(r *http.Request) (any, error) {
 	cfg, err := in.Load(s.env)
 	if err == nil {
 		cfg.UseUserDataDir(s.env)
-		result, err = s.preview(&cfg)
+		_, result, err = s.preview(&cfg)
 	}
 	return result, invalidConfig(err)
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 
@@ -64,13 +65,13 @@ func (s *server) waitForSignal(ctx context.Context, signals <-chan os.Signal, lo
 		select {
 		case sig := <-signals:
 			if sig == syscall.SIGHUP {
-				_, _ = s.reload(load()) // reload logs its errors
+				_, _ = s.reload(load) // reload logs its errors
 				continue
 			}
 			s.log.Info("stopping", "signal", sig.String())
 			return nil
 		case r := <-s.reloads:
-			done, err := s.reload(load())
+			done, err := s.reload(load)
 			r <- reloadOutcome{done, err}
 		case <-ctx.Done():
 			s.log.Info("stopping")
@@ -82,7 +83,7 @@ func (s *server) waitForSignal(ctx context.Context, signals <-chan os.Signal, lo
 	}
 }
 
-// shutdown stops the components in order. A second signal or the deadline aborts it, which loses no
+// shutdown stops the parts of the server in order. A second signal or the deadline aborts it, which loses no
 // acknowledged message.
 func (s *server) shutdown(signals <-chan os.Signal) error {
 	start := time.Now()
@@ -121,7 +122,7 @@ func waitAfterAbort(done <-chan error, path string) error {
 	}
 }
 
-// rollback stops the components of a failed start.
+// rollback stops the parts of a failed start.
 func (s *server) rollback() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
@@ -131,7 +132,7 @@ func (s *server) rollback() error {
 	return nil
 }
 
-// shutdownStack holds the stop functions of started components. Each returns after its goroutines
+// shutdownStack holds the stop functions of started parts. Each returns after its goroutines
 // have exited.
 type shutdownStack struct{ steps []shutdownStep }
 
@@ -142,6 +143,18 @@ type shutdownStep struct {
 
 func (s *shutdownStack) push(name string, stop func(context.Context) error) {
 	s.steps = append(s.steps, shutdownStep{name, stop})
+}
+
+// runUntilStop calls run on a goroutine, and pushes a step that cancels its context and waits for it.
+func (s *shutdownStack) runUntilStop(name string, run func(context.Context)) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { run(ctx) })
+	s.push(name, func(context.Context) error {
+		cancel()
+		running.Wait()
+		return nil
+	})
 }
 
 // stop calls each step once, in reverse order, and continues after errors.

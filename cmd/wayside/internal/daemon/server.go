@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"wayside/boltstore"
@@ -31,16 +32,16 @@ import (
 
 // server holds the parts of a running broker.
 type server struct {
-	config.Loaded
+	config.Loaded // This is the configuration of the start, with the running components. It never changes.
 	shutdownStack
 	log          *slog.Logger
 	level        *slog.LevelVar
 	env          func(string) (string, bool)
 	listenerErrs chan error // errors of front ends that stopped unexpectedly
 
-	configMu sync.Mutex              // held to change the reloadable keys, and to read them on other goroutines
-	reloads  chan chan reloadOutcome // requests to the goroutine that owns the configuration
-	stopping chan struct{}           // closed when reloads is no longer read
+	current  atomic.Pointer[config.Loaded] // the configuration in effect, which a reload replaces
+	reloads  chan chan reloadOutcome       // requests to the goroutine that reloads
+	stopping chan struct{}                 // closed when reloads is no longer read
 
 	lastSettings config.Settings // reportEdits sets those of the last run, if they are known
 
@@ -63,10 +64,10 @@ type server struct {
 	serving        sync.WaitGroup      // counts the goroutines that accept connections
 	problemSources problemSources
 
-	shared   component.Env
-	hooks    hooks
-	routes   []rest.Route                   // added by components
-	services []func(rest.Host) rest.Service // added by components
+	componentEnv component.Env
+	hooks        hooks
+	routes       []rest.Route                   // added by components
+	services     []func(rest.Host) rest.Service // added by components
 
 	uplinkChanged chan struct{} // wakes the health monitor; nil without an uplink
 
@@ -78,6 +79,7 @@ type server struct {
 // start starts the parts in the order that the package comment describes. After a failure,
 // those that were started are on the shutdown stack.
 func (s *server) start() error {
+	s.current.Store(&s.Loaded)
 	build := host.ReadBuild()
 	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion, "platform", build.Platform)
 	s.log.Info("configuration", "from", s.Source())
@@ -121,13 +123,20 @@ func (s *server) bindListeners() (err error) {
 	return nil
 }
 
+// startClientRegistry creates the registry that all front ends report to.
+func (s *server) startClientRegistry() error {
+	s.clients = clients.NewRegistry(time.Now)
+	s.runUntilStop("client list", s.clients.Run)
+	return nil
+}
+
 func (s *server) openBroker() (err error) {
 	s.activity = activity.NewTracker(activity.Uptime())
 	if s.broker, err = broker.New(s.store, s.brokerOptions()); err != nil {
 		return exit.New(exit.Failure, "cannot read the data directory", s.dataDir.Path, err.Error())
 	}
 	s.push("broker", s.broker.Close)
-	s.shared.Broker, s.admission = s.broker, listener.NewAdmission(s.broker.Memory(), openFileLimit())
+	s.componentEnv.Broker, s.admission = s.broker, listener.NewAdmission(s.broker.Memory(), openFileLimit())
 	return nil
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge/admin/rest"
@@ -40,12 +41,7 @@ func listCommand(env *command.Env) *cobra.Command {
 		Args:    command.NoArgs,
 	}
 	search := c.Flags().String("search", "", "list only clients whose ID, address, name, library, role or topics contain `TEXT`")
-	protocols := []string{pulsar.Protocol, rest.ProtocolWebSocket, rest.ProtocolHTTP}
-	for i := range env.Components {
-		if name := env.Components[i].Protocol; name != "" {
-			protocols = append(protocols, strings.ToLower(name))
-		}
-	}
+	protocols := append([]string{pulsar.Protocol, rest.ProtocolWebSocket, rest.ProtocolHTTP}, config.ComponentProtocols()...)
 	protocol := c.Flags().String("protocol", "", "list only clients of `PROTOCOL`: "+strings.Join(protocols, ", "))
 	count := c.Flags().IntP("count", "n", 50, "list `N` clients, at most "+strconv.Itoa(clients.MaxPage))
 	from := c.Flags().Uint("from", 0, "skip the first `N` clients")

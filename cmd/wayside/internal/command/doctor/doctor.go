@@ -36,7 +36,7 @@ func Command(env *command.Env) *cobra.Command {
 		Example: "  wayside doctor -c /etc/wayside/wayside.yaml\n  wayside doctor -c /etc/wayside/wayside.yaml --bundle support.tar.gz",
 		Args:    command.NoArgs,
 	}
-	f := env.AddServeFlags(c)
+	f := command.AddServeFlags(c)
 	support.add(c)
 	c.Flags().BoolVar(&asJSON, "json", false, "print the findings as JSON")
 	c.Flags().StringVar(&cloudAdmin, "cloud-admin", "", "`URL` of the cloud's admin API, to verify retention, subscriptions and deduplication")

@@ -30,7 +30,6 @@ func Component() command.Component {
 			return c
 		},
 		PrintStatus: printStatus,
-		Protocol:    "Kafka",
 		Groups:      groupsBySubscription,
 	}
 }

@@ -32,7 +32,6 @@ func Component() command.Component {
 			return c
 		},
 		PrintStatus: printStatus,
-		Protocol:    "MQTT",
 		Owner: command.Owner{
 			Name:         "MQTT",
 			Subscription: mqtt.Subscription,

@@ -45,7 +45,7 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 		Example: "  wayside config check -c /etc/wayside/wayside.yaml\n  wayside config check -c edited.yaml --against-running",
 		Args:    command.NoArgs,
 	}
-	f := env.AddServeFlags(c)
+	f := command.AddServeFlags(c)
 	preview := c.Flags().Bool("against-running", false, "preview the configuration on the running broker")
 	elsewhere := c.Flags().Bool("other-machine", false, "skip the files, directories, addresses and secrets, which exist only on the target machine")
 	c.RunE = func(c *cobra.Command, _ []string) error {
@@ -99,7 +99,7 @@ func configShowCommand(env *command.Env) *cobra.Command {
 		Args:    command.NoArgs,
 	}
 	asJSON := c.Flags().Bool("json", false, "print the values as JSON, without their sources")
-	f := env.AddServeFlags(c)
+	f := command.AddServeFlags(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		cfg, err := f.Load(env)
 		env.Warn(cfg.Warnings)

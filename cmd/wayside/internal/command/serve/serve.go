@@ -33,7 +33,7 @@ func Command(env *command.Env) *cobra.Command {
 			"  wayside serve --mqtt 127.0.0.1:1883\n  wayside serve -c /etc/wayside/wayside.yaml --set storage.quota=2GiB",
 		Args: command.NoArgs,
 	}
-	f := env.AddServeFlags(c)
+	f := command.AddServeFlags(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		load := func() (config.Loaded, error) { return f.Load(env) }
 		return daemon.Run(c.Context(), daemon.Options{Load: load, Log: env.Stderr, Env: env.LookupEnv, Signals: env.Signals})
@@ -116,7 +116,7 @@ func HealthcheckCommand(env *command.Env) *cobra.Command {
 		Example: "  wayside healthcheck -c /etc/wayside/wayside.yaml",
 		Args:    command.NoArgs,
 	}
-	f := env.AddServeFlags(c)
+	f := command.AddServeFlags(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		cfg, err := f.Load(env)
 		if err != nil {
