@@ -7,9 +7,9 @@ type Gap struct {
 	Last   uint64     `json:"l"`
 	Bytes  int64      `json:"b"` // estimated stored size
 	Reason DropReason `json:"w"`
-	// Unsure is the exclusive end of the messages that may have been forwarded anyway, because the
-	// consumer held them when it disconnected. There are none if Unsure <= First.
-	Unsure uint64 `json:"u,omitempty"`
+	// UnsureEnd is the exclusive end of the messages that may have been forwarded anyway, because the
+	// consumer held them when it disconnected. There are none if UnsureEnd <= First.
+	UnsureEnd uint64 `json:"u,omitempty"`
 }
 
 // Messages returns the number of messages in the gap.

@@ -32,7 +32,7 @@ type TopicStats struct {
 type ProducerStats struct {
 	ID                     uint64
 	Name, Address, Version string
-	System                 bool // it belongs to the broker
+	System                 bool // the client belongs to the broker
 	Connected              time.Time
 	Metadata               map[string]string
 	Access                 AccessMode
@@ -72,7 +72,7 @@ type SubscriptionStats struct {
 type ConsumerStats struct {
 	ID                            uint64
 	Name, Address, Version        string
-	System                        bool // it belongs to the broker
+	System                        bool // the client belongs to the broker
 	Connected                     time.Time
 	Metadata                      map[string]string
 	Type                          SubscriptionType

@@ -86,7 +86,7 @@ const lastRunKey = "uplink/last-run"
 type lastRun struct {
 	URL       string                  `json:"url,omitempty"`
 	EdgeID    string                  `json:"edge,omitempty"`
-	Downlinks map[string]lastDownlink `json:"downlinks,omitempty"` // It is indexed by downlinkKey, and keeps removed ones.
+	Downlinks map[string]lastDownlink `json:"downlinks,omitempty"` // Downlinks is indexed by downlinkKey, and keeps removed ones.
 }
 
 type lastDownlink struct {

@@ -41,7 +41,7 @@ func (se *sender) suits(it *item) bool {
 }
 
 // fitsSmallQueue reports whether the whole window fits into a small producer. The client would
-// otherwise block a send until earlier ones are confirmed, or enlarge its batch buffer for good.
+// otherwise block a send until earlier ones are confirmed, or enlarge its batch buffer permanently.
 func (se *sender) fitsSmallQueue() bool {
 	w := &se.planner.Window
 	return len(w.All()) <= smallProducerMessages && w.Bytes <= smallProducerBytes/2

@@ -38,7 +38,7 @@ type forwarder struct {
 	sharder     sharder
 	sender      sender
 
-	timer        *time.Timer // it wakes the forwarder at the earliest deadline, and is nil before the first
+	timer        *time.Timer // timer wakes the forwarder at the earliest deadline, and is nil before the first
 	attachAt     time.Time   // the earliest time to subscribe again
 	flushAt      time.Time   // when to flush the open batch, or zero
 	saveAt       time.Time   // when to retry saving the plan, or zero
@@ -60,13 +60,13 @@ type stream struct {
 	link            *link
 	route           *route.Rule
 	name            edge.TopicName
-	target          edge.TopicName // it has no partition suffix
+	target          edge.TopicName // target has no partition suffix
 	deadLetterTopic edge.TopicName
 	cursorID        string // the ID in its subscription and producer names; see package binding
 	shard           shard.ID
 	assignment      *shard.Assignment
 	counters        *counters
-	run             context.Context // it is canceled when the uplink stops or forwarder.stopDeadline passes
+	run             context.Context // run is canceled when the uplink stops or forwarder.stopDeadline passes
 	cancel          context.CancelFunc
 
 	paused        atomic.Bool

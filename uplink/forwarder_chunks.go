@@ -34,7 +34,7 @@ type chunkAssembly struct {
 	bytes     int         // payload bytes so far
 	total     int         // payload bytes according to the header
 	deadline  time.Time
-	abandoned bool // it is being dead-lettered
+	abandoned bool // the message is being dead-lettered
 }
 
 // maxAssemblies limits the incomplete messages of a topic.

@@ -15,7 +15,7 @@ type cursor struct {
 	planner *planner
 	budget  *budget
 
-	consumer    *localConsumer // it is nil while the forwarder is not subscribed
+	consumer    *localConsumer // consumer is nil while the forwarder is not subscribed
 	topic       *topic.Topic
 	incarnation string // the incarnation ID of the topic
 

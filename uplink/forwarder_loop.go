@@ -16,7 +16,7 @@ func (f *forwarder) loop() {
 	var m mailboxContents
 	for {
 		now := time.Now()
-		queued := f.sender.queued
+		wasQueued := f.sender.queued
 		f.now, f.sender.queued = now, false
 		m = f.mailbox.take(m)
 		f.drainMailbox(&m, now)
@@ -33,7 +33,7 @@ func (f *forwarder) loop() {
 			f.work(now)
 			f.scheduleSlot(f.now)
 		}
-		if queued && !f.sender.queued {
+		if wasQueued && !f.sender.queued {
 			f.link.window.Leave(f.mailbox.wakeups)
 		}
 		f.publishStatus(now)
@@ -149,7 +149,7 @@ const saveRetryDelay = time.Second
 
 func (f *forwarder) onSaved(e *event, now time.Time) {
 	switch {
-	case e.consumer != f.cursor.consumer:
+	case e.consumer != f.cursor.consumer: // The event is for an earlier consumer.
 	case e.err == nil:
 		f.planner.OnSaved()
 	default:
@@ -255,7 +255,8 @@ func (f *forwarder) completePlannedBatch(now time.Time) {
 // step executes the planner's next step, and reports whether another step may be possible.
 func (f *forwarder) step() bool {
 	now := f.now
-	f.planner.Hold, f.sender.shortfall = f.blocked() || now.Before(f.sender.nextSendAt), shortfallNone
+	f.planner.Hold = f.blocked() || now.Before(f.sender.nextSendAt)
+	f.sender.shortfall = shortfallNone
 	f.planner.FlushDue = !f.flushAt.IsZero() && !now.Before(f.flushAt)
 	f.planner.MoreExpected = f.reader.linger.expectsMore(now)
 	f.planner.CaughtUp = f.cursor.decodedBelow >= nextIndex(f.cursor.topic)
@@ -385,7 +386,8 @@ func (f *forwarder) finish(now time.Time) bool {
 	if f.stopDeadline.IsZero() && f.stopRequested.Load() {
 		f.stopDeadline = now.Add(f.link.opts.ReceiptTimeout)
 	}
-	late := f.up.aborted() || !f.stopDeadline.IsZero() && !now.Before(f.stopDeadline)
+	pastDeadline := !f.stopDeadline.IsZero() && !now.Before(f.stopDeadline)
+	late := f.up.aborted() || pastDeadline
 	if late {
 		f.cancel()
 	}

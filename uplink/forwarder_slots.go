@@ -68,7 +68,7 @@ type slot struct {
 type slotPool struct {
 	limit   int             // Options.MaxProducers
 	objects *memory.Account // see budget
-	logged  sync.Once       // it logs that topics have to wait for a slot
+	logged  sync.Once       // logged reports once that topics have to wait for a slot
 	standby atomic.Int64    // weight of the forwarders that keep entries without a slot
 
 	mu       sync.Mutex

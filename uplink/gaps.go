@@ -128,7 +128,7 @@ func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription st
 		return false
 	}
 	r.Edge, r.From, r.To, r.Messages, r.Reason = u.opts.EdgeID, g.First, g.Last, n, g.Reason.String()
-	r.Unsure = max(g.Unsure, g.First) - g.First
+	r.Unsure = max(g.UnsureEnd, g.First) - g.First
 	r.Bytes = int64(float64(g.Bytes) * float64(n) / float64(g.Messages()))
 	payload, _ := json.Marshal(r) // strings and numbers cannot fail
 	m := &remote.Message{Key: r.Topic, SequenceID: int64(g.Last), EventTime: u.opts.Clock(), DeliverAt: remote.Unbatched()}

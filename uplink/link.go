@@ -25,7 +25,7 @@ import (
 type link struct {
 	opts   Options
 	broker *broker.Broker  // Start sets it
-	run    context.Context // it is canceled when the uplink stops
+	run    context.Context // run is canceled when the uplink stops
 	wg     *taskGroup
 
 	pool      *remote.Pool

@@ -54,7 +54,7 @@ type mailboxContents struct {
 // size is bounded by the forwarder's outstanding requests.
 type mailbox struct {
 	wakeups chan struct{} // capacity one
-	start   func()        // It starts the forwarder's goroutine, and takes Uplink.mu.
+	start   func()        // start runs the forwarder's goroutine, and takes Uplink.mu.
 
 	mu sync.Mutex
 	mailboxContents

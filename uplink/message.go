@@ -40,7 +40,7 @@ type message struct {
 	replicateTo []string                  // clusters that the producer restricted replication to
 	format      *pulsarpb.MessageMetadata // see storedFormat; nil for a plain payload
 	null        bool                      // the value is null
-	recompress  bool                      // it was published compressed and exceeds largeMessage
+	recompress  bool                      // the message was published compressed and exceeds largeMessage
 	altered     alterations
 
 	precompressed bool   // payload is zstd-compressed as format says; see precompress

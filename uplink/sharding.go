@@ -19,7 +19,7 @@ import (
 // the lanes of its route.
 type sharder struct {
 	*stream
-	up      *Uplink // it has the forwarders of the other shards, and saves the assignment
+	up      *Uplink // up has the forwarders of the other shards, and saves the assignment
 	planner *planner
 	retry   *retryTimer
 	cursor  *cursor

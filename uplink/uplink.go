@@ -38,8 +38,8 @@ type Uplink struct {
 	deferred       atomic.Int64           // the number of topics that wait for memory
 	deleted        deletedLosses
 
-	stop      context.CancelFunc // it cancels run
-	abort     chan struct{}      // it is closed when Close stops waiting for receipts
+	stop      context.CancelFunc // stop cancels run
+	abort     chan struct{}      // abort is closed when Close stops waiting for receipts
 	abortOnce sync.Once
 	attaches  chan struct{} // a semaphore; see concurrentAttaches
 	rescan    chan struct{} // capacity one; see requestRescan
@@ -144,12 +144,12 @@ func (u *Uplink) Start(b *broker.Broker) {
 // watch starts forwarders for the topics that match a route, until the uplink stops.
 func (u *Uplink) watch() {
 	watcher := u.broker.WatchAll()
-	wake, stop := watcher.Wake(), watcher.Stop
-	defer stop()
+	defer watcher.Stop()
+	wake := watcher.Wake()
 	for {
 		var deferred int
 		var failure *string
-		var first edge.TopicName
+		var firstDeferred edge.TopicName
 		t := u.routes.Load()
 		for _, name := range u.broker.Names("") {
 			bindings, err := u.cursors.Bindings(u.run, name)
@@ -161,16 +161,18 @@ func (u *Uplink) watch() {
 			}
 			for _, b := range bindings {
 				switch key := (topicCursorKey{cursor: b.ID, topic: name}); {
-				case b.Rule == nil:
-				case !u.admits(key):
-					deferred, first = deferred+1, cmp.Or(first, name)
+				case b.Rule == nil: // No route uses the cursor.
+				case !u.fitsMemory(key):
+					deferred++
+					firstDeferred = cmp.Or(firstDeferred, name)
 				case !u.startTopic(t, b.Rule, key):
 					return
 				}
 			}
 		}
-		u.setDeferred(deferred, first)
-		if before := u.bindFailure.Swap(failure); failure != nil && before == nil {
+		u.setDeferred(deferred, firstDeferred)
+		before := u.bindFailure.Swap(failure)
+		if failure != nil && before == nil {
 			u.opts.Logger.Error("a topic is not forwarded; retrying", "reason", *failure)
 		}
 		var retry <-chan time.Time
@@ -197,8 +199,8 @@ func deferredReason(n int) string {
 		"raise limits.memory, narrow the routes, or delete topics or subscriptions", n)
 }
 
-// admits reports whether a topic has forwarders on a route already, or there is memory for them.
-func (u *Uplink) admits(key topicCursorKey) bool {
+// fitsMemory reports whether a topic has forwarders on a route already, or there is memory for them.
+func (u *Uplink) fitsMemory(key topicCursorKey) bool {
 	u.mu.Lock()
 	running, assignment := u.forwardersByKey[key] != nil, u.assignments.byKey[key]
 	u.mu.Unlock()
@@ -237,7 +239,8 @@ func (u *Uplink) startTopic(t *route.Table, r *route.Rule, key topicCursorKey) b
 		return true
 	}
 	assignment = u.assignments.get(key, to)
-	for _, key.shard = range assignment.Shards() {
+	for _, id := range assignment.Shards() {
+		key.shard = id
 		if !u.startShard(t, key, func() *forwarder { return newForwarder(u, r, key, assignment, to, deadLetterTopic) }) {
 			return false
 		}
@@ -280,11 +283,11 @@ func (u *Uplink) register(t *route.Table, key topicCursorKey, f *forwarder) bool
 	if u.routes.Load() != t {
 		return false
 	}
-	all := f.key()
-	if u.totals[all] == nil {
-		u.totals[all] = &counters{}
+	cursorKey := f.key()
+	if u.totals[cursorKey] == nil {
+		u.totals[cursorKey] = &counters{}
 	}
-	f.counters, f.sender.limiter = u.totals[all], u.limits[f.route.Name]
+	f.counters, f.sender.limiter = u.totals[cursorKey], u.limits[f.route.Name]
 	f.paused.Store(u.pauses.pausedSince(f.route.Name) != nil)
 	f.memory = u.broker.ChargeForwarding(f.memoryBytes())
 	u.forwardersByKey[key] = f
@@ -294,29 +297,29 @@ func (u *Uplink) register(t *route.Table, key topicCursorKey, f *forwarder) bool
 // unregister removes a forwarder whose topic was deleted or whose route has changed.
 func (u *Uplink) unregister(f *forwarder, deleted bool) {
 	f.cancel()
-	all := f.key()
-	key := topicCursorKey{all.cursor, all.topic, f.shard}
+	cursorKey := f.key()
+	key := topicCursorKey{cursorKey.cursor, cursorKey.topic, f.shard}
 	u.mu.Lock()
 	if u.forwardersByKey[key] == f {
 		delete(u.forwardersByKey, key)
 		f.memory.Release()
 		if deleted {
-			delete(u.totals, all)
-			delete(u.assignments.byKey, all)
+			delete(u.totals, cursorKey)
+			delete(u.assignments.byKey, cursorKey)
 		}
 	}
-	left := 0
+	otherShards := 0
 	for other := range u.forwardersByKey {
-		if other.cursor == all.cursor && other.topic == all.topic {
-			left++
+		if other.cursor == cursorKey.cursor && other.topic == cursorKey.topic {
+			otherShards++
 		}
 	}
 	u.mu.Unlock()
 	u.cursors.Invalidate(f.name) // f may have created a subscription since an edit
 	if deleted {
-		u.assignments.remove(all, f.assignment)
-	} else if left == 0 && f.assignment.Repartitioning() && !u.stopping() {
-		u.wg.Go(func() { u.assignments.repartition(all, f.assignment) })
+		u.assignments.remove(cursorKey, f.assignment)
+	} else if otherShards == 0 && f.assignment.Repartitioning() && !u.stopping() {
+		u.wg.Go(func() { u.assignments.repartition(cursorKey, f.assignment) })
 		return
 	}
 	u.requestRescan()

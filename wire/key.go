@@ -43,7 +43,7 @@ func (m *Message) KeyHash() uint16 {
 // KeyHash returns the Key_Shared hash of key, from 1 to 65535: the low 16 bits of its Murmur3 hash,
 // with 0 mapped to 1.
 func KeyHash(key []byte) uint16 {
-	hash := murmur3.Sum32(key) & math.MaxInt32 % hashRangeSize
+	hash := murmur3.Sum32(key) % hashRangeSize
 	return uint16(max(hash, 1))
 }
 

@@ -55,7 +55,7 @@ type keyRecord struct {
 	messages            int64
 	intervals           [8]uint32 // the times between the last reports, in milliseconds, newest first
 	numIntervals        uint8
-	wasSilent           bool // it was silent when an entry of its topic was skipped
+	wasSilent           bool // the key was silent when an entry of its topic was skipped
 
 	nameSize int32 // the length of the whole key
 	name     [maxKeyBytes]byte

@@ -15,7 +15,7 @@ import (
 )
 
 // serveConn passes a connection to net/http, and waits until that has closed it. HTTP authenticates each
-// request and never a connection, so it stays pending until it makes an authorized request to a data endpoint.
+// request and never a connection, so the connection stays pending until it makes an authorized request to a data endpoint.
 func (s *Server) serveConn(c *listener.Conn) {
 	c.ClearDeadline()
 	conn := &httpConn{Conn: c, router: s.router, clients: s.clients, sniffed: c.TLS() != nil, closed: make(chan struct{})}
@@ -54,12 +54,12 @@ type httpConn struct {
 	*listener.Conn
 	router    *rest.Router
 	clients   clients.FrontEnd
-	sniffed   bool // the first byte has been read
+	sniffed   bool // the first byte has been checked, or TLS makes that unnecessary
 	closeOnce sync.Once
 	closed    chan struct{}
 
 	mu     sync.Mutex
-	charge memory.Charge // once it is admitted
+	charge memory.Charge // the connection's memory, once it is admitted
 }
 
 // Read records a client whose first byte cannot begin an HTTP request. net/http does not report those.
@@ -67,7 +67,7 @@ func (c *httpConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if n > 0 && !c.sniffed {
 		c.sniffed = true
-		if p[0] < 'A' || p[0] > 'z' {
+		if startsMethod := 'A' <= p[0] && p[0] <= 'z'; !startsMethod {
 			c.clients.Refuse(clients.Peer{Address: c.RemoteAddr().String()}, clients.ReasonProtocol, "",
 				"the client does not use plain HTTP, which "+c.LocalAddr().String()+" serves; check its port and its TLS setting")
 		}

@@ -106,9 +106,9 @@ func (b *Broker) loadMetadata() error {
 	if err != nil {
 		return fmt.Errorf("read clock history: %w", err)
 	}
-	start, err := b.countStart()
+	startCount, err := b.countStart()
 	if errors.Is(err, edge.ErrStoreFull) {
-		start = o.Clock().UnixMilli() // a full disk must not prevent consuming; producer names stay unique
+		startCount = o.Clock().UnixMilli() // a full disk must not prevent consuming; producer names stay unique
 	} else if err != nil {
 		return fmt.Errorf("save start count: %w", err)
 	}
@@ -124,7 +124,7 @@ func (b *Broker) loadMetadata() error {
 	}
 	b.env = topic.NewEnv(o.Config, topic.Services{
 		Host: topicHost{b}, Store: b.store, Pressure: b.pressure, Tasks: b.tasks, Clock: b.clock,
-		Catalog: b.catalog, Auth: b.auth, Schemas: b.schemas, RoleQuota: b.roleQuota, StartCount: start,
+		Catalog: b.catalog, Auth: b.auth, Schemas: b.schemas, RoleQuota: b.roleQuota, StartCount: startCount,
 		Compaction: compaction.NewService(compaction.Config{
 			Store: b.store, Memory: b.limiter, Codec: o.BatchCodec, Tasks: b.tasks, Logger: o.Logger, Now: o.Clock,
 		}, b.Exists),

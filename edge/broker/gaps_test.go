@@ -20,7 +20,7 @@ func withGapTracking(o *broker.Options) {
 // comparableGaps returns the gaps with only their deterministic fields.
 func comparableGaps(list []edge.Gap) (all []edge.Gap) {
 	for _, g := range list {
-		all = append(all, edge.Gap{First: g.First, Last: g.Last, Reason: g.Reason, Unsure: g.Unsure})
+		all = append(all, edge.Gap{First: g.First, Last: g.Last, Reason: g.Reason, UnsureEnd: g.UnsureEnd})
 	}
 	return all
 }
@@ -104,7 +104,7 @@ func TestGapIncludesUnconfirmedInFlightEntries(t *testing.T) {
 	}
 	c.SaveAttachment(nil, 2, &at[1], nil)
 	k.wantGaps(c)
-	want := edge.Gap{First: 2, Last: 7, Reason: edge.DropSkip, Unsure: 5} // three were in flight
+	want := edge.Gap{First: 2, Last: 7, Reason: edge.DropSkip, UnsureEnd: 5} // three were in flight
 	c.Close()
 	c, _ = k.subscribe(topic, subscription("up", edge.Exclusive))
 	k.wantGaps(c, want)

@@ -19,7 +19,7 @@ type reclaimer struct {
 
 	// Only the running pass uses these.
 	lastFailed time.Time // when a pass last ran out of idle topics
-	scanned    int       // the topics that it last examined
+	scanned    int       // the number of topics that the last pass examined
 }
 
 // recordBytes is the memory of a topic that is not loaded.
@@ -77,13 +77,7 @@ func (r *reclaimer) reclaim(n int64, keep *topic.Topic) {
 }
 
 func (r *reclaimer) runPass(n int64, keep *topic.Topic) {
-	// While busy topics alone cause the pressure, scan again only after a pause. It is shorter before
-	// a refusal, which can come while an eighth is free, but still keeps refusals from being spent on scans.
-	pause := reclaimPause
-	if !r.broker.limiter.FitsClients(n + r.broker.limiter.Objects().Limit()/8) {
-		pause = min(pause, time.Duration(r.scanned-cheapScan)*pausePerTopic)
-	}
-	if !r.broker.pressure.High(n) || time.Since(r.lastFailed) < pause {
+	if !r.broker.pressure.High(n) || time.Since(r.lastFailed) < r.backoff(n) {
 		return
 	}
 	loaded := r.broker.topics.snapshot()
@@ -98,30 +92,44 @@ func (r *reclaimer) runPass(n int64, keep *topic.Topic) {
 		return xOpened.Compare(yOpened)
 	})
 	for len(idle) > 0 && r.broker.pressure.High(n) {
-		var unloading sync.WaitGroup
-		for count, freed := 0, int64(0); len(idle) > 0 && count < reclaimBatch && freed < r.broker.limiter.Objects().Limit()/32; count++ {
-			t := idle[0]
-			bytes, _ := t.MemoryUse()
-			idle, freed = idle[1:], freed+bytes
-			unloading.Go(func() { r.broker.topics.evict(t) })
-		}
-		unloading.Wait()
+		idle = r.unloadBatch(idle)
 	}
 	if r.broker.pressure.High(n) {
 		r.lastFailed = time.Now()
 	}
 }
 
-const (
-	// reclaimBatch is the number of topics that reclaim unloads at once, so that they share commits.
-	reclaimBatch = 32
-	// reclaimPause limits how often reclaim scans all topics in vain.
-	reclaimPause = 100 * time.Millisecond
-	// pausePerTopic is many times what a scan needs for one topic.
-	pausePerTopic = 10 * time.Microsecond
-	// cheapScan is the number of topics that reclaim scans before every refusal, without a pause.
-	cheapScan = 100
-)
+// backoff returns how long after a failed pass the next one may scan the topics again. It is shorter if a request
+// for n bytes may be refused, which can happen while an eighth of the memory is free.
+func (r *reclaimer) backoff(n int64) time.Duration {
+	const (
+		longest   = 100 * time.Millisecond
+		perTopic  = 10 * time.Microsecond // This is many times what a scan needs for one topic.
+		cheapScan = 100                   // Up to this many topics are scanned before every refusal.
+	)
+	if limiter := r.broker.limiter; limiter.FitsClients(n + limiter.Objects().Limit()/8) {
+		return longest
+	}
+	return min(longest, time.Duration(r.scanned-cheapScan)*perTopic)
+}
+
+// unloadBatch unloads the first topics of idle concurrently, so that they share commits, and returns the others.
+func (r *reclaimer) unloadBatch(idle []*topic.Topic) (rest []*topic.Topic) {
+	const maxTopics = 32
+	goal := r.broker.limiter.Objects().Limit() / 32 // bytes
+	var unloading sync.WaitGroup
+	defer unloading.Wait()
+	var freed int64
+	for i, t := range idle {
+		if i == maxTopics || freed >= goal {
+			return idle[i:]
+		}
+		bytes, _ := t.MemoryUse()
+		freed += bytes
+		unloading.Go(func() { r.broker.topics.evict(t) })
+	}
+	return nil
+}
 
 // awaitsClient reports whether t is small and was opened a moment ago by a caller that has
 // not used it yet. Unloading it would gain little, and could starve that caller.

@@ -98,10 +98,10 @@ func (m *Missing) Start(env *Env) error {
 }
 
 // Problems implements Component.
-func (m *Missing) Problems(edge.Problems) (l edge.Problems) {
+func (m *Missing) Problems(edge.Problems) (problems edge.Problems) {
 	if kept := m.Subscriptions.DescribeSuspended(m.broker); kept != "" {
-		l.Add("component_missing", edge.SeverityInfo, "this is a lean build, so the subscriptions of %s %s; "+
+		problems.Add("component_missing", edge.SeverityInfo, "this is a lean build, so the subscriptions of %s %s; "+
 			"install the full build, or run wayside subscriptions delete --force", m.Title, kept)
 	}
-	return l
+	return problems
 }

@@ -11,7 +11,7 @@ type Account struct {
 	parent  atomic.Pointer[Account]
 	purpose string // completes "the memory for ..."
 	limit   int64
-	mixed   bool // it holds several kinds of state, which must leave room for each other
+	mixed   bool // the account holds several kinds of state, which must leave room for each other
 	used    atomic.Int64
 
 	mu    sync.Mutex // makes Add atomic with respect to Limiter.Pin and to changes of users

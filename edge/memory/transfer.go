@@ -36,7 +36,7 @@ type Transfer struct {
 	since  time.Time // when moved was zero
 	moved  int64
 	slow   bool
-	paused bool // it waits for the pool, not for the client
+	paused bool // the transfer waits for the pool, not for the client
 }
 
 // NewTransfer returns an empty transfer of memory from PoolPublish or PoolRead.

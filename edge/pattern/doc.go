@@ -1,5 +1,4 @@
-// Package pattern matches topic names and derives other names from them, for uplink routes and
-// other components.
+// Package pattern matches topic names and derives other names from them, for uplink routes and rules.
 //
 // A [Pattern] selects source topics and captures the text of its wildcards. A [Template] builds the
 // name of a target from a source and those captures. Both can be reduced to a [Glob], which shows

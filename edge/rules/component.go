@@ -182,18 +182,18 @@ func (c *Component) Metrics() any {
 }
 
 // statusProblems returns the health problems of the rules.
-func statusProblems(all []api.Rule) (l edge.Problems) {
+func statusProblems(all []api.Rule) (problems edge.Problems) {
 	var rejected, dropped, repeated int64
 	var mostRejected, mostDropped api.Rule
 	for _, r := range all {
 		switch r.State {
 		case api.Running:
 		case api.WaitingForTime:
-			l.Add("rule_held", edge.SeverityInfo, "rule %s waits until the clock is set", r.Name)
+			problems.Add("rule_held", edge.SeverityInfo, "rule %s waits until the clock is set", r.Name)
 		case api.Failing:
-			l.Add("rule_failing", edge.SeverityWarning, "rule %s is failing and retries: %s", r.Name, r.Reason)
+			problems.Add("rule_failing", edge.SeverityWarning, "rule %s is failing and retries: %s", r.Name, r.Reason)
 		default:
-			l.Add("rule_held", edge.SeverityWarning, "rule %s is %s: %s", r.Name, r.State, r.Reason)
+			problems.Add("rule_held", edge.SeverityWarning, "rule %s is %s: %s", r.Name, r.State, r.Reason)
 		}
 		rejected += r.Rejected
 		if r.Rejected > mostRejected.Rejected {
@@ -205,12 +205,12 @@ func statusProblems(all []api.Rule) (l edge.Problems) {
 		}
 		repeated += r.Repeated
 	}
-	l.AddIncident("rule_rejected", edge.SeverityWarning, rejected, "message",
+	problems.AddIncident("rule_rejected", edge.SeverityWarning, rejected, "message",
 		fmt.Sprintf("rejected by rules and copied to their error topics, including by rule %s (%s); see wayside rules list",
 			mostRejected.Name, mostRejected.LastRejection))
-	l.AddIncident("rule_input_lost", edge.SeverityError, dropped, "message",
+	problems.AddIncident("rule_input_lost", edge.SeverityError, dropped, "message",
 		fmt.Sprintf("dropped before a rule had processed the input, including for rule %s; the log has the cause", mostDropped.Name))
-	l.AddIncident("rule_results_repeated", edge.SeverityWarning, repeated, "result",
+	problems.AddIncident("rule_results_repeated", edge.SeverityWarning, repeated, "result",
 		"of rules, from the backlog or the open windows of a restored or repaired store, may reach the cloud twice")
-	return l
+	return problems
 }

@@ -17,15 +17,15 @@ type output struct {
 	sequence, eventTime int64
 	properties          []*pulsarpb.KeyValue
 	payload             []byte
-	null                bool
+	null                bool // the value is null, which differs from an empty payload
 }
 
 // header holds the attributes that all messages of a batch share.
 type header struct {
 	key, orderingKey string
 	binaryKey        bool
-	class            string
-	deliverAt        int64
+	class            string // the encoded attributes that parseClass reads
+	deliverAt        int64  // Unix milliseconds, or 0
 }
 
 // newOutput completes out with the attributes that the engine does not know. in is the message that is
@@ -38,7 +38,7 @@ func newOutput(out *engine.Output, in *input) output {
 	if out.Window {
 		o.binaryKey = parseClass(out.Class).BinaryKey
 		for _, name := range slices.Sorted(maps.Keys(out.Properties)) {
-			if name != edge.ExpiryStartProperty { // the interval begins again, or it would often have ended
+			if name != edge.ExpiryStartProperty { // The expiry restarts, or a result would often be expired already.
 				o.addProperty(name, out.Properties[name])
 			}
 		}
@@ -73,14 +73,15 @@ func (o *output) addProperty(name, value string) {
 
 // size estimates the stored bytes of o.
 func (o *output) size() int {
+	const propertyOverhead = 16
 	size := len(o.key) + len(o.orderingKey) + len(o.class) + len(o.payload)
 	for _, p := range o.properties {
-		size += len(p.GetKey()) + len(p.GetValue()) + 16
+		size += len(p.GetKey()) + len(p.GetValue()) + propertyOverhead
 	}
 	return size
 }
 
-// truncate makes a rejection fit into limit bytes. It gives up the message's own metadata only if
+// truncate makes a rejection fit into limit bytes. It drops the message's own metadata only if
 // that takes more than half of them, or has more properties than the broker can decode.
 func (o *output) truncate(limit int) {
 	if o.size()-len(o.payload) > limit/2 || len(o.properties) >= wire.MaxListItems {
@@ -91,7 +92,9 @@ func (o *output) truncate(limit int) {
 		o.properties = slices.DeleteFunc(o.properties, func(p *pulsarpb.KeyValue) bool { return !describesRejection(p.GetKey()) })
 	}
 	o.addProperty(TruncatedProperty, strconv.Itoa(len(o.payload)))
-	o.payload = o.payload[:len(o.payload)-min(max(o.size()-limit, 0), len(o.payload))]
+	if excess := o.size() - limit; excess > 0 {
+		o.payload = o.payload[:max(len(o.payload)-excess, 0)]
+	}
 }
 
 // keys returns the keys as fields of Pulsar's metadata.

@@ -35,7 +35,7 @@ type throttledSend struct {
 	done     func(edge.Receipt, error)
 	refusal  error
 	onClosed func() // set for Close, instead of done
-	isExcess bool   // it did not fit into the throttleQuota
+	isExcess bool   // the message did not fit into the throttleQuota
 }
 
 const (

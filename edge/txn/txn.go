@@ -11,7 +11,7 @@ import (
 // State is the state of a transaction.
 type State int
 
-// The states. An ended transaction is deleted, so the last two are transient.
+// The states of a transaction. One that has committed or aborted is deleted, so it has no state.
 const (
 	Open       State = iota
 	Committing       // the commit is decided and will complete
@@ -35,7 +35,7 @@ type Info struct {
 	ID            edge.TxnID
 	State         State
 	Opened        time.Time     // the broker's startup time if the transaction is older
-	Timeout       time.Duration // after which it is aborted
+	Timeout       time.Duration // the time after which the transaction is aborted
 	Topics        []string      // the names that the client sent
 	Subscriptions []Member
 }
@@ -50,8 +50,8 @@ const (
 	// maxNameBytes bounds the bytes of names in one record, and maxTotalNameBytes in all records.
 	maxNameBytes      = 256 << 10
 	maxTotalNameBytes = 4 << 20
-	// maxTxnAcks bounds the pending acknowledgements of a subscription. A range, a partly held
-	// batch and an ack set word each count as one, and take at most 60 bytes in the store.
+	// maxTxnAcks bounds the pending acknowledgements of a subscription. A range, a partly acknowledged
+	// batch and a word of an ack set each count as one, and take at most 60 bytes in the store.
 	maxTxnAcks = 10_000
 	// maxAborted bounds the open and aborted transactions of a topic, so that its stored state
 	// stays below 32 KiB. Adjacent aborted transactions count as one.

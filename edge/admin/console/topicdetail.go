@@ -29,7 +29,7 @@ type TopicDetail struct {
 type SubscriptionRow struct {
 	Name         string  `json:"name"`
 	Type         string  `json:"type,omitempty"` // "" until a consumer has subscribed
-	System       bool    `json:"system"`         // it belongs to the broker, for example to the uplink
+	System       bool    `json:"system"`         // the subscription belongs to the broker, for example to the uplink
 	Backlog      int64   `json:"backlog"`        // messages
 	BacklogBytes int64   `json:"backlogBytes"`
 	Unacked      int64   `json:"unacked"` // messages that were delivered but not acknowledged

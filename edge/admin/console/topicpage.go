@@ -84,7 +84,8 @@ func (s *service) topicPage(r *http.Request) (any, error) {
 	}
 	summaries, open := s.visibleTopics(rest.Role(r), strings.ToLower(q.Get("search")))
 	silent := s.opts.Activity.SilentKeys()
-	page := TopicPage{Total: len(summaries), From: min(from, max(len(summaries)-1, 0)/size*size), Topics: []TopicRow{}}
+	lastPageStart := max(len(summaries)-1, 0) / size * size
+	page := TopicPage{Total: len(summaries), From: min(from, lastPageStart), Topics: []TopicRow{}}
 	order := make([]topicRank, len(summaries))
 	for i := range summaries {
 		summary := &summaries[i]
@@ -147,8 +148,8 @@ func (s *service) visibleTopics(role, search string) ([]edge.TopicSummary, map[e
 		}
 	}
 	return slices.DeleteFunc(summaries, func(summary edge.TopicSummary) bool {
-		return search != "" && !strings.Contains(strings.ToLower(summary.Name.String()), search) ||
-			s.Broker.Authorizer().Allow(role, "", summary.Name, catalog.Produce, catalog.Consume) != nil
+		matches := search == "" || strings.Contains(strings.ToLower(summary.Name.String()), search)
+		return !matches || s.Broker.Authorizer().Allow(role, "", summary.Name, catalog.Produce, catalog.Consume) != nil
 	}), open
 }
 

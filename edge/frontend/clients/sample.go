@@ -29,8 +29,9 @@ type consumerKey struct {
 
 // wait is the state of a consumer for which the broker is waiting.
 type wait struct {
-	progress    int64 // Consumer.Acks, plus Consumer.Deliveries if nothing is unacknowledged
-	since, seen time.Duration
+	progress int64         // Consumer.Acks, plus Consumer.Deliveries if nothing is unacknowledged
+	since    time.Duration // when progress last changed
+	seen     time.Duration // when the consumer was last sampled
 }
 
 // Run samples all clients periodically until ctx ends. It must not be called concurrently.
@@ -52,7 +53,7 @@ func (r *Registry) sample() {
 	all := slices.AppendSeq(make([]*Entry, 0, len(r.entries)), maps.Values(r.entries))
 	r.mu.Unlock()
 	check := &stuckCheck{now: time.Since(r.started)}
-	visit := check.visit
+	visit := check.visit // One method value serves all clients, which saves an allocation for each.
 	for _, e := range all {
 		*check = stuckCheck{now: check.now, entry: e}
 		e.conn.Consumers(visit)
@@ -63,7 +64,7 @@ func (r *Registry) sample() {
 		problem := check.explain()
 		r.mu.Lock()
 		if r.entries[e.id] != nil {
-			e.previous, e.current = e.current, sample{check.now, e.in.Load(), e.out.Load()}
+			e.previous, e.current = e.current, sample{at: check.now, in: e.in.Load(), out: e.out.Load()}
 			e.unacked = check.unacked
 			r.setProblemLocked(e, problem)
 		}

@@ -77,7 +77,7 @@ func (c *Component) Validate(_ *component.Site, problems *setting.Problems) {
 }
 
 // Check examines where clients are directed, how they send passwords, and whether an abandoned group can
-// fill the quota for good.
+// fill the quota permanently.
 func (c *Component) Check(site *component.Site, checker component.Checker) {
 	if !c.enabled() {
 		return
@@ -177,15 +177,15 @@ func (c *Component) Status() any {
 	return c.server.Status()
 }
 
-func (c *Component) Problems(coreProblems edge.Problems) (l edge.Problems) {
+func (c *Component) Problems(coreProblems edge.Problems) (problems edge.Problems) {
 	if c.server != nil {
 		return append(c.server.Problems(), statusProblems(new(c.server.Status()), coreProblems)...)
 	}
 	if kept := c.groups.DescribeSuspended(c.env.Broker); kept != "" {
-		l.Add("kafka_group_idle", edge.SeverityInfo,
+		problems.Add("kafka_group_idle", edge.SeverityInfo,
 			"the Kafka listener is off, but its groups %s; set listen.kafka, or run wayside subscriptions delete", kept)
 	}
-	return l
+	return problems
 }
 
 func (c *Component) Metrics() any {
@@ -197,7 +197,7 @@ func (c *Component) Metrics() any {
 
 // statusProblems returns the problems that st shows. A group without members is usual between
 // two runs of its consumer, so it is a warning only while others report a lack of space.
-func statusProblems(st *api.Status, others edge.Problems) (l edge.Problems) {
+func statusProblems(st *api.Status, others edge.Problems) (problems edge.Problems) {
 	idle := slices.DeleteFunc(slices.Clone(st.Groups), func(g api.Group) bool { return len(g.Members) > 0 || g.Lag() == 0 })
 	if len(idle) > 0 {
 		g := slices.MaxFunc(idle, func(a, b api.Group) int { return cmp.Compare(a.Lag(), b.Lag()) })
@@ -208,15 +208,15 @@ func statusProblems(st *api.Status, others edge.Problems) (l edge.Problems) {
 		if len(idle) > 1 {
 			more = fmt.Sprintf(", the largest of %d such groups", len(idle))
 		}
-		l.Add("kafka_group_idle", severity, "Kafka group %q has no members and holds a backlog of %s%s; "+
+		problems.Add("kafka_group_idle", severity, "Kafka group %q has no members and holds a backlog of %s%s; "+
 			"start its consumer or delete the group; see wayside kafka groups",
 			g.Name, units.Count(g.Lag(), "record"), more)
 	}
-	l.AddIncident("kafka_batches_dropped", edge.SeverityWarning, st.DroppedBatches, "Kafka write",
+	problems.AddIncident("kafka_batches_dropped", edge.SeverityWarning, st.DroppedBatches, "Kafka write",
 		"refused and lost, because a producer with acks=0 does not retry its batch; the log has the reasons; use acks=all")
-	l.AddIncident("kafka_entries_skipped", edge.SeverityWarning, st.SkippedEntries, "message",
+	problems.AddIncident("kafka_entries_skipped", edge.SeverityWarning, st.SkippedEntries, "message",
 		"skipped for Kafka consumers, which cannot read chunked or encrypted messages; read those with a Pulsar client")
-	l.AddIncident("kafka_group_expired", edge.SeverityWarning, st.ExpiredMessages, "unread record",
+	problems.AddIncident("kafka_group_expired", edge.SeverityWarning, st.ExpiredMessages, "unread record",
 		"no longer kept for a Kafka group that had no members for kafka.group_expiry; the log names the group")
-	return l
+	return problems
 }

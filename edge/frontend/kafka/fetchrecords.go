@@ -108,7 +108,7 @@ func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, 
 			}
 			room -= len(e.Data) // bounds the work of one turn
 		}
-		// Stop if another entry of this size would not fit, instead of reading it in vain.
+		// Stop if another entry of this size would not fit, instead of reading and discarding it.
 		room -= r.bytes - before
 		if room < size && e.LastIndex()+1 < to {
 			end, r.stopped = e.LastIndex()+1, true

@@ -82,7 +82,7 @@ type producer struct {
 // producerLink is one producer in the core. It implements edge.ProducerListener.
 type producerLink struct {
 	core   *topic.Producer
-	broken atomic.Bool // it was closed, or one of its appends failed
+	broken atomic.Bool // the producer was closed, or one of its appends failed
 }
 
 func (*producerLink) Ready(int64) {}

@@ -30,7 +30,7 @@ type connWriter struct {
 	opts       *Options
 	limiter    *memory.Limiter
 	ctx        context.Context // ends with the connection
-	requestCtx context.Context // it also ends when the server begins to close
+	requestCtx context.Context // requestCtx also ends when the server begins to close
 	cancel     context.CancelCauseFunc
 
 	// sending holds the response that the client does not read, and answering the requests behind it, whose

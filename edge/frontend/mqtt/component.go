@@ -231,14 +231,14 @@ func (c *Component) describeHolder(h broker.Holder) string {
 	return "The state of MQTT sessions holds " + size + ": " + deleteSessions
 }
 
-func (c *Component) Problems(edge.Problems) (l edge.Problems) {
+func (c *Component) Problems(edge.Problems) (problems edge.Problems) {
 	if c.server != nil {
-		l = c.server.Problems()
+		problems = c.server.Problems()
 	}
 	if p := c.aclProblem.Load(); p != nil {
-		l = append(l, *p)
+		problems = append(problems, *p)
 	}
-	return l
+	return problems
 }
 
 func (c *Component) Status() any {

@@ -67,7 +67,7 @@ type publish struct {
 	conn     *conn // the connection to answer
 	qos      byte
 	packetID uint16
-	denied   bool // it was denied before its payload was read, which is therefore incomplete
+	denied   bool // the message was denied before its payload was read, which is therefore incomplete
 	repeats  int  // retransmissions that arrived before the answer
 
 	position edge.Position // set once it is stored
@@ -272,7 +272,7 @@ func (l *messageLog) dropProducerLocked(cause error) {
 	async.Signal(l.srv.checkpointDue) // the router's own backlog counts toward the quota
 }
 
-// closeLocked removes the producer and the consumer for good.
+// closeLocked removes the producer and the consumer permanently.
 func (l *messageLog) closeLocked() {
 	if l.producer != nil {
 		l.dropProducerLocked(edge.ErrClosing)

@@ -51,7 +51,7 @@ type move struct {
 	audience *audience
 	entries  []seqlist.Entry
 	stored   int  // leading entries whose At is the new one
-	last     bool // it is the last move of its step
+	last     bool // this is the last move of its step
 }
 
 // threshold returns the number of bytes that are worth trimming.

@@ -494,7 +494,7 @@ func (qs *queueSet) restoreLegacyLocked(id string, o openedLog, q *queue) {
 
 // trimLegacyLocked frees the finished entries of the legacy logs, and deletes those that are empty.
 func (qs *queueSet) trimLegacyLocked() {
-	// Until a replay is over for good, a log tells which messages its queue has had.
+	// Until a replay has finally ended, a log tells which messages its queue has had.
 	replayed := !slices.ContainsFunc(qs.srv.logs, func(l *messageLog) bool { return !l.router.replayed.Load() })
 	qs.legacy = slices.DeleteFunc(qs.legacy, func(q *queue) bool {
 		ll := q.legacy

@@ -28,7 +28,7 @@ type session struct {
 	role         string
 	method       string // the method of its last authentication; "" if it is not known
 	anonymous    bool
-	persistent   bool          // it is stored, and may outlive its connection
+	persistent   bool          // the session is stored, and may outlive its connection
 	expiry       time.Duration // how long it outlives its connection
 	memory       memory.Charge // charges its connection or, if it is persistent, the owner who last connected
 	access       accessCache
@@ -40,7 +40,7 @@ type session struct {
 	expiryTimer    *time.Timer
 	expiresAt      time.Time // monotonic
 	disconnectedAt clock.Timestamp
-	interrupted    bool // it was connected when the server last stopped without saving its queue
+	interrupted    bool // the client was connected when the server last stopped without saving its queue
 
 	// Outbound.
 	subscriptions     map[string]*subscription // keyed by filter, including a $share prefix

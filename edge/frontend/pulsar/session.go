@@ -23,7 +23,7 @@ import (
 type session struct {
 	srv     *Server
 	conn    *listener.Conn
-	secure  bool // it uses TLS
+	secure  bool // the connection uses TLS
 	address string
 	ctx     context.Context // canceled when the connection ends
 	cancel  context.CancelCauseFunc

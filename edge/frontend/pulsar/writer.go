@@ -32,8 +32,8 @@ type writer struct {
 
 // writeTimeouts limits how long a write may make no progress.
 type writeTimeouts struct {
-	stall     time.Duration // then queued entries are returned
-	close     time.Duration // then the connection is closed
+	stall     time.Duration // after stall, queued entries return to their subscriptions
+	close     time.Duration // after close, the connection is closed
 	resumable bool          // a timed-out write can be continued; false for TLS
 }
 
@@ -147,16 +147,16 @@ func (w *writer) loadLocked(b *writeBatch) (dropped []memory.Lease) {
 	o := w.out
 	freed := int64(0)
 	for !o.queue.empty() && !b.full() {
-		it := o.queue.pop()
-		if it.consumer.stopped {
-			freed += it.cost()
-			dropped = append(dropped, it.d.Lease)
+		item := o.queue.pop()
+		if item.consumer.stopped {
+			freed += item.cost()
+			dropped = append(dropped, item.d.Lease)
 			continue
 		}
 		if b.buf == nil {
 			b.allocBuffer(o.control.pool)
 		}
-		b.add(it)
+		b.add(item)
 	}
 	o.free.Add(freed)
 	if freed > 0 {
@@ -276,7 +276,8 @@ func (w *writer) recycle(b *writeBatch) {
 	b.control, b.pooled, b.buf, b.vec = controlBatch{}, nil, nil, nil
 	b.items, b.starts = b.items[:0], b.starts[:0]
 	b.flushed, b.size, b.written = 0, 0, 0
-	if cap(b.ackSet) > 64 {
+	const maxPooledWords = 64
+	if cap(b.ackSet) > maxPooledWords {
 		b.ackSet = nil
 	}
 	w.batches.Put(b)
@@ -297,8 +298,9 @@ const (
 // was told a maximum message size.
 func maxEntrySize(messageSize int) int { return wire.MaxFrame(messageSize) - messageHeaderBytes }
 
-// raisedSize lets consumers past an entry that was stored under a higher limit. Official clients close the
-// connection at such a frame. So for each connection that was sent one, a later one is told a larger size.
+// raisedSize lets consumers receive an entry that was stored under a higher message size limit. Official clients
+// close the connection at such a frame, and reconnect. For each connection that was sent such an entry, one later
+// connection is told a larger maximum size.
 type raisedSize struct {
 	mu          sync.Mutex
 	bytes       int
@@ -353,19 +355,20 @@ func (b *writeBatch) allocBuffer(pool *wire.BufferPool) {
 }
 
 func (b *writeBatch) full() bool {
-	return len(b.items) == batchFrames || b.size >= batchBytes || b.buf != nil && cap(b.buf)-len(b.buf) < messageHeaderBytes
+	bufferFull := b.buf != nil && cap(b.buf)-len(b.buf) < messageHeaderBytes
+	return len(b.items) == batchFrames || b.size >= batchBytes || bufferFull
 }
 
 // add appends the MESSAGE frame for one delivery.
-func (b *writeBatch) add(it delivery) {
-	data := it.d.Entry.Data
-	if s := it.consumer.s; len(data) > maxEntrySize(s.messageSize) {
+func (b *writeBatch) add(item delivery) {
+	data := item.d.Entry.Data
+	if s := item.consumer.s; len(data) > maxEntrySize(s.messageSize) {
 		s.oversized.Do(func() { s.srv.raised.grant(len(data)) })
 	}
 	b.starts = append(b.starts, b.size)
-	b.items = append(b.items, it)
+	b.items = append(b.items, item)
 	before := len(b.buf)
-	b.buf = wire.AppendMessage(b.buf, b.command(&it), len(data))
+	b.buf = wire.AppendMessage(b.buf, b.command(&item), len(data))
 	b.size += len(b.buf) - before + len(data)
 	if len(data) <= maxCopiedEntry && cap(b.buf)-len(b.buf) >= len(data) {
 		b.buf = append(b.buf, data...)
@@ -383,18 +386,19 @@ func (b *writeBatch) flushBuf() {
 	}
 }
 
-func (b *writeBatch) command(it *delivery) *wire.MessageCommand {
-	d := &it.d
+func (b *writeBatch) command(item *delivery) *wire.MessageCommand {
+	d := &item.d
 	b.ackSet = b.ackSet[:0]
-	if len(d.Entry.Data)+maxAckSetWordBytes*len(d.AckSet) <= maxEntrySize(it.consumer.s.messageSize) { // otherwise the whole batch is delivered
+	ackSetFits := len(d.Entry.Data)+maxAckSetWordBytes*len(d.AckSet) <= maxEntrySize(item.consumer.s.messageSize)
+	if ackSetFits { // Otherwise the whole batch is delivered.
 		for _, w := range d.AckSet {
 			b.ackSet = append(b.ackSet, int64(w))
 		}
 	}
 	b.msg = wire.MessageCommand{
-		ConsumerID: it.consumer.id,
+		ConsumerID: item.consumer.id,
 		Ledger:     d.Entry.Position.Ledger, Entry: d.Entry.Position.Entry,
-		Partition:       it.consumer.partition,
+		Partition:       item.consumer.partition,
 		RedeliveryCount: d.Redelivered,
 		AckSet:          b.ackSet,
 		ConsumerEpoch:   d.Epoch, HasEpoch: d.Epoch >= 0,
@@ -512,12 +516,12 @@ func groupByConsumer(o *outbox, items []delivery) (returned map[*consumer][]edge
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	returned = map[*consumer][]edge.Delivery{}
-	for _, it := range items {
-		if it.consumer.stopped {
-			dropped = append(dropped, it.d.Lease)
+	for _, item := range items {
+		if item.consumer.stopped {
+			dropped = append(dropped, item.d.Lease)
 			continue
 		}
-		returned[it.consumer] = append(returned[it.consumer], it.d)
+		returned[item.consumer] = append(returned[item.consumer], item.d)
 	}
 	return returned, dropped
 }

@@ -24,7 +24,7 @@ type inbox struct {
 	queue *inproc.Inbox
 	ready chan struct{} // signals the event loop; capacity 1
 
-	mu       sync.Mutex // it also guards the fields of sources that say so
+	mu       sync.Mutex // mu also guards the fields of sources that say so
 	credit   int        // messages that the client can take
 	messages int        // the number of queued messages
 	blocked  bool       // a source has refused entries and must be woken

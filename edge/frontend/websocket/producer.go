@@ -42,7 +42,7 @@ type producer struct {
 type send struct {
 	meta    *pulsarpb.MessageMetadata // nil if the message is invalid, and once it is encoded
 	payload []byte
-	ack     producerAck // has a result once the message has failed for good
+	ack     producerAck // has a result once the message has failed permanently
 
 	target   *target
 	message  edge.Message

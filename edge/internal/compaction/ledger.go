@@ -160,7 +160,7 @@ func (cl *Ledger) retire() {
 func (cl *Ledger) deleteLocked() {
 	cl.log, cl.failed = nil, edge.ErrClosed
 	cl.owner.svc.cfg.Store.DeleteLog(cl.owner.topic.Name().CompactedLogName(cl.state.Side), func(err error) {
-		if err != nil { // retried when the topic is next loaded
+		if err != nil { // The next load of the topic retries.
 			cl.owner.svc.cfg.Logger.Warn("failed to delete old compacted ledger", "topic", cl.owner.topic.Name().String(), "err", err)
 		}
 		close(cl.deleted)
@@ -238,18 +238,18 @@ func (cl *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes 
 	if len(list) > 0 && !end.Less(at) {
 		passed = list[len(list)-1].Position
 	}
-	*hint = ReadHint{cl, passed.Next(), at}
+	*hint = ReadHint{ledger: cl, from: passed.Next(), copyPos: at}
 	return list, passed, nil
 }
 
 // nextReadPosition returns the position after a read result, or the one after end if the result is
 // empty.
 func nextReadPosition(result *edge.ReadResult, end edge.Position) edge.Position {
-	switch e, l := len(result.Entries), len(result.Lost); {
-	case e > 0:
-		return result.Entries[e-1].Position.Next()
-	case l > 0:
-		return result.Lost[l-1].Last.Next()
+	switch entries, lost := result.Entries, result.Lost; {
+	case len(entries) > 0:
+		return entries[len(entries)-1].Position.Next()
+	case len(lost) > 0:
+		return lost[len(lost)-1].Last.Next()
 	}
 	return end.Next()
 }
@@ -267,8 +267,8 @@ func (cl *Ledger) countLost(result *edge.ReadResult) {
 func toSourcePositions(list []edge.Entry, from edge.Position) []edge.Entry {
 	kept := list[:0]
 	for _, e := range list {
-		if o := e.Meta.Source; o != nil && !o.Position.Less(from) {
-			e.Position, e.Index, e.Meta.Source = o.Position, o.Index, nil
+		if source := e.Meta.Source; source != nil && !source.Position.Less(from) {
+			e.Position, e.Index, e.Meta.Source = source.Position, source.Index, nil
 			kept = append(kept, e)
 		}
 	}

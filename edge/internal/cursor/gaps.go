@@ -92,7 +92,7 @@ func (g *gap) trimBefore(index uint64) {
 // trimFrom removes the messages from index on, which must lie inside the gap.
 func (g *gap) trimFrom(index uint64) {
 	g.Bytes = g.bytesOf(index - g.First)
-	g.Last, g.inFlightEnd, g.Unsure = index-1, min(g.inFlightEnd, index), min(g.Unsure, index)
+	g.Last, g.inFlightEnd, g.UnsureEnd = index-1, min(g.inFlightEnd, index), min(g.UnsureEnd, index)
 }
 
 // bytesOf estimates the size of n of the gap's messages.
@@ -118,7 +118,7 @@ func (l *GapList) MarkForwarded(next uint64) {
 func (l GapList) AbandonInFlight() {
 	for i := range l {
 		if g := &l[i]; g.inFlightEnd > g.First {
-			g.Unsure = max(g.Unsure, g.inFlightEnd)
+			g.UnsureEnd = max(g.UnsureEnd, g.inFlightEnd)
 		}
 		l[i].inFlightEnd = 0
 	}

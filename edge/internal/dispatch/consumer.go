@@ -36,7 +36,7 @@ type Consumer struct {
 	permits             int  // counts messages; negative after a batch that exceeded them
 	permitsWhileBlocked int  // added to permits when the consumer is unblocked
 	unacked             int  // messages, counted for Shared and Key_Shared only
-	blocked             bool // it has reached the limit of unacknowledged messages
+	blocked             bool // the consumer has reached the limit of unacknowledged messages
 	missedEntry         bool // was not ready when an entry with one of its keys was offered
 	roleNotified        bool // knows whether it is the active consumer
 }

@@ -71,7 +71,7 @@ type Output struct {
 	EventTime  int64             // Unix ms, or 0; for a window its start
 	DeliverAt  int64             // Unix ms, or 0; for a window the latest of its messages
 	Class      string
-	Window     bool // it stems from a window, not from the Message being processed
+	Window     bool // the output stems from a window, not from the Message being processed
 }
 
 // Sink receives what an engine must have stored. Its methods may block, and must not change the engine.

@@ -19,7 +19,7 @@ const maxParts = 4096
 type function struct {
 	parameters       string // appears in error messages
 	minArgs, maxArgs int
-	allocates        bool // it builds a string or list
+	allocates        bool // the function builds a string or list
 	call             func(args []any) (any, error)
 }
 

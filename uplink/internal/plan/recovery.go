@@ -45,7 +45,7 @@ type Recovery[T any] struct {
 type FoundMessage struct {
 	fingerprint Fingerprint // zero if one of this forwarder's producers sent it
 	reordered   bool        // stored after a message with a higher index
-	repeated    bool        // it may have been stored more than once
+	repeated    bool        // the message may have been stored more than once
 }
 
 // LimitTo records that an earlier process can only have sent indexes below end, the index of the

@@ -20,7 +20,7 @@ type Item[T any] struct {
 	attempted bool // an earlier send ended without a receipt
 	Found     bool // a read-back found it in the cloud
 	Reordered bool // stored after a message with a higher index
-	Repeated  bool // it may have been stored more than once
+	Repeated  bool // the message may have been stored more than once
 	acked     bool
 }
 

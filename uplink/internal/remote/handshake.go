@@ -180,7 +180,8 @@ func (p *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) 
 		return result, err
 	}
 	defer c.release()
-	for _, result.Topic = range topics {
+	for _, topic := range topics {
+		result.Topic = topic
 		began := time.Now()
 		if _, err = c.TopicPartitions(result.Topic); err != nil {
 			reason, _ := p.Describe(err, began)

@@ -32,26 +32,26 @@ func (s *server) uplinkSnapshot() *uplink.Status {
 
 // problemsWith is like problems, for a caller that has a result of uplinkSnapshot.
 func (s *server) problemsWith(st *uplink.Status) edge.Problems {
-	l := s.broker.Health()
+	problems := s.broker.Health()
 	dir := s.currentDataDir()
-	measureBuffer(new(s.store.Stats())).addProblems(&l, &dir)
-	s.nameHolders(l)
-	l = append(l, s.dataDir.Problems()...)
-	l = append(l, s.problemSources.collect(l)...)
+	measureBuffer(new(s.store.Stats())).addProblems(&problems, &dir)
+	s.nameHolders(problems)
+	problems = append(problems, s.dataDir.Problems()...)
+	problems = append(problems, s.problemSources.collect(problems)...)
 	for _, text := range s.inbound.Warnings() {
-		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)
+		problems.Add("auth_credentials", edge.SeverityWarning, "%s", text)
 	}
 	for _, r := range s.cursors.Orphaned(context.Background()) {
-		l.Add("uplink_route_removed", edge.SeverityInfo, "%s", DescribeOrphanedRoute(r))
+		problems.Add("uplink_route_removed", edge.SeverityInfo, "%s", DescribeOrphanedRoute(r))
 	}
 	if st == nil {
-		return l
+		return problems
 	}
-	l = append(l, st.Problems()...)
+	problems = append(problems, st.Problems()...)
 	for _, text := range s.uplinkCredentialWarnings(st) {
-		l.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
+		problems.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
 	}
-	return l
+	return problems
 }
 
 // problemSources holds the Problems methods of the servers, which start after the health monitor.
@@ -66,14 +66,14 @@ func (p *problemSources) add(source func(edge.Problems) edge.Problems) {
 	p.all = append(p.all, source)
 }
 
-func (p *problemSources) collect(coreProblems edge.Problems) (l edge.Problems) {
+func (p *problemSources) collect(coreProblems edge.Problems) (problems edge.Problems) {
 	p.mu.Lock()
 	all := p.all
 	p.mu.Unlock()
 	for _, source := range all {
-		l = append(l, source(coreProblems)...)
+		problems = append(problems, source(coreProblems)...)
 	}
-	return l
+	return problems
 }
 
 const (

@@ -13,9 +13,9 @@ import (
 const maxNamedHolders = 3
 
 // nameHolders adds to each problem about space what holds that space, and how to free it.
-func (s *server) nameHolders(l edge.Problems) {
-	for i := range l {
-		if p := &l[i]; component.LacksSpace(*p) {
+func (s *server) nameHolders(problems edge.Problems) {
+	for i := range problems {
+		if p := &problems[i]; component.LacksSpace(*p) {
 			holders := s.broker.Holders(p.Code == "backlog_quota_exceeded")
 			for _, h := range holders[:min(len(holders), maxNamedHolders)] {
 				if h.Bytes >= holders[0].Bytes/20 {

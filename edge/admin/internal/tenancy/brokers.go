@@ -92,7 +92,7 @@ func (s *service) updateSetting(r *http.Request) (any, error) {
 			}
 			setPassthroughValue(p, name, nil)
 			return nil
-		case name == sheddingExclusions:
+		case name == sheddingExclusions: // The value is only stored.
 		case err == nil:
 			p.AutoSubscriptions = &catalog.AutoSubscriptions{Allow: allow}
 		case s.ignoreUnsupported:

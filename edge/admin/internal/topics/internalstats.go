@@ -14,7 +14,7 @@ import (
 // their idle values. As in Pulsar, the open ledger appears in Ledgers with 0 entries, and
 // CurrentEntries and CurrentSize describe it.
 type internalStats struct {
-	EntriesAdded      int64                  `json:"entriesAddedCounter"` // It counts since the topic was created.
+	EntriesAdded      int64                  `json:"entriesAddedCounter"` // EntriesAdded counts since the topic was created.
 	Entries           int64                  `json:"numberOfEntries"`
 	Size              int64                  `json:"totalSize"`
 	CurrentEntries    int64                  `json:"currentLedgerEntries"`

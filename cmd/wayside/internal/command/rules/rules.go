@@ -187,7 +187,7 @@ func testRule(ctx context.Context, env *command.Env, program *engine.Program, in
 type samples struct {
 	parse      func(line string) (engine.Message, error)
 	topic, key string // These apply to messages that have none.
-	err        error  // It tells why the input ended early.
+	err        error  // err tells why the input ended early.
 }
 
 // maxSampleLine bounds a line of input, in bytes.

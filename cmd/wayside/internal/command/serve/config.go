@@ -47,22 +47,22 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 	}
 	f := command.AddServeFlags(c)
 	preview := c.Flags().Bool("against-running", false, "preview the configuration on the running broker")
-	elsewhere := c.Flags().Bool("other-machine", false, "skip the files, directories, addresses and secrets, which exist only on the target machine")
+	otherMachine := c.Flags().Bool("other-machine", false, "skip the files, directories, addresses and secrets, which exist only on the target machine")
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		adminURL, _ := env.LookupEnv(config.EnvAdminURL)
 		if *preview && f.File == "" {
 			return command.Invalid("--against-running", "name the edited file with -c")
 		}
-		if admin := c.Flags().Lookup("admin"); *preview && admin.Changed { // it names the broker, as for other commands
+		if admin := c.Flags().Lookup("admin"); *preview && admin.Changed { // Here --admin names the broker, not listen.admin.
 			adminURL, admin.Changed = admin.Value.String(), false
 		}
 		local := *env
-		if *preview || *elsewhere {
+		if *preview || *otherMachine {
 			local.LookupEnv = config.AssumeSecrets(env.LookupEnv)
 		}
 		cfg, err := f.Load(&local)
 		env.Warn(cfg.Warnings)
-		if err == nil && !*elsewhere {
+		if err == nil && !*otherMachine {
 			var warnings []string
 			warnings, err = daemon.Check(&cfg)
 			env.Warn(warnings)

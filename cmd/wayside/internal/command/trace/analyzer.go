@@ -30,7 +30,7 @@ type conn struct {
 	address   string
 	pulsar    bool
 	connected bool // CONNECT was sent
-	joined    bool // it was opened before the trace began, so its past is unknown
+	joined    bool // the connection was opened before the trace began, so its past is unknown
 	inexact   bool // frames were missed or altered, so checks that need all of them are off
 	sends     int
 	requests  map[requestKey]request
@@ -43,7 +43,7 @@ type request struct {
 	command  string
 	topic    string
 	since    time.Duration
-	consumer *consumer // It is set for SUBSCRIBE.
+	consumer *consumer // consumer is set for SUBSCRIBE.
 }
 
 // requestKey identifies a request. The C++ and Python clients number their lookups separately from
@@ -72,7 +72,7 @@ const connectRequest = ^uint64(0)
 // event is the result of analyzing a record.
 type event struct {
 	address, topic string
-	state          string // It describes the producer or consumer after the frame.
+	state          string // state describes the producer or consumer after the frame.
 	findings       []finding
 }
 
