@@ -54,7 +54,7 @@ type forwarder struct {
 
 type planner = plan.Planner[message]
 
-// stream is what every part of a forwarder is given: which messages go where, the shared resources, and
+// stream is the state that all parts of a forwarder share: the source and the target, the resources, and
 // the mailbox for the results of background work. The fields before paused are constant after register.
 type stream struct {
 	link            *link

@@ -53,7 +53,7 @@ type slot struct {
 
 	state  atomic.Int32  // written with slotPool.mu held
 	weight int           // while it is queued or counts in slotPool.starting, guarded by slotPool.mu
-	bytes  int64         // the memory that it stands for, written by the forwarder with slotPool.mu held
+	bytes  int64         // the memory that it reserves, written by the forwarder with slotPool.mu held
 	offer  *list.Element // its element of slotPool.offers, guarded by slotPool.mu
 
 	// The rest belongs to the forwarder's goroutine.

@@ -323,7 +323,7 @@ func (set alterations) String() string {
 	return strings.Join(names, ",")
 }
 
-// fingerprint returns what a read-back recognizes the message by.
+// fingerprint returns the value by which a read-back recognizes the message.
 func (l *link) fingerprint(it *item) plan.Fingerprint {
 	if it.Msg.precompressed {
 		return plan.Fingerprint{Sum: it.Msg.sum, EventTime: l.eventTime(it)}

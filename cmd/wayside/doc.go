@@ -7,7 +7,7 @@
 //	wayside status            show its health and backlog
 //	wayside help              list all commands
 //
-// docs/reference/cli.md describes every command. The implementation is below internal: package cli lists the
-// commands, the packages below command implement them,
-// package config loads the configuration, and package daemon assembles and runs the broker.
+// docs/reference/cli.md describes every command. The implementation is below internal: package cli lists the commands,
+// and the packages below command implement them. Package config loads the configuration, package components lists the
+// components, and package daemon assembles and runs the broker.
 package main

@@ -19,7 +19,7 @@ var (
 	product = []string{"boltstore/...", "edge/...", "uplink/...", "wire/..."}
 )
 
-// forComponents is what a component may import, apart from its own packages.
+// forComponents lists the packages that a component may import, apart from its own packages.
 var forComponents = slices.Concat(core, codec, []string{
 	"edge/component", "edge/inproc", "edge/pattern", "edge/internal/async", "edge/frontend/tap", "edge/admin/rest",
 })
@@ -38,7 +38,7 @@ func componentOf(pkg string) (name, folder string) {
 	return name, "edge/frontend/" + name
 }
 
-// usersOf returns the only packages that may import a component. This is what makes it removable.
+// usersOf returns the only packages that may import a component. This restriction keeps it removable.
 func usersOf(name, folder string) []string {
 	users := append(cmd("components", "command/"+name), folder+"/...")
 	switch name {

@@ -4,11 +4,11 @@
 //
 // A [Server] owns the listeners and limits their connections. It passes each request to a
 // [rest.Router], on which the subpackages register their routes, each with the permission that it
-// requires. Other components add endpoints through [Options.Routes] and metrics through
+// requires. The uplink and the components add endpoints through [Options.Routes] and metrics through
 // [Options.Collectors].
 //
-// The endpoints that carry messages are also served by the data listeners, which serve nothing else.
-// Their connections have a separate limit, so devices cannot lock out an operator.
+// The endpoints that carry messages belong to components, which add them through [Options.Services]. The data listeners
+// also serve them, and nothing else. Their connections have a separate limit, so devices cannot lock out an operator.
 //
 // Handlers keep no state between requests. They call the broker core under the request's deadline
 // and return a value or an error, which the router encodes.

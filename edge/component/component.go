@@ -23,7 +23,7 @@ type Component interface {
 	// Check examines the machine for wayside doctor and wayside config check.
 	Check(site *Site, checker Checker)
 
-	// Open reads stored state and files, and returns what the broker must know. It starts no goroutine.
+	// Open reads stored state and files, and returns the hooks for the broker. It starts no goroutine.
 	// env.Broker is nil during the call.
 	Open(env *Env) (Hooks, error)
 	// Start starts the component. After an error, it must have released everything.
@@ -31,11 +31,12 @@ type Component interface {
 	// Close stops the component and waits for its goroutines. It gives up when ctx ends.
 	Close(ctx context.Context) error
 
-	// Effects notes what the change to next, which has the receiver's type, does to stored state. It changes
-	// nothing. An error refuses the edit.
+	// Effects records in edit how the change to next affects stored state. next has the type of the receiver. Effects
+	// changes nothing, and an error refuses the edit.
 	Effects(edit *Edit, next Component) error
-	// PrepareReload does the part of a reload that can fail. Unless another part refuses the reload, apply is then
-	// called, and returns sentences about what it has done beyond the changes of keys. apply may be nil.
+	// PrepareReload does the part of a reload that can fail. Unless another part refuses the reload, the daemon then
+	// calls apply, which may be nil. apply describes its changes and their effects in sentences, apart from the changed
+	// keys.
 	PrepareReload(next Component) (apply func() (changes, effects []string), err error)
 
 	// Status returns the section of the status, which is encoded as JSON, or nil for none.

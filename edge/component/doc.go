@@ -11,7 +11,7 @@
 // validated and compared. The daemon runs those of the configuration that it starts with:
 //
 //  1. Open, when the store is open and the broker is not.
-//  2. Effects, to log what the edits since the last run do to stored state.
+//  2. Effects, to log how the edits since the last run affect stored state.
 //  3. Start, in the order of the list, before the Pulsar and HTTP listeners serve.
 //  4. Status, Metrics, Problems, Effects and PrepareReload, on any goroutine.
 //  5. Close, in reverse order, if Start has succeeded.

@@ -52,7 +52,7 @@ type Checker interface {
 	Note(message, advice string)
 }
 
-// Env is what the daemon gives to the components that it runs. Its fields do not change after Start.
+// Env holds the resources that the daemon shares with its components. Its fields do not change after Start.
 type Env struct {
 	Site
 	Log        *slog.Logger

@@ -19,7 +19,7 @@ import (
 // that one start without it neither loses their position and backlog nor lets them fill the quota.
 type Subscriptions struct {
 	Prefix string // Prefix starts their names.
-	// Owns tells them from a client's subscriptions with the same prefix. If it is nil, there are no such.
+	// Owns distinguishes them from a client's subscriptions with the same prefix. If it is nil, the prefix suffices.
 	Owns func(*edge.CursorState) bool
 
 	mu        sync.Mutex

@@ -66,7 +66,7 @@ type sink struct {
 	savedBytes int         // size of the latest checkpoint, which the cursor keeps in memory
 }
 
-// changes is what has happened since the latest checkpoint.
+// changes records the progress since the latest checkpoint.
 type changes struct {
 	processed  bool // the position or the engine's state has changed
 	published  bool // outputs were stored

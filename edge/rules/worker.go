@@ -42,7 +42,7 @@ var (
 	errNoMemory = errors.New("no memory for the rule's state; raise limits.memory or lower max_keys")
 )
 
-// phase is what a worker is working toward.
+// phase is the stage in the life cycle of a worker.
 type phase int
 
 const (

@@ -255,7 +255,7 @@ func (b *Buffer) Decode(text string) error {
 	return nil
 }
 
-// readDelta reads what appendDelta wrote.
+// readDelta decodes the output of appendDelta.
 func readDelta(d *varint.Decoder, from edge.Position) edge.Position {
 	ledger, entry := from.Ledger+d.Int(), d.Int()
 	if ledger == from.Ledger {

@@ -19,7 +19,7 @@ type Service interface {
 	Shutdown(ctx context.Context) error
 }
 
-// Host is what the HTTP server gives to a Service.
+// Host holds the resources that the HTTP server shares with a Service.
 type Host struct {
 	Broker     *broker.Broker
 	Logger     *slog.Logger

@@ -18,8 +18,8 @@ import (
 // maxClientText limits the client ID and the library's name, in bytes.
 const maxClientText = 200
 
-// client is what a handler knows about the sender of a request: its identity, its memory, and its entry in the
-// list of clients, which records its topics and its refusals. It implements clients.Conn.
+// client describes the sender of a request to a handler: its identity, its memory, and its entry in the list of
+// clients, which records its topics and its refusals. It implements clients.Conn.
 type client struct {
 	srv     *Server
 	nc      *listener.Conn

@@ -165,7 +165,7 @@ func (c *conn) respond(x *exchange) {
 		r.response, x.wait = x.wait(c.ctx), nil
 	case run != nil && c.ctx.Err() == nil:
 		x.run = nil // the request need not stay in memory during the write
-		// What the handler creates belongs to the client.
+		// The client owns the objects that the handler creates.
 		r = run(memory.WithOwner(catalog.WithRole(c.requestCtx, c.client.role), c.client.holder.Owner()))
 	}
 	if err := cmp.Or(c.out.writeResponse(x, &r), c.login.failure); err != nil {

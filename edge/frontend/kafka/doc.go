@@ -26,7 +26,7 @@
 // # Connections
 //
 // A conn joins four parts: a connReader and a connWriter for the bytes, a login, and a client. A handler
-// gets only the client. It is a method of what it works on: the Server, the fetcher or the coordinator.
+// gets only the client. It is a method of the Server, the fetcher or the coordinator.
 //
 // # Memory
 //

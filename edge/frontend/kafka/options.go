@@ -13,7 +13,7 @@ type Options struct {
 
 	// Namespace is the "tenant/namespace" of the topics that clients list and name without a prefix.
 	Namespace string
-	// Advertised is the HOST or HOST:PORT that clients are told to connect to. What is missing is
+	// Advertised is the HOST or HOST:PORT that clients are told to connect to. A missing part is
 	// taken from the local address of the client's connection.
 	Advertised string
 	// GroupExpiry is how long a group without members is kept. Zero keeps it forever.

@@ -474,7 +474,7 @@ func (sk *socket) closeWrite() {
 	}
 }
 
-// packetReader holds what only the reader needs to receive packets.
+// packetReader holds the state for receiving packets. Only the reader uses it.
 type packetReader struct {
 	buf       *bufio.Reader
 	body      memory.Body

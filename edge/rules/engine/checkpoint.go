@@ -120,7 +120,7 @@ type decoder struct{ varint.Decoder }
 
 func newDecoder(b []byte) *decoder { return &decoder{varint.Decoder{Rest: b}} }
 
-// bytes reads what appendString wrote. The result aliases the input.
+// bytes decodes the output of appendString. The result aliases the input.
 func (d *decoder) bytes() []byte { return d.Take(int(d.IntBetween(0, math.MaxInt32))) }
 
 // properties reads the rest of the data as the result of encodeProperties.

@@ -15,7 +15,7 @@ import (
 type actor struct {
 	*site
 	ctx   context.Context
-	rng   *rand.Rand // only for the step's own goroutine
+	rng   *rand.Rand // Only the step's own goroutine may use it.
 	index int
 	user  string
 	host  string
@@ -55,8 +55,8 @@ func (a *actor) parallel(n int, fn func(i int)) {
 	}
 }
 
-// persist calls fn with a new connection, and again whenever that fails, until fn returns nil or the step ends. The
-// connection stays open after fn has returned nil.
+// persist calls fn with a new connection, and retries with another one until fn returns nil or the step ends. The last
+// connection stays open.
 func (a *actor) persist(listener string, opening script, fn func(c *conn) error) {
 	for {
 		c, err := a.open(listener, opening)
@@ -72,7 +72,7 @@ func (a *actor) persist(listener string, opening script, fn func(c *conn) error)
 	}
 }
 
-// A conn is a connection of an actor. It counts what it sends.
+// A conn is a connection of an actor. It counts the requests and bytes that it sends.
 type conn struct {
 	net.Conn
 	actor *actor
@@ -112,7 +112,7 @@ func (c *conn) call(request []byte) error {
 	return err
 }
 
-// discardResponses reads and drops whatever arrives from now on.
+// discardResponses reads and discards all further responses in the background.
 func (c *conn) discardResponses() {
 	c.actor.running.Go(func() { _, _ = io.Copy(io.Discard, c.Conn) }) // the next send reports a failure
 }

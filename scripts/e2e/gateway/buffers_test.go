@@ -50,7 +50,7 @@ func (a *actor) largePayload(p protocol) []byte {
 	return a.payload(5_000_000)
 }
 
-// On each protocol, clients stop at different points of large messages, and others never read theirs.
+// On each protocol, some clients stall partway through sending a large message, and others never read their messages.
 func TestBuiltStalledClientsDoNotDelayOthers(t *testing.T) {
 	a := startQuietSite(t)
 	stored := target{topic: "noise/local/archive", mqtt: "archive/a"}
@@ -91,7 +91,7 @@ func TestBuiltStalledClientsDoNotDelayOthers(t *testing.T) {
 	t.Logf("the slowest message took %v", slowest)
 }
 
-// Many devices are connected while the largest messages of all protocols pass a rule and the uplink.
+// Many devices are connected while the largest messages of all protocols pass through a rule and the uplink.
 func TestBuiltLargeMessagesStayWithinMemory(t *testing.T) {
 	t.Run("32 MiB", func(t *testing.T) { passLargeMessages(t, startQuietSite(t), 680) })
 	t.Run("64 MiB", func(t *testing.T) { passLargeMessages(t, startQuietSiteWithMemory(t, defaultMemoryMiB), 1800) })

@@ -18,7 +18,7 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// The bystanders' addresses. The official Pulsar client cannot choose one, and has 127.0.0.1.
+// The bystanders' addresses. The official Pulsar client cannot choose its source address, and uses 127.0.0.1.
 const (
 	mqttHost      = "127.0.2.1"
 	kafkaHost     = "127.0.2.2"
@@ -85,14 +85,14 @@ func newBackoff() backoff.Policy { return constantBackoff{} }
 
 func (s *site) pulsarClient(user string) (c pulsar.Client, err error) {
 	o := harness.ClientOptions("pulsar://" + s.listen["pulsar"])
-	o.OperationTimeout = patience / 2 // the client's backoff for lookups grows until then
+	o.OperationTimeout = patience / 2 // this also limits the client's backoff for lookups
 	if o.Authentication, err = pulsar.NewAuthenticationBasic(user, password); err != nil {
 		return nil, err
 	}
 	return pulsar.NewClient(o)
 }
 
-// pulsarPublisher publishes to the topic that it gets for each connection.
+// pulsarPublisher returns a publisher that calls topic to choose the topic of each connection.
 func (s *site) pulsarPublisher(user string, topic func() string) publisher {
 	return publishWith(func() (pulsar.Client, error) { return s.pulsarClient(user) }, topic)
 }
@@ -256,8 +256,8 @@ func (s *site) mqttSubscriber(clientID, filter string) subscriber {
 	}
 }
 
-// mqttNewcomer creates a persistent session with a subscription in place of each message. It retries a client ID
-// until it is accepted, as a device does.
+// mqttNewcomer returns a publisher that creates a persistent session with a subscription instead of sending a message.
+// Like a device, it retries a client ID until the broker accepts it.
 func (s *site) mqttNewcomer() publisher {
 	nextID := numbered("device-")
 	id := nextID()
@@ -274,7 +274,7 @@ func (s *site) mqttNewcomer() publisher {
 	}
 }
 
-// guest logs in to the admin listener as a new user in place of each message.
+// guest returns a publisher that logs in to the admin listener as a new user instead of sending a message.
 func (s *site) guest() publisher {
 	n := 0
 	return func(ctx context.Context, next func() []byte) error {
@@ -311,7 +311,7 @@ func (s *site) kafkaPublisher(topic string) publisher {
 	}
 }
 
-// kafkaSubscriber consumes as the only member of a group, and commits what it has delivered.
+// kafkaSubscriber consumes as the only member of a group, and commits the offsets of delivered records.
 func (s *site) kafkaSubscriber(topic string) subscriber {
 	return func(ctx context.Context, ready func(), deliver func(string, []byte)) error {
 		client, err := s.kafkaClient(kgo.ConsumeTopics(topic), kgo.ConsumerGroup(kafkaGroup), kgo.DisableAutoCommit(),

@@ -54,10 +54,11 @@ func (a *actor) connectDevice(p protocol, listener string, to target, opening sc
 	return d, d.publish(0)
 }
 
-// fillers returns ways to add the ith object of a kind. They return its device if that stays connected.
+// fillers returns a function for each kind of object. The function creates object number i, and returns its device if
+// the device stays connected.
 func fillers() map[string]func(a *actor, i int) (*device, error) {
 	all := map[string]func(*actor, int) (*device, error){}
-	for _, p := range []protocol{pulsarProtocol(), mqttProtocol(), kafkaProtocol(), websocketProtocol()} { // HTTP keeps few open
+	for _, p := range []protocol{pulsarProtocol(), mqttProtocol(), kafkaProtocol(), websocketProtocol()} { // the broker keeps too few HTTP connections open
 		for _, suffix := range []string{"", "_tls"} {
 			all[p.name+suffix+" connections"] = func(a *actor, _ int) (*device, error) {
 				return a.connectDevice(p, p.listener+suffix, plainTarget(), p.producer(a.user, plainTarget()))
@@ -98,8 +99,8 @@ func disconnect(d *device, err error) error {
 	return d.Close()
 }
 
-// Clients create objects of one kind until the broker refuses, and then publish. A collector without room would run
-// once for every few messages.
+// Clients create objects of one kind until the broker refuses more, and then publish. Without headroom on the heap, the
+// garbage collector would run every few messages.
 func TestBuiltCollectorHasRoomAtTheObjectLimit(t *testing.T) {
 	t.Setenv("GODEBUG", "gctrace=1") // a request for metrics would cause collections of its own
 	t.Setenv("WAYSIDE_LIMITS_CONNECTIONS", "20000")
@@ -138,7 +139,7 @@ func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 	running.Wait()
 
 	for i, own := range devices {
-		if p := pulsarProtocol(); len(own) == 0 { // the objects are stored ones, which leave room for connections
+		if p := pulsarProtocol(); len(own) == 0 { // stored objects leave memory free for connections
 			devices[i] = append(own, must(a.connectDevice(p, "pulsar", plainTarget(), p.producer(a.user, plainTarget()))))
 		}
 	}

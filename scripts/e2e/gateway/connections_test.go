@@ -23,7 +23,7 @@ func secureFor(listener string, c net.Conn) net.Conn {
 	return c
 }
 
-// unfinishedRequest returns most of a large first request that a listener permits.
+// unfinishedRequest returns a large first request that the listener permits, without its end.
 func unfinishedRequest(listener string) []byte {
 	size := 30_000
 	switch strings.TrimSuffix(listener, "_tls") {

@@ -18,14 +18,14 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// A disturbance is something that a client or the environment does. It draws its sizes from the actor.
+// A disturbance is a misbehaving client or an injected fault. It takes its random parameters from the actor.
 type disturbance struct {
 	name     string
 	run      func(a *actor)
-	abandons bool // it leaves stored objects behind, which may keep their share of memory or of a small disk full
+	abandons bool // It leaves stored objects behind, so health may still report full memory or a full disk afterwards.
 }
 
-// clientDisturbances returns what clients do, in families that are equally likely.
+// clientDisturbances returns the disturbances that clients cause, in groups. Each group is equally likely to be chosen.
 func clientDisturbances() [][]disturbance {
 	connections := []disturbance{{name: "stalled handshakes on all listeners", run: stallHandshakes}}
 	var uploads, backlogs, readers []disturbance
@@ -56,8 +56,8 @@ func clientDisturbances() [][]disturbance {
 	return [][]disturbance{connections, uploads, backlogs, readers, intrusions, sessions, objectFloods(), objectFloods()}
 }
 
-// drawEvents returns what happens to the broker, its link and its disk. There is at most one restart, because a
-// restart ends a stall before the test can notice it.
+// drawEvents chooses the faults of the broker, its link and its disk at random. It chooses at most one restart, because
+// a restart would end a stall before the test detects it.
 func drawEvents(rng *rand.Rand, cfg settings) []disturbance {
 	kill := disturbance{name: "kill", run: func(a *actor) { a.restart(syscall.SIGKILL) }}
 	restart := disturbance{name: "restart", run: func(a *actor) { a.restart(syscall.SIGTERM) }}
@@ -100,7 +100,7 @@ func fillDisk(a *actor) {
 	a.check(os.Remove(path))
 }
 
-// The targets of disturbing publishers.
+// These are the targets of misbehaving publishers.
 func plainTarget() target {
 	return target{"a topic without subscriptions", "noise/local/data", "data/x"}
 }
@@ -144,7 +144,7 @@ func stallHandshakes(a *actor) {
 	}
 }
 
-// errRepeat makes actor.persist start again.
+// errRepeat makes actor.persist retry with a new connection.
 var errRepeat = errors.New("repeat")
 
 func holdConnections(a *actor, p protocol) {
@@ -227,7 +227,7 @@ func publishLarge(a *actor, p protocol) {
 	a.publish(p, to, connections, 18/connections, a.between(2<<20, 5_000_000), time.Second)
 }
 
-// buildBacklog sends more than the store holds to a topic that nothing drains.
+// buildBacklog publishes more data than the store can hold to a topic whose backlog is not being consumed.
 func buildBacklog(a *actor, p protocol) {
 	to := pick(a.rng, routedTarget(), ruledTarget(), unreadTarget(), cappedTarget())
 	connections, size := pick(a.rng, 1, 4, 30), pick(a.rng, 20_000, 60_000, 700_000)
@@ -260,7 +260,7 @@ func publishWithoutPermission(a *actor, p protocol) {
 	a.publish(p, to, 2, 2000, 100, 5*time.Millisecond)
 }
 
-// takeClientIDs connects with the client IDs that bystanders have or will have.
+// takeClientIDs connects with the current and future client IDs of the bystanders.
 func takeClientIDs(a *actor) {
 	a.user = nobody
 	ids, next := []string{"valve", "meter"}, numbered("device-")
@@ -291,7 +291,7 @@ func takeGroup(a *actor) {
 	a.persist("kafka", kafkaProtocol().login(nobody, password), func(c *conn) error { return errors.Join(c.call(join), errRepeat) })
 }
 
-// revokeUserWithWill leaves a will on a bystander's MQTT topic, which is due after its user has been revoked.
+// revokeUserWithWill sets a delayed will on a bystander's MQTT topic, and revokes its user before the will is due.
 func revokeUserWithWill(a *actor) {
 	a.user = fmt.Sprint("leaver-", a.index)
 	connect := persistentSession(a.user, a.name(0, 0))
@@ -341,7 +341,8 @@ func abandonSubscribersAndKill(a *actor) {
 	}
 }
 
-// updateRetained makes the entries of a queue alternate on disk with retained messages that are soon replaced.
+// updateRetained fragments the store: it interleaves queued messages, which stay, with retained messages that are soon
+// replaced.
 func updateRetained(a *actor) {
 	topics, payload := a.between(300, 2500), string(a.payload(a.between(4000, 12_000)))
 	a.describe("%d topics, %d bytes each", topics, len(payload))

@@ -1,31 +1,40 @@
 // Package gateway is the whole-gateway test: a randomized test of the built broker with all features on.
 //
-// A seed selects a configuration and a schedule of steps, which the test logs. It has three parts:
+// A seed selects a configuration and a schedule of steps, which the test logs. The test has three parts:
 //
 //   - Bystanders are well-behaved clients of every protocol, each with its own role, address and topics.
-//     They publish numbered messages, receive them, and reconnect now and then. Some topics are routed
-//     to a cloud, one passes a rule, and one comes from the cloud through a downlink.
-//   - Disturbances are clients that create many, large, slow, abandoned or unauthorized things, and
-//     events such as outages, kills, reloads and a full disk. An operator edits routes, downlinks,
-//     rules, mappings, listeners and quotas, and restores backups. Several run at the same time.
+//     They publish numbered messages, receive them, and reconnect periodically. Some of their topics are
+//     routed to a cloud, one is the source of a rule, and one is the target of a downlink.
+//   - Disturbances are misbehaving clients and injected faults. The clients open many connections, send
+//     large messages, stall, abandon stored objects or lack permissions. The faults include outages, kills
+//     and a full disk. An operator also edits routes, downlinks, rules, mappings, listeners and quotas, and
+//     restores backups. Several disturbances run at the same time.
 //   - Invariants are checked throughout, and again after the disturbances have ended.
 //
-// The invariants are:
+// In the code, a site is the broker under test with its files and its cloud. A step is one run of a
+// disturbance, and an actor executes it. A stream is the message sequence of one bystander.
 //
-//  1. Every acknowledged message arrives once and in order, or its loss is counted. Nothing arrives
-//     from a client that lacks the permission.
-//  2. A bystander is served within seconds. The exceptions are one that adds to a backlog while the
-//     store is full, and one that keeps creating stored objects after several roles have filled the
-//     memory with theirs. All may wait while another program has filled the disk. Health must
-//     then say so.
+// # Invariants
+//
+//  1. Every acknowledged message arrives once and in order, or its loss is counted. No message from a
+//     client without permission arrives.
+//  2. Every bystander is served within seconds, unless health reports one of these causes:
+//     the store is full and the bystander's topic has a backlog; several other roles have filled the
+//     memory with stored objects and the bystander keeps creating more; or another program has filled
+//     the disk.
 //  3. The broker starts within seconds, and exits only when the test stops it.
-//  4. Anonymous memory stays within limits.memory plus a quarter. All resident memory stays within limits.memory
-//     plus 32 MiB, and that quarter if the limit is below the default.
-//  5. The bytes written to disk are proportional to what clients send, and the log stays short.
-//  6. After the disturbances, the backlog drains and connections close without help.
-//  7. No cursor collects messages that nothing will read.
-//  8. Health is never bad for more than a minute without a present cause.
+//  4. Anonymous memory stays below 125% of limits.memory. Total resident memory stays below limits.memory
+//     plus 32 MiB, or below 125% of it plus 32 MiB if the limit is lower than the default.
+//  5. The bytes written to disk are proportional to the clients' traffic, and the log stays short.
+//  6. After the disturbances, the backlog drains and connections close without intervention.
+//  7. No subscription that an edit has left without a reader retains new messages.
+//  8. Health reports no problem for more than a minute after its cause has ended.
 //
-// To teach the test a feature, add it to the configuration in edits_test.go with the ways to edit it, give
-// it a bystander if it carries messages, and add what a client can do to it to disturbances_test.go.
+// # Adding a feature
+//
+// Add the feature's configuration and its variants to edits_test.go. If it carries messages, add a
+// bystander to bystanders_test.go. Add the ways in which a client can abuse it to disturbances_test.go.
+//
+// The tests in buffers_test.go, collector_test.go and connections_test.go use the same helpers for fixed
+// scenarios.
 package gateway

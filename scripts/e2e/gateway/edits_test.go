@@ -44,7 +44,7 @@ $uplink
 // A variant is one way to write a part of the configuration.
 type variant struct {
 	text     string
-	suspends []string // the streams that it does not serve
+	suspends []string // The streams with these names lose their route or downlink.
 }
 
 // parts returns the variants of each part that an edit can replace. The broker starts with the first ones.
@@ -146,8 +146,8 @@ func (s *site) writeConfig() {
 	s.replaceFile("wayside.yaml", text)
 }
 
-// drawEdits returns what an operator does. Half of the seeds edit by reload only or not at all, because a restart ends
-// a stall before the test can notice it.
+// drawEdits chooses the operator's steps at random. Half of the seeds have no edits or only reloads, because a restart
+// would end a stall before the test detects it.
 func drawEdits(rng *rand.Rand, cfg settings) (steps []step) {
 	reloads := disturbance{name: "edits by reload", run: func(a *actor) {
 		edit(a, []string{"routes", "routes", "noise_route", "rule", "noise_rule"}, 0)
@@ -166,8 +166,9 @@ func drawEdits(rng *rand.Rand, cfg settings) (steps []step) {
 	return steps
 }
 
-// edit replaces some of the parts every few seconds. It applies one edit in restartEvery by a restart, and none if that
-// is 0. In the end it restores the parts that suspend a bystander, and leaves the others as they are.
+// edit changes some of the given parts of the configuration every few seconds. On average, one edit in restartEvery is
+// applied by a restart and the others by a reload; 0 means only reloads. When the step ends, edit reverts the parts
+// that suspend a bystander and keeps the other changes.
 func edit(a *actor, parts []string, restartEvery int) {
 	apply := func(choices map[string]int) {
 		a.describe("%v", choices)
@@ -191,7 +192,7 @@ func edit(a *actor, parts []string, restartEvery int) {
 	apply(choices)
 }
 
-// applyEdit chooses variants and applies them. It restarts the broker if asked to, or if the reload says that it must.
+// applyEdit chooses variants and applies them. It restarts the broker if restart is set or the edit requires it.
 func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Signal) {
 	var suspended []string
 	s.filesMu.Lock()
@@ -251,7 +252,8 @@ func backUpAndRestore(a *actor) {
 	a.describe("restored")
 }
 
-// backUp reports whether it has taken a backup. The broker gives one up if publishers would have to wait for it.
+// backUp takes an online backup and reports whether it succeeded. The broker aborts a backup that would block
+// publishers.
 func (s *site) backUp(to string) bool {
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()

@@ -20,7 +20,7 @@ const (
 	// disturbedFor is the time from the first step to the end of the last one.
 	disturbedFor = 24 * time.Second
 	// patience is how long a bystander may go without service, and how long the broker may take to start.
-	// It leaves room for a loaded test machine. A disturbance lasts longer.
+	// It allows for a loaded test machine, but is shorter than a disturbance.
 	patience = 10 * time.Second
 )
 

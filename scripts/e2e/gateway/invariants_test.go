@@ -32,7 +32,7 @@ func (ps problems) has(codes ...string) bool {
 }
 
 // problems returns the health problems that need attention. A failed request counts as one. Concurrent callers share a
-// request, so that the checks are no disturbance of their own.
+// request, so that the checks do not overload the broker.
 func (s *site) problems() problems {
 	result, _, _ := s.statusRequests.Do("", func() (any, error) { return s.requestProblems(), nil })
 	return result.(problems)
@@ -46,12 +46,13 @@ func (s *site) requestProblems() problems {
 	return slices.DeleteFunc(status.Problems, func(p problem) bool { return p.Severity == "info" })
 }
 
-// droppedForQuota reports whether the broker has counted messages that it dropped at the user's request.
+// droppedForQuota reports whether storage.when_full is drop-oldest and health reports lost uplink messages.
 func (s *site) droppedForQuota() bool {
 	return s.whenFull == "drop-oldest" && s.problems().has("uplink_messages_lost")
 }
 
-// eventually polls cond, and reports whether it held within the timeout. After a violation it waits only briefly.
+// eventually polls cond, and reports whether it became true within the timeout. If the test has already failed, it
+// waits for at most patience.
 func (s *site) eventually(timeout time.Duration, cond func() bool) bool {
 	for began := time.Now(); !cond(); pause(s.t.Context(), 200*time.Millisecond) {
 		if waited := time.Since(began); waited > timeout || s.t.Failed() && waited > patience {
@@ -80,21 +81,21 @@ func watchService(s *site) (stop func()) {
 	return stop
 }
 
-// checkService reports whether the stream has been served recently, or waits for a reason that health names.
+// checkService fails the test and returns false if the stream has stalled without a cause that health reports.
 func (s *site) checkService(st *stream) bool {
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
 	st.mu.Lock()
 	waited, suspended := min(time.Since(st.lastServed), time.Since(s.started)), st.suspended
 	st.mu.Unlock()
-	// A downlink depends on the link, on the uplink's backoff and on room in the store. Only its arrivals are checked.
+	// A downlink may wait for the link, the uplink's backoff or space in the store, so its delay is not checked.
 	if waited < patience/2 || suspended || st.fromCloud {
 		return true
 	}
-	// A routed topic has a backlog of its own while the cloud is away or the uplink catches up. On a disk without a
-	// free byte, the journal may have no room for anyone.
+	// A full store may block a routed topic, which has a backlog during and after an outage. If another program has
+	// filled the disk, any topic may be blocked.
 	mayWait := st.cloud != nil || s.diskTaken.Load()
-	if mayWait && s.problems().has("quota_exceeded", "disk_full") || s.hasUsedUpItsRoom(st) {
+	if mayWait && s.problems().has("quota_exceeded", "disk_full") || s.exhaustedObjectMemory(st) {
 		st.served()
 		return true
 	}
@@ -106,9 +107,9 @@ func (s *site) checkService(st *stream) bool {
 	return false
 }
 
-// hasUsedUpItsRoom reports whether the stream has created enough objects to fill what several other roles have left,
-// and health says that memory is full.
-func (s *site) hasUsedUpItsRoom(st *stream) bool {
+// exhaustedObjectMemory reports whether the broker may refuse the objects that the stream creates: several other roles
+// have abandoned stored objects, the stream has used up the remaining memory, and health reports memory_full.
+func (s *site) exhaustedObjectMemory(st *stream) bool {
 	const enough = 10
 	return st.creates && s.abandoners.Load() > 1 && st.count() >= enough && s.problems().has("memory_full")
 }
@@ -141,8 +142,8 @@ func (s *site) watchMemory(ctx context.Context) {
 	}
 }
 
-// allowedTotalMiB returns limits.memory plus 32 MiB. Below the default, a few large messages take a large part of
-// the limit, so the tolerance for anonymous memory applies too.
+// allowedTotalMiB returns the limit of total resident memory: limits.memory plus 32 MiB. If limits.memory is below the
+// default, a few large messages take much of it, so the tolerance for anonymous memory is added.
 func (s *site) allowedTotalMiB() float64 {
 	if s.memoryMiB < defaultMemoryMiB {
 		return s.allowedMiB() + 32
@@ -152,7 +153,7 @@ func (s *site) allowedTotalMiB() float64 {
 
 func (s *site) allowedMiB() float64 { return 1.25 * float64(s.memoryMiB) }
 
-// drain lets the absent consumers return. They stay until the test ends.
+// drain connects consumers to the subscriptions that had none. They consume until the test ends.
 func (s *site) drain() {
 	if s.problems().has("quota_exceeded", "disk_full") {
 		s.deleteRemovedRoutes()
@@ -183,16 +184,17 @@ func (s *site) deleteRemovedRoutes() {
 	}
 }
 
-// processWritten returns an upper bound of the bytes that the running broker has written to files. Each of the kernel's
-// counts is too high in its own way: one counts a whole folio of up to 2 MiB for any change, and the other includes sockets.
+// processWritten returns an upper bound of the bytes that the running broker has written to files. Both kernel counters
+// overestimate: write_bytes counts a whole folio of up to 2 MiB for any change, and wchar includes sockets.
 func (s *site) processWritten() float64 {
 	return min(s.broker.ProcValue("io", "write_bytes"), s.broker.ProcValue("io", "wchar"))
 }
 
 // checkCosts checks the peak memory, the bytes written and the size of the log.
 func (s *site) checkCosts() {
-	// The store writes whole pages, prepares its files, and writes a message to the journal, to the main file, to a
-	// queue or a rule's target, and again when it collects garbage.
+	// The allowance covers write amplification. The store preallocates files and writes whole pages. It writes a
+	// message to the journal, to the main file, to a queue or the target of a rule, and again during garbage
+	// collection.
 	const mib, fixed, perByte, perRequest = 1 << 20, 96 << 20, 10, 24 << 10
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
@@ -219,8 +221,8 @@ func (s *site) checkCosts() {
 	}
 }
 
-// checkCursors checks that no cursor collects messages that nothing will read. It publishes to the topics that only
-// routes and rules read, whatever the edits have left of those, and expects the store's backlog to return to its size.
+// checkCursors checks that no subscription without a reader retains new messages. It publishes a probe to each topic
+// that only routes and rules read. Even if an edit has removed those, the backlog must return to its previous size.
 func (s *site) checkCursors() {
 	const probeBytes = 64 << 10
 	backlog := func() int64 {
@@ -245,7 +247,7 @@ func (s *site) checkCursors() {
 	}
 }
 
-// awaitDrain waits until the routes and the returned consumers have no backlog.
+// awaitDrain waits until the routes and the consumers that drain has connected have no backlog.
 func (s *site) awaitDrain() {
 	var left []string
 	if !s.eventually(harness.Timeout, func() bool { left = s.backlogs(); return len(left) == 0 }) {
@@ -253,10 +255,10 @@ func (s *site) awaitDrain() {
 	}
 }
 
-// checkRecovery checks that health reports only the losses that the steps explain, and that within a minute it reports
-// nothing without a present cause. The broker is idle, so no problem may need traffic to end.
+// checkRecovery checks that health reports only the losses that the steps explain, and that all other problems clear
+// within a minute. The broker is idle meanwhile, so they must clear without traffic.
 func (s *site) checkRecovery(steps []step) {
-	// These incidents count the disturbing clients' own losses. They stay until an operator acknowledges them.
+	// These incidents count the losses of the misbehaving clients. They stay until an operator acknowledges them.
 	incidents := []string{
 		"mqtt_queue_full", "mqtt_session_ended", "mqtt_not_stored", "mqtt_not_retained", "mqtt_denied", "mqtt_unroutable",
 		"rule_rejected", "backlog_dropped",
@@ -264,7 +266,7 @@ func (s *site) checkRecovery(steps []step) {
 	if s.whenFull == "drop-oldest" {
 		incidents = append(incidents, "uplink_messages_lost", "rule_input_lost")
 	}
-	if s.restores.Load() > 0 { // the bystanders' messages must arrive once even so
+	if s.restores.Load() > 0 { // the streams still check the bystanders' messages for duplicates
 		incidents = append(incidents, "rule_results_repeated", "uplink_possible_duplicates")
 	}
 	var present []string
@@ -278,7 +280,7 @@ func (s *site) checkRecovery(steps []step) {
 	s.broker.Stop()
 }
 
-// awaitHealth waits until the disturbing connections are closed and health has no problems but the expected ones.
+// awaitHealth waits until the connections of the steps are closed and health reports only the expected problems.
 func (s *site) awaitHealth(expected []string, timeout time.Duration) {
 	var left []string
 	recovered := s.eventually(timeout, func() bool {
@@ -298,7 +300,7 @@ func (s *site) awaitHealth(expected []string, timeout time.Duration) {
 	}
 }
 
-// backlogs describes the subscriptions of routes and returned consumers that still have a backlog.
+// backlogs describes the subscriptions of the routes and of drain that still have a backlog.
 func (s *site) backlogs() (found []string) {
 	for _, topic := range append(unreadTopics(), "noise/up/bulk", "site/up/pulsar") {
 		var stats struct {

@@ -21,7 +21,7 @@ type target struct{ name, topic, mqtt string }
 // A script is a sequence of requests. The client waits for a response to each before it sends the next.
 type script [][]byte
 
-// A protocol encodes the requests of a disturbing client, which ignores the responses.
+// A protocol encodes the requests of a misbehaving client, which ignores the responses.
 type protocol struct {
 	name     string
 	listener string

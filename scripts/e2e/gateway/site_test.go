@@ -103,8 +103,8 @@ type site struct {
 	written   float64          // bytes that earlier processes have written
 }
 
-// A grant permits producing and consuming in a namespace or topic. With an ACL file, MQTT clients get the filter
-// instead. Either can be empty.
+// A grant permits producing and consuming in a namespace or topic. With an ACL file, it gives MQTT clients access to
+// the topic filter instead. The resource or the filter can be empty.
 type grant struct{ resource, filter string }
 
 func startSite(t *testing.T, cfg settings, c *cloud) *site {
@@ -183,7 +183,7 @@ func (s *site) writeUsers() {
 	s.replaceFile("acl", acl.String())
 }
 
-// provision creates the topics, the permissions, and the subscriptions that nobody reads until drain is called.
+// provision creates the topics, the permissions, and the subscriptions that have no consumer until drain is called.
 func (s *site) provision() {
 	for _, topic := range []string{
 		"site/local/pulsar", "site/up/pulsar", "site/local/kafka", "site/local/http", "site/local/readings",
@@ -321,7 +321,8 @@ func (s *site) check(err error) {
 	}
 }
 
-// logBrokerOnFailure prints the last process's first warning or error of each kind, and what is not a log line.
+// logBrokerOnFailure prints part of the output of the last broker process: the first warning or error of each kind, and
+// all lines that are not log records, such as a panic.
 func (s *site) logBrokerOnFailure() {
 	if !s.t.Failed() || s.broker == nil {
 		return
@@ -347,7 +348,7 @@ type cloud struct {
 
 // clouds starts a cloud for each seed.
 type clouds struct {
-	pulsar    *harness.Pulsar // nil if a second Wayside stands in
+	pulsar    *harness.Pulsar // It is nil if the cloud is a second Wayside.
 	listeners chan harness.Listener
 }
 

@@ -19,7 +19,7 @@ import (
 type publisher func(ctx context.Context, next func() []byte) error
 
 // A subscriber connects, and passes each message to deliver until ctx ends or an error occurs. id identifies the stored
-// message, so that a redelivery can be told from a duplicate. It is empty if the protocol excludes redeliveries. The
+// message, so that a redelivery can be distinguished from a duplicate. It is empty if the protocol excludes redeliveries. The
 // subscriber calls ready once its subscription exists.
 type subscriber func(ctx context.Context, ready func(), deliver func(id string, payload []byte)) error
 
@@ -29,16 +29,16 @@ type stream struct {
 	name      string
 	interval  time.Duration
 	publish   publisher
-	local     subscriber // nil if the acknowledgement is all the service that the bystander needs
+	local     subscriber // nil if the bystander only publishes
 	cloud     subscriber // nil unless the topic is routed
-	absent    bool       // the local subscriber is away during the disturbances
-	creates   bool       // it creates a stored object in place of each message
-	ruled     bool       // its messages pass a rule before they are routed
+	absent    bool       // the local subscriber is disconnected during the disturbances
+	creates   bool       // it creates a stored object instead of sending a message
+	ruled     bool       // its messages pass through a rule before they are routed
 	fromCloud bool       // it publishes in the cloud, and a downlink stores its messages
 
 	mu         sync.Mutex
 	sent       int    // the number of the latest message
-	suspended  bool   // the configuration does not serve it
+	suspended  bool   // an edit has removed its route or downlink
 	optional   []span // messages that need not arrive
 	rolledBack int    // the number of the latest message at the time of the latest restore
 	disconnect func() // ends the connection of the local subscriber
@@ -71,7 +71,7 @@ type bystanders struct {
 	site    *site
 	streams []*stream
 
-	ending         chan struct{} // closed when the absent subscribers return
+	ending         chan struct{} // closed when the absent subscribers may connect
 	stopPublishing context.CancelFunc
 	stopReceiving  context.CancelFunc
 	publishers     sync.WaitGroup
@@ -147,7 +147,7 @@ func (b *bystanders) subscribe(ctx context.Context, st *stream, name string, rec
 			}
 		}
 		for ctx.Err() == nil {
-			// The period begins when the subscriber is ready, so that slow service is not mistaken for none.
+			// The period begins when the subscriber is ready, so that a slow subscribe is not interrupted.
 			connection, disconnect := context.WithCancel(ctx)
 			if name != "cloud" {
 				st.connected(disconnect)
@@ -216,8 +216,8 @@ func (st *stream) acknowledged() {
 	}
 }
 
-// suspend records that the configuration will not serve the stream. Messages that are stored without a route need not
-// reach the cloud, and neither do those that a rule has yet to process.
+// suspend records that an edit is about to remove the route or the downlink of the stream. Messages that are stored
+// without a route need not reach the cloud. Neither do earlier messages that a rule may not have processed yet.
 func (st *stream) suspend() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -231,7 +231,7 @@ func (st *stream) suspend() {
 	st.suspended = true
 }
 
-// resume records that the configuration serves the stream.
+// resume records that the edit that suspended the stream has been reverted.
 func (st *stream) resume() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -244,8 +244,9 @@ func (st *stream) resume() {
 	st.suspended, st.lastServed = false, time.Now()
 }
 
-// rollBack records the restore of a backup that began after message n was sent. The backup may lack that message and all
-// later ones, and any message of a downlink. The local subscriber starts again, as its position is ahead of the backup's.
+// rollBack records the restore of a backup that began after message n was sent. The backup may lack that message, all
+// later ones, and any message of a downlink. The local subscriber reconnects, because its position is ahead of the
+// backup.
 func (st *stream) rollBack(n int) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -258,9 +259,9 @@ func (st *stream) rollBack(n int) {
 	}
 }
 
-// mayRepeat reports whether a restore excuses a second copy of message n. Local subscriptions return to their positions
-// in the backup, a publisher resends the message that it had in flight, and a rule reports that it repeats results. The
-// caller holds mu.
+// mayRepeat reports whether a restore explains a duplicate of message n. After a restore, local subscriptions return to
+// their positions in the backup, a publisher resends the message that it had in flight, and a rule may repeat results
+// if it logs that. The caller holds mu.
 func (st *stream) mayRepeat(s *site, r *receiver, n int) bool {
 	if n >= st.rolledBack {
 		return n == st.rolledBack
@@ -316,7 +317,7 @@ func (st *stream) count() int {
 	return len(st.acked)
 }
 
-// awaitService lets the absent subscribers return, and checks that every stream is served again.
+// awaitService connects the absent subscribers, and checks that every stream is served again.
 func (b *bystanders) awaitService() {
 	s := b.site
 	close(b.ending)
@@ -332,7 +333,7 @@ func (b *bystanders) awaitService() {
 	}
 }
 
-// finish stops the publishers, and checks what has arrived.
+// finish stops the publishers, and checks that all acknowledged messages have arrived in order.
 func (b *bystanders) finish() {
 	b.stopPublishing()
 	b.publishers.Wait()

@@ -20,7 +20,7 @@ type Component struct {
 
 	// Owner describes the component's system subscriptions.
 	Owner Owner
-	// Groups returns the consumer groups of the subscriptions that stand for one, by subscription.
+	// Groups maps each subscription that stores the offset of a consumer group to that group.
 	Groups func(ctx context.Context, client *adminclient.Client, subscriptions []string) (map[string]ConsumerGroup, error)
 }
 
@@ -29,10 +29,10 @@ type Owner struct {
 	Name string
 	// Subscription is the name of its subscription. If it ends with a dot, it is the prefix of several.
 	Subscription string
-	// Purpose explains such a subscription, and what to do instead of changing it.
+	// Purpose explains such a subscription, and names the alternative to changing it.
 	Purpose string
 	// TopicUse, unless empty, explains why a topic with such a subscription is deleted only with --force.
-	// TopicLoss is then a sentence about what the deletion does.
+	// TopicLoss then describes the effect of the deletion in one sentence.
 	TopicUse, TopicLoss string
 }
 

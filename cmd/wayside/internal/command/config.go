@@ -19,7 +19,7 @@ type ConfigFlags struct {
 	sets  []string
 }
 
-// keyFlag is a flag that stands for a configuration key.
+// keyFlag is a flag that sets a configuration key.
 type keyFlag struct{ name, key string }
 
 // AddConfigFlags adds -c, --data and --set to c.

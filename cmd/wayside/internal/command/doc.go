@@ -1,5 +1,5 @@
-// Package command holds what the commands of the wayside program share: their view of the process,
-// common flags, the checks of arguments, and output.
+// Package command holds the code that the commands of the wayside program share: the process environment, common flags,
+// argument checks and output.
 //
 // Each package below it implements one group of commands, as functions that take an [Env] and return a
 // cobra command. Package cli lists them. A [Component] adds its commands, its lines of the status and

@@ -19,8 +19,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// Env is what a command needs from its process. Commands use no other process state, so several can
-// run side by side.
+// Env is the process environment of a command. Commands use no other process state, so several can run concurrently.
 type Env struct {
 	Stdin     io.Reader
 	Stdout    io.Writer

@@ -1,9 +1,9 @@
 // The pages of the optional components, by the name of their status section. A page is at #/NAME, and nothing links to it
-// while the status has no such section. Besides what every page exports (see main.js), each exports:
+// while the status has no such section. Besides the exports of every page (see main.js), each exports:
 //   page                    label, link (the text of links to it), codes (matches its health codes), and either icon (an SVG
 //                           path, for a place in the navigation) or parent
 //   explanations            optional; texts that replace the messages of health codes
-//   observed(own, status)   optional; texts about what needs a look in its status section
+//   observed(own, status)   optional; warnings derived from its status section
 //   clientsFigure(own)      optional; its figure on the Clients page
 //   client                  optional; how the Clients page treats its connections
 //   subscriptionPrefix      optional; [prefix, label] of its subscriptions

@@ -38,7 +38,7 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 		Use:   "check",
 		Short: "Validate a configuration and report all errors",
 		Long: "It also checks the files, the data directory and the listen addresses that the configuration names. " +
-			"What only the broker's user can read is skipped with a warning. " +
+			"Files that only the broker's user can read are skipped with a warning. " +
 			"With --against-running it prints what a reload and a restart would change in the running broker and its stored state, " +
 			"and changes nothing. " +
 			"The broker applies its own flags and environment to the file. It is found through --admin, $" + config.EnvAdminURL + " or listen.admin.",

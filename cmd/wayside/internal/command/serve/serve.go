@@ -48,7 +48,7 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 		Short: "Reload the configuration of a running broker",
 		Long: "The broker reads the file that it was started with, and mqtt.acl_file, as it does on SIGHUP. " +
 			"If either file is invalid, all errors are reported and nothing changes. " +
-			"Otherwise it prints each change, which of them require a restart, and what they do to stored state.",
+			"Otherwise it prints each change, which of them require a restart, and their effects on stored state.",
 		Example: "  wayside config check -c wayside.yaml --against-running   # a preview\n  wayside reload",
 		Args:    command.NoArgs,
 	}
