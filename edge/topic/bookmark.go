@@ -27,7 +27,8 @@ type Bookmark struct {
 }
 
 // bookmarkPrefix starts a cursor attachment that holds a bookmark. It is followed by the index, the
-// number of entries up to the mark-delete position and the note, separated by spaces.
+// number of entries up to the mark-delete position and the note, separated by spaces. A seek leaves
+// only the prefix.
 const bookmarkPrefix = "bookmark "
 
 // bookmarkState tracks the writes of a subscription's bookmark.

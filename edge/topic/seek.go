@@ -92,8 +92,9 @@ func (s *Subscription) reset(next edge.Position, ackSet []uint64, done func(erro
 		return
 	}
 	s.cursor.Reset(s.topic.log.Ledgers(), next, cursor.ClampAckSet(ledgers, next, ackSet))
-	if bookmarkBytes(s.cursor) > 0 { // the bookmark may be inside the batch, so drop it even if the cursor stays
-		s.cursor.SetAttachment(nil)
+	if bookmarkBytes(s.cursor) > 0 {
+		// The bookmark may be inside the batch, so drop it even if the cursor stays. HasBookmark needs the prefix.
+		s.cursor.SetAttachment([]byte(bookmarkPrefix))
 	}
 	updateGaps(s.cursor)
 	s.compacted.cursor = s.topic.compactedCursorAt(next)

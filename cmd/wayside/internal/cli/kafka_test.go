@@ -134,6 +134,12 @@ func TestSubscriptionCommandsTreatKafkaMembersAsConsumers(t *testing.T) {
 
 func TestKafkaGroupCollectsNothingWhileTheListenerIsOff(t *testing.T) {
 	t.Parallel()
+	t.Run("after a commit", func(t *testing.T) { testKafkaListenerOff(t, false) })
+	t.Run("after a reset", func(t *testing.T) { testKafkaListenerOff(t, true) })
+}
+
+func testKafkaListenerOff(t *testing.T, reset bool) {
+	t.Parallel()
 	dir, small := t.TempDir(), setFlags("storage.quota=1MiB", "storage.keep_acked=0", "storage.when_full=fail", fastMaintenance)
 	b := serve(t, dir, "--kafka", anyPort)
 	produce := func(key string) {
@@ -162,6 +168,9 @@ func TestKafkaGroupCollectsNothingWhileTheListenerIsOff(t *testing.T) {
 	}
 	produce("read")
 	consume("read")
+	if reset {
+		b.command("subscriptions reset readings kafka.display latest").want(t, exit.OK, "0 in the backlog", "")
+	}
 	produce("unread")
 	b.stop()
 
