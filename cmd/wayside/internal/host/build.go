@@ -13,6 +13,7 @@ type Build struct {
 	modified  bool
 	GoVersion string `json:"goVersion"`
 	Platform  string `json:"platform"`
+	Tags      string `json:"tags,omitempty"` // The lean build has the tag "lean".
 }
 
 // ReadBuild returns the build information that the go command stamped from Git. Test binaries
@@ -32,6 +33,8 @@ func ReadBuild() Build {
 			b.Commit = s.Value
 		case "vcs.modified":
 			b.modified = s.Value == "true"
+		case "-tags":
+			b.Tags = s.Value
 		case "GOARM":
 			b.Platform += "v" + s.Value
 		}
@@ -44,5 +47,9 @@ func (b Build) String() string {
 	if b.modified {
 		commit += " (modified)"
 	}
-	return fmt.Sprintf("wayside %s, commit %s, %s, %s", b.Version, commit, b.GoVersion, b.Platform)
+	version := b.Version
+	if b.Tags != "" {
+		version += " (" + b.Tags + ")"
+	}
+	return fmt.Sprintf("wayside %s, commit %s, %s, %s", version, commit, b.GoVersion, b.Platform)
 }
