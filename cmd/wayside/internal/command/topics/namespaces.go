@@ -205,9 +205,12 @@ func (b broker) Namespace(ctx context.Context, name string) (ns Namespace, err e
 	if err := b.get(ctx, namespacePath(name), &ns.Policies); err != nil {
 		return ns, err
 	}
+	hidden := []string{ // The permissions are shown separately, and the others are constants in Wayside.
+		"auth_policies", "bundles", "replication_clusters", "deleted", "migrated",
+		"offload_threshold", "offload_threshold_in_seconds", "subscription_auth_mode",
+	}
 	maps.DeleteFunc(ns.Policies, func(key string, value json.RawMessage) bool {
-		return slices.Contains([]string{"auth_policies", "bundles", "replication_clusters"}, key) ||
-			slices.Contains([]string{"null", "{}", "[]", `""`}, string(value))
+		return slices.Contains(hidden, key) || slices.Contains([]string{"null", "{}", "[]", `""`}, string(value))
 	})
 	ns.Permissions, err = b.Grants(ctx, Scope{Namespace: name})
 	return ns, err
