@@ -220,8 +220,8 @@ kafka:
   # The namespace of the topics that Kafka clients name, as tenant/namespace. It is created at startup. Kafka clients
   # reach the topics of other namespaces as tenant/namespace/topic, but cannot list them.
   namespace: public/default
-  # The HOST or HOST:PORT to which Kafka clients are directed after their first connection. What is missing is taken
-  # from the local address of the client's connection, which is wrong behind NAT or a container's port mapping. A port
+  # The HOST or HOST:PORT to which Kafka clients are directed after their first connection. A missing part is taken from
+  # the local address of the client's connection, which is wrong behind NAT or a container's port mapping. A port
   # requires that only one of listen.kafka and listen.kafka_tls is set.
   advertised: ""
   # Time after which a Kafka consumer group without members is deleted with its offsets, which releases its backlog. 0s:
