@@ -326,7 +326,7 @@ func (b *bystanders) awaitService() {
 		counts[st] = st.count()
 	}
 	for _, st := range b.streams {
-		if !s.eventually(harness.Timeout, func() bool { return st.count() > counts[st] || s.hasUsedUpItsRoom(st) }) {
+		if !s.eventually(harness.Timeout, func() bool { return st.count() > counts[st] || s.exhaustedObjectMemory(st) }) {
 			s.failf("%s: still not served after the disturbances: %v; health: %v", st.name, st.err(), s.problems())
 			break
 		}
