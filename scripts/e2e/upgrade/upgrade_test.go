@@ -128,6 +128,10 @@ func TestLeanBuildKeepsTheStateOfMissingComponents(t *testing.T) {
 			t.Errorf("the status does not report the subscriptions of %s:\n%s", component, status)
 		}
 	}
+	list, err := exec.CommandContext(t.Context(), lean, "subscriptions", "list", "--admin", p.AdminURL).Output()
+	if harness.FindLine(string(list), "wayside.rule.", "system (rules)") == "" {
+		t.Errorf("the lean build does not protect the subscription of the rule: %v\n%s", err, list)
+	}
 	harness.Must(t, p.Shutdown(os.Interrupt))
 	s.start(allTopics)
 	s.verify()

@@ -12,9 +12,14 @@ import (
 	"wayside/edge/admin/console"
 )
 
-// optionalComponents returns stand-ins for those of full.go, so that their commands explain what is missing.
+// optionalComponents returns stand-ins for those of full.go, so that their commands report that they are missing.
 func optionalComponents() []command.Component {
-	return []command.Component{missing("kafka"), missing("rules")}
+	rules := missing("rules")
+	rules.Owner = command.Owner{
+		Name: "rules", Subscription: "wayside.rule.",
+		Purpose: "it holds the input and the state of a rule, with which a full build continues",
+	}
+	return []command.Component{missing("kafka"), rules}
 }
 
 func missing(name string) command.Component {
