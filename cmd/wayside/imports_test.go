@@ -201,14 +201,22 @@ func TestImportRulesRejectWrongImports(t *testing.T) {
 	}
 }
 
-func TestLeanBuildLinksNoOptionalComponent(t *testing.T) {
-	out, err := exec.Command("go", "list", "-deps", "-tags", "lean", ".").Output()
-	if err != nil {
-		t.Fatalf("go list: %v", err)
-	}
-	for pkg := range strings.FieldsSeq(string(out)) {
-		if name, _ := componentOf(strings.TrimPrefix(pkg, "wayside/")); !slices.Contains([]string{"", "mqtt", "http"}, name) {
-			t.Errorf("the lean build links %s", pkg)
+func TestLeanBuildLinksOnlyItsListedComponents(t *testing.T) {
+	components := func(args ...string) (names []string) {
+		out, err := exec.Command("go", append([]string{"list", "-tags", "lean"}, args...)...).Output()
+		if err != nil {
+			t.Fatalf("go list: %v", err)
 		}
+		for pkg := range strings.FieldsSeq(string(out)) {
+			if name, _ := componentOf(strings.TrimPrefix(pkg, "wayside/")); name != "" {
+				names = append(names, name)
+			}
+		}
+		slices.Sort(names)
+		return slices.Compact(names)
+	}
+	linked, listed := components("-deps", "."), components("-f", `{{join .Imports " "}}`, "./internal/components")
+	if !slices.Equal(linked, listed) {
+		t.Errorf("the lean build links %q, but lists only %q", linked, listed)
 	}
 }
