@@ -14,7 +14,7 @@
 //  2. Effects, to log how the edits since the last run affect stored state.
 //  3. Start, in the order of the list, before the Pulsar and HTTP listeners serve.
 //  4. Status, Metrics, Problems, Effects and PrepareReload, on any goroutine.
-//  5. Close, in reverse order, if Start has succeeded.
+//  5. Close, in reverse order, if Start has succeeded. Problems and the hooks may still be called afterwards.
 //
 // The daemon never changes the keys of a running component, so it can read them without a lock. It gets the new
 // values of its reloadable keys as the argument of PrepareReload.

@@ -31,6 +31,7 @@ type Lines struct {
 
 	env      *component.Env
 	server   *listener.Server
+	list     clients.FrontEnd
 	counters edge.Counters[LinesStatus]
 }
 
@@ -58,8 +59,9 @@ func (l *Lines) Keys() []setting.Key {
 }
 
 func (l *Lines) Start(env *component.Env) error {
-	l.env = env
-	l.server = listener.NewServer(l.Name(), env.Broker.Memory(), env.ListenerOptions(l.Name()), l.serve)
+	options := env.ListenerOptions(l.Name())
+	l.env, l.list = env, options.Clients
+	l.server = listener.NewServer(l.Name(), env.Broker.Memory(), options, l.serve)
 	env.Serve(l.server.Serve, env.Endpoint("listen.lines"))
 	return nil
 }
@@ -97,11 +99,13 @@ func (l *Lines) converse(c *listener.Conn) error {
 		return err
 	}
 	const goroutineBytes = 16 << 10
-	charge, err := l.env.Broker.Reserve(c.Client(), maxLine+goroutineBytes, "a connection")
+	charge, err := l.env.Broker.Reserve(c.Client(), maxLine+goroutineBytes+clients.EntryBytes, "a connection")
 	if err != nil {
 		return err
 	}
 	defer charge.Release()
+	entry := l.list.Add(clients.Peer{Address: c.RemoteAddr().String(), Role: identity.Role}, listedConn{c, l.topic})
+	defer entry.Remove()
 	for {
 		line, err := input.ReadSlice('\n')
 		if len(line) == 0 {
@@ -113,13 +117,14 @@ func (l *Lines) converse(c *listener.Conn) error {
 		if err := l.publish(c, identity.Role, line[:len(line)-1]); err != nil {
 			return err
 		}
+		entry.CountIn(1)
 		l.counters.Update(func(s *LinesStatus) { s.Published++ })
 		fmt.Fprintln(c, "ok")
 	}
 }
 
 // publish checks the permission for each line, so that a revocation applies at once. A busy front end would keep
-// its producer, and would add its connections to the client list; see package clients.
+// its producer.
 func (l *Lines) publish(c *listener.Conn, role string, line []byte) error {
 	b, ctx := l.env.Broker, c.Context()
 	if err := b.Authorizer().AllowProduce(role, "produce", l.topic); err != nil {
@@ -130,6 +135,16 @@ func (l *Lines) publish(c *listener.Conn, role string, line []byte) error {
 		return err
 	})
 }
+
+// listedConn shows a connection in wayside clients list.
+type listedConn struct {
+	conn  *listener.Conn
+	topic edge.TopicName
+}
+
+func (c listedConn) Topics(visit func(string))        { visit(c.topic.String()) }
+func (c listedConn) Consumers(func(clients.Consumer)) {}
+func (c listedConn) Disconnect()                      { _ = c.conn.Socket().Close() }
 
 // This example is a complete front end with two keys and a counter. In the program, it would need only a line in
 // cmd/wayside/internal/components. Here, the function below takes the place of the daemon.

@@ -69,10 +69,15 @@ type Value struct {
 }
 
 // CopyFrom assigns the variable of from, which must have the same declaration, to that of v. Both then share
-// the memory of a list or a map, which is replaced and never modified by decoding.
+// the memory of a list, a map or an optional value, so neither may be decoded into afterwards.
 func (v Value) CopyFrom(from Value) {
 	if v.variable != nil {
 		reflect.ValueOf(v.variable).Elem().Set(reflect.ValueOf(from.variable).Elem())
+	} else if v.Kind == KindGroup {
+		sources := from.Members()
+		for i, member := range v.Members() {
+			member.Value.CopyFrom(sources[i].Value)
+		}
 	}
 }
 
@@ -140,12 +145,15 @@ func Map[T any](p *map[string]T, expected string, element func(*T) Value) Value 
 }
 
 // Optional returns a scalar or a group whose variable is nil unless it is set.
-func Optional[T any](p **T, bind func(*T) Value) Value {
+func Optional[T any](p **T, bind func(*T) Value) (v Value) {
 	if *p != nil {
-		return bind(*p)
+		v = bind(*p)
+	} else {
+		var fresh *T
+		fresh, v = withDefaults(bind)
+		v.Absent, v.Reset = true, func() { *p = fresh }
 	}
-	fresh, v := withDefaults(bind)
-	v.Absent, v.Reset = true, func() { *p = fresh }
+	v.variable = p
 	return v
 }
 
