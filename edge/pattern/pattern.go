@@ -224,9 +224,11 @@ func (t *Template) fill(value func(name string) string) string {
 }
 
 // Expand returns the topic for a source and its captures. All partitions of a source have the same result.
+// It fails if the template uses a capture that is missing, as when the source did not match the pattern.
 func (t *Template) Expand(edgeID string, source edge.TopicName, captured []string) (edge.TopicName, error) {
 	base, _ := source.Partition()
-	return edge.ParseTopicName(t.fill(func(name string) string {
+	complete := true
+	text := t.fill(func(name string) string {
 		switch name {
 		case "edge":
 			return edgeID
@@ -238,8 +240,16 @@ func (t *Template) Expand(edgeID string, source edge.TopicName, captured []strin
 			return base.Local
 		}
 		n, _ := strconv.Atoi(name)
+		if n > len(captured) {
+			complete = false
+			return ""
+		}
 		return captured[n-1]
-	}))
+	})
+	if !complete {
+		return edge.TopicName{}, fmt.Errorf("%s does not match the pattern", source)
+	}
+	return edge.ParseTopicName(text)
 }
 
 // Glob returns a set that contains every expansion for the topics that match from.

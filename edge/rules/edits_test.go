@@ -169,6 +169,13 @@ func TestRulesWithOneTargetReturnToTheirOwnPositions(t *testing.T) {
 	})
 }
 
+func TestRuleStartsNextToOneWhoseTargetUsesAWildcard(t *testing.T) {
+	t.Parallel()
+	h := startHarness(t, copyAll, engine.Rule{Name: "w", From: "sensor*", To: "copy{1}"})
+	h.publish("in", "1")
+	h.expect("out", "1")
+}
+
 func TestReplayEndsWhereARepairHasCutTheSource(t *testing.T) {
 	t.Parallel()
 	h := startHarness(t, copyAll)
