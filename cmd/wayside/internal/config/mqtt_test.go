@@ -45,6 +45,24 @@ func TestMQTTErrorsHavePositions(t *testing.T) {
 	}
 }
 
+func TestSettingsOfAnotherBuildDifferOnlyInMeaning(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, "mqtt: {topic: a/b/c, mappings: [{filter: f, topic: t}], ws_origins: [http://a], sessions: 7}\n"+
+		"namespaces: {a/b: {ttl: 1h}}\n")
+	l, err := Load("f.yaml", nil, cmdtest.Env())
+	if err != nil {
+		t.Fatal(err)
+	}
+	stored := l.Settings()
+	stored["mqtt.topic"] = []string{"persistent://a/b/c"}
+	stored["mqtt.mappings"] = []string{"{filter: f, topic: public/default/t}"}
+	stored["mqtt.ws_origins"] = []string{`["http://a"]`}
+	stored["mqtt.sessions"] = []string{"many"}
+	stored.Normalize()
+	if got, want := stored.Changes(l.Settings()), []string{"mqtt.sessions: many -> 7"}; !reflect.DeepEqual(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestMQTTQuotasFollowTheStorageQuota(t *testing.T) {
 	for _, c := range []struct {
 		text            string

@@ -71,6 +71,27 @@ func settingText(v setting.Value) (items []string) {
 // Text returns the value of a scalar key, or "" if s does not have it.
 func (s Settings) Text(path string) string { return strings.Join(s[path], "") }
 
+// Normalize rewrites each value in the form that this build gives it, so that the settings that another build has
+// stored differ only where their meaning does. It keeps the values that it cannot decode.
+func (s Settings) Normalize() {
+	c := Default()
+	for _, k := range c.Keys() {
+		items, known := s[k.Path]
+		if !known || k.Secret {
+			continue
+		}
+		text := strings.Join(items, ", ")
+		if itemKeys(k.Value) != nil {
+			text = "[" + text + "]"
+		}
+		d := &decoder{origins: map[string]origin{}}
+		d.readOverride(&c, Override{Path: k.Path, Value: text})
+		if len(d.errs) == 0 {
+			s[k.Path] = settingText(k.Value)
+		}
+	}
+}
+
 // DeleteSecrets removes the keys that can hold a secret.
 func (s Settings) DeleteSecrets() {
 	for _, k := range new(Default()).Keys() {

@@ -38,6 +38,7 @@ func (s *server) reportEdits() error {
 		old = nil // the directory is new, or from a build that did not store them
 	}
 	delete(old, "storage.path") // the directory was moved with its state
+	old.Normalize()
 	s.lastSettings = old
 	effects, err := s.effects(old, &s.Config)
 	if err != nil {
