@@ -132,6 +132,12 @@ func TestLeanBuildKeepsTheStateOfMissingComponents(t *testing.T) {
 	if harness.FindLine(string(list), "wayside.rule.", "system (rules)") == "" {
 		t.Errorf("the lean build does not protect the subscription of the rule: %v\n%s", err, list)
 	}
+	response, err := http.Get(p.AdminURL + "/ws/v2/reader/persistent/public/default/a")
+	harness.Must(t, err)
+	harness.Must(t, response.Body.Close())
+	if response.StatusCode != http.StatusNotImplemented {
+		t.Errorf("the WebSocket API answers %s, want 501", response.Status)
+	}
 	harness.Must(t, p.Shutdown(os.Interrupt))
 	s.start(allTopics)
 	s.verify()

@@ -3,13 +3,16 @@
 package components
 
 import (
+	"context"
+	"net/http"
+
 	"wayside/edge"
+	"wayside/edge/admin/rest"
 	"wayside/edge/component"
 	"wayside/edge/topic"
 )
 
-// optional returns the stand-ins for the components of full.go that have keys or stored state. The prefixes are
-// part of the on-disk format.
+// optional returns the stand-ins for the components of full.go. The prefixes are part of the on-disk format.
 func optional() []component.Component {
 	return []component.Component{
 		&component.Missing{
@@ -22,5 +25,23 @@ func optional() []component.Component {
 			Ignored:       []string{"kafka.namespace", "kafka.advertised", "kafka.group_expiry"},
 			Subscriptions: component.Subscriptions{Prefix: "kafka.", Owns: topic.HasBookmark},
 		},
+		missingWebSocket{},
 	}
+}
+
+// missingWebSocket tells the clients of the WebSocket API why they are refused.
+type missingWebSocket struct{ component.Base }
+
+func (missingWebSocket) Name() string                   { return "websocket" }
+func (missingWebSocket) Shutdown(context.Context) error { return nil }
+
+func (m missingWebSocket) Start(env *component.Env) error {
+	env.Mount(func(rest.Host) rest.Service { return m })
+	return nil
+}
+
+func (missingWebSocket) Register(rt *rest.Router) {
+	rt.HandleData("GET /ws/v2/", rest.Authenticated, func(http.ResponseWriter, *http.Request) error {
+		return rest.Errorf(http.StatusNotImplemented, "This is a lean build without the WebSocket API: install the full build")
+	})
 }
