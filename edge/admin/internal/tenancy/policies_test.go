@@ -101,3 +101,10 @@ func TestRemoveOffloadPolicies(t *testing.T) {
 		t.Errorf("offloadPolicies = %s after removal, want none", got)
 	}
 }
+
+func TestEmptyListDoesNotUnsetOtherPolicies(t *testing.T) {
+	server, _ := admintest.NewServer(t)
+	for _, policy := range []string{"retention", "messageTTL", "schemaValidationEnforced"} {
+		admintest.MustDo(t, server, "POST", admintest.NamespacePath+"/"+policy, "[]", 400)
+	}
+}

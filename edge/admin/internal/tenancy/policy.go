@@ -65,9 +65,11 @@ func (pol *policy) get(p *catalog.Policies) any {
 	return nil
 }
 
-// set sets the policy in p to the JSON value data, or unsets it if data is nil or an empty list.
+// set sets the policy in p to the JSON value data, or unsets it if data is nil, or if the policy is a list
+// and data is an empty one.
 func (pol *policy) set(p *catalog.Policies, data []byte) (err error) {
-	if string(bytes.Join(bytes.Fields(data), nil)) == "[]" {
+	mayBeList := pol.accept != nil || pol.fieldOf(p).Type().Elem().Kind() == reflect.Slice
+	if mayBeList && string(bytes.Join(bytes.Fields(data), nil)) == "[]" {
 		data = nil
 	}
 	if pol.accept != nil {
