@@ -543,10 +543,10 @@ func (cb *commitBatch) loadDelta(t *index.Topic) (*topicDelta, error) {
 
 // removeFromVolume subtracts a ledger from its volume's totals. The volume is deleted once the
 // removal of its last ledger is durable.
-func (cb *commitBatch) removeFromVolume(lm *format.LedgerMeta) error {
+func (cb *commitBatch) removeFromVolume(lm *format.LedgerMeta) {
 	v := cb.store.volumes[lm.File]
 	if v == nil || lm.Info.Entries() == 0 {
-		return nil
+		return
 	}
 	if cb.volumes == nil {
 		cb.volumes = map[uint64]*format.VolumeMeta{}
@@ -558,7 +558,6 @@ func (cb *commitBatch) removeFromVolume(lm *format.LedgerMeta) error {
 	}
 	after.Ledgers--
 	after.Bytes -= lm.Info.Bytes
-	return nil
 }
 
 // writeVolumes writes the volume metadata that the batch has changed.

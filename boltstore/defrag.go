@@ -24,7 +24,6 @@ import (
 type DefragReport struct {
 	Before, After int64 // total file size in bytes
 	Live          int64
-	Freed         int // number of files deleted
 }
 
 // Defragment reclaims space in the directory of a stopped store. It flushes the journal and removes
@@ -59,11 +58,9 @@ func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Lo
 		return report, fmt.Errorf("compact store: %w", errors.Join(err, s.closeFiles()))
 	}
 	err = s.checkpointer.removeJournal()
-	files := len(s.volumes)
 	if err == nil {
 		err = s.reclaimer.defragment(ctx, progress)
 	}
-	report.Freed = max(0, files-len(s.volumes))
 	path, high := s.main.Path, s.allocator.space.used
 	err = errors.Join(err, s.table.Files.CloseAll())
 	if err == nil {

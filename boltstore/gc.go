@@ -440,9 +440,7 @@ func (cb *commitBatch) relocate(t *index.Topic, id int64) error {
 		if lm.Info.Ledger != id {
 			continue
 		}
-		if err := cb.removeFromVolume(lm); err != nil {
-			return err
-		}
+		cb.removeFromVolume(lm)
 		lm.File = cb.store.main.Number
 		b, err := cb.bucket(t)
 		if err != nil {

@@ -243,9 +243,7 @@ func (op *deleteOp) apply(cb *commitBatch) error {
 		return err
 	}
 	for _, lm := range ledgers {
-		if err := cb.removeFromVolume(&lm); err != nil {
-			return err
-		}
+		cb.removeFromVolume(&lm)
 	}
 	if err := format.DeleteKey(cb.tx.Bucket(format.BucketTopicMeta), format.NumberKey(t.Number)); err != nil {
 		return err
@@ -385,9 +383,7 @@ func (cb *commitBatch) dropLedger(td *topicDelta, lm *format.LedgerMeta) error {
 	id := ledgerID{td.topic.Number, lm.Info.Ledger}
 	cb.onCommit = append(cb.onCommit, func() { cb.store.loss.onTrimmed(id) })
 	if lm.File != cb.store.main.Number {
-		if err := cb.removeFromVolume(lm); err != nil {
-			return err
-		}
+		cb.removeFromVolume(lm)
 		if format.LookupBucket(b, format.BucketBlocks, format.LedgerKey(lm.Info.Ledger)) == nil {
 			return nil
 		} // otherwise a relocation has already copied some blocks

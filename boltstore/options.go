@@ -1,7 +1,6 @@
 package boltstore
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
 	"math"
@@ -14,7 +13,8 @@ import (
 	"wayside/boltstore/internal/boltfile"
 )
 
-// Options configures a [Store]. Start from [DefaultOptions] and set Path.
+// Options configures a [Store]. Start from [DefaultOptions] and set Path. Sizes and intervals must be positive,
+// unless they describe a meaning for 0.
 type Options struct {
 	Path     string           // data directory, created if it does not exist
 	DeviceID string           // identifies the storage device; "" if unknown
@@ -95,38 +95,18 @@ const (
 	// minJournalSegment keeps the cost of a segment, its header and syncs, small relative to its
 	// size.
 	minJournalSegment = 64 << 10
-
-	// maxBatchBytes limits the memory of one batch.
-	maxBatchBytes = 64 << 20
 )
 
-// withLimits validates the options and computes derived values.
+// withLimits computes the derived values. It fails if the file limit is too low.
 func (o Options) withLimits() (Options, error) {
 	if o.FileLimit == 0 {
 		o.FileLimit = 2 * o.Quota
 	}
-	switch {
-	case o.Path == "":
-		return o, errors.New("store: Path is required")
-	case o.Clock == nil || o.Logger == nil:
-		return o, errors.New("store: Clock and Logger are required")
-	case o.Quota <= 0:
-		return o, fmt.Errorf("store: Quota must be positive, got %d", o.Quota)
-	case o.FileLimit < minFileLimit:
+	if o.FileLimit < minFileLimit { // a small disk can lower it
 		return o, fmt.Errorf("store: FileLimit is %d bytes, but must be at least %d", o.FileLimit, minFileLimit)
-	case o.BatchBytes < boltfile.PageSize || o.BatchBytes > maxBatchBytes:
-		return o, fmt.Errorf("store: BatchBytes must be between 4 KiB and 64 MiB, got %d", o.BatchBytes)
-	case o.CommitDelay < 0 || o.SaveInterval <= 0:
-		return o, errors.New("store: CommitDelay must not be negative, and SaveInterval must be positive")
-	case o.VolumeBytes < 1<<20 || o.LedgerEntries < 1 || o.LedgerBytes < 1:
-		return o, errors.New("store: VolumeBytes must be at least 1 MiB, and LedgerEntries and LedgerBytes must be positive")
 	}
 	if o.JournalSegment == 0 {
 		o.JournalSegment = min(max(o.JournalBytes/4/boltfile.PageSize*boltfile.PageSize, minJournalSegment), 16<<20)
-	}
-	if o.JournalBytes <= 0 || o.JournalSegment < 0 || o.JournalSegment%boltfile.PageSize != 0 {
-		return o, fmt.Errorf("store: JournalBytes (%d) must be positive, and JournalSegment (%d) a positive multiple of 4 KiB",
-			o.JournalBytes, o.JournalSegment)
 	}
 	o.SaveInterval += o.CommitDelay // cursors can then piggyback on a delayed batch
 	return o, nil

@@ -2,6 +2,7 @@ package edge
 
 import (
 	"context"
+	"math/bits"
 
 	"wayside/edge/memory"
 )
@@ -66,4 +67,21 @@ type Delivery struct {
 	AckSet      []uint64     // unacknowledged messages of a batch, nil for all
 	Epoch       int64        // consumer epoch for Exclusive and Failover; -1 if unknown
 	Lease       memory.Lease // memory of Entry.Data
+}
+
+// Unacked returns the number of unacknowledged messages, which is what d costs in permits.
+func (d *Delivery) Unacked() int {
+	if d.AckSet == nil {
+		return int(d.Entry.Meta.Messages)
+	}
+	n := 0
+	for _, word := range d.AckSet {
+		n += bits.OnesCount64(word)
+	}
+	return n
+}
+
+// IsAcked reports whether message i of the entry was acknowledged before the delivery.
+func (d *Delivery) IsAcked(i int) bool {
+	return d.AckSet != nil && (i/64 >= len(d.AckSet) || d.AckSet[i/64]>>(i%64)&1 == 0)
 }

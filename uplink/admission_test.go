@@ -9,6 +9,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 )
 
 // A route over more stored topics than fit defers the rest, and retains their messages until
@@ -22,7 +23,7 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 	o := fx.up.opts
 	fx.brokerOptions = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
 	fx.restart(o)
-	o.Routes = []Route{{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}}
+	o.Routes = []Route{{From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone}}
 	if err := fx.up.Reload(o.Routes, 0); err != nil {
 		t.Fatal(err)
 	}

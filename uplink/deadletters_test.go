@@ -18,6 +18,7 @@ import (
 	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -131,7 +132,7 @@ func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
 // The client detects an oversized batch only when it closes it. No later batch may overtake it.
 func TestBatchFoundTooLargeLate(t *testing.T) {
 	fx := newFixture(t, func(o *Options) {
-		o.BatchMessages, o.BatchBytes, o.Routes[0].Provenance = 10, 100<<10, ProvenanceNone
+		o.BatchMessages, o.BatchBytes, o.Routes[0].Provenance = 10, 100<<10, route.ProvenanceNone
 	})
 	fx.cloud.set(func() {
 		fx.cloud.maxMessageSize = 3000
@@ -284,7 +285,7 @@ func TestListDeadLetters(t *testing.T) {
 // A retry reaches the target even after a higher index, and removes the dead letter only after the
 // receipt. A failed retry keeps it.
 func TestRetryDeadLetter(t *testing.T) {
-	fx := newFixture(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
+	fx := newFixture(t, func(o *Options) { o.Routes[0].Provenance = route.ProvenanceID })
 	allow := createDeadLetters(t, fx)
 	ids := idsOf(fx.list(api.DeadLetterQuery{}))
 	retry := func(id string) (string, error) {
@@ -398,7 +399,7 @@ func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
 
 // The official client learns the size of a large message late, when later ones are already queued.
 func TestLargeMessagesArriveIntactOrAreDeadLetteredInOrder(t *testing.T) {
-	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = CompressionNone })
+	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = route.CompressionNone })
 	fx.cloud.set(func() { fx.cloud.maxMessageSize = 400 << 10 })
 	accepted := bytes.Repeat([]byte("large"), 60<<10)
 	for _, payload := range [][]byte{accepted, make([]byte, 500<<10), accepted[:16], accepted[1:]} {

@@ -74,7 +74,7 @@ func TestExistingTopicKeepsTheDeadLettersOfADownlink(t *testing.T) {
 	closed := make(chan error, 1)
 	log.Close(func(err error) { closed <- err })
 	<-closed
-	o.Downlinks = []Downlink{{From: "t", To: "landing", Start: StartEarliest}}
+	o.Downlinks = []Downlink{{From: "t", To: "landing", Start: route.StartEarliest}}
 	fx.start(o)
 	t.Cleanup(fx.stop)
 	fx.eventually("all acknowledgements", f.allAcked)
@@ -84,7 +84,7 @@ func TestExistingTopicKeepsTheDeadLettersOfADownlink(t *testing.T) {
 func TestDeadLettersOutliveAnEditOfTheirTopic(t *testing.T) {
 	for _, former := range []string{"dead", route.DeadLetterSubscription} {
 		for _, restart := range []bool{false, true} {
-			all := Route{From: "*", To: "out-{1}", DeadLetterTopic: former, Provenance: ProvenanceNone}
+			all := Route{From: "*", To: "out-{1}", DeadLetterTopic: former, Provenance: route.ProvenanceNone}
 			fx := newFixture(t, func(o *Options) { o.Routes = []Route{all} })
 			fx.sendMalformed(1)
 			fx.wantDeadLettersOn(former)

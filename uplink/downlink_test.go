@@ -262,7 +262,7 @@ func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 		fx.start(o)
 		t.Cleanup(fx.stop)
 		fx.broker.ChargeForwarding(20 << 20)
-		o.Downlinks = []Downlink{{From: "t", To: "public/new/landing", Start: StartEarliest}}
+		o.Downlinks = []Downlink{{From: "t", To: "public/new/landing", Start: route.StartEarliest}}
 		fx.restart(o)
 		f.publish(cloudEntry(&pulsarpb.MessageMetadata{MarkerType: proto.Int32(21)}, nil), plainEntry("valid"))
 		fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })

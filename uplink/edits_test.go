@@ -13,6 +13,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 )
 
@@ -266,11 +267,11 @@ func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
 				routes := slices.Clone(layouts[random.IntN(len(layouts))])
 				for i := range routes {
 					r := &routes[i]
-					r.Compression = []Compression{CompressionNone, CompressionZstd}[random.IntN(2)]
-					r.Provenance = []Provenance{ProvenanceNone, ProvenanceID}[random.IntN(2)]
+					r.Compression = []route.Compression{route.CompressionNone, route.CompressionZstd}[random.IntN(2)]
+					r.Provenance = []route.Provenance{route.ProvenanceNone, route.ProvenanceID}[random.IntN(2)]
 					r.Linger = time.Duration(random.IntN(2)) * time.Millisecond
 					if lanes && random.IntN(2) == 0 {
-						r.Order = OrderLiveFirst
+						r.Order = route.OrderLiveFirst
 					}
 				}
 				restart := random.IntN(4) == 0
@@ -313,7 +314,7 @@ func TestRenamedDownlinkStoresNothingTwice(t *testing.T) {
 	f.publish(plainEntry("one"), plainEntry("two"))
 	fx := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.Store = &edgetest.MemStore{} })
 	fx.downlinkStatus(received(2))
-	fx.up.opts.Downlinks = []Downlink{{From: "t", To: "landing", Subscription: "renamed", Start: StartEarliest}}
+	fx.up.opts.Downlinks = []Downlink{{From: "t", To: "landing", Subscription: "renamed", Start: route.StartEarliest}}
 	fx.edit(true)
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.Duplicates+s.Received == 2 })
 	fx.wantPayloads("landing", "one", "two")

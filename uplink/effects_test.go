@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 )
 
 func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
@@ -106,7 +107,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 }
 
 func TestRouteThatReturnsAfterItsDeletionRepeatsNothing(t *testing.T) {
-	r := Route{From: "t", Provenance: ProvenanceNone}
+	r := Route{From: "t", Provenance: route.ProvenanceNone}
 	fx := newEditFixture(t, r)
 	fx.publish("t", 0, 5)
 	fx.awaitCursors("t", "t=0")

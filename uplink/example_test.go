@@ -22,7 +22,7 @@ func Example() {
 
 	options := uplink.DefaultOptions()
 	options.URL, options.EdgeID, options.Store = "pulsar+ssl://pulsar.example.com:6651", "pump-7", store
-	options.Routes = []uplink.Route{{From: "sensor-*", To: "plant/{edge}/{1}", Compression: uplink.CompressionZstd}}
+	options.Routes = []uplink.Route{{From: "sensor-*", To: "plant/{edge}/{1}", Compression: "zstd"}}
 	up, err := uplink.New(options)
 	if err != nil {
 		log.Fatal(err)

@@ -11,6 +11,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/edgetest"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -206,7 +207,7 @@ func newDownlinkFixture(t *testing.T, url, from string, change func(*Options)) *
 	fx := &fixture{t: t, store: edgetest.NewMemStore()}
 	o := testOptions(url)
 	o.OperationTimeout = 10 * time.Second
-	o.Downlinks = []Downlink{{From: from, To: "landing", Start: StartEarliest}}
+	o.Downlinks = []Downlink{{From: from, To: "landing", Start: route.StartEarliest}}
 	if change != nil {
 		change(&o)
 	}

@@ -67,7 +67,7 @@ func (noStore) PutValue(_ string, _ []byte, done func(error)) {
 
 func newFixture(t *testing.T, change func(*Options)) *fixture {
 	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
-	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
+	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone})
 	if change != nil {
 		change(&o)
 	}

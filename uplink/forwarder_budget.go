@@ -10,6 +10,7 @@ import (
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/route"
 )
 
 // budget decides how many bytes a forwarder may hold and send, and charges them to the uplink's memory
@@ -170,7 +171,7 @@ func (b *budget) addHeldBytes(bytes int64) {
 // windowBytes returns the limit on unconfirmed bytes. The backlog lane of a live-first route gets a
 // small window, which leaves bandwidth for new messages.
 func (b *budget) windowBytes() int {
-	if b.route.Order == OrderLiveFirst && b.assignment.Current().Last().Lane != b.shard.Lane {
+	if b.route.Order == route.OrderLiveFirst && b.assignment.Current().Last().Lane != b.shard.Lane {
 		return b.link.opts.WindowBytes / 4
 	}
 	return b.window.Scale(b.link.opts.WindowBytes)

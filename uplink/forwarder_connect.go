@@ -10,6 +10,7 @@ import (
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/remote"
+	"wayside/uplink/internal/route"
 )
 
 // sender owns a forwarder's producer in the cloud. It opens and closes the producer, executes the
@@ -342,7 +343,7 @@ const (
 func (se *sender) readBack() {
 	pr, q := se.producer, se.planner.Recovery.Query()
 	q.MaxBytes = readBackWindows * flow.MaxGrowth * se.link.opts.WindowBytes
-	if se.route.Provenance != ProvenanceNone {
+	if se.route.Provenance != route.ProvenanceNone {
 		q.Incarnation = se.cursor.incarnation
 	}
 	se.link.wg.Go(func() {

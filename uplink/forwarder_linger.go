@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/clock"
+	"wayside/uplink/internal/route"
 )
 
 // lingerGate keeps new entries from the reader until they fill a batch or the oldest has waited for
@@ -52,7 +53,7 @@ func (g *lingerGate) admits(e *edge.Entry, assembling bool, now time.Time) bool 
 	switch {
 	case !known || age >= g.route.Linger:
 		g.passBelow = next
-	case stored >= batch && g.route.Forward == ForwardStored:
+	case stored >= batch && g.route.Forward == route.ForwardStored:
 		g.passBelow = next - stored%batch
 	case g.fillsBatch(int(e.Meta.Messages), len(e.Data)):
 		g.passBelow = e.LastIndex() + 1
@@ -91,7 +92,7 @@ func (g *lingerGate) update(undecoded []edge.Delivery, now time.Time) []edge.Del
 	}
 	for i := range undecoded {
 		d := &undecoded[i]
-		w.messages, w.bytes = w.messages+unacked(d), w.bytes+len(d.Entry.Data)
+		w.messages, w.bytes = w.messages+d.Unacked(), w.bytes+len(d.Entry.Data)
 		if !due && g.fillsBatch(w.messages, w.bytes) {
 			due, g.passBelow = true, d.Entry.LastIndex()+1
 		}

@@ -14,6 +14,7 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 )
 
@@ -23,7 +24,7 @@ func newLingerFixture(t *testing.T, change func(*Options)) (*fixture, Options) {
 	var o Options
 	fx := newFixture(t, func(given *Options) {
 		given.BatchMessages, given.ReceiptTimeout, given.TailTimeout = 10, time.Minute, time.Hour
-		given.Routes[0].Linger, given.Routes[0].Compression = time.Hour, CompressionZstd
+		given.Routes[0].Linger, given.Routes[0].Compression = time.Hour, route.CompressionZstd
 		if change != nil {
 			change(given)
 		}

@@ -124,21 +124,21 @@ func (r *reader) beginEntry(d *edge.Delivery, layout shard.Layout, now time.Time
 		return nil, false
 	}
 	r.begin(e)
-	r.decoding = decoding{entry: ref, header: header, charged: d.Lease.Bytes() >= entryMemoryCost(e), permits: unacked(d)}
+	r.decoding = decoding{entry: ref, header: header, charged: d.Lease.Bytes() >= entryMemoryCost(e), permits: d.Unacked()}
 	committed := e.LastIndex() < r.planner.Plan.Next // it was reread only because of an earlier chunk
 	endsMessage := !e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()
 	switch {
 	case forward:
 		items = r.openEntry(ref, e, &m)
 	case e.Meta.Downlink: // it is a dead letter, or came from the cloud and would loop
-		r.counters.Update(func(total *api.TopicCounters) { total.Returned += int64(unacked(d)) })
+		r.counters.Update(func(total *api.TopicCounters) { total.Returned += int64(d.Unacked()) })
 	case err != nil:
 		items = ref.undecodedItem(e, "its metadata is malformed: "+err.Error())
 	case !committed && layout.Owns(r.shard, e.Index, nil, nil) && endsMessage:
 		if r.counters.Load().LocalOnly == 0 {
 			r.logger().Info("messages with replication disabled are not forwarded")
 		}
-		r.counters.Update(func(total *api.TopicCounters) { total.LocalOnly += int64(unacked(d)) })
+		r.counters.Update(func(total *api.TopicCounters) { total.LocalOnly += int64(d.Unacked()) })
 	}
 	if committed {
 		items, r.decoding.messages = nil, wire.Iterator{}
@@ -203,8 +203,7 @@ func (r *reader) nextItems(d *edge.Delivery) []item {
 	for len(items) < decodeStep && messages.Next() {
 		s := &messages.Message
 		i := s.Index
-		acked := d.AckSet != nil && (i/64 >= len(d.AckSet) || d.AckSet[i/64]&(1<<(i%64)) == 0)
-		if acked || s.CompactedOut || d.Entry.Index+uint64(i) < r.planner.Plan.Next {
+		if d.IsAcked(i) || s.CompactedOut || d.Entry.Index+uint64(i) < r.planner.Plan.Next {
 			continue
 		}
 		items = append(items, item{Msg: message{entry: r.decoding.entry}})

@@ -12,6 +12,7 @@ import (
 	"wayside/edge/memory"
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/plan"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -252,7 +253,7 @@ func TestReadBackRetriesErrorsOtherThanDenial(t *testing.T) {
 // The zstd case is meaningful only without cgo, as in release builds and scripts/ci/test.
 func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
 	const topics, each, limit = 20, 250, 400 << 10
-	for _, how := range []Compression{CompressionZstd, CompressionLZ4} {
+	for _, how := range []route.Compression{route.CompressionZstd, route.CompressionLZ4} {
 		t.Run(string(how), func(t *testing.T) {
 			fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = how })
 			pass := func(i int) {

@@ -16,6 +16,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 	"wayside/uplink/internal/shard"
 	"wayside/wire/pulsarpb"
 )
@@ -151,7 +152,7 @@ func TestIdleOpenProducersTakeWhatTheyCountFor(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector enlarges stacks")
 	}
-	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = CompressionZstd })
+	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = route.CompressionZstd })
 	for i := range topics {
 		fx.publish(fmt.Sprint("in-", i), 0, 1)
 	}

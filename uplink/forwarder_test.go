@@ -13,6 +13,7 @@ import (
 	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 )
 
@@ -184,7 +185,7 @@ func TestForeignDuplicateIsNotTreatedAsReceipt(t *testing.T) {
 func TestForwardAcknowledged(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
-		o.Routes[0].Forward, o.Routes[0].Subscription = ForwardAcknowledged, "worker"
+		o.Routes[0].Forward, o.Routes[0].Subscription = route.ForwardAcknowledged, "worker"
 	})
 	topic := fx.topic("in-a")
 	if s := fx.status("in-a", inState(api.Waiting)); !strings.Contains(s.Reason, "worker") {
@@ -324,9 +325,9 @@ func TestOutOfRangeTimesAreClamped(t *testing.T) {
 
 func TestProvenance(t *testing.T) {
 	for _, c := range []struct {
-		how  Provenance
+		how  route.Provenance
 		want int
-	}{{ProvenanceNone, 1}, {ProvenanceID, 2}, {ProvenanceFull, 8}} {
+	}{{route.ProvenanceNone, 1}, {route.ProvenanceID, 2}, {route.ProvenanceFull, 8}} {
 		t.Run(string(c.how), func(t *testing.T) {
 			fx := newFixture(t, func(o *Options) { o.Routes[0].Provenance = c.how })
 			fx.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("own", "1")}}, edge.EntryMetadata{}, []byte("0"))
@@ -334,7 +335,7 @@ func TestProvenance(t *testing.T) {
 			if len(got) != c.want || got["own"] != "1" {
 				t.Errorf("%v", got)
 			}
-			if id := fx.topic("in-a").IncarnationID() + ":0"; c.how != ProvenanceNone && got["wayside"] != id {
+			if id := fx.topic("in-a").IncarnationID() + ":0"; c.how != route.ProvenanceNone && got["wayside"] != id {
 				t.Errorf("%v, want %s", got, id)
 			}
 		})
@@ -435,7 +436,7 @@ func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
 		lost(&bad)
 		put(&good)
 		if round == 3 { // open transactions survive the restart
-			o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
+			o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone})
 			o.BatchMessages, o.BatchBytes = 4, 100<<10
 			fx.restart(o)
 		}

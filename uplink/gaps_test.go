@@ -12,6 +12,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/edgetest"
+	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 )
 
@@ -74,7 +75,7 @@ func (fx *fixture) awaitAccounted(topic string, n int) (records []gapRecord) {
 func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	fx.brokerOptions = func(o *broker.Options) { o.MaintenanceInterval = 2 * time.Millisecond }
-	fx.start(testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}))
+	fx.start(testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone}))
 	t.Cleanup(fx.stop)
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	err := fx.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {

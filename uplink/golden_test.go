@@ -124,7 +124,7 @@ producer=e:persistent://public/default/a:00112233445566a0:r.0 sequence=3 batch=1
 }
 
 func TestGoldenProperties(t *testing.T) {
-	fx := newGoldenFixture(t, "edge-1", Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceFull, Order: OrderLiveFirst})
+	fx := newGoldenFixture(t, "edge-1", Route{From: "in-*", To: "out-{1}", Provenance: route.ProvenanceFull, Order: route.OrderLiveFirst})
 	fx.publishFixed("in-a", "k", "0", local.Property("unit", "bar"), local.Property("wayside.edge", "forged"))
 	fx.resume()
 	wantGolden(t, fx.cloud.frames(t, "out-a", 1), `
@@ -134,7 +134,7 @@ producer=edge-1:BKbOqHjesPxxdetnmeH5iInDczg sequence=0 batch=1
 }
 
 func TestGoldenPartitions(t *testing.T) {
-	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out", Provenance: ProvenanceNone})
+	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out", Provenance: route.ProvenanceNone})
 	fx.cloud.set(func() { fx.cloud.partitions = 2 })
 	fx.publishFixed("a", "b", "0")
 	fx.publishFixed("a", "a", "1")

@@ -32,6 +32,7 @@ import (
 	"wayside/edge/topic"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/downlink"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -71,7 +72,7 @@ func TestCloudDownlink(t *testing.T) {
 	defer log.Close()
 	sc := &scenario{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 5)), cloud: cloud, log: log, config: childConfig{
 		Data: filepath.Join(dir, "data"), Listen: freeAddress(t), URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener,
-		Downlinks: []Downlink{{From: topic, To: "landed-{topic}", Start: StartEarliest}},
+		Downlinks: []Downlink{{From: topic, To: "landed-{topic}", Start: route.StartEarliest}},
 	}}
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
@@ -198,8 +199,8 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 	c := cloud.client(t)
 	above, other := uniqueName("above"), uniqueName("other")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
-		o.Downlinks = []Downlink{{From: above, To: "x", Start: StartEarliest}, {From: other, To: "y", Start: StartEarliest}}
-		o.Routes = []Route{{From: "x", To: other}, {From: "y", To: above, Provenance: ProvenanceNone}}
+		o.Downlinks = []Downlink{{From: above, To: "x", Start: route.StartEarliest}, {From: other, To: "y", Start: route.StartEarliest}}
+		o.Routes = []Route{{From: "x", To: other}, {From: "y", To: above, Provenance: route.ProvenanceNone}}
 	})
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: above}, &pulsar.ProducerMessage{Payload: []byte("from above")})
@@ -239,7 +240,7 @@ func TestCloudDownlinkWaitsForFreeSpace(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), uniqueName("full")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
-		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
+		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: route.StartEarliest}}
 	})
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	boom := fmt.Errorf("disk: %w", edge.ErrStoreFull)
@@ -261,7 +262,7 @@ func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), uniqueName("durable")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
-		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
+		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: route.StartEarliest}}
 	})
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("first")})
@@ -431,7 +432,7 @@ func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
 	c := (&realPulsar{url: url}).client(t)
 	setPartitions(t, http.MethodPut, topic, 1)
 	fx := newDownlinkFixture(t, url, topic, func(o *Options) {
-		o.Downlinks[0].Start, o.PartitionCheckInterval = StartLatest, 200*time.Millisecond
+		o.Downlinks[0].Start, o.PartitionCheckInterval = route.StartLatest, 200*time.Millisecond
 	})
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	put := func(partition int, payload string) {
@@ -544,7 +545,7 @@ func TestCloudDownlinkPreservesFields(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), uniqueName("fields")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
-		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
+		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: route.StartEarliest}}
 	})
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	at := time.UnixMilli(1_700_000_000_123)
@@ -580,7 +581,7 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), uniqueName("park")
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, b *broker.Options) {
-		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
+		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: route.StartEarliest}}
 		b.SchemaAutoUpdate = false
 	})
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
@@ -678,7 +679,7 @@ func TestCloudDownlinkPreservesEncryption(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic, dir := cloud.client(t), uniqueName("sealed"), t.TempDir()
 	fx := newCloudDownlinkFixture(t, cloud, func(o *Options, _ *broker.Options) {
-		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
+		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: route.StartEarliest}}
 	})
 	pair, err := rsa.GenerateKey(cryptorand.Reader, 2048)
 	if err != nil {

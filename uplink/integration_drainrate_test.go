@@ -9,13 +9,15 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"wayside/uplink/internal/route"
 )
 
 // backlog returns a paused uplink with a backlog of n messages.
 func (s sendMode) backlog(t *testing.T, url, topic string, n int) *diskFixture {
 	o := DefaultOptions()
 	o.URL, o.EdgeID = url, "rate"
-	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: ProvenanceNone, Compression: s.compression}}
+	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: route.ProvenanceNone, Compression: s.compression}}
 	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	fx.up.pool.Breaker.RetryNow() // exclude the delay after boot from the measurement
 	if err := fx.up.Pause(t.Context(), ""); err != nil {
@@ -72,7 +74,7 @@ func repetitions() int {
 // links.
 func TestDrainRateOverLinks(t *testing.T) {
 	cloud := findPulsar(t)
-	warm := sendMode{true, CompressionNone, 1}.backlog(t, cloud.url, uniqueName("warm"), 200_000)
+	warm := sendMode{true, route.CompressionNone, 1}.backlog(t, cloud.url, uniqueName("warm"), 200_000)
 	warm.drain(200_000) // warm up the JVM
 	warm.close()
 	for i, l := range []*slowLink{
@@ -82,9 +84,9 @@ func TestDrainRateOverLinks(t *testing.T) {
 		t.Run(l.name, func(t *testing.T) {
 			t.Parallel()
 			url := l.serve(t, proxyAddresses()[i])
-			for _, s := range []sendMode{{true, CompressionNone, 1}, {false, CompressionNone, 1}, {false, CompressionZstd, 1}, {false, CompressionNone, 25}} {
+			for _, s := range []sendMode{{true, route.CompressionNone, 1}, {false, route.CompressionNone, 1}, {false, route.CompressionZstd, 1}, {false, route.CompressionNone, 25}} {
 				n := max(l.rate/100, 1000, 100*s.topics) // ten seconds or several windows
-				if s.compression != CompressionNone {
+				if s.compression != route.CompressionNone {
 					n *= 6
 				}
 				for range repetitions() {

@@ -24,6 +24,7 @@ import (
 	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -115,10 +116,10 @@ func newScenario(t *testing.T, cloud *realPulsar, e workload, fault bool) *scena
 	for _, shape := range []string{plain, partitioned, liveFirst, lingering} {
 		ro := Route{Name: shape, From: shape + "-*", To: "{edge}-" + stamp + "-" + shape + "-{1}"}
 		if shape == liveFirst {
-			ro.Order = OrderLiveFirst
+			ro.Order = route.OrderLiveFirst
 		}
 		if fault { // otherwise a read-back would compensate for the missing plan
-			ro.Provenance = ProvenanceNone
+			ro.Provenance = route.ProvenanceNone
 		}
 		sc.config.Routes = append(sc.config.Routes, ro)
 	}

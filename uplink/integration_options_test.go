@@ -28,6 +28,7 @@ import (
 	"wayside/edge/frontend/listener"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/netlink/netnstest"
+	"wayside/uplink/internal/route"
 	"wayside/wire/wiretest"
 )
 
@@ -362,7 +363,7 @@ func TestCloudReload(t *testing.T) {
 	routes := func(i int) []Route {
 		all := []Route{
 			{Name: "moving", From: "moving", To: targets[i%2]},
-			{Name: "dressed", From: "dressed", To: targets[2], Compression: []Compression{CompressionNone, CompressionLZ4, CompressionZstd}[i%3]},
+			{Name: "dressed", From: "dressed", To: targets[2], Compression: []route.Compression{route.CompressionNone, route.CompressionLZ4, route.CompressionZstd}[i%3]},
 			{Name: "still", From: "still", To: targets[3]},
 		}
 		if i%4 == 3 {

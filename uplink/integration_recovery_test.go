@@ -17,6 +17,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 
 	"wayside/edge"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -395,7 +396,7 @@ func TestCloudProducerNameConflict(t *testing.T) {
 // One message exceeds the cloud topic's MaxMessageSize, which the cloud reveals only by refusing.
 func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 	cloud := findPulsar(t)
-	for name, r := range map[string]Route{"plain": {}, "zstd": {Compression: CompressionZstd}} {
+	for name, r := range map[string]Route{"plain": {}, "zstd": {Compression: route.CompressionZstd}} {
 		t.Run(name, func(t *testing.T) {
 			c, topic := cloud.client(t), uniqueName("size-limit")
 			subscribeTopics(t, c, topic)

@@ -14,6 +14,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 )
 
@@ -32,7 +33,7 @@ func TestForwardingWaitsForValidClock(t *testing.T) {
 		o.SinceBoot = func() time.Duration { return time.Duration(up.Load()) }
 		o.MaintenanceInterval = time.Millisecond
 	}
-	fx.start(testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}))
+	fx.start(testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone}))
 	t.Cleanup(fx.stop)
 
 	n := 0
@@ -84,7 +85,7 @@ func TestClockStepEndsBackoff(t *testing.T) {
 		o.Clock, o.SinceBoot = now, func() time.Duration { return time.Since(start) }
 		o.MaintenanceInterval = time.Millisecond
 	}
-	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
+	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone})
 	o.BackoffMin, o.RefusedBackoffMax, o.Clock = time.Hour, time.Hour, now
 	fx.cloud.set(func() { fx.cloud.deny = "token has expired" })
 	fx.start(o)

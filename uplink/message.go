@@ -13,6 +13,7 @@ import (
 	"wayside/uplink/api"
 	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/remote"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -55,7 +56,7 @@ type entryRef struct {
 	receiveTime  int64         // the time by the broker's clock, in Unix milliseconds
 	receiveMono  int64         // receive time since boot
 	boot         uint64        // boot ID for receiveMono
-	producer     string        // set only for ProvenanceFull
+	producer     string        // set only for route.ProvenanceFull
 	entry        *edge.Entry   // set only for a chunk or an undecoded entry
 	lease        memory.Lease  // the memory of the stored entry
 	decodedLease memory.Lease  // the memory of the decompressed or assembled payload
@@ -70,7 +71,7 @@ func (r *reader) newEntryRef(d *edge.Delivery) *entryRef {
 	ref.position, ref.ackPosition, ref.publishTime = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
 	ref.lease, ref.bytes = d.Lease, int64(len(d.Entry.Data))
 	ref.receiveTime, ref.receiveMono, ref.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
-	if r.route.Provenance == ProvenanceFull {
+	if r.route.Provenance == route.ProvenanceFull {
 		ref.producer, _ = edge.SplitProducerKey(d.Entry.Meta.Producer)
 	}
 	return ref
@@ -163,7 +164,7 @@ func (r *reader) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 	switch {
 	case m.encrypted():
 		it.Msg.encoding, it.BatchOfOne = remote.EncryptedEncoding(m.format), e.Meta.Batch
-	case m.recompress && r.route.Compression != CompressionZstd:
+	case m.recompress && r.route.Compression != route.CompressionZstd:
 		it.Msg.encoding.Compression = remote.CodecZstd
 	}
 	if schema, ok := m.schema.(*schemaState); ok && schema.refusal != "" && r.now.Sub(schema.refusedAt) < schemaRefusalTTL {
@@ -183,7 +184,7 @@ func (r *reader) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 // It completes the message's alterations.
 func (s *stream) properties(it *item, incarnation string) map[string]string {
 	m := &it.Msg
-	if len(m.properties) == 0 && m.altered == 0 && s.route.Provenance == ProvenanceNone {
+	if len(m.properties) == 0 && m.altered == 0 && s.route.Provenance == route.ProvenanceNone {
 		return nil
 	}
 	all := map[string]string{}
@@ -194,13 +195,13 @@ func (s *stream) properties(it *item, incarnation string) map[string]string {
 	if all[edge.ExpiryProperty] != "" && all[edge.ExpiryStartProperty] == "" {
 		all[edge.ExpiryStartProperty] = strconv.FormatInt(s.link.receiveTime(m.entry), 10)
 	}
-	if s.route.Provenance != ProvenanceNone {
+	if s.route.Provenance != route.ProvenanceNone {
 		m.setProperty(all, plan.OriginProperty, incarnation+":"+strconv.FormatUint(it.First, 10))
-		if s.route.Order == OrderLiveFirst {
+		if s.route.Order == route.OrderLiveFirst {
 			m.setProperty(all, "wayside.lane", strconv.Itoa(s.shard.Lane))
 		}
 	}
-	if s.route.Provenance == ProvenanceFull {
+	if s.route.Provenance == route.ProvenanceFull {
 		ref := it.Msg.entry
 		entry := ref.position.String()
 		if m.batchIndex >= 0 {
@@ -231,20 +232,6 @@ func (m *message) setProperty(all map[string]string, name, value string) {
 		m.altered.addIf(true, AlteredReservedProperty)
 	}
 	all[name] = value
-}
-
-// unacked returns the number of unacknowledged messages in d, each of which used a flow permit.
-func unacked(d *edge.Delivery) int {
-	if d.AckSet == nil {
-		return int(d.Entry.Meta.Messages)
-	}
-	n := 0
-	for i := range int(d.Entry.Meta.Messages) {
-		if i/64 < len(d.AckSet) && d.AckSet[i/64]&(1<<(i%64)) != 0 {
-			n++
-		}
-	}
-	return n
 }
 
 // outgoing returns the message to send for an item. The sequence ID is the topic-wide index, which

@@ -21,6 +21,7 @@ import (
 	"wayside/edge/memory"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -117,7 +118,7 @@ func TestNullAndEmptyValuesStayDistinct(t *testing.T) {
 }
 
 func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
-	fx := newSchemaFixture(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
+	fx := newSchemaFixture(t, func(o *Options) { o.Routes[0].Provenance = route.ProvenanceID })
 	version := fx.addSchema("in-a", 1, "")
 	cases := []struct {
 		meta            *pulsarpb.MessageMetadata
@@ -168,7 +169,7 @@ func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
 }
 
 func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
-	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = CompressionLZ4 })
+	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = route.CompressionLZ4 })
 	var sent []*pulsarpb.MessageMetadata
 	for i, meta := range []*pulsarpb.MessageMetadata{
 		{UncompressedSize: proto.Uint32(3)},
@@ -396,7 +397,7 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 	const topics, size = 6, 4 << 20
 	fx := newFixture(t, func(o *Options) {
-		o.ReceiptTimeout, o.Routes[0].Compression = 200*time.Millisecond, CompressionZstd
+		o.ReceiptTimeout, o.Routes[0].Compression = 200*time.Millisecond, route.CompressionZstd
 	})
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_AuthorizationError) })
 	before := liveHeap()
@@ -427,7 +428,7 @@ func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 func TestLargeEntriesDrainWithoutTimeouts(t *testing.T) {
 	t.Parallel()
 	const topics, size = 4, 4 << 20
-	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.Routes[0].Compression = time.Hour, CompressionZstd })
+	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.Routes[0].Compression = time.Hour, route.CompressionZstd })
 	if err := fx.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}

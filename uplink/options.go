@@ -1,7 +1,6 @@
 package uplink
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -106,18 +105,8 @@ type Options struct {
 type (
 	// Route specifies which local topics are forwarded to which cloud topics, and how.
 	Route = route.Route
-	// Forward selects the messages of a topic that a route forwards.
-	Forward = route.Forward
-	// Compression is how a route compresses what it sends.
-	Compression = route.Compression
-	// Order is the order in which a route sends after an outage.
-	Order = route.Order
-	// Provenance selects the properties that a route adds to each message.
-	Provenance = route.Provenance
 	// Downlink specifies which cloud topic is copied to which local topic.
 	Downlink = route.Downlink
-	// Start is where a downlink begins in a cloud topic on which it has no subscription yet.
-	Start = route.Start
 	// DataCap limits the bytes per month on the link, and the times of day at which it is used.
 	DataCap = datacap.Limits
 	// Auth holds the credentials for the cloud, the certificates to trust, and the proxy.
@@ -132,26 +121,6 @@ type (
 	CredentialInfo = remote.CredentialInfo
 	// ProbeResult is the result of [Probe].
 	ProbeResult = remote.ProbeResult
-)
-
-// The values of the fields of [Route] and [Downlink]. The first of each group is the default.
-const (
-	ForwardStored       = route.ForwardStored       // every stored message
-	ForwardAcknowledged = route.ForwardAcknowledged // what Route.Subscription has acknowledged, in order
-
-	CompressionNone = route.CompressionNone
-	CompressionLZ4  = route.CompressionLZ4
-	CompressionZstd = route.CompressionZstd
-
-	OrderFIFO      = route.OrderFIFO      // all messages in order
-	OrderLiveFirst = route.OrderLiveFirst // new messages at once, in parallel with the backlog
-
-	ProvenanceID   = route.ProvenanceID   // the topic's incarnation ID and the message's index
-	ProvenanceNone = route.ProvenanceNone // nothing
-	ProvenanceFull = route.ProvenanceFull // the same, and the device, topic, entry, publish time and producer
-
-	StartLatest   = route.StartLatest   // the next message that is published
-	StartEarliest = route.StartEarliest // the oldest message that the cloud has
 )
 
 // MinDataCap is the smallest DataCap.Monthly, in bytes.
@@ -207,47 +176,17 @@ func (o *Options) clientMemory() int64 { return max(4<<20, 3*int64(o.WindowBytes
 // maxEdgeID is the maximum length of EdgeID in bytes.
 const maxEdgeID = 256
 
+// validate checks what the producer names and the connection depend on. The ranges of the other options are
+// those of their configuration keys, which the caller has checked.
 func (o *Options) validate() error {
-	_, err := Hosts(o.URL)
-	var errs []error
-	failIf := func(bad bool, format string, args ...any) {
-		if bad {
-			errs = append(errs, fmt.Errorf(format, args...))
-		}
+	if _, err := Hosts(o.URL); err != nil {
+		return fmt.Errorf("url: %w", err)
 	}
-	failIf(err != nil, "url: %w", err)
-	failIf(o.EdgeID == "" || len(o.EdgeID) > maxEdgeID, "edge id is %d bytes long, must be 1 to %d", len(o.EdgeID), maxEdgeID)
-	failIf(o.MaxProducers < 1, "MaxProducers must be at least 1, got %d", o.MaxProducers)
-	failIf(o.RateLimit < 0, "rate limit must not be negative, got %d", o.RateLimit)
-	failIf(o.BatchMessages < 1 || o.BatchMessages > o.WindowMessages,
-		"batch of %d messages must be positive and fit the window of %d", o.BatchMessages, o.WindowMessages)
-	failIf(o.BatchBytes < 1 || o.BatchBytes > o.WindowBytes, "batch of %d bytes must be positive and fit the window of %d", o.BatchBytes, o.WindowBytes)
-	for _, d := range []time.Duration{o.ReceiptTimeout, o.ConnectTimeout, o.OperationTimeout, o.KeepAlive,
-		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.RefusalProbeInterval, o.PartitionCheckInterval, o.DedupWindow,
-		o.ChunkTimeout, o.TailTimeout, o.GapInterval, o.IdleTimeout, o.ProducerTurn} {
-		failIf(d <= 0, "timeouts and intervals must be positive, got %v", d)
+	if o.EdgeID == "" || len(o.EdgeID) > maxEdgeID {
+		return fmt.Errorf("edge id is %d bytes long, must be 1 to %d", len(o.EdgeID), maxEdgeID)
 	}
-	if err := o.DataCap.Validate(); err != nil {
-		errs = append(errs, err)
-	}
-	failIf(o.DataCap.Monthly > 0 && o.Descriptors == nil, "a monthly data cap requires traffic measurement, which is unavailable")
-	if o.Auth.Proxy != nil {
-		_, err := o.Auth.Proxy.Address()
-		failIf(err != nil, "proxy: %w", err)
-	}
-	methods := 0
-	for _, set := range []bool{o.Auth.Token != nil, o.Auth.Basic != nil, o.Auth.OAuth2 != nil, o.Auth.Certificate != nil} {
-		if set {
-			methods++
-		}
-	}
-	failIf(methods > 1, "auth: %d methods are configured, at most one is allowed", methods)
-	return errors.Join(errs...)
+	return nil
 }
-
-// closeGracePeriod returns how long Close waits for goroutines after it has stopped waiting for
-// receipts.
-func (o *Options) closeGracePeriod() time.Duration { return o.BackoffMin }
 
 // ValidateRoutes checks o.Routes and o.Downlinks, and returns an error with one line for each
 // problem. It also uses o.EdgeID, and o.URL and o.SelfAddresses to detect loops, but does not
@@ -304,10 +243,10 @@ func (o *Options) pointsToSelf() bool {
 	return slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(o.SelfAddresses, host) })
 }
 
-// poolConfig returns the settings of the connection pool.
-func (o *Options) poolConfig() remote.Config {
+// poolConfig returns the settings of the connection pool. dataCap may be nil.
+func (o *Options) poolConfig(dataCap *datacap.Controller) remote.Config {
 	return remote.Config{
-		URL: o.URL, Listener: o.Listener, Auth: o.Auth, Logger: o.Logger, Clock: o.Clock,
+		URL: o.URL, Listener: o.Listener, Auth: o.Auth, Logger: o.Logger, Clock: o.Clock, DataCap: dataCap,
 		ConnectTimeout: o.ConnectTimeout, OperationTimeout: o.OperationTimeout, KeepAlive: o.KeepAlive,
 		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax,
 		ReconnectsPerMinute: o.ReconnectsPerMinute, ReconnectWindow: o.ReconnectWindow, ClientMemory: o.clientMemory(),

@@ -6,14 +6,15 @@ import (
 	"time"
 
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 )
 
 // A paused route closes its producer while other routes continue. The pause survives a restart, and
 // the backlog is sent in order after Resume.
 func TestPause(t *testing.T) {
-	a := Route{Name: "a", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
-	b := Route{Name: "b", From: "other-*", To: "other-out-{1}", Provenance: ProvenanceNone}
+	a := Route{Name: "a", From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone}
+	b := Route{Name: "b", From: "other-*", To: "other-out-{1}", Provenance: route.ProvenanceNone}
 	var o Options
 	fx := newFixture(t, func(given *Options) { given.Routes = []Route{a, b}; o = *given })
 	fx.stop()
@@ -68,8 +69,8 @@ func TestPause(t *testing.T) {
 
 // A route's rate limit affects only its topics, and removing it takes effect at once.
 func TestRouteRateLimit(t *testing.T) {
-	slow := Route{Name: "slow", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone, RateLimit: 10}
-	free := Route{Name: "free", From: "free-*", To: "free-out-{1}", Provenance: ProvenanceNone}
+	slow := Route{Name: "slow", From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone, RateLimit: 10}
+	free := Route{Name: "free", From: "free-*", To: "free-out-{1}", Provenance: route.ProvenanceNone}
 	fx := newFixture(t, func(o *Options) {
 		o.Routes, o.WindowBytes, o.BatchBytes = []Route{slow, free}, 4_000, 2_000
 	})

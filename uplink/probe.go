@@ -17,7 +17,7 @@ func Probe(ctx context.Context, o Options) (ProbeResult, error) {
 		return ProbeResult{}, fmt.Errorf("uplink: %w", err)
 	}
 	wg := newTaskGroup()
-	pool := remote.NewPool(o.poolConfig(), wg)
+	pool := remote.NewPool(o.poolConfig(nil), wg)
 	defer wg.Wait()
 	defer pool.Disconnect()
 	return pool.Probe(ctx, o.probeTopics())
@@ -46,14 +46,14 @@ func Dial(ctx context.Context, o Options) (Client, error) {
 	if _, err := Hosts(o.URL); err != nil {
 		return nil, err
 	}
-	return remote.NewPool(o.poolConfig(), newTaskGroup()).NewClient(ctx)
+	return remote.NewPool(o.poolConfig(nil), newTaskGroup()).NewClient(ctx)
 }
 
 // defaultPool returns a pool with default settings for a single request.
 func defaultPool(url string, a Auth) *remote.Pool {
 	o := DefaultOptions()
 	o.URL, o.Auth = url, a
-	return remote.NewPool(o.poolConfig(), newTaskGroup())
+	return remote.NewPool(o.poolConfig(nil), newTaskGroup())
 }
 
 // probeTopics returns a cloud topic for each route with a fixed namespace, with "wayside" in place

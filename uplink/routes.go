@@ -2,7 +2,6 @@ package uplink
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -21,9 +20,6 @@ import (
 // cursors that no route serves are suspended; see [Effects]. It must be called after Start.
 func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	t, err := u.opts.routeTable(routes)
-	if rateLimit < 0 {
-		err = errors.Join(err, fmt.Errorf("rate limit must not be negative, got %d", rateLimit))
-	}
 	if err == nil {
 		err = u.inheritPauses(t)
 	}
@@ -38,7 +34,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 			stopping = append(stopping, f)
 		}
 	}
-	before := u.routes.Swap(t)
+	u.routes.Store(t)
 	u.updateLimitersLocked(t)
 	u.mu.Unlock()
 	for _, f := range stopping {
@@ -52,9 +48,6 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 		u.pool.Breaker.RetryNow()
 	}
 	u.retryRefused()
-	if d := before.Diff(t); len(d.Added)+len(d.Changed)+len(d.Removed) > 0 {
-		u.opts.Logger.Info("uplink routes reloaded", "added", d.Added, "changed", d.Changed, "removed", d.Removed, "topics_stopped", len(stopping))
-	}
 	return nil
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 )
 
@@ -15,8 +16,8 @@ func TestInvalidReloadReportsAllErrorsAndChangesNothing(t *testing.T) {
 	fx.publish("in-a", 0, 3)
 	fx.expect("out-a", 3)
 	before := fx.up.routes.Load()
-	err := fx.up.Reload([]Route{{From: "x/y"}, {From: "a", To: "{b}"}, {From: "c", RateLimit: -1}}, -5)
-	for _, want := range []string{"x/y", "{b}", "route c: rate limit: -1", "rate limit must not be negative, got -5"} {
+	err := fx.up.Reload([]Route{{From: "x/y"}, {From: "a", To: "{b}"}}, 5000)
+	for _, want := range []string{"x/y", "{b}"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want it to contain %q", err, want)
 		}
@@ -36,9 +37,9 @@ func TestInvalidReloadReportsAllErrorsAndChangesNothing(t *testing.T) {
 // An added route starts at the earliest message. A changed route keeps its position and counters, a
 // removed route keeps its cursor, and an unchanged route keeps its producer.
 func TestReload(t *testing.T) {
-	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
-	same := Route{Name: "same", From: "same-*", To: "same-out-{1}", Provenance: ProvenanceNone}
-	other := Route{Name: "other", From: "other-*", To: "other-out-{1}", Provenance: ProvenanceNone}
+	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone}
+	same := Route{Name: "same", From: "same-*", To: "same-out-{1}", Provenance: route.ProvenanceNone}
+	other := Route{Name: "other", From: "other-*", To: "other-out-{1}", Provenance: route.ProvenanceNone}
 	fx := newFixture(t, func(o *Options) { o.Routes = []Route{in, same} })
 	fx.publish("in-a", 0, 5)
 	fx.publish("same-a", 0, 5)
@@ -91,7 +92,7 @@ func TestReload(t *testing.T) {
 // Messages that are unconfirmed when their route changes are resent to the old target under the old
 // producer name. Only later messages go to the new target.
 func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
-	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}
+	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone}
 	fx := newFixture(t, func(o *Options) { o.Routes = []Route{in} })
 	mute := true
 	fx.cloud.set(func() {
@@ -104,7 +105,7 @@ func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
 	})
 	fx.publish("in-a", 0, 7)
 	fx.cloud.frames(t, "out-a", 7)
-	in.To, in.Compression = "new-{1}", CompressionLZ4
+	in.To, in.Compression = "new-{1}", route.CompressionLZ4
 	if err := fx.up.Reload([]Route{in}, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -132,7 +133,7 @@ func TestReloadWhileUnreachable(t *testing.T) {
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.publish("in-a", 0, 30)
 	for i := range 20 {
-		if err := fx.up.Reload([]Route{{From: "in-*", To: fmt.Sprintf("out-%d-{1}", i%2), Provenance: ProvenanceNone}}, 0); err != nil {
+		if err := fx.up.Reload([]Route{{From: "in-*", To: fmt.Sprintf("out-%d-{1}", i%2), Provenance: route.ProvenanceNone}}, 0); err != nil {
 			t.Fatal(err)
 		}
 		if i%5 == 0 {
@@ -183,14 +184,7 @@ func TestOptionsAreChecked(t *testing.T) {
 		"no host": {func(o *Options) { o.URL = "pulsar://" }, "url:"},
 		"no id":   {func(o *Options) { o.EdgeID = "" }, "edge id is 0 bytes"},
 		"long id": {func(o *Options) { o.EdgeID = strings.Repeat("x", 300) }, "edge id is 300 bytes"},
-		"rate":    {func(o *Options) { o.RateLimit = -1 }, "rate limit"},
-		"batch":   {func(o *Options) { o.BatchMessages = 5000 }, "batch of 5000 messages"},
-		"bytes":   {func(o *Options) { o.BatchBytes = 1 << 20 }, "batch of 1048576 bytes"},
-		"time":    {func(o *Options) { o.IdleTimeout = 0 }, "must be positive, got 0s"},
-		"route":   {func(o *Options) { o.Routes = []Route{{From: ""}} }, "from is missing"},
-		"ways": {func(o *Options) {
-			o.Auth.Basic, o.Auth.OAuth2 = basic("a", "b"), &OAuth2{}
-		}, "auth: 2 methods are configured"},
+		"route":   {func(o *Options) { o.Routes = []Route{{From: "a/b"}} }, `"a/b" is neither topic nor`},
 	} {
 		o := good()
 		c.change(&o)

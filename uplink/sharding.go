@@ -146,7 +146,7 @@ func (sh *sharder) siblings() (all []*forwarder) {
 // two batches.
 func (sh *sharder) openLiveLane() {
 	l := sh.assignment.Current()
-	if last := l.Last(); sh.route.Order != OrderLiveFirst || sh.shard != (shard.ID{Lane: last.Lane}) || sh.cursor.topic == nil {
+	if last := l.Last(); sh.route.Order != route.OrderLiveFirst || sh.shard != (shard.ID{Lane: last.Lane}) || sh.cursor.topic == nil {
 		return
 	}
 	if n := l.Count(sh.shard, sh.planner.Plan.Next, nextIndex(sh.cursor.topic), 0); n < uint64(2*sh.link.opts.BatchMessages) {

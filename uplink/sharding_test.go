@@ -18,6 +18,7 @@ import (
 	"wayside/edge/inproc"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
 	"wayside/uplink/internal/shard"
 	"wayside/wire/pulsarpb"
 )
@@ -156,7 +157,7 @@ func TestLiveFirst(t *testing.T) {
 	t.Parallel()
 	const waited = 900
 	fx, options := newShardingFixture(t, func(o *Options) {
-		o.Routes[0].Order, o.WindowMessages, o.BatchMessages, o.WindowBytes = OrderLiveFirst, 100, 10, 16<<10
+		o.Routes[0].Order, o.WindowMessages, o.BatchMessages, o.WindowBytes = route.OrderLiveFirst, 100, 10, 16<<10
 		o.BatchBytes = 4 << 10
 	})
 	fx.cloud.set(func() { fx.cloud.deny = "not now" })

@@ -18,6 +18,7 @@ import (
 	"wayside/edge/memory"
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -199,7 +200,7 @@ func (fx *fixture) publishBacklog(name string, n int, order func(int) string) {
 // sendMode describes how a backlog is sent.
 type sendMode struct {
 	singly      bool // otherwise batched as usual
-	compression Compression
+	compression route.Compression
 	topics      int // number of topics that share the messages
 }
 

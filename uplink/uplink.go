@@ -3,7 +3,6 @@ package uplink
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -72,9 +71,6 @@ func New(o Options) (*Uplink, error) {
 	if err := o.validate(); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	if o.Store == nil {
-		return nil, errors.New("uplink: Options.Store is not set")
-	}
 	t, err := o.routeTable(o.Routes)
 	if err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
@@ -104,9 +100,7 @@ func New(o Options) (*Uplink, error) {
 	u.SetRateLimit(o.RateLimit)
 	u.updateLimitersLocked(t)
 	u.window = flow.NewSharedWindow(o.WindowBytes-o.BatchBytes, o.ReceiptTimeout/4)
-	config := o.poolConfig()
-	config.DataCap = u.dataCap
-	u.pool = remote.NewPool(config, u.wg)
+	u.pool = remote.NewPool(o.poolConfig(u.dataCap), u.wg)
 	for _, d := range t.Downlinks {
 		u.downlinks = append(u.downlinks, downlink.NewWorker(d, o.Clock()))
 	}
@@ -145,7 +139,6 @@ func (u *Uplink) Start(b *broker.Broker) {
 func (u *Uplink) watch() {
 	watcher := u.broker.WatchAll()
 	defer watcher.Stop()
-	wake := watcher.Wake()
 	for {
 		var deferred int
 		var failure *string
@@ -181,7 +174,7 @@ func (u *Uplink) watch() {
 		}
 		select {
 		case <-retry:
-		case <-wake:
+		case <-watcher.Wake():
 		case <-u.rescan:
 		case <-u.run.Done():
 			return
@@ -382,7 +375,7 @@ func (u *Uplink) Close(ctx context.Context) error {
 	select {
 	case <-done:
 		return nil
-	case <-time.After(u.opts.closeGracePeriod()):
+	case <-time.After(u.opts.BackoffMin): // the goroutines get a moment to notice the abort
 		return err
 	}
 }
@@ -403,12 +396,9 @@ func (u *Uplink) waitAndRelease() {
 func (u *Uplink) newDownlinkConfig() *downlink.Config {
 	o := &u.opts
 	return &downlink.Config{
-		Broker: u.broker, Pool: u.pool, Entries: u.entries, DataCap: u.dataCap, Logger: o.Logger, Clock: o.Clock,
+		Config: o.poolConfig(u.dataCap), Broker: u.broker, Pool: u.pool, Entries: u.entries,
 		Context: u.run, Abort: u.abort, Blocked: u.blockedReason, OnState: u.stateChanged,
-		URL: o.URL, EdgeID: o.EdgeID, Opened: o.downlinkOpened,
+		EdgeID: o.EdgeID, Opened: o.downlinkOpened, PartitionCheckInterval: o.PartitionCheckInterval,
 		MaxMessageSize: o.MaxMessageSize, WindowMessages: o.downlinkWindowMessages(), WindowBytes: o.downlinkWindowBytes(),
-		OperationTimeout: o.OperationTimeout, PartitionCheckInterval: o.PartitionCheckInterval,
-		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax,
-		ReconnectsPerMinute: o.ReconnectsPerMinute, ReconnectWindow: o.ReconnectWindow,
 	}
 }

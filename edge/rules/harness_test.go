@@ -136,7 +136,7 @@ func (h *harness) crash() {
 func (h *harness) reload(rules ...engine.Rule) {
 	h.Helper()
 	h.options.Rules = rules
-	h.check(h.m.Reload(rules))
+	h.check(reloadManager(h.m, rules))
 }
 
 func (h *harness) setClock(t time.Time) { h.bootTime.Store(t.UnixMilli() - h.up.Load()) }
@@ -392,4 +392,13 @@ func (l *faultyLog) DropSequences(names []string, done func(error)) {
 	if !l.fails(false, done) {
 		l.Log.DropSequences(names, done)
 	}
+}
+
+// reloadManager reloads the rules as the daemon does.
+func reloadManager(m *Manager, rules []engine.Rule) error {
+	apply, err := (&Component{manager: m}).PrepareReload(&Component{Rules: rules})
+	if err == nil {
+		apply()
+	}
+	return err
 }

@@ -210,20 +210,10 @@ func (m *Manager) Start(b *broker.Broker) {
 	m.wg.Go(m.watch)
 }
 
-// Reload replaces the rules. If one is invalid, it returns the error of Validate and changes
-// nothing. It waits for one commit, but not until the workers have applied the change.
+// replace replaces the rules. It waits for one commit, but not until the workers have applied the change.
 //
 // A changed or renamed rule keeps its position. A removed rule processes its backlog, closes its windows
 // and deletes its subscriptions. See [Manager.Effects].
-func (m *Manager) Reload(rules []engine.Rule) error {
-	all, err := parseAll(rules)
-	if err != nil {
-		return err
-	}
-	m.replace(all)
-	return nil
-}
-
 func (m *Manager) replace(all []*rule) {
 	m.reloadMu.Lock()
 	m.replaceLocked(all)

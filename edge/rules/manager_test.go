@@ -18,7 +18,7 @@ func TestChangedRuleKeepsOnlyCompatibleState(t *testing.T) {
 	h := startHarness(t, sums)
 	h.publish("in", "1")
 	h.processed(1)
-	if err := h.m.Reload([]engine.Rule{{Name: "r", From: "in", To: "in"}}); err == nil {
+	if err := reloadManager(h.m, []engine.Rule{{Name: "r", From: "in", To: "in"}}); err == nil {
 		t.Fatal("a loop was accepted")
 	}
 	changed := sums

@@ -64,15 +64,8 @@ func fieldError(field string, err error) *engine.Error {
 func parse(spec engine.Rule) (r *rule, err error) {
 	spec.Errors = cmp.Or(spec.Errors, DefaultErrors)
 	r = &rule{Rule: spec}
-	switch {
-	case r.Name == "":
-		return nil, fieldError("name", errors.New("is missing: a rule needs a name for its subscription"))
-	case len(r.Name) > maxName || strings.ContainsAny(r.Name, "/ \t\r\n"):
+	if len(r.Name) > maxName || strings.ContainsAny(r.Name, "/ \t\r\n") {
 		return nil, fieldError("name", fmt.Errorf("must have at most %d characters, without white space or slashes", maxName))
-	case r.From == "":
-		return nil, fieldError("from", errors.New("is missing: the topic or pattern to read"))
-	case r.To == "":
-		return nil, fieldError("to", errors.New("is missing: the topic to write"))
 	}
 	if r.from, err = pattern.Parse(r.From); err != nil {
 		return nil, fieldError("from", err)

@@ -1,7 +1,6 @@
 package journal
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -46,13 +45,8 @@ const minSegment = 16 << 10
 const maxRecord = 1 << 30
 
 func (o Options) check() error {
-	switch {
-	case o.Dir == "" || o.Logger == nil:
-		return errors.New("journal: Dir and Logger are required")
-	case o.SegmentBytes < minSegment || o.SegmentBytes > maxRecord || o.SegmentBytes%segmentHeaderSize != 0:
+	if o.SegmentBytes < minSegment || o.SegmentBytes > maxRecord || o.SegmentBytes%segmentHeaderSize != 0 {
 		return fmt.Errorf("journal: invalid SegmentBytes %d", o.SegmentBytes)
-	case o.MaxRecycled < 0:
-		return errors.New("journal: MaxRecycled must not be negative")
 	}
 	return nil
 }

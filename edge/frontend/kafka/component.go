@@ -110,7 +110,7 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, _ error) {
 }
 
 // Start serves the listeners. Without one, it suspends the groups of earlier runs.
-func (c *Component) Start(env *component.Env) (err error) {
+func (c *Component) Start(env *component.Env) error {
 	if err := c.groups.Switch(env.Broker, c.suspends); err != nil {
 		env.Log.Warn("failed to suspend or resume some Kafka groups; the next start tries again", "err", err)
 	}
@@ -119,9 +119,7 @@ func (c *Component) Start(env *component.Env) (err error) {
 	}
 	o := c.opts
 	o.Options, o.UserDeleted, o.MaxMessageSize = env.ListenerOptions(c.Name()), env.UserDeleted, env.MaxMessageSize
-	if c.server, err = New(env.Broker, o); err != nil {
-		return err
-	}
+	c.server = New(env.Broker, o)
 	env.Serve(c.server.Serve, env.Endpoint("listen.kafka"), env.Endpoint("listen.kafka_tls"))
 	return nil
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"wayside/edge"
-	"wayside/edge/catalog"
 	"wayside/edge/frontend/kafka/api"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
@@ -195,7 +194,7 @@ func (p *fetchPartition) hasRecords() bool {
 // watch opens a partition that the client may consume and watches its index, which the caller must
 // undo. It returns nil after an error.
 func (c *client) watch(ctx context.Context, id partitionID, wake chan<- struct{}) (watched *topic.Topic, code errorCode) {
-	name, code := c.resolve(id.topic, id.partition, catalog.Consume)
+	name, code := c.resolve(id.topic, id.partition)
 	if code != errNone {
 		return nil, code
 	}
@@ -300,7 +299,7 @@ func (f *fetch) readOrder() (order []*fetchPartition) {
 	for i := range f.partitions {
 		p := &f.partitions[i]
 		if p.hasRecords() { // the permission may have been revoked during the wait
-			_, p.code = f.client.resolve(p.topic, p.partition, catalog.Consume)
+			_, p.code = f.client.resolve(p.topic, p.partition)
 		}
 		if p.hasRecords() {
 			order = append(order, p)

@@ -81,7 +81,7 @@ func (co *coordinator) offsetCommit(ctx context.Context, c *client, req *kmsg.Of
 func (co *coordinator) commit(ctx context.Context, c *client, g *consumerGroup, kafkaTopic string,
 	p *kmsg.OffsetCommitRequestTopicPartition,
 ) (synced func(context.Context) error, code errorCode) {
-	name, code := c.resolve(kafkaTopic, p.Partition, catalog.Consume)
+	name, code := c.resolve(kafkaTopic, p.Partition)
 	if code != errNone {
 		return nil, code
 	}

@@ -79,9 +79,7 @@ func (f *fixture) start() {
 	if f.broker, err = broker.New(f.store, bo); err != nil {
 		f.t.Fatal(err)
 	}
-	if f.server, err = New(f.broker, so); err != nil {
-		f.t.Fatal(err)
-	}
+	f.server = New(f.broker, so)
 	f.addr = f.listen(func(l net.Listener) net.Listener { return l })
 }
 

@@ -49,13 +49,13 @@ func (s *Server) kafkaName(name edge.TopicName) (topic string, partition int32) 
 	return topic, int32(max(index, 0))
 }
 
-// resolve returns the topic that stores a partition, if it exists and the client may perform action
-// on it. It records a refusal. It does not block, and never creates a topic: only Metadata and
+// resolve returns the topic that stores a partition, if it exists and the client may consume
+// it. It records a refusal. It does not block, and never creates a topic: only Metadata and
 // CreateTopics do. Handlers call it for every request, so a revoked permission applies at once.
-func (c *client) resolve(topic string, partition int32, action catalog.Action) (edge.TopicName, errorCode) {
-	name, err := c.findPartition(topic, partition, action)
+func (c *client) resolve(topic string, partition int32) (edge.TopicName, errorCode) {
+	name, err := c.findPartition(topic, partition, catalog.Consume)
 	if err != nil {
-		return edge.TopicName{}, c.refuse(string(action), topic, err)
+		return edge.TopicName{}, c.refuse(string(catalog.Consume), topic, err)
 	}
 	c.noteTopic(name)
 	return name, errNone

@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"net"
 	"strings"
@@ -39,20 +38,14 @@ type Server struct {
 	stats edge.Counters[api.Status]
 }
 
-// New returns a server for the given broker, which the caller must close after the server. It fails
-// if the namespace or the advertised address is invalid.
-func New(b *broker.Broker, o Options) (*Server, error) {
+// New returns a server for the given broker, which the caller must close after the server. The keys of
+// [Component] check the values of o.
+func New(b *broker.Broker, o Options) *Server {
 	s := &Server{
 		broker: b, opts: o, log: o.Logger, listing: make(chan struct{}, 1),
 	}
 	s.tenant, s.namespace, _ = strings.Cut(o.Namespace, "/")
-	if !edge.ValidPart(s.tenant) || !edge.ValidPart(s.namespace) {
-		return nil, fmt.Errorf("namespace %q: must be tenant/namespace", o.Namespace)
-	}
-	var err error
-	if s.advertisedHost, s.advertisedPort, err = ParseAdvertised(o.Advertised); err != nil {
-		return nil, err
-	}
+	s.advertisedHost, s.advertisedPort, _ = ParseAdvertised(o.Advertised)
 	s.logLimiter.Log = o.Logger
 	s.listener = listener.NewServer("Kafka", b.Memory(), o.Options, func(c *listener.Conn) { newConn(s, c).serve() })
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -60,7 +53,7 @@ func New(b *broker.Broker, o Options) (*Server, error) {
 	s.fetcher = newFetcher(b.Memory(), max(b.Options().MaxUncompressedSize, o.MaxMessageSize))
 	s.groups = newCoordinator(s)
 	s.requests = s.requestTypes()
-	return s, nil
+	return s
 }
 
 // Serve is [listener.Server.Serve]. It may be called concurrently for several listeners.

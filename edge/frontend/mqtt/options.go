@@ -1,14 +1,12 @@
 package mqtt
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/acl"
-	"wayside/edge/frontend/mqtt/filter"
 	"wayside/edge/frontend/tap"
 	"wayside/wire"
 )
@@ -35,7 +33,7 @@ type Mapping struct {
 	StoreQoS0 bool
 }
 
-// Options configures a Server. Start from DefaultOptions.
+// Options configures a Server. Start from DefaultOptions. The keys of [Component] check the values.
 type Options struct {
 	listener.Options
 
@@ -100,21 +98,4 @@ func (o *Options) Topics() []edge.TopicName {
 		}
 	}
 	return names
-}
-
-func (o *Options) validate() error {
-	if len(o.Mappings) > MaxMappings {
-		return fmt.Errorf("there are %d mappings, but the maximum is %d", len(o.Mappings), MaxMappings)
-	}
-	for _, m := range o.Mappings {
-		if err := filter.ValidateFilter(m.Filter); err != nil {
-			return fmt.Errorf("mapping for %q: %w", m.Filter, err)
-		}
-	}
-	for _, name := range o.Topics() {
-		if !name.IsPersistent() || name.LikePartition() {
-			return fmt.Errorf("topic %s cannot store MQTT messages: it must be persistent and not a partition", name)
-		}
-	}
-	return nil
 }

@@ -83,9 +83,6 @@ type Server struct {
 // routed before the last stop, and publishes the wills of the connections that ended with it.
 // The broker must use o.SystemSubscription, and must be closed after the server.
 func New(b *broker.Broker, store edge.Store, o Options) (*Server, error) {
-	if err := o.validate(); err != nil {
-		return nil, err
-	}
 	s := newServer(b, store, o)
 	if err := s.start(); err != nil {
 		return nil, errors.Join(err, s.abort(context.Background()))

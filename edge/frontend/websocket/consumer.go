@@ -176,7 +176,7 @@ func (co *consumer) advance() error {
 		case e.messages.Message.CompactedOut:
 			co.ack(e.source, e.id())
 			co.nextMessage()
-		case e.isAcked(e.messages.Message.Index) || co.wasSent(e.id()):
+		case e.IsAcked(e.messages.Message.Index) || co.wasSent(e.id()):
 			co.nextMessage()
 		default:
 			return nil

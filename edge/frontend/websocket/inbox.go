@@ -1,7 +1,6 @@
 package websocket
 
 import (
-	"math/bits"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -36,23 +35,6 @@ type delivery struct {
 	source *source
 }
 
-// messages returns the number of unacknowledged messages, which is what d costs in permits.
-func (d *delivery) messages() int {
-	if d.AckSet == nil {
-		return int(d.Entry.Meta.Messages)
-	}
-	n := 0
-	for _, word := range d.AckSet {
-		n += bits.OnesCount64(word)
-	}
-	return n
-}
-
-// isAcked reports whether message i of the entry was acknowledged before the delivery.
-func (d *delivery) isAcked(i int) bool {
-	return d.AckSet != nil && (i/64 >= len(d.AckSet) || d.AckSet[i/64]>>(i%64)&1 == 0)
-}
-
 // source is a consumer on one partition. It implements edge.Receiver. When the broker closes it,
 // the event loop replaces it.
 type source struct {
@@ -85,8 +67,8 @@ func (s *source) Deliver(entry edge.Delivery) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.queue.DeliverFrom(s, entry)
-	in.messages += d.messages()
-	s.permits -= d.messages()
+	in.messages += d.Unacked()
+	s.permits -= d.Unacked()
 }
 
 // Flush implements edge.Receiver.
@@ -141,7 +123,7 @@ func (in *inbox) pop(d *delivery) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.queue.Pop()
-	in.messages -= d.messages()
+	in.messages -= d.Unacked()
 }
 
 // returnAll gives the queued entries back to their subscriptions, and admits no more until the next
@@ -158,7 +140,7 @@ func (in *inbox) returnAll(current *openEntry) {
 		in.pop(&d)
 		d.source.core.Return([]edge.Delivery{d.Delivery})
 		in.mu.Lock()
-		d.source.permits += d.messages()
+		d.source.permits += d.Unacked()
 		in.mu.Unlock()
 	}
 }

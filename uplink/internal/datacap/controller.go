@@ -35,9 +35,9 @@ type Config struct {
 
 // Controller enforces a data cap and a schedule. It is safe for concurrent use.
 type Controller struct {
+	*usage
 	cfg           Config
 	created       time.Time
-	usage         *usage
 	block         atomic.Pointer[Block]
 	clockState    func() *clock.Monitor // set by Start
 	limitsChanged chan struct{}         // capacity one: the limits have changed
@@ -71,18 +71,8 @@ func (c *Controller) Start(clockState func() *clock.Monitor) {
 	c.evaluate()
 }
 
-// Close saves the usage and stops counting.
-func (c *Controller) Close() { c.usage.close() }
-
 // Meter returns the meter that connections must report to.
 func (c *Controller) Meter() *Meter { return c.usage.meter }
-
-// Reserve sets aside n bytes of the cap for a send. The caller must release them once the meter
-// counts the send. A refusal is final if the rest of the month has less than n bytes.
-func (c *Controller) Reserve(n int64) (ok, final bool) { return c.usage.reserve(n) }
-
-// Release returns bytes that Reserve set aside.
-func (c *Controller) Release(n int64) { c.usage.release(n) }
 
 // Blocked returns why the link must not be used now, or nil.
 func (c *Controller) Blocked() *Block { return c.block.Load() }

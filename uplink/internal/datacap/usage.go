@@ -75,8 +75,9 @@ func (l *parsedLimits) limit() int64 { return l.Monthly - l.Monthly/100 }
 
 func (u *usage) spentLocked() int64 { return u.month.spent + u.meter.upperBound() - u.meterBase }
 
-// reserve implements Controller.Reserve.
-func (u *usage) reserve(cost int64) (granted, final bool) {
+// Reserve sets aside cost bytes of the cap for a send. The caller must release them once the meter
+// counts the send. A refusal is final if the rest of the month has too few.
+func (u *usage) Reserve(cost int64) (granted, final bool) {
 	u.mu.Lock()
 	if u.limits.Monthly == 0 {
 		u.reserved += cost
@@ -103,11 +104,12 @@ func (u *usage) reserve(cost int64) (granted, final bool) {
 	return granted, final
 }
 
-// minPollInterval is the minimum time between polls by reserve, which polls near the cap and under
+// minPollInterval is the minimum time between polls by Reserve, which polls near the cap and under
 // heavy traffic.
 const minPollInterval = 50 * time.Millisecond
 
-func (u *usage) release(cost int64) {
+// Release returns bytes that Reserve set aside.
+func (u *usage) Release(cost int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.reserved -= cost
@@ -183,8 +185,8 @@ func (u *usage) setLimits(limits *parsedLimits) {
 	u.limits = limits
 }
 
-// close saves the current usage in place of the upper bound, and stops the meter.
-func (u *usage) close() {
+// Close saves the current usage in place of the upper bound, and stops the meter.
+func (u *usage) Close() {
 	_ = u.meter.Poll()
 	u.mu.Lock()
 	save := func() {}

@@ -331,19 +331,8 @@ func (e *Entry) openBatch(m *wire.Message, limit int) {
 	defer unpacker.Close()
 	_ = unpacker.UnpackParsed(m, limit, func(s wire.SingleMessage) error { // It stays a batch after an error.
 		e.Payload = append([]byte(nil), s.Payload...)
-		meta := pulsarpb.MessageMetadata{ProducerName: e.Meta.ProducerName, SequenceId: e.Meta.SequenceId, PublishTime: e.Meta.PublishTime}
-		for _, p := range s.Properties {
-			meta.Properties = append(meta.Properties, local.Property(string(p.Key), string(p.Value)))
-		}
-		if s.HasKey {
-			meta.PartitionKey = proto.String(string(s.Key))
-		}
-		if s.HasOrderingKey {
-			meta.OrderingKey = append([]byte(nil), s.OrderingKey...)
-		}
-		if s.EventTime > 0 {
-			meta.EventTime = proto.Uint64(uint64(s.EventTime))
-		}
+		meta := pulsarpb.MessageMetadata{ProducerName: e.Meta.ProducerName, PublishTime: e.Meta.PublishTime}
+		local.SetSingleMetadata(&meta, &s)
 		proto.Reset(&e.Meta)
 		proto.Merge(&e.Meta, &meta)
 		return nil

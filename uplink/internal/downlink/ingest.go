@@ -217,7 +217,7 @@ func (in *ingestion) splitBatch(m *wire.Message, batch *pulsarpb.MessageMetadata
 			return nil
 		}
 		meta := shared()
-		setSingleMetadata(meta, &s)
+		local.SetSingleMetadata(meta, &s)
 		err := in.storeMessage(meta, s.Payload, in.partitionOf(s.Key, s.OrderingKey), s.Index)
 		if errors.Is(err, errDoesNotFit) {
 			tooLarge, err = fmt.Errorf("message %d of the batch: %w", s.Index, err), nil
@@ -225,32 +225,6 @@ func (in *ingestion) splitBatch(m *wire.Message, batch *pulsarpb.MessageMetadata
 		return err
 	})
 	return cmp.Or(err, tooLarge)
-}
-
-// setSingleMetadata copies the metadata of a batched message into that of an unbatched entry.
-func setSingleMetadata(meta *pulsarpb.MessageMetadata, s *wire.SingleMessage) {
-	meta.SequenceId = proto.Uint64(uint64(s.SequenceID))
-	for _, p := range s.Properties {
-		meta.Properties = append(meta.Properties, local.Property(string(p.Key), string(p.Value)))
-	}
-	if s.HasKey {
-		meta.PartitionKey = proto.String(string(s.Key))
-	}
-	if s.HasOrderingKey {
-		meta.OrderingKey = s.OrderingKey
-	}
-	if s.EventTime != 0 {
-		meta.EventTime = proto.Uint64(uint64(s.EventTime))
-	}
-	if s.KeyB64 {
-		meta.PartitionKeyB64Encoded = proto.Bool(true)
-	}
-	if s.NullKey {
-		meta.NullPartitionKey = proto.Bool(true)
-	}
-	if s.NullValue {
-		meta.NullValue = proto.Bool(true)
-	}
 }
 
 // storeMessage stores an unbatched message or a chunk. batchIndex is its position in the

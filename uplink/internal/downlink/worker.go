@@ -16,7 +16,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/uplink/api"
-	"wayside/uplink/internal/datacap"
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
@@ -25,12 +24,11 @@ import (
 
 // Config holds what all downlinks share. The settings are documented in uplink.Options.
 type Config struct {
+	remote.Config // the same as that of Pool
+
 	Broker  *broker.Broker
 	Pool    *remote.Pool
 	Entries *remote.EntryReader
-	DataCap *datacap.Controller
-	Logger  *slog.Logger
-	Clock   func() time.Time
 
 	// Context ends when the downlinks must stop. They then wait for entries that are being
 	// stored, until Abort is closed.
@@ -44,15 +42,12 @@ type Config struct {
 	// Opened stores the subscription of d as the LastOpened of later runs. It blocks on the store.
 	Opened func(ctx context.Context, d *route.DownlinkRule) error
 
-	URL, EdgeID    string
+	EdgeID         string
 	MaxMessageSize int
 	// WindowMessages and WindowBytes bound the prefetch of one downlink.
 	WindowMessages, WindowBytes int
 
-	OperationTimeout, PartitionCheckInterval  time.Duration
-	BackoffMin, BackoffMax, RefusedBackoffMax time.Duration
-	ReconnectsPerMinute                       int
-	ReconnectWindow                           time.Duration
+	PartitionCheckInterval time.Duration
 }
 
 func (c *Config) stopping() bool { return c.Context.Err() != nil }

@@ -51,7 +51,8 @@ const (
 	ProvenanceFull Provenance = "full" // the same, and the edge ID, topic, position, publish time, producer name and sequence ID
 )
 
-// Route maps local topics to cloud topics. Only From is required.
+// Route maps local topics to cloud topics. Only From is required. Parse checks the names and how the fields
+// combine; the range of each field is that of its configuration key.
 type Route struct {
 	// Name identifies the route in status and commands. The default is From with "." for "/" and
 	// "any" for "*".
@@ -125,14 +126,14 @@ const maxRouteName = 256
 
 func (r *Rule) parse(edgeID string) (err error) {
 	switch {
-	case r.From == "":
-		return fmt.Errorf("from is missing: the topic or pattern to forward")
-	case r.RateLimit < 0:
-		return fmt.Errorf("rate limit: %d is negative", r.RateLimit)
-	case r.Linger < 0:
-		return fmt.Errorf("linger: %v is negative", r.Linger)
 	case r.BatchByKey && r.MixOrderingKeys:
 		return fmt.Errorf("batch_by_key and mix_ordering_keys exclude each other; remove one")
+	case r.Forward == ForwardStored && r.Subscription != "":
+		return fmt.Errorf("subscription requires forward: acknowledged")
+	case r.Forward == ForwardAcknowledged && r.Subscription == "":
+		return fmt.Errorf("subscription is missing: forward: acknowledged requires a local subscription")
+	case strings.HasPrefix(r.Subscription, SubscriptionPrefix):
+		return fmt.Errorf("subscription: %s is reserved for the uplink", r.Subscription)
 	case len(r.Name) > maxRouteName || strings.ContainsAny(r.Name, "/ \t\n"):
 		return fmt.Errorf("name: at most %d characters, without white space or slashes", maxRouteName)
 	}
@@ -144,26 +145,6 @@ func (r *Rule) parse(edgeID string) (err error) {
 	}
 	if r.deadLetter, err = pattern.ParseTemplate(r.DeadLetterTopic, &r.pattern); err != nil {
 		return fmt.Errorf("dead_letter_topic: %w", err)
-	}
-	return r.validateEnums()
-}
-
-func (r *Rule) validateEnums() error {
-	switch {
-	case r.Forward != ForwardStored && r.Forward != ForwardAcknowledged:
-		return fmt.Errorf("forward: %q is neither stored nor acknowledged", r.Forward)
-	case r.Forward == ForwardStored && r.Subscription != "":
-		return fmt.Errorf("subscription requires forward: acknowledged")
-	case r.Forward == ForwardAcknowledged && r.Subscription == "":
-		return fmt.Errorf("subscription is missing: forward: acknowledged requires a local subscription")
-	case strings.HasPrefix(r.Subscription, SubscriptionPrefix):
-		return fmt.Errorf("subscription: %s is reserved for the uplink", r.Subscription)
-	case !slices.Contains([]Compression{CompressionNone, CompressionLZ4, CompressionZstd}, r.Compression):
-		return fmt.Errorf("compression: %q is not one of none, lz4, zstd", r.Compression)
-	case r.Order != OrderFIFO && r.Order != OrderLiveFirst:
-		return fmt.Errorf("order: %q is neither fifo nor live-first", r.Order)
-	case !slices.Contains([]Provenance{ProvenanceNone, ProvenanceID, ProvenanceFull}, r.Provenance):
-		return fmt.Errorf("provenance: %q is not one of none, id, full", r.Provenance)
 	}
 	return nil
 }
@@ -205,10 +186,7 @@ type DownlinkRule struct {
 }
 
 func (d *DownlinkRule) parse(edgeID string) error {
-	switch {
-	case d.From == "":
-		return errors.New("from is missing: the cloud topic to copy")
-	case strings.Contains(d.From, "*"):
+	if strings.Contains(d.From, "*") {
 		return fmt.Errorf("from: %q must be a single topic, not a pattern", d.From)
 	}
 	from := strings.ReplaceAll(d.From, "{edge}", edgeID)
@@ -241,14 +219,7 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	if len(d.Subscription) > maxRouteName || strings.ContainsAny(d.Subscription, "{}/ \t\n") {
 		return fmt.Errorf("subscription: at most %d characters, without white space, slashes or placeholders other than {edge}", maxRouteName)
 	}
-	d.Stream = d.Subscription
-	switch d.Start {
-	case "":
-		d.Start = StartLatest
-	case StartLatest, StartEarliest:
-	default:
-		return fmt.Errorf("start: %q is neither earliest nor latest", d.Start)
-	}
+	d.Stream, d.Start = d.Subscription, cmp.Or(d.Start, StartLatest)
 	return nil
 }
 

@@ -1,7 +1,6 @@
 package route
 
 import (
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -72,7 +71,6 @@ func TestRouteValidation(t *testing.T) {
 		routes []Route
 		want   []string
 	}{
-		{"no source", []Route{{To: "a"}}, []string{"from is missing"}},
 		{"target without a namespace", []Route{{From: "a", To: "acme/{edge}"}}, []string{`"acme/{edge}" is neither topic nor`}},
 		{"bad source", []Route{{From: "a/b"}}, []string{`"a/b" is neither topic nor`}},
 		{"non-persistent source", []Route{{From: "non-persistent://a/b/c"}}, []string{"only persistent topics can be used"}},
@@ -85,8 +83,6 @@ func TestRouteValidation(t *testing.T) {
 		{"subscription without acknowledged", []Route{{From: "a", Subscription: "w"}}, []string{"subscription requires forward: acknowledged"}},
 		{"missing subscription", []Route{{From: "a", Forward: ForwardAcknowledged}}, []string{"subscription is missing"}},
 		{"reserved subscription", []Route{{From: "a", Forward: ForwardAcknowledged, Subscription: "wayside.uplink.x"}}, []string{"reserved for the uplink"}},
-		{"invalid enums", []Route{{From: "a", Forward: "x"}, {From: "b", Compression: "x"}, {From: "c", Provenance: "x"}},
-			[]string{"route a: forward:", "route b: compression:", "route c: provenance:"}},
 		{"duplicate name", []Route{{From: "a"}, {From: "a", To: "b"}}, []string{"route a: duplicate name"}},
 		{"loop", []Route{{From: "a", To: "b"}, {From: "b", To: "c"}}, []string{"route a: writes to this broker, where route b forwards b in a loop"}},
 		{"loop by pattern", []Route{{From: "x/*/t", To: "x/{1}-copy/t"}}, []string{"a loop"}},
@@ -153,8 +149,8 @@ func TestDownlinkValidation(t *testing.T) {
 	}{
 		{name: "short", d: []Downlink{{From: "a"}}},
 		{name: "pattern", d: []Downlink{{From: "a*"}}, want: []string{`downlink a*: from: "a*" must be a single topic, not a pattern`}},
-		{name: "all at once", d: []Downlink{{}, {From: "a", To: "{x}"}, {From: "b", Start: "now"}, {From: "c", Subscription: "a/{b}"}},
-			want: []string{"from is missing", "unknown placeholder {x}", `start: "now"`, "subscription: at most"}},
+		{name: "all at once", d: []Downlink{{From: "a", To: "{x}"}, {From: "c", Subscription: "a/{b}"}},
+			want: []string{"unknown placeholder {x}", "subscription: at most"}},
 		{name: "twice", d: []Downlink{{From: "a"}, {From: "public/default/a", To: "b"}}, want: []string{"duplicate subscription wayside.edge-1"}},
 		{name: "non-persistent", d: []Downlink{{From: "non-persistent://a/b/c"}, {From: "a", To: "non-persistent://a/b/c"}}, want: []string{"from: \"non-persistent", "to: \"non-persistent"}},
 		{name: "partition", d: []Downlink{{From: "a", To: "b-partition-1"}}, want: []string{"names a partition"}},
@@ -200,8 +196,8 @@ func tableOf(t *testing.T, routes ...Route) *Table {
 	return table
 }
 
-// Diff lists added, changed and removed routes, and Unchanged identifies the unaffected topics.
-func TestTableDiff(t *testing.T) {
+// Unchanged identifies the topics that an edit does not affect.
+func TestUnchangedTopics(t *testing.T) {
 	a, b, c := Route{Name: "a", From: "a-*"}, Route{Name: "b", From: "b-*"}, Route{Name: "c", From: "c-*"}
 	with := func(r Route, change func(*Route)) Route {
 		change(&r)
@@ -209,32 +205,28 @@ func TestTableDiff(t *testing.T) {
 	}
 	before := tableOf(t, a, b)
 	for _, x := range []struct {
-		name                    string
-		routes                  []Route
-		added, changed, removed []string
-		keepsA, keepsB          bool
+		name           string
+		routes         []Route
+		keepsA, keepsB bool
 	}{
-		{"identical", []Route{a, b}, nil, nil, nil, true, true},
-		{"reordered", []Route{b, a}, nil, nil, nil, true, true},
-		{"explicit default", []Route{with(a, func(r *Route) { r.To = defaultTarget }), b}, nil, nil, nil, true, true},
-		{"added", []Route{a, b, c}, []string{"c"}, nil, nil, true, true},
-		{"removed", []Route{b}, nil, nil, []string{"a"}, false, true},
-		{"renamed", []Route{a, with(b, func(r *Route) { r.Name = "x" })}, []string{"x"}, nil, []string{"b"}, true, false},
-		{"target", []Route{with(a, func(r *Route) { r.To = "x" }), b}, nil, []string{"a"}, nil, false, true},
-		{"compression", []Route{a, with(b, func(r *Route) { r.Compression = CompressionLZ4 })}, nil, []string{"b"}, nil, true, false},
-		{"provenance", []Route{a, with(b, func(r *Route) { r.Provenance = ProvenanceFull })}, nil, []string{"b"}, nil, true, false},
-		{"forward", []Route{a, with(b, func(r *Route) { r.Forward, r.Subscription = ForwardAcknowledged, "s" })}, nil, []string{"b"}, nil, true, false},
-		{"dead letter topic", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "p" })}, nil, []string{"b"}, nil, true, false},
-		{"keys", []Route{a, with(b, func(r *Route) { r.MixOrderingKeys = true })}, nil, []string{"b"}, nil, true, false},
-		{"rate limit only", []Route{with(a, func(r *Route) { r.RateLimit = 9 }), b}, nil, []string{"a"}, nil, true, true},
-		{"topic no longer matches", []Route{with(a, func(r *Route) { r.From = "x-*" }), b}, nil, []string{"a"}, nil, false, true},
-		{"topic became a dead letter topic", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "a-1" })}, nil, []string{"b"}, nil, false, false},
-		{"none", nil, nil, nil, []string{"a", "b"}, false, false},
+		{"identical", []Route{a, b}, true, true},
+		{"reordered", []Route{b, a}, true, true},
+		{"explicit default", []Route{with(a, func(r *Route) { r.To = defaultTarget }), b}, true, true},
+		{"added", []Route{a, b, c}, true, true},
+		{"removed", []Route{b}, false, true},
+		{"renamed", []Route{a, with(b, func(r *Route) { r.Name = "x" })}, true, false},
+		{"target", []Route{with(a, func(r *Route) { r.To = "x" }), b}, false, true},
+		{"compression", []Route{a, with(b, func(r *Route) { r.Compression = CompressionLZ4 })}, true, false},
+		{"provenance", []Route{a, with(b, func(r *Route) { r.Provenance = ProvenanceFull })}, true, false},
+		{"forward", []Route{a, with(b, func(r *Route) { r.Forward, r.Subscription = ForwardAcknowledged, "s" })}, true, false},
+		{"dead letter topic", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "p" })}, true, false},
+		{"keys", []Route{a, with(b, func(r *Route) { r.MixOrderingKeys = true })}, true, false},
+		{"rate limit only", []Route{with(a, func(r *Route) { r.RateLimit = 9 }), b}, true, true},
+		{"topic no longer matches", []Route{with(a, func(r *Route) { r.From = "x-*" }), b}, false, true},
+		{"topic became a dead letter topic", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "a-1" })}, false, false},
+		{"none", nil, false, false},
 	} {
 		after := tableOf(t, x.routes...)
-		if got, want := before.Diff(after), (Changes{x.added, x.changed, x.removed}); !reflect.DeepEqual(got, want) {
-			t.Errorf("%s: %+v, want %+v", x.name, got, want)
-		}
 		for route, want := range map[string]bool{"a": x.keepsA, "b": x.keepsB} {
 			name, err := edge.ParseTopicName(route + "-1")
 			if err != nil {

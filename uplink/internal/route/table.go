@@ -123,31 +123,6 @@ func (t *Table) Resolve(r *Rule, source edge.TopicName) (to, deadLetter edge.Top
 	return to, deadLetter, nil
 }
 
-// Changes lists the sorted names of the routes that differ between two tables.
-type Changes struct{ Added, Changed, Removed []string }
-
-// Diff compares t with its successor.
-func (t *Table) Diff(next *Table) Changes {
-	var d Changes
-	for _, r := range t.Routes {
-		switch now := next.Lookup(r.Name); {
-		case now == nil:
-			d.Removed = append(d.Removed, r.Name)
-		case now.Route != r.Route:
-			d.Changed = append(d.Changed, r.Name)
-		}
-	}
-	for _, r := range next.Routes {
-		if t.Lookup(r.Name) == nil {
-			d.Added = append(d.Added, r.Name)
-		}
-	}
-	for _, names := range [][]string{d.Added, d.Changed, d.Removed} {
-		slices.Sort(names)
-	}
-	return d
-}
-
 // Lookup returns the route with the given name, or nil.
 func (t *Table) Lookup(name string) *Rule {
 	for _, r := range t.Routes {

@@ -146,7 +146,7 @@ func TestInvalidReloadChangesNeitherRulesNorAnythingElse(t *testing.T) {
 	if _, after := b.get("/admin/v2/wayside/config"); after != before || !strings.Contains(after, "name: first") {
 		t.Errorf("the configuration changed from\n%s\nto\n%s", before, after)
 	}
-	if all := listRules(t, b); len(all) != 1 || all[0].Name != "first" || strings.Contains(b.stderr(), "routes reloaded") {
+	if all := listRules(t, b); len(all) != 1 || all[0].Name != "first" || strings.Count(b.stderr(), "configuration changed") != 1 {
 		t.Errorf("rules %+v, log:\n%s", all, b.stderr())
 	}
 	run(t, "", "produce", "a", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")

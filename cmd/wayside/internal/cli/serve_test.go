@@ -238,7 +238,7 @@ func TestReloadRoutes(t *testing.T) {
 	}
 	write("{name: a, from: a, rate_limit: 2KiB}, {name: b, from: b, to: arrived}")
 	b.signals <- syscall.SIGHUP
-	if line := b.waitLog("uplink routes reloaded"); fmt.Sprint(line["added"], line["changed"], line["removed"]) != "[b] [a] <nil>" {
+	if line := b.waitLog("configuration changed"); !strings.Contains(fmt.Sprint(line["change"]), "uplink.routes") {
 		t.Errorf("%v", line)
 	}
 	b.waitLog("configuration reloaded")

@@ -26,11 +26,10 @@ type Options struct {
 
 // Stats describes a [Table]. Keys and Bytes include the changes that are not durable yet.
 type Stats struct {
-	Keys        int
-	Bytes       int64 // size of all keys and values
-	DirtyBytes  int64 // memory of the changes that wait for a Flush
-	MemoryBytes int64 // memory of the index, and of all records that are not durable yet
-	Lost        int64 // corrupt records found by Open or since
+	Keys       int
+	Bytes      int64 // size of all keys and values
+	DirtyBytes int64 // memory of the changes that wait for a Flush
+	Lost       int64 // corrupt records found by Open or since
 }
 
 // Table is a sorted key-value table. It is safe for concurrent use. Only Get, Each and Close block; the
@@ -344,7 +343,7 @@ func (t *Table) dropCorrupt(it *item, p edge.Position) bool {
 func (t *Table) Stats() Stats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return Stats{Keys: t.index.keys, Bytes: t.index.bytes, DirtyBytes: t.dirtyBytes, MemoryBytes: t.memoryBytesLocked(), Lost: t.lost}
+	return Stats{Keys: t.index.keys, Bytes: t.index.bytes, DirtyBytes: t.dirtyBytes, Lost: t.lost}
 }
 
 // Close stops a compaction, flushes the table, closes its log and releases its memory charge. It

@@ -338,11 +338,11 @@ func TestMemoryChargeCoversTheIndex(t *testing.T) {
 		f.Put(key, nil)
 		want += KeyBytes(key)
 	}
-	if st := f.Stats(); st.DirtyBytes == 0 || st.MemoryBytes != want+st.DirtyBytes || f.account.Used() != st.MemoryBytes {
+	if st := f.Stats(); st.DirtyBytes == 0 || f.account.Used() != want+st.DirtyBytes {
 		t.Errorf("got %+v with %d bytes charged, want %d for the index", st, f.account.Used(), want)
 	}
 	f.must(f.flush())
-	if st := f.Stats(); st.DirtyBytes != 0 || st.MemoryBytes != want || f.account.Used() != want {
+	if st := f.Stats(); st.DirtyBytes != 0 || f.account.Used() != want {
 		t.Errorf("got %+v with %d bytes charged, want %d", st, f.account.Used(), want)
 	}
 	heap := func() int64 {

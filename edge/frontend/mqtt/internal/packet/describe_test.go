@@ -19,3 +19,12 @@ func TestDescribeHidesAPasswordInTheClientID(t *testing.T) {
 		}
 	}
 }
+
+func TestDescribeNamesEveryFailureThatAClientCanSend(t *testing.T) {
+	for r := UnspecifiedError; r != 0; r++ {
+		text, _, ok := Describe(V5, Header{Type: TypeDisconnect, Length: 1}, []byte{byte(r)}, nil, false)
+		if r.validIn(TypeDisconnect) && (!ok || strings.Contains(text, "reason code")) {
+			t.Errorf("%#x is described as %q", byte(r), text)
+		}
+	}
+}

@@ -38,6 +38,7 @@ const (
 	WildcardSubscriptionsNotSupported Reason = 0xA2
 )
 
+// reasonNames also has the codes that the server never sends, so that a trace can name those of a client.
 var reasonNames = map[Reason]string{
 	Success:                           "success",
 	DisconnectWithWill:                "disconnect with will message",
@@ -68,6 +69,17 @@ var reasonNames = map[Reason]string{
 	AdministrativeAction:              "administrative action",
 	PayloadFormatInvalid:              "payload format invalid",
 	WildcardSubscriptionsNotSupported: "wildcard subscriptions not supported",
+
+	0x8F: "topic filter invalid",
+	0x96: "message rate too high",
+	0x9A: "retain not supported",
+	0x9B: "QoS not supported",
+	0x9C: "use another server",
+	0x9D: "server moved",
+	0x9E: "shared subscriptions not supported",
+	0x9F: "connection rate exceeded",
+	0xA0: "maximum connect time",
+	0xA1: "subscription identifiers not supported",
 }
 
 // String returns the name that the standard uses, in lower case.
