@@ -53,21 +53,15 @@ func (ll LedgerList) At(i int) LedgerInfo {
 // Start returns the position before the first stored entry.
 func (ll LedgerList) Start() Position { return ll.At(0).Start() }
 
-// Last returns the position of the last entry. If there is none, it returns the start of the open
-// ledger and false.
-func (ll LedgerList) Last() (p Position, ok bool) {
+// End returns the position of the last entry, or the start of the open ledger if there is none.
+// It is the mark-delete position of a cursor with no backlog.
+func (ll LedgerList) End() Position {
 	for i := ll.Len() - 1; i >= 0; i-- {
 		if info := ll.At(i); info.Entries() > 0 {
-			return info.End(), true
+			return info.End()
 		}
 	}
-	return ll.Open.Start(), false
-}
-
-// End is like Last without the flag. It is the mark-delete position of a cursor with no backlog.
-func (ll LedgerList) End() Position {
-	p, _ := ll.Last()
-	return p
+	return ll.Open.Start()
 }
 
 // UpTo returns the list without the entries after p. Its last ledger takes the place of the open one,

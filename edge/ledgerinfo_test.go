@@ -77,9 +77,8 @@ func TestLedgerListEnds(t *testing.T) {
 		{"head lost", headDropped, edge.Position{Ledger: 1, Entry: 1}, edge.Position{Ledger: 2, Entry: 1}, true},
 	} {
 		s := c.topic.Ledgers
-		last, ok := s.Last()
-		if s.Start() != c.start || s.End() != c.end || last != c.end || ok != c.any {
-			t.Errorf("%s: start %v, end %v, last %v %v", c.name, s.Start(), s.End(), last, ok)
+		if s.Start() != c.start || s.End() != c.end || s.Contains(s.End()) != c.any {
+			t.Errorf("%s: start %v, end %v, which is stored: %v", c.name, s.Start(), s.End(), s.Contains(s.End()))
 		}
 	}
 }

@@ -7,7 +7,6 @@ type TopicStats struct {
 	Created, LastPublish int64 // Unix ms; 0 if unknown
 
 	Name                                         TopicName
-	IncarnationID                                string
 	MsgIn, BytesIn, MsgOut, BytesOut             int64 // totals since the process started
 	RateIn, ThroughputIn, RateOut, ThroughputOut float64
 	StorageSize, BacklogSize                     int64
@@ -36,7 +35,6 @@ type ProducerStats struct {
 	Connected              time.Time
 	Metadata               map[string]string
 	Access                 AccessMode
-	MsgIn, BytesIn         int64
 	RateIn, ThroughputIn   float64
 }
 
@@ -50,7 +48,7 @@ type SubscriptionStats struct {
 	Blocked                               bool
 	Replay, Delayed                       int64
 	Active                                string // name of the active Exclusive or Failover consumer
-	MsgOut, BytesOut, Redelivered         int64
+	MsgOut, BytesOut                      int64
 	RateOut, ThroughputOut                float64
 	Consumers                             []ConsumerStats
 	MarkDelete, Read                      Position
@@ -70,7 +68,6 @@ type SubscriptionStats struct {
 
 // ConsumerStats is a snapshot of a consumer.
 type ConsumerStats struct {
-	ID                            uint64
 	Name, Address, Version        string
 	System                        bool // the client belongs to the broker
 	Connected                     time.Time

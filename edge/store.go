@@ -156,6 +156,14 @@ type ReadResult struct {
 	Lost []Range
 }
 
+// Bytes returns the size of the data of r's entries.
+func (r *ReadResult) Bytes() (n int64) {
+	for i := range r.Entries {
+		n += int64(len(r.Entries[i].Data))
+	}
+	return n
+}
+
 // MaxProperties bounds the value of Log.SetProperties, in bytes. MaxSequences bounds the producer
 // names stored per topic.
 const (

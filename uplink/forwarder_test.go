@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/txn"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/local"
 	"wayside/uplink/internal/route"
@@ -395,7 +396,7 @@ func (fx *fixture) beginTxn(topic string) edge.TxnID {
 	if err := <-done; err != nil {
 		fx.t.Fatal(err)
 	}
-	co.AddTopics(id, []string{topic}, func(err error) { done <- err })
+	co.Join(id, []txn.Member{{Topic: topic}}, func(err error) { done <- err })
 	if err := <-done; err != nil {
 		fx.t.Fatal(err)
 	}

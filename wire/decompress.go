@@ -43,7 +43,7 @@ var (
 
 // decode decompresses src to exactly size bytes. Clients use a raw LZ4 block, a zlib stream, a zstd
 // frame or a raw snappy block. Some do not compress an empty payload.
-func (br *BatchReader) decode(kind pulsarpb.CompressionType, src []byte, size int) ([]byte, error) {
+func (br *BatchReader) decode(kind pulsarpb.CompressionType, src []byte, size int) (plain []byte, err error) {
 	if size == 0 && len(src) == 0 {
 		return nil, nil
 	}
@@ -52,15 +52,23 @@ func (br *BatchReader) decode(kind pulsarpb.CompressionType, src []byte, size in
 	}
 	switch kind {
 	case pulsarpb.CompressionType_LZ4:
-		return exactly(size)(decodeLZ4(src, size))
+		plain = make([]byte, size)
+		var n int
+		n, err = lz4.UncompressBlock(src, plain)
+		plain = plain[:n]
 	case pulsarpb.CompressionType_ZLIB:
-		return br.decodeZlib(src, size)
+		plain, err = br.decodeZlib(src, size)
 	case pulsarpb.CompressionType_ZSTD:
-		return exactly(size)(br.decodeZstd(src, size))
+		plain, err = br.decodeZstd(src, size)
 	case pulsarpb.CompressionType_SNAPPY:
-		return decodeSnappy(src, size)
+		plain, err = decodeSnappy(src, size)
+	default:
+		err = fmt.Errorf("%w %d", errUnknownCompression, kind)
 	}
-	return nil, fmt.Errorf("%w %d", errUnknownCompression, kind)
+	if err == nil && len(plain) != size {
+		err = errSizeMismatch
+	}
+	return plain, err
 }
 
 // maxDecodedSize returns the most bytes that src can decompress to, so that a short entry cannot
@@ -85,24 +93,6 @@ func maxDecodedSize(kind pulsarpb.CompressionType, src []byte) uint64 {
 		return n << 15 // a block of 128 KiB for four bytes
 	}
 	return math.MaxUint64
-}
-
-func exactly(size int) func([]byte, error) ([]byte, error) {
-	return func(b []byte, err error) ([]byte, error) {
-		if err == nil && len(b) != size {
-			return nil, errSizeMismatch
-		}
-		return b, err
-	}
-}
-
-func decodeLZ4(src []byte, size int) ([]byte, error) {
-	dst := make([]byte, size)
-	n, err := lz4.UncompressBlock(src, dst)
-	if err != nil {
-		return nil, err
-	}
-	return dst[:n], nil
 }
 
 func decodeSnappy(src []byte, size int) ([]byte, error) {

@@ -80,7 +80,7 @@ type Options struct {
 	MetricsSubscriptions int
 	StatusTopics         int // the number of topics with the largest backlogs that the status lists
 
-	// Clients returns the number of Pulsar connections. It may be nil.
+	// Clients returns the number of Pulsar connections, or -1 if it is unknown.
 	Clients func() int
 	// Registry lists the clients of all front ends, and receives those of this server. It may be nil.
 	Registry *clients.Registry
@@ -114,6 +114,7 @@ func DefaultOptions() Options {
 		Options:              listener.DefaultOptions(),
 		Tap:                  new(tap.Hub),
 		Clock:                time.Now,
+		Clients:              func() int { return -1 },
 		Sections:             func() console.Sections { return console.Sections{} },
 		Cluster:              "standalone",
 		Version:              "unknown",

@@ -101,14 +101,10 @@ func New(o Options) *Server {
 
 func (s *Server) registerRoutes() {
 	o, rt := &s.opts, s.router
-	clients := o.Clients
-	if clients == nil {
-		clients = func() int { return -1 }
-	}
 
 	scrape := metrics.NewHandler(s.backend, metrics.Options{
 		Version: o.Version, MaxTopics: o.MetricsTopics, MaxSubscriptions: o.MetricsSubscriptions,
-		Health: s.health, Clients: clients, Collectors: o.Collectors, LogLimiter: &s.logLimiter,
+		Health: s.health, Clients: o.Clients, Collectors: o.Collectors, LogLimiter: &s.logLimiter,
 	})
 	const concurrentScrapes = 2
 	scrape = rt.LimitConcurrency(concurrentScrapes, scrape)
@@ -121,7 +117,7 @@ func (s *Server) registerRoutes() {
 	console.Register(rt, s.backend, console.Options{
 		Version: o.Version, Clock: o.Clock, StatusTopics: o.StatusTopics, History: o.History, ResidentMemory: o.ResidentMemory,
 		Activity: cmp.Or(o.Activity, activity.NewTracker(activity.Uptime())), Progress: o.Progress,
-		Health: s.health, Clients: clients, Sections: o.Sections, Registry: o.Registry,
+		Health: s.health, Clients: o.Clients, Sections: o.Sections, Registry: o.Registry,
 	})
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)
 	topics.Register(rt, s.backend)

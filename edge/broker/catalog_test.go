@@ -88,7 +88,7 @@ func TestCatalogErrors(t *testing.T) {
 	wantErr(t, "policies", c.CreateNamespace(ctx, "public/big", make([]byte, 1<<20)), edge.ErrLimit)
 	wantErr(t, "delete missing tenant", c.DeleteTenant(ctx, "nobody"), edge.ErrTenantNotFound)
 	wantErr(t, "delete non-empty tenant", c.DeleteTenant(ctx, "public"), edge.ErrNotEmpty)
-	wantErr(t, "delete missing namespace", k.broker.DeleteNamespace(ctx, "public/nothing", false), edge.ErrNamespaceNotFound)
+	wantErr(t, "delete missing namespace", k.broker.DeleteNamespace(ctx, "public/nothing"), edge.ErrNamespaceNotFound)
 	wantErr(t, "lookup in missing namespace", k.broker.Lookup(k.name("public/nothing/t")), edge.ErrNamespaceNotFound)
 	wantErr(t, "create topic in missing namespace", k.broker.CreateTopic(ctx, k.name("public/nothing/t")), edge.ErrNamespaceNotFound)
 	if err := k.broker.CreateTopic(ctx, k.name("plain")); err != nil {
@@ -122,8 +122,16 @@ func TestCatalogErrors(t *testing.T) {
 	}
 	_, clients := k.producer(k.topic("p-partition-1"), edge.ProducerOptions{})
 	wantErr(t, "deleting partitions in use", k.broker.DeletePartitions(ctx, k.name("p"), false), edge.ErrTopicInUse)
-	wantErr(t, "delete non-empty namespace", k.broker.DeleteNamespace(ctx, "public/default", false), edge.ErrNotEmpty)
-	if err := k.broker.DeleteNamespace(ctx, "public/default", true); err != nil {
+	wantErr(t, "delete non-empty namespace", k.broker.DeleteNamespace(ctx, "public/default"), edge.ErrNotEmpty)
+	if err := k.broker.DeletePartitions(ctx, k.name("p"), true); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range k.broker.Names("public/default") {
+		if err := k.broker.Delete(ctx, name, true); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := k.broker.DeleteNamespace(ctx, "public/default"); err != nil {
 		t.Fatal(err)
 	}
 	if len(k.broker.Names("")) != 0 || len(k.broker.Catalog().PartitionedTopics("public/default")) != 0 || clients.closeErr() == nil {

@@ -174,8 +174,8 @@ func TestRedeliveryCountSurvivesUnload(t *testing.T) {
 	if d := in.all()[2]; string(d.Entry.Data) != "b" || d.Redelivered != 1 {
 		t.Fatalf("got %s with redelivery count %d, want b with 1", d.Entry.Data, d.Redelivered)
 	}
-	if s, one := topic.Stats().Subscriptions["s"].Redelivered, c.Stats().Redelivered; s != 1 || one != 1 {
-		t.Fatalf("redeliveries: subscription %d, consumer %d; want 1 each", s, one)
+	if n := c.Stats().Redelivered; n != 1 {
+		t.Errorf("the consumer counts %d redeliveries, want 1", n)
 	}
 	if err := k.broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)

@@ -18,6 +18,7 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
+	"wayside/edge/txn"
 )
 
 // withMemory sets limits.memory. Of 1 MiB, objects get 640 KiB, and metadata and one topic 240 KiB each.
@@ -185,7 +186,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 			k.broker.Coordinator().Begin(nil, time.Hour, func(id edge.TxnID, _ error) { begun <- id })
 			list := messages(1, nil)
 			list[0].Meta.InTxn, list[0].Meta.Txn = true, recv(k.T, begun)
-			k.broker.Coordinator().AddTopics(list[0].Meta.Txn, []string{"t"}, func(err error) { joined <- err })
+			k.broker.Coordinator().Join(list[0].Meta.Txn, []txn.Member{{Topic: "t"}}, func(err error) { joined <- err })
 			if err := recv(k.T, joined); err != nil {
 				k.Fatal(err)
 			}

@@ -33,12 +33,10 @@ func (o *OrphanedGaps) key() string { return keyGaps + o.IncarnationID + "/" + o
 func (b *Broker) saveOrphanedGaps(ctx context.Context, t *topic.Topic) {
 	for subscription, gaps := range t.Subscriptions().PendingGaps() {
 		record := OrphanedGaps{t.Name().String(), t.IncarnationID(), subscription, gaps}
-		value, err := json.Marshal(record)
-		if err == nil {
-			var others []OrphanedGaps
-			if others, err = b.OrphanedGaps(); len(others) >= maxOrphanedGaps {
-				err = edge.ErrLimit
-			}
+		value, _ := json.Marshal(record) // cannot fail
+		others, err := b.OrphanedGaps()
+		if len(others) >= maxOrphanedGaps {
+			err = edge.ErrLimit
 		}
 		if err == nil {
 			err = async.Wait(ctx, func(done func(error)) { b.store.PutValue(record.key(), value, done) })

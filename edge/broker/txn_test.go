@@ -29,8 +29,12 @@ func (k *kit) begin(ttl time.Duration, topics []string, subs ...txn.Member) edge
 		k.Fatal(b.err)
 	}
 	done := make(chan error, 2)
-	co.AddTopics(b.id, topics, func(err error) { done <- err })
-	co.AddSubscriptions(b.id, subs, func(err error) { done <- err })
+	var members []txn.Member
+	for _, name := range topics {
+		members = append(members, txn.Member{Topic: name})
+	}
+	co.Join(b.id, members, func(err error) { done <- err })
+	co.Join(b.id, subs, func(err error) { done <- err })
 	for range 2 {
 		if err := recv(k.T, done); err != nil {
 			k.Fatal(err)

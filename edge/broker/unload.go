@@ -126,31 +126,24 @@ func (b *Broker) Terminate(ctx context.Context, name edge.TopicName) (edge.Posit
 	return last, nil
 }
 
-// DeleteNamespace deletes a namespace. Without force, it fails if the namespace has topics. It
-// blocks on the store.
-func (b *Broker) DeleteNamespace(ctx context.Context, ns string, force bool) error {
+// DeleteNamespace deletes a namespace. It fails if the namespace has topics, and blocks on the store.
+func (b *Broker) DeleteNamespace(ctx context.Context, ns string) error {
 	if !b.catalog.HasNamespace(ns) {
 		return fmt.Errorf("%w: %s", edge.ErrNamespaceNotFound, ns)
 	}
 	if b.catalog.IsStatic(ns) {
 		return edge.WithHint(edge.ErrNotAllowed, "Namespace %s is defined in the configuration file: remove it there first", ns)
 	}
-	names := b.Names(ns)
-	if len(names) > 0 && !force {
+	if names := b.Names(ns); len(names) > 0 {
 		return fmt.Errorf("%w: namespace %s has %d topics", edge.ErrNotEmpty, ns, len(names))
 	}
 	for _, base := range b.Catalog().PartitionedTopics(ns) {
-		if err := b.DeletePartitions(ctx, base, force); err != nil && !errors.Is(err, edge.ErrTopicNotFound) {
+		if err := b.DeletePartitions(ctx, base, false); err != nil && !errors.Is(err, edge.ErrTopicNotFound) {
 			return err
 		}
 	}
-	for _, n := range b.Names(ns) {
-		if !force { // created since the check above
-			return fmt.Errorf("%w: namespace %s has topic %s", edge.ErrNotEmpty, ns, n)
-		}
-		if err := b.Delete(ctx, n, true); err != nil && !errors.Is(err, edge.ErrTopicNotFound) {
-			return err
-		}
+	if names := b.Names(ns); len(names) > 0 { // A topic was created since the check above.
+		return fmt.Errorf("%w: namespace %s has topic %s", edge.ErrNotEmpty, ns, names[0])
 	}
 	if err := b.catalog.DeletePolicies(ctx, ns); err != nil {
 		return err

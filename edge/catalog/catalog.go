@@ -215,10 +215,7 @@ func (c *Catalog) PutTenant(ctx context.Context, name string, t Tenant) error {
 	if _, ok := c.Tenant(name); !ok && len(c.Tenants()) >= maxTenants {
 		return fmt.Errorf("%w: at most %d tenants are allowed", edge.ErrLimit, maxTenants)
 	}
-	raw, err := json.Marshal(t)
-	if err != nil {
-		return err
-	}
+	raw, _ := json.Marshal(t) // cannot fail
 	return c.put(ctx, keyTenant+name, raw, func() { c.tenants[name] = t })
 }
 
@@ -251,9 +248,7 @@ func (c *Catalog) Namespaces(tenant string) []string {
 
 // HasNamespace reports whether the namespace ns, given as "tenant/namespace", exists.
 func (c *Catalog) HasNamespace(ns string) bool {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	_, ok := c.namespaces[ns]
+	_, ok := c.NamespaceData(ns)
 	return ok
 }
 

@@ -67,10 +67,7 @@ func (c *Catalog) UpdatePartitionProperties(ctx context.Context, base edge.Topic
 		next = map[string]string{}
 	}
 	change(next)
-	raw, err := json.Marshal(next)
-	if err != nil {
-		return fmt.Errorf("encode properties of %s: %w", base, err)
-	}
+	raw, _ := json.Marshal(next) // cannot fail
 	if len(raw) > maxPartitionProperties {
 		return fmt.Errorf("%w: the properties of topic %s are %d bytes, but the maximum is %d", edge.ErrLimit, base, len(raw), maxPartitionProperties)
 	}

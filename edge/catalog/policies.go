@@ -242,10 +242,7 @@ func (c *Catalog) UpdatePolicies(ctx context.Context, scope string, change func(
 	if err != nil {
 		return err
 	}
-	raw, err := json.Marshal(&stored)
-	if err != nil {
-		return fmt.Errorf("encode policies of %s: %w", scope, err)
-	}
+	raw, _ := json.Marshal(&stored) // cannot fail
 	if next == emptyPolicies {
 		return c.put(ctx, keyPolicies+scope, nil, func() { delete(c.policies, scope) })
 	}

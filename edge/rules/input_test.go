@@ -14,6 +14,7 @@ import (
 	"wayside/edge/internal/async"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
+	"wayside/edge/txn"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -126,7 +127,9 @@ func TestOnlyCommittedTransactionsAreInput(t *testing.T) {
 		h.check(async.Wait(t.Context(), func(done func(error)) {
 			coordinator.Begin(nil, time.Hour, func(begun edge.TxnID, err error) { id = begun; done(err) })
 		}))
-		h.check(async.Wait(t.Context(), func(done func(error)) { coordinator.AddTopics(id, []string{h.topic("in").Name().String()}, done) }))
+		h.check(async.Wait(t.Context(), func(done func(error)) {
+			coordinator.Join(id, []txn.Member{{Topic: h.topic("in").Name().String()}}, done)
+		}))
 		meta, data := batchOf([]string{"1", "20"}[i])
 		h.check(h.tryPublish("in", meta, data, func(m *edge.EntryMetadata) { m.Txn, m.InTxn = id, true }))
 		h.publish("in", "300")

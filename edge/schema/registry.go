@@ -35,9 +35,9 @@ type Config struct {
 // concurrent use.
 type Registry struct {
 	cfg     Config
-	readSem chan struct{} // capacity one: bounds the memory of decoded and parsed schemas
-	writeMu sync.Mutex    // serializes changes, and is held until they are durable
-	quota   *memory.Quota // the stored bytes of all topics
+	readSem async.Semaphore // capacity one: bounds the memory of decoded and parsed schemas
+	writeMu sync.Mutex      // serializes changes, and is held until they are durable
+	quota   *memory.Quota   // the stored bytes of all topics
 
 	stored map[string]storedValue // the size of each stored key; writeMu guards it
 }
@@ -55,7 +55,7 @@ func NewRegistry(cfg Config) *Registry {
 	}
 	// The store copies all its metadata in one transaction when it rotates, so the total depends on the memory.
 	quota := memory.NewQuota(max(cfg.Pressure.Limiter().Limit()/8, 2*maxStoredBytes))
-	r := &Registry{cfg: cfg, readSem: make(chan struct{}, 1), quota: quota, stored: map[string]storedValue{}}
+	r := &Registry{cfg: cfg, readSem: make(async.Semaphore, 1), quota: quota, stored: map[string]storedValue{}}
 	// Damage must not prevent the start. It is reported to the clients of the topics that it affects.
 	_ = cfg.Store.ScanValues(keySchema, func(key string, value []byte) bool {
 		r.accountLocked(key, storedValue{bytes: int64(len(value))})
@@ -109,12 +109,10 @@ func checkSchemaSize(s *edge.Schema) error {
 // withVersions calls fn with all versions of a topic's schema, including deletions. Only one call
 // runs at a time, because the list and the parsed schemas are large.
 func (r *Registry) withVersions(ctx context.Context, name edge.TopicName, fn func(list []edge.Schema) error) error {
-	select {
-	case r.readSem <- struct{}{}:
-		defer func() { <-r.readSem }()
-	case <-ctx.Done():
+	if r.readSem.Acquire(ctx) != nil {
 		return fmt.Errorf("wait to read schemas of %s: %w", name, ctx.Err())
 	}
+	defer r.readSem.Release()
 	base, _ := name.Partition()
 	list, err := r.readVersions(base)
 	if err != nil {
@@ -225,10 +223,7 @@ func (r *Registry) appendLocked(ctx context.Context, base edge.TopicName, list [
 		return 0, fmt.Errorf("%w: topic %s has %d schema versions", edge.ErrLimit, base, len(list))
 	}
 	s.Created = r.cfg.Now().UnixMilli()
-	raw, err := json.Marshal(append(list, s))
-	if err != nil {
-		return 0, err
-	}
+	raw, _ := json.Marshal(append(list, s)) // cannot fail
 	if len(raw) > maxStoredBytes {
 		return 0, fmt.Errorf("%w: the schemas of topic %s are too large (%d bytes)", edge.ErrLimit, base, len(raw))
 	}

@@ -184,8 +184,8 @@ func (re *Retention) dropOlderThan(ms int64) {
 }
 
 // DropOldest acknowledges about the given number of bytes of the oldest backlog on every
-// subscription, and returns the actual number. It logs warning if it drops any entry.
-func (re *Retention) DropOldest(bytes int64, warning string) int64 {
+// subscription. It logs warning if it drops any entry.
+func (re *Retention) DropOldest(bytes int64, warning string) {
 	ledgers := re.topic.log.Ledgers()
 	subs := re.topic.subs.all()
 	held := re.backlog() // non-durable subscriptions do not count toward the quota
@@ -200,7 +200,6 @@ func (re *Retention) DropOldest(bytes int64, warning string) int64 {
 		re.topic.env.cfg.Logger.Warn(warning, "topic", re.topic.name.String(),
 			"entries", dropped, "up_to", upTo.String())
 	}
-	return ledgers.BytesBetween(from, upTo)
 }
 
 // NearsSizeQuota reports whether a backlog of the given bytes is more than half of the topic's size

@@ -119,7 +119,6 @@ func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, red
 	s.topic.env.counts.addOut(int64(messages), int64(bytes))
 	if redelivery {
 		c.redelivered.Add(int64(messages))
-		s.redelivered.Add(int64(messages))
 	}
 }
 

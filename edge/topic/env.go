@@ -112,8 +112,8 @@ type Env struct {
 	// arrival returns an entry's receive time. It is nil unless Config.RelativeDelays is set.
 	arrival func(*edge.EntryMetadata) int64
 
-	reads    chan struct{} // semaphore for the disk reads of dispatch
-	sampling chan struct{} // semaphore for the disk reads of statistics
+	reads    async.Semaphore // limits the disk reads of dispatch
+	sampling async.Semaphore // limits the disk reads of statistics
 	cache    *entrycache.Cache[*Topic]
 
 	throttleQuota throttleQuota
@@ -137,7 +137,7 @@ func NewEnv(cfg Config, services Services) *Env {
 	limiter := services.Pressure.Limiter()
 	env := &Env{
 		Services: services, cfg: cfg, ctx: services.Tasks.Context(), limiter: limiter, started: time.Now(),
-		reads: make(chan struct{}, max(cfg.ConcurrentReads, 1)), sampling: make(chan struct{}, 1), cache: entrycache.New[*Topic](limiter),
+		reads: make(async.Semaphore, max(cfg.ConcurrentReads, 1)), sampling: make(async.Semaphore, 1), cache: entrycache.New[*Topic](limiter),
 		logLimiter: listener.LogLimiter{Log: cfg.Logger},
 	}
 	if cfg.RelativeDelays {

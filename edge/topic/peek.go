@@ -291,14 +291,12 @@ func (s *Subscription) sampleFirst(ctx context.Context, p edge.Position) *entryS
 		return known
 	}
 	env := s.topic.env
-	select {
-	case env.sampling <- struct{}{}:
-	case <-ctx.Done():
+	if env.sampling.Acquire(ctx) != nil {
 		return nil
 	}
 	var e edge.Entry
 	err := env.Tasks.RunDetached(ctx, func(context.Context) (err error) {
-		defer func() { <-env.sampling }()
+		defer env.sampling.Release()
 		e, err = s.topic.Entry(ctx, p)
 		return err
 	})

@@ -305,22 +305,16 @@ func (env *Env) read(
 		lease.Release()
 		return edge.ReadResult{}, memory.Lease{}, err
 	}
-	readBytes := int64(0)
-	for i := range result.Entries {
-		readBytes += int64(len(result.Entries[i].Data))
-	}
-	lease.GrowTo(readBytes)
+	lease.GrowTo(result.Bytes())
 	return result, lease, nil
 }
 
 // withReadSlot runs do within the limit of Config.ConcurrentReads.
 func (env *Env) withReadSlot(ctx context.Context, do func() error) error {
-	select {
-	case env.reads <- struct{}{}:
-	case <-ctx.Done():
+	if env.reads.Acquire(ctx) != nil {
 		return ctx.Err()
 	}
-	defer func() { <-env.reads }()
+	defer env.reads.Release()
 	return do()
 }
 

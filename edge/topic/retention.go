@@ -31,7 +31,7 @@ type Retention struct {
 // Pulsar, retention keeps whole closed ledgers, deletes the oldest first, and dates a ledger by its
 // last entry. If the store is full, it keeps half of the topic's data.
 func (re *Retention) trimPosition(ledgers edge.LedgerList, full bool) edge.Position {
-	floor := re.slowestPosition(ledgers)
+	floor := minMarkDelete(re.topic.subs.all(), ledgers)
 	r := re.topic.policies.Load().Retention
 	if !r.Enabled() {
 		return floor
@@ -132,7 +132,7 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 		return list
 	}
 	ledgers := re.topic.log.Ledgers()
-	floor, held := re.slowestPosition(ledgers), re.backlog()
+	floor, held := minMarkDelete(re.topic.subs.all(), ledgers), re.backlog()
 	last := int64(0) // keeps the ledgers in order even if a producer's clock goes back
 	for i := range ledgers.Len() {
 		s := ledgers.At(i)
@@ -190,14 +190,8 @@ func (re *Retention) trim(upTo edge.Position, done func(error)) {
 	})
 }
 
-// slowestPosition returns the position up to which only suspended subscriptions need entries. It
-// includes readers that are connected or expected to reconnect.
-func (re *Retention) slowestPosition(ledgers edge.LedgerList) edge.Position {
-	return minMarkDelete(re.topic.subs.all(), ledgers)
-}
-
 // minMarkDelete returns the lowest mark-delete position of the subscriptions that are not suspended, or
-// the end of the log if there are none.
+// the end of the log if there are none. It includes readers that are connected or expected to reconnect.
 func minMarkDelete(subs []*Subscription, ledgers edge.LedgerList) edge.Position {
 	floor := ledgers.End()
 	for _, s := range subs {

@@ -77,7 +77,7 @@ func (t *Topic) Stats() edge.TopicStats {
 	c := &t.counts
 	r := c.rates(now)
 	st := edge.TopicStats{
-		Name: t.name, IncarnationID: t.log.IncarnationID(), Ledgers: ledgers,
+		Name: t.name, Ledgers: ledgers,
 		MsgIn: c.msgIn.Load(), BytesIn: c.bytesIn.Load(), MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(),
 		RateIn: r[0], ThroughputIn: r[1], RateOut: r[2], ThroughputOut: r[3],
 		Dropped: c.dropped.Load(), DropRate: r[4],
@@ -136,7 +136,7 @@ func (p *Producer) stats(now time.Time) edge.ProducerStats {
 	return edge.ProducerStats{
 		ID: p.opts.ID, Name: p.name, Address: p.peer.Address(), Version: p.peer.Version(), Connected: p.connected,
 		Metadata: p.opts.Metadata, Access: p.opts.Access, System: p.peer.Principal() == edge.SystemPrincipal,
-		MsgIn: p.msgIn.Load(), BytesIn: p.bytesIn.Load(), RateIn: r[0], ThroughputIn: r[1],
+		RateIn: r[0], ThroughputIn: r[1],
 	}
 }
 
@@ -147,7 +147,7 @@ func (s *Subscription) stats(now time.Time, ledgers edge.LedgerList) edge.Subscr
 	st := edge.SubscriptionStats{
 		Type: s.subType, Typed: s.typed, Durable: s.durable && s.topic.name.IsPersistent(),
 		Backlog: s.cursor.Backlog(ledgers), BacklogBytes: s.cursor.BacklogBytes(ledgers),
-		MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), Redelivered: s.redelivered.Load(),
+		MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(),
 		RateOut: r[2], ThroughputOut: r[3], MarkDelete: s.cursor.MarkDelete(), AckedRanges: s.cursor.AckedRanges(),
 		Properties: s.cursor.Properties(), LastAck: s.lastAck.Load(), LastFlow: s.lastFlow.Load(),
 		LastSent: s.lastSent.Load(), LastMove: s.lastMove.Load(), AckedAt: s.ackedAt,
@@ -204,7 +204,7 @@ func (c *Consumer) Progress() clients.Consumer {
 func (c *Consumer) statsLocked(now time.Time, backlog int64) edge.ConsumerStats {
 	r := c.rate.perSecond(now, [5]int64{c.msgOut.Load(), c.bytesOut.Load(), c.redelivered.Load()})
 	st := edge.ConsumerStats{
-		ID: c.opts.ID, Name: c.opts.Consumer, Address: c.peer.Address(), Version: c.peer.Version(), Connected: c.connected,
+		Name: c.opts.Consumer, Address: c.peer.Address(), Version: c.peer.Version(), Connected: c.connected,
 		Metadata: c.opts.Metadata, Type: c.opts.Type, Permits: int64(c.flow.Permits()), Unacked: int64(c.flow.Unacked()), Blocked: c.flow.Blocked(),
 		MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(), Redelivered: c.redelivered.Load(),
 		RateOut: r[0], ThroughputOut: r[1], RateRedeliver: r[2], System: c.peer.Principal() == edge.SystemPrincipal,
@@ -306,7 +306,7 @@ type SubscriptionTotals struct {
 	MsgOut, BytesOut int64
 	Missing          [edge.NumDropReasons]int64 // see SubscriptionStats.Missing
 
-	redelivered, expired int64
+	expired int64
 }
 
 const (
@@ -401,10 +401,7 @@ func (t *Topic) Totals() Totals {
 		committed: t.txns.committed.Load(), aborted: t.txns.aborted.Load(),
 	}
 	for _, s := range t.subs.all() {
-		one := SubscriptionTotals{
-			MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(),
-			redelivered: s.redelivered.Load(), expired: s.expired.Load(),
-		}
+		one := SubscriptionTotals{MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), expired: s.expired.Load()}
 		s.mu.Lock()
 		one.Missing = s.gaps.reported
 		gaps := slices.Clone(s.cursor.Gaps)
@@ -434,7 +431,6 @@ func (t *Topic) restoreTotals() {
 			continue
 		}
 		s.counts.addOut(one.MsgOut, one.BytesOut)
-		s.redelivered.Store(one.redelivered)
 		s.expired.Store(one.expired)
 		var pending [edge.NumDropReasons]int64 // still in the cursor, and counted from there
 		s.cursor.Gaps.Count(&pending)

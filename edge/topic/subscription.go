@@ -51,7 +51,6 @@ type Subscription struct {
 	firstUnacked   atomic.Pointer[entrySample] // see sampleFirst
 	lastFlow       atomic.Int64
 	lastSent       atomic.Int64
-	redelivered    atomic.Int64
 	expired        atomic.Int64 // entries
 	// lastExpired is when entries last expired, in Unix milliseconds.
 	lastExpired atomic.Int64

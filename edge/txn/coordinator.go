@@ -182,26 +182,10 @@ func (c *Coordinator) Allow(role string, id edge.TxnID) error {
 	return fmt.Errorf("%w: Client is not authorized to change transaction %v", edge.ErrUnauthorized, id)
 }
 
-// AddTopics adds topics, in any form that clients use, to those a transaction may publish on.
-func (c *Coordinator) AddTopics(id edge.TxnID, topics []string, done func(error)) {
-	joining := make([]participant, len(topics))
-	for i, t := range topics {
-		joining[i].Member = Member{Topic: t}
-	}
-	c.join(id, joining, done)
-}
-
-// AddSubscriptions adds subscriptions to those a transaction may acknowledge on.
-func (c *Coordinator) AddSubscriptions(id edge.TxnID, subs []Member, done func(error)) {
-	joining := make([]participant, len(subs))
-	for i, s := range subs {
-		joining[i].Member = s
-	}
-	c.join(id, joining, done)
-}
-
-func (c *Coordinator) join(id edge.TxnID, joining []participant, done func(error)) {
-	if err := c.add(id, joining, done); err != nil {
+// Join adds participants to an open transaction: topics that it publishes to, and subscriptions
+// on which it acknowledges. Topics may have any form that clients use. done is called once they are durable.
+func (c *Coordinator) Join(id edge.TxnID, members []Member, done func(error)) {
+	if err := c.add(id, members, done); err != nil {
 		done(err)
 	}
 }
@@ -213,14 +197,16 @@ type participant struct {
 	end  edge.Position // the topic's current end
 }
 
-func (c *Coordinator) add(id edge.TxnID, joining []participant, done func(error)) error {
-	for i := range joining {
-		var err error
-		if joining[i].name, err = edge.ParseTopicName(joining[i].Topic); err != nil {
+func (c *Coordinator) add(id edge.TxnID, members []Member, done func(error)) error {
+	joining := make([]participant, len(members))
+	for i, m := range members {
+		name, err := edge.ParseTopicName(m.Topic)
+		if err != nil {
 			return err
 		}
-		if joining[i].Subscription == "" {
-			joining[i].end = c.cfg.Topics.LastPosition(joining[i].name)
+		joining[i] = participant{Member: m, name: name}
+		if m.Subscription == "" {
+			joining[i].end = c.cfg.Topics.LastPosition(name)
 		}
 	}
 	c.mu.Lock()
@@ -275,32 +261,19 @@ func (c *Coordinator) addMembersLocked(tx *transaction, joining []participant) e
 	}
 	defer func() { tx.memory.Set(tx.bytes(0, 0)) }() // some may be members already
 	for _, a := range joining {
-		if !tx.addMember(a.Member, a.name) {
+		if _, ok := tx.members[Member{a.name.String(), a.Subscription}]; ok {
 			continue
 		}
 		c.nameBytes += len(a.Topic) + len(a.Subscription)
 		if a.Subscription == "" {
+			tx.addMember(a.Member, len(tx.record.Topics))
 			tx.record.Topics = append(tx.record.Topics, topicRecord{Name: a.Topic, Ledger: a.end.Ledger, Entry: a.end.Entry})
 		} else {
+			tx.addMember(a.Member, len(tx.record.Subscriptions))
 			tx.record.Subscriptions = append(tx.record.Subscriptions, a.Member)
 		}
 	}
 	return nil
-}
-
-// addMember assigns a member the next index in the record. It returns false for an existing member.
-func (tx *transaction) addMember(m Member, name edge.TopicName) bool {
-	member := Member{name.String(), m.Subscription}
-	if _, ok := tx.members[member]; ok {
-		return false
-	}
-	index := len(tx.record.Topics)
-	if m.Subscription != "" {
-		index = len(tx.record.Subscriptions)
-	}
-	tx.members[member] = index
-	tx.nameBytes += len(m.Topic) + len(m.Subscription)
-	return true
 }
 
 // CheckPublish returns an error if a transaction may not publish on a topic. The caller must hold

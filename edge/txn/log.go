@@ -134,14 +134,14 @@ func (c *Coordinator) load(id string, value []byte) error {
 // restoreMembers rebuilds tx.members from the record.
 func (tx *transaction) restoreMembers() {
 	for i, t := range tx.record.Topics {
-		tx.addMemberAt(Member{Topic: t.Name}, i)
+		tx.addMember(Member{Topic: t.Name}, i)
 	}
 	for i, s := range tx.record.Subscriptions {
-		tx.addMemberAt(s, i)
+		tx.addMember(s, i)
 	}
 }
 
-func (tx *transaction) addMemberAt(m Member, index int) {
+func (tx *transaction) addMember(m Member, index int) {
 	tx.nameBytes += len(m.Topic) + len(m.Subscription)
 	if name, err := edge.ParseTopicName(m.Topic); err == nil {
 		tx.members[Member{name.String(), m.Subscription}] = index

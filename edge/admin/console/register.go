@@ -1,6 +1,7 @@
 package console
 
 import (
+	"net/http"
 	"time"
 
 	"wayside/edge"
@@ -24,8 +25,8 @@ type Options struct {
 	ResidentMemory func() (rss, anonymous int64) // may be nil
 
 	Health   func() health.Report
-	Clients  func() int      // returns the number of Pulsar connections, or -1 if it is unknown
-	Sections func() Sections // may be nil
+	Clients  func() int // returns the number of Pulsar connections, or -1 if it is unknown
+	Sections func() Sections
 
 	Activity *activity.Tracker // the source of sparklines, last values and keys
 	// Progress reports on those of the topics that are forwarded. It may be nil.
@@ -42,7 +43,7 @@ type service struct {
 // Register adds the routes of the status and the dashboard to rt. Package admin calls it.
 func Register(rt *rest.Router, b *backend.Backend, opts Options) {
 	s := &service{Backend: b, opts: opts, started: time.Now()}
-	s.statusRoutes(rt)
+	rt.Handle("GET "+StatusPath, rest.Superuser, func(*http.Request) (any, error) { return s.status(), nil })
 	if opts.History != nil {
 		r := opts.History.Route()
 		rt.Handle(r.Pattern, r.Permission, r.Handler)

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"net/http"
 	"runtime/metrics"
 	"slices"
 	"time"
@@ -182,10 +181,6 @@ type MemoryStatus struct {
 	EvictedProducerNames int64 `json:"evictedProducerNames"`
 }
 
-func (s *service) statusRoutes(rt *rest.Router) {
-	rt.Handle("GET "+StatusPath, rest.Superuser, func(*http.Request) (any, error) { return s.status(), nil })
-}
-
 func (s *service) status() Status {
 	stats := s.Broker.Stats()
 	status := Status{
@@ -207,9 +202,7 @@ func (s *service) status() Status {
 	if s.opts.History != nil {
 		status.Forecast, status.Recent = s.opts.History.Current()
 	}
-	if s.opts.Sections != nil {
-		status.Sections = s.opts.Sections()
-	}
+	status.Sections = s.opts.Sections()
 	return status
 }
 
@@ -239,36 +232,24 @@ func (s *service) topicTotals(stats broker.Stats) TopicTotals {
 		return cmp.Or(cmp.Compare(b.BacklogBytes, a.BacklogBytes), a.Name.Compare(b.Name))
 	})
 	listed := min(len(backlogged), max(s.opts.StatusTopics, 0))
+	ctx, cancel := context.WithTimeout(context.Background(), backend.CountTimeout)
+	defer cancel()
 	for _, summary := range backlogged[:listed] {
 		t := topicStatus(summary)
 		messages, exact := s.Broker.EstimateBacklog(&summary)
+		if open := s.Broker.Loaded(summary.Name); open != nil { // The status does not load a topic to count its backlog.
+			messages, exact = open.Subscriptions().LargestBacklog(ctx), ctx.Err() == nil
+		}
 		t.BacklogMessages, t.BacklogEstimated = messages, !exact
 		sum.Largest = append(sum.Largest, t)
 	}
 	sum.Omitted = len(backlogged) - listed
-	s.countBacklogs(sum.Largest)
 	for name, n := range s.opts.Activity.SilentKeys() {
 		if s.Broker.Exists(name) {
 			sum.SilentKeys += n
 		}
 	}
 	return sum
-}
-
-// countBacklogs replaces the estimated backlog of each loaded topic with a count.
-func (s *service) countBacklogs(topics []TopicStatus) {
-	listed := map[string]*TopicStatus{}
-	for i := range topics {
-		listed[topics[i].Name] = &topics[i]
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), backend.CountTimeout)
-	defer cancel()
-	for _, t := range s.Broker.OpenTopics() {
-		if status := listed[t.Name().String()]; status != nil {
-			status.BacklogMessages = t.Subscriptions().LargestBacklog(ctx)
-			status.BacklogEstimated = ctx.Err() != nil
-		}
-	}
 }
 
 func topicStatus(summary edge.TopicSummary) TopicStatus {

@@ -44,8 +44,7 @@ func (s *service) topicDetail(r *http.Request, name edge.TopicName) (any, error)
 	if !s.Broker.Exists(name) {
 		return nil, s.notATopic(name)
 	}
-	var detail TopicDetail
-	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+	return s.Query(r, name, func(t *topic.Topic) (any, error) {
 		ctx, cancel := context.WithTimeout(r.Context(), backend.CountTimeout)
 		defer cancel()
 		stats := t.Stats()
@@ -54,10 +53,8 @@ func (s *service) topicDetail(r *http.Request, name edge.TopicName) (any, error)
 		rows := []TopicRow{s.newTopicRow(&summaries[at], s.opts.Activity.SilentKeys())}
 		rows[0].addStats(&stats)
 		s.completeRows(ctx, rest.Role(r), rows)
-		detail = TopicDetail{TopicRow: rows[0], Producers: len(stats.Publishers), SubscriptionRows: s.subscriptionRows(ctx, t, stats.Subscriptions)}
-		return nil
+		return TopicDetail{TopicRow: rows[0], Producers: len(stats.Publishers), SubscriptionRows: s.subscriptionRows(ctx, t, stats.Subscriptions)}, nil
 	})
-	return detail, err
 }
 
 func (s *service) subscriptionRows(ctx context.Context, t *topic.Topic, all map[string]edge.SubscriptionStats) []SubscriptionRow {

@@ -4,7 +4,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/internal/backend"
 	"wayside/edge/broker"
-	"wayside/edge/topic"
 )
 
 // topicSample holds the metrics of one topic. An unloaded topic has its stored size, backlog and counters,
@@ -61,14 +60,10 @@ func (s *brokerSample) addTopics(b *broker.Broker, opts *Options) {
 	summaries := b.Summaries()
 	perTopic := len(summaries) <= opts.MaxTopics
 	perSubscription := perTopic && s.Stats.Subscriptions <= opts.MaxSubscriptions
-	open := map[edge.TopicName]*topic.Topic{}
-	for _, t := range b.OpenTopics() {
-		open[t.Name()] = t
-	}
 	s.Topics = make([]topicSample, len(summaries))
 	for i := range summaries {
 		summary, sample := &summaries[i], &s.Topics[i]
-		if t := open[summary.Name]; t != nil {
+		if t := b.Loaded(summary.Name); t != nil {
 			*sample = sampleLoaded(new(t.Stats()))
 		} else {
 			*sample = sampleUnloaded(b, summary)

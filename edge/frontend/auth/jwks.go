@@ -70,13 +70,11 @@ func parseJWK(raw []byte) (key jose.JSONWebKey, err error) {
 		return key, err
 	}
 	size := map[string]int{"P-256": 32, "P-384": 48, "P-521": 66}[k.Crv]
-	canonical, err := json.Marshal(map[string]string{
+	canonical, _ := json.Marshal(map[string]string{ // cannot fail
 		"kty": k.Kty, "kid": k.Kid, "use": k.Use, "crv": k.Crv,
 		"n": canonicalInt(k.N, 0), "e": canonicalInt(k.E, 0), "x": canonicalInt(k.X, size), "y": canonicalInt(k.Y, size),
 	})
-	if err == nil {
-		err = key.UnmarshalJSON(canonical)
-	}
+	err = key.UnmarshalJSON(canonical)
 	return key, err
 }
 

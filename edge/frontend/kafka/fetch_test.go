@@ -17,6 +17,7 @@ import (
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
+	"wayside/edge/txn"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -352,7 +353,7 @@ func TestFetchNeverReturnsOpenOrAbortedTransactions(t *testing.T) {
 	}
 	txns.Begin(nil, time.Hour, func(begun edge.TxnID, err error) { id = begun; done <- err })
 	await()
-	txns.AddTopics(id, []string{s.topic.Name().String()}, func(err error) { done <- err })
+	txns.Join(id, []txn.Member{{Topic: s.topic.Name().String()}}, func(err error) { done <- err })
 	await()
 	s.batch(nil, "a", "b")
 	s.batch(func(m *edge.EntryMetadata) { m.Txn, m.InTxn = id, true }, "aborted")

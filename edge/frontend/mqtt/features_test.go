@@ -12,6 +12,7 @@ import (
 	. "wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
+	"wayside/edge/txn"
 	"wayside/wire"
 )
 
@@ -148,7 +149,7 @@ func publishInTransaction(t *testing.T, b *broker.Broker, key string) edge.TxnID
 			done(err)
 		})
 	}))
-	check(async.Wait(t.Context(), func(done func(error)) { txns.AddTopics(id, []string{name.String()}, done) }))
+	check(async.Wait(t.Context(), func(done func(error)) { txns.Join(id, []txn.Member{{Topic: name.String()}}, done) }))
 	log, err := b.Open(t.Context(), name, false)
 	check(err)
 	producer, err := inproc.NewProducer(t.Context(), b, log, edge.ProducerOptions{}, inproc.Peer{Addr: "test"})

@@ -75,17 +75,17 @@ func (s *session) commandFor(t pulsarpb.BaseCommand_Type) commandSpec {
 	case pulsarpb.BaseCommand_CONSUMER_STATS:
 		return commandSpec{handle: s.consumerCmds.handleConsumerStats, hasResponse: true}
 	case pulsarpb.BaseCommand_TC_CLIENT_CONNECT_REQUEST:
-		return commandSpec{handle: s.txnCmds.handleConnectCoordinator, hasResponse: true}
+		return s.txnCmds.spec(s.txnCmds.handleConnectCoordinator)
 	case pulsarpb.BaseCommand_NEW_TXN:
-		return commandSpec{handle: s.txnCmds.handleNewTxn, hasResponse: true}
+		return s.txnCmds.spec(s.txnCmds.handleNewTxn)
 	case pulsarpb.BaseCommand_ADD_PARTITION_TO_TXN:
-		return commandSpec{handle: s.txnCmds.handleAddPartitions, hasResponse: true}
+		return s.txnCmds.spec(s.txnCmds.handleAddPartitions)
 	case pulsarpb.BaseCommand_ADD_SUBSCRIPTION_TO_TXN:
-		return commandSpec{handle: s.txnCmds.handleAddSubscriptions, hasResponse: true}
+		return s.txnCmds.spec(s.txnCmds.handleAddSubscriptions)
 	case pulsarpb.BaseCommand_END_TXN:
-		return commandSpec{handle: s.txnCmds.handleEndTxn, hasResponse: true}
+		return s.txnCmds.spec(s.txnCmds.handleEndTxn)
 	case pulsarpb.BaseCommand_END_TXN_ON_PARTITION, pulsarpb.BaseCommand_END_TXN_ON_SUBSCRIPTION:
-		return commandSpec{handle: s.txnCmds.refuseBrokerCommand, hasResponse: true}
+		return s.txnCmds.spec(s.txnCmds.refuse)
 
 	}
 	if _, known := pulsarpb.BaseCommand_Type_name[int32(t)]; known {

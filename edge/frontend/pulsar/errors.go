@@ -70,15 +70,14 @@ func errorMappings() []errorMapping {
 	}
 }
 
-// mapError returns the code and message to send to a client for err. known is false if err has no
-// mapping.
-func mapError(err error) (code pulsarpb.ServerError, text string, known bool) {
+// mapError returns the code and message to send to a client for err.
+func mapError(err error) (code pulsarpb.ServerError, text string) {
 	for _, m := range errorMappings() {
 		if errors.Is(err, m.err) {
-			return m.code, m.message(err), true
+			return m.code, m.message(err)
 		}
 	}
-	return pulsarpb.ServerError_UnknownError, "Internal broker error", false
+	return pulsarpb.ServerError_UnknownError, "Internal broker error"
 }
 
 // message returns the client's message for err.

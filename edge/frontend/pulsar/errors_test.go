@@ -30,9 +30,9 @@ func TestMapError(t *testing.T) {
 		{fmt.Errorf("%w: Topic not found TopicTerminatedError", edge.ErrTopicNotFound), pulsarpb.ServerError_TopicNotFound, "Topic not found"},
 		{fmt.Errorf("%w: subscription ProducerFenced", edge.ErrNotAllowed), pulsarpb.ServerError_NotAllowedError, "Not allowed"},
 	} {
-		code, text, known := mapError(test.err)
-		if code != test.code || text != test.text || known != (code != pulsarpb.ServerError_UnknownError) {
-			t.Errorf("mapError(%v) = %s, %q, %t; want %s, %q", test.err, code, text, known, test.code, test.text)
+		code, text := mapError(test.err)
+		if code != test.code || text != test.text {
+			t.Errorf("mapError(%v) = %s, %q; want %s, %q", test.err, code, text, test.code, test.text)
 		}
 	}
 }

@@ -57,7 +57,7 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 	var err error
 	if s.memory, err = s.reader.reserve(size, "a connection"); err != nil {
 		s.reportConnection(clients.ReasonLimit, "client refused: not enough memory", err)
-		_, text, _ := mapError(err)
+		_, text := mapError(err)
 		s.rejectConnect(pulsarpb.ServerError_ServiceNotReady, text)
 		return errRefused
 	}

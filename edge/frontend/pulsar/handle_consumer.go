@@ -156,19 +156,14 @@ func (c *consumer) stop() {
 	o.mu.Unlock()
 }
 
-// close removes the consumer from the core, at the client's request or when the connection ends. It
-// returns false if the consumer was already closed.
-func (c *consumer) close() bool {
+// close removes the consumer from the core, at the client's request or when the connection ends.
+func (c *consumer) close() {
 	if c.forget(stateCreating) {
 		c.cancel()
-		return true
+	} else if c.forget(stateReady) {
+		c.core.Close()
+		c.stop()
 	}
-	if !c.forget(stateReady) {
-		return false
-	}
-	c.core.Close()
-	c.stop()
-	return true
 }
 
 // enqueue runs work on a new goroutine after the consumer's earlier requests have ended.

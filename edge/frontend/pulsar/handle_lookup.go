@@ -124,7 +124,7 @@ func (s *session) readableTopic(request, topic string) (edge.TopicName, error) {
 
 // mapLookupError is like mapError, but avoids the codes on which clients close the connection.
 func mapLookupError(err error) (pulsarpb.ServerError, string) {
-	code, text, _ := mapError(err)
+	code, text := mapError(err)
 	if code == pulsarpb.ServerError_ServiceNotReady || code == pulsarpb.ServerError_TooManyRequests {
 		code = pulsarpb.ServerError_MetadataError
 	}

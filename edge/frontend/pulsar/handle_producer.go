@@ -316,7 +316,7 @@ func (p *producer) takeNotifications() (dst []byte) {
 	switch {
 	case p.closeReason == nil:
 	case p.waiting.Load(): // the client is still waiting for the response to PRODUCER
-		code, text, _ := mapError(p.closeReason)
+		code, text := mapError(p.closeReason)
 		dst = append(dst, encode(&pulsarpb.CommandError{RequestId: &p.request, Error: &code, Message: &text})...)
 	default:
 		dst = append(dst, encode(&pulsarpb.CommandCloseProducer{ProducerId: &p.id, RequestId: proto.Uint64(noRequest)})...)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -174,11 +175,6 @@ func consumerSchema(m *pulsarpb.Schema, name edge.TopicName) *edge.Schema {
 	}
 	base, _ := name.Partition()
 	s := &edge.Schema{Name: base.NamespaceName() + "/" + base.Local, Type: int32(m.GetType()), Data: m.GetSchemaData()}
-	if len(m.GetProperties()) > 0 {
-		s.Properties = map[string]string{}
-		for _, p := range m.GetProperties() {
-			s.Properties[p.GetKey()] = p.GetValue()
-		}
-	}
+	s.Properties, _ = properties(m.GetProperties(), math.MaxInt) // The registry limits their size.
 	return s
 }

@@ -227,7 +227,7 @@ func (p *producer) sendCallback(sequence, highest int64, buf *entryBuffer) func(
 				first := !p.closing.Swap(true)
 				p.unanswered.note(sequence)
 				if first && p.state.Load() != stateClosed && p.s.producerCmds.deviceFailed(err) {
-					code, text, _ := mapError(err) // the core has logged it
+					code, text := mapError(err) // the core has logged it
 					p.sendError(max(sequence, highest), code, text)
 					return
 				}

@@ -1,7 +1,6 @@
 package pulsar
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/hex"
@@ -55,10 +54,10 @@ func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 	}
 	pattern, filtered := compilePattern(m.GetTopicsPattern())
 	// Build one list at a time, so that waiting requests hold no memory.
-	if err := h.s.reader.pause(func() error { return h.s.srv.listLock.acquire(h.s.ctx) }); err != nil {
+	if err := h.s.reader.pause(func() error { return h.s.srv.listLock.Acquire(h.s.ctx) }); err != nil {
 		return err
 	}
-	defer h.s.srv.listLock.release()
+	defer h.s.srv.listLock.Release()
 	names := filterTopics(h.s.srv.broker.Names(m.GetNamespace()), m.GetMode(), pattern)
 	hash := topicsHash(fullNames(names))
 	changed := m.TopicsHash == nil || m.GetTopicsHash() != hash
@@ -241,16 +240,16 @@ func (h *topicListHandler) handleWatch(c *pulsarpb.BaseCommand) error {
 	}
 	charge, err := h.s.reader.reserve(watcherBytes, "a watcher")
 	if err != nil {
-		_, text, _ := mapError(err)
+		_, text := mapError(err)
 		h.s.failRequest(listOperation(m.GetNamespace()), m.GetRequestId(), fmt.Errorf("%w: %s: %s", edge.ErrLimit, unableToWatch, text))
 		return nil
 	}
 	defer charge.Release()
 	// Build one list at a time; see handleGetTopics.
-	if err := h.s.reader.pause(func() error { return h.s.srv.listLock.acquire(h.s.ctx) }); err != nil {
+	if err := h.s.reader.pause(func() error { return h.s.srv.listLock.Acquire(h.s.ctx) }); err != nil {
 		return err
 	}
-	defer h.s.srv.listLock.release()
+	defer h.s.srv.listLock.Release()
 	all, watcher := h.s.srv.broker.Watch(m.GetNamespace())
 	names := filterTopics(all, pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT, pattern)
 	hash := topicsHash(fullNames(names))
@@ -363,10 +362,10 @@ func (w *topicWatch) await(ctx context.Context) bool {
 
 // sendUpdate sends the pending changes, split into several commands if necessary.
 func (w *topicWatch) sendUpdate(ctx context.Context) {
-	if w.s.srv.listLock.acquire(ctx) != nil {
+	if w.s.srv.listLock.Acquire(ctx) != nil {
 		return // canceled
 	}
-	defer w.s.srv.listLock.release()
+	defer w.s.srv.listLock.Release()
 	changes, all, missed := w.watcher.Events()
 	pattern := regexp.MustCompile(w.pattern) // handleWatch has compiled it before
 	created, deleted := netChanges(changes, pattern)
@@ -410,9 +409,8 @@ func netChanges(changes []broker.TopicEvent, pattern *regexp.Regexp) (created, d
 	}
 	const mode = pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT
 	created, deleted = filterTopics(created, mode, pattern), filterTopics(deleted, mode, pattern)
-	for _, list := range [][]edge.TopicName{created, deleted} {
-		slices.SortFunc(list, func(a, b edge.TopicName) int { return cmp.Compare(a.String(), b.String()) })
-	}
+	slices.SortFunc(created, edge.TopicName.Compare)
+	slices.SortFunc(deleted, edge.TopicName.Compare)
 	return created, deleted
 }
 

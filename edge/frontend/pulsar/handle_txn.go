@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
@@ -37,28 +38,25 @@ func Marker(meta *edge.EntryMetadata) []byte {
 	return raw
 }
 
-// refuseBrokerCommand rejects END_TXN_ON_PARTITION and END_TXN_ON_SUBSCRIPTION, which only brokers
-// send.
-func (h *txnHandler) refuseBrokerCommand(c *pulsarpb.BaseCommand) error {
-	request := c.GetEndTxnOnSubscription().GetRequestId()
-	if c.GetType() == pulsarpb.BaseCommand_END_TXN_ON_PARTITION {
-		request = c.GetEndTxnOnPartition().GetRequestId()
-	}
-	h.refuseDisabled(request)
-	return nil
+// spec returns how a transaction command is handled: by handle, or by refuse if transactions are disabled.
+func (h *txnHandler) spec(handle func(*pulsarpb.BaseCommand) error) commandSpec {
+	return commandSpec{hasResponse: true, handle: func(c *pulsarpb.BaseCommand) error {
+		if !h.s.srv.broker.Options().Transactions {
+			return h.refuse(c)
+		}
+		return handle(c)
+	}}
 }
 
-func (h *txnHandler) refuseDisabled(request uint64) {
+// refuse answers that transactions are not enabled. The commands that only a coordinator sends to
+// other brokers always get this answer.
+func (h *txnHandler) refuse(c *pulsarpb.BaseCommand) error {
+	base := c.ProtoReflect()
+	field := base.Descriptor().Fields().ByNumber(protowire.Number(c.GetType())) // A command's field has its type's number.
+	m := base.Get(field).Message().Interface()
+	request := m.(interface{ GetRequestId() uint64 }).GetRequestId() // Every transaction command has one.
 	h.s.refuseRequest(operation{name: "transaction request"}, request, pulsarpb.ServerError_NotAllowedError, txn.DisabledMessage)
-}
-
-// checkEnabled reports whether transactions are enabled. If not, it responds to the request.
-func (h *txnHandler) checkEnabled(request uint64) bool {
-	if h.s.srv.broker.Options().Transactions {
-		return true
-	}
-	h.refuseDisabled(request)
-	return false
+	return nil
 }
 
 // errorFields returns the error and message fields of a response, or nils if err is nil.
@@ -77,9 +75,6 @@ func errNoCoordinator(id uint64) error {
 // handleConnectCoordinator handles TC_CLIENT_CONNECT_REQUEST.
 func (h *txnHandler) handleConnectCoordinator(c *pulsarpb.BaseCommand) error {
 	m := c.GetTcClientConnectRequest()
-	if !h.checkEnabled(m.GetRequestId()) {
-		return nil
-	}
 	response := &pulsarpb.CommandTcClientConnectResponse{RequestId: m.RequestId}
 	if id := m.GetTcId(); id != 0 {
 		_, text := h.s.reportError(operation{name: "transaction request"}, errNoCoordinator(id))
@@ -95,9 +90,6 @@ func (h *txnHandler) handleConnectCoordinator(c *pulsarpb.BaseCommand) error {
 // TC_CLIENT_CONNECT_REQUEST since startup. Despite its name, txn_ttl_seconds is in milliseconds.
 func (h *txnHandler) handleNewTxn(c *pulsarpb.BaseCommand) error {
 	m := c.GetNewTxn()
-	if !h.checkEnabled(m.GetRequestId()) {
-		return nil
-	}
 	coordinator := m.GetTcId()
 	respond := func(id edge.TxnID, err error) {
 		r := &pulsarpb.CommandNewTxnResponse{RequestId: m.RequestId, TxnidMostBits: &coordinator}
@@ -119,48 +111,44 @@ func (h *txnHandler) handleNewTxn(c *pulsarpb.BaseCommand) error {
 // maxTxnTimeoutMillis is 100 years. It prevents overflow of time.Duration.
 const maxTxnTimeoutMillis = 100 * 365 * 24 * 60 * 60 * 1000
 
-// authorize checks that the client may modify the transaction, produce to topics and consume from
-// subs. Invalid names are left for the coordinator to reject.
-func (h *txnHandler) authorize(id edge.TxnID, topics []string, subs []txn.Member) error {
+// join adds members to a transaction, if the client may change the transaction and use each of them.
+func (h *txnHandler) join(id edge.TxnID, members []txn.Member, respond func(error)) {
 	b, role := h.s.srv.broker, h.s.auth.role
 	err := b.Coordinator().Allow(role, id)
-	for i := 0; err == nil && i < len(topics); i++ {
-		if name, parseErr := edge.ParseTopicName(topics[i]); parseErr == nil {
+	for i := 0; err == nil && i < len(members); i++ {
+		switch name, parseErr := edge.ParseTopicName(members[i].Topic); {
+		case parseErr != nil: // The coordinator refuses the name.
+		case members[i].Subscription == "":
 			err = b.Authorizer().AllowProduce(role, "Produce", name)
+		default:
+			err = b.Authorizer().AllowConsume(role, name, members[i].Subscription)
 		}
 	}
-	for i := 0; err == nil && i < len(subs); i++ {
-		if name, parseErr := edge.ParseTopicName(subs[i].Topic); parseErr == nil {
-			err = b.Authorizer().AllowConsume(role, name, subs[i].Subscription)
-		}
+	if err != nil {
+		respond(err)
+		return
 	}
-	return err
+	b.Coordinator().Join(id, members, respond)
 }
 
 func (h *txnHandler) handleAddPartitions(c *pulsarpb.BaseCommand) error {
 	m := c.GetAddPartitionToTxn()
-	if !h.checkEnabled(m.GetRequestId()) {
-		return nil
-	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
 	respond := func(err error) {
 		r := &pulsarpb.CommandAddPartitionToTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
 		r.Error, r.Message = h.errorFields(id, err)
 		h.s.out.reply(r)
 	}
-	if err := h.authorize(id, m.GetPartitions(), nil); err != nil {
-		respond(err)
-		return nil
+	topics := make([]txn.Member, len(m.GetPartitions()))
+	for i, topic := range m.GetPartitions() {
+		topics[i].Topic = topic
 	}
-	h.s.srv.broker.Coordinator().AddTopics(id, m.GetPartitions(), respond)
+	h.join(id, topics, respond)
 	return nil
 }
 
 func (h *txnHandler) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 	m := c.GetAddSubscriptionToTxn()
-	if !h.checkEnabled(m.GetRequestId()) {
-		return nil
-	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
 	subs := make([]txn.Member, 0, len(m.GetSubscription()))
 	for _, sub := range m.GetSubscription() {
@@ -171,19 +159,12 @@ func (h *txnHandler) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 		r.Error, r.Message = h.errorFields(id, err)
 		h.s.out.reply(r)
 	}
-	if err := h.authorize(id, nil, subs); err != nil {
-		respond(err)
-		return nil
-	}
-	h.s.srv.broker.Coordinator().AddSubscriptions(id, subs, respond)
+	h.join(id, subs, respond)
 	return nil
 }
 
 func (h *txnHandler) handleEndTxn(c *pulsarpb.BaseCommand) error {
 	m := c.GetEndTxn()
-	if !h.checkEnabled(m.GetRequestId()) {
-		return nil
-	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
 	respond := func(err error) {
 		r := &pulsarpb.CommandEndTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
@@ -194,7 +175,7 @@ func (h *txnHandler) handleEndTxn(c *pulsarpb.BaseCommand) error {
 		respond(fmt.Errorf("%w: END_TXN has no txn_action", edge.ErrBadRequest))
 		return nil
 	}
-	if err := h.authorize(id, nil, nil); err != nil {
+	if err := h.s.srv.broker.Coordinator().Allow(h.s.auth.role, id); err != nil {
 		respond(err)
 		return nil
 	}

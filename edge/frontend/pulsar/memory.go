@@ -1,7 +1,6 @@
 package pulsar
 
 import (
-	"context"
 	"math/bits"
 	"sync"
 
@@ -49,20 +48,6 @@ func commandBytes(size int) int {
 // requestBytes is how much of the memory limit is needed per concurrent request, over all
 // connections. A request has a goroutine with a stack of up to 16 KiB.
 const requestBytes = 128 << 10
-
-// semaphore is a counting semaphore whose capacity is that of the channel.
-type semaphore chan struct{}
-
-func (s semaphore) acquire(ctx context.Context) error {
-	select {
-	case s <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}
-
-func (s semaphore) release() { <-s }
 
 // bufferSize is the size of a pooled read or write buffer.
 const bufferSize = 64 << 10

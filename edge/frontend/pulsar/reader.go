@@ -231,16 +231,6 @@ func (r *frameReader) acquireReplySlot() error {
 	return r.pause(func() error { return r.s.slots.acquire(r.s.ctx) })
 }
 
-// acquire acquires a semaphore. Reading pauses until that succeeds.
-func (r *frameReader) acquire(sem chan struct{}) error {
-	select {
-	case sem <- struct{}{}:
-		return nil
-	default:
-		return r.pause(func() error { return semaphore(sem).acquire(r.s.ctx) })
-	}
-}
-
 // pause calls wait and marks reading as paused meanwhile, which suspends keepalive checks.
 func (r *frameReader) pause(wait func() error) error {
 	r.s.producerCmds.received = receiveTime{} // frames handled after a pause get a new receive time

@@ -37,7 +37,7 @@ func (s *session) failRequest(op operation, request uint64, err error) {
 
 // reportError logs that op failed with err, and returns the code and message for the client.
 func (s *session) reportError(op operation, err error) (pulsarpb.ServerError, string) {
-	code, text, _ := mapError(err)
+	code, text := mapError(err)
 	s.logRefusal(op, code, err)
 	return code, text
 }

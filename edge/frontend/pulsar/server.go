@@ -9,6 +9,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/frontend/listener"
+	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/wire"
 )
@@ -31,10 +32,10 @@ type Server struct {
 	queueChunks          sync.Pool // holds *queueChunk
 	batches              sync.Pool
 	ackScratch           sync.Pool
-	listLock             semaphore      // held while building a topic list, which can be large
-	connections          atomic.Int64   // open sessions
-	watchers             *memory.Quota  // topic list watchers of all sessions
-	requests             listener.Turns // limits the concurrent requests of all sessions
+	listLock             async.Semaphore // held while building a topic list, which can be large
+	connections          atomic.Int64    // open sessions
+	watchers             *memory.Quota   // topic list watchers of all sessions
+	requests             listener.Turns  // limits the concurrent requests of all sessions
 	logLimiter           listener.LogLimiter
 	listener             *listener.Server
 	coordinatorConnected atomic.Bool // a client has sent TC_CLIENT_CONNECT_REQUEST
@@ -53,7 +54,7 @@ func New(broker *broker.Broker, o Options) (*Server, error) {
 		batches:      sync.Pool{New: func() any { return new(writeBatch) }},
 		ackScratch:   sync.Pool{New: func() any { return new(ackScratch) }},
 		watchers:     memory.NewQuota(maxWatchersPerBroker),
-		listLock:     make(semaphore, 1),
+		listLock:     make(async.Semaphore, 1),
 	}
 	s.logLimiter.Log = o.Logger
 	s.listener = listener.NewServer("Pulsar", broker.Memory(), o.Options, func(c *listener.Conn) { newSession(s, c).serve() })

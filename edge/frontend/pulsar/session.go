@@ -13,6 +13,7 @@ import (
 	"wayside/edge/frontend/clients"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/tap"
+	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/wire"
 )
@@ -35,7 +36,7 @@ type session struct {
 
 	oversized    sync.Once // runs for the first entry above messageSize
 	requests     sync.WaitGroup
-	requestSlots chan struct{} // limits concurrent requests
+	requestSlots async.Semaphore // limits concurrent requests
 
 	// Set by CONNECT and constant afterwards.
 	client   string
@@ -63,7 +64,7 @@ func newSession(srv *Server, conn *listener.Conn) *session {
 		srv: srv, conn: conn, address: conn.RemoteAddr().String(), secure: conn.TLS() != nil, holder: conn.Client(),
 		slots:        newReplySlots(srv.opts.Replies, &srv.connections),
 		removed:      make(chan struct{}),
-		requestSlots: make(chan struct{}, max(srv.opts.Requests, 1)),
+		requestSlots: make(async.Semaphore, max(srv.opts.Requests, 1)),
 	}
 	s.ctx, s.cancel = context.WithCancelCause(conn.Context())
 	s.out = newOutbox(srv, conn.Conn, s.slots, s.holder.NewTransfer(memory.PoolRead)) // the wrapper would prevent vectored writes
@@ -198,12 +199,14 @@ func (s *session) goRequest(work func(ctx context.Context)) error {
 
 func (s *session) goRequestContext(ctx context.Context, work func(ctx context.Context)) error {
 	ctx = memory.WithOwner(catalog.WithRole(ctx, s.auth.role), s.holder.Owner())
-	if err := s.reader.acquire(s.requestSlots); err != nil {
-		return err
+	if !s.requestSlots.TryAcquire() {
+		if err := s.reader.pause(func() error { return s.requestSlots.Acquire(s.ctx) }); err != nil {
+			return err
+		}
 	}
 	owner := s.auth.role + " " + s.conn.Host() // each role of a host has its own turn
 	if err := s.reader.pause(func() error { return s.srv.requests.Take(s.ctx, owner) }); err != nil {
-		<-s.requestSlots
+		s.requestSlots.Release()
 		return err
 	}
 	lease := s.reader.lease
@@ -212,7 +215,7 @@ func (s *session) goRequestContext(ctx context.Context, work func(ctx context.Co
 		defer func() {
 			lease.Release()
 			s.srv.requests.Done(owner, false)
-			<-s.requestSlots
+			s.requestSlots.Release()
 		}()
 		defer s.recoverPanic()
 		work(ctx)

@@ -152,7 +152,7 @@ func TestLaggingWatcherGetsFullList(t *testing.T) {
 	}
 	c.send(watchCmd(1, 1, "public/lists/t.*"))
 	c.expect("WATCH_TOPIC_LIST_SUCCESS *")
-	if err := f.server.listLock.acquire(ctx); err != nil { // block the watcher while topics are deleted
+	if err := f.server.listLock.Acquire(ctx); err != nil { // block the watcher while topics are deleted
 		t.Fatal(err)
 	}
 	for i := range many {
@@ -163,7 +163,7 @@ func TestLaggingWatcherGetsFullList(t *testing.T) {
 	if err := f.broker.CreateTopic(ctx, listsTopic("t9999")); err != nil {
 		t.Fatal(err)
 	}
-	f.server.listLock.release()
+	f.server.listLock.Release()
 	c.expect(`WATCH_TOPIC_UPDATE {watcher_id:1 new_topics:"persistent://public/lists/t9999" topics_hash:*`)
 }
 

@@ -94,3 +94,29 @@ func (g *Group) Close(ctx context.Context) error {
 		go func() { g.wg.Wait(); done(nil) }()
 	})
 }
+
+// Semaphore limits concurrency to its capacity. Waiting callers acquire it in order.
+type Semaphore chan struct{}
+
+// Acquire waits for a free slot. It returns the cause if ctx ends first.
+func (s Semaphore) Acquire(ctx context.Context) error {
+	select {
+	case s <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// TryAcquire takes a slot if one is free.
+func (s Semaphore) TryAcquire() bool {
+	select {
+	case s <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
+// Release frees an acquired slot.
+func (s Semaphore) Release() { <-s }

@@ -119,7 +119,7 @@ func (r *run) forEach(l edge.Log, all edge.Range, visit func(*edge.Entry) (bool,
 			lease.Release()
 			return last, fmt.Errorf("read for compaction: %w", err)
 		}
-		growLease(&lease, result.Entries)
+		lease.GrowTo(result.Bytes()) // One large entry can exceed readBytes.
 		next, more, err := visitAll(result.Entries, visit)
 		lease.Release()
 		if next != (edge.Position{}) {
@@ -132,15 +132,6 @@ func (r *run) forEach(l edge.Log, all edge.Range, visit func(*edge.Entry) (bool,
 		last = edge.Max(last, all.First.Before())
 	}
 	return last, nil
-}
-
-// growLease grows a lease to the size of the entries that were read.
-func growLease(lease *memory.Lease, list []edge.Entry) {
-	n := int64(0)
-	for i := range list {
-		n += int64(len(list[i].Data))
-	}
-	lease.GrowTo(n)
 }
 
 func visitAll(list []edge.Entry, visit func(*edge.Entry) (bool, error)) (last edge.Position, more bool, err error) {
@@ -262,8 +253,7 @@ func (r *run) copyOld(old *Ledger, w *writer) error {
 	missing := old.state.Entries
 	_, err = r.forEach(l, edge.Range{First: ledgers.Start().Next(), Last: ledgers.End()}, func(e *edge.Entry) (bool, error) {
 		missing--
-		restored := []edge.Entry{*e}
-		restored = toSourcePositions(restored, edge.Earliest)
+		restored := toSourcePositions([]edge.Entry{*e}, edge.Earliest)
 		if len(restored) == 0 {
 			return true, nil
 		}

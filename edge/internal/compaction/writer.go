@@ -17,7 +17,7 @@ type writer struct {
 	name     edge.TopicName
 	log      edge.Log
 	state    State
-	inFlight chan struct{} // semaphore for pending appends
+	inFlight async.Semaphore // limits the pending appends
 
 	mu  sync.Mutex
 	err error // first append error
@@ -29,7 +29,7 @@ const maxAppendsInFlight = 32
 
 // newWriter creates an empty log under the topic's unused ledger name.
 func (r *run) newWriter(old *Ledger, horizon edge.Position) (*writer, error) {
-	w := &writer{c: r.c, inFlight: make(chan struct{}, maxAppendsInFlight)}
+	w := &writer{c: r.c, inFlight: make(async.Semaphore, maxAppendsInFlight)}
 	if old != nil {
 		w.state.Side = 1 - old.state.Side
 	}
@@ -71,14 +71,12 @@ func (w *writer) append(ctx context.Context, e *edge.Entry, data []byte, last in
 	if err := w.failure(); err != nil {
 		return err
 	}
-	select {
-	case w.inFlight <- struct{}{}:
-	case <-ctx.Done():
+	if w.inFlight.Acquire(ctx) != nil {
 		return ctx.Err()
 	}
 	lease, err := w.c.svc.cfg.Memory.Acquire(ctx, memory.PoolPublish, int64(len(data)))
 	if err != nil {
-		<-w.inFlight
+		w.inFlight.Release()
 		return err
 	}
 	w.state.Entries++
@@ -91,7 +89,7 @@ func (w *writer) append(ctx context.Context, e *edge.Entry, data []byte, last in
 	meta.Source = &edge.SourcePosition{Position: e.Position, Index: e.Index}
 	w.log.Append(edge.Message{Meta: meta, Data: data, Lease: lease}, func(_ edge.Entry, err error) {
 		w.recordError(err)
-		<-w.inFlight
+		w.inFlight.Release()
 	})
 	return nil
 }

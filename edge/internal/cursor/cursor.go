@@ -124,8 +124,7 @@ func (c *Cursor) Unacked(ledgers edge.LedgerList, from edge.Position, maxRanges 
 		p, ok = ledgers.After(acked.End())
 	}
 	if ok && len(out) < maxRanges {
-		last, _ := ledgers.Last()
-		out = append(out, edge.Range{First: p, Last: last})
+		out = append(out, edge.Range{First: p, Last: ledgers.End()})
 	}
 	return out
 }

@@ -97,13 +97,28 @@ func (env *Env) Query(c *cobra.Command, run func(context.Context, *adminclient.C
 	})
 }
 
-// Sleep blocks for d or until ctx ends.
-func Sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
+// Sleep waits for d and reports true, or returns false as soon as ctx ends.
+func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
-	case <-timer.C:
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
+
+// Bounded runs fn, but stops waiting for it after timeout or when ctx ends. It is for calls of the
+// Pulsar client that take no context, and leaves their goroutine behind.
+func Bounded(ctx context.Context, timeout time.Duration, fn func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	done := make(chan error, 1)
+	go func() { done <- fn() }()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
 	}
 }
 

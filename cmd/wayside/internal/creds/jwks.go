@@ -73,12 +73,10 @@ func (k *JWKSCache) warning() string {
 // Load restores the set that an earlier run fetched from the same URL. It must be called before the
 // cache is used concurrently.
 func (k *JWKSCache) Load(store edge.KV) {
-	err := store.ScanValues(jwksStoreKey, func(_ string, value []byte) bool {
-		if set, same := bytes.CutPrefix(value, []byte(k.url+"\n")); same {
-			k.lastGood = bytes.Clone(set)
-		}
-		return false
-	})
+	value, err := edge.GetValue(store, jwksStoreKey)
+	if set, same := bytes.CutPrefix(value, []byte(k.url+"\n")); same {
+		k.lastGood = set
+	}
 	if err != nil {
 		k.log.Warn("failed to read the cached JWKS", "err", err)
 	}

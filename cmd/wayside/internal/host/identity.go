@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"fmt"
@@ -65,14 +66,9 @@ func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machi
 }
 
 // LoadValue returns the value of key, or "" if it is not set.
-func LoadValue(values edge.KV, key string) (stored string, err error) {
-	err = values.ScanValues(key, func(found string, value []byte) bool {
-		if found == key {
-			stored = string(value)
-		}
-		return false
-	})
-	return stored, err
+func LoadValue(values edge.KV, key string) (string, error) {
+	value, err := edge.GetValue(values, key)
+	return string(value), err
 }
 
 // StoreValue sets key and waits for the commit.
@@ -90,12 +86,7 @@ func newEdgeID(hostname string) string {
 		return '-'
 	}
 	name := strings.Map(sanitize, hostname)
-	if len(name) > maxHostnameLen {
-		name = name[:maxHostnameLen]
-	}
-	if name == "" {
-		name = "edge"
-	}
+	name = cmp.Or(name[:min(len(name), maxHostnameLen)], "edge")
 	var digits [4]byte
 	rand.Read(digits[:]) // documented never to fail
 	return name + "-" + hex.EncodeToString(digits[:])

@@ -96,16 +96,18 @@ func NthPosition(ledgers edge.LedgerList, n int64, fromStart bool) (edge.Positio
 	if total == 0 {
 		return edge.Position{}, false
 	}
-	before := min(n, total) - 1
+	n = min(n, total)
 	if !fromStart {
-		before = total - min(n, total)
+		n = total - n + 1
 	}
-	for i := range ledgers.Len() {
-		ledger := ledgers.At(i)
-		if before < ledger.Entries() {
-			return edge.Position{Ledger: ledger.Ledger, Entry: ledger.First + before}, true
-		}
-		before -= ledger.Entries()
-	}
-	return edge.Position{}, false
+	return ledgers.Nth(edge.Earliest, n)
+}
+
+// Query returns the response that fn computes from an existing topic. See WithTopic.
+func (b *Backend) Query(r *http.Request, name edge.TopicName, fn func(*topic.Topic) (any, error)) (response any, err error) {
+	err = b.WithTopic(r.Context(), name, func(t *topic.Topic) (err error) {
+		response, err = fn(t)
+		return err
+	})
+	return response, err
 }

@@ -206,11 +206,7 @@ func isUnsetValue(v any) bool {
 	case []any:
 		return !slices.ContainsFunc(v, func(e any) bool { return !isUnsetValue(e) })
 	case map[string]any:
-		for _, e := range v {
-			if !isUnsetValue(e) {
-				return false
-			}
-		}
+		return isUnsetValue(slices.Collect(maps.Values(v)))
 	}
 	return true
 }

@@ -66,7 +66,7 @@ func (s *service) deleteNamespace(r *http.Request, ns string) (any, error) {
 	if s.Broker.Catalog().HasNamespace(ns) && rest.BoolParam(r, "force") {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Broker doesn't allow forced deletion of namespaces")
 	}
-	err := s.Broker.DeleteNamespace(r.Context(), ns, false)
+	err := s.Broker.DeleteNamespace(r.Context(), ns)
 	err = rest.Reword(err, edge.ErrNamespaceNotFound, "Namespace %s does not exist.", ns)
 	return nil, rest.Reword(err, edge.ErrNotEmpty, "Cannot delete non empty namespace")
 }

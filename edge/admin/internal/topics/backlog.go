@@ -29,13 +29,10 @@ func (s *messageService) messageIDByTime(r *http.Request, name edge.TopicName) (
 	if err != nil {
 		return nil, rest.Errorf(http.StatusNotFound, "%q is not a timestamp", r.PathValue("timestamp"))
 	}
-	var id messageID
-	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+	return s.Query(r, name, func(t *topic.Topic) (any, error) {
 		p, err := t.FindByTime(ms)
-		id = newMessageID(name, p)
-		return err
+		return newMessageID(name, p), err
 	})
-	return id, err
 }
 
 // backlogSize returns the number of bytes stored after a message.
@@ -47,13 +44,10 @@ func (s *messageService) backlogSize(r *http.Request, name edge.TopicName) (any,
 	if _, err := rest.DecodeBody(r, &at); err != nil {
 		return nil, err
 	}
-	var bytes int64
-	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+	return s.Query(r, name, func(t *topic.Topic) (any, error) {
 		ledgers := t.Ledgers()
-		bytes = ledgers.BytesBetween(edge.Max(at.position, ledgers.Start().Before()), ledgers.End())
-		return nil
+		return ledgers.BytesBetween(edge.Max(at.position, ledgers.Start().Before()), ledgers.End()), nil
 	})
-	return bytes, err
 }
 
 // analyzeBacklog counts a subscription's backlog. The parameters waysideFrom and waysideTo, each

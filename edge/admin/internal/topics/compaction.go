@@ -31,22 +31,17 @@ func (s *topicService) compactionStatus(r *http.Request, name edge.TopicName) (a
 	if s.IsPartitioned(name) {
 		return nil, edge.ErrTopicNotFound
 	}
-	var response taskStatus
-	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-		st := t.Compaction()
-		switch {
+	return s.Query(r, name, func(t *topic.Topic) (any, error) {
+		switch st := t.Compaction(); {
 		case st.Running:
-			response.Status = "RUNNING"
+			return taskStatus{Status: "RUNNING"}, nil
 		case st.Err != nil:
-			response = taskStatus{"ERROR", st.Err.Error()}
+			return taskStatus{"ERROR", st.Err.Error()}, nil
 		case st.Ran:
-			response.Status = "SUCCESS"
-		default:
-			response.Status = "NOT_RUN"
+			return taskStatus{Status: "SUCCESS"}, nil
 		}
-		return nil
+		return taskStatus{Status: "NOT_RUN"}, nil
 	})
-	return response, err
 }
 
 func newCompactionStats(st edge.CompactionStatus) compactionStats {

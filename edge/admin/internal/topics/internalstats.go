@@ -84,11 +84,10 @@ func (s *statsService) getPartitionedInternalStats(r *http.Request, name edge.To
 		if err == nil {
 			err = budget.charge(&stats, statsOptions{})
 		}
-		if err != nil && !backend.IsGone(err) {
-			return nil, rest.TopicError(err, partition)
-		}
 		if err == nil {
 			response.Partitions[partition.String()] = newInternalStats(stats)
+		} else if !backend.IsGone(err) {
+			return nil, rest.TopicError(err, partition)
 		}
 	}
 	return response, nil

@@ -48,12 +48,7 @@ func (s *topicService) getProperties(r *http.Request, name edge.TopicName) (any,
 		}
 		return properties, err
 	}
-	var properties map[string]string
-	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-		properties = t.Properties()
-		return nil
-	})
-	return rest.NonNilMap(properties), err
+	return s.Query(r, name, func(t *topic.Topic) (any, error) { return rest.NonNilMap(t.Properties()), nil })
 }
 
 func (s *topicService) putProperties(r *http.Request, name edge.TopicName) (any, error) {

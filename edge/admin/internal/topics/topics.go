@@ -60,16 +60,14 @@ func (s *topicService) lastMessageID(r *http.Request, name edge.TopicName) (any,
 	if !name.IsPersistent() {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "GetLastMessageId on a non-persistent topic is not allowed")
 	}
-	var id messageID
-	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+	return s.Query(r, name, func(t *topic.Topic) (any, error) {
 		last := t.LastID()
-		id = newMessageID(name, last.Last)
+		id := newMessageID(name, last.Last)
 		if last.Batch {
 			id.BatchIndex, id.Outstanding, id.OriginalSize = int(last.Messages)-1, new(0), new(0)
 		}
-		return nil
+		return id, nil
 	})
-	return id, err
 }
 
 func (s *topicService) listTopics(r *http.Request, domain string) (any, error) {

@@ -57,12 +57,11 @@ func (s *txnService) topicTxnStats(stats func(t *topic.Topic, subscription strin
 			return nil, err
 		}
 		sub := r.PathValue("subscription")
-		err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		value, err = s.Query(r, name, func(t *topic.Topic) (any, error) {
 			if sub != "" && !slices.Contains(t.Subscriptions().Names(), sub) {
-				return edge.ErrSubscriptionNotFound
+				return nil, edge.ErrSubscriptionNotFound
 			}
-			value = stats(t, sub)
-			return nil
+			return stats(t, sub), nil
 		})
 		return value, rest.SubscriptionError(err, name, sub)
 	}

@@ -139,15 +139,10 @@ func withGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) 
 // closeWithTimeout calls closers in order and waits at most closeTimeout. The client's Close
 // methods can block if the broker is gone.
 func closeWithTimeout(closers ...func()) {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
+	_ = command.Bounded(context.Background(), closeTimeout, func() error { // The process is about to exit.
 		for _, c := range closers {
 			c()
 		}
-	}()
-	select {
-	case <-done:
-	case <-time.After(closeTimeout):
-	}
+		return nil
+	})
 }

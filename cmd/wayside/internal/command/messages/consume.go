@@ -203,10 +203,5 @@ func (f *consumeFlags) print(w io.Writer, message pulsar.Message) error {
 	} else {
 		p.Base64 = message.Payload()
 	}
-	line, err := json.Marshal(p)
-	if err != nil {
-		return fmt.Errorf("encode message %s: %w", p.ID, err)
-	}
-	_, err = fmt.Fprintf(w, "%s\n", line)
-	return err
+	return json.NewEncoder(w).Encode(p)
 }

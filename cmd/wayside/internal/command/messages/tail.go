@@ -13,6 +13,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
@@ -122,10 +123,7 @@ func tail(ctx context.Context, client pulsar.Client, o tailOptions) (closeSource
 		if err := t.openTopics(ctx, first); err != nil {
 			stop(err)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(pollInterval):
-		}
+		command.Sleep(ctx, pollInterval)
 	}
 	t.pumps.Wait()
 	if failure, ok := errors.AsType[*exit.Error](context.Cause(ctx)); ok {

@@ -13,6 +13,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 
+	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/uplink"
@@ -45,23 +46,8 @@ func dial(ctx context.Context, url string, auth uplink.Auth) (pulsar.Client, err
 	return uplink.Dial(ctx, o)
 }
 
-// bounded calls fn and waits until it returns, ctx ends or timeout has passed. In the last two cases
-// fn continues in the background, because most calls of the client cannot be canceled.
-func bounded(ctx context.Context, timeout time.Duration, fn func() error) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	done := make(chan error, 1)
-	go func() { done <- fn() }()
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
 func closeClient(c pulsar.Client) {
-	_ = bounded(context.Background(), closeTimeout, func() error { // the process is about to exit
+	_ = command.Bounded(context.Background(), closeTimeout, func() error { // the process is about to exit
 		c.Close()
 		return nil
 	})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/units"
@@ -176,7 +177,7 @@ func (t *test) publish(ctx context.Context) error {
 	} else {
 		t.logf("publishing for %v: cut the device's power or network now, then restore it", t.Duration)
 	}
-	for due := 0; due < t.messages && sleep(ctx, pollInterval); {
+	for due := 0; due < t.messages && command.Sleep(ctx, pollInterval); {
 		for now := int(min(time.Since(start).Seconds()*float64(t.Rate), float64(t.messages))); due < now; due++ {
 			t.send(ctx, maxPending)
 		}
@@ -190,13 +191,13 @@ func (t *test) publish(ctx context.Context) error {
 func (t *test) injectFaults(ctx context.Context, end time.Time) error {
 	const both, onlyCut, onlyKill, kinds = 0, 1, 2, 3
 	interval := min(faultInterval, t.Duration/4)
-	for kind := both; sleep(ctx, interval/2+rand.N(interval)); kind = rand.IntN(kinds) {
+	for kind := both; command.Sleep(ctx, interval/2+rand.N(interval)); kind = rand.IntN(kinds) {
 		if kind != onlyKill && t.child.cut() {
 			t.tally.update(func(c *Counts) { c.Cuts++ })
 			t.logf("cut the broker's connections to the cloud")
 		}
 		if kind == both {
-			sleep(ctx, rand.N(interval/4))
+			command.Sleep(ctx, rand.N(interval/4))
 		}
 		if kind != onlyCut {
 			t.child.kill()
@@ -225,7 +226,7 @@ func (t *test) drain(ctx context.Context) error {
 		if err := t.checkReadable(ctx); err != nil {
 			return err
 		}
-		if !sleep(ctx, settleTime) || t.received.Load() == before {
+		if !command.Sleep(ctx, settleTime) || t.received.Load() == before {
 			return nil
 		}
 	}
@@ -233,7 +234,7 @@ func (t *test) drain(ctx context.Context) error {
 
 // checkReadable returns an error unless the consumer is connected to the cloud.
 func (t *test) checkReadable(ctx context.Context) error {
-	err := bounded(ctx, requestTimeout, func() error {
+	err := command.Bounded(ctx, requestTimeout, func() error {
 		_, err := t.consumer.GetLastMessageIDs()
 		return err
 	})
@@ -251,7 +252,7 @@ func (t *test) await(ctx context.Context, done func() bool) bool {
 		if now := t.received.Load() + int64(t.tally.progress().Confirmed); now != events {
 			events, since = now, time.Now()
 		}
-		if time.Since(since) > t.Wait || !sleep(ctx, 5*pollInterval) {
+		if time.Since(since) > t.Wait || !command.Sleep(ctx, 5*pollInterval) {
 			return false
 		}
 	}
@@ -270,7 +271,7 @@ func (t *test) cleanUp() {
 		}
 	}
 	if t.consumer != nil {
-		if err := bounded(context.Background(), closeTimeout, t.consumer.Unsubscribe); err != nil {
+		if err := command.Bounded(context.Background(), closeTimeout, t.consumer.Unsubscribe); err != nil {
 			t.warn("cannot remove the test's subscription (%v); run: pulsar-admin topics unsubscribe %s -s %s", err, t.CloudTopic, t.name)
 		}
 	}
@@ -295,7 +296,7 @@ func (t *test) printPlan() {
 }
 
 func (t *test) printProgress(ctx context.Context) {
-	for sleep(ctx, progressInterval) {
+	for command.Sleep(ctx, progressInterval) {
 		c := t.tally.progress()
 		t.logf("sent %d, confirmed %d, in the cloud %d", c.Sent, c.Confirmed, c.Arrived)
 	}
@@ -313,14 +314,4 @@ func (t *test) logf(format string, args ...any) {
 func (t *test) warn(format string, args ...any) {
 	t.warnings = append(t.warnings, fmt.Sprintf(format, args...))
 	t.logf("warning: "+format, args...)
-}
-
-// sleep blocks for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }
