@@ -32,6 +32,8 @@ type Problem struct {
 	Unit string `json:"-"`
 	// Durable marks an incident whose counter survives a restart by itself.
 	Durable bool `json:"-"`
+	// Drop marks an incident that counts dropped messages although it may not be an error.
+	Drop bool `json:"-"`
 }
 
 // Problems is a list of problems with at most one incident per code.

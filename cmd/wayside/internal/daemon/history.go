@@ -107,7 +107,7 @@ func linkIsUp(st *uplink.Status, backlog int64) bool {
 	return st.State == api.Connected || st.State == api.Idle && drained
 }
 
-// incidentCounter converts an incident. All of MQTT's are drops, and so are all others that are errors.
+// incidentCounter converts an incident. Every one that is an error counts as a drop.
 func incidentCounter(p edge.Problem) history.Counter {
 	c := history.Counter{Key: p.Code, Kind: history.KindHealth, Severity: p.Severity, Text: singleLine(p.Message), Total: p.Count}
 	if p.Unit != "" {
@@ -117,7 +117,7 @@ func incidentCounter(p edge.Problem) history.Counter {
 	if p.Durable {
 		c.Text += "; a restart counts those again that are not listed yet"
 	}
-	if c.Severity == edge.SeverityError || strings.HasPrefix(p.Code, "mqtt_") {
+	if c.Severity == edge.SeverityError || p.Drop {
 		c.Kind = history.KindDrop
 	}
 	return c
