@@ -51,7 +51,7 @@ type server struct {
 	broker      *broker.Broker
 	activity    *activity.Tracker
 	uplink      *uplink.Uplink          // nil if disabled
-	cursors     *uplink.Cursors         // also if the uplink is disabled; nil until startUplink
+	cursors     *uplink.Cursors         // startUplink sets it, also if the uplink is off.
 	deadLetters *uplink.DeadLetterQueue // startUplink sets it, also if the uplink is off.
 	health      *healthMonitor
 	history     *history.Recorder
