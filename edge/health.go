@@ -114,7 +114,8 @@ func (d *Damage) AddProblems(problems *Problems) {
 			"an unknown number of messages may be lost, because the records that count them are damaged; see the log")
 	}
 	if d.TornCommit {
-		problems.Add("commit_discarded", SeverityInfo, "an incomplete last commit was discarded at startup; this is normal after a power cut, otherwise check the storage device with wayside doctor")
+		problems.Add("commit_discarded", SeverityInfo, "an incomplete last commit was discarded at startup; this is normal after a power cut, "+
+			"otherwise check the storage device with wayside doctor")
 	}
 	problems.AddIncident("metadata_lost", SeverityError, d.Metadata, "record",
 		"of subscriptions, policies or other metadata lost to storage damage; the log names each one")

@@ -9,6 +9,9 @@ import (
 	"wayside/edge/topic"
 )
 
+// freeSpace is the remedy for every problem with a quota.
+const freeSpace = "restore the consumer or the uplink, or raise the quota"
+
 // Health returns the problems of the broker and its store. It does not block on the disk.
 // Every counter of lost messages, and every limit that stops delivery, belongs here.
 func (b *Broker) Health() edge.Problems {
@@ -22,13 +25,15 @@ func (b *Broker) Health() edge.Problems {
 		severity, effect = edge.SeverityWarning, "the oldest messages are dropped"
 	}
 	if atQuota(&st) {
-		l.Add("quota_exceeded", severity, "the store is full: the backlog of %s has reached storage.quota (%s); restore the consumer or the uplink, or raise the quota",
+		l.Add("quota_exceeded", severity, "the store is full: the backlog of %s has reached storage.quota (%s); "+freeSpace,
 			edge.HumanBytes(st.BacklogBytes), edge.HumanBytes(st.Quota))
 	} else if st.Quota > 0 && st.BacklogBytes > st.Quota/10*8 {
-		l.Add("quota_nearly_full", edge.SeverityWarning, "the backlog uses %d%% of storage.quota; restore the consumer or the uplink, or raise the quota", st.BacklogBytes*100/st.Quota)
+		l.Add("quota_nearly_full", edge.SeverityWarning, "the backlog uses %d%% of storage.quota; "+freeSpace,
+			st.BacklogBytes*100/st.Quota)
 	}
 	if count, first := b.quotaBlockedTopics(); count > 0 {
-		l.Add("backlog_quota_exceeded", edge.SeverityWarning, "a backlog quota refuses producers on %d topic(s), including %s; restore the consumer or the uplink, or raise the quota", count, first)
+		l.Add("backlog_quota_exceeded", edge.SeverityWarning, "a backlog quota refuses producers on %d topic(s), including %s; "+freeSpace,
+			count, first)
 	}
 	remedy := "raise the limit"
 	if st.DiskLimited {
@@ -48,7 +53,8 @@ func (b *Broker) Health() edge.Problems {
 	gauges := topic.Measure(b.topics.snapshot())
 	for reason := edge.PausedConsumerUnacked; reason <= edge.PausedReplayLimit; reason++ {
 		if n := gauges.Paused[reason]; n > 0 {
-			l.Add("delivery_paused", edge.SeverityWarning, "delivery is paused on %d subscription(s), including %s: %v", n, gauges.PausedExample[reason], reason)
+			l.Add("delivery_paused", edge.SeverityWarning, "delivery is paused on %d subscription(s), including %s: %v",
+				n, gauges.PausedExample[reason], reason)
 		}
 	}
 	if clock := b.clock.Status(); clock.Lost {
@@ -63,7 +69,8 @@ func (b *Broker) Health() edge.Problems {
 	l.AddIncident("entries_unreadable", edge.SeverityError, b.env.Counters().Lost, "range",
 		"of entries skipped as damaged or missing; check the storage device with wayside doctor")
 	l.AddIncident("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "entry",
-		"dropped by a backlog quota, by storage.when_full: drop-oldest, or for a slow reader on a full disk; restore the consumer or the uplink, or raise the quota that the log names")
+		"dropped by a backlog quota, by storage.when_full: drop-oldest, or for a slow reader on a full disk; "+
+			freeSpace+" that the log names")
 	return l
 }
 

@@ -64,7 +64,8 @@ func ParseDuration(s string) (time.Duration, error) {
 			return 0, fmt.Errorf("%q is too large", s)
 		}
 		sum += n
-		if rest = tail[len(name):]; rest == "" {
+		rest = tail[len(name):]
+		if rest == "" {
 			return time.Duration(sum), nil
 		}
 	}
@@ -139,7 +140,8 @@ func FormatSize(n int64) string {
 	for _, binary := range []bool{true, false} {
 		for i := len(units) - 1; i > 0; i-- {
 			u := units[i]
-			if strings.Contains(u.name, "i") == binary && u.name != "kB" && n >= u.size && n%u.size == 0 {
+			usable := strings.Contains(u.name, "i") == binary && u.name != "kB"
+			if usable && n >= u.size && n%u.size == 0 {
 				return strconv.FormatInt(n/u.size, 10) + u.name
 			}
 		}

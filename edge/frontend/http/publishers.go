@@ -42,7 +42,7 @@ type publisher struct {
 	// Guarded by publishers.mu.
 	topics []string
 	last   time.Time
-	conn   *listener.Conn // of the last request; may be nil
+	conn   *listener.Conn // carried the last request; may be nil
 }
 
 // done records an authorized request, with the number of stored messages and the error that the client gets.

@@ -148,8 +148,9 @@ func (d *doctor) checkSyncLatency(ctx context.Context, at string, dir *host.Data
 		d.report(OK, "sync", text, "")
 	}
 	if appended := appends[len(appends)/2]; median*11/10 < appended {
-		d.report(OK, "recycling", fmt.Sprintf("reusing journal segments is faster than appending, which takes %v",
-			appended.Round(time.Microsecond)), "")
+		d.report(OK, "recycling",
+			fmt.Sprintf("reusing journal segments is faster than appending, which takes %v",
+				appended.Round(time.Microsecond)), "")
 	} else {
 		d.report(Note, "recycling", fmt.Sprintf("reusing journal segments is no faster than appending, which takes %v; no action needed", appended.Round(time.Microsecond)), "")
 	}
