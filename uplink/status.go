@@ -249,8 +249,11 @@ func (u *Uplink) topicStatus() []TopicStatus {
 	return all
 }
 
-// join adds the status of another shard. Counters are shared by all shards and are not summed.
+// join adds the status of another shard. The shards share their counters. Those of other were read later, so they
+// include every message that has left the backlog.
 func (t *TopicStatus) join(other *TopicStatus) {
+	repeated, reordered := t.Repeated, t.Reordered // each shard's plan has its own
+	t.TopicCounters = other.TopicCounters
 	t.Backlog += other.Backlog
 	t.BacklogBytes += other.BacklogBytes
 	t.OldestAge = max(t.OldestAge, other.OldestAge)
@@ -261,8 +264,8 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	t.Gaps += other.Gaps
 	t.Queued = t.Queued || other.Queued
 	t.overDataCap = t.overDataCap || other.overDataCap
-	t.Repeated += other.Repeated
-	t.Reordered += other.Reordered
+	t.Repeated += repeated
+	t.Reordered += reordered
 	t.counted = t.counted && other.counted
 	for reason, n := range other.Missing { // each cursor passes the same messages
 		t.Missing[reason] = max(t.Missing[reason], n)
