@@ -173,7 +173,11 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 				default:
 				}
 				l := logs[n%3]
-				e := mustAppend(t, l, fmt.Sprintf("%d %*d", n, 1500+n%7*100, n))[0]
+				e, err := appendWhenRoom(l, fmt.Sprintf("%d %*d", n, 1500+n%7*100, n))
+				if err != nil {
+					t.Errorf("%s: append %d: %v", layout, n, err)
+					return
+				}
 				if n%30 < 3 {
 					l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: e.Position} }, nil)
 				}

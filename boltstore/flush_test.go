@@ -50,11 +50,8 @@ func TestReadsDuringFlush(t *testing.T) {
 	if raceEnabled || testing.Short() {
 		rounds = 20
 	}
-	for n, deadline := 0, time.Now().Add(time.Minute); n < rounds*20; {
-		// A reader that is descheduled while it pins a segment fills a journal as small as this one.
-		if _, err := tryAppend(l, fmt.Sprint(n, " ", text)); err == nil {
-			n++
-		} else if !errors.Is(err, edge.ErrStoreFull) || time.Now().After(deadline) {
+	for n := range rounds * 20 {
+		if _, err := appendWhenRoom(l, fmt.Sprint(n, " ", text)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -70,6 +67,19 @@ func TestReadsDuringFlush(t *testing.T) {
 	if err := readWhole(l); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// appendWhenRoom appends, and retries while the store is full, as a topic does. A reader that is descheduled
+// while it pins a segment fills a journal as small as that of the tests.
+func appendWhenRoom(l edge.Log, data string) (edge.Entry, error) {
+	e, err := tryAppend(l, data)
+	for deadline := time.Now().Add(time.Minute); errors.Is(err, edge.ErrStoreFull) && time.Now().Before(deadline); {
+		time.Sleep(time.Millisecond)
+		if err = await(l.Recover); err == nil {
+			e, err = tryAppend(l, data)
+		}
+	}
+	return e, err
 }
 
 // readWhole reads all entries and verifies their order.
