@@ -24,7 +24,7 @@ import (
 // the main file and the journal, and verifies for each that
 //
 //  1. the store opens and serves only what was stored;
-//  2. it serves every entry that Check counts as readable;
+//  2. it serves every entry that Check counts as readable, except from a damaged block of a salvaged main file;
 //  3. Stats reports exactly the messages that are missing, or says that it cannot count them;
 //  4. every topic accepts appends, and a second start serves the same entries
 //     and reports no further loss;
@@ -106,14 +106,19 @@ func (image *storeImage) findBlocks() {
 	}
 }
 
+// touchedBlocks returns the copies of blocks that differ in files.
+func (image *storeImage) touchedBlocks(files map[string][]byte) []storedBlock {
+	return slices.DeleteFunc(slices.Clone(image.blocks), func(b storedBlock) bool {
+		return len(files[b.file]) >= b.to && bytes.Equal(files[b.file][b.from:b.to], image.files[b.file][b.from:b.to])
+	})
+}
+
 // verifyIntactAreServed verifies that only entries with a damaged copy of their block are missing. The
 // exceptions are a topic whose name is in no file, and the last commit in the journal, which looks like an
 // interrupted write if it is damaged.
 func (image *storeImage) verifyIntactAreServed(t *testing.T, files map[string][]byte, served map[edge.Position]bool) {
 	t.Helper()
-	touched := slices.DeleteFunc(slices.Clone(image.blocks), func(b storedBlock) bool {
-		return len(files[b.file]) >= b.to && bytes.Equal(files[b.file][b.from:b.to], image.files[b.file][b.from:b.to])
-	})
+	touched := image.touchedBlocks(files)
 	all, named := slices.Concat(slices.Collect(maps.Values(files))...), map[string]bool{}
 	var missing []edge.Position
 	for p, e := range image.entries {
@@ -308,8 +313,13 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	s := mustOpen(t, o)
 	t.Logf("recovery notes: %q", s.Stats().RecoveryNotes)
 	served := image.served(t, s)
+	// The check may read a damaged block from the main file's previous state. A salvage uses only the newest, and
+	// reports the block as lost.
+	salvaged := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool { return strings.Contains(note, "were salvaged") })
+	touched := image.touchedBlocks(files)
 	for _, p := range readable {
-		if !served[p] {
+		excused := salvaged && slices.ContainsFunc(touched, func(b storedBlock) bool { return b.entries.Contains(p) })
+		if !served[p] && !excused {
 			t.Fatalf("entry %v of %s passed the check but is not served", p, image.entries[p].topic)
 		}
 	}
