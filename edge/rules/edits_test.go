@@ -158,6 +158,10 @@ func TestRulesWithOneTargetReturnToTheirOwnPositions(t *testing.T) {
 	eachWayToEdit(t, []engine.Rule{positive, negative}, func(h *harness, edit func(...engine.Rule)) {
 		h.publish("in", "1")
 		h.expect("out", "1")
+		// A rule that has not started before the crash would count as the successor of the removed one.
+		h.eventually("both rules to read the input", func() bool {
+			return !slices.ContainsFunc(h.m.Status(), func(s api.Rule) bool { return s.In == 0 })
+		})
 		edit(negative)
 		h.unsubscribed("in", "r")
 		h.publish("in", "2", "-3")
