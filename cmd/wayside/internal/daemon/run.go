@@ -94,6 +94,9 @@ func (s *server) shutdown(signals <-chan os.Signal) error {
 	for {
 		select {
 		case err := <-done:
+			if err != nil && ctx.Err() != nil { // the deadline has ended the steps
+				return abortedError(err, s.dataDir.Path)
+			}
 			if err != nil {
 				return exit.New(exit.Failure, "shutdown failed", s.dataDir.Path, err.Error())
 			}
@@ -103,6 +106,7 @@ func (s *server) shutdown(signals <-chan os.Signal) error {
 			if sig != syscall.SIGHUP {
 				s.log.Warn("second signal received; aborting shutdown", "signal", sig.String())
 				abort()
+				return waitAfterAbort(done, s.dataDir.Path)
 			}
 		case <-ctx.Done():
 			return waitAfterAbort(done, s.dataDir.Path)
@@ -116,10 +120,14 @@ func waitAfterAbort(done <-chan error, path string) error {
 		if err == nil {
 			return nil
 		}
-		return exit.New(exit.Failure, "shutdown aborted", path, fmt.Sprintf("%v; all acknowledged messages are on disk", err))
+		return abortedError(err, path)
 	case <-time.After(abortGrace):
-		return exit.New(exit.Failure, "shutdown aborted", path, "the disk is not responding; all acknowledged messages are on disk")
+		return abortedError(errors.New("the disk is not responding"), path)
 	}
+}
+
+func abortedError(cause error, path string) error {
+	return exit.New(exit.Failure, "shutdown aborted", path, cause.Error()+"; all acknowledged messages are on disk")
 }
 
 // rollback stops the parts of a failed start.
