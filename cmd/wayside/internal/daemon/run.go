@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"runtime/debug"
 	"sync"
 	"syscall"
 	"time"
@@ -54,6 +55,7 @@ func Run(ctx context.Context, opts Options) error {
 		return errors.Join(err, s.rollback())
 	}
 	s.log.Info("ready")
+	debug.FreeOSMemory() // an idle broker would otherwise keep the garbage of its start
 	err = s.waitForSignal(ctx, opts.Signals, opts.Load)
 	close(s.stopping)
 	return errors.Join(err, s.shutdown(opts.Signals))
