@@ -156,7 +156,7 @@ func testCommand(env *command.Env) *cobra.Command {
 	return c
 }
 
-// testRule prints what a rule makes of the samples on standard input.
+// testRule prints the results of a rule for the samples on standard input.
 func testRule(ctx context.Context, env *command.Env, program *engine.Program, in *samples) error {
 	ctx, cancel := env.SignalContext(ctx)
 	defer cancel()
@@ -187,7 +187,7 @@ func testRule(ctx context.Context, env *command.Env, program *engine.Program, in
 type samples struct {
 	parse      func(line string) (engine.Message, error)
 	topic, key string // These apply to messages that have none.
-	err        error  // err tells why the input ended early.
+	err        error  // err is the cause if the input ended early.
 }
 
 // maxSampleLine bounds a line of input, in bytes.

@@ -79,7 +79,7 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 	return c
 }
 
-// previewConfig prints what the broker at url would do with a configuration.
+// previewConfig prints the effects of a configuration on the broker at url.
 func previewConfig(ctx context.Context, env *command.Env, url string, in config.Input) error {
 	ctx, cancel := env.SignalContext(ctx)
 	defer cancel()
