@@ -21,7 +21,7 @@ var (
 
 // forComponents lists the packages that a component may import, apart from its own packages.
 var forComponents = slices.Concat(core, codec, []string{
-	"edge/component", "edge/inproc", "edge/pattern", "edge/internal/async", "edge/frontend/tap", "edge/admin/rest",
+	"edge/component", "edge/inproc", "edge/pattern/...", "edge/internal/async", "edge/frontend/tap", "edge/admin/rest",
 })
 
 // componentOf returns the name and the folder of the component that pkg belongs to, or empty strings. Every folder of
@@ -81,17 +81,17 @@ var layers = []struct {
 	// The front ends of the core and the uplink never import each other or the store.
 	{"edge/frontend/pulsar", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/inproc", "edge/internal/async"})},
 	{"edge/admin/admintest", slices.Concat(codec, []string{"edge/..."})},
-	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/activity", "edge/inproc", "uplink/api"})},
-	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern"})},
+	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/pattern/filter", "uplink/api"})},
+	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern/..."})},
 	{"edge/component", slices.Concat(core, []string{"edge/admin/rest", "edge/frontend/tap"})},
 	{"edge/frontend/tap", slices.Concat(codec, []string{"edge/frontend/clients"})},
 	{"edge/inproc", slices.Concat(core, codec, []string{"edge/internal/async"})},
-	{"edge/activity", slices.Concat([]string{"edge"}, codec)},
+	{"edge/activity", slices.Concat([]string{"edge", "edge/pattern/filter"}, codec)},
 
 	// The core knows no protocol and no storage engine.
 	{"edge/memory", nil},
 	{"edge/rules/engine", nil},
-	{"edge/pattern", []string{"edge"}},
+	{"edge/pattern/...", []string{"edge", "edge/pattern/filter"}},
 	{"edge/edgetest/...", core},
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},
 	{"boltstore/...", []string{"edge", "edge/catalog", "edge/memory", "edge/frontend/listener", "boltstore/..."}},
@@ -187,7 +187,7 @@ func TestImportRulesRejectWrongImports(t *testing.T) {
 		{"edge/frontend/pulsar", "wayside/edge/admin", false},
 		{"edge/frontend/toy", "wayside/edge/component", true},
 		{"edge/frontend/toy", "wayside/uplink", false},
-		{"edge/frontend/toy", "wayside/edge/frontend/mqtt/filter", false},
+		{"edge/frontend/toy", "wayside/edge/frontend/mqtt/acl", false},
 		{"edge/admin/console", "wayside/edge/rules/api", false},
 		{"cmd/wayside/internal/daemon", "wayside/edge/frontend/toy", false},
 		{"cmd/wayside/internal/command/toy", "wayside/edge/frontend/toy/api", true},

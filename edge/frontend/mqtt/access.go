@@ -13,8 +13,8 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/frontend/clients"
 	"wayside/edge/frontend/mqtt/acl"
-	"wayside/edge/frontend/mqtt/filter"
 	"wayside/edge/frontend/mqtt/internal/packet"
+	"wayside/edge/pattern/filter"
 )
 
 // credentials returns the first credentials that a client has: a token as the password, a user name

@@ -250,7 +250,16 @@ func (c *Component) Status() any {
 	}
 	const listed = 5
 	largest := pageOfSessions(c.server.LargestSessions(listed), "", true, 0, listed)
-	return api.Status{Stats: c.server.Stats(), Largest: largest.Sessions}
+	return api.Status{Stats: c.server.Stats(), Largest: largest.Sessions, Topics: c.topics()}
+}
+
+// topics lists the mappings, followed by the default log.
+func (c *Component) topics() (all []api.Topic) {
+	for _, m := range append(slices.Clone(c.opts.Mappings), Mapping{Filter: "#", Topic: c.opts.Topic}) {
+		forwarded := c.env.UplinkEnabled && c.env.Routes.Forwards(m.Topic)
+		all = append(all, api.Topic{Filter: m.Filter, Topic: m.Topic.String(), Forwarded: forwarded})
+	}
+	return all
 }
 
 func (c *Component) Metrics() any {

@@ -6,8 +6,8 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"wayside/edge/frontend/mqtt/filter"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
+	"wayside/edge/pattern/filter"
 )
 
 const (

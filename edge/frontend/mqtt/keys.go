@@ -8,7 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/component"
-	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/setting"
 	"wayside/edge/units"
 )

@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/frontend/mqtt/filter"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/frontend/mqtt/kvlog"
 	"wayside/edge/memory"
+	"wayside/edge/pattern/filter"
 )
 
 const (

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/frontend/mqtt/filter"
 	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/topic"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"

@@ -15,12 +15,12 @@ import (
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/mqtt/api"
-	"wayside/edge/frontend/mqtt/filter"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/frontend/mqtt/kvlog"
 	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
+	"wayside/edge/pattern/filter"
 	"wayside/wire"
 )
 

@@ -5,10 +5,10 @@ import (
 	"slices"
 
 	"wayside/edge/frontend/clients"
-	"wayside/edge/frontend/mqtt/filter"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/frontend/mqtt/kvlog"
 	"wayside/edge/memory"
+	"wayside/edge/pattern/filter"
 )
 
 // subscriptionBytes is the memory of a subscription without its filter.

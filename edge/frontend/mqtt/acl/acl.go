@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/pattern/filter"
 )
 
 // A List is a parsed ACL file. It is immutable and safe for concurrent use.

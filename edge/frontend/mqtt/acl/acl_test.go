@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/pattern/filter"
 )
 
 const example = `# Anonymous clients

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/pattern/filter"
 )
 
 // Parse parses an ACL file. An error starts with the number of the first invalid line. A file without

@@ -22,6 +22,16 @@ const (
 type Status struct {
 	Stats
 	Largest []Session `json:"largest"` // a few sessions, the largest backlog first
+	// Topics says where messages are stored: the first filter that matches an MQTT topic name applies. The last
+	// filter is "#", and its topic also stores the names that start with "$".
+	Topics []Topic `json:"topics"`
+}
+
+// Topic is a topic of the broker that stores the MQTT messages that match Filter.
+type Topic struct {
+	Filter    string `json:"filter"`
+	Topic     string `json:"topic"`     // the full name, with persistent://
+	Forwarded bool   `json:"forwarded"` // the uplink is on, and a route forwards the topic
 }
 
 // SessionPage is a part of the list of sessions. It can be shorter than requested even if more

@@ -17,7 +17,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
-	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/setting"
 	"wayside/uplink"
 )

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/pattern/filter"
 )
 
 // A decoder reads the fields of one packet. It keeps the first error. After an error there is no input

@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"testing"
 
-	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/pattern/filter"
 )
 
 // FuzzPacket checks that no input panics, that every rejection has a reason code for the client, and

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/pattern/filter"
 )
 
 // Message is an application message: the part of a PUBLISH packet or will that the server forwards.

@@ -3,7 +3,7 @@ package packet
 import (
 	"encoding/binary"
 
-	"wayside/edge/frontend/mqtt/filter"
+	"wayside/edge/pattern/filter"
 )
 
 // Subscription is a topic filter with its options (section 3.8.3.1). Before MQTT 5.0 the only option
