@@ -1,13 +1,38 @@
 package command
 
 import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/host"
 )
+
+// InstalledConfig is the configuration file of the package and of wayside init.
+const InstalledConfig = "/etc/wayside/wayside.yaml"
+
+// AddConfigFlag adds -c to flags. Pass the value of file to [Env.ConfigFile].
+func AddConfigFlag(flags *pflag.FlagSet, file *string) {
+	flags.StringVarP(file, "config", "c", "", "read the configuration from `FILE` (default: "+InstalledConfig+" if it exists)")
+	BindEnv(flags, "config", config.EnvConfig)
+}
+
+// ConfigFile returns the configuration file of a command: flag, which is the value of -c, or else $WAYSIDE_CONFIG,
+// or else the installed configuration if it exists. Otherwise it returns "". The file may be unreadable.
+func (env *Env) ConfigFile(flag string) string {
+	variable, _ := env.LookupEnv(config.EnvConfig)
+	if _, err := os.Stat(env.InstalledConfig); errors.Is(err, fs.ErrNotExist) {
+		return cmp.Or(flag, variable)
+	}
+	return cmp.Or(flag, variable, env.InstalledConfig)
+}
 
 // ConfigFlags holds the flags of a command that loads the configuration.
 type ConfigFlags struct {
@@ -17,7 +42,12 @@ type ConfigFlags struct {
 	flags *pflag.FlagSet
 	keys  []keyFlag
 	sets  []string
+
+	skipInstalled bool // without a File, the built-in defaults apply
 }
+
+// dataKey is the key of the data directory.
+const dataKey = "storage.path"
 
 // keyFlag is a flag that sets a configuration key.
 type keyFlag struct{ name, key string }
@@ -25,9 +55,8 @@ type keyFlag struct{ name, key string }
 // AddConfigFlags adds -c, --data and --set to c.
 func AddConfigFlags(c *cobra.Command) *ConfigFlags {
 	f := &ConfigFlags{flags: c.Flags()}
-	f.flags.StringVarP(&f.File, "config", "c", "", "read the configuration from `FILE` (default: built-in defaults)")
-	BindEnv(f.flags, "config", config.EnvConfig)
-	f.add("data", "storage.path", "store data in `DIR`")
+	AddConfigFlag(f.flags, &f.File)
+	f.add("data", dataKey, "store data in `DIR`")
 	f.flags.StringArrayVar(&f.sets, "set", nil, "override a configuration key with `KEY=VALUE` (repeatable)")
 	return f
 }
@@ -46,7 +75,18 @@ func (f *ConfigFlags) add(name, key, usage string) {
 	f.keys = append(f.keys, keyFlag{name, key})
 }
 
-// Load reads the file named by -c and applies the environment and the flags to it, --set last.
+// ChooseForServing fixes the file that Load reads, so that a reload reads the same one. A user who cannot use the
+// installed configuration or its data directory gets the built-in defaults, and so a broker of their own.
+func (f *ConfigFlags) ChooseForServing(env *Env) {
+	if f.File != "" {
+		return
+	}
+	cfg, _ := f.Load(env) // The caller's Load reports errors.
+	f.skipInstalled = cfg.Input.File == "" || host.BelongsToAnother(cfg.Storage.Path)
+}
+
+// Load reads the file of [Env.ConfigFile] and applies the environment and the flags to it, --set last. It skips the
+// installed configuration if they set the data directory: another broker must not inherit its identity and routes.
 func (f *ConfigFlags) Load(env *Env) (config.Loaded, error) {
 	overrides := []config.Override{}
 	for _, k := range f.keys {
@@ -64,7 +104,13 @@ func (f *ConfigFlags) Load(env *Env) (config.Loaded, error) {
 	if f.File == "" && f.flags.Changed("config") {
 		return config.Loaded{}, Invalid("-c", "specify a file, or omit -c to use the defaults")
 	}
-	cfg, err := config.Load(f.File, overrides, env.LookupEnv)
+	_, otherData := env.LookupEnv(config.EnvName(dataKey))
+	otherData = otherData || slices.ContainsFunc(overrides, func(o config.Override) bool { return o.Path == dataKey })
+	file := f.File
+	if !otherData && !f.skipInstalled {
+		file = env.ConfigFile(file)
+	}
+	cfg, err := config.Load(file, overrides, env.LookupEnv)
 	if err == nil {
 		cfg.UseUserDataDir(env.LookupEnv)
 	}

@@ -30,6 +30,8 @@ type Env struct {
 	// Signals delivers process signals and may be nil. SIGINT and SIGTERM stop a command, and a
 	// second one aborts its shutdown. SIGHUP makes serve reload its configuration.
 	Signals <-chan os.Signal
+	// InstalledConfig is the configuration file that commands use if it exists and none is named. It may be empty.
+	InstalledConfig string
 
 	// Credentials is set by the flags of AddAuthFlags.
 	Credentials adminclient.Credentials

@@ -50,7 +50,7 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 	otherMachine := c.Flags().Bool("other-machine", false, "skip the files, directories, addresses and secrets, which exist only on the target machine")
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		adminURL, _ := env.LookupEnv(config.EnvAdminURL)
-		if *preview && f.File == "" {
+		if *preview && env.ConfigFile(f.File) == "" {
 			return command.Invalid("--against-running", "name the edited file with -c")
 		}
 		if admin := c.Flags().Lookup("admin"); *preview && admin.Changed { // Here --admin names the broker, not listen.admin.

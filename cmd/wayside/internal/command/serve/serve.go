@@ -27,6 +27,7 @@ func Command(env *command.Env) *cobra.Command {
 		Short: "Run the broker",
 		Long: "Flags override the WAYSIDE_* environment variables, which override the configuration file, which overrides the defaults. " +
 			"The variable of a key is its path in upper case with underscores, such as WAYSIDE_STORAGE_QUOTA. " +
+			"Without -c it reads the installed configuration, unless --data is given or that broker's data belongs to another user. " +
 			"SIGTERM or SIGINT shuts the broker down gracefully, and a second signal aborts the shutdown. " +
 			"SIGHUP reloads the configuration and mqtt.acl_file.",
 		Example: "  wayside serve\n" +
@@ -35,6 +36,7 @@ func Command(env *command.Env) *cobra.Command {
 	}
 	f := command.AddServeFlags(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
+		f.ChooseForServing(env)
 		load := func() (config.Loaded, error) { return f.Load(env) }
 		return daemon.Run(c.Context(), daemon.Options{Load: load, Log: env.Stderr, Env: env.LookupEnv, Signals: env.Signals})
 	}
