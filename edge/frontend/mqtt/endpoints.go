@@ -11,6 +11,8 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/rest"
 	"wayside/edge/frontend/mqtt/api"
+	"wayside/edge/frontend/mqtt/internal/nametree"
+	"wayside/edge/pattern/filter"
 )
 
 const (
@@ -21,13 +23,18 @@ const (
 	maxPageIDBytes = 64 << 10
 	// maxListedFilter is the length in bytes at which a listed topic filter is truncated.
 	maxListedFilter = 128
+	// defaultTopicPage is the number of nodes in a response, unless the request asks for another.
+	defaultTopicPage = 100
+	// maxListedRetained is the size in bytes of the largest retained message that is read from disk for a listing.
+	maxListedRetained = 16 << 10
 )
 
-// routes returns the admin endpoints below api.SessionsPath.
+// routes returns the admin endpoints.
 func (c *Component) routes() []rest.Route {
 	return []rest.Route{
 		{Pattern: "GET " + api.SessionsPath, Permission: rest.Superuser, Handler: c.listSessions},
 		{Pattern: "POST " + api.DeleteSessionPath, Permission: rest.Superuser, Handler: c.deleteSession},
+		{Pattern: "GET " + api.TopicsPath, Permission: rest.Superuser, Handler: c.listTopics},
 	}
 }
 
@@ -113,4 +120,70 @@ func (c *Component) deleteSession(r *http.Request) (any, error) {
 		return nil, rest.Errorf(http.StatusConflict, "no MQTT session has this client ID; list them with wayside mqtt sessions")
 	}
 	return nil, err
+}
+
+// errOff answers a request that needs an MQTT listener.
+var errOff = rest.Errorf(http.StatusConflict, "MQTT is off: set listen.mqtt and restart the broker")
+
+func (c *Component) listTopics(r *http.Request) (any, error) {
+	if c.server == nil {
+		return nil, errOff
+	}
+	params := r.URL.Query()
+	q := nametree.Query{
+		Filter: params.Get("filter"), Search: params.Get("search"),
+		ByLevel: params.Has("level"), Level: params.Get("level"), From: params.Get("from"),
+	}
+	var err error
+	if q.N, err = strconv.Atoi(cmp.Or(params.Get("n"), strconv.Itoa(defaultTopicPage))); err != nil || q.N < 1 || q.N > api.MaxTopicPage {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be an integer from 1 to %d", api.MaxTopicPage)
+	}
+	if q.Level != "" && !strings.HasSuffix(q.Level, "/") {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter level must be empty or end with a slash")
+	}
+	if err := filter.ValidateFilter(cmp.Or(q.Filter, "#")); err != nil {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "The %v", err)
+	}
+	return c.server.Names(q, func(name edge.TopicName) bool { return c.env.UplinkEnabled && c.env.Routes.Forwards(name) }), nil
+}
+
+// Names returns a page of MQTT topic names. forwards reports whether a log goes to the cloud. Names may wait for the
+// disk, and does not delay routing.
+func (s *Server) Names(q nametree.Query, forwards func(edge.TopicName) bool) api.TopicPage {
+	source := nameSource{srv: s}
+	for _, l := range s.logs {
+		source.forwarded = append(source.forwarded, forwards(l.name))
+	}
+	return s.names.Page(q, source)
+}
+
+// nameSource implements [nametree.Broker] without Server.mu.
+type nameSource struct {
+	srv       *Server
+	forwarded []bool // for each of Server.logs
+}
+
+func (n nameSource) RetainedNames(from string, visit func(name string, size int) bool) {
+	n.srv.retained.table.Keys(from, visit)
+}
+
+func (n nameSource) Retained(name string, last *api.LastMessage, withValue bool) {
+	var size int
+	if size, last.Retained = n.srv.retained.table.Size(name); !last.Retained || !withValue {
+		return
+	}
+	if last.Size = size - len(name); size > maxListedRetained {
+		return
+	}
+	if m, _ := n.srv.retained.read(name); m != nil { // the table reports damage
+		last.Value, last.Size = slices.Clone(m.Payload[:min(len(m.Payload), api.MaxListedValue)]), len(m.Payload)
+	}
+}
+
+func (n nameSource) Destination(name string, live bool) (topic string, forwarded bool) {
+	l, storeQoS0 := n.srv.logFor(name)
+	if live && !storeQoS0 {
+		return "", false
+	}
+	return l.key, n.forwarded[l.number]
 }

@@ -497,6 +497,9 @@ func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
 // sessions and to the queues.
 // If a retained scan is in progress, it may release s.mu to read the disk.
 func (s *Server) routeLocked(m *message, src source) {
+	if !src.isReplay() && !IsReserved(m.Topic) {
+		s.names.See(m.Topic, m.Payload, src.router == nil)
+	}
 	previous := s.retained.previousLocked(m.Topic)
 	matches := s.subscriptions.AppendMatches(s.matches[:0], m.Topic)
 	s.routings++

@@ -15,6 +15,7 @@ import (
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/mqtt/api"
+	"wayside/edge/frontend/mqtt/internal/nametree"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/frontend/mqtt/kvlog"
 	"wayside/edge/inproc"
@@ -36,6 +37,7 @@ type Server struct {
 	logs       []*messageLog // the default one first
 	mappedLogs []*messageLog // the log of each of Options.Mappings
 	state      *kvlog.Table
+	names      *nametree.Tracker
 	// checkpointBytes is the number of routed bytes that causes a checkpoint.
 	checkpointBytes int64
 	// replayOnly is set if the server only routes the backlog of a former layout.
@@ -102,6 +104,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 		buffers: bufferBudget{limiter: b.Memory()}, decompression: b.Memory().NewOverdraft(memory.PoolRead),
 	}
 	s.callbacks.Mutex = &s.mu
+	s.names = nametree.New(b.Memory().Limit()/16, s.uptime)
 	s.checkpointBytes = maxCheckpointBytes
 	if store.Stats().Quota > 0 {
 		s.checkpointBytes = min(s.checkpointBytes, store.Stats().Quota/16)
