@@ -67,6 +67,9 @@ listen:
   # Origins of the web pages that may publish over HTTP or use Pulsar's WebSocket API, such as [http://hmi.local:1880].
   # Pages of other origins get 403. "*" allows every page, including any site that a user on your network visits.
   http_origins: []
+  # Declare that everyone who can reach the listeners may have full access. Otherwise a listener on a network address
+  # without authentication is a health warning.
+  trusted_network: false
   # Address for MQTT clients, usually ":1883". Without auth.enabled, keep it on loopback or a trusted network. Empty
   # disables the listener.
   mqtt: ""
@@ -102,6 +105,12 @@ auth:
   authenticate_metrics: false
   # Role of clients without credentials. If empty, they are rejected.
   anonymous_role: ""
+  # Give auth.anonymous_role only to clients that connect from a loopback address, and let it have
+  # auth.default_permissions. All other clients need credentials.
+  anonymous_loopback_only: false
+  # What every authenticated role may do on all topics and MQTT names, such as [produce, consume]. It never allows
+  # administration, and does not apply to restricted users, or to MQTT clients if mqtt.acl_file is set.
+  default_permissions: []
   token:
     # Shared secret that verifies JWTs signed with HS256, HS384 or HS512: at least 32 raw bytes. Create it with wayside
     # token keygen, and tokens with wayside token create.
@@ -119,7 +128,7 @@ auth:
     # Required iss claim. Empty accepts any issuer.
     issuer: ""
   basic:
-    # File of user names and password hashes, written by htpasswd (-B, -s or -m) or by mosquitto_passwd.
+    # File of user names and password hashes, written by wayside users, htpasswd (-B, -s or -m) or mosquitto_passwd.
     htpasswd_file: ""
   # Roles with all permissions, including tenant management and status. Grant permissions to other roles through the
   # admin API; see docs/guides/authentication.md.

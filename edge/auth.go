@@ -48,3 +48,21 @@ type Identity struct {
 // SystemPrincipal is the role of the broker's own clients, such as the uplink. It is a superuser.
 // An Authenticator must never return it.
 const SystemPrincipal = "wayside:system"
+
+// Access is what the password file says about a user, apart from the password. The zero value is an ordinary
+// user. A published value is immutable.
+type Access struct {
+	// Admin makes the user a superuser. It cannot be combined with a restriction.
+	Admin bool `json:"admin,omitempty"`
+	// MQTT and Topics restrict the user to these MQTT filters and full topic names. Nothing else that would
+	// permit more applies to a restricted user.
+	MQTT   []string `json:"mqtt,omitempty"`
+	Topics []string `json:"topics,omitempty"`
+	// Unreadable restricts the user to nothing, because its restrictions cannot be parsed.
+	Unreadable bool `json:"-"`
+}
+
+// IsRestricted reports whether the user may use only what a lists. a may be nil.
+func (a *Access) IsRestricted() bool {
+	return a != nil && (a.Unreadable || len(a.MQTT)+len(a.Topics) > 0)
+}

@@ -70,7 +70,7 @@ var layers = []struct {
 	{"cmd/wayside/internal/cli", cmd("command/...", "host", "exit", "tty")},
 	{"cmd/wayside/internal/command", slices.Concat(core, []string{"edge/admin/console", "edge/setting"}, cmd("adminclient", "config", "exit", "tty"))},
 	{"cmd/wayside/internal/command/...", slices.Concat(product, cmd("command", "command/messages", "command/store", "command/uplink",
-		"daemon", "doctor", "bundle", "adminclient", "creds", "config", "host", "exit", "tty"))},
+		"daemon", "doctor", "bundle", "adminclient", "creds", "passwd", "config", "host", "exit", "tty"))},
 	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "tty"))},
 	{"cmd/wayside/internal/doctor", slices.Concat(product, cmd("adminclient", "creds", "config", "host", "exit"))},
 	{"cmd/wayside/internal/bundle", slices.Concat(product, cmd("adminclient", "config", "host", "exit"))},

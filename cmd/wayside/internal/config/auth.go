@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"strings"
 
+	"wayside/edge/catalog"
 	"wayside/edge/setting"
 )
 
@@ -33,10 +34,13 @@ type Auth struct {
 	SecretKeyFile, PublicKeyFile, PasswordFile string
 	JWKSFile, JWKSURL, Audience, Issuer        string
 	Superusers                                 []string
+	DefaultPermissions                         []catalog.Action
+	AnonymousLoopbackOnly                      bool
 }
 
 func (a *Auth) keys() []setting.Key {
 	role := func(p *string) setting.Value { return setting.NonEmpty(p, "a role name") }
+	action := func(p *catalog.Action) setting.Value { return setting.Enum(p, "produce", "consume") }
 	return []setting.Key{
 		{Path: "auth.enabled", Value: setting.Bool(&a.Enabled),
 			Help: `Require clients and admin requests to authenticate, and enforce the permissions of their roles. Key
@@ -46,6 +50,12 @@ func (a *Auth) keys() []setting.Key {
 			one is accepted.`},
 		{Path: "auth.anonymous_role", Value: anyName(&a.Anonymous),
 			Help: `Role of clients without credentials. If empty, they are rejected.`},
+		{Path: "auth.anonymous_loopback_only", Value: setting.Bool(&a.AnonymousLoopbackOnly),
+			Help: `Give auth.anonymous_role only to clients that connect from a loopback address, and let it have
+			auth.default_permissions. All other clients need credentials.`},
+		{Path: "auth.default_permissions", Value: setting.List(&a.DefaultPermissions, "a list of produce and consume", action),
+			Help: `What every authenticated role may do on all topics and MQTT names, such as [produce, consume]. It never
+			allows administration, and does not apply to restricted users, or to MQTT clients if mqtt.acl_file is set.`},
 		{Path: "auth.token.secret_key_file", Value: setting.File(&a.SecretKeyFile),
 			Help: `Shared secret that verifies JWTs signed with HS256, HS384 or HS512: at least 32 raw bytes. Create it
 			with wayside token keygen, and tokens with wayside token create.`},
@@ -62,7 +72,8 @@ func (a *Auth) keys() []setting.Key {
 			issuer also signs tokens for other services.`},
 		{Path: "auth.token.issuer", Value: anyName(&a.Issuer), Help: `Required iss claim. Empty accepts any issuer.`},
 		{Path: "auth.basic.htpasswd_file", Value: setting.File(&a.PasswordFile),
-			Help: `File of user names and password hashes, written by htpasswd (-B, -s or -m) or by mosquitto_passwd.`},
+			Help: `File of user names and password hashes, written by wayside users, htpasswd (-B, -s or -m) or
+			mosquitto_passwd.`},
 		{Path: "auth.superuser_roles", Value: setting.List(&a.Superusers, "a list of roles", role),
 			Help: `Roles with all permissions, including tenant management and status. Grant permissions to other roles
 			through the admin API; see docs/guides/authentication.md.`},
@@ -103,9 +114,15 @@ func (l *Loaded) checkAuth(problems *setting.Problems) {
 	if a.Metrics && !a.Enabled {
 		problems.Add("auth.authenticate_metrics", "requires auth.enabled: true")
 	}
+	if a.AnonymousLoopbackOnly && a.Anonymous == "" {
+		problems.Add("auth.anonymous_loopback_only", "requires auth.anonymous_role, such as local")
+	}
 	l.checkJWKS(problems)
 	if l.isSet("auth.enabled") {
 		return
+	}
+	if len(a.DefaultPermissions) > 0 {
+		problems.Add("auth.default_permissions", "requires auth.enabled: true")
 	}
 	for _, f := range []struct{ path, value string }{
 		{"auth.anonymous_role", a.Anonymous}, {"auth.token.secret_key_file", a.SecretKeyFile}, {"auth.token.public_key_file", a.PublicKeyFile},

@@ -18,6 +18,7 @@ type Listen struct {
 	Pulsar, PulsarTLS, Admin, AdminTLS, HTTP, HTTPTLS string
 	Advertised                                        string
 	AdminHosts, HTTPOrigins                           []string
+	TrustedNetwork                                    bool
 }
 
 func (l *Listen) keys() []setting.Key {
@@ -57,6 +58,9 @@ func (l *Listen) keys() []setting.Key {
 			Help: `Origins of the web pages that may publish over HTTP or use Pulsar's WebSocket API, such as
 			[http://hmi.local:1880]. Pages of other origins get 403. "*" allows every page, including any site that a
 			user on your network visits.`},
+		{Path: "listen.trusted_network", Value: setting.Bool(&l.TrustedNetwork),
+			Help: `Declare that everyone who can reach the listeners may have full access. Otherwise a listener on a
+			network address without authentication is a health warning.`},
 	}
 }
 

@@ -1,0 +1,90 @@
+package auth
+
+import (
+	"crypto/rand"
+	"crypto/sha512"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"golang.org/x/crypto/bcrypt"
+
+	"wayside/edge"
+)
+
+// User is a line of the password file: NAME:HASH, optionally followed by a colon and Access as a JSON object.
+type User struct {
+	Name, Hash string
+	edge.Access
+}
+
+// ParseUser parses a line of the password file. The name is empty for a comment, an empty line and a line
+// without a name. The error says why the user cannot log in, and contains no hash.
+func ParseUser(line string) (u User, err error) {
+	line = strings.TrimSpace(line)
+	name, rest, ok := strings.Cut(line, ":")
+	if line == "" || line[0] == '#' {
+		return u, nil
+	} else if !ok || name == "" {
+		return u, errors.New("expected USER:HASH")
+	}
+	hash, access, _ := strings.Cut(rest, ":")
+	u.Name, u.Hash = strings.TrimSpace(name), strings.TrimSpace(hash)
+	if u.Access, err = parseAccess(access); err != nil {
+		u.Access = edge.Access{Unreadable: true}
+		return u, fmt.Errorf("the restrictions of user %.64q are invalid (%w): replace them with wayside users set", u.Name, err)
+	}
+	if !isSupported(u.Hash) {
+		return u, fmt.Errorf("the hash of user %.64q is not bcrypt, SHA-1, MD5-crypt or Mosquitto's $6$ or $7$: replace it with wayside users passwd", u.Name)
+	}
+	return u, nil
+}
+
+// parseAccess parses the third field. Web servers allow a comment there, so plain words are ignored.
+func parseAccess(field string) (a edge.Access, err error) {
+	if !strings.ContainsAny(field, `{}"=#/`) {
+		return a, nil
+	}
+	decoder := json.NewDecoder(strings.NewReader(field))
+	decoder.DisallowUnknownFields()
+	if !json.Valid([]byte(field)) || decoder.Decode(&a) != nil || a.Admin == a.IsRestricted() {
+		return a, errors.New(`expected {"admin":true}, or lists named "mqtt" and "topics"`)
+	}
+	for i, topic := range a.Topics {
+		name, err := edge.ParseTopicName(topic)
+		if err != nil {
+			return a, err
+		}
+		a.Topics[i] = name.String()
+	}
+	return a, nil
+}
+
+// Line returns the user's line of the password file, with its newline.
+func (u *User) Line() string {
+	if !u.Admin && !u.IsRestricted() {
+		return u.Name + ":" + u.Hash + "\n"
+	}
+	access, _ := json.Marshal(u.Access) // cannot fail
+	return fmt.Sprintf("%s:%s:%s\n", u.Name, u.Hash, access)
+}
+
+// GeneratePassword returns a password of 128 random bits and its hash. Such a password cannot be guessed
+// however fast the hash is, so the hash is Mosquitto's salted SHA-512, which hundreds of devices that reconnect
+// at once do not have to wait for.
+func GeneratePassword() (password, hash string) {
+	password, salt := rand.Text(), make([]byte, 12)
+	rand.Read(salt)
+	digest := sha512.Sum512(slices.Concat([]byte(password), salt))
+	return password, "$6$" + base64.StdEncoding.EncodeToString(salt) + "$" + base64.StdEncoding.EncodeToString(digest[:])
+}
+
+// HashPassword returns the bcrypt hash of a password that a person has chosen. It fails above 72 bytes, and can
+// take a second on a small device.
+func HashPassword(password string) (string, error) {
+	hash, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.DefaultCost)
+	return string(hash), err
+}
