@@ -116,7 +116,7 @@ var libraries = map[string][]string{
 	"github.com/go-jose/...":                 {"edge/frontend/auth"},
 	"github.com/tg123/go-htpasswd":           {"edge/frontend/auth"},
 	"golang.org/x/crypto/...":                {"edge/frontend/auth"},
-	"github.com/google/btree":                {"edge/frontend/mqtt/kvlog"},
+	"github.com/google/btree":                {"edge/frontend/mqtt/kvlog", "edge/frontend/mqtt/internal/nametree"},
 	"github.com/expr-lang/expr/...":          {"edge/rules/engine"},
 	"github.com/twmb/avro/...":               nil, // a reference for tests only
 }
