@@ -201,9 +201,11 @@ mqtt:
   # Up to 16 rules that store MQTT messages in other topics; the first match applies. For example, {filter: "tele/#",
   # topic: telemetry} and an uplink route from telemetry send only that subtree to the cloud. Keys of a mapping:
   #   filter      An MQTT topic filter, with + and # as wildcards.
-  #   topic       The topic that stores the matching messages, as topic or tenant/namespace/topic.
-  #   store_qos0  false delivers QoS 0 messages to MQTT subscribers without storing them, unless they are retained.
-  #               Default: true
+  #   topic       The topic that stores the matching messages, as topic or tenant/namespace/topic. A mapping without one
+  #               only sets store_qos0: false, and applies regardless of its place in the list.
+  #   store_qos0  false keeps QoS 0 messages off the disk: only connected MQTT subscribers get them. The latest retained
+  #               one of each MQTT topic is saved every 30 minutes and at shutdown. QoS 1 and 2 messages are always
+  #               stored. Default: true
   mappings: []
   # QoS 0 messages cause at most one sync in this time, so a crash can lose those of the last interval. 0s: sync at
   # once.

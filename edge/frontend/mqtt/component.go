@@ -28,6 +28,7 @@ type Component struct {
 	aclFile                                    string
 	wsOrigins                                  []string
 	opts                                       Options
+	mappings                                   []Mapping // as configured; Validate puts them into opts
 
 	env        *component.Env
 	server     *Server                      // nil if MQTT is off

@@ -11,11 +11,16 @@
 // A QoS 0 message is stored too, but is routed from memory as soon as everything admitted before it
 // has been routed. The router skips its entry later.
 //
+// A mapping can exclude QoS 0 messages from storage. Such an unstored message is in no log and no queue: it
+// waits in the outbox for the queued messages that precede it, or is dropped. As a retained message, it is a
+// deferred value of the table. A message that clears a retained one is always stored, so that a replay
+// cannot bring the old value back.
+//
 // # Sessions and queues
 //
 // A session has an outbox in memory and, if needed, a queue. The queue takes the QoS 1 and 2 deliveries
 // of a persistent session, whatever does not fit into the outbox, and all deliveries while it has unsent
-// ones. The outbox therefore always precedes the queue. A shared subscription has one queue for all its
+// ones. The outbox therefore precedes the queue. A shared subscription has one queue for all its
 // members.
 //
 // All queues share one hidden log, in which a message has a sequence number. The subscriptions with one

@@ -32,7 +32,7 @@ func (c *Component) Keys() []setting.Key {
 			Help: `The topic that stores the MQTT messages that no mapping matches. A message's key is its MQTT topic
 			name. The topic and its namespace are created at startup. It cannot be partitioned. See
 			docs/guides/mqtt.md.`},
-		{Path: "mqtt.mappings", Value: setting.List(&o.Mappings, "a list of mappings", mappingValue),
+		{Path: "mqtt.mappings", Value: setting.List(&c.mappings, "a list of mappings", mappingValue),
 			Help: `Up to 16 rules that store MQTT messages in other topics; the first match applies. For example,
 			{filter: "tele/#", topic: telemetry} and an uplink route from telemetry send only that subtree to the cloud.
 			Keys of a mapping:`},
@@ -61,13 +61,17 @@ func (c *Component) Keys() []setting.Key {
 }
 
 func mappingValue(m *Mapping) setting.Value {
+	topic := logValue(&m.Topic)
+	topic.Absent = !m.hasTopic()
 	return setting.Group([]setting.Key{
 		{Path: "filter", Value: setting.Text(&m.Filter, "an MQTT topic filter", checkMappingFilter), Required: true,
 			Help: `An MQTT topic filter, with + and # as wildcards.`},
-		{Path: "topic", Value: logValue(&m.Topic), Required: true,
-			Help: `The topic that stores the matching messages, as topic or tenant/namespace/topic.`},
+		{Path: "topic", Value: topic,
+			Help: `The topic that stores the matching messages, as topic or tenant/namespace/topic. A mapping without one
+			only sets store_qos0: false, and applies regardless of its place in the list.`},
 		{Path: "store_qos0", Value: setting.Bool(&m.StoreQoS0), Default: "true",
-			Help: `false delivers QoS 0 messages to MQTT subscribers without storing them, unless they are retained.`},
+			Help: `false keeps QoS 0 messages off the disk: only connected MQTT subscribers get them. The latest retained one
+			of each MQTT topic is saved every 30 minutes and at shutdown. QoS 1 and 2 messages are always stored.`},
 	})
 }
 
@@ -115,7 +119,8 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 	if c.aclFile != "" && !site.AuthEnabled {
 		problems.Add("mqtt.acl_file", "requires auth.enabled: true")
 	}
-	validateMappings(o.Mappings, problems)
+	validateMappings(c.mappings, problems)
+	o.setMappings(c.mappings)
 	if !c.enabled() {
 		return
 	}
@@ -125,8 +130,10 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 		}
 	}
 	checkLog("mqtt.topic", o.Topic)
-	for i, m := range o.Mappings {
-		checkLog(fmt.Sprintf("mqtt.mappings[%d].topic", i), m.Topic)
+	for i, m := range c.mappings {
+		if m.hasTopic() {
+			checkLog(fmt.Sprintf("mqtt.mappings[%d].topic", i), m.Topic)
+		}
 	}
 	checkQuota := func(path string, bytes int64) {
 		if bytes > site.StorageQuota {
@@ -137,14 +144,31 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 	checkQuota("mqtt.retained_quota", o.RetainedQuota)
 }
 
+func (m *Mapping) hasTopic() bool { return m.Topic != edge.TopicName{} }
+
+// setMappings divides the value of mqtt.mappings into Mappings and Unstored.
+func (o *Options) setMappings(all []Mapping) {
+	o.Mappings, o.Unstored = nil, nil
+	for _, m := range all {
+		if m.hasTopic() {
+			o.Mappings = append(o.Mappings, m)
+		} else {
+			o.Unstored = append(o.Unstored, m.Filter)
+		}
+	}
+}
+
 func validateMappings(all []Mapping, problems *setting.Problems) {
 	if len(all) > MaxMappings {
 		problems.Add("mqtt.mappings", "%d mappings exceed the maximum of %d", len(all), MaxMappings)
 		return
 	}
 	for i, m := range all {
+		if !m.hasTopic() && m.StoreQoS0 {
+			problems.Add(fmt.Sprintf("mqtt.mappings[%d]", i), "missing topic; add one, or store_qos0: false")
+		}
 		for _, earlier := range all[:i] {
-			if filter.Covers(earlier.Filter, m.Filter) {
+			if m.hasTopic() && earlier.hasTopic() && filter.Covers(earlier.Filter, m.Filter) {
 				problems.Add(fmt.Sprintf("mqtt.mappings[%d]", i), "never applies, because the earlier filter %q matches every topic of %q; "+
 					"put the more specific filter first", earlier.Filter, m.Filter)
 				break

@@ -135,6 +135,7 @@ func (q *queue) loadLocked() bool {
 			return false
 		case !q.applyLocked(items, entries):
 			s.loader.starved = true
+			q.wakeConsumersLocked() // see session.outboxWaits
 			return false
 		}
 		if !q.closed {

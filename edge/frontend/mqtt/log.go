@@ -87,10 +87,10 @@ func (l *messageLog) checkPolicies(m *message) error {
 	return l.srv.broker.Catalog().Effective(l.name).CheckMessage(&edge.Message{Data: m.Payload})
 }
 
-// admitLocked stores and routes p. A QoS 0 message is stored only if store is set.
-func (l *messageLog) admitLocked(p *publish, store bool) {
+// admitLocked stores p, unless it is an unstored message, and routes it.
+func (l *messageLog) admitLocked(p *publish) {
 	switch {
-	case p.isLive() && !store:
+	case p.msg.unstored:
 		l.router.addLiveLocked(p)
 	case l.producer != nil:
 		l.submitLocked(p)

@@ -18,6 +18,8 @@ const (
 	checkpointInterval         = 10 * time.Second
 	retainedCheckpointInterval = time.Minute
 	maxCheckpointBytes         = 1 << 20
+	// unstoredSaveInterval is how often the retained values of unstored messages are saved.
+	unstoredSaveInterval = 30 * time.Minute
 
 	// While others wait for the buffer budget, a subscriber is disconnected if it holds some and reads
 	// nothing for stallTimeout.
@@ -76,6 +78,9 @@ func (s *Server) maintain(updateSystemTopics bool) {
 		c.renewWillLocked()
 		c.out.abandonStaleLocked()
 		c.out.declareTailLocked()
+		if len(c.session.outbox) > 0 { // the queued messages that it waits for may have been dropped
+			c.out.wakeLocked()
+		}
 		if c.out.isStuckWriting() && readsWait {
 			evicted = true
 			s.loader.demoteLocked(c)
@@ -123,11 +128,15 @@ func (s *Server) noteRoutedLocked(n int) {
 func (s *Server) checkpointLoop() {
 	tick := time.NewTicker(checkpointInterval)
 	defer tick.Stop()
+	save := time.NewTicker(unstoredSaveInterval)
+	defer save.Stop()
 	for last := time.Now(); ; {
 		select {
 		case <-s.ctx.Done():
 			return
 		case <-s.checkpointDue:
+		case <-save.C:
+			s.retained.table.ReleaseDeferred()
 		case <-tick.C:
 			s.batches.Close() // frees the decompressors
 			if s.retained.table.Stats().DirtyBytes > 0 && time.Since(last) < retainedCheckpointInterval {

@@ -25,6 +25,11 @@ type message struct {
 	owner    *memory.Owner   // owns the retained message that it may become; nil if that is not known
 	received clock.Timestamp // when its expiry interval began
 
+	// unstored is set for a QoS 0 message that must stay off the disk. It follows the queued messages whose
+	// sequence numbers are below after.
+	unstored bool
+	after    int64
+
 	record []byte       // cached result of encode
 	refs   int          // deliveries that are charged to the buffer budget
 	lease  memory.Lease // held while refs > 0

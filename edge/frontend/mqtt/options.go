@@ -29,7 +29,7 @@ const (
 type Mapping struct {
 	Filter string
 	Topic  edge.TopicName
-	// StoreQoS0 stores QoS 0 messages. Otherwise they are only delivered, unless they are retained.
+	// StoreQoS0 stores QoS 0 messages. Otherwise they are only delivered and retained.
 	StoreQoS0 bool
 }
 
@@ -46,6 +46,8 @@ type Options struct {
 	// Logs must be persistent and not partitioned. They are created if necessary.
 	Topic    edge.TopicName
 	Mappings []Mapping
+	// Unstored has filters of topic names whose QoS 0 messages are not stored, whatever their mapping says.
+	Unstored []string
 
 	// QoS0SyncInterval is how long a QoS 0 message may wait for a sync. 0 syncs at once.
 	QoS0SyncInterval time.Duration

@@ -151,7 +151,9 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 	p.lease, p.counted = lease.Split(p.size), true
 	sess.admitted++
 	sess.admittedBytes += p.size
-	l.admitLocked(p, storeQoS0 || m.Retain)
+	clearsRetained := m.Retain && len(m.Payload) == 0
+	m.unstored = m.QoS == 0 && !storeQoS0 && !clearsRetained
+	l.admitLocked(p)
 }
 
 // expectAnswerLocked queues the answer to a QoS 1 or 2 publish. It returns false if p must not be

@@ -16,6 +16,7 @@ import (
 	"wayside/edge/frontend/mqtt/kvlog"
 	"wayside/edge/memory"
 	"wayside/edge/pattern/filter"
+	"wayside/edge/units"
 )
 
 const (
@@ -32,7 +33,7 @@ const (
 const RetainedTable = "mqtt-retained"
 
 // retainedStore holds the retained message of each topic name. It is derived from the logs, and
-// written at the routers' checkpoints.
+// written at the routers' checkpoints. Unstored messages stay in memory until unstoredSaveInterval has passed.
 type retainedStore struct {
 	srv   *Server
 	table *kvlog.Table
@@ -146,7 +147,11 @@ func (rs *retainedStore) storeLocked(m *message) {
 	}
 	record := m.encode()
 	o := retainedOwner{m.owner, int64(len(m.Topic) + len(record))}
-	if err := rs.admit(m.Topic, o, rs.disownLocked(m.Topic)); err != nil {
+	err := rs.admit(m.Topic, o, rs.disownLocked(m.Topic))
+	if err == nil && m.unstored {
+		err = rs.admitUnstored(m.owner, rs.table.DeferredGrowth(m.Topic, len(record)))
+	}
+	if err != nil {
 		rs.table.Delete(m.Topic) // the old message is out of date
 		s.counters.Dropped.NotRetained++
 		s.notRetained = err
@@ -157,8 +162,25 @@ func (rs *retainedStore) storeLocked(m *message) {
 	if o.owner != nil {
 		rs.owners[maphash.String(rs.seed, m.Topic)] = o
 	}
+	if m.unstored {
+		rs.table.PutDeferred(m.Topic, record)
+		return
+	}
 	rs.table.Put(m.Topic, record)
 	s.noteRoutedLocked(len(record))
+}
+
+// admitUnstored returns an error unless the unstored messages, which are in memory, may grow by some bytes.
+func (rs *retainedStore) admitUnstored(owner *memory.Owner, growth int64) error {
+	limiter := rs.srv.broker.Memory()
+	switch limit := limiter.Limit() / 8; {
+	case growth <= 0:
+		return nil
+	case rs.table.Stats().DeferredBytes+growth > limit:
+		return fmt.Errorf("the retained messages with store_qos0: false have used up their %s; raise limits.memory, "+
+			"of which they get an eighth", units.FormatSize(limit))
+	}
+	return rs.srv.broker.Pressure().Refuse(limiter.Retained().Admit(owner, memory.KindRetained, growth), "a retained MQTT message")
 }
 
 // admit returns an error unless a message may replace one that took old bytes of the quota, or none if old is 0.
@@ -352,7 +374,8 @@ func (sess *session) nextScan() *retainedScan {
 	}
 	// The others wait until the client has been sent the messages of the previous step.
 	isQueued := sess.queue.hasUnsent() && sess.queue.next < sess.scanMark
-	if len(sess.scans) == 0 || len(sess.outbox) > 0 || isQueued {
+	// Unstored messages do not count, because they can keep the outbox of a slow client full.
+	if len(sess.scans) == 0 || isQueued || slices.ContainsFunc(sess.outbox, func(d delivery) bool { return !d.msg.unstored }) {
 		return nil
 	}
 	return sess.scans[0]

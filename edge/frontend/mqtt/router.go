@@ -485,12 +485,13 @@ func (in *inbox) Closed(error) {
 
 // logFor returns the log of a topic name, and whether it stores QoS 0 messages.
 func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
+	storeQoS0 = !slices.ContainsFunc(s.opts.Unstored, func(f string) bool { return filter.Match(f, name) })
 	for i, m := range s.opts.Mappings {
 		if filter.Match(m.Filter, name) {
-			return s.mappedLogs[i], m.StoreQoS0
+			return s.mappedLogs[i], storeQoS0 && m.StoreQoS0
 		}
 	}
-	return s.logs[0], true
+	return s.logs[0], storeQoS0
 }
 
 // routeLocked updates the retained message of m's topic and delivers m to the matching connected
@@ -522,6 +523,7 @@ func (s *Server) routeLocked(m *message, src source) {
 			overlapping = append(overlapping, sub)
 		}
 	}
+	m.after = s.queues.nextSeq
 	for _, sub := range matches {
 		switch sess := sub.session; {
 		case sub.group != nil && sub.group.match.first == sub:

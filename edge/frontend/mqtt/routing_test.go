@@ -15,14 +15,14 @@ func TestMappingSelectsTheLogAndWhetherQoS0IsStored(t *testing.T) {
 	telemetry := edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "telemetry"}
 	b, s := startScene(t, V311, func(s *settings) { s.mqtt.Mappings = []mqtt.Mapping{{Filter: "+/tele/#", Topic: telemetry}} })
 	c := s.subscriber("#", 1)
-	retained := s.message("tele/c", "stored because it is retained", 0)
+	retained := s.message("tele/c", "retained, but not stored", 0)
 	retained.Retain = true
 	s.publish(s.message("tele/a", "not stored", 0), retained, s.message("tele/b", "stored", 1))
 	retained.Retain = false
 	s.receive(c, s.message("tele/a", "not stored", 0), retained, s.message("tele/b", "stored", 1))
 	stats, err := b.broker.TopicStats(t.Context(), telemetry)
 	b.check(err)
-	s.require(stats.Entries == 2, "the mapped log has %d entries, want 2", stats.Entries)
+	s.require(stats.Entries == 1, "the mapped log has %d entries, want 1", stats.Entries)
 
 	// A Pulsar producer on the default log cannot reach the names of another log.
 	b.produce(s.message("tele/a", "forged", 1), s.message("other", "fine", 1))

@@ -305,6 +305,7 @@ func (s *Server) stop(ctx context.Context) error {
 	s.background.Wait()
 	s.loader.runner.StopAndWait()
 	if s.retained.table != nil {
+		s.retained.table.ReleaseDeferred()
 		if err := s.checkpoint(ctx); err != nil {
 			s.opts.Logger.Warn("failed to save the MQTT state; the next start will replay it", "err", err)
 		}

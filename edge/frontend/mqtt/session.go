@@ -153,15 +153,30 @@ func (sess *session) deliverLocked(d delivery) {
 	switch {
 	case sess.persistent && d.qos > 0: // the subscription's feed takes it
 	case sess.conn == nil: // QoS 0 is not queued for an absent client
-	case (bypass || !sess.queue.hasUnsent()) && s.buffers.fits(sess.outboxBytes, d.msg):
+	case (bypass || d.msg.unstored || !sess.queue.hasUnsent()) && s.buffers.fits(sess.outboxBytes, d.msg):
 		sess.outboxBytes += s.buffers.retain(d.msg)
 		sess.outbox = append(sess.outbox, d)
 		sess.conn.out.wakeLocked()
+	case d.msg.unstored:
+		sess.countDropLocked(dropTooSlow, 1)
 	case bypass:
 		sess.countDropLocked(dropQueueFull, 1)
 	default:
 		s.queues.addOverflowLocked(sess.queueLocked(), d)
 	}
+}
+
+// outboxWaits reports whether the first delivery in the outbox has to wait for earlier ones in the queue. It does
+// not wait for a queue that lacks disk space or memory.
+func (sess *session) outboxWaits() bool {
+	s, q, m := sess.srv, sess.queue, sess.outbox[0].msg
+	switch {
+	case !m.unstored || !q.hasUnsent() || s.queues.stalled():
+		return false
+	case len(q.ready) > 0:
+		return q.ready[0].seq < m.after
+	}
+	return (len(q.replay) > 0 || q.next < m.after) && !slices.Contains(s.loader.blocked, loadTask(q))
 }
 
 // deliverRetainedLocked is like deliverLocked for a message that only this session gets.
@@ -378,5 +393,5 @@ func (sess *session) publishWillLocked() {
 	p := &publish{msg: w.msg, origin: origin{kind: originWill, id: w.id}, size: w.msg.size()}
 	p.lease = s.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
 	l, _ := s.logFor(w.msg.Topic)
-	l.admitLocked(p, true)
+	l.admitLocked(p)
 }

@@ -23,6 +23,7 @@ const (
 	dropTooLarge
 	dropDenied
 	dropUnacknowledged
+	dropTooSlow
 	dropDamaged
 )
 
@@ -43,6 +44,7 @@ func dropKinds(d *api.Drops) [dropDamaged + 1]dropKind {
 		dropTooLarge:       {&d.TooLarge, "mqtt_too_large", edge.SeverityWarning, "dropped for a subscriber with a smaller Maximum Packet Size"},
 		dropDenied:         {&d.Denied, "mqtt_denied", edge.SeverityWarning, "dropped for a client that has lost its permission"},
 		dropUnacknowledged: {&d.Unacknowledged, "mqtt_unacknowledged", edge.SeverityWarning, "sent but never acknowledged; check the subscriber's buffer size"},
+		dropTooSlow:        {&d.TooSlow, "mqtt_too_slow", edge.SeverityWarning, "with store_qos0: false dropped for a subscriber that reads too slowly"},
 		dropDamaged: {&d.Damaged, "", edge.SeverityError,
 			"lost to storage damage in a queue; check the storage device with wayside doctor"},
 	}
@@ -153,7 +155,7 @@ func (sess *session) statusLocked() api.Session {
 	}
 	for cause, name := range [len(sess.droppedFor)]string{
 		dropQueueFull: "queueFull", dropSessionEnded: "sessionEnded", dropExpired: "expired", dropTooLarge: "tooLarge",
-		dropDenied: "denied", dropUnacknowledged: "unacknowledged", dropDamaged: "damaged",
+		dropDenied: "denied", dropUnacknowledged: "unacknowledged", dropTooSlow: "tooSlow", dropDamaged: "damaged",
 	} {
 		if sess.droppedFor[cause] {
 			st.DropReasons = append(st.DropReasons, name)

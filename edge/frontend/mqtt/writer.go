@@ -191,7 +191,7 @@ func (w *connWriter) addNextLocked(batch *writeBatch, limit int) bool {
 	switch {
 	case len(w.assigned) > 0 && w.hasWindow(w.assigned[0].qos):
 		w.addSlotLocked(batch, limit, popFront(&w.assigned))
-	case len(sess.outbox) > 0:
+	case len(sess.outbox) > 0 && !sess.outboxWaits():
 		if !w.hasWindow(sess.outbox[0].qos) {
 			return false
 		}

@@ -84,7 +84,8 @@ func TestMQTTQuotasFollowTheStorageQuota(t *testing.T) {
 }
 
 func TestPrintedMQTTSectionLoadsUnchanged(t *testing.T) {
-	cmdtest.ChdirWithConfig(t, "mqtt:\n  ws_origins: [\"*\"]\n  mappings:\n    - {filter: \"+/a\", topic: t, store_qos0: false}\n    - {filter: \"#\", topic: a/b/c}\n")
+	cmdtest.ChdirWithConfig(t, "mqtt:\n  ws_origins: [\"*\"]\n  mappings:\n    - {filter: \"+/a\", topic: t, store_qos0: false}\n    - {filter: \"#\", topic: a/b/c}\n"+
+		"    - {filter: \"camera/#\", store_qos0: false}\n")
 	cfg, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
 		t.Fatal(err)
@@ -94,10 +95,13 @@ func TestPrintedMQTTSectionLoadsUnchanged(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, text.String())
 	again, err := Load("f.yaml", nil, cmdtest.Env())
 	o := mqttOptions(&again)
-	if err != nil || len(o.Mappings) != 2 || o.Mappings[0].StoreQoS0 || !reflect.DeepEqual(again.Settings(), cfg.Settings()) {
+	if err != nil || len(o.Mappings) != 2 || o.Mappings[0].StoreQoS0 || len(o.Unstored) != 1 || !reflect.DeepEqual(again.Settings(), cfg.Settings()) {
 		t.Errorf("got %+v, %v from:\n%s", o, err, &text)
 	}
-	o.Mappings[0].StoreQoS0 = true
+	cmdtest.ChdirWithConfig(t, strings.Replace(text.String(), "store_qos0: false", "store_qos0: true", 1))
+	if again, err = Load("f.yaml", nil, cmdtest.Env()); err != nil {
+		t.Fatal(err)
+	}
 	if _, got, _ := cfg.Reloaded(&again); !reflect.DeepEqual(got, []string{"mqtt.mappings"}) {
 		t.Errorf("keys that need a restart: %q, want mqtt.mappings", got)
 	}

@@ -34,6 +34,7 @@ export async function load() {
 const dropReasons = {
   notStored: 'not stored', notRetained: 'not retained', unroutable: 'not valid in MQTT', queueFull: 'queue full', sessionEnded: 'session ended',
   expired: 'expired', tooLarge: 'too large', denied: 'permission lost', unacknowledged: 'never acknowledged', damaged: 'storage damage',
+  tooSlow: 'too slow',
 }
 
 const describeDrops = (dropped) => Object.entries(dropped).filter(([, n]) => n > 0).map(([reason, n]) => `${number(n)} ${dropReasons[reason] ?? reason}`).join(', ')

@@ -52,6 +52,7 @@ type Drops struct {
 	TooLarge       int64 `json:"tooLarge" as:"too_large"`            // larger than the client's Maximum Packet Size
 	Denied         int64 `json:"denied" as:"denied"`                 // queued or left as a will, but the client has lost its permission
 	Unacknowledged int64 `json:"unacknowledged" as:"unacknowledged"` // sent, but never acknowledged while later ones were
+	TooSlow        int64 `json:"tooSlow" as:"too_slow"`              // excluded from storage, and the subscriber's buffer was full
 	Damaged        int64 `json:"damaged" as:"damaged"`               // unreadable on disk
 }
 

@@ -12,6 +12,8 @@
 // record for each changed key, in the order of the keys' last changes. A flush is not atomic: a
 // crash may keep only its first records. A record is described in docs/internals/on-disk-format.md.
 //
+// A value that changes often can be set with [Table.PutDeferred]. Flush skips it until [Table.ReleaseDeferred].
+//
 // # Compaction
 //
 // When obsolete records take more space than live ones, and at least 256 KiB, a goroutine closes the

@@ -10,10 +10,11 @@ import (
 
 // write is a change, a compaction's copy of a record, or a barrier, which has no item.
 type write struct {
-	item    *item
-	record  record
-	dirty   *list.Element // its place in Table.dirty, or nil
-	waiters []func(error) // callbacks of the flushes that end with this write
+	item     *item
+	record   record
+	dirty    *list.Element // its place in Table.dirty, or nil
+	deferred *list.Element // its place in Table.deferred, or nil
+	waiters  []func(error) // callbacks of the flushes that end with this write
 }
 
 // The memory of a write in addition to its record, while it is dirty and while the store holds it.
@@ -124,9 +125,11 @@ func (t *Table) failLocked(err error) {
 			continue
 		}
 		t.index.update(w.item, func() { w.item.inFlight-- })
-		if w.item.change == w {
+		if newest := w.item.change; newest == w {
 			w.dirty = t.dirty.PushFront(w)
 			t.dirtyBytes += w.dirtyBytes()
+		} else if newest != nil && newest.deferred != nil { // as in PutDeferred
+			t.changeLocked(w.item, newest.record)
 		}
 	}
 }

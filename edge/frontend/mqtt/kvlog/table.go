@@ -26,10 +26,11 @@ type Options struct {
 
 // Stats describes a [Table]. Keys and Bytes include the changes that are not durable yet.
 type Stats struct {
-	Keys       int
-	Bytes      int64 // size of all keys and values
-	DirtyBytes int64 // memory of the changes that wait for a Flush
-	Lost       int64 // corrupt records found by Open or since
+	Keys          int
+	Bytes         int64 // size of all keys and values
+	DirtyBytes    int64 // memory of the changes that wait for a Flush
+	DeferredBytes int64 // memory of the changes that wait for ReleaseDeferred
+	Lost          int64 // corrupt records found by Open or since
 }
 
 // Table is a sorted key-value table. It is safe for concurrent use. Only Get, Each and Close block; the
@@ -48,6 +49,8 @@ type Table struct {
 
 	dirty         list.List // the *write of each change that waits for a Flush, oldest first
 	dirtyBytes    int64
+	deferred      list.List // the *write of each change that waits for ReleaseDeferred, oldest first
+	deferredBytes int64
 	inFlight      []*write // queued in the store, in order
 	inFlightBytes int64
 	charged       int64 // bytes charged to account
@@ -142,7 +145,7 @@ func (t *Table) unlock() {
 }
 
 func (t *Table) memoryBytesLocked() int64 {
-	return t.index.memoryBytes + t.dirtyBytes + t.inFlightBytes
+	return t.index.memoryBytes + t.dirtyBytes + t.deferredBytes + t.inFlightBytes
 }
 
 // Put sets the value of a key, and copies both. Together they must not exceed the size of the
@@ -152,6 +155,45 @@ func (t *Table) Put(key string, value []byte) {
 	t.mu.Lock()
 	defer t.unlock()
 	t.changeLocked(t.index.findOrAdd(key), r)
+}
+
+// PutDeferred is like Put, but Flush does not write the value before ReleaseDeferred. The exception is a value
+// that replaces a change which the next Flush would have written, because a crash must not undo that change.
+func (t *Table) PutDeferred(key string, value []byte) {
+	r := newRecord(kindPut, key, value)
+	t.mu.Lock()
+	defer t.unlock()
+	it := t.index.findOrAdd(key)
+	if it.change != nil && it.change.dirty != nil {
+		t.changeLocked(it, r)
+		return
+	}
+	t.index.update(it, func() {
+		t.discardChangeLocked(it)
+		it.change = &write{item: it, record: r}
+		it.change.deferred = t.deferred.PushBack(it.change)
+		t.deferredBytes += it.change.dirtyBytes()
+	})
+}
+
+// DeferredGrowth returns by how much PutDeferred of a value of size bytes would raise Stats.DeferredBytes at most.
+func (t *Table) DeferredGrowth(key string, size int) int64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if it := t.index.find(key); it != nil && it.change != nil && it.change.deferred != nil {
+		return int64(size - len(it.change.record.value()))
+	}
+	return int64(len(newRecord(kindPut, key, nil))+size) + dirtyOverhead
+}
+
+// ReleaseDeferred lets the next Flush write the values that PutDeferred has set so far.
+func (t *Table) ReleaseDeferred() {
+	t.mu.Lock()
+	defer t.unlock()
+	for t.deferred.Len() > 0 {
+		w := t.deferred.Front().Value.(*write)
+		t.changeLocked(w.item, w.record)
+	}
 }
 
 // Delete removes a key. It does nothing if the key does not exist.
@@ -182,6 +224,10 @@ func (t *Table) changeLocked(it *item, r record) {
 func (t *Table) discardChangeLocked(it *item) {
 	if it.change != nil && it.change.dirty != nil {
 		t.removeDirtyLocked(it.change)
+	}
+	if it.change != nil && it.change.deferred != nil {
+		t.deferred.Remove(it.change.deferred)
+		t.deferredBytes -= it.change.dirtyBytes()
 	}
 	it.change = nil
 }
@@ -343,11 +389,11 @@ func (t *Table) dropCorrupt(it *item, p edge.Position) bool {
 func (t *Table) Stats() Stats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return Stats{Keys: t.index.keys, Bytes: t.index.bytes, DirtyBytes: t.dirtyBytes, Lost: t.lost}
+	return Stats{Keys: t.index.keys, Bytes: t.index.bytes, DirtyBytes: t.dirtyBytes, DeferredBytes: t.deferredBytes, Lost: t.lost}
 }
 
-// Close stops a compaction, flushes the table, closes its log and releases its memory charge. It
-// blocks until that is done or ctx ends; the store completes the flush in either case. Later
+// Close stops a compaction, flushes the table with its deferred values, closes its log and releases its memory
+// charge. It blocks until that is done or ctx ends; the store completes the flush in either case. Later
 // changes are not stored, and Flush fails with edge.ErrClosed. Further calls do nothing.
 func (t *Table) Close(ctx context.Context) error {
 	t.mu.Lock()
@@ -358,6 +404,7 @@ func (t *Table) Close(ctx context.Context) error {
 		return nil
 	}
 	stopErr := t.tasks.Close(ctx)
+	t.ReleaseDeferred()
 	flushErr := async.Wait(ctx, t.Flush)
 	if err := cmp.Or(flushErr, async.Wait(ctx, t.log.Close), stopErr); err != nil {
 		return fmt.Errorf("close table %s: %w", t.name, err)

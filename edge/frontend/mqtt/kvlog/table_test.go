@@ -362,3 +362,40 @@ func TestMemoryChargeCoversTheIndex(t *testing.T) {
 		t.Errorf("the index uses %d bytes, but %d are charged", used, want)
 	}
 }
+
+func TestDeferredValueIsWrittenOnlyAfterItsRelease(t *testing.T) {
+	f := newFixture(t)
+	f.PutDeferred("a", []byte("1"))
+	before, growth := f.Stats().DeferredBytes, f.DeferredGrowth("a", 2)+f.DeferredGrowth("b", 1)
+	f.PutDeferred("a", []byte("22"))
+	f.PutDeferred("b", []byte("1"))
+	if got := f.Stats().DeferredBytes; got != before+growth || f.account.Used() < got {
+		t.Errorf("%d bytes are deferred and %d charged, want %d", got, f.account.Used(), before+growth)
+	}
+	f.Delete("b")
+	f.must(f.flush())
+	f.want("a=22")
+	f.wantLog()
+	f.ReleaseDeferred()
+	f.must(f.flush())
+	f.PutDeferred("a", []byte("3"))
+	f.reopen()
+	f.wantLog("a=22", "a=3")
+}
+
+func TestDeferredValueDoesNotHideAChangeFromFlush(t *testing.T) {
+	f := newFixture(t)
+	f.store.Hold()
+	f.store.Fail(edge.ErrStoreFull)
+	failed := make(chan error)
+	f.set("failed=1")
+	f.Flush(func(error) { close(failed) })
+	f.set("pending=1")
+	f.PutDeferred("failed", []byte("2"))
+	f.PutDeferred("pending", []byte("2"))
+	f.store.Release()
+	<-failed
+	f.store.Fail(nil)
+	f.must(f.flush())
+	f.wantLog("pending=2", "failed=2")
+}
