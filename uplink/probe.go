@@ -92,6 +92,14 @@ func ListTopics(ctx context.Context, url string, a Auth, namespace string) ([]st
 	return pool.ListTopics(ctx, namespace)
 }
 
+// MQTTTopics returns the full names of the topics in which the broker at url stores the messages of an MQTT name or
+// filter, and whether name is also that of a topic in an existing namespace. Only a Wayside with MQTT has such topics.
+func MQTTTopics(ctx context.Context, url string, a Auth, name string) (topics []string, hasNamespace bool, err error) {
+	pool := defaultPool(url, a)
+	defer pool.Disconnect()
+	return pool.MQTTTopics(ctx, name)
+}
+
 // Targets returns the distinct cloud topics of the valid routes as tenant/namespace/topic. A "*"
 // stands for each part that depends on the local topic, and for the edge ID if EdgeID is empty.
 func (o *Options) Targets() (targets []string) {

@@ -138,3 +138,8 @@ func countElements(b []byte, message protoreflect.MessageDescriptor, depth int) 
 	}
 	return count, nil
 }
+
+// MQTTNamespace, followed by an MQTT name or filter, is the namespace of a GET_TOPICS_OF_NAMESPACE request for the
+// topics that store those messages. It is an extension of Wayside. The field filtered of the response reports whether the
+// name is also that of a topic in an existing namespace.
+const MQTTNamespace = "mqtt://"

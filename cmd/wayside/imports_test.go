@@ -42,8 +42,6 @@ func componentOf(pkg string) (name, folder string) {
 func usersOf(name, folder string) []string {
 	users := append(cmd("components", "command/"+name), folder+"/...")
 	switch name {
-	case "mqtt":
-		return append(users, cmd("command/messages")...) // wayside consume takes MQTT topic filters
 	case "http", "websocket":
 		return append(users, "edge/admin/admintest")
 	}
@@ -68,7 +66,7 @@ var layers = []struct {
 	{"cmd/wayside", cmd("cli", "command")},
 	{"cmd/wayside/internal/genman", cmd("cli")},
 	{"cmd/wayside/internal/cli", cmd("command/...", "host", "exit", "tty")},
-	{"cmd/wayside/internal/command", slices.Concat(core, []string{"edge/admin/console", "edge/setting"}, cmd("adminclient", "config", "exit", "tty"))},
+	{"cmd/wayside/internal/command", slices.Concat(core, []string{"edge/admin/console", "edge/pattern/filter"}, cmd("adminclient", "config", "exit", "tty"))},
 	{"cmd/wayside/internal/command/...", slices.Concat(product, cmd("command", "command/messages", "command/store", "command/uplink",
 		"daemon", "doctor", "bundle", "adminclient", "creds", "passwd", "config", "host", "exit", "tty"))},
 	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "tty"))},

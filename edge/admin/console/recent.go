@@ -11,6 +11,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/internal/backend"
 	"wayside/edge/admin/rest"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/topic"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -25,6 +26,7 @@ const (
 	maxPlainPayload   = 2 << 10   // payload of a message without a schema
 	maxSchemaPayload  = 16 << 10  // payload of a message with a schema, which the page can decode only in full
 	maxRecentRead     = 8 << 20   // entry data read for one response, uncompressed
+	maxSearched       = 10_000    // entries examined if the parameter mqtt is set
 	maxTextField      = 1 << 10   // each of the key, the producer name, and all properties together
 )
 
@@ -43,7 +45,8 @@ type RecentMessage struct {
 }
 
 // recentMessages returns the newest messages that are visible to consumers, newest first. The
-// parameter n is their number. The parameter after is a message ID; only later entries are read.
+// parameter n is their number. The parameter after is a message ID; only later entries are read. The
+// parameter mqtt is an MQTT name or filter that keys must match.
 func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, error) {
 	count, after, maxRead := countParameter(r, maxRecentMessages, maxRequested), edge.Earliest, maxRecentRead
 	if id := r.URL.Query().Get("after"); id != "" {
@@ -51,6 +54,13 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 			return nil, rest.Errorf(http.StatusBadRequest, "Parameter after must be a message ID, as in 3:17")
 		}
 		maxRead = maxTailRead
+	}
+	keys, maxEntries := r.URL.Query().Get("mqtt"), int64(10*maxRecentMessages)
+	if keys != "" {
+		if err := filter.ValidateFilter(keys); err != nil {
+			return nil, rest.Errorf(http.StatusBadRequest, "Parameter mqtt must be an MQTT topic filter: %v", err)
+		}
+		maxEntries = maxSearched
 	}
 	unlock, err := s.LockEntries(r.Context())
 	if err != nil {
@@ -63,7 +73,7 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 		ledgers, read, room := t.Ledgers(), 0, maxRecentBytes
 		total, _, _ := ledgers.Totals()
 		wantsMore := func() bool { return len(list) < count && read < maxRead && room > 0 }
-		for n := int64(1); n <= min(total, 10*maxRecentMessages) && wantsMore(); n++ {
+		for n := int64(1); n <= min(total, maxEntries) && wantsMore(); n++ {
 			p, _ := backend.NthPosition(ledgers, n, false)
 			if !after.Less(p) {
 				break
@@ -81,10 +91,12 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 			}
 			m, err := wire.ParseMessage(e.Data)
 			if err != nil {
-				list = append(list, RecentMessage{ID: e.Position.String(), Index: e.Index, Problem: "the entry is corrupt"})
+				if keys == "" {
+					list = append(list, RecentMessage{ID: e.Position.String(), Index: e.Index, Problem: "the entry is corrupt"})
+				}
 				continue
 			}
-			for _, msg := range newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, count-len(list)) {
+			for _, msg := range newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, count-len(list), keys) {
 				if room > 0 {
 					list = append(list, msg)
 					room -= len(msg.Payload) + len(msg.Key) + len(msg.Producer) + min(len(msg.Properties), 1)*maxTextField
@@ -100,8 +112,10 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 }
 
 // newestInEntry returns the last count messages of an entry, newest first. It decompresses at most
-// limit bytes. For an entry that cannot be decoded, it returns one message with a Problem.
-func newestInEntry(e *edge.Entry, m *wire.Message, limit, count int) []RecentMessage {
+// limit bytes. For an entry that cannot be decoded, it returns one message with a Problem. Unless keys is
+// empty, it returns only messages whose key matches that MQTT filter.
+func newestInEntry(e *edge.Entry, m *wire.Message, limit, count int, keys string) []RecentMessage {
+	matches := func(key []byte) bool { return keys == "" || len(key) > 0 && filter.Match(keys, string(key)) }
 	base := RecentMessage{
 		ID: e.Position.String(), Index: e.Index, Published: rest.FormatMillis(m.PublishTime),
 		Producer: prefix(m.ProducerName, maxTextField), Key: prefix(m.PartitionKey, maxTextField), Size: len(m.Payload),
@@ -112,7 +126,7 @@ func newestInEntry(e *edge.Entry, m *wire.Message, limit, count int) []RecentMes
 	}
 	var list []RecentMessage
 	err := wire.Unpack(e.Data, limit, func(single wire.SingleMessage) error {
-		if m.Batch && single.Index < int(m.NumMessages)-count {
+		if !matches(single.Key) || keys == "" && m.Batch && single.Index < int(m.NumMessages)-count {
 			return nil
 		}
 		msg := base
@@ -135,7 +149,7 @@ func newestInEntry(e *edge.Entry, m *wire.Message, limit, count int) []RecentMes
 				}
 			}
 		}
-		list = append(list, msg)
+		list = append(list[max(len(list)+1-count, 0):], msg)
 		return nil
 	})
 	switch {
@@ -150,6 +164,9 @@ func newestInEntry(e *edge.Entry, m *wire.Message, limit, count int) []RecentMes
 	default:
 		slices.Reverse(list)
 		return list
+	}
+	if !matches(m.PartitionKey) {
+		return nil
 	}
 	return []RecentMessage{base}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -14,6 +15,7 @@ import (
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/mqtt/api"
 	"wayside/edge/frontend/mqtt/websocket"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/setting"
 	"wayside/edge/units"
 )
@@ -91,6 +93,7 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) 
 		return hooks, nil
 	}
 	hooks.SystemSubscription = c.opts.SystemSubscription
+	hooks.MQTTTopics = func(pattern string) []edge.TopicName { return TopicsOf(c.topics(), pattern) }
 	for _, name := range c.opts.Topics() {
 		hooks.Namespaces = append(hooks.Namespaces, name.NamespaceName())
 	}
@@ -261,6 +264,24 @@ func (c *Component) topics() (all []api.Topic) {
 		all = append(all, api.Topic{Filter: m.Filter, Topic: m.Topic.String(), Forwarded: forwarded})
 	}
 	return all
+}
+
+// TopicsOf returns those of the topics in an [api.Status] that can store messages which match a name or filter. It
+// returns none for an invalid filter, and for the names below $SYS and $share.
+func TopicsOf(all []api.Topic, pattern string) (names []edge.TopicName) {
+	if first, _, _ := strings.Cut(pattern, "/"); first == "$SYS" || first == "$share" || filter.ValidateFilter(pattern) != nil {
+		return nil
+	}
+	for i, t := range all {
+		name, err := edge.ParseTopicName(t.Topic)
+		if err == nil && (i == len(all)-1 || filter.Overlaps(t.Filter, pattern)) && !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+		if filter.Covers(t.Filter, pattern) {
+			break
+		}
+	}
+	return names
 }
 
 func (c *Component) Metrics() any {

@@ -20,6 +20,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
@@ -45,9 +46,13 @@ const maxPatternCost = 256
 //
 // Deviations: a pattern that Go's regexp package does not support is ignored, and the response has
 // filtered=false. An invalid namespace name yields MetadataError, whereas Pulsar closes the
-// connection.
+// connection. See also [wire.MQTTNamespace].
 func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 	m := c.GetGetTopicsOfNamespace()
+	if name, ok := strings.CutPrefix(m.GetNamespace(), wire.MQTTNamespace); ok {
+		h.replyMQTTTopics(m.RequestId, name)
+		return nil
+	}
 	if err := h.authorizeList("GetTopicsOfNamespace", m.GetNamespace()); err != nil {
 		h.s.failRequest(listOperation(m.GetNamespace()), m.GetRequestId(), err)
 		return nil
@@ -72,6 +77,18 @@ func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 		RequestId: m.RequestId, Topics: slices.Collect(fullNames(names)), Filtered: &filtered, TopicsHash: &hash, Changed: proto.Bool(changed),
 	}, lease)
 	return nil
+}
+
+// replyMQTTTopics tells any authenticated client where to produce or consume an MQTT name. Using those topics takes
+// the usual permissions.
+func (h *topicListHandler) replyMQTTTopics(requestID *uint64, name string) {
+	topic, err := edge.ParseTopicName(name)
+	hasNamespace := err == nil && h.s.srv.broker.Catalog().HasNamespace(topic.NamespaceName())
+	response := &pulsarpb.CommandGetTopicsOfNamespaceResponse{RequestId: requestID, Filtered: &hasNamespace}
+	if topicsOf := h.s.srv.opts.MQTTTopics; topicsOf != nil {
+		response.Topics = slices.Collect(fullNames(topicsOf(name)))
+	}
+	h.s.out.reply(response)
 }
 
 // authorizeList validates a "tenant/namespace" name and checks that the client may list it.

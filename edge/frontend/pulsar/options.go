@@ -37,6 +37,8 @@ type Options struct {
 	Advertised, AdvertisedTLS string
 	// ServerVersion is sent in CONNECTED. It must not be empty.
 	ServerVersion string
+	// MQTTTopics returns the topics that store the messages of an MQTT name or filter. It may be nil.
+	MQTTTopics func(filter string) []edge.TopicName
 
 	// Producers and Consumers are limits per connection.
 	Producers, Consumers int

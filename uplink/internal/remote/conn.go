@@ -8,6 +8,7 @@ import (
 	"math"
 	"net"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -36,7 +37,8 @@ type Conn struct {
 
 	deadline       time.Time // the deadline of the current request, or zero
 	lastRequestID  uint64
-	MaxMessageSize int // announced by the broker, in bytes; 0 if it did not
+	MaxMessageSize int  // announced by the broker, in bytes; 0 if it did not
+	isWayside      bool // the broker is a Wayside, and has its extensions
 
 	writeMu sync.Mutex
 
@@ -73,6 +75,7 @@ func (p *Pool) dialBroker(ctx context.Context, address, proxyTo string) (*Conn, 
 		return nil, err
 	}
 	c.MaxMessageSize = int(reply.GetConnected().GetMaxMessageSize())
+	c.isWayside = strings.HasPrefix(reply.GetConnected().GetServerVersion(), "Wayside")
 	c.Reader.SetLimit(math.MaxInt32) // Next bounds commands, and its caller bounds entries
 	c.keepalive.Go(func() { c.ping(ctx) })
 	return c, nil

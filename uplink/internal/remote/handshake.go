@@ -214,6 +214,22 @@ func (p *Pool) ListTopics(ctx context.Context, namespace string) ([]string, erro
 	return answer.GetGetTopicsOfNamespaceResponse().GetTopics(), err
 }
 
+// MQTTTopics asks a Wayside about an MQTT name or filter; see [wire.MQTTNamespace]. Other brokers yield no topics.
+func (p *Pool) MQTTTopics(ctx context.Context, name string) (topics []string, hasNamespace bool, err error) {
+	conn, err := p.handshake(ctx)
+	if err != nil {
+		return nil, false, err
+	}
+	defer conn.close()
+	if !conn.isWayside {
+		return nil, false, nil
+	}
+	answer, err := conn.Request(&pulsarpb.CommandGetTopicsOfNamespace{Namespace: new(wire.MQTTNamespace + name), RequestId: conn.RequestID()},
+		pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE)
+	response := answer.GetGetTopicsOfNamespaceResponse()
+	return response.GetTopics(), response.GetFiltered(), err
+}
+
 // TopicMissing reports whether the cloud serves the namespace of topic but has no such topic.
 func (p *Pool) TopicMissing(ctx context.Context, topic string) (bool, error) {
 	conn, err := p.handshake(ctx)

@@ -324,7 +324,7 @@ func TestAdminCommandsHandleHostileNames(t *testing.T) {
 
 func TestConsumeSelectsTopicsKeysAndTimes(t *testing.T) {
 	t.Parallel()
-	b := serve(t, t.TempDir())
+	b := serve(t, t.TempDir(), "--mqtt", anyPort)
 	c := b.client()
 	send := func(topic, key, payload string) {
 		t.Helper()

@@ -176,6 +176,9 @@ func ShortName(topic string) string {
 	if !persistent {
 		return topic
 	}
+	if strings.HasPrefix(short, DefaultNamespace+"/"+MQTTPrefix) {
+		return short
+	}
 	return strings.TrimPrefix(short, DefaultNamespace+"/")
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/edge"
 	"wayside/edge/admin/console"
 )
 
@@ -17,6 +18,9 @@ type Component struct {
 	Command func(*Env) *cobra.Command
 	// PrintStatus writes the component's lines of wayside status, if it has a section.
 	PrintStatus func(io.Writer, console.Sections) error
+
+	// MQTTTopics returns the topics that store the messages of an MQTT name or filter.
+	MQTTTopics func(ctx context.Context, client *adminclient.Client, name string) ([]edge.TopicName, error)
 
 	// Owner describes the component's system subscriptions.
 	Owner Owner

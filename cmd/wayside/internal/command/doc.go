@@ -9,6 +9,8 @@
 // through the Pulsar protocol (produce, consume, demo), or by opening the data directory of a stopped
 // broker (store). They return errors of type *exit.Error, which determine the exit code.
 //
+// An argument that names a topic can also be an MQTT name or filter. [ParseName] and [Env.Resolve] decide which.
+//
 // docs/reference/cli.md and the manual pages are generated from the help texts. Run scripts/dev/gen after
 // changing one.
 package command

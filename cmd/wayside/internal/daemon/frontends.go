@@ -36,6 +36,11 @@ func (s *server) pulsarOptions() pulsar.Options {
 	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Tap = &s.tap
 	o.ServerVersion = "Wayside " + host.ReadBuild().Version
+	for _, h := range s.hooks {
+		if h.MQTTTopics != nil {
+			o.MQTTTopics = h.MQTTTopics
+		}
+	}
 	return o
 }
 

@@ -20,6 +20,7 @@ import (
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
+	"wayside/edge"
 	"wayside/uplink"
 )
 
@@ -106,6 +107,32 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 		return "", exit.New(exit.Failure, "connection rejected", f.url, replacer.Replace(err.Error()))
 	}
 	return hostURL, nil
+}
+
+// resolve resolves a name with the broker at --url. If the command creates missing topics, a namespace that the broker
+// would create counts as existing.
+func (f *clientFlags) resolve(ctx context.Context, env *command.Env, name command.Name, creates bool) (command.Name, error) {
+	return env.Resolve(ctx, name, func(ctx context.Context, n command.Name) (storedIn []edge.TopicName, hasNamespace bool, err error) {
+		ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+		defer cancel()
+		auth := env.Credentials.PulsarAuth()
+		names, hasNamespace, err := uplink.MQTTTopics(ctx, f.url, auth, n.MQTT)
+		if err != nil {
+			return nil, false, exit.New(exit.Failure, "cannot look up the MQTT name", n.MQTT, withAdvice(err))
+		}
+		for _, text := range names {
+			if topic, err := edge.ParseTopicName(text); err == nil {
+				storedIn = append(storedIn, topic)
+			}
+		}
+		if creates && n.IsTopic() && len(storedIn) > 0 {
+			if willCreate, _ := uplink.TopicMissing(ctx, f.url, auth, n.Topic.String()); willCreate { // A failure recurs later.
+				env.Note("%s is taken as a new topic; %s", n.Topic, command.MQTTHint(n.Topic))
+				hasNamespace = true
+			}
+		}
+		return storedIn, hasNamespace, nil
+	})
 }
 
 // withAdvice returns the text of a client error, with advice for common causes.

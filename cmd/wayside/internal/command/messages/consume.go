@@ -15,9 +15,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/command"
-	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/edge/frontend/mqtt"
+	"wayside/edge"
+	"wayside/edge/pattern/filter"
 )
 
 type consumeFlags struct {
@@ -27,6 +27,7 @@ type consumeFlags struct {
 	count            int
 	from, since      string
 	filters          []string
+	names            []command.Name // the arguments and filters
 	asJSON           bool
 	keys             bool
 	topics           bool // print each message's topic
@@ -36,18 +37,15 @@ type consumeFlags struct {
 func ConsumeCommand(env *command.Env) *cobra.Command {
 	f := &consumeFlags{}
 	c := &cobra.Command{
-		Use:   "consume TOPIC|PATTERN|FILTER...",
-		Short: "Print the messages of topics",
-		Long: "In a PATTERN such as 'plant/line-1/temp*', a * matches any text in the topic's name, also of topics that are created later.\n\n" +
-			"A FILTER is an MQTT topic filter with + or # as a level, such as 'kitchen/#'; pass one without wildcards with --mqtt. " +
-			"It selects messages by their key, which for an MQTT message is its MQTT topic name. " +
-			"Filters apply to all topics on the command line, or else to the topic mqtt. " +
-			"If mqtt.topic or mqtt.mappings store the messages elsewhere, name that topic too.\n\n" +
+		Use:     "consume TOPIC...",
+		Aliases: []string{"sub"},
+		Short:   "Print the messages of topics or MQTT names",
+		Long: "An MQTT name or filter selects messages by their key. If topics are named too, as in the cloud, it applies to those. " +
+			"A * in the last part of a topic matches any text, also in topics that are created later.\n\n" +
 			"With -s, consume uses a durable subscription and acknowledges each message after printing it. " +
-			"Without -s, it uses a reader, which creates nothing and waits if a topic does not exist yet. " +
-			"On a terminal, control characters are escaped, and a message's key precedes its payload.",
-		Example: "  wayside consume temperature humidity --since 5m\n  wayside consume temperature -s display --from earliest -n 10 --json\n" +
-			"  wayside consume 'plant/line-1/*'\n  wayside consume 'tele/+/SENSOR' --mqtt kitchen/temperature",
+			"Without -s, it creates nothing, and waits if a topic does not exist yet. On a terminal, control characters are escaped.",
+		Example: "  wayside consume 'home/#'\n  wayside consume temperature 'plant/line-1/*' --since 5m\n" +
+			"  wayside consume acme/plant/pump-7 '#' --from earliest --url pulsar+ssl://pulsar.example.com:6651 --token-file cloud.token",
 	}
 	f.add(c)
 	flags := c.Flags()
@@ -56,9 +54,9 @@ func ConsumeCommand(env *command.Env) *cobra.Command {
 	flags.IntVarP(&f.count, "count", "n", 0, "exit after `COUNT` messages")
 	flags.StringVar(&f.from, "from", "latest", "initial position of a reader or a new subscription: earliest or latest")
 	flags.StringVar(&f.since, "since", "", "start with the stored messages that were published since `TIME`, such as 5m or 2026-03-01T08:00")
-	flags.StringArrayVar(&f.filters, "mqtt", nil, "select messages with the MQTT topic `FILTER` (repeatable)")
+	flags.StringArrayVar(&f.filters, "mqtt", nil, "the same as the argument mqtt:`FILTER` (repeatable)")
 	flags.BoolVar(&f.keys, "keys", false,
-		"print a message's key, and its topic if there are several, before its payload (default: only on a terminal)")
+		"print the key or MQTT name, and the topic if there are several (default: on a terminal, and with + or #)")
 	flags.BoolVar(&f.asJSON, "json", false, "print each message and its metadata as a line of JSON")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		o, err := f.options(c, args)
@@ -66,9 +64,8 @@ func ConsumeCommand(env *command.Env) *cobra.Command {
 			return err
 		}
 		if !c.Flags().Changed("keys") {
-			f.keys = tty.IsTerminal(env.Stdout)
+			f.keys = tty.IsTerminal(env.Stdout) || slices.ContainsFunc(f.names, func(n command.Name) bool { return filter.HasWildcard(n.MQTT) })
 		}
-		f.topics = f.keys && o.several()
 		return consume(c.Context(), env, f, o)
 	}
 	return c
@@ -84,13 +81,20 @@ func (f *consumeFlags) options(c *cobra.Command, args []string) (o tailOptions, 
 	if err := cmp.Or(typeErr, command.OneOf("--from", f.from, "earliest", "latest")); err != nil {
 		return o, err
 	}
-	if o.selection, err = parseSelection(args, f.filters); err != nil {
-		return o, err
+	for _, text := range f.filters {
+		args = append(args, command.MQTTPrefix+text)
+	}
+	for _, arg := range args {
+		name, err := command.ParseName(arg)
+		if err != nil {
+			return o, err
+		}
+		f.names = append(f.names, name)
 	}
 	since, validSince := command.ParseTime(f.since, time.Now())
 	o.Since = since
 	switch {
-	case len(args)+len(f.filters) == 0:
+	case len(args) == 0:
 		return o, command.UsageError(c, "missing TOPIC", "")
 	case c.Flags().Changed("type") && f.subscription == "":
 		return o, command.Invalid("-t "+f.subscriptionType, "requires -s")
@@ -102,39 +106,46 @@ func (f *consumeFlags) options(c *cobra.Command, args []string) (o tailOptions, 
 		return o, command.Invalid("--since and --from", "specify only one")
 	case validSince && f.subscription != "":
 		return o, command.Invalid("--since and -s", "to move a subscription, use wayside subscriptions reset")
-	case len(o.Filters) > 0 && f.subscription != "":
-		return o, command.Invalid("-s with an MQTT topic filter", "a subscription receives every message of its topic; omit -s or the filter")
+	case f.subscription != "" && slices.ContainsFunc(f.names, func(n command.Name) bool { return !n.IsTopic() }):
+		return o, subscriptionWithFilter()
 	}
 	return o, nil
 }
 
-// parseSelection sorts arguments into topics, patterns and MQTT topic filters.
-func parseSelection(args, filters []string) (s selection, err error) {
-	for _, arg := range args {
-		name, err := command.ParseTopic(arg)
-		switch {
-		case isFilter(arg):
-			filters = append(filters, arg)
-		case err == nil:
-			s.add(name)
-		case strings.Contains(arg, "*"):
-			return s, exit.New(exit.Usage, "invalid pattern", arg,
-				"a * may appear only in the last part of TOPIC or TENANT/NAMESPACE/TOPIC; the wildcards of MQTT are + and #")
-		case strings.Contains(arg, "/") && !strings.Contains(arg, "://"):
-			return s, exit.New(exit.Usage, "invalid topic", arg, "expected TOPIC or TENANT/NAMESPACE/TOPIC; for an MQTT topic, use --mqtt "+arg)
-		default:
-			return s, err
+// resolveSelection sorts the names into topics, patterns and MQTT filters. If no topic is named, it selects those that
+// store the messages of the filters.
+func (f *consumeFlags) resolveSelection(ctx context.Context, env *command.Env) (s selection, err error) {
+	var storedIn []edge.TopicName
+	hasTopic := func() bool { return len(s.Topics)+len(s.Patterns) > 0 }
+	for _, canBeTopic := range []bool{true, false} { // Topics come first, because filters need no lookup if there is one.
+		for _, name := range f.names {
+			if name.IsTopic() != canBeTopic {
+				continue
+			}
+			if canBeTopic || !hasTopic() {
+				if name, err = f.resolve(ctx, env, name, f.subscription != ""); err != nil {
+					return s, err
+				}
+			}
+			if name.IsTopic() {
+				s.add(name.Topic)
+			} else {
+				s.Filters, storedIn = append(s.Filters, name.MQTT), append(storedIn, name.StoredIn...)
+			}
 		}
 	}
-	for _, filter := range filters {
-		if err := s.addFilter(filter); err != nil {
-			return s, err
-		}
+	f.topics = f.keys && s.several()
+	if !hasTopic() {
+		s.Topics = storedIn
 	}
-	if len(s.Topics)+len(s.Patterns) == 0 {
-		s.add(mqtt.DefaultOptions().Topic)
+	if len(s.Filters) > 0 && f.subscription != "" {
+		return s, subscriptionWithFilter()
 	}
 	return s, nil
+}
+
+func subscriptionWithFilter() error {
+	return command.Invalid("-s with an MQTT name or filter", "a subscription receives every message of its topic; omit -s, or name only topics")
 }
 
 func consume(ctx context.Context, env *command.Env, f *consumeFlags, o tailOptions) error {
@@ -144,12 +155,16 @@ func consume(ctx context.Context, env *command.Env, f *consumeFlags, o tailOptio
 	if err != nil {
 		return err
 	}
-	if tty.IsTerminal(env.Stderr) {
-		var names []string
-		for _, name := range slices.Concat(o.Topics, o.Patterns) {
-			names = append(names, name.String())
-		}
-		fmt.Fprintf(env.Stderr, "reading %s; use wayside topics list to see which topics have messages\n", tty.Escape(strings.Join(names, ", ")))
+	if o.selection, err = f.resolveSelection(ctx, env); err != nil {
+		closeWithTimeout(client.Close)
+		return err
+	}
+	switch topics := command.ShortNames(slices.Concat(o.Topics, o.Patterns)); {
+	case !tty.IsTerminal(env.Stderr):
+	case len(o.Filters) > 0:
+		env.Note("reading the MQTT names %s in %s; press Ctrl-C to stop", strings.Join(o.Filters, ", "), topics)
+	default:
+		env.Note("reading the topic %s; use wayside topics list to see which topics have messages", topics)
 	}
 	o.Auth, o.Notices = env.Credentials.PulsarAuth(), env.Stderr
 	o.Handle = func(m pulsar.Message) error { return f.print(env.Stdout, m) }

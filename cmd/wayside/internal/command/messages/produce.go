@@ -17,6 +17,7 @@ import (
 
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/pattern/filter"
 )
 
 // maxLine bounds a line of standard input, in bytes. It is the default message size limit.
@@ -29,24 +30,29 @@ type produceFlags struct {
 	properties []string
 	count      int
 	rate       float64
+	retain     bool
 }
 
 // ProduceCommand returns wayside produce.
 func ProduceCommand(env *command.Env) *cobra.Command {
 	f := &produceFlags{}
 	c := &cobra.Command{
-		Use:   "produce TOPIC",
-		Short: "Publish messages from standard input or from flags",
+		Use:     "produce TOPIC",
+		Aliases: []string{"pub"},
+		Short:   "Publish messages to a topic or an MQTT name",
 		Long: "Each -m value, or else each line of standard input, becomes one message. " +
-			"With -n, the -m values are repeated until COUNT messages are sent, and at most COUNT lines of standard input are read.",
-		Example: "  wayside produce temperature -m 21.5\n  sensor | wayside produce plant/line-1/vibration -k motor-7",
-		Args:    command.Exactly("TOPIC"),
+			"With -n, the -m values are repeated until COUNT messages are sent, and at most COUNT lines of standard input are read.\n\n" +
+			"A message for an MQTT name reaches MQTT subscribers. To send one through a downlink, name the cloud topic and pass the MQTT name with -k.",
+		Example: "  wayside produce temperature -m 21.5\n  wayside produce cmnd/plug/POWER -m on\n" +
+			"  wayside produce acme/plant/commands -k cmnd/plug/POWER -m on --url pulsar+ssl://pulsar.example.com:6651 --token-file cloud.token",
+		Args: command.Exactly("TOPIC"),
 	}
 	f.add(c)
 	flags := c.Flags()
 	flags.StringArrayVarP(&f.texts, "message", "m", nil, "publish `TEXT` as a message (repeatable)")
 	flags.StringVarP(&f.key, "key", "k", "", "set the message `KEY`")
 	flags.StringArrayVarP(&f.properties, "property", "p", nil, "set the message property `NAME=VALUE` (repeatable)")
+	flags.BoolVar(&f.retain, "retain", false, "publish retained MQTT messages")
 	flags.IntVarP(&f.count, "count", "n", 0, "publish `COUNT` messages")
 	flags.Float64Var(&f.rate, "rate", 0, "publish at most `N` messages per second (0: unlimited)")
 	c.RunE = func(c *cobra.Command, args []string) error { return produce(c.Context(), env, args[0], f) }
@@ -54,14 +60,19 @@ func ProduceCommand(env *command.Env) *cobra.Command {
 }
 
 func produce(ctx context.Context, env *command.Env, topicArg string, f *produceFlags) error {
-	name, err := command.ParseTopic(topicArg)
+	name, err := command.ParseName(topicArg)
 	if err != nil {
 		return err
 	}
-	topic := name.String()
+	if filter.HasWildcard(name.MQTT) {
+		return command.Invalid(topicArg, "an MQTT name for publishing must not contain + or #")
+	}
 	properties, err := parseProperties(f.properties)
 	if err != nil {
 		return err
+	}
+	if f.retain {
+		properties["mqtt.retain"] = "1"
 	}
 	if f.count < 0 || f.rate < 0 {
 		return command.Invalid("-n and --rate", "must not be negative")
@@ -72,13 +83,18 @@ func produce(ctx context.Context, env *command.Env, topicArg string, f *produceF
 	if err != nil {
 		return err
 	}
+	topic, key, err := f.destination(ctx, env, name)
+	if err != nil {
+		closeWithTimeout(client.Close)
+		return err
+	}
 	producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: topic})
 	if err != nil {
 		closeWithTimeout(client.Close)
 		return exit.New(exit.Failure, "cannot publish", topic, withAdvice(err))
 	}
 	defer closeWithTimeout(producer.Close, client.Close)
-	p := &publisher{producer: producer, key: f.key, properties: properties, limiter: newRateLimiter(f.rate)}
+	p := &publisher{producer: producer, key: key, properties: properties, limiter: newRateLimiter(f.rate)}
 	start := time.Now()
 	err = p.publishAll(ctx, f.payloads(ctx, env))
 	err = p.finish(env.Stdout, topic, time.Since(start), err)
@@ -86,6 +102,20 @@ func produce(ctx context.Context, env *command.Env, topicArg string, f *produceF
 		err = errors.Join(err, persistenceError(client, topic))
 	}
 	return err
+}
+
+// destination returns the topic and the key of the messages for a name.
+func (f *produceFlags) destination(ctx context.Context, env *command.Env, name command.Name) (topic, key string, err error) {
+	name, err = f.resolve(ctx, env, name, true)
+	switch {
+	case err != nil:
+		return "", "", err
+	case name.IsTopic():
+		return name.Topic.String(), f.key, nil
+	case f.key != "":
+		return "", "", command.Invalid("-k with the MQTT name "+name.MQTT, "the name is the key; omit -k, or name a topic")
+	}
+	return name.StoredIn[0].String(), name.MQTT, nil
 }
 
 // persistenceError returns the error with which the broker refuses a new producer because it cannot store

@@ -29,22 +29,6 @@ type selection struct {
 	Filters  []string         // MQTT topic filters; if there are any, a message's key must match one
 }
 
-// isFilter reports whether a command-line argument is meant as an MQTT topic filter, because one
-// of its levels is a wildcard. Other topic names may contain + and #.
-func isFilter(arg string) bool {
-	return !strings.Contains(arg, "://") && slices.ContainsFunc(strings.Split(arg, "/"),
-		func(level string) bool { return level == "+" || level == "#" })
-}
-
-// addFilter adds an MQTT topic filter.
-func (s *selection) addFilter(text string) error {
-	if err := filter.ValidateFilter(text); err != nil {
-		return exit.New(exit.Usage, "invalid MQTT topic filter", text, err.Error())
-	}
-	s.Filters = append(s.Filters, text)
-	return nil
-}
-
 // add adds a topic, or a pattern if its name contains a *.
 func (s *selection) add(name edge.TopicName) {
 	if strings.Contains(name.Local, "*") {
@@ -182,7 +166,8 @@ func (t *tailer) ready(ctx context.Context, name edge.TopicName, first bool) boo
 	defer cancel()
 	missing, err := uplink.TopicMissing(attempt, t.URL, t.Auth, name.String())
 	if missing && first {
-		fmt.Fprintf(t.Notices, "topic %s does not exist yet; waiting for it (press Ctrl-C to stop)\n", tty.Escape(name.String()))
+		fmt.Fprintf(t.Notices, "topic %s does not exist yet; waiting for it (press Ctrl-C to stop); %s\n",
+			tty.Escape(name.String()), tty.Escape(command.MQTTHint(name)))
 		all, _ := t.list(ctx, name.NamespaceName()) // without them, there is only no suggestion
 		var known []string
 		for _, other := range all {

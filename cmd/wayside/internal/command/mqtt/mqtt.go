@@ -4,6 +4,7 @@ package mqtt
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -16,7 +17,9 @@ import (
 
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/frontend/mqtt"
 	mqttapi "wayside/edge/frontend/mqtt/api"
@@ -27,11 +30,12 @@ import (
 func Component() command.Component {
 	return command.Component{
 		Command: func(env *command.Env) *cobra.Command {
-			c := command.Group("mqtt", "Manage MQTT sessions", sessionsCommand(env), deleteCommand(env))
+			c := command.Group("mqtt", "List MQTT names, and manage sessions", topicsCommand(env), sessionsCommand(env), deleteCommand(env))
 			env.AddAuthFlags(c)
 			return c
 		},
 		PrintStatus: printStatus,
+		MQTTTopics:  topicsOf,
 		Owner: command.Owner{
 			Name:         "MQTT",
 			Subscription: mqtt.Subscription,
@@ -40,6 +44,22 @@ func Component() command.Component {
 			TopicLoss:    "The MQTT listener stores its messages there. Subscribers lose those that it has not routed yet.",
 		},
 	}
+}
+
+// topicsOf implements command.Component.MQTTTopics.
+func topicsOf(ctx context.Context, client *adminclient.Client, name string) ([]edge.TopicName, error) {
+	status, _, err := client.Status(ctx)
+	if e, ok := errors.AsType[*exit.Error](err); ok && e.Code == exit.Failure { // The broker has refused.
+		e.Lines = append(e.Lines, "only an administrator can use an MQTT name here; other users can use wayside consume and wayside produce")
+	}
+	if err != nil {
+		return nil, err
+	}
+	s, err := console.Section[mqttapi.Status](status.Sections, "mqtt")
+	if s == nil {
+		return nil, err
+	}
+	return mqtt.TopicsOf(s.Topics, name), nil
 }
 
 func sessionsCommand(env *command.Env) *cobra.Command {

@@ -39,10 +39,10 @@ func brokerCommand(env *command.Env, c *cobra.Command, run func(context.Context,
 	})
 }
 
-// topicCommand is like brokerCommand, for a command whose first argument is a topic.
+// topicCommand is like brokerCommand, for a command that changes the topic in its first argument.
 func topicCommand(env *command.Env, c *cobra.Command, run func(context.Context, broker, edge.TopicName, []string) (any, func(), error)) *cobra.Command {
 	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
-		topic, err := command.ParseTopic(args[0])
+		topic, err := b.wholeTopic(ctx, args[0])
 		if err != nil {
 			return nil, nil, err
 		}

@@ -11,32 +11,35 @@ import (
 
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/edge"
 	"wayside/edge/activity"
 	"wayside/edge/admin/console"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/units"
 )
 
 // maxValueWidth is the number of characters of a value that printKeys shows.
 const maxValueWidth = 60
 
-// Keys returns the keys of a topic that contain search, the silent ones first. A key appears once
+// Keys returns the keys of a resolved name that contain search, the silent ones first. A key appears once
 // for each partition that has received it.
-func (b broker) Keys(ctx context.Context, name edge.TopicName, search string) (console.KeyPage, error) {
+func (b broker) Keys(ctx context.Context, name command.Name, search string) (console.KeyPage, error) {
 	all := console.KeyPage{Keys: []console.KeyRow{}}
-	partitions, err := b.Partitions(ctx, name)
+	partitions, err := b.partitionsOf(ctx, name)
 	if err != nil {
 		return all, err
 	}
-	query := url.Values{"search": {search}, "n": {strconv.Itoa(activity.MaxKeys)}}
+	query := url.Values{"search": {cmp.Or(search, filter.Prefix(name.MQTT))}, "n": {strconv.Itoa(activity.MaxKeys)}}
 	for _, partition := range partitions {
 		var page console.KeyPage
 		err := b.get(ctx, topicPath(partition)+console.KeysSuffix+"?"+query.Encode(), &page)
 		switch {
-		case isNotFound(err) && partition == name:
-			return all, b.topicNotFound(ctx, name)
+		case isNotFound(err) && partition == name.Topic:
+			return all, b.topicNotFound(ctx, partition)
 		case err != nil && !isNotFound(err): // a partition may not have been created yet
 			return all, failed(err, "list keys", command.ShortName(partition.String()))
+		}
+		if !name.IsTopic() {
+			page = matchingKeys(page, name.MQTT)
 		}
 		all.Keys, all.Total, all.Silent = append(all.Keys, page.Keys...), all.Total+page.Total, all.Silent+page.Silent
 		all.Sampled, all.Incomplete = all.Sampled || page.Sampled, all.Incomplete || page.Incomplete
@@ -45,6 +48,18 @@ func (b broker) Keys(ctx context.Context, name edge.TopicName, search string) (c
 		return cmp.Or(-cmp.Compare(keyState(&a), keyState(&b)), cmp.Compare(a.Key, b.Key))
 	})
 	return all, nil
+}
+
+// matchingKeys returns the part of a page whose keys match an MQTT filter.
+func matchingKeys(page console.KeyPage, pattern string) console.KeyPage {
+	page.Keys = slices.DeleteFunc(page.Keys, func(k console.KeyRow) bool { return k.Key == "" || !filter.Match(pattern, k.Key) })
+	page.Total, page.Silent = len(page.Keys), 0
+	for i := range page.Keys {
+		if page.Keys[i].Silent {
+			page.Silent++
+		}
+	}
+	return page
 }
 
 func keyState(k *console.KeyRow) string {

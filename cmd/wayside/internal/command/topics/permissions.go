@@ -38,7 +38,7 @@ func scopedCommand(
 		case c.Flags().Changed("topic") && c.Flags().Changed("namespace"):
 			err = command.UsageError(c, "--namespace and --topic", "specify only one, as in --topic TENANT/NAMESPACE/TOPIC; ")
 		case c.Flags().Changed("topic"):
-			scope.Topic, err = command.ParseTopic(*topic)
+			scope.Topic, err = b.wholeTopic(ctx, *topic)
 			scope.Namespace = scope.Topic.NamespaceName()
 		case c.Flags().Changed("namespace"):
 			scope.Namespace, err = *namespace, checkNamespaceName(*namespace)

@@ -51,14 +51,14 @@ func subscriptionsListCommand(env *command.Env) *cobra.Command {
 		if len(args) == 0 {
 			return b.AllSubscriptions(ctx, "", limits)
 		}
-		if checkNamespaceName(args[0]) == nil {
+		if checkNamespaceName(args[0]) == nil && !strings.HasPrefix(args[0], command.MQTTPrefix) {
 			return b.AllSubscriptions(ctx, args[0], limits)
 		}
-		name, err := command.ParseTopic(args[0])
+		name, err := b.resolve(ctx, args[0])
 		if err != nil {
 			return nil, err
 		}
-		topic, err := b.Topic(ctx, name, limits)
+		topic, err := b.examine(ctx, name, limits)
 		if err != nil {
 			return nil, err
 		}

@@ -23,6 +23,7 @@ import (
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
 	"wayside/edge/admin/console"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/units"
 )
 
@@ -36,7 +37,7 @@ func Command(env *command.Env) *cobra.Command {
 		createCommand(env),
 		deleteCommand(env),
 	)
-	c.Long = "A topic is named TOPIC (in public/default), TENANT/NAMESPACE/TOPIC or persistent://TENANT/NAMESPACE/TOPIC."
+	c.Long = command.NameHelp + "\n\nOne topic stores the messages of many MQTT names. To list those names, use wayside mqtt topics."
 	return c
 }
 
@@ -62,12 +63,20 @@ func listCommand(env *command.Env) *cobra.Command {
 		}
 		if len(args) == 1 {
 			q.Namespace = args[0]
+			if name, _ := command.ParseName(q.Namespace); name.MQTT != "" && filter.HasWildcard(name.MQTT) {
+				return nil, nil, command.Invalid(q.Namespace, "to list MQTT names, use wayside mqtt topics '"+name.MQTT+"'")
+			}
 			if err := checkNamespaceName(q.Namespace); err != nil {
 				return nil, nil, err
 			}
 		}
 		topics, err := b.Topics(ctx, q)
-		return topics, func() { printTopics(env.Stdout, topics) }, err
+		return topics, func() {
+			printTopics(env.Stdout, topics)
+			if storing, _ := env.MQTTTopics(ctx, b.client, "#"); len(storing) > 0 && len(args) == 0 { // A failure only omits the hint.
+				fmt.Fprintf(env.Stdout, "MQTT messages are in %s; see wayside mqtt topics\n", tty.Escape(command.ShortNames(storing)))
+			}
+		}, err
 	})
 }
 
@@ -79,8 +88,8 @@ func statsCommand(env *command.Env) *cobra.Command {
 		Args:       command.Exactly("TOPIC"),
 		SuggestFor: []string{"show", "info", "describe", "partitioned-stats"},
 	}
-	return topicCommand(env, c, func(ctx context.Context, b broker, topic edge.TopicName, _ []string) (any, func(), error) {
-		t, err := b.Topic(ctx, topic, defaultThresholds())
+	return nameCommand(env, c, func(ctx context.Context, b broker, name command.Name) (any, func(), error) {
+		t, err := b.examine(ctx, name, defaultThresholds())
 		return t, func() { t.print(env.Stdout) }, err
 	})
 }
@@ -90,18 +99,19 @@ func peekCommand(env *command.Env) *cobra.Command {
 		Use:   "peek TOPIC",
 		Short: "Show the newest messages of a topic without consuming them",
 		Long: "Long payloads are truncated, and binary payloads are shown in hexadecimal. " +
+			"An MQTT name or filter is searched for in the newest 10,000 messages or 8 MiB of each topic. " +
 			"To read more or complete messages, use wayside consume with --since or --from earliest.",
-		Example:    "  wayside topics peek temperature -n 5",
+		Example:    "  wayside topics peek temperature -n 5\n  wayside topics peek home/boiler/temperature",
 		Args:       command.Exactly("TOPIC"),
 		SuggestFor: []string{"tail", "peek-messages"},
 	}
 	count := c.Flags().IntP("count", "n", 10, "show `N` messages, at most "+strconv.Itoa(maxPeek))
-	return topicCommand(env, c, func(ctx context.Context, b broker, topic edge.TopicName, _ []string) (any, func(), error) {
+	return nameCommand(env, c, func(ctx context.Context, b broker, name command.Name) (any, func(), error) {
 		if *count < 1 || *count > maxPeek {
 			return nil, nil, command.Invalid(fmt.Sprint("-n ", *count), fmt.Sprintf("expected 1 to %d; use wayside consume for more", maxPeek))
 		}
-		messages, err := b.Peek(ctx, topic, *count)
-		return messages, func() { printMessages(env.Stdout, topic, messages) }, err
+		messages, err := b.Peek(ctx, name, *count)
+		return messages, func() { printMessages(env.Stdout, name, messages) }, err
 	})
 }
 
@@ -111,13 +121,13 @@ func keysCommand(env *command.Env) *cobra.Command {
 		Short: "Show the last value and age of each key, and which keys have fallen silent",
 		Long: "A key is silent if it has published regularly and then stopped for three of its own intervals. " +
 			"The key of an MQTT message is its MQTT topic. The broker knows the keys that it has received since it started.",
-		Example:    "  wayside topics keys temperature\n  wayside topics keys mqtt --search plant/line-1/",
+		Example:    "  wayside topics keys temperature\n  wayside topics keys 'home/#'",
 		Args:       command.Exactly("TOPIC"),
 		SuggestFor: []string{"sensors", "silent", "values"},
 	}
 	search := c.Flags().String("search", "", "list only keys that contain `TEXT`")
-	return topicCommand(env, c, func(ctx context.Context, b broker, topic edge.TopicName, _ []string) (any, func(), error) {
-		page, err := b.Keys(ctx, topic, *search)
+	return nameCommand(env, c, func(ctx context.Context, b broker, name command.Name) (any, func(), error) {
+		page, err := b.Keys(ctx, name, *search)
 		return page, func() { printKeys(env.Stdout, page) }, err
 	})
 }
@@ -132,7 +142,15 @@ func createCommand(env *command.Env) *cobra.Command {
 		SuggestFor: []string{"add", "new", "create-partitioned-topic"},
 	}
 	partitions := c.Flags().IntP("partitions", "p", 0, "create `N` partitions (0: not partitioned)")
-	return topicCommand(env, c, func(ctx context.Context, b broker, topic edge.TopicName, _ []string) (any, func(), error) {
+	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
+		name, err := command.ParseName(args[0])
+		if err == nil && !name.IsTopic() {
+			err = exit.New(exit.Usage, "an MQTT name is not a topic", name.MQTT, "clients can publish to it without creating it")
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		topic := name.Topic
 		if *partitions < 0 {
 			return nil, nil, command.UsageError(c, "--partitions", "must not be negative; ")
 		}
@@ -268,7 +286,7 @@ func (b broker) topicNotFound(ctx context.Context, name edge.TopicName) error {
 		}
 		known = append(known, command.ShortName(t.String()))
 	}
-	return command.NotFound("topic", short, known, "see wayside topics list")
+	return command.NotFound("topic", short, known, "see wayside topics list; "+command.MQTTHint(name))
 }
 
 // CreateTopic creates a topic, which is partitioned if partitions is positive.
@@ -327,19 +345,19 @@ type Message struct {
 	Problem    string            `json:"problem,omitempty"`        // why there is no payload
 }
 
-// Peek returns the newest n messages of a topic, oldest first. n is at most maxPeek.
-func (b broker) Peek(ctx context.Context, name edge.TopicName, n int) ([]Message, error) {
-	if !name.IsPersistent() {
-		return nil, exit.New(exit.Failure, "cannot peek", name.String(), "a non-persistent topic stores no messages; use wayside consume")
+// Peek returns the newest n messages of a resolved name, oldest first. n is at most maxPeek.
+func (b broker) Peek(ctx context.Context, name command.Name, n int) ([]Message, error) {
+	if name.IsTopic() && !name.Topic.IsPersistent() {
+		return nil, exit.New(exit.Failure, "cannot peek", name.Topic.String(), "a non-persistent topic stores no messages; use wayside consume")
 	}
-	partitions, err := b.Partitions(ctx, name)
+	partitions, err := b.partitionsOf(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	messages := []Message{}
 	for _, partition := range partitions {
 		var recent []console.RecentMessage
-		if err := b.get(ctx, topicPath(partition)+"/wayside/messages", &recent); err != nil && !isNotFound(err) {
+		if err := b.get(ctx, topicPath(partition)+"/wayside/messages?mqtt="+url.QueryEscape(name.MQTT), &recent); err != nil && !isNotFound(err) {
 			return nil, failed(err, "peek", command.ShortName(partition.String()))
 		}
 		for _, r := range slices.Backward(recent) {
@@ -374,18 +392,22 @@ func (m *Message) setPayload(payload []byte) {
 	}
 }
 
-// printMessages writes a table of the messages of a topic.
-func printMessages(w io.Writer, topic edge.TopicName, messages []Message) {
+// printMessages writes a table of the messages of a resolved name.
+func printMessages(w io.Writer, name command.Name, messages []Message) {
 	if len(messages) == 0 {
-		fmt.Fprintln(w, "no stored messages")
+		if name.IsTopic() {
+			fmt.Fprintln(w, "no stored messages")
+		} else {
+			fmt.Fprintln(w, "no recent stored message matches; see wayside mqtt topics")
+		}
 		return
 	}
 	rows := [][]string{{"ID", "PUBLISHED", "KEY", "PAYLOAD"}}
 	for i := range messages {
 		m := &messages[i]
 		id, payload := m.ID, "(hex) "+hex.EncodeToString(m.Binary)
-		if m.Topic != topic.String() {
-			id += " in " + strings.TrimPrefix(m.Topic, topic.String()+"-")
+		if len(name.StoredIn) > 1 || m.Topic != name.StoredIn[0].String() {
+			id += " in " + command.ShortName(strings.TrimPrefix(m.Topic, name.Topic.String()+"-"))
 		}
 		if m.Payload != nil {
 			payload = *m.Payload

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/cmd/wayside/internal/command"
 	"wayside/edge"
 )
 
@@ -63,7 +64,7 @@ func TestTruncatedTextIsNotMistakenForBinary(t *testing.T) {
 	binary := Message{Size: 2}
 	binary.setPayload([]byte{0xff, 0})
 	var out strings.Builder
-	if printMessages(&out, edge.TopicName{}, []Message{binary}); !strings.Contains(out.String(), "(hex) ff00") {
+	if printMessages(&out, command.Name{StoredIn: []edge.TopicName{{}}}, []Message{binary}); !strings.Contains(out.String(), "(hex) ff00") {
 		t.Error(out.String())
 	}
 }

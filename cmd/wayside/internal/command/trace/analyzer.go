@@ -72,6 +72,7 @@ const connectRequest = ^uint64(0)
 // event is the result of analyzing a record.
 type event struct {
 	address, topic string
+	pulsar         bool   // The connection uses the Pulsar protocol.
 	state          string // state describes the producer or consumer after the frame.
 	findings       []finding
 }
@@ -112,7 +113,7 @@ func (a *analyzer) applyToConn(r *tap.Record) event {
 		}
 		a.conns[c.id] = c
 	}
-	e := event{address: c.address, topic: r.Topic}
+	e := event{address: c.address, topic: r.Topic, pulsar: c.pulsar}
 	switch {
 	case r.Kind == tap.KindClose:
 		a.close(c)

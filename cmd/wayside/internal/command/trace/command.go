@@ -37,12 +37,12 @@ func Command(env *command.Env) *cobra.Command {
 		Long: "Prints each frame of the Pulsar and MQTT clients, with the permits and unacknowledged messages of Pulsar consumers, " +
 			"and reports " +
 			"protocol violations and likely mistakes. Credentials are never shown. It requires a superuser, and runs until interrupted.",
-		Example: "  wayside trace --topic temperature\n  wayside trace --client 192.0.2.7 --write pump.trace",
+		Example: "  wayside trace --topic 'home/#' --payload\n  wayside trace --client 192.0.2.7 --write pump.trace",
 		Args:    command.Unknown,
 	}
 	flags := c.PersistentFlags()
 	flags.StringVar(&f.Client, "client", "", "show only the connections from `ADDRESS`, a host or HOST:PORT")
-	flags.StringVar(&f.Topic, "topic", "", "show only the frames of `TOPIC`, a Pulsar topic or an MQTT topic name")
+	flags.StringVar(&f.Topic, "topic", "", "show only the frames of `TOPIC`, a Pulsar topic or an MQTT name or filter")
 	flags.StringSliceVar(&f.Commands, "command", nil, "show only these `COMMANDS`, such as SEND,ACK")
 	flags.StringVar(&f.Format, "format", "text", "output `FORMAT`: text, json or mermaid")
 	flags.StringVar(&f.write, "write", "", "also save the trace in the new `FILE`, for trace read")
@@ -89,6 +89,9 @@ func traceReadCommand(env *command.Env, f *traceFlags) *cobra.Command {
 
 func (f *traceFlags) check(c *cobra.Command) error {
 	if err := command.OneOf("--format", f.Format, Formats()...); err != nil {
+		return err
+	}
+	if _, err := command.ParseName(f.Topic); err != nil && f.Topic != "" {
 		return err
 	}
 	if f.Count < 0 {

@@ -10,8 +10,10 @@ import (
 	"slices"
 	"strings"
 
+	"wayside/cmd/wayside/internal/command"
 	"wayside/edge"
 	"wayside/edge/frontend/tap"
+	"wayside/edge/pattern/filter"
 	"wayside/wire/pulsarpb"
 )
 
@@ -22,7 +24,7 @@ var ErrDone = errors.New("trace is complete")
 type Options struct {
 	Format   string    // one of Formats
 	Client   string    // see tap.MatchAddress
-	Topic    string    // a Pulsar topic, which includes its partitions, or an MQTT topic name
+	Topic    string    // a Pulsar topic, which includes its partitions, or an MQTT name or filter; see command.ParseName
 	Commands []string  // They are in upper case. An empty list selects all.
 	Count    int       // frames to print; 0 for no limit
 	Save     io.Writer // receives each record as a line; may be nil
@@ -40,6 +42,7 @@ func Commands() []string {
 // Session analyzes and prints the records of one trace. It is not safe for concurrent use.
 type Session struct {
 	opts     Options
+	name     command.Name // of opts.Topic
 	analyzer *analyzer
 	printer  printer
 	totals   Totals
@@ -69,6 +72,7 @@ func (t Totals) String() string {
 // NewSession returns a Session that prints to w.
 func NewSession(w io.Writer, o Options) *Session {
 	s := &Session{opts: o, analyzer: newAnalyzer(), printer: textPrinter{w}, totals: Totals{Findings: map[string]int{}}}
+	s.name, _ = command.ParseName(o.Topic) // An invalid name matches nothing.
 	switch o.Format {
 	case "json":
 		s.printer = jsonPrinter{json.NewEncoder(w)}
@@ -98,7 +102,7 @@ func (s *Session) Add(r tap.Record) error {
 		}
 	}
 	for _, f := range e.findings {
-		if !tap.MatchAddress(s.opts.Client, f.address) || f.topic != "" && !s.matchesTopic(f.topic) {
+		if !tap.MatchAddress(s.opts.Client, f.address) || f.topic != "" && !s.matchesTopic(f.topic, true) {
 			continue
 		}
 		s.totals.Findings[f.Code]++
@@ -150,17 +154,20 @@ func (s *Session) shows(r *tap.Record, e *event) bool {
 	switch {
 	case r.Kind == tap.KindMissed:
 		return true
-	case r.Kind == tap.KindTick, !tap.MatchAddress(s.opts.Client, e.address), !s.matchesTopic(e.topic):
+	case r.Kind == tap.KindTick, !tap.MatchAddress(s.opts.Client, e.address), !s.matchesTopic(e.topic, e.pulsar):
 		return false
 	}
 	return len(s.opts.Commands) == 0 || slices.Contains(s.opts.Commands, r.Command)
 }
 
-func (s *Session) matchesTopic(topic string) bool {
+// matchesTopic compares the topic of a Pulsar frame or an MQTT packet. A name that could be either matches both.
+func (s *Session) matchesTopic(topic string, pulsar bool) bool {
 	if s.opts.Topic == "" || s.opts.Topic == topic {
 		return true
 	}
-	want, err1 := edge.ParseTopicName(s.opts.Topic)
-	got, err2 := edge.ParseTopicName(topic)
-	return err1 == nil && err2 == nil && (got.String() == want.String() || strings.HasPrefix(got.String(), want.String()+"-partition-"))
+	if !pulsar {
+		return s.name.MQTT != "" && topic != "" && filter.Match(s.name.MQTT, topic)
+	}
+	got, err := edge.ParseTopicName(topic)
+	return err == nil && (got == s.name.Topic || strings.HasPrefix(got.String(), s.name.Topic.String()+"-partition-"))
 }
