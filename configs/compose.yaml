@@ -13,6 +13,7 @@ services:
       WAYSIDE_EDGE_ID: pump-7
       WAYSIDE_LISTEN_MQTT: ":1883"
       WAYSIDE_LISTEN_ADMIN_HOSTS: "[wayside]" # the name under which other services reach the admin API
+      WAYSIDE_LISTEN_TRUSTED_NETWORK: "true"
       WAYSIDE_UPLINK_URL: pulsar://pulsar:6650
       WAYSIDE_UPLINK_ROUTES: '[{from: "*", to: "public/default/{edge}-{topic}", compression: zstd}]'
     ports:

@@ -93,7 +93,8 @@ func (b *Broker) loadMetadata() error {
 		o.Logger.Error("failed to save the configured namespaces; retrying at the next start", "err", err)
 	}
 	b.auth = catalog.NewAuthorizer(b.catalog, catalog.AuthorizerConfig{
-		Enabled: o.Authorize, Superusers: o.Superusers, InternalTopic: o.InternalTopic, SystemSubscription: o.SystemSubscription,
+		Enabled: o.Authorize, Superusers: o.Superusers, Users: o.Users,
+		InternalTopic: o.InternalTopic, SystemSubscription: o.SystemSubscription,
 	})
 	b.schemas = schema.NewRegistry(schema.Config{
 		Store: b.store, Catalog: b.catalog, Checker: o.SchemaChecker, Now: o.Clock, Pressure: b.pressure,

@@ -51,6 +51,7 @@ type Options struct {
 	// Authorize enables authorization. Superusers may do everything; other roles need permissions.
 	Authorize  bool
 	Superusers []string
+	Users      catalog.Users
 	// TopicsPerRole and SubscriptionsPerRole limit the existing topics and subscriptions that one
 	// role other than a superuser has created; see catalog.WithRole.
 	TopicsPerRole, SubscriptionsPerRole int

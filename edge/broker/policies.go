@@ -33,10 +33,14 @@ func (b *Broker) UpdateTenant(ctx context.Context, name string, t catalog.Tenant
 	if err := b.catalog.PutTenant(ctx, name, t); err != nil {
 		return err
 	}
-	for _, t := range b.topics.snapshot() {
-		if t.Name().Tenant == name {
-			t.ApplyPermissions()
-		}
-	}
+	b.ApplyPermissions()
 	return nil
+}
+
+// ApplyPermissions disconnects the producers and consumers that are no longer authorized. Call it after a change
+// of what Options.Users returns.
+func (b *Broker) ApplyPermissions() {
+	for _, t := range b.topics.snapshot() {
+		t.ApplyPermissions()
+	}
 }

@@ -23,11 +23,22 @@ const (
 	Consume Action = "consume"
 )
 
+// Users holds the permissions that are not stored in the catalog.
+type Users struct {
+	// Access returns what the password file says about a role, or nil. While that is not known, the role does not
+	// get Defaults. A nil function means that there is no such file. It must not block.
+	Access func(role string) (a *edge.Access, known bool)
+	// Defaults are granted on all topics to every unrestricted role but NoDefaults.
+	Defaults   []Action
+	NoDefaults string
+}
+
 // AuthorizerConfig configures an Authorizer. Its functions must not block: locks may be held.
 type AuthorizerConfig struct {
 	// Enabled turns authorization on. Without it every role is a superuser.
 	Enabled    bool
 	Superusers []string
+	Users
 	// InternalTopic reports whether a topic holds the broker's own records. Nil means none does.
 	InternalTopic func(edge.TopicName) bool
 	// SystemSubscription describes the broker's own subscriptions. Nil means that there are none.
@@ -50,10 +61,24 @@ func NewAuthorizer(c *Catalog, cfg AuthorizerConfig) *Authorizer { return &Autho
 // Enabled reports whether authorization is on.
 func (a *Authorizer) Enabled() bool { return a.cfg.Enabled }
 
-// IsSuperuser reports whether a role may do everything. That is true of the configured superusers,
-// of edge.SystemPrincipal, and of every role if authorization is off.
+// Access returns what the password file says about a role; see [Users].
+func (a *Authorizer) Access(role string) (access *edge.Access, known bool) {
+	if a.cfg.Access == nil {
+		return nil, true
+	}
+	return a.cfg.Access(role)
+}
+
+// IsSuperuser reports whether a role may do everything. That is true of the configured superusers unless they are
+// restricted, of the password file's administrators, of edge.SystemPrincipal, and of every role if authorization is off.
 func (a *Authorizer) IsSuperuser(role string) bool {
-	return !a.cfg.Enabled || role == edge.SystemPrincipal || slices.Contains(a.cfg.Superusers, role)
+	if !a.cfg.Enabled || role == edge.SystemPrincipal {
+		return true
+	}
+	if access, _ := a.Access(role); access != nil {
+		return access.Admin
+	}
+	return slices.Contains(a.cfg.Superusers, role)
 }
 
 // IsTenantAdmin reports whether role has every permission within tenant.
@@ -61,8 +86,22 @@ func (a *Authorizer) IsTenantAdmin(role, tenant string) bool {
 	if a.IsSuperuser(role) {
 		return true
 	}
+	access, _ := a.Access(role)
 	t, _ := a.catalog.Tenant(tenant)
-	return slices.Contains(t.AdminRoles, role)
+	return !access.IsRestricted() && slices.Contains(t.AdminRoles, role)
+}
+
+// permits reports whether role may do one of actions in any of scopes, which are namespaces or full topic names.
+func (a *Authorizer) permits(role string, actions []Action, scopes ...string) bool {
+	access, known := a.Access(role)
+	if access.IsRestricted() {
+		return slices.ContainsFunc(scopes, func(scope string) bool { return slices.Contains(access.Topics, scope) })
+	}
+	hasDefaults := known && role != "" && role != a.cfg.NoDefaults
+	if hasDefaults && slices.ContainsFunc(actions, func(action Action) bool { return slices.Contains(a.cfg.Defaults, action) }) {
+		return true
+	}
+	return slices.ContainsFunc(scopes, func(scope string) bool { return a.catalog.isGranted(scope, role, actions) })
 }
 
 // Allow returns an error unless role is granted one of actions on the topic. operation names the
@@ -72,7 +111,7 @@ func (a *Authorizer) Allow(role, operation string, name edge.TopicName, actions 
 	if a.IsTenantAdmin(role, name.Tenant) || name.IsCoordinator() {
 		return nil
 	}
-	if a.catalog.isGranted(name.NamespaceName(), role, actions) || a.catalog.isGranted(base.String(), role, actions) {
+	if a.permits(role, actions, name.NamespaceName(), base.String()) {
 		return nil
 	}
 	return a.denial(name.Tenant, operation)
@@ -81,7 +120,7 @@ func (a *Authorizer) Allow(role, operation string, name edge.TopicName, actions 
 // AllowNamespace is like Allow for a request that covers all topics in the namespace ns. A grant on
 // a single topic is not enough.
 func (a *Authorizer) AllowNamespace(role, operation, tenant, ns string) error {
-	if a.IsTenantAdmin(role, tenant) || a.catalog.isGranted(ns, role, []Action{Produce, Consume}) {
+	if a.IsTenantAdmin(role, tenant) || a.permits(role, []Action{Produce, Consume}, ns) {
 		return nil
 	}
 	return a.denial(tenant, operation)

@@ -80,6 +80,8 @@ type Hooks struct {
 	SystemSubscription func(topic edge.TopicName, subscription string) edge.SystemSubscription
 	// ClockChanged is called after a step of the wall clock.
 	ClockChanged func()
+	// UsersChanged is called after the password file has changed, only between Start and Close.
+	UsersChanged func()
 	// DescribeHolder returns a sentence that names a holder of disk space and says how to free the space. It
 	// returns "" if the holder is not the component's.
 	DescribeHolder func(broker.Holder) string

@@ -19,6 +19,7 @@ import (
 // Site is the part of the core's configuration that components depend on. In an [Env], it is that of the start.
 type Site struct {
 	AuthEnabled    bool
+	HasDefaults    bool  // auth.default_permissions is not empty
 	StorageQuota   int64 // bytes
 	MaxMessageSize int   // bytes
 	UplinkEnabled  bool
@@ -66,7 +67,8 @@ type Env struct {
 	// Previous returns the value that a key had in the last run, or "" if that is unknown. It is valid from Start.
 	Previous func(path string) string
 	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
-	UserDeleted func(role, method string) bool
+	// host is the address of its last connection, or "".
+	UserDeleted func(role, method, host string) bool
 	// KnownHost reports whether a lowercase DNS name belongs to this broker.
 	KnownHost func(name string) bool
 

@@ -137,30 +137,28 @@ func (c *passwordCache) remember(data []byte, user string, digest [sha256.Size]b
 	}
 }
 
-// parseHtpasswd returns the hash of each user. It skips empty lines and comments.
+// parseHtpasswd returns the hash of each user who can log in. The last line of a name counts.
 func parseHtpasswd(data []byte) map[string]string {
 	users := map[string]string{}
 	for line := range strings.Lines(string(data)) {
-		user, hash, ok := strings.Cut(strings.TrimSpace(line), ":")
-		if ok && !strings.HasPrefix(user, "#") {
-			users[strings.TrimSpace(user)] = strings.TrimSpace(hash)
+		if u, err := ParseUser(line); err == nil && u.Name != "" {
+			users[u.Name] = u.Hash
+		} else {
+			delete(users, u.Name)
 		}
 	}
 	return users
 }
 
-// CheckHtpasswd returns an error if an htpasswd file has no users or a hash of an unsupported kind.
+// CheckHtpasswd returns an error for each line of a password file that is skipped, joined. The other lines work.
 func CheckHtpasswd(data []byte) error {
-	users := parseHtpasswd(data)
-	for user, hash := range users {
-		if !isSupported(hash) {
-			return fmt.Errorf("the hash for user %.64q is not bcrypt, SHA-1, MD5-crypt or a $6$ or $7$ hash of Mosquitto: recreate it with htpasswd -B", user)
+	var skipped []error
+	for i, line := range strings.Split(string(data), "\n") {
+		if _, err := ParseUser(line); err != nil {
+			skipped = append(skipped, fmt.Errorf("line %d is skipped: %w", i+1, err))
 		}
 	}
-	if len(users) == 0 {
-		return errors.New("no USER:HASH lines found: create the file with htpasswd -B")
-	}
-	return nil
+	return errors.Join(skipped...)
 }
 
 func isSupported(hash string) bool {

@@ -6,7 +6,7 @@
 //   - "token": a JWT whose subject is the role, verified with an HMAC secret, a public key or an
 //     issuer's JSON Web Key Set (JWKS). [Sign] creates such tokens.
 //   - "basic": a user name and password from an htpasswd file or a Mosquitto password file. The
-//     user name is the role.
+//     user name is the role. A line can also restrict its user or make it a superuser; see [User].
 //   - "tls": a client certificate whose common name is the role.
 //
 // Keys, passwords and CAs are read through functions on every use, so they can be replaced at run

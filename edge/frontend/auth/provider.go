@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"time"
 
@@ -19,6 +20,8 @@ type Config struct {
 	// AnonymousRole is the role of clients without credentials or with an unknown method. If it is
 	// empty, they are rejected. Invalid credentials are always rejected.
 	AnonymousRole string
+	// AnonymousLoopbackOnly rejects the anonymous clients whose Host is not a loopback address.
+	AnonymousLoopbackOnly bool
 	// Secret returns the key for HMAC tokens. PublicKey returns the key for RSA and ECDSA tokens,
 	// as DER or PEM.
 	Secret, PublicKey func() ([]byte, error)
@@ -50,6 +53,7 @@ func New(cfg Config) *Provider {
 type Provider struct {
 	cfg       Config
 	passwords passwordCache
+	users     directory
 }
 
 // Authenticate verifies credentials and returns the client's identity. Errors never contain
@@ -69,6 +73,9 @@ func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identi
 		if identity.Role == "" {
 			return identity, errors.New("no supported credentials were sent, and auth.anonymous_role is not set")
 		}
+		if !p.admitsAnonymous(c.Host) {
+			return edge.Identity{}, errors.New("no supported credentials were sent, and auth.anonymous_loopback_only requires them from other machines")
+		}
 	}
 	switch {
 	case err != nil:
@@ -78,8 +85,13 @@ func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identi
 	case identity.Role == "" || len(identity.Role) > maxRole:
 		return edge.Identity{}, fmt.Errorf("role has %d bytes, must have 1 to %d", len(identity.Role), maxRole)
 	}
+	p.Refresh() // the restrictions must be as new as the password
 	identity.Method, identity.Fingerprint = c.Method, fingerprint
 	return identity, nil
+}
+
+func (p *Provider) admitsAnonymous(host string) bool {
+	return !p.cfg.AnonymousLoopbackOnly || net.ParseIP(host).IsLoopback()
 }
 
 // Valid reports whether the identity has not expired and the keys, password or CAs that verified it
@@ -89,19 +101,20 @@ func (p *Provider) Valid(id edge.Identity) bool {
 }
 
 // Deleted reports whether the user who has authenticated as role with a method no longer exists: the password
-// file does not name it, or it is no longer the anonymous role. method is "" if it is not known. The result is
-// false in doubt, such as for a token or while the file cannot be read. It does not block.
-func (p *Provider) Deleted(role, method string) bool {
+// file does not name it, or a client on its host no longer gets the anonymous role. method and host are "" if they
+// are not known. The result is false in doubt, such as for a token or while the file cannot be read.
+func (p *Provider) Deleted(role, method, host string) bool {
 	c := &p.cfg
 	hasTokens := c.Secret != nil || c.PublicKey != nil || c.JWKS != nil
 	switch {
 	case method == "none":
-		return role != c.AnonymousRole
+		return role != c.AnonymousRole || host != "" && !p.admitsAnonymous(host)
 	case method == "" && (hasTokens || c.ClientCAs != nil), method != "" && method != "basic", c.Htpasswd == nil:
 		return false
 	}
-	data, err := c.Htpasswd()
-	return err == nil && p.passwords.hashOf(data, role) == ""
+	p.Refresh()
+	l := p.users.current.Load()
+	return l != nil && !l.damaged && !l.names[role]
 }
 
 // fingerprint hashes the material that verifies the given method and user.
@@ -124,6 +137,10 @@ func (p *Provider) fingerprint(method, user string) [sha256.Size]byte {
 		if p.cfg.Htpasswd != nil {
 			data, _ := p.cfg.Htpasswd()
 			all = []byte(p.passwords.hashOf(data, user))
+		}
+	default:
+		if p.cfg.AnonymousLoopbackOnly { // a will that was stored without it may be a remote client's
+			all = []byte("loopback")
 		}
 	}
 	return sha256.Sum256(all)

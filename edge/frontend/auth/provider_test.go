@@ -328,7 +328,7 @@ func TestUserIsDeletedOnlyIfThatIsCertain(t *testing.T) {
 		{Config{Htpasswd: file, AnonymousRole: "guest"}, "guest", "none", false},
 		{Config{}, "guest", "none", true},
 	} {
-		if got := New(c.cfg).Deleted(c.role, c.method); got != c.want {
+		if got := New(c.cfg).Deleted(c.role, c.method, ""); got != c.want {
 			t.Errorf("case %d: Deleted(%q, %q) = %v", i, c.role, c.method, got)
 		}
 	}

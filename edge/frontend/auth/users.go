@@ -1,6 +1,8 @@
 package auth
 
 import (
+	"bytes"
+	"cmp"
 	"crypto/rand"
 	"crypto/sha512"
 	"encoding/base64"
@@ -9,10 +11,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 
 	"golang.org/x/crypto/bcrypt"
 
 	"wayside/edge"
+	"wayside/edge/pattern/filter"
 )
 
 // User is a line of the password file: NAME:HASH, optionally followed by a colon and Access as a JSON object.
@@ -53,6 +58,11 @@ func parseAccess(field string) (a edge.Access, err error) {
 	if !json.Valid([]byte(field)) || decoder.Decode(&a) != nil || a.Admin == a.IsRestricted() {
 		return a, errors.New(`expected {"admin":true}, or lists named "mqtt" and "topics"`)
 	}
+	for _, f := range a.MQTT {
+		if err := filter.ValidateFilter(f); err != nil {
+			return a, err
+		}
+	}
 	for i, topic := range a.Topics {
 		name, err := edge.ParseTopicName(topic)
 		if err != nil {
@@ -87,4 +97,73 @@ func GeneratePassword() (password, hash string) {
 func HashPassword(password string) (string, error) {
 	hash, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.DefaultCost)
 	return string(hash), err
+}
+
+// directory holds the names and permissions of the password file, for readers that must not block.
+type directory struct {
+	mu      sync.Mutex // held while the file is read, so that current never goes back
+	current atomic.Pointer[listing]
+}
+
+// listing is one version of the password file. It is immutable.
+type listing struct {
+	source  []byte
+	version int
+	names   map[string]bool // includes the users of skipped lines
+	damaged bool            // the file has content, but no name
+	access  map[string]*edge.Access
+}
+
+// Refresh reads the password file if it has changed. The result counts the versions that have been read, and is 0
+// without one. Authenticate calls Refresh; the owner must also call it periodically, for connected clients.
+func (p *Provider) Refresh() (version int) {
+	if p.cfg.Htpasswd == nil {
+		return 0
+	}
+	p.users.mu.Lock()
+	defer p.users.mu.Unlock()
+	l := cmp.Or(p.users.current.Load(), new(listing))
+	if data, err := p.cfg.Htpasswd(); err == nil && (l.version == 0 || !bytes.Equal(data, l.source)) {
+		l = l.next(data)
+		p.users.current.Store(l)
+	}
+	return l.version
+}
+
+// next parses the version that follows l. A removed user stays restricted, because it would otherwise have the
+// default permissions until its connections are closed.
+func (l *listing) next(data []byte) *listing {
+	n := &listing{source: data, version: l.version + 1, names: map[string]bool{}, access: map[string]*edge.Access{}}
+	for name, a := range l.access {
+		if a.IsRestricted() {
+			n.access[name] = a
+		}
+	}
+	for line := range strings.Lines(string(data)) {
+		u, err := ParseUser(line)
+		if u.Name == "" {
+			n.damaged = n.damaged || err != nil
+			continue
+		}
+		n.names[u.Name] = true
+		delete(n.access, u.Name)
+		if u.Admin || u.IsRestricted() {
+			n.access[u.Name] = new(u.Access)
+		}
+	}
+	n.damaged = n.damaged && len(n.names) == 0
+	return n
+}
+
+// Access returns what the password file says about a role, or nil for an ordinary one. known is false while a
+// configured file has never been read, or is damaged. It does not block.
+func (p *Provider) Access(role string) (a *edge.Access, known bool) {
+	l := p.users.current.Load()
+	if l == nil {
+		return nil, p.cfg.Htpasswd == nil
+	}
+	if a = l.access[role]; role == p.cfg.AnonymousRole && !a.IsRestricted() {
+		a = nil // an administrator's name must not work without the password
+	}
+	return a, !l.damaged
 }

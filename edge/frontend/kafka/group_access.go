@@ -203,7 +203,7 @@ func (co *coordinator) dropRevoked(g *consumerGroup) []roster {
 		r := &all[i]
 		r.claims = slices.DeleteFunc(r.claims, func(c claim) bool {
 			err := s.authorizeTopics(c.role, g.name, c.topics...)
-			if s.opts.UserDeleted != nil && s.opts.UserDeleted(c.role, c.method) {
+			if s.opts.UserDeleted != nil && s.opts.UserDeleted(c.role, c.method, "") {
 				err = fmt.Errorf("user %q was deleted", c.role)
 			}
 			if err != nil {

@@ -108,7 +108,7 @@ func TestMemberOfADeletedUserIsRemoved(t *testing.T) {
 	t.Parallel()
 	var deleted atomic.Bool
 	f := serveRoles(t, func(o *Options, _ *broker.Options) {
-		o.UserDeleted = func(role, _ string) bool { return role == "partner" && deleted.Load() }
+		o.UserDeleted = func(role, _, _ string) bool { return role == "partner" && deleted.Load() }
 	})
 	f.loginAs("partner").joinAlone("g", "bills")
 	deleted.Store(true)

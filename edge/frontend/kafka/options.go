@@ -30,8 +30,9 @@ type Options struct {
 	SlowClientGrace time.Duration
 
 	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
+	// host is the address of its last connection, or "".
 	// It must not block. It may be nil.
-	UserDeleted func(role, method string) bool
+	UserDeleted func(role, method, host string) bool
 }
 
 // DefaultOptions returns the options of an empty configuration.

@@ -41,12 +41,22 @@ func (s *Server) SetACL(list *acl.List) {
 	s.relinkLocked()
 }
 
+// ApplyPermissions applies changed restrictions of users at once, also to messages that are already queued.
+func (s *Server) ApplyPermissions() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.accessEpoch++
+	s.relinkLocked()
+}
+
 // accessCache holds a role's permissions on the logs, as bits by log number. It is valid for one
 // maintenance interval.
 type accessCache struct {
-	epoch            uint64 // Server.accessEpoch, which is never 0
+	epoch            uint64    // Server.accessEpoch, which is never 0
+	list             *acl.List // decides in place of the bits, unless it is nil
 	produce, consume uint32
 	relinked         bool
+	inDoubt          bool // a denial may be temporary, because a file cannot be read
 }
 
 func (sess *session) permissionsLocked() *accessCache {
@@ -54,7 +64,17 @@ func (sess *session) permissionsLocked() *accessCache {
 	if sess.access.epoch == s.accessEpoch {
 		return &sess.access
 	}
-	sess.access = accessCache{epoch: s.accessEpoch}
+	user, known := s.broker.Authorizer().Access(sess.role)
+	list := s.acl
+	if user.IsRestricted() {
+		list, known = acl.Only(user.MQTT), !user.Unreadable
+	} else if list != nil {
+		known = !list.IsUnavailable()
+	}
+	sess.access = accessCache{epoch: s.accessEpoch, list: list, inDoubt: !known}
+	if list != nil {
+		return &sess.access
+	}
 	for _, l := range s.logs {
 		if s.broker.Authorizer().AllowProduce(sess.role, "publish", l.name) == nil {
 			sess.access.produce |= 1 << l.number
@@ -65,6 +85,9 @@ func (sess *session) permissionsLocked() *accessCache {
 	}
 	return &sess.access
 }
+
+// aclLocked returns the list that decides for the session: its user's restrictions, or else mqtt.acl_file, or nil.
+func (sess *session) aclLocked() *acl.List { return sess.permissionsLocked().list }
 
 // awaitsRoleLocked reports whether the session dates from before authentication was turned on, and its client
 // has not returned. Its permissions are unknown until then.
@@ -78,8 +101,8 @@ func (sess *session) mayReadLocked(name string) bool {
 	switch {
 	case s.replayOnly, sess.awaitsRoleLocked(): // a queued message is checked again when it is sent
 		return true
-	case s.acl != nil:
-		return s.acl.CanRead(sess.client(), name)
+	case sess.aclLocked() != nil:
+		return sess.aclLocked().CanRead(sess.client(), name)
 	case !s.broker.Authorizer().Enabled():
 		return true
 	}
@@ -91,12 +114,12 @@ func (sess *session) mayReadLocked(name string) bool {
 // the filter matches. Otherwise it is the same for the sessions that may read the same names.
 func (sess *session) scopeLocked(pattern string) string {
 	s := sess.srv
-	switch {
-	case sess.awaitsRoleLocked(), s.acl != nil && s.acl.CanReadAll(sess.client(), pattern):
+	switch list := sess.aclLocked(); {
+	case sess.awaitsRoleLocked(), list != nil && list.CanReadAll(sess.client(), pattern):
 		return ""
-	case s.acl != nil && s.acl.UsesClientID():
+	case list != nil && list.UsesClientID():
 		return "client " + formatID(sess.id)
-	case s.acl == nil && (!s.broker.Authorizer().Enabled() || sess.permissionsLocked().consume == 1<<len(s.logs)-1):
+	case list == nil && (!s.broker.Authorizer().Enabled() || sess.permissionsLocked().consume == 1<<len(s.logs)-1):
 		return ""
 	}
 	return "role " + sess.role
@@ -104,10 +127,13 @@ func (sess *session) scopeLocked(pattern string) string {
 
 // readableLocked returns a value that is the same for two sessions only if they may read the same names of a filter.
 func (sess *session) readableLocked(pattern string) string {
-	if list := sess.srv.acl; list != nil {
+	if list := sess.aclLocked(); list != nil {
 		return list.Readable(sess.client(), pattern)
 	}
-	return formatID(uint64(sess.permissionsLocked().consume & sess.srv.logsOf(pattern)))
+	if denied := sess.srv.logsOf(pattern) &^ sess.permissionsLocked().consume; denied != 0 {
+		return formatID(uint64(denied))
+	}
+	return "" // as for a list that permits all of them
 }
 
 // hasAccessOf reports whether two sessions certainly may read the same names.
@@ -135,20 +161,23 @@ func (s *Server) relinkLocked() {
 
 // mayWriteLocked reports whether the session may publish with a topic name, which belongs to l.
 func (sess *session) mayWriteLocked(l *messageLog, name string) bool {
-	switch s := sess.srv; {
+	switch list := sess.aclLocked(); {
 	case IsReserved(name):
 		return false
-	case s.acl != nil:
-		return s.acl.CanWrite(sess.client(), name)
+	case list != nil:
+		return list.CanWrite(sess.client(), name)
 	}
 	return sess.permissionsLocked().produce&(1<<l.number) != 0
 }
 
 // denialLocked says why the session may not use a topic name or filter. It is for reading if l is nil.
 func (sess *session) denialLocked(l *messageLog, name string) string {
+	user, _ := sess.srv.broker.Authorizer().Access(sess.role)
 	switch list := sess.srv.acl; {
 	case l != nil && IsReserved(name):
 		return "the topic is reserved for the broker"
+	case user.IsRestricted():
+		return fmt.Sprintf("user %q is restricted to other topics; see wayside users list", sess.role)
 	case list.IsUnavailable():
 		return "mqtt.acl_file cannot be loaded; fix it and run wayside reload"
 	case list != nil && sess.anonymous:
@@ -165,11 +194,10 @@ func (sess *session) denialLocked(l *messageLog, name string) string {
 
 // maySubscribeLocked reports whether a filter can match anything that the session may read.
 func (sess *session) maySubscribeLocked(pattern string) bool {
-	s := sess.srv
-	if s.acl != nil {
-		return s.acl.CanSubscribe(sess.client(), pattern)
+	if list := sess.aclLocked(); list != nil {
+		return list.CanSubscribe(sess.client(), pattern)
 	}
-	return sess.permissionsLocked().consume&s.logsOf(pattern) != 0
+	return sess.permissionsLocked().consume&sess.srv.logsOf(pattern) != 0
 }
 
 // logsOf returns the logs that can hold names which match a filter, as bits by log number.
@@ -201,21 +229,31 @@ func (sess *session) hasGrantsLocked() bool {
 	switch s := sess.srv; {
 	case s.opts.Authenticator == nil || sess.role == "":
 		return true
-	case s.acl != nil:
-		return s.acl.GrantsAny(sess.client())
+	case sess.aclLocked() != nil:
+		return sess.aclLocked().GrantsAny(sess.client())
 	}
 	access := sess.permissionsLocked()
 	return access.produce|access.consume != 0
 }
 
-// isUserDeleted reports whether a role that has authenticated with a method certainly no longer exists.
-func (s *Server) isUserDeleted(role, method string) bool {
-	return role != "" && s.opts.UserDeleted != nil && s.opts.UserDeleted(role, method)
+// user is what Options.UserDeleted needs to know of a session. Only an anonymous one has a host.
+type user struct{ role, method, host string }
+
+func (sess *session) userLocked() user {
+	if sess.anonymous {
+		return user{sess.role, sess.method, sess.memory.Owner().Host()}
+	}
+	return user{role: sess.role, method: sess.method}
+}
+
+// isUserDeleted reports whether a user certainly no longer exists.
+func (s *Server) isUserDeleted(u user) bool {
+	return u.role != "" && s.opts.UserDeleted != nil && s.opts.UserDeleted(u.role, u.method, u.host)
 }
 
 // lostGrantsLocked reports whether the session's role certainly has no grants.
 func (sess *session) lostGrantsLocked() bool {
-	return !sess.srv.acl.IsUnavailable() && !sess.hasGrantsLocked()
+	return !sess.permissionsLocked().inDoubt && !sess.hasGrantsLocked()
 }
 
 // EndRevokedSessions ends the sessions of deleted users, and the persistent sessions of roles without any
@@ -230,15 +268,14 @@ func (s *Server) sweepRevoked(atOnce bool) (unconfirmed bool) {
 	if s.opts.Authenticator == nil {
 		return false
 	}
-	type user struct{ role, method string }
 	deleted := map[user]bool{}
 	s.mu.Lock()
 	for _, sess := range s.sessions.byClientID {
-		deleted[user{sess.role, sess.method}] = false
+		deleted[sess.userLocked()] = false
 	}
 	s.mu.Unlock()
 	for u := range deleted { // the lock is not held, because each call checks the file
-		deleted[u] = s.isUserDeleted(u.role, u.method)
+		deleted[u] = s.isUserDeleted(u)
 	}
 
 	s.mu.Lock()
@@ -249,7 +286,7 @@ func (s *Server) sweepRevoked(atOnce bool) (unconfirmed bool) {
 	s.accessEpoch++
 	for _, sess := range slices.Collect(maps.Values(s.sessions.byClientID)) {
 		var cause string
-		if deleted[user{sess.role, sess.method}] {
+		if deleted[sess.userLocked()] {
 			cause = "its user was deleted"
 		} else if sess.persistent && sess.lostGrantsLocked() {
 			cause = "its role has no grants"
@@ -290,7 +327,7 @@ func (sess *session) checkClaimLocked(old *session) (cause string, err error) {
 	case !granted: // it displaces no other role
 	case old.role == "": // the session dates from before authentication was turned on
 		return "", nil
-	case sess.srv.isUserDeleted(old.role, old.method):
+	case sess.srv.isUserDeleted(old.userLocked()):
 		return "its user was deleted", nil
 	case old.lostGrantsLocked():
 		return "its role has no grants", nil
@@ -317,7 +354,7 @@ func (sess *session) mayPublishWillLocked(w *will) bool {
 		}
 	}
 	sess.access = accessCache{}
-	return !s.isUserDeleted(sess.role, sess.method) && sess.mayWriteLocked(l, w.msg.Topic)
+	return !s.isUserDeleted(sess.userLocked()) && sess.mayWriteLocked(l, w.msg.Topic)
 }
 
 // dropWillLocked discards and counts the session's will, if it has one.

@@ -69,9 +69,9 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 			return err
 		}
 		checker.File("mqtt.acl_file", c.aclFile, load, "install a valid file; a broker that starts without one denies all MQTT topics")
-	} else if site.AuthEnabled {
+	} else if site.AuthEnabled && !site.HasDefaults {
 		checker.Note("without mqtt.acl_file, clients need the produce and consume permissions on "+shortName(c.opts.Topic),
-			"grant them through the admin API, or set mqtt.acl_file")
+			"set auth.default_permissions, grant them with wayside permissions, or set mqtt.acl_file")
 	}
 	if !site.UplinkEnabled {
 		return
@@ -94,6 +94,7 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) 
 	}
 	hooks.SystemSubscription = c.opts.SystemSubscription
 	hooks.MQTTTopics = func(pattern string) []edge.TopicName { return TopicsOf(c.topics(), pattern) }
+	hooks.UsersChanged = func() { c.server.ApplyPermissions() }
 	for _, name := range c.opts.Topics() {
 		hooks.Namespaces = append(hooks.Namespaces, name.NamespaceName())
 	}

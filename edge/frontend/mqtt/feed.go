@@ -104,7 +104,7 @@ func (f *feed) mayReadLocked(name string) bool {
 	for _, l := range f.links {
 		switch {
 		case l.sub == nil, denied != nil && denied.hasAccessOf(l.sub.session):
-		case l.sub.session.mayReadLocked(name), l.sub.session.srv.acl.IsUnavailable(): // it is checked again when it is sent
+		case l.sub.session.mayReadLocked(name), l.sub.session.permissionsLocked().inDoubt: // it is checked again when it is sent
 			return true
 		default:
 			denied = l.sub.session

@@ -61,8 +61,9 @@ type Options struct {
 	MaxMessageSize int
 
 	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
+	// host is the address of its last connection, or "".
 	// It must not block. It may be nil.
-	UserDeleted func(role, method string) bool
+	UserDeleted func(role, method, host string) bool
 	// ACL decides which topics a client may use. If it is nil, its permissions on the logs do.
 	ACL *acl.List
 }

@@ -2,6 +2,7 @@
 listen:
   pulsar: ":6650"
   mqtt: ":1883"
+  trusted_network: true
 topics:
   deduplication: true
 uplink:

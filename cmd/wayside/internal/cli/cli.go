@@ -22,6 +22,7 @@ import (
 	"wayside/cmd/wayside/internal/command/topics"
 	"wayside/cmd/wayside/internal/command/trace"
 	"wayside/cmd/wayside/internal/command/uplink"
+	"wayside/cmd/wayside/internal/command/users"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/tty"
@@ -69,7 +70,7 @@ func newRoot(env *command.Env) *cobra.Command {
 	root.AddCommand(clientCommands...)
 	root.AddCommand(
 		servecmd.Command(env), servecmd.ConfigCommand(env), servecmd.HealthcheckCommand(env),
-		doctor.Command(env), store.Command(env), token.Command(env), outage.Command(env), versionCommand(env),
+		doctor.Command(env), store.Command(env), token.Command(env), users.Command(env), outage.Command(env), versionCommand(env),
 	)
 	for i := range env.Components {
 		if commands := env.Components[i].Command; commands != nil {

@@ -151,6 +151,8 @@ func (c *Config) LocalAdminURL() string {
 // AuthMode describes how this listener authenticates clients. scope is its host.Scope.
 func (l *ListenerSpec) AuthMode(c *Config, scope string) string {
 	switch {
+	case c.Auth.Enabled && scope != host.ScopeLocal && !c.Auth.AnonymousLoopbackOnly && slices.Contains(c.Auth.Superusers, c.Auth.Anonymous):
+		return "off, anonymous clients are superusers"
 	case c.Auth.Enabled:
 		return "on"
 	case l.TLS && c.TLS.ClientCAFile != "":
@@ -159,6 +161,21 @@ func (l *ListenerSpec) AuthMode(c *Config, scope string) string {
 		return "off, all clients have full access"
 	}
 	return "off"
+}
+
+// IsExposed reports whether other machines have full access through this listener without authentication, and
+// listen.trusted_network does not declare that intended. scope is its host.Scope.
+func (l *ListenerSpec) IsExposed(c *Config, scope string) bool {
+	return !c.Listen.TrustedNetwork && strings.HasPrefix(l.AuthMode(c, scope), "off,")
+}
+
+// ExposureAdvice says what to do about a listener for which IsExposed holds.
+func (c *Config) ExposureAdvice() string {
+	const intended = ", or set listen.trusted_network: true if that is intended"
+	if c.Auth.Enabled {
+		return "auth.anonymous_role is a superuser: set auth.anonymous_loopback_only" + intended
+	}
+	return "set auth.enabled (wayside init does)" + intended
 }
 
 // AdvertisedHost strips the scheme and port from a listen.advertised value.

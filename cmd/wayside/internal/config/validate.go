@@ -15,7 +15,8 @@ import (
 // Site returns the part of c that components depend on.
 func (c *Config) Site() *component.Site {
 	return &component.Site{
-		AuthEnabled: c.Auth.Enabled, StorageQuota: c.Storage.Quota, MaxMessageSize: int(c.Limits.MessageSize),
+		AuthEnabled: c.Auth.Enabled, HasDefaults: len(c.Auth.DefaultPermissions) > 0,
+		StorageQuota: c.Storage.Quota, MaxMessageSize: int(c.Limits.MessageSize),
 		UplinkEnabled: c.Uplink.URL != "", Routes: routes{c}, ReadFile: readFile,
 	}
 }

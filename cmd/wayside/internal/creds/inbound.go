@@ -3,11 +3,14 @@ package creds
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/edge"
+	"wayside/edge/catalog"
 	"wayside/edge/frontend/auth"
 	"wayside/edge/frontend/listener"
 	"wayside/uplink"
@@ -16,8 +19,12 @@ import (
 // Inbound holds the TLS configuration and the authenticator for Pulsar and admin listeners.
 type Inbound struct {
 	TLS           *listener.TLS
-	Authenticator edge.Authenticator             // nil if authentication is disabled
-	UserDeleted   func(role, method string) bool // nil if authentication is disabled
+	Authenticator edge.Authenticator                   // nil if authentication is disabled
+	UserDeleted   func(role, method, host string) bool // nil if authentication is disabled
+	Users         catalog.Users
+	// RefreshUsers is auth.Provider.Refresh. It is nil without a password file.
+	RefreshUsers  func() (version int)
+	readPasswords func() ([]byte, error)
 	Files         []*ReloadingFile
 	JWKS          *JWKSCache // nil without auth.token.jwks_url
 }
@@ -40,6 +47,7 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 		return in
 	}
 	m := auth.Config{AnonymousRole: c.Auth.Anonymous, Audience: c.Auth.Audience, Issuer: c.Auth.Issuer, ClientCAs: in.TLS.ClientCAs, Clock: time.Now}
+	m.AnonymousLoopbackOnly = c.Auth.AnonymousLoopbackOnly
 	if c.Auth.SecretKeyFile != "" {
 		m.Secret = reloading("auth.token.secret_key_file", auth.CheckSecret, c.Auth.SecretKeyFile)
 	}
@@ -54,11 +62,36 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 		m.JWKS, m.OnUnknownKey = in.JWKS.read, in.JWKS.requestRefresh
 	}
 	if c.Auth.PasswordFile != "" {
-		m.Htpasswd = reloading("auth.basic.htpasswd_file", auth.CheckHtpasswd, c.Auth.PasswordFile)
+		m.Htpasswd = reloading("auth.basic.htpasswd_file", func([]byte) error { return nil }, c.Auth.PasswordFile) // see SkippedUsers
 	}
 	provider := auth.New(m)
 	in.Authenticator, in.UserDeleted = provider, provider.Deleted
+	in.Users = catalog.Users{Access: provider.Access, Defaults: c.Auth.DefaultPermissions}
+	if !c.Auth.AnonymousLoopbackOnly { // the default permissions never open the broker to the network
+		in.Users.NoDefaults = c.Auth.Anonymous
+	}
+	if m.Htpasswd != nil {
+		in.RefreshUsers, in.readPasswords = provider.Refresh, m.Htpasswd
+	}
 	return in
+}
+
+// SkippedUsers describes the first line of the password file that is skipped, and counts the others. It returns ""
+// if there is none.
+func (in *Inbound) SkippedUsers() string {
+	if in.readPasswords == nil {
+		return ""
+	}
+	data, _ := in.readPasswords() // Warnings reports the error
+	err := auth.CheckHtpasswd(data)
+	if err == nil {
+		return ""
+	}
+	lines := strings.Split(err.Error(), "\n")
+	if len(lines) == 1 {
+		return lines[0]
+	}
+	return fmt.Sprintf("%s (and %d more; see wayside users list)", lines[0], len(lines)-1)
 }
 
 // Certificate returns the server certificate, or nil.

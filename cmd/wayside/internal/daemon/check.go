@@ -98,6 +98,9 @@ func findProblems(cfg *config.Loaded) []problem {
 			c.report(spec.Key, errors.New("this machine cannot listen on "+spec.Address+": "+exit.NetCause(err).Error()))
 		} else {
 			_ = l.Close() // it has no connections
+			if spec.IsExposed(&cfg.Config, host.Scope(l.Addr())) {
+				c.warn(spec.Key, "other machines have full access without authentication;", cfg.ExposureAdvice())
+			}
 		}
 	}
 	discard := slog.New(slog.DiscardHandler)
@@ -110,6 +113,9 @@ func findProblems(cfg *config.Loaded) []problem {
 	for _, f := range files {
 		_, err := f.Read()
 		c.report(f.KeyOf(err), err, f.Paths...)
+	}
+	if text := inbound.SkippedUsers(); text != "" {
+		c.warn("auth.basic.htpasswd_file", text)
 	}
 	inbound.Files = nil // only the warning about the certificate's dates remains
 	for _, text := range inbound.Warnings() {

@@ -3,10 +3,12 @@ package daemon
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge"
 	"wayside/uplink"
 )
 
@@ -15,6 +17,9 @@ func (s *server) loadInboundCredentials() error {
 	s.inbound = creds.NewInbound(&s.Config, s.log)
 	if s.Auth.Enabled && len(s.Auth.Superusers) == 0 {
 		s.log.Warn("auth.superuser_roles is empty; no client can grant permissions or read the status")
+	}
+	if s.inbound.RefreshUsers != nil {
+		s.inbound.RefreshUsers() // stored sessions need their permissions
 	}
 	return s.loadFiles(s.inbound.Files, "failed to load a credential file; clients that need it are rejected")
 }
@@ -32,6 +37,54 @@ func (s *server) loadFiles(files []*creds.ReloadingFile, message string) error {
 		}
 	}
 	return nil
+}
+
+// watchUsers applies edits of the password file to connected clients and stored sessions until shutdown.
+func (s *server) watchUsers() error {
+	if s.inbound.RefreshUsers == nil {
+		return nil
+	}
+	s.runUntilStop("password file", func(ctx context.Context) {
+		tick := time.NewTicker(time.Second)
+		defer tick.Stop()
+		for applied := 0; ctx.Err() == nil; {
+			if version := s.inbound.RefreshUsers(); version != applied {
+				applied = version
+				s.applyUsers()
+			}
+			select {
+			case <-tick.C:
+			case <-ctx.Done():
+			}
+		}
+	})
+	return nil
+}
+
+func (s *server) applyUsers() {
+	if text := s.inbound.SkippedUsers(); text != "" {
+		s.log.Warn("skipped a line of the password file", "file", s.Auth.PasswordFile, "problem", text)
+	}
+	s.broker.ApplyPermissions()
+	for _, h := range s.hooks {
+		if h.UsersChanged != nil {
+			h.UsersChanged()
+		}
+	}
+}
+
+// addAuthProblems adds the problems of the listeners' credentials, and of their absence.
+func (s *server) addAuthProblems(problems *edge.Problems) {
+	for _, text := range s.inbound.Warnings() {
+		problems.Add("auth_credentials", edge.SeverityWarning, "%s", text)
+	}
+	if text := s.inbound.SkippedUsers(); text != "" {
+		problems.Add("auth_credentials", edge.SeverityWarning, "auth.basic.htpasswd_file: %s", text)
+	}
+	if len(s.exposed) > 0 {
+		problems.Add("auth_off", edge.SeverityWarning, "other machines have full access through %s without authentication; %s",
+			strings.Join(s.exposed, ", "), s.ExposureAdvice())
+	}
 }
 
 // startJWKSRefresh refreshes the JWKS in the background until shutdown.

@@ -38,9 +38,7 @@ func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	s.nameHolders(problems)
 	problems = append(problems, s.dataDir.Problems()...)
 	problems = append(problems, s.problemSources.collect(problems)...)
-	for _, text := range s.inbound.Warnings() {
-		problems.Add("auth_credentials", edge.SeverityWarning, "%s", text)
-	}
+	s.addAuthProblems(&problems)
 	for _, r := range s.cursors.Orphaned(context.Background()) {
 		problems.Add("uplink_route_removed", edge.SeverityInfo, "%s", DescribeOrphanedRoute(r))
 	}
@@ -271,7 +269,7 @@ func (m *healthMonitor) save() error {
 var outageCodes = []string{"uplink_offline", "uplink_refused", "uplink_stalled"}
 
 // monitoredCodes are the conditions that conditionLog logs. All others are logged where they arise.
-var monitoredCodes = slices.Concat(outageCodes, []string{"quota_exceeded", "disk_full", "data_dir_misplaced"})
+var monitoredCodes = slices.Concat(outageCodes, []string{"quota_exceeded", "disk_full", "data_dir_misplaced", "auth_off"})
 
 // maxLoggedCauses bounds the warnings for one uninterrupted condition whose cause keeps changing.
 const maxLoggedCauses = 8

@@ -47,6 +47,7 @@ type server struct {
 
 	dataDir     host.DataDir
 	listeners   listeners
+	exposed     []string // the keys of the listeners for which IsExposed holds
 	store       *boltstore.Store
 	broker      *broker.Broker
 	activity    *activity.Tracker
@@ -90,7 +91,7 @@ func (s *server) start() error {
 		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
 		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startUplink,
-		s.openHistory, s.startHealthMonitor, s.startComponents, s.startFrontEnds, s.notifyReady,
+		s.openHistory, s.startHealthMonitor, s.startComponents, s.watchUsers, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {
 			return err
@@ -114,6 +115,11 @@ func (s *server) checkDataDir() (err error) {
 func (s *server) bindListeners() (err error) {
 	if s.listeners, err = listen(s.Listeners()); err != nil {
 		return err
+	}
+	for _, spec := range s.Listeners() {
+		if spec.IsExposed(&s.Config, host.Scope(s.listeners[spec.Key].Addr())) {
+			s.exposed = append(s.exposed, spec.Key)
+		}
 	}
 	s.push("listeners", func(context.Context) error {
 		s.listeners.close()
@@ -159,6 +165,7 @@ func (s *server) brokerOptions() broker.Options {
 	o.MaxUncompressedSize = s.MaxUncompressedSize()
 	o.BatchCodec = &batchCodec{limit: o.MaxUncompressedSize}
 	o.Authorize, o.Superusers = s.Auth.Enabled, s.Auth.Superusers
+	o.Users = s.inbound.Users
 	o.TopicsPerRole, o.SubscriptionsPerRole = s.Limits.RoleTopics, s.Limits.RoleSubscriptions
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required

@@ -35,6 +35,9 @@ func (d *doctor) checkFiles(files []*creds.ReloadingFile, advice string) {
 func (d *doctor) checkInboundAuth(ctx context.Context) {
 	inbound := creds.NewInbound(&d.Config, slog.New(slog.DiscardHandler))
 	d.checkFiles(inbound.Files, "install a valid file; until then, clients that need it are rejected")
+	if text := inbound.SkippedUsers(); text != "" {
+		d.report(Warn, "credentials", "auth.basic.htpasswd_file: "+text, "")
+	}
 	d.checkClientCA()
 	if inbound.JWKS != nil {
 		if _, err := inbound.JWKS.Fetch(ctx); err != nil {

@@ -85,9 +85,8 @@ func (d *doctor) checkPorts(context.Context) {
 			d.report(Fail, p.Key, err.Error(), "")
 			continue
 		}
-		if authMode := p.AuthMode(&d.Config, scope); strings.HasPrefix(authMode, "off,") {
-			d.report(Warn, p.Key, p.Address+state+"open to "+scope+" without authentication",
-				"set auth.enabled, restrict access with a firewall, or listen on 127.0.0.1")
+		if p.IsExposed(&d.Config, scope) {
+			d.report(Warn, p.Key, p.Address+state+"open to "+scope+" without authentication", d.ExposureAdvice())
 			continue
 		}
 		d.report(OK, p.Key, p.Address+state+scope, p.RemoteHint(&d.Config, scope))

@@ -89,7 +89,10 @@ func Change(path, name string, change func(*User)) error {
 	return edit(path, func(lines []string) ([]string, error) {
 		for i, line := range slices.Backward(lines) { // the broker uses the last line of a name
 			if u, _ := auth.ParseUser(line); u.Name == name && name != "" {
-				change(&u)
+				if change(&u); u.Unreadable { // the new line would have no restrictions
+					_, err := auth.ParseUser(line)
+					return nil, err
+				}
 				lines[i] = u.Line()
 				_, err := auth.ParseUser(lines[i])
 				return lines, err

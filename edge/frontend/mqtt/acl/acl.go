@@ -14,6 +14,7 @@ type List struct {
 	anonymous []rule
 	users     map[string][]rule
 	patterns  []rule
+	everyone  []rule // set by Only, in place of the others
 
 	deniesByRole, deniesByID bool // a pattern that denies contains %u, %c
 	unavailable              bool
@@ -21,6 +22,15 @@ type List struct {
 
 // Unavailable returns the substitute for a file that cannot be read. It denies everything.
 func Unavailable() *List { return &List{unavailable: true} }
+
+// Only returns a list that lets every client read and write the topics of valid filters, and no others.
+func Only(filters []string) *List {
+	l := &List{everyone: make([]rule, len(filters))}
+	for i, f := range filters {
+		l.everyone[i] = rule{filter: f, access: read | write}
+	}
+	return l
+}
 
 // IsUnavailable reports whether l is from Unavailable, so that its denials are temporary. l may be nil.
 func (l *List) IsUnavailable() bool { return l != nil && l.unavailable }
@@ -152,6 +162,9 @@ func (l *List) UsesClientID() bool {
 
 // rulesFor returns the topic rules and the patterns for c, in the order of their precedence.
 func (l *List) rulesFor(c Client) [2][]rule {
+	if l.everyone != nil {
+		return [2][]rule{l.everyone}
+	}
 	own, patterns := l.anonymous, l.patterns
 	if c.Anonymous {
 		c.Role = ""

@@ -1,0 +1,130 @@
+package users
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/passwd"
+	"wayside/edge/setting"
+)
+
+func isACL(k setting.Key) bool { return k.Path == "mqtt.acl_file" && k.Value.Get() != "" }
+
+func shortName(topic string) string {
+	return strings.TrimPrefix(strings.TrimPrefix(topic, "persistent://"), "public/default/")
+}
+
+// printLogin prints a generated password, and a command that publishes as the user. It never prints a chosen one.
+func (e *editor) printLogin(u *passwd.User, generated string) {
+	if generated != "" {
+		e.Sentence("Password: %s", generated)()
+	}
+	words := e.mosquittoPub(u, cmp.Or(generated, "PASSWORD"))
+	if words == nil && (!u.IsRestricted() || len(u.Topics) > 0) {
+		words = []string{"wayside", "produce", shortName(append(u.Topics, "test")[0]), "-m", "hello", "--user", u.Name}
+		if generated != "" {
+			words = slices.Insert(words, 0, "WAYSIDE_PASSWORD="+generated)
+		}
+		if e.configFlag != "" {
+			words = append(words, "-c", e.configFlag)
+		}
+	}
+	if words == nil {
+		return
+	}
+	for i, word := range words {
+		words[i] = quote(word)
+	}
+	fmt.Fprintf(e.Stdout, "\nTo try it:\n\n  %s\n", strings.Join(words, " "))
+}
+
+// mosquittoPub returns a command for the MQTT listener, preferably that with TLS. It returns nil if there is none,
+// or if the user may not publish there.
+func (e *editor) mosquittoPub(u *passwd.User, password string) []string {
+	topic := "test/hello"
+	if u.IsRestricted() {
+		i := slices.IndexFunc(u.MQTT, func(f string) bool { return !strings.HasPrefix(f, "$SYS") })
+		if i < 0 {
+			return nil
+		}
+		topic = strings.NewReplacer("+", "test", "#", "test").Replace(u.MQTT[i])
+	}
+	listeners := e.cfg.Listeners()
+	for _, key := range []string{"listen.mqtt_tls", "listen.mqtt"} {
+		i := slices.IndexFunc(listeners, func(l config.ListenerSpec) bool { return l.Key == key })
+		if i < 0 {
+			continue
+		}
+		bound, port, _ := net.SplitHostPort(listeners[i].Address) // validated by config.Load
+		hosts := hostsOf(bound)
+		name, trust := hosts[0], []string(nil)
+		if listeners[i].TLS {
+			name, trust = verifiedHost(e.cfg.TLS.CertFile, hosts)
+		}
+		return slices.Concat([]string{"mosquitto_pub", "-h", name, "-p", port}, trust,
+			[]string{"-u", u.Name, "-P", password, "-q", "1", "-t", topic, "-m", "hello"})
+	}
+	return nil
+}
+
+// hostsOf returns the hosts under which a listener on bound is reached. Those that also work from other
+// machines, and without DNS, come first.
+func hostsOf(bound string) []string {
+	if ip := net.ParseIP(bound); ip.IsLoopback() {
+		return []string{bound, "localhost"}
+	} else if bound != "" && !ip.IsUnspecified() {
+		return []string{bound}
+	}
+	hosts := slices.DeleteFunc(host.Addresses(), func(name string) bool {
+		ip := net.ParseIP(name)
+		return ip.To4() == nil || !ip.IsGlobalUnicast()
+	})
+	return append(hosts, "localhost", "127.0.0.1")
+}
+
+// verifiedHost returns the first of hosts that the server's certificate covers, or else the certificate's first
+// name. trust holds the flags with which mosquitto_pub verifies it.
+func verifiedHost(certFile string, hosts []string) (name string, trust []string) {
+	certFile, _ = filepath.Abs(certFile)
+	leaf := readCertificate(certFile)
+	caFile := filepath.Join(filepath.Dir(certFile), "ca.crt")
+	switch _, err := os.Stat(caFile); {
+	case leaf.Raw != nil && bytes.Equal(leaf.RawIssuer, leaf.RawSubject):
+		trust = []string{"--cafile", certFile}
+	case err == nil:
+		trust = []string{"--cafile", caFile}
+	default:
+		trust = []string{"--capath", "/etc/ssl/certs"}
+	}
+	covered := slices.DeleteFunc(slices.Clone(hosts), func(h string) bool { return leaf.VerifyHostname(h) != nil })
+	return slices.Concat(covered, leaf.DNSNames, hosts)[0], trust
+}
+
+// readCertificate returns the first certificate of a PEM file, or an empty one.
+func readCertificate(name string) *x509.Certificate {
+	data, _ := os.ReadFile(name) // the broker reports an unusable file
+	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+			return c
+		}
+	}
+	return new(x509.Certificate)
+}
+
+// quote returns word as one word of a POSIX shell.
+func quote(word string) string {
+	if strings.Trim(word, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-./:@=") == "" && word[0] != '=' {
+		return word
+	}
+	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+}

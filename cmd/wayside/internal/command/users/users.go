@@ -1,0 +1,304 @@
+// Package users implements wayside users, which edits the password file of a running or stopped broker.
+package users
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/passwd"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge"
+	"wayside/edge/frontend/auth"
+	"wayside/edge/pattern/filter"
+)
+
+// editor is the state of one command.
+type editor struct {
+	*command.Env
+	configFlag string
+	cfg        config.Loaded
+	path       string // the password file
+
+	access        edge.Access // from the flags
+	passwordStdin bool
+}
+
+// Command returns wayside users.
+func Command(env *command.Env) *cobra.Command {
+	e := &editor{Env: env}
+	c := command.Group("users", "Add, list and remove the users who log in with a password",
+		e.addCommand(), e.listCommand(), e.passwdCommand(), e.setCommand(), e.removeCommand())
+	c.Long = "Edits auth.basic.htpasswd_file. A running broker needs no reload."
+	return c
+}
+
+// complete makes c load the configuration before run, and explains the errors of the password file.
+func (e *editor) complete(c *cobra.Command, run func(c *cobra.Command, name string) error) *cobra.Command {
+	command.AddConfigFlag(c.Flags(), &e.configFlag)
+	c.RunE = func(c *cobra.Command, args []string) (err error) {
+		if e.cfg, err = config.Load(e.ConfigFile(e.configFlag), nil, e.LookupEnv); err != nil {
+			return err
+		}
+		if e.path = e.cfg.Auth.PasswordFile; e.path == "" {
+			return exit.New(exit.Usage, "no password file is configured", cmp.Or(e.cfg.Input.File, "no configuration file"),
+				"run wayside init, or pass -c with a configuration that sets auth.enabled and auth.basic.htpasswd_file")
+		}
+		if !e.cfg.Auth.Enabled {
+			e.Warn([]string{"auth.enabled is false, so the broker admits every client and ignores the users"})
+		}
+		name := strings.Join(args, "")
+		return e.explain(run(c, name), name)
+	}
+	return c
+}
+
+func (e *editor) explain(err error, name string) error {
+	switch {
+	case err == nil, errors.As(err, new(*exit.Error)):
+		return err
+	case errors.Is(err, passwd.ErrExists):
+		return exit.New(exit.Failure, "user already exists", name, "change it with wayside users passwd or wayside users set")
+	case errors.Is(err, passwd.ErrNotFound):
+		return exit.New(exit.Failure, "user not found", name, "see wayside users list")
+	case errors.Is(err, fs.ErrPermission):
+		return exit.New(exit.Failure, "permission denied", e.path, "run the command with sudo")
+	}
+	return exit.New(exit.Failure, "cannot use the password file", e.path, exit.OSReason(err))
+}
+
+func (e *editor) addAccessFlags(c *cobra.Command) {
+	c.Flags().BoolVar(&e.access.Admin, "admin", false, "let the user administer the broker")
+	c.Flags().StringArrayVar(&e.access.MQTT, "mqtt", nil, "restrict the user to the MQTT topics that match `FILTER` (repeatable)")
+	c.Flags().StringArrayVar(&e.access.Topics, "topic", nil, "restrict the user to `TOPIC` over Pulsar, Kafka, HTTP and WebSocket (repeatable)")
+}
+
+// checkAccess validates the flags of addAccessFlags, and completes the topic names.
+func (e *editor) checkAccess(name string) error {
+	switch a := &e.cfg.Auth; {
+	case name == a.Anonymous:
+		return command.Invalid(name, "this name is auth.anonymous_role; choose another")
+	case e.access.Admin && e.access.IsRestricted():
+		return command.Invalid("--admin", "an administrator cannot be restricted with --mqtt or --topic")
+	case e.access.IsRestricted() && slices.Contains(a.Superusers, name):
+		return command.Invalid(name, "this name is in auth.superuser_roles, so it cannot be restricted")
+	}
+	for _, f := range e.access.MQTT {
+		if err := filter.ValidateFilter(f); err != nil {
+			return command.Invalid("--mqtt "+f, err.Error())
+		}
+		if _, _, shared := filter.SplitShared(f); shared {
+			return command.Invalid("--mqtt "+f, "omit $share and the group: a filter also permits its shared subscriptions")
+		}
+	}
+	for i, topic := range e.access.Topics {
+		parsed, err := edge.ParseTopicName(topic)
+		if base, _ := parsed.Partition(); err != nil || base != parsed || strings.ContainsAny(topic, "*#+") {
+			return command.Invalid("--topic "+topic, "expected one topic, as NAME or TENANT/NAMESPACE/NAME; for MQTT topics use --mqtt")
+		}
+		e.access.Topics[i] = parsed.String()
+	}
+	return nil
+}
+
+func (e *editor) addPasswordFlag(c *cobra.Command) {
+	c.Flags().BoolVar(&e.passwordStdin, "password-stdin", false, "read the password from standard input instead of generating one")
+}
+
+// newPassword returns the hash of a new password, and the password if it is generated.
+func (e *editor) newPassword(c *cobra.Command) (generated, hash string, err error) {
+	if !e.passwordStdin {
+		generated, hash = passwd.Generate()
+		return generated, hash, nil
+	}
+	ctx, cancel := e.SignalContext(c.Context())
+	defer cancel()
+	var password []byte
+	for password, err = range e.Lines(ctx, 1<<10) {
+		break
+	}
+	if err != nil {
+		return "", "", err
+	}
+	if hash, err = passwd.Hash(string(password)); err != nil {
+		return "", "", command.Invalid("--password-stdin", err.Error())
+	}
+	return "", hash, nil
+}
+
+func (e *editor) addCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "add NAME",
+		Short: "Add a user, and print its password and a command to try it",
+		Long: "The user has auth.default_permissions. With --mqtt or --topic, it may publish and subscribe there and nowhere else. " +
+			"The password is shown only once.",
+		Example: "  sudo wayside users add boiler\n  sudo wayside users add plug --mqtt 'tele/plug/#' --mqtt 'cmnd/plug/#'\n  sudo wayside users add ops --admin",
+		Args:    command.Exactly("NAME"),
+	}
+	e.addAccessFlags(c)
+	e.addPasswordFlag(c)
+	return e.complete(c, func(c *cobra.Command, name string) error {
+		if err := passwd.CheckName(name); err != nil {
+			return command.Invalid("NAME", err.Error())
+		}
+		if err := e.checkAccess(name); err != nil {
+			return err
+		}
+		password, hash, err := e.newPassword(c)
+		if err != nil {
+			return err
+		}
+		u := passwd.User{Name: name, Hash: hash, Access: e.access}
+		_, missing := os.Stat(e.path)
+		if err := passwd.Add(e.path, u); err != nil {
+			return err
+		}
+		if data, err := os.Stat(e.cfg.Storage.Path); missing != nil && err == nil { // let the broker's group read a new file
+			_ = os.Chown(e.path, -1, int(data.Sys().(*syscall.Stat_t).Gid)) // fails only for a user who has a broker of their own
+		}
+		e.Sentence("Added user %s. Access: %s.", name, e.describe(&u))()
+		e.printLogin(&u, password)
+		return nil
+	})
+}
+
+func (e *editor) passwdCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:     "passwd NAME",
+		Short:   "Replace a user's password",
+		Long:    "Clients with the old password are disconnected. The user keeps its restrictions and its MQTT sessions.",
+		Example: "  sudo wayside users passwd boiler\n  sudo wayside users passwd admin --password-stdin < password.txt",
+		Args:    command.Exactly("NAME"),
+	}
+	e.addPasswordFlag(c)
+	return e.complete(c, func(c *cobra.Command, name string) error {
+		password, hash, err := e.newPassword(c)
+		if err != nil {
+			return err
+		}
+		var changed passwd.User
+		if err := passwd.Change(e.path, name, func(u *passwd.User) { u.Hash = hash; changed = *u }); err != nil {
+			return err
+		}
+		e.Sentence("Changed the password of user %s.", name)()
+		e.printLogin(&changed, password)
+		return nil
+	})
+}
+
+func (e *editor) setCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:     "set NAME",
+		Short:   "Replace what a user may do, and keep its password",
+		Long:    "The change applies to connected clients and stored sessions within a second.",
+		Example: "  sudo wayside users set boiler --mqtt 'home/boiler/#'\n  sudo wayside users set boiler --default",
+		Args:    command.Exactly("NAME"),
+	}
+	e.addAccessFlags(c)
+	ordinary := c.Flags().Bool("default", false, "remove the restrictions and --admin, which leaves auth.default_permissions")
+	return e.complete(c, func(c *cobra.Command, name string) error {
+		if *ordinary == (e.access.Admin || e.access.IsRestricted()) {
+			return command.UsageError(c, name, "pass either --default, or --admin, or --mqtt and --topic; ")
+		}
+		if err := e.checkAccess(name); err != nil {
+			return err
+		}
+		if err := passwd.Change(e.path, name, func(u *passwd.User) { u.Access = e.access }); err != nil {
+			return err
+		}
+		e.Sentence("Changed user %s. Access: %s.", name, e.describe(&passwd.User{Name: name, Access: e.access}))()
+		return nil
+	})
+}
+
+func (e *editor) removeCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:        "remove NAME",
+		SuggestFor: []string{"delete", "rm"},
+		Short:      "Remove a user",
+		Long:       "Its clients are disconnected, and its MQTT sessions end with their queued messages. What it has published remains.",
+		Example:    "  sudo wayside users remove boiler",
+		Args:       command.Exactly("NAME"),
+	}
+	return e.complete(c, func(_ *cobra.Command, name string) error {
+		if err := passwd.Remove(e.path, name); err != nil {
+			return err
+		}
+		e.Sentence("Removed user %s.", name)()
+		return nil
+	})
+}
+
+// listed is a user in the output of list --json.
+type listed struct {
+	Name string `json:"name"`
+	edge.Access
+	Problem string `json:"problem,omitempty"` // why the user cannot log in
+}
+
+func (e *editor) listCommand() *cobra.Command {
+	c := &cobra.Command{Use: "list", Short: "List the users and what they may do", Example: "  sudo wayside users list", Args: command.NoArgs}
+	asJSON := command.JSONFlag(c)
+	return e.complete(c, func(*cobra.Command, string) error {
+		data, err := os.ReadFile(e.path)
+		if err != nil {
+			return err
+		}
+		byName := map[string]listed{}
+		for i, line := range strings.Split(string(data), "\n") {
+			u, err := auth.ParseUser(line)
+			entry := listed{Name: u.Name, Access: u.Access}
+			if err != nil {
+				entry.Problem = err.Error()
+				e.Warn([]string{fmt.Sprintf("%s: line %d is skipped: %v", e.path, i+1, err)})
+			}
+			byName[u.Name] = entry
+		}
+		delete(byName, "")
+		all, rows := []listed{}, [][]string{{"USER", "ACCESS"}}
+		for _, name := range slices.Sorted(maps.Keys(byName)) {
+			entry, access := byName[name], "cannot log in"
+			if entry.Problem == "" {
+				access = e.describe(&passwd.User{Name: name, Access: entry.Access})
+			}
+			all, rows = append(all, entry), append(rows, []string{name, access})
+		}
+		return e.PrintResult(*asJSON, all, func() { tty.Table(e.Stdout, "", rows) })
+	})
+}
+
+// describe says what a user may do.
+func (e *editor) describe(u *passwd.User) string {
+	var parts []string
+	for _, f := range u.MQTT {
+		parts = append(parts, "MQTT "+f)
+	}
+	for _, topic := range u.Topics {
+		parts = append(parts, "topic "+shortName(topic))
+	}
+	switch defaults := e.cfg.Auth.DefaultPermissions; {
+	case u.IsRestricted():
+		return "only " + strings.Join(parts, ", ")
+	case u.Admin || slices.Contains(e.cfg.Auth.Superusers, u.Name):
+		parts = []string{"administrator"}
+	case len(defaults) == 0:
+		parts = []string{"only what wayside permissions grants, because auth.default_permissions is empty"}
+	default:
+		parts = []string{strings.ReplaceAll(strings.Trim(fmt.Sprint(defaults), "[]"), " ", " and ") + " on all topics"}
+	}
+	if slices.ContainsFunc(e.cfg.Keys(), isACL) {
+		parts = append(parts, "for MQTT, what mqtt.acl_file permits")
+	}
+	return strings.Join(parts, "; ")
+}
