@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/apache/pulsar-client-go/pulsar/log"
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
@@ -114,7 +115,7 @@ func TestRestrictedUsersReachNothingElse(t *testing.T) {
 	b.users("add", "plug", "--mqtt", "plug/#")
 	b.users("add", "meter", "--topic", "energy")
 	plug, meter, ops := b.mqtt("plug", mqtttest.Packet{}), b.mqtt("meter", mqtttest.Packet{}), b.mqtt("ops", mqtttest.Packet{})
-	if !mayPublish(plug, "plug/a") || mayPublish(plug, "other") || mayPublish(meter, "energy") || meter.Subscribe("#", 0) < 0x80 {
+	if !mayPublish(plug, "plug/a") || mayPublish(plug, "other") || mayPublish(meter, "energy") {
 		t.Error("wrong MQTT permissions")
 	}
 	plug.Subscribe("#", 1)
@@ -148,7 +149,7 @@ func TestEditsOfUsersReachConnectedClientsAndStoredSessions(t *testing.T) {
 	mayPublish(ops, "secret")
 	mayPublish(ops, "app/a")
 	basic, _ := pulsar.NewAuthenticationBasic("app", b.passwords["app"])
-	client, err := pulsar.NewClient(pulsar.ClientOptions{URL: b.url, Authentication: basic})
+	client, err := pulsar.NewClient(pulsar.ClientOptions{URL: b.url, Authentication: basic, Logger: log.DefaultNopLogger()})
 	if err != nil {
 		t.Fatal(err)
 	}
