@@ -127,7 +127,7 @@ func tags(kind setting.Kind) []string {
 	case setting.KindQuantity:
 		return []string{"!!str", "!!int"}
 	case setting.KindList:
-		return []string{"!!seq"}
+		return []string{"!!seq", "!!null"} // null: every entry is commented out
 	case setting.KindMap:
 		return []string{"!!map"}
 	case setting.KindGroup:

@@ -89,21 +89,10 @@ func mountOptions(mounts, device string) []string {
 	return nil
 }
 
-// directorySize returns the bytes of the files in a directory, as far as they can be read.
-func directorySize(path string) (size int64) {
-	names, _ := os.ReadDir(path)
-	for _, e := range names {
-		if info, err := e.Info(); err == nil {
-			size += info.Size()
-		}
-	}
-	return size
-}
-
 // checkSpace compares the free space with the store's limits.
 func (d *doctor) checkSpace(dir *host.DataDir) {
 	limit := d.FileLimit()
-	used := directorySize(dir.Path)
+	used := dir.Size()
 	text := fmt.Sprintf("%s free of %s; the store uses %s and may grow to %s",
 		units.HumanBytes(dir.Free), units.HumanBytes(dir.Capacity), units.HumanBytes(used), units.HumanBytes(limit))
 	switch {

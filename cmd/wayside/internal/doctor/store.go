@@ -41,7 +41,7 @@ func (d *doctor) checkStore(ctx context.Context) {
 		d.report(Fail, "store", dir.StoreError("cannot read the data directory", err).Error(), "")
 		return
 	}
-	if size := directorySize(dir.Path); size > maxVerifiedStore {
+	if size := dir.Size(); size > maxVerifiedStore {
 		for _, f := range i.Repairable() {
 			d.report(Fail, "store", f.Problem+": "+f.Subject, f.Advice)
 		}

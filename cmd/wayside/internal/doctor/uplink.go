@@ -17,6 +17,11 @@ import (
 	"wayside/uplink"
 )
 
+// CheckUplink is like [Run], but checks only the connection to the cloud.
+func CheckUplink(ctx context.Context, cfg *config.Loaded, report func(Finding)) {
+	(&doctor{Loaded: *cfg, emit: report}).checkUplink(ctx)
+}
+
 // checkUplink checks credentials, DNS and TCP or the proxy, and the Pulsar handshake in turn.
 func (d *doctor) checkUplink(ctx context.Context) {
 	if d.Uplink.URL == "" {
@@ -108,6 +113,10 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 	}
 	if probe.Credentials.Description != "" && auth.OAuth2 == nil { // OAuth2 tokens are renewed automatically
 		d.checkExpiry("credentials", probe.Credentials)
+	}
+	if len(o.Routes) == 0 && probe.Topic != "" { // The role needs no access to the topic of this lookup.
+		d.report(OK, "uplink", "the cloud accepted the connection; there is no route yet", "")
+		return
 	}
 	if err != nil {
 		advice := "check uplink.url, uplink.tls and uplink.auth"

@@ -167,6 +167,17 @@ func fileSystemName(magic int64) (name string, volatile bool) {
 	return fmt.Sprintf("file system 0x%x", magic), false
 }
 
+// Size returns the bytes of the files in the directory, as far as they can be read.
+func (d *DataDir) Size() (size int64) {
+	names, _ := os.ReadDir(d.Path)
+	for _, e := range names {
+		if info, err := e.Info(); err == nil {
+			size += info.Size()
+		}
+	}
+	return size
+}
+
 // Warnings returns the messages of Problems. The result is never nil.
 func (d *DataDir) Warnings() []string {
 	list := []string{}

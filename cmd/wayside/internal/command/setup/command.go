@@ -1,0 +1,164 @@
+package setup
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/doctor"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge/units"
+)
+
+// serviceDir is the directory of [command.InstalledConfig].
+const serviceDir = "/etc/wayside"
+
+// Command returns wayside init.
+func Command(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "init",
+		Short: "Set up this device with TLS, passwords and a cloud",
+		Long: "Asks a few questions, and writes wayside.yaml, a local CA, a server certificate and a password file with the user admin. " +
+			"Flags answer the questions. With --yes or without a terminal, the rest get their defaults.\n\n" +
+			"An existing CA, server key and password file are always kept. " +
+			"After the device's address or name has changed, --renew issues a new server certificate from the same CA.",
+		Example: "  sudo wayside init\n" +
+			"  sudo wayside init --yes --name pump-7 --cloud pulsar+ssl://pulsar.example.com:6651 --cloud-token-file cloud.token\n" +
+			"  sudo wayside init --renew --host gateway.example.com\n  wayside init --dir ~/wayside",
+		Args: command.NoArgs,
+	}
+	var o options
+	o.addFlags(c)
+	c.RunE = func(c *cobra.Command, _ []string) (err error) {
+		ctx, cancel := env.SignalContext(c.Context())
+		defer cancel()
+		if o.dir, err = filepath.Abs(o.dir); err != nil {
+			return command.Invalid("--dir", err.Error())
+		}
+		previous, pristine := o.loadPrevious(env)
+		if err := o.check(); err != nil {
+			return err
+		}
+		if err := o.checkDir(pristine); err != nil {
+			return err
+		}
+		if o.renew {
+			return renew(env, &o)
+		}
+		if !o.yes && tty.IsTerminal(env.Stdin) {
+			if err := o.ask(ctx, env, c.Flags()); err != nil {
+				return err
+			}
+		}
+		return initialize(ctx, env, &o, &previous, pristine)
+	}
+	return c
+}
+
+// initialize writes the configuration and the credentials. pristine is the result of loadPrevious.
+func initialize(ctx context.Context, env *command.Env, o *options, previous *config.Config, pristine bool) error {
+	text, warnings, err := o.configuration(previous)
+	if err != nil {
+		return err
+	}
+	cfg, err := config.Input{File: o.path(configFile), Text: text}.Load(noVariables)
+	if err != nil {
+		return err
+	}
+	var made credentials
+	err = o.update(func(d *directory) error {
+		d.copy(tokenFile, o.tokenFile, secret)
+		d.copy(cloudCAFile, o.cloudCAFile, public)
+		made = d.addCredentials(o)
+		if old := d.read(configFile); old != nil && string(old) != text && string(old) != config.DefaultFile() {
+			d.add(file{name: configFile + ".old", content: old, access: secret})
+			warnings = append(warnings, "the previous configuration is now "+o.path(configFile)+".old; copy any routes, rules and other keys that you still need")
+		}
+		d.add(file{name: configFile, content: []byte(text), access: public, replace: pristine})
+		return ctx.Err()
+	})
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(env.Stdout, "Wrote %s, with a buffer of %s in %s.\n", o.path(configFile), units.FormatSize(cfg.Storage.Quota), cfg.Storage.Path)
+	made.print(env.Stdout, o)
+	env.Warn(append(warnings, testCloud(ctx, env, &cfg)...))
+	printNextSteps(env, o, &cfg, made.hosts[0])
+	return nil
+}
+
+// renew issues the server certificate again, and creates the credentials that are missing.
+func renew(env *command.Env, o *options) error {
+	var made credentials
+	err := o.update(func(d *directory) error {
+		made = d.addCredentials(o)
+		return nil
+	})
+	if err == nil {
+		made.print(env.Stdout, o)
+		fmt.Fprintln(env.Stdout, "\nA running broker uses the new certificate without a restart.")
+	}
+	return err
+}
+
+// testCloud returns the problems that doctor finds with the connection to the cloud.
+func testCloud(ctx context.Context, env *command.Env, cfg *config.Loaded) (warnings []string) {
+	if cfg.Uplink.URL == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	fmt.Fprintf(env.Stdout, "\nTesting %s\n", cfg.Uplink.URL)
+	works := true
+	doctor.CheckUplink(ctx, cfg, func(f doctor.Finding) {
+		works = works && f.Severity != doctor.Fail
+		if f.Severity == doctor.Fail || f.Severity == doctor.Warn {
+			warnings = append(warnings, strings.TrimSuffix(f.Check+": "+f.Message+"; "+f.Advice, "; "))
+		}
+	})
+	if !works {
+		return append(warnings, "the cloud test failed; the broker works without the cloud and keeps trying, and wayside doctor repeats the test")
+	}
+	fmt.Fprintln(env.Stdout, "The cloud accepted the connection.")
+	return warnings
+}
+
+func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hostName string) {
+	sudo, flag := "", " -c "+shellWord(o.path(configFile))
+	if user, _ := env.LookupEnv("SUDO_USER"); user != "" && os.Geteuid() == 0 {
+		sudo = "sudo "
+	}
+	if o.dir == serviceDir {
+		flag = ""
+	}
+	start, second := sudo+"wayside serve"+flag, ", in another terminal"
+	if o.dir == serviceDir && serviceGroup() >= 0 {
+		start, second = sudo+"systemctl restart wayside", ""
+	}
+	fmt.Fprintf(env.Stdout, "\nStart the broker:\n  %s\nAdd a user for each device%s:\n  %swayside users add boiler%s\n", start, second, sudo, flag)
+	fmt.Fprintf(env.Stdout, "The dashboard is at https://%s%s. A browser warns until you import %s.\n", hostName, cfg.Listen.AdminTLS, caFile)
+	if cfg.Uplink.URL != "" {
+		fmt.Fprintf(env.Stdout, "Nothing is forwarded until you add a route at the end of %s.\n", o.path(configFile))
+	}
+}
+
+// shellWord quotes s for a shell, if it needs that.
+func shellWord(s string) string {
+	if !strings.ContainsAny(s, " \t\n'\"\\$`&|;<>()*?[]{}!#") {
+		return s
+	}
+	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+}
+
+// fileError reports an error of the file system. All callers have changed nothing.
+func fileError(summary, path string, err error) error {
+	return exit.New(exit.Failure, summary, path, exit.OSReason(err)+"; nothing was changed")
+}

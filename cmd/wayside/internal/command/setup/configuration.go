@@ -1,0 +1,180 @@
+package setup
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/bits"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/edge/units"
+)
+
+// layout is the generated file. The uplink is last, so that a route can be appended.
+const layout = `# Written by wayside init. "wayside config default" explains all keys, and "wayside config check" validates an edit.
+# Routes and rules take effect at a reload, and most other keys at a restart.
+
+%s
+storage:
+  path: %q
+  # The buffer for outages. The files can take twice as much.
+  quota: %s
+  # hold: publishers wait. fail: they are refused. drop-oldest: the oldest messages are lost.
+  when_full: %s
+
+limits:
+  memory: %s
+
+# 127.0.0.1 accepts only programs on this machine. admin serves the dashboard.
+listen:
+%s
+# After the device's address or name has changed, run "wayside init --renew".
+tls:
+  cert_file: %q
+  key_file: %q
+
+# Every client needs a password: see "wayside users".
+auth:
+  enabled: true
+  basic:
+    htpasswd_file: %q
+  default_permissions: [produce, consume]
+
+%s`
+
+// configuration returns the text of wayside.yaml. It keeps the data directory of the previous configuration.
+func (o *options) configuration(previous *config.Config) (text string, warnings []string, err error) {
+	data, err := o.inspectDataDir(previous.Storage.Path)
+	if err != nil {
+		return "", nil, err
+	}
+	edge := "# The device's name in the cloud is generated from the host name and random digits. To choose it:\n# edge:\n#   id: pump-7\n"
+	if o.name != "" {
+		edge = fmt.Sprintf("edge:\n  # The device's name in the cloud. It must be unique in the fleet.\n  id: %q\n", o.name)
+	}
+	var running []config.ListenerSpec
+	if data.InUse() {
+		running = previous.Listeners()
+	}
+	listen, warnings := o.listenSection(running)
+	text = fmt.Sprintf(layout, edge, data.Path, units.FormatSize(quotaFor(data.Free, data.Size())), cmp.Or(o.whenFull, "hold"),
+		units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile), o.path(keyFile), o.path(passwordFile), o.uplinkSection())
+	return text, append(warnings, data.Warnings()...), nil
+}
+
+// inspectDataDir is like host.InspectDataDir, but allows for o.dir not existing yet.
+func (o *options) inspectDataDir(path string) (host.DataDir, error) {
+	if _, err := os.Stat(o.dir); err == nil || path != o.path("data") {
+		return host.InspectDataDir(path)
+	}
+	data := host.DataDir{Path: path}
+	if err := data.StatFileSystem(filepath.Dir(o.dir)); err != nil {
+		return data, fileError("cannot create the directory", o.dir, fs.ErrNotExist)
+	}
+	return data, nil
+}
+
+// quotaFor returns a storage.quota whose files leave half of the free space. It is never below the bytes that the
+// store already uses, so that no backlog is dropped.
+func quotaFor(free, used int64) int64 {
+	const mib = 1 << 20
+	return max(min(floorPowerOfTwo((free+used)/4), 16<<30), 32*mib, (used+mib-1)/mib*mib)
+}
+
+// memoryFor returns a limits.memory that stays below the half of the RAM at which the service is throttled.
+func memoryFor(ram int64) int64 { return min(max(floorPowerOfTwo(ram/3), 32<<20), 256<<20) }
+
+func floorPowerOfTwo(n int64) int64 { return 1 << (bits.Len64(uint64(n)|1) - 1) }
+
+func totalMemory() int64 {
+	var info syscall.Sysinfo_t
+	_ = syscall.Sysinfo(&info) // without it, the smallest limit applies
+	return int64(info.Totalram) * int64(info.Unit)
+}
+
+// listenSection returns the keys of the listeners. A port that another program has taken is replaced, so that the
+// broker starts. running lists the listeners of the broker that this configuration will be given to.
+func (o *options) listenSection(running []config.ListenerSpec) (text string, warnings []string) {
+	const loopback = "127.0.0.1"
+	plainMQTT := loopback
+	if o.plainMQTT {
+		plainMQTT = ""
+	}
+	for _, l := range []struct {
+		key, host string
+		port      int
+		wanted    bool
+	}{
+		{"mqtt_tls", "", 8883, o.serves("mqtt")},
+		{"mqtt", plainMQTT, 1883, o.serves("mqtt")},
+		{"pulsar_tls", "", 6651, o.serves("pulsar")},
+		{"pulsar", loopback, 6650, true},
+		{"kafka_tls", "", 9093, o.serves("kafka")},
+		{"kafka", loopback, 9092, o.serves("kafka")},
+		{"http_tls", "", 8444, o.serves("http")},
+		{"admin_tls", "", 8443, true},
+		{"admin", loopback, 8080, true},
+	} {
+		if !l.wanted {
+			continue
+		}
+		port := l.port
+		for port < 50000 && isTaken(l.host, port, running) {
+			port += 10000
+		}
+		text += fmt.Sprintf("  %s: \"%s:%d\"\n", l.key, l.host, port)
+		if port == l.port {
+			continue
+		}
+		advice := "stop that program"
+		if strings.HasPrefix(l.key, "mqtt") {
+			advice = "stop it (if it is Mosquitto: sudo systemctl disable --now mosquitto)"
+		}
+		warnings = append(warnings, fmt.Sprintf("another program listens on port %d, so listen.%s has port %d; to use %[1]d, %[4]s and edit that key",
+			l.port, l.key, port, advice))
+	}
+	return text, warnings
+}
+
+// isTaken reports whether a program other than the running broker listens on a port.
+func isTaken(hostName string, port int, running []config.ListenerSpec) bool {
+	suffix := ":" + strconv.Itoa(port)
+	if slices.ContainsFunc(running, func(l config.ListenerSpec) bool { return strings.HasSuffix(l.Address, suffix) }) {
+		return false
+	}
+	l, err := net.Listen("tcp", hostName+suffix)
+	if err == nil {
+		_ = l.Close() // only a probe
+	}
+	return errors.Is(err, syscall.EADDRINUSE)
+}
+
+// uplinkSection returns the uplink without routes, or a commented example if there is no cloud.
+func (o *options) uplinkSection() string {
+	text := fmt.Sprintf("uplink:\n  url: %q\n", cmp.Or(o.cloud, "pulsar+ssl://pulsar.example.com:6651"))
+	if o.tokenFile != "" || o.cloud == "" {
+		text += fmt.Sprintf("  auth:\n    token_file: %q\n", o.path(tokenFile))
+	}
+	if o.cloudCAFile != "" {
+		text += fmt.Sprintf("  tls:\n    ca_file: %q\n", o.path(cloudCAFile))
+	}
+	route := `- {from: "*", to: "acme/plant/{edge}-{topic}"}`
+	if o.serves("mqtt") {
+		route = `- {mqtt: "tele/#", to: "acme/plant/{edge}"}`
+	}
+	if o.cloud == "" {
+		return "# To forward messages to a cloud, adapt this section and restart the broker:\n# " +
+			strings.ReplaceAll(text, "\n", "\n# ") + "  routes:\n#     " + route + "\n"
+	}
+	return text + "  # One line for each thing to forward. acme/plant is a namespace in the cloud, and {edge} this device's name.\n" +
+		"  routes:\n    # " + route + "\n"
+}

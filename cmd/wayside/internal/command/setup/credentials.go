@@ -1,0 +1,197 @@
+package setup
+
+import (
+	"crypto"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/passwd"
+)
+
+// credentials describes what addCredentials has made.
+type credentials struct {
+	hosts    []string // of the server certificate, the best for clients first
+	newCA    bool
+	password string // of the administrator; empty if the password file existed
+}
+
+func (c credentials) print(w io.Writer, o *options) {
+	state := "is unchanged"
+	if c.newCA {
+		state = "is new. Give it to your devices"
+	}
+	fmt.Fprintf(w, "The CA certificate %s %s.\nThe server certificate is valid for %s.\n", o.path(caFile), state, strings.Join(c.hosts, ", "))
+	if c.password == "" {
+		fmt.Fprintf(w, "The users in %s are unchanged.\n", o.path(passwordFile))
+	} else {
+		fmt.Fprintf(w, "\nThe administrator's password is shown only this once:\n  User:     admin\n  Password: %s\n", c.password)
+	}
+}
+
+// addCredentials adds a new server certificate, and those of the CA, the server's key and the password file that
+// do not exist.
+func (d *directory) addCredentials(o *options) (made credentials) {
+	ca, old := d.certificate(caFile), d.certificate(certFile)
+	if ca != nil && d.read(caKeyFile) == nil {
+		d.fail(exit.New(exit.Failure, "the CA's key is missing", o.path(caKeyFile), "put it back, or delete "+caFile+" to create a CA that no device knows"))
+	}
+	caKey, key := d.key(caKeyFile, private), d.key(keyFile, secret)
+	made.hosts, made.newCA = hostsFor(o, old), ca == nil
+	if made.newCA && d.err == nil {
+		ca = &x509.Certificate{
+			Subject:  pkix.Name{CommonName: fmt.Sprintf("Wayside CA %.40s %.8s", made.hosts[0], rand.Text())},
+			KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign, IsCA: true, MaxPathLenZero: true,
+		}
+		ca = d.sign(ca, caKey, ca, caKey)
+		d.add(file{name: caFile, content: encode(ca), access: public})
+	}
+	if d.err != nil {
+		return made
+	}
+	ours := old != nil && old.CheckSignatureFrom(ca) == nil
+	d.add(file{name: certFile, content: encode(d.sign(serverTemplate(made.hosts), key, ca, caKey), ca), access: public, replace: o.renew && ours})
+	if d.read(passwordFile) == nil {
+		admin := passwd.User{Name: "admin"}
+		admin.Admin = true
+		made.password, admin.Hash = passwd.Generate()
+		d.add(file{name: passwordFile, content: []byte(admin.Line()), access: secret})
+	}
+	return made
+}
+
+// key returns the key in a file, which it adds if it does not exist. New keys are RSA, the only type that the TLS
+// stacks of all common microcontroller firmware accept.
+func (d *directory) key(name string, access fs.FileMode) crypto.Signer {
+	content := d.read(name)
+	if d.err != nil {
+		return nil
+	}
+	if content == nil {
+		key, _ := rsa.GenerateKey(rand.Reader, 2048) // fails only for other sizes
+		der, _ := x509.MarshalPKCS8PrivateKey(key)   // fails only for other types
+		d.add(file{name: name, content: pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), access: access})
+		return key
+	}
+	key, _ := x509.ParsePKCS8PrivateKey(decode(content))
+	signer, ok := key.(crypto.Signer)
+	if !ok {
+		d.invalid(name, "expected an unencrypted PKCS #8 key in PEM")
+	}
+	return signer
+}
+
+// certificate returns the first certificate in a file, or nil if the file does not exist.
+func (d *directory) certificate(name string) *x509.Certificate {
+	content := d.read(name)
+	c, err := x509.ParseCertificate(decode(content))
+	if err != nil && content != nil {
+		d.invalid(name, "expected a certificate in PEM")
+	}
+	return c
+}
+
+func (d *directory) invalid(name, reason string) {
+	d.fail(exit.New(exit.Failure, "invalid file", filepath.Join(d.path, name), reason+"; restore it, or delete it to have a new one created"))
+}
+
+// sign issues a certificate. Its dates are fixed, because neither this machine nor a sensor may know the time. Apple
+// limits the validity only of certificates that start after June 2019, and 2049 is the last year that UTCTime has.
+func (d *directory) sign(template *x509.Certificate, key crypto.Signer, ca *x509.Certificate, caKey crypto.Signer) *x509.Certificate {
+	template.NotBefore, template.NotAfter = time.Unix(0, 0), time.Date(2049, time.December, 31, 0, 0, 0, 0, time.UTC)
+	template.BasicConstraintsValid = true
+	der, err := x509.CreateCertificate(rand.Reader, template, ca, key.Public(), caKey)
+	if err == nil {
+		template, err = x509.ParseCertificate(der)
+	}
+	if err != nil {
+		d.fail(exit.New(exit.Failure, "cannot issue a certificate", filepath.Join(d.path, caKeyFile), err.Error()+"; check that it belongs to "+caFile))
+		return new(x509.Certificate)
+	}
+	return template
+}
+
+// serverTemplate lists IPv4 addresses also as DNS names, because BearSSL and older versions of Mbed TLS compare only
+// those. They come last, because other clients may stop at such a name.
+func serverTemplate(hosts []string) *x509.Certificate {
+	c := &x509.Certificate{
+		Subject:     pkix.Name{CommonName: fmt.Sprintf("%.64s", hosts[0])},
+		KeyUsage:    x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
+	for _, name := range hosts {
+		if ip := net.ParseIP(name); ip != nil {
+			c.IPAddresses = append(c.IPAddresses, ip)
+		} else {
+			c.DNSNames = append(c.DNSNames, name)
+		}
+	}
+	for _, ip := range c.IPAddresses {
+		if ip.To4() != nil {
+			c.DNSNames = append(c.DNSNames, ip.String())
+		}
+	}
+	return c
+}
+
+// hostsFor returns the names and addresses for a server certificate, including those of old, which may be nil. Of the
+// machine's addresses it takes only IPv4 ones, because the others change daily.
+func hostsFor(o *options, old *x509.Certificate) (hosts []string) {
+	hostName, _ := os.Hostname() // an empty name is skipped
+	short, _, _ := strings.Cut(hostName, ".")
+	all := slices.Concat(o.hosts, []string{short + ".local", hostName, short, o.name + ".local", o.name})
+	for _, address := range host.Addresses() {
+		if ip := net.ParseIP(address); ip.To4() != nil && ip.IsGlobalUnicast() {
+			all = append(all, address)
+		}
+	}
+	all = append(all, "localhost", "127.0.0.1", "::1")
+	if old != nil {
+		all = append(all, old.DNSNames...)
+		for _, ip := range old.IPAddresses {
+			all = append(all, ip.String())
+		}
+	}
+	for _, name := range all {
+		if name = strings.ToLower(name); isHost(name) && !slices.Contains(hosts, name) {
+			hosts = append(hosts, name)
+		}
+	}
+	return hosts
+}
+
+// isHost reports whether s is an IP address or a DNS name.
+func isHost(s string) bool {
+	const label = `[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?`
+	isName, _ := regexp.MatchString(`^(`+label+`\.)*`+label+`$`, strings.ToLower(s))
+	return net.ParseIP(s) != nil || isName && len(s) <= 253 && strings.Trim(s, "0123456789.") != ""
+}
+
+func encode(chain ...*x509.Certificate) (text []byte) {
+	for _, c := range chain {
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})...)
+	}
+	return text
+}
+
+// decode returns the bytes of the first PEM block, or nil.
+func decode(text []byte) []byte {
+	if block, _ := pem.Decode(text); block != nil {
+		return block.Bytes
+	}
+	return nil
+}

@@ -1,0 +1,165 @@
+package setup
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"io/fs"
+	"os"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"syscall"
+
+	"wayside/cmd/wayside/internal/exit"
+)
+
+// The files in the directory.
+const (
+	configFile   = "wayside.yaml"
+	passwordFile = "passwd"
+	caFile       = "ca.crt"
+	caKeyFile    = "ca.key"
+	certFile     = "server.crt"
+	keyFile      = "server.key"
+	tokenFile    = "cloud.token"
+	cloudCAFile  = "cloud-ca.crt"
+)
+
+// Who can read a file.
+const (
+	public  fs.FileMode = 0o644
+	secret  fs.FileMode = 0o640 // the owner, and the service if there is one
+	private fs.FileMode = 0o600
+)
+
+// file is a file to write.
+type file struct {
+	name    string
+	content []byte
+	access  fs.FileMode
+	replace bool // other content may be replaced without --force
+}
+
+// directory collects the files of one update. It remembers the first error, which fails the update.
+type directory struct {
+	path  string
+	force bool
+	files []file
+	err   error
+}
+
+func (d *directory) fail(err error) { d.err = cmp.Or(d.err, err) }
+
+// read returns the content of a file, or nil if it does not exist.
+func (d *directory) read(name string) []byte {
+	path := filepath.Join(d.path, name)
+	content, err := os.ReadFile(path)
+	if _, linkErr := os.Lstat(path); err != nil && !errors.Is(linkErr, fs.ErrNotExist) {
+		d.fail(fileError("cannot read", path, err))
+	}
+	return content
+}
+
+func (d *directory) add(f file) {
+	if old := d.read(f.name); old != nil && !bytes.Equal(old, f.content) && !f.replace && !d.force {
+		d.fail(exit.New(exit.Failure, "file exists", filepath.Join(d.path, f.name), "pass --force to replace it; nothing was changed"))
+	}
+	d.files = append(d.files, f)
+}
+
+// copy adds a file with the content of source, unless source is empty.
+func (d *directory) copy(name, source string, access fs.FileMode) {
+	if source == "" {
+		return
+	}
+	content, err := os.ReadFile(source)
+	if err == nil && len(content) == 0 { // a pipe that the validation has drained
+		err = errors.New("expected a regular file")
+	}
+	if err != nil {
+		d.fail(fileError("cannot read", source, err))
+	}
+	d.add(file{name: name, content: content, access: access})
+}
+
+// update creates the directory if needed, and writes the files that collect adds. It holds the lock that package
+// passwd uses for its edits.
+func (o *options) update(collect func(*directory) error) (err error) {
+	if os.Mkdir(o.dir, 0o755) == nil {
+		_ = os.Chmod(o.dir, 0o755) // whatever the umask
+		defer func() {
+			if err != nil {
+				_ = os.Remove(o.dir) // best-effort cleanup
+			}
+		}()
+	}
+	dir, err := os.Open(o.dir)
+	if err != nil {
+		return fileError("cannot create the directory", o.dir, err)
+	}
+	defer dir.Close()
+	_ = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX) // not every file system has locks
+	d := &directory{path: o.dir, force: o.force}
+	if collect(d) != nil {
+		return exit.New(exit.Failure, "canceled", "wayside init", "nothing was changed")
+	}
+	if d.err != nil {
+		return d.err
+	}
+	return d.commit(dir)
+}
+
+// commit syncs all files under temporary names, and only then renames them, in the order in which they were added.
+func (d *directory) commit(dir *os.File) error {
+	staging, err := os.MkdirTemp(d.path, ".init-")
+	if err != nil {
+		return fileError("cannot write to", d.path, err)
+	}
+	defer os.RemoveAll(staging)
+	group := serviceGroup()
+	for _, f := range d.files {
+		if err := f.write(filepath.Join(staging, f.name), group); err != nil {
+			return fileError("cannot write", filepath.Join(d.path, f.name), err)
+		}
+	}
+	for _, f := range d.files {
+		if err == nil {
+			err = os.Rename(filepath.Join(staging, f.name), filepath.Join(d.path, f.name))
+		}
+	}
+	for _, name := range []string{keyFile, passwordFile} { // They may be older than the service.
+		if path := filepath.Join(d.path, name); err == nil && group >= 0 {
+			err = cmp.Or(os.Chown(path, -1, group), os.Chmod(path, secret))
+		}
+	}
+	if err = cmp.Or(err, dir.Sync()); err != nil {
+		return exit.New(exit.Failure, "cannot replace the files", d.path, err.Error()+"; correct that and repeat the command with --force")
+	}
+	return nil
+}
+
+// write creates and syncs the file. group is the result of serviceGroup.
+func (f file) write(path string, group int) error {
+	out, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, private)
+	if err != nil {
+		return err
+	}
+	if f.access != secret {
+		group = -1
+	} else if group < 0 {
+		f.access = private
+	}
+	_, err = out.Write(f.content)
+	return cmp.Or(err, out.Chown(-1, group), out.Chmod(f.access), out.Sync(), out.Close())
+}
+
+// serviceGroup returns the group of the packaged service, or -1 if there is none or this process is not root's.
+func serviceGroup() int {
+	if g, err := user.LookupGroup("wayside"); err == nil && os.Geteuid() == 0 {
+		if id, err := strconv.Atoi(g.Gid); err == nil {
+			return id
+		}
+	}
+	return -1
+}

@@ -1,0 +1,73 @@
+package setup
+
+import (
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"wayside/cmd/wayside/internal/config"
+)
+
+const mib, gib = 1 << 20, 1 << 30
+
+func TestSizesFollowTheMachine(t *testing.T) {
+	for _, c := range []struct{ free, used, want int64 }{
+		{12 * gib, 0, 2 * gib}, {1000 * gib, 0, 16 * gib}, {0, 0, 32 * mib}, {100 * mib, 3 * gib, 3 * gib},
+	} {
+		if got := quotaFor(c.free, c.used); got != c.want {
+			t.Errorf("quotaFor(%d, %d) = %d, want %d", c.free, c.used, got, c.want)
+		}
+	}
+	for ram, want := range map[int64]int64{0: 32 * mib, 180 * mib: 32 * mib, 430 * mib: 128 * mib, 8 * gib: 256 * mib} {
+		if got := memoryFor(ram); got != want {
+			t.Errorf("memoryFor(%d) = %d, want %d", ram, got, want)
+		}
+	}
+}
+
+func TestPortOfTheRunningBrokerIsNotTaken(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	port := l.Addr().(*net.TCPAddr).Port
+	if !isTaken("", port, nil) {
+		t.Error("another program's port is not taken")
+	}
+	if isTaken("", port, []config.ListenerSpec{{Address: l.Addr().String()}}) {
+		t.Error("the broker's own port is taken")
+	}
+}
+
+func TestFailedWriteReplacesNothing(t *testing.T) {
+	o := options{dir: t.TempDir(), force: true}
+	if err := os.WriteFile(o.path(certFile), []byte("old"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	err := o.update(func(d *directory) error {
+		d.add(file{name: certFile, content: []byte("new"), access: public})
+		d.add(file{name: filepath.Join("missing", configFile), access: public})
+		return nil
+	})
+	content, readErr := os.ReadFile(o.path(certFile))
+	entries, listErr := os.ReadDir(o.dir)
+	if err == nil || errors.Join(readErr, listErr) != nil || string(content) != "old" || len(entries) != 1 {
+		t.Errorf("update returned %v, and left %q in %v", err, content, entries)
+	}
+}
+
+func TestCommentedExamplesAreValid(t *testing.T) {
+	for _, o := range []options{{protocols: "mqtt"}, {protocols: "pulsar"}, {protocols: "mqtt", cloud: "pulsar://pulsar.example.com"}} {
+		text := strings.Replace(o.uplinkSection(), "# - {", "- {", 1)
+		if o.cloud == "" {
+			_, text, _ = strings.Cut(strings.ReplaceAll(text, "\n# ", "\n"), "\n")
+		}
+		if cfg, err := (config.Input{File: configFile, Text: text}).Load(noVariables); err != nil || len(cfg.Uplink.Routes) != 1 {
+			t.Errorf("%v:\n%s", err, text)
+		}
+	}
+}
