@@ -92,6 +92,8 @@ component_dir() {
     mqtt) echo "$CACHE/mqtt-$(digest e2e/mqtt/python/requirements.txt)-$(digest e2e/mqtt/node/package.json)" ;;
     hivemq) echo "$CACHE/hivemq-$(digest e2e/mqtt/java/pom.xml)" ;;
     node-red) echo "$CACHE/node-red-$(digest e2e/mqtt/nodered/package.json)" ;;
+    zigbee2mqtt) echo "$CACHE/zigbee2mqtt-$(digest e2e/mqtt/zigbee2mqtt/package.json)" ;;
+    home-assistant) echo "$CACHE/home-assistant-$(digest e2e/mqtt/homeassistant/requirements.txt)" ;;
     kafka) echo "$CACHE/kafka-$(digest e2e/kafka/java/pom.xml)-$(digest e2e/kafka/python/requirements.txt)-$(digest e2e/kafka/node/package.json)" ;;
     vm) echo "$CACHE/vm-$(digest e2e/system/packages.txt)" ;;
     *) echo "$CACHE/tools/$(go env GOVERSION)/$1@$(go_tool "$1" | cut -d@ -f2)" ;;

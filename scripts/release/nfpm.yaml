@@ -22,7 +22,9 @@ scripts:
   postremove: debian/postrm
 contents:
   - {src: wayside, dst: /usr/bin/wayside}
-  - {src: configs/wayside.yaml, dst: /etc/wayside/wayside.yaml, type: config}
+  # postinst copies the default configuration. As a conffile, it would cause a prompt at each upgrade after wayside init.
+  - {dst: /etc/wayside, type: dir}
+  - {src: configs/wayside.yaml, dst: /usr/share/wayside/wayside.yaml}
   - {src: debian/wayside.service, dst: /usr/lib/systemd/system/wayside.service}
   - {src: debian/sysusers.conf, dst: /usr/lib/sysusers.d/wayside.conf}
   - {src: man/*.gz, dst: /usr/share/man/man1/}

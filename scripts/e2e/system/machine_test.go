@@ -30,10 +30,10 @@ const timeout = 5 * time.Minute
 type machine struct {
 	t        *testing.T
 	dir      string
-	cloudURL string // as the guest sees it
+	cloudURL string // for the guest's environment; may be empty
 
 	// The host addresses that QEMU forwards to the guest.
-	pulsarAddr, mqttAddr, shellAddr string
+	pulsarAddr, mqttAddr, mqttTLSAddr, shellAddr string
 
 	boots   int
 	qemu    *exec.Cmd // nil while the machine is off
@@ -41,10 +41,10 @@ type machine struct {
 }
 
 // newMachine returns a machine that has never booted. It is killed when the test ends.
-func newMachine(t *testing.T, cloudURL string) *machine {
+func newMachine(t *testing.T, image, cloudURL string) *machine {
 	m := &machine{t: t, dir: t.TempDir(), cloudURL: cloudURL,
-		pulsarAddr: harness.FreeAddr(), mqttAddr: harness.FreeAddr(), shellAddr: harness.FreeAddr()}
-	if out, err := exec.Command("cp", "--sparse=always", harness.Env(t, "WAYSIDE_GUEST")+"/card.img", m.dir).CombinedOutput(); err != nil {
+		pulsarAddr: harness.FreeAddr(), mqttAddr: harness.FreeAddr(), mqttTLSAddr: harness.FreeAddr(), shellAddr: harness.FreeAddr()}
+	if out, err := exec.Command("cp", "--sparse=always", harness.Env(t, "WAYSIDE_GUEST")+"/"+image, m.dir+"/card.img").CombinedOutput(); err != nil {
 		t.Fatalf("copy the disk image: %v: %s", err, out)
 	}
 	t.Cleanup(func() {
@@ -68,7 +68,9 @@ func (m *machine) boot() {
 		"root=/dev/nvme0n1p1 rootwait ro console=ttyS0 quiet systemd.show_status=0 systemd.journald.forward_to_console=1",
 		"initcall_blacklist=cmos_init",                 // no RTC driver
 		"norandmaps mitigations=off cryptomgr.notests", // faster emulation
-		"systemd.setenv=WAYSIDE_UPLINK_URL=" + m.cloudURL,
+	}
+	if m.cloudURL != "" {
+		kernelArgs = append(kernelArgs, "systemd.setenv=WAYSIDE_UPLINK_URL="+m.cloudURL)
 	}
 	qemu := exec.Command("qemu-system-x86_64", "-nodefaults", "-display", "none", "-serial", "stdio",
 		"-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "512", "-rtc", "base=2000-01-01",
@@ -77,7 +79,8 @@ func (m *machine) boot() {
 		// are in the host's page cache and survive. The limits are those of an SD card.
 		"-drive", "id=card,if=none,file="+m.dir+"/card.img,format=raw,cache=writeback,throttling.bps-write=10000000,throttling.iops-write=500",
 		"-device", "nvme,drive=card,serial=card", // the kernel needs no initial RAM disk for NVMe
-		"-netdev", fmt.Sprintf("user,id=lan,ipv6=off,hostfwd=tcp:%s-:6650,hostfwd=tcp:%s-:1883,hostfwd=tcp:%s-:2222", m.pulsarAddr, m.mqttAddr, m.shellAddr),
+		"-netdev", fmt.Sprintf("user,id=lan,ipv6=off,hostfwd=tcp:%s-:6650,hostfwd=tcp:%s-:1883,hostfwd=tcp:%s-:8883,hostfwd=tcp:%s-:2222",
+			m.pulsarAddr, m.mqttAddr, m.mqttTLSAddr, m.shellAddr),
 		"-device", "virtio-net-pci,netdev=lan,romfile=")
 	qemu.Stdout, qemu.Stderr = console, console
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

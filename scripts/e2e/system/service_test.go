@@ -165,8 +165,7 @@ func testUpgradeKeepsBacklog(t *testing.T, s *site) {
 	defer s.link.SetMode(wiretest.Pass)
 	s.sensors.awaitProgress(t, 100)
 	pid, config := s.property(t, "MainPID"), s.run(t, "cat "+configFile)
-	// The guest's shell inherits an ignored SIGCHLD, which breaks dpkg.
-	t.Log(s.run(t, `wayside uplink status; env --default-signal dpkg --install /upgrade.deb
+	t.Log(s.run(t, `wayside uplink status; `+dpkg+`--install /upgrade.deb
 		systemctl is-enabled wayside; systemctl is-active wayside`))
 	if s.property(t, "MainPID") == pid {
 		t.Error("the upgrade did not restart the broker")

@@ -33,9 +33,14 @@ func newSite(t *testing.T, cloud harness.Listener) *site {
 			s.forwarded.Add(1)
 		}
 	}})
-	s.machine = newMachine(t, "pulsar://"+strings.Replace(s.link.Addr(), "127.0.0.1", "10.0.2.2", 1))
+	s.machine = newMachine(t, "card.img", guestURL(s.link))
 	s.sensors = startSensors(t, s.pulsarAddr, s.mqttAddr)
 	return s
+}
+
+// guestURL returns the URL at which a guest reaches the cloud through link.
+func guestURL(link *wiretest.Proxy) string {
+	return "pulsar://" + strings.Replace(link.Addr(), "127.0.0.1", "10.0.2.2", 1)
 }
 
 // awaitForwarding waits until the uplink sends another reading.
