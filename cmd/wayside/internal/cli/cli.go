@@ -16,6 +16,7 @@ import (
 	"wayside/cmd/wayside/internal/command/mqtt"
 	"wayside/cmd/wayside/internal/command/outage"
 	servecmd "wayside/cmd/wayside/internal/command/serve"
+	"wayside/cmd/wayside/internal/command/setup"
 	"wayside/cmd/wayside/internal/command/status"
 	"wayside/cmd/wayside/internal/command/store"
 	"wayside/cmd/wayside/internal/command/token"
@@ -69,7 +70,7 @@ func newRoot(env *command.Env) *cobra.Command {
 	env.AddAuthFlags(clientCommands...)
 	root.AddCommand(clientCommands...)
 	root.AddCommand(
-		servecmd.Command(env), servecmd.ConfigCommand(env), servecmd.HealthcheckCommand(env),
+		servecmd.Command(env), servecmd.ConfigCommand(env), servecmd.HealthcheckCommand(env), setup.Command(env),
 		doctor.Command(env), store.Command(env), token.Command(env), users.Command(env), outage.Command(env), versionCommand(env),
 	)
 	for i := range env.Components {

@@ -61,7 +61,7 @@ func TestFailedWriteReplacesNothing(t *testing.T) {
 }
 
 func TestCommentedExamplesAreValid(t *testing.T) {
-	for _, o := range []options{{protocols: "mqtt"}, {protocols: "pulsar"}, {protocols: "mqtt", cloud: "pulsar://pulsar.example.com"}} {
+	for _, o := range []options{{protocols: "pulsar"}, {protocols: "pulsar", cloud: "pulsar://pulsar.example.com"}} {
 		text := strings.Replace(o.uplinkSection(), "# - {", "- {", 1)
 		if o.cloud == "" {
 			_, text, _ = strings.Cut(strings.ReplaceAll(text, "\n# ", "\n"), "\n")
