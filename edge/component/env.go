@@ -20,6 +20,7 @@ import (
 type Site struct {
 	AuthEnabled    bool
 	HasDefaults    bool  // auth.default_permissions is not empty
+	HasPasswords   bool  // authentication is on, with a password file
 	StorageQuota   int64 // bytes
 	MaxMessageSize int   // bytes
 	UplinkEnabled  bool

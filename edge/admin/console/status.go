@@ -171,6 +171,7 @@ type MemoryStatus struct {
 	Heap   uint64              `json:"heap"`   // heap objects, including garbage that is not yet swept
 	Stacks uint64              `json:"stacks"` // goroutine stacks
 	System uint64              `json:"system"` // all memory mapped by the Go runtime
+	Limit  int64               `json:"limit"`  // limits.memory
 	Shares []backend.PoolUsage `json:"shares"`
 
 	RSS       int64 `json:"rss"`       // resident set size, including mapped files; 0 if unknown
@@ -291,7 +292,10 @@ func (s *service) memoryStatus() MemoryStatus {
 		{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}, {Name: "/memory/classes/total:bytes"},
 	}
 	metrics.Read(samples)
-	return MemoryStatus{Heap: samples[0].Value.Uint64(), Stacks: samples[1].Value.Uint64(), System: samples[2].Value.Uint64(), Shares: s.MemoryUsage()}
+	return MemoryStatus{
+		Heap: samples[0].Value.Uint64(), Stacks: samples[1].Value.Uint64(), System: samples[2].Value.Uint64(),
+		Limit: s.Broker.Memory().Limit(), Shares: s.MemoryUsage(),
+	}
 }
 
 // ConfigPath is where a GET returns the Config. The process that loaded the configuration serves it

@@ -12,6 +12,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/component"
+	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/mqtt/api"
 	"wayside/edge/frontend/mqtt/websocket"
@@ -34,6 +35,7 @@ type Component struct {
 
 	env        *component.Env
 	server     *Server                      // nil if MQTT is off
+	endpoints  map[string]listener.Endpoint // by configuration key
 	acl        *acl.List                    // the content of aclFile at the last start or reload
 	aclProblem atomic.Pointer[edge.Problem] // nil unless the latest read of aclFile failed
 	deleteMu   sync.Mutex                   // held to delete the stored sessions while MQTT is off
@@ -138,7 +140,9 @@ func (c *Component) Start(env *component.Env) (err error) {
 	upgrader := websocket.Options{Origins: c.wsOrigins, KnownHost: env.KnownHost}
 	ws, wss := env.Endpoint("listen.mqtt_ws"), env.Endpoint("listen.mqtt_wss")
 	ws.Upgrade, wss.Upgrade = upgrader.Upgrade, upgrader.Upgrade
-	env.Serve(c.server.Serve, env.Endpoint("listen.mqtt"), env.Endpoint("listen.mqtt_tls"), ws, wss)
+	plain, secure := env.Endpoint("listen.mqtt"), env.Endpoint("listen.mqtt_tls")
+	c.endpoints = map[string]listener.Endpoint{"listen.mqtt": plain, "listen.mqtt_tls": secure, "listen.mqtt_ws": ws, "listen.mqtt_wss": wss}
+	env.Serve(c.server.Serve, plain, secure, ws, wss)
 	return nil
 }
 

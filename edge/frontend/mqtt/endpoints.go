@@ -1,8 +1,14 @@
 package mqtt
 
 import (
+	"bytes"
 	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
+	"maps"
+	"net"
 	"net/http"
 	"slices"
 	"strconv"
@@ -10,6 +16,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
+	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/api"
 	"wayside/edge/frontend/mqtt/internal/nametree"
 	"wayside/edge/pattern/filter"
@@ -35,6 +42,7 @@ func (c *Component) routes() []rest.Route {
 		{Pattern: "GET " + api.SessionsPath, Permission: rest.Superuser, Handler: c.listSessions},
 		{Pattern: "POST " + api.DeleteSessionPath, Permission: rest.Superuser, Handler: c.deleteSession},
 		{Pattern: "GET " + api.TopicsPath, Permission: rest.Superuser, Handler: c.listTopics},
+		{Pattern: "GET " + api.ListenersPath, Permission: rest.Superuser, Handler: c.listListeners},
 	}
 }
 
@@ -186,4 +194,63 @@ func (n nameSource) Destination(name string, live bool) (topic string, forwarded
 		return "", false
 	}
 	return l.key, n.forwarded[l.number]
+}
+
+func (c *Component) listListeners(*http.Request) (any, error) {
+	if c.server == nil {
+		return nil, errOff
+	}
+	all := api.Listeners{Passwords: c.env.HasPasswords}
+	for _, key := range slices.Sorted(maps.Keys(c.endpoints)) {
+		e := c.endpoints[key]
+		if e.Listener == nil {
+			continue
+		}
+		var leaf *x509.Certificate
+		if e.TLS != nil {
+			all.RequireClientCert = e.TLS.RequireClientCert
+			leaf, all.CA = readChain(e.TLS)
+		}
+		at := e.Addr().(*net.TCPAddr)
+		all.Listeners = append(all.Listeners, api.Listener{Key: key, Port: at.Port, TLS: e.TLS != nil, Loopback: at.IP.IsLoopback(), Hosts: hostsOf(at.IP, leaf)})
+	}
+	return all, nil
+}
+
+// readChain returns the server's certificate, and the last certificate of its chain in PEM if that is a root CA. Clients
+// that use OpenSSL do not accept an intermediate one. Both are empty if the files are invalid, which health reports.
+func readChain(t *listener.TLS) (leaf *x509.Certificate, ca string) {
+	text, _ := t.KeyPair()
+	pair, err := tls.X509KeyPair(text, text)
+	if err != nil {
+		return nil, ""
+	}
+	last, err := x509.ParseCertificate(pair.Certificate[len(pair.Certificate)-1])
+	if err == nil && last.IsCA && bytes.Equal(last.RawIssuer, last.RawSubject) {
+		ca = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: last.Raw}))
+	}
+	return pair.Leaf, ca
+}
+
+// hostsOf returns [api.Listener.Hosts] for a listener on ip. leaf is its certificate, or nil.
+func hostsOf(ip net.IP, leaf *x509.Certificate) []string {
+	ips, hosts := []net.IP{ip}, []string{}
+	if ip.IsUnspecified() {
+		addresses, _ := net.InterfaceAddrs() // loopback is enough to try a command
+		ips = []net.IP{net.IPv4(127, 0, 0, 1)}
+		for _, a := range addresses {
+			if network, ok := a.(*net.IPNet); ok && network.IP.IsGlobalUnicast() {
+				ips = append(ips, network.IP)
+			}
+		}
+	}
+	for _, ip := range ips {
+		if leaf == nil || leaf.VerifyHostname(ip.String()) == nil {
+			hosts = append(hosts, ip.String())
+		}
+	}
+	if leaf != nil {
+		hosts = append(hosts, leaf.DNSNames...)
+	}
+	return hosts
 }

@@ -5,6 +5,7 @@ import { h } from './render.js'
 
 const darkMode = matchMedia('(prefers-color-scheme: dark)')
 const plots = new Map() // by element
+const bandHeight = 6 // in CSS pixels
 
 const cssColor = (name) => getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim()
 const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 4 })
@@ -16,7 +17,7 @@ const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignif
  *   times   Unix seconds, ascending
  *   series  [{ label, values, color, fill, dash, spanGaps }]; a null value is a gap unless spanGaps is set.
  *           color names a CSS variable, by default series1 to series6
- *   bands   [{ from, to, color }], shaded periods
+ *   bands   [{ from, to, color }], periods that are marked by a strip above the plot
  *   format  formats a value in the legend, and on the axis unless formatAxis is set
  *   zero    whether the axis starts at 0 (default) or fits the values
  *   binary  whether the ticks are powers of two, for sizes
@@ -63,7 +64,7 @@ function configure(element) {
   return {
     width: element.clientWidth,
     height,
-    padding: [10, 16, 0, 0],
+    padding: [2 * bandHeight + 2, 30, 0, 0], // half of the last time label can lie beyond the plot
     cursor: { y: false, drag: { x: false, y: false }, sync: { key: 'time', setSeries: false }, bind: { click: () => null } },
     scales: { y: zero ? { range: (_, min, max) => [Math.min(min ?? 0, 0), max > 0 ? max * 1.1 : 1] } : {} },
     axes: [
@@ -99,7 +100,7 @@ function drawBands(plot, bands) {
   ctx.save()
   for (const { from, to, color } of bands) {
     ctx.fillStyle = cssColor(color)
-    ctx.fillRect(x(from), bbox.top, Math.max(x(to) - x(from), 1), bbox.height)
+    ctx.fillRect(x(from), 2 * uPlot.pxRatio, Math.max(x(to) - x(from), 2 * uPlot.pxRatio), bandHeight * uPlot.pxRatio)
   }
   ctx.restore()
 }

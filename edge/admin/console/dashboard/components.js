@@ -6,6 +6,8 @@
 //   observed(own, status)   optional; warnings derived from its status section
 //   clientsFigure(own)      optional; its figure on the Clients page
 //   client                  optional; how the Clients page treats its connections
+//   ownTopics               optional; its own topic names: load(search), view(data, state) and searchHint for a section of the
+//                           Topics page, summary() for the overview, and link, which leads to its instructions for a new device
 //   subscriptionPrefix      optional; [prefix, label] of its subscriptions
 
 export * as kafka from './kafka.js'

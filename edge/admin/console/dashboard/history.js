@@ -12,7 +12,7 @@ const minSteps = 6
 const minPartialSeconds = 60 // a shorter part of a step gives no reliable rate
 const eventsPerPage = 30
 
-// The periods that are shaded, by link state. null means that the broker was not running, or crashed before it saved the step.
+// The periods that are marked, by link state. null means that the broker was not running, or crashed before it saved the step.
 const shades = new Map([['down', ['error', 'Cloud unavailable']], ['paused', ['warning', 'Forwarding paused']], [null, ['off', 'No data']]])
 
 const kinds = {
@@ -70,21 +70,21 @@ export function view({ key, data: history, draw }) {
   ]
 }
 
-/** periods returns the runs of steps that are shaded. Steps before the first record are not. */
+/** periods returns the runs of steps that are marked. Steps before the first record are not. */
 function periods({ link, times, stepSeconds }) {
   const all = []
   link.forEach((state, i) => {
     if (!shades.has(state) || (state === null && link.slice(0, i).every((earlier) => earlier === null))) return
     if (link[i - 1] === state) all.at(-1).to = times[i]
-    else all.push({ state, from: times[i - 1] ?? times[i] - stepSeconds, to: times[i], color: `${shades.get(state)[0]}-tint` })
+    else all.push({ state, from: times[i - 1] ?? times[i] - stepSeconds, to: times[i], color: `band-${shades.get(state)[0]}` })
   })
   return all
 }
 
-/** bandKey explains the shaded periods. */
+/** bandKey explains the marked periods. */
 export function bandKey(history) {
   const states = [...new Set(periods(history).map((p) => p.state))]
-  return states.length > 0 && h('ul', { class: 'key', 'aria-label': 'Shaded periods' }, states.map((s) => h('li', { class: shades.get(s)[0] }, shades.get(s)[1])))
+  return states.length > 0 && h('ul', { class: 'key', 'aria-label': 'Marked periods' }, states.map((s) => h('li', { class: shades.get(s)[0] }, shades.get(s)[1])))
 }
 
 export function messageChart(history, height) {

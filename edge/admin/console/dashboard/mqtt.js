@@ -1,12 +1,20 @@
 // The MQTT page: totals, and the sessions with a button to delete one. Clients choose their IDs and filters, so both are untrusted.
+// With the key "connect", it is the page that explains how to connect a device.
 
 import { request } from './broker.js'
 import { act, confirm } from './dialog.js'
 import { count, duration, number, size } from './format.js'
+import * as connect from './mqtt-connect.js'
 import { h } from './render.js'
 import { ago, bar, button, figures, heading, pager, table, untrusted } from './ui.js'
 
 export const page = { label: 'MQTT', link: 'Show MQTT sessions', codes: /^mqtt_/, parent: 'clients' }
+
+export * as ownTopics from './mqtt-tree.js'
+
+export const title = (key) => (key === 'connect' ? connect.title : page.label)
+export const load = (key, access, status) => (key === 'connect' ? connect.load(status) : loadSessions())
+export const view = (state) => (state.key === 'connect' ? connect.view(state) : viewSessions(state))
 
 export const clientsFigure = (mqtt) => ['MQTT sessions', number(mqtt.sessions), h('a', { href: '#/mqtt' }, 'Sessions and queues')]
 
@@ -23,11 +31,11 @@ const shownFilters = 5
 // Sorted by client ID at first, so that rows keep their place.
 const query = { search: '', sort: 'id', from: 0, n: pageSize }
 
-export async function load() {
+async function loadSessions() {
   const list = await request(`${path}?${new URLSearchParams(query)}`)
   if (list.sessions.length > 0 || query.from === 0) return list
   query.from = 0 // the sessions of this page have ended
-  return load()
+  return loadSessions()
 }
 
 // The keys are those of the status. A session names the same reasons.
@@ -50,7 +58,7 @@ const totals = (m) => figures(
   m.held > 0 && ['Held', number(m.held), 'until the store has space'],
 )
 
-export function view({ data: list, status, refresh, draw }) {
+function viewSessions({ data: list, status, refresh, draw }) {
   const change = (part) => {
     Object.assign(query, { from: 0 }, part)
     draw()

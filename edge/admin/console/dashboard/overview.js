@@ -5,12 +5,17 @@ import { diskIsLow, fillsSoon, problemList, problems } from './health.js'
 import { backlogChart, bandKey, eventList, fetchHistory, messageChart } from './history.js'
 import { h } from './render.js'
 import { bufferOutlook } from './system.js'
+import { ownTopics } from './topics.js'
 import { badge, bar, heading, icon, section } from './ui.js'
 import { isLingering, linkState, since } from './uplink.js'
 
 const shownEvents = 5
 
-export const load = (key, access) => (access.superuser ? fetchHistory('1h') : null)
+export async function load(key, access, status) {
+  if (!access.superuser) return null
+  const [history, ...ownSummaries] = await Promise.all([fetchHistory('1h'), ...ownTopics(status).map((source) => source.summary())])
+  return { ...history, ownSummaries }
+}
 
 export function view({ status, ready, access, data: history }) {
   if (!status) {
@@ -25,7 +30,7 @@ export function view({ status, ready, access, data: history }) {
   const forwarding = !['backing off', 'refused', 'waiting', 'paused'].includes(up.state)
   return [
     heading(headline(status, up)),
-    h('div', { class: 'flow' }, devices(status), icon(status.ready ? 'arrow' : 'blocked'), buffer(status, up), icon(forwarding ? 'arrow' : 'blocked'), cloud(status, up)),
+    h('div', { class: 'flow' }, devices(status, history.ownSummaries), icon(status.ready ? 'arrow' : 'blocked'), buffer(status, up), icon(forwarding ? 'arrow' : 'blocked'), cloud(status, up)),
     problemList(problems(status), true),
     h('div', { class: 'columns' },
       section('messages', 'Messages per second', messageChart(history, 170)),
@@ -58,7 +63,7 @@ const stage = ({ name, symbol, href, level, label, value, unit }, ...notes) => h
 const lead = (text) => h('p', { class: 'lead' }, text)
 const note = (text) => h('small', { class: 'name' }, text)
 
-function devices({ ready, recent, clients, topics }) {
+function devices({ ready, recent, clients, topics }, ownSummaries) {
   const [level, label] = !ready ? ['error', 'Rejected']
     : clients?.recentlyRefused > 0 ? ['warning', 'Some refused']
       : topics.silentKeys > 0 ? ['warning', 'Some silent']
@@ -66,7 +71,7 @@ function devices({ ready, recent, clients, topics }) {
   return stage({ name: 'Devices', symbol: 'clients', href: '#/clients', level, label, value: rate(recent.in), unit: 'messages/s in' },
     lead(`${count(topics.messagesIn, 'message')} since the start`),
     // Devices that publish over HTTP need not stay connected, so zero clients is not a finding.
-    note([clients?.total > 0 && `${count(clients.total, 'client')} connected`, count(topics.count, 'topic')].filter(Boolean).join(' · ')))
+    note([clients?.total > 0 && `${count(clients.total, 'client')} connected · `, ownSummaries[0] ?? count(topics.count, 'topic')]))
 }
 
 function buffer(status, up) {

@@ -20,13 +20,17 @@ export function render(element, ...children) {
 }
 
 function patch(parent, children) {
+  // In a list of keyed elements, an insertion or a removal leaves the others alone.
+  const keys = new Set(children.map((child) => child.props?.key))
+  const isList = !keys.has(undefined)
+  if (isList) [...parent.childNodes].filter((node) => !keys.has(node.key)).forEach((node) => node.remove())
   children.forEach((child, i) => {
     let node = parent.childNodes[i]
     const isText = typeof child !== 'object'
     if (isText ? node?.nodeType !== Node.TEXT_NODE : node?.localName !== child.tag || node.key !== child.props.key) {
       const created = isText ? document.createTextNode('') : create(child.tag, parent)
-      if (node) node.replaceWith(created)
-      else parent.append(created)
+      if (node && !isList) node.replaceWith(created)
+      else parent.insertBefore(created, node ?? null)
       node = created
     }
     if (isText) {

@@ -2,10 +2,10 @@
 
 import { cached, request } from './broker.js'
 import { act, confirm } from './dialog.js'
-import { capitalize, count, duration, estimate, size, zonedClock } from './format.js'
+import { count, duration, estimate, size, zonedClock } from './format.js'
 import { diskIsLow, problemList, reported } from './health.js'
 import { h } from './render.js'
-import { bar, button, callout, figures, heading, section, table } from './ui.js'
+import { bar, button, callout, figures, heading, section } from './ui.js'
 
 const cacheMillis = 30000
 const limits = { quota: 'storage.quota', file_limit: 'storage.file_limit', disk: 'the free disk space' }
@@ -30,9 +30,12 @@ export function bufferOutlook({ ready, forecast, problems }) {
   return forecast?.offlineSeconds === undefined ? 'Not growing' : `Lasts ${estimate(forecast.offlineSeconds)} offline`
 }
 
+/** splitVersion returns the release, and the rest of a version such as "v1.2.0 (commit 0123abc, …)". */
+const splitVersion = (version) => version.match(/^([^\s+-]*)[\s+-]*\(?(.*?)\)?$/).slice(1)
+
 const about = (s) => figures(
   ['Device', s.sections.data.edgeId],
-  ['Version', s.version],
+  ['Version', ...splitVersion(s.version)],
   ['Uptime', duration(s.uptimeSeconds)],
   ['Device clock', zonedClock(s.time), s.clock && `not trusted: ${s.clock}`],
   s.sections.http && ['HTTP publishing', count(s.sections.http.messages, 'message'), `${count(s.sections.http.connections, 'connection')}, ${count(s.sections.http.failures, 'failed request')}`],
@@ -61,7 +64,7 @@ function disk(status) {
     figures(
       ['Buffer', size(d.liveBytes), d.quota > 0 ? `of a quota of ${size(d.quota)}` : 'no quota', d.quota > 0 && bar('Quota in use', d.liveBytes, d.quota)],
       ["Wayside's files", size(d.fileBytes), d.fileLimit > 0 && `of at most ${size(d.fileLimit)}`, d.fileLimit > 0 && bar('File limit in use', d.fileBytes, d.fileLimit)],
-      data.volume > 0 && ['Free on the disk', size(data.free), `of ${size(data.volume)}`, bar('Disk in use', data.volume - data.free, data.volume)],
+      data.volume > 0 && ['Disk in use', size(data.volume - data.free), `of ${size(data.volume)}; ${size(data.free)} free`, bar('Disk in use', data.volume - data.free, data.volume)],
       forecast && ['Room left', size(forecast.freeBytes), `limited by ${limits[forecast.limitedBy]}${forecast.freeBytes > data.free ? '; includes reusable space in the files' : ''}`],
       ['Forecast', bufferOutlook(status)],
       wear && ['Written per day', size(data.writtenPerDay), 'by all programs'],
@@ -69,11 +72,18 @@ function disk(status) {
     ))
 }
 
-const memory = (m) => section('memory', 'Memory',
-  figures(
-    m.rss > 0 && ['Resident (RSS)', size(m.rss), 'including mapped files'],
-    m.rss > 0 && ['Anonymous', size(m.anonymous), 'cannot be reclaimed'],
-    ['Heap and stacks', size(m.heap + m.stacks)],
-  ),
-  h('div', { class: 'notice' }, table('Memory pools', ['Pool', 'Use', '#Used', '#Limit'], m.shares.map((p) =>
-    [capitalize(p.name), p.limit > 0 && bar(`Pool ${p.name} in use`, p.used, p.limit), size(p.used), size(p.limit)]))))
+// The shares of the status that are buffers. The others are objects and parts of it.
+const bufferShares = ['publish', 'read', 'subscription', 'tail', 'uplink']
+
+function memory(m) {
+  const used = m.anonymous || m.heap + m.stacks
+  const objects = m.shares.find((share) => share.name === 'objects')
+  const buffers = m.shares.filter((share) => bufferShares.includes(share.name)).reduce((sum, share) => sum + share.used, 0)
+  return section('memory', 'Memory', figures(
+    // Garbage is collected late while there is room, so a full bar is not a warning.
+    ['In use', size(used), `of ${size(m.limit)} (limits.memory)`, bar('Memory in use', used, m.limit, null)],
+    m.rss > 0 && ['Resident (RSS)', size(m.rss), 'with the program and mapped files'],
+    ['Clients and topics', size(objects.used), `new ones are refused at ${size(objects.limit)}`, bar('Memory for clients and topics in use', objects.used, objects.limit)],
+    ['Messages', size(buffers), 'in transit or cached'],
+  ))
+}

@@ -1,7 +1,8 @@
-// The Topics page: one table with the activity, backlog and cloud state of every topic.
+// The Topics page: the components' own topic names, and a table with the activity, backlog and cloud state of every topic.
 
 import { request } from './broker.js'
 import { sparkline } from './chart.js'
+import * as components from './components.js'
 import { count, number, rate, size } from './format.js'
 import { h } from './render.js'
 import { ago, badge, button, callout, heading, pager, table, topicLink } from './ui.js'
@@ -10,8 +11,18 @@ const pageSize = 20
 const query = { search: '', sort: 'backlog', from: 0 }
 const sortKeys = ['name', 'in', null, 'backlog'] // by column
 
-export function load() {
-  return request(`admin/v2/wayside/topics?${new URLSearchParams(query)}`)
+/** ownTopics returns those of each running component that has any. Only a superuser has a status. */
+export const ownTopics = (status) => Object.entries(components).filter(([name, c]) => c.ownTopics && status?.sections?.[name]).map(([, c]) => c.ownTopics)
+
+/** connectLinks leads to the components' instructions for a new device. */
+export const connectLinks = () => Object.values(components).map((c) => c.ownTopics?.link)
+
+export async function load(key, access, status) {
+  const [page, ...own] = await Promise.all([
+    request(`admin/v2/wayside/topics?${new URLSearchParams(query)}`),
+    ...ownTopics(status).map(async (source) => ({ source, data: await source.load(query.search) })),
+  ])
+  return { ...page, own }
 }
 
 const cloudStates = {
@@ -51,22 +62,27 @@ export function view({ data: page, access, refresh, draw }) {
     refresh()
   }
   const shown = page.topics.length
+  const total = h('p', { class: 'muted', role: 'status' },
+    page.total > shown ? `${number(page.from + 1)}–${number(page.from + shown)} of ${number(page.total)}` : count(page.total, 'topic'))
+  const searchForm = h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
+    h('label', { for: 'search' }, 'Search'),
+    h('input', {
+      id: 'search', type: 'search', autocomplete: 'off', autocapitalize: 'none', spellcheck: 'false', maxlength: 200, value: query.search,
+      placeholder: page.own[0]?.source.searchHint ?? 'Search', oninput: (e) => change({ search: e.target.value.trim() }),
+    }),
+    page.own.length === 0 && total)
   return [
-    heading('Topics'),
+    heading('Topics', access.superuser && connectLinks()),
     h('div', { class: 'notes' },
       !access.superuser && h('p', null, `Showing the topics that ${access.role || 'the anonymous role'} may use.`),
       page.silentKeys > 0 && callout('warning', h('div', { class: 'heading' },
         h('p', null, `${count(page.silentKeys, 'key')} published regularly and then fell silent.`),
         button('Show silent keys first', () => change({ sort: query.sort === 'silent' ? 'backlog' : 'silent' }), { 'aria-pressed': String(query.sort === 'silent') })))),
-    h('section', { class: 'topics', 'aria-labelledby': 'topics' }, h('h2', { id: 'topics', class: 'hidden' }, 'All topics'),
-      h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
-        h('label', { for: 'search' }, 'Search'),
-        h('input', {
-          id: 'search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 200, placeholder: 'Search', value: query.search,
-          oninput: (e) => change({ search: e.target.value.trim() }),
-        }),
-        h('p', { class: 'muted', role: 'status' },
-          page.total > shown ? `${number(page.from + 1)}–${number(page.from + shown)} of ${number(page.total)}` : count(page.total, 'topic'))),
+    page.own.length > 0 && [searchForm, page.own.map(({ source, data }) => source.view(data, { refresh, draw }))],
+    h('section', { class: 'topics', 'aria-labelledby': 'topics' },
+      page.own.length > 0
+        ? h('div', { class: 'heading' }, h('h2', { id: 'topics' }, 'Stored topics'), total)
+        : [h('h2', { id: 'topics', class: 'hidden' }, 'All topics'), searchForm],
       page.total === 0 ? h('p', { class: 'empty name' }, query.search ? `No topics match “${query.search}”.` : 'No topics yet. Publishing a message creates its topic.')
         : table('Topics', ['Topic', '#-Messages/s', '-Last value', '#Backlog', 'Cloud'], stableOrder(page).map(row), {
           sortable: (i) => Boolean(sortKeys[i]),

@@ -43,7 +43,7 @@ module.exports = {
       await page.keyboard.press('Enter')
     }
     await tabTo('History')
-    await page.getByRole('list', { name: 'Shaded periods' }).getByText('Cloud unavailable').waitFor()
+    await page.getByRole('list', { name: 'Marked periods' }).getByText('Cloud unavailable').waitFor()
     await page.locator('.events').getByText('Outage', { exact: true }).waitFor()
     assert.equal(await page.locator('canvas').count(), 3)
     await auditBoth(page, 'history')

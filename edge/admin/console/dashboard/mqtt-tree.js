@@ -1,0 +1,200 @@
+// The MQTT topic tree of the Topics page. Clients choose the names and the values, so both are untrusted.
+//
+// A level is the prefix of its children's names: '' at the top, and 'home/' below home. Only the open levels are fetched.
+
+import { cached, request } from './broker.js'
+import { count, duration, number, payload, rate, size } from './format.js'
+import { h } from './render.js'
+import { button, icon, topicLink } from './ui.js'
+
+const path = 'admin/v2/wayside/mqtt/topics'
+const pageSize = 50 // rows of one level; a subtree with at most this many names is fetched in one request
+const smallTree = 30 // a tree with at most this many names starts open
+const maxOpenDepth = 4 // deeper levels start closed
+const maxIndent = 8
+const chevron = 'M9 5l7 7-7 7'
+
+const isOpen = new Map() // by level
+const pageStarts = new Map() // by level, or null for search results: the first names of the pages after the first, up to the current one
+let searched = ''
+let selected // the ID of the row that shows its details
+let focused // the ID of the row that the Tab key reaches
+
+export const searchHint = 'Search, or a filter such as home/+/temperature'
+export const link = h('a', { class: 'button', href: '#/mqtt/connect' }, icon('M12 5v14M5 12h14'), 'Connect a device')
+
+/** summary returns a link to the tree or, if that is empty, to the instructions for a device. */
+export async function summary() {
+  const { total } = await cached(`${path}?n=1`, 5000)
+  return total > 0 ? h('a', { href: '#/topics' }, count(total, 'MQTT topic')) : h('a', { href: '#/mqtt/connect' }, 'Connect a device')
+}
+
+const get = (query) => request(`${path}?${new URLSearchParams({ ...query, n: pageSize })}`)
+
+/** getPage fetches the current page of a level, or an earlier one if its names are gone. */
+async function getPage(level, query) {
+  const from = pageStarts.get(level)?.at(-1) ?? ''
+  const page = await get({ ...query, from })
+  if (page.topics.length > 0 || from === '') return page
+  pageStarts.delete(level)
+  return getPage(level, query)
+}
+
+const isFilter = (text) => /[+#]/.test(text) && /^((\+|[^+#/]*)\/)*(\+|#|[^+#/]*)$/.test(text)
+
+export async function load(search) {
+  if (search !== searched) pageStarts.delete(null)
+  searched = search
+  if (search) return { search, ...await getPage(null, isFilter(search) && !search.startsWith('$share/') ? { filter: search } : { search }) }
+  const top = await getPage('', { level: '' })
+  await loadChildren(top, 0, top.total <= smallTree)
+  return top
+}
+
+/** loadChildren gives the open nodes of a page their children. */
+function loadChildren(page, depth, opensAll) {
+  return Promise.all(page.topics.filter((node) => node.below).map(async (node) => {
+    const level = `${node.name}/`
+    const startsOpen = depth < maxOpenDepth && (opensAll || (page.topics.length === 1 && !pageStarts.has(level.replace(/[^/]*\/$/, ''))))
+    if (!isOpen.has(level) && (startsOpen || page.topics.length < smallTree)) isOpen.set(level, startsOpen)
+    if (!isOpen.get(level)) return
+    if (node.names) node.children = group(node.names, level)
+    else if (node.below.names >= pageSize) node.children = await getPage(level, { level })
+    else node.children = group((await get({ filter: `${level}#` })).topics.filter((t) => t.name.startsWith(level)), level)
+    await loadChildren(node.children, depth + 1, opensAll)
+  }))
+}
+
+/** group makes the page of a level from all the names below it, as the broker would. */
+function group(names, level) {
+  const nodes = new Map()
+  for (const topic of names) {
+    const name = level + topic.name.slice(level.length).split('/', 1)[0]
+    if (!nodes.has(name)) nodes.set(name, { name, names: [] })
+    if (name === topic.name) nodes.get(name).last = topic.last
+    else nodes.get(name).names.push(topic)
+  }
+  for (const node of nodes.values()) {
+    const all = node.names.map((t) => t.last)
+    const sum = (field) => all.reduce((total, last) => total + last[field], 0)
+    const ageMillis = Math.min(...all.filter((last) => last.messages > 0).map((last) => last.ageMillis))
+    if (all.length > 0) node.below = { names: all.length, forwarded: sum('forwarded'), messages: sum('messages'), rate: sum('rate'), ageMillis }
+  }
+  return { topics: [...nodes.values()].sort((a, b) => (a.name < b.name ? -1 : 1)) }
+}
+
+export function view(top, { refresh, draw }) {
+  const rows = flatten(top, top.search ? null : '', 0)
+  const current = rows.find((row) => row.id === focused) ?? rows[0]
+  const activate = (row) => {
+    if (row.node.last) selected = selected === row.id ? undefined : row.id
+    if (row.node.below) isOpen.set(`${row.node.name}/`, !row.open)
+    draw()
+    if (row.node.below) refresh()
+  }
+  const columns = [['Topic'], ['Last value', 'wide'], ['Age', 'wide numeric'], ['Rate', 'wide numeric'], ['Cloud']]
+  return h('section', { 'aria-labelledby': 'mqtt-topics' },
+    h('div', { class: 'heading' }, h('h2', { id: 'mqtt-topics' }, 'MQTT topics'), h('p', { class: 'muted', role: 'status' }, count(top.total, 'topic'))),
+    rows.length === 0
+      ? h('p', { class: 'empty name' }, top.search ? `No MQTT topics match “${top.search}”.` : 'No MQTT message has arrived since the broker started.')
+      : h('table', { class: 'tree', role: 'treegrid', 'aria-labelledby': 'mqtt-topics', onkeydown: (e) => onKey(e, rows, activate) },
+        h('thead', null, h('tr', null, columns.map(([name, style]) => h('th', { scope: 'col', class: style }, name)))),
+        h('tbody', null, rows.map((row) => h('tr', {
+          key: row.id, 'data-name': row.id, class: `depth-${Math.min(row.depth, maxIndent)}`, 'aria-level': row.depth + 1,
+          tabindex: row === current ? 0 : -1, onfocus: () => { focused = row.id; queueMicrotask(draw) },
+          'aria-expanded': row.node?.below && String(row.open), 'aria-selected': row.node?.last && String(row.id === selected),
+          onclick: (e) => row.node && !e.target.closest('a') && getSelection().isCollapsed && activate(row),
+        }, row.node ? cells(row) : pageButtons(row, refresh))))),
+    top.evicted > 0 && h('small', { class: 'notice' },
+      'There are more topics than the broker can remember. Those that have been quiet the longest are missing, unless they have a retained message.'),
+    top.longNames && h('small', { class: 'notice' }, 'Names of more than 1,024 bytes are not shown.'))
+}
+
+/** flatten returns the visible rows of a page: its nodes with their open children, and then its buttons for other pages. */
+function flatten(page, level, depth) {
+  const rows = page.topics.flatMap((node) => {
+    const open = Boolean(node.below && isOpen.get(`${node.name}/`))
+    const row = { id: `topic ${node.name}`, node, depth, open, label: node.name.slice(level?.length) }
+    return open && node.children ? [row, ...flatten(node.children, `${node.name}/`, depth + 1)] : row
+  })
+  const isPaged = page.next || (page.total !== undefined && pageStarts.get(level)?.length > 0)
+  return isPaged ? [...rows, { id: `pages ${level}`, depth, level, next: page.next }] : rows
+}
+
+function onKey(event, rows, activate) {
+  const at = rows.findIndex((row) => row.id === event.target.dataset.name)
+  if (at < 0 || event.altKey || event.ctrlKey || event.metaKey) return
+  const row = rows[at]
+  const go = (i) => event.target.parentNode.children[i]?.focus()
+  const press = () => row.node && activate(row)
+  const action = {
+    ArrowDown: () => go(at + 1),
+    ArrowUp: () => go(at - 1),
+    Home: () => go(0),
+    End: () => go(rows.length - 1),
+    ArrowRight: () => row.node?.below && (row.open ? go(at + 1) : press()),
+    ArrowLeft: () => (row.open ? press() : go(rows.findLastIndex((other, i) => i < at && other.depth < row.depth))),
+    Enter: press,
+    ' ': press,
+  }[event.key]
+  if (!action) return
+  event.preventDefault()
+  action()
+}
+
+function pageButtons({ level, next }, refresh) {
+  const starts = pageStarts.get(level) ?? []
+  const step = (name, enabled, to) => button(name, () => {
+    if (!enabled) return
+    pageStarts.set(level, to)
+    refresh()
+  }, { 'aria-disabled': String(!enabled) })
+  return h('td', { colspan: 5 }, h('div', { class: 'pages' },
+    step('Previous', starts.length > 0, starts.slice(0, -1)), step('Next', Boolean(next), [...starts, next]), h('small', null, `Page ${starts.length + 1}`)))
+}
+
+/** visible spells out the characters that have no width or reorder the text. */
+const visible = (text) => text.replace(/[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\u200b\u2060\ufeff]/gu, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`)
+
+function cells({ id, node: { name, last, below }, label }) {
+  const traffic = last ?? below
+  const content = [
+    h('div', { class: 'line' }, last ? value(last) : h('small', null, count(below.names, 'topic')), last?.retained && h('span', { class: 'tag' }, 'retained')),
+    id === selected && last && details(name, last),
+  ]
+  return [
+    h('th', { scope: 'row' },
+      h('div', { class: 'line' }, icon(below ? chevron : ''), label.trim() ? h('span', { class: 'name' }, visible(label)) : h('em', { class: 'muted' }, label ? 'spaces' : 'empty level')),
+      h('div', { class: 'narrow' }, content, last && h('small', null, [age(last), frequency(last)].filter(Boolean).join(' · ')))),
+    h('td', { class: 'wide' }, content),
+    h('td', { class: 'wide numeric' }, age(traffic)),
+    h('td', { class: 'wide numeric' }, frequency(traffic)),
+    h('td', null, cloud(last, below)),
+  ]
+}
+
+function value(last) {
+  if (last.size === 0) return h('small', null, 'empty')
+  const { text, binary } = payload(last.value, last.size)
+  if (binary || !last.value) return h('small', null, binary ? `binary, ${size(last.size)}` : `about ${size(last.size)}`)
+  return h('code', null, visible(text.replace(/[\t\r\n]\s*/g, ' ')), atob(last.value).length < last.size && '…')
+}
+
+const details = (name, last) => [
+  h('small', { class: 'name' }, visible(name)),
+  h('small', null, `${size(last.size)} · ${count(last.messages, 'message')} since the start · `,
+    last.storedIn ? ['stored in ', topicLink(last.storedIn, 'stored ')] : 'not stored (store_qos0)'),
+]
+
+const age = ({ messages, ageMillis }) => (messages === 0 ? 'before the start' : ageMillis < 2000 ? 'now' : `${duration(ageMillis / 1000)} ago`)
+
+function frequency({ rate: perSecond }) {
+  const [seconds, unit] = perSecond >= 0.95 ? [1, 's'] : perSecond >= 0.95 / 60 ? [60, 'min'] : [3600, 'h']
+  return perSecond * seconds >= 0.05 ? `${rate(perSecond * seconds)}/${unit}` : ''
+}
+
+function cloud(last, below) {
+  const [forwarded, names] = [(below?.forwarded ?? 0) + (last?.forwarded ? 1 : 0), (below?.names ?? 0) + (last ? 1 : 0)]
+  if (forwarded === 0) return h('small', null, !below && !last.storedIn ? 'Not stored' : 'Local only')
+  return forwarded === names ? h('span', { class: 'badge info' }, icon('cloud'), 'Forwarded') : h('small', null, `${number(forwarded)} of ${number(names)}`)
+}
