@@ -1,7 +1,9 @@
 package mqtt
 
 import (
+	"crypto/x509"
 	"fmt"
+	"net"
 	"net/http/httptest"
 	"reflect"
 	"strings"
@@ -68,5 +70,31 @@ func TestEveryMQTTDropHasAReason(t *testing.T) {
 	}
 	if want := int64(1)<<fields.NumField() - 1; sum != want {
 		t.Errorf("All yields the fields %b, want %b", sum, want)
+	}
+}
+
+func TestTopicListRefusesInvalidParameters(t *testing.T) {
+	c := &Component{server: &Server{}}
+	for _, query := range []string{"n=0", "n=501", "level=home", "filter=a/%23/b"} {
+		if _, err := c.listTopics(httptest.NewRequest("GET", "/?"+query, nil)); rest.Status(err) != 412 {
+			t.Errorf("%s: %v", query, err)
+		}
+	}
+}
+
+func TestHostsAreThoseOfTheListenerThatTheCertificateAllows(t *testing.T) {
+	leaf := &x509.Certificate{DNSNames: []string{"gateway.example.com"}, IPAddresses: []net.IP{net.IPv4(192, 0, 2, 1)}}
+	for _, c := range []struct {
+		ip   net.IP
+		leaf *x509.Certificate
+		want string
+	}{
+		{net.IPv4(192, 0, 2, 2), nil, "[192.0.2.2]"},
+		{net.IPv4(192, 0, 2, 1), leaf, "[192.0.2.1 gateway.example.com]"},
+		{net.IPv4(192, 0, 2, 2), leaf, "[gateway.example.com]"},
+	} {
+		if got := fmt.Sprint(hostsOf(c.ip, c.leaf)); got != c.want {
+			t.Errorf("%s: got %s, want %s", c.ip, got, c.want)
+		}
 	}
 }

@@ -1,7 +1,7 @@
 // Starts brokers (BINARY) and proxies for the checks that need their own. They end with this process at the latest.
 'use strict'
 const assert = require('node:assert/strict')
-const { spawn } = require('node:child_process')
+const { execFileSync, spawn } = require('node:child_process')
 const { once } = require('node:events')
 const fs = require('node:fs')
 const net = require('node:net')
@@ -52,12 +52,18 @@ async function serve(config) {
     return text && JSON.parse(text)
   }
   write(config)
-  const child = run('serve', '-c', `${dir}/wayside.yaml`, '--data', `${dir}/data`, '--listen', `127.0.0.1:${port}`, '--admin', `127.0.0.1:${admin}`)
+  let child
+  const start = () => {
+    child = run('serve', '-c', `${dir}/wayside.yaml`, '--data', `${dir}/data`, '--listen', `127.0.0.1:${port}`, '--admin', `127.0.0.1:${admin}`)
+    return until('the broker to start', async () => (await fetch(`${url}/readyz`)).ok)
+  }
+  const started = start()
   process.on('exit', () => fs.rmSync(dir, { recursive: true, force: true, maxRetries: 5 }))
-  await until('the broker to start', async () => (await fetch(`${url}/readyz`)).ok)
+  await started
   return {
     url,
     port,
+    config: `${dir}/wayside.yaml`,
     request,
     uplink: async () => (await request('GET', 'wayside/status')).sections.uplink,
     async publish(topic, payload) {
@@ -68,11 +74,34 @@ async function serve(config) {
       write(object)
       return request('POST', 'wayside/uplink/reload', {})
     },
+    async restart() {
+      child.kill('SIGTERM')
+      await once(child, 'exit')
+      await start()
+    },
     stop() {
       child.kill('SIGKILL')
       return once(child, 'exit')
     }
   }
+}
+
+// temporaryDirectory returns a directory that is deleted when this process ends.
+function temporaryDirectory() {
+  const dir = fs.mkdtempSync(`${os.tmpdir()}/wayside-`)
+  process.on('exit', () => fs.rmSync(dir, { recursive: true, force: true, maxRetries: 5 }))
+  return dir
+}
+
+// certificate returns the tls section for a new certificate with the given subjectAltName. Its file ends with its CA.
+function certificate(names) {
+  const dir = temporaryDirectory()
+  const create = (name, ...args) => execFileSync('openssl', ['req', '-x509', '-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:P-256', '-nodes',
+    '-subj', `/CN=${name}`, '-keyout', `${name}.key`, '-out', `${name}.crt`, ...args], { cwd: dir, stdio: 'pipe' })
+  create('ca')
+  create('server', '-CA', 'ca.crt', '-CAkey', 'ca.key', '-addext', 'basicConstraints=CA:FALSE', '-addext', `subjectAltName=${names}`)
+  fs.appendFileSync(`${dir}/server.crt`, fs.readFileSync(`${dir}/ca.crt`))
+  return { cert_file: `${dir}/server.crt`, key_file: `${dir}/server.key` }
 }
 
 // proxy forwards connections to a port, except between cut and restore.
@@ -91,4 +120,4 @@ async function proxy(port, host = '127.0.0.1') {
   return { url: `pulsar://127.0.0.1:${own}`, restore, cut() { server.close(); sockets.forEach((socket) => socket.destroy()) } }
 }
 
-module.exports = { until, freePort, run, serve, proxy }
+module.exports = { until, freePort, run, serve, temporaryDirectory, certificate, proxy }

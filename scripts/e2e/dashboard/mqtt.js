@@ -1,4 +1,4 @@
-// A minimal MQTT 3.1.1 client that creates the sessions for the checks. It expects no deliveries.
+// A minimal MQTT 3.1.1 client that creates the sessions and the messages for the checks. It expects no deliveries.
 'use strict'
 const assert = require('node:assert/strict')
 const { once } = require('node:events')
@@ -47,4 +47,15 @@ exports.connect = async (port, clientId, token, filter, { clean } = {}) => {
       return closed
     }
   }
+}
+
+// publish sends messages of the form [topic, payload, retain] at QoS 0 without credentials, and waits until the broker has read them.
+exports.publish = async (port, messages) => {
+  const socket = net.connect(Number(port), '127.0.0.1')
+  socket.write(packet(0x10, string('MQTT'), [4, 0x02, 0, 0], string('')))
+  for (const [topic, payload, retain] of messages) socket.write(packet(retain ? 0x31 : 0x30, string(topic), payload))
+  socket.write(packet(0xc0))
+  let got = []
+  for await (const data of socket) if ((got = [...got, ...data]).length >= 6) break
+  assert.deepEqual(got, [0x20, 2, 0, 0, 0xd0, 0])
 }

@@ -1,39 +1,90 @@
-// Records an outage and its drain, and takes a screenshot: node picture.js PULSAR_URL FILE
+// Takes the screenshots of the documentation, in an empty network namespace: node picture.js DIR [NAME...]
 'use strict'
 const { chromium } = require('playwright-core')
+const { execFileSync } = require('node:child_process')
+const fs = require('node:fs')
 const { setTimeout: sleep } = require('node:timers/promises')
-const { proxy, run, serve } = require('./broker.js')
+const { certificate, freePort, proxy, run, serve, temporaryDirectory } = require('./broker.js')
+const mqtt = require('./mqtt.js')
 
+const [dir, ...chosen] = process.argv.slice(2)
+const address = '192.168.1.20'
 const minutes = (n) => sleep(n * 60000)
 
-async function record(cloud, file) {
-  const link = await proxy(Number(cloud.port), cloud.hostname)
-  const broker = await serve({
-    edge: { id: 'gateway-7' },
-    storage: { quota: '1GiB' },
-    uplink: { url: link.url, routes: [{ name: 'sensors', from: '*', to: `public/default/picture-${Date.now()}-{topic}` }] }
-  })
-  console.log(`recording at ${broker.url}`)
-  run('demo', '--url', `pulsar://127.0.0.1:${broker.port}`)
-  await minutes(2)
-  link.cut()
-  await minutes(4)
-  // The limit stands for a slow link, and makes the drain last long enough to be seen.
-  const { backlogBytes } = await broker.uplink()
-  await broker.request('POST', 'wayside/uplink/rate', { rate: Math.round(2 * backlogBytes / 240) })
-  await link.restore()
-  await broker.request('POST', 'wayside/uplink/retry', {})
-  await minutes(3)
-
-  const browser = await chromium.launch({ executablePath: process.env.BROWSER, chromiumSandbox: process.getuid() !== 0 })
-  const page = await browser.newPage({ viewport: { width: 1200, height: 820 }, deviceScaleFactor: 1.5 })
-  await page.goto(broker.url)
-  await page.locator('canvas').first().waitFor()
-  await page.screenshot({ path: file })
+// shoot saves a page from its top down to the end of the element last.
+async function shoot(url, name, last, prepare) {
+  const browser = await chromium.launch({ executablePath: process.env.BROWSER, chromiumSandbox: false })
+  const page = await browser.newPage({ viewport: { width: 1200, height: 1000 }, deviceScaleFactor: 1.25 })
+  await page.goto(url)
+  await prepare?.(page)
+  const { y, height } = await page.locator(last).last().boundingBox()
+  await page.screenshot({ path: `${dir}/${name}.png`, clip: { x: 0, y: 0, width: 1200, height: y + height + 14 } })
   await browser.close()
 }
 
-record(new URL(process.argv[2]), process.argv[3]).then(() => process.exit(0), (e) => {
+// gateway starts a broker that forwards through a proxy to a second one, and its MQTT sensors.
+async function gateway(from) {
+  const link = await proxy((await serve({})).port)
+  const port = await freePort()
+  const broker = await serve({
+    edge: { id: 'gateway-7' },
+    listen: { mqtt: `127.0.0.1:${port}` },
+    storage: { quota: '1GiB' },
+    mqtt: { mappings: [{ filter: 'home/#', topic: 'home' }] },
+    rules: [{ name: 'hourly', from: 'home', to: 'hourly', window: { every: '1h', of: { n: '1' } } }],
+    uplink: { url: link.url, routes: [{ name: 'sensors', from }] }
+  })
+  await mqtt.publish(port, [['home/boiler/mode', 'eco', true], ['zigbee2mqtt/bridge/state', '{"state":"online"}', true]])
+  const sensors = [
+    [5, 'home/boiler/temperature', '61.5'], [10, 'home/boiler/pressure', '1.8'], [15, 'home/kitchen/temperature', '21.3'],
+    [2, 'zigbee2mqtt/washer', '{"power":412,"energy":38.2,"state":"ON"}']
+  ]
+  for (const [seconds, ...message] of sensors) setInterval(() => mqtt.publish(port, [message]), 1000 * seconds)
+  return { broker, link }
+}
+
+const pictures = {
+  async dashboard() {
+    const { broker, link } = await gateway('*')
+    run('demo', '--url', `pulsar://127.0.0.1:${broker.port}`)
+    await minutes(1.5)
+    link.cut()
+    await minutes(2.5)
+    // The limit stands for a slow link, and makes the drain last long enough to be seen.
+    const { backlogBytes } = await broker.uplink()
+    await broker.request('POST', 'wayside/uplink/rate', { rate: Math.round(3 * backlogBytes / 150) })
+    await link.restore()
+    await broker.request('POST', 'wayside/uplink/retry', {})
+    await minutes(3)
+    await shoot(broker.url, 'dashboard', '.key')
+  },
+
+  async 'mqtt-topics'() {
+    const { broker } = await gateway('home')
+    await sleep(33000)
+    await shoot(`${broker.url}/#/topics`, 'mqtt-topics', '[aria-labelledby=mqtt-topics]:has(.tree)')
+  },
+
+  async connect() {
+    const passwd = `${temporaryDirectory()}/passwd`
+    fs.writeFileSync(passwd, '', { mode: 0o600 })
+    execFileSync('mosquitto_passwd', ['-b', passwd, 'admin', 'for-the-picture'])
+    const broker = await serve({
+      edge: { id: 'gateway-7' },
+      listen: { mqtt_tls: ':8883' },
+      tls: certificate(`DNS:gateway-7.local,IP:${address}`),
+      auth: { enabled: true, basic: { htpasswd_file: passwd }, anonymous_role: 'admin', superuser_roles: ['admin'] }
+    })
+    await shoot(`${broker.url}/#/mqtt/connect`, 'connect', '.connect', async (page) => {
+      await page.getByLabel('User', { exact: true }).fill('boiler')
+      await page.getByLabel('User', { exact: true }).blur()
+    })
+  }
+}
+
+execFileSync('ip', ['link', 'set', 'lo', 'up'])
+execFileSync('ip', ['address', 'add', `${address}/32`, 'dev', 'lo'])
+Promise.all((chosen.length > 0 ? chosen : Object.keys(pictures)).map((name) => pictures[name]())).then(() => process.exit(0), (e) => {
   console.error(e)
   process.exit(1)
 })

@@ -7,6 +7,7 @@ import { act, confirm } from './dialog.js'
 import { clock, count, number, rate, shortName } from './format.js'
 import { present } from './health.js'
 import { h } from './render.js'
+import { connectLinks } from './topics.js'
 import { ago, badge, button, figures, heading, pager, section, segments, table, topicLink, untrusted } from './ui.js'
 
 const path = 'admin/v2/wayside/clients'
@@ -51,7 +52,7 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
       h('input', {
         id: 'client-search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 200, placeholder: 'Address, name, role or topic',
         value: query.search, oninput: (e) => change({ search: e.target.value.trim() }),
-      }))),
+      })), connectLinks()),
     figures(
       ['Connected', number(summary.total), busiest.filter((p) => summary.byProtocol[p]).map((p) => `${number(summary.byProtocol[p])} ${protocolName(p)}`).join(', ')],
       ['Stuck consumers', summary.stuck ? badge('warning', `${number(summary.stuck)} stuck`) : '0', 'no progress for 30 s'],

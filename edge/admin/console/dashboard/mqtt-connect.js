@@ -33,7 +33,7 @@ function hostsOf(listener) {
 }
 
 export function view({ data, access, draw }) {
-  const head = [h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/topics' }, '← Topics')), heading(title)]
+  const head = heading(title)
   if (!data) {
     return [head, section('off', 'MQTT is off',
       h('p', null, 'To accept MQTT devices, set ', code('listen.mqtt_tls: ":8883"'), ' or ', code('listen.mqtt: ":1883"'), ' in the configuration, and restart the broker.'))]
@@ -55,7 +55,7 @@ export function view({ data, access, draw }) {
   const words = [
     'mosquitto_pub', '-h', host, '-p', listener.port,
     listener.tls && ['--cafile', 'ca.crt'], needsCertificate && ['--cert', 'client.crt', '--key', 'client.key'],
-    needsPassword && ['-u', user, '-P', form.password.trim() || 'PASSWORD'],
+    needsPassword && ['-u', data.passwords ? user : 'token', '-P', form.password.trim() || 'PASSWORD'],
     '-q', 1, '-t', topic, '-m', 'hello',
   ]
   const fields = (...children) => h('form', { onsubmit: (e) => e.preventDefault() }, children)
@@ -65,7 +65,7 @@ export function view({ data, access, draw }) {
       fields(
         h('label', null, 'Host', h('select', { key: listener.key, onchange: (e) => change({ host: e.target.value }) }, hosts.map((name) => h('option', { selected: name === host }, name)))),
         h('label', null, 'Port', h('input', { readonly: true, value: listener.port })),
-        h('label', null, 'TLS', h('input', { readonly: true, value: listener.tls ? 'On' : 'Off: nothing is encrypted' }))),
+        h('label', null, 'TLS', h('input', { readonly: true, value: listener.tls ? 'On' : 'Off, not encrypted' }))),
       listener.loopback && callout('warning', h('p', null, 'Only programs on this machine can connect here. For other devices, set ',
         code(`${listener.key}: ":${listener.port}"`), access.enabled ? '' : ', turn on authentication,', ' and restart the broker.')),
       listener.tls && !listener.loopback && hosts.every(isLoopback) && callout('warning', h('p', null,
@@ -74,14 +74,14 @@ export function view({ data, access, draw }) {
       listener.tls && certificateAuthority(data.ca),
       needsCertificate && h('p', { class: 'notice' }, 'Each device also needs a certificate from the CA in ', code('tls.client_ca_file'), '.')],
     needsPassword && (data.passwords
-      ? ['Create a user', h('p', null, 'Run this on the gateway. It prints the password.'), command(['sudo', 'wayside', 'users', 'add', user], 'for the user')]
-      : ['Create a token', h('p', null, 'This broker has no ', code('auth.password_file'), ', so a device sends a token as its password. ',
+      ? ['Create a user', fields(field('User', 'user', { placeholder: user })), command(['sudo', 'wayside', 'users', 'add', user], 'for the user'),
+        h('p', { class: 'muted' }, 'Run this on the gateway. It prints the password.')]
+      : ['Create a token', h('p', null, 'This broker has no ', code('auth.basic.htpasswd_file'), ', so a device sends a token as its password. ',
         'Create one with ', code('wayside token create'), ', and grant its role the permission to produce.')]),
     kinds[listener.key].webSocket
       ? ['Connect', h('p', null, 'Give the client this URL.'), command([`${kinds[listener.key].scheme}://${host.includes(':') ? `[${host}]` : host}:${listener.port}/mqtt`], 'for the URL')]
       : ['Publish a test message',
-        fields(needsPassword && [field('User', 'user', { placeholder: user }), field('Password', 'password', { placeholder: 'Paste it here' })],
-          field('MQTT topic', 'topic', { placeholder: topic })),
+        fields(needsPassword && field('Password', 'password', { placeholder: 'Paste it here' }), field('MQTT topic', 'topic', { placeholder: topic })),
         command(words, 'to publish'),
         h('p', { class: 'muted' }, 'The message then appears under ', h('a', { href: '#/topics' }, 'Topics'), '. If it does not, ',
           h('a', { href: '#/clients' }, 'Clients'), ' shows why the device was refused.')],

@@ -20,7 +20,7 @@ let searched = ''
 let selected // the ID of the row that shows its details
 let focused // the ID of the row that the Tab key reaches
 
-export const searchHint = 'Search, or a filter such as home/+/temperature'
+export const searchHint = 'Search, or filter like home/+/power'
 export const link = h('a', { class: 'button', href: '#/mqtt/connect' }, icon('M12 5v14M5 12h14'), 'Connect a device')
 
 /** summary returns a link to the tree or, if that is empty, to the instructions for a device. */
@@ -97,7 +97,7 @@ export function view(top, { refresh, draw }) {
     h('div', { class: 'heading' }, h('h2', { id: 'mqtt-topics' }, 'MQTT topics'), h('p', { class: 'muted', role: 'status' }, count(top.total, 'topic'))),
     rows.length === 0
       ? h('p', { class: 'empty name' }, top.search ? `No MQTT topics match “${top.search}”.` : 'No MQTT message has arrived since the broker started.')
-      : h('table', { class: 'tree', role: 'treegrid', 'aria-labelledby': 'mqtt-topics', onkeydown: (e) => onKey(e, rows, activate) },
+      : h('table', { class: top.search ? 'tree found' : 'tree', role: 'treegrid', 'aria-labelledby': 'mqtt-topics', onkeydown: (e) => onKey(e, rows, activate) },
         h('thead', null, h('tr', null, columns.map(([name, style]) => h('th', { scope: 'col', class: style }, name)))),
         h('tbody', null, rows.map((row) => h('tr', {
           key: row.id, 'data-name': row.id, class: `depth-${Math.min(row.depth, maxIndent)}`, 'aria-level': row.depth + 1,
@@ -195,6 +195,6 @@ function frequency({ rate: perSecond }) {
 
 function cloud(last, below) {
   const [forwarded, names] = [(below?.forwarded ?? 0) + (last?.forwarded ? 1 : 0), (below?.names ?? 0) + (last ? 1 : 0)]
-  if (forwarded === 0) return h('small', null, !below && !last.storedIn ? 'Not stored' : 'Local only')
-  return forwarded === names ? h('span', { class: 'badge info' }, icon('cloud'), 'Forwarded') : h('small', null, `${number(forwarded)} of ${number(names)}`)
+  if (forwarded === 0) return h('small', null, !below && !last.storedIn ? 'Not stored' : 'Local')
+  return forwarded === names ? h('span', { class: 'badge info' }, icon('cloud'), h('span', null, 'To cloud')) : h('small', null, `${number(forwarded)} of ${number(names)}`)
 }

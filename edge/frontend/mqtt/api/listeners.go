@@ -6,7 +6,7 @@ const ListenersPath = "/admin/v2/wayside/mqtt/listeners"
 // Listeners says how a device connects.
 type Listeners struct {
 	Listeners []Listener `json:"listeners"`
-	Passwords bool       `json:"passwords"` // users of auth.password_file can connect
+	Passwords bool       `json:"passwords"` // users of auth.basic.htpasswd_file can connect
 	// CA is the root certificate at the end of tls.cert_file in PEM, or empty if that file ends with another.
 	CA                string `json:"ca,omitempty"`
 	RequireClientCert bool   `json:"requireClientCert"` // on the listeners with TLS
