@@ -122,7 +122,7 @@ func TestBuiltCorrectedClockCanBeTrusted(t *testing.T) {
 	b = clock.StartBroker(dir, args...)
 	publishN(t, b, 1, 1)
 	if !synchronized() {
-		harness.Run(t, "status", "--admin", b.AdminURL).Want(t, harness.ExitFailed, "wayside clock trust", harness.Any)
+		harness.Run(t, "status", "--all", "--admin", b.AdminURL).Want(t, harness.ExitFailed, "wayside clock trust", harness.Any)
 	}
 	harness.Run(t, "clock", "trust", "--admin", b.AdminURL).Want(t, harness.ExitOK, "the clock is now trusted", "")
 	harness.Eventually(t, "the message to be forwarded", func() bool { return b.Metric("wayside_uplink_sent_total") == 1 })

@@ -75,7 +75,7 @@ func forwardManyTopics(t *testing.T, state string, limitMiB, topics, messages, s
 		})
 	}
 	publishers.Wait()
-	harness.Run(t, "status", "--admin", p.AdminURL) // lists every topic
+	harness.Run(t, "status", "--all", "--admin", p.AdminURL) // lists every topic
 	t.Logf("published: %.1f MiB", p.MemoryMiB())
 	setMode(wiretest.Pass)
 	if state == "refusing" {
@@ -136,7 +136,7 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 		deferred = p.Metric("wayside_uplink_deferred_topics")
 		return deferred > 0
 	})
-	harness.Run(t, "status", "--admin", p.AdminURL)
+	harness.Run(t, "status", "--all", "--admin", p.AdminURL)
 	maxMiB := peak()
 	t.Logf("%v of %d topics are deferred; peak anonymous memory %.1f MiB", deferred, topics, maxMiB)
 	if maxMiB > 1.25*limitMiB {

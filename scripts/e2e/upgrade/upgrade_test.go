@@ -122,7 +122,7 @@ func TestLeanBuildKeepsTheStateOfMissingComponents(t *testing.T) {
 	p, err := start("listen.kafka=", "rules=[]", "kafka.group_expiry=1s") // as in a default file, these need no component
 	harness.Must(t, err)
 	defer p.Kill()
-	status := harness.Run(t, "status", "--admin", p.AdminURL).Stdout
+	status := harness.Run(t, "status", "--all", "--admin", p.AdminURL).Stdout
 	for _, component := range []string{"Kafka", "rules"} {
 		if harness.FindLine(status, "component_missing", "subscriptions of "+component) == "" {
 			t.Errorf("the status does not report the subscriptions of %s:\n%s", component, status)

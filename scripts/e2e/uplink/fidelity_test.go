@@ -290,7 +290,7 @@ func TestCloudFidelityMatrix(t *testing.T) {
 		t.Errorf("metrics count %v altered and %v local messages, want %+v", altered, localOnly, totals)
 	}
 	wantDegraded(t, b, "uplink_dead_letters", "uplink_messages_altered")
-	harness.Run(t, "status", "--admin", b.AdminURL).Want(t, harness.ExitFailed, " binary-key", harness.Any)
+	harness.Run(t, "status", "--all", "--admin", b.AdminURL).Want(t, harness.ExitFailed, " binary-key", harness.Any)
 	b.WaitLog("message could not be forwarded unchanged; it is marked with the property wayside.altered", "alteration", "binary-key")
 	t.Logf("%d topics, %d messages; uplink: %+v", len(cases), compared, totals)
 	b.Stop()
@@ -443,7 +443,7 @@ func wantDegraded(t *testing.T, b *harness.Broker, codes ...string) {
 		return !health.Healthy && slices.Equal(got, codes)
 	})
 	for _, code := range codes {
-		harness.Run(t, "status", "--admin", b.AdminURL).Want(t, harness.ExitFailed, code, harness.Any)
+		harness.Run(t, "status", "--all", "--admin", b.AdminURL).Want(t, harness.ExitFailed, code, harness.Any)
 	}
 	if got := b.Metric("wayside_healthy"); got != 0 {
 		t.Errorf("wayside_healthy = %v, want 0", got)

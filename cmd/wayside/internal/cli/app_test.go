@@ -109,6 +109,7 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 	b.wantHealth("uplink_offline")
 	for _, args := range [][]string{
 		{"status", "--admin", b.admin},
+		{"status", "--all", "--admin", b.admin},
 		{"status", "--json", "--admin", b.admin},
 		{"consume", topic, "-s", "s" + hostile, "--url", b.url}, // refused: the subscription is exclusive
 		{"consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url},
@@ -168,4 +169,22 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 		}
 	}
 	visit(Commands())
+}
+
+func TestHelpIsGroupedByTask(t *testing.T) {
+	t.Parallel()
+	for _, c := range Commands().Commands() {
+		if c.GroupID == "" {
+			t.Errorf("%s has no group; see assignGroups", c.Name())
+		}
+	}
+	help := run(t, "", "--help").stdout
+	if strings.Contains(help, "Additional Commands") || !strings.Contains(help, "[command]\n\nEveryday commands:\n  consume ") {
+		t.Errorf("the help is not grouped:\n%s", help)
+	}
+	for line := range strings.SplitSeq(help, "\n") {
+		if len(line) > 80 {
+			t.Errorf("the line exceeds 80 columns: %s", line)
+		}
+	}
 }

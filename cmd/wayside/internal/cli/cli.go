@@ -48,8 +48,9 @@ func newRoot(env *command.Env) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "wayside",
 		Short: "A store-and-forward edge broker for Apache Pulsar",
-		Long: "Wayside is a store-and-forward message broker. It serves Apache Pulsar, MQTT and Kafka clients, and forwards topics to a cloud cluster.\n\n" +
-			"Exit status: 0 success, 1 failure (for status: degraded), 2 invalid usage or configuration, 3 broker unreachable, 4 data directory in use.",
+		Long: "Wayside stores the messages of MQTT, Pulsar, Kafka and HTTP clients, and\nforwards them to a cloud Pulsar.\n\n" +
+			"Exit status: 0 success, 1 failure (for status: degraded), 2 invalid usage or\n" +
+			"configuration, 3 broker unreachable, 4 data directory in use.",
 		Args: command.Unknown,
 
 		PersistentPreRun: env.ApplyVariables,
@@ -78,6 +79,7 @@ func newRoot(env *command.Env) *cobra.Command {
 			root.AddCommand(commands(env))
 		}
 	}
+	assignGroups(root)
 	return root
 }
 

@@ -63,7 +63,7 @@ func TestServesWithoutCredentials(t *testing.T) {
 	status := func(code int, text string) {
 		t.Helper()
 		for end := time.Now().Add(cmdtest.Timeout); ; {
-			res := run(t, "", "status", "--admin", e.admin)
+			res := run(t, "", "status", "--all", "--admin", e.admin)
 			if output += res.stdout + res.stderr; res.code == code && strings.Contains(res.stdout, text) {
 				return
 			}
@@ -185,7 +185,7 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 		for _, words := range [][]string{{"config", "show"}, {"doctor"}} {
 			output += fmt.Sprintln(runWithEnv(t, env, "", append(words, args[1:]...)...))
 		}
-		output += fmt.Sprintln(run(t, "", "status", "--admin", b.admin, "--token-file", file("root", root)))
+		output += fmt.Sprintln(run(t, "", "status", "--all", "--admin", b.admin, "--token-file", file("root", root)))
 		b.stop()
 		wantNoSecret(t, output+b.stderr()+cloud.stderr(), root[len(root)-20:], strings.Split(string(key), "\n")[1], base64.StdEncoding.EncodeToString([]byte(password)))
 	}

@@ -43,7 +43,7 @@ func TestDownlink(t *testing.T) {
 	if len(r.Downlinks) != 1 || r.Downlinks[0].Received != 2 || r.Downlinks[0].State != "connected" || r.Downlinks[0].Subscription != "wayside.pump-7" || r.State != "connected" {
 		t.Errorf("unexpected status: %+v", r)
 	}
-	run(t, "", "status", "--admin", e.admin).want(t, exit.OK, "persistent://public/default/pump-7-settings <- persistent://public/default/settings: connected, 2 messages received since start", "")
+	run(t, "", "status", "--all", "--admin", e.admin).want(t, exit.OK, " pump-7-settings <- settings: connected, 2 messages received since start", "")
 	e.stop()
 	run(t, "3\n", "produce", "settings", "--url", cloud.url).want(t, exit.OK, "1 confirmed", "")
 	e = startEdge()
@@ -103,7 +103,7 @@ func TestMalformedCloudEntryIsDeadLetteredAndReported(t *testing.T) {
 	run(t, "", "consume", "commands", "--url", b.url, "--from", "earliest", "-n", "2").want(t, exit.OK, "\nnext\n", anything)
 	b.wantHealth("downlink_dead_letters")
 	run(t, "", "consume", "wayside.dlq", "--url", b.url, "--from", "earliest", "-n", "1", "--json").want(t, exit.OK, "invalid entry", "")
-	run(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "1 message dead-lettered (latest: invalid entry", anything)
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.Failure, "1 message dead-lettered (latest: invalid entry", anything)
 	b.waitLog("downlink dead-lettered a cloud entry")
 	b.stop()
 }

@@ -186,7 +186,7 @@ func TestSessionsCanBeDeletedWhileMQTTIsOff(t *testing.T) {
 	b.stop()
 
 	b = serve(t, dir, setFlags("storage.quota=1MiB", fastMaintenance)...)
-	status := func() string { return run(t, "", "status", "--admin", b.admin).stdout }
+	status := func() string { return run(t, "", "status", "--all", "--admin", b.admin).stdout }
 	cmdtest.Eventually(t, "status names the queues", func() bool { return strings.Contains(status(), "MQTT is off") })
 	run(t, "", "mqtt", "delete", "--match", "*", "--yes", "--admin", b.admin).want(t, exit.OK, "2 MQTT sessions deleted", anything)
 	cmdtest.Eventually(t, "the space is free", func() bool { return !strings.Contains(status(), "MQTT is off") })

@@ -55,7 +55,7 @@ func TestBothKafkaListenersStoreInTheKafkaNamespace(t *testing.T) {
 
 	run(t, "", "consume", "plant/logs/readings", "--from", "earliest", "-n", "2", "--keys", "--url", b.url).want(t, exit.OK, "plain 1\ntls 2\n", "")
 	run(t, "", "clients", "list", "--protocol", "kafka", "--search", "shipper", "--admin", b.admin).want(t, exit.OK, "kafka+tls", "")
-	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "2 records received", "")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, "2 records received", "")
 	b.stop()
 }
 
@@ -78,7 +78,7 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 	produceRecord(t, producer, "b", "2")
 	producer.Close()
 	const idle = `"display" has no members and holds a backlog of 1 record`
-	status := func() string { return run(t, "", "status", "--admin", b.admin).stdout }
+	status := func() string { return run(t, "", "status", "--all", "--admin", b.admin).stdout }
 	cmdtest.Eventually(t, "status names the group", func() bool { return strings.Contains(status(), idle) })
 	if got := b.metric(`wayside_kafka_group_lag{cluster="standalone",group="display"}`); got != "1" {
 		t.Errorf("the lag is %q, want 1", got)
@@ -86,7 +86,7 @@ func TestIdleKafkaGroupIsNamedAndKeptWhileTheListenerIsOff(t *testing.T) {
 	b.stop()
 
 	b = serve(t, dir)
-	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, `keep their backlog on 1 topic and collect nothing new, including subscription "kafka.display"`, "")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, `keep their backlog on 1 topic and collect nothing new, including subscription "kafka.display"`, "")
 	run(t, "", "kafka", "groups", "--admin", b.admin).want(t, exit.Failure, "", "the Kafka listener is off")
 	run(t, "", "subscriptions", "delete", "readings", "kafka.display", "--yes", "--admin", b.admin).want(t, exit.OK, anything, anything)
 	if got := status(); strings.Contains(got, "kafka") {

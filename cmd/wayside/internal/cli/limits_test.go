@@ -148,7 +148,7 @@ func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 		publish(t, p, strings.Repeat("x", 1000))
 	}
 	b.wantHealth("backlog_dropped")
-	run(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "backlog quota", anything)
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.Failure, "backlog quota", anything)
 	b.waitLog("backlog quota exceeded; dropped the oldest messages", "topic", "persistent://public/default/a")
 }
 

@@ -116,7 +116,7 @@ func TestMQTTSessionsAreListedAndDeleted(t *testing.T) {
 	if status.Sessions != 2 || status.RetainedMessages != 1 || status.Largest[0].ClientID != hostile || status.Largest[0].Backlog != 1 {
 		t.Errorf("status is %+v", status)
 	}
-	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "mqtt     0 connections, 2 sessions (2 persistent), 1 subscription", "")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, "1 queued, 1 retained\n         0 connections, 2 persistent sessions, 1 subscription", "")
 	list := run(t, "", "mqtt", "sessions", "-n", "1", "--admin", b.admin)
 	for _, part := range []string{`../\u202e?a=%  offline`, "cmnd/#", "1 more: continue with --from 1"} {
 		list.want(t, exit.OK, part, "")

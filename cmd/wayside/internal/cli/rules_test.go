@@ -110,7 +110,7 @@ func TestRulesAppearInStatusHealthAndMetrics(t *testing.T) {
 		hot := listRules(t, b)[0]
 		return hot.In == 3 && hot.Out == 1 && hot.Rejected == 1
 	})
-	status := run(t, "", "status", "--admin", b.admin)
+	status := run(t, "", "status", "--all", "--admin", b.admin)
 	for _, want := range []string{"rule_rejected: 1 message", "rules    3 rules", "hot: last rejection: not JSON"} {
 		status.want(t, exit.Failure, want, "degraded")
 	}
@@ -162,7 +162,7 @@ func TestRemovedRuleWithRefusedOutputStaysInHealthUntilItIsDiscarded(t *testing.
 	cmdtest.Eventually(t, "the rule to fail", func() bool { return listRules(t, b)[0].State == rulesapi.Failing })
 	cmdtest.WriteFile(t, file, []byte("rules: []"))
 	run(t, "", "reload", "--admin", b.admin).want(t, exit.OK, "reloaded", "")
-	run(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "rule_failing: rule lost is failing and retries: it was removed", "degraded")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.Failure, "rule_failing: rule lost is failing and retries: it was removed", "degraded")
 	cmdtest.Eventually(t, "the deletion, which a retry of the rule can disturb", func() bool {
 		run(t, "", "subscriptions", "delete", "a", "wayside.rule.lost", "--force", "--yes", "--admin", b.admin)
 		run(t, "", "reload", "--admin", b.admin) // ends the rule's backoff

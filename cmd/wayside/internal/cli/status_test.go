@@ -1,9 +1,11 @@
 package cli
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,6 +15,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
 	"wayside/edge/admin/console"
+	"wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/uplink/api"
 )
 
@@ -53,7 +56,7 @@ func TestStatusDegraded(t *testing.T) {
 		{degraded("disk failed", "quota reached"), api.Status{State: "off"}, "health   DEGRADED\n         WARNING code: disk failed\n         WARNING code: quota reached\n", "disk failed; quota reached\n"},
 		{
 			degraded("uplink is refused: the token is not accepted"), refused,
-			"persistent://a/b/c -> persistent://a/b/d: refused, 3 messages in backlog, oldest 2h0m0s, 2.0 KiB/s, time to drain 2s, retry in 12s, 1 message dead-lettered\n         4 topics omitted\n",
+			"a/b/c -> a/b/d: refused, 3 messages in backlog, oldest 2h0m0s, 2.0 KiB/s, time to drain 2s, retry in 12s, 1 message dead-lettered\n         and 4 more; see wayside uplink status\n",
 			"uplink is refused: the token is not accepted\n",
 		},
 		{degraded("x"), api.Status{State: "off"}, "data     /data on tmpfs, 0 B free\n         WARNING: everything is lost\n", "x\n"},
@@ -66,7 +69,8 @@ func TestStatusDegraded(t *testing.T) {
 			}
 			w.Write(marshal(t, c.status))
 		}))
-		run(t, "", "status", "--admin", server.URL).want(t, exit.Failure, c.stdout, "wayside: broker is degraded: "+server.URL+": "+c.stderr)
+		run(t, "", "status", "--admin", server.URL).want(t, exit.Failure, "health   DEGRADED", server.URL+": code\n")
+		run(t, "", "status", "--all", "--admin", server.URL).want(t, exit.Failure, c.stdout, "wayside: broker is degraded: "+server.URL+": "+c.stderr)
 		run(t, "", "status", "--json", "--admin", server.URL).want(t, exit.Failure, string(marshal(t, c.status))+"\n", c.stderr)
 		run(t, "", "status", "--admin", server.URL+"/elsewhere").want(t, exit.Unreachable, "", "not a Wayside admin endpoint: "+server.URL+"/elsewhere: the server returned 404 Not Found")
 		server.Close()
@@ -117,4 +121,40 @@ func TestStatusDoesNotCountTheUplinkAsAConsumer(t *testing.T) {
 	publish(t, newProducer(t, c, producerOptions("a")), "x")
 	cmdtest.Eventually(t, "the uplink has forwarded the message", func() bool { return b.metricValue("wayside_uplink_sent_total") == 1 })
 	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "1 producer, 1 consumer\n", anything)
+}
+
+func TestStatusOfABusySiteFitsOneScreen(t *testing.T) {
+	t.Parallel()
+	b := serve(t, t.TempDir(), setFlags("listen.mqtt="+anyPort, "edge.id=pump-7", "uplink.url=pulsar://"+unusedAddress(t),
+		`mqtt.mappings=[{filter: "tele/#", topic: telemetry}, {filter: "cmnd/#", topic: commands}]`,
+		`uplink.routes=[{from: telemetry, to: "acme/plant/{edge}-tele"}, {from: "meter-*", to: "acme/plant/{edge}-{topic}"},
+			{from: hot, to: "acme/plant/{edge}-hot"}]`,
+		`uplink.downlinks=[{from: "acme/plant/{edge}-commands", to: commands}]`, `rules=[{name: hot, from: telemetry, to: hot, where: "value > 1"}]`)...)
+	c := b.client()
+	for i := range 12 {
+		device := b.connectMQTT(fmt.Sprint("tasmota-", i), "")
+		device.Subscribe("cmnd/#", 1)
+		device.Publish(mqtttest.Packet{Topic: fmt.Sprint("tele/plug-", i), Payload: "21.5", QoS: 1, Retain: true})
+		publish(t, newProducer(t, c, producerOptions(fmt.Sprint("meter-", i))), "1")
+	}
+	var res result
+	cmdtest.Eventually(t, "the outage and all topics are reported", func() bool {
+		res = run(t, "", "status", "--admin", b.admin)
+		return strings.Contains(res.stdout, "uplink_offline") && strings.Contains(res.stdout, "and 11 more; see wayside uplink status")
+	})
+	screen := res.stdout + res.stderr
+	t.Log("\n" + screen)
+	lines := strings.Split(screen, "\n") // The last one holds the prompt.
+	if len(lines) > 24 || strings.Contains(screen, "persistent://") {
+		t.Errorf("the status has %d lines, or a long topic name", len(lines))
+	}
+	for _, line := range lines {
+		if len(line) > 80 {
+			t.Errorf("the line exceeds 80 columns: %s", line)
+		}
+	}
+	all := run(t, "", "status", "--all", "--admin", b.admin)
+	for _, detail := range []string{"meter-11 -> acme/plant/pump-7-meter-11", "tasmota-", "memory ", "ROUTE ", "REJECTED"} {
+		all.want(t, exit.Failure, detail, "uplink is offline")
+	}
 }

@@ -57,8 +57,8 @@ func checkReport(t *testing.T, e *testBroker) {
 	if r.EdgeID != "pump-7" || r.Routes != 2 || len(r.Topics) != 2 || r.Sent < 4 || r.DeadLetters != 0 {
 		t.Errorf("unexpected status: %+v", r)
 	}
-	res := run(t, "", "status", "--admin", e.admin)
-	res.want(t, exit.OK, "persistent://public/default/temperature -> persistent://public/default/pump-7-temperature: ", "")
+	res := run(t, "", "status", "--all", "--admin", e.admin)
+	res.want(t, exit.OK, " temperature -> pump-7-temperature: ", "")
 	response, err := httpClient.Get(e.admin + "/metrics")
 	if err != nil {
 		t.Fatal(err)
@@ -116,7 +116,7 @@ func TestUplinkControl(t *testing.T) {
 	if f := strings.Fields(lines[1]); len(lines) != 3 || f[0] != "a" || f[1] != "paused" || f[2] != "1" || f[3] != "1" || !strings.Contains(lines[1], "2.0 KiB/s") || !strings.Contains(lines[1], "Z  in-a") {
 		t.Errorf("routes:\n%s", o.stdout)
 	}
-	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "         a      paused ", "")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, "         a      paused ", "")
 	up("rate", "64KiB").want(t, exit.OK, "all routes: limited to 64.0 KiB/s, until the next reload or restart\n", "")
 	up("status").want(t, exit.OK, "global rate limit: 64.0 KiB/s\n", "")
 	up("rate", "off").want(t, exit.OK, "all routes: no limit, until the next reload or restart\n", "")
@@ -135,7 +135,7 @@ func TestUplinkControl(t *testing.T) {
 		t.Errorf("after the reload:\n%s", o.stdout)
 	}
 	up("pause").want(t, exit.OK, "all routes: paused\n", "")
-	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "route a paused since ", "")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, "route a paused since ", "")
 	writeUplinkConfig(t, file, "[{form: in-a}, {from: x, forward: no}]")
 	o = run(t, "", "reload", "--admin", b.admin)
 	o.want(t, exit.Usage, "", "wayside: request rejected: "+b.admin+": "+file)
@@ -177,7 +177,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 			t.Fatalf("%s", up("status").stdout)
 		}
 	}
-	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, text, "")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, text, "")
 	response, err := httpClient.Get(b.admin + "/readyz")
 	if err != nil {
 		t.Fatal(err)
@@ -203,7 +203,7 @@ func TestDataCapIsShownAndReloaded(t *testing.T) {
 	up := func(args ...string) result {
 		return run(t, "", append(append([]string{"uplink"}, args...), "--admin", b.admin)...)
 	}
-	for _, o := range []result{up("status"), run(t, "", "status", "--admin", b.admin)} {
+	for _, o := range []result{up("status"), run(t, "", "status", "--all", "--admin", b.admin)} {
 		o.want(t, exit.OK, " of 476.8 MiB used, resets on 20", "")
 		o.want(t, exit.OK, "-15\n", "")
 		o.want(t, exit.OK, "schedule: 00:00-24:00\n", "")
@@ -277,7 +277,7 @@ func TestRouteMistakesAreDiagnosed(t *testing.T) {
 	b := start(t, cmdtest.Env(), args...).ready()
 	run(t, "x\n", "produce", "humidity", "--url", b.url).want(t, exit.OK, anything, anything)
 	run(t, "", "uplink", "wait", "--admin", b.admin).want(t, exit.Failure, "", "namespace or topic does not exist")
-	status := run(t, "", "status", "--admin", b.admin)
+	status := run(t, "", "status", "--all", "--admin", b.admin)
 	status.want(t, exit.Failure, "health   DEGRADED", anything)
 	status.want(t, exit.Failure, "matches no topic", anything)
 	// Each reload triggers a retry, and each failure lengthens the backoff.
@@ -310,11 +310,11 @@ func TestBacklogOfRemovedUplinkIsNamedAndCanBeDeleted(t *testing.T) {
 	b.stop()
 	b = serve(t, dir)
 	run(t, "", "produce", "a", "-m", "y", "--url", b.url).want(t, exit.OK, anything, anything)
-	for _, args := range []string{"status", "uplink status"} {
+	for _, args := range []string{"status --all", "uplink status"} {
 		run(t, "", append(strings.Fields(args), "--admin", b.admin)...).want(t, exit.OK, "route a is no longer configured and holds 1 message (", "")
 	}
 	run(t, "", "uplink", "routes", "delete", "a", "--yes", "--admin", b.admin).want(t, exit.OK, "route a deleted, discarding 1 message (", anything)
-	if o := run(t, "", "status", "--admin", b.admin); strings.Contains(o.stdout, "no longer") {
+	if o := run(t, "", "status", "--all", "--admin", b.admin); strings.Contains(o.stdout, "no longer") {
 		t.Errorf("%s", o.stdout)
 	}
 	b.stop()

@@ -16,7 +16,7 @@ import (
 type Component struct {
 	// Command returns the component's group of commands.
 	Command func(*Env) *cobra.Command
-	// PrintStatus writes the component's lines of wayside status, if it has a section.
+	// PrintStatus writes the component's lines of wayside status, if it has a section. The writer can be a tty.Summary.
 	PrintStatus func(io.Writer, console.Sections) error
 
 	// MQTTTopics returns the topics that store the messages of an MQTT name or filter.

@@ -105,6 +105,13 @@ func ShortNames(topics []edge.TopicName) string {
 	return strings.Join(names, ", ")
 }
 
+// ShortenNames replaces the fully qualified topic names in a text by short ones.
+func ShortenNames(text string) string {
+	const other, full = edge.NonPersistent + "://", edge.Persistent + "://"
+	const likeMQTT = DefaultNamespace + "/" + MQTTPrefix
+	return strings.NewReplacer(other, other, full+likeMQTT, likeMQTT, full+DefaultNamespace+"/", "", full, "").Replace(text)
+}
+
 // Note writes a remark to standard error.
 func (env *Env) Note(format string, args ...any) {
 	fmt.Fprintln(env.Stderr, "note:", tty.Escape(fmt.Sprintf(format, args...)))

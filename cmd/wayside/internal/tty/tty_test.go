@@ -1,6 +1,7 @@
 package tty
 
 import (
+	"strings"
 	"testing"
 	"time"
 )
@@ -25,6 +26,21 @@ func TestProgressLine(t *testing.T) {
 	} {
 		if p.Set(10, total); p.line(time.Second) != want {
 			t.Errorf("got %q, want %q", p.line(time.Second), want)
+		}
+	}
+}
+
+func TestSummaryWrapsWithoutLosingText(t *testing.T) {
+	for _, text := range []string{strings.Repeat("wörd ", 60), strings.Repeat("ü", 300), "a " + strings.Repeat("x", 69) + " b"} {
+		var out strings.Builder
+		Line(Summary{&out}, "", "%s", text)
+		for line := range strings.SplitSeq(out.String(), "\n") {
+			if len([]rune(line)) > summaryWidth {
+				t.Errorf("too long: %q", line)
+			}
+		}
+		if strings.Join(strings.Fields(out.String()), "") != strings.ReplaceAll(text, " ", "") {
+			t.Errorf("%q became %q", text, out.String())
 		}
 	}
 }

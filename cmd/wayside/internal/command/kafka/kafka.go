@@ -117,6 +117,7 @@ func printStatus(w io.Writer, sections console.Sections) error {
 	if s.Refused+s.Malformed+s.Duplicates > 0 {
 		tty.Line(w, "", "%d refused, %d malformed, %s", s.Refused, s.Malformed, units.Count(s.Duplicates, "duplicate"))
 	}
+	w = tty.Details(w)
 	if len(s.Groups) > 0 {
 		slices.SortStableFunc(s.Groups, func(a, b kafkaapi.Group) int { return cmp.Compare(b.Lag(), a.Lag()) })
 		printGroups(w, tty.Indent, s.Groups[:min(len(s.Groups), shownGroups)])

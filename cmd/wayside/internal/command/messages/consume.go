@@ -39,8 +39,8 @@ func ConsumeCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:     "consume TOPIC...",
 		Aliases: []string{"sub"},
-		Short:   "Print the messages of topics or MQTT names",
-		Long: "An MQTT name or filter selects messages by their key. If topics are named too, as in the cloud, it applies to those. " +
+		Short:   "Print the messages of topics or MQTT names (also: sub)",
+		Long: command.NameHelp + "\n\nAn MQTT name or filter selects messages by their key. If topics are named too, as in the cloud, it applies to those. " +
 			"A * in the last part of a topic matches any text, also in topics that are created later.\n\n" +
 			"With -s, consume uses a durable subscription and acknowledges each message after printing it. " +
 			"Without -s, it creates nothing, and waits if a topic does not exist yet. On a terminal, control characters are escaped.",

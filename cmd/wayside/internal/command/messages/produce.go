@@ -39,8 +39,8 @@ func ProduceCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:     "produce TOPIC",
 		Aliases: []string{"pub"},
-		Short:   "Publish messages to a topic or an MQTT name",
-		Long: "Each -m value, or else each line of standard input, becomes one message. " +
+		Short:   "Publish to a topic or an MQTT name (also: pub)",
+		Long: command.NameHelp + "\n\nEach -m value, or else each line of standard input, becomes one message. " +
 			"With -n, the -m values are repeated until COUNT messages are sent, and at most COUNT lines of standard input are read.\n\n" +
 			"A message for an MQTT name reaches MQTT subscribers. To send one through a downlink, name the cloud topic and pass the MQTT name with -k.",
 		Example: "  wayside produce temperature -m 21.5\n  wayside produce cmnd/plug/POWER -m on\n" +

@@ -240,11 +240,12 @@ func printStatus(w io.Writer, sections console.Sections) error {
 	if s == nil {
 		return err
 	}
-	tty.Line(w, "mqtt", "%s, %s (%d persistent), %s", units.Count(s.Connections, "connection"), units.Count(s.Sessions, "session"),
-		s.PersistentSessions, units.Count(s.Subscriptions, "subscription"))
-	tty.Line(w, "", "%s received, %d sent", units.Count(s.Received[0]+s.Received[1]+s.Received[2], "message"), s.Sent[0]+s.Sent[1]+s.Sent[2])
-	tty.Line(w, "", "%d queued (%s of %s), %d retained (%s of %s)", s.QueuedMessages, units.HumanBytes(s.QueuedBytes), units.HumanBytes(s.QueueQuota),
-		s.RetainedMessages, units.HumanBytes(s.RetainedBytes), units.HumanBytes(s.RetainedQuota))
+	tty.Line(w, "mqtt", "%s, %d received, %d sent, %d queued, %d retained", units.Count(s.Sessions, "session"),
+		s.Received[0]+s.Received[1]+s.Received[2], s.Sent[0]+s.Sent[1]+s.Sent[2], s.QueuedMessages, s.RetainedMessages)
+	tty.Line(tty.Details(w), "", "%s, %s, %s", units.Count(s.Connections, "connection"),
+		units.Count(s.PersistentSessions, "persistent session"), units.Count(s.Subscriptions, "subscription"))
+	tty.Line(tty.Details(w), "", "queues: %s of %s; retained: %s of %s", units.HumanBytes(s.QueuedBytes), units.HumanBytes(s.QueueQuota),
+		units.HumanBytes(s.RetainedBytes), units.HumanBytes(s.RetainedQuota))
 	if s.Held > 0 {
 		tty.Line(w, "", "%s held until the store has space", units.Count(s.Held, "message"))
 	}
@@ -257,6 +258,7 @@ func printStatus(w io.Writer, sections console.Sections) error {
 	if len(drops) > 0 {
 		tty.Line(w, "", "dropped: %s", strings.Join(drops, ", "))
 	}
+	w = tty.Details(w)
 	if len(s.Largest) > 0 {
 		tty.Table(w, tty.Indent, sessionRows(s.Largest))
 	}

@@ -81,8 +81,8 @@ func printStatus(w io.Writer, sections console.Sections) error {
 	for i := range all {
 		saved += all[i].BytesSaved
 	}
-	tty.Line(w, "rules", "%s, %s saved", units.Count(len(all), "rule"), units.HumanBytes(saved))
-	printRules(w, tty.Indent, all)
+	tty.Line(w, "rules", "%s, %s saved; see wayside rules list", units.Count(len(all), "rule"), units.HumanBytes(saved))
+	printRules(tty.Details(w), tty.Indent, all)
 	return nil
 }
 

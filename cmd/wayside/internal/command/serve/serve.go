@@ -111,7 +111,7 @@ func clockTrustCommand(env *command.Env) *cobra.Command {
 func HealthcheckCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "healthcheck",
-		Short: "Check that the local broker responds, for a container's health check",
+		Short: "Check that the local broker responds, for containers",
 		Long: "Requests /healthz at listen.admin, which it takes from the configuration as serve does. It needs no credentials. " +
 			"It passes while the cloud is offline or the disk is full, because a restart fixes neither; wayside status reports those.\n\n" +
 			"Exit status: 0 the broker responds, 1 it does not, 2 invalid configuration.",

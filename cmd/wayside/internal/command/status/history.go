@@ -22,7 +22,7 @@ import (
 func HistoryCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:     "history",
-		Short:   "Show the traffic, outages, restarts, drops and refusals of the last days",
+		Short:   "Show the traffic, outages and restarts of the last days",
 		Long:    "Prints a summary and the events, oldest first, in local time. --json also has the numbers of every step.",
 		Example: "  wayside history\n  wayside history --range 7d --json",
 		Args:    command.NoArgs,

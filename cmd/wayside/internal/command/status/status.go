@@ -2,6 +2,7 @@
 package status
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -27,31 +28,39 @@ import (
 	"wayside/edge/units"
 )
 
+// The numbers of problems and of topics with a backlog in a summary.
+const shownProblems, shownBacklogs = 3, 2
+
 // Command returns wayside status.
 func Command(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:     "status",
-		Short:   "Show health, topics, backlog, disk, components and uplink of a running broker",
-		Long:    "Exit status: 0 healthy, 1 degraded, 3 broker unreachable.",
+		Short:   "Show the health, backlog and uplink of a running broker",
+		Long:    "Prints a summary that fits one screen. Exit status: 0 healthy, 1 degraded, 3 broker unreachable.",
 		Example: "  wayside status\n  watch wayside status\n  wayside status --admin pump-7:8080 --token-file ops.token --json",
 		Args:    command.NoArgs,
 	}
 	asJSON := c.Flags().Bool("json", false, "print the full status as JSON")
+	all := c.Flags().BoolP("all", "a", false, "print all details and lists, without wrapping lines")
 	c.AddCommand(acknowledgeCommand(env))
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		s, raw, err := client.Status(ctx)
 		if err != nil {
 			return err
 		}
+		w, reasons := env.Stdout, s.Reasons
+		if !*all && !*asJSON {
+			w, reasons = tty.Summary{Writer: w}, []string{cmp.Or(codesOf(s.Problems), strings.Join(reasons, "; "))}
+		}
 		if *asJSON {
 			fmt.Fprintln(env.Stdout, strings.TrimSpace(string(raw)))
-		} else if err := printStatus(env, client.URL, s); err != nil {
+		} else if err := printStatus(w, env.Components, client.URL, s); err != nil {
 			return exit.New(exit.Unreachable, "invalid status response", client.URL, err.Error())
 		}
 		if s.Healthy {
 			return nil
 		}
-		degraded := exit.New(exit.Failure, command.ErrDegraded.Error(), client.URL, strings.Join(s.Reasons, "; "))
+		degraded := exit.New(exit.Failure, command.ErrDegraded.Error(), client.URL, strings.Join(reasons, "; "))
 		degraded.Cause = command.ErrDegraded
 		return degraded
 	})
@@ -86,42 +95,62 @@ func printHeader(w io.Writer, url string, s *console.Status) {
 	} else {
 		tty.Line(w, "health", "DEGRADED")
 	}
-	printProblems(w, s.Problems)
+	problems := slices.Clone(s.Problems)
+	severities := []edge.Severity{edge.SeverityCritical, edge.SeverityError, edge.SeverityWarning, edge.SeverityInfo}
+	slices.SortStableFunc(problems, func(a, b edge.Problem) int {
+		return slices.Index(severities, a.Severity) - slices.Index(severities, b.Severity)
+	})
+	shown := tty.Shown(w, problems, shownProblems)
+	printProblems(w, shown)
+	if rest := problems[len(shown):]; len(rest) > 0 {
+		tty.Line(w, "", "and %s; see wayside status --all", codesOf(rest))
+	}
 	if slices.ContainsFunc(s.Problems, func(item edge.Problem) bool { return item.Count > 0 }) {
 		tty.Line(w, "", "clear past incidents with: wayside status acknowledge")
 	}
 }
 
+// codesOf lists the distinct codes of problems.
+func codesOf(problems edge.Problems) string {
+	var codes []string
+	for _, item := range problems {
+		if !slices.Contains(codes, item.Code) {
+			codes = append(codes, item.Code)
+		}
+	}
+	return strings.Join(codes, ", ")
+}
+
 func printProblems(w io.Writer, problems edge.Problems) {
 	for _, item := range problems {
-		tty.Line(w, "", "%s %s: %s", strings.ToUpper(string(item.Severity)), item.Code, item.Message)
+		tty.Line(w, "", "%s %s: %s", strings.ToUpper(string(item.Severity)), item.Code, command.ShortenNames(item.Message))
 	}
 }
 
-func printStatus(env *command.Env, url string, s *console.Status) error {
-	w := env.Stdout
+func printStatus(w io.Writer, components []command.Component, url string, s *console.Status) error {
 	printHeader(w, url, s)
 	t := s.Topics
-	tty.Line(w, "topics", "%s, %d open, %s", units.Count(t.Count, "topic"), t.Open, units.Count(t.Subscriptions, "subscription"))
 	printConnections(w, s.Clients, t)
-	tty.Line(w, "rates", "%.1f msg/s in, %.1f msg/s out", t.RateIn, t.RateOut)
+	tty.Line(w, "topics", "%s, %s, %.1f msg/s in, %.1f msg/s out",
+		units.Count(t.Count, "topic"), units.Count(t.Subscriptions, "subscription"), t.RateIn, t.RateOut)
+	tty.Line(tty.Details(w), "", "%d open", t.Open)
 	if t.SilentKeys > 0 {
 		tty.Line(w, "", "%s; see wayside topics list", units.Count(t.SilentKeys, "silent key"))
 	}
 	printBacklog(w, t)
 	printDisk(w, s.Disk)
 	printForecast(w, s.Forecast)
-	tty.Line(w, "memory", "%s heap, %s stacks", units.HumanBytes(int64(s.Memory.Heap)), units.HumanBytes(int64(s.Memory.Stacks)))
+	tty.Line(tty.Details(w), "memory", "%s heap, %s stacks", units.HumanBytes(int64(s.Memory.Heap)), units.HumanBytes(int64(s.Memory.Stacks)))
 	if n := s.Memory.EvictedProducerNames; n > 0 {
-		tty.Line(w, "", "%s evicted from deduplication", units.Count(int(n), "unused producer name"))
+		tty.Line(tty.Details(w), "", "%s evicted from deduplication", units.Count(int(n), "unused producer name"))
 	}
 	printDataDir(w, s.Sections.Data)
-	for i := range env.Components {
-		if err := env.Components[i].PrintStatus(w, s.Sections); err != nil {
+	for i := range components {
+		if err := components[i].PrintStatus(w, s.Sections); err != nil {
 			return err
 		}
 	}
-	uplinkcmd.PrintStatus(w, s.Sections.Uplink)
+	uplinkcmd.PrintStatus(w, s.Sections.Uplink, s.Problems)
 	return nil
 }
 
@@ -129,16 +158,27 @@ func printDataDir(w io.Writer, d *console.DataDirStatus) {
 	if d == nil {
 		return
 	}
-	tty.Line(w, "data", "%s on %s, %s free", d.Path, d.FileSystem, units.HumanBytes(d.Free))
+	tty.Line(tty.DetailsUnless(len(d.Warnings) > 0, w), "data", "%s on %s, %s free", d.Path, d.FileSystem, units.HumanBytes(d.Free))
 	for _, warning := range d.Warnings {
 		tty.Line(w, "", "WARNING: %s", warning)
 	}
 	if d.PerDay > 0 {
-		tty.Line(w, "flash", "%s", describeFlashLife(d))
+		tty.Line(tty.Details(w), "flash", "%s", describeFlashLife(d))
 	}
 }
 
 func printBacklog(w io.Writer, t console.TopicTotals) {
+	if tty.IsSummary(w) && len(t.Largest) > 0 {
+		var parts []string
+		for _, topic := range tty.Shown(w, t.Largest, shownBacklogs) {
+			parts = append(parts, command.ShortName(topic.Name)+" "+units.HumanBytes(topic.BacklogBytes))
+		}
+		if len(t.Largest)+t.Omitted > len(parts) {
+			parts = append(parts[:1], "more in wayside topics list")
+		}
+		tty.Line(w, "backlog", "%s (%s)", units.HumanBytes(t.BacklogBytes), strings.Join(parts, ", "))
+		return
+	}
 	tty.Line(w, "backlog", "%s", units.HumanBytes(t.BacklogBytes))
 	for _, topic := range t.Largest {
 		messages := units.Count(topic.BacklogMessages, "message")
@@ -146,10 +186,10 @@ func printBacklog(w io.Writer, t console.TopicTotals) {
 			messages = "about " + messages
 		}
 		tty.Line(w, "", "%10s  %s, %s, %s",
-			units.HumanBytes(topic.BacklogBytes), topic.Name, units.Count(topic.Subscriptions, "subscription"), messages)
+			units.HumanBytes(topic.BacklogBytes), command.ShortName(topic.Name), units.Count(topic.Subscriptions, "subscription"), messages)
 	}
 	if t.Omitted > 0 {
-		tty.Line(w, "", "%s omitted", units.Count(t.Omitted, "topic"))
+		tty.Line(w, "", "%s omitted; see wayside topics list", units.Count(t.Omitted, "topic"))
 	}
 }
 
@@ -159,15 +199,18 @@ func printDisk(w io.Writer, d console.DiskStatus) {
 		quota = fmt.Sprintf(" of %s quota (%.0f%%)", units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
 	}
 	tty.Line(w, "disk", "%s unacknowledged%s, %s on disk", units.HumanBytes(d.LiveBytes), quota, units.HumanBytes(d.FileBytes))
-	for _, loss := range d.LostByTopic {
-		tty.Line(w, "", "%s of %s lost to storage damage", units.Count(loss.Messages, "message"), loss.Topic)
+	for _, loss := range d.LostByTopic { // A summary has the total among its problems.
+		tty.Line(tty.Details(w), "", "%s of %s lost to storage damage", units.Count(loss.Messages, "message"), command.ShortName(loss.Topic))
 	}
 }
 
 func printForecast(w io.Writer, f history.Forecast) {
 	limit := map[history.Limit]string{history.LimitQuota: "storage.quota",
 		history.LimitFile: "storage.file_limit", history.LimitDisk: "the disk"}[f.LimitedBy]
-	room := fmt.Sprintf("%s left, limited by %s", units.HumanBytes(f.FreeBytes), limit)
+	room := units.HumanBytes(f.FreeBytes) + " left"
+	if !tty.IsSummary(w) {
+		room += ", limited by " + limit
+	}
 	switch {
 	case limit == "": // There is no forecast yet.
 	case f.FreeBytes == 0:
@@ -223,7 +266,7 @@ func printConnections(w io.Writer, s clients.Summary, t console.TopicTotals) {
 		tty.Line(w, "", "%s with a stuck consumer; see wayside clients list", units.Count(s.Stuck, "client"))
 	}
 	if s.Refused > 0 {
-		tty.Line(w, "", "%s in the last 5 minutes, %d since the start; see wayside clients refusals",
+		tty.Line(tty.DetailsUnless(s.RecentlyRefused > 0, w), "", "%s in 5 minutes, %d in all; see wayside clients refusals",
 			units.Count(s.RecentlyRefused, "refusal"), s.Refused)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/cmd/wayside/internal/command"
 	"wayside/edge/admin/console"
 )
 
@@ -12,7 +11,7 @@ func TestStatusCountsTheConnectionsOfAllProtocols(t *testing.T) {
 	var s console.Status
 	var out strings.Builder
 	s.Clients.Total, s.Clients.ByProtocol = 1, map[string]int{"mqtt": 1}
-	if err := printStatus(&command.Env{Stdout: &out}, "", &s); err != nil || !strings.Contains(out.String(), "clients  1 connected (1 mqtt), 0 producers") {
+	if err := printStatus(&out, nil, "", &s); err != nil || !strings.Contains(out.String(), "clients  1 connected (1 mqtt), 0 producers") {
 		t.Error(out.String())
 	}
 }

@@ -98,7 +98,7 @@ func peekCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "peek TOPIC",
 		Short: "Show the newest messages of a topic without consuming them",
-		Long: "Long payloads are truncated, and binary payloads are shown in hexadecimal. " +
+		Long: command.NameHelp + "\n\nLong payloads are truncated, and binary payloads are shown in hexadecimal. " +
 			"An MQTT name or filter is searched for in the newest 10,000 messages or 8 MiB of each topic. " +
 			"To read more or complete messages, use wayside consume with --since or --from earliest.",
 		Example:    "  wayside topics peek temperature -n 5\n  wayside topics peek home/boiler/temperature",

@@ -65,7 +65,7 @@ func fetchStatus(ctx context.Context, client *adminclient.Client) (*api.Status, 
 }
 
 func printReport(w io.Writer, r report) {
-	printSummary(w, r.Status)
+	printSummary(w, r.Status, func(reason string) { tty.Line(w, "", "%s", reason) })
 	if r.State == api.Off {
 		tty.Line(w, "", "no topic is forwarded; set uplink.url and uplink.routes")
 		return
@@ -133,33 +133,49 @@ func suggestSource(from string, topics []string) string {
 		"that is normal until the topic's first message. A name without a namespace is in public/default, and * is the only wildcard")
 }
 
-// PrintStatus writes the uplink's lines of wayside status. s may be nil.
-func PrintStatus(w io.Writer, s *api.Status) {
+// The numbers of forwarded topics and of downlinks in a summary.
+const shownTopics, shownDownlinks = 3, 1
+
+// PrintStatus writes the uplink's lines of wayside status. s may be nil. A tty.Summary does not repeat a reason
+// that is part of the broker's problems.
+func PrintStatus(w io.Writer, s *api.Status, problems edge.Problems) {
 	if s == nil {
 		return
 	}
-	printSummary(w, s)
+	printReason := func(reason string) {
+		isNew := !slices.ContainsFunc(problems, func(p edge.Problem) bool { return strings.Contains(p.Message, reason) })
+		tty.Line(tty.DetailsUnless(isNew, w), "", "%s", command.ShortenNames(reason))
+	}
+	printSummary(w, s, printReason)
 	if s.State == api.Off {
 		return
 	}
 	printLost(w, s.Missing)
 	printAltered(w, s)
 	printRoutes(w, s)
-	for _, text := range unmatchedRoutes(s) {
+	for _, text := range tty.Shown(w, unmatchedRoutes(s), 1) {
 		tty.Line(w, "", "%s", text)
 	}
-	for _, t := range s.Topics {
-		tty.Line(w, "", "%s -> %s: %s", t.Topic, t.Target, describeTopic(&t))
+	topics, downlinks := tty.Shown(w, s.Topics, shownTopics), tty.Shown(w, s.Downlinks, shownDownlinks)
+	for _, t := range topics {
+		text := describeTopic(&t)
+		if tty.IsSummary(w) {
+			text = fmt.Sprintf("%s, backlog %d", t.State, t.Backlog)
+		}
+		tty.Line(w, "", "%s -> %s: %s", command.ShortName(t.Topic), command.ShortName(t.Target), text)
 		if t.Reason != "" && t.Reason != s.Reason {
-			tty.Line(w, "", "  %s", t.Reason)
+			printReason(t.Reason)
 		}
 	}
-	if s.Omitted > 0 {
-		tty.Line(w, "", "%s omitted", units.Count(s.Omitted, "topic"))
+	for _, d := range downlinks {
+		text := describeDownlink(&d)
+		if tty.IsSummary(w) {
+			text = fmt.Sprintf("%s, %d received", d.State, d.Received)
+		}
+		tty.Line(w, "", "%s <- %s: %s", command.ShortName(d.To), command.ShortName(d.From), command.ShortenNames(text))
 	}
-	for i := range s.Downlinks {
-		d := &s.Downlinks[i]
-		tty.Line(w, "", "%s <- %s: %s", d.To, d.From, describeDownlink(d))
+	if more := s.Omitted + len(s.Topics) - len(topics) + len(s.Downlinks) - len(downlinks); more > 0 {
+		tty.Line(w, "", "and %d more; see wayside uplink status", more)
 	}
 }
 
@@ -167,35 +183,38 @@ func PrintStatus(w io.Writer, s *api.Status) {
 func unmatchedRoutes(s *api.Status) (texts []string) {
 	for _, route := range s.ByRoute {
 		if route.Topics == 0 && s.Uncounted == 0 {
-			texts = append(texts, "route "+route.Name+" matches no topic yet; check its from pattern with wayside uplink status")
+			texts = append(texts, "route "+route.Name+" matches no topic yet; see wayside uplink status")
 		}
 	}
 	return texts
 }
 
 // printSummary prints the uplink's state and totals.
-func printSummary(w io.Writer, s *api.Status) {
+func printSummary(w io.Writer, s *api.Status, printReason func(string)) {
 	if s.State == api.Off {
 		tty.Line(w, "uplink", "off")
 		printOrphaned(w, s)
 		return
 	}
 	state := string(s.State)
-	if !s.Since.IsZero() {
+	if !s.Since.IsZero() && !tty.IsSummary(w) {
 		state += " since " + s.Since.String()
 	}
 	target := s.URL
 	if s.Proxy != "" {
 		target += " through " + s.Proxy
 	}
-	tty.Line(w, "uplink", "%s, to %s as %s", state, target, s.EdgeID)
+	if !tty.IsSummary(w) {
+		target += " as " + s.EdgeID
+	}
+	tty.Line(w, "uplink", "%s, to %s", state, target)
 	if s.Reason != "" {
-		tty.Line(w, "", "%s", s.Reason)
+		printReason(s.Reason)
 	} else if s.LastError != "" {
-		tty.Line(w, "", "recovered; last error at %s: %s", s.LastErrorAt, s.LastError)
+		tty.Line(tty.Details(w), "", "recovered; last error at %s: %s", s.LastErrorAt, s.LastError)
 	}
 	for _, text := range s.Credentials {
-		tty.Line(w, "", "%s", text)
+		tty.Line(tty.Details(w), "", "%s", text)
 	}
 	tty.Line(w, "", "backlog: %s (%s)%s%s", units.Count(int(s.Backlog), "message"), units.HumanBytes(s.BacklogBytes),
 		describeLingering(s.Lingering, 0), describeDrain(s.OldestAge, s.Rate, s.Drain))
@@ -266,14 +285,15 @@ func printOrphaned(w io.Writer, s *api.Status) {
 // printRoutes prints limits and paused routes, and a table if there are several routes.
 func printRoutes(w io.Writer, s *api.Status) {
 	printLimits(w, s)
-	if len(s.ByRoute) > 1 {
+	if len(s.ByRoute) > 1 && !tty.IsSummary(w) {
 		tty.Table(w, tty.Indent, routeRows(s.ByRoute))
 		return
 	}
-	for i := range s.ByRoute {
-		if item := &s.ByRoute[i]; !item.PausedSince.IsZero() {
-			tty.Line(w, "", "route %s paused since %s", item.Name, item.PausedSince)
-		}
+	paused := slices.DeleteFunc(slices.Clone(s.ByRoute), func(r api.RouteStatus) bool { return r.PausedSince.IsZero() })
+	if len(paused) > 1 {
+		tty.Line(w, "", "%d routes paused; see wayside uplink status", len(paused))
+	} else if len(paused) == 1 {
+		tty.Line(w, "", "route %s paused since %s", paused[0].Name, paused[0].PausedSince)
 	}
 }
 

@@ -55,7 +55,7 @@ func TestStatusPrintsUplink(t *testing.T) {
 			t.Fatal(err)
 		}
 		var out bytes.Buffer
-		PrintStatus(&out, &r)
+		PrintStatus(&out, &r, nil)
 		for _, want := range wants {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("lacks %q:\n%s", want, out.String())
