@@ -145,7 +145,7 @@ func findSharedFlags(root *cobra.Command) (sets []sharedFlags) {
 		return flagsOf(c)
 	}
 	for _, set := range [][3]string{
-		{"admin flags", "clock trust", "topics list"}, {"client flags", "produce", "demo"}, {"config flags", "config check", "serve"},
+		{"admin flags", "clock trust", "topics list"}, {"client flags", "produce", "demo"}, {"config flags", "rules test", "serve"},
 		{"--json", "version", "topics list"},
 	} {
 		common, _ := splitFlags(find(set[1]), find(set[2]))
