@@ -3,7 +3,7 @@
 .DEFAULT_GOAL := help
 .PHONY: run build test test-all nightly dist image lint fuzz crash conformance differential dashboard bench gen cover help
 
-run: ## start a broker and simulated sensors; needs only Go
+run: ## watch sensors, a broker and a stand-in cloud through an outage; needs only Go; CLOUD=URL uses a real Pulsar
 	@scripts/dev/playground
 
 build: ## build bin/wayside for this machine; TAGS=lean leaves out Kafka, rules and the WebSocket API

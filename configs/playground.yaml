@@ -1,5 +1,5 @@
-# The configuration of `make run`: small limits, loopback only, and an uplink to an optional local Pulsar. Until that
-# is running, messages stay in the backlog.
+# The configuration of `make run`: small limits and loopback only. scripts/dev/playground overrides the addresses, and
+# the uplink's URL and route.
 
 edge:
   id: playground
@@ -18,7 +18,6 @@ topics:
   auto_create_namespaces: true
 
 uplink:
-  # Started by: PULSAR_PORT=16650 PULSAR_ADMIN=18080 scripts/dev/pulsar start
   url: pulsar://127.0.0.1:16650
   routes:
     # This includes the topic mqtt, which stores what MQTT clients publish.

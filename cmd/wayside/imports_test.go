@@ -75,6 +75,7 @@ var layers = []struct {
 	{"cmd/wayside/internal/...", slices.Concat(product, cmd("components", "config", "host", "exit", "tty"))},
 	{"edge/varint", nil}, // every package may import it
 	{"docs/...", nil},
+	{"scripts/...", nil},
 
 	// The front ends of the core and the uplink never import each other or the store.
 	{"edge/frontend/pulsar", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/inproc", "edge/internal/async"})},
@@ -100,10 +101,10 @@ var layers = []struct {
 // libraries lists the only packages that may import a library.
 var libraries = map[string][]string{
 	"flag":                                   {"edge/edgetest"},
-	"net/http/...":                           {"edge/admin/...", "edge/frontend/http", "edge/frontend/websocket", "edge/frontend/mqtt/...", "cmd/...", "uplink/internal/remote"},
+	"net/http/...":                           {"edge/admin/...", "edge/frontend/http", "edge/frontend/websocket", "edge/frontend/mqtt/...", "cmd/...", "uplink/internal/remote", "scripts/..."},
 	"github.com/coder/websocket":             {"edge/frontend/websocket", "edge/frontend/mqtt/websocket"},
 	"go.etcd.io/bbolt/...":                   {"boltstore/..."},
-	"github.com/apache/pulsar-client-go/...": {"uplink/internal/remote", "cmd/...", "docs/..."},
+	"github.com/apache/pulsar-client-go/...": {"uplink/internal/remote", "cmd/...", "docs/...", "scripts/..."},
 	"github.com/spf13/...":                   {"cmd/..."},
 	"gopkg.in/yaml.v3":                       {"cmd/..."},
 	"google.golang.org/protobuf/...":         {"wire/...", "edge/schema/...", "edge/frontend/pulsar", "uplink/...", "edge/admin/admintest", "edge/frontend/websocket"},
