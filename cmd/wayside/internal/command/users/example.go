@@ -24,11 +24,22 @@ func shortName(topic string) string {
 	return strings.TrimPrefix(strings.TrimPrefix(topic, "persistent://"), "public/default/")
 }
 
-// printLogin prints a generated password, and a command that publishes as the user. It never prints a chosen one.
-func (e *editor) printLogin(u *passwd.User, generated string) {
-	if generated != "" {
-		e.Sentence("Password: %s", generated)()
-	}
+// printLogin calls summary, and prints a generated password and a command that publishes as the user. It never
+// prints a chosen password.
+func (e *editor) printLogin(u *passwd.User, generated string, summary func()) error {
+	return e.PrintResult(e.asJSON, result{Name: u.Name, Access: u.Access, Password: generated}, func() {
+		summary()
+		if generated != "" {
+			fmt.Fprintln(e.Stdout, "Password:", generated)
+		}
+		if line := e.example(u, generated); line != "" {
+			fmt.Fprintf(e.Stdout, "\nTo try it:\n\n  %s\n", line)
+		}
+	})
+}
+
+// example returns a shell command that publishes as the user, or "" if no listener suits its restrictions.
+func (e *editor) example(u *passwd.User, generated string) string {
 	words := e.mosquittoPub(u, cmp.Or(generated, "PASSWORD"))
 	if words == nil && (!u.IsRestricted() || len(u.Topics) > 0) {
 		words = []string{"wayside", "produce", shortName(append(u.Topics, "test")[0]), "-m", "hello", "--user", u.Name}
@@ -39,13 +50,10 @@ func (e *editor) printLogin(u *passwd.User, generated string) {
 			words = append(words, "-c", e.configFlag)
 		}
 	}
-	if words == nil {
-		return
-	}
 	for i, word := range words {
 		words[i] = quote(word)
 	}
-	fmt.Fprintf(e.Stdout, "\nTo try it:\n\n  %s\n", strings.Join(words, " "))
+	return strings.Join(words, " ")
 }
 
 // mosquittoPub returns a command for the MQTT listener, preferably that with TLS. It returns nil if there is none,

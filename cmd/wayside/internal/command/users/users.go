@@ -28,6 +28,7 @@ import (
 type editor struct {
 	*command.Env
 	configFlag string
+	asJSON     bool
 	cfg        config.Loaded
 	path       string // the password file
 
@@ -47,8 +48,10 @@ func Command(env *command.Env) *cobra.Command {
 // complete makes c load the configuration before run, and explains the errors of the password file.
 func (e *editor) complete(c *cobra.Command, run func(c *cobra.Command, name string) error) *cobra.Command {
 	command.AddConfigFlag(c.Flags(), &e.configFlag)
+	asJSON := command.JSONFlag(c)
 	c.RunE = func(c *cobra.Command, args []string) (err error) {
-		if e.cfg, err = config.Load(e.ConfigFile(e.configFlag), nil, e.LookupEnv); err != nil {
+		e.asJSON = *asJSON
+		if e.cfg, err = config.Load(e.ConfigFile(e.configFlag), nil, config.AssumeSecrets(e.LookupEnv)); err != nil {
 			return err
 		}
 		if e.path = e.cfg.Auth.PasswordFile; e.path == "" {
@@ -167,9 +170,7 @@ func (e *editor) addCommand() *cobra.Command {
 		if data, err := os.Stat(e.cfg.Storage.Path); missing != nil && err == nil { // let the broker's group read a new file
 			_ = os.Chown(e.path, -1, int(data.Sys().(*syscall.Stat_t).Gid)) // fails only for a user who has a broker of their own
 		}
-		e.Sentence("Added user %s. Access: %s.", name, e.describe(&u))()
-		e.printLogin(&u, password)
-		return nil
+		return e.printLogin(&u, password, e.Sentence("Added user %s. Access: %s.", name, e.describe(&u)))
 	})
 }
 
@@ -191,9 +192,7 @@ func (e *editor) passwdCommand() *cobra.Command {
 		if err := passwd.Change(e.path, name, func(u *passwd.User) { u.Hash = hash; changed = *u }); err != nil {
 			return err
 		}
-		e.Sentence("Changed the password of user %s.", name)()
-		e.printLogin(&changed, password)
-		return nil
+		return e.printLogin(&changed, password, e.Sentence("Changed the password of user %s.", name))
 	})
 }
 
@@ -217,8 +216,8 @@ func (e *editor) setCommand() *cobra.Command {
 		if err := passwd.Change(e.path, name, func(u *passwd.User) { u.Access = e.access }); err != nil {
 			return err
 		}
-		e.Sentence("Changed user %s. Access: %s.", name, e.describe(&passwd.User{Name: name, Access: e.access}))()
-		return nil
+		access := e.describe(&passwd.User{Name: name, Access: e.access})
+		return e.PrintResult(e.asJSON, result{Name: name, Access: e.access}, e.Sentence("Changed user %s. Access: %s.", name, access))
 	})
 }
 
@@ -235,30 +234,29 @@ func (e *editor) removeCommand() *cobra.Command {
 		if err := passwd.Remove(e.path, name); err != nil {
 			return err
 		}
-		e.Sentence("Removed user %s.", name)()
-		return nil
+		return e.PrintResult(e.asJSON, result{Name: name}, e.Sentence("Removed user %s.", name))
 	})
 }
 
-// listed is a user in the output of list --json.
-type listed struct {
+// result is a user in the output of --json.
+type result struct {
 	Name string `json:"name"`
 	edge.Access
-	Problem string `json:"problem,omitempty"` // why the user cannot log in
+	Password string `json:"password,omitempty"` // only if it was just generated
+	Problem  string `json:"problem,omitempty"`  // why the user cannot log in
 }
 
 func (e *editor) listCommand() *cobra.Command {
 	c := &cobra.Command{Use: "list", Short: "List the users and what they may do", Example: "  sudo wayside users list", Args: command.NoArgs}
-	asJSON := command.JSONFlag(c)
 	return e.complete(c, func(*cobra.Command, string) error {
 		data, err := os.ReadFile(e.path)
 		if err != nil {
 			return err
 		}
-		byName := map[string]listed{}
+		byName := map[string]result{}
 		for i, line := range strings.Split(string(data), "\n") {
 			u, err := auth.ParseUser(line)
-			entry := listed{Name: u.Name, Access: u.Access}
+			entry := result{Name: u.Name, Access: u.Access}
 			if err != nil {
 				entry.Problem = err.Error()
 				e.Warn([]string{fmt.Sprintf("%s: line %d is skipped: %v", e.path, i+1, err)})
@@ -266,7 +264,7 @@ func (e *editor) listCommand() *cobra.Command {
 			byName[u.Name] = entry
 		}
 		delete(byName, "")
-		all, rows := []listed{}, [][]string{{"USER", "ACCESS"}}
+		all, rows := []result{}, [][]string{{"USER", "ACCESS"}}
 		for _, name := range slices.Sorted(maps.Keys(byName)) {
 			entry, access := byName[name], "cannot log in"
 			if entry.Problem == "" {
@@ -274,7 +272,7 @@ func (e *editor) listCommand() *cobra.Command {
 			}
 			all, rows = append(all, entry), append(rows, []string{name, access})
 		}
-		return e.PrintResult(*asJSON, all, func() { tty.Table(e.Stdout, "", rows) })
+		return e.PrintResult(e.asJSON, all, func() { tty.Table(e.Stdout, "", rows) })
 	})
 }
 
