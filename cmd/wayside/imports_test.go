@@ -100,7 +100,7 @@ var layers = []struct {
 
 // libraries lists the only packages that may import a library.
 var libraries = map[string][]string{
-	"flag":                                   {"edge/edgetest"},
+	"flag":                                   {"edge/edgetest", "scripts/..."},
 	"net/http/...":                           {"edge/admin/...", "edge/frontend/http", "edge/frontend/websocket", "edge/frontend/mqtt/...", "cmd/...", "uplink/internal/remote", "scripts/..."},
 	"github.com/coder/websocket":             {"edge/frontend/websocket", "edge/frontend/mqtt/websocket"},
 	"go.etcd.io/bbolt/...":                   {"boltstore/..."},
