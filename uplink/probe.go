@@ -92,12 +92,14 @@ func ListTopics(ctx context.Context, url string, a Auth, namespace string) ([]st
 	return pool.ListTopics(ctx, namespace)
 }
 
-// MQTTTopics returns the full names of the topics in which the broker at url stores the messages of an MQTT name or
-// filter, and whether name is also that of a topic in an existing namespace. Only a Wayside with MQTT has such topics.
-func MQTTTopics(ctx context.Context, url string, a Auth, name string) (topics []string, hasNamespace bool, err error) {
+// MQTTName is the result of LookupMQTT.
+type MQTTName = remote.MQTTName
+
+// LookupMQTT asks the broker at url about an MQTT name or filter. Only a Wayside with MQTT has topics for one.
+func LookupMQTT(ctx context.Context, url string, a Auth, name string) (MQTTName, error) {
 	pool := defaultPool(url, a)
 	defer pool.Disconnect()
-	return pool.MQTTTopics(ctx, name)
+	return pool.LookupMQTT(ctx, name)
 }
 
 // Targets returns the distinct cloud topics of the valid routes as tenant/namespace/topic. A "*"

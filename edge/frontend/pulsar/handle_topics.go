@@ -84,7 +84,8 @@ func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 func (h *topicListHandler) replyMQTTTopics(requestID *uint64, name string) {
 	topic, err := edge.ParseTopicName(name)
 	hasNamespace := err == nil && h.s.srv.broker.Catalog().HasNamespace(topic.NamespaceName())
-	response := &pulsarpb.CommandGetTopicsOfNamespaceResponse{RequestId: requestID, Filtered: &hasNamespace}
+	createsNamespace := err == nil && !hasNamespace && h.s.srv.broker.Lookup(topic) == nil
+	response := &pulsarpb.CommandGetTopicsOfNamespaceResponse{RequestId: requestID, Filtered: &hasNamespace, Changed: &createsNamespace}
 	if topicsOf := h.s.srv.opts.MQTTTopics; topicsOf != nil {
 		response.Topics = slices.Collect(fullNames(topicsOf(name)))
 	}

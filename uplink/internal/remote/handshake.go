@@ -214,20 +214,27 @@ func (p *Pool) ListTopics(ctx context.Context, namespace string) ([]string, erro
 	return answer.GetGetTopicsOfNamespaceResponse().GetTopics(), err
 }
 
-// MQTTTopics asks a Wayside about an MQTT name or filter; see [wire.MQTTNamespace]. Other brokers yield no topics.
-func (p *Pool) MQTTTopics(ctx context.Context, name string) (topics []string, hasNamespace bool, err error) {
+// MQTTName is what a broker knows about an MQTT name or filter.
+type MQTTName struct {
+	Topics []string // the full names of the topics that store its messages
+	// If the name is also a valid topic name, these report whether its namespace exists, or else is created on first use.
+	HasNamespace, CreatesNamespace bool
+}
+
+// LookupMQTT asks a Wayside about an MQTT name or filter; see [wire.MQTTNamespace]. Other brokers yield no topics.
+func (p *Pool) LookupMQTT(ctx context.Context, name string) (MQTTName, error) {
 	conn, err := p.handshake(ctx)
 	if err != nil {
-		return nil, false, err
+		return MQTTName{}, err
 	}
 	defer conn.close()
 	if !conn.isWayside {
-		return nil, false, nil
+		return MQTTName{}, nil
 	}
 	answer, err := conn.Request(&pulsarpb.CommandGetTopicsOfNamespace{Namespace: new(wire.MQTTNamespace + name), RequestId: conn.RequestID()},
 		pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE)
 	response := answer.GetGetTopicsOfNamespaceResponse()
-	return response.GetTopics(), response.GetFiltered(), err
+	return MQTTName{response.GetTopics(), response.GetFiltered(), response.GetChanged()}, err
 }
 
 // TopicMissing reports whether the cloud serves the namespace of topic but has no such topic.

@@ -85,6 +85,7 @@ func TestProduceReachesMQTTSubscribers(t *testing.T) {
 			t.Errorf("%s arrives as %+v", name, p)
 		}
 	}
+	b.command("clients refusals --json").want(t, exit.OK, `"total":0`, "")
 	b.command("topics peek attic").want(t, exit.OK, "home/attic/fan/set", "")
 	b.pulsarCommand("produce a/b -k c -m on").want(t, exit.Usage, "", "the name is the key")
 	b.pulsarCommand("produce mode/now -m eco --retain").want(t, exit.OK, "1 confirmed", "")
@@ -114,7 +115,7 @@ func TestThreeLevelsAreATopicIfTheNamespaceExists(t *testing.T) {
 	b := serveMQTTSite(t, "topics.auto_create_namespaces=true")
 	b.pulsarCommand("produce mqtt:plant/line/t -m mqtt").want(t, exit.OK, "1 confirmed", "")
 	b.pulsarCommand("consume plant/line/t --from earliest -n 1").want(t, exit.OK, "mqtt\n", "taken as an MQTT name")
-	b.pulsarCommand("produce plant/line/t -m topic").want(t, exit.OK, "1 confirmed", "new topic; for an MQTT name, write mqtt:plant/line/t")
+	b.pulsarCommand("produce plant/line/t -m topic").want(t, exit.OK, "1 confirmed", "auto_create_namespaces is set; for an MQTT name, write mqtt:plant/line/t")
 	b.pulsarCommand("produce plant/line/t -m again").want(t, exit.OK, "1 confirmed", "")
 	b.pulsarCommand("consume plant/line/t --from earliest -n 1").want(t, exit.OK, "topic\n", "")
 	b.command("topics peek plant/line/t").want(t, exit.OK, "again\n", "")

@@ -145,7 +145,7 @@ func TestStatusOfABusySiteFitsOneScreen(t *testing.T) {
 	screen := res.stdout + res.stderr
 	t.Log("\n" + screen)
 	lines := strings.Split(screen, "\n") // The last one holds the prompt.
-	if len(lines) > 24 || strings.Contains(screen, "persistent://") {
+	if len(lines) > 24 || strings.Contains(screen, "public/default") {
 		t.Errorf("the status has %d lines, or a long topic name", len(lines))
 	}
 	for _, line := range lines {

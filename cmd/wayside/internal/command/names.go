@@ -108,8 +108,7 @@ func ShortNames(topics []edge.TopicName) string {
 // ShortenNames replaces the fully qualified topic names in a text by short ones.
 func ShortenNames(text string) string {
 	const other, full = edge.NonPersistent + "://", edge.Persistent + "://"
-	const likeMQTT = DefaultNamespace + "/" + MQTTPrefix
-	return strings.NewReplacer(other, other, full+likeMQTT, likeMQTT, full+DefaultNamespace+"/", "", full, "").Replace(text)
+	return strings.NewReplacer(other, other, full+DefaultNamespace+"/", "", full, "").Replace(text)
 }
 
 // Note writes a remark to standard error.

@@ -115,23 +115,20 @@ func (f *clientFlags) resolve(ctx context.Context, env *command.Env, name comman
 	return env.Resolve(ctx, name, func(ctx context.Context, n command.Name) (storedIn []edge.TopicName, hasNamespace bool, err error) {
 		ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 		defer cancel()
-		auth := env.Credentials.PulsarAuth()
-		names, hasNamespace, err := uplink.MQTTTopics(ctx, f.url, auth, n.MQTT)
+		found, err := uplink.LookupMQTT(ctx, f.url, env.Credentials.PulsarAuth(), n.MQTT)
 		if err != nil {
 			return nil, false, exit.New(exit.Failure, "cannot look up the MQTT name", n.MQTT, withAdvice(err))
 		}
-		for _, text := range names {
+		for _, text := range found.Topics {
 			if topic, err := edge.ParseTopicName(text); err == nil {
 				storedIn = append(storedIn, topic)
 			}
 		}
-		if creates && n.IsTopic() && len(storedIn) > 0 {
-			if willCreate, _ := uplink.TopicMissing(ctx, f.url, auth, n.Topic.String()); willCreate { // A failure recurs later.
-				env.Note("%s is taken as a new topic; %s", n.Topic, command.MQTTHint(n.Topic))
-				hasNamespace = true
-			}
+		if creates && n.IsTopic() && found.CreatesNamespace && len(storedIn) > 0 {
+			env.Note("%s is taken as a new topic, because topics.auto_create_namespaces is set; %s", n.Topic, command.MQTTHint(n.Topic))
+			return nil, true, nil
 		}
-		return storedIn, hasNamespace, nil
+		return storedIn, found.HasNamespace, nil
 	})
 }
 
