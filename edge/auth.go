@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"errors"
 	"time"
 )
 
@@ -15,6 +16,19 @@ type Authenticator interface {
 	// keys, passwords or CAs that verified it are unchanged. It does not block.
 	Valid(l Identity) bool
 }
+
+// Sessions issues tokens that stand for an identity, which the Authenticator then accepts with the method "token".
+// Its methods do not block.
+type Sessions interface {
+	// Start returns the token of a new session. The session ends after lifetime, or when identity is no longer valid.
+	// Each half of the token has at least 100 random bits.
+	Start(identity Identity, lifetime time.Duration) (token string)
+	// End ends a session. It ignores an unknown token.
+	End(token string)
+}
+
+// ErrTooManyGuesses is wrapped by the error of an Authenticator that has refused to check a password.
+var ErrTooManyGuesses = errors.New("too many wrong passwords")
 
 // Credentials are what a client presents for authentication.
 type Credentials struct {
@@ -43,11 +57,19 @@ type Identity struct {
 	Method      string    // the method of its Credentials
 	Expires     time.Time // wall-clock time; zero means never
 	Fingerprint [32]byte  // identifies the keys, passwords or CAs that verified it
+	Session     bool      // the credentials were the token of a session
 }
 
 // SystemPrincipal is the role of the broker's own clients, such as the uplink. It is a superuser.
 // An Authenticator must never return it.
 const SystemPrincipal = "wayside:system"
+
+// LocalPrincipal is the role of the clients of the broker's Unix socket. It is a superuser. No password, JWT or
+// certificate proves it.
+const LocalPrincipal = "wayside:local"
+
+// IsReservedRole reports whether role is SystemPrincipal or LocalPrincipal.
+func IsReservedRole(role string) bool { return role == SystemPrincipal || role == LocalPrincipal }
 
 // Access is what the password file says about a user, apart from the password. The zero value is an ordinary
 // user. A published value is immutable.

@@ -32,6 +32,10 @@ type Options struct {
 	// DataListener and DataTLSListener are like Listener and TLSListener, but serve only the
 	// endpoints that carry messages. Both may be nil.
 	DataListener, DataTLSListener net.Listener
+	// Socket is like Listener, but a Unix socket, whose clients are superusers. It may be nil.
+	Socket net.Listener
+	// Sessions lets browsers sign in. Authenticator must accept its tokens. It may be nil.
+	Sessions edge.Sessions
 
 	Broker *broker.Broker
 	Clock  func() time.Time // the wall clock; not used for uptime

@@ -68,7 +68,7 @@ func New(o Options) *Server {
 	s.clients = httpClients
 	routing := rest.Config{
 		Broker: o.Broker, Logger: o.Logger, LogLimiter: &s.logLimiter,
-		Authenticator: o.Authenticator, KnownHost: o.KnownHost, Timeout: o.RequestTimeout, Stopping: s.stopping,
+		Authenticator: o.Authenticator, Sessions: o.Sessions, KnownHost: o.KnownHost, Timeout: o.RequestTimeout, Stopping: s.stopping,
 		MaxBody: o.MaxBody, Origins: o.Origins, AdmitData: s.admitData,
 		HTTPClients: httpClients, WebSocketClients: webSocketClients,
 	}
@@ -114,6 +114,7 @@ func (s *Server) registerRoutes() {
 	rt.HandlePublic("GET /metrics", scrape)
 
 	s.healthRoutes(rt)
+	rt.HandleSessions()
 	console.Register(rt, s.backend, console.Options{
 		Version: o.Version, Clock: o.Clock, StatusTopics: o.StatusTopics, History: o.History, ResidentMemory: o.ResidentMemory,
 		Activity: cmp.Or(o.Activity, activity.NewTracker(activity.Uptime())), Progress: o.Progress,
@@ -132,7 +133,7 @@ func (s *Server) registerRoutes() {
 // only in the last case.
 func (s *Server) Serve(ctx context.Context) error {
 	var serving sync.WaitGroup
-	failures := make(chan error, 4)
+	failures := make(chan error, len(s.endpoints()))
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = s.Close(ctx) })()
@@ -154,7 +155,7 @@ func (s *Server) endpoints() []listener.Endpoint {
 	o := &s.opts
 	all := []listener.Endpoint{
 		{Listener: o.Listener}, {Listener: o.TLSListener, TLS: o.TLS},
-		{Listener: o.DataListener}, {Listener: o.DataTLSListener, TLS: o.TLS},
+		{Listener: o.DataListener}, {Listener: o.DataTLSListener, TLS: o.TLS}, {Listener: o.Socket},
 	}
 	return slices.DeleteFunc(all, func(e listener.Endpoint) bool { return e.Listener == nil })
 }

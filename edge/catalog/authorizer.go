@@ -70,9 +70,9 @@ func (a *Authorizer) Access(role string) (access *edge.Access, known bool) {
 }
 
 // IsSuperuser reports whether a role may do everything. That is true of the configured superusers unless they are
-// restricted, of the password file's administrators, of edge.SystemPrincipal, and of every role if authorization is off.
+// restricted, of the password file's administrators, of the reserved roles, and of every role if authorization is off.
 func (a *Authorizer) IsSuperuser(role string) bool {
-	if !a.cfg.Enabled || role == edge.SystemPrincipal {
+	if !a.cfg.Enabled || edge.IsReservedRole(role) {
 		return true
 	}
 	if access, _ := a.Access(role); access != nil {

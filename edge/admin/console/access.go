@@ -12,6 +12,16 @@ import (
 // on that topic.
 const AccessPath = "/admin/v2/wayside/access"
 
+// LocalLoginPath is where a POST through the Unix socket returns a LocalLogin.
+const LocalLoginPath = "/admin/v2/wayside/local-login"
+
+// LocalLogin lets the local owner connect through the Pulsar protocol.
+type LocalLogin struct {
+	URL         string `json:"url"`                   // the service URL on this machine
+	Token       string `json:"token,omitempty"`       // opens connections for a minute; "" if authentication is disabled
+	Certificate []byte `json:"certificate,omitempty"` // the server's, in DER, if URL has TLS
+}
+
 // Access describes the client's permissions, so that the dashboard offers only actions that will
 // succeed.
 type Access struct {

@@ -15,12 +15,18 @@ import (
 // errUnauthenticated answers a request whose credentials are missing or invalid.
 var errUnauthenticated = Errorf(http.StatusUnauthorized, "Authentication required")
 
+// errTooManyGuesses answers a request whose password was not checked.
+var errTooManyGuesses = Errorf(http.StatusTooManyRequests, "Too many wrong passwords for this user from your address: wait 30 seconds")
+
 // Role returns the authenticated role of a request that a Handler received. It is "" if
 // authentication is disabled.
 func Role(r *http.Request) string { return catalog.RoleFrom(r.Context()) }
 
 // authenticate identifies the client of r. The identity's Method is "" for the anonymous role.
 func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
+	if IsLocal(r) {
+		return localIdentity, nil
+	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	if rt.cfg.Stopping != nil {
@@ -31,6 +37,9 @@ func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
 		return identity, Errorf(http.StatusServiceUnavailable, "Too many passwords are being checked: retry")
 	} else if err != nil {
 		rt.logUnauthenticated(r, err)
+		if errors.Is(err, edge.ErrTooManyGuesses) {
+			return identity, errTooManyGuesses
+		}
 		return identity, errUnauthenticated
 	}
 	return identity, nil
@@ -43,7 +52,7 @@ func (rt *Router) logUnauthenticated(r *http.Request, err error) {
 	rt.record(r, "", clients.ReasonAuthentication, err.Error())
 }
 
-// Credentials returns the Authorization header of r, or else its client certificate. Browsers
+// Credentials returns the Authorization header of r, or else its session or client certificate. Browsers
 // cannot add headers to a WebSocket request, so as in Pulsar it may have the query parameter "token".
 func Credentials(r *http.Request) edge.Credentials {
 	host, _ := SplitHostPort(r.RemoteAddr)
@@ -58,6 +67,8 @@ func Credentials(r *http.Request) edge.Credentials {
 		if strings.EqualFold(scheme, "Bearer") {
 			c.Data = []byte(value)
 		}
+	case r.Header.Get(sessionHeader) != "":
+		c.Method, c.Data = "token", []byte(sessionToken(r))
 	case strings.EqualFold(r.Header.Get("Upgrade"), "websocket") && r.URL.Query().Has("token"):
 		c.Method, c.Data = "token", []byte(strings.TrimPrefix(r.URL.Query().Get("token"), "Bearer "))
 	case r.TLS != nil && len(r.TLS.PeerCertificates) > 0:

@@ -48,6 +48,8 @@ type Config struct {
 
 	// Authenticator identifies clients. If it is nil, all requests are allowed.
 	Authenticator edge.Authenticator
+	// Sessions issues the sessions of browsers, whose tokens Authenticator must accept. It may be nil.
+	Sessions edge.Sessions
 	// Stopping is done when the shutdown begins. Requests then stop waiting for the Authenticator. It may be nil.
 	Stopping context.Context
 	// KnownHost reports whether a lowercase DNS name belongs to this broker. It may be nil.
@@ -261,7 +263,7 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 	message := kind + " refused"
 	readsObject := isRead(r) && !rt.isData(r) && !strings.HasPrefix(path, "/lookup/")
 	switch {
-	case status == http.StatusUnauthorized: // authenticate, which knows the cause, has logged it.
+	case status == http.StatusUnauthorized, errors.Is(err, errTooManyGuesses): // authenticate, which knows the cause, has logged it.
 		return
 	case status == http.StatusNotFound && readsObject, errors.Is(r.Context().Err(), context.Canceled): // tools probe for objects, and clients disconnect
 		rt.cfg.Logger.Debug(message, args...)

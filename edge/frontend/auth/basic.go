@@ -52,9 +52,17 @@ func (p *Provider) verifyPassword(ctx context.Context, c edge.Credentials) (stri
 	if !ok || len(password) > maxPassword {
 		return "", fmt.Errorf("basic credentials must be USER:PASSWORD with a password of at most %d bytes", maxPassword)
 	}
-	_, exists, _, accepted := p.passwords.find(data, user, credentials)
+	hash, exists, digest, accepted := p.passwords.find(data, user, credentials)
+	// The hash is part of the key, so that a new password lifts the limit.
+	try := attempt{sha256.Sum256(fmt.Appendf(nil, "%q %q %q", c.Host, user, hash)), binary.BigEndian.Uint64(digest[:]), exists, accepted}
+	if !c.Recheck {
+		if err := p.guesses.begin(try, p.cfg.Clock()); err != nil {
+			return "", err
+		}
+	}
 	switch {
 	case accepted:
+		p.guesses.succeed(try)
 		return user, nil
 	case !exists && c.Recheck: // no client can measure the time
 		return "", errUnknownUser
@@ -67,6 +75,7 @@ func (p *Provider) verifyPassword(ctx context.Context, c edge.Credentials) (stri
 	if err != nil {
 		return "", err
 	}
+	p.guesses.succeed(try)
 	return user, nil
 }
 

@@ -174,7 +174,7 @@ func Sign(key []byte, role string, expires time.Time) (string, error) {
 	if role == "" || len(role) > maxRole {
 		return "", fmt.Errorf("role must have 1 to %d bytes", maxRole)
 	}
-	if role == edge.SystemPrincipal {
+	if edge.IsReservedRole(role) {
 		return "", fmt.Errorf("role %q is reserved for the broker", role)
 	}
 	claims := jwt.MapClaims{"sub": role}

@@ -54,6 +54,7 @@ type Provider struct {
 	cfg       Config
 	passwords passwordCache
 	users     directory
+	guesses   guessLimiter
 }
 
 // Authenticate verifies credentials and returns the client's identity. Errors never contain
@@ -80,7 +81,7 @@ func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identi
 	switch {
 	case err != nil:
 		return edge.Identity{}, err
-	case identity.Role == edge.SystemPrincipal:
+	case edge.IsReservedRole(identity.Role):
 		return edge.Identity{}, fmt.Errorf("role %q is reserved for the broker", identity.Role)
 	case identity.Role == "" || len(identity.Role) > maxRole:
 		return edge.Identity{}, fmt.Errorf("role has %d bytes, must have 1 to %d", len(identity.Role), maxRole)

@@ -179,6 +179,9 @@ func readFiles(t *testing.T, dir string) map[string]string {
 	harness.Must(t, err)
 	files := map[string]string{}
 	for _, e := range entries {
+		if !e.Type().IsRegular() {
+			continue // the socket of a killed broker
+		}
 		data, err := os.ReadFile(filepath.Join(dir, e.Name()))
 		harness.Must(t, err)
 		files[e.Name()] = string(data)

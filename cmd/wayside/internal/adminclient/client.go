@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/admin/console"
 	"wayside/uplink"
 	"wayside/uplink/api"
@@ -31,6 +32,7 @@ const (
 type Client struct {
 	URL         string // base URL of the admin listener for messages, without a user name or password
 	target      string // the same URL as it was given
+	socket      string // the path of a Unix socket that carries the requests, or ""
 	credentials Credentials
 
 	// Proxy, if not nil, carries the requests.
@@ -49,6 +51,14 @@ func New(url string, credentials Credentials) *Client {
 	}
 	return c
 }
+
+// NewLocal returns a client for the broker's Unix socket. Its URL is path.
+func NewLocal(path string) *Client {
+	return &Client{URL: path, target: "http://localhost", socket: path}
+}
+
+// IsLocal reports whether c uses the broker's Unix socket.
+func (c *Client) IsLocal() bool { return c.socket != "" }
 
 // Do sends one request and returns the status code and the body. path is URL-encoded and may have a
 // query. Statuses 401 and 403 are errors.
@@ -86,28 +96,41 @@ func (c *Client) send(ctx context.Context, method, path string, body io.Reader) 
 	if token != "" {
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
-	tlsConfig, err := c.credentials.TLSConfig()
+	if c.credentials.User != "" {
+		request.SetBasicAuth(c.credentials.User, c.credentials.Password)
+	}
+	transport, err := c.transport(ctx)
 	if err != nil {
 		return nil, err
 	}
+	response, err := (&http.Client{Transport: transport}).Do(request)
+	if err != nil {
+		advice := "check that it is running and that the address matches listen.admin"
+		if c.credentials.SocketDenied {
+			advice = "check that it is running, and run the command with sudo"
+		}
+		return nil, exit.New(exit.Unreachable, "broker not reachable", c.URL, fmt.Sprintf("%v; %s", exit.NetCause(err), advice))
+	}
+	if response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden {
+		response.Body.Close()
+		return nil, exit.New(exit.Failure, "access denied", c.URL, fmt.Sprintf("the broker returned %s; %s", response.Status, c.credentials.Advice()))
+	}
+	return response, nil
+}
+
+// transport returns the transport for one request. It dials with ctx, because its own context lacks the request's deadline.
+func (c *Client) transport(ctx context.Context) (*http.Transport, error) {
+	tlsConfig, err := c.credentials.TLSConfig()
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: tlsConfig}
-	if c.Proxy != nil {
-		// The transport would dial without the request's deadline.
+	switch {
+	case c.IsLocal():
+		transport.DialContext = func(context.Context, string, string) (net.Conn, error) { return host.DialSocket(ctx, c.socket) }
+	case c.Proxy != nil:
 		transport.DialContext = func(_ context.Context, network, address string) (net.Conn, error) {
 			return c.Proxy.DialContext(ctx, network, address)
 		}
 	}
-	response, err := (&http.Client{Transport: transport}).Do(request)
-	if err != nil {
-		return nil, exit.New(exit.Unreachable, "broker not reachable", c.URL,
-			fmt.Sprintf("%v; check that it is running and that the address matches listen.admin", exit.NetCause(err)))
-	}
-	if response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden {
-		response.Body.Close()
-		return nil, exit.New(exit.Failure, "access denied", c.URL,
-			fmt.Sprintf("the broker returned %s; pass a superuser token with --token-file", response.Status))
-	}
-	return response, nil
+	return transport, err
 }
 
 // Stream returns the body of a GET response that has no end. The caller must close it.
@@ -185,5 +208,8 @@ func (c *Client) PostUplink(ctx context.Context, path string, request, result an
 }
 
 func unexpectedStatus(url string, status int) error {
+	if status == http.StatusTooManyRequests {
+		return exit.New(exit.Failure, "access denied", url, "too many wrong passwords for this user from this address; wait 30 seconds")
+	}
 	return exit.New(exit.Unreachable, "not a Wayside admin endpoint", url, fmt.Sprintf("the server returned %d %s", status, http.StatusText(status)))
 }

@@ -1,8 +1,10 @@
 package adminclient
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"os"
 	"strings"
 
@@ -11,15 +13,40 @@ import (
 	"wayside/uplink"
 )
 
-// Credentials holds the files with which a command authenticates to a broker. Both are optional.
+// Credentials holds what a command needs to authenticate to a broker and to verify it. All fields are optional.
 type Credentials struct {
-	TokenFile string // contains a bearer token
-	CAFile    string // contains the CA certificates in PEM; the default is the system's
+	User, Password string // A User takes precedence over a token.
+	TokenFile      string // contains a bearer token
+	CAFile         string // contains the CA certificates in PEM; the default is the system's
+
+	// Session returns a new token from the broker's socket.
+	Session func() (string, error)
+	// SocketDenied is set if this user has no permission for the broker's socket.
+	SocketDenied bool
+
+	certificate *x509.Certificate // replaces CAFile
 }
 
-// ReadToken returns the content of TokenFile, or "" if TokenFile is not set.
+// Trust accepts only the server certificate der, under any address. It ignores an invalid one.
+func (c *Credentials) Trust(der []byte) { c.certificate, _ = x509.ParseCertificate(der) }
+
+// Advice says what to do if the broker refuses the credentials.
+func (c Credentials) Advice() string {
+	switch {
+	case c.User != "":
+		return "check the name and password of --user, and its permissions"
+	case c.SocketDenied:
+		return "run the command with sudo, or pass --user NAME"
+	}
+	return "pass --user NAME, or a superuser token with --token-file; on the broker's machine, use sudo and omit the address"
+}
+
+// ReadToken returns a token of Session or the content of TokenFile, or "" if neither applies.
 func (c Credentials) ReadToken() (string, error) {
-	if c.TokenFile == "" {
+	if c.Session != nil {
+		return c.Session()
+	}
+	if c.TokenFile == "" || c.User != "" {
 		return "", nil
 	}
 	token, err := os.ReadFile(c.TokenFile)
@@ -37,20 +64,33 @@ func (c Credentials) ReadToken() (string, error) {
 	return text, nil
 }
 
-// TLSConfig returns a configuration that trusts the CAs in CAFile, or nil if that is not set.
+// TLSConfig returns a configuration that trusts the certificate of Trust or the CAs in CAFile, or nil if neither is set.
 func (c Credentials) TLSConfig() (*tls.Config, error) {
+	if c.certificate != nil {
+		pool := x509.NewCertPool()
+		pool.AddCert(c.certificate)
+		return &tls.Config{RootCAs: pool, ServerName: c.serverName()}, nil
+	}
 	if c.CAFile == "" {
 		return nil, nil
 	}
-	pem, err := os.ReadFile(c.CAFile)
+	roots, err := os.ReadFile(c.CAFile)
 	if err != nil {
 		return nil, exit.New(exit.Usage, "cannot read the CA file", c.CAFile, exit.OSReason(err))
 	}
 	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(pem) {
+	if !pool.AppendCertsFromPEM(roots) {
 		return nil, exit.New(exit.Usage, "no certificate found", c.CAFile, "specify a file with PEM-encoded CA certificates")
 	}
 	return &tls.Config{RootCAs: pool}, nil
+}
+
+// serverName returns one of the names of the trusted certificate.
+func (c Credentials) serverName() string {
+	if len(c.certificate.IPAddresses) > 0 {
+		return c.certificate.IPAddresses[0].String()
+	}
+	return cmp.Or(c.certificate.DNSNames...)
 }
 
 // PulsarAuth returns the same credentials for the binary protocol.
@@ -58,7 +98,15 @@ func (c Credentials) PulsarAuth() (a uplink.Auth) {
 	if token, _ := c.ReadToken(); token != "" { // callers report an unreadable file
 		a.Token = c.ReadToken
 	}
-	if c.CAFile != "" {
+	if c.User != "" {
+		a.Basic = func() (string, string, error) { return c.User, c.Password, nil }
+	}
+	if c.certificate != nil {
+		a.ServerName = c.serverName()
+		a.Roots = func() ([]byte, error) {
+			return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.certificate.Raw}), nil
+		}
+	} else if c.CAFile != "" {
 		a.Roots = func() ([]byte, error) { return os.ReadFile(c.CAFile) }
 	}
 	return a

@@ -407,6 +407,9 @@ func crashImage(t *testing.T, dir string) string {
 		t.Fatal(err)
 	}
 	for _, e := range names {
+		if !e.Type().IsRegular() {
+			continue // the socket
+		}
 		b, err := os.ReadFile(filepath.Join(dir, e.Name()))
 		if os.IsNotExist(err) {
 			continue // a new segment was renamed meanwhile

@@ -29,7 +29,7 @@ func NoArgs(c *cobra.Command, args []string) error {
 		return nil
 	}
 	advice := c.CommandPath() + " takes no arguments; "
-	if c.Flags().Lookup("config") != nil {
+	if c.Flags().Lookup("set") != nil {
 		advice += "pass a configuration file with -c; "
 	}
 	return UsageError(c, strings.Join(args, " "), advice)

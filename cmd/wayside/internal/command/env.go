@@ -37,6 +37,8 @@ type Env struct {
 	Credentials adminclient.Credentials
 	// Components are those of this build.
 	Components []Component
+
+	passwordFile string // the value of --password-file
 }
 
 // SignalContext returns a context that is canceled by SIGINT or SIGTERM. The caller must call the
@@ -59,30 +61,21 @@ func (env *Env) SignalContext(ctx context.Context) (context.Context, context.Can
 	return ctx, cancel
 }
 
-// AddAuthFlags adds --token-file and --ca-file to commands.
-func (env *Env) AddAuthFlags(commands ...*cobra.Command) {
-	for _, c := range commands {
-		flags := c.PersistentFlags()
-		flags.StringVar(&env.Credentials.TokenFile, "token-file", "", "read the authentication token from `FILE`")
-		flags.StringVar(&env.Credentials.CAFile, "ca-file", "",
-			"verify the broker's TLS certificate with the CAs in `FILE` instead of the system roots")
-		BindEnv(flags, "token-file", config.EnvTokenFile)
-		BindEnv(flags, "ca-file", config.EnvCAFile)
-	}
-}
-
-// DefaultAdminURL is the address of a local broker with the default configuration.
-const DefaultAdminURL = "http://127.0.0.1:8080"
-
 // Admin completes c as a command that calls the admin API of a running broker. It adds the
-// --admin flag, and cancels the context of run on SIGINT or SIGTERM.
+// flags --admin and -c, and cancels the context of run on SIGINT or SIGTERM.
 func (env *Env) Admin(c *cobra.Command, run func(ctx context.Context, client *adminclient.Client, args []string) error) *cobra.Command {
-	url := c.Flags().String("admin", DefaultAdminURL, "`URL` of the broker's admin listener")
+	url := c.Flags().String("admin", "", "`URL` of the broker's admin listener (default: the local broker)")
 	BindEnv(c.Flags(), "admin", config.EnvAdminURL)
+	var file string
+	AddConfigFlag(c.Flags(), &file)
 	c.RunE = func(c *cobra.Command, args []string) error {
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
-		return run(ctx, adminclient.New(*url, env.Credentials), args)
+		client, err := env.AdminClient(ctx, *url, file)
+		if err != nil {
+			return err
+		}
+		return run(ctx, client, args)
 	}
 	return c
 }

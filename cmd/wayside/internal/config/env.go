@@ -16,6 +16,7 @@ const (
 	EnvURL       = envPrefix + "URL"        // the broker's Pulsar service URL
 	EnvAdminURL  = envPrefix + "ADMIN_URL"  // the URL of the broker's admin listener
 	EnvTokenFile = envPrefix + "TOKEN_FILE" // the file with a client command's token
+	EnvPassword  = envPrefix + "PASSWORD"   // the password of a client command's --user
 	EnvCAFile    = envPrefix + "CA_FILE"    // the file with the CAs that verify the broker
 )
 
@@ -66,7 +67,7 @@ func (l *Loaded) CheckEnvironment(environ []string) {
 // because Kubernetes defines WAYSIDE_PORT and others for a service named wayside. The warnings
 // contain no values.
 func EnvWarnings(environ []string) (warnings []string) {
-	known := []string{EnvConfig, EnvURL, EnvAdminURL, EnvTokenFile, EnvCAFile}
+	known := []string{EnvConfig, EnvURL, EnvAdminURL, EnvTokenFile, EnvPassword, EnvCAFile}
 	for _, k := range new(Default()).allKeys() {
 		known = append(known, EnvName(k.Path))
 	}

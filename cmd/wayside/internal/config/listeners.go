@@ -137,15 +137,18 @@ func (l *ListenerSpec) conflictsWith(other ListenerSpec) bool {
 
 // LocalAdminURL returns the URL at which a program on this machine reaches listen.admin, or "" if
 // that listener is disabled.
-func (c *Config) LocalAdminURL() string {
-	name, port, err := net.SplitHostPort(c.Listen.Admin)
+func (c *Config) LocalAdminURL() string { return LocalURL("http", c.Listen.Admin) }
+
+// LocalURL returns the URL at which a program on this machine reaches a listen address, or "" if that is empty.
+func LocalURL(scheme, address string) string {
+	name, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return ""
 	}
 	if name == "" || net.ParseIP(name).IsUnspecified() {
 		name = "127.0.0.1"
 	}
-	return "http://" + net.JoinHostPort(name, port)
+	return scheme + "://" + net.JoinHostPort(name, port)
 }
 
 // AuthMode describes how this listener authenticates clients. scope is its host.Scope.

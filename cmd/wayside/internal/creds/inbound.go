@@ -20,6 +20,7 @@ import (
 type Inbound struct {
 	TLS           *listener.TLS
 	Authenticator edge.Authenticator                   // nil if authentication is disabled
+	Sessions      edge.Sessions                        // nil if authentication is disabled
 	UserDeleted   func(role, method, host string) bool // nil if authentication is disabled
 	Users         catalog.Users
 	// RefreshUsers is auth.Provider.Refresh. It is nil without a password file.
@@ -65,7 +66,8 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 		m.Htpasswd = reloading("auth.basic.htpasswd_file", func([]byte) error { return nil }, c.Auth.PasswordFile) // see SkippedUsers
 	}
 	provider := auth.New(m)
-	in.Authenticator, in.UserDeleted = provider, provider.Deleted
+	sessions := auth.NewSessions(provider, time.Now)
+	in.Authenticator, in.Sessions, in.UserDeleted = sessions, sessions, provider.Deleted
 	in.Users = catalog.Users{Access: provider.Access, Defaults: c.Auth.DefaultPermissions}
 	if !c.Auth.AnonymousLoopbackOnly { // the default permissions never open the broker to the network
 		in.Users.NoDefaults = c.Auth.Anonymous

@@ -47,7 +47,8 @@ func (s *server) pulsarOptions() pulsar.Options {
 func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	o, l := admin.DefaultOptions(), s.listeners
 	o.Listener, o.TLSListener, o.DataListener, o.DataTLSListener = l["listen.admin"], l["listen.admin_tls"], l["listen.http"], l["listen.http_tls"]
-	if cmp.Or(o.Listener, o.TLSListener, o.DataListener, o.DataTLSListener) == nil {
+	o.Socket, o.Sessions = s.listenSocket(), s.inbound.Sessions
+	if cmp.Or(o.Socket, o.Listener, o.TLSListener, o.DataListener, o.DataTLSListener) == nil {
 		return
 	}
 	o.Options, o.Broker, o.TLS = s.listenerOptions(rest.ProtocolHTTP), s.broker, s.inbound.TLS
@@ -59,6 +60,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	o.Clients, o.Registry = pulsarServer.Sessions, s.clients
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
 	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.routes, s.startBackups().routes())
+	o.Routes = append(o.Routes, rest.Route{Pattern: "POST " + console.LocalLoginPath, Permission: rest.Superuser, Handler: s.localLogin})
 	o.Health, o.History, o.ResidentMemory = s.health, s.history, host.ResidentMemory
 	o.Tap = &s.tap
 	o.Activity, o.Progress = s.activity, s.uplink.Progress

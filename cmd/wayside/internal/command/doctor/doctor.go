@@ -2,7 +2,6 @@
 package doctor
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -116,7 +115,7 @@ type bundleFlags struct {
 func (f *bundleFlags) add(c *cobra.Command) {
 	flags := c.Flags()
 	flags.StringVar(&f.file, "bundle", "", "write a support archive to `FILE`, which must not exist, or with - to standard output")
-	flags.StringVar(&f.adminURL, "admin-url", "", "`URL` of the broker for --bundle; the default follows from listen.admin")
+	flags.StringVar(&f.adminURL, "admin-url", "", "`URL` of the broker for --bundle; the default is the local broker")
 	flags.StringVar(&f.credentials.TokenFile, "admin-token-file", "", "`FILE` with a superuser token of the broker, for --bundle")
 	flags.StringVar(&f.credentials.CAFile, "admin-ca-file", "", "`FILE` with the CA certificates for --admin-url")
 	command.BindEnv(flags, "admin-url", config.EnvAdminURL)
@@ -130,9 +129,7 @@ func writeBundle(ctx context.Context, env *command.Env, cfg *config.Loaded, repo
 	sources := bundle.Sources{Config: cfg, Findings: report, Store: func() (any, error) {
 		return store.Stat(cfg.Storage.Path, storeTopics, " to include it; status.json describes the store of a running broker")
 	}}
-	if url := cmp.Or(f.adminURL, cfg.LocalAdminURL()); url != "" {
-		sources.Broker = adminclient.New(url, f.credentials)
-	}
+	sources.Broker = command.NewClient(ctx, f.adminURL, &cfg.Config, f.credentials)
 	sources.Token, _ = f.credentials.ReadToken() // the requests report an unreadable file
 	archive, missing, err := bundle.Build(ctx, sources)
 	if err != nil {

@@ -37,10 +37,19 @@ type clientFlags struct {
 	verbose bool
 }
 
-func (f *clientFlags) add(c *cobra.Command) {
-	c.Flags().StringVar(&f.url, "url", "pulsar://localhost:6650", "service `URL` of a Wayside or Pulsar broker")
+// add adds the flags to c. Before c runs, url and the credentials of env are completed.
+func (f *clientFlags) add(env *command.Env, c *cobra.Command) {
+	c.Flags().StringVar(&f.url, "url", "", "service `URL` of a Wayside or Pulsar broker (default: the local broker)")
 	command.BindEnv(c.Flags(), "url", config.EnvURL)
 	c.Flags().BoolVarP(&f.verbose, "verbose", "v", false, "write client logs to standard error")
+	var file string
+	command.AddConfigFlag(c.Flags(), &file)
+	c.PreRunE = func(c *cobra.Command, _ []string) (err error) {
+		ctx, cancel := env.SignalContext(c.Context())
+		defer cancel()
+		f.url, err = env.PulsarURL(ctx, f.url, file)
+		return err
+	}
 }
 
 // connect returns a Pulsar client. It dials the broker first in order to fail fast, because the
@@ -63,15 +72,23 @@ func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Cli
 	if f.verbose {
 		logger = slog.New(slog.NewTextHandler(env.Stderr, nil))
 	}
+	tlsConfig, err := credentials.TLSConfig()
+	if err != nil {
+		return nil, err
+	}
 	var authentication pulsar.Authentication
-	if credentials.TokenFile != "" {
-		authentication = pulsar.NewAuthenticationTokenFromFile(credentials.TokenFile)
+	if auth := credentials.PulsarAuth(); auth.Basic != nil {
+		if authentication, err = pulsar.NewAuthenticationBasic(credentials.User, credentials.Password); err != nil {
+			return nil, command.Invalid("--user "+credentials.User, err.Error())
+		}
+	} else if auth.Token != nil {
+		authentication = pulsar.NewAuthenticationTokenFromSupplier(auth.Token)
 	}
 	client, err := pulsar.NewClient(pulsar.ClientOptions{
 		URL:            hostURL,
 		Authentication: authentication,
 
-		TLSTrustCertsFilePath: credentials.CAFile, TLSValidateHostname: true,
+		TLSConfig: tlsConfig, TLSValidateHostname: true,
 
 		ConnectionTimeout: dialTimeout,
 		OperationTimeout:  operationTimeout,
@@ -99,7 +116,7 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 		// The error is worded for the uplink, whose settings do not apply here.
 		replacer := strings.NewReplacer(
 			"the cloud", "the broker",
-			"in uplink.auth", "with --token-file",
+			"in uplink.auth", "for this command; use sudo on the broker's machine, or pass --user NAME or --token-file",
 			"uplink.tls.ca_file", "--ca-file",
 			"check the address, or set uplink.tls.server_name", "use a name from the certificate in --url",
 			"see uplink.auth.tls", "this command cannot present one",

@@ -47,7 +47,7 @@ func ConsumeCommand(env *command.Env) *cobra.Command {
 		Example: "  wayside consume 'home/#'\n  wayside consume temperature 'plant/line-1/*' --since 5m\n" +
 			"  wayside consume acme/plant/pump-7 '#' --from earliest --url pulsar+ssl://pulsar.example.com:6651 --token-file cloud.token",
 	}
-	f.add(c)
+	f.add(env, c)
 	flags := c.Flags()
 	flags.StringVarP(&f.subscription, "subscription", "s", "", "use the durable subscription `NAME`")
 	flags.StringVarP(&f.subscriptionType, "type", "t", "exclusive", "subscription `TYPE`: exclusive, shared, failover or key_shared")

@@ -56,7 +56,7 @@ func DemoCommand(env *command.Env) *cobra.Command {
 		Args:    command.NoArgs,
 	}
 	var f clientFlags
-	f.add(c)
+	f.add(env, c)
 	sensors := c.Flags().Int("sensors", 12, "simulate `N` sensors")
 	perSecond := c.Flags().Float64("rate", 1, "publish `R` readings per second per sensor")
 	c.RunE = func(c *cobra.Command, _ []string) error {

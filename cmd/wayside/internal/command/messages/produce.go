@@ -47,7 +47,7 @@ func ProduceCommand(env *command.Env) *cobra.Command {
 			"  wayside produce acme/plant/commands -k cmnd/plug/POWER -m on --url pulsar+ssl://pulsar.example.com:6651 --token-file cloud.token",
 		Args: command.Exactly("TOPIC"),
 	}
-	f.add(c)
+	f.add(env, c)
 	flags := c.Flags()
 	flags.StringArrayVarP(&f.texts, "message", "m", nil, "publish `TEXT` as a message (repeatable)")
 	flags.StringVarP(&f.key, "key", "k", "", "set the message `KEY`")

@@ -29,7 +29,7 @@ func Command(env *command.Env) *cobra.Command {
 		Args: command.NoArgs,
 	}
 	f := command.AddConfigFlags(c)
-	env.AddAuthFlags(c)
+	env.AddTokenFlags(c)
 	c.PersistentFlags().Lookup("token-file").Usage = "`FILE` with a token for --url"
 	c.PersistentFlags().Lookup("ca-file").Usage = "`FILE` with the CA certificates for --url"
 	flags, asJSON := c.Flags(), command.JSONFlag(c)

@@ -2,7 +2,6 @@ package serve
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -11,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 	"gopkg.in/yaml.v3"
 
-	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/daemon"
@@ -41,11 +39,12 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 			"Files that only the broker's user can read are skipped with a warning. " +
 			"With --against-running it prints what a reload and a restart would change in the running broker and its stored state, " +
 			"and changes nothing. " +
-			"The broker applies its own flags and environment to the file. It is found through --admin, $" + config.EnvAdminURL + " or listen.admin.",
+			"The broker applies its own flags and environment to the file. It is found through --admin, $" + config.EnvAdminURL + " or the configuration.",
 		Example: "  wayside config check -c /etc/wayside/wayside.yaml\n  wayside config check -c edited.yaml --against-running",
 		Args:    command.NoArgs,
 	}
 	f := command.AddServeFlags(c)
+	env.AddAuthFlags(c)
 	preview := c.Flags().Bool("against-running", false, "preview the configuration on the running broker")
 	otherMachine := c.Flags().Bool("other-machine", false, "skip the files, directories, addresses and secrets, which exist only on the target machine")
 	c.RunE = func(c *cobra.Command, _ []string) error {
@@ -71,7 +70,7 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 		case err != nil:
 			return err
 		case *preview:
-			return previewConfig(c.Context(), env, cmp.Or(adminURL, cfg.LocalAdminURL(), command.DefaultAdminURL), cfg.Input)
+			return previewConfig(c.Context(), env, adminURL, &cfg)
 		}
 		fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", cfg.Source())
 		return nil
@@ -79,12 +78,15 @@ func configCheckCommand(env *command.Env) *cobra.Command {
 	return c
 }
 
-// previewConfig prints the effects of a configuration on the broker at url.
-func previewConfig(ctx context.Context, env *command.Env, url string, in config.Input) error {
+// previewConfig prints the effects of a configuration on the broker at url, or else on the one that it describes.
+func previewConfig(ctx context.Context, env *command.Env, url string, cfg *config.Loaded) error {
 	ctx, cancel := env.SignalContext(ctx)
 	defer cancel()
+	if err := env.ReadPassword(ctx); err != nil {
+		return err
+	}
 	var r api.ReloadResult
-	if err := adminclient.New(url, env.Credentials).Call(ctx, http.MethodPost, daemon.PreviewPath, in, &r); err != nil {
+	if err := command.NewClient(ctx, url, &cfg.Config, env.Credentials).Call(ctx, http.MethodPost, daemon.PreviewPath, cfg.Input, &r); err != nil {
 		return err
 	}
 	printEdit(env, &r, "ok", "nothing would change", "a reload would change")

@@ -25,6 +25,7 @@ type backupFlags struct {
 	to    string
 	rate  string
 	admin string
+	file  string // the configuration
 }
 
 func backupCommand(env *command.Env) *cobra.Command {
@@ -32,7 +33,7 @@ func backupCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "backup [DIR] --to TARGET",
 		Short: "Create a point-in-time copy of a data directory",
-		Long: "To back up a stopped broker, pass its DIR. To back up a running broker, pass --admin instead; " +
+		Long: "To back up a stopped broker, pass its DIR. To back up a running broker, omit DIR; " +
 			"TARGET is then a path on the broker's host. TARGET must be empty or not exist. A failed backup leaves no partial copy.\n\n" +
 			"To restore, stop the broker and run wayside serve -c FILE --data TARGET. " +
 			"The backup does not contain the configuration file. " +
@@ -41,12 +42,12 @@ func backupCommand(env *command.Env) *cobra.Command {
 			"It lacks messages published after the backup, " +
 			"and its uplink reads the cloud topics back to skip messages that the original has already forwarded.",
 		Example: "  wayside store backup /var/lib/wayside --to /media/usb/wayside-monday\n" +
-			"  wayside store backup --admin http://127.0.0.1:8080 --to /media/usb/wayside-monday --rate 2MiB",
+			"  wayside store backup --to /media/usb/wayside-monday --rate 2MiB",
 		Args: func(c *cobra.Command, args []string) error {
 			if f.admin == "" && len(args) == 0 { // not command.BindEnv, because a DIR overrides the variable
 				f.admin, _ = env.LookupEnv(config.EnvAdminURL)
 			}
-			if f.admin == "" {
+			if f.admin == "" && len(args) > 0 {
 				return command.Exactly("DIR")(c, args)
 			}
 			return command.NoArgs(c, args)
@@ -55,6 +56,7 @@ func backupCommand(env *command.Env) *cobra.Command {
 	c.Flags().StringVar(&f.to, "to", "", "write the backup to `DIRECTORY`")
 	c.Flags().StringVar(&f.rate, "rate", "0", "copy at most `SIZE` per second, such as 4MiB (0: unlimited)")
 	c.Flags().StringVar(&f.admin, "admin", "", "`URL` of a running broker's admin listener [$"+config.EnvAdminURL+" if there is no DIR]")
+	command.AddConfigFlag(c.Flags(), &f.file)
 	c.RunE = func(c *cobra.Command, args []string) error { return runBackup(env, c, f, args) }
 	return c
 }
@@ -69,11 +71,15 @@ func runBackup(env *command.Env, c *cobra.Command, f *backupFlags, args []string
 	}
 	ctx, cancel := env.SignalContext(c.Context())
 	defer cancel()
-	if f.admin != "" {
+	if len(args) == 0 {
 		if !filepath.IsAbs(f.to) {
 			return command.Invalid("--to "+f.to, "expected an absolute path on the broker's host")
 		}
-		return backupOnline(ctx, env, adminclient.New(f.admin, env.Credentials), console.BackupRequest{To: f.to, Rate: rate})
+		client, err := env.AdminClient(ctx, f.admin, f.file)
+		if err != nil {
+			return err
+		}
+		return backupOnline(ctx, env, client, console.BackupRequest{To: f.to, Rate: rate})
 	}
 	target, err := filepath.Abs(f.to)
 	if err != nil {

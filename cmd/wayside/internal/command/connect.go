@@ -1,0 +1,167 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge/admin/console"
+)
+
+// The addresses of a local broker with the default configuration.
+const (
+	DefaultAdminURL  = "http://127.0.0.1:8080"
+	defaultPulsarURL = "pulsar://127.0.0.1:6650"
+)
+
+// AddAuthFlags adds --user, --password-file and the flags of AddTokenFlags to commands.
+func (env *Env) AddAuthFlags(commands ...*cobra.Command) {
+	for _, c := range commands {
+		env.AddTokenFlags(c)
+		flags := c.PersistentFlags()
+		flags.StringVar(&env.Credentials.User, "user", "", "authenticate as `NAME`, with a password from --password-file, $"+config.EnvPassword+" or a prompt")
+		flags.StringVar(&env.passwordFile, "password-file", "", "read the password of --user from `FILE`")
+	}
+}
+
+// AddTokenFlags adds --token-file and --ca-file to c.
+func (env *Env) AddTokenFlags(c *cobra.Command) {
+	flags := c.PersistentFlags()
+	flags.StringVar(&env.Credentials.TokenFile, "token-file", "", "read the authentication token from `FILE`")
+	flags.StringVar(&env.Credentials.CAFile, "ca-file", "", "verify the broker's TLS certificate with the CAs in `FILE` instead of the system roots")
+	BindEnv(flags, "token-file", config.EnvTokenFile)
+	BindEnv(flags, "ca-file", config.EnvCAFile)
+}
+
+// ReadPassword completes the credentials of --user. It may block at a prompt.
+func (env *Env) ReadPassword(ctx context.Context) (err error) {
+	c := &env.Credentials
+	switch {
+	case c.User == "" && env.passwordFile != "":
+		return Invalid("--password-file", "also name the user with --user")
+	case c.User == "" || c.Password != "":
+		return nil
+	case env.passwordFile != "":
+		content, err := os.ReadFile(env.passwordFile)
+		if err != nil { // The message omits the name, which may be the password itself.
+			return exit.New(exit.Usage, "cannot read the password", "--password-file", exit.OSReason(err))
+		}
+		c.Password = strings.TrimRight(string(content), "\r\n")
+		return nil
+	}
+	if c.Password, _ = env.LookupEnv(config.EnvPassword); c.Password != "" {
+		return nil
+	}
+	if c.Password, err = tty.ReadSecret(ctx, env.Stdin, env.Stderr, fmt.Sprintf("Password for %s: ", tty.Escape(c.User))); err != nil {
+		return exit.New(exit.Usage, "cannot ask for the password", "--user "+c.User, err.Error()+"; pass --password-file or set "+config.EnvPassword)
+	}
+	return nil
+}
+
+// brokerConfig returns the configuration that says where the local broker is. A broker keeps running while its
+// file has errors, so they are not fatal, and neither is an installed file that this user cannot read.
+func (env *Env) brokerConfig(flag string) (*config.Loaded, error) {
+	file, variables := env.ConfigFile(flag), config.AssumeSecrets(env.LookupEnv)
+	cfg, err := config.Load(file, nil, variables)
+	switch unreadable := cfg.Input.File != file; {
+	case unreadable && flag != "":
+		return nil, err
+	case unreadable:
+		cfg, _ = config.Load("", nil, variables) // The defaults apply despite an invalid variable.
+		return &cfg, nil
+	case err != nil && file != "":
+		env.Warn([]string{file + " has errors, so the broker's address may be wrong; see wayside config check"})
+	}
+	cfg.UseUserDataDir(env.LookupEnv)
+	return &cfg, nil
+}
+
+// AdminClient returns a client for the admin listener at url. If url is empty, the broker is that of
+// the configuration, for which file is the value of -c. It may block at a password prompt.
+func (env *Env) AdminClient(ctx context.Context, url, file string) (*adminclient.Client, error) {
+	if err := env.ReadPassword(ctx); err != nil {
+		return nil, err
+	}
+	if url != "" {
+		return adminclient.New(url, env.Credentials), nil
+	}
+	cfg, err := env.brokerConfig(file)
+	if err != nil {
+		return nil, err
+	}
+	return NewClient(ctx, "", &cfg.Config, env.Credentials), nil
+}
+
+// NewClient returns a client for the admin listener at url. If url is empty, the broker is the one on this machine that has the
+// configuration c. Without credentials the client then uses the broker's socket if it can, and otherwise an admin listener.
+func NewClient(ctx context.Context, url string, c *config.Config, credentials adminclient.Credentials) *adminclient.Client {
+	if url != "" {
+		return adminclient.New(url, credentials)
+	}
+	if credentials.User == "" && credentials.TokenFile == "" {
+		path := host.SocketPath(c.Storage.Path)
+		conn, err := host.DialSocket(ctx, path)
+		if err == nil {
+			_ = conn.Close() // It only shows that a broker listens.
+			return adminclient.NewLocal(path)
+		}
+		credentials.SocketDenied = errors.Is(err, fs.ErrPermission)
+	}
+	if c.Listen.Admin == "" {
+		trustOwnCertificate(c, &credentials)
+	}
+	return adminclient.New(cmp.Or(c.LocalAdminURL(), config.LocalURL("https", c.Listen.AdminTLS), DefaultAdminURL), credentials)
+}
+
+// PulsarURL is like AdminClient for the Pulsar protocol. It returns the service URL, and completes env.Credentials
+// for it. A user of the broker's socket gets the address from the broker itself, and a token for each connection.
+func (env *Env) PulsarURL(ctx context.Context, url, file string) (string, error) {
+	if err := env.ReadPassword(ctx); err != nil || url != "" {
+		return url, err
+	}
+	cfg, err := env.brokerConfig(file)
+	if err != nil {
+		return "", err
+	}
+	client := NewClient(ctx, "", &cfg.Config, env.Credentials)
+	if !client.IsLocal() {
+		if cfg.Listen.Pulsar == "" {
+			trustOwnCertificate(&cfg.Config, &env.Credentials)
+		}
+		return cmp.Or(config.LocalURL("pulsar", cfg.Listen.Pulsar), config.LocalURL("pulsar+ssl", cfg.Listen.PulsarTLS), defaultPulsarURL), nil
+	}
+	logIn := func(ctx context.Context) (login console.LocalLogin, err error) {
+		err = client.Call(ctx, http.MethodPost, console.LocalLoginPath, nil, &login)
+		return login, err
+	}
+	login, err := logIn(ctx)
+	env.Credentials.Trust(login.Certificate)
+	if login.Token != "" {
+		env.Credentials.Session = func() (string, error) {
+			login, err := logIn(context.WithoutCancel(ctx))
+			return login.Token, err
+		}
+	}
+	return login.URL, err
+}
+
+// trustOwnCertificate makes credentials trust tls.cert_file, unless --ca-file is set or the file is unreadable.
+func trustOwnCertificate(c *config.Config, credentials *adminclient.Credentials) {
+	content, _ := os.ReadFile(c.TLS.CertFile)
+	if block, _ := pem.Decode(content); block != nil && credentials.CAFile == "" {
+		credentials.Trust(block.Bytes)
+	}
+}

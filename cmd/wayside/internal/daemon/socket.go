@@ -1,0 +1,55 @@
+package daemon
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"os"
+	"time"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/edge"
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/rest"
+)
+
+// localTokenLifetime is the time that a local command has to connect with its token.
+const localTokenLifetime = time.Minute
+
+// listenSocket returns the Unix socket for local commands, or nil if the file system cannot hold one.
+func (s *server) listenSocket() net.Listener {
+	path := host.SocketPath(s.dataDir.Path)
+	socket, err := host.ListenSocket(path)
+	if err != nil {
+		s.log.Warn("failed to create the local socket; commands use listen.admin, and need --user if auth.enabled is set",
+			"path", path, "err", exit.NetCause(err))
+		return nil
+	}
+	s.push("socket", func(context.Context) error {
+		_ = os.Remove(path) // The next start replaces it.
+		return nil
+	})
+	return socket
+}
+
+// localLogin tells a client of the socket how to reach this broker through the Pulsar protocol.
+func (s *server) localLogin(r *http.Request) (any, error) {
+	if !rest.IsLocal(r) {
+		return nil, rest.Errorf(http.StatusForbidden, "This endpoint is served only on the local socket")
+	}
+	var login console.LocalLogin
+	if l := s.listeners["listen.pulsar"]; l != nil {
+		login.URL = config.LocalURL("pulsar", l.Addr().String())
+	} else {
+		login.URL = config.LocalURL("pulsar+ssl", s.listeners["listen.pulsar_tls"].Addr().String())
+		if certificate := s.inbound.Certificate(); certificate != nil {
+			login.Certificate = certificate.Raw
+		}
+	}
+	if s.inbound.Sessions != nil {
+		login.Token = s.inbound.Sessions.Start(edge.Identity{Role: edge.LocalPrincipal}, localTokenLifetime)
+	}
+	return login, nil
+}
