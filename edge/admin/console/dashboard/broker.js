@@ -1,17 +1,34 @@
-// The client of the broker's HTTP API. The token is kept in sessionStorage, so it ends with the tab.
+// The client of the broker's HTTP API. A session has two halves: a cookie, and a key in localStorage, which all tabs share.
 
 const timeoutMillis = 8000
-const tokenKey = 'wayside.token'
+const sessionPath = 'admin/v2/wayside/session'
+const storageName = 'wayside.session'
 const cache = new Map() // by path
 
-export const token = () => sessionStorage.getItem(tokenKey) ?? ''
+export const isSignedIn = () => localStorage.getItem(storageName) !== null
 
-export function setToken(text) {
-  cache.clear()
-  const clean = text.replace(/[^!-~]/g, '') // other characters are invalid in a token and in a header
-  if (clean) sessionStorage.setItem(tokenKey, clean)
-  else sessionStorage.removeItem(tokenKey)
+/** signIn starts a session with a password, or with a token if user is empty or secret is a JWT. It throws as request does. */
+export async function signIn(user, secret) {
+  const isToken = !user || /^\s*eyJ[^.]*\.[^.]*\.[^.]*$/.test(secret)
+  const authorization = isToken
+    ? `Bearer ${secret.replace(/[^!-~]/g, '')}` // other characters are invalid in a token and in a header
+    : `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${secret}`)))}`
+  localStorage.setItem(storageName, (await request(sessionPath, { post: {}, authorization })).key)
 }
+
+/** signOut ends the session. If the broker is unreachable, only the cookie remains, which is useless alone. */
+export async function signOut() {
+  await request(sessionPath, { method: 'DELETE' }).catch(() => {})
+  localStorage.removeItem(storageName)
+  cache.clear()
+}
+
+/** onSessionChange calls changed when another tab has signed in or out. */
+export const onSessionChange = (changed) => addEventListener('storage', (event) => {
+  if (event.key !== storageName) return
+  cache.clear()
+  changed()
+})
 
 /** HTTPError is a response with an error status. */
 export class HTTPError extends Error {
@@ -28,19 +45,24 @@ export let brokerTime = Date.now()
  * request sends a GET, or a POST with the body post, and returns the JSON response, if any. It throws an HTTPError for an error
  * status other than acceptStatus, and another error if the broker is unreachable.
  */
-export async function request(path, { post, acceptStatus } = {}) {
+export async function request(path, { post, acceptStatus, authorization, method = post ? 'POST' : 'GET' } = {}) {
   const headers = {}
-  if (token()) headers.Authorization = `Bearer ${token()}`
+  const key = localStorage.getItem(storageName)
+  if (authorization) headers.Authorization = authorization
+  else if (key) headers['Wayside-Session'] = key
   if (post) headers['Content-Type'] = 'application/json'
   const response = await fetch(path, {
-    method: post ? 'POST' : 'GET', headers, body: post && JSON.stringify(post), cache: 'no-store', signal: AbortSignal.timeout(timeoutMillis),
+    method, headers, body: post && JSON.stringify(post), cache: 'no-store', signal: AbortSignal.timeout(timeoutMillis),
   })
   if (post) cache.clear()
   brokerTime = Date.parse(response.headers.get('Date')) || Date.now()
   if (response.status === 204) return undefined
   if (response.ok || response.status === acceptStatus) return response.json()
   const body = await response.json().catch(() => ({}))
-  throw new HTTPError(response.status, body.reason ?? `The request failed with status ${response.status}.`)
+  const error = new HTTPError(response.status, body.reason ?? `The request failed with status ${response.status}.`)
+  error.sessionEnded = response.status === 401 && key !== null && key === localStorage.getItem(storageName)
+  if (error.sessionEnded) localStorage.removeItem(storageName)
+  throw error
 }
 
 /** topicPath returns the path of a topic in Pulsar's admin API. */

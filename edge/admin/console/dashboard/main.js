@@ -1,4 +1,4 @@
-// The entry point of the dashboard: navigation, polling and the token form.
+// The entry point of the dashboard: navigation and polling.
 //
 // Each page is a module that exports:
 //   view(state)                returns its elements, starting with a heading. state has key, data, status (for superusers), ready, access,
@@ -6,7 +6,7 @@
 //   load(key, access, status)  optional; fetches the page's data at every poll
 //   title(key)                 optional; replaces the label in the title of the tab
 
-import { cached, HTTPError, request, setToken, token } from './broker.js'
+import { cached, HTTPError, onSessionChange, request } from './broker.js'
 import * as clients from './clients.js'
 import * as components from './components.js'
 import { clock } from './format.js'
@@ -14,10 +14,11 @@ import { summary } from './health.js'
 import * as history from './history.js'
 import * as overview from './overview.js'
 import { h, render } from './render.js'
+import * as signin from './signin.js'
 import * as system from './system.js'
 import * as topic from './topic.js'
 import * as topics from './topics.js'
-import { badge, button, callout, heading, icon } from './ui.js'
+import { badge, callout, heading, icon } from './ui.js'
 import * as uplink from './uplink.js'
 
 // A page is at #/PATH or #/PATH/KEY. Those with an icon are in the navigation; the others name the entry that they belong to.
@@ -40,7 +41,7 @@ const statusMillis = () => Math.min(10 * (state.status?.topics.count ?? 0), 3000
 
 const main = document.getElementById('main')
 const head = document.getElementById('head')
-const state = { generation: 0, loaded: {}, editingToken: false }
+const state = { generation: 0, loaded: {} }
 let timer
 
 /** route returns the page that the URL selects and its key, such as a topic name. The id identifies both. */
@@ -80,6 +81,7 @@ function update({ error, access, status, ready, data }, requested) {
     return
   }
   Object.assign(state, { ready, access, status, error, offlineSince: undefined, updatedAt: Date.now() })
+  if (error?.sessionEnded) signin.ended()
   if (!error) state.loaded = { ...requested, data }
 }
 
@@ -95,7 +97,7 @@ function draw() {
     h('nav', { class: 'tabs', 'aria-label': 'Pages' }, pages.filter((p) => p.icon && (!p.section || state.status?.sections?.[p.section])).map((p) =>
       h('a', { href: `#/${p.path}`, 'aria-current': p.path === (page.parent ?? page.path) ? 'page' : null }, icon(p.icon), p.label))),
     h('span', { class: 'state', role: 'status' }, health && h('a', { href: '#/' }, badge(health.level, health.label))),
-    state.access?.enabled && button(state.access.role ? `${state.access.role}: change token` : 'Sign in with a token', changeToken, { class: 'plain' }))
+    signin.account(state.access, restart))
   render(main,
     h('div', { role: 'alert' }, state.offlineSince && offlineBanner()),
     h('div', { key: page.tabbed ? page.path : id, class: state.offlineSince ? 'page stale' : 'page' }, content(page, id)))
@@ -109,45 +111,22 @@ function offlineBanner() {
 }
 
 function content(page, id) {
-  if (state.error?.status === 401 || state.editingToken) return tokenForm()
+  if (state.error?.status === 401 || signin.isOpen()) return signin.view(restart, draw)
   if (state.error) return refusal(state.error.status === 403 ? 'Permission denied' : 'Request failed', state.error.message)
   // A tabbed page shows its previous variant until the new one has loaded, so that the focus stays.
   if (page.tabbed ? state.loaded.page !== page : state.loaded.id !== id) return state.offlineSince ? null : h('p', { class: 'empty' }, 'Loading…')
   if (page.superuser && !state.access.superuser) {
-    return refusal('Permission denied', `The ${page.label} page requires a role in auth.superuser_roles.`)
+    return refusal('Permission denied', `${state.access.role} is not an administrator. The ${page.label} page requires one.`)
   }
   return page.module.view({ ...state, key: state.loaded.key, data: state.loaded.data, refresh, draw })
 }
 
 const refusal = (title, text) => [heading(title), h('section', null, h('p', { class: 'name' }, text), h('p', { class: 'notice' }, h('a', { href: '#/topics' }, 'All topics')))]
 
-function tokenForm() {
-  return h('section', { class: 'sign-in' },
-    h('h1', null, 'Sign in'),
-    h('p', null, token() && state.error
-      ? 'The broker rejected this token. It may have expired or belong to another device.'
-      : 'This broker requires authentication.'),
-    h('form', { onsubmit: submitToken },
-      h('label', { for: 'token' }, 'Token'),
-      h('input', { id: 'token', name: 'token', type: 'password', autocomplete: 'off', required: true, spellcheck: 'false' }),
-      h('button', { type: 'submit' }, 'Sign in')),
-    h('p', { class: 'muted' }, 'The token is kept until you close this tab. Create one with “wayside token create”.'))
-}
-
-function submitToken(event) {
-  event.preventDefault()
-  setToken(new FormData(event.target).get('token'))
-  event.target.reset()
-  Object.assign(state, { editingToken: false, error: undefined, status: undefined, loaded: {} })
+/** restart forgets the data of the previous role, and loads the page again. */
+function restart() {
+  Object.assign(state, { access: undefined, error: undefined, status: undefined, loaded: {} })
   draw()
-  refresh()
-}
-
-function changeToken() {
-  setToken('')
-  Object.assign(state, { editingToken: !state.editingToken, status: undefined, loaded: {} })
-  draw()
-  document.getElementById('token')?.focus()
   refresh()
 }
 
@@ -159,11 +138,15 @@ document.querySelector('.skip').onclick = (event) => {
 addEventListener('hashchange', () => {
   if (route().page.tabbed && route().page === state.loaded.page) return refresh() // the view and the focus stay
   state.error = undefined
-  state.editingToken = false
+  signin.close()
   draw()
   scrollTo(0, 0)
   main.focus({ preventScroll: true })
   refresh()
+})
+onSessionChange(() => {
+  signin.close()
+  restart()
 })
 document.addEventListener('visibilitychange', () => (document.hidden ? clearTimeout(timer) : refresh()))
 refresh()

@@ -22,7 +22,7 @@ export function view({ status, ready, access, data: history }) {
     return [
       heading(ready.ready ? 'The broker accepts messages' : 'Publishes are rejected'),
       problemList(problems(status, ready)),
-      h('section', null, h('p', { class: 'name' }, `The overview requires a superuser. `,
+      h('section', null, h('p', { class: 'name' }, `${access.role} is not an administrator. The overview requires one. `,
         h('a', { href: '#/topics' }, `Show the topics that ${access.role || 'the anonymous role'} may use`), '.')),
     ]
   }

@@ -52,7 +52,7 @@ module.exports = {
     await page.getByRole('link', { name: 'Sessions and queues' }).click()
     await waitForHeading(page, 'MQTT')
     await navigate(page, 'Clients')
-    await page.getByRole('button', { name: 'change token' }).click()
+    await page.getByRole('button', { name: 'Sign out' }).click()
     await signIn(page, PUMP)
     await waitForText(page, 'Permission denied')
     await page.context().close()

@@ -51,7 +51,7 @@ module.exports = {
     await page.getByLabel('Search client IDs').fill('')
     await waitForText(page, '1–20 of 21')
 
-    await page.getByRole('button', { name: 'change token' }).click()
+    await page.getByRole('button', { name: 'Sign out' }).click()
     await page.getByLabel('Token').fill(PUMP)
     await page.getByRole('button', { name: 'Sign in', exact: true }).click()
     await waitForText(page, 'Permission denied')

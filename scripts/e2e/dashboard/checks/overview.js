@@ -86,13 +86,13 @@ module.exports = {
   async 'only a superuser sees the operator pages, and a refused client is linked'(browser) {
     const page = await open(browser, guarded)
     await signIn(page, PUMP)
-    await waitForText(page, 'The overview requires a superuser')
+    await waitForText(page, 'pump is not an administrator')
     for (const name of ['History', 'Uplink', 'System']) {
       await navigate(page, name)
-      await waitForText(page, `The ${name} page requires a role in auth.superuser_roles`)
+      await waitForText(page, `The ${name} page requires one`)
     }
     await audit(page, 'denied-desktop-light')
-    await page.getByRole('button', { name: 'change token' }).click()
+    await page.getByRole('button', { name: 'Sign out' }).click()
     await signIn(page, OPS)
     await navigate(page, 'Uplink')
     await waitForText(page, 'No uplink is configured')

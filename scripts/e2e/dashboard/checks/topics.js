@@ -196,11 +196,11 @@ module.exports = {
     await page.evaluate(() => { location.hash = `#/topic/${encodeURIComponent('persistent://public/default/secret')}` })
     await waitForText(page, 'Permission denied')
     assert.equal(await page.getByLabel('Text').count(), 0)
-    await page.getByRole('button', { name: 'change token' }).click()
+    await page.getByRole('button', { name: 'Sign out' }).click()
     await signIn(page, OPS)
     await page.getByRole('link', { name: 'All topics' }).click()
     await page.getByRole('link', { name: 'secret' }).waitFor()
-    assert.equal(await page.evaluate(() => localStorage.length + document.cookie.length), 0, 'the token outlives the tab')
+    assert(!(await page.evaluate(() => JSON.stringify([localStorage, sessionStorage, document.cookie]))).includes(OPS), 'the browser keeps the token')
     await page.context().close()
   },
 

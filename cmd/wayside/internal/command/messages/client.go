@@ -116,7 +116,7 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 		// The error is worded for the uplink, whose settings do not apply here.
 		replacer := strings.NewReplacer(
 			"the cloud", "the broker",
-			"in uplink.auth", "for this command; use sudo on the broker's machine, or pass --user NAME or --token-file",
+			"in uplink.auth", "with --token-file or --user NAME; on the broker's machine, use sudo and omit --url",
 			"uplink.tls.ca_file", "--ca-file",
 			"check the address, or set uplink.tls.server_name", "use a name from the certificate in --url",
 			"see uplink.auth.tls", "this command cannot present one",
