@@ -15,9 +15,6 @@ import (
 // errUnauthenticated answers a request whose credentials are missing or invalid.
 var errUnauthenticated = Errorf(http.StatusUnauthorized, "Authentication required")
 
-// errTooManyGuesses answers a request whose password was not checked.
-var errTooManyGuesses = Errorf(http.StatusTooManyRequests, "Too many wrong passwords for this user from your address: wait 30 seconds")
-
 // Role returns the authenticated role of a request that a Handler received. It is "" if
 // authentication is disabled.
 func Role(r *http.Request) string { return catalog.RoleFrom(r.Context()) }
@@ -38,7 +35,7 @@ func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
 	} else if err != nil {
 		rt.logUnauthenticated(r, err)
 		if errors.Is(err, edge.ErrTooManyGuesses) {
-			return identity, errTooManyGuesses
+			return identity, edge.ErrTooManyGuesses
 		}
 		return identity, errUnauthenticated
 	}

@@ -56,6 +56,7 @@ var errorMappings = []errorMapping{
 	{edge.ErrLimit, http.StatusPreconditionFailed, "A limit of this broker was reached"},
 	{edge.ErrInvalidSchema, http.StatusUnprocessableEntity, "Schema is invalid"},
 	{edge.ErrIncompatibleSchema, http.StatusConflict, "Schema is incompatible with the topic's schema"},
+	{edge.ErrTooManyGuesses, http.StatusTooManyRequests, "Too many wrong passwords for this user from your address: wait 30 seconds"},
 	{edge.ErrUnauthorized, http.StatusForbidden, "Not authorized"},
 
 	{edge.ErrUnloaded, http.StatusServiceUnavailable, "Topic was unloaded during the request; retry"},

@@ -263,7 +263,7 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 	message := kind + " refused"
 	readsObject := isRead(r) && !rt.isData(r) && !strings.HasPrefix(path, "/lookup/")
 	switch {
-	case status == http.StatusUnauthorized, errors.Is(err, errTooManyGuesses): // authenticate, which knows the cause, has logged it.
+	case status == http.StatusUnauthorized, errors.Is(err, edge.ErrTooManyGuesses): // authenticate, which knows the cause, has logged it.
 		return
 	case status == http.StatusNotFound && readsObject, errors.Is(r.Context().Err(), context.Canceled): // tools probe for objects, and clients disconnect
 		rt.cfg.Logger.Debug(message, args...)

@@ -37,7 +37,8 @@ type Config struct {
 	// ClientCAs returns the CAs for client certificates as PEM.
 	ClientCAs func() ([]byte, error)
 
-	// Clock returns the time against which tokens and certificates expire.
+	// Clock returns the time against which tokens and certificates expire. Its monotonic reading times the limit
+	// on wrong passwords. The default is time.Now.
 	Clock func() time.Time
 }
 
@@ -46,6 +47,9 @@ const maxRole = 1 << 10
 
 // New returns a Provider. It does not call any function of the configuration yet.
 func New(cfg Config) *Provider {
+	if cfg.Clock == nil {
+		cfg.Clock = time.Now
+	}
 	return &Provider{cfg: cfg}
 }
 
