@@ -198,8 +198,8 @@ mqtt:
   # The topic that stores the MQTT messages that no mapping matches. A message's key is its MQTT topic name. The topic
   # and its namespace are created at startup. It cannot be partitioned. See docs/guides/mqtt.md.
   topic: mqtt
-  # Up to 16 rules that store MQTT messages in other topics; the first match applies. For example, {filter: "tele/#",
-  # topic: telemetry} and an uplink route from telemetry send only that subtree to the cloud. Keys of a mapping:
+  # Up to 16 rules that store MQTT messages in other topics; the first match applies. Routes, downlinks and rules need
+  # none, because they have the key mqtt. Keys of a mapping:
   #   filter      An MQTT topic filter, with + and # as wildcards.
   #   topic       The topic that stores the matching messages, as topic or tenant/namespace/topic. A mapping without one
   #               only sets store_qos0: false, and applies regardless of its place in the list.
@@ -244,8 +244,12 @@ kafka:
 # of a rule:
 #   name      Identifies the rule in the status. A renamed rule keeps its position and its state.
 #   from      A topic or pattern, as in uplink.routes. Each matching topic or partition has its own state.
+#   mqtt      Instead of from: an MQTT topic filter, such as "home/+/temperature". The rule sees no other messages. The
+#             key of a message is its MQTT topic.
 #   to        The local topic for the results. It can contain {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
 #             text that each * matched. It cannot be partitioned.
+#   to_mqtt   Instead of to: the MQTT topic on which the results are published, for subscribers and for routes with
+#             mqtt. It can contain {key}, the key of the result.
 #   where     A condition. Messages for which it is false are dropped. Default: all pass.
 #   key       The key of the state and of the result. Default: the message's key.
 #   deadband  {of, change, heartbeat} passes a key's first message, then each whose number of is at least change away
@@ -331,9 +335,12 @@ uplink:
   schedule: ""
   # Rules that forward local topics to the cloud. Keys of a route:
   #   name               Identifies the route in status and commands. A renamed route continues at its position.
-  #                      Default: derived from the from key.
+  #                      Default: derived from the from or mqtt key.
   #   from               A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters within
   #                      a part, and {edge} is the edge ID. All partitions of a topic match.
+  #   mqtt               Instead of from: an MQTT topic filter, such as "tele/#". The key of each message in the cloud
+  #                      is its MQTT topic. The placeholders of to are those of mqtt.topic. Routes can have 16 different
+  #                      filters, and two that overlap must be nested.
   #   to                 The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
   #                      the text that each * matched. Default: {tenant}/{namespace}/{topic}
   #   forward            stored forwards every message. acknowledged forwards messages, in order, after a local
@@ -362,6 +369,9 @@ uplink:
   #                 Patterns are not allowed.
   #   to            The local topic. It can contain {edge}, {tenant}, {namespace} and {topic}. Default:
   #                 {tenant}/{namespace}/{topic}
+  #   mqtt          Instead of to: an MQTT topic filter, such as "cmnd/#". Each message is published on the MQTT topic
+  #                 in its key, or without a key on the filter if that has no wildcard. Other messages become dead
+  #                 letters.
   #   subscription  The subscription name in the cloud, which must be unique per device. Default: wayside.{edge}
   #   start         The initial position of a new subscription: latest or earliest. Default: latest
   downlinks: []

@@ -41,6 +41,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 		f.requestStop()
 	}
 	u.cursors.BindAll(u.run)
+	u.bindParts(t)
 	u.deadLetters.Apply(u.run)
 	u.SetRateLimit(rateLimit)
 	u.requestRescan()
@@ -49,6 +50,18 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	}
 	u.retryRefused()
 	return nil
+}
+
+// bindParts creates the cursors of the MQTT routes on the topics that exist, before MQTT stores messages for them.
+func (u *Uplink) bindParts(t *route.Table) {
+	for _, r := range t.Routes {
+		if r.MQTT == "" {
+			continue
+		}
+		for _, p := range r.Layout.Active() {
+			_, _ = u.cursors.Bindings(u.run, p.Topic) // the rescan retries and reports a failure
+		}
+	}
 }
 
 // RetryNow ends the backoff of the circuit breaker and of the topics of a route. If route is "",

@@ -82,7 +82,7 @@ var layers = []struct {
 	{"edge/admin/admintest", slices.Concat(codec, []string{"edge/..."})},
 	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/pattern/filter", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern/..."})},
-	{"edge/component", slices.Concat(core, []string{"edge/admin/rest", "edge/frontend/tap"})},
+	{"edge/component", slices.Concat(core, []string{"edge/admin/rest", "edge/frontend/tap", "edge/pattern"})},
 	{"edge/frontend/auth", slices.Concat(core, []string{"edge/pattern/filter"})},
 	{"edge/frontend/tap", slices.Concat(codec, []string{"edge/frontend/clients"})},
 	{"edge/inproc", slices.Concat(core, codec, []string{"edge/internal/async"})},

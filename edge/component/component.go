@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/pattern"
 	"wayside/edge/setting"
 	"wayside/edge/units"
 )
@@ -18,7 +19,8 @@ type Component interface {
 	Name() string
 	// Keys declares the configuration keys, bound to this value.
 	Keys() []setting.Key
-	// Validate checks the constraints between keys, once all have been decoded. It must not block.
+	// Validate checks the constraints between keys, once all have been decoded. It must not block. It may be called
+	// again before Open, and the component may keep the last site.
 	Validate(site *Site, problems *setting.Problems)
 	// Check examines the machine for wayside doctor and wayside config check.
 	Check(site *Site, checker Checker)
@@ -46,6 +48,13 @@ type Component interface {
 	Metrics() any
 	// Problems returns the component's health problems, given those of the core.
 	Problems(coreProblems edge.Problems) edge.Problems
+}
+
+// MQTT is the component that stores MQTT messages.
+type MQTT interface {
+	Component
+	// Layout returns the topics that its own keys configure, without parts. It may be called before Validate.
+	Layout() pattern.Layout
 }
 
 // Find returns the component of type T, or the zero value if there is none.

@@ -14,6 +14,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/tap"
+	"wayside/edge/pattern"
 )
 
 // Site is the part of the core's configuration that components depend on. In an [Env], it is that of the start.
@@ -25,6 +26,7 @@ type Site struct {
 	MaxMessageSize int   // bytes
 	UplinkEnabled  bool
 	Routes         Routes
+	Layout         *pattern.Layout // the topics that store MQTT messages; not to be modified
 
 	// IsSet reports whether a file, a variable or a flag has set a key. It is nil outside Validate.
 	IsSet func(path string) bool
@@ -65,6 +67,8 @@ type Env struct {
 	Broker     *broker.Broker // nil until Open has returned
 	Tap        *tap.Hub
 
+	// CurrentLayout returns Site.Layout as of the last reload.
+	CurrentLayout func() *pattern.Layout
 	// Previous returns the value that a key had in the last run, or "" if that is unknown. It is valid from Start.
 	Previous func(path string) string
 	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.

@@ -25,8 +25,7 @@ type Pattern struct {
 func Parse(s string) (Pattern, error) {
 	switch {
 	case hasMQTTWildcard(s):
-		return Pattern{}, fmt.Errorf("%q: # and + are MQTT wildcards, but this names topics of the broker: use *, "+
-			"or the topic in which MQTT messages are stored (mqtt.topic, mqtt.mappings)", s)
+		return Pattern{}, fmt.Errorf("%q: # and + are MQTT wildcards, but this names topics of the broker, whose wildcard is *", s)
 	case strings.ContainsAny(s, "{}"):
 		return Pattern{}, fmt.Errorf("%q: unknown placeholder: write the name, or use * for any text", s)
 	case strings.ContainsAny(s, `?[]|^$\,`) || s != strings.TrimSpace(s) || hasRegexpStar(s):
@@ -44,6 +43,9 @@ func Parse(s string) (Pattern, error) {
 	}
 	if len(part) != 3 {
 		return Pattern{}, fmt.Errorf("%q is neither topic nor tenant/namespace/topic", s)
+	}
+	if whole := Whole(edge.TopicName{Local: part[2]}).Local; whole != part[2] {
+		return Pattern{}, fmt.Errorf("%q names a part of the topic %s and never matches: select its messages with the key mqtt", s, whole)
 	}
 	// The pattern must be a valid name when its wildcards are replaced.
 	if _, err := edge.ParseTopicName(strings.ReplaceAll(strings.Join(part, "/"), "*", "x")); err != nil {
@@ -81,11 +83,11 @@ func namesPartition(s string) bool {
 // Glob returns the pattern in the form tenant/namespace/topic.
 func (p *Pattern) Glob() Glob { return Glob(p.glob) }
 
-// Match reports whether name matches, ignoring a partition suffix. It returns the text that each
+// Match reports whether name matches, ignoring the suffix of a partition or a [Part]. It returns the text that each
 // wildcard captured.
 func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
 	base, _ := name.Partition()
-	return matchGlob(p.glob, base.NamespaceName()+"/"+base.Local)
+	return matchGlob(p.glob, base.NamespaceName()+"/"+Whole(base).Local)
 }
 
 // Glob is a set of topics, written as tenant/namespace/topic with wildcards.
@@ -237,7 +239,7 @@ func (t *Template) Expand(edgeID string, source edge.TopicName, captured []strin
 		case "namespace":
 			return base.Namespace
 		case "topic":
-			return base.Local
+			return Whole(base).Local
 		}
 		n, _ := strconv.Atoi(name)
 		if n > len(captured) {
@@ -271,5 +273,6 @@ func (t *Template) Glob(edgeID string, from *Pattern) Glob {
 	if !strings.Contains(s, "/") {
 		s = "public/default/" + s
 	}
-	return Glob(s)
+	local := Glob(s).Local()
+	return Glob(strings.TrimSuffix(s, local) + Whole(edge.TopicName{Local: local}).Local)
 }

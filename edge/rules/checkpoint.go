@@ -114,6 +114,9 @@ func (k *sink) skipReplay(reason string) error {
 // Emit implements engine.Sink. If the outputs cannot be published, it sets k.err and keeps them.
 func (k *sink) Emit(out engine.Output) {
 	o := newOutput(&out, k.input)
+	if r := k.engine.Program().Rule(); r.ToMQTT != "" && out.Rejected == "" {
+		o.key, o.binaryKey = ResultKey(&r, o.key), false
+	}
 	if o.size() > k.m.maxOutput || len(o.properties) > wire.MaxListItems {
 		if out.Rejected == "" {
 			out.Rejected = fmt.Sprintf("the output is larger than %d bytes", k.m.maxOutput)

@@ -23,8 +23,9 @@ type Component struct {
 	// Rules is the value of the rules key.
 	Rules []engine.Rule
 
-	env     *component.Env
-	manager *Manager
+	resolved []engine.Rule // Rules with the topics of their MQTT keys; set by Validate
+	env      *component.Env
+	manager  *Manager
 }
 
 // NewComponent returns the component without rules.
@@ -44,11 +45,17 @@ func ruleValue(r *engine.Rule) setting.Value {
 	return setting.Group([]setting.Key{
 		{Path: "name", Value: setting.NonEmpty(&r.Name, "a name"), Required: true,
 			Help: `Identifies the rule in the status. A renamed rule keeps its position and its state.`},
-		{Path: "from", Value: setting.NonEmpty(&r.From, "a topic or pattern"), Required: true,
+		{Path: "from", Value: setting.NonEmpty(&r.From, "a topic or pattern"),
 			Help: `A topic or pattern, as in uplink.routes. Each matching topic or partition has its own state.`},
-		{Path: "to", Value: setting.NonEmpty(&r.To, "a topic template"), Required: true,
+		{Path: "mqtt", Value: setting.NonEmpty(&r.MQTT, "an MQTT topic filter"),
+			Help: `Instead of from: an MQTT topic filter, such as "home/+/temperature". The rule sees no other messages.
+			The key of a message is its MQTT topic.`},
+		{Path: "to", Value: setting.NonEmpty(&r.To, "a topic template"),
 			Help: `The local topic for the results. It can contain {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
 			the text that each * matched. It cannot be partitioned.`},
+		{Path: "to_mqtt", Value: setting.NonEmpty(&r.ToMQTT, "an MQTT topic"),
+			Help: `Instead of to: the MQTT topic on which the results are published, for subscribers and for routes with
+			mqtt. It can contain {key}, the key of the result.`},
 		{Path: "where", Value: expression(&r.Where),
 			Help: `A condition. Messages for which it is false are dropped. Default: all pass.`},
 		{Path: "key", Value: expression(&r.Key), Help: `The key of the state and of the result. Default: the message's key.`},
@@ -93,12 +100,23 @@ func expression(p *string) setting.Value {
 // duplicate names, and for loops, which may lead through the uplink.
 func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 	valid := true
+	c.resolved = make([]engine.Rule, len(c.Rules))
 	for i := range c.Rules {
-		valid = report(problems, i, Validate(c.Rules[i:i+1])) && valid
+		var err error
+		c.resolved[i], err = resolve(c.Rules[i], site.Layout)
+		valid = report(problems, i, err) && report(problems, i, Validate(c.resolved[i:i+1])) && valid
 	}
-	if valid && len(c.Rules) > 0 && report(problems, 0, Validate(c.Rules)) {
-		report(problems, 0, CheckReturns(c.Rules, site.Routes.DownlinkTargets(), site.Routes.ReturnsTo))
+	if valid && len(c.Rules) > 0 && report(problems, 0, Validate(c.resolved)) {
+		report(problems, 0, CheckReturns(c.resolved, site.Routes.DownlinkTargets(), site.Routes.ReturnsTo))
 	}
+}
+
+// specs returns the rules to run. Those without MQTT keys need no call of Validate.
+func (c *Component) specs() []engine.Rule {
+	if c.resolved == nil {
+		return c.Rules
+	}
+	return c.resolved
 }
 
 // report adds err, which is about the rules from index first, to problems. It returns true if err is nil.
@@ -113,7 +131,7 @@ func report(problems *setting.Problems, first int, err error) (ok bool) {
 }
 
 func (c *Component) Open(env *component.Env) (component.Hooks, error) {
-	m, err := New(Options{Rules: c.Rules, Store: env.Store, Logger: env.Log, Copied: env.Restored})
+	m, err := New(Options{Rules: c.specs(), Store: env.Store, Logger: env.Log, Copied: env.Restored})
 	c.env, c.manager = env, m
 	return component.Hooks{
 		InitialSubscriptions: m.InitialSubscriptions, SystemSubscription: m.SystemSubscription,
@@ -152,13 +170,13 @@ func (c *Component) Close(ctx context.Context) error {
 }
 
 func (c *Component) Effects(e *component.Edit, next component.Component) error {
-	effects, err := c.manager.Effects(next.(*Component).Rules, c.env.Broker.Names(""))
+	effects, err := c.manager.Effects(next.(*Component).specs(), c.env.Broker.Names(""))
 	e.Effects = append(e.Effects, effects...)
 	return err
 }
 
 func (c *Component) PrepareReload(next component.Component) (apply func() (changes, effects []string), err error) {
-	all, err := parseAll(next.(*Component).Rules)
+	all, err := parseAll(next.(*Component).specs())
 	return func() (_, _ []string) {
 		c.manager.replace(all)
 		return nil, nil

@@ -161,7 +161,7 @@ func (m *Manager) replaceLocked(all []*rule) {
 	}
 	assignIDs(all, m.removalsLocked())
 	m.removed = slices.DeleteFunc(m.removed, func(old *removal) bool {
-		return slices.ContainsFunc(all, func(r *rule) bool { return r.id == old.id && r.from == old.from })
+		return slices.ContainsFunc(all, func(r *rule) bool { return r.id == old.id && r.from == old.from && r.MQTTSources == old.MQTTSources })
 	})
 	m.saveKnownLocked(all) // before a subscription can be created
 	m.current.Store(&all)

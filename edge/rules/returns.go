@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/pattern"
 	"wayside/edge/rules/engine"
 )
 
@@ -20,17 +21,20 @@ func CheckReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(edg
 	if err != nil {
 		return err
 	}
-	next := func(source edge.TopicName) []edge.TopicName {
-		topics := returns(source)
-		for _, r := range all {
-			topics = append(topics, r.targetsOf(source)...)
+	next := func(source flow) (flows []flow) {
+		for _, name := range returns(source.topic) {
+			flows = append(flows, flow{topic: name})
 		}
-		return topics
+		for _, r := range all {
+			flows = append(flows, r.targetsOf(source)...)
+		}
+		return flows
 	}
 	for i, r := range all {
 		example, _ := edge.ParseTopicName(strings.ReplaceAll(r.From, "*", "x")) // an invalid name matches no rule
-		for _, source := range append(slices.Clip(inputs), example) {
-			if path := findPath(r.targetsOf(source), source, next, map[edge.TopicName]bool{}); path != nil {
+		for _, source := range slices.Concat(inputs, r.mqttSources, []edge.TopicName{example}) {
+			isGoal := func(f flow) bool { return pattern.Whole(f.topic) == source && r.maySelect(f.names) }
+			if path := findPath(r.targetsOf(flow{topic: source}), isGoal, next, map[flow]bool{}); path != nil {
 				err := fieldError("", fmt.Errorf("the output can return to this rule in a loop through the uplink (%s -> %s): "+
 					"change a target, a route or a downlink", source, strings.Join(path, " -> ")))
 				err.Rule = i
@@ -41,31 +45,37 @@ func CheckReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(edg
 	return nil
 }
 
-// targetsOf returns the topics that r writes for the messages of a topic, if that is one of its sources.
-func (r *rule) targetsOf(source edge.TopicName) (topics []edge.TopicName) {
-	if !r.matches(source) {
+// flow is the messages of a topic whose keys match an MQTT filter, or all of them if names is "".
+type flow struct {
+	topic edge.TopicName
+	names string
+}
+
+// targetsOf returns what r writes for the messages of source.
+func (r *rule) targetsOf(source flow) (flows []flow) {
+	if !r.matches(source.topic) || !r.maySelect(source.names) {
 		return nil
 	}
 	for s := range numStreams {
-		if name, err := r.target(s, source); err == nil {
-			topics = append(topics, name)
+		if name, err := r.target(s, source.topic); err == nil {
+			flows = append(flows, flow{name, r.names(s)})
 		}
 	}
-	return topics
+	return flows
 }
 
-// findPath returns the topics on a path from one of starts to goal, or nil.
-func findPath(starts []edge.TopicName, goal edge.TopicName, next func(edge.TopicName) []edge.TopicName, seen map[edge.TopicName]bool) []string {
-	for _, name := range starts {
-		if name == goal {
-			return []string{name.String()}
+// findPath returns the topics on a path from one of starts to a goal, or nil.
+func findPath(starts []flow, isGoal func(flow) bool, next func(flow) []flow, seen map[flow]bool) []string {
+	for _, f := range starts {
+		if isGoal(f) {
+			return []string{f.topic.String()}
 		}
-		if seen[name] || len(seen) == maxReachable {
+		if seen[f] || len(seen) == maxReachable {
 			continue
 		}
-		seen[name] = true
-		if path := findPath(next(name), goal, next, seen); path != nil {
-			return append([]string{name.String()}, path...)
+		seen[f] = true
+		if path := findPath(next(f), isGoal, next, seen); path != nil {
+			return append([]string{f.topic.String()}, path...)
 		}
 	}
 	return nil

@@ -26,10 +26,11 @@ const (
 // rule is a validated engine.Rule. It is immutable once it has its ID.
 type rule struct {
 	engine.Rule
-	id      string // names its subscriptions: the name that it had first; see assignIDs
-	program *engine.Program
-	from    pattern.Pattern
-	targets [numStreams]pattern.Template
+	id          string // names its subscriptions: the name that it had first; see assignIDs
+	program     *engine.Program
+	from        pattern.Pattern
+	targets     [numStreams]pattern.Template
+	mqttSources []edge.TopicName // with their parts, they take the place of from if MQTT is set
 }
 
 // Validate checks the expressions, names and topics of rules, and that no output can return to the
@@ -63,12 +64,12 @@ func fieldError(field string, err error) *engine.Error {
 
 func parse(spec engine.Rule) (r *rule, err error) {
 	spec.Errors = cmp.Or(spec.Errors, DefaultErrors)
-	r = &rule{Rule: spec}
+	r = &rule{Rule: spec, mqttSources: parseSources(&spec)}
 	if len(r.Name) > maxName || strings.ContainsAny(r.Name, "/ \t\r\n") {
 		return nil, fieldError("name", fmt.Errorf("must have at most %d characters, without white space or slashes", maxName))
 	}
 	if r.from, err = pattern.Parse(r.From); err != nil {
-		return nil, fieldError("from", err)
+		return nil, fieldError("from", pattern.SuggestKey(err, r.From, "mqtt"))
 	}
 	if r.excludesReserved(r.from.Glob().Local()) {
 		return nil, fieldError("from", fmt.Errorf("a * never matches topics that start with %q: name the topic in full", reservedPrefix))
@@ -81,6 +82,9 @@ func parse(spec engine.Rule) (r *rule, err error) {
 			return nil, fieldError(streamFields[s], errors.New("{edge} is only for cloud topics: use it in the uplink's route"))
 		}
 		if r.targets[s], err = pattern.ParseTemplate(text, &r.from); err != nil {
+			if stream(s) == results {
+				err = pattern.SuggestKey(err, text, "to_mqtt")
+			}
 			return nil, fieldError(streamFields[s], err)
 		}
 		if namesPartition(r.targets[s].Glob("", &r.from)) {
@@ -107,12 +111,18 @@ func (r *rule) subscription() string { return api.SubscriptionPrefix + r.id }
 
 // matches reports whether a topic or partition is a source of the rule.
 func (r *rule) matches(name edge.TopicName) bool {
+	if r.MQTT != "" {
+		return slices.Contains(r.mqttSources, pattern.Whole(name))
+	}
 	_, ok := r.from.Match(name)
 	return ok && name.IsPersistent() && !r.excludesReserved(name.Local)
 }
 
 // target returns the topic to which a stream of source is written.
 func (r *rule) target(s stream, source edge.TopicName) (edge.TopicName, error) {
+	if r.MQTT != "" {
+		source, _ = edge.ParseTopicName(r.From) // resolve has written it
+	}
 	captured, _ := r.from.Match(source)
 	name, err := r.targets[s].Expand("", source, captured)
 	if _, i := name.Partition(); err == nil && i >= 0 { // checkLoops relies on this
@@ -123,8 +133,7 @@ func (r *rule) target(s stream, source edge.TopicName) (edge.TopicName, error) {
 
 // feeds reports whether next could read a stream of r, whatever topics exist.
 func (r *rule) feeds(s stream, next *rule) bool {
-	to := r.targets[s].Glob("", &r.from)
-	return to.Overlaps(next.from.Glob()) && !next.excludesReserved(to.Local())
+	return next.reads(r.targets[s].Glob("", &r.from)) && next.maySelect(r.names(s))
 }
 
 // checkLoops returns an error if the results or the rejected messages of a rule could reach it
@@ -133,8 +142,14 @@ func checkLoops(all []*rule) error {
 	for i, r := range all {
 		for s := range numStreams {
 			if path := pathTo(r, all, r, s, map[*rule]bool{}); path != nil {
-				err := fieldError(streamFields[s], fmt.Errorf("the output can return to this rule in a loop (%s -> %s): "+
-					"write to a topic that its from cannot match, for example in another namespace", r.Name, strings.Join(path, " -> ")))
+				field, advice := streamFields[s], "write to a topic that its from cannot match, for example in another namespace"
+				if r.MQTT != "" {
+					advice = "set to_mqtt to a topic that its mqtt filter cannot match, where {key} counts as #"
+				}
+				if r.names(s) != "" {
+					field = "to_mqtt"
+				}
+				err := fieldError(field, fmt.Errorf("the output can return to this rule in a loop (%s -> %s): %s", r.Name, strings.Join(path, " -> "), advice))
 				err.Rule = i
 				return err
 			}

@@ -113,7 +113,7 @@ func (m *Manager) status(r *rule) api.Rule {
 	m.mu.Unlock()
 
 	s := c.Load()
-	s.Name, s.From, s.To, s.Errors = r.Name, r.From, r.To, r.Errors
+	s.Name, s.From, s.To, s.Errors = r.Name, cmp.Or(r.MQTT, r.From), cmp.Or(r.ToMQTT, r.To), r.Errors
 	s.State, s.Reason, s.Sources = state, reason, len(workers)+deferred
 	s.BytesSaved = max(s.BytesIn-s.BytesOut, 0)
 	if deferred > 0 {

@@ -336,6 +336,9 @@ func (w *worker) processEntry(e *edge.Entry) error {
 		if err = cmp.Or(err, w.sink.err); err != nil {
 			return err
 		}
+		if r := w.engine.Program().Rule(); !Selects(&r, in.Key) {
+			continue
+		}
 		w.complete(&in, &e.Meta, arrival)
 		w.process(&in)
 	}

@@ -136,7 +136,7 @@ type TopicCounters struct {
 // DownlinkStatus describes one downlink.
 type DownlinkStatus struct {
 	From         string  `json:"from"` // the cloud topic
-	To           string  `json:"to"`   // the local topic
+	To           string  `json:"to"`   // the local topic, or the MQTT filter
 	Subscription string  `json:"subscription"`
 	State        State   `json:"state"`
 	Since        Time    `json:"since,omitzero"`         // when State was entered
@@ -160,7 +160,7 @@ type DownlinkStatus struct {
 // RouteStatus describes one configured route.
 type RouteStatus struct {
 	Name         string  `json:"name"`
-	From         string  `json:"from"` // the pattern of local topics, as configured
+	From         string  `json:"from"` // the pattern of local topics or the MQTT filter, as configured
 	To           string  `json:"to"`   // the template of cloud topics
 	State        State   `json:"state"`
 	Reason       string  `json:"reason,omitempty"` // explains State

@@ -27,6 +27,9 @@ func (c *Component) Name() string { return "http" }
 func (c *Component) Start(env *component.Env) error {
 	env.Mount(func(h rest.Host) rest.Service {
 		c.service = New(h)
+		if env.CurrentLayout != nil {
+			c.service.layout = env.CurrentLayout
+		}
 		return c.service
 	})
 	return nil

@@ -3,7 +3,9 @@ package http
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math"
+	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
@@ -11,6 +13,8 @@ import (
 	"unicode/utf8"
 
 	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/pattern"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -23,14 +27,17 @@ type rawResponse struct {
 	Topic     string `json:"topic"`
 	MessageID string `json:"messageId"`
 	Duplicate bool   `json:"duplicate,omitempty"`
+	Hint      string `json:"hint,omitempty"`
 }
 
 // normalizeURL rewrites /publish/persistent://tenant/namespace/topic, whose empty path segment no
-// route can match, to /publish/persistent/tenant/namespace/topic. It escapes the slash of /publish/a/b,
-// so that the response explains the invalid topic name. It leaves other URLs unchanged.
+// route can match, to /publish/persistent/tenant/namespace/topic. It escapes the slashes of /publish/a/b
+// and /publish/a/b/c/d, so that the response explains the invalid topic name. It leaves other URLs unchanged.
 func normalizeURL(u *url.URL) {
-	if name, ok := strings.CutPrefix(u.EscapedPath(), "/publish/"); ok && strings.Count(name, "/") == 1 && !strings.HasSuffix(name, "/") {
-		u.RawPath = "/publish/" + strings.Replace(name, "/", "%2F", 1)
+	name, ok := strings.CutPrefix(u.EscapedPath(), "/publish/")
+	hasDomain := strings.HasPrefix(strings.TrimPrefix(name, "non-"), edge.Persistent)
+	if slashes := strings.Count(name, "/"); ok && (slashes == 1 || slashes > 2 && !hasDomain) && !strings.HasSuffix(name, "/") {
+		u.RawPath = "/publish/" + strings.ReplaceAll(name, "/", "%2F")
 	}
 	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
 		if prefix := "/publish/" + domain + "://"; strings.HasPrefix(u.Path, prefix) && strings.HasPrefix(u.EscapedPath(), prefix) {
@@ -46,6 +53,12 @@ func (s *Service) publishRaw(r *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	hint := s.mqttHint(r)
+	if l := s.layout(); r.topic == l.Default && meta.PartitionKey != nil { // A part has the permissions of its whole.
+		if part, err := l.TopicOf(*meta.PartitionKey); err == nil && pattern.Whole(part) == r.topic {
+			r.topic = part
+		}
+	}
 	meta.ProducerName = new(cmp.Or(producerName, unnamedProducer))
 	meta.PublishTime = new(uint64(s.opts.Clock().UnixMilli()))
 	header, err := wire.Build(meta, nil)
@@ -56,7 +69,9 @@ func (s *Service) publishRaw(r *request) (any, error) {
 		return nil, err
 	}
 	p, err := s.addRawProducer(r, meta.PartitionKey, producerName)
-	if err != nil {
+	if err != nil && hint != "" && rest.Status(err) == http.StatusNotFound {
+		return nil, rest.Errorf(http.StatusNotFound, "%s; %s", rest.Reason(err), hint)
+	} else if err != nil {
 		return nil, err
 	}
 	defer p.close()
@@ -79,7 +94,17 @@ func (s *Service) publishRaw(r *request) (any, error) {
 		return nil, err
 	}
 	r.stored = 1
-	return rawResponse{Topic: p.topic.String(), MessageID: id, Duplicate: outcome.receipt.Duplicate}, nil
+	return rawResponse{Topic: p.topic.String(), MessageID: id, Duplicate: outcome.receipt.Duplicate, Hint: hint}, nil
+}
+
+// mqttHint returns advice if the topic of r may be meant as an MQTT topic, because its namespace does not exist.
+func (s *Service) mqttHint(r *request) string {
+	l := s.layout()
+	if !l.On || s.broker.Catalog().HasNamespace(r.topic.NamespaceName()) {
+		return ""
+	}
+	return fmt.Sprintf("to publish to the MQTT topic %s/%s, use /publish/%s?key=%[1]s/%[2]s", r.topic.NamespaceName(), r.topic.Local,
+		strings.TrimPrefix(l.Default.NamespaceName()+"/"+l.Default.Local, "public/default/"))
 }
 
 // addRawProducer adds a producer to the topic of r or to one of its partitions. It creates a missing

@@ -89,6 +89,7 @@ func TestRefusalsPrecedeTheBody(t *testing.T) {
 		{"/publish/missing", root, 1, 404, "missing not found"},
 		{"/publish/public/missing/t", root, 1, 404, "Namespace"},
 		{"/publish/a%2Fb", root, 1, 412, "a/b"},
+		{"/publish/a/b/c/d", root, 1, 412, "/publish/mqtt?key="},
 		{"/publish/a/b", root, 1, 412, "/publish/mqtt?key="},
 		{"/publish/t", sensor + "\r\nOrigin: null", 1, 403, "serve the page over HTTP"},
 		{"/publish/t", sensor, 1001, 413, "limits.message_size"},

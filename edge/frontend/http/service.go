@@ -10,6 +10,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
+	"wayside/edge/pattern"
 )
 
 // Service holds the state that publish requests share. It is safe for concurrent use.
@@ -19,6 +20,7 @@ type Service struct {
 	ctx        context.Context // ends all requests
 	bodies     *bodyReader
 	publishers publishers
+	layout     func() *pattern.Layout // the topics of MQTT messages
 
 	decoding chan struct{} // semaphore of one; parsed schemas and JSON values are large
 	turn     atomic.Uint32 // selects the partition of messages without a key
@@ -30,6 +32,7 @@ type Service struct {
 func New(h rest.Host) *Service {
 	return &Service{
 		opts: h, broker: h.Broker, ctx: h.Aborted, bodies: newBodyReader(h), decoding: make(chan struct{}, 1),
+		layout:     func() *pattern.Layout { return new(pattern.Layout) },
 		publishers: publishers{clients: h.Clients.FrontEnd(rest.ProtocolHTTP), byKey: map[publisherKey]*publisher{}},
 	}
 }

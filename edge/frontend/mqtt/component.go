@@ -16,6 +16,7 @@ import (
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/mqtt/api"
 	"wayside/edge/frontend/mqtt/websocket"
+	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 	"wayside/edge/setting"
 	"wayside/edge/units"
@@ -33,6 +34,7 @@ type Component struct {
 	opts                                       Options
 	mappings                                   []Mapping // as configured; Validate puts them into opts
 
+	site       atomic.Pointer[component.Site] // that of Validate, or of the last reload
 	env        *component.Env
 	server     *Server                      // nil if MQTT is off
 	endpoints  map[string]listener.Endpoint // by configuration key
@@ -78,11 +80,18 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 	if !site.UplinkEnabled {
 		return
 	}
-	for _, name := range c.opts.Topics() {
-		if site.Routes.Forwards(name) {
-			checker.Note("the messages in "+name.String()+" are forwarded to the cloud", "")
+	for _, t := range topics(site) {
+		subject := fmt.Sprintf("the MQTT messages of %q", t.Filter)
+		switch isRest := t.Topic == c.opts.Topic.String() && t.Filter == "#"; {
+		case isRest && slices.ContainsFunc(site.Layout.Active(), func(p pattern.Part) bool { return p.Filter == "#" }):
+			continue
+		case isRest && len(site.Layout.Mappings)+len(site.Layout.Active()) > 0:
+			subject = "all other MQTT messages"
+		}
+		if t.Forwarded {
+			checker.Note(subject+" are forwarded to the cloud", "")
 		} else {
-			checker.Note("the messages in "+name.String()+" stay on this device", "to forward them, add the topic to uplink.routes")
+			checker.Note(subject+" stay on this device", "to forward some, add a route with their mqtt filter to uplink.routes")
 		}
 	}
 }
@@ -95,7 +104,7 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) 
 		return hooks, nil
 	}
 	hooks.SystemSubscription = c.opts.SystemSubscription
-	hooks.MQTTTopics = func(pattern string) []edge.TopicName { return TopicsOf(c.topics(), pattern) }
+	hooks.MQTTTopics = func(pattern string) []edge.TopicName { return TopicsOf(topics(c.site.Load()), pattern) }
 	hooks.UsersChanged = func() { c.server.ApplyPermissions() }
 	for _, name := range c.opts.Topics() {
 		hooks.Namespaces = append(hooks.Namespaces, name.NamespaceName())
@@ -153,8 +162,8 @@ func (c *Component) Close(ctx context.Context) error {
 	return c.server.Close(ctx)
 }
 
-// PrepareReload reads the ACL again. The reload also ends the sessions of users that are gone.
-func (c *Component) PrepareReload(component.Component) (apply func() (changes, effects []string), err error) {
+// PrepareReload reads the ACL again, and opens the topics of new routes. The reload also ends the sessions of users that are gone.
+func (c *Component) PrepareReload(next component.Component) (apply func() (changes, effects []string), err error) {
 	if c.server == nil {
 		return nil, nil
 	}
@@ -165,7 +174,13 @@ func (c *Component) PrepareReload(component.Component) (apply func() (changes, e
 			return nil, &setting.Problem{Path: "mqtt.acl_file", Message: err.Error()}
 		}
 	}
+	site := next.(*Component).site.Load()
+	if err := c.server.OpenParts(site.Layout.Active()); err != nil {
+		return nil, err
+	}
 	return func() (changes, effects []string) {
+		c.server.SetParts(site.Layout.Active())
+		c.site.Store(site)
 		if list != nil {
 			if !reflect.DeepEqual(list, c.acl) {
 				changes = []string{"mqtt.acl_file: the rules in " + c.aclFile + " have changed"}
@@ -222,7 +237,7 @@ func (c *Component) describeHolder(h broker.Holder) string {
 	const deleteSessions = "see wayside mqtt sessions, and run wayside mqtt delete CLIENT_ID"
 	size, isLog := units.HumanBytes(h.Bytes), h.Kind == broker.HeldByBacklog && h.Name == Subscription
 	switch {
-	case isLog && c.enabled() && slices.Contains(c.opts.Topics(), h.Largest):
+	case isLog && c.enabled() && c.opts.stores(h.Largest):
 		return component.DescribeBacklog(h, "The MQTT listener", "it frees the space once it has delivered the messages")
 	case isLog:
 		return component.DescribeBacklog(h, "The subscription of a former MQTT mapping", "run "+component.DeleteCommand(h)+" --force")
@@ -259,14 +274,17 @@ func (c *Component) Status() any {
 	}
 	const listed = 5
 	largest := pageOfSessions(c.server.LargestSessions(listed), "", true, 0, listed)
-	return api.Status{Stats: c.server.Stats(), Largest: largest.Sessions, Topics: c.topics()}
+	return api.Status{Stats: c.server.Stats(), Largest: largest.Sessions, Topics: topics(c.site.Load())}
 }
 
-// topics lists the mappings, followed by the default log.
-func (c *Component) topics() (all []api.Topic) {
-	for _, m := range append(slices.Clone(c.opts.Mappings), Mapping{Filter: "#", Topic: c.opts.Topic}) {
-		forwarded := c.env.UplinkEnabled && c.env.Routes.Forwards(m.Topic)
-		all = append(all, api.Topic{Filter: m.Filter, Topic: m.Topic.String(), Forwarded: forwarded})
+// topics lists the mappings, the parts and the default log.
+func topics(site *component.Site) (all []api.Topic) {
+	l := site.Layout
+	for _, p := range slices.Concat(l.Mappings, l.Active(), []pattern.Part{{Filter: "#", Topic: l.Default}}) {
+		if name, _ := l.TopicOf(p.Filter); p.Topic == l.Default && p.Filter != "#" && pattern.Whole(name) == p.Topic {
+			p.Topic = name // a mapping to the default log leaves its names to the parts
+		}
+		all = append(all, api.Topic{Filter: p.Filter, Topic: p.Topic.String(), Forwarded: site.UplinkEnabled && site.Routes.Forwards(p.Topic)})
 	}
 	return all
 }

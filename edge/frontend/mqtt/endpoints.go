@@ -19,6 +19,7 @@ import (
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/api"
 	"wayside/edge/frontend/mqtt/internal/nametree"
+	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 )
 
@@ -152,15 +153,18 @@ func (c *Component) listTopics(r *http.Request) (any, error) {
 	if err := filter.ValidateFilter(cmp.Or(q.Filter, "#")); err != nil {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "The %v", err)
 	}
-	return c.server.Names(q, func(name edge.TopicName) bool { return c.env.UplinkEnabled && c.env.Routes.Forwards(name) }), nil
+	site := c.site.Load()
+	return c.server.Names(q, func(name edge.TopicName) bool { return site.UplinkEnabled && site.Routes.Forwards(name) }), nil
 }
 
 // Names returns a page of MQTT topic names. forwards reports whether a log goes to the cloud. Names may wait for the
 // disk, and does not delay routing.
 func (s *Server) Names(q nametree.Query, forwards func(edge.TopicName) bool) api.TopicPage {
-	source := nameSource{srv: s}
-	for _, l := range s.logs {
-		source.forwarded = append(source.forwarded, forwards(l.name))
+	s.mu.Lock()
+	source, logs := nameSource{srv: s, parts: s.parts, forwarded: map[edge.TopicName]bool{}}, s.logs
+	s.mu.Unlock()
+	for _, l := range logs {
+		source.forwarded[l.name] = forwards(l.name)
 	}
 	return s.names.Page(q, source)
 }
@@ -168,7 +172,8 @@ func (s *Server) Names(q nametree.Query, forwards func(edge.TopicName) bool) api
 // nameSource implements [nametree.Broker] without Server.mu.
 type nameSource struct {
 	srv       *Server
-	forwarded []bool // for each of Server.logs
+	parts     []pattern.Part
+	forwarded map[edge.TopicName]bool // for each of Server.logs
 }
 
 func (n nameSource) RetainedNames(from string, visit func(name string, size int) bool) {
@@ -193,7 +198,8 @@ func (n nameSource) Destination(name string, live bool) (topic string, forwarded
 	if live && !storeQoS0 {
 		return "", false
 	}
-	return l.key, n.forwarded[l.number]
+	to := l.topicAmong(n.parts, name)
+	return to.String(), n.forwarded[to]
 }
 
 func (c *Component) listListeners(*http.Request) (any, error) {

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/component"
+	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 	"wayside/edge/setting"
 	"wayside/edge/units"
@@ -33,9 +34,8 @@ func (c *Component) Keys() []setting.Key {
 			name. The topic and its namespace are created at startup. It cannot be partitioned. See
 			docs/guides/mqtt.md.`},
 		{Path: "mqtt.mappings", Value: setting.List(&c.mappings, "a list of mappings", mappingValue),
-			Help: `Up to 16 rules that store MQTT messages in other topics; the first match applies. For example,
-			{filter: "tele/#", topic: telemetry} and an uplink route from telemetry send only that subtree to the cloud.
-			Keys of a mapping:`},
+			Help: `Up to 16 rules that store MQTT messages in other topics; the first match applies. Routes, downlinks and
+			rules need none, because they have the key mqtt. Keys of a mapping:`},
 		{Path: "mqtt.qos0_sync_interval", Value: setting.Duration(&o.QoS0SyncInterval, 0, time.Minute),
 			Help: `QoS 0 messages cause at most one sync in this time, so a crash can lose those of the last interval.
 			0s: sync at once.`},
@@ -83,6 +83,8 @@ func logValue(p *edge.TopicName) setting.Value {
 		case err != nil:
 		case !name.IsPersistent():
 			err = fmt.Errorf("%q is not persistent, but MQTT messages are acknowledged only after they are stored", s)
+		case pattern.Whole(name) != name:
+			err = fmt.Errorf("%q is named like the topic of a route; choose another name", s)
 		case name.LikePartition():
 			err = fmt.Errorf("%q is named like a partition, but MQTT needs a non-partitioned topic", s)
 		}
@@ -113,6 +115,7 @@ func checkMappingFilter(s string) error {
 // small storage.quota.
 func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 	o := &c.opts
+	c.site.Store(site)
 	if !site.IsSet("mqtt.retained_quota") {
 		o.RetainedQuota = min(o.RetainedQuota, site.StorageQuota/4)
 	}
@@ -180,6 +183,18 @@ func validateMappings(all []Mapping, problems *setting.Problems) {
 // Options returns the options that the configuration gives to the server, without those of its connections.
 func (c *Component) Options(site *component.Site) Options {
 	o := c.opts
+	o.Parts = site.Layout.Active()
 	o.QueueQuota, o.MaxMessageSize = cmp.Or(o.QueueQuota, site.StorageQuota/2), site.MaxMessageSize
 	return o
+}
+
+// Layout implements [component.MQTT].
+func (c *Component) Layout() pattern.Layout {
+	l := pattern.Layout{On: c.enabled(), Default: c.opts.Topic}
+	for _, m := range c.mappings {
+		if m.hasTopic() {
+			l.Mappings = append(l.Mappings, pattern.Part{Filter: m.Filter, Topic: m.Topic})
+		}
+	}
+	return l
 }

@@ -16,6 +16,7 @@ import (
 	"wayside/edge/frontend/mqtt/api"
 	"wayside/edge/frontend/mqtt/kvlog"
 	"wayside/edge/internal/async"
+	"wayside/edge/pattern"
 	"wayside/edge/topic"
 )
 
@@ -28,12 +29,16 @@ type layout []layoutEntry
 type layoutEntry struct {
 	Filter string `json:"filter,omitempty"`
 	Topic  string `json:"topic"`
+	Part   bool   `json:"part,omitempty"`
 }
 
 func encodeLayout(o *Options) []byte {
 	var l layout
 	for _, m := range o.Mappings {
 		l = append(l, layoutEntry{Filter: m.Filter, Topic: m.Topic.String()})
+	}
+	for _, p := range o.Parts {
+		l = append(l, layoutEntry{Filter: p.Filter, Topic: p.Topic.String(), Part: true})
 	}
 	value, _ := json.Marshal(append(l, layoutEntry{Topic: o.Topic.String()})) // strings cannot fail
 	return value
@@ -51,9 +56,12 @@ func decodeLayout(value []byte) (Options, bool) {
 		if err != nil {
 			return o, false
 		}
-		if entry.Filter == "" {
+		switch {
+		case entry.Filter == "":
 			o.Topic = name
-		} else {
+		case entry.Part:
+			o.Parts = append(o.Parts, pattern.Part{Filter: entry.Filter, Topic: name})
+		default:
 			o.Mappings = append(o.Mappings, Mapping{Filter: entry.Filter, Topic: name})
 		}
 	}

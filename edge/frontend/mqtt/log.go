@@ -380,15 +380,22 @@ func (l *messageLog) addProducer(t *topic.Topic) error {
 		return nil
 	}
 	l.producer, l.refusal, l.sequence = producer, nil, max(l.sequence, producer.LastSequence())
-	l.releaseHeldLocked(anyPublish, func(p *publish) {
-		if err := l.checkPolicies(p.msg); err != nil { // they have changed during the wait
-			l.failLocked(p, refusalReason(err), err)
-			return
-		}
-		if p.lease.Bytes() == 0 {
-			p.lease = s.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
-		}
-		l.submitLocked(p)
-	})
+	l.releaseHeldLocked(anyPublish, l.resumeLocked)
 	return nil
+}
+
+// resumeLocked submits a publish that was held, or holds it again.
+func (l *messageLog) resumeLocked(p *publish) {
+	if l.producer == nil {
+		l.postponeLocked(p, &l.held)
+		return
+	}
+	if err := l.checkPolicies(p.msg); err != nil { // they have changed during the wait
+		l.failLocked(p, refusalReason(err), err)
+		return
+	}
+	if p.lease.Bytes() == 0 {
+		p.lease = l.srv.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
+	}
+	l.submitLocked(p)
 }

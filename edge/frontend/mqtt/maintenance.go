@@ -59,7 +59,10 @@ func (s *Server) fitToStoreLocked(store edge.StoreStats) {
 }
 
 func (s *Server) maintain(updateSystemTopics bool) {
-	for _, l := range s.logs {
+	s.mu.Lock()
+	logs := s.logs
+	s.mu.Unlock()
+	for _, l := range logs {
 		l.router.skipDropped()
 		l.router.noteDelays()
 	}
@@ -152,8 +155,8 @@ func (s *Server) checkpointLoop() {
 
 // checkpoint makes everything durable that the routed entries have caused, and then acknowledges them.
 func (s *Server) checkpoint(ctx context.Context) error {
-	routed := make([]edge.Position, len(s.logs))
 	s.mu.Lock()
+	routed := make([]edge.Position, len(s.logs))
 	for i, l := range s.logs {
 		routed[i] = l.router.routed
 	}
@@ -175,7 +178,7 @@ func (s *Server) checkpoint(ctx context.Context) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for i, l := range s.logs {
+	for i, l := range s.logs[:len(routed)] {
 		if r := &l.router; r.acked.Less(routed[i]) {
 			r.acked = routed[i]
 			var done func(error)

@@ -8,6 +8,7 @@ import (
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/tap"
+	"wayside/edge/pattern"
 	"wayside/wire"
 )
 
@@ -48,6 +49,8 @@ type Options struct {
 	Mappings []Mapping
 	// Unstored has filters of topic names whose QoS 0 messages are not stored, whatever their mapping says.
 	Unstored []string
+	// Parts take their topic names from the log Topic, and share its permissions. The first match wins.
+	Parts []pattern.Part
 
 	// QoS0SyncInterval is how long a QoS 0 message may wait for a sync. 0 syncs at once.
 	QoS0SyncInterval time.Duration
@@ -86,13 +89,13 @@ func DefaultOptions() Options {
 // SystemSubscription describes the routers' subscriptions, and returns the zero value for all others.
 // The broker that the server runs on needs it in its options.
 func (o *Options) SystemSubscription(topic edge.TopicName, subscription string) edge.SystemSubscription {
-	if subscription != Subscription || !slices.Contains(o.Topics(), topic) {
+	if subscription != Subscription || !o.stores(topic) {
 		return edge.SystemSubscription{}
 	}
 	return edge.SystemSubscription{Protected: true, Active: true, Owner: "the MQTT listener"}
 }
 
-// Topics returns the distinct logs, the default one first.
+// Topics returns the distinct logs, the default one first and the parts last.
 func (o *Options) Topics() []edge.TopicName {
 	names := []edge.TopicName{o.Topic}
 	for _, m := range o.Mappings {
@@ -100,5 +103,15 @@ func (o *Options) Topics() []edge.TopicName {
 			names = append(names, m.Topic)
 		}
 	}
+	for _, p := range o.Parts {
+		if !slices.Contains(names, p.Topic) {
+			names = append(names, p.Topic)
+		}
+	}
 	return names
+}
+
+// stores reports whether a topic is a log, or may become a part by a reload.
+func (o *Options) stores(name edge.TopicName) bool {
+	return pattern.Whole(name) == o.Topic || slices.Contains(o.Topics(), name)
 }

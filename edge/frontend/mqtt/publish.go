@@ -71,7 +71,11 @@ func (c *conn) readPublish(h packet.Header) error {
 	}
 	p.msg = &message{Message: in.Message, sender: sess.clientID, owner: c.owner, received: s.broker.Clock().Now()}
 	p.size, p.qos, p.packetID = p.msg.size()+publishBytes-messageBytes, in.QoS, in.ID
-	return c.apply(nil, func() { c.publishLocked(p, in.Dup, in.Alias, &lease) })
+	return c.apply(nil, func() {
+		if c.throttleLocked(func() bool { return !s.switching }) {
+			c.publishLocked(p, in.Dup, in.Alias, &lease)
+		}
+	})
 }
 
 // previewLocked judges a PUBLISH of size bytes by the start of its body, before it takes memory. It
@@ -90,7 +94,7 @@ func (c *conn) previewLocked(h packet.Header, start []byte, size int64) (denied,
 	if in.Topic == deniedAlias || !c.session.mayWriteLocked(l, in.Topic) {
 		return true, false
 	}
-	return false, isFull(l)
+	return false, isFull(l.partLocked(in.Topic))
 }
 
 // deniedAlias is the topic name of an alias that was set by a PUBLISH without permission. No real name
@@ -153,7 +157,7 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 	sess.admittedBytes += p.size
 	clearsRetained := m.Retain && len(m.Payload) == 0
 	m.unstored = m.QoS == 0 && !storeQoS0 && !clearsRetained
-	l.admitLocked(p)
+	l.partLocked(m.Topic).admitLocked(p)
 }
 
 // expectAnswerLocked queues the answer to a QoS 1 or 2 publish. It returns false if p must not be

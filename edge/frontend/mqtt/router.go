@@ -227,6 +227,9 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 			open = r.awaitTurnLocked(e, from) && r.waitLocked(func() bool { return !s.queues.congested() })
 			if open {
 				m.owner = r.ownerLocked(e, from)
+				if from.kind == originPulsar && !e.Meta.Downlink {
+					r.log.warnIfBypassedLocked(m.Topic)
+				}
 				r.routeLocked(m, source{r, e.Position, index})
 			}
 			return open
@@ -369,7 +372,7 @@ func (r *router) beginDecompression(n int64) (end func()) {
 // checkKey returns an error unless a topic name belongs to this log. Otherwise the permission to
 // produce on one log would reach all MQTT topics.
 func (r *router) checkKey(name string) error {
-	if l, _ := r.log.srv.logFor(name); l != r.log {
+	if l, _ := r.log.srv.logFor(name); l != r.log && !r.log.isPartFor(l, name) {
 		return fmt.Errorf("key %q maps to topic %s; publish it there", abbreviate(name), l.name)
 	}
 	if IsReserved(name) {
@@ -483,7 +486,7 @@ func (in *inbox) Closed(error) {
 	async.Signal(in.disconnected)
 }
 
-// logFor returns the log of a topic name, and whether it stores QoS 0 messages.
+// logFor returns the log of a topic name regardless of parts, and whether it stores QoS 0 messages.
 func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
 	storeQoS0 = !slices.ContainsFunc(s.opts.Unstored, func(f string) bool { return filter.Match(f, name) })
 	for i, m := range s.opts.Mappings {
@@ -491,7 +494,7 @@ func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
 			return s.mappedLogs[i], storeQoS0 && m.StoreQoS0
 		}
 	}
-	return s.logs[0], storeQoS0
+	return s.wholeLogs[0], storeQoS0
 }
 
 // routeLocked updates the retained message of m's topic and delivers m to the matching connected

@@ -21,6 +21,7 @@ import (
 	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
+	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 	"wayside/wire"
 )
@@ -34,7 +35,7 @@ type Server struct {
 	store      edge.Store
 	opts       Options
 	started    time.Time
-	logs       []*messageLog // the default one first
+	wholeLogs  []*messageLog // the start of logs: those that are not parts
 	mappedLogs []*messageLog // the log of each of Options.Mappings
 	state      *kvlog.Table
 	names      *nametree.Tracker
@@ -59,6 +60,10 @@ type Server struct {
 	callbacks async.Handoff
 
 	mu        sync.Mutex
+	logs      []*messageLog  // the default one first; OpenParts appends to it
+	parts     []pattern.Part // the current value of Options.Parts
+	openParts []pattern.Part // all values since the start
+	switching bool           // publishers wait for SetParts
 	closing   bool
 	conns     map[*conn]struct{}
 	connected int // connections that have a session
@@ -115,12 +120,11 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.listener = listener.NewServer("MQTT", b.Memory(), o.Options, func(c *listener.Conn) { newConn(s, c).serve() })
 	s.queues = newQueueSet(s)
 	names := o.Topics()
-	for i, name := range names {
-		l := &messageLog{srv: s, name: name, key: name.String(), number: i, disconnected: make(chan struct{}, 1)}
-		l.router.log, l.router.wake = l, make(chan struct{}, 1)
-		l.router.inbox = inbox{Inbox: inproc.NewInbox(inboxBytes, l.router.wake), disconnected: l.disconnected}
-		s.logs = append(s.logs, l)
+	for _, name := range names {
+		s.logs = append(s.logs, s.newLog(name))
 	}
+	s.parts, s.openParts, o.Parts = o.Parts, o.Parts, nil
+	s.wholeLogs = s.logs[:len(o.Topics())]
 	for _, m := range o.Mappings {
 		l := s.logs[slices.Index(names, m.Topic)]
 		s.mappedLogs = append(s.mappedLogs, l)
@@ -129,6 +133,14 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 		}
 	}
 	return s
+}
+
+// newLog returns a log that can be appended to s.logs.
+func (s *Server) newLog(name edge.TopicName) *messageLog {
+	l := &messageLog{srv: s, name: name, key: name.String(), number: len(s.logs), disconnected: make(chan struct{}, 1)}
+	l.router.log, l.router.wake = l, make(chan struct{}, 1)
+	l.router.inbox = inbox{Inbox: inproc.NewInbox(inboxBytes, l.router.wake), disconnected: l.disconnected}
+	return l
 }
 
 func (s *Server) start() error {
@@ -276,12 +288,7 @@ func (s *Server) Close(ctx context.Context) error {
 		return nil
 	}
 	s.listener.Stop()
-	s.commitLazyAppends()
-	s.poll(ctx, func() bool {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return !slices.ContainsFunc(s.logs, func(l *messageLog) bool { return l.submitted > 0 || len(l.router.order) > 0 })
-	})
+	s.awaitAdmitted(ctx)
 	s.mu.Lock()
 	for c := range s.conns {
 		c.closeLocked(errShutdown)
@@ -289,6 +296,16 @@ func (s *Server) Close(ctx context.Context) error {
 	s.mu.Unlock()
 	_ = s.listener.Close(ctx) // the connections only linger
 	return s.stop(ctx)
+}
+
+// awaitAdmitted waits, as poll does, until the admitted messages are stored and routed.
+func (s *Server) awaitAdmitted(ctx context.Context) {
+	s.commitLazyAppends()
+	s.poll(ctx, func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return !slices.ContainsFunc(s.logs, func(l *messageLog) bool { return l.submitted > 0 || len(l.router.order) > 0 })
+	})
 }
 
 // abort stops a server that has never had clients.

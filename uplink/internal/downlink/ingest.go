@@ -77,6 +77,9 @@ func (in *ingestion) run() (err error) {
 		w.recordOwn(int(m.NumMessages))
 		return nil
 	}
+	if w.rule.MQTT != "" && (m.EncryptionKeys > 0 || m.IsChunk()) {
+		return in.deadLetter("MQTT subscribers cannot receive an encrypted or chunked message")
+	}
 	if in.partitions, err = cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(cfg.Context), w.rule.Target, true); err != nil {
 		return err
 	}
@@ -122,7 +125,7 @@ func (in *ingestion) retryCorrupt(err error) bool {
 }
 
 // inspect verifies the payload, unless it is encrypted or a chunk. It returns the local
-// partition of the first message and whether other messages belong to other partitions.
+// partition of the first message and whether the messages differ: in their partition, or in being ready for MQTT.
 func (in *ingestion) inspect(m *wire.Message) (partition int, mixed bool, err error) {
 	partition = in.partitionOf(m.PartitionKey, m.OrderingKey)
 	opaque := m.EncryptionKeys > 0 || m.IsChunk()
@@ -134,7 +137,8 @@ func (in *ingestion) inspect(m *wire.Message) (partition int, mixed bool, err er
 		if s.Index == 0 {
 			partition = p
 		}
-		mixed = mixed || p != partition
+		f := in.worker.rule.MQTT
+		mixed = mixed || p != partition || f != "" && (s.KeyB64 || s.NullKey || !isNameIn(f, string(s.Key)))
 		return nil
 	})
 	return partition, mixed, err
@@ -234,6 +238,10 @@ func (in *ingestion) storeMessage(meta *pulsarpb.MessageMetadata, payload []byte
 	meta.Properties = append(meta.Properties, local.Property(SourceProperty, in.entry.id.property(batchIndex)))
 	in.markRefused(meta)
 	e := localEntry{topic: in.target(partition), meta: meta, payload: payload, index: max(batchIndex, 0), messages: 1, deadLetter: in.schema.refusal}
+	if reason := setMQTTName(in.worker.rule.MQTT, meta); reason != "" && e.deadLetter == "" {
+		e.topic, e.deadLetter = in.worker.rule.DeadLetterTopic, reason
+		meta.SchemaVersion, meta.Properties = nil, append(meta.Properties, in.deadLetterProperties(reason)...)
+	}
 	if meta.GetNumChunksFromMsg() > 1 {
 		return in.publishChunk(e)
 	}

@@ -13,18 +13,29 @@ import (
 	"wayside/uplink/api"
 	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
-// Republish retries a downlink's dead letter by publishing it on its local target topic.
-func (c *Config) Republish(ctx context.Context, e *dlq.Entry) error {
+// Republish retries a downlink's dead letter by publishing it on its local target topic. The MQTT filter of its
+// downlink, which is one of downlinks, still applies.
+func (c *Config) Republish(ctx context.Context, e *dlq.Entry, downlinks []*route.DownlinkRule) error {
 	to, err := edge.ParseTopicName(e.Info["target"])
 	if err != nil {
 		return api.RequestErrorf("invalid target topic: %v", err)
 	}
 	meta := proto.CloneOf(&e.Meta)
 	meta.Properties = slices.DeleteFunc(meta.Properties, func(p *pulsarpb.KeyValue) bool { return strings.HasPrefix(p.GetKey(), dlq.PropertyPrefix) })
+	from, _ := edge.ParseTopicName(e.Info["topic"])
+	base, _ := from.Partition()
+	for _, d := range downlinks {
+		if (d.Source == from || d.Source == base) && d.Target == to {
+			if reason := setMQTTName(d.MQTT, meta); reason != "" {
+				return api.RequestErrorf("%s", reason)
+			}
+		}
+	}
 	if text := e.Info["schema"]; text != "" {
 		if meta.SchemaVersion, err = c.remapSchema(e, to, text); err != nil {
 			return err

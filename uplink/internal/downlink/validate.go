@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"wayside/edge/pattern/filter"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -55,4 +56,23 @@ func checkMetadata(m *wire.Message) error {
 		return fmt.Errorf("chunked message of %d bytes, limit %d", max(uint32(m.TotalChunkSize), m.UncompressedSize), maxChunkedMessageSize)
 	}
 	return nil
+}
+
+func isNameIn(f, key string) bool { return filter.ValidateName(key) == nil && filter.Match(f, key) }
+
+// setMQTTName makes the key of a single message an MQTT topic name that matches the filter f, or returns why the message
+// has none. It does nothing if f is "".
+func setMQTTName(f string, meta *pulsarpb.MessageMetadata) (refusal string) {
+	switch key := meta.GetPartitionKey(); {
+	case f == "":
+	case key == "" && filter.HasWildcard(f):
+		return fmt.Sprintf("the message has no key; set its key to an MQTT topic that matches %q", f)
+	case key == "":
+		meta.PartitionKey, meta.PartitionKeyB64Encoded, meta.NullPartitionKey = &f, nil, nil
+	case meta.GetPartitionKeyB64Encoded() || meta.GetNullPartitionKey():
+		return "the key is binary; set it to the MQTT topic as text"
+	case !isNameIn(f, key):
+		return fmt.Sprintf("the key %.100q is not an MQTT topic that matches %q", key, f)
+	}
+	return ""
 }

@@ -1,6 +1,7 @@
 package downlink
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -131,7 +132,7 @@ func NewWorker(d *route.DownlinkRule, now time.Time) *Worker {
 	return &Worker{
 		rule: d, wake: make(chan struct{}, 1), retry: make(chan struct{}, 1), corrupt: map[uint64]sourceID{}, lastLogged: map[string]time.Time{},
 		status: api.DownlinkStatus{
-			From: d.Source.String(), To: d.Target.String(), Subscription: d.Subscription,
+			From: d.Source.String(), To: cmp.Or(d.MQTT, d.Target.String()), Subscription: d.Subscription,
 			State: api.Connecting, Since: api.NewTime(now),
 		},
 	}

@@ -51,7 +51,7 @@ const (
 	ProvenanceFull Provenance = "full" // the same, and the edge ID, topic, position, publish time, producer name and sequence ID
 )
 
-// Route maps local topics to cloud topics. Only From is required. Parse checks the names and how the fields
+// Route maps local topics to cloud topics. Only From or MQTT is required. Parse checks the names and how the fields
 // combine; the range of each field is that of its configuration key.
 type Route struct {
 	// Name identifies the route in status and commands. The default is From with "." for "/" and
@@ -59,6 +59,10 @@ type Route struct {
 	Name string
 	// From is a topic or a [pattern.Pattern]. It may contain {edge}. All partitions of a topic match.
 	From string
+	// MQTT is a valid MQTT filter, and takes the place of From. The route matches the topics of Layout that are within
+	// it, and expands its templates for Layout.Default. Its default name starts with "mqtt.".
+	MQTT   string
+	Layout *pattern.Layout
 	// To is the cloud topic. It may contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}
 	// and so on for the captures of From. The default is {tenant}/{namespace}/{topic}.
 	To string
@@ -110,6 +114,9 @@ type Rule struct {
 }
 
 func parseRoute(r Route, edgeID string) (*Rule, error) {
+	if r.MQTT != "" {
+		r.Name, r.From = cmp.Or(r.Name, "mqtt."+pattern.FilterName(r.MQTT)), r.Layout.Default.String()
+	}
 	r.Name = cmp.Or(r.Name, strings.NewReplacer("/", ".", "*", "any").Replace(strings.TrimPrefix(r.From, edge.Persistent+"://")))
 	r.To, r.DeadLetterTopic = cmp.Or(r.To, defaultTarget), cmp.Or(r.DeadLetterTopic, defaultDeadLetterTopic)
 	r.Forward, r.Order = cmp.Or(r.Forward, ForwardStored), cmp.Or(r.Order, OrderFIFO)
@@ -138,7 +145,7 @@ func (r *Rule) parse(edgeID string) (err error) {
 		return fmt.Errorf("name: at most %d characters, without white space or slashes", maxRouteName)
 	}
 	if r.pattern, err = pattern.Parse(strings.ReplaceAll(r.From, "{edge}", edgeID)); err != nil {
-		return fmt.Errorf("from: %w", err)
+		return fmt.Errorf("from: %w", pattern.SuggestKey(err, r.From, "mqtt"))
 	}
 	if r.target, err = pattern.ParseTemplate(r.To, &r.pattern); err != nil {
 		return fmt.Errorf("to: %w", err)
@@ -147,6 +154,14 @@ func (r *Rule) parse(edgeID string) (err error) {
 		return fmt.Errorf("dead_letter_topic: %w", err)
 	}
 	return nil
+}
+
+func (r *Rule) matches(name edge.TopicName) bool {
+	if r.MQTT != "" {
+		return r.Layout.Within(r.MQTT, name)
+	}
+	_, ok := r.pattern.Match(name)
+	return ok
 }
 
 // Start is the initial position of a downlink's subscription in the cloud.
@@ -165,6 +180,9 @@ type Downlink struct {
 	// To is the local topic, with {edge}, {tenant}, {namespace} and {topic}. Default:
 	// {tenant}/{namespace}/{topic}.
 	To string
+	// MQTT is a valid MQTT filter that the keys must match. It replaces To by the topic to which Layout maps it.
+	MQTT   string
+	Layout *pattern.Layout
 	// Subscription is the durable subscription in the cloud. It may contain {edge}. The default is
 	// wayside.{edge}.
 	Subscription string
@@ -200,14 +218,16 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	if err != nil {
 		return fmt.Errorf("from: %w", err)
 	}
-	d.To = cmp.Or(d.To, defaultTarget)
+	if d.To = cmp.Or(d.To, defaultTarget); d.MQTT != "" {
+		d.To = d.Layout.Mapped(d.MQTT)[0].String()
+	}
 	to, err := pattern.ParseTemplate(d.To, &pattern.Pattern{})
 	if err == nil {
 		base, _ := d.Source.Partition()
 		d.Target, err = to.Expand(edgeID, base, nil)
 	}
 	if err != nil {
-		return fmt.Errorf("to: %w", err)
+		return fmt.Errorf("to: %w", pattern.SuggestKey(err, d.To, "mqtt"))
 	}
 	if _, i := d.Target.Partition(); i >= 0 {
 		return fmt.Errorf("to: %q names a partition; use the name of the topic", d.To)

@@ -72,7 +72,7 @@ func (t *Table) Match(name edge.TopicName) []*Rule {
 			b, _, _ := t.Resolve(r, name)
 			return a == b
 		}
-		if _, ok := r.pattern.Match(name); ok && !slices.ContainsFunc(found, sameTarget) {
+		if r.matches(name) && !slices.ContainsFunc(found, sameTarget) {
 			found = append(found, r)
 		}
 	}
@@ -80,12 +80,12 @@ func (t *Table) Match(name edge.TopicName) []*Rule {
 }
 
 // Unchanged reports whether t forwards a topic in the same way as r, a rule of an earlier table. It
-// ignores RateLimit and ApplyTTL.
+// ignores RateLimit, ApplyTTL and Layout.
 func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 	for _, now := range t.Match(name) {
 		if now.Name == r.Name {
 			settings := now.Route
-			settings.RateLimit, settings.ApplyTTL = r.RateLimit, r.ApplyTTL
+			settings.RateLimit, settings.ApplyTTL, settings.Layout = r.RateLimit, r.ApplyTTL, r.Layout
 			return settings == r.Route
 		}
 	}
@@ -113,6 +113,9 @@ func (t *Table) InitialSubscriptions(name edge.TopicName) []string {
 
 // Resolve returns the cloud topic and the dead letter topic of source on route r.
 func (t *Table) Resolve(r *Rule, source edge.TopicName) (to, deadLetter edge.TopicName, err error) {
+	if r.MQTT != "" {
+		source = r.Layout.Default
+	}
 	captured, _ := r.pattern.Match(source)
 	if to, err = r.target.Expand(t.edgeID, source, captured); err != nil {
 		return to, deadLetter, fmt.Errorf("route %s: target of %s: %w", r.Name, source, err)

@@ -70,7 +70,7 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"placeholder", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: \"{edje}\"}\n", "f.yaml:4:7: uplink.routes[0]: route a: to: \"{edje}\": unknown placeholder {edje}: use {edge}, {tenant}, {namespace}, {topic} or a capture such as {1}"},
 		{"two routes of one name", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b}\n    - {from: a, to: c}\n", "f.yaml:4:5: uplink.routes: route a: duplicate name"},
 		{"loop", "uplink:\n  url: pulsar://localhost:6650\n  routes:\n    - {from: \"a*\", to: \"a-{topic}\"}\n", "f.yaml:4:5: uplink.routes: route aany: writes to this broker, where route aany forwards a* in a loop"},
-		{"route without source", "uplink:\n  url: pulsar://c:1\n  routes:\n    - to: a\n", "f.yaml:4:7: uplink.routes[0]: missing from, expected a topic or pattern"},
+		{"route without source", "uplink:\n  url: pulsar://c:1\n  routes:\n    - to: a\n", "f.yaml:4:7: uplink.routes[0]: missing from, expected a topic or pattern; or set mqtt to an MQTT topic filter"},
 		{"route without subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, forward: acknowledged}\n", "f.yaml:4:7: uplink.routes[0]: missing subscription, which forward: acknowledged requires"},
 		{"route with subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, subscription: c}\n", "f.yaml:4:38: uplink.routes[0].subscription: requires forward: acknowledged"},
 		{"route as text", "uplink:\n  url: pulsar://c:1\n  routes: [a]\n", "f.yaml:3:12: uplink.routes[0]: expected a mapping, got the string a"},

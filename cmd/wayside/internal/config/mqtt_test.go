@@ -122,3 +122,43 @@ func TestSamplesForwardMQTTMessages(t *testing.T) {
 func mqttOptions(cfg *Loaded) mqtt.Options {
 	return component.Find[*mqtt.Component](cfg.Components).Options(cfg.Site())
 }
+
+func TestErrorsOfTheMQTTKeyGiveAdvice(t *testing.T) {
+	const on, up = "listen: {mqtt: \":1883\"}\n", "uplink:\n  url: pulsar://cloud\n  "
+	var many string
+	for i := range 17 {
+		many += "{mqtt: " + strings.Repeat("a", i+1) + "}, "
+	}
+	for _, c := range []struct{ text, at, advice string }{
+		{up + "routes: [{mqtt: a}]", "3:19: uplink.routes[0].mqtt", "set listen.mqtt"},
+		{on + up + "routes: [{from: tele/+/SENSOR}]", "4:12", `write mqtt: "tele/+/SENSOR" instead`},
+		{on + up + "routes: [{from: tele/plug}]", "4:12", `write mqtt: "tele/plug" instead`},
+		{on + up + "routes: [{from: mqtt--tele}]", "4:12", "with the key mqtt"},
+		{on + up + "routes: [{mqtt: a, from: b}]", "4:19", "cannot be combined"},
+		{on + up + "routes: [{mqtt: tele/*}]", "4:19", "not *"},
+		{on + up + "routes: [{mqtt: $SYS/#}]", "4:19", "reserved"},
+		{on + up + "routes: [{mqtt: a/#/b}]", "4:19", "last level"},
+		{on + up + "routes: [{mqtt: a/+}, {mqtt: +/b}]", "4:32: uplink.routes[1].mqtt", "one includes the other"},
+		{on + up + "routes: [" + many + "]", "4:11", "maximum of 16"},
+		{on + up + "routes: [{mqtt: a/b}]\nmqtt: {mappings: [{filter: a/#, topic: t}]}", "4:19", "forward its topic with from"},
+		{on + up + "downlinks: [{from: c, to: cmnd/#}]", "4:15", `write mqtt: "cmnd/#" instead`},
+		{on + up + "downlinks: [{from: c, to: t, mqtt: a}]", "4:38", "cannot be combined"},
+		{on + up + "downlinks: [{from: c, mqtt: a/#}]\nmqtt: {mappings: [{filter: a/b, topic: t}]}", "4:31", "narrow it"},
+		{on + "rules: [{name: r, from: a/+/c, to: t}]", "2:25", `write mqtt: "a/+/c" instead`},
+		{on + "rules: [{name: r, mqtt: a, to: cmnd/relay}]", "2:32", `write to_mqtt: "cmnd/relay" instead`},
+		{on + "rules: [{name: r, mqtt: a/#, to_mqtt: a/b}]", "2:39", "in a loop (r -> r)"},
+		{on + "rules: [{name: r, mqtt: a/+/c, to_mqtt: \"a/{key}\"}]", "2:", "in a loop"},
+		{on + "rules: [{name: r, mqtt: a, to_mqtt: b}, {name: s, mqtt: b, to_mqtt: a}]", "2:37", "(r -> s -> r)"},
+		{on + "rules: [{name: r, mqtt: a, to: mqtt}]", "2:32", "set to_mqtt"},
+		{on + "rules: [{name: r, mqtt: a, to_mqtt: b/#}]", "2:37", "without wildcards"},
+		{on + "rules: [{name: r, mqtt: a, to_mqtt: b}]\n" + up + "routes: [{mqtt: b, to: c}]\n  downlinks: [{from: c, mqtt: a}]", "2:9", "through the uplink"},
+	} {
+		cmdtest.ChdirWithConfig(t, c.text)
+		_, err := Load("f.yaml", nil, cmdtest.Env())
+		if err == nil {
+			t.Errorf("accepted:\n%s", c.text)
+		} else if lines := exit.Lines(err); len(lines) != 1 || !strings.HasPrefix(lines[0], "f.yaml:"+c.at) || !strings.Contains(lines[0], c.advice) {
+			t.Errorf("got %q, want one line at %s with %q", lines, c.at, c.advice)
+		}
+	}
+}

@@ -15,6 +15,7 @@ import (
 func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err error) {
 	next, needRestart = new(*l), []string{}
 	next.Config = l.clone()
+	next.formerParts = l.Layout().Parts
 	wanted := from.Keys()
 	for i, k := range next.Keys() {
 		uplinkOff := section(k.Path) == "uplink" && l.Uplink.URL == ""
@@ -27,6 +28,7 @@ func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err
 		}
 	}
 	var problems setting.Problems
+	next.checkMQTTKeys(&problems)
 	next.checkComponents(&problems)
 	if len(problems) > 0 {
 		problems[0].Message += " while the keys that need a restart keep their values; restart the broker instead"

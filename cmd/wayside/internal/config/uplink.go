@@ -122,10 +122,14 @@ func route(r *uplink.Route) setting.Value {
 	return setting.Group([]setting.Key{
 		{Path: "name", Value: setting.NonEmpty(&r.Name, "a name"),
 			Help: `Identifies the route in status and commands. A renamed route continues at its position. Default:
-			derived from the from key.`},
-		{Path: "from", Value: setting.NonEmpty(&r.From, "a topic or pattern"), Required: true,
+			derived from the from or mqtt key.`},
+		{Path: "from", Value: setting.NonEmpty(&r.From, "a topic or pattern"),
 			Help: `A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters within a
 			part, and {edge} is the edge ID. All partitions of a topic match.`},
+		{Path: "mqtt", Value: setting.NonEmpty(&r.MQTT, "an MQTT topic filter"),
+			Help: `Instead of from: an MQTT topic filter, such as "tele/#". The key of each message in the cloud is its MQTT
+			topic. The placeholders of to are those of mqtt.topic. Routes can have 16 different filters, and two that overlap
+			must be nested.`},
 		{Path: "to", Value: setting.NonEmpty(&r.To, "a topic template"), Default: sameTopic,
 			Help: `The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
 			text that each * matched.`},
@@ -166,6 +170,9 @@ func downlink(d *uplink.Downlink) setting.Value {
 			Patterns are not allowed.`},
 		{Path: "to", Value: setting.NonEmpty(&d.To, "a topic template"), Default: sameTopic,
 			Help: `The local topic. It can contain {edge}, {tenant}, {namespace} and {topic}.`},
+		{Path: "mqtt", Value: setting.NonEmpty(&d.MQTT, "an MQTT topic filter"),
+			Help: `Instead of to: an MQTT topic filter, such as "cmnd/#". Each message is published on the MQTT topic in its
+			key, or without a key on the filter if that has no wildcard. Other messages become dead letters.`},
 		{Path: "subscription", Value: setting.NonEmpty(&d.Subscription, "a name"), Default: "wayside.{edge}",
 			Help: `The subscription name in the cloud, which must be unique per device.`},
 		{Path: "start", Value: setting.Enum(&d.Start, "latest", "earliest"), Default: "latest",
@@ -206,7 +213,14 @@ const memoryPerProducer = 256 << 10
 // store and the logger.
 func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	o, u := uplink.DefaultOptions(), &c.Uplink
-	o.URL, o.EdgeID, o.Routes, o.Downlinks = u.URL, edgeID, u.Routes, u.Downlinks
+	o.URL, o.EdgeID, o.Routes, o.Downlinks = u.URL, edgeID, slices.Clone(u.Routes), slices.Clone(u.Downlinks)
+	layout := c.Layout()
+	for i := range o.Routes {
+		o.Routes[i].Layout = layout
+	}
+	for i := range o.Downlinks {
+		o.Downlinks[i].Layout = layout
+	}
 	o.RateLimit, o.DedupWindow = u.RateLimit, u.DedupWindow
 	o.BatchMessages, o.WindowMessages = u.BatchCount, u.BatchCount*u.InFlight
 	o.BatchBytes, o.WindowBytes = int(u.BatchSize), int(u.BatchSize)*u.InFlight

@@ -17,7 +17,7 @@ func (c *Config) Site() *component.Site {
 	return &component.Site{
 		AuthEnabled: c.Auth.Enabled, HasDefaults: len(c.Auth.DefaultPermissions) > 0,
 		StorageQuota: c.Storage.Quota, MaxMessageSize: int(c.Limits.MessageSize),
-		UplinkEnabled: c.Uplink.URL != "", Routes: routes{c}, ReadFile: readFile,
+		UplinkEnabled: c.Uplink.URL != "", Routes: routes{c}, Layout: c.Layout(), ReadFile: readFile,
 		HasPasswords: c.Auth.Enabled && c.Auth.PasswordFile != "",
 	}
 }
@@ -73,7 +73,8 @@ func (l *Loaded) checkUplink(problems *setting.Problems) {
 	case len(u.Downlinks) > 0 && !urlGiven:
 		problems.Add("uplink.downlinks", "requires uplink.url (set it to \"\" to disable the uplink)")
 	}
-	if len(u.Routes)+len(u.Downlinks) > 0 {
+	before := len(*problems)
+	if l.checkMQTTKeys(problems); len(u.Routes)+len(u.Downlinks) > 0 && len(*problems) == before {
 		l.checkRoutes(problems)
 	}
 	l.checkUplinkAuth(problems)

@@ -57,6 +57,9 @@ func (s *server) applyReload(load func() (config.Loaded, error)) (r api.ReloadRe
 	if err != nil {
 		return r, err
 	}
+	if err := s.saveParts(&next.Config); err != nil {
+		return r, err
+	}
 	if err := s.reloadUplink(&next.Config); err != nil {
 		return r, err
 	}
@@ -65,6 +68,7 @@ func (s *server) applyReload(load func() (config.Loaded, error)) (r api.ReloadRe
 		r.Changes, r.Effects = append(r.Changes, changes...), append(r.Effects, effects...)
 	}
 	s.current.Store(next)
+	s.layout.Store(next.Layout())
 	return r, nil
 }
 
@@ -96,6 +100,7 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 		r.Effects, err = s.effects(before, &next.Config)
 	}
 	if len(waiting) > 0 && err == nil {
+		cfg.KeepParts(next.Layout().Parts)
 		r.RestartEffects, err = s.effects(after, &cfg.Config)
 		r.RestartEffects = slices.DeleteFunc(r.RestartEffects, func(e string) bool { return slices.Contains(r.Effects, e) })
 	}
@@ -107,7 +112,7 @@ func (s *server) reloadUplink(from *config.Config) error {
 	if s.uplink == nil {
 		return nil
 	}
-	if err := s.uplink.Reload(from.Uplink.Routes, from.Uplink.RateLimit); err != nil {
+	if err := s.uplink.Reload(config.UplinkOptions(from, s.edgeID).Routes, from.Uplink.RateLimit); err != nil {
 		return err
 	}
 	return s.uplink.SetDataCap(from.Uplink.DataCap) // validated by config.Load

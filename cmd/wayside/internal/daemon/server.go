@@ -25,6 +25,7 @@ import (
 	"wayside/edge/frontend/pulsar"
 	"wayside/edge/frontend/tap"
 	"wayside/edge/memory"
+	"wayside/edge/pattern"
 	"wayside/edge/topic"
 	"wayside/uplink"
 	"wayside/wire"
@@ -66,6 +67,7 @@ type server struct {
 	problemSources problemSources
 
 	componentEnv component.Env
+	layout       atomic.Pointer[pattern.Layout] // that of current
 	hooks        hooks
 	routes       []rest.Route                   // added by components
 	services     []func(rest.Host) rest.Service // added by components
@@ -90,7 +92,7 @@ func (s *server) start() error {
 	for _, step := range []func() error{
 		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
-		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startUplink,
+		s.keepParts, s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startUplink,
 		s.openHistory, s.startHealthMonitor, s.startComponents, s.watchUsers, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {

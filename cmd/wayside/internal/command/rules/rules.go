@@ -115,7 +115,8 @@ func testCommand(env *command.Env) *cobra.Command {
 		Long: "Reads lines of SECONDS PAYLOAD from standard input, where SECONDS is the message's arrival time. " +
 			"At the end of the input, time runs on until all windows have closed. " +
 			"Each result is printed as SECONDS KEY PAYLOAD, with - for an empty key. " +
-			"All input counts as one source topic, and no other rule runs.\n\n" +
+			"All input counts as one source topic, and no other rule runs. " +
+			"A rule with an mqtt filter skips the keys that do not match it; the default key does.\n\n" +
 			"Exit status: 0 success, 1 a message was rejected, 2 invalid configuration or input.",
 		Example: "  wayside rules test power -c wayside.yaml < readings.txt\n" +
 			"  wayside consume meters --from earliest -n 100 --json | wayside rules test power -c wayside.yaml --json",
@@ -144,7 +145,11 @@ func testCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return exit.New(exit.Usage, "invalid configuration", "rule "+args[0], err.Error())
 		}
-		in := samples{parse: parseSample, key: *key, topic: all[i].From}
+		in := samples{parse: parseSample, rule: &all[i], topic: cmp.Or(all[i].From, cfg.Layout().Default.String())}
+		in.key = cmp.Or(*key, strings.NewReplacer("+", "x", "#", "x").Replace(all[i].MQTT))
+		if *key != "" && !rules.Selects(in.rule, *key) {
+			return exit.New(exit.Usage, "the rule would skip the key", *key, fmt.Sprintf("pass an MQTT topic that matches %q", all[i].MQTT))
+		}
 		if name, err := command.ParseTopic(in.topic); err == nil {
 			in.topic = name.String()
 		}
@@ -166,7 +171,7 @@ func testRule(ctx context.Context, env *command.Env, program *engine.Program, in
 		if in.err != nil || writeErr != nil {
 			return
 		}
-		text := cmp.Or(o.Key, "-") + " " + string(o.Payload)
+		text := cmp.Or(rules.ResultKey(in.rule, o.Key), "-") + " " + string(o.Payload)
 		if o.Rejected != "" {
 			text = "rejected: " + o.Rejected
 			rejected++
@@ -185,6 +190,7 @@ func testRule(ctx context.Context, env *command.Env, program *engine.Program, in
 
 // samples is the input of wayside rules test.
 type samples struct {
+	rule       *engine.Rule
 	parse      func(line string) (engine.Message, error)
 	topic, key string // These apply to messages that have none.
 	err        error  // err is the cause if the input ended early.
@@ -212,7 +218,7 @@ func (s *samples) read(lines iter.Seq2[[]byte, error]) iter.Seq[engine.Message] 
 				return
 			}
 			m.Topic, m.Key = cmp.Or(m.Topic, s.topic), cmp.Or(m.Key, s.key)
-			if !yield(m) {
+			if rules.Selects(s.rule, m.Key) && !yield(m) {
 				return
 			}
 		}

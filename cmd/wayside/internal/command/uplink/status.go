@@ -130,7 +130,8 @@ func suggestSource(from string, topics []string) string {
 		}
 	}
 	return command.DidYouMean(from, known,
-		"that is normal until the topic's first message. A name without a namespace is in public/default, and * is the only wildcard")
+		"that is normal until the topic's first message. MQTT topics need the key mqtt instead of from. "+
+			"A name without a namespace is in public/default, and * is the only wildcard")
 }
 
 // The numbers of forwarded topics and of downlinks in a summary.

@@ -1,0 +1,98 @@
+package rules
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"wayside/edge"
+	"wayside/edge/pattern"
+	"wayside/edge/pattern/filter"
+	"wayside/edge/rules/engine"
+)
+
+// keyPlaceholder stands for the key of a result in engine.Rule.ToMQTT.
+const keyPlaceholder = "{key}"
+
+// resolve returns a configured rule with the topics that its MQTT keys stand for. The error is an *engine.Error.
+func resolve(r engine.Rule, layout *pattern.Layout) (engine.Rule, error) {
+	switch {
+	case r.From == "" && r.MQTT == "":
+		return r, fieldError("", errors.New("missing from, expected a topic or pattern; or set mqtt to an MQTT topic filter"))
+	case r.To == "" && r.ToMQTT == "":
+		return r, fieldError("", errors.New("missing to, expected a topic template; or set to_mqtt to an MQTT topic"))
+	case r.From != "" && r.MQTT != "":
+		return r, fieldError("mqtt", errors.New("cannot be combined with from; remove one"))
+	case r.To != "" && r.ToMQTT != "":
+		return r, fieldError("to_mqtt", errors.New("cannot be combined with to; remove one"))
+	}
+	if r.MQTT != "" {
+		if err := layout.CheckFilter(r.MQTT); err != nil {
+			return r, fieldError("mqtt", err)
+		}
+		r.From = layout.Default.String()
+		for _, name := range layout.Mapped(r.MQTT) {
+			r.MQTTSources += name.String() + "\n"
+		}
+	}
+	if r.ToMQTT == "" {
+		return r, nil
+	}
+	if strings.ContainsAny(strings.ReplaceAll(r.ToMQTT, keyPlaceholder, ""), "+#*{}") {
+		return r, fieldError("to_mqtt", fmt.Errorf("%q must be an MQTT topic without wildcards; its only placeholder is {key}", r.ToMQTT))
+	}
+	to, err := layout.TopicOf(resultNames(&r))
+	if err = cmp.Or(layout.CheckFilter(resultNames(&r)), err); err != nil {
+		return r, fieldError("to_mqtt", err)
+	}
+	r.To = to.String()
+	return r, nil
+}
+
+// resultNames returns an MQTT filter that matches the key of each result of r, or "" if it can be any.
+func resultNames(r *engine.Rule) string {
+	if before, _, found := strings.Cut(r.ToMQTT, keyPlaceholder); found {
+		return before[:strings.LastIndexByte(before, '/')+1] + "#" // a key can have several levels
+	}
+	return r.ToMQTT
+}
+
+// ResultKey returns the key under which r stores a result that the engine has given a key.
+func ResultKey(r *engine.Rule, key string) string {
+	return strings.ReplaceAll(cmp.Or(r.ToMQTT, keyPlaceholder), keyPlaceholder, key)
+}
+
+// Selects reports whether r looks at a message with a key.
+func Selects(r *engine.Rule, key string) bool { return r.MQTT == "" || filter.Match(r.MQTT, key) }
+
+// maySelect reports whether r looks at any of the keys that a result of resultNames describes.
+func (r *rule) maySelect(names string) bool {
+	return r.MQTT == "" || names == "" || filter.Overlaps(r.MQTT, names)
+}
+
+// names is like resultNames for a stream.
+func (r *rule) names(s stream) string {
+	if s != results {
+		return ""
+	}
+	return resultNames(&r.Rule)
+}
+
+// parseSources returns the topics of r.MQTTSources.
+func parseSources(r *engine.Rule) (topics []edge.TopicName) {
+	for line := range strings.Lines(r.MQTTSources) {
+		name, _ := edge.ParseTopicName(strings.TrimSuffix(line, "\n")) // resolve has written it
+		topics = append(topics, name)
+	}
+	return topics
+}
+
+// reads reports whether a topic in g could be a source of r.
+func (r *rule) reads(g pattern.Glob) bool {
+	if r.MQTT != "" {
+		return slices.ContainsFunc(r.mqttSources, g.Contains)
+	}
+	return g.Overlaps(r.from.Glob()) && !r.excludesReserved(g.Local())
+}

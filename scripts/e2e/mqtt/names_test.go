@@ -1,0 +1,185 @@
+package mqtt
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/scripts/e2e/harness"
+)
+
+// site is a gateway with a configuration file, and a second Wayside as its cloud.
+type site struct {
+	*broker
+	cloud *harness.Broker
+	file  string
+}
+
+func startSite(t *testing.T, config string) *site {
+	cloud := harness.StartBrokerWith(t, harness.Config{
+		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(), Addr: freeAddr(), AdminAddr: freeAddr(),
+		Args: harness.Set("topics.deduplication=true", "namespaces={public/default: {retention: 1d}}"),
+	})
+	s := &site{broker: &broker{t: t, kind: wayside, dir: t.TempDir(), addr: freeAddr()}, cloud: cloud}
+	s.file = s.path("wayside.yaml")
+	s.configure(config)
+	s.start()
+	return s
+}
+
+// configure writes the file. config continues the uplink section.
+func (s *site) configure(config string) {
+	harness.Must(s.t, os.WriteFile(s.file, []byte("edge: {id: pi}\nuplink:\n  url: "+s.cloud.URL+"\n  "+config+"\n"), 0o600))
+}
+
+func (s *site) start() {
+	process := harness.StartBrokerWith(s.t, harness.Config{
+		Command: []string{harness.Env(s.t, "WAYSIDE_BINARY")}, Dir: s.path("data"), Addr: freeAddr(), AdminAddr: freeAddr(),
+		Args: []string{"-c", s.file, "--mqtt", s.addr},
+	})
+	s.t.Cleanup(func() { logOnFailure(s.t, wayside, process.Log()) })
+	s.wayside = process
+}
+
+func (s *site) run(args ...string) string {
+	s.t.Helper()
+	r := harness.Run(s.t, append(args, "--admin", s.wayside.AdminURL)...)
+	r.Want(s.t, 0, harness.Any, harness.Any)
+	return r.Stdout
+}
+
+func (s *site) edit(config string) string {
+	s.t.Helper()
+	s.configure(config)
+	return s.run("reload")
+}
+
+// arrived waits for the backlog, and returns the messages of a cloud topic as KEY=PAYLOAD.
+func (s *site) arrived(topic string) (all []string) {
+	s.t.Helper()
+	s.run("uplink", "wait")
+	c := s.cloud.Client()
+	harness.Publish(s.t, harness.NewProducer(s.t, c, pulsar.ProducerOptions{Topic: topic}), "end")
+	consumer := harness.NewConsumer(s.t, c, topic, "test")
+	for m := receivePulsar(s.t, consumer); m.Key() != ""; m = receivePulsar(s.t, consumer) {
+		all = append(all, m.Key()+"="+string(m.Payload()))
+	}
+	return all
+}
+
+func TestBuiltRouteKeepsItsBacklogThroughEditsAndCrashes(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, "routes: []")
+	s.run("uplink", "pause")
+	var expected []string
+	step := 0
+	publish := func(forwarded string) {
+		for _, name := range []string{"tele/a", "tele/b", "stat/a"} {
+			step++
+			s.publish(text(name, fmt.Sprint(step), 1))
+			if strings.Contains(forwarded, name) {
+				expected = append(expected, fmt.Sprint(name, "=", step))
+			}
+		}
+	}
+	publish("")
+	s.edit(`routes: [{mqtt: "tele/#", to: typo}]`)
+	publish("tele/a tele/b")
+	want(t, "the backlog", s.wayside.UplinkStatus().Backlog, 2)
+	if out := s.edit(`routes: [{mqtt: "tele/a", to: out}]`); !strings.Contains(out, "mqtt--tele keeps its backlog") {
+		t.Errorf("the reload does not report the effect:\n%s", out)
+	}
+	publish("tele/a")
+	s.stop(syscall.SIGKILL)
+	s.configure(`routes: [{mqtt: "#", to: out}]`)
+	s.start()
+	publish("tele/a tele/b stat/a")
+	s.edit(`routes: []`)
+	publish("")
+	s.stop(syscall.SIGKILL)
+	s.start()
+	s.edit(`routes: [{mqtt: "#", to: out}]`)
+	publish("tele/a tele/b stat/a")
+	s.run("uplink", "resume")
+	want(t, "the cloud's messages", s.arrived("out"), expected)
+}
+
+func TestBuiltReloadsDisturbNoPublisherOrSubscriber(t *testing.T) {
+	t.Parallel()
+	const everything = `{from: "*", to: all}`
+	s := startSite(t, "routes: ["+everything+"]")
+	subscriber := s.subscribe("panel", "#")
+	stop, sent := make(chan struct{}), make(chan []message)
+	go func() {
+		var all []message
+		defer func() { sent <- all }()
+		for len(all) < 200_000 {
+			select {
+			case <-stop:
+				return
+			default:
+				next := numbered("tele/a/x", 1, len(all), 200)
+				s.publishAll(next)
+				all = append(all, next...)
+			}
+		}
+	}()
+	for range 3 {
+		for _, routes := range []string{`{mqtt: "tele/#", to: t}`, `{mqtt: "tele/#", to: t}, {mqtt: "tele/a/#", to: a}`, ``} {
+			subscriber.wait("more messages", func() bool { return len(subscriber.messages) > 0 })
+			s.edit("routes: [" + everything + ", " + routes + "]")
+		}
+	}
+	close(stop)
+	all := <-sent
+	var expected []string
+	for i, m := range subscriber.take(len(all)) {
+		if string(m.Payload) != fmt.Sprint(i) {
+			t.Fatalf("the subscriber's message %d is %s", i, m)
+		}
+		expected = append(expected, fmt.Sprint("tele/a/x=", i))
+	}
+	want(t, "the sorted messages of the route from *", slices.Sorted(slices.Values(s.arrived("all"))), slices.Sorted(slices.Values(expected)))
+}
+
+func TestBuiltNestedRoutesRulesAndHTTPShareMQTTNames(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, `routes: [{mqtt: "home/#", to: home}, {mqtt: "home/alarm/#", to: alarms}]
+rules: [{name: hot, mqtt: "home/+/temperature", where: value > 30, to_mqtt: home/alarm/heat/on}]`)
+	siren := s.subscribe("siren", "home/alarm/#")
+	s.publish(text("home/hall/note", "not a number", 1), text("shed/temperature", "99", 1), text("home/hall/temperature", "20", 1))
+	s.wayside.Request(t, "POST", "/publish/mqtt?key=home/attic/temperature", "35")
+	want(t, "the siren's message", siren.take(1)[0].Topic, "home/alarm/heat/on")
+	want(t, "the inner route", s.arrived("alarms"), "[home/alarm/heat/on=35]")
+	want(t, "the outer route", slices.Sorted(slices.Values(s.arrived("home"))),
+		"[home/alarm/heat/on=35 home/attic/temperature=35 home/hall/note=not a number home/hall/temperature=20]")
+	want(t, "rejected messages", s.wayside.MetricSum("wayside_rule_rejected_total"), 0)
+}
+
+func TestBuiltDownlinkPublishesOnlyInsideItsFilter(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, `routes: [{mqtt: "#", to: up}]
+  downlinks: [{from: commands, mqtt: "cmnd/#", start: earliest}, {from: relay, mqtt: relay/set, start: earliest}]`)
+	device := s.subscribe("device", "#")
+	send := func(topic string, keys ...string) {
+		var batch []*pulsar.ProducerMessage
+		for _, key := range keys {
+			batch = append(batch, &pulsar.ProducerMessage{Key: key, Payload: []byte("on")})
+		}
+		sendPulsar(t, harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: topic}), batch...)
+	}
+	send("commands", "cmnd/a", "door/open", "", "cmnd/+", "cmnd/end")
+	if got := device.takeUntil("cmnd/end"); len(got) != 1 || got[0].Topic != "cmnd/a" {
+		t.Errorf("got %v, want only cmnd/a", got)
+	}
+	harness.Eventually(t, "3 dead letters", func() bool { return s.wayside.MetricSum("wayside_downlink_dead_letters_total") == 3 })
+	harness.Run(t, "uplink", "dlq", "retry", "--all", "--admin", s.wayside.AdminURL).Want(t, 1, harness.Any, harness.Any)
+	send("relay", "")
+	want(t, "messages before that without a key", len(device.takeUntil("relay/set")), 0)
+	want(t, "messages that have returned to the cloud", s.arrived("up"), "[]")
+}
