@@ -13,10 +13,6 @@ listen:
   mqtt: "127.0.0.1:1883"
   admin: "127.0.0.1:8080"
 
-topics:
-  # Create missing tenants and namespaces, so that any topic name works.
-  auto_create_namespaces: true
-
 uplink:
   url: pulsar://127.0.0.1:16650
   routes:

@@ -155,7 +155,8 @@ func withAdvice(err error) string {
 	case strings.Contains(text, "AuthorizationError") && !strings.Contains(text, "is reserved"):
 		return text + "; the role lacks permission: grant it with wayside permissions grant"
 	case strings.Contains(text, "TopicNotFound"):
-		return text + "; check the topic name and that its namespace exists with wayside namespaces list"
+		return text + "; check the topic name and that its namespace exists with wayside namespaces list; " +
+			"in a cloud topic, an MQTT name is the key of a message"
 	case strings.Contains(text, "Quota"), errors.Is(err, context.DeadlineExceeded), errors.Is(err, pulsar.ErrSendTimeout):
 		return text + "; the broker may be full or unable to write: see wayside status"
 	default:
