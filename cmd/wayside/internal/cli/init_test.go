@@ -142,7 +142,7 @@ func TestInitAsksAgainAfterAWrongAnswerAndTestsTheCloud(t *testing.T) {
 	dir, cloud := filepath.Join(t.TempDir(), "new"), serve(t, t.TempDir())
 	keys, terminal, _ := openPty(t)
 	answers := []string{"pump 7", "pump-7", "mqtt, pulsar", "maybe", "y", cloud.url, writeInto(t, t.TempDir(), "token", "secret-token\n"), ""}
-	if _, err := io.WriteString(keys, strings.Join(answers, "\n")+"\n"); err != nil {
+	if _, err := io.WriteString(keys, strings.Join(answers, "\n")+"\n\x04"); err != nil { // Ctrl-D ends the last read
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
