@@ -28,20 +28,12 @@ topics:
   # Discard messages that a sensor resends after a lost receipt.
   deduplication: true
 
-mqtt:
-  # MQTT messages are stored here, keyed by their MQTT topic, and the first route forwards them.
-  topic: plant/sensors/mqtt
-  mappings:
-    # Messages of the downlink with a key such as settings/pump-7 reach the subscribers of that MQTT topic.
-    - {filter: "settings/#", topic: plant/settings/current}
-
-# To send one-minute averages instead of every reading, publish the readings to plant/raw/meters, which no route matches.
+# To send one-minute averages instead of every reading, publish the readings below raw/, which no route matches.
 # The first route then forwards the results. Try a rule with wayside rules test; see docs/guides/rules.md.
 # rules:
 #   - name: power
-#     from: plant/raw/meters
-#     to: plant/sensors/power-1m
-#     key: value.id
+#     mqtt: "raw/meters/+"
+#     to_mqtt: "tele/1m/{key}"
 #     window: {every: 1m, of: {watts: value.volts * value.amps}}
 #     select: '{t: value.start, avg: round(value.watts.avg, 1), max: value.watts.max}'
 
@@ -56,7 +48,12 @@ uplink:
   # Leave bandwidth for other traffic.
   rate_limit: 100KiB
   routes:
-    # Forward all sensor data.
+    # Forward the MQTT messages below tele/. The key of each is its MQTT topic.
+    - mqtt: "tele/#"
+      to: plant/{edge}/mqtt
+      compression: zstd
+      linger: 60s
+    # Forward the sensor data of Pulsar, Kafka and HTTP clients.
     - from: plant/sensors/*
       to: plant/{edge}/{topic}
       compression: zstd
@@ -69,5 +66,6 @@ uplink:
       subscription: panel
   downlinks:
     # Settings for all gateways. Messages published during an outage arrive afterwards.
+    # One with the key settings/pump-7 reaches the subscribers of that MQTT topic.
     - from: plant/common/settings
-      to: plant/settings/current
+      mqtt: "settings/#"

@@ -312,7 +312,7 @@ uplink:
   rate_limit: 0
   batch:
     # Maximum number of messages in a batch of a backlog. The defaults of uplink.batch suit links of up to about 100
-    # Mbit/s; see docs/guides/cloud-connection.md for faster ones.
+    # Mbit/s; see docs/reference/uplink.md for faster ones.
     messages: 100
     # Target size of a batch before compression. If message sizes vary, a batch can reach twice this size or 192KiB.
     size: 32KiB

@@ -33,6 +33,9 @@ type Part struct {
 	Active bool           `json:"active"` // a route has Filter; otherwise the topic only keeps its backlog
 }
 
+// SameNames reports whether two parts store the same MQTT names in the same topic.
+func (p Part) SameNames(o Part) bool { return p.Filter == o.Filter && p.Topic == o.Topic }
+
 // partMarker precedes the name of a part: mqtt--tele is a part of mqtt, and in--mqtt--tele one of in.
 const partMarker = "mqtt--"
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/component"
+	"wayside/edge/pattern"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 	"wayside/edge/setting"
@@ -172,6 +174,13 @@ func (c *Component) Close(ctx context.Context) error {
 func (c *Component) Effects(e *component.Edit, next component.Component) error {
 	effects, err := c.manager.Effects(next.(*Component).specs(), c.env.Broker.Names(""))
 	e.Effects = append(e.Effects, effects...)
+	if e.Changes("uplink.routes") && !slices.EqualFunc(c.env.CurrentLayout().Active(), e.Layout.Active(), pattern.Part.SameNames) {
+		for _, spec := range next.(*Component).specs() {
+			r, invalid := parse(spec)
+			e.Note("uplink.routes", invalid == nil && r.matches(e.Layout.Default) && (r.Window != nil || r.Deadband != nil),
+				"rule %s starts new windows and deadbands for the MQTT messages that change their topic, so one period can have two results", spec.Name)
+		}
+	}
 	return err
 }
 

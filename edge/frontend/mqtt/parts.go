@@ -63,7 +63,7 @@ func (s *Server) OpenParts(parts []pattern.Part) error {
 	o := s.opts
 	o.Parts = s.openParts // only this method writes it
 	for _, p := range parts {
-		if slices.ContainsFunc(o.Parts, func(open pattern.Part) bool { return sameNames(open, p) }) {
+		if slices.ContainsFunc(o.Parts, p.SameNames) {
 			continue
 		}
 		o.Parts = append(slices.Clip(o.Parts), p)
@@ -80,8 +80,6 @@ func (s *Server) OpenParts(parts []pattern.Part) error {
 	}
 	return nil
 }
-
-func sameNames(a, b pattern.Part) bool { return a.Filter == b.Filter && a.Topic == b.Topic }
 
 // openLog adds a log to a running server, unless it has it.
 func (s *Server) openLog(name edge.TopicName) error {
@@ -107,7 +105,7 @@ func (s *Server) openLog(name edge.TopicName) error {
 // SetParts replaces Options.Parts, whose logs must be open. Publishers wait until the earlier messages are routed and
 // can no longer be replayed, so that subscribers and retained messages keep the order of a name that changes its log.
 func (s *Server) SetParts(parts []pattern.Part) {
-	if slices.EqualFunc(parts, s.parts, sameNames) { // only this method writes it
+	if slices.EqualFunc(parts, s.parts, pattern.Part.SameNames) { // only this method writes it
 		return
 	}
 	s.mu.Lock()

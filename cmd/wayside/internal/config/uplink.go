@@ -57,7 +57,7 @@ func (u *Uplink) keys() []setting.Key {
 			Help: `Maximum bytes per second sent to the cloud, including retries. 0: no limit.`},
 		{Path: "uplink.batch.messages", Value: setting.Int(&u.BatchCount, 10, maxBatchCount), Default: "100",
 			Help: `Maximum number of messages in a batch of a backlog. The defaults of uplink.batch suit links of up to
-			about 100 Mbit/s; see docs/guides/cloud-connection.md for faster ones.`},
+			about 100 Mbit/s; see docs/reference/uplink.md for faster ones.`},
 		{Path: "uplink.batch.size", Value: setting.Size(&u.BatchSize, 8<<10, maxBatchSize), Default: "32KiB",
 			Help: `Target size of a batch before compression. If message sizes vary, a batch can reach twice this size
 			or 192KiB.`},
