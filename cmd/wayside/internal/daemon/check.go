@@ -131,9 +131,6 @@ func findProblems(cfg *config.Loaded) []problem {
 // findMistakes warns of the values that are valid but can hardly be meant.
 func (c *checker) findMistakes(cfg *config.Config) {
 	c.Advertised("listen.advertised", cfg.Listen.Advertised, "")
-	if cfg.Auth.Enabled && len(cfg.Auth.Superusers) == 0 {
-		c.warn("auth.enabled", "without auth.superuser_roles, no client can grant permissions or read the status")
-	}
 	if cfg.Storage.SegmentSize > cfg.FileLimit()/4 {
 		c.warn("storage.segment_size", "the journal keeps several segments, so the files will exceed their limit of", units.FormatSize(cfg.FileLimit()))
 	}

@@ -15,9 +15,6 @@ import (
 // loadInboundCredentials reads the credential files of the listeners.
 func (s *server) loadInboundCredentials() error {
 	s.inbound = creds.NewInbound(&s.Config, s.log)
-	if s.Auth.Enabled && len(s.Auth.Superusers) == 0 {
-		s.log.Warn("auth.superuser_roles is empty; no client can grant permissions or read the status")
-	}
 	if s.inbound.RefreshUsers != nil {
 		s.inbound.RefreshUsers() // stored sessions need their permissions
 	}

@@ -3,6 +3,7 @@ package users
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -127,17 +128,33 @@ func (e *editor) newPassword(c *cobra.Command) (generated, hash string, err erro
 	}
 	ctx, cancel := e.SignalContext(c.Context())
 	defer cancel()
-	var password []byte
-	for password, err = range e.Lines(ctx, 1<<10) {
-		break
+	password, err := e.readPassword(ctx)
+	if err == nil {
+		hash, err = passwd.Hash(password)
 	}
 	if err != nil {
-		return "", "", err
-	}
-	if hash, err = passwd.Hash(string(password)); err != nil {
 		return "", "", command.Invalid("--password-stdin", err.Error())
 	}
 	return "", hash, nil
+}
+
+// readPassword returns the first line of standard input. A terminal does not echo it, so it is asked for twice.
+func (e *editor) readPassword(ctx context.Context) (string, error) {
+	if !tty.IsTerminal(e.Stdin) {
+		for line, err := range e.Lines(ctx, 1<<10) {
+			return string(line), err
+		}
+		return "", nil
+	}
+	password, err := tty.ReadSecret(ctx, e.Stdin, e.Stderr, "New password: ")
+	if err != nil {
+		return "", err
+	}
+	again, err := tty.ReadSecret(ctx, e.Stdin, e.Stderr, "Repeat it: ")
+	if err == nil && again != password {
+		err = errors.New("the passwords differ")
+	}
+	return password, err
 }
 
 func (e *editor) addCommand() *cobra.Command {
