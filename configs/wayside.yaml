@@ -109,7 +109,7 @@ auth:
   # auth.default_permissions. All other clients need credentials.
   anonymous_loopback_only: false
   # What every authenticated role may do on all topics and MQTT names, such as [produce, consume]. It never allows
-  # administration, and does not apply to restricted users, or to MQTT clients if mqtt.acl_file is set.
+  # administration. It does not apply to restricted users, or with mqtt.acl_file to MQTT messages on any protocol.
   default_permissions: []
   token:
     # Shared secret that verifies JWTs signed with HS256, HS384 or HS512: at least 32 raw bytes. Create it with wayside

@@ -28,9 +28,11 @@ type Users struct {
 	// Access returns what the password file says about a role, or nil. While that is not known, the role does not
 	// get Defaults. A nil function means that there is no such file. It must not block.
 	Access func(role string) (a *edge.Access, known bool)
-	// Defaults are granted on all topics to every unrestricted role but NoDefaults.
-	Defaults   []Action
-	NoDefaults string
+	// Defaults are granted to every unrestricted role but NoDefaults, on all topics but those for which
+	// NoDefaultsOn, if it is set, reports true.
+	Defaults     []Action
+	NoDefaults   string
+	NoDefaultsOn func(edge.TopicName) bool
 }
 
 // AuthorizerConfig configures an Authorizer. Its functions must not block: locks may be held.
@@ -91,17 +93,19 @@ func (a *Authorizer) IsTenantAdmin(role, tenant string) bool {
 	return !access.IsRestricted() && slices.Contains(t.AdminRoles, role)
 }
 
-// permits reports whether role may do one of actions in any of scopes, which are namespaces or full topic names.
-func (a *Authorizer) permits(role string, actions []Action, scopes ...string) bool {
+// permits reports whether role may do one of actions on a topic of the namespace ns. The zero name stands for
+// the whole namespace.
+func (a *Authorizer) permits(role string, actions []Action, ns string, name edge.TopicName) bool {
 	access, known := a.Access(role)
 	if access.IsRestricted() {
-		return slices.ContainsFunc(scopes, func(scope string) bool { return slices.Contains(access.Topics, scope) })
+		return slices.Contains(access.Topics, name.String())
 	}
+	isDefault := slices.ContainsFunc(actions, func(action Action) bool { return slices.Contains(a.cfg.Defaults, action) })
 	hasDefaults := known && role != "" && role != a.cfg.NoDefaults
-	if hasDefaults && slices.ContainsFunc(actions, func(action Action) bool { return slices.Contains(a.cfg.Defaults, action) }) {
+	if isDefault && hasDefaults && (a.cfg.NoDefaultsOn == nil || !a.cfg.NoDefaultsOn(name)) {
 		return true
 	}
-	return slices.ContainsFunc(scopes, func(scope string) bool { return a.catalog.isGranted(scope, role, actions) })
+	return a.catalog.isGranted(ns, role, actions) || name.Local != "" && a.catalog.isGranted(name.String(), role, actions)
 }
 
 // Allow returns an error unless role is granted one of actions on the topic. operation names the
@@ -111,7 +115,7 @@ func (a *Authorizer) Allow(role, operation string, name edge.TopicName, actions 
 	if a.IsTenantAdmin(role, name.Tenant) || name.IsCoordinator() {
 		return nil
 	}
-	if a.permits(role, actions, name.NamespaceName(), base.String()) {
+	if a.permits(role, actions, name.NamespaceName(), base) {
 		return nil
 	}
 	return a.denial(name.Tenant, operation)
@@ -120,7 +124,7 @@ func (a *Authorizer) Allow(role, operation string, name edge.TopicName, actions 
 // AllowNamespace is like Allow for a request that covers all topics in the namespace ns. A grant on
 // a single topic is not enough.
 func (a *Authorizer) AllowNamespace(role, operation, tenant, ns string) error {
-	if a.IsTenantAdmin(role, tenant) || a.permits(role, []Action{Produce, Consume}, ns) {
+	if a.IsTenantAdmin(role, tenant) || a.permits(role, []Action{Produce, Consume}, ns, edge.TopicName{}) {
 		return nil
 	}
 	return a.denial(tenant, operation)

@@ -89,6 +89,9 @@ type Hooks struct {
 	SystemSubscription func(topic edge.TopicName, subscription string) edge.SystemSubscription
 	// ClockChanged is called after a step of the wall clock.
 	ClockChanged func()
+	// HasOwnACL reports whether the component's own access control protects the messages of a topic. Other
+	// protocols must not evade it, so auth.default_permissions does not apply to that topic. It must not block.
+	HasOwnACL func(edge.TopicName) bool
 	// UsersChanged is called after the password file has changed, only between Start and Close.
 	UsersChanged func()
 	// DescribeHolder returns a sentence that names a holder of disk space and says how to free the space. It

@@ -112,6 +112,7 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) 
 	if c.aclFile == "" {
 		return hooks, nil
 	}
+	hooks.HasOwnACL = c.opts.stores
 	c.acl, err = c.readACL(&env.Site)
 	if err != nil && env.FirstStart {
 		return hooks, &setting.Problem{Path: "mqtt.acl_file", Message: err.Error()}

@@ -108,6 +108,20 @@ func TestAnonymousRoleHasDefaultPermissionsOnlyIfItIsLocal(t *testing.T) {
 	}
 }
 
+func TestDefaultPermissionsDoNotEvadeTheACL(t *testing.T) {
+	t.Parallel()
+	list := filepath.Join(t.TempDir(), "acl")
+	cmdtest.WriteFile(t, list, []byte("pattern %u/#\n"))
+	b := serveUsers(t, "", setFlags("mqtt.acl_file="+list)...)
+	b.users("add", "a")
+	if c := b.mqtt("a", mqtttest.Packet{}); !mayPublish(c, "a/x") || mayPublish(c, "b/x") {
+		t.Error("the ACL does not decide")
+	}
+	if got := [2]int{b.status("a", "POST /publish/mqtt"), b.status("a", "POST /publish/t")}; got != [2]int{403, 200} {
+		t.Errorf("got %v", got)
+	}
+}
+
 func TestRestrictedUsersReachNothingElse(t *testing.T) {
 	t.Parallel()
 	b := serveUsers(t, "")

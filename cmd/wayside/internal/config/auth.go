@@ -55,7 +55,8 @@ func (a *Auth) keys() []setting.Key {
 			auth.default_permissions. All other clients need credentials.`},
 		{Path: "auth.default_permissions", Value: setting.List(&a.DefaultPermissions, "a list of produce and consume", action),
 			Help: `What every authenticated role may do on all topics and MQTT names, such as [produce, consume]. It never
-			allows administration, and does not apply to restricted users, or to MQTT clients if mqtt.acl_file is set.`},
+			allows administration. It does not apply to restricted users, or with mqtt.acl_file to MQTT messages on any
+			protocol.`},
 		{Path: "auth.token.secret_key_file", Value: setting.File(&a.SecretKeyFile),
 			Help: `Shared secret that verifies JWTs signed with HS256, HS384 or HS512: at least 32 raw bytes. Create it
 			with wayside token keygen, and tokens with wayside token create.`},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -168,6 +169,9 @@ func (s *server) brokerOptions() broker.Options {
 	o.BatchCodec = &batchCodec{limit: o.MaxUncompressedSize}
 	o.Authorize, o.Superusers = s.Auth.Enabled, s.Auth.Superusers
 	o.Users = s.inbound.Users
+	o.Users.NoDefaultsOn = func(name edge.TopicName) bool {
+		return slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.HasOwnACL != nil && h.HasOwnACL(name) })
+	}
 	o.TopicsPerRole, o.SubscriptionsPerRole = s.Limits.RoleTopics, s.Limits.RoleSubscriptions
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required
