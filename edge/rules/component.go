@@ -175,10 +175,9 @@ func (c *Component) Effects(e *component.Edit, next component.Component) error {
 	effects, err := c.manager.Effects(next.(*Component).specs(), c.env.Broker.Names(""))
 	e.Effects = append(e.Effects, effects...)
 	if e.Changes("uplink.routes") && !slices.EqualFunc(c.env.CurrentLayout().Active(), e.Layout.Active(), pattern.Part.SameNames) {
-		for _, spec := range next.(*Component).specs() {
-			r, invalid := parse(spec)
-			e.Note("uplink.routes", invalid == nil && r.matches(e.Layout.Default) && (r.Window != nil || r.Deadband != nil),
-				"rule %s starts new windows and deadbands for the MQTT messages that change their topic, so one period can have two results", spec.Name)
+		for _, r := range *c.manager.current.Load() {
+			e.Note("uplink.routes", r.matches(e.Layout.Default) && (r.Window != nil || r.Deadband != nil),
+				"rule %s starts new windows and deadbands for the MQTT messages that change their topic, so one period can have two results", r.Name)
 		}
 	}
 	return err

@@ -228,7 +228,7 @@ func TestDoctorChecksTheACLAndTheRoutesOfMQTTTopics(t *testing.T) {
 	res := run(t, "", append([]string{"doctor", "--data", dir, "--listen", anyPort, "--admin", anyPort, "--mqtt", anyPort}, setFlags(
 		"auth.enabled=true", "auth.anonymous_role=guest", "mqtt.acl_file="+filepath.Join(dir, "none"), "mqtt.mappings=[{filter: a, topic: up}]",
 		"uplink.url=pulsar://"+unusedAddress(t), "uplink.routes=[{from: up}]")...)...)
-	for _, part := range []string{"listen.mqtt ", "none: no such file", "default/mqtt stay on this device", "default/up are forwarded"} {
+	for _, part := range []string{"listen.mqtt ", "none: no such file", "all other MQTT messages stay on this device", `messages of "a" are forwarded`} {
 		res.want(t, exit.Failure, part, anything)
 	}
 }
