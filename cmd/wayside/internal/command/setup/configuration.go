@@ -66,9 +66,12 @@ func (o *options) configuration(previous *config.Config) (text string, warnings 
 		running = previous.Listeners()
 	}
 	listen, warnings := o.listenSection(running)
+	if data.Volatile {
+		warnings = append(warnings, data.Path+" is on "+data.FileSystem+", so a reboot can lose its messages; set storage.path to a directory on a disk")
+	}
 	text = fmt.Sprintf(layout, edge, data.Path, units.FormatSize(quotaFor(data.Free, data.Size())), cmp.Or(o.whenFull, "hold"),
 		units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile), o.path(keyFile), o.path(passwordFile), o.uplinkSection())
-	return text, append(warnings, data.Warnings()...), nil
+	return text, warnings, nil
 }
 
 // inspectDataDir is like host.InspectDataDir, but allows for o.dir not existing yet.

@@ -61,12 +61,12 @@ func TestFailedWriteReplacesNothing(t *testing.T) {
 }
 
 func TestCommentedExamplesAreValid(t *testing.T) {
-	for _, o := range []options{{protocols: "pulsar"}, {protocols: "pulsar", cloud: "pulsar://pulsar.example.com"}} {
+	for _, o := range []options{{protocols: "mqtt"}, {protocols: "pulsar"}, {protocols: "mqtt", cloud: "pulsar://pulsar.example.com"}} {
 		text := strings.Replace(o.uplinkSection(), "# - {", "- {", 1)
 		if o.cloud == "" {
 			_, text, _ = strings.Cut(strings.ReplaceAll(text, "\n# ", "\n"), "\n")
 		}
-		if cfg, err := (config.Input{File: configFile, Text: text}).Load(noVariables); err != nil || len(cfg.Uplink.Routes) != 1 {
+		if cfg, err := (config.Input{File: configFile, Text: "listen: {mqtt: \":1883\"}\n" + text}).Load(noVariables); err != nil || len(cfg.Uplink.Routes) != 1 {
 			t.Errorf("%v:\n%s", err, text)
 		}
 	}
