@@ -18,7 +18,7 @@ async function shoot(url, name, last, prepare) {
   await page.goto(url)
   await prepare?.(page)
   const { y, height } = await page.locator(last).last().boundingBox()
-  await page.screenshot({ path: `${dir}/${name}.png`, clip: { x: 0, y: 0, width: 1200, height: y + height + 14 } })
+  await page.screenshot({ path: `${dir}/${name}.png`, clip: { x: 0, y: 0, width: 1200, height: y + height + 11 } })
   await browser.close()
 }
 

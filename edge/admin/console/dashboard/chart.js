@@ -68,7 +68,7 @@ function configure(element) {
     cursor: { y: false, drag: { x: false, y: false }, sync: { key: 'time', setSeries: false }, bind: { click: () => null } },
     scales: { y: zero ? { range: (_, min, max) => [Math.min(min ?? 0, 0), max > 0 ? max * 1.1 : 1] } : {} },
     axes: [
-      { ...axis, size: 28, space: 70, grid: { show: false }, values: (_, ticks, i, space, step) => ticks.map((t) => timeLabel(t, step)) },
+      { ...axis, size: 28, space: 60, grid: { show: false }, values: (_, ticks, i, space, step) => ticks.map((t) => timeLabel(t, step)) },
       { ...axis, size: binary ? 72 : 52, space: 36, ...(binary && { incrs: powersOfTwo }), grid: { stroke: () => cssColor('border'), width: 1 }, values: (_, ticks) => ticks.map((v) => formatAxis(v)) },
     ],
     series: [

@@ -30,8 +30,11 @@ export function bufferOutlook({ ready, forecast, problems }) {
   return forecast?.offlineSeconds === undefined ? 'Not growing' : `Lasts ${estimate(forecast.offlineSeconds)} offline`
 }
 
-/** splitVersion returns the release, and the rest of a version such as "v1.2.0 (commit 0123abc, …)". */
-const splitVersion = (version) => version.match(/^([^\s+-]*)[\s+-]*\(?(.*?)\)?$/).slice(1)
+/** splitVersion returns the release and the commit of a version such as "v1.2.1-0.20260101120000-0123456789ab+dirty". */
+function splitVersion(version) {
+  const [, release, commit, modified] = version.match(/^(.*?)-(?:0\.)?\d{14}-(\w{7})\w*(\+dirty)?$/) ?? []
+  return release ? [release, `commit ${commit}${modified ? ', modified' : ''}`] : [version]
+}
 
 const about = (s) => figures(
   ['Device', s.sections.data.edgeId],
@@ -64,7 +67,7 @@ function disk(status) {
     figures(
       ['Buffer', size(d.liveBytes), d.quota > 0 ? `of a quota of ${size(d.quota)}` : 'no quota', d.quota > 0 && bar('Quota in use', d.liveBytes, d.quota)],
       ["Wayside's files", size(d.fileBytes), d.fileLimit > 0 && `of at most ${size(d.fileLimit)}`, d.fileLimit > 0 && bar('File limit in use', d.fileBytes, d.fileLimit)],
-      data.volume > 0 && ['Disk in use', size(data.volume - data.free), `of ${size(data.volume)}; ${size(data.free)} free`, bar('Disk in use', data.volume - data.free, data.volume)],
+      data.volume > 0 && ['Disk in use', size(data.volume - data.free), `${size(data.free)} is free`, bar('Disk in use', data.volume - data.free, data.volume)],
       forecast && ['Room left', size(forecast.freeBytes), `limited by ${limits[forecast.limitedBy]}${forecast.freeBytes > data.free ? '; includes reusable space in the files' : ''}`],
       ['Forecast', bufferOutlook(status)],
       wear && ['Written per day', size(data.writtenPerDay), 'by all programs'],
@@ -82,8 +85,8 @@ function memory(m) {
   return section('memory', 'Memory', figures(
     // Garbage is collected late while there is room, so a full bar is not a warning.
     ['In use', size(used), `of ${size(m.limit)} (limits.memory)`, bar('Memory in use', used, m.limit, null)],
-    m.rss > 0 && ['Resident (RSS)', size(m.rss), 'with the program and mapped files'],
     ['Clients and topics', size(objects.used), `new ones are refused at ${size(objects.limit)}`, bar('Memory for clients and topics in use', objects.used, objects.limit)],
     ['Messages', size(buffers), 'in transit or cached'],
+    m.rss > 0 && ['Resident (RSS)', size(m.rss), 'with the program and mapped files'],
   ))
 }

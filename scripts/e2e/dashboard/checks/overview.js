@@ -74,10 +74,12 @@ module.exports = {
       await page.route('**/wayside/status', async (route) => {
         const json = await (await fetch(route.request().url())).json()
         Object.assign(json.sections.data, { flash, writtenPerDay: 2 ** 30, flashYears: 7.5, flashTbw: 2 ** 42 })
+        json.version = 'v0.0.0-20260101120000-0123456789ab+dirty'
         await route.fulfill({ json }).catch(() => {}) // the page may be closed
       })
       await page.reload()
       await waitForText(page, 'Resident (RSS)')
+      await waitForText(page, 'commit 0123456, modified')
       assert.equal(await page.getByText('about 7 years').isVisible(), flash)
     }
     await page.context().close()
