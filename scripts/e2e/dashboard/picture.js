@@ -2,13 +2,11 @@
 'use strict'
 const { chromium } = require('playwright-core')
 const { execFileSync } = require('node:child_process')
-const fs = require('node:fs')
 const { setTimeout: sleep } = require('node:timers/promises')
-const { certificate, freePort, proxy, run, serve, temporaryDirectory } = require('./broker.js')
+const { freePort, proxy, run, serve, temporaryDirectory, until } = require('./broker.js')
 const mqtt = require('./mqtt.js')
 
 const [dir, ...chosen] = process.argv.slice(2)
-const address = '192.168.1.20'
 const minutes = (n) => sleep(n * 60000)
 
 // shoot saves a page from its top down to the end of the element last.
@@ -66,16 +64,16 @@ const pictures = {
   },
 
   async connect() {
-    const passwd = `${temporaryDirectory()}/passwd`
-    fs.writeFileSync(passwd, '', { mode: 0o600 })
-    execFileSync('mosquitto_passwd', ['-b', passwd, 'admin', 'for-the-picture'])
-    const broker = await serve({
-      edge: { id: 'gateway-7' },
-      listen: { mqtt_tls: ':8883' },
-      tls: certificate(`DNS:gateway-7.local,IP:${address}`),
-      auth: { enabled: true, basic: { htpasswd_file: passwd }, anonymous_role: 'admin', superuser_roles: ['admin'] }
-    })
-    await shoot(`${broker.url}/#/mqtt/connect`, 'connect', '.connect', async (page) => {
+    const site = temporaryDirectory()
+    const password = 'only-for-the-picture'
+    execFileSync(process.env.BINARY, ['init', '--yes', '--dir', site, '--name', 'gateway-7'])
+    execFileSync(process.env.BINARY, ['users', 'passwd', 'admin', '--password-stdin', '-c', `${site}/wayside.yaml`], { input: password })
+    run('serve', '-c', `${site}/wayside.yaml`)
+    await until('the broker to start', async () => (await fetch('http://127.0.0.1:8080/readyz')).ok)
+    await shoot('http://127.0.0.1:8080/#/mqtt/connect', 'connect', '.connect', async (page) => {
+      await page.getByLabel('User name').fill('admin')
+      await page.getByLabel('Password').fill(password)
+      await page.keyboard.press('Enter')
       await page.getByLabel('User', { exact: true }).fill('boiler')
       await page.getByLabel('User', { exact: true }).blur()
     })
@@ -83,7 +81,7 @@ const pictures = {
 }
 
 execFileSync('ip', ['link', 'set', 'lo', 'up'])
-execFileSync('ip', ['address', 'add', `${address}/32`, 'dev', 'lo'])
+execFileSync('ip', ['address', 'add', '192.168.1.20/32', 'dev', 'lo'])
 Promise.all((chosen.length > 0 ? chosen : Object.keys(pictures)).map((name) => pictures[name]())).then(() => process.exit(0), (e) => {
   console.error(e)
   process.exit(1)
