@@ -14,7 +14,7 @@ module.exports = {
     await stage(page, 'Devices').getByText('messages/s in').waitFor()
     await stage(page, 'Buffer').getByText(/^(Full in|Lasts) /).waitFor()
     await stage(page, 'Cloud').getByText(/messages waiting/).waitFor()
-    const [, since] = spawnSync(BINARY, ['status', '--admin', busy], { encoding: 'utf8' }).stdout.match(/since \S+T(\S+)Z/)
+    const [, since] = spawnSync(BINARY, ['status', '--all', '--admin', busy], { encoding: 'utf8' }).stdout.match(/since \S+T(\S+)Z/)
     await stage(page, 'Cloud').getByText(`${since} UTC`).waitFor()
     for (const [size, viewport, colorScheme] of [['phone', PHONE, 'light'], ['desktop', DESKTOP, 'dark'], ['desktop', DESKTOP, 'light']]) {
       await page.setViewportSize(viewport)
