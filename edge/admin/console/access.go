@@ -12,7 +12,7 @@ import (
 // on that topic.
 const AccessPath = "/admin/v2/wayside/access"
 
-// LocalLoginPath is where a POST through the Unix socket returns a LocalLogin.
+// LocalLoginPath is where a GET through the Unix socket returns a LocalLogin.
 const LocalLoginPath = "/admin/v2/wayside/local-login"
 
 // LocalLogin lets the local owner connect through the Pulsar protocol.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io/fs"
@@ -137,7 +138,7 @@ func TestSessionNeedsItsCookieAndItsHeader(t *testing.T) {
 	}
 	const basic, status = "Basic YWRtaW46cGFzc3dvcmQ=", "/admin/v2/wayside/status"
 	want(403, "POST", rest.SessionPath, "Authorization", basic, "Origin", "http://example.com")
-	want(403, "POST", "/admin/v2/wayside/local-login", "Authorization", basic)
+	want(403, "GET", "/admin/v2/wayside/local-login", "Authorization", basic)
 	c := want(200, "POST", rest.SessionPath, "Authorization", basic).Cookies()[0]
 	if !c.HttpOnly || c.SameSite != http.SameSiteStrictMode || !strings.HasSuffix(b.admin, ":"+strings.TrimPrefix(c.Name, "wayside")) {
 		t.Errorf("cookie %v", c)
@@ -151,4 +152,20 @@ func TestSessionNeedsItsCookieAndItsHeader(t *testing.T) {
 	want(400, "POST", rest.SessionPath, both...) // A session cannot extend itself.
 	want(204, "DELETE", rest.SessionPath, both...)
 	want(401, "GET", status, both...)
+}
+
+func TestCommandsFindTheInstalledBroker(t *testing.T) {
+	t.Parallel()
+	file, _ := securedConfig(t, plainListeners)
+	b := startFunc(t, cmdtest.Env(), func(ctx context.Context, env command.Env) int {
+		env.InstalledConfig = file
+		return Run(ctx, env, []string{"serve"})
+	}).ready()
+	defer b.stop()
+	for _, args := range [][]string{{"reload"}, {"config", "check", "--against-running"}, {"produce", "t", "-m", "1"}} {
+		var out strings.Builder
+		if code := Run(t.Context(), command.Env{Stdout: &out, Stderr: &out, LookupEnv: cmdtest.Env(), InstalledConfig: file}, args); code != exit.OK {
+			t.Errorf("%s: exit %d: %s", args, code, &out)
+		}
+	}
 }

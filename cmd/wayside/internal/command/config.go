@@ -82,7 +82,7 @@ func (f *ConfigFlags) ChooseForServing(env *Env) {
 		return
 	}
 	cfg, _ := f.Load(env) // The caller's Load reports errors.
-	f.skipInstalled = cfg.Input.File == "" || host.BelongsToAnother(cfg.Storage.Path)
+	f.skipInstalled = cfg.Input.File == "" || cfg.UsesUserDataDir() || host.BelongsToAnother(cfg.Storage.Path)
 }
 
 // Load reads the file of [Env.ConfigFile] and applies the environment and the flags to it, --set last. It skips the

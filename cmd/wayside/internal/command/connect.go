@@ -85,7 +85,9 @@ func (env *Env) brokerConfig(flag string) (*config.Loaded, error) {
 	case err != nil && file != "":
 		env.Warn([]string{file + " has errors, so the broker's address may be wrong; see wayside config check"})
 	}
-	cfg.UseUserDataDir(env.LookupEnv)
+	if file == "" || file != env.InstalledConfig { // The installed broker is no user's own.
+		cfg.UseUserDataDir(env.LookupEnv)
+	}
 	return &cfg, nil
 }
 
@@ -144,7 +146,7 @@ func (env *Env) PulsarURL(ctx context.Context, url, file string) (string, error)
 		return cmp.Or(config.LocalURL("pulsar", cfg.Listen.Pulsar), config.LocalURL("pulsar+ssl", cfg.Listen.PulsarTLS), defaultPulsarURL), nil
 	}
 	logIn := func(ctx context.Context) (login console.LocalLogin, err error) {
-		err = client.Call(ctx, http.MethodPost, console.LocalLoginPath, nil, &login)
+		err = client.Call(ctx, http.MethodGet, console.LocalLoginPath, nil, &login)
 		return login, err
 	}
 	login, err := logIn(ctx)

@@ -43,7 +43,7 @@ func (l *Loaded) readEnvironment(env func(string) (string, bool)) (errs []FieldE
 // AssumeSecrets returns an environment like env in which every ${NAME} reference to a secret resolves.
 func AssumeSecrets(env func(string) (string, bool)) func(string) (string, bool) {
 	return func(name string) (string, bool) {
-		if value, ok := env(name); ok || isKeyVariable(name) {
+		if value, ok := env(name); ok || name == EnvConfig || isKeyVariable(name) {
 			return value, ok
 		}
 		return "secret", true

@@ -60,7 +60,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	o.Clients, o.Registry = pulsarServer.Sessions, s.clients
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
 	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.routes, s.startBackups().routes())
-	o.Routes = append(o.Routes, rest.Route{Pattern: "POST " + console.LocalLoginPath, Permission: rest.Superuser, Handler: s.localLogin})
+	o.Routes = append(o.Routes, rest.Route{Pattern: "GET " + console.LocalLoginPath, Permission: rest.Superuser, Handler: s.localLogin})
 	o.Health, o.History, o.ResidentMemory = s.health, s.history, host.ResidentMemory
 	o.Tap = &s.tap
 	o.Activity, o.Progress = s.activity, s.uplink.Progress

@@ -14,7 +14,7 @@ async function enter(page, user, password) {
   await page.getByRole('button', { name: 'Signing in' }).waitFor({ state: 'detached' })
 }
 
-const signedIn = (page) => page.getByRole('navigation', { name: 'Pages', exact: true }).getByRole('link', { name: 'MQTT' }).waitFor()
+const signedIn = (page) => page.getByRole('button', { name: 'Sign out' }).waitFor()
 
 module.exports = {
   async 'one sign-in and one sign-out apply to all tabs'(browser) {
@@ -39,6 +39,7 @@ module.exports = {
     await press(after, 'Sign out')
     for (const tab of [page, before, after]) await waitForHeading(tab, 'Sign in')
     assert.equal(await replay(), 401, 'a copy of the session outlives the sign-out')
+    for (const tab of [before, after]) await tab.close()
 
     await enter(page, 'ops', 'password')
     await signedIn(page)
