@@ -253,11 +253,15 @@ kafka:
 #   where     A condition. Messages for which it is false are dropped. Default: all pass.
 #   key       The key of the state and of the result. Default: the message's key.
 #   deadband  {of, change, heartbeat} passes a key's first message, then each whose number of is at least change away
-#             from the last one passed, or that arrives heartbeat after it (default: never).
+#             from the last one passed, or that arrives heartbeat after it (default: never). Without change, of can be
+#             any value, or text for the whole payload, and passes if it is not equal.
 #   window    {every, of: {NAME: number}, time, grace} gives one result for each key and period, with start, end, count,
-#             and min, max, sum, avg and last of each NAME. time is in ms since 1970 (default: the arrival time). grace
-#             is how long a window stays open after its period (default: 5s).
+#             and count, min, max, sum, avg and last of each NAME. A missing or null number is skipped. time is in ms
+#             since 1970 (default: the arrival time). grace is how long a window stays open after its period (default:
+#             5s).
 #   select    The result, as JSON. Default: the unchanged message, or the window's result.
+#   raw       true writes a string that select gives as it is, without JSON's quotes. Default: false
+#   retain    The MQTT retain flag of the results. Default: that of the message, or of a window's first message.
 #   max_keys  Maximum number of keys with state for each source, at most 10000. Default: 1000
 #   errors    The local topic for messages that cannot be evaluated, with the placeholders of to. Default:
 #             {tenant}/{namespace}/wayside.rejected

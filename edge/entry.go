@@ -58,6 +58,9 @@ func (m *EntryMetadata) DueTime(arrival func(*EntryMetadata) int64) int64 {
 	return arrival(&clone) + min(m.DeliverAt-m.PublishTime, math.MaxInt64/2)
 }
 
+// RetainProperty makes a message the retained MQTT message of its key, if its value is "1".
+const RetainProperty = "mqtt.retain"
+
 // The properties that give a message an expiry for MQTT subscribers. A component that copies such a
 // message adds the start, so that the interval does not begin again with each copy.
 const (

@@ -194,3 +194,21 @@ func TestMessagesThatAreNotSelectedAreNotRejected(t *testing.T) {
 		h.expect(fmt.Sprint("bad", i), "the keys of a batch are encrypted too", "2")
 	}
 }
+
+func TestRuleSetsTheRetainFlagOfResultsOnly(t *testing.T) {
+	t.Parallel()
+	h := startHarness(t,
+		engine.Rule{Name: "on", From: "in", To: "on", Retain: new(true)},
+		engine.Rule{Name: "off", From: "in", To: "off", Retain: new(false)},
+		engine.Rule{Name: "window", From: "in", To: "window", Retain: new(false), Window: &engine.Window{Every: time.Minute}},
+		engine.Rule{Name: "rejected", From: "in", To: "none", Errors: "rejected", Where: "value.x > 0", Retain: new(false)})
+	h.check(h.tryPublish("in", &metadata{Properties: properties("mqtt.retain", "1", "a", "b")}, []byte("1"), nil))
+	h.check(h.tryPublish("in", &metadata{}, []byte("2"), nil))
+	h.eventually("the window", func() bool { return h.m.Status()[2].In == 2 })
+	h.advance(2 * time.Minute)
+	for name, want := range map[string]string{
+		"on": `["a=b mqtt.retain=1" "mqtt.retain=1"]`, "off": `["a=b" ""]`, "window": `["event=0 a=b"]`, "rejected": `["mqtt.retain=1 a=b" ""]`,
+	} {
+		h.eventually(want+" in "+name, func() bool { return len(h.payloads(name)) > 0 && fmt.Sprintf("%q", h.attributes(name)) == want })
+	}
+}

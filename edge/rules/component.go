@@ -63,13 +63,18 @@ func ruleValue(r *engine.Rule) setting.Value {
 		{Path: "key", Value: expression(&r.Key), Help: `The key of the state and of the result. Default: the message's key.`},
 		{Path: "deadband", Value: setting.Optional(&r.Deadband, deadbandValue),
 			Help: `{of, change, heartbeat} passes a key's first message, then each whose number of is at least change
-			away from the last one passed, or that arrives heartbeat after it (default: never).`},
+			away from the last one passed, or that arrives heartbeat after it (default: never). Without change, of can be
+			any value, or text for the whole payload, and passes if it is not equal.`},
 		{Path: "window", Value: setting.Optional(&r.Window, windowValue),
 			Help: `{every, of: {NAME: number}, time, grace} gives one result for each key and period, with start, end,
-			count, and min, max, sum, avg and last of each NAME. time is in ms since 1970 (default: the arrival time).
+			count, and count, min, max, sum, avg and last of each NAME. A missing or null number is skipped. time is in ms since 1970 (default: the arrival time).
 			grace is how long a window stays open after its period (default: 5s).`},
 		{Path: "select", Value: expression(&r.Select),
 			Help: `The result, as JSON. Default: the unchanged message, or the window's result.`},
+		{Path: "raw", Value: setting.Bool(&r.Raw), Default: "false",
+			Help: `true writes a string that select gives as it is, without JSON's quotes.`},
+		{Path: "retain", Value: setting.Optional(&r.Retain, setting.Bool),
+			Help: `The MQTT retain flag of the results. Default: that of the message, or of a window's first message.`},
 		{Path: "max_keys", Value: setting.Int(&r.MaxKeys, 1, engine.MaxKeys), Default: strconv.Itoa(engine.DefaultMaxKeys),
 			Help: `Maximum number of keys with state for each source, at most 10000.`},
 		{Path: "errors", Value: setting.NonEmpty(&r.Errors, "a topic template"), Default: DefaultErrors,
@@ -80,7 +85,7 @@ func ruleValue(r *engine.Rule) setting.Value {
 func deadbandValue(d *engine.Deadband) setting.Value {
 	return setting.Group([]setting.Key{
 		{Path: "of", Value: expression(&d.Of), Required: true},
-		{Path: "change", Value: setting.Number(&d.Change), Required: true},
+		{Path: "change", Value: setting.Number(&d.Change)},
 		{Path: "heartbeat", Value: setting.Duration(&d.Heartbeat, 0, setting.MaxAge)},
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -66,7 +67,8 @@ func (m *Manager) Effects(rules []engine.Rule, topics []edge.TopicName) (effects
 			note((old.Window != nil || old.Deadband != nil) && !r.SameState(old.Rule),
 				"rule %s keeps its position, but its open windows close early and its deadbands start again", r.Name)
 			note(r.To != old.To, "rule %s writes the results of its backlog and of new messages to %s; earlier results stay in %s", r.Name, r.To, old.To)
-			note(r.MQTT != old.MQTT || r.ToMQTT != old.ToMQTT || r.Where != old.Where || r.Select != old.Select && r.SameState(old.Rule),
+			reshapes := r.Select != old.Select || r.Raw != old.Raw || !reflect.DeepEqual(r.Retain, old.Retain)
+			note(r.MQTT != old.MQTT || r.ToMQTT != old.ToMQTT || r.Where != old.Where || reshapes && r.SameState(old.Rule),
 				"rule %s applies its new expressions to its backlog and to new messages, not to those that it has processed", r.Name)
 		}
 		gained := sourcesOnlyOf(r, old, topics)

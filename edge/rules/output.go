@@ -31,6 +31,18 @@ type header struct {
 // newOutput completes out with the attributes that the engine does not know. in is the message that is
 // being processed; it is not used for the output of a window.
 func newOutput(out *engine.Output, in *input) output {
+	o := inherit(out, in)
+	if out.Retain != nil {
+		o.properties = slices.DeleteFunc(o.properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == edge.RetainProperty })
+		if *out.Retain {
+			o.addProperty(edge.RetainProperty, "1")
+		}
+	}
+	return o
+}
+
+// inherit is newOutput without the attributes that the rule sets.
+func inherit(out *engine.Output, in *input) output {
 	o := output{
 		header:   header{key: out.Key, class: out.Class, deliverAt: out.DeliverAt},
 		sequence: out.Sequence, eventTime: out.EventTime, payload: out.Payload,

@@ -193,7 +193,7 @@ func popFront[T any](fifo *[]T) T {
 const (
 	propertyPrefix        = "mqtt."
 	propertyQoS           = "mqtt.qos"
-	propertyRetain        = "mqtt.retain"
+	propertyRetain        = edge.RetainProperty
 	propertyClient        = "mqtt.client"
 	propertyExpiry        = edge.ExpiryProperty
 	propertyContentType   = "mqtt.content_type"

@@ -20,21 +20,31 @@ import (
 //	version, rule (a string of JSON), topic, next, clock, closing, number of keys
 //	for each key: key, time, start, count, properties (a string of names and values), numbers
 //
-// Version 2 has the stateID in place of the key, and the delivery time after the numbers. It is written
-// only if a key needs it, because earlier releases cannot read it.
-const checkpointVersion = 2
+// Version 2 has the stateID in place of the key, and the delivery time after the numbers. Version 3 adds
+// the number of counts of missing values, and those counts as numbers. A version is written only if a key needs it,
+// because earlier releases cannot read it.
+const checkpointVersion = 3
+
+// storedRule is the rule in a checkpoint.
+type storedRule struct {
+	Rule
+	SkipsMissing bool `json:"skips_missing,omitempty"` // for a window: the opposite of Rule.rejectsMissing
+}
 
 var errDamaged = errors.New("the rule's checkpoint is damaged")
 
 // Checkpoint returns the state and the rule in a new slice, which is smaller than Size plus the text
 // of the rule. Store it as [Sink.Save] does. It may be called during a replay, but not from Sink.Emit.
 func (e *Engine) Checkpoint() []byte {
-	rule, _ := json.Marshal(e.program.rule) // cannot fail: Compile refuses a change that is not finite
+	p := e.program
+	rule, _ := json.Marshal(storedRule{p.rule, p.rule.Window != nil && !p.rule.rejectsMissing}) // cannot fail: Compile refuses a change that is not finite
 	b := make([]byte, 0, 64+len(rule)+len(e.topic)+e.keys.bytes-e.keys.len()*(stateBytes+slotBytes-16))
 	version := int64(1)
 	for k := range e.keys.all() {
-		if k.deliverAt != 0 || strings.Contains(k.key, classSeparator) {
-			version = checkpointVersion
+		if len(k.missing(p)) > 0 {
+			version = 3
+		} else if k.deliverAt != 0 || strings.Contains(k.key, classSeparator) {
+			version = max(version, 2)
 		}
 	}
 	b = binary.AppendVarint(b, version)
@@ -44,11 +54,12 @@ func (e *Engine) Checkpoint() []byte {
 		b = appendString(b, k.key)
 		b = appendIntegers(b, k.time, k.start, k.count)
 		b = appendString(b, k.properties)
-		for _, x := range k.numbers {
-			b = binary.LittleEndian.AppendUint64(b, math.Float64bits(x))
-		}
+		b = appendNumbers(b, k.numbers[:p.numbersPerKey()])
 		if version > 1 {
 			b = binary.AppendVarint(b, k.deliverAt)
+		}
+		if version > 2 {
+			b = appendNumbers(binary.AppendVarint(b, int64(len(k.missing(p)))), k.missing(p))
 		}
 	}
 	return b
@@ -59,13 +70,15 @@ func (e *Engine) Checkpoint() []byte {
 func Restore(checkpoint []byte, current *Program) (*Engine, error) {
 	d := newDecoder(checkpoint)
 	version := d.Int()
-	if !d.Failed() && version != 1 && version != checkpointVersion {
+	if !d.Failed() && (version < 1 || version > checkpointVersion) {
 		return nil, fmt.Errorf("the rule's checkpoint has version %d; this release reads only versions up to %d", version, checkpointVersion)
 	}
-	var rule Rule
-	if json.Unmarshal(d.bytes(), &rule) != nil {
+	var stored storedRule
+	if json.Unmarshal(d.bytes(), &stored) != nil {
 		return nil, errDamaged
 	}
+	rule := stored.Rule
+	rule.rejectsMissing = rule.Window != nil && !stored.SkipsMissing
 	if current == nil || !current.rule.Equal(rule) {
 		var err error
 		if current, err = Compile(rule); err != nil {
@@ -98,6 +111,13 @@ func Restore(checkpoint []byte, current *Program) (*Engine, error) {
 func appendIntegers(b []byte, integers ...int64) []byte {
 	for _, n := range integers {
 		b = binary.AppendVarint(b, n)
+	}
+	return b
+}
+
+func appendNumbers(b []byte, numbers []float64) []byte {
+	for _, x := range numbers {
+		b = binary.LittleEndian.AppendUint64(b, math.Float64bits(x))
 	}
 	return b
 }
@@ -136,23 +156,32 @@ func (d *decoder) properties() map[string]string {
 	return properties
 }
 
+// numbers reads n finite numbers.
+func (d *decoder) numbers(n int) []float64 {
+	numbers := make([]float64, n)
+	for i := range numbers {
+		if numbers[i] = math.Float64frombits(d.Fixed64()); !isFinite(numbers[i]) {
+			d.Fail()
+		}
+	}
+	return numbers
+}
+
 func (d *decoder) keyState(p *Program, version int64) *keyState {
 	k := &keyState{key: string(d.bytes()), time: d.Int(), start: d.Int(), count: d.Int(), properties: bytes.Clone(d.bytes())}
 	if version == 1 {
 		k.key = stateID(k.key, "")
 	}
 	key, _ := splitStateID(k.key)
-	numbers, valid := 1, len(key) <= MaxKeyLength
-	if p.rule.Window != nil {
-		numbers, valid = len(p.fields)*statsPerField, valid && k.count > 0
-	}
-	k.numbers = make([]float64, numbers)
-	for i := range k.numbers {
-		k.numbers[i] = math.Float64frombits(d.Fixed64())
-		valid = valid && isFinite(k.numbers[i])
-	}
+	valid := len(key) <= MaxKeyLength && (p.rule.Window == nil || k.count > 0)
+	k.numbers = d.numbers(p.numbersPerKey())
 	if version > 1 {
 		k.deliverAt = d.Int()
+	}
+	if version > 2 {
+		missing := d.numbers(int(d.IntBetween(0, maxWindowFields)))
+		valid = valid && (len(missing) == 0 || len(missing) == len(p.fields))
+		k.numbers = slices.Concat(k.numbers, missing)
 	}
 	properties := newDecoder(k.properties)
 	properties.properties()

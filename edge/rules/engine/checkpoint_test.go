@@ -26,20 +26,39 @@ func TestCheckpointFormatIsStable(t *testing.T) {
 		"307d2c2273656c656374223a225b76616c75652e782e73756d2c2070726f706572746965732e702c20746f7069635d227d0274808008c0b802ffffff" +
 		"ffffffffffff01040262c0a90700020802700276000000000000f03f000000000000f03f000000000000f03f000000000000f03f0261c0a907000208" +
 		"027002760000000000000040000000000000004000000000000000400000000000000040"
+	p := mustCompile(t, rule)
+	if e, err := Restore(sampleCheckpoint(t, rule), p); err != nil || e.Program() != p {
+		t.Errorf("Restore did not share the program: %v", err)
+	}
+	rule.rejectsMissing = true
 	checkpoint := sampleCheckpoint(t, rule)
 	if got := hex.EncodeToString(checkpoint); got != want {
 		t.Fatalf("the checkpoint is now %s", got)
 	}
-	p := mustCompile(t, rule)
 	e, err := Restore(checkpoint, p)
 	must(t, err)
-	if e.Program() != p {
-		t.Error("Restore did not share the program")
-	}
 	clear(checkpoint)
 	var r recorder
+	must(t, e.SetProgram(p, &r))
 	must(t, e.Advance(60_000, &r))
-	r.expect(t, "save", `60 a [2,"v","t"]`, `60 b [1,"v","t"]`)
+	r.expect(t, "save", "save", `60 a [2,"v","t"]`, `60 b [1,"v","t"]`)
+}
+
+// An earlier release has rejected the second message, so its replay must not count it.
+func TestReplayOfAnEarlierCheckpointRejectsMissingValues(t *testing.T) {
+	earlier, p := probes, mustCompile(t, probes)
+	earlier.rejectsMissing = true
+	e, err := Restore(New(mustCompile(t, earlier)).Checkpoint(), p)
+	must(t, err)
+	var r recorder
+	e.Resume(-1, 0, &r)
+	r.feed(e, `1 {"a":1,"b":1}`, `2 {"a":100}`)
+	must(t, e.SetProgram(p, &r))
+	r.feed(e, `3 {"a":3}`)
+	e, err = Restore(e.Checkpoint(), p)
+	must(t, err)
+	must(t, e.Advance(60_000, &r))
+	r.expect(t, "save", "save", "60  [2,2,2,1,1]")
 }
 
 func TestIncompleteOrNewerCheckpointIsRefused(t *testing.T) {
@@ -57,7 +76,7 @@ func TestIncompleteOrNewerCheckpointIsRefused(t *testing.T) {
 
 // FuzzCheckpoint checks that whatever Restore accepts can be saved, restored and run.
 func FuzzCheckpoint(f *testing.F) {
-	for _, rule := range []Rule{hot, level, power} {
+	for _, rule := range []Rule{hot, level, power, changes, {Window: &Window{Every: time.Minute, Of: map[string]string{"x": "value.cm", "y": "value.y"}}}} {
 		f.Add(sampleCheckpoint(f, rule))
 	}
 	current := mustCompile(f, power)

@@ -2,11 +2,14 @@ package engine
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"iter"
 	"maps"
 	"math"
+	"slices"
 	"strings"
 )
 
@@ -71,7 +74,8 @@ type Output struct {
 	EventTime  int64             // Unix ms, or 0; for a window its start
 	DeliverAt  int64             // Unix ms, or 0; for a window the latest of its messages
 	Class      string
-	Window     bool // the output stems from a window, not from the Message being processed
+	Retain     *bool // the MQTT retain flag that the rule sets for a result, or nil
+	Window     bool  // the output stems from a window, not from the Message being processed
 }
 
 // Sink receives what an engine must have stored. Its methods may block, and must not change the engine.
@@ -183,13 +187,13 @@ func (e *Engine) apply(m Message, sink Sink) (err error) {
 
 func (e *Engine) applyDeadband(s *scope, sink Sink) error {
 	d := e.program.rule.Deadband
-	x, err := evaluate(s, e.program.deadband, asNumber)
+	x, err := evaluate(s, e.program.deadband, d.watch)
 	if err != nil {
 		return err
 	}
 	id := stateID(s.Key, s.Class)
 	k := e.keys.get(id)
-	if k != nil && math.Abs(x-k.numbers[0]) < d.Change {
+	if k != nil && (slices.Equal(x, k.numbers) || math.Abs(x[0]-k.numbers[0]) < d.Change) {
 		// A clock that jumped back must not suspend the heartbeat.
 		if elapsed := max(s.Arrival-k.time, k.time-s.Arrival); d.Heartbeat == 0 || elapsed < d.Heartbeat.Milliseconds() {
 			e.keys.touch(k)
@@ -201,14 +205,50 @@ func (e *Engine) applyDeadband(s *scope, sink Sink) error {
 		return err
 	}
 	if k == nil {
-		k = &keyState{key: strings.Clone(id), numbers: make([]float64, 1)}
+		k = &keyState{key: strings.Clone(id), numbers: x}
 		e.keys.add(k)
 	}
-	k.numbers[0] = x
+	k.numbers = x
 	e.keys.update(k, s.Arrival)
 	e.emit(result, false, nil, sink)
 	e.evict(sink)
 	return nil
+}
+
+// digestNumbers is the length of the digest of a value. Each number has 48 bits of it.
+const digestNumbers = 3
+
+// watch returns what the deadband remembers of v: the number, or a digest if it tests for equality.
+func (d *Deadband) watch(v any) ([]float64, error) {
+	if d.Change > 0 {
+		x, err := asNumber(v)
+		return []float64{x}, err
+	}
+	_, isString := v.(string)
+	data, err := encodeResult(v, true) // JSON cannot hold a binary payload
+	digest := sha256.Sum256(data)
+	if isString { // "1" differs from 1
+		digest[0]++
+	}
+	numbers := make([]float64, digestNumbers)
+	for i := range numbers {
+		numbers[i] = float64(binary.BigEndian.Uint64(digest[8*i:]) >> 16)
+	}
+	return numbers, err
+}
+
+// encodeResult returns v, which must not be nil, as JSON. With raw, a string is returned as it is.
+func encodeResult(v any, raw bool) ([]byte, error) {
+	text, isString := v.(string)
+	switch {
+	case v == nil:
+		return nil, wrongType("a value", v)
+	case !raw || !isString:
+		return encodeJSON(v)
+	case len(text) > MaxPayload:
+		return nil, errTooLarge
+	}
+	return []byte(text), nil
 }
 
 // reshape returns the message of s with the payload that select gives. On error the payload is unchanged.
@@ -217,12 +257,7 @@ func (p *Program) reshape(s *scope) (Message, error) {
 	if p.output == nil {
 		return m, nil
 	}
-	payload, err := evaluate(s, p.output, func(v any) ([]byte, error) {
-		if v == nil {
-			return nil, wrongType("a value", v)
-		}
-		return encodeJSON(v)
-	})
+	payload, err := evaluate(s, p.output, func(v any) ([]byte, error) { return encodeResult(v, p.rule.Raw) })
 	if err == nil {
 		m.Payload = payload
 	}
@@ -246,7 +281,9 @@ func (e *Engine) emit(m Message, window bool, reason error, sink Sink) {
 	}
 	e.next++
 	stored := e.lastResult
-	if reason != nil {
+	if reason == nil {
+		out.Retain = e.program.rule.Retain
+	} else {
 		stored = e.lastRejection
 		out.Rejected = strings.ToValidUTF8(reason.Error(), "?")
 		out.Properties = make(map[string]string, len(m.Properties)+2)

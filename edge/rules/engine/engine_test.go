@@ -22,6 +22,14 @@ var (
 	}
 )
 
+var (
+	changes = Rule{Deadband: &Deadband{Of: "text", Heartbeat: time.Minute}}
+	probes  = Rule{
+		Window: &Window{Every: time.Minute, Of: map[string]string{"a": "value.a", "b": "value.b"}},
+		Select: "[value.count, value.a.count, round(value.a.avg), value.b.count, round(value.b.avg)]",
+	}
+)
+
 // counting returns a rule that gives [start in seconds, count] for each key and minute.
 func counting(change func(*Rule)) Rule {
 	r := Rule{Key: "value.id", Window: &Window{Every: time.Minute, Grace: DefaultGrace}, Select: "[value.start / 1000, value.count]"}
@@ -141,7 +149,7 @@ func TestWindowResultHasAllStatistics(t *testing.T) {
 		1700000001 -1
 		1700000002 -7
 		1700000003 -4
-		=> 1700000040 k {"count":3,"end":1700000040000,"start":1699999980000,"x":{"avg":-4,"last":-4,"max":-1,"min":-7,"sum":-12}}`)
+		=> 1700000040 k {"count":3,"end":1700000040000,"start":1699999980000,"x":{"avg":-4,"count":3,"last":-4,"max":-1,"min":-7,"sum":-12}}`)
 }
 
 func TestLaterArrivalClosesWindowsInOrderOfDeadlineAndKey(t *testing.T) {
@@ -339,4 +347,90 @@ func TestChangedRuleKeepsStateOnlyIfItMeansTheSame(t *testing.T) {
 	must(t, e.SetProgram(mustCompile(t, counting(nil)), &r))
 	must(t, e.Flush(&r))
 	r.expect(t, `3 a {"id":"a","cm":1}`, "save")
+}
+
+func TestMissingValueIsSkippedForItsOwnName(t *testing.T) {
+	simulate(t, probes, `
+		1 {"a":10,"b":null}
+		2 {"a":20,"b":4}
+		3 {"b":8}
+		4 {"a":null}         => 4 rejected: window.of.a: expected a number, got nil (a missing field?)
+		5 {"a":1,"b":"x"}    => 5 rejected: window.of.b: expected a number, got a string
+		61 {"a":5}           => 60  [3,2,15,2,6]
+		                     => 120  [1,1,5,0,null]`)
+
+	whole := probes
+	whole.Select = "value.b"
+	simulate(t, whole, `
+		1 {"a":1}
+		2 {"a":1,"b":7}
+		3 {"a":1}
+		61 {"a":1}       => 60  {"avg":7,"count":1,"last":7,"max":7,"min":7,"sum":7}
+		                 => 120  {"avg":null,"count":0,"last":null,"max":null,"min":null,"sum":0}`)
+}
+
+func TestComputationWithAMissingValueIsSkipped(t *testing.T) {
+	for _, b := range []string{"(value.b - 32) / 1.8", "2 * value.b", "-value.b", "value.b % 2", "value.b.c", "value.b[0]", "float(value.b)", "round(value.b, 1)"} {
+		r := probes
+		r.Window = &Window{Every: time.Minute, Of: map[string]string{"a": "value.a", "b": b}}
+		simulate(t, r, `1 {"a":5} => 60  [1,1,5,0,null]`)
+	}
+}
+
+func TestDeadbandWithoutChangeTestsEquality(t *testing.T) {
+	simulate(t, changes, `
+		0 open       => 0  open
+		1 open
+		2 closed     => 2  closed
+		3 open       => 3  open
+		63 open      => 63  open
+		64 `+"\xff\x01 => 64  \xff\x01\n65 \xff\x01")
+	simulate(t, Rule{Deadband: &Deadband{Of: "value.s"}, Select: "value.s"}, `
+		0 {"s":"1","n":1}       => 0  "1"
+		1 {"s":"1","n":2}
+		2 {"s":1}               => 2  1
+		3 {"s":1.0}
+		4 {"s":{"a":1,"b":2}}   => 4  {"a":1,"b":2}
+		5 {"s":{"b":2, "a":1}}
+		6 {}                    => 6 rejected: deadband.of: expected a value, got nil (a missing field?)`)
+}
+
+func TestEqualityStateIsSmallAndSurvivesARestart(t *testing.T) {
+	e, frame := New(mustCompile(t, changes)), strings.Repeat("x", MaxPayload)
+	var r recorder
+	r.feed(e, "0 "+frame)
+	e, err := Restore(e.Checkpoint(), nil)
+	must(t, err)
+	r.feed(e, "1 "+frame)
+	if len(r.outputs) != 1 || e.Size() > 256 {
+		t.Errorf("%d messages passed, and the state has %d bytes", len(r.outputs), e.Size())
+	}
+}
+
+func TestRawResultHasNoQuotes(t *testing.T) {
+	simulate(t, Rule{Select: `value < 55 ? "on" : value`, Raw: true}, `
+		0 50  => 0  on
+		1 60  => 1  60`)
+}
+
+func TestChangeOfRawOrRetainKeepsTheState(t *testing.T) {
+	rule := changes
+	e := New(mustCompile(t, rule))
+	var r recorder
+	r.feed(e, "0 on")
+	rule.Select, rule.Raw = "upper(text)", true
+	for _, retain := range []bool{false, false, true} {
+		rule.Retain = &retain
+		must(t, e.SetProgram(mustCompile(t, rule), &r))
+	}
+	r.feed(e, "1 on", "2 off")
+	r.expect(t, "0  on", "save", "save", "2  OFF")
+}
+
+func TestTimestampReadsRFC3339(t *testing.T) {
+	simulate(t, Rule{Select: "timestamp(text)"}, `
+		0 2026-01-01T10:00:10Z            => 0  1767261610000
+		1 2026-01-01T11:00:10.2509+01:00  => 1  1767261610250
+		2 2026-01-01 10:00:10z            => 2  1767261610000
+		3 2026-01-01T10:00:10             => 3 rejected: select: timestamp: "2026-01-01T10:00:10" is not an RFC 3339 time with a zone, such as 2026-01-01T10:00:10Z (1:1)`)
 }

@@ -42,11 +42,12 @@ type expression struct {
 	code      *vm.Program
 	variables []string // those that it names
 	temporary int      // strings or lists that it may build
+	passNil   bool     // a function returns nil for a nil argument, instead of failing
 }
 
 // compileExpression compiles source. If its type is known, it must be one of want, unless want is empty.
-func compileExpression(field, source string, want []reflect.Kind) (*expression, error) {
-	x := &expression{field: field}
+func compileExpression(field, source string, want []reflect.Kind, passNil bool) (*expression, error) {
+	x := &expression{field: field, passNil: passNil}
 	err := x.compile(source, want)
 	if err == nil {
 		return x, nil
@@ -74,6 +75,9 @@ func (x *expression) compile(source string, want []reflect.Kind) error {
 	for name, f := range functions {
 		config.Functions[name] = &builtin.Function{Name: name, Func: func(args ...any) (any, error) {
 			result, err := f.call(args)
+			if x.passNil && isMissing(err) {
+				return nil, nil
+			}
 			if err != nil && !isInternal(name) {
 				err = fmt.Errorf("%s: %w", name, err)
 			}
@@ -268,6 +272,17 @@ func (s *scope) variable(name string) (any, error) {
 	return properties, nil
 }
 
+// missingError is the failure of an expression that needs a value which is missing or null.
+type missingError struct{ error }
+
+func isMissing(err error) bool { return errors.As(err, new(missingError)) }
+
+// describesNil reports whether a message of expr is about an operand that is nil. Its errors have no types.
+func describesNil(message string) bool {
+	return strings.HasPrefix(message, "invalid operation: ") && strings.Contains(message, "<nil>") ||
+		strings.HasPrefix(message, "cannot fetch ") && strings.HasSuffix(message, " from <nil>")
+}
+
 // evaluate runs x in s and converts the result. An error is the reason for a rejection.
 func evaluate[T any](s *scope, x *expression, convert func(any) (T, error)) (result T, err error) {
 	for _, name := range x.variables {
@@ -281,7 +296,11 @@ func evaluate[T any](s *scope, x *expression, convert func(any) (T, error)) (res
 	}
 	if located, ok := errors.AsType[*file.Error](err); ok {
 		message := strings.ReplaceAll(located.Message, fmt.Sprintf("%T", hugeNumber{}), "a number above 2^53 (float() rounds it)")
-		return result, fmt.Errorf("%s: %.200s (%d:%d)", x.field, message, located.Line, located.Column+1)
+		err = fmt.Errorf("%s: %.200s (%d:%d)", x.field, message, located.Line, located.Column+1)
+		if isMissing(located) || describesNil(message) {
+			err = missingError{err}
+		}
+		return result, err
 	}
 	if err == nil {
 		result, err = convert(value)

@@ -88,7 +88,7 @@ func TestCompileLocatesMistakes(t *testing.T) {
 		{Rule{Select: strings.Repeat("(", 5000)}, "select", -1, "at most 4096 bytes"},
 		{Rule{MaxKeys: MaxKeys + 1}, "max_keys", -1, "between 1 and 10000"},
 		{Rule{Deadband: &Deadband{Change: 1}}, "deadband.of", -1, "required"},
-		{Rule{Deadband: &Deadband{Of: "value"}}, "deadband.change", -1, "positive"},
+		{Rule{Deadband: &Deadband{Of: "value", Change: -1}}, "deadband.change", -1, "positive"},
 		{Rule{Deadband: level.Deadband, Window: power.Window}, "window", -1, "chain two rules"},
 		{Rule{Window: &Window{}}, "window.every", -1, "positive"},
 		{Rule{Window: window("count", "1")}, "window.of.count", -1, "another name"},
@@ -110,6 +110,7 @@ func TestCompileLocatesMistakes(t *testing.T) {
 func FuzzPayload(f *testing.F) {
 	for _, seed := range []string{
 		`{"id":"a","f":203.5,"cm":1,"volts":230,"amps":2}`, `{"id":12345678901234567890,"a":[1,"x,y"],"i":1,"s":"\u0000\ud800"}`,
+		`{"a":1,"b":null,"s":"2026-01-01T10:00:10.5+01:00"}`,
 		`[1e999,-0,1e-400,"\\\"["]`, `1 2`, `{}]`, "\"\xff\"", "", strings.Repeat("[", 65) + strings.Repeat("]", 65),
 	} {
 		f.Add([]byte(seed))
@@ -118,6 +119,8 @@ func FuzzPayload(f *testing.F) {
 	programs := []*Program{identity, mustCompile(f, hot), mustCompile(f, level), mustCompile(f, power),
 		mustCompile(f, Rule{Key: "upper(value.s)", Select: "[split(value.a[value.i], ','), text[value.i:] + string(value), round(sum(value.a[:1]), value.i)]"}),
 		mustCompile(f, counting(func(r *Rule) { r.Window.Time = "value.f" })),
+		mustCompile(f, probes), mustCompile(f, Rule{Deadband: &Deadband{Of: "value"}}),
+		mustCompile(f, Rule{Where: "timestamp(value.s) > 0"}), mustCompile(f, Rule{Select: "value.s", Raw: true}),
 	}
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		for _, p := range programs {
@@ -132,7 +135,7 @@ func FuzzPayload(f *testing.F) {
 					if !bytes.Equal(out.Payload, payload) || len(out.Rejected) > 1024 {
 						t.Fatalf("rejected %q as %q", out.Payload, out.Rejected)
 					}
-				case len(out.Payload) > MaxPayload || len(out.Key) > MaxKeyLength || !json.Valid(out.Payload) || !json.Valid(payload):
+				case len(out.Payload) > MaxPayload || len(out.Key) > MaxKeyLength || !p.rule.Raw && !json.Valid(out.Payload) || !json.Valid(payload):
 					t.Fatalf("%+v gave %q", p.rule, r.lines)
 				case p == identity:
 					var in, got any

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 )
 
@@ -39,6 +40,8 @@ var functions = map[string]function{
 	"split":  {"string, separator", 2, 2, true, split},
 	"float":  {"string or number", 1, 1, false, toFloat},
 	"string": {"value", 1, 1, true, toString},
+
+	"timestamp": {"string", 1, 1, false, timestamp},
 
 	// The sandbox inserts calls of these.
 	"$mod":   {"number, number", 2, 2, false, modulo},
@@ -204,6 +207,20 @@ func toString(args []any) (any, error) {
 	return string(text), err
 }
 
+// timestamp converts a time in the format of RFC 3339 to Unix milliseconds.
+func timestamp(args []any) (any, error) {
+	s, err := as[string](args[0])
+	if err != nil {
+		return nil, err
+	}
+	// Section 5.6 also allows lower case, and a space in place of the T.
+	t, err := time.Parse(time.RFC3339, strings.ToUpper(strings.Replace(s, " ", "T", 1)))
+	if err != nil {
+		return nil, fmt.Errorf("%.40q is not an RFC 3339 time with a zone, such as 2026-01-01T10:00:10Z", s)
+	}
+	return float64(t.UnixMilli()), nil
+}
+
 func modulo(args []any) (any, error) {
 	x, y, err := both(args, asNumber)
 	if err == nil && y == 0 {
@@ -264,7 +281,11 @@ func asKey(v any) (string, error) {
 }
 
 func wrongType(want string, got any) error {
-	return fmt.Errorf("expected %s, got %s", want, describeKind(reflect.ValueOf(got).Kind()))
+	err := fmt.Errorf("expected %s, got %s", want, describeKind(reflect.ValueOf(got).Kind()))
+	if got == nil {
+		return missingError{err}
+	}
+	return err
 }
 
 func describeKind(k reflect.Kind) string {

@@ -44,6 +44,7 @@ type model struct {
 	wantedProgram       *Program
 	wantedCorrection    int64
 	source              []Message
+	withSome            uint64 // the inputs that have the field "maybe"
 	results, rejections modelTopic
 	checkpoint          []byte
 	saved               workerState
@@ -123,6 +124,10 @@ func (m *model) changeWorld() {
 	case n < 16:
 		i := len(m.source)
 		payload := fmt.Sprintf(`{"id":%d,"bit":%d,"ts":%d}`, m.rng.IntN(4), int64(1)<<i, 1e9+int64(i)*2000+m.rng.Int64N(5000))
+		if n >= 10 {
+			payload = fmt.Sprintf(`{"maybe":%d,%s`, int64(1)<<i, payload[1:])
+			m.withSome |= 1 << i
+		}
 		if n < 2 {
 			payload = fmt.Sprintf(`{"bit":%d}`, int64(1)<<i) // rejected: it has no key
 		}
@@ -195,6 +200,7 @@ func (m *model) verify() error {
 			Bit   uint64 // of an input that was passed or rejected
 			Count int    // of a window
 			Bits  struct{ Sum uint64 }
+			Some  struct{ Sum, Count uint64 }
 		}
 		if err := json.Unmarshal(out.Payload, &v); err != nil {
 			return err
@@ -202,6 +208,9 @@ func (m *model) verify() error {
 		inputs := v.Bit | v.Bits.Sum
 		if seen&inputs != 0 || bits.OnesCount64(v.Bits.Sum) != v.Count {
 			return fmt.Errorf("%s counts an input twice", out.Payload)
+		}
+		if some := v.Bits.Sum & m.withSome; v.Some.Sum != some || int(v.Some.Count) != bits.OnesCount64(some) {
+			return fmt.Errorf("%s does not skip exactly the missing values", out.Payload)
 		}
 		seen |= inputs
 	}
@@ -214,7 +223,7 @@ func (m *model) verify() error {
 // crashEverywhere runs each seed once for every step at which it can crash, until the first failure.
 func crashEverywhere(t *testing.T, firstSeed, seeds uint64, unsaved string) error {
 	window := func(every time.Duration, clock string) *Window {
-		return &Window{Every: every, Time: clock, Grace: time.Second, Of: map[string]string{"bits": "value.bit"}}
+		return &Window{Every: every, Time: clock, Grace: time.Second, Of: map[string]string{"bits": "value.bit", "some": "value.maybe"}}
 	}
 	var programs []*Program
 	for _, r := range []Rule{
@@ -223,6 +232,7 @@ func crashEverywhere(t *testing.T, firstSeed, seeds uint64, unsaved string) erro
 		{Window: window(10*time.Second, ""), Select: "value.count == 2 ? nil : value"}, // rejects some results
 		{Window: window(7*time.Second, "value.ts"), MaxKeys: 3},
 		{Deadband: &Deadband{Of: "value.bit", Change: 1}, MaxKeys: 2}, // passes each input, unless it has seen it
+		{Deadband: &Deadband{Of: "text"}, MaxKeys: 2, Select: "text", Raw: true, Retain: new(true)},
 	} {
 		r.Key = "value.id"
 		programs = append(programs, mustCompile(t, r))

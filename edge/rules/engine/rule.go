@@ -45,12 +45,19 @@ type Rule struct {
 	Window   *Window   `json:"window,omitempty"`
 	Select   string    `json:"select,omitempty"`   // the output; default: the message, or the window's result
 	MaxKeys  int       `json:"max_keys,omitempty"` // keys with state; 0 means DefaultMaxKeys
+
+	Raw    bool  `json:"raw,omitempty"`    // a string that Select gives is the output itself, not encoded as JSON
+	Retain *bool `json:"retain,omitempty"` // the MQTT retain flag of the results; nil keeps that of the message
+
+	// rejectsMissing is set for the window rule in a checkpoint of a release that rejected a message with any
+	// missing value. A replay must do the same.
+	rejectsMissing bool
 }
 
 // Deadband passes the first message of a key, and then each that differs enough from the last one passed.
 type Deadband struct {
-	Of        string        `json:"of"`        // a number
-	Change    float64       `json:"change"`    // the smallest difference that passes; positive
+	Of        string        `json:"of"`        // a number; any value if Change is 0
+	Change    float64       `json:"change"`    // the smallest difference that passes; 0 passes whatever is not equal
 	Heartbeat time.Duration `json:"heartbeat"` // after this time any value passes; 0 means never
 }
 
@@ -58,7 +65,7 @@ type Deadband struct {
 // the properties of the window's first message.
 type Window struct {
 	Every time.Duration     `json:"every"` // the period, in whole milliseconds
-	Of    map[string]string `json:"of"`    // the numbers to aggregate, by name
+	Of    map[string]string `json:"of"`    // the numbers to aggregate, by name; a missing one is skipped
 	Time  string            `json:"time"`  // a message's time in Unix ms; default: its arrival
 	Grace time.Duration     `json:"grace"` // how long a window stays open after its period; 0 means not at all
 }
@@ -98,7 +105,9 @@ func Compile(r Rule) (*Program, error) {
 		if source == "" || first != nil {
 			return nil
 		}
-		x, err := compileExpression(field, source, want)
+		// The statistics of a name without values are nil, which must not cost the others their result.
+		passNil := field == "select" && r.Window != nil && !r.rejectsMissing
+		x, err := compileExpression(field, source, want, passNil)
 		first = err
 		if err == nil {
 			p.temporary = max(p.temporary, x.temporary)
@@ -107,8 +116,10 @@ func Compile(r Rule) (*Program, error) {
 	}
 	p.where = compile("where", r.Where, reflect.Bool)
 	p.key = compile("key", r.Key, reflect.String, reflect.Float64)
-	if r.Deadband != nil {
-		p.deadband = compile("deadband.of", r.Deadband.Of, reflect.Float64)
+	if d := r.Deadband; d != nil && d.Change == 0 {
+		p.deadband = compile("deadband.of", d.Of)
+	} else if d != nil {
+		p.deadband = compile("deadband.of", d.Of, reflect.Float64)
 	}
 	if r.Window != nil {
 		p.time = compile("window.time", r.Window.Time, reflect.Float64)
@@ -133,12 +144,14 @@ func checkSettings(r Rule) error {
 	switch {
 	case r.MaxKeys < 0 || r.MaxKeys > MaxKeys:
 		return fail("max_keys", "must be between 1 and %d, got %d", MaxKeys, r.MaxKeys)
+	case r.Raw && r.Select == "":
+		return fail("raw", "needs select; without it, a message passes unchanged")
 	case d != nil && w != nil:
 		return fail("window", "cannot be combined with deadband; chain two rules instead")
 	case d != nil && d.Of == "":
-		return fail("deadband.of", "is required: the number to watch, such as value.temperature")
-	case d != nil && (!isFinite(d.Change) || d.Change <= 0):
-		return fail("deadband.change", "must be a positive number, got %v", d.Change)
+		return fail("deadband.of", "is required: the value to watch, such as value.temperature, or text for the whole payload")
+	case d != nil && (!isFinite(d.Change) || d.Change < 0):
+		return fail("deadband.change", "must be a positive number, or 0 for any change, got %v", d.Change)
 	case d != nil && d.Heartbeat != 0 && d.Heartbeat < time.Millisecond:
 		return fail("deadband.heartbeat", "must be at least 1ms, got %v", d.Heartbeat)
 	case w == nil:
@@ -166,6 +179,17 @@ func checkSettings(r Rule) error {
 // Rule returns the definition of p. The caller must not change its Deadband or Window.
 func (p *Program) Rule() Rule { return p.rule }
 
+// numbersPerKey returns the length of keyState.numbers, without the counts of missing values.
+func (p *Program) numbersPerKey() int {
+	switch d := p.rule.Deadband; {
+	case d == nil:
+		return len(p.fields) * statsPerField
+	case d.Change == 0:
+		return digestNumbers
+	}
+	return 1
+}
+
 func (p *Program) maxKeys() int { return cmp.Or(p.rule.MaxKeys, DefaultMaxKeys) }
 
 // Equal reports whether r and o are the same definition.
@@ -174,7 +198,7 @@ func (r Rule) Equal(o Rule) bool {
 		return false
 	}
 	r.Deadband, r.Window = o.Deadband, o.Window
-	return r == o
+	return reflect.DeepEqual(r, o)
 }
 
 // SameState reports whether key state means the same under both rules.

@@ -16,8 +16,9 @@ const (
 type keyState struct {
 	key string // see stateID
 
-	// For a window: its deadline, and statsPerField numbers for each field.
-	// For a deadband: the arrival and the value of the last message that passed.
+	// For a window: its deadline, and statsPerField numbers for each field. Once a value was missing, the count of
+	// missing values of each field follows.
+	// For a deadband: the arrival of the last message that passed, and its result of Deadband.watch.
 	time    int64
 	numbers []float64
 
@@ -97,6 +98,13 @@ func (t *table) remove(k *keyState) {
 	if t.len() == 0 {
 		*t = table{}
 	}
+}
+
+// setNumbers replaces the numbers of k by more or fewer ones.
+func (t *table) setNumbers(k *keyState, numbers []float64) {
+	t.bytes -= k.size()
+	k.numbers = numbers
+	t.bytes += k.size()
 }
 
 // touch makes k the most recently used key.

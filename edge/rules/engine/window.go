@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 )
 
@@ -30,14 +31,21 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 	k := e.keys.get(id)
 	continues := k != nil && k.start == start
 
-	var values [maxWindowFields]float64
+	var values [maxWindowFields]float64 // NaN if missing
+	var missing []error
 	for i, field := range p.fields {
-		if values[i], err = evaluate(s, field, asNumber); err != nil {
+		values[i], err = evaluate(s, field, asNumber)
+		switch {
+		case isMissing(err) && !p.rule.rejectsMissing:
+			values[i], missing = math.NaN(), append(missing, err)
+		case err != nil:
 			return err
-		}
-		if continues && !isFinite(k.stats(i)[statSum]+values[i]) {
+		case continues && !isFinite(k.stats(i)[statSum]+values[i]):
 			return fmt.Errorf("%s: the sum would be infinite", field.field)
 		}
+	}
+	if len(missing) > 0 && len(missing) == len(p.fields) { // a mistake in the rule must not go unnoticed
+		return missing[0]
 	}
 
 	if !continues {
@@ -52,9 +60,16 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 		}
 		e.keys.add(k)
 	}
+	if len(missing) > 0 && len(k.missing(p)) == 0 {
+		e.keys.setNumbers(k, slices.Concat(k.numbers, make([]float64, len(p.fields))))
+	}
 	for i, x := range values[:len(p.fields)] {
+		if math.IsNaN(x) {
+			k.missing(p)[i]++
+			continue
+		}
 		stats := k.stats(i)
-		if k.count == 0 {
+		if k.countOf(p, i) == 0 {
 			stats[statMin], stats[statMax] = x, x
 		}
 		stats[statMin], stats[statMax] = min(stats[statMin], x), max(stats[statMax], x)
@@ -68,6 +83,17 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 }
 
 func (k *keyState) stats(field int) []float64 { return k.numbers[field*statsPerField:] }
+
+// missing returns the count of missing values of each field, or nothing if no value was missing.
+func (k *keyState) missing(p *Program) []float64 { return k.numbers[p.numbersPerKey():] }
+
+// countOf returns the number of values of a field.
+func (k *keyState) countOf(p *Program, field int) float64 {
+	if missing := k.missing(p); len(missing) > 0 {
+		return float64(k.count) - missing[field]
+	}
+	return float64(k.count)
+}
 
 func asTime(v any) (int64, error) {
 	x, err := asNumber(v)
@@ -107,11 +133,12 @@ func (e *Engine) closeKey(k *keyState, at int64, sink Sink) {
 	end := k.start + p.rule.Window.Every.Milliseconds()
 	value := map[string]any{"start": float64(k.start), "end": float64(end), "count": float64(k.count)}
 	for i, name := range p.fieldNames {
-		stats := k.stats(i)
-		value[name] = map[string]any{
-			"min": stats[statMin], "max": stats[statMax], "sum": stats[statSum], "last": stats[statLast],
-			"avg": stats[statSum] / float64(k.count),
+		stats, count := k.stats(i), k.countOf(p, i)
+		field := map[string]any{"count": count, "sum": stats[statSum], "min": nil, "max": nil, "last": nil, "avg": nil}
+		if count > 0 {
+			field["min"], field["max"], field["last"], field["avg"] = stats[statMin], stats[statMax], stats[statLast], stats[statSum]/count
 		}
+		value[name] = field
 	}
 	result := Message{Topic: e.topic, Arrival: at, EventTime: k.start, DeliverAt: k.deliverAt}
 	result.Key, result.Class = splitStateID(k.key)

@@ -76,6 +76,12 @@ func TestRulesTestPrintsTheDocumentedExamples(t *testing.T) {
 	}
 }
 
+func TestRulesTestShowsRawAndRetainedResults(t *testing.T) {
+	t.Parallel()
+	file := configFile(t, `rules: [{name: r, from: a, to: b, deadband: {of: value < 55}, select: 'value < 55 ? "on" : "off"', raw: true, retain: true}]`)
+	run(t, "0 50\n1 51\n2 60\n", "rules", "test", "r", "-c", file).want(t, exit.OK, "0 - on (retained)\n2 - off (retained)\n", "")
+}
+
 func TestRulesTestReadsTheMetadataOfJSONInput(t *testing.T) {
 	t.Parallel()
 	file := configFile(t, `rules: [{name: r, from: a, to: b, select: '[topic, properties.unit, arrival, event_time, text]'}]`)

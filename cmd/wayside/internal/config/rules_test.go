@@ -24,7 +24,8 @@ func TestRuleErrorsPointAtTheirCause(t *testing.T) {
 		{"negation taken for a tag", rule + "  where: ! value.ok\n", "f.yaml:5:10: rules[0].where: a value that starts with ! needs quotes"},
 		{"object without quotes", rule + "  select: {a: 1}\n", "f.yaml:5:11: rules[0].select: expected an expression, in quotes"},
 		{"unknown key", rule + "  window: {evry: 1m}\n", "f.yaml:5:12: rules[0].window.evry: unknown key, did you mean rules[0].window.every?"},
-		{"missing key", rule + "  deadband: {of: value.a}\n", "f.yaml:5:13: rules[0].deadband: missing change"},
+		{"missing key", rule + "  deadband: {change: 1}\n", "f.yaml:5:13: rules[0].deadband: missing of"},
+		{"raw without select", rule + "  raw: true\n", "f.yaml:5:8: rules[0].raw: needs select"},
 		{"missing target", "rules: [{name: r, from: a}]\n", "f.yaml:1:9: rules[0]: missing to"},
 		{"duplicate aggregate", rule + "  window: {every: 1m, of: {w: value.a, w: value.b}}\n", "f.yaml:5:40: rules[0].window.of.w: duplicate key"},
 		{"duplicate name", rule + "- {name: r, from: c, to: d}\n", "f.yaml:5:10: rules[1].name: "},
@@ -54,6 +55,8 @@ func TestShownRulesLoadUnchanged(t *testing.T) {
 uplink: {url: "pulsar://cloud", routes: [{from: b}], downlinks: [{from: other, to: a}]}
 rules:
 - {name: a, from: a, to: b, where: 'key == "a" && !(value.x??false)', deadband: {of: "value.n??0", change: 0.5}}
+- {name: c, from: a, to: c, deadband: {of: text}, select: text, raw: true, retain: false}
+- {name: d, from: a, to: d, retain: true}
 - name: b
   from: "x/y/*"
   to: "x/z/{1}"
@@ -65,6 +68,9 @@ rules:
 	first, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
 		t.Fatal(exit.Lines(err))
+	}
+	if all := component.Find[*rules.Component](first.Components).Rules; all[0].Retain != nil || *all[1].Retain || !*all[2].Retain {
+		t.Errorf("retain is not unset, false and true in %+v", all)
 	}
 	var shown strings.Builder
 	first.Print(&shown)

@@ -114,7 +114,7 @@ func testCommand(env *command.Env) *cobra.Command {
 		Short: "Run a rule on sample messages, without a broker",
 		Long: "Reads lines of SECONDS PAYLOAD from standard input, where SECONDS is the message's arrival time. " +
 			"At the end of the input, time runs on until all windows have closed. " +
-			"Each result is printed as SECONDS KEY PAYLOAD, with - for an empty key. " +
+			"Each result is printed as SECONDS KEY PAYLOAD, with - for an empty key, and with (retained) if the rule sets retain: true. " +
 			"All input counts as one source topic, and no other rule runs. " +
 			"A rule with an mqtt filter skips the keys that do not match it; the default key does.\n\n" +
 			"Exit status: 0 success, 1 a message was rejected, 2 invalid configuration or input.",
@@ -172,6 +172,9 @@ func testRule(ctx context.Context, env *command.Env, program *engine.Program, in
 			return
 		}
 		text := cmp.Or(rules.ResultKey(in.rule, o.Key), "-") + " " + string(o.Payload)
+		if o.Retain != nil && *o.Retain {
+			text += " (retained)"
+		}
 		if o.Rejected != "" {
 			text = "rejected: " + o.Rejected
 			rejected++
