@@ -14,7 +14,7 @@ listen:
   admin: "127.0.0.1:8080"
 
 uplink:
-  url: pulsar://127.0.0.1:16650
+  url: pulsar://127.0.0.1:7650
   routes:
     # This includes the topic mqtt, which stores what MQTT clients publish.
     - from: public/default/*
