@@ -149,8 +149,8 @@ func (c *passwordCache) remember(data []byte, user string, digest [sha256.Size]b
 // parseHtpasswd returns the hash of each user who can log in. The last line of a name counts.
 func parseHtpasswd(data []byte) map[string]string {
 	users := map[string]string{}
-	for line := range strings.Lines(string(data)) {
-		if u, err := ParseUser(line); err == nil && u.Name != "" {
+	for u, err := range ParseUsers(string(data)) {
+		if err == nil && u.Name != "" {
 			users[u.Name] = u.Hash
 		} else {
 			delete(users, u.Name)
@@ -162,10 +162,8 @@ func parseHtpasswd(data []byte) map[string]string {
 // CheckHtpasswd returns an error for each line of a password file that is skipped, joined. The other lines work.
 func CheckHtpasswd(data []byte) error {
 	var skipped []error
-	for i, line := range strings.Split(string(data), "\n") {
-		if _, err := ParseUser(line); err != nil {
-			skipped = append(skipped, fmt.Errorf("line %d is skipped: %w", i+1, err))
-		}
+	for _, err := range ParseUsers(string(data)) {
+		skipped = append(skipped, err)
 	}
 	return errors.Join(skipped...)
 }

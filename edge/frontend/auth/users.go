@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"sync"
@@ -20,15 +21,47 @@ import (
 	"wayside/edge/pattern/filter"
 )
 
-// User is a line of the password file: NAME:HASH, optionally followed by a colon and Access as a JSON object.
+// restrictPrefix starts the line with a user's restrictions, which continues with NAME:JSON. It is a comment, because
+// htpasswd and mosquitto_passwd drop the rest of a user's own line when they change its password.
+const restrictPrefix = "#restrict "
+
+// User is an entry of the password file: a line NAME:HASH, optionally followed by a colon and Access as a JSON object.
+// A line that starts with "#restrict NAME:" replaces that object.
 type User struct {
 	Name, Hash string
 	edge.Access
 }
 
-// ParseUser parses a line of the password file. The name is empty for a comment, an empty line and a line
-// without a name. The error says why the user cannot log in, and contains no hash.
-func ParseUser(line string) (u User, err error) {
+// ParseUsers yields a result for each line of a password file. The name is empty for a comment, an empty line and a line
+// without a name. The error says why the user cannot log in, contains no hash, and starts with the line's number.
+func ParseUsers(text string) iter.Seq2[User, error] {
+	return func(yield func(User, error) bool) {
+		restrictions, number := map[string]string{}, 0
+		for line := range strings.Lines(text) {
+			if rest, ok := strings.CutPrefix(strings.TrimSpace(line), restrictPrefix); ok {
+				_, restrictions[NameOf(line)], _ = strings.Cut(rest, ":")
+			}
+		}
+		for line := range strings.Lines(text) {
+			number++
+			u, err := parseUser(line, restrictions)
+			if err != nil {
+				err = fmt.Errorf("line %d is skipped: %w", number, err)
+			}
+			if !yield(u, err) {
+				return
+			}
+		}
+	}
+}
+
+// NameOf returns the name of the user whose hash or restrictions a line holds. For other lines it is not a valid name.
+func NameOf(line string) string {
+	name, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimSpace(line), restrictPrefix), ":")
+	return strings.TrimSpace(name)
+}
+
+func parseUser(line string, restrictions map[string]string) (u User, err error) {
 	line = strings.TrimSpace(line)
 	name, rest, ok := strings.Cut(line, ":")
 	if line == "" || line[0] == '#' {
@@ -38,7 +71,14 @@ func ParseUser(line string) (u User, err error) {
 	}
 	hash, access, _ := strings.Cut(rest, ":")
 	u.Name, u.Hash = strings.TrimSpace(name), strings.TrimSpace(hash)
-	if u.Access, err = parseAccess(access); err != nil {
+	field, restricted := restrictions[u.Name]
+	if restricted {
+		access = field
+	}
+	if u.Access, err = parseAccess(access); err == nil && restricted && !u.IsRestricted() {
+		err = errors.New(`expected lists named "mqtt" and "topics"`)
+	}
+	if err != nil {
 		u.Access = edge.Access{Unreadable: true}
 		return u, fmt.Errorf("the restrictions of user %.64q are invalid (%w): replace them with wayside users set", u.Name, err)
 	}
@@ -73,13 +113,17 @@ func parseAccess(field string) (a edge.Access, err error) {
 	return a, nil
 }
 
-// Line returns the user's line of the password file, with its newline.
+// Line returns the user's entry of the password file, with its newline. Restrictions come first, so that a truncated
+// file permits no more.
 func (u *User) Line() string {
-	if !u.Admin && !u.IsRestricted() {
-		return u.Name + ":" + u.Hash + "\n"
-	}
 	access, _ := json.Marshal(u.Access) // cannot fail
-	return fmt.Sprintf("%s:%s:%s\n", u.Name, u.Hash, access)
+	switch {
+	case u.IsRestricted():
+		return fmt.Sprintf("%s%s:%s\n%[2]s:%[4]s\n", restrictPrefix, u.Name, access, u.Hash)
+	case u.Admin:
+		return fmt.Sprintf("%s:%s:%s\n", u.Name, u.Hash, access)
+	}
+	return u.Name + ":" + u.Hash + "\n"
 }
 
 // GeneratePassword returns a password of 128 random bits and its hash. Such a password cannot be guessed
@@ -139,8 +183,7 @@ func (l *listing) next(data []byte) *listing {
 			n.access[name] = a
 		}
 	}
-	for line := range strings.Lines(string(data)) {
-		u, err := ParseUser(line)
+	for u, err := range ParseUsers(string(data)) {
 		if u.Name == "" {
 			n.damaged = n.damaged || err != nil
 			continue

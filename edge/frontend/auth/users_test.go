@@ -25,6 +25,16 @@ func TestUnreadableRestrictionsDenyEverything(t *testing.T) {
 	}
 }
 
+func TestInvalidRestrictLineDeniesEverything(t *testing.T) {
+	for _, rest := range []string{``, `:`, `:words`, `:{"admin":true}`, `:{"mqtt":["a"`} {
+		p := New(Config{Htpasswd: static([]byte("a:{SHA}x:{\"admin\":true}\n#restrict a" + rest))})
+		p.Refresh()
+		if a, _ := p.Access("a"); a == nil || !a.Unreadable || a.Admin {
+			t.Errorf("%s: %+v", rest, a)
+		}
+	}
+}
+
 func TestAccessFollowsThePasswordFile(t *testing.T) {
 	content, err := "", errors.New("permission denied")
 	p := New(Config{AnonymousRole: "guest", Htpasswd: func() ([]byte, error) { return []byte(content), err }})

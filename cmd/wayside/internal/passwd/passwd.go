@@ -17,7 +17,7 @@ import (
 	"wayside/edge/frontend/auth"
 )
 
-// User is a line of the password file.
+// User is an entry of the password file.
 type User = auth.User
 
 // The errors of an edit, apart from those of the file system.
@@ -63,59 +63,98 @@ func Add(path string, u User) error {
 	if err := CheckName(u.Name); err != nil {
 		return err
 	}
-	if _, err := auth.ParseUser(u.Line()); err != nil {
-		return err
-	}
 	return edit(path, func(lines []string) ([]string, error) {
-		if slices.ContainsFunc(lines, isLineOf(u.Name)) {
+		if _, _, err := find(lines, u.Name); !errors.Is(err, ErrNotFound) {
 			return nil, ErrExists
 		}
-		return append(lines, u.Line()), nil
+		return put(lines, len(lines), u)
 	})
 }
 
 // Remove deletes all lines of a user, or returns ErrNotFound.
 func Remove(path, name string) error {
 	return edit(path, func(lines []string) ([]string, error) {
-		if !slices.ContainsFunc(lines, isLineOf(name)) {
-			return nil, ErrNotFound
+		if _, _, err := find(lines, name); errors.Is(err, ErrNotFound) {
+			return nil, err
 		}
-		return slices.DeleteFunc(lines, isLineOf(name)), nil
+		return without(lines, name), nil
 	})
 }
 
 // Change lets change edit a user, or returns ErrNotFound. It fails if the user could not log in afterwards.
 func Change(path, name string, change func(*User)) error {
 	return edit(path, func(lines []string) ([]string, error) {
-		for i, line := range slices.Backward(lines) { // the broker uses the last line of a name
-			if u, _ := auth.ParseUser(line); u.Name == name && name != "" {
-				if change(&u); u.Unreadable { // the new line would have no restrictions
-					_, err := auth.ParseUser(line)
-					return nil, err
-				}
-				lines[i] = u.Line()
-				_, err := auth.ParseUser(lines[i])
-				return lines, err
-			}
+		u, at, err := find(lines, name)
+		if errors.Is(err, ErrNotFound) {
+			return nil, err
 		}
-		return nil, ErrNotFound
+		if change(&u); u.Unreadable { // the new entry would have no restrictions
+			return nil, err
+		}
+		return put(lines, at, u)
 	})
 }
 
-func isLineOf(name string) func(string) bool {
-	return func(line string) bool {
-		u, _ := auth.ParseUser(line)
-		return u.Name == name && name != ""
+// find returns a user and the index of its last line, which the broker uses. The error is ErrNotFound, or says why
+// the user cannot log in.
+func find(lines []string, name string) (found User, at int, problem error) {
+	i, problem := 0, ErrNotFound
+	for u, err := range auth.ParseUsers(strings.Join(lines, "")) {
+		if u.Name == name && name != "" {
+			found, at, problem = u, i, err
+		}
+		i++
 	}
+	return found, at, problem
+}
+
+// put replaces all lines of a user by one entry at an index. It fails if the user could not log in.
+func put(lines []string, at int, u User) ([]string, error) {
+	lines = slices.Concat(without(lines[:at], u.Name), slices.Collect(strings.Lines(u.Line())), without(lines[at:], u.Name))
+	_, _, err := find(lines, u.Name)
+	return lines, err
+}
+
+func without(lines []string, name string) []string {
+	return slices.DeleteFunc(lines, func(line string) bool { return auth.NameOf(line) == name })
+}
+
+// resolve follows the symbolic links that path ends in. It refuses another user's, with which that user could make
+// root edit any file.
+func resolve(path string) (string, error) {
+	for range 8 {
+		info, err := os.Lstat(path)
+		if err != nil || info.Mode().Type() != fs.ModeSymlink {
+			break
+		}
+		if owner := int(info.Sys().(*syscall.Stat_t).Uid); owner != 0 && owner != os.Geteuid() {
+			return "", errors.New("it is another user's symbolic link: name its target in auth.basic.htpasswd_file")
+		}
+		target, err := os.Readlink(path)
+		if err != nil {
+			return "", err
+		}
+		if dir, _ := filepath.EvalSymlinks(filepath.Dir(path)); !filepath.IsAbs(target) {
+			target = filepath.Join(dir, target)
+		}
+		path = target
+	}
+	return path, nil
 }
 
 // edit replaces the lines of the file, each with its newline, by the result of change. It locks the directory,
 // because a lock on the file would not outlast its replacement.
 func edit(path string, change func(lines []string) ([]string, error)) error {
-	if target, err := filepath.EvalSymlinks(path); err == nil {
-		path = target
+	path, err := resolve(path)
+	if err != nil {
+		return err
 	}
-	dir, err := os.Open(filepath.Dir(path))
+	root, err := os.OpenRoot(filepath.Dir(path)) // a link that appears later cannot lead out of it
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	dir, err := root.Open(".")
 	if err != nil {
 		return err
 	}
@@ -123,7 +162,7 @@ func edit(path string, change func(lines []string) ([]string, error)) error {
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX); err != nil {
 		return &fs.PathError{Op: "lock", Path: dir.Name(), Err: err}
 	}
-	data, err := os.ReadFile(path)
+	data, err := root.ReadFile(filepath.Base(path))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

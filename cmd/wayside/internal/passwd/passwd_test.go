@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -44,11 +45,39 @@ func TestEditKeepsOtherLinesTheLinkTheOwnerAndTheMode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantContent(t, path, others+"\n"+`b:{SHA}4:{"mqtt":["b/#"]}`+"\n")
+	wantContent(t, path, others+"\n"+`#restrict b:{"mqtt":["b/#"]}`+"\nb:{SHA}4\n")
 	info, _ := os.Stat(path)
 	if owner := info.Sys().(*syscall.Stat_t); info.Mode() != 0o640 || chowned && (owner.Uid != 12 || owner.Gid != 34) {
 		t.Errorf("mode %v, owner %d:%d", info.Mode(), owner.Uid, owner.Gid)
 	}
+}
+
+func TestRestrictionsOutlastOtherTools(t *testing.T) {
+	path := newFile(t, "")
+	if err := Add(path, User{Name: "b", Hash: "{SHA}1", Access: edge.Access{MQTT: []string{"b/#"}}}); err != nil {
+		t.Fatal(err)
+	}
+	data, _ := os.ReadFile(path)
+	changed := regexp.MustCompile(`(?m)^b:.*`).ReplaceAllString(string(data), "b:{SHA}2") // as htpasswd and mosquitto_passwd do
+	if u, _, err := find([]string{changed}, "b"); err != nil || u.Hash != "{SHA}2" || !u.IsRestricted() {
+		t.Errorf("got %+v, %v", u, err)
+	}
+	path = newFile(t, strings.Replace(changed, "b:{SHA}2\n", "", 1)) // htpasswd -D
+	if err := Add(path, User{Name: "b", Hash: "{SHA}3"}); err != nil {
+		t.Fatal(err)
+	}
+	wantContent(t, path, "b:{SHA}3\n")
+}
+
+func TestEditDoesNotFollowTheLinkOfAnotherUser(t *testing.T) {
+	path, link := newFile(t, "root:x\n"), filepath.Join(t.TempDir(), "passwd")
+	if err := errors.Join(os.Symlink(path, link), os.Lchown(link, 12, 34)); err != nil {
+		t.Skip("requires root:", err)
+	}
+	if Remove(link, "root") == nil {
+		t.Error("no error")
+	}
+	wantContent(t, path, "root:x\n")
 }
 
 func TestRefusedEditLeavesTheFile(t *testing.T) {

@@ -185,7 +185,7 @@ func (e *editor) addCommand() *cobra.Command {
 			return err
 		}
 		if data, err := os.Stat(e.cfg.Storage.Path); missing != nil && err == nil { // let the broker's group read a new file
-			_ = os.Chown(e.path, -1, int(data.Sys().(*syscall.Stat_t).Gid)) // fails only for a user who has a broker of their own
+			_ = os.Lchown(e.path, -1, int(data.Sys().(*syscall.Stat_t).Gid)) // fails only for a user who has a broker of their own
 		}
 		return e.printLogin(&u, password, e.Sentence("Added user %s. Access: %s.", name, e.describe(&u)))
 	})
@@ -271,12 +271,11 @@ func (e *editor) listCommand() *cobra.Command {
 			return err
 		}
 		byName := map[string]result{}
-		for i, line := range strings.Split(string(data), "\n") {
-			u, err := auth.ParseUser(line)
+		for u, err := range auth.ParseUsers(string(data)) {
 			entry := result{Name: u.Name, Access: u.Access}
 			if err != nil {
 				entry.Problem = err.Error()
-				e.Warn([]string{fmt.Sprintf("%s: line %d is skipped: %v", e.path, i+1, err)})
+				e.Warn([]string{e.path + ": " + entry.Problem})
 			}
 			byName[u.Name] = entry
 		}
