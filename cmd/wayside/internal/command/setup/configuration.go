@@ -48,6 +48,7 @@ auth:
   basic:
     htpasswd_file: %q
   default_permissions: [produce, consume]
+  authenticate_metrics: true
 
 %s`
 

@@ -44,6 +44,7 @@ type file struct {
 // directory collects the files of one update. It remembers the first error, which fails the update.
 type directory struct {
 	path  string
+	root  *os.Root // keeps the links of a directory's owner from leading root to other files
 	force bool
 	files []file
 	err   error
@@ -53,10 +54,12 @@ func (d *directory) fail(err error) { d.err = cmp.Or(d.err, err) }
 
 // read returns the content of a file, or nil if it does not exist.
 func (d *directory) read(name string) []byte {
-	path := filepath.Join(d.path, name)
-	content, err := os.ReadFile(path)
-	if _, linkErr := os.Lstat(path); err != nil && !errors.Is(linkErr, fs.ErrNotExist) {
-		d.fail(fileError("cannot read", path, err))
+	content, err := d.root.ReadFile(name)
+	if info, linkErr := d.root.Lstat(name); err != nil && !errors.Is(linkErr, fs.ErrNotExist) {
+		if linkErr == nil && info.Mode().Type() == fs.ModeSymlink {
+			err = errors.New("it is a symbolic link: replace it with a copy of its target")
+		}
+		d.fail(fileError("cannot read", filepath.Join(d.path, name), err))
 	}
 	return content
 }
@@ -94,13 +97,18 @@ func (o *options) update(collect func(*directory) error) (err error) {
 			}
 		}()
 	}
-	dir, err := os.Open(o.dir)
+	root, err := os.OpenRoot(o.dir)
 	if err != nil {
 		return fileError("cannot create the directory", o.dir, err)
 	}
+	defer root.Close()
+	dir, err := root.Open(".")
+	if err != nil {
+		return fileError("cannot read", o.dir, err)
+	}
 	defer dir.Close()
 	_ = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX) // not every file system has locks
-	d := &directory{path: o.dir, force: o.force}
+	d := &directory{path: o.dir, root: root, force: o.force}
 	if collect(d) != nil {
 		return exit.New(exit.Failure, "canceled", "wayside init", "nothing was changed")
 	}
@@ -112,25 +120,27 @@ func (o *options) update(collect func(*directory) error) (err error) {
 
 // commit syncs all files under temporary names, and only then renames them, in the order in which they were added.
 func (d *directory) commit(dir *os.File) error {
-	staging, err := os.MkdirTemp(d.path, ".init-")
+	const staging = ".init"
+	_ = d.root.RemoveAll(staging) // of a process that was killed; after a failure, Mkdir fails too
+	err := d.root.Mkdir(staging, 0o700)
 	if err != nil {
 		return fileError("cannot write to", d.path, err)
 	}
-	defer os.RemoveAll(staging)
+	defer func() { _ = d.root.RemoveAll(staging) }() // best-effort cleanup
 	group := serviceGroup()
 	for _, f := range d.files {
-		if err := f.write(filepath.Join(staging, f.name), group); err != nil {
+		if err := f.write(d.root, filepath.Join(staging, f.name), group); err != nil {
 			return fileError("cannot write", filepath.Join(d.path, f.name), err)
 		}
 	}
 	for _, f := range d.files {
 		if err == nil {
-			err = os.Rename(filepath.Join(staging, f.name), filepath.Join(d.path, f.name))
+			err = d.root.Rename(filepath.Join(staging, f.name), f.name)
 		}
 	}
 	for _, name := range []string{keyFile, passwordFile} { // They may be older than the service.
-		if path := filepath.Join(d.path, name); err == nil && group >= 0 {
-			err = cmp.Or(os.Chown(path, -1, group), os.Chmod(path, secret))
+		if err == nil && group >= 0 {
+			err = cmp.Or(d.root.Chown(name, -1, group), d.root.Chmod(name, secret))
 		}
 	}
 	if err = cmp.Or(err, dir.Sync()); err != nil {
@@ -140,8 +150,8 @@ func (d *directory) commit(dir *os.File) error {
 }
 
 // write creates and syncs the file. group is the result of serviceGroup.
-func (f file) write(path string, group int) error {
-	out, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, private)
+func (f file) write(root *os.Root, path string, group int) error {
+	out, err := root.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, private)
 	if err != nil {
 		return err
 	}

@@ -60,6 +60,22 @@ func TestFailedWriteReplacesNothing(t *testing.T) {
 	}
 }
 
+func TestLinkOutOfTheDirectoryIsRefused(t *testing.T) {
+	o, other := options{dir: t.TempDir()}, filepath.Join(t.TempDir(), "shadow")
+	if err := errors.Join(os.WriteFile(other, []byte("secret"), 0o600), os.Symlink(other, o.path(passwordFile))); err != nil {
+		t.Fatal(err)
+	}
+	err := o.update(func(d *directory) error {
+		if d.read(passwordFile) != nil {
+			t.Error("the link was followed")
+		}
+		return nil
+	})
+	if err == nil || !strings.Contains(err.Error(), "symbolic link") {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestCommentedExamplesAreValid(t *testing.T) {
 	for _, o := range []options{{protocols: "mqtt"}, {protocols: "pulsar"}, {protocols: "mqtt", cloud: "pulsar://pulsar.example.com"}} {
 		text := strings.Replace(o.uplinkSection(), "# - {", "- {", 1)
