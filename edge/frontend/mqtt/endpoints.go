@@ -255,8 +255,13 @@ func hostsOf(ip net.IP, leaf *x509.Certificate) []string {
 			hosts = append(hosts, ip.String())
 		}
 	}
-	if leaf != nil {
-		hosts = append(hosts, leaf.DNSNames...)
+	if leaf == nil {
+		return hosts
+	}
+	for _, name := range leaf.DNSNames {
+		if net.ParseIP(name) == nil { // A certificate can repeat its addresses as names, including former ones.
+			hosts = append(hosts, name)
+		}
 	}
 	return hosts
 }

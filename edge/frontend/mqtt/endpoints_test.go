@@ -83,7 +83,7 @@ func TestTopicListRefusesInvalidParameters(t *testing.T) {
 }
 
 func TestHostsAreThoseOfTheListenerThatTheCertificateAllows(t *testing.T) {
-	leaf := &x509.Certificate{DNSNames: []string{"gateway.example.com"}, IPAddresses: []net.IP{net.IPv4(192, 0, 2, 1)}}
+	leaf := &x509.Certificate{DNSNames: []string{"gateway.example.com", "192.0.2.1"}, IPAddresses: []net.IP{net.IPv4(192, 0, 2, 1)}}
 	for _, c := range []struct {
 		ip   net.IP
 		leaf *x509.Certificate

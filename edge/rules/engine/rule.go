@@ -33,11 +33,10 @@ type Rule struct {
 	From   string `json:"from"`
 	To     string `json:"to"`
 	Errors string `json:"errors,omitempty"`
-	// So it does with the MQTT filter of the input, the topics that store it (one on each line), and the MQTT topic of
-	// the results.
-	MQTT        string `json:"mqtt,omitempty"`
-	MQTTSources string `json:"mqtt_sources,omitempty"`
-	ToMQTT      string `json:"to_mqtt,omitempty"`
+	// The engine only stores these too.
+	MQTT        string `json:"mqtt,omitempty"`         // the MQTT filter of the input
+	MQTTSources string `json:"mqtt_sources,omitempty"` // the topics that store the input, one on each line
+	ToMQTT      string `json:"to_mqtt,omitempty"`      // the MQTT topic of the results
 
 	Where    string    `json:"where,omitempty"` // a condition; other messages are dropped
 	Key      string    `json:"key,omitempty"`   // a string or number; default: the message's key

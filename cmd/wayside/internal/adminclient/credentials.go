@@ -19,18 +19,15 @@ type Credentials struct {
 	TokenFile      string // contains a bearer token
 	CAFile         string // contains the CA certificates in PEM; the default is the system's
 
+	// Certificate replaces CAFile: only this server certificate is accepted, under any address.
+	Certificate *x509.Certificate
 	// Session returns a new token from the broker's socket.
 	Session func() (string, error)
 	// SocketDenied is set if this user has no permission for the broker's socket.
 	SocketDenied bool
-
-	certificate *x509.Certificate // replaces CAFile
 }
 
-// Trust accepts only the server certificate der, under any address. It ignores an invalid one.
-func (c *Credentials) Trust(der []byte) { c.certificate, _ = x509.ParseCertificate(der) }
-
-// Advice says what to do if the broker refuses the credentials.
+// Advice returns the next step for a user whose credentials the broker has refused.
 func (c Credentials) Advice() string {
 	switch {
 	case c.User != "":
@@ -64,11 +61,11 @@ func (c Credentials) ReadToken() (string, error) {
 	return text, nil
 }
 
-// TLSConfig returns a configuration that trusts the certificate of Trust or the CAs in CAFile, or nil if neither is set.
+// TLSConfig returns a configuration that trusts Certificate or the CAs in CAFile, or nil if neither is set.
 func (c Credentials) TLSConfig() (*tls.Config, error) {
-	if c.certificate != nil {
+	if c.Certificate != nil {
 		pool := x509.NewCertPool()
-		pool.AddCert(c.certificate)
+		pool.AddCert(c.Certificate)
 		return &tls.Config{RootCAs: pool, ServerName: c.serverName()}, nil
 	}
 	if c.CAFile == "" {
@@ -87,10 +84,10 @@ func (c Credentials) TLSConfig() (*tls.Config, error) {
 
 // serverName returns one of the names of the trusted certificate.
 func (c Credentials) serverName() string {
-	if len(c.certificate.IPAddresses) > 0 {
-		return c.certificate.IPAddresses[0].String()
+	if len(c.Certificate.IPAddresses) > 0 {
+		return c.Certificate.IPAddresses[0].String()
 	}
-	return cmp.Or(c.certificate.DNSNames...)
+	return cmp.Or(c.Certificate.DNSNames...)
 }
 
 // PulsarAuth returns the same credentials for the binary protocol.
@@ -101,10 +98,10 @@ func (c Credentials) PulsarAuth() (a uplink.Auth) {
 	if c.User != "" {
 		a.Basic = func() (string, string, error) { return c.User, c.Password, nil }
 	}
-	if c.certificate != nil {
+	if c.Certificate != nil {
 		a.ServerName = c.serverName()
 		a.Roots = func() ([]byte, error) {
-			return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.certificate.Raw}), nil
+			return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Certificate.Raw}), nil
 		}
 	} else if c.CAFile != "" {
 		a.Roots = func() ([]byte, error) { return os.ReadFile(c.CAFile) }

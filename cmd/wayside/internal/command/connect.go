@@ -3,6 +3,7 @@ package command
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -23,7 +24,7 @@ import (
 
 // The addresses of a local broker with the default configuration.
 const (
-	DefaultAdminURL  = "http://127.0.0.1:8080"
+	defaultAdminURL  = "http://127.0.0.1:8080"
 	defaultPulsarURL = "pulsar://127.0.0.1:6650"
 )
 
@@ -125,7 +126,7 @@ func NewClient(ctx context.Context, url string, c *config.Config, credentials ad
 	if c.Listen.Admin == "" {
 		trustOwnCertificate(c, &credentials)
 	}
-	return adminclient.New(cmp.Or(c.LocalAdminURL(), config.LocalURL("https", c.Listen.AdminTLS), DefaultAdminURL), credentials)
+	return adminclient.New(cmp.Or(c.LocalAdminURL(), config.LocalURL("https", c.Listen.AdminTLS), defaultAdminURL), credentials)
 }
 
 // PulsarURL is like AdminClient for the Pulsar protocol. It returns the service URL, and completes env.Credentials
@@ -150,7 +151,7 @@ func (env *Env) PulsarURL(ctx context.Context, url, file string) (string, error)
 		return login, err
 	}
 	login, err := logIn(ctx)
-	env.Credentials.Trust(login.Certificate)
+	env.Credentials.Certificate, _ = x509.ParseCertificate(login.Certificate) // nil without TLS
 	if login.Token != "" {
 		env.Credentials.Session = func() (string, error) {
 			login, err := logIn(context.WithoutCancel(ctx))
@@ -162,8 +163,18 @@ func (env *Env) PulsarURL(ctx context.Context, url, file string) (string, error)
 
 // trustOwnCertificate makes credentials trust tls.cert_file, unless --ca-file is set or the file is unreadable.
 func trustOwnCertificate(c *config.Config, credentials *adminclient.Credentials) {
-	content, _ := os.ReadFile(c.TLS.CertFile)
-	if block, _ := pem.Decode(content); block != nil && credentials.CAFile == "" {
-		credentials.Trust(block.Bytes)
+	if credentials.CAFile == "" {
+		credentials.Certificate = ReadCertificate(c.TLS.CertFile)
 	}
+}
+
+// ReadCertificate returns the first certificate of a PEM file, which may also hold a key. It returns nil if there is none.
+func ReadCertificate(path string) *x509.Certificate {
+	content, _ := os.ReadFile(path)
+	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
+		if certificate, err := x509.ParseCertificate(block.Bytes); err == nil {
+			return certificate
+		}
+	}
+	return nil
 }

@@ -21,7 +21,7 @@ const NameHelp = "A TOPIC is a topic, such as temperature, or an MQTT name or fi
 	"To be explicit, write mqtt:NAME or persistent://TENANT/NAMESPACE/TOPIC."
 
 // Name is an argument that names a topic, or messages by an MQTT name or filter. If both Topic and MQTT are
-// set, only the broker can tell which is meant; see [Env.Resolve].
+// set, only the broker can decide which is meant; see [Env.Resolve].
 type Name struct {
 	Topic edge.TopicName // zero if the argument cannot be a topic
 	MQTT  string         // empty if it cannot be an MQTT name or filter
@@ -91,7 +91,7 @@ func (env *Env) MQTTTopics(ctx context.Context, client *adminclient.Client, name
 	return nil, nil
 }
 
-// MQTTHint tells how to use the name of a topic as an MQTT name.
+// MQTTHint explains how to use the name of a topic as an MQTT name.
 func MQTTHint(topic edge.TopicName) string {
 	return "for an MQTT name, write " + MQTTPrefix + ShortName(topic.String())
 }

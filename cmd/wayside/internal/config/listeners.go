@@ -172,7 +172,7 @@ func (l *ListenerSpec) IsExposed(c *Config, scope string) bool {
 	return !c.Listen.TrustedNetwork && strings.HasPrefix(l.AuthMode(c, scope), "off,")
 }
 
-// ExposureAdvice says what to do about a listener for which IsExposed holds.
+// ExposureAdvice returns the remedy for a listener for which IsExposed holds.
 func (c *Config) ExposureAdvice() string {
 	const intended = ", or set listen.trusted_network: true if that is intended"
 	if c.Auth.Enabled {

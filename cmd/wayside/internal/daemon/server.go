@@ -68,7 +68,7 @@ type server struct {
 	problemSources problemSources
 
 	componentEnv component.Env
-	layout       atomic.Pointer[pattern.Layout] // that of current
+	layout       atomic.Pointer[pattern.Layout] // the Layout of current
 	hooks        hooks
 	routes       []rest.Route                   // added by components
 	services     []func(rest.Host) rest.Service // added by components

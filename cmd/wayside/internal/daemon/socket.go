@@ -34,7 +34,7 @@ func (s *server) listenSocket() net.Listener {
 	return socket
 }
 
-// localLogin tells a client of the socket how to reach this broker through the Pulsar protocol.
+// localLogin returns the address and the token with which a client of the socket can use the Pulsar protocol.
 func (s *server) localLogin(r *http.Request) (any, error) {
 	if !rest.IsLocal(r) {
 		return nil, rest.Errorf(http.StatusForbidden, "This endpoint is served only on the local socket")

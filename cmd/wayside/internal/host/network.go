@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"syscall"
 	"time"
 
@@ -59,8 +60,7 @@ func DialAny(ctx context.Context, hosts ...string) error {
 	return last
 }
 
-// Addresses returns the host name and the interface addresses. Errors are ignored, because the
-// result only improves loop detection.
+// Addresses returns the host name and the interface addresses, as far as they can be read.
 func Addresses() []string {
 	var hosts []string
 	if name, err := os.Hostname(); err == nil {
@@ -76,4 +76,13 @@ func Addresses() []string {
 		}
 	}
 	return hosts
+}
+
+// NetworkAddresses returns the IPv4 addresses at which other machines can reach this one. It omits IPv6 addresses,
+// because they change daily.
+func NetworkAddresses() []string {
+	return slices.DeleteFunc(Addresses(), func(address string) bool {
+		ip := net.ParseIP(address)
+		return ip.To4() == nil || !ip.IsGlobalUnicast()
+	})
 }

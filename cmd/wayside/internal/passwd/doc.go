@@ -3,7 +3,7 @@
 // An edit locks out other edits, keeps all other lines, and replaces the file atomically with its owner, group
 // and mode. After an error the file is unchanged. A running broker uses the new file from the next login.
 //
-//	password, hash := passwd.Generate()
+//	password, hash := auth.GeneratePassword()
 //	err := passwd.Add(path, passwd.User{Name: "boiler", Hash: hash})
 //
 // To write a new file together with others, join the results of [User.Line].

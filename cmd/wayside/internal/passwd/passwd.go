@@ -26,9 +26,6 @@ var (
 	ErrNotFound = errors.New("the user does not exist")
 )
 
-// Generate returns a random password of letters and digits, and its hash.
-func Generate() (password, hash string) { return auth.GeneratePassword() }
-
 // Hash returns the hash of a password that a person has chosen, or an error if clients could not use it.
 func Hash(password string) (string, error) {
 	var sent edge.Credentials

@@ -17,6 +17,7 @@ import (
 
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge"
 	"wayside/edge/pattern/filter"
 )
 
@@ -72,7 +73,7 @@ func produce(ctx context.Context, env *command.Env, topicArg string, f *produceF
 		return err
 	}
 	if f.retain {
-		properties["mqtt.retain"] = "1"
+		properties[edge.RetainProperty] = "1"
 	}
 	if f.count < 0 || f.rate < 0 {
 		return command.Invalid("-n and --rate", "must not be negative")

@@ -51,7 +51,7 @@ func Command(env *command.Env) *cobra.Command {
 			return err
 		}
 		if o.renew {
-			return renew(env, &o)
+			return renew(ctx, env, &o)
 		}
 		if !o.yes && tty.IsTerminal(env.Stdin) {
 			if err := o.ask(ctx, env, c.Flags()); err != nil {
@@ -74,7 +74,7 @@ func initialize(ctx context.Context, env *command.Env, o *options, previous *con
 		return err
 	}
 	var made credentials
-	err = o.update(func(d *directory) error {
+	err = o.update(ctx, func(d *directory) {
 		d.copy(tokenFile, o.tokenFile, secret)
 		d.copy(cloudCAFile, o.cloudCAFile, public)
 		made = d.addCredentials(o)
@@ -83,7 +83,6 @@ func initialize(ctx context.Context, env *command.Env, o *options, previous *con
 			warnings = append(warnings, "the previous configuration is now "+o.path(configFile)+".old; copy any routes, rules and other keys that you still need")
 		}
 		d.add(file{name: configFile, content: []byte(text), access: public, replace: pristine})
-		return ctx.Err()
 	})
 	if err != nil {
 		return err
@@ -96,17 +95,14 @@ func initialize(ctx context.Context, env *command.Env, o *options, previous *con
 }
 
 // renew issues the server certificate again, and creates the credentials that are missing.
-func renew(env *command.Env, o *options) error {
+func renew(ctx context.Context, env *command.Env, o *options) error {
 	var made credentials
-	err := o.update(func(d *directory) error {
-		made = d.addCredentials(o)
-		return nil
-	})
-	if err == nil {
-		made.print(env.Stdout, o)
-		fmt.Fprintln(env.Stdout, "\nA running broker uses the new certificate without a restart.")
+	if err := o.update(ctx, func(d *directory) { made = d.addCredentials(o) }); err != nil {
+		return err
 	}
-	return err
+	made.print(env.Stdout, o)
+	fmt.Fprintln(env.Stdout, "\nA running broker uses the new certificate without a restart.")
+	return nil
 }
 
 // testCloud returns the problems that doctor finds with the connection to the cloud.
@@ -132,7 +128,7 @@ func testCloud(ctx context.Context, env *command.Env, cfg *config.Loaded) (warni
 }
 
 func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hostName string) {
-	sudo, flag := "", " -c "+shellWord(o.path(configFile))
+	sudo, flag := "", " -c "+command.ShellLine(o.path(configFile))
 	if user, _ := env.LookupEnv("SUDO_USER"); user != "" && os.Geteuid() == 0 {
 		sudo = "sudo "
 	}
@@ -150,15 +146,11 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hostName s
 	}
 }
 
-// shellWord quotes s for a shell, if it needs that.
-func shellWord(s string) string {
-	if !strings.ContainsAny(s, " \t\n'\"\\$`&|;<>()*?[]{}!#") {
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
-}
-
 // fileError reports an error of the file system. All callers have changed nothing.
 func fileError(summary, path string, err error) error {
 	return exit.New(exit.Failure, summary, path, exit.OSReason(err)+"; nothing was changed")
+}
+
+func canceled() error {
+	return exit.New(exit.Failure, "canceled", "wayside init", "nothing was changed")
 }

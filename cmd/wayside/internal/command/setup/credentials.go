@@ -20,7 +20,8 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
-	"wayside/cmd/wayside/internal/passwd"
+	"wayside/edge"
+	"wayside/edge/frontend/auth"
 )
 
 // credentials describes what addCredentials has made.
@@ -66,9 +67,8 @@ func (d *directory) addCredentials(o *options) (made credentials) {
 	ours := old != nil && old.CheckSignatureFrom(ca) == nil
 	d.add(file{name: certFile, content: encode(d.sign(serverTemplate(made.hosts), key, ca, caKey), ca), access: public, replace: o.renew && ours})
 	if d.read(passwordFile) == nil {
-		admin := passwd.User{Name: "admin"}
-		admin.Admin = true
-		made.password, admin.Hash = passwd.Generate()
+		admin := auth.User{Name: "admin", Access: edge.Access{Admin: true}}
+		made.password, admin.Hash = auth.GeneratePassword()
 		d.add(file{name: passwordFile, content: []byte(admin.Line()), access: secret})
 	}
 	return made
@@ -148,17 +148,11 @@ func serverTemplate(hosts []string) *x509.Certificate {
 	return c
 }
 
-// hostsFor returns the names and addresses for a server certificate, including those of old, which may be nil. Of the
-// machine's addresses it takes only IPv4 ones, because the others change daily.
+// hostsFor returns the names and addresses for a server certificate, including those of old, which may be nil.
 func hostsFor(o *options, old *x509.Certificate) (hosts []string) {
 	hostName, _ := os.Hostname() // an empty name is skipped
 	short, _, _ := strings.Cut(hostName, ".")
-	all := slices.Concat(o.hosts, []string{short + ".local", hostName, short, o.name + ".local", o.name})
-	for _, address := range host.Addresses() {
-		if ip := net.ParseIP(address); ip.To4() != nil && ip.IsGlobalUnicast() {
-			all = append(all, address)
-		}
-	}
+	all := slices.Concat(o.hosts, []string{short + ".local", hostName, short, o.name + ".local", o.name}, host.NetworkAddresses())
 	all = append(all, "localhost", "127.0.0.1", "::1")
 	if old != nil {
 		all = append(all, old.DNSNames...)

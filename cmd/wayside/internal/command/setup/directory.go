@@ -3,6 +3,7 @@ package setup
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"io/fs"
 	"os"
@@ -26,7 +27,7 @@ const (
 	cloudCAFile  = "cloud-ca.crt"
 )
 
-// Who can read a file.
+// The modes of the files.
 const (
 	public  fs.FileMode = 0o644
 	secret  fs.FileMode = 0o640 // the owner, and the service if there is one
@@ -44,7 +45,7 @@ type file struct {
 // directory collects the files of one update. It remembers the first error, which fails the update.
 type directory struct {
 	path  string
-	root  *os.Root // keeps the links of a directory's owner from leading root to other files
+	root  *os.Root // A symbolic link cannot lead out of the directory.
 	force bool
 	files []file
 	err   error
@@ -88,7 +89,7 @@ func (d *directory) copy(name, source string, access fs.FileMode) {
 
 // update creates the directory if needed, and writes the files that collect adds. It holds the lock that package
 // passwd uses for its edits.
-func (o *options) update(collect func(*directory) error) (err error) {
+func (o *options) update(ctx context.Context, collect func(*directory)) (err error) {
 	if os.Mkdir(o.dir, 0o755) == nil {
 		_ = os.Chmod(o.dir, 0o755) // whatever the umask
 		defer func() {
@@ -109,8 +110,9 @@ func (o *options) update(collect func(*directory) error) (err error) {
 	defer dir.Close()
 	_ = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX) // not every file system has locks
 	d := &directory{path: o.dir, root: root, force: o.force}
-	if collect(d) != nil {
-		return exit.New(exit.Failure, "canceled", "wayside init", "nothing was changed")
+	collect(d)
+	if ctx.Err() != nil {
+		return canceled()
 	}
 	if d.err != nil {
 		return d.err

@@ -22,7 +22,7 @@ import (
 	"wayside/cmd/wayside/internal/host"
 )
 
-// options holds the flags, and the answers that stand in for them.
+// options holds the flags, and the answers to the questions about them.
 type options struct {
 	dir, name, protocols, whenFull string
 	cloud, tokenFile, cloudCAFile  string
@@ -168,7 +168,7 @@ func (o *options) ask(ctx context.Context, env *command.Env, flags *pflag.FlagSe
 			line, err, more := next()
 			if !more || err != nil {
 				fmt.Fprintln(env.Stderr)
-				return exit.New(exit.Failure, "canceled", "wayside init", "nothing was changed")
+				return canceled()
 			}
 			if answer := strings.TrimSpace(string(line)); answer != "" && answer != shown {
 				err = o.answer(f, answer)

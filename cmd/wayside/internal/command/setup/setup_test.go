@@ -48,10 +48,9 @@ func TestFailedWriteReplacesNothing(t *testing.T) {
 	if err := os.WriteFile(o.path(certFile), []byte("old"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	err := o.update(func(d *directory) error {
+	err := o.update(t.Context(), func(d *directory) {
 		d.add(file{name: certFile, content: []byte("new"), access: public})
 		d.add(file{name: filepath.Join("missing", configFile), access: public})
-		return nil
 	})
 	content, readErr := os.ReadFile(o.path(certFile))
 	entries, listErr := os.ReadDir(o.dir)
@@ -65,11 +64,10 @@ func TestLinkOutOfTheDirectoryIsRefused(t *testing.T) {
 	if err := errors.Join(os.WriteFile(other, []byte("secret"), 0o600), os.Symlink(other, o.path(passwordFile))); err != nil {
 		t.Fatal(err)
 	}
-	err := o.update(func(d *directory) error {
+	err := o.update(t.Context(), func(d *directory) {
 		if d.read(passwordFile) != nil {
 			t.Error("the link was followed")
 		}
-		return nil
 	})
 	if err == nil || !strings.Contains(err.Error(), "symbolic link") {
 		t.Errorf("got %v", err)

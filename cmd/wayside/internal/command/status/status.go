@@ -28,7 +28,7 @@ import (
 	"wayside/edge/units"
 )
 
-// The numbers of problems and of topics with a backlog in a summary.
+// A summary lists at most this many problems, and topics with a backlog.
 const shownProblems, shownBacklogs = 3, 2
 
 // Command returns wayside status.

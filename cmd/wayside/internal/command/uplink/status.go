@@ -134,7 +134,7 @@ func suggestSource(from string, topics []string) string {
 			"A name without a namespace is in public/default, and * is the only wildcard")
 }
 
-// The numbers of forwarded topics and of downlinks in a summary.
+// A summary lists at most this many forwarded topics and downlinks.
 const shownTopics, shownDownlinks = 3, 1
 
 // PrintStatus writes the uplink's lines of wayside status. s may be nil. A tty.Summary does not repeat a reason

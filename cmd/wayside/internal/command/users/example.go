@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"net"
 	"os"
@@ -12,17 +11,11 @@ import (
 	"slices"
 	"strings"
 
+	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/passwd"
-	"wayside/edge/setting"
 )
-
-func isACL(k setting.Key) bool { return k.Path == "mqtt.acl_file" && k.Value.Get() != "" }
-
-func shortName(topic string) string {
-	return strings.TrimPrefix(strings.TrimPrefix(topic, "persistent://"), "public/default/")
-}
 
 // printLogin calls summary, and prints a generated password and a command that publishes as the user. It never
 // prints a chosen password.
@@ -42,7 +35,8 @@ func (e *editor) printLogin(u *passwd.User, generated string, summary func()) er
 func (e *editor) example(u *passwd.User, generated string) string {
 	words := e.mosquittoPub(u, cmp.Or(generated, "PASSWORD"))
 	if words == nil && (!u.IsRestricted() || len(u.Topics) > 0) {
-		words = []string{"wayside", "produce", shortName(append(u.Topics, "test")[0]), "-m", "hello", "--user", u.Name}
+		topic := cmp.Or(command.ShortName(cmp.Or(u.Topics...)), "test")
+		words = []string{"wayside", "produce", topic, "-m", "hello", "--user", u.Name}
 		if generated != "" {
 			words = slices.Insert(words, 0, "WAYSIDE_PASSWORD="+generated)
 		}
@@ -50,10 +44,7 @@ func (e *editor) example(u *passwd.User, generated string) string {
 			words = append(words, "-c", e.configFlag)
 		}
 	}
-	for i, word := range words {
-		words[i] = quote(word)
-	}
-	return strings.Join(words, " ")
+	return command.ShellLine(words...)
 }
 
 // mosquittoPub returns a command for the MQTT listener, preferably that with TLS. It returns nil if there is none,
@@ -93,18 +84,14 @@ func hostsOf(bound string) []string {
 	} else if bound != "" && !ip.IsUnspecified() {
 		return []string{bound}
 	}
-	hosts := slices.DeleteFunc(host.Addresses(), func(name string) bool {
-		ip := net.ParseIP(name)
-		return ip.To4() == nil || !ip.IsGlobalUnicast()
-	})
-	return append(hosts, "localhost", "127.0.0.1")
+	return append(host.NetworkAddresses(), "localhost", "127.0.0.1")
 }
 
 // verifiedHost returns the first of hosts that the server's certificate covers, or else the certificate's first
 // name. trust holds the flags with which mosquitto_pub verifies it.
 func verifiedHost(certFile string, hosts []string) (name string, trust []string) {
 	certFile, _ = filepath.Abs(certFile)
-	leaf := readCertificate(certFile)
+	leaf := cmp.Or(command.ReadCertificate(certFile), new(x509.Certificate)) // The broker reports an unusable file.
 	caFile := filepath.Join(filepath.Dir(certFile), "ca.crt")
 	switch _, err := os.Stat(caFile); {
 	case leaf.Raw != nil && bytes.Equal(leaf.RawIssuer, leaf.RawSubject):
@@ -116,23 +103,4 @@ func verifiedHost(certFile string, hosts []string) (name string, trust []string)
 	}
 	covered := slices.DeleteFunc(slices.Clone(hosts), func(h string) bool { return leaf.VerifyHostname(h) != nil })
 	return slices.Concat(covered, leaf.DNSNames, hosts)[0], trust
-}
-
-// readCertificate returns the first certificate of a PEM file, or an empty one.
-func readCertificate(name string) *x509.Certificate {
-	data, _ := os.ReadFile(name) // the broker reports an unusable file
-	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
-		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
-			return c
-		}
-	}
-	return new(x509.Certificate)
-}
-
-// quote returns word as one word of a POSIX shell.
-func quote(word string) string {
-	if strings.Trim(word, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-./:@=") == "" && word[0] != '=' {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }

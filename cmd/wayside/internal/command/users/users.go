@@ -23,6 +23,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/frontend/auth"
 	"wayside/edge/pattern/filter"
+	"wayside/edge/setting"
 )
 
 // editor is the state of one command.
@@ -123,7 +124,7 @@ func (e *editor) addPasswordFlag(c *cobra.Command) {
 // newPassword returns the hash of a new password, and the password if it is generated.
 func (e *editor) newPassword(c *cobra.Command) (generated, hash string, err error) {
 	if !e.passwordStdin {
-		generated, hash = passwd.Generate()
+		generated, hash = auth.GeneratePassword()
 		return generated, hash, nil
 	}
 	ctx, cancel := e.SignalContext(c.Context())
@@ -187,7 +188,7 @@ func (e *editor) addCommand() *cobra.Command {
 		if data, err := os.Stat(e.cfg.Storage.Path); missing != nil && err == nil { // let the broker's group read a new file
 			_ = os.Lchown(e.path, -1, int(data.Sys().(*syscall.Stat_t).Gid)) // fails only for a user who has a broker of their own
 		}
-		return e.printLogin(&u, password, e.Sentence("Added user %s. Access: %s.", name, e.describe(&u)))
+		return e.printLogin(&u, password, e.Sentence("Added user %s. Access: %s.", name, e.describe(name, e.access)))
 	})
 }
 
@@ -233,7 +234,7 @@ func (e *editor) setCommand() *cobra.Command {
 		if err := passwd.Change(e.path, name, func(u *passwd.User) { u.Access = e.access }); err != nil {
 			return err
 		}
-		access := e.describe(&passwd.User{Name: name, Access: e.access})
+		access := e.describe(name, e.access)
 		return e.PrintResult(e.asJSON, result{Name: name, Access: e.access}, e.Sentence("Changed user %s. Access: %s.", name, access))
 	})
 }
@@ -284,7 +285,7 @@ func (e *editor) listCommand() *cobra.Command {
 		for _, name := range slices.Sorted(maps.Keys(byName)) {
 			entry, access := byName[name], "cannot log in"
 			if entry.Problem == "" {
-				access = e.describe(&passwd.User{Name: name, Access: entry.Access})
+				access = e.describe(name, entry.Access)
 			}
 			all, rows = append(all, entry), append(rows, []string{name, access})
 		}
@@ -292,25 +293,26 @@ func (e *editor) listCommand() *cobra.Command {
 	})
 }
 
-// describe says what a user may do.
-func (e *editor) describe(u *passwd.User) string {
+// describe returns the permissions of a user as text.
+func (e *editor) describe(name string, a edge.Access) string {
 	var parts []string
-	for _, f := range u.MQTT {
+	for _, f := range a.MQTT {
 		parts = append(parts, "MQTT "+f)
 	}
-	for _, topic := range u.Topics {
-		parts = append(parts, "topic "+shortName(topic))
+	for _, topic := range a.Topics {
+		parts = append(parts, "topic "+command.ShortName(topic))
 	}
 	switch defaults := e.cfg.Auth.DefaultPermissions; {
-	case u.IsRestricted():
+	case a.IsRestricted():
 		return "only " + strings.Join(parts, ", ")
-	case u.Admin || slices.Contains(e.cfg.Auth.Superusers, u.Name):
+	case a.Admin || slices.Contains(e.cfg.Auth.Superusers, name):
 		parts = []string{"administrator"}
 	case len(defaults) == 0:
 		parts = []string{"only what wayside permissions grants, because auth.default_permissions is empty"}
 	default:
 		parts = []string{strings.ReplaceAll(strings.Trim(fmt.Sprint(defaults), "[]"), " ", " and ") + " on all topics"}
 	}
+	isACL := func(k setting.Key) bool { return k.Path == "mqtt.acl_file" && k.Value.Get() != "" }
 	if slices.ContainsFunc(e.cfg.Keys(), isACL) {
 		parts = append(parts, "for MQTT, what mqtt.acl_file permits")
 	}
