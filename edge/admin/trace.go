@@ -11,7 +11,7 @@ import (
 )
 
 // serveTrace streams a trace until the client disconnects, a write to it blocks for
-// Options.RequestTimeout, or the server closes.
+// Options.RequestTimeout, the client is no longer a superuser, or the server closes.
 func (s *Server) serveTrace(w http.ResponseWriter, r *http.Request) error {
 	if r.Header.Get("Origin") != "" { // Options.Origins allows publishing and consuming only
 		return rest.Errorf(http.StatusForbidden, "web pages of other origins cannot start a trace")
@@ -32,12 +32,16 @@ func (s *Server) serveTrace(w http.ResponseWriter, r *http.Request) error {
 	defer watching.Wait()
 	defer cancel()
 	watching.Go(func() {
-		select {
-		case <-ctx.Done():
-		case <-s.stopping.Done():
-			cancel()
-			_ = control.SetWriteDeadline(time.Now()) // interrupts a blocked write
+		for s.stopping.Err() == nil && s.router.Authorize(r.WithContext(ctx), rest.Superuser) == nil {
+			select {
+			case <-ctx.Done():
+				return
+			case <-s.stopping.Done():
+			case <-time.After(s.opts.RecheckInterval):
+			}
 		}
+		cancel()
+		_ = control.SetWriteDeadline(time.Now()) // interrupts a blocked write
 	})
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	w.Header().Set("Cache-Control", "no-store")

@@ -64,6 +64,12 @@ func (rt *Router) authorize(r *http.Request, p Permission) (edge.Identity, error
 	return identity, err
 }
 
+// Authorize repeats the permission check of a request that lasts long. It may wait for a password check.
+func (rt *Router) Authorize(r *http.Request, p Permission) error {
+	_, err := rt.authorize(r, p)
+	return err
+}
+
 // check returns nil if role has p on the objects in the path of r.
 func (p Permission) check(b *broker.Broker, role string, r *http.Request) error {
 	authz := b.Authorizer()

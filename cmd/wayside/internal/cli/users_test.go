@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -120,6 +121,9 @@ func TestDefaultPermissionsDoNotEvadeTheACL(t *testing.T) {
 	if got := [2]int{b.status("a", "POST /publish/mqtt"), b.status("a", "POST /publish/t")}; got != [2]int{403, 200} {
 		t.Errorf("got %v", got)
 	}
+	if got := b.status("a", "GET /admin/v2/persistent/public/default/wayside.dlq/wayside/messages"); got != 403 {
+		t.Errorf("reading dead letters, which may be MQTT messages, gets status %d", got)
+	}
 }
 
 func TestRestrictedUsersReachNothingElse(t *testing.T) {
@@ -179,6 +183,21 @@ func TestEditsOfUsersReachConnectedClientsAndStoredSessions(t *testing.T) {
 	}
 	b.users("remove", "app")
 	live.ExpectClosed()
+}
+
+func TestTraceEndsWithItsAdministratorsPermission(t *testing.T) {
+	t.Parallel()
+	b := serveUsers(t, "")
+	b.users("add", "ops", "--admin")
+	r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, b.admin+"/admin/v2/wayside/trace", http.NoBody)
+	r.SetBasicAuth("ops", b.passwords["ops"])
+	response, err := http.DefaultClient.Do(r)
+	if err != nil || response.StatusCode != http.StatusOK {
+		t.Fatal(response, err)
+	}
+	defer response.Body.Close()
+	b.users("set", "ops", "--default")
+	_, _ = io.Copy(io.Discard, response.Body) // blocks while the trace lasts
 }
 
 func TestInvalidLineOfThePasswordFileIsSkipped(t *testing.T) {

@@ -170,7 +170,9 @@ func (s *server) brokerOptions() broker.Options {
 	o.Authorize, o.Superusers = s.Auth.Enabled, s.Auth.Superusers
 	o.Users = s.inbound.Users
 	o.Users.NoDefaultsOn = func(name edge.TopicName) bool {
-		return slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.HasOwnACL != nil && h.HasOwnACL(name) })
+		return slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { // dead letters may be copies of the protected messages
+			return h.HasOwnACL != nil && name.Local != "" && (h.HasOwnACL(name) || s.uplink.InternalTopic(name))
+		})
 	}
 	o.TopicsPerRole, o.SubscriptionsPerRole = s.Limits.RoleTopics, s.Limits.RoleSubscriptions
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
