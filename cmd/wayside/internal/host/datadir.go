@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -84,7 +85,19 @@ func InspectDataDir(path string) (DataDir, error) {
 		return d, exit.New(exit.Failure, "cannot write to the data directory", full, permissionAdvice(err, full, info, "run wayside as that user"))
 	}
 	d.foreignOwner = foreignOwner(info)
-	return d, d.StatFileSystem(full)
+	return d, cmp.Or(d.StatFileSystem(full), checkLinks(full))
+}
+
+// checkLinks refuses the symbolic links with which the broker's user could make root write to any file.
+func checkLinks(dir string) error {
+	entries, _ := os.ReadDir(dir) // opening the store reports an error
+	for _, entry := range entries {
+		if link, err := entry.Info(); err == nil && link.Mode().Type() == fs.ModeSymlink && os.Geteuid() == 0 && ownerOf(link) != 0 {
+			return exit.New(exit.Failure, "root does not follow another user's symbolic link", filepath.Join(dir, entry.Name()),
+				"remove it, or run wayside as that user")
+		}
+	}
+	return nil
 }
 
 // inspectParent checks that the directory can be created.
@@ -308,7 +321,7 @@ func UnusedDataDir(path, alternative string) (DataDir, error) {
 	case d.InUse():
 		return d, d.InUseError(alternative)
 	}
-	return d, nil
+	return d, checkLinks(path)
 }
 
 // StoreError converts an error of an offline store operation to an *exit.Error with advice.

@@ -135,3 +135,14 @@ func TestDeniedDirectory(t *testing.T) {
 	_, err = InspectDataDir(dir)
 	cmdtest.WantExitError(t, err, exit.Failure, "cannot write to the data directory: "+dir+": "+permissionAdvice(syscall.EACCES, dir, info, ""))
 }
+
+func TestRootRefusesTheLinkOfAnotherUser(t *testing.T) {
+	link := filepath.Join(t.TempDir(), "wayside.lock")
+	if os.Symlink("elsewhere", link) != nil || os.Lchown(link, 12, 34) != nil {
+		t.Skip("requires root")
+	}
+	_, serving := InspectDataDir(filepath.Dir(link))
+	if _, repairing := UnusedDataDir(filepath.Dir(link), ""); serving == nil || repairing == nil {
+		t.Errorf("got %v and %v", serving, repairing)
+	}
+}
