@@ -44,23 +44,40 @@ type RecentMessage struct {
 	Problem    string            `json:"problem,omitempty"` // why Payload is missing
 }
 
-// recentMessages returns the newest messages that are visible to consumers, newest first. The
-// parameter n is their number. The parameter after is a message ID; only later entries are read. The
-// parameter mqtt is an MQTT name or filter that keys must match.
-func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, error) {
-	count, after, maxRead := countParameter(r, maxRecentMessages, maxRequested), edge.Earliest, maxRecentRead
-	if id := r.URL.Query().Get("after"); id != "" {
-		if _, err := fmt.Sscanf(id, "%d:%d", &after.Ledger, &after.Entry); err != nil {
-			return nil, rest.Errorf(http.StatusBadRequest, "Parameter after must be a message ID, as in 3:17")
-		}
-		maxRead = maxTailRead
+// recentQuery holds the parameters of a request for recent messages, and the limits that follow from them.
+type recentQuery struct {
+	count      int           // n: the number of messages
+	after      edge.Position // after: only later entries are read
+	keys       string        // mqtt: an MQTT name or filter that keys must match, or ""
+	maxRead    int           // bytes
+	maxEntries int64
+}
+
+func parseRecentQuery(r *http.Request) (recentQuery, error) {
+	q := recentQuery{
+		count: countParameter(r, maxRecentMessages, maxRequested), after: edge.Earliest, keys: r.URL.Query().Get("mqtt"),
+		maxRead: maxRecentRead, maxEntries: 10 * maxRecentMessages,
 	}
-	keys, maxEntries := r.URL.Query().Get("mqtt"), int64(10*maxRecentMessages)
-	if keys != "" {
-		if err := filter.ValidateFilter(keys); err != nil {
-			return nil, rest.Errorf(http.StatusBadRequest, "Parameter mqtt must be an MQTT topic filter: %v", err)
+	if id := r.URL.Query().Get("after"); id != "" {
+		if _, err := fmt.Sscanf(id, "%d:%d", &q.after.Ledger, &q.after.Entry); err != nil {
+			return q, rest.Errorf(http.StatusBadRequest, "Parameter after must be a message ID, as in 3:17")
 		}
-		maxEntries = maxSearched
+		q.maxRead = maxTailRead
+	}
+	if q.keys != "" {
+		if err := filter.ValidateFilter(q.keys); err != nil {
+			return q, rest.Errorf(http.StatusBadRequest, "Parameter mqtt must be an MQTT topic filter: %v", err)
+		}
+		q.maxEntries = maxSearched
+	}
+	return q, nil
+}
+
+// recentMessages returns the newest messages that are visible to consumers, newest first.
+func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, error) {
+	q, err := parseRecentQuery(r)
+	if err != nil {
+		return nil, err
 	}
 	unlock, err := s.LockEntries(r.Context())
 	if err != nil {
@@ -72,10 +89,10 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 		list = list[:0]
 		ledgers, read, room := t.Ledgers(), 0, maxRecentBytes
 		total, _, _ := ledgers.Totals()
-		wantsMore := func() bool { return len(list) < count && read < maxRead && room > 0 }
-		for n := int64(1); n <= min(total, maxEntries) && wantsMore(); n++ {
+		wantsMore := func() bool { return len(list) < q.count && read < q.maxRead && room > 0 }
+		for n := int64(1); n <= min(total, q.maxEntries) && wantsMore(); n++ {
 			p, _ := backend.NthPosition(ledgers, n, false)
-			if !after.Less(p) {
+			if !q.after.Less(p) {
 				break
 			}
 			e, err := t.Entry(r.Context(), p)
@@ -91,12 +108,12 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 			}
 			m, err := wire.ParseMessage(e.Data)
 			if err != nil {
-				if keys == "" {
+				if q.keys == "" {
 					list = append(list, RecentMessage{ID: e.Position.String(), Index: e.Index, Problem: "the entry is corrupt"})
 				}
 				continue
 			}
-			for _, msg := range newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, count-len(list), keys) {
+			for _, msg := range newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, q.count-len(list), q.keys) {
 				if room > 0 {
 					list = append(list, msg)
 					room -= len(msg.Payload) + len(msg.Key) + len(msg.Producer) + min(len(msg.Properties), 1)*maxTextField

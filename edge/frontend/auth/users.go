@@ -198,7 +198,7 @@ func (l *listing) next(data []byte) *listing {
 	return n
 }
 
-// Access returns what the password file says about a role, or nil for an ordinary one. known is false while a
+// Access returns a role's permissions in the password file, or nil for an ordinary one. known is false while a
 // configured file has never been read, or is damaged. It does not block.
 func (p *Provider) Access(role string) (a *edge.Access, known bool) {
 	l := p.users.current.Load()

@@ -60,10 +60,20 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 		}
 		e.keys.add(k)
 	}
-	if len(missing) > 0 && len(k.missing(p)) == 0 {
+	e.addValues(k, values[:len(p.fields)])
+	k.count, k.deliverAt = k.count+1, max(k.deliverAt, s.DeliverAt)
+	e.keys.update(k, s.Arrival+every-elapsed+p.rule.Window.Grace.Milliseconds())
+	e.evict(sink)
+	return nil
+}
+
+// addValues adds the value of each field, or NaN if it is missing, to the statistics of k. The caller then raises k.count.
+func (e *Engine) addValues(k *keyState, values []float64) {
+	p := e.program
+	if slices.ContainsFunc(values, math.IsNaN) && len(k.missing(p)) == 0 {
 		e.keys.setNumbers(k, slices.Concat(k.numbers, make([]float64, len(p.fields))))
 	}
-	for i, x := range values[:len(p.fields)] {
+	for i, x := range values {
 		if math.IsNaN(x) {
 			k.missing(p)[i]++
 			continue
@@ -76,10 +86,6 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 		stats[statSum] += x
 		stats[statLast] = x
 	}
-	k.count, k.deliverAt = k.count+1, max(k.deliverAt, s.DeliverAt)
-	e.keys.update(k, s.Arrival+every-elapsed+p.rule.Window.Grace.Milliseconds())
-	e.evict(sink)
-	return nil
 }
 
 func (k *keyState) stats(field int) []float64 { return k.numbers[field*statsPerField:] }

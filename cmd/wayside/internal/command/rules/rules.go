@@ -116,7 +116,7 @@ func testCommand(env *command.Env) *cobra.Command {
 			"At the end of the input, time runs on until all windows have closed. " +
 			"Each result is printed as SECONDS KEY PAYLOAD, with - for an empty key, and with (retained) if the rule sets retain: true. " +
 			"All input counts as one source topic, and no other rule runs. " +
-			"A rule with an mqtt filter skips the keys that do not match it; the default key does.\n\n" +
+			"A rule with an mqtt filter skips other keys, and without --key the messages get one that matches.\n\n" +
 			"Exit status: 0 success, 1 a message was rejected, 2 invalid configuration or input.",
 		Example: "  wayside rules test power -c wayside.yaml < readings.txt\n" +
 			"  wayside consume meters --from earliest -n 100 --json | wayside rules test power -c wayside.yaml --json",
