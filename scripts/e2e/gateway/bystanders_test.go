@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
@@ -25,6 +26,7 @@ const (
 	httpHost      = "127.0.2.3"
 	websocketHost = "127.0.2.4"
 	guestHost     = "127.0.2.5"
+	dashboardHost = "127.0.2.6"
 )
 
 const (
@@ -34,20 +36,23 @@ const (
 
 func newStreams(s *site) []*stream {
 	const often, rarely = 100 * time.Millisecond, time.Second
-	return []*stream{
+	return append(mqttStreams(s), []*stream{
 		{name: "pulsar", interval: often, publish: s.pulsarPublisher("pulsar", same("site/local/pulsar")), local: s.pulsarSubscriber("site/local/pulsar")},
 		{name: "pulsar-routed", interval: often, publish: s.pulsarPublisher("pulsar", same("site/up/pulsar")), cloud: s.cloudSubscriber("pulsar")},
-		{name: "mqtt", interval: often, publish: s.mqttPublisher("site/valve", 2), local: s.mqttSubscriber("valve", "site/valve")},
-		{name: "mqtt-routed", interval: often, publish: s.mqttPublisher("tele/pump", 1), cloud: s.cloudSubscriber("mqtt")},
-		{name: "mqtt-absent", interval: rarely, publish: s.mqttPublisher("site/meter", 2), local: s.mqttSubscriber("meter", "site/meter"), absent: true},
+		{name: "mqtt", interval: often, publish: s.mqttPublisher("mqtt", "site/valve", 2), local: s.mqttSubscriber("mqtt", "valve", "site/valve")},
+		{name: "mqtt-routed", interval: often, publish: s.mqttPublisher("mqtt", "tele/pump", 1), cloud: s.cloudSubscriber("mqtt")},
+		{name: "mqtt-absent", interval: rarely, publish: s.mqttPublisher("mqtt", "site/meter", 2), local: s.mqttSubscriber("mqtt", "meter", "site/meter"), absent: true},
 		{name: "kafka", interval: often, publish: s.kafkaPublisher("kafka"), local: s.kafkaSubscriber("kafka")},
 		{name: "http", interval: often, publish: s.httpPublisher("site/local/http"), local: s.websocketSubscriber("site/local/http")},
 		{name: "websocket-rule", interval: often, publish: s.websocketPublisher("site/local/readings"), cloud: s.cloudSubscriber("results"), ruled: true},
-		{name: "downlink", interval: often, publish: s.cloudPublisher("gateway-commands"), local: s.pulsarSubscriber("site/local/commands"), fromCloud: true},
+		{name: "downlink", interval: often, publish: s.cloudPublisher("gateway-commands", ""), local: s.pulsarSubscriber("site/local/commands"), fromCloud: true},
 		{name: "new-topics", interval: rarely, publish: s.pulsarPublisher("installer", numbered("site/local/new-")), creates: true},
 		{name: "new-sessions", interval: rarely, publish: s.mqttNewcomer(), creates: true},
 		{name: "new-users", interval: rarely, publish: s.guest()},
-	}
+		{name: "anonymous", interval: rarely, publish: s.mqttPublisher("", "local/lamp", 1)},
+		{name: "owner", interval: rarely, publish: s.owner()},
+		{name: "dashboard", interval: rarely, publish: s.dashboard()},
+	}...)
 }
 
 func same(name string) func() string { return func() string { return name } }
@@ -94,18 +99,18 @@ func (s *site) pulsarClient(user string) (c pulsar.Client, err error) {
 
 // pulsarPublisher returns a publisher that calls topic to choose the topic of each connection.
 func (s *site) pulsarPublisher(user string, topic func() string) publisher {
-	return publishWith(func() (pulsar.Client, error) { return s.pulsarClient(user) }, topic)
+	return publishWith(func() (pulsar.Client, error) { return s.pulsarClient(user) }, topic, "")
 }
 
 func (s *site) cloudClient() (pulsar.Client, error) {
 	return pulsar.NewClient(harness.ClientOptions(s.cloud.URL))
 }
 
-func (s *site) cloudPublisher(topic string) publisher {
-	return publishWith(s.cloudClient, same(s.cloud.namespace+"/"+topic))
+func (s *site) cloudPublisher(topic, key string) publisher {
+	return publishWith(s.cloudClient, same(s.cloud.namespace+"/"+topic), key)
 }
 
-func publishWith(connect func() (pulsar.Client, error), topic func() string) publisher {
+func publishWith(connect func() (pulsar.Client, error), topic func() string, key string) publisher {
 	return func(ctx context.Context, next func() []byte) error {
 		client, err := connect()
 		if err != nil {
@@ -119,43 +124,50 @@ func publishWith(connect func() (pulsar.Client, error), topic func() string) pub
 			return err
 		}
 		return publishEach(next, func(payload []byte) error {
-			_, err := producer.Send(ctx, &pulsar.ProducerMessage{Payload: payload})
+			m := &pulsar.ProducerMessage{Key: key, Payload: payload}
+			if key != "" { // It is for an MQTT subscriber, which can then tell a duplicate from a redelivery.
+				m.Properties = map[string]string{"mqtt.qos": "2"}
+			}
+			_, err := producer.Send(ctx, m)
 			return err
 		})
 	}
 }
 
 func (s *site) pulsarSubscriber(topic string) subscriber {
-	return subscribeWith(func() (pulsar.Client, error) { return s.pulsarClient("pulsar") }, topic)
+	return subscribeWith(func() (pulsar.Client, error) { return s.pulsarClient("pulsar") }, topic, "bystander")
 }
 
 func (s *site) cloudSubscriber(topic string) subscriber {
-	return subscribeWith(s.cloudClient, s.cloud.namespace+"/"+topic)
+	return subscribeWith(s.cloudClient, s.cloud.namespace+"/"+topic, "bystander")
 }
 
-func subscribeWith(connect func() (pulsar.Client, error), topic string) subscriber {
+// subscribeWith returns a subscriber that skips the messages with the given keys.
+func subscribeWith(connect func() (pulsar.Client, error), topic, subscription string, skipped ...string) subscriber {
 	return func(ctx context.Context, ready func(), deliver func(string, []byte)) error {
 		client, err := connect()
 		if err != nil {
 			return err
 		}
 		defer client.Close()
-		consumer, err := client.Subscribe(pulsar.ConsumerOptions{Topic: "persistent://" + topic, SubscriptionName: "bystander", BackOffPolicyFunc: newBackoff})
+		consumer, err := client.Subscribe(pulsar.ConsumerOptions{Topic: "persistent://" + topic, SubscriptionName: subscription, BackOffPolicyFunc: newBackoff})
 		if err != nil {
 			return err
 		}
 		ready()
-		return consume(ctx, consumer, deliver)
+		return consume(ctx, consumer, deliver, skipped...)
 	}
 }
 
-func consume(ctx context.Context, consumer pulsar.Consumer, deliver func(string, []byte)) error {
+func consume(ctx context.Context, consumer pulsar.Consumer, deliver func(string, []byte), skipped ...string) error {
 	for {
 		m, err := consumer.Receive(ctx)
 		if err != nil {
 			return err
 		}
-		deliver(fmt.Sprint(m.ID(), ":", m.ID().BatchIdx()), m.Payload())
+		if !slices.Contains(skipped, m.Key()) {
+			deliver(fmt.Sprint(m.ID(), ":", m.ID().BatchIdx()), m.Payload())
+		}
 		_ = consumer.Ack(m) // a lost acknowledgement causes a redelivery
 	}
 }
@@ -169,7 +181,9 @@ func (s *site) withMQTT(ctx context.Context, host string, connect mqtttest.Packe
 	defer nc.Close()
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
 	c := mqtttest.NewConn(nc, mqtttest.V5)
-	connect.Password = password
+	if connect.UserName != "" && connect.Password == "" {
+		connect.Password = password
+	}
 	if _, err := c.Handshake(connect); err != nil {
 		return err
 	}
@@ -192,9 +206,9 @@ func isRefusal(p mqtttest.Packet) bool {
 	return p.Type == mqtttest.DISCONNECT || p.Reason >= 0x80 || len(p.Reasons) > 0 && p.Reasons[0] >= 0x80
 }
 
-func (s *site) mqttPublisher(topic string, qos byte) publisher {
+func (s *site) mqttPublisher(user, topic string, qos byte) publisher {
 	return func(ctx context.Context, next func() []byte) error {
-		return s.withMQTT(ctx, mqttHost, mqtttest.Packet{UserName: "mqtt", CleanStart: true}, func(c *mqtttest.Conn) error {
+		return s.withMQTT(ctx, mqttHost, mqtttest.Packet{UserName: user, CleanStart: true}, func(c *mqtttest.Conn) error {
 			return publishEach(next, func(payload []byte) error {
 				err := exchange(c, mqtttest.Packet{Type: mqtttest.PUBLISH, ID: 1, Topic: topic, QoS: qos, Payload: string(payload)})
 				if err != nil || qos == 1 {
@@ -218,10 +232,10 @@ func subscribePacket(filter string, qos byte) mqtttest.Packet {
 }
 
 // mqttSubscriber receives with QoS 2 in a persistent session. It subscribes only once.
-func (s *site) mqttSubscriber(clientID, filter string) subscriber {
+func (s *site) mqttSubscriber(user, clientID, filter string) subscriber {
 	subscribed, unreleased, restores := false, map[uint16]bool{}, s.restores.Load()
 	return func(ctx context.Context, ready func(), deliver func(string, []byte)) error {
-		return s.withMQTT(ctx, mqttHost, persistentSession("mqtt", clientID), func(c *mqtttest.Conn) error {
+		return s.withMQTT(ctx, mqttHost, persistentSession(user, clientID), func(c *mqtttest.Conn) error {
 			if n := s.restores.Load(); n != restores { // the restored session uses its packet IDs again
 				unreleased, restores = map[uint16]bool{}, n
 			}

@@ -159,6 +159,8 @@ func holdConnections(a *actor, p protocol) {
 	})
 }
 
+// guessPasswords keeps the broker checking slow hashes. It repeats two passwords per user at most, which stays below
+// the limit on guessing; guessAtAdministrator exceeds that.
 func guessPasswords(a *actor, p protocol) {
 	n := a.between(100, 400)
 	a.describe("%d at a time", n)
@@ -255,7 +257,9 @@ func consumeNothing(a *actor, p protocol) {
 }
 
 func publishWithoutPermission(a *actor, p protocol) {
-	a.user = pick(a.rng, a.user, nobody)
+	if a.rng.IntN(2) == 1 || a.defaults {
+		a.user = nobody
+	}
 	to := target{"a bystander's topic", pick(a.rng, "site/local/pulsar", "site/local/kafka", "site/local/http", "site/up/mqtt"), "tele/pump"}
 	a.publish(p, to, 2, 2000, 100, 5*time.Millisecond)
 }

@@ -4,11 +4,12 @@
 //
 //   - Bystanders are well-behaved clients of every protocol, each with its own role, address and topics.
 //     They publish numbered messages, receive them, and reconnect periodically. Some of their topics are
-//     routed to a cloud, one is the source of a rule, and one is the target of a downlink.
+//     routed to a cloud, or are the source of a rule or the target of a downlink, by name or by MQTT filter.
+//     Others administer the broker through the local socket and with a dashboard session.
 //   - Disturbances are misbehaving clients and injected faults. The clients open many connections, send
 //     large messages, stall, abandon stored objects or lack permissions. The faults include outages, kills
 //     and a full disk. An operator also edits routes, downlinks, rules, mappings, listeners and quotas, and
-//     restores backups. Several disturbances run at the same time.
+//     manages users and restores backups. Several disturbances run at the same time.
 //   - Invariants are checked throughout, and again after the disturbances have ended.
 //
 // In the code, a site is the broker under test with its files and its cloud. A step is one run of a
@@ -29,11 +30,19 @@
 //  6. After the disturbances, the backlog drains and connections close without intervention.
 //  7. No subscription that an edit has left without a reader retains new messages.
 //  8. Health reports no problem for more than a minute after its cause has ended.
+//  9. The cloud gets no MQTT message that was stored while no route selected it. Only an edit that moves
+//     an MQTT topic between two topics lets new messages overtake a backlog.
+//  10. Of a retained stream with store_qos0: false, the disk holds at most one message per shutdown.
+//  11. A restricted user neither receives nor publishes outside its filters. A removed user is disconnected.
+//     A client without credentials is admitted only from loopback.
+//  12. Guessing a password is limited, and blocks only new logins of that user from that address. The
+//     local owner can always administer.
 //
 // # Adding a feature
 //
 // Add the feature's configuration and its variants to edits_test.go. If it carries messages, add a
 // bystander to bystanders_test.go. Add the ways in which a client can abuse it to disturbances_test.go.
+// The parts for MQTT filters are in filters_test.go, and those for authentication in access_test.go.
 //
 // The tests in buffers_test.go, collector_test.go and connections_test.go use the same helpers for fixed
 // scenarios.

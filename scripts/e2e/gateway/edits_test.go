@@ -6,14 +6,11 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"os"
-	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
-
-	"wayside/scripts/e2e/harness"
 )
 
 // configTemplate is the configuration. Each variable is a part (see parts) or a value of the site.
@@ -24,6 +21,9 @@ tls: {cert_file: $certificate, key_file: $certificate}
 auth:
   enabled: true
   superuser_roles: [operator]
+  default_permissions: [$defaults]
+  anonymous_role: local
+  anonymous_loopback_only: true
   basic: {htpasswd_file: $passwd}
 storage: {quota: ${quota}MiB, file_limit: ${file_limit}MiB, when_full: $when_full}
 limits: {memory: ${memory}MiB}
@@ -35,9 +35,9 @@ namespaces:
   noise/capped: {$namespace_quota}
 mqtt:
   acl_file: "$acl"
-  mappings: [$mappings, $noise_mappings]
+  mappings: [{filter: "plant/camera/#", store_qos0: false}, $mappings, $noise_mappings]
 kafka: {namespace: site/local}
-rules: [$rule, $noise_rule]
+rules: [$mqtt_rule $rule, $noise_rule]
 $uplink
 `
 
@@ -63,11 +63,14 @@ func (s *site) parts() map[string][]variant {
 			`{filter: "archive/#", topic: noise/local/archive}`
 	)
 	routed := []string{"pulsar-routed", "mqtt-routed", "websocket-rule"}
-	return map[string][]variant{
+	const uplink = `url: "$url", routes: [$mqtt_routes $result_route $routes, $noise_route], downlinks: [$mqtt_downlink $downlink]`
+	withMQTT := append(plantNames(), "mqtt", "mqtt-routed", "mqtt-absent", "new-sessions", "mqtt-downlink", "anonymous", "snapshots")
+	all := mqttParts()
+	maps.Copy(all, map[string][]variant{
 		"uplink": {
-			{text: `uplink: {url: "$url", routes: [$routes, $noise_route], downlinks: [$downlink]}`},
-			{text: `uplink: {url: "$url", routes: [$routes, $noise_route], downlinks: [$downlink], rate_limit: 50MiB}`},
-			{suspends: routed},
+			{text: "uplink: {" + uplink + "}"},
+			{text: "uplink: {" + uplink + ", rate_limit: 50MiB}"},
+			{suspends: append(plantNames(), routed...)},
 		},
 		"routes": append(texts(
 			`{from: "site/up/*", to: "$cloud/{topic}"}`,
@@ -109,11 +112,12 @@ func (s *site) parts() map[string][]variant {
 			{text: s.listenersWithout()},
 			{text: s.listenersWithout("mqtt_ws", "mqtt_wss", "kafka_tls", "http_tls")},
 			{s.listenersWithout("kafka", "kafka_tls"), []string{"kafka"}},
-			{s.listenersWithout("mqtt", "mqtt_tls", "mqtt_ws", "mqtt_wss"), []string{"mqtt", "mqtt-routed", "mqtt-absent", "new-sessions"}},
+			{s.listenersWithout("mqtt", "mqtt_tls", "mqtt_ws", "mqtt_wss"), withMQTT},
 		},
 		"quota":           texts(strconv.Itoa(s.quotaMiB), strconv.Itoa(s.quotaMiB*3/4), strconv.Itoa(s.quotaMiB/2)),
 		"namespace_quota": texts("quota: 2MiB, when_full: hold", "quota: 1MiB, when_full: hold", "quota: 4MiB, when_full: fail", ""),
-	}
+	})
+	return all
 }
 
 func (s *site) listenersWithout(off ...string) string {
@@ -139,6 +143,14 @@ func (s *site) writeConfig() {
 	for part, variants := range s.parts() {
 		values[part] = variants[s.chosen[part]].text
 	}
+	if s.defaults {
+		values["defaults"] = "produce, consume"
+	}
+	if !s.hasMQTT() {
+		for part := range mqttParts() {
+			values[part] = ""
+		}
+	}
 	text := configTemplate
 	for strings.Contains(text, "$") {
 		text = os.Expand(text, func(name string) string { return values[name] })
@@ -150,7 +162,7 @@ func (s *site) writeConfig() {
 // would end a stall before the test detects it.
 func drawEdits(rng *rand.Rand, cfg settings) (steps []step) {
 	reloads := disturbance{name: "edits by reload", run: func(a *actor) {
-		edit(a, []string{"routes", "routes", "noise_route", "rule", "noise_rule"}, 0)
+		edit(a, []string{"routes", "routes", "noise_route", "rule", "noise_rule", "mqtt_rule"}, 0)
 	}}
 	restarts := disturbance{name: "edits by reload and restart", run: func(a *actor) {
 		edit(a, append(slices.Sorted(maps.Keys(a.parts())), "routes", "routes"), 3)
@@ -163,12 +175,16 @@ func drawEdits(rng *rand.Rand, cfg settings) (steps []step) {
 			steps = append(steps, st)
 		}
 	}
+	if len(steps) > 0 { // the edits meet a backlog
+		steps = append(steps, step{disturbance{name: "cloud outage during edits", run: cutLink}, steps[0].start, steps[0].duration / 2, rng.Uint64()})
+	}
 	return steps
 }
 
 // edit changes some of the given parts of the configuration every few seconds. On average, one edit in restartEvery is
 // applied by a restart and the others by a reload; 0 means only reloads. When the step ends, edit reverts the parts
-// that suspend a bystander and keeps the other changes.
+// that suspend a bystander and keeps the other changes. It also returns to the widest MQTT filter, which must then
+// forward the backlogs of all earlier ones.
 func edit(a *actor, parts []string, restartEvery int) {
 	apply := func(choices map[string]int) {
 		a.describe("%v", choices)
@@ -176,14 +192,14 @@ func edit(a *actor, parts []string, restartEvery int) {
 		a.applyEdit(choices, restart, pick(a.rng, syscall.SIGTERM, syscall.SIGKILL))
 	}
 	for pause(a.ctx, time.Duration(a.between(500, 3000))*time.Millisecond) {
-		choices := map[string]int{}
+		choices := map[string]int{"mqtt_routes": a.rng.IntN(len(mqttParts()["mqtt_routes"]))}
 		for range a.between(1, 3) {
 			part := pick(a.rng, parts...)
 			choices[part] = a.rng.IntN(len(a.parts()[part]))
 		}
 		apply(choices)
 	}
-	choices := map[string]int{}
+	choices := map[string]int{"mqtt_routes": 0}
 	for part, variants := range a.parts() {
 		if len(variants[a.chosen[part]].suspends) > 0 {
 			choices[part] = 0
@@ -196,7 +212,10 @@ func edit(a *actor, parts []string, restartEvery int) {
 func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Signal) {
 	var suspended []string
 	s.filesMu.Lock()
+	routesBefore, hadMQTT := s.mqttRoutes(), s.hasMQTT()
 	maps.Copy(s.chosen, choices)
+	routesAfter := s.mqttRoutes()
+	restart = restart || !hadMQTT && s.hasMQTT() // a reload refuses mqtt keys while the broker has no MQTT listener
 	for part, variants := range s.parts() {
 		suspended = append(suspended, variants[s.chosen[part]].suspends...)
 	}
@@ -204,14 +223,12 @@ func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Si
 		if slices.Contains(suspended, st.name) {
 			st.suspend()
 		}
+		st.beginEdit(routesBefore, routesAfter)
 	}
 	s.writeConfig()
 	s.filesMu.Unlock()
 
-	check := exec.Command(harness.Env(s.t, "WAYSIDE_BINARY"), "config", "check", "-c", s.file("wayside.yaml"))
-	if output, err := check.CombinedOutput(); err != nil {
-		s.failf("config check: %v: %s", err, output)
-	}
+	s.wayside("config", "check")
 	if !restart {
 		var result struct{ Waiting []string }
 		s.processMu.RLock()
@@ -226,6 +243,7 @@ func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Si
 		if !slices.Contains(suspended, st.name) {
 			st.resume()
 		}
+		st.endEdit()
 	}
 }
 

@@ -37,6 +37,7 @@ func TestBuiltGateway(t *testing.T) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			cfg := drawSettings(rng)
+			cfg.defaults = seed%2 == 0
 			steps := slices.DeleteFunc(drawSteps(rng, cfg), func(st step) bool { return !only.MatchString(st.name) })
 			if len(steps) == 0 {
 				t.Skip("no step matches")
@@ -57,6 +58,7 @@ func TestBuiltGateway(t *testing.T) {
 			stopWatching()
 			b.finish()
 			s.checkCosts()
+			s.checkSnapshots()
 			s.checkCursors()
 			releaseJob()
 			if !t.Failed() {
@@ -90,6 +92,11 @@ func drawSteps(rng *rand.Rand, cfg settings) (steps []step) {
 		steps = append(steps, st)
 	}
 	steps = append(steps, drawEdits(rng, cfg)...)
+	for _, d := range accessChecks() {
+		st := step{disturbance: d, start: between(0, 4*time.Second), seed: rng.Uint64()}
+		st.duration = disturbedFor - st.start
+		steps = append(steps, st)
+	}
 	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.start, b.start) })
 	return steps
 }

@@ -235,6 +235,7 @@ func (s *site) checkCursors() {
 	probe := fmt.Sprintf(`{"stream": %q, "n": 0, "padding": %q}`, probeStream, strings.Repeat("x", probeBytes))
 	for _, topic := range []string{
 		"site/up/pulsar", "site/up/mqtt", "site/up/results", "site/local/readings", "noise/up/bulk", "noise/up/results", "noise/local/raw",
+		"mqtt?key=plant/a/temp", "mqtt?key=plant/c/level", "mqtt?key=local/probe",
 	} {
 		// A store that is full of abandoned objects may refuse a probe, which then adds nothing.
 		_, _, err := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodPost, "http://"+s.listen["http"]+"/publish/"+topic, probe)

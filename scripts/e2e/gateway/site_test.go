@@ -8,8 +8,10 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -30,8 +32,12 @@ const (
 	password = "correct horse"
 	operator = "operator" // the superuser
 	nobody   = "nobody"   // a user without any permission
-	maxSteps = 11         // each step has the users noisy-N and leaver-N
+	maxSteps = 15         // each step has the users noisy-N and leaver-N
 	guests   = 200        // the users guest-N have slow password hashes, and each logs in once
+
+	administrator = "admin" // an administrator by its line in the password file
+	anonymous     = "local" // the role of clients on loopback that have no credentials
+	plug          = "plug"  // a user that is restricted to the commands for it
 )
 
 // listenerNames holds the keys of the listen section that are addresses.
@@ -47,6 +53,7 @@ type settings struct {
 	diskMiB      int // 0 is the test machine's disk
 	whenFull     string
 	acl          bool // an ACL file replaces the permissions for MQTT clients
+	defaults     bool // auth.default_permissions replaces the bystanders' grants
 }
 
 func drawSettings(rng *rand.Rand) settings {
@@ -83,6 +90,7 @@ type site struct {
 
 	abandoners atomic.Int32 // steps that have begun to leave stored objects behind
 	restores   atomic.Int32 // backups that have replaced the data directory
+	stops      atomic.Int32 // restarts with SIGTERM
 	diskTaken  atomic.Bool  // another program has filled the disk
 	processes  sync.Map     // the set of each *harness.Broker that was started
 	profiled   sync.Map     // the causes for which saveProfiles has been called
@@ -122,7 +130,8 @@ func startSite(t *testing.T, cfg settings, c *cloud) *site {
 	}
 	s.certificate, s.grants, s.chosen = harness.CertificateFile(t), initialGrants(), map[string]int{}
 	s.streams = newStreams(s)
-	s.writeUsers()
+	s.writePasswords()
+	s.writeACL()
 	s.writeConfig()
 	t.Cleanup(s.logBrokerOnFailure)
 	s.start(harness.Config{
@@ -136,14 +145,17 @@ func startSite(t *testing.T, cfg settings, c *cloud) *site {
 func initialGrants() map[string][]grant {
 	const mqtt = "persistent/public/default/mqtt"
 	grants := map[string][]grant{
-		operator:    nil,
-		nobody:      nil,
-		"pulsar":    {{"persistent/site/local/pulsar", ""}, {"persistent/site/up/pulsar", ""}, {"persistent/site/local/commands", ""}},
-		"mqtt":      {{mqtt, "site/#"}, {"persistent/site/up/mqtt", "tele/#"}, {"persistent/site/local/devices", ""}},
-		"kafka":     {{"persistent/site/local/kafka", ""}},
-		"http":      {{"persistent/site/local/http", ""}},
-		"websocket": {{"persistent/site/local/readings", ""}},
-		"installer": {{"namespaces/site/local", ""}},
+		operator:      nil,
+		nobody:        nil,
+		administrator: nil,
+		plug:          nil,
+		anonymous:     {{mqtt, "local/#"}},
+		"pulsar":      {{"persistent/site/local/pulsar", ""}, {"persistent/site/up/pulsar", ""}, {"persistent/site/local/commands", ""}},
+		"mqtt":        {{mqtt, "site/#"}, {"persistent/site/up/mqtt", "tele/#"}, {"persistent/site/local/devices", "plant/#"}},
+		"kafka":       {{"persistent/site/local/kafka", ""}},
+		"http":        {{"persistent/site/local/http", ""}},
+		"websocket":   {{"persistent/site/local/readings", ""}},
+		"installer":   {{"namespaces/site/local", ""}},
 	}
 	for i := range maxSteps {
 		grants[fmt.Sprint("leaver-", i)] = []grant{{mqtt, "site/#"}}
@@ -163,12 +175,30 @@ func (s *site) replaceFile(name, text string) {
 	s.check(os.Rename(s.file("new"), s.file(name)))
 }
 
-// writeUsers writes the password file and the ACL file from s.grants.
-func (s *site) writeUsers() {
-	var passwd, acl strings.Builder
+// writePasswords writes the first password file. Only wayside users changes it later.
+func (s *site) writePasswords() {
+	access := map[string]string{administrator: `:{"admin":true}`, plug: `:{"mqtt":["cmnd/plug/#"]}`}
+	if s.defaults {
+		access[nobody] = `:{"topics":["nowhere"]}`
+	}
+	var passwd strings.Builder
 	sum := sha1.Sum([]byte(password))
+	for user := range s.grants {
+		if user != anonymous {
+			fmt.Fprintf(&passwd, "%s:{SHA}%s%s\n", user, base64.StdEncoding.EncodeToString(sum[:]), access[user])
+		}
+	}
+	for i := range guests {
+		fmt.Fprintf(&passwd, "guest-%d:%s\n", i, s.hash)
+	}
+	s.replaceFile("passwd", passwd.String())
+}
+
+// writeACL writes the ACL file from s.grants.
+func (s *site) writeACL() {
+	var acl strings.Builder
+	acl.WriteString("topic readwrite local/#\n") // for anonymous clients
 	for user, grants := range s.grants {
-		fmt.Fprintf(&passwd, "%s:{SHA}%s\n", user, base64.StdEncoding.EncodeToString(sum[:]))
 		fmt.Fprintf(&acl, "user %s\n", user)
 		for _, g := range grants {
 			if g.filter != "" {
@@ -176,10 +206,6 @@ func (s *site) writeUsers() {
 			}
 		}
 	}
-	for i := range guests {
-		fmt.Fprintf(&passwd, "guest-%d:%s\n", i, s.hash)
-	}
-	s.replaceFile("passwd", passwd.String())
 	s.replaceFile("acl", acl.String())
 }
 
@@ -196,7 +222,8 @@ func (s *site) provision() {
 	}
 	for user, grants := range s.grants {
 		for _, g := range grants {
-			if g.resource != "" {
+			// With an ACL file, the defaults exclude the topics of MQTT, which the noisy users also reach by other protocols.
+			if g.resource != "" && (!s.defaults || strings.HasPrefix(user, "noisy-") || strings.HasPrefix(user, "leaver-")) {
 				harness.Must(s.t, s.admin(http.MethodPost, g.resource+"/permissions/"+user, `["produce","consume"]`, nil))
 			}
 		}
@@ -210,8 +237,9 @@ func (s *site) revoke(user string) error {
 	s.filesMu.Lock()
 	grants := s.grants[user]
 	delete(s.grants, user)
-	s.writeUsers()
+	s.writeACL()
 	s.filesMu.Unlock()
+	s.wayside("users", "remove", user)
 	if err := s.reload(); err != nil {
 		return err
 	}
@@ -221,6 +249,18 @@ func (s *site) revoke(user string) error {
 		}
 	}
 	return nil
+}
+
+// wayside runs a command with the site's configuration, and returns its standard output.
+func (s *site) wayside(args ...string) []byte {
+	var stderr strings.Builder
+	command := exec.Command(harness.Env(s.t, "WAYSIDE_BINARY"), append(args, "-c", s.file("wayside.yaml"))...)
+	command.Stderr = &stderr
+	output, err := command.Output()
+	if err != nil {
+		s.failf("wayside %s: %v: %s%s", strings.Join(args, " "), err, output, &stderr)
+	}
+	return output
 }
 
 const reloadPath = "wayside/uplink/reload"
@@ -251,6 +291,7 @@ func (s *site) restartWith(signal syscall.Signal, between func(dir string)) {
 	if signal == syscall.SIGKILL {
 		s.broker.Kill()
 	} else {
+		s.stops.Add(1)
 		s.broker.Stop()
 	}
 	between(s.broker.Config.Dir)
@@ -293,14 +334,29 @@ func (s *site) request(ctx context.Context, host, user, method, url, body string
 	}
 	req.SetBasicAuth(user, password)
 	req.Header.Set("Content-Type", "application/json")
-	client := http.Client{Timeout: patience, Transport: &http.Transport{DialContext: dialer(host).DialContext, DisableKeepAlives: true}}
+	r, err := roundTrip(dialer(host).DialContext, req)
+	return r.status, r.body, err
+}
+
+// A reply is a complete HTTP response.
+type reply struct {
+	status  int
+	body    []byte
+	cookies []*http.Cookie
+}
+
+type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
+
+// roundTrip sends a request on a new connection.
+func roundTrip(dial dialFunc, req *http.Request) (reply, error) {
+	client := http.Client{Timeout: patience, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
 	resp, err := client.Do(req)
 	if err != nil {
-		return 0, nil, err
+		return reply{}, err
 	}
 	defer resp.Body.Close()
-	response, err = io.ReadAll(resp.Body)
-	return resp.StatusCode, response, err
+	body, err := io.ReadAll(resp.Body)
+	return reply{resp.StatusCode, body, resp.Cookies()}, err
 }
 
 func (s *site) logf(format string, args ...any) {

@@ -35,11 +35,14 @@ type stream struct {
 	creates   bool       // it creates a stored object instead of sending a message
 	ruled     bool       // its messages pass through a rule before they are routed
 	fromCloud bool       // it publishes in the cloud, and a downlink stores its messages
+	filtered  bool       // the mqtt filters of routes decide which topic stores its messages
 
 	mu         sync.Mutex
 	sent       int    // the number of the latest message
 	suspended  bool   // an edit has removed its route or downlink
 	optional   []span // messages that need not arrive
+	unselected []span // messages that were stored while no route selected them
+	moves      []span // messages from the time of an edit after which new messages may overtake the backlog
 	rolledBack int    // the number of the latest message at the time of the latest restore
 	disconnect func() // ends the connection of the local subscriber
 	acked      []int
@@ -50,6 +53,17 @@ type stream struct {
 
 // A span is a range of message numbers, including both ends.
 type span struct{ first, last int }
+
+func covers(spans []span, n int) bool {
+	return slices.ContainsFunc(spans, func(s span) bool { return s.first <= n && n <= s.last })
+}
+
+// endSpans ends the spans that reach beyond message last.
+func endSpans(spans []span, last int) {
+	for i := range spans {
+		spans[i].last = min(spans[i].last, last)
+	}
+}
 
 // A receiver records the messages of a stream that have arrived at one subscriber.
 type receiver struct {
@@ -238,9 +252,7 @@ func (st *stream) resume() {
 	if !st.suspended {
 		return
 	}
-	for i := range st.optional {
-		st.optional[i].last = min(st.optional[i].last, st.sent)
-	}
+	endSpans(st.optional, st.sent)
 	st.suspended, st.lastServed = false, time.Now()
 }
 
@@ -254,6 +266,9 @@ func (st *stream) rollBack(n int) {
 		n = 0
 	}
 	st.optional, st.rolledBack = append(st.optional, span{n, st.sent}), st.sent
+	if st.filtered { // the backup has the topics of earlier filters
+		st.moves = append(st.moves, span{st.sent, st.sent})
+	}
 	if st.disconnect != nil {
 		st.disconnect()
 	}
@@ -299,16 +314,22 @@ func (st *stream) compare(r *receiver) (missing []int, ordered bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, n := range st.acked {
-		optional := slices.ContainsFunc(st.optional, func(s span) bool { return s.first <= n && n <= s.last })
-		if _, ok := r.ids[n]; !ok && !optional {
+		if _, ok := r.ids[n]; !ok && !covers(st.optional, n) {
 			missing = append(missing, n)
 		}
 	}
-	unacknowledged := func(n int) bool {
-		_, found := slices.BinarySearch(st.acked, n)
-		return !found
+	latest := map[int]int{} // the latest arrival, by the number of moves before it
+	for _, n := range r.order {
+		if _, acked := slices.BinarySearch(st.acked, n); !acked || covers(st.moves, n) {
+			continue
+		}
+		moves := len(slices.DeleteFunc(slices.Clone(st.moves), func(s span) bool { return s.first > n }))
+		if n < latest[moves] {
+			return missing, false
+		}
+		latest[moves] = n
 	}
-	return missing, slices.IsSorted(slices.DeleteFunc(slices.Clone(r.order), unacknowledged))
+	return missing, true
 }
 
 func (st *stream) count() int {
@@ -358,6 +379,9 @@ func (b *bystanders) checkArrivals(st *stream, r *receiver) {
 	if !complete {
 		s.failf("%s: %d of %d acknowledged messages did not reach the %s, the first is %d: %v; health: %v",
 			st.name, len(missing), st.count(), r.name, missing[0], st.err(), s.problems())
+	}
+	if leaked := st.leaked(r); len(leaked) > 0 {
+		s.failf("%s: messages that no route selected reached the %s: %v", st.name, r.name, leaked)
 	}
 	if !ordered {
 		s.failf("%s: messages reached the %s out of order", st.name, r.name)

@@ -1,0 +1,164 @@
+package gateway
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"wayside/edge/frontend/mqtt/mqtttest"
+)
+
+// plantNames returns the MQTT topics that routes may select. Each is also the name of a stream. A rule reads the last.
+func plantNames() []string {
+	return []string{"plant/a/temp", "plant/a/door", "plant/b/temp", "plant/c/level"}
+}
+
+// mqttStreams returns the bystanders of the key mqtt and of store_qos0.
+func mqttStreams(s *site) (all []*stream) {
+	const interval = 200 * time.Millisecond
+	for i, name := range plantNames() {
+		st := &stream{name: name, interval: interval, publish: s.mqttPublisher("mqtt", name, 1), filtered: true, ruled: name == "plant/c/level"}
+		if st.ruled {
+			st.cloud = s.cloudSubscriber("derived")
+		} else { // It takes any key that belongs to no other stream for one of its own, and so notices it.
+			st.cloud = subscribeWith(s.cloudClient, s.cloud.namespace+"/plant", fmt.Sprint("bystander-", i), slices.Delete(plantNames(), i, i+1)...)
+		}
+		all = append(all, st)
+	}
+	return append(all,
+		// Its subscriber asks for all topics, but is restricted to this one.
+		&stream{
+			name: "mqtt-downlink", interval: interval, fromCloud: true,
+			publish: s.cloudPublisher("gateway-cmnd", "cmnd/plug/power"), local: s.mqttSubscriber(plug, plug, "#"),
+		},
+		&stream{name: "snapshots", interval: interval, publish: s.camera()},
+	)
+}
+
+// mqttParts returns the parts of the configuration that have the key mqtt. Each text ends with a comma, unless it is empty.
+func mqttParts() map[string][]variant {
+	names := plantNames()
+	routes := func(unselected []string, filters ...string) (v variant) {
+		for _, f := range filters {
+			v.text += fmt.Sprintf("{mqtt: %q, to: $cloud/plant},", f)
+		}
+		v.suspends = unselected
+		return v
+	}
+	rule := func(name, filter string) string {
+		return fmt.Sprintf(`{name: %s, mqtt: %q, to_mqtt: "derived/{key}", where: value.n >= 0},`, name, filter)
+	}
+	downlink := func(filter string) string {
+		return fmt.Sprintf("{from: $cloud/gateway-cmnd, mqtt: %q, start: earliest},", filter)
+	}
+	return map[string][]variant{
+		"mqtt_routes": {
+			routes(nil, "plant/#"),
+			routes(names[2:3], "plant/a/#"),
+			routes(names[1:2], "plant/+/temp"),
+			routes(nil, "plant/a/#", "plant/b/#"),
+			routes(nil, "plant/a/temp", "plant/#"),
+			routes(names[1:2], "plant/+/temp", "plant/b/temp"),
+			{text: `{mqtt: "plant/a/#", to: $cloud/plant-copy}, {mqtt: "plant/#", to: $cloud/plant},`},
+			routes(names[:3]),
+		},
+		"result_route": {{text: `{mqtt: "derived/#", to: $cloud/derived},`}},
+		"mqtt_rule": {
+			{text: rule("levels", "plant/+/level")},
+			{text: rule("levels", "plant/c/#")},
+			{text: rule("level", "plant/c/level")},
+			{suspends: names[3:]},
+		},
+		"mqtt_downlink": {{text: downlink("cmnd/#")}, {text: downlink("cmnd/+/power")}, {suspends: []string{"mqtt-downlink"}}},
+	}
+}
+
+// hasMQTT reports whether the configuration has an MQTT listener, which the key mqtt requires. The caller holds filesMu.
+func (s *site) hasMQTT() bool {
+	return strings.Contains(s.parts()["listeners"][s.chosen["listeners"]].text, "mqtt:")
+}
+
+// mqttRoutes returns the text of the routes for plantNames that are in effect. The caller holds filesMu.
+func (s *site) mqttRoutes() string {
+	if !s.hasMQTT() || s.parts()["uplink"][s.chosen["uplink"]].text == "" {
+		return ""
+	}
+	return mqttParts()["mqtt_routes"][s.chosen["mqtt_routes"]].text
+}
+
+// beginEdit records that an edit is about to replace the result of mqttRoutes. A single filter that is narrowed or
+// widened keeps its topic, and so its order. A rule also reads the topic of the unselected messages.
+func (st *stream) beginEdit(before, after string) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	endSpans(st.unselected, st.sent-1)
+	single := strings.Count(before, "mqtt:") == 1 && strings.Count(after, "mqtt:") == 1
+	if st.filtered && before != after && (!single || st.ruled) {
+		st.moves = append(st.moves, span{st.sent, math.MaxInt})
+	}
+}
+
+// endEdit records that the broker has applied the edit.
+func (st *stream) endEdit() {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	endSpans(st.moves, st.sent)
+	if st.filtered && !st.ruled && st.suspended {
+		st.unselected = append(st.unselected, span{st.sent + 1, math.MaxInt})
+	}
+}
+
+// leaked returns the messages that reached r although they were acknowledged while no route selected them.
+func (st *stream) leaked(r *receiver) (numbers []int) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, n := range st.acked {
+		if _, arrived := r.ids[n]; arrived && covers(st.unselected, n) {
+			numbers = append(numbers, n)
+		}
+	}
+	return numbers
+}
+
+// camera returns a publisher of large retained messages with QoS 0, on a topic that has store_qos0: false and lies
+// within the filter of a route. Receiving its own message takes the place of an acknowledgement.
+func (s *site) camera() publisher {
+	const topic, withoutRetained = "plant/camera/snapshot", 0x20
+	return func(ctx context.Context, next func() []byte) error {
+		return s.withMQTT(ctx, mqttHost, mqtttest.Packet{UserName: "mqtt", CleanStart: true}, func(c *mqtttest.Conn) error {
+			if err := exchange(c, subscribePacket(topic, 1|withoutRetained)); err != nil {
+				return err
+			}
+			c.Timeout = patience / 4
+			return publishEach(next, func(payload []byte) error {
+				return exchange(c, mqtttest.Packet{Type: mqtttest.PUBLISH, Topic: topic, Retain: true, Payload: string(payload) + strings.Repeat(" ", 20_000)})
+			})
+		})
+	}
+}
+
+// checkSnapshots searches the data directory for the messages of camera. Each shutdown may have saved the latest one.
+func (s *site) checkSnapshots() {
+	prefix, number := []byte(`{"stream":"snapshots","n":`), regexp.MustCompile(`^\d+`)
+	found := map[string]bool{}
+	s.check(filepath.WalkDir(s.data, func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type().IsRegular() {
+			content, _ := os.ReadFile(path) // the broker may have removed it
+			for _, rest := range bytes.Split(content, prefix)[1:] {
+				found[string(number.Find(rest))] = true
+			}
+		}
+		return nil
+	}))
+	if stops := int(s.stops.Load()); len(found) > stops {
+		s.failf("the disk holds %d messages with store_qos0: false after %d shutdowns", len(found), stops)
+	}
+}
