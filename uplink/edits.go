@@ -13,6 +13,8 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/pattern"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/units"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/dlq"
@@ -225,4 +227,69 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 		}
 	}
 	return effects
+}
+
+const (
+	// fencesKey is the key of a fenceSet in Options.Store, as JSON.
+	fencesKey = "uplink/fences"
+	// maxSavedFences is the number of edits whose fences outlast a restart.
+	maxSavedFences = 32
+)
+
+// fence keeps the order of MQTT names that an edit has moved between topics. It holds the last entry that each of these
+// topics had at the edit. No later entry is sent to a cloud topic before all of those have reached it. Only older
+// fences can delay those entries, so topics never wait for each other in a cycle.
+type fence []fencePost
+
+type fencePost struct {
+	Topic edge.TopicName
+	Last  edge.Position
+}
+
+// fenceSet is immutable.
+type fenceSet struct {
+	Parts  []pattern.Part // the active ones after the last edit
+	Fences []fence        // oldest first
+}
+
+// addFence adds a fence if the MQTT filters of t differ from the last ones. No MQTT message may be stored meanwhile.
+// It blocks on the store.
+func (u *Uplink) addFence(t *route.Table) {
+	last, layout := u.fences.Load(), &pattern.Layout{}
+	if last == nil {
+		last = &fenceSet{}
+		_ = u.opts.Store.ScanValues(fencesKey, func(_ string, value []byte) bool { return json.Unmarshal(value, last) == nil })
+		u.fences.Store(last)
+	}
+	if len(t.Routes) > 0 {
+		layout = cmp.Or(t.Routes[0].Layout, layout)
+	}
+	active := layout.Active()
+	var f fence
+	for _, p := range slices.Concat(last.Parts, active) {
+		if slices.ContainsFunc(last.Parts, p.SameNames) && slices.ContainsFunc(active, p.SameNames) {
+			continue
+		}
+		for _, o := range slices.Concat(last.Parts, layout.Parts, []pattern.Part{{Filter: p.Filter, Topic: pattern.Whole(p.Topic)}}) {
+			if filter.Overlaps(p.Filter, o.Filter) && f.index(o.Topic) < 0 {
+				f = append(f, fencePost{o.Topic, edge.Earliest})
+				if topic, err := u.broker.Open(u.run, o.Topic, false); err == nil {
+					f[len(f)-1].Last = topic.Ledgers().End()
+				}
+			}
+		}
+	}
+	if f == nil {
+		return
+	}
+	all := append(slices.Clip(last.Fences), f)
+	u.fences.Store(&fenceSet{active, all})
+	value, _ := json.Marshal(fenceSet{active, all[max(len(all)-maxSavedFences, 0):]}) // strings and numbers cannot fail
+	if err := u.opts.putValue(u.run, fencesKey, value); err != nil {
+		u.opts.Logger.Warn("after a restart, new MQTT messages may overtake the backlog of an edited route", "err", err)
+	}
+}
+
+func (f fence) index(name edge.TopicName) int {
+	return slices.IndexFunc(f, func(p fencePost) bool { return p.Topic == name })
 }

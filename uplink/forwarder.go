@@ -98,7 +98,7 @@ func newForwarder(u *Uplink, r *route.Rule, key topicCursorKey, assignment *shar
 	f.deadLetters = deadLetterer{stream: s, cursor: &f.cursor}
 	f.reader = reader{
 		stream: s, planner: &f.planner, budget: &f.budget, reporter: &f.reporter, cursor: &f.cursor,
-		linger:    lingerGate{stream: s, budget: &f.budget, reporter: &f.reporter, cursor: &f.cursor},
+		linger:    lingerGate{stream: s, budget: &f.budget, reporter: &f.reporter, cursor: &f.cursor, fence: fenceGate{stream: s, up: u}},
 		assembler: assembler{stream: s, budget: &f.budget, cursor: &f.cursor},
 	}
 	f.slot = slot{stream: s, budget: &f.budget}
@@ -228,6 +228,7 @@ func (f *forwarder) initConsumer(lc *localConsumer) {
 	f.assignment.Commit(f.shard, f.planner.Plan.Next)
 	f.cursor.decodedBelow, f.cursor.skipped, f.cursor.skipAt = 0, 0, time.Time{}
 	f.reader.linger.passBelow = max(f.reader.linger.passBelow, f.planner.Plan.BatchesEnd())
+	f.reader.linger.fence.planned = f.planner.Plan.BatchesEnd()
 	f.sharder.removeStaleCursors()
 	lc.consumer.Flow(max(f.link.opts.WindowMessages, f.planner.LargestBatch()))
 }

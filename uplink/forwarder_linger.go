@@ -1,11 +1,13 @@
 package uplink
 
 import (
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/clock"
+	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/route"
 )
 
@@ -14,12 +16,15 @@ import (
 // the wait ends, the broker delivers the entries again. So a lingering topic holds no entries, and
 // is idle as far as the slotPool is concerned.
 //
+// It holds the entries behind a fence in the same way.
+//
 // The gate only delays entries. It has no durable state, and no part in exactly-once delivery.
 type lingerGate struct {
 	*stream
 	budget   *budget
 	reporter *reporter
 	cursor   *cursor
+	fence    fenceGate
 
 	flush atomic.Bool // set by any goroutine: what is stored now must not wait
 
@@ -31,9 +36,13 @@ type lingerGate struct {
 // lingerWait describes the lingering entries.
 type lingerWait struct {
 	first           edge.Position
+	fenced          *edge.Entry // the index and position of the first entry, if a fence holds it
 	until           time.Time
 	messages, bytes int // delivered and released so far
 }
+
+// fenceInterval is how often a forwarder checks whether a fence still holds its entries.
+const fenceInterval = 250 * time.Millisecond
 
 // waiting reports whether entries are lingering.
 func (g *lingerGate) waiting() bool { return !g.wait.until.IsZero() }
@@ -43,6 +52,9 @@ func (g *lingerGate) waiting() bool { return !g.wait.until.IsZero() }
 func (g *lingerGate) admits(e *edge.Entry, assembling bool, now time.Time) bool {
 	switch {
 	case g.waiting():
+		return false
+	case !assembling && g.fence.holds(e):
+		g.wait = lingerWait{first: e.Position, until: now.Add(fenceInterval), fenced: &edge.Entry{Index: e.Index, Position: e.Position}}
 		return false
 	case g.route.Linger == 0, e.Index < g.passBelow, assembling: // chunks would time out
 		return true
@@ -87,13 +99,16 @@ func (g *lingerGate) update(undecoded []edge.Delivery, now time.Time) []edge.Del
 	if due {
 		g.passBelow = nextIndex(g.cursor.topic)
 	}
+	if due && w.fenced != nil && g.fence.holds(w.fenced) {
+		due, w.until = false, now.Add(fenceInterval)
+	}
 	if !g.waiting() {
 		return undecoded
 	}
 	for i := range undecoded {
 		d := &undecoded[i]
 		w.messages, w.bytes = w.messages+d.Unacked(), w.bytes+len(d.Entry.Data)
-		if !due && g.fillsBatch(w.messages, w.bytes) {
+		if !due && w.fenced == nil && g.fillsBatch(w.messages, w.bytes) {
 			due, g.passBelow = true, d.Entry.LastIndex()+1
 		}
 		g.cursor.roomFreed = true
@@ -156,4 +171,64 @@ func (u *Uplink) Flush(route string) error {
 		}
 	}
 	return nil
+}
+
+// fenceGate applies the fences to the entries of one forwarder.
+type fenceGate struct {
+	*stream
+	up *Uplink
+
+	planned uint64 // entries that start at a lower index have passed before
+	passed  int    // the number of fences that hold nothing up any more
+	logged  bool
+}
+
+// holds reports whether e must wait for the backlog of another topic. It may block on the store.
+func (g *fenceGate) holds(e *edge.Entry) bool {
+	set := g.up.fences.Load()
+	if set == nil || e.Index < g.planned || g.route.Order == route.OrderLiveFirst {
+		return false
+	}
+	for ; g.passed < len(set.Fences); g.passed++ {
+		f := set.Fences[g.passed]
+		own := f.index(g.name)
+		if own < 0 {
+			continue
+		}
+		if !f[own].Last.Less(e.Position) {
+			return false
+		}
+		if i := slices.IndexFunc(f, g.awaits); i >= 0 {
+			if !g.logged {
+				g.logger().Info("new MQTT messages wait for the backlog from before an edit of the routes", "backlog", f[i].Topic.String())
+			}
+			g.logged = true
+			return true
+		}
+	}
+	return false
+}
+
+// awaits reports whether a route has yet to send an entry up to p to this forwarder's target.
+func (g *fenceGate) awaits(p fencePost) bool {
+	if p.Topic == g.name || !g.link.broker.Exists(p.Topic) {
+		return false
+	}
+	bindings, bindErr := g.up.cursors.Bindings(g.run, p.Topic)
+	t, err := g.link.broker.Open(g.run, p.Topic, false)
+	if bindErr != nil || err != nil {
+		return true
+	}
+	for name := range t.Subscriptions().SystemCursors(route.SubscriptionPrefix) {
+		id, _ := binding.ID(name)
+		i := slices.IndexFunc(bindings, func(b binding.Binding) bool { return b.ID == id && b.Rule != nil })
+		if i < 0 {
+			continue
+		}
+		to, _, _ := g.up.routes.Load().Resolve(bindings[i].Rule, p.Topic)
+		if next, _ := t.Subscriptions().Unacked(g.run, name, edge.Earliest, 1); to == g.target && len(next) > 0 && !p.Last.Less(next[0]) {
+			return true
+		}
+	}
+	return false
 }

@@ -17,7 +17,8 @@ import (
 //
 // Rate limits apply at once, and unchanged routes are not interrupted. A changed route stops
 // gracefully on each topic, saves its plan and restarts with the new settings. Reload blocks until the
-// cursors that no route serves are suspended; see [Effects]. It must be called after Start.
+// cursors that no route serves are suspended; see [Effects]. It must be called after Start, and while
+// no MQTT message is stored if it changes a filter.
 func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	t, err := u.opts.routeTable(routes)
 	if err == nil {
@@ -42,6 +43,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	}
 	u.cursors.BindAll(u.run)
 	u.bindParts(t)
+	u.addFence(t)
 	u.deadLetters.Apply(u.run)
 	u.SetRateLimit(rateLimit)
 	u.requestRescan()

@@ -30,6 +30,7 @@ type Uplink struct {
 
 	routes         atomic.Pointer[route.Table]
 	cursors        binding.Set
+	fences         atomic.Pointer[fenceSet] // Start sets it
 	downlinks      []*downlink.Worker
 	deadLetters    *dlq.Queue             // Start sets it
 	downlinkConfig *downlink.Config       // Start sets it
@@ -120,6 +121,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 		u.opts.Logger.Error("failed to pass the pause of a route on to its successor", "err", err)
 	}
 	u.cursors.BindAll(u.run)
+	u.addFence(u.routes.Load())
 	u.deadLetters.Apply(u.run)
 	u.opts.saveLastRun(u.run, u.routes.Load())
 	u.restoreDeletedLosses()

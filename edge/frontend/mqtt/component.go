@@ -163,6 +163,14 @@ func (c *Component) Close(ctx context.Context) error {
 	return c.server.Close(ctx)
 }
 
+// SetLayout implements [component.MQTT].
+func (c *Component) SetLayout(l *pattern.Layout, during func() error) error {
+	if c.server == nil {
+		return during()
+	}
+	return c.server.SetParts(l.Active(), during)
+}
+
 // PrepareReload reads the ACL again, and opens the topics of new routes. The reload also ends the sessions of users that are gone.
 func (c *Component) PrepareReload(next component.Component) (apply func() (changes, effects []string), err error) {
 	if c.server == nil {
@@ -180,7 +188,6 @@ func (c *Component) PrepareReload(next component.Component) (apply func() (chang
 		return nil, err
 	}
 	return func() (changes, effects []string) {
-		c.server.SetParts(site.Layout.Active())
 		c.site.Store(site)
 		if list != nil {
 			if !reflect.DeepEqual(list, c.acl) {

@@ -104,9 +104,10 @@ func (s *Server) openLog(name edge.TopicName) error {
 
 // SetParts replaces Options.Parts, whose logs must be open. Publishers wait until the earlier messages are routed and
 // can no longer be replayed, so that subscribers and retained messages keep the order of a name that changes its log.
-func (s *Server) SetParts(parts []pattern.Part) {
+// It calls during before they continue. If that fails, it keeps the former parts and returns the error.
+func (s *Server) SetParts(parts []pattern.Part, during func() error) error {
 	if slices.EqualFunc(parts, s.parts, pattern.Part.SameNames) { // only this method writes it
-		return
+		return during()
 	}
 	s.mu.Lock()
 	s.switching = true
@@ -114,9 +115,12 @@ func (s *Server) SetParts(parts []pattern.Part) {
 	if err := s.settle(); err != nil {
 		s.opts.Logger.Warn("MQTT subscribers may get the messages from around this reload out of order", "err", err)
 	}
+	err := during()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.parts, s.switching = parts, false
+	if s.switching = false; err == nil {
+		s.parts = parts
+	}
 	for _, l := range s.logs {
 		now := func(p *publish) *messageLog {
 			whole, _ := s.logFor(p.msg.Topic)
@@ -127,6 +131,7 @@ func (s *Server) SetParts(parts []pattern.Part) {
 	for c := range s.conns {
 		c.state.changed.Signal()
 	}
+	return err
 }
 
 // settle routes all stored and admitted messages, and makes their acknowledgement durable.

@@ -15,7 +15,7 @@ import (
 func (b *testBroker) setPart(filter string) edge.TopicName {
 	parts := (&pattern.Layout{Default: b.settings.mqtt.Topic}).AssignParts(nil, []pattern.Part{{Filter: filter}})
 	b.check(b.server.OpenParts(parts))
-	b.server.SetParts(parts)
+	_ = b.server.SetParts(parts, func() error { return nil })
 	return parts[0].Topic
 }
 
@@ -47,7 +47,7 @@ func TestHeldPublishFollowsItsNameOutOfAFullPart(t *testing.T) {
 	camera := s.client()
 	camera.Send(withID(s.message("cam/1", "held", 1), 1))
 	b.eventually("the message to be held", func() bool { return b.server.Stats().Held == 1 })
-	b.server.SetParts(nil)
+	_ = b.server.SetParts(nil, func() error { return nil })
 	camera.ExpectAck(PUBACK, 1)
 	s.require(len(b.log.matching("out of order")) == 0, "the logs have not settled")
 }

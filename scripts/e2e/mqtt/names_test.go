@@ -109,6 +109,39 @@ func TestBuiltRouteKeepsItsBacklogThroughEditsAndCrashes(t *testing.T) {
 	want(t, "the cloud's messages", s.arrived("out"), expected)
 }
 
+func TestBuiltEditsKeepTheOrderOfMQTTNames(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, "routes: [{from: mqtt, to: out}]")
+	s.run("uplink", "pause")
+	var expected []string
+	for i, routes := range []string{
+		`{mqtt: "tele/#", to: out}`, `{mqtt: "tele/#", to: out}, {mqtt: "tele/a/#", to: out}`, `{mqtt: "#", to: out}`,
+		`{from: mqtt, to: out}`, `{mqtt: "tele/a/#", to: out}`, `{mqtt: "tele/#", to: out}`,
+	} {
+		next := numbered("tele/a/x", 1, len(expected), 1500)
+		s.publishAll(next)
+		for range next {
+			expected = append(expected, fmt.Sprint("tele/a/x=", len(expected)))
+		}
+		if i%2 == 0 {
+			s.edit("routes: [" + routes + "]")
+			continue
+		}
+		s.stop(syscall.SIGKILL)
+		s.configure("routes: [" + routes + "]")
+		s.start()
+	}
+	s.publish(text("stat/a", "no route matches it any more", 1))
+	s.run("uplink", "resume")
+	got := s.arrived("out")
+	for i := range min(len(got), len(expected)) {
+		if got[i] != expected[i] {
+			t.Fatalf("message %d in the cloud is %s", i, got[i])
+		}
+	}
+	want(t, "the number of messages in the cloud", len(got), len(expected))
+}
+
 func TestBuiltReloadsDisturbNoPublisherOrSubscriber(t *testing.T) {
 	t.Parallel()
 	const everything = `{from: "*", to: all}`
@@ -144,7 +177,7 @@ func TestBuiltReloadsDisturbNoPublisherOrSubscriber(t *testing.T) {
 		}
 		expected = append(expected, fmt.Sprint("tele/a/x=", i))
 	}
-	want(t, "the sorted messages of the route from *", slices.Sorted(slices.Values(s.arrived("all"))), slices.Sorted(slices.Values(expected)))
+	want(t, "the messages of the route from *", s.arrived("all"), expected)
 }
 
 func TestBuiltNestedRoutesRulesAndHTTPShareMQTTNames(t *testing.T) {

@@ -86,6 +86,7 @@ type want struct {
 	route  *route.Rule
 	target string  // "" if the route has no valid target for the topic
 	cursor *cursor // nil if it needs a new one
+	drains bool    // the route only sends the backlog of the cursor, which is suspended
 }
 
 func (w *want) retargets() bool {
@@ -129,6 +130,17 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 		lostTarget := !c.redundant && (c.suspended == 0 || c.Target == "")
 		return lostTarget && m.repeatsNothing(c, w.target)
 	})
+	for _, r := range table.Routes {
+		if r.MQTT == "" || name != r.Layout.Default {
+			continue
+		}
+		to, _, _ := table.Resolve(r, name)
+		hasBacklog := func(c *cursor) bool { return c.Target == to.String() && !c.redundant && (c.keeps || c.collects()) }
+		if k := slices.IndexFunc(m.unserved, hasBacklog); k >= 0 {
+			m.wants = append(m.wants, want{r, to.String(), m.unserved[k], true})
+			m.unserved = slices.Delete(m.unserved, k, k+1)
+		}
+	}
 	for _, c := range m.unserved {
 		if c.Target == "" { // it has sent nothing, and its route continues an older cursor
 			c.redundant = slices.ContainsFunc(m.wants, func(w want) bool { return w.route.Name == c.Route && w.cursor != nil })
@@ -180,7 +192,7 @@ func (m *matching) newID(r *route.Rule) string {
 // If create is set, that includes a missing cursor.
 func (m *matching) needsTopic(create bool) bool {
 	for _, w := range m.wants {
-		changes := w.cursor != nil && (w.relabels() || w.cursor.suspended > 0)
+		changes := w.cursor != nil && (w.relabels() || w.cursor.suspended > 0 || w.drains)
 		if changes || w.cursor == nil && create {
 			return true
 		}

@@ -24,7 +24,7 @@ import (
 type Binding struct {
 	ID    string
 	Route string      // the name of its current or last route
-	Rule  *route.Rule // nil if the cursor is suspended
+	Rule  *route.Rule // nil if no route serves the cursor
 
 	messages, bytes int64 // the backlog of a suspended cursor
 }
@@ -132,9 +132,14 @@ func (s *Set) tryBind(ctx context.Context, name edge.TopicName, create bool) (re
 			result.routes = nil
 			continue
 		}
-		result.bindings = append(result.bindings, Binding{ID: w.cursor.id, Route: w.route.Name, Rule: w.route})
+		result.bindings = withServed(result.bindings, Binding{ID: w.cursor.id, Route: w.route.Name, Rule: w.route})
 	}
 	return result, nil
+}
+
+// withServed appends a binding, in place of that of its cursor as a suspended one.
+func withServed(all []Binding, served Binding) []Binding {
+	return append(slices.DeleteFunc(all, func(b Binding) bool { return b.ID == served.ID }), served)
 }
 
 // apply carries out a matching. It releases a backlog only after the wanted cursors hold theirs.
@@ -181,8 +186,12 @@ func adopt(ctx context.Context, t *topic.Topic, w *want) (err error) {
 		}
 		err = subs.SetSystemProperty(ctx, c.subscriptions[0], labelProperty, l.encode())
 	}
+	change := subs.Resume
+	if w.drains {
+		change = subs.Suspend
+	}
 	for _, name := range c.subscriptions {
-		err = errors.Join(err, ignoreMissing(subs.Resume(ctx, name)))
+		err = errors.Join(err, ignoreMissing(change(ctx, name)))
 	}
 	return err
 }
@@ -309,7 +318,12 @@ func (s *Set) Orphaned(ctx context.Context) (all []api.OrphanedRoute) {
 // recount returns the current backlogs of the suspended cursors of a topic. It saves them for the time
 // when the topic is unloaded, unless its bindings have changed since the caller read old.
 func (s *Set) recount(ctx context.Context, t *topic.Topic, old []Binding) []Binding {
-	now := append(suspendedCursors(ctx, t), slices.DeleteFunc(slices.Clone(old), func(b Binding) bool { return b.Rule == nil })...)
+	now := suspendedCursors(ctx, t)
+	for _, b := range old {
+		if b.Rule != nil {
+			now = withServed(now, b)
+		}
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if last := s.topics[t.Name()]; slices.Equal(last.bindings, old) {

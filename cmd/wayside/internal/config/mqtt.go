@@ -50,15 +50,6 @@ func (c *Config) PartEffects() (effects []string) {
 		case p.Active && p.Filter != old.Filter:
 			effects = append(effects, fmt.Sprintf("topic %s keeps its backlog, and collects new MQTT messages that match %q instead of %q",
 				p.Topic.Local, p.Filter, old.Filter))
-		case p.Active == old.Active:
-			continue
-		}
-		shares := func(o pattern.Part) bool {
-			return o.Active && o.Topic != p.Topic && (filter.Overlaps(o.Filter, p.Filter) || old.Active && filter.Overlaps(o.Filter, old.Filter))
-		}
-		if slices.ContainsFunc(slices.Concat(l.Parts, c.formerParts), shares) || (routes{c}).Forwards(l.Default) {
-			effects = append(effects, fmt.Sprintf("MQTT messages of %q move between two forwarded topics: "+
-				"new ones can reach the cloud before those that are in a backlog now", p.Filter))
 		}
 	}
 	return effects

@@ -12,6 +12,7 @@ import (
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/rest"
+	"wayside/edge/component"
 	"wayside/uplink/api"
 )
 
@@ -60,15 +61,21 @@ func (s *server) applyReload(load func() (config.Loaded, error)) (r api.ReloadRe
 	if err := s.saveParts(&next.Config); err != nil {
 		return r, err
 	}
-	if err := s.reloadUplink(&next.Config); err != nil {
+	reloadUplink := func() error { return s.reloadUplink(&next.Config) }
+	if m := component.Find[component.MQTT](s.Components); m != nil {
+		err = m.SetLayout(next.Layout(), reloadUplink)
+	} else {
+		err = reloadUplink()
+	}
+	if err != nil {
 		return r, err
 	}
+	s.layout.Store(next.Layout())
 	for _, apply := range applies { // The uplink is first, so that what a component publishes finds its new route.
 		changes, effects := apply()
 		r.Changes, r.Effects = append(r.Changes, changes...), append(r.Effects, effects...)
 	}
 	s.current.Store(next)
-	s.layout.Store(next.Layout())
 	return r, nil
 }
 
