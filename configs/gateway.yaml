@@ -23,8 +23,11 @@ limits:
   message_size: 1MiB
   memory: 64MiB
 
+namespaces:
+  plant/sensors: {}
+  plant/alarms: {}
+
 topics:
-  auto_create_namespaces: true
   # Discard messages that a sensor resends after a lost receipt.
   deduplication: true
 

@@ -236,14 +236,15 @@ const (
 	maxSavedFences = 32
 )
 
-// fence keeps the order of MQTT names that an edit has moved between topics. It holds the last entry that each of these
-// topics had at the edit. No later entry is sent to a cloud topic before all of those have reached it. Only older
+// fence keeps the order of MQTT names that an edit has moved between topics. It holds the last entry that each MQTT
+// topic had at the edit. A later entry of a moved name is sent to a cloud topic only after all of those. Only older
 // fences can delay those entries, so topics never wait for each other in a cycle.
 type fence []fencePost
 
 type fencePost struct {
 	Topic edge.TopicName
 	Last  edge.Position
+	Waits bool // the edit may have given the topic new names
 }
 
 // fenceSet is immutable.
@@ -265,22 +266,22 @@ func (u *Uplink) addFence(t *route.Table) {
 		layout = cmp.Or(t.Routes[0].Layout, layout)
 	}
 	active := layout.Active()
-	var f fence
-	for _, p := range slices.Concat(last.Parts, active) {
-		if slices.ContainsFunc(last.Parts, p.SameNames) && slices.ContainsFunc(active, p.SameNames) {
-			continue
-		}
-		for _, o := range slices.Concat(last.Parts, layout.Parts, []pattern.Part{{Filter: p.Filter, Topic: pattern.Whole(p.Topic)}}) {
-			if filter.Overlaps(p.Filter, o.Filter) && f.index(o.Topic) < 0 {
-				f = append(f, fencePost{o.Topic, edge.Earliest})
-				if topic, err := u.broker.Open(u.run, o.Topic, false); err == nil {
-					f[len(f)-1].Last = topic.Ledgers().End()
-				}
-			}
-		}
-	}
-	if f == nil {
+	changed := slices.DeleteFunc(slices.Concat(last.Parts, active), func(p pattern.Part) bool {
+		return slices.ContainsFunc(last.Parts, p.SameNames) && slices.ContainsFunc(active, p.SameNames)
+	})
+	if len(changed) == 0 {
 		return
+	}
+	var f fence
+	for _, p := range slices.Concat(layout.Parts, last.Parts, []pattern.Part{{Topic: pattern.Whole(changed[0].Topic)}}) {
+		post := fencePost{p.Topic, edge.Earliest, false}
+		post.Waits = slices.ContainsFunc(changed, func(c pattern.Part) bool { return p.Filter == "" || filter.Overlaps(c.Filter, p.Filter) })
+		if topic, err := u.broker.Open(u.run, p.Topic, false); err == nil {
+			post.Last = topic.Ledgers().End()
+		}
+		if f.index(p.Topic) < 0 {
+			f = append(f, post)
+		}
 	}
 	all := append(slices.Clip(last.Fences), f)
 	u.fences.Store(&fenceSet{active, all})

@@ -192,7 +192,7 @@ func (g *fenceGate) holds(e *edge.Entry) bool {
 	for ; g.passed < len(set.Fences); g.passed++ {
 		f := set.Fences[g.passed]
 		own := f.index(g.name)
-		if own < 0 {
+		if own < 0 || !f[own].Waits {
 			continue
 		}
 		if !f[own].Last.Less(e.Position) {

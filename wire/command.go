@@ -141,5 +141,6 @@ func countElements(b []byte, message protoreflect.MessageDescriptor, depth int) 
 
 // MQTTNamespace, followed by an MQTT name or filter, is the namespace of a GET_TOPICS_OF_NAMESPACE request for the
 // topics that store those messages. It is an extension of Wayside. If the name is also a valid topic name, the
-// response's field filtered reports whether its namespace exists, and changed whether using the topic would create it.
+// response's field filtered reports whether its namespace exists. Its field changed reports whether some of the
+// messages are excluded from storage.
 const MQTTNamespace = "mqtt://"

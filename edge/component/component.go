@@ -100,9 +100,9 @@ type Hooks struct {
 	// DescribeHolder returns a sentence that names a holder of disk space and says how to free the space. It
 	// returns "" if the holder is not the component's.
 	DescribeHolder func(broker.Holder) string
-	// MQTTTopics returns the topics that store the messages of an MQTT name or filter, which may be invalid. At most
-	// one component sets it.
-	MQTTTopics func(filter string) []edge.TopicName
+	// MQTTTopics returns the topics that store the messages of an MQTT name or filter, which may be invalid, and
+	// whether some are not stored. At most one component sets it.
+	MQTTTopics func(filter string) (topics []edge.TopicName, unstored bool)
 }
 
 // DescribeBacklog returns the sentence of Hooks.DescribeHolder for a holder of space in topics.

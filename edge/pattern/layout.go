@@ -137,6 +137,11 @@ func (l *Layout) Within(f string, name edge.TopicName) (found bool) {
 	return found
 }
 
+// MayHold reports whether a topic is l.Default, or a part whose last filter overlaps f.
+func (l *Layout) MayHold(f string, name edge.TopicName) bool {
+	return name == l.Default || slices.ContainsFunc(l.Parts, func(p Part) bool { return p.Topic == name && filter.Overlaps(p.Filter, f) })
+}
+
 // TopicOf returns the one topic that stores all names which match a filter, or an error if there are several.
 func (l *Layout) TopicOf(f string) (edge.TopicName, error) {
 	topics := l.Mapped(f)

@@ -15,6 +15,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/rest"
 	"wayside/edge/pattern"
+	"wayside/edge/pattern/filter"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -54,6 +55,10 @@ func (s *Service) publishRaw(r *request) (any, error) {
 		return nil, err
 	}
 	hint := s.mqttHint(r)
+	isRouted := func(p pattern.Part) bool { return filter.Match(p.Filter, r.topic.NamespaceName()+"/"+r.topic.Local) }
+	if hint != "" && slices.ContainsFunc(s.layout().Active(), isRouted) { // A new namespace would hide the mistake.
+		return nil, rest.Errorf(http.StatusNotFound, "Namespace %s not found; %s", r.topic.NamespaceName(), hint)
+	}
 	if l := s.layout(); r.topic == l.Default && meta.PartitionKey != nil { // A part has the permissions of its whole.
 		if part, err := l.TopicOf(*meta.PartitionKey); err == nil && pattern.Whole(part) == r.topic {
 			r.topic = part

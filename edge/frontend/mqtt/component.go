@@ -104,7 +104,10 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) 
 		return hooks, nil
 	}
 	hooks.SystemSubscription = c.opts.SystemSubscription
-	hooks.MQTTTopics = func(pattern string) []edge.TopicName { return TopicsOf(topics(c.site.Load()), pattern) }
+	hooks.MQTTTopics = func(pattern string) ([]edge.TopicName, bool) {
+		names := TopicsOf(topics(c.site.Load()), pattern)
+		return names, len(names) > 0 && c.opts.hasUnstored(pattern)
+	}
 	hooks.UsersChanged = func() { c.server.ApplyPermissions() }
 	for _, name := range c.opts.Topics() {
 		hooks.Namespaces = append(hooks.Namespaces, name.NamespaceName())

@@ -190,6 +190,7 @@ func (n nameSource) Retained(name string, last *api.LastMessage, withValue bool)
 	}
 	if m, _ := n.srv.retained.read(name); m != nil { // the table reports damage
 		last.Value, last.Size = slices.Clone(m.Payload[:min(len(m.Payload), api.MaxListedValue)]), len(m.Payload)
+		last.StoredIn, last.Forwarded = n.Destination(name, m.QoS == 0)
 	}
 }
 

@@ -40,7 +40,24 @@ func TestNamesListEveryMessageAndKeepRetainedOnesAcrossARestart(t *testing.T) {
 		"cmnd/pump=on n=1 retained=false stored=true cloud=true",
 		"home/door=open n=1 retained=true stored=true cloud=true",
 		"home/map=mmmm n=1 retained=true stored=true cloud=true")
+	c.Publish(Packet{Topic: "camera/state", Payload: "on", QoS: 1, Retain: true})
 	c.Disconnect()
 	b.restart()
-	expect("home/door=open n=0 retained=true stored=true cloud=true", "home/map= n=0 retained=true stored=true cloud=true")
+	expect("camera/state=on n=0 retained=true stored=true cloud=false", "home/door=open n=0 retained=true stored=true cloud=true", "home/map= n=0 retained=true stored=true cloud=true")
+}
+
+func TestNamesAreChargedAndYieldToOtherObjects(t *testing.T) {
+	t.Parallel()
+	b := startBroker(t)
+	objects := b.broker.Memory().Objects()
+	c := Connect(t, b.addr, V311, Packet{ClientID: "sensor", CleanStart: true})
+	c.Publish(Packet{Topic: "home/door", Payload: "open", QoS: 1})
+	count := func() int {
+		return b.server.Names(nametree.Query{N: 1}, func(edge.TopicName) bool { return false }).Total
+	}
+	b.eventually("the name is listed", func() bool { return count() == 1 })
+	others := objects.NewCharge()
+	defer others.Release()
+	others.Set(objects.Limit())
+	b.eventually("the name is evicted", func() bool { return count() == 0 })
 }

@@ -9,6 +9,7 @@ import (
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/tap"
 	"wayside/edge/pattern"
+	"wayside/edge/pattern/filter"
 	"wayside/wire"
 )
 
@@ -114,4 +115,10 @@ func (o *Options) Topics() []edge.TopicName {
 // stores reports whether a topic is a log, or may become a part by a reload.
 func (o *Options) stores(name edge.TopicName) bool {
 	return pattern.Whole(name) == o.Topic || slices.Contains(o.Topics(), name)
+}
+
+// hasUnstored reports whether the QoS 0 messages of some names that match a filter may be excluded from storage.
+func (o *Options) hasUnstored(f string) bool {
+	return slices.ContainsFunc(o.Unstored, func(u string) bool { return filter.Overlaps(u, f) }) ||
+		slices.ContainsFunc(o.Mappings, func(m Mapping) bool { return !m.StoreQoS0 && filter.Overlaps(m.Filter, f) })
 }

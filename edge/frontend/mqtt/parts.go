@@ -37,6 +37,7 @@ func (l *messageLog) topicAmong(parts []pattern.Part, name string) edge.TopicNam
 // warnIfBypassedLocked reports a message of another protocol that misses the route for its topic name.
 func (l *messageLog) warnIfBypassedLocked(name string) {
 	if part := l.partLocked(name); part != l {
+		l.srv.counters.Dropped.NotForwarded++
 		l.srv.logLimiter.Warn(part.key, "a route's mqtt filter matches a message, but does not forward it; publish it to the route's topic",
 			"name", abbreviate(name), "topic", l.key, "route_topic", part.key)
 	}

@@ -39,6 +39,7 @@ type Server struct {
 	mappedLogs []*messageLog // the log of each of Options.Mappings
 	state      *kvlog.Table
 	names      *nametree.Tracker
+	namesSize  memory.Charge // the memory of names as of the last maintenance
 	// checkpointBytes is the number of routed bytes that causes a checkpoint.
 	checkpointBytes int64
 	// replayOnly is set if the server only routes the backlog of a former layout.
@@ -109,7 +110,8 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 		buffers: bufferBudget{limiter: b.Memory()}, decompression: b.Memory().NewOverdraft(memory.PoolRead),
 	}
 	s.callbacks.Mutex = &s.mu
-	s.names = nametree.New(b.Memory().Limit()/16, s.uptime)
+	s.names, s.namesSize = nametree.New(0, s.uptime), b.Memory().Objects().NewCharge()
+	s.fitNames()
 	s.checkpointBytes = maxCheckpointBytes
 	if store.Stats().Quota > 0 {
 		s.checkpointBytes = min(s.checkpointBytes, store.Stats().Quota/16)
@@ -320,6 +322,7 @@ func (s *Server) abort(ctx context.Context) error {
 func (s *Server) stop(ctx context.Context) error {
 	s.cancel()
 	s.background.Wait()
+	s.namesSize.Release()
 	s.loader.runner.StopAndWait()
 	if s.retained.table != nil {
 		s.retained.table.ReleaseDeferred()

@@ -84,10 +84,10 @@ func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 func (h *topicListHandler) replyMQTTTopics(requestID *uint64, name string) {
 	topic, err := edge.ParseTopicName(name)
 	hasNamespace := err == nil && h.s.srv.broker.Catalog().HasNamespace(topic.NamespaceName())
-	createsNamespace := err == nil && !hasNamespace && h.s.srv.broker.Lookup(topic) == nil
-	response := &pulsarpb.CommandGetTopicsOfNamespaceResponse{RequestId: requestID, Filtered: &hasNamespace, Changed: &createsNamespace}
+	response := &pulsarpb.CommandGetTopicsOfNamespaceResponse{RequestId: requestID, Filtered: &hasNamespace, Changed: new(false)}
 	if topicsOf := h.s.srv.opts.MQTTTopics; topicsOf != nil {
-		response.Topics = slices.Collect(fullNames(topicsOf(name)))
+		topics, unstored := topicsOf(name)
+		response.Topics, response.Changed = slices.Collect(fullNames(topics)), &unstored
 	}
 	h.s.out.reply(response)
 }

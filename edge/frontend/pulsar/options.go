@@ -37,8 +37,9 @@ type Options struct {
 	Advertised, AdvertisedTLS string
 	// ServerVersion is sent in CONNECTED. It must not be empty.
 	ServerVersion string
-	// MQTTTopics returns the topics that store the messages of an MQTT name or filter. It may be nil.
-	MQTTTopics func(filter string) []edge.TopicName
+	// MQTTTopics returns the topics that store the messages of an MQTT name or filter, and whether some are not
+	// stored. It may be nil.
+	MQTTTopics func(filter string) (topics []edge.TopicName, unstored bool)
 
 	// Producers and Consumers are limits per connection.
 	Producers, Consumers int

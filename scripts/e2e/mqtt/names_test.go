@@ -194,6 +194,21 @@ rules: [{name: hot, mqtt: "home/+/temperature", where: value > 30, to_mqtt: home
 	want(t, "rejected messages", s.wayside.MetricSum("wayside_rule_rejected_total"), 0)
 }
 
+func TestBuiltOtherProtocolsNeverMissARouteSilently(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, `routes: [{mqtt: "tele/#", to: "{topic}-out"}]
+topics: {auto_create_namespaces: true}
+mqtt: {mappings: [{filter: "camera/#", store_qos0: false}]}`)
+	run := func(args ...string) harness.Result { return harness.Run(t, append(args, "--url", s.wayside.URL)...) }
+	run("pub", "mqtt", "-k", "tele/x", "-m", "1").Want(t, 0, harness.Any, harness.Any)
+	run("pub", "tele/x/y", "-m", "2").Want(t, 0, harness.Any, harness.Any)
+	want(t, "the cloud's messages", s.arrived("mqtt-out"), "[tele/x=1 tele/x/y=2]")
+	want(t, "a note on unstored names", strings.Contains(run("sub", "#", "--from", "earliest", "-n", "1").Stderr, "store_qos0"), true)
+	want(t, "placeholders in the configuration", strings.Contains(harness.Run(t, "config", "show", "-c", s.file, "--mqtt", s.addr).Stdout, "{t"), false)
+	sendPulsar(t, harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "mqtt"}), &pulsar.ProducerMessage{Key: "tele/x", Payload: []byte("3")})
+	harness.Eventually(t, "the miss is counted", func() bool { return s.wayside.MetricSum("wayside_mqtt_dropped_total") == 1 })
+}
+
 func TestBuiltDownlinkPublishesOnlyInsideItsFilter(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, `routes: [{mqtt: "#", to: up}]

@@ -16,8 +16,8 @@
 // its target again or [Set.Delete] deletes it. Each decision depends only on the stored cursors and the
 // current routes, so a start completes an edit that a crash has interrupted.
 //
-// A route with an MQTT filter also sends the backlog of a suspended cursor for its target on the default MQTT topic,
-// which is what a former route from that topic leaves.
+// A route with an MQTT filter also sends the backlog of a suspended cursor for its target on a topic that may hold some of
+// its names, which is what a former, wider route leaves.
 //
 // A [Set] applies these decisions, and [Preview] describes them.
 package binding

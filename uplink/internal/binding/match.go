@@ -131,7 +131,7 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 		return lostTarget && m.repeatsNothing(c, w.target)
 	})
 	for _, r := range table.Routes {
-		if r.MQTT == "" || name != r.Layout.Default {
+		if r.MQTT == "" || !r.Layout.MayHold(r.MQTT, name) {
 			continue
 		}
 		to, _, _ := table.Resolve(r, name)

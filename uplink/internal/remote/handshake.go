@@ -15,6 +15,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"google.golang.org/protobuf/proto"
 
+	"wayside/edge"
 	"wayside/edge/frontend/listener"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -216,9 +217,9 @@ func (p *Pool) ListTopics(ctx context.Context, namespace string) ([]string, erro
 
 // MQTTName is what a broker knows about an MQTT name or filter.
 type MQTTName struct {
-	Topics []string // the full names of the topics that store its messages
-	// If the name is also a valid topic name, these report whether its namespace exists, or else is created on first use.
-	HasNamespace, CreatesNamespace bool
+	Topics       []edge.TopicName // those that store its messages
+	HasNamespace bool             // the name is also that of a topic whose namespace exists
+	Unstored     bool             // some of its QoS 0 messages are not stored
 }
 
 // LookupMQTT asks a Wayside about an MQTT name or filter; see [wire.MQTTNamespace]. Other brokers yield no topics.
@@ -234,7 +235,13 @@ func (p *Pool) LookupMQTT(ctx context.Context, name string) (MQTTName, error) {
 	answer, err := conn.Request(&pulsarpb.CommandGetTopicsOfNamespace{Namespace: new(wire.MQTTNamespace + name), RequestId: conn.RequestID()},
 		pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE_RESPONSE)
 	response := answer.GetGetTopicsOfNamespaceResponse()
-	return MQTTName{response.GetTopics(), response.GetFiltered(), response.GetChanged()}, err
+	found := MQTTName{HasNamespace: response.GetFiltered(), Unstored: response.GetChanged()}
+	for _, text := range response.GetTopics() {
+		if topic, err := edge.ParseTopicName(text); err == nil {
+			found.Topics = append(found.Topics, topic)
+		}
+	}
+	return found, err
 }
 
 // TopicMissing reports whether the cloud serves the namespace of topic but has no such topic.

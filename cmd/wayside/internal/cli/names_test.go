@@ -113,9 +113,9 @@ func TestCommandsNeverChangeMoreThanTheMQTTName(t *testing.T) {
 func TestThreeLevelsAreATopicIfTheNamespaceExists(t *testing.T) {
 	t.Parallel()
 	b := serveMQTTSite(t, "topics.auto_create_namespaces=true")
-	b.pulsarCommand("produce mqtt:plant/line/t -m mqtt").want(t, exit.OK, "1 confirmed", "")
+	b.pulsarCommand("produce plant/line/t -m mqtt").want(t, exit.OK, "1 confirmed", "taken as an MQTT name")
 	b.pulsarCommand("consume plant/line/t --from earliest -n 1").want(t, exit.OK, "mqtt\n", "taken as an MQTT name")
-	b.pulsarCommand("produce plant/line/t -m topic").want(t, exit.OK, "1 confirmed", "auto_create_namespaces is set; for an MQTT name, write mqtt:plant/line/t")
+	b.pulsarCommand("produce persistent://plant/line/t -m topic").want(t, exit.OK, "1 confirmed", "")
 	b.pulsarCommand("produce plant/line/t -m again").want(t, exit.OK, "1 confirmed", "")
 	b.pulsarCommand("consume plant/line/t --from earliest -n 1").want(t, exit.OK, "topic\n", "")
 	b.command("topics peek plant/line/t").want(t, exit.OK, "again\n", "")

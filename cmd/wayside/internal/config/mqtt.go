@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"wayside/edge/component"
 	"wayside/edge/pattern"
@@ -53,6 +54,23 @@ func (c *Config) PartEffects() (effects []string) {
 		}
 	}
 	return effects
+}
+
+// expandMQTTTargets replaces the placeholders that are constant in a route with an MQTT filter, and removes the target
+// of such a downlink, which is unused.
+func (c *Config) expandMQTTTargets() {
+	name := c.Layout().Default
+	expand := strings.NewReplacer("{tenant}", name.Tenant, "{namespace}", name.Namespace, "{topic}", name.Local).Replace
+	for i := range c.Uplink.Routes {
+		if r := &c.Uplink.Routes[i]; r.MQTT != "" {
+			r.To, r.DeadLetterTopic = expand(r.To), expand(r.DeadLetterTopic)
+		}
+	}
+	for i := range c.Uplink.Downlinks {
+		if d := &c.Uplink.Downlinks[i]; d.MQTT != "" {
+			d.To = ""
+		}
+	}
 }
 
 // checkMQTTKeys checks the mqtt key of each route and downlink.

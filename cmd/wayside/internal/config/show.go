@@ -40,7 +40,9 @@ func (l *Loaded) Print(w io.Writer) {
 		}
 		fmt.Fprintf(w, "%-42s # %s\n", text, from.source)
 	}
-	writeKeys(w, l.Keys(), "", func(indent, name string, k setting.Key) {
+	shown := l.clone()
+	shown.expandMQTTTargets()
+	writeKeys(w, shown.Keys(), "", func(indent, name string, k setting.Key) {
 		switch v := k.Value; {
 		case k.Secret && v.Get() != "":
 			line(indent+name+`: "***"`, k.Path)

@@ -35,6 +35,8 @@ const (
 type clientFlags struct {
 	url     string
 	verbose bool
+
+	unstored bool // a resolved MQTT name or filter includes messages that are not stored
 }
 
 // add adds the flags to c. Before c runs, url and the credentials of env are completed.
@@ -126,26 +128,23 @@ func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Cre
 	return hostURL, nil
 }
 
-// resolve resolves a name with the broker at --url. If the command creates missing topics, a namespace that the broker
-// would create counts as existing.
-func (f *clientFlags) resolve(ctx context.Context, env *command.Env, name command.Name, creates bool) (command.Name, error) {
-	return env.Resolve(ctx, name, func(ctx context.Context, n command.Name) (storedIn []edge.TopicName, hasNamespace bool, err error) {
-		ctx, cancel := context.WithTimeout(ctx, operationTimeout)
-		defer cancel()
-		found, err := uplink.LookupMQTT(ctx, f.url, env.Credentials.PulsarAuth(), n.MQTT)
-		if err != nil {
-			return nil, false, exit.New(exit.Failure, "cannot look up the MQTT name", n.MQTT, withAdvice(err))
-		}
-		for _, text := range found.Topics {
-			if topic, err := edge.ParseTopicName(text); err == nil {
-				storedIn = append(storedIn, topic)
-			}
-		}
-		if creates && n.IsTopic() && found.CreatesNamespace && len(storedIn) > 0 {
-			env.Note("%s is taken as a new topic, because topics.auto_create_namespaces is set; %s", n.Topic, command.MQTTHint(n.Topic))
-			return nil, true, nil
-		}
-		return storedIn, found.HasNamespace, nil
+// lookup asks the broker at --url about an MQTT name or filter.
+func (f *clientFlags) lookup(ctx context.Context, env *command.Env, name string) (uplink.MQTTName, error) {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	found, err := uplink.LookupMQTT(ctx, f.url, env.Credentials.PulsarAuth(), name)
+	if err != nil {
+		return found, exit.New(exit.Failure, "cannot look up the MQTT name", name, withAdvice(err))
+	}
+	return found, nil
+}
+
+// resolve resolves a name with the broker at --url, and sets f.unstored.
+func (f *clientFlags) resolve(ctx context.Context, env *command.Env, name command.Name) (command.Name, error) {
+	return env.Resolve(ctx, name, func(ctx context.Context, n command.Name) ([]edge.TopicName, bool, error) {
+		found, err := f.lookup(ctx, env, n.MQTT)
+		f.unstored = f.unstored || found.Unstored && !(n.IsTopic() && found.HasNamespace)
+		return found.Topics, found.HasNamespace, err
 	})
 }
 

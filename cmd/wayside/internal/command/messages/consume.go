@@ -123,7 +123,7 @@ func (f *consumeFlags) resolveSelection(ctx context.Context, env *command.Env) (
 				continue
 			}
 			if canBeTopic || !hasTopic() {
-				if name, err = f.resolve(ctx, env, name, f.subscription != ""); err != nil {
+				if name, err = f.resolve(ctx, env, name); err != nil {
 					return s, err
 				}
 			}
@@ -165,6 +165,9 @@ func consume(ctx context.Context, env *command.Env, f *consumeFlags, o tailOptio
 		env.Note("reading the MQTT names %s in %s; press Ctrl-C to stop", strings.Join(o.Filters, ", "), topics)
 	default:
 		env.Note("reading the topic %s; use wayside topics list to see which topics have messages", topics)
+	}
+	if f.unstored {
+		env.Note("store_qos0: false applies to some of these names; to see their QoS 0 messages, use wayside trace or an MQTT client")
 	}
 	o.Auth, o.Notices = env.Credentials.PulsarAuth(), env.Stderr
 	o.Handle = func(m pulsar.Message) error { return f.print(env.Stdout, m) }

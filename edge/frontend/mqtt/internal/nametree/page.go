@@ -21,7 +21,8 @@ type Query struct {
 type Broker interface {
 	// RetainedNames calls visit with the names >= from that have a retained message, in order, until it returns false.
 	RetainedNames(from string, visit func(name string, size int) bool)
-	// Retained fills in Retained for a name. If withValue is set, it also fills in Value and Size.
+	// Retained fills in Retained for a name. If withValue is set, it also fills in Value and Size, and may correct
+	// the destination.
 	Retained(name string, last *api.LastMessage, withValue bool)
 	// Destination returns the topic that stores a message, or "", and whether the message goes to the cloud.
 	Destination(name string, live bool) (topic string, forwarded bool)

@@ -50,14 +50,14 @@ func (r *record) traffic(now time.Duration) api.Traffic {
 
 // Tracker holds the last value and the rate of recently used names. It is safe for concurrent use.
 type Tracker struct {
-	limit int64
-	now   func() time.Duration
+	now func() time.Duration
 
-	mu        sync.Mutex // a leaf lock, never held for more than scanStep records
+	mu        sync.Mutex // a leaf lock, which a query holds for at most scanStep records
 	tree      *btree.BTreeG[*record]
 	probe     record // the search key, kept here to avoid an allocation
 	ring      record // ring.newer is the least recently used record, and ring.older the most recently used
 	bytes     int64
+	limit     int64
 	evicted   int64
 	longNames bool
 }
@@ -98,7 +98,21 @@ func (t *Tracker) See(name string, payload []byte, live bool) {
 	}
 	r.older, r.newer = t.ring.older, &t.ring
 	r.older.newer, t.ring.older = r, r
-	for t.bytes += r.bytes(); t.bytes > t.limit; t.evicted++ {
+	t.bytes += r.bytes()
+	t.evictLocked()
+}
+
+// Resize changes the limit, evicts the least recently used names above it, and returns the bytes in use.
+func (t *Tracker) Resize(limit int64) int64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.limit = limit
+	t.evictLocked()
+	return t.bytes
+}
+
+func (t *Tracker) evictLocked() {
+	for ; t.bytes > t.limit; t.evicted++ {
 		t.tree.Delete(t.ring.newer)
 		t.unlinkLocked(t.ring.newer)
 	}
