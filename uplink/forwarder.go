@@ -317,7 +317,7 @@ func (f *forwarder) awaitsResult() bool {
 
 // publishStatus refreshes the snapshot that Status reads.
 func (f *forwarder) publishStatus(now time.Time) {
-	f.reporter.publish(&f.planner, f.reader.linger.wait.until, f.budget.suspended.Load(), now)
+	f.reporter.publish(&f.planner, &f.reader.linger.wait, f.budget.suspended.Load(), now)
 }
 
 // status returns the status of the shard. Any goroutine may call it.

@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,6 +41,7 @@ type snapshot struct {
 	reordered, repeated uint64    // copied from the plan
 	oldest              int64     // publish time of the oldest message in the window in Unix milliseconds, or 0
 	lingerUntil         time.Time // when the lingering messages are due; zero if there are none
+	fenced              bool      // they wait for a fence instead
 	inWindow            int64     // messages that have left the lingerGate and are not committed
 	rate                float64
 	last                int64 // SentBytes at lastAt
@@ -126,12 +128,12 @@ func (re *reporter) countDeadLetter(it *item, now time.Time) {
 }
 
 // publish refreshes the snapshot.
-func (re *reporter) publish(p *planner, lingerUntil time.Time, suspended bool, now time.Time) {
+func (re *reporter) publish(p *planner, wait *lingerWait, suspended bool, now time.Time) {
 	re.mu.Lock()
 	defer re.mu.Unlock()
 	snap := &re.snapshot
 	snap.next, snap.reordered, snap.repeated = p.Plan.Next, p.Plan.Reordered, p.Plan.Repeated
-	snap.lingerUntil, snap.inWindow = lingerUntil, int64(len(p.Window.All()))
+	snap.lingerUntil, snap.fenced, snap.inWindow = wait.until, wait.fenced != nil, int64(len(p.Window.All()))
 	if !suspended {
 		snap.oldest = 0
 	}
@@ -187,7 +189,9 @@ func (re *reporter) status() TopicStatus {
 		},
 		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: snap.consumer != nil,
 	}
-	if !snap.lingerUntil.IsZero() && backlog > snap.inWindow {
+	if snap.fenced {
+		t.Reason = cmp.Or(t.Reason, "waits for another topic's backlog from before an edit of the routes")
+	} else if !snap.lingerUntil.IsZero() && backlog > snap.inWindow {
 		t.Lingering, t.SendSeconds = backlog-snap.inWindow, secondsUntil(snap.lingerUntil)
 	}
 	t.Repeated, t.Reordered = int64(snap.repeated), int64(snap.reordered) // The plan keeps these across restarts.

@@ -142,6 +142,19 @@ func TestBuiltEditsKeepTheOrderOfMQTTNames(t *testing.T) {
 	want(t, "the number of messages in the cloud", len(got), len(expected))
 }
 
+func TestBuiltFormerRouteSendsOnlyItsBacklogToPartitions(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, "routes: [{from: mqtt, to: out}]")
+	s.cloud.Request(t, "PUT", "/admin/v2/persistent/public/default/out/partitions", "3")
+	s.run("uplink", "pause")
+	s.publish(text("a", "1", 1), text("b", "2", 1), text("c", "3", 1))
+	s.edit(`routes: [{mqtt: "tele/#", to: out}]`)
+	s.publish(text("a", "local", 1), text("b", "local", 1), text("c", "local", 1))
+	s.run("uplink", "resume")
+	s.run("uplink", "wait")
+	want(t, "forwarded messages", s.wayside.UplinkStatus().Sent, 3)
+}
+
 func TestBuiltReloadsDisturbNoPublisherOrSubscriber(t *testing.T) {
 	t.Parallel()
 	const everything = `{from: "*", to: all}`
@@ -196,7 +209,7 @@ rules: [{name: hot, mqtt: "home/+/temperature", where: value > 30, to_mqtt: home
 
 func TestBuiltOtherProtocolsNeverMissARouteSilently(t *testing.T) {
 	t.Parallel()
-	s := startSite(t, `routes: [{mqtt: "tele/#", to: "{topic}-out"}]
+	s := startSite(t, `routes: [{mqtt: "tele/#", to: "{topic}-out"}, {mqtt: "温度/#"}, {mqtt: "湿度/#"}]
 topics: {auto_create_namespaces: true}
 mqtt: {mappings: [{filter: "camera/#", store_qos0: false}]}`)
 	run := func(args ...string) harness.Result { return harness.Run(t, append(args, "--url", s.wayside.URL)...) }

@@ -37,6 +37,7 @@ type cursor struct {
 	subscriptions []string
 	next          uint64        // the lowest plan.Plan.Next of the shards
 	mark          edge.Position // their lowest mark-delete position
+	end           edge.Position // the lowest edge.CursorEnd of the shards
 	suspended     int           // number of suspended subscriptions
 	keeps         bool          // one of these may have a backlog
 	redundant     bool          // another cursor has got further on the same target
@@ -57,14 +58,14 @@ func decodeCursors(states map[string]edge.CursorState) (all []*cursor) {
 		p, _ := plan.Decode(state.Attachment) // the forwarder reports a damaged plan
 		i := slices.IndexFunc(all, func(c *cursor) bool { return c.id == id })
 		if i < 0 {
-			i, all = len(all), append(all, &cursor{id: id, label: label{Route: id}, next: p.Next, mark: state.MarkDelete})
+			i, all = len(all), append(all, &cursor{id: id, label: label{Route: id}, next: p.Next, mark: state.MarkDelete, end: edge.Latest})
 			_ = json.Unmarshal([]byte(state.Properties[labelProperty]), &all[i].label) // most have none
 		}
 		c := all[i]
 		c.subscriptions, c.Target, c.next = append(c.subscriptions, name), cmp.Or(c.Target, p.Target), min(c.next, p.Next)
 		c.mark = edge.Min(c.mark, state.MarkDelete)
 		if end := edge.CursorEnd(state.Properties); end != edge.Latest {
-			c.suspended++
+			c.suspended, c.end = c.suspended+1, edge.Min(c.end, end)
 			c.keeps = c.keeps || state.MarkDelete.Less(end)
 		}
 	}

@@ -186,12 +186,15 @@ func adopt(ctx context.Context, t *topic.Topic, w *want) (err error) {
 		}
 		err = subs.SetSystemProperty(ctx, c.subscriptions[0], labelProperty, l.encode())
 	}
-	change := subs.Resume
-	if w.drains {
-		change = subs.Suspend
-	}
 	for _, name := range c.subscriptions {
-		err = errors.Join(err, ignoreMissing(change(ctx, name)))
+		switch {
+		case !w.drains:
+			err = errors.Join(err, ignoreMissing(subs.Resume(ctx, name)))
+		case c.suspended == 0:
+			err = errors.Join(err, ignoreMissing(subs.Suspend(ctx, name)))
+		default: // A new shard ends where the others do.
+			err = errors.Join(err, ignoreMissing(subs.SetSystemProperty(ctx, name, edge.EndProperty, c.end.String())))
+		}
 	}
 	return err
 }

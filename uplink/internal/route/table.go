@@ -28,6 +28,9 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*T
 			errs = append(errs, err)
 			continue
 		}
+		for first, n := c.Name, 2; r.MQTT != "" && r.Name == "" && seen[c.Name]; n++ { // Many filters have the same default name.
+			c.Name = fmt.Sprint(first, "-", n)
+		}
 		if seen[c.Name] {
 			errs = append(errs, fmt.Errorf("route %s: duplicate name", c.Name))
 		}
