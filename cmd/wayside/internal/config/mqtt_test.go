@@ -113,8 +113,8 @@ func TestSamplesForwardMQTTMessages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if o := mqttOptions(&cfg); cfg.Settings().Text("listen.mqtt") == "" || !uplink.Forwards(UplinkOptions(&cfg.Config, "edge"), o.Topic) {
-			t.Errorf("%s: MQTT is off, or no route matches %v", name, o.Topic)
+		if topic, _ := cfg.Layout().TopicOf("tele/plug"); !cfg.Layout().On || !uplink.Forwards(UplinkOptions(&cfg.Config, "edge"), topic) {
+			t.Errorf("%s: MQTT is off, or no route matches %v", name, topic)
 		}
 	}
 }
