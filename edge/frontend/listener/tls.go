@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -45,7 +46,9 @@ func (t *TLS) handshake(c *Conn) error {
 	err := conn.Handshake()
 	socket.endTurn()
 	socket.c = nil
-	if err != nil && !isDisconnect(err) {
+	// Chromium aborts handshakes with this alert even after its user has accepted the certificate, and then retries.
+	isBrowserRetry := err != nil && socket.offersHTTP2 && strings.HasSuffix(err.Error(), "tls: unknown certificate")
+	if err != nil && !isDisconnect(err) && !isBrowserRetry {
 		return &Error{clients.ReasonTLS, "TLS handshake failed", t.explain(err, conn.ConnectionState().ServerName)}
 	}
 	c.secure = conn
@@ -58,6 +61,8 @@ type handshakeSocket struct {
 	net.Conn
 	c       *Conn // nil after the handshake
 	hasTurn bool
+
+	offersHTTP2 bool // as a browser does for pages, but not for WebSockets
 }
 
 func (s *handshakeSocket) Read(p []byte) (int, error) {
@@ -89,7 +94,10 @@ func (s *handshakeSocket) endTurn() {
 
 // configForClient returns the configuration for the next handshake. It is rebuilt only when a file
 // has changed.
-func (t *TLS) configForClient(*tls.ClientHelloInfo) (*tls.Config, error) {
+func (t *TLS) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	if socket, ok := hello.Conn.(*handshakeSocket); ok {
+		socket.offersHTTP2 = slices.Contains(hello.SupportedProtos, "h2")
+	}
 	pair, err := t.KeyPair()
 	if err != nil {
 		return nil, configError{err}
@@ -144,6 +152,8 @@ func (t *TLS) explain(err error, serverName string) string {
 		return "the client does not support TLS 1.2 or later"
 	case errors.As(err, &alert) && alert.Op == "remote error":
 		return fmt.Sprintf("the client rejected the broker (%v)%s", alert.Err, t.explainOwnCert(serverName))
+	case strings.Contains(text, "bad record MAC"): // OpenSSL does not encrypt its alert in TLS 1.3
+		return fmt.Sprintf("the client probably rejected the broker (%s)%s", text, t.explainOwnCert(serverName))
 	default:
 		return text
 	}

@@ -234,3 +234,30 @@ func newCert(t *testing.T, name string, change func(*x509.Certificate)) (tls.Cer
 }
 
 func static(pem []byte) func() ([]byte, error) { return func() ([]byte, error) { return pem, nil } }
+
+func TestUnencryptedAlertsOfBrowsersAndOpenSSL(t *testing.T) {
+	_, brokerPEM := newCert(t, "broker", nil)
+	addr, log := startEcho(t, &TLS{KeyPair: static(brokerPEM)})
+	reject := func(c *tls.Config, record ...byte) {
+		socket, err := net.DialTimeout("tcp", addr, testTimeout)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer socket.Close()
+		socket.SetDeadline(time.Now().Add(testTimeout))
+		c.InsecureSkipVerify = true
+		c.VerifyConnection = func(tls.ConnectionState) error {
+			socket.Write(record)
+			io.Copy(io.Discard, socket)
+			return io.EOF
+		}
+		tls.Client(socket, c).Handshake()
+	}
+	const certificateUnknown, unknownCA = 46, 48
+	reject(&tls.Config{MaxVersion: tls.VersionTLS12, NextProtos: []string{"h2"}}, 21, 3, 3, 0, 2, 2, certificateUnknown)
+	reject(&tls.Config{}, 21, 3, 3, 0, 2, 2, unknownCA)
+	log.waitFor(t, "check that the client trusts this CA")
+	if text := log.String(); strings.Contains(text, "unknown certificate)") || !strings.Contains(text, "probably rejected the broker") {
+		t.Errorf("want only the second client in the log: %s", text)
+	}
+}
