@@ -48,13 +48,13 @@ func TestCommandsReadMQTTNames(t *testing.T) {
 
 	b.pulsarCommand("sub home/# --from earliest -n 2").wantSorted(t, "home/attic/fan v2", "home/boiler/temperature v1")
 	b.pulsarCommand("consume garage/door mqtt:hall --from earliest -n 2").wantSorted(t, "v0", "v3")
-	b.pulsarCommand("consume home/boiler/temperature --from earliest -n 1").want(t, exit.OK, "v1\n", "there is no namespace home/boiler")
+	b.pulsarCommand("consume home/boiler/temperature --from earliest -n 1").want(t, exit.OK, "v1\n", "")
 	b.pulsarCommand("consume home/boiler/temperature -s s").want(t, exit.Usage, "", "a subscription receives every message")
 	b.pulsarCommand("consume $SYS/#").want(t, exit.Failure, "", "stores no MQTT messages with this name")
 
 	for _, verb := range []string{"peek", "keys"} {
 		one, all := b.command("topics "+verb+" home/boiler/temperature"), b.command("topics "+verb+" home/#")
-		one.want(t, exit.OK, "v1\n", "taken as an MQTT name")
+		one.want(t, exit.OK, "v1\n", "")
 		all.want(t, exit.OK, "v2\n", "")
 		if strings.Count(one.stdout, "\n") != 2 || strings.Count(all.stdout, "\n") != 3 {
 			t.Errorf("%s shows other names:\n%s%s", verb, one.stdout, all.stdout)
@@ -114,7 +114,7 @@ func TestThreeLevelsAreATopicIfTheNamespaceExists(t *testing.T) {
 	t.Parallel()
 	b := serveMQTTSite(t, "topics.auto_create_namespaces=true")
 	b.pulsarCommand("produce plant/line/t -m mqtt").want(t, exit.OK, "1 confirmed", "taken as an MQTT name")
-	b.pulsarCommand("consume plant/line/t --from earliest -n 1").want(t, exit.OK, "mqtt\n", "taken as an MQTT name")
+	b.pulsarCommand("consume plant/line/t --from earliest -n 1").want(t, exit.OK, "mqtt\n", "")
 	b.pulsarCommand("produce persistent://plant/line/t -m topic").want(t, exit.OK, "1 confirmed", "")
 	b.pulsarCommand("produce plant/line/t -m again").want(t, exit.OK, "1 confirmed", "")
 	b.pulsarCommand("consume plant/line/t --from earliest -n 1").want(t, exit.OK, "topic\n", "")

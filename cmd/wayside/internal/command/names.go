@@ -59,8 +59,7 @@ func ParseName(arg string) (Name, error) {
 type Lookup func(ctx context.Context, n Name) (storedIn []edge.TopicName, hasNamespace bool, err error)
 
 // Resolve returns n as either a topic, or an MQTT name or filter with the topics that store its messages. A name that
-// could be either is a topic, unless the broker lacks its namespace and stores MQTT messages. In that case, Resolve
-// prints a note.
+// could be either is a topic, unless the broker lacks its namespace and stores MQTT messages.
 func (env *Env) Resolve(ctx context.Context, n Name, lookup Lookup) (Name, error) {
 	if n.MQTT == "" {
 		return n, nil
@@ -75,8 +74,6 @@ func (env *Env) Resolve(ctx context.Context, n Name, lookup Lookup) (Name, error
 		return n, exit.New(exit.Failure, "the broker stores no MQTT messages with this name", n.MQTT,
 			"check listen.mqtt, or name a topic; in a cloud topic, the MQTT name is the key, as in "+
 				"wayside consume TOPIC '#' and wayside produce TOPIC -k NAME")
-	case n.IsTopic():
-		env.Note("%s is taken as an MQTT name, because there is no namespace %s", n.MQTT, n.Topic.NamespaceName())
 	}
 	return Name{MQTT: n.MQTT, StoredIn: storedIn}, nil
 }

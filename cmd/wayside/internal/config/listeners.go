@@ -110,7 +110,11 @@ func (l *ListenerSpec) RemoteHint(c *Config, scope string) string {
 	if scope != host.ScopeLocal || l.Port == 0 || hasTLS {
 		return ""
 	}
-	return fmt.Sprintf(`to accept remote clients, set %s to ":%d" (or pass %s :%[2]d) and set auth.enabled`, l.Key, l.Port, l.Flag)
+	hint := fmt.Sprintf(`to accept remote clients, set %s to ":%d" (or pass %s :%[2]d)`, l.Key, l.Port, l.Flag)
+	if !c.Auth.Enabled {
+		hint += " and set auth.enabled"
+	}
+	return hint
 }
 
 // conflictsWith reports whether two listeners cannot both be bound. An unspecified host stands for all

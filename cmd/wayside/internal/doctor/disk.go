@@ -30,6 +30,7 @@ func (d *doctor) checkDataDir(ctx context.Context) {
 		at = filepath.Dir(dir.Path)
 	}
 	d.report(OK, "data directory", fmt.Sprintf("%s on %s", dir.Path, dir.FileSystem), "")
+	dir.ForeignOwner = "" // Root may check the service's directory.
 	for _, w := range dir.Warnings() {
 		d.report(Fail, "data directory", w, "choose another directory with storage.path")
 	}

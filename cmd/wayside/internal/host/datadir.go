@@ -29,7 +29,7 @@ type DataDir struct {
 	Free         int64       // bytes available to this process
 	Capacity     int64       // bytes of the whole file system
 	Volatile     bool        // contents are lost on reboot
-	foreignOwner string      // owner's user ID, if it is not this process's
+	ForeignOwner string      // owner's user ID, if it is not this process's
 	unmounted    string      // mount point at or above Path that is in fstab but not mounted
 	Opened       fs.FileInfo // the directory when the store was opened; nil before that
 	CloneWarning string      // set if the directory is a copy from another machine
@@ -84,7 +84,7 @@ func InspectDataDir(path string) (DataDir, error) {
 	if err := unix.Access(full, unix.R_OK|unix.W_OK|unix.X_OK); err != nil {
 		return d, exit.New(exit.Failure, "cannot write to the data directory", full, permissionAdvice(err, full, info, "run wayside as that user"))
 	}
-	d.foreignOwner = foreignOwner(info)
+	d.ForeignOwner = foreignOwner(info)
 	return d, cmp.Or(d.StatFileSystem(full), checkLinks(full))
 }
 
@@ -214,8 +214,8 @@ func (d *DataDir) Problems() (problems edge.Problems) {
 	if now, _ := os.Stat(d.Path); d.Opened != nil && !os.SameFile(d.Opened, now) {
 		problems.Add(misplaced, edge.SeverityWarning, "data directory was moved, deleted or unmounted; move it back, or the next start will not find its data")
 	}
-	if d.foreignOwner != "" {
-		problems.Add(risk, edge.SeverityInfo, "data directory is owned by user %s, who will not be able to use newly created files", d.foreignOwner)
+	if d.ForeignOwner != "" {
+		problems.Add(risk, edge.SeverityInfo, "data directory is owned by user %s, who will not be able to use newly created files", d.ForeignOwner)
 	}
 	if d.CloneWarning != "" {
 		problems.Add(risk, edge.SeverityInfo, "%s", d.CloneWarning)

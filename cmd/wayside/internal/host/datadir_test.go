@@ -31,7 +31,7 @@ func TestFileSystemName(t *testing.T) {
 			t.Errorf("0x%x is %q, volatile %v", c.magic, name, volatile)
 		}
 	}
-	d := DataDir{FileSystem: "tmpfs", Volatile: true, foreignOwner: "1000"}
+	d := DataDir{FileSystem: "tmpfs", Volatile: true, ForeignOwner: "1000"}
 	if w := d.Warnings(); len(w) != 2 || !strings.Contains(w[0], "tmpfs") || !strings.Contains(w[1], "1000") {
 		t.Errorf("warnings %q", w)
 	}

@@ -15,6 +15,7 @@ import (
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/doctor"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge/units"
 )
@@ -63,7 +64,11 @@ func Command(env *command.Env) *cobra.Command {
 			err = writeBundle(ctx, env, &cfg, report, support)
 		}
 		if err == nil && !report.OK {
-			err = exit.New(exit.Failure, "checks failed", units.Count(report.failed, "finding"), "see the lines marked BAD")
+			advice := "see the lines marked BAD"
+			if host.BelongsToAnother(cfg.Storage.Path) {
+				advice += "; if the broker runs as another user, run the command with sudo"
+			}
+			err = exit.New(exit.Failure, "checks failed", units.Count(report.failed, "finding"), advice)
 		}
 		return err
 	}

@@ -108,7 +108,11 @@ func produce(ctx context.Context, env *command.Env, topicArg string, f *produceF
 
 // destination returns the topic and the key of the messages for a name.
 func (f *produceFlags) destination(ctx context.Context, env *command.Env, name command.Name) (topic, key string, err error) {
+	couldBeTopic := name.IsTopic()
 	name, err = f.resolve(ctx, env, name)
+	if err == nil && couldBeTopic && !name.IsTopic() { // in case the namespace has a typo
+		env.Note("%s is taken as an MQTT name", name.MQTT)
+	}
 	switch {
 	case err != nil:
 		return "", "", err

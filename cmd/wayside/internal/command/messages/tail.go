@@ -173,7 +173,7 @@ func (t *tailer) ready(ctx context.Context, name edge.TopicName, first bool) boo
 		for _, other := range all {
 			known = append(known, other.Local)
 		}
-		if suggestion := setting.Suggest(name.Local, known); suggestion != "" {
+		if suggestion := setting.Suggest(name.Local, known); suggestion != "" && suggestion != name.Local { // it may exist by now
 			fmt.Fprintf(t.Notices, "did you mean %s?\n", tty.Escape(suggestion))
 		}
 	}

@@ -81,6 +81,9 @@ func printEdit(env *command.Env, r *api.ReloadResult, outcome, unchanged, change
 		}
 	}
 	section(changed+":", r.Changes)
+	for i, effect := range r.Effects {
+		r.Effects[i] = command.ShortenNames(effect)
+	}
 	section("effect on stored state:", r.Effects)
 	section("restart required to apply: "+strings.Join(r.Waiting, ", "), r.RestartChanges)
 	section("effect of the restart on stored state:", r.RestartEffects)

@@ -3,8 +3,10 @@ package setup
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -90,7 +92,7 @@ func initialize(ctx context.Context, env *command.Env, o *options, previous *con
 	fmt.Fprintf(env.Stdout, "Wrote %s, with a buffer of %s in %s.\n", o.path(configFile), units.FormatSize(cfg.Storage.Quota), cfg.Storage.Path)
 	made.print(env.Stdout, o)
 	env.Warn(append(warnings, testCloud(ctx, env, &cfg)...))
-	printNextSteps(env, o, &cfg, made.hosts[0])
+	printNextSteps(env, o, &cfg, made.hosts)
 	return nil
 }
 
@@ -127,7 +129,7 @@ func testCloud(ctx context.Context, env *command.Env, cfg *config.Loaded) (warni
 	return warnings
 }
 
-func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hostName string) {
+func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []string) {
 	sudo, flag := "", " -c "+command.ShellLine(o.path(configFile))
 	if user, _ := env.LookupEnv("SUDO_USER"); user != "" && os.Geteuid() == 0 {
 		sudo = "sudo "
@@ -140,7 +142,12 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hostName s
 		start, second = sudo+"systemctl restart wayside", ""
 	}
 	fmt.Fprintf(env.Stdout, "\nStart the broker:\n  %s\nAdd a user for each device%s:\n  %swayside users add boiler%s\n", start, second, sudo, flag)
-	fmt.Fprintf(env.Stdout, "The dashboard is at https://%s%s. A browser warns until you import %s.\n", hostName, cfg.Listen.AdminTLS, caFile)
+	dashboard := "https://" + hosts[0] + cfg.Listen.AdminTLS
+	isLAN := func(name string) bool { ip := net.ParseIP(name); return ip.To4() != nil && !ip.IsLoopback() }
+	if i := slices.IndexFunc(hosts, isLAN); i > 0 { // a .local name needs mDNS
+		dashboard += " or https://" + hosts[i] + cfg.Listen.AdminTLS
+	}
+	fmt.Fprintf(env.Stdout, "Open the dashboard, and accept its certificate or import %s:\n  %s\n", caFile, dashboard)
 	if cfg.Uplink.URL != "" {
 		fmt.Fprintf(env.Stdout, "Nothing is forwarded until you add a route at the end of %s.\n", o.path(configFile))
 	}

@@ -19,6 +19,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
+	"wayside/edge/pattern"
 	"wayside/edge/units"
 	"wayside/uplink/api"
 )
@@ -67,7 +68,7 @@ func fetchStatus(ctx context.Context, client *adminclient.Client) (*api.Status, 
 func printReport(w io.Writer, r report) {
 	printSummary(w, r.Status, func(reason string) { tty.Line(w, "", "%s", reason) })
 	if r.State == api.Off {
-		tty.Line(w, "", "no topic is forwarded; set uplink.url and uplink.routes")
+		tty.Line(w, "", "no topic is forwarded; set uplink.url and uplink.routes, and restart the broker")
 		return
 	}
 	printLost(w, r.Missing)
@@ -85,7 +86,7 @@ func printReport(w io.Writer, r report) {
 		if reason != "" && reason == r.Reason {
 			reason = "as above"
 		}
-		topics = append(topics, []string{command.ShortName(t.Topic), t.Route, strings.TrimPrefix(t.Target, "persistent://"),
+		topics = append(topics, []string{command.ShortName(Source(r.Status, t)), t.Route, strings.TrimPrefix(t.Target, "persistent://"),
 			string(t.State), fmt.Sprint(t.Backlog), fmt.Sprint(t.Sent), reason})
 	}
 	if r.Omitted > 0 {
@@ -94,11 +95,11 @@ func printReport(w io.Writer, r report) {
 	downlinks := [][]string{{"DOWNLINK FROM", "TO", "STATE"}}
 	for i := range r.Downlinks {
 		d := &r.Downlinks[i]
-		downlinks = append(downlinks, []string{d.From, d.To, describeDownlink(d)})
+		downlinks = append(downlinks, []string{strings.TrimPrefix(d.From, "persistent://"), command.ShortName(d.To), describeDownlink(d)})
 	}
 	unrouted := [][]string{{"NOT FORWARDED: no route matches these topics"}}
 	for _, name := range r.Unrouted.Topics {
-		unrouted = append(unrouted, []string{strings.TrimPrefix(name, "persistent://")})
+		unrouted = append(unrouted, []string{command.ShortName(name)})
 	}
 	if r.Unrouted.Omitted > 0 {
 		unrouted = append(unrouted, []string{fmt.Sprintf("and %d more", r.Unrouted.Omitted)})
@@ -110,6 +111,15 @@ func printReport(w io.Writer, r report) {
 			fmt.Fprintln(w, "\nWARNING:", tty.Escape(text))
 		}
 	}
+}
+
+// Source returns the MQTT filter of t's route if t is the topic that is named after it, and otherwise t.Topic.
+func Source(s *api.Status, t *api.TopicStatus) string {
+	i := slices.IndexFunc(s.ByRoute, func(r api.RouteStatus) bool { return r.Name == t.Route })
+	if i >= 0 && strings.HasSuffix(t.Topic, "/mqtt--"+pattern.FilterName(s.ByRoute[i].From)) {
+		return s.ByRoute[i].From
+	}
+	return t.Topic
 }
 
 // suggestSource suggests a from pattern that resembles the given one and matches one of the topics.

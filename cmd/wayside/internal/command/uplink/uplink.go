@@ -205,7 +205,7 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 		case err != nil:
 			return nil, err
 		case r.State == api.Off:
-			return nil, exit.New(exit.Failure, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes")
+			return nil, exit.New(exit.Failure, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes, and restart the broker")
 		case r.Backlog == 0 && r.Uncounted == 0:
 			return r, nil
 		case r.Backlog == 0 && r.Uncounted == r.Deferred:
