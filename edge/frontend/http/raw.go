@@ -57,7 +57,7 @@ func (s *Service) publishRaw(r *request) (any, error) {
 	hint := s.mqttHint(r)
 	isRouted := func(p pattern.Part) bool { return filter.Match(p.Filter, r.topic.NamespaceName()+"/"+r.topic.Local) }
 	if hint != "" && slices.ContainsFunc(s.layout().Active(), isRouted) { // A new namespace would hide the mistake.
-		return nil, rest.Errorf(http.StatusNotFound, "Namespace %s not found; %s", r.topic.NamespaceName(), hint)
+		return nil, rest.Errorf(http.StatusNotFound, "Namespace not found: %s", r.topic.NamespaceName())
 	}
 	if l := s.layout(); r.topic == l.Default && meta.PartitionKey != nil { // A part has the permissions of its whole.
 		if part, err := l.TopicOf(*meta.PartitionKey); err == nil && pattern.Whole(part) == r.topic {
@@ -74,9 +74,7 @@ func (s *Service) publishRaw(r *request) (any, error) {
 		return nil, err
 	}
 	p, err := s.addRawProducer(r, meta.PartitionKey, producerName)
-	if err != nil && hint != "" && rest.Status(err) == http.StatusNotFound {
-		return nil, rest.Errorf(http.StatusNotFound, "%s; %s", rest.Reason(err), hint)
-	} else if err != nil {
+	if err != nil {
 		return nil, err
 	}
 	defer p.close()

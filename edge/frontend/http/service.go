@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -86,6 +87,9 @@ func (s *Service) handler(publish func(*request) (any, error)) rest.DataHandler 
 		}
 		if err != nil {
 			s.stats.Update(func(total *Status) { total.Failures++ })
+			if hint := s.mqttHint(req); hint != "" && rest.Status(err) == http.StatusNotFound && strings.HasPrefix(r.URL.Path, "/publish/") {
+				return rest.Errorf(http.StatusNotFound, "Namespace %s not found; %s", req.topic.NamespaceName(), hint)
+			}
 			return explain(err, req.topic)
 		}
 		rest.WriteBody(w, http.StatusOK, "application/json", append(body, '\n'))

@@ -211,6 +211,7 @@ func TestBuiltOtherProtocolsNeverMissARouteSilently(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, `routes: [{mqtt: "tele/#", to: "{topic}-out"}, {mqtt: "温度/#"}, {mqtt: "湿度/#"}]
 topics: {auto_create_namespaces: true}
+namespaces: {public/default: {retention: 1d}}
 mqtt: {mappings: [{filter: "camera/#", store_qos0: false}]}`)
 	run := func(args ...string) harness.Result { return harness.Run(t, append(args, "--url", s.wayside.URL)...) }
 	run("pub", "mqtt", "-k", "tele/x", "-m", "1").Want(t, 0, harness.Any, harness.Any)
@@ -225,7 +226,8 @@ mqtt: {mappings: [{filter: "camera/#", store_qos0: false}]}`)
 func TestBuiltDownlinkPublishesOnlyInsideItsFilter(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, `routes: [{mqtt: "#", to: up}]
-  downlinks: [{from: commands, mqtt: "cmnd/#", start: earliest}, {from: relay, mqtt: relay/set, start: earliest}]`)
+  downlinks: [{from: commands, mqtt: "cmnd/#", start: earliest}, {from: relay, mqtt: relay/set, start: earliest}]
+namespaces: {public/default: {retention: 1d}}`)
 	device := s.subscribe("device", "#")
 	send := func(topic string, keys ...string) {
 		var batch []*pulsar.ProducerMessage
@@ -240,6 +242,7 @@ func TestBuiltDownlinkPublishesOnlyInsideItsFilter(t *testing.T) {
 	}
 	harness.Eventually(t, "3 dead letters", func() bool { return s.wayside.MetricSum("wayside_downlink_dead_letters_total") == 3 })
 	harness.Run(t, "uplink", "dlq", "retry", "--all", "--admin", s.wayside.AdminURL).Want(t, 1, harness.Any, harness.Any)
+	harness.Run(t, "sub", "cmnd/a", "--from", "earliest", "-n", "1", "--url", s.wayside.URL).Want(t, 0, "on\n", harness.Any)
 	send("relay", "")
 	want(t, "messages before that without a key", len(device.takeUntil("relay/set")), 0)
 	want(t, "messages that have returned to the cloud", s.arrived("up"), "[]")
