@@ -66,7 +66,7 @@ var layers = []struct {
 	{"cmd/wayside", cmd("cli", "command")},
 	{"cmd/wayside/internal/genman", cmd("cli")},
 	{"cmd/wayside/internal/cli", cmd("command/...", "host", "exit", "tty")},
-	{"cmd/wayside/internal/command", slices.Concat(core, []string{"edge/admin/console", "edge/pattern/filter"}, cmd("adminclient", "config", "host", "exit", "tty"))},
+	{"cmd/wayside/internal/command", slices.Concat(core, []string{"edge/admin/console", "edge/pattern/..."}, cmd("adminclient", "config", "host", "exit", "tty"))},
 	{"cmd/wayside/internal/command/...", slices.Concat(product, cmd("command", "command/messages", "command/store", "command/uplink",
 		"daemon", "doctor", "bundle", "adminclient", "creds", "passwd", "config", "host", "exit", "tty"))},
 	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "tty"))},

@@ -25,7 +25,7 @@ type Layout struct {
 }
 
 // Part is a topic that stores the MQTT messages of a route, so that no others take up its backlog. Like a partition,
-// it counts as its [Whole] in patterns, templates and the permissions of MQTT clients.
+// it counts as its [Whole] in patterns, templates and permissions.
 type Part struct {
 	Filter string         `json:"filter"`
 	Topic  edge.TopicName `json:"topic"`

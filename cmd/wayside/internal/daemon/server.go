@@ -174,6 +174,10 @@ func (s *server) brokerOptions() broker.Options {
 			return h.HasOwnACL != nil && name.Local != "" && (h.HasOwnACL(name) || s.uplink.InternalTopic(name))
 		})
 	}
+	o.Users.PartOf = func(name edge.TopicName) (edge.TopicName, bool) {
+		l := s.layout.Load()
+		return l.Default, slices.ContainsFunc(l.Parts, func(p pattern.Part) bool { return p.Topic == name })
+	}
 	o.TopicsPerRole, o.SubscriptionsPerRole = s.Limits.RoleTopics, s.Limits.RoleSubscriptions
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required
