@@ -76,10 +76,10 @@ func (p *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identi
 	default:
 		identity.Role = p.cfg.AnonymousRole
 		if identity.Role == "" {
-			return identity, errors.New("no supported credentials were sent, and auth.anonymous_role is not set")
+			return identity, errors.New("no password, token or certificate was sent")
 		}
 		if !p.admitsAnonymous(c.Host) {
-			return edge.Identity{}, errors.New("no supported credentials were sent, and auth.anonymous_loopback_only requires them from other machines")
+			return edge.Identity{}, errors.New("no password, token or certificate was sent, which other machines need")
 		}
 	}
 	switch {

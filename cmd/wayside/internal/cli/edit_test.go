@@ -303,3 +303,25 @@ func TestSessionKeepsCollectingWhenAuthenticationIsTurnedOn(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusShowsEditsThatAreNotApplied(t *testing.T) {
+	t.Parallel()
+	file, _ := securedConfig(t, plainListeners)
+	b := start(t, cmdtest.Env(), "serve", "-c", file).ready()
+	defer b.stop()
+	original, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r := run(t, "", "status", "-c", file); strings.Contains(r.stdout, "the file has") {
+		t.Errorf("without an edit: %s", r.stdout)
+	}
+	for replacement, want := range map[string]string{
+		"log: {format: json, level: debug}": "not applied; run wayside reload",
+		"log: {format: text}":               "not applied; restart the broker",
+		"log: {format: prose}":              "the file has errors",
+	} {
+		cmdtest.WriteFile(t, file, []byte(strings.Replace(string(original), "log: {format: json}", replacement, 1)))
+		run(t, "", "status", "-c", file).want(t, exit.OK, want, anything)
+	}
+}

@@ -3,6 +3,7 @@ package daemon
 import (
 	"cmp"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
 
@@ -16,10 +17,10 @@ import (
 	"wayside/uplink/api"
 )
 
-// reload applies the reloadable keys of the configuration that load returns, and reports what has changed. An
+// reload applies the reloadable keys of the configuration file, and reports what has changed. An
 // error is also logged, and changes nothing.
-func (s *server) reload(load func() (config.Loaded, error)) (api.ReloadResult, error) {
-	r, err := s.applyReload(load)
+func (s *server) reload() (api.ReloadResult, error) {
+	r, err := s.applyReload()
 	if err != nil {
 		for _, line := range exit.Lines(err) {
 			s.log.Error("failed to reload the configuration", "problem", line)
@@ -42,8 +43,8 @@ func (s *server) reload(load func() (config.Loaded, error)) (api.ReloadResult, e
 }
 
 // applyReload runs every check before it changes anything.
-func (s *server) applyReload(load func() (config.Loaded, error)) (r api.ReloadResult, _ error) {
-	cfg, err := load()
+func (s *server) applyReload() (r api.ReloadResult, _ error) {
+	cfg, err := s.load()
 	if err != nil {
 		return r, err
 	}
@@ -129,6 +130,7 @@ func (s *server) reloadUplink(from *config.Config) error {
 func (s *server) configRoutes() []rest.Route {
 	return []rest.Route{
 		{Pattern: "GET " + console.ConfigPath, Permission: rest.Superuser, Handler: s.showConfig},
+		{Pattern: "GET " + PreviewPath, Permission: rest.Superuser, Handler: s.previewFile},
 		{Pattern: "POST " + PreviewPath, Permission: rest.Superuser, Handler: s.previewInput},
 	}
 }
@@ -140,8 +142,21 @@ func (s *server) showConfig(*http.Request) (any, error) {
 	return console.Config{Source: current.Source(), YAML: text.String()}, nil
 }
 
-// PreviewPath is where a POST of a [config.Input] returns the [api.ReloadResult] that it would have.
+// PreviewPath is where a POST of a [config.Input] returns the [api.ReloadResult] that it would have. A GET returns
+// that of the broker's own file.
 const PreviewPath = console.ConfigPath + "/preview"
+
+func (s *server) previewFile(*http.Request) (any, error) {
+	var result api.ReloadResult
+	if info, err := os.Stat(s.Input.File); err != nil || !info.Mode().IsRegular() { // Reading a pipe again could block.
+		return result, nil
+	}
+	cfg, err := s.load()
+	if err == nil {
+		_, result, err = s.preview(&cfg)
+	}
+	return result, invalidConfig(err)
+}
 
 // previewInput applies the broker's own environment and flags to the request, as a reload would. It opens no
 // file that the request names, so that a client cannot use it to probe the file system.

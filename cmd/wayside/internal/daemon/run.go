@@ -25,7 +25,7 @@ const (
 
 // Options connects a daemon to its process.
 type Options struct {
-	// Load reads the configuration. It is called at the start and for every reload.
+	// Load reads the configuration. It is called at the start, for every reload, and concurrently to look for edits.
 	Load func() (config.Loaded, error)
 	// Log receives the log lines.
 	Log io.Writer
@@ -48,7 +48,7 @@ func Run(ctx context.Context, opts Options) error {
 	level := &slog.LevelVar{}
 	level.Set(logLevel(cfg.Log.Level))
 	s := &server{
-		Loaded: cfg, log: newLogger(opts.Log, cfg.Log.Format, level, opts.Env), level: level, env: opts.Env,
+		Loaded: cfg, log: newLogger(opts.Log, cfg.Log.Format, level, opts.Env), level: level, env: opts.Env, load: opts.Load,
 		listenerErrs: make(chan error, len(cfg.Listeners())), reloads: make(chan chan reloadOutcome), stopping: make(chan struct{}),
 	}
 	if err := s.start(); err != nil {
@@ -56,24 +56,24 @@ func Run(ctx context.Context, opts Options) error {
 	}
 	s.log.Info("ready")
 	debug.FreeOSMemory() // an idle broker would otherwise keep the garbage of its start
-	err = s.waitForSignal(ctx, opts.Signals, opts.Load)
+	err = s.waitForSignal(ctx, opts.Signals)
 	close(s.stopping)
 	return errors.Join(err, s.shutdown(opts.Signals))
 }
 
 // waitForSignal handles reload requests until the broker must stop.
-func (s *server) waitForSignal(ctx context.Context, signals <-chan os.Signal, load func() (config.Loaded, error)) error {
+func (s *server) waitForSignal(ctx context.Context, signals <-chan os.Signal) error {
 	for {
 		select {
 		case sig := <-signals:
 			if sig == syscall.SIGHUP {
-				_, _ = s.reload(load) // reload logs its errors
+				_, _ = s.reload() // reload logs its errors
 				continue
 			}
 			s.log.Info("stopping", "signal", sig.String())
 			return nil
 		case r := <-s.reloads:
-			done, err := s.reload(load)
+			done, err := s.reload()
 			r <- reloadOutcome{done, err}
 		case <-ctx.Done():
 			s.log.Info("stopping")

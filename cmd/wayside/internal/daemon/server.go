@@ -39,6 +39,7 @@ type server struct {
 	log          *slog.Logger
 	level        *slog.LevelVar
 	env          func(string) (string, bool)
+	load         func() (config.Loaded, error)
 	listenerErrs chan error // errors of front ends that stopped unexpectedly
 
 	current  atomic.Pointer[config.Loaded] // the configuration in effect, which a reload replaces

@@ -156,7 +156,7 @@ func (o *options) ask(ctx context.Context, env *command.Env, flags *pflag.FlagSe
 		{"cloud", "URL of the cloud, such as pulsar+ssl://HOST:6651", "none", nil},
 		{"cloud-token-file", "File with the token for the cloud", "none", func() bool { return o.cloud != "" }},
 		{"cloud-ca-file", "File with the cloud's CA certificate", "the system's CAs", func() bool { return strings.HasPrefix(o.cloud, "pulsar+ssl:") }},
-		{"when-full", "When the buffer is full: hold (publishers wait), fail or drop-oldest", "", nil},
+		{"when-full", "When a long outage fills the buffer: hold (senders wait), fail (refuse new messages) or drop-oldest", "", nil},
 	} {
 		f := flags.Lookup(q.flag)
 		before, shown := f.Value.String(), f.Value.String()

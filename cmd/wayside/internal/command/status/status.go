@@ -4,6 +4,7 @@ package status
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -18,6 +19,7 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/command"
 	uplinkcmd "wayside/cmd/wayside/internal/command/uplink"
+	"wayside/cmd/wayside/internal/daemon"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
@@ -26,6 +28,7 @@ import (
 	"wayside/edge/admin/history"
 	"wayside/edge/frontend/clients"
 	"wayside/edge/units"
+	"wayside/uplink/api"
 )
 
 // A summary lists at most this many problems, and topics with a backlog.
@@ -54,8 +57,11 @@ func Command(env *command.Env) *cobra.Command {
 		}
 		if *asJSON {
 			fmt.Fprintln(env.Stdout, strings.TrimSpace(string(raw)))
-		} else if err := printStatus(w, env.Components, client.URL, s); err != nil {
-			return exit.New(exit.Unreachable, "invalid status response", client.URL, err.Error())
+		} else {
+			if err := printStatus(w, env.Components, client.URL, s); err != nil {
+				return exit.New(exit.Unreachable, "invalid status response", client.URL, err.Error())
+			}
+			printUnappliedEdits(ctx, w, client)
 		}
 		if s.Healthy {
 			return nil
@@ -64,6 +70,20 @@ func Command(env *command.Env) *cobra.Command {
 		degraded.Cause = command.ErrDegraded
 		return degraded
 	})
+}
+
+// printUnappliedEdits prints a line if the broker's configuration file differs from what the broker uses.
+func printUnappliedEdits(ctx context.Context, w io.Writer, client *adminclient.Client) {
+	var edit api.ReloadResult
+	err := client.Call(ctx, http.MethodGet, daemon.PreviewPath, nil, &edit)
+	switch rejected, ok := errors.AsType[*exit.Error](err); {
+	case ok && rejected.Code == exit.Usage:
+		tty.Line(w, "config", "the file has errors, so a restart would fail; see wayside reload")
+	case len(edit.Waiting) > 0:
+		tty.Line(w, "config", "the file has edits that are not applied; restart the broker")
+	case len(edit.Changes) > 0:
+		tty.Line(w, "config", "the file has edits that are not applied; run wayside reload")
+	}
 }
 
 func acknowledgeCommand(env *command.Env) *cobra.Command {

@@ -182,7 +182,7 @@ func waitCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintln(env.Stdout, "the uplink backlog is empty; run wayside uplink dlq list to check for dead letters")
+		fmt.Fprintln(env.Stdout, "the uplink backlog is empty; wayside uplink dlq list shows any messages that the cloud has refused")
 		for _, text := range unmatchedRoutes(last) {
 			fmt.Fprintln(env.Stdout, text)
 		}
