@@ -183,6 +183,7 @@ func TestBuiltThousandDevicesWithTwoConnectionsAreAdmitted(t *testing.T) {
 		})
 	}
 	running.Wait()
+	t.Logf("peak %.1f MiB anonymous, %.1f MiB total", a.peaksMiB[0](), a.broker.PeakTotalMiB())
 	if total := a.broker.PeakTotalMiB(); total > a.allowedTotalMiB() {
 		t.Errorf("total resident memory reached %.1f MiB", total)
 	}

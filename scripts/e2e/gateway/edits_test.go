@@ -146,7 +146,7 @@ func (s *site) writeConfig() {
 	if s.defaults {
 		values["defaults"] = "produce, consume"
 	}
-	if !s.hasMQTT() {
+	if !s.filters || !s.hasMQTT() {
 		for part := range mqttParts() {
 			values[part] = ""
 		}

@@ -54,6 +54,7 @@ type settings struct {
 	whenFull     string
 	acl          bool // an ACL file replaces the permissions for MQTT clients
 	defaults     bool // auth.default_permissions replaces the bystanders' grants
+	filters      bool // the configuration has mqttParts; the fixed scenarios, which measure memory, do not
 }
 
 func drawSettings(rng *rand.Rand) settings {
@@ -62,6 +63,7 @@ func drawSettings(rng *rand.Rand) settings {
 		quotaMiB:  pick(rng, 16, 24, 48),
 		whenFull:  pick(rng, "hold", "hold", "hold", "fail", "drop-oldest"),
 		acl:       pick(rng, true, false),
+		filters:   true,
 	}
 	switch rng.IntN(5) {
 	case 0:
