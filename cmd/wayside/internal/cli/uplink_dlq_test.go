@@ -23,6 +23,9 @@ func TestDLQCommands(t *testing.T) {
 		return run(t, "", append(append([]string{"uplink", "dlq"}, args...), "--admin", b.admin)...)
 	}
 	dlq("list").want(t, exit.OK, "no dead letters\n", "")
+	if o := b.command("uplink wait"); o.stdout == "" || strings.Contains(o.stdout, "dlq") {
+		t.Errorf("uplink wait without dead letters: %v", o)
+	}
 	deadLetter := func(text string, properties ...string) {
 		args := []string{"produce", "wayside.dlq", "-m", text, "--url", b.url}
 		for _, p := range properties {
@@ -34,6 +37,7 @@ func TestDLQCommands(t *testing.T) {
 		"wayside.dlq.target=persistent://public/default/in-a", "wayside.dlq.index=7", "wayside.dlq.route=a", "unit=C")
 	deadLetter("down", "wayside.dlq.reason=no", "wayside.dlq.topic=persistent://public/default/settings", "wayside.dlq.target=persistent://public/default/local", "unit=C")
 	deadLetter("odd")
+	b.command("uplink wait").want(t, exit.OK, "empty\nwayside uplink dlq list shows", anything)
 	o := dlq("list", "-n", "2")
 	o.want(t, exit.OK, "more results: continue with --from ", "")
 	lines := strings.Split(o.stdout, "\n")

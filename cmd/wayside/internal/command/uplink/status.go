@@ -99,7 +99,10 @@ func printReport(w io.Writer, r report) {
 	}
 	unrouted := [][]string{{"NOT FORWARDED: no route matches these topics"}}
 	for _, name := range r.Unrouted.Topics {
-		unrouted = append(unrouted, []string{command.ShortName(name)})
+		if name = command.ShortName(name); name == "mqtt" {
+			name += " (the MQTT topics that are not listed above)"
+		}
+		unrouted = append(unrouted, []string{name})
 	}
 	if r.Unrouted.Omitted > 0 {
 		unrouted = append(unrouted, []string{fmt.Sprintf("and %d more", r.Unrouted.Omitted)})

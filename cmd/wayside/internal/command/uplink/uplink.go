@@ -182,7 +182,10 @@ func waitCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintln(env.Stdout, "the uplink backlog is empty; wayside uplink dlq list shows any messages that the cloud has refused")
+		fmt.Fprintln(env.Stdout, "the uplink backlog is empty")
+		if page, err := new(dlqFlags).page(ctx, client, "", "", 1); err != nil || len(page.Messages) > 0 || page.Next != "" {
+			fmt.Fprintln(env.Stdout, "wayside uplink dlq list shows any messages that the cloud has refused")
+		}
 		for _, text := range unmatchedRoutes(last) {
 			fmt.Fprintln(env.Stdout, text)
 		}
