@@ -170,12 +170,12 @@ func TestVolatileOrMovedDataDirIsReported(t *testing.T) {
 		b := serve(t, dir)
 		defer b.stop()
 		b.waitLog("data directory is on tmpfs; its contents will be lost on reboot")
-		run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "WARNING: data directory is on tmpfs", "")
+		run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "data_dir_risk: data directory is on tmpfs", "")
 		if err := os.Rename(dir, dir+".gone"); err != nil {
 			t.Fatal(err)
 		}
 		defer os.Rename(dir+".gone", dir)
-		if got := run(t, "", "status", "--admin", b.admin); !strings.Contains(got.stdout, "WARNING: data directory was moved") || b.metricValue("wayside_disk_warnings") != 2 {
+		if got := run(t, "", "status", "--admin", b.admin); !strings.Contains(got.stdout, "WARNING data_dir_misplaced: data directory was moved") || b.metricValue("wayside_disk_warnings") != 2 {
 			t.Error(got)
 		}
 	})

@@ -201,9 +201,6 @@ func printDataDir(w io.Writer, d *console.DataDirStatus) {
 		return
 	}
 	tty.Line(tty.DetailsUnless(len(d.Warnings) > 0, w), "data", "%s on %s, %s free", d.Path, d.FileSystem, units.HumanBytes(d.Free))
-	for _, warning := range d.Warnings {
-		tty.Line(w, "", "WARNING: %s", warning)
-	}
 	if d.PerDay > 0 {
 		tty.Line(tty.Details(w), "flash", "%s", describeFlashLife(d))
 	}
