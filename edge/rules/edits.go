@@ -93,10 +93,12 @@ func withID(all []*rule, id string) *rule {
 // sourcesOnlyOf describes the topics that r reads and other, which may be nil, does not. It returns "" for none.
 func sourcesOnlyOf(r, other *rule, topics []edge.TopicName) string {
 	topics = slices.DeleteFunc(slices.Clone(topics), func(name edge.TopicName) bool { return !r.matches(name) || other != nil && other.matches(name) })
-	switch len(topics) {
-	case 0:
+	switch {
+	case len(topics) == 0:
 		return ""
-	case 1:
+	case r.MQTT != "" && other == nil:
+		return r.MQTT
+	case len(topics) == 1:
 		return topics[0].String()
 	}
 	return fmt.Sprintf("%s and %d more", topics[0], len(topics)-1)

@@ -266,6 +266,15 @@ func TestEffects(t *testing.T) {
 	h.m.Start(h.broker)
 }
 
+func TestEffectsNameTheFilterOfANewMQTTRule(t *testing.T) {
+	t.Parallel()
+	name, _ := edge.ParseTopicName("mqtt")
+	r := &rule{Rule: engine.Rule{MQTT: "home/+/t"}, mqttSources: []edge.TopicName{name}}
+	if got := sourcesOnlyOf(r, nil, r.mqttSources); got != r.MQTT {
+		t.Errorf("got %q, want the filter", got)
+	}
+}
+
 // backUp takes an online backup. The function that it returns replaces the broker by the backup.
 func (h *harness) backUp() (restore func()) {
 	to := h.TempDir()
