@@ -59,7 +59,7 @@ export function view(restart, draw) {
       h('input', { id: 'password', name: 'password', type: 'password', autocomplete: 'current-password', required: true }),
       h('button', { type: 'submit' }, form.busy ? 'Signing in…' : 'Sign in')),
     location.protocol === 'http:' && !isLocal && h('p', { class: 'muted' }, 'This connection has no TLS, so others on the network can read the password.'),
-    h('p', { class: 'muted' }, 'A token needs no user name. To reset a password, run this on the device: ', h('code', null, 'sudo wayside users passwd NAME')))
+    h('p', { class: 'muted' }, 'A token needs no user name. To reset a password, run this on the gateway: ', h('code', null, 'sudo wayside users passwd NAME')))
 }
 
 function explain(error, user) {
