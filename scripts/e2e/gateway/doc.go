@@ -30,8 +30,8 @@
 //  6. After the disturbances, the backlog drains and connections close without intervention.
 //  7. No subscription that an edit has left without a reader retains new messages.
 //  8. Health reports no problem for more than a minute after its cause has ended.
-//  9. The cloud gets no MQTT message that was stored while no route selected it. Only an edit that moves
-//     an MQTT topic between two topics lets new messages overtake a backlog.
+//  9. The cloud gets no MQTT message that was stored while no route selected it. Edits of the filters keep
+//     the order of each MQTT topic, except in the results of rules.
 //  10. Of a retained stream with store_qos0: false, the disk holds at most one message per shutdown.
 //  11. A restricted user neither receives nor publishes outside its filters. A removed user is disconnected.
 //     A client without credentials is admitted only from loopback.

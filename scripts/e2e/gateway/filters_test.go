@@ -94,14 +94,13 @@ func (s *site) mqttRoutes() string {
 	return mqttParts()["mqtt_routes"][s.chosen["mqtt_routes"]].text
 }
 
-// beginEdit records that an edit is about to replace the result of mqttRoutes. A single filter that is narrowed or
-// widened keeps its topic, and so its order. A rule also reads the topic of the unselected messages.
+// beginEdit records that an edit is about to replace the result of mqttRoutes. A rule reads each topic by itself, so
+// its results can overtake each other if the edit moves its input to another topic.
 func (st *stream) beginEdit(before, after string) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	endSpans(st.unselected, st.sent-1)
-	single := strings.Count(before, "mqtt:") == 1 && strings.Count(after, "mqtt:") == 1
-	if st.filtered && before != after && (!single || st.ruled) {
+	if st.ruled && before != after {
 		st.moves = append(st.moves, span{st.sent, math.MaxInt})
 	}
 }
