@@ -138,7 +138,7 @@ limits:
   # Maximum message size on the wire, including metadata. At most a quarter of limits.memory.
   message_size: 5MiB
   # Limit for the process's anonymous memory (heap and stacks). Buffer sizes and the Go runtime's soft limit derive from
-  # it. Total resident memory is up to 32MiB more. Connections, topics, subscriptions and other objects may use 36MiB of
+  # it. Total resident memory is up to 36MiB more. Connections, topics, subscriptions and other objects may use 36MiB of
   # 64MiB, or 12MiB of 32MiB; further ones are refused. Above 128MiB, garbage collection also runs less often.
   memory: 64MiB
   # Maximum concurrent connections, counted separately for each protocol. Each is charged to limits.memory; see

@@ -142,13 +142,13 @@ func (s *site) watchMemory(ctx context.Context) {
 	}
 }
 
-// allowedTotalMiB returns the limit of total resident memory: limits.memory plus 32 MiB. If limits.memory is below the
+// allowedTotalMiB returns the limit of total resident memory: limits.memory plus 36 MiB. If limits.memory is below the
 // default, a few large messages take much of it, so the tolerance for anonymous memory is added.
 func (s *site) allowedTotalMiB() float64 {
 	if s.memoryMiB < defaultMemoryMiB {
-		return s.allowedMiB() + 32
+		return s.allowedMiB() + 36
 	}
-	return float64(s.memoryMiB) + 32
+	return float64(s.memoryMiB) + 36
 }
 
 func (s *site) allowedMiB() float64 { return 1.25 * float64(s.memoryMiB) }

@@ -169,7 +169,7 @@ func TestVolatileOrMovedDataDirIsReported(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		b := serve(t, dir)
 		defer b.stop()
-		b.waitLog("data directory is on tmpfs; its contents will be lost on reboot")
+		b.waitLog("data directory is on tmpfs; its contents can be lost on reboot")
 		run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "data_dir_risk: data directory is on tmpfs", "")
 		if err := os.Rename(dir, dir+".gone"); err != nil {
 			t.Fatal(err)

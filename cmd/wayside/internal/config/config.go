@@ -178,7 +178,7 @@ func (l *Limits) keys() []setting.Key {
 			Help: `Maximum message size on the wire, including metadata. At most a quarter of limits.memory.`},
 		{Path: "limits.memory", Value: setting.Size(&l.Memory, minMemory, 1<<40), Default: "64MiB",
 			Help: `Limit for the process's anonymous memory (heap and stacks). Buffer sizes and the Go runtime's soft
-			limit derive from it. Total resident memory is up to 32MiB more. Connections, topics, subscriptions and
+			limit derive from it. Total resident memory is up to 36MiB more. Connections, topics, subscriptions and
 			other objects may use 36MiB of 64MiB, or 12MiB of 32MiB; further ones are refused. Above 128MiB, garbage
 			collection also runs less often.`},
 		{Path: "limits.connections", Value: setting.Int(&l.Connections, 1, maxConnections), Default: connections,

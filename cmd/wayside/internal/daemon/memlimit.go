@@ -33,7 +33,7 @@ func gcPercent(memory int64) int { return int(min(max(200*memory/(128<<20), 200)
 // The runtime's limit counts about 3 MiB that never become resident, such as the hash table of the profiler.
 const (
 	usualExcess = 2 << 20 // With this much over limits.memory, the process stays below limits.memory.
-	maxExcess   = 5 << 20 // With this much, the total with the program's pages stays within 32 MiB more.
+	maxExcess   = 5 << 20 // With this much, the total with the program's pages stays within 36 MiB more.
 	minHeadroom = 3 << 20 // The runtime's limit exceeds the memory in use by at least this much.
 )
 

@@ -205,7 +205,7 @@ func (d *DataDir) Warnings() []string {
 func (d *DataDir) Problems() (problems edge.Problems) {
 	const risk, misplaced = "data_dir_risk", "data_dir_misplaced"
 	if d.Volatile {
-		problems.Add(risk, edge.SeverityInfo, "data directory is on %s; its contents will be lost on reboot", d.FileSystem)
+		problems.Add(risk, edge.SeverityInfo, "data directory is on %s; its contents can be lost on reboot", d.FileSystem)
 	}
 	if d.unmounted != "" {
 		problems.Add(misplaced, edge.SeverityWarning,
