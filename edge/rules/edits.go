@@ -72,8 +72,8 @@ func (m *Manager) Effects(rules []engine.Rule, topics []edge.TopicName) (effects
 				"rule %s applies its new expressions to its backlog and to new messages, not to those that it has processed", r.Name)
 		}
 		gained := sourcesOnlyOf(r, old, topics)
-		note(gained != "", "rule %s starts to read %s: it processes the stored messages, "+
-			"except those that an earlier rule has processed for the same target", r.Name, gained)
+		note(gained != "", "rule %s starts to read %s, including older stored messages; "+
+			"it skips those that an earlier rule processed for this target", r.Name, gained)
 	}
 	for _, old := range former {
 		lost := sourcesOnlyOf(old, withID(all, old.id), topics)

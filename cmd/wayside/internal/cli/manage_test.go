@@ -201,7 +201,7 @@ func TestMessagesForTheCloudAreProtected(t *testing.T) {
 		return len(r.Topics) == 1 && r.Topics[0].Reason != "" && r.Uncounted == 0
 	})
 	res := b.command("uplink status")
-	res.want(t, exit.OK, "no route matches these topics\nmqtt (the MQTT topics that are not listed above)\ntemperature\n", "")
+	res.want(t, exit.OK, "no route matches these topics\nmqtt (all other MQTT topics)\ntemperature\n", "")
 	res.want(t, exit.OK, "route typo matches no topic: from is temprature; did you mean temperature?", "")
 
 	b.command("subscriptions list").want(t, exit.OK, "system (uplink)", "")

@@ -215,7 +215,7 @@ func printBacklog(w io.Writer, t console.TopicTotals) {
 		if len(t.Largest)+t.Omitted > len(parts) {
 			parts = append(parts[:1], "more in wayside topics list")
 		}
-		tty.Line(w, "backlog", "%s (%s)", units.HumanBytes(t.BacklogBytes), strings.Join(parts, ", "))
+		tty.Line(w, "backlog", "%s, local and cloud (%s)", units.HumanBytes(t.BacklogBytes), strings.Join(parts, ", "))
 		return
 	}
 	tty.Line(w, "backlog", "%s", units.HumanBytes(t.BacklogBytes))

@@ -97,10 +97,10 @@ func printReport(w io.Writer, r report) {
 		d := &r.Downlinks[i]
 		downlinks = append(downlinks, []string{strings.TrimPrefix(d.From, "persistent://"), command.ShortName(d.To), describeDownlink(d)})
 	}
-	unrouted := [][]string{{"NOT FORWARDED: no route matches these topics"}}
+	unrouted := [][]string{{"LOCAL ONLY: no route matches these topics"}}
 	for _, name := range r.Unrouted.Topics {
 		if name = command.ShortName(name); name == "mqtt" {
-			name += " (the MQTT topics that are not listed above)"
+			name += " (all other MQTT topics)"
 		}
 		unrouted = append(unrouted, []string{name})
 	}
