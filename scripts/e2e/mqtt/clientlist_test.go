@@ -127,7 +127,7 @@ func TestBuiltRefusalsExplainWhyDevicesDoNotConnect(t *testing.T) {
 			t.Errorf("POST %s: %d %s", path, status, reason)
 		}
 	}
-	o.post(pumpToken, "/publish/a/b/c/d/e")
+	o.post(pumpToken, "/publish/persistent/a/b/c/d")
 	websocket.Dial(t.Context(), o.wayside.AdminURL+"/ws/v2/reader/persistent/public/default/t?token="+pumpToken+"x", nil)
 
 	for _, want := range []struct {
@@ -150,7 +150,7 @@ func TestBuiltRefusalsExplainWhyDevicesDoNotConnect(t *testing.T) {
 		{"pulsar", "permission", "", "pump", topic, `role "pump" lacks`, 1},
 		{"http", "protocol", "", "", "", "does not use plain HTTP", 1},
 		{"http", "permission", "", "pump", topic, "not authorized to publish", 2},
-		{"http", "request", "", "", "", "POST /publish/a/b/c/d/e", 1},
+		{"http", "request", "", "", "", "POST /publish/persistent/a/b/c/d", 1},
 		{"websocket", "authentication", "", "", topic, "token", 1},
 	} {
 		harness.Eventually(t, "the refusal "+want.detail, func() bool {
@@ -163,7 +163,7 @@ func TestBuiltRefusalsExplainWhyDevicesDoNotConnect(t *testing.T) {
 		})
 	}
 	o.wayside.WaitLog("MQTT connection refused", "second") // the same host and reason as "typo"
-	o.wayside.WaitLog("HTTP request refused", "/publish/a/b/c/d/e")
+	o.wayside.WaitLog("HTTP request refused", "/publish/persistent/a/b/c/d")
 	o.run("status").Want(t, harness.ExitOK, "see wayside clients refusals", "")
 	text := o.run("clients", "refusals").Stdout + o.run("clients", "list").Stdout
 	t.Log(text)
