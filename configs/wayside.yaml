@@ -361,6 +361,8 @@ uplink:
   #                      subscriptions in the cloud require. Alternating keys are then sent singly. Default: false.
   #   linger             How long a message may wait on disk for others to fill a batch, up to 24h. This saves much of
   #                      the traffic of small messages; see docs/guides/metered-links.md. Default: 0, send at once.
+  #   schema_file        File with an Avro record definition. Messages without a schema get it as their JSON schema in
+  #                      the cloud. Those that are not JSON objects become dead letters. A reload reads the file again.
   #   dead_letter_topic  The local topic for messages that the cloud permanently refuses, with the placeholders of to.
   #                      Default: {tenant}/{namespace}/wayside.dlq
   #   apply_ttl          true lets a time to live drop messages that have not been forwarded. Default: false.

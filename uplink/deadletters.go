@@ -106,7 +106,8 @@ func (u *Uplink) sendOne(ctx context.Context, topicName, producer string, encodi
 		}
 	}
 	began := time.Now()
-	pr, err := u.pool.OpenProducer(u.run, remote.ProducerOptions{Topic: topicName, Name: producer, BatchSize: 1, MaxPending: 1, Encoding: encoding}, post)
+	opts := remote.ProducerOptions{Topic: topicName, Name: producer, BatchSize: 1, MaxPending: 1, Encoding: encoding, Schema: m.Schema}
+	pr, err := u.pool.OpenProducer(u.run, opts, post)
 	if err != nil {
 		return u.describeSendFailure(err, began)
 	}
@@ -173,9 +174,14 @@ func (u *Uplink) outgoingDeadLetter(ctx context.Context, e *dlq.Entry) (out *rem
 		}
 		m.payload, encoding.Compression = it.Payload, remote.CodecZstd
 	}
+	if e.Info["schema"] == "" {
+		if err := u.applyRouteSchema(e, &m); err != nil {
+			return nil, encoding, err
+		}
+	}
 	out = &remote.Message{
 		Key: e.Meta.GetPartitionKey(), OrderingKey: string(e.Meta.OrderingKey), ReplicationClusters: e.Meta.ReplicateTo,
-		Properties: e.Properties(false), SequenceID: index, DeliverAt: remote.Unbatched(),
+		Properties: e.Properties(false), SequenceID: index, DeliverAt: remote.Unbatched(), Schema: m.schema,
 	}
 	out.SetPayload(m.payload, m.null, m.passthroughFormat())
 	if at := e.Meta.GetEventTime(); at > 0 {

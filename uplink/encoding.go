@@ -52,7 +52,7 @@ func (se *sender) configure(small bool) producerConfig {
 	c := producerConfig{small: small}
 	if rest := se.planner.Window.Unsent(); len(rest) > 0 {
 		c.Encoding = rest[0].Msg.encoding
-		if se.schemaRequired {
+		if se.schemaRequired || schemaFile(rest[0].Msg.schema) != "" {
 			c.schema = rest[0].Msg.schema
 		}
 	}

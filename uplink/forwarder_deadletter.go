@@ -129,7 +129,7 @@ func (d *deadLetterer) describe(meta *pulsarpb.MessageMetadata, it *item) {
 	if m.format != nil {
 		proto.Merge(meta, m.format)
 	}
-	if m.schema != nil {
+	if m.schema != nil && schemaFile(m.schema) == "" {
 		meta.Properties = append(meta.Properties, local.Property(dlq.PropertyPrefix+"schema", hex.EncodeToString([]byte(it.BatchKey[:schemaVersionBytes]))))
 	}
 	if m.deliverAt != 0 {

@@ -22,9 +22,10 @@ type reader struct {
 	reporter *reporter
 	cursor   *cursor
 
-	linger    lingerGate
-	assembler assembler
-	schemas   schemaCache
+	linger      lingerGate
+	assembler   assembler
+	schemas     schemaCache
+	routeSchema cachedSchema // zero until a message needs it
 
 	undecoded       []edge.Delivery // delivered and not yet completely decoded
 	scratch         []item          // reusable buffer of nextItems

@@ -170,8 +170,12 @@ func (r *reader) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 	if schema, ok := m.schema.(*schemaState); ok && schema.refusal != "" && r.now.Sub(schema.refusedAt) < schemaRefusalTTL {
 		it.DeadLetter = schema.refusal
 	}
+	fromFile := schemaFile(m.schema) != ""
+	if fromFile {
+		r.checkPayload(it)
+	}
 
-	m.altered.addIf(len(e.Meta.Schema) > 0 && (m.schema == nil || !it.BatchOfOne), AlteredSchemaVersion)
+	m.altered.addIf(len(e.Meta.Schema) > 0 && (m.schema == nil || fromFile) || m.schema != nil && !it.BatchOfOne, AlteredSchemaVersion)
 	m.altered.addIf(s.KeyB64 && len(m.key) > 0, AlteredBinaryKey)
 	m.altered.addIf(s.NullKey, AlteredNullKey)
 	m.altered.addIf(s.HasKey && !s.NullKey && len(s.Key) == 0 || s.HasOrderingKey && len(s.OrderingKey) == 0, AlteredEmptyKey)

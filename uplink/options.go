@@ -58,6 +58,9 @@ type Options struct {
 	BatchBytes    int
 	// MaxMessageSize is the largest message that the local broker accepts, in bytes.
 	MaxMessageSize int
+	// ReadSchema returns the definition in a Route.SchemaFile. It is required if a route has that file and no
+	// Route.Schema, and is then called from several goroutines until it succeeds.
+	ReadSchema func(file string) (definition string, err error)
 	// MaxUncompressedSize is the maximum number of bytes that an entry is decompressed to. A larger
 	// one is dead-lettered.
 	MaxUncompressedSize int

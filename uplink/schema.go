@@ -1,21 +1,28 @@
 package uplink
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/remote"
+	"wayside/uplink/internal/route"
 )
 
 // schemaState is a schema with the state of its registration in the cloud.
 type schemaState struct {
 	remote.Schema
+	file string // the route's schema file, or "" for a schema of the local topic
 
 	// The cloud's answers to the schema.
 	refusals  int
@@ -64,12 +71,19 @@ func (s *stream) topicHasSchema() bool {
 	return err == nil && !latest.Deleted
 }
 
-// readSchema sets the schema of an entry in header. If the registry cannot be read, it schedules a
-// retry and returns false.
+// readSchema sets the schema of an entry in header. If the registry or the route's schema file cannot
+// be read, it schedules a retry and returns false.
 func (r *reader) readSchema(e *edge.Entry, header *entryHeader, now time.Time) bool {
 	var err error
-	if header.schema, err = r.findSchema(e.Meta.Schema); err != nil {
-		r.schemaFailed, r.memoryRetryAt = true, now.Add(r.link.opts.BackoffMin)
+	delay := r.link.opts.BackoffMin
+	if header.schema, err = r.findSchema(e.Meta.Schema); err == nil && header.schema.object == nil && r.route.SchemaFile != "" {
+		if r.routeSchema.object == nil {
+			r.routeSchema, err = r.link.loadRouteSchema(r.route)
+		}
+		header.schema, delay = r.routeSchema, r.link.opts.BackoffMax
+	}
+	if err != nil {
+		r.schemaFailed, r.memoryRetryAt = true, now.Add(delay)
 		if r.run.Err() == nil {
 			r.reporter.setState(api.Waiting, "failed to read the schema of the next message; retrying: "+err.Error())
 		}
@@ -97,6 +111,93 @@ func (l *link) loadSchema(ctx context.Context, topic edge.TopicName, version []b
 		batchKey: string(version), schemaType: strconv.Itoa(int(stored.Type)),
 	}
 	return cached, nil
+}
+
+// jsonSchemaType is Pulsar's number for the schema type JSON.
+const jsonSchemaType = 2
+
+// loadRouteSchema returns a new object for the schema in a route's file. Its batch key is that of
+// messages without a schema, so a planned batch stays one batch when the file is added or removed.
+func (l *link) loadRouteSchema(r *route.Rule) (_ cachedSchema, err error) {
+	definition := r.Schema
+	if definition == "" {
+		if definition, err = l.opts.ReadSchema(r.SchemaFile); err != nil {
+			return cachedSchema{}, fmt.Errorf("schema_file %w", err)
+		}
+	}
+	object := &schemaState{Schema: remote.NewSchema("", jsonSchemaType, []byte(definition), nil), file: r.SchemaFile}
+	return cachedSchema{object: object, schemaType: strconv.Itoa(jsonSchemaType)}, nil
+}
+
+// schemaFile returns the file that a schema comes from, or "" if it is nil or a message's own.
+func schemaFile(s remote.Schema) string {
+	if state, ok := s.(*schemaState); ok {
+		return state.file
+	}
+	return ""
+}
+
+// conformToJSON prepares m for a route's schema, or returns the reason why it cannot have it. An empty
+// payload, which deletes a retained message or a compacted key, becomes a null value.
+func (m *message) conformToJSON() (reason string) {
+	const requirement = ", and the route's schema_file requires a JSON object"
+	switch {
+	case m.encrypted():
+		return "it is encrypted" + requirement
+	case m.null || len(m.payload) == 0:
+		m.null = true
+	case !json.Valid(m.payload) || !utf8.Valid(m.payload):
+		return "its payload is not valid JSON" + requirement
+	case bytes.TrimSpace(m.payload)[0] != '{':
+		return "its payload is a JSON array or a single value" + requirement
+	}
+	return ""
+}
+
+// checkPayload marks an item that cannot have the route's schema. If it may have been sent before the
+// route had one, the planner first finds out whether the cloud has it.
+func (r *reader) checkPayload(it *item) {
+	switch reason := it.Msg.conformToJSON(); {
+	case reason == "" || it.DeadLetter != "":
+	case it.First < r.planner.Recovery.UncertainEnd():
+		it.Invalid = reason
+	default:
+		it.DeadLetter = reason
+	}
+}
+
+// applyRouteSchema gives a dead letter without a schema that of its route, which may have been renamed since.
+func (u *Uplink) applyRouteSchema(e *dlq.Entry, m *message) error {
+	table := u.routes.Load()
+	r := table.Lookup(e.Info["route"])
+	source, _ := edge.ParseTopicName(e.Info["topic"]) // no route matches an invalid name
+	target, _ := edge.ParseTopicName(e.Info["target"])
+	target, _ = target.Partition()
+	for _, other := range table.Match(source) {
+		if to, _, err := table.Resolve(other, source); err == nil && to == target {
+			r = other
+		}
+	}
+	if r == nil || r.SchemaFile == "" {
+		return nil
+	}
+	if reason := m.conformToJSON(); reason != "" {
+		return api.RequestError(reason)
+	}
+	cached, err := u.loadRouteSchema(r)
+	if err != nil {
+		return api.RequestError(err.Error())
+	}
+	m.schema = cached.object
+	return nil
+}
+
+// fileRefusal describes why the cloud refuses the schema in a route's file. Such a refusal holds the
+// messages back, because it concerns all of them and an edit of the file ends it.
+func fileRefusal(file, answer string) string {
+	answer = remote.FirstLine(answer)
+	return "the cloud refuses the schema in " + file + "; correct the file and reload, or change the cloud topic's schema: " +
+		answer[:min(len(answer), maxSchemaReason)]
 }
 
 const (
@@ -146,6 +247,10 @@ func (se *sender) handleUnsendable(e *event, now time.Time) bool {
 			return true
 		}
 	}
+	if schema.file != "" {
+		se.fail(remote.ClassRefused, fileRefusal(schema.file, text), now)
+		return true
+	}
 	se.closeProducer()
 	se.refuseSchema(schema, text, now)
 	return true
@@ -159,6 +264,9 @@ func (se *sender) handleSchemaRequired(err error, now time.Time) bool {
 		return false
 	}
 	switch used := se.config.schema; {
+	case schemaFile(used) != "":
+		se.slot.release()
+		se.backOff(now, se.link.opts.RefusedBackoffMax, api.Refused, fileRefusal(schemaFile(used), err.Error()))
 	case used != nil:
 		se.refuseSchema(used.(*schemaState), err.Error(), now)
 	case rest[0].Msg.schema != nil:

@@ -207,9 +207,18 @@ func (p *Planner[T]) forward(it *Item[T]) Step {
 		return p.planSegments(it)
 	case s.batch:
 		return p.sendBatch(s)
+	case p.mustWithhold(it):
+		it.DeadLetter = it.Invalid
+		return p.deadLetterNext()
 	default:
 		return p.sendSingles(s)
 	}
+}
+
+// mustWithhold reports whether an item is invalid and the cloud has not stored its send. A stored send
+// is repeated as it was planned, and the cloud drops it.
+func (p *Planner[T]) mustWithhold(it *Item[T]) bool {
+	return it.Invalid != "" && p.sequenceID(it.First) > p.Recovery.highest
 }
 
 // CurrentName returns the producer name for new segments.
@@ -248,6 +257,16 @@ func (p *Planner[T]) sendBatch(s *segment) Step {
 	if !complete {
 		p.Starved, p.StarvedUntil = p.Window.InFlight == 0, s.last
 		return p.drain()
+	}
+	for i := range n {
+		if !p.mustWithhold(&p.Window.Unsent()[i]) {
+			continue
+		}
+		if p.Window.InFlight > 0 {
+			return p.drain()
+		}
+		p.unbatch(s)
+		return p.saveNow()
 	}
 	largest := grow(p.largest, p.Window.Unsent()[:n])
 	probe := largest != p.largest
@@ -322,7 +341,7 @@ func (p *Planner[T]) sendableSingles(s *segment) int {
 	n := 0
 	for rest := p.Window.Unsent(); n < len(rest); {
 		it := &rest[n]
-		sendable := it.First < s.durableBelow && !p.skipsCloud(it) && p.fits(s, it)
+		sendable := it.First < s.durableBelow && !p.skipsCloud(it) && !p.mustWithhold(it) && p.fits(s, it)
 		if !sendable || p.Window.InFlight+n >= p.Limits.MaxSingles {
 			break
 		}

@@ -14,6 +14,7 @@ type Item[T any] struct {
 	BatchOfOne  bool   // a single is sent in a batch of one to keep its schema version or encrypted framing
 	SchemaType  string // a producer can use only one schema type
 	DeadLetter  string // the reason to dead-letter it; "" to forward it
+	Invalid     string // the reason to dead-letter it unless an earlier send was stored
 	Undecoded   bool   // a raw entry rather than a decoded message
 	Msg         T      // the caller's data, opaque to the planner
 

@@ -85,6 +85,9 @@ type Route struct {
 	BatchByKey bool
 	// Linger is how long a stored message may wait for others to fill a batch. 0 sends at once.
 	Linger time.Duration
+	// SchemaFile names the JSON schema of messages that have none, and Schema is its Avro definition. If Schema is
+	// empty, those messages wait until the uplink's Options.ReadSchema returns it.
+	SchemaFile, Schema string
 	// DeadLetterTopic is the local topic for messages that the cloud rejects permanently. It has
 	// the syntax of To. The default is {tenant}/{namespace}/wayside.dlq.
 	DeadLetterTopic string

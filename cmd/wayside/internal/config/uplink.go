@@ -8,6 +8,7 @@ import (
 
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
+	"wayside/edge/schema"
 	"wayside/edge/setting"
 	"wayside/uplink"
 )
@@ -154,6 +155,9 @@ func route(r *uplink.Route) setting.Value {
 		{Path: "linger", Value: setting.Duration(&r.Linger, 0, 24*time.Hour),
 			Help: `How long a message may wait on disk for others to fill a batch, up to 24h. This saves much of the
 			traffic of small messages; see docs/guides/metered-links.md. Default: 0, send at once.`},
+		{Path: "schema_file", Value: setting.File(&r.SchemaFile),
+			Help: `File with an Avro record definition. Messages without a schema get it as their JSON schema in the cloud.
+			Those that are not JSON objects become dead letters. A reload reads the file again.`},
 		{Path: "dead_letter_topic", Value: setting.NonEmpty(&r.DeadLetterTopic, "a topic template"), Default: "{tenant}/{namespace}/wayside.dlq",
 			Help: `The local topic for messages that the cloud permanently refuses, with the placeholders of to.`},
 		{Path: "apply_ttl", Value: setting.Bool(&r.ApplyTTL),
@@ -228,7 +232,20 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	o.MaxMessageSize, o.MaxUncompressedSize = int(c.Limits.MessageSize), c.MaxUncompressedSize()
 	o.MaxProducers = int(max(1, c.Limits.Memory/memoryPerProducer))
 	o.SelfAddresses = selfAddresses(c)
+	o.ReadSchema = ReadSchema
 	return o
+}
+
+// ReadSchema returns the definition in a route's schema file. The error names the file.
+func ReadSchema(file string) (definition string, err error) {
+	data, err := readFile(file)
+	if err != nil {
+		return "", err
+	}
+	if definition, err = schema.ParseJSONFile(data); err != nil {
+		return "", fmt.Errorf("%s: %w", file, err)
+	}
+	return definition, nil
 }
 
 // routes implements component.Routes.

@@ -114,6 +114,7 @@ func findProblems(cfg *config.Loaded) []problem {
 		_, err := f.Read()
 		c.report(f.KeyOf(err), err, f.Paths...)
 	}
+	readSchemaFiles(&cfg.Config, func(key, file string, err error) { c.report(key, err, file) })
 	if text := inbound.SkippedUsers(); text != "" {
 		c.warn("auth.basic.htpasswd_file", text)
 	}

@@ -55,6 +55,10 @@ func (s *server) applyReload() (r api.ReloadResult, _ error) {
 	if err != nil {
 		return r, err
 	}
+	schemas, schemaChanges, err := s.rereadSchemas(next)
+	if err != nil {
+		return r, err
+	}
 	applies, err := s.prepareComponents(&next.Config)
 	if err != nil {
 		return r, err
@@ -62,7 +66,7 @@ func (s *server) applyReload() (r api.ReloadResult, _ error) {
 	if err := s.saveParts(&next.Config); err != nil {
 		return r, err
 	}
-	reloadUplink := func() error { return s.reloadUplink(&next.Config) }
+	reloadUplink := func() error { return s.reloadUplink(&next.Config, schemas) }
 	if m := component.Find[component.MQTT](s.Components); m != nil {
 		err = m.SetLayout(next.Layout(), reloadUplink)
 	} else {
@@ -72,6 +76,7 @@ func (s *server) applyReload() (r api.ReloadResult, _ error) {
 		return r, err
 	}
 	s.layout.Store(next.Layout())
+	s.schemas, r.Changes = schemas, append(r.Changes, schemaChanges...)
 	for _, apply := range applies { // The uplink is first, so that what a component publishes finds its new route.
 		changes, effects := apply()
 		r.Changes, r.Effects = append(r.Changes, changes...), append(r.Effects, effects...)
@@ -116,11 +121,11 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 }
 
 // reloadUplink applies the routes, the rate limit and the data cap.
-func (s *server) reloadUplink(from *config.Config) error {
+func (s *server) reloadUplink(from *config.Config, schemas schemaFiles) error {
 	if s.uplink == nil {
 		return nil
 	}
-	if err := s.uplink.Reload(config.UplinkOptions(from, s.edgeID).Routes, from.Uplink.RateLimit); err != nil {
+	if err := s.uplink.Reload(schemas.apply(config.UplinkOptions(from, s.edgeID).Routes), from.Uplink.RateLimit); err != nil {
 		return err
 	}
 	return s.uplink.SetDataCap(from.Uplink.DataCap) // validated by config.Load

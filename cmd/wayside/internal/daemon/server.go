@@ -77,6 +77,7 @@ type server struct {
 	uplinkChanged chan struct{} // wakes the health monitor; nil without an uplink
 
 	uplinkFiles []*creds.ReloadingFile // the uplink's credential files
+	schemas     schemaFiles            // only the start and reloads use it
 	inbound     creds.Inbound
 	ready       bool // start succeeded; keep the data directory
 }

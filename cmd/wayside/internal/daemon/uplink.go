@@ -33,7 +33,10 @@ func (s *server) newUplink() (err error) {
 	if err := s.loadFiles(s.uplinkFiles, "failed to load an uplink credential file; forwarding waits until it is valid"); err != nil {
 		return err
 	}
-	o.Store = s.store
+	if err := s.loadSchemas(); err != nil {
+		return err
+	}
+	o.Store, o.Routes = s.store, s.schemas.apply(o.Routes)
 	if s.uplink, err = uplink.New(o); err != nil {
 		return exit.New(exit.Usage, "invalid configuration", "uplink", err.Error())
 	}

@@ -1,0 +1,32 @@
+package schema
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+func TestParseJSONFile(t *testing.T) {
+	const record = `{"type":"record","name":"R","fields":[{"name":"a","type":"int"}]}`
+	for file, want := range map[string]string{
+		strings.ReplaceAll(record, ",", ",\n  "):                                      record,
+		`{"type": "JSON", "properties": {}, "schema": ` + strconv.Quote(record) + `}`: record,
+		`{"type": "AVRO", "schema": ` + strconv.Quote(record) + `}`:                   `its type is AVRO`,
+		`{"type": "JSON", "schema": "{}"}`:                                            `in the value of "schema": expected an Avro record`,
+		`{"type": "object", "properties": {"a": {"type": "number"}}}`:                 "it is in JSON Schema format",
+		"{\n  \"type\": record}":                                                      "invalid JSON at line 2, column 11",
+		"":                                                                            "invalid JSON at line 1, column 1",
+		`["null", "int"]`:                                                             "expected an Avro record",
+		strings.Replace(record, "int", "number", 1):                                   "invalid Avro record",
+		strings.Replace(record, `"int"`, `"int","default":null`, 1):                   "invalid Avro record",
+	} {
+		got, err := ParseJSONFile([]byte(file))
+		if err != nil {
+			got = fmt.Sprint(err)
+		}
+		if !strings.HasPrefix(got, want) {
+			t.Errorf("%s: got %s, want %s", file, got, want)
+		}
+	}
+}
