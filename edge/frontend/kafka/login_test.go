@@ -112,7 +112,7 @@ func TestRequestsNeedAuthentication(t *testing.T) {
 			c.expectClosed()
 		}
 	}
-	f.expectRefusal(clients.ReasonAuthentication, "auth.anonymous_role")
+	f.expectRefusal(clients.ReasonAuthentication, "no password, token or certificate")
 }
 
 func TestInvalidCredentialsAreRejectedEvenWithAnAnonymousRole(t *testing.T) {

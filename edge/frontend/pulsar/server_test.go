@@ -31,9 +31,13 @@ func TestCloseWritesOutstandingResponses(t *testing.T) {
 	go func() { closed <- f.server.Close(t.Context()) }()
 	idle.expectClosed()
 	early.expectClosed()
-	if _, err := net.Dial("tcp", f.addr); err == nil {
-		t.Error("the listener is still open")
-	}
+	eventually(t, "the listener is closed", func() bool { // on a goroutine of its own
+		conn, err := net.Dial("tcp", f.addr)
+		if err == nil {
+			conn.Close()
+		}
+		return err != nil
+	})
 	f.store.Release()
 	for range 10 {
 		c.expect("SEND_RECEIPT *")
