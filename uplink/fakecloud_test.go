@@ -32,10 +32,12 @@ type fakeCloud struct {
 	names          map[string]*wiretest.Peer // owner of topic and producer name
 	accepts        int
 	creations      int
-	logins         []string          // auth method and data of each CONNECT
-	deny           string            // error for CONNECT, in which {data} is the auth data; "" accepts
-	owners         map[string]string // URL returned by lookups, by topic
-	writeOnly      bool              // subscriptions are refused
+	requests       map[pulsarpb.BaseCommand_Type]int
+	ignore         func(*wiretest.Received) bool // selects commands that get no answer
+	logins         []string                      // auth method and data of each CONNECT
+	deny           string                        // error for CONNECT, in which {data} is the auth data; "" accepts
+	owners         map[string]string             // URL returned by lookups, by topic
+	writeOnly      bool                          // subscriptions are refused
 	partitions     uint32
 	schemas        []*pulsarpb.Schema
 	maxMessageSize int32                                                    // advertised max message size, 0 for the default
@@ -109,7 +111,7 @@ func startFakeCloud(t *testing.T) *fakeCloud {
 func startFakeCloudOn(t *testing.T, l net.Listener, scheme string) *fakeCloud {
 	fc := &fakeCloud{
 		l: l, scheme: scheme, changed: make(chan struct{}), peers: map[*wiretest.Peer]*connCloser{},
-		topics: map[string]*fakeTopic{}, names: map[string]*wiretest.Peer{},
+		topics: map[string]*fakeTopic{}, names: map[string]*wiretest.Peer{}, requests: map[pulsarpb.BaseCommand_Type]int{},
 	}
 	fc.running.Go(fc.accept)
 	t.Cleanup(fc.stop)
@@ -192,7 +194,12 @@ func (c *fakeConn) leave() {
 func (c *fakeConn) handle(got *wiretest.Received) error {
 	c.mu.Lock()
 	largest, partitions := c.maxMessageSize, c.partitions
+	c.requests[got.GetType()]++
+	ignored := c.ignore != nil && c.ignore(got)
 	c.mu.Unlock()
+	if ignored {
+		return nil
+	}
 	switch got.GetType() {
 	case pulsarpb.BaseCommand_CONNECT:
 		c.mu.Lock()

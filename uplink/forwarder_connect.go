@@ -31,11 +31,14 @@ type sender struct {
 	lastUsed        time.Time               // the time of the last send or receipt
 	opening         bool
 	oversizedBuffer bool // the producer has sent a message larger than largeBatchBuffer in a batch
+	hadProducer     bool
 	schemaRequired  bool // the cloud topic refuses producers without a schema
 
 	// These fields track failures.
 	confirmed        bool // a receipt has arrived since the start or the last failure
 	timedOut         bool // the last failure was an overdue receipt, which a new producer does not disprove
+	openingFailed    bool // the last attempt to open a producer has failed
+	overloaded       bool // it has failed because the cloud is overloaded
 	watchdog         flow.Watchdog
 	reconnects       flow.ReconnectLimiter
 	breakerChanged   <-chan struct{}
@@ -79,6 +82,11 @@ func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 		se.backOff(now, se.link.opts.BackoffMax, api.Waiting, reason)
 		return false
 	}
+	if until := se.link.pool.Pacer.PausedUntil(); se.overloaded && now.Before(until) {
+		se.retry.at = now.Add(min(until.Sub(now), se.link.opts.BackoffMax)) // another topic's success may end the pause
+		se.reporter.setRetryTime(until)
+		return false
+	}
 	small := !se.cursor.hasBacklog() && se.fitsSmallQueue()
 	if !se.acquireSlot(small) {
 		return false
@@ -100,20 +108,74 @@ func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 	if small {
 		opts.MaxPending = smallProducerMessages
 	}
+	// The client asks for the partitions of its topic anyway, and onOpened checks the answer.
+	unpartitioned := se.hadProducer && known == 0 && spec.Topic == se.target.String()
+	rank := se.openRank(now)
 	se.link.wg.Go(func() {
 		previous.AwaitClose(se.link.opts.OperationTimeout)
-		var pr *remote.Producer
-		n, err := se.sharder.fetchPartitionCount(spec.Topic)
-		if err == nil && n == known && !se.sharder.obsolete(spec.Topic, n) {
-			pr, err = se.link.pool.OpenProducer(se.run, opts, se.postResult)
+		e := event{kind: producerOpened, spec: spec, partitions: known}
+		e.ticket, e.err = se.link.pool.Pacer.Gate.Enter(se.run, rank)
+		e.began = time.Now()
+		switch {
+		case e.err != nil:
+		case se.link.pool.Breaker.TrippedSince(now): // another topic has failed meanwhile
+			e.ticket.Done(false)
+			e.ticket = nil
+		case unpartitioned:
+			e.producer, e.err = se.link.pool.OpenProducer(se.run, opts, se.postResult)
+		default:
+			e.producer, e.partitions, e.err = se.countAndOpen(opts, known, e.began)
 		}
-		se.mailbox.post(event{kind: producerOpened, producer: pr, spec: spec, began: now, err: err, partitions: n})
+		se.mailbox.post(e)
 	})
 	return false
 }
 
+// openRank returns the forwarder's place among those that wait to open a producer. After a failure it
+// lets others go first, so that topics which hang do not delay them.
+func (se *sender) openRank(now time.Time) time.Time {
+	if se.openingFailed {
+		return now.Add(se.link.opts.OperationTimeout)
+	}
+	return now
+}
+
+// countAndOpen returns the target's partition count, and a producer unless the count rules out the plan,
+// which was made for known partitions. It blocks, and runs outside the forwarder's goroutine.
+func (se *sender) countAndOpen(opts remote.ProducerOptions, known int, now time.Time) (pr *remote.Producer, n int, err error) {
+	pool, target := se.link.pool, se.target.String()
+	cached := pool.Pacer.HasPartitions(target, known, now)
+	if n = known; !cached {
+		n, err = se.sharder.fetchPartitionCount(opts.Topic)
+	}
+	if err != nil || n != known || se.sharder.obsolete(opts.Topic, n) {
+		return nil, n, err
+	}
+	pr, err = pool.OpenProducer(se.run, opts, se.postResult)
+	switch k, ok := se.sharder.partitionOf(opts.Topic); {
+	case err != nil || !ok || k < 0:
+	case !cached:
+		pool.Pacer.RememberPartitions(target, n, now, pr)
+	case !pool.Pacer.HasPartitions(target, known, now): // the count has become doubtful meanwhile
+		if n, err = se.sharder.fetchPartitionCount(opts.Topic); err != nil || n != known {
+			pr.Close()
+			pr = nil
+		}
+	}
+	return pr, n, err
+}
+
 func (se *sender) onOpened(e *event, now time.Time) {
 	se.opening = false
+	if e.ticket == nil && e.err == nil {
+		return
+	}
+	pacer := se.link.pool.Pacer
+	se.openingFailed = e.err != nil
+	se.overloaded = e.err != nil && pacer.OnOpenFailed(e.err, e.began, now)
+	if e.ticket != nil { // The next topic must find the outcome in the circuit breaker.
+		defer e.ticket.Done(e.err == nil && pacer.OnOpened(e.began, now))
+	}
 	pr := e.producer
 	if e.err != nil {
 		if !se.handleSchemaRequired(e.err, now) {
@@ -123,7 +185,7 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	}
 	se.link.pool.Breaker.OnConnected()
 	n, recounted := e.partitions, pr == nil
-	if pr != nil && pr.Partitions() > 1 {
+	if pr != nil && (pr.Partitions() > 1 || e.spec.Topic == se.target.String() && pr.Partitioned()) {
 		n, recounted = pr.Partitions(), true
 		pr.Close()
 	}
@@ -139,6 +201,7 @@ func (se *sender) onOpened(e *event, now time.Time) {
 		return
 	}
 	se.producer, se.lastUsed, se.busySince, se.oversizedBuffer = pr, now, time.Time{}, false
+	se.hadProducer = true
 	se.slot.beginTurn(se.lastSend, now)
 	se.watchdog.Start(now)
 	offline, known := se.link.broker.Clock().Since(se.planner.Plan.LastContact)

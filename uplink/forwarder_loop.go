@@ -63,7 +63,7 @@ func (f *forwarder) loop() {
 // drainMailbox processes the deliveries and events in m.
 func (f *forwarder) drainMailbox(m *mailboxContents, now time.Time) {
 	if f.retry.cleared.Swap(false) {
-		f.retry.at = time.Time{}
+		f.retry.at, f.sender.overloaded = time.Time{}, false
 	}
 	if len(f.reader.undecoded) == 0 {
 		f.reader.undecoded, m.deliveries = m.deliveries, f.reader.undecoded

@@ -106,10 +106,14 @@ func (re *reporter) setBreakerState() {
 	reason, state, until := re.link.pool.Breaker.State()
 	re.setState(state, reason)
 	if state.Failing() { // Otherwise another topic is making the first attempt.
-		re.mu.Lock()
-		re.snapshot.until = until
-		re.mu.Unlock()
+		re.setRetryTime(until)
 	}
+}
+
+func (re *reporter) setRetryTime(until time.Time) {
+	re.mu.Lock()
+	defer re.mu.Unlock()
+	re.snapshot.until = until
 }
 
 // countDeadLetter counts a dead letter, and logs at most one per minute.

@@ -35,6 +35,7 @@ type event struct {
 	consumer   *localConsumer
 	spec       plan.ProducerSpec // the settings of producerOpened
 	began      time.Time         // the start of the attempt of producerOpened
+	ticket     *remote.Ticket    // of producerOpened; nil if no attempt was made
 	index      uint64
 	before     []uint64             // the other indexes of a confirmed batch
 	partitions int                  // partition count of the target

@@ -76,6 +76,8 @@ type Options struct {
 	// The retry backoff is randomized. Its upper bound doubles from BackoffMin to BackoffMax, or to
 	// RefusedBackoffMax if the cloud is reachable but refuses the request.
 	BackoffMin, BackoffMax, RefusedBackoffMax time.Duration
+	// OverloadBackoffMax replaces BackoffMax step by step while the cloud is overloaded.
+	OverloadBackoffMax time.Duration
 	// RefusalProbeInterval is how often some refused requests are repeated before their backoff ends.
 	RefusalProbeInterval time.Duration
 	// After ReconnectsPerMinute connections within ReconnectWindow, the backoff is at least three
@@ -158,6 +160,7 @@ func DefaultOptions() Options {
 		BackoffMin:             time.Second,
 		BackoffMax:             7 * time.Second, // resume within 10s of the cloud's return, including topic loading
 		RefusedBackoffMax:      5 * time.Minute,
+		OverloadBackoffMax:     time.Minute,
 		RefusalProbeInterval:   30 * time.Second,
 		ReconnectsPerMinute:    10,
 		ReconnectWindow:        time.Minute,
@@ -251,7 +254,7 @@ func (o *Options) poolConfig(dataCap *datacap.Controller) remote.Config {
 	return remote.Config{
 		URL: o.URL, Listener: o.Listener, Auth: o.Auth, Logger: o.Logger, Clock: o.Clock, DataCap: dataCap,
 		ConnectTimeout: o.ConnectTimeout, OperationTimeout: o.OperationTimeout, KeepAlive: o.KeepAlive,
-		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax,
+		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax, OverloadBackoffMax: o.OverloadBackoffMax,
 		ReconnectsPerMinute: o.ReconnectsPerMinute, ReconnectWindow: o.ReconnectWindow, ClientMemory: o.clientMemory(),
 	}
 }

@@ -186,6 +186,13 @@ func (cb *CircuitBreaker) OnReceipt(now time.Time) {
 	cb.closeLocked()
 }
 
+// TrippedSince reports whether the breaker has tripped after t and is still tripped.
+func (cb *CircuitBreaker) TrippedSince(t time.Time) bool {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+	return cb.tripped && cb.trippedAt.After(t)
+}
+
 // NoReceiptSince reports whether no topic has had a receipt strictly after t.
 func (cb *CircuitBreaker) NoReceiptSince(t time.Time) bool {
 	cb.mu.Lock()

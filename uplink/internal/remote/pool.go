@@ -33,6 +33,7 @@ type Config struct {
 
 	ConnectTimeout, OperationTimeout, KeepAlive time.Duration
 	BackoffMin, BackoffMax, RefusedBackoffMax   time.Duration
+	OverloadBackoffMax                          time.Duration
 	ReconnectsPerMinute                         int
 	ReconnectWindow                             time.Duration
 
@@ -77,6 +78,7 @@ type OAuth2 struct {
 type Pool struct {
 	cfg        *Config
 	Breaker    *CircuitBreaker
+	Pacer      *Pacer
 	compressor *sharedCompressor
 	auth       *authProvider
 	wg         runner         // closes clients and producers in the background
@@ -118,6 +120,8 @@ type client struct {
 func NewPool(config Config, wg runner) *Pool {
 	cfg := &config
 	pool := &Pool{cfg: cfg, Breaker: newCircuitBreaker(cfg), auth: newAuthProvider(cfg), compressor: newSharedCompressor(), wg: wg}
+	pool.Pacer = &Pacer{cfg: cfg, breaker: pool.Breaker, counts: map[string]partitionCount{}}
+	pool.Pacer.Gate.Patience = cfg.OperationTimeout / 10
 	pool.hosts, _ = Hosts(cfg.URL) // callers have validated the URL
 	if cfg.DataCap != nil {
 		pool.meter = cfg.DataCap.Meter()
@@ -228,6 +232,7 @@ func (c *client) checkRootsLocked() {
 func (c *client) retireLocked() {
 	if c.pool.current == c {
 		c.pool.current = nil
+		c.pool.Pacer.onLoss()
 	}
 	c.retired = true
 	c.closeUnusedLocked()
@@ -337,7 +342,7 @@ func (p *Pool) HintSince(t time.Time) (text string, denied bool) {
 
 // OpenFailed reports to the circuit breaker that a producer or consumer could not be created. It
 // returns the topic's new state and its maximum backoff, which is 0 if the breaker alone decides.
-// An error reply from the cloud affects only this topic; any other error affects the link.
+// An error reply from the cloud, except for an overload, affects only this topic; any other error affects the link.
 func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, reason string, maxDelay time.Duration) {
 	reason, denied := p.Describe(err, since)
 	name, _ := ParseServerError(err.Error())
@@ -349,6 +354,7 @@ func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, rea
 	case kind == ClassRefused || kind == ClassPoison:
 		p.Breaker.OnInconclusive()
 		return api.Refused, reason, p.cfg.RefusedBackoffMax
+	case isThrottled(err): // the breaker lets one topic at a time try again
 	case name != "" || strings.Contains(err.Error(), "server error"):
 		p.Breaker.OnInconclusive()
 		return api.BackingOff, reason, p.cfg.BackoffMax

@@ -161,6 +161,7 @@ func compressionOf(codec Codec) pulsar.CompressionType {
 func (pr *Producer) reconnecting() backoff.Policy {
 	pr.lost.Store(true)
 	pr.client.pool.needsPreflight.Store(true)
+	pr.client.pool.Pacer.onLoss()
 	pr.post(Result{Producer: pr, Disconnected: true})
 	pr.cancel()
 	<-pr.closed
@@ -254,6 +255,12 @@ func (pr *Producer) Partitions() int {
 		return int(p.NumPartitions())
 	}
 	return 1
+}
+
+// Partitioned reports whether the producer's topic has partitions, even if only one.
+func (pr *Producer) Partitioned() bool {
+	all := partitionProducers(pr.inner)
+	return pr.Partitions() > 1 || len(all) == 1 && all[0].Topic() == pr.inner.Topic()+"-partition-0"
 }
 
 // Message is a message to send. Its byte slices must not be modified after it is sent.

@@ -1,0 +1,125 @@
+package uplink
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+// patient keeps a loaded machine from causing timeouts.
+func patient(o *Options) { o.OperationTimeout, o.ReceiptTimeout = time.Minute, time.Minute }
+
+// disconnectIdle closes the connections, and waits until the given topics have noticed.
+func (fx *fixture) disconnectIdle(topics ...string) {
+	before := map[string]int64{}
+	for _, topic := range topics {
+		before[topic] = fx.awaitDrained(topic).Reconnects
+	}
+	fx.cloud.disconnect()
+	for _, topic := range topics {
+		fx.status(topic, func(s TopicStatus) bool { return s.Reconnects > before[topic] })
+	}
+}
+
+func TestReconnectTakesThreeRequestsPerTopic(t *testing.T) {
+	const topics = 50
+	for _, partitions := range []uint32{0, 4} {
+		t.Run(fmt.Sprint(partitions, " partitions"), func(t *testing.T) {
+			t.Parallel()
+			fx := newFixture(t, func(o *Options) {
+				patient(o)
+				o.Routes = []Route{{From: "in-*", To: "out", Provenance: route.ProvenanceNone}}
+			})
+			fx.cloud.set(func() { fx.cloud.partitions = partitions })
+			var names []string
+			for i := range topics {
+				names = append(names, fmt.Sprintf("in-%d-partition-0", i)) // a local partition has one producer
+				fx.publish(names[i], 0, 1)
+			}
+			fx.disconnectIdle(names...)
+			fx.cloud.set(func() { clear(fx.cloud.requests) })
+			for i, name := range names {
+				if fx.publish(name, 1, 2); i == 0 {
+					fx.awaitDrained(name) // after an outage, one topic probes for all
+				}
+			}
+			for _, name := range names {
+				fx.awaitDrained(name)
+			}
+			fx.cloud.set(func() {
+				r := fx.cloud.requests
+				n := r[pulsarpb.BaseCommand_PARTITIONED_METADATA] + r[pulsarpb.BaseCommand_LOOKUP] + r[pulsarpb.BaseCommand_PRODUCER]
+				if t.Log(n, "requests"); n > 3*topics+1 {
+					t.Errorf("got %v, want at most %d requests", r, 3*topics+1)
+				}
+			})
+		})
+	}
+}
+
+func TestRecreatedTargetIsNoticedAtReconnect(t *testing.T) {
+	for _, c := range []struct {
+		before, after uint32
+		want          string
+	}{{0, 1, "out-a-partition-0"}, {0, 3, "out-a-partition-2"}, {4, 0, "out-a"}, {4, 2, "out-a-partition-0"}, {3, 4, "out-a-partition-2"}} {
+		t.Run(fmt.Sprint(c.before, " to ", c.after), func(t *testing.T) {
+			t.Parallel()
+			const in = "in-a-partition-2"
+			fx := newFixture(t, patient)
+			fx.cloud.set(func() { fx.cloud.partitions = c.before })
+			fx.publish(in, 0, 1)
+			fx.disconnectIdle(in)
+			fx.cloud.set(func() {
+				fx.cloud.partitions = c.after
+				clear(fx.cloud.topics)
+			})
+			fx.publish(in, 0, 5)
+			fx.awaitDrained(in)
+			fx.expect(c.want, 5)
+			if n := fx.up.forwarders()[0].assignment.Partitions(); n != int(c.after) {
+				t.Errorf("the uplink knows of %d partitions", n)
+			}
+		})
+	}
+}
+
+func TestTopicsThatHangDoNotBlockOthers(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, func(o *Options) { o.OperationTimeout = 3 * time.Second })
+	fx.publish("in-first", 0, 1)
+	fx.awaitDrained("in-first")
+	fx.cloud.set(func() {
+		clear(fx.cloud.requests)
+		fx.cloud.ignore = func(got *wiretest.Received) bool { return strings.Contains(got.GetProducer().GetTopic(), "hangs") }
+	})
+	for i := range 6 {
+		fx.publish(fmt.Sprint("in-hangs-", i), 0, 1)
+	}
+	fx.cloud.until(t, "four requests", func() bool { return fx.cloud.requests[pulsarpb.BaseCommand_PRODUCER] >= 4 })
+	fx.publish("in-a", 0, 1)
+	fx.expect("out-a", 1)
+	fx.cloud.set(func() { fx.cloud.ignore = nil })
+	fx.cloud.disconnect()
+	fx.expect("out-hangs-5", 1)
+}
+
+func TestOverloadedCloudIsRetriedLessOften(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, func(o *Options) { o.OverloadBackoffMax = time.Hour })
+	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_TooManyRequests) })
+	fx.publish("in-a", 0, 3)
+	fx.cloud.until(t, "a pause of four times BackoffMax", func() bool {
+		return time.Until(fx.up.pool.Pacer.PausedUntil()) > 4*fx.up.opts.BackoffMax
+	})
+	if s := fx.status("in-a", inState(api.BackingOff)); !strings.Contains(s.Reason, "overloaded") {
+		t.Errorf("reason: %s", s.Reason)
+	}
+	fx.cloud.set(func() { fx.cloud.refuse = nil })
+	fx.expect("out-a", 3)
+}
