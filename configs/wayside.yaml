@@ -347,6 +347,9 @@ uplink:
   #                      filters, and two that overlap must be nested.
   #   to                 The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
   #                      the text that each * matched. Default: {tenant}/{namespace}/{topic}
+  #   shared             true is for a cloud topic that many devices write to. The device then needs only the produce
+  #                      permission, uses one partition, and adds the properties wayside.edge and wayside.topic.
+  #                      Default: false.
   #   forward            stored forwards every message. acknowledged forwards messages, in order, after a local
   #                      subscription has acknowledged them. Default: stored
   #   subscription       The local subscription for forward: acknowledged.

@@ -215,6 +215,11 @@ func (f *forwarder) initConsumer(lc *localConsumer) {
 			return route.ProducerName(f.link.opts.EdgeID, f.name.String(), f.cursor.incarnation, f.cursorID+f.shard.Suffix(), epoch)
 		},
 	}
+	if f.route.Shared {
+		f.planner.SharedName = func(epoch uint64) string {
+			return route.ProducerName(f.link.opts.EdgeID, f.name.String(), f.cursor.incarnation, f.cursorID+f.shard.Suffix()+"~"+f.link.runID, epoch)
+		}
+	}
 	f.assignment.SetIncarnation(incarnation)
 	f.planner.Load(stored, f.link.opts.EdgeID, f.sharder.firstTarget(&stored))
 	f.planner.Recovery.LimitTo(nextIndex(f.cursor.topic))

@@ -148,6 +148,9 @@ func (se *sender) countAndOpen(opts remote.ProducerOptions, known int, now time.
 	if n = known; !cached {
 		n, err = se.sharder.fetchPartitionCount(opts.Topic)
 	}
+	if err == nil && n > 0 && se.route.Shared {
+		err = se.link.homes.save(se.run, &se.link.opts, se.target, n)
+	}
 	if err != nil || n != known || se.sharder.obsolete(opts.Topic, n) {
 		return nil, n, err
 	}
@@ -209,6 +212,10 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	if se.planner.Recovery.NameTaken() {
 		se.onSequenceConflict(uint64(pr.LastSequenceID), now)
 		return
+	}
+	if e.spec.Shared && se.planner.Repeats() {
+		se.logger().Warn("the cloud has forgotten the producer, or a copy of this store has used it; unconfirmed messages are delivered at least once",
+			"from", se.planner.Plan.Next)
 	}
 	if !se.planner.Recovery.Needed {
 		se.planner.Plan.LastContact = se.link.broker.Clock().Now()

@@ -215,6 +215,7 @@ func (f *forwarder) work(now time.Time) {
 	f.sender.lastShortfall.Store(int32(f.sender.shortfall))
 	f.cursor.commit()
 	f.cursor.requestEntries()
+	f.sharder.applyShared()
 	if f.assignment.Prunable() {
 		f.sharder.changeLayout(nil, "")
 	}

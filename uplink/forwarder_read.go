@@ -303,7 +303,7 @@ func (r *reader) addItems(ref *entryRef, permits int, items []item, now time.Tim
 
 // filterShard removes the items that belong to other shards.
 func (r *reader) filterShard(l shard.Layout, items []item) []item {
-	if len(l) == 1 && l[0].Lane == r.shard.Lane && l[0].Width() == 1 {
+	if len(l) == 1 && l[0].Has(r.shard) && l[0].Width() == 1 && len(items) > 0 && items[0].First >= l[0].From {
 		return items
 	}
 	kept := items[:0]

@@ -31,6 +31,8 @@ type link struct {
 	pool      *remote.Pool
 	entries   *remote.EntryReader // Start sets it
 	readBacks chan struct{}       // a semaphore; see maxReadBacks
+	homes     homePartitions
+	runID     string // random; it is part of the producer names of shared routes
 	window    *flow.SharedWindow
 	limiter   *rate.Limiter
 	dataCap   *datacap.Controller

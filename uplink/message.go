@@ -205,14 +205,16 @@ func (s *stream) properties(it *item, incarnation string) map[string]string {
 			m.setProperty(all, "wayside.lane", strconv.Itoa(s.shard.Lane))
 		}
 	}
+	if s.route.Provenance == route.ProvenanceFull || s.route.Shared {
+		m.setProperty(all, "wayside.edge", s.link.opts.EdgeID)
+		m.setProperty(all, "wayside.topic", s.name.String())
+	}
 	if s.route.Provenance == route.ProvenanceFull {
 		ref := it.Msg.entry
 		entry := ref.position.String()
 		if m.batchIndex >= 0 {
 			entry += ":" + strconv.Itoa(int(m.batchIndex))
 		}
-		m.setProperty(all, "wayside.edge", s.link.opts.EdgeID)
-		m.setProperty(all, "wayside.topic", s.name.String())
 		m.setProperty(all, "wayside.entry", entry)
 		m.setProperty(all, "wayside.published", strconv.FormatInt(ref.publishTime, 10))
 		m.setProperty(all, "wayside.producer", ref.producer)

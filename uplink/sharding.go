@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -25,6 +26,7 @@ type sharder struct {
 	cursor  *cursor
 
 	checkAt time.Time   // when to refresh the target's partition count
+	applyAt time.Time   // the earliest time at which applyShared tries again
 	done    atomic.Bool // the shard is finished
 }
 
@@ -35,6 +37,9 @@ func (sh *sharder) cloudTopic(partitions int) edge.TopicName {
 		return sh.target
 	}
 	if _, k := sh.name.Partition(); k >= 0 {
+		if sh.route.Shared {
+			k = sh.link.homes.get(&sh.link.opts, sh.target, partitions).index
+		}
 		return sh.target.WithPartition(k % partitions)
 	}
 	return sh.target.WithPartition(sh.shard.Partition % partitions)
@@ -100,9 +105,8 @@ func (sh *sharder) setPartitionCount(n int, now time.Time) {
 		sh.planner.Load(sh.planner.Plan, sh.link.opts.EdgeID, sh.cloudTopic(n).String())
 		return
 	}
-	last := assignment.Current().Last()
-	width := sh.affordableWidth(min(n, shard.MaxPartitions), last.Width())
-	repartition := assignment.BeginRepartition(width)
+	to, changed := sh.wantedRange(n)
+	repartition := assignment.BeginRepartition(to)
 	sh.planner.Retarget(sh.cloudTopic(n).String())
 	if repartition {
 		sh.logger().Info("cloud topic is partitioned; forwarding each partition separately", "target", sh.target.String(), "partitions", n)
@@ -111,10 +115,42 @@ func (sh *sharder) setPartitionCount(n int, now time.Time) {
 		}
 		return
 	}
-	if last.Partitions != width {
-		sh.changeLayout(&shard.Range{Lane: last.Lane, Partitions: width}, "the partition count of the cloud topic changed")
+	if changed {
+		sh.changeLayout(&to, "the partition count of the cloud topic changed")
 	}
 	sh.retry.at = now.Add(sh.link.opts.BackoffMin)
+}
+
+// wantedRange returns the range for new messages if the target has n partitions, and whether it differs from
+// the current one.
+func (sh *sharder) wantedRange(n int) (to shard.Range, changed bool) {
+	last := sh.assignment.Current().Last()
+	to = shard.Range{From: last.From, Lane: last.Lane}
+	switch {
+	case sh.route.Shared && n > 0:
+		to.Partitions, to.Pinned, to.First = 1, true, sh.link.homes.get(&sh.link.opts, sh.target, n).index
+	case n == 0 && last.Pinned: // a second shard would write to the same topic, and overtake the backlog
+		to = last
+	default:
+		to.Partitions = sh.affordableWidth(min(n, shard.MaxPartitions), last.Width())
+	}
+	return to, to != last
+}
+
+// applyShared gives new messages to the shard of the home partition after the route has become shared, and to
+// all shards after the reverse. A shard keeps its partition and its backlog, so each partition stays in order.
+func (sh *sharder) applyShared() {
+	n, l := sh.assignment.Partitions(), sh.assignment.Current()
+	if n == 0 || l.Last().Pinned == sh.route.Shared || sh.fromPartition() || len(l) >= shard.MaxRanges || sh.now.Before(sh.applyAt) {
+		return
+	}
+	finished := func(f *forwarder) bool { return f.shard != (shard.ID{}) && !l.Uses(f.shard) }
+	if slices.ContainsFunc(sh.siblings(), finished) { // it is about to delete its cursor
+		return
+	}
+	if to, _ := sh.wantedRange(n); sh.changeLayout(&to, "the key shared of the route changed") {
+		sh.applyAt = sh.now.Add(saveRetryDelay)
+	}
 }
 
 // affordableWidth returns how many cloud partitions to divide the topic among: the wanted
@@ -146,7 +182,7 @@ func (sh *sharder) siblings() (all []*forwarder) {
 // two batches.
 func (sh *sharder) openLiveLane() {
 	l := sh.assignment.Current()
-	if last := l.Last(); sh.route.Order != route.OrderLiveFirst || sh.shard != (shard.ID{Lane: last.Lane}) || sh.cursor.topic == nil {
+	if last := l.Last(); sh.route.Order != route.OrderLiveFirst || sh.shard != last.Shard(0) || sh.cursor.topic == nil {
 		return
 	}
 	if n := l.Count(sh.shard, sh.planner.Plan.Next, nextIndex(sh.cursor.topic), 0); n < uint64(2*sh.link.opts.BatchMessages) {
@@ -157,18 +193,20 @@ func (sh *sharder) openLiveLane() {
 		taken[other.shard.Lane] = true
 	}
 	if lane := sh.assignment.FreeLane(taken); lane >= 0 {
-		sh.changeLayout(&shard.Range{Lane: lane, Partitions: l.Last().Partitions}, "new messages are sent ahead of the backlog")
+		to := l.Last()
+		to.Lane = lane
+		sh.changeLayout(&to, "new messages are sent ahead of the backlog")
 	}
 }
 
 // changeLayout updates the shard assignment in the background, unless an update is in progress. It
 // prunes committed ranges and, if to is not nil, appends that range for new messages. The new
 // shards get their subscriptions first, so that their messages are retained. The layout is durable
-// before any message is sent under it.
-func (sh *sharder) changeLayout(to *shard.Range, reason string) {
+// before any message is sent under it. It reports whether it has started the update.
+func (sh *sharder) changeLayout(to *shard.Range, reason string) bool {
 	topic, assignment := sh.cursor.topic, sh.assignment
 	if topic == nil || !assignment.TryLock() {
-		return
+		return false
 	}
 	log := sh.logger()
 	sh.link.wg.Go(func() {
@@ -194,6 +232,7 @@ func (sh *sharder) changeLayout(to *shard.Range, reason string) {
 		}
 		sh.up.requestRescan()
 	})
+	return true
 }
 
 // removeStaleCursors deletes the subscriptions of shards that finished just before the last
@@ -245,7 +284,7 @@ func (sh *sharder) checkPartitions(now time.Time) {
 		return
 	}
 	target, consumer := sh.planner.Plan.Target, sh.cursor.consumer
-	partial := !sh.fromPartition() && sh.assignment.Width() < min(known, shard.MaxPartitions) // see affordableWidth
+	partial := !sh.fromPartition() && !sh.route.Shared && sh.assignment.Width() < min(known, shard.MaxPartitions) // see affordableWidth
 	sh.link.wg.Go(func() {
 		if n, err := sh.fetchPartitionCount(target); err == nil && (n != known || partial) {
 			sh.mailbox.post(event{kind: partitionsChanged, consumer: consumer, partitions: n})
@@ -308,7 +347,7 @@ func (a *assignmentStore) get(key topicCursorKey, target edge.TopicName) *shard.
 func (a *assignmentStore) createCursors(t *topic.Topic, key topicCursorKey, st shard.Range, at edge.Position) error {
 	defer a.u.cursors.Invalidate(key.topic) // an edit may have suspended the other shards
 	for k := range st.Width() {
-		name := key.subscription(shard.ID{Lane: st.Lane, Partition: k})
+		name := key.subscription(st.Shard(k))
 		if err := t.Subscriptions().Create(a.u.run, name, at); err != nil && !errors.Is(err, edge.ErrExists) {
 			return err
 		}
@@ -356,6 +395,12 @@ func (a *assignmentStore) tryRepartition(key topicCursorKey, assignment *shard.A
 		err = fmt.Errorf("%d ranges exceed the limit of %d", len(l), shard.MaxRanges)
 	}
 	for i := range l {
+		if id := l[i].Shard(0); err == nil && id != (shard.ID{}) && !assignment.Current().Uses(id) {
+			// A cursor that is left over from an earlier layout has skipped the backlog.
+			if err = t.Subscriptions().DeleteSystem(a.u.run, key.subscription(id)); errors.Is(err, edge.ErrSubscriptionNotFound) {
+				err = nil
+			}
+		}
 		if err == nil {
 			err = a.createCursors(t, key, l[i], edge.Earliest)
 		}

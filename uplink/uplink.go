@@ -3,6 +3,7 @@ package uplink
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"fmt"
 	"maps"
 	"slices"
@@ -82,6 +83,7 @@ func New(o Options) (*Uplink, error) {
 		forwardersByKey: map[topicCursorKey]*forwarder{}, totals: map[topicCursorKey]*counters{}, limits: map[string]*rate.Limiter{},
 	}
 	u.link = link{opts: o, wg: newTaskGroup(), readBacks: make(chan struct{}, maxReadBacks), succeeded: make(chan struct{}, 1)}
+	u.runID = rand.Text()
 	u.slots.limit = o.MaxProducers
 	u.routes.Store(t)
 	if u.pauses, err = loadPauses(o.Store); err != nil {

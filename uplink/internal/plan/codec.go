@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"math"
 
 	"wayside/edge/varint"
 )
@@ -18,6 +19,7 @@ import (
 //	foundBelow<<1 | contested, incarnation
 //	LastContact (Wall and Up in seconds, Boot in 8 bytes), lastConfirmed (ledger, entry)
 //	uncertainEpoch, uncertainBelow, Reordered, Repeated
+//	only if one is not 0: a bit for each producer that is Shared, confirmedName
 //	CRC-32C of all of the above (4 bytes)
 //
 // Fixed-size numbers are little-endian.
@@ -70,6 +72,13 @@ func (p *Plan) Encode() []byte {
 	for _, n := range []uint64{uint64(p.lastConfirmed.Entry), p.uncertainEpoch, p.uncertainBelow, p.Reordered, p.Repeated} {
 		b = binary.AppendUvarint(b, n)
 	}
+	shared := uint64(0)
+	for i, id := range ids {
+		shared |= bit(id.Shared) << i
+	}
+	if shared != 0 || p.confirmedName != 0 {
+		b = binary.AppendUvarint(binary.AppendUvarint(b, shared), uint64(p.confirmedName))
+	}
 	return appendCRC(b)
 }
 
@@ -119,8 +128,9 @@ func Decode(b []byte) (Plan, error) {
 		return Plan{}, fmt.Errorf("%w: version %d, this build supports version %d", errCorrupt, body[0], planVersion)
 	}
 	r := planReader{varint.Decoder{Rest: body[1:]}}
-	p := r.plan()
+	p, producerIndex := r.plan()
 	r.recoveryState(&p)
+	r.sharedState(&p, producerIndex)
 	if !r.Done() {
 		return Plan{}, fmt.Errorf("%w: malformed", errCorrupt)
 	}
@@ -134,11 +144,12 @@ func (r *planReader) text() string { return string(r.Take(int(r.UintUpTo(maxName
 
 const maxIndex = 1 << 62 // sequence IDs are signed in the cloud
 
-func (r *planReader) plan() Plan {
-	p := Plan{Epoch: r.UintUpTo(maxIndex), Next: r.UintUpTo(maxIndex), edgeID: r.text(), Target: r.text()}
+// plan reads the fields up to the segments, and also returns the index of each segment's producer.
+func (r *planReader) plan() (p Plan, producerIndex []uint64) {
+	p = Plan{Epoch: r.UintUpTo(maxIndex), Next: r.UintUpTo(maxIndex), edgeID: r.text(), Target: r.text()}
 	ids := make([]ProducerSpec, r.UintUpTo(maxProducers))
 	for i := range ids {
-		ids[i] = ProducerSpec{r.text(), r.text(), int(r.UintUpTo(maxSegmentSize))}
+		ids[i] = ProducerSpec{Name: r.text(), Topic: r.text(), BatchSize: int(r.UintUpTo(maxSegmentSize))}
 	}
 	n := r.UintUpTo(maxSegments)
 	from := uint64(0)
@@ -148,14 +159,14 @@ func (r *planReader) plan() Plan {
 		kind := r.UintUpTo(maxProducers << 1)
 		if r.Failed() || kind>>1 >= uint64(len(ids)) || s.last > maxIndex {
 			r.Fail()
-			return Plan{}
+			return Plan{}, nil
 		}
 		s.batch, s.producer = kind&1 == 1, ids[kind>>1]
 		s.durableBelow, s.sentBelow, s.inheritedBelow = s.last+1, s.last+1, s.last+1
-		p.segments = append(p.segments, s)
+		p.segments, producerIndex = append(p.segments, s), append(producerIndex, kind>>1)
 		from = s.last + 1
 	}
-	return p
+	return p, producerIndex
 }
 
 // recoveryState reads the fields that follow the segments.
@@ -167,6 +178,18 @@ func (r *planReader) recoveryState(p *Plan) {
 	p.lastConfirmed = MessageID{int64(r.UintUpTo(maxIndex)), int64(r.UintUpTo(maxIndex))}
 	p.uncertainEpoch, p.uncertainBelow = r.UintUpTo(p.Epoch), r.UintUpTo(maxIndex)
 	p.Reordered, p.Repeated = r.UintUpTo(maxIndex), r.UintUpTo(maxIndex)
+}
+
+// sharedState reads the optional last fields.
+func (r *planReader) sharedState(p *Plan, producerIndex []uint64) {
+	if len(r.Rest) == 0 {
+		return
+	}
+	shared := r.UintUpTo(math.MaxUint64)
+	p.confirmedName = uint32(r.UintUpTo(math.MaxUint32))
+	for i, k := range producerIndex {
+		p.segments[i].producer.Shared = shared>>k&1 == 1
+	}
 }
 
 // EncodeFor returns the stored form of the plan of a topic with the given incarnation ID.

@@ -23,7 +23,17 @@ type modelFaults struct {
 	unreadable bool // read-backs may be denied, or find the oldest entries deleted
 	noDedup    bool
 	maxBytes   int // larger sends are refused; 0 for no limit
+	sharing    modelSharing
 }
+
+// modelSharing says whether the route is shared.
+type modelSharing int
+
+const (
+	neverShared modelSharing = iota
+	alwaysShared
+	sometimesShared // any start may switch it
+)
 
 // modelMessage is a message of the local topic.
 type modelMessage struct {
@@ -47,22 +57,24 @@ type modelWorld struct {
 	planless  bool   // discard segments on restart, which verify must detect
 	conflicts int
 
-	p             *planner
-	client        *modelClient
-	next          int // entry to deliver next
-	first         bool
-	acked         int // entries committed
-	deadLettering bool
-	save          []byte // the plan being saved
-	saveAck       int
-	crashes       int
-	dedupResets   int64           // times that the cloud lost its deduplication state; serves as the clock for LastContact
-	readBacks     int             // number of read-backs
-	missing       map[uint64]bool // named by a gap
-	throttled     bool            // Admit sometimes refuses, and the cloud keeps its deduplication state
-	shortBatches  int             // batches that were sent with fewer messages than the producer's batch size
-	gathered      int             // batches of a whole window without ShortBatches
-	lingerBelow   int             // with ShortBatches: later entries linger
+	p                   *planner
+	client              *modelClient
+	next                int // entry to deliver next
+	first               bool
+	acked               int // entries committed
+	deadLettering       bool
+	save                []byte // the plan being saved
+	saveAck             int
+	crashes             int
+	dedupResets         int64           // times that the cloud lost its deduplication state; serves as the clock for LastContact
+	readBacks           int             // number of read-backs
+	missing             map[uint64]bool // named by a gap
+	throttled           bool            // Admit sometimes refuses, and the cloud keeps its deduplication state
+	shortBatches        int             // batches that were sent with fewer messages than the producer's batch size
+	starts, sharedSends int
+	switches            int // starts in another mode with open segments
+	gathered            int // batches of a whole window without ShortBatches
+	lingerBelow         int // with ShortBatches: later entries linger
 }
 
 func newModelWorld(seed uint64, n int, planless bool) *modelWorld {
@@ -113,6 +125,13 @@ func (w *modelWorld) start() {
 	}
 	if w.planless {
 		stored.segments = nil
+	}
+	w.starts++
+	if run := w.starts; w.sharing == alwaysShared || w.sharing == sometimesShared && w.rng.IntN(2) == 0 {
+		w.p.SharedName = func(epoch uint64) string { return fmt.Sprintf("edge~%d:%d", run, epoch) }
+	}
+	if len(stored.segments) > 0 && stored.segments[0].producer.Shared != (w.p.SharedName != nil) {
+		w.switches++
 	}
 	w.p.Load(stored, "edge", "cloud")
 	w.client, w.save, w.first, w.deadLettering = nil, nil, true, false
@@ -177,6 +196,9 @@ func (w *modelWorld) act() {
 			w.p.Plan.LastContact.Up = w.dedupResets * 1000
 		}
 	case ActionReadBack:
+		if w.client.spec.Shared {
+			panic("a shared producer reads back")
+		}
 		w.client.query = w.p.Recovery.Query()
 	case ActionSave:
 		w.save, w.saveAck = w.p.Plan.Encode(), w.acked
@@ -223,6 +245,12 @@ func (w *modelWorld) readBack() {
 
 func (w *modelWorld) send(s Step) {
 	items := w.p.Window.items[w.p.Window.sent-s.Count : w.p.Window.sent]
+	if w.client.spec.Shared {
+		w.sharedSends++
+		if w.p.Window.InFlight != s.Count || !s.Batch && s.Count > 1 {
+			panic("a shared producer has more than one send in flight")
+		}
+	}
 	if s.Batch && w.p.ShortBatches && s.Count < w.client.spec.BatchSize {
 		w.shortBatches++
 	}
@@ -541,7 +569,7 @@ func (w *modelWorld) outcome() (o modelOutcome) {
 		i := uint64(i)
 		undeliverable := m.DeadLetter != "" || m.poison || w.maxBytes > 0 && m.Size > w.maxBytes
 		switch {
-		case w.missing[i] && (seen[i] == 0 || w.refuses || w.unreadable):
+		case w.missing[i] && (seen[i] == 0 || w.refuses || w.unreadable || w.sharing != neverShared && w.dedupResets > 0):
 		case seen[i] == 0 && (!undeliverable || !slices.Contains(w.deadLetters, i)):
 			o.lost++
 		case seen[i] > 1 || late[i]:
@@ -560,8 +588,9 @@ func (w *modelWorld) verify() error {
 	case w.conflicts > 0:
 		return fmt.Errorf("%d conflicts", w.conflicts)
 	case o.lost > 0,
-		o.duplicated > 0 && !w.unreadable,
-		o.late > 0 && !w.refuses,
+		o.duplicated > 0 && !w.unreadable && (w.sharing == neverShared || w.dedupResets == 0),
+		o.late > 0 && (!w.refuses || w.sharing == alwaysShared),
+		w.readBacks > 0 && w.sharing == alwaysShared,
 		o.duplicated > int(p.Repeated),
 		o.irregular > int(p.Repeated+p.Reordered):
 		return fmt.Errorf("%+v; counted %d repeated and %d reordered", o, p.Repeated, p.Reordered)
@@ -603,6 +632,43 @@ func TestPlannerLosesNothingToRefusedSends(t *testing.T) {
 			t.Logf("%d refusals; %d messages late, %d counted as reordered", refusals, late, counted)
 			if faults.refuses && late == 0 {
 				t.Error("no later send ever overtook a refused one: the faults are too weak")
+			}
+		})
+	}
+}
+
+// A shared route never reads back and never reorders. It repeats a send only if the cloud has forgotten its
+// producer, and counts that. Switching the mode at a crash keeps the guarantees.
+func TestPlannerModelShared(t *testing.T) {
+	n := seeds(100)
+	if os.Getenv("WAYSIDE_RUN") == "full" {
+		n = 3000
+	}
+	for name, faults := range map[string]modelFaults{
+		"refusals":                {sharing: alwaysShared, refuses: true},
+		"size limit":              {sharing: alwaysShared, refuses: true, maxBytes: 18},
+		"switched":                {sharing: sometimesShared},
+		"switched, with refusals": {sharing: sometimesShared, refuses: true, maxBytes: 45},
+		"switched, unreadable":    {sharing: sometimesShared, refuses: true, unreadable: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var sends, switches, duplicated int
+			for seed := range n {
+				w := newModelWorld(seed, 300, false)
+				w.modelFaults, w.throttled = faults, seed%2 == 0 // a throttled cloud never forgets
+				w.start()
+				w.run(8000, true)
+				for i := 0; i < 100 && w.acked < len(w.entries); i++ {
+					w.run(2000, false)
+				}
+				if err := w.verify(); err != nil {
+					t.Fatalf("seed %d: %v", seed, err)
+				}
+				sends, switches, duplicated = sends+w.sharedSends, switches+w.switches, duplicated+w.outcome().duplicated
+			}
+			if sends < int(10*n) || duplicated == 0 || faults.sharing == sometimesShared && switches < int(n) {
+				t.Errorf("only %d shared sends, %d switches and %d duplicates: the model is too weak", sends, switches, duplicated)
 			}
 		})
 	}
@@ -650,16 +716,21 @@ func TestPlannerModel(t *testing.T) {
 
 // The model must catch a planner that loses its segments, or it proves nothing.
 func TestPlannerModelCatchesMissingPlan(t *testing.T) {
-	caught := 0
-	for seed := range uint64(40) {
-		w := newModelWorld(seed, 400, true)
-		w.run(6000, true)
-		w.run(40000, false)
-		if w.verify() != nil {
-			caught++
+	for _, sharing := range []modelSharing{neverShared, alwaysShared} {
+		caught := 0
+		for seed := range uint64(40) {
+			w := newModelWorld(seed, 400, true)
+			if w.sharing = sharing; sharing == alwaysShared {
+				w.start()
+			}
+			w.run(6000, true)
+			w.run(40000, false)
+			if w.verify() != nil {
+				caught++
+			}
 		}
-	}
-	if caught < 20 {
-		t.Errorf("caught in %d of 40 runs", caught)
+		if caught < 20 {
+			t.Errorf("sharing %d: caught in %d of 40 runs", sharing, caught)
+		}
 	}
 }

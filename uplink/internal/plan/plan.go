@@ -7,6 +7,7 @@ type ProducerSpec struct {
 	Name      string // the cloud keeps one highest sequence ID per name
 	Topic     string // full name of the cloud topic
 	BatchSize int    // messages at which the client closes a batch
+	Shared    bool   // its sends follow the rules in shared.go
 }
 
 // segment is a range of message indexes that are sent, or may have been sent, in the same form by
@@ -41,6 +42,7 @@ type Plan struct {
 	incarnation    string          // the topic's incarnation ID when nothing was last in doubt
 	LastContact    clock.Timestamp // when the cloud was last known to have the producer's state
 	lastConfirmed  MessageID       // a confirmed message that precedes all uncommitted ones in the cloud topic
+	confirmedName  uint32          // the nameSum of the producer of the last receipt if that is shared, else 0
 
 	// Counts of committed messages. They are saved with Next, so they stay exact across a crash.
 	Reordered, Repeated uint64

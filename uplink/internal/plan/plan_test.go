@@ -9,7 +9,7 @@ import (
 )
 
 func samplePlan() Plan {
-	a, b := ProducerSpec{"edge:a.0", "persistent://public/default/t", 100}, ProducerSpec{"edge:a.1", "persistent://c/d/t", 7}
+	a, b := ProducerSpec{"edge:a.0", "persistent://public/default/t", 100, false}, ProducerSpec{"edge:a.1", "persistent://c/d/t", 7, false}
 	return Plan{
 		edgeID: "edge", Target: "persistent://c/d/t", Epoch: 1, Next: 40,
 		segments: []segment{

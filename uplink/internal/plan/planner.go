@@ -18,13 +18,18 @@ import "cmp"
 type Planner[T any] struct {
 	Limits       Limits
 	ProducerName func(epoch uint64) string    // returns the producer name of an epoch
+	SharedName   func(epoch uint64) string    // the same for a shared cloud topic, and unique to the process; nil for other topics
 	Admit        func(bytes, frames int) bool // reports whether a send of this size is allowed now; nil means always
 	Compatible   func(*Item[T]) bool          // reports whether the open producer can send an item; nil means always
 	Plan         Plan
 	Window       Window[T]
 
-	cachedName  string // caches ProducerName, which may compute a hash
-	cachedEpoch uint64 // the epoch of cachedName
+	cachedName   string // caches ProducerName, which may compute a hash
+	cachedEpoch  uint64 // the epoch of cachedName
+	cachedShared bool   // cachedName is from SharedName
+
+	splitBelow uint64 // the end of the last shared batch that was refused
+	splitSize  int    // the most messages in a send that starts below splitBelow
 
 	Fingerprint    func(*Item[T]) Fingerprint
 	Recovery       Recovery[T]
@@ -189,8 +194,8 @@ func (p *Planner[T]) forward(it *Item[T]) Step {
 		p.AwaitingTail = p.Window.InFlight == 0
 		return p.drain()
 	}
-	unusedSingles := s != nil && neverSent
-	if unusedSingles && p.hasBacklog() && s.producer.Name == p.CurrentName() {
+	unusedSingles := s != nil && neverSent && !s.producer.Shared
+	if unusedSingles && (p.plansShared() || p.hasBacklog() && s.producer.Name == p.CurrentName()) {
 		if p.Window.InFlight > 0 {
 			return p.drain()
 		}
@@ -223,8 +228,12 @@ func (p *Planner[T]) mustWithhold(it *Item[T]) bool {
 
 // CurrentName returns the producer name for new segments.
 func (p *Planner[T]) CurrentName() string {
-	if p.cachedName == "" || p.cachedEpoch != p.Plan.Epoch {
-		p.cachedName, p.cachedEpoch = p.ProducerName(p.Plan.Epoch), p.Plan.Epoch
+	if shared := p.plansShared(); p.cachedName == "" || p.cachedEpoch != p.Plan.Epoch || p.cachedShared != shared {
+		name := p.ProducerName
+		if shared {
+			name = p.SharedName
+		}
+		p.cachedName, p.cachedEpoch, p.cachedShared = name(p.Plan.Epoch), p.Plan.Epoch, shared
 	}
 	return p.cachedName
 }
@@ -275,7 +284,7 @@ func (p *Planner[T]) sendBatch(s *segment) Step {
 		return p.drain()
 	}
 	p.largest = largest
-	short := n < p.producer.BatchSize || p.LinkSaturated || probe
+	short := n < p.producer.BatchSize || p.LinkSaturated || probe || s.producer.Shared
 	p.Window.send(n)
 	p.sendingBatches, p.flushed, p.OpenBatch, p.FlushDue = true, short, n, false
 	if short {
@@ -321,7 +330,8 @@ func (p *Planner[T]) sendSingles(s *segment) Step {
 	}
 	last := &p.Window.Unsent()[n-1]
 	s.sentBelow = max(s.sentBelow, last.Last+1)
-	if s == &p.Plan.segments[len(p.Plan.segments)-1] && s.producer.Name == p.CurrentName() && s.last-last.Last < p.Limits.watermarkStep/2 {
+	extensible := s == &p.Plan.segments[len(p.Plan.segments)-1] && s.producer.Name == p.CurrentName() && !s.producer.Shared
+	if extensible && s.last-last.Last < p.Limits.watermarkStep/2 {
 		s.last += p.Limits.watermarkStep
 		p.Dirty = true
 	}
@@ -362,7 +372,10 @@ func (p *Planner[T]) sendableSingles(s *segment) int {
 
 // planSegments creates segments for unplanned messages.
 func (p *Planner[T]) planSegments(it *Item[T]) Step {
-	spec := ProducerSpec{p.CurrentName(), p.Plan.Target, p.fullBatchSize()}
+	if p.plansShared() {
+		return p.planShared()
+	}
+	spec := ProducerSpec{Name: p.CurrentName(), Topic: p.Plan.Target, BatchSize: p.fullBatchSize()}
 	isOpen := p.producer != nil && p.producer.Name == spec.Name && p.producer.Topic == spec.Topic
 	if !isOpen || p.producer.BatchSize > p.Limits.batchMessages {
 		return p.reopen(spec)

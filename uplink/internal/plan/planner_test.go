@@ -20,9 +20,9 @@ func testPlanner(p Plan) *planner {
 
 func openPlan() Plan {
 	p := Plan{edgeID: "edge", Target: "t", Next: 100, segments: []segment{
-		{first: 100, last: 109, batch: true, producer: ProducerSpec{"edge:0", "t", 10}},
-		{first: 110, last: 119, batch: true, producer: ProducerSpec{"edge:0", "t", 10}},
-		{first: 120, last: 300, producer: ProducerSpec{"edge:0", "t", 10}},
+		{first: 100, last: 109, batch: true, producer: ProducerSpec{"edge:0", "t", 10, false}},
+		{first: 110, last: 119, batch: true, producer: ProducerSpec{"edge:0", "t", 10, false}},
+		{first: 120, last: 300, producer: ProducerSpec{"edge:0", "t", 10, false}},
 	}}
 	read, err := Decode(p.Encode())
 	if err != nil {
@@ -40,7 +40,7 @@ func TestCursorMovedForward(t *testing.T) {
 	// In the middle of a batch, the rest keeps the batch's sequence ID.
 	p = testPlanner(openPlan())
 	p.Begin(105, 112)
-	p.OnOpened(ProducerSpec{"edge:0", "t", 10}, noSequence, false)
+	p.OnOpened(ProducerSpec{"edge:0", "t", 10, false}, noSequence, false)
 	for i := uint64(105); i < 113; i++ {
 		p.Window.Add(&item{First: i, Last: i, Size: 10})
 	}
@@ -92,7 +92,7 @@ func TestDuplicateReceiptAfterRestart(t *testing.T) {
 	if s := p.Next(); s.Action != ActionOpen || s.Producer.BatchSize != 10 {
 		t.Fatalf("%+v", s)
 	}
-	p.OnOpened(ProducerSpec{"edge:0", "t", 10}, 100, false)
+	p.OnOpened(ProducerSpec{"edge:0", "t", 10, false}, 100, false)
 	if s := p.Next(); s.Action != ActionSend || s.Count != 10 || !s.Batch {
 		t.Fatalf("%+v", s)
 	}
@@ -146,7 +146,7 @@ func TestLargeWindowBoundsBatches(t *testing.T) {
 	} {
 		p := plannerWithBacklog(0)
 		p.Limits = NewLimits(1000, batchBytes, 32_000, 4<<20)
-		p.OnOpened(ProducerSpec{"edge", "cloud", 100}, noSequence, false)
+		p.OnOpened(ProducerSpec{"edge", "cloud", 100, false}, noSequence, false)
 		for i := range 3 * maxSegments {
 			it := itemAt(i)
 			it.First, it.Last = uint64(i), uint64(i)
@@ -169,7 +169,7 @@ func TestLargeWindowBoundsBatches(t *testing.T) {
 func plannerWithBacklog(messages int) *planner {
 	p := &planner{Limits: Limits{batchMessages: 10, batchBytes: 100, maxBatchBytes: 400, MaxSingles: 10, maxInFlight: 40, watermarkStep: 40}, ProducerName: func(uint64) string { return "edge" }}
 	p.Load(Plan{lastConfirmed: MessageID{1, 0}}, "edge", "cloud")
-	p.OnOpened(ProducerSpec{"edge", "cloud", 10}, noSequence, false)
+	p.OnOpened(ProducerSpec{"edge", "cloud", 10, false}, noSequence, false)
 	p.largest = sendSize{10, 100, 10}
 	addMessages(p, messages)
 	return p

@@ -175,10 +175,15 @@ func (r *Recovery[T]) discard() {
 // OnNameConflict abandons the producer name because another device or another copy of the store has
 // used it. It skips the given number of epochs, so that the two do not collide again. Messages
 // below end, the index of the topic's next message, are skipped only if the cloud has an equal one.
+// On a shared topic they are all sent, and counted as repeated.
 func (r *Recovery[T]) OnNameConflict(end, epochs uint64) {
 	r.p.BumpEpoch()
 	r.p.Plan.Epoch += epochs
 	r.reset()
+	if r.p.SharedName != nil {
+		r.p.Plan.uncertainBelow, r.p.Plan.foundBelow, r.p.Plan.contested = max(r.p.Plan.uncertainBelow, end), 0, false
+		return
+	}
 	r.p.Plan.uncertainEpoch, r.p.Plan.foundBelow, r.p.Plan.contested = r.p.Plan.Epoch, max(end, r.p.Plan.Next+1), true
 }
 

@@ -18,12 +18,18 @@ func (p *Planner[T]) Load(stored Plan, edgeID, target string) {
 }
 
 // Retarget switches to another cloud topic. It discards the open segments, because their topic no
-// longer exists or now belongs to other shards.
+// longer exists or now belongs to other shards. Segments that were planned for that very topic stay.
 func (p *Planner[T]) Retarget(target string) {
+	if len(p.Plan.segments) > 0 && p.Plan.segments[0].producer.Topic == target {
+		p.Plan.Target = target
+	}
 	if p.Plan.Target != target {
 		p.Plan.Target, p.Plan.lastConfirmed = target, MessageID{}
-		contested, foundBelow := p.Plan.contested, p.Plan.foundBelow
+		contested, foundBelow, uncertainBelow := p.Plan.contested, p.Plan.foundBelow, p.Plan.uncertainBelow
 		p.Recovery.discard()
+		if p.SharedName != nil { // it is all that remains of a conflict
+			p.Plan.uncertainBelow = uncertainBelow
+		}
 		for i := range p.Window.items {
 			p.Window.items[i].Found = false
 		}
@@ -69,7 +75,10 @@ func (p *Planner[T]) unbatch(s *segment) {
 func (p *Planner[T]) OnOpened(spec ProducerSpec, highest int64, expired bool) {
 	p.producer, p.schemaType, p.largest = &spec, "", sendSize{}
 	p.Recovery.highest, p.Recovery.verified = highest, false
-	p.Recovery.Needed = p.Recovery.needsReadBack(expired)
+	p.Recovery.Needed = !spec.Shared && p.Recovery.needsReadBack(expired)
+	if spec.Shared {
+		p.onSharedOpened(expired)
+	}
 }
 
 // OnLost reports that the producer has ended, for any reason. All sends in flight are then in
@@ -122,12 +131,21 @@ func (p *Planner[T]) OnReceipt(index uint64, at MessageID) ReceiptOutcome {
 	case dup && !it.attempted && !p.mayHaveBeenSent(it.First):
 		return ReceiptConflict
 	case dup && p.sequenceID(it.First) != p.Recovery.highest:
+		if p.producer.Shared { // no later send of this process can have caused it
+			return ReceiptConflict
+		}
 		p.Recovery.unproven = true
 		return ReceiptUnproven
 	}
 	it.Reordered, it.Repeated = it.First+1 < p.Recovery.StoredBelow, it.First < p.Plan.uncertainBelow
 	p.Window.ack(it)
 	p.resetIfIdle()
+	if p.Window.InFlight == 0 {
+		p.Plan.confirmedName = 0
+		if p.producer != nil && p.producer.Shared {
+			p.Plan.confirmedName = nameSum(p.producer.Name)
+		}
+	}
 	if dup {
 		return ReceiptDuplicate
 	}
@@ -172,6 +190,10 @@ func (p *Planner[T]) resetIfIdle() {
 // OnRejected handles a permanent refusal of the send that holds index, after its producer has
 // ended. A single is dead-lettered. A batch is split into singles, to find the message at fault.
 func (p *Planner[T]) OnRejected(index uint64, reason string, tooLarge bool) {
+	if s := p.Plan.find(index); s != nil && s.producer.Shared {
+		p.onSharedRejected(s, reason, tooLarge)
+		return
+	}
 	if p.sequenceID(index) <= p.Recovery.highest { // an earlier attempt was stored
 		p.Recovery.unproven = true
 		return

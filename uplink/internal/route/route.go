@@ -75,6 +75,10 @@ type Route struct {
 	Compression Compression
 	// Provenance defaults to ProvenanceID.
 	Provenance Provenance
+	// Shared is for a cloud topic that other devices write to. Each local topic has one send in flight, and
+	// never reads the cloud topic. The device uses one partition, and adds the edge ID and the local topic to
+	// each message. It excludes ProvenanceNone.
+	Shared bool
 	// MixOrderingKeys lets messages with different ordering keys share a batch, which saves
 	// bandwidth. A Key_Shared subscription in the cloud then delivers the whole batch to one
 	// consumer, regardless of the keys.
@@ -138,6 +142,8 @@ func (r *Rule) parse(edgeID string) (err error) {
 	switch {
 	case r.BatchByKey && r.MixOrderingKeys:
 		return fmt.Errorf("batch_by_key and mix_ordering_keys exclude each other; remove one")
+	case r.Shared && r.Provenance == ProvenanceNone:
+		return fmt.Errorf("provenance: none cannot be used with shared: true, whose messages name their device and topic; remove one")
 	case r.Forward == ForwardStored && r.Subscription != "":
 		return fmt.Errorf("subscription requires forward: acknowledged")
 	case r.Forward == ForwardAcknowledged && r.Subscription == "":

@@ -29,7 +29,17 @@ func (id ID) Suffix() string {
 type Range struct {
 	From       uint64
 	Lane       int
-	Partitions int // the partitions among which its messages are divided; 0 if they are not
+	Partitions int  // the partitions among which its messages are divided; 0 if they are not
+	Pinned     bool // the range is of a shared route: Partitions is 1, and that partition is First
+	First      int  // its lowest partition; 0 unless it is pinned
+}
+
+// Shard returns the k-th shard of the range, for 0 <= k < Width.
+func (r *Range) Shard(k int) ID { return ID{r.Lane, r.First + k} }
+
+// Has reports whether shard id has a part in the range.
+func (r *Range) Has(id ID) bool {
+	return r.Lane == id.Lane && id.Partition >= r.First && id.Partition < r.First+r.Width()
 }
 
 // Width returns the number of shards that share the range.
@@ -66,13 +76,13 @@ func (l Layout) at(index uint64) *Range {
 // or else the key, or else the index.
 func (l Layout) Owns(id ID, index uint64, ordering, key []byte) bool {
 	r := l.at(index)
-	if r == nil || r.Lane != id.Lane {
+	if r == nil || !r.Has(id) {
 		return false
 	}
 	n := uint64(r.Width())
 	switch {
 	case n == 1:
-		return id.Partition == 0
+		return true
 	case len(ordering) > 0:
 		key = ordering
 	case len(key) == 0:
@@ -107,27 +117,31 @@ func (l Layout) Last() Range { return l[len(l)-1] }
 func (l Layout) Count(id ID, from, to, floor uint64) (n uint64) {
 	for i := range l {
 		a, b := max(from, l[i].From), min(to, l.end(i))
-		if l[i].Lane == id.Lane && id.Partition < l[i].Width() && a < b {
+		if l[i].Has(id) && a < b {
 			n += max(floor, (b-a)/uint64(l[i].Width()))
 		}
 	}
 	return n
 }
 
-// repartition returns a layout that divides all uncommitted messages among the given number of
-// partitions. next returns the first uncommitted index of a lane.
-func (l Layout) repartition(partitions int, next func(lane int) uint64) (divided Layout) {
+// repartition returns a layout that divides all uncommitted messages among the partitions of
+// to. committed holds the first uncommitted index of each shard.
+func (l Layout) repartition(to Range, committed map[ID]uint64) (divided Layout) {
 	for i, r := range l {
 		if r.Lane == noLane {
 			divided = append(divided, r)
 			continue
 		}
-		cut := min(max(next(r.Lane), r.From), l.end(i))
+		cut := min(max(committed[r.Shard(0)], r.From), l.end(i))
 		if cut > r.From {
 			divided = append(divided, r)
 		}
 		if cut < l.end(i) {
-			divided = append(divided, Range{cut, r.Lane, partitions})
+			to.From, to.Lane = cut, r.Lane
+			if r.Pinned && to.Shard(0) == (ID{}) { // the first shard always runs, and has skipped these messages
+				to.Lane = 1
+			}
+			divided = append(divided, to)
 		}
 	}
 	return divided
@@ -135,7 +149,7 @@ func (l Layout) repartition(partitions int, next func(lane int) uint64) (divided
 
 // Uses reports whether shard id has a part in any range.
 func (l Layout) Uses(id ID) bool {
-	return slices.ContainsFunc(l, func(r Range) bool { return r.Lane == id.Lane && id.Partition < r.Width() })
+	return slices.ContainsFunc(l, func(r Range) bool { return r.Has(id) })
 }
 
 // Assignment holds the layout of one topic on one route. A message that may have been sent never
@@ -152,10 +166,10 @@ type Assignment struct {
 	pendingRange   *Range // the new range in staged, whose messages must wait
 	resolvedBelow  uint64 // Resolve has fixed the shard of every lower index
 	committed      map[ID]uint64
-	repartitionTo  int  // the requested width, applied when all shards have stopped; 0 for none
-	locked         bool // see TryLock
-	needsPruning   bool // a fully committed range still has a lane
-	stored         bool // the store has a value for it
+	repartitionTo  *Range // the requested partitions, applied when all shards have stopped; nil for none
+	locked         bool   // see TryLock
+	needsPruning   bool   // a fully committed range still has a lane
+	stored         bool   // the store has a value for it
 }
 
 // NewAssignment returns an assignment with a single shard.
@@ -168,13 +182,13 @@ func NewAssignment(target string) *Assignment {
 func (a *Assignment) Shards() []ID {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.repartitionTo > 0 {
+	if a.repartitionTo != nil {
 		return nil
 	}
 	all := []ID{{}}
 	for i := range a.layout {
 		for k := range a.layout[i].Width() {
-			id := ID{a.layout[i].Lane, k}
+			id := a.layout[i].Shard(k)
 			if id.Lane != noLane && !slices.Contains(all, id) {
 				all = append(all, id)
 			}
@@ -228,7 +242,7 @@ func (a *Assignment) Commit(id ID, next uint64) {
 func (a *Assignment) rangeCommitted(i int) bool {
 	r := &a.layout[i]
 	for k := range r.Width() {
-		if a.committed[ID{r.Lane, k}] < a.layout.end(i) {
+		if a.committed[r.Shard(k)] < a.layout.end(i) {
 			return false
 		}
 	}
@@ -247,7 +261,7 @@ func (a *Assignment) Current() Layout {
 func (a *Assignment) TryLock() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.locked || a.repartitionTo > 0 {
+	if a.locked || a.repartitionTo != nil {
 		return false
 	}
 	a.locked = true
@@ -327,7 +341,7 @@ func (a *Assignment) FreeLane(taken map[int]bool) int {
 
 // Encode returns the stored form, with the staged layout if there is one. The first line holds the
 // version, incarnation ID, partition count and target. Each further line holds one range, in
-// decimal.
+// decimal: From, Lane, Partitions and, if it is pinned, First.
 func (a *Assignment) Encode() []byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -344,7 +358,11 @@ func encodeAssignment(incarnation string, count int, target string, l Layout) []
 	}
 	b := fmt.Appendf(nil, "1 %s %d %s\n", incarnation, count, target)
 	for _, r := range l {
-		b = fmt.Appendf(b, "%d %d %d\n", r.From, r.Lane, r.Partitions)
+		b = fmt.Appendf(b, "%d %d %d", r.From, r.Lane, r.Partitions)
+		if r.Pinned {
+			b = fmt.Appendf(b, " %d", r.First)
+		}
+		b = append(b, '\n')
 	}
 	return b
 }
@@ -368,6 +386,12 @@ func Decode(b []byte) (*Assignment, error) {
 	for line := range strings.Lines(rest) {
 		var r Range
 		fields := strings.Fields(line)
+		if r.Pinned = len(fields) == 4 && fields[2] == "1"; r.Pinned {
+			if r.First, err = parseBounded(fields[3], math.MaxInt32-1); err != nil {
+				return nil, err
+			}
+			fields = fields[:3]
+		}
 		if len(fields) != 3 || len(a.layout) == MaxRanges {
 			return nil, fmt.Errorf("malformed: %q", line)
 		}
@@ -428,22 +452,23 @@ func (a *Assignment) FinishRepartition(l Layout) {
 	defer a.mu.Unlock()
 	if l != nil {
 		a.layout, a.stored = l, true
+		a.needsPruning = a.needsPruning || l.Last().Pinned && len(l) > 1
 	}
-	a.repartitionTo = 0
+	a.repartitionTo = nil
 }
 
 // Unsharded reports whether the first shard owns all messages.
 func (a *Assignment) Unsharded() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return len(a.layout) == 1 && a.layout[0].Lane == 0 && a.layout[0].Width() == 1 && a.repartitionTo == 0
+	return len(a.layout) == 1 && a.layout[0].Has(ID{}) && a.layout[0].Width() == 1 && a.repartitionTo == nil
 }
 
 // Repartitioning reports whether repartitioning has begun and not finished.
 func (a *Assignment) Repartitioning() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.repartitionTo > 0
+	return a.repartitionTo != nil
 }
 
 // SetPartitions records how many partitions the target has.
@@ -453,14 +478,17 @@ func (a *Assignment) SetPartitions(n int) {
 	a.partitionCount = n
 }
 
-// BeginRepartition requests that an undivided topic be divided among width partitions once all
-// its shards have stopped. It reports whether this call made the request.
-func (a *Assignment) BeginRepartition(width int) (first bool) {
+// BeginRepartition requests that the backlog move to the partitions of to, once all shards have stopped. It does so
+// only for an undivided topic, or for one whose pinned partition changes. It reports whether this call made the request.
+func (a *Assignment) BeginRepartition(to Range) (first bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.layout.Last().Partitions == 0 && width > 1 && !a.locked {
-		first = a.repartitionTo == 0
-		a.repartitionTo = width
+	last := a.layout.Last()
+	divides := !slices.ContainsFunc(a.pruned(), func(r Range) bool { return r.Partitions > 0 }) && last.Partitions == 0 && (to.Partitions > 1 || to.Pinned)
+	moves := len(a.pruned()) == 1 && last.Pinned && to.Pinned && last.First != to.First
+	if (divides || moves) && !a.locked {
+		first = a.repartitionTo == nil
+		a.repartitionTo = &to
 	}
 	return first
 }
@@ -469,7 +497,7 @@ func (a *Assignment) BeginRepartition(width int) (first bool) {
 func (a *Assignment) Repartitioned() (Layout, []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	l := a.layout.repartition(a.repartitionTo, func(lane int) uint64 { return a.committed[ID{Lane: lane}] })
+	l := a.layout.repartition(*a.repartitionTo, a.committed)
 	return l, encodeAssignment(a.incarnation, a.partitionCount, a.target, l)
 }
 

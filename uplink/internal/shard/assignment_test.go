@@ -11,7 +11,11 @@ import (
 func randomLayout(rng *rand.Rand) Layout {
 	l, from := Layout{}, uint64(0)
 	for range 1 + rng.IntN(MaxRanges-1) {
-		l = append(l, Range{from, rng.IntN(maxLanes), rng.IntN(5)})
+		r := Range{From: from, Lane: rng.IntN(maxLanes), Partitions: rng.IntN(5)}
+		if r.Partitions == 1 && rng.IntN(2) == 0 {
+			r.Pinned, r.First = true, rng.IntN(4)
+		}
+		l = append(l, r)
 		from += 1 + rng.Uint64N(50)
 	}
 	return l
@@ -52,9 +56,9 @@ func TestKeyHashMatchesOfficialClients(t *testing.T) {
 
 // Repartitioning keeps the lanes and leaves committed messages unchanged.
 func TestRepartition(t *testing.T) {
-	l := Layout{{0, 0, 0}, {100, 1, 0}, {200, 2, 0}}
-	got := l.repartition(3, func(lane int) uint64 { return []uint64{120, 130, 0}[lane] })
-	if want := (Layout{{0, 0, 0}, {100, 1, 0}, {130, 1, 3}, {200, 2, 3}}); !reflect.DeepEqual(got, want) {
+	l := Layout{{0, 0, 0, false, 0}, {100, 1, 0, false, 0}, {200, 2, 0, false, 0}}
+	got := l.repartition(Range{Partitions: 3}, map[ID]uint64{{}: 120, {Lane: 1}: 130})
+	if want := (Layout{{0, 0, 0, false, 0}, {100, 1, 0, false, 0}, {130, 1, 3, false, 0}, {200, 2, 3, false, 0}}); !reflect.DeepEqual(got, want) {
 		t.Errorf("%v", got)
 	}
 }
@@ -104,7 +108,7 @@ func TestStagedRangeFollowsResolvedIndexes(t *testing.T) {
 	a.Commit(ID{}, 42)
 	a.Stage(&Range{Lane: 2}, 50)
 	a.ApplyStaged()
-	if got := a.Current(); !reflect.DeepEqual(got, Layout{{42, 1, 0}, {50, 2, 0}}) {
+	if got := a.Current(); !reflect.DeepEqual(got, Layout{{42, 1, 0, false, 0}, {50, 2, 0, false, 0}}) {
 		t.Error(got)
 	}
 	if lane := a.FreeLane(map[int]bool{0: true, 1: true, 2: true}); lane != 0 {

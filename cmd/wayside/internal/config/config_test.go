@@ -73,6 +73,7 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"route without source", "uplink:\n  url: pulsar://c:1\n  routes:\n    - to: a\n", "f.yaml:4:7: uplink.routes[0]: missing from, expected a topic or pattern; or set mqtt to an MQTT topic filter"},
 		{"route without subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, forward: acknowledged}\n", "f.yaml:4:7: uplink.routes[0]: missing subscription, which forward: acknowledged requires"},
 		{"route with subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, subscription: c}\n", "f.yaml:4:38: uplink.routes[0].subscription: requires forward: acknowledged"},
+		{"shared route without provenance", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, shared: true, provenance: none}\n", "f.yaml:4:43: uplink.routes[0].provenance: none cannot be used with shared: true, whose messages name their device and topic; remove one"},
 		{"route as text", "uplink:\n  url: pulsar://c:1\n  routes: [a]\n", "f.yaml:3:12: uplink.routes[0]: expected a mapping, got the string a"},
 		{"routes as group", "uplink:\n  url: pulsar://c:1\n  routes: {from: a}\n", "f.yaml:3:11: uplink.routes: expected a list of routes, got a mapping"},
 		{"literal secret", "uplink: {auth: {token: abc}}\n", "f.yaml:1:24: uplink.auth.token: literal secrets are not allowed; use a ${NAME} environment reference or a file"},

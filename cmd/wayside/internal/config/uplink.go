@@ -134,6 +134,9 @@ func route(r *uplink.Route) setting.Value {
 		{Path: "to", Value: setting.NonEmpty(&r.To, "a topic template"), Default: sameTopic,
 			Help: `The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
 			text that each * matched.`},
+		{Path: "shared", Value: setting.Bool(&r.Shared),
+			Help: `true is for a cloud topic that many devices write to. The device then needs only the produce permission,
+			uses one partition, and adds the properties wayside.edge and wayside.topic. Default: false.`},
 		{Path: "forward", Value: setting.Enum(&r.Forward, "stored", "acknowledged"), Default: "stored",
 			Help: `stored forwards every message. acknowledged forwards messages, in order, after a local subscription
 			has acknowledged them.`},

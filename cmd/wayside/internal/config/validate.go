@@ -153,6 +153,8 @@ func (l *Loaded) checkRoutes(problems *setting.Problems) {
 			problems.Add(path, "missing subscription, which forward: acknowledged requires")
 		case !follows && r.Subscription != "":
 			problems.Add(path+".subscription", "requires forward: acknowledged")
+		case r.Shared && r.Provenance == "none":
+			problems.Add(path+".provenance", "none cannot be used with shared: true, whose messages name their device and topic; remove one")
 		default:
 			checkAlone(path, o.Routes[i:i+1], nil)
 		}
