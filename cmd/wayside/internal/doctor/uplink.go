@@ -33,6 +33,7 @@ func (d *doctor) checkUplink(ctx context.Context) {
 		d.report(Fail, "uplink", err.Error(), "")
 		return
 	}
+	d.checkSchemaFiles()
 	auth, reached := d.checkUplinkCredentials(), false
 	unreachable := Fail
 	if len(hosts) > 1 {
@@ -90,6 +91,18 @@ func (d *doctor) checkTunnel(ctx context.Context, proxy *uplink.Proxy, hostName 
 	conn.Close()
 	d.report(OK, "proxy", fmt.Sprintf("%s opened a tunnel to %s in %v", proxy.URL, hostName, time.Since(start).Round(time.Millisecond)), "")
 	return true
+}
+
+// checkSchemaFiles reports the schema files of routes that cannot be used.
+func (d *doctor) checkSchemaFiles() {
+	for _, r := range d.Uplink.Routes {
+		if r.SchemaFile == "" {
+			continue
+		}
+		if _, err := config.ReadSchema(r.SchemaFile); err != nil {
+			d.report(Fail, "schema", err.Error(), "install a valid file; until then, the route's messages wait")
+		}
+	}
 }
 
 // checkUplinkCredentials checks the uplink's credential files without connecting.
