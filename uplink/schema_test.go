@@ -115,20 +115,19 @@ func TestMissingOrRefusedSchemaFileHoldsMessagesBack(t *testing.T) {
 // A send is in doubt when the file is added or removed. Each message ends up either in the cloud or as a
 // dead letter, and one that is not JSON never gets the schema.
 func TestSchemaFileEditWithSendsInDoubt(t *testing.T) {
-	for _, add := range []bool{true, false} {
-		for _, batched := range []bool{true, false} {
-			for name, answer := range map[string]fakeAnswer{"stored": answerNothing, "lost": answerLoss} {
-				t.Run(fmt.Sprint("add=", add, ",batched=", batched, ",", name), func(t *testing.T) {
-					t.Parallel()
-					testSchemaFileEdit(t, add, batched, answer)
-				})
-			}
+	for i := range 8 {
+		add, batched, shared := i&1 != 0, i&2 != 0, i&4 != 0
+		for name, answer := range map[string]fakeAnswer{"stored": answerNothing, "lost": answerLoss} {
+			t.Run(fmt.Sprint("add=", add, ",batched=", batched, ",shared=", shared, ",", name), func(t *testing.T) {
+				t.Parallel()
+				testSchemaFileEdit(t, add, batched, shared, answer)
+			})
 		}
 	}
 }
 
-func testSchemaFileEdit(t *testing.T, add, batched bool, answer fakeAnswer) {
-	fx := newFixture(t, func(o *Options) { o.BatchMessages = 6 })
+func testSchemaFileEdit(t *testing.T, add, batched, shared bool, answer fakeAnswer) {
+	fx := newFixture(t, func(o *Options) { o.BatchMessages, o.Routes[0].Shared, o.Routes[0].Provenance = 6, shared, "" })
 	before, after := fx.up.opts, fx.up.opts
 	if add {
 		withSchemaFile(&after)
@@ -147,11 +146,11 @@ func testSchemaFileEdit(t *testing.T, add, batched bool, answer fakeAnswer) {
 	}
 	fx.sendTexts(payloads...)
 	fx.restart(before)
-	sends := 0
+	firstName := ""
 	fx.cloud.set(func() {
-		fx.cloud.refuse, fx.cloud.onSend = nil, func(*fakeSend) fakeAnswer { sends++; return answer }
+		fx.cloud.refuse, fx.cloud.onSend = nil, func(s *fakeSend) fakeAnswer { firstName = s.producer; return answer }
 	})
-	fx.cloud.until(t, "a send", func() bool { return sends > 0 })
+	fx.cloud.until(t, "a send", func() bool { return firstName != "" })
 	fx.crash()
 	fx.cloud.until(t, "the end of the producer", func() bool { return len(fx.cloud.names) == 0 })
 	stored := len(messagesOf(fx.cloud.frames(t, "out-a", 0)))
@@ -167,6 +166,9 @@ func testSchemaFileEdit(t *testing.T, add, batched bool, answer fakeAnswer) {
 	for _, f := range frames {
 		if typed := fx.cloud.schemaOf(f) != ""; typed != (add == (stored <= 0)) {
 			t.Errorf("%s has a schema: %v", f.messages[0].payload, typed)
+		}
+		if name := f.producer; shared && add && batched && answer == answerLoss && name == firstName {
+			t.Errorf("%s was sent under %s, whose sequence IDs stand for other batches", f.messages[0].payload, name)
 		}
 		stored -= len(f.messages)
 	}

@@ -226,6 +226,20 @@ func (p *Planner[T]) mustWithhold(it *Item[T]) bool {
 	return it.Invalid != "" && p.sequenceID(it.First) > p.Recovery.highest
 }
 
+// withhold dissolves the batch s, which the cloud has not stored, so that an invalid member is dead-lettered.
+func (p *Planner[T]) withhold(it *Item[T], s *segment) Step {
+	if p.Window.InFlight > 0 {
+		return p.drain()
+	}
+	it.DeadLetter = it.Invalid
+	if s.producer.Shared {
+		p.BumpEpoch() // as in onSharedRejected
+	} else {
+		p.unbatch(s)
+	}
+	return p.saveNow()
+}
+
 // CurrentName returns the producer name for new segments.
 func (p *Planner[T]) CurrentName() string {
 	if shared := p.plansShared(); p.cachedName == "" || p.cachedEpoch != p.Plan.Epoch || p.cachedShared != shared {
@@ -268,14 +282,9 @@ func (p *Planner[T]) sendBatch(s *segment) Step {
 		return p.drain()
 	}
 	for i := range n {
-		if !p.mustWithhold(&p.Window.Unsent()[i]) {
-			continue
+		if it := &p.Window.Unsent()[i]; p.mustWithhold(it) {
+			return p.withhold(it, s)
 		}
-		if p.Window.InFlight > 0 {
-			return p.drain()
-		}
-		p.unbatch(s)
-		return p.saveNow()
 	}
 	largest := grow(p.largest, p.Window.Unsent()[:n])
 	probe := largest != p.largest
