@@ -416,6 +416,11 @@ func (se *sender) readBack() {
 	if se.route.Provenance != route.ProvenanceNone {
 		q.Incarnation = se.cursor.incarnation
 	}
+	q.OnOtherProducer = func(name string) {
+		if !route.IsOwnProducer(se.link.opts.EdgeID, name) {
+			se.reporter.othersWrite.Store(true)
+		}
+	}
 	se.link.wg.Go(func() {
 		se.mailbox.post(event{kind: readBackDone, producer: pr, readback: new(se.link.readBack(pr.ConnContext(), q))})
 	})

@@ -17,6 +17,7 @@ type reporter struct {
 	*stream
 	retry *retryTimer
 
+	othersWrite        atomic.Bool // a read-back has met messages that are not from this device
 	deadLetterLoggedAt time.Time
 	mu                 sync.Mutex
 	snapshot           snapshot // guarded by mu
@@ -191,7 +192,7 @@ func (re *reporter) status() TopicStatus {
 			Backlog: backlog, BacklogBytes: backlogBytes,
 			TopicCounters: c.Load(),
 		},
-		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: snap.consumer != nil,
+		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: snap.consumer != nil, othersWrite: re.othersWrite.Load(),
 	}
 	if snap.fenced {
 		t.Reason = cmp.Or(t.Reason, "waits for another topic's backlog from before an edit of the routes")

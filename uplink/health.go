@@ -43,6 +43,10 @@ func (s *Status) Problems() edge.Problems {
 	if s.unresolved != "" {
 		problems.Add("uplink_stalled", edge.SeverityWarning, "a topic is not forwarded: %s", s.unresolved)
 	}
+	if i := slices.IndexFunc(s.Topics, func(t TopicStatus) bool { return t.othersWrite }); i >= 0 {
+		problems.Add("uplink_topic_shared", edge.SeverityInfo, "other producers write to %s, so a reconnect downloads their messages "+
+			"and may cause duplicates; set shared: true on route %s", s.Topics[i].Target, s.Topics[i].Route)
+	}
 	problems.AddIncident("uplink_dead_letters", edge.SeverityError, s.incidents.deadLetters, "message",
 		"dead-lettered instead of forwarded; see wayside uplink dlq list")
 	problems.AddIncident("uplink_messages_altered", edge.SeverityWarning, s.incidents.altered, "message",

@@ -123,3 +123,36 @@ func TestOverloadedCloudIsRetriedLessOften(t *testing.T) {
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	fx.expect("out-a", 3)
 }
+
+func TestHealthSuggestsSharedAfterMessagesOfOtherDevices(t *testing.T) {
+	for _, otherDevice := range []bool{false, true} {
+		t.Run(fmt.Sprint(otherDevice), func(t *testing.T) {
+			t.Parallel()
+			toOne := func(o *Options) { patient(o); o.Routes[0].To = "out" }
+			fx := newFixture(t, toOne)
+			other := fx
+			if otherDevice {
+				other = newFixture(t, func(o *Options) { toOne(o); o.URL, o.EdgeID = fx.cloud.url(), "edge-2" })
+			}
+			fx.publish("in-a", 10, 11)
+			fx.awaitDrained("in-a")
+			other.publish("in-b", 0, 1)
+			other.awaitDrained("in-b")
+			fx.cloud.set(func() { fx.cloud.onSend = withholdFrom(1) })
+			fx.publish("in-a", 11, 14)
+			fx.cloud.frames(t, "out", 5)
+			fx.cloud.set(func() { fx.cloud.onSend = nil })
+			fx.cloud.disconnect()
+			fx.awaitDrained("in-a")
+			status := fx.up.Status()
+			if text := fmt.Sprint(status.Problems()); strings.Contains(text, "set shared: true") != otherDevice {
+				t.Errorf("health reports %s", text)
+			}
+			fx.cloud.set(func() {
+				if fx.cloud.requests[pulsarpb.BaseCommand_SUBSCRIBE] == 0 {
+					t.Error("there was no read-back")
+				}
+			})
+		})
+	}
+}

@@ -73,6 +73,7 @@ type TopicStatus struct {
 
 	counted     bool // the backlog is known
 	overDataCap bool // the state is Waiting because of the data cap
+	othersWrite bool // see reporter.othersWrite
 }
 
 // DueBytes estimates the stored size of the backlog without the lingering messages.
@@ -264,6 +265,7 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	t.Gaps += other.Gaps
 	t.Queued = t.Queued || other.Queued
 	t.overDataCap = t.overDataCap || other.overDataCap
+	t.othersWrite = t.othersWrite || other.othersWrite
 	t.Repeated += repeated
 	t.Reordered += reordered
 	t.counted = t.counted && other.counted

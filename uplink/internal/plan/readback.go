@@ -28,6 +28,9 @@ type ReadBackQuery struct {
 	Incarnation string    // the local topic's incarnation ID; empty if the route adds no origin property
 	Contested   bool      // a copy of the store may have sent them, or other messages with their indexes
 	MaxBytes    int       // limit on the bytes read, excluding the messages in doubt
+
+	// OnOtherProducer, if not nil, is called for each entry that has none of the names.
+	OnOtherProducer func(name string)
 }
 
 // ReadBackResult is the result of a read-back.
@@ -61,6 +64,8 @@ func (s *Scan) Visit(at MessageID, entry []byte) bool {
 		own := slices.Contains(s.names, string(m.ProducerName))
 		if own { // these are bounded by the send windows, even if the settings have changed
 			s.read -= len(entry)
+		} else if s.OnOtherProducer != nil {
+			s.OnOtherProducer(string(m.ProducerName))
 		}
 		if own || s.Contested {
 			s.open(&m, own)
