@@ -117,7 +117,8 @@ func (p *Proxy) SetRate(bytesPerSecond int) {
 }
 
 // DropFrames calls drop for each frame, one at a time, and drops the frame if it returns true. The
-// connection stays open. The frame's bytes are valid only during the call. nil removes the filter.
+// connection stays open. The frame's bytes are valid only during the call, which may overwrite them.
+// nil removes the filter.
 func (p *Proxy) DropFrames(drop func(Direction, wire.Frame) bool) {
 	p.filterMu.Lock()
 	defer p.filterMu.Unlock()
