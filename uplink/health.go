@@ -47,6 +47,9 @@ func (s *Status) Problems() edge.Problems {
 		problems.Add("uplink_topic_shared", edge.SeverityInfo, "other producers write to %s, so a reconnect downloads their messages "+
 			"and may cause duplicates; set shared: true on route %s", s.Topics[i].Target, s.Topics[i].Route)
 	}
+	if r := s.Records; r != nil && r.Error != "" && s.State != api.BackingOff { // An outage is reported once.
+		problems.Add("uplink_status_failed", edge.SeverityWarning, "status records do not reach %s: %s", r.To, r.Error)
+	}
 	problems.AddIncident("uplink_dead_letters", edge.SeverityError, s.incidents.deadLetters, "message",
 		"dead-lettered instead of forwarded; see wayside uplink dlq list")
 	problems.AddIncident("uplink_messages_altered", edge.SeverityWarning, s.incidents.altered, "message",

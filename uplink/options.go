@@ -29,6 +29,7 @@ type Options struct {
 	// Downlinks copy cloud topics to local topics.
 	Downlinks []Downlink
 	Auth      Auth
+	Records   RecordOptions
 
 	Logger *slog.Logger
 	// Clock is the wall clock, for ages in status.
@@ -147,6 +148,7 @@ func DefaultOptions() Options {
 	return Options{
 		Logger:                 slog.New(slog.DiscardHandler),
 		Clock:                  time.Now,
+		Records:                RecordOptions{Every: 15 * time.Minute, MinGap: time.Minute, StopTimeout: 3 * time.Second},
 		WindowMessages:         defaultWindowMessages,
 		WindowBytes:            defaultWindowBytes,
 		BatchMessages:          100,

@@ -51,6 +51,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 		u.pool.Breaker.RetryNow()
 	}
 	u.retryRefused()
+	u.records.retryNow()
 	return nil
 }
 
@@ -87,6 +88,7 @@ func (u *Uplink) RetryNow(route string) error {
 		}
 	}
 	if route == "" {
+		u.records.retryNow()
 		for _, w := range u.downlinks {
 			w.RetryNow()
 		}

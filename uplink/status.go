@@ -41,6 +41,7 @@ type Status struct {
 	RateLimit   int64
 	Credentials CredentialInfo // last presented to the cloud, or its renewal
 	DataCap     api.DataCapStatus
+	Records     *api.RecordStatus // nil if no status records are sent
 
 	incidents  incidents
 	unresolved string // why a routed topic has no cursor or no valid target, or ""
@@ -93,7 +94,7 @@ func (u *Uplink) Status() Status {
 	if proxy := u.opts.Auth.Proxy; proxy != nil {
 		st.Proxy = proxy.URL
 	}
-	st.Deleted = u.deleted.list()
+	st.Deleted, st.Records = u.deleted.list(), u.records.snapshot()
 	block := u.dataCap.Blocked()
 	if block != nil {
 		st.State, st.Reason, st.Since = api.Waiting, block.Reason, block.Since
@@ -286,7 +287,7 @@ func (s *Status) Report(maxTopics int) *api.Status {
 		Routes: len(s.Routes), Uncounted: s.Uncounted, Deferred: s.Deferred,
 		Topics: []api.TopicStatus{}, Downlinks: append([]api.DownlinkStatus{}, s.Downlinks...),
 		RateLimit: s.RateLimit, DataCap: s.DataCap, ByRoute: s.Routes, OrphanedRoutes: s.OrphanedRoutes, Missing: s.losses(),
-		AlteredBy: map[string]int64{},
+		AlteredBy: map[string]int64{}, Records: s.Records,
 	}
 	if !s.LastError.At.IsZero() {
 		r.LastError, r.LastErrorAt = s.LastError.Topic+": "+s.LastError.Reason, api.NewTime(s.LastError.At)
@@ -328,6 +329,9 @@ func (s *Status) Report(maxTopics int) *api.Status {
 // that they are summed by namespace and route.
 func (s *Status) Metrics(maxTopics int) *api.Metrics {
 	m := &api.Metrics{Cluster: api.Cluster, Deferred: s.Deferred, DataCap: s.DataCap, State: api.StateMetric{State: s.State, Reason: s.ReasonCode(), One: 1}}
+	if s.Records != nil {
+		m.Records = *s.Records
+	}
 	type group struct{ namespace, route string }
 	missing := map[group][edge.NumDropReasons]int64{}
 	for _, d := range s.Deleted {

@@ -38,6 +38,7 @@ type Uplink struct {
 	bindFailure    atomic.Pointer[string] // why the last scan could not apply the routes to a topic, or nil
 	deferred       atomic.Int64           // the number of topics that wait for memory
 	deleted        deletedLosses
+	records        RecordSender
 
 	stop      context.CancelFunc // stop cancels run
 	abort     chan struct{}      // abort is closed when Close stops waiting for receipts
@@ -95,7 +96,12 @@ func New(o Options) (*Uplink, error) {
 	if u.dataCap, err = u.newDataCap(len(t.Downlinks)); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	u.assignments.u = u
+	if o.Records.To != "" {
+		if u.records.to, err = o.Records.Topic(o.EdgeID); err != nil {
+			return nil, fmt.Errorf("uplink: status topic: %w", err)
+		}
+	}
+	u.assignments.u, u.records.u = u, u
 	u.cursors.Routes, u.cursors.Logger, u.cursors.Forget = u.routes.Load, o.Logger, u.assignments.forget
 	u.cursors.Unpause = func(ctx context.Context, route string) error { return u.setPause(ctx, route, nil) }
 	u.run, u.stop = context.WithCancel(context.Background())

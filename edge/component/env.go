@@ -77,6 +77,9 @@ type Env struct {
 	// KnownHost reports whether a lowercase DNS name belongs to this broker.
 	KnownHost func(name string) bool
 
+	// SystemTopics returns the values that the daemon offers to local programs. It is cheap, and valid from Start.
+	SystemTopics func() []SystemTopic
+
 	// The remaining functions may be called only in Start.
 
 	// ListenerOptions returns the limits, authenticator, log and client list for a protocol, such as "mqtt".
@@ -93,6 +96,9 @@ type Env struct {
 	// only if there is such a listener. Status and Metrics are not called otherwise.
 	Mount func(newService func(rest.Host) rest.Service)
 }
+
+// SystemTopic is a current value with an MQTT name below $SYS.
+type SystemTopic struct{ Name, Value string }
 
 // clientsTimeout is how long a shutdown waits for clients to read their pending responses.
 const clientsTimeout = 5 * time.Second

@@ -80,6 +80,8 @@ type Status struct {
 	Missing        *Losses         `json:"missing,omitempty"` // nil if no message was lost
 	OrphanedRoutes []OrphanedRoute `json:"orphanedRoutes,omitempty"`
 
+	Records *RecordStatus `json:"statusRecords,omitempty"` // nil without uplink.status
+
 	// Credentials warns about credentials that cannot be loaded or expire soon.
 	Credentials []string `json:"credentials,omitempty"`
 }

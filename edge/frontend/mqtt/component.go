@@ -146,7 +146,7 @@ func (c *Component) Start(env *component.Env) (err error) {
 	}
 	o := c.Options(&env.Site)
 	o.Options, o.UserDeleted, o.ACL = env.ListenerOptions(c.Name()), env.UserDeleted, c.acl
-	o.Version, o.Tap = "Wayside "+env.Version, env.Tap
+	o.Version, o.Tap, o.SystemTopics = "Wayside "+env.Version, env.Tap, env.SystemTopics
 	if c.server, err = New(env.Broker, env.Store, o); err != nil {
 		return err
 	}

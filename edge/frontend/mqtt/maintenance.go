@@ -68,6 +68,7 @@ func (s *Server) fitNames() {
 
 func (s *Server) maintain(updateSystemTopics bool) {
 	s.fitNames()
+	s.pollSystemTopics()
 	s.mu.Lock()
 	logs := s.logs
 	s.mu.Unlock()

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/component"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/tap"
@@ -41,6 +42,8 @@ type Options struct {
 
 	// Version is published on $SYS/broker/version.
 	Version string
+	// SystemTopics returns more topics below $SYS. It is called every second, without locks held. It may be nil.
+	SystemTopics func() []component.SystemTopic
 	// Tap receives the packets of all connections. It may be nil.
 	Tap *tap.Hub
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/component"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/frontend/mqtt/kvlog"
 	"wayside/edge/memory"
@@ -440,13 +441,39 @@ func (s *Server) deliverSystemTopicsLocked(sub *subscription) {
 	if !strings.HasPrefix(sub.filter, "$SYS/") {
 		return
 	}
-	for _, m := range s.systemMessagesLocked() {
+	messages := s.systemMessagesLocked()
+	for _, t := range s.system {
+		messages = append(messages, systemMessage(t))
+	}
+	for _, m := range messages {
 		switch {
 		case !filter.Match(sub.filter, m.Topic) || !sub.session.mayReadLocked(m.Topic):
 		case s.queues.congested() && sub.session.queue.hasUnsent(): // one SUBSCRIBE can repeat a filter many times
 			sub.session.countDropLocked(dropQueueFull, 1)
 		default:
 			sub.session.deliverRetainedLocked(sub.deliveryOf(m))
+		}
+	}
+}
+
+// systemMessage returns the message for t, which stays off the disk even if a subscriber is slow.
+func systemMessage(t component.SystemTopic) *message {
+	return &message{Message: packet.Message{Topic: t.Name, Payload: []byte(t.Value)}, unstored: true}
+}
+
+// pollSystemTopics routes those of Options.SystemTopics that have changed.
+func (s *Server) pollSystemTopics() {
+	if s.opts.SystemTopics == nil {
+		return
+	}
+	current := s.opts.SystemTopics()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	previous := s.system
+	s.system = current
+	for _, t := range current {
+		if !slices.Contains(previous, t) {
+			s.routeLocked(systemMessage(t), source{})
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/component"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/mqtt/api"
@@ -66,6 +67,7 @@ type Server struct {
 	openParts []pattern.Part // all values since the start
 	switching bool           // publishers wait for SetParts
 	closing   bool
+	system    []component.SystemTopic // the last result of Options.SystemTopics
 	conns     map[*conn]struct{}
 	connected int // connections that have a session
 
@@ -95,6 +97,7 @@ func New(b *broker.Broker, store edge.Store, o Options) (*Server, error) {
 	if err := s.start(); err != nil {
 		return nil, errors.Join(err, s.abort(context.Background()))
 	}
+	s.pollSystemTopics()
 	return s, nil
 }
 

@@ -216,6 +216,13 @@ func (cb *CircuitBreaker) State() (reason string, state api.State, until time.Ti
 	return cb.reason, api.BackingOff, cb.dueLocked()
 }
 
+// Link reports whether the breaker is closed, and the time of its latest failure or receipt.
+func (cb *CircuitBreaker) Link() (up bool, at time.Time) {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+	return !cb.tripped, flow.Later(cb.trippedAt, cb.lastReceipt)
+}
+
 // RetryNow allows an immediate attempt, for example after an operator has changed the
 // configuration.
 func (cb *CircuitBreaker) RetryNow() {

@@ -65,7 +65,7 @@ func newRoot(env *command.Env) *cobra.Command {
 	clientCommands := []*cobra.Command{
 		status.Command(env), status.HistoryCommand(env), servecmd.ReloadCommand(env), servecmd.ClockCommand(env),
 		uplink.Command(env), clients.Command(env), trace.Command(env),
-		messages.ProduceCommand(env), messages.ConsumeCommand(env), messages.DemoCommand(env),
+		messages.ProduceCommand(env), messages.ConsumeCommand(env), messages.DemoCommand(env), messages.FleetCommand(env),
 		topics.Command(env), topics.SubscriptionsCommand(env), topics.NamespacesCommand(env), topics.PermissionsCommand(env),
 	}
 	env.AddAuthFlags(clientCommands...)

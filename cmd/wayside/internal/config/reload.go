@@ -2,6 +2,7 @@ package config
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"slices"
 	"strings"
@@ -47,6 +48,18 @@ func (c *Config) Settings() Settings {
 		s[k.Path] = settingText(k.Value)
 	}
 	return s
+}
+
+// Hash identifies the configuration in 12 hex digits. It covers the keys that differ from their defaults, so that a
+// new key does not change it, but neither edge.id nor secrets.
+func (c *Config) Hash() string {
+	hash, defaults := sha256.New(), new(Default()).Settings()
+	for _, k := range c.Keys() {
+		if text := settingText(k.Value); !k.Secret && k.Path != "edge.id" && !slices.Equal(text, defaults[k.Path]) {
+			fmt.Fprintf(hash, "%s=%q\n", k.Path, text)
+		}
+	}
+	return fmt.Sprintf("%.6x", hash.Sum(nil))
 }
 
 // settingText returns the entry of Settings for v. It omits the members of a group that have their default.

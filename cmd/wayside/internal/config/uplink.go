@@ -11,6 +11,7 @@ import (
 	"wayside/edge/schema"
 	"wayside/edge/setting"
 	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
 // Uplink is the uplink section.
@@ -28,6 +29,7 @@ type Uplink struct {
 	BatchCount, InFlight           int
 	DedupWindow                    time.Duration
 	DataCap                        uplink.DataCap
+	Status                         uplink.RecordOptions // only To and Every
 	Routes                         []uplink.Route
 	Downlinks                      []uplink.Downlink
 }
@@ -78,6 +80,12 @@ func (u *Uplink) keys() []setting.Key {
 		{Path: "uplink.schedule", Value: setting.Text(&u.DataCap.Schedule, "time ranges such as 22:00-06:00", checkSchedule), Reloadable: true,
 			Help: `Times of day during which the link may be used, in the machine's time zone: 22:00-06:00, or several
 			ranges separated by commas. Empty: always.`},
+		{Path: "uplink.status.to", Value: setting.Text(&u.Status.To, "a cloud topic", checkStatusTopic),
+			Help: `Cloud topic for this device's status records, which wayside fleet reads, such as acme/plant/wayside.status.
+			It can contain {edge}. Empty: no records are sent.`},
+		{Path: "uplink.status.every", Value: setting.Duration(&u.Status.Every, 5*time.Second, api.MaxRecordInterval), Default: "15m",
+			Help: `Interval between status records, 5s to 24h. A record is also sent on connect, when health changes and at
+			a clean stop.`},
 		{Path: "uplink.routes", Value: setting.List(&u.Routes, "a list of routes", route), Reloadable: true,
 			Help: `Rules that forward local topics to the cloud. Keys of a route:`},
 		{Path: "uplink.downlinks", Value: setting.List(&u.Downlinks, "a list of downlinks", downlink),
@@ -191,6 +199,13 @@ func rateLimit(p *int64) setting.Value { return setting.SizeOrZero(p, 1<<10, set
 
 func checkSchedule(s string) error { return uplink.DataCap{Schedule: s}.Validate() }
 
+func checkStatusTopic(s string) (err error) {
+	if s != "" {
+		_, err = (&uplink.RecordOptions{To: s}).Topic("edge")
+	}
+	return err
+}
+
 func checkUplinkURL(s string) error {
 	if s == "" {
 		return nil
@@ -228,6 +243,7 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	for i := range o.Downlinks {
 		o.Downlinks[i].Layout = layout
 	}
+	o.Records.To, o.Records.Every = u.Status.To, u.Status.Every
 	o.RateLimit, o.DedupWindow = u.RateLimit, u.DedupWindow
 	o.BatchMessages, o.WindowMessages = u.BatchCount, u.BatchCount*u.InFlight
 	o.BatchBytes, o.WindowBytes = int(u.BatchSize), int(u.BatchSize)*u.InFlight

@@ -72,6 +72,8 @@ func (l *Loaded) checkUplink(problems *setting.Problems) {
 		problems.Add("uplink.routes", "requires uplink.url (set it to \"\" to disable the uplink)")
 	case len(u.Downlinks) > 0 && !urlGiven:
 		problems.Add("uplink.downlinks", "requires uplink.url (set it to \"\" to disable the uplink)")
+	case u.Status.To != "" && !urlGiven:
+		problems.Add("uplink.status.to", "requires uplink.url (set it to \"\" to disable the uplink)")
 	}
 	before := len(*problems)
 	if l.checkMQTTKeys(problems); len(u.Routes)+len(u.Downlinks) > 0 && len(*problems) == before {

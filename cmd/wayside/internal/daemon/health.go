@@ -111,7 +111,7 @@ func (i *incident) problem() edge.Problem {
 // health.Source.
 type healthMonitor struct {
 	collect func() edge.Problems
-	onCheck func() // called by run after each check
+	onCheck func(edge.Problems) // called by run after each check
 	values  edge.KV
 	now     func() time.Time
 	log     *slog.Logger
@@ -126,7 +126,7 @@ type healthMonitor struct {
 
 // startHealthMonitor loads the stored incidents and saves new ones until the server stops.
 func (s *server) startHealthMonitor() error {
-	m := &healthMonitor{collect: s.problems, onCheck: s.history.Tick, values: s.store, now: time.Now, log: s.log}
+	m := &healthMonitor{collect: s.problems, onCheck: s.afterHealthCheck, values: s.store, now: time.Now, log: s.log}
 	m.load()
 	s.health = m
 	s.runUntilStop("health monitor", func(ctx context.Context) {
@@ -156,7 +156,8 @@ func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, condit
 	defer ticker.Stop()
 	for save := true; ; {
 		stopping := ctx.Err() != nil
-		conditions.update(m.Problems(), m.now())
+		problems := m.Problems()
+		conditions.update(problems, m.now())
 		if save || stopping {
 			if err := m.save(); err != nil { // the store logs its own failure
 				m.log.Debug("failed to save incidents; retrying", "err", err)
@@ -165,7 +166,7 @@ func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, condit
 		if stopping {
 			return
 		}
-		m.onCheck()
+		m.onCheck(problems)
 		select {
 		case <-time.After(minCheckInterval):
 		case <-ctx.Done():

@@ -60,6 +60,7 @@ type server struct {
 	health      *healthMonitor
 	history     *history.Recorder
 	lastRunning time.Time // when the previous process was last seen running
+	started     time.Time
 	edgeID      string
 	tap         tap.Hub
 	clients     *clients.Registry
@@ -74,7 +75,8 @@ type server struct {
 	routes       []rest.Route                   // added by components
 	services     []func(rest.Host) rest.Service // added by components
 
-	uplinkChanged chan struct{} // wakes the health monitor; nil without an uplink
+	uplinkChanged chan struct{}               // wakes the health monitor; nil without an uplink
+	localRecord   atomic.Pointer[localRecord] // the health monitor sets it if there is an uplink
 
 	uplinkFiles []*creds.ReloadingFile // the uplink's credential files
 	schemas     schemaFiles            // only the start and reloads use it
@@ -85,6 +87,7 @@ type server struct {
 // start starts the parts in the order that the package comment describes. After a failure,
 // those that were started are on the shutdown stack.
 func (s *server) start() error {
+	s.started = time.Now()
 	s.current.Store(&s.Loaded)
 	build := host.ReadBuild()
 	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion, "platform", build.Platform)
@@ -96,7 +99,7 @@ func (s *server) start() error {
 		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
 		s.keepParts, s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startUplink,
-		s.openHistory, s.startHealthMonitor, s.startComponents, s.watchUsers, s.startFrontEnds, s.notifyReady,
+		s.openHistory, s.startHealthMonitor, s.startComponents, s.startRecords, s.watchUsers, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {
 			return err

@@ -29,6 +29,12 @@ func terminalWidth(stream any) int {
 	return 80
 }
 
+// Height returns the number of lines of a terminal, or 0 if stream is none or does not report them.
+func Height(stream any) int {
+	_, height, _ := term.GetSize(terminalFD(stream))
+	return max(height, 0)
+}
+
 // Truncate escapes a line and cuts it to width characters; 0 means no limit.
 func Truncate(line string, width int) string {
 	text := []rune(Escape(line))

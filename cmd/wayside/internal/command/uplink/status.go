@@ -72,6 +72,7 @@ func printReport(w io.Writer, r report) {
 		return
 	}
 	printLost(w, r.Missing)
+	printRecords(w, r.Records)
 	printAltered(w, r.Status)
 	printLimits(w, r.Status)
 	routes := routeRows(r.ByRoute)
@@ -165,6 +166,7 @@ func PrintStatus(w io.Writer, s *api.Status, problems edge.Problems) {
 		return
 	}
 	printLost(w, s.Missing)
+	printRecords(w, s.Records)
 	printAltered(w, s)
 	printRoutes(w, s)
 	for _, text := range tty.Shown(w, unmatchedRoutes(s), 1) {
@@ -350,6 +352,17 @@ func describeDataCap(c *api.DataCapStatus) (all []string) {
 		all = append(all, "schedule: "+c.Schedule)
 	}
 	return all
+}
+
+// printRecords prints how the sending of status records goes. r may be nil.
+func printRecords(w io.Writer, r *api.RecordStatus) {
+	switch {
+	case r == nil:
+	case r.Error != "":
+		tty.Line(w, "", "status records to %s fail: %s", command.ShortName(r.To), r.Error)
+	default:
+		tty.Line(tty.Details(w), "", "%s sent to %s", units.Count(r.Sent, "status record"), command.ShortName(r.To))
+	}
 }
 
 // printLost prints the number of dropped messages by reason.

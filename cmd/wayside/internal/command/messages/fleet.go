@@ -1,0 +1,202 @@
+package messages
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge"
+	"wayside/uplink"
+)
+
+const (
+	fleetQueueSize = 200             // messages per partition
+	watchInterval  = 2 * time.Second // between two updates of fleet --watch
+	// partitionCheckInterval is how often fleet --watch looks for new partitions.
+	partitionCheckInterval = time.Minute
+)
+
+type fleetFlags struct {
+	clientFlags
+	asJSON *bool
+	watch  bool
+}
+
+// FleetCommand returns wayside fleet.
+func FleetCommand(env *command.Env) *cobra.Command {
+	f := &fleetFlags{}
+	c := &cobra.Command{
+		Use:   "fleet TOPIC",
+		Short: "Show the health of all devices, from their status records",
+		Long: "TOPIC is the cloud topic of uplink.status.to. fleet prints the latest record of each device, the worst first, " +
+			"and exits with status 1 if a device is unhealthy or there is none. It creates no topic and no subscription.\n\n" +
+			"A device is silent after three intervals without a record. Unless the cloud adds timestamps, the age of a stored " +
+			"record depends on the device's clock. With --watch, new records are timed by their arrival.",
+		Example: "  wayside fleet --url pulsar+ssl://pulsar.example.com:6651 --token-file ops.token acme/plant/wayside.status",
+		Args:    command.Exactly("TOPIC"),
+	}
+	f.add(env, c)
+	f.asJSON = command.JSONFlag(c)
+	c.Flags().BoolVar(&f.watch, "watch", false, "keep reading, and print the table again when it changes")
+	c.RunE = func(c *cobra.Command, args []string) error {
+		topic, err := command.ParseTopic(args[0])
+		if err != nil {
+			return err
+		}
+		ctx, cancel := env.SignalContext(c.Context())
+		defer cancel()
+		return f.run(ctx, env, topic)
+	}
+	return c
+}
+
+const noRecordsAdvice = "set uplink.status.to on the devices, and give the topic's namespace a retention policy"
+
+func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.TopicName) error {
+	client, err := f.connect(ctx, env)
+	if err != nil {
+		return err
+	}
+	defer closeWithTimeout(client.Close) // It closes the readers too.
+	// A reader would create the topic. It reports every other refusal.
+	if missing, _ := uplink.TopicMissing(ctx, f.url, env.Credentials.PulsarAuth(), topic.String()); missing {
+		return exit.New(exit.Failure, "topic not found", topic.String(), noRecordsAdvice)
+	}
+	r := &fleetReader{client: client, topic: topic.String(), follow: f.watch, opened: map[string]bool{}, fleet: newFleet(time.Now())}
+	ctx, cancel := context.WithCancel(ctx)
+	defer r.following.Wait()
+	defer cancel()
+	if err := r.readNewPartitions(ctx); err != nil {
+		return exit.New(exit.Failure, "cannot read", topic.String(), withAdvice(err))
+	}
+	if f.watch {
+		return f.printChanges(ctx, env, r)
+	}
+	report := r.fleet.report(time.Now())
+	switch err := env.PrintResult(*f.asJSON, report, func() { report.print(env.Stdout) }); {
+	case err != nil:
+		return err
+	case len(report.Devices) == 0:
+		return exit.New(exit.Failure, "no status records", topic.String(), noRecordsAdvice)
+	case report.Unhealthy > 0:
+		return &exit.Error{Code: exit.Failure, Lines: []string{"fleet is degraded: " + report.summary()}, Cause: command.ErrDegraded}
+	}
+	return nil
+}
+
+// printChanges prints the table until ctx ends. A terminal shows the rows that fit and is redrawn regularly. Other
+// output gets a new table when the state or the reason of a device has changed.
+func (f *fleetFlags) printChanges(ctx context.Context, env *command.Env, r *fleetReader) error {
+	same := func(a, b deviceReport) bool {
+		return a.Record.Edge == b.Record.Edge && a.State == b.State && slices.Equal(a.Record.Problems, b.Record.Problems)
+	}
+	var last *fleetReport
+	for checked := time.Now(); ctx.Err() == nil; command.Sleep(ctx, watchInterval) {
+		if time.Since(checked) > partitionCheckInterval {
+			checked = time.Now()
+			if err := r.readNewPartitions(ctx); err != nil && ctx.Err() == nil {
+				env.Note("cannot read %s, so devices may only seem silent: %s", r.topic, withAdvice(err))
+			}
+		}
+		report := r.fleet.report(time.Now())
+		switch height := tty.Height(env.Stdout); {
+		case height > 0 && !*f.asJSON:
+			fmt.Fprint(tty.Unescaped(env.Stdout), "\x1b[H\x1b[2J") // clears the screen
+			report.printRows(env.Stdout, max(height-5, 1))
+		case last == nil || !slices.EqualFunc(last.Devices, report.Devices, same):
+			if err := env.PrintResult(*f.asJSON, report, func() { report.print(env.Stdout); fmt.Fprintln(env.Stdout) }); err != nil {
+				return err
+			}
+		}
+		last = report
+	}
+	return nil
+}
+
+// fleetReader passes the messages of a topic to a fleet, with a non-durable subscription for each partition.
+type fleetReader struct {
+	client    pulsar.Client
+	topic     string
+	fleet     *fleet
+	follow    bool            // continue after the stored messages
+	opened    map[string]bool // the partitions that have been read
+	following sync.WaitGroup
+}
+
+// readNewPartitions reads the stored messages of the partitions that it has not read before.
+func (r *fleetReader) readNewPartitions(ctx context.Context) error {
+	partitions, err := r.client.TopicPartitions(r.topic)
+	if err != nil {
+		return err
+	}
+	for _, name := range partitions {
+		if r.opened[name] {
+			continue
+		}
+		reader, err := r.client.CreateReader(pulsar.ReaderOptions{
+			Topic: name, StartMessageID: pulsar.EarliestMessageID(), ReadCompacted: true,
+			ReceiverQueueSize: fleetQueueSize, SubscriptionRolePrefix: "wayside-fleet",
+		})
+		if err != nil {
+			return err
+		}
+		if err := r.readStored(ctx, reader); err != nil {
+			closeWithTimeout(reader.Close)
+			return err
+		}
+		r.opened[name] = true
+		if !r.follow {
+			closeWithTimeout(reader.Close)
+			continue
+		}
+		r.following.Go(func() {
+			for m, err := reader.Next(ctx); err == nil; m, err = reader.Next(ctx) {
+				r.add(m, time.Now())
+			}
+		})
+	}
+	return nil
+}
+
+// readStored reads up to the message that is last now, so it ends even if devices keep sending.
+func (r *fleetReader) readStored(ctx context.Context, reader pulsar.Reader) error {
+	last, err := reader.GetLastMessageID()
+	if err != nil || last.EntryID() < 0 {
+		return err
+	}
+	for {
+		next, cancel := context.WithTimeout(ctx, operationTimeout)
+		m, err := reader.Next(next)
+		cancel()
+		if errors.Is(err, context.DeadlineExceeded) {
+			return errors.New("the last messages do not arrive; they may be encrypted or damaged")
+		}
+		if err != nil {
+			return err
+		}
+		r.add(m, time.Time{})
+		id := m.ID()
+		if cmp.Or(cmp.Compare(id.LedgerID(), last.LedgerID()), cmp.Compare(id.EntryID(), last.EntryID()),
+			cmp.Compare(max(id.BatchIdx(), 0), last.BatchIdx())) >= 0 {
+			return nil
+		}
+	}
+}
+
+// add passes on a message. arrived is when it was received, or zero if it was stored before.
+func (r *fleetReader) add(m pulsar.Message, arrived time.Time) {
+	if stamp := m.BrokerPublishTime(); stamp != nil && stamp.UnixMilli() > 0 {
+		arrived = *stamp
+	}
+	r.fleet.add(m.Topic(), m.Key(), m.Payload(), arrived)
+}

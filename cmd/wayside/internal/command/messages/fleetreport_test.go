@@ -1,0 +1,85 @@
+package messages
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"wayside/uplink/api"
+)
+
+// addRecord adds a healthy record that was sent at the given time, after change has modified it.
+func addRecord(f *fleet, partition, id string, sent, arrived time.Time, change func(*api.Record)) {
+	r := api.Record{Edge: id, Version: "1.0.0", Time: sent.UnixMilli(), ClockTrusted: true, Interval: 900, Health: api.HealthOK}
+	if change != nil {
+		change(&r)
+	}
+	f.add(partition, id, r.Encode(), arrived)
+}
+
+func TestFleetTableHasTheWorstDeviceFirstAndSaysWhy(t *testing.T) {
+	now, stored := time.Unix(1_800_000_000, 0), time.Time{}
+	f := newFleet(now)
+	add := func(id string, age time.Duration, change func(*api.Record)) {
+		addRecord(f, "p", id, now.Add(-age), stored, change)
+	}
+	add("late", 44*time.Minute, nil)
+	add("killed", 46*time.Minute, nil)
+	add("future", -time.Hour, nil)
+	add("unset", time.Minute, func(r *api.Record) { r.ClockTrusted = false })
+	add("restarting", time.Minute, func(r *api.Record) { r.Stopped = true })
+	add("off", 72*time.Hour, func(r *api.Record) { r.Stopped = true })
+	add("full", time.Minute, func(r *api.Record) {
+		r.Health, r.Backlog, r.Problems = "critical", 9000, []string{"quota_exceeded", "uplink_refused", "mqtt_publishes_held"}
+	})
+	add("token", time.Minute, func(r *api.Record) {
+		r.Health, r.Problems, r.CredentialExpires = "warning", []string{"uplink_credentials"}, now.Add(80*time.Hour).UnixMilli()
+	})
+	add("hostile", time.Minute, func(r *api.Record) { r.Health, r.Problems = "\x1b", []string{"\x1b[2J\n" + strings.Repeat("x", 500)} })
+	addRecord(f, "p", "stamped", time.Unix(60, 0), now.Add(-time.Minute), nil)
+	add("retired", time.Hour, nil)
+	f.add("p", "retired", nil, stored)
+	f.add("p", "late", api.Record{Edge: "other", Health: "error", Interval: 1}.Encode(), stored)
+	f.add("p", "late", api.Record{Edge: "late", Health: "error", Interval: 1 << 60}.Encode(), stored)
+	f.add("p", "", []byte("21.5"), stored)
+
+	var out strings.Builder
+	f.report(now).print(&out)
+	want := `DEVICE      STATE     SEEN  BACKLOG  VERSION  WHY
+killed      silent    46m   0        1.0.0    reports every 15m
+full        critical  60s   9000     1.0.0    quota_exceeded, uplink_refused +1
+hostile     warning   60s   0        1.0.0    \u001b[2J\u000axxxxxxxxxxxxxxxxxxxxxxxx~
+token       warning   60s   0        1.0.0    credential expires in 3d
+future      unknown   ?     0        1.0.0    its clock is wrong
+unset       unknown   ?     0        1.0.0    its clock is wrong
+off         stopped   3d    0        1.0.0
+restarting  stopped   60s   0        1.0.0
+late        ok        44m   0        1.0.0
+stamped     ok        60s   0        1.0.0
+
+10 devices, 7 unhealthy; ignored 3 other messages
+`
+	if out.String() != want {
+		t.Errorf("got\n%swant\n%s", &out, want)
+	}
+	later := f.report(now.Add(time.Hour)).Devices
+	if i := slices.IndexFunc(later, func(d deviceReport) bool { return d.Record.Edge == "unset" }); later[i].State != stateSilent {
+		t.Errorf("a device with a wrong clock is %s after an hour of watching", later[i].State)
+	}
+}
+
+func TestFleetKeepsTheLatestRecordOfADevice(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	f := newFleet(now)
+	for _, step := range []struct {
+		partition string
+		age       time.Duration
+		want      int64
+	}{{"a", time.Second, 1}, {"b", time.Hour, 1}, {"a", time.Minute, 60}, {"b", 2 * time.Second, 2}} {
+		addRecord(f, step.partition, "pump", now.Add(-step.age), time.Time{}, nil)
+		if devices := f.report(now).Devices; len(devices) != 1 || *devices[0].Age != step.want {
+			t.Errorf("after %+v: got %+v", step, devices)
+		}
+	}
+}

@@ -1,0 +1,110 @@
+package daemon
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"wayside/cmd/wayside/internal/host"
+	"wayside/edge"
+	"wayside/edge/admin/health"
+	"wayside/edge/component"
+	"wayside/uplink/api"
+)
+
+// localRecord is the status record for local programs. It does not change once it is shared.
+type localRecord struct {
+	payload string
+	health  string // its HealthKey
+	builtAt time.Time
+}
+
+// localRecordInterval is how often the local record is rebuilt while health does not change.
+const localRecordInterval = time.Minute
+
+// startRecords sends status records until shutdown. It must follow startComponents, whose health they include.
+func (s *server) startRecords() error {
+	if s.uplink != nil && s.Uplink.Status.To != "" {
+		s.runUntilStop("status records", func(ctx context.Context) {
+			s.uplink.Records().Run(ctx, func() api.Record { return s.buildRecord(s.health.Problems()) })
+		})
+	}
+	return nil
+}
+
+// afterHealthCheck passes the result of a check to the history and the status records.
+func (s *server) afterHealthCheck(problems edge.Problems) {
+	s.history.Tick()
+	if s.uplink == nil {
+		return
+	}
+	key := new(healthRecord(problems)).HealthKey()
+	s.uplink.Records().SetHealth(key)
+	if last := s.localRecord.Load(); last == nil || last.health != key || time.Since(last.builtAt) >= localRecordInterval {
+		s.localRecord.Store(&localRecord{string(s.buildRecord(problems).Encode()), key, time.Now()})
+	}
+}
+
+// systemTopics implements component.Env.SystemTopics.
+func (s *server) systemTopics() []component.SystemTopic {
+	if s.uplink == nil {
+		return nil
+	}
+	topics := []component.SystemTopic{{Name: "$SYS/broker/connection/" + s.edgeID + "/state", Value: "0"}}
+	if s.uplink.Records().Connected() {
+		topics[0].Value = "1"
+	}
+	if record := s.localRecord.Load(); record != nil {
+		topics = append(topics, component.SystemTopic{Name: "$SYS/wayside/status", Value: record.payload})
+	}
+	return topics
+}
+
+// healthRecord returns a record with the fields that follow from problems. It leaves out the failure to send
+// records, which has ended if the record arrives.
+func healthRecord(problems edge.Problems) api.Record {
+	r := api.Record{Health: api.HealthOK}
+	for _, p := range health.NewReport(problems).Problems {
+		switch p.Code {
+		case "uplink_status_failed":
+			continue
+		case "uplink_messages_lost":
+			r.Lost += p.Count
+		case "uplink_dead_letters", "downlink_dead_letters":
+			r.DeadLetters += p.Count
+		}
+		if len(r.Problems) == 0 && p.Severity != edge.SeverityInfo {
+			r.Health = string(p.Severity)
+		}
+		if !slices.Contains(r.Problems, p.Code) {
+			r.Problems = append(r.Problems, p.Code)
+		}
+	}
+	return r
+}
+
+// buildRecord returns the status record. There must be an uplink.
+func (s *server) buildRecord(problems edge.Problems) api.Record {
+	r, st, clock := healthRecord(problems), s.uplink.Status(), s.broker.Clock()
+	r.Edge, r.Version, r.Config = s.edgeID, host.ReadBuild().Version, s.current.Load().Hash()
+	r.Time, r.ClockTrusted = clock.Now().Wall, clock.Status().Trusted
+	r.Uptime, r.Interval = int64(time.Since(s.started).Seconds()), int64(s.Uplink.Status.Every.Seconds())
+	totals := st.Report(0)
+	r.Backlog, r.BacklogBytes, r.OldestAge = totals.Backlog, totals.BacklogBytes, int64(totals.OldestAge)
+	r.DataCap, r.DataCapSpent = st.DataCap.Monthly, st.DataCap.Spent
+	forecast, _ := s.history.Current()
+	r.SecondsUntilFull = forecast.SecondsUntilFull
+	r.FlashYears = math.Round(s.dataDirStatus().Years*10) / 10
+	var expiries []int64
+	if s.Uplink.OAuth2KeyFile == "" && !st.Credentials.NotAfter.IsZero() { // OAuth2 tokens are renewed automatically
+		expiries = append(expiries, st.Credentials.NotAfter.UnixMilli())
+	}
+	if c := s.inbound.Certificate(); c != nil {
+		expiries = append(expiries, c.NotAfter.UnixMilli())
+	}
+	if len(expiries) > 0 {
+		r.CredentialExpires = slices.Min(expiries)
+	}
+	return r
+}

@@ -1,0 +1,92 @@
+package api
+
+import (
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Limits of status records.
+const (
+	MaxRecordSize     = 1023 // bytes of JSON
+	MaxRecordInterval = 24 * time.Hour
+)
+
+// HealthOK is the Health of a Record without a warning or worse.
+const HealthOK = "ok"
+
+// Record is the status record of one device. Times are in Unix milliseconds by the device's clock.
+//
+// Devices of all versions share one topic and its schema. So fields may be added, but never renamed or given
+// another type.
+type Record struct {
+	Edge         string `json:"edge"`
+	Version      string `json:"version"`
+	Config       string `json:"config"` // a hash of the settings
+	Time         int64  `json:"time"`
+	ClockTrusted bool   `json:"clockTrusted"` // the device has no reason to doubt Time
+	Uptime       int64  `json:"uptimeSeconds"`
+	Interval     int64  `json:"intervalSeconds"`   // between records, on average
+	Stopped      bool   `json:"stopped,omitempty"` // this is the last record before a clean stop
+
+	Health          string   `json:"health"`                    // HealthOK, or the highest severity
+	Problems        []string `json:"problems,omitempty"`        // health codes, the most severe first
+	OmittedProblems int64    `json:"omittedProblems,omitempty"` // the codes that did not fit
+
+	Backlog          int64  `json:"backlog"` // messages that the cloud has not confirmed
+	BacklogBytes     int64  `json:"backlogBytes"`
+	OldestAge        int64  `json:"oldestSeconds"`
+	SecondsUntilFull *int64 `json:"secondsUntilFull,omitempty"` // nil if the backlog is not growing
+	Lost             int64  `json:"lost"`                       // messages, in unacknowledged incidents
+	DeadLetters      int64  `json:"deadLetters"`                // likewise
+
+	DataCap           int64   `json:"dataCap,omitempty"`
+	DataCapSpent      int64   `json:"dataCapSpent,omitempty"`
+	CredentialExpires int64   `json:"credentialExpires,omitempty"` // the earliest expiry
+	FlashYears        float64 `json:"flashYears,omitempty"`        // life of a new storage device at the current write rate
+}
+
+// Encode returns r as JSON. It omits the last problems until that has at most MaxRecordSize bytes, which
+// is possible with every valid edge ID.
+func (r Record) Encode() []byte {
+	r.Version = fmt.Sprintf("%.40s", r.Version)
+	for {
+		data, _ := json.Marshal(r) // It fails only for numbers that are not finite.
+		if len(data) <= MaxRecordSize || len(r.Problems) == 0 {
+			return data
+		}
+		r.Problems, r.OmittedProblems = r.Problems[:len(r.Problems)-1], r.OmittedProblems+1
+	}
+}
+
+// HealthKey returns a text that is equal for records with the same health.
+func (r *Record) HealthKey() string {
+	return r.Health + " " + strings.Join(slices.Sorted(slices.Values(r.Problems)), " ")
+}
+
+// RecordSchema returns the definition of Record for Pulsar's schema type JSON, which is written in Avro's
+// notation. Every field is optional, so versions with more fields are compatible in both directions.
+func RecordSchema() []byte {
+	types := map[reflect.Kind]string{
+		reflect.String: `"string"`, reflect.Bool: `"boolean"`, reflect.Int64: `"long"`, reflect.Pointer: `"long"`,
+		reflect.Float64: `"double"`, reflect.Slice: `{"type":"array","items":"string"}`,
+	}
+	var fields []string
+	for field := range reflect.TypeFor[Record]().Fields() {
+		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		fields = append(fields, fmt.Sprintf(`{"name":%q,"type":["null",%s],"default":null}`, name, types[field.Type.Kind()]))
+	}
+	return []byte(`{"type":"record","name":"Status","namespace":"wayside","fields":[` + strings.Join(fields, ",") + "]}")
+}
+
+// RecordStatus describes the sending of status records.
+type RecordStatus struct {
+	To       string `json:"to"` // the cloud topic
+	Sent     int64  `json:"sent" metric:"wayside_uplink_status_records_total" help:"Status records that the cloud has stored."`
+	Failures int64  `json:"failures" metric:"wayside_uplink_status_failures_total" help:"Failed attempts to send a status record."`
+	LastSent Time   `json:"lastSent,omitzero"`
+	Error    string `json:"error,omitempty"` // why the last attempt failed
+}

@@ -1,0 +1,51 @@
+package api
+
+import (
+	"encoding/json"
+	"math"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestRecordFitsWithAnyNumberOfProblems(t *testing.T) {
+	r := Record{
+		Edge: strings.Repeat("e", 128), Version: strings.Repeat("<", 500), Config: strings.Repeat("0", 12), Stopped: true, Health: "critical",
+		Problems: slices.Repeat([]string{"uplink_possible_duplicates"}, 200), SecondsUntilFull: new(int64(math.MinInt64)), FlashYears: math.MaxFloat64,
+	}
+	for _, field := range reflect.ValueOf(&r).Elem().Fields() {
+		if field.Kind() == reflect.Int64 {
+			field.SetInt(math.MaxInt64)
+		}
+	}
+	r.OmittedProblems = 0
+	var got Record
+	data := r.Encode()
+	if err := json.Unmarshal(data, &got); err != nil || len(data) >= 1024 || len(got.Problems) == 0 || len(got.Problems)+int(got.OmittedProblems) != 200 {
+		t.Errorf("%d bytes, %v: %s", len(data), err, data)
+	}
+}
+
+// Fields may only be appended here; see Record.
+func TestRecordSchemaKeepsItsFields(t *testing.T) {
+	var schema struct {
+		Fields []struct {
+			Name string
+			Type [2]json.RawMessage
+		}
+	}
+	if err := json.Unmarshal(RecordSchema(), &schema); err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, f := range schema.Fields {
+		got = append(got, f.Name+":"+strings.ReplaceAll(string(f.Type[1]), `"`, ""))
+	}
+	want := strings.Fields(`edge:string version:string config:string time:long clockTrusted:boolean uptimeSeconds:long intervalSeconds:long
+		stopped:boolean health:string problems:{type:array,items:string} omittedProblems:long backlog:long backlogBytes:long oldestSeconds:long
+		secondsUntilFull:long lost:long deadLetters:long dataCap:long dataCapSpent:long credentialExpires:long flashYears:double`)
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -1,0 +1,277 @@
+package uplink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"time"
+
+	"wayside/edge"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/remote"
+	"wayside/uplink/internal/route"
+	"wayside/uplink/internal/shard"
+	"wayside/wire/pulsarpb"
+)
+
+// RecordOptions configure the status records.
+type RecordOptions struct {
+	// To is the cloud topic, which may contain {edge}. If it is empty, no records are sent.
+	To string
+	// Every is the average interval between records.
+	Every time.Duration
+	// MinGap is the shortest time between a record and one that a change causes.
+	MinGap time.Duration
+	// StopTimeout is how long the last record may delay a stop.
+	StopTimeout time.Duration
+}
+
+// Topic returns the cloud topic of a device, or an error if To is invalid.
+func (o *RecordOptions) Topic(edgeID string) (edge.TopicName, error) {
+	to := strings.ReplaceAll(o.To, "{edge}", edgeID)
+	if strings.ContainsAny(to, "*{}") {
+		return edge.TopicName{}, fmt.Errorf("%q must be a single topic, without placeholders other than {edge}", o.To)
+	}
+	name, err := edge.ParseTopicName(to)
+	if _, partition := name.Partition(); err == nil && (partition >= 0 || !name.IsPersistent()) {
+		err = fmt.Errorf("%q must be a persistent topic, and not one of its partitions", o.To)
+	}
+	return name, err
+}
+
+// recordCost is the worst-case traffic of a record in bytes, with the TLS handshakes of two connections.
+const recordCost = 24 << 10
+
+// RecordSender sends the device's status records. It is safe for concurrent use.
+//
+// Each record has a connection of its own, and no failure is reported to the circuit breaker. So a record
+// never waits behind a backlog, and a failing status topic cannot affect the forwarders.
+type RecordSender struct {
+	u  *Uplink
+	to edge.TopicName // zero if no records are sent
+
+	mu      sync.Mutex
+	status  api.RecordStatus
+	health  string    // the HealthKey of the device
+	retry   bool      // an operator has ended the backoff
+	reached bool      // the last attempt has connected to the cloud
+	triedAt time.Time // the end of that attempt, or zero
+}
+
+// Records returns the sender of status records, also if they are turned off.
+func (u *Uplink) Records() *RecordSender { return &u.records }
+
+// SetHealth reports the current HealthKey. A record becomes due if the last one had another.
+func (s *RecordSender) SetHealth(key string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.health = key
+}
+
+func (s *RecordSender) retryNow() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.retry = s.status.Error != ""
+}
+
+// snapshot returns nil if records are turned off.
+func (s *RecordSender) snapshot() *api.RecordStatus {
+	if s.u.opts.Records.To == "" {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	status := s.status
+	status.To = s.to.String()
+	return &status
+}
+
+// Connected reports whether the link may be used, and the latest attempt of a topic, a downlink or a record has
+// reached the cloud.
+func (s *RecordSender) Connected() bool {
+	up, at := s.u.pool.Breaker.Link()
+	s.mu.Lock()
+	if s.triedAt.After(at) {
+		up = s.reached
+	}
+	s.mu.Unlock()
+	return up && !s.blocked()
+}
+
+// blocked ignores a wrong clock, unlike link.blockedReason, because the cloud should learn of that.
+func (s *RecordSender) blocked() bool {
+	return s.u.dataCap.Blocked() != nil || s.u.pausedSince("") != nil
+}
+
+// Run sends records until ctx ends, and then a last one unless the cloud is known to be unreachable. It calls
+// build for each, just before the send. Call it once, after Uplink.Start, and let it return before Uplink.Close.
+func (s *RecordSender) Run(ctx context.Context, build func() api.Record) {
+	o := &s.u.opts
+	if o.Records.To == "" {
+		return
+	}
+	r := recordRun{RecordSender: s, build: build, backoff: flow.Backoff{Min: o.BackoffMin}}
+	r.settle(time.Now())
+	for sleep(ctx, o.BackoffMin) {
+		if r.isDue(time.Now()) {
+			r.attempt(ctx)
+		}
+	}
+	if s.blocked() || r.offline && !s.Connected() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), o.Records.StopTimeout)
+	defer cancel()
+	if err := r.send(ctx, true); err != nil {
+		o.Logger.Info("failed to send the last status record", "reason", r.describe(err))
+	}
+}
+
+// recordRun is the state of RecordSender.Run. Its times are monotonic.
+type recordRun struct {
+	*RecordSender
+	build   func() api.Record
+	backoff flow.Backoff
+
+	next        time.Time // when the interval ends; zero before the first record
+	notBefore   time.Time // the end of a backoff, or of the time to settle
+	sentAt      time.Time
+	sentHealth  string
+	offline     bool // the last attempt has not reached the cloud
+	connected   bool // the last result of Connected
+	reconnected bool // Connected has become true since the last record
+	// nextReconnect is when a reconnect may cause a record again. One per interval bounds the cost of a flapping link.
+	nextReconnect time.Time
+}
+
+// settle delays the next record until the forwarders have tried to connect. Otherwise it would report an outage
+// that has ended, and a second one would follow. The jitter spreads the records of a fleet.
+func (r *recordRun) settle(now time.Time) {
+	_, _, nextAttempt := r.u.pool.Breaker.State()
+	r.offline = false
+	r.notBefore = flow.Later(now, nextAttempt).Add(2*r.u.opts.BackoffMin + rand.N(r.u.opts.BackoffMax))
+}
+
+func (r *recordRun) isDue(now time.Time) bool {
+	o, connected := &r.u.opts.Records, r.Connected()
+	if connected && !r.connected && (r.offline || !r.reconnected && !now.Before(r.nextReconnect)) {
+		r.reconnected, r.nextReconnect = true, now.Add(o.Every)
+		r.settle(now)
+	}
+	r.connected = connected
+	r.mu.Lock()
+	changed := r.reconnected || r.health != r.sentHealth
+	if r.retry {
+		r.retry, r.notBefore = false, now
+	}
+	r.mu.Unlock()
+	wanted := !now.Before(r.next) || changed && now.Sub(r.sentAt) >= o.MinGap
+	return wanted && !now.Before(r.notBefore) && !r.blocked()
+}
+
+// errOutageEnded is the result of an attempt that only found the cloud reachable again.
+var errOutageEnded = errors.New("the cloud is reachable again")
+
+// errOverDataCap is the result of an attempt that the data cap has refused.
+var errOverDataCap = errors.New("the data cap has no room")
+
+// attempt tries to send a record, and schedules the next attempt.
+func (r *recordRun) attempt(ctx context.Context) {
+	err := r.send(ctx, false)
+	o, now := &r.u.opts, time.Now()
+	r.connected = r.Connected()
+	switch {
+	case err == nil:
+		r.sentAt, r.reconnected = now, false
+		r.next = now.Add(o.Records.Every*9/10 + rand.N(o.Records.Every/5))
+		r.backoff.Reset()
+		r.setResult("")
+	case ctx.Err() != nil || errors.Is(err, errOverDataCap):
+	case errors.Is(err, errOutageEnded):
+		r.settle(now)
+	default:
+		maxDelay := o.Records.Every // so that a refusal costs about as much traffic as records do
+		if r.offline && remote.Classify(err) == remote.ClassUnreachable {
+			maxDelay = min(maxDelay, o.Records.MinGap)
+		}
+		r.notBefore = now.Add(r.backoff.Next(maxDelay))
+		r.setResult(r.describe(err))
+	}
+}
+
+func (r *recordRun) describe(err error) string {
+	return r.u.pool.Redact(remote.DescribeError(err, ""))
+}
+
+// send connects, builds a record and waits for its receipt.
+func (r *recordRun) send(ctx context.Context, stopping bool) error {
+	u := r.u
+	if granted, _ := u.dataCap.Reserve(recordCost); !granted {
+		return errOverDataCap
+	}
+	defer u.dataCap.Release(recordCost)
+	brokers, err := u.pool.OpenBrokerSet(ctx)
+	if ctx.Err() != nil && err != nil {
+		return err
+	}
+	wasOffline := r.offline
+	r.offline = err != nil
+	r.mu.Lock()
+	r.reached, r.triedAt = err == nil, time.Now()
+	r.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	defer brokers.Close()
+	defer func() { _ = u.dataCap.Meter().Poll() }() // Not every kernel reports the traffic of a closed connection.
+	if wasOffline && !stopping {
+		return errOutageEnded
+	}
+	id, to := u.opts.EdgeID, r.to.String()
+	partitions, err := brokers.Partitions(to)
+	if err != nil {
+		return err
+	}
+	if partitions > 0 { // as the official clients route a key
+		to = fmt.Sprintf("%s-partition-%d", to, shard.KeyHash([]byte(id))%uint32(partitions))
+	}
+	var record api.Record
+	err = brokers.Publish(remote.SingleMessage{
+		Topic: to, Key: id, Producer: route.ProducerName(id, r.to.String(), "", "status", 0),
+		Schema: &pulsarpb.Schema{Name: new("wayside.status"), Type: pulsarpb.Schema_Json.Enum(), SchemaData: api.RecordSchema()},
+		Payload: func() []byte {
+			record = r.build()
+			record.Stopped = stopping
+			r.SetHealth(record.HealthKey())
+			return record.Encode()
+		},
+	})
+	if err == nil {
+		r.sentHealth = record.HealthKey()
+	}
+	return err
+}
+
+// setResult counts an attempt. reason is "" after a success. It logs the first failure and the recovery.
+func (s *RecordSender) setResult(reason string) {
+	s.mu.Lock()
+	wasFailing := s.status.Error != ""
+	s.status.Error = reason
+	if reason == "" {
+		s.status.Sent++
+		s.status.LastSent = api.NewTime(s.u.opts.Clock())
+	} else {
+		s.status.Failures++
+	}
+	s.mu.Unlock()
+	switch log := s.u.opts.Logger; {
+	case reason != "" && !wasFailing:
+		log.Warn("failed to send a status record; retrying", "topic", s.to.String(), "reason", reason)
+	case reason == "" && wasFailing:
+		log.Info("status records are sent again", "topic", s.to.String())
+	}
+}

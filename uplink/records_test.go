@@ -1,0 +1,184 @@
+package uplink
+
+import (
+	"context"
+	"encoding/json"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/uplink/api"
+	"wayside/wire/pulsarpb"
+)
+
+func withRecords(every, minGap time.Duration) func(*Options) {
+	return func(o *Options) {
+		o.Records = RecordOptions{To: "status", Every: every, MinGap: minGap, StopTimeout: 10 * time.Second}
+	}
+}
+
+// runRecords sends records with the health that the pointer holds, until stop is called.
+func (fx *fixture) runRecords(health *atomic.Pointer[string]) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	sender := fx.up.Records()
+	running.Go(func() {
+		sender.Run(ctx, func() api.Record {
+			if health == nil {
+				return api.Record{Health: api.HealthOK}
+			}
+			return api.Record{Health: *health.Load()}
+		})
+	})
+	stop = func() { cancel(); running.Wait() }
+	fx.t.Cleanup(stop)
+	return stop
+}
+
+// awaitRecords waits for n receipts, and returns the records in the cloud.
+func (fx *fixture) awaitRecords(topic string, n int64) []api.Record {
+	fx.t.Helper()
+	fx.cloud.until(fx.t, "status records", func() bool { return fx.up.Records().snapshot().Sent >= n })
+	var records []api.Record
+	for _, f := range fx.cloud.frames(fx.t, topic, int(n)) {
+		var r api.Record
+		if err := json.Unmarshal([]byte(f.messages[0].payload), &r); err != nil || f.messages[0].key != "edge-1" {
+			fx.t.Fatalf("%+v: %v", f.messages[0], err)
+		}
+		records = append(records, r)
+	}
+	return records
+}
+
+func TestRecordsFollowHealthAndSurviveDeduplicationAfterARestart(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, withRecords(time.Hour, time.Millisecond))
+	var health atomic.Pointer[string]
+	health.Store(new(api.HealthOK))
+	stop := fx.runRecords(&health)
+	fx.awaitRecords("status", 1)
+	health.Store(new("warning"))
+	fx.up.Records().SetHealth("changed")
+	if got := fx.awaitRecords("status", 2); got[1].Health != "warning" {
+		t.Errorf("got %+v after a change of health", got)
+	}
+	fx.cloud.until(t, "the producer to close", func() bool { return len(fx.cloud.names) == 0 })
+	stop()
+	fx.restart(fx.up.opts)
+	fx.runRecords(nil)
+	if got := fx.awaitRecords("status", 1); len(got) != 4 || got[1].Stopped || !got[2].Stopped || got[3].Stopped {
+		t.Errorf("got %+v, want four records, of which the third is that of the stop", got)
+	}
+}
+
+func TestRecordsGoToOnePartition(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, withRecords(10*time.Millisecond, time.Hour))
+	fx.cloud.set(func() { fx.cloud.partitions = 2 })
+	fx.runRecords(nil)
+	fx.awaitRecords("status-partition-1", 3)
+}
+
+// The schedule is tested with explicit times.
+func TestRecordsAreBoundedWhileHealthAndTheLinkFlap(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, withRecords(15*time.Minute, time.Minute))
+	for name, c := range map[string]struct {
+		flap     func(second int)
+		from, to int // records in an hour
+	}{
+		"health": {func(second int) { fx.up.Records().SetHealth(time.Duration(second).String()) }, 55, 60},
+		"link": {func(second int) {
+			if fx.up.pool.Breaker.OnConnected(); second%10 < 5 {
+				fx.up.pool.Breaker.OnFailure(time.Now(), time.Now(), false, "cut")
+			}
+		}, 4, 8},
+	} {
+		r, sent, now := recordRun{RecordSender: fx.up.Records()}, 0, time.Now()
+		for second := range 3600 {
+			c.flap(second)
+			if now = now.Add(time.Second); r.isDue(now) {
+				sent++
+				r.sentAt, r.next, r.sentHealth, r.reconnected = now, now.Add(15*time.Minute), r.health, false
+			}
+		}
+		if sent < c.from || sent > c.to {
+			t.Errorf("%s: %d records, want %d to %d", name, sent, c.from, c.to)
+		}
+	}
+}
+
+func TestOneRecordFollowsAnOutage(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, withRecords(time.Hour, time.Millisecond))
+	fx.cloud.set(func() { fx.cloud.deny = "closed" })
+	fx.publish("in-a", 0, 3)
+	stop := fx.runRecords(nil)
+	fx.cloud.until(t, "failures", func() bool { return fx.up.Records().snapshot().Failures >= 3 })
+	if fx.up.Records().Connected() {
+		t.Error("connected during the outage")
+	}
+	fx.cloud.set(func() { fx.cloud.deny = "" })
+	fx.expect("out-a", 3)
+	if got := fx.awaitRecords("status", 1); len(got) != 1 || !fx.up.Records().Connected() {
+		t.Errorf("got %+v, want one record and a connected link", got)
+	}
+	stop()
+}
+
+func TestFailingStatusTopicHoldsNoMessagesUp(t *testing.T) {
+	t.Parallel()
+	for name, answer := range map[string]fakeAnswer{"refusal": answerRefusal, "silence": answerLoss, "close": answerClose, "duplicate": answerDuplicate} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			fx := newFixture(t, func(o *Options) {
+				withRecords(20*time.Millisecond, time.Millisecond)(o)
+				o.Records.StopTimeout, o.ReceiptTimeout = 10*time.Millisecond, time.Minute
+			})
+			fx.cloud.set(func() {
+				fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
+					if strings.HasSuffix(s.topic, "/status") {
+						return answer
+					}
+					return answerReceipt
+				}
+			})
+			fx.publish("in-a", 0, 3)
+			fx.expect("out-a", 3)
+			before := fx.awaitDrained("in-a").Reconnects
+			fx.runRecords(nil)
+			fx.cloud.until(t, "a failure", func() bool { return fx.up.Records().snapshot().Failures > 0 })
+			fx.publish("in-a", 3, 6)
+			fx.expect("out-a", 6)
+			after, problems := fx.awaitDrained("in-a").Reconnects, new(fx.up.Status()).Problems()
+			if after != before || len(problems) != 1 || problems[0].Code != "uplink_status_failed" {
+				t.Errorf("%d reconnects, and the problems %+v", after-before, problems)
+			}
+		})
+	}
+}
+
+func TestRecordsObeyTheSchedule(t *testing.T) {
+	t.Parallel()
+	clock, read := clockAt("2026-12-30 10:00")
+	fx := newFixture(t, func(o *Options) {
+		withRecords(time.Hour, time.Minute)(o)
+		o.Clock, o.DataCap = read, DataCap{Schedule: "22:00-06:00"}
+	})
+	fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, nil)
+	fx.runRecords(nil)() // not even at a stop
+	if r := (recordRun{RecordSender: fx.up.Records()}); r.isDue(time.Now()) {
+		t.Error("a record is due outside the schedule")
+	}
+	fx.cloud.set(func() {
+		if fx.cloud.accepts > 0 {
+			t.Error("connected outside the schedule")
+		}
+	})
+	clock.Store(mustTime("2026-12-30 23:00").Unix())
+	fx.runRecords(nil)
+	fx.awaitRecords("status", 1)
+}
