@@ -337,6 +337,13 @@ uplink:
   # Times of day during which the link may be used, in the machine's time zone: 22:00-06:00, or several ranges separated
   # by commas. Empty: always.
   schedule: ""
+  status:
+    # Cloud topic for this device's status records, which wayside fleet reads, such as acme/plant/wayside.status. It can
+    # contain {edge}. Empty: no records are sent.
+    to: ""
+    # Interval between status records, 5s to 24h. A record is also sent on connect, when health changes and at a clean
+    # stop.
+    every: 15m
   # Rules that forward local topics to the cloud. Keys of a route:
   #   name               Identifies the route in status and commands. A renamed route continues at its position.
   #                      Default: derived from the from or mqtt key.

@@ -70,7 +70,9 @@ func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 	defer f.mu.Unlock()
 	switch old := f.devices[key]; {
 	case len(payload) == 0 && key != "":
-		delete(f.devices, key)
+		if old != nil && old.partition == partition {
+			delete(f.devices, key)
+		}
 	case !valid:
 		f.ignored++
 	case old == nil || old.partition == partition || d.seen.After(old.seen): // A device moves if partitions are added.
