@@ -329,9 +329,7 @@ func (s *Status) Report(maxTopics int) *api.Status {
 // that they are summed by namespace and route.
 func (s *Status) Metrics(maxTopics int) *api.Metrics {
 	m := &api.Metrics{Cluster: api.Cluster, Deferred: s.Deferred, DataCap: s.DataCap, State: api.StateMetric{State: s.State, Reason: s.ReasonCode(), One: 1}}
-	if s.Records != nil {
-		m.Records = *s.Records
-	}
+	m.Records = s.Records
 	type group struct{ namespace, route string }
 	missing := map[group][edge.NumDropReasons]int64{}
 	for _, d := range s.Deleted {

@@ -7,7 +7,7 @@ type Metrics struct {
 	Deferred  int    `metric:"wayside_uplink_deferred_topics" help:"Routed topics that are not forwarded because limits.memory has no room for them."`
 	State     StateMetric
 	DataCap   DataCapStatus
-	Records   RecordStatus
+	Records   *RecordStatus
 	Topics    []TopicMetrics
 	Missing   []MissingMetric
 	Downlinks []DownlinkMetrics

@@ -118,7 +118,9 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 		result := c.fleet()
 		lines := slices.DeleteFunc(strings.Split(result.Stdout, "\n"), func(line string) bool { return line == "" })
 		complete := result.Code == harness.ExitFailed && len(lines) == len(want)+1 &&
-			slices.EqualFunc(lines[1:], want, func(line string, parts []string) bool { return len(line) <= 80 && harness.FindLine(line, parts...) != "" })
+			slices.EqualFunc(lines[1:], want, func(line string, parts []string) bool {
+				return len(line) <= 80 && harness.FindLine(line, parts...) != ""
+			})
 		if complete {
 			t.Logf("\n%s", result.Stdout)
 		}
