@@ -318,10 +318,12 @@ uplink:
     # Maximum number of messages in a batch of a backlog. The defaults of uplink.batch suit links of up to about 100
     # Mbit/s; see docs/reference/uplink.md for faster ones.
     messages: 100
-    # Target size of a batch before compression. If message sizes vary, a batch can reach twice this size or 192KiB.
+    # Target size of a batch before compression. If message sizes vary, a batch can reach twice this size or 192KiB. On
+    # a slow link, batches shrink to what it sends in 0.75 seconds, and at least 2KiB.
     size: 32KiB
-    # Initial number of unconfirmed batches. On a fast link the window grows to six times the bytes. A higher value may
-    # need a higher limits.memory; the error gives the amount.
+    # Number of unconfirmed batches on a fast link. With high latency the window grows to six times the bytes, and on a
+    # slow link it shrinks to a round trip plus 1.5 seconds. A higher value may need a higher limits.memory; the error
+    # gives the amount.
     in_flight: 6
   # Time for which the cloud is known to remember the sequence ID of a disconnected producer. Keep it below the cloud's
   # brokerDeduplicationProducerInactivityTimeoutMinutes (6h by default). After a longer outage, the uplink reads the
@@ -364,6 +366,8 @@ uplink:
   #   provenance         Properties to add to each message: none, id (one short property) or full. Default: id
   #   order              fifo keeps all messages in order. live-first sends new messages ahead of the backlog after an
   #                      outage. Each lane is ordered and named in the property wayside.lane. Default: fifo
+  #   priority           high sends the route's messages ahead of other routes, which keep a tenth of the link and stop
+  #                      at 95% of the data cap. Default: normal
   #   mix_ordering_keys  true lets messages with different ordering keys share a batch. This saves bandwidth, but a
   #                      Key_Shared subscription in the cloud dispatches the whole batch to one consumer. Default:
   #                      false.

@@ -251,7 +251,7 @@ func (f *forwarder) releaseConsumer() {
 // blocked reports whether sending is stopped by a pause or the data cap, or because another topic
 // is waiting for the producer's slot.
 func (f *forwarder) blocked() bool {
-	return f.paused.Load() || f.link.dataCap.Blocked() != nil || f.slot.state.Load() == slotYielding
+	return f.paused.Load() || f.link.dataCap.Blocked() != nil || f.capReserved() != "" || f.slot.state.Load() == slotYielding
 }
 
 // closeIfBlocked closes the producer of a blocked forwarder once nothing is in flight.
@@ -332,6 +332,9 @@ func (f *forwarder) status() TopicStatus {
 	if shortfall(f.sender.lastShortfall.Load()) == shortfallMonth {
 		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message exceeds the remaining monthly data cap"
 		t.overDataCap = true
+	}
+	if reason := f.capReserved(); reason != "" && t.Backlog > 0 {
+		t.State, t.RetrySeconds, t.Reason, t.overDataCap = api.Waiting, 0, reason, true
 	}
 	return t
 }

@@ -44,6 +44,7 @@ type sender struct {
 	breakerChanged   <-chan struct{}
 	breakerRetryAt   time.Time
 	busySince        time.Time // the time of the first of consecutive ProducerBusy errors, or zero
+	openTimeouts     int       // the number of consecutive attempts to open a producer that timed out
 	readBackFailures int       // the number of consecutive failed read-backs
 	reorderLoggedAt  uint64    // Recovery.StoredBelow when a reordering was last logged
 	refusedSequence  uint64    // the sequence ID of the last send that was refused with NotAllowedError
@@ -60,6 +61,11 @@ type sender struct {
 	lastShortfall atomic.Int32  // a copy of shortfall for other goroutines
 	rateChanged   atomic.Bool   // any goroutine sets it when a rate limit has changed
 	queued        bool          // the last send attempt had to wait for the shared window
+
+	// fitToLink sets these fields.
+	compressedPercent int // the size of the last send after compression; 0 if there was none
+	wirePercent       int // the part of a send that counts in the shared window
+	linkBatchBytes    int // the size before compression of a send that suits the link
 }
 
 // acquireSlot reports whether a small or a full producer may be opened, and queues for a slot otherwise.
@@ -98,6 +104,9 @@ func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 		return false
 	}
 	se.breakerChanged, se.opening = nil, true
+	if se.route.High() && !se.reporter.state().Failing() {
+		se.link.window.Expect(se.mailbox.wakeups, now)
+	}
 	se.reporter.setState(api.Connecting, "")
 	previous, known := se.previous, se.assignment.Partitions()
 	config := se.configure(small)
@@ -110,7 +119,7 @@ func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 	}
 	// The client asks for the partitions of its topic anyway, and onOpened checks the answer.
 	unpartitioned := se.hadProducer && known == 0 && spec.Topic == se.target.String()
-	rank := se.openRank(now)
+	rank := se.openRank(small, now)
 	se.link.wg.Go(func() {
 		previous.AwaitClose(se.link.opts.OperationTimeout)
 		e := event{kind: producerOpened, spec: spec, partitions: known}
@@ -132,10 +141,17 @@ func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 }
 
 // openRank returns the forwarder's place among those that wait to open a producer. After a failure it
-// lets others go first, so that topics which hang do not delay them.
-func (se *sender) openRank(now time.Time) time.Time {
-	if se.openingFailed {
+// lets others go first, so that topics which hang do not delay them. High routes get a head start, and so do
+// topics without a backlog, because on a slow link the backlogs take minutes to open their producers.
+func (se *sender) openRank(small bool, now time.Time) time.Time {
+	const headStart = 5 * time.Minute
+	switch {
+	case se.openingFailed:
 		return now.Add(se.link.opts.OperationTimeout)
+	case se.route.High():
+		return now.Add(-2 * headStart)
+	case small:
+		return now.Add(-headStart)
 	}
 	return now
 }
@@ -206,6 +222,8 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	se.producer, se.lastUsed, se.busySince, se.oversizedBuffer = pr, now, time.Time{}, false
 	se.hadProducer = true
 	se.slot.beginTurn(se.lastSend, now)
+	se.openTimeouts = 0
+	se.link.window.OnRoundTrip(now.Sub(e.began) / openRoundTrips)
 	se.watchdog.Start(now)
 	offline, known := se.link.broker.Clock().Since(se.planner.Plan.LastContact)
 	se.planner.OnOpened(e.spec, pr.LastSequenceID, !known || offline >= se.link.opts.DedupWindow)
@@ -248,6 +266,12 @@ func (se *sender) onPartitionsDiscovered(n int, now time.Time) {
 // openFailed classifies a failure to open a producer and backs off.
 func (se *sender) openFailed(err error, since, now time.Time) {
 	se.slot.release() // other topics may be on a cloud broker that is reachable
+	se.link.window.Leave(se.mailbox.wakeups)
+	if remote.IsTimeout(err) && se.excusesTimeout(since) {
+		se.link.pool.Breaker.OnInconclusive()
+		se.retry.at = now.Add(se.retry.backoff.Next(se.link.opts.BackoffMax))
+		return
+	}
 	state, reason, maxDelay := se.link.pool.OpenFailed(err, since, now)
 	if name, _ := remote.ParseServerError(err.Error()); name != "ProducerBusy" || se.cursor.consumer == nil {
 		se.busySince = time.Time{}
@@ -259,6 +283,24 @@ func (se *sender) openFailed(err error, since, now time.Time) {
 		return
 	}
 	se.backOff(now, maxDelay, state, reason)
+}
+
+const (
+	// openRoundTrips is the number of requests with which the client opens a producer.
+	openRoundTrips = 3
+	// maxOpenTimeouts is how many timeouts in a row the receipts of other topics excuse. This topic may be on another cloud broker.
+	maxOpenTimeouts = 2
+)
+
+// excusesTimeout reports whether a request that began at since has only waited behind sends, which is not an outage.
+func (se *sender) excusesTimeout(since time.Time) bool {
+	if se.link.pool.Breaker.NoReceiptSince(since) {
+		return false
+	}
+	if !se.link.window.CongestedSince(since) {
+		se.openTimeouts++
+	}
+	return se.openTimeouts <= maxOpenTimeouts
 }
 
 // busyKeepAlives is the number of keepalive intervals after which ProducerBusy cannot be caused by a

@@ -197,6 +197,7 @@ func (f *forwarder) work(now time.Time) {
 		return
 	}
 	f.retrySave(now)
+	f.sender.fitToLink()
 	if f.sender.rateChanged.Swap(false) {
 		f.sender.nextSendAt = now.Add(f.sender.rateLimitDelay(now))
 	}

@@ -3,11 +3,13 @@ package uplink
 import (
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"time"
 
 	"wayside/uplink/api"
 	"wayside/uplink/internal/datacap"
+	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/plan"
 	"wayside/uplink/internal/remote"
 	"wayside/wire/pulsarpb"
@@ -32,11 +34,13 @@ func (se *sender) send(s *plan.Step, now time.Time) bool {
 		se.reorderLoggedAt = se.planner.Recovery.StoredBelow
 		se.logger().Warn("the cloud refused a send and stored later ones; resending it out of order", "index", first, "stored_up_to", se.reorderLoggedAt-1)
 	}
-	se.lastSend = se.link.window.OnSend(se.mailbox.wakeups, plan.TotalSize(items), now)
+	request := se.request(plan.TotalSize(items))
+	start, size := se.link.window.OnSend(request, now), 0
 	for i := range items {
-		se.lastSend += uint64(items[i].Size)
-		items[i].Msg.sendEnd = se.lastSend
+		size += items[i].Size
+		items[i].Msg.sendEnd = start + uint64(se.onWire(size))
 	}
+	se.lastSend = start + uint64(request.Bytes)
 	bytes, frames := 0, 1
 	for i := 0; i < len(items) && !se.producer.HasFailed(); i++ {
 		it := &items[i]
@@ -153,7 +157,7 @@ const (
 // reserveDataCap reserves the wire cost of a send and reports whether it was granted.
 func (se *sender) reserveDataCap(bytes, frames int) bool {
 	bytesOnWire := datacap.WireCost(bytes, frames)
-	granted, final := se.link.dataCap.Reserve(bytesOnWire)
+	granted, final := se.link.dataCap.ReserveFor(bytesOnWire, se.route.High())
 	switch {
 	case granted:
 		se.reserved, se.shortfall = bytesOnWire, shortfallNone
@@ -184,17 +188,50 @@ func (se *sender) fitsWindow(bytes, frames int) bool {
 	return w.SentBytes+bytes <= window
 }
 
+// minCompressedPercent bounds how far compression stretches the shared window, and so the client's memory.
+const minCompressedPercent = 6
+
+// fitToLink sizes new batches for the link's rate. On a slow link, sends count with their compressed
+// size. On a fast one, the shared window bounds memory, so they count in full.
+func (se *sender) fitToLink() {
+	if se.producer != nil && se.producer.CompressedPercent() > 0 {
+		se.compressedPercent = max(se.producer.CompressedPercent(), minCompressedPercent)
+	}
+	bytes, slow := se.link.window.BatchBytes()
+	se.wirePercent = 100
+	if slow && se.compressedPercent > 0 {
+		se.wirePercent = se.compressedPercent
+	}
+	se.linkBatchBytes = int(min(int64(bytes)*100/int64(se.wirePercent), math.MaxInt32))
+	se.planner.FitBatchesToLink(se.linkBatchBytes)
+}
+
+// onWire estimates the size on the link of messages of the given size.
+func (se *sender) onWire(bytes int) int { return int((int64(bytes)*int64(se.wirePercent) + 99) / 100) }
+
+// request describes a send of the given size to the shared window.
+func (se *sender) request(bytes int) flow.Request {
+	return flow.Request{Sender: se.mailbox.wakeups, High: se.route.High(), Bytes: se.onWire(bytes)}
+}
+
 // maySend reports whether the topic's window, the shared window and the data cap allow a send.
 func (se *sender) maySend(bytes, frames int) bool {
 	if !se.fitsWindow(bytes, frames) {
 		return false
 	}
 	se.budget.draining = se.budget.draining || se.planner.Window.Bytes > trickleBytes || se.budget.full.Load()
-	if se.queued || se.budget.draining && !se.link.window.Admit(se.mailbox.wakeups, bytes, se.now) {
+	request := se.request(bytes)
+	if se.planner.OpenBatch > 0 {
+		request.Held = request.Bytes // full batches have about the same size
+	}
+	if frames > 1 && bytes > se.linkBatchBytes { // the planner then offers a single message
+		return false
+	}
+	if se.queued || se.budget.draining && !se.link.window.Admit(request, se.now) {
 		se.queued, se.planner.FlushDue = true, true // no next batch will close the open one soon
 		return false
 	}
-	se.planner.LinkSaturated = se.link.window.Saturated(bytes)
+	se.planner.LinkSaturated = se.link.window.Saturated(request.Bytes)
 	return se.reserveDataCap(bytes, frames)
 }
 

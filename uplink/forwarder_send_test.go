@@ -87,6 +87,7 @@ func TestPlannedBatchesDrainAfterLimitsShrink(t *testing.T) {
 	fx.padding, fx.brokerOptions = 1000, func(bo *broker.Options) { bo.Memory = memory.NewLimiter(256 << 20) }
 	o := fx.up.opts
 	o.BatchMessages, o.BatchBytes, o.WindowMessages, o.WindowBytes, o.ReceiptTimeout = wide, 256<<10, 4*wide, 8<<20, time.Minute
+	o.QueueTime = time.Hour // full batches without a receipt
 	fx.restart(o)
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing } })
 	if err := fx.up.Pause(t.Context(), ""); err != nil {

@@ -14,7 +14,8 @@ import (
 // An open producer of the official client costs memory, and a forwarder that holds entries costs a
 // goroutine. Both are bounded by Options.MaxProducers, however many topics are routed:
 //
-//   - A forwarder needs a slot to open a producer. Slots are granted in FIFO order.
+//   - A forwarder needs a slot to open a producer. Slots are granted in FIFO order,
+//     to routes of high priority first, except for every tenth.
 //     While others are queued, a holder yields its slot once it has nothing to send
 //     or has had its turn. One that is paused or backing off holds no slot.
 //   - Most of a producer's memory is its send queue. A topic without a backlog gets a small
@@ -77,6 +78,8 @@ type slotPool struct {
 	queued   int64     // bytes of the slots in state slotQueued
 	starting int       // weight of the holders that have neither drained nor offered their slot yet
 	queue    []*slot   // the queued slots, oldest first
+	high     int       // the number of queued slots of high priority
+	overtook int       // the consecutive grants that have passed the head of the queue
 	offers   list.List // the holders (*slot) that would yield, oldest first
 }
 
@@ -91,6 +94,7 @@ func (p *slotPool) acquire(s *slot, bytes int64) bool {
 	case state == slotNone:
 		s.state.Store(slotQueued)
 		p.queued, s.bytes = p.queued+bytes, bytes
+		p.countHighLocked(s, 1)
 		if s.budget.turn.progressAt.IsZero() {
 			s.weight = s.currentWeight()
 			p.queue = append(p.queue, s)
@@ -143,6 +147,7 @@ func (p *slotPool) release(s *slot) {
 	switch s.state.Swap(slotNone) {
 	case slotQueued:
 		p.queued -= s.bytes
+		p.countHighLocked(s, -1)
 		p.queue = slices.DeleteFunc(p.queue, func(other *slot) bool { return other == s })
 	case slotHeld:
 		p.held -= s.bytes
@@ -167,11 +172,17 @@ func (p *slotPool) budget() int64 {
 func (p *slotPool) balanceLocked() {
 	budget := p.budget()
 	for len(p.queue) > 0 {
-		s := p.queue[0]
+		i := p.nextLocked()
+		s := p.queue[i]
 		if p.held+p.yielding+s.bytes > budget || p.starting+s.weight > p.limit {
 			break
 		}
-		p.queue[0], p.queue = nil, p.queue[1:]
+		if i == 0 {
+			p.queue[0], p.queue, p.overtook = nil, p.queue[1:], 0
+		} else {
+			p.queue, p.overtook = slices.Delete(p.queue, i, i+1), p.overtook+1
+		}
+		p.countHighLocked(s, -1)
 		p.queued, p.held, p.starting = p.queued-s.bytes, p.held+s.bytes, p.starting+s.weight
 		s.state.Store(slotHeld)
 		s.mailbox.wake()
@@ -182,6 +193,23 @@ func (p *slotPool) balanceLocked() {
 		p.held, p.yielding = p.held-s.bytes, p.yielding+s.bytes
 		s.state.Store(slotYielding)
 		s.mailbox.wake()
+	}
+}
+
+// maxOvertakes is how many slots in a row go to routes of high priority while an older request waits.
+const maxOvertakes = 9
+
+// nextLocked returns the index in the queue of the slot to grant next.
+func (p *slotPool) nextLocked() int {
+	if p.high == 0 || p.overtook >= maxOvertakes {
+		return 0
+	}
+	return slices.IndexFunc(p.queue, func(s *slot) bool { return s.route.High() })
+}
+
+func (p *slotPool) countHighLocked(s *slot, change int) {
+	if s.route.High() {
+		p.high += change
 	}
 }
 

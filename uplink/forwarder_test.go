@@ -21,7 +21,7 @@ import (
 // The official client closes batches exactly at the planned bounds: a full batch at the next
 // message, and the last at a flush.
 func TestBacklogIsSentInPlannedBatches(t *testing.T) {
-	fx := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 50, 100<<10 })
+	fx := newFixture(t, func(o *Options) { o.BatchMessages, o.BatchBytes, o.QueueTime = 50, 100<<10, time.Hour })
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.publish("in-a", 0, 730)
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
@@ -460,7 +460,7 @@ func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
 
 // A planned batch is resent whole even if the window has become smaller than the batch.
 func TestBatchWiderThanTheWindow(t *testing.T) {
-	fx := newFixture(t, func(o *Options) { o.BatchMessages, o.ReceiptTimeout = 50, time.Minute })
+	fx := newFixture(t, func(o *Options) { o.BatchMessages, o.ReceiptTimeout, o.QueueTime = 50, time.Minute, time.Hour })
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }
 		fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)

@@ -103,7 +103,7 @@ func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 // is not duplicated when its first messages are dropped locally.
 func TestNoGapIsLostInACrash(t *testing.T) {
 	for _, late := range []bool{false, true} {
-		fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+		fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.QueueTime = time.Minute, time.Hour })
 		fx.cloud.set(func() { // store everything, confirm nothing
 			fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)
 			fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerNothing }

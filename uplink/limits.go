@@ -2,6 +2,7 @@ package uplink
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -31,8 +32,9 @@ func rateOf(l *rate.Limiter) int64 {
 	return int64(l.Limit())
 }
 
-// updateLimitersLocked creates or updates the rate limiter of each route in t.
+// updateLimitersLocked creates or updates the rate limiter of each route in t, and their shares of the data cap.
 func (u *Uplink) updateLimitersLocked(t *route.Table) {
+	u.dataCap.SetPriority(slices.ContainsFunc(t.Routes, (*route.Rule).High))
 	for _, r := range t.Routes {
 		if u.limits[r.Name] == nil {
 			u.limits[r.Name] = rate.NewLimiter(rate.Inf, u.opts.WindowBytes)
@@ -104,6 +106,14 @@ func (u *Uplink) onBlock(blocked bool) {
 	if blocked {
 		u.pool.Disconnect() // stop the keepalives too, once the last producer is closed
 	}
+}
+
+// capReserved returns why the rest of the data cap is not for this route, or "".
+func (s *stream) capReserved() string {
+	if s.route.High() {
+		return ""
+	}
+	return s.link.dataCap.NormalBlocked()
 }
 
 // wakeDataCapWaiters wakes the forwarders whose data cap reservation was denied.

@@ -57,6 +57,8 @@ type Options struct {
 	// compression. A batch with mixed message sizes may reach twice that, or 192 KiB.
 	BatchMessages int
 	BatchBytes    int
+	// QueueTime is how long the sends of all topics may queue on a slow link. The window and the batches shrink to fit it.
+	QueueTime time.Duration
 	// MaxMessageSize is the largest message that the local broker accepts, in bytes.
 	MaxMessageSize int
 	// ReadSchema returns the definition in a Route.SchemaFile. It is required if a route has that file and no
@@ -153,6 +155,7 @@ func DefaultOptions() Options {
 		WindowBytes:            defaultWindowBytes,
 		BatchMessages:          100,
 		BatchBytes:             32 << 10,
+		QueueTime:              1500 * time.Millisecond,
 		MaxMessageSize:         5 << 20,
 		MaxUncompressedSize:    8 << 20,
 		ReceiptTimeout:         20 * time.Second,

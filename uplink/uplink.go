@@ -108,7 +108,7 @@ func New(o Options) (*Uplink, error) {
 	u.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
 	u.SetRateLimit(o.RateLimit)
 	u.updateLimitersLocked(t)
-	u.window = flow.NewSharedWindow(o.WindowBytes-o.BatchBytes, o.ReceiptTimeout/4)
+	u.window = flow.NewSharedWindow(o.WindowBytes-o.BatchBytes, o.QueueTime, o.ReceiptTimeout/4)
 	u.pool = remote.NewPool(o.poolConfig(u.dataCap), u.wg)
 	for _, d := range t.Downlinks {
 		u.downlinks = append(u.downlinks, downlink.NewWorker(d, o.Clock()))

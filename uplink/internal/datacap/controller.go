@@ -27,7 +27,8 @@ type Config struct {
 	Headroom int64
 	// MaxJitter bounds the random delay with which a blocked link is unblocked.
 	MaxJitter time.Duration
-	// OnBlock is called when the link becomes blocked or unblocked.
+	// OnBlock is called when the link becomes blocked or unblocked, also for normal priority alone. blocked
+	// reports whether it is blocked for all.
 	OnBlock func(blocked bool)
 	// OnAvailable is called when a refused reservation may succeed.
 	OnAvailable func()
@@ -39,9 +40,10 @@ type Controller struct {
 	cfg           Config
 	created       time.Time
 	block         atomic.Pointer[Block]
-	clockState    func() *clock.Monitor // set by Start
-	limitsChanged chan struct{}         // capacity one: the limits have changed
-	lastSample    usageSample           // owned by the Run goroutine
+	normalBlock   atomic.Pointer[string] // see NormalBlocked
+	clockState    func() *clock.Monitor  // set by Start
+	limitsChanged chan struct{}          // capacity one: the limits have changed
+	lastSample    usageSample            // owned by the Run goroutine
 
 	mu           sync.Mutex
 	blockChanged chan struct{} // closed when the link is blocked or unblocked
@@ -84,11 +86,43 @@ func (c *Controller) SetLimits(limits Limits) error {
 		return err
 	}
 	c.usage.setLimits(parsed)
+	c.reevaluate()
+	return nil
+}
+
+// SetPriority sets whether the last 5% of the cap are kept for routes of high priority.
+func (c *Controller) SetPriority(on bool) {
+	c.usage.mu.Lock()
+	c.usage.priority = on
+	c.usage.mu.Unlock()
+	c.reevaluate()
+}
+
+// NormalBlocked returns why only routes of high priority may use the link, or "".
+func (c *Controller) NormalBlocked() string {
+	if reason := c.normalBlock.Load(); reason != nil {
+		return *reason
+	}
+	return ""
+}
+
+// setNormalBlock sets the result of NormalBlocked, and signals a change.
+func (c *Controller) setNormalBlock(reason string) {
+	if reason == c.NormalBlocked() {
+		return
+	}
+	c.normalBlock.Store(&reason)
+	if reason != "" {
+		c.cfg.Logger.Info("routes of normal priority are blocked", "reason", reason)
+	}
+	c.cfg.OnBlock(c.Blocked() != nil)
+}
+
+func (c *Controller) reevaluate() {
 	select {
 	case c.limitsChanged <- struct{}{}:
 	default:
 	}
-	return nil
 }
 
 // Block describes why the schedule or the data cap forbids using the link.
@@ -142,6 +176,11 @@ func (c *Controller) evaluate() time.Duration {
 		reason = "monthly data cap reached; resumes at " + formatTime(ends)
 	}
 	c.setBlock(reason)
+	if c.usage.onlyHigh(spent, c.cfg.Headroom) {
+		c.setNormalBlock("the rest of the monthly data cap is kept for routes with priority: high; resumes at " + formatTime(ends))
+	} else {
+		c.setNormalBlock("")
+	}
 	c.cfg.OnAvailable()
 	if !limits.restricts() {
 		return 0

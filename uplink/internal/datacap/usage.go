@@ -27,6 +27,7 @@ type usage struct {
 	reserved  int64 // the bytes of sends that have not reached the meter yet
 	bound     int64 // durable upper bound of the month's usage
 	saving    bool
+	priority  bool // see SetPriority
 	polledAt  time.Time
 }
 
@@ -73,25 +74,40 @@ func (u *usage) step() int64 { return max(u.limits.Monthly/1024, 64<<10) }
 // shutdown.
 func (l *parsedLimits) limit() int64 { return l.Monthly - l.Monthly/100 }
 
+// normalLimitLocked returns the part of the cap that routes of normal priority may use.
+func (u *usage) normalLimitLocked() int64 {
+	if u.priority {
+		return u.limits.Monthly - u.limits.Monthly/20
+	}
+	return u.limits.limit()
+}
+
 func (u *usage) spentLocked() int64 { return u.month.spent + u.meter.upperBound() - u.meterBase }
 
 // Reserve sets aside cost bytes of the cap for a send. The caller must release them once the meter
 // counts the send. A refusal is final if the rest of the month has too few.
-func (u *usage) Reserve(cost int64) (granted, final bool) {
+func (u *usage) Reserve(cost int64) (granted, final bool) { return u.ReserveFor(cost, true) }
+
+// ReserveFor is like Reserve, but leaves the end of the cap to high priority unless high is set.
+func (u *usage) ReserveFor(cost int64, high bool) (granted, final bool) {
 	u.mu.Lock()
 	if u.limits.Monthly == 0 {
 		u.reserved += cost
 		u.mu.Unlock()
 		return true, false
 	}
-	short := u.limits.limit()-u.spentLocked()-u.reserved < cost
+	limit := u.normalLimitLocked()
+	if high {
+		limit = u.limits.limit()
+	}
+	short := limit-u.spentLocked()-u.reserved < cost
 	if (short || u.meter.stale() > u.step()/2) && time.Since(u.polledAt) > minPollInterval {
 		u.polledAt = time.Now()
 		_ = u.meter.Poll() // evaluate reports errors
 	}
 	wanted := u.spentLocked() + u.reserved + cost
 	save := func() {}
-	final = wanted > u.limits.limit()
+	final = wanted > limit
 	if !final {
 		save = u.raiseLocked(wanted)
 		granted = wanted <= u.bound
@@ -177,6 +193,13 @@ func (u *usage) state() (limits *parsedLimits, spent int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.limits, max(u.month.spent+u.meter.counted()-u.meterBase, 0)
+}
+
+// onlyHigh reports whether no more than headroom bytes are left before the part of the cap for high priority.
+func (u *usage) onlyHigh(spent, headroom int64) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.priority && u.limits.Monthly > 0 && spent+headroom >= u.normalLimitLocked()
 }
 
 func (u *usage) setLimits(limits *parsedLimits) {

@@ -2,8 +2,8 @@
 //
 //   - [AdaptiveWindow] grows a send window while the round-trip time stays near its minimum, and
 //     shrinks it when queues build up.
-//   - [SharedWindow] bounds the bytes that all topics have in flight together, and schedules them
-//     in turn.
+//   - [SharedWindow] bounds the bytes that all topics have in flight together by the link's delivery
+//     rate, and schedules them by priority and in turn.
 //   - [Watchdog] computes when a receipt is overdue.
 //   - [Backoff] and [ReconnectLimiter] space out retries.
 //

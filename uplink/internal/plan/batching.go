@@ -40,7 +40,7 @@ func (p *Planner[T]) worthBatching(rest []Item[T], n, full int) bool {
 	if p.allowsShortBatch() && (n >= minShortBatch || n == len(rest)) {
 		return true
 	}
-	return n >= full || n > 1 && (rest[0].BatchOfOne || TotalSize(rest[:n]) >= p.Limits.batchBytes)
+	return n >= full || n > 1 && (rest[0].BatchOfOne || TotalSize(rest[:n]) >= p.targetBatchBytes())
 }
 
 // awaitsTail reports whether the unsent messages are the start of a batch whose remaining messages
@@ -69,8 +69,41 @@ func (p *Planner[T]) fullBatchSize() int {
 		return p.Limits.batchMessages
 	}
 	average := max((p.Window.Bytes-p.Window.SentBytes)/len(rest), 1)
-	return min(max(p.Limits.batchBytes/average, 1), p.Limits.batchMessages)
+	return min(max(p.targetBatchBytes()/average, 1), p.Limits.batchMessages)
 }
+
+// FitBatchesToLink limits new batches to about the given bytes, if that is less than their target size.
+// Planned batches keep their bounds. Small changes are ignored, because each costs a new producer.
+func (p *Planner[T]) FitBatchesToLink(bytes int) {
+	now := p.targetBatchBytes()
+	switch {
+	case bytes >= p.Limits.batchBytes && p.linkBatchBytes > 0:
+		p.linkBatchBytes, p.resized = 0, true
+	case bytes < now*2/3, bytes > now*3/2 && p.linkBatchBytes > 0:
+		p.linkBatchBytes, p.resized = bytes, true
+	}
+}
+
+func (p *Planner[T]) targetBatchBytes() int {
+	if p.linkBatchBytes > 0 {
+		return min(p.linkBatchBytes, p.Limits.batchBytes)
+	}
+	return p.Limits.batchBytes
+}
+
+// outgrewProducer reports whether the link's rate has changed so much that a backlog needs a producer with
+// the wanted batch size. Only batches of exactly the producer's size are pipelined.
+func (p *Planner[T]) outgrewProducer(want int) bool {
+	if !p.resized || !p.hasBacklog() {
+		return false
+	}
+	have := p.producer.BatchSize
+	p.resized = 3*have > 4*want || 3*want > 4*have
+	return p.resized
+}
+
+// maxBatchesAhead is how many batches are planned at once while the link limits their size. Its rate may change.
+const maxBatchesAhead = 8
 
 // similarBatchSize reports whether a producer's batch size is close enough to the wanted one.
 // Reopening costs several round trips, but a mismatch yields batches that are too small or cannot
@@ -96,6 +129,9 @@ func (p *Planner[T]) cutBatches(spec ProducerSpec) []segment {
 		}
 		batches = append(batches, segment{first: rest[0].First, last: rest[n-1].Last, batch: true, producer: spec})
 		rest = rest[n:]
+		if p.linkBatchBytes > 0 && len(batches) == maxBatchesAhead {
+			break
+		}
 	}
 	return batches
 }
@@ -112,12 +148,15 @@ func (p *Planner[T]) unplanned() []Item[T] {
 
 // batchableCount returns how many leading items, at most count, can share a batch.
 func (p *Planner[T]) batchableCount(rest []Item[T], count int) int {
-	n, bytes := 0, 0
+	n, bytes, most := 0, 0, p.Limits.maxBatchBytes
+	if p.linkBatchBytes > 0 {
+		most = min(most, 2*p.linkBatchBytes)
+	}
 	for n < len(rest) && n < count {
 		it := &rest[n]
 		bytes += it.Size
 		joins := !it.Unbatchable && !p.skipsCloud(it) && it.BatchKey == rest[0].BatchKey
-		if !joins || n > 0 && bytes > p.Limits.maxBatchBytes {
+		if !joins || n > 0 && bytes > most {
 			break
 		}
 		n++

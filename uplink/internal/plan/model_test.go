@@ -280,6 +280,9 @@ func (w *modelWorld) send(s Step) {
 func (w *modelWorld) work() {
 	w.p.FlushDue = w.p.FlushDue || w.p.FlushPending
 	w.p.LinkSaturated = w.rng.IntN(8) == 0
+	if w.rng.IntN(32) == 0 {
+		w.p.FitBatchesToLink(1 + w.rng.IntN(4*w.p.Limits.batchBytes))
+	}
 	if w.client != nil && w.client.query != nil {
 		w.readBack()
 	}

@@ -48,6 +48,9 @@ type Planner[T any] struct {
 	Dirty          bool          // the plan must be saved
 	Saving         bool          // a save is in progress
 
+	linkBatchBytes int  // see FitBatchesToLink; 0 while Limits alone apply
+	resized        bool // it has changed since the producer's batch size was chosen
+
 	LinkSaturated bool // flush every batch, because an open one would miss its turn on the shared link
 
 	CaughtUp bool // set by the caller while the window ends with the topic's newest message
@@ -386,7 +389,7 @@ func (p *Planner[T]) planSegments(it *Item[T]) Step {
 	}
 	spec := ProducerSpec{Name: p.CurrentName(), Topic: p.Plan.Target, BatchSize: p.fullBatchSize()}
 	isOpen := p.producer != nil && p.producer.Name == spec.Name && p.producer.Topic == spec.Topic
-	if !isOpen || p.producer.BatchSize > p.Limits.batchMessages {
+	if !isOpen || p.producer.BatchSize > p.Limits.batchMessages || p.outgrewProducer(spec.BatchSize) {
 		return p.reopen(spec)
 	}
 	if p.hasBacklog() && (p.Window.InFlight == 0 || p.sendingBatches) {

@@ -186,10 +186,10 @@ func addMessages(p *planner, messages int) {
 // The client holds a full batch until the next one arrives. With a long queue that is several turns
 // later, although the shared window already counts the batch as sent.
 func TestSaturatedLinkFlushesBatch(t *testing.T) {
-	w, now := flow.NewSharedWindow(300, time.Second), time.Unix(0, 0)
-	w.OnSend(make(chan struct{}), 300, now)
+	w, now := flow.NewSharedWindow(300, time.Second, time.Second), time.Unix(0, 0)
+	w.OnSend(flow.Request{Sender: make(chan struct{}), Bytes: 300}, now)
 	for waiting := 1; waiting <= 4; waiting++ {
-		w.Admit(make(chan struct{}), 100, now)
+		w.Admit(flow.Request{Sender: make(chan struct{}), Bytes: 100}, now)
 		p := plannerWithBacklog(20)
 		p.LinkSaturated = w.Saturated(100)
 		p.Next()

@@ -181,3 +181,18 @@ func (s *passthroughSchema) Validate([]byte) error { return nil }
 
 // GetSchemaInfo implements pulsar.Schema.
 func (s *passthroughSchema) GetSchemaInfo() *pulsar.SchemaInfo { return s.info }
+
+// compressionMeter observes the size of compressed payloads, which the client shows only to its encryption hook.
+type compressionMeter struct {
+	crypto.MessageCrypto // nil: a producer calls only Encrypt
+
+	percent atomic.Int32 // the last payload's compressed size in percent, rounded up; 0 before the first
+}
+
+// Encrypt implements crypto.MessageCrypto. It returns the payload unchanged.
+func (m *compressionMeter) Encrypt(_ []string, _ crypto.KeyReader, header crypto.MessageMetadataSupplier, sent []byte) ([]byte, error) {
+	if size := privateField[*uint32](header, "messageMetadata", "UncompressedSize"); size != nil && *size != nil && **size > 0 {
+		m.percent.Store(int32(min(100*int64(len(sent))/int64(**size)+1, 100)))
+	}
+	return sent, nil
+}

@@ -59,6 +59,12 @@ func IsTooLarge(err error) bool {
 	return strings.Contains(err.Error(), "exceeds MaxMessageSize") || errors.Is(err, pulsar.ErrFailAddToBatch)
 }
 
+// IsTimeout reports whether a request got no answer in time.
+func IsTimeout(err error) bool {
+	name, _ := ParseServerError(err.Error())
+	return name == "" && containsAny(err.Error(), "timed out", "timeout", "deadline exceeded")
+}
+
 // unparsableName reports whether the official client rejected a topic name because it
 // contains "-partition-" and does not end in a number.
 func unparsableName(err error) bool {

@@ -38,6 +38,7 @@ type Producer struct {
 
 	crypto passthroughCrypto // used only for encrypted and precompressed messages
 	bypass *payloadBypass    // nil unless the producer neither compresses nor uses crypto
+	packed compressionMeter  // used only if the client compresses
 }
 
 // never is a delay that disables one of the client's timers.
@@ -87,6 +88,8 @@ func (p *Pool) OpenProducer(ctx context.Context, opts ProducerOptions, post func
 	case compressionOf(opts.Encoding.Compression) == pulsar.NoCompression:
 		pr.bypass = &payloadBypass{}
 		encryption = &pulsar.ProducerEncryptionInfo{MessageCrypto: pr.bypass}
+	default:
+		encryption = &pulsar.ProducerEncryptionInfo{MessageCrypto: &pr.packed}
 	}
 	pr.reserve(datacap.ProducerCost)
 	pr.inner, err = p.compressor.create(c, pulsar.ProducerOptions{
@@ -225,6 +228,10 @@ func (p *ClosingProducer) AwaitClose(timeout time.Duration) {
 	case <-t.C:
 	}
 }
+
+// CompressedPercent returns the size of the last send after compression, from 1 to 100 percent. It is 0
+// if the producer has compressed nothing.
+func (pr *Producer) CompressedPercent() int { return int(pr.packed.percent.Load()) }
 
 // ConnectionLost reports whether the producer's connection has ended.
 func (pr *Producer) ConnectionLost() bool { return pr.lost.Load() }

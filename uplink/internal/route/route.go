@@ -41,6 +41,15 @@ const (
 	OrderLiveFirst Order = "live-first" // new messages immediately, the backlog on a separate lane; each lane is ordered
 )
 
+// Priority decides which routes go first on the link.
+type Priority string
+
+// The values of Priority.
+const (
+	PriorityNormal Priority = "normal"
+	PriorityHigh   Priority = "high" // first for the send window and for producers, and alone in the last 5% of the data cap
+)
+
 // Provenance selects the properties that are added to each message.
 type Provenance string
 
@@ -71,6 +80,8 @@ type Route struct {
 	Subscription string
 	// Order defaults to OrderFIFO.
 	Order Order
+	// Priority defaults to PriorityNormal.
+	Priority Priority
 	// Compression defaults to CompressionNone.
 	Compression Compression
 	// Provenance defaults to ProvenanceID.
@@ -128,6 +139,7 @@ func parseRoute(r Route, edgeID string) (*Rule, error) {
 	r.To, r.DeadLetterTopic = cmp.Or(r.To, defaultTarget), cmp.Or(r.DeadLetterTopic, defaultDeadLetterTopic)
 	r.Forward, r.Order = cmp.Or(r.Forward, ForwardStored), cmp.Or(r.Order, OrderFIFO)
 	r.Compression, r.Provenance = cmp.Or(r.Compression, CompressionNone), cmp.Or(r.Provenance, ProvenanceID)
+	r.Priority = cmp.Or(r.Priority, PriorityNormal)
 	c := &Rule{Route: r}
 	if err := c.parse(edgeID); err != nil {
 		return nil, fmt.Errorf("route %s: %w", c.Name, err)
@@ -164,6 +176,9 @@ func (r *Rule) parse(edgeID string) (err error) {
 	}
 	return nil
 }
+
+// High reports whether the route has high priority.
+func (r *Rule) High() bool { return r.Priority == PriorityHigh }
 
 func (r *Rule) matches(name edge.TopicName) bool {
 	if r.MQTT != "" {

@@ -169,8 +169,8 @@ func TestConfigPrecedence(t *testing.T) {
 	want.Log.Level = "warn"
 	want.Uplink.URL, want.Uplink.Token = "pulsar://cloud:6650", "s3cret"
 	want.Uplink.Routes = []uplink.Route{
-		{From: "a", To: "x-{edge}", Forward: "stored", Compression: "none", Provenance: "id", Order: "fifo", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
-		{From: "b", To: "y", Forward: "acknowledged", Subscription: "archive", Compression: "zstd", Provenance: "id", Order: "fifo", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
+		{From: "a", To: "x-{edge}", Forward: "stored", Compression: "none", Provenance: "id", Order: "fifo", Priority: "normal", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
+		{From: "b", To: "y", Forward: "acknowledged", Subscription: "archive", Compression: "zstd", Provenance: "id", Order: "fifo", Priority: "normal", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
 	}
 	if !reflect.DeepEqual(cfg.Settings(), want.Settings()) {
 		t.Errorf("got %+v\nwant %+v", cfg.Config, want)

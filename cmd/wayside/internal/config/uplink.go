@@ -63,10 +63,10 @@ func (u *Uplink) keys() []setting.Key {
 			about 100 Mbit/s; see docs/reference/uplink.md for faster ones.`},
 		{Path: "uplink.batch.size", Value: setting.Size(&u.BatchSize, 8<<10, maxBatchSize), Default: "32KiB",
 			Help: `Target size of a batch before compression. If message sizes vary, a batch can reach twice this size
-			or 192KiB.`},
+			or 192KiB. On a slow link, batches shrink to what it sends in 0.75 seconds, and at least 2KiB.`},
 		{Path: "uplink.batch.in_flight", Value: setting.Int(&u.InFlight, minInFlight, 32), Default: "6",
-			Help: `Initial number of unconfirmed batches. On a fast link the window grows to six times the bytes. A
-			higher value may need a higher limits.memory; the error gives the amount.`},
+			Help: `Number of unconfirmed batches on a fast link. With high latency the window grows to six times the
+			bytes, and on a slow link it shrinks to a round trip plus 1.5 seconds. A higher value may need a higher limits.memory; the error gives the amount.`},
 		{Path: "uplink.dedup_window", Value: setting.Duration(&u.DedupWindow, time.Minute, 365*24*time.Hour), Default: "5h",
 			Help: `Time for which the cloud is known to remember the sequence ID of a disconnected producer. Keep it
 			below the cloud's brokerDeduplicationProducerInactivityTimeoutMinutes (6h by default). After a longer
@@ -157,6 +157,9 @@ func route(r *uplink.Route) setting.Value {
 		{Path: "order", Value: setting.Enum(&r.Order, "fifo", "live-first"), Default: "fifo",
 			Help: `fifo keeps all messages in order. live-first sends new messages ahead of the backlog after an outage.
 			Each lane is ordered and named in the property wayside.lane.`},
+		{Path: "priority", Value: setting.Enum(&r.Priority, "normal", "high"), Default: "normal",
+			Help: `high sends the route's messages ahead of other routes, which keep a tenth of the link and stop at 95% of
+			the data cap.`},
 		{Path: "mix_ordering_keys", Value: setting.Bool(&r.MixOrderingKeys),
 			Help: `true lets messages with different ordering keys share a batch. This saves bandwidth, but a Key_Shared
 			subscription in the cloud dispatches the whole batch to one consumer. Default: false.`},
