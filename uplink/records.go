@@ -204,13 +204,20 @@ func (r *recordRun) attempt(ctx context.Context) {
 }
 
 func (r *recordRun) describe(err error) string {
+	if errors.Is(err, errOverDataCap) {
+		return err.Error()
+	}
 	return r.u.pool.Redact(remote.DescribeError(err, ""))
 }
 
 // send connects, builds a record and waits for its receipt.
 func (r *recordRun) send(ctx context.Context, stopping bool) error {
 	u := r.u
-	if granted, _ := u.dataCap.Reserve(recordCost); !granted {
+	granted, final := u.dataCap.Reserve(recordCost)
+	for stopping && !granted && !final && sleep(ctx, u.opts.BackoffMin/10) { // The usage is being saved, and there is no next attempt.
+		granted, final = u.dataCap.Reserve(recordCost)
+	}
+	if !granted {
 		return errOverDataCap
 	}
 	defer u.dataCap.Release(recordCost)

@@ -182,3 +182,15 @@ func TestRecordsObeyTheSchedule(t *testing.T) {
 	fx.runRecords(nil)
 	fx.awaitRecords("status", 1)
 }
+
+func TestLastRecordWaitsForItsShareOfTheDataCap(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, func(o *Options) {
+		withRecords(time.Hour, time.Minute)(o)
+		o.Descriptors, o.DataCap = visitDescriptors, DataCap{Monthly: 1 << 30}
+	})
+	fx.runRecords(nil)()
+	if got := texts(fx.cloud.frames(t, "status", 1)); !strings.Contains(got, `"stopped":true`) {
+		t.Errorf("got %s, want the record of a stop", got)
+	}
+}
