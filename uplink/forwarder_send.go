@@ -219,7 +219,8 @@ func (se *sender) maySend(bytes, frames int) bool {
 	if !se.fitsWindow(bytes, frames) {
 		return false
 	}
-	se.budget.draining = se.budget.draining || se.planner.Window.Bytes > trickleBytes || se.budget.full.Load()
+	moreStored := se.budget.full.Load() && !se.planner.CaughtUp
+	se.budget.draining = se.budget.draining || se.planner.Window.Bytes > trickleBytes || moreStored
 	request := se.request(bytes)
 	if se.planner.OpenBatch > 0 {
 		request.Held = request.Bytes // full batches have about the same size

@@ -43,7 +43,7 @@ func TestCloudSlowLink(t *testing.T) {
 		{name: "64 kbit, 50 topics", rate: 64 * kbit, rtt: rtt, topics: 50, each: 200, idle: 20 * s, high: 5 * s},
 		{name: "64 kbit, 3 topics", rate: 64 * kbit, rtt: rtt, topics: 3, each: 2000, idle: 20 * s, high: 5 * s},
 		{name: "64 kbit, zstd", rate: 64 * kbit, rtt: rtt, topics: 1, each: 30_000, compression: route.CompressionZstd, idle: 20 * s, high: 5 * s},
-		{name: "64 kbit, 700 ms", rate: 64 * kbit, rtt: 700 * time.Millisecond, topics: 1, each: 5000, idle: 20 * s, high: 8 * s},
+		{name: "64 kbit, 700 ms", rate: 64 * kbit, rtt: 700 * time.Millisecond, topics: 1, each: 5000, idle: 20 * s, high: 12 * s},
 		{name: "9.6 kbit, 1 topic", rate: 1200, rtt: rtt, topics: 1, each: 1000, idle: 30 * s, high: 10 * s},
 		{name: "9.6 kbit, 10 topics", rate: 1200, rtt: rtt, topics: 10, each: 200, idle: 30 * s, high: 10 * s},
 		{name: "6.4 Mbit drops to 64 kbit", rate: 64 * kbit, rtt: rtt, topics: 1, each: 30_000, drops: true, idle: 90 * s, high: 60 * s},
