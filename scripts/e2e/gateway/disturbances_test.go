@@ -81,6 +81,7 @@ func reloadRepeatedly(a *actor) {
 }
 
 func cutLink(a *actor) {
+	a.cloud.interrupted.Store(true)
 	a.cloud.outages.Add(1)
 	a.check(a.cloud.link.SetMode(pick(a.rng, wiretest.Reset, wiretest.Stall)))
 	<-a.ctx.Done()
@@ -208,6 +209,9 @@ func uploadSlowly(a *actor, p protocol) {
 // publish starts connections that each send count messages without waiting for acknowledgements.
 func (a *actor) publish(p protocol, to target, connections, count, size int, interval time.Duration) {
 	a.describe("%d connections, each %d messages of %d bytes to %s", connections, count, size, to.name)
+	if size > smallMessage && (to == routedTarget() || to == ruledTarget()) {
+		a.cloud.interrupted.Store(true)
+	}
 	payload := a.payload(size)
 	a.parallel(connections, func(int) {
 		n := 0

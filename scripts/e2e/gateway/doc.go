@@ -7,9 +7,10 @@
 //     routed to a cloud, or are the source of a rule or the target of a downlink, by name or by MQTT filter.
 //     Others administer the broker through the local socket and with a dashboard session.
 //   - Disturbances are misbehaving clients and injected faults. The clients open many connections, send
-//     large messages, stall, abandon stored objects or lack permissions. The faults include outages, kills
-//     and a full disk. An operator also edits routes, downlinks, rules, mappings, listeners and quotas, and
-//     manages users and restores backups. Several disturbances run at the same time.
+//     large messages, stall, abandon stored objects or lack permissions. The faults include outages, a slow
+//     link, kills and a full disk. An operator also edits routes, downlinks, rules, mappings, listeners and
+//     quotas, switches shared, priority and schema_file, manages users and restores backups.
+//     Several disturbances run at the same time.
 //   - Invariants are checked throughout, and again after the disturbances have ended.
 //
 // In the code, a site is the broker under test with its files and its cloud. A step is one run of a
@@ -37,12 +38,16 @@
 //     A client without credentials is admitted only from loopback.
 //  12. Guessing a password is limited, and blocks only new logins of that user from that address. The
 //     local owner can always administer.
+//  13. Health does not call a slow link offline. This is checked until the first outage, restart or large
+//     routed message.
+//  14. After the disturbances, the cloud gets a new status record.
 //
 // # Adding a feature
 //
 // Add the feature's configuration and its variants to edits_test.go. If it carries messages, add a
 // bystander to bystanders_test.go. Add the ways in which a client can abuse it to disturbances_test.go.
-// The parts for MQTT filters are in filters_test.go, and those for authentication in access_test.go.
+// The parts for MQTT filters are in filters_test.go, those for authentication in access_test.go, and those
+// for the slow link and the options of routes in link_test.go.
 //
 // The tests in buffers_test.go, collector_test.go and connections_test.go use the same helpers for fixed
 // scenarios.

@@ -56,16 +56,17 @@ func (s *site) parts() map[string][]variant {
 		return variants
 	}
 	const (
-		pulsar  = `{from: site/up/pulsar, to: $cloud/pulsar}`
-		mqtt    = `{from: "persistent://site/up/mqtt", to: "$cloud/{topic}", compression: lz4}`
-		results = `{from: "site/up/res*", to: "$cloud/res{1}", name: results}`
+		pulsar  = `{$site_options from: site/up/pulsar, to: $cloud/pulsar}`
+		mqtt    = `{$site_options from: "persistent://site/up/mqtt", to: "$cloud/{topic}", compression: lz4}`
+		results = `{$site_options from: "site/up/res*", to: "$cloud/res{1}", name: results}`
 		noise   = `{filter: "bulk/#", topic: noise/up/bulk}, {filter: "camera/#", topic: noise/capped/frames}, ` +
 			`{filter: "archive/#", topic: noise/local/archive}`
 	)
 	routed := []string{"pulsar-routed", "mqtt-routed", "websocket-rule"}
-	const uplink = `url: "$url", routes: [$mqtt_routes $result_route $routes, $noise_route], downlinks: [$mqtt_downlink $downlink]`
+	const uplink = `url: "$url", $status routes: [$mqtt_routes $result_route $routes, $noise_route], downlinks: [$mqtt_downlink $downlink]`
 	withMQTT := append(plantNames(), "mqtt", "mqtt-routed", "mqtt-absent", "new-sessions", "mqtt-downlink", "anonymous", "snapshots")
 	all := mqttParts()
+	maps.Copy(all, optionParts())
 	maps.Copy(all, map[string][]variant{
 		"uplink": {
 			{text: "uplink: {" + uplink + "}"},
@@ -73,18 +74,18 @@ func (s *site) parts() map[string][]variant {
 			{suspends: append(plantNames(), routed...)},
 		},
 		"routes": append(texts(
-			`{from: "site/up/*", to: "$cloud/{topic}"}`,
-			`{from: "site/up/*", to: "$cloud/{1}", name: all, linger: 300ms, compression: zstd}`,
-			`{from: "site/u*/*", to: "$cloud/{topic}", name: results, provenance: full, batch_by_key: true}`,
+			`{$site_options from: "site/up/*", to: "$cloud/{topic}"}`,
+			`{$site_options from: "site/up/*", to: "$cloud/{1}", name: all, linger: 300ms, compression: zstd}`,
+			`{$site_options from: "site/u*/*", to: "$cloud/{topic}", name: results, provenance: full, batch_by_key: true}`,
 			pulsar+", "+mqtt+", "+results,
 			results+", "+mqtt+", "+pulsar,
 		), variant{pulsar + ", " + results, routed[1:2]}, variant{results, routed[:2]}),
 		"noise_route": texts(
-			`{from: "noise/up/*", to: "$cloud/noise-{topic}"}`,
-			`{from: "noise/up/*", to: "$cloud/noise-{topic}", order: live-first, dead_letter_topic: noise/local/idle}`,
-			`{from: "noise/up/*", to: "$cloud/moved-{topic}"}`,
-			`{from: noise/up/bulk, to: $cloud/noise-bulk}`,
-			`{from: noise/up/results, to: $cloud/noise-results, name: noise.up.any}`,
+			`{$noise_options from: "noise/up/*", to: "$cloud/noise-{topic}"}`,
+			`{$noise_options from: "noise/up/*", to: "$cloud/noise-{topic}", order: live-first, dead_letter_topic: noise/local/idle}`,
+			`{$noise_options from: "noise/up/*", to: "$cloud/moved-{topic}"}`,
+			`{$noise_options from: noise/up/bulk, to: $cloud/noise-bulk}`,
+			`{$noise_options from: noise/up/results, to: $cloud/noise-results, name: noise.up.any}`,
 			``,
 		),
 		"downlink": append(texts(
@@ -135,8 +136,12 @@ func (s *site) writeConfig() {
 	values := map[string]string{
 		"certificate": s.certificate, "passwd": s.file("passwd"), "when_full": s.whenFull,
 		"file_limit": strconv.Itoa(s.fileLimitMiB), "memory": strconv.Itoa(s.memoryMiB),
-		"url": "pulsar://" + s.cloud.link.Addr(), "cloud": s.cloud.namespace,
+		"url": "pulsar://" + s.cloud.link.Addr(), "cloud": s.cloud.namespace, "schema": s.file("reading.avsc"),
 	}
+	if s.filters {
+		values["status"] = "status: {to: $cloud/wayside.status, every: 5s},"
+	}
+	s.recordShared()
 	if s.acl {
 		values["acl"] = s.file("acl")
 	}
@@ -193,8 +198,11 @@ func edit(a *actor, parts []string, restartEvery int) {
 	}
 	for pause(a.ctx, time.Duration(a.between(500, 3000))*time.Millisecond) {
 		choices := map[string]int{"mqtt_routes": a.rng.IntN(len(mqttParts()["mqtt_routes"]))}
-		for range a.between(1, 3) {
+		for range a.between(2, 4) {
 			part := pick(a.rng, parts...)
+			if len(choices) == 1 {
+				part = pick(a.rng, optionNames()...)
+			}
 			choices[part] = a.rng.IntN(len(a.parts()[part]))
 		}
 		apply(choices)

@@ -48,7 +48,7 @@ func mqttParts() map[string][]variant {
 	names := plantNames()
 	routes := func(unselected []string, filters ...string) (v variant) {
 		for _, f := range filters {
-			v.text += fmt.Sprintf("{mqtt: %q, to: $cloud/plant},", f)
+			v.text += fmt.Sprintf("{$plant_options mqtt: %q, to: $cloud/plant},", f)
 		}
 		v.suspends = unselected
 		return v
@@ -67,10 +67,10 @@ func mqttParts() map[string][]variant {
 			routes(nil, "plant/a/#", "plant/b/#"),
 			routes(nil, "plant/a/temp", "plant/#"),
 			routes(names[1:2], "plant/+/temp", "plant/b/temp"),
-			{text: `{mqtt: "plant/a/#", to: $cloud/plant-copy}, {mqtt: "plant/#", to: $cloud/plant},`},
+			{text: `{mqtt: "plant/a/#", to: $cloud/plant-copy}, {$plant_options mqtt: "plant/#", to: $cloud/plant},`},
 			routes(names[:3]),
 		},
-		"result_route": {{text: `{mqtt: "derived/#", to: $cloud/derived},`}},
+		"result_route": {{text: `{$plant_options mqtt: "derived/#", to: $cloud/derived},`}},
 		"mqtt_rule": {
 			{text: rule("levels", "plant/+/level")},
 			{text: rule("levels", "plant/c/#")},

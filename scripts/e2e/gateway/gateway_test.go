@@ -39,6 +39,7 @@ func TestBuiltGateway(t *testing.T) {
 			cfg := drawSettings(rng)
 			cfg.defaults = seed%2 == 0
 			steps := slices.DeleteFunc(drawSteps(rng, cfg), func(st step) bool { return !only.MatchString(st.name) })
+			cfg.options = drawOptions(rng)
 			if len(steps) == 0 {
 				t.Skip("no step matches")
 			}
@@ -57,6 +58,7 @@ func TestBuiltGateway(t *testing.T) {
 			b.awaitService()
 			stopWatching()
 			b.finish()
+			s.checkStatusRecords()
 			s.checkCosts()
 			s.checkSnapshots()
 			s.checkCursors()
@@ -97,6 +99,7 @@ func drawSteps(rng *rand.Rand, cfg settings) (steps []step) {
 		st.duration = disturbedFor - st.start
 		steps = append(steps, st)
 	}
+	steps = append(steps, drawSlowLink(rng)...)
 	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.start, b.start) })
 	return steps
 }

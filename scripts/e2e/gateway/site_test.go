@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -32,7 +33,7 @@ const (
 	password = "correct horse"
 	operator = "operator" // the superuser
 	nobody   = "nobody"   // a user without any permission
-	maxSteps = 15         // each step has the users noisy-N and leaver-N
+	maxSteps = 16         // each step has the users noisy-N and leaver-N
 	guests   = 200        // the users guest-N have slow password hashes, and each logs in once
 
 	administrator = "admin" // an administrator by its line in the password file
@@ -52,9 +53,10 @@ type settings struct {
 	fileLimitMiB int // 0 is the default
 	diskMiB      int // 0 is the test machine's disk
 	whenFull     string
-	acl          bool // an ACL file replaces the permissions for MQTT clients
-	defaults     bool // auth.default_permissions replaces the bystanders' grants
-	filters      bool // the configuration has mqttParts; the fixed scenarios, which measure memory, do not
+	acl          bool           // an ACL file replaces the permissions for MQTT clients
+	defaults     bool           // auth.default_permissions replaces the bystanders' grants
+	filters      bool           // the configuration has mqttParts and status records; the fixed scenarios, which measure memory, do not
+	options      map[string]int // the first variant of each of optionParts
 }
 
 func drawSettings(rng *rand.Rand) settings {
@@ -131,7 +133,9 @@ func startSite(t *testing.T, cfg settings, c *cloud) *site {
 		s.listen[name] = harness.FreeAddr()
 	}
 	s.certificate, s.grants, s.chosen = harness.CertificateFile(t), initialGrants(), map[string]int{}
+	maps.Copy(s.chosen, cfg.options)
 	s.streams = newStreams(s)
+	s.replaceFile("reading.avsc", readingSchema)
 	s.writePasswords()
 	s.writeACL()
 	s.writeConfig()
@@ -288,6 +292,7 @@ func (s *site) restart(signal syscall.Signal) { s.restartWith(signal, func(strin
 func (s *site) restartWith(signal syscall.Signal, between func(dir string)) {
 	s.processMu.Lock()
 	defer s.processMu.Unlock()
+	s.cloud.interrupted.Store(true)
 	s.written += s.processWritten()
 	s.totalMiB = max(s.totalMiB, s.broker.PeakTotalMiB())
 	if signal == syscall.SIGKILL {
@@ -402,6 +407,10 @@ type cloud struct {
 	namespace string
 	link      *wiretest.Proxy
 	outages   atomic.Int32 // steps that are holding the link down
+
+	// interrupted is set by the first outage, restart or large routed message. After that, a slow link may
+	// deliver nothing for longer than the uplink's timeouts.
+	interrupted atomic.Bool
 }
 
 // clouds starts a cloud for each seed.
