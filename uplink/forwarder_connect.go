@@ -53,6 +53,7 @@ type sender struct {
 	// These fields pace the sends.
 	limiter       *rate.Limiter // the route's rate limit
 	nextSendAt    time.Time     // the earliest time of the next send under the rate limits
+	overHighShare bool          // the last send of a high route has exceeded link.highShare
 	ackedBytes    int           // the bytes that were confirmed since the last noteReceipts
 	lastAcked     uint64        // the end of the last confirmed send in the shared window
 	lastSend      uint64        // the end of the last send in the shared window

@@ -33,7 +33,7 @@ func (f *forwarder) loop() {
 			f.work(now)
 			f.scheduleSlot(f.now)
 		}
-		if wasQueued && !f.sender.queued {
+		if (wasQueued || f.sender.shortfall != shortfallNone) && !f.sender.queued { // the data cap may refuse an admitted send
 			f.link.window.Leave(f.mailbox.wakeups)
 		}
 		f.publishStatus(now)

@@ -201,7 +201,7 @@ const maxOvertakes = 9
 
 // nextLocked returns the index in the queue of the slot to grant next.
 func (p *slotPool) nextLocked() int {
-	if p.high == 0 || p.overtook >= maxOvertakes {
+	if p.high == 0 || p.overtook >= maxOvertakes || p.queue[0].weight == 0 { // see acquire for a slot without weight
 		return 0
 	}
 	return slices.IndexFunc(p.queue, func(s *slot) bool { return s.route.High() })

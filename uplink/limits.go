@@ -12,9 +12,17 @@ import (
 	"wayside/uplink/internal/route"
 )
 
+// Under Options.RateLimit, high routes need not wait for what others have sent while they use no more than
+// a tenth of the limit, in bursts of up to highBurstBytes. Their bytes still count against the limit.
+const (
+	highRateShare  = 10
+	highBurstBytes = 16 << 10
+)
+
 // SetRateLimit changes Options.RateLimit while running.
 func (u *Uplink) SetRateLimit(bytesPerSecond int64) {
 	u.limiter.SetLimit(limitOf(bytesPerSecond))
+	u.highShare.SetLimit(limitOf(bytesPerSecond) / highRateShare)
 	u.notifyRateChanged()
 }
 
@@ -53,7 +61,13 @@ func (u *Uplink) notifyRateChanged() {
 
 // chargeRateLimits charges sent bytes to both limiters and returns the delay until the next send.
 func (se *sender) chargeRateLimits(bytes int, now time.Time) time.Duration {
-	return max(reserveRate(se.link.limiter, bytes, now), reserveRate(se.limiter, bytes, now))
+	linkDelay, routeDelay := reserveRate(se.link.limiter, bytes, now), reserveRate(se.limiter, bytes, now)
+	if se.route.High() {
+		if se.overHighShare = !se.link.highShare.AllowN(now, bytes); !se.overHighShare {
+			return routeDelay
+		}
+	}
+	return max(linkDelay, routeDelay)
 }
 
 func reserveRate(l *rate.Limiter, bytes int, now time.Time) time.Duration {
@@ -70,7 +84,8 @@ func reserveRate(l *rate.Limiter, bytes int, now time.Time) time.Duration {
 func (se *sender) rateLimitDelay(now time.Time) time.Duration {
 	longest := time.Duration(0)
 	for _, l := range []*rate.Limiter{se.link.limiter, se.limiter} {
-		if limit := l.Limit(); limit != rate.Inf {
+		exempt := l == se.link.limiter && se.route.High() && !se.overHighShare
+		if limit := l.Limit(); limit != rate.Inf && !exempt {
 			if owed := -l.TokensAt(now); owed > 0 {
 				longest = max(longest, time.Duration(owed/float64(limit)*float64(time.Second)))
 			}

@@ -35,6 +35,7 @@ type link struct {
 	runID     string // random; it is part of the producer names of shared routes
 	window    *flow.SharedWindow
 	limiter   *rate.Limiter
+	highShare *rate.Limiter // see highRateShare
 	dataCap   *datacap.Controller
 
 	unpacker  wire.BatchReader

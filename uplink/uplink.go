@@ -105,7 +105,7 @@ func New(o Options) (*Uplink, error) {
 	u.cursors.Routes, u.cursors.Logger, u.cursors.Forget = u.routes.Load, o.Logger, u.assignments.forget
 	u.cursors.Unpause = func(ctx context.Context, route string) error { return u.setPause(ctx, route, nil) }
 	u.run, u.stop = context.WithCancel(context.Background())
-	u.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
+	u.limiter, u.highShare = rate.NewLimiter(rate.Inf, o.WindowBytes), rate.NewLimiter(rate.Inf, highBurstBytes)
 	u.SetRateLimit(o.RateLimit)
 	u.updateLimitersLocked(t)
 	u.window = flow.NewSharedWindow(o.WindowBytes-o.BatchBytes, o.QueueTime, o.ReceiptTimeout/4)

@@ -77,10 +77,11 @@ func (w *SharedWindow) Admit(r Request, now time.Time) bool {
 func (w *SharedWindow) hasRoomLocked(r Request, queued bool, now time.Time) bool {
 	inFlight, timed, limit := int(w.sent-w.acked), w.delivery.window(), w.size.Scale(w.initialBytes)
 	maps.DeleteFunc(w.expected, func(_ waiter, deadline time.Time) bool { return now.After(deadline) })
+	owed := w.owed >= w.queue[w.headLocked()].Bytes // high senders then wait behind a normal one
 	switch {
 	case now.Sub(Later(w.sentAt, w.ackedAt)) >= max(w.timeout, 2*w.lastWait):
 		return true
-	case !r.High && len(w.expected) > 0 && inFlight+r.Bytes > timed/normalShare:
+	case !r.High && !owed && len(w.expected) > 0 && inFlight+r.Bytes > timed/normalShare:
 		return false
 	case queued && w.sentBeforeHead <= w.acked: // sends that bypass the queue must not starve its head
 		return true

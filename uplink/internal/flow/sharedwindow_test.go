@@ -147,3 +147,15 @@ func TestNormalSendersYieldWhileHighOneOpens(t *testing.T) {
 		t.Errorf("only %d bytes were sent after the high sender failed to send", sent[0])
 	}
 }
+
+// A normal sender that is owed its share heads the queue, so holding it back would hold back the high ones too.
+func TestOwedSenderDoesNotBlockExpectedHighOne(t *testing.T) {
+	l := newSimulatedLink(false, true)
+	for l.w.owed == 0 || l.w.queue[l.w.headLocked()].High {
+		l.run(8000, 100*time.Millisecond, 5*time.Millisecond)
+	}
+	l.w.Expect(make(chan struct{}), l.now)
+	if sent, _ := l.run(8000, 100*time.Millisecond, 4*time.Second); sent[1] == 0 {
+		t.Error("the high sender has sent nothing")
+	}
+}
