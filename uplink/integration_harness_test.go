@@ -139,6 +139,7 @@ func TestMain(m *testing.M) {
 type childConfig struct {
 	Data, Listen  string
 	URL, Listener string
+	Token         string
 	Routes        []Route
 	Downlinks     []Downlink
 	Fault         bool          // use a planlessStore
@@ -172,6 +173,9 @@ func (c *childConfig) options() Options {
 	o.URL, o.Listener, o.Routes, o.EdgeID = c.URL, c.Listener, c.Routes, "edge-under-test"
 	o.Downlinks = c.Downlinks
 	o.Auth.Proxy = proxyOfRun()
+	if c.Token != "" {
+		o.Auth.Token = func() (string, error) { return c.Token, nil }
+	}
 	if c.Messages > 0 {
 		o.BatchMessages, o.BatchBytes = c.Messages, c.Bytes
 	}
@@ -557,6 +561,8 @@ func differs(got pulsar.Message, want *pulsar.ProducerMessage) error {
 	delete(properties, "wayside")
 	delete(properties, downlink.SourceProperty)
 	delete(properties, "wayside.lane")
+	delete(properties, "wayside.edge")
+	delete(properties, "wayside.topic")
 	switch {
 	case !bytes.Equal(got.Payload(), want.Payload):
 		return fmt.Errorf("payload %.40q", got.Payload())

@@ -338,7 +338,8 @@ func (w *modelWorld) checkBounds(f modelFrame) {
 func (w *modelWorld) whole(s *segment, indexes []uint64) bool {
 	var all []uint64
 	for i := s.first; i <= s.last; i++ {
-		if !w.missing[i] || slices.Contains(indexes, i) {
+		remains := !w.missing[i] && i >= w.p.Plan.Next // a read-back may have found the first ones before a crash
+		if remains || slices.Contains(indexes, i) {
 			all = append(all, i)
 		}
 	}
