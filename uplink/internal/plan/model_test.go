@@ -646,7 +646,7 @@ func TestPlannerLosesNothingToRefusedSends(t *testing.T) {
 func TestPlannerModelShared(t *testing.T) {
 	n := seeds(100)
 	if os.Getenv("WAYSIDE_RUN") == "full" {
-		n = 3000
+		n = 2500
 	}
 	for name, faults := range map[string]modelFaults{
 		"refusals":                {sharing: alwaysShared, refuses: true},

@@ -65,6 +65,11 @@ func (p *Plan) find(index uint64) *segment {
 	return nil
 }
 
+// plansAfter reports whether a segment starts after index.
+func (p *Plan) plansAfter(index uint64) bool {
+	return len(p.segments) > 0 && p.segments[len(p.segments)-1].first > index
+}
+
 // BatchesEnd returns the index after the last planned batch, or 0 if there is none.
 func (p *Plan) BatchesEnd() (end uint64) {
 	for _, s := range p.segments {

@@ -206,6 +206,8 @@ func (p *Planner[T]) forward(it *Item[T]) Step {
 		s = nil
 	}
 	switch {
+	case s == nil && p.Plan.plansAfter(it.First):
+		return p.replan(it)
 	case s == nil:
 		return p.planSegments(it)
 	case !p.fits(s, it):
@@ -241,6 +243,17 @@ func (p *Planner[T]) withhold(it *Item[T], s *segment) Step {
 		p.unbatch(s)
 	}
 	return p.saveNow()
+}
+
+// replan handles a message that lies between two segments: a read-back had found it, and the one after a
+// restart was inconclusive. Segments must be in index order, so the later ones are given up and counted.
+func (p *Planner[T]) replan(it *Item[T]) Step {
+	if p.Window.InFlight > 0 {
+		return p.drain()
+	}
+	p.Plan.uncertainBelow = max(p.Plan.uncertainBelow, p.Recovery.unconfirmedEnd())
+	p.BumpEpoch()
+	return p.planSegments(it)
 }
 
 // CurrentName returns the producer name for new segments.

@@ -205,3 +205,22 @@ type (
 	item    = Item[struct{}]
 	planner = Planner[struct{}]
 )
+
+// Messages that a read-back had skipped leave a gap between segments. If a restart forgets that they were found,
+// the plan must stay in index order.
+func TestMessageBetweenSegmentsIsPlannedInOrder(t *testing.T) {
+	stored, err := Decode((&Plan{edgeID: "edge", Target: "t", Next: 5, segments: []segment{
+		{first: 7, last: 8, batch: true, producer: ProducerSpec{Name: "edge:0", Topic: "t", BatchSize: 2}},
+	}}).Encode())
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := &planner{Limits: NewLimits(10, 1000, 100, 10000), ProducerName: func(epoch uint64) string { return fmt.Sprint("edge:", epoch) }}
+	p.Load(stored, "edge", "t")
+	p.Window.Add(&item{First: 5, Last: 5, Size: 1})
+	p.OnOpened(p.Next().Producer, noSequence, false)
+	p.Next()
+	if saved, err := Decode(p.Plan.Encode()); err != nil || saved.find(5) == nil || saved.uncertainBelow != 9 {
+		t.Errorf("plan %+v: %v", saved, err)
+	}
+}
