@@ -109,7 +109,12 @@ func (sh *sharder) setPartitionCount(n int, now time.Time) {
 	repartition := assignment.BeginRepartition(to)
 	sh.planner.Retarget(sh.cloudTopic(n).String())
 	if repartition {
-		sh.logger().Info("cloud topic is partitioned; forwarding each partition separately", "target", sh.target.String(), "partitions", n)
+		log := sh.logger().With("target", sh.target.String(), "partitions", n)
+		if to.Pinned {
+			log.Info("cloud topic is partitioned; forwarding to this device's partition", "partition", to.First)
+		} else {
+			log.Info("cloud topic is partitioned; forwarding each partition separately")
+		}
 		for _, other := range sh.siblings() {
 			other.requestStop()
 		}
