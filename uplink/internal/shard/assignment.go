@@ -305,6 +305,12 @@ func (a *Assignment) ApplyStaged() {
 	defer a.mu.Unlock()
 	a.layout, a.stored = a.staged, true
 	a.staged, a.pendingRange = nil, nil
+	a.checkPruning()
+}
+
+// checkPruning notices ranges of a new layout that are committed already, which no later Commit would report.
+func (a *Assignment) checkPruning() {
+	a.needsPruning = a.needsPruning || !slices.Equal(a.pruned(), a.layout)
 }
 
 // pruned returns the layout with committed ranges removed from its start and marked with noLane
@@ -452,7 +458,7 @@ func (a *Assignment) FinishRepartition(l Layout) {
 	defer a.mu.Unlock()
 	if l != nil {
 		a.layout, a.stored = l, true
-		a.needsPruning = a.needsPruning || l.Last().Pinned && len(l) > 1
+		a.checkPruning()
 	}
 	a.repartitionTo = nil
 }
