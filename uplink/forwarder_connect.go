@@ -198,6 +198,7 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	}
 	pr := e.producer
 	if e.err != nil {
+		se.link.window.Leave(se.mailbox.wakeups)
 		if !se.handleSchemaRequired(e.err, now) {
 			se.openFailed(e.err, e.began, now)
 		}
@@ -267,7 +268,6 @@ func (se *sender) onPartitionsDiscovered(n int, now time.Time) {
 // openFailed classifies a failure to open a producer and backs off.
 func (se *sender) openFailed(err error, since, now time.Time) {
 	se.slot.release() // other topics may be on a cloud broker that is reachable
-	se.link.window.Leave(se.mailbox.wakeups)
 	if remote.IsTimeout(err) && se.excusesTimeout(since) {
 		se.link.pool.Breaker.OnInconclusive()
 		se.retry.at = now.Add(se.retry.backoff.Next(se.link.opts.BackoffMax))

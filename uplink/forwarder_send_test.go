@@ -206,14 +206,16 @@ func TestRefusedSendIsResentWhenReadBackIsDenied(t *testing.T) {
 		}
 	})
 	fx.batch("in-a", 11, 14)
-	s := fx.status("in-a", func(s TopicStatus) bool { return s.Backlog == 0 && s.Sent+s.Duplicates >= 4 })
+	fx.status("in-a", func(s TopicStatus) bool { return s.Backlog == 0 && s.Sent+s.Duplicates >= 4 })
 	got := strings.Fields(texts(fx.cloud.frames(t, "out-a", 1)))
 	if distinct := slices.Compact(slices.Sorted(slices.Values(got))); strings.Join(distinct, " ") != count(10, 14) {
 		t.Fatalf("the cloud has %v", got)
 	}
-	if twice := int64(len(got) - 4); twice == 0 || s.Repeated < twice {
-		t.Errorf("the cloud has %v, and %d are counted as repeated", got, s.Repeated)
+	twice := int64(len(got) - 4)
+	if twice == 0 {
+		t.Errorf("the cloud has %v, without a repeat", got)
 	}
+	fx.status("in-a", func(s TopicStatus) bool { return s.Repeated >= twice }) // Its snapshot follows the counters.
 	status := fx.up.Status()
 	if !slices.ContainsFunc(status.Problems(), func(p edge.Problem) bool { return p.Code == "uplink_possible_duplicates" }) {
 		t.Errorf("health reports %+v", status.Problems())
