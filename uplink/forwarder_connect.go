@@ -147,10 +147,10 @@ func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 func (se *sender) openRank(small bool, now time.Time) time.Time {
 	const headStart = 5 * time.Minute
 	switch {
+	case se.route.High(): // also after its own attempts have failed during an outage
+		return now.Add(-2 * headStart)
 	case se.openingFailed:
 		return now.Add(se.link.opts.OperationTimeout)
-	case se.route.High():
-		return now.Add(-2 * headStart)
 	case small:
 		return now.Add(-headStart)
 	}

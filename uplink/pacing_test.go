@@ -156,3 +156,15 @@ func TestHealthSuggestsSharedAfterMessagesOfOtherDevices(t *testing.T) {
 		})
 	}
 }
+
+func TestHighRouteOpensFirstAfterAnOutage(t *testing.T) {
+	now := time.Now()
+	rank := func(priority route.Priority, failed bool) time.Time {
+		s := &stream{link: &link{opts: DefaultOptions()}, route: &route.Rule{Route: Route{Priority: priority}}}
+		return (&sender{stream: s, openingFailed: failed}).openRank(true, now)
+	}
+	high, normal, failed := rank(route.PriorityHigh, true), rank(route.PriorityNormal, false), rank(route.PriorityNormal, true)
+	if !high.Before(normal) || !normal.Before(failed) {
+		t.Errorf("the ranks are %v, %v and %v, want them in this order", high.Sub(now), normal.Sub(now), failed.Sub(now))
+	}
+}
