@@ -79,6 +79,7 @@ func newSharedFleet(t *testing.T, size int) *sharedFleet {
 	route := fmt.Sprintf(`uplink.routes=[{from: "sensor-*", to: %s/readings, shared: true}]`, namespace)
 	for i := range size {
 		f.devices = append(f.devices, newFleetDevice(t, f.cloud, fmt.Sprintf("device-%03d", i), &f.requests, token, route))
+		f.devices[i].pollInterval = time.Duration(size) * 20 * time.Millisecond // status requests must not use up the CPU
 	}
 	return f
 }
@@ -176,8 +177,8 @@ func (f *sharedFleet) reconnect(cause string, restore func(*fleetDevice) error) 
 		downloads = append(downloads, float64(d.traffic()[wiretest.Down]-before))
 		return nil
 	})
-	report := fmt.Sprintf("after %s: drained in %.1f s with %d bytes per device, of which it downloaded %.0f (median) to %.0f",
-		cause, time.Since(start).Seconds(), (f.traffic()-before)/int64(len(f.devices)), harness.Median(downloads), slices.Max(downloads))
+	report := fmt.Sprintf("after %s: the last send left after %.1f s, with %d bytes per device, of which it downloaded %.0f (median) to %.0f",
+		cause, f.requests.last(pulsarpb.BaseCommand_SEND).Sub(start).Seconds(), (f.traffic()-before)/int64(len(f.devices)), harness.Median(downloads), slices.Max(downloads))
 	for _, kind := range []pulsarpb.BaseCommand_Type{
 		pulsarpb.BaseCommand_CONNECT, pulsarpb.BaseCommand_PARTITIONED_METADATA, pulsarpb.BaseCommand_LOOKUP,
 		pulsarpb.BaseCommand_PRODUCER, pulsarpb.BaseCommand_SEND,

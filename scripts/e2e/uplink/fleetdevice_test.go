@@ -2,7 +2,6 @@ package uplink
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"os"
 	"sync"
@@ -35,6 +34,7 @@ type fleetDevice struct {
 	sensors   [fleetTopics]pulsar.Producer
 	published int // acknowledged messages on each topic
 
+	pollInterval  time.Duration
 	losesReceipts atomic.Bool
 	lostReceipts  atomic.Int64
 }
@@ -44,7 +44,7 @@ func newFleetDevice(t *testing.T, cloud *harness.Pulsar, name string, log *reque
 	dir, err := os.MkdirTemp("/dev/shm", "wayside-fleet-") // a hundred brokers would wait for one disk
 	harness.Must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	d := &fleetDevice{t: t, name: name}
+	d := &fleetDevice{t: t, name: name, pollInterval: 100 * time.Millisecond}
 	d.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: cloud.Addr(), Listen: harness.FreeAddr(), OnFrame: log.record})
 	harness.Must(t, err)
 	t.Cleanup(func() { d.proxy.Close() })
@@ -102,11 +102,14 @@ func (d *fleetDevice) publish(n int) error {
 	return nil
 }
 
-// await polls cond, slowly enough for a hundred devices.
+// await polls cond until it returns nil.
 func (d *fleetDevice) await(cond func() error) error {
-	ctx, cancel := context.WithTimeout(d.t.Context(), 3*time.Minute)
-	defer cancel()
-	return harness.Retry(ctx, cond)
+	for deadline := time.Now().Add(3 * time.Minute); ; {
+		time.Sleep(d.pollInterval)
+		if err := cond(); err == nil || time.Now().After(deadline) {
+			return err
+		}
+	}
 }
 
 // drain waits for an empty backlog. It fails if the device has counted a duplicate, a reordering or a dead letter.
@@ -204,6 +207,13 @@ func (l *requestLog) record(d wiretest.Direction, frame []byte) {
 		l.times = map[pulsarpb.BaseCommand_Type][]time.Time{}
 	}
 	l.times[f.Type] = append(l.times[f.Type], time.Now())
+}
+
+// last returns the time of the latest command of a type, of which there must be one.
+func (l *requestLog) last(kind pulsarpb.BaseCommand_Type) time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.times[kind][len(l.times[kind])-1]
 }
 
 // count returns the commands of a type since a time, and the most of them within one second.
