@@ -68,6 +68,8 @@ func slowDownLink(a *actor) {
 	defer a.cloud.link.SetRate(0)
 	size := a.between(200, smallMessage)
 	a.publish(pulsarProtocol(), routedTarget(), 1, 40*rate/size, size, 0)
+	pause(a.ctx, 3*time.Second)
+	a.publish(pulsarProtocol(), target{"a new topic, whose lookup follows that backlog", "noise/up/late", "late/x"}, 1, 1, size, 0)
 	for pause(a.ctx, time.Second) {
 		if ps := a.problems(); ps.has("uplink_offline") && !a.cloud.interrupted.Load() {
 			a.failf("health calls a slow link offline: %v", ps)
