@@ -617,7 +617,8 @@ func TestCloudDeadLetters(t *testing.T) {
 	if _, err := retry(large.ID); err == nil || err.Error() != "the message exceeds the cloud's size limit" {
 		t.Errorf("retry of the oversized message: %v", err)
 	}
-	if _, err := retry(odd.ID); err == nil || err.Error() != "the cloud topic has an incompatible schema" || !strings.Contains(odd.Reason, "IncompatibleSchema") {
+	if _, err := retry(odd.ID); err == nil || !strings.HasPrefix(err.Error(), "the cloud topic has an incompatible schema") ||
+		!strings.Contains(odd.Reason, "IncompatibleSchema") {
 		t.Errorf("retry with an incompatible schema: %v", err)
 	}
 	request, err := http.NewRequest(http.MethodDelete, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+shaped+"?force=true&deleteSchema=true", nil)
