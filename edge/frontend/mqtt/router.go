@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -501,7 +502,7 @@ func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
 // sessions and to the queues.
 // If a retained scan is in progress, it may release s.mu to read the disk.
 func (s *Server) routeLocked(m *message, src source) {
-	if !src.isReplay() && !IsReserved(m.Topic) {
+	if !src.isReplay() && !strings.HasPrefix(m.Topic, "$SYS/") {
 		s.names.See(m.Topic, m.Payload, src.router == nil)
 	}
 	previous := s.retained.previousLocked(m.Topic)
