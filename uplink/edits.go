@@ -244,7 +244,10 @@ type fence []fencePost
 type fencePost struct {
 	Topic edge.TopicName
 	Last  edge.Position
-	Waits bool // the edit may have given the topic new names
+	Waits bool // the edit may have given the topic new names, or taken some from it
+	// Awaited is the index after Last if the topic Waits and a route sent its backlog after the edit, and otherwise 0.
+	// No later edit may stop those messages while the others go on, or they would arrive after newer ones.
+	Awaited uint64
 }
 
 // fenceSet is immutable.
@@ -253,13 +256,29 @@ type fenceSet struct {
 	Fences []fence        // oldest first
 }
 
+// loadFences blocks on the store. If that fails, there are no fences.
+func (o *Options) loadFences() *fenceSet {
+	set := &fenceSet{}
+	_ = o.Store.ScanValues(fencesKey, func(_ string, value []byte) bool { return json.Unmarshal(value, set) == nil })
+	return set
+}
+
+// awaited implements route.Table.Awaited.
+func (s *fenceSet) awaited(name edge.TopicName) (below uint64) {
+	for _, f := range s.Fences {
+		if i := f.index(name); i >= 0 {
+			below = max(below, f[i].Awaited)
+		}
+	}
+	return below
+}
+
 // addFence adds a fence if the MQTT filters of t differ from the last ones. No MQTT message may be stored meanwhile.
 // It blocks on the store.
 func (u *Uplink) addFence(t *route.Table) {
 	last, layout := u.fences.Load(), &pattern.Layout{}
 	if last == nil {
-		last = &fenceSet{}
-		_ = u.opts.Store.ScanValues(fencesKey, func(_ string, value []byte) bool { return json.Unmarshal(value, last) == nil })
+		last = u.opts.loadFences()
 		u.fences.Store(last)
 	}
 	if len(t.Routes) > 0 {
@@ -274,10 +293,14 @@ func (u *Uplink) addFence(t *route.Table) {
 	}
 	var f fence
 	for _, p := range slices.Concat(layout.Parts, last.Parts, []pattern.Part{{Topic: pattern.Whole(changed[0].Topic)}}) {
-		post := fencePost{p.Topic, edge.Earliest, false}
+		post := fencePost{Topic: p.Topic, Last: edge.Earliest}
 		post.Waits = slices.ContainsFunc(changed, func(c pattern.Part) bool { return p.Filter == "" || filter.Overlaps(c.Filter, p.Filter) })
 		if topic, err := u.broker.Open(u.run, p.Topic, false); err == nil {
 			post.Last = topic.Ledgers().End()
+			bindings, _ := u.cursors.Bindings(u.run, p.Topic) // the rescan retries and reports a failure
+			if post.Waits && slices.ContainsFunc(bindings, func(b binding.Binding) bool { return b.Rule != nil }) {
+				post.Awaited = nextIndex(topic)
+			}
 		}
 		if f.index(p.Topic) < 0 {
 			f = append(f, post)

@@ -245,7 +245,9 @@ func ReturnsTo(o Options, topic edge.TopicName) (topics []edge.TopicName) {
 
 // routeTable compiles routes together with o.Downlinks.
 func (o *Options) routeTable(routes []Route) (*route.Table, error) {
-	return route.Parse(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())
+	t, err := route.Parse(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())
+	t.Awaited = func(name edge.TopicName) uint64 { return o.loadFences().awaited(name) }
+	return t, err
 }
 
 // pointsToSelf reports whether the service URL names this broker.

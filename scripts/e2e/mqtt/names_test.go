@@ -142,6 +142,49 @@ func TestBuiltEditsKeepTheOrderOfMQTTNames(t *testing.T) {
 	want(t, "the number of messages in the cloud", len(got), len(expected))
 }
 
+// Each case moves tele/b to another topic, and then removes the filters that match its older backlog.
+func TestBuiltBacklogThatNewerMessagesWaitForOutlastsItsFilter(t *testing.T) {
+	t.Parallel()
+	for name, edits := range map[string][][]string{
+		"merged": {{"tele/#", "tele/b"}, {"tele/#"}, {"tele/a"}},
+		"split":  {{"tele/#"}, {"tele/a", "tele/b"}, {"tele/b"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startSite(t, "routes: []")
+			s.run("uplink", "pause")
+			s.edit(routesToOut(edits[0]...))
+			s.publish(text("tele/b", "1", 1))
+			s.edit(routesToOut(edits[1]...))
+			s.publish(text("tele/b", "2", 1))
+			s.edit(routesToOut(edits[2]...))
+			s.stop(syscall.SIGKILL)
+			s.start()
+			s.run("uplink", "resume")
+			want(t, "the cloud's messages", s.arrived("out"), []string{"tele/b=1", "tele/b=2"})
+		})
+	}
+}
+
+func TestBuiltRemovedFilterKeepsItsBacklogBesideARouteToTheSameTarget(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, routesToOut("tele/#"))
+	s.run("uplink", "pause")
+	s.edit(routesToOut("tele/#", "camera/#"))
+	s.publish(text("camera/a", "1", 1), text("tele/a", "2", 1))
+	s.edit(routesToOut("tele/#"))
+	s.run("uplink", "resume")
+	want(t, "the cloud's messages", s.arrived("out"), []string{"tele/a=2"})
+}
+
+func routesToOut(filters ...string) string {
+	config := "routes:"
+	for _, f := range filters {
+		config += fmt.Sprintf("\n  - {mqtt: %q, to: out}", f)
+	}
+	return config
+}
+
 func TestBuiltFormerRouteSendsOnlyItsBacklogToPartitions(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, "routes: [{from: mqtt, to: out}]")

@@ -132,12 +132,15 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 		return lostTarget && m.repeatsNothing(c, w.target)
 	})
 	for _, r := range table.Routes {
-		if r.MQTT == "" || !r.Layout.MayHold(r.MQTT, name) {
+		if r.MQTT == "" || len(m.unserved) == 0 {
 			continue
 		}
 		to, _, _ := table.Resolve(r, name)
-		hasBacklog := func(c *cursor) bool { return c.Target == to.String() && !c.redundant && (c.keeps || c.collects()) }
-		if k := slices.IndexFunc(m.unserved, hasBacklog); k >= 0 {
+		drains := func(c *cursor) bool {
+			hasBacklog := c.Target == to.String() && !c.redundant && (c.keeps || c.collects())
+			return hasBacklog && (r.Layout.MayHold(r.MQTT, name) || table.Awaited != nil && c.next < table.Awaited(name))
+		}
+		if k := slices.IndexFunc(m.unserved, drains); k >= 0 {
 			m.wants = append(m.wants, want{r, to.String(), m.unserved[k], true})
 			m.unserved = slices.Delete(m.unserved, k, k+1)
 		}

@@ -14,6 +14,9 @@ type Table struct {
 	edgeID    string
 	Routes    []*Rule
 	Downlinks []*DownlinkRule
+	// Awaited returns the index below which the messages of an MQTT topic must precede newer ones of other topics,
+	// because an edit has moved their names. It may be nil, and may block on the store.
+	Awaited func(edge.TopicName) uint64
 }
 
 // Parse validates routes and downlinks and joins all problems in one error. Even then, the table
