@@ -158,10 +158,12 @@ func TestBacklogQuotaStopsABurstBetweenMaintenanceRounds(t *testing.T) {
 	k.subscribe(topic, subscription("s", edge.Exclusive))
 	p, events := k.producer(topic, edge.ProducerOptions{})
 	var answered sync.WaitGroup
+	k.store.Hold() // a commit during the burst would count its messages twice for a moment
 	for range 40 {
 		answered.Add(1)
 		p.Publish(edge.Message{Data: make([]byte, size), Meta: edge.EntryMetadata{Messages: 1}}, func(edge.Receipt, error) { answered.Done() })
 	}
+	k.store.Release()
 	answered.Wait()
 	if got, want := topic.Retention().BacklogBytes(), int64(quota+1<<20); got != want {
 		t.Errorf("backlog = %d bytes, want %d", got, want)

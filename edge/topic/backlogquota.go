@@ -132,7 +132,8 @@ func (re *Retention) checkQuota() error {
 const maxOvershoot = 1 << 20
 
 // checkOvershoot returns the error of a size quota that rejects producers, if the backlog exceeds it by
-// maxOvershoot. A fast publisher could otherwise fill the whole store first. It does not block.
+// maxOvershoot. A fast publisher could otherwise fill the whole store first. A message counts twice between its
+// commit and its receipt, so the error may come early. It does not block.
 func (re *Retention) checkOvershoot() error {
 	q := re.topic.policies.Load().BacklogSize
 	if q == nil || q.Size < 0 || re.growingBytes()+re.unstored.Load()-maxOvershoot < q.Size {
