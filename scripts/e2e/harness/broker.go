@@ -130,6 +130,19 @@ func (b *Broker) ProcValue(file, field string) float64 {
 	return value
 }
 
+// CPUSeconds returns the broker's user and system time. Unlike a metric, it costs the broker no time and no memory.
+func (b *Broker) CPUSeconds() float64 {
+	b.t.Helper()
+	const userTimeField, ticksPerSecond = 11, 100 // after the name; see proc_pid_stat(5)
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", b.PID))
+	Must(b.t, err)
+	var user, system float64
+	fields := strings.Fields(string(text)[strings.LastIndexByte(string(text), ')')+1:])
+	_, err = fmt.Sscan(strings.Join(fields[userTimeField:], " "), &user, &system)
+	Must(b.t, err)
+	return (user + system) / ticksPerSecond
+}
+
 // MemoryMiB returns the broker's resident anonymous memory.
 func (b *Broker) MemoryMiB() float64 { return b.ProcValue("status", "RssAnon") / 1024 }
 

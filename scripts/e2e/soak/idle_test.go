@@ -31,15 +31,14 @@ func measureIdle(t *testing.T, maxMiB float64, cloud string) {
 		harness.Run(t, "consume", "idle", "--from", "earliest", "-n", "1", "--url", cloud).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	}
 	time.Sleep(min(duration/2, 5*time.Minute)) // lets the broker flush the message and unload its topic
-	cpuSeconds, written, syncs := p.Metric("process_cpu_seconds_total"), p.ProcValue("io", "write_bytes"), p.Metric("wayside_store_syncs_total")
+	cpuSeconds, written := p.CPUSeconds(), p.ProcValue("io", "write_bytes")
 	var memory float64
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(time.Second) {
 		memory = max(memory, p.MemoryMiB())
 	}
-	percent := 100 * (p.Metric("process_cpu_seconds_total") - cpuSeconds) / duration.Seconds()
+	percent := 100 * (p.CPUSeconds() - cpuSeconds) / duration.Seconds()
 	pages := (p.ProcValue("io", "write_bytes") - written) / page
-	t.Logf("in %v: peak anonymous memory %.1f MiB, %.3f%% of a core, %v pages written, %v syncs",
-		duration, memory, percent, pages, p.Metric("wayside_store_syncs_total")-syncs)
+	t.Logf("in %v: peak anonymous memory %.1f MiB, %.3f%% of a core, %v pages written", duration, memory, percent, pages)
 	maxPages := pagesPerCommit * float64((duration+timeSaveInterval-1)/timeSaveInterval)
 	if memory > maxMiB || strict && (percent > maxCPUPercent || pages > maxPages) {
 		t.Errorf("want at most %v MiB, %v %% and %v pages", maxMiB, maxCPUPercent, maxPages)
