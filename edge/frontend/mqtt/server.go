@@ -115,7 +115,6 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.callbacks.Mutex = &s.mu
 	s.names, s.namesSize = nametree.New(0, s.uptime), b.Memory().Objects().NewCharge()
 	s.fitNames() // Names can arrive before the first maintenance.
-	s.fitNames()
 	s.checkpointBytes = maxCheckpointBytes
 	if store.Stats().Quota > 0 {
 		s.checkpointBytes = min(s.checkpointBytes, store.Stats().Quota/16)
