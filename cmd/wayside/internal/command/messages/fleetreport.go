@@ -61,8 +61,7 @@ func newFleet(now time.Time) *fleet { return &fleet{started: now, devices: map[s
 func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 	d := &device{partition: partition, seen: arrived}
 	r := &d.record
-	valid := len(payload) <= maxRecordPayload && json.Unmarshal(payload, r) == nil && r.Edge == key && edge.ValidPart(key) &&
-		r.Health != "" && r.Interval > 0 && r.Interval <= int64(api.MaxRecordInterval.Seconds())
+	valid := len(payload) <= maxRecordPayload && json.Unmarshal(payload, r) == nil && isRecordOf(key, r)
 	if sent := time.UnixMilli(r.Time); arrived.IsZero() && r.ClockTrusted && r.Time > 0 && sent.Before(f.started.Add(clockTolerance)) {
 		d.seen = sent
 	}
@@ -78,6 +77,12 @@ func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 	case old == nil || old.partition == partition || d.seen.After(old.seen): // A device moves if partitions are added.
 		f.devices[key] = d
 	}
+}
+
+// isRecordOf reports whether r is a plausible status record of the device with the given edge ID.
+func isRecordOf(edgeID string, r *api.Record) bool {
+	validInterval := r.Interval > 0 && r.Interval <= int64(api.MaxRecordInterval.Seconds())
+	return r.Edge == edgeID && edge.ValidPart(edgeID) && r.Health != "" && validInterval
 }
 
 // fleetReport is the output of wayside fleet.
@@ -126,12 +131,13 @@ func (d *device) assess(now, started time.Time) deviceReport {
 		age = max(now.Sub(d.seen), 0)
 		row.Age = new(int64(age.Seconds()))
 	}
-	overdue, why := age > silentIntervals*time.Duration(r.Interval)*time.Second, d.reasons(age)
+	interval := time.Duration(r.Interval) * time.Second
+	overdue, why := age > silentIntervals*interval, d.reasons(age)
 	switch {
 	case r.Stopped: // A restart or an update takes less than three intervals.
 		row.State, row.Healthy = stateStopped, r.Health == api.HealthOK && row.Age != nil && !overdue
 	case overdue:
-		row.State, why = stateSilent, slices.Insert(why, 0, "reports every "+shortDuration(time.Duration(r.Interval)*time.Second))
+		row.State, why = stateSilent, slices.Insert(why, 0, "reports every "+shortDuration(interval))
 	case r.Health == api.HealthOK && row.Age == nil:
 		row.State = stateUnknown
 	case r.Health == api.HealthOK:
