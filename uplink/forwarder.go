@@ -208,17 +208,18 @@ func (f *forwarder) initConsumer(lc *localConsumer) {
 	f.cursor.incarnation = incarnation
 	f.sender.config = producerConfig{}
 	o := &f.link.opts
+	producerName := func(suffix string) func(uint64) string {
+		return func(epoch uint64) string {
+			return route.ProducerName(o.EdgeID, f.name.String(), f.cursor.incarnation, f.cursorID+f.shard.Suffix()+suffix, epoch)
+		}
+	}
 	f.planner = planner{
 		Limits: plan.NewLimits(o.BatchMessages, o.BatchBytes, o.WindowMessages, o.WindowBytes),
 		Admit:  f.sender.maySend, Compatible: f.sender.suits, Fingerprint: f.link.fingerprint, ShortBatches: f.route.Linger > 0,
-		ProducerName: func(epoch uint64) string {
-			return route.ProducerName(f.link.opts.EdgeID, f.name.String(), f.cursor.incarnation, f.cursorID+f.shard.Suffix(), epoch)
-		},
+		ProducerName: producerName(""),
 	}
 	if f.route.Shared {
-		f.planner.SharedName = func(epoch uint64) string {
-			return route.ProducerName(f.link.opts.EdgeID, f.name.String(), f.cursor.incarnation, f.cursorID+f.shard.Suffix()+"~"+f.link.runID, epoch)
-		}
+		f.planner.SharedName = producerName("~" + f.link.runID)
 	}
 	f.assignment.SetIncarnation(incarnation)
 	f.planner.Load(stored, f.link.opts.EdgeID, f.sharder.firstTarget(&stored))

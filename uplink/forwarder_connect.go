@@ -31,7 +31,7 @@ type sender struct {
 	lastUsed        time.Time               // the time of the last send or receipt
 	opening         bool
 	oversizedBuffer bool // the producer has sent a message larger than largeBatchBuffer in a batch
-	hadProducer     bool
+	hadProducer     bool // a producer has been opened since the forwarder started
 	schemaRequired  bool // the cloud topic refuses producers without a schema
 
 	// These fields track failures.
@@ -141,17 +141,15 @@ func (se *sender) connect(spec plan.ProducerSpec, now time.Time) bool {
 	return false
 }
 
-// openRank returns the forwarder's place among those that wait to open a producer. After a failure it
-// lets others go first, so that topics which hang do not delay them. High routes get a head start, and so do
-// topics without a backlog, because on a slow link the backlogs take minutes to open their producers.
+// openRank returns the forwarder's rank among those that wait to open a producer. The earliest goes first.
 func (se *sender) openRank(small bool, now time.Time) time.Time {
 	const headStart = 5 * time.Minute
 	switch {
 	case se.route.High(): // also after its own attempts have failed during an outage
 		return now.Add(-2 * headStart)
-	case se.openingFailed:
+	case se.openingFailed: // a topic that hangs must not delay the others
 		return now.Add(se.link.opts.OperationTimeout)
-	case small:
+	case small: // on a slow link, the topics with a backlog take minutes to open their producers
 		return now.Add(-headStart)
 	}
 	return now
@@ -172,8 +170,10 @@ func (se *sender) countAndOpen(opts remote.ProducerOptions, known int, now time.
 		return nil, n, err
 	}
 	pr, err = pool.OpenProducer(se.run, opts, se.postResult)
-	switch k, ok := se.sharder.partitionOf(opts.Topic); {
-	case err != nil || !ok || k < 0:
+	if k, ok := se.sharder.partitionOf(opts.Topic); err != nil || !ok || k < 0 {
+		return pr, n, err
+	}
+	switch {
 	case !cached:
 		pool.Pacer.RememberPartitions(target, n, now, pr)
 	case !pool.Pacer.HasPartitions(target, known, now): // the count has become doubtful meanwhile
@@ -187,7 +187,7 @@ func (se *sender) countAndOpen(opts remote.ProducerOptions, known int, now time.
 
 func (se *sender) onOpened(e *event, now time.Time) {
 	se.opening = false
-	if e.ticket == nil && e.err == nil {
+	if e.ticket == nil && e.err == nil { // no attempt was made
 		return
 	}
 	pacer := se.link.pool.Pacer
@@ -206,7 +206,7 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	}
 	se.link.pool.Breaker.OnConnected()
 	n, recounted := e.partitions, pr == nil
-	if pr != nil && (pr.Partitions() > 1 || e.spec.Topic == se.target.String() && pr.Partitioned()) {
+	if pr != nil && (pr.Partitions() > 1 || e.spec.Topic == se.target.String() && pr.HasOnePartition()) {
 		n, recounted = pr.Partitions(), true
 		pr.Close()
 	}
@@ -222,9 +222,8 @@ func (se *sender) onOpened(e *event, now time.Time) {
 		return
 	}
 	se.producer, se.lastUsed, se.busySince, se.oversizedBuffer = pr, now, time.Time{}, false
-	se.hadProducer = true
+	se.hadProducer, se.openTimeouts = true, 0
 	se.slot.beginTurn(se.lastSend, now)
-	se.openTimeouts = 0
 	se.link.window.OnRoundTrip(now.Sub(e.began) / openRoundTrips)
 	se.watchdog.Start(now)
 	offline, known := se.link.broker.Clock().Since(se.planner.Plan.LastContact)

@@ -157,7 +157,7 @@ const (
 // reserveDataCap reserves the wire cost of a send and reports whether it was granted.
 func (se *sender) reserveDataCap(bytes, frames int) bool {
 	bytesOnWire := datacap.WireCost(bytes, frames)
-	granted, final := se.link.dataCap.ReserveFor(bytesOnWire, se.route.High())
+	granted, final := se.link.dataCap.Reserve(bytesOnWire, se.route.High())
 	switch {
 	case granted:
 		se.reserved, se.shortfall = bytesOnWire, shortfallNone

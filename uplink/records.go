@@ -158,7 +158,8 @@ func (r *recordRun) settle(now time.Time) {
 
 func (r *recordRun) isDue(now time.Time) bool {
 	o, connected := &r.u.opts.Records, r.Connected()
-	if connected && !r.connected && (r.offline || !r.reconnected && !now.Before(r.nextReconnect)) {
+	reportable := !r.reconnected && !now.Before(r.nextReconnect)
+	if connected && !r.connected && (r.offline || reportable) {
 		r.reconnected, r.nextReconnect = true, now.Add(o.Every)
 		r.settle(now)
 	}
@@ -173,11 +174,11 @@ func (r *recordRun) isDue(now time.Time) bool {
 	return wanted && !now.Before(r.notBefore) && !r.blocked()
 }
 
-// errOutageEnded is the result of an attempt that only found the cloud reachable again.
-var errOutageEnded = errors.New("the cloud is reachable again")
-
-// errOverDataCap is the result of an attempt that the data cap has refused.
-var errOverDataCap = errors.New("the data cap has no room")
+// These results of an attempt do not count as failures.
+var (
+	errOutageEnded = errors.New("the cloud is reachable again") // the record is sent after settle
+	errOverDataCap = errors.New("the data cap has no room")
+)
 
 // attempt tries to send a record, and schedules the next attempt.
 func (r *recordRun) attempt(ctx context.Context) {
@@ -210,14 +211,10 @@ func (r *recordRun) describe(err error) string {
 	return r.u.pool.Redact(remote.DescribeError(err, ""))
 }
 
-// send connects, builds a record and waits for its receipt.
+// send connects and publishes a record. stopping marks it as the last one.
 func (r *recordRun) send(ctx context.Context, stopping bool) error {
 	u := r.u
-	granted, final := u.dataCap.Reserve(recordCost)
-	for stopping && !granted && !final && sleep(ctx, u.opts.BackoffMin/10) { // The usage is being saved, and there is no next attempt.
-		granted, final = u.dataCap.Reserve(recordCost)
-	}
-	if !granted {
+	if !r.reserve(ctx, stopping) {
 		return errOverDataCap
 	}
 	defer u.dataCap.Release(recordCost)
@@ -238,17 +235,33 @@ func (r *recordRun) send(ctx context.Context, stopping bool) error {
 	if wasOffline && !stopping {
 		return errOutageEnded
 	}
-	id, to := u.opts.EdgeID, r.to.String()
-	partitions, err := brokers.Partitions(to)
+	return r.publish(brokers, stopping)
+}
+
+// reserve reserves recordCost of the data cap. The last record has no next attempt, so it waits while the
+// usage is being saved.
+func (r *recordRun) reserve(ctx context.Context, stopping bool) bool {
+	for {
+		granted, final := r.u.dataCap.Reserve(recordCost, true)
+		if granted || final || !stopping || !sleep(ctx, r.u.opts.BackoffMin/10) {
+			return granted
+		}
+	}
+}
+
+// publish builds a record, sends it to the device's partition and waits for the receipt.
+func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
+	id, to := r.u.opts.EdgeID, r.to
+	partitions, err := brokers.Partitions(to.String())
 	if err != nil {
 		return err
 	}
 	if partitions > 0 { // as the official clients route a key
-		to = fmt.Sprintf("%s-partition-%d", to, shard.KeyHash([]byte(id))%uint32(partitions))
+		to = to.WithPartition(int(shard.KeyHash([]byte(id)) % uint32(partitions)))
 	}
 	var record api.Record
 	err = brokers.Publish(remote.SingleMessage{
-		Topic: to, Key: id, Producer: route.ProducerName(id, r.to.String(), "", "status", 0),
+		Topic: to.String(), Key: id, Producer: route.ProducerName(id, r.to.String(), "", "status", 0),
 		Schema: &pulsarpb.Schema{Name: new("wayside.status"), Type: pulsarpb.Schema_Json.Enum(), SchemaData: api.RecordSchema()},
 		Payload: func() []byte {
 			record = r.build()

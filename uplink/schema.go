@@ -17,6 +17,7 @@ import (
 	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
+	"wayside/wire/pulsarpb"
 )
 
 // schemaState is a schema with the state of its registration in the cloud.
@@ -113,9 +114,6 @@ func (l *link) loadSchema(ctx context.Context, topic edge.TopicName, version []b
 	return cached, nil
 }
 
-// jsonSchemaType is Pulsar's number for the schema type JSON.
-const jsonSchemaType = 2
-
 // loadRouteSchema returns a new object for the schema in a route's file. Its batch key is that of
 // messages without a schema, so a planned batch stays one batch when the file is added or removed.
 func (l *link) loadRouteSchema(r *route.Rule) (_ cachedSchema, err error) {
@@ -125,8 +123,9 @@ func (l *link) loadRouteSchema(r *route.Rule) (_ cachedSchema, err error) {
 			return cachedSchema{}, fmt.Errorf("schema_file %w", err)
 		}
 	}
-	object := &schemaState{Schema: remote.NewSchema("", jsonSchemaType, []byte(definition), nil), file: r.SchemaFile}
-	return cachedSchema{object: object, schemaType: strconv.Itoa(jsonSchemaType)}, nil
+	const jsonType = int(pulsarpb.Schema_Json)
+	object := &schemaState{Schema: remote.NewSchema("", jsonType, []byte(definition), nil), file: r.SchemaFile}
+	return cachedSchema{object: object, schemaType: strconv.Itoa(jsonType)}, nil
 }
 
 // schemaFile returns the file that a schema comes from, or "" if it is nil or a message's own.

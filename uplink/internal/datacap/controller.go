@@ -27,8 +27,8 @@ type Config struct {
 	Headroom int64
 	// MaxJitter bounds the random delay with which a blocked link is unblocked.
 	MaxJitter time.Duration
-	// OnBlock is called when the link becomes blocked or unblocked, also for normal priority alone. blocked
-	// reports whether it is blocked for all.
+	// OnBlock is called when the result of Blocked or NormalBlocked changes. blocked reports whether the
+	// link is blocked for all routes.
 	OnBlock func(blocked bool)
 	// OnAvailable is called when a refused reservation may succeed.
 	OnAvailable func()
@@ -176,7 +176,7 @@ func (c *Controller) evaluate() time.Duration {
 		reason = "monthly data cap reached; resumes at " + formatTime(ends)
 	}
 	c.setBlock(reason)
-	if c.usage.onlyHigh(spent, c.cfg.Headroom) {
+	if c.usage.normalShareSpent(spent, c.cfg.Headroom) {
 		c.setNormalBlock("the rest of the monthly data cap is kept for routes with priority: high; resumes at " + formatTime(ends))
 	} else {
 		c.setNormalBlock("")

@@ -85,11 +85,9 @@ func (u *usage) normalLimitLocked() int64 {
 func (u *usage) spentLocked() int64 { return u.month.spent + u.meter.upperBound() - u.meterBase }
 
 // Reserve sets aside cost bytes of the cap for a send. The caller must release them once the meter
-// counts the send. A refusal is final if the rest of the month has too few.
-func (u *usage) Reserve(cost int64) (granted, final bool) { return u.ReserveFor(cost, true) }
-
-// ReserveFor is like Reserve, but leaves the end of the cap to high priority unless high is set.
-func (u *usage) ReserveFor(cost int64, high bool) (granted, final bool) {
+// counts the send. A refusal is final if the rest of the month has too few. high reports whether the
+// send may use the part of the cap that is kept for high priority.
+func (u *usage) Reserve(cost int64, high bool) (granted, final bool) {
 	u.mu.Lock()
 	if u.limits.Monthly == 0 {
 		u.reserved += cost
@@ -195,8 +193,8 @@ func (u *usage) state() (limits *parsedLimits, spent int64) {
 	return u.limits, max(u.month.spent+u.meter.counted()-u.meterBase, 0)
 }
 
-// onlyHigh reports whether no more than headroom bytes are left before the part of the cap for high priority.
-func (u *usage) onlyHigh(spent, headroom int64) bool {
+// normalShareSpent reports whether routes of normal priority have no more than headroom bytes left.
+func (u *usage) normalShareSpent(spent, headroom int64) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.priority && u.limits.Monthly > 0 && spent+headroom >= u.normalLimitLocked()

@@ -34,7 +34,7 @@ func openUsage(t *testing.T, store *edgetest.MemStore, limits Limits) *usageFixt
 func (fx *usageFixture) spend(cost int64) (sum int64) {
 	fx.t.Helper()
 	for {
-		granted, final := fx.Reserve(cost)
+		granted, final := fx.Reserve(cost, true)
 		switch {
 		case final:
 			return sum
@@ -69,7 +69,7 @@ func TestUsageSurvivesCrash(t *testing.T) {
 		fx := openUsage(t, store, limits)
 		fx.rollOver(at("2026-12-05 10:00"))
 		for sent := int64(0); sent < 5<<20; {
-			if granted, _ := fx.Reserve(10_000); granted {
+			if granted, _ := fx.Reserve(10_000, true); granted {
 				fx.meter.total += 10_000
 				fx.Release(10_000)
 				sent += 10_000
@@ -99,7 +99,7 @@ func TestClockAheadGrantsNoSecondCap(t *testing.T) {
 	fx.rollOver(at("2026-12-05 10:00"))
 	fx.spend(10_000)
 	fx.rollOver(at("2027-01-05 10:00"))
-	if granted, _ := fx.Reserve(10_000); !granted {
+	if granted, _ := fx.Reserve(10_000, true); !granted {
 		<-fx.notified
 	}
 	fx = openUsage(t, store, Limits{Monthly: 10 << 20}) // December's usage survives a restart
@@ -121,13 +121,13 @@ func TestInFlightBytesCountOnce(t *testing.T) {
 	a.rollOver(at("2026-12-05 10:00"))
 	a.bound = p.limit() // No reservation waits for the store.
 	a.meter.Reserve(9 << 20)
-	if granted, final := a.Reserve(1 << 20); granted || !final {
+	if granted, final := a.Reserve(1<<20, true); granted || !final {
 		t.Error("a reservation above the cap was not refused as final")
 	}
 	a.meter.Release(9 << 20)
 	a.meter.total = 1 << 20 // compressed
 	a.meter.completedAtPoll = a.meter.completed
-	if granted, _ := a.Reserve(8 << 20); !granted {
+	if granted, _ := a.Reserve(8<<20, true); !granted {
 		t.Error("the estimate still counts after the poll")
 	}
 }

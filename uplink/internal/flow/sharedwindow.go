@@ -75,22 +75,23 @@ func (w *SharedWindow) Admit(r Request, now time.Time) bool {
 
 // hasRoomLocked reports whether the window has room for the head of the queue.
 func (w *SharedWindow) hasRoomLocked(r Request, queued bool, now time.Time) bool {
-	inFlight, timed, limit := int(w.sent-w.acked), w.delivery.window(), w.size.Scale(w.initialBytes)
+	inFlight, byRate, byMemory := int(w.sent-w.acked), w.delivery.window(), w.size.Scale(w.initialBytes)
 	maps.DeleteFunc(w.expected, func(_ waiter, deadline time.Time) bool { return now.After(deadline) })
-	owed := w.owed >= w.queue[w.headLocked()].Bytes // high senders then wait behind a normal one
+	normalTurn := w.owed >= w.queue[w.headLocked()].Bytes // high senders then wait behind a normal one
+	yieldsToHigh := len(w.expected) > 0 && !r.High && !normalTurn
 	switch {
-	case now.Sub(Later(w.sentAt, w.ackedAt)) >= max(w.timeout, 2*w.lastWait):
+	case now.Sub(Later(w.sentAt, w.ackedAt)) >= max(w.timeout, 2*w.lastWait): // receipts have stopped, so one more send tests the link
 		return true
-	case !r.High && !owed && len(w.expected) > 0 && inFlight+r.Bytes > timed/normalShare:
+	case yieldsToHigh && inFlight+r.Bytes > byRate/normalShare:
 		return false
 	case queued && w.sentBeforeHead <= w.acked: // sends that bypass the queue must not starve its head
 		return true
-	case inFlight > r.Held && inFlight-r.Held+min(r.Bytes, timed)/2 > timed:
+	case inFlight > r.Held && inFlight-r.Held+min(r.Bytes, byRate)/2 > byRate: // more than half of the send would not fit
 		return false
 	case w.lastSender == r.Sender && w.lastOtherSend <= w.acked: // a sole sender is bounded by its topic's window
 		return true
 	}
-	return (!w.size.Draining || inFlight == 0) && inFlight+min(r.Bytes, limit/2) <= limit
+	return (!w.size.Draining || inFlight == 0) && inFlight+min(r.Bytes, byMemory/2) <= byMemory
 }
 
 // headLocked returns the index of the sender whose turn it is. The queue must not be empty.

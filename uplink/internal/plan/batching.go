@@ -75,11 +75,11 @@ func (p *Planner[T]) fullBatchSize() int {
 // FitBatchesToLink limits new batches to about the given bytes, if that is less than their target size.
 // Planned batches keep their bounds. Small changes are ignored, because each costs a new producer.
 func (p *Planner[T]) FitBatchesToLink(bytes int) {
-	now := p.targetBatchBytes()
+	current := p.targetBatchBytes()
 	switch {
 	case bytes >= p.Limits.batchBytes && p.linkBatchBytes > 0:
 		p.linkBatchBytes, p.resized = 0, true
-	case bytes < now*2/3, bytes > now*3/2 && p.linkBatchBytes > 0:
+	case bytes < current*2/3, bytes > current*3/2 && p.linkBatchBytes > 0:
 		p.linkBatchBytes, p.resized = bytes, true
 	}
 }

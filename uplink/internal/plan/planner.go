@@ -49,7 +49,7 @@ type Planner[T any] struct {
 	Saving         bool          // a save is in progress
 
 	linkBatchBytes int  // see FitBatchesToLink; 0 while Limits alone apply
-	resized        bool // it has changed since the producer's batch size was chosen
+	resized        bool // linkBatchBytes has changed since the producer's batch size was chosen
 
 	LinkSaturated bool // flush every batch, because an open one would miss its turn on the shared link
 
@@ -231,8 +231,8 @@ func (p *Planner[T]) mustWithhold(it *Item[T]) bool {
 	return it.Invalid != "" && p.sequenceID(it.First) > p.Recovery.highest
 }
 
-// withhold dissolves the batch s, which the cloud has not stored, so that an invalid member is dead-lettered.
-func (p *Planner[T]) withhold(it *Item[T], s *segment) Step {
+// dissolveBatch gives up the batch s, which the cloud has not stored, so that its invalid member is dead-lettered.
+func (p *Planner[T]) dissolveBatch(it *Item[T], s *segment) Step {
 	if p.Window.InFlight > 0 {
 		return p.drain()
 	}
@@ -299,7 +299,7 @@ func (p *Planner[T]) sendBatch(s *segment) Step {
 	}
 	for i := range n {
 		if it := &p.Window.Unsent()[i]; p.mustWithhold(it) {
-			return p.withhold(it, s)
+			return p.dissolveBatch(it, s)
 		}
 	}
 	largest := grow(p.largest, p.Window.Unsent()[:n])

@@ -65,6 +65,11 @@ func IsTimeout(err error) bool {
 	return name == "" && containsAny(err.Error(), "timed out", "timeout", "deadline exceeded")
 }
 
+// isThrottled reports whether the cloud has refused a request because it gets too many.
+func isThrottled(err error) bool {
+	return strings.Contains(err.Error(), "TooManyRequests") || strings.Contains(err.Error(), describeServerError("TooManyRequests"))
+}
+
 // unparsableName reports whether the official client rejected a topic name because it
 // contains "-partition-" and does not end in a number.
 func unparsableName(err error) bool {

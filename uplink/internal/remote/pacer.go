@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 	"math/rand/v2"
-	"strings"
 	"sync"
 	"time"
 )
@@ -84,8 +83,8 @@ func (p *Pacer) OnOpened(since, now time.Time) (prompt bool) {
 // PausedUntil. The first overload causes no pause, because a lost link also begins with a timeout.
 func (p *Pacer) OnOpenFailed(err error, since, now time.Time) (overloaded bool) {
 	_, unreachable := errors.AsType[*connectError](err)
-	timedOut := strings.Contains(err.Error(), "timed out") || errors.Is(err, context.DeadlineExceeded)
-	overloaded = isThrottled(err) || timedOut && !unreachable && p.breaker.NoReceiptSince(since)
+	unanswered := IsTimeout(err) && !unreachable && p.breaker.NoReceiptSince(since)
+	overloaded = isThrottled(err) || unanswered
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -104,9 +103,4 @@ func (p *Pacer) PausedUntil() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.until
-}
-
-// isThrottled reports whether the cloud has refused a request because it gets too many.
-func isThrottled(err error) bool {
-	return strings.Contains(err.Error(), "TooManyRequests") || strings.Contains(err.Error(), describeServerError("TooManyRequests"))
 }

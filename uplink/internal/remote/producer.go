@@ -264,10 +264,11 @@ func (pr *Producer) Partitions() int {
 	return 1
 }
 
-// Partitioned reports whether the producer's topic has partitions, even if only one.
-func (pr *Producer) Partitioned() bool {
+// HasOnePartition reports whether the producer's topic is partitioned with a single partition. Partitions
+// does not distinguish that from a topic without partitions.
+func (pr *Producer) HasOnePartition() bool {
 	all := partitionProducers(pr.inner)
-	return pr.Partitions() > 1 || len(all) == 1 && all[0].Topic() == pr.inner.Topic()+"-partition-0"
+	return len(all) == 1 && all[0].Topic() == pr.inner.Topic()+"-partition-0"
 }
 
 // Message is a message to send. Its byte slices must not be modified after it is sent.

@@ -489,9 +489,10 @@ func (a *Assignment) SetPartitions(n int) {
 func (a *Assignment) BeginRepartition(to Range) (first bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	last := a.layout.Last()
-	divides := !slices.ContainsFunc(a.pruned(), func(r Range) bool { return r.Partitions > 0 }) && last.Partitions == 0 && (to.Partitions > 1 || to.Pinned)
-	moves := len(a.pruned()) == 1 && last.Pinned && to.Pinned && last.First != to.First
+	open, last := a.pruned(), a.layout.Last()
+	undivided := last.Partitions == 0 && !slices.ContainsFunc(open, func(r Range) bool { return r.Partitions > 0 })
+	divides := undivided && (to.Partitions > 1 || to.Pinned)
+	moves := len(open) == 1 && last.Pinned && to.Pinned && last.First != to.First
 	if (divides || moves) && !a.locked {
 		first = a.repartitionTo == nil
 		a.repartitionTo = &to
