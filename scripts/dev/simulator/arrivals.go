@@ -14,7 +14,7 @@ import (
 
 // arrivals counts the sensors' messages in the cloud, through a connection that bypasses the link.
 type arrivals struct {
-	run      int          // tells this run's messages from an earlier backlog
+	run      int          // distinguishes this run's messages from an earlier backlog
 	arrived  atomic.Int64 // messages that follow all earlier ones of their sensor
 	repeated atomic.Int64 // all others
 	close    func()

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// stateDir holds the logs and the data of the stand-in cloud.
+	// stateDir holds the logs and the data of the simulated cloud.
 	stateDir = "data/playground"
 	// Without a terminal, the link is cut outageStart seconds after the start, and restored after outageEnd.
 	outageStart, outageEnd = 5, 15

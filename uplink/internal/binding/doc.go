@@ -17,7 +17,7 @@
 // current routes, so a start completes an edit that a crash has interrupted.
 //
 // A route with an MQTT filter also sends the backlog of a suspended cursor for its target on a topic that may hold some of
-// its names, which is what a former, wider route leaves. So it does if newer messages of other topics must follow that backlog.
+// its names. A former, wider route leaves such a cursor. So it does if newer messages of other topics must follow that backlog.
 //
 // A [Set] applies these decisions, and [Preview] describes them.
 package binding

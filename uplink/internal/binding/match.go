@@ -17,7 +17,7 @@ import (
 // ID and its plan do not say the same, because it is written with every commit.
 const labelProperty = "wayside.route"
 
-// label says what a cursor serves.
+// label names the route and the cloud topic of a cursor.
 type label struct {
 	Route  string `json:"route"`
 	Target string `json:"target,omitempty"` // "" if nothing was ever sent

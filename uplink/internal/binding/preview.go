@@ -11,7 +11,7 @@ import (
 	"wayside/uplink/internal/route"
 )
 
-// Kind is what an edit does to a cursor.
+// Kind is the effect of an edit on a cursor.
 type Kind int
 
 // The kinds of a Change. One cursor can be taken over, retargeted and resumed by the same edit.
@@ -37,7 +37,7 @@ type Change struct {
 	From, To string
 }
 
-// Preview returns what routes would do to the stored cursors, and changes nothing. It blocks on the
+// Preview returns the effects of routes on the stored cursors, and changes nothing. It blocks on the
 // store, and loads the topics whose cursors change. If count is set, it counts the backlogs that are
 // retargeted, resumed or suspended. It omits the topics whose cursors it cannot read, and returns the
 // first such error unless the topic is damaged or deleted.

@@ -35,7 +35,7 @@ type Set struct {
 	Broker *broker.Broker
 	Routes func() *route.Table // returns the current routes
 	Logger *slog.Logger
-	// Forget deletes what is stored about a cursor outside of it. It is called before the cursor is deleted.
+	// Forget deletes a cursor's separately stored state. It is called before the cursor is deleted.
 	Forget func(ctx context.Context, topic edge.TopicName, id string) error
 	// Unpause ends the pause of a route. Delete calls it for a route that is not configured.
 	Unpause func(ctx context.Context, route string) error

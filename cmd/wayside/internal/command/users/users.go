@@ -186,7 +186,7 @@ func (e *editor) addCommand() *cobra.Command {
 			return err
 		}
 		if data, err := os.Stat(e.cfg.Storage.Path); missing != nil && err == nil { // let the broker's group read a new file
-			_ = os.Lchown(e.path, -1, int(data.Sys().(*syscall.Stat_t).Gid)) // fails only for a user who has a broker of their own
+			_ = os.Lchown(e.path, -1, int(data.Sys().(*syscall.Stat_t).Gid)) // fails only without root, as for a broker in a home directory
 		}
 		return e.printLogin(&u, password, e.Sentence("Added user %s. Access: %s.", name, e.describe(name, e.access)))
 	})
@@ -217,7 +217,7 @@ func (e *editor) passwdCommand() *cobra.Command {
 func (e *editor) setCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "set NAME",
-		Short:   "Replace what a user may do, and keep its password",
+		Short:   "Replace a user's permissions, and keep its password",
 		Long:    "The change applies to connected clients and stored sessions within a second.",
 		Example: "  sudo wayside users set boiler --mqtt 'home/boiler/#'\n  sudo wayside users set boiler --default",
 		Args:    command.Exactly("NAME"),
@@ -244,7 +244,7 @@ func (e *editor) removeCommand() *cobra.Command {
 		Use:        "remove NAME",
 		SuggestFor: []string{"delete", "rm"},
 		Short:      "Remove a user",
-		Long:       "Its clients are disconnected, and its MQTT sessions end with their queued messages. What it has published remains.",
+		Long:       "Its clients are disconnected, and its MQTT sessions end with their queued messages. Its published messages remain.",
 		Example:    "  sudo wayside users remove boiler",
 		Args:       command.Exactly("NAME"),
 	}
@@ -308,13 +308,13 @@ func (e *editor) describe(name string, a edge.Access) string {
 	case a.Admin || slices.Contains(e.cfg.Auth.Superusers, name):
 		parts = []string{"administrator"}
 	case len(defaults) == 0:
-		parts = []string{"only what wayside permissions grants, because auth.default_permissions is empty"}
+		parts = []string{"only the grants of wayside permissions, because auth.default_permissions is empty"}
 	default:
 		parts = []string{strings.ReplaceAll(strings.Trim(fmt.Sprint(defaults), "[]"), " ", " and ") + " on all topics"}
 	}
 	isACL := func(k setting.Key) bool { return k.Path == "mqtt.acl_file" && k.Value.Get() != "" }
 	if slices.ContainsFunc(e.cfg.Keys(), isACL) {
-		parts = append(parts, "for MQTT, what mqtt.acl_file permits")
+		parts = append(parts, "for MQTT, the permissions in mqtt.acl_file")
 	}
 	return strings.Join(parts, "; ")
 }

@@ -17,7 +17,7 @@ type Query struct {
 	N              int // at least 1
 }
 
-// Broker provides what a page needs besides the tracker's records. Its methods are called without a lock.
+// Broker provides a page's retained messages and destinations. Its methods are called without a lock.
 type Broker interface {
 	// RetainedNames calls visit with the names >= from that have a retained message, in order, until it returns false.
 	RetainedNames(from string, visit func(name string, size int) bool)

@@ -70,7 +70,7 @@ func New(limit int64, now func() time.Duration) *Tracker {
 	return t
 }
 
-// See records a message, and copies what it keeps. live says that the message is routed from memory, so that its
+// See records a message, and does not retain payload. live reports that the message is routed from memory, so that its
 // mapping decides whether it is stored. See does not block, and allocates only for a new name or a longer value.
 func (t *Tracker) See(name string, payload []byte, live bool) {
 	now := t.now()
