@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"strings"
@@ -162,6 +163,47 @@ func TestBuiltBacklogThatNewerMessagesWaitForOutlastsItsFilter(t *testing.T) {
 			s.start()
 			s.run("uplink", "resume")
 			want(t, "the cloud's messages", s.arrived("out"), []string{"tele/b=1", "tele/b=2"})
+		})
+	}
+}
+
+func TestBuiltRandomFilterEditsKeepTheOrderOfEachName(t *testing.T) {
+	t.Parallel()
+	filters := [][]string{
+		{}, {"p/#"}, {"p/a/#"}, {"p/+/t"}, {"p/b/t"}, {"p/a/d"}, {"q/#"}, {"p/a/#", "p/b/#"}, {"p/a/t", "p/#"}, {"p/+/t", "p/b/t"}, {"p/b/#", "p/#"},
+	}
+	for seed := range uint64(4) {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			t.Parallel()
+			rng, s := rand.New(rand.NewPCG(seed, 0)), startSite(t, "routes: []")
+			s.run("uplink", "pause")
+			for step := 10; step < 60; step++ { // two digits, so that steps compare as text
+				routes := routesToOut(filters[rng.IntN(len(filters))]...)
+				t.Log(step, routes)
+				if rng.IntN(5) == 0 {
+					s.stop(syscall.SIGKILL)
+					s.configure(routes)
+					s.start()
+				} else {
+					s.edit(routes)
+				}
+				s.publish(text("p/a/t", fmt.Sprint(step), 1), text("p/a/d", fmt.Sprint(step), 1), text("p/b/t", fmt.Sprint(step), 1))
+				if rng.IntN(4) == 0 {
+					s.run("uplink", "resume")
+					s.run("uplink", "wait")
+					s.run("uplink", "pause")
+				}
+			}
+			s.edit(routesToOut("#"))
+			s.run("uplink", "resume")
+			latest := map[string]string{}
+			for _, m := range s.arrived("out") {
+				name, step, _ := strings.Cut(m, "=")
+				if step <= latest[name] {
+					t.Errorf("%s arrived after step %s", m, latest[name])
+				}
+				latest[name] = step
+			}
 		})
 	}
 }
