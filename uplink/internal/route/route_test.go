@@ -261,3 +261,14 @@ func TestRoutesThatCannotWorkAreRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestHighRouteTakesATopicFromAnEarlierRouteWithItsTarget(t *testing.T) {
+	table, err := Parse("pi", []Route{{From: "*", To: "{topic}"}, {From: "alarms", To: "alarms", Priority: PriorityHigh}}, nil, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	alarms, _ := edge.ParseTopicName("alarms")
+	if got := table.Match(alarms); len(got) != 1 || !got[0].High() {
+		t.Errorf("routes = %+v, want only the high one", got)
+	}
+}

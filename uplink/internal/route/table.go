@@ -65,8 +65,8 @@ func (t *Table) loops() (errs []error) {
 	return errs
 }
 
-// Match returns the routes of a topic. Of those with the same target, only the first counts. Dead
-// letter topics have none.
+// Match returns the routes of a topic. Of those with the same target, only the first counts, or the
+// first high one. Dead letter topics have none.
 func (t *Table) Match(name edge.TopicName) []*Rule {
 	if !name.IsPersistent() || t.IsDeadLetterTopic(name) {
 		return nil
@@ -78,8 +78,13 @@ func (t *Table) Match(name edge.TopicName) []*Rule {
 			b, _, _ := t.Resolve(r, name)
 			return a == b
 		}
-		if r.matches(name) && !slices.ContainsFunc(found, sameTarget) {
+		if !r.matches(name) {
+			continue
+		}
+		if i := slices.IndexFunc(found, sameTarget); i < 0 {
 			found = append(found, r)
+		} else if r.High() && !found[i].High() {
+			found[i] = r
 		}
 	}
 	return found

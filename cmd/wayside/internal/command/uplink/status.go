@@ -144,8 +144,8 @@ func suggestSource(from string, topics []string) string {
 		}
 	}
 	return command.DidYouMean(from, known,
-		"that is normal until the topic's first message. MQTT topics need the key mqtt instead of from. "+
-			"A name without a namespace is in public/default, and * is the only wildcard")
+		"that is normal until the topic's first message, or if another route has the same topics and target. "+
+			"MQTT topics need the key mqtt instead of from. A name without a namespace is in public/default, and * is the only wildcard")
 }
 
 // A summary lists at most this many forwarded topics and downlinks.
