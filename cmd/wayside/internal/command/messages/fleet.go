@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -77,7 +78,7 @@ func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.Topic
 	defer r.following.Wait()
 	defer cancel()
 	if err := r.readNewPartitions(ctx); err != nil {
-		return exit.New(exit.Failure, "cannot read", topic.String(), withAdvice(err))
+		return exit.New(exit.Failure, "cannot read", topic.String(), cloudAdvice(err, topic))
 	}
 	if f.watch {
 		return f.printChanges(ctx, env, r)
@@ -94,6 +95,15 @@ func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.Topic
 	return nil
 }
 
+// cloudAdvice is like withAdvice for a topic in the cloud, which Wayside's commands cannot administer.
+func cloudAdvice(err error, topic edge.TopicName) string {
+	if !strings.Contains(err.Error(), "AuthorizationError") {
+		return err.Error()
+	}
+	return fmt.Sprintf("%v; the namespace must exist, and the role needs: pulsar-admin namespaces grant-permission %s/%s --role ROLE --actions consume",
+		err, topic.Tenant, topic.Namespace)
+}
+
 // printChanges prints the table until ctx ends. A terminal shows the rows that fit and is redrawn regularly. Other
 // output gets a new table when the state or the reason of a device has changed.
 func (f *fleetFlags) printChanges(ctx context.Context, env *command.Env, r *fleetReader) error {
@@ -105,7 +115,7 @@ func (f *fleetFlags) printChanges(ctx context.Context, env *command.Env, r *flee
 		if time.Since(checked) > partitionCheckInterval {
 			checked = time.Now()
 			if err := r.readNewPartitions(ctx); err != nil && ctx.Err() == nil {
-				env.Note("cannot read %s, so devices may only seem silent: %s", r.topic, withAdvice(err))
+				env.Note("cannot read %s, so devices may only seem silent: %v", r.topic, err)
 			}
 		}
 		report := r.fleet.report(time.Now())

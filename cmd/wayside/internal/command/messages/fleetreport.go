@@ -136,6 +136,9 @@ func (d *device) assess(now, started time.Time) deviceReport {
 	switch {
 	case r.Stopped: // A restart or an update takes less than three intervals.
 		row.State, row.Healthy = stateStopped, r.Health == api.HealthOK && row.Age != nil && !overdue
+		if overdue {
+			why = slices.Insert(why, 0, "has not started again")
+		}
 	case overdue:
 		row.State, why = stateSilent, slices.Insert(why, 0, "reports every "+shortDuration(interval))
 	case r.Health == api.HealthOK && row.Age == nil:
@@ -184,6 +187,18 @@ func shortDuration(d time.Duration) string {
 	return fmt.Sprintf("%ds", d/time.Second)
 }
 
+// shortVersion returns a version in at most 12 columns. The long version of a build between releases ends in its
+// commit, which is then more useful than its start.
+func shortVersion(version string) string {
+	const width, commitDigits = 12, 7
+	rest := strings.TrimSuffix(version, "+dirty")
+	commit := rest[len(strings.TrimRight(rest, "0123456789abcdef")):]
+	if len(version) > width && len(commit) >= commitDigits {
+		return commit[:commitDigits]
+	}
+	return tty.Truncate(version, width)
+}
+
 func (r *fleetReport) summary() string {
 	return fmt.Sprintf("%s, %d unhealthy", units.Count(len(r.Devices), "device"), r.Unhealthy)
 }
@@ -192,7 +207,7 @@ func (r *fleetReport) print(w io.Writer) { r.printRows(w, len(r.Devices)) }
 
 // printRows prints the first n devices and a summary. A row exceeds 80 columns only to show its first reason.
 func (r *fleetReport) printRows(w io.Writer, n int) {
-	const width, maxName, maxVersion, maxReason = 80, 48, 12, 40
+	const width, maxName, maxReason = 80, 48, 40
 	rows := [][]string{{"DEVICE", "STATE", "SEEN", "BACKLOG", "VERSION", "WHY"}}
 	for _, d := range r.Devices[:min(n, len(r.Devices))] {
 		seen := "?"
@@ -200,7 +215,7 @@ func (r *fleetReport) printRows(w io.Writer, n int) {
 			seen = shortDuration(time.Duration(*d.Age) * time.Second)
 		}
 		rows = append(rows, []string{
-			tty.Truncate(d.Record.Edge, maxName), d.State, seen, fmt.Sprint(d.Record.Backlog), tty.Truncate(d.Record.Version, maxVersion), d.Why,
+			tty.Truncate(d.Record.Edge, maxName), d.State, seen, fmt.Sprint(d.Record.Backlog), shortVersion(d.Record.Version), d.Why,
 		})
 	}
 	const whyColumn = 5

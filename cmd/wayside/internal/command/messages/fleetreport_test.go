@@ -24,7 +24,7 @@ func TestFleetTableHasTheWorstDeviceFirstAndSaysWhy(t *testing.T) {
 	add := func(id string, age time.Duration, change func(*api.Record)) {
 		addRecord(f, "p", id, now.Add(-age), stored, change)
 	}
-	add("late", 44*time.Minute, nil)
+	add("late", 44*time.Minute, func(r *api.Record) { r.Version = "v0.0.0-20261229152425-53e39a122262" })
 	add("killed", 46*time.Minute, nil)
 	add("future", -time.Hour, nil)
 	add("unset", time.Minute, func(r *api.Record) { r.ClockTrusted = false })
@@ -53,9 +53,9 @@ hostile     warning   60s   0        1.0.0    \u001b[2J\u000axxxxxxxxxxxxxxxxxxx
 token       warning   60s   0        1.0.0    credential expires in 3d
 future      unknown   ?     0        1.0.0    its clock is wrong
 unset       unknown   ?     0        1.0.0    its clock is wrong
-off         stopped   3d    0        1.0.0
+off         stopped   3d    0        1.0.0    has not started again
 restarting  stopped   60s   0        1.0.0
-late        ok        44m   0        1.0.0
+late        ok        44m   0        53e39a1
 stamped     ok        60s   0        1.0.0
 
 10 devices, 7 unhealthy; ignored 3 other messages
