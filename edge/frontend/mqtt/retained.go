@@ -461,6 +461,11 @@ func systemMessage(t component.SystemTopic) *message {
 	return &message{Message: packet.Message{Topic: t.Name, Payload: []byte(t.Value)}, unstored: true}
 }
 
+// isSystemTopicLocked reports whether name is one of Options.SystemTopics.
+func (s *Server) isSystemTopicLocked(name string) bool {
+	return slices.ContainsFunc(s.system, func(t component.SystemTopic) bool { return t.Name == name })
+}
+
 // pollSystemTopics routes those of Options.SystemTopics that have changed.
 func (s *Server) pollSystemTopics() {
 	if s.opts.SystemTopics == nil {
@@ -473,7 +478,7 @@ func (s *Server) pollSystemTopics() {
 	s.system = current
 	for _, t := range current {
 		if !slices.Contains(previous, t) {
-			s.routeLocked(systemMessage(t), source{})
+			s.routeLocked(systemMessage(t), source{system: true})
 		}
 	}
 }

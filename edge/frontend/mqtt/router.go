@@ -71,6 +71,7 @@ type source struct {
 	router   *router // nil if the message is routed from memory
 	position edge.Position
 	index    uint64
+	system   bool // the message is one of Options.SystemTopics
 }
 
 // isReplay reports whether the message may have been routed before the server started.
@@ -231,7 +232,7 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 				if from.kind == originPulsar && !e.Meta.Downlink {
 					r.log.warnIfBypassedLocked(m.Topic)
 				}
-				r.routeLocked(m, source{r, e.Position, index})
+				r.routeLocked(m, source{router: r, position: e.Position, index: index})
 			}
 			return open
 		})
@@ -502,6 +503,9 @@ func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
 // sessions and to the queues.
 // If a retained scan is in progress, it may release s.mu to read the disk.
 func (s *Server) routeLocked(m *message, src source) {
+	if !src.system && s.isSystemTopicLocked(m.Topic) {
+		return // A refusal would lock out a Mosquitto bridge whose client ID is the edge ID.
+	}
 	if !src.isReplay() && !strings.HasPrefix(m.Topic, "$SYS/") {
 		s.names.See(m.Topic, m.Payload, src.router == nil)
 	}

@@ -94,10 +94,12 @@ type Server struct {
 // The broker must use o.SystemSubscription, and must be closed after the server.
 func New(b *broker.Broker, store edge.Store, o Options) (*Server, error) {
 	s := newServer(b, store, o)
+	if o.SystemTopics != nil {
+		s.system = o.SystemTopics() // The start routes stored messages, which must not override these.
+	}
 	if err := s.start(); err != nil {
 		return nil, errors.Join(err, s.abort(context.Background()))
 	}
-	s.pollSystemTopics()
 	return s, nil
 }
 
