@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
@@ -260,6 +261,13 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 
 // ReadSchema returns the definition in a route's schema file. The error names the file.
 func ReadSchema(file string) (definition string, err error) {
+	switch info, err := os.Stat(file); {
+	case err != nil: // readFile reports it.
+	case !info.Mode().IsRegular():
+		return "", fmt.Errorf("%s: it is not a regular file", file)
+	case info.Size() > edge.MaxSchemaBytes:
+		return "", fmt.Errorf("%s: it is larger than %d bytes", file, edge.MaxSchemaBytes)
+	}
 	data, err := readFile(file)
 	if err != nil {
 		return "", err
