@@ -71,6 +71,7 @@ func TestCloudSchemaFileGivesMQTTReadingsFields(t *testing.T) {
 	publish(`{"celsius": 23.5, "room": "attic"}`)
 	awaitProblem("uplink_stalled", file)
 	harness.Must(t, os.Rename(file+".away", file))
+	run("reload").Want(t, 0, "changed the schema in "+file, "")
 	drain()
 
 	java := exec.CommandContext(t.Context(), "java", "-Xmx256m", "-XX:TieredStopAtLevel=1",

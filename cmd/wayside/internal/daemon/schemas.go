@@ -8,7 +8,7 @@ import (
 	"wayside/uplink"
 )
 
-// schemaFiles holds the definitions in the routes' schema files by path. It lacks the files that cannot be used.
+// schemaFiles holds the definitions in the routes' schema files by path. A file that cannot be used has "".
 type schemaFiles map[string]string
 
 // readSchemaFiles reads the schema file of each route, and calls failed for those that cannot be used.
@@ -18,10 +18,9 @@ func readSchemaFiles(c *config.Config, failed func(key, file string, err error))
 		if r.SchemaFile == "" || c.Uplink.URL == "" {
 			continue
 		}
-		if definition, err := config.ReadSchema(r.SchemaFile); err != nil {
+		var err error
+		if files[r.SchemaFile], err = config.ReadSchema(r.SchemaFile); err != nil {
 			failed(fmt.Sprintf("uplink.routes[%d].schema_file", i), r.SchemaFile, err)
-		} else {
-			files[r.SchemaFile] = definition
 		}
 	}
 	return files
@@ -59,7 +58,7 @@ func (s *server) rereadSchemas(next *config.Loaded) (files schemaFiles, changes 
 		}
 	})
 	for file, definition := range files {
-		if old := s.schemas[file]; old != "" && old != definition {
+		if old, known := s.schemas[file]; known && old != definition {
 			changes = append(changes, "uplink.routes: changed the schema in "+file)
 		}
 	}
