@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -23,8 +24,8 @@ import (
 const (
 	fleetQueueSize = 200             // messages per partition
 	watchInterval  = 2 * time.Second // between two updates of fleet --watch
-	// partitionCheckInterval is how often fleet --watch looks for new partitions.
-	partitionCheckInterval = time.Minute
+	// cloudCheckInterval is how often fleet --watch checks that the cloud answers, and looks for new partitions.
+	cloudCheckInterval = 10 * time.Second
 )
 
 type fleetFlags struct {
@@ -77,10 +78,12 @@ func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.Topic
 	ctx, cancel := context.WithCancel(ctx)
 	defer r.following.Wait()
 	defer cancel()
-	if err := r.readNewPartitions(ctx); err != nil {
+	switch err := r.readNewPartitions(ctx); {
+	case ctx.Err() != nil && !f.watch:
+		return exit.New(exit.Failure, "interrupted", topic.String(), "not all records were read")
+	case ctx.Err() == nil && err != nil:
 		return exit.New(exit.Failure, "cannot read", topic.String(), cloudAdvice(err, topic))
-	}
-	if f.watch {
+	case f.watch:
 		return f.printChanges(ctx, env, r)
 	}
 	report := r.fleet.report(time.Now())
@@ -108,25 +111,32 @@ func cloudAdvice(err error, topic edge.TopicName) string {
 // output gets a new table when the state or the reason of a device has changed.
 func (f *fleetFlags) printChanges(ctx context.Context, env *command.Env, r *fleetReader) error {
 	same := func(a, b deviceReport) bool {
-		return a.Record.Edge == b.Record.Edge && a.State == b.State && slices.Equal(a.Record.Problems, b.Record.Problems)
+		return a.Record.Edge == b.Record.Edge && a.State == b.State && a.Healthy == b.Healthy &&
+			slices.Equal(a.Record.Problems, b.Record.Problems)
 	}
 	var last *fleetReport
+	var readErr error // the result of the last check
 	for checked := time.Now(); ctx.Err() == nil; command.Sleep(ctx, watchInterval) {
-		if time.Since(checked) > partitionCheckInterval {
-			checked = time.Now()
-			if err := r.readNewPartitions(ctx); err != nil && ctx.Err() == nil {
-				env.Note("cannot read %s, so devices may only seem silent: %v", r.topic, err)
+		height, wasFailing := tty.Height(env.Stdout), readErr != nil
+		if time.Since(checked) > cloudCheckInterval {
+			if readErr, checked = r.readNewPartitions(ctx), time.Now(); ctx.Err() != nil {
+				break
 			}
 		}
-		report := r.fleet.report(time.Now())
-		switch height := tty.Height(env.Stdout); {
-		case height > 0 && !*f.asJSON:
+		report, redraw := r.fleet.report(time.Now()), height > 0 && !*f.asJSON
+		switch {
+		case redraw:
 			fmt.Fprint(tty.Unescaped(env.Stdout), "\x1b[H\x1b[2J") // clears the screen
-			report.printRows(env.Stdout, max(height-5, 1))
+			report.printRows(env.Stdout, max(height-8, 1))
 		case last == nil || !slices.EqualFunc(last.Devices, report.Devices, same):
 			if err := env.PrintResult(*f.asJSON, report, func() { report.print(env.Stdout); fmt.Fprintln(env.Stdout) }); err != nil {
 				return err
 			}
+		}
+		if readErr != nil && (redraw || !wasFailing) {
+			env.Note("cannot read the topic, so devices may only seem silent: %s", strings.ReplaceAll(readErr.Error(), "\n", "; "))
+		} else if readErr == nil && wasFailing && !redraw {
+			env.Note("the topic can be read again")
 		}
 		last = report
 	}
@@ -145,7 +155,7 @@ type fleetReader struct {
 
 // readNewPartitions reads the stored messages of the partitions that it has not read before.
 func (r *fleetReader) readNewPartitions(ctx context.Context) error {
-	partitions, err := r.client.TopicPartitions(r.topic)
+	partitions, err := interruptible(ctx, func() ([]string, error) { return r.client.TopicPartitions(r.topic) })
 	if err != nil {
 		return err
 	}
@@ -153,9 +163,11 @@ func (r *fleetReader) readNewPartitions(ctx context.Context) error {
 		if r.opened[name] {
 			continue
 		}
-		reader, err := r.client.CreateReader(pulsar.ReaderOptions{
-			Topic: name, StartMessageID: pulsar.EarliestMessageID(), ReadCompacted: true,
-			ReceiverQueueSize: fleetQueueSize, SubscriptionRolePrefix: "wayside-fleet",
+		reader, err := interruptible(ctx, func() (pulsar.Reader, error) {
+			return r.client.CreateReader(pulsar.ReaderOptions{
+				Topic: name, StartMessageID: pulsar.EarliestMessageID(), ReadCompacted: true,
+				ReceiverQueueSize: fleetQueueSize, SubscriptionRolePrefix: "wayside-fleet",
+			})
 		})
 		if err != nil {
 			return err
@@ -178,9 +190,18 @@ func (r *fleetReader) readNewPartitions(ctx context.Context) error {
 	return nil
 }
 
+// interruptible returns the result of a call of the Pulsar client, or gives it up when ctx ends.
+func interruptible[T any](ctx context.Context, call func() (T, error)) (zero T, _ error) {
+	var result T
+	if err := command.Bounded(ctx, math.MaxInt64, func() (err error) { result, err = call(); return err }); err != nil {
+		return zero, err
+	}
+	return result, nil
+}
+
 // readStored reads up to the message that is last now, so it ends even if devices keep sending.
 func (r *fleetReader) readStored(ctx context.Context, reader pulsar.Reader) error {
-	last, err := reader.GetLastMessageID()
+	last, err := interruptible(ctx, reader.GetLastMessageID)
 	if err != nil || last.EntryID() < 0 {
 		return err
 	}
