@@ -147,7 +147,8 @@ func TestCloudGetsOneStatusRecordAfterAnOutage(t *testing.T) {
 	harness.Must(t, proxy.SetMode(wiretest.Refuse))
 	b := c.start("pump", "uplink.url=pulsar://"+proxy.Addr(), fmt.Sprintf("uplink.routes=[{from: in, to: %s/out}]", c.namespace))
 	harness.Publish(t, harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "in"}), "a", "b")
-	time.Sleep(3 * recordInterval) // the outage
+	c.await("a failed record", func() bool { return b.UplinkStatus().Records.Failures > 0 })
+	time.Sleep(2 * recordInterval) // the outage continues while more records become due
 	ended := time.Now()
 	harness.Must(t, proxy.SetMode(wiretest.Pass))
 	c.awaitRecords(b, 2)
