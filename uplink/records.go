@@ -139,7 +139,8 @@ type recordRun struct {
 
 	next        time.Time // when the interval ends; zero before the first record
 	notBefore   time.Time // the end of a backoff, or of the time to settle
-	sentAt      time.Time
+	nextEarly   time.Time // when a change may cause a record
+	earlyUntil  time.Time // each early record moves it an interval into the future
 	sentHealth  string
 	offline     bool // the last attempt has not reached the cloud
 	connected   bool // the last result of Connected
@@ -170,7 +171,7 @@ func (r *recordRun) isDue(now time.Time) bool {
 		r.retry, r.notBefore = false, now
 	}
 	r.mu.Unlock()
-	wanted := !now.Before(r.next) || changed && now.Sub(r.sentAt) >= o.MinGap
+	wanted := !now.Before(r.next) || changed && !now.Before(r.nextEarly)
 	return wanted && !now.Before(r.notBefore) && !r.blocked()
 }
 
@@ -187,8 +188,7 @@ func (r *recordRun) attempt(ctx context.Context) {
 	r.connected = r.Connected()
 	switch {
 	case err == nil:
-		r.sentAt, r.reconnected = now, false
-		r.next = now.Add(o.Records.Every*9/10 + rand.N(o.Records.Every/5))
+		r.scheduleNext(now)
 		r.backoff.Reset()
 		r.setResult("")
 	case ctx.Err() != nil || errors.Is(err, errOverDataCap):
@@ -204,6 +204,20 @@ func (r *recordRun) attempt(ctx context.Context) {
 	}
 }
 
+// earlyRecords is how many records in a row may precede the end of their interval. After that it is one per
+// interval, which bounds the cost of flapping health.
+const earlyRecords = 5
+
+// scheduleNext starts a new interval after a record.
+func (r *recordRun) scheduleNext(now time.Time) {
+	o := &r.u.opts.Records
+	if now.Before(r.next) {
+		r.earlyUntil = flow.Later(r.earlyUntil, now).Add(o.Every)
+	}
+	r.nextEarly = flow.Later(now.Add(o.MinGap), r.earlyUntil.Add(-(earlyRecords-1)*o.Every))
+	r.next, r.reconnected = now.Add(o.Every*9/10+rand.N(o.Every/5)), false
+}
+
 func (r *recordRun) describe(err error) string {
 	if errors.Is(err, errOverDataCap) {
 		return err.Error()
@@ -214,7 +228,7 @@ func (r *recordRun) describe(err error) string {
 // send connects and publishes a record. stopping marks it as the last one.
 func (r *recordRun) send(ctx context.Context, stopping bool) error {
 	u := r.u
-	if !r.reserve(ctx, stopping) {
+	if u.dataCap.HighShareHalfSpent() || !r.reserve(ctx, stopping) { // The rest is for alarms.
 		return errOverDataCap
 	}
 	defer u.dataCap.Release(recordCost)

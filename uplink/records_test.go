@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
 )
 
@@ -90,7 +91,7 @@ func TestRecordsAreBoundedWhileHealthAndTheLinkFlap(t *testing.T) {
 		flap     func(second int)
 		from, to int // records in an hour
 	}{
-		"health": {func(second int) { fx.up.Records().SetHealth(time.Duration(second).String()) }, 55, 60},
+		"health": {func(second int) { fx.up.Records().SetHealth(time.Duration(second).String()) }, 8, 13},
 		"link": {func(second int) {
 			if fx.up.pool.Breaker.OnConnected(); second%10 < 5 {
 				fx.up.pool.Breaker.OnFailure(time.Now(), time.Now(), false, "cut")
@@ -102,7 +103,8 @@ func TestRecordsAreBoundedWhileHealthAndTheLinkFlap(t *testing.T) {
 			c.flap(second)
 			if now = now.Add(time.Second); r.isDue(now) {
 				sent++
-				r.sentAt, r.next, r.sentHealth, r.reconnected = now, now.Add(15*time.Minute), r.health, false
+				r.sentHealth = r.health
+				r.scheduleNext(now)
 			}
 		}
 		if sent < c.from || sent > c.to {
@@ -193,4 +195,27 @@ func TestLastRecordWaitsForItsShareOfTheDataCap(t *testing.T) {
 	if got := texts(fx.cloud.frames(t, "status", 1)); !strings.Contains(got, `"stopped":true`) {
 		t.Errorf("got %s, want the record of a stop", got)
 	}
+}
+
+func TestRecordsLeaveTheEndOfTheDataCapToAlarms(t *testing.T) {
+	t.Parallel()
+	_, read := clockAt("2026-12-30 10:00")
+	fx := newFixture(t, func(o *Options) {
+		withRecords(time.Hour, time.Minute)(o)
+		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: 3 << 20}
+		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
+	})
+	for range 110 {
+		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 30_000))
+	}
+	fx.status("in-a", func(s TopicStatus) bool { return strings.Contains(s.Reason, "priority: high") })
+	r, sent := recordRun{RecordSender: fx.up.Records(), build: func() api.Record { return api.Record{} }}, 0
+	for ; sent < 1000 && r.send(t.Context(), true) == nil; sent++ {
+		fx.cloud.until(t, "the producers to close", func() bool { return len(fx.cloud.names) == 0 })
+	}
+	if spent := fx.up.Status().DataCap.Spent; sent == 0 || spent > 3<<20*97/100 {
+		t.Fatalf("%d bytes are spent after %d records", spent, sent)
+	}
+	fx.publish("alarm", 0, 3)
+	fx.expect("out-alarm", 3)
 }

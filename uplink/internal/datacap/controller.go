@@ -106,6 +106,12 @@ func (c *Controller) NormalBlocked() string {
 	return ""
 }
 
+// HighShareHalfSpent reports whether half of the part of the cap that is kept for high priority is spent.
+func (c *Controller) HighShareHalfSpent() bool {
+	limits, spent := c.usage.state()
+	return c.NormalBlocked() != "" && spent+c.cfg.Headroom >= limits.Monthly-limits.Monthly/100*3
+}
+
 // setNormalBlock sets the result of NormalBlocked, and signals a change.
 func (c *Controller) setNormalBlock(reason string) {
 	if reason == c.NormalBlocked() {
