@@ -23,6 +23,7 @@ type SharedWindow struct {
 	mu             sync.Mutex
 	sent, acked    uint64
 	sentAt         time.Time
+	normalSentAt   time.Time     // the last send of a normal sender
 	ackedAt        time.Time     // the last receipt, or the first send after an idle period
 	lastWait       time.Duration // the wait for the last receipt
 	lastSender     waiter
@@ -78,7 +79,8 @@ func (w *SharedWindow) hasRoomLocked(r Request, queued bool, now time.Time) bool
 	inFlight, byRate, byMemory := int(w.sent-w.acked), w.delivery.window(), w.size.Scale(w.initialBytes)
 	maps.DeleteFunc(w.expected, func(_ waiter, deadline time.Time) bool { return now.After(deadline) })
 	normalTurn := w.owed >= w.queue[w.headLocked()].Bytes // high senders then wait behind a normal one
-	yieldsToHigh := len(w.expected) > 0 && !r.High && !normalTurn
+	waitedEnough := bytesIn(now.Sub(w.normalSentAt), w.delivery.rate)/normalShare >= r.Bytes
+	yieldsToHigh := len(w.expected) > 0 && !r.High && !normalTurn && !waitedEnough
 	switch {
 	case now.Sub(Later(w.sentAt, w.ackedAt)) >= max(w.timeout, 2*w.lastWait): // receipts have stopped, so one more send tests the link
 		return true
@@ -108,7 +110,7 @@ func (w *SharedWindow) indexLocked(sender waiter) int {
 }
 
 // Expect announces that a high sender is opening its producer. That takes several round trips, each of
-// which would wait behind a full window. So normal senders get a tenth of the window until the sender
+// which would wait behind a full window. So normal senders get a tenth of the link until the sender
 // calls OnSend or Leave, or for twice the timeout.
 func (w *SharedWindow) Expect(sender waiter, now time.Time) {
 	w.mu.Lock()
@@ -167,7 +169,7 @@ func (w *SharedWindow) OnSend(r Request, now time.Time) uint64 {
 	w.leaveLocked(sender)
 	switch {
 	case !r.High:
-		w.owed = max(w.owed-r.Bytes, 0)
+		w.owed, w.normalSentAt = max(w.owed-r.Bytes, 0), now
 	case slices.ContainsFunc(w.queue, func(other Request) bool { return !other.High }):
 		w.owed += max(r.Bytes/(normalShare-1), 1)
 	}

@@ -159,3 +159,18 @@ func TestOwedSenderDoesNotBlockExpectedHighOne(t *testing.T) {
 		t.Error("the high sender has sent nothing")
 	}
 }
+
+func TestNormalSendersKeepATenthWhileHighOnesKeepOpening(t *testing.T) {
+	l, total := newSimulatedLink(false), 0
+	l.run(8000, 100*time.Millisecond, time.Minute)
+	high := Request{Sender: make(chan struct{}), High: true, Bytes: 100}
+	for range 100 {
+		l.w.Expect(make(chan struct{}), l.now)
+		l.flight = append(l.flight, simulatedSend{l.w.OnSend(high, l.now) + 100, Later(l.free, l.now).Add(100 * time.Millisecond)})
+		sent, _ := l.run(8000, 100*time.Millisecond, time.Second)
+		total += sent[0]
+	}
+	if share := float64(total) / (100 * 8000); share < 0.1 || share > 0.25 {
+		t.Errorf("the normal sender has %.2f of the link", share)
+	}
+}
