@@ -44,6 +44,7 @@ type fixture struct {
 	compressor    *wire.ZstdEncoder           // compresses batches if not nil
 	brokerOptions func(*broker.Options)       // modifies the broker's options if not nil
 	wrapStore     func(edge.Store) edge.Store // wraps the store if not nil
+	wrapValues    func(edge.KV) edge.KV       // wraps Options.Store if not nil
 }
 
 // testOptions returns options with short timeouts.
@@ -81,6 +82,9 @@ func newFixture(t *testing.T, change func(*Options)) *fixture {
 func (fx *fixture) start(o Options) {
 	if o.Store != (noStore{}) {
 		o.Store = fx.store
+	}
+	if fx.wrapValues != nil {
+		o.Store = fx.wrapValues(o.Store)
 	}
 	if o.Logger == nil || testing.Verbose() {
 		o.Logger = slog.New(slog.NewTextHandler(logWriter{fx.t}, nil))

@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"errors"
 	"sync/atomic"
 	"time"
 
@@ -199,7 +200,10 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	pr := e.producer
 	if e.err != nil {
 		se.link.window.Leave(se.mailbox.wakeups)
-		if !se.handleSchemaRequired(e.err, now) {
+		if errors.Is(e.err, errSavePartition) {
+			se.link.pool.Breaker.OnConnected()
+			se.backOff(now, se.link.opts.BackoffMax, api.Waiting, e.err.Error())
+		} else if !se.handleSchemaRequired(e.err, now) {
 			se.openFailed(e.err, e.began, now)
 		}
 		return

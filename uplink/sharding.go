@@ -489,6 +489,9 @@ func (h *homePartitions) get(o *Options, target edge.TopicName, n int) homeParti
 	return home
 }
 
+// errSavePartition is a failure of the local store, and says nothing about the cloud.
+var errSavePartition = errors.New("failed to save the partition")
+
 // save makes the result of get durable. It blocks on the store unless it already is.
 func (h *homePartitions) save(ctx context.Context, o *Options, target edge.TopicName, n int) error {
 	home := h.get(o, target, n)
@@ -496,7 +499,7 @@ func (h *homePartitions) save(ctx context.Context, o *Options, target edge.Topic
 		return nil
 	}
 	if err := o.putValue(ctx, homePartitionKey+target.String(), strconv.AppendInt(nil, int64(home.index), 10)); err != nil {
-		return fmt.Errorf("save the partition for %s: %w", target, err)
+		return fmt.Errorf("%w for %s: %w", errSavePartition, target, err)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
