@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"reflect"
@@ -237,8 +238,8 @@ const (
 )
 
 // fence keeps the order of MQTT names that an edit has moved between topics. It holds the last entry that each MQTT
-// topic had at the edit. A later entry of a moved name is sent to a cloud topic only after all of those. Only older
-// fences can delay those entries, so topics never wait for each other in a cycle.
+// topic had at the edit. A later entry of a moved name is sent to a cloud topic only after those of all topics that
+// can hold the name. Only older fences can delay those entries, so topics never wait for each other in a cycle.
 type fence []fencePost
 
 type fencePost struct {
@@ -248,6 +249,31 @@ type fencePost struct {
 	// Awaited is the index after Last if the topic Waits and a route sent its backlog after the edit, and otherwise 0.
 	// No later edit may stop those messages while the others go on, or they would arrive after newer ones.
 	Awaited uint64
+	// Names is an MQTT filter that matches all names that the topic has stored or may now store. "" stands for any name.
+	Names string
+}
+
+// sharesNames reports whether an MQTT name can be in the topics of both posts.
+func (p fencePost) sharesNames(o fencePost) bool {
+	return p.Names == "" || o.Names == "" || filter.Overlaps(p.Names, o.Names)
+}
+
+// names returns fencePost.Names for a part whose topic may hold messages from before an edit.
+func (s *fenceSet) names(p pattern.Part) string {
+	former := ""
+	if n := len(s.Fences); n > 0 {
+		if i := s.Fences[n-1].index(p.Topic); i >= 0 {
+			former = s.Fences[n-1][i].Names
+		}
+	}
+	switch {
+	case former == "" || p.Filter == "":
+	case filter.Covers(former, p.Filter):
+		return former
+	case filter.Covers(p.Filter, former):
+		return p.Filter
+	}
+	return ""
 }
 
 // fenceSet is immutable.
@@ -293,9 +319,13 @@ func (u *Uplink) addFence(t *route.Table) {
 	}
 	var f fence
 	for _, p := range slices.Concat(layout.Parts, last.Parts, []pattern.Part{{Topic: pattern.Whole(changed[0].Topic)}}) {
-		post := fencePost{Topic: p.Topic, Last: edge.Earliest}
+		post := fencePost{Topic: p.Topic, Last: edge.Earliest, Names: last.names(p)}
 		post.Waits = slices.ContainsFunc(changed, func(c pattern.Part) bool { return p.Filter == "" || filter.Overlaps(c.Filter, p.Filter) })
-		if topic, err := u.broker.Open(u.run, p.Topic, false); err == nil {
+		topic, err := u.broker.Open(u.run, p.Topic, false)
+		if errors.Is(err, edge.ErrTopicNotFound) || err == nil && nextIndex(topic) == 0 {
+			post.Names = p.Filter
+		}
+		if err == nil {
 			post.Last = topic.Ledgers().End()
 			bindings, _ := u.cursors.Bindings(u.run, p.Topic) // the rescan retries and reports a failure
 			if post.Waits && slices.ContainsFunc(bindings, func(b binding.Binding) bool { return b.Rule != nil }) {

@@ -252,7 +252,7 @@ func (f *forwarder) releaseConsumer() {
 // blocked reports whether sending is stopped by a pause or the data cap, or because another topic
 // is waiting for the producer's slot.
 func (f *forwarder) blocked() bool {
-	return f.paused.Load() || f.link.dataCap.Blocked() != nil || f.capReserved() != "" || f.slot.state.Load() == slotYielding
+	return f.paused.Load() || f.link.dataCap.BlockedFor(f.route.High()) != "" || f.slot.state.Load() == slotYielding
 }
 
 // closeIfBlocked closes the producer of a blocked forwarder once nothing is in flight.

@@ -198,7 +198,7 @@ func (g *fenceGate) holds(e *edge.Entry) bool {
 		if !f[own].Last.Less(e.Position) {
 			return false
 		}
-		if i := slices.IndexFunc(f, g.awaits); i >= 0 {
+		if i := slices.IndexFunc(f, func(p fencePost) bool { return p.sharesNames(f[own]) && g.awaits(p) }); i >= 0 {
 			if !g.logged {
 				g.logger().Info("new MQTT messages wait for the backlog from before an edit of the routes", "backlog", f[i].Topic.String())
 			}

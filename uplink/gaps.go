@@ -112,7 +112,8 @@ func (gr *gapReporter) reportDeletedTopics() {
 
 // canReport reports whether a gap record for target could be sent now.
 func (gr *gapReporter) canReport(r *route.Rule, target edge.TopicName) bool {
-	return !gr.linkDown && !gr.refused[gapTopicFor(target)] && gr.u.pausedSince(r.Name) == nil && gr.u.blockedReason() == ""
+	allowed := gr.u.pausedSince(r.Name) == nil && gr.u.blockedReason() == "" && gr.u.dataCap.BlockedFor(r.High()) == ""
+	return allowed && !gr.linkDown && !gr.refused[gapTopicFor(target)]
 }
 
 func gapTopicFor(target edge.TopicName) edge.TopicName {

@@ -83,7 +83,7 @@ func (s *Status) ReasonCode() string {
 	case api.Paused:
 		return "paused"
 	case api.Waiting:
-		if s.restricted != "" || slices.ContainsFunc(s.Topics, func(t TopicStatus) bool { return t.overDataCap }) {
+		if s.restricted != "" || s.reserved != "" || slices.ContainsFunc(s.Topics, func(t TopicStatus) bool { return t.overDataCap }) {
 			return "restricted"
 		}
 		return "local"
@@ -97,7 +97,7 @@ const maxReasons = 3
 // addConditions adds a problem for each distinct reason that keeps topics or downlinks from their
 // destination, and names the first topic that it affects.
 func (s *Status) addConditions(problems *edge.Problems) {
-	reasons, restricted := map[api.State][]string{}, s.restricted
+	reasons, restricted := map[api.State][]string{}, cmp.Or(s.restricted, s.reserved)
 	last := map[api.State]string{} // during an outage, all topics have the same reason
 	add := func(state api.State, topic, reason string) {
 		if previous, ok := last[state]; ok && previous == reason {
@@ -122,8 +122,9 @@ func (s *Status) addConditions(problems *edge.Problems) {
 		}
 	}
 	for i := range s.Downlinks {
-		d := &s.Downlinks[i]
-		add(d.State, d.From, d.Reason)
+		if d := &s.Downlinks[i]; s.reserved == "" || d.Reason != s.reserved {
+			add(d.State, d.From, d.Reason)
+		}
 	}
 	for _, reason := range reasons[api.Refused] {
 		problems.Add("uplink_refused", edge.SeverityWarning, "uplink is refused: %s", reason)

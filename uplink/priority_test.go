@@ -10,7 +10,9 @@ import (
 	"golang.org/x/time/rate"
 
 	"wayside/edge"
+	"wayside/edge/edgetest"
 	"wayside/edge/memory"
+	"wayside/edge/pattern"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/route"
@@ -150,4 +152,71 @@ func TestHighRouteDoesNotOvertakeOversizedTurn(t *testing.T) {
 	if !pool.acquire(oversized, fullProducerBytes) {
 		t.Error("the topic that the holder may wait for got no slot")
 	}
+}
+
+// Downlinks stop where normal routes do, and continue when the end of the cap is no longer reserved.
+func TestDownlinkLeavesEndOfDataCapToHighRoute(t *testing.T) {
+	const monthly = 100 << 20
+	_, read := clockAt("2026-12-30 10:00")
+	f := startFakeSource(t)
+	f.publish(plainEntry("first"))
+	fx := &fixture{t: t, store: edgetest.NewMemStore()}
+	o := testOptions(f.url(), Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})
+	o.Downlinks, o.OperationTimeout = []Downlink{{From: "t", To: "landing", Start: route.StartEarliest}}, 10*time.Second
+	o.Store, o.Clock, o.Descriptors, o.DataCap = fx.store, read, visitDescriptors, DataCap{Monthly: 2 * monthly}
+	const laterMonth = 1 << 20 // Its usage counts toward the current month.
+	if err := o.putValue(t.Context(), "uplink/spent", fmt.Appendln(nil, laterMonth, monthly*96/100)); err != nil {
+		t.Fatal(err)
+	}
+	fx.start(o)
+	t.Cleanup(fx.stop)
+	fx.downlinkStatus(received(1))
+	if err := fx.up.SetDataCap(DataCap{Monthly: monthly}); err != nil {
+		t.Fatal(err)
+	}
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return strings.Contains(s.Reason, "priority: high") })
+	if s := fx.up.Status(); len(s.Problems()) != 1 || s.Problems()[0].Code != "uplink_restricted" || s.ReasonCode() != "restricted" {
+		t.Errorf("health reports %v, and the reason is %s", s.Problems(), s.ReasonCode())
+	}
+	gaps, high := gapReporter{u: fx.up}, fx.up.routes.Load().Routes[0]
+	if to := mustName(t, "out"); gaps.canReport(&route.Rule{}, to) || !gaps.canReport(high, to) {
+		t.Error("gap records do not have the priority of their route")
+	}
+	f.publish(plainEntry("second"))
+	if err := fx.up.Reload(nil, 0); err != nil {
+		t.Fatal(err)
+	}
+	fx.downlinkStatus(received(2))
+}
+
+// A new MQTT route waits only for backlogs that can hold its names, also from before earlier edits.
+func TestNewMQTTRoutePassesUnrelatedBacklog(t *testing.T) {
+	layout := &pattern.Layout{On: true, Default: mustName(t, "mqtt")}
+	routes := func(filters ...string) (all []Route) {
+		var wanted []pattern.Part
+		next := *layout
+		for _, f := range filters {
+			wanted, all = append(wanted, pattern.Part{Filter: f}), append(all, Route{MQTT: f, Layout: &next, To: "out"})
+		}
+		next.Parts, layout = layout.AssignParts(layout.Parts, wanted), &next
+		return all
+	}
+	fx := newFixture(t, func(o *Options) { o.Routes = routes("tele/#") })
+	if err := fx.up.Pause(t.Context(), "mqtt.tele"); err != nil {
+		t.Fatal(err)
+	}
+	fx.publish("mqtt--tele", 1, 2)
+	for _, filters := range [][]string{{"tele/a/#"}, {"tele/a/#", "tele/b/#", "alarm/#"}} {
+		if err := fx.up.Reload(routes(filters...), 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	fx.publish("mqtt--tele.b", 2, 3)
+	fx.status("mqtt--tele.b", func(s TopicStatus) bool { return strings.Contains(s.Reason, "another topic's backlog") })
+	fx.publish("mqtt--alarm", 0, 1)
+	fx.expect("out", 1)
+	if err := fx.up.Resume(t.Context(), "mqtt.tele.a"); err != nil {
+		t.Fatal(err)
+	}
+	fx.expect("out", 3)
 }

@@ -46,6 +46,7 @@ type Status struct {
 	incidents  incidents
 	unresolved string // why a routed topic has no cursor or no valid target, or ""
 	restricted string // why the data cap or schedule blocks the link, or ""
+	reserved   string // why the rest of the data cap is not for a waiting downlink, or ""
 }
 
 // LastError describes a failure of a topic or downlink.
@@ -124,6 +125,9 @@ func (u *Uplink) Status() Status {
 	}
 	for _, w := range u.downlinks {
 		d := w.Status()
+		if d.Reason != "" && d.Reason == u.dataCap.NormalBlocked() {
+			st.reserved = d.Reason
+		}
 		st.Downlinks = append(st.Downlinks, d)
 		st.consider(d.State, d.Reason, d.Since.Time)
 	}

@@ -112,6 +112,17 @@ func (c *Controller) HighShareHalfSpent() bool {
 	return c.NormalBlocked() != "" && spent+c.cfg.Headroom >= limits.Monthly-limits.Monthly/100*3
 }
 
+// BlockedFor returns why traffic of high or of normal priority must not use the link now, or "".
+func (c *Controller) BlockedFor(high bool) string {
+	switch b := c.Blocked(); {
+	case b != nil:
+		return b.Reason
+	case high:
+		return ""
+	}
+	return c.NormalBlocked()
+}
+
 // setNormalBlock sets the result of NormalBlocked, and signals a change.
 func (c *Controller) setNormalBlock(reason string) {
 	if reason == c.NormalBlocked() {
@@ -119,9 +130,9 @@ func (c *Controller) setNormalBlock(reason string) {
 	}
 	c.normalBlock.Store(&reason)
 	if reason != "" {
-		c.cfg.Logger.Info("routes of normal priority are blocked", "reason", reason)
+		c.cfg.Logger.Info("downlinks and routes of normal priority are blocked", "reason", reason)
 	}
-	c.cfg.OnBlock(c.Blocked() != nil)
+	c.signalChange()
 }
 
 func (c *Controller) reevaluate() {
@@ -167,6 +178,7 @@ func (c *Controller) evaluate() time.Duration {
 		c.usage.rollOver(now)
 	}
 	err := c.usage.meter.Poll()
+	c.usage.saveMeasured()
 	limits, spent := c.usage.state()
 	_, ends := limits.month(now)
 	left := limits.limit() - spent - c.cfg.Headroom
@@ -182,7 +194,8 @@ func (c *Controller) evaluate() time.Duration {
 		reason = "monthly data cap reached; resumes at " + formatTime(ends)
 	}
 	c.setBlock(reason)
-	if c.usage.normalShareSpent(spent, c.cfg.Headroom) {
+	normalLeft := c.usage.normalLimit() - spent - c.cfg.Headroom
+	if limits.Monthly > 0 && normalLeft <= 0 && normalLeft < left {
 		c.setNormalBlock("the rest of the monthly data cap is kept for routes with priority: high; resumes at " + formatTime(ends))
 	} else {
 		c.setNormalBlock("")
@@ -196,6 +209,9 @@ func (c *Controller) evaluate() time.Duration {
 		return rand.N(c.cfg.MaxJitter) + time.Millisecond
 	case limits.Monthly == 0:
 		return maxCheckInterval
+	}
+	if normalLeft > 0 { // downlinks reserve nothing, so only this check stops them
+		left = normalLeft
 	}
 	speed := float64(spent-c.lastSample.spent) / time.Since(c.lastSample.at).Seconds()
 	c.lastSample = usageSample{spent, time.Now()}
@@ -227,14 +243,18 @@ func (c *Controller) setBlock(reason string) {
 		c.block.Store(&Block{c.cfg.Clock(), reason})
 		c.cfg.Logger.Info("uplink blocked", "reason", reason)
 	}
+	c.signalChange()
+}
+
+func (c *Controller) signalChange() {
 	c.mu.Lock()
 	close(c.blockChanged)
 	c.blockChanged = make(chan struct{})
 	c.mu.Unlock()
-	c.cfg.OnBlock(reason != "")
+	c.cfg.OnBlock(c.Blocked() != nil)
 }
 
-// Changed returns a channel that is closed when the link next becomes blocked or unblocked.
+// Changed returns a channel that is closed when the link next becomes blocked or unblocked, also for normal priority alone.
 func (c *Controller) Changed() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -68,7 +68,8 @@ func loadUsage(m *Meter, values edge.KV, limits *parsedLimits) (*usage, error) {
 }
 
 // step returns the increment of the stored bound, which limits store writes to a few thousand a month.
-func (u *usage) step() int64 { return max(u.limits.Monthly/1024, 64<<10) }
+// A crash can waste a step, so it stays far below the part of a small cap that is kept for high priority.
+func (u *usage) step() int64 { return max(u.limits.Monthly/1024, min(u.limits.Monthly/256, 64<<10)) }
 
 // limit returns the usable part of the cap. The last 1% is left for retransmissions and connection
 // shutdown.
@@ -193,11 +194,21 @@ func (u *usage) state() (limits *parsedLimits, spent int64) {
 	return u.limits, max(u.month.spent+u.meter.counted()-u.meterBase, 0)
 }
 
-// normalShareSpent reports whether routes of normal priority have no more than headroom bytes left.
-func (u *usage) normalShareSpent(spent, headroom int64) bool {
+func (u *usage) normalLimit() int64 {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.priority && u.limits.Monthly > 0 && spent+headroom >= u.normalLimitLocked()
+	return u.normalLimitLocked()
+}
+
+// saveMeasured raises the stored bound if traffic without a reservation, such as that of downlinks, has passed it.
+func (u *usage) saveMeasured() {
+	u.mu.Lock()
+	save := func() {}
+	if spent := u.spentLocked(); u.limits.Monthly > 0 && spent > u.bound {
+		save = u.raiseLocked(spent)
+	}
+	u.mu.Unlock()
+	save()
 }
 
 func (u *usage) setLimits(limits *parsedLimits) {

@@ -150,3 +150,29 @@ func TestChangedResetDayGrantsNoSecondCap(t *testing.T) {
 		wantNearlySpent(t, fx.spend(10_000), 10<<20)
 	}
 }
+
+// Downlinks and keepalives reserve nothing, and must count after a crash too.
+func TestUnreservedTrafficSurvivesCrash(t *testing.T) {
+	store, limits := edgetest.NewMemStore(), Limits{Monthly: 100 << 20}
+	defer store.Close()
+	fx := openUsage(t, store, limits)
+	fx.rollOver(at("2026-12-05 10:00"))
+	fx.meter.total = 50 << 20
+	fx.saveMeasured()
+	<-fx.notified
+	if _, spent := openUsage(t, store, limits).state(); spent < 50<<20 || spent > 51<<20 {
+		t.Errorf("usage = %d, want slightly more than 50 MiB", spent)
+	}
+}
+
+func TestCrashLeavesEndOfSmallCapToHighPriority(t *testing.T) {
+	store, limits := edgetest.NewMemStore(), Limits{Monthly: MinMonthly}
+	defer store.Close()
+	fx := openUsage(t, store, limits)
+	fx.rollOver(at("2026-12-05 10:00"))
+	fx.Reserve(MinMonthly*95/100, false)
+	<-fx.notified
+	if _, spent := openUsage(t, store, limits).state(); spent > MinMonthly*96/100 {
+		t.Errorf("usage = %d of %d", spent, MinMonthly)
+	}
+}

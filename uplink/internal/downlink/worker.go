@@ -182,8 +182,8 @@ func (w *Worker) backOff(state api.State, reason string, maxDelay time.Duration)
 // returns how long to wait, and possibly a channel that ends the wait early.
 func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan struct{}) {
 	pool, capChanged := w.cfg.Pool, w.cfg.DataCap.Changed()
-	if b := w.cfg.DataCap.Blocked(); b != nil {
-		w.setState(api.Waiting, b.Reason, time.Time{})
+	if reason := w.cfg.DataCap.BlockedFor(false); reason != "" {
+		w.setState(api.Waiting, reason, time.Time{})
 		return nil, w.cfg.BackoffMax, capChanged
 	}
 	if err := w.publisher.probe(w.cfg.Context, w.rule); err != nil {
@@ -283,7 +283,7 @@ var errPartitionsChanged = errors.New("the number of partitions has changed")
 // although nothing has failed.
 func (w *Worker) consume(s *subscription) error {
 	capChanged := w.cfg.DataCap.Changed()
-	if w.cfg.DataCap.Blocked() != nil {
+	if w.cfg.DataCap.BlockedFor(false) != "" {
 		return nil
 	}
 	var err error
