@@ -250,6 +250,9 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	if !se.timedOut || !se.reporter.state().Failing() {
 		se.reporter.setState(api.Connected, "")
 	}
+	if e.spec.Topic == se.target.String() {
+		se.sharder.endDivision()
+	}
 	se.sharder.openLiveLane()
 	if pr.ConnectionLost() {
 		se.fail(remote.ClassUnreachable, "", now)

@@ -9,6 +9,7 @@ import (
 	"wayside/edge/clock"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/route"
+	"wayside/uplink/internal/shard"
 )
 
 // lingerGate keeps new entries from the reader until they fill a batch or the oldest has waited for
@@ -183,10 +184,31 @@ type fenceGate struct {
 	logged  bool
 }
 
-// holds reports whether e must wait for the backlog of another topic. It may block on the store.
+// holds reports whether e must wait for the backlog of another shard or topic. It may block on the store.
 func (g *fenceGate) holds(e *edge.Entry) bool {
+	if e.Index < g.planned || g.route.Order == route.OrderLiveFirst {
+		return false
+	}
+	return g.awaitsShard(e) || g.awaitsTopic(e)
+}
+
+// awaitsShard reports whether another shard has yet to send earlier entries to this shard's cloud topic. Their
+// keys may now belong to this shard.
+func (g *fenceGate) awaitsShard(e *edge.Entry) bool {
+	return slices.ContainsFunc(g.assignment.Predecessors(g.shard, e.Index), func(id shard.ID) bool {
+		t, err := g.link.broker.Open(g.run, g.name, false)
+		if err != nil {
+			return true
+		}
+		next, _ := t.Subscriptions().Unacked(g.run, g.key().subscription(id), edge.Earliest, 1)
+		return len(next) > 0 && next[0].Less(e.Position) // a shard does not commit what a quota has dropped
+	})
+}
+
+// awaitsTopic reports whether a fence holds e.
+func (g *fenceGate) awaitsTopic(e *edge.Entry) bool {
 	set := g.up.fences.Load()
-	if set == nil || e.Index < g.planned || g.route.Order == route.OrderLiveFirst {
+	if set == nil {
 		return false
 	}
 	for ; g.passed < len(set.Fences); g.passed++ {

@@ -195,7 +195,7 @@ func (re *reporter) status() TopicStatus {
 		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: snap.consumer != nil, othersWrite: re.othersWrite.Load(),
 	}
 	if snap.fenced {
-		t.Reason = cmp.Or(t.Reason, "waits for another topic's backlog from before an edit of the routes")
+		t.Reason = cmp.Or(t.Reason, "waits for the backlog from before an edit of the routes")
 	} else if !snap.lingerUntil.IsZero() && backlog > snap.inWindow {
 		t.Lingering, t.SendSeconds = backlog-snap.inWindow, secondsUntil(snap.lingerUntil)
 	}

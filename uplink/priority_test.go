@@ -212,7 +212,7 @@ func TestNewMQTTRoutePassesUnrelatedBacklog(t *testing.T) {
 		}
 	}
 	fx.publish("mqtt--tele.b", 2, 3)
-	fx.status("mqtt--tele.b", func(s TopicStatus) bool { return strings.Contains(s.Reason, "another topic's backlog") })
+	fx.status("mqtt--tele.b", func(s TopicStatus) bool { return strings.Contains(s.Reason, "waits for the backlog") })
 	fx.publish("mqtt--alarm", 0, 1)
 	fx.expect("out", 1)
 	if err := fx.up.Resume(t.Context(), "mqtt.tele.a"); err != nil {

@@ -162,6 +162,14 @@ func (sh *sharder) applyShared() {
 	}
 }
 
+// endDivision gives new messages to one shard. It is called when the target is known to have no partitions,
+// because the layout may be that of an earlier target.
+func (sh *sharder) endDivision() {
+	if l := sh.assignment.Current(); sh.assignment.Width() > 1 && len(l) < shard.MaxRanges {
+		sh.changeLayout(&shard.Range{Lane: l.Last().Lane}, "the cloud topic has no partitions")
+	}
+}
+
 // affordableWidth returns how many cloud partitions to divide the topic among: the wanted
 // number, or the current one if limits.memory has no room for a forwarder for each. Half of
 // the room is kept for new topics.

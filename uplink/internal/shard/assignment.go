@@ -249,6 +249,26 @@ func (a *Assignment) rangeCommitted(i int) bool {
 	return true
 }
 
+// Predecessors returns the shards of other partitions that write to the same cloud topic as shard id, and may
+// have uncommitted messages in a range before that of index. There are none unless the target has fewer
+// partitions than the layout was made for, or their number is not known yet.
+func (a *Assignment) Predecessors(id ID, index uint64) (all []ID) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	n := max(a.partitionCount, 1)
+	for i := 0; a.layout.end(i) <= index; i++ {
+		r := &a.layout[i]
+		for k := range r.Width() {
+			other := r.Shard(k)
+			sameTopic := other.Partition != id.Partition && other.Partition%n == id.Partition%n
+			if sameTopic && r.Lane != noLane && a.committed[other] < a.layout.end(i) {
+				all = append(all, other)
+			}
+		}
+	}
+	return all
+}
+
 // Current returns the current layout.
 func (a *Assignment) Current() Layout {
 	a.mu.Lock()
