@@ -80,8 +80,24 @@ func (p *Plan) BatchesEnd() (end uint64) {
 	return end
 }
 
+// oldestTopic returns the cloud topic of the oldest uncommitted message.
+func (p *Plan) oldestTopic() string {
+	if len(p.segments) > 0 {
+		return p.segments[0].producer.Topic
+	}
+	return p.Target
+}
+
+// leaveTopic forgets lastConfirmed if oldestTopic is no longer former, because it is a position in that topic.
+func (p *Plan) leaveTopic(former string) {
+	if p.oldestTopic() != former {
+		p.lastConfirmed = MessageID{}
+	}
+}
+
 // Commit advances Next to next, unless it is already higher, and drops the segments below it.
 func (p *Plan) Commit(next uint64) {
+	defer p.leaveTopic(p.oldestTopic())
 	p.Next = max(p.Next, next)
 	if p.Next >= p.foundBelow {
 		p.foundBelow, p.contested = 0, false
@@ -99,6 +115,7 @@ func (p *Plan) Commit(next uint64) {
 // Trim lowers the watermarks of singles to the messages that may have been sent. It is called when
 // the forwarder stops, so that later messages are planned with the route's settings at that time.
 func (p *Plan) Trim() {
+	defer p.leaveTopic(p.oldestTopic())
 	kept := p.segments[:0]
 	for _, s := range p.segments {
 		if !s.batch {
@@ -114,6 +131,7 @@ func (p *Plan) Trim() {
 
 // cut truncates the segment of singles that contains index, so that it ends before index.
 func (p *Plan) cut(index uint64) {
+	defer p.leaveTopic(p.oldestTopic())
 	kept := p.segments[:0]
 	for _, s := range p.segments {
 		if s.has(index) && !s.batch {

@@ -120,3 +120,23 @@ func checkOrder(t *testing.T, p Plan) {
 		}
 	}
 }
+
+// A read-back of the new target must not start at a position in the former one.
+func TestLastConfirmedEndsWithTheSegmentsOfItsTopic(t *testing.T) {
+	for name, end := range map[string]func(*Planner[int]){
+		"commit":    func(p *Planner[int]) { p.Plan.Commit(50) },
+		"trim":      func(p *Planner[int]) { p.Plan.Trim() },
+		"cut":       func(p *Planner[int]) { p.Plan.cut(41) },
+		"new epoch": (*Planner[int]).BumpEpoch,
+	} {
+		var p Planner[int]
+		open := []segment{{first: 40, last: 49, producer: ProducerSpec{Topic: "old"}}}
+		p.Load(Plan{Target: "old", Next: 40, segments: open, lastConfirmed: MessageID{2, 7}}, "edge", "new")
+		if p.Plan.Commit(41); p.Plan.lastConfirmed == (MessageID{}) {
+			t.Fatal("the position is lost while the segment is open")
+		}
+		if end(&p); p.Plan.lastConfirmed != (MessageID{}) {
+			t.Errorf("%s: the position is kept", name)
+		}
+	}
+}

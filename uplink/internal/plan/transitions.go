@@ -10,10 +10,8 @@ func (p *Planner[T]) Load(stored Plan, edgeID, target string) {
 		if stored.edgeID != "" {
 			p.Plan.Epoch++
 		}
-		if stored.Target != target && len(stored.segments) == 0 {
-			p.Plan.lastConfirmed = MessageID{} // it is a position in the former target
-		}
 		p.Plan.edgeID, p.Plan.Target = edgeID, target
+		p.Plan.leaveTopic(stored.oldestTopic())
 	}
 }
 
@@ -57,6 +55,7 @@ func (p *Planner[T]) Begin(entryFirst, entryLast uint64) (movedBack bool) {
 // BumpEpoch starts a new epoch. All uncommitted messages are planned again under the new producer
 // name.
 func (p *Planner[T]) BumpEpoch() {
+	defer p.Plan.leaveTopic(p.Plan.oldestTopic())
 	p.Plan.Epoch++
 	p.Plan.segments = nil
 	for i := range p.Window.items {
