@@ -197,8 +197,8 @@ func TestLastRecordWaitsForItsShareOfTheDataCap(t *testing.T) {
 	}
 }
 
+// It does not run in parallel, because the meter would count the connections of other tests.
 func TestRecordsLeaveTheEndOfTheDataCapToAlarms(t *testing.T) {
-	t.Parallel()
 	_, read := clockAt("2026-12-30 10:00")
 	fx := newFixture(t, func(o *Options) {
 		withRecords(time.Hour, time.Minute)(o)
