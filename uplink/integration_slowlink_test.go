@@ -25,6 +25,7 @@ type slowCase struct {
 	rtt          time.Duration
 	topics, each int // the backlog, in messages per topic
 	compression  route.Compression
+	shared       bool
 	drops        bool          // the link starts a hundred times faster
 	idle, high   time.Duration // the limits of the two latencies in a measurement
 	inCI         bool
@@ -47,6 +48,8 @@ func TestCloudSlowLink(t *testing.T) {
 		{name: "9.6 kbit, 1 topic", rate: 1200, rtt: rtt, topics: 1, each: 1000, idle: 30 * s, high: 10 * s},
 		{name: "9.6 kbit, 10 topics", rate: 1200, rtt: rtt, topics: 10, each: 200, idle: 30 * s, high: 10 * s},
 		{name: "6.4 Mbit drops to 64 kbit", rate: 64 * kbit, rtt: rtt, topics: 1, each: 30_000, drops: true, idle: 90 * s, high: 60 * s},
+		{name: "6.4 Mbit drops, 20 shared topics", rate: 64 * kbit, rtt: rtt, topics: 20, each: 3000, shared: true, drops: true, idle: 90 * s, high: 60 * s},
+		{name: "960 kbit drops, 20 shared topics", rate: 1200, rtt: rtt, topics: 20, each: 1000, shared: true, drops: true, idle: 90 * s, high: 60 * s},
 	} {
 		if !measuring && !c.inCI {
 			continue
@@ -67,7 +70,7 @@ func (c *slowCase) run(t *testing.T, cloud *realPulsar, site, name string, measu
 	}
 	o := DefaultOptions()
 	o.URL, o.EdgeID = l.serve(t, site), name
-	o.Routes = []Route{{From: "in-*", To: name + "-{1}", Compression: c.compression}, {From: "alarm*", To: name + "-alarm{1}", Priority: route.PriorityHigh}}
+	o.Routes = []Route{{From: "in-*", To: name + "-{1}", Compression: c.compression, Shared: c.shared}, {From: "alarm*", To: name + "-alarm{1}", Priority: route.PriorityHigh}}
 	fx := newDiskFixture(t, filepath.Join(t.TempDir(), "data"), o)
 	fx.up.pool.Breaker.RetryNow()
 	if err := fx.up.Pause(t.Context(), ""); err != nil {
@@ -87,7 +90,7 @@ func (c *slowCase) run(t *testing.T, cloud *realPulsar, site, name string, measu
 	}
 	begin := time.Now()
 	if c.drops {
-		fx.awaitSent(c.each / 3)
+		fx.awaitSent(c.topics * c.each / 3)
 		l.setRate(c.rate)
 		begin = time.Now()
 	}
