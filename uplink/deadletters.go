@@ -140,7 +140,7 @@ func (u *Uplink) awaitReceipt(ctx context.Context, began time.Time, size int, ev
 			return u.describeSendFailure(res.Err, began)
 		}
 		reason = "the connection to the cloud was closed"
-	case <-time.After(time.Until(w.Deadline(size))):
+	case <-time.After(time.Until(w.Deadline(u.window.TransferTime(size)))):
 	case <-ctx.Done():
 	}
 	return true, api.RequestErrorf("%s; the message is kept, and a retry is safe if the cloud has deduplication enabled", reason)

@@ -415,7 +415,7 @@ func (se *sender) receiptDeadline(now time.Time) time.Time {
 	if soonest := se.watchdog.Deadline(0); now.Before(soonest) {
 		return soonest
 	}
-	return se.watchdog.Deadline(se.planner.HeadBytes())
+	return se.watchdog.Deadline(se.link.window.TransferTime(se.onWire(se.planner.HeadBytes())))
 }
 
 // noteReceipts updates the watchdog, backoff, circuit breaker and shared window after receipts.
@@ -423,7 +423,7 @@ func (se *sender) noteReceipts(now time.Time) {
 	if se.ackedBytes == 0 {
 		return
 	}
-	se.watchdog.OnAck(now, se.ackedBytes)
+	se.watchdog.OnAck(now)
 	se.ackedBytes, se.lastUsed = 0, now
 	se.planner.Plan.LastContact = se.link.broker.Clock().Now()
 	se.budget.releaseOverdraft()

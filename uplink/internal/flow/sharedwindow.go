@@ -126,6 +126,13 @@ func (w *SharedWindow) BatchBytes() (bytes int, slow bool) {
 	return w.delivery.batch(), w.delivery.window() < w.initialBytes
 }
 
+// TransferTime returns how long the link takes for the given bytes at its current rate.
+func (w *SharedWindow) TransferTime(bytes int) time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return time.Duration(float64(bytes) / max(w.delivery.rate, 1) * float64(time.Second))
+}
+
 // OnRoundTrip reports an upper bound of the link's round-trip time.
 func (w *SharedWindow) OnRoundTrip(rtt time.Duration) {
 	w.mu.Lock()

@@ -9,20 +9,12 @@ func TestWatchdog(t *testing.T) {
 	now := time.Now()
 	w := Watchdog{Timeout: 20 * time.Second}
 	w.Start(now)
-	due := func(bytes int) time.Duration { return w.Deadline(bytes).Sub(now) }
+	due := func(transfer time.Duration) time.Duration { return w.Deadline(transfer).Sub(now) }
 	if d := due(0); d != 20*time.Second {
 		t.Errorf("%v", d)
 	}
-	if d := due(64 << 10); d != 28*time.Second {
-		t.Errorf("timeout at an unknown rate = %v, want 28s", d)
-	}
-	w.OnAck(now.Add(4*time.Second), 40_000) // 10,000 bytes a second
-	if d := w.Deadline(50_000).Sub(now.Add(4 * time.Second)); d != 25*time.Second {
-		t.Errorf("timeout at a known rate = %v, want 25s", d)
-	}
-	w.OnAck(now.Add(5*time.Second), 100) // too small to measure the rate
-	if w.rate != 10_000 {
-		t.Errorf("rate = %v, want 10000", w.rate)
+	if d := due(8 * time.Second); d != 28*time.Second {
+		t.Errorf("timeout of a large send = %v, want 28s", d)
 	}
 	w.OnTimeout()
 	w.Start(now)
@@ -32,7 +24,11 @@ func TestWatchdog(t *testing.T) {
 	for range 40 {
 		w.OnTimeout()
 	}
-	if d := due(1 << 30); d > time.Hour*3 {
+	if d := due(100 * time.Hour); d > time.Hour*3 {
 		t.Errorf("timeout after many expiries = %v, want at most 3h", d)
+	}
+	w.OnAck(now)
+	if d := due(0); d != 20*time.Second {
+		t.Errorf("timeout after a receipt = %v, want 20s", d)
 	}
 }
