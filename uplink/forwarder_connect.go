@@ -412,10 +412,14 @@ func (se *sender) onReceiptTimeout(now time.Time) {
 // receiptDeadline returns when to check the watchdog. To save work, it sums the bytes in flight
 // only after the deadline for an empty send has passed.
 func (se *sender) receiptDeadline(now time.Time) time.Time {
-	if soonest := se.watchdog.Deadline(0); now.Before(soonest) {
+	o, w := &se.link.opts, &se.planner.Window
+	if soonest := se.watchdog.Deadline(0); now.Before(soonest) || w.InFlight == 0 {
 		return soonest
 	}
-	return se.watchdog.Deadline(se.link.window.TransferTime(se.onWire(se.planner.HeadBytes())))
+	bytes := se.link.window.Unconfirmed(w.Oldest().Msg.sendEnd) + se.onWire(se.planner.HeadBytes()) // it may follow a large send
+	// The link may have slowed down since its rate was measured, so a full batch gets at least another timeout.
+	atLeast := o.ReceiptTimeout * time.Duration(min(bytes, o.BatchBytes)) / time.Duration(o.BatchBytes)
+	return se.watchdog.Deadline(max(se.link.window.TransferTime(bytes), atLeast))
 }
 
 // noteReceipts updates the watchdog, backoff, circuit breaker and shared window after receipts.

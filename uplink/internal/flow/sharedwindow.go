@@ -26,6 +26,8 @@ type SharedWindow struct {
 	normalSentAt   time.Time     // the last send of a normal sender
 	ackedAt        time.Time     // the last receipt, or the first send after an idle period
 	lastWait       time.Duration // the wait for the last receipt
+	overtaken      uint64        // the last send whose receipt followed that of a later send
+	overtakenAt    time.Time     // that receipt
 	lastSender     waiter
 	lastOtherSend  uint64    // the last send of any sender other than lastSender
 	queue          []Request // the waiting senders, at most one per forwarder
@@ -133,6 +135,13 @@ func (w *SharedWindow) TransferTime(bytes int) time.Duration {
 	return time.Duration(float64(bytes) / max(w.delivery.rate, 1) * float64(time.Second))
 }
 
+// Unconfirmed returns the bytes without a receipt up to the end of a send.
+func (w *SharedWindow) Unconfirmed(send uint64) int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return int(max(send, w.acked) - w.acked)
+}
+
 // OnRoundTrip reports an upper bound of the link's round-trip time.
 func (w *SharedWindow) OnRoundTrip(rtt time.Duration) {
 	w.mu.Lock()
@@ -189,6 +198,7 @@ func (w *SharedWindow) OnAck(send uint64, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if send <= w.acked {
+		w.overtaken, w.overtakenAt, w.ackedAt = send, now, now
 		return
 	}
 	w.acked, w.ackedAt, w.lastWait = send, now, min(now.Sub(w.ackedAt), 4*w.timeout)
@@ -213,15 +223,18 @@ func (w *SharedWindow) OnLoss(send uint64) {
 	}
 }
 
-// LastAckBefore returns the time of the last receipt if all receipts so far were for earlier sends,
-// and the zero time otherwise.
+// LastAckBefore returns the time of the last receipt for a send that may be ahead of send on the link, or the zero time.
+// The client's producers write concurrently, so the sends within one window can leave in any order.
 func (w *SharedWindow) LastAckBefore(send uint64) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if send <= w.acked {
-		return time.Time{}
+	switch {
+	case send > w.acked:
+		return w.ackedAt
+	case w.overtaken < send+uint64(w.size.Scale(w.initialBytes)):
+		return w.overtakenAt
 	}
-	return w.ackedAt
+	return time.Time{}
 }
 
 // Leave removes sender from the queue.

@@ -174,3 +174,27 @@ func TestNormalSendersKeepATenthWhileHighOnesKeepOpening(t *testing.T) {
 		t.Errorf("the normal sender has %.2f of the link", share)
 	}
 }
+
+func TestReceiptsOfOvertakenSendsShowThatTheLinkWorks(t *testing.T) {
+	const size = 1000
+	now, w := time.Now(), NewSharedWindow(10*size, time.Second, time.Second)
+	send := func() uint64 { return w.OnSend(Request{Bytes: size}, now) + size }
+	first, second, third, fourth := send(), send(), send(), send()
+	w.OnAck(third, now)
+	now = now.Add(15 * time.Second)
+	w.OnAck(second, now)
+	for _, waiting := range []uint64{first, fourth} {
+		if got := w.LastAckBefore(waiting); !got.Equal(now) {
+			t.Errorf("send %d has last seen progress at %v, want %v", waiting, got, now)
+		}
+	}
+	for range 10 * MaxGrowth {
+		send()
+	}
+	late := send()
+	w.OnAck(send(), now)
+	w.OnAck(late, now)
+	if got := w.LastAckBefore(first); !got.IsZero() {
+		t.Errorf("the receipt of a much later send counts as progress of the first, at %v", got)
+	}
+}
