@@ -2,6 +2,7 @@ package uplink
 
 import (
 	"errors"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -301,6 +302,9 @@ const (
 
 // excusesTimeout reports whether a request that began at since has only waited behind sends, which is not an outage.
 func (se *sender) excusesTimeout(since time.Time) bool {
+	if se.link.window.Unconfirmed(math.MaxUint64) > 0 { // one batch can outlast the request; see receiptDeadline
+		since = since.Add(-2 * se.link.opts.ReceiptTimeout)
+	}
 	if se.link.pool.Breaker.NoReceiptSince(since) {
 		return false
 	}

@@ -139,7 +139,7 @@ func (w *SharedWindow) TransferTime(bytes int) time.Duration {
 func (w *SharedWindow) Unconfirmed(send uint64) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return int(max(send, w.acked) - w.acked)
+	return int(min(max(send, w.acked), w.sent) - w.acked)
 }
 
 // OnRoundTrip reports an upper bound of the link's round-trip time.
