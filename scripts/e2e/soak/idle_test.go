@@ -38,7 +38,8 @@ func measureIdle(t *testing.T, maxMiB float64, cloud string) {
 	}
 	percent := 100 * (p.CPUSeconds() - cpuSeconds) / duration.Seconds()
 	pages := (p.ProcValue("io", "write_bytes") - written) / page
-	t.Logf("in %v: peak anonymous memory %.1f MiB, %.3f%% of a core, %v pages written", duration, memory, percent, pages)
+	t.Logf("in %v: peak anonymous memory %.1f MiB, total %.1f MiB, %.3f%% of a core, %v pages written",
+		duration, memory, p.PeakTotalMiB(), percent, pages)
 	maxPages := pagesPerCommit * float64((duration+timeSaveInterval-1)/timeSaveInterval)
 	if memory > maxMiB || strict && (percent > maxCPUPercent || pages > maxPages) {
 		t.Errorf("want at most %v MiB, %v %% and %v pages", maxMiB, maxCPUPercent, maxPages)
