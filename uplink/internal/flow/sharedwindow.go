@@ -36,7 +36,7 @@ type SharedWindow struct {
 	delivery       deliveryRate
 	owed           int                  // the bytes that normal senders may send before the next high one
 	expected       map[waiter]time.Time // see Expect; the values are deadlines
-	congestedAt    time.Time            // the last receipt at which the link was overfull
+	congestedAt    time.Time            // the last send or receipt at which the link was overfull
 }
 
 // Request describes a send.
@@ -149,8 +149,8 @@ func (w *SharedWindow) OnRoundTrip(rtt time.Duration) {
 	w.delivery.onRoundTrip(rtt)
 }
 
-// CongestedSince reports whether the link held far more than its window at a receipt after t, as it
-// does when it has slowed down.
+// CongestedSince reports whether the link held far more than its window after t, as it does when it has
+// slowed down, or carries a batch that was planned before that.
 func (w *SharedWindow) CongestedSince(t time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -178,6 +178,7 @@ func (w *SharedWindow) OnSend(r Request, now time.Time) uint64 {
 	}
 	w.sent, w.sentAt = before+uint64(r.Bytes), now
 	w.delivery.onSend(w.acked, w.sent, now)
+	w.checkCongestionLocked(now)
 	headsQueue := len(w.queue) > 0 && w.queue[w.headLocked()].Sender == sender
 	if !w.size.Draining || before == w.acked || headsQueue { // a send that ignored the drain is not a valid probe
 		w.size.OnSend(before+1, before == w.acked, now)
@@ -203,11 +204,15 @@ func (w *SharedWindow) OnAck(send uint64, now time.Time) {
 	}
 	w.acked, w.ackedAt, w.lastWait = send, now, min(now.Sub(w.ackedAt), 4*w.timeout)
 	w.delivery.onAck(send, now)
+	w.checkCongestionLocked(now)
+	w.size.OnAck(min(send, w.size.probe), len(w.queue) > 0, now)
+	w.wakeLocked()
+}
+
+func (w *SharedWindow) checkCongestionLocked(now time.Time) {
 	if int(w.sent-w.acked)/2 > w.delivery.window() {
 		w.congestedAt = now
 	}
-	w.size.OnAck(min(send, w.size.probe), len(w.queue) > 0, now)
-	w.wakeLocked()
 }
 
 // OnLoss reports that the connection of a send has ended. It must not be called if only the
