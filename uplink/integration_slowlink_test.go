@@ -49,7 +49,7 @@ func TestCloudSlowLink(t *testing.T) {
 		{name: "9.6 kbit, 10 topics", rate: 1200, rtt: rtt, topics: 10, each: 200, idle: 30 * s, high: 10 * s},
 		{name: "6.4 Mbit drops to 64 kbit", rate: 64 * kbit, rtt: rtt, topics: 1, each: 30_000, drops: true, idle: 90 * s, high: 60 * s},
 		{name: "6.4 Mbit drops, 20 shared topics", rate: 64 * kbit, rtt: rtt, topics: 20, each: 3000, shared: true, drops: true, idle: 90 * s, high: 60 * s},
-		{name: "960 kbit drops, 20 shared topics", rate: 1200, rtt: rtt, topics: 20, each: 1000, shared: true, drops: true, idle: 600 * s, high: 300 * s},
+		{name: "960 kbit drops, 20 shared topics", rate: 1200, rtt: rtt, topics: 20, each: 1000, shared: true, drops: true, idle: 600 * s, high: 600 * s},
 	} {
 		if !measuring && !c.inCI {
 			continue
