@@ -327,13 +327,12 @@ func (l *messageLog) reconnectLoop() {
 // connect adds the consumer and then the producer, if they are missing.
 func (l *messageLog) connect() error {
 	s := l.srv
-	t, err := s.broker.Open(catalog.WithSystemTopic(s.ctx), l.name, true)
-	if err == nil {
-		err = l.router.subscribe(t)
-	}
-	if err == nil {
-		err = l.addProducer(t)
-	}
+	err := s.broker.WithTopic(catalog.WithSystemTopic(s.ctx), l.name, true, func(t *topic.Topic) error {
+		if err := l.router.subscribe(t); err != nil {
+			return err
+		}
+		return l.addProducer(t)
+	})
 	if err == nil {
 		return nil
 	}
