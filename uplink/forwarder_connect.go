@@ -302,7 +302,7 @@ const (
 
 // excusesTimeout reports whether a request that began at since has only waited behind sends, which is not an outage.
 func (se *sender) excusesTimeout(since time.Time) bool {
-	if se.link.window.Unconfirmed(math.MaxUint64) > 0 { // one batch can outlast the request; see receiptDeadline
+	if se.link.window.Unconfirmed(math.MaxUint64) > 0 { // one batch can outlast the request
 		since = since.Add(-2 * se.link.opts.ReceiptTimeout)
 	}
 	if se.link.pool.Breaker.NoReceiptSince(since) {
@@ -420,10 +420,8 @@ func (se *sender) receiptDeadline(now time.Time) time.Time {
 	if soonest := se.watchdog.Deadline(0); now.Before(soonest) || w.InFlight == 0 {
 		return soonest
 	}
-	bytes := se.link.window.Unconfirmed(w.Oldest().Msg.sendEnd) + se.onWire(se.planner.HeadBytes()) // it may follow a large send
-	// The link may have slowed down since its rate was measured, so a full batch gets at least another timeout.
-	atLeast := o.ReceiptTimeout * time.Duration(min(bytes, o.BatchBytes)) / time.Duration(o.BatchBytes)
-	return se.watchdog.Deadline(max(se.link.window.TransferTime(bytes), atLeast))
+	ahead := min(se.link.window.Unconfirmed(w.Oldest().Msg.sendEnd), o.BatchBytes) // a small send may follow a full batch
+	return se.watchdog.Deadline(se.link.window.TransferTime(max(se.onWire(se.planner.HeadBytes()), ahead)))
 }
 
 // noteReceipts updates the watchdog, backoff, circuit breaker and shared window after receipts.

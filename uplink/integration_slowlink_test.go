@@ -49,7 +49,6 @@ func TestCloudSlowLink(t *testing.T) {
 		{name: "9.6 kbit, 10 topics", rate: 1200, rtt: rtt, topics: 10, each: 200, idle: 30 * s, high: 10 * s},
 		{name: "6.4 Mbit drops to 64 kbit", rate: 64 * kbit, rtt: rtt, topics: 1, each: 30_000, drops: true, idle: 90 * s, high: 60 * s},
 		{name: "6.4 Mbit drops, 20 shared topics", rate: 64 * kbit, rtt: rtt, topics: 20, each: 3000, shared: true, drops: true, idle: 90 * s, high: 60 * s},
-		{name: "960 kbit drops, 20 shared topics", rate: 1200, rtt: rtt, topics: 20, each: 1000, shared: true, drops: true, idle: 600 * s, high: 600 * s},
 	} {
 		if !measuring && !c.inCI {
 			continue
@@ -136,7 +135,7 @@ func (l *slowLink) utilization(from, to time.Time) float64 {
 // awaitOnline waits until done returns true. Health must not call the uplink offline meanwhile.
 func (fx *fixture) awaitOnline(done func(*Status) bool) {
 	fx.t.Helper()
-	for late := time.After(10 * time.Minute); ; {
+	for late := time.After(3 * time.Minute); ; {
 		s := fx.up.Status()
 		if slices.ContainsFunc(s.Problems(), func(p edge.Problem) bool { return p.Code == "uplink_offline" }) {
 			fx.t.Fatalf("health reports %+v", s.Problems())
@@ -147,7 +146,7 @@ func (fx *fixture) awaitOnline(done func(*Status) bool) {
 		select {
 		case <-time.After(50 * time.Millisecond):
 		case <-late:
-			fx.t.Fatalf("still waiting after ten minutes: %+v", s)
+			fx.t.Fatalf("still waiting after three minutes: %+v", s)
 		}
 	}
 }

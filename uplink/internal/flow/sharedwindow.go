@@ -132,7 +132,11 @@ func (w *SharedWindow) BatchBytes() (bytes int, slow bool) {
 func (w *SharedWindow) TransferTime(bytes int) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return time.Duration(float64(bytes) / max(w.delivery.rate, 1) * float64(time.Second))
+	rate := max(w.delivery.rate, 1)
+	if rate >= initialRate { // it may be only a lower bound, which would delay the detection of an outage
+		rate = max(rate, 2*initialRate)
+	}
+	return time.Duration(float64(bytes) / rate * float64(time.Second))
 }
 
 // Unconfirmed returns the bytes without a receipt up to the end of a send.
