@@ -282,6 +282,11 @@ func (rc *recovery) openMain(number uint64, renew bool) error {
 	if err := errors.Join(rc.renewIdentity(), rc.markLostTopics()); err != nil {
 		return err
 	}
+	if rc.needsAudit || len(rc.store.recoveryNotes) > 0 {
+		if err := errors.Join(unlessFull("keep the blocks of a lost flush", rc.keepOrphans()), rc.auditRecent(number)); err != nil {
+			return err
+		}
+	}
 	return rc.store.ids.SetMainFile(rc.store.main.Number) // recovery may have rotated the file
 }
 

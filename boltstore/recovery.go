@@ -31,8 +31,9 @@ import (
 //  3. openJournal rebuilds lost topics and replays the journal.
 //  4. relinkLedgers restores lost ledger metadata.
 //  5. rejoinLedgers moves ledgers that continue in the journal to the main file.
-//  6. auditRecent counts the loss if any stage found corruption.
-//  7. renewIdentity assigns new incarnation IDs if positions could otherwise be reused.
+//  6. renewIdentity assigns new incarnation IDs if positions could otherwise be reused.
+//  7. keepOrphans saves the blocks of flushes whose commit was lost.
+//  8. auditRecent counts the loss if any stage found corruption.
 
 // recovery loads and repairs the files. It is used only while the store opens.
 type recovery struct {
@@ -281,10 +282,26 @@ func (rc *recovery) recoverLedgers() error {
 	if err := rc.rejoinLedgers(); err != nil {
 		return fmt.Errorf("move salvaged ledgers: %w", err)
 	}
-	if rc.needsAudit || len(rc.store.recoveryNotes) > 0 {
-		return rc.auditRecent()
-	}
 	return nil
+}
+
+// keepOrphans rotates the main file if its free pages hold entries that the journal has lost. Reads find
+// such blocks only in a volume.
+func (rc *recovery) keepOrphans() error {
+	if len(rc.store.table.Unflushed) > 0 {
+		return nil // a ledger must not span two files
+	}
+	f, err := os.Open(rc.store.main.Path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if _, i, err := volume.NewestIntactState(f, rc.store.table.Retrier); err == nil && i == 0 {
+		return nil
+	}
+	a := &rc.store.allocator
+	a.space.used = a.space.size // the volume keeps the file's tail, where a flush may have written
+	return errors.Join(a.rotate(), a.measure())
 }
 
 // rejoinLedgers restores the invariant that a ledger with blocks in the journal is assigned to the
@@ -316,9 +333,10 @@ func (rc *recovery) rejoinLedgers() error {
 	return nil
 }
 
-// auditRecent counts the loss in the main file, in the journal and in missing volumes. Other
-// volumes are audited by their readers, which bounds the startup time.
-func (rc *recovery) auditRecent() error {
+// auditRecent counts the loss in the journal, in missing volumes and in the files from firstMain on, which
+// have been the main file during this start. Other volumes are audited by their readers, which bounds the
+// startup time.
+func (rc *recovery) auditRecent(firstMain uint64) error {
 	for _, t := range rc.store.table.Topics {
 		if t.QuarantineErr != nil {
 			continue
@@ -331,7 +349,7 @@ func (rc *recovery) auditRecent() error {
 		for i := range v.Ledgers.Len() {
 			n := v.File(i)
 			wasMain := rc.formerMain != nil && n == rc.formerMain.Number
-			if n == rc.store.main.Number || wasMain || rc.store.table.Files.Get(n) == nil {
+			if n >= firstMain || wasMain || rc.store.table.Files.Get(n) == nil {
 				if err := l.audit(v.Ledgers.At(i).Ledger); err != nil {
 					return fmt.Errorf("count lost messages of %s: %w", t.Name, err)
 				}
@@ -482,7 +500,8 @@ func (rc *recovery) volumeCandidates() ([]*format.VolumeMeta, error) {
 }
 
 // renewIncarnations gives every topic a new ledger and incarnation ID, so that no position or index
-// from a lost commit is reused. If it is interrupted, the next start repeats it.
+// from a lost commit is reused. The journal must have been flushed. If it is interrupted, the next
+// start repeats it.
 func (rc *recovery) renewIncarnations(need format.Renewal) error {
 	all := slices.Collect(maps.Values(rc.store.table.Topics))
 	err := rc.store.committer.write(func(tx *bbolt.Tx) error { return format.RequestRenewal(tx, need) })
@@ -502,6 +521,7 @@ func (rc *recovery) renewIncarnations(need format.Renewal) error {
 
 func (cb *commitBatch) renewIncarnation(td *topicDelta) (err error) {
 	td.meta.Incarnation = identity.RenewIncarnation(td.meta.Incarnation)
+	td.meta.FlushedTo = td.meta.Open.Info.End().Next() // also past entries that the journal has lost
 	if td.meta.Open.Info.Entries() > 0 {
 		return cb.roll(td)
 	}

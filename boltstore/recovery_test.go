@@ -472,6 +472,38 @@ func TestBlockWithCorruptKeyIsFoundAsOrphan(t *testing.T) {
 	wantEntries(t, mustOpenLog(t, mustOpen(t, o), "a"), stored[1:])
 }
 
+// TestEntriesOfAnUncommittedFlushSurviveTheLossOfTheJournal covers a device that has lost the journal and
+// the meta page of a flush. The blocks of that flush are intact in free pages.
+func TestEntriesOfAnUncommittedFlushSurviveTheLossOfTheJournal(t *testing.T) {
+	t.Parallel()
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "sub")
+	stored := mustAppend(t, l, "flushed")
+	must(t, onCommitter(s, s.checkpointer.flushAll))
+	stored = append(stored, mustAppend(t, l, fmt.Sprintf("%100000d", 1))...) // too large for the free pages
+	must(t, s.Close())
+
+	s, err := openWithoutCommitter(o)
+	must(t, err)
+	before, err := os.ReadFile(s.main.Path)
+	must(t, errors.Join(err, s.checkpointer.flushLedgers(s.table.PartlyFlushed(1)...), s.closeFiles()))
+	edit(t, mainPath(t, o.Path), func(b []byte) []byte { copy(b, before[:2*boltfile.PageSize]); return b })
+	segments, _ := filepath.Glob(filepath.Join(o.Path, "journal-*"))
+	for _, path := range segments {
+		edit(t, path, func(b []byte) []byte { clear(b); return b })
+	}
+
+	s = mustOpen(t, o)
+	wantEntries(t, mustOpenLog(t, s, "a"), stored)
+	if d := s.Stats().Damage; d.Messages != 0 {
+		t.Errorf("got damage %+v, want no lost messages", d)
+	}
+	if notes := reopen(t, s, o).Stats().RecoveryNotes; len(notes) > 0 {
+		t.Errorf("second start: got recovery notes %q, want none", notes)
+	}
+}
+
 // TestRecoveryDoesNotAdoptAnotherTopicsLedger covers a device that has lost a write: the page with
 // a topic's blocks then still has its previous content, which can be the blocks of another topic.
 func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
