@@ -296,12 +296,43 @@ func (rc *recovery) keepOrphans() error {
 		return err
 	}
 	defer f.Close()
-	if _, i, err := volume.NewestIntactState(f, rc.store.table.Retrier); err == nil && i == 0 {
-		return nil
-	}
 	a := &rc.store.allocator
-	a.space.used = a.space.size // the volume keeps the file's tail, where a flush may have written
-	return errors.Join(a.rotate(), a.measure())
+	found, err := volume.HasOrphans(f, a.space.size, rc.store.table.Retrier)
+	if found {
+		a.space.used = a.space.size // the volume keeps the file's tail, where a flush may have written
+		err = errors.Join(a.rotate(), a.measure())
+	}
+	if err != nil {
+		return err
+	}
+	return rc.markVolumesFlushed()
+}
+
+// markVolumesFlushed makes reads look in a ledger's volume for the entries that the journal has lost. It
+// skips ledgers in the main file, because the next start would take their orphans for corruption.
+func (rc *recovery) markVolumesFlushed() error {
+	for _, t := range rc.store.table.Topics {
+		if t.QuarantineErr != nil {
+			continue
+		}
+		l, err := rc.store.loadLog(t)
+		if err != nil {
+			return err
+		}
+		v := l.CurrentView()
+		i, ok := v.Index(v.FlushedTo.Ledger)
+		if !ok || v.File(i) == format.NoFile || v.File(i) == rc.store.main.Number || v.Ledgers.At(i).End().Less(v.FlushedTo) {
+			continue
+		}
+		err = rc.store.committer.updateTopics([]*index.Topic{t}, func(_ *commitBatch, td *topicDelta) error {
+			td.meta.FlushedTo = v.Ledgers.At(i).End().Next()
+			return nil
+		}, nil)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // rejoinLedgers restores the invariant that a ledger with blocks in the journal is assigned to the
@@ -500,8 +531,7 @@ func (rc *recovery) volumeCandidates() ([]*format.VolumeMeta, error) {
 }
 
 // renewIncarnations gives every topic a new ledger and incarnation ID, so that no position or index
-// from a lost commit is reused. The journal must have been flushed. If it is interrupted, the next
-// start repeats it.
+// from a lost commit is reused. If it is interrupted, the next start repeats it.
 func (rc *recovery) renewIncarnations(need format.Renewal) error {
 	all := slices.Collect(maps.Values(rc.store.table.Topics))
 	err := rc.store.committer.write(func(tx *bbolt.Tx) error { return format.RequestRenewal(tx, need) })
@@ -521,7 +551,6 @@ func (rc *recovery) renewIncarnations(need format.Renewal) error {
 
 func (cb *commitBatch) renewIncarnation(td *topicDelta) (err error) {
 	td.meta.Incarnation = identity.RenewIncarnation(td.meta.Incarnation)
-	td.meta.FlushedTo = td.meta.Open.Info.End().Next() // also past entries that the journal has lost
 	if td.meta.Open.Info.Entries() > 0 {
 		return cb.roll(td)
 	}

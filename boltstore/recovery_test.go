@@ -472,10 +472,10 @@ func TestBlockWithCorruptKeyIsFoundAsOrphan(t *testing.T) {
 	wantEntries(t, mustOpenLog(t, mustOpen(t, o), "a"), stored[1:])
 }
 
-// TestEntriesOfAnUncommittedFlushSurviveTheLossOfTheJournal covers a device that has lost the journal and
-// the meta page of a flush. The blocks of that flush are intact in free pages.
-func TestEntriesOfAnUncommittedFlushSurviveTheLossOfTheJournal(t *testing.T) {
-	t.Parallel()
+// storeWithLostJournal returns a stopped store whose journal has lost the last entry of topic a. With
+// orphan, that entry is intact in free pages, because the device has also lost the meta page of its flush.
+func storeWithLostJournal(t *testing.T, orphan bool) (Options, []edge.Entry) {
+	t.Helper()
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "sub")
@@ -487,20 +487,59 @@ func TestEntriesOfAnUncommittedFlushSurviveTheLossOfTheJournal(t *testing.T) {
 	s, err := openWithoutCommitter(o)
 	must(t, err)
 	before, err := os.ReadFile(s.main.Path)
-	must(t, errors.Join(err, s.checkpointer.flushLedgers(s.table.PartlyFlushed(1)...), s.closeFiles()))
+	if orphan {
+		must(t, s.checkpointer.flushLedgers(s.table.PartlyFlushed(1)...))
+	}
+	must(t, errors.Join(err, s.closeFiles()))
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { copy(b, before[:2*boltfile.PageSize]); return b })
 	segments, _ := filepath.Glob(filepath.Join(o.Path, "journal-*"))
 	for _, path := range segments {
 		edit(t, path, func(b []byte) []byte { clear(b); return b })
 	}
+	return o, stored
+}
 
-	s = mustOpen(t, o)
+func TestEntriesOfAnUncommittedFlushSurviveTheLossOfTheJournal(t *testing.T) {
+	t.Parallel()
+	o, stored := storeWithLostJournal(t, true)
+	s := mustOpen(t, o)
 	wantEntries(t, mustOpenLog(t, s, "a"), stored)
 	if d := s.Stats().Damage; d.Messages != 0 {
 		t.Errorf("got damage %+v, want no lost messages", d)
 	}
 	if notes := reopen(t, s, o).Stats().RecoveryNotes; len(notes) > 0 {
 		t.Errorf("second start: got recovery notes %q, want none", notes)
+	}
+}
+
+func TestCrashWhileKeepingOrphansLeavesTheMainFileUsable(t *testing.T) {
+	t.Parallel()
+	o, stored := storeWithLostJournal(t, true)
+	for i, dir := range crashesDuringRecovery(t, o) {
+		s := mustOpen(t, withPath(o, dir))
+		wantEntries(t, mustOpenLog(t, s, "a"), stored)
+		if notes := s.Stats().RecoveryNotes; len(notes) > 0 {
+			t.Errorf("crash after commit %d: got recovery notes %q, want none", i+1, notes)
+		}
+	}
+}
+
+func TestOrphansDoNotPreventStartsOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	o, stored := storeWithLostJournal(t, true)
+	full := o
+	full.hooks.grow = func(*os.File, int64) error { return syscall.ENOSPC }
+	s := reopen(t, mustOpen(t, full), full)
+	wantEntries(t, mustOpenLog(t, reopen(t, s, o), "a"), stored)
+}
+
+func TestStartAfterRepairReportsLostJournalEntries(t *testing.T) {
+	t.Parallel()
+	o, _ := storeWithLostJournal(t, false)
+	_, err := Repair(o.Path, o.Logger, nil)
+	must(t, err)
+	if d := mustOpen(t, o).Stats().Damage; d.Messages != 1 {
+		t.Errorf("got damage %+v, want 1 lost message", d)
 	}
 }
 

@@ -43,8 +43,9 @@ func ReadVersion(bf *boltfile.File) (int64, error) {
 }
 
 // checkBlocks verifies that the pages of a state lead to all intact blocks of the ledgers in the file. A
-// flipped bit can hide a block in a valid tree, and bbolt would then reuse its pages.
-func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.MetaPage) error {
+// flipped bit can hide a block in a valid tree, and bbolt would then reuse its pages. With unflushed, it also
+// looks for the entries that belong in the journal.
+func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.MetaPage, unflushed bool) error {
 	tr := rr.Tolerant(rr.Reader(file))
 	bf, orphans := m.State(tr), orphanIndex{size: size}
 	number, _, _ := format.ParseFileName(filepath.Base(file.Name()))
@@ -61,12 +62,15 @@ func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.Meta
 		}
 		ledgers, _, _ := format.ReadLedgers(b, n) // recovery rebuilds the list
 		for _, lm := range append(ledgers, meta.Open) {
-			flushed := edge.Range{First: lm.Info.Start().Next(), Last: edge.Min(lm.Info.End(), meta.FlushedTo.Before())}
-			if lm.File != number || flushed.Empty() {
+			want := edge.Range{First: lm.Info.Start().Next(), Last: lm.Info.End()}
+			if !unflushed {
+				want.Last = edge.Min(want.Last, meta.FlushedTo.Before())
+			}
+			if lm.File != number || want.Empty() {
 				continue
 			}
 			err := orphans.view(bf, tr, n, lm.Info.Ledger, true, func(src BlockIter) error {
-				return EachBlock(src, flushed, func(blk *format.Block, _ edge.Range) error {
+				return EachBlock(src, want, func(blk *format.Block, _ edge.Range) error {
 					if _, reachable := blk.Value.(preadValue); !reachable {
 						return hidden
 					}
@@ -79,6 +83,19 @@ func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.Meta
 		}
 		return nil
 	}))
+}
+
+// HasOrphans reports whether a file holds intact entries of its ledgers that no page leads to, including
+// those of a flush that was not committed. It scans the whole file if any entry is missing.
+func HasOrphans(file *os.File, size int64, rr *vfs.ReadRetrier) (bool, error) {
+	metas, err := boltfile.ReadMetas(rr.Reader(file))
+	if err != nil {
+		return false, err
+	}
+	if err = checkBlocks(file, size, rr, metas[0], true); errors.Is(err, edge.ErrCorrupt) {
+		return true, nil
+	}
+	return false, err
 }
 
 // OpenCorrupt opens a file that has no intact state. It prefers the newest state in which the first
@@ -126,7 +143,7 @@ func NewestIntactState(file *os.File, rr *vfs.ReadRetrier) (metas []boltfile.Met
 			err = checkContents(f, m)
 		}
 		if err == nil {
-			err = checkBlocks(file, st.Size(), rr, m)
+			err = checkBlocks(file, st.Size(), rr, m, false)
 		}
 		if err == nil || errors.Is(err, format.ErrFormat) {
 			return metas, i, err
