@@ -343,6 +343,12 @@ func (rc *recovery) openJournal() error {
 	if err := rc.replay(marks); err != nil {
 		return err
 	}
+	if rc.store.mayHaveLostCommits { // a new segment hides the loss from the next start
+		err := rc.store.committer.write(func(tx *bbolt.Tx) error { return format.RequestRenewal(tx, format.RenewRequired) })
+		if err = unlessFull("record the loss of commits", err); err != nil {
+			return err
+		}
+	}
 	if rc.store.table.Journal.Torn() {
 		rc.store.loss.tornCommit = true
 		rc.store.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut",

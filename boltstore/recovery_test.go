@@ -518,8 +518,19 @@ func TestCrashWhileKeepingOrphansLeavesTheMainFileUsable(t *testing.T) {
 	for i, dir := range crashesDuringRecovery(t, o) {
 		s := mustOpen(t, withPath(o, dir))
 		wantEntries(t, mustOpenLog(t, s, "a"), stored)
-		if notes := s.Stats().RecoveryNotes; len(notes) > 0 {
-			t.Errorf("crash after commit %d: got recovery notes %q, want none", i+1, notes)
+		if aside, _ := filepath.Glob(filepath.Join(dir, format.FilePrefix+"*"+format.SetAsideMark+"*")); len(aside) > 0 {
+			t.Errorf("crash after commit %d: %q was set aside: %q", i+1, aside, s.Stats().RecoveryNotes)
+		}
+	}
+}
+
+func TestCrashWhileRecoveringFromALostJournalStillRenewsIncarnations(t *testing.T) {
+	t.Parallel()
+	o, stored := storeWithLostJournal(t, false)
+	for i, dir := range crashesDuringRecovery(t, o) {
+		l := mustOpenLog(t, mustOpen(t, withPath(o, dir)), "a")
+		if at := mustAppend(t, l, "new")[0].Position; at.Ledger == stored[0].Position.Ledger {
+			t.Errorf("crash after commit %d: appended at %v, want a new ledger", i+1, at)
 		}
 	}
 }
