@@ -152,7 +152,7 @@ func (f *clientFlags) resolve(ctx context.Context, env *command.Env, name comman
 func withAdvice(err error) string {
 	switch text := strings.ReplaceAll(err.Error(), "\n", "; "); { // joined errors have a line each
 	case strings.Contains(text, "AuthorizationError") && !strings.Contains(text, "is reserved"):
-		return text + "; the role lacks permission: see wayside users list, or grant it with wayside permissions grant. " +
+		return text + "; the role lacks permission. On a Wayside broker, see wayside users list, or grant it with wayside permissions grant. " +
 			"A user's --mqtt filters and mqtt.acl_file admit only MQTT clients such as mosquitto_pub, and this command uses the Pulsar protocol"
 	case strings.Contains(text, "TopicNotFound"):
 		return text + "; check the topic name and that its namespace exists with wayside namespaces list; " +
