@@ -535,6 +535,24 @@ func TestCrashWhileRecoveringFromALostJournalStillRenewsIncarnations(t *testing.
 	}
 }
 
+// TestLastJournalBlockOfATopicIsRebuiltWithoutItsHeader damages a block that no later block of its topic follows.
+func TestLastJournalBlockOfATopicIsRebuiltWithoutItsHeader(t *testing.T) {
+	t.Parallel()
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "sub")
+	stored := mustAppend(t, l, "first", "last")
+	mustAppend(t, mustOpenLog(t, s, "b", "sub"), "later")
+	refs := l.(*topicLog).Topic.JournalRefs
+	ref := refs[len(refs)-1]
+	must(t, s.Close())
+	edit(t, filepath.Join(o.Path, fmt.Sprintf("journal-%06d.seg", ref.Segment)), func(b []byte) []byte {
+		clear(b[ref.Offset:][:format.BlockHeaderSize])
+		return b
+	})
+	wantEntries(t, mustOpenLog(t, mustOpen(t, o), "a"), stored)
+}
+
 func TestOrphansDoNotPreventStartsOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	o, stored := storeWithLostJournal(t, true)

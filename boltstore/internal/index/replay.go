@@ -53,6 +53,10 @@ func (tb *Table) Replay(o ReplayOptions) (result ReplayResult, err error) {
 	if r.result.Gaps, err = tb.Journal.Replay(o.Checkpoint, r.record); err != nil {
 		return result, err
 	}
+	for _, t := range r.topics { // the end of the open ledger takes the place of a next block
+		open := t.Meta.Open.Info
+		r.rebuildBefore(t, &format.Block{Ledger: open.Ledger, FirstEntry: open.Last + 1, FirstIndex: uint64(open.MessagesBefore + open.Messages)}, false)
+	}
 	for t := range o.IntactCursors {
 		if tb.Topics[t.Name] == t {
 			r.restoreCursors(t, o.Marks[t]) // the next checkpoint recounts its cursors
