@@ -36,7 +36,8 @@ const (
 // and the source that holds the least goes first. A burst of any origin therefore only takes time.
 // Connections are closed in these cases:
 //
-//   - A source waits, and the largest source is stalled. That one loses its oldest connections.
+//   - A source waits, and the largest source is stalled. That one loses its oldest connections, unless they
+//     wait for the Authenticator, because each of its answers makes room.
 //   - A source waits and is itself stalled. Its newest connection replaces its oldest one, if that has
 //     been pending for three seconds, and those that have waited for the handshake timeout are closed.
 //   - What clients have sent exceeds the memory. The largest source loses its oldest connections.
@@ -128,7 +129,7 @@ func (a *Admission) dispatchLocked() {
 		}
 		largest := a.largestLocked(pendingBytes)
 		mustYield := largest.bytes > next.bytes+secureBytes && time.Since(largest.active) >= stallTime
-		if excess <= a.closing || !mustYield {
+		if excess <= a.closing || !mustYield || largest.victim().authenticating.Load() {
 			return
 		}
 		a.evictLocked(largest.victim())
@@ -280,10 +281,14 @@ func (a *Admission) withdraw(c *Conn) {
 	}
 }
 
-// uncharge stops charging a pending connection to the limiter. It still counts in the Admission.
-func (a *Admission) uncharge(c *Conn) {
+// authenticated records progress for the source of a pending connection, and stops charging the connection
+// to the limiter. It still counts in the Admission.
+func (a *Admission) authenticated(c *Conn) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if c.stage == stagePending {
+		a.sources[c.sourceKey].active = time.Now()
+	}
 	c.charge.Release()
 }
 

@@ -42,6 +42,7 @@ type Conn struct {
 
 	served, admitted atomic.Bool
 	busy             atomic.Bool  // the client waits for the broker
+	authenticating   atomic.Bool  // the client waits for the Authenticator
 	unmetered        atomic.Bool  // the front end accounts for what it reads
 	received         atomic.Int64 // memory for the data that the pending connection has read
 	reported         atomic.Bool

@@ -41,6 +41,8 @@ func (c *Conn) Authenticate(credentials edge.Credentials) (identity edge.Identit
 		defer context.AfterFunc(s.stopping, cancel)()
 		credentials.TLS, credentials.Host = c.TLS(), c.host
 		c.busy.Store(true)
+		c.authenticating.Store(true)
+		defer c.authenticating.Store(false)
 		identity, err = s.opts.Authenticator.Authenticate(ctx, credentials)
 		c.busy.Store(err == nil)
 		if errors.Is(err, context.DeadlineExceeded) {
@@ -53,7 +55,7 @@ func (c *Conn) Authenticate(credentials edge.Credentials) (identity edge.Identit
 		}
 		c.Watch(identity, credentials)
 	}
-	s.opts.Admission.uncharge(c) // the front end charges the connection next
+	s.opts.Admission.authenticated(c) // the front end charges the connection next
 	return identity, nil
 }
 

@@ -227,10 +227,31 @@ func TestAThousandSlowLoginsAtOnceAllSucceed(t *testing.T) {
 				})
 			}
 			if sensors.Wait(); failed.Load() > 0 {
-				s.t.Errorf("%d hosts: %d sensors failed", hosts, failed.Load())
+				s.t.Errorf("%d hosts: %d sensors failed: %v", hosts, failed.Load(), s.Problems())
 			}
 		})
 	}
+}
+
+// Each host completes a login only every two seconds, and the first one holds most pending connections.
+func TestSlowLoginsOfAnEarlyHostAreNotEvicted(t *testing.T) {
+	runSite(t, func(o *Options) { o.Authenticator = &users{delay: 100 * time.Millisecond} }, func(s *site) {
+		var failed atomic.Int32
+		var sensors sync.WaitGroup
+		for host := range 20 {
+			for range 12 {
+				c := s.l.dial(host)
+				sensors.Go(func() {
+					if logIn(c, "sensor") != "ok" {
+						failed.Add(1)
+					}
+				})
+			}
+		}
+		if sensors.Wait(); failed.Load() > 0 {
+			s.t.Errorf("%d sensors failed", failed.Load())
+		}
+	})
 }
 
 func TestLargestHolderLosesAConnectionAtTheLimit(t *testing.T) {
