@@ -68,16 +68,51 @@ type Value struct {
 	variable any // a pointer; nil for a group
 }
 
-// CopyFrom assigns the variable of from, which must have the same declaration, to that of v. Both then share
-// the memory of a list, a map or an optional value, so neither may be decoded into afterwards.
+// CopyFrom assigns the variable of from, which must have the same declaration, to that of v. The two share no
+// list, map or optional value afterwards, so a change of one does not affect the other.
 func (v Value) CopyFrom(from Value) {
 	if v.variable != nil {
-		reflect.ValueOf(v.variable).Elem().Set(reflect.ValueOf(from.variable).Elem())
+		variable := reflect.ValueOf(v.variable).Elem()
+		variable.Set(reflect.ValueOf(from.variable).Elem())
+		unshare(variable)
 	} else if v.Kind == KindGroup {
 		sources := from.Members()
 		for i, member := range v.Members() {
 			member.Value.CopyFrom(sources[i].Value)
 		}
+	}
+}
+
+// unshare replaces each slice, map and pointer in v by a deep copy. It skips unexported fields.
+func unshare(v reflect.Value) {
+	if !v.CanSet() || v.IsZero() {
+		return
+	}
+	deepCopy := func(from reflect.Value) reflect.Value {
+		to := reflect.New(from.Type()).Elem()
+		to.Set(from)
+		unshare(to)
+		return to
+	}
+	switch v.Kind() {
+	case reflect.Struct:
+		for i := range v.NumField() {
+			unshare(v.Field(i))
+		}
+	case reflect.Pointer:
+		v.Set(deepCopy(v.Elem()).Addr())
+	case reflect.Slice:
+		list := reflect.MakeSlice(v.Type(), v.Len(), v.Len())
+		for i := range v.Len() {
+			list.Index(i).Set(deepCopy(v.Index(i)))
+		}
+		v.Set(list)
+	case reflect.Map:
+		all := reflect.MakeMap(v.Type())
+		for key, element := range v.Seq2() {
+			all.SetMapIndex(key, deepCopy(element))
+		}
+		v.Set(all)
 	}
 }
 

@@ -1,6 +1,9 @@
 package setting
 
-import "testing"
+import (
+	"reflect"
+	"testing"
+)
 
 func TestCopyFromCopiesGroupsAndOptionalValues(t *testing.T) {
 	type options struct {
@@ -16,8 +19,8 @@ func TestCopyFromCopiesGroupsAndOptionalValues(t *testing.T) {
 	var got options
 	for _, want := range []options{{"a", new(true)}, {"b", nil}} {
 		bind(&got).CopyFrom(bind(&want))
-		if got != want {
-			t.Errorf("got %+v, want %+v", got, want)
+		if !reflect.DeepEqual(got, want) || want.enabled != nil && got.enabled == want.enabled {
+			t.Errorf("got %+v, want a deep copy of %+v", got, want)
 		}
 	}
 }

@@ -162,3 +162,47 @@ func TestErrorsOfTheMQTTKeyGiveAdvice(t *testing.T) {
 		}
 	}
 }
+
+const listsAndMaps = `
+listen: {mqtt: "127.0.0.1:1883"}
+namespaces: {a/b: {quota: 8MiB}}
+uplink:
+  url: pulsar://cloud:6650
+  routes: [{mqtt: "tele/#", to: "acme/{namespace}/{topic}-up"}]
+  downlinks: [{from: acme/plant/commands, mqtt: "cmnd/#"}]
+`
+
+func TestPrintChangesNothing(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, listsAndMaps)
+	running, err := Load("f.yaml", nil, cmdtest.Env())
+	if err != nil {
+		t.Fatal(err)
+	}
+	before := running.Settings()
+	running.Print(new(strings.Builder))
+	if changes := before.Changes(running.Settings()); len(changes) > 0 {
+		t.Errorf("Print has changed %q", changes)
+	}
+	file, _ := Load("f.yaml", nil, cmdtest.Env())
+	if _, needRestart, err := running.Reloaded(&file); err != nil || len(needRestart) > 0 {
+		t.Errorf("a reload of the same file returns %v, and needs a restart for %q", err, needRestart)
+	}
+}
+
+func TestReloadedConfigurationSharesNothing(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, listsAndMaps)
+	running, _ := Load("f.yaml", nil, cmdtest.Env())
+	file, _ := Load("f.yaml", []Override{{"--set", "uplink.routes", "[{from: a}]"}}, cmdtest.Env())
+	before, wanted := running.Settings(), file.Settings()
+	next, _, err := running.Reloaded(&file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	next.Uplink.Routes[0].To = "changed"
+	next.Uplink.Downlinks[0].To = "changed"
+	*next.Namespaces["a/b"].Quota = 1
+	next.Namespaces["c/d"] = Namespace{}
+	if changes := append(before.Changes(running.Settings()), wanted.Changes(file.Settings())...); len(changes) > 0 {
+		t.Errorf("a change of the copy has changed its sources: %q", changes)
+	}
+}
