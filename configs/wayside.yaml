@@ -14,8 +14,8 @@ edge:
   id: ""
 
 storage:
-  # The data directory. It is created if its parent exists. If this key is not set and an ordinary user cannot write to
-  # the default, $XDG_DATA_HOME/wayside or ~/.local/share/wayside is used.
+  # The data directory. It is created if its parent exists and its volume in /etc/fstab is mounted. If this key is not
+  # set and an ordinary user cannot write to the default, $XDG_DATA_HOME/wayside or ~/.local/share/wayside is used.
   path: /var/lib/wayside
   # Maximum backlog of all topics together: the bytes that at least one subscription has not acknowledged.
   quota: 1GiB

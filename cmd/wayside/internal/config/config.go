@@ -74,7 +74,7 @@ func (c *Config) Keys() []setting.Key {
 	return slices.DeleteFunc(c.allKeys(), func(k setting.Key) bool { return k.Help == "" })
 }
 
-// clone returns a copy of c with components of its own, which are not running.
+// clone returns a deep copy of the keys of c, with components of its own, which are not running.
 func (c *Config) clone() Config {
 	clone := Default()
 	from := c.allKeys()
@@ -114,8 +114,9 @@ func (s *Storage) keys() []setting.Key {
 	)
 	return []setting.Key{
 		{Path: "storage.path", Value: setting.NonEmpty(&s.Path, "a directory path"), Default: "/var/lib/wayside",
-			Help: `The data directory. It is created if its parent exists. If this key is not set and an ordinary user
-			cannot write to the default, $XDG_DATA_HOME/wayside or ~/.local/share/wayside is used.`},
+			Help: `The data directory. It is created if its parent exists and its volume in /etc/fstab is mounted. If
+			this key is not set and an ordinary user cannot write to the default, $XDG_DATA_HOME/wayside or
+			~/.local/share/wayside is used.`},
 		{Path: "storage.quota", Value: setting.Size(&s.Quota, minQuota, setting.MaxDisk), Default: "1GiB",
 			Help: `Maximum backlog of all topics together: the bytes that at least one subscription has not
 			acknowledged.`},

@@ -19,7 +19,7 @@ import (
 
 // DataDir inspects the configured data directory. It creates the parents of the per-user default.
 func (l *Loaded) DataDir() (host.DataDir, error) {
-	if l.perUser {
+	if l.perUser && host.CheckVolume(l.Storage.Path) == nil {
 		if err := os.MkdirAll(filepath.Dir(l.Storage.Path), 0o700); err != nil {
 			return host.DataDir{}, exit.New(exit.Failure, "cannot create the data directory", l.Storage.Path,
 				exit.OSReason(err)+"; choose another directory with --data")

@@ -37,12 +37,13 @@ type DataDir struct {
 
 // UserDataDir returns the data directory of an ordinary user who cannot use the system-wide one,
 // following the XDG Base Directory Specification. It returns "" for root and for a user that owns
-// system or may write to it, so that a problem with it never switches a broker to an empty store.
+// system or may write to it, and while its volume is not mounted, so that a problem with it never
+// switches a broker to an empty store.
 func UserDataDir(system string, uid int, env func(string) (string, bool)) string {
 	info, err := os.Stat(system)
 	denied := errors.Is(unix.Access(system, unix.W_OK), fs.ErrPermission)
 	usable := err == nil && (ownerOf(info) == uid || !denied)
-	if uid == 0 || usable {
+	if uid == 0 || usable || missingMount(system) != "" {
 		return ""
 	}
 	if base, _ := env("XDG_DATA_HOME"); filepath.IsAbs(base) {
@@ -55,8 +56,11 @@ func UserDataDir(system string, uid int, env func(string) (string, bool)) string
 }
 
 // BelongsToAnother reports whether this process cannot write to a directory, or create it, because another
-// user owns it or a directory above it.
+// user owns it or a directory above it. The owner is unknown while its volume is not mounted.
 func BelongsToAnother(dir string) bool {
+	if missingMount(dir) != "" {
+		return false
+	}
 	info, err := os.Stat(dir)
 	if parent := filepath.Dir(dir); err != nil {
 		return parent != dir && BelongsToAnother(parent)
@@ -71,6 +75,9 @@ func InspectDataDir(path string) (DataDir, error) {
 		return DataDir{}, exit.New(exit.Failure, "cannot use the data directory", path, err.Error())
 	}
 	d := DataDir{Path: full, unmounted: missingMount(full)}
+	if err := CheckVolume(full); err != nil {
+		return d, err
+	}
 	info, err := os.Stat(full)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -208,8 +215,8 @@ func (d *DataDir) Problems() (problems edge.Problems) {
 		problems.Add(risk, edge.SeverityInfo, "data directory is on %s; its contents can be lost on reboot", d.FileSystem)
 	}
 	if d.unmounted != "" {
-		problems.Add(misplaced, edge.SeverityWarning,
-			"data directory is not on its volume: %s is in /etc/fstab but not mounted; mount it and restart the broker", d.unmounted)
+		problems.Add(misplaced, edge.SeverityWarning, "data directory is not on its volume: %s is in /etc/fstab but not mounted; "+
+			"mounting it hides this store, so stop the broker and move the store to the volume, or first let its backlog drain", d.unmounted)
 	}
 	if now, _ := os.Stat(d.Path); d.Opened != nil && !os.SameFile(d.Opened, now) {
 		problems.Add(misplaced, edge.SeverityWarning, "data directory was moved, deleted or unmounted; move it back, or the next start will not find its data")

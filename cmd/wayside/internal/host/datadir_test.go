@@ -77,9 +77,17 @@ func TestLockHolder(t *testing.T) {
 }
 
 func TestUnmountedVolumeIsDetected(t *testing.T) {
-	const fstab = "a / ext4\n#b /old ext4\nc /media/usb/ ext4 nofail\nd /my\\040disk ext4\ne /data ext4\nf none swap\n"
-	const mounted = "a / ext4\ne /data ext4\n"
-	for path, want := range map[string]string{"/var/w": "", "/old/w": "", "/media/usb/w": "/media/usb", "/media/usb2": "", "/my disk": "/my disk", "/data/w": ""} {
+	const fstab = "a / ext4\n#b /old ext4\nc /media/usb/ ext4 nofail\nd /my\\040disk ext4\ne /data ext4\nf none swap\n" +
+		"g /data/service ext4\n/store /bound none bind\n/self /self none bind\n"
+	const mounted = "1 0 8:1 / / rw\n2 1 8:2 / /data rw\n3 2 8:2 / /data rw\n4 3 8:2 /service /data/service rw\n5 1 8:1 /store /bound rw\n"
+	link := filepath.Join(t.TempDir(), "link")
+	if err := os.Symlink("/media/usb/missing", link); err != nil {
+		t.Fatal(err)
+	}
+	for path, want := range map[string]string{
+		"/var/w": "", "/old/w": "", "/media/usb/w": "/media/usb", "/media/usb2": "", "/my disk": "/my disk", "/data/w": "",
+		"/data/service": "/data/service", "/bound/w": "", "/self/w": "", link + "/w": "/media/usb",
+	} {
 		if got := findUnmounted(path, fstab, mounted); got != want {
 			t.Errorf("%s: %q, want %q", path, got, want)
 		}

@@ -84,7 +84,7 @@ func (o *options) inspectDataDir(path string) (host.DataDir, error) {
 	if err := data.StatFileSystem(filepath.Dir(o.dir)); err != nil {
 		return data, fileError("cannot create the directory", o.dir, fs.ErrNotExist)
 	}
-	return data, nil
+	return data, host.CheckVolume(path)
 }
 
 // quotaFor returns a storage.quota whose files leave half of the free space. It is never below the bytes that the
