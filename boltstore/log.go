@@ -1,6 +1,8 @@
 package boltstore
 
 import (
+	"slices"
+
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/index"
 	"wayside/edge"
@@ -40,6 +42,6 @@ func (s *Store) newLog(t *index.Topic, closed []format.LedgerMeta, meta *format.
 // Read implements edge.Reader.
 func (l *topicLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
 	result, missing, err := l.ReadEntries(want, maxEntries, maxBytes)
-	l.countMissing(missing)
+	result.Damaged = slices.DeleteFunc(missing, func(r edge.Range) bool { return !l.isDamaged(r) })
 	return result, err
 }

@@ -20,7 +20,7 @@ import (
 // deleted to reclaim space. A read that finds entries missing audits their whole ledger once. The
 // count is therefore exact even for batched messages, and does not depend on how many subscriptions
 // encounter the gap. The result is stored with the ledger, so that later runs do not report the
-// same loss again.
+// same loss again. Readers count nothing.
 
 // lossTable holds the damage found since opening. It is safe for concurrent use.
 type lossTable struct {
@@ -42,7 +42,13 @@ type ledgerLoss struct {
 	topic   edge.TopicName
 	lost    format.Amount // excludes earlier
 	earlier format.Amount // reported by earlier runs
-	missing []edge.Range  // ascending; the last may cover intact entries too
+	missing []edge.Range  // ascending; only some if there are many
+	damaged bool          // not all missing entries were reclaimed
+}
+
+// covers reports whether the audit has found all of r to be missing. l may be nil.
+func (l *ledgerLoss) covers(r edge.Range) bool {
+	return l != nil && slices.ContainsFunc(l.missing, func(m edge.Range) bool { return m.Contains(r.First) && m.Contains(r.Last) })
 }
 
 const maxLostMetadata = 1000
@@ -63,12 +69,11 @@ func (t *lossTable) addMetadata(what string) {
 	}
 }
 
-// covers reports whether an audit has already found all of r to be missing.
-func (t *lossTable) covers(id ledgerID, r edge.Range) bool {
+// get returns the last audit of a ledger, or nil. The result is not modified later.
+func (t *lossTable) get(id ledgerID) *ledgerLoss {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	l := t.ledgers[id]
-	return l != nil && slices.ContainsFunc(l.missing, func(m edge.Range) bool { return m.Contains(r.First) && m.Contains(r.Last) })
+	return t.ledgers[id]
 }
 
 // put stores the result of an audit, in which l.lost still includes l.earlier, and reports
@@ -93,7 +98,7 @@ func (t *lossTable) onTrimmed(id ledgerID) {
 	if l := t.ledgers[id]; l != nil && l.lost == (format.Amount{}) {
 		delete(t.ledgers, id)
 	} else if l != nil {
-		l.missing = nil
+		t.ledgers[id] = &ledgerLoss{topic: l.topic, lost: l.lost, earlier: l.earlier}
 	}
 }
 
@@ -117,33 +122,45 @@ func (t *lossTable) report() edge.Damage {
 	return d
 }
 
-// countMissing audits the ledgers of ranges that a read could not return. It blocks while
-// it reads them.
-func (l *topicLog) countMissing(missing []edge.Range) {
-	for _, r := range missing {
-		if l.store.loss.covers(ledgerID{l.Topic.Number, r.First.Ledger}, r) {
-			continue
-		}
-		if err := l.audit(r.First.Ledger); err != nil {
-			l.store.loss.addUncounted()
-			l.store.logger().Error("failed to count lost messages", "topic", l.Topic.Name.String(), "ledger", r.First.Ledger, "err", err)
-		}
+// isDamaged reports whether a range that a read could not return is lost, rather than reclaimed. In a
+// ledger with both kinds, every range is. It counts a new loss, and blocks while it audits the ledger.
+func (l *topicLog) isDamaged(r edge.Range) bool {
+	var err error
+	loss := l.store.loss.get(ledgerID{l.Topic.Number, r.First.Ledger})
+	if !loss.covers(r) {
+		loss, err = l.auditFrom(r.First)
+	}
+	switch _, listed := l.CurrentView().Index(r.First.Ledger); {
+	case loss.covers(r):
+		return loss.damaged
+	case listed && !l.stale(): // the audit has failed, or could read what the reader now skips
+		l.store.loss.addUncounted()
+		l.store.logger().Error("failed to count lost messages", "topic", l.Topic.Name.String(), "first", r.First.String(), "err", err)
+		return true
+	default:
+		return listed
 	}
 }
 
 // audit reads a whole ledger and records how much of it is lost.
 func (l *topicLog) audit(id int64) error {
-	s := l.store
+	_, err := l.auditFrom(edge.Position{Ledger: id})
+	return err
+}
+
+// auditFrom audits the ledger of from. The result lists the missing ranges from there on, or is nil.
+func (l *topicLog) auditFrom(from edge.Position) (*ledgerLoss, error) {
+	s, id := l.store, from.Ledger
+	var reclaimed format.Amount
 	for {
-		v := l.CurrentView()
+		v, reclaimedBefore := l.CurrentView(), reclaimed
 		i, ok := v.Index(id)
 		if !ok {
-			return nil // trimmed
+			return nil, nil // trimmed
 		}
 		loss := &ledgerLoss{topic: l.Topic.Name}
 		var err error
-		loss.missing, loss.lost, err = l.FindMissing(v, i)
-		var reclaimed format.Amount
+		loss.missing, loss.lost, err = l.FindMissing(v, i, from)
 		if err == nil && len(loss.missing) > 0 {
 			err = s.table.ViewTopic(l.Topic, func(b *bbolt.Bucket) error {
 				reclaimed = format.GetAmount(b, l.Topic.Number, format.ReclaimedKey(id))
@@ -152,22 +169,21 @@ func (l *topicLog) audit(id int64) error {
 			})
 		}
 		switch now := l.CurrentView(); {
-		case v.Relocated(now, id) || errors.Is(err, index.ErrFlushed) && v != now:
+		case v.Relocated(now, id) || errors.Is(err, index.ErrFlushed) && v != now || reclaimed != reclaimedBefore:
 			continue
-		case l.stale():
-			return nil
+		case l.stale() || err == nil && len(loss.missing) == 0:
+			return nil, nil
 		case err != nil && !errors.Is(err, edge.ErrCorrupt):
-			return err
-		case len(loss.missing) == 0:
-			return nil
+			return nil, err
 		}
 		loss.lost = loss.lost.Minus(reclaimed)
+		loss.damaged = loss.lost != format.Amount{}
 		if s.loss.put(ledgerID{l.Topic.Number, id}, *loss) {
 			s.queue.put(&lossOp{topic: l.Topic, id: id, lost: loss.lost})
 			s.logger().Error("stored messages are damaged and lost", "topic", l.Topic.Name.String(), "ledger", id,
 				"messages", loss.lost.Messages, "entries", loss.lost.Entries)
 		}
-		return nil
+		return loss, nil
 	}
 }
 

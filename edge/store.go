@@ -151,9 +151,11 @@ type ProducerStore interface {
 // ReadResult is the outcome of a read.
 type ReadResult struct {
 	Entries []Entry
-	// Lost lists the requested ranges that were removed or are corrupt. The reader treats them as
-	// acknowledged.
+	// Lost lists the requested ranges that are absent. The reader treats them as acknowledged.
 	Lost []Range
+	// Damaged is the part of Lost that storage damage has destroyed. The store has logged it and counted it in
+	// Damage, now or earlier, so the reader does neither. The rest was deleted after it had been acknowledged.
+	Damaged []Range
 }
 
 // Bytes returns the size of the data of r's entries.

@@ -675,8 +675,8 @@ func TestCompactedRepairKeepsCopiesOfTrimmedEntries(t *testing.T) {
 	if got, want := k.readAll(topic, compactedReader("r")), []string{"b=1", "c=2", "d=1"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if lost := k.broker.Stats().Lost; lost != 1 {
-		t.Errorf("%d losses counted, want 1", lost)
+	if lost := k.store.Stats().Damage.Entries; lost != 2 {
+		t.Errorf("%d losses counted, want each damaged copy once", lost)
 	}
 }
 
@@ -718,8 +718,8 @@ func TestCompactedReaderSkipsDamageThatCannotBeRepaired(t *testing.T) {
 	topic = k.topic("t")
 	refuse := func(m *edge.Message) bool { return m.Meta.Source != nil }
 	k.hooks.rejectAppend.Store(&refuse)
-	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"b=1"}) || k.broker.Stats().Lost == 0 {
-		t.Errorf("got %q with %d losses counted", got, k.broker.Stats().Lost)
+	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"b=1"}) || k.store.Stats().Damage.Entries != 1 {
+		t.Errorf("got %q with %d losses counted", got, k.store.Stats().Damage.Entries)
 	}
 	k.hooks.rejectAppend.Store(nil)
 	k.mustCompact(topic)

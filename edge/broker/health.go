@@ -66,8 +66,6 @@ func (b *Broker) Health() edge.Problems {
 		l.AddIncident("storage_damaged", edge.SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(st.RecoveryNotes, "; "))
 	}
 	st.Damage.AddProblems(&l)
-	l.AddIncident("entries_unreadable", edge.SeverityError, b.env.Counters().Lost, "range",
-		"of entries skipped as damaged or missing; check the storage device with wayside doctor")
 	l.AddIncident("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "entry",
 		"dropped by a backlog quota, by storage.when_full: drop-oldest, or for a slow reader on a full disk; "+
 			freeSpace+" that the log names")

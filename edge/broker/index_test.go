@@ -24,17 +24,17 @@ func (k *kit) bounds(t *topic.Topic) topic.IndexBounds {
 	return b
 }
 
-// readIndex returns the bodies of the readable entries from an index on, and the number of lost ones.
+// readIndex returns the bodies of the readable entries from an index on, and the store's count of lost ones.
 func (k *kit) readIndex(t *topic.Topic, from uint64) (bodies []string, lost int64) {
 	k.Helper()
-	lost, err := t.Index().Read(k.Context(), from, k.bounds(t).Readable, func(e *edge.Entry) bool {
+	err := t.Index().Read(k.Context(), from, k.bounds(t).Readable, func(e *edge.Entry) bool {
 		bodies = append(bodies, string(e.Data))
 		return true
 	})
 	if err != nil {
 		k.Fatal(err)
 	}
-	return bodies, lost
+	return bodies, k.store.Stats().Damage.Entries
 }
 
 // publishBatches publishes entries of the given numbers of messages, with the bodies "0", "1" and so on.
@@ -113,7 +113,7 @@ func TestSequentialIndexReadsNeedNoSearch(t *testing.T) {
 	k.publishBatches(tp, unevenSizes(50)...)
 	reads, end := k.countReads(), k.bounds(tp).Readable
 	for next := uint64(0); next < end; {
-		_, err := tp.Index().Read(t.Context(), next, end, func(e *edge.Entry) bool { next = e.LastIndex() + 1; return false })
+		err := tp.Index().Read(t.Context(), next, end, func(e *edge.Entry) bool { next = e.LastIndex() + 1; return false })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -198,7 +198,7 @@ func TestIndexReadFailsIfTheTopicIsDeletedMeanwhile(t *testing.T) {
 	tp := k.topic("t")
 	k.publishBatches(tp, 1, 1)
 	k.hooks.read.Store(new(func([]edge.Range) error { return k.broker.Delete(t.Context(), tp.Name(), false) }))
-	if _, err := tp.Index().Read(t.Context(), 0, 2, func(*edge.Entry) bool { return true }); !errors.Is(err, edge.ErrUnloaded) {
+	if err := tp.Index().Read(t.Context(), 0, 2, func(*edge.Entry) bool { return true }); !errors.Is(err, edge.ErrUnloaded) {
 		t.Errorf("Read: %v, want ErrUnloaded", err)
 	}
 }
@@ -220,7 +220,7 @@ func TestTopicWithoutSubscriptionsKeepsItsNewestData(t *testing.T) {
 	if got := tp.Index().EstimateBytes(2*ledger-5, 2*ledger+5); got != 1000 {
 		t.Errorf("EstimateBytes of 10 messages = %d, want 1000", got)
 	}
-	if _, err := tp.Index().Read(t.Context(), ledger-1, 3*ledger, nil); !errors.Is(err, edge.ErrMessageNotFound) {
+	if err := tp.Index().Read(t.Context(), ledger-1, 3*ledger, nil); !errors.Is(err, edge.ErrMessageNotFound) {
 		t.Errorf("Read of a trimmed message: %v, want ErrMessageNotFound", err)
 	}
 }

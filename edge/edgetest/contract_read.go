@@ -108,7 +108,7 @@ func testReadLost(t *testing.T, f *fixture) {
 			for _, i := range c.ids {
 				want = append(want, e[i])
 			}
-			if !reflect.DeepEqual(result.Entries, want) || !reflect.DeepEqual(result.Lost, c.lost) {
+			if !reflect.DeepEqual(result.Entries, want) || !reflect.DeepEqual(result.Lost, c.lost) || len(result.Damaged) > 0 {
 				t.Errorf("%s, round %d: read %v, lost %v, want %v, %v", c.name, round, positions(result.Entries), result.Lost, positions(want), c.lost)
 			}
 		}

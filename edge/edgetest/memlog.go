@@ -103,6 +103,11 @@ func (l *memLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadRes
 			e, ok := l.topic.entry(p)
 			if !ok {
 				result.Lost = addLost(result.Lost, edge.Range{First: p, Last: p})
+				result.Damaged = addLost(result.Damaged, edge.Range{First: p, Last: p})
+				if !l.topic.counted[p] {
+					l.topic.counted[p] = true
+					l.store.stats.Damage.Entries++
+				}
 				continue
 			}
 			result.Entries = append(result.Entries, e)

@@ -16,6 +16,7 @@ type memTopic struct {
 	ledgers     []*memLedger // in order; the last one is open
 	floor       edge.Position
 	damaged     map[edge.Position]bool
+	counted     map[edge.Position]bool // the damaged entries that a read has found
 	cursors     map[string]edge.CursorState
 	sequences   map[string]edge.SequenceState
 	properties  []byte
@@ -34,6 +35,7 @@ func (d *memDisk) create(name edge.TopicName, reserved []string) *memTopic {
 		name:        name,
 		incarnation: fmt.Sprintf("incarnation-%d", d.incarnations),
 		damaged:     map[edge.Position]bool{},
+		counted:     map[edge.Position]bool{},
 		cursors:     map[string]edge.CursorState{},
 		sequences:   map[string]edge.SequenceState{},
 	}

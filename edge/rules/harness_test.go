@@ -369,6 +369,7 @@ func (l *faultyLog) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Read
 		lost := l.store.corrupt != "" && bytes.HasSuffix(e.Data, []byte(l.store.corrupt))
 		if lost {
 			result.Lost = append(result.Lost, edge.Range{First: e.Position, Last: e.Position})
+			result.Damaged = result.Lost
 		}
 		return lost
 	})

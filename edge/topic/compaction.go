@@ -123,8 +123,6 @@ func (c compactionSource) IfOpen(fn func() error) error {
 	return fn()
 }
 
-func (c compactionSource) CountLost(n int64) { c.t.env.counts.lost.Add(n) }
-
 func (c compactionSource) WakeReaders() { c.t.subs.wakeAll() }
 
 // A consumer with ReadCompacted reads the compacted ledger up to the compaction horizon, and the

@@ -101,14 +101,14 @@ func (gt *gapTracker) prepareSeek(ledgers edge.LedgerList, next edge.Position) f
 	}
 }
 
-// addUnreadableLocked records a gap for each lost range of result, bounded by the messages read
+// addUnreadableLocked records a gap for each damaged range of result, bounded by the messages read
 // before and after it.
 func (gt *gapTracker) addUnreadableLocked(bounds *dispatch.Bounds, result *edge.ReadResult) {
 	s := gt.sub
 	if !s.topic.systemSubscription(s.name).TrackGaps {
 		return
 	}
-	for _, r := range result.Lost {
+	for _, r := range result.Damaged {
 		before := r.First.Before()
 		from, to := uint64(bounds.Ledgers.MessagesUpTo(before)), uint64(bounds.Ledgers.MessagesUpTo(r.Last))
 		if d, ok := s.dispatcher.(*dispatch.SingleActive); ok && d.DeliveredEnd() > 0 {

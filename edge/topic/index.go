@@ -232,14 +232,14 @@ func (x *Index) fetch(ctx context.Context, ledgers edge.LedgerList, want edge.Ra
 // including index to, until visit returns false. The first entry may start before from. to must not
 // exceed IndexBounds.Readable. visit must neither block nor retain the entry.
 //
-// Read skips markers and aborted entries. It also skips lost entries, and returns their number. It
-// returns edge.ErrMessageNotFound if the next message has been trimmed.
-func (x *Index) Read(ctx context.Context, from, to uint64, visit func(*edge.Entry) bool) (lost int64, err error) {
+// Read skips markers and aborted entries. It also skips absent entries, which the store reports if they
+// are damaged. It returns edge.ErrMessageNotFound if the next message has been trimmed.
+func (x *Index) Read(ctx context.Context, from, to uint64, visit func(*edge.Entry) bool) error {
 	t := x.topic
 	ledgers := t.log.Ledgers()
 	next, err := x.position(ctx, ledgers, from)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	var start, end boundary // they enclose the last entry that was read
 	defer func() { x.remember(start, end) }()
@@ -258,11 +258,10 @@ func (x *Index) Read(ctx context.Context, from, to uint64, visit func(*edge.Entr
 		}
 		if err != nil {
 			lease.Release()
-			return lost, err
+			return err
 		}
 		for i := 0; more && i < len(result.Entries); i++ {
 			e := &result.Entries[i]
-			lost += e.Position.Entry - p.Entry
 			p = e.Position.Next()
 			start, end = boundariesOf(e)
 			skip := e.Index >= to || end.index <= from || e.Meta.Marker != 0 || e.Meta.InTxn && t.IsAborted(e.Position, &e.Meta)
@@ -274,12 +273,11 @@ func (x *Index) Read(ctx context.Context, from, to uint64, visit func(*edge.Entr
 			if n := len(result.Lost); n > 0 {
 				next = edge.Max(p, result.Lost[n-1].Last).Next()
 			}
-			lost += next.Entry - p.Entry
 			continue
 		}
 		next = p
 	}
-	return lost, nil
+	return nil
 }
 
 // EstimateBytes estimates the stored size of the messages from index from up to but not including

@@ -213,13 +213,9 @@ func (l *readLoop) assignLocked(bounds *dispatch.Bounds, p *plannedRead, result 
 	return p.Progressed // without progress, wait for the next wake
 }
 
-// skipLostLocked acknowledges ranges that are missing or corrupt.
+// skipLostLocked acknowledges ranges that are absent. The store reports those that are damaged.
 func (l *readLoop) skipLostLocked(bounds *dispatch.Bounds, lost []edge.Range) {
 	s := l.sub
-	s.topic.env.counts.lost.Add(int64(len(lost)))
-	s.topic.env.cfg.Logger.Warn("skipping missing or corrupt entries",
-		"topic", s.topic.name.String(), "subscription", s.name, "first", lost[0].First.String(),
-		"last", lost[len(lost)-1].Last.String())
 	s.cursor.AckLost(bounds.Ledgers, lost)
 	for _, r := range lost {
 		s.dispatcher.Drop(r)

@@ -16,7 +16,6 @@ import (
 type counters struct {
 	msgIn, bytesIn   atomic.Int64
 	msgOut, bytesOut atomic.Int64
-	lost             atomic.Int64 // missing or corrupt ranges
 	dropped          atomic.Int64 // entries dropped for space, and undeliverable non-persistent messages
 	rate             rateMeter
 }
@@ -222,7 +221,6 @@ type Counters struct {
 
 	MsgIn                int64 `metric:"wayside_messages_in_total" help:"Messages published."`
 	MsgOut               int64 `metric:"wayside_messages_out_total" help:"Messages dispatched."`
-	Lost                 int64 `metric:"wayside_lost_ranges_total" help:"Ranges of entries found to be missing or corrupt."`
 	Dropped              int64 `metric:"wayside_dropped_entries_total" help:"Entries dropped because of a backlog quota or a full store."`
 	Duplicates           int64 `metric:"wayside_duplicates_total" help:"Messages dropped by deduplication."`
 	EvictedProducerNames int64 `metric:"wayside_producer_names_evicted_total" help:"Unused producer names whose deduplication state was evicted by a limit."`
@@ -235,7 +233,7 @@ func (env *Env) Counters() Counters {
 	c := &env.counts
 	sum := Counters{
 		MsgIn: c.msgIn.Load(), BytesIn: c.bytesIn.Load(), MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(),
-		Lost: c.lost.Load(), Dropped: c.dropped.Load(), Duplicates: env.duplicates.Load(), EvictedProducerNames: env.evictedNames.Load(),
+		Dropped: c.dropped.Load(), Duplicates: env.duplicates.Load(), EvictedProducerNames: env.evictedNames.Load(),
 	}
 	for reason := range sum.Pauses {
 		sum.Pauses[reason] = env.pauses[reason].Load()

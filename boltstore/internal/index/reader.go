@@ -364,20 +364,16 @@ func (rd *Reader) collectLedger(v *View, i int, part edge.Range, minPublishTime 
 	return batch, err
 }
 
-// maxMissingRanges bounds the result of FindMissing. The last range covers all further ones.
+// maxMissingRanges bounds the result of FindMissing.
 const maxMissingRanges = 256
 
-// FindMissing returns the unreadable ranges of ledger i of v, and the amount that they held.
-func (rd *Reader) FindMissing(v *View, i int) (missing []edge.Range, lost format.Amount, err error) {
+// FindMissing returns the first unreadable ranges of ledger i of v that reach from, and the amount in all its unreadable ranges.
+func (rd *Reader) FindMissing(v *View, i int, from edge.Position) (missing []edge.Range, lost format.Amount, err error) {
 	ledger := v.Ledgers.At(i)
 	lost = format.Amount{Entries: ledger.Entries(), Messages: ledger.Messages}
 	next := ledger.Start().Next()
 	missingBefore := func(p edge.Position) {
-		switch n := len(missing); {
-		case !next.Less(p):
-		case n == maxMissingRanges:
-			missing[n-1].Last = p.Before()
-		default:
+		if next.Less(p) && from.Less(p) && len(missing) < maxMissingRanges {
 			missing = append(missing, edge.Range{First: next, Last: p.Before()})
 		}
 		next = p.Next()

@@ -1,7 +1,6 @@
 package kafka
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,8 +34,8 @@ const (
 	maxContendedHold = 250 * time.Millisecond
 )
 
-// errLostEntries is why the entries are skipped that the store cannot read.
-var errLostEntries = errors.New("entries are damaged, or were deleted to free disk space or while the listener was off")
+// errLostEntries means that entries are absent which an earlier read has returned.
+var errLostEntries = errors.New("entries are damaged, or were deleted to free disk space")
 
 // segment is a run of batches of one partition.
 type segment struct {
@@ -95,7 +94,7 @@ type converted struct {
 func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, limit int, whole bool) (converted, error) {
 	r, end := converted{next: from}, to
 	room, counted := max(limit, 0), x.Counted.Load()
-	lost, err := x.Read(ctx, min(x.PassGap(from), to), to, func(e *edge.Entry) bool {
+	err := x.Read(ctx, min(x.PassGap(from), to), to, func(e *edge.Entry) bool {
 		size, scratch := record.Sizes(e, f.maxUncompressed)
 		if size > room && (!whole || r.bytes > 0) {
 			end, r.stopped = max(e.Index, from), true
@@ -117,9 +116,6 @@ func (f *fetcher) convert(ctx context.Context, x *topic.Index, from, to uint64, 
 	})
 	if err != nil {
 		return converted{}, err
-	}
-	if lost > 0 { // they are only logged, because health reports them with their cause
-		r.whySkipped = cmp.Or(r.whySkipped, errLostEntries)
 	}
 	r.end = end
 	if r.bytes == 0 && from < end {

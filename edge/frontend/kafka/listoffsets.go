@@ -82,7 +82,7 @@ func (f *fetcher) findTimestamp(ctx context.Context, t *topic.Topic, target int6
 		return offset, timestamp, err
 	}
 	defer f.overdraft.End()
-	_, err = t.Index().Read(ctx, from, end, func(e *edge.Entry) bool {
+	err = t.Index().Read(ctx, from, end, func(e *edge.Entry) bool {
 		_, scratch := record.Sizes(e, f.maxUncompressed)
 		defer f.reserve(scratch).Release()
 		offset, timestamp = record.FindTimestamp(e, &f.batches, f.maxUncompressed, target)

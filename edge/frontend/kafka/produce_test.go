@@ -324,7 +324,7 @@ func TestBatchAboveTheMessageSizeIsStoredAsSeveralEntries(t *testing.T) {
 			f.wantStored(name, append(values, "next")...)
 			topic, err := f.broker.Open(t.Context(), name, false)
 			f.succeed(err)
-			_, err = topic.Index().Read(t.Context(), 0, uint64(len(values)), func(e *edge.Entry) bool {
+			err = topic.Index().Read(t.Context(), 0, uint64(len(values)), func(e *edge.Entry) bool {
 				if len(e.Data) > limit+1<<10 {
 					t.Errorf("an entry has %d bytes", len(e.Data))
 				}

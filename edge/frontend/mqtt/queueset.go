@@ -55,8 +55,10 @@ type queueSet struct {
 	space      queueSpace
 	legacy     []*queue // those with a legacy log
 	isRestored bool     // the index is complete
-	absent     int64    // open entries of queues without a consumer, as of the last maintenance
-	changed    bool     // maintenance may have something to do
+
+	undecodable int64 // logs and indexes that were dropped at the start because they are corrupt
+	absent      int64 // open entries of queues without a consumer, as of the last maintenance
+	changed     bool  // maintenance may have something to do
 }
 
 // queuedCopy is a message on its way into the log.

@@ -94,6 +94,7 @@ func (qs *queueSet) openStored(id string) (openedLog, error) {
 	qs.srv.mu.Lock()
 	defer qs.srv.mu.Unlock()
 	qs.srv.countDropLocked(dropDamaged, 1, "queue", id) // the true number is unknown
+	qs.undecodable++
 	qs.deleteLog(edge.QueueLogName(queueOwner, id))
 	return openedLog{}, nil
 }
@@ -243,6 +244,7 @@ func (qs *queueSet) restoreIndex(messages, cursors openedLog, owner func(uint64)
 	if messages.Log != nil {
 		if err := qs.decodeIndexLocked(messages.cursors[queueCursor].Attachment, owner); err != nil {
 			s.countDropLocked(dropDamaged, 1, "queue", messagesLogID) // the moved messages, whose number is unknown
+			qs.undecodable++
 		}
 		if err := qs.scanLocked(owner); err != nil {
 			return err

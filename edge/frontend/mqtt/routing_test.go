@@ -134,7 +134,7 @@ func TestDamagedQueueEntryIsSkippedAndCounted(t *testing.T) {
 	}
 	s.receiveOnly(s.resume(s.persistent("a")), messages[0], messages[2])
 	s.require(b.server.Stats().Dropped.Damaged == 1, "the lost message was not counted")
-	b.requireProblem("damage")
+	s.require(b.store.Stats().Damage.Entries == 1 && len(b.server.Problems()) == 0, "the store alone must report the loss")
 }
 
 func TestDrainedQueueFreesItsDiskSpace(t *testing.T) {

@@ -229,8 +229,8 @@ func (s *Server) Problems() (problems edge.Problems) {
 			problems.AddIncident(kind.code, kind.severity, *kind.count, unit, kind.text)
 		}
 	}
-	problems.AddIncident("mqtt_storage_damaged", edge.SeverityError, drops.Damaged+s.state.Stats().Lost+s.retained.table.Stats().Lost, "record",
-		"of MQTT queues, sessions or retained messages lost to storage damage; check the storage device with wayside doctor")
+	problems.AddIncident("mqtt_storage_damaged", edge.SeverityError, s.queues.undecodable, "queue", // the store counts damaged entries
+		"lost to storage damage, with an unknown number of MQTT messages; check the storage device with wayside doctor")
 	for _, l := range s.logs {
 		if n := len(l.returned) + len(l.held); n > 0 {
 			problems.Add("mqtt_publishes_held", edge.SeverityWarning, "%d MQTT publishes wait unacknowledged for topic %s: %v", n, l.name, l.failure)

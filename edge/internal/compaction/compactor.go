@@ -14,7 +14,7 @@ import (
 const retryDelay = time.Minute
 
 // Source is the topic that a Compactor works on. Its methods are called with none of this
-// package's locks held, except for Name and CountLost.
+// package's locks held, except for Name.
 type Source interface {
 	Name() edge.TopicName
 	Log() edge.Log
@@ -27,8 +27,6 @@ type Source interface {
 	// IfOpen calls fn and returns its error, or returns the error that closed the topic. The topic
 	// cannot close during fn.
 	IfOpen(fn func() error) error
-	// CountLost adds n to the counters of unreadable data.
-	CountLost(n int64)
 	// MarkUsed restarts the time after which an idle topic is unloaded.
 	MarkUsed()
 	// WakeReaders makes subscriptions retry reads that have returned ErrRepairPending.

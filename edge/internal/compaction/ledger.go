@@ -129,7 +129,6 @@ func (cl *Ledger) open() (edge.Log, error) {
 	cfg.Store.DeleteLog(name, func(error) {})
 	cfg.Logger.Error("dropped corrupt compacted ledger; readers receive only the entries that the topic still stores",
 		"topic", cl.owner.topic.Name().String(), "entries", entries, "expected", cl.state.Entries)
-	cl.owner.topic.CountLost(1)
 	cl.owner.current.CompareAndSwap(cl, nil)
 	return nil, ErrLedgerGone
 }
@@ -228,7 +227,6 @@ func (cl *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes 
 			return nil, edge.Position{}, ErrRepairPending
 		}
 		at = nextReadPosition(&result, end)
-		cl.countLost(&result)
 		list = toSourcePositions(result.Entries, from)
 		if len(list) > 0 {
 			break
@@ -252,15 +250,6 @@ func nextReadPosition(result *edge.ReadResult, end edge.Position) edge.Position 
 		return lost[len(lost)-1].Last.Next()
 	}
 	return end.Next()
-}
-
-// countLost counts and logs the damaged copies that a read has skipped.
-func (cl *Ledger) countLost(result *edge.ReadResult) {
-	if len(result.Lost) == 0 {
-		return
-	}
-	cl.owner.topic.CountLost(int64(len(result.Lost)))
-	cl.owner.svc.cfg.Logger.Warn("skipped damaged entries in compacted ledger", "topic", cl.owner.topic.Name().String())
 }
 
 // toSourcePositions restores the original positions of copies in place and drops those before from.

@@ -53,7 +53,6 @@ func (r *run) repairIfDamaged() error {
 	}
 	log := r.c.svc.cfg.Logger.With("topic", r.c.topic.Name().String(), "damaged", old.state.Entries-intact)
 	if lost := old.state.Entries - w.state.Entries; lost > 0 {
-		r.c.topic.CountLost(lost)
 		log.Error("compacted entries are damaged and their originals no longer exist; publish the affected keys again", "lost", lost)
 	} else {
 		log.Warn("restored damaged compacted entries from their originals; check the storage device with wayside doctor")

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/apache/pulsar-client-go/pulsar"
+
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/admin/console"
@@ -179,11 +181,69 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 		}
 		healthy(topic)
 	}
-	if n := b.metric("wayside_lost_ranges_total"); n != "1" {
-		t.Errorf("lost ranges = %s, want 1", n)
+	if n := b.metric("wayside_store_lost_messages_total"); n != "1" {
+		t.Errorf("lost messages = %s, want 1", n)
 	}
 	c.Close()
 	b.stop()
+
+	// Further readers do not report the loss again.
+	b = serve(t, dir)
+	run(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, anything, "")
+	run(t, "", "consume", "two", "--from", "earliest", "-n", "100", "--url", b.url).want(t, exit.OK, "two new", anything)
+	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, anything, "")
+	if lines := b.errorLines(); len(lines) > 0 {
+		t.Errorf("the second run has logged %q", lines)
+	}
+	b.stop()
+}
+
+// One unacknowledged message keeps its ledger, from which the acknowledged blocks are then deleted.
+func TestReadingOverReclaimedEntriesIsHealthy(t *testing.T) {
+	t.Parallel()
+	const n = 200
+	dir := t.TempDir()
+	b := serve(t, dir)
+	c := b.client()
+	s, p := newConsumer(t, c, "t", "s"), newProducer(t, c, producerOptions("t"))
+	for i := range n {
+		publish(t, p, fmt.Sprintf("%010000d", i))
+		m, err := s.Receive(t.Context())
+		if err == nil && i > 0 && i < n-1 {
+			err = s.Ack(m)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.Close()
+	c.Close()
+	b.stop()
+	run(t, "", "store", "compact", dir).want(t, exit.OK, anything, anything)
+
+	b = serve(t, dir)
+	c = b.client()
+	r, err := c.CreateReader(pulsar.ReaderOptions{Topic: "t", StartMessageID: pulsar.EarliestMessageID()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	read := 0
+	for last := false; !last; read++ {
+		m, err := r.Next(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		last = string(m.Payload()) == fmt.Sprintf("%010000d", n-1)
+	}
+	r.Close()
+	c.Close()
+	if read == n {
+		t.Fatal("nothing was reclaimed")
+	}
+	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, anything, "")
+	if b.stop(); strings.Contains(b.stderr(), "corrupt") || len(b.errorLines()) > 0 {
+		t.Errorf("the log reports damage:\n%s", b.stderr())
+	}
 }
 
 // The test fills one page of the main file with 0xFF while the topics are stored partly in that
