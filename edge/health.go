@@ -81,7 +81,7 @@ type Damage struct {
 	// for example with the main file. Messages is then an estimate.
 	Uncounted bool
 	// TornCommit reports that opening discarded an incomplete last commit. If a power cut
-	// interrupted it, it was never acknowledged and nothing is lost.
+	// interrupted it, nothing is lost. A device that ignores flushes tears acknowledged commits too.
 	TornCommit bool
 	// Metadata counts corrupt or lost subscription states, topic properties, producer
 	// sequences and values.

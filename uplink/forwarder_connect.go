@@ -36,6 +36,9 @@ type sender struct {
 	hadProducer     bool // a producer has been opened since the forwarder started
 	schemaRequired  bool // the cloud topic refuses producers without a schema
 
+	openedName string // the name of the last producer
+	provenName string // the last name under which the cloud has stored a message of this sender
+
 	// These fields track failures.
 	confirmed        bool // a receipt has arrived since the start or the last failure
 	timedOut         bool // the last failure was an overdue receipt, which a new producer does not disprove
@@ -228,6 +231,7 @@ func (se *sender) onOpened(e *event, now time.Time) {
 	}
 	se.producer, se.lastUsed, se.busySince, se.oversizedBuffer = pr, now, time.Time{}, false
 	se.hadProducer, se.openTimeouts = true, 0
+	se.openedName = e.spec.Name
 	se.slot.beginTurn(se.lastSend, now)
 	se.link.window.OnRoundTrip(now.Sub(e.began) / openRoundTrips)
 	se.watchdog.Start(now)

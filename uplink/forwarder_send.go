@@ -113,6 +113,7 @@ func (se *sender) onSendResult(e *event, now time.Time) {
 			se.counters.Update(func(total *api.TopicCounters) { total.Duplicates++ })
 			se.budget.window.OnDuplicate(index)
 		case plan.ReceiptStored:
+			se.provenName = se.openedName
 			se.budget.window.OnAck(index, windowFull, now)
 			sent, bytes = sent+1, bytes+int64(it.Size)
 		}
@@ -126,23 +127,39 @@ func (se *sender) onSendResult(e *event, now time.Time) {
 }
 
 // onSequenceConflict handles a cloud that knows a sequence ID which was never sent under this
-// producer name. Another device uses the name, or the store is an old copy. The message does not
-// count as delivered.
+// producer name. The message does not count as delivered. Only if the cloud has stored a message of
+// this sender under the name does that prove a second sender. Otherwise this store may have sent
+// the ID and then lost its last writes.
 func (se *sender) onSequenceConflict(index uint64, now time.Time) {
 	se.closeProducer()
-	se.onNameConflict(now, "the cloud has a sequence ID that this device never sent", "index", index)
+	if se.openedName == se.provenName {
+		se.onNameConflict(now, "the cloud has a sequence ID that this device never sent", "index", index)
+		return
+	}
+	const cause = "the cloud has messages that this store has no record of sending: " + rollbackCauses
+	se.logger().Warn(cause+"; continuing under a new producer name", "name", se.planner.CurrentName(), "index", index)
+	se.counters.Update(func(total *api.TopicCounters) { total.Rollbacks++ })
+	se.abandonName(now, cause)
 }
+
+// rollbackCauses says how a store can be older than what it has forwarded.
+const rollbackCauses = "the storage device has lost its last writes, or an older disk image was started"
 
 // maxEpochJump bounds the random epoch increment after a name conflict.
 const maxEpochJump = 1 << 20
 
-// onNameConflict gives up the producer name and continues with a new epoch.
+// onNameConflict handles another sender that uses the producer name.
 func (se *sender) onNameConflict(now time.Time, cause string, attrs ...any) {
-	const explanation = ": another device uses the same edge ID, or an old copy of the data was restored"
-	se.logger().With("name", se.planner.CurrentName()).Error(cause+explanation+"; continuing under a new producer name", attrs...)
+	cause += ": another device uses the same edge ID"
+	se.logger().With("name", se.planner.CurrentName()).Error(cause+"; continuing under a new producer name", attrs...)
 	se.counters.Update(func(total *api.TopicCounters) { total.NameConflicts++ })
+	se.abandonName(now, cause)
+}
+
+// abandonName gives up the producer name and continues with a new epoch.
+func (se *sender) abandonName(now time.Time, cause string) {
 	se.planner.Recovery.OnNameConflict(nextIndex(se.cursor.topic), rand.Uint64N(maxEpochJump))
-	se.backOff(now, se.link.opts.BackoffMax, api.BackingOff, cause+explanation)
+	se.backOff(now, se.link.opts.BackoffMax, api.BackingOff, cause)
 }
 
 // shortfall is the reason why a data cap reservation was denied.

@@ -13,8 +13,8 @@ import (
 // incidents are sums of counters. They include the topics whose forwarders have stopped, because a count
 // that fell and rose again after an edit would be taken for a new incident.
 type incidents struct {
-	deadLetters, altered, repeated, reordered, nameConflicts int64
-	missing                                                  [edge.NumDropReasons]int64
+	deadLetters, altered, repeated, reordered, nameConflicts, rollbacks int64
+	missing                                                             [edge.NumDropReasons]int64
 }
 
 func (u *Uplink) incidentsLocked() (sum incidents) {
@@ -25,6 +25,7 @@ func (u *Uplink) incidentsLocked() (sum incidents) {
 		sum.repeated += total.Repeated
 		sum.reordered += total.Reordered
 		sum.nameConflicts += total.NameConflicts
+		sum.rollbacks += total.Rollbacks
 		for reason, n := range c.missing {
 			sum.missing[reason] += n
 		}
@@ -59,7 +60,10 @@ func (s *Status) Problems() edge.Problems {
 	problems.AddIncident("uplink_reordered", edge.SeverityWarning, s.incidents.reordered, "message",
 		"stored out of order because the cloud refused a send and accepted later ones; none was lost")
 	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, s.incidents.nameConflicts, "producer conflict",
-		"with another device that uses this edge.id, or with a restored copy of the data; give each device its own edge.id")
+		"with another device that uses this edge.id; give each device its own edge.id")
+	problems.AddIncident("uplink_cloud_ahead", edge.SeverityWarning, s.incidents.rollbacks, "cloud topic",
+		"with messages that this store has no record of sending: "+rollbackCauses+
+			"; forwarding continues, but lost writes may include messages that the cloud lacks; if no image was started, replace the storage device")
 	s.addMissing(&problems)
 	var down api.DownlinkStatus
 	for i := range s.Downlinks {

@@ -232,7 +232,7 @@ func TestCloudRecreated(t *testing.T) {
 				if got, _ := payloads(t, cloud.client(t), topic); got != count(20, 150) {
 					t.Errorf("topic recreated during an outage has %s", got)
 				}
-				if s := fx.up.Status().Topics[0]; s.Repeated == 0 || s.NameConflicts > 0 {
+				if s := fx.up.Status().Topics[0]; s.Repeated == 0 || s.NameConflicts+s.Rollbacks > 0 {
 					t.Errorf("%+v", s)
 				}
 
@@ -265,46 +265,12 @@ func (fx *diskFixture) cloudHas(cloud *realPulsar, topic string, n int) {
 	}
 }
 
-// readFiles returns the contents of the files in a data directory.
-func readFiles(t *testing.T, dir string) map[string][]byte {
-	t.Helper()
-	files := map[string][]byte{}
-	names, err := os.ReadDir(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, e := range names {
-		if files[e.Name()], err = os.ReadFile(filepath.Join(dir, e.Name())); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return files
-}
-
-// restoreFiles overwrites a data directory in place, like a restored disk image. The files keep
-// their identity.
-func restoreFiles(t *testing.T, dir string, files map[string][]byte) {
-	t.Helper()
-	for name := range readFiles(t, dir) {
-		if files[name] == nil {
-			if err := os.Remove(filepath.Join(dir, name)); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	for name, data := range files {
-		if err := os.WriteFile(filepath.Join(dir, name), data, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-}
-
 // A store is restored from a disk image, a backup or a copy. Its backlog has been forwarded since,
 // followed by messages whose indexes are now reused. The backlog is not resent, and the new
 // messages are not mistaken for duplicates.
 func TestCloudRestoredStore(t *testing.T) {
 	cloud := findPulsar(t)
-	for how, conflicts := range map[string]int64{"image": 1, "backup": 0, "copy": 0} {
+	for how, rollbacks := range map[string]int64{"image": 1, "backup": 0, "copy": 0} {
 		t.Run(how, func(t *testing.T) {
 			c, topic, dir := cloud.client(t), uniqueName("restored-store"), filepath.Join(t.TempDir(), "data")
 			subscribeTopics(t, c, topic)
@@ -346,7 +312,7 @@ func TestCloudRestoredStore(t *testing.T) {
 			if want := count(0, 180) + " " + count(1000, 1090); got != want || len(twice) > 0 {
 				t.Errorf("the cloud has %s; duplicates: %v", got, twice)
 			}
-			if s := fx.up.Status().Topics[0]; s.NameConflicts != conflicts || s.Repeated != 0 {
+			if s := fx.up.Status().Topics[0]; s.Rollbacks != rollbacks || s.NameConflicts != 0 || s.Repeated != 0 {
 				t.Errorf("%+v", s)
 			}
 			fx.close()

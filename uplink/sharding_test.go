@@ -103,7 +103,7 @@ func TestPartitionedTarget(t *testing.T) {
 	fx.cloud.set(func() { fx.cloud.partitions = 3 })
 	fx.publishKeyed("in-a", 0, 200)
 	fx.expectPartitions("out-a", 3, 200)
-	if s := fx.awaitDrained("in-a"); s.Sent != 200 || s.Shards != 3 || s.NameConflicts != 0 {
+	if s := fx.awaitDrained("in-a"); s.Sent != 200 || s.Shards != 3 || s.NameConflicts+s.Rollbacks != 0 {
 		t.Errorf("%+v", s)
 	}
 	for i := range 3 {
@@ -208,7 +208,7 @@ func TestLiveFirst(t *testing.T) {
 	n = fx.messageCount("in-a")
 	fx.publishKeyed("in-a", n, n+10)
 	fx.cloud.frames(t, "out-a", n+10)
-	if s := fx.awaitDrained("in-a"); s.NameConflicts != 0 || s.Sent != 10 {
+	if s := fx.awaitDrained("in-a"); s.NameConflicts+s.Rollbacks != 0 || s.Sent != 10 {
 		t.Errorf("status after a restart: %+v", s)
 	}
 }

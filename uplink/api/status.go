@@ -123,8 +123,10 @@ type TopicCounters struct {
 	Returned       int64 `json:"returned"`   // messages skipped because they came from a downlink
 	Reconnects     int64 `json:"reconnects"` // producers opened in the cloud
 
-	// NameConflicts counts changes of the producer name because another device or copy of the data had used it.
+	// NameConflicts counts changes of the producer name because another device had used it.
 	NameConflicts int64 `json:"nameConflicts"`
+	// Rollbacks counts changes of the producer name because the store was older than what it had forwarded.
+	Rollbacks int64 `json:"rollbacks"`
 	// Repeated counts messages that may be in the cloud twice or out of order. They were resent
 	// because a read-back could not establish whether they had arrived. It survives restarts.
 	Repeated int64 `json:"repeated" metric:"wayside_uplink_repeated_total" help:"Resent messages that may be in the cloud twice."`

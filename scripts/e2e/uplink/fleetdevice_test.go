@@ -119,7 +119,7 @@ func (d *fleetDevice) drain() (counted error) {
 		drained := len(u.Topics) == fleetTopics && u.Uncounted == 0
 		for _, s := range u.Topics {
 			drained = drained && s.Backlog == 0
-			if s.Repeated+s.Reordered+s.DeadLetters+s.NameConflicts > 0 {
+			if s.Repeated+s.Reordered+s.DeadLetters+s.NameConflicts+s.Rollbacks > 0 {
 				counted = fmt.Errorf("status has %+v", s)
 			}
 		}
