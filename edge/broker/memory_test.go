@@ -556,3 +556,20 @@ func (k *kit) client(role, host string) *memory.Client {
 
 // limitForObjects returns the memory limit that leaves n bytes, at most 12 MiB, for objects.
 func limitForObjects(n int64) int64 { return n * 8 / 3 }
+
+// The uplink opens many topics in a row to create their subscriptions, and connects to none of them.
+func TestTopicsThatWereOnlyOpenedLeaveRoomForAClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // no time passes, so all topics stay recently opened
+		k := newKit(t, nil)
+		for i := range 100 {
+			k.topic(fmt.Sprint("t", i))
+		}
+		k.restart(withMemory(1 << 20))
+		pinned := k.broker.ChargeForwarding(k.broker.Memory().Pinned().Limit() - k.broker.Memory().Pinned().Used())
+		defer pinned.Release()
+		for i := range 100 {
+			k.topic(fmt.Sprint("t", i))
+		}
+		k.producer(k.topic("t0"), edge.ProducerOptions{})
+	})
+}

@@ -84,13 +84,14 @@ func (r *reclaimer) runPass(n int64, keep *topic.Topic) {
 	r.scanned = len(loaded)
 	idle := slices.DeleteFunc(loaded, func(t *topic.Topic) bool {
 		_, idle := t.IdleSince()
-		return !idle || t == keep || awaitsClient(t)
+		return !idle || t == keep
 	})
 	slices.SortFunc(idle, func(x, y *topic.Topic) int {
 		_, xOpened := x.MemoryUse()
 		_, yOpened := y.MemoryUse()
 		return xOpened.Compare(yOpened)
 	})
+	idle = spareAwaited(idle, r.broker.limiter.Objects().Limit()/32)
 	for len(idle) > 0 && r.broker.pressure.High(n) {
 		idle = r.unloadBatch(idle)
 	}
@@ -129,6 +130,19 @@ func (r *reclaimer) unloadBatch(idle []*topic.Topic) (rest []*topic.Topic) {
 		unloading.Go(func() { r.broker.topics.evict(t) })
 	}
 	return nil
+}
+
+// spareAwaited removes from idle the last topics that await a client, up to limit bytes. Without the limit, a task
+// that opens many topics in a row would take the memory that is reserved for clients.
+func spareAwaited(idle []*topic.Topic, limit int64) []*topic.Topic {
+	for i, t := range slices.Backward(idle) {
+		if limit > 0 && awaitsClient(t) {
+			bytes, _ := t.MemoryUse()
+			limit -= bytes
+			idle = slices.Delete(idle, i, i+1)
+		}
+	}
+	return idle
 }
 
 // awaitsClient reports whether t is small and was opened a moment ago by a caller that has
