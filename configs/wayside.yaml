@@ -235,8 +235,8 @@ kafka:
   # the local address of the client's connection, which is wrong behind NAT or a container's port mapping. A port
   # requires that only one of listen.kafka and listen.kafka_tls is set.
   advertised: ""
-  # Time after which a Kafka consumer group without members is deleted with its offsets, which releases its backlog. 0s:
-  # never.
+  # Time after which a Kafka consumer group loses its offset on a topic that it no longer reads, which releases its
+  # backlog. 0s: never.
   group_expiry: 7d
 
 # Rules that filter, aggregate and reshape the messages of local topics into other local topics, so that the uplink

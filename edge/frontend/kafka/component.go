@@ -52,7 +52,7 @@ func (c *Component) Keys() []setting.Key {
 			part is taken from the local address of the client's connection, which is wrong behind NAT or a
 			container's port mapping. A port requires that only one of listen.kafka and listen.kafka_tls is set.`},
 		{Path: "kafka.group_expiry", Value: setting.Duration(&o.GroupExpiry, 0, setting.MaxAge),
-			Help: `Time after which a Kafka consumer group without members is deleted with its offsets, which releases
+			Help: `Time after which a Kafka consumer group loses its offset on a topic that it no longer reads, which releases
 			its backlog. 0s: never.`},
 	}
 }
@@ -104,7 +104,11 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, _ error) {
 		if !ok {
 			return ""
 		}
-		return component.DescribeBacklog(h, fmt.Sprintf("Kafka group %q", group), "start its consumer, or run "+component.DeleteCommand(h))
+		remedy := "start its consumer, or run " + component.DeleteCommand(h)
+		if c.server != nil && c.server.groups.hasMembers(group) {
+			remedy = "make its members read that topic, or run " + component.DeleteCommand(h) + " --force"
+		}
+		return component.DescribeBacklog(h, fmt.Sprintf("Kafka group %q", group), remedy)
 	}
 	return hooks, nil
 }
@@ -164,7 +168,7 @@ func (c *Component) Effects(e *component.Edit, next component.Component) error {
 	e.Note("kafka.namespace", on && all > 0, "Kafka clients now name the topics of %s; on the former topics, "+
 		"groups keep their offsets and backlog, and collect nothing new until they commit there", o.Namespace)
 	e.Note("kafka.group_expiry", on && all > 0 && o.GroupExpiry > 0,
-		"Kafka groups that have had no member for %s are deleted with their offsets", units.FormatDuration(o.GroupExpiry))
+		"Kafka groups lose their offsets on the topics that they have not read for %s", units.FormatDuration(o.GroupExpiry))
 	return nil
 }
 
@@ -215,6 +219,6 @@ func statusProblems(st *api.Status, others edge.Problems) (problems edge.Problem
 	problems.AddIncident("kafka_entries_skipped", edge.SeverityWarning, st.SkippedEntries, "message",
 		"skipped for Kafka consumers, which cannot read chunked or encrypted messages; read those with a Pulsar client")
 	problems.AddIncident("kafka_group_expired", edge.SeverityWarning, st.ExpiredMessages, "unread record",
-		"no longer kept for a Kafka group that had no members for kafka.group_expiry; the log names the group")
+		"no longer kept for a Kafka group that did not read their topic for kafka.group_expiry; the log names both")
 	return problems
 }

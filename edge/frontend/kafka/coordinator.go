@@ -58,13 +58,13 @@ type consumerGroup struct {
 	// storeMu orders the operations on the group's subscriptions. It is held during I/O, and is
 	// locked before coordinator.mu.
 	storeMu sync.Mutex
-	// joinMu orders the choices of subgroups. It is locked before coordinator.mu.
+	// joinMu orders the choices of subgroups. It is locked after storeMu and before coordinator.mu.
 	joinMu sync.Mutex
 
 	// guarded by coordinator.mu
 	members   subgroups
-	offsets   map[edge.TopicName]groupOffset // written only with storeMu held as well
-	idleSince time.Time                      // monotonic; when it last had a member or a commit
+	offsets   map[edge.TopicName]*groupOffset // keys change only with storeMu held as well
+	idleSince time.Time                       // monotonic; when it last had a member or a commit
 	deleting  bool
 	users     int // callers between acquire and release
 	charge    memory.Charge
@@ -73,6 +73,7 @@ type consumerGroup struct {
 // groupOffset is the last known state of one subscription of a group.
 type groupOffset struct {
 	offset    int64
+	idleSince time.Time     // monotonic; the last commit, or when a member last subscribed to the topic
 	savedIdle time.Duration // the value of idleProperty
 }
 
@@ -140,7 +141,7 @@ func (co *coordinator) acquire(ctx context.Context, name string, create bool) (*
 func (co *coordinator) acquireLocked(name string) *consumerGroup {
 	g := co.groups[name]
 	if g == nil {
-		g = &consumerGroup{name: name, offsets: map[edge.TopicName]groupOffset{}}
+		g = &consumerGroup{name: name, offsets: map[edge.TopicName]*groupOffset{}}
 		g.charge = co.srv.broker.Memory().Groups().NewOwnedCharge(nil, memory.KindGroups)
 		co.quota.Add(nil, 1)
 		co.groups[name] = g
@@ -261,10 +262,10 @@ func isGone(err error) bool {
 	return errors.Is(err, edge.ErrSubscriptionNotFound) || codeOf(err) == errUnknownTopicOrPartition
 }
 
-// delete deletes the subscriptions in a view of an acquired group that has had no members or commits for at
-// least minIdle, or returns errGroupInUse. It blocks on the store. It returns the unread messages
+// delete deletes the subscriptions in a view of an acquired group that has no members on these
+// topics, or returns errGroupInUse. It blocks on the store. It returns the unread messages
 // that the deleted subscriptions held, also if it fails to delete the others. g.storeMu is held.
-func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView, minIdle time.Duration) (released int64, err error) {
+func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView) (released int64, err error) {
 	var unrelated subgroups
 	for _, r := range v.hidden {
 		if !r.wantsAny(v.topics) {
@@ -272,9 +273,9 @@ func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView
 		}
 	}
 	isRelated := func(sub *group.Group) bool { return !slices.Contains(unrelated, sub) }
-	co.update(g, func(now time.Time) {
+	co.update(g, func(time.Time) {
 		hasMembers := slices.ContainsFunc(g.members, func(sub *group.Group) bool { return isRelated(sub) && sub.State() != group.Empty })
-		g.deleting = !hasMembers && now.Sub(g.idleSince) >= minIdle
+		g.deleting = !hasMembers
 		if !g.deleting {
 			err = errGroupInUse
 		}
@@ -284,16 +285,10 @@ func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView
 	}
 	for _, name := range v.topics {
 		var backlog int64
-		err = co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) error {
-			backlog = subs.BacklogMessages(ctx, g.subscription())
-			return subs.Delete(ctx, g.subscription(), false)
-		})
-		if err != nil && !isGone(err) {
-			err = fmt.Errorf("delete group %q from topic %s: %w", g.name, name, err)
+		if backlog, err = co.deleteOffset(ctx, g, name); err != nil {
 			break
 		}
-		released, err = released+backlog, nil
-		co.update(g, func(time.Time) { delete(g.offsets, name) })
+		released += backlog
 	}
 	co.update(g, func(time.Time) {
 		g.deleting = false
@@ -305,6 +300,28 @@ func (co *coordinator) delete(ctx context.Context, g *consumerGroup, v groupView
 		}
 	})
 	return released, err
+}
+
+// deleteOffset deletes a group's subscription on one topic, and returns the unread messages that it held. It
+// blocks on the store. g.storeMu is held.
+func (co *coordinator) deleteOffset(ctx context.Context, g *consumerGroup, name edge.TopicName) (released int64, err error) {
+	err = co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) error {
+		released = subs.BacklogMessages(ctx, g.subscription())
+		return subs.Delete(ctx, g.subscription(), false)
+	})
+	if err != nil && !isGone(err) {
+		return 0, fmt.Errorf("delete group %q from topic %s: %w", g.name, name, err)
+	}
+	co.update(g, func(time.Time) { delete(g.offsets, name) })
+	return released, nil
+}
+
+// hasMembers reports whether a group exists and has members.
+func (co *coordinator) hasMembers(name string) bool {
+	co.mu.Lock()
+	defer co.mu.Unlock()
+	g := co.groups[name]
+	return g != nil && !g.members.Vacant()
 }
 
 // status describes the groups. It does not wait for the disk.
@@ -337,8 +354,10 @@ func (co *coordinator) status() []api.Group {
 					d.Offsets = append(d.Offsets, api.Offset{Topic: topic, Partition: partition, Offset: o.offset, Lag: max(0, end-max(0, o.offset))})
 				}
 			}
-			if expiry := co.srv.opts.GroupExpiry; expiry > 0 && g.members.Vacant() && len(g.offsets) > 0 {
-				d.ExpiresInSeconds = max(1, int64((expiry-now.Sub(g.idleSince))/time.Second))
+			if expiry := co.srv.opts.GroupExpiry; expiry > 0 && g.members.Vacant() {
+				for _, o := range g.offsets {
+					d.ExpiresInSeconds = max(d.ExpiresInSeconds, 1, int64((expiry-now.Sub(o.idleSince))/time.Second))
+				}
 			}
 			list = append(list, d)
 		})

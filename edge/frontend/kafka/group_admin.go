@@ -111,7 +111,7 @@ func (co *coordinator) deleteGroups(ctx context.Context, c *client, req *kmsg.De
 			if err != nil {
 				return err
 			}
-			released, err := co.delete(ctx, g, v, 0)
+			released, err := co.delete(ctx, g, v)
 			if err == nil {
 				c.log.Info("deleted a Kafka group", "group", name, "unread_messages", released, "role", c.role)
 			}

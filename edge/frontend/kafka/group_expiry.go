@@ -1,21 +1,23 @@
 package kafka
 
-// The coordinator's background work: it indexes the groups' subscriptions, and deletes the groups
+// The coordinator's background work: it indexes the groups' subscriptions, and deletes the offsets
 // that have been idle for Options.GroupExpiry.
 //
-// Idle time is the server's uptime during which a group has had no member and no commit. The wall
-// clock plays no part, and a device that was switched off for a month loses no group. The time is
-// saved with the group's subscriptions in coarse steps, so a restart only delays the expiry.
+// Idle time is the server's uptime during which an offset has had no commit, and no member of its group
+// has subscribed to its topic. A device that was switched off for a month loses no offset. The time is
+// saved with the subscription in coarse steps, so a restart only delays the expiry.
 
 import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/frontend/kafka/api"
+	"wayside/edge/frontend/kafka/internal/group"
 	"wayside/edge/topic"
 )
 
@@ -108,11 +110,11 @@ func (co *coordinator) index(ctx context.Context, g *consumerGroup, name edge.To
 	}
 	idle, _ := time.ParseDuration(properties[idleProperty]) // 0 if it is missing
 	co.update(g, func(now time.Time) {
-		_, known := g.offsets[name]
-		if since := now.Add(-max(idle, 0)); !known && since.After(g.idleSince) {
-			g.idleSince = since
+		if g.offsets[name] == nil {
+			g.offsets[name] = &groupOffset{idleSince: now.Add(-max(idle, 0))}
 		}
-		g.offsets[name] = groupOffset{bookmark.Index, idle}
+		g.offsets[name].offset = bookmark.Index
+		g.offsets[name].savedIdle = idle
 	})
 	return nil
 }
@@ -130,71 +132,117 @@ func (co *coordinator) maintain(ctx context.Context) {
 	}
 	co.each(func(g *consumerGroup) {
 		co.dropRevoked(g)
-		var vacant bool
-		co.update(g, func(time.Time) { vacant = g.members.Vacant() })
+		subscribed := co.markSubscribed(g)
 		for _, name := range co.topics(g) {
 			if subs := open[name]; subs == nil || !subs.Has(g.subscription()) {
 				_ = co.index(ctx, g, name, subs)
-			} else if !vacant {
+			} else if subscribed(name) {
 				subs.KeepAlive(g.subscription()) // some clients do not commit while there are no records
 			}
-		}
-		if err := co.age(ctx, g); err != nil && ctx.Err() == nil {
-			co.srv.logLimiter.WarnObject("", "failed to apply kafka.group_expiry; retrying", g.name, "group", g.name, "err", err)
+			if err := co.age(ctx, g, name); err != nil && ctx.Err() == nil {
+				co.srv.logLimiter.WarnObject("", "failed to apply kafka.group_expiry; retrying", g.name, "group", g.name, "err", err)
+			}
 		}
 	})
 }
 
-// age deletes a group that has expired, or saves its idle time if that has changed by a step.
-func (co *coordinator) age(ctx context.Context, g *consumerGroup) error {
-	var idle time.Duration
-	var offsets map[edge.TopicName]groupOffset
-	co.update(g, func(now time.Time) { idle, offsets = now.Sub(g.idleSince), maps.Clone(g.offsets) })
-	expiry := co.srv.opts.GroupExpiry
-	if expiry > 0 && idle >= expiry && len(offsets) > 0 {
-		return co.expire(ctx, g)
-	}
-	idle = idle.Truncate(co.idleStep())
-	for name, o := range offsets {
-		if idle == o.savedIdle || idle > o.savedIdle && expiry == 0 {
-			continue
+// markSubscribed ends the idle time of the offsets on the topics to which a member of g subscribes, and returns
+// a function that recognizes these topics. A member that is not a consumer names none, and may read any.
+func (co *coordinator) markSubscribed(g *consumerGroup) (subscribed func(edge.TopicName) bool) {
+	var members []group.Member
+	co.update(g, func(time.Time) {
+		for _, sub := range g.members {
+			members = append(members, sub.Members()...)
 		}
-		err := co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) error {
-			old, err := subs.Properties(ctx, g.subscription())
-			if err != nil {
-				return err
-			}
-			properties := map[string]string{}
-			maps.Copy(properties, old)
-			properties[idleProperty] = idle.String()
-			if err := subs.SetProperties(ctx, g.subscription(), properties); err != nil {
-				return err
-			}
-			return co.index(ctx, g, name, subs)
-		})
-		if err != nil && !isGone(err) {
-			return err
+	})
+	all := slices.ContainsFunc(members, func(m group.Member) bool { return m.ProtocolType != consumerProtocol })
+	topics := map[edge.TopicName]bool{}
+	for _, m := range members { // the lock is not held, because the metadata can be large
+		for _, name := range co.srv.subscribedTopics(m.Protocols) {
+			topics[name] = true
 		}
 	}
-	return nil
+	subscribed = func(name edge.TopicName) bool {
+		base, _ := name.Partition()
+		return all || topics[base]
+	}
+	co.update(g, func(now time.Time) {
+		for name, o := range g.offsets {
+			if subscribed(name) {
+				o.idleSince = now
+			}
+		}
+	})
+	return subscribed
 }
 
-// expire deletes a group unless it is in use again, and reports the messages that this releases.
-func (co *coordinator) expire(ctx context.Context, g *consumerGroup) error {
+// idleTime returns for how long a group's offset on a topic has been idle, and the saved value of that. Both
+// are 0 if there is no offset.
+func (co *coordinator) idleTime(g *consumerGroup, name edge.TopicName) (idle, saved time.Duration) {
+	co.mu.Lock()
+	defer co.mu.Unlock()
+	if o := g.offsets[name]; o != nil {
+		return time.Since(o.idleSince), o.savedIdle
+	}
+	return 0, 0
+}
+
+// age deletes an offset that has expired, or saves its idle time if that has changed by a step.
+func (co *coordinator) age(ctx context.Context, g *consumerGroup, name edge.TopicName) error {
+	idle, saved := co.idleTime(g, name)
+	expiry := co.srv.opts.GroupExpiry
+	if expiry > 0 && idle >= expiry {
+		return co.expire(ctx, g, name)
+	}
+	idle = idle.Truncate(co.idleStep())
+	if idle == saved || idle > saved && expiry == 0 {
+		return nil
+	}
+	err := co.withSubscriptions(ctx, name, func(subs *topic.SubscriptionSet) error {
+		old, err := subs.Properties(ctx, g.subscription())
+		if err != nil {
+			return err
+		}
+		properties := map[string]string{}
+		maps.Copy(properties, old)
+		properties[idleProperty] = idle.String()
+		if err := subs.SetProperties(ctx, g.subscription(), properties); err != nil {
+			return err
+		}
+		return co.index(ctx, g, name, subs)
+	})
+	if isGone(err) {
+		return nil
+	}
+	return err
+}
+
+// expire deletes an offset unless it is in use again, and reports the messages that this releases.
+func (co *coordinator) expire(ctx context.Context, g *consumerGroup, name edge.TopicName) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
+	g.joinMu.Lock()
+	defer g.joinMu.Unlock()
 	expiry := co.srv.opts.GroupExpiry
-	released, err := co.delete(ctx, g, groupView{topics: co.topics(g)}, expiry)
-	if err == nil || released > 0 {
-		co.srv.log.Warn("deleted the offsets of a Kafka group without members; its unread messages are no longer kept for it",
-			"group", g.name, "unread_messages", released, "kafka.group_expiry", expiry.String())
-		co.srv.stats.Update(func(total *api.Status) { total.ExpiredMessages += released })
+	subscribed := co.markSubscribed(g)
+	if idle, _ := co.idleTime(g, name); idle < expiry || subscribed(name) {
+		return nil
 	}
-	switch {
-	case errors.Is(err, edge.ErrTopicInUse): // a Pulsar consumer reads the subscription
-		co.update(g, func(now time.Time) { g.idleSince = now })
-	case err != nil && !errors.Is(err, errGroupInUse):
+	released, err := co.deleteOffset(ctx, g, name)
+	if errors.Is(err, edge.ErrTopicInUse) { // a Pulsar consumer reads the subscription
+		co.update(g, func(now time.Time) { g.offsets[name].idleSince = now })
+		return nil
+	}
+	if err != nil {
 		return err
 	}
+	co.update(g, func(time.Time) {
+		if g.members.Vacant() && len(g.offsets) == 0 {
+			g.idleSince = time.Time{} // release removes it
+		}
+	})
+	co.srv.log.Warn("deleted the offset of a Kafka group that no longer reads a topic; its unread messages are no longer kept for it",
+		"topic", name.String(), "group", g.name, "unread_messages", released, "kafka.group_expiry", expiry.String())
+	co.srv.stats.Update(func(total *api.Status) { total.ExpiredMessages += released })
 	return nil
 }

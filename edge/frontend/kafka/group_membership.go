@@ -175,6 +175,7 @@ func (co *coordinator) joinGroup(ctx context.Context, c *client, req *kmsg.JoinG
 			if err != nil {
 				return err
 			}
+			co.markSubscribed(g) // the member may leave before the next maintenance
 			if result, err = awaitReply(ctx, co, g, replies); err != nil {
 				return err
 			}

@@ -108,7 +108,12 @@ func (co *coordinator) commit(ctx context.Context, c *client, g *consumerGroup, 
 	}
 	if err == nil {
 		co.update(g, func(now time.Time) {
-			g.offsets[name], g.idleSince = groupOffset{p.Offset, g.offsets[name].savedIdle}, now
+			if g.offsets[name] == nil {
+				g.offsets[name] = &groupOffset{}
+			}
+			g.offsets[name].offset = p.Offset
+			g.offsets[name].idleSince = now
+			g.idleSince = now
 		})
 	}
 	return synced, c.offsetCode("commit offset", kafkaTopic, err)

@@ -352,6 +352,41 @@ func TestIdleGroupExpiresAndReleasesItsBacklog(t *testing.T) {
 	f.eventually("the expiry is logged", func() bool { return len(f.log.matching("group=idle unread_messages=20")) == 1 })
 }
 
+// passIdleTime lets d pass for all offsets, and runs the maintenance.
+func passIdleTime(t *testing.T, co *coordinator, d time.Duration) {
+	co.each(func(g *consumerGroup) {
+		co.update(g, func(time.Time) {
+			for _, o := range g.offsets {
+				o.idleSince = o.idleSince.Add(-d)
+			}
+		})
+	})
+	co.maintain(t.Context())
+}
+
+func TestLiveGroupLosesItsOffsetOnATopicThatItNoLongerReads(t *testing.T) {
+	t.Parallel()
+	f := serve(t, groupExpiry(time.Hour))
+	c := f.dial()
+	names := map[string]edge.TopicName{}
+	for _, topic := range []string{"subscribed", "committed", "abandoned"} {
+		names[topic] = f.createTopic(topic, 0)
+		f.fillPartition(topic, 0, 0, 3)
+		c.commitOffset("g", topic, 10, "")
+	}
+	commit := commitRequest("g", "committed", 10, "")
+	commit.MemberID, commit.Generation = c.joinAlone("g", "subscribed"), 1
+	for range 2 {
+		wantEqual(t, "commit", c.commitCode(commit), errNone)
+		passIdleTime(t, f.server.groups, 40*time.Minute)
+	}
+	for topic, name := range names {
+		wantEqual(t, "offset on "+topic, f.subscriptionsOf(name).Has("kafka.g"), topic != "abandoned")
+	}
+	wantEqual(t, "released messages", f.server.Status().ExpiredMessages, 20)
+	wantEqual(t, "commit after the expiry", c.commitCode(commit), errNone)
+}
+
 func TestIdleTimeSurvivesRestartsUntilGroupIsUsed(t *testing.T) {
 	t.Parallel()
 	const day = 24 * time.Hour
@@ -361,8 +396,7 @@ func TestIdleTimeSurvivesRestartsUntilGroupIsUsed(t *testing.T) {
 	// run lets d pass and restarts the server. It returns the days left.
 	run := func(d time.Duration) float64 {
 		co := f.server.groups
-		co.each(func(g *consumerGroup) { co.update(g, func(time.Time) { g.idleSince = g.idleSince.Add(-d) }) })
-		co.maintain(t.Context())
+		passIdleTime(t, co, d)
 		f.restart()
 		f.dial().groupNames() // waits for the groups to be loaded
 		return math.Round(float64(f.groupStatus("g").ExpiresInSeconds) / day.Seconds())

@@ -16,7 +16,7 @@ type Options struct {
 	// Advertised is the HOST or HOST:PORT that clients are told to connect to. A missing part is
 	// taken from the local address of the client's connection.
 	Advertised string
-	// GroupExpiry is how long a group without members is kept. Zero keeps it forever.
+	// GroupExpiry is how long an unused offset of a group is kept. Zero keeps it forever.
 	GroupExpiry time.Duration
 
 	// MaxMessageSize limits an uncompressed record and a stored entry, in bytes.

@@ -132,6 +132,33 @@ func TestSubscriptionCommandsTreatKafkaMembersAsConsumers(t *testing.T) {
 	b.stop()
 }
 
+func TestCommandInHealthFreesTheBacklogOfALiveKafkaGroup(t *testing.T) {
+	t.Parallel()
+	b := serve(t, t.TempDir(), "--kafka", anyPort, "--set", "storage.quota=1MiB")
+	producer := b.kafkaClient("kafka", kgo.ProducerBatchCompression(kgo.NoCompression()))
+	produceRecord(t, producer, "a", "1")
+	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
+	defer cancel()
+	member := b.kafkaClient("kafka", kgo.ConsumerGroup("live"), kgo.ConsumeTopics("readings"), kgo.DisableAutoCommit())
+	fetches := member.PollFetches(ctx)
+	if err := errors.Join(fetches.Err(), member.CommitRecords(ctx, fetches.Records()...)); err != nil {
+		t.Fatal(err)
+	}
+	produceRecord(t, producer, "b", strings.Repeat("x", 900_000))
+	producer.Close()
+	var command []string
+	cmdtest.Eventually(t, "health names a command", func() bool {
+		status := run(t, "", "status", "--json", "--admin", b.admin).stdout
+		_, rest, found := strings.Cut(status, "run wayside ")
+		rest, _, _ = strings.Cut(rest, `"`)
+		command = strings.Fields(rest)
+		return found
+	})
+	run(t, "", append(command, "--yes", "--admin", b.admin)...).want(t, exit.OK, "deleted", anything)
+	member.Close()
+	b.stop()
+}
+
 func TestKafkaGroupCollectsNothingWhileTheListenerIsOff(t *testing.T) {
 	t.Parallel()
 	t.Run("after a commit", func(t *testing.T) { testKafkaListenerOff(t, false) })
