@@ -22,6 +22,9 @@ const (
 	NonPersistent = "non-persistent"
 )
 
+// DeadLetterSubscription is the subscription that retains the messages of a dead letter topic.
+const DeadLetterSubscription = "wayside.dlq"
+
 // RejectedTopic is the local name of a topic for the messages that a component of the broker rejects.
 // Unless its namespace has a retention policy, it retains 1 MiB.
 const RejectedTopic = "wayside.rejected"

@@ -174,6 +174,19 @@ func (u *Uplink) Flush(route string) error {
 	return nil
 }
 
+// flushWhenFilling ends the linger time whenever the store fills up, until the uplink stops. A full store would drop
+// the lingering messages or hold their publishers.
+func (u *Uplink) flushWhenFilling() {
+	for {
+		select {
+		case <-u.broker.StoreFilling():
+			_ = u.Flush("") // it fails only for an unknown route
+		case <-u.run.Done():
+			return
+		}
+	}
+}
+
 // fenceGate applies the fences to the entries of one forwarder.
 type fenceGate struct {
 	*stream

@@ -100,6 +100,32 @@ func TestLingerEndsBeforeABacklogQuotaIsFull(t *testing.T) {
 	fx.expect("out-a", 3)
 }
 
+// smallStore is a store with a quota of 100,000 bytes.
+type smallStore struct{ edge.Store }
+
+func (s smallStore) Stats() edge.StoreStats {
+	st := s.Store.Stats()
+	st.Quota, st.Capacity = 100_000, 100_000
+	return st
+}
+
+// The lingering topics get no further message, so only the store can end their wait.
+func TestLingerEndsOnAllTopicsBeforeTheStoreIsFull(t *testing.T) {
+	fx, o := newLingerFixture(t, nil)
+	fx.wrapStore = func(s edge.Store) edge.Store { return smallStore{s} }
+	fx.restart(o)
+	fx.padding = 10_000
+	names := []string{"a", "b", "c", "d"}
+	for _, name := range names {
+		fx.batch("in-"+name, 0, 1)
+		fx.awaitLingering("in-"+name, 1)
+	}
+	fx.batch("in-e", 0, 2)
+	for _, name := range names {
+		fx.expect("out-"+name, 1)
+	}
+}
+
 func TestLingerEndsAfterItsTime(t *testing.T) {
 	const linger = 100 * time.Millisecond
 	fx, _ := newLingerFixture(t, func(o *Options) { o.Routes[0].Linger = linger })

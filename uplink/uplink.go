@@ -140,6 +140,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.wg.Go(u.reportGaps)
 	u.wg.Go(u.retryAfterSuccess)
 	u.wg.Go(u.probeRefusals)
+	u.wg.Go(u.flushWhenFilling)
 	for _, w := range u.downlinks {
 		u.wg.Go(func() { w.Run(u.downlinkConfig) })
 	}

@@ -65,7 +65,9 @@ func New(store edge.Store, o Options) (*Broker, error) {
 		watchers: map[*TopicWatcher]struct{}{},
 	}
 	b.monitor = monitor{broker: b, trimDue: make(chan struct{}, 1), ttlAppliedUpTo: map[edge.TopicName]edge.Position{}}
-	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1), base: -1}
+	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1), filling: make(chan struct{}, 1), base: -1}
+	b.quota.deadLetters.broker = b
+	b.quota.deadLetters.find()
 	b.quota.smallBytes.Store(math.MaxInt64)
 	b.reclaimer = reclaimer{broker: b}
 	if err := b.loadMetadata(); err != nil {
@@ -176,7 +178,7 @@ func (b *Broker) Coordinator() *txn.Coordinator { return b.txns }
 func (b *Broker) Memory() *memory.Limiter { return b.limiter }
 
 // StoreFull reports whether the store holds up the producers of topics with a backlog. It does not block.
-func (b *Broker) StoreFull() bool { return b.quota.isFull(new(b.store.Stats())) }
+func (b *Broker) StoreFull() bool { return b.quota.isFull(new(b.quota.stats())) }
 
 // Options returns the options that the broker was created with.
 func (b *Broker) Options() Options { return b.opts }

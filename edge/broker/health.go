@@ -16,7 +16,7 @@ const freeSpace = "restore the consumer or the uplink, or raise the quota"
 // Every counter of lost messages, and every limit that stops delivery, belongs here.
 func (b *Broker) Health() edge.Problems {
 	var l edge.Problems
-	st := b.store.Stats()
+	st := b.quota.stats()
 	if st.Failed != nil {
 		l.Add("storage_failed", edge.SeverityCritical, "publishing is refused: %v; check the storage device with wayside doctor", st.Failed)
 	}
@@ -67,7 +67,7 @@ func (b *Broker) Health() edge.Problems {
 	}
 	st.Damage.AddProblems(&l)
 	l.AddIncident("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "entry",
-		"dropped by a backlog quota, by storage.when_full: drop-oldest, or for a slow reader on a full disk; "+
+		"dropped by a backlog quota, by storage.when_full: drop-oldest, or as dead letters or for a slow reader in a full store; "+
 			freeSpace+" that the log names")
 	return l
 }

@@ -39,6 +39,10 @@ type storeQuota struct {
 	heldBelow int64     // the free space that would have admitted it
 	trimmedAt time.Time // when such a refusal last asked for a trim
 
+	deadLetters deadLetters
+	filling     chan struct{} // capacity one; see Broker.StoreFilling
+	lowest      int64         // the lowest backlog since filling was signaled; used only by the monitor
+
 	wasStuck bool // see dropIfStuck; used only by the monitor
 }
 
@@ -68,6 +72,14 @@ func (q *storeQuota) isFull(st *edge.StoreStats) bool {
 	return st.OutOfSpace() || atQuota(st) && q.broker.opts.WhenFull != FullDropOldest
 }
 
+// stats returns the store's statistics, without the dead letters that would be dropped to make room in the backlog.
+func (q *storeQuota) stats() edge.StoreStats {
+	before := q.deadLetters.size() // a drop may be committed at any moment
+	st := q.broker.store.Stats()
+	st.BacklogBytes = max(st.BacklogBytes-spare(max(before, q.deadLetters.size()), &st), 0)
+	return st
+}
+
 // hasRoom reports whether the store certainly has room for size more bytes. It is cheaper than check.
 func (q *storeQuota) hasRoom(size int64) bool {
 	return q.stored.Load()+q.broker.env.UnstoredBytes()+size < q.roomUntil.Load()
@@ -75,7 +87,7 @@ func (q *storeQuota) hasRoom(size int64) bool {
 
 // check implements topic.Host.CheckStoreQuota.
 func (q *storeQuota) check(size int64, describe func(fullSince time.Time) topic.Demand) error {
-	st, unstored := q.broker.store.Stats(), q.broker.env.UnstoredBytes()
+	st, unstored := q.stats(), q.broker.env.UnstoredBytes()
 	need := st.Headroom + max(0, size-st.Headroom/8) // an ordinary message may reach into the headroom
 	short := st.FreeBytes-unstored < need
 	over := atQuota(&st) && q.broker.opts.WhenFull != FullDropOldest
@@ -199,7 +211,7 @@ func (q *storeQuota) noteStored(bytes int64) {
 // measure returns the store's statistics, and schedules the next check.
 func (q *storeQuota) measure() edge.StoreStats {
 	stored := q.stored.Load() // first, because bytes that are stored from here on may be missing from st
-	st := q.broker.store.Stats()
+	st := q.stats()
 	room, step := (st.FreeBytes-st.Headroom)/4, int64(math.MaxInt32) // small entries take several times their size
 	if st.Quota > 0 {
 		room, step = min(room, st.Quota-st.BacklogBytes), st.Quota/quotaSteps
@@ -222,7 +234,9 @@ func (q *storeQuota) measure() edge.StoreStats {
 // enforce drops the oldest messages or disconnects the producers of topics with a backlog, if the store
 // is full. It returns the store's statistics.
 func (q *storeQuota) enforce() edge.StoreStats {
+	q.deadLetters.makeRoom()
 	st := q.measure()
+	q.signalFilling(&st)
 	hold := st.OutOfSpace()
 	switch {
 	case q.broker.opts.WhenFull != FullDropOldest:
@@ -242,6 +256,19 @@ func (q *storeQuota) enforce() edge.StoreStats {
 	}
 	return st
 }
+
+// signalFilling signals Broker.StoreFilling if the backlog has taken half of the room that it had.
+func (q *storeQuota) signalFilling(st *edge.StoreStats) {
+	q.lowest = min(q.lowest, st.BacklogBytes)
+	if st.OutOfSpace() || st.Capacity > 0 && st.BacklogBytes >= (q.lowest+st.Capacity)/2 {
+		q.lowest = st.BacklogBytes
+		async.Signal(q.filling)
+	}
+}
+
+// StoreFilling returns a channel for one receiver, which should stop delaying messages when it gets a value. That
+// happens whenever the backlog has taken half of the room that was left, and at every check of a full store.
+func (b *Broker) StoreFilling() <-chan struct{} { return b.quota.filling }
 
 // dropIfStuck drops a tenth of the backlog if topics have been held for lack of space in two maintenance
 // rounds although the policy is to drop. The store's capacity is only an estimate.

@@ -111,6 +111,9 @@ func (re *Retention) QuotaStatus() (QuotaStatus, error) {
 
 // checkQuota returns an error if a backlog quota rejects producers. It may read from the store.
 func (re *Retention) checkQuota() error {
+	if re.collectsDeadLetters() {
+		return nil
+	}
 	policies := re.topic.policies.Load()
 	if _, over := re.exceedsSize(policies.BacklogSize); over {
 		if err := policies.BacklogSize.Err(); err != nil {
@@ -136,7 +139,7 @@ const maxOvershoot = 1 << 20
 // commit and its receipt, so the error may come early. It does not block.
 func (re *Retention) checkOvershoot() error {
 	q := re.topic.policies.Load().BacklogSize
-	if q == nil || q.Size < 0 || re.growingBytes()+re.unstored.Load()-maxOvershoot < q.Size {
+	if q == nil || q.Size < 0 || re.growingBytes()+re.unstored.Load()-maxOvershoot < q.Size || re.collectsDeadLetters() {
 		return nil
 	}
 	err := q.Err()

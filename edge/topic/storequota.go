@@ -81,7 +81,7 @@ func (re *Retention) checkStoreQuota(size int64, drains bool) error {
 			d.Backlog += re.unstored.Load()
 		}
 		if t.env.Auth.IsInternalTopic(t.name) { // a dead letter only moves here from a route's backlog
-			d.Backlog, drains = 0, true
+			return Demand{Message: size, Consumption: Draining}
 		}
 		if drains {
 			d.Consumption = max(d.Consumption, Connected)

@@ -1,6 +1,10 @@
 package api
 
-import "fmt"
+import (
+	"fmt"
+
+	"wayside/edge"
+)
 
 // Path is the prefix of the uplink's endpoints on the admin listener. See docs/reference/http-api.md.
 const Path = "/admin/v2/wayside/uplink"
@@ -59,5 +63,5 @@ const (
 	// shard by a slash and its ID.
 	SubscriptionPrefix = "wayside.uplink."
 	// DeadLetterSubscription retains the messages of a dead letter topic.
-	DeadLetterSubscription = "wayside.dlq"
+	DeadLetterSubscription = edge.DeadLetterSubscription
 )

@@ -1,0 +1,127 @@
+package broker
+
+import (
+	"slices"
+	"sync/atomic"
+
+	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/topic"
+)
+
+// deadLetters keeps dead letters from holding up publishers. They may use the free part of the store's capacity.
+// Once the backlog exceeds nine tenths of it, the oldest are dropped, down to a tenth. Until then, that spare
+// part does not count toward the quota, so no publisher depends on how soon the monitor runs.
+type deadLetters struct {
+	broker *Broker
+	topics atomic.Pointer[[]deadLetterTopic]
+	// beforeDrop is their size while a drop is not committed, because the store still counts it. It is 0 otherwise.
+	beforeDrop atomic.Int64
+	stored     int64 // storeQuota.stored at the last call of makeRoom; used only by the monitor
+}
+
+type deadLetterTopic struct {
+	name   edge.TopicName
+	loaded *topic.Topic // nil if the topic was not loaded at the last refresh
+	bytes  int64        // at the last refresh
+}
+
+// find lists the stored topics with dead letters, without loading them.
+func (d *deadLetters) find() {
+	var topics []deadLetterTopic
+	for _, s := range d.broker.Summaries() {
+		if s.BacklogBytes == 0 {
+			continue
+		}
+		cursors, _ := d.broker.store.Cursors(s.Name) // loading the topic reports the error
+		if _, ok := cursors[edge.DeadLetterSubscription]; ok {
+			topics = append(topics, deadLetterTopic{name: s.Name, bytes: s.BacklogBytes})
+		}
+	}
+	d.topics.Store(&topics)
+}
+
+// refresh updates the list from the loaded topics.
+func (d *deadLetters) refresh() {
+	var topics []deadLetterTopic
+	for _, t := range d.broker.topics.snapshot() {
+		if bytes, ok := t.Retention().DeadLetterBytes(); ok {
+			topics = append(topics, deadLetterTopic{t.Name(), t, bytes})
+		}
+	}
+	loaded := len(topics)
+	for _, t := range *d.topics.Load() {
+		listed := slices.ContainsFunc(topics[:loaded], func(other deadLetterTopic) bool { return other.name == t.name })
+		if !listed && d.broker.topics.loaded(t.name) == nil && d.broker.Exists(t.name) {
+			topics = append(topics, deadLetterTopic{name: t.name, bytes: t.size()})
+		}
+	}
+	d.topics.Store(&topics)
+}
+
+func (t *deadLetterTopic) size() int64 {
+	if t.loaded == nil {
+		return t.bytes
+	}
+	bytes, _ := t.loaded.Retention().DeadLetterBytes()
+	return bytes
+}
+
+// size returns the bytes of dead letters in the store's backlog. It takes no lock of the broker or a topic.
+func (d *deadLetters) size() (bytes int64) {
+	for _, t := range *d.topics.Load() {
+		bytes += t.size()
+	}
+	return max(bytes, d.beforeDrop.Load())
+}
+
+// spare returns how many of the given bytes of dead letters may be dropped. A tenth of the capacity is kept. A full
+// disk lowers that only to the size of the headroom, because dropping less frees no room for a backlog.
+func spare(bytes int64, st *edge.StoreStats) int64 {
+	kept := min(st.Quota/10, max(st.Capacity/10, st.Headroom))
+	return max(bytes-kept, 0)
+}
+
+// makeRoom drops the oldest dead letters of the topics that have the most, if the store is nearly full. It
+// waits for the commit.
+func (d *deadLetters) makeRoom() {
+	b := d.broker
+	stored := b.quota.stored.Load()
+	published := stored - d.stored
+	d.stored = stored
+	d.refresh()
+	st := b.store.Stats()
+	limit := st.Capacity / 10 * 9
+	if st.Capacity == 0 || st.BacklogBytes <= limit || spare(d.size(), &st) == 0 {
+		return
+	}
+	var open []*topic.Topic
+	for _, known := range *d.topics.Load() {
+		if t, err := b.Open(b.ctx, known.name, false); err == nil {
+			open = append(open, t)
+		}
+	}
+	sizes, total := make([]int64, len(open)), int64(0)
+	for i, t := range open {
+		sizes[i], _ = t.Retention().DeadLetterBytes()
+		total += sizes[i]
+	}
+	_, backlog := b.quota.backlogs()
+	excess := min(backlog-limit, spare(total, &st))
+	if !atQuota(&st) && !b.quota.holdsForSpace(&st) {
+		excess = min(excess, published) // another program may have filled the disk, which alone deletes nothing
+	}
+	if excess <= 0 {
+		return
+	}
+	d.beforeDrop.Store(total)
+	defer d.beforeDrop.Store(0)
+	share := fairShare(sizes, total-excess)
+	for i, t := range open {
+		if sizes[i] > share {
+			_ = t.Retention().DropDeadLetters(b.ctx, sizes[i]-share) // the store retries a failed commit
+		}
+	}
+	d.refresh()
+	async.Signal(b.monitor.trimDue)
+}

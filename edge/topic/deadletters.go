@@ -1,0 +1,69 @@
+package topic
+
+import (
+	"context"
+
+	"wayside/edge"
+	"wayside/edge/internal/async"
+)
+
+// deadLetters returns the subscription that retains the topic's dead letters, or nil.
+func (re *Retention) deadLetters() *Subscription {
+	for _, s := range re.topic.subs.all() {
+		if s.durable && s.name == edge.DeadLetterSubscription {
+			return s
+		}
+	}
+	return nil
+}
+
+// collectsDeadLetters reports whether the topic's new entries are dead letters. No backlog quota refuses them,
+// because their route would stop.
+func (re *Retention) collectsDeadLetters() bool {
+	s := re.deadLetters()
+	return s != nil && s.collects()
+}
+
+// DeadLetterBytes returns the bytes that DropDeadLetters can free. That is 0 if another subscription holds
+// the dead letters together with older entries. ok is false if the topic retains no dead letters. It does not block.
+func (re *Retention) DeadLetterBytes() (bytes int64, ok bool) {
+	letters := re.deadLetters()
+	if letters == nil {
+		return 0, false
+	}
+	ledgers, mark := re.topic.log.Ledgers(), *letters.markDelete.Load()
+	if ledgers.BytesBetween(minDurableMarkDelete(re.topic.subs.all(), ledgers), mark) > 0 {
+		return 0, true
+	}
+	end := ledgers.End()
+	if suspendedAt := letters.end.Load(); suspendedAt != nil {
+		end = *suspendedAt
+	}
+	return ledgers.BytesBetween(mark, end), true
+}
+
+// DropDeadLetters drops about the given bytes of the oldest dead letters, also for the clients that subscribe to
+// them. It counts and logs them, and blocks until the commit.
+func (re *Retention) DropDeadLetters(ctx context.Context, bytes int64) error {
+	letters := re.deadLetters()
+	if letters == nil {
+		return nil
+	}
+	mark := *letters.markDelete.Load()
+	upTo := re.topic.log.Ledgers().PositionAfterBytes(mark, bytes)
+	if end := letters.end.Load(); end != nil {
+		upTo = edge.Min(upTo, *end)
+	}
+	for _, s := range re.topic.subs.all() {
+		if s.collects() && s != letters && !re.topic.IsProtected(s.name) {
+			s.drop(upTo, edge.DropFull, nil)
+		}
+	}
+	var dropped int64
+	err := async.Wait(ctx, func(done func(error)) { dropped = letters.drop(upTo, edge.DropFull, done) })
+	if env, name := re.topic.env, re.topic.name.String(); dropped > 0 {
+		env.counts.dropped.Add(dropped)
+		env.logLimiter.Warn(name, "the store is nearly full; dropped the oldest dead letters; see wayside uplink dlq list", "topic", name, "entries", dropped)
+	}
+	return err
+}
