@@ -74,7 +74,7 @@ func (a *allocator) measure() error {
 // is limited on 32-bit systems.
 func (a *allocator) mainLimit() int64 {
 	limit := a.store.capacity.fileLimit() - a.volumeBytes() - a.journalShare()
-	if !a.store.serving && (a.store.mayHaveLostCommits || len(a.store.recoveryNotes) > 0) {
+	if a.store.recovery.needsRenewal || a.store.suspect.Load() {
 		// A salvaged file counts as a volume, but must not make recovery run out of space.
 		limit = a.store.capacity.fileLimit() + a.journalBytes()
 	}
@@ -129,6 +129,9 @@ func (a *allocator) tryReserve(bytes int64) {
 		a.store.logger().Debug("failed to grow the main file", "err", err)
 	}
 }
+
+// reserveIsLow reports whether the main file has only the pages that acknowledgements, trims and the next start need.
+func (a *allocator) reserveIsLow() bool { return a.space.available() < commitPages*boltfile.PageSize }
 
 // growTo extends the main file to size bytes, rounded down to whole pages.
 func (a *allocator) growTo(size int64) error {
@@ -214,11 +217,13 @@ func (a *allocator) journalBytes() int64 {
 
 // createMain creates an empty main file.
 func (a *allocator) createMain(number uint64) error {
-	return a.buildMain(number, func(*bbolt.DB) error { return nil })
+	return a.buildMain(number, func(db *bbolt.DB) error {
+		return db.Update(func(tx *bbolt.Tx) error { return a.store.recovery.recordRenewal(tx) })
+	})
 }
 
 // buildMain creates a main file atomically: it lets fill populate a temporary file, then syncs and
-// renames it.
+// renames it. The name is not durable until the directory is synced.
 func (a *allocator) buildMain(number uint64, fill func(db *bbolt.DB) error) error {
 	temp := a.store.path(number) + format.TempSuffix
 	err := a.writeMain(temp, fill)
@@ -228,7 +233,7 @@ func (a *allocator) buildMain(number uint64, fill func(db *bbolt.DB) error) erro
 	if err != nil {
 		return fmt.Errorf("create main file: %w", errors.Join(err, vfs.RemoveIfExists(temp)))
 	}
-	return vfs.SyncDir(a.store.opts.Path)
+	return nil
 }
 
 func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error {

@@ -157,6 +157,9 @@ func (c *capacity) full() bool { return c.freeAfterFlush() < c.headroom() }
 func (c *capacity) report(st *edge.StoreStats) {
 	c.refresh()
 	st.BacklogBytes, st.FreeBytes, st.Headroom = c.backlog.Load(), max(0, c.freeAfterFlush()), c.headroom()
+	if c.store.suspect.Load() {
+		st.FreeBytes = 0
+	}
 	st.QueueBytes = c.queued.Load()
 	st.DiskLimited, st.Reclaiming = c.room.Load() < st.FileLimit, c.reclaiming.Load()
 	// An eighth is left for metadata, and for deleted entries whose volume is still in use.

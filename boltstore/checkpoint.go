@@ -254,6 +254,9 @@ func (cp *checkpointer) reserveJournal(appendBytes int) error {
 		cp.refillReserve()
 		return nil
 	}
+	if cp.store.suspect.Load() {
+		return errSuspect
+	}
 	if err := cp.prepareSegment(appendBytes); err != nil {
 		return err
 	}

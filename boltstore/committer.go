@@ -159,7 +159,7 @@ func (c *committer) commitOps(ops []operation, saves []dirtyCursor) (topics int)
 // idle waits for new work, a retry, a checkpoint, garbage collection or the commit that is due after
 // wait. A negative wait means that there is nothing to commit.
 func (c *committer) idle(wait time.Duration) {
-	for _, due := range []time.Duration{c.retryIn(), c.store.checkpointer.nextCheckpointIn(), c.store.reclaimer.nextPassIn()} {
+	for _, due := range []time.Duration{c.retryIn(), c.store.checkpointer.nextCheckpointIn(), c.store.reclaimer.nextPassIn(), c.store.recovery.retryIn()} {
 		if due >= 0 && (wait < 0 || due < wait) {
 			wait = due
 		}
@@ -186,6 +186,8 @@ func (c *committer) backgroundStep() bool {
 	switch {
 	case c.failure() != nil:
 		return c.repairIfDue()
+	case c.store.recovery.retryIfDue():
+		return true
 	case c.store.snapshotter.step():
 		return true
 	case c.store.checkpointer.step():
@@ -254,8 +256,11 @@ func (c *committer) commitEmpty() error {
 // uptimeStep is the minimum interval between writes of the uptime, in seconds.
 const uptimeStep = 60
 
-// writeMeta writes the ledger ID lease and the uptime if they have changed.
+// writeMeta writes a pending renewal, and the ledger ID lease and the uptime if they have changed.
 func (c *committer) writeMeta(tx *bbolt.Tx) error {
+	if err := c.store.recovery.recordRenewal(tx); err != nil {
+		return err
+	}
 	b := tx.Bucket(format.BucketMeta)
 	if c.store.ids.LeaseEnd != c.savedLease {
 		if err := format.PutNumber(b, format.KeyLease, c.store.ids.LeaseEnd); err != nil {

@@ -380,9 +380,9 @@ func TestPositionsAreNotReusedAfterJournalLoss(t *testing.T) {
 	if e := mustAppend(t, b, "new")[0]; e.Position == lost.Position || b.IncarnationID() == incarnation {
 		t.Errorf("appended at %v with incarnation ID %s, want a new position and an ID other than %s", e.Position, b.IncarnationID(), incarnation)
 	}
-	batch, err := b.Read([]edge.Range{{First: edge.Earliest, Last: edge.Latest}}, 10, 1<<20)
-	if err != nil || len(batch.Entries) != 2 || len(batch.Lost) != 1 || batch.Lost[0].First != lost.Position {
-		t.Errorf("got %d entries, lost ranges %v, %v; want 2 entries and one range", len(batch.Entries), batch.Lost, err)
+	wantTexts(t, b, "first of b", "new")
+	if d := s.Stats().Damage; !d.Uncounted {
+		t.Errorf("got damage %+v, want Uncounted", d)
 	}
 }
 

@@ -200,7 +200,7 @@ func (cp *checkpointer) readBlocks(t *index.Topic, maxBytes int, wanted func(*fl
 			if err != nil {
 				return err
 			}
-			if ref.Length > memory.Large && ref.Offset >= 0 {
+			if ref.Length > memory.Large {
 				if value, ok := cp.mapBlock(&f, ref); ok {
 					m.put(&opened, value)
 					return nil
@@ -340,7 +340,7 @@ func (cp *checkpointer) flushLedgers(batch ...*index.Topic) error {
 	return cp.writeFlushes(flushes, bytes)
 }
 
-// flushAll flushes all blocks and releases the old segments.
+// flushAll flushes all blocks.
 func (cp *checkpointer) flushAll() error {
 	for len(cp.store.table.Unflushed) > 0 {
 		if cp.rotation != nil {
@@ -353,23 +353,7 @@ func (cp *checkpointer) flushAll() error {
 			return err
 		}
 	}
-	return cp.releaseFlushed()
-}
-
-// releaseFlushed releases all segments except the current one if the main file has all their
-// contents. The next start then does not encounter corruption in them again.
-func (cp *checkpointer) releaseFlushed() error {
-	list := cp.store.table.Journal.Segments()
-	if len(list) == 0 || !cp.coversJournal() || cp.store.committer.failure() != nil {
-		return nil
-	}
-	if err := cp.store.committer.commitEmpty(); err != nil {
-		return err
-	}
-	for _, number := range list[:len(list)-1] {
-		delete(cp.store.table.LastLSN, number)
-	}
-	return cp.store.table.Journal.Release(list[len(list)-1])
+	return nil
 }
 
 // blockMerger merges consecutive small blocks.

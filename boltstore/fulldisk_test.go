@@ -1,6 +1,7 @@
 package boltstore
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 	"wayside/edge/edgetest"
@@ -111,6 +113,61 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 		}
 		wantEntries(t, l, stored)
 		must(t, s.Close())
+	})
+}
+
+// A damaged journal page and a full disk must not stop the start or the drain. A lost main file needs space, and
+// the error names enough of it.
+func TestRecoveryOnAFullDisk(t *testing.T) {
+	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
+		o := testOptions(t)
+		o.Path, o.FileLimit = dir, 32<<20
+		o.JournalBytes, o.JournalSegment, o.LedgerBytes = 8<<20, 512<<10, 256<<10
+		s := mustOpen(t, o)
+		for i := range 300 {
+			mustAppend(t, mustOpenLog(t, s, fmt.Sprint("other", i), "c"), "m")
+		}
+		l := mustOpenLog(t, s, "a", "c")
+		stored := fillBytes(t, l, 6<<20)
+		stored = append(stored, mustAppend(t, l, "damaged", "last")...)
+		must(t, onCommitter(s, s.table.Journal.Prepare))
+		files := readDirFiles(t, dir)
+		must(t, s.Close())
+		for _, b := range files {
+			if at := bytes.Index(b, []byte("damaged")); at >= 0 {
+				b[at] ^= 1
+			}
+		}
+		restoreDirFiles(t, dir, files)
+		free := edgetest.FillDisk(t, dir)
+		for start := range 3 {
+			s = mustOpen(t, o)
+			l = mustOpenLog(t, s, "a")
+			served, _, err := collectServed(l)
+			if st := s.Stats(); err != nil || len(served) != len(stored)-1 || st.Damage.Messages != boolToInt(start == 0) {
+				t.Fatalf("start %d: %d of %d entries are served, %v; reported %+v", start, len(served), len(stored), err, st.Damage)
+			}
+			mark := edge.CursorState{MarkDelete: stored[start].Position}
+			must(t, await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return mark }, done) }))
+			must(t, s.Close())
+			edgetest.FillDisk(t, dir)
+		}
+
+		edit(t, mainPath(t, dir), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
+		_, err := Open(o)
+		var mebibytes float64
+		_, text, _ := strings.Cut(fmt.Sprint(err), "needs up to")
+		if _, scanErr := fmt.Sscanf(text, "%f MiB", &mebibytes); !errors.Is(err, edge.ErrStoreFull) || scanErr != nil {
+			t.Fatalf("start with a damaged main file: got %v, want ErrStoreFull with the amount", err)
+		}
+		if _, err := Repair(dir, o.Logger, nil); err == nil {
+			t.Error("Repair succeeded, although a start fails")
+		}
+		free()
+		must(t, os.WriteFile(filepath.Join(filepath.Dir(dir), "filler"), make([]byte, vfs.DiskFree(dir)-int64(mebibytes*(1<<20))), 0o600))
+		if served, _, err := collectServed(mustOpenLog(t, mustOpen(t, o), "a")); err != nil || len(served) != len(stored)-1 {
+			t.Errorf("%d of %d entries are served after the salvage: %v", len(served), len(stored), err)
+		}
 	})
 }
 

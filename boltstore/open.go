@@ -23,7 +23,8 @@ import (
 
 // Open opens the store in o.Path, creating the directory if necessary. It returns [ErrLocked] if
 // the directory is in use and [ErrFormat] if it has an unsupported format. Corruption is not an
-// error: Open repairs it, and [Store.Stats] reports the repairs and any loss.
+// error: Open repairs it, and [Store.Stats] reports the repairs and any loss. A full disk is an error
+// only if a new main file is needed; it wraps [edge.ErrStoreFull] and names the space to free.
 func Open(o Options) (*Store, error) {
 	s, err := openWithoutCommitter(o)
 	if err != nil {
@@ -52,12 +53,15 @@ func openWithoutCommitter(o Options) (*Store, error) {
 		err = s.table.Retrier.Offline()
 	}
 	s.recovery.logNotes()
+	if vfs.IsFull(err) {
+		err = s.recovery.spaceError(err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", errors.Join(err, s.closeFiles()))
 	}
 	s.serving = true
 	s.capacity.recount()
-	s.recovery = recovery{store: s} // frees its lists
+	s.recovery.finish()
 	s.table.Retrier.SetBlocking(false)
 	return s, nil
 }
@@ -113,14 +117,14 @@ func (rc *recovery) openFiles() (err error) {
 		}
 	}
 	if rc.store.ids.MainFile > 0 {
-		rc.store.addRecoveryNote("no usable data file was found; namespaces, policies and schemas are lost")
+		rc.noteDamage("no usable data file was found; namespaces, policies and schemas are lost")
 		rc.store.loss.addUncounted()
 	}
 	rc.metadataLost = true
 	if err := rc.store.allocator.createMain(dir.next); err != nil {
 		return err
 	}
-	return rc.openMain(dir.next, len(dir.files) > 0 || rc.store.ids.MainFile > 0)
+	return rc.openMain(dir.next)
 }
 
 // tryMain opens a file as the main file, or salvages it if it is corrupt. It reports whether the
@@ -129,24 +133,23 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err err
 	older, err := rc.checkFile(number)
 	switch {
 	case err == nil:
-		renew := older || rc.formerMain != nil
 		if older {
-			rc.store.addRecoveryNote(fmt.Sprintf("%s: one of its last two states is damaged; using the other", format.FileName(number)))
+			rc.noteDamage(fmt.Sprintf("%s: one of its last two states is damaged; using the other", format.FileName(number)))
 			rc.metadataLost = true // the lost commit may have created a topic
 		}
 		if number < rc.store.ids.MainFile {
-			rc.store.addRecoveryNote(fmt.Sprintf("%s is missing or unusable; using the older %s",
+			rc.noteDamage(fmt.Sprintf("%s is missing or unusable; using the older %s",
 				format.FileName(rc.store.ids.MainFile), format.FileName(number)))
-			renew, rc.metadataLost = true, true
+			rc.metadataLost = true
 			rc.store.loss.addUncounted()
 		}
-		return true, rc.openMain(number, renew)
-	case errors.Is(err, format.ErrFormat) || errors.Is(err, fs.ErrPermission):
+		return true, rc.openMain(number)
+	case errors.Is(err, format.ErrFormat) || errors.Is(err, fs.ErrPermission) || errors.Is(err, edge.ErrStorage):
 		return false, err
 	case rc.store.table.Retrier.CheckOffline(err) != nil:
 		return false, rc.store.table.Retrier.Offline()
 	}
-	rc.store.addRecoveryNote(fmt.Sprintf("%s is unusable: %v", format.FileName(number), err))
+	rc.noteDamage(fmt.Sprintf("%s is unusable: %v", format.FileName(number), err))
 	name, err := rc.setAside(number)
 	if err != nil {
 		return false, err
@@ -163,11 +166,16 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err err
 		}
 		return false, err
 	}
-	return true, rc.openMain(next, true)
+	return true, rc.openMain(next)
 }
 
-// addRecoveryNote records a repair or a loss for Stats and the log.
-func (s *Store) addRecoveryNote(text string) { s.recoveryNotes = append(s.recoveryNotes, text) }
+// addRecoveryNote records a repair or a loss for Stats and the log. The notes are complete once the store is
+// open: a postponed step would only repeat them.
+func (s *Store) addRecoveryNote(text string) {
+	if !s.serving {
+		s.recoveryNotes = append(s.recoveryNotes, text)
+	}
+}
 
 // logNotes logs the recovery notes as one line, because they are one event to an operator.
 func (rc *recovery) logNotes() {
@@ -217,7 +225,7 @@ func (rc *recovery) resume(dir *directory) error {
 		rc.formerMain, dir.files = nil, append(dir.files, f.Number)
 		return os.Rename(filepath.Join(rc.store.opts.Path, f.Name), rc.store.path(f.Number))
 	}
-	rc.store.addRecoveryNote(fmt.Sprintf("the interrupted recovery from %s was resumed", f.Name))
+	rc.noteDamage(fmt.Sprintf("the interrupted recovery from %s was resumed", f.Name))
 	rc.metadataLost = true
 	return nil
 }
@@ -225,6 +233,11 @@ func (rc *recovery) resume(dir *directory) error {
 func (s *Store) path(number uint64) string {
 	return filepath.Join(s.opts.Path, format.FileName(number))
 }
+
+// evictedBytes is the start of the main file that is read from the device instead of the page cache. Only the
+// meta pages matter, because bbolt writes one after it has synced its other pages. The kernel caches up to
+// this much as one unit.
+const evictedBytes = 2 << 20
 
 // checkFile verifies a main file before bbolt maps it. If only the older of its two states is
 // intact, it invalidates the newer one. older reports that a commit may have been lost.
@@ -234,6 +247,9 @@ func (rc *recovery) checkFile(number uint64) (older bool, err error) {
 		return false, err
 	}
 	defer f.Close()
+	if err := vfs.SyncAndEvict(f, evictedBytes); err != nil {
+		return false, fmt.Errorf("%w: %w", edge.ErrStorage, err)
+	}
 	metas, i, err := volume.NewestIntactState(f, rc.store.table.Retrier)
 	if err != nil {
 		return false, err
@@ -255,9 +271,9 @@ func (rc *recovery) setAside(number uint64) (name string, err error) {
 	return name, vfs.SyncDir(rc.store.opts.Path)
 }
 
-// openMain opens a verified file as the main file and runs the recovery stages. renew means that
-// the file may lack confirmed commits, so every topic gets a new ledger and incarnation ID.
-func (rc *recovery) openMain(number uint64, renew bool) error {
+// openMain opens a verified file as the main file and runs the recovery stages.
+func (rc *recovery) openMain(number uint64) error {
+	intact := !rc.needsRenewal
 	f := &volume.File{Number: number, Path: rc.store.path(number)}
 	if err := rc.store.allocator.openMain(f); err != nil {
 		return err
@@ -266,26 +282,24 @@ func (rc *recovery) openMain(number uint64, renew bool) error {
 	if err := f.View(rc.loadMain); err != nil {
 		return err
 	}
-	rc.store.mayHaveLostCommits = renew || rc.pendingRenewal == format.RenewRequired
-	if err := errors.Join(rc.repairTopics(), rc.repairCatalog(), rc.repairVolumeKeys()); err != nil {
+	if err := rc.runSteps(rc.repairTopics, rc.repairCatalog, rc.repairVolumeKeys); err != nil {
 		return err
 	}
 	if err := rc.openJournal(); err != nil {
 		return err
 	}
-	if err := rc.openVolumes(!renew); err != nil {
+	if err := rc.openVolumes(intact); err != nil {
 		return err
 	}
-	if err := rc.recoverLedgers(); err != nil {
+	rc.reportLostCursors()
+	if err := rc.runSteps(rc.relinkLedgers, rc.recountVolumes, rc.rejoinLedgers, rc.markLostTopics); err != nil {
 		return err
 	}
-	if err := errors.Join(rc.renewIdentity(), rc.markLostTopics()); err != nil {
+	if err := rc.renewIdentity(); err != nil {
 		return err
 	}
-	if rc.needsAudit || len(rc.store.recoveryNotes) > 0 {
-		if err := errors.Join(unlessFull("keep the blocks of a lost flush", rc.keepOrphans()), rc.auditRecent(number)); err != nil {
-			return err
-		}
+	if err := rc.auditRecent(number); err != nil {
+		return err
 	}
 	return rc.store.ids.SetMainFile(rc.store.main.Number) // recovery may have rotated the file
 }
@@ -298,7 +312,8 @@ func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 	}
 	rc.store.uptimeBase, rc.store.committer.savedUptime = meta.Uptime, meta.Uptime
 	rc.store.committer.savedLease, rc.store.checkpointer.lsn, rc.store.volumes = meta.Lease, meta.Checkpoint, meta.Volumes
-	rc.pendingRenewal, rc.misplacedVolumes = meta.Renewal, meta.Misplaced
+	rc.needsRenewal = rc.needsRenewal || meta.Renewal
+	rc.misplacedVolumes = meta.Misplaced
 	if err := rc.loadDeleted(tx); err != nil {
 		return err
 	}
@@ -327,10 +342,6 @@ func (rc *recovery) openJournal() error {
 	if rc.store.table.Journal, err = journal.Open(o); err != nil {
 		return err
 	}
-	for _, what := range rc.store.table.Journal.Damage() {
-		rc.store.addRecoveryNote("journal: " + what)
-		rc.store.mayHaveLostCommits = true
-	}
 	if rc.store.table.Journal.EndLost() {
 		rc.store.loss.addUncounted()
 	}
@@ -343,9 +354,8 @@ func (rc *recovery) openJournal() error {
 	if err := rc.replay(marks); err != nil {
 		return err
 	}
-	if rc.store.mayHaveLostCommits { // a new segment hides the loss from the next start
-		err := rc.store.committer.write(func(tx *bbolt.Tx) error { return format.RequestRenewal(tx, format.RenewRequired) })
-		if err = unlessFull("record the loss of commits", err); err != nil {
+	if rc.needsRenewal { // a new segment hides the loss from the next start
+		if err := rc.store.committer.commitEmpty(); err != nil {
 			return err
 		}
 	}
@@ -354,15 +364,10 @@ func (rc *recovery) openJournal() error {
 		rc.store.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut",
 			"commit", rc.store.table.Journal.NextLSN())
 	}
-	if err := rc.store.checkpointer.startJournal(); vfs.IsFull(err) {
-		rc.store.logger().Warn("disk is full; stored messages are readable, but new ones are rejected until space is freed", "err", err)
-	} else if err != nil {
+	if err := rc.store.checkpointer.startJournal(); err != nil && !vfs.IsFull(err) { // otherwise the next record retries
 		return err
 	}
-	if err := rc.store.checkpointer.checkpointReplayed(); !vfs.IsFull(err) {
-		return err
-	}
-	return nil // the state stays in memory until there is space
+	return rc.runSteps(rc.store.checkpointer.checkpointReplayed)
 }
 
 // replay applies the journal to the table and records any gaps.
@@ -373,19 +378,20 @@ func (rc *recovery) replay(marks map[*index.Topic][]format.CursorMark) error {
 	if err != nil {
 		return err
 	}
+	for _, what := range rc.store.table.Journal.Damage() {
+		rc.noteDamage("journal: " + what)
+	}
 	for _, gap := range result.Gaps {
-		rc.store.addRecoveryNote(fmt.Sprintf("the journal has lost %s; the changes are missing", gap))
-		rc.store.mayHaveLostCommits = true
+		rc.noteDamage(fmt.Sprintf("the journal has lost %s; the changes are missing", gap))
 		rc.store.loss.addUncounted()
 	}
-	rc.needsAudit = rc.needsAudit || result.Corrupt
 	if result.NextLedger > 0 {
 		rc.store.ids.SkipTo(result.NextLedger)
 	}
 	return nil
 }
 
-// openVolumes registers the listed volumes and reports missing ones as lost. An unlisted file that
+// openVolumes registers the listed volumes, except missing ones. An unlisted file that
 // is older than the main file was usually left by a crash after its last trim. intact means that
 // the main file has all confirmed commits, so such a file can be deleted.
 func (rc *recovery) openVolumes(intact bool) error {
@@ -394,6 +400,7 @@ func (rc *recovery) openVolumes(intact bool) error {
 		return err
 	}
 	unlisted := map[uint64]*format.VolumeMeta{}
+	rc.missingVolumes = map[uint64]string{}
 	for _, f := range files {
 		if v := rc.store.volumes[f.Number]; v != nil && v.Ledgers == format.UnknownLedgers {
 			v.Name = f.Name // corrupt metadata does not tell whether the file was set aside
@@ -408,7 +415,7 @@ func (rc *recovery) openVolumes(intact bool) error {
 			if offlineErr := rc.store.table.Retrier.CheckOffline(err); offlineErr != nil {
 				return offlineErr
 			}
-			rc.store.addRecoveryNote(fmt.Sprintf("volume %s is missing and its ledgers are lost: %v", v.Name, err))
+			rc.missingVolumes[number] = fmt.Sprintf("volume %s is missing and its ledgers are lost: %v", v.Name, err)
 			continue // it stays listed until its last ledger is trimmed
 		}
 		rc.store.table.Files.Put(volume.NewFile(number, path, st.Size()), false)
@@ -435,22 +442,29 @@ func (rc *recovery) resolveUnlisted(found map[uint64]*format.VolumeMeta, intact 
 			}
 			continue
 		}
-		rc.store.addRecoveryNote(fmt.Sprintf("%s is missing from the list of volumes, but topics refer to it", v.Name))
-		rc.store.mayHaveLostCommits = true // the rest of the main file may be outdated too
+		rc.noteDamage(fmt.Sprintf("%s is missing from the list of volumes, but topics refer to it", v.Name))
+		rc.store.volumes[n] = v
 		st, err := os.Stat(path)
 		if err == nil {
-			err = rc.store.committer.write(func(tx *bbolt.Tx) error {
-				err := format.PutValue(tx.Bucket(format.BucketMeta), format.VolumeKey(n), v.Encode())
-				return errors.Join(err, format.RequestRenewal(tx, format.RenewRequired))
-			})
+			err = rc.runSteps(func() error { return rc.saveVolume(n) })
 		}
 		if err != nil {
 			return fmt.Errorf("register volume: %w", err)
 		}
-		rc.store.volumes[n] = v
 		rc.store.table.Files.Put(volume.NewFile(n, path, st.Size()), false)
 	}
 	return nil
+}
+
+// saveVolume writes the metadata of a volume, unless the volume has been deleted.
+func (rc *recovery) saveVolume(n uint64) error {
+	v := rc.store.volumes[n]
+	if v == nil {
+		return nil
+	}
+	return rc.store.committer.write(func(tx *bbolt.Tx) error {
+		return format.PutValue(tx.Bucket(format.BucketMeta), format.VolumeKey(n), v.Encode())
+	})
 }
 
 // countLedgers counts the ledgers in each of the files. If a topic's ledger list is incomplete, all

@@ -52,6 +52,10 @@ func (op *openOp) prepare(cb *commitBatch) error {
 
 func (op *openOp) apply(cb *commitBatch) error {
 	t := cb.find(op.name)
+	if t == nil && cb.store.allocator.reserveIsLow() {
+		cb.reject(op, fmt.Errorf("%w: no space for another topic", edge.ErrStoreFull))
+		return nil
+	}
 	if t == nil {
 		return cb.create(op)
 	}

@@ -36,9 +36,6 @@ type rebuilder struct {
 
 // record collects the topic headers and deletions in a journal record.
 func (r *rebuilder) record(rec journal.Record) error {
-	if rec.Corrupt {
-		return nil
-	}
 	return format.EachChange(rec.Data, func(c format.Change) {
 		key := c.Topic
 		r.next = max(r.next, key+1)
@@ -103,12 +100,11 @@ func (rc *recovery) rebuild(marks map[*index.Topic][]format.CursorMark) error {
 	for _, t := range rc.store.table.Topics {
 		r.known[t.Number] = true
 	}
-	// The journal may have lost the deletion of a topic whose pages are still being freed. Renewal
-	// releases the old segments, so that no later start finds the topic there.
+	// The journal may have lost the deletion of a topic whose pages are still being freed.
 	err := rc.store.main.View(func(tx *bbolt.Tx) error {
 		return tx.Bucket(format.BucketDeleted).ForEach(func(path, value []byte) error {
 			if n, ok := format.ParseNumberKey(path); ok && format.ValidDeletion(path, value) {
-				r.known[n], rc.store.mayHaveLostCommits = true, true
+				r.known[n] = true
 			}
 			return nil
 		})
@@ -131,11 +127,11 @@ func (rc *recovery) rebuild(marks map[*index.Topic][]format.CursorMark) error {
 			list = append(list, t)
 		}
 	}
+	if len(list) > 0 {
+		rc.noteDamage(fmt.Sprintf("%d topics were rebuilt from the journal and the remains of the main file", len(list)))
+	}
 	if err := updateInChunks(rc.store, list, rc.createFromJournal); err != nil {
 		return fmt.Errorf("rebuild topics from the journal: %w", err)
-	}
-	if len(list) > 0 {
-		rc.store.addRecoveryNote(fmt.Sprintf("%d topics were rebuilt from the journal and the remains of the main file", len(list)))
 	}
 	return nil
 }

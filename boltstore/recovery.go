@@ -8,16 +8,15 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 	"unique"
 
 	"go.etcd.io/bbolt"
 
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/gcplan"
-	"wayside/boltstore/internal/identity"
 	"wayside/boltstore/internal/index"
 	"wayside/boltstore/internal/salvage"
-	"wayside/boltstore/internal/vfs"
 	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 )
@@ -32,10 +31,11 @@ import (
 //  4. relinkLedgers restores lost ledger metadata.
 //  5. rejoinLedgers moves ledgers that continue in the journal to the main file.
 //  6. renewIdentity assigns new incarnation IDs if positions could otherwise be reused.
-//  7. keepOrphans saves the blocks of flushes whose commit was lost.
-//  8. auditRecent counts the loss if any stage found corruption.
+//  7. auditRecent counts the loss if any stage found corruption.
+//
+// The list is final. A damaged commit or block may be lost whole, and no stage searches it for intact entries.
 
-// recovery loads and repairs the files. It is used only while the store opens.
+// recovery loads and repairs the files. It is used while the store opens, and while it is suspect.
 type recovery struct {
 	store *Store
 
@@ -45,22 +45,24 @@ type recovery struct {
 	misplacedVolumes map[uint64]uint64
 	// intactCursors holds, for each topic with lost or corrupt cursors, the names of the others.
 	// The whole journal is then replayed, to restore as many as possible.
-	intactCursors    map[*index.Topic]map[string]bool
-	wantCursors      map[*index.Topic]int // number of cursors that such a topic had
-	needsAudit       bool                 // a journal record or a ledger is incomplete
-	formerMain       *format.VolumeMeta   // the main file that was set aside, or nil
-	lostTopics       []uint64             // numbers of the buckets without metadata
-	pendingRenewal   format.Renewal       // left by an earlier start, by salvage or by a backup
-	metadataLost     bool                 // topics may be missing from the main file
-	metadataRepaired bool                 // see noteRepair
+	intactCursors  map[*index.Topic]map[string]bool
+	wantCursors    map[*index.Topic]int  // number of cursors that such a topic had
+	incomplete     map[*index.Topic]bool // topics that lack entries in the journal
+	missingVolumes map[uint64]string     // the note for each
+	formerMain     *format.VolumeMeta    // the main file that was set aside, or nil
+	lostTopics     []uint64              // numbers of the buckets without metadata
+	metadataLost   bool                  // topics may be missing from the main file
+
+	needsRenewal bool           // confirmed commits may be missing, or the directory is a copy
+	postponed    []func() error // steps that did not fit into the main file
+	retryAt      time.Time      // time of their next attempt
 }
 
-// noteRepair records that metadata in the main file was restored. The damage may come from a device
-// that loses writes, so entries may be missing elsewhere without a trace. A repair erases the
-// evidence, so its transaction must also call format.RequestRenewal.
-func (rc *recovery) noteRepair(note string) {
+// noteDamage reports damage and requests a renewal. The cause may be a device that loses writes, so entries
+// may be missing elsewhere without a trace. It must be called before a repair erases the evidence.
+func (rc *recovery) noteDamage(note string) {
 	rc.store.addRecoveryNote(note)
-	rc.metadataRepaired = true
+	rc.needsRenewal = true
 }
 
 // loadTopics fills the table from the topic-meta bucket. Missing or corrupt metadata is read from
@@ -109,10 +111,10 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 	}
 	rc.store.ids.SkipTo(used)
 	if len(rc.restored) > 0 {
-		rc.noteRepair(fmt.Sprintf("the metadata of %d topics was restored from copies", len(rc.restored)))
+		rc.noteDamage(fmt.Sprintf("the metadata of %d topics was restored from copies", len(rc.restored)))
 	}
 	if lost := max(len(rc.lostTopics), len(rc.staleKeys)-len(rc.restored)); lost > 0 {
-		rc.store.addRecoveryNote(fmt.Sprintf("%d topics are lost because their metadata is damaged", lost))
+		rc.noteDamage(fmt.Sprintf("%d topics are lost because their metadata is damaged", lost))
 		rc.store.loss.addUncounted()
 		rc.metadataLost = true
 	}
@@ -121,7 +123,7 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 
 // markLostTopics keeps later starts from reporting the same topics as lost. Their blocks stay in the file.
 func (rc *recovery) markLostTopics() error {
-	err := rc.store.committer.update(func(cb *commitBatch) error {
+	return rc.store.committer.update(func(cb *commitBatch) error {
 		for _, n := range rc.lostTopics {
 			cb.changed = true
 			b, err := format.EnsureBucket(cb.tx.Bucket(format.BucketTopics), format.NumberKey(n))
@@ -134,15 +136,6 @@ func (rc *recovery) markLostTopics() error {
 		}
 		return nil
 	})
-	return unlessFull("record lost topics", err)
-}
-
-// unlessFull adds the name of a repair to its error. It returns nil for a full disk, because the next start tries again.
-func unlessFull(repair string, err error) error {
-	if err == nil || vfs.IsFull(err) {
-		return nil
-	}
-	return fmt.Errorf("%s: %w", repair, err)
 }
 
 // misplacedTopicMeta reports whether intact metadata is stored under a corrupt key: the key belongs
@@ -188,41 +181,59 @@ func (rc *recovery) repairTopics() error {
 		return nil
 	})
 	if incomplete > 0 {
-		rc.noteRepair(fmt.Sprintf("%d topics have damaged metadata", incomplete))
+		rc.noteDamage(fmt.Sprintf("%d topics have damaged metadata", incomplete))
 	}
-	if err == nil && (len(rc.staleKeys) > 0 || rc.metadataRepaired) {
+	if err == nil && len(rc.staleKeys) > 0 {
 		err = rc.store.committer.write(func(tx *bbolt.Tx) (err error) {
-			if rc.metadataRepaired {
-				err = format.RequestRenewal(tx, format.RenewIfPossible)
-			}
 			for _, k := range rc.staleKeys {
 				err = errors.Join(err, format.DeleteKey(tx.Bucket(format.BucketTopicMeta), k))
 			}
 			return err
 		})
 	}
-	if err == nil {
-		err = updateInChunks(rc.store, todo, func(cb *commitBatch, t *index.Topic) error { return rc.completeTopic(cb.tx, t) })
+	if err != nil {
+		return fmt.Errorf("repair topics: %w", err)
 	}
-	return unlessFull("repair topics", err)
+	rc.staleKeys = nil
+	return updateInChunks(rc.store, todo, func(cb *commitBatch, t *index.Topic) error {
+		if rc.store.table.Topics[t.Name] != t {
+			return nil // it was deleted while this step was postponed
+		}
+		err := rc.completeTopic(cb.tx, t)
+		cb.delta(t) // also writes the dirty state, on which the metadata depends
+		return err
+	})
 }
 
-// updateInChunks calls apply for each topic, in as few transactions as topicsPerTx allows.
-func updateInChunks[T any](s *Store, topics []T, apply func(cb *commitBatch, t T) error) error {
-	for batch := range slices.Chunk(topics, topicsPerTx) {
-		s.allocator.tryReserve(int64(len(batch)) * cursorBytes)
-		err := s.committer.update(func(cb *commitBatch) (err error) {
-			cb.changed = true
-			for _, t := range batch {
-				err = errors.Join(err, apply(cb, t))
-			}
-			return err
-		})
-		if err != nil {
+// inChunks calls commit for consecutive parts of a list of topics, each to be written in one transaction. The
+// parts get smaller if the main file lacks space, because each transaction frees pages for the next.
+func inChunks[T any](s *Store, topics []T, commit func([]T) error) error {
+	for size := topicsPerTx; len(topics) > 0; {
+		size = min(size, len(topics))
+		s.allocator.tryReserve(int64(size) * cursorBytes)
+		switch err := commit(topics[:size]); {
+		case err == nil:
+			topics = topics[size:]
+		case errors.Is(err, errNoContiguousSpace) && size > 1:
+			size /= 2
+		default:
 			return err
 		}
 	}
 	return nil
+}
+
+// updateInChunks calls apply for each topic, in transactions of several topics.
+func updateInChunks[T any](s *Store, topics []T, apply func(cb *commitBatch, t T) error) error {
+	return inChunks(s, topics, func(chunk []T) error {
+		return s.committer.update(func(cb *commitBatch) (err error) {
+			cb.changed = true
+			for _, t := range chunk {
+				err = errors.Join(err, apply(cb, t))
+			}
+			return err
+		})
+	})
 }
 
 // checkCursors records whether cursors of t are lost or corrupt. b may be nil.
@@ -266,73 +277,13 @@ func (s *Store) reportLostMetadata(t *index.Topic, what string) {
 	s.logger().Error("topic metadata is damaged and lost", "topic", t.Name.String(), "metadata", what)
 }
 
-// recoverLedgers runs the stages that follow the replay of the journal.
-func (rc *recovery) recoverLedgers() error {
+// reportLostCursors reports the cursors that the replay of the journal has not restored.
+func (rc *recovery) reportLostCursors() {
 	for t, want := range rc.wantCursors {
 		if rc.store.table.Topics[t.Name] == t && t.Meta.Cursors < want {
 			rc.store.reportLostMetadata(t, fmt.Sprintf("%d subscriptions", want-t.Meta.Cursors))
 		}
 	}
-	if err := rc.relinkLedgers(); err != nil {
-		return fmt.Errorf("restore ledger metadata: %w", err)
-	}
-	if err := unlessFull("count the ledgers of volumes", rc.recountVolumes()); err != nil {
-		return err
-	}
-	if err := rc.rejoinLedgers(); err != nil {
-		return fmt.Errorf("move salvaged ledgers: %w", err)
-	}
-	return nil
-}
-
-// keepOrphans rotates the main file if its free pages hold entries that the journal has lost. Reads find
-// such blocks only in a volume.
-func (rc *recovery) keepOrphans() error {
-	if len(rc.store.table.Unflushed) > 0 {
-		return nil // a ledger must not span two files
-	}
-	f, err := os.Open(rc.store.main.Path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	a := &rc.store.allocator
-	found, err := volume.HasOrphans(f, a.space.size, rc.store.table.Retrier)
-	if found {
-		a.space.used = a.space.size // the volume keeps the file's tail, where a flush may have written
-		err = errors.Join(a.rotate(), a.measure())
-	}
-	if err != nil {
-		return err
-	}
-	return rc.markVolumesFlushed()
-}
-
-// markVolumesFlushed makes reads look in a ledger's volume for the entries that the journal has lost. It
-// skips ledgers in the main file, because the next start would take their orphans for corruption.
-func (rc *recovery) markVolumesFlushed() error {
-	for _, t := range rc.store.table.Topics {
-		if t.QuarantineErr != nil {
-			continue
-		}
-		l, err := rc.store.loadLog(t)
-		if err != nil {
-			return err
-		}
-		v := l.CurrentView()
-		i, ok := v.Index(v.FlushedTo.Ledger)
-		if !ok || v.File(i) == format.NoFile || v.File(i) == rc.store.main.Number || v.Ledgers.At(i).End().Less(v.FlushedTo) {
-			continue
-		}
-		err = rc.store.committer.updateTopics([]*index.Topic{t}, func(_ *commitBatch, td *topicDelta) error {
-			td.meta.FlushedTo = v.Ledgers.At(i).End().Next()
-			return nil
-		}, nil)
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // rejoinLedgers restores the invariant that a ledger with blocks in the journal is assigned to the
@@ -364,12 +315,13 @@ func (rc *recovery) rejoinLedgers() error {
 	return nil
 }
 
-// auditRecent counts the loss in the journal, in missing volumes and in the files from firstMain on, which
-// have been the main file during this start. Other volumes are audited by their readers, which bounds the
-// startup time.
+// auditRecent counts the loss in the journal and in missing volumes. After damage, it also does so in the files
+// from firstMain on, which have been the main file during this start. Other volumes are audited by their
+// readers, which bounds the startup time.
 func (rc *recovery) auditRecent(firstMain uint64) error {
+	damaged := len(rc.store.recoveryNotes) > 0
 	for _, t := range rc.store.table.Topics {
-		if t.QuarantineErr != nil {
+		if t.QuarantineErr != nil || !damaged && !rc.incomplete[t] && len(rc.missingVolumes) == 0 {
 			continue
 		}
 		l, err := rc.store.loadLog(t)
@@ -378,12 +330,22 @@ func (rc *recovery) auditRecent(firstMain uint64) error {
 		}
 		v := l.CurrentView()
 		for i := range v.Ledgers.Len() {
-			n := v.File(i)
-			wasMain := rc.formerMain != nil && n == rc.formerMain.Number
-			if n >= firstMain || wasMain || rc.store.table.Files.Get(n) == nil {
-				if err := l.audit(v.Ledgers.At(i).Ledger); err != nil {
-					return fmt.Errorf("count lost messages of %s: %w", t.Name, err)
-				}
+			n, ledger := v.File(i), v.Ledgers.At(i)
+			wasMain := n >= firstMain || rc.formerMain != nil && n == rc.formerMain.Number
+			inJournal := !ledger.End().Less(v.FlushedTo)
+			note, missing := rc.missingVolumes[n]
+			switch {
+			case missing, rc.incomplete[t] && inJournal:
+			case damaged && (wasMain || rc.store.table.Files.Get(n) == nil):
+			default:
+				continue
+			}
+			before := rc.store.loss.report().Entries
+			if err := l.audit(ledger.Ledger); err != nil {
+				return fmt.Errorf("count lost messages of %s: %w", t.Name, err)
+			}
+			if missing && rc.store.loss.report().Entries > before && !slices.Contains(rc.store.recoveryNotes, note) {
+				rc.store.addRecoveryNote(note) // an earlier start has not reported it
 			}
 		}
 	}
@@ -414,15 +376,12 @@ func (rc *recovery) repairCatalog() error {
 		}
 		cb.changed = len(fixes) > 0
 		if len(restorable) > 0 {
-			return format.RequestRenewal(cb.tx, format.RenewIfPossible)
+			rc.noteDamage(fmt.Sprintf("%d values were restored from their copies", len(restorable)))
 		}
 		return nil
 	})
-	if len(restorable) > 0 {
-		rc.noteRepair(fmt.Sprintf("%d values were restored from their copies", len(restorable)))
-	}
-	if err == nil || vfs.IsFull(err) {
-		err = rc.store.table.ViewMain(func(tx *bbolt.Tx) error { return rc.noteLostValues(tx, restorable) })
+	if !rc.store.serving {
+		err = errors.Join(err, rc.store.table.ViewMain(func(tx *bbolt.Tx) error { return rc.noteLostValues(tx, restorable) }))
 	}
 	if err != nil {
 		return fmt.Errorf("repair catalog: %w", err)
@@ -435,19 +394,20 @@ func (rc *recovery) repairVolumeKeys() error {
 	if len(rc.misplacedVolumes) == 0 {
 		return nil
 	}
-	rc.noteRepair(fmt.Sprintf("the keys of %d volumes were restored", len(rc.misplacedVolumes)))
-	err := rc.store.committer.write(func(tx *bbolt.Tx) error {
-		meta := tx.Bucket(format.BucketMeta)
-		err := format.RequestRenewal(tx, format.RenewIfPossible)
-		for wrong := range rc.misplacedVolumes {
-			err = errors.Join(err, format.DeleteKey(meta, format.VolumeKey(wrong)))
+	rc.noteDamage(fmt.Sprintf("the keys of %d volumes were restored", len(rc.misplacedVolumes)))
+	for _, n := range rc.misplacedVolumes {
+		if err := rc.saveVolume(n); err != nil {
+			return err
 		}
-		for _, n := range rc.misplacedVolumes {
-			err = errors.Join(err, format.PutValue(meta, format.VolumeKey(n), rc.store.volumes[n].Encode()))
+	}
+	return rc.store.committer.write(func(tx *bbolt.Tx) (err error) {
+		for wrong := range rc.misplacedVolumes {
+			if rc.store.volumes[wrong] == nil {
+				err = errors.Join(err, format.DeleteKey(tx.Bucket(format.BucketMeta), format.VolumeKey(wrong)))
+			}
 		}
 		return err
 	})
-	return unlessFull("repair the list of volumes", err)
 }
 
 // noteLostValues records the keys that ScanValues skips: those without an intact copy, and those in
@@ -528,70 +488,4 @@ func (rc *recovery) volumeCandidates() ([]*format.VolumeMeta, error) {
 		}
 	}
 	return slices.Collect(maps.Values(volumes)), err
-}
-
-// renewIncarnations gives every topic a new ledger and incarnation ID, so that no position or index
-// from a lost commit is reused. If it is interrupted, the next start repeats it.
-func (rc *recovery) renewIncarnations(need format.Renewal) error {
-	all := slices.Collect(maps.Values(rc.store.table.Topics))
-	err := rc.store.committer.write(func(tx *bbolt.Tx) error { return format.RequestRenewal(tx, need) })
-	for batch := range slices.Chunk(all, topicsPerTx) {
-		if err == nil {
-			err = rc.store.committer.updateTopics(batch, (*commitBatch).renewIncarnation, nil)
-		}
-	}
-	if err == nil {
-		err = rc.store.committer.write(func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketMeta).Delete(format.KeyRenewIncarnations) })
-	}
-	if err != nil {
-		return fmt.Errorf("renew incarnation IDs: %w", err)
-	}
-	return nil
-}
-
-func (cb *commitBatch) renewIncarnation(td *topicDelta) (err error) {
-	td.meta.Incarnation = identity.RenewIncarnation(td.meta.Incarnation)
-	if td.meta.Open.Info.Entries() > 0 {
-		return cb.roll(td)
-	}
-	td.meta.Open.Info.Ledger, err = cb.store.ids.Next()
-	return err
-}
-
-// renewIdentity renews the incarnation IDs if confirmed commits may be missing, or if the directory
-// is a copy whose original may still be in use. On a full disk, only known losses make that an
-// error. A copy or a repair of metadata is renewed at the next start with enough space.
-func (rc *recovery) renewIdentity() error {
-	damaged, need := rc.store.mayHaveLostCommits, format.RenewIfPossible
-	if damaged {
-		need = format.RenewRequired
-	}
-	var commit func()
-	if !rc.store.opts.hooks.ignoreCopy {
-		commit, rc.store.copied = rc.store.ids.DetachCopy()
-	}
-	rc.store.mayHaveLostCommits = damaged || rc.metadataRepaired || rc.pendingRenewal != format.RenewNone || rc.store.copied
-	var err error
-	if rc.store.mayHaveLostCommits {
-		if err = rc.store.checkpointer.flushAll(); err == nil {
-			err = rc.renewIncarnations(need)
-		}
-	}
-	switch {
-	case !rc.store.copied && !damaged && vfs.IsFull(err):
-		rc.store.logger().Warn("disk is too full to renew all incarnation IDs; the next start will retry", "path", rc.store.opts.Path)
-	case !rc.store.copied:
-		return err
-	case err == nil:
-		commit()
-		rc.store.logger().Warn("data directory is a copy; its topics have new incarnation IDs to distinguish them from the original",
-			"path", rc.store.opts.Path)
-	case damaged || !vfs.IsFull(err):
-		return err
-	default:
-		rc.store.copied = false
-		rc.store.logger().Warn("data directory is a copy, but keeps the original's incarnation IDs because the disk is too full to renew them",
-			"path", rc.store.opts.Path)
-	}
-	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"wayside/boltstore/fsck"
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/journal"
 	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
@@ -28,7 +29,7 @@ import (
 //  3. Stats reports exactly the messages that are missing, or says that it cannot count them;
 //  4. every topic accepts appends, and a second start serves the same entries
 //     and reports no further loss;
-//  5. after a single fault, it serves every entry whose block is untouched.
+//  5. after a single fault, it serves every entry whose block, or commit in the journal, is untouched.
 //
 // WAYSIDE_RUN=full runs 1,000 stores. WAYSIDE_SEED selects them.
 func TestRecoveryOfRandomlyDamagedStores(t *testing.T) {
@@ -78,7 +79,7 @@ type storeImage struct {
 	blocks  []storedBlock
 }
 
-// storedBlock is a copy of a block in a file.
+// storedBlock is a copy of a block in a file. In the journal, its offsets are those of the whole commit.
 type storedBlock struct {
 	file     string
 	from, to int
@@ -98,7 +99,8 @@ func (image *storeImage) findBlocks() {
 			if first, known := starts[position]; ok && known {
 				last, from := edge.Position{Ledger: first.Ledger, Entry: first.Entry + int64(blk.Count) - 1}, at
 				if strings.HasPrefix(name, "journal-") {
-					from -= 20 // the change that names its topic and position
+					from = max(0, bytes.LastIndex(b[:at], b[24:32])) // the frame starts with the segment's salt
+					end = max(end, min(len(b), from+journal.FrameHeaderSize+int(binary.LittleEndian.Uint32(b[from+12:]))))
 				}
 				image.blocks = append(image.blocks, storedBlock{name, from, end, edge.Range{First: first, Last: last}})
 			}
@@ -114,8 +116,7 @@ func (image *storeImage) touchedBlocks(files map[string][]byte) []storedBlock {
 }
 
 // verifyIntactAreServed verifies that only entries with a damaged copy of their block are missing. The
-// exceptions are a topic whose name is in no file, and the last commit in the journal, which looks like an
-// interrupted write if it is damaged.
+// exception is a topic whose name is in no file.
 func (image *storeImage) verifyIntactAreServed(t *testing.T, files map[string][]byte, served map[edge.Position]bool) {
 	t.Helper()
 	touched := image.touchedBlocks(files)
@@ -125,8 +126,7 @@ func (image *storeImage) verifyIntactAreServed(t *testing.T, files map[string][]
 		if _, known := named[e.topic]; !known {
 			named[e.topic] = bytes.Contains(all, []byte("default\x02"+e.topic))
 		}
-		excused := !named[e.topic] || e.commit == image.commits && image.differs(files, "journal-")
-		if !served[p] && !excused && !slices.ContainsFunc(touched, func(b storedBlock) bool { return b.entries.Contains(p) }) {
+		if !served[p] && named[e.topic] && !slices.ContainsFunc(touched, func(b storedBlock) bool { return b.entries.Contains(p) }) {
 			missing = append(missing, p)
 		}
 	}

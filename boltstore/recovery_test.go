@@ -9,16 +9,17 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
 
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
-	"wayside/boltstore/internal/index"
 	"wayside/edge"
 )
 
@@ -125,7 +126,8 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 					t.Errorf("topic %s has cursors %v: %v", topic, cursors, err)
 				}
 			}
-			if d := stats.Damage; d.Entries != 0 || d.Messages != 0 || len(stats.RecoveryNotes) == 0 {
+			repaired := !strings.Contains(name, "journal") // the damage precedes the checkpoint, so it needs no repair
+			if d := stats.Damage; d.Entries != 0 || d.Messages != 0 || repaired != (len(stats.RecoveryNotes) > 0) {
 				t.Errorf("nothing is lost, the start reported %+v and %q", d, stats.RecoveryNotes)
 			}
 			var value string
@@ -207,31 +209,6 @@ func TestMissingJournalTailIsReported(t *testing.T) {
 			t.Errorf("%s: got damage %+v, want Uncounted", name, d)
 		}
 	}
-}
-
-// TestCorruptDeduplicationFlagDoesNotPreventStart marks an entry without a producer as sequenced.
-// The flag precedes the block in a journal record, so the block's checksum does not cover it.
-func TestCorruptDeduplicationFlagDoesNotPreventStart(t *testing.T) {
-	t.Parallel()
-	o := testOptions(t)
-	s := mustOpen(t, o)
-	l := mustOpenLog(t, s, "a", "sub")
-	for _, text := range []string{"one", "two", "three"} {
-		must(t, await(func(done func(error)) {
-			l.Append(edge.Message{Data: []byte(text), Meta: edge.EntryMetadata{Messages: 1}}, func(_ edge.Entry, err error) { done(err) })
-		}))
-	}
-	var block index.JournalRef
-	must(t, onCommitter(s, func() error {
-		block = l.(*topicLog).Topic.JournalRefs[1]
-		return s.table.Journal.Prepare()
-	}))
-	crashed := withPath(o, copyDir(t, o.Path))
-	edit(t, filepath.Join(crashed.Path, "journal-000001.seg"), func(b []byte) []byte {
-		b[block.Offset-1] ^= format.FlagSequenced
-		return b
-	})
-	wantTexts(t, mustOpenLog(t, mustOpen(t, crashed), "a"), "one", "two", "three")
 }
 
 // TestQuarantineKeepsJournalEntries damages a topic's page while the store runs. The
@@ -499,28 +476,79 @@ func storeWithLostJournal(t *testing.T, orphan bool) (Options, []edge.Entry) {
 	return o, stored
 }
 
-func TestEntriesOfAnUncommittedFlushSurviveTheLossOfTheJournal(t *testing.T) {
+// Once a flush has passed the lost entry, its remains in free pages must not make the main file look damaged.
+func TestLossOfTheJournalIsReportedOnce(t *testing.T) {
 	t.Parallel()
-	o, stored := storeWithLostJournal(t, true)
-	s := mustOpen(t, o)
-	wantEntries(t, mustOpenLog(t, s, "a"), stored)
-	if d := s.Stats().Damage; d.Messages != 0 {
-		t.Errorf("got damage %+v, want no lost messages", d)
-	}
-	if notes := reopen(t, s, o).Stats().RecoveryNotes; len(notes) > 0 {
-		t.Errorf("second start: got recovery notes %q, want none", notes)
+	o, _ := storeWithLostJournal(t, true)
+	for start := range 5 {
+		s := mustOpen(t, o)
+		l := mustOpenLog(t, s, "a")
+		_, lost, err := collectServed(l)
+		must(t, err)
+		st, first := s.Stats(), start == 0
+		if len(lost) != 1 || st.Damage.Messages != boolToInt(first) || st.Damage.Uncounted != first || (len(st.RecoveryNotes) > 0) != first {
+			t.Errorf("start %d: lost %v, reported %+v and %q", start, lost, st.Damage, st.RecoveryNotes)
+		}
+		mustAppend(t, l, "new")
+		must(t, errors.Join(onCommitter(s, s.checkpointer.flushAll), s.Close()))
 	}
 }
 
-func TestCrashWhileKeepingOrphansLeavesTheMainFileUsable(t *testing.T) {
+func TestMissingVolumeIsReportedOnce(t *testing.T) {
 	t.Parallel()
-	o, stored := storeWithLostJournal(t, true)
-	for i, dir := range crashesDuringRecovery(t, o) {
-		s := mustOpen(t, withPath(o, dir))
-		wantEntries(t, mustOpenLog(t, s, "a"), stored)
-		if aside, _ := filepath.Glob(filepath.Join(dir, format.FilePrefix+"*"+format.SetAsideMark+"*")); len(aside) > 0 {
-			t.Errorf("crash after commit %d: %q was set aside: %q", i+1, aside, s.Stats().RecoveryNotes)
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "lost")
+	volume := mainPath(t, o.Path)
+	must(t, onCommitter(s, func() error { return errors.Join(s.checkpointer.flushAll(), forceRotation(s)) }))
+	must(t, errors.Join(s.Close(), os.Remove(volume)))
+	for start := range 3 {
+		s := mustOpen(t, o)
+		if st, want := s.Stats(), boolToInt(start == 0); st.Damage.Messages != want || int64(len(st.RecoveryNotes)) != want {
+			t.Errorf("start %d: reported %+v and %q", start, st.Damage, st.RecoveryNotes)
 		}
+		must(t, s.Close())
+	}
+}
+
+// TestSuspectStoreFinishesRecoveryWhenItHasRoom loses a journal record while no transaction fits into the main file.
+func TestSuspectStoreFinishesRecoveryWhenItHasRoom(t *testing.T) {
+	t.Parallel()
+	o := testOptions(t)
+	l := mustOpenLog(t, mustOpen(t, o), "a", "sub")
+	stored, former := mustAppend(t, l, "first", "damaged", "last"), l.IncarnationID()
+	o.Path = copyDir(t, o.Path)
+	edit(t, filepath.Join(o.Path, "journal-000001.seg"), func(b []byte) []byte { b[bytes.Index(b, []byte("damaged"))] ^= 1; return b })
+	var hasRoom atomic.Bool
+	o.hooks.commit = func(tx *bbolt.Tx) error {
+		if !hasRoom.Load() {
+			return berrors.ErrMaxSizeReached
+		}
+		return tx.Commit()
+	}
+	s := mustOpen(t, o)
+	l = mustOpenLog(t, s, "a")
+	renewed := l.IncarnationID()
+	if served, _, err := collectServed(l); err != nil || len(served) != 2 || !edge.SameLineage(renewed, former) {
+		t.Fatalf("got %d entries under incarnation ID %s, %v; want 2 and a successor of %s", len(served), renewed, err, former)
+	}
+	must(t, await(func(done func(error)) {
+		l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: stored[0].Position} }, done)
+	}))
+	if _, err := tryAppend(l, "early"); !errors.Is(err, edge.ErrStoreFull) || !new(s.Stats()).OutOfSpace() {
+		t.Fatalf("append to a suspect store: got %v and %+v, want a full store", err, s.Stats())
+	}
+	hasRoom.Store(true)
+	for deadline := time.Now().Add(time.Minute); s.suspect.Load() && time.Now().Before(deadline); {
+		time.Sleep(10 * time.Millisecond)
+	}
+	must(t, await(l.Recover))
+	if e := mustAppend(t, l, "new")[0]; e.Position.Ledger == stored[0].Position.Ledger || l.IncarnationID() != renewed {
+		t.Errorf("appended at %v under %s, want a new ledger and %s", e.Position, l.IncarnationID(), renewed)
+	}
+	s = reopen(t, s, o)
+	if got, notes := mustOpenLog(t, s, "a").IncarnationID(), s.Stats().RecoveryNotes; got != renewed || len(notes) > 0 {
+		t.Errorf("second start: incarnation ID %s and notes %q, want %s and none", got, notes, renewed)
 	}
 }
 
@@ -533,33 +561,6 @@ func TestCrashWhileRecoveringFromALostJournalStillRenewsIncarnations(t *testing.
 			t.Errorf("crash after commit %d: appended at %v, want a new ledger", i+1, at)
 		}
 	}
-}
-
-// TestLastJournalBlockOfATopicIsRebuiltWithoutItsHeader damages a block that no later block of its topic follows.
-func TestLastJournalBlockOfATopicIsRebuiltWithoutItsHeader(t *testing.T) {
-	t.Parallel()
-	o := testOptions(t)
-	s := mustOpen(t, o)
-	l := mustOpenLog(t, s, "a", "sub")
-	stored := mustAppend(t, l, "first", "last")
-	mustAppend(t, mustOpenLog(t, s, "b", "sub"), "later")
-	refs := l.(*topicLog).Topic.JournalRefs
-	ref := refs[len(refs)-1]
-	must(t, s.Close())
-	edit(t, filepath.Join(o.Path, fmt.Sprintf("journal-%06d.seg", ref.Segment)), func(b []byte) []byte {
-		clear(b[ref.Offset:][:format.BlockHeaderSize])
-		return b
-	})
-	wantEntries(t, mustOpenLog(t, mustOpen(t, o), "a"), stored)
-}
-
-func TestOrphansDoNotPreventStartsOnAFullDisk(t *testing.T) {
-	t.Parallel()
-	o, stored := storeWithLostJournal(t, true)
-	full := o
-	full.hooks.grow = func(*os.File, int64) error { return syscall.ENOSPC }
-	s := reopen(t, mustOpen(t, full), full)
-	wantEntries(t, mustOpenLog(t, reopen(t, s, o), "a"), stored)
 }
 
 func TestStartAfterRepairReportsLostJournalEntries(t *testing.T) {

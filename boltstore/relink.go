@@ -31,7 +31,7 @@ func (rc *recovery) relinkLedgers() (err error) {
 			err = errors.Join(err, f.Close())
 		}
 	}()
-	repaired := 0
+	rc.incomplete = map[*index.Topic]bool{}
 	for _, t := range rc.store.table.Topics {
 		if t.QuarantineErr != nil {
 			continue
@@ -45,24 +45,22 @@ func (rc *recovery) relinkLedgers() (err error) {
 			return err
 		}
 		listed := append(closed, open)
-		incomplete := journalIncomplete(t, listed)
-		rc.needsAudit = rc.needsAudit || incomplete
-		outdated := rc.formerMain != nil && (incomplete || rc.store.loss.uncounted)
+		if journalIncomplete(t, listed) {
+			rc.incomplete[t] = true
+		}
+		outdated := rc.formerMain != nil && (rc.incomplete[t] || rc.store.loss.uncounted)
 		if !outdated && open == t.Meta.Open && salvage.Contiguous(t.Meta.TrimmedTotals, listed) {
 			continue
 		}
 		if files == nil {
+			rc.noteDamage("damaged ledger lists were rebuilt")
 			if files, err = rc.dataFiles(); err != nil {
 				return err
 			}
 		}
 		if err := rc.relink(t, listed, files, outdated); err != nil {
-			return err
+			return fmt.Errorf("restore the ledgers of %s: %w", t.Name, err)
 		}
-		repaired++
-	}
-	if repaired > 0 {
-		rc.noteRepair(fmt.Sprintf("the ledger lists of %d topics were rebuilt", repaired))
 	}
 	return nil
 }
@@ -113,7 +111,6 @@ func (rc *recovery) openLedger(t *index.Topic, closed []format.LedgerMeta) (form
 		return t.Meta.Open, nil
 	}
 	last := &closed[len(closed)-1]
-	rc.store.mayHaveLostCommits = true
 	rc.store.loss.addUncounted()
 	rc.store.ids.SkipTo(last.Info.Ledger + 1)
 	id, err := rc.store.ids.Next()
@@ -243,7 +240,7 @@ func (rc *recovery) replaceLedgers(t *index.Topic, list []format.LedgerMeta, flu
 				}
 			}
 		}
-		return format.RequestRenewal(cb.tx, format.RenewIfPossible)
+		return nil
 	})
 }
 

@@ -19,6 +19,7 @@ import (
 type RepairReport struct {
 	Notes     []string       // repairs and losses
 	Remaining []fsck.Finding // problems that the final check found, at most 1,000
+	Postponed bool           // the disk is full, so a start must complete the repair; Remaining includes what is left of it
 	Check     fsck.CheckReport
 }
 
@@ -45,7 +46,10 @@ func Repair(dir string, logger *slog.Logger, progress backup.Progress) (out Repa
 		var s *Store
 		// Without the committer the loss is not marked as reported, so the broker reports it too.
 		if s, err = openWithoutCommitter(o); err == nil {
-			err = s.closeFiles()
+			if err = s.closeFiles(); s.suspect.Load() {
+				out.Notes = append(out.Notes, "the disk is too full to finish the repair; the broker starts, and finishes it when it has room")
+				out.Postponed = true
+			}
 			out.Notes = append(out.Notes, s.recoveryNotes...)
 			for _, loss := range s.loss.report().Topics {
 				out.Notes = append(out.Notes, fmt.Sprintf("%d messages of %s are lost", loss.Messages, loss.Topic))

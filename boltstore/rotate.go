@@ -76,7 +76,10 @@ func (a *allocator) rotate() error {
 	}
 	high := a.space.used
 	f := &volume.File{Number: next, Path: a.store.path(next)}
-	if err := a.openMain(f); err != nil {
+	if err = vfs.SyncDir(a.store.opts.Path); err == nil {
+		err = a.openMain(f)
+	}
+	if err != nil {
 		return a.abortRotation(f, err)
 	}
 	a.store.volumes[old.Number] = &c.volume
@@ -86,7 +89,7 @@ func (a *allocator) rotate() error {
 	return errors.Join(a.closeAsVolume(old, high), a.store.ids.Write(a.store.ids.LeaseEnd, next), a.store.reclaimer.dropIfEmpty(a.store.volumes[old.Number]))
 }
 
-// abortRotation deletes a new main file that could not be opened. If that fails too, there would be
+// abortRotation deletes a new main file that could not be synced or opened. If that fails too, there would be
 // two main files, so the store rejects changes until a restart.
 func (a *allocator) abortRotation(f *volume.File, cause error) error {
 	err := errors.Join(f.Close(), os.Remove(f.Path), vfs.SyncDir(a.store.opts.Path))
@@ -189,7 +192,7 @@ func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*format.VolumeMeta) e
 			return err
 		}
 	}
-	return errors.Join(format.PutNumber(meta, format.KeyLease, a.store.ids.LeaseEnd), format.UnshareTopics(tx))
+	return errors.Join(format.PutNumber(meta, format.KeyLease, a.store.ids.LeaseEnd), a.store.recovery.recordRenewal(tx), format.UnshareTopics(tx))
 }
 
 // copyCatalog copies the catalog and rebuilds its mirror.

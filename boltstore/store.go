@@ -42,15 +42,15 @@ type Store struct {
 	syncs       atomic.Int64
 	written     atomic.Int64 // bytes of entries
 	quarantined atomic.Int64 // number of quarantined topics
+	suspect     atomic.Bool  // recovery has postponed a step; see suspect.go
 	loss        lossTable
 
 	// Set while the store opens, and constant afterwards.
-	recoveryNotes      []string
-	copied             bool   // the directory is a copy that has not been opened here before
-	mayHaveLostCommits bool   // confirmed commits may be lost, so IDs must not continue from the files
-	serving            bool   // opening has finished
-	firstUnusedFile    uint64 // lower file numbers may belong to files that were set aside
-	uptimeBase         int64  // uptime of earlier runs, in seconds
+	recoveryNotes   []string
+	copied          bool   // the directory is a copy that has not been opened here before
+	serving         bool   // opening has finished
+	firstUnusedFile uint64 // lower file numbers may belong to files that were set aside
+	uptimeBase      int64  // uptime of earlier runs, in seconds
 
 	// Owned by the committer's goroutine.
 	main      *volume.File

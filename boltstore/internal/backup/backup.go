@@ -162,7 +162,7 @@ func (b *Backup) assignIdentity() error {
 	high := int64(0)
 	err = db.Update(func(tx *bbolt.Tx) error {
 		meta := tx.Bucket(format.BucketMeta)
-		return errors.Join(format.RequestRenewal(tx, format.RenewRequired), format.PutNumber(meta, format.KeyLease, lease))
+		return errors.Join(format.RequestRenewal(tx), format.PutNumber(meta, format.KeyLease, lease))
 	})
 	if err == nil {
 		err = db.View(func(tx *bbolt.Tx) error {

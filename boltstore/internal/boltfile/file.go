@@ -285,22 +285,6 @@ func (b *Bucket) ForEach(fn func(k, v []byte) error) error {
 	return c.skipErr
 }
 
-// Bytes returns up to limit bytes of the first page of b and its overflow, even if the page's header is
-// corrupt. They end before the next page that has a header.
-func (b *Bucket) Bytes(limit int) (data []byte) {
-	if b.page == 0 {
-		return b.inline
-	}
-	buf := make([]byte, PageSize)
-	for id := b.page; id < b.file.highWater && len(data) < limit; id++ {
-		if _, err := b.file.f.ReadAt(buf, int64(id)*PageSize); err != nil || id > b.page && native.Uint64(buf) == id {
-			break
-		}
-		data = append(data, buf...)
-	}
-	return data
-}
-
 // MaxValueSize is the size limit for values that are read in one piece. Only blocks can be larger.
 const MaxValueSize = 2 << 20
 

@@ -227,8 +227,8 @@ func InvalidateMeta(f *os.File, slot int64) error {
 	return nil
 }
 
-// RevertTo makes the state of transaction txid the newest state of a file and verifies it. It also
-// rewrites that state's meta page, which proves that the device accepts writes again.
+// RevertTo durably makes the state of transaction txid the only state of a file, and verifies it. It overwrites
+// the other meta page whatever that seems to hold, because after a failed sync the device may hold something else.
 func RevertTo(path string, txid uint64) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -239,25 +239,17 @@ func RevertTo(path string, txid uint64) error {
 	if err != nil {
 		return err
 	}
-	var good *MetaPage
-	for slot := range int64(2) {
-		m, err := readMeta(f, slot)
-		if err == nil && m.TxID == txid {
-			good = &m
-		} else if err == nil && m.TxID > txid {
-			if err := InvalidateMeta(f, slot); err != nil {
-				return err
-			}
-		}
-	}
-	if good == nil {
+	good, err := readMeta(f, int64(txid%2)) // bbolt alternates between the slots
+	if err != nil || good.TxID != txid {
 		return fmt.Errorf("%s has lost its last confirmed state: %w", filepath.Base(path), edge.ErrCorrupt)
 	}
-	if _, err := f.WriteAt(good.raw[:], good.Slot*PageSize); err != nil {
+	other := 1 - good.Slot
+	native.PutUint64(good.raw[:], uint64(other)) // the page ID
+	if _, err := f.WriteAt(good.raw[:], other*PageSize); err != nil {
 		return err
 	}
 	if err := f.Sync(); err != nil {
 		return err
 	}
-	return CheckState(f, st.Size(), *good)
+	return CheckState(f, st.Size(), good)
 }

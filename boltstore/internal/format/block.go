@@ -354,14 +354,14 @@ func (r *FrameReader) skip(n int) {
 	}
 }
 
-// MaxSearchBytes limits the search for frames in a damaged block. Only a single entry makes a block larger.
-const MaxSearchBytes = 2 << 20
+// maxSearchBytes limits the search for frames in a damaged block. Only a single entry makes a block larger.
+const maxSearchBytes = 2 << 20
 
 // resync moves to the first intact frame of a stride that has not been read, and reports whether there is
 // one. It searches the whole stride, because a corrupt length may have led past that frame.
 func (r *FrameReader) resync(stride int) bool {
 	start := r.strideOffset(stride)
-	data, err := r.Value.Slice(nil, r.framesOffset()+start, max(0, min(r.to-start, MaxSearchBytes)))
+	data, err := r.Value.Slice(nil, r.framesOffset()+start, max(0, min(r.to-start, maxSearchBytes)))
 	if err != nil {
 		return false
 	}
@@ -400,60 +400,9 @@ func carveFrames(data []byte, ledger int64) iter.Seq2[int, Frame] {
 	}
 }
 
-// RebuildBlock returns a block of the first run of intact frames in data, the remains of a block whose header
-// is lost. That block held entries of span, from the first one on, which had the given message index. The
-// value is nil if there are no such frames.
-func RebuildBlock(data []byte, topic uint64, span edge.Range, index uint64) (rebuilt RawBlock) {
-	lost := Block{Ledger: span.First.Ledger, FirstIndex: index}
-	var run []Frame
-	var first, last edge.Entry
-	for _, f := range carveFrames(data, lost.Ledger) {
-		e, err := lost.Decode(f)
-		if err != nil || !span.Contains(e.Position) {
-			continue
-		}
-		if e.Index-index < uint64(f.Entry-span.First.Entry) {
-			return rebuilt // the block starts at a later entry, so index is wrong
-		}
-		if run == nil {
-			first = e
-		}
-		if run == nil || Follows(&last, &e) {
-			run, last = append(run, f), e
-		}
-	}
-	if run == nil {
-		return rebuilt
-	}
-	return RawBlock{first.Position.Entry, AppendBlock(nil, topic, first.Position, first.Index, len(run), func(i int) (*edge.EntryMetadata, []byte) {
-		last, _ = lost.Decode(run[i]) // it has been decoded before
-		return &last.Meta, last.Data
-	})}
-}
-
 // Follows reports whether next can follow e in a block: there is no gap between their positions or their indexes.
 func Follows(e, next *edge.Entry) bool {
 	return e.Position.Next() == next.Position && e.LastIndex()+1 == next.Index
-}
-
-// RebuildBefore is like RebuildBlock for a block of which it is only known that next follows it, and that it
-// starts no earlier than the entry from. The value is nil unless the intact frames reach up to next.
-func RebuildBefore(data []byte, topic uint64, from int64, next *Block) (Block, []byte) {
-	last := edge.Position{Ledger: next.Ledger, Entry: next.FirstEntry - 1}
-	rebuild := func(from int64, index uint64) (Block, []byte) {
-		raw := RebuildBlock(data, topic, edge.Range{First: edge.Position{Ledger: last.Ledger, Entry: from}, Last: last}, index)
-		blk, err := OpenBlock(last.Ledger, raw.FirstEntry, BytesValue(raw.Value))
-		if err != nil || blk.LastEntry() != last.Entry {
-			return Block{}, nil
-		}
-		return blk, raw.Value
-	}
-	// The last frame tells how many messages the block had, which also bounds its entries.
-	end, value := rebuild(last.Entry, 0)
-	if value == nil {
-		return Block{}, nil
-	}
-	return rebuild(max(from, last.Entry-int64(end.FirstIndex)), next.FirstIndex-end.FirstIndex-end.Messages)
 }
 
 // Decode verifies and decodes a frame. The entry's metadata is a copy, but its data aliases the

@@ -95,19 +95,6 @@ func EachChange(payload []byte, visit func(Change)) error {
 	return nil
 }
 
-// CarveBlocks searches corrupt journal data for changes that may hold a block. Blocks are the only
-// bodies whose checksums cover their position, so they can be trusted wherever they are found.
-func CarveBlocks(data []byte, visit func(Change)) {
-	for at, kind := range data {
-		if kind != ChangeBlock {
-			continue
-		}
-		if c, ok := parseChange(data, at); ok {
-			visit(c)
-		}
-	}
-}
-
 // AppendBlockPrefix appends the part of a ChangeBlock body that precedes the block. flags returns
 // the flags of each of its n entries.
 func AppendBlockPrefix(b []byte, first edge.Position, n int, flags func(i int) byte) []byte {

@@ -71,34 +71,9 @@ func getNumber[B BucketReader[B]](b B, key []byte) int64 {
 	return n
 }
 
-// Renewal says whether all topics need new incarnation IDs. It is stored under KeyRenewIncarnations.
-type Renewal int64
-
-// The values of Renewal.
-const (
-	RenewNone       Renewal = iota
-	RenewRequired           // the store must not open without new IDs
-	RenewIfPossible         // a full disk postpones the renewal to a later start
-)
-
-// ReadRenewal reads the pending renewal from the meta bucket. A corrupt value is RenewRequired.
-func ReadRenewal[B BucketReader[B]](b B) Renewal {
-	switch {
-	case GetValue(b, KeyRenewIncarnations) == nil:
-		return RenewNone
-	case Renewal(getNumber(b, KeyRenewIncarnations)) == RenewIfPossible:
-		return RenewIfPossible
-	}
-	return RenewRequired
-}
-
-// RequestRenewal records a pending renewal in the meta bucket. It never replaces RenewRequired.
-func RequestRenewal(tx *bbolt.Tx, r Renewal) error {
-	meta := tx.Bucket(BucketMeta)
-	if ReadRenewal(meta) == RenewRequired {
-		return nil
-	}
-	return PutNumber(meta, KeyRenewIncarnations, int64(r))
+// RequestRenewal records in the meta bucket that all topics need new incarnation IDs.
+func RequestRenewal(tx *bbolt.Tx) error {
+	return PutNumber(tx.Bucket(BucketMeta), KeyRenewIncarnations, 1)
 }
 
 // StoreMeta is the content of the meta bucket.
@@ -107,7 +82,7 @@ type StoreMeta struct {
 	Lease      int64  // ledger IDs below it may have been used
 	Uptime     int64  // the time that brokers have run on the store, in seconds
 	Checkpoint uint64 // last journal record whose state is in the file
-	Renewal    Renewal
+	Renewal    bool   // see RequestRenewal
 	Volumes    map[uint64]*VolumeMeta
 	Corrupt    []uint64 // volumes whose metadata is corrupt; they count as holding UnknownLedgers
 	// Misplaced maps the numbers in corrupt keys to those of the volumes that their values name.
@@ -121,7 +96,7 @@ func ReadStoreMeta[B BucketReader[B]](b B) (StoreMeta, error) {
 		Lease:      getNumber(b, KeyLease),
 		Uptime:     getNumber(b, KeyUptime),
 		Checkpoint: uint64(getNumber(b, KeyCheckpoint)),
-		Renewal:    ReadRenewal(b),
+		Renewal:    GetValue(b, KeyRenewIncarnations) != nil,
 		Volumes:    map[uint64]*VolumeMeta{},
 		Misplaced:  map[uint64]uint64{},
 	}

@@ -164,7 +164,7 @@ func (a *Allocator) SetMainFile(main uint64) error {
 func (a *Allocator) DetachCopy() (commit func(), copied bool) {
 	current := a.fingerprint
 	if !a.recorded.differs(current) {
-		return nil, false
+		return func() {}, false
 	}
 	a.nextID += RandomIDGap()
 	a.LeaseEnd, a.fingerprint = a.nextID, a.recorded

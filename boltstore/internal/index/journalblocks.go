@@ -17,7 +17,7 @@ type JournalRef struct {
 	Ledger  int64
 	First   int64
 	Segment uint64
-	Offset  int64 // the offset of the encoded block in the segment, or -1 if it was rebuilt
+	Offset  int64 // the offset of the encoded block in the segment
 	Length  int32
 	Count   int32
 }
@@ -79,9 +79,6 @@ func (it *journalIter) Current() (int64, format.BlockValue, bool) {
 		return 0, nil, false
 	}
 	ref := &it.refs[it.i]
-	if ref.Offset < 0 {
-		return ref.First, format.BytesValue(it.table.rebuilt[edge.Position{Ledger: ref.Ledger, Entry: ref.First}]), true
-	}
 	if it.pin == nil || it.pinned != ref.Segment {
 		it.release()
 		it.pin = it.table.Journal.Pin(ref.Segment)

@@ -1,7 +1,6 @@
 package index
 
 import (
-	"bytes"
 	"log/slog"
 	"math"
 
@@ -26,7 +25,6 @@ type ReplayOptions struct {
 // ReplayResult is the outcome of a replay.
 type ReplayResult struct {
 	Gaps       []journal.Gap // records that are missing
-	Corrupt    bool          // corrupt data was skipped
 	NextLedger int64         // above all ledger IDs that occur only in the journal; 0 if there are none
 }
 
@@ -37,25 +35,16 @@ type replayer struct {
 	result ReplayResult
 	topics map[uint64]*Topic
 	now    int64 // time of the last intact record, in Unix milliseconds
-
-	corrupt        []byte // the latest corrupt span
-	corruptSegment uint64
-	rebuiltBytes   int
 }
 
 // Replay applies the journal to the topics that were loaded from the main file. It changes no file.
 func (tb *Table) Replay(o ReplayOptions) (result ReplayResult, err error) {
-	tb.rebuilt = map[edge.Position][]byte{}
 	r := replayer{table: tb, opts: o, topics: map[uint64]*Topic{}}
 	for _, t := range tb.Topics {
 		r.topics[t.Number] = t
 	}
 	if r.result.Gaps, err = tb.Journal.Replay(o.Checkpoint, r.record); err != nil {
 		return result, err
-	}
-	for _, t := range r.topics { // the end of the open ledger takes the place of a next block
-		open := t.Meta.Open.Info
-		r.rebuildBefore(t, &format.Block{Ledger: open.Ledger, FirstEntry: open.Last + 1, FirstIndex: uint64(open.MessagesBefore + open.Messages)}, false)
 	}
 	for t := range o.IntactCursors {
 		if tb.Topics[t.Name] == t {
@@ -67,16 +56,11 @@ func (tb *Table) Replay(o ReplayOptions) (result ReplayResult, err error) {
 
 func (r *replayer) record(rec journal.Record) error {
 	// If cursors were lost, records before the checkpoint must be applied too.
-	fresh := rec.Corrupt || rec.LSN > r.opts.Checkpoint || len(r.opts.IntactCursors) > 0
+	fresh := rec.LSN > r.opts.Checkpoint || len(r.opts.IntactCursors) > 0
 	apply := func(c format.Change) {
 		if t := r.topics[c.Topic]; t != nil && identity.SameLineage(t.Meta.Incarnation, c.Incarnation) { // otherwise the topic was deleted
 			r.apply(t, c, fresh, rec.At)
 		}
-	}
-	if rec.Corrupt {
-		r.result.Corrupt, r.corrupt, r.corruptSegment = true, bytes.Clone(rec.Data), rec.At.Segment
-		format.CarveBlocks(rec.Data, apply)
-		return nil
 	}
 	r.table.LastLSN[rec.At.Segment] = rec.LSN
 	r.now = format.RecordTime(rec.Data)
@@ -166,43 +150,15 @@ func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal
 		r.opts.Logger.Error("journal entries are damaged and lost", "topic", t.Name.String(), "err", err)
 		return
 	}
-	if n := len(t.JournalRefs); n > 0 && !t.JournalRefs[n-1].Last().Less(edge.Position{Ledger: blk.Ledger, Entry: blk.FirstEntry}) {
-		return // carved from an earlier use of the segment
-	}
 	l := JournalRef{
 		Ledger: blk.Ledger, First: blk.FirstEntry, Count: int32(blk.Count),
 		Segment: at.Segment, Offset: at.Pos + in.Offset + int64(len(in.Body)-blk.Value.Size()), Length: int32(blk.Value.Size()),
 	}
 	if meta := &t.Meta; !l.Last().Less(meta.FlushedTo) && meta.LastTrimmed.Less(l.Last()) {
-		r.rebuildBefore(t, &blk, fresh)
 		r.table.AddJournalRefs(t, l)
 	}
 	if fresh {
 		r.applyEntries(t, &blk, flags, r.now)
-	}
-}
-
-// rebuildBefore fills a gap before the block next with the intact entries of a block whose header was in the
-// latest corrupt span.
-func (r *replayer) rebuildBefore(t *Topic, next *format.Block, fresh bool) {
-	from := edge.Max(edge.Max(t.Meta.FlushedTo, t.Meta.LastTrimmed.Next()), edge.Position{Ledger: next.Ledger})
-	if n := len(t.JournalRefs); n > 0 {
-		from = edge.Max(from, t.JournalRefs[n-1].Last().Next())
-	}
-	if r.corrupt == nil || from.Ledger != next.Ledger || from.Entry >= next.FirstEntry {
-		return
-	}
-	blk, value := format.RebuildBefore(r.corrupt, t.Number, from.Entry, next)
-	if value == nil || r.rebuiltBytes+len(value) > format.MaxSearchBytes {
-		return
-	}
-	r.rebuiltBytes += len(value)
-	r.table.rebuilt[edge.Position{Ledger: blk.Ledger, Entry: blk.FirstEntry}] = value
-	r.table.AddJournalRefs(t, JournalRef{
-		Ledger: blk.Ledger, First: blk.FirstEntry, Count: int32(blk.Count), Segment: r.corruptSegment, Offset: -1, Length: int32(len(value)),
-	})
-	if fresh {
-		r.applyEntries(t, &blk, []byte{0}, r.now) // its flags are lost
 	}
 }
 
@@ -237,8 +193,7 @@ func (r *replayer) applyEntries(t *Topic, blk *format.Block, flags []byte, now i
 			open.Info.LastTime = e.Meta.PublishTime
 			open.MaxPublishTime = max(open.MaxPublishTime, e.Meta.PublishTime)
 		}
-		// In a corrupt record, no checksum covers the flags. An empty producer name cannot be stored.
-		if flag := flags[min(i, len(flags)-1)]; flag&format.FlagSequenced != 0 && e.Meta.Producer != "" {
+		if flag := flags[min(i, len(flags)-1)]; flag&format.FlagSequenced != 0 {
 			ds.AdvanceProducer(&e.Meta, flag&format.FlagGenerated != 0, r.opts.Uptime)
 		}
 	}

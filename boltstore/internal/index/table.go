@@ -33,9 +33,6 @@ type Table struct {
 	JournalBlocks  int                 // total number of unflushed blocks
 	UnflushedBytes atomic.Int64        // their total size
 	LastLSN        map[uint64]uint64   // LSN of the last record, by segment
-	// rebuilt holds, by first position, the blocks that Replay has rebuilt because their header in the journal is
-	// corrupt. It is immutable afterwards, and has at most format.MaxSearchBytes.
-	rebuilt map[edge.Position][]byte
 }
 
 // ViewMain runs fn in a read transaction of the main file. It returns edge.ErrStorage while the

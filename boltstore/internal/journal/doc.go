@@ -15,7 +15,9 @@
 //
 // # Replay
 //
-// After [Open], the owner calls [Log.Replay] and then [Log.Start], which continues in a new segment.
+// [Open] syncs the newest segment and drops it from the page cache, so that a record of a killed process is
+// replayed only if it is on the device. The owner then calls [Log.Replay] and [Log.Start], which
+// continues in a new segment.
 // Only one append is in progress at a time, so a power cut can tear only the last record. An invalid
 // frame that is followed by valid ones is corruption: it is skipped and reported as a [Gap]. An
 // invalid last frame is reported only if a torn write cannot explain it.

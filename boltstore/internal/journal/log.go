@@ -41,7 +41,8 @@ type Offset struct {
 	Pos     int64 // byte offset of the payload in the segment
 }
 
-// Open opens the journal in o.Dir. The caller must call Replay before Start.
+// Open opens the journal in o.Dir. The caller must call Replay before Start. Unless o.ReadOnly is set, Replay
+// visits only records that are on the device.
 func Open(o Options) (*Log, error) {
 	if err := o.check(); err != nil {
 		return nil, err
@@ -70,11 +71,11 @@ func (l *Log) scanDir() (recycled []spareFile, highest uint64, err error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	for _, e := range names {
-		if number, ok := parseFileNumber(e.Name(), segmentPrefix); ok {
-			highest = max(highest, number)
-		}
-	}
+	slices.SortFunc(names, func(a, b os.DirEntry) int { // newest first
+		x, _ := parseFileNumber(a.Name(), segmentPrefix)
+		y, _ := parseFileNumber(b.Name(), segmentPrefix)
+		return cmp.Compare(y, x)
+	})
 	for _, e := range names {
 		path := filepath.Join(l.opts.Dir, e.Name())
 		number, isSegment := parseFileNumber(e.Name(), segmentPrefix)
@@ -83,6 +84,7 @@ func (l *Log) scanDir() (recycled []spareFile, highest uint64, err error) {
 		case strings.HasSuffix(e.Name(), tempSuffix) && !l.opts.ReadOnly:
 			err = os.Remove(path)
 		case isSegment:
+			highest = max(highest, number)
 			isRecycled, err = l.openFile(path, number, number == highest)
 		}
 		if err != nil {
@@ -96,7 +98,7 @@ func (l *Log) scanDir() (recycled []spareFile, highest uint64, err error) {
 			recycled = append(recycled, spareFile{path: path, size: info.Size()})
 		}
 	}
-	slices.SortFunc(l.segments, func(a, b *segment) int { return cmp.Compare(a.number, b.number) })
+	slices.Reverse(l.segments)
 	l.checkEnd()
 	return recycled, highest, nil
 }
@@ -128,7 +130,16 @@ func (l *Log) openFile(path string, number uint64, last bool) (isRecycled bool, 
 	case err != nil:
 		return false, err
 	}
-	if s.number == number && l.inUse(s, last) {
+	inUse := s.number == number && s.inUse(last)
+	if inUse && len(l.segments) == 0 && !l.opts.ReadOnly {
+		// The last write of a process that was killed may be only in the page cache. Older segments
+		// are durable up to the end that the next link gives.
+		if err := vfs.SyncAndEvict(s.file, 0); err != nil {
+			return false, errors.Join(err, s.file.Close())
+		}
+		inUse = s.inUse(last)
+	}
+	if inUse {
 		l.segments = append(l.segments, s)
 		return false, nil
 	}
@@ -144,7 +155,7 @@ func (l *Log) openFile(path string, number uint64, last bool) (isRecycled bool, 
 // A segment without a link is searched for frames. The search ends early if two independent signs
 // agree that the segment is unused: the link has not replaced the unused mark, and no next segment
 // was prepared. That is the case at every start.
-func (l *Log) inUse(s *segment, last bool) bool {
+func (s *segment) inUse(last bool) bool {
 	_, _, err := s.readLink()
 	if err == nil {
 		return true
@@ -153,12 +164,8 @@ func (l *Log) inUse(s *segment, last bool) bool {
 	if last && s.markedUnused() {
 		limit = min(limit, unusedSearchBytes)
 	}
-	at, found := s.findSalt(segmentHeaderSize, limit, func(at int64) bool { return s.hasFrameAt(at, s.size) })
-	if found {
-		l.damage = append(l.damage, fmt.Sprintf("the start of %s is damaged; the first intact record is at offset %d", filepath.Base(s.file.Name()), at))
-		s.linkLost = true
-	}
-	return found
+	_, s.linkLost = s.findSalt(segmentHeaderSize, limit, func(at int64) bool { return s.hasFrameAt(at, s.size) })
+	return s.linkLost
 }
 
 // unusedSearchBytes is how far inUse searches a segment that appears to be unused. If the device has
@@ -176,8 +183,8 @@ func (l *Log) setAside(path string, cause error) error {
 	return os.Rename(path, path+".damaged")
 }
 
-// Damage describes the corrupt and missing files that Open found. Replay reports the lost records,
-// if they can be determined.
+// Damage describes the corrupt and missing files that Open found, and after Replay also a segment whose start is
+// damaged and that has records after the checkpoint. Replay reports the lost records, if they can be determined.
 func (l *Log) Damage() []string { return l.damage }
 
 // Start continues the log in a new segment and returns when its link is durable. If the disk is
@@ -185,8 +192,14 @@ func (l *Log) Damage() []string { return l.damage }
 // other error, and after a failed Append, Start must be called again.
 func (l *Log) Start() error {
 	err := l.switchSegment(frameSize(0))
-	if errors.Is(err, syscall.ENOSPC) && l.resume() {
-		return nil
+	if vfs.IsFull(err) {
+		// A new segment would have made the names in the directory durable, which a killed process may not have done.
+		if err := vfs.SyncDir(l.opts.Dir); err != nil {
+			return fmt.Errorf("start journal: %w", err)
+		}
+		if l.resume() {
+			return nil
+		}
 	}
 	if err == nil {
 		l.linkBuf = appendLink(l.linkBuf[:0], l.current.salt, l.nextLSN, l.endOfLog())
@@ -211,7 +224,7 @@ func (l *Log) resume() bool {
 		return false
 	}
 	s := l.segments[len(l.segments)-1]
-	if s.linkLost || s.size-s.end < 2*pageSize || l.opts.Sync(s.file) != nil {
+	if s.linkLost || s.size-s.end < 2*pageSize {
 		return false
 	}
 	l.current, l.offset = s, s.end

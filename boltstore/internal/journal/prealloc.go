@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
-	"syscall"
 
 	"wayside/boltstore/internal/vfs"
 )
@@ -173,7 +172,7 @@ func (p *preallocator) blankFile(size, minSize int64) (f spareFile, err error) {
 		return f, nil
 	}
 	for range 8 {
-		if f, err = p.allocate(size); !errors.Is(err, syscall.ENOSPC) {
+		if f, err = p.allocate(size); !vfs.IsFull(err) {
 			return f, err
 		}
 		if short, ok := p.takeRecycled(minSize); ok {

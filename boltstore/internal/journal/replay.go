@@ -13,10 +13,9 @@ import (
 
 // Record is a record that Replay has read.
 type Record struct {
-	LSN     uint64
-	At      Offset
-	Data    []byte // valid until visit returns
-	Corrupt bool   // Data is a corrupt span of the segment, including frame headers; LSN counts as missing
+	LSN  uint64
+	At   Offset
+	Data []byte // valid until visit returns
 }
 
 // Gap is an inclusive range of LSNs that are missing from the log. Last is 0 if the end is unknown.
@@ -52,8 +51,13 @@ func (l *Log) Replay(checkpoint uint64, visit func(Record) error) ([]Gap, error)
 		if err := r.replaySegment(s, ends[i], i == len(l.segments)-1); err != nil {
 			return nil, fmt.Errorf("replay journal: %w", err)
 		}
+		note := "the start of " + segmentName(s.number) + " is damaged"
+		if s.linkLost && r.next > checkpoint+1 && !slices.Contains(l.damage, note) {
+			l.damage = append(l.damage, note)
+		}
 	}
-	l.nextLSN, l.torn = max(r.next, checkpoint+1), r.torn
+	l.nextLSN = max(r.next, checkpoint+1)
+	l.torn = r.torn
 	return r.gapsAfterCheckpoint(), nil
 }
 
@@ -102,7 +106,7 @@ func (l *Log) linkSegments() (ends []int64, err error) {
 			rest = rest[:len(rest)-1]
 		}
 		if len(rest) > 0 && rest[len(rest)-1].number == before.prev {
-			end, rest[len(rest)-1].endKnown = before.end, true
+			end = before.end
 		}
 	}
 	slices.Reverse(chain)
@@ -154,24 +158,18 @@ func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
 		if data == nil {
 			nextValid, found := s.findFrame(at+frameAlign, limit)
 			if !found {
-				// A bad last frame is a torn write, unless it is known to have been synced.
-				if s.endKnown || r.next <= r.checkpoint {
-					return r.visitCorruptTail(s, at, limit)
-				}
-				if newest {
+				// A bad last frame may be a torn write, unless it is known to have been synced.
+				if newest && r.next > r.checkpoint {
 					return r.classifyTail(s, at, limit)
 				}
 				break
-			}
-			if err := r.visitCorrupt(s, at, nextValid); err != nil {
-				return err
 			}
 			at = nextValid
 			continue
 		}
 		if f.kind == kindRecord {
 			r.expect(f.lsn)
-			if err := r.visit(Record{f.lsn, Offset{s.number, at + FrameHeaderSize}, data, false}); err != nil {
+			if err := r.visit(Record{f.lsn, Offset{s.number, at + FrameHeaderSize}, data}); err != nil {
 				return err
 			}
 			r.next++
@@ -180,41 +178,6 @@ func (r *replayer) replaySegment(s *segment, limit int64, newest bool) error {
 		s.end = at
 	}
 	return s.readErr
-}
-
-// maxCorruptSpan limits the memory for corrupt data in which no frame header gives a length.
-const maxCorruptSpan = 2 << 20
-
-// visitCorrupt visits the corrupt span between two offsets, most of which may be intact. If the
-// span is long, it visits only the two ends, where records are partly intact.
-func (r *replayer) visitCorrupt(s *segment, at, end int64) error {
-	size := int64(maxCorruptSpan)
-	for _, head := range []int64{at, roundUpToPage(at)} {
-		f, data, err := r.readUnverified(s, head, end)
-		if err != nil {
-			return err
-		}
-		if data != nil {
-			size = max(size, head-at+frameSize(f.length))
-		}
-	}
-	for _, from := range []int64{at, end - size} {
-		n := min(size, end-at)
-		r.buf = grow(r.buf, int(n))
-		if err := s.read(r.buf[:n], from); err != nil {
-			return err
-		}
-		if err := r.visit(Record{r.next, Offset{s.number, from}, r.buf[:n:n], true}); err != nil || n == end-at {
-			return err
-		}
-	}
-	return nil
-}
-
-// visitCorruptTail calls visitCorrupt for the rest of a segment, and keeps that data in the log.
-func (r *replayer) visitCorruptTail(s *segment, at, limit int64) error {
-	s.end = limit
-	return errors.Join(r.visitCorrupt(s, at, limit), s.readErr)
 }
 
 // expect advances to lsn and records a gap if any LSNs were skipped.
@@ -230,15 +193,6 @@ func (r *replayer) expect(lsn uint64) {
 
 // readFrame reads the frame at an offset. The payload is nil if there is no valid frame.
 func (r *replayer) readFrame(s *segment, at, limit int64) (frame, []byte, error) {
-	f, data, err := r.readUnverified(s, at, limit)
-	if data == nil || !f.verify(r.buf) {
-		return frame{}, nil, err
-	}
-	return f, data, nil
-}
-
-// readUnverified is like readFrame, but does not verify the checksum.
-func (r *replayer) readUnverified(s *segment, at, limit int64) (frame, []byte, error) {
 	if limit-at < FrameHeaderSize {
 		return frame{}, nil, nil
 	}
@@ -251,7 +205,7 @@ func (r *replayer) readUnverified(s *segment, at, limit int64) (frame, []byte, e
 		return frame{}, nil, nil
 	}
 	r.buf = grow(r.buf, FrameHeaderSize+f.length)
-	if err := s.read(r.buf[:FrameHeaderSize+f.length], at); err != nil {
+	if err := s.read(r.buf[:FrameHeaderSize+f.length], at); err != nil || !f.verify(r.buf) {
 		return frame{}, nil, err
 	}
 	return f, r.buf[FrameHeaderSize : FrameHeaderSize+f.length : FrameHeaderSize+f.length], nil
@@ -340,13 +294,11 @@ func (r *replayer) classifyTail(s *segment, at, limit int64) error {
 		}
 		return false
 	})
-	if last == 0 {
-		return s.readErr
+	if last > 0 {
+		r.torn = false
+		r.expect(last + 1)
 	}
-	err := r.visitCorruptTail(s, at, limit)
-	r.torn = false
-	r.expect(last + 1)
-	return err
+	return s.readErr
 }
 
 // bitFlipped reports whether the frame at an offset was written completely and is intact

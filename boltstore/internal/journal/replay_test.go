@@ -66,12 +66,6 @@ func checkCorruptReplay(t *testing.T, fx *fixture, dir string, records uint64, w
 	defer func() { _ = l.Close() }()
 	seen := map[uint64]bool{}
 	gaps, err := l.Replay(0, func(rec Record) error {
-		if rec.Corrupt {
-			if was := fx.appended[rec.LSN]; len(rec.Data) < len(was) {
-				t.Fatalf("%s: corrupt span of record %d has %d bytes, want at least %d", what, rec.LSN, len(rec.Data), len(was))
-			}
-			return nil
-		}
 		if !bytes.Equal(rec.Data, fx.appended[rec.LSN]) {
 			t.Fatalf("%s: record %d has the wrong payload", what, rec.LSN)
 		}

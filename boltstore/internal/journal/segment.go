@@ -53,7 +53,6 @@ type segment struct {
 	end      int64     // end of the valid data; 0 until the segment is in use
 	pins     int       // number of readers; guarded by Log.mu
 	linkLost bool      // the link frame is corrupt
-	endKnown bool      // the next segment's link gives its end
 	previous segmentID // the segment that was in use when this one was prepared
 	readErr  error     // aborted a read during Open or Replay, so frames may have been missed
 }

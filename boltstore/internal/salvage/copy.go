@@ -18,7 +18,7 @@ type Report struct {
 }
 
 // Copy copies everything but blocks from a corrupt file into the new main file dst, as far as it
-// is readable, and marks dst as needing new incarnation IDs. Errors are those of dst.
+// is readable. Errors are those of dst.
 func Copy(dst *bbolt.DB, src *boltfile.File) (Report, error) {
 	s := salvager{src: src}
 	err := s.run(dst)
@@ -77,9 +77,9 @@ func (s *salvager) run(db *bbolt.DB) error {
 	if !allTopicMeta && (unreachable != nil || c.Err() != nil) {
 		s.report.LostTopics = true // a topic may have lost both its metadata and its bucket
 	}
-	return db.Update(func(tx *bbolt.Tx) error {
+	return db.View(func(tx *bbolt.Tx) error {
 		s.report.Topics = max(s.report.Topics, tx.Bucket(format.BucketTopicMeta).Stats().KeyN)
-		return format.RequestRenewal(tx, format.RenewRequired)
+		return nil
 	})
 }
 

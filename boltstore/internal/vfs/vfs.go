@@ -55,6 +55,26 @@ func SyncDir(dir string) error {
 	return nil
 }
 
+// SyncAndEvict makes reads of the first n bytes of f return only what is on the device. 0 means the whole file.
+//
+// The page cache outlives a process, so it may hold writes that were never synced. After a failed sync, Linux
+// also keeps the pages that it could not write, and marks them as clean. The first sync may report that
+// earlier failure, so it is retried once.
+func SyncAndEvict(f *os.File, n int64) error {
+	fd := int(f.Fd())
+	err := unix.Fdatasync(fd)
+	if err != nil {
+		err = unix.Fdatasync(fd)
+	}
+	if err == nil {
+		err = unix.Fadvise(fd, 0, n, unix.FADV_DONTNEED)
+	}
+	if err != nil {
+		return fmt.Errorf("sync %s: %w", filepath.Base(f.Name()), err)
+	}
+	return nil
+}
+
 // IsUnlinked reports whether an open file has been deleted, so that writes to it would be lost.
 //
 // It requests only the link count. Since Linux 6.13, querying a file's timestamps makes the next

@@ -43,9 +43,9 @@ func ReadVersion(bf *boltfile.File) (int64, error) {
 }
 
 // checkBlocks verifies that the pages of a state lead to all intact blocks of the ledgers in the file. A
-// flipped bit can hide a block in a valid tree, and bbolt would then reuse its pages. With unflushed, it also
-// looks for the entries that belong in the journal.
-func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.MetaPage, unflushed bool) error {
+// flipped bit can hide a block in a valid tree, and bbolt would then reuse its pages. It skips a ledger
+// whose loss has been reported, because each start would search the whole file for its entries again.
+func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.MetaPage) error {
 	tr := rr.Tolerant(rr.Reader(file))
 	bf, orphans := m.State(tr), orphanIndex{size: size}
 	number, _, _ := format.ParseFileName(filepath.Base(file.Name()))
@@ -62,11 +62,8 @@ func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.Meta
 		}
 		ledgers, _, _ := format.ReadLedgers(b, n) // recovery rebuilds the list
 		for _, lm := range append(ledgers, meta.Open) {
-			want := edge.Range{First: lm.Info.Start().Next(), Last: lm.Info.End()}
-			if !unflushed {
-				want.Last = edge.Min(want.Last, meta.FlushedTo.Before())
-			}
-			if lm.File != number || want.Empty() {
+			want := edge.Range{First: lm.Info.Start().Next(), Last: edge.Min(lm.Info.End(), meta.FlushedTo.Before())}
+			if lm.File != number || want.Empty() || b.Bucket(format.BucketLedgers).Get(format.LostKey(lm.Info.Ledger)) != nil {
 				continue
 			}
 			err := orphans.view(bf, tr, n, lm.Info.Ledger, true, func(src BlockIter) error {
@@ -83,19 +80,6 @@ func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.Meta
 		}
 		return nil
 	}))
-}
-
-// HasOrphans reports whether a file holds intact entries of its ledgers that no page leads to, including
-// those of a flush that was not committed. It scans the whole file if any entry is missing.
-func HasOrphans(file *os.File, size int64, rr *vfs.ReadRetrier) (bool, error) {
-	metas, err := boltfile.ReadMetas(rr.Reader(file))
-	if err != nil {
-		return false, err
-	}
-	if err = checkBlocks(file, size, rr, metas[0], true); errors.Is(err, edge.ErrCorrupt) {
-		return true, nil
-	}
-	return false, err
 }
 
 // OpenCorrupt opens a file that has no intact state. It prefers the newest state in which the first
@@ -143,7 +127,7 @@ func NewestIntactState(file *os.File, rr *vfs.ReadRetrier) (metas []boltfile.Met
 			err = checkContents(f, m)
 		}
 		if err == nil {
-			err = checkBlocks(file, st.Size(), rr, m, false)
+			err = checkBlocks(file, st.Size(), rr, m)
 		}
 		if err == nil || errors.Is(err, format.ErrFormat) {
 			return metas, i, err

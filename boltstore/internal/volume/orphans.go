@@ -53,9 +53,6 @@ type orphanIndex struct {
 	topics  []uint32 // each page has 0 if no block starts there, anyTopic, or 1 + the blocks' topic tag
 	ledgers map[int64][]orphan
 	cached  int
-	// The last result of rebuild, and the position of the damaged block.
-	rebuilt   format.RawBlock
-	rebuiltAt edge.Position
 }
 
 // anyTopic marks a page whose blocks name no topic, or several.
@@ -227,8 +224,8 @@ func (it *orphanIter) Current() (int64, format.BlockValue, bool) {
 	return it.list[it.i].first, fileValue{it.f, it.list[it.i]}, true
 }
 
-// volumeIter iterates over the reachable blocks of a ledger in a read-only file, and rebuilds those whose
-// header is corrupt. EachBlock fills the gaps between them with orphans.
+// volumeIter iterates over the reachable blocks of a ledger in a read-only file. EachBlock fills the gaps
+// between them with orphans.
 type volumeIter struct {
 	preadIter
 	index *orphanIndex
@@ -258,55 +255,6 @@ func (v *volumeIter) orphans() *orphanIter {
 		return &orphanIter{f: v.tr, list: v.index.forLedger(v.tr, v.topic, v.id)}
 	}
 	return &orphanIter{}
-}
-
-func (v *volumeIter) Current() (int64, format.BlockValue, bool) {
-	first, value, ok := v.preadIter.Current()
-	if !ok {
-		return first, value, ok
-	}
-	if _, err := format.OpenBlock(v.id, first, value); err == nil {
-		return first, value, true
-	}
-	x, at := v.index, edge.Position{Ledger: v.id, Entry: first}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.rebuiltAt != at {
-		x.rebuilt, x.rebuiltAt = v.rebuild(at), at
-		if v.tr.Err() != nil {
-			x.rebuiltAt = edge.Position{}
-		}
-	}
-	return x.rebuilt.FirstEntry, format.BytesValue(x.rebuilt.Value), true
-}
-
-// rebuild recovers the intact entries of the current block, whose key is first. Their indexes are relative to
-// that of the block, which is known from the previous block or from the ledger's metadata.
-func (v *volumeIter) rebuild(first edge.Position) (none format.RawBlock) {
-	b, _ := v.file.Find(format.BucketTopics, format.NumberKey(v.topic))
-	ledgers, _, _ := format.ReadLedgers(b, v.topic)
-	_, meta, _ := format.DecodeTopicMeta(format.UnkeyCRC(v.topic, format.KeyTopicMeta, b.Get(format.KeyTopicMeta)))
-	ledgers = append(ledgers, meta.Open)
-	i := slices.IndexFunc(ledgers, func(lm format.LedgerMeta) bool { return lm.Info.Ledger == v.id })
-	remains, err := v.cur.Bucket()
-	if i < 0 || err != nil {
-		return none
-	}
-	span, index := edge.Range{First: first, Last: ledgers[i].Info.End()}, uint64(ledgers[i].Info.MessagesBefore)
-	other := preadIter{ledger: v.ledger}
-	if first.Entry > 0 {
-		other.SeekEntry(first.Entry - 1)
-		key, value, ok := other.Current()
-		if !ok {
-			return none
-		}
-		previous, err := format.OpenBlock(v.id, key, value)
-		if err != nil || previous.LastEntry() != first.Entry-1 {
-			return none
-		}
-		index = previous.FirstIndex + previous.Messages
-	}
-	return format.RebuildBlock(remains.Bytes(format.MaxSearchBytes), v.topic, span, index)
 }
 
 // EachLedger runs fn on the blocks of each ledger of a topic in a read-only file, as far as wanted accepts

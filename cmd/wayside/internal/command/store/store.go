@@ -253,7 +253,7 @@ func printRepairResult(w io.Writer, path string, out *boltstore.RepairReport) er
 	repairable := 0
 	for _, f := range out.Remaining {
 		fmt.Fprintln(w, "lost:", tty.Escape(f.String()))
-		if f.Repairable {
+		if f.Repairable && !out.Postponed {
 			repairable++
 		}
 	}
