@@ -2,11 +2,13 @@ package boltstore
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
 
+	"wayside/boltstore/internal/gcplan"
 	"wayside/edge"
 )
 
@@ -112,5 +114,36 @@ func TestManyDamagedRangesOfALedgerAreCountedOnce(t *testing.T) {
 	overwriteText(t, o.Path, []byte("remainder 1"))
 	if absent, damaged, counted := runTwoReaders(t, o); absent != ranges || damaged != absent || counted != absent {
 		t.Errorf("%d entries are absent, %d damaged and %d counted", absent, damaged, counted)
+	}
+}
+
+// The first attempt copies blocks that are acknowledged before the second.
+func TestRepeatedRelocationCountsReclaimedEntriesOnce(t *testing.T) {
+	t.Parallel()
+	o := DefaultOptions()
+	o.Path, o.Logger, o.JournalBytes, o.BatchBytes = t.TempDir(), discardLogger, 16<<20, 64<<10
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "c")
+	stored := fillBytes(t, l, 6<<20)
+	must(t, await(l.Roll))
+	first, last := stored[0].Position, l.Ledgers().At(0).End()
+	must(t, onCommitter(s, func() error {
+		volume, topic := s.main.Number, s.table.Topics[topicName("a")]
+		err := errors.Join(s.checkpointer.flushAll(), s.allocator.rotate())
+		attempt := func(acked edge.Position) *relocation {
+			live := gcplan.NewLiveSet([]edge.CursorState{{MarkDelete: acked}})
+			return &relocation{volume: volume, topic: topic, ledger: first.Ledger, lastEntry: last.Entry, target: s.main.Number, live: live}
+		}
+		interrupted := attempt(first.Before())
+		if err = errors.Join(err, s.reclaimer.relocateBlocks(interrupted)); interrupted.ledger == 0 {
+			return errors.New("one step has relocated the whole ledger")
+		}
+		for rel := attempt(last.Before()); rel.ledger != 0 && err == nil; {
+			err = s.reclaimer.relocateBlocks(rel)
+		}
+		return err
+	}))
+	if absent, damaged := readAbsent(t, l); absent == 0 || damaged != 0 {
+		t.Errorf("%d entries were reclaimed, of which %d are damaged", absent, damaged)
 	}
 }

@@ -368,7 +368,10 @@ func (r *reclaimer) relocateBlocks(rel *relocation) error {
 			done = true // trimmed in the meantime
 			return nil
 		}
-		if err := format.PutBlocks(b, rel.ledger, blocks); err != nil {
+		if rel.nextEntry == 0 && len(rel.live.States) > 0 { // an interrupted attempt may have copied blocks that are now dead
+			err = format.DeleteKey(b.Bucket(format.BucketBlocks), format.LedgerKey(rel.ledger))
+		}
+		if err = errors.Join(err, format.PutBlocks(b, rel.ledger, blocks)); err != nil {
 			return err
 		}
 		cb.changed = true
