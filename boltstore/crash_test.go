@@ -148,7 +148,7 @@ func TestMain(m *testing.M) {
 		crashChild(dir)
 	}
 	edgetest.PreferMemoryForTempFiles()
-	goleak.VerifyTestMain(m)
+	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("wayside/boltstore/disktest.(*Host).listen")) // it serves until the exit
 }
 
 // crashChild runs a workload until it is killed. It prints each request to standard output before

@@ -9,7 +9,7 @@ import (
 	"slices"
 )
 
-// pageSize is the unit in which a device that ignores fsync loses data.
+// pageSize is the unit in which a failed sync, or a device that ignores fsync, loses data.
 const pageSize = 4096
 
 // Disk replays the recorded file and directory operations of a child process, and tracks
@@ -26,6 +26,8 @@ type diskFile struct {
 	synced  []byte
 	recent  []Event // synced, but may be lost by a device that ignores fsync
 	pending []Event // writes and truncations since the last sync
+	// stale holds the cached pages that a failed sync has marked clean without writing them, by offset.
+	stale map[int64][]byte
 }
 
 // NewDisk returns a disk with an empty directory.
@@ -39,6 +41,7 @@ func (d *Disk) Apply(ev Event) {
 	case Stdout, Send:
 	case Write, Truncate:
 		if f := d.visible[ev.Name]; f != nil {
+			f.redirty(ev)
 			f.pending = append(f.pending, ev)
 		}
 	case Sync:
@@ -59,6 +62,43 @@ func (d *Disk) Apply(ev Event) {
 	default:
 		d.pending = append(d.pending, ev)
 		applyToDir(d.visible, &d.pending[len(d.pending)-1])
+	}
+}
+
+// failSync loses a random subset of a file's dirty pages. As in Linux, they stay readable, and no
+// later sync writes them unless they are changed again. It requires a LieDepth of 0.
+func (d *Disk) failSync(r *rand.Rand, name string) {
+	f := d.visible[name]
+	if f == nil {
+		return
+	}
+	before, dirty := bytes.Clone(f.synced), map[int64]bool{}
+	for _, ev := range f.pending {
+		for at := ev.Offset / pageSize * pageSize; ev.Kind == Write && at < ev.Offset+int64(len(ev.Data)); at += pageSize {
+			dirty[at] = true
+		}
+	}
+	d.Apply(Event{Kind: Sync, Name: name})
+	before = Event{Kind: Truncate, Offset: int64(len(f.synced))}.applyTo(before)
+	if f.stale == nil {
+		f.stale = map[int64][]byte{}
+	}
+	rate := r.IntN(4) // in thirds
+	for _, at := range slices.Sorted(maps.Keys(dirty)) {
+		if end := min(at+pageSize, int64(len(before))); at < end && r.IntN(3) < rate {
+			f.stale[at] = bytes.Clone(f.synced[at:end])
+			copy(f.synced[at:end], before[at:end])
+		}
+	}
+}
+
+// redirty makes the stale pages that ev changes dirty again, with their whole cached content.
+func (f *diskFile) redirty(ev Event) {
+	for _, at := range slices.Sorted(maps.Keys(f.stale)) {
+		if at+pageSize > ev.Offset && (ev.Kind == Truncate || at < ev.Offset+int64(len(ev.Data))) {
+			f.pending = append(f.pending, Event{Kind: Write, Offset: at, Data: f.stale[at]})
+			delete(f.stale, at)
+		}
 	}
 }
 
@@ -83,11 +123,19 @@ func applyToDir(names map[string]*diskFile, ev *Event) {
 	}
 }
 
-// Cut writes to dir one random state that a power cut could leave.
+// Cut writes to dir one random state that a power cut could leave, and removes other files from it.
 func (d *Disk) Cut(r *rand.Rand, dir string) error {
 	names := maps.Clone(d.names)
 	for i := range r.IntN(len(d.pending) + 1) { // a journaling file system preserves their order
 		applyToDir(names, &d.pending[i])
+	}
+	present, _ := os.ReadDir(dir) // if this fails, so do the writes
+	for _, e := range present {
+		if names[e.Name()] == nil {
+			if err := os.Remove(filepath.Join(dir, e.Name())); err != nil {
+				return err
+			}
+		}
 	}
 	sector := []int64{512, 4096}[r.IntN(2)]
 	for _, name := range slices.Sorted(maps.Keys(names)) {

@@ -25,7 +25,12 @@ const (
 	Create
 	Rename // to To
 	Unlink
+	DropCache // posix_fadvise; only a Host sees it
 )
+
+func (k Kind) String() string {
+	return [...]string{"stdout", "send", "write", "truncate", "sync", "directory sync", "create", "rename", "unlink", "fadvise"}[k]
+}
 
 // Event is a recorded system call that changes the data directory or produces output. A write takes
 // effect when it starts, and a sync when it returns.
