@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
+	"wayside/edge/internal/pressure"
 	"wayside/edge/topic"
 )
 
@@ -23,6 +24,7 @@ type monitor struct {
 	// would gain nothing.
 	ttlAppliedUpTo map[edge.TopicName]edge.Position
 	inactive       map[edge.TopicName]*inactivity // topics with a policy for inactive topics or subscriptions
+	readers        pressure.SpaceLimit            // see skipReaders
 }
 
 // loop runs maintenance until the broker closes.
@@ -115,18 +117,27 @@ func (m *monitor) trim(open []*topic.Topic, st *edge.StoreStats) {
 
 // skipReaders limits what slow readers keep from being trimmed, if the store is out of space. Their
 // entries are not a backlog, so nothing else would stop them from filling it. Retained entries are
-// skipped only if full is set.
+// skipped only if full is set. If another program has filled the disk, readers keep as much as they had.
 func (m *monitor) skipReaders(open []*topic.Topic, st *edge.StoreStats, full bool) {
+	hasShrunk := st.OutOfSpace() && m.broker.quota.hasShrunk(st)
+	if !hasShrunk {
+		m.readers = pressure.SpaceLimit{}
+	}
 	if !st.OutOfSpace() {
 		return
 	}
-	sizes := make([]int64, len(open))
+	sizes, total := make([]int64, len(open)), int64(0)
 	for i, t := range open {
-		if full || !m.broker.catalog.Retains(t.Name()) {
+		if full || hasShrunk || !m.broker.catalog.Retains(t.Name()) {
 			sizes[i] = t.Retention().ReaderBytes()
+			total += sizes[i]
 		}
 	}
-	share := fairShare(sizes, st.Headroom/4)
+	limit := st.Headroom / 4
+	if hasShrunk {
+		limit = m.readers.Update(total, limit)
+	}
+	share := fairShare(sizes, limit)
 	for i, t := range open {
 		if sizes[i] > share {
 			t.Retention().SkipReaders(sizes[i] - share)

@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
+	"wayside/edge/internal/pressure"
 	"wayside/edge/topic"
 )
 
@@ -38,12 +39,17 @@ type storeQuota struct {
 	heldAt    time.Time // when a topic was last held for lack of space
 	heldBelow int64     // the free space that would have admitted it
 	trimmedAt time.Time // when such a refusal last asked for a trim
+	// ownCapacity is the capacity that the store would have if no other program had taken disk space lately.
+	ownCapacity int64
+	ownStored   int64 // the value of stored when it was updated
 
 	deadLetters deadLetters
 	filling     chan struct{} // capacity one; see Broker.StoreFilling
 	lowest      int64         // the lowest backlog since filling was signaled; used only by the monitor
 
-	wasStuck bool // see dropIfStuck; used only by the monitor
+	// Only the monitor uses these fields.
+	wasStuck bool                // see dropIfStuck
+	disk     pressure.SpaceLimit // limits the backlog of topics under FullDropOldest
 }
 
 const (
@@ -117,6 +123,13 @@ func (q *storeQuota) track(st *edge.StoreStats, unstored int64, full bool) (sinc
 	} else if q.fullSince.IsZero() {
 		q.fullSince = time.Now()
 	}
+	stored := q.stored.Load()
+	if !st.OutOfSpace() { // small entries lower the capacity, because they take several times their size
+		q.ownCapacity = max(st.Capacity, q.ownCapacity-4*(stored-q.ownStored))
+	} else if q.ownCapacity == 0 { // the store is out of space at the start, but it once had room for its backlog
+		q.ownCapacity = st.BacklogBytes
+	}
+	q.ownStored = stored
 	backlog := st.BacklogBytes - st.QueueBytes + unstored
 	if !atQuota(st) {
 		q.base = -1
@@ -124,6 +137,14 @@ func (q *storeQuota) track(st *edge.StoreStats, unstored int64, full bool) (sinc
 		q.base = backlog
 	}
 	return q.fullSince, backlog - q.base
+}
+
+// hasShrunk reports whether another program has taken a part of the store's capacity. No data is then
+// deleted to regain the headroom.
+func (q *storeQuota) hasShrunk(st *edge.StoreStats) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return st.DiskLimited && st.Capacity < q.ownCapacity/100*95
 }
 
 // fitsAboveQuota reports whether a topic may publish although the quota is reached, if used bytes of
@@ -244,10 +265,8 @@ func (q *storeQuota) enforce() edge.StoreStats {
 			_, backlog := q.backlogs()
 			hold = backlog >= st.Quota
 		}
-	case st.Capacity > 0 && st.BacklogBytes >= st.Capacity:
-		if summaries, backlog := q.backlogs(); backlog >= st.Capacity {
-			q.dropOldest(&st, summaries, st.Capacity/10*9)
-		}
+	case st.Capacity > 0:
+		q.dropExcess(&st)
 	}
 	if hold {
 		for _, t := range q.broker.topics.snapshot() {
@@ -270,13 +289,34 @@ func (q *storeQuota) signalFilling(st *edge.StoreStats) {
 // happens whenever the backlog has taken half of the room that was left, and at every check of a full store.
 func (b *Broker) StoreFilling() <-chan struct{} { return b.quota.filling }
 
+// dropExcess drops a tenth of a backlog that has grown to the store's capacity. If the capacity has fallen
+// below the backlog instead, it drops only as much as new messages have added.
+func (q *storeQuota) dropExcess(st *edge.StoreStats) {
+	// The queues of front ends stay within half of the capacity by themselves.
+	size, room := st.BacklogBytes-st.QueueBytes, max(st.Capacity-st.QueueBytes, st.Capacity/2)
+	limit := q.disk.Update(size, room)
+	overDisk := st.Capacity < st.Quota && size > limit
+	if !overDisk && !atQuota(st) {
+		return
+	}
+	switch summaries, backlog := q.backlogs(); {
+	case backlog >= st.Quota:
+		q.dropOldest(st, summaries, st.QueueBytes, st.Quota/10*9)
+	case !overDisk:
+	case q.hasShrunk(st) || room < limit/100*95:
+		q.dropOldest(st, summaries, 0, limit+spare(q.deadLetters.size(), st)) // size leaves those out
+	default:
+		q.dropOldest(st, summaries, 0, room/10*9)
+	}
+}
+
 // dropIfStuck drops a tenth of the backlog if topics have been held for lack of space in two maintenance
 // rounds although the policy is to drop. The store's capacity is only an estimate.
 func (q *storeQuota) dropIfStuck(st *edge.StoreStats) {
-	stuck := q.broker.opts.WhenFull == FullDropOldest && st.OutOfSpace() && q.holdsForSpace(st) && !st.Reclaiming
+	stuck := q.broker.opts.WhenFull == FullDropOldest && st.OutOfSpace() && q.holdsForSpace(st) && !st.Reclaiming && !q.hasShrunk(st)
 	if stuck && q.wasStuck {
 		summaries, backlog := q.backlogs()
-		q.dropOldest(st, summaries, backlog/10*9)
+		q.dropOldest(st, summaries, st.QueueBytes, backlog/10*9)
 		stuck = false
 	}
 	q.wasStuck = stuck
@@ -297,10 +337,10 @@ func (q *storeQuota) backlogs() (summaries []edge.TopicSummary, total int64) {
 }
 
 // dropOldest cuts the largest backlogs down to a common size, so that all add up to target bytes. The
-// queues of front ends count as one backlog, but only their owners drop from them.
-func (q *storeQuota) dropOldest(st *edge.StoreStats, summaries []edge.TopicSummary, target int64) {
+// queues of front ends count as one backlog of queued bytes, but only their owners drop from them.
+func (q *storeQuota) dropOldest(st *edge.StoreStats, summaries []edge.TopicSummary, queued, target int64) {
 	summaries = slices.DeleteFunc(summaries, func(s edge.TopicSummary) bool { return !s.Name.IsTopic() || s.BacklogBytes == 0 })
-	sizes := []int64{st.QueueBytes}
+	sizes := []int64{queued}
 	for i := range summaries {
 		sizes = append(sizes, summaries[i].BacklogBytes)
 	}

@@ -239,6 +239,59 @@ func TestBurstDropsOnlyToLowWatermark(t *testing.T) {
 	}
 }
 
+// setDisk makes the store report a disk that holds less than the quota, with a headroom of 1,000 bytes.
+func (k *kit) setDisk(capacity, free int64) {
+	hook := func(st *edge.StoreStats) {
+		st.Quota, st.Capacity, st.FreeBytes, st.Headroom, st.DiskLimited = 1<<30, capacity, free, 1_000, true
+	}
+	k.hooks.stats.Store(&hook)
+	for range 3 {
+		k.broker.RunMaintenance(0)
+	}
+}
+
+func TestDropOldestOnAFilledDiskGivesUpOnlyWhatNewMessagesTake(t *testing.T) {
+	k := newKit(t, func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })
+	topic := k.topic("drop")
+	k.subscribe(topic, subscription("s", edge.Exclusive))
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	wantDropped := func(want int64) {
+		t.Helper()
+		if n := k.broker.Stats().Dropped; n < want || n > want+want/5 { // a drop may include one more entry
+			t.Fatalf("%d entries were dropped, want %d", n, want)
+		}
+	}
+	k.setDisk(1<<20, 1<<20)
+	k.publishAll(p, messages(100, hundredBytes)...)
+	k.setDisk(5_000, 1<<20)
+	wantDropped(0)
+	k.publishAll(p, messages(5, hundredBytes)...)
+	k.setDisk(5_000, 1<<20)
+	wantDropped(5)
+
+	k.setDisk(2_000, 0)
+	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); !errors.Is(err, edge.ErrQuotaHold) {
+		t.Fatalf("new producer: got %v, want it to wait", err)
+	}
+	k.setDisk(2_000, 0)
+	wantDropped(5)
+}
+
+func TestSlowReaderYieldsToTheStoreButNotToAnotherProgram(t *testing.T) {
+	for capacity, skips := range map[int64]bool{1 << 20: true, 2_000: false} {
+		k := newKit(t, nil)
+		topic := k.topic("read")
+		k.subscribe(topic, edge.SubscribeOptions{Name: "r", Start: &edge.Earliest, Epoch: -1})
+		p, _ := k.producer(topic, edge.ProducerOptions{})
+		k.setDisk(1<<20, 1<<20)
+		k.publishAll(p, messages(100, hundredBytes)...)
+		k.setDisk(capacity, 0)
+		if n := k.broker.Stats().Dropped; n > 0 != skips {
+			t.Errorf("capacity %d: the reader skipped %d entries", capacity, n)
+		}
+	}
+}
+
 // The store's backlog size lags behind acknowledgements. The stale size must not cause drops.
 func TestDropOldestAccountsForUnsavedAcks(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })

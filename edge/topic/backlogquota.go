@@ -201,7 +201,7 @@ func (re *Retention) DropOldest(bytes int64, warning string) {
 	}
 	if dropped > 0 {
 		re.topic.env.counts.dropped.Add(dropped)
-		re.topic.env.cfg.Logger.Warn(warning, "topic", re.topic.name.String(),
+		re.topic.env.logLimiter.Warn(re.topic.name.String(), warning, "topic", re.topic.name.String(),
 			"entries", dropped, "up_to", upTo.String())
 	}
 }

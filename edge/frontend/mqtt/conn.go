@@ -68,13 +68,23 @@ type conn struct {
 	releases       []uint16   // PUBREL packet IDs that wait for the next sync
 	releasing      bool       // such a sync is in progress
 	pendingReplies int
-	holding        *memory.Transfer // holds the publishes that wait for a log beyond its allowance
-	heldBytes      int64            // their size
+	held           heldPublishes
+}
+
+// heldPublishes counts the publishes of a connection that wait for their log to accept messages again.
+type heldPublishes struct {
+	count    int
+	bytes    int64
+	leased   int64            // the bytes beyond the allowance of their logs
+	transfer *memory.Transfer // holds leased
+	// blockedAt is the server's uptime since which the reader waits because no more can be held, or 0.
+	blockedAt time.Duration
 }
 
 func newConn(s *Server, nc *listener.Conn) *conn {
 	holder := nc.Client()
-	c := &conn{srv: s, nc: nc, holder: holder, freed: make(chan struct{}), holding: holder.NewTransfer(memory.PoolPublish)}
+	c := &conn{srv: s, nc: nc, holder: holder, freed: make(chan struct{})}
+	c.held.transfer = holder.NewTransfer(memory.PoolPublish)
 	c.ctx, c.cancel = context.WithCancel(nc.Context())
 	c.sock = socket{nc: nc, host: nc.Host(), epoch: s.started}
 	c.state.changed.L = &s.mu

@@ -3,12 +3,14 @@ package mqtt_test
 import (
 	"encoding/binary"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/frontend/mqtt"
 	. "wayside/edge/frontend/mqtt/mqtttest"
 )
 
@@ -159,6 +161,21 @@ func TestRetainedQuotaDeliversButDoesNotRetainNewTopics(t *testing.T) {
 	s.require(b.server.Stats().Dropped.NotRetained == 1, "stats: %+v", b.server.Stats())
 }
 
+func TestRetainedTopicKeepsAValueAtTheQuota(t *testing.T) {
+	b, s := startScene(t, V311, func(s *settings) { s.mqtt.RetainedQuota = 16 << 10 })
+	c := s.client()
+	c.Publish(retained(s.message("state", "on", 1)))
+	for i := range 400 {
+		c.Publish(retained(s.message("filler/"+strconv.Itoa(i), "x", 1)))
+	}
+	b.requireProblem("retained_quota")
+	longer := retained(s.message("state", strings.Repeat("off", 50), 1))
+	c.Publish(longer)
+	s.receiveOnly(s.subscriber("state", 1), longer)
+	c.Publish(retained(s.message("state", strings.Repeat("x", 20<<10), 1)))
+	s.receiveOnly(s.subscriber("state", 1), longer)
+}
+
 // smallStore configures a real store that fill can fill with one message.
 func smallStore(policy broker.FullPolicy) func(*settings) {
 	return func(s *settings) {
@@ -199,6 +216,41 @@ func TestFullStoreHoldsPublishesUnacknowledged(t *testing.T) {
 		c.ExpectAck(PUBREC, 2)
 		consumer.expect(messages...)
 	}, smallStore(broker.FullHold))
+}
+
+func TestHeldPublishesDoNotDelayTheCommandsAndPingsBehindThem(t *testing.T) {
+	eachVersion(t, func(b *testBroker, s *scene) {
+		consumer, filler := b.consume(), b.fill(s)
+		sub, c, messages := s.subscriber("live", 0), s.client(), s.padded("a", 1024, 100)
+		c.Send(messages...)
+		b.requireLiveQoS0(s, sub, c)
+		c.Ping()
+		consumer.expect(filler...)
+		for _, m := range messages {
+			c.ExpectAck(PUBACK, m.ID)
+		}
+		consumer.expect(messages...)
+	}, smallStore(broker.FullHold), func(s *settings) {
+		for i := range 15 { // each log gets a small allowance
+			name := s.mqtt.Topic
+			name.Local += strconv.Itoa(i)
+			s.mqtt.Mappings = append(s.mqtt.Mappings, mqtt.Mapping{Filter: name.Local + "/#", Topic: name})
+		}
+	})
+}
+
+func TestConnectionWithTooManyHeldPublishesIsClosed(t *testing.T) {
+	b, s := startScene(t, V5, smallStore(broker.FullHold))
+	b.consume()
+	b.fill(s)
+	many, large := s.client(), s.client()
+	many.Send(s.numbered("a", 1030, 1)...)
+	large.Send(s.padded("a", 53, 20<<10)...)
+	for _, c := range []*Client{many, large} {
+		got := c.ExpectClosed()
+		s.require(len(got) == 1 && got[0].Type == DISCONNECT && got[0].Reason == 0x97, "got %v, want Quota exceeded", got)
+	}
+	s.require(len(b.log.matching("no more publishes can wait")) > 0, "the log lacks the reason")
 }
 
 func TestFullStoreRefusesPublishesUnderFailPolicy(t *testing.T) {

@@ -49,9 +49,18 @@ func (l *messageLog) allowance() int64 {
 	return l.srv.broker.Memory().Limit() / 16 / int64(len(l.srv.logs))
 }
 
-// isFullLocked reports whether the log holds publishes, and has no room for another size bytes.
-func (l *messageLog) isFullLocked(size int64) bool {
-	return l.heldBytes > 0 && l.heldBytes+size > l.allowance()
+// isFullLocked reports whether the log holds publishes, and has no room for another size bytes of c. It
+// may exceed its allowance while other logs leave theirs unused.
+func (l *messageLog) isFullLocked(c *conn, size int64) bool {
+	if l.heldBytes == 0 {
+		return false
+	}
+	total := size
+	for _, other := range l.srv.logs {
+		total += other.heldBytes
+	}
+	connIsFull := c.held.count > 0 && c.held.bytes+size > maxHeldBytes
+	return connIsFull || l.heldBytes+size > l.allowance() && total > l.allowance()*int64(len(l.srv.logs))
 }
 
 // publish is a message from its admission until it is both stored and routed.
@@ -196,14 +205,18 @@ func (l *messageLog) postponeLocked(p *publish, list *[]*publish) {
 			p.lease.Release()
 			p.lease = memory.Lease{}
 		}
-		p.conn.addHeldLocked(p.lease.Bytes())
+		p.conn.countHeldLocked(p, 1)
 		*list = append(*list, p)
 	}
 }
 
-func (c *conn) addHeldLocked(n int64) {
-	c.heldBytes += n
-	c.holding.Hold(c.heldBytes)
+// countHeldLocked adds p to the held publishes if sign is 1, and removes it if sign is -1.
+func (c *conn) countHeldLocked(p *publish, sign int64) {
+	c.held.count += int(sign)
+	c.held.bytes += sign * p.size
+	c.held.leased += sign * p.lease.Bytes()
+	c.held.transfer.Hold(c.held.leased)
+	c.state.changed.Signal()
 }
 
 // failLocked gives up storing p. A will or a QoS 0 message is delivered all the same.
@@ -254,7 +267,7 @@ func (l *messageLog) releaseHeldLocked(take func(*publish) bool, do func(*publis
 	}
 	for _, p := range taken {
 		l.heldBytes -= p.size
-		p.conn.addHeldLocked(-p.lease.Bytes())
+		p.conn.countHeldLocked(p, -1)
 		do(p)
 		p.settleLocked()
 	}

@@ -35,10 +35,7 @@ func (s *Server) maintenanceLoop() {
 		case <-s.ctx.Done():
 			return
 		case <-s.maintenanceDue:
-			store := s.store.Stats()
-			s.mu.Lock()
-			s.fitToStoreLocked(store)
-			s.mu.Unlock()
+			s.fitToStore()
 		case <-tick.C:
 			s.maintain(ticks%int(systemTopicInterval/maintenanceInterval) == 0)
 			if unconfirmed || ticks%int(revocationInterval/maintenanceInterval) == 0 {
@@ -49,9 +46,12 @@ func (s *Server) maintenanceLoop() {
 	}
 }
 
-// fitToStoreLocked limits the hidden logs to the space of the store. The broker does not hold up their
+// fitToStore limits the hidden logs to the space of the store. The broker does not hold up their
 // appends, so they could otherwise use up its headroom.
-func (s *Server) fitToStoreLocked(store edge.StoreStats) {
+func (s *Server) fitToStore() {
+	store := s.store.Stats()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.queues.maintainLocked(store)
 	s.retained.fitLocked(&store)
 	s.retained.table.LimitGarbage(store.MaxGarbage())
@@ -77,11 +77,10 @@ func (s *Server) maintain(updateSystemTopics bool) {
 		l.router.noteDelays()
 	}
 	s.queues.createLogs()
-	store := s.store.Stats()
+	s.fitToStore()
 	limiter := s.broker.Memory()
 	s.mu.Lock()
 	s.accessEpoch++
-	s.fitToStoreLocked(store)
 	readsWait := s.loader.starved || limiter.Contended(memory.PoolRead)
 	evicted := false
 	for c := range s.conns {
@@ -100,6 +99,7 @@ func (s *Server) maintain(updateSystemTopics bool) {
 			c.holder.RecordStall()
 			c.closeLocked(packet.Errorf(packet.QuotaExceeded, "the client is too slow, and others need its memory"))
 		}
+		c.closeIfBlockedLocked()
 	}
 	s.loader.maintainLocked(evicted)
 	if updateSystemTopics {

@@ -1,9 +1,11 @@
 package mqtt
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"slices"
+	"time"
 
 	"wayside/edge/frontend/clients"
 	"wayside/edge/frontend/mqtt/internal/packet"
@@ -13,7 +15,13 @@ import (
 
 const (
 	// maxAdmittedBytes limits the publishes of one session that are not routed or not answered yet.
+	// Held publishes do not count, so that the packets behind them are served.
 	maxAdmittedBytes = 512 << 10
+	// maxHeldBytes limits the publishes of one connection that wait for space in the store.
+	maxHeldBytes = 1 << 20
+	// heldTimeout is how long a connection may stay unread because no more of its publishes can be held.
+	// A fast publisher is thus not disconnected by a backlog that drains.
+	heldTimeout = 5 * time.Second
 	// publishBytes is the memory of a publish in progress, without its message.
 	publishBytes = 600
 	// aliasBytes is the memory of a topic alias, without its name.
@@ -37,8 +45,15 @@ func (c *conn) readPublish(h packet.Header) error {
 	open := c.throttleLocked(func() bool {
 		var logIsFull bool
 		denied, logIsFull = c.previewLocked(h, start, size)
-		sessionHasRoom := sess.admitted == 0 || sess.admitted < maxInflight && sess.admittedBytes+size <= maxAdmittedBytes
-		return sessionHasRoom && len(c.answers) <= maxInflight && !s.closing && !logIsFull
+		answersAreFull := h.QoS() > 0 && len(c.answers) > maxInflight
+		if logIsFull || answersAreFull && c.held.count > 0 {
+			c.held.blockedAt = cmp.Or(c.held.blockedAt, s.uptime())
+			return false
+		}
+		c.held.blockedAt = 0
+		admitted, admittedBytes := sess.admitted-c.held.count, sess.admittedBytes-c.held.bytes
+		sessionHasRoom := admitted == 0 || admitted < maxInflight && admittedBytes+size <= maxAdmittedBytes
+		return sessionHasRoom && !answersAreFull && !s.closing
 	})
 	s.mu.Unlock()
 	if !open {
@@ -78,11 +93,20 @@ func (c *conn) readPublish(h packet.Header) error {
 	})
 }
 
+// closeIfBlockedLocked closes a connection that has not been read for heldTimeout. Its pings and commands
+// would otherwise wait unnoticed until the store has space.
+func (c *conn) closeIfBlockedLocked() {
+	if at := c.held.blockedAt; at != 0 && c.srv.uptime()-at > heldTimeout {
+		c.closeLocked(packet.Errorf(packet.QuotaExceeded, "the store or a topic is full, and no more publishes can wait for space "+
+			"(%d of this client do); wayside status shows what holds the space", c.held.count))
+	}
+}
+
 // previewLocked judges a PUBLISH of size bytes by the start of its body, before it takes memory. It
 // reports whether the client may not publish it, and whether it must stay unread because its log can
 // neither store nor hold it. Both are false if start does not reveal the topic name.
 func (c *conn) previewLocked(h packet.Header, start []byte, size int64) (denied, logIsFull bool) {
-	isFull := func(l *messageLog) bool { return h.QoS() > 0 && l.isFullLocked(size) }
+	isFull := func(l *messageLog) bool { return h.QoS() > 0 && l.isFullLocked(c, size) }
 	if len(start) == h.Length && !slices.ContainsFunc(c.srv.logs, isFull) {
 		return false, false
 	}

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"wayside/edge"
@@ -135,6 +136,52 @@ func TestQueuesLoseTheirOldestMessagesOnASmallDisk(t *testing.T) {
 		return st.QueuedBytes <= 1<<20 && st.QueuedMessages+st.Dropped.QueueFull == 100
 	})
 	s.receiveOnly(s.resume(s.persistent("a")), messages[b.server.Stats().Dropped.QueueFull:]...)
+}
+
+// sharedDisk is a store whose disk another program can fill.
+type sharedDisk struct {
+	edge.Store
+	full         atomic.Bool
+	measurements atomic.Int64 // of the full disk
+}
+
+func (d *sharedDisk) Stats() edge.StoreStats {
+	st := d.Store.Stats()
+	if d.full.Load() {
+		d.measurements.Add(1)
+		st.Quota, st.Capacity, st.FreeBytes, st.Headroom = 1<<30, 1<<20, 0, 1<<20
+	}
+	return st
+}
+
+func TestQueuesOnAFilledDiskGiveUpOnlyWhatNewMessagesTake(t *testing.T) {
+	var disk sharedDisk
+	b, s := startScene(t, V311, func(s *settings) {
+		s.wrap = func(store edge.Store) edge.Store {
+			disk.Store = store
+			return &disk
+		}
+	})
+	awaitMaintenance := func() {
+		n := disk.measurements.Load()
+		b.eventually("maintenance", func() bool { return disk.measurements.Load() >= n+2 })
+	}
+	s.absent("a", 1)
+	messages := s.padded("a", 205, 20<<10)
+	s.pipeline(s.client(), messages[:200])
+	b.eventually("the messages to be queued", func() bool { return b.server.Stats().QueuedMessages == 200 })
+	disk.full.Store(true)
+	awaitMaintenance()
+	b.restart(s)
+	awaitMaintenance()
+	s.require(b.server.Stats().QueuedMessages == 200, "stats: %+v", b.server.Stats())
+
+	s.pipeline(s.client(), messages[200:])
+	b.eventually("the eviction", func() bool { return b.server.Stats().Dropped.QueueFull >= 5 })
+	awaitMaintenance()
+	dropped := b.server.Stats().Dropped.QueueFull
+	s.require(dropped <= 6, "5 new messages displaced %d", dropped) // the oldest ones have shorter numbers
+	s.receiveOnly(s.resume(s.persistent("a")), messages[dropped:]...)
 }
 
 // Sessions change their filters, leave and return, while restarts and compactions happen.

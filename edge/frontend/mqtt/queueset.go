@@ -1,12 +1,10 @@
 package mqtt
 
 import (
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"slices"
 	"sort"
-	"time"
 
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
@@ -48,7 +46,6 @@ type queueSet struct {
 	submitted int           // leading elements of pending that the log has
 	refused   int           // how many of those it has refused
 	failure   error         // why opening or appending has failed; maintenance retries
-	failedAt  time.Duration // the server's uptime at the first failure after the last success, or 0
 	copying   int64         // bytes of pending
 	overflow  []*feed       // the volatile feeds that take the message that is being routed
 
@@ -265,7 +262,8 @@ func (qs *queueSet) appendedLocked(err error) {
 	c, at, wasCongested := popFront(&qs.pending), qs.end, qs.congested()
 	qs.submitted--
 	qs.copying -= int64(len(c.entry.Data)) + copyBytes
-	qs.durableSeq, qs.failedAt, qs.changed = c.seq+1, 0, true
+	qs.durableSeq = c.seq + 1
+	qs.changed = true
 	if wasCongested && !qs.congested() {
 		qs.wakeRouters()
 		s.loader.resumeLocked()
@@ -292,7 +290,7 @@ func (qs *queueSet) failLocked(err error) {
 	if qs.stalled() {
 		return
 	}
-	qs.failure, qs.failedAt = err, cmp.Or(qs.failedAt, qs.srv.uptime())
+	qs.failure = err
 	qs.srv.logLimiter.Warn("", "failed to queue MQTT messages; retrying", "err", err)
 	qs.wakeRouters()
 }

@@ -2,22 +2,17 @@ package mqtt
 
 import (
 	"cmp"
-	"errors"
 	"slices"
 	"sort"
-	"time"
 
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
 	"wayside/edge/internal/async"
+	"wayside/edge/internal/pressure"
 )
 
-const (
-	// minQueueSpace is the disk space that the queues keep however full the store is, unless their quota is less.
-	minQueueSpace = 1 << 20
-	// pinnedTimeout is how long a full store may refuse to move the messages that keep dead ones on disk.
-	pinnedTimeout = 5 * time.Second
-)
+// minQueueSpace is the disk space that the queues get however full the store is, unless their quota is less.
+const minQueueSpace = 1 << 20
 
 // queueSpace is the state with which a queueSet limits its disk space. A message is live while an audience
 // lists it. The log can only be trimmed from its start, so a compaction moves the oldest live messages to its
@@ -26,8 +21,8 @@ type queueSpace struct {
 	limit    int64 // limits live: the quota, or less while the store is short of space
 	live     int64 // bytes, as of the last maintenance
 	appended int64 // bytes since then
-	ceiling  int64 // limits live while other backlogs fill the store; see holdLocked
 	maxDead  int64 // see edge.StoreStats.MaxGarbage
+	disk     pressure.SpaceLimit
 
 	offset     int64       // bytes of all entries that the log has ever had
 	milestones []milestone // ascending; the first is not after the first live entry
@@ -75,16 +70,17 @@ func (qs *queueSet) noteStoredLocked(size int64) {
 	}
 }
 
-// holdLocked lowers the limit to the size that the queues had when the store became crowded. Other backlogs
-// thus take nothing from the queues, and the queues do not grow into the store's headroom.
-func (sp *queueSpace) holdLocked(isCrowded bool) {
-	sp.ceiling = min(sp.ceiling, sp.live+sp.live/8) // an eviction does not lower it, but delivery does
-	if !isCrowded || sp.ceiling == 0 {
-		sp.ceiling = max(sp.ceiling, sp.live)
+// room returns the bytes up to which the store lets the queues grow.
+func (qs *queueSet) room(store *edge.StoreStats) int64 {
+	switch {
+	case qs.srv.replayOnly:
+	case store.OutOfSpace() && store.BacklogBytes >= store.Capacity: // the queues must not grow into the headroom
+		return minQueueSpace
+	case store.Capacity > 0 && store.Capacity < store.Quota:
+		// As with the default quotas, the queues get half of the store. Dead entries add up to half as much again.
+		return max(store.Capacity/2, minQueueSpace)
 	}
-	if isCrowded {
-		sp.limit = min(sp.limit, max(sp.ceiling, minQueueSpace))
-	}
+	return qs.srv.opts.QueueQuota
 }
 
 // maintainLocked retries failed writes, enforces the limits and frees finished entries.
@@ -100,22 +96,24 @@ func (qs *queueSet) maintainLocked(store edge.StoreStats) {
 			q.saveLocked()
 		}
 	}
-	sp.limit = qs.srv.opts.QueueQuota
-	if isShort := store.Capacity > 0 && store.Capacity < store.Quota; isShort && !qs.srv.replayOnly {
-		// As with the default quotas, the queues get half of the store. Dead entries add up to half as much again.
-		sp.limit = min(sp.limit, max(store.Capacity/2, minQueueSpace))
-	}
-	isCrowded := store.OutOfSpace() && store.BacklogBytes >= store.Capacity && !qs.srv.replayOnly
 	sp.maxDead = store.MaxGarbage()
-	if !qs.changed && sp.live <= sp.limit && !qs.stalled() {
+	isIdle := !qs.changed && !qs.stalled()
+	var memory int64
+	if !isIdle {
+		qs.changed, sp.appended = false, 0
+		memory = qs.sweepLocked()
+	}
+	quota := qs.srv.opts.QueueQuota
+	sp.limit = min(quota, sp.disk.Update(sp.live, qs.room(&store)))
+	if isIdle {
 		return
 	}
-	qs.changed, sp.appended = false, 0
-	memory := qs.sweepLocked()
-	sp.holdLocked(isCrowded)
 	// Pending copies cannot be evicted yet. If they counted, the smallest queues would lose messages in their place.
-	if durable := sp.live - qs.copying; durable > sp.limit {
-		qs.evictLocked(durable-sp.limit+sp.limit/16, func(_ *audience, part seqlist.Total) int64 { return part.Size })
+	if excess := sp.live - qs.copying - sp.limit; excess > 0 {
+		if sp.limit == quota { // evictions are rare that way
+			excess += quota / 16
+		}
+		qs.evictLocked(excess, func(_ *audience, part seqlist.Total) int64 { return part.Size })
 		memory = qs.sweepLocked()
 	}
 	if limit := qs.srv.broker.Memory().Limit() / 8; memory > limit {
@@ -274,41 +272,20 @@ func (qs *queueSet) reclaimLocked() {
 	}
 	// A message is moved at most once for half as many dead bytes, which bounds the writes. In a store that is
 	// short of space, it is an eighth.
-	if dead := sp.offset - start.offset - live; dead > sp.threshold()+min(live, sp.limit/2, max(sp.maxDead, live/8)) {
-		switch {
-		case errors.Is(qs.failure, edge.ErrStoreFull) && qs.srv.uptime()-qs.failedAt > pinnedTimeout:
-			qs.dropPinningLocked(start.index + (qs.end-start.index)/16 + 1)
-			return
-		case !sp.compacting && !qs.stalled():
-			sp.compacting = true
-			qs.srv.loader.addLocked(qs)
-		}
+	dead := sp.offset - start.offset - live
+	if !sp.compacting && !qs.stalled() && dead > sp.threshold()+min(live, sp.limit/2, max(sp.maxDead, live/8)) {
+		sp.compacting = true
+		qs.srv.loader.addLocked(qs)
 	}
 	// The index is saved for at least four times its size. That also bounds what a start has to read.
 	freed, worthwhile := start.offset-sp.savedStart.offset, max(sp.threshold(), 4*sp.savedBytes)
-	isUrgent := freed > 0 && (sp.evicted || qs.stalled() || live == 0 && freed >= sp.threshold())
+	isUrgent := freed > 0 && (sp.evicted && freed >= sp.limit/32 || qs.stalled() || live == 0 && freed >= sp.threshold())
 	if isUrgent || max(freed, sp.offset-sp.saved.offset) >= worthwhile {
 		qs.saveIndexLocked(start)
 	}
 	if qs.trimLocked(qs.log, sp.savedStart.index, &sp.trimming) {
 		qs.changed = true
 	}
-}
-
-// dropPinningLocked evicts the messages before an index of the log, because there is no room to move them.
-func (qs *queueSet) dropPinningLocked(index int64) {
-	for _, a := range qs.audiences {
-		a.cut = firstSeq
-		if seq, at := a.messages.Lowest(); a.legacy == nil && at < index {
-			for e := range a.messages.From(seq) {
-				if e.At >= index {
-					break
-				}
-				a.cut = e.Seq + 1
-			}
-		}
-	}
-	qs.applyCutsLocked()
 }
 
 // trimLocked frees the entries of a log before an index once they take the threshold. It reports whether

@@ -95,21 +95,31 @@ func (rs *retainedStore) hold(name string, o retainedOwner, sign int64) {
 	}
 }
 
-// disownLocked stops counting the message of a topic name, and returns the bytes of the quota that it took.
-func (rs *retainedStore) disownLocked(name string) int64 {
+// disownLocked stops counting the message of a topic name, and returns its owner, whose bytes are 0 if there is no message.
+func (rs *retainedStore) disownLocked(name string) retainedOwner {
 	hash := maphash.String(rs.seed, name)
 	o, owned := rs.owners[hash]
 	if !owned {
 		size, exists := rs.table.Size(name)
 		if !exists {
-			return 0
+			return o
 		}
 		o.bytes = int64(len(name) + size)
 	}
 	rs.hold(name, o, -1)
 	delete(rs.owners, hash)
 	rs.owners = memory.ShrinkMap(rs.owners, &rs.ownersPeak)
-	return o.bytes
+	return o
+}
+
+// ownLocked undoes disownLocked.
+func (rs *retainedStore) ownLocked(name string, o retainedOwner) {
+	if o.bytes > 0 {
+		rs.hold(name, o, 1)
+	}
+	if o.owner != nil {
+		rs.owners[maphash.String(rs.seed, name)] = o
+	}
 }
 
 // deleteLocked deletes the retained message of a topic name, if there is one.
@@ -140,6 +150,7 @@ func (rs *retainedStore) hasSpace(bytes, old int64) bool {
 }
 
 // storeLocked makes m the retained message of its topic. An empty payload deletes it (MQTT-3.3.1-6).
+// If there is no room for m, the topic keeps its previous message.
 func (rs *retainedStore) storeLocked(m *message) {
 	s := rs.srv
 	if len(m.Payload) == 0 {
@@ -148,21 +159,19 @@ func (rs *retainedStore) storeLocked(m *message) {
 	}
 	record := m.encode()
 	o := retainedOwner{m.owner, int64(len(m.Topic) + len(record))}
-	err := rs.admit(m.Topic, o, rs.disownLocked(m.Topic))
+	previous := rs.disownLocked(m.Topic)
+	err := rs.admit(m.Topic, o, previous.bytes)
 	if err == nil && m.unstored {
 		err = rs.admitUnstored(m.owner, rs.table.DeferredGrowth(m.Topic, len(record)))
 	}
 	if err != nil {
-		rs.table.Delete(m.Topic) // the old message is out of date
+		rs.ownLocked(m.Topic, previous)
 		s.counters.Dropped.NotRetained++
 		s.notRetained = err
 		s.logLoss("MQTT message was delivered but not retained", "name", abbreviate(m.Topic), "err", err)
 		return
 	}
-	rs.hold(m.Topic, o, 1)
-	if o.owner != nil {
-		rs.owners[maphash.String(rs.seed, m.Topic)] = o
-	}
+	rs.ownLocked(m.Topic, o)
 	if m.unstored {
 		rs.table.PutDeferred(m.Topic, record)
 		return
@@ -186,11 +195,14 @@ func (rs *retainedStore) admitUnstored(owner *memory.Owner, growth int64) error 
 
 // admit returns an error unless a message may replace one that took old bytes of the quota, or none if old is 0.
 func (rs *retainedStore) admit(name string, o retainedOwner, old int64) error {
-	limiter := rs.srv.broker.Memory()
+	limiter, bytes := rs.srv.broker.Memory(), o.bytes
+	if old > 0 { // updates may exceed the quota a little, so that a state can still change from "on" to "off"
+		bytes -= rs.srv.opts.RetainedQuota / 32
+	}
 	switch {
 	case rs.table.Stats().DirtyBytes > limiter.Limit()/4:
 		return errors.New("too many changes wait for the store")
-	case o.bytes > old && !rs.quota.Fits(o.owner, o.bytes):
+	case o.bytes > old && !rs.quota.Fits(o.owner, bytes):
 		return fmt.Errorf("the publisher's share of mqtt.retained_quota is used up; clear retained messages or raise it; in bytes, %s",
 			cmp.Or(rs.quota.LargestOwners(), "no owner is known"))
 	case !rs.hasSpace(o.bytes, old):

@@ -192,6 +192,7 @@ func (s *Server) restore() (err error) {
 		s.poll(s.ctx, func() bool { return !l.router.hasUnrouted(l.router.replayEnd) })
 		l.router.applyUnroutedOrigins()
 	}
+	s.fitToStore() // the queues keep what they receive before their limit is known
 	return nil
 }
 

@@ -1,5 +1,6 @@
 // Package pressure tells the broker when to unload idle topics to free memory. It also creates the errors
-// for requests that exceed a memory limit or a quota, and records them for the health status.
+// for requests that exceed a memory limit or a quota, and records them for the health status. SpaceLimit
+// decides how much data a short disk may cost.
 package pressure
 
 import (

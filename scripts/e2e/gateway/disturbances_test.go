@@ -91,14 +91,21 @@ func cutLink(a *actor) {
 }
 
 func fillDisk(a *actor) {
+	defer a.takeDisk()()
+	<-a.ctx.Done()
+}
+
+// takeDisk fills the disk with a file, until the returned function is called.
+func (a *actor) takeDisk() (free func()) {
 	a.diskTaken.Store(true)
-	defer a.diskTaken.Store(false)
 	path := filepath.Join(a.data, a.name(0, 0))
 	if err := os.WriteFile(path, make([]byte, a.diskMiB<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
 		a.failf("filling the disk: %v", err)
 	}
-	<-a.ctx.Done()
-	a.check(os.Remove(path))
+	return func() {
+		a.check(os.Remove(path))
+		a.diskTaken.Store(false)
+	}
 }
 
 // These are the targets of misbehaving publishers.

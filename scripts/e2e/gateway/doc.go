@@ -41,6 +41,7 @@
 //  13. Health does not call a slow link offline. This is checked until the first outage, restart or large
 //     routed message.
 //  14. After the disturbances, the cloud gets a new status record.
+//  15. A small disk that another program fills while no client publishes costs no unacknowledged message.
 //
 // # Adding a feature
 //
@@ -49,6 +50,6 @@
 // The parts for MQTT filters are in filters_test.go, those for authentication in access_test.go, and those
 // for the slow link and the options of routes in link_test.go.
 //
-// The tests in buffers_test.go, collector_test.go and connections_test.go use the same helpers for fixed
-// scenarios.
+// The tests in buffers_test.go, collector_test.go, connections_test.go and fulldisk_test.go use the same
+// helpers for fixed scenarios.
 package gateway

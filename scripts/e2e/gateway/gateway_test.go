@@ -62,6 +62,7 @@ func TestBuiltGateway(t *testing.T) {
 			s.checkCosts()
 			s.checkSnapshots()
 			s.checkCursors()
+			s.checkFullDisk()
 			s.logf("waiting for health to recover")
 			releaseJob()
 			if !t.Failed() {

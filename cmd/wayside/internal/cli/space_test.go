@@ -206,3 +206,19 @@ func TestAbsentSubscriberDoesNotFillASmallDisk(t *testing.T) {
 	skipIfShort(t)
 	edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) { floodAbsentSubscriber(t, dir, 3000, false) })
 }
+
+func TestDropOldestKeepsAcceptingMessagesOnASmallDisk(t *testing.T) {
+	skipIfShort(t)
+	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
+		b := serveMQTT(t, dir, "storage.when_full=drop-oldest", `mqtt.mappings=[{filter: "tele/#", topic: telemetry}]`)
+		defer b.stop()
+		c, sensor := b.client(), b.connectMQTT("sensor", "")
+		defer c.Close()
+		newConsumer(t, c, "telemetry", "archive").Close()
+		for i := range 8000 { // twice the size of the disk
+			sensor.Publish(sensorMessage("tele/a", i))
+		}
+		b.wantInHealth("backlog_dropped")
+		b.wantCommandsDelivered()
+	})
+}
