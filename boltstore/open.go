@@ -136,6 +136,7 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (opened bool, err err
 		if older {
 			rc.noteDamage(fmt.Sprintf("%s: one of its last two states is damaged; using the other", format.FileName(number)))
 			rc.metadataLost = true // the lost commit may have created a topic
+			rc.olderState = true
 		}
 		if number < rc.store.ids.MainFile {
 			rc.noteDamage(fmt.Sprintf("%s is missing or unusable; using the older %s",

@@ -52,6 +52,7 @@ type recovery struct {
 	formerMain     *format.VolumeMeta    // the main file that was set aside, or nil
 	lostTopics     []uint64              // numbers of the buckets without metadata
 	metadataLost   bool                  // topics may be missing from the main file
+	olderState     bool                  // the main file may lack its last commit
 
 	needsRenewal bool           // confirmed commits may be missing, or the directory is a copy
 	postponed    []func() error // steps that did not fit into the main file
@@ -349,6 +350,9 @@ func (rc *recovery) auditRecent(firstMain uint64) error {
 			}
 		}
 	}
+	if rc.olderState && rc.store.loss.report().Messages > 0 {
+		rc.store.loss.addUncounted() // the count includes the ledgers that the lost commit has trimmed
+	}
 	return nil
 }
 
@@ -439,11 +443,12 @@ func (rc *recovery) salvage(name string, next uint64) (bool, error) {
 		return false, err
 	}
 	defer f.Close()
-	bf, err := volume.OpenCorrupt(f, rc.store.table.Retrier)
+	bf, newest, err := volume.OpenCorrupt(f, rc.store.table.Retrier)
 	if err != nil {
 		return false, nil // the root page is unreadable
 	}
 	bf.LimitReads()
+	rc.olderState = !newest
 	volumes, err := rc.volumeCandidates()
 	if err != nil {
 		return false, err

@@ -29,7 +29,8 @@ import (
 //  3. Stats reports exactly the messages that are missing, or says that it cannot count them;
 //  4. every topic accepts appends, and a second start serves the same entries
 //     and reports no further loss;
-//  5. after a single fault, it serves every entry whose block, or commit in the journal, is untouched.
+//  5. after a single fault, it serves every entry whose block, or commit in the journal, is untouched,
+//     unless no root page of the main file is left.
 //
 // WAYSIDE_RUN=full runs 1,000 stores. WAYSIDE_SEED selects them.
 func TestRecoveryOfRandomlyDamagedStores(t *testing.T) {
@@ -75,7 +76,6 @@ type storeImage struct {
 	files   map[string][]byte
 	entries map[edge.Position]storedEntry
 	commits int
-	trimmed map[int64]int64 // messages, by ledger ID
 	blocks  []storedBlock
 }
 
@@ -186,7 +186,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed, rotate bool) *storeImage {
 	o.Quota, o.FileLimit = 4<<20, 8<<20
 	o.JournalBytes, o.JournalSegment = 96<<10, 32<<10
 	o.LedgerEntries = int64(15 + r.IntN(60))
-	image := &storeImage{options: o, killed: killed, entries: map[edge.Position]storedEntry{}, trimmed: map[int64]int64{}}
+	image := &storeImage{options: o, killed: killed, entries: map[edge.Position]storedEntry{}}
 	s := mustOpen(t, o)
 	logs := make([]edge.Log, 2+r.IntN(5))
 	for i := range logs {
@@ -206,7 +206,6 @@ func buildImage(t *testing.T, r *rand.Rand, killed, rotate bool) *storeImage {
 				l.SaveCursor("sub", func() edge.CursorState { return edge.CursorState{MarkDelete: end} }, done)
 			}))
 			must(t, await(func(done func(error)) { l.Trim(end.Next(), done) }))
-			image.trimmed[end.Ledger] = closed[0].Messages
 			maps.DeleteFunc(image.entries, func(p edge.Position, _ storedEntry) bool { return p.Ledger == end.Ledger })
 		case r.IntN(15) == 0:
 			must(t, await(func(done func(error)) { s.PutValue(fmt.Sprint("key", step), make([]byte, 300), done) }))
@@ -323,7 +322,8 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 			t.Fatalf("entry %v of %s passed the check but is not served", p, image.entries[p].topic)
 		}
 	}
-	if single {
+	rootLost := slices.ContainsFunc(s.Stats().RecoveryNotes, func(note string) bool { return strings.Contains(note, "no usable data file") })
+	if single && !rootLost {
 		image.verifyIntactAreServed(t, files, served)
 	}
 
@@ -356,9 +356,6 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 		sum.NoLoss++
 	case unreported == 0:
 		sum.LossCounted++
-	case usedOlderState && unreported < 0 && -unreported <= image.untrimmed(t, s):
-		t.Logf("%d trimmed messages are reported as lost", -unreported)
-		sum.LossCounted++ // the older state still lists a ledger that was trimmed since
 	case (image.killed || usedOlderState) && unreported > 0 && unreported <= tail && image.differs(files, "journal-"):
 		// After a crash, overwritten sectors in the last commits look like a torn write,
 		// or like no write at all. The older state of the main file does not record a clean stop.
@@ -393,18 +390,6 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	if d := s.Stats().Damage; d.Messages > 0 {
 		t.Errorf("the second start reports the loss again: %+v", d)
 	}
-}
-
-// untrimmed returns the number of messages in ledgers that were trimmed, but that s lists again.
-func (image *storeImage) untrimmed(t *testing.T, s *Store) (messages int64) {
-	for _, record := range s.Summaries() {
-		l := mustOpenLog(t, s, record.Name.Local)
-		for _, ledger := range l.Ledgers().Closed {
-			messages += image.trimmed[ledger.Ledger]
-		}
-		must(t, await(l.Close))
-	}
-	return messages
 }
 
 // differs reports whether a file whose name has the prefix is damaged or missing.

@@ -186,7 +186,7 @@ func (i *Inspection) openMain(files []uint64) error {
 		i.corrupt[number] = true
 		i.addFinding(Finding{Problem: "the main file is damaged", Subject: fmt.Sprintf("%s, %v", file.Name(), err),
 			Advice: adviceRepair, Repairable: true})
-		if i.tree, err = volume.OpenCorrupt(f, nil); err != nil {
+		if i.tree, _, err = volume.OpenCorrupt(f, nil); err != nil {
 			return nil // the file is entirely unreadable
 		}
 		i.tree.LimitReads()

@@ -22,18 +22,22 @@ func Contiguous(at format.Totals, ledgers []format.LedgerMeta) bool {
 
 // FoundLedger summarizes the blocks of a ledger that is missing from its topic's ledger list.
 type FoundLedger struct {
-	File       uint64
-	Entries    int64 // the number of entries in the blocks that were found
-	last       int64 // ID of the last of these entries
-	begin, end int64 // index of the first message found, and the one after the last
-	bytes      int64 // size of the blocks
-	newest     int64 // latest publish time
+	File        uint64
+	Entries     int64 // the number of entries in the blocks that were found
+	first, last int64 // IDs of the first and the last of these entries
+	begin, end  int64 // index of the first message found, and the one after the last
+	bytes       int64 // size of the blocks
+	newest      int64 // latest publish time
 }
 
-// Add counts a block. Blocks must be added in order.
+// Add counts a block. Blocks must be added in order, but may overlap: the journal can still hold what a
+// flush has written.
 func (f *FoundLedger) Add(blk *format.Block, _ edge.Range) error {
 	if f.Entries == 0 {
+		f.first = blk.FirstEntry
 		f.begin = int64(blk.FirstIndex)
+	} else if blk.LastEntry() <= f.last {
+		return nil
 	}
 	f.Entries += int64(blk.Count)
 	f.bytes += int64(blk.Value.Size())
@@ -120,7 +124,7 @@ func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found
 		}
 		for _, id := range fitting(found, previous, next.Info.Ledger, at.Messages, end.Messages) {
 			f := found[id]
-			if f.Entries == f.last+1 { // no read of this ledger would notice the loss before it
+			if f.first == 0 { // otherwise the audit of this ledger counts the loss before it
 				addPlaceholder(f.begin, id)
 			}
 			add(filler(id, f.last, f.end, format.Location{File: f.File, MaxPublishTime: f.newest}))

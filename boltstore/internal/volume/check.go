@@ -85,28 +85,29 @@ func checkBlocks(file *os.File, size int64, rr *vfs.ReadRetrier, m boltfile.Meta
 // OpenCorrupt opens a file that has no intact state. It prefers the newest state in which the first
 // page of the topics bucket is readable. Without meta pages it searches for the newest root page, which
 // it recognizes by the transaction ID that format.UnshareTopics records.
-func OpenCorrupt(file *os.File, rr *vfs.ReadRetrier) (*boltfile.File, error) {
+// newest reports that the state is known to be the last one.
+func OpenCorrupt(file *os.File, rr *vfs.ReadRetrier) (bf *boltfile.File, newest bool, err error) {
 	f := rr.Reader(file)
 	metas, err := boltfile.ReadMetas(f)
-	for _, m := range metas {
+	for i, m := range metas {
 		bf := m.State(f)
 		if bf.RootBucket().Bucket(format.BucketTopics).Seek(nil).Valid() {
-			return bf, nil
+			return bf, !MayHaveLostState(metas, i), nil
 		}
 	}
 	st, statErr := file.Stat()
 	if err == nil || statErr != nil {
-		return boltfile.Open(f)
+		bf, err = boltfile.Open(f)
+		return bf, false, err
 	}
 	pages := boltfile.Pages(f, st.Size())
-	var newest *boltfile.File
 	var txID uint64
 	for leaf := range pages.Leaves() {
 		if topics := leaf.Bucket(format.BucketTopics); topics != nil && topics.Sequence > txID && leaf.Bucket(format.BucketMeta) != nil {
-			newest, txID, err = pages.WithRoot(leaf), topics.Sequence, nil
+			bf, txID, err = pages.WithRoot(leaf), topics.Sequence, nil
 		}
 	}
-	return newest, err
+	return bf, false, err
 }
 
 // NewestIntactState returns the valid meta pages of a file, newest first, and the index of the
