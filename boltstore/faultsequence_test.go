@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"wayside/boltstore/disktest"
+	"wayside/boltstore/internal/identity"
 	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 	"wayside/edge/edgetest"
@@ -85,6 +86,25 @@ func TestReplayedCommitSurvivesAPowerCut(t *testing.T) {
 					})
 				}
 			}
+		}
+	})
+}
+
+// The first start is killed before it has synced the ID file. Later starts must not need space for that file.
+func TestStartsOnAFullDiskAfterAKilledFirstStart(t *testing.T) {
+	onFaultyDisk(t, func(t *testing.T, host *disktest.Host, dir string) {
+		for seed := range 8 {
+			runSequence(t, host, dir, seed, func(q *faultSequence) {
+				q.host.Inject(atSyncAfter(func(ev disktest.Event) bool { return ev.Name == identity.FileName }, disktest.Kill))
+				if s, err := Open(q.opts); err == nil {
+					q.store = s
+					q.check(errors.New("the first start was not killed"))
+				}
+				q.start(nil)
+				q.cut()
+				q.setFull(true)
+				q.start(nil)
+			})
 		}
 	})
 }

@@ -46,6 +46,9 @@ func Open(dir, deviceID string, rr *vfs.ReadRetrier) (*Allocator, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open ID file: %w", err)
 	}
+	if err := vfs.SyncAndEvict(f, 0); err != nil { // a start skips its own write if it finds a killed process's
+		return nil, errors.Join(err, f.Close())
+	}
 	a := &Allocator{file: f, fingerprint: fingerprintOf(f, deviceID)}
 	if err := a.read(rr); err != nil {
 		return nil, errors.Join(err, f.Close())
