@@ -35,6 +35,7 @@ type capacity struct {
 
 	room       atomic.Int64 // the result of the last call of refresh
 	filled     atomic.Int64 // the volumes and the main file's pages in use
+	ceiling    atomic.Int64 // the data space below the headroom, when the data last fitted into it; see overrun
 	allowance  atomic.Int64 // the files may exceed Options.FileLimit by this; see fileLimit
 	reclaiming atomic.Bool  // a purge or a garbage collection pass is in progress
 
@@ -76,6 +77,7 @@ func (c *capacity) recount() {
 		c.allowance.Store(allowanceFactor * c.needed())
 	}
 	c.measure()
+	c.ceiling.Store(max(c.dataSpace()-c.headroom(), c.dataSpace()-c.freeAfterFlush())) // the data once had room
 }
 
 // needed estimates the space of the entries that cannot be deleted.
@@ -153,6 +155,15 @@ func (c *capacity) freeAfterFlush() int64 { return c.free() - c.store.table.Unfl
 // full reports whether less than the headroom is free; see edge.StoreStats.OutOfSpace.
 func (c *capacity) full() bool { return c.freeAfterFlush() < c.headroom() }
 
+// overrun returns edge.StoreStats.Overrun. The ceiling does not follow a room that falls below the data.
+func (c *capacity) overrun() int64 {
+	used := c.filled.Load() + c.store.table.UnflushedBytes.Load()
+	if ceiling := c.dataSpace() - c.headroom(); ceiling >= min(used, c.ceiling.Load()) {
+		c.ceiling.Store(ceiling)
+	}
+	return max(0, used-c.ceiling.Load())
+}
+
 // report fills in the statistics about space.
 func (c *capacity) report(st *edge.StoreStats) {
 	c.refresh()
@@ -160,7 +171,7 @@ func (c *capacity) report(st *edge.StoreStats) {
 	if c.store.suspect.Load() {
 		st.FreeBytes = 0
 	}
-	st.QueueBytes = c.queued.Load()
+	st.QueueBytes, st.Overrun = c.queued.Load(), c.overrun()
 	st.DiskLimited, st.Reclaiming = c.room.Load() < st.FileLimit, c.reclaiming.Load()
 	// An eighth is left for metadata, and for deleted entries whose volume is still in use.
 	usable := float64(c.dataSpace()-st.Headroom-c.tables.Load()) * 7 / 8

@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/vfs"
+	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 	"wayside/edge/edgetest"
 )
@@ -171,6 +173,30 @@ func TestRecoveryOnAFullDisk(t *testing.T) {
 	})
 }
 
+func TestOverrunCountsOnlyTheStoresOwnData(t *testing.T) {
+	edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) {
+		o := testOptions(t)
+		o.Path, o.FileLimit = dir, 16<<20
+		o.JournalBytes, o.JournalSegment, o.BatchBytes = 2<<20, 512<<10, 256<<10
+		s := mustOpen(t, o)
+		l := mustOpenLog(t, s, "a", "c")
+		fillBytes(t, l, 4<<20)
+		s.Stats()
+		free := edgetest.FillDisk(t, dir)
+		if st := s.Stats(); !st.OutOfSpace() || st.Overrun != 0 {
+			t.Fatalf("another program has filled the disk: %+v", st)
+		}
+		free()
+		st := s.Stats()
+		for ; !st.OutOfSpace(); st = s.Stats() {
+			fillBytes(t, l, 200<<10)
+		}
+		if st.Overrun == 0 {
+			t.Fatalf("the store has filled the disk: %+v", st)
+		}
+	})
+}
+
 // TestAcknowledgingOnAFullDisk drains a store, without publishing, on a disk that filled up before
 // the journal reached its full size. Every acknowledgment must be saved.
 func TestAcknowledgingOnAFullDisk(t *testing.T) {
@@ -252,4 +278,16 @@ func TestDefragmentChecksTheRoomFirst(t *testing.T) {
 		}
 		verifyKept(t, mustOpen(t, o), kept, wanted)
 	})
+}
+
+// A step that is postponed for lack of space must not fail on what its first attempt has done.
+func TestPostponedRecountAcceptsAVolumeThatWasSetAside(t *testing.T) {
+	s := mustOpen(t, testOptions(t))
+	s.loss.addUncounted()
+	must(t, onCommitter(s, func() error {
+		const n = 99 // its file has been renamed
+		s.volumes[n] = &format.VolumeMeta{Number: n, Name: format.FileName(n), Ledgers: format.UnknownLedgers}
+		s.table.Files.Put(volume.NewFile(n, s.path(n), 0), false)
+		return s.recovery.recountVolumes()
+	}))
 }

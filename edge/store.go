@@ -281,7 +281,10 @@ type StoreStats struct {
 	FreeBytes int64
 	// Headroom is the part of FreeBytes that a backlog must leave to garbage collection and to the logs
 	// that have no backlog. The broker enforces that.
-	Headroom      int64
+	Headroom int64
+	// Overrun is the part of the headroom that the store's own data has taken. Disk space that another
+	// program takes does not add to it.
+	Overrun       int64
 	DiskLimited   bool // the disk offers less than FileLimit
 	Reclaiming    bool // the store is freeing the space of deleted entries, so FreeBytes may grow
 	Commits       int64

@@ -117,25 +117,24 @@ func (m *monitor) trim(open []*topic.Topic, st *edge.StoreStats) {
 
 // skipReaders limits what slow readers keep from being trimmed, if the store is out of space. Their
 // entries are not a backlog, so nothing else would stop them from filling it. Retained entries are
-// skipped only if full is set. If another program has filled the disk, readers keep as much as they had.
+// skipped for an overrun only if full is set. Without an overrun, another program has filled the disk, and
+// readers keep as much as they had.
 func (m *monitor) skipReaders(open []*topic.Topic, st *edge.StoreStats, full bool) {
-	hasShrunk := st.OutOfSpace() && m.broker.quota.hasShrunk(st)
-	if !hasShrunk {
-		m.readers = pressure.SpaceLimit{}
-	}
 	if !st.OutOfSpace() {
+		m.readers = pressure.SpaceLimit{}
 		return
 	}
 	sizes, total := make([]int64, len(open)), int64(0)
 	for i, t := range open {
-		if full || hasShrunk || !m.broker.catalog.Retains(t.Name()) {
+		if full || st.Overrun == 0 || !m.broker.catalog.Retains(t.Name()) {
 			sizes[i] = t.Retention().ReaderBytes()
 			total += sizes[i]
 		}
 	}
-	limit := st.Headroom / 4
-	if hasShrunk {
-		limit = m.readers.Update(total, limit)
+	allowance := st.Headroom / 4
+	limit := m.readers.Update(total, allowance)
+	if st.Overrun > 0 { // held producers need some room beyond the overrun
+		limit = max(min(limit, total-st.Overrun-allowance), allowance)
 	}
 	share := fairShare(sizes, limit)
 	for i, t := range open {

@@ -39,9 +39,6 @@ type storeQuota struct {
 	heldAt    time.Time // when a topic was last held for lack of space
 	heldBelow int64     // the free space that would have admitted it
 	trimmedAt time.Time // when such a refusal last asked for a trim
-	// ownCapacity is the capacity that the store would have if no other program had taken disk space lately.
-	ownCapacity int64
-	ownStored   int64 // the value of stored when it was updated
 
 	deadLetters deadLetters
 	filling     chan struct{} // capacity one; see Broker.StoreFilling
@@ -95,6 +92,9 @@ func (q *storeQuota) hasRoom(size int64) bool {
 func (q *storeQuota) check(size int64, describe func(fullSince time.Time) topic.Demand) error {
 	st, unstored := q.stats(), q.broker.env.UnstoredBytes()
 	need := st.Headroom + max(0, size-st.Headroom/8) // an ordinary message may reach into the headroom
+	if q.broker.opts.WhenFull == FullDropOldest {    // a drop frees its space only after the new message is stored
+		need -= st.Headroom / 2
+	}
 	short := st.FreeBytes-unstored < need
 	over := atQuota(&st) && q.broker.opts.WhenFull != FullDropOldest
 	since, used := q.track(&st, unstored, short || over)
@@ -123,13 +123,6 @@ func (q *storeQuota) track(st *edge.StoreStats, unstored int64, full bool) (sinc
 	} else if q.fullSince.IsZero() {
 		q.fullSince = time.Now()
 	}
-	stored := q.stored.Load()
-	if !st.OutOfSpace() { // small entries lower the capacity, because they take several times their size
-		q.ownCapacity = max(st.Capacity, q.ownCapacity-4*(stored-q.ownStored))
-	} else if q.ownCapacity == 0 { // the store is out of space at the start, but it once had room for its backlog
-		q.ownCapacity = st.BacklogBytes
-	}
-	q.ownStored = stored
 	backlog := st.BacklogBytes - st.QueueBytes + unstored
 	if !atQuota(st) {
 		q.base = -1
@@ -137,14 +130,6 @@ func (q *storeQuota) track(st *edge.StoreStats, unstored int64, full bool) (sinc
 		q.base = backlog
 	}
 	return q.fullSince, backlog - q.base
-}
-
-// hasShrunk reports whether another program has taken a part of the store's capacity. No data is then
-// deleted to regain the headroom.
-func (q *storeQuota) hasShrunk(st *edge.StoreStats) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return st.DiskLimited && st.Capacity < q.ownCapacity/100*95
 }
 
 // fitsAboveQuota reports whether a topic may publish although the quota is reached, if used bytes of
@@ -289,8 +274,8 @@ func (q *storeQuota) signalFilling(st *edge.StoreStats) {
 // happens whenever the backlog has taken half of the room that was left, and at every check of a full store.
 func (b *Broker) StoreFilling() <-chan struct{} { return b.quota.filling }
 
-// dropExcess drops a tenth of a backlog that has grown to the store's capacity. If the capacity has fallen
-// below the backlog instead, it drops only as much as new messages have added.
+// dropExcess drops a tenth of a backlog that has reached the quota. If the space is less than the quota,
+// it drops as much as new messages have added beyond the store's capacity.
 func (q *storeQuota) dropExcess(st *edge.StoreStats) {
 	// The queues of front ends stay within half of the capacity by themselves.
 	size, room := st.BacklogBytes-st.QueueBytes, max(st.Capacity-st.QueueBytes, st.Capacity/2)
@@ -299,24 +284,25 @@ func (q *storeQuota) dropExcess(st *edge.StoreStats) {
 	if !overDisk && !atQuota(st) {
 		return
 	}
-	switch summaries, backlog := q.backlogs(); {
-	case backlog >= st.Quota:
+	if summaries, backlog := q.backlogs(); backlog >= st.Quota {
 		q.dropOldest(st, summaries, st.QueueBytes, st.Quota/10*9)
-	case !overDisk:
-	case q.hasShrunk(st) || room < limit/100*95:
+	} else if overDisk {
 		q.dropOldest(st, summaries, 0, limit+spare(q.deadLetters.size(), st)) // size leaves those out
-	default:
-		q.dropOldest(st, summaries, 0, room/10*9)
 	}
 }
 
-// dropIfStuck drops a tenth of the backlog if topics have been held for lack of space in two maintenance
+// causedShortage reports whether the store is out of space, and has taken more of the headroom than other programs.
+func causedShortage(st *edge.StoreStats) bool {
+	return st.OutOfSpace() && 2*st.Overrun > st.Headroom-st.FreeBytes
+}
+
+// dropIfStuck drops the store's overrun if topics have been held for lack of space in two maintenance
 // rounds although the policy is to drop. The store's capacity is only an estimate.
 func (q *storeQuota) dropIfStuck(st *edge.StoreStats) {
-	stuck := q.broker.opts.WhenFull == FullDropOldest && st.OutOfSpace() && q.holdsForSpace(st) && !st.Reclaiming && !q.hasShrunk(st)
+	stuck := q.broker.opts.WhenFull == FullDropOldest && causedShortage(st) && q.holdsForSpace(st) && !st.Reclaiming
 	if stuck && q.wasStuck {
 		summaries, backlog := q.backlogs()
-		q.dropOldest(st, summaries, st.QueueBytes, backlog/10*9)
+		q.dropOldest(st, summaries, 0, max(backlog-st.QueueBytes-st.Overrun, 0))
 		stuck = false
 	}
 	q.wasStuck = stuck

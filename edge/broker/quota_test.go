@@ -240,8 +240,9 @@ func TestBurstDropsOnlyToLowWatermark(t *testing.T) {
 }
 
 // setDisk makes the store report a disk that holds less than the quota, with a headroom of 1,000 bytes.
-func (k *kit) setDisk(capacity, free int64) {
+func (k *kit) setDisk(capacity, free, overrun int64) {
 	hook := func(st *edge.StoreStats) {
+		st.Overrun = overrun
 		st.Quota, st.Capacity, st.FreeBytes, st.Headroom, st.DiskLimited = 1<<30, capacity, free, 1_000, true
 	}
 	k.hooks.stats.Store(&hook)
@@ -261,33 +262,44 @@ func TestDropOldestOnAFilledDiskGivesUpOnlyWhatNewMessagesTake(t *testing.T) {
 			t.Fatalf("%d entries were dropped, want %d", n, want)
 		}
 	}
-	k.setDisk(1<<20, 1<<20)
+	k.setDisk(1<<20, 1<<20, 0)
 	k.publishAll(p, messages(100, hundredBytes)...)
-	k.setDisk(5_000, 1<<20)
+	k.setDisk(5_000, 1<<20, 0)
 	wantDropped(0)
 	k.publishAll(p, messages(5, hundredBytes)...)
-	k.setDisk(5_000, 1<<20)
+	k.setDisk(5_000, 1<<20, 0)
 	wantDropped(5)
 
-	k.setDisk(2_000, 0)
+	k.setDisk(5_000, 900, 0) // the other program has taken a part of the headroom
+	k.publishAll(p, messages(5, hundredBytes)...)
+	k.setDisk(5_000, 900, 0)
+	wantDropped(10)
+
+	k.setDisk(2_000, 0, 0)
 	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); !errors.Is(err, edge.ErrQuotaHold) {
 		t.Fatalf("new producer: got %v, want it to wait", err)
 	}
-	k.setDisk(2_000, 0)
-	wantDropped(5)
+	k.setDisk(2_000, 0, 0)
+	wantDropped(10)
+	k.setDisk(1<<20, 0, 0) // the capacity says nothing about who took the space
+	wantDropped(10)
+	k.setDisk(2_000, 0, 400)
+	wantDropped(10)
+	k.setDisk(2_000, 300, 700) // the store itself has run out of space
+	wantDropped(17)
 }
 
 func TestSlowReaderYieldsToTheStoreButNotToAnotherProgram(t *testing.T) {
-	for capacity, skips := range map[int64]bool{1 << 20: true, 2_000: false} {
+	for overrun, skips := range map[int64]bool{1_000: true, 0: false} {
 		k := newKit(t, nil)
 		topic := k.topic("read")
 		k.subscribe(topic, edge.SubscribeOptions{Name: "r", Start: &edge.Earliest, Epoch: -1})
 		p, _ := k.producer(topic, edge.ProducerOptions{})
-		k.setDisk(1<<20, 1<<20)
+		k.setDisk(1<<20, 1<<20, 0)
 		k.publishAll(p, messages(100, hundredBytes)...)
-		k.setDisk(capacity, 0)
+		k.setDisk(1<<20, 0, overrun)
 		if n := k.broker.Stats().Dropped; n > 0 != skips {
-			t.Errorf("capacity %d: the reader skipped %d entries", capacity, n)
+			t.Errorf("overrun %d: the reader skipped %d entries", overrun, n)
 		}
 	}
 }
