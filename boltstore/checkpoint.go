@@ -72,6 +72,7 @@ type checkpointer struct {
 	lastFlushTxID uint64           // last bbolt transaction that flushed blocks or ended a checkpoint
 	rotation      *pendingRotation // nil unless a rotation waits for partly flushed ledgers
 	retryAt       time.Time        // end of the backoff after a failed step
+	warnedAt      time.Time        // when a failed step was last logged
 	refillAt      time.Time        // end of the backoff for refillReserve
 
 	checkpointTopics, flushTopics, flushBytes vfs.StepSize
@@ -178,7 +179,10 @@ func (cp *checkpointer) step() (progressed bool) {
 	}
 	if err != nil {
 		cp.retryAt = time.Now().Add(checkpointBackoff)
-		cp.store.logger().Warn("checkpoint or flush failed; retrying", "err", err)
+		if cp.warnedAt.IsZero() || time.Since(cp.warnedAt) >= checkpointWarningInterval {
+			cp.warnedAt = time.Now()
+			cp.store.logger().Warn("checkpoint or flush failed; retrying", "err", err)
+		}
 		return false
 	}
 	return progressed
@@ -186,6 +190,9 @@ func (cp *checkpointer) step() (progressed bool) {
 
 // checkpointBackoff is the delay after a failed checkpoint or flush step.
 const checkpointBackoff = time.Second
+
+// checkpointWarningInterval limits the warnings about such failures, because the log may share a disk that is full.
+const checkpointWarningInterval = 10 * time.Minute
 
 // checkpointAll writes all dirty state, so that the next start has none to replay.
 func (cp *checkpointer) checkpointAll() {
