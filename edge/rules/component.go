@@ -236,9 +236,12 @@ func statusProblems(all []api.Rule) (problems edge.Problems) {
 		}
 		repeated += r.Repeated
 	}
+	example := mostRejected.Name
+	if mostRejected.LastRejection != "" { // the reason does not survive a restart
+		example += " (" + mostRejected.LastRejection + ")"
+	}
 	problems.AddIncident("rule_rejected", edge.SeverityWarning, rejected, "message",
-		fmt.Sprintf("rejected by rules and copied to their error topics, including by rule %s (%s); see wayside rules list",
-			mostRejected.Name, mostRejected.LastRejection))
+		"rejected by rules and copied to their error topics, including by rule "+example+"; see wayside rules list")
 	problems.AddIncident("rule_input_lost", edge.SeverityError, dropped, "message",
 		fmt.Sprintf("dropped before a rule had processed the input, including for rule %s; the log has the cause", mostDropped.Name))
 	problems.AddIncident("rule_results_repeated", edge.SeverityWarning, repeated, "result",
