@@ -35,6 +35,7 @@ type chunkAssembly struct {
 	total     int         // payload bytes according to the header
 	deadline  time.Time
 	abandoned bool // the message is being dead-lettered
+	room      roomWait
 }
 
 // maxAssemblies limits the incomplete messages of a topic.
@@ -194,7 +195,10 @@ func (r *reader) onChunksDeadLettered(e *event, now time.Time) {
 		return
 	}
 	c := e.chunks
-	if e.err != nil {
+	behind := r.cursor.messagesAfter(c.parts[len(c.parts)-1].entry.Index)
+	if c.room.shouldDrop(e.err, behind, r.link.opts.BackoffMax, now) {
+		r.cursor.topic.Retention().CountDeadLettersWithoutRoom(int64(len(c.parts)))
+	} else if e.err != nil {
 		c.abandoned, c.deadline = false, now.Add(r.link.opts.BackoffMax)
 		r.reporter.setState(api.Waiting, "failed to dead-letter the chunks of a message: "+e.err.Error())
 		return

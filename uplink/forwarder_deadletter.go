@@ -4,9 +4,11 @@ import (
 	"encoding/hex"
 	"fmt"
 	"strconv"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"wayside/edge"
 	"wayside/edge/memory"
 	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/local"
@@ -25,6 +27,41 @@ type deadLetterer struct {
 
 	busy   bool // a write is in progress, and its goroutine owns writer
 	writer dlq.Writer
+	room   roomWait
+}
+
+// deadLetterPatience is how long a route waits for room for a dead letter. A disk that is full for less drops none.
+const deadLetterPatience = 30 * time.Second
+
+// roomWait decides when to drop a dead letter for which the store has no room. The route cannot wait for good,
+// because only its own progress may free space.
+type roomWait struct {
+	since, lastRefusal time.Time
+	dropped            uint64 // since the wait began
+}
+
+// shouldDrop reports whether to drop a dead letter whose write has returned err. behind is the number of messages
+// that wait for it, and maxRetryDelay the longest time between two attempts. After a tenth of those messages is
+// dropped, the route waits again, so that the store can reuse their space.
+func (w *roomWait) shouldDrop(err error, behind uint64, maxRetryDelay time.Duration, now time.Time) bool {
+	if behind == 0 || !edge.IsAny(err, edge.ErrStoreFull, edge.ErrQuotaHold, edge.ErrQuotaFail) {
+		*w = roomWait{}
+		return false
+	}
+	if now.Sub(w.lastRefusal) > deadLetterPatience+2*maxRetryDelay || w.dropped > behind/10 {
+		*w = roomWait{since: now}
+	}
+	w.lastRefusal = now
+	if now.Sub(w.since) < deadLetterPatience {
+		return false
+	}
+	w.dropped++
+	return true
+}
+
+// messagesAfter returns the number of the topic's messages after the one with the given index.
+func (c *cursor) messagesAfter(index uint64) uint64 {
+	return max(nextIndex(c.topic), index+1) - index - 1
 }
 
 // start writes an item to the dead letter topic in the background, and posts deadLetterStored.

@@ -180,8 +180,13 @@ func (f *forwarder) onDeadLetterStored(e *event, now time.Time) {
 		f.deadLetters.release()
 		return
 	}
-	if e.err == nil {
-		f.reporter.countDeadLetter(f.planner.DeadLetterItem(), now)
+	it := f.planner.DeadLetterItem()
+	drop := f.deadLetters.room.shouldDrop(e.err, f.cursor.messagesAfter(it.Last), f.link.opts.BackoffMax, now)
+	if drop {
+		f.cursor.topic.Retention().CountDeadLettersWithoutRoom(1)
+	}
+	if e.err == nil || drop {
+		f.reporter.countDeadLetter(it, now)
 		f.planner.OnDeadLettered()
 		return
 	}

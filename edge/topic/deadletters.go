@@ -67,3 +67,11 @@ func (re *Retention) DropDeadLetters(ctx context.Context, bytes int64) error {
 	}
 	return err
 }
+
+// CountDeadLettersWithoutRoom counts and logs entries of this topic that a route has dropped, because the store had
+// no room for their dead letters. It does not block.
+func (re *Retention) CountDeadLettersWithoutRoom(entries int64) {
+	env, name := re.topic.env, re.topic.name.String()
+	env.counts.dropped.Add(entries)
+	env.logLimiter.Warn(name, "the store has no room for a dead letter; dropped it so that the route can continue; free disk space", "topic", name, "entries", entries)
+}
