@@ -38,6 +38,9 @@ type ProducerOptions struct {
 	System              bool    // the broker's own producer, exempt from message policies
 	Deduplicate         bool    // deduplicate even if the topic does not
 	Unsequenced         bool    // its messages have no sequence IDs, so they are never deduplicated
+	// Admitted marks a producer that copies messages which the broker has already accepted. No quota holds or
+	// refuses it. A full disk still does.
+	Admitted bool
 	// DrainsBacklog marks a shared producer that must publish before the backlog of another topic can be
 	// acknowledged. A full store treats its topic as if that had consumers. Otherwise a store that the
 	// other topic has filled could stay full.

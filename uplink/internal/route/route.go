@@ -72,6 +72,8 @@ type Route struct {
 	// it, and expands its templates for Layout.Default. Its default name starts with "mqtt.".
 	MQTT   string
 	Layout *pattern.Layout
+	// Except has valid MQTT filters of names that MQTT does not select. It requires MQTT.
+	Except []string
 	// To is the cloud topic. It may contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}
 	// and so on for the captures of From. The default is {tenant}/{namespace}/{topic}.
 	To string

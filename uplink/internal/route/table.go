@@ -3,6 +3,7 @@ package route
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -97,7 +98,7 @@ func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 		if now.Name == r.Name {
 			settings := now.Route
 			settings.RateLimit, settings.ApplyTTL, settings.Layout = r.RateLimit, r.ApplyTTL, r.Layout
-			return settings == r.Route
+			return reflect.DeepEqual(settings, r.Route)
 		}
 	}
 	return false

@@ -128,6 +128,8 @@ func (u *Uplink) authKeys() []setting.Key {
 // sameTopic is the template of a topic with the same name on the other side.
 const sameTopic = "{tenant}/{namespace}/{topic}"
 
+func mqttFilter(p *string) setting.Value { return setting.NonEmpty(p, "an MQTT topic filter") }
+
 func route(r *uplink.Route) setting.Value {
 	return setting.Group([]setting.Key{
 		{Path: "name", Value: setting.NonEmpty(&r.Name, "a name"),
@@ -138,8 +140,9 @@ func route(r *uplink.Route) setting.Value {
 			part, and {edge} is the edge ID. All partitions of a topic match.`},
 		{Path: "mqtt", Value: setting.NonEmpty(&r.MQTT, "an MQTT topic filter"),
 			Help: `Instead of from: an MQTT topic filter, such as "tele/#". The key of each message in the cloud is its MQTT
-			topic. The placeholders of to are those of mqtt.topic. Routes can have 16 different filters, and two that overlap
-			must be nested.`},
+			topic. The placeholders of to are those of mqtt.topic. Filters may overlap.`},
+		{Path: "except", Value: setting.List(&r.Except, "a list of MQTT topic filters", mqttFilter),
+			Help: `With mqtt: filters of the MQTT topics that the route leaves out, such as ["tele/+/LWT"].`},
 		{Path: "to", Value: setting.NonEmpty(&r.To, "a topic template"), Default: sameTopic,
 			Help: `The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
 			text that each * matched.`},
