@@ -8,7 +8,6 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
-	"wayside/edge/internal/pressure"
 	"wayside/edge/topic"
 )
 
@@ -24,7 +23,7 @@ type monitor struct {
 	// would gain nothing.
 	ttlAppliedUpTo map[edge.TopicName]edge.Position
 	inactive       map[edge.TopicName]*inactivity // topics with a policy for inactive topics or subscriptions
-	readers        pressure.SpaceLimit            // see skipReaders
+	readers        edge.SpaceLimit                // see skipReaders
 }
 
 // loop runs maintenance until the broker closes.
@@ -121,7 +120,7 @@ func (m *monitor) trim(open []*topic.Topic, st *edge.StoreStats) {
 // readers keep as much as they had.
 func (m *monitor) skipReaders(open []*topic.Topic, st *edge.StoreStats, full bool) {
 	if !st.OutOfSpace() {
-		m.readers = pressure.SpaceLimit{}
+		m.readers = edge.SpaceLimit{}
 		return
 	}
 	sizes, total := make([]int64, len(open)), int64(0)

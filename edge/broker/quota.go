@@ -11,7 +11,6 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
-	"wayside/edge/internal/pressure"
 	"wayside/edge/topic"
 )
 
@@ -45,8 +44,8 @@ type storeQuota struct {
 	lowest      int64         // the lowest backlog since filling was signaled; used only by the monitor
 
 	// Only the monitor uses these fields.
-	wasStuck bool                // see dropIfStuck
-	disk     pressure.SpaceLimit // limits the backlog of topics under FullDropOldest
+	wasStuck bool            // see dropIfStuck
+	disk     edge.SpaceLimit // limits the backlog of topics under FullDropOldest
 }
 
 const (

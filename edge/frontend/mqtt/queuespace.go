@@ -8,7 +8,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
 	"wayside/edge/internal/async"
-	"wayside/edge/internal/pressure"
 )
 
 // minQueueSpace is the disk space that the queues get however full the store is, unless their quota is less.
@@ -22,7 +21,7 @@ type queueSpace struct {
 	live     int64 // bytes, as of the last maintenance
 	appended int64 // bytes since then
 	maxDead  int64 // see edge.StoreStats.MaxGarbage
-	disk     pressure.SpaceLimit
+	disk     edge.SpaceLimit
 
 	offset     int64       // bytes of all entries that the log has ever had
 	milestones []milestone // ascending; the first is not after the first live entry

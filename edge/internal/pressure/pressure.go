@@ -1,6 +1,5 @@
 // Package pressure tells the broker when to unload idle topics to free memory. It also creates the errors
-// for requests that exceed a memory limit or a quota, and records them for the health status. SpaceLimit
-// decides how much data a short disk may cost.
+// for requests that exceed a memory limit or a quota, and records them for the health status.
 package pressure
 
 import (

@@ -1,4 +1,4 @@
-package pressure
+package edge
 
 // SpaceLimit limits data that gives up its oldest part to stay within the disk space. It follows the space
 // upward at once, but never falls below what is already stored. A disk that another program fills thus
