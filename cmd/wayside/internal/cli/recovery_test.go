@@ -141,8 +141,11 @@ func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 	for _, topic := range topics {
 		s := newConsumer(t, c, topic, "s")
 		o := producerOptions(topic)
-		o.DisableBatching = true // one record per message
-		publish(t, newProducer(t, c, o), bodies(topic, 100)...)
+		o.DisableBatching = true
+		p := newProducer(t, c, o)
+		for _, body := range bodies(topic, 100) { // one commit per message, because a damaged commit is lost whole
+			publish(t, p, body)
+		}
 		s.Close()
 	}
 	c.Close()
