@@ -29,7 +29,7 @@ func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (tar
 		return u.deadLetters.Retry(ctx, topicName, id, func(e *dlq.Entry) (err error) {
 			target = e.Info["target"]
 			if e.FromDownlink() {
-				return u.downlinkConfig.Republish(ctx, e, u.routes.Load().Downlinks)
+				return u.downlinkConfig.Republish(ctx, e, u.downlinks.rules())
 			}
 			linkDown, err = u.resend(ctx, e)
 			return err

@@ -222,7 +222,15 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 		}
 	}
 	for _, d := range t.Downlinks {
-		if old := l.Downlinks[downlinkKey(d)]; old.Subscription != "" && old.Subscription != d.Subscription {
+		isRead := func(old lastDownlink) bool {
+			return old.Source == d.Source.String() && old.Subscription == d.Subscription
+		}
+		switch old := l.Downlinks[downlinkKey(d)]; {
+		case l.URL == "" || slices.ContainsFunc(slices.Collect(maps.Values(l.Downlinks)), isRead):
+		case old.Subscription == "":
+			effects = append(effects, fmt.Sprintf("downlink %s starts with the messages that wait on the subscription %s; "+
+				"if the cloud does not have it, the downlink creates it at the %s message", d.Source, d.Subscription, d.Start))
+		default:
 			effects = append(effects, fmt.Sprintf("downlink %s reads the subscription %s, which takes over the messages that wait on %s; "+
 				"keep that one until the downlink has connected", d.Source, d.Subscription, old.Subscription))
 		}

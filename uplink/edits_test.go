@@ -320,6 +320,42 @@ func TestRenamedDownlinkStoresNothingTwice(t *testing.T) {
 	fx.wantPayloads("landing", "one", "two")
 }
 
+func (fx *fixture) setDownlinks(downlinks ...Downlink) {
+	fx.t.Helper()
+	if err := fx.up.SetDownlinks(downlinks); err != nil {
+		fx.t.Fatal(err)
+	}
+}
+
+func TestReloadKeepsAnUnchangedDownlinkConnected(t *testing.T) {
+	f := startFakeSource(t)
+	f.publish(plainEntry("one"))
+	fx := newDownlinkFixture(t, f.url(), "t", nil)
+	fx.downlinkStatus(received(1))
+	if fx.up.SetDownlinks([]Downlink{{From: "*"}}) == nil {
+		t.Error("an invalid downlink was accepted")
+	}
+	fx.setDownlinks(fx.up.opts.Downlinks...)
+	f.publish(plainEntry("two"))
+	fx.downlinkStatus(received(2))
+	if n := len(f.seen(pulsarpb.BaseCommand_SUBSCRIBE)); n != 1 {
+		t.Errorf("the downlink has subscribed %d times", n)
+	}
+}
+
+func TestHealthKeepsTheDeadLettersOfARemovedDownlink(t *testing.T) {
+	f := startFakeSource(t)
+	f.publish(cloudEntry(&pulsarpb.MessageMetadata{NumMessagesInBatch: new(int32(1))}, []byte("\x7f\xff\xff\xffxxxx")))
+	fx := newDownlinkFixture(t, f.url(), "t", nil)
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.DeadLetters == 1 })
+	removed := fx.up.downlinks.workers()[0]
+	fx.setDownlinks()
+	<-removed.done
+	if s := fx.up.Status(); len(s.Downlinks) != 0 || s.downlinkIncidents.DeadLetters != 1 {
+		t.Errorf("downlinks %+v with %d dead letters, want none with 1", s.Downlinks, s.downlinkIncidents.DeadLetters)
+	}
+}
+
 func TestRouteSkipsWhatADownlinkHasStored(t *testing.T) {
 	f := startFakeSource(t)
 	f.publish(plainEntry("one"), plainEntry("two"))

@@ -39,6 +39,7 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 			"no downlink reads the subscription wayside.edge-1 on the cloud topic persistent://public/default/commands any more",
 		}},
 		{func(o *Options) { o.URL = "pulsar://other:1" }, []string{"the backlog and all new messages go to pulsar://other:1"}},
+		{func(o *Options) { o.Downlinks = []Downlink{o.Downlinks[0], {From: "new"}} }, []string{"downlink persistent://public/default/new starts with"}},
 		{func(o *Options) { o.Downlinks = []Downlink{{From: "commands", To: "a/b/d"}} }, []string{"downlink persistent://public/default/commands continues"}},
 		{func(o *Options) { o.EdgeID = "new" }, []string{
 			"the routes continue at their positions as device new", "no downlink reads the subscription wayside.edge-1",

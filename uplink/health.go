@@ -65,11 +65,7 @@ func (s *Status) Problems() edge.Problems {
 		"with messages that this store has no record of sending: "+rollbackCauses+
 			"; forwarding continues, but lost writes may include messages that the cloud lacks; if no image was started, replace the storage device")
 	s.addMissing(&problems)
-	var down api.DownlinkStatus
-	for i := range s.Downlinks {
-		down.DeadLetters += s.Downlinks[i].DeadLetters
-		down.WithoutSchema += s.Downlinks[i].WithoutSchema
-	}
+	down := &s.downlinkIncidents
 	problems.AddIncident("downlink_dead_letters", edge.SeverityError, down.DeadLetters, "cloud message",
 		"dead-lettered instead of stored; see wayside uplink dlq list")
 	problems.AddIncident("downlink_schema_missing", edge.SeverityWarning, down.WithoutSchema, "cloud message",

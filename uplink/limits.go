@@ -105,12 +105,16 @@ func (u *Uplink) SetDataCap(c DataCap) error {
 func (u *Uplink) newDataCap(downlinks int) (*datacap.Controller, error) {
 	return datacap.New(u.opts.DataCap, datacap.Config{
 		Store: u.opts.Store, Descriptors: u.opts.Descriptors, Logger: u.opts.Logger, Clock: u.opts.Clock, MaxJitter: u.opts.BackoffMax,
-		// Less than a batch is left for keepalives. What the cloud has sent to a downlink arrives
-		// anyway.
-		Headroom:    datacap.WireCost(u.opts.BatchBytes, 1) + int64(downlinks*u.opts.downlinkWindowBytes()),
+		Headroom:    u.opts.dataCapHeadroom(downlinks),
 		OnBlock:     u.onBlock,
 		OnAvailable: u.wakeDataCapWaiters,
 	})
+}
+
+// dataCapHeadroom returns how many bytes before the end of the cap the link is blocked. Less than a batch is left for
+// keepalives. What the cloud has sent to a downlink arrives anyway.
+func (o *Options) dataCapHeadroom(downlinks int) int64 {
+	return datacap.WireCost(o.BatchBytes, 1) + int64(downlinks*o.downlinkWindowBytes())
 }
 
 // onBlock is called when the data cap or the schedule blocks or unblocks the link.

@@ -89,7 +89,7 @@ func (u *Uplink) RetryNow(route string) error {
 	}
 	if route == "" {
 		u.records.retryNow()
-		for _, w := range u.downlinks {
+		for _, w := range u.downlinks.workers() {
 			w.RetryNow()
 		}
 	}
@@ -178,11 +178,11 @@ func (u *Uplink) retryAfterSuccess() {
 
 // Unrouted returns the first limit topics that no route forwards. It loads no topic.
 func (u *Uplink) Unrouted(limit int) api.Unrouted {
-	table := u.routes.Load()
+	table, downlinks := u.routes.Load(), u.downlinks.rules()
 	var names []edge.TopicName
 	for _, name := range u.broker.Names("") {
 		base, _ := name.Partition()
-		isDownlink := slices.ContainsFunc(table.Downlinks, func(d *route.DownlinkRule) bool { return d.Target == base })
+		isDownlink := slices.ContainsFunc(downlinks, func(d *route.DownlinkRule) bool { return d.Target == base })
 		routable := name.IsPersistent() && !table.IsDeadLetterTopic(name)
 		if routable && !isDownlink && len(table.Match(name)) == 0 {
 			names = append(names, base)
@@ -224,7 +224,7 @@ func (u *Uplink) probeRefusals() {
 		if _, state, _ := u.pool.Breaker.State(); state == api.Refused {
 			reconnects = append(reconnects, u.pool.Breaker.RetryNow)
 		}
-		for _, w := range u.downlinks {
+		for _, w := range u.downlinks.workers() {
 			if w.Status().State == api.Refused {
 				reconnects = append(reconnects, w.RetryNow)
 			}

@@ -43,10 +43,12 @@ type Status struct {
 	DataCap     api.DataCapStatus
 	Records     *api.RecordStatus // nil if no status records are sent
 
-	incidents  incidents
-	unresolved string // why a routed topic has no cursor or no valid target, or ""
-	restricted string // why the data cap or schedule blocks the link, or ""
-	reserved   string // why the rest of the data cap is not for a waiting downlink, or ""
+	incidents         incidents
+	unresolved        string             // why a routed topic has no cursor or no valid target, or ""
+	restricted        string             // why the data cap or schedule blocks the link, or ""
+	downlinkIncidents api.DownlinkStatus // see downlinkSet.incidents
+
+	reserved string // why the rest of the data cap is not for a waiting downlink, or ""
 }
 
 // LastError describes a failure of a topic or downlink.
@@ -123,7 +125,8 @@ func (u *Uplink) Status() Status {
 		}
 		st.consider(t.State, t.Reason, t.Since.Time)
 	}
-	for _, w := range u.downlinks {
+	st.downlinkIncidents = u.downlinks.incidents()
+	for _, w := range u.downlinks.workers() {
 		d := w.Status()
 		if d.Reason != "" && d.Reason == u.dataCap.NormalBlocked() {
 			st.reserved = d.Reason

@@ -32,7 +32,7 @@ type Uplink struct {
 	routes         atomic.Pointer[route.Table]
 	cursors        binding.Set
 	fences         atomic.Pointer[fenceSet] // Start sets it
-	downlinks      []*downlink.Worker
+	downlinks      downlinkSet
 	deadLetters    *dlq.Queue             // Start sets it
 	downlinkConfig *downlink.Config       // Start sets it
 	bindFailure    atomic.Pointer[string] // why the last scan could not apply the routes to a topic, or nil
@@ -110,9 +110,6 @@ func New(o Options) (*Uplink, error) {
 	u.updateLimitersLocked(t)
 	u.window = flow.NewSharedWindow(o.WindowBytes-o.BatchBytes, o.QueueTime, o.ReceiptTimeout/4)
 	u.pool = remote.NewPool(o.poolConfig(u.dataCap), u.wg)
-	for _, d := range t.Downlinks {
-		u.downlinks = append(u.downlinks, downlink.NewWorker(d, o.Clock()))
-	}
 	return u, nil
 }
 
@@ -131,7 +128,6 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.cursors.BindAll(u.run)
 	u.addFence(u.routes.Load())
 	u.deadLetters.Apply(u.run)
-	u.opts.saveLastRun(u.run, u.routes.Load())
 	u.restoreDeletedLosses()
 	u.dataCap.Start(b.Clock) // before anything is sent
 	u.wg.Go(func() { u.dataCap.Run(u.run) })
@@ -141,9 +137,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.wg.Go(u.retryAfterSuccess)
 	u.wg.Go(u.probeRefusals)
 	u.wg.Go(u.flushWhenFilling)
-	for _, w := range u.downlinks {
-		u.wg.Go(func() { w.Run(u.downlinkConfig) })
-	}
+	u.runDownlinks(u.routes.Load())
 }
 
 // watch starts forwarders for the topics that match a route, until the uplink stops.

@@ -39,6 +39,7 @@ type Controller struct {
 	*usage
 	cfg           Config
 	created       time.Time
+	headroom      atomic.Int64 // see Config.Headroom
 	block         atomic.Pointer[Block]
 	normalBlock   atomic.Pointer[string] // see NormalBlocked
 	clockState    func() *clock.Monitor  // set by Start
@@ -60,6 +61,7 @@ func New(limits Limits, cfg Config) (*Controller, error) {
 		return nil, err
 	}
 	c.usage.notify = cfg.OnAvailable
+	c.SetHeadroom(cfg.Headroom)
 	return c, nil
 }
 
@@ -106,10 +108,13 @@ func (c *Controller) NormalBlocked() string {
 	return ""
 }
 
+// SetHeadroom changes Config.Headroom.
+func (c *Controller) SetHeadroom(bytes int64) { c.headroom.Store(bytes) }
+
 // HighShareHalfSpent reports whether half of the part of the cap that is kept for high priority is spent.
 func (c *Controller) HighShareHalfSpent() bool {
 	limits, spent := c.usage.state()
-	return c.NormalBlocked() != "" && spent+c.cfg.Headroom >= limits.Monthly-limits.Monthly/100*3
+	return c.NormalBlocked() != "" && spent+c.headroom.Load() >= limits.Monthly-limits.Monthly/100*3
 }
 
 // BlockedFor returns why traffic of high or of normal priority must not use the link now, or "".
@@ -181,7 +186,7 @@ func (c *Controller) evaluate() time.Duration {
 	c.usage.saveMeasured()
 	limits, spent := c.usage.state()
 	_, ends := limits.month(now)
-	left := limits.limit() - spent - c.cfg.Headroom
+	left := limits.limit() - spent - c.headroom.Load()
 	reason := ""
 	switch {
 	case len(limits.ranges) > 0 && !clock.Trusted:
@@ -194,7 +199,7 @@ func (c *Controller) evaluate() time.Duration {
 		reason = "monthly data cap reached; resumes at " + formatTime(ends)
 	}
 	c.setBlock(reason)
-	normalLeft := c.usage.normalLimit() - spent - c.cfg.Headroom
+	normalLeft := c.usage.normalLimit() - spent - c.headroom.Load()
 	if limits.Monthly > 0 && normalLeft <= 0 && normalLeft < left {
 		c.setNormalBlock("the rest of the monthly data cap is kept for routes with priority: high; resumes at " + formatTime(ends))
 	} else {

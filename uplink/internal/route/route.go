@@ -229,6 +229,11 @@ type DownlinkRule struct {
 	LastOpened string
 }
 
+// Equal reports whether o copies the same messages to the same topic.
+func (d *DownlinkRule) Equal(o *DownlinkRule) bool {
+	return d.Source == o.Source && d.Target == o.Target && d.MQTT == o.MQTT && d.Subscription == o.Subscription && d.Start == o.Start
+}
+
 func (d *DownlinkRule) parse(edgeID string) error {
 	if strings.Contains(d.From, "*") {
 		return fmt.Errorf("from: %q must be a single topic, not a pattern", d.From)

@@ -89,7 +89,7 @@ func (u *Uplink) keys() []setting.Key {
 			a clean stop.`},
 		{Path: "uplink.routes", Value: setting.List(&u.Routes, "a list of routes", route), Reloadable: true,
 			Help: `Rules that forward local topics to the cloud. Keys of a route:`},
-		{Path: "uplink.downlinks", Value: setting.List(&u.Downlinks, "a list of downlinks", downlink),
+		{Path: "uplink.downlinks", Value: setting.List(&u.Downlinks, "a list of downlinks", downlink), Reloadable: true,
 			Help: `Cloud topics to copy to local topics, each through a durable subscription in the cloud. Messages from
 			a downlink are not forwarded again, and messages that this device has forwarded are skipped. Keys of a
 			downlink:`},

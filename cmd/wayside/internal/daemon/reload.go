@@ -120,15 +120,16 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 	return next, r, err
 }
 
-// reloadUplink applies the routes, the rate limit and the data cap.
+// reloadUplink applies the routes, the downlinks, the rate limit and the data cap.
 func (s *server) reloadUplink(from *config.Config, schemas schemaFiles) error {
 	if s.uplink == nil {
 		return nil
 	}
-	if err := s.uplink.Reload(schemas.apply(config.UplinkOptions(from, s.edgeID).Routes), from.Uplink.RateLimit); err != nil {
+	o := config.UplinkOptions(from, s.edgeID)
+	if err := s.uplink.Reload(schemas.apply(o.Routes), from.Uplink.RateLimit); err != nil {
 		return err
 	}
-	return s.uplink.SetDataCap(from.Uplink.DataCap) // validated by config.Load
+	return cmp.Or(s.uplink.SetDownlinks(o.Downlinks), s.uplink.SetDataCap(from.Uplink.DataCap)) // validated by config.Load
 }
 
 // configRoutes returns the endpoints that show the configuration in effect and preview another.

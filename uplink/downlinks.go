@@ -1,0 +1,117 @@
+package uplink
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+
+	"wayside/uplink/api"
+	"wayside/uplink/internal/downlink"
+	"wayside/uplink/internal/route"
+)
+
+// downlinkSet holds the workers of the downlinks. It is safe for concurrent use.
+type downlinkSet struct {
+	mu       sync.Mutex
+	current  []*runningDownlink // in the order of the configuration; the slice is replaced, never modified
+	stopping []*runningDownlink // removed or changed by a reload, and still storing their last entries
+	stopped  api.DownlinkStatus // the incidents of the workers that have ended
+}
+
+type runningDownlink struct {
+	*downlink.Worker
+	rule *route.DownlinkRule
+	stop context.CancelFunc
+	done chan struct{} // closed when the worker has ended
+}
+
+func (s *downlinkSet) workers() []*runningDownlink {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.current
+}
+
+func (s *downlinkSet) rules() (all []*route.DownlinkRule) {
+	for _, w := range s.workers() {
+		all = append(all, w.rule)
+	}
+	return all
+}
+
+// incidents returns the sums of DeadLetters and WithoutSchema since the start, including those of removed downlinks.
+func (s *downlinkSet) incidents() api.DownlinkStatus {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	sum := s.stopped
+	for _, w := range slices.Concat(s.current, s.stopping) {
+		w.addIncidents(&sum)
+	}
+	return sum
+}
+
+func (w *runningDownlink) addIncidents(sum *api.DownlinkStatus) {
+	status := w.Status()
+	sum.DeadLetters += status.DeadLetters
+	sum.WithoutSchema += status.WithoutSchema
+}
+
+// SetDownlinks replaces Options.Downlinks while running. If any is invalid, it returns all errors and changes nothing.
+//
+// Unchanged downlinks are not interrupted. The others stop once the entries that they have received are stored and
+// acknowledged, which SetDownlinks does not wait for. It blocks on the store, and must be called after Start.
+func (u *Uplink) SetDownlinks(downlinks []Downlink) error {
+	t, err := route.Parse(u.opts.EdgeID, nil, downlinks, u.opts.pointsToSelf())
+	if err != nil {
+		return fmt.Errorf("uplink: %w", err)
+	}
+	u.runDownlinks(t)
+	return nil
+}
+
+// runDownlinks starts and stops workers so that those of t run.
+func (u *Uplink) runDownlinks(t *route.Table) {
+	u.opts.saveLastRun(u.run, t)
+	u.dataCap.SetHeadroom(u.opts.dataCapHeadroom(len(t.Downlinks)))
+	s := &u.downlinks
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, w := range s.current {
+		if !slices.ContainsFunc(t.Downlinks, w.rule.Equal) {
+			w.stop()
+			s.stopping = append(s.stopping, w)
+		}
+	}
+	next := make([]*runningDownlink, len(t.Downlinks))
+	for i, d := range t.Downlinks {
+		if j := slices.IndexFunc(s.current, func(w *runningDownlink) bool { return w.rule.Equal(d) }); j >= 0 {
+			next[i] = s.current[j]
+		} else {
+			next[i] = u.startDownlinkLocked(d)
+		}
+	}
+	s.current = next
+}
+
+// startDownlinkLocked starts a worker. It subscribes after the stopping workers of the same cloud topic have sent
+// their last acknowledgements, so that it continues at their position.
+func (u *Uplink) startDownlinkLocked(d *route.DownlinkRule) *runningDownlink {
+	s, cfg := &u.downlinks, *u.downlinkConfig
+	w := &runningDownlink{Worker: downlink.NewWorker(d, u.opts.Clock()), rule: d, done: make(chan struct{})}
+	cfg.Context, w.stop = context.WithCancel(u.run)
+	earlier := slices.DeleteFunc(slices.Clone(s.stopping), func(o *runningDownlink) bool { return o.rule.Source != d.Source })
+	u.wg.Go(func() {
+		defer close(w.done)
+		for _, o := range earlier {
+			<-o.done
+		}
+		w.Run(&cfg)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if i := slices.Index(s.stopping, w); i >= 0 {
+			s.stopping = slices.Delete(s.stopping, i, i+1)
+			w.addIncidents(&s.stopped)
+		}
+	})
+	return w
+}
