@@ -31,8 +31,10 @@
 //  6. After the disturbances, the backlog drains and connections close without intervention.
 //  7. No subscription that an edit has left without a reader retains new messages.
 //  8. Health reports no problem for more than a minute after its cause has ended.
-//  9. The cloud gets no MQTT message that was stored while no route selected it. Edits of the filters keep
-//     the order of each MQTT topic, except in the results of rules.
+//  9. Routes are invisible locally: subscribers, readers, rule results and retained values equal those of a model
+//     that knows no routes. Each cloud topic gets exactly the messages that a filter for it has selected, in order
+//     for each MQTT topic unless its priority changes. The exact model needs one step at a time, so each seed
+//     also runs routes_test.go.
 //  10. Of a retained stream with store_qos0: false, the disk holds at most one message per shutdown.
 //  11. A restricted user neither receives nor publishes outside its filters. A removed user is disconnected.
 //     A client without credentials is admitted only from loopback.

@@ -167,7 +167,7 @@ func (s *site) writeConfig() {
 // would end a stall before the test detects it.
 func drawEdits(rng *rand.Rand, cfg settings) (steps []step) {
 	reloads := disturbance{name: "edits by reload", run: func(a *actor) {
-		edit(a, []string{"routes", "routes", "noise_route", "rule", "noise_rule", "mqtt_rule"}, 0)
+		edit(a, []string{"routes", "routes", "noise_route", "rule", "noise_rule", "mqtt_rule", "downlink", "mqtt_downlink"}, 0)
 	}}
 	restarts := disturbance{name: "edits by reload and restart", run: func(a *actor) {
 		edit(a, append(slices.Sorted(maps.Keys(a.parts())), "routes", "routes"), 3)
@@ -220,9 +220,8 @@ func edit(a *actor, parts []string, restartEvery int) {
 func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Signal) {
 	var suspended []string
 	s.filesMu.Lock()
-	routesBefore, hadMQTT := s.mqttRoutes(), s.hasMQTT()
+	wasHigh, hadMQTT := s.isPlantHigh(), s.hasMQTT()
 	maps.Copy(s.chosen, choices)
-	routesAfter := s.mqttRoutes()
 	restart = restart || !hadMQTT && s.hasMQTT() // a reload refuses mqtt keys while the broker has no MQTT listener
 	for part, variants := range s.parts() {
 		suspended = append(suspended, variants[s.chosen[part]].suspends...)
@@ -231,7 +230,7 @@ func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Si
 		if slices.Contains(suspended, st.name) {
 			st.suspend()
 		}
-		st.beginEdit(routesBefore, routesAfter)
+		st.beginEdit(wasHigh != s.isPlantHigh())
 	}
 	s.writeConfig()
 	s.filesMu.Unlock()

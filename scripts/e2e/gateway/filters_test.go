@@ -25,12 +25,13 @@ func plantNames() []string {
 func mqttStreams(s *site) (all []*stream) {
 	const interval = 200 * time.Millisecond
 	for i, name := range plantNames() {
-		st := &stream{name: name, interval: interval, publish: s.mqttPublisher("mqtt", name, 1), filtered: true, ruled: name == "plant/c/level"}
+		st := &stream{name: name, interval: interval, publish: s.mqttPublisher("mqtt", name, 2), filtered: true, ruled: name == "plant/c/level"}
 		if st.ruled {
 			st.cloud = s.cloudSubscriber("derived")
 		} else { // It takes any key that belongs to no other stream for one of its own, and so notices it.
 			st.cloud = subscribeWith(s.cloudClient, s.cloud.namespace+"/plant", fmt.Sprint("bystander-", i), slices.Delete(plantNames(), i, i+1)...)
 		}
+		st.local = s.mqttSubscriber("mqtt", fmt.Sprint("plant-", i), name)
 		all = append(all, st)
 	}
 	return append(all,
@@ -68,6 +69,8 @@ func mqttParts() map[string][]variant {
 			routes(nil, "plant/a/temp", "plant/#"),
 			routes(names[1:2], "plant/+/temp", "plant/b/temp"),
 			{text: `{mqtt: "plant/a/#", to: $cloud/plant-copy}, {$plant_options mqtt: "plant/#", to: $cloud/plant},`},
+			routes(names[2:3], "+/a/+", "plant/+/door", "+/a/temp"),
+			{`{$plant_options mqtt: "plant/#", except: ["+/+/door"], to: $cloud/plant},`, names[1:2]},
 			routes(names[:3]),
 		},
 		"result_route": {{text: `{$plant_options mqtt: "derived/#", to: $cloud/derived},`}},
@@ -86,21 +89,17 @@ func (s *site) hasMQTT() bool {
 	return strings.Contains(s.parts()["listeners"][s.chosen["listeners"]].text, "mqtt:")
 }
 
-// mqttRoutes returns the text of the routes for plantNames that are in effect. The caller holds filesMu.
-func (s *site) mqttRoutes() string {
-	if !s.hasMQTT() || s.parts()["uplink"][s.chosen["uplink"]].text == "" {
-		return ""
-	}
-	return mqttParts()["mqtt_routes"][s.chosen["mqtt_routes"]].text
+// isPlantHigh reports whether the routes for plantNames have priority: high. The caller holds filesMu.
+func (s *site) isPlantHigh() bool {
+	return strings.Contains(optionParts()["plant_options"][s.chosen["plant_options"]].text, "high")
 }
 
-// beginEdit records that an edit is about to replace the result of mqttRoutes. A rule reads each topic by itself, so
-// its results can overtake each other if the edit moves its input to another topic.
-func (st *stream) beginEdit(before, after string) {
+// beginEdit records that an edit is about to be applied. If it changes the priority of an mqtt route, new messages can
+// overtake the backlog.
+func (st *stream) beginEdit(changesPriority bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	endSpans(st.unselected, st.sent-1)
-	if st.ruled && before != after {
+	if st.filtered && changesPriority {
 		st.moves = append(st.moves, span{st.sent, math.MaxInt})
 	}
 }
@@ -110,21 +109,6 @@ func (st *stream) endEdit() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	endSpans(st.moves, st.sent)
-	if st.filtered && !st.ruled && st.suspended {
-		st.unselected = append(st.unselected, span{st.sent + 1, math.MaxInt})
-	}
-}
-
-// leaked returns the messages that reached r although they were acknowledged while no route selected them.
-func (st *stream) leaked(r *receiver) (numbers []int) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	for _, n := range st.acked {
-		if _, arrived := r.ids[n]; arrived && covers(st.unselected, n) {
-			numbers = append(numbers, n)
-		}
-	}
-	return numbers
 }
 
 // camera returns a publisher of large retained messages with QoS 0, on a topic that has store_qos0: false and lies

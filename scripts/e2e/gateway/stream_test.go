@@ -36,7 +36,7 @@ type stream struct {
 	creates   bool       // it creates a stored object instead of sending a message
 	ruled     bool       // its messages pass through a rule before they are routed
 	fromCloud bool       // it publishes in the cloud, and a downlink stores its messages
-	filtered  bool       // the mqtt filters of routes decide which topic stores its messages
+	filtered  bool       // routes select its messages by mqtt filters
 
 	wasShared atomic.Bool // its route has had shared: true
 
@@ -44,7 +44,6 @@ type stream struct {
 	sent       int    // the number of the latest message
 	suspended  bool   // an edit has removed its route or downlink
 	optional   []span // messages that need not arrive
-	unselected []span // messages that were stored while no route selected them
 	moves      []span // messages from the time of an edit after which new messages may overtake the backlog
 	rolledBack int    // the number of the latest message at the time of the latest restore
 	disconnect func() // ends the connection of the local subscriber
@@ -269,7 +268,7 @@ func (st *stream) rollBack(n int) {
 		n = 0
 	}
 	st.optional, st.rolledBack = append(st.optional, span{n, st.sent}), st.sent
-	if st.filtered { // the backup has the topics of earlier filters
+	if st.filtered { // the backup may have queues of another priority
 		st.moves = append(st.moves, span{st.sent, st.sent})
 	}
 	if st.disconnect != nil {
@@ -382,9 +381,6 @@ func (b *bystanders) checkArrivals(st *stream, r *receiver) {
 	if !complete {
 		s.failf("%s: %d of %d acknowledged messages did not reach the %s, the first is %d: %v; health: %v",
 			st.name, len(missing), st.count(), r.name, missing[0], st.err(), s.problems())
-	}
-	if leaked := st.leaked(r); len(leaked) > 0 {
-		s.failf("%s: messages that no route selected reached the %s: %v", st.name, r.name, leaked)
 	}
 	if !ordered {
 		s.failf("%s: messages reached the %s out of order", st.name, r.name)

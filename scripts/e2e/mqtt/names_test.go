@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strings"
@@ -12,12 +11,15 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 
 	"wayside/scripts/e2e/harness"
+	"wayside/wire/wiretest"
 )
 
 // site is a gateway with a configuration file, and a second Wayside as its cloud.
 type site struct {
 	*broker
 	cloud *harness.Broker
+	link  *wiretest.Proxy
+	kafka string // the address
 	file  string
 }
 
@@ -26,7 +28,7 @@ func startSite(t *testing.T, config string) *site {
 		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(), Addr: freeAddr(), AdminAddr: freeAddr(),
 		Args: harness.Set("topics.deduplication=true", "namespaces={public/default: {retention: 1d}}"),
 	})
-	s := &site{broker: &broker{t: t, kind: wayside, dir: t.TempDir(), addr: freeAddr()}, cloud: cloud}
+	s := &site{broker: &broker{t: t, kind: wayside, dir: t.TempDir(), addr: freeAddr()}, cloud: cloud, link: cloud.Proxy(), kafka: freeAddr()}
 	s.file = s.path("wayside.yaml")
 	s.configure(config)
 	s.start()
@@ -35,13 +37,13 @@ func startSite(t *testing.T, config string) *site {
 
 // configure writes the file. config continues the uplink section.
 func (s *site) configure(config string) {
-	harness.Must(s.t, os.WriteFile(s.file, []byte("edge: {id: pi}\nuplink:\n  url: "+s.cloud.URL+"\n  "+config+"\n"), 0o600))
+	harness.Must(s.t, os.WriteFile(s.file, []byte("edge: {id: pi}\nuplink:\n  url: pulsar://"+s.link.Addr()+"\n  "+config+"\n"), 0o600))
 }
 
 func (s *site) start() {
 	process := harness.StartBrokerWith(s.t, harness.Config{
 		Command: []string{harness.Env(s.t, "WAYSIDE_BINARY")}, Dir: s.path("data"), Addr: freeAddr(), AdminAddr: freeAddr(),
-		Args: []string{"-c", s.file, "--mqtt", s.addr},
+		Args: []string{"-c", s.file, "--mqtt", s.addr, "--set", "listen.kafka=" + s.kafka},
 	})
 	s.t.Cleanup(func() { logOnFailure(s.t, wayside, process.Log()) })
 	s.wayside = process
@@ -73,41 +75,19 @@ func (s *site) arrived(topic string) (all []string) {
 	return all
 }
 
-func TestBuiltRouteKeepsItsBacklogThroughEditsAndCrashes(t *testing.T) {
+func TestBuiltBacklogFollowsACorrectedTarget(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, "routes: []")
 	s.run("uplink", "pause")
-	var expected []string
-	step := 0
-	publish := func(forwarded string) {
-		for _, name := range []string{"tele/a", "tele/b", "stat/a"} {
-			step++
-			s.publish(text(name, fmt.Sprint(step), 1))
-			if strings.Contains(forwarded, name) {
-				expected = append(expected, fmt.Sprint(name, "=", step))
-			}
-		}
-	}
-	publish("")
 	s.edit(`routes: [{mqtt: "tele/#", to: typo}]`)
-	publish("tele/a tele/b")
-	want(t, "the backlog", s.wayside.UplinkStatus().Backlog, 2)
-	if out := s.edit(`routes: [{mqtt: "tele/a", to: out}]`); !strings.Contains(out, "mqtt--tele keeps its backlog") {
-		t.Errorf("the reload does not report the effect:\n%s", out)
-	}
-	publish("tele/a")
-	s.stop(syscall.SIGKILL)
-	s.configure(`routes: [{mqtt: "#", to: out}]`)
-	s.start()
-	publish("tele/a tele/b stat/a")
-	s.edit(`routes: []`)
-	publish("")
+	s.publish(text("tele/a", "1", 1), text("tele/b", "2", 1), text("stat/a", "3", 1))
+	s.edit(routesToOut("tele/#"))
+	s.edit(routesToOut("tele/a"))
+	s.publish(text("tele/a", "4", 1), text("tele/b", "5", 1))
 	s.stop(syscall.SIGKILL)
 	s.start()
-	s.edit(`routes: [{mqtt: "#", to: out}]`)
-	publish("tele/a tele/b stat/a")
 	s.run("uplink", "resume")
-	want(t, "the cloud's messages", s.arrived("out"), expected)
+	want(t, "the cloud's messages", s.arrived("out"), "[tele/a=1 tele/b=2 tele/a=4]")
 }
 
 func TestBuiltEditsKeepTheOrderOfMQTTNames(t *testing.T) {
@@ -141,82 +121,6 @@ func TestBuiltEditsKeepTheOrderOfMQTTNames(t *testing.T) {
 		}
 	}
 	want(t, "the number of messages in the cloud", len(got), len(expected))
-}
-
-// Each case moves tele/b to another topic, and then removes the filters that match its older backlog.
-func TestBuiltBacklogThatNewerMessagesWaitForOutlastsItsFilter(t *testing.T) {
-	t.Parallel()
-	for name, edits := range map[string][][]string{
-		"merged": {{"tele/#", "tele/b"}, {"tele/#"}, {"tele/a"}},
-		"split":  {{"tele/#"}, {"tele/a", "tele/b"}, {"tele/b"}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := startSite(t, "routes: []")
-			s.run("uplink", "pause")
-			s.edit(routesToOut(edits[0]...))
-			s.publish(text("tele/b", "1", 1))
-			s.edit(routesToOut(edits[1]...))
-			s.publish(text("tele/b", "2", 1))
-			s.edit(routesToOut(edits[2]...))
-			s.stop(syscall.SIGKILL)
-			s.start()
-			s.run("uplink", "resume")
-			want(t, "the cloud's messages", s.arrived("out"), []string{"tele/b=1", "tele/b=2"})
-		})
-	}
-}
-
-func TestBuiltRandomFilterEditsKeepTheOrderOfEachName(t *testing.T) {
-	t.Parallel()
-	filters := [][]string{
-		{}, {"p/#"}, {"p/a/#"}, {"p/+/t"}, {"p/b/t"}, {"p/a/d"}, {"q/#"}, {"p/a/#", "p/b/#"}, {"p/a/t", "p/#"}, {"p/+/t", "p/b/t"}, {"p/b/#", "p/#"},
-	}
-	for seed := range uint64(4) {
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			t.Parallel()
-			rng, s := rand.New(rand.NewPCG(seed, 0)), startSite(t, "routes: []")
-			s.run("uplink", "pause")
-			for step := 10; step < 60; step++ { // two digits, so that steps compare as text
-				routes := routesToOut(filters[rng.IntN(len(filters))]...)
-				t.Log(step, routes)
-				if rng.IntN(5) == 0 {
-					s.stop(syscall.SIGKILL)
-					s.configure(routes)
-					s.start()
-				} else {
-					s.edit(routes)
-				}
-				s.publish(text("p/a/t", fmt.Sprint(step), 1), text("p/a/d", fmt.Sprint(step), 1), text("p/b/t", fmt.Sprint(step), 1))
-				if rng.IntN(4) == 0 {
-					s.run("uplink", "resume")
-					s.run("uplink", "wait")
-					s.run("uplink", "pause")
-				}
-			}
-			s.edit(routesToOut("#"))
-			s.run("uplink", "resume")
-			latest := map[string]string{}
-			for _, m := range s.arrived("out") {
-				name, step, _ := strings.Cut(m, "=")
-				if step <= latest[name] {
-					t.Errorf("%s arrived after step %s", m, latest[name])
-				}
-				latest[name] = step
-			}
-		})
-	}
-}
-
-func TestBuiltRemovedFilterKeepsItsBacklogBesideARouteToTheSameTarget(t *testing.T) {
-	t.Parallel()
-	s := startSite(t, routesToOut("tele/#"))
-	s.run("uplink", "pause")
-	s.edit(routesToOut("tele/#", "camera/#"))
-	s.publish(text("camera/a", "1", 1), text("tele/a", "2", 1))
-	s.edit(routesToOut("tele/#"))
-	s.run("uplink", "resume")
-	want(t, "the cloud's messages", s.arrived("out"), []string{"tele/a=2"})
 }
 
 func routesToOut(filters ...string) string {
@@ -292,7 +196,7 @@ rules: [{name: hot, mqtt: "home/+/temperature", where: value > 30, to_mqtt: home
 	want(t, "rejected messages", s.wayside.MetricSum("wayside_rule_rejected_total"), 0)
 }
 
-func TestBuiltOtherProtocolsNeverMissARouteSilently(t *testing.T) {
+func TestBuiltCommandsPublishToRoutedNames(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, `routes: [{mqtt: "tele/#", to: "{topic}-out"}, {mqtt: "温度/#"}, {mqtt: "湿度/#"}]
 topics: {auto_create_namespaces: true}
@@ -304,8 +208,6 @@ mqtt: {mappings: [{filter: "camera/#", store_qos0: false}]}`)
 	want(t, "the cloud's messages", s.arrived("mqtt-out"), "[tele/x=1 tele/x/y=2]")
 	want(t, "a note on unstored names", strings.Contains(run("sub", "#", "--from", "earliest", "-n", "1").Stderr, "store_qos0"), true)
 	want(t, "placeholders in the configuration", strings.Contains(harness.Run(t, "config", "show", "-c", s.file, "--mqtt", s.addr).Stdout, "{t"), false)
-	sendPulsar(t, harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "mqtt"}), &pulsar.ProducerMessage{Key: "tele/x", Payload: []byte("3")})
-	harness.Eventually(t, "the miss is counted", func() bool { return s.wayside.MetricSum("wayside_mqtt_dropped_total") == 1 })
 }
 
 func TestBuiltDownlinkPublishesOnlyInsideItsFilter(t *testing.T) {

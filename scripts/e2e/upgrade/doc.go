@@ -7,4 +7,7 @@
 // Pulsar subscription, MQTT sessions, a shared subscription and a Kafka group.
 //
 // "run record COMMIT" adds an archive. A test in boltstore/internal/format requires one for every earlier format.
+//
+// The archive in testdata/filters has routes with mqtt filters, whose messages that build stored in separate topics.
+// TEST_FLAGS='-run TestRecordFilterArchive' makes "run record 4238e9ca" write it again.
 package upgrade

@@ -234,10 +234,14 @@ func (s *site) gatewayDir() string { return filepath.Join(s.dir, "gateway") }
 
 // start starts the cloud, and a gateway with a route for each source. It returns the link between them.
 func (s *site) start(sources ...string) *wiretest.Proxy {
-	s.cloud = harness.StartBroker(s.t, filepath.Join(s.dir, "cloud"), harness.Set("storage.quota=64MiB", "storage.segment_size=1MiB")...)
-	link := s.cloud.Proxy()
+	link := s.startCloud()
 	s.startGateway(nil, link.Addr(), sources...)
 	return link
+}
+
+func (s *site) startCloud() *wiretest.Proxy {
+	s.cloud = harness.StartBroker(s.t, filepath.Join(s.dir, "cloud"), harness.Set("storage.quota=64MiB", "storage.segment_size=1MiB")...)
+	return s.cloud.Proxy()
 }
 
 // startGateway starts the gateway. wrapper, unless nil, is a command that executes it.

@@ -1,0 +1,292 @@
+package mqtt
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/coder/websocket"
+	"github.com/coder/websocket/wsjson"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"wayside/edge/frontend/mqtt/mqtttest"
+	"wayside/scripts/e2e/harness"
+	"wayside/wire/wiretest"
+)
+
+const homeRoute = `routes: [{mqtt: "home/#", to: out}]`
+
+func (s *site) connect() *mqtttest.Client {
+	return mqtttest.Connect(s.t, s.addr, mqtttest.V5, mqtttest.Packet{CleanStart: true})
+}
+
+func (s *site) kafkaClient(options ...kgo.Opt) *kgo.Client {
+	c, err := kgo.NewClient(append(options, kgo.SeedBrokers(s.kafka))...)
+	harness.Must(s.t, err)
+	s.t.Cleanup(c.Close)
+	return c
+}
+
+func (s *site) setLink(mode wiretest.Mode) {
+	harness.Must(s.t, s.link.SetMode(mode))
+	s.run("uplink", "retry")
+}
+
+func bodies(messages []message) (all []string) {
+	for _, m := range messages {
+		all = append(all, string(m.Payload))
+	}
+	return all
+}
+
+func TestBuiltRuleReadsStoredMessagesInOrderAfterARouteIsAdded(t *testing.T) {
+	t.Parallel()
+	const name = "home/boiler/temperature"
+	s := startSite(t, "routes: []")
+	relay := s.subscribe("relay", "cmnd/#")
+	s.publishAll(slices.Repeat([]message{text(name, "50", 1)}, 3000))
+	s.edit(homeRoute)
+	s.publish(text(name, "90", 1))
+	s.edit(homeRoute + `
+rules: [{name: heating, mqtt: ` + name + `, to_mqtt: cmnd/boiler/POWER, deadband: {of: value < 55}, select: 'value < 55 ? "on" : "off"', raw: true}]`)
+	s.publish(text(name, "95", 1))
+	harness.Eventually(t, "the rule to read everything", func() bool { return s.wayside.MetricSum("wayside_rule_in_total") == 3002 })
+	want(t, "the commands", bodies(relay.take(2)), "[on off]")
+}
+
+func TestBuiltRetainedValueFromTheCloudSurvivesAKill(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, homeRoute+"\n  downlinks: [{from: commands, mqtt: home/set/#, start: earliest}]")
+	device := s.subscribe("device", "home/#")
+	s.publish(retained("home/set/lamp", "on", 1))
+	sendPulsar(t, harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands"}),
+		&pulsar.ProducerMessage{Key: "home/set/lamp", Payload: []byte("off"), Properties: map[string]string{"mqtt.retain": "1"}})
+	device.take(2)
+	for range 3 { // which log was replayed first used to be a race
+		s.stop(syscall.SIGKILL)
+		s.start()
+		s.publish(retained("home/set/other", "x", 1))
+		want(t, "the retained value", bodies(s.subscribe("panel", "home/set/lamp").take(1)), "[off]")
+	}
+}
+
+func TestBuiltLocalConsumersAndOrderDoNotDependOnRoutes(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, "routes: []")
+	consumer, subscriber := harness.NewConsumer(t, s.wayside.Client(), "mqtt", "archive"), s.subscribe("panel", "#")
+	kafka := s.kafkaClient(kgo.ConsumeTopics("mqtt"), kgo.ConsumerGroup("billing"))
+	s.edit(homeRoute)
+	sent := numbered("home/state", 1, 0, 1000)
+	for i := 1; i < len(sent); i += 2 {
+		sent[i].Topic = "cmd/go"
+	}
+	s.publishAll(sent)
+	want(t, "the MQTT subscriber", bodies(subscriber.take(len(sent))), bodies(sent))
+	want(t, "the Pulsar consumer", harness.Receive(t, consumer, len(sent)), bodies(sent))
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
+	defer cancel()
+	var records []string
+	for len(records) < len(sent) {
+		fetches := kafka.PollFetches(ctx)
+		harness.Must(t, fetches.Err())
+		fetches.EachRecord(func(r *kgo.Record) { records = append(records, string(r.Value)) })
+	}
+	want(t, "the Kafka consumer", records, bodies(sent))
+	want(t, "the number of messages in the cloud", len(s.arrived("out")), len(sent)/2)
+}
+
+func TestBuiltRouteForwardsPublishersOfEveryProtocol(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, `routes: [{mqtt: "home/#", except: [home/+/LWT], to: out}]`)
+	producer, kafka := harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "mqtt"}), s.kafkaClient()
+	ws, _, err := websocket.Dial(t.Context(), "ws"+strings.TrimPrefix(s.wayside.AdminURL, "http")+"/ws/v2/producer/persistent/public/default/mqtt", nil) //nolint:bodyclose // Dial closes it
+	harness.Must(t, err)
+	defer ws.CloseNow()
+	keys := []string{"shed/a", "home/a", "home/a/LWT"}
+	var batch []*pulsar.ProducerMessage
+	var records []*kgo.Record
+	for _, key := range keys {
+		batch = append(batch, &pulsar.ProducerMessage{Key: key, Payload: []byte("pulsar")})
+		records = append(records, &kgo.Record{Topic: "mqtt", Key: []byte(key), Value: []byte("kafka")})
+	}
+	sendPulsar(t, producer, batch...)
+	harness.Must(t, kafka.ProduceSync(t.Context(), records...).FirstErr())
+	for _, key := range keys {
+		s.publish(text(key, "mqtt", 1))
+		harness.Must(t, wsjson.Write(t.Context(), ws, map[string]any{"key": key, "payload": []byte("websocket")}))
+		harness.Must(t, wsjson.Read(t.Context(), ws, new(any)))
+		s.wayside.Request(t, http.MethodPost, "/publish/mqtt?key="+key, "http")
+		s.wayside.Request(t, http.MethodPost, "/topics/persistent/public/default/mqtt", `{"messages": [{"key": "`+key+`", "payload": "rest"}]}`)
+	}
+	want(t, "the cloud's messages", s.arrived("out"), "[home/a=pulsar home/a=kafka home/a=mqtt home/a=websocket home/a=http home/a=rest]")
+}
+
+func TestBuiltNewOrRestoredFilterStartsWithTheStoredMessages(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, homeRoute)
+	s.publish(text("home/a", "1", 1), text("shed/a", "2", 1))
+	s.edit(routesToOut("hone/#"))
+	s.publish(text("home/a", "3", 1))
+	if out := s.edit(homeRoute); !strings.Contains(out, "stored") {
+		t.Errorf("the reload does not announce the stored messages:\n%s", out)
+	}
+	s.stop(syscall.SIGTERM)
+	s.write("wayside.yaml", "edge: {id: pi}\n")
+	s.start()
+	s.publish(text("home/a", "4", 1))
+	s.stop(syscall.SIGTERM)
+	s.configure(homeRoute)
+	s.start()
+	s.run("uplink", "wait")
+	s.edit(routesToOut("home/#", "shed/#"))
+	want(t, "the cloud's messages", s.arrived("out"), "[home/a=1 home/a=3 home/a=4 shed/a=2]")
+}
+
+func TestBuiltPoliciesApplyToRoutedNames(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, homeRoute+"\nstorage: {keep_acked: 0}\ntopics: {backlog_check_interval: 100ms}")
+	s.wayside.TopicRequest(t, http.MethodPost, "mqtt/retention", `{"retentionTimeInMinutes": 60, "retentionSizeInMB": -1}`)
+	s.wayside.TopicRequest(t, http.MethodPost, "mqtt/publishRate", `{"publishThrottlingRateInMsg": 20, "publishThrottlingRateInByte": -1}`)
+	began, sent := time.Now(), numbered("home/a", 1, 0, 61)
+	s.publish(sent...)
+	if took := time.Since(began); took < time.Second {
+		t.Errorf("%d messages at 20 per second took %v", len(sent), took)
+	}
+	s.run("uplink", "wait")
+	want(t, "the retained history", harness.Receive(t, harness.NewConsumer(t, s.wayside.Client(), "mqtt", "late"), len(sent)), bodies(sent))
+
+	s.wayside.TopicRequest(t, http.MethodPut, "mqtt/subscription/absent", "")
+	s.wayside.TopicRequest(t, http.MethodPost, "mqtt/backlogQuota", `{"limitSize": 10000, "policy": "producer_exception"}`)
+	c := s.connect()
+	harness.Eventually(t, "a refusal", func() bool {
+		c.Send(mqtttest.Packet{Type: mqtttest.PUBLISH, ID: c.NextID(), QoS: 1, Topic: "home/a", Payload: strings.Repeat("x", 5000)})
+		return c.Next().Reason >= 0x80
+	})
+}
+
+func TestBuiltRuleHasOneWindowForRoutedAndOtherNames(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, routesToOut("meter/main")+`
+rules: [{name: sum, mqtt: meter/+, to_mqtt: total, key: '"all"', window: {every: 1h, time: value.t, of: {w: value.w}}, select: value.w.sum}]`)
+	panel := s.subscribe("panel", "total")
+	s.publish(text("meter/main", `{"t":0,"w":1}`, 1), text("meter/shed", `{"t":1,"w":2}`, 1), text("meter/main", `{"t":86400000,"w":0}`, 1))
+	want(t, "the first result", bodies(panel.take(1)), "[3]")
+}
+
+func TestBuiltAlarmOfANewOverlappingRouteOvertakesTheBacklog(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, homeRoute)
+	s.link.SetRate(8000)
+	var backlog []message
+	for range 600 { // more than a minute at that rate
+		noise := make([]byte, 1000)
+		rand.Read(noise)
+		backlog = append(backlog, message{Topic: "home/hall/sound", Payload: noise, QoS: 1})
+	}
+	s.publishAll(backlog)
+	consumer := harness.NewConsumer(t, s.cloud.Client(), "out", "test")
+	receivePulsar(t, consumer)
+	s.edit(`routes: [{mqtt: "+/+/alarm", to: out, priority: high}, {mqtt: "home/#", to: out}]`)
+	began, limit := time.Now(), 20*time.Second // it allows for a loaded machine
+	if harness.Full() {
+		limit = 5 * time.Second
+	}
+	s.publish(text("home/hall/alarm", "fire", 1))
+	for receivePulsar(t, consumer).Key() != "home/hall/alarm" && time.Since(began) < limit {
+	}
+	if t.Logf("the alarm took %v", time.Since(began)); time.Since(began) >= limit {
+		t.Errorf("want less than %v", limit)
+	}
+	s.link.SetRate(0)
+	want(t, "the number of messages in the cloud", len(s.arrived("out")), len(backlog)+1)
+}
+
+func TestBuiltSplitBacklogGoesOnlyToTargetsThatSelectIt(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, `routes: [{mqtt: "site/#", to: a}]`)
+	s.setLink(wiretest.Reset)
+	s.publish(text("site/a/x", "1", 1), text("site/b/x", "2", 1))
+	s.edit(`routes: [{mqtt: "site/a/#", to: new-a}, {mqtt: "site/b/#", to: new-b}]`)
+	s.publish(text("site/a/x", "3", 1), text("site/b/x", "4", 1))
+	s.setLink(wiretest.Pass)
+	want(t, "the first target", s.arrived("new-a"), "[site/a/x=1 site/a/x=3]")
+	want(t, "the second target", s.arrived("new-b"), "[site/b/x=2 site/b/x=4]")
+}
+
+// With WAYSIDE_RUN=full, the stream has 1 MB/s for ten minutes. Otherwise it is three times the quota, at full speed.
+func TestBuiltWaitingAlarmHoldsNoLocalPublisher(t *testing.T) {
+	t.Parallel()
+	const size = 50_000
+	quota, count, interval := "8MiB", 500, time.Duration(0)
+	if harness.Full() {
+		quota, count, interval = "64MiB", 12_000, 50*time.Millisecond
+	}
+	s := startSite(t, `routes: [{mqtt: "alarm/#", to: out}]`+"\nstorage: {quota: "+quota+"}")
+	s.setLink(wiretest.Reset)
+	s.publish(text("alarm/door", "first", 1))
+	camera, frame := s.connect(), make([]byte, size)
+	rand.Read(frame)
+	began, slowest := time.Now(), time.Duration(0)
+	for i := range count {
+		time.Sleep(time.Until(began.Add(time.Duration(i) * interval)))
+		sent := time.Now()
+		camera.Publish(mqtttest.Packet{Topic: "camera/door", QoS: 1, Payload: string(frame)}) // it fails if it is held
+		slowest = max(slowest, time.Since(sent))
+	}
+	t.Logf("%d MB in %v; the slowest acknowledgement took %v", count*size/1e6, time.Since(began), slowest)
+	s.publish(text("alarm/door", "second", 1))
+	harness.Eventually(t, "a backlog of two messages", func() bool { return s.wayside.UplinkStatus().Backlog == 2 })
+	want(t, "the log about the quota", harness.FindLine(s.wayside.Log(), "quota_exceeded"), "")
+	s.setLink(wiretest.Pass)
+	want(t, "the cloud's messages", s.arrived("out"), "[alarm/door=first alarm/door=second]")
+}
+
+func TestBuiltUsersSeeAQueueUnderItsFilter(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, routesToOut("house/#"))
+	s.edit(homeRoute)
+	s.run("uplink", "pause", "home/#")
+	s.publish(text("home/a", "1", 1))
+	harness.Eventually(t, "the backlog", func() bool { return s.wayside.UplinkStatus().Backlog == 1 })
+	want(t, "the filter in the status", strings.Contains(s.run("uplink", "status"), "home/#"), true)
+	for _, args := range []string{"uplink status", "uplink status --json", "status --all", "status --json", "topics list", "subscriptions list", "mqtt topics"} {
+		out := harness.Run(t, append(strings.Fields(args), "--admin", s.wayside.AdminURL)...).Stdout
+		for _, internal := range []string{"mqtt--", "mqtt.ho", "route://", "house/#"} {
+			want(t, args, harness.FindLine(out, internal), "")
+		}
+	}
+}
+
+func TestBuiltReloadsOfDownlinksLoseAndRepeatNothing(t *testing.T) {
+	t.Parallel()
+	const other = `{from: settings, mqtt: settings, start: earliest}`
+	s := startSite(t, "downlinks: ["+other+"]")
+	device := s.subscribe("device", "cmnd/#", "settings")
+	commands := harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands", DisableBatching: true})
+	settings := harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "settings"})
+	harness.Publish(t, settings, "first")
+	device.take(1)
+	var sent []string
+	for _, keys := range []string{"mqtt: cmnd/#", "mqtt: cmnd/+", "", "mqtt: cmnd/+", "mqtt: cmnd/+, subscription: new", "mqtt: cmnd/a"} {
+		for range 100 {
+			sent = append(sent, fmt.Sprint(len(sent)))
+			commands.SendAsync(t.Context(), &pulsar.ProducerMessage{Key: "cmnd/a", Payload: []byte(sent[len(sent)-1])}, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
+		}
+		if keys != "" {
+			s.edit("downlinks: [{from: commands, start: earliest, " + keys + "}, " + other + "]")
+		} else if out := s.edit("downlinks: [" + other + "]"); !strings.Contains(out, "keeps collecting") {
+			t.Errorf("the reload does not report the effect:\n%s", out)
+		}
+	}
+	want(t, "the commands", bodies(device.take(len(sent))), sent)
+	harness.Publish(t, settings, "second")
+	want(t, "the next message", bodies(device.take(1)), "[second]")
+	harness.Eventually(t, "the unchanged downlink to keep its count", func() bool { return s.wayside.UplinkStatus().Downlinks[1].Received == 2 })
+}
