@@ -352,8 +352,8 @@ uplink:
   #   from               A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters within
   #                      a part, and {edge} is the edge ID. All partitions of a topic match.
   #   mqtt               Instead of from: an MQTT topic filter, such as "tele/#". The key of each message in the cloud
-  #                      is its MQTT topic. The placeholders of to are those of mqtt.topic. Routes can have 16 different
-  #                      filters, and two that overlap must be nested.
+  #                      is its MQTT topic. The placeholders of to are those of mqtt.topic. Filters may overlap.
+  #   except             With mqtt: filters of the MQTT topics that the route leaves out, such as ["tele/+/LWT"].
   #   to                 The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
   #                      the text that each * matched. Default: {tenant}/{namespace}/{topic}
   #   shared             true is for a cloud topic that many devices write to. The device then needs only the produce
