@@ -33,8 +33,6 @@ type Users struct {
 	Defaults     []Action
 	NoDefaults   string
 	NoDefaultsOn func(edge.TopicName) bool
-	// PartOf, if it is set, returns another topic whose permissions extend to a topic. It must not block.
-	PartOf func(edge.TopicName) (whole edge.TopicName, ok bool)
 }
 
 // AuthorizerConfig configures an Authorizer. Its functions must not block: locks may be held.
@@ -119,11 +117,6 @@ func (a *Authorizer) Allow(role, operation string, name edge.TopicName, actions 
 	}
 	if a.permits(role, actions, name.NamespaceName(), base) {
 		return nil
-	}
-	if a.cfg.PartOf != nil {
-		if whole, ok := a.cfg.PartOf(base); ok && a.permits(role, actions, name.NamespaceName(), whole) {
-			return nil
-		}
 	}
 	return a.denial(name.Tenant, operation)
 }

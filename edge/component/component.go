@@ -53,11 +53,8 @@ type Component interface {
 // MQTT is the component that stores MQTT messages.
 type MQTT interface {
 	Component
-	// Layout returns the topics that its own keys configure, without parts. It may be called before Validate.
+	// Layout returns the topics that its own keys configure. It may be called before Validate.
 	Layout() pattern.Layout
-	// SetLayout applies the parts of a prepared reload, unless during fails. If they change, it calls during while no
-	// MQTT message is stored. It blocks on the store.
-	SetLayout(l *pattern.Layout, during func() error) error
 }
 
 // Find returns the component of type T, or the zero value if there is none.

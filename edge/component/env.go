@@ -36,14 +36,19 @@ type Site struct {
 
 // Routes answers questions about the configured routes and downlinks, also if the uplink is off.
 type Routes interface {
-	// Forwards reports whether a route matches the topic.
+	// Forwards reports whether a route with from matches the topic.
 	Forwards(edge.TopicName) bool
+	// Selects reports whether a route with mqtt selects an MQTT topic name.
+	Selects(name string) bool
+	// MQTTFilters returns the distinct filters of the routes with mqtt.
+	MQTTFilters() []string
 	// Reserves reports whether the topic is used for dead letters or gap records.
 	Reserves(edge.TopicName) bool
 	// DownlinkTargets returns the local topics that downlinks write to.
 	DownlinkTargets() []edge.TopicName
-	// ReturnsTo returns the local topics on which the forwarded messages of a topic arrive again.
-	ReturnsTo(edge.TopicName) []edge.TopicName
+	// ReturnsTo returns the local topics on which the forwarded messages of a topic arrive again. names is an
+	// MQTT filter that matches their keys, or "" if they can have any.
+	ReturnsTo(topic edge.TopicName, names string) []edge.TopicName
 }
 
 // Checker receives the checks of a component. wayside config check runs only those that need no network.
@@ -67,8 +72,6 @@ type Env struct {
 	Broker     *broker.Broker // nil until Open has returned
 	Tap        *tap.Hub
 
-	// CurrentLayout returns Site.Layout as of the last reload.
-	CurrentLayout func() *pattern.Layout
 	// Previous returns the value that a key had in the last run, or "" if that is unknown. It is valid from Start.
 	Previous func(path string) string
 	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.

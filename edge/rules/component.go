@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/component"
-	"wayside/edge/pattern"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 	"wayside/edge/setting"
@@ -179,12 +177,6 @@ func (c *Component) Close(ctx context.Context) error {
 func (c *Component) Effects(e *component.Edit, next component.Component) error {
 	effects, err := c.manager.Effects(next.(*Component).specs(), c.env.Broker.Names(""))
 	e.Effects = append(e.Effects, effects...)
-	if e.Changes("uplink.routes") && !slices.EqualFunc(c.env.CurrentLayout().Active(), e.Layout.Active(), pattern.Part.SameNames) {
-		for _, r := range *c.manager.current.Load() {
-			e.Note("uplink.routes", r.matches(e.Layout.Default) && (r.Window != nil || r.Deadband != nil),
-				"rule %s starts new windows and deadbands for the MQTT messages that change their topic, so one period can have two results", r.Name)
-		}
-	}
 	return err
 }
 

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/pattern"
 	"wayside/edge/rules/engine"
 )
 
@@ -16,13 +15,13 @@ const maxReachable = 1000
 // CheckReturns is like [Validate], but also finds loops that lead through the uplink. returns gives the
 // local topics on which the forwarded messages of a topic arrive again. The search starts at the topics
 // in inputs, which are the targets of downlinks, and at one example of each rule's pattern.
-func CheckReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(edge.TopicName) []edge.TopicName) error {
+func CheckReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(topic edge.TopicName, names string) []edge.TopicName) error {
 	all, err := parseAll(rules)
 	if err != nil {
 		return err
 	}
 	next := func(source flow) (flows []flow) {
-		for _, name := range returns(source.topic) {
+		for _, name := range returns(source.topic, source.names) {
 			flows = append(flows, flow{topic: name})
 		}
 		for _, r := range all {
@@ -33,7 +32,7 @@ func CheckReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(edg
 	for i, r := range all {
 		example, _ := edge.ParseTopicName(strings.ReplaceAll(r.From, "*", "x")) // an invalid name matches no rule
 		for _, source := range slices.Concat(inputs, r.mqttSources, []edge.TopicName{example}) {
-			isGoal := func(f flow) bool { return pattern.Whole(f.topic) == source && r.maySelect(f.names) }
+			isGoal := func(f flow) bool { return f.topic == source && r.maySelect(f.names) }
 			if path := findPath(r.targetsOf(flow{topic: source}), isGoal, next, map[flow]bool{}); path != nil {
 				err := fieldError("", fmt.Errorf("the output can return to this rule in a loop through the uplink (%s -> %s): "+
 					"change a target, a route or a downlink", source, strings.Join(path, " -> ")))

@@ -27,8 +27,8 @@ func (c *Component) Name() string { return "http" }
 func (c *Component) Start(env *component.Env) error {
 	env.Mount(func(h rest.Host) rest.Service {
 		c.service = New(h)
-		if env.CurrentLayout != nil {
-			c.service.layout = env.CurrentLayout
+		if env.Layout != nil {
+			c.service.layout = *env.Layout
 		}
 		return c.service
 	})

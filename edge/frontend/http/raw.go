@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
@@ -13,9 +12,6 @@ import (
 	"unicode/utf8"
 
 	"wayside/edge"
-	"wayside/edge/admin/rest"
-	"wayside/edge/pattern"
-	"wayside/edge/pattern/filter"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -55,15 +51,6 @@ func (s *Service) publishRaw(r *request) (any, error) {
 		return nil, err
 	}
 	hint := s.mqttHint(r)
-	isRouted := func(p pattern.Part) bool { return filter.Match(p.Filter, r.topic.NamespaceName()+"/"+r.topic.Local) }
-	if hint != "" && slices.ContainsFunc(s.layout().Active(), isRouted) { // A new namespace would hide the mistake.
-		return nil, rest.Errorf(http.StatusNotFound, "Namespace not found: %s", r.topic.NamespaceName())
-	}
-	if l := s.layout(); r.topic == l.Default && meta.PartitionKey != nil { // A part has the permissions of its whole.
-		if part, err := l.TopicOf(*meta.PartitionKey); err == nil && pattern.Whole(part) == r.topic {
-			r.topic = part
-		}
-	}
 	meta.ProducerName = new(cmp.Or(producerName, unnamedProducer))
 	meta.PublishTime = new(uint64(s.opts.Clock().UnixMilli()))
 	header, err := wire.Build(meta, nil)
@@ -102,7 +89,7 @@ func (s *Service) publishRaw(r *request) (any, error) {
 
 // mqttHint returns advice if the topic of r may be meant as an MQTT topic, because its namespace does not exist.
 func (s *Service) mqttHint(r *request) string {
-	l := s.layout()
+	l := &s.layout
 	if !l.On || s.broker.Catalog().HasNamespace(r.topic.NamespaceName()) {
 		return ""
 	}

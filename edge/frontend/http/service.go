@@ -21,7 +21,7 @@ type Service struct {
 	ctx        context.Context // ends all requests
 	bodies     *bodyReader
 	publishers publishers
-	layout     func() *pattern.Layout // the topics of MQTT messages
+	layout     pattern.Layout // the topics of MQTT messages
 
 	decoding chan struct{} // semaphore of one; parsed schemas and JSON values are large
 	turn     atomic.Uint32 // selects the partition of messages without a key
@@ -33,7 +33,6 @@ type Service struct {
 func New(h rest.Host) *Service {
 	return &Service{
 		opts: h, broker: h.Broker, ctx: h.Aborted, bodies: newBodyReader(h), decoding: make(chan struct{}, 1),
-		layout:     func() *pattern.Layout { return new(pattern.Layout) },
 		publishers: publishers{clients: h.Clients.FrontEnd(rest.ProtocolHTTP), byKey: map[publisherKey]*publisher{}},
 	}
 }

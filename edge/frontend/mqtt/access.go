@@ -75,7 +75,7 @@ func (sess *session) permissionsLocked() *accessCache {
 	if list != nil {
 		return &sess.access
 	}
-	for _, l := range s.wholeLogs {
+	for _, l := range s.activeLogs {
 		if s.broker.Authorizer().AllowProduce(sess.role, "publish", l.name) == nil {
 			sess.access.produce |= 1 << l.number
 		}
@@ -119,7 +119,7 @@ func (sess *session) scopeLocked(pattern string) string {
 		return ""
 	case list != nil && list.UsesClientID():
 		return "client " + formatID(sess.id)
-	case list == nil && (!s.broker.Authorizer().Enabled() || sess.permissionsLocked().consume == 1<<len(s.wholeLogs)-1):
+	case list == nil && (!s.broker.Authorizer().Enabled() || sess.permissionsLocked().consume == 1<<len(s.activeLogs)-1):
 		return ""
 	}
 	return "role " + sess.role

@@ -80,13 +80,19 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 	if !site.UplinkEnabled {
 		return
 	}
-	for _, t := range topics(site) {
+	all, routed := topics(site), site.Routes.MQTTFilters()
+	for _, f := range routed {
+		checker.Note(fmt.Sprintf("the MQTT messages of %q are forwarded to the cloud", f), "")
+	}
+	for i, t := range all {
 		subject := fmt.Sprintf("the MQTT messages of %q", t.Filter)
-		switch isRest := t.Topic == c.opts.Topic.String() && t.Filter == "#"; {
-		case isRest && slices.ContainsFunc(site.Layout.Active(), func(p pattern.Part) bool { return p.Filter == "#" }):
+		switch {
+		case slices.ContainsFunc(routed, func(f string) bool { return filter.Covers(f, t.Filter) }):
 			continue
-		case isRest && len(site.Layout.Mappings)+len(site.Layout.Active()) > 0:
+		case i == len(all)-1 && i+len(routed) > 0:
 			subject = "all other MQTT messages"
+		case slices.ContainsFunc(routed, func(f string) bool { return filter.Overlaps(f, t.Filter) }):
+			subject = fmt.Sprintf("the other MQTT messages of %q", t.Filter)
 		}
 		if t.Forwarded {
 			checker.Note(subject+" are forwarded to the cloud", "")
@@ -166,15 +172,7 @@ func (c *Component) Close(ctx context.Context) error {
 	return c.server.Close(ctx)
 }
 
-// SetLayout implements [component.MQTT].
-func (c *Component) SetLayout(l *pattern.Layout, during func() error) error {
-	if c.server == nil {
-		return during()
-	}
-	return c.server.SetParts(l.Active(), during)
-}
-
-// PrepareReload reads the ACL again, and opens the topics of new routes. The reload also ends the sessions of users that are gone.
+// PrepareReload reads the ACL again. The reload also ends the sessions of users that are gone.
 func (c *Component) PrepareReload(next component.Component) (apply func() (changes, effects []string), err error) {
 	if c.server == nil {
 		return nil, nil
@@ -187,9 +185,6 @@ func (c *Component) PrepareReload(next component.Component) (apply func() (chang
 		}
 	}
 	site := next.(*Component).site.Load()
-	if err := c.server.OpenParts(site.Layout.Active()); err != nil {
-		return nil, err
-	}
 	return func() (changes, effects []string) {
 		c.site.Store(site)
 		if list != nil {
@@ -288,13 +283,10 @@ func (c *Component) Status() any {
 	return api.Status{Stats: c.server.Stats(), Largest: largest.Sessions, Topics: topics(c.site.Load())}
 }
 
-// topics lists the mappings, the parts and the default log.
+// topics lists the mappings and the default log.
 func topics(site *component.Site) (all []api.Topic) {
 	l := site.Layout
-	for _, p := range slices.Concat(l.Mappings, l.Active(), []pattern.Part{{Filter: "#", Topic: l.Default}}) {
-		if name, _ := l.TopicOf(p.Filter); p.Topic == l.Default && p.Filter != "#" && pattern.Whole(name) == p.Topic {
-			p.Topic = name // a mapping to the default log leaves its names to the parts
-		}
+	for _, p := range append(slices.Clip(l.Mappings), pattern.Part{Filter: "#", Topic: l.Default}) {
 		all = append(all, api.Topic{Filter: p.Filter, Topic: p.Topic.String(), Forwarded: site.UplinkEnabled && site.Routes.Forwards(p.Topic)})
 	}
 	return all

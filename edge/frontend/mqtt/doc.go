@@ -8,9 +8,6 @@
 // subscription and hands every message to the matching sessions. Messages of Pulsar producers and
 // downlinks reach MQTT subscribers the same way.
 //
-// The filter of an uplink route has a log of its own, a part of the default log. Parts have no permissions of their
-// own, and a reload can change them.
-//
 // A QoS 0 message is stored too, but is routed from memory as soon as everything admitted before it
 // has been routed. The router skips its entry later.
 //

@@ -19,7 +19,6 @@ import (
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/api"
 	"wayside/edge/frontend/mqtt/internal/nametree"
-	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 )
 
@@ -154,26 +153,22 @@ func (c *Component) listTopics(r *http.Request) (any, error) {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "The %v", err)
 	}
 	site := c.site.Load()
-	return c.server.Names(q, func(name edge.TopicName) bool { return site.UplinkEnabled && site.Routes.Forwards(name) }), nil
+	wholeLogs := slices.DeleteFunc(c.opts.Topics(), func(log edge.TopicName) bool { return !site.Routes.Forwards(log) })
+	return c.server.Names(q, func(log edge.TopicName, name string) bool {
+		return site.UplinkEnabled && (slices.Contains(wholeLogs, log) || site.Routes.Selects(name))
+	}), nil
 }
 
-// Names returns a page of MQTT topic names. forwards reports whether a log goes to the cloud. Names may wait for the
-// disk, and does not delay routing.
-func (s *Server) Names(q nametree.Query, forwards func(edge.TopicName) bool) api.TopicPage {
-	s.mu.Lock()
-	source, logs := nameSource{srv: s, parts: s.parts, forwarded: map[edge.TopicName]bool{}}, s.logs
-	s.mu.Unlock()
-	for _, l := range logs {
-		source.forwarded[l.name] = forwards(l.name)
-	}
-	return s.names.Page(q, source)
+// Names returns a page of MQTT topic names. forwards reports whether the messages of a name, which log stores, go to
+// the cloud. Names may wait for the disk, and does not delay routing.
+func (s *Server) Names(q nametree.Query, forwards func(log edge.TopicName, name string) bool) api.TopicPage {
+	return s.names.Page(q, nameSource{s, forwards})
 }
 
 // nameSource implements [nametree.Broker] without Server.mu.
 type nameSource struct {
-	srv       *Server
-	parts     []pattern.Part
-	forwarded map[edge.TopicName]bool // for each of Server.logs
+	srv      *Server
+	forwards func(log edge.TopicName, name string) bool
 }
 
 func (n nameSource) RetainedNames(from string, visit func(name string, size int) bool) {
@@ -199,8 +194,7 @@ func (n nameSource) Destination(name string, live bool) (topic string, forwarded
 	if live && !storeQoS0 {
 		return "", false
 	}
-	to := l.topicAmong(n.parts, name)
-	return to.String(), n.forwarded[to]
+	return l.key, n.forwards(l.name, name)
 }
 
 func (c *Component) listListeners(*http.Request) (any, error) {

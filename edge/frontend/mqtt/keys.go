@@ -83,8 +83,6 @@ func logValue(p *edge.TopicName) setting.Value {
 		case err != nil:
 		case !name.IsPersistent():
 			err = fmt.Errorf("%q is not persistent, but MQTT messages are acknowledged only after they are stored", s)
-		case pattern.Whole(name) != name:
-			err = fmt.Errorf("%q is named like the topic of a route; choose another name", s)
 		case name.LikePartition():
 			err = fmt.Errorf("%q is named like a partition, but MQTT needs a non-partitioned topic", s)
 		}
@@ -183,7 +181,6 @@ func validateMappings(all []Mapping, problems *setting.Problems) {
 // Options returns the options that the configuration gives to the server, without those of its connections.
 func (c *Component) Options(site *component.Site) Options {
 	o := c.opts
-	o.Parts = site.Layout.Active()
 	o.QueueQuota, o.MaxMessageSize = cmp.Or(o.QueueQuota, site.StorageQuota/2), site.MaxMessageSize
 	return o
 }

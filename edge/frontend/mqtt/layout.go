@@ -16,7 +16,6 @@ import (
 	"wayside/edge/frontend/mqtt/api"
 	"wayside/edge/frontend/mqtt/kvlog"
 	"wayside/edge/internal/async"
-	"wayside/edge/pattern"
 	"wayside/edge/topic"
 )
 
@@ -29,16 +28,13 @@ type layout []layoutEntry
 type layoutEntry struct {
 	Filter string `json:"filter,omitempty"`
 	Topic  string `json:"topic"`
-	Part   bool   `json:"part,omitempty"`
+	Part   bool   `json:"part,omitempty"` // only in the layouts of earlier versions; see Options.retired
 }
 
 func encodeLayout(o *Options) []byte {
 	var l layout
 	for _, m := range o.Mappings {
 		l = append(l, layoutEntry{Filter: m.Filter, Topic: m.Topic.String()})
-	}
-	for _, p := range o.Parts {
-		l = append(l, layoutEntry{Filter: p.Filter, Topic: p.Topic.String(), Part: true})
 	}
 	value, _ := json.Marshal(append(l, layoutEntry{Topic: o.Topic.String()})) // strings cannot fail
 	return value
@@ -60,7 +56,9 @@ func decodeLayout(value []byte) (Options, bool) {
 		case entry.Filter == "":
 			o.Topic = name
 		case entry.Part:
-			o.Parts = append(o.Parts, pattern.Part{Filter: entry.Filter, Topic: name})
+			if !slices.Contains(o.retired, name) {
+				o.retired = append(o.retired, name)
+			}
 		default:
 			o.Mappings = append(o.Mappings, Mapping{Filter: entry.Filter, Topic: name})
 		}
@@ -171,7 +169,8 @@ func drainFormerLogs(ctx context.Context, b *broker.Broker, store edge.Store, wa
 	if !ok {
 		return nil, true, nil
 	}
-	for _, name := range former.Topics() {
+	former.retired = slices.DeleteFunc(former.retired, func(name edge.TopicName) bool { return !b.Exists(name) })
+	for _, name := range append(former.Topics(), former.retired...) {
 		if !b.Exists(name) {
 			continue
 		}

@@ -9,7 +9,6 @@ import (
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/tap"
-	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 	"wayside/wire"
 )
@@ -53,8 +52,8 @@ type Options struct {
 	Mappings []Mapping
 	// Unstored has filters of topic names whose QoS 0 messages are not stored, whatever their mapping says.
 	Unstored []string
-	// Parts take their topic names from the log Topic, and share its permissions. The first match wins.
-	Parts []pattern.Part
+	// retired has the topics in which an earlier version stored some names of the log Topic. They are only replayed.
+	retired []edge.TopicName
 
 	// QoS0SyncInterval is how long a QoS 0 message may wait for a sync. 0 syncs at once.
 	QoS0SyncInterval time.Duration
@@ -99,7 +98,7 @@ func (o *Options) SystemSubscription(topic edge.TopicName, subscription string) 
 	return edge.SystemSubscription{Protected: true, Active: true, Owner: "the MQTT listener"}
 }
 
-// Topics returns the distinct logs, the default one first and the parts last.
+// Topics returns the distinct logs, the default one first.
 func (o *Options) Topics() []edge.TopicName {
 	names := []edge.TopicName{o.Topic}
 	for _, m := range o.Mappings {
@@ -107,18 +106,11 @@ func (o *Options) Topics() []edge.TopicName {
 			names = append(names, m.Topic)
 		}
 	}
-	for _, p := range o.Parts {
-		if !slices.Contains(names, p.Topic) {
-			names = append(names, p.Topic)
-		}
-	}
 	return names
 }
 
-// stores reports whether a topic is a log, or may become a part by a reload.
-func (o *Options) stores(name edge.TopicName) bool {
-	return pattern.Whole(name) == o.Topic || slices.Contains(o.Topics(), name)
-}
+// stores reports whether a topic is a log.
+func (o *Options) stores(name edge.TopicName) bool { return slices.Contains(o.Topics(), name) }
 
 // hasUnstored reports whether the QoS 0 messages of some names that match a filter may be excluded from storage.
 func (o *Options) hasUnstored(f string) bool {

@@ -86,11 +86,7 @@ func (c *conn) readPublish(h packet.Header) error {
 	}
 	p.msg = &message{Message: in.Message, sender: sess.clientID, owner: c.owner, received: s.broker.Clock().Now()}
 	p.size, p.qos, p.packetID = p.msg.size()+publishBytes-messageBytes, in.QoS, in.ID
-	return c.apply(nil, func() {
-		if c.throttleLocked(func() bool { return !s.switching }) {
-			c.publishLocked(p, in.Dup, in.Alias, &lease)
-		}
-	})
+	return c.apply(nil, func() { c.publishLocked(p, in.Dup, in.Alias, &lease) })
 }
 
 // closeIfBlockedLocked closes a connection that has not been read for heldTimeout. Its pings and commands
@@ -118,7 +114,7 @@ func (c *conn) previewLocked(h packet.Header, start []byte, size int64) (denied,
 	if in.Topic == deniedAlias || !c.session.mayWriteLocked(l, in.Topic) {
 		return true, false
 	}
-	return false, isFull(l.partLocked(in.Topic))
+	return false, isFull(l)
 }
 
 // deniedAlias is the topic name of an alias that was set by a PUBLISH without permission. No real name
@@ -181,7 +177,7 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 	sess.admittedBytes += p.size
 	clearsRetained := m.Retain && len(m.Payload) == 0
 	m.unstored = m.QoS == 0 && !storeQoS0 && !clearsRetained
-	l.partLocked(m.Topic).admitLocked(p)
+	l.admitLocked(p)
 }
 
 // expectAnswerLocked queues the answer to a QoS 1 or 2 publish. It returns false if p must not be

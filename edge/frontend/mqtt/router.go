@@ -229,9 +229,6 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 			open = r.awaitTurnLocked(e, from) && r.waitLocked(func() bool { return !s.queues.congested() })
 			if open {
 				m.owner = r.ownerLocked(e, from)
-				if from.kind == originPulsar && !e.Meta.Downlink {
-					r.log.warnIfBypassedLocked(m.Topic)
-				}
 				r.routeLocked(m, source{router: r, position: e.Position, index: index})
 			}
 			return open
@@ -374,7 +371,9 @@ func (r *router) beginDecompression(n int64) (end func()) {
 // checkKey returns an error unless a topic name belongs to this log. Otherwise the permission to
 // produce on one log would reach all MQTT topics.
 func (r *router) checkKey(name string) error {
-	if l, _ := r.log.srv.logFor(name); l != r.log && !r.log.isPartFor(l, name) {
+	s := r.log.srv
+	l, _ := s.logFor(name)
+	if wasMoved := l.number == 0 && r.log.number >= len(s.activeLogs); l != r.log && !wasMoved {
 		return fmt.Errorf("key %q maps to topic %s; publish it there", abbreviate(name), l.name)
 	}
 	if IsReserved(name) {
@@ -488,7 +487,7 @@ func (in *inbox) Closed(error) {
 	async.Signal(in.disconnected)
 }
 
-// logFor returns the log of a topic name regardless of parts, and whether it stores QoS 0 messages.
+// logFor returns the log of a topic name, and whether it stores QoS 0 messages.
 func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
 	storeQoS0 = !slices.ContainsFunc(s.opts.Unstored, func(f string) bool { return filter.Match(f, name) })
 	for i, m := range s.opts.Mappings {
@@ -496,7 +495,7 @@ func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
 			return s.mappedLogs[i], storeQoS0 && m.StoreQoS0
 		}
 	}
-	return s.wholeLogs[0], storeQoS0
+	return s.logs[0], storeQoS0
 }
 
 // routeLocked updates the retained message of m's topic and delivers m to the matching connected

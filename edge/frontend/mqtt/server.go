@@ -22,7 +22,6 @@ import (
 	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
-	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 	"wayside/wire"
 )
@@ -36,7 +35,8 @@ type Server struct {
 	store      edge.Store
 	opts       Options
 	started    time.Time
-	wholeLogs  []*messageLog // the start of logs: those that are not parts
+	logs       []*messageLog // the default one first
+	activeLogs []*messageLog // the start of logs, without those of Options.retired
 	mappedLogs []*messageLog // the log of each of Options.Mappings
 	state      *kvlog.Table
 	names      *nametree.Tracker
@@ -62,10 +62,6 @@ type Server struct {
 	callbacks async.Handoff
 
 	mu        sync.Mutex
-	logs      []*messageLog  // the default one first; OpenParts appends to it
-	parts     []pattern.Part // the current value of Options.Parts
-	openParts []pattern.Part // all values since the start
-	switching bool           // publishers wait for SetParts
 	closing   bool
 	system    []component.SystemTopic // the last result of Options.SystemTopics
 	conns     map[*conn]struct{}
@@ -127,11 +123,10 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.listener = listener.NewServer("MQTT", b.Memory(), o.Options, func(c *listener.Conn) { newConn(s, c).serve() })
 	s.queues = newQueueSet(s)
 	names := o.Topics()
-	for _, name := range names {
+	for _, name := range slices.Concat(names, o.retired) {
 		s.logs = append(s.logs, s.newLog(name))
 	}
-	s.parts, s.openParts, o.Parts = o.Parts, o.Parts, nil
-	s.wholeLogs = s.logs[:len(o.Topics())]
+	s.activeLogs = s.logs[:len(names)]
 	for _, m := range o.Mappings {
 		l := s.logs[slices.Index(names, m.Topic)]
 		s.mappedLogs = append(s.mappedLogs, l)

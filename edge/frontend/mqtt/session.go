@@ -393,5 +393,5 @@ func (sess *session) publishWillLocked() {
 	p := &publish{msg: w.msg, origin: origin{kind: originWill, id: w.id}, size: w.msg.size()}
 	p.lease = s.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
 	l, _ := s.logFor(w.msg.Topic)
-	l.partLocked(w.msg.Topic).admitLocked(p)
+	l.admitLocked(p)
 }

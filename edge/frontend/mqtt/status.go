@@ -219,8 +219,6 @@ func (s *Server) Problems() (problems edge.Problems) {
 	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit,
 		fmt.Sprint("delivered but not retained; the last cause: ", s.notRetained))
 	problems.AddIncident("mqtt_unroutable", edge.SeverityWarning, drops.Unroutable, "message", "not delivered to MQTT subscribers; the log has the reason")
-	problems.AddIncident("mqtt_not_forwarded", edge.SeverityError, drops.NotForwarded, "message",
-		"of other protocols missed the route whose mqtt filter matches the key; publish to that route's topic, which the log names")
 	for _, kind := range dropKinds(drops) {
 		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {
 			kind.text += s.queues.describeLargestLocked()

@@ -211,17 +211,6 @@ func TestInvalidLineOfThePasswordFileIsSkipped(t *testing.T) {
 	run(t, "", "config", "check", "-c", b.config, "--data", t.TempDir()).want(t, exit.OK, anything, "line 1 is skipped")
 }
 
-func TestPermissionOnTheMQTTTopicCoversThoseOfRoutes(t *testing.T) {
-	t.Parallel()
-	b := serveUsers(t, "", setFlags("uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{mqtt: "tele/#"}]`)...)
-	b.users("add", "plug", "--topic", "mqtt")
-	for request, want := range map[string]int{"POST /publish/mqtt?key=tele/plug": 200, "POST /publish/mqtt--other": 403} {
-		if got := b.status("plug", request); got != want {
-			t.Errorf("%s: status %d, want %d", request, got, want)
-		}
-	}
-}
-
 func TestWrongInputToUsersLeavesTheFile(t *testing.T) {
 	t.Parallel()
 	const content = "a:{SHA}x\n"

@@ -3,14 +3,12 @@ package command
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
-	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 )
 
@@ -33,17 +31,6 @@ type Name struct {
 
 // IsTopic reports whether n is, or can be, a topic.
 func (n *Name) IsTopic() bool { return n.Topic != edge.TopicName{} }
-
-// Sources returns StoredIn and the topics that those are parts of, in which downlinks store the same MQTT names.
-func (n *Name) Sources() []edge.TopicName {
-	all := slices.Clone(n.StoredIn)
-	for _, topic := range n.StoredIn {
-		if whole := pattern.Whole(topic); !slices.Contains(all, whole) {
-			all = append(all, whole)
-		}
-	}
-	return all
-}
 
 // ParseName determines what an argument can mean by its form alone.
 func ParseName(arg string) (Name, error) {

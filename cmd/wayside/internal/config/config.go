@@ -9,7 +9,6 @@ import (
 	"wayside/cmd/wayside/internal/components"
 	"wayside/edge"
 	"wayside/edge/component"
-	"wayside/edge/pattern"
 	"wayside/edge/setting"
 )
 
@@ -29,8 +28,6 @@ type Config struct {
 
 	// Components hold the values of their own keys. A copy of the Config shares them.
 	Components []component.Component `json:"-"`
-
-	formerParts []pattern.Part // see Loaded.KeepParts
 }
 
 // Default returns the default configuration.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"wayside/edge"
 	"wayside/edge/component"
 	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
@@ -12,48 +13,13 @@ import (
 	"wayside/uplink"
 )
 
-// Layout returns the topics that store MQTT messages. Until [Loaded.KeepParts] is called, the topics of routes have the
-// names that they get in a new data directory.
+// Layout returns the topics that store MQTT messages.
 func (c *Config) Layout() *pattern.Layout {
 	var l pattern.Layout
 	if m := component.Find[component.MQTT](c.Components); m != nil {
 		l = m.Layout()
 	}
-	var wanted []pattern.Part
-	for _, r := range c.Uplink.Routes {
-		if r.MQTT != "" && c.Uplink.URL != "" && slices.Contains(l.Mapped(r.MQTT), l.Default) {
-			wanted = append(wanted, pattern.Part{Filter: r.MQTT, To: r.To})
-		}
-	}
-	l.Parts = l.AssignParts(c.formerParts, wanted)
 	return &l
-}
-
-// KeepParts lets the routes continue in the topics that an earlier configuration has given them. Call it before the
-// components are opened.
-func (l *Loaded) KeepParts(former []pattern.Part) {
-	l.formerParts = former
-	l.checkComponents(new(setting.Problems)) // They take the new names, which cause no new problems.
-}
-
-// PartEffects returns sentences about the MQTT messages that change their topic, compared with the parts of KeepParts.
-func (c *Config) PartEffects() (effects []string) {
-	l := c.Layout()
-	for _, p := range l.Parts {
-		var old pattern.Part
-		if i := slices.IndexFunc(c.formerParts, func(o pattern.Part) bool { return o.Topic == p.Topic }); i >= 0 {
-			old = c.formerParts[i]
-		}
-		switch {
-		case p.Active && !old.Active:
-			effects = append(effects, fmt.Sprintf("new MQTT messages that match %q wait for the cloud in topic %s; earlier ones are not moved there, "+
-				"and Pulsar and Kafka consumers of %s no longer get them", p.Filter, p.Topic.Local, l.Default.Local))
-		case p.Active && p.Filter != old.Filter:
-			effects = append(effects, fmt.Sprintf("topic %s keeps its backlog, and collects new MQTT messages that match %q instead of %q",
-				p.Topic.Local, p.Filter, old.Filter))
-		}
-	}
-	return effects
 }
 
 // expandMQTTTargets replaces the placeholders that are constant in a route with an MQTT filter, and removes the target
@@ -80,19 +46,15 @@ func (l *Loaded) checkMQTTKeys(problems *setting.Problems) {
 		switch path := fmt.Sprintf("uplink.routes[%d]", i); {
 		case r.From == "" && r.MQTT == "":
 			problems.Add(path, "missing from, expected a topic or pattern; or set mqtt to an MQTT topic filter")
+		case r.MQTT == "" && len(r.Except) > 0:
+			problems.Add(path+".except", "requires mqtt in place of from")
 		case r.MQTT == "":
 		case r.From != "":
 			problems.Add(path+".mqtt", "cannot be combined with from; remove one")
 		default:
-			if err := checkRouteFilter(layout, r.MQTT, l.Uplink.Routes[:i]); err != nil {
-				problems.Add(path+".mqtt", "%v", err)
-			}
+			checkRouteFilters(layout, &r, path, problems)
 		}
 	}
-	if n := len(layout.Active()); n > pattern.MaxParts {
-		problems.Add("uplink.routes", "%d different mqtt filters exceed the maximum of %d; combine some with + or #", n, pattern.MaxParts)
-	}
-	layout.Parts = nil // A downlink never writes to the topic of a route.
 	for i, d := range l.Uplink.Downlinks {
 		if d.MQTT == "" {
 			continue
@@ -109,22 +71,54 @@ func (l *Loaded) checkMQTTKeys(problems *setting.Problems) {
 	}
 }
 
-// checkRouteFilter returns an error unless the names that match f fill whole topics, which a route can forward.
-func checkRouteFilter(layout *pattern.Layout, f string, earlier []uplink.Route) error {
-	if err := layout.CheckFilter(f); err != nil {
-		return err
+// checkRouteFilters checks the keys mqtt and except of the route at path.
+func checkRouteFilters(layout *pattern.Layout, r *uplink.Route, path string, problems *setting.Problems) {
+	if err := layout.CheckFilter(r.MQTT); err != nil {
+		problems.Add(path+".mqtt", "%v", err)
+		return
 	}
-	for _, r := range earlier {
-		if r.MQTT != "" && filter.Overlaps(r.MQTT, f) && !filter.Covers(r.MQTT, f) && !filter.Covers(f, r.MQTT) {
-			return fmt.Errorf("%q and the earlier route's %q match some of the same MQTT topics; "+
-				"change them so that one includes the other, or so that they have none in common", f, r.MQTT)
+	for i, except := range r.Except {
+		switch path, err := fmt.Sprintf("%s.except[%d]", path, i), layout.CheckFilter(except); {
+		case err != nil:
+			problems.Add(path, "%v", err)
+		case !filter.Overlaps(r.MQTT, except):
+			problems.Add(path, "%q never applies, because it matches no MQTT topic of %q; write the filter in full, or remove it", except, r.MQTT)
+		case filter.Covers(except, r.MQTT):
+			problems.Add(path, "%q leaves out every MQTT topic of %q; narrow it, or remove the route", except, r.MQTT)
 		}
 	}
-	for _, name := range layout.Mapped(f) {
-		if name != layout.Default && !layout.Within(f, name) {
-			return fmt.Errorf("mqtt.mappings stores messages of %q in topic %s, together with others; "+
-				"remove that mapping, or forward its topic with from", f, name.Local)
+}
+
+// Selects implements component.Routes.
+func (r routes) Selects(name string) bool {
+	matches := func(f string) bool { return f != "" && filter.Match(f, name) }
+	return slices.ContainsFunc(r.Uplink.Routes, func(route uplink.Route) bool {
+		return matches(route.MQTT) && !slices.ContainsFunc(route.Except, matches)
+	})
+}
+
+// ReturnsTo implements component.Routes.
+func (r routes) ReturnsTo(t edge.TopicName, names string) []edge.TopicName {
+	o := r.options()
+	o.Routes = slices.DeleteFunc(o.Routes, func(route uplink.Route) bool { return route.MQTT != "" })
+	for i, route := range r.Uplink.Routes {
+		if route.MQTT == "" || !slices.Contains(r.Layout().Mapped(route.MQTT), t) {
+			continue
+		}
+		isLeftOut := slices.ContainsFunc(route.Except, func(f string) bool { return filter.Covers(f, names) })
+		if names == "" || filter.Overlaps(route.MQTT, names) && !isLeftOut {
+			o.Routes = append(o.Routes, uplink.Route{Name: fmt.Sprint("mqtt#", i), From: t.String(), To: route.To})
 		}
 	}
-	return nil
+	return uplink.ReturnsTo(o, t)
+}
+
+// MQTTFilters implements component.Routes.
+func (r routes) MQTTFilters() (filters []string) {
+	for _, route := range r.Uplink.Routes {
+		if route.MQTT != "" && !slices.Contains(filters, route.MQTT) {
+			filters = append(filters, route.MQTT)
+		}
+	}
+	return filters
 }

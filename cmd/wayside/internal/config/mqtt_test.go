@@ -10,7 +10,6 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/component"
 	"wayside/edge/frontend/mqtt"
-	"wayside/uplink"
 )
 
 func TestMQTTErrorsHavePositions(t *testing.T) {
@@ -113,8 +112,26 @@ func TestSamplesForwardMQTTMessages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if topic, _ := cfg.Layout().TopicOf("tele/plug"); !cfg.Layout().On || !uplink.Forwards(UplinkOptions(&cfg.Config, "edge"), topic) {
-			t.Errorf("%s: MQTT is off, or no route matches %v", name, topic)
+		if routes := cfg.Site().Routes; !cfg.Layout().On || !routes.Selects("tele/plug") && !routes.Forwards(cfg.Layout().Default) {
+			t.Errorf("%s: MQTT is off, or no route selects tele/plug", name)
+		}
+	}
+}
+
+func TestFiltersOfRoutesMayOverlapInAnyWay(t *testing.T) {
+	routes := `{mqtt: +/+/alarm, priority: high}, {mqtt: home/#, except: [home/+/LWT, +/+/alarm]}, {mqtt: m/b}`
+	for i := range 17 {
+		routes += ", {mqtt: " + strings.Repeat("a", i+1) + "}"
+	}
+	cmdtest.ChdirWithConfig(t, "listen: {mqtt: \":1883\"}\nmqtt: {mappings: [{filter: m/#, topic: t}]}\n"+
+		"uplink: {url: \"pulsar://cloud\", routes: ["+routes+"]}")
+	cfg, err := Load("f.yaml", nil, cmdtest.Env())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]bool{"home/a/t": true, "home/a/alarm": true, "m/b": true, "home/a/LWT": false, "m/c": false} {
+		if got := cfg.Site().Routes.Selects(name); got != want {
+			t.Errorf("%s is selected: %t, want %t", name, got, want)
 		}
 	}
 }
@@ -125,10 +142,6 @@ func mqttOptions(cfg *Loaded) mqtt.Options {
 
 func TestErrorsOfTheMQTTKeyGiveAdvice(t *testing.T) {
 	const on, up = "listen: {mqtt: \":1883\"}\n", "uplink:\n  url: pulsar://cloud\n  "
-	var many string
-	for i := range 17 {
-		many += "{mqtt: " + strings.Repeat("a", i+1) + "}, "
-	}
 	for _, c := range []struct{ text, at, advice string }{
 		{up + "routes: [{mqtt: a}]", "3:19: uplink.routes[0].mqtt", "set listen.mqtt"},
 		{on + up + "routes: [{from: tele/+/SENSOR}]", "4:12", `write mqtt: "tele/+/SENSOR" instead`},
@@ -138,9 +151,10 @@ func TestErrorsOfTheMQTTKeyGiveAdvice(t *testing.T) {
 		{on + up + "routes: [{mqtt: tele/*}]", "4:19", "not *"},
 		{on + up + "routes: [{mqtt: $SYS/#}]", "4:19", "reserved"},
 		{on + up + "routes: [{mqtt: a/#/b}]", "4:19", "last level"},
-		{on + up + "routes: [{mqtt: a/+}, {mqtt: +/b}]", "4:32: uplink.routes[1].mqtt", "one includes the other"},
-		{on + up + "routes: [" + many + "]", "4:11", "maximum of 16"},
-		{on + up + "routes: [{mqtt: a/b}]\nmqtt: {mappings: [{filter: a/#, topic: t}]}", "4:19", "forward its topic with from"},
+		{on + up + "routes: [{mqtt: a/#, except: [a/b, a/#/c]}]", "4:38: uplink.routes[0].except[1]", "last level"},
+		{on + up + "routes: [{mqtt: a/#, except: [+/b/c, b]}]", "4:40: uplink.routes[0].except[1]", "never applies"},
+		{on + up + "routes: [{mqtt: a/+, except: [a/#]}]", "4:33", "leaves out every"},
+		{on + up + "routes: [{from: a, except: [a/b]}]", "4:30", "requires mqtt"},
 		{on + up + "downlinks: [{from: c, to: cmnd/#}]", "4:15", `write mqtt: "cmnd/#" instead`},
 		{on + up + "downlinks: [{from: c, to: t, mqtt: a}]", "4:38", "cannot be combined"},
 		{on + up + "downlinks: [{from: c, mqtt: a/#}]\nmqtt: {mappings: [{filter: a/b, topic: t}]}", "4:31", "narrow it"},

@@ -16,7 +16,6 @@ import (
 func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err error) {
 	next, needRestart = new(*l), []string{}
 	next.Config = l.clone()
-	next.formerParts = l.Layout().Parts
 	wanted := from.Keys()
 	for i, k := range next.Keys() {
 		uplinkOff := section(k.Path) == "uplink" && l.Uplink.URL == ""

@@ -16,13 +16,12 @@ import (
 
 // openComponents prepares the components. It runs before openBroker, because the broker needs their hooks.
 func (s *server) openComponents() error {
-	s.layout.Store(s.Layout())
 	s.componentEnv = component.Env{
 		Site: *s.Site(), Log: s.log, Version: host.ReadBuild().Version, Tap: &s.tap,
 		FirstStart: !s.dataDir.Exists, Restored: s.store.Copied(), Store: s.store,
-		CurrentLayout: s.layout.Load, SystemTopics: s.systemTopics,
-		Previous:    func(path string) string { return s.lastSettings.Text(path) },
-		UserDeleted: s.inbound.UserDeleted, KnownHost: s.knownHosts(),
+		SystemTopics: s.systemTopics,
+		Previous:     func(path string) string { return s.lastSettings.Text(path) },
+		UserDeleted:  s.inbound.UserDeleted, KnownHost: s.knownHosts(),
 		ListenerOptions: s.listenerOptions, Endpoint: s.endpoint, Serve: s.serve,
 		Handle: func(routes ...rest.Route) { s.routes = append(s.routes, routes...) },
 		Mount:  func(newService func(rest.Host) rest.Service) { s.services = append(s.services, newService) },

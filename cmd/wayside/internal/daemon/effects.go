@@ -1,9 +1,7 @@
 package daemon
 
 import (
-	"cmp"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -12,7 +10,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/component"
-	"wayside/edge/pattern"
 	"wayside/edge/units"
 )
 
@@ -31,36 +28,6 @@ func (s *server) saveSettings() {
 	if err != nil {
 		s.log.Info("failed to save the configuration; the next start may report its changes again", "err", err)
 	}
-}
-
-// partsKey is the store value with the topics that routes have for their MQTT messages.
-const partsKey = "cmd/mqtt-parts"
-
-// keepParts gives the routes the topics that they had in the last run.
-func (s *server) keepParts() error {
-	var former []pattern.Part
-	stored, err := host.LoadValue(s.store, partsKey)
-	if err == nil && stored != "" {
-		err = json.Unmarshal([]byte(stored), &former)
-	}
-	s.KeepParts(former)
-	if err = cmp.Or(err, s.saveParts(&s.Config)); err != nil { // A full disk must not prevent a start.
-		s.log.Warn("a route whose mqtt filter has changed may leave its backlog behind, which health then reports", "err", err)
-	}
-	return nil
-}
-
-// saveParts stores the parts of c if they have changed. It must precede their use.
-func (s *server) saveParts(c *config.Config) error {
-	parts := c.Layout().Parts
-	value, _ := json.Marshal(parts) // strings cannot fail
-	if stored, _ := host.LoadValue(s.store, partsKey); len(parts) == 0 || stored == string(value) {
-		return nil
-	}
-	if err := host.StoreValue(s.store, partsKey, string(value)); err != nil {
-		return fmt.Errorf("save the topics of the MQTT routes: %w", err)
-	}
-	return nil
 }
 
 // reportEdits logs how the configuration differs from that of the last run, and what that does to stored
@@ -103,7 +70,6 @@ func (s *server) effects(old config.Settings, c *config.Config) ([]string, error
 	if e.Effects, err = s.uplinkEffects(c); err != nil {
 		return nil, err
 	}
-	e.Effects = append(e.Effects, c.PartEffects()...)
 	for i, running := range s.Components {
 		if err := running.Effects(e, c.Components[i]); err != nil {
 			return nil, asUsageError(err)

@@ -13,7 +13,6 @@ import (
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/history"
 	"wayside/edge/admin/rest"
-	"wayside/edge/component"
 	"wayside/uplink/api"
 )
 
@@ -63,19 +62,9 @@ func (s *server) applyReload() (r api.ReloadResult, _ error) {
 	if err != nil {
 		return r, err
 	}
-	if err := s.saveParts(&next.Config); err != nil {
+	if err := s.reloadUplink(&next.Config, schemas); err != nil {
 		return r, err
 	}
-	reloadUplink := func() error { return s.reloadUplink(&next.Config, schemas) }
-	if m := component.Find[component.MQTT](s.Components); m != nil {
-		err = m.SetLayout(next.Layout(), reloadUplink)
-	} else {
-		err = reloadUplink()
-	}
-	if err != nil {
-		return r, err
-	}
-	s.layout.Store(next.Layout())
 	s.schemas, r.Changes = schemas, append(r.Changes, schemaChanges...)
 	for _, apply := range applies { // The uplink is first, so that what a component publishes finds its new route.
 		changes, effects := apply()
@@ -113,7 +102,6 @@ func (s *server) preview(cfg *config.Loaded) (next *config.Loaded, r api.ReloadR
 		r.Effects, err = s.effects(before, &next.Config)
 	}
 	if len(waiting) > 0 && err == nil {
-		cfg.KeepParts(next.Layout().Parts)
 		r.RestartEffects, err = s.effects(after, &cfg.Config)
 		r.RestartEffects = slices.DeleteFunc(r.RestartEffects, func(e string) bool { return slices.Contains(r.Effects, e) })
 	}

@@ -26,7 +26,6 @@ import (
 	"wayside/edge/frontend/pulsar"
 	"wayside/edge/frontend/tap"
 	"wayside/edge/memory"
-	"wayside/edge/pattern"
 	"wayside/edge/topic"
 	"wayside/uplink"
 	"wayside/wire"
@@ -70,7 +69,6 @@ type server struct {
 	problemSources problemSources
 
 	componentEnv component.Env
-	layout       atomic.Pointer[pattern.Layout] // the Layout of current
 	hooks        hooks
 	routes       []rest.Route                   // added by components
 	services     []func(rest.Host) rest.Service // added by components
@@ -98,7 +96,7 @@ func (s *server) start() error {
 	for _, step := range []func() error{
 		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
-		s.keepParts, s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startUplink,
+		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startUplink,
 		s.openHistory, s.startHealthMonitor, s.startComponents, s.startRecords, s.watchUsers, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {
@@ -178,10 +176,6 @@ func (s *server) brokerOptions() broker.Options {
 		return slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { // dead letters may be copies of the protected messages
 			return h.HasOwnACL != nil && name.Local != "" && (h.HasOwnACL(name) || s.uplink.InternalTopic(name))
 		})
-	}
-	o.Users.PartOf = func(name edge.TopicName) (edge.TopicName, bool) {
-		l := s.layout.Load()
-		return l.Default, slices.ContainsFunc(l.Parts, func(p pattern.Part) bool { return p.Topic == name })
 	}
 	o.TopicsPerRole, o.SubscriptionsPerRole = s.Limits.RoleTopics, s.Limits.RoleSubscriptions
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)

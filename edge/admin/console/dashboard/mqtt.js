@@ -40,7 +40,7 @@ async function loadSessions() {
 
 // The keys are those of the status. A session names the same reasons.
 const dropReasons = {
-  notStored: 'not stored', notForwarded: 'not forwarded', notRetained: 'not retained',
+  notStored: 'not stored', notRetained: 'not retained',
   unroutable: 'not valid in MQTT', queueFull: 'queue full', sessionEnded: 'session ended',
   expired: 'expired', tooLarge: 'too large', denied: 'permission lost', unacknowledged: 'never acknowledged', damaged: 'storage damage',
   tooSlow: 'too slow',

@@ -31,7 +31,7 @@ type Status struct {
 type Topic struct {
 	Filter    string `json:"filter"`
 	Topic     string `json:"topic"`     // the full name, with persistent://
-	Forwarded bool   `json:"forwarded"` // the uplink is on, and a route forwards the topic
+	Forwarded bool   `json:"forwarded"` // the uplink is on, and a route forwards the whole topic
 }
 
 // SessionPage is a part of the list of sessions. It can be shorter than requested even if more

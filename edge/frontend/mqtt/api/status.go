@@ -43,8 +43,6 @@ type Drops struct {
 	// Unroutable messages of Pulsar producers were not delivered to MQTT subscribers, because they
 	// are encrypted or chunked, or their key or properties are not valid in MQTT.
 	Unroutable int64 `json:"unroutable" as:"unroutable"`
-	// NotForwarded messages of other protocols match the filter of a route, but were not published to its topic.
-	NotForwarded int64 `json:"notForwarded" as:"not_forwarded"`
 
 	// The remaining fields count deliveries to one subscriber.
 

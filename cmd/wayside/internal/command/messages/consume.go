@@ -130,7 +130,7 @@ func (f *consumeFlags) resolveSelection(ctx context.Context, env *command.Env) (
 			if name.IsTopic() {
 				s.add(name.Topic)
 			} else {
-				s.Filters, storedIn = append(s.Filters, name.MQTT), append(storedIn, name.Sources()...)
+				s.Filters, storedIn = append(s.Filters, name.MQTT), append(storedIn, name.StoredIn...)
 			}
 		}
 	}

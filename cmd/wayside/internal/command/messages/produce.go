@@ -18,7 +18,6 @@ import (
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
-	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 )
 
@@ -116,11 +115,6 @@ func (f *produceFlags) destination(ctx context.Context, env *command.Env, name c
 	switch {
 	case err != nil:
 		return "", "", err
-	case name.IsTopic() && filter.ValidateName(f.key) == nil: // A route may have its own part of the topic for this key.
-		if found, _ := f.lookup(ctx, env, f.key); len(found.Topics) > 0 && pattern.Whole(found.Topics[0]) == name.Topic {
-			name.Topic = found.Topics[0]
-		}
-		fallthrough
 	case name.IsTopic():
 		return name.Topic.String(), f.key, nil
 	case f.key != "":

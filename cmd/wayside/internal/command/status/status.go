@@ -148,9 +148,6 @@ func printProblems(w io.Writer, problems edge.Problems) {
 }
 
 func printStatus(w io.Writer, components []command.Component, url string, s *console.Status) error {
-	if tty.IsSummary(w) && s.Sections.Uplink != nil {
-		nameByFilter(s)
-	}
 	printHeader(w, url, s)
 	t := s.Topics
 	printConnections(w, s.Clients, t)
@@ -175,25 +172,6 @@ func printStatus(w io.Writer, components []command.Component, url string, s *con
 	}
 	uplinkcmd.PrintStatus(w, s.Sections.Uplink, s.Problems)
 	return nil
-}
-
-// nameByFilter replaces the name of each topic that holds the backlog of an MQTT route by the route's filter.
-func nameByFilter(s *console.Status) {
-	up := s.Sections.Uplink
-	for i := range up.Topics {
-		t := &up.Topics[i]
-		filter := uplinkcmd.Source(up, t)
-		replacer := strings.NewReplacer(t.Topic+":", filter+":", t.Topic+" ", filter+" ")
-		for k := range s.Problems {
-			s.Problems[k].Message = replacer.Replace(s.Problems[k].Message)
-		}
-		for k := range s.Topics.Largest {
-			if s.Topics.Largest[k].Name == t.Topic {
-				s.Topics.Largest[k].Name = filter
-			}
-		}
-		t.Topic = filter
-	}
 }
 
 func printDataDir(w io.Writer, d *console.DataDirStatus) {

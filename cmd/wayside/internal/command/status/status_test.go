@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"wayside/edge/admin/console"
-	"wayside/uplink/api"
 )
 
 func TestStatusCountsTheConnectionsOfAllProtocols(t *testing.T) {
@@ -14,17 +13,6 @@ func TestStatusCountsTheConnectionsOfAllProtocols(t *testing.T) {
 	s.Clients.Total, s.Clients.ByProtocol = 1, map[string]int{"mqtt": 1}
 	if err := printStatus(&out, nil, "", &s); err != nil || !strings.Contains(out.String(), "clients  1 connected (1 mqtt), 0 producers") {
 		t.Error(out.String())
-	}
-}
-
-func TestMQTTRouteIsNamedByItsFilter(t *testing.T) {
-	const topic = "persistent://public/default/mqtt--home"
-	var s console.Status
-	s.Problems.Add("uplink_offline", "warning", "%s: offline", topic)
-	s.Sections.Uplink = &api.Status{ByRoute: []api.RouteStatus{{Name: "r", From: "home/#"}}, Topics: []api.TopicStatus{{Route: "r", Topic: topic}}}
-	nameByFilter(&s)
-	if name, problem := s.Sections.Uplink.Topics[0].Topic, s.Problems[0].Message; name != "home/#" || problem != "home/#: offline" {
-		t.Errorf("the topic is %q, and the problem %q", name, problem)
 	}
 }
 

@@ -72,7 +72,7 @@ func describeStorage(name command.Name) string {
 // partitionsOf is like Partitions, for a resolved name. The topics of MQTT are never partitioned.
 func (b broker) partitionsOf(ctx context.Context, name command.Name) ([]edge.TopicName, error) {
 	if !name.IsTopic() {
-		return name.Sources(), nil
+		return name.StoredIn, nil
 	}
 	return b.Partitions(ctx, name.Topic)
 }

@@ -19,7 +19,6 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
-	"wayside/edge/pattern"
 	"wayside/edge/units"
 	"wayside/uplink/api"
 )
@@ -87,7 +86,7 @@ func printReport(w io.Writer, r report) {
 		if reason != "" && reason == r.Reason {
 			reason = "as above"
 		}
-		topics = append(topics, []string{command.ShortName(Source(r.Status, t)), t.Route, strings.TrimPrefix(t.Target, "persistent://"),
+		topics = append(topics, []string{command.ShortName(t.Topic), t.Route, strings.TrimPrefix(t.Target, "persistent://"),
 			string(t.State), fmt.Sprint(t.Backlog), fmt.Sprint(t.Sent), reason})
 	}
 	if r.Omitted > 0 {
@@ -115,15 +114,6 @@ func printReport(w io.Writer, r report) {
 			fmt.Fprintln(w, "\nWARNING:", tty.Escape(text))
 		}
 	}
-}
-
-// Source returns the MQTT filter of t's route if t is the topic that is named after it, and otherwise t.Topic.
-func Source(s *api.Status, t *api.TopicStatus) string {
-	i := slices.IndexFunc(s.ByRoute, func(r api.RouteStatus) bool { return r.Name == t.Route })
-	if i >= 0 && strings.HasSuffix(t.Topic, "/mqtt--"+pattern.FilterName(s.ByRoute[i].From)) {
-		return s.ByRoute[i].From
-	}
-	return t.Topic
 }
 
 // suggestSource suggests a from pattern that resembles the given one and matches one of the topics.
