@@ -18,4 +18,5 @@ type MessageKey struct {
 	Key       []byte
 	HasKey    bool
 	Tombstone bool // the message has no payload and deletes its key
+	LocalOnly bool // the producer has disabled replication
 }

@@ -41,6 +41,9 @@ type ProducerOptions struct {
 	// Admitted marks a producer that copies messages which the broker has already accepted. No quota holds or
 	// refuses it. A full disk still does.
 	Admitted bool
+	// ChecksQueues marks a producer that is shared by several publishers. Its owner admits each message to the
+	// queues of routes, with topic.Producer.QueuesNearQuota and CheckQueue.
+	ChecksQueues bool
 	// DrainsBacklog marks a shared producer that must publish before the backlog of another topic can be
 	// acknowledged. A full store treats its topic as if that had consumers. Otherwise a store that the
 	// other topic has filled could stay full.

@@ -291,6 +291,7 @@ type MessageKey struct {
 	Key       []byte // the key is not decoded, and refers to the entry or a decompression buffer
 	HasKey    bool   // the message has a key
 	Tombstone bool   // the payload is empty or null, which deletes the key
+	LocalOnly bool   // see Message.LocalOnly
 }
 
 // Keys calls visit for each message of an entry that compaction has not removed. An encrypted batch
@@ -302,12 +303,12 @@ func (br *BatchReader) Keys(data []byte, limit int, visit func(MessageKey)) erro
 		return err
 	}
 	if !m.Batch {
-		visit(MessageKey{Key: m.PartitionKey, HasKey: m.HasPartitionKey, Tombstone: m.isTombstone()})
+		visit(MessageKey{Key: m.PartitionKey, HasKey: m.HasPartitionKey, Tombstone: m.isTombstone(), LocalOnly: m.LocalOnly})
 		return nil
 	}
 	return br.UnpackParsed(&m, limit, func(s SingleMessage) error {
 		if !s.CompactedOut {
-			visit(MessageKey{Index: s.Index, Key: s.Key, HasKey: s.HasKey, Tombstone: s.NullValue || len(s.Payload) == 0})
+			visit(MessageKey{Index: s.Index, Key: s.Key, HasKey: s.HasKey, Tombstone: s.NullValue || len(s.Payload) == 0, LocalOnly: m.LocalOnly})
 		}
 		return nil
 	})

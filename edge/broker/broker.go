@@ -263,6 +263,15 @@ func (h topicHost) Reclaim(n int64, keep *topic.Topic) { h.b.reclaimer.reclaim(n
 
 func (h topicHost) StoreHasRoom(size int64) bool { return h.b.quota.hasRoom(size) }
 
+func (h topicHost) Loaded(name edge.TopicName) *topic.Topic { return h.b.Loaded(name) }
+
+func (h topicHost) Queues(source edge.TopicName, key string, hasKey bool) []edge.TopicName {
+	if h.b.opts.Queues == nil {
+		return nil
+	}
+	return h.b.opts.Queues(source, key, hasKey)
+}
+
 func (h topicHost) CheckStoreQuota(size int64, describe func(time.Time) topic.Demand) error {
 	return h.b.quota.check(size, describe)
 }

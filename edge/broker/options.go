@@ -77,7 +77,7 @@ type Options struct {
 	// letters, so that clients may not publish on it. It must not block. Nil means none.
 	InternalTopic func(edge.TopicName) bool
 	// Queues returns the queues of routes that get a copy of a message on source with the given key. Without hasKey,
-	// as for a batch, it returns all queues of source. A client's message is admitted only if those queues have room.
+	// it returns all queues of source. A client's message is admitted only if those queues have room.
 	// It is called with locks held, and must neither block nor call the broker. Nil means none.
 	Queues func(source edge.TopicName, key string, hasKey bool) []edge.TopicName
 

@@ -167,7 +167,7 @@ func (re *Retention) enforceQuota() {
 	re.quotaBlocked.Store(errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrQuotaFail))
 	if err != nil {
 		re.topic.mu.Lock()
-		re.topic.producers.disconnectAllLocked(err)
+		re.topic.producers.refuseLocked(err)
 		re.topic.mu.Unlock()
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -48,7 +49,8 @@ type Config struct {
 	// ConcurrentReads limits the disk reads for dispatch across all topics.
 	ConcurrentReads int
 
-	// BatchCodec reads and filters batches for compaction. Nil disables compaction.
+	// BatchCodec reads and filters batches for compaction, and finds those that a route selects. Nil disables
+	// compaction, and makes every entry count as selected.
 	BatchCodec edge.BatchCodec
 	// Marker encodes the payload of a transaction marker. Nil leaves it empty. Markers are never delivered.
 	Marker func(*edge.EntryMetadata) []byte
@@ -76,6 +78,10 @@ type Host interface {
 	NearsStoreQuota(backlog int64) bool
 	// CheckDiskFull returns one of the same errors if the store has just rejected an append.
 	CheckDiskFull() error
+	// Queues is broker.Options.Queues.
+	Queues(source edge.TopicName, key string, hasKey bool) []edge.TopicName
+	// Loaded returns a topic if it is loaded, and otherwise nil. It does not block. No lock may be held.
+	Loaded(edge.TopicName) *Topic
 	// NoteStored reports that an entry of n bytes is durable. It runs on the store's goroutine and
 	// must not block.
 	NoteStored(n int64)
@@ -117,6 +123,7 @@ type Env struct {
 	cache    *entrycache.Cache[*Topic]
 
 	throttleQuota throttleQuota
+	decodeMu      sync.Mutex                // limits the admission of batches to one decompression buffer
 	diskFullAt    atomic.Pointer[time.Time] // the last rejected append; nil after a successful one
 	unstored      atomic.Int64              // see UnstoredBytes
 	stopping      atomic.Bool               // the front ends are about to close

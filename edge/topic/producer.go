@@ -93,6 +93,9 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, listene
 		p.name = t.env.producerName()
 	}
 	p.key = edge.ProducerKey(peer.Principal(), p.name)
+	if err := t.producers.checkHeld(p); err != nil {
+		return nil, fmt.Errorf("cannot create producer on topic %s: %w", t.name, err)
+	}
 	t.mu.Lock()
 	err := t.producers.checkOpenLocked()
 	t.mu.Unlock()
@@ -125,11 +128,22 @@ func (p *Producer) Publish(m edge.Message, done func(edge.Receipt, error)) {
 // are throttled, quotas admit all of them or none. A crash or a failed write may leave only the first ones.
 func (p *Producer) PublishAll(messages []edge.Message, done func(edge.Receipt, error)) {
 	t := p.topic
-	t.mu.Lock()
-	defer t.mu.Unlock()
 	var demand int64
 	for i := range messages {
 		demand += int64(len(messages[i].Data))
+	}
+	queue, refusal := p.checkQueues(messages, demand)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if refusal != nil && !p.closed {
+		if p.throttled > 0 { // their answers come first
+			t.publishLimiter.Load().dropProducer(p)
+		}
+		for _, m := range messages {
+			t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrClosed, refusal)) })
+		}
+		t.producers.holdLocked(p, queue, demand, refusal)
+		return
 	}
 	for _, m := range messages {
 		if limiter := t.publishLimiter.Load(); limiter == nil || !limiter.throttle(p, m, done) {
@@ -150,10 +164,10 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 		return
 	}
 	size := int64(len(m.Data))
-	if demand != admitted {
+	if demand != admitted && !p.opts.Admitted {
 		if err := t.retention.admitLocked(p, demand); err != nil {
 			t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrClosed, err)) })
-			t.producers.disconnectAllLocked(err)
+			t.producers.refuseLocked(err)
 			return
 		}
 	}

@@ -15,10 +15,11 @@ import (
 // producerSet holds the producers of a topic and enforces their access modes. Topic.mu guards it.
 type producerSet struct {
 	topic     *Topic
-	byName    map[string]*Producer // the key is Producer.key
-	waiting   []*Producer          // waiting to become exclusive
-	exclusive *Producer            // the exclusive producer, or nil
-	failing   bool                 // an append has failed and Log.Recover is queued
+	byName    map[string]*Producer    // the key is Producer.key
+	waiting   []*Producer             // waiting to become exclusive
+	exclusive *Producer               // the exclusive producer, or nil
+	held      map[string]heldProducer // by Producer.key
+	failing   bool                    // an append has failed and Log.Recover is queued
 }
 
 // acquireAccessLocked admits or queues a producer according to its access mode. If the producer

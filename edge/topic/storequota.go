@@ -124,11 +124,14 @@ func (re *Retention) checkNewProducer(o *edge.ProducerOptions) error {
 		size = re.refusedSize
 	}
 	t.mu.Unlock()
-	err := re.checkStoreQuota(size, o.DrainsBacklog)
+	var err error
+	if !o.Admitted {
+		err = re.checkStoreQuota(size, o.DrainsBacklog)
+	}
 	if err == nil && t.name.IsPersistent() {
 		err = t.env.Host.CheckDiskFull()
 	}
-	if err == nil {
+	if err == nil && !o.Admitted {
 		err = re.checkQuota()
 	}
 	if err != nil {
@@ -144,7 +147,7 @@ func (re *Retention) EnforceStoreQuota() {
 	defer t.mu.Unlock()
 	drains := slices.ContainsFunc(t.producers.allLocked(), func(p *Producer) bool { return p.opts.DrainsBacklog })
 	if err := re.checkStoreQuota(0, drains); err != nil {
-		t.producers.disconnectAllLocked(err)
+		t.producers.refuseLocked(err)
 	}
 }
 

@@ -8,6 +8,8 @@
 // subscription and hands every message to the matching sessions. Messages of Pulsar producers and
 // downlinks reach MQTT subscribers the same way.
 //
+// If the queue of an uplink route is at a quota, only the publishes that the route selects are held or refused.
+//
 // A QoS 0 message is stored too, but is routed from memory as soon as everything admitted before it
 // has been routed. The router skips its entry later.
 //

@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -30,17 +31,20 @@ type messageLog struct {
 	number       int    // index in Server.logs
 	defaultTopic string // topic name of entries without a key, or ""
 	router       router
-	disconnected chan struct{} // signals that the producer or the consumer is missing
+	disconnected chan struct{} // signals that the producer or the consumer is missing, or that a queue is full
 
 	producer  *topic.Producer // nil while disconnected
 	refusal   error           // why the topic refuses a producer, or nil if it may accept one later
-	failure   error           // why the last producer has ended, or the last attempt to add one has failed
+	failure   error           // why the last producer has ended, the last attempt to add one has failed, or a queue is full
 	sequence  int64           // the last sequence ID that was used
 	submitted int             // publishes whose callback is outstanding
-	// While there is no producer, QoS 1 and 2 publishes are held. Those that the last producer
-	// returned precede those that never reached it.
+	// QoS 1 and 2 publishes are held while there is no producer, or no room in a queue of their routes.
+	// Those that the last producer returned precede those that never reached it.
 	returned, held []*publish
 	heldBytes      int64 // the size of returned and held
+	// Until the next attempt to resume the held publishes, no other overtakes them to a queue or under their name.
+	fullQueues map[edge.TopicName]error
+	heldNames  map[string]error
 }
 
 // allowance returns how many bytes the log may hold without leases: an equal part of a sixteenth of
@@ -98,19 +102,84 @@ func (l *messageLog) checkPolicies(m *message) error {
 
 // admitLocked stores p, unless it is an unstored message, and routes it.
 func (l *messageLog) admitLocked(p *publish) {
+	defer p.settleLocked()
+	if p.msg.unstored {
+		l.router.addLiveLocked(p)
+		return
+	}
+	err := l.failure
+	if l.producer != nil {
+		err = l.checkQueuesLocked(p.msg.Topic, p.size)
+	}
 	switch {
-	case p.msg.unstored:
-		l.router.addLiveLocked(p)
-	case l.producer != nil:
+	case l.producer != nil && err == nil:
 		l.submitLocked(p)
-	case p.isLive():
-		l.countNotStoredLocked(p, l.failure)
-		l.router.addLiveLocked(p)
+	case p.isLive(), l.producer != nil && !errors.Is(err, edge.ErrQuotaHold):
+		l.failLocked(p, refusalReason(err), err)
 	default:
 		p.storing = true
 		l.postponeLocked(p, &l.held)
+		l.noteHeldLocked(p, err)
 	}
-	p.settleLocked()
+}
+
+// checkQueuesLocked returns an error if a route selects a topic name, and its queue has no room for a publish of
+// size bytes. The log must have a producer.
+func (l *messageLog) checkQueuesLocked(name string, size int64) error {
+	if err := l.heldNames[name]; err != nil {
+		return err
+	}
+	size = max(size-publishBytes, 0)
+	for _, queue := range l.producer.QueuesNearQuota(name, true, size) {
+		if err := l.fullQueues[queue]; err != nil {
+			return err
+		}
+		if err := l.producer.CheckQueue(queue, size); err != nil {
+			l.fullQueues[queue], l.failure = err, err
+			async.Signal(l.disconnected)
+			l.srv.logLimiter.Warn(l.key, "cannot store the MQTT messages of a route; retrying", "name", abbreviate(name), "err", err)
+			return err
+		}
+	}
+	return nil
+}
+
+// noteHeldLocked makes later publishes with the name of p wait behind it, if it is held.
+func (l *messageLog) noteHeldLocked(p *publish, cause error) {
+	if p.storing && l.producer != nil { // without a producer, all publishes wait
+		l.heldNames[p.msg.Topic] = cause
+	}
+}
+
+// resumeHeldLocked submits the held publishes for which there is room. The log must have a producer.
+func (l *messageLog) resumeHeldLocked() {
+	l.fullQueues, l.heldNames = map[edge.TopicName]error{}, map[string]error{}
+	refusals := map[*publish]error{}
+	l.releaseHeldLocked(func(p *publish) bool {
+		err := l.checkQueuesLocked(p.msg.Topic, p.size)
+		if errors.Is(err, edge.ErrQuotaHold) {
+			l.noteHeldLocked(p, err)
+			return false
+		}
+		if err = cmp.Or(err, l.checkPolicies(p.msg)); err != nil { // they may have changed during the wait
+			refusals[p] = err
+		}
+		return true
+	}, func(p *publish) {
+		if err := refusals[p]; err != nil {
+			l.failLocked(p, refusalReason(err), err)
+			return
+		}
+		if p.lease.Bytes() == 0 {
+			p.lease = l.srv.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
+		}
+		l.submitLocked(p)
+	})
+	for c := range l.srv.conns { // their next publish may be for another queue than the held ones
+		if c.held.blockedAt != 0 {
+			c.state.changed.Signal()
+		}
+	}
 }
 
 // submitLocked hands p to the producer.
@@ -317,7 +386,7 @@ func (pl *producerListener) Closed(cause error) {
 }
 
 // reconnectLoop restores the producer and the consumer after a full store, a failure or an unload
-// has closed them.
+// has closed them. It also retries the publishes that wait for a queue.
 func (l *messageLog) reconnectLoop() {
 	ctx := l.srv.ctx
 	for {
@@ -365,11 +434,14 @@ func (l *messageLog) connect() error {
 
 func anyPublish(*publish) bool { return true }
 
-// addProducer adds the producer and submits the held publishes.
+// addProducer adds the producer if it is missing, and submits the held publishes.
 func (l *messageLog) addProducer(t *topic.Topic) error {
 	s := l.srv
 	s.mu.Lock()
 	connected, busy := l.producer != nil, l.submitted > 0
+	if connected {
+		l.resumeHeldLocked()
+	}
 	s.mu.Unlock()
 	if connected {
 		return nil
@@ -379,7 +451,7 @@ func (l *messageLog) addProducer(t *topic.Topic) error {
 		return nil
 	}
 	listener := &producerListener{log: l}
-	opts := edge.ProducerOptions{Name: Subscription, UserProvided: true, System: true, Deduplicate: true}
+	opts := edge.ProducerOptions{Name: Subscription, UserProvided: true, System: true, Deduplicate: true, ChecksQueues: true}
 	producer, err := t.AddProducer(s.ctx, opts, listener, s.peer())
 	if err != nil {
 		return err
@@ -392,22 +464,6 @@ func (l *messageLog) addProducer(t *topic.Topic) error {
 		return nil
 	}
 	l.producer, l.refusal, l.sequence = producer, nil, max(l.sequence, producer.LastSequence())
-	l.releaseHeldLocked(anyPublish, l.resumeLocked)
+	l.resumeHeldLocked()
 	return nil
-}
-
-// resumeLocked submits a publish that was held, or holds it again.
-func (l *messageLog) resumeLocked(p *publish) {
-	if l.producer == nil {
-		l.postponeLocked(p, &l.held)
-		return
-	}
-	if err := l.checkPolicies(p.msg); err != nil { // they have changed during the wait
-		l.failLocked(p, refusalReason(err), err)
-		return
-	}
-	if p.lease.Bytes() == 0 {
-		p.lease = l.srv.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
-	}
-	l.submitLocked(p)
 }

@@ -2,11 +2,13 @@ package mqtt
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
 	"time"
 
+	"wayside/edge"
 	"wayside/edge/frontend/clients"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/frontend/tap"
@@ -114,7 +116,7 @@ func (c *conn) previewLocked(h packet.Header, start []byte, size int64) (denied,
 	if in.Topic == deniedAlias || !c.session.mayWriteLocked(l, in.Topic) {
 		return true, false
 	}
-	return false, isFull(l)
+	return false, isFull(l) && (l.producer == nil || errors.Is(l.checkQueuesLocked(in.Topic, size), edge.ErrQuotaHold))
 }
 
 // deniedAlias is the topic name of an alias that was set by a PUBLISH without permission. No real name

@@ -140,6 +140,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 // newLog returns a log that can be appended to s.logs.
 func (s *Server) newLog(name edge.TopicName) *messageLog {
 	l := &messageLog{srv: s, name: name, key: name.String(), number: len(s.logs), disconnected: make(chan struct{}, 1)}
+	l.heldNames = map[string]error{}
 	l.router.log, l.router.wake = l, make(chan struct{}, 1)
 	l.router.inbox = inbox{Inbox: inproc.NewInbox(inboxBytes, l.router.wake), disconnected: l.disconnected}
 	return l

@@ -1,0 +1,130 @@
+package topic
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"wayside/edge"
+)
+
+// A route copies the messages that it selects to a queue, and no quota refuses the copies. The quotas of the queue
+// apply to the original instead. They refuse only its producer, because the topic itself has room.
+
+const (
+	// heldMemory is how long a producer's name is judged by the queue that has refused its message. It would
+	// otherwise be admitted only to send that message again. An edit of the routes takes as long to release it.
+	heldMemory = 30 * time.Second
+	// maxHeldNames limits those names on one topic.
+	maxHeldNames = 1000
+)
+
+// heldProducer records that a queue has refused a message of size bytes.
+type heldProducer struct {
+	queue edge.TopicName
+	size  int64
+	at    time.Time
+}
+
+// QueuesNearQuota returns the queues that get a copy of a message of size bytes with a key, or of any message if
+// hasKey is false. It returns nil if no quota can refuse the message. It does not block. No lock of the core may be held.
+func (p *Producer) QueuesNearQuota(key string, hasKey bool, size int64) []edge.TopicName {
+	t := p.topic
+	policies := t.policies.Load()
+	if policies.BacklogSize == nil && policies.BacklogAge == nil && t.env.Host.StoreHasRoom(size) {
+		return nil
+	}
+	return t.env.Host.Queues(t.name, key, hasKey)
+}
+
+// CheckQueue returns edge.ErrQuotaHold or edge.ErrQuotaFail if a queue has no room for a message of size bytes.
+// It does not block. No lock of the core may be held.
+func (p *Producer) CheckQueue(name edge.TopicName, size int64) error {
+	env := p.topic.env
+	queue := env.Host.Loaded(name)
+	if queue == nil { // the copy loads it, and its producer keeps it loaded
+		return nil
+	}
+	re, policies := &queue.retention, queue.policies.Load()
+	var err error
+	if _, over := re.exceedsSize(policies.BacklogSize); over {
+		err = policies.BacklogSize.Err()
+	} else if policies.BacklogAge != nil && re.QuotaBlocked() {
+		err = policies.BacklogAge.Err()
+	}
+	if err != nil || env.Host.StoreHasRoom(size) {
+		return err
+	}
+	return re.checkStoreQuota(size, p.opts.DrainsBacklog)
+}
+
+// checkQueues returns a queue that has no room for its copy of one of the messages, and its error. size is that of all
+// messages. It decodes them only if some queue of the topic is full.
+func (p *Producer) checkQueues(messages []edge.Message, size int64) (edge.TopicName, error) {
+	if p.opts.Admitted || p.opts.ChecksQueues || len(messages) == 0 || messages[0].Meta.Downlink {
+		return edge.TopicName{}, nil
+	}
+	for _, queue := range p.QueuesNearQuota("", false, size) {
+		err := p.CheckQueue(queue, size)
+		if err != nil && slices.ContainsFunc(messages, func(m edge.Message) bool { return p.topic.mayCopy(&m, queue) }) {
+			return queue, err
+		}
+	}
+	return edge.TopicName{}, nil
+}
+
+// mayCopy reports whether a queue gets a message of the entry m. It is true if the keys cannot be read.
+func (t *Topic) mayCopy(m *edge.Message, queue edge.TopicName) (selected bool) {
+	codec := t.env.cfg.BatchCodec
+	if codec == nil {
+		return true
+	}
+	if m.Meta.Batch {
+		t.env.decodeMu.Lock()
+		defer t.env.decodeMu.Unlock()
+	}
+	err := codec.Keys(m.Data, func(k edge.MessageKey) {
+		selected = selected || !k.LocalOnly && slices.Contains(t.env.Host.Queues(t.name, string(k.Key), true), queue)
+	})
+	return selected || err != nil
+}
+
+// holdLocked disconnects a producer whose message of size bytes a queue has refused.
+func (ps *producerSet) holdLocked(p *Producer, queue edge.TopicName, size int64, cause error) {
+	ps.disconnectLocked(p, cause)
+	if p.opts.Unsequenced { // it returns under another name, with a message that it has not sent yet
+		return
+	}
+	maps.DeleteFunc(ps.held, func(_ string, h heldProducer) bool { return time.Since(h.at) >= heldMemory })
+	if ps.held == nil {
+		ps.held = map[string]heldProducer{}
+	}
+	if len(ps.held) < maxHeldNames {
+		ps.held[p.key] = heldProducer{queue, size, time.Now()}
+	}
+}
+
+// checkHeld returns an error if the queue that has refused the last message under p's name still would.
+func (ps *producerSet) checkHeld(p *Producer) error {
+	ps.topic.mu.Lock()
+	h, found := ps.held[p.key]
+	ps.topic.mu.Unlock()
+	if !found || time.Since(h.at) >= heldMemory {
+		return nil
+	}
+	return p.CheckQueue(h.queue, h.size)
+}
+
+// refuseLocked disconnects the producers to which quotas apply.
+func (ps *producerSet) refuseLocked(cause error) {
+	all := ps.allLocked()
+	if !slices.ContainsFunc(all, func(p *Producer) bool { return p.opts.Admitted }) {
+		ps.disconnectAllLocked(cause)
+		return
+	}
+	for _, p := range all {
+		if !p.opts.Admitted {
+			ps.disconnectLocked(p, cause)
+		}
+	}
+}
