@@ -13,6 +13,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
+	"wayside/edge/pattern"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 )
@@ -457,6 +458,11 @@ func (w *worker) applyRule() error {
 	}
 	if r == nil || r != w.applied {
 		if err := w.source.setCollecting(r != nil); err != nil {
+			return err
+		}
+	}
+	if to := w.sink.Outboxes[results].Topic; r == nil && pattern.Whole(to) != to && !w.engine.Replaying() {
+		if err := w.retarget(w.rule); err != nil { // nothing reads the topic in which an earlier version stored the results
 			return err
 		}
 	}

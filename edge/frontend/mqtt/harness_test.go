@@ -222,7 +222,12 @@ func (c *pulsarConsumer) expect(messages ...Packet) {
 // produce publishes the topic names and payloads of the messages as a Pulsar producer does.
 func (b *testBroker) produce(messages ...Packet) {
 	b.t.Helper()
-	log, err := b.broker.Open(b.t.Context(), b.settings.mqtt.Topic, true)
+	b.produceOn(b.settings.mqtt.Topic, messages...)
+}
+
+func (b *testBroker) produceOn(name edge.TopicName, messages ...Packet) {
+	b.t.Helper()
+	log, err := b.broker.Open(b.t.Context(), name, true)
 	b.check(err)
 	producer, err := inproc.NewProducer(b.t.Context(), b.broker, log, edge.ProducerOptions{}, inproc.Peer{Addr: "test"})
 	b.check(err)
