@@ -69,13 +69,17 @@ const InternalProducerPrefix = "wayside.down:"
 // rules, so that their stored deduplication state is not evicted.
 const RuleProducerPrefix = "wayside.rule:"
 
+// CopyProducerPrefix starts the names of the producers that fill the queues of MQTT routes.
+const CopyProducerPrefix = "wayside.copy:"
+
 // MQTTProducer is the name of the MQTT listener's producers.
 const MQTTProducer = "wayside.mqtt"
 
 // IsInternalProducer reports whether a producer name is reserved for the broker. Only a producer
 // with ProducerOptions.System may use it, and its deduplication state is never evicted.
 func IsInternalProducer(name string) bool {
-	return name == MQTTProducer || strings.HasPrefix(name, InternalProducerPrefix) || strings.HasPrefix(name, RuleProducerPrefix)
+	return name == MQTTProducer || strings.HasPrefix(name, InternalProducerPrefix) || strings.HasPrefix(name, RuleProducerPrefix) ||
+		strings.HasPrefix(name, CopyProducerPrefix)
 }
 
 // ownerSeparator precedes the owner in a producer key.

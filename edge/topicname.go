@@ -123,13 +123,13 @@ func compareParts(a, b string) int {
 func (t TopicName) NamespaceName() string { return t.Tenant + "/" + t.Namespace }
 
 // IsPersistent reports whether messages of the topic are stored.
-func (t TopicName) IsPersistent() bool { return t.Domain == Persistent }
+func (t TopicName) IsPersistent() bool { return t.Domain == Persistent || t.IsRouteQueue() }
 
 // Partition returns the base name and index of a partition, or t and -1 for any other topic. The
 // index must be decimal without leading zeros.
 func (t TopicName) Partition() (base TopicName, index int) {
 	i := strings.LastIndex(t.Local, partitionSuffix)
-	if i <= 0 {
+	if i <= 0 || t.IsRouteQueue() {
 		return t, -1
 	}
 	digits := t.Local[i+len(partitionSuffix):]
@@ -202,6 +202,45 @@ func TableLogName(name string) TopicName {
 
 // IsTable reports whether t is a result of TableLogName.
 func (t TopicName) IsTable() bool { return t.IsHidden() && t.Tenant == tableTenant }
+
+// routeDomain is the domain of the queues of MQTT routes. ParseTopicName rejects it, so clients cannot name them.
+const routeDomain = "route"
+
+// RouteQueue returns the name of a topic for copies of the messages of t that wait for the cloud. It has the schemas,
+// the time to live and the backlog quotas of t, and is in no listing. id must be UTF-8 and at most 1 KiB.
+func (t TopicName) RouteQueue(id string) TopicName {
+	return TopicName{routeDomain, t.Tenant, t.Namespace, t.Local + "/" + id}
+}
+
+// IsRouteQueue reports whether t is a result of RouteQueue.
+func (t TopicName) IsRouteQueue() bool { return t.Domain == routeDomain }
+
+// Source returns the topic that a route's queue has its messages from, or t for any other topic.
+func (t TopicName) Source() TopicName {
+	if t.IsRouteQueue() {
+		t.Domain = Persistent
+		t.Local, _, _ = strings.Cut(t.Local, "/")
+	}
+	return t
+}
+
+// RouteQueueID returns the id that RouteQueue was given, or "" for any other topic.
+func (t TopicName) RouteQueueID() string {
+	if !t.IsRouteQueue() {
+		return ""
+	}
+	_, id, _ := strings.Cut(t.Local, "/")
+	return id
+}
+
+// ParseStoredName is like ParseTopicName, but also accepts the name of a route's queue. It is not for input from clients.
+func ParseStoredName(s string) (TopicName, error) {
+	rest, isQueue := strings.CutPrefix(s, routeDomain+"://")
+	if parts := strings.SplitN(rest, "/", 3); isQueue && len(parts) == 3 {
+		return TopicName{routeDomain, parts[0], parts[1], parts[2]}, nil
+	}
+	return ParseTopicName(s)
+}
 
 // IsTopic reports whether t names a topic, as opposed to a compacted ledger or a hidden log.
 func (t TopicName) IsTopic() bool { return !t.IsCompactedLog() && !t.IsHidden() }

@@ -23,7 +23,7 @@
 //   - A cursor belongs to a local topic and its cloud topic, so routes can be edited freely (package
 //     binding). One that no route serves is orphaned: it keeps its backlog and collects nothing new.
 //     [Effects] describes an edit, and [Suspend] handles the cursors while the uplink is off.
-//   - A fence keeps new MQTT messages behind the backlog that their names have in another topic.
+//   - A copier fills the queues of the MQTT routes, which are forwarded like topics; see package copier.
 //   - A [DataCap] limits the bytes per month and the times of day on a metered link.
 //
 // # Design

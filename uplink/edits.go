@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"reflect"
@@ -14,8 +13,6 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
-	"wayside/edge/pattern"
-	"wayside/edge/pattern/filter"
 	"wayside/edge/units"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/dlq"
@@ -44,7 +41,15 @@ func Suspend(b *broker.Broker, o Options) (*Cursors, *DeadLetterQueue) {
 		return o.putValue(ctx, topicCursorKey{cursor: id, topic: topic}.assignmentKey(), nil)
 	}
 	c.Unpause = func(ctx context.Context, route string) error { return o.putValue(ctx, pauseKey+route, nil) }
-	c.BindAll(context.Background())
+	copiers := copierSet{opts: &o, broker: b}
+	err := copiers.load()
+	if err == nil {
+		err = copiers.edit(context.Background(), none, c, func() error { return nil })
+	}
+	if err != nil {
+		o.Logger.Error("failed to suspend the mqtt routes", "err", err)
+		c.BindAll(context.Background())
+	}
 	o.URL = ""
 	o.saveLastRun(context.Background(), none)
 	q := dlq.NewQueue(b, c.Routes, o.MaxMessageSize, o.Logger)
@@ -63,6 +68,11 @@ func (u *Uplink) inheritPauses(t *route.Table) error {
 		return nil
 	}
 	changes, err := binding.Preview(u.run, u.broker, t, false)
+	for former := range pauses {
+		if now := t.CurrentName(former); now != former {
+			changes = append(changes, binding.Change{Kind: binding.TakenOver, Route: now, Former: former})
+		}
+	}
 	changes = slices.DeleteFunc(changes, func(c binding.Change) bool { return !pauses.passesTo(c) })
 	for _, c := range changes {
 		err = cmp.Or(err, u.setPause(u.run, c.Route, new(pauses[c.Former])))
@@ -157,8 +167,18 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	if err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
+	copiers := copierSet{opts: &o, broker: b}
+	if err := copiers.load(); err != nil {
+		return nil, fmt.Errorf("uplink: %w", err)
+	}
+	plans, _ := copiers.edited(ctx, t) // the edit itself reports an unreadable source
+	t.SetCopiers(plans)
+	effects = copierEffects(b, copiers.plans, t)
 	changes, _ := binding.Preview(ctx, b, t, true) // unreadable cursors must not stop an edit, and BindAll reports them
 	for _, c := range changes {
+		if c.Topic.IsRouteQueue() && c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic) {
+			continue
+		}
 		effects = append(effects, describeChange(&c))
 		if pauses.passesTo(c) {
 			effects = append(effects, fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s", c.Route, c.Former))
@@ -176,7 +196,7 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 
 func describeChange(c *binding.Change) string {
 	short := func(topic string) string { return strings.TrimPrefix(topic, edge.Persistent+"://") }
-	topics := short(c.Topic.String())
+	topics := short(route.SourceOf(c.Topic).String())
 	if c.Topics > 1 {
 		topics += " and " + units.Count(c.Topics-1, "other topic")
 	}
@@ -236,122 +256,4 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 		}
 	}
 	return effects
-}
-
-const (
-	// fencesKey is the key of a fenceSet in Options.Store, as JSON.
-	fencesKey = "uplink/fences"
-	// maxSavedFences is the number of edits whose fences outlast a restart.
-	maxSavedFences = 32
-)
-
-// fence keeps the order of MQTT names that an edit has moved between topics. It holds the last entry that each MQTT
-// topic had at the edit. A later entry of a moved name is sent to a cloud topic only after those of all topics that
-// can hold the name. Only older fences can delay those entries, so topics never wait for each other in a cycle.
-type fence []fencePost
-
-type fencePost struct {
-	Topic edge.TopicName
-	Last  edge.Position
-	Waits bool // the edit may have given the topic new names, or taken some from it
-	// Awaited is the index after Last if the topic Waits and a route sent its backlog after the edit, and otherwise 0.
-	// No later edit may stop those messages while the others go on, or they would arrive after newer ones.
-	Awaited uint64
-	// Names is an MQTT filter that matches all names that the topic has stored or may now store. "" stands for any name.
-	Names string
-}
-
-// sharesNames reports whether an MQTT name can be in the topics of both posts.
-func (p fencePost) sharesNames(o fencePost) bool {
-	return p.Names == "" || o.Names == "" || filter.Overlaps(p.Names, o.Names)
-}
-
-// names returns fencePost.Names for a part whose topic may hold messages from before an edit.
-func (s *fenceSet) names(p pattern.Part) string {
-	former := ""
-	if n := len(s.Fences); n > 0 {
-		if i := s.Fences[n-1].index(p.Topic); i >= 0 {
-			former = s.Fences[n-1][i].Names
-		}
-	}
-	switch {
-	case former == "" || p.Filter == "":
-	case filter.Covers(former, p.Filter):
-		return former
-	case filter.Covers(p.Filter, former):
-		return p.Filter
-	}
-	return ""
-}
-
-// fenceSet is immutable.
-type fenceSet struct {
-	Parts  []pattern.Part // the active ones after the last edit
-	Fences []fence        // oldest first
-}
-
-// loadFences blocks on the store. If that fails, there are no fences.
-func (o *Options) loadFences() *fenceSet {
-	set := &fenceSet{}
-	_ = o.Store.ScanValues(fencesKey, func(_ string, value []byte) bool { return json.Unmarshal(value, set) == nil })
-	return set
-}
-
-// awaited implements route.Table.Awaited.
-func (s *fenceSet) awaited(name edge.TopicName) (below uint64) {
-	for _, f := range s.Fences {
-		if i := f.index(name); i >= 0 {
-			below = max(below, f[i].Awaited)
-		}
-	}
-	return below
-}
-
-// addFence adds a fence if the MQTT filters of t differ from the last ones. No MQTT message may be stored meanwhile.
-// It blocks on the store.
-func (u *Uplink) addFence(t *route.Table) {
-	last, layout := u.fences.Load(), &pattern.Layout{}
-	if last == nil {
-		last = u.opts.loadFences()
-		u.fences.Store(last)
-	}
-	if len(t.Routes) > 0 {
-		layout = cmp.Or(t.Routes[0].Layout, layout)
-	}
-	active := layout.Active()
-	changed := slices.DeleteFunc(slices.Concat(last.Parts, active), func(p pattern.Part) bool {
-		return slices.ContainsFunc(last.Parts, p.SameNames) && slices.ContainsFunc(active, p.SameNames)
-	})
-	if len(changed) == 0 {
-		return
-	}
-	var f fence
-	for _, p := range slices.Concat(layout.Parts, last.Parts, []pattern.Part{{Topic: pattern.Whole(changed[0].Topic)}}) {
-		post := fencePost{Topic: p.Topic, Last: edge.Earliest, Names: last.names(p)}
-		post.Waits = slices.ContainsFunc(changed, func(c pattern.Part) bool { return p.Filter == "" || filter.Overlaps(c.Filter, p.Filter) })
-		topic, err := u.broker.Open(u.run, p.Topic, false)
-		if errors.Is(err, edge.ErrTopicNotFound) || err == nil && nextIndex(topic) == 0 {
-			post.Names = p.Filter
-		}
-		if err == nil {
-			post.Last = topic.Ledgers().End()
-			bindings, _ := u.cursors.Bindings(u.run, p.Topic) // the rescan retries and reports a failure
-			if post.Waits && slices.ContainsFunc(bindings, func(b binding.Binding) bool { return b.Rule != nil }) {
-				post.Awaited = nextIndex(topic)
-			}
-		}
-		if f.index(p.Topic) < 0 {
-			f = append(f, post)
-		}
-	}
-	all := append(slices.Clip(last.Fences), f)
-	u.fences.Store(&fenceSet{active, all})
-	value, _ := json.Marshal(fenceSet{active, all[max(len(all)-maxSavedFences, 0):]}) // strings and numbers cannot fail
-	if err := u.opts.putValue(u.run, fencesKey, value); err != nil {
-		u.opts.Logger.Warn("after a restart, new MQTT messages may overtake the backlog of an edited route", "err", err)
-	}
-}
-
-func (f fence) index(name edge.TopicName) int {
-	return slices.IndexFunc(f, func(p fencePost) bool { return p.Topic == name })
 }

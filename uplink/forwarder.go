@@ -115,8 +115,11 @@ func newForwarder(u *Uplink, r *route.Rule, key topicCursorKey, assignment *shar
 
 // logger returns a logger that names the topic and the route. It allocates.
 func (s *stream) logger() *slog.Logger {
-	return s.link.opts.Logger.With("topic", s.name.String(), "route", s.route.Name)
+	return s.link.opts.Logger.With("topic", s.label(), "route", s.route.Name)
 }
+
+// label returns the name under which users see the topic.
+func (s *stream) label() string { return s.route.Label(s.name) }
 
 // requestStop stops the forwarder gracefully. A rescan then starts a new one if a route still
 // matches.
@@ -328,7 +331,15 @@ func (f *forwarder) publishStatus(now time.Time) {
 
 // status returns the status of the shard. Any goroutine may call it.
 func (f *forwarder) status() TopicStatus {
+	c := f.up.copiers.find(f.name)
+	var pending int64 // read first, so that no message is missing from both counts
+	if c != nil && f.shard == (shard.ID{}) {
+		pending = c.Pending(f.name == c.Plan.Queue(true))
+	}
 	t := f.reporter.status()
+	if c != nil {
+		c.addStatus(&t, f.name, pending)
+	}
 	f.slot.describeQueued(&t)
 	if shortfall(f.sender.lastShortfall.Load()) == shortfallMonth {
 		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message exceeds the remaining monthly data cap"

@@ -204,7 +204,7 @@ func (r *reader) onChunksDeadLettered(e *event, now time.Time) {
 		return
 	}
 	r.counters.Update(func(total *api.TopicCounters) { total.DeadLetters += int64(len(c.parts)) })
-	r.link.opts.Logger.Warn("dead-lettered an incomplete chunked message", "topic", r.name.String(),
+	r.link.opts.Logger.Warn("dead-lettered an incomplete chunked message", "topic", r.label(),
 		"chunks", len(c.parts), "dead_letter_topic", r.deadLetterTopic.String())
 	r.assembler.drop(i)
 	r.cursor.skipTo(r.assembler.ackLimit(r.lastPosition), now)

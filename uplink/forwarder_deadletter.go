@@ -178,7 +178,7 @@ func (d *deadLetterer) describe(meta *pulsarpb.MessageMetadata, it *item) {
 func (d *deadLetterer) reason(it *item) []*pulsarpb.KeyValue {
 	all := []*pulsarpb.KeyValue{
 		local.Property(dlq.PropertyPrefix+"reason", it.DeadLetter),
-		local.Property(dlq.PropertyPrefix+"topic", d.name.String()),
+		local.Property(dlq.PropertyPrefix+"topic", d.name.Source().String()),
 		local.Property(dlq.PropertyPrefix+"target", d.cursor.planner.Plan.Target),
 		local.Property(dlq.PropertyPrefix+"entry", it.Msg.entry.position.String()),
 		local.Property(dlq.PropertyPrefix+"index", strconv.FormatUint(it.First, 10)),

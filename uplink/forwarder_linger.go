@@ -7,7 +7,6 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/clock"
-	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/route"
 	"wayside/uplink/internal/shard"
 )
@@ -165,8 +164,9 @@ func (u *Uplink) Flush(route string) error {
 	if err := u.checkRouteName(route); err != nil {
 		return err
 	}
+	u.copiers.catchUp(u.run)
 	for _, f := range u.forwarders() {
-		if f.route.Linger > 0 && (route == "" || f.route.Name == route) {
+		if f.route.Linger > 0 && (route == "" || slices.Contains(f.route.Names, route)) {
 			f.reader.linger.flush.Store(true)
 			f.mailbox.wake()
 		}
@@ -187,14 +187,13 @@ func (u *Uplink) flushWhenFilling() {
 	}
 }
 
-// fenceGate applies the fences to the entries of one forwarder.
+// fenceGate is the fence of one forwarder: it holds entries that must follow the backlog of another cursor.
 type fenceGate struct {
 	*stream
 	up *Uplink
 
-	planned uint64 // entries that start at a lower index have passed before
-	passed  int    // the number of fences that hold nothing up any more
-	logged  bool
+	planned uint64       // entries that start at a lower index have passed before
+	passed  *route.Table // the routes under which no other topic holds this one up any more
 }
 
 // holds reports whether e must wait for the backlog of another shard or topic. It may block on the store.
@@ -202,7 +201,7 @@ func (g *fenceGate) holds(e *edge.Entry) bool {
 	if e.Index < g.planned || g.route.Order == route.OrderLiveFirst {
 		return false
 	}
-	return g.awaitsShard(e) || g.awaitsTopic(e)
+	return g.awaitsShard(e) || g.awaitsTopic()
 }
 
 // awaitsShard reports whether another shard has yet to send earlier entries to this shard's cloud topic. Their
@@ -218,52 +217,11 @@ func (g *fenceGate) awaitsShard(e *edge.Entry) bool {
 	})
 }
 
-// awaitsTopic reports whether a fence holds e.
-func (g *fenceGate) awaitsTopic(e *edge.Entry) bool {
-	set := g.up.fences.Load()
-	if set == nil {
-		return false
+// awaitsTopic reports whether the backlog of another topic must be sent first.
+func (g *fenceGate) awaitsTopic() bool {
+	routes := g.up.routes.Load()
+	if g.passed != routes && !g.up.awaitsDrain(g.name, g.route, g.target) {
+		g.passed = routes
 	}
-	for ; g.passed < len(set.Fences); g.passed++ {
-		f := set.Fences[g.passed]
-		own := f.index(g.name)
-		if own < 0 || !f[own].Waits {
-			continue
-		}
-		if !f[own].Last.Less(e.Position) {
-			return false
-		}
-		if i := slices.IndexFunc(f, func(p fencePost) bool { return p.sharesNames(f[own]) && g.awaits(p) }); i >= 0 {
-			if !g.logged {
-				g.logger().Info("new MQTT messages wait for the backlog from before an edit of the routes", "backlog", f[i].Topic.String())
-			}
-			g.logged = true
-			return true
-		}
-	}
-	return false
-}
-
-// awaits reports whether a route has yet to send an entry up to p to this forwarder's target.
-func (g *fenceGate) awaits(p fencePost) bool {
-	if p.Topic == g.name || !g.link.broker.Exists(p.Topic) {
-		return false
-	}
-	bindings, bindErr := g.up.cursors.Bindings(g.run, p.Topic)
-	t, err := g.link.broker.Open(g.run, p.Topic, false)
-	if bindErr != nil || err != nil {
-		return true
-	}
-	for name := range t.Subscriptions().SystemCursors(route.SubscriptionPrefix) {
-		id, _ := binding.ID(name)
-		i := slices.IndexFunc(bindings, func(b binding.Binding) bool { return b.ID == id && b.Rule != nil })
-		if i < 0 {
-			continue
-		}
-		to, _, _ := g.up.routes.Load().Resolve(bindings[i].Rule, p.Topic)
-		if next, _ := t.Subscriptions().Unacked(g.run, name, edge.Earliest, 1); to == g.target && len(next) > 0 && !p.Last.Less(next[0]) {
-			return true
-		}
-	}
-	return false
+	return g.passed != routes
 }

@@ -87,8 +87,8 @@ func (re *reporter) setState(state api.State, reason string) {
 	}
 	retryIn := max(0, time.Until(re.snapshot.until)).Round(time.Second)
 	re.mu.Unlock()
-	re.link.stateChanged(state, old.state, re.name, reason,
-		"topic", re.name.String(), "route", re.route.Name, "target", re.target.String(), "retry_in", retryIn.String())
+	re.link.stateChanged(state, old.state, re.label(), reason,
+		"topic", re.label(), "route", re.route.Name, "target", re.target.String(), "retry_in", retryIn.String())
 }
 
 // clearFailure ends a failure state, if there is one. connected reports whether a producer is open.
@@ -128,7 +128,7 @@ func (re *reporter) countDeadLetter(it *item, now time.Time) {
 		return
 	}
 	re.deadLetterLoggedAt = now
-	re.link.opts.Logger.Warn("dead-lettered a message that cannot be forwarded", "topic", re.name.String(),
+	re.link.opts.Logger.Warn("dead-lettered a message that cannot be forwarded", "topic", re.label(),
 		"index", it.First, "reason", it.DeadLetter, "dead_letter_topic", re.deadLetterTopic.String(), "total", n)
 }
 
@@ -187,11 +187,12 @@ func (re *reporter) status() TopicStatus {
 	c := re.counters
 	t := TopicStatus{
 		TopicStatus: api.TopicStatus{
-			Route: re.route.Name, Topic: re.name.String(), Target: re.target.String(),
+			Route: re.route.Name, Topic: re.label(), Target: re.target.String(),
 			State: snap.state, Since: api.NewTime(snap.since), RetrySeconds: secondsUntil(snap.until), Reason: snap.reason,
 			Backlog: backlog, BacklogBytes: backlogBytes,
 			TopicCounters: c.Load(),
 		},
+		name: re.name, rule: re.route,
 		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: snap.consumer != nil, othersWrite: re.othersWrite.Load(),
 	}
 	if snap.fenced {

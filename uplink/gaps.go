@@ -4,12 +4,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/topic"
 	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 	"wayside/uplink/internal/shard"
@@ -52,6 +54,9 @@ func (u *Uplink) reportGaps() {
 		for _, f := range u.forwarders() {
 			gr.reportForwarder(f)
 		}
+		for _, c := range u.copiers.all() {
+			gr.reportCopier(c)
+		}
 		gr.reportDeletedTopics()
 	}
 }
@@ -70,12 +75,29 @@ func (gr *gapReporter) reportForwarder(f *forwarder) {
 		return
 	}
 	topic, l := consumer.consumer.Topic(), f.assignment.Current()
-	r := gapRecord{Topic: f.name.String(), Incarnation: topic.IncarnationID(), Target: f.sharder.cloudTopic(f.assignment.Partitions()).String()}
+	r := gapRecord{Topic: route.SourceOf(f.name).String(), Incarnation: topic.IncarnationID(), Target: f.sharder.cloudTopic(f.assignment.Partitions()).String()}
 	for _, g := range consumer.consumer.Gaps() {
 		if n := l.Count(f.shard, g.First, g.Last+1, 1); n > 0 && !gr.send(&r, f.target, f.subscription(), &g, n) {
 			return
 		}
 		consumer.consumer.AckGap(g, nil)
+	}
+}
+
+// reportCopier reports the messages that were dropped from a source before a copier had read them. It is
+// unknown which of them its routes select.
+func (gr *gapReporter) reportCopier(c *runningCopier) {
+	consumer, target := c.Consumer(), c.Plan.Last().Target
+	routes := gr.u.routes.Load().Match(c.Plan.Queue(false))
+	if consumer == nil || !consumer.HasGaps() || len(routes) == 0 || !gr.canReport(routes[0], target) {
+		return
+	}
+	r := gapRecord{Topic: c.Plan.Source.String(), Incarnation: consumer.Topic().IncarnationID(), Target: target.String()}
+	for _, g := range consumer.Gaps() {
+		if !gr.send(&r, target, c.Plan.Subscription(), &g, uint64(g.Messages())) {
+			return
+		}
+		consumer.AckGap(g, nil)
 	}
 }
 
@@ -89,7 +111,7 @@ func (gr *gapReporter) reportDeletedTopics() {
 	for i := range all {
 		orphan := &all[i]
 		id, _ := binding.ID(orphan.Subscription)
-		topic, err := edge.ParseTopicName(orphan.Topic)
+		topic, err := edge.ParseStoredName(orphan.Topic)
 		table := gr.u.routes.Load()
 		routes := table.Match(topic)
 		if err != nil || len(routes) == 0 {
@@ -100,7 +122,7 @@ func (gr *gapReporter) reportDeletedTopics() {
 		if err != nil || !gr.canReport(route, to) {
 			continue
 		}
-		r, reported := gapRecord{Topic: orphan.Topic, Incarnation: orphan.IncarnationID, Target: to.String()}, true
+		r, reported := gapRecord{Topic: topic.Source().String(), Incarnation: orphan.IncarnationID, Target: to.String()}, true
 		for _, g := range orphan.Gaps {
 			reported = reported && gr.send(&r, to, orphan.Subscription, &g, uint64(g.Messages()))
 		}
@@ -112,7 +134,7 @@ func (gr *gapReporter) reportDeletedTopics() {
 
 // canReport reports whether a gap record for target could be sent now.
 func (gr *gapReporter) canReport(r *route.Rule, target edge.TopicName) bool {
-	allowed := gr.u.pausedSince(r.Name) == nil && gr.u.blockedReason() == "" && gr.u.dataCap.BlockedFor(r.High()) == ""
+	allowed := gr.u.pausedSince(r.Names...) == nil && gr.u.blockedReason() == "" && gr.u.dataCap.BlockedFor(r.High()) == ""
 	return allowed && !gr.linkDown && !gr.refused[gapTopicFor(target)]
 }
 
@@ -234,7 +256,7 @@ func (u *Uplink) restoreDeletedLosses() {
 	type incarnation struct{ namespace, id string }
 	topics := map[incarnation]routeLosses{}
 	for _, orphan := range all {
-		name, err := edge.ParseTopicName(orphan.Topic)
+		name, err := edge.ParseStoredName(orphan.Topic)
 		if err != nil {
 			continue
 		}
@@ -263,6 +285,9 @@ type routeLosses map[string][edge.NumDropReasons]int64
 // add records the losses of a subscription, if it belongs to a route.
 func (l routeLosses) add(subscription string, lost [edge.NumDropReasons]int64) {
 	name, ok := binding.ID(subscription)
+	if !ok {
+		name, ok = strings.CutPrefix(subscription, copier.SubscriptionPrefix)
+	}
 	if !ok || lost == [edge.NumDropReasons]int64{} {
 		return
 	}

@@ -13,8 +13,8 @@ import (
 // incidents are sums of counters. They include the topics whose forwarders have stopped, because a count
 // that fell and rose again after an edit would be taken for a new incident.
 type incidents struct {
-	deadLetters, altered, repeated, reordered, nameConflicts, rollbacks int64
-	missing                                                             [edge.NumDropReasons]int64
+	deadLetters, altered, repeated, reordered, nameConflicts, rollbacks, unreadable int64
+	missing                                                                         [edge.NumDropReasons]int64
 }
 
 func (u *Uplink) incidentsLocked() (sum incidents) {
@@ -64,6 +64,8 @@ func (s *Status) Problems() edge.Problems {
 	problems.AddIncident("uplink_cloud_ahead", edge.SeverityWarning, s.incidents.rollbacks, "cloud topic",
 		"with messages that this store has no record of sending: "+rollbackCauses+
 			"; forwarding continues, but lost writes may include messages that the cloud lacks; if no image was started, replace the storage device")
+	problems.AddIncident("uplink_keys_unreadable", edge.SeverityWarning, s.incidents.unreadable, "message",
+		"skipped by the mqtt routes because the keys cannot be read, as in an encrypted batch; disable batching in that producer")
 	s.addMissing(&problems)
 	down := &s.downlinkIncidents
 	problems.AddIncident("downlink_dead_letters", edge.SeverityError, down.DeadLetters, "cloud message",

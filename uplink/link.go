@@ -97,9 +97,9 @@ func clampTime(ms int64) int64 { return min(max(ms, 0), math.MaxInt64/int64(time
 
 // stateChanged records the last error, and calls Options.OnStateChange if a topic or downlink has
 // entered or left a failure state.
-func (l *link) stateChanged(state, old api.State, name edge.TopicName, reason string, attrs ...any) {
+func (l *link) stateChanged(state, old api.State, name, reason string, attrs ...any) {
 	if state.Failing() && reason != "" {
-		l.lastError.Store(&LastError{l.opts.Clock(), name.String(), reason})
+		l.lastError.Store(&LastError{l.opts.Clock(), name, reason})
 	}
 	if state == old || !state.Failing() && !old.Failing() {
 		return

@@ -75,6 +75,9 @@ func (r *reader) newEntryRef(d *edge.Delivery) *entryRef {
 	ref.receiveTime, ref.receiveMono, ref.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
 	if r.route.Provenance == route.ProvenanceFull {
 		ref.producer, _ = edge.SplitProducerKey(d.Entry.Meta.Producer)
+		if m := new(wire.Message); r.name.IsRouteQueue() && m.ParseStored(d.Entry.Data) == nil { // the copier is not the producer
+			ref.producer = string(m.ProducerName)
+		}
 	}
 	return ref
 }
@@ -209,7 +212,7 @@ func (s *stream) properties(it *item, incarnation string) map[string]string {
 	}
 	if s.route.Provenance == route.ProvenanceFull || s.route.Shared {
 		m.setProperty(all, "wayside.edge", s.link.opts.EdgeID)
-		m.setProperty(all, "wayside.topic", s.name.String())
+		m.setProperty(all, "wayside.topic", route.SourceOf(s.name).String())
 	}
 	if s.route.Provenance == route.ProvenanceFull {
 		ref := it.Msg.entry

@@ -207,10 +207,10 @@ func ValidateRoutes(o Options) error {
 	return err
 }
 
-// Forwards reports whether a route of o matches the topic. It returns false if the routes are invalid.
+// Forwards reports whether a route of o matches the topic, or selects messages from it. It returns false if the routes are invalid.
 func Forwards(o Options, topic edge.TopicName) bool {
 	t, err := o.routeTable(o.Routes)
-	return err == nil && len(t.InitialSubscriptions(topic)) > 0
+	return err == nil && len(t.InitialSubscriptions(topic))+len(t.Readers(topic)) > 0
 }
 
 // DownlinkTargets returns the local topics that the valid downlinks of o write to.
@@ -226,7 +226,7 @@ func DownlinkTargets(o Options) (topics []edge.TopicName) {
 // a downlink of this or an equally configured device, or because the cloud is this broker.
 func ReturnsTo(o Options, topic edge.TopicName) (topics []edge.TopicName) {
 	t, _ := o.routeTable(o.Routes) // the table holds the valid ones
-	for _, r := range t.Match(topic) {
+	for _, r := range append(t.Match(topic), t.Readers(topic)...) {
 		to, _, err := t.Resolve(r, topic)
 		if err != nil {
 			continue
@@ -245,9 +245,7 @@ func ReturnsTo(o Options, topic edge.TopicName) (topics []edge.TopicName) {
 
 // routeTable compiles routes together with o.Downlinks.
 func (o *Options) routeTable(routes []Route) (*route.Table, error) {
-	t, err := route.Parse(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())
-	t.Awaited = func(name edge.TopicName) uint64 { return o.loadFences().awaited(name) }
-	return t, err
+	return route.Parse(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())
 }
 
 // pointsToSelf reports whether the service URL names this broker.

@@ -30,9 +30,9 @@ func loadPauses(values edge.KV) (pauseSet, error) {
 	return p, nil
 }
 
-// pausedSince returns when a route or the whole uplink was paused, or nil if neither is.
-func (p pauseSet) pausedSince(route string) *time.Time {
-	for _, name := range []string{"", route} {
+// pausedSince returns when one of the routes or the whole uplink was paused, or nil if none is.
+func (p pauseSet) pausedSince(routes ...string) *time.Time {
+	for _, name := range append([]string{""}, routes...) {
 		if since, ok := p[name]; ok {
 			return &since
 		}
@@ -144,7 +144,7 @@ func (u *Uplink) applyPauses() {
 	u.mu.Lock()
 	var changed []*forwarder
 	for _, f := range u.forwardersByKey {
-		if now := u.pauses.pausedSince(f.route.Name) != nil; f.paused.Swap(now) != now {
+		if now := u.pauses.pausedSince(f.route.Names...) != nil; f.paused.Swap(now) != now {
 			changed = append(changed, f)
 		}
 	}

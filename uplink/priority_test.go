@@ -12,7 +12,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
-	"wayside/edge/pattern"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/route"
@@ -187,36 +186,4 @@ func TestDownlinkLeavesEndOfDataCapToHighRoute(t *testing.T) {
 		t.Fatal(err)
 	}
 	fx.downlinkStatus(received(2))
-}
-
-// A new MQTT route waits only for backlogs that can hold its names, also from before earlier edits.
-func TestNewMQTTRoutePassesUnrelatedBacklog(t *testing.T) {
-	layout := &pattern.Layout{On: true, Default: mustName(t, "mqtt")}
-	routes := func(filters ...string) (all []Route) {
-		var wanted []pattern.Part
-		next := *layout
-		for _, f := range filters {
-			wanted, all = append(wanted, pattern.Part{Filter: f}), append(all, Route{MQTT: f, Layout: &next, To: "out"})
-		}
-		next.Parts, layout = layout.AssignParts(layout.Parts, wanted), &next
-		return all
-	}
-	fx := newFixture(t, func(o *Options) { o.Routes = routes("tele/#") })
-	if err := fx.up.Pause(t.Context(), "mqtt.tele"); err != nil {
-		t.Fatal(err)
-	}
-	fx.publish("mqtt--tele", 1, 2)
-	for _, filters := range [][]string{{"tele/a/#"}, {"tele/a/#", "tele/b/#", "alarm/#"}} {
-		if err := fx.up.Reload(routes(filters...), 0); err != nil {
-			t.Fatal(err)
-		}
-	}
-	fx.publish("mqtt--tele.b", 2, 3)
-	fx.status("mqtt--tele.b", func(s TopicStatus) bool { return strings.Contains(s.Reason, "waits for the backlog") })
-	fx.publish("mqtt--alarm", 0, 1)
-	fx.expect("out", 1)
-	if err := fx.up.Resume(t.Context(), "mqtt.tele.a"); err != nil {
-		t.Fatal(err)
-	}
-	fx.expect("out", 3)
 }

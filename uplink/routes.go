@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 
 	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/route"
 )
 
@@ -17,18 +19,41 @@ import (
 //
 // Rate limits apply at once, and unchanged routes are not interrupted. A changed route stops
 // gracefully on each topic, saves its plan and restarts with the new settings. Reload blocks until the
-// cursors that no route serves are suspended; see [Effects]. It must be called after Start, and while
-// no MQTT message is stored if it changes a filter.
+// cursors that no route serves are suspended; see [Effects]. It must be called after Start.
 func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	t, err := u.opts.routeTable(routes)
-	if err == nil {
-		err = u.inheritPauses(t)
-	}
 	if err != nil {
 		return fmt.Errorf("uplink: %w", err)
 	}
-	u.mu.Lock()
+	u.copiers.editMu.Lock()
+	defer u.copiers.editMu.Unlock()
+	u.copiers.stop()
 	var stopping []*forwarder
+	err = u.copiers.edit(u.run, t, &u.cursors, func() error {
+		err := u.inheritPauses(t)
+		if err == nil {
+			stopping = u.setRoutes(t)
+		}
+		return err
+	})
+	u.copiers.start(u.run, u.wg, &u.unpacker)
+	if err != nil {
+		return fmt.Errorf("uplink: %w", err)
+	}
+	u.deadLetters.Apply(u.run)
+	u.SetRateLimit(rateLimit)
+	u.requestRescan()
+	if len(stopping) == 0 { // a stopping forwarder must not start another attempt
+		u.pool.Breaker.RetryNow()
+	}
+	u.retryRefused()
+	u.records.retryNow()
+	return nil
+}
+
+// setRoutes makes t the current table, and stops and returns the forwarders that it changes.
+func (u *Uplink) setRoutes(t *route.Table) (stopping []*forwarder) {
+	u.mu.Lock()
 	for _, f := range u.forwardersByKey {
 		if !t.Unchanged(f.route, f.name) {
 			f.stopRequested.Store(true) // before its cursor can be bound to another route
@@ -41,30 +66,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	for _, f := range stopping {
 		f.requestStop()
 	}
-	u.cursors.BindAll(u.run)
-	u.bindParts(t)
-	u.addFence(t)
-	u.deadLetters.Apply(u.run)
-	u.SetRateLimit(rateLimit)
-	u.requestRescan()
-	if len(stopping) == 0 { // a stopping forwarder must not start another attempt
-		u.pool.Breaker.RetryNow()
-	}
-	u.retryRefused()
-	u.records.retryNow()
-	return nil
-}
-
-// bindParts creates the cursors of the MQTT routes on the topics that exist, before MQTT stores messages for them.
-func (u *Uplink) bindParts(t *route.Table) {
-	for _, r := range t.Routes {
-		if r.MQTT == "" {
-			continue
-		}
-		for _, p := range r.Layout.Active() {
-			_, _ = u.cursors.Bindings(u.run, p.Topic) // the rescan retries and reports a failure
-		}
-	}
+	return stopping
 }
 
 // RetryNow ends the backoff of the circuit breaker and of the topics of a route. If route is "",
@@ -83,7 +85,7 @@ func (u *Uplink) RetryNow(route string) error {
 	u.opts.Logger.Info("uplink retry requested", "route", cmp.Or(route, "all"))
 	u.pool.Breaker.RetryNow()
 	for _, f := range u.forwarders() {
-		if (route == "" || f.route.Name == route) && f.reporter.state().Failing() {
+		if (route == "" || slices.Contains(f.route.Names, route)) && f.reporter.state().Failing() {
 			f.retryNow()
 		}
 	}
@@ -121,6 +123,10 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 	if subscription == route.DeadLetterSubscription {
 		return edge.SystemSubscription{Protected: true, Active: u != nil && u.routes.Load().IsDeadLetterTopic(topic)}
 	}
+	if strings.HasPrefix(subscription, copier.SubscriptionPrefix) {
+		active := u != nil && slices.Contains(u.InitialSubscriptions(topic), subscription)
+		return edge.SystemSubscription{Protected: true, TrackGaps: true, Active: active, Owner: "an mqtt route"}
+	}
 	id, ok := binding.ID(subscription)
 	if !ok {
 		return edge.SystemSubscription{}
@@ -151,6 +157,9 @@ func Reserves(o Options, name edge.TopicName) bool {
 }
 
 func isInternalTopic(t *route.Table, name edge.TopicName) bool {
+	if name.IsRouteQueue() {
+		return false
+	}
 	for _, r := range t.Match(name) {
 		to, _, err := t.Resolve(r, name)
 		if base, _ := to.Partition(); err == nil && base.Local == gapTopic {
@@ -184,7 +193,7 @@ func (u *Uplink) Unrouted(limit int) api.Unrouted {
 		base, _ := name.Partition()
 		isDownlink := slices.ContainsFunc(downlinks, func(d *route.DownlinkRule) bool { return d.Target == base })
 		routable := name.IsPersistent() && !table.IsDeadLetterTopic(name)
-		if routable && !isDownlink && len(table.Match(name)) == 0 {
+		if routable && !isDownlink && len(table.Match(name))+len(table.Drainers(name)) == 0 {
 			names = append(names, base)
 		}
 	}

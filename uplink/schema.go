@@ -67,7 +67,7 @@ func (r *reader) findSchema(version []byte) (cachedSchema, error) {
 
 // topicHasSchema reports whether the local topic is known to have a schema.
 func (s *stream) topicHasSchema() bool {
-	base, _ := s.name.Partition()
+	base, _ := s.name.Source().Partition()
 	latest, _, err := s.link.broker.Schemas().Get(s.run, base, -1)
 	return err == nil && !latest.Deleted
 }
@@ -102,7 +102,7 @@ func (l *link) loadSchema(ctx context.Context, topic edge.TopicName, version []b
 	if len(version) != schemaVersionBytes || version[0]&0x80 != 0 {
 		return cachedSchema{}, edge.ErrSchemaNotFound
 	}
-	base, _ := topic.Partition()
+	base, _ := topic.Source().Partition()
 	stored, _, err := l.broker.Schemas().Get(ctx, base, int64(binary.BigEndian.Uint64(version)))
 	if err != nil {
 		return cachedSchema{}, err
@@ -172,8 +172,8 @@ func (u *Uplink) applyRouteSchema(e *dlq.Entry, m *message) error {
 	source, _ := edge.ParseTopicName(e.Info["topic"]) // no route matches an invalid name
 	target, _ := edge.ParseTopicName(e.Info["target"])
 	target, _ = target.Partition()
-	for _, other := range table.Match(source) {
-		if to, _, err := table.Resolve(other, source); err == nil && to == target {
+	for _, other := range append(table.Match(source), table.Drainers(source)...) {
+		if table.Target(other, source) == target && (other.MQTT == "" || r == nil) {
 			r = other
 		}
 	}

@@ -179,7 +179,7 @@ func (sh *sharder) affordableWidth(wanted, current int) int {
 		return wanted
 	}
 	sh.link.opts.Logger.Warn("not enough memory to use all partitions of the cloud topic; raise limits.memory",
-		"topic", sh.name.String(), "target", sh.target.String(), "partitions", wanted, "using", current)
+		"topic", sh.label(), "target", sh.target.String(), "partitions", wanted, "using", current)
 	return current
 }
 
@@ -285,7 +285,7 @@ func (sh *sharder) removeCursor(t *topic.Topic, name string) {
 	err := t.Subscriptions().DeleteSystem(sh.link.run, name)
 	if err != nil && !errors.Is(err, edge.ErrSubscriptionNotFound) && sh.link.run.Err() == nil {
 		sh.link.opts.Logger.Warn("failed to delete an unused shard subscription; it retains messages until the next start",
-			"topic", sh.name.String(), "subscription", name, "err", err)
+			"topic", sh.label(), "subscription", name, "err", err)
 	}
 }
 
@@ -328,7 +328,7 @@ func loadAssignments(o *Options) (map[topicCursorKey]*shard.Assignment, error) {
 	all := map[topicCursorKey]*shard.Assignment{}
 	err := o.Store.ScanValues(assignmentKey, func(key string, value []byte) bool {
 		cursor, topic, _ := strings.Cut(strings.TrimPrefix(key, assignmentKey), "/")
-		name, err := edge.ParseTopicName(topic)
+		name, err := edge.ParseStoredName(topic)
 		var a *shard.Assignment
 		if err == nil {
 			a, err = shard.Decode(value)

@@ -8,6 +8,8 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/route"
 )
 
 // Status is a snapshot of the uplink.
@@ -75,6 +77,8 @@ type TopicStatus struct {
 	// Queued reports that the topic waits for its turn to open a producer; see Options.MaxProducers.
 	Queued bool
 
+	name        edge.TopicName // the local topic or queue
+	rule        *route.Rule
 	counted     bool // the backlog is known
 	overDataCap bool // the state is Waiting because of the data cap
 	othersWrite bool // see reporter.othersWrite
@@ -113,9 +117,10 @@ func (u *Uplink) Status() Status {
 	u.mu.Lock()
 	st.GapError, st.incidents = u.gapError, u.incidentsLocked()
 	u.mu.Unlock()
+	st.incidents.unreadable = u.copiers.unreadable.Load()
 	for i := range st.Topics {
 		t := &st.Topics[i]
-		if since := u.pausedSince(t.Route); since != nil {
+		if since := u.pausedSince(t.rule.Names...); since != nil {
 			t.State, t.Since, t.RetrySeconds, t.Reason = api.Paused, api.NewTime(*since), 0, pausedReason
 		} else if block != nil {
 			t.State, t.Since, t.RetrySeconds, t.Reason = api.Waiting, api.NewTime(block.Since), 0, block.Reason
@@ -139,6 +144,7 @@ func (u *Uplink) Status() Status {
 		st.State, st.Reason, st.Since = api.Waiting, deferredReason(st.Deferred), time.Time{}
 	}
 	st.DataCap, st.Uncounted = u.dataCapStatus(st.Topics), u.uncounted(st.Topics)
+	st.Topics = slices.DeleteFunc(st.Topics, func(t TopicStatus) bool { return t.rule.Drains && t.Backlog == 0 && t.Gaps == 0 })
 	if st.Uncounted > 0 {
 		st.unresolved = u.unresolved()
 		if st.unresolved != "" {
@@ -166,11 +172,11 @@ func (u *Uplink) uncounted(topics []TopicStatus) (n int) {
 		return 0
 	}
 	routes := u.routes.Load()
-	for _, name := range u.broker.Names("") {
+	for _, name := range binding.Topics(u.broker) {
 		n += len(routes.Match(name))
 	}
 	for i := range topics {
-		if topics[i].counted {
+		if t := &topics[i]; t.counted && (!t.rule.Drains || t.name.IsRouteQueue()) {
 			n--
 		}
 	}
@@ -195,10 +201,10 @@ func (u *Uplink) unresolved() string {
 
 const pausedReason = "paused by an operator; run wayside uplink resume"
 
-func (u *Uplink) pausedSince(route string) *time.Time {
+func (u *Uplink) pausedSince(routes ...string) *time.Time {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.pauses.pausedSince(route)
+	return u.pauses.pausedSince(routes...)
 }
 
 func (u *Uplink) routeStatus() []api.RouteStatus {
@@ -217,7 +223,7 @@ func (u *Uplink) routeStatus() []api.RouteStatus {
 
 // addToRoute adds t to the totals of r if it is on that route.
 func addToRoute(r *api.RouteStatus, t *TopicStatus) {
-	if t.Route != r.Name {
+	if !slices.Contains(t.rule.Names, r.Name) {
 		return
 	}
 	r.Topics++
@@ -344,9 +350,8 @@ func (s *Status) Metrics(maxTopics int) *api.Metrics {
 	}
 	for i := range s.Topics {
 		t := &s.Topics[i]
-		name, _ := edge.ParseTopicName(t.Topic) // The broker has validated the name.
 		topic := api.TopicMetrics{
-			Namespace: name.NamespaceName(), Route: t.Route, Status: &t.TopicStatus, Queued: t.Queued,
+			Namespace: t.name.NamespaceName(), Route: t.Route, Status: &t.TopicStatus, Queued: t.Queued,
 			Connected: t.State == api.Connected, Disconnected: t.State == api.BackingOff || t.State == api.Refused,
 		}
 		if len(s.Topics) <= maxTopics {
@@ -416,7 +421,7 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 	}
 	all, routes := map[edge.TopicName]api.Progress{}, u.routes.Load()
 	for _, name := range names {
-		if len(routes.Match(name)) > 0 {
+		if len(routes.Match(name))+len(routes.Readers(name)) > 0 {
 			all[name] = api.Progress{State: api.Idle}
 		}
 	}
@@ -426,7 +431,8 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 	}
 	block, counted := u.dataCap.Blocked(), map[topicRoute]bool{}
 	for _, f := range u.forwarders() {
-		p, wanted := all[f.name]
+		source := route.SourceOf(f.name)
+		p, wanted := all[source]
 		if !wanted {
 			continue
 		}
@@ -435,7 +441,7 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 		if t.counted && t.Backlog == 0 {
 			continue
 		}
-		if u.pausedSince(t.Route) != nil {
+		if u.pausedSince(t.rule.Names...) != nil {
 			t.State, t.Reason = api.Paused, pausedReason
 		} else if block != nil {
 			t.State, t.Reason = api.Waiting, block.Reason
@@ -444,7 +450,7 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 		if severity(t.State) > severity(p.State) {
 			p.State, p.Reason = t.State, t.Reason
 		}
-		all[f.name] = p
+		all[source] = p
 	}
 	for name, p := range all {
 		for _, r := range routes.Match(name) {

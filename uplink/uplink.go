@@ -16,6 +16,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/downlink"
@@ -31,7 +32,8 @@ type Uplink struct {
 
 	routes         atomic.Pointer[route.Table]
 	cursors        binding.Set
-	fences         atomic.Pointer[fenceSet] // Start sets it
+	copiers        copierSet
+	formerParts    []edge.TopicName // the hidden MQTT topics of earlier builds; Start sets it
 	downlinks      downlinkSet
 	deadLetters    *dlq.Queue             // Start sets it
 	downlinkConfig *downlink.Config       // Start sets it
@@ -93,6 +95,10 @@ func New(o Options) (*Uplink, error) {
 	if u.assignments.byKey, err = loadAssignments(&u.opts); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
+	u.copiers.opts = &u.opts
+	if err := u.copiers.load(); err != nil {
+		return nil, fmt.Errorf("uplink: %w", err)
+	}
 	if u.dataCap, err = u.newDataCap(len(t.Downlinks)); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
@@ -122,11 +128,22 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.deadLetters = dlq.NewQueue(b, u.routes.Load, u.opts.MaxMessageSize, u.opts.Logger)
 	u.downlinkConfig = u.newDownlinkConfig()
 	u.pool.Breaker.DelayAfterBoot(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
-	if err := u.inheritPauses(u.routes.Load()); err != nil {
-		u.opts.Logger.Error("failed to pass the pause of a route on to its successor", "err", err)
+	u.formerParts = slices.DeleteFunc(binding.Topics(b), func(name edge.TopicName) bool { return route.SourceOf(name) == name.Source() })
+	u.copiers.broker = b
+	t := new(*u.routes.Load())
+	err := u.copiers.edit(u.run, t, &u.cursors, func() error {
+		if err := u.inheritPauses(t); err != nil {
+			u.opts.Logger.Error("failed to pass the pause of a route on to its successor", "err", err)
+		}
+		u.routes.Store(t)
+		return nil
+	})
+	if err == nil {
+		u.copiers.start(u.run, u.wg, &u.unpacker)
+	} else {
+		u.opts.Logger.Error("the mqtt routes do not run until the next reload", "err", err)
+		u.cursors.BindAll(u.run)
 	}
-	u.cursors.BindAll(u.run)
-	u.addFence(u.routes.Load())
 	u.deadLetters.Apply(u.run)
 	u.restoreDeletedLosses()
 	u.dataCap.Start(b.Clock) // before anything is sent
@@ -134,6 +151,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.wg.Go(u.watch)
 	u.wg.Go(func() { u.pool.WatchRoutes(u.run) })
 	u.wg.Go(u.reportGaps)
+	u.wg.Go(u.sweep)
 	u.wg.Go(u.retryAfterSuccess)
 	u.wg.Go(u.probeRefusals)
 	u.wg.Go(u.flushWhenFilling)
@@ -149,7 +167,7 @@ func (u *Uplink) watch() {
 		var failure *string
 		var firstDeferred edge.TopicName
 		t := u.routes.Load()
-		for _, name := range u.broker.Names("") {
+		for _, name := range binding.Topics(u.broker) {
 			bindings, err := u.cursors.Bindings(u.run, name)
 			if u.stopping() {
 				return
@@ -286,7 +304,7 @@ func (u *Uplink) register(t *route.Table, key topicCursorKey, f *forwarder) bool
 		u.totals[cursorKey] = &counters{}
 	}
 	f.counters, f.sender.limiter = u.totals[cursorKey], u.limits[f.route.Name]
-	f.paused.Store(u.pauses.pausedSince(f.route.Name) != nil)
+	f.paused.Store(u.pauses.pausedSince(f.route.Names...) != nil)
 	f.memory = u.broker.ChargeForwarding(f.memoryBytes())
 	u.forwardersByKey[key] = f
 	return true
@@ -402,7 +420,10 @@ func (u *Uplink) newDownlinkConfig() *downlink.Config {
 	o := &u.opts
 	return &downlink.Config{
 		Config: o.poolConfig(u.dataCap), Broker: u.broker, Pool: u.pool, Entries: u.entries,
-		Context: u.run, Abort: u.abort, Blocked: u.blockedReason, OnState: u.stateChanged,
+		Context: u.run, Abort: u.abort, Blocked: u.blockedReason,
+		OnState: func(state, old api.State, name edge.TopicName, reason string, attrs ...any) {
+			u.stateChanged(state, old, name.String(), reason, attrs...)
+		},
 		EdgeID: o.EdgeID, Opened: o.downlinkOpened, PartitionCheckInterval: o.PartitionCheckInterval,
 		MaxMessageSize: o.MaxMessageSize, WindowMessages: o.downlinkWindowMessages(), WindowBytes: o.downlinkWindowBytes(),
 	}

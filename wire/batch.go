@@ -329,8 +329,11 @@ func (m *Message) isTombstone() bool {
 	return false
 }
 
-// fieldUncompressedSize is uncompressed_size of MessageMetadata.
-const fieldUncompressedSize = 9
+// The numbers of uncompressed_size and num_messages_in_batch in MessageMetadata.
+const (
+	fieldUncompressedSize = 9
+	fieldNumMessages      = 11
+)
 
 // FilterBatch returns a copy of a batch with only the messages for which keep returns true. As in
 // Pulsar, the others become empty placeholders marked compacted_out, so that batch indexes stay
@@ -360,6 +363,40 @@ func (br *BatchReader) FilterBatch(data []byte, limit int, keep func(index int) 
 		return nil, err
 	}
 	return assemble(m.metadataWithSize(len(plain)), packed), nil
+}
+
+// SelectBatch returns a batch of the messages for which keep returns true, and their number. That is data itself if it
+// keeps all, and nil if it keeps none. The compression type and all other metadata are preserved. limit and the errors
+// are those of [BatchReader.Unpack].
+func (br *BatchReader) SelectBatch(data []byte, limit int, keep func(*SingleMessage) bool) (batch []byte, n int32, err error) {
+	var m Message
+	if err := m.ParseStored(data); err != nil {
+		return nil, 0, err
+	}
+	it, err := br.Iterate(&m, limit)
+	if err != nil {
+		return nil, 0, err
+	}
+	var plain []byte
+	for before := it.rest; it.Next(); before = it.rest {
+		if !it.Message.CompactedOut && keep(&it.Message) {
+			plain = append(plain, before[:len(before)-len(it.rest)]...)
+			n++
+		}
+	}
+	switch n {
+	case 0:
+		return nil, 0, nil
+	case m.NumMessages:
+		return data, n, nil
+	}
+	packed, err := compress(m.Compression, plain)
+	if err != nil {
+		return nil, 0, err
+	}
+	// Of a repeated field, the last value counts.
+	metadata := protowire.AppendTag(m.metadataWithSize(len(plain)), fieldNumMessages, protowire.VarintType)
+	return assemble(protowire.AppendVarint(metadata, uint64(n)), packed), n, nil
 }
 
 func (m *Message) filter(payload []byte, keep func(int) bool) ([]byte, error) {

@@ -115,7 +115,7 @@ func (b *Broker) loadMetadata() error {
 	} else if err != nil {
 		return fmt.Errorf("save start count: %w", err)
 	}
-	for _, summary := range b.Summaries() {
+	for _, summary := range b.summariesWithQueues() {
 		b.topics.addLocked(summary.Name, nil) // nothing else runs yet
 	}
 	limits := catalog.RoleLimits{Topics: o.TopicsPerRole, Subscriptions: o.SubscriptionsPerRole}
@@ -183,8 +183,12 @@ func (b *Broker) StoreFull() bool { return b.quota.isFull(new(b.quota.stats())) 
 // Options returns the options that the broker was created with.
 func (b *Broker) Options() Options { return b.opts }
 
-// Summaries returns a summary of every stored topic, loaded or not.
+// Summaries returns a summary of every stored topic, loaded or not, except the queues of routes.
 func (b *Broker) Summaries() []edge.TopicSummary {
+	return slices.DeleteFunc(b.summariesWithQueues(), func(summary edge.TopicSummary) bool { return summary.Name.IsRouteQueue() })
+}
+
+func (b *Broker) summariesWithQueues() []edge.TopicSummary {
 	return slices.DeleteFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return !summary.Name.IsTopic() })
 }
 
@@ -203,6 +207,13 @@ func (b *Broker) Names(namespace string) []edge.TopicName {
 	names := b.topics.namesLocked(namespace)
 	b.topics.mu.Unlock()
 	return sortedNames(names)
+}
+
+// RouteQueues returns the sorted queues of routes, which Names leaves out. See edge.TopicName.RouteQueue.
+func (b *Broker) RouteQueues() []edge.TopicName {
+	b.topics.mu.Lock()
+	defer b.topics.mu.Unlock()
+	return sortedNames(slices.Clone(b.topics.queues))
 }
 
 // Close closes all topics and hands their final cursor states to the store. The front ends must be

@@ -79,7 +79,7 @@ func (m *monitor) loadLargestBacklogs(st *edge.StoreStats) {
 	if crowded := st.Capacity > 0 && st.BacklogBytes > st.Capacity/10*8; !crowded && !st.OutOfSpace() {
 		return
 	}
-	summaries := m.broker.Summaries()
+	summaries := m.broker.summariesWithQueues()
 	slices.SortStableFunc(summaries, func(a, b edge.TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
 	for _, s := range summaries[:min(len(summaries), topics)] {
 		if s.BacklogBytes == 0 || m.broker.topics.hasHandle(s.Name) {

@@ -17,7 +17,7 @@ func (b *Broker) UpdatePolicies(ctx context.Context, scope string, change func(*
 			return err
 		}
 		for _, t := range b.topics.snapshot() {
-			name := t.Name()
+			name := t.Name().Source()
 			base, _ := name.Partition()
 			if name.NamespaceName() == scope || strings.HasPrefix(scope, name.Domain) && base.String() == scope {
 				t.ApplyPolicies()

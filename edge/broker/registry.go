@@ -26,6 +26,7 @@ type registry struct {
 	mu       sync.Mutex                        // taken before the lock of any topic
 	known    map[edge.TopicName]*memory.Charge // topics that exist, loaded or not, with their records' memory
 	handles  map[edge.TopicName]*topicHandle   // topics that are loading, loaded or closing
+	queues   []edge.TopicName                  // those of known that are queues of routes
 	creating int                               // number of handles whose topic is being created
 	watchers map[*TopicWatcher]struct{}
 	closed   bool
@@ -110,7 +111,7 @@ func (r *registry) markDeleted(name edge.TopicName) {
 func (r *registry) count() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.known)
+	return len(r.known) - len(r.queues)
 }
 
 // close prevents topics from being loaded. It returns false if it was called before.
@@ -172,7 +173,10 @@ func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
 	if !create {
 		return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 	}
-	if len(r.known)+r.creating >= r.broker.opts.Topics {
+	if name.IsRouteQueue() {
+		return nil
+	}
+	if len(r.known)-len(r.queues)+r.creating >= r.broker.opts.Topics {
 		return r.broker.pressure.LimitReached("Cannot create %s: the broker has reached its maximum of %d topics; delete some", name, r.broker.opts.Topics)
 	}
 	if declared {
@@ -189,7 +193,7 @@ func (r *registry) checkNamespaceLimitLocked(name edge.TopicName, more int) erro
 	}
 	total := more
 	for n := range r.known {
-		if n.NamespaceName() == name.NamespaceName() {
+		if n.NamespaceName() == name.NamespaceName() && !n.IsRouteQueue() {
 			total++
 		}
 	}
@@ -275,6 +279,9 @@ func (r *registry) addLocked(name edge.TopicName, owner *memory.Owner) {
 	record := r.broker.limiter.Metadata().NewOwnedCharge(owner, memory.KindTopics)
 	record.Set(recordBytes(name))
 	r.known[name] = &record
+	if name.IsRouteQueue() {
+		r.queues = append(r.queues, name)
+	}
 	for w := range r.watchers {
 		w.notifyLocked(name, true)
 	}
@@ -288,6 +295,7 @@ func (r *registry) removeLocked(name edge.TopicName) {
 	}
 	record.Release()
 	delete(r.known, name)
+	r.queues = slices.DeleteFunc(r.queues, func(queue edge.TopicName) bool { return queue == name })
 	r.broker.roleQuota.Release(catalog.Resource{Topic: name})
 	for w := range r.watchers {
 		w.notifyLocked(name, false)
@@ -323,7 +331,7 @@ func (r *registry) hasHandle(name edge.TopicName) bool {
 func (r *registry) namesLocked(namespace string) []edge.TopicName {
 	names := make([]edge.TopicName, 0, len(r.known))
 	for n := range r.known {
-		if namespace == "" || n.NamespaceName() == namespace {
+		if (namespace == "" || n.NamespaceName() == namespace) && !n.IsRouteQueue() {
 			names = append(names, n)
 		}
 	}

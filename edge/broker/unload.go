@@ -103,7 +103,7 @@ func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, h *topic
 	b.env.ForgetTotals(name)
 	b.backlogs.remove(name)
 	b.topics.markDeleted(name)
-	if base, i := name.Partition(); i < 0 {
+	if base, i := name.Partition(); i < 0 && !name.IsRouteQueue() {
 		return b.deleteTopicMetadata(ctx, base)
 	}
 	return nil

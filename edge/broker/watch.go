@@ -81,7 +81,7 @@ func (w *TopicWatcher) Stop() {
 func (w *TopicWatcher) notifyLocked(name edge.TopicName, exists bool) {
 	switch {
 	case w.all:
-	case name.NamespaceName() != w.namespace:
+	case name.NamespaceName() != w.namespace || name.IsRouteQueue():
 		return
 	case w.missed:
 	case len(w.events) >= maxQueuedEvents || w.memory.TrySet(int64(len(w.events)+1)*eventBytes) != nil:

@@ -215,6 +215,10 @@ var emptyPolicies Policies
 // Effective returns the policies of a topic, including inherited ones. Topics without policies
 // share the value of their namespace.
 func (c *Catalog) Effective(name edge.TopicName) *Policies {
+	if name.IsRouteQueue() {
+		source := c.Effective(name.Source())
+		return &Policies{TTL: source.TTL, BacklogSize: source.BacklogSize, BacklogAge: source.BacklogAge}
+	}
 	base, _ := name.Partition()
 	ns, topic := c.Policies(name.NamespaceName()), c.Policies(base.String())
 	if base.Local == edge.RejectedTopic && ns.Retention == nil {

@@ -86,6 +86,9 @@ func (p *Pattern) Glob() Glob { return Glob(p.glob) }
 // Match reports whether name matches, ignoring the suffix of a partition or a [Part]. It returns the text that each
 // wildcard captured.
 func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
+	if name.IsRouteQueue() {
+		return nil, false
+	}
 	base, _ := name.Partition()
 	return matchGlob(p.glob, base.NamespaceName()+"/"+Whole(base).Local)
 }
@@ -96,7 +99,7 @@ type Glob string
 // Contains reports whether name, including a partition suffix, is in the set.
 func (g Glob) Contains(name edge.TopicName) bool {
 	_, ok := matchGlob(string(g), name.NamespaceName()+"/"+name.Local)
-	return ok
+	return ok && !name.IsRouteQueue()
 }
 
 // Local returns the part of g after the namespace.

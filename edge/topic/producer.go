@@ -266,11 +266,14 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 	p.msgIn.Add(n)
 	p.bytesIn.Add(int64(len(e.Data)))
 	p.topic.counts.addIn(n, int64(len(e.Data)))
-	p.topic.env.counts.addIn(n, int64(len(e.Data)))
+	isCopy := p.topic.name.IsRouteQueue() // its original was counted and observed
+	if !isCopy {
+		p.topic.env.counts.addIn(n, int64(len(e.Data)))
+	}
 	if p.topic.env.diskFullAt.Load() != nil {
 		p.topic.env.diskFullAt.Store(nil)
 	}
-	if observe := p.topic.env.cfg.OnStored; observe != nil && e.Meta.Marker == 0 {
+	if observe := p.topic.env.cfg.OnStored; observe != nil && e.Meta.Marker == 0 && !isCopy {
 		data := e.Data
 		if e.Meta.InTxn {
 			data = nil

@@ -142,7 +142,9 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 		if slices.ContainsFunc(held.Kept, func(k edge.Span) bool { return k.After.Less(s.End()) && s.Start().Less(k.UpTo) }) {
 			continue
 		}
-		last = max(last, s.LastTime)
+		if !re.topic.name.IsRouteQueue() { // nobody can reread a queue, so its ledgers go first
+			last = max(last, s.LastTime)
+		}
 		list = append(list, trimmableLedger{re.topic, s.End(), s.Bytes, i == len(ledgers.Closed), last})
 	}
 	return list

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/internal/async"
 	"wayside/edge/internal/cursor"
 )
 
@@ -129,16 +130,45 @@ func (ss *SubscriptionSet) Resume(ctx context.Context, name string) error {
 
 // ResumeAtEnd is like Resume, but skips the entries that were stored during the suspension.
 func (ss *SubscriptionSet) ResumeAtEnd(ctx context.Context, name string) error {
+	return ss.ResumeAfter(ctx, name, edge.Latest)
+}
+
+// ResumeAfter is like ResumeAtEnd, but skips only the entries up to a position.
+func (ss *SubscriptionSet) ResumeAfter(ctx context.Context, name string, upTo edge.Position) error {
 	s, err := ss.get(ctx, name)
 	if err != nil || !s.suspended() {
 		return err
 	}
 	s.mu.Lock()
-	if ledgers := ss.topic.log.Ledgers(); s.cursor.End().Less(ledgers.End()) {
-		s.cursor.AckLost(ledgers, []edge.Range{{First: s.cursor.End().Next(), Last: ledgers.End()}})
+	ledgers := ss.topic.log.Ledgers()
+	if upTo = edge.Min(upTo, ledgers.End()); s.cursor.End().Less(upTo) {
+		s.cursor.AckLost(ledgers, []edge.Range{{First: s.cursor.End().Next(), Last: upTo}})
 	}
 	s.mu.Unlock()
 	return ss.Resume(ctx, name)
+}
+
+// Rewind moves one of the broker's own subscriptions to the first entry after a position and replaces its attachment, in
+// one write for which it waits. Unlike a seek, it neither adds nor removes gaps. The subscription must have no consumer.
+func (ss *SubscriptionSet) Rewind(ctx context.Context, name string, after edge.Position, attachment []byte) error {
+	s, err := ss.get(ctx, name)
+	if err != nil {
+		return err
+	}
+	return async.Wait(ctx, func(done func(error)) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.closed != nil {
+			done(s.closed)
+			return
+		}
+		s.cursor.Reset(ss.topic.log.Ledgers(), after.Next(), nil)
+		s.cursor.SetAttachment(attachment)
+		s.gaps.forwarded = 0
+		s.dispatcher.Reset()
+		s.readGeneration++
+		s.cursorChangedLocked(done)
+	})
 }
 
 // SetSystemProperty sets a property of one of the broker's own subscriptions, or removes it if value is

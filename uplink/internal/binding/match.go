@@ -51,14 +51,14 @@ func ID(subscription string) (id string, ok bool) {
 }
 
 // decodeCursors groups the uplink's subscriptions on a topic, in the order of their names.
-func decodeCursors(states map[string]edge.CursorState) (all []*cursor) {
+func decodeCursors(topic edge.TopicName, states map[string]edge.CursorState) (all []*cursor) {
 	for _, name := range slices.Sorted(maps.Keys(states)) {
 		state := states[name]
 		id, _ := ID(name)
 		p, _ := plan.Decode(state.Attachment) // the forwarder reports a damaged plan
 		i := slices.IndexFunc(all, func(c *cursor) bool { return c.id == id })
 		if i < 0 {
-			i, all = len(all), append(all, &cursor{id: id, label: label{Route: id}, next: p.Next, mark: state.MarkDelete, end: edge.Latest})
+			i, all = len(all), append(all, &cursor{id: id, label: label{Route: cmp.Or(topic.RouteQueueID(), id)}, next: p.Next, mark: state.MarkDelete, end: edge.Latest})
 			_ = json.Unmarshal([]byte(state.Properties[labelProperty]), &all[i].label) // most have none
 		}
 		c := all[i]
@@ -100,6 +100,7 @@ func (w *want) relabels() bool { return w.retargets() || w.cursor.Route != w.rou
 type matching struct {
 	cursors  []*cursor
 	deleted  map[string]edge.Position // see deletedProperty
+	copied   map[string]edge.Position // for each target, the last entry that an MQTT route has handled
 	wants    []want
 	unserved []*cursor // the cursors to suspend, or to delete if redundant
 }
@@ -107,7 +108,14 @@ type matching struct {
 // match chooses a cursor for each route of a topic, as the package comment describes. deleted is nil if
 // the topic is not loaded; it matters only for outcomes that need the topic.
 func match(table *route.Table, name edge.TopicName, states map[string]edge.CursorState, deleted map[string]edge.Position) *matching {
-	m := &matching{cursors: decodeCursors(states), deleted: deleted}
+	m := &matching{cursors: decodeCursors(name, states), deleted: deleted, copied: map[string]edge.Position{}}
+	for _, p := range table.Copiers {
+		for _, pass := range p.Passes {
+			if target := pass.Target.String(); p.Source == name && pass.UpTo != edge.Latest && pass.UpTo != edge.Earliest {
+				m.copied[target] = edge.Max(m.copied[target], pass.UpTo)
+			}
+		}
+	}
 	for _, r := range table.Match(name) {
 		w := want{route: r}
 		if to, _, err := table.Resolve(r, name); err == nil {
@@ -116,6 +124,7 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 		m.wants = append(m.wants, w)
 	}
 	for _, c := range m.cursors {
+		c.Route = table.CurrentName(c.Route)
 		if !slices.ContainsFunc(m.wants, func(w want) bool { return w.target == c.Target }) {
 			c.Target = withoutPartition(c.Target)
 		}
@@ -125,25 +134,17 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 	for i, c := range m.unserved {
 		c.redundant = c.Target != "" && slices.ContainsFunc(m.unserved[:i], func(ahead *cursor) bool { return ahead.Target == c.Target })
 	}
-	m.pair(func(w *want, c *cursor) bool { return c.Target != "" && c.Target == w.target })
+	m.pair(func(w *want, c *cursor) bool { return c.Target != "" && c.Target == w.target || name.IsRouteQueue() })
+	drainers := table.Drainers(name)
+	m.drain(table, name, drainers, func(w *want, c *cursor) bool { return c.Target == w.target && c.Route == w.route.Name })
+	m.drain(table, name, drainers, func(w *want, c *cursor) bool { return c.Target == w.target })
 	m.pair(func(w *want, c *cursor) bool { return c.Route == w.route.Name && m.repeatsNothing(c, w.target) })
 	m.pair(func(w *want, c *cursor) bool {
 		lostTarget := !c.redundant && (c.suspended == 0 || c.Target == "")
 		return lostTarget && m.repeatsNothing(c, w.target)
 	})
-	for _, r := range table.Routes {
-		if r.MQTT == "" || len(m.unserved) == 0 {
-			continue
-		}
-		to, _, _ := table.Resolve(r, name)
-		drains := func(c *cursor) bool {
-			hasBacklog := c.Target == to.String() && !c.redundant && (c.keeps || c.collects())
-			return hasBacklog && (r.Layout.MayHold(r.MQTT, name) || table.Awaited != nil && c.next < table.Awaited(name))
-		}
-		if k := slices.IndexFunc(m.unserved, drains); k >= 0 {
-			m.wants = append(m.wants, want{r, to.String(), m.unserved[k], true})
-			m.unserved = slices.Delete(m.unserved, k, k+1)
-		}
+	if route.SourceOf(name) != name { // a former part holds only what its route has selected, so it follows a corrected target
+		m.drain(table, name, drainers, func(w *want, c *cursor) bool { return c.Route == w.route.Name })
 	}
 	for _, c := range m.unserved {
 		if c.Target == "" { // it has sent nothing, and its route continues an older cursor
@@ -151,6 +152,20 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 		}
 	}
 	return m
+}
+
+// drain gives each unserved cursor that may have a backlog to the first of the routes that suits it.
+func (m *matching) drain(table *route.Table, name edge.TopicName, routes []*route.Rule, suits func(*want, *cursor) bool) {
+	m.unserved = slices.DeleteFunc(m.unserved, func(c *cursor) bool {
+		for _, r := range routes {
+			w := want{r.Draining(), table.Target(r, name).String(), c, true}
+			if !c.redundant && (c.keeps || c.collects()) && suits(&w, c) {
+				m.wants = append(m.wants, w)
+				return true
+			}
+		}
+		return false
+	})
 }
 
 // pair gives each want without a cursor the first unserved one that suits it.
@@ -175,6 +190,9 @@ func (m *matching) start(target string, except *cursor) edge.Position {
 	if last, ok := m.deleted[target]; ok {
 		at = last.Next()
 	}
+	if last, ok := m.copied[target]; ok {
+		at = edge.Max(at, last.Next())
+	}
 	for _, c := range m.cursors {
 		if last, ok := c.Former[target]; ok && c != except {
 			at = edge.Max(at, last.Next())
@@ -184,7 +202,10 @@ func (m *matching) start(target string, except *cursor) edge.Position {
 }
 
 // newID returns an ID that no cursor of the topic has.
-func (m *matching) newID(r *route.Rule) string {
+func (m *matching) newID(topic edge.TopicName, r *route.Rule) string {
+	if topic.IsRouteQueue() {
+		return route.QueueCursor
+	}
 	id := r.Name
 	for n := 2; slices.ContainsFunc(m.cursors, func(c *cursor) bool { return c.id == id }); n++ {
 		id = r.Name + "~" + strconv.Itoa(n)

@@ -47,7 +47,7 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 		route, former string
 	}
 	index := map[key]int{}
-	for _, name := range b.Names("") {
+	for _, name := range Topics(b) {
 		states, err := b.SystemCursors(ctx, name, route.SubscriptionPrefix)
 		if err != nil {
 			if first == nil && !errors.Is(err, edge.ErrCorrupt) && !errors.Is(err, edge.ErrClosed) {

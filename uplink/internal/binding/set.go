@@ -1,6 +1,7 @@
 package binding
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -54,10 +55,26 @@ type bound struct {
 	bindings []Binding    // immutable
 }
 
+// Topics returns the topics that can have cursors: those of clients, and the queues of routes.
+func Topics(b *broker.Broker) []edge.TopicName { return append(b.Names(""), b.RouteQueues()...) }
+
+// Forwarded returns the last entry of a topic that its former cursors for a target have sent, will send, or have
+// discarded. It returns edge.Earliest if there are none.
+func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
+	m := matching{cursors: decodeCursors(t.Name(), t.Subscriptions().SystemCursors(route.SubscriptionPrefix)), deleted: deletedTargets(t)}
+	last := m.start(target.String(), nil).Before()
+	for _, c := range m.cursors {
+		if withoutPartition(c.Target) == target.String() && !c.collects() {
+			last = edge.Max(last, c.end)
+		}
+	}
+	return last
+}
+
 // BindAll applies the current routes to the cursors of all topics, but creates none. It blocks while
 // it loads the topics whose cursors change. A failure is left to the next call of Bindings.
 func (s *Set) BindAll(ctx context.Context) {
-	for _, name := range s.Broker.Names("") {
+	for _, name := range Topics(s.Broker) {
 		if _, err := s.bind(ctx, name, false); err != nil && ctx.Err() == nil {
 			s.Logger.Error("failed to apply the routes to a topic", "topic", name.String(), "err", err)
 		}
@@ -147,9 +164,9 @@ func (s *Set) apply(ctx context.Context, t *topic.Topic, m *matching, create boo
 	subs := t.Subscriptions()
 	for i := range m.wants {
 		if w := &m.wants[i]; w.cursor != nil {
-			err = errors.Join(err, adopt(ctx, t, w))
+			err = errors.Join(err, adopt(ctx, t, w, m.copied[w.target]))
 		} else if create {
-			w.cursor = &cursor{id: m.newID(w.route), label: label{Route: w.route.Name, Target: w.target}}
+			w.cursor = &cursor{id: m.newID(t.Name(), w.route), label: label{Route: w.route.Name, Target: w.target}}
 			var properties map[string]string
 			at := m.start(w.target, nil)
 			if w.cursor.id != w.route.Name || at != edge.Earliest {
@@ -167,6 +184,9 @@ func (s *Set) apply(ctx context.Context, t *topic.Topic, m *matching, create boo
 			err = errors.Join(err, s.deleteCursor(ctx, t, c))
 			continue
 		}
+		if t.Name().IsRouteQueue() { // it gets only what its copier still has to finish
+			continue
+		}
 		for _, name := range c.subscriptions {
 			err = errors.Join(err, ignoreMissing(subs.Suspend(ctx, name)))
 		}
@@ -174,8 +194,8 @@ func (s *Set) apply(ctx context.Context, t *topic.Topic, m *matching, create boo
 	return err
 }
 
-// adopt makes the cursor of w serve it.
-func adopt(ctx context.Context, t *topic.Topic, w *want) (err error) {
+// adopt makes the cursor of w serve it. If it was suspended, it skips the later entries up to copied.
+func adopt(ctx context.Context, t *topic.Topic, w *want, copied edge.Position) (err error) {
 	c, subs := w.cursor, t.Subscriptions()
 	if w.relabels() {
 		l := label{w.route.Name, w.target, map[string]edge.Position{}}
@@ -189,7 +209,7 @@ func adopt(ctx context.Context, t *topic.Topic, w *want) (err error) {
 	for _, name := range c.subscriptions {
 		switch {
 		case !w.drains:
-			err = errors.Join(err, ignoreMissing(subs.Resume(ctx, name)))
+			err = errors.Join(err, ignoreMissing(subs.ResumeAfter(ctx, name, copied)))
 		case c.suspended == 0:
 			err = errors.Join(err, ignoreMissing(subs.Suspend(ctx, name)))
 		default: // A new shard ends where the others do.
@@ -226,10 +246,10 @@ func backlog(ctx context.Context, t *topic.Topic, c *cursor) (messages, bytes in
 	return messages, bytes
 }
 
-// suspendedCursors returns the suspended cursors of t that may have a backlog.
+// suspendedCursors returns the suspended cursors of t that may have a backlog, or the cursors of a queue.
 func suspendedCursors(ctx context.Context, t *topic.Topic) (all []Binding) {
-	for _, c := range decodeCursors(t.Subscriptions().SystemCursors(route.SubscriptionPrefix)) {
-		if c.keeps && !c.collects() {
+	for _, c := range decodeCursors(t.Name(), t.Subscriptions().SystemCursors(route.SubscriptionPrefix)) {
+		if c.keeps && !c.collects() || t.Name().IsRouteQueue() {
 			b := Binding{ID: c.id, Route: c.Route}
 			b.messages, b.bytes = backlog(ctx, t, c)
 			all = append(all, b)
@@ -272,7 +292,7 @@ func (s *Set) Lookup(routes *route.Table, name edge.TopicName, id string) Bindin
 			return b
 		}
 	}
-	b := Binding{ID: id, Route: id}
+	b := Binding{ID: id, Route: cmp.Or(name.RouteQueueID(), id)}
 	if !known && routes != nil {
 		b.Rule = routes.Lookup(id)
 	}
@@ -403,7 +423,7 @@ func recordTargets(ctx context.Context, t *topic.Topic, c *cursor) error {
 // that fails with edge.ErrTopicInUse.
 func (s *Set) eachOrphan(ctx context.Context, routeName string, do func(*topic.Topic, *cursor) error) (api.OrphanedRoute, error) {
 	r := api.OrphanedRoute{Name: routeName, Configured: s.Routes().Lookup(routeName) != nil}
-	for _, name := range s.Broker.Names("") {
+	for _, name := range Topics(s.Broker) {
 		err := s.visitOrphans(ctx, name, &r, do)
 		for (errors.Is(err, edge.ErrTopicInUse) || errors.Is(err, edge.ErrUnloaded)) && ctx.Err() == nil {
 			time.Sleep(stopPollInterval)

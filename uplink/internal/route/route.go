@@ -68,8 +68,8 @@ type Route struct {
 	Name string
 	// From is a topic or a [pattern.Pattern]. It may contain {edge}. All partitions of a topic match.
 	From string
-	// MQTT is a valid MQTT filter, and takes the place of From. The route matches the topics of Layout that are within
-	// it, and expands its templates for Layout.Default. Its default name starts with "mqtt.".
+	// MQTT is a valid MQTT filter, and takes the place of From. The route forwards the messages whose keys match it from
+	// the topics of Layout, through a queue. It expands its templates for Layout.Default. Its default name is the filter.
 	MQTT   string
 	Layout *pattern.Layout
 	// Except has valid MQTT filters of names that MQTT does not select. It requires MQTT.
@@ -128,21 +128,33 @@ const (
 // Rule is a validated Route.
 type Rule struct {
 	Route
+	// Names are the routes that a forwarder with this rule sends for, and Filters lists their MQTT filters. There are
+	// several if they share a queue.
+	Names   []string
+	Filters string
+	// Drains means that the rule only sends a backlog which another route has left. That precedes newer messages.
+	Drains bool
+
+	defaultName        bool
+	sources            []edge.TopicName // the topics that an MQTT route reads
 	pattern            pattern.Pattern
 	target, deadLetter pattern.Template
 	deadLetterGlob     pattern.Glob // matches every dead-letter topic of the route
 }
 
 func parseRoute(r Route, edgeID string) (*Rule, error) {
+	c := &Rule{Filters: r.MQTT, defaultName: r.Name == ""}
 	if r.MQTT != "" {
-		r.Name, r.From = cmp.Or(r.Name, "mqtt."+pattern.FilterName(r.MQTT)), r.Layout.Default.String()
+		r.Name = cmp.Or(r.Name, r.MQTT)
+		r.From = r.Layout.Default.String()
+		c.sources = r.Layout.Mapped(r.MQTT)
 	}
 	r.Name = cmp.Or(r.Name, strings.NewReplacer("/", ".", "*", "any").Replace(strings.TrimPrefix(r.From, edge.Persistent+"://")))
 	r.To, r.DeadLetterTopic = cmp.Or(r.To, defaultTarget), cmp.Or(r.DeadLetterTopic, defaultDeadLetterTopic)
 	r.Forward, r.Order = cmp.Or(r.Forward, ForwardStored), cmp.Or(r.Order, OrderFIFO)
 	r.Compression, r.Provenance = cmp.Or(r.Compression, CompressionNone), cmp.Or(r.Provenance, ProvenanceID)
 	r.Priority = cmp.Or(r.Priority, PriorityNormal)
-	c := &Rule{Route: r}
+	c.Route = r
 	if err := c.parse(edgeID); err != nil {
 		return nil, fmt.Errorf("route %s: %w", c.Name, err)
 	}
@@ -160,11 +172,13 @@ func (r *Rule) parse(edgeID string) (err error) {
 		return fmt.Errorf("provenance: none cannot be used with shared: true, whose messages name their device and topic; remove one")
 	case r.Forward == ForwardStored && r.Subscription != "":
 		return fmt.Errorf("subscription requires forward: acknowledged")
+	case r.Forward == ForwardAcknowledged && r.MQTT != "":
+		return fmt.Errorf("forward: acknowledged cannot be used with mqtt; use from")
 	case r.Forward == ForwardAcknowledged && r.Subscription == "":
 		return fmt.Errorf("subscription is missing: forward: acknowledged requires a local subscription")
 	case strings.HasPrefix(r.Subscription, SubscriptionPrefix):
 		return fmt.Errorf("subscription: %s is reserved for the uplink", r.Subscription)
-	case len(r.Name) > maxRouteName || strings.ContainsAny(r.Name, "/ \t\n"):
+	case r.Name != r.MQTT && (len(r.Name) > maxRouteName || strings.ContainsAny(r.Name, "/ \t\n")):
 		return fmt.Errorf("name: at most %d characters, without white space or slashes", maxRouteName)
 	}
 	if r.pattern, err = pattern.Parse(strings.ReplaceAll(r.From, "{edge}", edgeID)); err != nil {
@@ -183,11 +197,8 @@ func (r *Rule) parse(edgeID string) (err error) {
 func (r *Rule) High() bool { return r.Priority == PriorityHigh }
 
 func (r *Rule) matches(name edge.TopicName) bool {
-	if r.MQTT != "" {
-		return r.Layout.Within(r.MQTT, name)
-	}
 	_, ok := r.pattern.Match(name)
-	return ok
+	return ok && r.MQTT == ""
 }
 
 // Start is the initial position of a downlink's subscription in the cloud.

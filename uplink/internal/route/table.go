@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/uplink/internal/copier"
 )
 
 // Table holds the routes and downlinks of an uplink.
@@ -15,9 +16,9 @@ type Table struct {
 	edgeID    string
 	Routes    []*Rule
 	Downlinks []*DownlinkRule
-	// Awaited returns the index below which the messages of an MQTT topic must precede newer ones of other topics,
-	// because an edit has moved their names. It may be nil, and may block on the store.
-	Awaited func(edge.TopicName) uint64
+	// Copiers are the plans of all copiers, also of those that no longer have routes. See SetCopiers.
+	Copiers []copier.Plan
+	queues  map[edge.TopicName]*Rule
 }
 
 // Parse validates routes and downlinks and joins all problems in one error. Even then, the table
@@ -32,13 +33,14 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*T
 			errs = append(errs, err)
 			continue
 		}
-		for first, n := c.Name, 2; r.MQTT != "" && r.Name == "" && seen[c.Name]; n++ { // Many filters have the same default name.
+		for first, n := c.Name, 2; r.MQTT != "" && r.Name == "" && seen[c.Name]; n++ { // Several routes may have the same filter.
 			c.Name = fmt.Sprint(first, "-", n)
 		}
 		if seen[c.Name] {
 			errs = append(errs, fmt.Errorf("route %s: duplicate name", c.Name))
 		}
 		seen[c.Name] = true
+		c.Names = []string{c.Name}
 		c.deadLetterGlob = c.deadLetter.Glob(edgeID, &c.pattern)
 		t.Routes = append(t.Routes, c)
 	}
@@ -47,6 +49,7 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*T
 			errs = append(errs, fmt.Errorf("route %s: from: %s is a dead-letter topic, which is never forwarded; use wayside uplink dlq retry", r.Name, r.From))
 		}
 	}
+	errs = append(errs, t.conflicts()...)
 	if toSelf {
 		errs = append(errs, t.loops()...)
 	}
@@ -67,9 +70,12 @@ func (t *Table) loops() (errs []error) {
 }
 
 // Match returns the routes of a topic. Of those with the same target, only the first counts, or the
-// first high one. Dead letter topics have none.
+// first high one. Dead letter topics and former parts have none. An MQTT route matches its queues, not its sources.
 func (t *Table) Match(name edge.TopicName) []*Rule {
-	if !name.IsPersistent() || t.IsDeadLetterTopic(name) {
+	if r := t.queues[name]; r != nil {
+		return []*Rule{r}
+	}
+	if !name.IsPersistent() || t.IsDeadLetterTopic(name) || wholeOf(name) != name {
 		return nil
 	}
 	var found []*Rule
@@ -98,7 +104,7 @@ func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 		if now.Name == r.Name {
 			settings := now.Route
 			settings.RateLimit, settings.ApplyTTL, settings.Layout = r.RateLimit, r.ApplyTTL, r.Layout
-			return reflect.DeepEqual(settings, r.Route)
+			return reflect.DeepEqual(settings, r.Route) && slices.Equal(now.Names, r.Names) && now.Filters == r.Filters && now.Drains == r.Drains
 		}
 	}
 	return false
@@ -116,7 +122,15 @@ func (t *Table) InitialSubscriptions(name edge.TopicName) []string {
 	if t.IsDeadLetterTopic(name) {
 		return []string{DeadLetterSubscription}
 	}
+	if name.IsRouteQueue() { // even without a route, because a removed copier finishes its work
+		return []string{SubscriptionPrefix + QueueCursor}
+	}
 	var names []string
+	for _, p := range t.Copiers {
+		if p.Source == name && p.Active() {
+			names = append(names, p.Subscription())
+		}
+	}
 	for _, r := range t.Match(name) {
 		names = append(names, SubscriptionPrefix+r.Name)
 	}
@@ -125,6 +139,7 @@ func (t *Table) InitialSubscriptions(name edge.TopicName) []string {
 
 // Resolve returns the cloud topic and the dead letter topic of source on route r.
 func (t *Table) Resolve(r *Rule, source edge.TopicName) (to, deadLetter edge.TopicName, err error) {
+	source = SourceOf(source)
 	if r.MQTT != "" {
 		source = r.Layout.Default
 	}

@@ -181,6 +181,7 @@ func (s *server) brokerOptions() broker.Options {
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required
 	o.InternalTopic, o.OnStored = s.uplink.InternalTopic, s.activity.Observe
+	o.Queues = s.uplink.Queues
 	o.OnDelete = func(name edge.TopicName, totals topic.Totals) {
 		s.uplink.TopicDeleted(name, totals)
 		s.activity.ForgetTopic(name)

@@ -1,0 +1,419 @@
+package uplink
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/catalog"
+	"wayside/edge/topic"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/route"
+	"wayside/wire"
+)
+
+// copiersKey is the key of all copier.Plan values in Options.Store, as JSON.
+const copiersKey = "uplink/copiers"
+
+// copierSet keeps the plans of the MQTT routes' copiers, and runs them.
+type copierSet struct {
+	opts   *Options
+	broker *broker.Broker
+
+	// editMu is held while the routes change or a topic is deleted. It guards the next four fields, which the
+	// goroutines of start may use too, because an edit stops them first.
+	editMu       sync.Mutex
+	plans, saved []copier.Plan
+	cancel       context.CancelFunc // nil before start
+	done         chan struct{}      // closed when the goroutines of start have ended
+
+	running    atomic.Pointer[[]*runningCopier]
+	unreadable atomic.Int64 // see copier.Copier.Unreadable
+}
+
+type runningCopier struct {
+	copier.Copier
+	failure atomic.Pointer[string] // why it does not copy, or nil
+}
+
+// load reads the plans from the store.
+func (cs *copierSet) load() error {
+	value, err := edge.GetValue(cs.opts.Store, copiersKey)
+	if err == nil && value != nil {
+		err = json.Unmarshal(value, &cs.plans)
+	}
+	if err != nil {
+		return fmt.Errorf("read the state of the mqtt routes: %w", err)
+	}
+	cs.saved = cs.plans
+	return nil
+}
+
+// save makes the plans durable if they have changed.
+func (cs *copierSet) save(ctx context.Context) error {
+	if reflect.DeepEqual(cs.plans, cs.saved) {
+		return nil
+	}
+	value, _ := json.Marshal(cs.plans) // strings and numbers cannot fail
+	if err := cs.opts.putValue(ctx, copiersKey, value); err != nil {
+		return err
+	}
+	cs.saved = cs.plans
+	return nil
+}
+
+// edited returns the plans for the routes of t. It changes nothing, and blocks while it loads the sources.
+func (cs *copierSet) edited(ctx context.Context, t *route.Table) (plans []copier.Plan, err error) {
+	plans = copier.Edit(cs.plans, t.Wants(), func(name edge.TopicName) edge.Position {
+		source, openErr := cs.broker.Open(ctx, name, false)
+		if openErr == nil {
+			return source.Ledgers().End()
+		}
+		if !errors.Is(openErr, edge.ErrTopicNotFound) {
+			err = fmt.Errorf("apply the mqtt routes: %w", openErr)
+		}
+		return edge.Earliest
+	})
+	return plans, err
+}
+
+// edit applies the routes of t to the copiers, which must be stopped, and to all cursors. publish must make t the
+// current table. After an error nothing has changed. It blocks on the store.
+//
+// A cursor releases its entries only after the cursor that follows it holds them.
+func (cs *copierSet) edit(ctx context.Context, t *route.Table, cursors *binding.Set, publish func() error) error {
+	plans, err := cs.edited(ctx, t)
+	if err != nil {
+		return err
+	}
+	t.SetCopiers(plans)
+	if err := publish(); err != nil {
+		return err
+	}
+	cs.plans = plans
+	_ = cs.save(ctx) // a full disk must not prevent an edit; no copier runs until start has saved the plans
+	cs.eachSource(ctx, func(p *copier.Plan, source *topic.Topic) error {
+		if !p.Active() {
+			return nil
+		}
+		subs := source.Subscriptions()
+		return errors.Join(subs.Ensure(ctx, p.Subscription()), subs.Resume(ctx, p.Subscription()))
+	})
+	cursors.BindAll(ctx)
+	cs.plans = slices.Clone(plans) // t keeps the others
+	cs.eachSource(ctx, func(p *copier.Plan, source *topic.Topic) error {
+		p.Passes = slices.Clone(p.Passes)
+		p.Prune(p.CurrentPass(source), source.Ledgers().Start())
+		if last := p.Last(); p.Active() {
+			last.After = edge.Max(last.After, binding.Forwarded(source, last.Target))
+		}
+		_, err := cursors.Bindings(ctx, p.Source)
+		return errors.Join(err, suspendUnused(ctx, t, source))
+	})
+	_ = cs.save(ctx) // as above
+	return nil
+}
+
+// eachSource calls do for each plan whose source exists, and logs its errors.
+func (cs *copierSet) eachSource(ctx context.Context, do func(*copier.Plan, *topic.Topic) error) {
+	for i := range cs.plans {
+		p := &cs.plans[i]
+		err := cs.broker.WithTopic(ctx, p.Source, false, func(source *topic.Topic) error { return do(p, source) })
+		if err != nil && cs.broker.Exists(p.Source) && ctx.Err() == nil {
+			cs.opts.Logger.Error("failed to apply the mqtt routes to a topic", "topic", p.Source.String(), "err", err)
+		}
+	}
+}
+
+// suspendUnused suspends the cursors of the copiers that have no route.
+func suspendUnused(ctx context.Context, t *route.Table, source *topic.Topic) (err error) {
+	for name := range source.Subscriptions().SystemCursors(copier.SubscriptionPrefix) {
+		if !slices.Contains(t.InitialSubscriptions(source.Name()), name) {
+			err = errors.Join(err, source.Subscriptions().Suspend(ctx, name))
+		}
+	}
+	return err
+}
+
+// start creates the queues that have routes, and runs the copiers in wg until ctx ends or stop is called.
+func (cs *copierSet) start(ctx context.Context, wg *taskGroup, unpacker *wire.BatchReader) {
+	var all []*runningCopier
+	for _, p := range cs.plans {
+		for _, high := range []bool{false, true} {
+			if p.Active() && p.Last().Filters.Has(high) {
+				_, _ = cs.broker.Open(catalog.WithSystemTopic(ctx), p.Queue(high), true) // the first copy retries and reports a failure
+			}
+		}
+		all = append(all, &runningCopier{Copier: copier.Copier{
+			Plan: p, Broker: cs.broker, Logger: cs.opts.Logger,
+			Unpacker: unpacker, MaxUncompressedSize: cs.opts.MaxUncompressedSize, Unreadable: &cs.unreadable,
+		}})
+	}
+	cs.running.Store(&all)
+	ctx, cs.cancel = context.WithCancel(ctx)
+	done := make(chan struct{})
+	cs.done = done
+	wg.Go(func() {
+		defer close(done)
+		for err := cs.save(ctx); err != nil; err = cs.save(ctx) {
+			for _, c := range all {
+				cs.noteFailure(ctx, c, err)
+			}
+			if !sleep(ctx, cs.opts.BackoffMin) {
+				return
+			}
+		}
+		var copiers sync.WaitGroup
+		for _, c := range all {
+			copiers.Go(func() { cs.run(ctx, c) })
+		}
+		copiers.Wait()
+	})
+}
+
+// stop stops the copiers and waits for them.
+func (cs *copierSet) stop() {
+	if cs.cancel != nil {
+		cs.cancel()
+		<-cs.done
+	}
+}
+
+// run runs a copier until it is finished or ctx ends.
+func (cs *copierSet) run(ctx context.Context, c *runningCopier) {
+	watcher := cs.broker.WatchAll()
+	defer watcher.Stop()
+	defer c.failure.Store(nil)
+	for ctx.Err() == nil {
+		err := c.Run(ctx, func() { c.failure.Store(nil) })
+		missing := !cs.broker.Exists(c.Plan.Source)
+		var retry <-chan time.Time
+		switch {
+		case err == nil || missing && !c.Plan.Active():
+			return
+		case errors.Is(err, edge.ErrTopicNotFound) && missing:
+			c.failure.Store(nil)
+		case errors.Is(err, edge.ErrUnloaded):
+			retry = time.After(reloadDelay)
+		default:
+			cs.noteFailure(ctx, c, err)
+			retry = time.After(cs.opts.BackoffMin)
+		}
+		select {
+		case <-retry:
+		case <-watcher.Wake():
+		case <-ctx.Done():
+		}
+	}
+}
+
+// reloadDelay is how long a copier waits before it opens a topic again that was unloaded.
+const reloadDelay = 10 * time.Millisecond
+
+// noteFailure records why a copier has stopped, and logs a new reason.
+func (cs *copierSet) noteFailure(ctx context.Context, c *runningCopier, err error) {
+	if ctx.Err() != nil {
+		return
+	}
+	reason := fmt.Sprintf("failed to queue the messages of %s for the mqtt routes; retrying: %v", c.Plan.Source, err)
+	if before := c.failure.Swap(&reason); before == nil || *before != reason {
+		cs.opts.Logger.Warn("failed to queue messages for the mqtt routes; retrying", "topic", c.Plan.Source.String(), "err", err)
+	}
+}
+
+func (cs *copierSet) all() []*runningCopier {
+	if all := cs.running.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+// find returns the copier that fills a queue, or nil.
+func (cs *copierSet) find(queue edge.TopicName) *runningCopier {
+	for _, c := range cs.all() {
+		if c.Plan.HasQueue(queue) {
+			return c
+		}
+	}
+	return nil
+}
+
+// finished reports whether a copier has no routes and adds nothing more to its queues. It may block on the store.
+func (c *runningCopier) finished(ctx context.Context) bool {
+	source, err := c.Broker.Open(ctx, c.Plan.Source, false)
+	if err != nil {
+		return !c.Plan.Active() && !c.Broker.Exists(c.Plan.Source)
+	}
+	return !c.Plan.Active() && c.Plan.Reached(ctx, source, edge.Latest)
+}
+
+// catchUpTimeout bounds catchUp.
+const catchUpTimeout = time.Second
+
+// catchUp waits until the messages that are stored now are in their queues.
+func (cs *copierSet) catchUp(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	defer cancel()
+	for _, c := range cs.all() {
+		if source := cs.broker.Loaded(c.Plan.Source); source != nil {
+			for end := source.Ledgers().End(); !c.Plan.Reached(ctx, source, end); {
+				if !sleep(ctx, reloadDelay) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// addStatus adds to the status of a queue what its copier knows. pending was read before the queue's backlog.
+func (c *runningCopier) addStatus(t *TopicStatus, queue edge.TopicName, pending int64) {
+	t.Backlog += pending
+	if failure := c.failure.Load(); failure != nil && !t.State.Failing() {
+		t.State = api.Waiting
+		t.Reason = *failure
+	}
+	source := c.Broker.Loaded(c.Plan.Source)
+	if source == nil {
+		return
+	}
+	// The source's losses count once: for the normal queue, unless that has no filter.
+	if sub := source.SubscriptionStats(c.Plan.Subscription()); queue == c.Plan.Queue(!c.Plan.Last().Filters.Has(false)) {
+		t.Gaps += sub.Gaps
+		for reason, n := range sub.Missing {
+			t.Missing[reason] += n
+		}
+	}
+	t.counted = t.counted && !c.Behind(source)
+}
+
+// sweepInterval is how often sweep runs.
+const sweepInterval = 10 * time.Second
+
+// sweep deletes, until the uplink stops, the empty queues that have no route.
+func (u *Uplink) sweep() {
+	for sleep(u.run, sweepInterval) {
+		u.deleteUnused()
+	}
+}
+
+func (u *Uplink) deleteUnused() {
+	u.copiers.editMu.Lock()
+	defer u.copiers.editMu.Unlock()
+	for _, name := range u.broker.RouteQueues() {
+		if c := u.copiers.find(name); len(u.routes.Load().Match(name)) > 0 || c != nil && !c.finished(u.run) {
+			continue
+		}
+		_ = u.broker.Delete(u.run, name, false) // it is refused while the queue has a backlog
+	}
+}
+
+// Queues is the callback for broker.Options.Queues. u may be nil.
+func (u *Uplink) Queues(source edge.TopicName, key string, hasKey bool) (queues []edge.TopicName) {
+	if u == nil {
+		return nil
+	}
+	for _, p := range u.routes.Load().Copiers {
+		if p.Source != source || !p.Active() {
+			continue
+		}
+		filters := p.Last().Filters
+		selected, isHigh := filters.Selects(key)
+		for _, high := range []bool{false, true} {
+			if hasKey && key != "" && selected && isHigh == high || !hasKey && filters.Has(high) {
+				queues = append(queues, p.Queue(high))
+			}
+		}
+	}
+	return queues
+}
+
+// Selects reports whether an MQTT route selects an MQTT name. u may be nil.
+func (u *Uplink) Selects(name string) bool { return u != nil && u.routes.Load().Selects(name) }
+
+// Selects is like [Uplink.Selects] for the valid routes of o.
+func Selects(o Options, name string) bool {
+	t, _ := o.routeTable(o.Routes) // the table holds the valid ones
+	return t.Selects(name)
+}
+
+// copierEffects describes the filters of t that start with the stored messages. former are the plans before the edit.
+func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effects []string) {
+	for i, p := range t.Copiers {
+		isNew := i >= len(former) || p.Last().Number != former[i].Last().Number
+		if !isNew || !b.Exists(p.Source) {
+			continue
+		}
+		for _, r := range t.Readers(p.Source) {
+			known := i < len(former) && former[i].Active() && former[i].Last().Filters.Covers(r.Filter())
+			if !known && t.Target(r, p.Source) == p.Last().Target {
+				effects = append(effects, fmt.Sprintf("route %s starts with the messages that are still stored in %s; nothing is sent again",
+					r.Name, strings.TrimPrefix(p.Source.String(), edge.Persistent+"://")))
+			}
+		}
+	}
+	return effects
+}
+
+// wasActive reports whether a queue belongs to one of the plans, and that has routes.
+func wasActive(plans []copier.Plan, queue edge.TopicName) bool {
+	return slices.ContainsFunc(plans, func(p copier.Plan) bool { return p.Active() && p.HasQueue(queue) })
+}
+
+// awaitsDrain reports whether the topic name must not send to target on route r yet, because older messages of the
+// same source wait for that target on a cursor that only drains. A high route waits only for high ones. It may block
+// on the store.
+func (u *Uplink) awaitsDrain(name edge.TopicName, r *route.Rule, target edge.TopicName) bool {
+	if r.Drains {
+		return false
+	}
+	for _, c := range u.copiers.all() { // the queue of a removed copier may still grow
+		if name == c.Plan.Source && c.Plan.Last().Target == target && !c.finished(u.run) {
+			return true
+		}
+	}
+	source := route.SourceOf(name)
+	others := slices.Concat(u.formerParts, u.broker.RouteQueues(), []edge.TopicName{source})
+	for _, other := range others {
+		if other == name || route.SourceOf(other) != source {
+			continue
+		}
+		bindings, err := u.cursors.Bindings(u.run, other)
+		if err != nil {
+			return true
+		}
+		for _, b := range bindings {
+			precedes := b.Rule != nil && b.Rule.Drains && (b.Rule.High() || !r.High())
+			if precedes && u.routes.Load().Target(b.Rule, other) == target && u.hasBacklog(other, b.ID) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// hasBacklog reports whether a cursor has unacknowledged entries, or may have some.
+func (u *Uplink) hasBacklog(name edge.TopicName, cursor string) bool {
+	t, err := u.broker.Open(u.run, name, false)
+	if err != nil {
+		return u.broker.Exists(name)
+	}
+	for subscription := range t.Subscriptions().SystemCursors(route.SubscriptionPrefix) {
+		if id, _ := binding.ID(subscription); id == cursor {
+			if next, _ := t.Subscriptions().Unacked(u.run, subscription, edge.Earliest, 1); len(next) > 0 {
+				return true
+			}
+		}
+	}
+	return false
+}

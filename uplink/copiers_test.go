@@ -1,0 +1,356 @@
+package uplink
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/edge"
+	"wayside/edge/pattern"
+	"wayside/edge/pattern/filter"
+	"wayside/uplink/internal/route"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// mqttFixture is a fixture whose routes read the MQTT topic mqtt.
+type mqttFixture struct {
+	*fixture
+	layout *pattern.Layout
+	opts   Options
+}
+
+func newMQTTFixture(t *testing.T, routes ...Route) *mqttFixture {
+	fx := &mqttFixture{layout: &pattern.Layout{On: true, Default: mustName(t, "mqtt")}}
+	fx.fixture = newFixture(t, func(o *Options) {
+		o.Routes, o.Store, o.Logger = fx.complete(routes), nil, slog.New(slog.DiscardHandler) // the fixture sets its own store
+		fx.opts = *o
+	})
+	return fx
+}
+
+func (fx *mqttFixture) complete(routes []Route) []Route {
+	routes = slices.Clone(routes)
+	for i := range routes {
+		routes[i].Layout = fx.layout
+	}
+	return routes
+}
+
+func (fx *mqttFixture) reload(routes ...Route) {
+	fx.t.Helper()
+	fx.opts.Routes = fx.complete(routes)
+	if err := fx.up.Reload(fx.opts.Routes, 0); err != nil {
+		fx.t.Fatal(err)
+	}
+}
+
+// crash loses everything that is not synced, and starts again with the given routes.
+func (fx *mqttFixture) crash(routes ...Route) {
+	fx.store.Fail(errors.New("power failure"))
+	_ = fx.up.Close(fx.context())
+	_ = fx.broker.Close(fx.context())
+	_ = fx.store.Close()
+	fx.store = fx.store.Reopen()
+	fx.opts.Routes = fx.complete(routes)
+	fx.start(fx.opts)
+}
+
+// send stores one entry with the numbers from first on, one for each key. Several keys make a batch.
+func (fx *mqttFixture) send(first int, keys ...string) {
+	fx.t.Helper()
+	if len(keys) == 1 {
+		fx.put("mqtt", &pulsarpb.MessageMetadata{PartitionKey: &keys[0]}, edge.EntryMetadata{}, []byte(strconv.Itoa(first)))
+		return
+	}
+	var payload []byte
+	for i, key := range keys {
+		payload, _ = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{PartitionKey: &key}, []byte(strconv.Itoa(first+i)))
+	}
+	n := int32(len(keys))
+	fx.put("mqtt", &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}, edge.EntryMetadata{Messages: n, Batch: true}, payload)
+}
+
+// settle waits until the copiers have read everything and the routes have no backlog.
+func (fx *mqttFixture) settle() {
+	fx.t.Helper()
+	source := fx.topic("mqtt")
+	fx.cloud.until(fx.t, "empty queues", func() bool {
+		for _, c := range fx.up.copiers.all() {
+			if !c.Plan.Reached(fx.t.Context(), source, edge.Latest) {
+				return false
+			}
+		}
+		st := fx.up.Status()
+		return st.Uncounted == 0 && !slices.ContainsFunc(st.Topics, func(t TopicStatus) bool { return t.Backlog > 0 })
+	})
+}
+
+func (fx *mqttFixture) holds(target, want string) {
+	fx.t.Helper()
+	if got := texts(fx.cloud.frames(fx.t, target, 0)); got != want {
+		fx.t.Errorf("the cloud topic %s has %q, want %q", target, got, want)
+	}
+}
+
+func (fx *mqttFixture) setPaused(route string, paused bool) {
+	fx.t.Helper()
+	change := fx.up.Resume
+	if paused {
+		change = fx.up.Pause
+	}
+	if err := change(fx.t.Context(), route); err != nil {
+		fx.t.Fatal(err)
+	}
+}
+
+// routeModel knows which messages each target must get: those that a route has selected while they were stored.
+type routeModel struct {
+	keys     []string                // by message number
+	selected map[string]map[int]bool // by target
+	priority map[[2]string]map[bool]bool
+}
+
+func (m *routeModel) apply(routes []Route) {
+	for n, key := range m.keys {
+		high := map[string]bool{}
+		for _, r := range routes {
+			if filter.Match(r.MQTT, key) && !slices.ContainsFunc(r.Except, func(e string) bool { return filter.Match(e, key) }) {
+				high[r.To] = high[r.To] || r.Priority == route.PriorityHigh
+			}
+		}
+		for to, isHigh := range high {
+			if m.selected[to][n] {
+				continue
+			}
+			m.selected[to][n] = true
+			if m.priority[[2]string{to, key}] == nil {
+				m.priority[[2]string{to, key}] = map[bool]bool{}
+			}
+			m.priority[[2]string{to, key}][isHigh] = true
+		}
+	}
+}
+
+func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T) {
+	targets := []string{"x", "y", "z"}
+	names := []string{"a", "a/1", "a/2", "b/1", "b/2", "b/2/c", "c/1", ""}
+	filters := []string{"#", "a/#", "a/+", "b/#", "+/1", "+/2/#", "b/2", "c/1"}
+	// Each target has a filter of its own, so that no edit looks like a corrected target.
+	own := func(to string) Route { return Route{MQTT: "$" + to, To: to} }
+	for seed := range uint64(12) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			t.Parallel()
+			rng := rand.New(rand.NewPCG(seed, 0))
+			pick := func(from []string) string { return from[rng.IntN(len(from))] }
+			randomRoutes := func() (routes []Route) {
+				for range rng.IntN(4) {
+					r := Route{MQTT: pick(filters), To: pick(targets)}
+					if rng.IntN(3) == 0 {
+						r.Except = []string{pick(filters[1:])}
+					}
+					if rng.IntN(4) == 0 {
+						r.Priority = route.PriorityHigh
+					}
+					routes = append(routes, r, own(r.To))
+				}
+				return routes
+			}
+			routes := randomRoutes()
+			fx := newMQTTFixture(t, routes...)
+			m := routeModel{selected: map[string]map[int]bool{"x": {}, "y": {}, "z": {}}, priority: map[[2]string]map[bool]bool{}}
+			for range 120 {
+				switch step := rng.IntN(20); {
+				case step < 2:
+					routes = randomRoutes()
+					fx.reload(routes...)
+				case step == 2:
+					routes = randomRoutes()
+					fx.crash(routes...)
+				case step == 3:
+					fx.crash(routes...)
+				case step == 4:
+					fx.setPaused("", rng.IntN(2) == 0)
+				case step == 5:
+					fx.up.copiers.catchUp(t.Context())
+				default:
+					keys := []string{pick(names)}
+					for rng.IntN(3) == 0 {
+						keys = append(keys, pick(names))
+					}
+					fx.send(len(m.keys), keys...)
+					for _, key := range keys {
+						m.keys = append(m.keys, cmp.Or(key, "$none")) // no filter selects an empty key
+					}
+				}
+				m.apply(routes)
+			}
+			fx.reload(own("x"), own("y"), own("z"))
+			fx.setPaused("", false)
+			fx.settle()
+			for _, to := range targets {
+				last := map[string]int{}
+				for text := range strings.FieldsSeq(texts(fx.cloud.frames(t, to, 0))) {
+					n, _ := strconv.Atoi(text)
+					key := m.keys[n]
+					if !m.selected[to][n] {
+						t.Errorf("%s has message %d of %s twice, or without a route", to, n, key)
+					}
+					if n < last[key] && len(m.priority[[2]string{to, key}]) == 1 {
+						t.Errorf("%s has message %d of %s after %d", to, n, key, last[key])
+					}
+					delete(m.selected[to], n)
+					last[key] = n
+				}
+				if len(m.selected[to]) > 0 {
+					t.Errorf("%s lacks the messages %v", to, m.selected[to])
+				}
+			}
+		})
+	}
+}
+
+func TestQueueFollowsACorrectedTargetOnlyWithTheSameFilters(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "typo"})
+	fx.setPaused("", true)
+	fx.send(0, "a/1")
+	fx.reload(Route{MQTT: "a/#", To: "out"})
+	fx.setPaused("", false)
+	fx.settle()
+	fx.holds("out", "0")
+
+	fx.setPaused("", true)
+	fx.send(1, "a/1")
+	fx.reload(Route{MQTT: "b/#", To: "other"})
+	fx.setPaused("", false)
+	fx.settle()
+	fx.holds("other", "")
+	if got := fx.up.Status().OrphanedRoutes; len(got) != 1 || got[0].Name != "a/#" || got[0].Messages != 1 {
+		t.Fatalf("orphaned routes = %+v, want a/# with one message", got)
+	}
+	fx.up.deleteUnused()
+	if _, err := fx.up.Cursors().Delete(t.Context(), "a/#"); err != nil {
+		t.Fatal(err)
+	}
+	fx.up.deleteUnused()
+	if got := fx.broker.RouteQueues(); len(got) != 1 {
+		t.Errorf("queues = %v, want only that of b/#", got)
+	}
+}
+
+func TestFormerTargetGetsNothingTwice(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"})
+	fx.send(0, "a/1")
+	fx.settle()
+	fx.reload(Route{MQTT: "a/#", To: "two"})
+	fx.send(1, "a/1")
+	fx.reload(Route{MQTT: "a/#", To: "two"}, Route{MQTT: "a/#", To: "one"})
+	fx.settle()
+	fx.holds("one", "0 1")
+	fx.holds("two", "1")
+}
+
+func TestSwitchBetweenFromAndMQTTSendsTheBacklogFirstAndOnce(t *testing.T) {
+	from, mqtt := Route{From: "mqtt", To: "out"}, Route{MQTT: "#", To: "out"}
+	for name, routes := range map[string][]Route{"from first": {from, mqtt, from, mqtt}, "mqtt first": {mqtt, from, mqtt, from}} {
+		t.Run(name, func(t *testing.T) {
+			fx := newMQTTFixture(t, routes[0])
+			n := 0
+			send := func() {
+				for range 5 {
+					fx.send(n, "a")
+					n++
+				}
+			}
+			for _, next := range routes[1:] {
+				send()
+				fx.settle()
+				fx.setPaused("", true)
+				send()
+				fx.reload(next)
+				send()
+				fx.setPaused("", false)
+				fx.expect("out", n)
+			}
+			fx.settle()
+			fx.holds("out", count(0, n))
+		})
+	}
+}
+
+func TestBacklogOfAFormerPartPrecedesNewerMessagesAndKeepsItsPause(t *testing.T) {
+	fx := newMQTTFixture(t)
+	if err := fx.up.Close(t.Context()); err != nil { // it would suspend the cursor
+		t.Fatal(err)
+	}
+	if err := fx.topic("mqtt--home").Subscriptions().Ensure(t.Context(), route.SubscriptionPrefix+"mqtt.home"); err != nil {
+		t.Fatal(err)
+	}
+	fx.publish("mqtt--home", 0, 50)
+	if err := fx.up.setPause(t.Context(), "mqtt.home", new(fx.opts.Clock())); err != nil {
+		t.Fatal(err)
+	}
+	fx.crash(Route{MQTT: "home/#", To: "out"})
+	fx.send(50, "home/a")
+	fx.cloud.until(t, "the backlog under the filter", func() bool {
+		r := fx.up.Status().Routes[0]
+		return r.Name == "home/#" && r.Backlog == 51 && !r.PausedSince.IsZero()
+	})
+	if text := fmt.Sprint(new(fx.up.Status()).Report(10).Topics); strings.Contains(text, "mqtt") {
+		t.Errorf("the status shows an internal name: %s", text)
+	}
+	fx.setPaused("home/#", false)
+	fx.expect("out", 51)
+}
+
+func TestPauseOfOneRouteHoldsTheQueueThatItShares(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"}, Route{MQTT: "b/#", To: "out"}, Route{MQTT: "b/alarm", To: "out", Priority: route.PriorityHigh})
+	fx.setPaused("b/#", true)
+	fx.send(1, "b/1")
+	fx.send(0, "b/alarm")
+	fx.expect("out", 1)
+	if st := fx.up.Status(); st.Topics[0].Topic != "a/#, b/#" {
+		t.Errorf("the shared queue is listed as %q", st.Topics[0].Topic)
+	}
+	fx.setPaused("b/#", false)
+	fx.expect("out", 2)
+}
+
+func TestCopierSkipsDownlinkAndLocalMessagesAndCountsUnreadableKeys(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out", Provenance: route.ProvenanceFull})
+	key := proto.String("a")
+	fx.put("mqtt", &pulsarpb.MessageMetadata{PartitionKey: key}, edge.EntryMetadata{Downlink: true}, []byte("down"))
+	fx.put("mqtt", &pulsarpb.MessageMetadata{PartitionKey: key, ReplicateTo: []string{wire.LocalCluster}}, edge.EntryMetadata{}, []byte("local"))
+	encrypted := &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(2), EncryptionKeys: []*pulsarpb.EncryptionKeys{{Key: key, Value: []byte("k")}}}
+	fx.put("mqtt", encrypted, edge.EntryMetadata{Messages: 2, Batch: true, Encrypted: true}, []byte("ciphertext"))
+	fx.send(0, "a")
+	fx.settle()
+	fx.holds("out", "0")
+	if n := fx.up.Status().incidents.unreadable; n != 2 {
+		t.Errorf("%d unreadable messages, want 2", n)
+	}
+	if names := fx.broker.Names(""); len(names) != 1 {
+		t.Errorf("topics = %v, want only the source", names)
+	}
+}
+
+func TestMQTTRoutesThatConflictAreRefused(t *testing.T) {
+	fx := mqttFixture{layout: &pattern.Layout{On: true, Default: mustName(t, "mqtt")}}
+	for want, routes := range map[string][]Route{
+		"shares a queue":       {{MQTT: "a/#", To: "out"}, {MQTT: "b/#", To: "out", Compression: route.CompressionZstd}},
+		"already forwards all": {{MQTT: "a/#", To: "out"}, {From: "*", To: "out"}},
+		"cannot be used with":  {{MQTT: "a/#", Forward: route.ForwardAcknowledged, Subscription: "s"}},
+	} {
+		if err := ValidateRoutes(testOptions("pulsar://localhost:1", fx.complete(routes)...)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: got %v, want %q", routes, err, want)
+		}
+	}
+}

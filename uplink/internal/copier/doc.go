@@ -1,0 +1,16 @@
+// Package copier copies the messages that MQTT routes select from a source topic into queues, which the uplink
+// forwards like any topic. The source is only read.
+//
+// There is one [Plan] for each source and cloud target. It names a normal and a high queue, and lists passes. A pass
+// copies what one set of filters selects. An edit ends the current pass at the end of the source and adds a new one,
+// which rereads the stored messages and skips those that an earlier pass selects. So a finished pass is a mark: it says
+// which names were copied, and up to which position.
+//
+// A [Copier] works through the passes in order, as a durable consumer of the source. It copies each message once:
+//
+//  1. A plan is saved before a copier uses it, and no copier runs while its plan changes.
+//  2. Each pass has its own producer name, and the sequence ID of a copy follows from the position of its original.
+//     Positions are never reused, so a queue drops exactly the copies that are repeated after a crash.
+//  3. The source is acknowledged only after the copies are synced.
+//  4. The cursor's attachment is the number of its pass. One write changes it and moves the cursor.
+package copier

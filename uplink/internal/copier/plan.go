@@ -1,0 +1,228 @@
+package copier
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"wayside/edge"
+	"wayside/edge/pattern/filter"
+)
+
+// Filter is the selection of one route.
+type Filter struct {
+	Match  string   `json:"match"`
+	Except []string `json:"except,omitempty"`
+	High   bool     `json:"high,omitempty"`
+}
+
+// Selects reports whether an MQTT name matches the filter and none of its exceptions.
+func (f Filter) Selects(name string) bool {
+	return filter.Match(f.Match, name) && !slices.ContainsFunc(f.Except, func(e string) bool { return filter.Match(e, name) })
+}
+
+// covers reports whether f certainly selects every name that inner selects.
+func (f Filter) covers(inner Filter) bool {
+	for _, e := range f.Except {
+		alsoExcepted := slices.ContainsFunc(inner.Except, func(other string) bool { return filter.Covers(other, e) })
+		if filter.Overlaps(e, inner.Match) && !alsoExcepted {
+			return false
+		}
+	}
+	return filter.Covers(f.Match, inner.Match)
+}
+
+// Selection holds the filters of all routes with one source and target.
+type Selection []Filter
+
+// Selects reports whether a filter selects an MQTT name, and whether a high one does.
+func (s Selection) Selects(name string) (selected, high bool) {
+	for _, f := range s {
+		if f.Selects(name) {
+			selected = true
+			high = high || f.High
+		}
+	}
+	return selected, high
+}
+
+// Has reports whether s has a filter of the given priority.
+func (s Selection) Has(high bool) bool {
+	return slices.ContainsFunc(s, func(f Filter) bool { return f.High == high })
+}
+
+// Covers reports whether s certainly selects every name that inner selects.
+func (s Selection) Covers(inner ...Filter) bool {
+	for _, i := range inner {
+		if !slices.ContainsFunc(s, func(f Filter) bool { return f.covers(i) }) {
+			return false
+		}
+	}
+	return true
+}
+
+func (s Selection) equal(other Selection) bool {
+	return slices.EqualFunc(s, other, func(a, b Filter) bool {
+		return a.Match == b.Match && a.High == b.High && slices.Equal(a.Except, b.Except)
+	})
+}
+
+// Pass copies the entries in (After, UpTo] that its filters select and those of no earlier pass did.
+type Pass struct {
+	// Number increases within a plan. It is 0 for a pass that another plan has made to the same target.
+	Number  uint64         `json:"number"`
+	Filters Selection      `json:"filters"`
+	Target  edge.TopicName `json:"target"`
+	After   edge.Position  `json:"after"`
+	UpTo    edge.Position  `json:"upTo"` // edge.Latest until an edit ends the pass
+}
+
+// Plan is the stored description of a copier.
+type Plan struct {
+	ID     string         `json:"id"` // its first filter at creation; unique for the source
+	Source edge.TopicName `json:"source"`
+	Passes []Pass         `json:"passes"` // oldest first; never empty
+}
+
+// SubscriptionPrefix starts the name of each copier's subscription on its source.
+const SubscriptionPrefix = "wayside.copy."
+
+// Subscription returns the name of the copier's subscription.
+func (p *Plan) Subscription() string { return SubscriptionPrefix + p.ID }
+
+// Queue returns the name of the normal or the high queue.
+func (p *Plan) Queue(high bool) edge.TopicName {
+	if high {
+		return p.Source.RouteQueue(p.ID + " (high)")
+	}
+	return p.Source.RouteQueue(p.ID)
+}
+
+// HasQueue reports whether name is one of the two queues.
+func (p *Plan) HasQueue(name edge.TopicName) bool {
+	return name == p.Queue(false) || name == p.Queue(true)
+}
+
+// Last returns the latest pass.
+func (p *Plan) Last() *Pass { return &p.Passes[len(p.Passes)-1] }
+
+// Active reports whether the copier has routes. Otherwise it only finishes its passes.
+func (p *Plan) Active() bool { return p.Last().UpTo == edge.Latest }
+
+// copied reports whether a pass before the one at index i has copied a name at a position.
+func (p *Plan) copied(i int, name string, at edge.Position) bool {
+	for _, earlier := range p.Passes[:i] {
+		if earlier.UpTo.Less(at) {
+			continue
+		}
+		if selected, _ := earlier.Filters.Selects(name); selected {
+			return true
+		}
+	}
+	return false
+}
+
+// Want is what the routes select from one source for one target.
+type Want struct {
+	Source, Target edge.TopicName
+	Filters        Selection
+}
+
+// Edit returns the plans after a change of the routes, and does not modify former. A plan continues with the same
+// target, or else with the same filters if its target is gone. No plan is removed. end returns the position of the
+// last entry that the former filters apply to.
+func Edit(former []Plan, wants []Want, end func(source edge.TopicName) edge.Position) []Plan {
+	plans := slices.Clone(former)
+	served := make([]*Want, len(plans))
+	for _, continues := range []func(*Plan, *Want) bool{
+		func(p *Plan, w *Want) bool { return p.Last().Target == w.Target },
+		func(p *Plan, w *Want) bool { return p.Active() && sameNames(p.Last().Filters, w.Filters) },
+		func(p *Plan, w *Want) bool { return sameNames(p.Last().Filters, w.Filters) },
+	} {
+		for k := range wants {
+			for i := range plans {
+				w := &wants[k]
+				if served[i] == nil && !slices.Contains(served, w) && plans[i].Source == w.Source && continues(&plans[i], w) {
+					served[i] = w
+				}
+			}
+		}
+	}
+	for i, w := range served {
+		p := &plans[i]
+		p.Passes = slices.Clone(p.Passes)
+		if p.Active() && w != nil && p.Last().Target == w.Target && p.Last().Filters.equal(w.Filters) {
+			continue
+		}
+		if p.Active() {
+			p.Last().UpTo = end(p.Source)
+		}
+		if w != nil {
+			p.addPass(w, p.Last().Number+1)
+		}
+	}
+	for k := range wants {
+		if !slices.Contains(served, &wants[k]) {
+			plans = append(plans, newPlan(plans, &wants[k]))
+		}
+	}
+	return plans
+}
+
+func sameNames(a, b Selection) bool { return a.Covers(b...) && b.Covers(a...) }
+
+// maxID is the length in bytes at which a filter is cut to form a Plan.ID.
+const maxID = 200
+
+// newPlan returns a plan that repeats nothing of what the others have copied for the same target.
+func newPlan(others []Plan, w *Want) Plan {
+	first := w.Filters[0].Match
+	first = strings.ToValidUTF8(first[:min(len(first), maxID)], "")
+	p := Plan{ID: first, Source: w.Source}
+	collides := func(o Plan) bool { return o.HasQueue(p.Queue(false)) || o.HasQueue(p.Queue(true)) }
+	for n := 2; slices.ContainsFunc(others, collides); n++ {
+		p.ID = first + "-" + strconv.Itoa(n)
+	}
+	for _, other := range others {
+		for _, pass := range other.Passes {
+			if other.Source == w.Source && pass.Target == w.Target {
+				pass.Number = 0
+				p.Passes = append(p.Passes, pass)
+			}
+		}
+	}
+	p.addPass(w, 1)
+	return p
+}
+
+// addPass adds a pass. It starts after the entries in which the earlier passes have left nothing for it.
+func (p *Plan) addPass(w *Want, number uint64) {
+	after := edge.Latest
+	for _, f := range w.Filters {
+		covered := edge.Earliest
+		for _, earlier := range p.Passes {
+			if earlier.Filters.Covers(f) {
+				covered = edge.Max(covered, earlier.UpTo)
+			}
+		}
+		after = edge.Min(after, covered)
+	}
+	p.Passes = append(p.Passes, Pass{Number: number, Filters: w.Filters, Target: w.Target, After: after, UpTo: edge.Latest})
+}
+
+// Prune drops the passes before the one with the number current that no longer affect what is copied: their entries
+// lie before start, or a later pass covers them.
+func (p *Plan) Prune(current uint64, start edge.Position) {
+	var kept []Pass
+	for i, pass := range p.Passes {
+		replaces := func(later Pass) bool {
+			isFinished := later.Number < current
+			return isFinished && later.Target == pass.Target && !later.UpTo.Less(pass.UpTo) && later.Filters.Covers(pass.Filters...)
+		}
+		obsolete := !start.Less(pass.UpTo) || slices.ContainsFunc(p.Passes[i+1:], replaces)
+		if pass.Number >= current || !obsolete || i == len(p.Passes)-1 {
+			kept = append(kept, pass)
+		}
+	}
+	p.Passes = kept
+}

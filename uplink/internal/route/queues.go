@@ -1,0 +1,156 @@
+package route
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"wayside/edge"
+	"wayside/uplink/internal/copier"
+)
+
+// QueueCursor is the ID of the cursor that a queue is created with.
+const QueueCursor = "queue"
+
+// SourceOf returns the topic that the messages of a queue or of a former part were published to, or else name.
+func SourceOf(name edge.TopicName) edge.TopicName { return wholeOf(name.Source()) }
+
+// Filter returns what an MQTT route selects.
+func (r *Rule) Filter() copier.Filter {
+	return copier.Filter{Match: r.MQTT, Except: r.Except, High: r.High()}
+}
+
+// Readers returns the MQTT routes that select messages from a topic.
+func (t *Table) Readers(source edge.TopicName) []*Rule {
+	return slices.DeleteFunc(slices.Clone(t.Routes), func(r *Rule) bool { return !slices.Contains(r.sources, source) })
+}
+
+// Selects reports whether an MQTT route selects a name.
+func (t *Table) Selects(name string) bool {
+	return slices.ContainsFunc(t.Routes, func(r *Rule) bool { return r.MQTT != "" && r.Filter().Selects(name) })
+}
+
+// Target returns the cloud topic of source on route r, or the zero value if it has no valid one.
+func (t *Table) Target(r *Rule, source edge.TopicName) edge.TopicName {
+	to, _, _ := t.Resolve(r, source)
+	return to
+}
+
+// Wants returns what the MQTT routes select, for each source and target.
+func (t *Table) Wants() (all []copier.Want) {
+	for _, r := range t.Routes {
+		for _, source := range r.sources {
+			target := t.Target(r, source)
+			i := slices.IndexFunc(all, func(w copier.Want) bool { return w.Source == source && w.Target == target })
+			if i < 0 {
+				i = len(all)
+				all = append(all, copier.Want{Source: source, Target: target})
+			}
+			all[i].Filters = append(all[i].Filters, r.Filter())
+		}
+	}
+	return all
+}
+
+// SetCopiers gives the queues of the plans their routes. It must be called before t is shared.
+func (t *Table) SetCopiers(plans []copier.Plan) {
+	t.Copiers = plans
+	t.queues = map[edge.TopicName]*Rule{}
+	for i := range plans {
+		for _, high := range []bool{false, true} {
+			if r := t.queueRule(&plans[i], high); r != nil {
+				t.queues[plans[i].Queue(high)] = r
+			}
+		}
+	}
+}
+
+// queueRule returns the rule that forwards a queue, or nil. A queue is sent while any MQTT route has its target, or
+// a route with From has its source and target.
+func (t *Table) queueRule(p *copier.Plan, high bool) *Rule {
+	otherTarget := func(r *Rule) bool { return t.Target(r, p.Source) != p.Last().Target }
+	if from := slices.DeleteFunc(t.Match(p.Source), otherTarget); len(from) > 0 {
+		r := from[0].Draining()
+		r.Forward = ForwardStored // the queue does not have its subscription
+		r.Subscription = ""
+		return r
+	}
+	routes := slices.DeleteFunc(t.Readers(p.Source), otherTarget)
+	if len(routes) == 0 {
+		routes = slices.DeleteFunc(slices.Clone(t.Routes), func(r *Rule) bool { return r.MQTT == "" || otherTarget(r) })
+	}
+	if len(routes) == 0 {
+		return nil
+	}
+	sharing := slices.DeleteFunc(slices.Clone(routes), func(r *Rule) bool { return r.High() != high })
+	if len(sharing) == 0 {
+		return routes[0]
+	}
+	first := *sharing[0]
+	first.Names = nil
+	var filters []string
+	for _, r := range sharing {
+		first.Names = append(first.Names, r.Name)
+		filters = append(filters, r.MQTT)
+	}
+	first.Filters = strings.Join(filters, ", ")
+	return &first
+}
+
+// Draining returns a copy of r with Drains set.
+func (r *Rule) Draining() *Rule {
+	c := *r
+	c.Drains = true
+	return &c
+}
+
+// Drainers returns the routes that send what cursors of other routes have left on a topic for their target: the MQTT
+// routes on their sources, and all routes of a topic on its former parts.
+func (t *Table) Drainers(name edge.TopicName) []*Rule {
+	if whole := wholeOf(name); whole != name {
+		return append(t.Readers(whole), t.Match(whole)...)
+	}
+	return t.Readers(name)
+}
+
+// Label returns the name under which users see a topic on a route: the filters of an MQTT route, or else the source.
+func (r *Rule) Label(name edge.TopicName) string { return cmp.Or(r.Filters, SourceOf(name).String()) }
+
+// conflicts returns an error for each MQTT route that cannot be used together with another route.
+func (t *Table) conflicts() (errs []error) {
+	for i, r := range t.Routes {
+		for _, source := range r.sources {
+			target, _, err := t.Resolve(r, source)
+			if err != nil {
+				errs = append(errs, err)
+				break
+			}
+			sameTarget := func(other *Rule) bool { return t.Target(other, source) == target }
+			from := t.Match(source)
+			if k := slices.IndexFunc(from, sameTarget); k >= 0 {
+				errs = append(errs, fmt.Errorf("route %s: route %s already forwards all of %s to %s; remove one, or change its target",
+					r.Name, from[k].Name, source, target))
+				break
+			}
+			differs := func(other *Rule) bool {
+				sharesQueue := slices.Contains(other.sources, source) && sameTarget(other) && other.High() == r.High()
+				return sharesQueue && !reflect.DeepEqual(other.queueSettings(), r.queueSettings())
+			}
+			if k := slices.IndexFunc(t.Routes[:i], differs); k >= 0 {
+				errs = append(errs, fmt.Errorf("route %s: it shares a queue with route %s, which has the same target and priority; "+
+					"give both the same settings apart from name, mqtt and except", r.Name, t.Routes[k].Name))
+				break
+			}
+		}
+	}
+	return errs
+}
+
+// queueSettings returns the settings that the routes of one queue must have in common.
+func (r *Rule) queueSettings() Route {
+	s := r.Route
+	s.Name, s.MQTT, s.Except, s.To, s.Layout, s.Schema = "", "", nil, "", nil, ""
+	return s
+}
