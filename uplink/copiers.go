@@ -338,15 +338,6 @@ func (u *Uplink) Queues(source edge.TopicName, key string, hasKey bool) (queues 
 	return queues
 }
 
-// Selects reports whether an MQTT route selects an MQTT name. u may be nil.
-func (u *Uplink) Selects(name string) bool { return u != nil && u.routes.Load().Selects(name) }
-
-// Selects is like [Uplink.Selects] for the valid routes of o.
-func Selects(o Options, name string) bool {
-	t, _ := o.routeTable(o.Routes) // the table holds the valid ones
-	return t.Selects(name)
-}
-
 // copierEffects describes the filters of t that start with the stored messages. former are the plans before the edit.
 func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effects []string) {
 	for i, p := range t.Copiers {

@@ -4,9 +4,7 @@
 // name of a target from a source and those captures. Both can be reduced to a [Glob], which shows
 // without listing any topics whether a target can be a source again.
 //
-// A [Layout] translates an MQTT filter into topics. The filter of a route gets a topic of its own, a [Part] of
-// mqtt.topic. The filters of two routes are disjoint or nested, so a route forwards whole topics: each one whose
-// filter it covers.
+// A [Layout] translates an MQTT filter into the topics that store its messages.
 //
 // All types are immutable and safe for concurrent use.
 package pattern

@@ -45,7 +45,7 @@ func Parse(s string) (Pattern, error) {
 		return Pattern{}, fmt.Errorf("%q is neither topic nor tenant/namespace/topic", s)
 	}
 	if whole := Whole(edge.TopicName{Local: part[2]}).Local; whole != part[2] {
-		return Pattern{}, fmt.Errorf("%q names a part of the topic %s and never matches: select its messages with the key mqtt", s, whole)
+		return Pattern{}, fmt.Errorf("%q is a reserved name and never matches: select messages of the topic %s with the key mqtt", s, whole)
 	}
 	// The pattern must be a valid name when its wildcards are replaced.
 	if _, err := edge.ParseTopicName(strings.ReplaceAll(strings.Join(part, "/"), "*", "x")); err != nil {
@@ -83,7 +83,7 @@ func namesPartition(s string) bool {
 // Glob returns the pattern in the form tenant/namespace/topic.
 func (p *Pattern) Glob() Glob { return Glob(p.glob) }
 
-// Match reports whether name matches, ignoring the suffix of a partition or a [Part]. It returns the text that each
+// Match reports whether name matches, ignoring the suffix of a partition or a former part (see [Whole]). It returns the text that each
 // wildcard captured.
 func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
 	if name.IsRouteQueue() {

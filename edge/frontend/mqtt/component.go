@@ -286,7 +286,7 @@ func (c *Component) Status() any {
 // topics lists the mappings and the default log.
 func topics(site *component.Site) (all []api.Topic) {
 	l := site.Layout
-	for _, p := range append(slices.Clip(l.Mappings), pattern.Part{Filter: "#", Topic: l.Default}) {
+	for _, p := range append(slices.Clip(l.Mappings), pattern.Mapping{Filter: "#", Topic: l.Default}) {
 		all = append(all, api.Topic{Filter: p.Filter, Topic: p.Topic.String(), Forwarded: site.UplinkEnabled && site.Routes.Forwards(p.Topic)})
 	}
 	return all

@@ -83,6 +83,8 @@ func logValue(p *edge.TopicName) setting.Value {
 		case err != nil:
 		case !name.IsPersistent():
 			err = fmt.Errorf("%q is not persistent, but MQTT messages are acknowledged only after they are stored", s)
+		case pattern.Whole(name) != name:
+			err = fmt.Errorf("%q is a reserved name; choose another one", s)
 		case name.LikePartition():
 			err = fmt.Errorf("%q is named like a partition, but MQTT needs a non-partitioned topic", s)
 		}
@@ -190,7 +192,7 @@ func (c *Component) Layout() pattern.Layout {
 	l := pattern.Layout{On: c.enabled(), Default: c.opts.Topic}
 	for _, m := range c.mappings {
 		if m.hasTopic() {
-			l.Mappings = append(l.Mappings, pattern.Part{Filter: m.Filter, Topic: m.Topic})
+			l.Mappings = append(l.Mappings, pattern.Mapping{Filter: m.Filter, Topic: m.Topic})
 		}
 	}
 	return l

@@ -27,11 +27,6 @@ func (t *Table) Readers(source edge.TopicName) []*Rule {
 	return slices.DeleteFunc(slices.Clone(t.Routes), func(r *Rule) bool { return !slices.Contains(r.sources, source) })
 }
 
-// Selects reports whether an MQTT route selects a name.
-func (t *Table) Selects(name string) bool {
-	return slices.ContainsFunc(t.Routes, func(r *Rule) bool { return r.MQTT != "" && r.Filter().Selects(name) })
-}
-
 // Target returns the cloud topic of source on route r, or the zero value if it has no valid one.
 func (t *Table) Target(r *Rule, source edge.TopicName) edge.TopicName {
 	to, _, _ := t.Resolve(r, source)

@@ -89,6 +89,16 @@ func checkRouteFilters(layout *pattern.Layout, r *uplink.Route, path string, pro
 	}
 }
 
+// withoutMQTT is like options, but leaves out the routes with an MQTT filter.
+func (r routes) withoutMQTT() uplink.Options {
+	o := r.options()
+	o.Routes = slices.DeleteFunc(o.Routes, func(route uplink.Route) bool { return route.MQTT != "" })
+	return o
+}
+
+// Forwards implements component.Routes.
+func (r routes) Forwards(t edge.TopicName) bool { return uplink.Forwards(r.withoutMQTT(), t) }
+
 // Selects implements component.Routes.
 func (r routes) Selects(name string) bool {
 	matches := func(f string) bool { return f != "" && filter.Match(f, name) }
@@ -99,8 +109,7 @@ func (r routes) Selects(name string) bool {
 
 // ReturnsTo implements component.Routes.
 func (r routes) ReturnsTo(t edge.TopicName, names string) []edge.TopicName {
-	o := r.options()
-	o.Routes = slices.DeleteFunc(o.Routes, func(route uplink.Route) bool { return route.MQTT != "" })
+	o := r.withoutMQTT()
 	for i, route := range r.Uplink.Routes {
 		if route.MQTT == "" || !slices.Contains(r.Layout().Mapped(route.MQTT), t) {
 			continue

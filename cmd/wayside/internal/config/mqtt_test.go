@@ -129,6 +129,9 @@ func TestFiltersOfRoutesMayOverlapInAnyWay(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if cfg.Site().Routes.Forwards(cfg.Layout().Default) {
+		t.Error("all MQTT messages count as forwarded")
+	}
 	for name, want := range map[string]bool{"home/a/t": true, "home/a/alarm": true, "m/b": true, "home/a/LWT": false, "m/c": false} {
 		if got := cfg.Site().Routes.Selects(name); got != want {
 			t.Errorf("%s is selected: %t, want %t", name, got, want)

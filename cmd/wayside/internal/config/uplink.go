@@ -287,6 +287,5 @@ type routes struct{ *Config }
 // options uses a placeholder for an edge ID that is not configured.
 func (r routes) options() uplink.Options { return UplinkOptions(r.Config, cmp.Or(r.Edge.ID, "edge")) }
 
-func (r routes) Forwards(t edge.TopicName) bool    { return uplink.Forwards(r.options(), t) }
 func (r routes) Reserves(t edge.TopicName) bool    { return uplink.Reserves(r.options(), t) }
 func (r routes) DownlinkTargets() []edge.TopicName { return uplink.DownlinkTargets(r.options()) }

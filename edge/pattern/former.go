@@ -1,0 +1,37 @@
+package pattern
+
+import (
+	"cmp"
+	"strings"
+
+	"wayside/edge"
+)
+
+// Earlier versions stored the MQTT messages of each route in a topic of its own, a part of mqtt.topic. A data
+// directory may still have such topics.
+
+// partMarker precedes the name of a part: mqtt--tele is a part of mqtt, and in--mqtt--tele one of in.
+const partMarker = "mqtt--"
+
+// Whole returns the topic that name is a former part of, or else name.
+func Whole(name edge.TopicName) edge.TopicName {
+	if whole, _, found := strings.Cut(name.Local, "--"+partMarker); found {
+		name.Local = whole
+	} else if strings.HasPrefix(name.Local, partMarker) {
+		name.Local = "mqtt"
+	}
+	return name
+}
+
+// FilterName returns the word by which earlier versions named the part and the route of an MQTT filter.
+func FilterName(f string) string {
+	const maxLength = 64
+	words := strings.NewReplacer("/", ".", "+", "any", "#", "all").Replace(strings.TrimSuffix(f, "/#"))
+	name := strings.Map(func(r rune) rune {
+		if r == '-' || !edge.ValidPart(string(r)) {
+			return '_'
+		}
+		return r
+	}, words)
+	return cmp.Or(name[:min(len(name), maxLength)], "_")
+}
