@@ -23,6 +23,9 @@ import (
 	"wayside/wire"
 )
 
+// QueueSubscription is the subscription through which the queue of an MQTT route is forwarded.
+const QueueSubscription = route.SubscriptionPrefix + route.QueueCursor
+
 // copiersKey is the key of all copier.Plan values in Options.Store, as JSON.
 const copiersKey = "uplink/copiers"
 
@@ -39,7 +42,8 @@ type copierSet struct {
 	done         chan struct{}      // closed when the goroutines of start have ended
 
 	running    atomic.Pointer[[]*runningCopier]
-	unreadable atomic.Int64 // see copier.Copier.Unreadable
+	failure    atomic.Pointer[string] // why the copiers were not started, or nil
+	unreadable atomic.Int64           // see copier.Copier.Unreadable
 }
 
 type runningCopier struct {
@@ -73,9 +77,10 @@ func (cs *copierSet) save(ctx context.Context) error {
 	return nil
 }
 
-// edited returns the plans for the routes of t. It changes nothing, and blocks while it loads the sources.
-func (cs *copierSet) edited(ctx context.Context, t *route.Table) (plans []copier.Plan, err error) {
-	plans = copier.Edit(cs.plans, t.Wants(), func(name edge.TopicName) edge.Position {
+// prepare gives t the plans that follow from its routes. It changes nothing else, and blocks while it loads the sources.
+// Even after an error, t can be used to describe the edit.
+func (cs *copierSet) prepare(ctx context.Context, t *route.Table) (err error) {
+	t.SetCopiers(copier.Edit(cs.plans, t.Wants(), func(name edge.TopicName) edge.Position {
 		source, openErr := cs.broker.Open(ctx, name, false)
 		if openErr == nil {
 			return source.Ledgers().End()
@@ -84,24 +89,17 @@ func (cs *copierSet) edited(ctx context.Context, t *route.Table) (plans []copier
 			err = fmt.Errorf("apply the mqtt routes: %w", openErr)
 		}
 		return edge.Earliest
-	})
-	return plans, err
+	}))
+	return err
 }
 
-// edit applies the routes of t to the copiers, which must be stopped, and to all cursors. publish must make t the
-// current table. After an error nothing has changed. It blocks on the store.
+// apply applies a prepared table to the copiers and to all cursors. No copier may have run since prepare. publish must
+// make t the current table. It blocks on the store.
 //
 // A cursor releases its entries only after the cursor that follows it holds them.
-func (cs *copierSet) edit(ctx context.Context, t *route.Table, cursors *binding.Set, publish func() error) error {
-	plans, err := cs.edited(ctx, t)
-	if err != nil {
-		return err
-	}
-	t.SetCopiers(plans)
-	if err := publish(); err != nil {
-		return err
-	}
-	cs.plans = plans
+func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding.Set, publish func()) {
+	cs.failure.Store(nil)
+	cs.plans = t.Copiers
 	_ = cs.save(ctx) // a full disk must not prevent an edit; no copier runs until start has saved the plans
 	cs.eachSource(ctx, func(p *copier.Plan, source *topic.Topic) error {
 		if !p.Active() {
@@ -110,8 +108,9 @@ func (cs *copierSet) edit(ctx context.Context, t *route.Table, cursors *binding.
 		subs := source.Subscriptions()
 		return errors.Join(subs.Ensure(ctx, p.Subscription()), subs.Resume(ctx, p.Subscription()))
 	})
+	publish()
 	cursors.BindAll(ctx)
-	cs.plans = slices.Clone(plans) // t keeps the others
+	cs.plans = slices.Clone(cs.plans) // those of t must not change
 	cs.eachSource(ctx, func(p *copier.Plan, source *topic.Topic) error {
 		p.Passes = slices.Clone(p.Passes)
 		p.Prune(p.CurrentPass(source), source.Ledgers().Start())
@@ -119,10 +118,12 @@ func (cs *copierSet) edit(ctx context.Context, t *route.Table, cursors *binding.
 			last.After = edge.Max(last.After, binding.Forwarded(source, last.Target))
 		}
 		_, err := cursors.Bindings(ctx, p.Source)
-		return errors.Join(err, suspendUnused(ctx, t, source))
+		if subs := source.Subscriptions(); !p.Active() && subs.Has(p.Subscription()) { // suspends it where its last pass ends
+			err = errors.Join(err, subs.SetSystemProperty(ctx, p.Subscription(), edge.EndProperty, p.Last().UpTo.String()))
+		}
+		return errors.Join(err, suspendUnknown(ctx, t, source))
 	})
 	_ = cs.save(ctx) // as above
-	return nil
 }
 
 // eachSource calls do for each plan whose source exists, and logs its errors.
@@ -136,8 +137,8 @@ func (cs *copierSet) eachSource(ctx context.Context, do func(*copier.Plan, *topi
 	}
 }
 
-// suspendUnused suspends the cursors of the copiers that have no route.
-func suspendUnused(ctx context.Context, t *route.Table, source *topic.Topic) (err error) {
+// suspendUnknown suspends the cursors that no copier uses, as after the loss of the plans.
+func suspendUnknown(ctx context.Context, t *route.Table, source *topic.Topic) (err error) {
 	for name := range source.Subscriptions().SystemCursors(copier.SubscriptionPrefix) {
 		if !slices.Contains(t.InitialSubscriptions(source.Name()), name) {
 			err = errors.Join(err, source.Subscriptions().Suspend(ctx, name))
@@ -148,10 +149,13 @@ func suspendUnused(ctx context.Context, t *route.Table, source *topic.Topic) (er
 
 // start creates the queues that have routes, and runs the copiers in wg until ctx ends or stop is called.
 func (cs *copierSet) start(ctx context.Context, wg *taskGroup, unpacker *wire.BatchReader) {
+	if cs.failure.Load() != nil { // the plans are those of an earlier configuration
+		return
+	}
 	var all []*runningCopier
 	for _, p := range cs.plans {
 		for _, high := range []bool{false, true} {
-			if p.Active() && p.Last().Filters.Has(high) {
+			if p.Feeds(p.Queue(high)) {
 				_, _ = cs.broker.Open(catalog.WithSystemTopic(ctx), p.Queue(high), true) // the first copy retries and reports a failure
 			}
 		}
@@ -249,13 +253,20 @@ func (cs *copierSet) find(queue edge.TopicName) *runningCopier {
 	return nil
 }
 
-// finished reports whether a copier has no routes and adds nothing more to its queues. It may block on the store.
-func (c *runningCopier) finished(ctx context.Context) bool {
-	source, err := c.Broker.Open(ctx, c.Plan.Source, false)
-	if err != nil {
-		return !c.Plan.Active() && !c.Broker.Exists(c.Plan.Source)
+// fills reports whether the copier may add to one of its queues under its current plan. It may block on the store.
+func (c *runningCopier) fills(ctx context.Context, queue edge.TopicName) bool {
+	p := &c.Plan
+	if p.Feeds(queue) {
+		return true
 	}
-	return !c.Plan.Active() && c.Plan.Reached(ctx, source, edge.Latest)
+	source, err := c.Broker.Open(ctx, p.Source, false)
+	if err != nil {
+		return c.Broker.Exists(p.Source)
+	}
+	if p.Active() {
+		return p.CurrentPass(source) != p.Last().Number
+	}
+	return !p.Reached(ctx, source, edge.Latest)
 }
 
 // catchUpTimeout bounds catchUp.
@@ -300,21 +311,32 @@ func (c *runningCopier) addStatus(t *TopicStatus, queue edge.TopicName, pending 
 // sweepInterval is how often sweep runs.
 const sweepInterval = 10 * time.Second
 
-// sweep deletes, until the uplink stops, the empty queues that have no route.
+// sweep calls deleteUnused until the uplink stops.
 func (u *Uplink) sweep() {
 	for sleep(u.run, sweepInterval) {
 		u.deleteUnused()
 	}
 }
 
+// deleteUnused deletes the queues that get no more copies and the former parts, unless they have a backlog.
 func (u *Uplink) deleteUnused() {
 	u.copiers.editMu.Lock()
 	defer u.copiers.editMu.Unlock()
+	if u.copiers.failure.Load() != nil { // it is unknown which queues are in use
+		return
+	}
 	for _, name := range u.broker.RouteQueues() {
-		if c := u.copiers.find(name); len(u.routes.Load().Match(name)) > 0 || c != nil && !c.finished(u.run) {
-			continue
+		if c := u.copiers.find(name); c == nil || !c.fills(u.run, name) {
+			_ = u.broker.Delete(u.run, name, false) // it is refused while the queue has a backlog
 		}
-		_ = u.broker.Delete(u.run, name, false) // it is refused while the queue has a backlog
+	}
+	if !slices.ContainsFunc(u.formerParts, u.broker.Exists) {
+		return
+	}
+	for _, s := range u.broker.Summaries() {
+		if slices.Contains(u.formerParts, s.Name) && s.BacklogBytes == 0 {
+			_ = u.broker.Delete(u.run, s.Name, false) // it is refused while the topic has clients
+		}
 	}
 }
 
@@ -359,52 +381,4 @@ func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effe
 // wasActive reports whether a queue belongs to one of the plans, and that has routes.
 func wasActive(plans []copier.Plan, queue edge.TopicName) bool {
 	return slices.ContainsFunc(plans, func(p copier.Plan) bool { return p.Active() && p.HasQueue(queue) })
-}
-
-// awaitsDrain reports whether the topic name must not send to target on route r yet, because older messages of the
-// same source wait for that target on a cursor that only drains. A high route waits only for high ones. It may block
-// on the store.
-func (u *Uplink) awaitsDrain(name edge.TopicName, r *route.Rule, target edge.TopicName) bool {
-	if r.Drains {
-		return false
-	}
-	for _, c := range u.copiers.all() { // the queue of a removed copier may still grow
-		if name == c.Plan.Source && c.Plan.Last().Target == target && !c.finished(u.run) {
-			return true
-		}
-	}
-	source := route.SourceOf(name)
-	others := slices.Concat(u.formerParts, u.broker.RouteQueues(), []edge.TopicName{source})
-	for _, other := range others {
-		if other == name || route.SourceOf(other) != source {
-			continue
-		}
-		bindings, err := u.cursors.Bindings(u.run, other)
-		if err != nil {
-			return true
-		}
-		for _, b := range bindings {
-			precedes := b.Rule != nil && b.Rule.Drains && (b.Rule.High() || !r.High())
-			if precedes && u.routes.Load().Target(b.Rule, other) == target && u.hasBacklog(other, b.ID) {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// hasBacklog reports whether a cursor has unacknowledged entries, or may have some.
-func (u *Uplink) hasBacklog(name edge.TopicName, cursor string) bool {
-	t, err := u.broker.Open(u.run, name, false)
-	if err != nil {
-		return u.broker.Exists(name)
-	}
-	for subscription := range t.Subscriptions().SystemCursors(route.SubscriptionPrefix) {
-		if id, _ := binding.ID(subscription); id == cursor {
-			if next, _ := t.Subscriptions().Unacked(u.run, subscription, edge.Earliest, 1); len(next) > 0 {
-				return true
-			}
-		}
-	}
-	return false
 }

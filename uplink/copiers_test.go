@@ -1,7 +1,10 @@
 package uplink
 
 import (
+	"bytes"
 	"cmp"
+	"compress/zlib"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
 	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
 	"wayside/uplink/internal/route"
@@ -64,7 +68,8 @@ func (fx *mqttFixture) crash(routes ...Route) {
 	fx.start(fx.opts)
 }
 
-// send stores one entry with the numbers from first on, one for each key. Several keys make a batch.
+// send stores one entry with the numbers from first on, one for each key. Several keys make a batch, which is
+// compressed if first is even.
 func (fx *mqttFixture) send(first int, keys ...string) {
 	fx.t.Helper()
 	if len(keys) == 1 {
@@ -76,7 +81,16 @@ func (fx *mqttFixture) send(first int, keys ...string) {
 		payload, _ = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{PartitionKey: &key}, []byte(strconv.Itoa(first+i)))
 	}
 	n := int32(len(keys))
-	fx.put("mqtt", &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}, edge.EntryMetadata{Messages: n, Batch: true}, payload)
+	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}
+	if first%2 == 0 {
+		meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZLIB.Enum(), proto.Uint32(uint32(len(payload)))
+		var packed bytes.Buffer
+		w := zlib.NewWriter(&packed)
+		_, _ = w.Write(payload) // a buffer cannot fail
+		_ = w.Close()
+		payload = packed.Bytes()
+	}
+	fx.put("mqtt", meta, edge.EntryMetadata{Messages: n, Batch: true}, payload)
 }
 
 // settle waits until the copiers have read everything and the routes have no backlog.
@@ -181,6 +195,7 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 					fx.setPaused("", rng.IntN(2) == 0)
 				case step == 5:
 					fx.up.copiers.catchUp(t.Context())
+					fx.up.deleteUnused()
 				default:
 					keys := []string{pick(names)}
 					for rng.IntN(3) == 0 {
@@ -280,6 +295,13 @@ func TestSwitchBetweenFromAndMQTTSendsTheBacklogFirstAndOnce(t *testing.T) {
 				fx.setPaused("", false)
 				fx.expect("out", n)
 			}
+			fx.setPaused("", true) // several switches in one outage
+			for _, next := range routes {
+				send()
+				fx.reload(next)
+			}
+			send()
+			fx.setPaused("", false)
 			fx.settle()
 			fx.holds("out", count(0, n))
 		})
@@ -295,6 +317,11 @@ func TestBacklogOfAFormerPartPrecedesNewerMessagesAndKeepsItsPause(t *testing.T)
 		t.Fatal(err)
 	}
 	fx.publish("mqtt--home", 0, 50)
+	part := mustName(t, "mqtt--home")
+	parts, _ := json.Marshal([]map[string]any{{"filter": "home/#", "topic": part}})
+	if err := fx.up.opts.putValue(t.Context(), formerPartsKey, parts); err != nil {
+		t.Fatal(err)
+	}
 	if err := fx.up.setPause(t.Context(), "mqtt.home", new(fx.opts.Clock())); err != nil {
 		t.Fatal(err)
 	}
@@ -307,8 +334,13 @@ func TestBacklogOfAFormerPartPrecedesNewerMessagesAndKeepsItsPause(t *testing.T)
 	if text := fmt.Sprint(new(fx.up.Status()).Report(10).Topics); strings.Contains(text, "mqtt") {
 		t.Errorf("the status shows an internal name: %s", text)
 	}
+	fx.up.deleteUnused()
 	fx.setPaused("home/#", false)
 	fx.expect("out", 51)
+	fx.cloud.until(t, "the deletion of the part", func() bool {
+		fx.up.deleteUnused()
+		return !fx.broker.Exists(part)
+	})
 }
 
 func TestPauseOfOneRouteHoldsTheQueueThatItShares(t *testing.T) {
@@ -340,6 +372,85 @@ func TestCopierSkipsDownlinkAndLocalMessagesAndCountsUnreadableKeys(t *testing.T
 	if names := fx.broker.Names(""); len(names) != 1 {
 		t.Errorf("topics = %v, want only the source", names)
 	}
+}
+
+func TestQueueHasTheTimeToLiveOfItsSourceAndReportsGapsUnderItsName(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out", ApplyTTL: true})
+	fx.setPaused("", true)
+	fx.stamp = true
+	for n := 0; n < 2*defaultWindowMessages; n += 100 { // what the forwarder holds is still sent
+		fx.send(n, slices.Repeat([]string{"a/1"}, 100)...)
+	}
+	fx.up.copiers.catchUp(t.Context())
+	setTTL := func(p *catalog.Policies) error { p.TTL = new(int64(1)); return nil }
+	if err := fx.broker.UpdatePolicies(t.Context(), fx.layout.Default.String(), setTTL); err != nil {
+		t.Fatal(err)
+	}
+	fx.cloud.until(t, "expired messages", func() bool {
+		if queue := fx.broker.Loaded(fx.layout.Default.RouteQueue("a/#")); queue != nil {
+			queue.Retention().ApplyTTL()
+		}
+		topics := fx.up.Status().Topics
+		return len(topics) == 1 && topics[0].Missing[edge.DropAge] > 0
+	})
+	fx.setPaused("", false)
+	if record := texts(fx.cloud.frames(t, gapTopic, 1)); !strings.Contains(record, `"topic":"persistent://public/default/mqtt"`) {
+		t.Errorf("gap record = %s, want the name of the source", record)
+	}
+}
+
+func TestMessagesFromARunWithoutTheUplinkAreSent(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
+	fx.send(0, "a/1")
+	if err := fx.up.Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	Suspend(fx.broker, fx.up.opts)
+	fx.send(1, "a/1")
+	fx.restart(fx.opts)
+	fx.send(2, "a/1")
+	fx.settle()
+	fx.holds("out", "0 1 2")
+}
+
+func TestCopierContinuesOnARecreatedSource(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
+	fx.send(0, "a/1", "a/1")
+	fx.reload(Route{MQTT: "#", To: "out"})
+	fx.settle()
+	if err := fx.broker.Delete(t.Context(), fx.layout.Default, true); err != nil {
+		t.Fatal(err)
+	}
+	clear(fx.producers)
+	fx.send(2, "a/1")
+	fx.settle()
+	fx.holds("out", "0 1 2")
+}
+
+func TestEditOnAFullDiskTakesEffectOnceThereIsSpace(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
+	fx.send(0, "a/1", "b/1")
+	fx.settle()
+	fx.store.Fail(edge.ErrStoreFull)
+	fx.reload(Route{MQTT: "#", To: "out"})
+	fx.cloud.until(t, "a warning", func() bool {
+		return slices.ContainsFunc(new(fx.up.Status()).Problems(), func(p edge.Problem) bool { return strings.Contains(p.Message, "failed to queue") })
+	})
+	fx.store.Fail(nil)
+	fx.settle()
+	fx.holds("out", "0 1")
+}
+
+func TestChunkedMessageIsCopiedWhole(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a", To: "out"})
+	for i := range int32(3) {
+		meta := &pulsarpb.MessageMetadata{
+			PartitionKey: proto.String("a"), Uuid: proto.String("u"), ChunkId: &i, NumChunksFromMsg: proto.Int32(3), TotalChunkMsgSize: proto.Int32(3),
+		}
+		fx.put("mqtt", meta, edge.EntryMetadata{Chunk: edge.Chunk{UUID: "u", ID: i, Total: 3}}, []byte{'0' + byte(i)})
+	}
+	fx.settle()
+	fx.holds("out", "012")
 }
 
 func TestMQTTRoutesThatConflictAreRefused(t *testing.T) {

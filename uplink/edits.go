@@ -44,9 +44,11 @@ func Suspend(b *broker.Broker, o Options) (*Cursors, *DeadLetterQueue) {
 	copiers := copierSet{opts: &o, broker: b}
 	err := copiers.load()
 	if err == nil {
-		err = copiers.edit(context.Background(), none, c, func() error { return nil })
+		err = copiers.prepare(context.Background(), none)
 	}
-	if err != nil {
+	if err == nil {
+		copiers.apply(context.Background(), none, c, func() {})
+	} else {
 		o.Logger.Error("failed to suspend the mqtt routes", "err", err)
 		c.BindAll(context.Background())
 	}
@@ -171,8 +173,7 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	if err := copiers.load(); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	plans, _ := copiers.edited(ctx, t) // the edit itself reports an unreadable source
-	t.SetCopiers(plans)
+	_ = copiers.prepare(ctx, t) // the edit itself reports an unreadable source
 	effects = copierEffects(b, copiers.plans, t)
 	changes, _ := binding.Preview(ctx, b, t, true) // unreadable cursors must not stop an edit, and BindAll reports them
 	for _, c := range changes {

@@ -176,9 +176,13 @@ func (d *deadLetterer) describe(meta *pulsarpb.MessageMetadata, it *item) {
 
 // reason returns the properties that record the message's origin and why it was dead-lettered.
 func (d *deadLetterer) reason(it *item) []*pulsarpb.KeyValue {
+	source := route.SourceOf(d.name)
+	if it.Msg.schema != nil { // a retry looks it up by this name
+		source = d.name.Source()
+	}
 	all := []*pulsarpb.KeyValue{
 		local.Property(dlq.PropertyPrefix+"reason", it.DeadLetter),
-		local.Property(dlq.PropertyPrefix+"topic", d.name.Source().String()),
+		local.Property(dlq.PropertyPrefix+"topic", source.String()),
 		local.Property(dlq.PropertyPrefix+"target", d.cursor.planner.Plan.Target),
 		local.Property(dlq.PropertyPrefix+"entry", it.Msg.entry.position.String()),
 		local.Property(dlq.PropertyPrefix+"index", strconv.FormatUint(it.First, 10)),

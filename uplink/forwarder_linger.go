@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/clock"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/route"
 	"wayside/uplink/internal/shard"
 )
@@ -36,7 +37,7 @@ type lingerGate struct {
 // lingerWait describes the lingering entries.
 type lingerWait struct {
 	first           edge.Position
-	fenced          *edge.Entry // the index and position of the first entry, if a fence holds it
+	fenced          *edge.Entry // the first entry without its data, if a fence holds it
 	until           time.Time
 	messages, bytes int // delivered and released so far
 }
@@ -54,7 +55,7 @@ func (g *lingerGate) admits(e *edge.Entry, assembling bool, now time.Time) bool 
 	case g.waiting():
 		return false
 	case !assembling && g.fence.holds(e):
-		g.wait = lingerWait{first: e.Position, until: now.Add(fenceInterval), fenced: &edge.Entry{Index: e.Index, Position: e.Position}}
+		g.wait = lingerWait{first: e.Position, until: now.Add(fenceInterval), fenced: &edge.Entry{Index: e.Index, Position: e.Position, Meta: e.Meta}}
 		return false
 	case g.route.Linger == 0, e.Index < g.passBelow, assembling: // chunks would time out
 		return true
@@ -192,8 +193,9 @@ type fenceGate struct {
 	*stream
 	up *Uplink
 
-	planned uint64       // entries that start at a lower index have passed before
-	passed  *route.Table // the routes under which no other topic holds this one up any more
+	planned uint64        // entries that start at a lower index have passed before
+	limit   edge.Position // the last result of Uplink.drainLimit
+	routes  *route.Table  // the routes at that time
 }
 
 // holds reports whether e must wait for the backlog of another shard or topic. It may block on the store.
@@ -201,7 +203,7 @@ func (g *fenceGate) holds(e *edge.Entry) bool {
 	if e.Index < g.planned || g.route.Order == route.OrderLiveFirst {
 		return false
 	}
-	return g.awaitsShard(e) || g.awaitsTopic()
+	return g.awaitsShard(e) || g.awaitsTopic(e)
 }
 
 // awaitsShard reports whether another shard has yet to send earlier entries to this shard's cloud topic. Their
@@ -217,11 +219,15 @@ func (g *fenceGate) awaitsShard(e *edge.Entry) bool {
 	})
 }
 
-// awaitsTopic reports whether the backlog of another topic must be sent first.
-func (g *fenceGate) awaitsTopic() bool {
-	routes := g.up.routes.Load()
-	if g.passed != routes && !g.up.awaitsDrain(g.name, g.route, g.target) {
-		g.passed = routes
+// awaitsTopic reports whether older messages on another topic must be sent before e.
+func (g *fenceGate) awaitsTopic(e *edge.Entry) bool {
+	at := e.Position
+	if g.name.IsRouteQueue() {
+		at = copier.Original(&e.Meta)
 	}
-	return g.passed != routes
+	if routes := g.up.routes.Load(); routes != g.routes || !at.Less(g.limit) {
+		g.routes = routes
+		g.limit = g.up.drainLimit(g.name, g.route, g.target)
+	}
+	return g.limit.Less(at)
 }

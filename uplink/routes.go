@@ -28,14 +28,13 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	u.copiers.editMu.Lock()
 	defer u.copiers.editMu.Unlock()
 	u.copiers.stop()
+	if err = u.copiers.prepare(u.run, t); err == nil {
+		err = u.inheritPauses(t)
+	}
 	var stopping []*forwarder
-	err = u.copiers.edit(u.run, t, &u.cursors, func() error {
-		err := u.inheritPauses(t)
-		if err == nil {
-			stopping = u.setRoutes(t)
-		}
-		return err
-	})
+	if err == nil {
+		u.copiers.apply(u.run, t, &u.cursors, func() { stopping = u.setRoutes(t) })
+	}
 	u.copiers.start(u.run, u.wg, &u.unpacker)
 	if err != nil {
 		return fmt.Errorf("uplink: %w", err)
@@ -192,8 +191,11 @@ func (u *Uplink) Unrouted(limit int) api.Unrouted {
 	for _, name := range u.broker.Names("") {
 		base, _ := name.Partition()
 		isDownlink := slices.ContainsFunc(downlinks, func(d *route.DownlinkRule) bool { return d.Target == base })
-		routable := name.IsPersistent() && !table.IsDeadLetterTopic(name)
-		if routable && !isDownlink && len(table.Match(name))+len(table.Drainers(name)) == 0 {
+		routable := name.IsPersistent() && !table.IsDeadLetterTopic(name) && route.SourceOf(name) == name
+		isRead := slices.ContainsFunc(table.Readers(name), func(r *route.Rule) bool {
+			return name != r.Layout.Default || r.MQTT == "#" // the default topic stands for the other MQTT names
+		})
+		if routable && !isDownlink && !isRead && len(table.Match(name)) == 0 {
 			names = append(names, base)
 		}
 	}

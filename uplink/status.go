@@ -114,6 +114,8 @@ func (u *Uplink) Status() Status {
 		st.LastError = *last
 	}
 	st.Topics = u.topicStatus()
+	st.Uncounted = u.uncounted(st.Topics)
+	st.Topics = slices.DeleteFunc(st.Topics, u.isDrained)
 	u.mu.Lock()
 	st.GapError, st.incidents = u.gapError, u.incidentsLocked()
 	u.mu.Unlock()
@@ -143,15 +145,21 @@ func (u *Uplink) Status() Status {
 	if st.Deferred > 0 && severity(st.State) < severity(api.Paused) {
 		st.State, st.Reason, st.Since = api.Waiting, deferredReason(st.Deferred), time.Time{}
 	}
-	st.DataCap, st.Uncounted = u.dataCapStatus(st.Topics), u.uncounted(st.Topics)
-	st.Topics = slices.DeleteFunc(st.Topics, func(t TopicStatus) bool { return t.rule.Drains && t.Backlog == 0 && t.Gaps == 0 })
-	if st.Uncounted > 0 {
+	st.DataCap = u.dataCapStatus(st.Topics)
+	if st.Uncounted > 0 || u.copiers.failure.Load() != nil {
 		st.unresolved = u.unresolved()
 		if st.unresolved != "" {
 			st.consider(api.Waiting, st.unresolved, time.Time{})
 		}
 	}
 	return st
+}
+
+// isDrained reports whether t has nothing to show, and gets no new messages.
+func (u *Uplink) isDrained(t TopicStatus) bool {
+	c := u.copiers.find(t.name)
+	isLeftover := t.rule.Drains || c != nil && !c.Plan.Feeds(t.name)
+	return isLeftover && t.Backlog == 0 && t.Missing == [edge.NumDropReasons]int64{} && t.Gaps == 0
 }
 
 // consider makes the state of a topic or downlink that of the whole uplink, if it outranks it.
@@ -185,7 +193,7 @@ func (u *Uplink) uncounted(topics []TopicStatus) (n int) {
 
 // unresolved explains why a routed topic has no cursor or no valid target, or returns "" if all have both.
 func (u *Uplink) unresolved() string {
-	if failure := u.bindFailure.Load(); failure != nil {
+	if failure := cmp.Or(u.copiers.failure.Load(), u.bindFailure.Load()); failure != nil {
 		return *failure
 	}
 	routes := u.routes.Load()

@@ -128,21 +128,20 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.deadLetters = dlq.NewQueue(b, u.routes.Load, u.opts.MaxMessageSize, u.opts.Logger)
 	u.downlinkConfig = u.newDownlinkConfig()
 	u.pool.Breaker.DelayAfterBoot(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
-	u.formerParts = slices.DeleteFunc(binding.Topics(b), func(name edge.TopicName) bool { return route.SourceOf(name) == name.Source() })
+	u.formerParts = u.opts.loadFormerParts()
 	u.copiers.broker = b
 	t := new(*u.routes.Load())
-	err := u.copiers.edit(u.run, t, &u.cursors, func() error {
-		if err := u.inheritPauses(t); err != nil {
-			u.opts.Logger.Error("failed to pass the pause of a route on to its successor", "err", err)
-		}
-		u.routes.Store(t)
-		return nil
-	})
-	if err == nil {
-		u.copiers.start(u.run, u.wg, &u.unpacker)
-	} else {
-		u.opts.Logger.Error("the mqtt routes do not run until the next reload", "err", err)
+	failure := u.copiers.prepare(u.run, t)
+	if err := u.inheritPauses(t); err != nil {
+		u.opts.Logger.Error("failed to pass the pause of a route on to its successor", "err", err)
+	}
+	if failure != nil {
+		u.opts.Logger.Error("the mqtt routes do not run until the next reload", "err", failure)
+		u.copiers.failure.Store(new(failure.Error() + "; reload to try again"))
 		u.cursors.BindAll(u.run)
+	} else {
+		u.copiers.apply(u.run, t, &u.cursors, func() { u.routes.Store(t) })
+		u.copiers.start(u.run, u.wg, &u.unpacker)
 	}
 	u.deadLetters.Apply(u.run)
 	u.restoreDeletedLosses()

@@ -115,7 +115,7 @@ func (b *Broker) loadMetadata() error {
 	} else if err != nil {
 		return fmt.Errorf("save start count: %w", err)
 	}
-	for _, summary := range b.summariesWithQueues() {
+	for _, summary := range b.SummariesWithQueues() {
 		b.topics.addLocked(summary.Name, nil) // nothing else runs yet
 	}
 	limits := catalog.RoleLimits{Topics: o.TopicsPerRole, Subscriptions: o.SubscriptionsPerRole}
@@ -185,10 +185,11 @@ func (b *Broker) Options() Options { return b.opts }
 
 // Summaries returns a summary of every stored topic, loaded or not, except the queues of routes.
 func (b *Broker) Summaries() []edge.TopicSummary {
-	return slices.DeleteFunc(b.summariesWithQueues(), func(summary edge.TopicSummary) bool { return summary.Name.IsRouteQueue() })
+	return slices.DeleteFunc(b.SummariesWithQueues(), func(summary edge.TopicSummary) bool { return summary.Name.IsRouteQueue() })
 }
 
-func (b *Broker) summariesWithQueues() []edge.TopicSummary {
+// SummariesWithQueues is like Summaries, but includes the queues of routes.
+func (b *Broker) SummariesWithQueues() []edge.TopicSummary {
 	return slices.DeleteFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return !summary.Name.IsTopic() })
 }
 

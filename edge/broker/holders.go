@@ -36,20 +36,22 @@ type Holder struct {
 // the backlogs of topics whose backlog quota refuses producers. It does not block on the disk.
 func (b *Broker) Holders(blocked bool) []Holder {
 	type key struct {
-		kind HolderKind
-		name string
+		kind  HolderKind
+		name  string
+		queue string // the queues of all routes have the same subscription name
 	}
 	holders := map[key]Holder{}
 	add := func(kind HolderKind, name string, log edge.TopicName, bytes int64) {
 		if bytes <= 0 {
 			return
 		}
-		h := holders[key{kind, name}]
+		k := key{kind, name, log.RouteQueueID()}
+		h := holders[k]
 		h.Kind, h.Name, h.Bytes, h.Logs = kind, name, h.Bytes+bytes, h.Logs+1
 		if bytes > h.largestBytes {
 			h.Largest, h.largestBytes = log, bytes
 		}
-		holders[key{kind, name}] = h
+		holders[k] = h
 	}
 	for _, s := range b.store.Summaries() {
 		switch t := b.topics.loaded(s.Name); {
@@ -79,7 +81,7 @@ func (m *monitor) loadLargestBacklogs(st *edge.StoreStats) {
 	if crowded := st.Capacity > 0 && st.BacklogBytes > st.Capacity/10*8; !crowded && !st.OutOfSpace() {
 		return
 	}
-	summaries := m.broker.summariesWithQueues()
+	summaries := m.broker.SummariesWithQueues()
 	slices.SortStableFunc(summaries, func(a, b edge.TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
 	for _, s := range summaries[:min(len(summaries), topics)] {
 		if s.BacklogBytes == 0 || m.broker.topics.hasHandle(s.Name) {

@@ -173,7 +173,7 @@ const maxLoadsPerRound = 10
 // trims them. excess and full are the results of excessAcked.
 func (m *monitor) loadForTrim(excess int64, full bool) {
 	acked := func(summary *edge.TopicSummary) int64 { return summary.Bytes - summary.BacklogBytes }
-	unloaded := slices.DeleteFunc(m.broker.summariesWithQueues(), func(summary edge.TopicSummary) bool {
+	unloaded := slices.DeleteFunc(m.broker.SummariesWithQueues(), func(summary edge.TopicSummary) bool {
 		due := excess > 0
 		if m.broker.catalog.Retains(summary.Name) {
 			due = due || full
@@ -209,7 +209,7 @@ func (m *monitor) loadForTTL() {
 	}
 	now := m.broker.opts.Clock().UnixMilli()
 	left := maxLoadsPerRound
-	for _, summary := range m.broker.summariesWithQueues() {
+	for _, summary := range m.broker.SummariesWithQueues() {
 		if summary.BacklogBytes == 0 {
 			delete(m.ttlAppliedUpTo, summary.Name)
 			continue

@@ -55,7 +55,7 @@ func (b *Broker) quotaBlockedTopics() (count int, first string) {
 		if !t.Retention().QuotaBlocked() {
 			continue
 		}
-		if name := t.Name().String(); count == 0 || name < first {
+		if name := t.Name().Source().String(); count == 0 || name < first {
 			first = name
 		}
 		count++

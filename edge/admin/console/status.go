@@ -208,9 +208,8 @@ func (s *service) status() Status {
 }
 
 func (s *service) topicTotals(stats broker.Stats) TopicTotals {
-	summaries := s.Broker.Summaries()
+	summaries := s.Broker.SummariesWithQueues()
 	sum := TopicTotals{
-		Count:     len(summaries),
 		Open:      stats.Open,
 		Producers: stats.Producers - stats.SystemProducers,
 		Consumers: stats.Consumers - stats.SystemConsumers,
@@ -223,8 +222,12 @@ func (s *service) topicTotals(stats broker.Stats) TopicTotals {
 	}
 	backlogged := make([]edge.TopicSummary, 0, len(summaries))
 	for _, summary := range summaries {
-		sum.Subscriptions += summary.Subscriptions
 		sum.BacklogBytes += summary.BacklogBytes
+		if !backend.IsListed(summary.Name) { // the uplink's status shows its backlog
+			continue
+		}
+		sum.Count++
+		sum.Subscriptions += summary.Subscriptions
 		if summary.BacklogBytes > 0 {
 			backlogged = append(backlogged, summary)
 		}

@@ -285,6 +285,11 @@ func (w *writer) producer(ctx context.Context, high bool) (*inproc.Producer, err
 // entryBits is the part of a sequence ID that holds the entry ID. A ledger has far fewer entries.
 const entryBits = 20
 
+// Original returns the position in the source that an entry of a queue was copied from.
+func Original(meta *edge.EntryMetadata) edge.Position {
+	return edge.Position{Ledger: meta.SequenceID >> entryBits, Entry: meta.SequenceID & (1<<entryBits - 1)}
+}
+
 // copyOf returns the messages of an entry that belong into one queue, as one entry. ok is false if there are none.
 func (w *writer) copyOf(e *edge.Entry, high bool) (m edge.Message, ok bool) {
 	pass := &w.Plan.Passes[w.pass]

@@ -103,6 +103,11 @@ func (p *Plan) HasQueue(name edge.TopicName) bool {
 	return name == p.Queue(false) || name == p.Queue(true)
 }
 
+// Feeds reports whether new messages of the source can go to a queue.
+func (p *Plan) Feeds(queue edge.TopicName) bool {
+	return p.Active() && p.HasQueue(queue) && p.Last().Filters.Has(queue == p.Queue(true))
+}
+
 // Last returns the latest pass.
 func (p *Plan) Last() *Pass { return &p.Passes[len(p.Passes)-1] }
 

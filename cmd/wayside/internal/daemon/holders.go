@@ -6,6 +6,8 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/component"
+	"wayside/edge/pattern"
+	"wayside/uplink"
 	"wayside/uplink/api"
 )
 
@@ -36,6 +38,9 @@ func (s *server) describeHolder(h broker.Holder) string {
 			return text
 		}
 	}
+	if h.Largest.IsRouteQueue() { // the holder has no name unless the queue is loaded
+		h.Name = uplink.QueueSubscription
+	}
 	who, remedy := fmt.Sprintf("Subscription %q", h.Name), "start its consumer, or run "+component.DeleteCommand(h)
 	switch route := s.cursors.RouteOf(h.Largest, h.Name); {
 	case route != "" && s.uplink.SystemSubscription(h.Largest, h.Name).Active:
@@ -49,5 +54,6 @@ func (s *server) describeHolder(h broker.Holder) string {
 	case h.Name == api.DeadLetterSubscription:
 		who, remedy = "The dead-letter queue", "see wayside uplink dlq list, and run wayside uplink dlq retry --all or wayside uplink dlq drop --all"
 	}
+	h.Largest = pattern.Whole(h.Largest.Source())
 	return component.DescribeBacklog(h, who, remedy)
 }

@@ -116,7 +116,7 @@ function waitingTopics(up) {
   const more = up.topics.length + up.omitted - list.length
   return list.length > 0 && section('forwarded', 'Forwarded topics',
     table('Forwarded topics', ['Topic and target', '-Route', '-State', '#Backlog'], list.map((t) => [
-      [topicLink(t.topic, `${t.route} `), h('small', { class: 'name' }, `→ ${t.target.replace('persistent://', '')}`),
+      [t.topic.startsWith('persistent://') ? topicLink(t.topic, `${t.route} `) : untrusted(t.topic), h('small', { class: 'name' }, `→ ${t.target.replace('persistent://', '')}`),
         h('div', { class: 'narrow' }, stateBadge(t)), failing(t.state) && t.state !== 'backing off' && reason(t.reason)],
       untrusted(t.route), stateBadge(t), number(t.backlog),
     ])),

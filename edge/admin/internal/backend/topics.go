@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
+	"wayside/edge/pattern"
 	"wayside/edge/topic"
 )
 
@@ -82,7 +83,7 @@ func ClearBacklog(ctx context.Context, t *topic.Topic, only string) error {
 func VisibleNames(names []edge.TopicName, domain string) []string {
 	full := make([]string, 0, len(names))
 	for _, n := range names {
-		if (domain == "" || n.Domain == domain) && !strings.HasPrefix(n.Local, "__") {
+		if (domain == "" || n.Domain == domain) && !strings.HasPrefix(n.Local, "__") && IsListed(n) {
 			full = append(full, n.String())
 		}
 	}
@@ -111,3 +112,6 @@ func (b *Backend) Query(r *http.Request, name edge.TopicName, fn func(*topic.Top
 	})
 	return response, err
 }
+
+// IsListed reports whether a topic appears in listings. Those that only hold the backlog of MQTT routes do not.
+func IsListed(name edge.TopicName) bool { return !name.IsRouteQueue() && pattern.Whole(name) == name }

@@ -1,0 +1,84 @@
+package uplink
+
+import (
+	"encoding/json"
+	"errors"
+	"slices"
+
+	"wayside/edge"
+	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/route"
+)
+
+// drainLimit returns the position in the source after which the messages of the topic name must wait on route r, or
+// edge.Latest if none must. After an upgrade or a switch between From and MQTT, a cursor that only drains and another one
+// have messages of one source for one target. They take turns in the order of the source, and former parts go first. A
+// high route waits only for high ones. It may block on the store.
+func (u *Uplink) drainLimit(name edge.TopicName, r *route.Rule, target edge.TopicName) edge.Position {
+	limit, source := edge.Latest, route.SourceOf(name)
+	if slices.Contains(u.formerParts, name) {
+		return limit
+	}
+	for _, c := range u.copiers.all() {
+		if name == c.Plan.Source && !r.Drains && c.Plan.Last().Target == target && c.fills(u.run, c.Plan.Queue(false)) {
+			return edge.Earliest
+		}
+	}
+	for _, other := range slices.Concat(u.formerParts, u.broker.RouteQueues(), []edge.TopicName{source}) {
+		if other == name || route.SourceOf(other) != source || other.IsRouteQueue() && name.IsRouteQueue() {
+			continue
+		}
+		bindings, err := u.cursors.Bindings(u.run, other)
+		if err != nil {
+			return edge.Earliest
+		}
+		for _, b := range bindings {
+			if b.Rule != nil && (b.Rule.High() || !r.High()) && u.routes.Load().Target(b.Rule, other) == target {
+				limit = edge.Min(limit, u.oldestUnsent(other, b.ID))
+			}
+		}
+	}
+	return limit
+}
+
+// oldestUnsent returns the position in the source of a cursor's first unacknowledged entry, or edge.Latest if it has
+// none. It returns edge.Earliest for an entry of a former part, and after a failure.
+func (u *Uplink) oldestUnsent(name edge.TopicName, cursor string) edge.Position {
+	t, err := u.broker.Open(u.run, name, false)
+	if errors.Is(err, edge.ErrTopicNotFound) {
+		return edge.Latest
+	} else if err != nil {
+		return edge.Earliest
+	}
+	first := edge.Latest
+	for subscription := range t.Subscriptions().SystemCursors(route.SubscriptionPrefix) {
+		next, _ := t.Subscriptions().Unacked(u.run, subscription, edge.Earliest, 1) // a deleted one has none
+		if id, _ := binding.ID(subscription); id == cursor && len(next) > 0 {
+			first = edge.Min(first, next[0])
+		}
+	}
+	if first == edge.Latest || name == route.SourceOf(name) {
+		return first
+	}
+	if name.IsRouteQueue() {
+		if e, err := t.Entry(u.run, first); err == nil {
+			return copier.Original(&e.Meta)
+		}
+	}
+	return edge.Earliest
+}
+
+// formerPartsKey is the key in Options.Store under which earlier builds listed the parts of the MQTT topic, as JSON.
+const formerPartsKey = "cmd/mqtt-parts"
+
+// loadFormerParts returns the topics in which earlier builds stored the messages of MQTT routes. It blocks on the store.
+func (o *Options) loadFormerParts() (names []edge.TopicName) {
+	var parts []struct{ Topic edge.TopicName }
+	value, _ := edge.GetValue(o.Store, formerPartsKey) // without it, their backlog is still sent, but not first
+	_ = json.Unmarshal(value, &parts)
+	for _, p := range parts {
+		names = append(names, p.Topic)
+	}
+	return names
+}
