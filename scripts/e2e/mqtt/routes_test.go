@@ -191,7 +191,7 @@ func TestBuiltAlarmOfANewOverlappingRouteOvertakesTheBacklog(t *testing.T) {
 		backlog = append(backlog, message{Topic: "home/hall/sound", Payload: noise, QoS: 1})
 	}
 	s.publishAll(backlog)
-	consumer := harness.NewConsumer(t, s.cloud.Client(), "out", "test")
+	consumer := harness.NewConsumer(t, s.cloud.Client(), "out", "watcher")
 	receivePulsar(t, consumer)
 	s.edit(`routes: [{mqtt: "+/+/alarm", to: out, priority: high}, {mqtt: "home/#", to: out}]`)
 	began, limit := time.Now(), 20*time.Second // it allows for a loaded machine
