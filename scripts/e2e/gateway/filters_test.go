@@ -99,9 +99,16 @@ func (s *site) isPlantHigh() bool {
 func (st *stream) beginEdit(changesPriority bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if st.filtered && changesPriority {
-		st.moves = append(st.moves, span{st.sent, math.MaxInt})
+	if !st.filtered || !changesPriority {
+		return
 	}
+	first := st.sent
+	for _, s := range st.optional {
+		if s.last == math.MaxInt { // no route has selected these yet, so they get the new priority
+			first = min(first, s.first)
+		}
+	}
+	st.moves = append(st.moves, span{first, math.MaxInt})
 }
 
 // endEdit records that the broker has applied the edit.
