@@ -66,6 +66,7 @@ func topicOf(name string) string {
 type modelRoute struct {
 	filter, except, target string
 	high                   bool
+	whole                  bool // it stands for routes with from on both topics, and its filter is #
 }
 
 func (r modelRoute) selects(name string) bool {
@@ -76,6 +77,7 @@ type modelMessage struct {
 	name, payload string
 	state         int
 	targets       map[string]bool // the targets whose routes have selected it since it was published
+	optional      bool            // it was unselected when the first target got routes with from, which may start after it
 }
 
 // A modelSite is a broker and the model of what it was sent.
@@ -124,6 +126,10 @@ func (m *modelSite) drawRoutes(allTargets bool) []modelRoute {
 		if n == 0 && !allTargets {
 			continue
 		}
+		if target == "first" && m.rng.IntN(5) == 0 {
+			routes = append(routes, modelRoute{filter: "#", target: target, whole: true})
+			continue
+		}
 		// With equal filters, a new target would count as a corrected one and take over the other's backlog.
 		routes = append(routes, modelRoute{filter: "+/only/for/" + target, target: target})
 		for _, i := range m.rng.Perm(len(filters))[:n] {
@@ -145,6 +151,13 @@ func (m *modelSite) configure(routes []modelRoute) {
 	if routes != nil {
 		text += "uplink:\n  url: pulsar://" + m.cloud.link.Addr() + "\n  routes: ["
 		for i, r := range routes {
+			if r.whole {
+				text += fmt.Sprintf("{from: mqtt, to: %s/first}, {from: mapped, to: %[1]s/first},", m.cloud.namespace)
+				for k := range m.messages {
+					m.messages[k].optional = m.messages[k].optional || !m.messages[k].targets["first"]
+				}
+				continue
+			}
 			text += fmt.Sprintf("{name: r%d, mqtt: %q, to: %s/%s", i, r.filter, m.cloud.namespace, r.target)
 			if r.except != "" {
 				text += fmt.Sprintf(", except: [%q]", r.except)
@@ -207,7 +220,7 @@ func (m *modelSite) publish(name string, protocol int) {
 	topic, first := topicOf(name), len(m.messages)
 	for _, other := range append(modelNames(), name) {
 		if state := m.rng.IntN(2); other == name || topicOf(other) == topic && m.rng.IntN(2) == 0 {
-			m.messages = append(m.messages, modelMessage{other, fmt.Sprintf(`{"n":%d,"state":%d}`, len(m.messages), state), state, map[string]bool{}})
+			m.messages = append(m.messages, modelMessage{other, fmt.Sprintf(`{"n":%d,"state":%d}`, len(m.messages), state), state, map[string]bool{}, false})
 		}
 	}
 	m.selectMessages()
@@ -350,7 +363,10 @@ func (m *modelSite) checkCloud() {
 			arrived[message.Key()] = append(arrived[message.Key()], string(message.Payload()))
 		}
 		for _, name := range modelNames() {
-			want := m.payloads(func(message modelMessage) bool { return message.name == name && message.targets[target] })
+			want := m.payloads(func(message modelMessage) bool {
+				skipped := target == "first" && message.optional && !slices.Contains(arrived[name], message.payload)
+				return message.name == name && message.targets[target] && !skipped
+			})
 			if m.priorities {
 				slices.Sort(want)
 				slices.Sort(arrived[name])
