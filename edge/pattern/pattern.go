@@ -44,7 +44,7 @@ func Parse(s string) (Pattern, error) {
 	if len(part) != 3 {
 		return Pattern{}, fmt.Errorf("%q is neither topic nor tenant/namespace/topic", s)
 	}
-	if whole := Whole(edge.TopicName{Local: part[2]}).Local; whole != part[2] {
+	if whole := edge.WholeOfPart(edge.TopicName{Local: part[2]}).Local; whole != part[2] {
 		return Pattern{}, fmt.Errorf("%q is a reserved name and never matches: select messages of the topic %s with the key mqtt", s, whole)
 	}
 	// The pattern must be a valid name when its wildcards are replaced.
@@ -83,14 +83,14 @@ func namesPartition(s string) bool {
 // Glob returns the pattern in the form tenant/namespace/topic.
 func (p *Pattern) Glob() Glob { return Glob(p.glob) }
 
-// Match reports whether name matches, ignoring the suffix of a partition or a former part (see [Whole]). It returns the text that each
+// Match reports whether name matches, ignoring the suffix of a partition or a former part (see [edge.WholeOfPart]). It returns the text that each
 // wildcard captured.
 func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
 	if name.IsRouteQueue() {
 		return nil, false
 	}
 	base, _ := name.Partition()
-	return matchGlob(p.glob, base.NamespaceName()+"/"+Whole(base).Local)
+	return matchGlob(p.glob, base.NamespaceName()+"/"+edge.WholeOfPart(base).Local)
 }
 
 // Glob is a set of topics, written as tenant/namespace/topic with wildcards.
@@ -242,7 +242,7 @@ func (t *Template) Expand(edgeID string, source edge.TopicName, captured []strin
 		case "namespace":
 			return base.Namespace
 		case "topic":
-			return Whole(base).Local
+			return edge.WholeOfPart(base).Local
 		}
 		n, _ := strconv.Atoi(name)
 		if n > len(captured) {
@@ -277,5 +277,5 @@ func (t *Template) Glob(edgeID string, from *Pattern) Glob {
 		s = "public/default/" + s
 	}
 	local := Glob(s).Local()
-	return Glob(strings.TrimSuffix(s, local) + Whole(edge.TopicName{Local: local}).Local)
+	return Glob(strings.TrimSuffix(s, local) + edge.WholeOfPart(edge.TopicName{Local: local}).Local)
 }

@@ -19,7 +19,6 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
-	"wayside/edge/pattern"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 	"wayside/wire"
@@ -116,7 +115,7 @@ func New(o Options) (*Manager, error) {
 	m.prunePositions(topics)
 	m.restored = map[edge.TopicName]uint64{}
 	for _, t := range topics {
-		if t.Name.IsTopic() && pattern.Whole(t.Name) != t.Name {
+		if t.Name.IsTopic() && edge.WholeOfPart(t.Name) != t.Name {
 			m.former = append(m.former, t.Name)
 		}
 		if edge.Restored(t.IncarnationID) {
@@ -142,7 +141,7 @@ func (m *Manager) loadKnown() error {
 	}
 	for _, spec := range specs {
 		if to, err := edge.ParseTopicName(spec.To); err == nil && spec.ToMQTT != "" {
-			spec.To = pattern.Whole(to).String()
+			spec.To = edge.WholeOfPart(to).String()
 		}
 		r, err := parse(spec.Rule)
 		if err != nil {
@@ -388,12 +387,12 @@ func (m *Manager) finishFormerLocked(current []*rule) (waiting map[workerKey]boo
 	m.former = slices.DeleteFunc(m.former, func(name edge.TopicName) bool {
 		started := true
 		for _, r := range slices.Concat(current, m.removalsLocked()) {
-			started = started && (!r.matches(pattern.Whole(name)) || m.startLocked(r, name, 0))
+			started = started && (!r.matches(edge.WholeOfPart(name)) || m.startLocked(r, name, 0))
 		}
 		return started
 	})
 	for key := range m.workers {
-		if whole := pattern.Whole(key.source); whole != key.source {
+		if whole := edge.WholeOfPart(key.source); whole != key.source {
 			waiting[workerKey{key.rule, whole}] = true
 		}
 	}

@@ -13,7 +13,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
-	"wayside/edge/pattern"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 )
@@ -461,7 +460,7 @@ func (w *worker) applyRule() error {
 			return err
 		}
 	}
-	if to := w.sink.Outboxes[results].Topic; r == nil && pattern.Whole(to) != to && !w.engine.Replaying() {
+	if to := w.sink.Outboxes[results].Topic; r == nil && edge.WholeOfPart(to) != to && !w.engine.Replaying() {
 		if err := w.retarget(w.rule); err != nil { // nothing reads the topic in which an earlier version stored the results
 			return err
 		}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"wayside/edge"
-	"wayside/edge/pattern"
 )
 
 // Earlier builds stored the messages of each MQTT route in a part of the MQTT topic, such as mqtt--home, and named
@@ -15,7 +14,7 @@ func wholeOf(name edge.TopicName) edge.TopicName {
 	if name.IsRouteQueue() {
 		return name
 	}
-	return pattern.Whole(name)
+	return edge.WholeOfPart(name)
 }
 
 // CurrentName returns the name of the route that earlier builds gave the default name former, or else former.
@@ -28,7 +27,7 @@ func (t *Table) CurrentName(former string) string {
 		if r.MQTT == "" || !r.defaultName {
 			continue
 		}
-		name := "mqtt." + pattern.FilterName(r.MQTT)
+		name := "mqtt." + edge.FormerFilterName(r.MQTT)
 		seen[name]++
 		if seen[name] > 1 {
 			name = fmt.Sprint(name, "-", seen[name])

@@ -6,7 +6,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/component"
-	"wayside/edge/pattern"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )
@@ -54,6 +53,6 @@ func (s *server) describeHolder(h broker.Holder) string {
 	case h.Name == api.DeadLetterSubscription:
 		who, remedy = "The dead-letter queue", "see wayside uplink dlq list, and run wayside uplink dlq retry --all or wayside uplink dlq drop --all"
 	}
-	h.Largest = pattern.Whole(h.Largest.Source())
+	h.Largest = edge.WholeOfPart(h.Largest.Source())
 	return component.DescribeBacklog(h, who, remedy)
 }

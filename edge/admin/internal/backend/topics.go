@@ -8,7 +8,6 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
-	"wayside/edge/pattern"
 	"wayside/edge/topic"
 )
 
@@ -114,4 +113,6 @@ func (b *Backend) Query(r *http.Request, name edge.TopicName, fn func(*topic.Top
 }
 
 // IsListed reports whether a topic appears in listings. Those that only hold the backlog of MQTT routes do not.
-func IsListed(name edge.TopicName) bool { return !name.IsRouteQueue() && pattern.Whole(name) == name }
+func IsListed(name edge.TopicName) bool {
+	return !name.IsRouteQueue() && edge.WholeOfPart(name) == name
+}

@@ -1,10 +1,8 @@
-package pattern
+package edge
 
 import (
 	"cmp"
 	"strings"
-
-	"wayside/edge"
 )
 
 // Earlier versions stored the MQTT messages of each route in a topic of its own, a part of mqtt.topic. A data
@@ -13,8 +11,8 @@ import (
 // partMarker precedes the name of a part: mqtt--tele is a part of mqtt, and in--mqtt--tele one of in.
 const partMarker = "mqtt--"
 
-// Whole returns the topic that name is a former part of, or else name.
-func Whole(name edge.TopicName) edge.TopicName {
+// WholeOfPart returns the topic that name is a former part of, or else name.
+func WholeOfPart(name TopicName) TopicName {
 	if whole, _, found := strings.Cut(name.Local, "--"+partMarker); found {
 		name.Local = whole
 	} else if strings.HasPrefix(name.Local, partMarker) {
@@ -23,12 +21,12 @@ func Whole(name edge.TopicName) edge.TopicName {
 	return name
 }
 
-// FilterName returns the word by which earlier versions named the part and the route of an MQTT filter.
-func FilterName(f string) string {
+// FormerFilterName returns the word by which earlier versions named the part and the route of an MQTT filter.
+func FormerFilterName(f string) string {
 	const maxLength = 64
 	words := strings.NewReplacer("/", ".", "+", "any", "#", "all").Replace(strings.TrimSuffix(f, "/#"))
 	name := strings.Map(func(r rune) rune {
-		if r == '-' || !edge.ValidPart(string(r)) {
+		if r == '-' || !ValidPart(string(r)) {
 			return '_'
 		}
 		return r
