@@ -141,7 +141,9 @@ func TestBuiltFormerRouteSendsOnlyItsBacklogToPartitions(t *testing.T) {
 	s.publish(text("a", "local", 1), text("b", "local", 1), text("c", "local", 1))
 	s.run("uplink", "resume")
 	s.run("uplink", "wait")
-	want(t, "forwarded messages", s.wayside.UplinkStatus().Sent, 3)
+	var stats struct{ MsgInCounter int }
+	s.cloud.GetJSON(t, "/admin/v2/persistent/public/default/out/partitioned-stats", &stats)
+	want(t, "forwarded messages", stats.MsgInCounter, 3)
 }
 
 func TestBuiltReloadsDisturbNoPublisherOrSubscriber(t *testing.T) {

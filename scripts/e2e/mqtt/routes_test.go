@@ -256,12 +256,14 @@ func TestBuiltUsersSeeAQueueUnderItsFilter(t *testing.T) {
 	s.publish(text("home/a", "1", 1))
 	harness.Eventually(t, "the backlog", func() bool { return s.wayside.UplinkStatus().Backlog == 1 })
 	want(t, "the filter in the status", strings.Contains(s.run("uplink", "status"), "home/#"), true)
-	for _, args := range []string{"uplink status", "uplink status --json", "status --all", "status --json", "topics list", "subscriptions list", "mqtt topics"} {
+	for _, args := range []string{"uplink status", "uplink status --json", "status --all", "status --json", "topics list", "mqtt topics"} {
 		out := harness.Run(t, append(strings.Fields(args), "--admin", s.wayside.AdminURL)...).Stdout
 		for _, internal := range []string{"mqtt--", "mqtt.ho", "route://", "house/#"} {
 			want(t, args, harness.FindLine(out, internal), "")
 		}
 	}
+	want(t, "the owner of the subscription", strings.Contains(s.run("subscriptions", "list"), "system (mqtt routes)"), true)
+	want(t, "a routed topic that counts as local", harness.FindLine(s.run("topics", "list"), "mqtt", "local"), "")
 }
 
 func TestBuiltReloadsOfDownlinksLoseAndRepeatNothing(t *testing.T) {

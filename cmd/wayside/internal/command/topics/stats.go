@@ -121,9 +121,15 @@ func (t *Topic) print(w io.Writer) {
 		rows = append(rows, []string{"partitions", fmt.Sprint(t.Partitions)})
 	}
 	cloud := "not forwarded; see wayside uplink status"
-	if t.NotInCloud > 0 {
+	has := func(owner string) bool {
+		return slices.ContainsFunc(t.Subscriptions, func(s Subscription) bool { return s.Owner == owner })
+	}
+	switch {
+	case t.NotInCloud > 0:
 		cloud = units.Count(t.NotInCloud, "message") + " pending"
-	} else if slices.ContainsFunc(t.Subscriptions, func(s Subscription) bool { return s.Owner == ownerUplink }) {
+	case has(ownerMQTTRoutes):
+		cloud = "depends on the MQTT filters of routes; see wayside uplink status"
+	case has(ownerUplink):
 		cloud = "synced"
 	}
 	tty.Table(w, "", append(rows, [][]string{
