@@ -76,6 +76,8 @@ type TopicStatus struct {
 	Shards int
 	// Queued reports that the topic waits for its turn to open a producer; see Options.MaxProducers.
 	Queued bool
+	// Namespace is that of the local topic. Topic does not show it for an MQTT route.
+	Namespace string
 
 	name        edge.TopicName // the local topic or queue
 	rule        *route.Rule
@@ -122,6 +124,7 @@ func (u *Uplink) Status() Status {
 	st.incidents.unreadable = u.copiers.unreadable.Load()
 	for i := range st.Topics {
 		t := &st.Topics[i]
+		t.Namespace = t.name.NamespaceName()
 		if since := u.pausedSince(t.rule.Names...); since != nil {
 			t.State, t.Since, t.RetrySeconds, t.Reason = api.Paused, api.NewTime(*since), 0, pausedReason
 		} else if block != nil {
@@ -359,7 +362,7 @@ func (s *Status) Metrics(maxTopics int) *api.Metrics {
 	for i := range s.Topics {
 		t := &s.Topics[i]
 		topic := api.TopicMetrics{
-			Namespace: t.name.NamespaceName(), Route: t.Route, Status: &t.TopicStatus, Queued: t.Queued,
+			Namespace: t.Namespace, Route: t.Route, Status: &t.TopicStatus, Queued: t.Queued,
 			Connected: t.State == api.Connected, Disconnected: t.State == api.BackingOff || t.State == api.Refused,
 		}
 		if len(s.Topics) <= maxTopics {

@@ -55,8 +55,9 @@ func (s *NotifySocket) Receive(within time.Duration) string {
 func UplinkStatus(n int) uplink.Status {
 	st := uplink.Status{State: api.Refused, Reason: "no"}
 	for i := range n {
-		topic := fmt.Sprintf("persistent://public/%s/t%d", []string{"a", "b"}[i%2], i)
-		st.Topics = append(st.Topics, uplink.TopicStatus{TopicStatus: api.TopicStatus{
+		namespace := []string{"public/a", "public/b"}[i%2]
+		topic := fmt.Sprintf("persistent://%s/t%d", namespace, i)
+		st.Topics = append(st.Topics, uplink.TopicStatus{Namespace: namespace, TopicStatus: api.TopicStatus{
 			Route: "r", Topic: topic, State: api.Connected, Backlog: 2, BacklogBytes: int64(i), OldestAge: float64(i),
 			TopicCounters: api.TopicCounters{Sent: 3},
 		}})
