@@ -253,9 +253,6 @@ func (s *site) mqttSubscriber(user, clientID, filter string) subscriber {
 				case p.Type == mqtttest.PUBREL:
 					delete(unreleased, p.ID)
 					err = c.Send(mqtttest.Packet{Type: mqtttest.PUBCOMP, ID: p.ID})
-				case p.Type == mqtttest.PUBLISH && p.QoS == 1:
-					deliver("", []byte(p.Payload))
-					err = c.Send(mqtttest.Packet{Type: mqtttest.PUBACK, ID: p.ID})
 				case p.Type == mqtttest.PUBLISH:
 					if !unreleased[p.ID] {
 						deliver("", []byte(p.Payload))

@@ -30,8 +30,8 @@ func mqttStreams(s *site) (all []*stream) {
 			st.cloud = s.cloudSubscriber("derived")
 		} else { // It takes any key that belongs to no other stream for one of its own, and so notices it.
 			st.cloud = subscribeWith(s.cloudClient, s.cloud.namespace+"/plant", fmt.Sprint("bystander-", i), slices.Delete(plantNames(), i, i+1)...)
+			st.local = s.mqttSubscriber("mqtt", fmt.Sprint("plant-", i), name)
 		}
-		st.local = s.mqttSubscriber("mqtt", fmt.Sprint("plant-", i), name)
 		all = append(all, st)
 	}
 	return append(all,

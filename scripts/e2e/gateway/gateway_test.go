@@ -61,10 +61,10 @@ func TestBuiltGateway(t *testing.T) {
 			s.checkStatusRecords()
 			s.checkCosts()
 			s.checkSnapshots()
+			releaseJob() // the rest mostly waits, first for the checkpoints of the rules
 			s.checkCursors()
 			s.checkFullDisk()
 			s.logf("waiting for health to recover")
-			releaseJob()
 			if !t.Failed() {
 				s.checkRecovery(steps)
 			}

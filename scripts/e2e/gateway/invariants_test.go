@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"os"
@@ -235,16 +236,16 @@ func (s *site) checkCursors() {
 	probe := fmt.Sprintf(`{"stream": %q, "n": 0, "padding": %q}`, probeStream, strings.Repeat("x", probeBytes))
 	for _, topic := range []string{
 		"site/up/pulsar", "site/up/mqtt", "site/up/results", "site/local/readings", "noise/up/bulk", "noise/up/results", "noise/local/raw",
-		"mqtt?key=plant/a/temp", "mqtt?key=plant/c/level", "mqtt?key=local/probe",
+		"mqtt?key=plant/a/probe", "mqtt?key=plant/c/level", "mqtt?key=local/probe",
 	} {
 		// A store that is full of abandoned objects may refuse a probe, which then adds nothing.
 		_, _, err := s.request(s.t.Context(), "127.0.0.1", operator, http.MethodPost, "http://"+s.listen["http"]+"/publish/"+topic, probe)
 		s.check(err)
 	}
 	if !s.eventually(harness.Timeout, func() bool { return backlog() < before+probeBytes }) {
-		var status struct{ Topics struct{ Largest []any } }
+		var status json.RawMessage
 		s.check(s.admin(http.MethodGet, "wayside/status", "", &status))
-		s.failf("a cursor collects messages: the backlog grew from %d to %d bytes: %v; health: %v", before, backlog(), status.Topics.Largest, s.problems())
+		s.failf("a cursor collects messages: the backlog grew from %d to %d bytes; status: %s", before, backlog(), status)
 	}
 }
 
