@@ -356,6 +356,15 @@ func TestPauseOfOneRouteHoldsTheQueueThatItShares(t *testing.T) {
 	fx.expect("out", 2)
 }
 
+func TestSharedQueueStaysPausedWhenThePausedFilterIsEdited(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"}, Route{MQTT: "b/#", To: "out"})
+	fx.setPaused("b/#", true)
+	fx.reload(Route{MQTT: "a/#", To: "out"}, Route{MQTT: "b/+", To: "out"})
+	if fx.up.pausedSince("a/#", "b/+") == nil || fx.up.pausedSince("b/#") != nil {
+		t.Errorf("the pause did not pass to the queue's routes: %v", fx.up.Status().Routes)
+	}
+}
+
 func TestCopierSkipsDownlinkAndLocalMessagesAndCountsUnreadableKeys(t *testing.T) {
 	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out", Provenance: route.ProvenanceFull})
 	key := proto.String("a")

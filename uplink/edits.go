@@ -70,12 +70,7 @@ func (u *Uplink) inheritPauses(t *route.Table) error {
 		return nil
 	}
 	changes, err := binding.Preview(u.run, u.broker, t, false)
-	for former := range pauses {
-		if now := t.CurrentName(former); now != former {
-			changes = append(changes, binding.Change{Kind: binding.TakenOver, Route: now, Former: former})
-		}
-	}
-	changes = slices.DeleteFunc(changes, func(c binding.Change) bool { return !pauses.passesTo(c) })
+	changes = pauses.inherited(t, changes)
 	for _, c := range changes {
 		err = cmp.Or(err, u.setPause(u.run, c.Route, new(pauses[c.Former])))
 	}
@@ -88,10 +83,20 @@ func (u *Uplink) inheritPauses(t *route.Table) error {
 	return err
 }
 
-// passesTo reports whether a change moves a cursor away from a paused route.
-func (p pauseSet) passesTo(c binding.Change) bool {
-	_, paused := p[c.Former]
-	return paused && c.Kind == binding.TakenOver
+// inherited returns one change for each route of t that takes over a cursor or a queue from a paused route.
+func (p pauseSet) inherited(t *route.Table, changes []binding.Change) (all []binding.Change) {
+	for _, c := range changes {
+		if _, paused := p[c.Former]; paused && c.Kind == binding.TakenOver {
+			all = append(all, c)
+		}
+	}
+	for _, former := range slices.Sorted(maps.Keys(p)) {
+		known := slices.ContainsFunc(all, func(c binding.Change) bool { return c.Former == former })
+		if now := t.Successor(former); now != former && !known {
+			all = append(all, binding.Change{Kind: binding.TakenOver, Route: now, Former: former})
+		}
+	}
+	return all
 }
 
 // lastRunKey is the key of a lastRun in Options.Store, as JSON.
@@ -181,9 +186,9 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 			continue
 		}
 		effects = append(effects, describeChange(&c))
-		if pauses.passesTo(c) {
-			effects = append(effects, fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s", c.Route, c.Former))
-		}
+	}
+	for _, c := range pauses.inherited(t, changes) {
+		effects = append(effects, fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s", c.Route, c.Former))
 	}
 	last := o.loadLastRun()
 	if o.URL != "" && last.URL != "" && o.URL != last.URL {

@@ -94,6 +94,24 @@ func (t *Table) queueRule(p *copier.Plan, high bool) *Rule {
 	return &first
 }
 
+// Successor returns the route that sends the queue of the former route with the given default name. It returns name
+// if that route still exists, or has no successor.
+func (t *Table) Successor(name string) string {
+	if t.Lookup(name) != nil {
+		return name
+	}
+	for _, p := range t.Copiers {
+		for _, pass := range p.Passes {
+			for _, f := range pass.Filters {
+				if r := t.queues[p.Queue(f.High)]; r != nil && f.Match == name {
+					return r.Name
+				}
+			}
+		}
+	}
+	return t.CurrentName(name)
+}
+
 // Draining returns a copy of r with Drains set.
 func (r *Rule) Draining() *Rule {
 	c := *r
