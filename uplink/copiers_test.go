@@ -474,3 +474,17 @@ func TestMQTTRoutesThatConflictAreRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestDeletionOfAnUnusedQueueIsNoError(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
+	fx.send(0, "a/1")
+	fx.settle()
+	fx.reload(Route{MQTT: "a/#", To: "out", Priority: route.PriorityHigh})
+	fx.eventually("the normal queue and its forwarder to end", func() bool {
+		fx.up.deleteUnused()
+		return len(fx.broker.RouteQueues()) == 1 && len(fx.up.forwarders()) == 1 && fx.broker.Exists(fx.up.forwarders()[0].name)
+	})
+	if last := fx.up.Status().LastError; last.Reason != "" {
+		t.Errorf("last error = %+v, want none", last)
+	}
+}

@@ -124,7 +124,8 @@ func (f *forwarder) onAttached(e *event, now time.Time) {
 	f.attaching = false
 	f.attachAt = now.Add(attachRetryDelay)
 	if errors.Is(e.err, edge.ErrTopicNotFound) {
-		f.deleted = true
+		f.deleted = true // no failure: an unused queue is deleted too
+		return
 	}
 	if !errors.Is(e.err, edge.ErrUnloaded) && !errors.Is(e.err, edge.ErrClosing) {
 		f.reporter.setState(api.Waiting, e.err.Error())
