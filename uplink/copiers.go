@@ -54,11 +54,13 @@ type runningCopier struct {
 // load reads the plans from the store.
 func (cs *copierSet) load() error {
 	value, err := edge.GetValue(cs.opts.Store, copiersKey)
-	if err == nil && value != nil {
-		err = json.Unmarshal(value, &cs.plans)
-	}
 	if err != nil {
 		return fmt.Errorf("read the state of the mqtt routes: %w", err)
+	}
+	isEmpty := func(p copier.Plan) bool { return len(p.Passes) == 0 }
+	if value != nil && (json.Unmarshal(value, &cs.plans) != nil || slices.ContainsFunc(cs.plans, isEmpty)) {
+		cs.opts.Logger.Error("failed to decode the state of the mqtt routes; the stored messages may be sent again")
+		cs.plans = nil
 	}
 	cs.saved = cs.plans
 	return nil
@@ -80,16 +82,26 @@ func (cs *copierSet) save(ctx context.Context) error {
 // prepare gives t the plans that follow from its routes. It changes nothing else, and blocks while it loads the sources.
 // Even after an error, t can be used to describe the edit.
 func (cs *copierSet) prepare(ctx context.Context, t *route.Table) (err error) {
-	t.SetCopiers(copier.Edit(cs.plans, t.Wants(), func(name edge.TopicName) edge.Position {
+	open := func(name edge.TopicName) (*topic.Topic, bool) {
 		source, openErr := cs.broker.Open(ctx, name, false)
-		if openErr == nil {
-			return source.Ledgers().End()
-		}
-		if !errors.Is(openErr, edge.ErrTopicNotFound) {
+		if openErr != nil && !errors.Is(openErr, edge.ErrTopicNotFound) {
 			err = fmt.Errorf("apply the mqtt routes: %w", openErr)
 		}
+		return source, openErr == nil
+	}
+	end := func(name edge.TopicName) edge.Position {
+		if source, ok := open(name); ok {
+			return source.Ledgers().End()
+		}
 		return edge.Earliest
-	}))
+	}
+	plans := copier.Edit(cs.plans, t.Wants(), end, func(p *copier.Plan) uint64 { return p.OldestUnsent(ctx, cs.broker) })
+	for _, added := range plans[len(cs.plans):] {
+		if source, ok := open(added.Source); ok { // it may have the cursor of a lost plan, whose numbers are used up
+			added.Last().Number += added.CurrentPass(source)
+		}
+	}
+	t.SetCopiers(plans)
 	return err
 }
 
@@ -113,7 +125,7 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 	cs.plans = slices.Clone(cs.plans) // those of t must not change
 	cs.eachSource(ctx, func(p *copier.Plan, source *topic.Topic) error {
 		p.Passes = slices.Clone(p.Passes)
-		p.Prune(p.CurrentPass(source), source.Ledgers().Start())
+		p.Prune(p.OldestUnsent(ctx, cs.broker), source.Ledgers().Start())
 		if last := p.Last(); p.Active() {
 			last.After = edge.Max(last.After, binding.Forwarded(source, last.Target))
 		}

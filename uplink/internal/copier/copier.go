@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -64,9 +64,6 @@ func (c *Copier) Run(ctx context.Context, progress func()) error {
 		return err
 	}
 	current := c.Plan.CurrentPass(source)
-	if !slices.ContainsFunc(c.Plan.Passes, func(p Pass) bool { return p.Number == current }) {
-		current = 0 // the cursor is from a plan that was lost
-	}
 	for i, pass := range c.Plan.Passes {
 		if pass.Number == 0 || pass.Number < current {
 			continue
@@ -92,6 +89,31 @@ func (p *Plan) CurrentPass(source *topic.Topic) uint64 {
 	state := source.Subscriptions().SystemCursors(p.Subscription())[p.Subscription()]
 	number, _ := strconv.ParseUint(string(state.Attachment), 10, 64) // a new cursor has none
 	return number
+}
+
+// OldestUnsent returns the number of the first pass that is unfinished or has copies in a queue's backlog, or 0 if that
+// is unknown. It blocks on the store.
+func (p *Plan) OldestUnsent(ctx context.Context, b *broker.Broker) uint64 {
+	oldest := p.Last().Number
+	for _, name := range []edge.TopicName{p.Source, p.Queue(false), p.Queue(true)} {
+		t, err := b.Open(ctx, name, false)
+		switch {
+		case errors.Is(err, edge.ErrTopicNotFound):
+		case err != nil:
+			return 0
+		case name == p.Source:
+			oldest = p.CurrentPass(t)
+		default:
+			for subscription := range t.Subscriptions().SystemCursors("") {
+				if next, _ := t.Subscriptions().Unacked(ctx, subscription, edge.Earliest, 1); len(next) > 0 {
+					e, _ := t.Entry(ctx, next[0]) // an unreadable one has no producer
+					number, _ := strconv.ParseUint(strings.TrimPrefix(e.Meta.Producer, edge.CopyProducerPrefix), 10, 64)
+					oldest = min(oldest, number)
+				}
+			}
+		}
+	}
+	return oldest
 }
 
 // Reached reports whether the copier has done all its work up to a position of the source.

@@ -135,15 +135,20 @@ type Want struct {
 }
 
 // Edit returns the plans after a change of the routes, and does not modify former. A plan continues with the same
-// target, or else with the same filters if its target is gone. No plan is removed. end returns the position of the
-// last entry that the former filters apply to.
-func Edit(former []Plan, wants []Want, end func(source edge.TopicName) edge.Position) []Plan {
+// target, or else with the same filters if its target is gone and they select all of its backlog. No plan is removed. end
+// returns the position of the last entry that the former filters apply to, and unsent is Plan.OldestUnsent.
+func Edit(former []Plan, wants []Want, end func(source edge.TopicName) edge.Position, unsent func(*Plan) uint64) []Plan {
+	corrects := func(p *Plan, w *Want) bool {
+		return sameNames(p.Last().Filters, w.Filters) && !slices.ContainsFunc(p.Passes, func(pass Pass) bool {
+			return pass.Number > 0 && !w.Filters.Covers(pass.Filters...) && pass.Number >= unsent(p)
+		})
+	}
 	plans := slices.Clone(former)
 	served := make([]*Want, len(plans))
 	for _, continues := range []func(*Plan, *Want) bool{
 		func(p *Plan, w *Want) bool { return p.Last().Target == w.Target },
-		func(p *Plan, w *Want) bool { return p.Active() && sameNames(p.Last().Filters, w.Filters) },
-		func(p *Plan, w *Want) bool { return sameNames(p.Last().Filters, w.Filters) },
+		func(p *Plan, w *Want) bool { return p.Active() && corrects(p, w) },
+		corrects,
 	} {
 		for k := range wants {
 			for i := range plans {
@@ -164,7 +169,7 @@ func Edit(former []Plan, wants []Want, end func(source edge.TopicName) edge.Posi
 			p.Last().UpTo = end(p.Source)
 		}
 		if w != nil {
-			p.addPass(w, p.Last().Number+1)
+			p.addPass(plans, w, p.Last().Number+1)
 		}
 	}
 	for k := range wants {
@@ -180,7 +185,7 @@ func sameNames(a, b Selection) bool { return a.Covers(b...) && b.Covers(a...) }
 // maxID is the length in bytes at which a filter is cut to form a Plan.ID.
 const maxID = 200
 
-// newPlan returns a plan that repeats nothing of what the others have copied for the same target.
+// newPlan returns a plan with an ID that none of the others has.
 func newPlan(others []Plan, w *Want) Plan {
 	first := w.Filters[0].Match
 	first = strings.ToValidUTF8(first[:min(len(first), maxID)], "")
@@ -189,20 +194,24 @@ func newPlan(others []Plan, w *Want) Plan {
 	for n := 2; slices.ContainsFunc(others, collides); n++ {
 		p.ID = first + "-" + strconv.Itoa(n)
 	}
-	for _, other := range others {
+	p.addPass(others, w, 1)
+	return p
+}
+
+// addPass adds a pass that repeats nothing of what other plans have copied for the same target. It starts after the
+// entries in which the earlier passes have left nothing for it.
+func (p *Plan) addPass(all []Plan, w *Want, number uint64) {
+	for _, other := range all {
 		for _, pass := range other.Passes {
-			if other.Source == w.Source && pass.Target == w.Target {
+			known := func(own Pass) bool {
+				return own.Target == pass.Target && own.UpTo == pass.UpTo && own.Filters.equal(pass.Filters)
+			}
+			if other.Source == w.Source && pass.Target == w.Target && pass.UpTo != edge.Latest && !slices.ContainsFunc(p.Passes, known) {
 				pass.Number = 0
 				p.Passes = append(p.Passes, pass)
 			}
 		}
 	}
-	p.addPass(w, 1)
-	return p
-}
-
-// addPass adds a pass. It starts after the entries in which the earlier passes have left nothing for it.
-func (p *Plan) addPass(w *Want, number uint64) {
 	after := edge.Latest
 	for _, f := range w.Filters {
 		covered := edge.Earliest

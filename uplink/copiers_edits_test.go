@@ -1,0 +1,70 @@
+package uplink
+
+import (
+	"testing"
+)
+
+func TestBacklogOfARemovedFilterDoesNotFollowACorrectedTarget(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"}, Route{MQTT: "b/#", To: "one"})
+	fx.setPaused("", true)
+	fx.send(0, "a/1")
+	fx.send(1, "b/1")
+	for range 2 { // the second edit prunes the finished passes
+		fx.reload(Route{MQTT: "b/#", To: "one"})
+		fx.up.copiers.catchUp(t.Context())
+	}
+	fx.reload(Route{MQTT: "b/#", To: "two"})
+	fx.setPaused("", false)
+	fx.settle()
+	fx.holds("two", "1")
+	if got := fx.up.Status().OrphanedRoutes; len(got) != 1 {
+		t.Errorf("orphaned routes = %+v, want the former queue", got)
+	}
+}
+
+func TestQueueFollowsACorrectedTargetOnceARemovedFilterIsSent(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"}, Route{MQTT: "b/#", To: "one"})
+	fx.send(0, "a/1", "b/1")
+	fx.reload(Route{MQTT: "b/#", To: "one"})
+	fx.settle()
+	fx.setPaused("", true)
+	fx.send(2, "b/1")
+	fx.reload(Route{MQTT: "b/#", To: "two"})
+	fx.setPaused("", false)
+	fx.settle()
+	fx.holds("two", "2")
+}
+
+func TestRouteThatTakesOverAFormerTargetRepeatsNothing(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"}, Route{MQTT: "b/#", To: "three"})
+	fx.send(0, "a/1")
+	fx.settle()
+	fx.reload(Route{MQTT: "a/#", To: "two"}, Route{MQTT: "b/#", To: "three"})
+	fx.reload(Route{MQTT: "a/#", To: "two"}, Route{MQTT: "b/#", To: "one"})
+	fx.reload(Route{MQTT: "a/#", To: "two"}, Route{MQTT: "#", To: "one"})
+	fx.send(1, "a/1")
+	fx.settle()
+	fx.holds("one", "0 1")
+}
+
+func TestRoutesContinueAfterTheLossOfTheirPlans(t *testing.T) {
+	for name, value := range map[string][]byte{"lost": nil, "undecodable": []byte("[{"), "without passes": []byte("[{}]")} {
+		t.Run(name, func(t *testing.T) {
+			routes := []Route{{MQTT: "a/#", To: "out"}, {MQTT: "b/#", To: "out"}}
+			fx := newMQTTFixture(t, routes[0])
+			fx.reload(routes...)
+			fx.setPaused("", true)
+			fx.send(0, "c/1")
+			fx.send(1, "a/1")
+			fx.up.copiers.catchUp(t.Context())
+			if err := fx.up.opts.putValue(t.Context(), copiersKey, value); err != nil {
+				t.Fatal(err)
+			}
+			fx.restart(fx.opts)
+			fx.reload(append(routes, Route{MQTT: "c/#", To: "out"})...) // its pass has the number of a lost one
+			fx.setPaused("", false)
+			fx.settle()
+			fx.holds("out", "1 1 0") // it is unknown what was copied
+		})
+	}
+}
