@@ -5,13 +5,16 @@
 // # Using it
 //
 // Create an [Uplink] with [New] before the broker, because the broker must ask it for the
-// subscriptions of each new topic. Then call [Uplink.Start]. Call [Uplink.Close] before closing
-// the broker. [ValidateRoutes] and [Probe] check a configuration without starting anything.
+// subscriptions of each new topic, and for its [Uplink.Queues]. Then call [Uplink.Start]. Call
+// [Uplink.Close] before closing the broker.
+//
+// [ValidateRoutes] and [Probe] check a configuration without starting anything.
 //
 // # Concepts
 //
 //   - A [Route] matches local topics and names their cloud topics. Each matched topic gets a durable
-//     subscription, which retains its backlog during an outage.
+//     subscription, which retains its backlog during an outage. A route with an MQTT filter forwards a
+//     queue instead, into which package copier copies the messages that it selects.
 //   - A [Downlink] copies one cloud topic to a local topic. Messages from a downlink are never
 //     forwarded, and forwarded messages never come back, so there are no loops.
 //   - A dead letter is a message that can never be delivered, such as one that is too large. It
@@ -23,7 +26,6 @@
 //   - A cursor belongs to a local topic and its cloud topic, so routes can be edited freely (package
 //     binding). One that no route serves is orphaned: it keeps its backlog and collects nothing new.
 //     [Effects] describes an edit, and [Suspend] handles the cursors while the uplink is off.
-//   - A copier fills the queues of the MQTT routes, which are forwarded like topics; see package copier.
 //   - A [DataCap] limits the bytes per month and the times of day on a metered link.
 //
 // # Design
@@ -52,6 +54,8 @@
 // A forwarder has a goroutine only while it has work, and that goroutine owns the state of all its
 // parts. Other goroutines post events to its mailbox and never block there. Operations that wait,
 // such as opening a topic or a producer, run on goroutines of their own, for which Close waits.
+// Each copier and each downlink has a goroutine too. [Uplink.Reload] stops the copiers while it
+// changes their plans.
 //
 // All topics share the link: one connection pool with its circuit breaker, one send window (package
 // flow), and the uplink's pool of the broker's memory limit.

@@ -207,10 +207,10 @@ func ValidateRoutes(o Options) error {
 	return err
 }
 
-// Forwards reports whether a route of o matches the topic, or selects messages from it. It returns false if the routes are invalid.
+// Forwards reports whether a valid route of o matches the topic with From.
 func Forwards(o Options, topic edge.TopicName) bool {
-	t, err := o.routeTable(o.Routes)
-	return err == nil && len(t.InitialSubscriptions(topic))+len(t.Readers(topic)) > 0
+	t, _ := o.routeTable(o.Routes) // the table holds the valid ones
+	return len(t.Match(topic)) > 0
 }
 
 // DownlinkTargets returns the local topics that the valid downlinks of o write to.
@@ -223,10 +223,14 @@ func DownlinkTargets(o Options) (topics []edge.TopicName) {
 }
 
 // ReturnsTo returns the local topics on which the forwarded messages of a topic arrive again: through
-// a downlink of this or an equally configured device, or because the cloud is this broker.
-func ReturnsTo(o Options, topic edge.TopicName) (topics []edge.TopicName) {
+// a downlink of this or an equally configured device, or because the cloud is this broker. names is an MQTT
+// filter that matches the keys of the messages, or "" if they can have any.
+func ReturnsTo(o Options, topic edge.TopicName, names string) (topics []edge.TopicName) {
 	t, _ := o.routeTable(o.Routes) // the table holds the valid ones
 	for _, r := range append(t.Match(topic), t.Readers(topic)...) {
+		if r.MQTT != "" && names != "" && !r.MaySelect(names) {
+			continue
+		}
 		to, _, err := t.Resolve(r, topic)
 		if err != nil {
 			continue

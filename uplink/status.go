@@ -49,8 +49,7 @@ type Status struct {
 	unresolved        string             // why a routed topic has no cursor or no valid target, or ""
 	restricted        string             // why the data cap or schedule blocks the link, or ""
 	downlinkIncidents api.DownlinkStatus // see downlinkSet.incidents
-
-	reserved string // why the rest of the data cap is not for a waiting downlink, or ""
+	reserved          string             // why the rest of the data cap is not for a waiting downlink, or ""
 }
 
 // LastError describes a failure of a topic or downlink.

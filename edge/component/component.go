@@ -53,7 +53,7 @@ type Component interface {
 // MQTT is the component that stores MQTT messages.
 type MQTT interface {
 	Component
-	// Layout returns the topics that its own keys configure. It may be called before Validate.
+	// Layout returns the topics that store MQTT messages. It may be called before Validate.
 	Layout() pattern.Layout
 }
 

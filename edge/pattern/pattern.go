@@ -83,8 +83,8 @@ func namesPartition(s string) bool {
 // Glob returns the pattern in the form tenant/namespace/topic.
 func (p *Pattern) Glob() Glob { return Glob(p.glob) }
 
-// Match reports whether name matches, ignoring the suffix of a partition or a former part (see [edge.WholeOfPart]). It returns the text that each
-// wildcard captured.
+// Match reports whether name matches, ignoring the suffix of a partition or a former part (see [edge.WholeOfPart]).
+// It returns the text that each wildcard captured. The queue of a route never matches.
 func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
 	if name.IsRouteQueue() {
 		return nil, false
@@ -96,7 +96,7 @@ func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
 // Glob is a set of topics, written as tenant/namespace/topic with wildcards.
 type Glob string
 
-// Contains reports whether name, including a partition suffix, is in the set.
+// Contains reports whether name, including a partition suffix, is in the set. The queue of a route never is.
 func (g Glob) Contains(name edge.TopicName) bool {
 	_, ok := matchGlob(string(g), name.NamespaceName()+"/"+name.Local)
 	return ok && !name.IsRouteQueue()

@@ -112,7 +112,7 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 		valid = report(problems, i, err) && report(problems, i, Validate(c.resolved[i:i+1])) && valid
 	}
 	if valid && len(c.Rules) > 0 && report(problems, 0, Validate(c.resolved)) {
-		report(problems, 0, CheckReturns(c.resolved, site.Routes.DownlinkTargets(), site.Routes.ReturnsTo))
+		report(problems, 0, checkReturns(c.resolved, site.Routes.DownlinkTargets(), site.Routes.ReturnsTo))
 	}
 }
 

@@ -12,10 +12,10 @@ import (
 // maxReachable ends a search for loops among topics whose names grow with each round.
 const maxReachable = 1000
 
-// CheckReturns is like [Validate], but also finds loops that lead through the uplink. returns gives the
+// checkReturns is like [Validate], but also finds loops that lead through the uplink. returns gives the
 // local topics on which the forwarded messages of a topic arrive again. The search starts at the topics
 // in inputs, which are the targets of downlinks, and at one example of each rule's pattern.
-func CheckReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(topic edge.TopicName, names string) []edge.TopicName) error {
+func checkReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(topic edge.TopicName, names string) []edge.TopicName) error {
 	all, err := parseAll(rules)
 	if err != nil {
 		return err

@@ -30,7 +30,7 @@ type rule struct {
 	program     *engine.Program
 	from        pattern.Pattern
 	targets     [numStreams]pattern.Template
-	mqttSources []edge.TopicName // with their parts, they take the place of from if MQTT is set
+	mqttSources []edge.TopicName // they take the place of from if MQTT is set
 }
 
 // Validate checks the expressions, names and topics of rules, and that no output can return to the

@@ -5,5 +5,9 @@
 // matches local topics, and templates for the cloud topic and the dead letter topic. A [Table]
 // holds all rules. [Parse] also rejects configurations in which a message would loop.
 //
-// A table is immutable. A reload parses a new one and compares the two with [Table.Diff].
+// A route with an MQTT filter matches no topic of a client. [Table.Wants] says what such routes select,
+// and [Table.SetCopiers] gives them the queues that hold those messages.
+//
+// After that, a table is immutable. A reload parses a new one, and asks [Table.Unchanged] which
+// forwarders can continue.
 package route

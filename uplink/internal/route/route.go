@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/pattern"
+	"wayside/edge/pattern/filter"
 	"wayside/uplink/api"
 )
 
@@ -195,6 +196,12 @@ func (r *Rule) parse(edgeID string) (err error) {
 
 // High reports whether the route has high priority.
 func (r *Rule) High() bool { return r.Priority == PriorityHigh }
+
+// MaySelect reports whether an MQTT route may select a name that matches the MQTT filter names.
+func (r *Rule) MaySelect(names string) bool {
+	isLeftOut := slices.ContainsFunc(r.Except, func(except string) bool { return filter.Covers(except, names) })
+	return filter.Overlaps(r.MQTT, names) && !isLeftOut
+}
 
 func (r *Rule) matches(name edge.TopicName) bool {
 	_, ok := r.pattern.Match(name)

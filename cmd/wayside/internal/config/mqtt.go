@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"wayside/edge"
 	"wayside/edge/component"
 	"wayside/edge/pattern"
 	"wayside/edge/pattern/filter"
@@ -89,37 +88,12 @@ func checkRouteFilters(layout *pattern.Layout, r *uplink.Route, path string, pro
 	}
 }
 
-// withoutMQTT is like options, but leaves out the routes with an MQTT filter.
-func (r routes) withoutMQTT() uplink.Options {
-	o := r.options()
-	o.Routes = slices.DeleteFunc(o.Routes, func(route uplink.Route) bool { return route.MQTT != "" })
-	return o
-}
-
-// Forwards implements component.Routes.
-func (r routes) Forwards(t edge.TopicName) bool { return uplink.Forwards(r.withoutMQTT(), t) }
-
 // Selects implements component.Routes.
 func (r routes) Selects(name string) bool {
 	matches := func(f string) bool { return f != "" && filter.Match(f, name) }
 	return slices.ContainsFunc(r.Uplink.Routes, func(route uplink.Route) bool {
 		return matches(route.MQTT) && !slices.ContainsFunc(route.Except, matches)
 	})
-}
-
-// ReturnsTo implements component.Routes.
-func (r routes) ReturnsTo(t edge.TopicName, names string) []edge.TopicName {
-	o := r.withoutMQTT()
-	for i, route := range r.Uplink.Routes {
-		if route.MQTT == "" || !slices.Contains(r.Layout().Mapped(route.MQTT), t) {
-			continue
-		}
-		isLeftOut := slices.ContainsFunc(route.Except, func(f string) bool { return filter.Covers(f, names) })
-		if names == "" || filter.Overlaps(route.MQTT, names) && !isLeftOut {
-			o.Routes = append(o.Routes, uplink.Route{Name: fmt.Sprint("mqtt#", i), From: t.String(), To: route.To})
-		}
-	}
-	return uplink.ReturnsTo(o, t)
 }
 
 // MQTTFilters implements component.Routes.

@@ -138,7 +138,7 @@ func route(r *uplink.Route) setting.Value {
 		{Path: "from", Value: setting.NonEmpty(&r.From, "a topic or pattern"),
 			Help: `A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters within a
 			part, and {edge} is the edge ID. All partitions of a topic match.`},
-		{Path: "mqtt", Value: setting.NonEmpty(&r.MQTT, "an MQTT topic filter"),
+		{Path: "mqtt", Value: mqttFilter(&r.MQTT),
 			Help: `Instead of from: an MQTT topic filter, such as "tele/#". The key of each message in the cloud is its MQTT
 			topic. The placeholders of to are those of mqtt.topic. Filters may overlap.`},
 		{Path: "except", Value: setting.List(&r.Except, "a list of MQTT topic filters", mqttFilter),
@@ -192,7 +192,7 @@ func downlink(d *uplink.Downlink) setting.Value {
 			Patterns are not allowed.`},
 		{Path: "to", Value: setting.NonEmpty(&d.To, "a topic template"), Default: sameTopic,
 			Help: `The local topic. It can contain {edge}, {tenant}, {namespace} and {topic}.`},
-		{Path: "mqtt", Value: setting.NonEmpty(&d.MQTT, "an MQTT topic filter"),
+		{Path: "mqtt", Value: mqttFilter(&d.MQTT),
 			Help: `Instead of to: an MQTT topic filter, such as "cmnd/#". Each message is published on the MQTT topic in its
 			key, or without a key on the filter if that has no wildcard. Other messages become dead letters.`},
 		{Path: "subscription", Value: setting.NonEmpty(&d.Subscription, "a name"), Default: "wayside.{edge}",
@@ -287,5 +287,10 @@ type routes struct{ *Config }
 // options uses a placeholder for an edge ID that is not configured.
 func (r routes) options() uplink.Options { return UplinkOptions(r.Config, cmp.Or(r.Edge.ID, "edge")) }
 
+func (r routes) Forwards(t edge.TopicName) bool    { return uplink.Forwards(r.options(), t) }
 func (r routes) Reserves(t edge.TopicName) bool    { return uplink.Reserves(r.options(), t) }
 func (r routes) DownlinkTargets() []edge.TopicName { return uplink.DownlinkTargets(r.options()) }
+
+func (r routes) ReturnsTo(t edge.TopicName, names string) []edge.TopicName {
+	return uplink.ReturnsTo(r.options(), t, names)
+}
