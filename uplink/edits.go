@@ -223,6 +223,9 @@ func describeChange(c *binding.Change) string {
 	case binding.Deleted:
 		return fmt.Sprintf("the cursor of route %s on %s is deleted, because another one serves the same target", c.Route, topics)
 	}
+	if c.Topic.IsRouteQueue() { // a route of this name may go on with another target
+		topics += " to " + short(c.From)
+	}
 	if c.Messages == 0 {
 		return fmt.Sprintf("route %s no longer forwards %s: it has no backlog there and collects nothing new", c.Route, topics)
 	}
