@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -182,13 +183,29 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 			fx := newMQTTFixture(t, routes...)
 			m := routeModel{selected: map[string]map[int]bool{"x": {}, "y": {}, "z": {}}, priority: map[[2]string]map[bool]bool{}}
 			for range 120 {
-				switch step := rng.IntN(20); {
+				switch step := rng.IntN(25); {
 				case step < 2:
 					routes = randomRoutes()
 					fx.reload(routes...)
 				case step == 2:
 					routes = randomRoutes()
 					fx.crash(routes...)
+				case step == 20 || step == 21: // a power cut at any point of an edit
+					routes = randomRoutes()
+					d, st, done := time.Duration(rng.IntN(1500))*time.Microsecond, fx.store, make(chan bool)
+					go func() { time.Sleep(d); st.Fail(errors.New("cut")); close(done) }()
+					_ = fx.up.Reload(fx.complete(routes), 0)
+					<-done
+					fx.crash(routes...)
+				case step == 22:
+					_ = fx.broker.Unload(t.Context(), fx.layout.Default)
+					clear(fx.producers)
+				case step == 23:
+					for _, q := range fx.broker.RouteQueues() {
+						_ = fx.broker.Unload(t.Context(), q)
+					}
+				case step == 24:
+					fx.up.deleteUnused()
 				case step == 3:
 					fx.crash(routes...)
 				case step == 4:
