@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 func TestFullQueueRefusesOnlyTheProducersOfSelectedMessages(t *testing.T) {
@@ -54,5 +55,30 @@ func TestFullQueueRefusesOnlyTheProducersOfSelectedMessages(t *testing.T) {
 		k.ack(forwarder, in.from(0)...)
 		p, _ := k.producer(source, edge.ProducerOptions{Name: "p", UserProvided: true})
 		k.publish(p, "routed=1")
+	}
+}
+
+func TestHealthReportsAQueueOverItsBacklogQuotaOnlyWhileARouteFillsIt(t *testing.T) {
+	for _, routed := range []bool{true, false} {
+		k := newKit(t, func(o *broker.Options) {
+			o.Queues = func(source edge.TopicName, _ string, _ bool) []edge.TopicName {
+				if !routed {
+					return nil
+				}
+				return []edge.TopicName{source.RouteQueue("a/#")}
+			}
+		})
+		k.setPolicies(defaultNamespace, func(p *catalog.Policies) {
+			p.BacklogSize = &catalog.BacklogQuota{Size: 1_000, Time: -1, Policy: catalog.QuotaHold}
+		})
+		queue, err := k.broker.Open(catalog.WithSystemTopic(t.Context()), k.name("source").RouteQueue("a/#"), true)
+		k.must(err)
+		k.subscribe(queue, subscription("s", edge.Exclusive))
+		copier, _ := k.producer(queue, edge.ProducerOptions{Admitted: true})
+		k.publishAll(copier, messages(10, hundredBytes)...)
+		k.broker.RunMaintenance(0)
+		if got := k.problem("backlog_quota_exceeded"); (got != "") != routed {
+			t.Errorf("with a route: %t; backlog_quota_exceeded is %q", routed, got)
+		}
 	}
 }

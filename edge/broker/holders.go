@@ -55,7 +55,7 @@ func (b *Broker) Holders(blocked bool) []Holder {
 	}
 	for _, s := range b.store.Summaries() {
 		switch t := b.topics.loaded(s.Name); {
-		case blocked && (t == nil || !t.Retention().QuotaBlocked()):
+		case blocked && (t == nil || !b.refusesProducers(t)):
 		case s.Name.IsTable():
 			add(HeldByTable, s.Name.Local, s.Name, s.Bytes)
 		case s.Name.IsHidden():

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"slices"
 	"wayside/edge"
 	"wayside/edge/clock"
 	"wayside/edge/topic"
@@ -52,7 +53,7 @@ func (b *Broker) Totals(name edge.TopicName) topic.Totals {
 // returns the first of their names in sorted order.
 func (b *Broker) quotaBlockedTopics() (count int, first string) {
 	for _, t := range b.topics.snapshot() {
-		if !t.Retention().QuotaBlocked() {
+		if !b.refusesProducers(t) {
 			continue
 		}
 		if name := t.Name().Source().String(); count == 0 || name < first {
@@ -61,6 +62,12 @@ func (b *Broker) quotaBlockedTopics() (count int, first string) {
 		count++
 	}
 	return count, first
+}
+
+// refusesProducers reports whether a backlog quota of t refuses producers. A queue that no route fills has none.
+func (b *Broker) refusesProducers(t *topic.Topic) bool {
+	name := t.Name()
+	return t.Retention().QuotaBlocked() && (!name.IsRouteQueue() || slices.Contains(topicHost{b}.Queues(name.Source(), "", false), name))
 }
 
 // OpenTopics returns the topics that are loaded now, in no particular order.
