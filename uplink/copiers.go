@@ -95,7 +95,15 @@ func (cs *copierSet) prepare(ctx context.Context, t *route.Table) (err error) {
 		}
 		return edge.Earliest
 	}
-	plans := copier.Edit(cs.plans, t.Wants(), end, func(p *copier.Plan) uint64 { return p.OldestUnsent(ctx, cs.broker) })
+	plans := slices.Clone(cs.plans)
+	for i, p := range plans {
+		if source, err := cs.broker.Open(ctx, p.Source, false); err == nil { // after routes delete, a restored route gets only later messages
+			for _, high := range []bool{false, true} {
+				plans[i].Discard(high, binding.Forwarded(source, p.Queue(high)))
+			}
+		}
+	}
+	plans = copier.Edit(plans, t.Wants(), end, func(p *copier.Plan) uint64 { return p.OldestUnsent(ctx, cs.broker) })
 	for _, added := range plans[len(cs.plans):] {
 		if source, ok := open(added.Source); ok { // it may have the cursor of a lost plan, whose numbers are used up
 			added.Last().Number += added.CurrentPass(source)

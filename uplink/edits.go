@@ -182,7 +182,7 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	effects = copierEffects(b, copiers.plans, t)
 	changes, _ := binding.Preview(ctx, b, t, true) // unreadable cursors must not stop an edit, and BindAll reports them
 	for _, c := range changes {
-		if c.Topic.IsRouteQueue() && c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic) {
+		if c.Topic.IsRouteQueue() && (c.Kind == binding.Continued || c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic)) {
 			continue
 		}
 		effects = append(effects, describeChange(&c))

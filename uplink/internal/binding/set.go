@@ -370,11 +370,11 @@ func (s *Set) Delete(ctx context.Context, name string) (api.OrphanedRoute, error
 		if slices.ContainsFunc(c.subscriptions, func(name string) bool { return len(t.SubscriptionStats(name).Consumers) > 0 }) {
 			return edge.ErrTopicInUse
 		}
-		recordErr := recordTargets(ctx, t, c) // first, because a crash may follow
+		recordErr := s.recordTargets(ctx, t, c) // first, because a crash may follow
 		if err := s.deleteCursor(ctx, t, c); err != nil {
 			return err
 		}
-		if recordErr != nil && recordTargets(ctx, t, c) != nil { // a full store must not prevent the deletion
+		if recordErr != nil && s.recordTargets(ctx, t, c) != nil { // a full store must not prevent the deletion
 			s.Logger.Warn("failed to record how far a deleted route got; a later route may send its messages again",
 				"topic", t.Name().String(), "err", recordErr)
 		}
@@ -404,8 +404,17 @@ func deletedTargets(t *topic.Topic) map[string]edge.Position {
 	return targets
 }
 
-// recordTargets adds the targets of a cursor to the deletedProperty. It blocks on the store.
-func recordTargets(ctx context.Context, t *topic.Topic, c *cursor) error {
+// recordTargets adds the targets of a cursor to the deletedProperty. On the source of a queue, the queue
+// is the target. It blocks on the store.
+func (s *Set) recordTargets(ctx context.Context, t *topic.Topic, c *cursor) error {
+	if name := t.Name(); name.IsRouteQueue() && s.Broker.Exists(name.Source()) {
+		err := s.Broker.WithTopic(ctx, name.Source(), false, func(source *topic.Topic) error {
+			return s.recordTargets(ctx, source, &cursor{label: label{Target: name.String()}})
+		})
+		if err != nil {
+			return err
+		}
+	}
 	if c.Target == "" {
 		return nil
 	}

@@ -70,7 +70,7 @@ func (s Selection) equal(other Selection) bool {
 
 // Pass copies the entries in (After, UpTo] that its filters select and those of no earlier pass did.
 type Pass struct {
-	// Number increases within a plan. It is 0 for a pass that another plan has made to the same target.
+	// Number increases within a plan. It is 0 for a pass that another plan has made to the same target, or from Discard.
 	Number  uint64         `json:"number"`
 	Filters Selection      `json:"filters"`
 	Target  edge.TopicName `json:"target"`
@@ -223,6 +223,21 @@ func (p *Plan) addPass(all []Plan, w *Want, number uint64) {
 		after = edge.Min(after, covered)
 	}
 	p.Passes = append(p.Passes, Pass{Number: number, Filters: w.Filters, Target: w.Target, After: after, UpTo: edge.Latest})
+}
+
+// Discard makes later passes skip what one queue would have got up to a position, if the last pass has ended before that.
+func (p *Plan) Discard(high bool, upTo edge.Position) {
+	last := p.Last()
+	mark := Pass{Target: last.Target, UpTo: upTo}
+	for _, f := range last.Filters {
+		if f.High == high {
+			mark.Filters = append(mark.Filters, f)
+		}
+	}
+	known := func(pass Pass) bool { return pass.UpTo == upTo && pass.Filters.equal(mark.Filters) }
+	if last.UpTo.Less(upTo) && !slices.ContainsFunc(p.Passes, known) {
+		p.Passes = slices.Concat([]Pass{mark}, p.Passes)
+	}
 }
 
 // Prune drops the passes before the one with the number current that no longer affect what is copied: their entries

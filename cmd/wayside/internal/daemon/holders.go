@@ -37,13 +37,14 @@ func (s *server) describeHolder(h broker.Holder) string {
 			return text
 		}
 	}
+	routes := "the route"
 	if h.Largest.IsRouteQueue() { // the holder has no name unless the queue is loaded
-		h.Name = uplink.QueueSubscription
+		h.Name, routes = uplink.QueueSubscription, "all mqtt routes with its target"
 	}
 	who, remedy := fmt.Sprintf("Subscription %q", h.Name), "start its consumer, or run "+component.DeleteCommand(h)
 	switch route := s.cursors.RouteOf(h.Largest, h.Name); {
 	case route != "" && s.uplink.SystemSubscription(h.Largest, h.Name).Active:
-		who, remedy = "Route "+route, "see wayside uplink status or, to discard it, remove the route, reload and run wayside uplink routes delete "+route
+		who, remedy = "Route "+route, "see wayside uplink status or, to discard it, remove "+routes+", reload and run wayside uplink routes delete "+route
 	case route != "":
 		who, remedy = "The removed route "+route, "run wayside uplink routes delete "+route
 	case h.Kind == broker.HeldByRetention:
