@@ -99,7 +99,9 @@ func (cs *copierSet) prepare(ctx context.Context, t *route.Table) (err error) {
 	for i, p := range plans {
 		if source, err := cs.broker.Open(ctx, p.Source, false); err == nil { // after routes delete, a restored route gets only later messages
 			for _, high := range []bool{false, true} {
-				plans[i].Discard(high, binding.Forwarded(source, p.Queue(high)))
+				if upTo, ok := binding.Discarded(source, p.Queue(high)); ok {
+					plans[i].Discard(high, upTo)
+				}
 			}
 		}
 	}
@@ -137,7 +139,11 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 		if last := p.Last(); p.Active() {
 			last.After = edge.Max(last.After, binding.Forwarded(source, last.Target))
 		}
-		_, err := cursors.Bindings(ctx, p.Source)
+		var err error
+		for _, name := range []edge.TopicName{p.Source, p.Queue(false), p.Queue(true)} { // routes delete leaves a queue without a cursor
+			_, bindErr := cursors.Bindings(ctx, name)
+			err = errors.Join(err, bindErr)
+		}
 		if subs := source.Subscriptions(); !p.Active() && subs.Has(p.Subscription()) { // suspends it where its last pass ends
 			err = errors.Join(err, subs.SetSystemProperty(ctx, p.Subscription(), edge.EndProperty, p.Last().UpTo.String()))
 		}

@@ -190,6 +190,9 @@ func (m *matching) start(target string, except *cursor) edge.Position {
 	if last, ok := m.deleted[target]; ok {
 		at = last.Next()
 	}
+	if last, ok := m.deleted[everyTarget]; ok {
+		at = edge.Max(at, last.Next())
+	}
 	if last, ok := m.copied[target]; ok {
 		at = edge.Max(at, last.Next())
 	}

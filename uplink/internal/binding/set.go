@@ -398,24 +398,33 @@ func (s *Set) Delete(ctx context.Context, name string) (api.OrphanedRoute, error
 // as JSON. A later cursor for one of these targets then repeats nothing.
 const deletedProperty = "wayside.forwarded"
 
+// everyTarget is the key in the deletedProperty of a queue, whose discarded entries go to no other target either.
+const everyTarget = "" // no filter is empty
+
+// Discarded returns the last entry of a source at the time when Delete discarded one of its queues, if it has.
+func Discarded(source *topic.Topic, queue edge.TopicName) (last edge.Position, ok bool) {
+	last, ok = deletedTargets(source)[queue.RouteQueueID()]
+	return last, ok
+}
+
 func deletedTargets(t *topic.Topic) map[string]edge.Position {
 	targets := map[string]edge.Position{}
 	_ = json.Unmarshal([]byte(t.Properties()[deletedProperty]), &targets) // most topics have none
 	return targets
 }
 
-// recordTargets adds the targets of a cursor to the deletedProperty. On the source of a queue, the queue
-// is the target. It blocks on the store.
+// recordTargets adds the targets of a cursor to the deletedProperty. On the source of a queue, the queue's
+// ID is the target. It blocks on the store.
 func (s *Set) recordTargets(ctx context.Context, t *topic.Topic, c *cursor) error {
 	if name := t.Name(); name.IsRouteQueue() && s.Broker.Exists(name.Source()) {
 		err := s.Broker.WithTopic(ctx, name.Source(), false, func(source *topic.Topic) error {
-			return s.recordTargets(ctx, source, &cursor{label: label{Target: name.String()}})
+			return s.recordTargets(ctx, source, &cursor{label: label{Target: name.RouteQueueID()}})
 		})
 		if err != nil {
 			return err
 		}
 	}
-	if c.Target == "" {
+	if c.Target == "" && !t.Name().IsRouteQueue() {
 		return nil
 	}
 	targets := map[string]edge.Position{}
@@ -424,6 +433,9 @@ func (s *Set) recordTargets(ctx context.Context, t *topic.Topic, c *cursor) erro
 		targets[target] = edge.Max(targets[target], last)
 	}
 	targets[c.Target] = t.Ledgers().End()
+	if t.Name().IsRouteQueue() {
+		targets[everyTarget] = targets[c.Target]
+	}
 	text, _ := json.Marshal(targets) // strings and numbers cannot fail
 	return t.UpdateProperties(ctx, func(p map[string]string) { p[deletedProperty] = string(text) })
 }
