@@ -188,7 +188,9 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 		effects = append(effects, describeChange(&c))
 	}
 	for _, c := range pauses.inherited(t, changes) {
-		effects = append(effects, fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s", c.Route, c.Former))
+		if t.CurrentName(c.Former) == c.Former { // an upgrade that renames a route is no edit
+			effects = append(effects, fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s", c.Route, c.Former))
+		}
 	}
 	last := o.loadLastRun()
 	if o.URL != "" && last.URL != "" && o.URL != last.URL {
