@@ -1,6 +1,7 @@
 package mqtt_test
 
 import (
+	"context"
 	"encoding/binary"
 	"slices"
 	"strconv"
@@ -103,6 +104,18 @@ func TestTooManyUnreleasedMessagesDisconnect(t *testing.T) {
 	c.Ping()
 	reason := s.closes(c, messages[limit.Int].Encode(s.v))
 	s.require(reason == 0x93, "reason %#x, want Receive Maximum exceeded", reason)
+}
+
+func TestStopDoesNotWaitForClientThatExceededReceiveMaximum(t *testing.T) {
+	b, s := startScene(t, V5)
+	c := s.client()
+	limit, _ := c.Connack.Properties.Get(ReceiveMaximum)
+	c.Send(s.numbered("a", int(limit.Int)+1, 2)...)
+	c.ExpectClosed() // the client leaves its own side open, so the server would read on for 5 seconds
+	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
+	defer cancel()
+	b.check(b.server.Close(ctx))
+	b.check(ctx.Err())
 }
 
 func TestSessionLimitRefusesOnlyNewPersistentSessions(t *testing.T) {
