@@ -105,6 +105,12 @@ func (u *Uplink) startDownlinkLocked(d *route.DownlinkRule) *runningDownlink {
 		for _, o := range earlier {
 			<-o.done
 		}
+		if ready := u.opts.DownlinksReady; ready != nil {
+			select {
+			case <-ready:
+			case <-cfg.Context.Done():
+			}
+		}
 		w.Run(&cfg)
 		s.mu.Lock()
 		defer s.mu.Unlock()

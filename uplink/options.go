@@ -39,6 +39,9 @@ type Options struct {
 	// that the caller can check Status. The uplink logs such changes only at DEBUG. It must not
 	// block.
 	OnStateChange func()
+	// DownlinksReady, if not nil, keeps the downlinks from starting until it is closed. The caller
+	// closes it once the subscriptions that must receive their messages exist.
+	DownlinksReady <-chan struct{}
 
 	// RateLimit limits all topics together, in bytes per second before compression. 0 means
 	// unlimited. SetRateLimit changes it.

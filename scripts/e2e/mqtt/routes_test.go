@@ -292,3 +292,19 @@ func TestBuiltReloadsOfDownlinksLoseAndRepeatNothing(t *testing.T) {
 	want(t, "the next message", bodies(device.take(1)), "[second]")
 	harness.Eventually(t, "the unchanged downlink to keep its count", func() bool { return s.wayside.UplinkStatus().Downlinks[1].Received == 2 })
 }
+
+func TestBuiltDownlinkWaitsForMQTTAtTheStart(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, "downlinks: []")
+	s.stop(syscall.SIGTERM)
+	sendPulsar(t, harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands"}),
+		&pulsar.ProducerMessage{Key: "cmnd/lamp", Payload: []byte("on"), Properties: map[string]string{"mqtt.retain": "1"}})
+	var earlier string // MQTT subscribes to these new topics first, which takes longer than the downlink needs to connect
+	for i := range 12 {
+		earlier += fmt.Sprintf("{filter: other%d, topic: other%d}, ", i, i)
+	}
+	s.configure(`downlinks: [{from: commands, mqtt: "cmnd/#", start: earliest}]
+mqtt: {mappings: [` + earlier + `{filter: "cmnd/#", topic: commands}]}`)
+	s.start()
+	want(t, "the command", bodies(s.subscribe("device", "cmnd/#").take(1)), "[on]")
+}

@@ -49,6 +49,7 @@ func (s *server) startComponents() error {
 		s.push(c.Name(), c.Close)
 		s.problemSources.add(c.Problems)
 	}
+	close(s.componentsStarted)
 	return nil
 }
 

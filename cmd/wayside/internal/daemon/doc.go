@@ -11,7 +11,8 @@
 //  3. Create the uplink, open the components, and then open the broker, which asks both of them
 //     which subscriptions a new topic needs. Start the uplink.
 //  4. Open the history and start the health monitor, which also samples the history.
-//  5. Start the components, the Pulsar listeners and the HTTP server, and notify systemd.
+//  5. Start the components. Then start the downlinks, the Pulsar listeners and the HTTP server, whose
+//     messages the components would otherwise miss, and notify systemd.
 //
 // # Shutdown
 //

@@ -73,6 +73,8 @@ type server struct {
 	routes       []rest.Route                   // added by components
 	services     []func(rest.Host) rest.Service // added by components
 
+	componentsStarted chan struct{} // closed when all components have started, and so have their subscriptions
+
 	uplinkChanged chan struct{}               // wakes the health monitor; nil without an uplink
 	localRecord   atomic.Pointer[localRecord] // the health monitor sets it if there is an uplink
 
@@ -85,7 +87,7 @@ type server struct {
 // start starts the parts in the order that the package comment describes. After a failure,
 // those that were started are on the shutdown stack.
 func (s *server) start() error {
-	s.started = time.Now()
+	s.started, s.componentsStarted = time.Now(), make(chan struct{})
 	s.current.Store(&s.Loaded)
 	build := host.ReadBuild()
 	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion, "platform", build.Platform)

@@ -21,7 +21,7 @@ func (s *server) newUplink() (err error) {
 		return nil
 	}
 	o := config.UplinkOptions(&s.Config, s.edgeID)
-	o.Logger = s.log
+	o.Logger, o.DownlinksReady = s.log, s.componentsStarted
 	s.uplinkChanged = make(chan struct{}, 1)
 	o.OnStateChange = func() {
 		select {
