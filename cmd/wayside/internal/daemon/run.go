@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// stopTimeout bounds the whole graceful shutdown.
-	stopTimeout = 10 * time.Second
+	// stopTimeout bounds the whole graceful shutdown, whose steps may each wait for a slow peer. The systemd unit allows 30 s.
+	stopTimeout = 20 * time.Second
 	// abortGrace is how long the shutdown steps may take to return after an abort.
 	abortGrace = 2 * time.Second
 )
