@@ -64,7 +64,7 @@ func New(store edge.Store, o Options) (*Broker, error) {
 		broker: b, known: map[edge.TopicName]*memory.Charge{}, handles: map[edge.TopicName]*topicHandle{},
 		watchers: map[*TopicWatcher]struct{}{},
 	}
-	b.monitor = monitor{broker: b, trimDue: make(chan struct{}, 1), ttlAppliedUpTo: map[edge.TopicName]edge.Position{}}
+	b.monitor = monitor{broker: b, trimDue: make(chan struct{}, 1), calls: make(chan func()), ttlAppliedUpTo: map[edge.TopicName]edge.Position{}}
 	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1), filling: make(chan struct{}, 1), base: -1}
 	b.quota.deadLetters.broker = b
 	b.quota.deadLetters.find()

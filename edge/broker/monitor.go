@@ -18,6 +18,7 @@ type monitor struct {
 	untrimmed atomic.Int64  // bytes stored since the last trim
 	trimBytes atomic.Int64  // the value of untrimmed at which a trim is due
 	trimDue   chan struct{} // capacity one
+	calls     chan func()   // work that other goroutines hand to the monitor's goroutine
 	// ttlAppliedUpTo holds the last entry of each unloaded topic that was loaded to apply its
 	// TTL. The entries that remain up to it are exempt from the TTL, so loading the topic again
 	// would gain nothing.
@@ -36,6 +37,8 @@ func (m *monitor) loop() {
 			return
 		case <-tick.C:
 			m.runMaintenance(time.Now())
+		case call := <-m.calls:
+			call()
 		case <-m.broker.pressure.ReclaimRequests():
 			m.broker.reclaimer.reclaim(0, nil)
 		case <-m.broker.quota.checkDue:
