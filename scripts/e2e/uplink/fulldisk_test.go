@@ -107,7 +107,7 @@ func TestCloudGetsTheBacklogBehindADeadLetterWithoutRoom(t *testing.T) {
 	const readings = 200
 	cloud, dir, address := harness.FindPulsar(t), filepath.Join(smallDisk(t, 128), "data"), harness.FreeAddr()
 	schema := harness.TempFile(t, []byte(`{"type": "record", "name": "Reading", "fields": [{"name": "s", "type": "string"}]}`))
-	routes := fmt.Sprintf(`uplink.routes=[{mqtt: "tele/#", to: behind-%d, schema_file: %s}]`, time.Now().UnixNano(), schema)
+	routes := fmt.Sprintf(`uplink.routes=[{from: mqtt, to: behind-%d, schema_file: %s}]`, time.Now().UnixNano(), schema)
 	start := func(url string) *harness.Broker {
 		return harness.StartBroker(t, dir, harness.Set("listen.mqtt="+address, "uplink.url="+url, routes,
 			"limits.memory=512MiB", "limits.message_size=16MiB")...)
