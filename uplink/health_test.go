@@ -123,6 +123,9 @@ func TestTopicThatWaitsForItsTurnIsNotOffline(t *testing.T) {
 	}
 	fx.cloud.set(func() { fx.cloud.refuse, fx.cloud.onSend = nil, func(*fakeSend) fakeAnswer { return answerNothing } })
 	fx.awaitHealth(isHealthy)
+
+	fx.cloud.set(func() { fx.cloud.onSend = nil }) // or else Close waits for the receipt of the send in flight
+	fx.cloud.disconnect()
 }
 
 func TestRenewedTokenIsReportedWithoutANewConnection(t *testing.T) {
