@@ -174,13 +174,15 @@ func TestRecoveryOnAFullDisk(t *testing.T) {
 }
 
 func TestOverrunCountsOnlyTheStoresOwnData(t *testing.T) {
-	edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) {
+	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		o := testOptions(t)
 		o.Path, o.FileLimit = dir, 16<<20
 		o.JournalBytes, o.JournalSegment, o.BatchBytes = 2<<20, 512<<10, 256<<10
 		s := mustOpen(t, o)
-		l := mustOpenLog(t, s, "a", "c")
-		fillBytes(t, l, 4<<20)
+		fillBytes(t, mustOpenLog(t, s, "a", "c"), 4<<20)
+		must(t, s.Close()) // a flush that met the full disk would refuse appends during its backoff
+		s = mustOpen(t, o)
+		l := mustOpenLog(t, s, "a")
 		s.Stats()
 		free := edgetest.FillDisk(t, dir)
 		if st := s.Stats(); !st.OutOfSpace() || st.Overrun != 0 {
@@ -192,7 +194,7 @@ func TestOverrunCountsOnlyTheStoresOwnData(t *testing.T) {
 			fillBytes(t, l, 200<<10)
 		}
 		if st.Overrun == 0 {
-			t.Fatalf("the store has filled the disk: %+v", st)
+			t.Fatalf("the store has reached its file limit: %+v", st)
 		}
 	})
 }
