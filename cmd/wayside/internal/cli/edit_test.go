@@ -156,12 +156,13 @@ func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
 	if got := receive(t, arrived, 3); !slices.Equal(got, want) {
 		t.Errorf("the cloud got %.10q", got)
 	}
-	// The consumer reconnects, which may redeliver the first message.
+	// The consumer reconnects. Its Shared subscription then redelivers messages, possibly after a newer one.
+	slices.Sort(want)
 	local := newConsumer(t, b.client(), "t", "s")
 	for got := []string{}; !slices.Equal(got, want); {
 		select {
 		case m := <-local.Chan():
-			got = slices.Compact(append(got, string(m.Payload())))
+			got = slices.Compact(slices.Sorted(slices.Values(append(got, string(m.Payload())))))
 		case <-time.After(cmdtest.Timeout):
 			t.Fatalf("got %.10q", got)
 		}
