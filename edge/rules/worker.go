@@ -168,15 +168,17 @@ func (w *worker) subscribe() error {
 	} else if err != nil {
 		return err
 	}
+	// In this order, a subscription that is deleted after its rule was removed is never created again.
+	missing := !t.Subscriptions().Has(w.source.name)
 	r := w.m.lookup(w.key)
 	w.rule = cmp.Or(r, w.rule)
-	if r == nil && !t.Subscriptions().Has(w.source.name) {
+	if r == nil && missing {
 		if w.sink.buffered > 0 {
 			w.log.Error("the subscription of a removed rule was deleted; its last outputs are lost")
 		}
 		return errFinished
 	}
-	err = w.source.open(t, "rule "+w.key.rule, r != nil)
+	err = w.source.open(t, "rule "+w.key.rule, missing)
 	w.sink.cursor = w.source.consumer
 	return err
 }
