@@ -133,7 +133,8 @@ func TestRecoveryOnAFullDisk(t *testing.T) {
 		stored := fillBytes(t, l, 6<<20)
 		stored = append(stored, mustAppend(t, l, "damaged", "last")...)
 		must(t, onCommitter(s, s.table.Journal.Prepare))
-		files := readDirFiles(t, dir)
+		var files map[string][]byte
+		must(t, onCommitter(s, func() error { files = readDirFiles(t, dir); return nil })) // no flush may tear the copy
 		must(t, s.Close())
 		for _, b := range files {
 			if at := bytes.Index(b, []byte("damaged")); at >= 0 {
