@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Fault is what happens to a system call.
+// Fault is the injected outcome of a system call.
 type Fault int
 
 // The kinds of faults.
@@ -64,7 +64,7 @@ func (h *Host) Inject(fault func(Event) Fault) {
 	h.fault = fault
 }
 
-// Restart lets calls take effect again after a kill. What was unsynced stays unsynced.
+// Restart lets calls take effect again after a kill. Unsynced data stays unsynced.
 func (h *Host) Restart() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -179,7 +179,7 @@ func (h *Host) text(address uint64) string {
 	return string(b)
 }
 
-// dropCache replaces the stale pages between two offsets of a file with what the device holds.
+// dropCache replaces the stale pages between two offsets of a file with the data on the device.
 func (h *Host) dropCache(path string, from, to int64) {
 	f := h.disk.visible[filepath.Base(path)]
 	if f == nil || len(f.stale) == 0 {

@@ -247,7 +247,7 @@ func (w *writer) copyAll(ctx context.Context, consumer *topic.Consumer, deliveri
 		return err
 	}
 	consumer.Ack([]edge.AckID{{Position: last.Position}}, true, nil)
-	consumer.SaveAttachment(pass.attachment(), last.LastIndex()+1, nil, nil) // what a quota has dropped meanwhile is no gap
+	consumer.SaveAttachment(pass.attachment(), last.LastIndex()+1, nil, nil) // entries up to here are copied, so dropping them is no gap
 	return nil
 }
 

@@ -2,7 +2,7 @@
 // forwards like any topic. The source is only read.
 //
 // There is one [Plan] for each source and cloud target. It names a normal and a high queue, and lists passes. A pass
-// copies what one set of filters selects. An edit ends the current pass at the end of the source and adds a new one,
+// copies the messages of one set of filters. An edit ends the current pass at the end of the source and adds a new one,
 // which rereads the stored messages and skips those that an earlier pass selects. So a finished pass is a mark: it says
 // which names were copied, and up to which position.
 //

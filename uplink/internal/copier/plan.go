@@ -128,7 +128,7 @@ func (p *Plan) copied(i int, name string, at edge.Position) bool {
 	return false
 }
 
-// Want is what the routes select from one source for one target.
+// Want holds the filters of the routes with one source and target.
 type Want struct {
 	Source, Target edge.TopicName
 	Filters        Selection
@@ -198,7 +198,7 @@ func newPlan(others []Plan, w *Want) Plan {
 	return p
 }
 
-// addPass adds a pass that repeats nothing of what other plans have copied for the same target. It starts after the
+// addPass adds a pass that skips the messages that other plans have copied for the same target. It starts after the
 // entries in which the earlier passes have left nothing for it.
 func (p *Plan) addPass(all []Plan, w *Want, number uint64) {
 	for _, other := range all {
@@ -225,7 +225,7 @@ func (p *Plan) addPass(all []Plan, w *Want, number uint64) {
 	p.Passes = append(p.Passes, Pass{Number: number, Filters: w.Filters, Target: w.Target, After: after, UpTo: edge.Latest})
 }
 
-// Discard makes later passes skip what one queue would have got up to a position, if the last pass has ended before that.
+// Discard makes later passes skip the messages for one queue up to a position, if the last pass has ended before that.
 func (p *Plan) Discard(high bool, upTo edge.Position) {
 	last := p.Last()
 	mark := Pass{Target: last.Target, UpTo: upTo}
