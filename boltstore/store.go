@@ -82,6 +82,16 @@ func (s *Store) Summaries() []edge.TopicSummary {
 	return list
 }
 
+// BacklogBytes implements edge.Store.
+func (s *Store) BacklogBytes(name edge.TopicName) int64 {
+	s.table.Mu.RLock()
+	defer s.table.Mu.RUnlock()
+	if t := s.table.Topics[name]; t != nil {
+		return t.Summary().BacklogBytes
+	}
+	return 0
+}
+
 // Retain implements edge.Store.
 func (s *Store) Retain(keeps func(edge.TopicName) bool) {
 	s.table.Mu.Lock()

@@ -11,6 +11,8 @@ import (
 type Store interface {
 	// Summaries returns a summary of every log, open or not, including those that are not topics.
 	Summaries() []TopicSummary
+	// BacklogBytes returns TopicSummary.BacklogBytes of one log, or 0 if it does not exist. It does no I/O.
+	BacklogBytes(TopicName) int64
 	// OpenLog opens a topic's log, creating it with a new incarnation ID if necessary. It must not
 	// be called again for the log before Log.Close. The commit that creates the log also creates
 	// the cursors named in reserved, at the earliest position.

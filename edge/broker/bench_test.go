@@ -301,6 +301,8 @@ type nullStore struct{}
 
 func (nullStore) Summaries() []edge.TopicSummary { return nil }
 
+func (nullStore) BacklogBytes(edge.TopicName) int64 { return 0 }
+
 func (nullStore) OpenLog(edge.TopicName, []string) (edge.Log, error) {
 	return nullLog{}, nil
 }

@@ -32,6 +32,7 @@ type storeQuota struct {
 
 	mu        sync.Mutex // leaf
 	fullSince time.Time  // zero unless the store is full
+	exempted  int64      // the bytes that exempt has admitted since then
 	// base is the lowest backlog of topics since the quota was reached, or -1. The reserve starts there,
 	// so that neither a burst nor a lowered quota uses it up.
 	base      int64
@@ -74,11 +75,16 @@ func (q *storeQuota) isFull(st *edge.StoreStats) bool {
 	return st.OutOfSpace() || atQuota(st) && q.broker.opts.WhenFull != FullDropOldest
 }
 
-// stats returns the store's statistics, without the dead letters that would be dropped to make room in the backlog.
+// stats returns the store's statistics. Its backlog omits the dead letters that would be dropped to make room, and the
+// entries that are only reread.
 func (q *storeQuota) stats() edge.StoreStats {
-	before := q.deadLetters.size() // a drop may be committed at any moment
+	// A drop or a cursor may be committed at any moment, so each part is the larger of two readings.
+	deadLetters := q.deadLetters.size()
+	reread := q.broker.env.RereadBytes()
 	st := q.broker.store.Stats()
-	st.BacklogBytes = max(st.BacklogBytes-spare(max(before, q.deadLetters.size()), &st), 0)
+	deadLetters = max(deadLetters, q.deadLetters.size())
+	reread = max(reread, q.broker.env.RereadBytes())
+	st.BacklogBytes = max(st.BacklogBytes-spare(deadLetters, &st)-reread, 0)
 	return st
 }
 
@@ -100,11 +106,12 @@ func (q *storeQuota) check(size int64, describe func(fullSince time.Time) topic.
 	if !short && !over {
 		return nil
 	}
+	q.roomUntil.Store(0) // another program may have filled the disk since the last measurement
 	d := describe(since)
 	switch {
 	case over && !q.fitsAboveQuota(&st, used, d):
 		return q.refusal(d, 2*reservePart(&st), quotaReached)
-	case short && !fitsHeadroom(&st, st.FreeBytes-unstored, d):
+	case short && !fitsHeadroom(&st, st.FreeBytes-unstored, d) && !q.exempt(&st, d):
 		brief := st.Headroom / 2
 		q.noteHeld(need, d.Consumption != topic.Draining || d.Backlog > brief)
 		return q.refusal(d, brief, noRoom(&st))
@@ -119,6 +126,7 @@ func (q *storeQuota) track(st *edge.StoreStats, unstored int64, full bool) (sinc
 	defer q.mu.Unlock()
 	if !full {
 		q.fullSince = time.Time{}
+		q.exempted = 0
 	} else if q.fullSince.IsZero() {
 		q.fullSince = time.Now()
 	}
@@ -153,8 +161,6 @@ func fitsHeadroom(st *edge.StoreStats, free int64, d topic.Demand) bool {
 	left := free - st.Headroom/4*int64(3-d.Consumption)
 	limit := min(left/2, st.Headroom/4)
 	switch {
-	case d.Drains && d.Message <= free-st.Headroom/2:
-		return true
 	case d.Consumption == topic.Draining:
 		return d.Backlog == 0 || d.Backlog+d.Message <= max(limit, minConsumedBacklog)
 	case d.Backlog == 0 && d.Consumption == topic.Connected:
@@ -163,6 +169,19 @@ func fitsHeadroom(st *edge.StoreStats, free int64, d topic.Demand) bool {
 		return d.Message <= max(left, smallMessage)
 	}
 	return d.Backlog+d.Message <= limit
+}
+
+// exempt reports whether a message that does not fit the headroom is admitted because it drains a backlog. Such messages
+// may take a quarter of the headroom, however little others have left: a refusal would free nothing, and would
+// make that backlog grow.
+func (q *storeQuota) exempt(st *edge.StoreStats, d topic.Demand) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if !d.Drains || q.exempted >= st.Headroom/4 {
+		return false
+	}
+	q.exempted += d.Message
+	return true
 }
 
 // refusal returns the error for a topic that may not publish. If it has consumers and a backlog of at

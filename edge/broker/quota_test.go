@@ -513,3 +513,25 @@ func TestFullStoreTrimsAcknowledgedEntries(t *testing.T) {
 		}
 	})
 }
+
+func TestRereadEntriesHoldNoProducer(t *testing.T) {
+	k := newKit(t, nil)
+	source, unread := k.topic("source"), k.topic("unread")
+	k.subscribe(unread, subscription("s", edge.Exclusive))
+	p, _ := k.producer(source, edge.ProducerOptions{})
+	k.publishAll(p, messages(200, hundredBytes)...)
+	p, _ = k.producer(unread, edge.ProducerOptions{})
+	k.publishAll(p, messages(30, hundredBytes)...)
+	k.setQuota(10_000)
+
+	source.Retention().ExpectReread()
+	if err := source.Subscriptions().Ensure(t.Context(), edge.CopierPrefix+"a"); err != nil {
+		t.Fatal(err)
+	}
+	k.broker.RunMaintenance(0)
+	for _, topic := range []*topic.Topic{source, unread} {
+		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); err != nil {
+			t.Error(err)
+		}
+	}
+}

@@ -215,6 +215,16 @@ func (s *MemStore) Summaries() []edge.TopicSummary {
 	return list
 }
 
+// BacklogBytes implements edge.Store.
+func (s *MemStore) BacklogBytes(name edge.TopicName) int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t := s.disk.topics[name]; t != nil {
+		return t.summary().BacklogBytes
+	}
+	return 0
+}
+
 // Cursors implements edge.Store.
 func (s *MemStore) Cursors(name edge.TopicName) (map[string]edge.CursorState, error) {
 	s.mu.Lock()

@@ -2,6 +2,7 @@ package rules
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -98,4 +99,56 @@ func TestQuotaExemptionEndsAtTheAllowance(t *testing.T) {
 	}
 	h.check(h.topic("full").Subscriptions().SkipAll(t.Context(), "test"))
 	h.status("all results", func(s api.Rule) bool { return s.Out == inputs })
+}
+
+// fillDisk leaves an eighth of the headroom, as another program would.
+func (h *harness) fillDisk() {
+	h.store.free.Store(new(int64(fullQuota / 8)))
+	h.eventually("a refusal", func() bool {
+		return errors.Is(h.tryPublish("full", &pulsarpb.MessageMetadata{}, make([]byte, 16<<10), nil), edge.ErrQuotaHold)
+	})
+}
+
+func TestRuleFinishesItsInputOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		rule   engine.Rule
+		inputs int
+	}{
+		"another topic with a backlog":       {mqttRule("r", "feed/a", "out", "", ""), 8},
+		"its own topic beyond the exemption": {mqttRule("r", "feed/a", "in", "relay/{key}", ""), 100},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			h := newHarness(t, c.rule)
+			h.open()
+			h.publish("out", "a backlog")
+			publish := func(key string) error {
+				return h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: &key}, []byte(strings.Repeat("x", 16<<10)), nil)
+			}
+			for range c.inputs {
+				h.check(publish("feed/a"))
+			}
+			h.fillDisk()
+			h.m.Start(h.broker)
+			h.status("all results", func(s api.Rule) bool { return s.Out == int64(c.inputs) })
+			h.eventually("an unrelated publisher", func() bool { return publish("other/a") == nil })
+		})
+	}
+}
+
+func TestExemptionOnAFullDiskIsLimited(t *testing.T) {
+	t.Parallel()
+	h := newHarness(t, engine.Rule{Name: "r", From: "in", To: "out", Select: `"` + strings.Repeat("x", 2000) + `"`})
+	h.open()
+	h.publish("in", slices.Repeat([]string{"1"}, 500)...)
+	h.fillDisk()
+	h.m.Start(h.broker)
+	h.inState(api.Held)
+	if got := h.topic("out").Retention().BacklogBytes(); got > fullQuota/4+2*batchBytes {
+		t.Errorf("the results take %d bytes, want about %d", got, fullQuota/4)
+	}
+	if status := h.m.Status()[0]; !strings.Contains(fmt.Sprint(status), "no room on the disk") || strings.Contains(fmt.Sprint(status), "closed") {
+		t.Errorf("the status is %v, want the full disk as the cause", status)
+	}
 }

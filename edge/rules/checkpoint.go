@@ -241,7 +241,9 @@ func (w *worker) restore(attachment []byte) error {
 	}
 	for s := range numStreams {
 		o := &k.Outboxes[s]
-		o.broker, o.wake = w.m.broker, w.source.wake
+		o.broker = w.m.broker
+		o.source = w.key.source
+		o.wake = w.source.wake
 		if attachment == nil {
 			// A random name has no sequences from an earlier subscription or an earlier source.
 			o.Producer = edge.RuleProducerPrefix + rand.Text()[:16]

@@ -332,7 +332,16 @@ type faultyStore struct {
 	left        atomic.Int64
 	failCursors atomic.Bool
 	cursorSaves atomic.Int64
-	corrupt     string // entries that end with it are unreadable; set before the rules start
+	free        atomic.Pointer[int64] // if set, the bytes that are left of a disk's headroom of fullQuota bytes
+	corrupt     string                // entries that end with it are unreadable; set before the rules start
+}
+
+func (s *faultyStore) Stats() edge.StoreStats {
+	st := s.Store.Stats()
+	if free := s.free.Load(); free != nil {
+		st.FreeBytes, st.Headroom, st.DiskLimited = *free, fullQuota, true
+	}
+	return st
 }
 
 func (s *faultyStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {

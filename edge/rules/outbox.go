@@ -48,8 +48,9 @@ type outbox struct {
 	Entries  []outEntry `json:",omitempty"` // complete batches that are not known to be stored
 
 	broker    *broker.Broker
-	wake      chan struct{} // signaled when the broker closes the producer
-	stored    int64         // the last sequence in Topic when the worker started
+	source    edge.TopicName // the worker's input
+	wake      chan struct{}  // signaled when the broker closes the producer
+	stored    int64          // the last sequence in Topic when the worker started
 	open      batch
 	producer  *producer // nil until the first publish
 	overQuota *string   // the key of the latest entry that has added to a full backlog, or nil
@@ -210,7 +211,7 @@ func (o *outbox) connect(ctx context.Context) error {
 		return err
 	}
 	p := &producer{wake: o.wake}
-	options := edge.ProducerOptions{Name: o.Producer, UserProvided: true, System: true, Deduplicate: true, DrainsBacklog: true}
+	options := edge.ProducerOptions{Name: o.Producer, UserProvided: true, System: true, Deduplicate: true, Drains: o.source}
 	if p.Producer, err = t.AddProducer(ctx, options, p, peer); err == nil {
 		o.producer = p
 	}

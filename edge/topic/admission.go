@@ -41,17 +41,17 @@ func (p *Producer) QueuesNearQuota(key string, hasKey bool, size int64) []edge.T
 // CheckQueue returns edge.ErrQuotaHold or edge.ErrQuotaFail if a queue has no room for a message of size bytes.
 // It does not block. No lock of the core may be held.
 func (p *Producer) CheckQueue(name edge.TopicName, size int64) error {
-	return p.topic.env.checkQueue(name, size, p.opts.DrainsBacklog)
+	return p.topic.env.checkQueue(name, size, p.opts.Drains)
 }
 
 // ExceedsQuota reports whether the topic or one of its queues would refuse a client's message of size bytes with a key.
 // It does not block. No lock of the core may be held.
 func (p *Producer) ExceedsQuota(key string, size int64) bool {
-	refuses := func(name edge.TopicName) bool { return p.topic.env.checkQueue(name, size, false) != nil }
+	refuses := func(name edge.TopicName) bool { return p.topic.env.checkQueue(name, size, edge.TopicName{}) != nil }
 	return refuses(p.topic.name) || slices.ContainsFunc(p.QueuesNearQuota(key, true, size), refuses)
 }
 
-func (env *Env) checkQueue(name edge.TopicName, size int64, drains bool) error {
+func (env *Env) checkQueue(name edge.TopicName, size int64, drains edge.TopicName) error {
 	queue := env.Host.Loaded(name)
 	if queue == nil { // the copy loads it, and its producer keeps it loaded
 		return nil
@@ -134,16 +134,27 @@ func (t *Topic) RoutesChanged() {
 	t.producers.held = nil
 }
 
-// refuseLocked disconnects the producers to which quotas apply.
-func (ps *producerSet) refuseLocked(cause error) {
+// isAdmitted reports whether no quota applies to the producer.
+func (p *Producer) isAdmitted() bool { return p.opts.Admitted }
+
+// usesReserve reports whether a full store may admit the producer although it refuses the clients of its topic.
+func (p *Producer) usesReserve() bool { return p.opts.Admitted || p.opts.Drains != edge.TopicName{} }
+
+// refuseLocked disconnects all producers except the exempt ones.
+func (ps *producerSet) refuseLocked(cause error, exempt func(*Producer) bool) {
 	all := ps.allLocked()
-	if !slices.ContainsFunc(all, func(p *Producer) bool { return p.opts.Admitted }) {
+	if !slices.ContainsFunc(all, exempt) {
 		ps.disconnectAllLocked(cause)
 		return
 	}
 	for _, p := range all {
-		if !p.opts.Admitted {
+		if !exempt(p) {
 			ps.disconnectLocked(p, cause)
 		}
 	}
 }
+
+// closedBy is the error of a message whose producer is closed for a cause. It matches edge.ErrClosed, and reads as the cause.
+type closedBy struct{ error }
+
+func (e closedBy) Unwrap() []error { return []error{edge.ErrClosed, e.error} }

@@ -45,21 +45,31 @@ func (re *Retention) backlog() edge.Backlog { return re.backlogWithout(nil) }
 func (re *Retention) backlogWithout(rereadEnd *edge.Position) edge.Backlog {
 	held := edge.NoBacklog()
 	for _, s := range re.topic.subs.all() {
-		mark := *s.markDelete.Load()
 		if end := s.end.Load(); end != nil {
-			held.Add(mark, *end)
-		} else if rereadEnd != nil && strings.HasPrefix(s.name, edge.CopierPrefix) {
-			held.Add(edge.Max(mark, *rereadEnd), edge.Latest)
+			held.Add(*s.markDelete.Load(), *end)
 		} else if s.durable {
-			held.Add(mark, edge.Latest)
+			held.Add(s.backlogStart(rereadEnd), edge.Latest)
 		}
 	}
 	return held
 }
 
 // ExpectReread must be called before the cursor of a copier is created or rewound. The entries that are stored
-// by then have been admitted before, so reading them again must not make a quota drop messages. It does not block.
-func (re *Retention) ExpectReread() { re.rereadEnd.Store(new(re.topic.log.Ledgers().End())) }
+// by then have been admitted before, so reading them again counts toward no quota. It does not block.
+func (re *Retention) ExpectReread() {
+	re.rereadEnd.Store(new(re.topic.log.Ledgers().End()))
+	re.topic.env.reread.Store(re.topic, nil)
+}
+
+// RereadBytes returns the part of the store's backlog that only copiers reread; see Retention.ExpectReread.
+// It takes no lock of the broker or a topic.
+func (env *Env) RereadBytes() (bytes int64) {
+	for key := range env.reread.Range {
+		t := key.(*Topic)
+		bytes += max(env.Store.BacklogBytes(t.name)-t.retention.BacklogBytes(), 0)
+	}
+	return bytes
+}
 
 // BacklogBytes returns the size of the entries that the durable subscriptions hold, except those that
 // only a copier rereads; see ExpectReread.
@@ -70,9 +80,27 @@ func (re *Retention) BacklogBytes() int64 {
 
 // growingBytes is BacklogBytes without the suspended subscriptions. Their backlog holds up no
 // producer, because none adds to it.
-func (re *Retention) growingBytes() int64 {
+func (re *Retention) growingBytes() int64 { return re.bytesHeldBy(re.topic.subs.all()) }
+
+// bytesHeldBy is growingBytes for some of the topic's subscriptions.
+func (re *Retention) bytesHeldBy(subs []*Subscription) int64 {
 	ledgers := re.topic.log.Ledgers()
-	return ledgers.BytesBetween(minDurableMarkDelete(re.topic.subs.all(), ledgers), ledgers.End())
+	from := ledgers.End()
+	for _, s := range subs {
+		if s.collects() {
+			from = edge.Min(from, s.backlogStart(re.rereadEnd.Load()))
+		}
+	}
+	return ledgers.BytesBetween(from, ledgers.End())
+}
+
+// backlogStart returns the position after which entries count toward a quota. rereadEnd may be nil.
+func (s *Subscription) backlogStart(rereadEnd *edge.Position) edge.Position {
+	mark := *s.markDelete.Load()
+	if rereadEnd != nil && strings.HasPrefix(s.name, edge.CopierPrefix) {
+		return edge.Max(mark, *rereadEnd)
+	}
+	return mark
 }
 
 // exceedsAge reports whether the oldest unacknowledged entry exceeds the age quota. It reads from
@@ -179,7 +207,7 @@ func (re *Retention) enforceQuota() {
 	re.quotaBlocked.Store(errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrQuotaFail))
 	if err != nil {
 		re.topic.mu.Lock()
-		re.topic.producers.refuseLocked(err)
+		re.topic.producers.refuseLocked(err, (*Producer).isAdmitted)
 		re.topic.mu.Unlock()
 	}
 }

@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -140,7 +141,7 @@ func (p *Producer) PublishAll(messages []edge.Message, done func(edge.Receipt, e
 			t.publishLimiter.Load().dropProducer(p)
 		}
 		for _, m := range messages {
-			t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrClosed, refusal)) })
+			t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, closedBy{refusal}) })
 		}
 		t.producers.holdLocked(p, queue, demand, refusal)
 		return
@@ -166,8 +167,8 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 	size := int64(len(m.Data))
 	if demand != admitted && !p.opts.Admitted {
 		if err := t.retention.admitLocked(p, demand); err != nil {
-			t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrClosed, err)) })
-			t.producers.refuseLocked(err)
+			t.answerInOrder(m.Lease, func() { done(edge.Receipt{}, closedBy{err}) })
+			t.producers.refuseLocked(err, func(other *Producer) bool { return other != p && other.usesReserve() })
 			return
 		}
 	}
@@ -236,7 +237,7 @@ func (p *Producer) checkMessageLocked(m *edge.Message) error {
 	t := p.topic
 	switch {
 	case p.closed:
-		return edge.ErrClosed
+		return closedBy{cmp.Or(p.closeReason, edge.ErrClosed)}
 	case t.state.Terminated:
 		return fmt.Errorf("%w: %s", edge.ErrTerminated, t.name)
 	case p.opts.Access != edge.AccessShared && (t.producers.exclusive != p || p.epochPending):

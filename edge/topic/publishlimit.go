@@ -2,7 +2,6 @@ package topic
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -193,7 +192,7 @@ func (p *Producer) addExcessLocked(n int64) {
 				defer t.mu.Unlock()
 				t.env.logLimiter.Warn(t.name.String(), "closed a producer that exceeds its topic's publish rate, because others need its memory",
 					"topic", t.name.String())
-				t.producers.disconnectLocked(p, fmt.Errorf("%w: %w", edge.ErrClosed, cause))
+				t.producers.disconnectLocked(p, closedBy{cause})
 			})
 		})
 		client.SetRole(p.peer.Principal())

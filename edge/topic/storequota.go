@@ -27,7 +27,7 @@ type Demand struct {
 	Backlog     int64
 	Message     int64 // the next message, or 0 if it is unknown
 	Consumption Consumption
-	Drains      bool // edge.ProducerOptions.DrainsBacklog
+	Drains      bool // edge.ProducerOptions.Drains is set
 }
 
 const (
@@ -65,15 +65,19 @@ func (re *Retention) keepsBacklog() bool {
 }
 
 // checkStoreQuota returns an error if the store is too full for a message of size bytes on this topic.
-// drains is edge.ProducerOptions.DrainsBacklog. It does not block.
-func (re *Retention) checkStoreQuota(size int64, drains bool) error {
+// drains is edge.ProducerOptions.Drains. It does not block.
+func (re *Retention) checkStoreQuota(size int64, drains edge.TopicName) error {
 	t := re.topic
 	if !re.keepsBacklog() {
 		return nil
 	}
 	return t.env.Host.CheckStoreQuota(size, func(fullSince time.Time) Demand {
-		d, end := Demand{Backlog: re.growingBytes(), Message: size, Consumption: Draining}, t.log.Ledgers().End()
-		for _, s := range t.subs.all() {
+		subs := t.subs.all()
+		if drains == t.name { // rules that write to their own topic must not wait for their own backlog
+			subs = slices.DeleteFunc(slices.Clone(subs), (*Subscription).isForWorker)
+		}
+		d, end := Demand{Backlog: re.bytesHeldBy(subs), Message: size, Consumption: Draining}, t.log.Ledgers().End()
+		for _, s := range subs {
 			if s.collects() {
 				d.Consumption = min(d.Consumption, s.consumption(end, fullSince))
 			}
@@ -84,8 +88,9 @@ func (re *Retention) checkStoreQuota(size int64, drains bool) error {
 		if t.env.Auth.IsInternalTopic(t.name) { // a dead letter only moves here from a route's backlog
 			return Demand{Message: size, Consumption: Draining}
 		}
-		if drains {
-			d.Consumption, d.Drains = max(d.Consumption, Connected), true
+		if drains != (edge.TopicName{}) {
+			d.Consumption = max(d.Consumption, Connected)
+			d.Drains = true
 		}
 		return d
 	})
@@ -100,7 +105,7 @@ func (re *Retention) admitLocked(p *Producer, size int64) error {
 	if re.topic.env.Host.StoreHasRoom(size) {
 		return nil
 	}
-	err := re.checkStoreQuota(size, p.opts.DrainsBacklog)
+	err := re.checkStoreQuota(size, p.opts.Drains)
 	if err != nil {
 		re.refusedSize, re.refusedAt = size, time.Now()
 	}
@@ -127,7 +132,7 @@ func (re *Retention) checkNewProducer(o *edge.ProducerOptions) error {
 	t.mu.Unlock()
 	var err error
 	if !o.Admitted {
-		err = re.checkStoreQuota(size, o.DrainsBacklog)
+		err = re.checkStoreQuota(size, o.Drains)
 	}
 	if err == nil && t.name.IsPersistent() {
 		err = t.env.Host.CheckDiskFull()
@@ -146,9 +151,8 @@ func (re *Retention) EnforceStoreQuota() {
 	t := re.topic
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	drains := slices.ContainsFunc(t.producers.allLocked(), func(p *Producer) bool { return p.opts.DrainsBacklog })
-	if err := re.checkStoreQuota(0, drains); err != nil {
-		t.producers.refuseLocked(err)
+	if err := re.checkStoreQuota(0, edge.TopicName{}); err != nil {
+		t.producers.refuseLocked(err, (*Producer).usesReserve)
 	}
 }
 

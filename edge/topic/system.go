@@ -37,6 +37,12 @@ func (s *Subscription) isForUplink() bool {
 // or another component with an Owner reads it. Dispatch rates do not apply to it.
 func (s *Subscription) isForFrontEnd() bool { return s.topic.systemSubscription(s.name).Owner != "" }
 
+// isForWorker reports whether a rule or a copier reads the subscription.
+func (s *Subscription) isForWorker() bool {
+	r := s.topic.systemSubscription(s.name)
+	return r.Owner != "" && r.TrackGaps
+}
+
 // ExemptFromTTL reports whether messages never expire on a subscription.
 func (t *Topic) ExemptFromTTL(subscription string) bool {
 	r := t.systemSubscription(subscription)

@@ -219,6 +219,7 @@ func (t *Topic) Close(ctx context.Context, reason error) error {
 	if compacted := t.compactor.Ledger(); compacted != nil {
 		err = errors.Join(err, async.Wait(ctx, compacted.Close))
 	}
+	t.env.reread.Delete(t)
 	t.env.cache.RemoveTopic(t)
 	t.env.archive.save(t)
 	if err != nil {

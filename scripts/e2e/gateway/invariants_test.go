@@ -263,7 +263,7 @@ func (s *site) awaitDrain() {
 func (s *site) checkRecovery(steps []step) {
 	// These incidents count the losses of the misbehaving clients. They stay until an operator acknowledges them.
 	incidents := []string{
-		"mqtt_queue_full", "mqtt_session_ended", "mqtt_not_stored", "mqtt_not_retained", "mqtt_denied", "mqtt_unroutable",
+		"mqtt_queue_full", "mqtt_session_ended", "mqtt_not_stored", "mqtt_not_retained", "mqtt_denied", "mqtt_unroutable", "mqtt_too_slow",
 		"rule_rejected", "backlog_dropped",
 	}
 	if s.whenFull == "drop-oldest" {
