@@ -76,8 +76,11 @@ func (p *Producer) checkQueues(messages []edge.Message, size int64) (edge.TopicN
 		return edge.TopicName{}, nil
 	}
 	for _, queue := range p.QueuesNearQuota("", false, size) {
-		err := p.CheckQueue(queue, size)
-		if err != nil && slices.ContainsFunc(messages, func(m edge.Message) bool { return p.topic.mayCopy(&m, queue) }) {
+		goesThere := func(m edge.Message) bool { return p.topic.mayCopy(&m, queue) }
+		if p.usesReserve() && !slices.ContainsFunc(messages, goesThere) { // the check would use up its reserve
+			continue
+		}
+		if err := p.CheckQueue(queue, size); err != nil && slices.ContainsFunc(messages, goesThere) {
 			return queue, err
 		}
 	}

@@ -57,8 +57,13 @@ func (re *Retention) backlogWithout(rereadEnd *edge.Position) edge.Backlog {
 // ExpectReread must be called before the cursor of a copier is created or rewound. The entries that are stored
 // by then have been admitted before, so reading them again counts toward no quota. It does not block.
 func (re *Retention) ExpectReread() {
-	re.rereadEnd.Store(new(re.topic.log.Ledgers().End()))
-	re.topic.env.reread.Store(re.topic, nil)
+	t := re.topic
+	re.rereadEnd.Store(new(t.log.Ledgers().End()))
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.closed == nil {
+		t.env.reread.Store(t, nil)
+	}
 }
 
 // RereadBytes returns the part of the store's backlog that only copiers reread; see Retention.ExpectReread.
