@@ -398,7 +398,7 @@ func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effe
 		for _, r := range t.Readers(p.Source) {
 			known := i < len(former) && former[i].Active() && former[i].Last().Filters.Covers(r.Filter())
 			if !known && t.Target(r, p.Source) == p.Last().Target {
-				effects = append(effects, fmt.Sprintf("route %s starts with the messages that are still stored in %s; its cloud topic gets none twice",
+				effects = append(effects, fmt.Sprintf("route %s starts with the messages that are still stored in %s, except those already forwarded to its cloud topic",
 					r.Name, strings.TrimPrefix(p.Source.String(), edge.Persistent+"://")))
 			}
 		}
