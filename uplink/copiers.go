@@ -127,7 +127,7 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 		if !p.Active() {
 			return nil
 		}
-		source.Retention().ExpectReread()
+		source.Retention().ExpectReread(p.Subscription())
 		subs := source.Subscriptions()
 		return errors.Join(subs.Ensure(ctx, p.Subscription()), subs.Resume(ctx, p.Subscription()))
 	})

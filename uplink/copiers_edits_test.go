@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"strings"
 	"testing"
 )
 
@@ -66,5 +67,20 @@ func TestRoutesContinueAfterTheLossOfTheirPlans(t *testing.T) {
 			fx.settle()
 			fx.holds("out", "1 1 0") // it is unknown what was copied
 		})
+	}
+}
+
+func TestRemovalReportsItsBacklogBesideAFormerQueueOfTheSameName(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "s/#", To: "one"})
+	fx.setPaused("", true)
+	fx.send(0, "s/a")
+	fx.reload(Route{MQTT: "s/#", Except: []string{"s/z"}, To: "two"})
+	fx.send(1, "s/a")
+	fx.up.copiers.catchUp(t.Context())
+	o := fx.up.opts
+	o.Routes = nil
+	effects, err := Effects(t.Context(), fx.up.broker, o)
+	if err != nil || len(effects) != 1 || !strings.Contains(effects[0], "to public/default/two: its backlog of 2 messages is kept") {
+		t.Errorf("got %q, %v", effects, err)
 	}
 }

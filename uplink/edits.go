@@ -183,6 +183,9 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 		if c.Topic.IsRouteQueue() && (c.Kind == binding.Continued || c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic)) {
 			continue
 		}
+		if c.Kind == binding.TakenOver && edge.WholeOfPart(c.Topic) != c.Topic { // the former name is that of an earlier build
+			continue
+		}
 		effects = append(effects, describeChange(&c))
 	}
 	for _, c := range pauses.inherited(t, changes) {

@@ -28,7 +28,7 @@ type storeQuota struct {
 	stored     atomic.Int64 // bytes that producers have stored since the start
 	roomUntil  atomic.Int64 // the value of stored up to which the store is not full
 	checkAt    atomic.Int64 // the value of stored at which the next check is due
-	smallBytes atomic.Int64 // a backlog that is safe from being held; math.MaxInt64 unless the store is full
+	smallBytes atomic.Int64 // a backlog that neither is held nor makes the store full
 
 	mu        sync.Mutex // leaf
 	fullSince time.Time  // zero unless the store is full
@@ -252,10 +252,11 @@ func (q *storeQuota) measure() edge.StoreStats {
 	q.checkAt.Store(stored + step)
 	full := q.isFull(&st)
 	q.track(&st, q.broker.env.UnstoredBytes(), full)
-	if full {
+	switch {
+	case full:
 		q.smallBytes.Store(step / 2)
-	} else {
-		q.smallBytes.Store(math.MaxInt64)
+	case st.Capacity > 0:
+		q.smallBytes.Store(max((st.Capacity-st.BacklogBytes)/4, step/2))
 	}
 	return st
 }

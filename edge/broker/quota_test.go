@@ -524,7 +524,7 @@ func TestRereadEntriesHoldNoProducer(t *testing.T) {
 	k.publishAll(p, messages(30, hundredBytes)...)
 	k.setQuota(10_000)
 
-	source.Retention().ExpectReread()
+	source.Retention().ExpectReread(edge.CopierPrefix + "a")
 	if err := source.Subscriptions().Ensure(t.Context(), edge.CopierPrefix+"a"); err != nil {
 		t.Fatal(err)
 	}

@@ -152,3 +152,46 @@ func TestExemptionOnAFullDiskIsLimited(t *testing.T) {
 		t.Errorf("the status is %v, want the full disk as the cause", status)
 	}
 }
+
+// openNearlyFull returns a harness whose store drops the oldest messages, and has a backlog of three quarters of its quota.
+func openNearlyFull(t *testing.T) *harness {
+	h := newHarness(t)
+	h.storeOptions.Quota, h.storeOptions.FileLimit = fullQuota, 1<<30
+	h.brokerOptions = func(o *broker.Options) { o.WhenFull = broker.FullDropOldest }
+	h.open()
+	h.publish("full", slices.Repeat([]string{strings.Repeat("x", fullQuota/16)}, 12)...)
+	return h
+}
+
+func TestRuleDisplacesNoBacklog(t *testing.T) {
+	t.Parallel()
+	rule := mqttRule("r", "feed/a", "out", "", "")
+	for name, isNew := range map[string]bool{"by its checkpoints": false, "by reading the stored messages": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			h := openNearlyFull(t)
+			h.m.Start(h.broker)
+			if !isNew {
+				h.reload(rule)
+			}
+			publish := func(n int) {
+				for range n {
+					h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: new("other/a")}, make([]byte, 8<<10), nil))
+					if !isNew {
+						h.status("the rule", func(s api.Rule) bool { return s.Backlog == 0 })
+					}
+				}
+			}
+			h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: new("feed/a")}, []byte("1"), nil))
+			publish(100)
+			if isNew {
+				h.setFull("out", true) // the rule stops at its first result
+				h.reload(rule)
+				h.inState(api.Held)
+			}
+			if h.broker.Stats().Dropped > 0 || h.topic("in").Retention().BacklogBytes() > fullQuota/4 {
+				t.Errorf("the rule has a backlog of %d bytes, and %d entries were dropped", h.topic("in").Retention().BacklogBytes(), h.broker.Stats().Dropped)
+			}
+		})
+	}
+}

@@ -33,6 +33,9 @@ type sourceReader struct {
 
 // open replaces the consumer. It creates a missing subscription if create is set.
 func (s *sourceReader) open(t *topic.Topic, consumerName string, create bool) error {
+	if create {
+		t.Retention().ExpectReread(s.name)
+	}
 	inbox := inproc.NewInbox(inboxBytes, s.wake)
 	consumer, err := t.Subscribe(s.ctx, edge.SubscribeOptions{
 		Name: s.name, Type: edge.Exclusive, Durable: true, Initial: edge.InitialEarliest,

@@ -3,7 +3,7 @@ package topic
 import (
 	"errors"
 	"fmt"
-	"strings"
+	"maps"
 	"time"
 
 	"wayside/edge"
@@ -41,32 +41,42 @@ func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bo
 // backlog returns the entries that the durable subscriptions hold.
 func (re *Retention) backlog() edge.Backlog { return re.backlogWithout(nil) }
 
-// backlogWithout is backlog without the entries up to rereadEnd, which may be nil, that only copiers hold.
-func (re *Retention) backlogWithout(rereadEnd *edge.Position) edge.Backlog {
+// rereads maps the name of a subscription to the last entry that it reads again; see ExpectReread.
+type rereads map[string]edge.Position
+
+// backlogWithout is backlog without the entries that are only reread. ends may be nil.
+func (re *Retention) backlogWithout(ends *rereads) edge.Backlog {
 	held := edge.NoBacklog()
 	for _, s := range re.topic.subs.all() {
 		if end := s.end.Load(); end != nil {
 			held.Add(*s.markDelete.Load(), *end)
 		} else if s.durable {
-			held.Add(s.backlogStart(rereadEnd), edge.Latest)
+			held.Add(s.backlogStart(ends), edge.Latest)
 		}
 	}
 	return held
 }
 
-// ExpectReread must be called before the cursor of a copier is created or rewound. The entries that are stored
-// by then have been admitted before, so reading them again counts toward no quota. It does not block.
-func (re *Retention) ExpectReread() {
+// ExpectReread must be called before the subscription of a copier or a rule is created or rewound. The entries that
+// are stored by then have been admitted before, so reading them again counts toward no quota. It does not block.
+func (re *Retention) ExpectReread(subscription string) {
 	t := re.topic
-	re.rereadEnd.Store(new(t.log.Ledgers().End()))
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed == nil {
-		t.env.reread.Store(t, nil)
+	if t.closed != nil {
+		return
 	}
+	ledgers, ends := t.log.Ledgers(), rereads{}
+	if former := re.rereads.Load(); former != nil {
+		ends = maps.Clone(*former)
+	}
+	maps.DeleteFunc(ends, func(_ string, end edge.Position) bool { return !ledgers.Start().Less(end) })
+	ends[subscription] = ledgers.End()
+	re.rereads.Store(&ends)
+	t.env.reread.Store(t, nil)
 }
 
-// RereadBytes returns the part of the store's backlog that only copiers reread; see Retention.ExpectReread.
+// RereadBytes returns the part of the store's backlog that is only reread; see Retention.ExpectReread.
 // It takes no lock of the broker or a topic.
 func (env *Env) RereadBytes() (bytes int64) {
 	for key := range env.reread.Range {
@@ -77,9 +87,9 @@ func (env *Env) RereadBytes() (bytes int64) {
 }
 
 // BacklogBytes returns the size of the entries that the durable subscriptions hold, except those that
-// only a copier rereads; see ExpectReread.
+// are only reread; see ExpectReread.
 func (re *Retention) BacklogBytes() int64 {
-	held := re.backlogWithout(re.rereadEnd.Load())
+	held := re.backlogWithout(re.rereads.Load())
 	return held.Bytes(re.topic.log.Ledgers())
 }
 
@@ -93,17 +103,20 @@ func (re *Retention) bytesHeldBy(subs []*Subscription) int64 {
 	from := ledgers.End()
 	for _, s := range subs {
 		if s.collects() {
-			from = edge.Min(from, s.backlogStart(re.rereadEnd.Load()))
+			from = edge.Min(from, s.backlogStart(re.rereads.Load()))
 		}
 	}
 	return ledgers.BytesBetween(from, ledgers.End())
 }
 
-// backlogStart returns the position after which entries count toward a quota. rereadEnd may be nil.
-func (s *Subscription) backlogStart(rereadEnd *edge.Position) edge.Position {
+// backlogStart returns the position after which entries count toward a quota. ends may be nil.
+func (s *Subscription) backlogStart(ends *rereads) edge.Position {
 	mark := *s.markDelete.Load()
-	if rereadEnd != nil && strings.HasPrefix(s.name, edge.CopierPrefix) {
-		return edge.Max(mark, *rereadEnd)
+	if ends == nil {
+		return mark
+	}
+	if end, ok := (*ends)[s.name]; ok {
+		return edge.Max(mark, end)
 	}
 	return mark
 }
@@ -252,7 +265,7 @@ func (re *Retention) DropOldest(bytes int64, warning string) {
 }
 
 // NearsSizeQuota reports whether a backlog of the given bytes is more than half of the topic's size
-// quota, or is a risk in a full store. A consumer that delays its acknowledgements must then stop
+// quota, or is a risk in a nearly full store. A consumer that delays its acknowledgements must then stop
 // doing so. It does not block.
 func (re *Retention) NearsSizeQuota(bytes int64) bool {
 	size, _ := re.topic.policies.Load().BacklogLimits()

@@ -75,7 +75,7 @@ type Host interface {
 	// CheckStoreQuota returns edge.ErrQuotaHold or edge.ErrQuotaFail if the store is too full for a topic
 	// to add size bytes to its backlog. It calls describe only if the store is full.
 	CheckStoreQuota(size int64, describe func(fullSince time.Time) Demand) error
-	// NearsStoreQuota reports whether the store is full and might soon refuse a backlog of this size.
+	// NearsStoreQuota reports whether a backlog of this size might soon fill the store, or be refused by it.
 	NearsStoreQuota(backlog int64) bool
 	// CheckDiskFull returns one of the same errors if the store has just rejected an append.
 	CheckDiskFull() error

@@ -22,7 +22,7 @@ type Retention struct {
 	quotaBlocked atomic.Bool
 	unstored     atomic.Int64 // see Env.UnstoredBytes
 
-	rereadEnd atomic.Pointer[edge.Position] // see ExpectReread; nil before its first call
+	rereads atomic.Pointer[rereads] // nil before the first call of ExpectReread
 
 	// The last message that the store's quota refused. Topic.mu guards both.
 	refusedSize int64

@@ -45,6 +45,7 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 	type key struct {
 		kind          Kind
 		route, former string
+		queue         edge.TopicName // each queue of an mqtt route has its own change
 	}
 	index := map[key]int{}
 	for _, name := range Topics(b) {
@@ -56,6 +57,9 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 			continue
 		}
 		add := func(k key, c *cursor, to string) {
+			if name.IsRouteQueue() {
+				k.queue = name
+			}
 			if _, ok := index[k]; !ok {
 				index[k], all = len(all), append(all, Change{Kind: k.kind, Route: k.route, Former: k.former, Topic: name, From: c.Target, To: to})
 			}
@@ -81,24 +85,24 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 				if m.start(w.target, nil) != edge.Earliest {
 					kind = Continued
 				}
-				add(key{kind, w.route.Name, ""}, &cursor{}, w.target)
+				add(key{kind: kind, route: w.route.Name}, &cursor{}, w.target)
 				continue
 			}
 			if w.cursor.Route != w.route.Name {
-				add(key{TakenOver, w.route.Name, w.cursor.Route}, w.cursor, w.target)
+				add(key{kind: TakenOver, route: w.route.Name, former: w.cursor.Route}, w.cursor, w.target)
 			}
 			if w.retargets() {
-				add(key{Retargeted, w.route.Name, ""}, w.cursor, w.target)
+				add(key{kind: Retargeted, route: w.route.Name}, w.cursor, w.target)
 			}
 			if !w.cursor.collects() && !w.drains {
-				add(key{Resumed, w.route.Name, ""}, w.cursor, w.target)
+				add(key{kind: Resumed, route: w.route.Name}, w.cursor, w.target)
 			}
 		}
 		for _, c := range m.unserved {
 			if c.redundant {
-				add(key{Deleted, c.Route, ""}, c, "")
+				add(key{kind: Deleted, route: c.Route}, c, "")
 			} else if c.collects() {
-				add(key{Suspended, c.Route, ""}, c, "")
+				add(key{kind: Suspended, route: c.Route}, c, "")
 			}
 		}
 	}

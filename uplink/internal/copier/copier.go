@@ -61,7 +61,7 @@ func (c *Copier) Run(ctx context.Context, progress func()) error {
 	if !subs.Has(name) && !c.Plan.Active() {
 		return nil
 	}
-	source.Retention().ExpectReread() // the topic forgets it when it is unloaded
+	source.Retention().ExpectReread(name) // the topic forgets it when it is unloaded
 	if err := subs.Ensure(ctx, name); err != nil {
 		return err
 	}
