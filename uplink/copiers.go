@@ -44,6 +44,7 @@ type copierSet struct {
 	running    atomic.Pointer[[]*runningCopier]
 	failure    atomic.Pointer[string] // why the copiers were not started, or nil
 	unreadable atomic.Int64           // see copier.Copier.Unreadable
+	repeated   atomic.Int64           // see copier.Copier.Repeated
 }
 
 type runningCopier struct {
@@ -109,6 +110,11 @@ func (cs *copierSet) prepare(ctx context.Context, t *route.Table) (err error) {
 	for _, added := range plans[len(cs.plans):] {
 		if source, ok := open(added.Source); ok { // it may have the cursor of a lost plan, whose numbers are used up
 			added.Last().Number += added.CurrentPass(source)
+		}
+	}
+	if cs.opts.Restored && cs.cancel == nil { // the first start
+		for i := range plans {
+			plans[i].Restored = end(plans[i].Source)
 		}
 	}
 	t.SetCopiers(plans)
@@ -189,7 +195,7 @@ func (cs *copierSet) start(ctx context.Context, wg *taskGroup, entries *remote.E
 		}
 		all = append(all, &runningCopier{Copier: copier.Copier{
 			Plan: p, Broker: cs.broker, Logger: cs.opts.Logger,
-			Entries: entries, MaxUncompressedSize: cs.opts.MaxUncompressedSize, Unreadable: &cs.unreadable,
+			Entries: entries, MaxUncompressedSize: cs.opts.MaxUncompressedSize, Unreadable: &cs.unreadable, Repeated: &cs.repeated,
 		}})
 	}
 	cs.running.Store(&all)

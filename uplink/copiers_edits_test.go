@@ -84,3 +84,24 @@ func TestRemovalReportsItsBacklogBesideAFormerQueueOfTheSameName(t *testing.T) {
 		t.Errorf("got %q, %v", effects, err)
 	}
 }
+
+func TestMessagesThatABackupHadNotQueuedCountAsPossibleDuplicates(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"})
+	fx.send(0, "a/1")
+	fx.send(1, "b/1")
+	fx.settle()
+	want := func(n int64) {
+		t.Helper()
+		fx.settle()
+		if got := fx.up.Status().incidents.repeated; got != n {
+			t.Errorf("%d messages count as repeated, want %d", got, n)
+		}
+	}
+	fx.opts.Restored = true
+	fx.crash(Route{MQTT: "a/#", To: "one"})
+	fx.send(2, "b/1")
+	want(0)
+	fx.opts.Restored = false
+	fx.crash(Route{MQTT: "a/#", To: "one"}, Route{MQTT: "b/#", To: "two"})
+	want(1)
+}

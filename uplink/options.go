@@ -108,6 +108,8 @@ type Options struct {
 
 	// Store persists pauses and the last settings. New, Suspend and Effects require it.
 	Store edge.KV
+	// Restored is set at the first start of a store that was restored from a backup or copied.
+	Restored bool
 }
 
 type (

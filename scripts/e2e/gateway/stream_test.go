@@ -287,13 +287,14 @@ func (st *stream) rollBack(n int) {
 }
 
 // mayRepeat reports whether a restore explains a duplicate of message n. After a restore, local subscriptions return to
-// their positions in the backup, a publisher resends the message that it had in flight, and a rule may repeat results
-// if it logs that. The caller holds mu.
+// their positions in the backup, a publisher resends the message that it had in flight, and a rule or an mqtt route may
+// repeat messages if it logs that. The caller holds mu.
 func (st *stream) mayRepeat(s *site, r *receiver, n int) bool {
 	if n >= st.rolledBack {
 		return n == st.rolledBack
 	}
-	return r.name != "cloud" || st.ruled && s.hasLogged("the original may have sent the same results")
+	return r.name != "cloud" || st.ruled && s.hasLogged("the original may have sent the same results") ||
+		st.filtered && s.hasLogged("the original may have sent them too")
 }
 
 // arrived records a message, and returns an error if it should not have arrived.

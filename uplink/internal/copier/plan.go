@@ -82,6 +82,9 @@ type Plan struct {
 	ID     string         `json:"id"` // its first filter at creation; unique for the source
 	Source edge.TopicName `json:"source"`
 	Passes []Pass         `json:"passes"` // oldest first; never empty
+	// Restored is the last entry of the source that came from a backup or another store, or zero. The original may
+	// have copied and forwarded these entries since, under sequence IDs that this store does not know.
+	Restored edge.Position `json:"restored,omitzero"`
 }
 
 // SubscriptionPrefix starts the name of each copier's subscription on its source.
@@ -192,6 +195,11 @@ func newPlan(others []Plan, w *Want) Plan {
 	collides := func(o Plan) bool { return o.HasQueue(p.Queue(false)) || o.HasQueue(p.Queue(true)) }
 	for n := 2; slices.ContainsFunc(others, collides); n++ {
 		p.ID = first + "-" + strconv.Itoa(n)
+	}
+	for _, other := range others {
+		if other.Source == w.Source {
+			p.Restored = edge.Max(p.Restored, other.Restored)
+		}
 	}
 	p.addPass(others, w, 1)
 	return p

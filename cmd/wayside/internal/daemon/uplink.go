@@ -36,7 +36,8 @@ func (s *server) newUplink() (err error) {
 	if err := s.loadSchemas(); err != nil {
 		return err
 	}
-	o.Store, o.Routes = s.store, s.schemas.apply(o.Routes)
+	o.Store, o.Restored = s.store, s.store.Copied()
+	o.Routes = s.schemas.apply(o.Routes)
 	if s.uplink, err = uplink.New(o); err != nil {
 		return exit.New(exit.Usage, "invalid configuration", "uplink", err.Error())
 	}
@@ -46,7 +47,7 @@ func (s *server) newUplink() (err error) {
 // startUplink starts forwarding, or suspends the cursors of earlier runs. The uplink stops before the broker.
 func (s *server) startUplink() error {
 	if s.uplink == nil {
-		o := uplink.Options{Store: s.store, Logger: s.log, MaxMessageSize: int(s.Limits.MessageSize)}
+		o := uplink.Options{Store: s.store, Restored: s.store.Copied(), Logger: s.log, MaxMessageSize: int(s.Limits.MessageSize)}
 		s.cursors, s.deadLetters = uplink.Suspend(s.broker, o)
 		s.log.Info("uplink", "state", "off", "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks))
 		return nil
