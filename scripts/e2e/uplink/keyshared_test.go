@@ -38,7 +38,8 @@ func TestCloudKeySharedConsumersKeepEachKey(t *testing.T) {
 	orderingKeyOf := func(i int) string { return []string{"", "own"}[i%keys%2] }
 	for g := range gateways {
 		id := fmt.Sprint("gateway-", g)
-		b := harness.StartBroker(t, t.TempDir(), harness.Set("edge.id="+id, "uplink.url="+cloud.URL, "uplink.routes=[{from: in, to: "+topic+", linger: 1s}]")...)
+		b := harness.StartBroker(t, t.TempDir(), harness.Set("edge.id="+id, "uplink.url="+harness.Env(t, "WAYSIDE_PULSAR_TLS"),
+			"uplink.tls.ca_file="+harness.Env(t, "WAYSIDE_PULSAR_KEYS")+"/cloud.pem", "uplink.routes=[{from: in, to: "+topic+", linger: 1s}]")...)
 		p := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "in", DisableBatching: true})
 		for i := range each {
 			m := &pulsar.ProducerMessage{Payload: fmt.Append(nil, i), Key: fmt.Sprint(id, "/", i%keys), OrderingKey: orderingKeyOf(i)}

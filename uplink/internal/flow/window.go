@@ -54,6 +54,7 @@ type Grant struct {
 	late     bool
 	sentAt   time.Time
 	inFlight int           // Window.sentBytes when it was sent
+	small    bool          // it has less than half the average size of those sends
 	element  *list.Element // in Window.prompt
 }
 
@@ -168,6 +169,7 @@ func (g *Grant) Sending() {
 	g.inFlight = w.sentBytes
 	g.sentAt = time.Now()
 	g.element = w.prompt.PushBack(g)
+	g.small = g.Bytes < g.inFlight/(2*w.prompt.Len())
 	w.grantLocked()
 }
 
@@ -184,6 +186,7 @@ func (g *Grant) Confirmed() {
 	case g.sentAt.Before(w.changedAt):
 	case isLate:
 		w.setLimitLocked(max(min(w.limit, g.inFlight)/2, w.limit/maxShares))
+	case g.small: // it is prompt whenever the larger sends before it were nearly through
 	case took <= w.promptWithinLocked() && g.inFlight >= w.limit/2:
 		w.setLimitLocked(2 * w.limit)
 	}

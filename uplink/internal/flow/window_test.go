@@ -120,3 +120,23 @@ func TestMessageLargerThanTheWindowIsSentAlone(t *testing.T) {
 		}
 	})
 }
+
+func TestSmallSendBehindALargeOneDoesNotGrowTheWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTestWindow()
+		large := w.Request(false, 0)
+		large.Sending()
+		time.Sleep(time.Second)
+		alarm := w.Request(true, 0)
+		alarm.Resize(200)
+		alarm.Sending()
+		time.Sleep(700 * time.Millisecond)
+		for _, g := range []*Grant{large, alarm} {
+			g.Confirmed()
+			g.Done()
+		}
+		if got := exchange(w, MaxBatch, testRoundTrip); got != initialWindow {
+			t.Errorf("the next grant has %d bytes, want %d", got, initialWindow)
+		}
+	})
+}
