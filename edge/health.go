@@ -3,6 +3,7 @@ package edge
 import (
 	"fmt"
 	"strconv"
+	"strings"
 )
 
 // Severity ranks a Problem.
@@ -17,7 +18,7 @@ const (
 )
 
 // Problem is one item of the broker's health. It is either a condition, which ends when its
-// cause does, or an incident (Count > 0), which is reported until an operator acknowledges it.
+// cause does, or an incident (Count > 0), which is a past event.
 type Problem struct {
 	// Code identifies the kind of problem for scripts and alerts. Codes are stable,
 	// snake_case, and listed in docs/reference/health.md.
@@ -32,11 +33,13 @@ type Problem struct {
 	Unit string `json:"-"`
 	// Durable marks an incident whose counter survives a restart by itself.
 	Durable bool `json:"-"`
-	// Drop marks an incident that counts dropped messages although it may not be an error.
-	Drop bool `json:"-"`
+	// Loss marks an incident that lasts until an operator acknowledges it. Others end a day after their last occurrence.
+	Loss bool `json:"-"`
+	// Reason distinguishes incidents that share a Code. Health shows them as one problem, with the count of each.
+	Reason string `json:"-"`
 }
 
-// Problems is a list of problems with at most one incident per code.
+// Problems is a list of problems with at most one incident per code and reason.
 type Problems []Problem
 
 // Add appends a condition.
@@ -45,10 +48,20 @@ func (ps *Problems) Add(code string, severity Severity, format string, args ...a
 }
 
 // AddIncident appends an incident that has occurred count times since the process started.
-// It does nothing if count is 0. See Problem for unit and message.
+// It does nothing if count is 0. code may have the form "code/reason". See Problem for unit and message.
+// An error is a loss.
 func (ps *Problems) AddIncident(code string, severity Severity, count int64, unit, message string) {
 	if count > 0 {
-		*ps = append(*ps, Problem{Code: code, Severity: severity, Message: HideInternalNames(message), Count: count, Unit: unit})
+		p := Problem{Severity: severity, Message: HideInternalNames(message), Count: count, Unit: unit, Loss: severity == SeverityError}
+		p.Code, p.Reason, _ = strings.Cut(code, "/")
+		*ps = append(*ps, p)
+	}
+}
+
+// AddLoss is like AddIncident for a loss of any severity.
+func (ps *Problems) AddLoss(code string, severity Severity, count int64, unit, message string) {
+	if ps.AddIncident(code, severity, count, unit, message); count > 0 {
+		(*ps)[len(*ps)-1].Loss = true
 	}
 }
 
@@ -110,7 +123,7 @@ func (d *Damage) AddProblems(problems *Problems) {
 			fmt.Sprintf("lost to storage damage, including %d of %s; check the storage device with wayside doctor", worst.Messages, worst.Topic))
 	}
 	if d.Uncounted {
-		problems.AddIncident("messages_lost_uncounted", SeverityError, 1, "",
+		problems.AddIncident("storage_damaged/uncounted", SeverityError, 1, "",
 			"an unknown number of messages may be lost, because the records that count them are damaged; see the log")
 	}
 	if d.TornCommit {

@@ -58,7 +58,7 @@ func (s *Status) Problems() edge.Problems {
 		"resent without proof that the first send was lost; the cloud may hold duplicates, and the log says why")
 	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, s.incidents.nameConflicts, "producer conflict",
 		"with another device that uses this edge.id; give each device its own edge.id")
-	problems.AddIncident("uplink_keys_unreadable", edge.SeverityWarning, s.incidents.unreadable, "message",
+	problems.AddLoss("uplink_keys_unreadable", edge.SeverityWarning, s.incidents.unreadable, "message",
 		"skipped by the mqtt routes because the keys cannot be read, as in an encrypted batch; disable batching in that producer")
 	s.addMissing(&problems)
 	down := &s.downlinkIncidents

@@ -214,11 +214,11 @@ func statusProblems(st *api.Status, others edge.Problems) (problems edge.Problem
 			"start its consumer or delete the group; see wayside kafka groups",
 			g.Name, units.Count(g.Lag(), "record"), more)
 	}
-	problems.AddIncident("kafka_batches_dropped", edge.SeverityWarning, st.DroppedBatches, "Kafka write",
+	problems.AddLoss("kafka_batches_dropped", edge.SeverityWarning, st.DroppedBatches, "Kafka write",
 		"refused and lost, because a producer with acks=0 does not retry its batch; the log has the reasons; use acks=all")
-	problems.AddIncident("kafka_entries_skipped", edge.SeverityWarning, st.SkippedEntries, "message",
+	problems.AddLoss("kafka_not_delivered/skipped", edge.SeverityWarning, st.SkippedEntries, "message",
 		"skipped for Kafka consumers, which cannot read chunked or encrypted messages; read those with a Pulsar client")
-	problems.AddIncident("kafka_group_expired", edge.SeverityWarning, st.ExpiredMessages, "unread record",
+	problems.AddLoss("kafka_not_delivered/expired", edge.SeverityWarning, st.ExpiredMessages, "unread record",
 		"no longer kept for a Kafka group that did not read their topic for kafka.group_expiry; the log names both")
 	return problems
 }

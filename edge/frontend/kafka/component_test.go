@@ -26,7 +26,7 @@ func TestIdleKafkaGroupIsAWarningOnlyWhenSpaceIsShort(t *testing.T) {
 
 func TestSkippedEntriesAndExpiredGroupsAreIncidents(t *testing.T) {
 	got := statusProblems(&api.Status{SkippedEntries: 3, ExpiredMessages: 2}, nil)
-	if len(got) != 2 || got[0].Code != "kafka_entries_skipped" || got[0].Count != 3 || got[1].Code != "kafka_group_expired" || got[1].Count != 2 {
+	if len(got) != 2 || got[0].Code != "kafka_not_delivered" || got[0].Count != 3 || got[1].Reason != "expired" || got[1].Count != 2 {
 		t.Errorf("got %+v", got)
 	}
 }

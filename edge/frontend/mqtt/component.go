@@ -265,9 +265,6 @@ func (c *Component) Problems(edge.Problems) (problems edge.Problems) {
 	if c.server != nil {
 		problems = c.server.Problems()
 	}
-	for i := range problems {
-		problems[i].Drop = problems[i].Count > 0 // All incidents of MQTT are drops.
-	}
 	if p := c.aclProblem.Load(); p != nil {
 		problems = append(problems, *p)
 	}

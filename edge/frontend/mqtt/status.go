@@ -30,21 +30,21 @@ const (
 // dropKind describes a dropCause.
 type dropKind struct {
 	count    *int64
-	code     string // the code of the health problem; "" for none
+	reason   string // of the health problem mqtt_not_delivered; "" for none
 	severity edge.Severity
 	text     string // continues "3 MQTT messages"
 }
 
 func dropKinds(d *api.Drops) [dropDamaged + 1]dropKind {
 	return [...]dropKind{
-		dropQueueFull: {&d.QueueFull, "mqtt_queue_full", edge.SeverityError,
+		dropQueueFull: {&d.QueueFull, "queue_full", edge.SeverityError,
 			"dropped for slow or absent subscribers; delete unused sessions, or raise mqtt.queue_quota"},
-		dropSessionEnded:   {&d.SessionEnded, "mqtt_session_ended", edge.SeverityWarning, "dropped with a session that expired, was deleted or was revoked"},
+		dropSessionEnded:   {&d.SessionEnded, "session_ended", edge.SeverityWarning, "dropped with a session that expired, was deleted or was revoked"},
 		dropExpired:        {&d.Expired, "", edge.SeverityInfo, "dropped at the end of the expiry interval"},
-		dropTooLarge:       {&d.TooLarge, "mqtt_too_large", edge.SeverityWarning, "dropped for a subscriber with a smaller Maximum Packet Size"},
-		dropDenied:         {&d.Denied, "mqtt_denied", edge.SeverityWarning, "dropped for a client that has lost its permission"},
-		dropUnacknowledged: {&d.Unacknowledged, "mqtt_unacknowledged", edge.SeverityWarning, "sent but never acknowledged; check the subscriber's buffer size"},
-		dropTooSlow:        {&d.TooSlow, "mqtt_too_slow", edge.SeverityWarning, "with store_qos0: false dropped for a subscriber that reads too slowly"},
+		dropTooLarge:       {&d.TooLarge, "too_large", edge.SeverityWarning, "dropped for a subscriber with a smaller Maximum Packet Size"},
+		dropDenied:         {&d.Denied, "denied", edge.SeverityWarning, "dropped for a client that has lost its permission"},
+		dropUnacknowledged: {&d.Unacknowledged, "unacknowledged", edge.SeverityWarning, "sent but never acknowledged; check the subscriber's buffer size"},
+		dropTooSlow:        {&d.TooSlow, "too_slow", edge.SeverityWarning, "with store_qos0: false dropped for a subscriber that reads too slowly"},
 		dropDamaged: {&d.Damaged, "", edge.SeverityError,
 			"lost to storage damage in a queue; check the storage device with wayside doctor"},
 	}
@@ -214,20 +214,20 @@ func (s *Server) Problems() (problems edge.Problems) {
 	defer s.mu.Unlock()
 	const unit = "MQTT message"
 	drops := &s.counters.Dropped
-	problems.AddIncident("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit,
+	problems.AddLoss("mqtt_not_stored", edge.SeverityError, drops.NotStored, unit,
 		fmt.Sprint("delivered but not stored or forwarded; the last cause: ", s.notStored))
-	problems.AddIncident("mqtt_not_retained", edge.SeverityWarning, drops.NotRetained, unit,
+	problems.AddLoss("mqtt_not_stored/retained", edge.SeverityWarning, drops.NotRetained, unit,
 		fmt.Sprint("delivered but not retained; the last cause: ", s.notRetained))
-	problems.AddIncident("mqtt_unroutable", edge.SeverityWarning, drops.Unroutable, "message", "not delivered to MQTT subscribers; the log has the reason")
+	problems.AddLoss("mqtt_not_delivered/unroutable", edge.SeverityWarning, drops.Unroutable, "message", "not delivered to MQTT subscribers; the log has the reason")
 	for _, kind := range dropKinds(drops) {
 		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {
 			kind.text += s.queues.describeLargestLocked()
 		}
-		if kind.code != "" {
-			problems.AddIncident(kind.code, kind.severity, *kind.count, unit, kind.text)
+		if kind.reason != "" {
+			problems.AddLoss("mqtt_not_delivered/"+kind.reason, kind.severity, *kind.count, unit, kind.text)
 		}
 	}
-	problems.AddIncident("mqtt_storage_damaged", edge.SeverityError, s.queues.undecodable, "queue", // the store counts damaged entries
+	problems.AddLoss("storage_damaged/mqtt", edge.SeverityError, s.queues.undecodable, "queue", // the store counts damaged entries
 		"lost to storage damage, with an unknown number of MQTT messages; check the storage device with wayside doctor")
 	for _, l := range s.logs {
 		if n := len(l.returned) + len(l.held); n > 0 {

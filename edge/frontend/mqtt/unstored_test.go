@@ -57,7 +57,7 @@ func TestSlowSubscriberMissesUnstoredMessagesButNoStoredOnes(t *testing.T) {
 	alarm := s.message("camera/door", "alarm", 1)
 	pub.Publish(alarm)
 	b.wantNoSnapshotStored()
-	s.require(b.hasProblem("mqtt_too_slow"), "health does not report the loss")
+	b.awaitProblem("mqtt_not_delivered", "reads too slowly")
 	for p := slow.Receive(); p.Payload != alarm.Payload; p = slow.Receive() {
 	}
 }
@@ -84,7 +84,8 @@ func TestUnstoredRetainedMessagesHaveAMemoryLimit(t *testing.T) {
 	s.publish(append(all, s.snapshot("camera/0", 1))...)
 	s.receiveOnly(s.subscriber("camera/0", 0), s.snapshot("camera/0", 1))
 	dropped := b.server.Stats().Dropped.NotRetained
-	s.require(dropped == 2 && b.hasProblem("mqtt_not_retained"), "%d messages were not retained, want 2 and a health problem", dropped)
+	s.require(dropped == 2, "%d messages were not retained, want 2", dropped)
+	b.awaitProblem("mqtt_not_stored", "not retained")
 	b.wantNoSnapshotStored()
 }
 

@@ -263,8 +263,7 @@ func (s *site) awaitDrain() {
 func (s *site) checkRecovery(steps []step) {
 	// These incidents count the losses of the misbehaving clients. They stay until an operator acknowledges them.
 	incidents := []string{
-		"mqtt_queue_full", "mqtt_session_ended", "mqtt_not_stored", "mqtt_not_retained", "mqtt_denied", "mqtt_unroutable", "mqtt_too_slow",
-		"rule_rejected", "backlog_dropped",
+		"mqtt_not_delivered", "mqtt_not_stored", "rule_rejected", "backlog_dropped",
 	}
 	if s.whenFull == "drop-oldest" {
 		incidents = append(incidents, "uplink_messages_lost", "rule_input_lost")

@@ -102,7 +102,8 @@ func TestLossDegradesHealthAcrossRestartsUntilAcknowledged(t *testing.T) {
 	editFiles(t, dir, "wayside-*.db", func(data []byte) []byte { return make([]byte, len(data)) })
 	for range 2 {
 		b = serve(t, dir)
-		b.wantHealth("messages_lost_uncounted", "storage_damaged")
+		b.wantHealth("storage_damaged")
+		b.wantInHealth("damaged at startup", "an unknown number of messages may be lost")
 		b.stop()
 	}
 	b = serve(t, dir)

@@ -174,7 +174,7 @@ func floodAbsentSubscriber(t *testing.T, dir string, messages int, retain bool, 
 		}
 	}
 	b.wantCommandsDelivered()
-	b.wantInHealth("mqtt_queue_full", `\"absent\"`, "wayside mqtt delete")
+	b.wantInHealth("mqtt_not_delivered", `\"absent\"`, "wayside mqtt delete")
 	var report struct{ Sections struct{ MQTT mqttapi.Status } }
 	status := &report.Sections.MQTT
 	cmdtest.Eventually(t, "each message is queued or counted", func() bool {

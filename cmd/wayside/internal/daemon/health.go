@@ -12,6 +12,7 @@ import (
 
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
+	"wayside/edge/admin/health"
 	"wayside/edge/units"
 	"wayside/uplink"
 )
@@ -89,6 +90,7 @@ const (
 // incident is an unacknowledged incident as it is stored.
 type incident struct {
 	Code     string        `json:"code"`
+	Reason   string        `json:"reason,omitempty"`
 	Severity edge.Severity `json:"severity"`
 	Message  string        `json:"message"` // describes the latest occurrence
 	Unit     string        `json:"unit,omitempty"`
@@ -120,7 +122,7 @@ type healthMonitor struct {
 	saved  string     // the stored value
 
 	mu        sync.Mutex       // held during collect, so that counters are seen in order
-	counters  map[string]int64 // maps each code to its last collected count
+	counters  map[string]int64 // maps each code and reason to its last collected count
 	incidents []incident
 }
 
@@ -186,10 +188,24 @@ func (m *healthMonitor) Problems() edge.Problems {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	problems := m.updateLocked()
+	return append(problems, m.incidentsLocked()...)
+}
+
+// incidentsLocked returns one problem for each code, with the messages of its reasons, the most severe first.
+func (m *healthMonitor) incidentsLocked() (merged edge.Problems) {
+	var all edge.Problems
 	for i := range m.incidents {
-		problems = append(problems, m.incidents[i].problem())
+		all = append(all, m.incidents[i].problem())
 	}
-	return problems
+	for _, p := range health.NewReport(all).Problems {
+		if i := slices.IndexFunc(merged, func(q edge.Problem) bool { return q.Code == p.Code }); i >= 0 {
+			merged[i].Count += p.Count
+			merged[i].Message += "; also " + p.Message
+		} else {
+			merged = append(merged, p)
+		}
+	}
+	return merged
 }
 
 // updateLocked adds the growth of each counter to its incident, and returns the conditions.
@@ -201,16 +217,17 @@ func (m *healthMonitor) updateLocked() (conditions edge.Problems) {
 			conditions = append(conditions, p)
 			continue
 		}
-		counters[p.Code] = p.Count
-		growth := p.Count - m.counters[p.Code]
+		key := p.Code + "/" + p.Reason
+		counters[key] = p.Count
+		growth := p.Count - m.counters[key]
 		if growth <= 0 { // a sum over topics shrinks when one is deleted
 			continue
 		}
-		i := slices.IndexFunc(m.incidents, func(n incident) bool { return n.Code == p.Code })
+		i := slices.IndexFunc(m.incidents, func(n incident) bool { return n.Code == p.Code && n.Reason == p.Reason })
 		if i < 0 {
 			i, m.incidents = len(m.incidents), append(m.incidents, incident{})
 		}
-		m.incidents[i] = incident{p.Code, p.Severity, p.Message, p.Unit, m.incidents[i].Count + growth, m.now(), p.Durable}
+		m.incidents[i] = incident{p.Code, p.Reason, p.Severity, p.Message, p.Unit, m.incidents[i].Count + growth, m.now(), p.Durable}
 	}
 	m.counters = counters
 	return conditions
@@ -233,9 +250,7 @@ func truncate(s string, n int) string {
 func (m *healthMonitor) Acknowledge(context.Context) (cleared edge.Problems, err error) {
 	m.mu.Lock()
 	m.updateLocked()
-	for i := range m.incidents {
-		cleared = append(cleared, m.incidents[i].problem())
-	}
+	cleared = m.incidentsLocked()
 	m.incidents = nil
 	m.mu.Unlock()
 	for _, p := range cleared {

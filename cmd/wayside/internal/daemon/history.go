@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -107,9 +108,9 @@ func linkIsUp(st *uplink.Status, backlog int64) bool {
 	return st.State == api.Connected || st.State == api.Idle && drained
 }
 
-// incidentCounter converts an incident. Every one that is an error counts as a drop.
+// incidentCounter converts an incident. Every loss counts as a drop.
 func incidentCounter(p edge.Problem) history.Counter {
-	c := history.Counter{Key: p.Code, Kind: history.KindHealth, Severity: p.Severity, Text: singleLine(p.Message), Total: p.Count}
+	c := history.Counter{Key: path.Join(p.Code, p.Reason), Kind: history.KindHealth, Severity: p.Severity, Text: singleLine(p.Message), Total: p.Count}
 	if p.Unit != "" {
 		_, plural, _ := strings.Cut(units.Count(2, p.Unit), " ")
 		c.Text = plural + " " + c.Text
@@ -117,7 +118,7 @@ func incidentCounter(p edge.Problem) history.Counter {
 	if p.Durable {
 		c.Text += "; a restart counts those again that are not listed yet"
 	}
-	if c.Severity == edge.SeverityError || p.Drop {
+	if p.Loss {
 		c.Kind = history.KindDrop
 	}
 	return c
