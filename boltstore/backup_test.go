@@ -4,14 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"wayside/boltstore/fsck"
 	"wayside/boltstore/internal/backup"
@@ -21,14 +24,22 @@ import (
 	"wayside/edge"
 )
 
-// backupStopped backs up the stopped store in dir to target.
-func backupStopped(ctx context.Context, t testing.TB, dir, target string, progress backup.Progress) error {
+// restoreTo restores the backup of a store or an inspection to target.
+func restoreTo(ctx context.Context, from interface {
+	Backup(context.Context, BackupSink) error
+}, target string,
+) error {
+	return Restore(target, time.Unix(1e9, 0), func(sink BackupSink) error { return from.Backup(ctx, sink) })
+}
+
+// backupStopped restores a backup of the stopped store in dir to target.
+func backupStopped(ctx context.Context, t testing.TB, dir, target string) error {
 	t.Helper()
 	i, err := fsck.Inspect(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return errors.Join(i.Backup(ctx, target, 0, progress), i.Close())
+	return errors.Join(restoreTo(ctx, i, target), i.Close())
 }
 
 // A backup has all entries and cursors. It can be opened alongside the original, with different
@@ -38,7 +49,7 @@ func TestBackupOfStoppedStore(t *testing.T) {
 		stored := populate(t, o)
 		target := filepath.Join(t.TempDir(), "b")
 		before := dirSnapshot(t, o.Path)
-		if err := backupStopped(t.Context(), t, o.Path, target, nil); err != nil {
+		if err := backupStopped(t.Context(), t, o.Path, target); err != nil {
 			t.Fatal(err)
 		}
 		if !maps.Equal(before, dirSnapshot(t, o.Path)) {
@@ -74,56 +85,48 @@ func TestBackupOfStoppedStore(t *testing.T) {
 	}
 }
 
-func TestFailedBackupLeavesNothing(t *testing.T) {
-	o := testOptions(t)
+func TestFailedRestoreKeepsTheOldStore(t *testing.T) {
+	o, old := testOptions(t), testOptions(t)
 	populate(t, o)
-	dir := t.TempDir()
-	full := filepath.Join(dir, "full")
-	if err := errors.Join(os.Mkdir(full, 0o700), os.WriteFile(filepath.Join(full, "x"), nil, 0o600), os.Mkdir(filepath.Join(dir, "busy"+backup.UnfinishedSuffix), 0o700)); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink(o.Path, filepath.Join(dir, "link")); err != nil {
-		t.Fatal(err)
-	}
-	before := dirSnapshot(t, dir)
-	for _, target := range []string{
-		"relative", full, filepath.Join(full, "x"), filepath.Join(dir, "none", "b"), filepath.Join(dir, "busy"),
-		o.Path, filepath.Join(o.Path, "b"), filepath.Join(dir, "link", "b"),
-	} {
-		if err := backupStopped(t.Context(), t, o.Path, target, nil); !errors.Is(err, ErrBackupTarget) {
-			t.Errorf("%s: %v", target, err)
-		}
-	}
-	for part := range int64(3) {
-		ctx, cancel := context.WithCancel(t.Context())
-		err := backupStopped(ctx, t, o.Path, filepath.Join(dir, "b"), func(done, total int64) {
-			if done >= total*part/2 {
-				cancel()
-			}
+	populate(t, old)
+	before := dirSnapshot(t, old.Path)
+	i, err := fsck.Inspect(o.Path)
+	must(t, err)
+	for _, failing := range []string{format.FileName(1), identity.FileName} {
+		err := Restore(old.Path, time.Now(), func(sink BackupSink) error {
+			return i.Backup(t.Context(), func(name string, size int64, content io.Reader) error {
+				if name == failing {
+					name = "../" + name
+				}
+				return sink(name, size, content)
+			})
 		})
-		if cancel(); !errors.Is(err, context.Canceled) {
-			t.Error(err)
+		if err == nil || !maps.Equal(before, dirSnapshot(t, old.Path)) {
+			t.Errorf("the restore changed the directory, or did not fail at %s: %v", failing, err)
 		}
 	}
-	if !maps.Equal(before, dirSnapshot(t, dir)) {
-		t.Error("a failed backup changed the target directory")
-	}
-	names, err := os.ReadDir(dir)
-	if err != nil || len(names) != 3 {
-		t.Errorf("ReadDir() = %v, %v; want the 3 original entries", names, err)
-	}
+	must(t, i.Close())
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
-	if err := backupStopped(t.Context(), t, o.Path, filepath.Join(dir, "b"), nil); !errors.Is(err, fsck.ErrNeedsRepair) {
+	if err := backupStopped(t.Context(), t, o.Path, old.Path); !errors.Is(err, fsck.ErrNeedsRepair) {
 		t.Error(err)
 	}
-	empty := filepath.Join(dir, "empty")
-	if err := os.Mkdir(empty, 0o700); err != nil {
+}
+
+func TestInterruptedRestoreMustBeRepeated(t *testing.T) {
+	o, old := testOptions(t), testOptions(t)
+	stored := populate(t, o)
+	populate(t, old)
+	must(t, os.Mkdir(filepath.Join(old.Path, "restore.unfinished"), 0o700))
+	if _, err := Open(old); err == nil || !strings.Contains(err.Error(), "a restore was interrupted") {
 		t.Fatal(err)
 	}
-	o = testOptions(t)
-	populate(t, o)
-	if err := backupStopped(t.Context(), t, o.Path, empty, nil); err != nil {
-		t.Error(err)
+	must(t, backupStopped(t.Context(), t, o.Path, old.Path))
+	for _, first := range []bool{true, false} {
+		s := mustOpen(t, old)
+		if n := verifyEntries(t, s, stored); n != 123 || s.Copied() != first || s.RestoredFrom().IsZero() == first {
+			t.Errorf("first start %v: %d entries, copied %v, restored from %v", first, n, s.Copied(), s.RestoredFrom())
+		}
+		must(t, s.Close())
 	}
 }
 
@@ -139,7 +142,7 @@ func TestBackupIncludesVolumes(t *testing.T) {
 		t.Fatalf("got %d data files, want at least 3", n)
 	}
 	target := filepath.Join(t.TempDir(), "b")
-	if err := backupStopped(t.Context(), t, o.Path, target, nil); err != nil {
+	if err := backupStopped(t.Context(), t, o.Path, target); err != nil {
 		t.Fatal(err)
 	}
 	got := readEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "a"), entries[0].Position)
@@ -191,9 +194,9 @@ func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
 		dir := t.TempDir()
 		for round := range 3 {
 			target := filepath.Join(dir, fmt.Sprint(round))
-			err := s.Backup(t.Context(), target, 0, nil)
+			err := restoreTo(t.Context(), s, target)
 			for retries := 20; retries > 0 && errors.Is(err, errBackupTooSlow); retries-- { // the writer is not throttled
-				err = s.Backup(t.Context(), target, 0, nil)
+				err = restoreTo(t.Context(), s, target)
 			}
 			if err != nil {
 				t.Fatalf("%s: %v", layout, err)
@@ -267,7 +270,6 @@ func TestCanceledBackupLeavesNothing(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	mustAppend(t, mustOpenLog(t, s, "a", "c"), numbered(0, 100)...)
-	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	for _, abort := range []func(){cancel, func() { go s.Close() }} {
@@ -275,10 +277,15 @@ func TestCanceledBackupLeavesNothing(t *testing.T) {
 		progress := sync.OnceFunc(func() { close(started) })
 		done := make(chan error, 1)
 		go func() {
-			done <- s.Backup(ctx, filepath.Join(dir, "b"), 1, func(int64, int64) { progress() })
+			done <- s.Backup(ctx, func(_ string, _ int64, content io.Reader) (err error) {
+				for progress(); err == nil; runtime.Gosched() {
+					_, err = content.Read(nil)
+				}
+				return err
+			})
 		}()
 		<-started
-		if err := s.Backup(t.Context(), filepath.Join(dir, "c"), 0, nil); !errors.Is(err, ErrBackupInProgress) {
+		if err := s.Backup(t.Context(), nil); !errors.Is(err, ErrBackupInProgress) {
 			t.Error(err)
 		}
 		abort()
@@ -287,8 +294,8 @@ func TestCanceledBackupLeavesNothing(t *testing.T) {
 		}
 		ctx = t.Context()
 	}
-	if names, err := os.ReadDir(dir); err != nil || len(names) > 0 {
-		t.Errorf("ReadDir() = %v, %v; want an empty directory", names, err)
+	if _, err := os.Stat(filepath.Join(o.Path, snapshotFileName)); err == nil {
+		t.Error("the copy of the main file is left")
 	}
 	if err := s.Close(); err != nil {
 		t.Error(err)
@@ -301,17 +308,12 @@ func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	mustAppend(t, l, numbered(0, 50)...)
-	b, err := backup.New(t.Context(), o.Path, filepath.Join(t.TempDir(), "b"), 0, nil)
-	if err == nil {
-		err = s.snapshotter.take(t.Context(), b)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	b := &backup.Backup{Dir: o.Path}
+	must(t, s.snapshotter.take(t.Context(), b))
 	failed := false
 	for range 2000 {
 		mustAppend(t, l, strings.Repeat("x", 1000))
-		if _, err := s.snapshotter.journalUrgent(); err != nil {
+		if err := s.snapshotter.checkJournal(); err != nil {
 			failed = true
 			break
 		}
@@ -325,7 +327,7 @@ func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
 	for range 300 {
 		mustAppend(t, l, strings.Repeat("x", 1000))
 	}
-	if _, err := s.snapshotter.journalUrgent(); err != nil {
+	if err := s.snapshotter.checkJournal(); err != nil {
 		t.Error(err)
 	}
 }
@@ -400,7 +402,7 @@ func TestBackupWhenMetadataExceedsTheRotationThreshold(t *testing.T) {
 	stored := fillBytes(t, l, 30<<10)
 	must(t, onCommitter(s, s.checkpointer.flushAll))
 	target := filepath.Join(t.TempDir(), "b")
-	must(t, s.Backup(t.Context(), target, 0, nil))
+	must(t, restoreTo(t.Context(), s, target))
 	if n := s.table.Files.MainFile().Number - 1; n != 1 {
 		t.Errorf("the backup rotated the main file %d times, want once", n)
 	}

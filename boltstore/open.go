@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/backup"
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/identity"
@@ -47,6 +48,9 @@ func openWithoutCommitter(o Options) (*Store, error) {
 	lock, err := vfs.LockDir(o.Path)
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", err)
+	}
+	if err := backup.CheckFinished(o.Path); err != nil {
+		return nil, errors.Join(err, lock.Close())
 	}
 	s := newStore(o, lock)
 	if err = s.recovery.openFiles(); err == nil {

@@ -86,7 +86,7 @@ func copyJournal(dir string) (names []string, err error) {
 		}
 		name := e.Name() + mark
 		to := filepath.Join(dir, name)
-		if err := backup.CopyFile(filepath.Join(dir, e.Name()), to); err != nil {
+		if err := vfs.CopyFile(filepath.Join(dir, e.Name()), to); err != nil {
 			return names, errors.Join(fmt.Errorf("keep a copy of the journal: %w", err), vfs.RemoveIfExists(to))
 		}
 		names = append(names, name)

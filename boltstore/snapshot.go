@@ -10,9 +10,11 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"wayside/boltstore/internal/backup"
 	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
 
@@ -44,11 +46,29 @@ type snapshotter struct {
 	mu      sync.Mutex                      // held for the duration of a backup
 }
 
-// Backup copies a consistent snapshot of the running store to target and blocks until it is
-// complete. rate limits the copy in bytes per second; 0 means no limit. Backup returns
-// [ErrBackupInProgress] if another backup is in progress and [ErrBackupTarget] if target cannot be
-// used.
-func (s *Store) Backup(ctx context.Context, target string, rate int64, progress backup.Progress) error {
+// BackupSink receives one file of a backup. It must read content, which has size bytes, before it returns.
+type BackupSink = backup.Sink
+
+// IsStoreFile reports whether a backup can have a file of this name.
+func IsStoreFile(name string) bool { return backup.IsStoreFile(name) }
+
+// Restore replaces the store in dir, which is created if needed, with the files of a backup from the time taken. source
+// must pass them to its argument. The old store is not changed until they are all synced. If Restore is interrupted after
+// that, Open fails until it is repeated. It returns [ErrLocked] if the directory is in use.
+func Restore(dir string, taken time.Time, source func(BackupSink) error) error {
+	if err := makeDir(dir); err != nil {
+		return err
+	}
+	lock, err := vfs.LockDir(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(backup.Restore(dir, taken, source), lock.Close())
+}
+
+// Backup passes the files of a consistent snapshot to sink, and blocks until that is done. It returns
+// [ErrBackupInProgress] if another backup is in progress.
+func (s *Store) Backup(ctx context.Context, sink BackupSink) error {
 	if !s.snapshotter.mu.TryLock() {
 		return ErrBackupInProgress
 	}
@@ -59,14 +79,11 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, progress 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.closing, func() { cancel(edge.ErrClosing) })()
-	b, err := backup.New(ctx, s.opts.Path, target, rate, progress)
-	if err != nil {
-		return err
-	}
+	b := &backup.Backup{Dir: s.opts.Path, Check: s.snapshotter.checkJournal}
 	s.snapshotter.prefetchMain()
-	err = s.snapshotter.take(ctx, b)
+	err := s.snapshotter.take(ctx, b)
 	if err == nil {
-		err = b.Write()
+		err = b.Write(ctx, sink)
 	}
 	err = errors.Join(err, b.Release())
 	s.queue.signal() // the pinned segments can now be released
@@ -169,7 +186,7 @@ func (s *snapshotter) pinFiles(b *backup.Backup) (err error) {
 	if err := s.copyMain(b); err != nil {
 		return err
 	}
-	b.AddJournal(s.store.table.Journal.Snapshot(), s.journalUrgent) // before the volumes, because it blocks segment recycling
+	b.AddJournal(s.store.table.Journal.Snapshot()) // before the volumes, because it blocks segment recycling
 	return b.AddVolumes(s.store.volumes)
 }
 
@@ -184,20 +201,17 @@ func (s *snapshotter) copyMain(b *backup.Backup) error {
 	}
 	sp := &s.store.allocator.space
 	release := func() error { return errors.Join(f.Close(), os.Remove(path)) }
-	b.AddMain(s.store.main.Number, s.store.ids.LeaseEnd, f, sp.used, s.journalUrgent, release)
+	b.AddMain(s.store.main.Number, s.store.ids.LeaseEnd, f, sp.used, release)
 	_, err = io.CopyBuffer(struct{ io.Writer }{f}, io.NewSectionReader(sp.handle, 0, sp.used), make([]byte, 256<<10))
 	return err
 }
 
 var errBackupTooSlow = errors.New("the journal filled up before it was copied; use a faster backup target or reduce the publish rate")
 
-// journalUrgent reports whether the backup should ignore its rate limit because the segments that
-// it pins are due for release. It fails the backup before those segments would cause appends to be
-// rejected.
-func (s *snapshotter) journalUrgent() (urgent bool, err error) {
-	used := s.store.table.Journal.UsedBytes()
-	if used > s.store.opts.JournalBytes+2*s.store.opts.JournalSegment {
-		return true, errBackupTooSlow
+// checkJournal fails a backup before the segments that it pins would cause appends to be rejected.
+func (s *snapshotter) checkJournal() error {
+	if s.store.table.Journal.UsedBytes() > s.store.opts.JournalBytes+2*s.store.opts.JournalSegment {
+		return errBackupTooSlow
 	}
-	return used > s.store.opts.JournalBytes, nil
+	return nil
 }

@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"wayside/boltstore/internal/backup"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/identity"
 	"wayside/boltstore/internal/index"
@@ -47,10 +46,11 @@ type Store struct {
 
 	// Set while the store opens, and constant afterwards.
 	recoveryNotes   []string
-	copied          bool   // the directory is a copy that has not been opened here before
-	serving         bool   // opening has finished
-	firstUnusedFile uint64 // lower file numbers may belong to files that were set aside
-	uptimeBase      int64  // uptime of earlier runs, in seconds
+	restoredFrom    time.Time // see RestoredFrom
+	copied          bool      // the directory is a copy that has not been opened here before
+	serving         bool      // opening has finished
+	firstUnusedFile uint64    // lower file numbers may belong to files that were set aside
+	uptimeBase      int64     // uptime of earlier runs, in seconds
 
 	// Owned by the committer's goroutine.
 	main      *volume.File
@@ -149,6 +149,9 @@ func (s *Store) Close() error {
 // backup.
 func (s *Store) Copied() bool { return s.copied }
 
+// RestoredFrom returns the time of the backup at the first start after [Restore], and otherwise the zero time.
+func (s *Store) RestoredFrom() time.Time { return s.restoredFrom }
+
 func (s *Store) logger() *slog.Logger { return s.opts.Logger }
 
 // uptime returns the total number of seconds that brokers have run on this store.
@@ -181,8 +184,6 @@ var (
 	ErrLocked = vfs.ErrLocked
 	// ErrFormat reports a directory in an unsupported on-disk format. It has not been changed.
 	ErrFormat = format.ErrFormat
-	// ErrBackupTarget reports a backup target that cannot be used.
-	ErrBackupTarget = backup.ErrBadTarget
 	// ErrBackupInProgress reports that another backup is in progress.
 	ErrBackupInProgress = errors.New("another backup is in progress")
 )

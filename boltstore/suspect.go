@@ -10,6 +10,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/backup"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/identity"
 	"wayside/boltstore/internal/index"
@@ -107,7 +108,10 @@ func (rc *recovery) renewIdentity() error {
 	if !s.opts.hooks.ignoreCopy {
 		acceptCopy, s.copied = s.ids.DetachCopy()
 	}
-	if s.copied {
+	if s.restoredFrom = backup.RestoredFrom(s.opts.Path); !s.restoredFrom.IsZero() {
+		s.copied = true
+		rc.needsRenewal = true
+	} else if s.copied {
 		rc.needsRenewal = true
 		s.logger().Warn("data directory is a copy; its topics get new incarnation IDs to distinguish them from the original", "path", s.opts.Path)
 	}
@@ -130,6 +134,9 @@ func (rc *recovery) renewIdentity() error {
 		if err == nil {
 			acceptCopy()
 			err = s.ids.SetMainFile(s.main.Number)
+		}
+		if err == nil && !s.restoredFrom.IsZero() {
+			err = backup.ForgetRestore(s.opts.Path)
 		}
 		rc.needsRenewal = err != nil
 		return err

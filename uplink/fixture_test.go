@@ -409,7 +409,7 @@ func backUp(t *testing.T, dir string) (target string) {
 		t.Fatal(err)
 	}
 	defer i.Close()
-	if err := i.Backup(t.Context(), target, 0, nil); err != nil {
+	if err := boltstore.Restore(target, time.Now(), func(sink boltstore.BackupSink) error { return i.Backup(t.Context(), sink) }); err != nil {
 		t.Fatal(err)
 	}
 	return target

@@ -1,6 +1,8 @@
 package admin
 
 import (
+	"context"
+	"io"
 	"net"
 	"time"
 
@@ -104,6 +106,8 @@ type Options struct {
 	Health health.Source
 	// Collectors supply additional metrics, whose names are Pulsar's or start with wayside_.
 	Collectors []metrics.Collector
+	// Backup passes each file of a snapshot of the store to add. It may be nil.
+	Backup func(ctx context.Context, add func(name string, size int64, content io.Reader) error) error
 	// Tap supplies the frames for traces. It must not be nil.
 	Tap *tap.Hub
 	// Routes are additional endpoints, such as those of the uplink.

@@ -122,6 +122,7 @@ func (s *Server) registerRoutes() {
 	})
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)
 	topics.Register(rt, s.backend)
+	rt.HandleData("GET "+console.BackupPath, rest.Superuser, s.serveBackup)
 	rt.HandleData("GET "+tap.Path, rest.Superuser, s.serveTrace)
 	rt.HandleData("GET "+ProfilePath+"/{name}", rest.Superuser, serveProfile)
 	for _, r := range o.Routes {

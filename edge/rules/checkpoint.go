@@ -96,7 +96,7 @@ func (k *sink) countRepeated(n int64) {
 		return
 	}
 	if k.counters.Load().Repeated == 0 {
-		k.log.Warn("a rule continues with the input and the open windows of a restored or repaired store; the original may have sent the same results")
+		k.log.Info("a rule continues with the input and the open windows of a restored or repaired store; the original may have sent the same results")
 	}
 	k.counters.Update(func(total *api.Rule) { total.Repeated += n })
 }

@@ -278,7 +278,9 @@ func TestEffectsNameTheFilterOfANewMQTTRule(t *testing.T) {
 // backUp takes an online backup. The function that it returns replaces the broker by the backup.
 func (h *harness) backUp() (restore func()) {
 	to := h.TempDir()
-	h.check(h.store.Store.(*boltstore.Store).Backup(h.Context(), to, 0, func(int64, int64) {}))
+	h.check(boltstore.Restore(to, time.Now(), func(sink boltstore.BackupSink) error {
+		return h.store.Store.(*boltstore.Store).Backup(h.Context(), sink)
+	}))
 	return func() {
 		h.stop()
 		h.storeOptions.Path = to

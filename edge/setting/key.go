@@ -53,6 +53,7 @@ const (
 type Value struct {
 	Kind     Kind
 	Expected string // describes the valid values, such as "true or false"
+	IsFile   bool   // the value is the path of a file that the broker reads
 	Absent   bool   // the value is optional and not set
 
 	// Reset, unless it is nil, is called before a value is decoded.

@@ -58,7 +58,11 @@ func NonEmpty(p *string, expected string) Value {
 }
 
 // File returns the path of a file, which may be empty.
-func File(p *string) Value { return Text(p, "a file path", nil) }
+func File(p *string) Value {
+	v := Text(p, "a file path", nil)
+	v.IsFile = true
+	return v
+}
 
 // Enum returns one of the choices.
 func Enum[S ~string](p *S, choices ...string) Value {

@@ -1,8 +1,6 @@
-// Package backup copies a consistent set of store files into a new data directory.
+// Package backup reads a consistent set of store files, and makes a data directory of them.
 //
-// The caller creates a [Backup], adds the main file, the journal and the volumes as they were after
-// one commit, and calls [Backup.Write]. The copy is rate limited and is made under a temporary name,
-// so the target is either complete or absent. Files are copied rather than linked, because recovery
-// may write to a former volume. A backup gets ledger IDs of its own, and its topics get new
-// incarnation IDs when it is first opened.
+// The caller adds the main file, the journal and the volumes to a [Backup] as they were after one
+// commit, and calls [Backup.Write]. [Restore] writes those files to a directory. A restored store gets
+// ledger IDs of its own, and its topics get new incarnation IDs when it is first opened.
 package backup

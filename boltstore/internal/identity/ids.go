@@ -88,14 +88,24 @@ func (a *Allocator) read(rr *vfs.ReadRetrier) error {
 	return nil
 }
 
+// encodeSlot returns a slot without a fingerprint.
+func encodeSlot(writes, end int64, main uint64) []byte {
+	b := binary.LittleEndian.AppendUint64(nil, format.Version<<32|idMagic)
+	b = binary.LittleEndian.AppendUint64(b, uint64(writes))
+	b = binary.LittleEndian.AppendUint64(b, uint64(end))
+	page := make([]byte, slotSize)
+	copy(page, format.AppendCRC(binary.LittleEndian.AppendUint64(b, main)))
+	return page
+}
+
+// Encode returns an ID file that records the end of a lease and the number of the main file.
+func Encode(end int64, main uint64) []byte {
+	return append(make([]byte, slotSize), encodeSlot(1, end, main)...)
+}
+
 // Write durably records the end of the lease and the number of the main file.
 func (a *Allocator) Write(end int64, main uint64) error {
-	b := binary.LittleEndian.AppendUint64(nil, format.Version<<32|idMagic)
-	b = binary.LittleEndian.AppendUint64(b, uint64(a.writes+1))
-	b = binary.LittleEndian.AppendUint64(b, uint64(end))
-	b = format.AppendCRC(binary.LittleEndian.AppendUint64(b, main))
-	page := make([]byte, slotSize)
-	copy(page, b)
+	page := encodeSlot(a.writes+1, end, main)
 	copy(page[fingerprintOffset:], a.fingerprint.encode())
 	if _, err := a.file.WriteAt(page, (a.writes+1)%2*slotSize); err != nil {
 		return fmt.Errorf("write ID file: %w", err)

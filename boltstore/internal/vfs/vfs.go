@@ -3,6 +3,7 @@ package vfs
 import (
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"os"
 	"path/filepath"
@@ -161,16 +162,24 @@ func DiskFree(dir string) int64 {
 	return int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // the field types vary by architecture
 }
 
-// IsMountPoint reports whether dir is on a different device than its parent.
-func IsMountPoint(dir string) bool {
-	a, err := os.Stat(dir)
-	b, perr := os.Stat(filepath.Dir(dir))
-	if err != nil || perr != nil {
-		return false
+// CreateFile writes and syncs a file, which must not exist yet.
+func CreateFile(path string, content io.Reader) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
 	}
-	x, ok := a.Sys().(*syscall.Stat_t)
-	y, yok := b.Sys().(*syscall.Stat_t)
-	return ok && yok && x.Dev != y.Dev
+	_, err = io.Copy(f, content)
+	return errors.Join(err, f.Sync(), f.Close())
+}
+
+// CopyFile is like CreateFile with the content of the file from.
+func CopyFile(from, to string) error {
+	f, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return CreateFile(to, f)
 }
 
 // ReadBuffer returns buf[:n], or a new slice of n bytes if buf is too short.

@@ -65,8 +65,10 @@ type Options struct {
 	File File
 	// LastRunning is the latest time at which the previous process is known to have run, or zero.
 	LastRunning time.Time
-	Version     string // the version of this program
-	Logger      *slog.Logger
+	// Note, unless it is empty, is an event that follows the start.
+	Note    string
+	Version string // the version of this program
+	Logger  *slog.Logger
 }
 
 // Recorder keeps the history of one broker. Tick and Close must be called by one goroutine. The
@@ -118,6 +120,9 @@ func Open(o Options) *Recorder {
 		r.last.Link = LinkDown
 	}
 	r.addLocked(h.end, event{kind: KindStart, severity: edge.SeverityInfo, text: "Wayside " + o.Version + " started"})
+	if o.Note != "" {
+		r.addLocked(h.end, event{kind: KindHealth, severity: edge.SeverityInfo, text: o.Note})
+	}
 	r.sampleLocked(now)
 	r.save()
 	r.saveAt = now.Up + firstSaveDelay

@@ -4,13 +4,15 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"net/http"
-	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"wayside/scripts/e2e/harness"
 )
 
 // configTemplate is the configuration. Each variable is a part (see parts) or a value of the site.
@@ -255,7 +257,7 @@ func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Si
 
 // backUpAndRestore takes a backup of the running broker, and later replaces the data directory with it.
 func backUpAndRestore(a *actor) {
-	backup, sent := a.t.TempDir(), map[*stream]int{}
+	backup, sent := filepath.Join(a.t.TempDir(), "backup.tar"), map[*stream]int{}
 	for _, st := range a.streams {
 		sent[st] = st.lastSent()
 	}
@@ -266,8 +268,7 @@ func backUpAndRestore(a *actor) {
 	}
 	pause(a.ctx, time.Duration(a.between(1000, 10_000))*time.Millisecond)
 	a.restartWith(pick(a.rng, syscall.SIGTERM, syscall.SIGKILL), func(dir string) {
-		a.check(os.RemoveAll(dir))
-		a.check(os.Rename(backup, dir))
+		a.check(exec.Command(harness.Env(a.t, "WAYSIDE_BINARY"), "restore", backup, "--force", "--data", dir).Run())
 		a.restores.Add(1)
 		for _, st := range a.streams {
 			st.rollBack(sent[st])
@@ -281,13 +282,9 @@ func backUpAndRestore(a *actor) {
 func (s *site) backUp(to string) bool {
 	s.processMu.RLock()
 	defer s.processMu.RUnlock()
-	var status struct{ State, Error string }
-	err := s.admin(http.MethodPost, "wayside/backup", fmt.Sprintf(`{"to": %q}`, to), &status)
-	for err == nil && status.State == "running" && pause(s.t.Context(), 100*time.Millisecond) {
-		err = s.admin(http.MethodGet, "wayside/backup", "", &status)
+	out, err := exec.Command(harness.Env(s.t, "WAYSIDE_BINARY"), "backup", to, "--data", filepath.Join(s.data, "store")).CombinedOutput()
+	if err != nil && !strings.Contains(string(out), "the journal filled up") {
+		s.failf("backup: %v: %s", err, out)
 	}
-	if status.State != "done" && !strings.Contains(status.Error, "the journal filled up") {
-		s.failf("backup: %+v: %v", status, err)
-	}
-	return status.State == "done"
+	return err == nil
 }

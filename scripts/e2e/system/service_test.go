@@ -120,15 +120,8 @@ func testCommandsWork(t *testing.T, s *site) {
 	s.awaitSuccess(t, "wayside status")
 	t.Log(s.run(t, "wayside status; wayside history; runuser -u wayside -- wayside doctor -c "+configFile))
 
-	const backup = "wayside store backup --admin http://127.0.0.1:8080 --to "
-	s.run(t, "install -d -o wayside /media/backup")
-	for _, target := range []string{"/media/backup/wayside", "/var/tmp/wayside"} {
-		if out, err := s.try(backup + target); err == nil || !strings.Contains(out, "ReadWritePaths") {
-			t.Errorf("a backup to %s does not fail with advice: %v: %s", target, err, out)
-		}
-	}
-	s.override(t, "ReadWritePaths=/media/backup")
-	s.run(t, backup+"/media/backup/wayside; runuser -u wayside wayside store check /media/backup/wayside")
+	s.run(t, "wayside backup /var/tmp/wayside.tar && wayside restore /var/tmp/wayside.tar --data /var/tmp/restored && "+
+		"runuser -u wayside wayside store check /var/tmp/restored")
 }
 
 func testStaysStoppedWithInvalidConfiguration(t *testing.T, s *site) {

@@ -286,7 +286,7 @@ func (w *writer) publishAll(ctx context.Context, consumer *topic.Consumer, deliv
 			isRestored := w.Plan.Restored != edge.Position{} && !w.Plan.Restored.Less(e.Position)
 			producer.PublishAsync(m, func(receipt edge.Receipt, err error) {
 				if isRestored && err == nil && !receipt.Duplicate && w.Repeated.Add(n) == n {
-					w.Logger.Warn("an mqtt route sends messages of a restored backup; the original may have sent them too", "topic", w.Plan.Source.String())
+					w.Logger.Info("an mqtt route sends messages of a restored backup; the original may have sent them too", "topic", w.Plan.Source.String())
 				}
 				pending.Add(-n)
 				results <- err

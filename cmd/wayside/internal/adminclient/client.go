@@ -133,14 +133,14 @@ func (c *Client) transport(ctx context.Context) (*http.Transport, error) {
 	return transport, err
 }
 
-// Stream returns the body of a GET response that has no end. The caller must close it.
+// Stream returns the body of a GET response of any length. The caller must close it.
 func (c *Client) Stream(ctx context.Context, path string) (io.ReadCloser, error) {
 	response, err := c.send(ctx, http.MethodGet, path, nil)
 	if err != nil {
 		return nil, err
 	}
 	if response.StatusCode == http.StatusOK {
-		return response.Body, nil
+		return stream{response.Body, response}, nil
 	}
 	defer response.Body.Close()
 	var rejection Rejection
@@ -148,6 +148,20 @@ func (c *Client) Stream(ctx context.Context, path string) (io.ReadCloser, error)
 		return nil, unexpectedStatus(c.URL, response.StatusCode)
 	}
 	return nil, exit.New(exit.Failure, "request rejected", c.URL, rejection.Reason)
+}
+
+// stream is a response body that ends with the error in its trailer, if it has one.
+type stream struct {
+	io.ReadCloser
+	response *http.Response
+}
+
+func (s stream) Read(p []byte) (int, error) {
+	n, err := s.ReadCloser.Read(p)
+	if reason := s.response.Trailer.Get(console.ErrorTrailer); err != nil && reason != "" {
+		err = errors.New(reason)
+	}
+	return n, err
 }
 
 // Status returns the broker's status document, decoded and as JSON.
@@ -187,14 +201,6 @@ func (c *Client) Call(ctx context.Context, method, path string, body, result any
 		rejected.Lines = append(rejected.Lines, "request rejected: "+c.URL+": "+strings.TrimSpace(line))
 	}
 	return rejected
-}
-
-// Backup starts (POST), polls (GET) or cancels (DELETE) a backup and returns its status.
-func (c *Client) Backup(ctx context.Context, method string, body any) (s console.BackupStatus, err error) {
-	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
-	defer cancel()
-	err = c.Call(ctx, method, console.BackupPath, body, &s)
-	return s, err
 }
 
 // GetUplink calls a GET endpoint of the uplink API. path is relative to that API.

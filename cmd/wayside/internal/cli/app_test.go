@@ -136,7 +136,7 @@ func TestEveryCommandHasAnExampleAndJSON(t *testing.T) {
 	// These print only progress or a confirmation, or their output is a file's content.
 	noData := []string{
 		"serve", "demo", "produce", "clock trust", "config check", "config default", "mqtt delete", "token keygen", "token create",
-		"healthcheck", "init", "store backup", "store compact", "store repair",
+		"healthcheck", "init", "backup", "restore", "store compact", "store repair",
 		"uplink pause", "uplink resume", "uplink retry", "uplink rate", "uplink wait", "uplink dlq retry", "uplink dlq drop",
 	}
 	var visit func(*cobra.Command)

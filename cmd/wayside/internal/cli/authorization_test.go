@@ -206,7 +206,7 @@ func TestHTTPPermissionsByRole(t *testing.T) {
 		{"GET /admin/v2/brokers/version", "!!!+++++"},
 		{"GET /admin/v2/brokers/health", "!!!----+"},
 		{"GET /admin/v2/wayside/status", "!!!----+"},
-		{"GET /admin/v2/wayside/backup", "!!!----+"},
+		{"GET /admin/v2/wayside/backup", "!!!-----"},
 		{"POST /admin/v2/wayside/uplink/pause {}", "!!!----+"},
 		{"GET /admin/v2/tenants", "!!!----+"},
 		{"GET /admin/v2/tenants/plant", "!!!---++"},

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/command/backup"
 	"wayside/cmd/wayside/internal/command/clients"
 	"wayside/cmd/wayside/internal/command/doctor"
 	"wayside/cmd/wayside/internal/command/http"
@@ -73,6 +74,7 @@ func newRoot(env *command.Env) *cobra.Command {
 	root.AddCommand(
 		servecmd.Command(env), servecmd.ConfigCommand(env), servecmd.HealthcheckCommand(env), setup.Command(env),
 		doctor.Command(env), store.Command(env), token.Command(env), users.Command(env), outage.Command(env), versionCommand(env),
+		backup.Command(env), backup.RestoreCommand(env),
 	)
 	for i := range env.Components {
 		if commands := env.Components[i].Command; commands != nil {

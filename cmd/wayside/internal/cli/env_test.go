@@ -20,7 +20,6 @@ func TestClientCommandsReadTheEnvironment(t *testing.T) {
 	env := cmdtest.Env("WAYSIDE_URL", b.url, "WAYSIDE_ADMIN_URL", b.admin, "WAYSIDE_TOKEN_FILE", tokenFile)
 	runWithEnv(t, env, "", "produce", "t", "-m", "x").want(t, exit.OK, anything, anything)
 	runWithEnv(t, env, "", "status", "acknowledge").want(t, exit.OK, "0 incidents", "")
-	runWithEnv(t, env, "", "store", "backup", "--to", filepath.Join(t.TempDir(), "b")).want(t, exit.OK, "backup of the broker at", anything)
 
 	runWithEnv(t, env, "", "status", "--token-file", "").want(t, exit.Failure, "", "access denied")
 	runWithEnv(t, cmdtest.Env("WAYSIDE_URL", "broker"), "", "produce", "t", "-m", "x").

@@ -51,7 +51,7 @@ func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
 
 	editFiles(t, dir, "wayside.history", func(b []byte) []byte { return bytes.Repeat([]byte("?"), len(b)) })
 	run(t, "", "store", "check", dir).want(t, exit.OK, anything, "")
-	run(t, "", "store", "backup", dir, "--to", t.TempDir()).want(t, exit.OK, anything, anything)
+	run(t, "", "backup", t.TempDir()+"/b", "--data", dir).want(t, exit.OK, anything, anything)
 	if _, kinds := report(serve(t, dir)); !slices.Equal(kinds, []history.Kind{history.KindStart}) {
 		t.Errorf("after corruption, got the events %v, want only the start", kinds)
 	}

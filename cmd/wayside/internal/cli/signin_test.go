@@ -61,7 +61,7 @@ func TestLocalOwnerNeedsNoCredentialsWithOnlyTLSListeners(t *testing.T) {
 	}
 	run(t, "", "produce", "t", "-m", "hello", "-c", file).want(t, exit.OK, "1 confirmed", anything)
 	run(t, "", "topics", "stats", "t", "-c", file).want(t, exit.OK, anything, "")
-	run(t, "", "store", "backup", "--to", filepath.Join(t.TempDir(), "copy"), "-c", file).want(t, exit.OK, "copied", anything)
+	run(t, "", "backup", filepath.Join(t.TempDir(), "copy"), "-c", file).want(t, exit.OK, "Wrote", anything)
 	cmdtest.WriteFile(t, file, fmt.Appendf(nil, "storage: {path: %s}\nmistake: 1\n", data))
 	run(t, "", "reload", "-c", file).want(t, exit.Usage, "", "nothing was reloaded")
 	b.stop()

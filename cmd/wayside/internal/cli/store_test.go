@@ -8,12 +8,10 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/command/store"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin/console"
 )
 
 // populatedDataDir is the data directory of a stopped broker with some messages.
@@ -32,11 +30,8 @@ func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
 	dir, nothing := filepath.Join(t.TempDir(), "data"), t.TempDir()
 	b := serve(t, dir)
 	defer b.stop()
-	for _, name := range []string{"stat", "check", "repair", "compact", "backup"} {
+	for _, name := range []string{"stat", "check", "repair", "compact"} {
 		args := []string{"store", name, dir}
-		if name == "backup" {
-			args = append(args, "--to", filepath.Join(nothing, "b"))
-		}
 		run(t, "", args...).want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": locked by process ")
 		args[2] = nothing
 		run(t, "", args...).want(t, exit.Failure, "", "wayside: not a Wayside data directory: "+nothing+": specify the directory")
@@ -46,7 +41,7 @@ func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
 	if names, err := os.ReadDir(nothing); err != nil || len(names) > 0 {
 		t.Errorf("the commands left files: %v", names)
 	}
-	for _, args := range []string{"store chek x", "store stat", "store check a b", "store stat x -n -1", "store backup x", "store backup x --to y --rate 1mb"} {
+	for _, args := range []string{"store chek x", "store stat", "store check a b", "store stat x -n -1"} {
 		run(t, "", strings.Fields(args)...).want(t, exit.Usage, "", "wayside: ")
 	}
 }
@@ -90,91 +85,13 @@ func TestStoreRepairQuarantinesADamagedFile(t *testing.T) {
 	if after, err := os.ReadFile(paths[0]); err != nil || !bytes.Equal(raw, after) {
 		t.Error("check modified the file")
 	}
-	for _, args := range [][]string{{"compact", dir}, {"backup", dir, "--to", filepath.Join(t.TempDir(), "b")}} {
-		run(t, "", append([]string{"store"}, args...)...).want(t, exit.Failure, "", "run wayside store repair first")
+	for _, args := range [][]string{{"store", "compact", dir}, {"backup", filepath.Join(t.TempDir(), "b"), "--data", dir}} {
+		run(t, "", args...).want(t, exit.Failure, "", "run wayside store repair first")
 	}
 	run(t, "", "store", "repair", dir).want(t, exit.OK, "was set aside as wayside-000001.damaged-", "")
 	run(t, "", "store", "check", dir).want(t, exit.OK, "a damaged file was set aside: wayside-000001.damaged-", "")
 	b := serve(t, dir)
 	b.stop()
-}
-
-func TestStoreBackup(t *testing.T) {
-	t.Parallel()
-	dir, target := populatedDataDir(t), filepath.Join(t.TempDir(), "copy")
-	run(t, "", "store", "backup", dir, "--to", target).want(t, exit.OK, target+": backup of "+dir, "")
-	run(t, "", "store", "backup", dir, "--to", target).want(t, exit.Failure, "", "it is not empty")
-	run(t, "", "store", "backup", dir, "--to", filepath.Join(dir, "x")).want(t, exit.Failure, "", "it is inside the data directory")
-	run(t, "", "store", "check", target).want(t, exit.OK, "ok, 1 topic, ", "")
-	a, b := serve(t, dir), serve(t, target)
-	for _, broker := range []*testBroker{a, b} {
-		run(t, "", "consume", "pump", "--from", "earliest", "-n", "3", "--url", broker.url).want(t, exit.OK, "three of them", anything)
-	}
-	a.stop()
-	b.stop()
-}
-
-func TestBackupOfARunningBroker(t *testing.T) {
-	t.Parallel()
-	b := serve(t, filepath.Join(t.TempDir(), "data"))
-	run(t, "", "produce", "pump", "-m", "one", "--url", b.url).want(t, exit.OK, anything, anything)
-	dir := t.TempDir()
-	target := filepath.Join(dir, "b")
-	backup := []string{"store", "backup", "--admin", b.admin, "--to"}
-	run(t, "", append(backup, target)...).want(t, exit.OK, target+": backup of the broker at "+b.admin, "")
-	run(t, "", append(backup, target)...).want(t, exit.Failure, "", "it is not empty")
-	run(t, "", append(backup, "b")...).want(t, exit.Usage, "", "expected an absolute path")
-	run(t, "", append(backup, target, "x")...).want(t, exit.Usage, "", "takes no arguments")
-	run(t, "", "store", "check", target).want(t, exit.OK, "ok, 1 topic, ", "")
-	run(t, "", "produce", "pump", "-m", "two", "--url", b.url).want(t, exit.OK, anything, anything)
-
-	other := serve(t, target)
-	res := run(t, "", "consume", "pump", "--from", "earliest", "-n", "1", "--url", other.url)
-	res.want(t, exit.OK, "one", anything)
-	if strings.Contains(res.stdout, "two") {
-		t.Error("the backup contains a later message")
-	}
-	other.stop()
-
-	slow := start(t, cmdtest.Env(), append(backup, filepath.Join(dir, "slow"), "--rate", "1")...)
-	status := func() (s console.BackupStatus) {
-		response, err := httpClient.Get(b.admin + console.BackupPath)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer response.Body.Close()
-		if err := json.NewDecoder(response.Body).Decode(&s); err != nil {
-			t.Fatal(err)
-		}
-		return s
-	}
-	until := func(running bool) {
-		t.Helper()
-		for end := time.Now().Add(cmdtest.Timeout); (status().State == console.BackupRunning) != running; {
-			if time.Now().After(end) {
-				t.Fatalf("still %+v", status())
-			}
-		}
-	}
-	until(true)
-	run(t, "", append(backup, filepath.Join(dir, "c"))...).want(t, exit.Failure, "", "Another backup is in progress")
-	slow.signals <- syscall.SIGTERM
-	if code := slow.wait(); code != exit.Failure || !strings.Contains(slow.stderr(), "backup canceled") {
-		t.Errorf("exit %d: %s", code, slow.stderr())
-	}
-	until(false)
-	if names, err := os.ReadDir(dir); err != nil || len(names) != 1 {
-		t.Errorf("%v is left, %v", names, err)
-	}
-
-	// A running backup does not delay shutdown.
-	_ = start(t, cmdtest.Env(), append(backup, filepath.Join(dir, "late"), "--rate", "1")...)
-	until(true)
-	b.stop()
-	if names, err := os.ReadDir(dir); err != nil || len(names) != 1 {
-		t.Errorf("%v is left, %v", names, err)
-	}
-	run(t, "", append(backup, target)...).want(t, exit.Unreachable, "", "broker not reachable")
 }
 
 func TestStoreCommandsRunByRootPreserveTheOwner(t *testing.T) {

@@ -71,6 +71,20 @@ func (c *Config) Keys() []setting.Key {
 	return slices.DeleteFunc(c.allKeys(), func(k setting.Key) bool { return k.Help == "" })
 }
 
+// Files returns the paths of the files that the keys name.
+func (c *Config) Files() []string { return filesOf(c.allKeys()) }
+
+func filesOf(keys []setting.Key) (paths []string) {
+	for _, k := range keys {
+		if v := k.Value; v.Members != nil {
+			paths = append(paths, filesOf(v.Members())...)
+		} else if v.IsFile && v.Get() != "" {
+			paths = append(paths, v.Get())
+		}
+	}
+	return paths
+}
+
 // clone returns a deep copy of the keys of c, with components of its own, which are not running.
 func (c *Config) clone() Config {
 	clone := Default()

@@ -30,7 +30,7 @@
 //
 // # Endpoints and metrics
 //
-// The daemon supplies the parts of the admin API that involve more than the broker: uplink control, backups, health,
+// The daemon supplies the parts of the admin API that involve more than the broker: uplink control, health,
 // and the metrics of the uplink, the disk and the TLS certificate. It also passes the routes, status sections and
 // metrics of the components to the admin server.
 package daemon

@@ -59,8 +59,9 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Clients, o.Registry = pulsarServer.Sessions, s.clients
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
-	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.routes, s.startBackups().routes())
+	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.routes)
 	o.Routes = append(o.Routes, rest.Route{Pattern: "GET " + console.LocalLoginPath, Permission: rest.Superuser, Handler: s.localLogin})
+	o.Backup = s.store.Backup
 	o.Health, o.History, o.ResidentMemory = s.health, s.history, host.ResidentMemory
 	o.Tap = &s.tap
 	o.Activity, o.Progress = s.activity, s.uplink.Progress

@@ -20,9 +20,6 @@ import (
 	"wayside/uplink/api"
 )
 
-// historyFile is the name of the history in the data directory. The store ignores it.
-const historyFile = "wayside.history"
-
 // findLastRunning dates the end of the previous process by its last saved time or stored message. It must run
 // before this process stores one.
 func (s *server) findLastRunning() error {
@@ -39,7 +36,11 @@ func (s *server) findLastRunning() error {
 // openHistory starts recording. Without a usable file, the history is kept only in memory.
 func (s *server) openHistory() error {
 	o := history.Options{Sample: s.sample, Now: s.broker.Clock().Now, LastRunning: s.lastRunning, Version: host.ReadBuild().Version, Logger: s.log}
-	file, err := os.OpenFile(filepath.Join(s.dataDir.Path, historyFile), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
+	if taken := s.store.RestoredFrom(); !taken.IsZero() {
+		o.Note = "Restored from the backup of " + taken.Format(time.RFC3339)
+		s.log.Info(o.Note)
+	}
+	file, err := os.OpenFile(filepath.Join(s.dataDir.Path, host.HistoryFile), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		s.log.Warn("failed to open the history file; the history will not survive a restart", "err", err)
 	} else {

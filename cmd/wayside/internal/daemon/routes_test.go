@@ -80,25 +80,3 @@ func TestReloadRouteReportsTheOutcome(t *testing.T) {
 		{"POST", "/reload", "", 422, `{"reason":"one\ntwo"}`},
 	})
 }
-
-func TestBackupRoutesRunOneBackupAtATime(t *testing.T) {
-	b := &backupRunner{log: slog.New(slog.DiscardHandler), ctx: t.Context(), status: console.BackupStatus{State: console.BackupNone}}
-	b.backup = func(ctx context.Context, _ string, rate int64, progress func(done, total int64)) error {
-		progress(1, rate)
-		<-ctx.Done()
-		return ctx.Err()
-	}
-	checkExchanges(t, b.routes(), console.BackupPath, []exchange{
-		{"GET", "", "", 200, `"state":"none"`},
-		{"POST", "", "", 412, "needs a path"},
-		{"POST", "", `{"to":"/b","rate":-1}`, 412, "needs a path"},
-		{"POST", "", `{"to":"/b","limit":5}`, 400, "unknown"},
-		{"POST", "", `{"to":"/b","rate":5}`, 200, `{"state":"running","to":"/b","copied":0,"total":0,"error":""}`},
-		{"POST", "", `{"to":"/c"}`, 409, "Another backup is in progress"},
-		{"DELETE", "", "", 200, `"to":"/b"`},
-	})
-	b.wg.Wait()
-	checkExchanges(t, b.routes(), console.BackupPath, []exchange{
-		{"GET", "", "", 200, `{"state":"failed","to":"/b","copied":1,"total":5,"error":"context canceled"}`},
-	})
-}

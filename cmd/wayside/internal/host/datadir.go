@@ -21,6 +21,9 @@ import (
 	"wayside/edge"
 )
 
+// HistoryFile is the name of the history in the data directory. The store ignores it.
+const HistoryFile = "wayside.history"
+
 // DataDir describes a data directory, which need not exist yet.
 type DataDir struct {
 	Path         string // absolute

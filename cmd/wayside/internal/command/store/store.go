@@ -1,5 +1,4 @@
-// Package store implements wayside store, which works on the data directory of a stopped broker, and backs
-// up that of a running one.
+// Package store implements wayside store, which works on the data directory of a stopped broker.
 package store
 
 import (
@@ -24,10 +23,8 @@ import (
 
 // Command returns wayside store.
 func Command(env *command.Env) *cobra.Command {
-	backup := backupCommand(env)
-	env.AddAuthFlags(backup)
-	return command.Group("store", "Inspect, check, repair, compact and back up a data directory",
-		statCommand(env), checkCommand(env), repairCommand(env), compactCommand(env), backup)
+	return command.Group("store", "Inspect, check, repair and compact a data directory",
+		statCommand(env), checkCommand(env), repairCommand(env), compactCommand(env))
 }
 
 // inspect opens the data directory of a stopped broker read-only. alternative is appended to

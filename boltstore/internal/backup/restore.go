@@ -1,0 +1,140 @@
+package backup
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/identity"
+	"wayside/boltstore/internal/vfs"
+)
+
+const (
+	// stagingDir is the subdirectory in which a restore collects the files. The store is still intact.
+	stagingDir = "restore.tmp"
+	// movingDir is an empty subdirectory that exists while those files replace the store's.
+	movingDir = "restore.unfinished"
+	// timeFile holds the time of the backup, from the restore until the first start.
+	timeFile = "wayside.restored"
+)
+
+// IsStoreFile reports whether name is that of a file with a store's data, without a directory.
+func IsStoreFile(name string) bool {
+	is, _ := regexp.MatchString(`^(wayside-\d[\w.-]*\.db|(journal|spare)-\d[\w.-]*\.(seg|damaged)[\w.-]*|wayside\.ids)$`, name)
+	return is
+}
+
+// CheckFinished returns an error if a restore into dir was interrupted while it replaced the files.
+func CheckFinished(dir string) error {
+	if _, err := os.Lstat(filepath.Join(dir, movingDir)); err == nil {
+		return errors.New("a restore was interrupted; repeat wayside restore with --force")
+	}
+	return nil
+}
+
+// RestoredFrom returns the time that Restore has recorded in dir, or the zero time.
+func RestoredFrom(dir string) time.Time {
+	text, _ := os.ReadFile(filepath.Join(dir, timeFile)) // it exists only after a restore
+	taken, _ := time.Parse(time.RFC3339, string(text))
+	return taken
+}
+
+// ForgetRestore durably removes the time that Restore has recorded.
+func ForgetRestore(dir string) error {
+	if err := os.Remove(filepath.Join(dir, timeFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return vfs.SyncDir(dir)
+}
+
+// Restore replaces the store in dir, if there is one, with the files that source passes to its Sink. The caller holds
+// the lock of dir. The old store is not changed until all new files are synced.
+func Restore(dir string, taken time.Time, source func(Sink) error) error {
+	staging, moving := filepath.Join(dir, stagingDir), filepath.Join(dir, movingDir)
+	if err := errors.Join(os.RemoveAll(staging), os.Mkdir(staging, 0o700)); err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(staging) }() // the next restore tries again
+	err := source(func(name string, _ int64, content io.Reader) error {
+		if !IsStoreFile(name) {
+			return fmt.Errorf("%q is not a file of a store", name)
+		}
+		return vfs.CreateFile(filepath.Join(staging, name), content)
+	})
+	if err != nil {
+		return err
+	}
+	if err := assignIdentity(staging); err != nil {
+		return err
+	}
+	text := bytes.NewBufferString(taken.UTC().Format(time.RFC3339))
+	if err := errors.Join(vfs.CreateFile(filepath.Join(staging, timeFile), text), os.MkdirAll(moving, 0o700), vfs.SyncDir(dir)); err != nil {
+		return err
+	}
+	if err := replaceFiles(dir, staging); err != nil {
+		return err
+	}
+	return errors.Join(os.Remove(moving), vfs.SyncDir(dir))
+}
+
+// replaceFiles deletes the store's files in dir, and moves those of from there.
+func replaceFiles(dir, from string) error {
+	old, err := os.ReadDir(dir)
+	for _, e := range old {
+		if IsStoreFile(e.Name()) && err == nil {
+			err = os.Remove(filepath.Join(dir, e.Name()))
+		}
+	}
+	files, listErr := os.ReadDir(from)
+	for _, e := range files {
+		if err == nil {
+			err = os.Rename(filepath.Join(from, e.Name()), filepath.Join(dir, e.Name()))
+		}
+	}
+	return errors.Join(err, listErr, vfs.SyncDir(dir))
+}
+
+// assignIdentity gives the store in dir a separate range of ledger IDs and marks it as needing new
+// incarnation IDs, so that it cannot be mistaken for the original, which may have kept running.
+func assignIdentity(dir string) error {
+	lease, main, _, err := identity.Read(dir)
+	if err != nil {
+		return err
+	}
+	lease += identity.RandomIDGap()
+	path := filepath.Join(dir, format.FileName(main))
+	if _, err := os.Stat(path); err != nil {
+		return err
+	}
+	db, err := boltfile.OpenWritable(path, 0)
+	if err != nil {
+		return err
+	}
+	high := int64(0)
+	err = db.Update(func(tx *bbolt.Tx) error {
+		meta := tx.Bucket(format.BucketMeta)
+		return errors.Join(format.RequestRenewal(tx), format.PutNumber(meta, format.KeyLease, lease))
+	})
+	if err == nil {
+		err = db.View(func(tx *bbolt.Tx) error {
+			high = tx.Size()
+			return nil
+		})
+	}
+	if err = errors.Join(err, db.Close()); err != nil {
+		return err
+	}
+	if err := vfs.TruncateAndSync(path, high); err != nil {
+		return err
+	}
+	return identity.InitCopy(dir, lease, main)
+}

@@ -1,0 +1,221 @@
+// Package backup implements wayside backup and wayside restore.
+//
+// A backup is a tar archive of these regular files, in this order:
+//
+//	wayside-backup.json  the manifest
+//	files/PATH           the configuration file, and the files that it names, by their absolute paths
+//	data/NAME            the files of the store
+//	SHA256               the checksum of all earlier bytes of the archive
+package backup
+
+import (
+	"archive/tar"
+	"bytes"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"wayside/boltstore"
+	"wayside/cmd/wayside/internal/config"
+)
+
+const (
+	manifestName = "wayside-backup.json"
+	filesPrefix  = "files"
+	dataPrefix   = "data/"
+	// maxFileBytes bounds all files of an archive together, except the store's. They are held in memory.
+	maxFileBytes = 64 << 20
+)
+
+// manifest says where the files belong. Its paths are absolute.
+type manifest struct {
+	Time    time.Time `json:"time"`
+	Config  string    `json:"config,omitempty"`
+	WorkDir string    `json:"workDir"` // the base of relative paths in the configuration
+	DataDir string    `json:"dataDir"`
+}
+
+// file is a file outside the store. The header has its owner and mode.
+type file struct {
+	path    string
+	header  *tar.Header
+	content []byte
+}
+
+// paths returns the files that belong in the archive, apart from the store's. text is the configuration. The
+// environment is not consulted, so that a restore finds the same paths.
+func (m *manifest) paths(text []byte) (paths []string) {
+	if m.Config == "" {
+		return nil
+	}
+	cfg, _ := config.Input{File: m.Config, Text: string(text)}.Load(func(string) (string, bool) { return "", false }) // valid keys are set despite errors
+	dir := filepath.Dir(m.Config)
+	for _, path := range append(cfg.Files(), filepath.Join(dir, "ca.crt"), filepath.Join(dir, "ca.key")) { // those of wayside init
+		if path = m.abs(path); !slices.Contains(paths, path) && path != m.Config {
+			paths = append(paths, path)
+		}
+	}
+	return append(paths, m.Config)
+}
+
+func (m *manifest) abs(path string) string {
+	if filepath.IsAbs(path) {
+		return filepath.Clean(path)
+	}
+	return filepath.Join(m.WorkDir, path)
+}
+
+// trailer returns the end of an archive whose earlier bytes have the checksum sum. Its length is constant.
+func trailer(sum [sha256.Size]byte) []byte {
+	var end bytes.Buffer
+	w := tar.NewWriter(&end)
+	_ = w.WriteHeader(&tar.Header{Name: "SHA256", Mode: 0o600, Size: 2*sha256.Size + 1, Format: tar.FormatUSTAR}) // a buffer does not fail
+	fmt.Fprintf(w, "%x\n", sum)
+	_ = w.Close()
+	return end.Bytes()
+}
+
+// archive is a backup that has been verified.
+type archive struct {
+	manifest
+	owner *tar.Header // has the owner of the data directory
+	files []file
+	body  *io.SectionReader // all but the trailer
+}
+
+var errNotBackup = errors.New("it is not a backup of Wayside")
+
+// isBackup reports whether f starts like a backup.
+func isBackup(f *os.File) bool {
+	h, err := tar.NewReader(io.NewSectionReader(f, 0, 1<<20)).Next()
+	return err == nil && h.Name == manifestName
+}
+
+// readArchive verifies the checksum and all names of the archive in f.
+func readArchive(f *os.File) (*archive, error) {
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil || !isBackup(f) {
+		return nil, errNotBackup
+	}
+	end, hash := trailer([sha256.Size]byte{}), sha256.New()
+	a := &archive{body: io.NewSectionReader(f, 0, max(size-int64(len(end)), 0))}
+	if _, err := io.Copy(hash, a.body); err != nil {
+		return nil, err
+	}
+	if _, err := f.ReadAt(end, a.body.Size()); err != nil || !bytes.Equal(end, trailer([sha256.Size]byte(hash.Sum(nil)))) {
+		return nil, errors.New("it is damaged or incomplete")
+	}
+	if err := a.walk(a.collect()); err != nil {
+		return nil, err
+	}
+	var text []byte
+	if last := len(a.files) - 1; last >= 0 {
+		text = a.files[last].content
+	}
+	allowed := a.paths(text)
+	for _, f := range a.files {
+		if !slices.Contains(allowed, f.path) || !filepath.IsAbs(f.path) || filepath.Clean(f.path) != f.path {
+			return nil, fmt.Errorf("it contains %q, which its configuration does not name", f.path)
+		}
+	}
+	if !filepath.IsAbs(a.DataDir) {
+		return nil, errNotBackup
+	}
+	return a, nil
+}
+
+// collect returns a function for walk that reads everything except the store.
+func (a *archive) collect() func(*tar.Header, io.Reader) error {
+	room := int64(maxFileBytes)
+	return func(h *tar.Header, r io.Reader) error {
+		name, isData := strings.CutPrefix(h.Name, dataPrefix)
+		if isData && h.Typeflag == tar.TypeReg && boltstore.IsStoreFile(name) {
+			return nil
+		}
+		path, isFile := strings.CutPrefix(h.Name, filesPrefix)
+		isManifest := h.Name == manifestName && a.owner == nil
+		if room -= h.Size; h.Typeflag != tar.TypeReg || room < 0 || !isFile && !isManifest {
+			return fmt.Errorf("it contains the unexpected entry %q", h.Name)
+		}
+		content, err := io.ReadAll(r)
+		if isManifest {
+			a.owner = h
+			return errors.Join(err, json.Unmarshal(content, &a.manifest))
+		}
+		a.files = append(a.files, file{path, h, content})
+		return err
+	}
+}
+
+func (a *archive) walk(visit func(*tar.Header, io.Reader) error) error {
+	return walk(io.NewSectionReader(a.body, 0, a.body.Size()), visit)
+}
+
+// walk calls visit for each entry of a tar stream.
+func walk(stream io.Reader, visit func(*tar.Header, io.Reader) error) error {
+	for r := tar.NewReader(stream); ; {
+		h, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err == nil {
+			err = visit(h, r)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// stage writes and syncs a file with mode 0600 next to path. The caller must rename or remove it.
+func stage(path string, write func(*os.File) error) (temp string, err error) {
+	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".unfinished-")
+	if err != nil {
+		return "", err
+	}
+	if err = write(f); err == nil {
+		err = f.Sync()
+	}
+	if err = errors.Join(err, f.Close()); err != nil {
+		_ = os.Remove(f.Name()) // best-effort cleanup
+	}
+	return f.Name(), err
+}
+
+// commit durably renames a staged file.
+func commit(temp, path string) error {
+	if err := os.Rename(temp, path); err != nil {
+		_ = os.Remove(temp) // best-effort cleanup
+		return err
+	}
+	return syncDir(filepath.Dir(path))
+}
+
+func syncDir(path string) error {
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := dir.Sync(); !errors.Is(err, syscall.EINVAL) { // not every file system can
+		return err
+	}
+	return nil
+}
+
+// reason describes an error of the file system, with a remedy if there is one.
+func reason(err error) string {
+	if errors.Is(err, fs.ErrPermission) {
+		return err.Error() + "; run this command with sudo"
+	}
+	return err.Error()
+}

@@ -1,0 +1,202 @@
+package backup
+
+import (
+	"archive/tar"
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"wayside/boltstore"
+	"wayside/boltstore/fsck"
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/edge/admin/console"
+	"wayside/edge/units"
+)
+
+// Command returns wayside backup.
+func Command(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "backup FILE",
+		Short: "Save the data, configuration and keys in one file",
+		Long: "Writes a tar archive with the data directory, the configuration, every file that it names, and the CA of wayside init. " +
+			"The broker may be running or stopped. FILE appears only when it is complete, and may replace an earlier backup.\n\n" +
+			"The archive holds private keys and tokens, and is not encrypted.",
+		Example: "  sudo wayside backup /media/usb/pump-7.tar",
+		Args:    command.Exactly("FILE"),
+	}
+	flags := command.AddConfigFlags(c)
+	c.RunE = func(c *cobra.Command, args []string) error {
+		ctx, cancel := env.SignalContext(c.Context())
+		defer cancel()
+		variables := *env
+		variables.LookupEnv = config.AssumeSecrets(env.LookupEnv)
+		cfg, err := flags.Load(&variables)
+		if err != nil {
+			return err
+		}
+		size, err := save(ctx, env, &cfg, args[0])
+		if _, explained := errors.AsType[*exit.Error](err); err != nil && !explained {
+			return exit.New(exit.Failure, "no backup was written", args[0], reason(err))
+		} else if err != nil {
+			return err
+		}
+		fmt.Fprintf(env.Stdout, "Wrote %s, %s. It holds secrets: keep it where only you can read it, off this device.\n", args[0], units.HumanBytes(size))
+		return nil
+	}
+	return c
+}
+
+// save writes the archive to target and returns its size.
+func save(ctx context.Context, env *command.Env, cfg *config.Loaded, target string) (size int64, err error) {
+	if old, err := os.Open(target); err == nil {
+		defer old.Close()
+		if info, err := old.Stat(); err != nil || !info.Mode().IsRegular() || info.Size() > 0 && !isBackup(old) {
+			return 0, errors.New("it exists and is not a backup; choose another name")
+		}
+	}
+	m := &manifest{Time: time.Now().UTC().Truncate(time.Second)}
+	if m.WorkDir, err = os.Getwd(); err != nil {
+		return 0, err
+	}
+	m.DataDir = m.abs(cfg.Storage.Path)
+	if cfg.Input.File != "" {
+		m.Config = m.abs(cfg.Input.File)
+	}
+	files, err := readFiles(env, cfg, m)
+	if err != nil {
+		return 0, err
+	}
+	temp, err := stage(target, func(f *os.File) error {
+		hash, out := sha256.New(), &steadyWriter{file: f}
+		w := tar.NewWriter(io.MultiWriter(out, hash))
+		add := func(h *tar.Header, content io.Reader) error {
+			if err := w.WriteHeader(h); err != nil {
+				return err
+			}
+			_, err := io.Copy(w, content)
+			return err
+		}
+		for _, f := range files {
+			if err := add(f.header, bytes.NewReader(f.content)); err != nil {
+				return err
+			}
+		}
+		if err := readStore(ctx, m.DataDir, func(name string, size int64, content io.Reader) error {
+			return add(&tar.Header{Name: dataPrefix + name, Size: size, Mode: 0o600, ModTime: m.Time}, content)
+		}); err != nil {
+			return err
+		}
+		err := w.Flush()
+		if err == nil {
+			_, err = out.Write(trailer([sha256.Size]byte(hash.Sum(nil))))
+		}
+		size = out.written
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+	return size, commit(temp, target)
+}
+
+// readFiles returns the manifest and the files outside the store. It warns about those that it leaves out.
+func readFiles(env *command.Env, cfg *config.Loaded, m *manifest) ([]file, error) {
+	info, err := os.Stat(m.DataDir)
+	if err != nil {
+		return nil, err
+	}
+	first := file{}
+	first.content, _ = json.Marshal(m) // it has only strings and a valid time
+	if first.header, err = tar.FileInfoHeader(info, ""); err != nil {
+		return nil, err
+	}
+	h := first.header
+	h.Name, h.Typeflag, h.Size, h.Mode = manifestName, tar.TypeReg, int64(len(first.content)), 0o600
+	files, room := []file{first}, maxFileBytes-h.Size
+	for _, path := range m.paths([]byte(cfg.Input.Text)) {
+		f := file{path: path}
+		info, err := os.Stat(path)
+		if errors.Is(err, fs.ErrNotExist) || err == nil && !info.Mode().IsRegular() {
+			continue
+		}
+		if err == nil {
+			f.header, err = tar.FileInfoHeader(info, "")
+		}
+		if err == nil {
+			f.content, err = os.ReadFile(path)
+		}
+		if err != nil {
+			return nil, err
+		}
+		f.header.Name, f.header.Size = filesPrefix+path, int64(len(f.content))
+		if room -= f.header.Size; room < 0 {
+			return nil, fmt.Errorf("with %s, the files of the configuration exceed %s", path, units.FormatSize(maxFileBytes))
+		}
+		files = append(files, f)
+	}
+	for _, path := range cfg.Files() {
+		if !slices.ContainsFunc(files, func(f file) bool { return f.path == m.abs(path) }) {
+			env.Warn([]string{path + " is not in the backup, because it is missing or only a flag or a variable names it"})
+		}
+	}
+	return files, nil
+}
+
+// readStore passes the store's files to add. A running broker supplies them through its socket.
+func readStore(ctx context.Context, path string, add boltstore.BackupSink) error {
+	dir := host.DataDir{Path: path}
+	if dir.InUse() {
+		stream, err := adminclient.NewLocal(host.SocketPath(path)).Stream(ctx, console.BackupPath)
+		if err != nil {
+			return err
+		}
+		defer stream.Close()
+		if err := walk(stream, func(h *tar.Header, r io.Reader) error { return add(h.Name, h.Size, r) }); err != nil {
+			return err
+		}
+		_, err = io.Copy(io.Discard, stream) // only its end shows that the stream is complete
+		return err
+	}
+	if _, err := host.UnusedDataDir(path, ""); err != nil {
+		return err
+	}
+	i, err := fsck.Inspect(path)
+	if errors.Is(err, fs.ErrPermission) {
+		return err
+	} else if err != nil {
+		return dir.StoreError("cannot read the data directory", err)
+	}
+	if err = errors.Join(i.Backup(ctx, add), i.Close()); errors.Is(err, fsck.ErrNeedsRepair) {
+		return dir.StoreError("cannot back up the data directory", err)
+	}
+	return err
+}
+
+// steadyWriter syncs after each MiB, because one large sync would stall a broker that writes to the same device.
+type steadyWriter struct {
+	file    *os.File
+	written int64
+}
+
+func (w *steadyWriter) Write(p []byte) (int, error) {
+	before := w.written
+	n, err := w.file.Write(p)
+	if w.written += int64(n); err == nil && w.written>>20 != before>>20 {
+		err = w.file.Sync()
+	}
+	return n, err
+}
