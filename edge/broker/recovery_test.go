@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"wayside/boltstore"
 	"wayside/edge"
 	"wayside/edge/catalog"
 )

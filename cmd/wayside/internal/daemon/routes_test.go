@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"context"
 	"errors"
 	"log/slog"
 	"net/http/httptest"
@@ -9,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"wayside/edge/admin/console"
 	"wayside/edge/admin/rest"
 	"wayside/edge/frontend/listener"
 	"wayside/uplink"
