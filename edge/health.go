@@ -31,7 +31,7 @@ type Problem struct {
 	// Unit is the singular noun that Count counts. If it is set, Message continues the counted
 	// noun and must fit both singular and plural: "3 messages" + " dead-lettered; ...".
 	Unit string `json:"-"`
-	// Durable marks an incident whose counter survives a restart by itself.
+	// Durable marks an incident whose counter may include occurrences from before a restart.
 	Durable bool `json:"-"`
 	// Loss marks an incident that lasts until an operator acknowledges it. Others end a day after their last occurrence.
 	Loss bool `json:"-"`
@@ -49,16 +49,16 @@ func (ps *Problems) Add(code string, severity Severity, format string, args ...a
 
 // AddIncident appends an incident that has occurred count times since the process started.
 // It does nothing if count is 0. code may have the form "code/reason". See Problem for unit and message.
-// An error is a loss.
+// It is for events that lose nothing; see AddLoss.
 func (ps *Problems) AddIncident(code string, severity Severity, count int64, unit, message string) {
 	if count > 0 {
-		p := Problem{Severity: severity, Message: HideInternalNames(message), Count: count, Unit: unit, Loss: severity == SeverityError}
+		p := Problem{Severity: severity, Message: HideInternalNames(message), Count: count, Unit: unit}
 		p.Code, p.Reason, _ = strings.Cut(code, "/")
 		*ps = append(*ps, p)
 	}
 }
 
-// AddLoss is like AddIncident for a loss of any severity.
+// AddLoss is like AddIncident for a loss, which lasts until it is acknowledged.
 func (ps *Problems) AddLoss(code string, severity Severity, count int64, unit, message string) {
 	if ps.AddIncident(code, severity, count, unit, message); count > 0 {
 		(*ps)[len(*ps)-1].Loss = true
@@ -119,18 +119,18 @@ type TopicLoss struct {
 func (d *Damage) AddProblems(problems *Problems) {
 	if d.Messages > 0 {
 		worst := d.Topics[0]
-		problems.AddIncident("messages_lost", SeverityError, d.Messages, "message",
+		problems.AddLoss("messages_lost", SeverityError, d.Messages, "message",
 			fmt.Sprintf("lost to storage damage, including %d of %s; check the storage device with wayside doctor", worst.Messages, worst.Topic))
 	}
 	if d.Uncounted {
-		problems.AddIncident("storage_damaged/uncounted", SeverityError, 1, "",
+		problems.AddLoss("storage_damaged/uncounted", SeverityError, 1, "",
 			"an unknown number of messages may be lost, because the records that count them are damaged; see the log")
 	}
 	if d.TornCommit {
 		problems.Add("commit_discarded", SeverityInfo, "an incomplete last commit was discarded at startup; this is normal after a power cut, "+
 			"otherwise check the storage device with wayside doctor")
 	}
-	problems.AddIncident("metadata_lost", SeverityError, d.Metadata, "record",
+	problems.AddLoss("metadata_lost", SeverityError, d.Metadata, "record",
 		"of subscriptions, policies or other metadata lost to storage damage; the log names each one")
 	if d.Quarantined > 0 {
 		problems.Add("topic_quarantined", SeverityError, "%d damaged topics refuse writes; restart the broker to repair them", d.Quarantined)

@@ -161,7 +161,7 @@ func (s *Status) addMissing(problems *edge.Problems) {
 	if sum > 0 {
 		// Gap records stay in the cursor until the cloud has them.
 		*problems = append(*problems, edge.Problem{
-			Code: "uplink_messages_lost", Severity: edge.SeverityError, Count: sum, Unit: "message", Durable: true,
+			Code: "uplink_messages_lost", Severity: edge.SeverityError, Count: sum, Unit: "message", Durable: true, Loss: true,
 			Message: fmt.Sprintf("will never reach the cloud (%s); the cloud topic wayside.gaps lists them", strings.Join(causes, ", ")),
 		})
 	}

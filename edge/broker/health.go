@@ -63,10 +63,10 @@ func (b *Broker) Health() edge.Problems {
 		l.Add("clock_untrusted", edge.SeverityInfo, "the system clock is not trusted yet: %s", clock.Reason)
 	}
 	if len(st.RecoveryNotes) > 0 {
-		l.AddIncident("storage_damaged", edge.SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(st.RecoveryNotes, "; "))
+		l.AddLoss("storage_damaged", edge.SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(st.RecoveryNotes, "; "))
 	}
 	st.Damage.AddProblems(&l)
-	l.AddIncident("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "entry",
+	l.AddLoss("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "entry",
 		"dropped by a backlog quota, by storage.when_full: drop-oldest, or as dead letters or for a slow reader in a full store; "+
 			freeSpace+" that the log names")
 	return l

@@ -125,3 +125,12 @@ func TestEachNewDeadLetterDegradesHealth(t *testing.T) {
 		b.wantHealth()
 	}
 }
+
+func TestIncidentThatWasShownSurvivesAKill(t *testing.T) {
+	t.Parallel()
+	cloud, dir := serve(t, t.TempDir(), setFlags("limits.message_size=64KiB")...), t.TempDir()
+	b := serve(t, dir, setFlags("uplink.url="+cloud.url, "uplink.routes=[{from: a}]")...)
+	run(t, "", "produce", "a", "-m", strings.Repeat("x", 100<<10), "--url", b.url).want(t, exit.OK, anything, "")
+	b.wantInHealth("uplink_dead_letters")
+	serve(t, crashImage(t, dir)).command("status").want(t, exit.Failure, "uplink_dead_letters", anything)
+}

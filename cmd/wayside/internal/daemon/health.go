@@ -78,9 +78,12 @@ func (p *problemSources) collect(coreProblems edge.Problems) (problems edge.Prob
 const (
 	// incidentsKey is the store value that holds the unacknowledged incidents.
 	incidentsKey = "cmd/incidents"
-	// incidentSaveInterval bounds how long a new incident is only in memory, and how often the
-	// store is written because of incidents.
+	// incidentSaveInterval bounds how often the store is written because a count has grown.
 	incidentSaveInterval = 15 * time.Second
+	// incidentLifetime is the running time after its last occurrence at which an incident ends, unless it is a loss.
+	incidentLifetime = 24 * time.Hour
+	// maxSaveWait bounds how long readers of health wait for a new incident to be stored.
+	maxSaveWait = 2 * time.Second
 	// minCheckInterval bounds the monitor's work while many topics change state.
 	minCheckInterval = 500 * time.Millisecond
 	// maxProblemMessage is the length in bytes at which a problem's message is truncated.
@@ -96,8 +99,10 @@ type incident struct {
 	Unit     string        `json:"unit,omitempty"`
 	Count    int64         `json:"count"`
 	Last     time.Time     `json:"last"` // when the count was last seen to grow
+	// Remaining is the running time until the incident ends, or 0 for a loss. It does not depend on the wall clock.
+	Remaining time.Duration `json:"remaining,omitempty"`
 
-	durable bool // not stored, because the source reports it again after a restart
+	counted int64 // the growth that this process has seen
 }
 
 func (i *incident) problem() edge.Problem {
@@ -109,13 +114,15 @@ func (i *incident) problem() edge.Problem {
 }
 
 // healthMonitor turns the counters of incidents, which start at zero in every process, into
-// problems that last until they are acknowledged, also across restarts. It implements
+// problems that last until they end or are acknowledged, also across restarts. It implements
 // health.Source.
 type healthMonitor struct {
 	collect func() edge.Problems
 	onCheck func(edge.Problems) // called by run after each check
 	values  edge.KV
 	now     func() time.Time
+	uptime  func() time.Duration // monotonic
+	wake    func()               // makes run check health soon
 	log     *slog.Logger
 
 	saveMu sync.Mutex // serializes writes to the store, and guards saved
@@ -124,17 +131,29 @@ type healthMonitor struct {
 	mu        sync.Mutex       // held during collect, so that counters are seen in order
 	counters  map[string]int64 // maps each code and reason to its last collected count
 	incidents []incident
+	updatedAt time.Duration   // the uptime of the last update
+	unsaved   context.Context // nil, or ends when the newest incident is stored or maxSaveWait has passed
+	onSaved   func()          // ends unsaved; nil once a save has begun
 }
 
 // startHealthMonitor loads the stored incidents and saves new ones until the server stops.
 func (s *server) startHealthMonitor() error {
-	m := &healthMonitor{collect: s.problems, onCheck: s.afterHealthCheck, values: s.store, now: time.Now, log: s.log}
+	m := &healthMonitor{collect: s.problems, onCheck: s.afterHealthCheck, values: s.store, now: time.Now, wake: s.wakeHealthMonitor, log: s.log}
+	m.uptime = func() time.Duration { return time.Since(s.started) }
 	m.load()
 	s.health = m
 	s.runUntilStop("health monitor", func(ctx context.Context) {
-		m.run(ctx, s.uplinkChanged, &conditionLog{log: s.log, uplink: s.uplink})
+		m.run(ctx, s.healthChanged, &conditionLog{log: s.log, uplink: s.uplink})
 	})
 	return nil
+}
+
+// wakeHealthMonitor causes a health check. It does not block.
+func (s *server) wakeHealthMonitor() {
+	select {
+	case s.healthChanged <- struct{}{}:
+	default:
+	}
 }
 
 func (m *healthMonitor) load() {
@@ -152,15 +171,15 @@ func (m *healthMonitor) load() {
 }
 
 // run checks health at once, periodically, after a signal on changed, and when ctx ends. Each check
-// logs the conditions that have changed; all but those caused by a signal also save the incidents.
+// logs the conditions that have changed; one that is caused by a signal saves the incidents only if one is new.
 func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, conditions *conditionLog) {
 	ticker := time.NewTicker(incidentSaveInterval)
 	defer ticker.Stop()
 	for save := true; ; {
 		stopping := ctx.Err() != nil
-		problems := m.Problems()
+		problems, unsaved := m.check()
 		conditions.update(problems, m.now())
-		if save || stopping {
+		if save || stopping || unsaved != nil {
 			if err := m.save(); err != nil { // the store logs its own failure
 				m.log.Debug("failed to save incidents; retrying", "err", err)
 			}
@@ -183,12 +202,26 @@ func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, condit
 	}
 }
 
-// Problems implements health.Source.
+// Problems implements health.Source. It waits until a new incident is stored, so that a crash does not remove
+// one that has been shown.
 func (m *healthMonitor) Problems() edge.Problems {
+	problems, unsaved := m.check()
+	if unsaved != nil {
+		m.wake()
+		<-unsaved
+	}
+	return problems
+}
+
+// check returns the current problems. If an incident is new, it also returns a channel that is closed when that is stored.
+func (m *healthMonitor) check() (problems edge.Problems, unsaved <-chan struct{}) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	problems := m.updateLocked()
-	return append(problems, m.incidentsLocked()...)
+	problems = m.updateLocked()
+	if m.onSaved != nil || m.unsaved != nil && m.unsaved.Err() == nil {
+		unsaved = m.unsaved.Done()
+	}
+	return append(problems, m.incidentsLocked()...), unsaved
 }
 
 // incidentsLocked returns one problem for each code, with the messages of its reasons, the most severe first.
@@ -210,6 +243,7 @@ func (m *healthMonitor) incidentsLocked() (merged edge.Problems) {
 
 // updateLocked adds the growth of each counter to its incident, and returns the conditions.
 func (m *healthMonitor) updateLocked() (conditions edge.Problems) {
+	m.ageLocked()
 	counters := map[string]int64{}
 	for _, p := range m.collect() {
 		p.Message = singleLine(p.Message)
@@ -223,14 +257,48 @@ func (m *healthMonitor) updateLocked() (conditions edge.Problems) {
 		if growth <= 0 { // a sum over topics shrinks when one is deleted
 			continue
 		}
-		i := slices.IndexFunc(m.incidents, func(n incident) bool { return n.Code == p.Code && n.Reason == p.Reason })
-		if i < 0 {
-			i, m.incidents = len(m.incidents), append(m.incidents, incident{})
-		}
-		m.incidents[i] = incident{p.Code, p.Reason, p.Severity, p.Message, p.Unit, m.incidents[i].Count + growth, m.now(), p.Durable}
+		m.addLocked(p, growth)
 	}
 	m.counters = counters
 	return conditions
+}
+
+// addLocked adds n occurrences to the incident of p.
+func (m *healthMonitor) addLocked(p edge.Problem, n int64) {
+	i := slices.IndexFunc(m.incidents, func(in incident) bool { return in.Code == p.Code && in.Reason == p.Reason })
+	if i < 0 {
+		i = len(m.incidents)
+		m.incidents = append(m.incidents, incident{})
+		if m.onSaved == nil {
+			m.unsaved, m.onSaved = context.WithTimeout(context.Background(), maxSaveWait)
+		}
+	}
+	old := m.incidents[i]
+	next := incident{Code: p.Code, Reason: p.Reason, Severity: p.Severity, Message: p.Message, Unit: p.Unit, Count: old.Count + n, Last: m.now()}
+	next.counted = old.counted + n
+	if p.Durable { // the stored count may include the same occurrences
+		next.Count = max(old.Count, next.counted)
+	}
+	if !p.Loss {
+		next.Remaining = incidentLifetime
+	}
+	m.incidents[i] = next
+}
+
+// ageLocked subtracts the time since the last update from the incidents that are not losses, and removes those that end.
+func (m *healthMonitor) ageLocked() {
+	elapsed := m.uptime() - m.updatedAt
+	m.updatedAt += elapsed
+	m.incidents = slices.DeleteFunc(m.incidents, func(in incident) bool {
+		ends := in.Remaining > 0 && in.Remaining <= elapsed
+		if ends {
+			m.log.Info("incident cleared after a day without another occurrence", "code", in.Code, "problem", in.problem().Message)
+		}
+		return ends
+	})
+	for i := range m.incidents {
+		m.incidents[i].Remaining = max(m.incidents[i].Remaining-elapsed, 0)
+	}
 }
 
 // singleLine joins the lines of a message and truncates it to maxProblemMessage.
@@ -264,8 +332,15 @@ func (m *healthMonitor) save() error {
 	m.saveMu.Lock()
 	defer m.saveMu.Unlock()
 	m.mu.Lock()
-	incidents := slices.DeleteFunc(slices.Clone(m.incidents), func(n incident) bool { return n.durable })
+	incidents := slices.Clone(m.incidents)
+	if m.onSaved != nil {
+		defer m.onSaved()
+		m.onSaved = nil
+	}
 	m.mu.Unlock()
+	for i := range incidents { // so that aging causes only one write a minute
+		incidents[i].Remaining = (incidents[i].Remaining + time.Minute - 1).Truncate(time.Minute)
+	}
 	var value []byte
 	var err error
 	if len(incidents) > 0 {

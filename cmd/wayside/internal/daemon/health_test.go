@@ -24,6 +24,8 @@ func TestOutageHasOneCauseWhicheverTopicIsNamed(t *testing.T) {
 // loadMonitor returns a monitor of a new process, which collects *reported.
 func loadMonitor(values edge.KV, reported *edge.Problems) *healthMonitor {
 	m := &healthMonitor{collect: func() edge.Problems { return *reported }, values: values, now: time.Now, log: slog.New(slog.DiscardHandler)}
+	m.uptime = func() time.Duration { return 0 }
+	m.wake = func() { _ = m.save() } // the tests check what is stored
 	m.load()
 	return m
 }
@@ -32,11 +34,7 @@ func TestReasonsOfOneCodeKeepTheirCountsAcrossRestarts(t *testing.T) {
 	store := edgetest.NewMemStore()
 	var first, second edge.Problems
 	first.AddLoss("mqtt_not_delivered/too_large", edge.SeverityWarning, 2, "message", "too large")
-	m := loadMonitor(store, &first)
-	m.Problems()
-	if err := m.save(); err != nil {
-		t.Fatal(err)
-	}
+	loadMonitor(store, &first).Problems()
 	second.AddLoss("mqtt_not_delivered/too_large", edge.SeverityWarning, 1, "message", "too large")
 	second.AddLoss("mqtt_not_delivered/queue_full", edge.SeverityError, 4, "message", "dropped")
 	got := loadMonitor(store, &second).Problems()
@@ -53,7 +51,55 @@ func TestIncidentOfAnEarlierVersionIsShown(t *testing.T) {
 		t.Fatal(err)
 	}
 	m := loadMonitor(store, new(edge.Problems))
+	m.uptime = func() time.Duration { return 2 * incidentLifetime }
 	if got := m.Problems(); len(got) != 1 || got[0].Code != "mqtt_too_large" || got[0].Count != 2 {
 		t.Errorf("got %+v", got)
+	}
+}
+
+func TestOnlyLossesOutlastADayOfRunningTime(t *testing.T) {
+	store := edgetest.NewMemStore()
+	var reported edge.Problems
+	var m *healthMonitor
+	var uptime time.Duration
+	wall := time.Unix(0, 0)
+	restart := func() {
+		reported, uptime = nil, 0
+		m = loadMonitor(store, &reported)
+		m.uptime = func() time.Duration { return uptime }
+		m.now = func() time.Time { wall = wall.AddDate(1, 0, 0); return wall }
+	}
+	after := func(d time.Duration, want string) {
+		t.Helper()
+		uptime += d
+		var codes []string
+		for _, p := range m.Problems() {
+			codes = append(codes, p.Code)
+		}
+		if err := m.save(); err != nil || strings.Join(codes, " ") != want {
+			t.Fatalf("got %q and %v, want %s", codes, err, want)
+		}
+	}
+	restart()
+	reported.AddIncident("passing", edge.SeverityError, 1, "message", "dead-lettered")
+	reported.AddLoss("loss", edge.SeverityWarning, 1, "message", "dropped")
+	after(0, "passing loss")
+	reported[0].Count++
+	after(20*time.Hour, "passing loss")
+	after(20*time.Hour, "passing loss")
+	restart()
+	after(4*time.Hour-time.Minute, "passing loss")
+	after(time.Minute, "loss")
+	restart()
+	after(1000*time.Hour, "loss")
+}
+
+func TestLossWithGapRecordsSurvivesRestartsAndCountsOnce(t *testing.T) {
+	store := edgetest.NewMemStore()
+	gaps := edge.Problems{{Code: "uplink_messages_lost", Severity: edge.SeverityError, Count: 5, Durable: true, Loss: true}}
+	for _, reported := range []edge.Problems{gaps, gaps, nil} { // at last, the cloud has the gap records
+		if got := loadMonitor(store, &reported).Problems(); len(got) != 1 || got[0].Count != 5 {
+			t.Fatalf("got %+v", got)
+		}
 	}
 }

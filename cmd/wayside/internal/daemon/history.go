@@ -109,7 +109,7 @@ func linkIsUp(st *uplink.Status, backlog int64) bool {
 	return st.State == api.Connected || st.State == api.Idle && drained
 }
 
-// incidentCounter converts an incident. Every loss counts as a drop.
+// incidentCounter converts an incident. Every loss or error counts as a drop.
 func incidentCounter(p edge.Problem) history.Counter {
 	c := history.Counter{Key: path.Join(p.Code, p.Reason), Kind: history.KindHealth, Severity: p.Severity, Text: singleLine(p.Message), Total: p.Count}
 	if p.Unit != "" {
@@ -119,7 +119,7 @@ func incidentCounter(p edge.Problem) history.Counter {
 	if p.Durable {
 		c.Text += "; a restart counts those again that are not listed yet"
 	}
-	if p.Loss {
+	if p.Loss || p.Severity == edge.SeverityError {
 		c.Kind = history.KindDrop
 	}
 	return c

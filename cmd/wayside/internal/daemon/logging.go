@@ -16,16 +16,16 @@ import (
 	"wayside/edge"
 )
 
-// newLogger returns a rate-limited logger in the given format.
-func newLogger(w io.Writer, format string, level *slog.LevelVar, env func(string) (string, bool)) *slog.Logger {
+// newLogger returns a rate-limited logger in the given format. It calls onWarning for each warning or error.
+func newLogger(w io.Writer, format string, level *slog.LevelVar, env func(string) (string, bool), onWarning func()) *slog.Logger {
 	options := &slog.HandlerOptions{Level: level, ReplaceAttr: withoutInternalNames}
 	switch {
 	case format == "json":
-		return slog.New(newLimitedHandler(slog.NewJSONHandler(w, options)))
+		return slog.New(newLimitedHandler(slog.NewJSONHandler(w, options), onWarning))
 	case isJournalStream(w, env):
 		w, options.ReplaceAttr = journalWriter{w}, withoutTime
 	}
-	return slog.New(newLimitedHandler(slog.NewTextHandler(w, options)))
+	return slog.New(newLimitedHandler(slog.NewTextHandler(w, options), onWarning))
 }
 
 // isJournalStream reports whether w is connected to journald, which adds timestamps itself. See
@@ -98,6 +98,8 @@ type limitedHandler struct {
 }
 
 type logLimiter struct {
+	onWarning func()
+
 	seed    maphash.Seed
 	mu      sync.Mutex
 	buckets map[uint64]logBucket
@@ -108,13 +110,14 @@ type logBucket struct {
 	written, suppressed int
 }
 
-func newLimitedHandler(h slog.Handler) slog.Handler {
-	return limitedHandler{h, &logLimiter{seed: maphash.MakeSeed(), buckets: map[uint64]logBucket{}}}
+func newLimitedHandler(h slog.Handler, onWarning func()) slog.Handler {
+	return limitedHandler{h, &logLimiter{onWarning: onWarning, seed: maphash.MakeSeed(), buckets: map[uint64]logBucket{}}}
 }
 
 // Handle implements slog.Handler.
 func (h limitedHandler) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level >= slog.LevelWarn {
+		h.limiter.onWarning()
 		suppressed, ok := h.limiter.allow(r.Message, r.Time)
 		if !ok {
 			return nil

@@ -48,9 +48,11 @@ func Run(ctx context.Context, opts Options) error {
 	level := &slog.LevelVar{}
 	level.Set(logLevel(cfg.Log.Level))
 	s := &server{
-		Loaded: cfg, log: newLogger(opts.Log, cfg.Log.Format, level, opts.Env), level: level, env: opts.Env, load: opts.Load,
+		Loaded: cfg, level: level, env: opts.Env, load: opts.Load, healthChanged: make(chan struct{}, 1),
 		listenerErrs: make(chan error, len(cfg.Listeners())), reloads: make(chan chan reloadOutcome), stopping: make(chan struct{}),
 	}
+	// Every incident is logged, so this stores a new one at once.
+	s.log = newLogger(opts.Log, cfg.Log.Format, level, opts.Env, s.wakeHealthMonitor)
 	if err := s.start(); err != nil {
 		return errors.Join(err, s.rollback())
 	}

@@ -75,7 +75,7 @@ type server struct {
 
 	componentsStarted chan struct{} // closed when all components have started, and so have their subscriptions
 
-	uplinkChanged chan struct{}               // wakes the health monitor; nil without an uplink
+	healthChanged chan struct{}               // wakes the health monitor
 	localRecord   atomic.Pointer[localRecord] // the health monitor sets it if there is an uplink
 
 	uplinkFiles []*creds.ReloadingFile // the uplink's credential files

@@ -22,13 +22,7 @@ func (s *server) newUplink() (err error) {
 	}
 	o := config.UplinkOptions(&s.Config, s.edgeID)
 	o.Logger, o.DownlinksReady = s.log, s.componentsStarted
-	s.uplinkChanged = make(chan struct{}, 1)
-	o.OnStateChange = func() {
-		select {
-		case s.uplinkChanged <- struct{}{}:
-		default:
-		}
-	}
+	o.OnStateChange = s.wakeHealthMonitor
 	o.Auth, s.uplinkFiles = creds.UplinkAuth(&s.Config, s.log)
 	if err := s.loadFiles(s.uplinkFiles, "failed to load an uplink credential file; forwarding waits until it is valid"); err != nil {
 		return err

@@ -90,7 +90,7 @@ func acknowledgeCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "acknowledge",
 		Short: "Clear past incidents, such as lost messages, from the broker's health",
-		Long: "Incidents degrade health until they are acknowledged, also across restarts. " +
+		Long: "Losses degrade health until they are acknowledged, also across restarts. Other incidents also clear after a day. " +
 			"Ongoing problems and metric counters are not affected.",
 		Example: "  wayside status acknowledge",
 		Args:    command.NoArgs,
