@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/downlink"
 	"wayside/uplink/internal/route"
@@ -37,6 +38,11 @@ func (s *downlinkSet) rules() (all []*route.DownlinkRule) {
 		all = append(all, w.rule)
 	}
 	return all
+}
+
+// WritesTo reports whether a downlink stores its messages in a topic. u may be nil.
+func (u *Uplink) WritesTo(name edge.TopicName) bool {
+	return u != nil && slices.ContainsFunc(u.downlinks.workers(), func(w *runningDownlink) bool { return w.rule.Target == name })
 }
 
 // incidents returns the sums of DeadLetters and WithoutSchema since the start, including those of removed downlinks.

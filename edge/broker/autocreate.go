@@ -18,11 +18,12 @@ func (b *Broker) AutoCreates(name edge.TopicName) bool {
 }
 
 // AutoPartitions returns the number of partitions of an automatically created topic, or 0 for a
-// non-partitioned one. Partitions, internal topics, and clients' retry and dead letter topics are
-// never partitioned.
+// non-partitioned one. Partitions, the topics that the broker itself writes to, and clients' retry
+// and dead letter topics are never partitioned.
 func (b *Broker) AutoPartitions(name edge.TopicName) int {
 	holdsFailures := strings.HasSuffix(name.Local, "-DLQ") || strings.HasSuffix(name.Local, "-RETRY")
-	if _, i := name.Partition(); i >= 0 || holdsFailures || b.auth.IsInternalTopic(name) {
+	isOwn := b.auth.IsInternalTopic(name) || b.opts.WritesTo != nil && b.opts.WritesTo(name)
+	if _, i := name.Partition(); i >= 0 || holdsFailures || isOwn {
 		return 0
 	}
 	n := b.opts.AutoPartitions

@@ -89,6 +89,8 @@ type Hooks struct {
 	SystemSubscription func(topic edge.TopicName, subscription string) edge.SystemSubscription
 	// Queues extends broker.Options.Queues by the topics to which the component writes what it derives from a message.
 	Queues func(broker.QueuesFunc) broker.QueuesFunc
+	// WritesTo reports whether the component writes to a topic, which is then never partitioned automatically.
+	WritesTo func(edge.TopicName) bool
 	// ClockChanged is called after a step of the wall clock.
 	ClockChanged func()
 	// HasOwnACL reports whether the component's own access control protects the messages of a topic. Other

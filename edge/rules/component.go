@@ -140,7 +140,7 @@ func (c *Component) Open(env *component.Env) (component.Hooks, error) {
 	c.env, c.manager = env, m
 	return component.Hooks{
 		InitialSubscriptions: m.InitialSubscriptions, SystemSubscription: m.SystemSubscription,
-		ClockChanged: m.ClockChanged, DescribeHolder: c.describeHolder, Queues: m.Queues,
+		ClockChanged: m.ClockChanged, DescribeHolder: c.describeHolder, Queues: m.Queues, WritesTo: m.WritesTo,
 	}, err
 }
 

@@ -252,6 +252,13 @@ func (m *Manager) InitialSubscriptions(name edge.TopicName) (subscriptions []str
 	return subscriptions
 }
 
+// WritesTo reports whether a rule could write results or rejected messages to a topic. It does not block.
+func (m *Manager) WritesTo(name edge.TopicName) bool {
+	return slices.ContainsFunc(*m.current.Load(), func(r *rule) bool {
+		return r.targets[results].Glob("", &r.from).Contains(name) || r.targets[rejections].Glob("", &r.from).Contains(name)
+	})
+}
+
 // SystemSubscription describes the subscriptions that start with api.SubscriptionPrefix, and returns
 // the zero value for all others. It is for broker.Options.SystemSubscription.
 func (m *Manager) SystemSubscription(topic edge.TopicName, subscription string) edge.SystemSubscription {

@@ -110,6 +110,7 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) 
 		return hooks, nil
 	}
 	hooks.SystemSubscription = c.opts.SystemSubscription
+	hooks.WritesTo = c.opts.stores
 	hooks.MQTTTopics = func(pattern string) ([]edge.TopicName, bool) {
 		names := TopicsOf(topics(c.site.Load()), pattern)
 		return names, len(names) > 0 && c.opts.hasUnstored(pattern)

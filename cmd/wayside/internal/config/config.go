@@ -228,7 +228,8 @@ func (t *Topics) keys() []setting.Key {
 		{Path: "topics.auto_create", Value: setting.Bool(&t.AutoCreate), Default: "true",
 			Help: `Let producers and consumers create missing topics.`},
 		{Path: "topics.auto_partitions", Value: setting.Int(&t.AutoPartitions, 0, maxPartitions),
-			Help: `Number of partitions of an automatically created topic. 0 creates a non-partitioned topic.`},
+			Help: `Number of partitions of an automatically created topic. 0 creates a non-partitioned topic.
+			The targets of rules, downlinks and MQTT are never partitioned automatically.`},
 		{Path: "topics.auto_create_namespaces", Value: setting.Bool(&t.AutoCreateNamespaces),
 			Help: `Also create the missing tenant and namespace of a topic. Otherwise only public/default exists
 			initially.`},

@@ -184,6 +184,9 @@ func (s *server) brokerOptions() broker.Options {
 	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required
 	o.InternalTopic, o.OnStored = s.uplink.InternalTopic, s.activity.Observe
 	o.Queues = s.uplink.Queues
+	o.WritesTo = func(name edge.TopicName) bool {
+		return s.uplink.WritesTo(name) || slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.WritesTo != nil && h.WritesTo(name) })
+	}
 	o.OnDelete = func(name edge.TopicName, totals topic.Totals) {
 		s.uplink.TopicDeleted(name, totals)
 		s.activity.ForgetTopic(name)
