@@ -47,6 +47,8 @@ type Record struct {
 	DataCapSpent      int64   `json:"dataCapSpent,omitempty"`
 	CredentialExpires int64   `json:"credentialExpires,omitempty"` // the earliest expiry
 	FlashYears        float64 `json:"flashYears,omitempty"`        // life of a new storage device at the current write rate
+
+	Process string `json:"process,omitempty"` // a random ID that is new at each start
 }
 
 // Encode returns r as JSON. It omits the last problems until that has at most MaxRecordSize bytes, which

@@ -11,7 +11,7 @@ import (
 
 func TestRecordFitsWithAnyNumberOfProblems(t *testing.T) {
 	r := Record{
-		Edge: strings.Repeat("e", 128), Version: strings.Repeat("<", 500), Config: strings.Repeat("0", 12), Stopped: true, Health: "critical",
+		Edge: strings.Repeat("e", 128), Version: strings.Repeat("<", 500), Config: strings.Repeat("0", 12), Stopped: true, Process: "01234567", Health: "critical",
 		Problems: slices.Repeat([]string{"uplink_possible_duplicates"}, 200), SecondsUntilFull: new(int64(math.MinInt64)), FlashYears: math.MaxFloat64,
 	}
 	for _, field := range reflect.ValueOf(&r).Elem().Fields() {
@@ -44,7 +44,7 @@ func TestRecordSchemaKeepsItsFields(t *testing.T) {
 	}
 	want := strings.Fields(`edge:string version:string config:string time:long clockTrusted:boolean uptimeSeconds:long intervalSeconds:long
 		stopped:boolean health:string problems:{type:array,items:string} omittedProblems:long backlog:long backlogBytes:long oldestSeconds:long
-		secondsUntilFull:long lost:long deadLetters:long dataCap:long dataCapSpent:long credentialExpires:long flashYears:double`)
+		secondsUntilFull:long lost:long deadLetters:long dataCap:long dataCapSpent:long credentialExpires:long flashYears:double process:string`)
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -111,8 +111,8 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 	stopped.Stop()
 
 	want := [][]string{
-		{"killed", "silent"}, {"full", "critical", "quota_exceeded"}, {"expiring", "warning", "credential expires in 2d"},
-		{"stopped ", " stopped"}, {"fine", "ok"}, {"5 devices, 3 unhealthy; ignored 1 other message"},
+		{"killed", "silent"}, {"full", "critical", "store is full"}, {"expiring", "warning", "credential expires in 2d"},
+		{"stopped ", " stopped"}, {"fine", "ok"}, {"5 devices, 3 unhealthy; ignored 1 other message"}, {"configuration differs"},
 	}
 	isComplete := func() bool {
 		result := c.fleet()

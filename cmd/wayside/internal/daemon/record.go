@@ -88,6 +88,7 @@ func healthRecord(problems edge.Problems) api.Record {
 func (s *server) buildRecord(problems edge.Problems) api.Record {
 	r, st, clock := healthRecord(problems), s.uplink.Status(), s.broker.Clock()
 	r.Edge, r.Version, r.Config = s.edgeID, host.ReadBuild().Version, s.current.Load().Hash()
+	r.Process = s.processID
 	r.Time, r.ClockTrusted = clock.Now().Wall, clock.Status().Trusted
 	r.Uptime, r.Interval = int64(time.Since(s.started).Seconds()), int64(s.Uplink.Status.Every.Seconds())
 	totals := st.Report(0)

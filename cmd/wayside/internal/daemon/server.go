@@ -3,6 +3,7 @@ package daemon
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"log/slog"
 	"slices"
 	"sync"
@@ -61,6 +62,7 @@ type server struct {
 	lastRunning time.Time // when the previous process was last seen running
 	started     time.Time
 	edgeID      string
+	processID   string // random, for status records
 	tap         tap.Hub
 	clients     *clients.Registry
 
@@ -88,6 +90,7 @@ type server struct {
 // those that were started are on the shutdown stack.
 func (s *server) start() error {
 	s.started, s.componentsStarted = time.Now(), make(chan struct{})
+	s.processID = rand.Text()[:8]
 	s.current.Store(&s.Loaded)
 	build := host.ReadBuild()
 	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion, "platform", build.Platform)

@@ -127,7 +127,7 @@ func (f *fleetFlags) printChanges(ctx context.Context, env *command.Env, r *flee
 		switch {
 		case redraw:
 			fmt.Fprint(tty.Unescaped(env.Stdout), "\x1b[H\x1b[2J") // clears the screen
-			report.printRows(env.Stdout, max(height-8, 1))
+			report.printRows(env.Stdout, max(height-8-len(report.differences), 1))
 		case last == nil || !slices.EqualFunc(last.Devices, report.Devices, same):
 			if err := env.PrintResult(*f.asJSON, report, func() { report.print(env.Stdout); fmt.Fprintln(env.Stdout) }); err != nil {
 				return err

@@ -18,14 +18,16 @@ import (
 
 // The states of a device, apart from the Health of its record.
 const (
-	stateSilent  = "silent"
-	stateStopped = "stopped"
-	stateUnknown = "unknown" // the record reports no problem, but its age is unknown
+	stateSilent   = "silent"
+	stateConflict = "conflict" // two devices use one ID
+	stateStopped  = "stopped"
+	stateUnknown  = "unknown" // the record reports no problem, but its age is unknown
 )
 
 // deviceStates lists the states from worst to best.
 var deviceStates = []string{
-	stateSilent, string(edge.SeverityCritical), string(edge.SeverityError), string(edge.SeverityWarning), stateUnknown, stateStopped, api.HealthOK,
+	stateSilent, stateConflict, string(edge.SeverityCritical), string(edge.SeverityError), string(edge.SeverityWarning),
+	stateUnknown, stateStopped, api.HealthOK,
 }
 
 const (
@@ -36,6 +38,10 @@ const (
 	maxRecordPayload = 4 * api.MaxRecordSize
 	// expiryNotice is the remaining life below which an expiry is taken for the cause of a credential problem.
 	expiryNotice = 30 * 24 * time.Hour
+	// conflictNotice is how long a conflict is shown after its last sign.
+	conflictNotice = 24 * time.Hour
+	// maxProcesses is the number of process IDs that are remembered for each device.
+	maxProcesses = 16
 )
 
 // fleet holds the latest record of each device. It is safe for concurrent use.
@@ -52,6 +58,28 @@ type device struct {
 	record    api.Record
 	partition string
 	seen      time.Time // when the record was sent, or zero if that is unknown
+
+	processes []string  // the process IDs of the latest records, each once, the newest first
+	conflict  time.Time // when an earlier process last returned after a later one, or zero
+}
+
+// follow continues the history of old, which may be nil. A restart or a restore only adds a new process ID, so an
+// earlier one returns only if two processes run at once. now stands in for an unknown time of the record.
+func (d *device) follow(old *device, now time.Time) {
+	if old != nil {
+		d.processes = old.processes
+		d.conflict = old.conflict
+	}
+	id := fmt.Sprintf("%.16s", d.record.Process)
+	i := slices.Index(d.processes, id)
+	if id == "" || i == 0 {
+		return
+	}
+	if i > 0 {
+		d.conflict = cmp.Or(d.seen, now)
+	}
+	others := slices.DeleteFunc(slices.Clone(d.processes), func(other string) bool { return other == id })
+	d.processes = append([]string{id}, others[:min(len(others), maxProcesses-1)]...)
 }
 
 func newFleet(now time.Time) *fleet { return &fleet{started: now, devices: map[string]*device{}} }
@@ -75,6 +103,7 @@ func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 	case !valid:
 		f.ignored++
 	case old == nil || old.partition == partition || d.seen.After(old.seen): // A device moves if partitions are added.
+		d.follow(old, f.started)
 		f.devices[key] = d
 	}
 }
@@ -90,12 +119,15 @@ type fleetReport struct {
 	Devices   []deviceReport `json:"devices"` // the worst first
 	Unhealthy int            `json:"unhealthy"`
 	Ignored   int            `json:"ignoredMessages"` // messages that are not status records
+
+	differences []string // a line for each field in which devices differ
 }
 
 type deviceReport struct {
 	State   string      `json:"state"`
 	Healthy bool        `json:"healthy"`
 	Why     string      `json:"why,omitempty"`
+	Differs []string    `json:"differs,omitempty"`    // "version" and "configuration", if they are not the most common
 	Age     *int64      `json:"ageSeconds,omitempty"` // nil if unknown
 	Record  *api.Record `json:"record"`
 }
@@ -120,7 +152,36 @@ func (f *fleet) report(now time.Time) *fleetReport {
 	slices.SortFunc(report.Devices, func(a, b deviceReport) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), strings.Compare(a.Record.Edge, b.Record.Edge))
 	})
+	report.compare("version", func(r *api.Record) string { return r.Version })
+	report.compare("configuration", func(r *api.Record) string { return r.Config })
 	return report
+}
+
+// compare marks the devices whose value of a field is not the most common one, and describes them.
+func (r *fleetReport) compare(field string, value func(*api.Record) string) {
+	const maxNamed = 5
+	counts, usual := map[string]int{}, ""
+	for _, d := range r.Devices {
+		v := value(d.Record)
+		counts[v]++
+		if cmp.Or(cmp.Compare(counts[v], counts[usual]), cmp.Compare(v, usual)) > 0 {
+			usual = v
+		}
+	}
+	var names []string
+	for i := range r.Devices {
+		if d := &r.Devices[i]; value(d.Record) != usual {
+			d.Differs = append(d.Differs, field)
+			names = append(names, d.Record.Edge)
+		}
+	}
+	if len(names) > maxNamed {
+		names = append(names[:maxNamed], fmt.Sprintf("and %d more (see --json)", len(names)-maxNamed))
+	}
+	if len(names) > 0 {
+		r.differences = append(r.differences, fmt.Sprintf("%s differs from %s (%s): %s",
+			field, shortVersion(usual), units.Count(counts[usual], "device"), strings.Join(names, ", ")))
+	}
 }
 
 // assess derives the state of the device. A record of unknown age was sent before started.
@@ -148,6 +209,12 @@ func (d *device) assess(now, started time.Time) deviceReport {
 	case r.Health != string(edge.SeverityCritical) && r.Health != string(edge.SeverityError): // also that of a later version
 		row.State = string(edge.SeverityWarning)
 	}
+	if !d.conflict.IsZero() && now.Sub(d.conflict) < conflictNotice {
+		row.State = stateConflict
+		row.Healthy = false
+		text := problemWords["uplink_edge_id_conflict"]
+		why = slices.Insert(slices.DeleteFunc(why, func(other string) bool { return other == text }), 0, text)
+	}
 	if row.Age == nil {
 		why = append(why, "its clock is wrong")
 	}
@@ -155,21 +222,60 @@ func (d *device) assess(now, started time.Time) deviceReport {
 	return row
 }
 
-// reasons returns the problems of a record of the given age. It replaces the code of a credential that
-// expires by its remaining time.
+// problemWords describes the health codes that do not explain themselves. No text contains a comma.
+var problemWords = map[string]string{
+	"storage_failed":          "cannot write to its storage",
+	"quota_exceeded":          "store is full",
+	"quota_nearly_full":       "store is nearly full",
+	"backlog_quota_exceeded":  "a topic is at its quota",
+	"topic_quarantined":       "a topic is damaged",
+	"data_dir_misplaced":      "data directory was moved",
+	"data_dir_risk":           "data directory is at risk",
+	"commit_discarded":        "last write was interrupted",
+	"clock_untrusted":         "clock is not confirmed",
+	"auth_off":                "open without a password",
+	"auth_credentials":        "bad certificate or password file",
+	"uplink_credentials":      "cannot load its cloud credential",
+	"uplink_offline":          "cannot reach the cloud",
+	"uplink_refused":          "cloud refuses it",
+	"uplink_stalled":          "a local fault stops forwarding",
+	"uplink_backlog_growing":  "link is too slow",
+	"uplink_topics_deferred":  "no memory for all topics",
+	"uplink_restricted":       "held by schedule or data cap",
+	"uplink_route_removed":    "a removed route has a backlog",
+	"uplink_edge_id_conflict": "two devices use this edge.id",
+	"messages_lost":           "messages lost to storage damage",
+	"mqtt_acl":                "MQTT ACL file is invalid",
+	"mqtt_not_stored":         "MQTT messages not stored",
+	"mqtt_not_delivered":      "MQTT messages not delivered",
+	"mqtt_publishes_held":     "MQTT publishers wait for space",
+	"kafka_not_delivered":     "Kafka consumers missed messages",
+	"rule_held":               "a rule is waiting",
+	"rule_rejected":           "a rule rejected messages",
+	"component_missing":       "lean build lacks a component",
+}
+
+// reasons returns the problems of a record of the given age in words.
 func (d *device) reasons(age time.Duration) (why []string) {
 	r := &d.record
 	left := time.UnixMilli(r.CredentialExpires).Sub(time.UnixMilli(r.Time).Add(age))
 	expiring := r.CredentialExpires != 0 && left < expiryNotice
 	for _, code := range r.Problems {
+		text := cmp.Or(problemWords[code], strings.ReplaceAll(code, "_", " "))
 		switch {
+		case code == "uplink_messages_lost":
+			text = units.Count(r.Lost, "message") + " lost"
+		case strings.HasSuffix(code, "_dead_letters"):
+			text = units.Count(r.DeadLetters, "dead letter")
 		case !expiring || !strings.HasSuffix(code, "_credentials"):
 		case left <= 0:
-			code, expiring = "credential has expired", false
+			text, expiring = "credential has expired", false
 		default:
-			code, expiring = "credential expires in "+shortDuration(left), false
+			text, expiring = "credential expires in "+shortDuration(left), false
 		}
-		why = append(why, code)
+		if !slices.Contains(why, text) {
+			why = append(why, text)
+		}
 	}
 	if full := r.SecondsUntilFull; full != nil && *full > 0 && *full < int64(24*time.Hour/time.Second) {
 		why = append(why, "full in "+shortDuration(time.Duration(*full)*time.Second))
@@ -238,5 +344,5 @@ func (r *fleetReport) printRows(w io.Writer, n int) {
 	if r.Ignored > 0 {
 		summary += "; ignored " + units.Count(r.Ignored, "other message")
 	}
-	fmt.Fprintln(w, summary)
+	fmt.Fprintln(w, strings.Join(append([]string{summary}, r.differences...), "\n"))
 }

@@ -11,7 +11,7 @@ import (
 
 // addRecord adds a healthy record that was sent at the given time, after change has modified it.
 func addRecord(f *fleet, partition, id string, sent, arrived time.Time, change func(*api.Record)) {
-	r := api.Record{Edge: id, Version: "1.0.0", Time: sent.UnixMilli(), ClockTrusted: true, Interval: 900, Health: api.HealthOK}
+	r := api.Record{Edge: id, Version: "1.0.0", Config: "0123456789ab", Time: sent.UnixMilli(), ClockTrusted: true, Interval: 900, Health: api.HealthOK}
 	if change != nil {
 		change(&r)
 	}
@@ -34,6 +34,7 @@ func TestFleetTableHasTheWorstDeviceFirstAndSaysWhy(t *testing.T) {
 		r.Health, r.Backlog, r.Problems = "critical", 9000, []string{"quota_exceeded", "uplink_refused", "mqtt_publishes_held"}
 	})
 	add("token", time.Minute, func(r *api.Record) {
+		r.Config = "ffffffffffff"
 		r.Health, r.Problems, r.CredentialExpires = "warning", []string{"uplink_credentials"}, now.Add(80*time.Hour).UnixMilli()
 	})
 	add("hostile", time.Minute, func(r *api.Record) { r.Health, r.Problems = "\x1b", []string{"\x1b[2J\n" + strings.Repeat("x", 500)} })
@@ -48,7 +49,7 @@ func TestFleetTableHasTheWorstDeviceFirstAndSaysWhy(t *testing.T) {
 	f.report(now).print(&out)
 	want := `DEVICE      STATE     SEEN  BACKLOG  VERSION  WHY
 killed      silent    46m   0        1.0.0    reports every 15m
-full        critical  60s   9000     1.0.0    quota_exceeded, uplink_refused +1
+full        critical  60s   9000     1.0.0    store is full, cloud refuses it +1
 hostile     warning   60s   0        1.0.0    \u001b[2J\u000axxxxxxxxxxxxxxxxxxxxxxxx~
 token       warning   60s   0        1.0.0    credential expires in 3d
 future      unknown   ?     0        1.0.0    its clock is wrong
@@ -59,6 +60,8 @@ late        ok        44m   0        53e39a1
 stamped     ok        60s   0        1.0.0
 
 10 devices, 7 unhealthy; ignored 3 other messages
+version differs from 1.0.0 (9 devices): late
+configuration differs from 0123456789ab (9 devices): token
 `
 	if out.String() != want {
 		t.Errorf("got\n%swant\n%s", &out, want)
@@ -80,6 +83,29 @@ func TestFleetKeepsTheLatestRecordOfADevice(t *testing.T) {
 		addRecord(f, step.partition, "pump", now.Add(-step.age), time.Time{}, nil)
 		if devices := f.report(now).Devices; len(devices) != 1 || *devices[0].Age != step.want {
 			t.Errorf("after %+v: got %+v", step, devices)
+		}
+	}
+}
+
+func TestFleetNamesAConflictOnlyIfAnEarlierProcessReturns(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	for processes, want := range map[string]string{
+		"aaa": "ok", "aabbc": "ok", "--a": "ok", "-a-b": "ok", // a dash is a version without process IDs
+		"aba": "conflict", "abaaaa": "conflict", "abac": "conflict", "abcda": "conflict",
+	} {
+		f := newFleet(now)
+		add := func(process string, sent time.Time) {
+			addRecord(f, "p", "pump", sent, sent, func(r *api.Record) { r.Process = strings.Trim(process, "-") })
+		}
+		for _, process := range strings.Split(processes, "") {
+			add(process, now)
+		}
+		if d := f.report(now).Devices[0]; d.State != want || d.Healthy != (want == "ok") || d.Healthy == strings.Contains(d.Why, "two devices") {
+			t.Errorf("%s: got %+v, want %s", processes, d, want)
+		}
+		add("z", now.Add(conflictNotice))
+		if d := f.report(now.Add(conflictNotice)).Devices[0]; !d.Healthy {
+			t.Errorf("%s: a day later, got %+v", processes, d)
 		}
 	}
 }
