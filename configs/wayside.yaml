@@ -156,7 +156,8 @@ limits:
 topics:
   # Let producers and consumers create missing topics.
   auto_create: true
-  # Number of partitions of an automatically created topic. 0 creates a non-partitioned topic.
+  # Number of partitions of an automatically created topic. 0 creates a non-partitioned topic. The targets of rules,
+  # downlinks and MQTT are never partitioned automatically.
   auto_partitions: 0
   # Also create the missing tenant and namespace of a topic. Otherwise only public/default exists initially.
   auto_create_namespaces: false
