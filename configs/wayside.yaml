@@ -59,8 +59,8 @@ listen:
   # Other names get 403, which protects against DNS rebinding. Always accepted: IP addresses, localhost, the hosts of
   # those listeners and of listen.advertised, and the names in tls.cert_file.
   admin_hosts: []
-  # Address for devices that publish over HTTP or use Pulsar's WebSocket API, such as ":8081". It serves no admin API,
-  # dashboard or metrics. The admin listeners serve the same endpoints. Empty disables the listener.
+  # Address for devices that publish over HTTP or open a WebSocket, also for MQTT, such as ":8081". It serves no admin
+  # API, dashboard or metrics. The admin listeners serve the same endpoints. Empty disables the listener.
   http: ""
   # Address for the endpoints of listen.http with TLS (https:// and wss://). Empty disables the listener.
   http_tls: ""
@@ -100,16 +100,16 @@ auth:
   # Require clients and admin requests to authenticate, and enforce the permissions of their roles. Key and password
   # files can be replaced without a restart.
   enabled: false
-  # Require credentials for /metrics, which contains the names of all topics. Any role but the anonymous one is
-  # accepted.
-  authenticate_metrics: false
+  # With auth.enabled, serve /metrics, which contains the names of all topics, only to superusers and to users with
+  # auth.default_permissions. If false, any client that reaches the admin listener may read it.
+  authenticate_metrics: true
   # Role of clients without credentials. If empty, they are rejected.
   anonymous_role: ""
   # Give auth.anonymous_role only to clients that connect from a loopback address, and let it have
   # auth.default_permissions. All other clients need credentials.
   anonymous_loopback_only: false
   # What every authenticated role may do on all topics and MQTT names, such as [produce, consume]. It never allows
-  # administration. It does not apply to restricted users, or with mqtt.acl_file to MQTT messages on any protocol.
+  # administration. It does not apply to restricted users, or to any role if mqtt.acl_file is set.
   default_permissions: []
   token:
     # Shared secret that verifies JWTs signed with HS256, HS384 or HS512: at least 32 raw bytes. Create it with wayside
@@ -222,11 +222,9 @@ mqtt:
   # this key is not set, it is at most a quarter of storage.quota.
   retained_quota: 32MiB
   # Access control list for MQTT topics, in Mosquitto's format. It requires auth.enabled, and a reload reads it again.
-  # If empty, MQTT clients need the produce and consume permissions on the topics that store the messages.
+  # It turns off auth.default_permissions on all protocols. If empty, MQTT clients need the produce and consume
+  # permissions on the topics that store the messages.
   acl_file: ""
-  # Origins of the web pages that may use the WebSocket listeners in addition to the listener's own, such as
-  # ["https://hmi.example.com"]. "*" allows every page. Clients other than browsers are not affected.
-  ws_origins: []
 
 kafka:
   # The namespace of the topics that Kafka clients name, as tenant/namespace. It is created at startup. Kafka clients

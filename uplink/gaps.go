@@ -17,12 +17,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// gapTopic is the cloud topic for gap records, in the namespace of the route's target. It is
-// separate because the target may require a schema, and so that one subscription covers all topics
-// and devices.
-const gapTopic = "wayside.gaps"
-
-// gapRecord is the JSON payload of a message on gapTopic.
+// gapRecord is the JSON payload of a message on route.GapTopic.
 type gapRecord struct {
 	Edge        string `json:"edge"`
 	Topic       string `json:"topic"`  // local topic
@@ -139,7 +134,7 @@ func (gr *gapReporter) canReport(r *route.Rule, target edge.TopicName) bool {
 }
 
 func gapTopicFor(target edge.TopicName) edge.TopicName {
-	target.Local = gapTopic
+	target.Local = route.GapTopic
 	return target
 }
 

@@ -17,6 +17,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+const gapTopic = "wayside.gaps"
+
 // gapRecords returns the gap records in the cloud. The caller must hold fx.cloud.mu.
 func (fx *fixture) gapRecords() (all []gapRecord) {
 	held := fx.cloud.topics["persistent://public/default/"+gapTopic]

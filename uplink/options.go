@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -237,7 +238,8 @@ func ReturnsTo(o Options, topic edge.TopicName, names string) (topics []edge.Top
 
 // routeTable compiles routes together with o.Downlinks.
 func (o *Options) routeTable(routes []Route) (*route.Table, error) {
-	return route.Parse(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())
+	t, err := route.Parse(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())
+	return t, errors.Join(err, t.ReserveStatus(o.Records.To))
 }
 
 // pointsToSelf reports whether the service URL names this broker.

@@ -141,31 +141,18 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 }
 
 // InternalTopic is the callback for broker.Options.InternalTopic. It reports whether a topic is a
-// dead-letter topic, or would be forwarded to a gap topic in the cloud. u may be nil.
+// dead-letter topic, or a route maps it to a reserved cloud topic. u may be nil.
 func (u *Uplink) InternalTopic(name edge.TopicName) bool {
 	if u == nil {
-		return isInternalTopic(&route.Table{}, name)
+		return new(route.Table).IsInternal(name)
 	}
-	return isInternalTopic(u.routes.Load(), name)
+	return u.routes.Load().IsInternal(name)
 }
 
 // Reserves is like [Uplink.InternalTopic] for the valid routes of o.
 func Reserves(o Options, name edge.TopicName) bool {
 	t, _ := o.routeTable(o.Routes)
-	return isInternalTopic(cmp.Or(t, &route.Table{}), name)
-}
-
-func isInternalTopic(t *route.Table, name edge.TopicName) bool {
-	if name.IsRouteQueue() {
-		return false
-	}
-	for _, r := range t.Match(name) {
-		to, _, err := t.Resolve(r, name)
-		if base, _ := to.Partition(); err == nil && base.Local == gapTopic {
-			return true
-		}
-	}
-	return name.IsPersistent() && t.IsDeadLetterTopic(name)
+	return cmp.Or(t, &route.Table{}).IsInternal(name)
 }
 
 // retryAfterSuccess ends the backoff of all refused topics when link.succeeded is signaled, until the uplink stops. It does

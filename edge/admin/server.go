@@ -109,7 +109,7 @@ func (s *Server) registerRoutes() {
 	const concurrentScrapes = 2
 	scrape = rt.LimitConcurrency(concurrentScrapes, scrape)
 	if o.AuthenticateMetrics {
-		scrape = rt.RequireCredentials(scrape)
+		scrape = rt.GuardMetrics(scrape)
 	}
 	rt.HandlePublic("GET /metrics", scrape)
 

@@ -28,11 +28,9 @@ type Users struct {
 	// Access returns what the password file says about a role, or nil. While that is not known, the role does not
 	// get Defaults. A nil function means that there is no such file. It must not block.
 	Access func(role string) (a *edge.Access, known bool)
-	// Defaults are granted to every unrestricted role but NoDefaults, on all topics but those for which
-	// NoDefaultsOn, if it is set, reports true.
-	Defaults     []Action
-	NoDefaults   string
-	NoDefaultsOn func(edge.TopicName) bool
+	// Defaults are granted on all topics to every unrestricted role but NoDefaults.
+	Defaults   []Action
+	NoDefaults string
 }
 
 // AuthorizerConfig configures an Authorizer. Its functions must not block: locks may be held.
@@ -93,17 +91,27 @@ func (a *Authorizer) IsTenantAdmin(role, tenant string) bool {
 	return !access.IsRestricted() && slices.Contains(t.AdminRoles, role)
 }
 
+// defaults returns what role may do on all topics without a grant. A role that is confined anywhere has nothing.
+func (a *Authorizer) defaults(role string) []Action {
+	if access, known := a.Access(role); !known || access.IsRestricted() || role == "" || role == a.cfg.NoDefaults {
+		return nil
+	}
+	return a.cfg.Defaults
+}
+
+// SeesAllTopics reports whether role may see the name and the statistics of every topic, present or future.
+func (a *Authorizer) SeesAllTopics(role string) bool {
+	return a.IsSuperuser(role) || len(a.defaults(role)) > 0
+}
+
 // permits reports whether role may do one of actions on a topic of the namespace ns. The zero name stands for
 // the whole namespace.
 func (a *Authorizer) permits(role string, actions []Action, ns string, name edge.TopicName) bool {
-	access, known := a.Access(role)
-	if access.IsRestricted() {
-		return slices.Contains(access.Topics, name.String())
-	}
-	isDefault := slices.ContainsFunc(actions, func(action Action) bool { return slices.Contains(a.cfg.Defaults, action) })
-	hasDefaults := known && role != "" && role != a.cfg.NoDefaults
-	if isDefault && hasDefaults && (a.cfg.NoDefaultsOn == nil || !a.cfg.NoDefaultsOn(name)) {
+	if slices.ContainsFunc(a.defaults(role), func(action Action) bool { return slices.Contains(actions, action) }) {
 		return true
+	}
+	if access, _ := a.Access(role); access.IsRestricted() {
+		return slices.Contains(access.Topics, name.String())
 	}
 	return a.catalog.isGranted(ns, role, actions) || name.Local != "" && a.catalog.isGranted(name.String(), role, actions)
 }

@@ -93,9 +93,9 @@ type Hooks struct {
 	WritesTo func(edge.TopicName) bool
 	// ClockChanged is called after a step of the wall clock.
 	ClockChanged func()
-	// HasOwnACL reports whether the component's own access control protects the messages of a topic. Other
-	// protocols must not evade it, so auth.default_permissions does not apply to that topic. It must not block.
-	HasOwnACL func(edge.TopicName) bool
+	// HasOwnACL means that the component's own access control confines every user. Other protocols must not
+	// evade it, so auth.default_permissions does not apply.
+	HasOwnACL bool
 	// UsersChanged is called after the password file has changed, only between Start and Close.
 	UsersChanged func()
 	// DescribeHolder returns a sentence that names a holder of disk space and says how to free the space. It

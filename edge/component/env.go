@@ -42,7 +42,7 @@ type Routes interface {
 	Selects(name string) bool
 	// MQTTFilters returns the distinct filters of the routes with mqtt.
 	MQTTFilters() []string
-	// Reserves reports whether the topic is used for dead letters or gap records.
+	// Reserves reports whether the topic is used for dead letters, or if a route maps it to a reserved cloud topic.
 	Reserves(edge.TopicName) bool
 	// DownlinkTargets returns the local topics that downlinks write to.
 	DownlinkTargets() []edge.TopicName
@@ -77,8 +77,8 @@ type Env struct {
 	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
 	// host is the address of its last connection, or "".
 	UserDeleted func(role, method, host string) bool
-	// KnownHost reports whether a lowercase DNS name belongs to this broker.
-	KnownHost func(name string) bool
+	// WebPages decides which web pages may open a WebSocket.
+	WebPages rest.WebPages
 
 	// SystemTopics returns the values that the daemon offers to local programs. It is cheap, and valid from Start.
 	SystemTopics func() []SystemTopic

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"net/netip"
 	"strings"
 
 	"wayside/edge"
@@ -74,9 +73,9 @@ func Credentials(r *http.Request) edge.Credentials {
 	return c
 }
 
-// RequireCredentials returns a handler that admits any role except the anonymous one. It
+// GuardMetrics returns a handler that admits the roles that may see all topics, except the anonymous one. It
 // returns next itself if authentication is disabled.
-func (rt *Router) RequireCredentials(next http.Handler) http.Handler {
+func (rt *Router) GuardMetrics(next http.Handler) http.Handler {
 	if rt.cfg.Authenticator == nil {
 		return next
 	}
@@ -85,6 +84,9 @@ func (rt *Router) RequireCredentials(next http.Handler) http.Handler {
 		if err == nil && identity.Method == "" {
 			rt.logUnauthenticated(r, errors.New("no credentials, and this endpoint does not accept the anonymous role"))
 			err = errUnauthenticated
+		} else if err == nil && !rt.cfg.Broker.Authorizer().SeesAllTopics(identity.Role) {
+			r = r.WithContext(OnBehalfOf(r.Context(), r, identity.Role))
+			err = Errorf(http.StatusForbidden, "Role %s may not see all topics: use an administrator, or a user with auth.default_permissions", identity.Role)
 		}
 		if err != nil {
 			rt.WriteError(w, r, err)
@@ -101,11 +103,7 @@ func (rt *Router) RequireCredentials(next http.Handler) http.Handler {
 // has no credentials, and it cannot be served under an IP literal or localhost.
 func (rt *Router) checkHost(r *http.Request) error {
 	host, _ := SplitHostPort(r.Host)
-	host = strings.ToLower(strings.TrimSuffix(host, "."))
-	_, err := netip.ParseAddr(host)
-	known := rt.cfg.KnownHost != nil && rt.cfg.KnownHost(host)
-	needsNoDNS := err == nil || host == "" || host == "localhost"
-	if known || needsNoDNS {
+	if rt.pages.IsOwnHost(host) {
 		return nil
 	}
 	return Errorf(http.StatusForbidden, "Host %.100q is not allowed without authentication: use an IP address, or add the name to listen.admin_hosts", host)

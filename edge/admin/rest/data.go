@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 
@@ -118,22 +117,14 @@ func (rt *Router) writeDataError(w http.ResponseWriter, r *http.Request, err err
 	rt.WriteError(w, r, err)
 }
 
-// checkOrigin rejects a request from a web page of another origin, unless that origin is allowed.
-// Browsers send Origin with every POST and WebSocket request; most other clients send none.
+// checkOrigin rejects a request from a web page that is not allowed, and lets other pages read the response.
 func (rt *Router) checkOrigin(w http.ResponseWriter, r *http.Request) error {
+	if err := rt.pages.Check(r); err != nil {
+		return Errorf(http.StatusForbidden, "%v", err)
+	}
 	origin := r.Header.Get("Origin")
-	if origin == "" && r.Header.Get("Sec-Fetch-Site") != "cross-site" {
+	if origin == "" {
 		return nil
-	}
-	if u, err := url.Parse(origin); err == nil && u.Host != "" && strings.EqualFold(u.Host, r.Host) {
-		return nil
-	}
-	if !slices.ContainsFunc(rt.cfg.Origins, func(allowed string) bool { return allowed == "*" || strings.EqualFold(allowed, origin) }) {
-		if origin == "null" { // the configuration cannot list it
-			return Errorf(http.StatusForbidden,
-				"Pages from files or sandboxes are not allowed: serve the page over HTTP, and add its origin to listen.http_origins")
-		}
-		return Errorf(http.StatusForbidden, "Origin %.100q is not allowed: add it to listen.http_origins", origin)
 	}
 	w.Header().Set("Access-Control-Allow-Origin", origin)
 	w.Header().Set("Access-Control-Expose-Headers", "Retry-After")

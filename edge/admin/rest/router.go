@@ -74,6 +74,7 @@ type Router struct {
 	data      map[string]bool // the patterns of HandleData
 	dataRoots []string        // the first segments of their paths
 	rewrites  []func(*url.URL)
+	pages     WebPages
 	origins   http.CrossOriginProtection
 	bodies    *requestSlots // These slots are for requests with a large body.
 	reads     *requestSlots // These slots are for GET requests below /admin/.
@@ -81,7 +82,8 @@ type Router struct {
 
 // NewRouter returns a Router without routes.
 func NewRouter(cfg Config) *Router {
-	return &Router{cfg: cfg, data: map[string]bool{}, bodies: newRequestSlots(1), reads: newRequestSlots(concurrentReads)}
+	pages := WebPages{Origins: cfg.Origins, KnownHost: cfg.KnownHost}
+	return &Router{cfg: cfg, pages: pages, data: map[string]bool{}, bodies: newRequestSlots(1), reads: newRequestSlots(concurrentReads)}
 }
 
 // Rewrite adds a function that may change the URL of each request before it is routed.

@@ -45,6 +45,16 @@ func Clean(text string, limit int) string {
 	return strings.ToValidUTF8(clean, string(utf8.RuneError))
 }
 
+// Conceal returns a name that a client has chosen, without tokens and without the client's password, which some
+// clients repeat in their ID. It does not shorten the name.
+func Conceal(name, password string) string {
+	const minSecret = 8 // a shorter password inside a name is taken for a coincidence
+	if len(password) >= minSecret || password == name && name != "" {
+		name = strings.ReplaceAll(name, password, Redacted)
+	}
+	return Clean(name, 3*len(name)) // room for the replacement of invalid UTF-8
+}
+
 // startsWithToken reports whether text starts with ASCII in base64, as the header of a token does and
 // the end of a name such as "surveyJanuary2026" does not.
 func startsWithToken(text string) bool {

@@ -37,6 +37,7 @@ type client struct {
 	// fields are constant.
 	started                 bool
 	role, clientID, library string
+	password                string         // kept until then, to conceal it in clientID
 	listed                  *clients.Entry // nil until then
 
 	mu     sync.Mutex       // guards topics
@@ -48,12 +49,21 @@ func (c *client) identify(clientID string, inHandshake bool) {
 	if c.started {
 		return
 	}
-	c.clientID = clients.Clean(clientID, maxClientText)
+	c.clientID = clients.Clean(clients.Conceal(clientID, c.password), maxClientText)
 	c.started = !inHandshake
 	if c.started {
+		c.password = ""
 		c.nc.SetName(c.clientID)
 		c.listed = c.srv.opts.Clients.Add(c.peer(), c)
 		c.log.Debug("Kafka client connected", "client", c.clientID, "library", c.library, "role", c.role)
+	}
+}
+
+// notePassword conceals the password of the first login in the client ID.
+func (c *client) notePassword(password string) {
+	if !c.started {
+		c.password = password
+		c.identify(c.clientID, true)
 	}
 }
 

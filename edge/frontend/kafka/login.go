@@ -181,5 +181,6 @@ func (l *login) authenticatePlain(message []byte) error {
 	}
 	var creds edge.Credentials
 	creds.SetPassword(string(user), password)
+	l.client.notePassword(string(password))
 	return l.authenticate(creds)
 }

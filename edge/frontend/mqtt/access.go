@@ -305,7 +305,7 @@ func (s *Server) sweepRevoked(atOnce bool) (unconfirmed bool) {
 func (sess *session) revokeLocked(cause string) {
 	s, backlog := sess.srv, sess.queue.backlog()
 	s.logLimiter.WarnObject("", "ended an MQTT session because "+cause, sess.role,
-		"client", abbreviate(sess.clientID), "role", sess.role, "queued_messages", backlog)
+		"client", abbreviate(sess.shownID()), "role", sess.role, "queued_messages", backlog)
 	sess.countDropLocked(dropSessionEnded, backlog)
 	sess.dropWillLocked()
 	if sess.conn != nil {
@@ -362,7 +362,7 @@ func (sess *session) dropWillLocked() {
 	if w := sess.will; w != nil {
 		sess.srv.counters.Dropped.Denied++
 		sess.srv.logLimiter.WarnObject("", "dropped an MQTT will that its client may no longer publish", sess.role,
-			"client", abbreviate(sess.clientID), "role", sess.role, "name", abbreviate(w.msg.Topic))
+			"client", abbreviate(sess.shownID()), "role", sess.role, "name", abbreviate(w.msg.Topic))
 		sess.discardWillLocked()
 	}
 }

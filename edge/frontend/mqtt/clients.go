@@ -52,7 +52,7 @@ func (c *conn) identify(p *packet.Connect, role string, authenticated bool) {
 	if secret == "" && !authenticated {
 		secret = p.UserName
 	}
-	name := abbreviate(packet.RedactClientID(p.ClientID, secret))
+	name := abbreviate(clients.Conceal(p.ClientID, secret))
 	c.nc.SetName(name)
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()

@@ -30,7 +30,6 @@ type Component struct {
 	component.Base
 	address, addressTLS, addressWS, addressWSS string
 	aclFile                                    string
-	wsOrigins                                  []string
 	opts                                       Options
 	mappings                                   []Mapping // as configured; Validate puts them into opts
 
@@ -106,6 +105,7 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 // starts deny all MQTT topics and serve everything else.
 func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) {
 	c.env, hooks.DescribeHolder = env, c.describeHolder
+	hooks.HasOwnACL = c.aclFile != "" // also without a listener, because the messages are still stored
 	if !c.enabled() {
 		return hooks, nil
 	}
@@ -122,7 +122,6 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, err error) 
 	if c.aclFile == "" {
 		return hooks, nil
 	}
-	hooks.HasOwnACL = c.opts.stores
 	c.acl, err = c.readACL(&env.Site)
 	if err != nil && env.FirstStart {
 		return hooks, &setting.Problem{Path: "mqtt.acl_file", Message: err.Error()}
@@ -157,7 +156,7 @@ func (c *Component) Start(env *component.Env) (err error) {
 	if c.server, err = New(env.Broker, env.Store, o); err != nil {
 		return err
 	}
-	upgrader := websocket.Options{Origins: c.wsOrigins, KnownHost: env.KnownHost}
+	upgrader := websocket.Options(env.WebPages)
 	ws, wss := env.Endpoint("listen.mqtt_ws"), env.Endpoint("listen.mqtt_wss")
 	ws.Upgrade, wss.Upgrade = upgrader.Upgrade, upgrader.Upgrade
 	plain, secure := env.Endpoint("listen.mqtt"), env.Endpoint("listen.mqtt_tls")

@@ -382,7 +382,7 @@ func (c *conn) logCloseLocked(code *packet.Error, reason error) {
 	s := c.srv
 	if code == nil || code.Reason == packet.ServerShuttingDown || code.Reason == packet.SessionTakenOver {
 		if c.session != nil && s.opts.Logger.Enabled(c.ctx, slog.LevelDebug) {
-			s.opts.Logger.Debug("MQTT client disconnected", "peer", c.nc.RemoteAddr().String(), "client", abbreviate(c.session.clientID), "err", reason)
+			s.opts.Logger.Debug("MQTT client disconnected", "peer", c.nc.RemoteAddr().String(), "client", abbreviate(c.session.shownID()), "err", reason)
 		}
 		return
 	}

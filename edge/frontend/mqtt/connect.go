@@ -274,6 +274,7 @@ func (r *sessionRequest) prepareLocked() (*session, *will, error) {
 		sess = s.newPersistentSession(sess.id, r.ClientID, r.owner)
 	}
 	sess.setOwner(r.identity)
+	sess.conceal(string(r.Password))
 	old := s.sessions.byClientID[r.ClientID]
 	if cause, err := sess.checkClaimLocked(old); err != nil {
 		return nil, nil, err
@@ -318,7 +319,7 @@ func (r *sessionRequest) reserveLocked(sess, old *session) error {
 // session outlives the connection.
 func (r *sessionRequest) reserveWill(sess *session) (*will, error) {
 	w := &will{id: newID(), identity: new(r.identity), delay: time.Duration(r.WillDelay) * time.Second, memory: r.holder.NewCharge()}
-	w.msg = &message{Message: *r.Will, sender: r.ClientID, owner: r.owner}
+	w.msg = &message{Message: *r.Will, sender: sess.shownID(), owner: r.owner}
 	if sess.persistent && w.delay > 0 {
 		w.memory = r.srv.broker.Memory().Pinned().NewOwnedCharge(w.msg.owner, memory.KindSessions)
 	}
@@ -337,6 +338,8 @@ func (c *conn) takeOverLocked(sess *session, cleanStart bool) (present *session,
 		c.closePredecessorLocked(old)
 	}
 	if !old.ended && !cleanStart {
+		old.concealedID = cmp.Or(old.concealedID, sess.concealedID)
+		s.sessions.indexConcealed(old)
 		return old, false
 	}
 	old.endLocked()

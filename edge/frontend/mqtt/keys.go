@@ -52,11 +52,8 @@ func (c *Component) Keys() []setting.Key {
 			retained. If this key is not set, it is at most a quarter of storage.quota.`},
 		{Path: "mqtt.acl_file", Value: setting.File(&c.aclFile),
 			Help: `Access control list for MQTT topics, in Mosquitto's format. It requires auth.enabled, and a reload
-			reads it again. If empty, MQTT clients need the produce and consume permissions on the topics that store the
+			reads it again. It turns off auth.default_permissions on all protocols. If empty, MQTT clients need the produce and consume permissions on the topics that store the
 			messages.`},
-		{Path: "mqtt.ws_origins", Value: setting.Origins(&c.wsOrigins),
-			Help: `Origins of the web pages that may use the WebSocket listeners in addition to the listener's own, such
-			as ["https://hmi.example.com"]. "*" allows every page. Clients other than browsers are not affected.`},
 	}
 }
 
@@ -129,7 +126,7 @@ func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
 	}
 	checkLog := func(path string, name edge.TopicName) {
 		if site.Routes.Reserves(name) {
-			problems.Add(path, "%s is reserved for dead letters or gap records; choose another topic", name)
+			problems.Add(path, "%s is reserved for dead letters, gap records or status records; choose another topic", name)
 		}
 	}
 	checkLog("mqtt.topic", o.Topic)

@@ -89,7 +89,7 @@ func (c *conn) readPublish(h packet.Header) error {
 	if err != nil {
 		return err
 	}
-	p.msg = &message{Message: in.Message, sender: sess.clientID, owner: c.owner, received: s.broker.Clock().Now()}
+	p.msg = &message{Message: in.Message, sender: sess.shownID(), owner: c.owner, received: s.broker.Clock().Now()}
 	p.size, p.qos, p.packetID = p.msg.size()+publishBytes-messageBytes, in.QoS, in.ID
 	return c.apply(nil, func() { c.publishLocked(p, in.Dup, in.Alias, &lease) })
 }

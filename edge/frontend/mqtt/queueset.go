@@ -110,7 +110,7 @@ func (qs *queueSet) routeLocked(m *message, src source) {
 		return
 	}
 	var sender *queue
-	if sess := qs.srv.sessions.byClientID[m.sender]; sess != nil {
+	if sess := qs.srv.sessions.find(m.sender); sess != nil {
 		sender = sess.queue
 	}
 	a := qs.matchLocked(m.Topic, sender, false)

@@ -513,7 +513,7 @@ func (s *Server) routeLocked(m *message, src source) {
 	previous := s.retained.previousLocked(m.Topic)
 	matches, visits := s.subscriptions.Search(s.matches[:0], m.Topic)
 	s.routings++
-	if sender := s.sessions.byClientID[m.sender]; sender != nil {
+	if sender := s.sessions.find(m.sender); sender != nil {
 		sender.routingSteps = max(visits+len(matches), sender.routingSteps*15/16)
 	}
 	// The first pass finds the matches of each session and group, and the second one delivers.
@@ -563,7 +563,7 @@ func (s *Server) routeLocked(m *message, src source) {
 // acceptsLocked reports whether a message that matches the subscription's filter is delivered for it.
 func (sub *subscription) acceptsLocked(m *message, src source) bool {
 	switch {
-	case sub.noLocal && m.sender == sub.session.clientID: // MQTT-3.8.3-3
+	case sub.noLocal && m.sender == sub.session.shownID(): // MQTT-3.8.3-3
 		return false
 	case src.isReplay() && sub.since.covers(src.router.log, src.position): // it precedes the subscription
 		return false

@@ -105,7 +105,8 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 		maintenanceDue: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1),
 		conns: map[*conn]struct{}{}, groups: map[string][]*group{},
 		sessions: sessionTable{
-			byClientID: map[string]*session{}, persistent: map[uint64]*session{}, unsaved: map[*session]struct{}{},
+			byClientID: map[string]*session{}, concealed: map[string]*session{},
+			persistent: map[uint64]*session{}, unsaved: map[*session]struct{}{},
 			quota: memory.NewQuota(int64(o.Sessions)),
 		},
 		buffers: bufferBudget{limiter: b.Memory()}, decompression: b.Memory().NewOverdraft(memory.PoolRead),
@@ -232,7 +233,7 @@ func (s *Server) Serve(l net.Listener) error { return s.listener.Serve(l) }
 func (s *Server) DeleteSession(clientID string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sess := s.sessions.byClientID[clientID]
+	sess := s.sessions.find(clientID)
 	switch {
 	case s.closing:
 		return edge.ErrClosing
@@ -264,7 +265,7 @@ func (s *Server) DeleteSessions(selection api.Selection, dryRun bool) (result ap
 		if sess.conn == nil {
 			offline = sess.expiry - time.Until(sess.expiresAt)
 		}
-		if !selection.Matches(sess.clientID, sess.role, offline) {
+		if !selection.Matches(sess.shownID(), sess.role, offline) {
 			continue
 		}
 		result.Sessions++

@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"cmp"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -9,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/clock"
+	"wayside/edge/frontend/clients"
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/memory"
@@ -25,6 +27,7 @@ type session struct {
 	srv          *Server
 	id           uint64 // random; names its records and its queue
 	clientID     string
+	concealedID  string // clientID without its secret; "" if it contains none
 	role         string
 	method       string // the method of its last authentication; "" if it is not known
 	anonymous    bool
@@ -74,6 +77,7 @@ type session struct {
 // sessionTable holds all sessions.
 type sessionTable struct {
 	byClientID map[string]*session
+	concealed  map[string]*session   // those with a concealed client ID, by shownID
 	persistent map[uint64]*session   // keyed by ID
 	unsaved    map[*session]struct{} // those whose QoS 2 packet IDs have changed since they were saved
 	quota      *memory.Quota         // limits persistent
@@ -93,6 +97,7 @@ func (s *Server) newPersistentSession(id uint64, clientID string, owner *memory.
 
 func (st *sessionTable) add(sess *session) {
 	st.byClientID[sess.clientID] = sess
+	st.indexConcealed(sess)
 	if sess.persistent {
 		st.persistent[sess.id] = sess
 		st.quota.Add(sess.memory.Owner(), 1)
@@ -111,6 +116,7 @@ func (st *sessionTable) remove(sess *session) {
 		st.quota.Add(sess.memory.Owner(), -1)
 	}
 	delete(st.byClientID, sess.clientID)
+	delete(st.concealed, sess.shownID())
 	delete(st.persistent, sess.id)
 	delete(st.unsaved, sess)
 	st.byClientID = memory.ShrinkMap(st.byClientID, &st.peak)
@@ -118,7 +124,7 @@ func (st *sessionTable) remove(sess *session) {
 
 // baseBytes returns the memory of the session without its subscriptions.
 func (sess *session) baseBytes() int64 {
-	return sessionBytes + int64(len(sess.clientID)+len(sess.role))
+	return sessionBytes + int64(len(sess.clientID)+len(sess.concealedID)+len(sess.role))
 }
 
 // reserve charges n more bytes to the session, or returns an error that names object.
@@ -214,7 +220,7 @@ func (sess *session) queueLocked() *queue {
 func (sess *session) countDropLocked(cause dropCause, n int64) {
 	sess.dropped += n
 	sess.droppedFor[cause] = sess.droppedFor[cause] || n > 0
-	sess.srv.countDropLocked(cause, n, "client", sess.clientID)
+	sess.srv.countDropLocked(cause, n, "client", abbreviate(sess.shownID()))
 }
 
 // noteReceivedLocked records the packet ID of a QoS 2 message that is stored at a position. It has no
@@ -396,3 +402,28 @@ func (sess *session) publishWillLocked() {
 	l, _ := s.logFor(w.msg.Topic)
 	l.admitLocked(p)
 }
+
+// conceal hides the client ID from operators if it contains a token or password.
+func (sess *session) conceal(password string) {
+	if id := clients.Conceal(sess.clientID, password); id != sess.clientID {
+		sess.concealedID = id
+	}
+}
+
+// shownID returns the name of the session in status, logs, commands and its messages. A concealed client ID gets a suffix that
+// tells it from others.
+func (sess *session) shownID() string {
+	if sess.concealedID == "" {
+		return sess.clientID
+	}
+	return sess.concealedID + "-" + formatID(sess.id)
+}
+
+func (st *sessionTable) indexConcealed(sess *session) {
+	if sess.concealedID != "" {
+		st.concealed[sess.shownID()] = sess
+	}
+}
+
+// find returns the session with a shownID or a client ID, or nil.
+func (st *sessionTable) find(id string) *session { return cmp.Or(st.concealed[id], st.byClientID[id]) }

@@ -34,6 +34,7 @@ func subscriptionKey(id uint64, filter string) string {
 
 type sessionRecord struct {
 	ClientID       string          `json:"client"`
+	ConcealedID    string          `json:"concealed,omitempty"`
 	Role           string          `json:"role,omitempty"`
 	Method         string          `json:"method,omitempty"`
 	Host           string          `json:"host,omitempty"` // the host of the last connection
@@ -60,11 +61,12 @@ type receivedRecord struct {
 }
 
 type willRecord struct {
-	Session  uint64          `json:"session"`
-	ClientID string          `json:"client"`
-	Delay    int64           `json:"delay,omitempty"` // seconds
-	Message  []byte          `json:"message"`
-	Identity *identityRecord `json:"identity,omitempty"`
+	Session     uint64          `json:"session"`
+	ClientID    string          `json:"client"`
+	ConcealedID string          `json:"concealed,omitempty"`
+	Delay       int64           `json:"delay,omitempty"` // seconds
+	Message     []byte          `json:"message"`
+	Identity    *identityRecord `json:"identity,omitempty"`
 }
 
 type identityRecord struct {
@@ -114,7 +116,7 @@ func (s *Server) commitLazyAppends() { s.state.Flush(func(error) {}) }
 
 func (sess *session) saveLocked() {
 	r := sessionRecord{
-		ClientID: sess.clientID, Role: sess.role, Method: sess.method, Host: sess.memory.Owner().Host(),
+		ClientID: sess.clientID, ConcealedID: sess.concealedID, Role: sess.role, Method: sess.method, Host: sess.memory.Owner().Host(),
 		Anonymous: sess.anonymous, Expiry: int64(sess.expiry / time.Second),
 	}
 	if sess.conn == nil {
@@ -151,7 +153,7 @@ func (sub *subscription) saveLocked() {
 func (w *will) saveLocked(sess *session) {
 	id := w.identity
 	sess.srv.putState(willKey(w.id), willRecord{
-		Session: sess.id, ClientID: sess.clientID, Delay: int64(w.delay / time.Second), Message: w.msg.encode(),
+		Session: sess.id, ClientID: sess.clientID, ConcealedID: sess.concealedID, Delay: int64(w.delay / time.Second), Message: w.msg.encode(),
 		Identity: &identityRecord{id.Role, id.Method, id.Fingerprint[:]},
 	})
 }
@@ -201,6 +203,9 @@ func (s *Server) restoreSessionLocked(id uint64, _ string, r *sessionRecord) boo
 		return false // the deletion of one of them was damaged
 	}
 	sess := s.newPersistentSession(id, r.ClientID, memory.NewOwner(r.Role, r.Host))
+	if sess.concealedID = r.ConcealedID; r.ConcealedID == "" {
+		sess.conceal("") // an older build has stored none
+	}
 	if r.Anonymous { // an older build has stored no method
 		r.Method = anonymousMethod
 	}
@@ -242,7 +247,7 @@ func (s *Server) resumeTimers() error {
 		if err != nil {
 			return false
 		}
-		m.sender = r.ClientID
+		m.sender = (&session{id: r.Session, clientID: r.ClientID, concealedID: r.ConcealedID}).shownID()
 		w := &will{id: id, msg: m, delay: time.Duration(r.Delay) * time.Second}
 		if stored := r.Identity; stored != nil {
 			w.identity = &edge.Identity{Role: stored.Role, Method: stored.Method}
@@ -254,7 +259,7 @@ func (s *Server) resumeTimers() error {
 			sess.will = w
 			return true
 		}
-		gone := &session{srv: s, id: r.Session, clientID: r.ClientID}
+		gone := &session{srv: s, id: r.Session, clientID: r.ClientID, concealedID: r.ConcealedID}
 		if w.identity != nil {
 			gone.setOwner(*w.identity)
 		}

@@ -149,7 +149,7 @@ func (sess *session) backlogLocked() int64 {
 func (sess *session) statusLocked() api.Session {
 	filters := slices.Sorted(maps.Keys(sess.subscriptions))
 	st := api.Session{
-		ClientID: sess.clientID, Role: sess.role, Persistent: sess.persistent, Address: sess.address,
+		ClientID: sess.shownID(), Role: sess.role, Persistent: sess.persistent, Address: sess.address,
 		LastSeen: sess.lastSeen, Subscriptions: len(filters), Filters: append([]string{}, filters[:min(len(filters), api.MaxFilters)]...),
 		Backlog: sess.backlogLocked(), BacklogBytes: sess.queue.diskBytes(), Dropped: sess.dropped,
 	}
@@ -187,7 +187,7 @@ func (qs *queueSet) describeLargestLocked() string {
 		case q.group != nil:
 			holders = append(holders, holder{q.group.name, n})
 		default:
-			holders = append(holders, holder{q.session.clientID, n})
+			holders = append(holders, holder{q.session.shownID(), n})
 		}
 	}
 	if len(holders) == 0 {

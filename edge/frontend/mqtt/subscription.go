@@ -67,7 +67,7 @@ func (sub *subscription) bytes() int64 {
 func (sub *subscription) reserve() error {
 	if len(sub.session.subscriptions) >= maxSubscriptions {
 		return sub.session.srv.broker.Pressure().LimitReached("MQTT session %q has the maximum of %d topic filters; use wildcards",
-			abbreviate(sub.session.clientID), maxSubscriptions)
+			abbreviate(sub.session.shownID()), maxSubscriptions)
 	}
 	return sub.session.reserve(sub.bytes(), "an MQTT subscription")
 }

@@ -46,7 +46,7 @@ type Record struct {
 // Redact removes the tokens that a client has put in the wrong place, such as its client ID.
 func (r *Record) Redact() {
 	for _, text := range []*string{&r.Text, &r.Topic, &r.Subscription} {
-		*text = clients.Clean(*text, 2*len(*text)) // room for the replacement of invalid UTF-8
+		*text = clients.Conceal(*text, "")
 	}
 }
 

@@ -54,7 +54,7 @@ type settings struct {
 	diskMiB      int // 0 is the test machine's disk
 	whenFull     string
 	acl          bool           // an ACL file replaces the permissions for MQTT clients
-	defaults     bool           // auth.default_permissions replaces the bystanders' grants
+	defaults     bool           // auth.default_permissions replaces the bystanders' grants, unless acl is set
 	filters      bool           // the configuration has mqttParts and status records; the fixed scenarios, which measure memory, do not
 	options      map[string]int // the first variant of each of optionParts
 }
@@ -228,8 +228,7 @@ func (s *site) provision() {
 	}
 	for user, grants := range s.grants {
 		for _, g := range grants {
-			// With an ACL file, the defaults exclude the topics of MQTT, which the noisy users also reach by other protocols.
-			if g.resource != "" && (!s.defaults || strings.HasPrefix(user, "noisy-") || strings.HasPrefix(user, "leaver-")) {
+			if g.resource != "" && (!s.defaults || s.acl || strings.HasPrefix(user, "noisy-") || strings.HasPrefix(user, "leaver-")) {
 				harness.Must(s.t, s.admin(http.MethodPost, g.resource+"/permissions/"+user, `["produce","consume"]`, nil))
 			}
 		}

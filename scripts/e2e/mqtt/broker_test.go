@@ -140,7 +140,7 @@ func (b *broker) startWayside() {
 	b.t.Helper()
 	key := map[string]string{"mqtts": "listen.mqtt_tls=", "ws": "listen.mqtt_ws=", "wss": "listen.mqtt_wss="}[b.scheme]
 	set := appendIf(nil, b.scheme != "", key+b.addr2)
-	set = appendIf(set, b.scheme == "ws" || b.scheme == "wss", `mqtt.ws_origins=["`+pageOrigin+`"]`)
+	set = appendIf(set, b.scheme == "ws" || b.scheme == "wss", `listen.http_origins=["`+pageOrigin+`"]`)
 	set = appendIf(set, b.usesTLS(), "tls.cert_file="+b.path("broker.pem"), "tls.key_file="+b.path("broker.pem"))
 	set = appendIf(set, b.certificates, "tls.client_ca_file="+b.path("pump.pem"))
 	set = appendIf(set, b.auth, "auth.enabled=true", "auth.basic.htpasswd_file="+b.path("passwd"),

@@ -28,7 +28,7 @@ const (
 	ownedClientID  = "In Wayside a client ID belongs to the role of its session. In Mosquitto any user can take it over."
 	deniedPublish  = "Before 5.0, PUBACK cannot refuse. Mosquitto acknowledges and drops the message. Wayside closes the connection. MQTT-3.3.5-2 allows both."
 	deniedFilter   = "Wayside refuses a filter that can match nothing readable. Mosquitto grants it and delivers nothing."
-	checkedOrigin  = "Wayside accepts only web pages from mqtt.ws_origins and from the listener's own origin. Mosquitto does not check."
+	checkedOrigin  = "Wayside accepts only web pages from listen.http_origins and from the listener's own origin. Mosquitto does not check."
 )
 
 type scenario struct {
@@ -479,7 +479,7 @@ func TestBuiltBrowserOriginIsChecked(t *testing.T) {
 	}
 	t.Parallel()
 	connect := startBrowser(t)
-	for kind, extra := range map[string][]string{wayside: {"mqtt.ws_origins=[]"}, mosquitto: nil} {
+	for kind, extra := range map[string][]string{wayside: {"listen.http_origins=[]"}, mosquitto: nil} {
 		s := &stage{T: t, broker: startBroker(t, kind, settings{scheme: "ws"}, extra...), connect: connect, version: v5}
 		s.differ("whether a foreign page connects", s.open(request{ID: "page"}).Error == "", false, true, checkedOrigin)
 	}

@@ -52,7 +52,7 @@ func TestBuiltSlowClockIsReported(t *testing.T) {
 	t.Parallel()
 	const tenDays = 240 * time.Hour
 	clock, dir, secret := harness.NewFakeClock(t), t.TempDir(), bytes.Repeat([]byte("s"), 32)
-	args := harness.Set(frequentChecks, "auth.enabled=true", "auth.token.secret_key_file="+harness.TempFile(t, secret))
+	args := harness.Set(frequentChecks, "auth.enabled=true", "auth.authenticate_metrics=false", "auth.token.secret_key_file="+harness.TempFile(t, secret))
 	clock.Set(tenDays)
 	first := clock.StartBroker(dir, args...)
 	harness.Eventually(t, "the clock is trusted", func() bool { return first.Metric("wayside_clock_trusted") == 1 })

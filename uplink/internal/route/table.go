@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/pattern"
 	"wayside/uplink/internal/copier"
 )
 
@@ -19,6 +20,7 @@ type Table struct {
 	// Copiers are the plans of all copiers, also of those that no longer have routes. See SetCopiers.
 	Copiers []copier.Plan
 	queues  map[edge.TopicName]*Rule
+	status  pattern.Glob // matches the cloud topics of status records; "" if none are sent
 }
 
 // Parse validates routes and downlinks and joins all problems in one error. Even then, the table
@@ -71,6 +73,7 @@ func (t *Table) loops() (errs []error) {
 
 // Match returns the routes of a topic. Of those with the same target, only the first counts, or the
 // first high one. Dead letter topics and former parts have none. An MQTT route matches its queues, not its sources.
+// A route does not match a topic that it would forward to a reserved cloud topic.
 func (t *Table) Match(name edge.TopicName) []*Rule {
 	if r := t.queues[name]; r != nil {
 		return []*Rule{r}
@@ -85,7 +88,7 @@ func (t *Table) Match(name edge.TopicName) []*Rule {
 			b, _, _ := t.Resolve(r, name)
 			return a == b
 		}
-		if !r.matches(name) {
+		if !r.matches(name) || t.isReserved(t.Target(r, name)) {
 			continue
 		}
 		if i := slices.IndexFunc(found, sameTarget); i < 0 {

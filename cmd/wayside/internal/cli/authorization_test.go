@@ -14,7 +14,6 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"wayside/cmd/wayside/internal/cmdtest"
-	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/admin/console"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -193,7 +192,7 @@ func TestHTTPPermissionsByRole(t *testing.T) {
 	for _, action := range []struct{ request, allowed string }{
 		{"GET /healthz", "++++++++"},
 		{"GET /readyz", "++++++++"},
-		{"GET /metrics", "++++++++"},
+		{"GET /metrics", "!!!----+"},
 		{"GET /", "++++++++"},
 		{"GET /dashboard/main.js", "++++++++"},
 		{"GET /admin/v2/wayside/access", "!!!+++++"},
@@ -560,12 +559,8 @@ func TestForeignHostGetsNoAnonymousRole(t *testing.T) {
 	}
 }
 
-func TestMetricsCanRequireAuthentication(t *testing.T) {
+func TestMetricsCanBeMadePublic(t *testing.T) {
 	t.Parallel()
-	b := serveWithAuth(t, setFlags("auth.authenticate_metrics=true", "auth.anonymous_role=guest")...)
-	b.expect("none", "GET /metrics", http.StatusUnauthorized)
-	b.expect("expired", "GET /metrics", http.StatusUnauthorized)
-	b.expect("other", "GET /metrics", http.StatusOK)
-	b.expect("none", "GET /healthz", http.StatusOK)
-	run(t, "", append([]string{"serve", "--data", t.TempDir()}, setFlags("auth.authenticate_metrics=true")...)...).want(t, exit.Usage, "", "auth.enabled")
+	serveWithAuth(t, setFlags("auth.anonymous_role=guest")...).expect("none", "GET /metrics", http.StatusUnauthorized)
+	serveWithAuth(t, setFlags("auth.authenticate_metrics=false")...).expect("none", "GET /metrics", http.StatusOK)
 }

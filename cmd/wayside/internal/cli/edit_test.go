@@ -287,7 +287,7 @@ func TestSessionKeepsCollectingWhenAuthenticationIsTurnedOn(t *testing.T) {
 	const hash = ":{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=\n"
 	cmdtest.WriteFile(t, "users", []byte("sensor"+hash+"panel"+hash))
 	cmdtest.WriteFile(t, "acl", []byte("user sensor\ntopic write a/#\nuser panel\ntopic read a/open\n"))
-	b = serve(t, "data", setFlags("listen.mqtt="+anyPort, "auth.enabled=true", "auth.basic.htpasswd_file=users", "mqtt.acl_file=acl")...)
+	b = serve(t, "data", setFlags("listen.mqtt="+anyPort, "auth.enabled=true", "auth.authenticate_metrics=false", "auth.basic.htpasswd_file=users", "mqtt.acl_file=acl")...)
 	login := func(id, user string) *mqtttest.Client {
 		return mqtttest.Connect(t, b.address("mqtt"), mqtttest.V5, mqtttest.Packet{ClientID: id, UserName: user, Password: "password"})
 	}

@@ -33,7 +33,7 @@ func TestEveryMQTTListenerStoresKeyedMessages(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	b, _, _ := serveTLS(t, dir, append(setFlags("listen.mqtt_tls="+anyPort, "listen.mqtt_ws="+anyPort, "listen.mqtt_wss="+anyPort,
-		`mqtt.ws_origins=["https://hmi.example"]`), "--mqtt", anyPort)...)
+		`listen.http_origins=["https://hmi.example"]`), "--mqtt", anyPort)...)
 	pem, err := os.ReadFile(filepath.Join(dir, "cert"))
 	if err != nil {
 		t.Fatal(err)

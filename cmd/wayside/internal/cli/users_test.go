@@ -89,8 +89,9 @@ func TestDefaultPermissionsAllowAllMessagesAndNoAdministration(t *testing.T) {
 		t.Error("denied")
 	}
 	for request, want := range map[string][2]int{
-		"POST /publish/t":                                     {200, 200},
-		"GET /admin/v2/wayside/status":                        {403, 200},
+		"POST /publish/t":              {200, 200},
+		"GET /metrics":                 {200, 200},
+		"GET /admin/v2/wayside/status": {403, 200},
 		"GET /admin/v2/namespaces/public/default/permissions": {403, 200},
 	} {
 		if got := [2]int{b.status("a+b", request), b.status("ops", request)}; got != want {
@@ -118,7 +119,7 @@ func TestDefaultPermissionsDoNotEvadeTheACL(t *testing.T) {
 	if c := b.mqtt("a", mqtttest.Packet{}); !mayPublish(c, "a/x") || mayPublish(c, "b/x") {
 		t.Error("the ACL does not decide")
 	}
-	if got := [2]int{b.status("a", "POST /publish/mqtt"), b.status("a", "POST /publish/t")}; got != [2]int{403, 200} {
+	if got := [2]int{b.status("a", "POST /publish/mqtt"), b.status("a", "POST /publish/t")}; got != [2]int{403, 403} {
 		t.Errorf("got %v", got)
 	}
 	if got := b.status("a", "GET /admin/v2/persistent/public/default/wayside.dlq/wayside/messages"); got != 403 {
@@ -157,7 +158,7 @@ func TestRestrictedUsersReachNothingElse(t *testing.T) {
 
 func TestEditsOfUsersReachConnectedClientsAndStoredSessions(t *testing.T) {
 	t.Parallel()
-	b := serveUsers(t, "")
+	b := serveUsers(t, "", setFlags("auth.authenticate_metrics=false")...)
 	b.users("add", "ops", "--admin")
 	b.users("add", "app")
 	persistent := mqtttest.Packet{ClientID: "stored", Properties: mqtttest.Properties{mqtttest.SessionExpiry.Int(3600)}}

@@ -45,9 +45,9 @@ func (a *Auth) keys() []setting.Key {
 		{Path: "auth.enabled", Value: setting.Bool(&a.Enabled),
 			Help: `Require clients and admin requests to authenticate, and enforce the permissions of their roles. Key
 			and password files can be replaced without a restart.`},
-		{Path: "auth.authenticate_metrics", Value: setting.Bool(&a.Metrics),
-			Help: `Require credentials for /metrics, which contains the names of all topics. Any role but the anonymous
-			one is accepted.`},
+		{Path: "auth.authenticate_metrics", Value: setting.Bool(&a.Metrics), Default: "true",
+			Help: `With auth.enabled, serve /metrics, which contains the names of all topics, only to superusers and
+			to users with auth.default_permissions. If false, any client that reaches the admin listener may read it.`},
 		{Path: "auth.anonymous_role", Value: anyName(&a.Anonymous),
 			Help: `Role of clients without credentials. If empty, they are rejected.`},
 		{Path: "auth.anonymous_loopback_only", Value: setting.Bool(&a.AnonymousLoopbackOnly),
@@ -55,8 +55,7 @@ func (a *Auth) keys() []setting.Key {
 			auth.default_permissions. All other clients need credentials.`},
 		{Path: "auth.default_permissions", Value: setting.List(&a.DefaultPermissions, "a list of produce and consume", action),
 			Help: `What every authenticated role may do on all topics and MQTT names, such as [produce, consume]. It never
-			allows administration. It does not apply to restricted users, or with mqtt.acl_file to MQTT messages on any
-			protocol.`},
+			allows administration. It does not apply to restricted users, or to any role if mqtt.acl_file is set.`},
 		{Path: "auth.token.secret_key_file", Value: setting.File(&a.SecretKeyFile),
 			Help: `Shared secret that verifies JWTs signed with HS256, HS384 or HS512: at least 32 raw bytes. Create it
 			with wayside token keygen, and tokens with wayside token create.`},
@@ -111,9 +110,6 @@ func (l *Loaded) checkAuth(problems *setting.Problems) {
 	a := &l.Auth
 	if a.Enabled && a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.JWKSFile+a.JWKSURL+a.PasswordFile+l.TLS.ClientCAFile == "" {
 		problems.Add("auth.enabled", "requires one of auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role")
-	}
-	if a.Metrics && !a.Enabled {
-		problems.Add("auth.authenticate_metrics", "requires auth.enabled: true")
 	}
 	if a.AnonymousLoopbackOnly && a.Anonymous == "" {
 		problems.Add("auth.anonymous_loopback_only", "requires auth.anonymous_role, such as local")

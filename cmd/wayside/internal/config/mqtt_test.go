@@ -27,7 +27,6 @@ func TestMQTTErrorsHavePositions(t *testing.T) {
 		{"ACL without authentication", "mqtt: {acl_file: acl}\n", "f.yaml:1:18: mqtt.acl_file: requires auth.enabled: true"},
 		{"queues above the quota", on + "mqtt: {queue_quota: 2GiB}\n", "f.yaml:2:21: mqtt.queue_quota: 2GiB exceeds storage.quota (1GiB)"},
 		{"retained above the quota", on + "mqtt: {retained_quota: 2GiB}\n", "f.yaml:2:24: mqtt.retained_quota: 2GiB exceeds storage.quota (1GiB)"},
-		{"origin with a path", "mqtt: {ws_origins: [\"https://a/b\"]}\n", "f.yaml:1:21: mqtt.ws_origins[0]: expected SCHEME://HOST[:PORT]"},
 		{"TLS without a certificate", "listen: {mqtt_wss: \":8084\"}\ntls: {key_file: k}\n", "f.yaml:1:20: listen.mqtt_wss: requires tls.cert_file"},
 		{"shared address", "listen: {mqtt: \":1883\", mqtt_ws: \":1883\"}\n", "f.yaml:1:34: listen.mqtt_ws: :1883 is already used by listen.mqtt"},
 	} {
@@ -45,7 +44,7 @@ func TestMQTTErrorsHavePositions(t *testing.T) {
 }
 
 func TestSettingsOfAnotherBuildDifferOnlyInMeaning(t *testing.T) {
-	cmdtest.ChdirWithConfig(t, "mqtt: {topic: a/b/c, mappings: [{filter: f, topic: t}], ws_origins: [http://a], sessions: 7}\n"+
+	cmdtest.ChdirWithConfig(t, "mqtt: {topic: a/b/c, mappings: [{filter: f, topic: t}], sessions: 7}\nlisten: {http_origins: [http://a]}\n"+
 		"namespaces: {a/b: {ttl: 1h}}\n")
 	l, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
@@ -54,7 +53,7 @@ func TestSettingsOfAnotherBuildDifferOnlyInMeaning(t *testing.T) {
 	stored := l.Settings()
 	stored["mqtt.topic"] = []string{"persistent://a/b/c"}
 	stored["mqtt.mappings"] = []string{"{filter: f, topic: public/default/t}"}
-	stored["mqtt.ws_origins"] = []string{`["http://a"]`}
+	stored["listen.http_origins"] = []string{`["http://a"]`}
 	stored["mqtt.sessions"] = []string{"many"}
 	stored.Normalize()
 	if got, want := stored.Changes(l.Settings()), []string{"mqtt.sessions: many -> 7"}; !reflect.DeepEqual(got, want) {
@@ -83,7 +82,7 @@ func TestMQTTQuotasFollowTheStorageQuota(t *testing.T) {
 }
 
 func TestPrintedMQTTSectionLoadsUnchanged(t *testing.T) {
-	cmdtest.ChdirWithConfig(t, "mqtt:\n  ws_origins: [\"*\"]\n  mappings:\n    - {filter: \"+/a\", topic: t, store_qos0: false}\n    - {filter: \"#\", topic: a/b/c}\n"+
+	cmdtest.ChdirWithConfig(t, "mqtt:\n  mappings:\n    - {filter: \"+/a\", topic: t, store_qos0: false}\n    - {filter: \"#\", topic: a/b/c}\n"+
 		"    - {filter: \"camera/#\", store_qos0: false}\n")
 	cfg, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {

@@ -21,7 +21,7 @@ func (s *server) openComponents() error {
 		FirstStart: !s.dataDir.Exists, Restored: s.store.Copied(), Store: s.store,
 		SystemTopics: s.systemTopics,
 		Previous:     func(path string) string { return s.lastSettings.Text(path) },
-		UserDeleted:  s.inbound.UserDeleted, KnownHost: s.knownHosts(),
+		UserDeleted:  s.inbound.UserDeleted, WebPages: rest.WebPages{Origins: s.Listen.HTTPOrigins, KnownHost: s.knownHosts()},
 		ListenerOptions: s.listenerOptions, Endpoint: s.endpoint, Serve: s.serve,
 		Handle: func(routes ...rest.Route) { s.routes = append(s.routes, routes...) },
 		Mount:  func(newService func(rest.Host) rest.Service) { s.services = append(s.services, newService) },

@@ -177,10 +177,8 @@ func (s *server) brokerOptions() broker.Options {
 	o.BatchCodec = &batchCodec{limit: o.MaxUncompressedSize}
 	o.Authorize, o.Superusers = s.Auth.Enabled, s.Auth.Superusers
 	o.Users = s.inbound.Users
-	o.Users.NoDefaultsOn = func(name edge.TopicName) bool {
-		return slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { // dead letters may be copies of the protected messages
-			return h.HasOwnACL != nil && name.Local != "" && (h.HasOwnACL(name) || s.uplink.InternalTopic(name))
-		})
+	if slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.HasOwnACL }) {
+		o.Users.Defaults = nil
 	}
 	o.TopicsPerRole, o.SubscriptionsPerRole = s.Limits.RoleTopics, s.Limits.RoleSubscriptions
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)

@@ -5,6 +5,5 @@
 // A client may request any path and must offer the subprotocol "mqtt" or "mqttv3.1". Messages are
 // binary and not compressed. Their boundaries need not be those of MQTT packets.
 //
-// Any web page can make a browser open a WebSocket to any address. A request with an Origin header is
-// therefore accepted only from a page on the listener's own host or from one of [Options].Origins.
+// [rest.WebPages] decides which web pages may connect.
 package websocket

@@ -8,13 +8,11 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/netip"
-	"net/url"
-	"slices"
 	"strings"
 
 	"github.com/coder/websocket"
 
+	"wayside/edge/admin/rest"
 	"wayside/edge/frontend/clients"
 	"wayside/edge/frontend/listener"
 )
@@ -29,15 +27,7 @@ const (
 )
 
 // Options configures the opening handshake.
-type Options struct {
-	// Origins lists the origins of web pages that may connect, such as "https://example.com:8443", in
-	// addition to pages on the listener's own host. "*" allows every page.
-	Origins []string
-	// KnownHost reports whether a DNS name, in lower case, is one of this broker's. Without TLS, a
-	// page counts as being on the listener's own host only under such a name, an IP address or
-	// localhost. It may be nil.
-	KnownHost func(host string) bool
-}
+type Options rest.WebPages
 
 // Upgrade implements [listener.Endpoint].Upgrade. It returns a [*Conn].
 func (o *Options) Upgrade(c *listener.Conn) (net.Conn, error) {
@@ -74,7 +64,7 @@ func (o *Options) upgrade(c *listener.Conn) (*Conn, error) {
 		return nil, fmt.Errorf("failed to read the HTTP request: %.200s", err)
 	}
 	r.TLS = c.TLS()
-	if err := o.checkOrigin(r); err != nil {
+	if err := rest.WebPages(*o).Check(r); err != nil {
 		return nil, w.reject(http.StatusForbidden, err)
 	}
 	subprotocol := selectSubprotocol(r)
@@ -83,7 +73,7 @@ func (o *Options) upgrade(c *listener.Conn) (*Conn, error) {
 	}
 	ws, err := websocket.Accept(w, r, &websocket.AcceptOptions{
 		Subprotocols:       []string{subprotocol},
-		InsecureSkipVerify: true, // checkOrigin replaces the library's check, which DNS rebinding defeats
+		InsecureSkipVerify: true, // WebPages.Check replaces the library's check, which DNS rebinding defeats
 	})
 	if err != nil {
 		_ = w.send()
@@ -107,41 +97,6 @@ func selectSubprotocol(r *http.Request) (selected string) {
 		}
 	}
 	return selected
-}
-
-// checkOrigin rejects a request from a foreign web page.
-func (o *Options) checkOrigin(r *http.Request) error {
-	origin := r.Header.Get("Origin")
-	listed := func(allowed string) bool { return allowed == "*" || strings.EqualFold(allowed, origin) }
-	if origin == "" || slices.ContainsFunc(o.Origins, listed) {
-		return nil
-	}
-	host := hostname(&url.URL{Host: r.Host})
-	page, err := url.Parse(origin)
-	isOwnHost := err == nil && host != "" && hostname(page) == host
-	if isOwnHost && !o.mayBeRebound(r, host) {
-		return nil
-	}
-	return fmt.Errorf("origin %.100q is not allowed: add it to mqtt.ws_origins", origin)
-}
-
-// mayBeRebound reports whether host may be a foreign name that resolves to this listener. After such
-// DNS rebinding, the Origin and Host headers of a foreign page agree.
-func (o *Options) mayBeRebound(r *http.Request, host string) bool {
-	if r.TLS != nil { // The browser has checked the name against the certificate.
-		return false
-	}
-	if r.UserAgent() == "" { // Not a browser. The Paho libraries send the broker's address as their origin.
-		return false
-	}
-	if _, err := netip.ParseAddr(host); err == nil || host == "localhost" {
-		return false
-	}
-	return o.KnownHost == nil || !o.KnownHost(host)
-}
-
-func hostname(u *url.URL) string {
-	return strings.ToLower(strings.TrimSuffix(u.Hostname(), "."))
 }
 
 // response is the http.ResponseWriter and http.Hijacker for the only request on a connection.

@@ -183,10 +183,11 @@ func TestForeignPagesAreRejected(t *testing.T) {
 		name, host, origin, agent string
 		status                    int
 	}{
-		{"own address", "192.0.2.1:8083", "http://192.0.2.1:1880", browser, 101},
-		{"own IPv6 address", "[::1]:8083", "http://[::1]", browser, 101},
-		{"localhost", "localhost:8083", "http://localhost:3000", browser, 101},
-		{"known name", "Gateway.lan.:8083", "http://gateway.lan", browser, 101},
+		{"own address", "192.0.2.1:8083", "http://192.0.2.1:8083", browser, 101},
+		{"another port", "192.0.2.1:8083", "http://192.0.2.1:1880", browser, 403},
+		{"own IPv6 address", "[::1]:8083", "http://[::1]:8083", browser, 101},
+		{"localhost", "localhost:8083", "http://localhost:8083", browser, 101},
+		{"known name", "Gateway.lan.:8083", "http://gateway.lan.:8083", browser, 101},
 		{"listed", "192.0.2.1:8083", "https://panel.example", browser, 101},
 		{"library that names the broker", "pi.example:8083", "https://pi.example:8083", "Accept: */*", 101},
 		{"listed with another scheme", "192.0.2.1:8083", "http://panel.example", browser, 403},

@@ -34,9 +34,9 @@ module.exports = {
       consumer.send(JSON.stringify({ type: 'unsubscribe' }))
       return [...results, await closed]
     }, [new URL(guarded).host, OPS, PUMP])
-    await page.goto(`${guarded}/metrics`)
+    await page.goto(`${guarded}/healthz`)
     assert.deepEqual(await exchange(), [null, ['ok', true, true, '°C'], ['ok', true, true, '°C'], 1000])
-    await page.goto(`${small}/metrics`)
+    await page.goto(`${small}/healthz`)
     assert.equal(await exchange(), 'refused')
     await page.context().close()
   }

@@ -48,7 +48,6 @@ auth:
   basic:
     htpasswd_file: %q
   default_permissions: [produce, consume]
-  authenticate_metrics: true
 
 %s`
 

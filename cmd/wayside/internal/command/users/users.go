@@ -162,7 +162,7 @@ func (e *editor) addCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a user, and print its password and a command to try it",
-		Long: "The user has auth.default_permissions. With --mqtt or --topic, it may publish and subscribe there and nowhere else. " +
+		Long: "The user has auth.default_permissions, unless mqtt.acl_file is set. With --mqtt or --topic, it may publish and subscribe there and nowhere else. " +
 			"The password is shown only once.",
 		Example: "  sudo wayside users add boiler\n  sudo wayside users add plug --mqtt 'tele/plug/#' --mqtt 'cmnd/plug/#'\n  sudo wayside users add ops --admin",
 		Args:    command.Exactly("NAME"),
@@ -302,18 +302,20 @@ func (e *editor) describe(name string, a edge.Access) string {
 	for _, topic := range a.Topics {
 		parts = append(parts, "topic "+command.ShortName(topic))
 	}
+	hasACL := slices.ContainsFunc(e.cfg.Keys(), func(k setting.Key) bool { return k.Path == "mqtt.acl_file" && k.Value.Get() != "" })
 	switch defaults := e.cfg.Auth.DefaultPermissions; {
 	case a.IsRestricted():
 		return "only " + strings.Join(parts, ", ")
 	case a.Admin || slices.Contains(e.cfg.Auth.Superusers, name):
 		parts = []string{"administrator"}
+	case hasACL:
+		parts = []string{"only the grants of wayside permissions"}
 	case len(defaults) == 0:
 		parts = []string{"only the grants of wayside permissions, because auth.default_permissions is empty"}
 	default:
 		parts = []string{strings.ReplaceAll(strings.Trim(fmt.Sprint(defaults), "[]"), " ", " and ") + " on all topics"}
 	}
-	isACL := func(k setting.Key) bool { return k.Path == "mqtt.acl_file" && k.Value.Get() != "" }
-	if slices.ContainsFunc(e.cfg.Keys(), isACL) {
+	if hasACL {
 		parts = append(parts, "for MQTT, the permissions in mqtt.acl_file")
 	}
 	return strings.Join(parts, "; ")

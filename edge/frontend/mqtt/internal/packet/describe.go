@@ -2,24 +2,14 @@ package packet
 
 import (
 	"fmt"
-	"strings"
+
+	"wayside/edge/frontend/clients"
 )
 
 const (
 	describedItems   = 16 // filters, reason codes or user properties shown of a packet
 	describedPayload = 48 // bytes shown of a payload or value
-
-	// minSecret is the length from which a credential inside a client ID is not taken for a coincidence.
-	minSecret = 8
 )
-
-// RedactClientID returns id without secret, which some clients repeat in it.
-func RedactClientID(id, secret string) string {
-	if len(secret) >= minSecret || secret == id && id != "" {
-		return strings.ReplaceAll(id, secret, "[redacted]")
-	}
-	return id
-}
 
 // Describe formats a packet from either side as one line, and returns the topic of a PUBLISH. tail
 // is the payload of a PUBLISH if body ends before it. Describe always omits the user name, the
@@ -87,7 +77,7 @@ func (d *describer) addContent(name string, b []byte) {
 }
 
 func (d *describer) describeConnect(p *Connect) {
-	id := RedactClientID(p.ClientID, string(p.Password))
+	id := clients.Conceal(p.ClientID, string(p.Password))
 	d.add("version:%v client_id:%+.256q clean_start:%t keep_alive:%d", p.Version, id, p.CleanStart, p.KeepAlive)
 	if p.Version == V5 {
 		d.add("session_expiry:%d receive_maximum:%d", p.SessionExpiry, p.ReceiveMaximum)
