@@ -236,7 +236,7 @@ func statusProblems(all []api.Rule) (problems edge.Problems) {
 		"rejected by rules and copied to their error topics, including by rule "+example+"; see wayside rules list")
 	problems.AddLoss("rule_input_lost", edge.SeverityError, dropped, "message",
 		fmt.Sprintf("dropped before a rule had processed the input, including for rule %s; the log has the cause", mostDropped.Name))
-	problems.AddIncident("rule_results_repeated", edge.SeverityWarning, repeated, "result",
+	problems.AddIncident("rule_results_repeated", edge.SeverityInfo, repeated, "result",
 		"of rules, from the backlog or the open windows of a restored or repaired store, may reach the cloud twice")
 	return problems
 }

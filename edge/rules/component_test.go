@@ -21,7 +21,7 @@ func TestRuleStatesAndLossesBecomeHealthProblems(t *testing.T) {
 	}
 	want := []string{
 		"rule_held info 0", "rule_held warning 0", "rule_held warning 0", "rule_failing warning 0",
-		"rule_rejected warning 5", "rule_input_lost error 7", "rule_results_repeated warning 1",
+		"rule_rejected warning 5", "rule_input_lost error 7", "rule_results_repeated info 1",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q\nwant %q", got, want)

@@ -1,9 +1,9 @@
 // Package backup implements wayside backup and wayside restore.
 //
-// A backup is a tar archive of these regular files, in this order:
+// A backup is a tar archive of these entries, in this order:
 //
 //	wayside-backup.json  the manifest
-//	files/PATH           the configuration file, and the files that it names, by their absolute paths
+//	files/PATH           the configuration file, and the files that it names, by their absolute paths, each after its directory
 //	data/NAME            the files of the store
 //	SHA256               the checksum of all earlier bytes of the archive
 package backup
@@ -89,7 +89,8 @@ type archive struct {
 	manifest
 	owner *tar.Header // has the owner of the data directory
 	files []file
-	body  *io.SectionReader // all but the trailer
+	dirs  map[string]*tar.Header // the directories of files, by path
+	body  *io.SectionReader      // all but the trailer
 }
 
 var errNotBackup = errors.New("it is not a backup of Wayside")
@@ -107,7 +108,7 @@ func readArchive(f *os.File) (*archive, error) {
 		return nil, errNotBackup
 	}
 	end, hash := trailer([sha256.Size]byte{}), sha256.New()
-	a := &archive{body: io.NewSectionReader(f, 0, max(size-int64(len(end)), 0))}
+	a := &archive{dirs: map[string]*tar.Header{}, body: io.NewSectionReader(f, 0, max(size-int64(len(end)), 0))}
 	if _, err := io.Copy(hash, a.body); err != nil {
 		return nil, err
 	}
@@ -142,6 +143,11 @@ func (a *archive) collect() func(*tar.Header, io.Reader) error {
 			return nil
 		}
 		path, isFile := strings.CutPrefix(h.Name, filesPrefix)
+		if isFile && h.Typeflag == tar.TypeDir && room > 0 {
+			a.dirs[filepath.Clean(path)] = h
+			room -= int64(len(path))
+			return nil
+		}
 		isManifest := h.Name == manifestName && a.owner == nil
 		if room -= h.Size; h.Typeflag != tar.TypeReg || room < 0 || !isFile && !isManifest {
 			return fmt.Errorf("it contains the unexpected entry %q", h.Name)

@@ -11,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -145,6 +146,11 @@ func readFiles(env *command.Env, cfg *config.Loaded, m *manifest) ([]file, error
 		f.header.Name, f.header.Size = filesPrefix+path, int64(len(f.content))
 		if room -= f.header.Size; room < 0 {
 			return nil, fmt.Errorf("with %s, the files of the configuration exceed %s", path, units.FormatSize(maxFileBytes))
+		}
+		if info, err := os.Stat(filepath.Dir(path)); err == nil {
+			dir, _ := tar.FileInfoHeader(info, "") // it accepts every directory
+			dir.Name = filesPrefix + filepath.Dir(path) + "/"
+			files = append(files, file{header: dir})
 		}
 		files = append(files, f)
 	}

@@ -110,7 +110,7 @@ func hasData(dir string) bool {
 	}
 	defer i.Close()
 	s := i.Summary()
-	return s.Entries > 0 || i.NeedsRepair() != nil || slices.ContainsFunc(s.Topics, func(t edge.TopicSummary) bool { return t.Subscriptions > 0 })
+	return s.Entries > 0 || i.NeedsRepair() != nil || slices.ContainsFunc(s.Topics, func(t edge.TopicSummary) bool { return !t.Name.IsHidden() })
 }
 
 // restore replaces no file until all new ones are on the disk. The configuration is last.
@@ -122,7 +122,7 @@ func (a *archive) restore(ctx context.Context, env *command.Env) error {
 		}
 	}()
 	for _, f := range a.files {
-		if err := makeDirs(filepath.Dir(f.path)); err != nil {
+		if err := a.makeDirs(env, filepath.Dir(f.path)); err != nil {
 			return err
 		}
 		temp, err := stage(f.path, func(out *os.File) error {
@@ -147,7 +147,7 @@ func (a *archive) restore(ctx context.Context, env *command.Env) error {
 
 func (a *archive) restoreData(ctx context.Context, env *command.Env) error {
 	dir := host.DataDir{Path: filepath.Clean(a.DataDir)}
-	if err := makeDirs(filepath.Dir(dir.Path)); err != nil {
+	if err := a.makeDirs(env, filepath.Dir(dir.Path)); err != nil {
 		return err
 	}
 	if err := os.Mkdir(dir.Path, 0o750); err == nil {
@@ -174,19 +174,24 @@ func (a *archive) restoreData(ctx context.Context, env *command.Env) error {
 	return os.RemoveAll(filepath.Join(dir.Path, host.HistoryFile)) // it describes the replaced store
 }
 
-// makeDirs creates the missing directories of path so that the broker's user can enter them, whatever the umask.
-func makeDirs(path string) error {
+// makeDirs creates the missing directories of path as they were, or else so that every user can enter them.
+func (a *archive) makeDirs(env *command.Env, path string) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	parent := filepath.Dir(path)
-	if err := makeDirs(parent); err != nil {
+	if err := a.makeDirs(env, parent); err != nil {
 		return err
 	}
-	if err := os.Mkdir(path, 0o755); err != nil {
+	if err := os.Mkdir(path, 0o700); err != nil {
 		return err
 	}
-	return errors.Join(os.Chmod(path, 0o755), syncDir(parent))
+	mode, uid, gid := fs.FileMode(0o755), -1, -1
+	if h := a.dirs[path]; h != nil {
+		mode = fs.FileMode(h.Mode)&0o775 | 0o700
+		uid, gid = ownerOf(env, path, h)
+	}
+	return errors.Join(os.Chmod(path, mode), os.Lchown(path, uid, gid), syncDir(parent))
 }
 
 // ownerOf returns the arguments of chown for the file that h describes. Names take precedence over numbers, which
