@@ -10,13 +10,16 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
+	"wayside/boltstore"
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
 )
 
 func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
@@ -24,13 +27,16 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 	dir, elsewhere := filepath.Join(t.TempDir(), "device"), t.TempDir()
 	data, file, archive := filepath.Join(dir, "data"), filepath.Join(dir, "wayside.yaml"), filepath.Join(t.TempDir(), "b.tar")
 	runWithEnv(t, cmdtest.Env("HOME", dir), "", "init", "--dir", dir).want(t, exit.OK, anything, anything)
+	if err := os.Chmod(elsewhere, 0o710); err != nil {
+		t.Fatal(err)
+	}
 	acl := writeInto(t, elsewhere, "acl", "pattern readwrite tele/%u/#\n")
 	writeInto(t, dir, "wayside.yaml", filesIn(dir)["wayside.yaml"]+"mqtt: {acl_file: "+acl+"}\n")
 	startBroker := func() *testBroker {
 		return serve(t, data, "-c", file, "--set", "listen.admin_tls=127.0.0.1:0", "--set", "listen.mqtt_tls=127.0.0.1:0", "--set", "listen.mqtt=")
 	}
 	b := startBroker()
-	run(t, "", "produce", "pump", "-m", "one", "-c", file).want(t, exit.OK, anything, anything)
+	run(t, "", "pub", "pump", "one", "-c", file).want(t, exit.OK, anything, anything)
 	run(t, "", "backup", file, "-c", file).want(t, exit.Failure, "", "is not a backup")
 	for range 2 {
 		run(t, "", "backup", archive, "-c", file).want(t, exit.OK, "It holds secrets", "")
@@ -65,6 +71,9 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 		key, err := os.Stat(filepath.Join(dir, "ca.key"))
 		if err != nil || key.Mode() != 0o600 || !maps.Equal(files, filesIn(dir)) || filesIn(elsewhere)["acl"] == "" {
 			t.Errorf("%s: the files differ: %v", c.name, slices.Sorted(maps.Keys(filesIn(dir))))
+		}
+		if info, err := os.Stat(elsewhere); err != nil || info.Mode().Perm() != 0o710 {
+			t.Errorf("%s: the mode of a directory has changed: %v, %v", c.name, info, err)
 		}
 		b = startBroker()
 		run(t, "", "consume", "pump", "-n", "1", "--from", "earliest", "-c", file).want(t, exit.OK, "one", anything)
@@ -145,5 +154,31 @@ func TestRestoreRefusesBadArchivesBeforeAnyChange(t *testing.T) {
 		{Name: "data/wayside-000009.db", Typeflag: tar.TypeSymlink, Linkname: outside + "/x"},
 	} {
 		refuse(withEntry(t, good, h), "it contains ")
+	}
+}
+
+func TestRestoreKeepsAGeneratedEdgeIDOnAnotherMachine(t *testing.T) {
+	t.Parallel()
+	data, archive := filepath.Join(t.TempDir(), "data"), filepath.Join(t.TempDir(), "b.tar")
+	edgeID := func(dir string) string {
+		b := serve(t, dir, "--set", "uplink.url=pulsar://"+unusedAddress(t))
+		defer b.stop()
+		return regexp.MustCompile(`"edge_id":"[^"]+"`).FindString(b.stderr())
+	}
+	want := edgeID(data)
+	o := boltstore.DefaultOptions()
+	o.Path = data
+	store, err := boltstore.Open(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmp.Or(host.StoreValue(store, "cmd/machine", "another board\nanother system"), store.Close()); err != nil {
+		t.Fatal(err)
+	}
+	restored := filepath.Join(t.TempDir(), "data")
+	run(t, "", "backup", archive, "--data", data).want(t, exit.OK, anything, "")
+	run(t, "", "restore", archive, "--data", restored).want(t, exit.OK, anything, "")
+	if got := edgeID(restored); got != want || want == "" {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }

@@ -51,7 +51,9 @@ func Unknown(c *cobra.Command, args []string) error {
 	}
 	_, group, _ := strings.Cut(c.CommandPath()+" ", " ")
 	advice := "see " + c.CommandPath() + " --help"
-	if suggestion := setting.Suggest(typed, known); suggestion != "" {
+	if !c.HasParent() && strings.TrimSuffix(typed, "s") == "route" {
+		advice = "wayside uplink status lists the routes, and uplink.routes in the configuration defines them"
+	} else if suggestion := setting.Suggest(typed, known); suggestion != "" {
 		advice = "did you mean " + c.CommandPath() + " " + suggestion + "?"
 	}
 	return exit.New(exit.Usage, "unknown command", group+args[0], advice)
@@ -68,6 +70,9 @@ func FlagError(c *cobra.Command, err error) error {
 		if suggestion := setting.Suggest(unknown.GetSpecifiedName(), known); suggestion != "" {
 			return Invalid(err.Error(), "did you mean --"+suggestion+"?")
 		}
+	}
+	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok && unknown.GetSpecifiedName() == "t" && strings.Contains(c.Use, " TOPIC") {
+		return Invalid("-t", "name the topic without it: "+c.UseLine()) // a habit from mosquitto_pub
 	}
 	return UsageError(c, err.Error(), "")
 }

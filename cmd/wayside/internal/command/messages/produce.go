@@ -38,15 +38,20 @@ type produceFlags struct {
 func ProduceCommand(env *command.Env) *cobra.Command {
 	f := &produceFlags{}
 	c := &cobra.Command{
-		Use:     "produce TOPIC",
+		Use:     "produce TOPIC [TEXT]",
 		Aliases: []string{"pub"},
 		Short:   "Publish to a topic or an MQTT name (also: pub)",
-		Long: command.NameHelp + "\n\nEach -m value, or else each line of standard input, becomes one message. " +
+		Long: command.NameHelp + "\n\nTEXT and each -m value, or else each line of standard input, becomes one message. " +
 			"With -n, the -m values are repeated until COUNT messages are sent, and at most COUNT lines of standard input are read.\n\n" +
 			"A message for an MQTT name reaches MQTT subscribers. To send one through a downlink, name the cloud topic and pass the MQTT name with -k.",
 		Example: "  wayside produce temperature -m 21.5\n  wayside produce cmnd/plug/POWER -m on\n" +
 			"  wayside produce acme/plant/commands -k cmnd/plug/POWER -m on --url pulsar+ssl://pulsar.example.com:6651 --token-file cloud.token",
-		Args: command.Exactly("TOPIC"),
+		Args: func(c *cobra.Command, args []string) error {
+			if len(args) > 2 {
+				return command.Invalid(strings.Join(args[1:], " "), "quote a message with spaces: "+command.ShellLine("wayside", c.CalledAs(), args[0], strings.Join(args[1:], " ")))
+			}
+			return command.Exactly("TOPIC")(c, args[:min(len(args), 1)])
+		},
 	}
 	f.add(env, c)
 	flags := c.Flags()
@@ -56,7 +61,10 @@ func ProduceCommand(env *command.Env) *cobra.Command {
 	flags.BoolVar(&f.retain, "retain", false, "publish retained MQTT messages")
 	flags.IntVarP(&f.count, "count", "n", 0, "publish `COUNT` messages")
 	flags.Float64Var(&f.rate, "rate", 0, "publish at most `N` messages per second (0: unlimited)")
-	c.RunE = func(c *cobra.Command, args []string) error { return produce(c.Context(), env, args[0], f) }
+	c.RunE = func(c *cobra.Command, args []string) error {
+		f.texts = append(args[1:], f.texts...)
+		return produce(c.Context(), env, args[0], f)
+	}
 	return c
 }
 
