@@ -18,8 +18,8 @@ test-all: test ## also run lint, govulncheck, race detector, real Pulsar, client
 nightly: build ## run the full crash, uplink, differential, soak and fuzz tests (hours); SEED=N repeats a run
 	@scripts/ci/nightly $(SEED)
 
-dist: ## build reproducible binaries, Debian packages and checksums for every platform
-	@scripts/release/dist
+dist: ## build reproducible binaries, Debian packages and checksums for every platform; PLATFORM=arm64 builds one, TAGS=lean a lean one
+	@scripts/release/dist $(PLATFORM)
 
 image: ## build the container image with Docker, Podman or Buildah; PLATFORM=linux/arm/v7 cross-compiles
 	@scripts/release/image $(PLATFORM)
