@@ -23,6 +23,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/admin/metrics"
 	"wayside/edge/setting"
+	"wayside/uplink/api"
 )
 
 var update = flag.Bool("update", false, "regenerate the references in docs")
@@ -33,6 +34,7 @@ const repoRoot = "../.."
 func TestReferenceIsUpToDate(t *testing.T) {
 	for name, want := range map[string]string{
 		"configs/wayside.yaml":            config.DefaultFile(),
+		"configs/status-schema.json":      statusSchema(),
 		"docs/reference/configuration.md": configurationReference(),
 		"docs/reference/cli.md":           cliReference(),
 		"docs/reference/metrics.md":       metricsReference(),
@@ -47,6 +49,11 @@ func TestReferenceIsUpToDate(t *testing.T) {
 			t.Errorf("%s is out of date; run scripts/dev/gen (error: %v)", name, err)
 		}
 	}
+}
+
+// statusSchema returns the schema of status records in the format of pulsar-admin schemas upload.
+func statusSchema() string {
+	return fmt.Sprintf("{\n  \"type\": \"JSON\",\n  \"schema\": %q,\n  \"properties\": {}\n}\n", api.RecordSchema())
 }
 
 const configurationIntro = `# Configuration reference

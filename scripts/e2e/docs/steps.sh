@@ -1,0 +1,67 @@
+# shellcheck shell=bash disable=SC2086,SC2154
+# The steps that the pages name in "<!-- test: ... -->". LOGIN, CLOUD and OPS are variables of the pages.
+
+# expect_readings VALUE... checks that the cloud has exactly these readings.
+expect_readings() {
+  local got
+  run_command "sudo wayside uplink wait --timeout 2m"
+  got=$(timeout 5 wayside sub acme/plant/readings $OPS --from earliest 2>&1 | grep -oE '"celsius":[0-9]+' | cut -d: -f2 | xargs) || true
+  [ "$got" = "$*" ] || fail "the cloud has the readings \"$got\", want \"$*\""
+}
+
+publish_reading() { mosquitto_pub $LOGIN -q 1 -t tele/plug/SENSOR -m "{\"celsius\":$1}"; }
+
+# check_fleet_device plays a Tasmota plug, and checks what the tokens of configs/prepare-cloud allow.
+check_fleet_device() {
+  mosquitto_pub $LOGIN -q 1 -t tele/plug/LWT -m Online
+  publish_reading 1
+  expect_readings 1
+  run_command "sudo wayside uplink dlq list --json | (! grep -q LWT)"
+  has_reported() { wayside fleet $OPS acme/status/wayside.status >"$WORK/output" 2>&1 && grep -q pump-7 "$WORK/output"; }
+  wait_until 60 has_reported || fail "the device has not reported that it is healthy"
+  # The record's schema is the uploaded one if the cloud has added no version.
+  run_command "curl -fsS --noproxy '*' -H @$PULSAR_HOME/header $ADMIN_URL/admin/v2/schemas/acme/status/wayside.status/schema | grep '\"version\":0,'"
+  run_command "configs/prepare-cloud fleet acme"
+}
+
+build_backlog() {
+  run_command "scripts/dev/cloud stop"
+  publish_reading 2
+  publish_reading 3
+}
+
+# replace_card leaves a new installation on another machine, whose user has other IDs. The sensor keeps its CA file.
+replace_card() {
+  cp /etc/wayside/ca.crt "$HOME/sensor-ca.crt"
+  LOGIN=${LOGIN/\/etc\/wayside\/ca.crt/$HOME/sensor-ca.crt}
+  systemctl stop wayside
+  run_command "apt purge -y wayside && rm -rf /etc/wayside && userdel wayside"
+  run_command "useradd --system placeholder && apt install -y ./dist/wayside_*.deb && systemctl start wayside"
+  rm -f /etc/machine-id
+  echo 0123456789abcdef0123456789abcdef >/etc/machine-id
+  run_command "scripts/dev/cloud start"
+  mv /run/wayside.log /run/wayside.log.old
+}
+
+# expect_quiet_start ignores that the test's data directory is on an overlay.
+expect_quiet_start() {
+  grep -q 'Restored from the backup of ' /run/wayside.log || fail "the log does not mention the restore"
+  ! grep -E 'WARN|ERROR' /run/wayside.log | grep -v 'data directory is on overlay' >"$WORK/output" || fail "the restored broker has logged a problem"
+  run_command "sudo wayside history"
+  ! grep -E 'uplink is down|gap of|crash' "$WORK/output" || fail "the history of the restored broker shows an outage"
+  run_command "sudo wayside status"
+}
+
+check_restored_device() {
+  publish_reading 4
+  expect_readings 1 2 3 4
+  expect_quiet_start
+  # Now the cloud is ahead of the backup.
+  systemctl stop wayside
+  run_command "sudo wayside restore --force ~/pump-7.tar"
+  rm /run/wayside.log
+  systemctl start wayside
+  publish_reading 5
+  expect_readings 1 2 3 4 5
+  expect_quiet_start
+}
