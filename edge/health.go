@@ -2,6 +2,8 @@ package edge
 
 import (
 	"fmt"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -64,6 +66,23 @@ func (ps *Problems) AddLoss(code string, severity Severity, count int64, unit, m
 		(*ps)[len(*ps)-1].Loss = true
 	}
 }
+
+// CommandLine returns command with arguments that clients may have chosen, so that a person can paste it into a shell.
+func CommandLine(command string, args ...string) string {
+	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) {
+		command += " --"
+	}
+	for _, arg := range args {
+		if !plainWord.MatchString(arg) {
+			arg = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
+		}
+		command += " " + arg
+	}
+	return command
+}
+
+// plainWord matches what a shell does not interpret, and a reader does not take for the end of a sentence.
+var plainWord = regexp.MustCompile(`^[\w./:@+-]*\w$`)
 
 // HumanBytes formats n bytes for a message, in binary units with one decimal place.
 func HumanBytes(n int64) string {

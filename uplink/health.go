@@ -139,9 +139,13 @@ func (s *Status) addConditions(problems *edge.Problems) {
 	for _, reason := range reasons[api.Waiting] {
 		problems.Add("uplink_stalled", edge.SeverityWarning, "uplink is stalled by a local problem: %s", reason)
 	}
+	if s.allPaused {
+		problems.Add("uplink_paused", edge.SeverityInfo, "the uplink is paused; resume it with wayside uplink resume")
+		return
+	}
 	for i := range s.Routes {
 		if r := &s.Routes[i]; !r.PausedSince.IsZero() {
-			problems.Add("uplink_paused", edge.SeverityInfo, "route %s is paused; resume it with wayside uplink resume", r.Name)
+			problems.Add("uplink_paused", edge.SeverityInfo, "route %s is paused; resume it with %s", r.Name, edge.CommandLine("wayside uplink resume", r.Name))
 		}
 	}
 }

@@ -47,6 +47,7 @@ type Status struct {
 
 	incidents         incidents
 	unresolved        string             // why a routed topic has no cursor or no valid target, or ""
+	allPaused         bool               // the whole uplink is paused, and not only routes
 	restricted        string             // why the data cap or schedule blocks the link, or ""
 	downlinkIncidents api.DownlinkStatus // see downlinkSet.incidents
 	reserved          string             // why the rest of the data cap is not for a waiting downlink, or ""
@@ -107,6 +108,7 @@ func (u *Uplink) Status() Status {
 	}
 	if since := u.pausedSince(""); since != nil {
 		st.State, st.Reason, st.Since = api.Paused, pausedReason, *since
+		st.allPaused = true
 	}
 	if last := u.lastError.Load(); last != nil {
 		st.LastError = *last

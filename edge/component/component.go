@@ -116,8 +116,12 @@ func DescribeBacklog(h broker.Holder, who, remedy string) string {
 }
 
 // DeleteCommand returns the command that deletes the subscription of h on its largest topic.
-func DeleteCommand(h broker.Holder) string {
-	return fmt.Sprintf("wayside subscriptions delete %s %s", h.Largest, h.Name)
+func DeleteCommand(h broker.Holder, force bool) string {
+	command := "wayside subscriptions delete"
+	if force {
+		command += " --force"
+	}
+	return edge.CommandLine(command, h.Largest.String(), h.Name)
 }
 
 // LacksSpace reports whether p is a condition in which a backlog holds producers, or soon will.

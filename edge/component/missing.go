@@ -83,7 +83,7 @@ func (m *Missing) Open(*Env) (Hooks, error) {
 			if !strings.HasPrefix(h.Name, m.Subscriptions.Prefix) {
 				return ""
 			}
-			return DescribeBacklog(h, "A subscription of "+m.Title, "install the full build, or run "+DeleteCommand(h)+" --force")
+			return DescribeBacklog(h, "A subscription of "+m.Title, "install the full build, or run "+DeleteCommand(h, true))
 		},
 	}, nil
 }
@@ -99,9 +99,8 @@ func (m *Missing) Start(env *Env) error {
 
 // Problems implements Component.
 func (m *Missing) Problems(edge.Problems) (problems edge.Problems) {
-	if kept := m.Subscriptions.DescribeSuspended(m.broker); kept != "" {
-		problems.Add("component_missing", edge.SeverityInfo, "this is a lean build, so the subscriptions of %s %s; "+
-			"install the full build, or run wayside subscriptions delete --force", m.Title, kept)
+	if kept := m.Subscriptions.DescribeSuspended(m.broker, "install the full build", true); kept != "" {
+		problems.Add("component_missing", edge.SeverityInfo, "this is a lean build, so the subscriptions of %s %s", m.Title, kept)
 	}
 	return problems
 }

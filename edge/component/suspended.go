@@ -62,7 +62,8 @@ func (s *Subscriptions) Switch(b *broker.Broker, suspend func(name edge.TopicNam
 
 // DescribeSuspended says where the subscriptions are that Switch has suspended, or returns "" once all of them
 // have been deleted. It loads no topic: deleting a subscription does.
-func (s *Subscriptions) DescribeSuspended(b *broker.Broker) string {
+// It ends with remedy, and the command that deletes one of them.
+func (s *Subscriptions) DescribeSuspended(b *broker.Broker, remedy string, force bool) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.suspended) == 0 {
@@ -78,8 +79,9 @@ func (s *Subscriptions) DescribeSuspended(b *broker.Broker) string {
 		return ""
 	}
 	first := slices.MinFunc(slices.Collect(maps.Keys(s.suspended)), edge.TopicName.Compare)
-	return fmt.Sprintf("keep their backlog on %s and collect nothing new, including subscription %q of %s",
-		units.Count(len(s.suspended), "topic"), s.suspended[first], first)
+	return fmt.Sprintf("keep their backlog on %s and collect nothing new, including subscription %q of %s; %s, or run %s",
+		units.Count(len(s.suspended), "topic"), s.suspended[first], first, remedy,
+		DeleteCommand(broker.Holder{Name: s.suspended[first], Largest: first}, force))
 }
 
 // first returns the first subscription of t that has the prefix, or "".

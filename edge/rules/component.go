@@ -150,9 +150,10 @@ func (c *Component) describeHolder(h broker.Holder) string {
 	case !ok:
 		return ""
 	case c.manager.SystemSubscription(h.Largest, h.Name).Active:
-		return component.DescribeBacklog(h, "Rule "+c.manager.Name(id), "see wayside rules list, or remove the rule and run wayside reload")
+		return component.DescribeBacklog(h, "Rule "+c.manager.Name(id),
+			"see wayside rules list; to discard it, remove the rule, run wayside reload and run "+component.DeleteCommand(h, true))
 	}
-	return component.DescribeBacklog(h, "The removed rule "+id, "run "+component.DeleteCommand(h)+" --force")
+	return component.DescribeBacklog(h, "The removed rule "+id, "run "+component.DeleteCommand(h, true))
 }
 
 func (c *Component) Start(env *component.Env) error {

@@ -94,8 +94,8 @@ func (m *Manager) blockedRemovals() (blocked []api.Rule) {
 }
 
 func removalReason(key workerKey, p *progress) string {
-	return fmt.Sprintf("it was removed from a topic, but cannot store its last outputs: %s; to discard them, delete the subscription %s of %s with --force",
-		p.reason, api.SubscriptionPrefix+key.rule, key.source)
+	return fmt.Sprintf("it was removed from a topic, but cannot store its last outputs: %s; to discard them, run %s",
+		p.reason, edge.CommandLine("wayside subscriptions delete --force", key.source.String(), api.SubscriptionPrefix+key.rule))
 }
 
 func (m *Manager) status(r *rule) api.Rule {

@@ -80,10 +80,12 @@ func parseUser(line string, restrictions map[string]string) (u User, err error) 
 	}
 	if err != nil {
 		u.Access = edge.Access{Unreadable: true}
-		return u, fmt.Errorf("the restrictions of user %.64q are invalid (%w): replace them with wayside users set", u.Name, err)
+		return u, fmt.Errorf("the restrictions of user %.64q are invalid (%w): correct them, or run %s",
+			u.Name, err, edge.CommandLine("wayside users remove", u.Name))
 	}
 	if !isSupported(u.Hash) {
-		return u, fmt.Errorf("the hash of user %.64q is not bcrypt, SHA-1, MD5-crypt or Mosquitto's $6$ or $7$: replace it with wayside users passwd", u.Name)
+		return u, fmt.Errorf("the hash of user %.64q is not bcrypt, SHA-1, MD5-crypt or Mosquitto's $6$ or $7$: replace it with %s",
+			u.Name, edge.CommandLine("wayside users passwd", u.Name))
 	}
 	return u, nil
 }

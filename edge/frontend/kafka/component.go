@@ -104,9 +104,9 @@ func (c *Component) Open(env *component.Env) (hooks component.Hooks, _ error) {
 		if !ok {
 			return ""
 		}
-		remedy := "start its consumer, or run " + component.DeleteCommand(h)
+		remedy := "start its consumer, or run " + component.DeleteCommand(h, false)
 		if c.server != nil && c.server.groups.hasMembers(group) {
-			remedy = "make its members read that topic, or run " + component.DeleteCommand(h) + " --force"
+			remedy = "make its members read that topic, or run " + component.DeleteCommand(h, true)
 		}
 		return component.DescribeBacklog(h, fmt.Sprintf("Kafka group %q", group), remedy)
 	}
@@ -183,9 +183,8 @@ func (c *Component) Problems(coreProblems edge.Problems) (problems edge.Problems
 	if c.server != nil {
 		return append(c.server.Problems(), statusProblems(new(c.server.Status()), coreProblems)...)
 	}
-	if kept := c.groups.DescribeSuspended(c.env.Broker); kept != "" {
-		problems.Add("kafka_group_idle", edge.SeverityInfo,
-			"the Kafka listener is off, but its groups %s; set listen.kafka, or run wayside subscriptions delete", kept)
+	if kept := c.groups.DescribeSuspended(c.env.Broker, "set listen.kafka", false); kept != "" {
+		problems.Add("kafka_group_idle", edge.SeverityInfo, "the Kafka listener is off, but its groups %s", kept)
 	}
 	return problems
 }

@@ -240,13 +240,12 @@ func (c *Component) Effects(e *component.Edit, to component.Component) error {
 
 // describeHolder implements component.Hooks.DescribeHolder. All queues and tables are MQTT's.
 func (c *Component) describeHolder(h broker.Holder) string {
-	const deleteSessions = "see wayside mqtt sessions, and run wayside mqtt delete CLIENT_ID"
 	size, isLog := units.HumanBytes(h.Bytes), h.Kind == broker.HeldByBacklog && h.Name == Subscription
 	switch {
 	case isLog && c.enabled() && c.opts.stores(h.Largest):
 		return component.DescribeBacklog(h, "The MQTT listener", "it frees the space once it has delivered the messages")
 	case isLog:
-		return component.DescribeBacklog(h, "The subscription of a former MQTT mapping", "run "+component.DeleteCommand(h)+" --force")
+		return component.DescribeBacklog(h, "The subscription of a former MQTT mapping", "run "+component.DeleteCommand(h, true))
 	case h.Kind != broker.HeldByQueue && h.Kind != broker.HeldByTable:
 		return ""
 	case h.Name == RetainedTable && !c.enabled():
@@ -256,9 +255,9 @@ func (c *Component) describeHolder(h broker.Holder) string {
 	case !c.enabled():
 		return "MQTT sessions hold " + size + ", but " + offAdvice
 	case h.Kind == broker.HeldByQueue:
-		return "The queues of MQTT sessions hold " + size + ": " + deleteSessions
+		return "The queues of MQTT sessions hold " + size + ": " + c.server.freeQueuesAdvice()
 	}
-	return "The state of MQTT sessions holds " + size + ": " + deleteSessions
+	return "The state of MQTT sessions holds " + size + ": delete unused ones; see wayside mqtt sessions"
 }
 
 func (c *Component) Problems(edge.Problems) (problems edge.Problems) {

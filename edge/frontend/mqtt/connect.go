@@ -308,7 +308,7 @@ func (r *sessionRequest) reserveLocked(sess, old *session) error {
 		return nil
 	}
 	s := r.srv
-	const remedy = "delete some with wayside mqtt delete, or raise mqtt.sessions"
+	const remedy = "raise mqtt.sessions, or delete unused ones; see wayside mqtt sessions"
 	if err := s.broker.Pressure().CheckQuota(s.sessions.quota, r.owner, 1, "persistent MQTT sessions", remedy); err != nil {
 		return err
 	}

@@ -205,7 +205,28 @@ func (qs *queueSet) describeLargestLocked() string {
 	if qs.space.limit < qs.srv.opts.QueueQuota {
 		text += fmt.Sprintf("; the disk or storage.file_limit leaves only %d MiB for all queues", qs.space.limit>>20)
 	}
-	return text + "; free them with wayside mqtt delete"
+	return text + "; " + qs.adviceLocked()
+}
+
+// adviceLocked returns a clause with the command that deletes the session with the largest queue.
+func (qs *queueSet) adviceLocked() string {
+	var clientID string
+	var largest int64
+	for _, q := range qs.all {
+		if n := q.diskBytes(); q.group == nil && n > largest && abbreviate(q.session.clientID) == q.session.clientID {
+			clientID, largest = q.session.clientID, n
+		}
+	}
+	if largest == 0 {
+		return "see wayside mqtt sessions"
+	}
+	return "see wayside mqtt sessions, and if the client is gone, run " + edge.CommandLine("wayside mqtt delete", clientID)
+}
+
+func (s *Server) freeQueuesAdvice() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.queues.adviceLocked()
 }
 
 // Problems returns the server's health problems. It does not wait for the disk.

@@ -15,6 +15,11 @@ const maxNamedHolders = 3
 
 // nameHolders adds to each problem about space what holds that space, and how to free it.
 func (s *server) nameHolders(problems edge.Problems) {
+	select {
+	case <-s.componentsStarted:
+	default:
+		return // the hooks ask their components
+	}
 	for i := range problems {
 		if p := &problems[i]; component.LacksSpace(*p) {
 			holders := s.broker.Holders(p.Code == "backlog_quota_exceeded")
@@ -41,18 +46,20 @@ func (s *server) describeHolder(h broker.Holder) string {
 	if h.Largest.IsRouteQueue() { // the holder has no name unless the queue is loaded
 		h.Name, routes = uplink.QueueSubscription, "all mqtt routes with its target"
 	}
-	who, remedy := fmt.Sprintf("Subscription %q", h.Name), "start its consumer, or run "+component.DeleteCommand(h)
-	switch route := s.cursors.RouteOf(h.Largest, h.Name); {
+	who, remedy := fmt.Sprintf("Subscription %q", h.Name), "let its consumer catch up, or stop the consumer and run "+component.DeleteCommand(h, false)
+	route := s.cursors.RouteOf(h.Largest, h.Name)
+	discard := edge.CommandLine("wayside uplink routes delete", route)
+	switch {
 	case route != "" && s.uplink.SystemSubscription(h.Largest, h.Name).Active:
-		who, remedy = "Route "+route, "see wayside uplink status or, to discard it, remove "+routes+", reload and run wayside uplink routes delete "+route
+		who, remedy = "Route "+route, "see wayside uplink status; to discard it, remove "+routes+", run wayside reload and run "+discard
 	case route != "":
-		who, remedy = "The removed route "+route, "run wayside uplink routes delete "+route
+		who, remedy = "The removed route "+route, "run "+discard
 	case edge.IsCopier(h.Name) && s.uplink.SystemSubscription(h.Largest, h.Name).Active:
 		who, remedy = "The input of the mqtt routes", "see wayside uplink status"
 	case h.Kind == broker.HeldByRetention:
-		who, remedy = "Retention", "shorten the retention policy, or run wayside topics delete "+h.Largest.String()
+		who, remedy = "Retention", "shorten the retention policy of the topic or its namespace"
 	case h.Name == "":
-		who, remedy = "A backlog", fmt.Sprintf("see wayside subscriptions list %s, and run wayside subscriptions delete %[1]s NAME", h.Largest)
+		who, remedy = "A backlog", "see "+edge.CommandLine("wayside subscriptions list", h.Largest.String())
 	case h.Name == api.DeadLetterSubscription:
 		who, remedy = "The dead-letter queue", "see wayside uplink dlq list, and run wayside uplink dlq retry --all or wayside uplink dlq drop --all"
 	}

@@ -9,6 +9,7 @@ import (
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge"
 	"wayside/edge/units"
 	"wayside/uplink"
 	"wayside/uplink/api"
@@ -103,6 +104,7 @@ func DescribeOrphanedRoute(r api.OrphanedRoute) string {
 	if r.Configured {
 		state, where = "holds", " that it no longer forwards"
 	}
-	return fmt.Sprintf("route %s %s %s (%s) in %s%s; restore the route to send that backlog, or discard it with wayside uplink routes delete %[1]s",
-		r.Name, state, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"), where)
+	return fmt.Sprintf("route %s %s %s (%s) in %s%s; restore the route to send that backlog, or discard it with %s",
+		r.Name, state, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"), where,
+		edge.CommandLine("wayside uplink routes delete", r.Name))
 }

@@ -196,6 +196,21 @@ func waitCommand(env *command.Env) *cobra.Command {
 	})
 }
 
+// refusedObject returns the cloud's URL, and the cloud topic that r.Reason is about.
+func refusedObject(r *api.Status) string {
+	for i := range r.Topics {
+		if t := &r.Topics[i]; t.Reason == r.Reason {
+			return t.Target + " at " + r.URL
+		}
+	}
+	for i := range r.Downlinks {
+		if d := &r.Downlinks[i]; d.Reason == r.Reason {
+			return d.From + " at " + r.URL
+		}
+	}
+	return r.URL
+}
+
 func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progress) (*api.Status, error) {
 	refused := 0
 	for peak := int64(0); ; command.Sleep(ctx, drainPollInterval) {
@@ -219,7 +234,7 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 		default:
 			refused++
 			if refused == refusedPolls {
-				return nil, exit.New(exit.Failure, "the cloud refused the uplink", r.URL, r.Reason+"; fix the cause, then run wayside reload")
+				return nil, exit.New(exit.Failure, "the cloud refused the uplink", refusedObject(r), r.Reason+"; fix the cause, then run wayside reload")
 			}
 		}
 		detail := r.Reason
