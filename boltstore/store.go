@@ -115,7 +115,6 @@ func (s *Store) Stats() edge.StoreStats {
 		FileLimit:     s.opts.FileLimit,
 		Commits:       s.commits.Load(),
 		Syncs:         s.syncs.Load(),
-		WrittenData:   s.written.Load(),
 		Failed:        s.committer.failure(),
 		RecoveryNotes: slices.Clone(s.recoveryNotes),
 		Damage:        s.loss.report(),

@@ -13,6 +13,18 @@ const CopierPrefix = "wayside.copy."
 // routes do not change what local clients see.
 func IsCopier(subscription string) bool { return strings.HasPrefix(subscription, CopierPrefix) }
 
+// RuleSubscriptionPrefix, followed by a rule's name, is the rule's subscription on each of its sources.
+const RuleSubscriptionPrefix = "wayside.rule."
+
+// MQTTSubscription is the subscription through which the MQTT listener routes the messages of a topic.
+const MQTTSubscription = "wayside.mqtt"
+
+// IsOwnReader reports whether a subscription is that of the MQTT listener, a rule or a copier. These process a message at
+// once, but acknowledge it only at their next checkpoint.
+func IsOwnReader(subscription string) bool {
+	return subscription == MQTTSubscription || strings.HasPrefix(subscription, RuleSubscriptionPrefix) || IsCopier(subscription)
+}
+
 // IsListed reports whether a topic appears in listings. Those that only hold the backlog of MQTT routes do not.
 func (t TopicName) IsListed() bool { return !t.IsRouteQueue() && WholeOfPart(t) == t }
 

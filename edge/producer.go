@@ -82,6 +82,12 @@ func IsInternalProducer(name string) bool {
 		strings.HasPrefix(name, CopyProducerPrefix)
 }
 
+// IsDerivingProducer reports whether a producer is that of a rule or a downlink. Its messages are results and commands,
+// and their absence says nothing about a device.
+func IsDerivingProducer(name string) bool {
+	return strings.HasPrefix(name, RuleProducerPrefix) || strings.HasPrefix(name, InternalProducerPrefix)
+}
+
 // ownerSeparator precedes the owner in a producer key.
 const ownerSeparator = "\x00"
 

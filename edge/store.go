@@ -291,7 +291,6 @@ type StoreStats struct {
 	Reclaiming    bool // the store is freeing the space of deleted entries, so FreeBytes may grow
 	Commits       int64
 	Syncs         int64    `metric:"wayside_store_syncs_total" help:"Syncs of the store to disk."`
-	WrittenData   int64    // bytes of entries committed since startup
 	Failed        error    // why publishes are rejected, or nil
 	RecoveryNotes []string `metric:"wayside_store_recovery_notes" help:"Recovery events at startup, such as damage found; wayside status lists them."`
 	Damage        Damage

@@ -223,7 +223,10 @@ func (u *Uplink) routeStatus() []api.RouteStatus {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, r := range u.routes.Load().Routes {
-		s := api.RouteStatus{Name: r.Name, From: cmp.Or(r.MQTT, r.From), To: r.To, State: api.Idle, RateLimit: r.RateLimit, Linger: r.Linger.Seconds()}
+		s := api.RouteStatus{
+			Name: r.Name, From: cmp.Or(r.MQTT, r.From), Except: r.Except, To: r.To,
+			State: api.Idle, RateLimit: r.RateLimit, Linger: r.Linger.Seconds(),
+		}
 		if since := u.pauses.pausedSince(r.Name); since != nil {
 			s.State, s.Reason, s.PausedSince = api.Paused, pausedReason, api.NewTime(*since)
 		}

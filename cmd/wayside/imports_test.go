@@ -21,7 +21,7 @@ var (
 
 // forComponents lists the packages that a component may import, apart from its own packages.
 var forComponents = slices.Concat(core, codec, []string{
-	"edge/component", "edge/inproc", "edge/pattern/...", "edge/internal/async", "edge/frontend/tap", "edge/admin/rest",
+	"edge/component", "edge/activity", "edge/inproc", "edge/pattern/...", "edge/internal/async", "edge/frontend/tap", "edge/admin/rest",
 })
 
 // componentOf returns the name and the folder of the component that pkg belongs to, or empty strings. Every folder of
@@ -82,7 +82,7 @@ var layers = []struct {
 	{"edge/admin/admintest", slices.Concat(codec, []string{"edge/..."})},
 	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/pattern/filter", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern/..."})},
-	{"edge/component", slices.Concat(core, []string{"edge/admin/rest", "edge/frontend/tap", "edge/pattern"})},
+	{"edge/component", slices.Concat(core, []string{"edge/activity", "edge/admin/rest", "edge/frontend/tap", "edge/pattern"})},
 	{"edge/frontend/auth", slices.Concat(core, []string{"edge/pattern/filter"})},
 	{"edge/frontend/tap", slices.Concat(codec, []string{"edge/frontend/clients"})},
 	{"edge/inproc", slices.Concat(core, codec, []string{"edge/internal/async"})},
@@ -116,7 +116,7 @@ var libraries = map[string][]string{
 	"github.com/go-jose/...":                 {"edge/frontend/auth"},
 	"github.com/tg123/go-htpasswd":           {"edge/frontend/auth"},
 	"golang.org/x/crypto/...":                {"edge/frontend/auth"},
-	"github.com/google/btree":                {"edge/frontend/mqtt/kvlog", "edge/frontend/mqtt/internal/nametree"},
+	"github.com/google/btree":                {"edge/frontend/mqtt/kvlog", "edge/activity"},
 	"github.com/expr-lang/expr/...":          {"edge/rules/engine"},
 	"github.com/twmb/avro/...":               nil, // a reference for tests only
 }

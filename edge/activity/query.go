@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"wayside/edge"
@@ -11,7 +12,7 @@ import (
 
 // Value is the payload of a message.
 type Value struct {
-	Prefix []byte // its first bytes, at most 128; the caller owns them
+	Prefix []byte // its first bytes, at most MaxValueBytes
 	Size   int    // its size in bytes; -1 if it is unknown, encrypted, chunked or too large to decompress
 	Schema int64  // the schema version, or -1
 }
@@ -24,19 +25,23 @@ type Topic struct {
 	Last      Value
 	// Sampled means that some entries of the last minute were not inspected.
 	Sampled bool
-	// Evicted means that keys were dropped in the last 24 hours because of MaxKeys, or that the
+	// Evicted means that keys were dropped in the last 24 hours for lack of memory, or that the
 	// topic is not tracked because of MaxTopics.
 	Evicted bool
 }
 
 // Key is the state of one message key. Messages without a key have the empty key.
 type Key struct {
-	Name      string // the first 96 bytes of the key
+	Topic     edge.TopicName
+	Name      string // an MQTT topic name, or the first 96 bytes of another key
+	MQTT      bool   // Name is an MQTT topic name
+	Live      bool   // see Message.Live
 	Truncated bool   // the key is longer than Name
 	Last      Value
 	Age       time.Duration // the age of the last message
 	Interval  time.Duration // the usual time between messages; 0 if it is not known yet
 	Messages  int64         // the number of messages since the key is tracked
+	Rate      float64       // recent messages per second; 0 before the second message
 	Silent    bool
 }
 
@@ -46,15 +51,15 @@ func (tr *Tracker) Topic(name edge.TopicName) Topic {
 	defer tr.mu.Unlock()
 	now, t := tr.nowLocked(), tr.topics[name]
 	if t == nil {
-		return Topic{Last: Value{Size: -1, Schema: -1}, Evicted: len(tr.topics) == MaxTopics}
+		return Topic{Last: Value{Size: -1, Schema: -1}, Evicted: len(tr.topics) >= MaxTopics}
 	}
 	result := Topic{
-		Last:    t.value.export(),
-		Sampled: t.lastSkip > 0 && now-t.lastSkip < time.Minute,
-		Evicted: t.lastEviction > 0 && now-t.lastEviction < protection,
+		Last:    t.value.export(nil),
+		Sampled: t.scope.lastSkip > 0 && now-t.scope.lastSkip < time.Minute,
+		Evicted: t.scope.lastEviction > 0 && now-t.scope.lastEviction < protection,
 	}
 	first, last := int64(now/time.Minute)-Minutes+1, int64(t.lastSeen/time.Minute)
-	if last >= first {
+	if last >= first && t.perMinute != [Minutes]uint32{} {
 		result.PerMinute = make([]uint32, Minutes)
 		for m := max(first, 0); m <= last; m++ {
 			result.PerMinute[m-first] = t.perMinute[m%Minutes]
@@ -63,61 +68,144 @@ func (tr *Tracker) Topic(name edge.TopicName) Topic {
 	return result
 }
 
-// Keys returns at most limit keys of a topic that contain search, the silent ones first and
-// otherwise by name. It also returns how many keys match, and how many of those are silent.
-func (tr *Tracker) Keys(name edge.TopicName, search string, limit int) (keys []Key, total, silent int) {
-	tr.mu.Lock()
-	defer tr.mu.Unlock()
-	now, t := tr.nowLocked(), tr.topics[name]
-	type match struct {
-		*keyRecord
-		rank int // 0 if silent, else 1
+// exportLocked describes k, and copies its value to buffer.
+func (tr *Tracker) exportLocked(k *keyRecord, now time.Duration, buffer []byte) Key {
+	key := Key{
+		Topic: k.topic.name, Name: string(k.name), MQTT: k.scope == &tr.names, Live: k.live, Last: k.value.export(buffer),
+		Age: now - k.last.at, Messages: k.last.messages, Rate: k.rate(now), Silent: k.silent(now),
 	}
-	var matches []match
-	for _, k := range tr.keys {
-		if k.topic != t || !bytes.Contains(k.namePrefix(), []byte(search)) {
-			continue
-		}
-		rank := 1
-		if k.silent(now) {
-			rank = 0
-			silent++
-		}
-		matches = append(matches, match{k, rank})
+	if key.Truncated = !key.MQTT && len(key.Name) > maxKeyBytes; key.Truncated {
+		key.Name = key.Name[:maxKeyBytes]
 	}
-	slices.SortFunc(matches, func(a, b match) int {
-		return cmp.Or(cmp.Compare(a.rank, b.rank), bytes.Compare(a.namePrefix(), b.namePrefix()))
-	})
-	for _, k := range matches[:min(len(matches), limit)] {
-		key := Key{
-			Name: string(k.namePrefix()), Truncated: k.nameSize > maxKeyBytes, Last: k.value.export(),
-			Age: now - k.lastSeen, Messages: k.messages, Silent: k.rank == 0,
-		}
-		if k.regular() {
-			key.Interval, _ = k.usualIntervals()
-		}
-		keys = append(keys, key)
+	if k.regular {
+		key.Interval, _ = k.usualIntervals()
 	}
-	return keys, len(matches), silent
+	return key
 }
 
-func (k *keyRecord) namePrefix() []byte { return k.name[:min(k.nameSize, maxKeyBytes)] }
+// each calls visit, without the lock, for the keys of a scope that have a prefix. The value is valid only during the call.
+func (tr *Tracker) each(s *scope, prefix []byte, visit func(*Key)) {
+	const step = 64 // keys that are copied while the lock is held
+	keys := make([]Key, step)
+	from := &keyRecord{scope: s, name: slices.Clone(prefix)}
+	for n := step; n == step; {
+		n = 0
+		tr.mu.Lock()
+		now := tr.nowLocked()
+		var last []byte
+		tr.keys.AscendGreaterOrEqual(from, func(k *keyRecord) bool {
+			if k.scope != s || !bytes.HasPrefix(k.name, prefix) {
+				return false
+			}
+			keys[n] = tr.exportLocked(k, now, keys[n].Last.Prefix)
+			last = k.name
+			n++
+			return n < step
+		})
+		from.name = append(append(from.name[:0], last...), 0)
+		tr.mu.Unlock()
+		for i := range n {
+			visit(&keys[i])
+		}
+	}
+}
 
-// SilentKeys returns the number of silent keys of each topic that has any.
-func (tr *Tracker) SilentKeys() map[edge.TopicName]int {
+// EachName calls visit for each MQTT topic name with a prefix. visit may block, and must not retain the key or its value.
+// A name that is added or evicted meanwhile may be missed. EachName returns the number of evictions of names so far, and
+// whether any name was longer than MaxNameBytes.
+func (tr *Tracker) EachName(prefix string, visit func(*Key)) (evictions int64, longNames bool) {
+	tr.each(&tr.names, []byte(prefix), visit)
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	now, byRecord := tr.nowLocked(), map[*topicRecord]int{}
-	for _, k := range tr.keys {
-		if k.silent(now) {
-			byRecord[k.topic]++
+	return tr.names.evictions, tr.longNames
+}
+
+// HasName reports whether an MQTT topic name is tracked.
+func (tr *Tracker) HasName(name string) bool {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	tr.probe.scope = &tr.names
+	tr.probe.name = append(tr.probe.name[:0], name...)
+	return tr.keys.Has(&tr.probe)
+}
+
+// Keys returns the first limit keys of a topic that contain search, the silent ones first and otherwise in the order of
+// CompareNames. It also returns how many keys match, and how many of those are silent.
+func (tr *Tracker) Keys(name edge.TopicName, search string, limit int) (keys []Key, total, silent int) {
+	tr.mu.Lock()
+	t := tr.topics[name]
+	tr.mu.Unlock()
+	if t == nil {
+		return nil, 0, 0
+	}
+	tr.each(t.scope, nil, func(k *Key) {
+		if k.Topic != name || !strings.Contains(k.Name, search) {
+			return
+		}
+		total++
+		if k.Silent {
+			silent++
+		}
+		keys = insertKey(keys, k, limit)
+	})
+	return keys, total, silent
+}
+
+// insertKey adds a copy of k to keys, which are in the order of Keys, and keeps the first limit of them.
+func insertKey(keys []Key, k *Key, limit int) []Key {
+	i, _ := slices.BinarySearchFunc(keys, k, func(a Key, b *Key) int {
+		switch {
+		case a.Silent == b.Silent:
+			return CompareNames(a.Name, b.Name)
+		case a.Silent:
+			return -1
+		}
+		return 1
+	})
+	if i >= limit {
+		return keys
+	}
+	keys = slices.Insert(keys[:min(len(keys), limit-1)], i, *k)
+	keys[i].Last.Prefix = slices.Clone(k.Last.Prefix)
+	return keys
+}
+
+// SilentKeys returns the number of silent keys of each topic that has any, and up to limit of those keys, the most
+// recently seen first.
+func (tr *Tracker) SilentKeys(limit int) (counts map[edge.TopicName]int, keys []Key) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	now := tr.nowLocked()
+	counts = map[edge.TopicName]int{}
+	for k := tr.regular.newest; k != nil; k = k.older {
+		if !k.silent(now) {
+			continue
+		}
+		counts[k.topic.name]++
+		if len(keys) < limit {
+			keys = append(keys, tr.exportLocked(k, now, nil))
 		}
 	}
-	byName := make(map[edge.TopicName]int, len(byRecord))
-	for name, t := range tr.topics {
-		if n := byRecord[t]; n > 0 {
-			byName[name] = n
+	return counts, keys
+}
+
+// CompareNames orders names by their bytes, but numbers in them by value, so that plug-2 precedes plug-10. It returns 0
+// only for equal names.
+func CompareNames(a, b string) int {
+	const digits = "0123456789"
+	isDigit := func(c byte) bool { return '0' <= c && c <= '9' }
+	x, y := a, b
+	for x != "" && y != "" {
+		order, i, j := cmp.Compare(x[0], y[0]), 1, 1
+		if isDigit(x[0]) && isDigit(y[0]) {
+			i, j = len(x)-len(strings.TrimLeft(x, digits)), len(y)-len(strings.TrimLeft(y, digits))
+			m, n := strings.TrimLeft(x[:i], "0"), strings.TrimLeft(y[:j], "0")
+			order = cmp.Or(cmp.Compare(len(m), len(n)), strings.Compare(m, n))
 		}
+		if order != 0 {
+			return order
+		}
+		x, y = x[i:], y[j:]
 	}
-	return byName
+	return cmp.Or(cmp.Compare(len(x), len(y)), strings.Compare(a, b))
 }

@@ -1,13 +1,13 @@
 package activity
 
 import (
+	"bytes"
 	"encoding/binary"
 	"hash/maphash"
-	"maps"
-	"math/rand/v2"
-	"slices"
 	"sync"
 	"time"
+
+	"github.com/google/btree"
 
 	"wayside/edge"
 	"wayside/wire"
@@ -17,13 +17,12 @@ import (
 // Limits of a Tracker.
 const (
 	MaxTopics = 2048 // further topics are not tracked until there is room
-	MaxKeys   = 2048 // over all topics
 	Minutes   = 30   // the length of Topic.PerMinute
 
-	retention  = 7 * 24 * time.Hour // how long a key or topic without messages is kept
+	retention  = 7 * 24 * time.Hour // how long a silent key or an idle topic is kept
 	protection = 24 * time.Hour     // how long a silent key or an idle topic is safe from eviction
 
-	evictionSamples = 8 // keys among which the one to evict is chosen
+	initialLimit = 768 << 10 // bytes for keys until Resize; about 2,000 keys
 )
 
 // The budgets for inspection, in messages per second. Inspection delays the store's goroutine.
@@ -45,25 +44,39 @@ type Tracker struct {
 	now  func() time.Duration
 	seed maphash.Seed
 
-	mu        sync.Mutex // leaf; guards the fields below
-	topics    map[edge.TopicName]*topicRecord
-	keys      []*keyRecord
-	byHash    map[uint64]*keyRecord
-	spent     spending
-	lastSweep time.Duration
-	batches   wire.BatchReader
+	mu           sync.Mutex // leaf; guards the fields below
+	topics       map[edge.TopicName]*topicRecord
+	names        scope                     // the MQTT topic names of all topics
+	keys         *btree.BTreeG[*keyRecord] // ordered by scope and name
+	regular      keyList
+	crowded      *scope     // has had the most irregular keys
+	bytes, limit int64      // of the keys
+	probe        keyRecord  // the search key, kept here to avoid an allocation
+	spare        *keyRecord // the last evicted record, for reuse
+	scopes       int64      // the last scope.id
+	longNames    bool
+	spent        spending
+	lastSweep    time.Duration
+	batches      wire.BatchReader
+}
+
+// scope is a set of keys with distinct names: those of one topic, or the MQTT topic names.
+type scope struct {
+	id           int64
+	irregular    keyList
+	lastSkip     time.Duration // when an entry was last not inspected; 0 if never
+	lastEviction time.Duration
+	evictions    int64
 }
 
 // topicRecord is the state of one topic. Its times are readings of Tracker.now.
 type topicRecord struct {
-	salt         uint64 // distinguishes the hashes of its keys from those of other topics
-	lastSeen     time.Duration
-	lastSkip     time.Duration // when an entry was last not inspected; 0 if never
-	lastEviction time.Duration // when a key was last evicted or not admitted; 0 if never
-	spent        spending
-	keys         int
-	perMinute    [Minutes]uint32 // indexed by the minute modulo Minutes, up to that of lastSeen
-	value        value
+	name      edge.TopicName
+	scope     *scope
+	lastSeen  time.Duration
+	spent     spending
+	perMinute [Minutes]uint32 // indexed by the minute modulo Minutes, up to that of lastSeen
+	value     value
 }
 
 // spending is the part of a budget that was used in one second.
@@ -83,29 +96,90 @@ func Uptime() func() time.Duration {
 
 // NewTracker returns an empty Tracker. now returns a positive, monotonic time; see Uptime.
 func NewTracker(now func() time.Duration) *Tracker {
-	return &Tracker{now: now, seed: maphash.MakeSeed(), topics: map[edge.TopicName]*topicRecord{}, byHash: map[uint64]*keyRecord{}}
+	const degree = 16
+	less := func(a, b *keyRecord) bool {
+		if a.scope != b.scope {
+			return a.scope.id < b.scope.id
+		}
+		return bytes.Compare(a.name, b.name) < 0
+	}
+	tr := &Tracker{now: now, seed: maphash.MakeSeed(), topics: map[edge.TopicName]*topicRecord{}, keys: btree.NewG(degree, less), limit: initialLimit}
+	tr.crowded = &tr.names
+	return tr
+}
+
+// Resize changes the limit for keys, evicts those above it, and returns the bytes in use.
+func (tr *Tracker) Resize(limit int64) int64 {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	tr.limit = limit
+	tr.evictLocked(tr.nowLocked())
+	return tr.bytes
+}
+
+// AddMQTTTopic declares that a topic stores MQTT messages. Its keys then come from See instead of Observe.
+func (tr *Tracker) AddMQTTTopic(name edge.TopicName) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	if t := tr.topics[name]; t == nil || t.scope != &tr.names {
+		tr.forgetLocked(t)
+		tr.addTopicLocked(name, &tr.names, tr.nowLocked())
+	}
+}
+
+func (tr *Tracker) addTopicLocked(name edge.TopicName, s *scope, now time.Duration) *topicRecord {
+	t := &topicRecord{name: name, scope: s, lastSeen: now, value: value{size: -1, schema: -1}}
+	tr.topics[name] = t
+	return t
+}
+
+// Message is a routed MQTT message.
+type Message struct {
+	Topic   edge.TopicName // stores the messages of Name; see AddMQTTTopic
+	Name    string
+	Payload []byte
+	Live    bool // it is routed from memory, so that its mapping decides whether it is stored
+	Event   bool // its sender has no schedule, so that Name is never silent
+}
+
+// See records an MQTT message, and does not retain its payload. It allocates only for a new name or a longer value.
+func (tr *Tracker) See(m Message) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	now, t := tr.nowLocked(), tr.topics[m.Topic]
+	if len(m.Name) > MaxNameBytes {
+		tr.longNames = true
+	} else if t != nil {
+		tr.probe.name = append(tr.probe.name[:0], m.Name...)
+		k := tr.takeLocked(t, now)
+		k.live = m.Live
+		k.value.set(m.Payload, true, -1)
+		k.see(now, m.Event)
+		tr.putLocked(k, now)
+	}
 }
 
 // Observe records a stored entry with the given number of messages. It does not retain data. If data
-// is nil, the messages are only counted. Once its records exist, Observe allocates only to decompress.
-func (tr *Tracker) Observe(name edge.TopicName, messages int32, data []byte) {
+// is nil, the messages are only counted. event is as in Message. Once its records exist, Observe allocates
+// only to decompress.
+func (tr *Tracker) Observe(name edge.TopicName, messages int32, data []byte, event bool) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	now := tr.nowLocked()
 	t := tr.topics[name]
 	if t == nil {
-		if len(tr.topics) == MaxTopics {
+		if len(tr.topics) >= MaxTopics {
 			return
 		}
-		t = &topicRecord{salt: rand.Uint64(), lastSeen: now, value: value{size: -1, schema: -1}}
-		tr.topics[name] = t
+		tr.scopes++
+		t = tr.addTopicLocked(name, &scope{id: tr.scopes}, now)
 	}
 	t.count(now, messages)
 	t.spent.advance(now)
 	tr.spent.advance(now)
 	affordable := t.spent.used < topicBudget && tr.spent.used < totalBudget || t.spent.used == 0 && tr.spent.used < firstEntryBudget
-	if !affordable || !tr.inspectLocked(t, now, data) {
-		tr.skipLocked(t, now)
+	if inspected := affordable && tr.inspectLocked(t, now, data, event); !inspected && t.scope != &tr.names {
+		tr.skipLocked(t.scope, now)
 	}
 }
 
@@ -120,7 +194,7 @@ func (t *topicRecord) count(now time.Duration, messages int32) {
 }
 
 // inspectLocked records the keys and values of an entry. It reports whether it could read all keys.
-func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte) bool {
+func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte, event bool) bool {
 	var m wire.Message
 	if data == nil || m.ParseStored(data) != nil || m.NumMessages > topicBudget {
 		return false
@@ -131,16 +205,23 @@ func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte)
 	}
 	t.spent.used += cost
 	tr.spent.used += cost
-	schema := int64(-1)
+	schema := int32(-1)
 	if len(m.SchemaVersion) == 8 {
-		schema = int64(binary.BigEndian.Uint64(m.SchemaVersion))
+		schema = int32(binary.BigEndian.Uint64(m.SchemaVersion))
 	}
 	record := func(key, payload []byte, readable bool) {
 		t.value.set(payload, readable, schema)
-		if k := tr.keyLocked(t, now, key); k != nil {
-			k.see(now)
-			k.value = t.value
+		if t.scope == &tr.names {
+			return
 		}
+		tr.probe.name = append(tr.probe.name[:0], key[:min(len(key), maxKeyBytes)]...)
+		if len(key) > maxKeyBytes {
+			tr.probe.name = binary.BigEndian.AppendUint64(tr.probe.name, maphash.Bytes(tr.seed, key))
+		}
+		k := tr.takeLocked(t, now)
+		k.value.set(payload, readable, schema)
+		k.see(now, event || len(key) == 0 && t.name.LikePartition()) // a producer may leave a partition for another
+		tr.putLocked(k, now)
 	}
 	if !m.IsChunk() && tr.batches.Walk(&m, limit, func(key, payload []byte) { record(key, payload, true) }) == nil {
 		return true
@@ -155,54 +236,97 @@ func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte)
 
 // skipLocked notes that the keys of an entry are unknown. Keys that are silent already remain so
 // until they are seen.
-func (tr *Tracker) skipLocked(t *topicRecord, now time.Duration) {
-	if now-t.lastSkip > minSilence {
-		for _, k := range tr.keys {
-			if k.topic == t {
+func (tr *Tracker) skipLocked(s *scope, now time.Duration) {
+	if now-s.lastSkip > minSilence {
+		for k := tr.regular.oldest; k != nil; k = k.newer {
+			if k.scope == s {
 				k.wasSilent = k.silent(now)
 			}
 		}
 	}
-	t.lastSkip = now
+	s.lastSkip = now
 }
 
-// keyLocked returns the record of a key, which it creates if necessary, or nil if there is no room.
-func (tr *Tracker) keyLocked(t *topicRecord, now time.Duration, key []byte) *keyRecord {
-	hash := maphash.Bytes(tr.seed, key) ^ t.salt
-	k := tr.byHash[hash]
-	if k != nil {
+// takeLocked returns the record of the key tr.probe.name, which it creates if necessary. The caller must update it
+// and call putLocked.
+func (tr *Tracker) takeLocked(t *topicRecord, now time.Duration) *keyRecord {
+	tr.probe.scope = t.scope
+	if k, ok := tr.keys.Get(&tr.probe); ok {
+		tr.unlinkLocked(k)
+		k.topic = t
 		return k
 	}
-	if len(tr.keys) < MaxKeys {
+	k := tr.spare
+	tr.spare = nil
+	if k == nil || cap(k.name) > 2*len(tr.probe.name) {
 		k = new(keyRecord)
-		tr.keys = append(tr.keys, k)
-	} else {
-		k = tr.evictLocked(now)
 	}
-	if k == nil {
-		t.lastEviction = now
-		return nil
+	*k = keyRecord{
+		scope: t.scope, topic: t, name: overwrite(k.name, tr.probe.name), value: k.value,
+		firstSeen: now, lastReport: now, since: mark{now, 1}, next: mark{now, 1},
 	}
-	*k = keyRecord{topic: t, hash: hash, firstSeen: now, lastReport: now, nameSize: int32(len(key))}
-	copy(k.name[:], key)
-	tr.byHash[hash] = k
-	t.keys++
+	tr.keys.ReplaceOrInsert(k)
 	return k
 }
 
-// evictLocked frees a record for reuse. It returns nil if it finds only protected keys.
-func (tr *Tracker) evictLocked(now time.Duration) (victim *keyRecord) {
-	for range evictionSamples {
-		if k := tr.keys[rand.IntN(len(tr.keys))]; k.evictable(now) && (victim == nil || k.evictsBefore(victim)) {
+// putLocked makes k the most recently used key.
+func (tr *Tracker) putLocked(k *keyRecord, now time.Duration) {
+	tr.listOf(k).push(k)
+	tr.bytes += k.bytes()
+	if k.scope.irregular.size > tr.crowded.irregular.size {
+		tr.crowded = k.scope
+	}
+	tr.evictLocked(now)
+}
+
+func (tr *Tracker) unlinkLocked(k *keyRecord) {
+	tr.listOf(k).remove(k)
+	tr.bytes -= k.bytes()
+}
+
+func (tr *Tracker) listOf(k *keyRecord) *keyList {
+	if k.regular {
+		return &tr.regular
+	}
+	return &k.scope.irregular
+}
+
+// evictLocked removes keys until the rest fit the limit. A plain LRU policy would evict the silent keys first, and
+// would let a topic with unique keys, such as order IDs, displace the sensors of all topics.
+func (tr *Tracker) evictLocked(now time.Duration) {
+	for tr.bytes > tr.limit {
+		if tr.crowded.irregular.size == 0 {
+			for _, t := range tr.topics {
+				if t.scope.irregular.size > tr.crowded.irregular.size {
+					tr.crowded = t.scope
+				}
+			}
+		}
+		victim := tr.crowded.irregular.oldest
+		if k := tr.regular.oldest; victim == nil || k != nil && now-k.last.at > protection && k.silent(now) {
 			victim = k
 		}
+		tr.removeLocked(victim)
+		victim.scope.lastEviction = now
+		victim.scope.evictions++
+		tr.spare = victim
 	}
-	if victim != nil {
-		delete(tr.byHash, victim.hash)
-		victim.topic.keys--
-		victim.topic.lastEviction = now
+}
+
+func (tr *Tracker) removeLocked(k *keyRecord) {
+	tr.keys.Delete(k)
+	tr.unlinkLocked(k)
+}
+
+// removeFromLocked removes the keys of a list that match, and returns their number.
+func (tr *Tracker) removeFromLocked(l *keyList, match func(*keyRecord) bool) (removed int) {
+	for k := l.oldest; k != nil; k = k.newer { // a removal leaves k.newer intact
+		if match(k) {
+			tr.removeLocked(k)
+			removed++
+		}
 	}
-	return victim
+	return removed
 }
 
 // nowLocked returns the current time. Once a minute, it first removes what has expired.
@@ -213,34 +337,36 @@ func (tr *Tracker) nowLocked() time.Duration {
 	}
 	tr.lastSweep = now
 	maxIdle := retention
-	if len(tr.topics) == MaxTopics {
+	if len(tr.topics) >= MaxTopics {
 		maxIdle = protection
 	}
-	tr.removeKeysLocked(func(k *keyRecord) bool { return now-k.topic.lastSeen > maxIdle || now-k.lastSeen > retention })
-	maps.DeleteFunc(tr.topics, func(_ edge.TopicName, t *topicRecord) bool { return now-t.lastSeen > maxIdle })
+	tr.removeFromLocked(&tr.regular, func(k *keyRecord) bool { return now-k.last.at > retention })
+	for _, t := range tr.topics {
+		if now-t.lastSeen > maxIdle && t.scope != &tr.names {
+			tr.forgetLocked(t)
+		}
+	}
 	return now
 }
 
-func (tr *Tracker) removeKeysLocked(remove func(*keyRecord) bool) (removed int) {
-	tr.keys = slices.DeleteFunc(tr.keys, func(k *keyRecord) bool {
-		if !remove(k) {
-			return false
-		}
-		delete(tr.byHash, k.hash)
-		k.topic.keys--
-		removed++
-		return true
-	})
-	return removed
+// forgetLocked removes a topic, which may be nil, and its keys.
+func (tr *Tracker) forgetLocked(t *topicRecord) {
+	if t != nil {
+		ofTopic := func(k *keyRecord) bool { return k.topic == t }
+		tr.removeFromLocked(&tr.regular, ofTopic)
+		tr.removeFromLocked(&t.scope.irregular, ofTopic)
+		delete(tr.topics, t.name)
+	}
 }
 
 // ForgetTopic removes all records of a deleted topic.
 func (tr *Tracker) ForgetTopic(name edge.TopicName) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	if t := tr.topics[name]; t != nil {
-		tr.removeKeysLocked(func(k *keyRecord) bool { return k.topic == t })
-		delete(tr.topics, name)
+	now, t := tr.nowLocked(), tr.topics[name]
+	tr.forgetLocked(t)
+	if t != nil && t.scope == &tr.names { // the MQTT listener creates it again
+		tr.addTopicLocked(name, t.scope, now)
 	}
 }
 
@@ -249,5 +375,5 @@ func (tr *Tracker) ForgetSilent(name edge.TopicName) int {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	now, t := tr.nowLocked(), tr.topics[name]
-	return tr.removeKeysLocked(func(k *keyRecord) bool { return k.topic == t && k.silent(now) })
+	return tr.removeFromLocked(&tr.regular, func(k *keyRecord) bool { return k.topic == t && k.silent(now) })
 }

@@ -3,6 +3,7 @@ package activity
 import (
 	"bytes"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -32,6 +33,10 @@ func newFixture(t testing.TB) *fixture {
 	f := &fixture{t: t, time: time.Second}
 	f.Tracker = NewTracker(func() time.Duration { return f.time })
 	return f
+}
+
+func (f *fixture) observe(name edge.TopicName, messages int32, data []byte) {
+	f.Observe(name, messages, data, false)
 }
 
 func (f *fixture) entry(payload []byte, change func(*pulsarpb.MessageMetadata)) []byte {
@@ -72,19 +77,20 @@ func (f *fixture) report(count int, interval time.Duration, keys ...string) {
 	for range count {
 		f.time += interval
 		for _, key := range keys {
-			f.Observe(sensors, 1, f.single(key, "21.5"))
+			f.observe(sensors, 1, f.single(key, "21.5"))
 		}
 	}
 }
 
 func (f *fixture) wantSilent(want ...string) {
 	f.t.Helper()
-	keys, _, n := f.Keys(sensors, "", MaxKeys)
+	keys, _, n := f.Keys(sensors, "", 100)
 	var got []string
 	for _, k := range keys[:n] {
 		got = append(got, k.Name)
 	}
-	if count := f.SilentKeys()[sensors]; !slices.Equal(got, want) || count != len(want) {
+	counts, named := f.SilentKeys(100)
+	if count := counts[sensors]; !slices.Equal(got, want) || count != len(want) || len(named) != count {
 		f.t.Fatalf("silent keys = %q, counted as %d; want %q", got, count, want)
 	}
 }
@@ -131,17 +137,17 @@ func TestSilentKeyOutlastsANightOfUniqueKeys(t *testing.T) {
 	f.report(10, time.Minute, "dead", "alive")
 	for minute := range 600 {
 		for i := range 10 {
-			f.Observe([]edge.TopicName{sensors, orders}[i%2], 1, f.single(fmt.Sprint("id", minute, i), "x"))
+			f.observe([]edge.TopicName{sensors, orders}[i%2], 1, f.single(fmt.Sprint("id", minute, i), "x"))
 		}
 		f.report(1, time.Minute, "alive")
 	}
 	f.wantSilent("dead")
-	if len(f.keys) != MaxKeys || len(f.byHash) != MaxKeys || !f.Topic(orders).Evicted {
-		t.Errorf("%d keys and %d hashes, want %d and an eviction", len(f.keys), len(f.byHash), MaxKeys)
+	if f.bytes > initialLimit || f.keys.Len() < 2048 || !f.Topic(orders).Evicted {
+		t.Errorf("%d keys take %d bytes, want a full tracker and an eviction", f.keys.Len(), f.bytes)
 	}
 	f.time += retention + time.Minute
 	f.wantSilent()
-	if len(f.topics)+len(f.keys)+len(f.byHash) != 0 {
+	if len(f.topics)+f.keys.Len() != 0 || f.bytes != 0 {
 		t.Error("records remain after the retention period")
 	}
 }
@@ -153,7 +159,7 @@ func TestSkippedEntriesNeitherCauseNorClearSilence(t *testing.T) {
 	flood := f.batch(false, slices.Repeat([]string{"flood"}, topicBudget)...)
 	for range 10 {
 		f.time += 5 * time.Second
-		f.Observe(sensors, topicBudget, flood)
+		f.observe(sensors, topicBudget, flood)
 		f.report(1, 0, "rare") // over the budget
 	}
 	f.wantSilent("dead")
@@ -168,13 +174,13 @@ func TestManyTopicsDoNotMultiplyTheBudget(t *testing.T) {
 	var name edge.TopicName
 	for i := range 50 {
 		name = edge.TopicName{Local: strconv.Itoa(i)}
-		f.Observe(name, 1, large)
+		f.observe(name, 1, large)
 	}
 	if !f.Topic(name).Sampled {
 		t.Error("10 MiB were decompressed in one second")
 	}
 	f.time += time.Second
-	if f.Observe(name, 1, large); f.Topic(name).Last.Size < 0 {
+	if f.observe(name, 1, large); f.Topic(name).Last.Size < 0 {
 		t.Error("the entry was not inspected in the next second")
 	}
 }
@@ -182,14 +188,14 @@ func TestManyTopicsDoNotMultiplyTheBudget(t *testing.T) {
 func TestKeysOfEveryKindOfEntry(t *testing.T) {
 	f := newFixture(t)
 	long := strings.Repeat("k", maxKeyBytes)
-	f.Observe(sensors, 2, f.batch(false, "a", "b"))
-	f.Observe(sensors, 1, f.batch(true, "c"))
-	f.Observe(sensors, 1, f.single(long+"1", strings.Repeat("v", 1000)))
-	f.Observe(sensors, 1, f.single(long+"2", strings.Repeat("v", 1000)))
-	f.Observe(sensors, 1, f.entry([]byte("secret"), func(m *pulsarpb.MessageMetadata) {
+	f.observe(sensors, 2, f.batch(false, "a", "b"))
+	f.observe(sensors, 1, f.batch(true, "c"))
+	f.observe(sensors, 1, f.single(long+"1", strings.Repeat("v", 1000)))
+	f.observe(sensors, 1, f.single(long+"2", strings.Repeat("v", 1000)))
+	f.observe(sensors, 1, f.entry([]byte("secret"), func(m *pulsarpb.MessageMetadata) {
 		m.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: new("k"), Value: []byte("v")}}
 	}))
-	f.Observe(sensors, 1, []byte("not an entry"))
+	f.observe(sensors, 1, []byte("not an entry"))
 	var got []string
 	keys, _, _ := f.Keys(sensors, "", 10)
 	for _, k := range keys {
@@ -199,18 +205,18 @@ func TestKeysOfEveryKindOfEntry(t *testing.T) {
 		t.Errorf("keys = %q, want %q", got, want)
 	}
 	f.ForgetTopic(sensors)
-	if len(f.keys) != 0 || f.Topic(sensors).PerMinute != nil {
+	if f.keys.Len() != 0 || f.Topic(sensors).PerMinute != nil {
 		t.Error("a deleted topic is remembered")
 	}
 }
 
 func TestMessagesPerMinute(t *testing.T) {
 	f := newFixture(t)
-	f.Observe(sensors, 7, nil)
+	f.observe(sensors, 7, nil)
 	f.time += (Minutes - 2) * time.Minute
-	f.Observe(sensors, 5, nil)
+	f.observe(sensors, 5, nil)
 	f.time += 3 * time.Minute
-	f.Observe(sensors, 1, nil)
+	f.observe(sensors, 1, nil)
 	f.time += time.Minute
 	want := append(make([]uint32, Minutes-5), 5, 0, 0, 1, 0)
 	if got := f.Topic(sensors).PerMinute; !slices.Equal(got, want) {
@@ -222,10 +228,10 @@ func TestMemoryIsBounded(t *testing.T) {
 	f := newFixture(t)
 	data := f.single("k", "v")
 	for i := range 2 * MaxTopics {
-		f.Observe(edge.TopicName{Local: strconv.Itoa(i)}, 1, data)
+		f.observe(edge.TopicName{Local: strconv.Itoa(i)}, 1, data)
 	}
-	if size := len(f.topics)*int(unsafe.Sizeof(topicRecord{})) + len(f.keys)*int(unsafe.Sizeof(keyRecord{})); size > 1400<<10 {
-		t.Errorf("%d topics and %d keys take %d bytes", len(f.topics), len(f.keys), size)
+	if size := len(f.topics)*int(unsafe.Sizeof(topicRecord{})) + int(f.bytes); size > 1400<<10 {
+		t.Errorf("%d topics and %d keys take %d bytes", len(f.topics), f.keys.Len(), size)
 	}
 }
 
@@ -237,10 +243,10 @@ func TestObserveDoesNotAllocate(t *testing.T) {
 		f.time += time.Millisecond
 		n++
 		key = strconv.AppendInt(key[:0], int64(n), 10)
-		f.Observe(orders, 1, unique)
-		f.Observe(sensors, 2, batch)
+		f.observe(orders, 1, unique)
+		f.observe(sensors, 2, batch)
 	}
-	for range MaxKeys {
+	for range 5000 {
 		observe()
 	}
 	if allocs := testing.AllocsPerRun(1000, observe); allocs != 0 || f.Topic(orders).Sampled {
@@ -255,8 +261,65 @@ func BenchmarkObserve(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
 				f.time += step
-				f.Observe(sensors, 1, data)
+				f.observe(sensors, 1, data)
 			}
 		})
+	}
+}
+
+func TestSourcesOfEventsAreNeverSilent(t *testing.T) {
+	f := newFixture(t)
+	for range 20 {
+		f.time += time.Minute
+		f.Observe(sensors, 1, f.single("alarm", "93"), true)
+	}
+	for _, seconds := range []time.Duration{5, 40, 12, 300, 7, 95, 33, 600, 20, 61, 8} {
+		f.report(1, seconds*time.Second, "door")
+	}
+	f.time += 24 * time.Hour
+	f.wantSilent()
+}
+
+func TestSensorWithJitterAndOutagesStaysRegular(t *testing.T) {
+	f, random := newFixture(t), rand.New(rand.NewPCG(1, 2))
+	for i := range 50 {
+		interval := time.Minute + time.Duration(random.IntN(10)-5)*time.Second
+		if i > 40 && i%3 == 0 {
+			interval *= 2
+		}
+		f.report(1, interval, "flaky")
+	}
+	f.time += 10 * time.Minute
+	f.wantSilent("flaky")
+}
+
+func TestMQTTNamesAreTheKeysOfTheirTopicUnderAnyLoad(t *testing.T) {
+	f := newFixture(t)
+	f.AddMQTTTopic(sensors)
+	for i := range 20 {
+		f.time += time.Minute
+		for _, name := range []string{"home/hall", "home/garage"}[:2-i/10] {
+			f.See(Message{Topic: sensors, Name: name, Payload: []byte("21.5")})
+			f.observe(sensors, 1, f.single(name, "21.5"))
+		}
+		f.observe(sensors, 1, nil)
+		for j := range 1000 {
+			f.observe(orders, 1, f.single(fmt.Sprint(i, "-", j), "x"))
+		}
+	}
+	f.wantSilent("home/garage")
+	if keys, total, _ := f.Keys(sensors, "", 1); total != 2 || keys[0].Messages != 10 {
+		t.Errorf("got %d keys, first %+v; want 2, and each message counted once", total, keys)
+	}
+}
+
+func TestNumbersInNamesAreOrderedByValue(t *testing.T) {
+	want := []string{"", "plug", "plug-01", "plug-1", "plug-1/a", "plug-2", "plug-10", "plug-99999999999999999999999", "plug-a"}
+	for i, a := range want {
+		for j, b := range want {
+			if got := CompareNames(a, b); got != min(max(i-j, -1), 1) {
+				t.Errorf("CompareNames(%q, %q) = %d", a, b, got)
+			}
+		}
 	}
 }

@@ -57,6 +57,19 @@ func (s *savedBacklogs) remove(name edge.TopicName) {
 	delete(s.messages, name)
 }
 
+// WaitingSummaries is like SummariesWithQueues, but BacklogBytes and Subscriptions are those of
+// topic.SubscriptionSet.Waiting. The broker's own readers keep their topics loaded, so it loads none.
+func (b *Broker) WaitingSummaries() []edge.TopicSummary {
+	summaries := b.SummariesWithQueues()
+	for i := range summaries {
+		s := &summaries[i]
+		if t := b.topics.loaded(s.Name); t != nil {
+			s.BacklogBytes, s.Subscriptions = t.Subscriptions().Waiting()
+		}
+	}
+	return summaries
+}
+
 // EstimateBacklog returns the number of messages that the slowest subscription of a topic has not
 // acknowledged, without reading from the store. exact is false if it had to assume that all
 // messages have the same size.

@@ -22,6 +22,7 @@ type Stats struct {
 
 	MemoryRefusals  int64 `metric:"wayside_memory_refusals_total" help:"Objects and acknowledgments rejected because of limits.memory."`
 	MemoryEvictions int64 `metric:"wayside_memory_evictions_total" help:"Connections closed because smaller clients needed their memory."`
+	BufferedBytes   int64 // see topic.Env.BufferedBytes
 	Store           edge.StoreStats
 	Clock           clock.Status
 }
@@ -31,7 +32,7 @@ func (b *Broker) Stats() Stats {
 	st := Stats{
 		Gauges: topic.Measure(b.topics.snapshot()), Counters: b.env.Counters(), MemoryRefusals: b.pressure.Refusals(),
 		MemoryEvictions: b.limiter.Evictions().Count,
-		Store:           b.store.Stats(), Clock: b.clock.Status(),
+		Store:           b.store.Stats(), Clock: b.clock.Status(), BufferedBytes: b.env.BufferedBytes(),
 	}
 	st.RateIn, st.ThroughputIn, st.RateOut, st.ThroughputOut = b.env.Rates()
 	st.Topics = b.topics.count()

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/activity"
 	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/frontend/listener"
@@ -40,8 +41,8 @@ type Routes interface {
 	Forwards(edge.TopicName) bool
 	// Selects reports whether a route with mqtt selects an MQTT topic name.
 	Selects(name string) bool
-	// MQTTFilters returns the distinct filters of the routes with mqtt.
-	MQTTFilters() []string
+	// MQTTFilters returns the filters of the routes with mqtt, each with the exceptions that all its routes have.
+	MQTTFilters() map[string][]string
 	// Reserves reports whether the topic is used for dead letters, or if a route maps it to a reserved cloud topic.
 	Reserves(edge.TopicName) bool
 	// DownlinkTargets returns the local topics that downlinks write to.
@@ -71,6 +72,7 @@ type Env struct {
 	Store      edge.Store
 	Broker     *broker.Broker // nil until Open has returned
 	Tap        *tap.Hub
+	Activity   *activity.Tracker // the last values of keys
 
 	// Previous returns the value that a key had in the last run, or "" if that is unknown. It is valid from Start.
 	Previous func(path string) string

@@ -65,7 +65,6 @@ func (l *memLog) Append(m edge.Message, done func(edge.Entry, error)) {
 			return func() { refuse(err) }
 		}
 		e := l.topic.append(m, s.disk)
-		s.stats.WrittenData += int64(len(m.Data))
 		return func() {
 			m.Lease.Release()
 			done(e, nil)

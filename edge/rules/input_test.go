@@ -32,8 +32,8 @@ func TestFilterCountsAndCopiesRejections(t *testing.T) {
 	h.expect("out", "1", "3")
 	h.expect("wayside.rejected", "oops")
 	want := api.Rule{
-		Name: "r", From: "in", To: "out", Errors: DefaultErrors, State: api.Running, Sources: 1,
-		In: 4, Out: 2, BytesIn: 9, BytesOut: 2, BytesSaved: 7, Rejected: 1, LastRejection: "not JSON",
+		Name: "r", From: "in", To: "out", Errors: DefaultErrors, State: api.Running, Sources: 1, Steps: "where: " + positive.Where,
+		In: 4, Out: 2, BytesIn: 9, BytesOut: 2, Rejected: 1, LastRejection: "not JSON",
 	}
 	if got := h.processed(4); got != want {
 		t.Errorf("status %+v, want %+v", got, want)

@@ -4,13 +4,16 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	"golang.org/x/time/rate"
 
 	"wayside/edge"
 	"wayside/edge/rules/api"
 	"wayside/edge/topic"
+	"wayside/edge/units"
 )
 
 // counters are shared by the workers of one rule, and outlive them.
@@ -115,7 +118,7 @@ func (m *Manager) status(r *rule) api.Rule {
 	s := c.Load()
 	s.Name, s.From, s.To, s.Errors = r.Name, cmp.Or(r.MQTT, r.From), cmp.Or(r.ToMQTT, r.To), r.Errors
 	s.State, s.Reason, s.Sources = state, reason, len(workers)+deferred
-	s.BytesSaved = max(s.BytesIn-s.BytesOut, 0)
+	s.Steps = r.steps()
 	if deferred > 0 {
 		s.State, s.Reason = api.WaitingForMemory, fmt.Sprintf("no memory to read %d of the source topics; raise limits.memory", deferred)
 	}
@@ -135,6 +138,26 @@ func (m *Manager) status(r *rule) api.Rule {
 		}
 	}
 	return s
+}
+
+// steps returns api.Rule.Steps.
+func (r *rule) steps() string {
+	var lines []string
+	add := func(key, value string) {
+		if value != "" {
+			lines = append(lines, key+": "+value)
+		}
+	}
+	add("where", r.Where)
+	add("key", r.Key)
+	if d := r.Deadband; d != nil {
+		add("deadband", fmt.Sprintf("%s changes by %v", d.Of, d.Change))
+	}
+	if w := r.Window; w != nil {
+		add("window", fmt.Sprintf("%s every %s", strings.Join(slices.Sorted(maps.Keys(w.Of)), ", "), units.FormatDuration(w.Every)))
+	}
+	add("select", r.Select)
+	return strings.Join(lines, "\n")
 }
 
 // endIndex returns the index that the next message of t will get.

@@ -57,8 +57,9 @@ type Config struct {
 	Marker func(*edge.EntryMetadata) []byte
 	// OnStored receives each entry that a producer has stored, with its number of messages. data is
 	// nil for an entry of a transaction, which may yet be aborted. OnStored runs on the store's
-	// goroutine, and must neither block nor retain data. It may be nil.
-	OnStored func(topic edge.TopicName, messages int32, data []byte)
+	// goroutine, and must neither block nor retain data. derived is set for the entries of rules and downlinks, and for
+	// dead letters. It may be nil.
+	OnStored func(topic edge.TopicName, messages int32, data []byte, derived bool)
 	// SystemSubscription describes the broker's own subscriptions. It must not block: locks may be held.
 	// Nil means that there are none.
 	SystemSubscription func(topic edge.TopicName, subscription string) edge.SystemSubscription
@@ -126,6 +127,7 @@ type Env struct {
 
 	throttleQuota throttleQuota
 	decodeMu      sync.Mutex                // limits the admission of batches to one decompression buffer
+	buffered      atomic.Int64              // see BufferedBytes
 	diskFullAt    atomic.Pointer[time.Time] // the last rejected append; nil after a successful one
 	unstored      atomic.Int64              // see UnstoredBytes
 	reread        sync.Map                  // the open topics on which ExpectReread was called, as keys
@@ -171,3 +173,6 @@ func (env *Env) ClearCache() { env.cache.Clear() }
 func (env *Env) producerName() string {
 	return fmt.Sprintf("%s-%d-%d", env.cfg.Cluster, env.StartCount, env.nameCount.Add(1)-1)
 }
+
+// BufferedBytes counts the bytes stored since the start that a client or the cloud has to acknowledge.
+func (env *Env) BufferedBytes() int64 { return env.buffered.Load() }

@@ -241,11 +241,12 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 	return max(messages, entries)
 }
 
-// LargestBacklog returns BacklogMessages of the subscription with the most unacknowledged entries.
+// LargestBacklog returns BacklogMessages of the subscription with the most unacknowledged entries. Like Waiting, it
+// leaves out the broker's own readers.
 func (ss *SubscriptionSet) LargestBacklog(ctx context.Context) int64 {
 	slowest, most := "", int64(0)
 	for _, s := range ss.all() {
-		if _, entries, _ := s.progress(); entries > most {
+		if _, entries, _ := s.progress(); entries > most && !s.isActiveReader() {
 			slowest, most = s.name, entries
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -272,6 +273,9 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 	if !isCopy {
 		p.topic.env.counts.addIn(n, int64(len(e.Data)))
 	}
+	if slices.ContainsFunc(p.topic.subs.all(), (*Subscription).buffers) {
+		p.topic.env.buffered.Add(int64(len(e.Data)))
+	}
 	if p.topic.env.diskFullAt.Load() != nil {
 		p.topic.env.diskFullAt.Store(nil)
 	}
@@ -280,7 +284,8 @@ func (p *Producer) onStored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 		if e.Meta.InTxn {
 			data = nil
 		}
-		observe(p.topic.name, e.Meta.Messages, data)
+		derived := edge.IsDerivingProducer(p.name) || strings.HasSuffix(p.topic.name.Local, "-DLQ") || p.topic.env.Auth.IsInternalTopic(p.topic.name)
+		observe(p.topic.name, e.Meta.Messages, data, derived)
 	}
 	if seq != nil {
 		p.topic.mu.Lock()

@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -41,6 +42,29 @@ func (s *Subscription) isForFrontEnd() bool { return s.topic.systemSubscription(
 func (s *Subscription) isForWorker() bool {
 	r := s.topic.systemSubscription(s.name)
 	return r.Owner != "" && r.TrackGaps
+}
+
+// isActiveReader reports whether the subscription is an edge.IsOwnReader that the broker still uses.
+func (s *Subscription) isActiveReader() bool {
+	return edge.IsOwnReader(s.name) && s.topic.systemSubscription(s.name).Active
+}
+
+// buffers reports whether new messages can wait on the subscription for a client or the cloud.
+func (s *Subscription) buffers() bool { return s.collects() && !edge.IsOwnReader(s.name) }
+
+// Waiting returns the size in bytes of the entries that wait for a client or the cloud, and the number of subscriptions
+// that listings show. It leaves out what only the broker's own readers hold, and does not block.
+func (ss *SubscriptionSet) Waiting() (bytes int64, subscriptions int) {
+	held := edge.NoBacklog()
+	for _, s := range ss.all() {
+		if !edge.IsCopier(s.name) {
+			subscriptions++
+		}
+		if end := cmp.Or(s.end.Load(), &edge.Latest); s.durable && !s.isActiveReader() {
+			held.Add(*s.markDelete.Load(), *end)
+		}
+	}
+	return held.Bytes(ss.topic.log.Ledgers()), subscriptions
 }
 
 // ExemptFromTTL reports whether messages never expire on a subscription.

@@ -181,3 +181,19 @@ func Count[N int | int64](n N, noun string) string {
 func Seconds(s float64) string {
 	return (time.Duration(s * float64(time.Second))).Round(time.Second).String()
 }
+
+// Rough formats a number of seconds in its largest unit that has at least two.
+func Rough(seconds int64) string {
+	const minute, hour, day, year = 60, 3600, 86400, 365 * 86400
+	switch {
+	case seconds > year:
+		return "over a year"
+	case seconds >= 2*day:
+		return Count(seconds/day, "day")
+	case seconds >= 2*hour:
+		return Count(seconds/hour, "hour")
+	case seconds >= 2*minute:
+		return Count(seconds/minute, "minute")
+	}
+	return Count(seconds, "second")
+}

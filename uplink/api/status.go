@@ -158,17 +158,18 @@ type DownlinkStatus struct {
 
 // RouteStatus describes one configured route.
 type RouteStatus struct {
-	Name         string  `json:"name"`
-	From         string  `json:"from"` // the pattern of local topics or the MQTT filter, as configured
-	To           string  `json:"to"`   // the template of cloud topics
-	State        State   `json:"state"`
-	Reason       string  `json:"reason,omitempty"` // explains State
-	Topics       int     `json:"topics"`           // number of matching topics
-	Backlog      int64   `json:"backlog"`          // messages that the cloud has not confirmed
-	BacklogBytes int64   `json:"backlogBytes"`
-	Rate         float64 `json:"bytesPerSecond"`       // recently confirmed, before compression
-	RateLimit    int64   `json:"rateLimit"`            // 0 means no limit
-	PausedSince  Time    `json:"pausedSince,omitzero"` // zero if the route is not paused
+	Name         string   `json:"name"`
+	From         string   `json:"from"`             // the pattern of local topics or the MQTT filter, as configured
+	Except       []string `json:"except,omitempty"` // the MQTT filters that From leaves out
+	To           string   `json:"to"`               // the template of cloud topics
+	State        State    `json:"state"`
+	Reason       string   `json:"reason,omitempty"` // explains State
+	Topics       int      `json:"topics"`           // number of matching topics
+	Backlog      int64    `json:"backlog"`          // messages that the cloud has not confirmed
+	BacklogBytes int64    `json:"backlogBytes"`
+	Rate         float64  `json:"bytesPerSecond"`       // recently confirmed, before compression
+	RateLimit    int64    `json:"rateLimit"`            // 0 means no limit
+	PausedSince  Time     `json:"pausedSince,omitzero"` // zero if the route is not paused
 
 	Linger    float64 `json:"lingerSeconds,omitempty"` // the configured time; 0 sends at once
 	Lingering int64   `json:"lingering,omitempty"`     // see TopicStatus.Lingering

@@ -11,13 +11,18 @@ import (
 	"wayside/edge"
 	"wayside/edge/activity"
 	"wayside/edge/admin/rest"
+	"wayside/edge/units"
 )
 
 // KeysSuffix, appended to the path of a topic, is where a GET returns its KeyPage. The parameter
 // search is a substring of the key, and n is the number of keys, 100 by default.
 const KeysSuffix = "/wayside/keys"
 
-const defaultKeys = 100
+// The default and the largest number of keys on a page.
+const (
+	defaultKeys = 100
+	MaxKeys     = 2048
+)
 
 // KeyPage lists the keys that a topic has received since the broker started, the silent ones first.
 type KeyPage struct {
@@ -27,7 +32,7 @@ type KeyPage struct {
 	// Sampled means that the broker has not inspected every recent message, because of their rate
 	// or because they are encrypted batches or in transactions. Ages may then be too high.
 	Sampled bool `json:"sampled"`
-	// Incomplete means that keys are missing because the broker tracks a limited number.
+	// Incomplete means that keys are missing because the broker has limited memory for them.
 	Incomplete bool `json:"incomplete"`
 }
 
@@ -48,7 +53,7 @@ func (s *service) keyPage(r *http.Request, name edge.TopicName) (any, error) {
 	if !s.Broker.Exists(name) {
 		return nil, s.notATopic(name)
 	}
-	keys, total, silent := s.opts.Activity.Keys(name, r.URL.Query().Get("search"), countParameter(r, defaultKeys, activity.MaxKeys))
+	keys, total, silent := s.opts.Activity.Keys(name, r.URL.Query().Get("search"), countParameter(r, defaultKeys, MaxKeys))
 	recent := s.opts.Activity.Topic(name)
 	page := KeyPage{Total: total, Silent: silent, Keys: make([]KeyRow, len(keys)), Sampled: recent.Sampled, Incomplete: recent.Evicted}
 	for i, k := range keys {
@@ -65,6 +70,24 @@ func (s *service) keyPage(r *http.Request, name edge.TopicName) (any, error) {
 		page.Keys[i] = row
 	}
 	return page, nil
+}
+
+// SilentKey names a key that has published regularly and then stopped.
+type SilentKey struct {
+	Topic   string `json:"topic"`
+	Key     string `json:"key"`
+	Message string `json:"message"` // such as "home/garage/temperature has been silent for 5 minutes"
+}
+
+func newSilentKey(k *activity.Key) SilentKey {
+	subject := strings.TrimPrefix(k.Topic.String(), "persistent://public/default/")
+	switch {
+	case k.MQTT:
+		subject = k.Name
+	case k.Name != "":
+		subject = k.Name + " on " + subject
+	}
+	return SilentKey{Topic: k.Topic.String(), Key: k.Name, Message: subject + " has been silent for " + units.Rough(int64(k.Age.Seconds()))}
 }
 
 // forgetSilentKeys removes the silent keys of a topic, such as those of retired sensors.

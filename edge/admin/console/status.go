@@ -127,15 +127,17 @@ type TopicTotals struct {
 	BytesIn       int64         `json:"bytesIn"`
 	MessagesOut   int64         `json:"messagesOut"`
 	BytesOut      int64         `json:"bytesOut"`
-	BacklogBytes  int64         `json:"backlogBytes"` // not yet acknowledged by every subscription
+	BacklogBytes  int64         `json:"backlogBytes"` // waits for a client or the cloud
 	Largest       []TopicStatus `json:"largest"`      // the largest backlog first; bounded
 	Omitted       int           `json:"omitted"`      // topics with a backlog that Largest omits
 
 	// SilentKeys counts the message keys, such as sensors and MQTT topics, that have published
-	// regularly and then stopped. If it is not 0, the dashboard's overview shows a warning that links
-	// to #/topics, where the topics with silent keys are marked.
-	SilentKeys int `json:"silentKeys"`
+	// regularly and then stopped. Silent names the three that have stopped last.
+	SilentKeys int         `json:"silentKeys"`
+	Silent     []SilentKey `json:"silent,omitempty"`
 }
+
+const namedSilentKeys = 3
 
 // TopicStatus describes the stored data of one topic.
 type TopicStatus struct {
@@ -208,7 +210,6 @@ func (s *service) status() Status {
 }
 
 func (s *service) topicTotals(stats broker.Stats) TopicTotals {
-	summaries := s.Broker.SummariesWithQueues()
 	sum := TopicTotals{
 		Open:      stats.Open,
 		Producers: stats.Producers - stats.SystemProducers,
@@ -220,54 +221,37 @@ func (s *service) topicTotals(stats broker.Stats) TopicTotals {
 
 		MessagesIn: stats.MsgIn, BytesIn: stats.BytesIn, MessagesOut: stats.MsgOut, BytesOut: stats.BytesOut,
 	}
-	backlogged := make([]edge.TopicSummary, 0, len(summaries))
-	for _, summary := range summaries {
-		sum.BacklogBytes += summary.BacklogBytes
-		if !summary.Name.IsListed() { // the uplink's status shows its backlog
-			continue
-		}
+	var backlogged []listedTopic
+	backlogOf := func(t *listedTopic) int64 {
+		backlog, _ := t.sizes()
+		return backlog
+	}
+	for _, t := range s.listedTopics() {
 		sum.Count++
-		sum.Subscriptions += summary.Subscriptions
-		if summary.BacklogBytes > 0 {
-			backlogged = append(backlogged, summary)
+		sum.Subscriptions += t.Subscriptions
+		if backlog := backlogOf(&t); backlog > 0 {
+			sum.BacklogBytes += backlog
+			backlogged = append(backlogged, t)
 		}
 	}
-	slices.SortFunc(backlogged, func(a, b edge.TopicSummary) int {
-		return cmp.Or(cmp.Compare(b.BacklogBytes, a.BacklogBytes), a.Name.Compare(b.Name))
+	slices.SortFunc(backlogged, func(a, b listedTopic) int {
+		return cmp.Or(cmp.Compare(backlogOf(&b), backlogOf(&a)), a.Name.Compare(b.Name))
 	})
 	listed := min(len(backlogged), max(s.opts.StatusTopics, 0))
 	ctx, cancel := context.WithTimeout(context.Background(), backend.CountTimeout)
 	defer cancel()
-	for _, summary := range backlogged[:listed] {
-		t := topicStatus(summary)
-		messages, exact := s.Broker.EstimateBacklog(&summary)
-		if open := s.Broker.Loaded(summary.Name); open != nil { // The status does not load a topic to count its backlog.
-			messages, exact = open.Subscriptions().LargestBacklog(ctx), ctx.Err() == nil
-		}
-		t.BacklogMessages, t.BacklogEstimated = messages, !exact
-		sum.Largest = append(sum.Largest, t)
+	for i := range listed {
+		sum.Largest = append(sum.Largest, s.topicStatus(ctx, &backlogged[i]))
 	}
 	sum.Omitted = len(backlogged) - listed
-	for name, n := range s.opts.Activity.SilentKeys() {
-		if s.Broker.Exists(name) {
-			sum.SilentKeys += n
-		}
+	counts, silent := s.opts.Activity.SilentKeys(namedSilentKeys)
+	for _, n := range counts {
+		sum.SilentKeys += n
+	}
+	for i := range silent {
+		sum.Silent = append(sum.Silent, newSilentKey(&silent[i]))
 	}
 	return sum
-}
-
-func topicStatus(summary edge.TopicSummary) TopicStatus {
-	t := TopicStatus{
-		Name:          summary.Name.String(),
-		Entries:       summary.Entries,
-		StoredBytes:   summary.Bytes,
-		BacklogBytes:  summary.BacklogBytes,
-		Subscriptions: summary.Subscriptions,
-	}
-	if summary.LastAppend > 0 {
-		t.LastAppend = rest.FormatMillis(summary.LastAppend)
-	}
-	return t
 }
 
 func diskStatus(store edge.StoreStats) DiskStatus {

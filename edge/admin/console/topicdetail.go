@@ -48,9 +48,8 @@ func (s *service) topicDetail(r *http.Request, name edge.TopicName) (any, error)
 		ctx, cancel := context.WithTimeout(r.Context(), backend.CountTimeout)
 		defer cancel()
 		stats := t.Stats()
-		summaries := append(s.Broker.Summaries(), edge.TopicSummary{Name: name}) // a non-persistent topic has none
-		at := slices.IndexFunc(summaries, func(summary edge.TopicSummary) bool { return summary.Name == name })
-		rows := []TopicRow{s.newTopicRow(&summaries[at], s.opts.Activity.SilentKeys())}
+		silent, _ := s.opts.Activity.SilentKeys(0)
+		rows := []TopicRow{s.newTopicRow(s.listedTopic(name), silent)}
 		rows[0].addStats(&stats)
 		s.completeRows(ctx, rest.Role(r), rows)
 		return TopicDetail{TopicRow: rows[0], Producers: len(stats.Publishers), SubscriptionRows: s.subscriptionRows(ctx, t, stats.Subscriptions)}, nil

@@ -46,7 +46,7 @@ type TopicRow struct {
 	Clients       int     `json:"clients"`    // producers and consumers, except the broker's own
 	LastAppend    string  `json:"lastAppend"` // RFC 3339; "" if the topic was never written
 
-	// BacklogMessages counts the messages that the slowest subscription has not acknowledged.
+	// BacklogMessages counts the messages that wait for the slowest client or for the cloud.
 	BacklogMessages int64 `json:"backlogMessages"`
 	// BacklogEstimated means that BacklogMessages could not be counted in time.
 	BacklogEstimated bool       `json:"backlogEstimated,omitempty"`
@@ -60,7 +60,7 @@ type TopicRow struct {
 	LastValue  string `json:"lastValue"`
 	SilentKeys int    `json:"silentKeys"` // keys that have stopped publishing
 
-	summary *edge.TopicSummary
+	summary *listedTopic
 }
 
 // CloudState says whether the messages of a topic are in the cloud.
@@ -83,7 +83,7 @@ func (s *service) topicPage(r *http.Request) (any, error) {
 		from = 0
 	}
 	summaries, open := s.visibleTopics(rest.Role(r), strings.ToLower(q.Get("search")))
-	silent := s.opts.Activity.SilentKeys()
+	silent, _ := s.opts.Activity.SilentKeys(0)
 	lastPageStart := max(len(summaries)-1, 0) / size * size
 	page := TopicPage{Total: len(summaries), From: min(from, lastPageStart), Topics: []TopicRow{}}
 	order := make([]topicRank, len(summaries))
@@ -111,13 +111,13 @@ func (s *service) topicPage(r *http.Request) (any, error) {
 
 // topicRank orders topics by value, largest first, and then by name.
 type topicRank struct {
-	summary *edge.TopicSummary
+	summary *listedTopic
 	name    string
 	value   float64
 }
 
 // sortValue returns a topic's value in the column named by. t is nil unless the topic is loaded.
-func (s *service) sortValue(by string, summary *edge.TopicSummary, t *topic.Topic, silent map[edge.TopicName]int) float64 {
+func (s *service) sortValue(by string, summary *listedTopic, t *topic.Topic, silent map[edge.TopicName]int) float64 {
 	switch {
 	case by == "in" && t != nil:
 		in, _ := t.Rates()
@@ -126,10 +126,11 @@ func (s *service) sortValue(by string, summary *edge.TopicSummary, t *topic.Topi
 		_, out := t.Rates()
 		return out
 	case by == "backlog":
-		messages, _ := s.Broker.EstimateBacklog(summary)
+		messages, _ := summary.backlogMessages(s.Broker.EstimateBacklog)
 		return float64(messages)
 	case by == "stored":
-		return float64(summary.Bytes)
+		_, stored := summary.sizes()
+		return float64(stored)
 	case by == "silent":
 		return float64(silent[summary.Name])
 	}
@@ -138,31 +139,32 @@ func (s *service) sortValue(by string, summary *edge.TopicSummary, t *topic.Topi
 
 // visibleTopics returns the summary of each matching topic that role may access. That of a
 // non-persistent topic has only a name. It also returns the loaded topics.
-func (s *service) visibleTopics(role, search string) ([]edge.TopicSummary, map[edge.TopicName]*topic.Topic) {
-	summaries, loaded := s.Broker.Summaries(), s.Broker.OpenTopics()
+func (s *service) visibleTopics(role, search string) ([]listedTopic, map[edge.TopicName]*topic.Topic) {
+	summaries, loaded := s.listedTopics(), s.Broker.OpenTopics()
 	open := make(map[edge.TopicName]*topic.Topic, len(loaded))
 	for _, t := range loaded {
 		open[t.Name()] = t
 		if !t.Name().IsPersistent() {
-			summaries = append(summaries, edge.TopicSummary{Name: t.Name()})
+			summaries = append(summaries, listedTopic{TopicSummary: edge.TopicSummary{Name: t.Name()}})
 		}
 	}
-	return slices.DeleteFunc(summaries, func(summary edge.TopicSummary) bool {
+	return slices.DeleteFunc(summaries, func(summary listedTopic) bool {
 		matches := search == "" || strings.Contains(strings.ToLower(summary.Name.String()), search)
-		return !matches || !summary.Name.IsListed() || s.Broker.Authorizer().Allow(role, "", summary.Name, catalog.Produce, catalog.Consume) != nil
+		return !matches || s.Broker.Authorizer().Allow(role, "", summary.Name, catalog.Produce, catalog.Consume) != nil
 	}), open
 }
 
-func (s *service) newTopicRow(summary *edge.TopicSummary, silent map[edge.TopicName]int) TopicRow {
+func (s *service) newTopicRow(summary *listedTopic, silent map[edge.TopicName]int) TopicRow {
+	backlog, stored := summary.sizes()
 	return TopicRow{
-		Name: summary.Name.String(), BacklogBytes: summary.BacklogBytes, StoredBytes: summary.Bytes, Subscriptions: summary.Subscriptions,
-		LastAppend: topicStatus(*summary).LastAppend, SilentKeys: silent[summary.Name], summary: summary,
+		Name: summary.Name.String(), BacklogBytes: backlog, StoredBytes: stored, Subscriptions: summary.Subscriptions,
+		LastAppend: summary.lastAppend(), SilentKeys: silent[summary.Name], summary: summary,
 	}
 }
 
 // addStats updates the row of a loaded topic. It modifies stats.
 func (t *TopicRow) addStats(stats *edge.TopicStats) {
-	t.RateIn, t.RateOut, t.BacklogBytes, t.StoredBytes = stats.RateIn, stats.RateOut, stats.BacklogSize, stats.StorageSize
+	t.RateIn, t.RateOut = stats.RateIn, stats.RateOut
 	t.Subscriptions = len(stats.Subscriptions)
 	t.Clients = len(slices.DeleteFunc(stats.Publishers, func(p edge.ProducerStats) bool { return p.System }))
 	for _, sub := range stats.Subscriptions {
@@ -183,7 +185,7 @@ func (s *service) completeRows(ctx context.Context, role string, rows []TopicRow
 	}
 	for i := range rows {
 		row, name := &rows[i], rows[i].summary.Name
-		messages, exact := s.Broker.CountBacklog(ctx, row.summary)
+		messages, exact := row.summary.backlogMessages(func(log *edge.TopicSummary) (int64, bool) { return s.Broker.CountBacklog(ctx, log) })
 		row.BacklogMessages, row.BacklogEstimated = messages, !exact
 		progress, routed := forwarded[name]
 		switch {

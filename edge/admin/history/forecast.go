@@ -16,6 +16,7 @@ const sparseInput = 10
 type point struct {
 	up                             int64 // ms since boot
 	in, forwarded, written, stored int64
+	held                           bool // the link is down or paused
 }
 
 // trail holds the points of a window, and the newest one before it. It is ordered oldest first.
@@ -70,16 +71,19 @@ func (e *estimator) base() point {
 	return short
 }
 
-func (e *estimator) forecast(free int64, limit Limit, link Link) Forecast {
+func (e *estimator) forecast(free int64, limit Limit) Forecast {
 	base := e.base()
 	f := Forecast{LimitedBy: limit, FreeBytes: free, Growth: e.perSecond(e.last.stored-base.stored, base)}
 	input := e.perSecond(e.last.written-base.written, base)
-	// Messages in flight are part of the backlog. While the link works, growth therefore counts only
-	// if it is a notable part of the input and two samples show it.
-	linkWorks := link != LinkDown && link != LinkPaused
-	notable := f.Growth >= input/10 && e.previous.stored > base.stored
-	if f.Growth > 0 && linkWorks && !notable {
-		f.Growth = 0
+	switch {
+	case e.last.held && !base.held: // The window began before the outage, so its growth is too low.
+		f.Growth = max(f.Growth, input)
+	case !e.last.held && f.Growth > 0:
+		// Messages in flight are part of the backlog. While the link works, growth therefore counts only
+		// if two samples show that it is a notable part of the input.
+		if e.perSecond(min(e.previous.stored, e.last.stored)-base.stored, base) <= input/10 {
+			f.Growth = 0
+		}
 	}
 	seconds := func(rate float64) *int64 {
 		switch {

@@ -29,13 +29,14 @@ const (
 // Sample is the state of the broker at one time. Its counters start at zero with the process.
 type Sample struct {
 	In, Forwarded int64 // counters of messages
-	WrittenBytes  int64 // counter of stored bytes
+	WrittenBytes  int64 // counter of the stored bytes that a client or the cloud has to acknowledge
 	Backlog       int64 // messages that are not in the cloud yet, except lingering ones
 	StoredBytes   int64 // what counts toward the quota
 	FreeBytes     int64 // the room that is left for StoredBytes
 	LimitedBy     Limit
-	// LingeringBytes is the part of StoredBytes that the uplink holds back on purpose. It is not growth.
-	LingeringBytes int64
+	// TransientBytes is the part of StoredBytes that is not growth: what the uplink holds back on purpose, what the
+	// broker's own readers have yet to acknowledge, and what has a quota of its own.
+	TransientBytes int64
 
 	Link       Link   // "" while it is not known whether the cloud is reachable
 	LinkReason string // explains LinkDown
@@ -225,7 +226,8 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 	r.dirty = r.dirty || in > 0 || forwarded > 0 || s.Link != r.last.Link
 	total := r.estimator.last
 	r.estimator.add(point{
-		up: now.Up, in: total.in + in, forwarded: total.forwarded + forwarded, written: s.WrittenBytes, stored: max(s.StoredBytes-s.LingeringBytes, 0),
+		up: now.Up, in: total.in + in, forwarded: total.forwarded + forwarded, written: s.WrittenBytes, stored: max(s.StoredBytes-s.TransientBytes, 0),
+		held: s.Link == LinkDown || s.Link == LinkPaused,
 	})
 
 	r.trackLinkLocked(at, &s)
@@ -295,7 +297,7 @@ func (r *Recorder) Current() (Forecast, Rates) {
 	if now := r.opts.Now(); now.Up-r.estimator.last.up >= maxSampleAge {
 		r.sampleLocked(now)
 	}
-	return r.estimator.forecast(r.last.FreeBytes, r.last.LimitedBy, r.last.Link), r.estimator.rates()
+	return r.estimator.forecast(r.last.FreeBytes, r.last.LimitedBy), r.estimator.rates()
 }
 
 // Report returns the history up to now of the range 1h, 24h or 7d, or false for another name.

@@ -292,7 +292,7 @@ func TestLingeringIsNotGrowth(t *testing.T) {
 		d.sleep(15 * time.Second)
 		s := &d.sample
 		s.In, s.WrittenBytes, s.StoredBytes = s.In+150, s.WrittenBytes+15000, s.StoredBytes+15000
-		s.LingeringBytes = s.StoredBytes
+		s.TransientBytes = s.StoredBytes
 		d.Tick()
 	}
 	if f, _ := d.Current(); f.SecondsUntilFull != nil {
@@ -371,4 +371,13 @@ func TestDiscardingTheBacklogIsNoRecovery(t *testing.T) {
 	d.sample.Backlog, d.sample.LinkIdle = 0, true
 	d.setLink(LinkUp)
 	d.wantEvents(t, "12:00:00 start", "12:00:00 outage", "12:01:00 recovered 1 the uplink has nothing left to send after 1m0s")
+}
+
+func TestForecastUsesThePublishRateEarlyInAnOutage(t *testing.T) {
+	d := newDevice(epoch)
+	d.run(time.Hour, 150)
+	d.setLink(LinkDown)
+	if f, _ := d.Current(); f.SecondsUntilFull == nil || *f.SecondsUntilFull != 1000 {
+		t.Errorf("got %+v, want a buffer that is full in 1,000 s", f)
+	}
 }

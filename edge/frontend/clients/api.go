@@ -33,6 +33,8 @@ type Client struct {
 	Protocol string `json:"protocol"` // the name that the front end gave to [Registry.FrontEnd]
 	Peer
 	ConnectedAt time.Time `json:"connectedAt"`
+	// LastMessageAt is when the client last published, to within 5 seconds. It is zero if it has not.
+	LastMessageAt time.Time `json:"lastMessageAt,omitzero"`
 
 	Topics     []string `json:"topics"`               // topics and MQTT filters, sorted; at most MaxTopics
 	MoreTopics bool     `json:"moreTopics,omitempty"` // Topics omits some

@@ -85,6 +85,7 @@ type Entry struct {
 
 	// Guarded by Registry.mu.
 	previous, current sample
+	lastMessageAt     time.Duration // the time of the last sample in which in had grown
 	unacked           int64
 	problem           string
 

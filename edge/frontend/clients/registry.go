@@ -148,6 +148,11 @@ func (r *Registry) describe(e *Entry) Client {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c.Unacked, c.Problem = e.unacked, e.problem
+	if c.MessagesIn > e.current.in {
+		c.LastMessageAt = r.now()
+	} else if c.MessagesIn > 0 {
+		c.LastMessageAt = r.now().Add(e.lastMessageAt - time.Since(r.started))
+	}
 	seconds := max(time.Since(r.started)-e.previous.at, time.Second).Seconds()
 	c.RateIn, c.RateOut = float64(max(c.MessagesIn-e.previous.in, 0))/seconds, float64(max(c.MessagesOut-e.previous.out, 0))/seconds
 	return c

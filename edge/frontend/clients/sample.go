@@ -65,6 +65,9 @@ func (r *Registry) sample() {
 		r.mu.Lock()
 		if r.entries[e.id] != nil {
 			e.previous, e.current = e.current, sample{at: check.now, in: e.in.Load(), out: e.out.Load()}
+			if e.current.in > e.previous.in {
+				e.lastMessageAt = check.now
+			}
 			e.unacked = check.unacked
 			r.setProblemLocked(e, problem)
 		}

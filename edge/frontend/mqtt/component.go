@@ -3,6 +3,7 @@ package mqtt
 import (
 	"context"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -79,9 +80,14 @@ func (c *Component) Check(site *component.Site, checker component.Checker) {
 	if !site.UplinkEnabled {
 		return
 	}
-	all, routed := topics(site), site.Routes.MQTTFilters()
+	all, exceptions := topics(site), site.Routes.MQTTFilters()
+	routed := slices.Sorted(maps.Keys(exceptions))
 	for _, f := range routed {
-		checker.Note(fmt.Sprintf("the MQTT messages of %q are forwarded to the cloud", f), "")
+		text := fmt.Sprintf("the MQTT messages of %q are forwarded to the cloud", f)
+		if except := exceptions[f]; len(except) > 0 {
+			text += ", except " + strings.Join(except, ", ")
+		}
+		checker.Note(text, "")
 	}
 	for i, t := range all {
 		subject := fmt.Sprintf("the MQTT messages of %q", t.Filter)
@@ -153,6 +159,7 @@ func (c *Component) Start(env *component.Env) (err error) {
 	o := c.Options(&env.Site)
 	o.Options, o.UserDeleted, o.ACL = env.ListenerOptions(c.Name()), env.UserDeleted, c.acl
 	o.Version, o.Tap, o.SystemTopics = "Wayside "+env.Version, env.Tap, env.SystemTopics
+	o.Activity = env.Activity
 	if c.server, err = New(env.Broker, env.Store, o); err != nil {
 		return err
 	}

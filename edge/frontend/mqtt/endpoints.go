@@ -15,10 +15,11 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/activity"
 	"wayside/edge/admin/rest"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/api"
-	"wayside/edge/frontend/mqtt/internal/nametree"
+	"wayside/edge/frontend/mqtt/internal/namepage"
 	"wayside/edge/pattern/filter"
 )
 
@@ -138,7 +139,7 @@ func (c *Component) listTopics(r *http.Request) (any, error) {
 		return nil, errOff
 	}
 	params := r.URL.Query()
-	q := nametree.Query{
+	q := namepage.Query{
 		Filter: params.Get("filter"), Search: params.Get("search"),
 		ByLevel: params.Has("level"), Level: params.Get("level"), From: params.Get("from"),
 	}
@@ -161,11 +162,11 @@ func (c *Component) listTopics(r *http.Request) (any, error) {
 
 // Names returns a page of MQTT topic names. forwards reports whether the messages of a name, which log stores, go to
 // the cloud. Names may wait for the disk, and does not delay routing.
-func (s *Server) Names(q nametree.Query, forwards func(log edge.TopicName, name string) bool) api.TopicPage {
-	return s.names.Page(q, nameSource{s, forwards})
+func (s *Server) Names(q namepage.Query, forwards func(log edge.TopicName, name string) bool) api.TopicPage {
+	return namepage.Build(s.opts.Activity, q, nameSource{s, forwards})
 }
 
-// nameSource implements [nametree.Broker] without Server.mu.
+// nameSource implements [namepage.Broker] without Server.mu.
 type nameSource struct {
 	srv      *Server
 	forwards func(log edge.TopicName, name string) bool
@@ -184,7 +185,7 @@ func (n nameSource) Retained(name string, last *api.LastMessage, withValue bool)
 		return
 	}
 	if m, _ := n.srv.retained.read(name); m != nil { // the table reports damage
-		last.Value, last.Size = slices.Clone(m.Payload[:min(len(m.Payload), api.MaxListedValue)]), len(m.Payload)
+		last.Value, last.Size = slices.Clone(m.Payload[:min(len(m.Payload), activity.MaxValueBytes)]), len(m.Payload)
 		last.StoredIn, last.Forwarded = n.Destination(name, m.QoS == 0)
 	}
 }

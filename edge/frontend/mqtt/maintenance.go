@@ -58,12 +58,12 @@ func (s *Server) fitToStore() {
 	s.state.LimitGarbage(store.MaxGarbage())
 }
 
-// fitNames charges the last values of the topic names to the memory for objects. They yield to all other objects, by
+// fitNames charges the last values of the topic names and other keys to the memory for objects. They yield to all other objects, by
 // taking at most a quarter of what those leave free.
 func (s *Server) fitNames() {
 	used, limit := s.broker.Memory().Objects().Usage()
 	free := max(limit-used+s.namesSize.Bytes(), 0)
-	s.namesSize.Set(s.names.Resize(min(free/4, s.broker.Memory().Limit()/16)))
+	s.namesSize.Set(s.opts.Activity.Resize(min(free/4, s.broker.Memory().Limit()/16)))
 }
 
 func (s *Server) maintain(updateSystemTopics bool) {

@@ -7,7 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt"
-	"wayside/edge/frontend/mqtt/internal/nametree"
+	"wayside/edge/frontend/mqtt/internal/namepage"
 	. "wayside/edge/frontend/mqtt/mqtttest"
 )
 
@@ -22,7 +22,7 @@ func TestNamesListEveryMessageAndKeepRetainedOnesAcrossARestart(t *testing.T) {
 		t.Helper()
 		b.eventually(fmt.Sprint("the names ", want), func() bool {
 			var got []string
-			for _, n := range b.server.Names(nametree.Query{N: 10}, func(name edge.TopicName, _ string) bool { return name.Local == "mqtt" }).Topics {
+			for _, n := range b.server.Names(namepage.Query{N: 10}, func(name edge.TopicName, _ string) bool { return name.Local == "mqtt" }).Topics {
 				l := n.Last
 				got = append(got, fmt.Sprintf("%s=%.4s n=%d retained=%t stored=%t cloud=%t", n.Name, l.Value, l.Messages, l.Retained, l.StoredIn != "", l.Forwarded))
 			}
@@ -53,7 +53,7 @@ func TestNamesAreChargedAndYieldToOtherObjects(t *testing.T) {
 	c := Connect(t, b.addr, V311, Packet{ClientID: "sensor", CleanStart: true})
 	c.Publish(Packet{Topic: "home/door", Payload: "open", QoS: 1})
 	count := func() int {
-		return b.server.Names(nametree.Query{N: 1}, func(edge.TopicName, string) bool { return false }).Total
+		return b.server.Names(namepage.Query{N: 1}, func(edge.TopicName, string) bool { return false }).Total
 	}
 	b.eventually("the name is listed", func() bool { return count() == 1 })
 	others := objects.NewCharge()

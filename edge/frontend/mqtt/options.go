@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/activity"
 	"wayside/edge/component"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/acl"
@@ -17,7 +18,7 @@ import (
 const MaxMappings = 16
 
 // Subscription is the name of the router's subscription, and of the server's producer, on each log.
-const Subscription = "wayside.mqtt"
+const Subscription = edge.MQTTSubscription
 
 // Limits that do not depend on the configuration.
 const (
@@ -43,6 +44,8 @@ type Options struct {
 	Version string
 	// SystemTopics returns more topics below $SYS. It is called every second, without locks held. It may be nil.
 	SystemTopics func() []component.SystemTopic
+	// Activity receives every routed message. The server sets its limit and charges its memory. If it is nil, the server has its own.
+	Activity *activity.Tracker
 	// Tap receives the packets of all connections. It may be nil.
 	Tap *tap.Hub
 

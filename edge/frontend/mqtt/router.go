@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/activity"
 	"wayside/edge/inproc"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
@@ -72,6 +73,7 @@ type source struct {
 	position edge.Position
 	index    uint64
 	system   bool // the message is one of Options.SystemTopics
+	derived  bool // it comes from a rule or a downlink
 }
 
 // isReplay reports whether the message may have been routed before the server started.
@@ -229,7 +231,7 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 			open = r.awaitTurnLocked(e, from) && r.waitLocked(func() bool { return !s.queues.congested() })
 			if open {
 				m.owner = r.ownerLocked(e, from)
-				r.routeLocked(m, source{router: r, position: e.Position, index: index})
+				r.routeLocked(m, source{router: r, position: e.Position, index: index, derived: edge.IsDerivingProducer(e.Meta.Producer)})
 			}
 			return open
 		})
@@ -500,6 +502,18 @@ func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
 	return s.logs[0], storeQoS0
 }
 
+// track records m as the last message of its name.
+func (s *Server) track(m *message, src source) {
+	seen := activity.Message{Name: m.Topic, Payload: m.Payload, Live: src.router == nil, Event: src.derived}
+	if seen.Live {
+		l, _ := s.logFor(m.Topic)
+		seen.Topic = l.name
+	} else {
+		seen.Topic = src.router.log.name
+	}
+	s.opts.Activity.See(seen)
+}
+
 // routeLocked updates the retained message of m's topic and delivers m to the matching connected
 // sessions and to the queues.
 // If a retained scan is in progress, it may release s.mu to read the disk.
@@ -508,7 +522,7 @@ func (s *Server) routeLocked(m *message, src source) {
 		return // A refusal would lock out a Mosquitto bridge whose client ID is the edge ID.
 	}
 	if !src.isReplay() && !strings.HasPrefix(m.Topic, "$SYS/") {
-		s.names.See(m.Topic, m.Payload, src.router == nil)
+		s.track(m, src)
 	}
 	previous := s.retained.previousLocked(m.Topic)
 	matches, visits := s.subscriptions.Search(s.matches[:0], m.Topic)

@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/activity"
 	"wayside/edge/broker"
 	"wayside/edge/component"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/acl"
 	"wayside/edge/frontend/mqtt/api"
-	"wayside/edge/frontend/mqtt/internal/nametree"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/frontend/mqtt/kvlog"
 	"wayside/edge/inproc"
@@ -39,8 +39,7 @@ type Server struct {
 	activeLogs []*messageLog // the start of logs, without those of Options.retired
 	mappedLogs []*messageLog // the log of each of Options.Mappings
 	state      *kvlog.Table
-	names      *nametree.Tracker
-	namesSize  memory.Charge // the memory of names as of the last maintenance
+	namesSize  memory.Charge // the memory of Options.Activity as of the last maintenance
 	// checkpointBytes is the number of routed bytes that causes a checkpoint.
 	checkpointBytes int64
 	// replayOnly is set if the server only routes the backlog of a former layout.
@@ -112,7 +111,10 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 		buffers: bufferBudget{limiter: b.Memory()}, decompression: b.Memory().NewOverdraft(memory.PoolRead),
 	}
 	s.callbacks.Mutex = &s.mu
-	s.names, s.namesSize = nametree.New(0, s.uptime), b.Memory().Objects().NewCharge()
+	if o.Activity == nil {
+		s.opts.Activity = activity.NewTracker(activity.Uptime())
+	}
+	s.namesSize = b.Memory().Objects().NewCharge()
 	s.fitNames() // Names can arrive before the first maintenance.
 	s.checkpointBytes = maxCheckpointBytes
 	if store.Stats().Quota > 0 {
@@ -126,6 +128,9 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	names := o.Topics()
 	for _, name := range slices.Concat(names, o.retired) {
 		s.logs = append(s.logs, s.newLog(name))
+	}
+	for _, name := range names {
+		s.opts.Activity.AddMQTTTopic(name)
 	}
 	s.activeLogs = s.logs[:len(names)]
 	for _, m := range o.Mappings {

@@ -1,7 +1,9 @@
 package api
 
+import "wayside/edge"
+
 // SubscriptionPrefix, followed by a rule's name, is the rule's subscription on each of its sources.
-const SubscriptionPrefix = "wayside.rule."
+const SubscriptionPrefix = edge.RuleSubscriptionPrefix
 
 // The values of Rule.State. In every state but Running, input waits in the source topic.
 const (
@@ -19,17 +21,18 @@ type Rule struct {
 	From   string `json:"from"`
 	To     string `json:"to"`
 	Errors string `json:"errors"`
+	// Steps has a line for each of the keys where, key, deadband, window and select that is set.
+	Steps string `json:"steps"`
 
 	State   string `json:"state"`            // Running if all sources are, else the state of one that is not
 	Reason  string `json:"reason,omitempty"` // explains any state but Running
 	Sources int    `json:"sources"`          // existing topics and partitions that match From
 	Blocked bool   `json:"-" metric:"wayside_rule_blocked" help:"1 while the rule is held, is failing, or waits for memory or for the clock."`
 
-	In         int64 `json:"in" metric:"wayside_rule_in_total" help:"Messages that the rule has read, including rejected ones."`
-	Out        int64 `json:"out" metric:"wayside_rule_out_total" help:"Results that the rule has stored."`
-	BytesIn    int64 `json:"bytesIn" metric:"wayside_rule_in_bytes_total" help:"Uncompressed payload bytes that the rule has read."`
-	BytesOut   int64 `json:"bytesOut" metric:"wayside_rule_out_bytes_total" help:"Payload bytes of the rule's results."`
-	BytesSaved int64 `json:"bytesSaved"` // BytesIn - BytesOut, or 0 if that is negative
+	In       int64 `json:"in" metric:"wayside_rule_in_total" help:"Messages that the rule has read, including rejected ones."`
+	Out      int64 `json:"out" metric:"wayside_rule_out_total" help:"Results that the rule has stored."`
+	BytesIn  int64 `json:"bytesIn" metric:"wayside_rule_in_bytes_total" help:"Uncompressed payload bytes that the rule has read."`
+	BytesOut int64 `json:"bytesOut" metric:"wayside_rule_out_bytes_total" help:"Payload bytes of the rule's results."`
 
 	Rejected      int64  `json:"rejected" metric:"wayside_rule_rejected_total" help:"Messages that the rule could not evaluate and copied to its error topic."`
 	LastRejection string `json:"lastRejection,omitempty"` // the reason for the latest of them

@@ -97,10 +97,13 @@ func (r routes) Selects(name string) bool {
 }
 
 // MQTTFilters implements component.Routes.
-func (r routes) MQTTFilters() (filters []string) {
+func (r routes) MQTTFilters() map[string][]string {
+	filters := map[string][]string{}
 	for _, route := range r.Uplink.Routes {
-		if route.MQTT != "" && !slices.Contains(filters, route.MQTT) {
-			filters = append(filters, route.MQTT)
+		if except, ok := filters[route.MQTT]; ok {
+			filters[route.MQTT] = slices.DeleteFunc(except, func(e string) bool { return !slices.Contains(route.Except, e) })
+		} else if route.MQTT != "" {
+			filters[route.MQTT] = slices.Clone(route.Except)
 		}
 	}
 	return filters

@@ -64,17 +64,26 @@ func (s *server) sample() history.Sample {
 	stats, up := s.broker.Stats(), s.uplinkSnapshot()
 	space, problems := measureBuffer(&stats.Store), s.problemsWith(up)
 	sample := history.Sample{
-		In: stats.MsgIn, WrittenBytes: stats.Store.WrittenData, StoredBytes: space.used, FreeBytes: space.free(), LimitedBy: space.limit,
+		In: stats.MsgIn, WrittenBytes: stats.BufferedBytes, StoredBytes: space.used, FreeBytes: space.free(), LimitedBy: space.limit,
 		Link: history.LinkOff, ClockTrusted: stats.Clock.Trusted, Counters: refusalCounters(s.clients),
 	}
 	if hasProblem(problems, "disk_full") {
 		sample.FreeBytes = 0
 	}
+	ruleIsBlocked := slices.ContainsFunc(problems, func(p edge.Problem) bool { return strings.HasPrefix(p.Code, "rule_") && p.Count == 0 })
+	summaries := s.broker.WaitingSummaries
+	if ruleIsBlocked { // its input does fill the buffer
+		summaries = s.broker.SummariesWithQueues
+	}
+	sample.TransientBytes = space.used
+	for _, t := range summaries() {
+		sample.TransientBytes -= t.BacklogBytes
+	}
 	if up != nil {
 		for i := range up.Topics {
 			sample.Forwarded += up.Topics[i].Sent
 			sample.Backlog += up.Topics[i].Backlog - up.Topics[i].Lingering
-			sample.LingeringBytes += up.Topics[i].BacklogBytes - up.Topics[i].DueBytes()
+			sample.TransientBytes += up.Topics[i].BacklogBytes - up.Topics[i].DueBytes()
 		}
 		sample.Link, sample.LinkReason = linkState(up, sample.Backlog), up.Reason
 		sample.LinkIdle = up.State == api.Idle

@@ -149,6 +149,7 @@ func (s *server) startClientRegistry() error {
 
 func (s *server) openBroker() (err error) {
 	s.activity = activity.NewTracker(activity.Uptime())
+	s.componentEnv.Activity = s.activity
 	if s.broker, err = broker.New(s.store, s.brokerOptions()); err != nil {
 		return exit.New(exit.Failure, "cannot read the data directory", s.dataDir.Path, err.Error())
 	}

@@ -67,7 +67,7 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
           page.total > page.clients.length ? `${number(page.from + 1)}–${number(page.from + page.clients.length)} of ${number(page.total)}` : count(page.total, 'client'))),
       page.total === 0
         ? h('p', { class: 'empty' }, query.search || query.protocol ? 'No connected client matches.' : 'No client is connected.')
-        : table('Connections', ['Client', '-Topics', '#-In/s', '#-Out/s', '-Connected', '#Action'], page.clients.map((c) => row(c, refresh))),
+        : table('Connections', ['Client', '-Topics', '#-In/s', '#-Out/s', '-Last message', '-Connected', '#Action'], page.clients.map((c) => row(c, refresh))),
       pager('Pages of clients', page, page.clients.length, pageSize, (from) => change({ from }))),
   ]
 }
@@ -85,12 +85,14 @@ function row(c, refresh) {
   const topics = c.topics.slice(0, shownTopics)
   return [
     [identity(c),
+      h('small', { class: 'narrow' }, c.lastMessageAt ? `Last message ${ago(c.lastMessageAt)}` : 'Has not published', topics.map((name) => [' · ', untrusted(shortName(name), 40)])),
       c.problem && h('p', { class: 'client-note' }, badge('warning', 'Stuck'), ' ', untrusted(c.problem, 600)),
       c.lastError && h('small', { class: 'client-note failed' }, `Last error (${ago(c.lastErrorAt)}): `, untrusted(c.lastError, 300))],
     [topics.map((name) => h('div', null, topicName(c, name))),
       c.topics.length > topics.length && h('small', null, c.moreTopics ? 'and more' : `and ${c.topics.length - topics.length} more`)],
     [rate(c.rateIn), h('small', null, `${number(c.messagesIn)} total`)],
     [rate(c.rateOut), h('small', null, c.unacked ? `${number(c.unacked)} unacked` : `${number(c.messagesOut)} total`)],
+    c.lastMessageAt ? ago(c.lastMessageAt) : '–',
     ago(c.connectedAt),
     button('Disconnect', () => disconnect(c, refresh), { class: 'plain', 'data-name': `disconnect ${c.id}`, 'aria-label': `Disconnect ${c.name || c.address}` }),
   ]

@@ -3,7 +3,7 @@
 import * as components from './components.js'
 import { capitalize, count, estimate, size } from './format.js'
 import { h } from './render.js'
-import { callout, details } from './ui.js'
+import { callout, details, keyHref } from './ui.js'
 
 const levels = { critical: 'error', error: 'error', warning: 'warning', info: 'info' }
 const order = ['error', 'warning', 'info']
@@ -60,6 +60,7 @@ function observed(status) {
   const { clients, topics, forecast, ready } = status
   const { data, uplink } = status.sections ?? {}
   const unmatched = topics.count > 0 && !uplink?.uncounted ? uplink?.byRoute?.filter((r) => r.topics === 0) ?? [] : []
+  const silent = topics.silent ?? []
   const warn = (page, text) => ({ level: 'warning', page, text })
   const diskReported = status.problems.some((p) => p.code === 'disk_nearly_full')
   return [
@@ -67,7 +68,8 @@ function observed(status) {
     ready && fillsSoon(status) && warn('topics', `At the current rate, the buffer is full in ${estimate(forecast.secondsUntilFull)}.`),
     clients?.recentlyRefused > 0 && warn('clients', `Clients were refused ${count(clients.recentlyRefused, 'time')} in the last 5 minutes.`),
     clients?.stuck > 0 && warn('clients', `${count(clients.stuck, 'client')} with a stuck consumer: messages are waiting, but none are acknowledged.`),
-    topics.silentKeys > 0 && warn('topics', `${count(topics.silentKeys, 'sensor')} stopped publishing.`),
+    ...silent.map((k) => ({ ...warn('topics', `${k.message}.`), href: keyHref(k.topic, k.key) })),
+    topics.silentKeys > silent.length && warn('topics', `Also silent: ${count(topics.silentKeys - silent.length, 'more sensor')}.`),
     uplink?.dataCap.exhaustedAt && warn('uplink', 'At the current rate, the data cap is reached before the month ends.'),
     ...unmatched.map((r) => ({ level: 'info', page: 'uplink', text: `Route “${r.name}” matches no topic, so it forwards nothing.` })),
     ...present(status).flatMap(([page, c, own]) => (c.observed?.(own, status) ?? []).map((text) => ({ level: 'info', page, text }))),
@@ -80,9 +82,9 @@ export const problems = (status, ready) =>
 
 /** problemList shows problems. If linked is set, each links to the page that explains it. */
 export const problemList = (list, linked) => list.length > 0 && h('ul', { class: 'problems', 'aria-label': 'Problems' }, list.map((p) =>
-  h('li', { key: p.detail?.split('\n')[0] ?? p.page }, callout(p.level,
+  h('li', { key: p.detail?.split('\n')[0] ?? p.href ?? p.page }, callout(p.level,
     h('p', { class: 'name' }, p.text),
-    linked && h('a', { href: `#/${p.page}` }, linkTexts[p.page] ?? components[p.page].page.link),
+    linked && h('a', { href: p.href ?? `#/${p.page}` }, p.href ? 'Show sensor' : linkTexts[p.page] ?? components[p.page].page.link),
     p.detail && details('Details', h('pre', { tabindex: 0 }, p.detail),
       linked && p.incident && h('p', null, 'This is a past incident. ', h('a', { href: '#/system' }, 'Acknowledge it'), ' to clear it.'))))))
 

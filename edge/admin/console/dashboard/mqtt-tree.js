@@ -5,12 +5,12 @@
 import { cached, request } from './broker.js'
 import { count, duration, number, payload, rate, size } from './format.js'
 import { h } from './render.js'
-import { button, icon, topicLink } from './ui.js'
+import { badge, button, icon, keyHref, topicLink } from './ui.js'
 
 const path = 'admin/v2/wayside/mqtt/topics'
-const pageSize = 50 // rows of one level; a subtree with at most this many names is fetched in one request
-const smallTree = 30 // a tree with at most this many names starts open
-const maxOpenDepth = 4 // deeper levels start closed
+const pageSize = 50 // rows of one level
+const smallTree = 200 // a tree or subtree with at most this many names is fetched in one request, and opens as a whole
+const maxOpenDepth = 8 // deeper levels start closed
 const maxIndent = 8
 const chevron = 'M9 5l7 7-7 7'
 
@@ -29,7 +29,7 @@ export async function summary() {
   return total > 0 ? h('a', { href: '#/topics' }, count(total, 'MQTT topic')) : h('a', { href: '#/mqtt/connect' }, 'Connect a device')
 }
 
-const get = (query) => request(`${path}?${new URLSearchParams({ ...query, n: pageSize })}`)
+const get = (query) => request(`${path}?${new URLSearchParams({ n: pageSize, ...query })}`)
 
 /** getPage fetches the current page of a level, or an earlier one if its names are gone. */
 async function getPage(level, query) {
@@ -47,25 +47,30 @@ export async function load(search) {
   searched = search
   if (search) return { search, ...await getPage(null, isFilter(search) && !search.startsWith('$share/') ? { filter: search } : { search }) }
   const top = await getPage('', { level: '' })
-  await loadChildren(top, 0, top.total <= smallTree)
+  const all = top.total <= smallTree && await get({ n: smallTree })
+  if (all && !all.next) Object.assign(top, group(all.topics, ''), { next: '', grouped: true })
+  await loadChildren(top, 0)
   return top
 }
 
-/** loadChildren gives the open nodes of a page their children. */
-function loadChildren(page, depth, opensAll) {
+/** loadChildren gives the open nodes of a page their children. A level with a single name is replaced by that name. */
+function loadChildren(page, depth) {
+  page.topics = page.topics.map((node) => (!node.last && node.below.only) || node)
   return Promise.all(page.topics.filter((node) => node.below).map(async (node) => {
     const level = `${node.name}/`
-    const startsOpen = depth < maxOpenDepth && (opensAll || (page.topics.length === 1 && !pageStarts.has(level.replace(/[^/]*\/$/, ''))))
-    if (!isOpen.has(level) && (startsOpen || page.topics.length < smallTree)) isOpen.set(level, startsOpen)
+    const startsOpen = depth < maxOpenDepth && (page.grouped || (page.topics.length === 1 && !pageStarts.has(level.replace(/[^/]*\/$/, ''))))
+    if (!isOpen.has(level) && startsOpen) isOpen.set(level, true)
     if (!isOpen.get(level)) return
     if (node.names) node.children = group(node.names, level)
-    else if (node.below.names >= pageSize) node.children = await getPage(level, { level })
-    else node.children = group((await get({ filter: `${level}#` })).topics.filter((t) => t.name.startsWith(level)), level)
-    await loadChildren(node.children, depth + 1, opensAll)
+    else if (node.below.names >= smallTree) node.children = await getPage(level, { level })
+    else node.children = group((await get({ filter: `${level}#`, n: smallTree })).topics.filter((t) => t.name.startsWith(level)), level)
+    await loadChildren(node.children, depth + 1)
   }))
 }
 
-/** group makes the page of a level from all the names below it, as the broker would. */
+const naturalOrder = new Intl.Collator('en', { numeric: true })
+
+/** group makes the page of a level from all the names below it. A level with one child is joined with that child. */
 function group(names, level) {
   const nodes = new Map()
   for (const topic of names) {
@@ -74,13 +79,16 @@ function group(names, level) {
     if (name === topic.name) nodes.get(name).last = topic.last
     else nodes.get(name).names.push(topic)
   }
-  for (const node of nodes.values()) {
+  const topics = [...nodes.values()].sort((a, b) => naturalOrder.compare(a.name, b.name)).map((node) => {
+    if (node.names.length === 0) return node
+    const next = (topic) => topic.name.slice(node.name.length + 1).split('/', 1)[0]
+    if (!node.last && node.names.every((topic) => next(topic) === next(node.names[0]))) return group(node.names, `${node.name}/`).topics[0]
     const all = node.names.map((t) => t.last)
     const sum = (field) => all.reduce((total, last) => total + last[field], 0)
     const ageMillis = Math.min(...all.filter((last) => last.messages > 0).map((last) => last.ageMillis))
-    if (all.length > 0) node.below = { names: all.length, forwarded: sum('forwarded'), messages: sum('messages'), rate: sum('rate'), ageMillis }
-  }
-  return { topics: [...nodes.values()].sort((a, b) => (a.name < b.name ? -1 : 1)) }
+    return { ...node, below: { names: all.length, forwarded: sum('forwarded'), silent: sum('silent'), messages: sum('messages'), rate: sum('rate'), ageMillis } }
+  })
+  return { topics, grouped: true }
 }
 
 export function view(top, { refresh, draw }) {
@@ -103,7 +111,7 @@ export function view(top, { refresh, draw }) {
           key: row.id, 'data-name': row.id, class: `depth-${Math.min(row.depth, maxIndent)}`, 'aria-level': row.depth + 1,
           tabindex: row === current ? 0 : -1, onfocus: () => { focused = row.id; queueMicrotask(draw) },
           'aria-expanded': row.node?.below && String(row.open), 'aria-selected': row.node?.last && String(row.id === selected),
-          onclick: (e) => row.node && !e.target.closest('a') && getSelection().isCollapsed && activate(row),
+          onclick: (e) => { if (row.node && !e.target.closest('a') && getSelection().isCollapsed) activate(row) }, // false would cancel a link
         }, row.node ? cells(row) : pageButtons(row, refresh))))),
     top.evicted > 0 && h('small', { class: 'notice' },
       'There are more topics than the broker can remember. Those that have been quiet the longest are missing, unless they have a retained message.'),
@@ -156,10 +164,11 @@ function pageButtons({ level, next }, refresh) {
 /** visible spells out the characters that have no width or reorder the text. */
 const visible = (text) => text.replace(/[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\u200b\u2060\ufeff]/gu, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`)
 
-function cells({ id, node: { name, last, below }, label }) {
+function cells({ id, node: { name, last, below }, label, open }) {
   const traffic = last ?? below
   const content = [
-    h('div', { class: 'line' }, last ? value(last) : h('small', null, count(below.names, 'topic')), last?.retained && h('span', { class: 'tag' }, 'retained')),
+    h('div', { class: 'line' }, last ? value(last) : !open && h('small', null, count(below.names, 'topic')), last?.retained && h('span', { class: 'tag' }, 'retained'),
+      last?.silent && badge('warning', 'Silent'), !open && below?.silent > 0 && badge('warning', `${number(below.silent)} silent`)),
     id === selected && last && details(name, last),
   ]
   return [
@@ -184,11 +193,13 @@ const details = (name, last) => [
   h('small', { class: 'name' }, visible(name)),
   h('small', null, `${size(last.size)} · ${count(last.messages, 'message')} since the start · `,
     last.storedIn ? ['stored in ', topicLink(last.storedIn, 'stored ')] : 'not stored (store_qos0)'),
+  last.storedIn && h('a', { href: keyHref(last.storedIn, name), 'data-name': `plot ${name}` }, 'Plot and live tail'),
 ]
 
 const age = ({ messages, ageMillis }) => (messages === 0 ? 'before the start' : ageMillis < 2000 ? 'now' : `${duration(ageMillis / 1000)} ago`)
 
-function frequency({ rate: perSecond }) {
+function frequency({ rate: perSecond, silent }) {
+  if (silent === true) return ''
   const [seconds, unit] = perSecond >= 0.95 ? [1, 's'] : perSecond >= 0.95 / 60 ? [60, 'min'] : [3600, 'h']
   return perSecond * seconds >= 0.05 ? `${rate(perSecond * seconds)}/${unit}` : ''
 }

@@ -5,7 +5,7 @@ import { diskIsLow, fillsSoon, problemList, problems } from './health.js'
 import { backlogChart, bandKey, eventList, fetchHistory, messageChart } from './history.js'
 import { h } from './render.js'
 import { bufferOutlook } from './system.js'
-import { ownTopics } from './topics.js'
+import { cloudStates, ownTopics } from './topics.js'
 import { badge, bar, heading, icon, section } from './ui.js'
 import { isLingering, linkState, since } from './uplink.js'
 
@@ -27,7 +27,7 @@ export function view({ status, ready, access, data: history }) {
     ]
   }
   const up = status.sections.uplink
-  const forwarding = !['backing off', 'refused', 'waiting', 'paused'].includes(up.state)
+  const forwarding = !isHeld(up)
   return [
     heading(headline(status, up)),
     h('div', { class: 'flow' }, devices(status, history.ownSummaries), icon(status.ready ? 'arrow' : 'blocked'), buffer(status, up), icon(forwarding ? 'arrow' : 'blocked'), cloud(status, up)),
@@ -40,6 +40,8 @@ export function view({ status, ready, access, data: history }) {
       h('p', { class: 'notice' }, h('a', { href: '#/history/24h' }, 'Show the last 24 hours'))),
   ]
 }
+
+const isHeld = (up) => ['backing off', 'refused', 'waiting', 'paused'].includes(up.state)
 
 /** isDraining distinguishes a backlog from the few messages that are always in flight. */
 const isDraining = (up) => up.state === 'connected' && up.backlog > 0 && up.oldestSeconds > 10
@@ -66,7 +68,7 @@ const note = (text) => h('small', { class: 'name' }, text)
 function devices({ ready, recent, clients, topics }, ownSummaries) {
   const [level, label] = !ready ? ['error', 'Rejected']
     : clients?.recentlyRefused > 0 ? ['warning', 'Some refused']
-      : topics.silentKeys > 0 ? ['warning', 'Some silent']
+      : topics.silentKeys > 0 ? ['warning', `${number(topics.silentKeys)} silent`]
         : recent.in > 0 ? ['ok', 'Publishing'] : ['off', 'Idle']
   return stage({ name: 'Devices', symbol: 'clients', href: '#/clients', level, label, value: rate(recent.in), unit: 'messages/s in' },
     lead(`${count(topics.messagesIn, 'message')} since the start`),
@@ -83,12 +85,12 @@ function buffer(status, up) {
     : dropping ? ['error', 'Dropping']
       : diskIsLow(status) || crowded ? ['warning', crowded ? 'Nearly full' : 'Low disk space']
         : fillsSoon(status) ? ['warning', 'Filling']
-          : ['ok', isDraining(up) ? 'Draining' : forecast?.secondsUntilFull ? 'Buffering' : 'OK']
+          : isHeld(up) && up.backlog > 0 ? cloudStates.buffering : ['ok', isDraining(up) ? 'Draining' : 'OK']
   const growth = forecast?.growthBytesPerSecond ?? 0
   return stage({ name: 'Buffer', symbol: 'buffer', href: '#/system', level, label, value: size(disk.liveBytes), unit: `of ${size(capacity)}` },
     lead(bufferOutlook(status)),
     bar('Buffer in use', disk.liveBytes, capacity || 1, level),
-    Math.abs(growth) >= 1 && note(`${growth > 0 ? 'Growing' : 'Shrinking'} by ${size(Math.abs(growth))}/s`))
+    (growth >= 1 || (growth <= -1 && isDraining(up))) && note(`${growth > 0 ? 'Growing' : 'Shrinking'} by ${size(Math.abs(growth))}/s`))
 }
 
 function cloud({ recent }, up) {
@@ -96,7 +98,7 @@ function cloud({ recent }, up) {
   if (up.state === 'off') return stage({ ...props, value: '–', unit: '' }, lead('No uplink is configured'), note('Messages stay on this device.'))
   return stage({ ...props, value: rate(recent.forwarded), unit: 'messages/s out' },
     lead(isLingering(up) ? `${count(up.backlog, 'message')} in the next batch`
-      : up.backlog > 0 && (isDraining(up) || props.level !== 'ok') ? `${count(up.backlog, 'message')} waiting` : 'Up to date'),
+      : up.backlog > 0 && (isDraining(up) || props.level !== 'ok') ? `${count(up.backlog, 'message')} waiting` : 'Synced'),
     isDraining(up) && up.drainSeconds > 0 ? note(`Caught up in ${estimate(up.drainSeconds)}`)
       : note(props.level !== 'ok' && up.since ? `${props.label} ${since(up.since)}` : `${number(up.sent)} forwarded since the start`))
 }

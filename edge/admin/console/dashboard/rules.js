@@ -1,4 +1,4 @@
-// The Rules page: what each rule reads, writes, saves and rejects.
+// The Rules page: what each rule reads, does, writes and rejects.
 
 import { capitalize, count, number, size } from './format.js'
 import { problemList, reported } from './health.js'
@@ -51,11 +51,6 @@ function topic(name, rule) {
   return /[*{]/.test(full) ? untrusted(name, 200) : topicLink(`persistent://${full}`, `${rule.name} `)
 }
 
-function saving({ bytesIn, bytesSaved }) {
-  if (bytesSaved <= 0) return ['Bytes saved', size(0), bytesIn > 0 && 'the output is not smaller']
-  return ['Bytes saved', size(bytesSaved), `${Math.floor(100 * bytesSaved / bytesIn)}% of the input`]
-}
-
 function card(rule, index) {
   const level = levels[rule.state] ?? 'warning'
   return section(`rule-${index}`, untrusted(rule.name),
@@ -63,11 +58,11 @@ function card(rule, index) {
       rule.sources === 0 && level !== 'error' ? badge('off', 'Matches no topic') : badge(level, capitalize(rule.state)),
       h('span', null, topic(rule.from, rule), ' → ', topic(rule.to, rule)),
       rule.sources > 1 && h('span', { class: 'muted' }, count(rule.sources, 'source'))),
+    rule.steps && h('pre', { tabindex: 0 }, rule.steps),
     rule.reason && callout(level, h('p', null, untrusted(capitalize(rule.reason), 300))),
     figures(
       ['In', number(rule.in), size(rule.bytesIn)],
       ['Out', number(rule.out), size(rule.bytesOut)],
-      saving(rule),
       ['Rejected', number(rule.rejected)],
       ['Keys', number(rule.keys), count(rule.evictions, 'eviction')],
       ['Backlog', number(rule.backlog)],

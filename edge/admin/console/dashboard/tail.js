@@ -22,8 +22,11 @@ export class Tail {
   field = undefined // the field that is plotted
   #schemas = new Map([[undefined, null]])
 
-  constructor(topic) {
+  /** If key is a valid MQTT topic name, the tail fetches only its messages, and so reaches further back. */
+  constructor(topic, key) {
     this.topic = topic
+    this.key = key
+    this.filter = /^[^+#\0]+$/.test(key ?? '') ? key : ''
   }
 
   /** schema returns a version of the topic's schema, or null if it was deleted. */
@@ -36,7 +39,7 @@ export class Tail {
 
   async poll() {
     if (this.paused) return
-    const list = await request(`${topicPath(this.topic)}/wayside/messages?${new URLSearchParams({ n: perPoll, after: this.messages[0]?.id ?? '' })}`)
+    const list = await request(`${topicPath(this.topic)}/wayside/messages?${new URLSearchParams({ n: perPoll, mqtt: this.filter, after: this.messages[0]?.id ?? '' })}`)
     for (const m of list) {
       m.formatted = formatMessage(m, await this.schema(m.schemaVersion))
       m.numbers = numbersIn(m.formatted)
@@ -45,7 +48,7 @@ export class Tail {
     const newest = this.messages[0]?.index ?? -1 // another poll may have finished meanwhile
     const added = list.filter((m) => m.index > newest)
     if (this.paused || added.length === 0) return
-    if (newest >= 0) this.skipped += added.at(-1).index - newest - 1
+    if (newest >= 0 && !this.filter) this.skipped += added.at(-1).index - newest - 1
     this.messages = [...added, ...this.messages].slice(0, maxKept)
   }
 

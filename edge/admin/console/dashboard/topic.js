@@ -13,13 +13,17 @@ import { ago, badge, button, callout, details, figures, heading, section, table,
 export const title = shortName
 
 const maxKeys = 20
+const uplinkPrefix = 'wayside.uplink.'
 const isPersistent = (topic) => topic.startsWith('persistent://')
 
 // The tail, the search for keys and the publish result of the topic that is displayed.
 let current = {}
 
 function stateOf(topic, { role }) {
-  if (current.topic !== topic || current.role !== role) current = { topic, role, tail: new Tail(topic), search: '' }
+  if (current.topic !== topic || current.role !== role) {
+    const key = new URLSearchParams(location.hash.split('?')[1]).get('key') ?? undefined // see keyHref
+    current = { topic, role, tail: new Tail(topic, key), search: key ?? '', searched: Boolean(key) }
+  }
   return current
 }
 
@@ -68,8 +72,10 @@ function keySection(page, access, refresh, draw) {
   const own = current
   const { tail } = own
   const select = (key) => {
-    tail.key = tail.key === key ? undefined : key
+    if (tail.filter) Object.assign(own, { tail: new Tail(own.topic), search: '' })
+    own.tail.key = tail.key === key ? undefined : key
     draw()
+    if (tail.filter) refresh()
   }
   const forget = async () => {
     const body = 'Their last values are discarded, and they are no longer reported. No message is deleted. A key reappears when it publishes again.'
@@ -83,7 +89,7 @@ function keySection(page, access, refresh, draw) {
     (page.total > maxKeys || own.searched) && h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
       h('label', { for: 'search' }, 'Search keys'),
       h('input', {
-        id: 'search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 96, placeholder: 'Search keys',
+        key: String(Boolean(tail.filter)), id: 'search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 1024, placeholder: 'Search keys', value: own.search,
         oninput: (e) => { Object.assign(own, { search: e.target.value.trim(), searched: true }); refresh() },
       }),
       h('p', { class: 'muted' }, `${number(page.keys.length)} of ${number(page.total)}`)),
@@ -99,12 +105,12 @@ function keySection(page, access, refresh, draw) {
         ]
       })),
     page.sampled && h('p', { class: 'muted notice' }, 'The broker has not inspected every recent message. Ages may be too high, and no further key is marked as silent.'),
-    page.incomplete && h('p', { class: 'muted notice' }, 'Some keys are missing, because the broker tracks a limited number.'))
+    page.incomplete && h('p', { class: 'muted notice' }, 'Some keys are missing, because the broker has limited memory for them.'))
 }
 
 function subscriptionState(s) {
   if (s.stuckSeconds) return [badge('error', 'Stuck'), h('small', null, `nothing acknowledged for ${duration(s.stuckSeconds)}`)]
-  if (s.system) return s.backlog > 0 ? badge('info', 'Pending') : badge('ok', 'Up to date')
+  if (s.name.startsWith(uplinkPrefix)) return s.backlog > 0 ? badge('info', 'Pending') : badge('ok', 'Synced')
   if (s.consumers === 0) return badge(s.backlog > 0 ? 'warning' : 'off', 'No consumer')
   return badge('ok', 'Active')
 }
@@ -147,7 +153,7 @@ function publishForm(topic, refresh, draw) {
 
 /** subscriptionLabel shows the broker's own subscriptions by what they belong to. */
 function subscriptionLabel(name) {
-  const owners = [['wayside.uplink.', 'uplink route '], ...Object.values(components).map((c) => c.subscriptionPrefix).filter(Boolean)]
+  const owners = [[uplinkPrefix, 'uplink route '], ...Object.values(components).map((c) => c.subscriptionPrefix).filter(Boolean)]
   const [prefix, label] = owners.find(([p]) => name.startsWith(p)) ?? ['', '']
   return label + name.slice(prefix.length)
 }

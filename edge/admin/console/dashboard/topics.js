@@ -25,7 +25,7 @@ export async function load(key, access, status) {
   return { ...page, own }
 }
 
-const cloudStates = {
+export const cloudStates = {
   synced: ['ok', 'Synced'], pending: ['info', 'Pending'], buffering: ['warning', 'Buffering'], failing: ['error', 'Failing'], local: ['off', 'Local only'],
 }
 
@@ -54,7 +54,7 @@ function stableOrder(page) {
   return page.topics
 }
 
-export function view({ data: page, access, refresh, draw }) {
+export function view({ data: page, access, status, refresh, draw }) {
   const change = (part) => {
     Object.assign(query, { from: 0 }, part)
     order = { ignored: page } // it answers the previous query
@@ -76,7 +76,8 @@ export function view({ data: page, access, refresh, draw }) {
     h('div', { class: 'notes' },
       !access.superuser && h('p', null, `Showing the topics that ${access.role || 'the anonymous role'} may use.`),
       page.silentKeys > 0 && callout('warning', h('div', { class: 'heading' },
-        h('p', null, `${count(page.silentKeys, 'key')} published regularly and then fell silent.`),
+        h('p', { class: 'name' }, page.silentKeys === 1 && status?.topics.silentKeys === 1 ? `${status.topics.silent[0].message}.`
+          : `${count(page.silentKeys, 'sensor')} published regularly and then fell silent.`),
         button('Show silent keys first', () => change({ sort: query.sort === 'silent' ? 'backlog' : 'silent' }), { 'aria-pressed': String(query.sort === 'silent') })))),
     page.own.length > 0 && [searchForm, page.own.map(({ source, data }) => source.view(data, { refresh, draw }))],
     h('section', { class: 'topics', 'aria-labelledby': 'topics' },

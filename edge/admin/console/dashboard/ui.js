@@ -82,6 +82,9 @@ export function pager(label, { from, total }, shown, pageSize, go) {
 
 export const topicLink = (name, keyPrefix = '') => h('a', { class: 'name', 'data-name': keyPrefix + name, href: `#/topic/${encodeURIComponent(name)}` }, shortName(name))
 
+/** keyHref is the address of a topic's page with one key selected. */
+export const keyHref = (topic, key) => `#/topic/${encodeURIComponent(topic)}?${new URLSearchParams({ key })}`
+
 /** ago formats the age of an RFC 3339 time by the broker's clock. */
 export function ago(at) {
   const seconds = (brokerTime - Date.parse(at)) / 1000

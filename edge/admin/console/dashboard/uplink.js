@@ -9,6 +9,7 @@ import { ago, badge, bar, button, callout, details, figures, heading, section, s
 
 const path = 'admin/v2/wayside/uplink'
 const pageSize = 20
+const topicsPerRoute = 10
 const cacheMillis = 10000 // a listing of dead letters reads the disk
 
 const levels = { off: 'off', idle: 'ok', connected: 'ok', connecting: 'info', refused: 'error' }
@@ -57,7 +58,6 @@ export function view({ status, data, refresh }) {
     link(status, up),
     problemList(reported(status).filter((p) => p.page === 'uplink')),
     routes(up, post),
-    waitingTopics(up),
     orphanedRoutes(up.orphanedRoutes ?? [], post),
     deadLetters(data, refresh),
     downlinks(up.downlinks ?? []),
@@ -93,34 +93,33 @@ function link({ recent }, up) {
     up.lastError && !failing(up.state) && h('div', { class: 'notice' }, details(`Last error, at ${clock(up.lastErrorAt)}`, h('pre', { tabindex: 0 }, up.lastError))))
 }
 
+/** routes lists each route, and where its topics go, so that a wrong target can be seen. A route with several topics has a row for each. */
 function routes(up, post) {
+  const rank = (t) => (t.state === 'refused' ? 2 : failing(t.state) ? 1 : 0)
+  const ranked = [...up.topics].sort((a, b) => rank(b) - rank(a) || a.topic.localeCompare(b.topic, 'en', { numeric: true }))
+  const target = (t) => t.target.replace('persistent://', '')
+  const why = (t) => failing(t.state) && t.state !== 'backing off' && reason(t.reason)
+  const topicRow = (t) => [
+    h('div', { class: 'nested' }, t.topic.startsWith('persistent://') ? topicLink(t.topic, `${t.route} `) : untrusted(t.topic),
+      h('small', { class: 'name' }, `→ ${target(t)}`), h('div', { class: 'narrow' }, stateBadge(t)), why(t)),
+    stateBadge(t), number(t.backlog), '', '',
+  ]
   return section('routes', 'Routes', up.byRoute.length === 0 ? h('p', { class: 'empty' }, 'No routes are configured.')
-    : table('Routes', ['Route', '-State', '#-Topics', '#Backlog', '#-Rate', '#Action'], up.byRoute.map((r) => {
+    : table('Routes', ['Route', '-State', '#Backlog', '#-Rate', '#Action'], up.byRoute.flatMap((r) => {
       const [action, label, done] = r.pausedSince ? ['resume', 'Resume', 'Resumed'] : ['pause', 'Pause', 'Paused']
       const state = r.topics === 0 && !r.pausedSince ? badge('off', 'Matches no topic') : stateBadge(r)
-      return [
-        [untrusted(r.name), h('small', { class: 'name' }, `${r.from} → ${r.to}`),
-          r.lingerSeconds > 0 && h('small', null, `linger ${duration(r.lingerSeconds)}`), h('div', { class: 'narrow' }, state)],
-        state, number(r.topics),
+      const topics = ranked.filter((t) => t.route === r.name).slice(0, topicsPerRoute)
+      const only = r.topics === 1 && topics[0]
+      const notes = [r.topics > 1 && count(r.topics, 'topic'), r.topics > Math.max(topics.length, 1) && `${topics.length} shown`, r.lingerSeconds > 0 && `linger ${duration(r.lingerSeconds)}`]
+      return [[
+        [h('strong', null, untrusted(r.name)), h('small', { class: 'name' }, r.from, r.except && ` except ${r.except.join(', ')}`, ` → ${only ? target(only) : r.to}`),
+          h('small', null, notes.filter(Boolean).join(' · ')), h('div', { class: 'narrow' }, state), only && why(only)],
+        state,
         [number(r.backlog), h('small', null, size(r.backlogBytes))],
         [`${size(r.bytesPerSecond)}/s`, r.rateLimit > 0 && h('small', null, `limit ${size(r.rateLimit)}/s`)],
         button(label, () => post(action, { route: r.name }, `${done} route ${r.name}.`), { 'data-name': `route ${r.name}`, 'aria-label': `${label} route ${r.name}` }),
-      ]
+      ], ...only ? [] : topics.map(topicRow)]
     })))
-}
-
-/** waitingTopics shows where each topic goes, so that a wrong target can be seen. */
-function waitingTopics(up) {
-  const rank = (t) => (t.state === 'refused' ? 2 : failing(t.state) ? 1 : 0)
-  const list = [...up.topics].sort((a, b) => rank(b) - rank(a) || a.topic.localeCompare(b.topic)).slice(0, pageSize)
-  const more = up.topics.length + up.omitted - list.length
-  return list.length > 0 && section('forwarded', 'Forwarded topics',
-    table('Forwarded topics', ['Topic and target', '-Route', '-State', '#Backlog'], list.map((t) => [
-      [t.topic.startsWith('persistent://') ? topicLink(t.topic, `${t.route} `) : untrusted(t.topic), h('small', { class: 'name' }, `→ ${t.target.replace('persistent://', '')}`),
-        h('div', { class: 'narrow' }, stateBadge(t)), failing(t.state) && t.state !== 'backing off' && reason(t.reason)],
-      untrusted(t.route), stateBadge(t), number(t.backlog),
-    ])),
-    more > 0 && h('p', { class: 'muted notice' }, `and ${number(more)} more on the page `, h('a', { href: '#/topics' }, 'Topics')))
 }
 
 function orphanedRoutes(list, post) {

@@ -12,22 +12,18 @@ const (
 	TopicsPath = "/admin/v2/wayside/mqtt/topics"
 	// MaxTopicPage is the largest number of nodes in a TopicPage.
 	MaxTopicPage = 500
-	// MaxListedName is the length in bytes of the longest MQTT topic name that is listed.
-	MaxListedName = 1024
-	// MaxListedValue is the number of bytes that are kept of a payload.
-	MaxListedValue = 192
 )
 
 // TopicPage is a part of the MQTT topic names that have a retained message, or have had a message since
 // the broker started.
 type TopicPage struct {
 	Total  int         `json:"total"`          // the matching names, on all pages and at all depths
-	Topics []TopicNode `json:"topics"`         // sorted by name
+	Topics []TopicNode `json:"topics"`         // sorted by name, with numbers by value
 	Next   string      `json:"next,omitempty"` // the parameter from of the next page; empty on the last one
 	// Evicted counts how often the least recently used name was forgotten for lack of memory. A name
 	// with a retained message is still listed then.
 	Evicted int64 `json:"evicted"`
-	// LongNames reports that names above MaxListedName were left out.
+	// LongNames reports that names of more than 1,024 bytes were left out.
 	LongNames bool `json:"longNames,omitempty"`
 }
 
@@ -48,10 +44,11 @@ type Traffic struct {
 // LastMessage describes the last message of a name. If Messages is 0, that is the retained message.
 type LastMessage struct {
 	Traffic
-	// Value is the start of the payload, and Size its whole length in bytes. A large retained message is not
+	// Value is the first 128 bytes of the payload, and Size its whole length in bytes. A large retained message is not
 	// read from disk, so it has no Value and an approximate Size.
 	Value     []byte `json:"value"`
 	Size      int    `json:"size"`
+	Silent    bool   `json:"silent"`             // the name has had messages regularly, and they have stopped
 	Retained  bool   `json:"retained"`           // the name has a retained message
 	StoredIn  string `json:"storedIn,omitempty"` // the topic that stores it; empty if store_qos0 excludes it
 	Forwarded bool   `json:"forwarded"`          // an uplink route sends it to the cloud
@@ -60,6 +57,8 @@ type LastMessage struct {
 // Subtree sums up the matching names below a level.
 type Subtree struct {
 	Traffic
-	Names     int `json:"names"`
-	Forwarded int `json:"forwarded"` // those among them that go to the cloud
+	Names     int        `json:"names"`
+	Forwarded int        `json:"forwarded"`      // those among them that go to the cloud
+	Silent    int        `json:"silent"`         // those among them that are silent
+	Only      *TopicNode `json:"only,omitempty"` // the name, if there is just one
 }

@@ -31,25 +31,26 @@ module.exports = {
     await publish(['home/boiler/temperature', '61.5'], ['home/boiler', 'online', true], ['home/boiler 2/mode', 'eco'], ['camera/door', Buffer.alloc(60000)])
     const page = await open(browser, broker.url)
     await page.getByRole('link', { name: '4 MQTT topics' }).click()
-    await expectNames(page, ['camera', 'camera/door', 'home', 'home/boiler', 'home/boiler/temperature', 'home/boiler 2', 'home/boiler 2/mode'])
+    await expectNames(page, ['camera/door', 'home', 'home/boiler', 'home/boiler/temperature', 'home/boiler 2/mode'])
     assert.match(await row(page, 'home/boiler').innerText(), /online\s+retained.*To cloud/s)
     assert.match(await row(page, 'camera/door').innerText(), /binary, 58.6 KiB.*Not stored/s)
 
     await page.getByLabel('Search').focus()
-    for (const [key, want] of [['Tab', 'camera'], ['End', 'home/boiler 2/mode'], ['ArrowLeft', 'home/boiler 2'], ['ArrowLeft', 'home/boiler 2'],
+    for (const [key, want] of [['Tab', 'camera/door'], ['End', 'home/boiler 2/mode'],
       ['ArrowLeft', 'home'], ['ArrowRight', 'home/boiler'], ['ArrowDown', 'home/boiler/temperature'], ['Enter', 'home/boiler/temperature']]) {
       await page.keyboard.press(key)
       assert.equal(await focused(page), `topic ${want}`, `after ${key}`)
     }
-    assert.equal(await row(page, 'home/boiler 2/mode').count(), 0)
     await row(page, 'home/boiler/temperature').getByRole('link', { name: 'home' }).waitFor()
     await broker.request('POST', 'persistent/public/default/home/wayside/messages', { key: 'home/boiler/temperature', payload: '62.5' })
     await row(page, 'home/boiler/temperature').getByRole('gridcell', { name: /62\.5/ }).waitFor()
     await auditBoth(page, 'mqtt-tree')
+    for (let i = 0; i < 2; i++) await page.keyboard.press('ArrowLeft')
+    await expectNames(page, ['camera/door', 'home', 'home/boiler', 'home/boiler 2/mode'])
 
     await broker.restart()
     await page.reload()
-    await expectNames(page, ['home', 'home/boiler'])
+    await expectNames(page, ['home/boiler'])
     assert.match(await row(page, 'home/boiler').innerText(), /online\s+retained\s+before the start/)
     await page.context().close()
     await broker.stop()
@@ -57,22 +58,21 @@ module.exports = {
 
   async '10,000 MQTT topics are paged and searched, and an update keeps expansion, focus and scroll'(browser) {
     const { broker, publish } = await start()
-    const device = (i) => `tele/device-${String(i).padStart(4, '0')}`
+    const device = (i) => `tele/device-${i}`
     await publish(...Array.from({ length: 9999 }, (_, i) => [`${device(i)}/SENSOR`, `{"n":${i}}`]), ['home/boiler/temperature', '61.5'])
     const page = await open(browser, `${broker.url}/#/topics`)
     await waitForText(page, '10,000 topics')
-    await expectNames(page, ['home', 'tele'])
+    await expectNames(page, ['home/boiler/temperature', 'tele'])
     await row(page, 'tele').click()
     await press(page.locator('.tree'), 'Next')
-    await expectNames(page, ['home', 'tele', ...Array.from({ length: 50 }, (_, i) => device(50 + i))])
-    await row(page, device(80)).click()
-    await row(page, `${device(80)}/SENSOR`).waitFor()
-    const top = async () => Math.round((await row(page, device(80)).boundingBox()).y)
+    await expectNames(page, ['home/boiler/temperature', 'tele', ...Array.from({ length: 50 }, (_, i) => `${device(50 + i)}/SENSOR`)])
+    await row(page, `${device(80)}/SENSOR`).getByRole('rowheader').click()
+    const top = async () => Math.round((await row(page, `${device(80)}/SENSOR`).boundingBox()).y)
     const before = await top()
     await publish(['attic', 'new'], [`${device(80)}/SENSOR`, 'changed'])
     await row(page, 'attic').waitFor()
     await row(page, `${device(80)}/SENSOR`).getByRole('gridcell', { name: 'changed' }).waitFor()
-    assert.equal(await focused(page), `topic ${device(80)}`)
+    assert.equal(await focused(page), `topic ${device(80)}/SENSOR`)
     assert(Math.abs(await top() - before) <= 1, 'the row has moved on the screen')
     await auditBoth(page, 'mqtt-tree-large')
 
@@ -92,17 +92,15 @@ module.exports = {
   async 'hostile MQTT names and values are shown as text'(browser) {
     const { broker, publish } = await start()
     const deep = 'd/'.repeat(200) + 'end'
-    const hostile = [HTML, '"\'\\ &%2F?=', '\u202egnp.exe', '..', '../..', '__proto__/constructor', '/', 'a//b', ' ', 'null', '$private/x', 'W'.repeat(1024), deep]
+    const hostile = [HTML, '"\'\\ &%2F?=', '\u202egnp.exe', '..', '../..', '__proto__/constructor', '/', 'a//b', 'a/', ' ', 'null', '$private/x', 'W'.repeat(1024), deep]
     const values = [HTML, '\u202eevil\u2066', '\u0085\r\n\tline', Buffer.from([0xff, 0, 1]), '', 'V'.repeat(100000), `Z${'\u0301'.repeat(90)}`]
     await publish(...hostile.map((name, i) => [name, values[i % values.length], i % 2 === 1]), ['L'.repeat(65535), 'long', true])
     const page = await open(browser, `${broker.url}/#/topics`)
     await waitForText(page, `${hostile.length} topics`)
     await waitForText(page, 'Names of more than 1,024 bytes are not shown')
     const shown = await names(page)
-    assert.deepEqual(hostile.filter((name) => !shown.includes(name)), [deep])
+    assert.deepEqual(hostile.filter((name) => !shown.includes(name)), [])
     for (const name of ['W'.repeat(1024), 'a//b']) await row(page, name).getByRole('rowheader').click()
-    await row(page, 'd/d/d/d/d').click()
-    await row(page, 'd/d/d/d/d/d').waitFor()
     const text = await page.locator('.tree').innerText()
     assert(text.includes('\\u202egnp.exe') && text.includes(HTML) && text.includes('empty level'), text)
     assert.doesNotMatch(text, /[\u202e\u2066\u0085]/)

@@ -29,7 +29,8 @@ module.exports = {
     await card('hot').getByText('Running').waitFor()
     for (const [id, f] of [['a', 180], ['b', 200], ['c', 210]]) await edge.publish('boilers', JSON.stringify({ id, f }))
     await figure(card('hot'), 'Out', /^2\d+ B$/)
-    await figure(card('hot'), 'Bytes saved', /% of the input$/)
+    await card('hot').getByText('where: float(value.f) > 190').waitFor()
+    assert.doesNotMatch(await card('hot').innerText(), /saved/)
     await figure(card('level'), 'Keys', /^21 eviction$/)
     await card('unused').getByText('Matches no topic').waitFor()
 

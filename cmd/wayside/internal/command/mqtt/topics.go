@@ -69,6 +69,9 @@ func printTopics(w io.Writer, page mqttapi.TopicPage) {
 			if m.Messages > 0 {
 				age = units.Seconds(float64(m.AgeMillis) / 1000)
 			}
+			if m.Silent {
+				age += " (silent)"
+			}
 			rows = append(rows, []string{node.Name, age, fmt.Sprintf("%.2f", m.Rate), yesNo[m.Retained], yesNo[m.Forwarded], describeValue(m)})
 		}
 	}

@@ -77,22 +77,18 @@ func printStatus(w io.Writer, sections console.Sections) error {
 		return err
 	}
 	all := *section
-	var saved int64
-	for i := range all {
-		saved += all[i].BytesSaved
-	}
-	tty.Line(w, "rules", "%s, %s saved; see wayside rules list", units.Count(len(all), "rule"), units.HumanBytes(saved))
+	tty.Line(w, "rules", "%s; see wayside rules list", units.Count(len(all), "rule"))
 	printRules(tty.Details(w), tty.Indent, all)
 	return nil
 }
 
 // printRules prints a table of rules, followed by their problems.
 func printRules(w io.Writer, indent string, all []rulesapi.Rule) {
-	rows := [][]string{{"NAME", "FROM", "TO", "STATE", "IN", "OUT", "SAVED", "REJECTED", "KEYS", "EVICTED", "BACKLOG"}}
+	rows := [][]string{{"NAME", "FROM", "TO", "STATE", "IN", "OUT", "REJECTED", "KEYS", "EVICTED", "BACKLOG"}}
 	for i := range all {
 		r := &all[i]
 		rows = append(rows, []string{
-			r.Name, r.From, r.To, r.State, fmt.Sprint(r.In), fmt.Sprint(r.Out), units.HumanBytes(r.BytesSaved),
+			r.Name, r.From, r.To, r.State, fmt.Sprint(r.In), fmt.Sprint(r.Out),
 			fmt.Sprint(r.Rejected), fmt.Sprint(r.Keys), fmt.Sprint(r.Evictions), fmt.Sprint(r.Backlog),
 		})
 	}

@@ -154,9 +154,7 @@ func printStatus(w io.Writer, components []command.Component, url string, s *con
 	tty.Line(w, "topics", "%s, %s, %.1f msg/s in, %.1f msg/s out",
 		units.Count(t.Count, "topic"), units.Count(t.Subscriptions, "subscription"), t.RateIn, t.RateOut)
 	tty.Line(tty.Details(w), "", "%d open", t.Open)
-	if t.SilentKeys > 0 {
-		tty.Line(w, "", "%s; see wayside topics list", units.Count(t.SilentKeys, "silent key"))
-	}
+	printSilent(w, t)
 	printBacklog(w, t)
 	printDisk(w, s.Disk)
 	printForecast(w, s.Forecast)
@@ -172,6 +170,16 @@ func printStatus(w io.Writer, components []command.Component, url string, s *con
 	}
 	uplinkcmd.PrintStatus(w, s.Sections.Uplink, s.Problems)
 	return nil
+}
+
+func printSilent(w io.Writer, t console.TopicTotals) {
+	shown := tty.Shown(w, t.Silent, 1)
+	for _, k := range shown {
+		tty.Line(w, "", "%s", k.Message)
+	}
+	if more := t.SilentKeys - len(shown); more > 0 {
+		tty.Line(w, "", "and %s; see wayside topics list", units.Count(more, "more silent key"))
+	}
 }
 
 func printDataDir(w io.Writer, d *console.DataDirStatus) {
@@ -193,7 +201,7 @@ func printBacklog(w io.Writer, t console.TopicTotals) {
 		if len(t.Largest)+t.Omitted > len(parts) {
 			parts = append(parts[:1], "more in wayside topics list")
 		}
-		tty.Line(w, "backlog", "%s, local and cloud (%s)", units.HumanBytes(t.BacklogBytes), strings.Join(parts, ", "))
+		tty.Line(w, "backlog", "%s (%s)", units.HumanBytes(t.BacklogBytes), strings.Join(parts, ", "))
 		return
 	}
 	tty.Line(w, "backlog", "%s", units.HumanBytes(t.BacklogBytes))
@@ -233,28 +241,12 @@ func printForecast(w io.Writer, f history.Forecast) {
 	case f.FreeBytes == 0:
 		tty.Line(w, "buffer", "FULL, limited by %s", limit)
 	case f.SecondsUntilFull != nil:
-		tty.Line(w, "buffer", "full in %s at %s/s; %s", roughDuration(*f.SecondsUntilFull), units.HumanBytes(int64(math.Ceil(f.Growth))), room)
+		tty.Line(w, "buffer", "full in %s at %s/s; %s", units.Rough(*f.SecondsUntilFull), units.HumanBytes(int64(math.Ceil(f.Growth))), room)
 	case f.OfflineSeconds != nil:
-		tty.Line(w, "buffer", "not growing, would last %s offline; %s", roughDuration(*f.OfflineSeconds), room)
+		tty.Line(w, "buffer", "not growing, would last %s offline; %s", units.Rough(*f.OfflineSeconds), room)
 	default:
 		tty.Line(w, "buffer", "not growing; %s", room)
 	}
-}
-
-// roughDuration formats an estimate in its largest unit that has at least two.
-func roughDuration(seconds int64) string {
-	const minute, hour, day, year = 60, 3600, 86400, 365 * 86400
-	switch {
-	case seconds > year:
-		return "over a year"
-	case seconds >= 2*day:
-		return units.Count(seconds/day, "day")
-	case seconds >= 2*hour:
-		return units.Count(seconds/hour, "hour")
-	case seconds >= 2*minute:
-		return units.Count(seconds/minute, "minute")
-	}
-	return units.Count(seconds, "second")
 }
 
 func describeFlashLife(d *console.DataDirStatus) string {

@@ -28,7 +28,7 @@ func (b broker) Keys(ctx context.Context, name command.Name, search string) (con
 	if err != nil {
 		return all, err
 	}
-	query := url.Values{"search": {cmp.Or(search, filter.Prefix(name.MQTT))}, "n": {strconv.Itoa(activity.MaxKeys)}}
+	query := url.Values{"search": {cmp.Or(search, filter.Prefix(name.MQTT))}, "n": {strconv.Itoa(console.MaxKeys)}}
 	for _, partition := range partitions {
 		var page console.KeyPage
 		err := b.get(ctx, topicPath(partition)+console.KeysSuffix+"?"+query.Encode(), &page)
@@ -38,14 +38,15 @@ func (b broker) Keys(ctx context.Context, name command.Name, search string) (con
 		case err != nil && !isNotFound(err): // a partition may not have been created yet
 			return all, failed(err, "list keys", command.ShortName(partition.String()))
 		}
+		truncated := len(page.Keys) < page.Total
 		if !name.IsTopic() {
 			page = matchingKeys(page, name.MQTT)
 		}
 		all.Keys, all.Total, all.Silent = append(all.Keys, page.Keys...), all.Total+page.Total, all.Silent+page.Silent
-		all.Sampled, all.Incomplete = all.Sampled || page.Sampled, all.Incomplete || page.Incomplete
+		all.Sampled, all.Incomplete = all.Sampled || page.Sampled, all.Incomplete || truncated || page.Incomplete
 	}
 	slices.SortStableFunc(all.Keys, func(a, b console.KeyRow) int {
-		return cmp.Or(-cmp.Compare(keyState(&a), keyState(&b)), cmp.Compare(a.Key, b.Key))
+		return cmp.Or(-cmp.Compare(keyState(&a), keyState(&b)), activity.CompareNames(a.Key, b.Key))
 	})
 	return all, nil
 }
@@ -91,6 +92,6 @@ func printKeys(w io.Writer, page console.KeyPage) {
 		fmt.Fprintln(w, "the broker has not inspected every recent message; ages may be too high, and no further key is marked as silent")
 	}
 	if page.Incomplete {
-		fmt.Fprintf(w, "some keys are missing; the broker tracks at most %d\n", activity.MaxKeys)
+		fmt.Fprintln(w, "some keys are missing, because the broker tracks and lists a limited number")
 	}
 }

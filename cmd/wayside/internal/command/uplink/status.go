@@ -77,7 +77,11 @@ func printReport(w io.Writer, r report) {
 	routes := routeRows(r.ByRoute)
 	routes[0] = append(routes[0], "FROM", "TO")
 	for i := range r.ByRoute {
-		routes[i+1] = append(routes[i+1], r.ByRoute[i].From, r.ByRoute[i].To)
+		from := r.ByRoute[i].From
+		if except := r.ByRoute[i].Except; len(except) > 0 {
+			from += " except " + strings.Join(except, ", ")
+		}
+		routes[i+1] = append(routes[i+1], from, r.ByRoute[i].To)
 	}
 	topics := [][]string{{"TOPIC", "ROUTE", "CLOUD TOPIC", "STATE", "BACKLOG", "FORWARDED", "REASON"}}
 	for i := range r.Topics {

@@ -1,4 +1,4 @@
-package nametree
+package namepage
 
 import (
 	"fmt"
@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"wayside/edge"
+	"wayside/edge/activity"
 	"wayside/edge/frontend/mqtt/api"
 )
 
@@ -34,10 +36,26 @@ func (retainedNames) Destination(name string, _ bool) (string, bool) {
 	return "mqtt", strings.HasPrefix(name, "home/")
 }
 
+// mqttTracker is a tracker with one MQTT topic.
+type mqttTracker struct{ *activity.Tracker }
+
+func newTracker(limit int64, now func() time.Duration) *mqttTracker {
+	t := activity.NewTracker(now)
+	t.AddMQTTTopic(edge.TopicName{})
+	t.Resize(limit)
+	return &mqttTracker{t}
+}
+
+func (t *mqttTracker) See(name string, payload []byte, live bool) {
+	t.Tracker.See(activity.Message{Name: name, Payload: payload, Live: live})
+}
+
+func (t *mqttTracker) Page(q Query, b Broker) api.TopicPage { return Build(t.Tracker, q, b) }
+
 func stoppedClock() time.Duration { return 0 }
 
 // describe returns all pages of a query, with each node as NAME=VALUE(NAMES BELOW,FORWARDED).
-func describe(t *Tracker, q Query, b Broker) string {
+func describe(t *mqttTracker, q Query, b Broker) string {
 	var nodes []string
 	for {
 		page := t.Page(q, b)
@@ -58,7 +76,7 @@ func describe(t *Tracker, q Query, b Broker) string {
 }
 
 func TestPagesListLevelsFiltersAndSearchesAtEveryPageSize(t *testing.T) {
-	tracker := New(1<<20, stoppedClock)
+	tracker := newTracker(1<<20, stoppedClock)
 	for i, name := range []string{"home/lamp", "home/lamp 2", "home/lamp/set", "home/Boiler/c", "/a", "home/", "home", "$x/y"} {
 		tracker.See(name, fmt.Append(nil, i), false)
 	}
@@ -95,7 +113,7 @@ func TestRateFollowsSlowBurstyAndStoppedPublishers(t *testing.T) {
 		{1, time.Second, time.Hour, 0.011},
 	} {
 		var now time.Duration
-		tracker := New(1<<20, func() time.Duration { return now })
+		tracker := newTracker(1<<20, func() time.Duration { return now })
 		for range 100 {
 			now += c.every
 			for range c.burst {
@@ -119,10 +137,10 @@ func TestMemoryHoldsTenThousandNamesAndThenEvictsTheLeastRecentlyUsed(t *testing
 		return int64(stats.HeapAlloc)
 	}
 	payload, before := make([]byte, 4096), heap()
-	tracker := New(limit, stoppedClock)
+	tracker := newTracker(limit, stoppedClock)
 	for i := range 30_000 {
-		if i == 10_000 && tracker.evicted > 0 {
-			t.Errorf("%d of 10,000 names were evicted", tracker.evicted)
+		if i == 10_000 && tracker.Page(Query{N: 1}, retainedNames{}).Evicted > 0 {
+			t.Error("some of 10,000 names were evicted")
 		}
 		tracker.See("busy", payload[:i%300], false)
 		tracker.See(fmt.Sprintf("site/%075d", i), payload, false)
@@ -136,7 +154,7 @@ func TestMemoryHoldsTenThousandNamesAndThenEvictsTheLeastRecentlyUsed(t *testing
 	if int64(page.Total)+page.Evicted != 30_001 || !page.LongNames || busy.Messages != 30_000 || oldest.Name != fmt.Sprintf("site/%075d", page.Evicted) {
 		t.Errorf("got %+v", page)
 	}
-	if len(oldest.Last.Value) != api.MaxListedValue || oldest.Last.Size != len(payload) {
+	if len(oldest.Last.Value) != activity.MaxValueBytes || oldest.Last.Size != len(payload) {
 		t.Errorf("got %d bytes of %d", len(oldest.Last.Value), oldest.Last.Size)
 	}
 	if n := testing.AllocsPerRun(10, func() { tracker.See("busy", payload, false) }); n > 0 {
@@ -147,7 +165,7 @@ func TestMemoryHoldsTenThousandNamesAndThenEvictsTheLeastRecentlyUsed(t *testing
 // publishingBroker publishes from within a query, which would deadlock if the query held the lock.
 type publishingBroker struct {
 	retainedNames
-	tracker *Tracker
+	tracker *mqttTracker
 }
 
 func (b publishingBroker) Destination(name string, _ bool) (string, bool) {
@@ -156,7 +174,7 @@ func (b publishingBroker) Destination(name string, _ bool) (string, bool) {
 }
 
 func TestQueriesDoNotHoldUpPublishers(t *testing.T) {
-	tracker := New(32<<10, stoppedClock)
+	tracker := newTracker(32<<10, stoppedClock)
 	var publisher sync.WaitGroup
 	publisher.Go(func() {
 		for i := range 5000 {
@@ -170,7 +188,7 @@ func TestQueriesDoNotHoldUpPublishers(t *testing.T) {
 }
 
 func BenchmarkSee(b *testing.B) {
-	tracker, payload, names := New(4<<20, stoppedClock), make([]byte, 100), make([]string, 10_000)
+	tracker, payload, names := newTracker(4<<20, stoppedClock), make([]byte, 100), make([]string, 10_000)
 	for i := range names {
 		names[i] = fmt.Sprintf("tele/device-%d/SENSOR", i)
 	}

@@ -1,9 +1,10 @@
-package nametree
+package namepage
 
 import (
 	"slices"
 	"strings"
 
+	"wayside/edge/activity"
 	"wayside/edge/frontend/mqtt/api"
 	"wayside/edge/pattern/filter"
 )
@@ -28,24 +29,24 @@ type Broker interface {
 	Destination(name string, live bool) (topic string, forwarded bool)
 }
 
-// Page answers a query. It may wait for the disk, but never delays [Tracker.See] by more than a few records. It is
+// Build answers a query. It may wait for the disk, but never delays the tracker by more than a few records. It is
 // not a snapshot: a name that is added or evicted meanwhile may be missed, or counted twice.
-func (t *Tracker) Page(q Query, b Broker) api.TopicPage {
+func Build(t *activity.Tracker, q Query, b Broker) api.TopicPage {
 	q.Search = strings.ToLower(q.Search)
 	p := pager{Query: q, broker: b, TopicPage: api.TopicPage{Topics: []api.TopicNode{}}}
-	prefix, now := q.Level, t.now()
+	prefix := q.Level
 	if prefix == "" {
 		prefix = filter.Prefix(q.Filter)
 	}
-	t.each(prefix, func(r *record) { p.add(r.name, r.traffic(now), r.live) })
+	p.Evicted, p.LongNames = t.EachName(prefix, p.add)
 	b.RetainedNames(prefix, func(name string, _ int) bool {
 		switch {
 		case !strings.HasPrefix(name, prefix):
 			return false
-		case len(name) > api.MaxListedName:
+		case len(name) > activity.MaxNameBytes:
 			p.LongNames = true
-		case !t.has(name):
-			p.add(name, api.Traffic{}, true)
+		case !t.HasName(name):
+			p.add(&activity.Key{Name: name, Live: true})
 		}
 		return true
 	})
@@ -53,14 +54,14 @@ func (t *Tracker) Page(q Query, b Broker) api.TopicPage {
 		p.Topics, p.Next = p.Topics[:q.N], p.Topics[q.N].Name
 	}
 	for _, node := range p.Topics {
-		if last, tracked := node.Last, false; last != nil {
-			last.Value, last.Size, tracked = t.value(node.Name)
-			b.Retained(node.Name, last, !tracked)
+		if node.Last != nil {
+			b.Retained(node.Name, node.Last, node.Last.Messages == 0)
+		}
+		if node.Below != nil && node.Below.Only != nil {
+			only := node.Below.Only
+			b.Retained(only.Name, only.Last, only.Last.Messages == 0)
 		}
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	p.Evicted, p.LongNames = t.evicted, p.LongNames || t.longNames
 	return p.TopicPage
 }
 
@@ -72,7 +73,8 @@ type pager struct {
 }
 
 // add counts a name that starts with Level, if it matches, and adds it to its node.
-func (p *pager) add(name string, traffic api.Traffic, live bool) {
+func (p *pager) add(k *activity.Key) {
+	name := k.Name
 	if p.Filter != "" && !filter.Match(p.Filter, name) || p.Search != "" && !strings.Contains(strings.ToLower(name), p.Search) {
 		return
 	}
@@ -85,28 +87,39 @@ func (p *pager) add(name string, traffic api.Traffic, live bool) {
 	if node == nil {
 		return
 	}
-	topic, forwarded := p.broker.Destination(name, live)
-	if nodeName == name {
-		node.Last = &api.LastMessage{Traffic: traffic, StoredIn: topic, Forwarded: forwarded}
-		return
+	topic, forwarded := p.broker.Destination(name, k.Live)
+	traffic := api.Traffic{Messages: k.Messages, AgeMillis: k.Age.Milliseconds(), Rate: k.Rate}
+	last := func() *api.LastMessage {
+		return &api.LastMessage{Traffic: traffic, Value: slices.Clone(k.Last.Prefix), Size: k.Last.Size, Silent: k.Silent, StoredIn: topic, Forwarded: forwarded}
 	}
-	if node.Below == nil {
-		node.Below = &api.Subtree{}
+	switch {
+	case nodeName == name:
+		node.Last = last()
+		return
+	case node.Below == nil:
+		node.Below = &api.Subtree{Only: &api.TopicNode{Name: name, Last: last()}}
+	default:
+		node.Below.Only = nil
 	}
 	below := node.Below
 	if traffic.Messages > 0 && (below.Messages == 0 || traffic.AgeMillis < below.AgeMillis) {
 		below.AgeMillis = traffic.AgeMillis
 	}
-	below.Names, below.Messages, below.Rate = below.Names+1, below.Messages+traffic.Messages, below.Rate+traffic.Rate
+	below.Names++
+	below.Messages += traffic.Messages
+	below.Rate += traffic.Rate
 	if forwarded {
 		below.Forwarded++
+	}
+	if k.Silent {
+		below.Silent++
 	}
 }
 
 // node returns the node with a name, which it adds if necessary, or nil if that belongs to another page.
 func (p *pager) node(name string) *api.TopicNode {
-	i, found := slices.BinarySearchFunc(p.Topics, name, func(n api.TopicNode, name string) int { return strings.Compare(n.Name, name) })
-	if name < p.From || i > p.N {
+	i, found := slices.BinarySearchFunc(p.Topics, name, func(n api.TopicNode, name string) int { return activity.CompareNames(n.Name, name) })
+	if activity.CompareNames(name, p.From) < 0 || i > p.N {
 		return nil
 	}
 	if !found {
