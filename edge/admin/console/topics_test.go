@@ -91,6 +91,10 @@ func TestSilentKeysAppearInEveryView(t *testing.T) {
 	if k := keys.Keys[0]; keys.Total != 2 || k.Key != "stopped" || !k.Silent || k.AgeSeconds != 600 || k.IntervalSeconds != 60 || k.Value != "(binary, 4 B)" {
 		t.Errorf("keys = %+v", keys)
 	}
+	if named := getJSON[console.Status](t, server, console.StatusPath).Topics.Silent; len(named) != 1 ||
+		!strings.HasPrefix(named[0].Message, "stopped on ") || !strings.HasSuffix(named[0].Message, " has been silent for 10 minutes") {
+		t.Errorf("the status names %+v", named)
+	}
 	for _, want := range []int{1, 0} {
 		if n := getJSON[console.Status](t, server, console.StatusPath).Topics.SilentKeys; n != want {
 			t.Errorf("the status has %d silent keys, want %d", n, want)
@@ -98,6 +102,28 @@ func TestSilentKeysAppearInEveryView(t *testing.T) {
 		admintest.MustDo(t, server, http.MethodPost, admintest.TopicPath+console.KeysSuffix+"/forget", "", http.StatusOK)
 	}
 	admintest.MustDo(t, server, http.MethodGet, admintest.TopicPath+"x"+console.KeysSuffix, "", http.StatusNotFound)
+}
+
+func TestBacklogLeavesOutTheBrokersOwnReadersWhileTheyRun(t *testing.T) {
+	var running atomic.Bool
+	server, _ := admintest.NewServer(t, func(_ *admin.Options, o *broker.Options) {
+		o.SystemSubscription = func(edge.TopicName, string) edge.SystemSubscription {
+			return edge.SystemSubscription{Active: running.Load()}
+		}
+	})
+	admintest.OpenTopic(t, server, topicName)
+	for _, sub := range []string{edge.MQTTSubscription, edge.RuleSubscriptionPrefix + "r", edge.CopierPrefix + "c"} {
+		admintest.MustDo(t, server, http.MethodPut, admintest.TopicPath+"/subscription/"+sub, "", http.StatusNoContent)
+	}
+	publish(t, server, "", "1")
+	for _, want := range []int64{1, 0} {
+		row := getJSON[console.TopicPage](t, server, console.TopicPagePath).Topics[0]
+		totals := getJSON[console.Status](t, server, console.StatusPath).Topics
+		if row.BacklogMessages != want || min(row.BacklogBytes, 1) != want || totals.BacklogBytes != row.BacklogBytes || totals.Subscriptions != row.Subscriptions {
+			t.Errorf("got row %+v and totals %+v, want a backlog of %d", row, totals, want)
+		}
+		running.Store(true)
+	}
 }
 
 func TestCloudStates(t *testing.T) {

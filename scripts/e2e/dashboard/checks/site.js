@@ -1,8 +1,8 @@
 // A healthy site with 30 devices, a rule and routes, on which one sensor stops and then the cloud.
 'use strict'
 const assert = require('node:assert/strict')
-const { execFileSync } = require('node:child_process')
-const { freePort, proxy, serve, until } = require('../broker.js')
+const { execFile } = require('node:child_process')
+const { freePort, proxy, serve, temporaryDirectory, until } = require('../broker.js')
 const { open, auditBoth, navigate, waitForHeading, waitForText } = require('../lib.js')
 const mqtt = require('../mqtt.js')
 
@@ -29,13 +29,9 @@ module.exports = {
       ],
       uplink: { url: link.url, routes: [{ name: 'home', mqtt: 'home/#', except: ['home/bath/#'], to: 'home' }, { name: 'plugs', mqtt: 'tele/#', to: 'plugs' }, { from: 'alarms' }] }
     })
-    const wayside = (...args) => {
-      try {
-        return execFileSync(process.env.BINARY, [...args, '--admin', edge.url], { encoding: 'utf8', stdio: 'pipe' })
-      } catch (degraded) {
-        return degraded.stdout
-      }
-    }
+    // The command must not block this process, which runs the sensors and the proxy.
+    const output = (...args) => new Promise((resolve) => execFile(process.env.BINARY, args, (degraded, stdout) => resolve(stdout)))
+    const wayside = (...args) => output(...args, '--admin', edge.url)
     const status = () => edge.request('GET', 'wayside/status')
     const panel = await mqtt.connect(port, 'panel', 'unused', 'unused', { clean: true })
     await panel.publish('panel/state', 'ready')
@@ -53,8 +49,9 @@ module.exports = {
     await until('an empty backlog', async () => (await status()).topics.backlogBytes === 0)
     const { topics } = await edge.request('GET', 'wayside/topics')
     assert.equal((await status()).topics.subscriptions, topics.reduce((sum, t) => sum + t.subscriptions, 0))
-    assert.match(wayside('status'), /home\/garage\/temperature has been silent for \d+ seconds/)
-    assert.match(wayside('uplink', 'status'), /home\/# except home\/bath\/#/)
+    assert.match(await wayside('status'), /home\/garage\/temperature has been silent for \d+ seconds/)
+    assert.match(await wayside('uplink', 'status'), /home\/# except home\/bath\/#/)
+    assert.match(await output('doctor', '-c', edge.config, '--data', temporaryDirectory()), /forwarded to the cloud,\s+except\s+home\/bath\/#/)
 
     const page = await open(browser, edge.url)
     const buffer = page.getByRole('region', { name: 'Buffer', exact: true })
@@ -84,7 +81,7 @@ module.exports = {
     await navigate(page, 'Overview')
     await buffer.getByText('Buffering').waitFor()
     await buffer.getByText('Full in').waitFor()
-    assert.match(wayside('topics', 'list'), /^mqtt +\S+ +\S+ +[1-9]\d* .* buffering /m)
+    assert.match(await wayside('topics', 'list'), /^mqtt +\S+ +\S+ +[1-9]\d* .* buffering /m)
     await auditBoth(page, 'site-outage')
     clearInterval(sensors)
     await panel.disconnect()
