@@ -48,7 +48,7 @@ const qualify = (name) => (name.includes('/') ? name.replace('persistent://', ''
 function topic(name, rule) {
   const [tenant, namespace, local] = qualify(rule.from).split('/')
   const full = qualify(name).replace(/{(tenant|namespace|topic)}/g, (all, part) => ({ tenant, namespace, topic: local })[part])
-  return /[*{]/.test(full) ? untrusted(name, 200) : topicLink(`persistent://${full}`, `${rule.name} `)
+  return /[*{+#]/.test(full) || full.split('/').length !== 3 ? untrusted(name, 200) : topicLink(`persistent://${full}`, `${rule.name} `)
 }
 
 function card(rule, index) {

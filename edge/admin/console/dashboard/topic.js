@@ -115,12 +115,15 @@ function subscriptionState(s) {
   return badge('ok', 'Active')
 }
 
+/** isOwnReader reports whether the MQTT listener or a rule reads a subscription. They acknowledge only at checkpoints, so its backlog means nothing. */
+const isOwnReader = (s) => s.system && s.consumers > 0 && /^wayside\.(mqtt$|rule\.)/.test(s.name)
+
 function subscriptions({ subscriptionRows: rows, subscriptions: total }) {
   return section('subscriptions', 'Subscriptions',
     rows.length === 0 ? h('p', { class: 'empty' }, 'No subscriptions.')
       : table('Subscriptions', ['Subscription', '#Backlog', '#-Unacknowledged', '#-Out/s', '#-Consumers', 'State'], rows.map((s) => [
         [untrusted(subscriptionLabel(s.name)), !s.system && s.type && h('small', null, s.type.replace('_', ' '))],
-        number(s.backlog), number(s.unacked), rate(s.rateOut), number(s.consumers), subscriptionState(s),
+        ...[s.backlog, s.unacked].map((n) => (isOwnReader(s) ? '–' : number(n))), rate(s.rateOut), number(s.consumers), subscriptionState(s),
       ])),
     total > rows.length && h('p', { class: 'muted' }, `and ${number(total - rows.length)} more with a smaller backlog`))
 }

@@ -75,6 +75,7 @@ function nextBatch(topics) {
 
 function link({ recent }, up) {
   const retries = up.topics.map((t) => t.retrySeconds).filter(Boolean)
+  const waits = up.backlog > 0 && (up.backlogBytes > 0 || linkState(up).level !== 'ok') // a message on its way to a queue has no size yet
   const lost = Object.entries(up.missing?.messages ?? {})
   return section('link', 'Link',
     h('p', { class: 'link-state' }, stateBadge(up),
@@ -86,7 +87,7 @@ function link({ recent }, up) {
       ['Oldest message', up.backlog > 0 && up.oldestSeconds > 0 ? duration(up.oldestSeconds) : '–'],
       ['Send rate', `${rate(recent.forwarded)}/s`, `${size(up.bytesPerSecond)}/s${up.rateLimit > 0 ? `, limit ${size(up.rateLimit)}/s` : ''}`],
       isLingering(up) ? ['Next batch', nextBatch(up.topics), 'at the latest']
-        : ['Time to drain', up.backlog === 0 ? '–' : up.drainSeconds ? estimate(up.drainSeconds) : 'unknown', up.backlog > 0 && !up.drainSeconds && 'not sending'],
+        : ['Time to drain', !waits ? '–' : up.drainSeconds ? estimate(up.drainSeconds) : 'unknown', waits && !up.drainSeconds && 'not sending'],
       ['Forwarded', number(up.sent), 'since the start'],
       lost.length > 0 && ['Lost', number(lost.reduce((all, [, n]) => all + n, 0)), lost.map(([cause, n]) => `${cause}: ${number(n)}`).join(', ')],
     ),

@@ -92,7 +92,7 @@ module.exports = {
   async 'hostile MQTT names and values are shown as text'(browser) {
     const { broker, publish } = await start()
     const deep = 'd/'.repeat(200) + 'end'
-    const hostile = [HTML, '"\'\\ &%2F?=', '\u202egnp.exe', '..', '../..', '__proto__/constructor', '/', 'a//b', 'a/', ' ', 'null', '$private/x', 'W'.repeat(1024), deep]
+    const hostile = [HTML, '"\'\\ &%2F?=', '\u202egnp.exe', '..', '../..', '__proto__/constructor', '/', 'a//b', 'a/', 'a/c', ' ', 'null', '$private/x', 'W'.repeat(1024), deep]
     const values = [HTML, '\u202eevil\u2066', '\u0085\r\n\tline', Buffer.from([0xff, 0, 1]), '', 'V'.repeat(100000), `Z${'\u0301'.repeat(90)}`]
     await publish(...hostile.map((name, i) => [name, values[i % values.length], i % 2 === 1]), ['L'.repeat(65535), 'long', true])
     const page = await open(browser, `${broker.url}/#/topics`)
