@@ -66,7 +66,7 @@ func (cb *commitBatch) run() {
 		cb.collectCursors()
 		began := time.Now()
 		err = cb.write()
-		if cb.appends > 0 && cb.store.opts.CommitDelay == 0 {
+		if cb.appends > 0 {
 			cb.store.committer.delay.onCommit(cb.appends, cb.store.queue.queuedAppends(), began, time.Now())
 		}
 	}

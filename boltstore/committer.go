@@ -11,6 +11,8 @@ import (
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
 
+	"golang.org/x/time/rate"
+
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/vfs"
@@ -40,9 +42,10 @@ type committer struct {
 	lastTxID    uint64
 	batches     int
 	delay       groupCommitDelay
-	lastSegment uint64 // segment of the last record, 0 before the first
-	fatal       bool   // the failure lasts until a restart
-	savedLease  int64  // ledger ID lease stored in the main file
+	pacer       *rate.Limiter // has a token for each commit that Options.CommitDelay allows
+	lastSegment uint64        // segment of the last record, 0 before the first
+	fatal       bool          // the failure lasts until a restart
+	savedLease  int64         // ledger ID lease stored in the main file
 	savedUptime int64
 	payload     []byte       // buffer for the current journal record
 	load        float64      // appended bytes per second, averaged over loadWindow
@@ -78,15 +81,12 @@ func (c *committer) stepTime() time.Duration {
 // run is the committer's main loop. It returns when the queue is closed and empty.
 func (c *committer) run() {
 	defer close(c.store.done)
+	c.pacer = rate.NewLimiter(rate.Every(c.store.opts.CommitDelay), commitBurst)
 	for {
 		due, closed := c.store.queue.next(c.store.opts.SaveInterval)
 		switch {
 		case due == 0 || closed && due > 0:
-			if wait := c.groupDelay(); wait > 0 {
-				c.sleep(wait)
-			} else {
-				c.commitNext()
-			}
+			c.commitWhenDue()
 		case closed:
 			c.load = heavyLoad // no acknowledgement waits for these steps
 			c.store.checkpointer.checkpointAll()
@@ -98,6 +98,37 @@ func (c *committer) run() {
 	}
 }
 
+// commitBurst is the number of commits that Options.CommitDelay allows without a delay after a quiet time.
+const commitBurst = 1000
+
+// commitWhenDue commits the next batch, or waits for a part of its delay.
+func (c *committer) commitWhenDue() {
+	if wait := c.pacingDelay(); wait > 0 {
+		if !c.backgroundStep() {
+			c.sleep(wait)
+		}
+	} else if wait := c.groupDelay(); wait > 0 {
+		c.sleep(wait)
+	} else {
+		c.commitNext()
+	}
+}
+
+// pacingDelay returns how long to delay the next batch for Options.CommitDelay.
+func (c *committer) pacingDelay() time.Duration {
+	if c.store.opts.CommitDelay == 0 {
+		return 0
+	}
+	wait := time.Duration((1 - c.pacer.Tokens()) * float64(c.store.opts.CommitDelay))
+	if wait <= 0 {
+		return 0
+	}
+	if _, ready := c.store.queue.setWakeThreshold(math.MaxInt, c.store.opts.BatchBytes); ready {
+		return 0
+	}
+	return wait
+}
+
 // groupDelay returns how long to delay the next batch for group commit.
 func (c *committer) groupDelay() time.Duration {
 	queued, ready := c.store.queue.setWakeThreshold(c.delay.expected, c.store.opts.BatchBytes)
@@ -106,12 +137,7 @@ func (c *committer) groupDelay() time.Duration {
 
 // commitNext commits the next batch and runs the background work that must keep up with it.
 func (c *committer) commitNext() {
-	if d := c.store.opts.CommitDelay; d > 0 {
-		select {
-		case <-time.After(d):
-		case <-c.store.closing.Done():
-		}
-	}
+	c.pacer.Allow() // a commit that must not wait takes a token only if there is one
 	c.commitQueued()
 	if c.commitTrims() && c.favorsLatency() {
 		return // appends wait for a trim or for a step, not for both

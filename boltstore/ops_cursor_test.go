@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -86,26 +88,46 @@ func TestSaveIntervalHoldsUnderLoad(t *testing.T) {
 	})
 }
 
-func TestCommitDelayBatchesAppends(t *testing.T) {
+func TestCommitDelayLimitsOnlyTheAverageRateOfCommits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
 		o.CommitDelay = 50 * time.Millisecond
 		s := mustOpen(t, o)
 		l := mustOpenLog(t, s, "a")
+		took := func(do func()) time.Duration {
+			start := time.Now()
+			do()
+			return time.Since(start)
+		}
+		appendOne := func() { mustAppend(t, l, "x") }
+		burst := 0
+		for burst <= commitBurst && took(appendOne) == 0 {
+			burst++
+		}
+		if burst < commitBurst*9/10 || burst > commitBurst {
+			t.Fatalf("%d appends were not delayed, want about %d", burst, commitBurst)
+		}
+
 		before := s.Stats().Commits
-		start := time.Now()
-		done := make(chan error, 10)
-		for i := range 10 {
-			l.Append(edge.Message{Data: fmt.Append(nil, i)}, func(_ edge.Entry, err error) { done <- err })
-			time.Sleep(2 * time.Millisecond)
+		var appends sync.WaitGroup
+		for range 100 {
+			appends.Go(appendOne)
+			time.Sleep(o.CommitDelay / 10)
 		}
-		for range 10 {
-			if err := <-done; err != nil {
-				t.Fatal(err)
-			}
+		appends.Wait()
+		if n := s.Stats().Commits - before; n > 11 {
+			t.Errorf("got %d commits in ten times the delay", n)
 		}
-		if n := s.Stats().Commits - before; n != 1 || time.Since(start) < o.CommitDelay {
-			t.Fatalf("got %d commits in %v, want one after the commit delay", n, time.Since(start))
+
+		if d := took(func() { mustAppend(t, l, strings.Repeat("x", o.BatchBytes)) }); d > 0 {
+			t.Errorf("a full batch has waited %v", d)
+		}
+		if d := took(func() { mustOpenLog(t, s, "b") }); d > 0 {
+			t.Errorf("a new topic has waited %v", d)
+		}
+		time.Sleep(2 * o.CommitDelay)
+		if d := took(appendOne); d > 0 {
+			t.Errorf("an append after a pause has waited %v", d)
 		}
 	})
 }

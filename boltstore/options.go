@@ -30,8 +30,8 @@ type Options struct {
 
 	// BatchBytes limits the size of a batch, except for a single larger message.
 	BatchBytes int
-	// CommitDelay is a fixed delay before each commit, which makes batches larger. 0 selects
-	// adaptive group commit.
+	// CommitDelay is the least average time between commits, after a burst of 1,000. It delays neither a full
+	// batch nor an operation other than an append. 0 means no limit.
 	CommitDelay time.Duration
 	// SaveInterval is the maximum time that a cursor saved without a callback stays unwritten.
 	SaveInterval time.Duration
