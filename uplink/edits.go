@@ -135,7 +135,7 @@ func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
 		d.Stream = cmp.Or(last.Downlinks[downlinkKey(d)].Stream, d.Stream)
 		now.Downlinks[downlinkKey(d)] = lastDownlink{d.Source.String(), d.Subscription, d.Stream}
 		// Without the value, a new subscription begins at Start.
-		_ = o.Store.ScanValues(o.readKey(d), func(_ string, value []byte) bool { d.LastOpened = string(value); return false })
+		_ = o.Store.ScanValues(o.readKey(d), func(_ string, value []byte) bool { d.LastOpened = route.DecodeOpened(value); return false })
 	}
 	if len(now.Downlinks) == 0 {
 		now.Downlinks = nil
@@ -155,8 +155,8 @@ func (o *Options) readKey(d *route.DownlinkRule) string {
 }
 
 // downlinkOpened implements downlink.Config.Opened.
-func (o *Options) downlinkOpened(ctx context.Context, d *route.DownlinkRule) error {
-	return o.putValue(ctx, o.readKey(d), []byte(d.Subscription))
+func (o *Options) downlinkOpened(ctx context.Context, d *route.DownlinkRule, opened route.Opened) error {
+	return o.putValue(ctx, o.readKey(d), opened.Encode())
 }
 
 // Effects returns sentences about what o does to the state that earlier configurations have stored in b

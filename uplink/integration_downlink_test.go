@@ -449,6 +449,35 @@ func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
 	fx.wantPayloads("landing", "first", "after unload", "new partition")
 }
 
+func TestCloudDownlinkContinuesAfterItsSubscriptionIsRemoved(t *testing.T) {
+	url, topic := directPulsar(t), uniqueName("expired")
+	path := "persistent/public/default/" + topic
+	cloudAdmin(t, http.MethodPut, path+"/subscription/retains", "")
+	c := (&realPulsar{url: url}).client(t)
+	put := func(payload string) {
+		send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte(payload)})
+	}
+	put("before the first start")
+	fx := newDownlinkFixture(t, url, topic, func(o *Options) {
+		o.Downlinks[0].Start = route.StartLatest
+		o.Store = nil // the fixture sets its own
+	})
+	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
+	for _, payload := range []string{"first", "second"} {
+		o, subscription := fx.up.opts, fx.up.Status().Downlinks[0].Subscription
+		absent := o
+		absent.Downlinks = nil
+		fx.restart(absent)
+		put(payload)
+		cloudAdmin(t, http.MethodDelete, path+"/subscription/"+subscription+"?force=true", "")
+		fx.restart(o)
+		if s := fx.downlinkStatus(received(1)); s.Duplicates > 0 {
+			t.Errorf("%d messages were received again", s.Duplicates)
+		}
+	}
+	fx.wantPayloads("landing", "first", "second")
+}
+
 // The downlink authenticates over TLS with each method, and reports a missing permission.
 func TestCloudDownlinkAuthenticates(t *testing.T) {
 	url, s := directPulsar(t), secrets{t, os.Getenv("WAYSIDE_PULSAR_KEYS")}

@@ -37,6 +37,11 @@ func (l *Layout) Mapped(f string) (topics []edge.TopicName) {
 	return topics
 }
 
+// Stores reports whether a topic stores MQTT messages, or would with a listener.
+func (l *Layout) Stores(topic edge.TopicName) bool {
+	return topic == l.Default || slices.ContainsFunc(l.Mappings, func(m Mapping) bool { return m.Topic == topic })
+}
+
 // TopicOf returns the one topic that stores all names which match a filter, or an error if there are several.
 func (l *Layout) TopicOf(f string) (edge.TopicName, error) {
 	topics := l.Mapped(f)

@@ -1,7 +1,6 @@
 package downlink
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,6 +38,9 @@ type consumer struct {
 	stream  string                    // see streamName
 	permits int                       // granted and not yet used; a batch can make it negative
 	acks    []*pulsarpb.MessageIdData // not yet sent
+
+	received edge.Position // the last entry that is published or skipped
+	done     edge.Position // all entries up to it are durable or skipped
 }
 
 // frame is a command from the cloud, or the error that ended its connection.
@@ -54,10 +56,8 @@ type frame struct {
 }
 
 // subscribe opens the subscription of d, without permits. It blocks until the cloud has
-// answered or the uplink stops. known is the number of partitions that the topic had before,
-// or 0. Partitions added since are read from their beginning regardless of d.Start. If former is another
-// subscription, the new one takes over its backlog.
-func (cfg *Config) subscribe(d *route.DownlinkRule, known int, former string) (*subscription, error) {
+// answered or the uplink stops. If last names another subscription, the new one takes over its backlog.
+func (cfg *Config) subscribe(d *route.DownlinkRule, last route.Opened) (*subscription, error) {
 	// Once it is open, the subscription outlives cfg.Context to send the last acknowledgements.
 	ctx, cancel := context.WithCancel(context.Background())
 	defer context.AfterFunc(cfg.Context, cancel)()
@@ -68,7 +68,7 @@ func (cfg *Config) subscribe(d *route.DownlinkRule, known int, former string) (*
 	}
 	s := &subscription{cfg: cfg, brokers: brokers, frames: make(chan frame), cancel: cancel}
 	since := time.Now()
-	if err := s.addConsumers(d, known, former); err != nil {
+	if err := s.addConsumers(d, last); err != nil {
 		brokers.FailOver(err, since)
 		s.close()
 		return nil, err
@@ -84,7 +84,7 @@ func (cfg *Config) subscribe(d *route.DownlinkRule, known int, former string) (*
 	return s, nil
 }
 
-func (s *subscription) addConsumers(d *route.DownlinkRule, known int, former string) (err error) {
+func (s *subscription) addConsumers(d *route.DownlinkRule, last route.Opened) (err error) {
 	if _, i := d.Source.Partition(); i < 0 {
 		if s.partitions, err = s.brokers.Partitions(d.Source.String()); err != nil {
 			return err
@@ -99,26 +99,47 @@ func (s *subscription) addConsumers(d *route.DownlinkRule, known int, former str
 		if c.conn, err = s.brokers.Lookup(c.topic.String()); err != nil {
 			return err
 		}
-		position := pulsarpb.CommandSubscribe_Latest
-		if d.Start == route.StartEarliest || known > 0 && i >= known {
-			position = pulsarpb.CommandSubscribe_Earliest
-		}
-		var mark *pulsarpb.MessageIdData
-		if former != "" && former != d.Subscription {
-			mark, err = c.backlogStart(former, position)
-			if isRefusal(err) {
-				s.cfg.Logger.Warn("the cloud refuses the former subscription of a downlink; the new one does not take over its messages",
-					"from", c.topic.String(), "former", former, "err", err)
-			} else if err != nil {
-				return err
-			}
-		}
-		if err := c.open(d.Subscription, position, mark); err != nil {
+		if err := s.open(c, d, last); err != nil {
 			return err
 		}
 		s.consumers = append(s.consumers, c)
 	}
 	return nil
+}
+
+// open subscribes a consumer and sets its position.
+//
+// Start applies only to the first subscription. Later ones ask for the earliest entry, which has an effect only on a new
+// partition or if the cloud has removed the subscription. They then skip what the downlink has had.
+func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opened) (err error) {
+	position, skipTo := pulsarpb.CommandSubscribe_Latest, edge.Earliest
+	resumes := last.Subscription == d.Subscription && len(last.Positions) > 0
+	if d.Start == route.StartEarliest || resumes {
+		position = pulsarpb.CommandSubscribe_Earliest
+	}
+	if done, ok := last.Positions[c.topic.String()]; ok && resumes && d.Start != route.StartEarliest {
+		skipTo = done
+	}
+	if former := last.Subscription; former != "" && former != d.Subscription {
+		mark, end, err := c.peek(former, position)
+		switch {
+		case isRefusal(err):
+			s.cfg.Logger.Warn("the cloud refuses the former subscription of a downlink; the new one does not take over its messages",
+				"from", c.topic.String(), "former", former, "err", err)
+		case err != nil:
+			return err
+		case mark.Less(end):
+			position = pulsarpb.CommandSubscribe_Earliest
+			skipTo = mark
+		}
+	}
+	mark, end, err := c.subscribe(d.Subscription, position)
+	c.done = edge.Max(mark, edge.Min(skipTo, end))
+	c.received = c.done
+	if err != nil || c.done == mark {
+		return err
+	}
+	return c.skipTo(c.done)
 }
 
 // isRefusal reports whether the cloud denies a subscription, or another consumer has it.
@@ -130,42 +151,40 @@ func isRefusal(err error) bool {
 	return name == "ConsumerBusy" || remote.ClassifyServerError(name) == remote.ClassRefused
 }
 
-// open subscribes. If mark is not nil, the subscription continues after it instead of at position.
-func (c *consumer) open(name string, position pulsarpb.CommandSubscribe_InitialPosition, mark *pulsarpb.MessageIdData) error {
-	if mark != nil {
-		position = pulsarpb.CommandSubscribe_Earliest
-	}
-	_, err := c.conn.Request(&pulsarpb.CommandSubscribe{
+// subscribe opens a subscription, which the cloud creates at position if it does not exist. It returns its mark-delete
+// position and the last entry of the topic.
+func (c *consumer) subscribe(name string, position pulsarpb.CommandSubscribe_InitialPosition) (mark, end edge.Position, err error) {
+	_, err = c.conn.Request(&pulsarpb.CommandSubscribe{
 		Topic: proto.String(c.topic.String()), Subscription: &name, SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
 		ConsumerId: &c.id, RequestId: c.conn.RequestID(), ConsumerName: proto.String("wayside"), InitialPosition: &position,
 	}, pulsarpb.BaseCommand_SUCCESS)
-	if err == nil && mark != nil {
-		var reply *pulsarpb.BaseCommand
-		reply, err = c.conn.Request(&pulsarpb.CommandAck{
-			ConsumerId: &c.id, RequestId: c.conn.RequestID(), AckType: pulsarpb.CommandAck_Cumulative.Enum(),
-			MessageId: []*pulsarpb.MessageIdData{{LedgerId: mark.LedgerId, EntryId: mark.EntryId}},
-		}, pulsarpb.BaseCommand_ACK_RESPONSE)
-		if r := reply.GetAckResponse(); r != nil && r.Error != nil {
-			return fmt.Errorf("move the subscription %s to the position of the former one: %.200s", name, r.GetMessage())
-		}
-	}
-	return err
-}
-
-// backlogStart returns the mark-delete position of another subscription, or nil if that has no backlog. If
-// the subscription does not exist, the cloud creates it at position.
-func (c *consumer) backlogStart(name string, position pulsarpb.CommandSubscribe_InitialPosition) (*pulsarpb.MessageIdData, error) {
-	if err := c.open(name, position, nil); err != nil {
-		return nil, err
+	if err != nil {
+		return mark, end, err
 	}
 	reply, err := c.conn.Request(&pulsarpb.CommandGetLastMessageId{ConsumerId: &c.id, RequestId: c.conn.RequestID()},
 		pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID_RESPONSE)
-	_, closeErr := c.conn.Request(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: c.conn.RequestID()}, pulsarpb.BaseCommand_SUCCESS)
 	r := reply.GetGetLastMessageIdResponse()
-	if mark := r.GetConsumerMarkDeletePosition(); closeErr == nil && remote.PositionOf(mark).Less(remote.PositionOf(r.GetLastMessageId())) {
-		return mark, nil
+	return remote.PositionOf(r.GetConsumerMarkDeletePosition()), remote.PositionOf(r.GetLastMessageId()), err
+}
+
+// peek is like subscribe, but closes the consumer again.
+func (c *consumer) peek(name string, position pulsarpb.CommandSubscribe_InitialPosition) (mark, end edge.Position, err error) {
+	if mark, end, err = c.subscribe(name, position); err == nil {
+		_, err = c.conn.Request(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: c.conn.RequestID()}, pulsarpb.BaseCommand_SUCCESS)
 	}
-	return nil, cmp.Or(closeErr, err)
+	return mark, end, err
+}
+
+// skipTo acknowledges all entries up to p, and waits for the cloud's answer.
+func (c *consumer) skipTo(p edge.Position) error {
+	reply, err := c.conn.Request(&pulsarpb.CommandAck{
+		ConsumerId: &c.id, RequestId: c.conn.RequestID(), AckType: pulsarpb.CommandAck_Cumulative.Enum(),
+		MessageId: []*pulsarpb.MessageIdData{{LedgerId: new(uint64(p.Ledger)), EntryId: new(uint64(p.Entry))}},
+	}, pulsarpb.BaseCommand_ACK_RESPONSE)
+	if r := reply.GetAckResponse(); r != nil && r.Error != nil {
+		return fmt.Errorf("move the subscription to the position of the downlink: %.200s", r.GetMessage())
+	}
+	return err
 }
 
 // close closes the connections and waits for their readers.

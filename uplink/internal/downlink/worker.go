@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"strings"
 	"sync"
@@ -40,8 +41,8 @@ type Config struct {
 	// OnState is called whenever a downlink sets its state, with the previous state. attrs are for
 	// logging.
 	OnState func(state, old api.State, name edge.TopicName, reason string, attrs ...any)
-	// Opened stores the subscription of d as the LastOpened of later runs. It blocks on the store.
-	Opened func(ctx context.Context, d *route.DownlinkRule) error
+	// Opened stores the LastOpened of d for later runs. It blocks on the store.
+	Opened func(ctx context.Context, d *route.DownlinkRule, opened route.Opened) error
 
 	EdgeID         string
 	MaxMessageSize int
@@ -73,8 +74,8 @@ type Worker struct {
 	schemas    schemaMapper
 	backoff    flow.Backoff
 	limiter    flow.ReconnectLimiter
-	partitions int    // the partition count of the cloud topic at the last subscription
-	lastOpened string // see route.DownlinkRule.LastOpened
+	lastOpened route.Opened // see route.DownlinkRule.LastOpened
+	unsaved    bool         // lastOpened is newer than the stored value
 
 	meanSize int                 // moving average of the bytes per message, 0 before the first
 	corrupt  map[uint64]sourceID // the last entry of each consumer ID that may have been damaged in transit
@@ -200,7 +201,7 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 		return nil, max(delay, time.Millisecond), changed
 	}
 	since := time.Now()
-	s, err := w.cfg.subscribe(w.rule, w.partitions, w.lastOpened)
+	s, err := w.cfg.subscribe(w.rule, w.lastOpened)
 	if err != nil && w.cfg.stopping() {
 		pool.Breaker.OnInconclusive()
 		return nil, 0, nil
@@ -216,15 +217,38 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 		return nil, w.backOff(state, reason, maxDelay), nil
 	}
 	pool.Breaker.OnConnected()
-	if w.lastOpened != w.rule.Subscription {
-		if err := w.cfg.Opened(w.cfg.Context, w.rule); err == nil { // the next subscription tries again
-			w.lastOpened = w.rule.Subscription
-		}
-	}
-	w.partitions = max(w.partitions, s.partitions)
+	w.savePositions(s)
 	w.publisher.maxProducers = baseProducerCache + 2*s.partitions
 	w.setState(api.Connected, "", time.Time{})
 	return s, 0, nil
+}
+
+// saveInterval is how often the positions of a subscription are saved while they change. After a crash they can be that
+// old, which the local topic's deduplication makes up for.
+const saveInterval = time.Minute
+
+// savePositions stores the subscription and its positions, if they have changed. The next call repeats a failed write.
+func (w *Worker) savePositions(s *subscription) {
+	now := route.Opened{Subscription: w.rule.Subscription, Positions: map[string]edge.Position{}}
+	for _, c := range s.consumers {
+		now.Positions[c.topic.String()] = c.done
+	}
+	if w.unsaved || now.Subscription != w.lastOpened.Subscription || !maps.Equal(now.Positions, w.lastOpened.Positions) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(w.cfg.Context), closeTimeout)
+		defer cancel()
+		w.lastOpened = now
+		w.unsaved = w.cfg.Opened(ctx, w.rule, now) != nil
+	}
+}
+
+// advance moves the positions past the received entries, if all of them are stored.
+func (w *Worker) advance(s *subscription) {
+	if w.inFlight > 0 || w.storeErr != nil {
+		return
+	}
+	for _, c := range s.consumers {
+		c.done = edge.Max(c.done, c.received)
+	}
 }
 
 // serve consumes until the subscription ends, closes it, and returns the delay before the next.
@@ -245,6 +269,7 @@ func (w *Worker) serve(s *subscription) time.Duration {
 	}
 	w.closeConsumers(s)
 	s.close()
+	w.savePositions(s)
 	if err == nil || w.cfg.stopping() {
 		return 0
 	}
@@ -294,6 +319,7 @@ func (w *Worker) consume(s *subscription) error {
 	}
 	recount := time.NewTicker(w.cfg.PartitionCheckInterval)
 	defer recount.Stop()
+	save := time.Tick(saveInterval)
 	var resubscribe <-chan time.Time
 	for err == nil {
 		if w.permitsUnknown && resubscribe == nil {
@@ -308,6 +334,8 @@ func (w *Worker) consume(s *subscription) error {
 			if conn := s.consumers[0].conn; s.partitions > 0 {
 				err = fromCloud(conn.Send(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(w.rule.Source.String()), RequestId: conn.RequestID()}))
 			}
+		case <-save:
+			w.savePositions(s)
 		case <-resubscribe:
 			return nil
 		case <-capChanged:
@@ -350,6 +378,8 @@ func (w *Worker) receive(s *subscription, f *frame) error {
 	if err := in.run(); err != nil {
 		return err
 	}
+	f.consumer.received = remote.PositionOf(id)
+	w.advance(s)
 	w.release(e)
 	if e.refs == 0 { // nothing was published, so no result will send the acknowledgement
 		if err := f.consumer.flushAcks(); err != nil {
@@ -424,6 +454,7 @@ func (w *Worker) drainResults(s *subscription) error {
 		w.release(result.entry)
 		w.record(result)
 	}
+	w.advance(s)
 	if w.storeErr == nil && len(results) > 0 {
 		w.backoff.Reset()
 		w.cfg.Pool.Breaker.OnReceipt(time.Now())

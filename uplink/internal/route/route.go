@@ -2,6 +2,7 @@ package route
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -234,8 +235,29 @@ type DownlinkRule struct {
 	// Stream is part of the local producer names, by which redeliveries are recognized. It is the first
 	// Subscription that copied Source to Target, so that a renamed one stores nothing twice.
 	Stream string
-	// LastOpened is the Subscription that an earlier run has last opened, or "".
-	LastOpened string
+	// LastOpened is what an earlier run has saved, or zero.
+	LastOpened Opened
+}
+
+// Opened describes the subscription in the cloud that a downlink has last opened.
+type Opened struct {
+	Subscription string
+	// Positions maps the cloud topic, or each of its partitions, to an entry up to which all are stored or skipped.
+	Positions map[string]edge.Position
+}
+
+// Encode returns the stored form: the subscription, and the positions as JSON on a second line.
+func (o Opened) Encode() []byte {
+	positions, _ := json.Marshal(o.Positions) // strings and numbers cannot fail
+	return append([]byte(o.Subscription+"\n"), positions...)
+}
+
+// DecodeOpened reverses Opened.Encode. Positions that are missing or damaged are left out.
+func DecodeOpened(value []byte) (o Opened) {
+	subscription, positions, _ := strings.Cut(string(value), "\n")
+	o.Subscription = subscription
+	_ = json.Unmarshal([]byte(positions), &o.Positions)
+	return o
 }
 
 // Equal reports whether o copies the same messages to the same topic.
@@ -271,6 +293,11 @@ func (d *DownlinkRule) parse(edgeID string) error {
 	}
 	if _, i := d.Target.Partition(); i >= 0 {
 		return fmt.Errorf("to: %q names a partition; use the name of the topic", d.To)
+	}
+	if d.Layout != nil && d.Layout.Stores(d.Target) { // without a listener, the messages would reach no session
+		if err := d.Layout.CheckFilter("#"); err != nil {
+			return fmt.Errorf("to: %s stores MQTT messages, and %w", d.Target.Local, err)
+		}
 	}
 	if d.DeadLetterTopic, err = edge.ParseTopicName(d.Target.NamespaceName() + "/" + DeadLetterSubscription); err != nil {
 		return fmt.Errorf("to: %w", err)

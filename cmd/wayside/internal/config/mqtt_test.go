@@ -166,6 +166,7 @@ func TestErrorsOfTheMQTTKeyGiveAdvice(t *testing.T) {
 		{on + "rules: [{name: r, mqtt: a/+/c, to_mqtt: \"a/{key}\"}]", "2:", "in a loop"},
 		{on + "rules: [{name: r, mqtt: a, to_mqtt: b}, {name: s, mqtt: b, to_mqtt: a}]", "2:37", "(r -> s -> r)"},
 		{on + "rules: [{name: r, mqtt: a, to: mqtt}]", "2:32", "set to_mqtt"},
+		{"uplink:\n  url: pulsar://cloud\n  downlinks: [{from: commands, to: mqtt}]", "3:15", "requires an MQTT listener"},
 		{on + "rules: [{name: r, mqtt: a, to_mqtt: b/#}]", "2:37", "without wildcards"},
 		{on + "rules: [{name: r, mqtt: a, to_mqtt: b}]\n" + up + "routes: [{mqtt: b, to: c}]\n  downlinks: [{from: c, mqtt: a}]", "2:9", "through the uplink"},
 	} {
