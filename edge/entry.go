@@ -116,9 +116,11 @@ type TxnID struct{ Most, Least uint64 }
 // Message is an entry that has not been stored yet. Data holds the producer's bytes, starting at
 // the checksum's magic number, and must not be modified.
 type Message struct {
-	Meta  EntryMetadata
-	Data  []byte
-	Lease memory.Lease // covers Data; the log releases it when the append ends
+	// KeepsRun keeps Meta.Run, for an entry that the original of a restored store has appended at the same index.
+	KeepsRun bool
+	Meta     EntryMetadata
+	Data     []byte
+	Lease    memory.Lease // covers Data; the log releases it when the append ends
 	// Sequenced makes the log update the producer's deduplication state in the same commit.
 	Sequenced bool
 	// Generated means that the broker chose the producer name. Such names are evicted first from

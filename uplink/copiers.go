@@ -114,7 +114,13 @@ func (cs *copierSet) prepare(ctx context.Context, t *route.Table) (err error) {
 	}
 	if cs.opts.Restored && cs.cancel == nil { // the first start
 		for i := range plans {
-			plans[i].Restored = end(plans[i].Source)
+			r := copier.Restore{End: end(plans[i].Source)}
+			if source, ok := open(plans[i].Source); ok && i < len(cs.plans) {
+				if last, err := source.Entry(ctx, r.End); err == nil { // an empty ledger has none
+					r.Run, r.Pass = last.Meta.Run, cs.plans[i].Last().Number
+				}
+			}
+			plans[i].Restored = r
 		}
 	}
 	t.SetCopiers(plans)

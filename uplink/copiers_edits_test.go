@@ -1,8 +1,11 @@
 package uplink
 
 import (
+	"path/filepath"
 	"strings"
 	"testing"
+
+	"wayside/edge/pattern"
 )
 
 func TestBacklogOfARemovedFilterDoesNotFollowACorrectedTarget(t *testing.T) {
@@ -104,4 +107,39 @@ func TestMessagesThatABackupHadNotQueuedCountAsPossibleDuplicates(t *testing.T) 
 	fx.opts.Restored = false
 	fx.crash(Route{MQTT: "a/#", To: "one"}, Route{MQTT: "b/#", To: "two"})
 	want(1)
+}
+
+func TestMessagesThatTheOriginalQueuedAfterABackupAreNotRepeated(t *testing.T) {
+	t.Parallel()
+	cloud, layout := startFakeCloud(t), &pattern.Layout{On: true, Default: mustName(t, "mqtt")}
+	var disk *diskFixture
+	start := func(dir string, restored bool) *mqttFixture {
+		o := testOptions(cloud.url(), Route{MQTT: "a/#", To: "one", Layout: layout})
+		patient(&o)
+		o.Restored = restored
+		disk = newDiskFixture(t, dir, o)
+		disk.cloud = cloud
+		return &mqttFixture{fixture: disk.fixture}
+	}
+	original := filepath.Join(t.TempDir(), "data")
+	fx := start(original, false)
+	fx.send(0, "a/1")
+	fx.settle()
+	fx.up.copiers.stop()
+	fx.send(1, "a/1")
+	fx.send(2, "a/1")
+	image := readFiles(t, original)
+	fx.up.copiers.start(fx.up.run, fx.up.wg, fx.up.entries)
+	fx.send(3, "a/1")
+	fx.settle()
+	disk.close()
+
+	restoreFiles(t, original, image)
+	fx = start(original, true)
+	fx.send(4, "a/1")
+	fx.settle()
+	fx.holds("one", "0 1 2 3 4")
+	if problems := new(fx.up.Status()).Problems(); len(problems) > 0 {
+		t.Errorf("health reports %v", problems)
+	}
 }

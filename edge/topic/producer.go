@@ -183,7 +183,9 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 		t.chargeLocked() // the sequence may now hold the chunk ID
 	}
 	m.Sequenced, m.Generated = seq != nil, p.generated()
-	m.Meta.Run = t.env.run
+	if !m.KeepsRun {
+		m.Meta.Run = t.env.run
+	}
 	if m.Sequenced {
 		m.Meta.Producer = p.key
 	}

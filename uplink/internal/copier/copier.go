@@ -43,7 +43,7 @@ type Copier struct {
 	MaxUncompressedSize int
 	// Unreadable counts the messages that are skipped because their keys cannot be read.
 	Unreadable *atomic.Int64
-	// Repeated counts the copies of entries up to Plan.Restored.
+	// Repeated counts the possible duplicates; see Restore.
 	Repeated *atomic.Int64
 
 	normal, high atomic.Int64 // the messages that are published to each queue and not yet synced
@@ -283,10 +283,12 @@ func (w *writer) publishAll(ctx context.Context, consumer *topic.Consumer, deliv
 			pending, n := w.pending(high), int64(m.Meta.Messages)
 			pending.Add(n)
 			published++
-			isRestored := w.Plan.Restored != edge.Position{} && !w.Plan.Restored.Less(e.Position)
+			restored := w.Plan.Restored
+			m.KeepsRun = restored.has(e) && e.Meta.Run == restored.Run && pass.Number <= restored.Pass
+			mayRepeat := restored.has(e) && !m.KeepsRun
 			producer.PublishAsync(m, func(receipt edge.Receipt, err error) {
-				if isRestored && err == nil && !receipt.Duplicate && w.Repeated.Add(n) == n {
-					w.Logger.Info("an mqtt route sends messages of a restored backup; the original may have sent them too", "topic", w.Plan.Source.String())
+				if mayRepeat && err == nil && !receipt.Duplicate && w.Repeated.Add(n) == n {
+					w.Logger.Warn("an mqtt route sends messages of a restored backup; the original may have sent them too", "topic", w.Plan.Source.String())
 				}
 				pending.Add(-n)
 				results <- err

@@ -79,13 +79,24 @@ type Pass struct {
 
 // Plan is the stored description of a copier.
 type Plan struct {
-	ID     string         `json:"id"` // its first filter at creation; unique for the source
-	Source edge.TopicName `json:"source"`
-	Passes []Pass         `json:"passes"` // oldest first; never empty
-	// Restored is the last entry of the source that came from a backup or another store, or zero. The original may
-	// have copied and forwarded these entries since, under sequence IDs that this store does not know.
-	Restored edge.Position `json:"restored,omitzero"`
+	ID       string         `json:"id"` // its first filter at creation; unique for the source
+	Source   edge.TopicName `json:"source"`
+	Passes   []Pass         `json:"passes"`            // oldest first; never empty
+	Restored Restore        `json:"restored,omitzero"` // zero unless the store came from a backup or another store
 }
+
+// Restore describes a source and its plan in a backup. The original may have copied and forwarded its entries since.
+//
+// If it did so in the same Run and pass, its copies have the same indexes in the queue as ours. Ours then get that Run
+// too, so that the cloud recognizes them. Other copies of these entries are possible duplicates.
+type Restore struct {
+	End  edge.Position `json:"end"`  // the last entry
+	Run  uint64        `json:"run"`  // its edge.EntryMetadata.Run
+	Pass uint64        `json:"pass"` // the number of the last pass, or 0 if the plan is newer
+}
+
+// has reports whether an entry came from the backup.
+func (r Restore) has(e *edge.Entry) bool { return r != Restore{} && !r.End.Less(e.Position) }
 
 // SubscriptionPrefix starts the name of each copier's subscription on its source.
 const SubscriptionPrefix = edge.CopierPrefix
@@ -198,7 +209,7 @@ func newPlan(others []Plan, w *Want) Plan {
 	}
 	for _, other := range others {
 		if other.Source == w.Source {
-			p.Restored = edge.Max(p.Restored, other.Restored)
+			p.Restored.End = edge.Max(p.Restored.End, other.Restored.End)
 		}
 	}
 	p.addPass(others, w, 1)
