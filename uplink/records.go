@@ -90,8 +90,8 @@ func (s *RecordSender) snapshot() *api.RecordStatus {
 	return &status
 }
 
-// Connected reports whether the link may be used, and the latest attempt of a topic, a downlink or a record has
-// reached the cloud.
+// Connected reports whether the link may be used, and the latest attempt of a topic, a downlink, a record or the
+// LinkMonitor has reached the cloud.
 func (s *RecordSender) Connected() bool {
 	up, at := s.u.pool.Breaker.Link()
 	s.mu.Lock()
@@ -100,6 +100,14 @@ func (s *RecordSender) Connected() bool {
 	}
 	s.mu.Unlock()
 	return up && !s.blocked()
+}
+
+// setReached records the result of an attempt to connect that has just ended.
+func (s *RecordSender) setReached(reached bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.reached = reached
+	s.triedAt = time.Now()
 }
 
 // blocked ignores a wrong clock, unlike link.blockedReason, because the cloud should learn of that.
@@ -238,9 +246,7 @@ func (r *recordRun) send(ctx context.Context, stopping bool) error {
 	}
 	wasOffline := r.offline
 	r.offline = err != nil
-	r.mu.Lock()
-	r.reached, r.triedAt = err == nil, time.Now()
-	r.mu.Unlock()
+	r.setReached(err == nil)
 	if err != nil {
 		return err
 	}

@@ -219,3 +219,17 @@ func TestRecordsLeaveTheEndOfTheDataCapToAlarms(t *testing.T) {
 	fx.publish("alarm", 0, 3)
 	fx.expect("out-alarm", 3)
 }
+
+func TestWatchedLinkNoticesAnOutageWhileIdle(t *testing.T) {
+	t.Parallel()
+	fx := newFixture(t, func(*Options) {})
+	fx.up.Monitor().SetWatched(true)
+	for _, deny := range []string{"", "closed", ""} {
+		fx.cloud.set(func() { fx.cloud.deny = deny })
+		fx.cloud.disconnect()
+		fx.cloud.until(t, "the state of the link", func() bool { return fx.up.Records().Connected() == (deny == "") })
+	}
+	if problems := new(fx.up.Status()).Problems(); len(problems) > 0 {
+		t.Errorf("got %v", problems)
+	}
+}

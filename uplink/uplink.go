@@ -40,6 +40,7 @@ type Uplink struct {
 	deferred       atomic.Int64           // the number of topics that wait for memory
 	deleted        deletedLosses
 	records        RecordSender
+	monitor        LinkMonitor
 
 	stop       context.CancelFunc // stop cancels run
 	abortSends context.CancelFunc // abortSends cancels abort
@@ -104,6 +105,7 @@ func New(o Options) (*Uplink, error) {
 		}
 	}
 	u.records.u = u
+	u.monitor.u = u
 	u.cursors.Routes = u.routes.Load
 	u.cursors.Logger = o.Logger
 	u.cursors.Forget = u.forget

@@ -103,7 +103,11 @@ type Env struct {
 }
 
 // SystemTopic is a current value with an MQTT name below $SYS.
-type SystemTopic struct{ Name, Value string }
+type SystemTopic struct {
+	Name, Value string
+	// Watcher, if not nil, is told every second whether a connected client subscribes to the topic. It must not block.
+	Watcher interface{ SetWatched(bool) }
+}
 
 // clientsTimeout is how long a shutdown waits for clients to read their pending responses.
 const clientsTimeout = 5 * time.Second

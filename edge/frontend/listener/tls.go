@@ -2,6 +2,7 @@ package listener
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -49,7 +50,8 @@ func (t *TLS) handshake(c *Conn) error {
 	// Chromium aborts handshakes with this alert even after its user has accepted the certificate, and then retries.
 	isBrowserRetry := err != nil && socket.offersHTTP2 && strings.HasSuffix(err.Error(), "tls: unknown certificate")
 	if err != nil && !isDisconnect(err) && !isBrowserRetry {
-		return &Error{clients.ReasonTLS, "TLS handshake failed", t.explain(err, conn.ConnectionState().ServerName)}
+		address, _, _ := net.SplitHostPort(c.socket.LocalAddr().String())
+		return &Error{clients.ReasonTLS, "TLS handshake failed", t.explain(err, cmp.Or(conn.ConnectionState().ServerName, address))}
 	}
 	c.secure = conn
 	return err
@@ -133,7 +135,7 @@ func (t *TLS) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 // configError means that the listener's certificate or CA file is unusable.
 type configError struct{ error }
 
-// explain describes why a handshake failed. serverName is the client's SNI, or "".
+// explain describes why a handshake failed. serverName is the client's SNI, or else the address that it has connected to.
 func (t *TLS) explain(err error, serverName string) string {
 	var badConfig configError
 	var chain *tls.CertificateVerificationError
@@ -173,7 +175,8 @@ func (t *TLS) explainOwnCert(serverName string) string {
 		return ": " + text
 	}
 	if serverName != "" && c.VerifyHostname(serverName) != nil {
-		return fmt.Sprintf(": %s does not cover %s, the name that the client uses", what, serverName)
+		return fmt.Sprintf(": %s does not cover %s, which the client has connected to; "+
+			"if wayside init has issued it, run wayside init --renew", what, serverName)
 	}
 	return fmt.Sprintf(": %s is issued by %s and valid until %s, and the system time is %s; check that the client trusts this CA",
 		what, c.Issuer, FormatTime(c.NotAfter), FormatTime(now))

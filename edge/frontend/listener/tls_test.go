@@ -133,7 +133,7 @@ func TestTLSHandshakeFailuresAreExplained(t *testing.T) {
 		{"server certificate expired", &TLS{KeyPair: static(oldPEM)}, &tls.Config{RootCAs: poolOf(old), ServerName: "old.example"},
 			[]string{"the client rejected the broker (tls: ", "the broker's certificate for old.example, 127.0.0.1 expired on " + FormatTime(now.Add(-24*time.Hour))}},
 		{"server name mismatch", &TLS{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "gateway.lan"},
-			[]string{"the broker's certificate for broker.example, 127.0.0.1 does not cover gateway.lan, the name that the client uses"}},
+			[]string{"the broker's certificate for broker.example, 127.0.0.1 does not cover gateway.lan, which the client has connected to; if wayside init has issued it, run wayside init --renew"}},
 		{"unknown server CA", &TLS{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(device), ServerName: "broker.example"},
 			[]string{"is issued by CN=broker and valid until " + FormatTime(broker.Leaf.NotAfter), "check that the client trusts this CA"}},
 		{"TLS 1.1", &TLS{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "broker.example", MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11},

@@ -495,6 +495,10 @@ func (s *Server) pollSystemTopics() {
 		if !slices.Contains(previous, t) {
 			s.routeLocked(systemMessage(t), source{system: true})
 		}
+		if t.Watcher != nil {
+			isConnected := func(sub *subscription) bool { return sub.session.conn != nil }
+			t.Watcher.SetWatched(slices.ContainsFunc(s.subscriptions.AppendMatches(nil, t.Name), isConnected))
+		}
 	}
 }
 

@@ -249,6 +249,15 @@ func (p *Pool) FirstHost(ctx context.Context) (string, error) {
 	return p.hostURL(conn.host), nil
 }
 
+// TryCredentials completes a handshake. It returns why either side has refused the other, or else the error.
+func (p *Pool) TryCredentials(ctx context.Context) (refusal string, err error) {
+	_, err = p.FirstHost(ctx)
+	if e, ok := errors.AsType[*connectError](err); ok && e.refused {
+		return e.text, nil
+	}
+	return "", err
+}
+
 // ListTopics returns the full names of the topics and partitions in a namespace.
 func (p *Pool) ListTopics(ctx context.Context, namespace string) ([]string, error) {
 	conn, err := p.handshake(ctx)

@@ -52,6 +52,13 @@ func (s *BrokerSet) FailOver(err error, since time.Time) {
 	}
 }
 
+// AwaitEnd blocks until the connection to the service URL is closed, or has missed two keepalives.
+func (s *BrokerSet) AwaitEnd() {
+	for err := error(nil); err == nil; {
+		_, err = s.service.Next()
+	}
+}
+
 // Close closes all connections.
 func (s *BrokerSet) Close() { s.Retain(nil) }
 

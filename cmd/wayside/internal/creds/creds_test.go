@@ -3,8 +3,11 @@ package creds
 import (
 	"bytes"
 	"context"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -198,4 +201,28 @@ func TestServerCertificateThatExpiresSoonIsAWarning(t *testing.T) {
 			t.Errorf("warnings: %q at first, %q near the end", fresh, in.Warnings())
 		}
 	})
+}
+
+func TestChangedAddressIsToldFromAnAdditionalNetwork(t *testing.T) {
+	c := &x509.Certificate{
+		Issuer:      pkix.Name{CommonName: CAPrefix + "pump"},
+		IPAddresses: []net.IP{net.ParseIP("192.168.1.5"), net.ParseIP("172.17.0.1"), net.ParseIP("127.0.0.1")},
+	}
+	for addresses, want := range map[string]string{
+		"192.168.1.5/24 172.17.0.1/16":  "",
+		"192.168.1.5/24 10.8.0.2/24":    "",
+		"192.168.1.5/24 192.168.1.6/24": "",
+		"":                              "",
+		"172.17.0.1/16 192.168.1.9/24":  "address 192.168.1.9,",
+		"10.0.0.7/24":                   "address 10.0.0.7,",
+	} {
+		var networks []*net.IPNet
+		for address := range strings.FieldsSeq(addresses) {
+			ip, network, _ := net.ParseCIDR(address)
+			networks = append(networks, &net.IPNet{IP: ip, Mask: network.Mask})
+		}
+		if got := UncoveredAddress(c, networks); (got == "") != (want == "") || !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %q", addresses, got, want)
+		}
+	}
 }

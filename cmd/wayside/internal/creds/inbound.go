@@ -5,10 +5,13 @@ import (
 	"crypto/x509"
 	"fmt"
 	"log/slog"
+	"net"
+	"slices"
 	"strings"
 	"time"
 
 	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
 	"wayside/edge/catalog"
 	"wayside/edge/frontend/auth"
@@ -118,6 +121,9 @@ func (in *Inbound) Warnings() (all []string) {
 		} else if ExpiresSoon(uplink.CredentialInfo{NotBefore: c.NotBefore, NotAfter: c.NotAfter}) {
 			all = append(all, "the server certificate for "+listener.CertificateName(c)+" expires on "+listener.FormatTime(c.NotAfter)+"; renew it")
 		}
+		if text := UncoveredAddress(c, host.Networks()); text != "" {
+			all = append(all, text+"; run wayside init --renew")
+		}
 	}
 	for _, f := range in.Files {
 		if text := f.Warning(); text != "" {
@@ -130,4 +136,25 @@ func (in *Inbound) Warnings() (all []string) {
 		}
 	}
 	return all
+}
+
+// CAPrefix starts the common name of a CA that wayside init has created.
+const CAPrefix = "Wayside CA "
+
+// UncoveredAddress reports that the device's address has changed since wayside init has issued c, or returns "". An
+// additional network, such as that of a VPN, is no such change.
+func UncoveredAddress(c *x509.Certificate, networks []*net.IPNet) string {
+	former := slices.DeleteFunc(slices.Clone(c.IPAddresses), net.IP.IsLoopback)
+	if !strings.HasPrefix(c.Issuer.CommonName, CAPrefix) || len(former) == 0 {
+		return ""
+	}
+	covered := func(n *net.IPNet) bool { return slices.ContainsFunc(former, n.IP.Equal) }
+	for _, n := range networks {
+		sameNetwork := func(other *net.IPNet) bool { return n.Contains(other.IP) && covered(other) }
+		replaces := slices.ContainsFunc(former, n.Contains) && !slices.ContainsFunc(networks, sameNetwork)
+		if replaces || !slices.ContainsFunc(networks, covered) {
+			return fmt.Sprintf("the server certificate does not cover this device's address %s, so clients that use it reject the broker", n.IP)
+		}
+	}
+	return ""
 }

@@ -10,6 +10,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
 	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
 // loadInboundCredentials reads the credential files of the listeners.
@@ -95,12 +96,15 @@ func (s *server) startJWKSRefresh() error {
 	return nil
 }
 
-// uplinkCredentialWarnings reports credentials that cannot be loaded or expire soon.
+// uplinkCredentialWarnings reports credentials that cannot be loaded, are refused or expire soon.
 func (s *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string) {
 	for _, f := range s.uplinkFiles {
 		if text := f.Warning(); text != "" {
 			warnings = append(warnings, text)
 		}
+	}
+	if refusal := s.cloudCredentials.refusal.Load(); refusal != nil && st.State != api.Refused { // that has its own code
+		warnings = append(warnings, *refusal)
 	}
 	if s.Uplink.OAuth2KeyFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2 tokens are renewed automatically
 		warnings = append(warnings, fmt.Sprintf("%s expires on %s; renew it", st.Credentials.Description, st.Credentials.NotAfter.UTC().Format(time.DateOnly)))

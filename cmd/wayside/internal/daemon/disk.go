@@ -3,6 +3,7 @@ package daemon
 import (
 	"cmp"
 	"slices"
+	"sync"
 	"time"
 
 	"wayside/cmd/wayside/internal/host"
@@ -18,6 +19,11 @@ const (
 	defaultFullWrites = 250
 	// minUptimeForForecast is the system uptime needed for a meaningful write rate.
 	minUptimeForForecast = 10 * time.Minute
+	// Health warns of wear only if the write rate has been too high in each of the last wearWindows periods of wearWindow.
+	// A system update or a drained backlog is then no reason.
+	wearWindow, wearWindows = 5 * time.Minute, 3
+	// bytesPerSync is about what a sync writes besides its messages.
+	bytesPerSync = 6 << 10
 )
 
 // currentDataDir returns the data directory with its current free space, or else that at startup.
@@ -70,11 +76,65 @@ func (s *server) dataDirStatus() console.DataDirStatus {
 	dir := s.currentDataDir()
 	r := console.DataDirStatus{EdgeID: s.edgeID, Path: dir.Path, FileSystem: dir.FileSystem, Free: dir.Free, Volume: dir.Capacity, Warnings: dir.Warnings()}
 	// A configured endurance declares a device to be flash that cannot be recognized.
-	r.Flash = s.Storage.FlashTBW > 0 || host.OnFlash(dir.Path)
+	r.Flash = s.Storage.FlashTBW > 0 || host.MediumOf(dir.Path) != host.OtherMedium
 	if r.Flash {
-		forecastWear(&r, host.DeviceBytesWritten(dir.Path), host.SinceBoot(), s.Storage.FlashTBW)
+		now := wearSample{host.SinceBoot(), host.DeviceBytesWritten(dir.Path), s.store.Stats().Syncs}
+		s.wear.forecast(&r, now, s.Storage.FlashTBW)
 	}
 	return r
+}
+
+// wearSample holds the bytes written to the device since the system's start, and the store's syncs, at an uptime.
+type wearSample struct {
+	up             time.Duration
+	written, syncs int64
+}
+
+// wearMeter follows the writes to the storage device. It is safe for concurrent use.
+type wearMeter struct {
+	mu     sync.Mutex
+	first  wearSample
+	recent []wearSample // at least wearWindow apart
+}
+
+// forecast adds a sample, and fills in the forecast. That covers the time since the broker's start, or at first the time since
+// the system's.
+func (m *wearMeter) forecast(d *console.DataDirStatus, now wearSample, tbw int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.recent) == 0 {
+		m.first = now
+	}
+	if len(m.recent) == 0 || now.up-m.recent[len(m.recent)-1].up >= wearWindow {
+		m.recent = append(m.recent[max(len(m.recent)-wearWindows, 0):], now)
+	}
+	since := m.first
+	if len(m.recent) <= wearWindows {
+		since = wearSample{}
+	}
+	forecastWear(d, now.written-since.written, now.up-since.up, tbw)
+}
+
+// addProblems warns if the forecast in d and the recent write rates all give a new device less than a year.
+func (m *wearMeter) addProblems(l *edge.Problems, d *console.DataDirStatus) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.recent) <= wearWindows || d.PerDay == 0 || d.Years >= 1 {
+		return
+	}
+	const year = 365 * 24 * time.Hour
+	for i, from := range m.recent[:wearWindows] {
+		if to := m.recent[i+1]; float64(to.written-from.written)*float64(year)/float64(to.up-from.up) <= float64(d.Endurance) {
+			return
+		}
+	}
+	from, to := m.recent[0], m.recent[wearWindows]
+	remedy := "use a larger card or an SSD, or set storage.flash_tbw to its rating"
+	if (to.syncs-from.syncs)*bytesPerSync > (to.written-from.written)/3 {
+		remedy = "raise storage.commit_delay, for example to 500ms, and restart the broker"
+	}
+	l.Add("flash_wear", edge.SeverityWarning, "at %s a day, the device that holds %s wears out in about %s; %s",
+		units.HumanBytes(d.PerDay), d.Path, units.Count(int(d.Years*365), "day"), remedy)
 }
 
 // forecastWear fills in the write rate and the expected flash lifetime. If tbw is 0, it is

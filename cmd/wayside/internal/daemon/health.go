@@ -36,6 +36,7 @@ func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	problems := s.broker.Health()
 	dir := s.currentDataDir()
 	measureBuffer(new(s.store.Stats())).addProblems(&problems, &dir)
+	s.wear.addProblems(&problems, new(s.dataDirStatus()))
 	s.nameHolders(problems)
 	problems = append(problems, s.dataDir.Problems()...)
 	problems = append(problems, s.problemSources.collect(problems)...)

@@ -28,6 +28,7 @@ func (s *server) reload() (api.ReloadResult, error) {
 		return r, err
 	}
 	s.saveSettings()
+	r.Changes = append(r.Changes, s.reloadCloudCredentials()...)
 	level := logLevel(s.current.Load().Log.Level)
 	s.level.Set(min(s.level.Level(), level)) // The report appears if either level shows it.
 	s.logEdit(r.Changes, r.Effects)

@@ -80,10 +80,12 @@ type server struct {
 	healthChanged chan struct{}               // wakes the health monitor
 	localRecord   atomic.Pointer[localRecord] // the health monitor sets it if there is an uplink
 
-	uplinkFiles []*creds.ReloadingFile // the uplink's credential files
-	schemas     schemaFiles            // only the start and reloads use it
-	inbound     creds.Inbound
-	ready       bool // start succeeded; keep the data directory
+	uplinkFiles      []*creds.ReloadingFile // the uplink's credential files
+	cloudCredentials cloudCredentials
+	wear             wearMeter
+	schemas          schemaFiles // only the start and reloads use it
+	inbound          creds.Inbound
+	ready            bool // start succeeded; keep the data directory
 }
 
 // start starts the parts in the order that the package comment describes. After a failure,
@@ -102,7 +104,8 @@ func (s *server) start() error {
 		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
 		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startUplink,
-		s.openHistory, s.startHealthMonitor, s.startComponents, s.startRecords, s.watchUsers, s.startFrontEnds, s.notifyReady,
+		s.openHistory, s.startHealthMonitor, s.startComponents, s.startRecords, s.watchUsers, s.watchCloudCredentials,
+		s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {
 			return err

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"runtime/debug"
+	"strings"
 	"testing"
 	"time"
 
@@ -111,6 +112,33 @@ func TestBufferHasTheTightestLimit(t *testing.T) {
 		b.addProblems(&l, &host.DataDir{Free: c.diskFree, Capacity: 10_000})
 		if got := fmt.Sprint(b.limit, " ", b.free(), hasProblem(l, "disk_nearly_full")); got != c.want {
 			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
+		}
+	}
+}
+
+func TestOnlyLastingWritesWarnOfFlashWear(t *testing.T) {
+	const gb = 1_000_000_000
+	for name, c := range map[string]struct {
+		perMinute func(minute int) (written, syncs int64)
+		want      string
+	}{
+		"a quiet site":    {func(int) (int64, int64) { return gb / 1000, 100 }, ""},
+		"a system update": {func(minute int) (int64, int64) { return int64(max(0, 4-max(minute-22, 22-minute))) * gb, 100 }, ""},
+		"many syncs":      {func(int) (int64, int64) { return 40 * gb / 1440, 4000 }, "about 200 days; raise storage.commit_delay"},
+		"much data":       {func(int) (int64, int64) { return 40 * gb / 1440, 600 }, "about 200 days; use a larger card"},
+	} {
+		var m wearMeter
+		var problems edge.Problems
+		now := wearSample{up: time.Hour, written: 100 * gb}
+		for minute := range 60 {
+			written, syncs := c.perMinute(minute)
+			now = wearSample{now.up + time.Minute, now.written + written, now.syncs + syncs}
+			var d console.DataDirStatus
+			m.forecast(&d, now, 8000*gb)
+			m.addProblems(&problems, &d)
+		}
+		if got := fmt.Sprint(problems); (len(problems) == 0) != (c.want == "") || !strings.Contains(got, c.want) {
+			t.Errorf("%s: got %.200s, want %q", name, got, c.want)
 		}
 	}
 }

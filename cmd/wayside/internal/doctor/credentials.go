@@ -11,6 +11,7 @@ import (
 
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/creds"
+	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/frontend/listener"
 	"wayside/uplink"
 )
@@ -51,6 +52,9 @@ func (d *doctor) checkInboundAuth(ctx context.Context) {
 			Description: "this broker's certificate for " + listener.CertificateName(c), NotBefore: c.NotBefore, NotAfter: c.NotAfter,
 		})
 		d.checkCertificateHost(c)
+		if text := creds.UncoveredAddress(c, host.Networks()); text != "" {
+			d.report(Warn, "certificate", text, "run wayside init --renew")
+		}
 	}
 }
 

@@ -96,39 +96,58 @@ func VisitDescriptors(visit func(fd int)) error {
 	return err
 }
 
-// OnFlash reports whether path is stored on flash memory. It is false for rotating disks, the disks
-// of virtual machines, and unknown devices.
-func OnFlash(path string) bool {
-	device := sysfsDevice(path)
-	return device != "" && isFlash(device)
+// Medium is the kind of a storage device.
+type Medium int
+
+// The media, in the order of how soon they wear out.
+const (
+	OtherMedium Medium = iota // a rotating disk, the disk of a virtual machine, or unknown
+	SSD
+	SDCard // also eMMC and USB sticks
+)
+
+// MediumOf returns the kind of the device that holds path, or will hold it once it is created.
+func MediumOf(path string) Medium {
+	if _, err := os.Stat(path); err != nil && path != filepath.Dir(path) {
+		return MediumOf(filepath.Dir(path))
+	}
+	if device := sysfsDevice(path); device != "" {
+		return mediumOfDevice(device)
+	}
+	return OtherMedium
 }
 
 // virtualDisks are parts of the sysfs paths and models of hypervisors' disks, in lowercase. Many
 // of those claim not to rotate.
 var virtualDisks = []string{"virtual", "virtio", "vmbus", "/vbd-", "qemu", "vbox", "vmware", "amazon", "persistentdisk", "nvme_card"}
 
-// isFlash examines the sysfs directory of a block device.
-func isFlash(device string) bool {
+// mediumOfDevice examines the sysfs directory of a block device.
+func mediumOfDevice(device string) (medium Medium) {
 	if _, err := os.Stat(device + "/partition"); err == nil {
 		device = filepath.Dir(device)
 	}
 	if below, _ := filepath.Glob(device + "/slaves/*"); len(below) > 0 { // LVM, LUKS or RAID
-		return slices.ContainsFunc(below, func(link string) bool {
-			target, err := filepath.EvalSymlinks(link)
-			return err == nil && isFlash(target)
-		})
+		for _, link := range below {
+			if target, err := filepath.EvalSymlinks(link); err == nil {
+				medium = max(medium, mediumOfDevice(target))
+			}
+		}
+		return medium
 	}
 	if name := filepath.Base(device); strings.HasPrefix(name, "mmcblk") || strings.HasPrefix(name, "mtdblock") {
-		return true
+		return SDCard
 	}
 	vendor, _ := os.ReadFile(device + "/device/vendor")
 	model, _ := os.ReadFile(device + "/device/model")
 	identity := strings.ToLower(device + string(vendor) + string(model))
-	if slices.ContainsFunc(virtualDisks, func(part string) bool { return strings.Contains(identity, part) }) {
-		return false
+	switch {
+	case slices.ContainsFunc(virtualDisks, func(part string) bool { return strings.Contains(identity, part) }):
+	case firstWord(device+"/removable") == "1": // USB sticks and card readers claim to rotate
+		return SDCard
+	case firstWord(device+"/queue/rotational") == "0":
+		return SSD
 	}
-	// USB sticks and card readers claim to rotate.
-	return firstWord(device+"/queue/rotational") == "0" || firstWord(device+"/removable") == "1"
+	return OtherMedium
 }
 
 // ResidentMemory returns the resident set size of this process and its anonymous part, in bytes.

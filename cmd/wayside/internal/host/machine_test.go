@@ -23,12 +23,12 @@ func TestFlashIsToldFromOtherDisks(t *testing.T) {
 	if err := os.Symlink("../../../mmc/mmcblk0/mmcblk0p2", root+"/virtual/dm-0/slaves/mmcblk0p2"); err != nil {
 		t.Fatal(err)
 	}
-	for device, want := range map[string]bool{
-		"mmc/mmcblk0/mmcblk0p2": true, "pci/nvme0n1": true, "usb/sdb": true, "virtual/dm-0": true,
-		"ata/sda": false, "virtio1/vda": false, "scsi/sdc": false, "virtual/loop0": false,
+	for device, want := range map[string]Medium{
+		"mmc/mmcblk0/mmcblk0p2": SDCard, "pci/nvme0n1": SSD, "usb/sdb": SDCard, "virtual/dm-0": SDCard,
+		"ata/sda": OtherMedium, "virtio1/vda": OtherMedium, "scsi/sdc": OtherMedium, "virtual/loop0": OtherMedium,
 	} {
-		if got := isFlash(filepath.Join(root, device)); got != want {
-			t.Errorf("%s: flash = %v, want %v", device, got, want)
+		if got := mediumOfDevice(filepath.Join(root, device)); got != want {
+			t.Errorf("%s: medium = %v, want %v", device, got, want)
 		}
 	}
 }

@@ -86,3 +86,18 @@ func NetworkAddresses() []string {
 		return ip.To4() == nil || !ip.IsGlobalUnicast()
 	})
 }
+
+// Networks returns the addresses of NetworkAddresses that belong to a local network, as opposed to a modem or a
+// tunnel, with their masks.
+func Networks() (networks []*net.IPNet) {
+	const smallestLAN = 28               // bits of the mask
+	addresses, _ := net.InterfaceAddrs() // without them, there are none
+	for _, a := range addresses {
+		if n, ok := a.(*net.IPNet); ok && n.IP.To4() != nil && n.IP.IsGlobalUnicast() {
+			if ones, _ := n.Mask.Size(); ones <= smallestLAN {
+				networks = append(networks, n)
+			}
+		}
+	}
+	return networks
+}

@@ -30,7 +30,7 @@ storage:
   quota: %s
   # hold: publishers wait. fail: they are refused. drop-oldest: the oldest messages are lost.
   when_full: %s
-
+%s
 limits:
   memory: %s
 
@@ -70,8 +70,17 @@ func (o *options) configuration(previous *config.Config) (text string, warnings 
 		warnings = append(warnings, data.Path+" is on "+data.FileSystem+", so a reboot can lose its messages; set storage.path to a directory on a disk")
 	}
 	text = fmt.Sprintf(layout, edge, data.Path, units.FormatSize(quotaFor(data.Free, data.Size())), cmp.Or(o.whenFull, "hold"),
-		units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile), o.path(keyFile), o.path(passwordFile), o.uplinkSection())
+		wearKeys(host.MediumOf(data.Path)), units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile), o.path(keyFile), o.path(passwordFile), o.uplinkSection())
 	return text, warnings, nil
+}
+
+// wearKeys returns the storage keys that a medium needs.
+func wearKeys(medium host.Medium) string {
+	if medium != host.SDCard {
+		return ""
+	}
+	return "  # The average time between syncs, which wear out an SD card. On a busy site, a receipt takes up to that long.\n" +
+		"  commit_delay: 100ms\n"
 }
 
 // inspectDataDir is like host.InspectDataDir, but allows for o.dir not existing yet.

@@ -18,6 +18,7 @@ import (
 	"strings"
 	"time"
 
+	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
@@ -55,7 +56,7 @@ func (d *directory) addCredentials(o *options) (made credentials) {
 	made.hosts, made.newCA = hostsFor(o, old), ca == nil
 	if made.newCA && d.err == nil {
 		ca = &x509.Certificate{
-			Subject:  pkix.Name{CommonName: fmt.Sprintf("Wayside CA %.40s %.8s", made.hosts[0], rand.Text())},
+			Subject:  pkix.Name{CommonName: creds.CAPrefix + fmt.Sprintf("%.40s %.8s", made.hosts[0], rand.Text())},
 			KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign, IsCA: true, MaxPathLenZero: true,
 		}
 		ca = d.sign(ca, caKey, ca, caKey)

@@ -7,8 +7,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/host"
 )
 
 const mib, gib = 1 << 20, 1 << 30
@@ -82,6 +84,15 @@ func TestCommentedExamplesAreValid(t *testing.T) {
 		}
 		if cfg, err := (config.Input{File: configFile, Text: "listen: {mqtt: \":1883\"}\n" + text}).Load(noVariables); err != nil || len(cfg.Uplink.Routes) != 1 {
 			t.Errorf("%v:\n%s", err, text)
+		}
+	}
+}
+
+func TestOnlyAnSDCardGetsACommitDelay(t *testing.T) {
+	for medium, want := range map[host.Medium]time.Duration{host.SDCard: 100 * time.Millisecond, host.SSD: 0, host.OtherMedium: 0} {
+		cfg, err := config.Input{File: "f", Text: "storage:\n  quota: 1GiB\n" + wearKeys(medium)}.Load(noVariables)
+		if err != nil || cfg.Storage.CommitDelay != want {
+			t.Errorf("medium %d: got %v, %v; want %v", medium, cfg.Storage.CommitDelay, err, want)
 		}
 	}
 }

@@ -1,0 +1,89 @@
+package uplink
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+)
+
+// LinkMonitor holds a connection to the cloud while a local program watches the state of the link. Without it, an idle
+// uplink has no connection, and notices an outage only at its next send. It is safe for concurrent use.
+type LinkMonitor struct {
+	u *Uplink
+
+	mu   sync.Mutex
+	stop context.CancelFunc // nil while nothing watches
+}
+
+// Monitor returns the monitor of the link.
+func (u *Uplink) Monitor() *LinkMonitor { return &u.monitor }
+
+// SetWatched starts or stops the monitor. It does not block, and must be called after Uplink.Start.
+func (m *LinkMonitor) SetWatched(watched bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch {
+	case watched && m.stop == nil:
+		ctx, stop := context.WithCancel(m.u.run)
+		m.stop = stop
+		m.u.wg.Go(func() { m.run(ctx) })
+	case !watched && m.stop != nil:
+		m.stop()
+		m.stop = nil
+	}
+}
+
+// run connects like a topic, so that the circuit breaker has the result and limits the attempts.
+func (m *LinkMonitor) run(ctx context.Context) {
+	u := m.u
+	for delay := time.Duration(0); sleep(ctx, delay); {
+		delay = u.opts.BackoffMin
+		if u.records.blocked() {
+			continue
+		}
+		since := time.Now()
+		if allowed, _, _ := u.pool.Breaker.Allow(since); !allowed {
+			continue
+		}
+		switch err := m.hold(ctx); {
+		case ctx.Err() != nil: // the breaker lets another caller try after its timeout
+		case err != nil:
+			u.pool.OpenFailed(err, since, time.Now())
+		case time.Since(since) < u.opts.ReconnectWindow: // the cloud accepts connections and closes them
+			delay = u.opts.BackoffMax
+		}
+	}
+}
+
+// hold connects, and returns nil once that connection has ended or the link may no longer be used.
+func (m *LinkMonitor) hold(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	brokers, err := m.u.pool.OpenBrokerSet(ctx)
+	if err != nil {
+		return err
+	}
+	defer brokers.Close()
+	m.u.pool.Breaker.OnConnected()
+	m.u.records.setReached(true)
+	m.u.wg.Go(func() {
+		defer cancel()
+		for sleep(ctx, m.u.opts.BackoffMin) && !m.u.records.blocked() {
+		}
+	})
+	brokers.AwaitEnd()
+	return nil
+}
+
+// TryCredentials connects to the cloud with the current content of the credential files, and returns why either side
+// has refused the other, or "". The error says why that is unknown. It blocks, and affects no other connection.
+func (u *Uplink) TryCredentials(ctx context.Context) (refusal string, err error) {
+	if reason := u.blockedReason(); reason != "" {
+		return "", errors.New(reason)
+	}
+	if u.pausedSince("") != nil {
+		return "", errors.New("forwarding is " + pausedReason)
+	}
+	return u.pool.TryCredentials(ctx)
+}
