@@ -96,7 +96,7 @@ func TestMessagesThatABackupHadNotQueuedCountAsPossibleDuplicates(t *testing.T) 
 	want := func(n int64) {
 		t.Helper()
 		fx.settle()
-		if got := fx.up.Status().incidents.restored; got != n {
+		if got := fx.up.Status().incidents.repeated; got != n {
 			t.Errorf("%d messages count as repeated, want %d", got, n)
 		}
 	}

@@ -13,8 +13,8 @@ import (
 // incidents are sums of counters. They include the topics whose forwarders have stopped, because a count
 // that fell and rose again after an edit would be taken for a new incident.
 type incidents struct {
-	deadLetters, altered, repeated, restored, nameConflicts, unreadable int64
-	missing                                                             [edge.NumDropReasons]int64
+	deadLetters, altered, repeated, nameConflicts, unreadable int64
+	missing                                                   [edge.NumDropReasons]int64
 }
 
 func (u *Uplink) incidentsLocked() (sum incidents) {
@@ -56,8 +56,6 @@ func (s *Status) Problems() edge.Problems {
 		"forwarded with a field changed, such as a reserved property; the property wayside.altered and wayside status say which")
 	problems.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, s.incidents.repeated, "message",
 		"resent without proof that the first send was lost; the cloud may hold duplicates, and the log says why")
-	problems.AddIncident("uplink_possible_duplicates/restored", edge.SeverityInfo, s.incidents.restored, "message",
-		"of a restored backup may have been sent by the original too")
 	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, s.incidents.nameConflicts, "producer conflict",
 		"with another device that uses this edge.id; give each device its own edge.id")
 	problems.AddLoss("uplink_keys_unreadable", edge.SeverityWarning, s.incidents.unreadable, "message",

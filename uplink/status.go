@@ -120,7 +120,7 @@ func (u *Uplink) Status() Status {
 	st.GapError, st.incidents = u.gapError, u.incidentsLocked()
 	u.mu.Unlock()
 	st.incidents.unreadable = u.copiers.unreadable.Load()
-	st.incidents.restored = u.copiers.repeated.Load()
+	st.incidents.repeated += u.copiers.repeated.Load()
 	for i := range st.Topics {
 		t := &st.Topics[i]
 		t.Namespace = t.name.NamespaceName()
