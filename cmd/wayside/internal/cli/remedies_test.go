@@ -2,13 +2,18 @@ package cli
 
 import (
 	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/binary"
 	"encoding/json"
+	"encoding/pem"
 	"errors"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -111,6 +116,28 @@ func (s *remedySite) withUsers(lines string) {
 	s.restart("auth: {enabled: true, anonymous_role: root, superuser_roles: [root], basic: {htpasswd_file: " + passwords + "}}\n")
 }
 
+// changeAddress starts the broker with a certificate that wayside init has issued on another network.
+func (s *remedySite) changeAddress() {
+	if len(host.Networks()) == 0 {
+		s.t.Skip("this machine is on no network")
+	}
+	dir := s.t.TempDir()
+	run(s.t, "", "init", "--yes", "--dir", dir).want(s.t, exit.OK, anything, anything)
+	certFile, keyFile := filepath.Join(dir, "server.crt"), filepath.Join(dir, "server.key")
+	ca, caErr := tls.LoadX509KeyPair(filepath.Join(dir, "ca.crt"), filepath.Join(dir, "ca.key"))
+	server, err := tls.LoadX509KeyPair(certFile, keyFile)
+	if err := errors.Join(caErr, err); err != nil {
+		s.t.Fatal(err)
+	}
+	server.Leaf.IPAddresses = []net.IP{net.ParseIP("203.0.113.7")}
+	der, err := x509.CreateCertificate(rand.Reader, server.Leaf, ca.Leaf, server.Leaf.PublicKey, ca.PrivateKey)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	cmdtest.WriteFile(s.t, certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
+	s.restart("listen: {admin_tls: '" + anyPort + "'}\ntls: {cert_file: " + certFile + ", key_file: " + keyFile + "}\n")
+}
+
 // remedies has a case for each command in a health message that changes something. cause brings about the problem,
 // and does what the message asks for besides commands. sources are the entries of printedCommands that it covers.
 var remedies = []struct {
@@ -120,6 +147,7 @@ var remedies = []struct {
 }{
 	{"quota", "quota_exceeded", "Subscription", []string{"daemon: DeleteCommand", "component: subscriptions delete"},
 		func(s *remedySite) { s.overfill(smallStore) }},
+	{"changed address", "auth_credentials", "does not cover", []string{"creds: init"}, (*remedySite).changeAddress},
 	{"namespace quota", "backlog_quota_exceeded", "Subscription", nil,
 		func(s *remedySite) { s.overfill("namespaces: {public/default: {quota: 256KiB, when_full: fail}}\n") }},
 	{"file limit", "disk_full", "Subscription", nil,
@@ -287,8 +315,11 @@ func (s *remedySite) runAsPrinted(command string) {
 	}
 	args := strings.Split(strings.TrimSuffix(string(words), "\n"), "\n")
 	flags := []string{"--admin", s.admin}
-	if args[0] == "users" {
+	switch args[0] {
+	case "users":
 		flags = []string{"-c", s.file}
+	case "init":
+		flags = nil
 	}
 	end := slices.Index(append(args, "--"), "--")
 	if strings.Contains(run(s.t, "", append(slices.Clone(args[:end]), "--help")...).stdout, "--yes") {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -29,6 +30,7 @@ type Inbound struct {
 	// RefreshUsers is auth.Provider.Refresh. It is nil without a password file.
 	RefreshUsers  func() (version int)
 	readPasswords func() ([]byte, error)
+	certFile      string
 	Files         []*ReloadingFile
 	JWKS          *JWKSCache // nil without auth.token.jwks_url
 }
@@ -41,6 +43,7 @@ func NewInbound(c *config.Config, log *slog.Logger) (in Inbound) {
 		return f.Read
 	}
 	in.TLS = &listener.TLS{Clock: time.Now, RequireClientCert: !c.Auth.Enabled}
+	in.certFile = c.TLS.CertFile
 	if c.TLS.CertFile != "" {
 		in.TLS.KeyPair = reloading("tls.cert_file", checkKeyPair, c.TLS.CertFile, c.TLS.KeyFile)
 	}
@@ -122,7 +125,7 @@ func (in *Inbound) Warnings() (all []string) {
 			all = append(all, "the server certificate for "+listener.CertificateName(c)+" expires on "+listener.FormatTime(c.NotAfter)+"; renew it")
 		}
 		if text := UncoveredAddress(c, host.Networks()); text != "" {
-			all = append(all, text+"; run wayside init --renew")
+			all = append(all, text+"; "+RenewAdvice(in.certFile))
 		}
 	}
 	for _, f := range in.Files {
@@ -140,6 +143,11 @@ func (in *Inbound) Warnings() (all []string) {
 
 // CAPrefix starts the common name of a CA that wayside init has created.
 const CAPrefix = "Wayside CA "
+
+// RenewAdvice names the command that issues the certificate in a file of wayside init again.
+func RenewAdvice(certFile string) string {
+	return "run " + edge.CommandLine("wayside init --renew --dir", filepath.Dir(certFile))
+}
 
 // UncoveredAddress reports that the device's address has changed since wayside init has issued c, or returns "". An
 // additional network, such as that of a VPN, is no such change.

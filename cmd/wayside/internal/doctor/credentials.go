@@ -53,7 +53,7 @@ func (d *doctor) checkInboundAuth(ctx context.Context) {
 		})
 		d.checkCertificateHost(c)
 		if text := creds.UncoveredAddress(c, host.Networks()); text != "" {
-			d.report(Warn, "certificate", text, "run wayside init --renew")
+			d.report(Warn, "certificate", text, creds.RenewAdvice(d.TLS.CertFile))
 		}
 	}
 }
