@@ -30,8 +30,8 @@ storage:
   # Action on topics with a backlog when the quota, the file limit or the disk is full: hold (producers wait), fail
   # (producers are refused) or drop-oldest (the largest backlogs lose their oldest messages).
   when_full: hold
-  # Time to wait for more writes before each sync, to reduce flash wear. Receipts are delayed too, so no acknowledged
-  # message is at risk. At most 10s.
+  # Least average time between syncs, to reduce flash wear. Quiet sites and bursts of 1,000 syncs are not delayed. On a
+  # busy site a receipt takes up to that long, so no acknowledged message is at risk. At most 10s.
   commit_delay: 0s
   # Size of a journal segment file. Larger segments need fewer syncs; smaller ones suit a small disk. The journal keeps
   # two spare segments. 0: a quarter of the journal, at most 16MiB.
