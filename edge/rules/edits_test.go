@@ -207,7 +207,7 @@ func TestHeldRuleCollectsNothingOnATopicThatItNoLongerReads(t *testing.T) {
 		return edge.CursorEnd(h.topic("in").Subscriptions().SystemCursors(subscription)[subscription].Properties) != edge.Latest
 	})
 	h.publish("in", "2")
-	if s := h.inState(api.Held); s.Sources != 0 || !strings.Contains(s.Reason, "delete the subscription "+subscription) {
+	if s := h.inState(api.Held); s.Sources != 0 || !strings.Contains(s.Reason, "subscriptions delete --force persistent://public/default/in "+subscription) {
 		t.Errorf("status %+v", s)
 	}
 	h.setFull("out", false)

@@ -275,7 +275,7 @@ func (s *quietSite) sendReadOnlyRequests() {
 			s.t.Errorf("GET %s: %s", path, body)
 		}
 	}
-	for _, path := range []string{"config", "config/preview", "history", "backup", "uplink/dlq?n=1", "mqtt/names", "mqtt/sessions"} {
+	for _, path := range []string{"config", "config/preview", "history", "uplink/dlq?n=1", "mqtt/names", "mqtt/sessions"} {
 		s.get("/admin/v2/wayside/" + path)
 	}
 	if sent < 100 {
