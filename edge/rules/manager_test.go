@@ -120,7 +120,9 @@ func TestRemovedRuleThatIsHeldCanBeDiscarded(t *testing.T) {
 	h.publish("in", "1")
 	h.inState(api.Held)
 	h.reload()
-	h.status("advice", func(s api.Rule) bool { return strings.Contains(s.Reason, "subscriptions delete --force persistent://public/default/in "+subscription) })
+	h.status("advice", func(s api.Rule) bool {
+		return strings.Contains(s.Reason, "subscriptions delete --force persistent://public/default/in "+subscription)
+	})
 	h.eventually("the deletion", func() bool { return h.topic("in").Subscriptions().Delete(t.Context(), subscription, true) == nil })
 	h.logged("its last outputs are lost")
 	h.eventually("no status", func() bool { return len(h.m.Status()) == 0 })

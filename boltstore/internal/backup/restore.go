@@ -96,7 +96,7 @@ func replaceFiles(dir, from string) error {
 	}
 	files, listErr := os.ReadDir(from)
 	for _, e := range files {
-		if err == nil {
+		if (IsStoreFile(e.Name()) || e.Name() == timeFile) && err == nil { // the owner of dir can replace from by a link
 			err = os.Rename(filepath.Join(from, e.Name()), filepath.Join(dir, e.Name()))
 		}
 	}

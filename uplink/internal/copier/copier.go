@@ -284,7 +284,7 @@ func (w *writer) publishAll(ctx context.Context, consumer *topic.Consumer, deliv
 			pending.Add(n)
 			published++
 			restored := w.Plan.Restored
-			m.KeepsRun = restored.has(e) && e.Meta.Run == restored.Run && pass.Number <= restored.Pass
+			m.KeepsRun = restored.has(e) && e.Meta.Run == restored.Run && pass.Number <= restored.Pass && !w.hasMissed(consumer.Topic())
 			mayRepeat := restored.has(e) && !m.KeepsRun
 			producer.PublishAsync(m, func(receipt edge.Receipt, err error) {
 				if mayRepeat && err == nil && !receipt.Duplicate && w.Repeated.Add(n) == n {
@@ -297,6 +297,12 @@ func (w *writer) publishAll(ctx context.Context, consumer *topic.Consumer, deliv
 	}
 	consumer.Flow(used)
 	return last, published, nil
+}
+
+// hasMissed reports whether entries were dropped or unreadable, so that later copies have other indexes than the original's.
+func (w *writer) hasMissed(source *topic.Topic) bool {
+	stats := source.SubscriptionStats(w.Plan.Subscription())
+	return w.warned || stats.Gaps > 0 || stats.Missing != [edge.NumDropReasons]int64{}
 }
 
 func (w *writer) producer(ctx context.Context, high bool) (*inproc.Producer, error) {

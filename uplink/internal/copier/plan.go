@@ -90,9 +90,10 @@ type Plan struct {
 // If it did so in the same Run and pass, its copies have the same indexes in the queue as ours. Ours then get that Run
 // too, so that the cloud recognizes them. Other copies of these entries are possible duplicates.
 type Restore struct {
-	End  edge.Position `json:"end"`  // the last entry
-	Run  uint64        `json:"run"`  // its edge.EntryMetadata.Run
-	Pass uint64        `json:"pass"` // the number of the last pass, or 0 if the plan is newer
+	End edge.Position `json:"end"` // the last entry
+	// Run is that entry's edge.EntryMetadata.Run, and Pass the number of the last pass. They are set only until the
+	// first stop, because it is not saved whether the copier has missed entries.
+	Run, Pass uint64 `json:"-"`
 }
 
 // has reports whether an entry came from the backup.

@@ -134,12 +134,13 @@ func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opene
 		}
 	}
 	mark, end, err := c.subscribe(d.Subscription, position)
-	c.done = edge.Max(mark, edge.Min(skipTo, end))
-	c.received = c.done
-	if err != nil || c.done == mark {
-		return err
+	c.done = edge.Min(mark, end)
+	if err == nil && mark.Less(skipTo) && !end.Less(skipTo) { // a position after the end is that of a former cluster
+		c.done = skipTo
+		err = c.skipTo(skipTo)
 	}
-	return c.skipTo(c.done)
+	c.received = c.done
+	return err
 }
 
 // isRefusal reports whether the cloud denies a subscription, or another consumer has it.

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"os"
+	"reflect"
 	"strings"
 	"sync"
 	"time"
@@ -233,7 +233,7 @@ func (w *Worker) savePositions(s *subscription) {
 	for _, c := range s.consumers {
 		now.Positions[c.topic.String()] = c.done
 	}
-	if w.unsaved || now.Subscription != w.lastOpened.Subscription || !maps.Equal(now.Positions, w.lastOpened.Positions) {
+	if w.unsaved || !reflect.DeepEqual(now, w.lastOpened) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(w.cfg.Context), closeTimeout)
 		defer cancel()
 		w.lastOpened = now

@@ -61,7 +61,9 @@ func (s *server) hashCloudCredentials() [sha256.Size]byte {
 // retryAfter ago. It returns the result as a sentence, or "" if there is nothing to report.
 func (s *server) tryCloudCredentials(ctx context.Context, retryAfter time.Duration) (result string) {
 	c := &s.cloudCredentials
-	c.mu.Lock()
+	if !c.mu.TryLock() { // health reports the result of that attempt
+		return ""
+	}
 	defer c.mu.Unlock()
 	content := s.hashCloudCredentials()
 	changed := content != c.content

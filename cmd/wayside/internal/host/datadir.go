@@ -376,23 +376,24 @@ func (d *DataDir) PreserveOwner(modify func() error) error {
 	}
 	modifyErr := modify()
 	after, err := rootOwnedFiles(d.Path)
-	for _, name := range after {
-		if !slices.Contains(before, name) {
+	for name, info := range after {
+		if !os.SameFile(before[name], info) {
 			err = errors.Join(err, chownFile(name, int(dir.Uid), int(dir.Gid)))
 		}
 	}
 	return errors.Join(modifyErr, err)
 }
 
-// rootOwnedFiles returns the paths of the regular files in dir that belong to root.
-func rootOwnedFiles(dir string) (paths []string, err error) {
+// rootOwnedFiles returns the regular files in dir that belong to root, by path.
+func rootOwnedFiles(dir string) (map[string]fs.FileInfo, error) {
+	files := map[string]fs.FileInfo{}
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
 		if info, err := e.Info(); err == nil && info.Mode().IsRegular() && ownerOf(info) == 0 {
-			paths = append(paths, filepath.Join(dir, e.Name()))
+			files[filepath.Join(dir, e.Name())] = info
 		}
 	}
-	return paths, err
+	return files, err
 }
 
 // chownFile changes the owner of a file. It refuses symbolic and hard links, through which the

@@ -68,6 +68,8 @@ func save(ctx context.Context, env *command.Env, cfg *config.Loaded, target stri
 		if info, err := old.Stat(); err != nil || !info.Mode().IsRegular() || info.Size() > 0 && !isBackup(old) {
 			return 0, errors.New("it exists and is not a backup; choose another name")
 		}
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return 0, err
 	}
 	m := &manifest{Time: time.Now().UTC().Truncate(time.Second)}
 	if m.WorkDir, err = os.Getwd(); err != nil {

@@ -115,6 +115,10 @@ func hasData(dir string) bool {
 
 // restore replaces no file until all new ones are on the disk. The configuration is last.
 func (a *archive) restore(ctx context.Context, env *command.Env) error {
+	a.files = slices.DeleteFunc(a.files, func(f file) bool { // these may be links that another program maintains
+		old, err := os.ReadFile(f.path)
+		return err == nil && bytes.Equal(old, f.content)
+	})
 	var staged []string
 	defer func() {
 		for _, temp := range staged {
