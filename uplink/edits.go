@@ -134,8 +134,7 @@ func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
 	for _, d := range t.Downlinks {
 		d.Stream = cmp.Or(last.Downlinks[downlinkKey(d)].Stream, d.Stream)
 		now.Downlinks[downlinkKey(d)] = lastDownlink{d.Source.String(), d.Subscription, d.Stream}
-		// Without the value, a new subscription begins at Start.
-		_ = o.Store.ScanValues(o.readKey(d), func(_ string, value []byte) bool { d.LastOpened = route.DecodeOpened(value); return false })
+		d.LastOpened = o.loadOpened(ctx, d, &last)
 	}
 	if len(now.Downlinks) == 0 {
 		now.Downlinks = nil
@@ -149,14 +148,31 @@ func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
 	}
 }
 
-// readKey is the key in Options.Store for the subscription that a downlink has last opened.
-func (o *Options) readKey(d *route.DownlinkRule) string {
-	return fmt.Sprintf("uplink/downlink/%x", sha256.Sum256([]byte(o.URL+" "+downlinkKey(d))))
+// openedKey is the key in Options.Store for the route.Opened of the downlink with a downlinkKey.
+func (o *Options) openedKey(key string) string {
+	return fmt.Sprintf("uplink/downlink/%x", sha256.Sum256([]byte(o.URL+" "+key)))
+}
+
+// loadOpened returns the LastOpened of d. If the last run has read its subscription into another topic, d takes over
+// that position. If there is none, a new subscription begins at Start.
+func (o *Options) loadOpened(ctx context.Context, d *route.DownlinkRule, last *lastRun) route.Opened {
+	key := downlinkKey(d)
+	for formerKey, former := range last.Downlinks {
+		if former.Source == d.Source.String() && former.Subscription == d.Subscription {
+			key = formerKey
+		}
+	}
+	value, _ := edge.GetValue(o.Store, o.openedKey(key))
+	opened := route.DecodeOpened(value)
+	if key != downlinkKey(d) && value != nil {
+		_ = o.downlinkOpened(ctx, d, opened) // the worker saves it again
+	}
+	return opened
 }
 
 // downlinkOpened implements downlink.Config.Opened.
 func (o *Options) downlinkOpened(ctx context.Context, d *route.DownlinkRule, opened route.Opened) error {
-	return o.putValue(ctx, o.readKey(d), opened.Encode())
+	return o.putValue(ctx, o.openedKey(downlinkKey(d)), opened.Encode())
 }
 
 // Effects returns sentences about what o does to the state that earlier configurations have stored in b

@@ -476,6 +476,16 @@ func TestCloudDownlinkContinuesAfterItsSubscriptionIsRemoved(t *testing.T) {
 		}
 	}
 	fx.wantPayloads("landing", "first", "second")
+
+	o, subscription := fx.up.opts, fx.up.Status().Downlinks[0].Subscription
+	o.Downlinks = []Downlink{{From: topic, To: "moved", Start: route.StartLatest}}
+	fx.stop()
+	put("third")
+	cloudAdmin(t, http.MethodDelete, path+"/subscription/"+subscription+"?force=true", "")
+	fx.store = fx.store.Reopen()
+	fx.start(o)
+	fx.downlinkStatus(received(1))
+	fx.wantPayloads("moved", "third")
 }
 
 // The downlink authenticates over TLS with each method, and reports a missing permission.

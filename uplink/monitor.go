@@ -73,6 +73,9 @@ func (m *LinkMonitor) hold(ctx context.Context) error {
 		}
 	})
 	brokers.AwaitEnd()
+	if ctx.Err() == nil {
+		m.u.records.setReached(false)
+	}
 	return nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -21,7 +22,7 @@ import (
 const (
 	// stagingDir is the subdirectory in which a restore collects the files. The store is still intact.
 	stagingDir = "restore.tmp"
-	// movingDir is an empty subdirectory that exists while those files replace the store's.
+	// movingDir is an empty subdirectory that exists while there is no complete store.
 	movingDir = "restore.unfinished"
 	// timeFile holds the time of the backup, from the restore until the first start.
 	timeFile = "wayside.restored"
@@ -62,6 +63,12 @@ func Restore(dir string, taken time.Time, source func(Sink) error) error {
 	staging, moving := filepath.Join(dir, stagingDir), filepath.Join(dir, movingDir)
 	if err := errors.Join(os.RemoveAll(staging), os.Mkdir(staging, 0o700)); err != nil {
 		return err
+	}
+	old, _ := os.ReadDir(dir) // replaceFiles reports the error
+	if !slices.ContainsFunc(old, func(e os.DirEntry) bool { return IsStoreFile(e.Name()) }) {
+		if err := os.MkdirAll(moving, 0o700); err != nil { // after a kill, a start must not create an empty store
+			return err
+		}
 	}
 	defer func() { _ = os.RemoveAll(staging) }() // the next restore tries again
 	err := source(func(name string, _ int64, content io.Reader) error {

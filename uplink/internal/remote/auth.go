@@ -137,7 +137,7 @@ func (ap *authProvider) validityHint() string {
 	case text != "":
 		return ": " + text
 	case info.NotAfter.IsZero():
-		return fmt.Sprintf(": %s does not expire, and the local time is %s", info.Description, listener.FormatTime(now))
+		return fmt.Sprintf(": check that %s is signed with the cloud's key", info.Description)
 	}
 	return fmt.Sprintf(": %s is valid until %s, and the local time is %s", info.Description, listener.FormatTime(info.NotAfter), listener.FormatTime(now))
 }

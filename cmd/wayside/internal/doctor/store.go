@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 
 	"wayside/boltstore"
 	"wayside/boltstore/fsck"
@@ -81,12 +82,13 @@ func (d *doctor) checkRunningBroker(ctx context.Context) {
 		d.report(OK, "health", "the running broker is healthy; its store can be verified only while it is stopped", "")
 	}
 	for _, p := range h.Problems {
+		text := p.Code + ": " + strings.TrimPrefix(p.Message, p.Code+": ") // with authentication, the message starts with the code
 		switch p.Severity {
 		case edge.SeverityInfo: // the operator has chosen that state
 		case edge.SeverityWarning:
-			d.report(Warn, "health", p.Code+": "+p.Message, "run: wayside status")
+			d.report(Warn, "health", text, "run: wayside status")
 		default:
-			d.report(Fail, "health", p.Code+": "+p.Message, "run: wayside status")
+			d.report(Fail, "health", text, "run: wayside status")
 		}
 	}
 }

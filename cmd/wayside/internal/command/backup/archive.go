@@ -184,7 +184,14 @@ func walk(stream io.Reader, visit func(*tar.Header, io.Reader) error) error {
 
 // stage writes and syncs a file with mode 0600 next to path. The caller must rename or remove it.
 func stage(path string, write func(*os.File) error) (temp string, err error) {
-	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".unfinished-")
+	dir, prefix := filepath.Dir(path), filepath.Base(path)+".unfinished-"
+	entries, _ := os.ReadDir(dir) // creating the file reports the error
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), prefix) { // a killed run has left it, and it may hold secrets
+			_ = os.Remove(filepath.Join(dir, e.Name()))
+		}
+	}
+	f, err := os.CreateTemp(dir, prefix)
 	if err != nil {
 		return "", err
 	}
