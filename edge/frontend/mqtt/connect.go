@@ -21,7 +21,7 @@ import (
 // Estimated memory of a connection in bytes, measured on a 64-bit platform.
 const (
 	connectionBytes = 15<<10 + clients.EntryBytes // includes its reader's stack, its read buffer and minShare
-	tlsBytes        = 24 << 10
+	tlsBytes        = 12 << 10                    // for the small records of a sensor
 )
 
 const (

@@ -80,7 +80,9 @@ func (s *Server) maintain(updateSystemTopics bool) {
 	s.fitToStore()
 	limiter := s.broker.Memory()
 	s.mu.Lock()
-	s.accessEpoch++
+	if s.broker.Authorizer().Enabled() { // grants change without notice
+		s.accessEpoch++
+	}
 	readsWait := s.loader.starved || limiter.Contended(memory.PoolRead)
 	evicted := false
 	for c := range s.conns {

@@ -74,7 +74,7 @@ func startInDir(t *testing.T, dir string, addrs map[string]string, args ...strin
 	})
 }
 
-func startQuietSite(t *testing.T) *quietSite {
+func startQuietSite(t *testing.T, settings ...string) *quietSite {
 	root, err := os.MkdirTemp("", "site") // short, for the path of the socket
 	harness.Must(t, err)
 	t.Cleanup(func() { harness.Must(t, os.RemoveAll(root)) })
@@ -89,7 +89,7 @@ func startQuietSite(t *testing.T) *quietSite {
 	harness.Must(t, os.WriteFile(filepath.Join(s.dir, "cloud-ca.crt"), []byte(readFile(t, s.cloudDir, "ca.crt")), 0o600))
 	s.installToken("token.key")
 	s.mqttAddr = addrs["mqtt_tls"]
-	s.device = startInDir(t, s.dir, addrs)
+	s.device = startInDir(t, s.dir, addrs, harness.Set(settings...)...)
 	t.Cleanup(func() { logOnFailure(t, wayside, s.device.Log()) })
 	s.socket = &http.Client{Timeout: harness.Timeout, Transport: &http.Transport{
 		DisableKeepAlives: true,
@@ -121,8 +121,8 @@ func (s *quietSite) run(args ...string) string {
 	return r.Stdout
 }
 
-// startSensors starts sensors that each publish a reading twice a second, until the test ends.
-func (s *quietSite) startSensors(n int) {
+// startSensors starts sensors that each publish a reading in every interval, until the test ends.
+func (s *quietSite) startSensors(n int, interval time.Duration) {
 	password := regexp.MustCompile(` -P '?(\w+)`).FindStringSubmatch(s.run("users", "add", "boiler"))[1]
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(readFile(s.t, s.dir, "ca.crt")))
@@ -145,7 +145,7 @@ func (s *quietSite) startSensors(n int) {
 					s.acknowledged.Add(1)
 					s.sentOnce.Store(payload, true)
 				}
-				time.Sleep(500 * time.Millisecond)
+				time.Sleep(interval)
 			}
 		})
 	}
@@ -286,7 +286,7 @@ func (s *quietSite) sendReadOnlyRequests() {
 func TestBuiltQuietSiteRaisesNoAlarm(t *testing.T) {
 	t.Parallel()
 	s := startQuietSite(t)
-	s.startSensors(30)
+	s.startSensors(30, time.Second/2)
 	s.settle("the first start")
 
 	s.restart(func() {})
@@ -338,7 +338,7 @@ func TestBuiltQuietSiteRaisesNoAlarm(t *testing.T) {
 func TestBuiltChangedCloudTokenIsTriedAtOnce(t *testing.T) {
 	t.Parallel()
 	s := startQuietSite(t)
-	s.startSensors(30)
+	s.startSensors(30, time.Second/2)
 	s.settle("the first start")
 
 	s.newKey("wrong.key")
@@ -350,4 +350,17 @@ func TestBuiltChangedCloudTokenIsTriedAtOnce(t *testing.T) {
 	s.installToken("token.key")
 	want(t, "the result in the reload", strings.Contains(s.run("reload"), "the cloud accepts"), true)
 	s.check("the right token")
+}
+
+func TestBuiltThousandDevicesWithTLSFitTheDefaultMemory(t *testing.T) {
+	if !harness.Full() {
+		t.Skip("needs the full run")
+	}
+	s := startQuietSite(t, "limits.memory=64MiB")
+	s.startSensors(1000, time.Second)
+	began, cpu := time.Now(), s.device.CPUSeconds()
+	s.awaitReadings(20_000)
+	t.Logf("%.0f readings a second, %.0f µs of CPU each, %.0f MiB in total",
+		20_000/time.Since(began).Seconds(), (s.device.CPUSeconds()-cpu)/20_000*1e6, s.device.PeakTotalMiB())
+	s.settle("1,000 devices")
 }

@@ -44,6 +44,7 @@ type Controller struct {
 	normalBlock   atomic.Pointer[string] // see NormalBlocked
 	clockState    func() *clock.Monitor  // set by Start
 	limitsChanged chan struct{}          // capacity one: the limits have changed
+	listening     bool                   // the meter was started; owned by the Run goroutine
 	lastSample    usageSample            // owned by the Run goroutine
 
 	mu           sync.Mutex
@@ -65,13 +66,10 @@ func New(limits Limits, cfg Config) (*Controller, error) {
 	return c, nil
 }
 
-// Start starts the meter and decides whether the link is blocked. clockState reports whether the
+// Start decides whether the link is blocked. clockState reports whether the
 // wall clock can be trusted.
 func (c *Controller) Start(clockState func() *clock.Monitor) {
 	c.clockState = clockState
-	if err := c.usage.meter.start(); err != nil {
-		c.cfg.Logger.Warn("cannot subscribe to socket close events; the data cap will estimate the final traffic of closed connections", "err", err)
-	}
 	c.evaluate()
 }
 
@@ -185,6 +183,12 @@ func (c *Controller) evaluate() time.Duration {
 	err := c.usage.meter.Poll()
 	c.usage.saveMeasured()
 	limits, spent := c.usage.state()
+	if limits.Monthly > 0 && !c.listening { // the kernel reports the sockets of all programs, which costs CPU time
+		c.listening = true
+		if err := c.usage.meter.start(); err != nil {
+			c.cfg.Logger.Warn("cannot subscribe to socket close events; the data cap will estimate the final traffic of closed connections", "err", err)
+		}
+	}
 	_, ends := limits.month(now)
 	left := limits.limit() - spent - c.headroom.Load()
 	reason := ""

@@ -64,7 +64,10 @@ func (m *Meter) start() error {
 	if err != nil {
 		return err
 	}
-	m.closeEvents, m.listenDone = events, make(chan struct{})
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.closeEvents = events
+	m.listenDone = make(chan struct{})
 	go m.listen()
 	return nil
 }

@@ -26,9 +26,9 @@ func (s *server) limitMemory() error {
 	return nil
 }
 
-// gcPercent returns the default GOGC for a limits.memory. At 200, the heap of a small site stays small, and garbage
-// collection takes about a tenth of the CPU time of a fast drain. A limit above 128 MiB trades more memory for speed.
-func gcPercent(memory int64) int { return int(min(max(200*memory/(128<<20), 200), 400)) }
+// gcPercent returns the default GOGC for a limits.memory. Up to the default limit it is Go's own 100, so that a small
+// site stays small. A higher limit trades more memory for speed.
+func gcPercent(memory int64) int { return int(min(max(100*memory/(64<<20), 100), 400)) }
 
 // The runtime's limit counts about 3 MiB that never become resident, such as the hash table of the profiler.
 const (
