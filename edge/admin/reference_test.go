@@ -12,14 +12,14 @@ import (
 )
 
 // referenceGroups are the sections of the generated part of docs/reference/http-api.md. A route belongs to
-// the first section whose prefix it has.
-var referenceGroups = []struct{ title, prefix string }{
-	{"Subscriptions", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/subscription/{subscription}"},
-	{"Topics", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}"},
-	{"Namespaces", "/admin/v2/namespaces/{tenant}/{namespace}"},
-	{"Schemas", "/admin/v2/schemas/{tenant}/{namespace}/{topic}"},
-	{"Transactions", "/admin/v3/transactions"},
-	{"Clusters, tenants, lookup and other paths", ""},
+// the first section whose prefix it has. Its row names its permission unless that is the usual one of the section.
+var referenceGroups = []struct{ title, prefix, usual string }{
+	{"Subscriptions", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/subscription/{subscription}", "manage-subscription"},
+	{"Topics", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}", "tenant-admin"},
+	{"Namespaces", "/admin/v2/namespaces/{tenant}/{namespace}", "tenant-admin"},
+	{"Schemas", "/admin/v2/schemas/{tenant}/{namespace}/{topic}", "lookup"},
+	{"Transactions", "/admin/v3/transactions", "superuser"},
+	{"Clusters, tenants, lookup and other paths", "", "superuser"},
 }
 
 // routeTables returns a Markdown table for each group, with one row for each path and permission.
@@ -49,8 +49,9 @@ func routeTables(routes []rest.Route) string {
 	for _, group := range referenceGroups {
 		fmt.Fprintf(&out, "\n### %s\n\n", group.title)
 		if group.prefix != "" {
-			fmt.Fprintf(&out, "`...` stands for `%s`.\n\n", group.prefix)
+			fmt.Fprintf(&out, "`...` stands for `%s`.\n", group.prefix)
 		}
+		fmt.Fprintf(&out, "The permission is `%s`, unless a row names another.\n\n", group.usual)
 		var lines []string
 		for key, list := range methods {
 			path, ok := strings.CutPrefix(key.path, group.prefix)
@@ -61,13 +62,17 @@ func routeTables(routes []rest.Route) string {
 				path = "..." + path
 			}
 			slices.Sort(list)
-			lines = append(lines, fmt.Sprintf("| `%s`%s | %s | %s |\n", path, key.note, strings.Join(list, ", "), key.permission))
+			allowed := strings.Join(list, ", ")
+			if key.permission != group.usual {
+				allowed += " (`" + key.permission + "`)"
+			}
+			lines = append(lines, fmt.Sprintf("| `%s`%s | %s |\n", path, key.note, allowed))
 			delete(methods, key)
 		}
 		slices.SortFunc(lines, func(a, b string) int {
 			return strings.Compare(strings.ReplaceAll(a, "`", " "), strings.ReplaceAll(b, "`", " "))
 		})
-		out.WriteString("| Path | Methods | Permission |\n|---|---|---|\n" + strings.Join(lines, ""))
+		out.WriteString("| Path | Methods |\n|---|---|\n" + strings.Join(lines, ""))
 	}
 	return out.String()
 }
