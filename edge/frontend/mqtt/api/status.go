@@ -30,7 +30,7 @@ type Counters struct {
 	Rejected       int64 `json:"rejected" metric:"wayside_mqtt_rejected_total" help:"MQTT publishes that were not authorized or that the store refused."`
 	Takeovers      int64 `json:"takeovers" metric:"wayside_mqtt_takeovers_total" help:"MQTT connections replaced by one with the same client ID."`
 
-	Dropped Drops `json:"dropped" metric:"wayside_mqtt_dropped_total" by:"reason" help:"Messages not stored, retained or delivered. The MQTT guide lists the reasons."`
+	Dropped Drops `json:"dropped" metric:"wayside_mqtt_dropped_total" by:"reason" help:"Messages not stored, retained or delivered. The MQTT reference lists the reasons."`
 }
 
 // Drops counts messages that did not get everywhere they should, by cause.
