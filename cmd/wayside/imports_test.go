@@ -112,8 +112,7 @@ var libraries = map[string][]string{
 	"github.com/pierrec/lz4/...":             {"wire", "edge/frontend/kafka/internal/record"},
 	"github.com/twmb/franz-go/pkg/kmsg":      {"edge/frontend/kafka/..."},
 	"github.com/twmb/franz-go/pkg/kgo":       nil, // a client for tests only
-	"github.com/golang-jwt/jwt/...":          {"edge/frontend/auth"},
-	"github.com/go-jose/...":                 {"edge/frontend/auth"},
+	"github.com/golang-jwt/jwt/...":          {"edge/frontend/auth", "uplink/internal/remote"},
 	"github.com/tg123/go-htpasswd":           {"edge/frontend/auth"},
 	"golang.org/x/crypto/...":                {"edge/frontend/auth"},
 	"github.com/google/btree":                {"edge/frontend/mqtt/kvlog", "edge/activity"},

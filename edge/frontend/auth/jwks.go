@@ -1,17 +1,17 @@
 package auth
 
 import (
-	"bytes"
 	"crypto"
 	"crypto/ecdsa"
+	"crypto/elliptic"
 	"crypto/rsa"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
-	"math"
+	"math/big"
+	"slices"
 	"strings"
 
-	"github.com/go-jose/go-jose/v4"
 	"github.com/golang-jwt/jwt/v5"
 )
 
@@ -42,18 +42,12 @@ func parseJWKS(data []byte) (keys []signingKey, err error) {
 		return nil, errors.New(`not a JWKS: want a JSON object with "keys", as served at the issuer's jwks_uri`)
 	}
 	for _, raw := range set.Keys {
-		k, err := parseJWK(raw)
-		if err != nil || k.Use != "" && k.Use != "sig" {
+		var k jwk
+		if json.Unmarshal(raw, &k) != nil || k.Use != "" && k.Use != "sig" {
 			continue
 		}
-		switch key := k.Public().Key.(type) {
-		case *ecdsa.PublicKey:
-			keys = append(keys, signingKey{k.KeyID, key})
-		case *rsa.PublicKey:
-			validModulus := key.N.BitLen() > 0 && key.N.BitLen() <= maxRSABits
-			if validModulus && key.E > 0 && key.E <= math.MaxInt32 {
-				keys = append(keys, signingKey{k.KeyID, key})
-			}
+		if key := k.publicKey(); key != nil {
+			keys = append(keys, signingKey{k.Kid, key})
 		}
 	}
 	if len(keys) > maxJWKSKeys {
@@ -62,32 +56,49 @@ func parseJWKS(data []byte) (keys []signingKey, err error) {
 	return keys, nil
 }
 
-// parseJWK parses one key. It tolerates what some issuers publish and go-jose rejects: padded
-// base64, EC coordinates of the wrong length, and malformed members that Wayside does not use.
-func parseJWK(raw []byte) (key jose.JSONWebKey, err error) {
-	var k struct{ Kty, Kid, Use, N, E, Crv, X, Y string }
-	if err := json.Unmarshal(raw, &k); err != nil {
-		return key, err
+// jwk holds the members of a JSON Web Key that Wayside uses (RFC 7518, section 6).
+type jwk struct{ Kty, Kid, Use, N, E, Crv, X, Y string }
+
+// publicKey returns the key, or nil if it is invalid or of another type.
+func (k *jwk) publicKey() crypto.PublicKey {
+	switch k.Kty {
+	case "RSA":
+		n, e := decodeInt(k.N), decodeInt(k.E)
+		if fits(n, maxRSABits) && fits(e, 31) {
+			return &rsa.PublicKey{N: n, E: int(e.Int64())}
+		}
+	case "EC":
+		curve := map[string]elliptic.Curve{"P-256": elliptic.P256(), "P-384": elliptic.P384(), "P-521": elliptic.P521()}[k.Crv]
+		if curve == nil {
+			return nil
+		}
+		bits := curve.Params().BitSize
+		size := (bits + 7) / 8
+		x, y := decodeInt(k.X), decodeInt(k.Y)
+		if !fits(x, bits) || !fits(y, bits) {
+			return nil
+		}
+		const uncompressed = 4 // SEC 1, section 2.3.3
+		point := slices.Concat([]byte{uncompressed}, x.FillBytes(make([]byte, size)), y.FillBytes(make([]byte, size)))
+		if key, err := ecdsa.ParseUncompressedPublicKey(curve, point); err == nil { // it checks that the point is on the curve
+			return key
+		}
 	}
-	size := map[string]int{"P-256": 32, "P-384": 48, "P-521": 66}[k.Crv]
-	canonical, _ := json.Marshal(map[string]string{ // cannot fail
-		"kty": k.Kty, "kid": k.Kid, "use": k.Use, "crv": k.Crv,
-		"n": canonicalInt(k.N, 0), "e": canonicalInt(k.E, 0), "x": canonicalInt(k.X, size), "y": canonicalInt(k.Y, size),
-	})
-	err = key.UnmarshalJSON(canonical)
-	return key, err
+	return nil
 }
 
-// canonicalInt re-encodes a base64url integer without padding, in at least size bytes. It returns
-// "" for invalid input.
-func canonicalInt(text string, size int) string {
+// decodeInt decodes a base64url integer, or returns 0 for invalid input. It tolerates the padding and the
+// added or missing leading zeros that some issuers publish.
+func decodeInt(text string) *big.Int {
 	b, err := base64.RawURLEncoding.DecodeString(strings.TrimRight(text, "="))
 	if err != nil {
-		return ""
+		return new(big.Int)
 	}
-	b = bytes.TrimLeft(b, "\x00")
-	return base64.RawURLEncoding.EncodeToString(append(make([]byte, max(size-len(b), 0)), b...))
+	return new(big.Int).SetBytes(b)
 }
+
+// fits reports whether n is positive and has at most the given number of bits.
+func fits(n *big.Int, bits int) bool { return n.Sign() > 0 && n.BitLen() <= bits }
 
 // verifyIssued returns an error unless the issuer has signed t for this broker.
 func (p *Provider) verifyIssued(t *jwt.Token) error {

@@ -3,8 +3,6 @@ package remote
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -14,6 +12,7 @@ import (
 	"time"
 
 	pulsarauth "github.com/apache/pulsar-client-go/pulsar/auth"
+	"github.com/golang-jwt/jwt/v5"
 
 	"wayside/edge/frontend/listener"
 )
@@ -218,26 +217,24 @@ func describeTLSError(err error, clientHint string, now time.Time) string {
 // inspectJWT returns the subject and validity period of token if it is a JWT. It does not verify
 // the signature.
 func inspectJWT(token string) (info CredentialInfo) {
-	parts := strings.Split(token, ".")
-	if len(parts) != 3 {
-		return info
-	}
-	var claims struct {
-		Subject string  `json:"sub"`
-		Issued  float64 `json:"iat"` // Unix seconds
-		From    float64 `json:"nbf"`
-		Until   float64 `json:"exp"`
-	}
-	data, err := base64.RawURLEncoding.DecodeString(parts[1])
-	if err != nil || json.Unmarshal(data, &claims) != nil {
+	var claims jwt.RegisteredClaims
+	if _, _, err := jwt.NewParser().ParseUnverified(token, &claims); errors.Is(err, jwt.ErrTokenMalformed) {
 		return info
 	}
 	info.Description = "the token for " + claims.Subject
-	if from := max(claims.From, claims.Issued); from > 0 {
-		info.NotBefore = time.Unix(int64(from), 0)
+	if from := max(unixSeconds(claims.NotBefore), unixSeconds(claims.IssuedAt)); from > 0 {
+		info.NotBefore = time.Unix(from, 0)
 	}
-	if claims.Until > 0 {
-		info.NotAfter = time.Unix(int64(claims.Until), 0)
+	if until := unixSeconds(claims.ExpiresAt); until > 0 {
+		info.NotAfter = time.Unix(until, 0)
 	}
 	return info
+}
+
+// unixSeconds returns the time of a claim, or 0 if it is absent.
+func unixSeconds(claim *jwt.NumericDate) int64 {
+	if claim == nil {
+		return 0
+	}
+	return claim.Unix()
 }
