@@ -11,11 +11,12 @@ PULSAR_VERSION=4.0.7
 # Debian installs mosquitto in /usr/sbin, which only root has in PATH.
 [[ :$PATH: = *:/usr/sbin:* ]] || PATH+=:/usr/sbin
 
-# Pin the Go toolchain, so that builds are reproducible and include the standard library's security fixes. The go
-# command fetches it like any other module. If that fails, the local toolchain is used.
+# Use exactly the toolchain of go.mod, so that builds are reproducible and include the standard library's security
+# fixes. The go command fetches it like any other module. If that fails, the local toolchain is used.
 if [ -z "${GOTOOLCHAIN:-}" ] && command -v go >/dev/null; then
-  export GOTOOLCHAIN=go1.26.11
-  go version >/dev/null 2>&1 || unset GOTOOLCHAIN
+  GOTOOLCHAIN=$(sed -n 's/^toolchain //p' "$ROOT/go.mod")
+  export GOTOOLCHAIN
+  go version >/dev/null 2>&1 || GOTOOLCHAIN=local
 fi
 
 # Tests and tools are compiled like the product, and so share its build cache. Only the race detector needs cgo.
