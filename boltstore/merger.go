@@ -1,0 +1,77 @@
+package boltstore
+
+import (
+	"wayside/boltstore/internal/format"
+	"wayside/edge"
+	"wayside/edge/memory"
+)
+
+// blockMerger merges consecutive small blocks.
+type blockMerger struct {
+	topic   uint64
+	out     []flushedBlock
+	buf     []byte // backs the values; one that does not fit is allocated separately
+	entries []edge.Entry
+	bytes   int
+}
+
+func (m *blockMerger) add(blk *format.Block) error {
+	return blk.EachEntry(wholeLedger(blk.Ledger), func(e *edge.Entry) error {
+		if n := len(m.entries); n > 0 && (!format.Follows(&m.entries[n-1], e) || m.bytes >= maxMergedBlock) {
+			m.flush()
+		}
+		m.entries = append(m.entries, *e)
+		m.bytes += len(e.Data) + frameOverhead
+		return nil
+	})
+}
+
+// copy adds a copy of a block without decoding it. Corruption is preserved for readers to detect.
+func (m *blockMerger) copy(blk *format.Block) error {
+	m.flush()
+	value := m.alloc(blk.Value.Size())
+	read, err := blk.Value.Slice(value, 0, len(value))
+	if err == nil {
+		copy(value, read) // short values are cached, and not read into value
+		m.put(blk, value)
+	}
+	return err
+}
+
+// put adds blk unchanged. value is its encoding, and is not copied.
+func (m *blockMerger) put(blk *format.Block, value []byte) {
+	m.flush()
+	m.out = append(m.out, flushedBlock{blk.Ledger, format.RawBlock{FirstEntry: blk.FirstEntry, Value: value}})
+}
+
+// alloc returns n bytes for a value, from buf if possible.
+func (m *blockMerger) alloc(n int) []byte {
+	start := len(m.buf)
+	switch {
+	case start+n <= cap(m.buf):
+	case start == 0 && n <= memory.Large:
+		m.buf = make([]byte, 0, n) // the next value is probably as large
+	default:
+		memory.MakeRoom(n)
+		return make([]byte, n)
+	}
+	m.buf = m.buf[:start+n]
+	return m.buf[start : start+n : start+n]
+}
+
+func (m *blockMerger) flush() {
+	if len(m.entries) == 0 {
+		return
+	}
+	first := &m.entries[0]
+	start := len(m.buf)
+	value := format.AppendBlock(m.buf, m.topic, first.Position, first.Index, len(m.entries), func(i int) (*edge.EntryMetadata, []byte) {
+		return &m.entries[i].Meta, m.entries[i].Data
+	})
+	if cap(value) == cap(m.buf) {
+		m.buf = value
+	}
+	value = value[start:len(value):len(value)]
+	m.out = append(m.out, flushedBlock{first.Position.Ledger, format.RawBlock{FirstEntry: first.Position.Entry, Value: value}})
+	m.entries, m.bytes = m.entries[:0], 0
+}
