@@ -10,7 +10,6 @@ import (
 
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
-
 	"golang.org/x/time/rate"
 
 	"wayside/boltstore/internal/boltfile"
@@ -185,7 +184,8 @@ func (c *committer) commitOps(ops []operation, saves []dirtyCursor) (topics int)
 // idle waits for new work, a retry, a checkpoint, garbage collection or the commit that is due after
 // wait. A negative wait means that there is nothing to commit.
 func (c *committer) idle(wait time.Duration) {
-	for _, due := range []time.Duration{c.retryIn(), c.store.checkpointer.nextCheckpointIn(), c.store.reclaimer.nextPassIn(), c.store.recovery.retryIn()} {
+	s := c.store
+	for _, due := range []time.Duration{c.retryIn(), s.checkpointer.nextCheckpointIn(), s.reclaimer.nextPassIn(), s.recovery.retryIn()} {
 		if due >= 0 && (wait < 0 || due < wait) {
 			wait = due
 		}

@@ -36,11 +36,12 @@ func (op *appendOp) size() int {
 }
 
 func (op *appendOp) prepare(cb *commitBatch) error {
-	size := op.size()
+	dataSize := len(op.msg.Data)
+	metaTooLarge := op.size()-dataSize > format.MaxEntryMetaSize || len(op.msg.Meta.Annotation) > edge.MaxAnnotation
 	switch {
 	case op.topicLog.closed || op.topicLog.Topic.QuarantineErr != nil:
 		return op.topicLog.checkUsable("append")
-	case size-len(op.msg.Data) > format.MaxEntryMetaSize || len(op.msg.Data) > format.MaxEntrySize || len(op.msg.Meta.Annotation) > edge.MaxAnnotation:
+	case metaTooLarge || dataSize > format.MaxEntrySize:
 		return fmt.Errorf("append to %s: %w", op.topicLog.Topic.Name, edge.ErrBadRequest)
 	}
 	cb.needsCommit = true
@@ -53,7 +54,8 @@ func (op *appendOp) apply(cb *commitBatch) error {
 		return err
 	}
 	info := &td.meta.Open.Info
-	op.position, op.index = info.End().Next(), uint64(info.MessagesBefore+info.Messages)
+	op.position = info.End().Next()
+	op.index = uint64(info.MessagesBefore + info.Messages)
 	td.pending = append(td.pending, op)
 	meta := &op.msg.Meta
 	if info.Entries() == 0 || meta.PublishTime > td.meta.Open.MaxPublishTime {

@@ -73,7 +73,7 @@ const (
 )
 
 // ExpiryStart returns when the expiry interval began for an entry that arrived at the given time, in Unix ms.
-// That of a downlink's entry began in the cloud.
+// The interval of a downlink's entry began in the cloud.
 func (m *EntryMetadata) ExpiryStart(arrival int64) int64 {
 	if m.Downlink && m.PublishTime > 0 {
 		return min(m.PublishTime, arrival)

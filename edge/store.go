@@ -223,10 +223,10 @@ func (s CursorState) AdvancedTo(floor Position) CursorState {
 		return s
 	}
 	s.MarkDelete = floor
-	for len(s.IndividuallyAcked) > 0 && !floor.Less(Position{s.IndividuallyAcked[0].Ledger, s.IndividuallyAcked[0].Last}) {
+	for len(s.IndividuallyAcked) > 0 && !floor.Less(s.IndividuallyAcked[0].End()) {
 		s.IndividuallyAcked = s.IndividuallyAcked[1:]
 	}
-	for len(s.Delivered) > 0 && !floor.Less(Position{s.Delivered[0].Ledger, s.Delivered[0].Last}) {
+	for len(s.Delivered) > 0 && !floor.Less(s.Delivered[0].End()) {
 		s.Delivered = s.Delivered[1:]
 	}
 	for len(s.AckSets) > 0 && !floor.Less(s.AckSets[0].Position) {

@@ -16,7 +16,7 @@ import (
 // batch is the result of one read of a source: the messages of one frame, or one dead letter, or neither. It also
 // covers the messages around them that need not be sent.
 type batch struct {
-	head            // of its first message
+	head            // describes the first message
 	label    uint64 // the index of its last message
 	messages int
 	size     int  // bytes before compression
@@ -56,7 +56,7 @@ type batchBuilder struct {
 	conn  *connection // nil if no message may be taken
 
 	ended      bool   // the batch takes no more messages
-	recompress bool   // it has a large message that was stored compressed
+	recompress bool   // the batch has a large message that was stored compressed
 	stoppedAt  uint64 // the index of the message that was not taken
 	needMemory int64  // the bytes that the first entry needs and the pool does not have
 	covered    int64  // the bytes of the lease that are not used yet
@@ -80,7 +80,7 @@ func (s *source) next(limit int, conn *connection) (*batch, error) {
 		if more, err = r.addEntries(entries); err != nil {
 			return b, err
 		}
-		if r.needMemory > 0 { // it waits without the entry, whose memory local consumers need
+		if r.needMemory > 0 { // the read waits without the entry, whose memory local consumers need
 			b.release()
 			if b.lease, err = s.link.broker.Memory().Acquire(s.ctx, memory.PoolUplink, r.needMemory); err != nil {
 				return b, err
@@ -123,7 +123,8 @@ func (r *batchBuilder) addEntries(entries []edge.Delivery) (more bool, err error
 // pass makes the batch cover a message.
 func (r *batchBuilder) pass(entry edge.Position, index uint64) {
 	if !r.progress.Finished(entry, index) {
-		r.b.next, r.b.at = index+1, entry
+		r.b.next = index + 1
+		r.b.at = entry
 		r.b.moved = true
 	}
 }
@@ -131,7 +132,8 @@ func (r *batchBuilder) pass(entry edge.Position, index uint64) {
 // addEntry adds the messages of an entry, and reports whether it has used all of them.
 func (r *batchBuilder) addEntry(d *edge.Delivery) (whole bool, err error) {
 	e, b := &d.Entry, r.b
-	if r.ended || b.messages > 0 && (e.Meta.Run != b.run || e.Meta.Chunk.IsChunk()) {
+	needsOwnBatch := e.Meta.Run != b.run || e.Meta.Chunk.IsChunk()
+	if r.ended || b.messages > 0 && needsOwnBatch {
 		return false, nil
 	}
 	if e.Index > b.next && r.consumer.HasGaps() {
@@ -141,8 +143,9 @@ func (r *batchBuilder) addEntry(d *edge.Delivery) (whole bool, err error) {
 	malformed := m.ParseStored(e.Data)
 	finished := r.progress.Finished(e.Position, e.LastIndex()) // it is read again because of an earlier chunk
 	endsMessage := !e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()
+	isChunkToSend := e.Meta.Chunk.IsChunk() && malformed == nil && !m.LocalOnly && !e.Meta.Downlink
 	switch {
-	case finished && (malformed != nil || m.LocalOnly || e.Meta.Downlink || !e.Meta.Chunk.IsChunk()):
+	case finished && !isChunkToSend:
 		return true, nil
 	case e.Meta.Downlink: // it is a dead letter, or came from the cloud and would loop
 		b.counts.Returned += int64(d.Unacked())
@@ -293,7 +296,8 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 	reason := r.rejection(m, &h)
 	r.properties = r.addProperties(m, r.properties[:0])
 	size := m.size()
-	if b.messages > 0 && (reason != "" || !m.batchable() || m.schema != b.schema || b.size+size > r.limit) {
+	joinsBatch := reason == "" && m.batchable() && m.schema == b.schema && b.size+size <= r.limit
+	if b.messages > 0 && !joinsBatch {
 		return false, nil
 	}
 	switch {
@@ -305,11 +309,11 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 	case r.conn == nil || !r.conn.accepts(&h):
 		b.following = new(h)
 		return false, nil
-	case b.counts.Duplicates > 0: // they are committed first, because a failed send ends the proof that the cloud has them
+	case b.counts.Duplicates > 0: // the duplicates are committed first, because a failed send ends the proof that the cloud has them
 		return false, nil
 	default:
 		b.head = h
-		b.inDoubt = true // once it is sent
+		b.inDoubt = true // the batch is in doubt once it is sent
 	}
 	b.label = h.index
 	b.messages++

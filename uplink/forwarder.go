@@ -37,7 +37,7 @@ type forwarder struct {
 
 	urgent        bool      // see flow.Window.SetUrgent
 	overHighShare bool      // the last send of a high route has exceeded link.highShare
-	waitingSince  time.Time // since when a backlog has waited without a send, or zero
+	waitingSince  time.Time // when the backlog began to wait without a send, or zero
 	timer         *time.Timer
 
 	interrupts chan struct{} // capacity one; see interrupt
@@ -52,7 +52,7 @@ type stream struct {
 	link            *link
 	route           *route.Rule
 	name            edge.TopicName
-	target          edge.TopicName // it has no partition suffix
+	target          edge.TopicName // the cloud topic, without a partition suffix
 	deadLetterTopic edge.TopicName
 	cursorID        string // the ID in its subscription and producer names; see package binding
 	counters        *counters
@@ -149,7 +149,7 @@ func (f *forwarder) send() (busy bool) {
 	b, err := f.source.next(f.batchLimit(grant), &f.conn)
 	defer b.release()
 	if err != nil || b.messages == 0 {
-		if b.following != nil { // it needs another name or schema
+		if b.following != nil { // the next message needs another producer name or schema
 			f.closeProducer()
 		}
 		return f.finishLocally(b, err)
@@ -245,7 +245,7 @@ func (f *forwarder) rest() (busy bool) {
 	f.deadLetters.writer.Close()
 	wakeAt := f.source.wakeAt()
 	if f.conn.producer == nil {
-		f.closeProducer() // it may have a slot
+		f.closeProducer() // the connection may still hold a slot
 	} else {
 		f.link.slots.noteUse(f.conn.slot, f.conn.lastUsed)
 		wakeAt = flow.Earlier(wakeAt, f.conn.lastUsed.Add(f.link.opts.IdleTimeout))
@@ -324,7 +324,7 @@ func (f *forwarder) attach() (busy bool) {
 		f.reporter.setProgress(&f.progress.State, false)
 		f.clearFailure()
 		return true
-	case errors.Is(err, edge.ErrTopicNotFound): // no failure: an unused queue is deleted too
+	case errors.Is(err, edge.ErrTopicNotFound): // this is not a failure: an unused queue is deleted too
 		f.source.deleted = true
 		f.stop()
 	case f.ctx.Err() == nil && !errors.Is(err, edge.ErrUnloaded) && !errors.Is(err, edge.ErrClosing):

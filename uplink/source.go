@@ -16,25 +16,25 @@ import (
 	"wayside/uplink/internal/progress"
 )
 
-// source is a forwarder's side of the local topic: its consumer and its cursor. It holds no entries. Whatever
-// is not sent at once is read again later.
+// source is a forwarder's side of the local topic: its consumer and its cursor. It holds no entries. An entry
+// that is not sent at once is read again later.
 type source struct {
 	*stream
 	progress *progress.Tracker
 
 	consumer *topic.PullConsumer // nil before the first subscription, and after a failed one
-	opened   *topic.Topic        // that of the consumer, or the one that lacks the followed subscription, or nil
+	opened   *topic.Topic        // the consumer's topic, or the topic that lacks the followed subscription, or nil
 	deleted  bool                // the topic no longer exists
 
 	head    *head  // the next message to send, if the last read has stopped at it
 	refused *head  // a message that the cloud has refused for good, or nil
-	refusal string // the reason
+	refusal string // the cloud's reason for that
 
 	chunks  assembler
 	schemas schemaCache
 	fence   fence
 
-	flush       atomic.Bool   // any goroutine sets it: what is stored now must not linger
+	flush       atomic.Bool   // the messages stored so far must not linger; any goroutine may set it
 	lingerUntil time.Time     // zero unless messages linger
 	dueUpTo     edge.Position // the entries up to here have lingered long enough
 }
@@ -44,8 +44,8 @@ type head struct {
 	entry       edge.Position
 	run, index  uint64
 	publishTime int64        // Unix milliseconds
-	schema      *schemaState // or nil
-	inDoubt     bool         // the cloud may have it
+	schema      *schemaState // nil if the message has none
+	inDoubt     bool         // the cloud may have the message
 }
 
 func (s *source) attached() bool { return s.consumer != nil && !s.consumer.Closed() }
@@ -55,7 +55,8 @@ func (s *source) topic() *topic.Topic { return s.opened }
 // attach subscribes, and returns the result of load. It stops the forwarder if the cursor is no longer that of its
 // route, as on a topic that was deleted and created again.
 func (s *source) attach(notify func(closed bool)) (repeated uint64, err error) {
-	s.consumer, s.opened = nil, nil
+	s.consumer = nil
+	s.opened = nil
 	t, err := s.link.broker.Open(s.ctx, s.name, false)
 	if err != nil {
 		return 0, err
@@ -88,7 +89,9 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 	if err != nil {
 		s.logger().Error("failed to decode the state of the uplink's cursor; its backlog may reach the cloud twice", "err", err)
 	}
-	if own := s.progress; own.EdgeID != "" && own.Generation == saved.Generation && own.Acked == saved.Acked {
+	own := s.progress
+	continuesOwn := own.EdgeID != "" && own.Generation == saved.Generation && own.Acked == saved.Acked
+	if continuesOwn {
 		own.RecordDoubt() // the broker has closed the last consumer before that could be saved
 		saved = own.State
 	}
@@ -111,7 +114,8 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 	s.lingerUntil = time.Time{}
 	s.rewind(false)
 	repeated = s.progress.Repeated - saved.Repeated
-	if saved.Target == "" || rewound || repeated > 0 || saved.IsPlan() {
+	mustSave := saved.Target == "" || rewound || repeated > 0 || saved.IsPlan()
+	if mustSave {
 		s.progress.Target = cmp.Or(saved.Target, s.target.String()) // this ties the cursor to its target; see package binding
 		s.save(nil)
 	}
@@ -133,7 +137,8 @@ func nextIndex(t *topic.Topic) uint64 {
 
 // ack finishes the messages that a batch has passed. They are saved within the store's save interval.
 func (s *source) ack(b *batch) {
-	s.progress.Next, s.progress.At = b.next, b.at
+	s.progress.Next = b.next
+	s.progress.At = b.at
 	s.progress.Acked = edge.Max(s.progress.Acked, b.acked)
 	s.save(nil)
 }
@@ -162,7 +167,7 @@ func (s *source) sync() error {
 	}
 }
 
-// rewind makes the next read start at the cursor. unsure says whether the cloud may have what was read before.
+// rewind makes the next read start at the cursor. unsure says whether the cloud may have the messages read so far.
 func (s *source) rewind(unsure bool) {
 	s.consumer.Rewind(s.progress.Next, unsure)
 	s.chunks.reset()

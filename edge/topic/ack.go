@@ -153,19 +153,29 @@ const (
 	largeAckBytes = 10_000 * cursor.RangeBytes
 )
 
+// A large cursor first stops its deliveries and then refuses acknowledgements, as the free memory falls below
+// these numbers of 32nds. Both are below the last 4/32, which idle topics never occupy.
+const (
+	pauseBelowParts  = 3
+	refuseBelowParts = 2
+)
+
 // ackMemoryFullLocked reports whether the cursor's ranges and ack sets must not grow by
 // further deliveries.
 func (s *Subscription) ackMemoryFullLocked() bool {
-	size := s.cursor.AckBytes()
-	return size > freeAckBytes && s.topic.account.Exceeded(0) != nil || s.starvesClientsLocked(3)
+	exceedsAccount := s.cursor.AckBytes() > freeAckBytes && s.topic.account.Exceeded(0) != nil
+	return exceedsAccount || s.starvesClientsLocked(pauseBelowParts)
 }
 
 // starvesClientsLocked reports whether the cursor is large and less than parts/32 of the memory for
-// objects, or of the pinned memory that it is part of, is free. Idle topics never occupy the last 4/32.
+// objects, or of the pinned memory that it is part of, is free.
 func (s *Subscription) starvesClientsLocked(parts int64) bool {
 	low := func(a *memory.Account) bool { return a.Limit()-a.Used() < a.Limit()/32*parts }
+	if s.cursor.MemoryBytes() <= largeAckBytes {
+		return false
+	}
 	limiter := s.topic.env.limiter
-	return s.cursor.MemoryBytes() > largeAckBytes && (low(limiter.Objects()) || s.topic.isPinned() && low(limiter.Pinned()))
+	return low(limiter.Objects()) || s.topic.isPinned() && low(limiter.Pinned())
 }
 
 // ackExceedsLocked returns the account whose margin has no room for an acknowledgement, or nil.
@@ -173,7 +183,7 @@ func (s *Subscription) starvesClientsLocked(parts int64) bool {
 // that frees as much as it takes.
 func (s *Subscription) ackExceedsLocked(bounds *dispatch.Bounds, p edge.Position, ackSet []uint64) *memory.Account {
 	full := s.topic.account.ExceededWithGrace(8 * int64(len(ackSet)))
-	if full == nil && s.starvesClientsLocked(2) {
+	if full == nil && s.starvesClientsLocked(refuseBelowParts) {
 		full = s.topic.env.limiter.Objects()
 	}
 	if full == nil || !s.cursor.AckGrowsState(bounds.Ledgers, p, ackSet) {

@@ -105,8 +105,10 @@ func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, red
 	c.flow.UsePermits(messages)
 	if c.counted.messages > 0 && messages > 0 {
 		m, b := min(messages, c.counted.messages), min(bytes, c.counted.bytes)
-		c.counted.messages, c.counted.bytes = c.counted.messages-m, c.counted.bytes-b
-		messages, bytes = messages-m, bytes-b
+		c.counted.messages -= m
+		c.counted.bytes -= b
+		messages -= m
+		bytes -= b
 	}
 	c.msgOut.Add(int64(messages))
 	c.bytesOut.Add(int64(bytes))

@@ -16,7 +16,8 @@ func absoluteRate(r *catalog.DispatchRate, published *counters, now time.Time) *
 	if !r.Relative {
 		return r
 	}
-	in, sum := published.rates(now), *r
+	in := published.rates(now)
+	sum := *r
 	if r.Messages > 0 {
 		sum.Messages += int64(in[0]) * r.Period
 	}
@@ -45,7 +46,8 @@ func (l *readLoop) limitRateLocked(bounds *dispatch.Bounds, p *plannedRead) bool
 		n, until := limit.limiter.Available(absoluteRate(limit.rate, &s.topic.counts, bounds.Now), bounds.Now)
 		if n == 0 {
 			s.pauses.reason = edge.PausedDispatchRate
-			p.IgnoreAppends, p.WakeAt = true, until
+			p.IgnoreAppends = true
+			p.WakeAt = until
 			return false
 		}
 		p.MaxEntries = min(p.MaxEntries, bounds.EntriesFor(int(min(n, dispatch.MaxReadEntries))))

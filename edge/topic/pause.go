@@ -24,7 +24,8 @@ func (p *pauseTracker) updateLocked(previous edge.PauseReason, now time.Time) {
 	if p.reason == previous || p.reason == edge.NotPaused {
 		return
 	}
-	p.since, p.logged = now, false
+	p.since = now
+	p.logged = false
 	p.sub.topic.env.pauses[p.reason].Add(1)
 	p.logLocked(now)
 }

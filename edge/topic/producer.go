@@ -38,8 +38,8 @@ type Producer struct {
 	seq          *dedup.Sequence
 	epochPending bool             // the producer's new topic epoch is being saved
 	creating     bool             // AddProducer has not returned; do not call the listener
-	throttled    int              // number of its items in the publishLimiter's queue
-	excess       *throttledExcess // nil unless it has any
+	throttled    int              // number of the producer's items in the publishLimiter's queue
+	excess       *throttledExcess // nil unless the producer has any
 	closing      bool             // Close is queued behind those items
 }
 
@@ -138,7 +138,7 @@ func (p *Producer) PublishAll(messages []edge.Message, done func(edge.Receipt, e
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if refusal != nil && !p.closed {
-		if p.throttled > 0 { // their answers come first
+		if p.throttled > 0 { // the responses to its throttled messages come first
 			t.publishLimiter.Load().dropProducer(p)
 		}
 		for _, m := range messages {
@@ -175,14 +175,16 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 	}
 	seq := p.seq
 	if seq != nil && t.dedup.table.Admit(seq, &m.Meta) {
-		meta, mixed := m.Meta, seq.HasNewMessages(&m.Meta)
+		meta := m.Meta
+		mixed := seq.HasNewMessages(&m.Meta)
 		t.answerInOrder(m.Lease, func() { p.answerDuplicate(seq, &meta, mixed, done) })
 		return
 	}
 	if seq != nil && m.Meta.Chunk.IsChunk() {
 		t.chargeLocked() // the sequence may now hold the chunk ID
 	}
-	m.Sequenced, m.Generated = seq != nil, p.generated()
+	m.Sequenced = seq != nil
+	m.Generated = p.generated()
 	if !m.KeepsRun {
 		m.Meta.Run = t.env.run
 	}

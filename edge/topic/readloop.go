@@ -30,7 +30,7 @@ type readLoop struct {
 	dispatchLimiter ratelimit.DispatchLimiter
 
 	// Guarded by sub.mu.
-	unflushed        []edge.Receiver // got a delivery in the current step
+	unflushed        []edge.Receiver // the receivers that got a delivery in the current step
 	timer            *time.Timer     // calls wake
 	messagesPerEntry float64         // moving average; converts permits to entries
 }
@@ -46,6 +46,9 @@ type plannedRead struct {
 
 // memoryRetry is the retry delay while other subscriptions hold the memory that dispatch needs.
 const memoryRetry = time.Second
+
+// averagedEntries is roughly how many recent entries readLoop.messagesPerEntry reflects.
+const averagedEntries = 16
 
 // readRetry is the retry delay after a failed read.
 const readRetry = time.Second
@@ -118,8 +121,10 @@ func (l *readLoop) boundsLocked() dispatch.Bounds {
 	s := l.sub
 	bounds := s.boundsLocked()
 	bounds.MessagesPerEntry = l.messagesPerEntry
-	bounds.Now, bounds.WallMillis = time.Now(), s.topic.env.cfg.Clock().UnixMilli()
-	bounds.DueMillis, bounds.ReceivedAt = bounds.WallMillis-1, s.topic.env.arrival // clients round down, so the millisecond must have passed
+	bounds.Now = time.Now()
+	bounds.WallMillis = s.topic.env.cfg.Clock().UnixMilli()
+	bounds.DueMillis = bounds.WallMillis - 1 // clients round down, so the millisecond must have passed
+	bounds.ReceivedAt = s.topic.env.arrival
 	if !s.topic.policies.Load().DelaysDelivery() {
 		bounds.DueMillis = math.MaxInt64
 	}
@@ -159,7 +164,8 @@ func (l *readLoop) planLocked(bounds *dispatch.Bounds, p *plannedRead) bool {
 	if s.pauses.reason == edge.NotPaused && starved && l.blockedByTransactionLocked(bounds) {
 		s.pauses.reason = edge.PausedTransaction
 	}
-	if s.pauses.reason == edge.PausedPendingMemory || s.pauses.reason == edge.PausedAckMemory { // other subscriptions may free memory
+	needsMemory := s.pauses.reason == edge.PausedPendingMemory || s.pauses.reason == edge.PausedAckMemory
+	if needsMemory { // other subscriptions may free memory
 		if at := bounds.Now.Add(memoryRetry); p.WakeAt.IsZero() || at.Before(p.WakeAt) {
 			p.WakeAt = at
 		}
@@ -202,7 +208,7 @@ func (l *readLoop) assignLocked(bounds *dispatch.Bounds, p *plannedRead, result 
 	for i := range result.Entries {
 		e := &result.Entries[i]
 		switch {
-		case s.cursor.Acked(e.Position): // acknowledged since the read was planned
+		case s.cursor.Acked(e.Position): // it was acknowledged after the read was planned
 			s.dispatcher.Acked(e.Position, cursor.AckResult{Complete: true})
 			p.Progressed = true
 		case e.Meta.Marker != 0 || e.Meta.InTxn && s.topic.IsAborted(e.Position, &e.Meta):
@@ -215,7 +221,7 @@ func (l *readLoop) assignLocked(bounds *dispatch.Bounds, p *plannedRead, result 
 			}
 			s.dispatcher.Skip(&p.Plan, e.Position)
 		default:
-			l.messagesPerEntry += (float64(e.Meta.Messages) - l.messagesPerEntry) / 16
+			l.messagesPerEntry += (float64(e.Meta.Messages) - l.messagesPerEntry) / averagedEntries
 			if !s.dispatcher.Offer(bounds, &p.Plan, e, lease) {
 				return p.Progressed
 			}

@@ -46,7 +46,8 @@ func (re *Retention) trimPosition(ledgers edge.LedgerList, full bool) edge.Posit
 	if full {
 		limit = min(limit, left/2)
 	}
-	kept, now := ledgers.Start(), re.topic.env.Clock.Snapshot()
+	kept := ledgers.Start()
+	now := re.topic.env.Clock.Snapshot()
 	for i := range ledgers.Closed {
 		ledger := &ledgers.Closed[i]
 		old := r.Minutes >= 0 && re.ledgerOlderThan(ledger, &now, r.Minutes*60_000)
@@ -134,20 +135,22 @@ func (re *Retention) appendTrimmable(list []trimmableLedger) []trimmableLedger {
 		return list
 	}
 	ledgers := re.topic.log.Ledgers()
-	floor, held := minMarkDelete(re.topic.subs.all(), ledgers), re.backlog()
+	floor := minMarkDelete(re.topic.subs.all(), ledgers)
+	held := re.backlog()
 	last := int64(0) // keeps the ledgers in order even if a producer's clock goes back
 	for i := range ledgers.Len() {
 		s := ledgers.At(i)
-		if open := i == len(ledgers.Closed); open && s.Entries() <= 0 || floor.Less(s.End()) {
+		open := i == len(ledgers.Closed)
+		if open && s.Entries() <= 0 || floor.Less(s.End()) {
 			break
 		}
 		if slices.ContainsFunc(held.Kept, func(k edge.Span) bool { return k.After.Less(s.End()) && s.Start().Less(k.UpTo) }) {
 			continue
 		}
-		if !re.topic.name.IsRouteQueue() { // nobody can reread a queue, so its ledgers go first
+		if !re.topic.name.IsRouteQueue() { // no client can reread a queue, so its ledgers go first
 			last = max(last, s.LastTime)
 		}
-		list = append(list, trimmableLedger{re.topic, s.End(), s.Bytes, i == len(ledgers.Closed), last})
+		list = append(list, trimmableLedger{re.topic, s.End(), s.Bytes, open, last})
 	}
 	return list
 }

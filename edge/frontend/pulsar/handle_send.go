@@ -100,8 +100,10 @@ func (h *producerHandler) awaitStore() error {
 func (h *producerHandler) readEntry(size int) (m edge.Message, buf *entryBuffer, err error) {
 	r := &h.s.reader
 	m.Data, err = r.receive(size, entryOverhead)
-	m.Lease, r.lease = r.lease, memory.Lease{}
-	buf, r.entry = r.entry, nil
+	m.Lease = r.lease
+	r.lease = memory.Lease{}
+	buf = r.entry
+	r.entry = nil
 	return m, buf, err
 }
 
@@ -224,9 +226,9 @@ func (p *producer) sendCallback(sequence, highest int64, buf *entryBuffer) func(
 			out.replyReceipt(p.id, sequence, highest, at)
 		case err == nil || p.state.Load() == stateClosed || closesProducer(err):
 			if err != nil {
-				first := !p.closing.Swap(true)
+				firstFailure := !p.closing.Swap(true)
 				p.unanswered.note(sequence)
-				if first && p.state.Load() != stateClosed && p.s.producerCmds.deviceFailed(err) {
+				if firstFailure && p.state.Load() != stateClosed && p.s.producerCmds.deviceFailed(err) {
 					code, text := mapError(err) // the core has logged it
 					p.sendError(max(sequence, highest), code, text)
 					return

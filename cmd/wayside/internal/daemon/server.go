@@ -46,7 +46,7 @@ type server struct {
 	reloads  chan chan reloadOutcome       // requests to the goroutine that reloads
 	stopping chan struct{}                 // closed when reloads is no longer read
 
-	lastSettings config.Settings // reportEdits sets those of the last run, if they are known
+	lastSettings config.Settings // the settings of the last run, if known; reportEdits sets them
 
 	dataDir     host.DataDir
 	listeners   listeners
@@ -91,7 +91,8 @@ type server struct {
 // start starts the parts in the order that the package comment describes. After a failure,
 // those that were started are on the shutdown stack.
 func (s *server) start() error {
-	s.started, s.componentsStarted = time.Now(), make(chan struct{})
+	s.started = time.Now()
+	s.componentsStarted = make(chan struct{})
 	s.processID = rand.Text()[:8]
 	s.current.Store(&s.Loaded)
 	build := host.ReadBuild()
@@ -157,19 +158,26 @@ func (s *server) openBroker() (err error) {
 		return exit.New(exit.Failure, "cannot read the data directory", s.dataDir.Path, err.Error())
 	}
 	s.push("broker", s.broker.Close)
-	s.componentEnv.Broker, s.admission = s.broker, listener.NewAdmission(s.broker.Memory(), openFileLimit())
+	s.componentEnv.Broker = s.broker
+	s.admission = listener.NewAdmission(s.broker.Memory(), openFileLimit())
 	return nil
 }
 
 func (s *server) brokerOptions() broker.Options {
 	o := broker.DefaultOptions()
-	o.Logger, o.Boot, o.SinceBoot = s.log, host.BootID(s.log), host.SinceBoot
-	o.Synchronized, o.EarliestTime = host.ClockSynchronized, host.EarliestTime()
+	o.Logger = s.log
+	o.Boot = host.BootID(s.log)
+	o.SinceBoot = host.SinceBoot
+	o.Synchronized = host.ClockSynchronized
+	o.EarliestTime = host.EarliestTime()
 	o.Memory = memory.NewLimiter(s.Limits.Memory)
-	o.AutoCreate, o.AutoCreateNamespaces = s.Topics.AutoCreate, s.Topics.AutoCreateNamespaces
+	o.AutoCreate = s.Topics.AutoCreate
+	o.AutoCreateNamespaces = s.Topics.AutoCreateNamespaces
 	o.AutoPartitions = s.Topics.AutoPartitions
-	o.Deduplication, o.Namespaces = s.Topics.Deduplication, s.StaticPolicies()
-	o.Transactions, o.Marker = s.Topics.Transactions, pulsar.Marker
+	o.Deduplication = s.Topics.Deduplication
+	o.Namespaces = s.StaticPolicies()
+	o.Transactions = s.Topics.Transactions
+	o.Marker = pulsar.Marker
 	o.RelativeDelays = s.Topics.DelayedDelivery == "relative"
 	o.MaxMessageSize = int(s.Limits.MessageSize)
 	o.MaintenanceInterval = s.Topics.BacklogCheckInterval
@@ -179,15 +187,19 @@ func (s *server) brokerOptions() broker.Options {
 	o.KeepAcked = s.Storage.KeepAcked
 	o.MaxUncompressedSize = s.MaxUncompressedSize()
 	o.BatchCodec = &batchCodec{limit: o.MaxUncompressedSize}
-	o.Authorize, o.Superusers = s.Auth.Enabled, s.Auth.Superusers
+	o.Authorize = s.Auth.Enabled
+	o.Superusers = s.Auth.Superusers
 	o.Users = s.inbound.Users
 	if slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.HasOwnACL }) {
 		o.Users.Defaults = nil
 	}
-	o.TopicsPerRole, o.SubscriptionsPerRole = s.Limits.RoleTopics, s.Limits.RoleSubscriptions
+	o.TopicsPerRole = s.Limits.RoleTopics
+	o.SubscriptionsPerRole = s.Limits.RoleSubscriptions
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
-	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required
-	o.InternalTopic, o.OnStored = s.uplink.InternalTopic, s.activity.Observe
+	o.SchemaAutoUpdate = s.Schemas.AutoUpdate
+	o.SchemaEnforced = s.Schemas.Required
+	o.InternalTopic = s.uplink.InternalTopic
+	o.OnStored = s.activity.Observe
 	o.Queues = s.uplink.Queues
 	o.WritesTo = func(name edge.TopicName) bool {
 		return s.uplink.WritesTo(name) || slices.ContainsFunc(s.hooks, func(h component.Hooks) bool { return h.WritesTo != nil && h.WritesTo(name) })
@@ -196,7 +208,9 @@ func (s *server) brokerOptions() broker.Options {
 		s.uplink.TopicDeleted(name, totals)
 		s.activity.ForgetTopic(name)
 	}
-	o.OnCreate, o.SystemSubscription, o.OnClockStep = s.hooks.initialSubscriptions, s.hooks.systemSubscription, s.hooks.clockChanged
+	o.OnCreate = s.hooks.initialSubscriptions
+	o.SystemSubscription = s.hooks.systemSubscription
+	o.OnClockStep = s.hooks.clockChanged
 	for _, h := range s.hooks {
 		if h.Queues != nil {
 			o.Queues = h.Queues(o.Queues)
