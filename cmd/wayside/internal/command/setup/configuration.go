@@ -21,7 +21,7 @@ import (
 
 // layout is the generated file. The uplink is last, so that a route can be appended.
 const layout = `# Written by wayside init. "wayside config default" explains all keys, and "wayside config check" validates an edit.
-# Routes, downlinks and rules take effect at a reload, and most other keys at a restart.
+# Routes and downlinks take effect at a reload, and most other keys at a restart.
 
 %s
 storage:

@@ -20,6 +20,7 @@ import (
 	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
+	"wayside/edge/component"
 )
 
 // options holds the flags, and the answers to the questions about them.
@@ -30,11 +31,24 @@ type options struct {
 	plainMQTT, yes, force, renew   bool
 }
 
+func allProtocols() []string { return []string{"mqtt", "pulsar", "kafka", "http"} }
+
+// offeredProtocols returns the protocols that this build can serve.
+func offeredProtocols() []string {
+	protocols := allProtocols()
+	for _, c := range config.Default().Components {
+		if _, missing := c.(*component.Missing); missing {
+			protocols = slices.DeleteFunc(protocols, func(p string) bool { return p == c.Name() })
+		}
+	}
+	return protocols
+}
+
 func (o *options) addFlags(c *cobra.Command) {
 	f := c.Flags()
 	f.StringVar(&o.dir, "dir", serviceDir, "write the files to `DIR`; unless it is the default, the data goes to DIR/data")
 	f.StringVar(&o.name, "name", "", "the device's unique `NAME` in the cloud (default: the present one, or the host name with random digits)")
-	f.StringVar(&o.protocols, "protocols", "mqtt", "comma-separated `LIST` of the protocols to serve with TLS: mqtt, pulsar, kafka, http")
+	f.StringVar(&o.protocols, "protocols", "mqtt", "comma-separated `LIST` of the protocols to serve with TLS: "+strings.Join(offeredProtocols(), ", "))
 	f.BoolVar(&o.plainMQTT, "plain-mqtt", false, "also accept MQTT without TLS from the network, which exposes passwords to it")
 	f.StringVar(&o.cloud, "cloud", "", "`URL` of the cloud's Pulsar cluster")
 	f.StringVar(&o.tokenFile, "cloud-token-file", "", "copy the token for the cloud from `FILE`")
@@ -110,10 +124,10 @@ func (o *options) check() error {
 	set("--cloud-ca-file", "uplink.tls.ca_file", o.cloudCAFile)
 	set("--when-full", "storage.when_full", o.whenFull)
 	for i, p := range o.protocolList() {
-		if err := command.OneOf("--protocols", p, "mqtt", "pulsar", "kafka", "http"); err != nil {
+		if err := command.OneOf("--protocols", p, offeredProtocols()...); err != nil && !slices.Contains(allProtocols(), p) {
 			return err
 		}
-		set("--protocols", "listen."+p, fmt.Sprint(":", i+1)) // refused if the build lacks the protocol
+		set("--protocols", "listen."+p, fmt.Sprint(":", i+1)) // the loader explains a protocol that the build lacks
 	}
 	for _, name := range o.hosts {
 		if !isHost(name) {
@@ -151,7 +165,7 @@ func (o *options) ask(ctx context.Context, env *command.Env, flags *pflag.FlagSe
 		applies           func() bool
 	}{
 		{"name", "Name of this device in the cloud, unique in your fleet", "generated", nil},
-		{"protocols", "Protocols of your devices (mqtt, pulsar, kafka, http)", "", nil},
+		{"protocols", "Protocols of your devices (" + strings.Join(offeredProtocols(), ", ") + ")", "", nil},
 		{"plain-mqtt", "Also accept MQTT without TLS, for sensors that lack it (yes, no)", "no", func() bool { return o.serves("mqtt") }},
 		{"cloud", "URL of the cloud, such as pulsar+ssl://HOST:6651", "none", nil},
 		{"cloud-token-file", "File with the token for the cloud", "none", func() bool { return o.cloud != "" }},
