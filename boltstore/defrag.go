@@ -13,7 +13,6 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/boltstore/fsck"
-	"wayside/boltstore/internal/backup"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
@@ -33,7 +32,7 @@ type DefragReport struct {
 // It uses the same steps as a running store, so a crash or the cancellation of ctx leaves the
 // directory consistent. progress, if not nil, receives an estimate of the bytes moved. Defragment
 // returns [edge.ErrStoreFull], before it moves any data, if the disk has too little space.
-func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress backup.Progress) (report DefragReport, err error) {
+func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress func(done, total int64)) (report DefragReport, err error) {
 	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
 		sum := i.Summary()
 		report.Before, report.Live = sum.FileBytes, sum.LiveBytes
@@ -102,7 +101,7 @@ func offlineOptions(dir string, logger *slog.Logger, inspect func(i *fsck.Inspec
 }
 
 // defragment purges and relocates until no more space can be reclaimed.
-func (r *reclaimer) defragment(ctx context.Context, progress backup.Progress) error {
+func (r *reclaimer) defragment(ctx context.Context, progress func(done, total int64)) error {
 	if err := r.purgeAll(ctx); err != nil {
 		return err
 	}

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"wayside/boltstore/fsck"
-	"wayside/boltstore/internal/backup"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/vfs"
 )
@@ -29,7 +28,7 @@ type RepairReport struct {
 // a copy of the journal.
 //
 // progress counts the entries of the final check only.
-func Repair(dir string, logger *slog.Logger, progress backup.Progress) (out RepairReport, err error) {
+func Repair(dir string, logger *slog.Logger, progress func(done, total int64)) (out RepairReport, err error) {
 	repairable := false
 	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
 		repairable = i.NeedsRepair() != nil

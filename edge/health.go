@@ -73,16 +73,25 @@ func CommandLine(command string, args ...string) string {
 		command += " --"
 	}
 	for _, arg := range args {
-		if !plainWord.MatchString(arg) {
-			arg = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
-		}
-		command += " " + arg
+		command += " " + ShellLine(arg)
 	}
 	return command
 }
 
+// ShellLine joins words to a line for a POSIX shell, and quotes those that need it.
+func ShellLine(words ...string) string {
+	quoted := slices.Clone(words)
+	for i, word := range words {
+		if !plainWord.MatchString(word) {
+			quoted[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+		}
+	}
+	return strings.Join(quoted, " ")
+}
+
 // plainWord matches what a shell does not interpret, and a reader does not take for the end of a sentence.
-var plainWord = regexp.MustCompile(`^[\w./:@+-]*\w$`)
+// zsh expands a leading =.
+var plainWord = regexp.MustCompile(`^([\w./:@+-][\w./:@=+-]*)?\w$`)
 
 // HumanBytes formats n bytes for a message, in binary units with one decimal place.
 func HumanBytes(n int64) string {

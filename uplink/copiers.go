@@ -179,7 +179,7 @@ func (cs *copierSet) eachSource(ctx context.Context, do func(*copier.Plan, *topi
 
 // suspendUnknown suspends the cursors that no copier uses, as after the loss of the plans.
 func suspendUnknown(ctx context.Context, t *route.Table, source *topic.Topic) (err error) {
-	for name := range source.Subscriptions().SystemCursors(copier.SubscriptionPrefix) {
+	for name := range source.Subscriptions().SystemCursors(edge.CopierPrefix) {
 		if !slices.Contains(t.InitialSubscriptions(source.Name()), name) {
 			err = errors.Join(err, source.Subscriptions().Suspend(ctx, name))
 		}

@@ -9,7 +9,6 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/internal/binding"
-	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
@@ -183,5 +182,5 @@ func lossOwner(subscription string) (id string, ok bool) {
 	if id, ok = binding.ID(subscription); ok {
 		return id, true
 	}
-	return strings.CutPrefix(subscription, copier.SubscriptionPrefix)
+	return strings.CutPrefix(subscription, edge.CopierPrefix)
 }

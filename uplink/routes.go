@@ -10,7 +10,6 @@ import (
 	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
-	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/route"
 )
 
@@ -122,7 +121,7 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 	if subscription == route.DeadLetterSubscription {
 		return edge.SystemSubscription{Protected: true, Active: u != nil && u.routes.Load().IsDeadLetterTopic(topic)}
 	}
-	if strings.HasPrefix(subscription, copier.SubscriptionPrefix) {
+	if strings.HasPrefix(subscription, edge.CopierPrefix) {
 		active := u != nil && slices.Contains(u.InitialSubscriptions(topic), subscription)
 		return edge.SystemSubscription{Protected: true, TrackGaps: true, Active: active, Owner: "an mqtt route"}
 	}

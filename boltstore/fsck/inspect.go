@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 
-	"wayside/boltstore/internal/backup"
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/identity"
@@ -32,7 +31,7 @@ var ErrNeedsRepair = errors.New("data directory needs repair")
 // from opening the directory. It is not safe for concurrent use.
 type Inspection struct {
 	// Progress, if not nil, receives the number of entries that Check has verified.
-	Progress backup.Progress
+	Progress func(done, total int64)
 
 	dir        string
 	table      *index.Table

@@ -16,9 +16,6 @@ import (
 	"wayside/edge"
 )
 
-// Progress receives the completed and the total amount of work.
-type Progress = func(done, total int64)
-
 // Sink receives one file of a backup. It must read content, which has size bytes, before it returns.
 type Sink = func(name string, size int64, content io.Reader) error
 

@@ -99,11 +99,8 @@ type Restore struct {
 // has reports whether an entry came from the backup.
 func (r Restore) has(e *edge.Entry) bool { return r != Restore{} && !r.End.Less(e.Position) }
 
-// SubscriptionPrefix starts the name of each copier's subscription on its source.
-const SubscriptionPrefix = edge.CopierPrefix
-
 // Subscription returns the name of the copier's subscription.
-func (p *Plan) Subscription() string { return SubscriptionPrefix + p.ID }
+func (p *Plan) Subscription() string { return edge.CopierPrefix + p.ID }
 
 // Queue returns the name of the normal or the high queue.
 func (p *Plan) Queue(high bool) edge.TopicName {

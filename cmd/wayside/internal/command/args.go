@@ -206,16 +206,3 @@ func ParseTime(s string, now time.Time) (t time.Time, ok bool) {
 	}
 	return t, ok
 }
-
-// ShellLine joins words to a line for a POSIX shell, and quotes those that need it.
-func ShellLine(words ...string) string {
-	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-./:@="
-	quoted := make([]string, len(words))
-	for i, word := range words {
-		if word == "" || word[0] == '=' || strings.Trim(word, plain) != "" { // zsh expands a leading =
-			word = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-		}
-		quoted[i] = word
-	}
-	return strings.Join(quoted, " ")
-}

@@ -79,7 +79,7 @@ func (f *consumeFlags) options(c *cobra.Command, args []string) (o tailOptions, 
 	o = tailOptions{URL: f.url, Subscription: f.subscription, Type: types[f.subscriptionType], Earliest: f.from == "earliest", Count: f.count}
 	typeErr := command.OneOf("-t", f.subscriptionType, "exclusive", "shared", "failover", "key_shared")
 	if typeErr != nil && (f.subscription == "" || len(args) == 0) { // mosquitto_sub names the topic with -t
-		typeErr = command.Invalid("-t "+f.subscriptionType, "-t is the subscription type; for a topic, run "+command.ShellLine("wayside", c.CalledAs(), f.subscriptionType))
+		typeErr = command.Invalid("-t "+f.subscriptionType, "-t is the subscription type; for a topic, run "+edge.ShellLine("wayside", c.CalledAs(), f.subscriptionType))
 	}
 	if err := cmp.Or(typeErr, command.OneOf("--from", f.from, "earliest", "latest")); err != nil {
 		return o, err

@@ -48,7 +48,7 @@ func ProduceCommand(env *command.Env) *cobra.Command {
 			"  wayside produce acme/plant/commands -k cmnd/plug/POWER -m on --url pulsar+ssl://pulsar.example.com:6651 --token-file cloud.token",
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) > 2 {
-				return command.Invalid(strings.Join(args[1:], " "), "quote a message with spaces: "+command.ShellLine("wayside", c.CalledAs(), args[0], strings.Join(args[1:], " ")))
+				return command.Invalid(strings.Join(args[1:], " "), "quote a message with spaces: "+edge.ShellLine("wayside", c.CalledAs(), args[0], strings.Join(args[1:], " ")))
 			}
 			return command.Exactly("TOPIC")(c, args[:min(len(args), 1)])
 		},

@@ -17,6 +17,7 @@ import (
 	"wayside/cmd/wayside/internal/doctor"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge"
 	"wayside/edge/units"
 )
 
@@ -130,7 +131,7 @@ func testCloud(ctx context.Context, env *command.Env, cfg *config.Loaded) (warni
 }
 
 func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []string) {
-	sudo, flag := "", " -c "+command.ShellLine(o.path(configFile))
+	sudo, flag := "", " -c "+edge.ShellLine(o.path(configFile))
 	if user, _ := env.LookupEnv("SUDO_USER"); user != "" && os.Geteuid() == 0 {
 		sudo = "sudo "
 	}

@@ -15,6 +15,7 @@ import (
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/passwd"
+	"wayside/edge"
 )
 
 // printLogin calls summary, and prints a generated password and a command that publishes as the user. It never
@@ -44,7 +45,7 @@ func (e *editor) example(u *passwd.User, generated string) string {
 			words = append(words, "-c", e.configFlag)
 		}
 	}
-	return command.ShellLine(words...)
+	return edge.ShellLine(words...)
 }
 
 // mosquittoPub returns a command for the MQTT listener, preferably that with TLS. It returns nil if there is none,
