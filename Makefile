@@ -15,8 +15,8 @@ test: ## run the fast tests; needs only Go
 test-all: test ## also run lint, govulncheck, race detector, real Pulsar, clients and browser; needs scripts/ci/setup
 	@scripts/ci/test-all
 
-nightly: build ## run the full crash, uplink, differential, soak and fuzz tests (hours); SEED=N repeats a run
-	@scripts/ci/nightly $(SEED)
+nightly: ## run the slow tests (two hours); LONG=1 runs their long forms, PARTS="A B" some of them; SEED=N repeats a run
+	@scripts/ci/nightly $(if $(LONG),--long) $(PARTS)
 
 dist: ## build reproducible binaries, Debian packages and checksums for every platform; PLATFORM=arm64 builds one, TAGS=lean a lean one
 	@scripts/release/dist $(PLATFORM)

@@ -107,7 +107,7 @@ func outageUnreachable(t *testing.T, s *outageSetup) {
 // Messages that cannot be read must not be reported as lost.
 func outageCloudGoesAway(t *testing.T, s *outageSetup) {
 	if !harness.Full() {
-		t.Skip("too slow for the short run: it waits for the Pulsar client's timeouts; make nightly runs it")
+		t.Skip("too slow for the short run: it waits for the Pulsar client's timeouts; scripts/e2e/uplink/run full runs it")
 	}
 	proxy := startReceiptProxy(t, s.cloud.Addr(), false)
 	run := s.start("--cloud-url", proxy.url(), "--wait", "15s")
