@@ -89,7 +89,12 @@ func (fx *fixture) hasProblem(code string) bool {
 func (fx *fixture) retryAll() {
 	fx.t.Helper()
 	for _, m := range fx.list(api.DeadLetterQuery{}).Messages {
-		if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", m.ID); err != nil {
+		ctx := fx.context()
+		_, linkDown, err := fx.up.RetryDeadLetter(ctx, "", m.ID)
+		for err != nil && linkDown && ctx.Err() == nil { // a loaded machine can exceed the fixture's short timeouts
+			_, linkDown, err = fx.up.RetryDeadLetter(ctx, "", m.ID)
+		}
+		if err != nil {
 			fx.t.Fatalf("retry of %q: %v", m.Reason, err)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"wayside/edge"
 	"wayside/edge/frontend/mqtt/api"
@@ -228,6 +227,7 @@ type tightDisk struct {
 	short, refuses atomic.Bool
 	overrun        atomic.Int64
 	refusals       atomic.Int64
+	measurements   atomic.Int64
 	peak           atomic.Int64 // the most bytes that the queues held at an append while space was short
 }
 
@@ -239,6 +239,7 @@ func (d *tightDisk) wrap(s *settings) {
 }
 
 func (d *tightDisk) Stats() edge.StoreStats {
+	d.measurements.Add(1)
 	st := d.Store.Stats()
 	if d.short.Load() {
 		st.FileLimit, st.FreeBytes, st.Headroom, st.Overrun = 1<<30, 0, 1<<20, d.overrun.Load()
@@ -355,9 +356,11 @@ func TestQoS0IsQueuedOnceForAllGroupsOfASlowClientOnAFullDisk(t *testing.T) {
 	}
 	s.pipeline(publisher, s.numbered("unread", 3, 1))
 	disk.short.Store(true)
+	n := disk.measurements.Load()
+	b.eventually("maintenance", func() bool { return disk.measurements.Load() >= n+2 })
 	b.eventually("the further copies to be dropped", func() bool {
 		publisher.Publish(s.message("a", "x", 0))
-		time.Sleep(100 * time.Millisecond) // the queue must stay below its limit
+		publisher.Ping()
 		return b.server.Stats().Dropped.QueueFull > 0
 	})
 	s.require(b.server.Stats().Dropped.QueueFull%(groups-1) == 0, "stats: %+v", b.server.Stats())
