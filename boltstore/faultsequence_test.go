@@ -38,7 +38,7 @@ import (
 func TestFaultSequences(t *testing.T) {
 	const perProcess = 10 // a child process has a time limit
 	first := envNumber("WAYSIDE_FAULT_SEED", 1)
-	end := first + envNumber("WAYSIDE_FAULT_SEQUENCES", 50)
+	end := first + envNumber("WAYSIDE_FAULT_SEQUENCES", fewerIfShort(50))
 	for from := first; from < end; from += perProcess {
 		t.Run(fmt.Sprint("from seed ", from), func(t *testing.T) {
 			onFaultyDisk(t, func(t *testing.T, host *disktest.Host, dir string) {

@@ -64,8 +64,8 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 		}
 		stored := fillBytes(t, mustOpenLog(t, s, "a", "c"), 4<<20)
 		must(t, s.Close())
-		appended, acked := 0, 0
-		for round := range 50 {
+		starts, appended, acked := fewerIfShort(50), 0, 0
+		for round := range starts {
 			edgetest.FillDisk(t, dir)
 			if s, err = Open(o); err != nil {
 				t.Fatalf("start %d: %v", round, err)
@@ -94,7 +94,7 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 				restoreDirFiles(t, dir, killed)
 			}
 		}
-		t.Logf("of 50 starts, %d accepted a message and %d an acknowledgment", appended, acked)
+		t.Logf("of %d starts, %d accepted a message and %d an acknowledgment", starts, appended, acked)
 		free := edgetest.FillDisk(t, dir)
 		s = mustOpen(t, o)
 		l := mustOpenLog(t, s, "a")

@@ -147,10 +147,14 @@ func TestEveryStructuralPageIsExpendable(t *testing.T) {
 
 func (image *storeImage) damageEachPage(t *testing.T, r *rand.Rand) {
 	const page = boltfile.PageSize
+	oneIn := 20
+	if testing.Short() {
+		oneIn = 80
+	}
 	for _, name := range slices.Sorted(maps.Keys(image.files)) {
 		clean := image.files[name]
 		try := func(what string, always bool, damage func(b []byte) []byte) {
-			if sampled := r.IntN(20) == 0; !always && !sampled && os.Getenv("WAYSIDE_RUN") != "full" {
+			if sampled := r.IntN(oneIn) == 0; !always && !sampled && os.Getenv("WAYSIDE_RUN") != "full" {
 				return
 			}
 			t.Run(name+" "+what, func(t *testing.T) {

@@ -161,7 +161,11 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 	filters := []string{"#", "a/#", "a/+", "b/#", "+/1", "+/2/#", "b/2", "c/1"}
 	// Each target has a filter of its own, so that no edit looks like a corrected target.
 	own := func(to string) Route { return Route{MQTT: "$" + to, To: to} }
-	for seed := range uint64(12) {
+	seeds := uint64(12)
+	if testing.Short() {
+		seeds = 4
+	}
+	for seed := range seeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			rng := rand.New(rand.NewPCG(seed, 0))

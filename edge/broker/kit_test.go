@@ -20,7 +20,10 @@ import (
 	"wayside/edge/topic"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	edgetest.PreferMemoryForTempFiles()
+	goleak.VerifyTestMain(m)
+}
 
 // waitTimeout bounds every wait in these tests. A passing test needs far less.
 const waitTimeout = 10 * time.Second

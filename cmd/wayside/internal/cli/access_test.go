@@ -268,6 +268,7 @@ func TestNobodyReadsOrWritesBeyondItsRestriction(t *testing.T) {
 	}
 	for name, site := range sites {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			s := serveAccessSite(t, site.auth, site.more)
 			s.administer("POST /publish/own 1")
 			s.administer(`POST /publish/secret {"secret":1}`)
