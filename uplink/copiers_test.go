@@ -276,10 +276,10 @@ func TestQueueFollowsACorrectedTargetOnlyWithTheSameFilters(t *testing.T) {
 	if _, err := fx.up.Cursors().Delete(t.Context(), "a/#"); err != nil {
 		t.Fatal(err)
 	}
-	fx.up.deleteUnused()
-	if got := fx.broker.RouteQueues(); len(got) != 1 {
-		t.Errorf("queues = %v, want only that of b/#", got)
-	}
+	fx.eventually("only the queue of b/# to remain", func() bool {
+		fx.up.deleteUnused() // like the uplink's sweep, which repeats a refused deletion
+		return len(fx.broker.RouteQueues()) == 1
+	})
 }
 
 func TestFormerTargetGetsNothingTwice(t *testing.T) {
