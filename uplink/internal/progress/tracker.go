@@ -46,6 +46,9 @@ func Load(s State, log Log) (t Tracker, rewound bool) {
 	case !s.Acked.Less(log.First):
 		t.Next = 0
 		t.At, t.Acked = edge.Earliest, edge.Earliest
+		if log.First != edge.Latest { // so that a second move further back is noticed too
+			t.Acked = log.First.Before()
+		}
 		t.DoubtEnd = 0
 		t.NewGeneration()
 		return t, true
