@@ -812,6 +812,13 @@ func TestModelKeepsTheGuarantee(t *testing.T) {
 	}
 }
 
+func TestSecondMoveOfTheCursorFurtherBackIsNoticed(t *testing.T) {
+	const seed = 548637981
+	if err := simulate(seed, faultsOf(seed), intact); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestModelFailsWithoutARule(t *testing.T) {
 	for name, c := range map[string]struct {
 		mutation mutation
