@@ -116,7 +116,8 @@ func TestCloudFleetNamesTheUnhealthyDevices(t *testing.T) {
 	}
 	isComplete := func() bool {
 		result := c.fleet()
-		lines := slices.DeleteFunc(strings.Split(result.Stdout, "\n"), func(line string) bool { return line == "" })
+		continues := func(line string) bool { return strings.HasPrefix(line, "  ") && len(line) <= 80 }
+		lines := slices.DeleteFunc(strings.Split(result.Stdout, "\n"), func(line string) bool { return line == "" || continues(line) })
 		complete := result.Code == harness.ExitFailed && len(lines) == len(want)+1 &&
 			slices.EqualFunc(lines[1:], want, func(line string, parts []string) bool {
 				return len(line) <= 80 && harness.FindLine(line, parts...) != ""

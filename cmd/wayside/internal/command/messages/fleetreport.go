@@ -178,10 +178,19 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 	if len(names) > maxNamed {
 		names = append(names[:maxNamed], fmt.Sprintf("and %d more (see --json)", len(names)-maxNamed))
 	}
-	if len(names) > 0 {
-		r.differences = append(r.differences, fmt.Sprintf("%s differs from %s (%s): %s",
-			field, shortVersion(usual), units.Count(counts[usual], "device"), strings.Join(names, ", ")))
+	if len(names) == 0 {
+		return
 	}
+	const width = 80
+	line := fmt.Sprintf("%s differs from %s (%s):", field, shortVersion(usual), units.Count(counts[usual], "device"))
+	for _, name := range names {
+		if len(line)+len(" "+name+",") > width {
+			r.differences = append(r.differences, line)
+			line = " "
+		}
+		line += " " + name + ","
+	}
+	r.differences = append(r.differences, strings.TrimSuffix(line, ","))
 }
 
 // assess derives the state of the device. A record of unknown age was sent before started.
