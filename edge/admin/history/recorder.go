@@ -34,8 +34,8 @@ type Sample struct {
 	StoredBytes   int64 // what counts toward the quota
 	FreeBytes     int64 // the room that is left for StoredBytes
 	LimitedBy     Limit
-	// TransientBytes is the part of StoredBytes that is not growth: what the uplink holds back on purpose, what the
-	// broker's own readers have yet to acknowledge, and what has a quota of its own.
+	// TransientBytes is the part of StoredBytes that is not growth: lingering messages, the backlog of the
+	// broker's own readers, and queues that have a quota of their own.
 	TransientBytes int64
 
 	Link       Link   // "" while it is not known whether the cloud is reachable

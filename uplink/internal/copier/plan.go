@@ -87,8 +87,8 @@ type Plan struct {
 
 // Restore describes a source and its plan in a backup. The original may have copied and forwarded its entries since.
 //
-// If it did so in the same Run and pass, its copies have the same indexes in the queue as ours. Ours then get that Run
-// too, so that the cloud recognizes them. Other copies of these entries are possible duplicates.
+// If it did so in the same run and pass, both stores give a copy the same index in the queue. The restored store then
+// keeps that run, so that the cloud deduplicates the copy. Other copies of these entries are possible duplicates.
 type Restore struct {
 	End edge.Position `json:"end"` // the last entry
 	// Run is that entry's edge.EntryMetadata.Run, and Pass the number of the last pass. They are set only until the

@@ -235,7 +235,7 @@ type DownlinkRule struct {
 	// Stream is part of the local producer names, by which redeliveries are recognized. It is the first
 	// Subscription that copied Source to Target, so that a renamed one stores nothing twice.
 	Stream string
-	// LastOpened is what an earlier run has saved, or zero.
+	// LastOpened holds the subscription and the positions that an earlier run has saved, or is zero.
 	LastOpened Opened
 }
 

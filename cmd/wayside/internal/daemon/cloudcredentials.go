@@ -101,7 +101,7 @@ func (s *server) tryCloudCredentials(ctx context.Context, retryAfter time.Durati
 	return result
 }
 
-// reloadCloudCredentials is tryCloudCredentials for a reload, which also reports a change that was tried before.
+// reloadCloudCredentials tries changed or refused credentials at once, and returns the result as a line of the reload.
 func (s *server) reloadCloudCredentials() (changes []string) {
 	if len(s.uplinkFiles) == 0 {
 		return nil
