@@ -350,6 +350,14 @@ func TestBuiltChangedCloudTokenIsTriedAtOnce(t *testing.T) {
 	s.installToken("token.key")
 	want(t, "the result in the reload", strings.Contains(s.run("reload"), "the cloud accepts"), true)
 	s.check("the right token")
+
+	s.newKey("wrong-too.key")
+	s.installToken("wrong-too.key")
+	s.run("reload")
+	s.installToken("token.key")
+	harness.Eventually(t, "the periodic check", func() bool { return len(s.warnings()) == 0 })
+	want(t, "a reload after the periodic check", s.run("reload"),
+		filepath.Join(s.dir, "wayside.yaml")+": reloaded\nchanged:\n  uplink.auth.token_file: the cloud accepts the new content\n")
 }
 
 func TestBuiltThousandDevicesWithTLSFitTheDefaultMemory(t *testing.T) {

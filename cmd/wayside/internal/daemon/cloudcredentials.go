@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -23,10 +22,12 @@ const (
 type cloudCredentials struct {
 	refusal atomic.Pointer[string] // why the cloud has refused the content, or nil
 
-	mu       sync.Mutex // held during an attempt
-	content  [sha256.Size]byte
+	busy     chan struct{}       // holds a value during an attempt, and guards the fields below
+	content  [][sha256.Size]byte // for each file
+	subject  string              // the keys of the files that changed last; at first, all keys
 	accepted bool
 	triedAt  time.Time
+	result   string // the latest result that no reload has reported
 }
 
 // watchCloudCredentials tries the uplink's credentials after the start and whenever they change, until shutdown.
@@ -34,12 +35,17 @@ func (s *server) watchCloudCredentials() error {
 	if len(s.uplinkFiles) == 0 {
 		return nil
 	}
-	s.cloudCredentials.content = s.hashCloudCredentials()
+	c := &s.cloudCredentials
+	c.busy = make(chan struct{}, 1)
+	c.content = make([][sha256.Size]byte, len(s.uplinkFiles))
+	s.readCloudCredentials()
 	s.runUntilStop("cloud credentials", func(ctx context.Context) {
 		for tick := time.Tick(credentialCheckInterval); ; {
 			select {
 			case <-tick:
+				c.busy <- struct{}{}
 				s.tryCloudCredentials(ctx, credentialRetryInterval)
+				<-c.busy
 			case <-ctx.Done():
 				return
 			}
@@ -48,72 +54,81 @@ func (s *server) watchCloudCredentials() error {
 	return nil
 }
 
-func (s *server) hashCloudCredentials() [sha256.Size]byte {
-	var all []byte
-	for _, f := range s.uplinkFiles {
+// readCloudCredentials records the content of the files, and reports whether it has changed.
+func (s *server) readCloudCredentials() (changed bool) {
+	c := &s.cloudCredentials
+	var keys []string
+	for i, f := range s.uplinkFiles {
 		content, _ := f.Read() // health reports the error
-		all = append(all, content...)
+		if sum := sha256.Sum256(content); sum != c.content[i] {
+			c.content[i] = sum
+			keys = append(keys, f.Key)
+		}
 	}
-	return sha256.Sum256(all)
+	if len(keys) > 0 {
+		c.subject = strings.Join(keys, ", ")
+	}
+	return len(keys) > 0
 }
 
 // tryCloudCredentials tries credentials that have changed, or that are not accepted and were last tried at least
-// retryAfter ago. It returns the result as a sentence, or "" if there is nothing to report.
-func (s *server) tryCloudCredentials(ctx context.Context, retryAfter time.Duration) (result string) {
+// retryAfter ago. The caller holds busy.
+func (s *server) tryCloudCredentials(ctx context.Context, retryAfter time.Duration) {
 	c := &s.cloudCredentials
-	if !c.mu.TryLock() { // health reports the result of that attempt
-		return ""
-	}
-	defer c.mu.Unlock()
-	content := s.hashCloudCredentials()
-	changed := content != c.content
+	changed := s.readCloudCredentials()
 	if !changed && c.triedAt.IsZero() && s.uplink.Records().Connected() { // the uplink has just used them
 		c.accepted = true
 	}
 	if !changed && (c.accepted || time.Since(c.triedAt) < retryAfter) {
-		return ""
+		return
 	}
 	refusal, err := s.uplink.TryCredentials(ctx)
 	wasRefused := c.refusal.Load() != nil
-	c.content = content
 	c.triedAt = time.Now()
 	c.accepted = err == nil && refusal == ""
-	var keys []string
-	for _, f := range s.uplinkFiles {
-		keys = append(keys, f.Key)
-	}
-	subject := strings.Join(keys, ", ")
 	switch {
 	case refusal != "":
-		result = subject + ": the next connection to the cloud will fail: " + refusal + "; replace the file"
-		c.refusal.Store(&result)
+		warning := c.subject + ": the next connection to the cloud will fail: " + refusal + "; replace the file"
+		c.refusal.Store(&warning)
+		c.result = warning
 		if changed || !wasRefused {
-			s.log.Warn("the cloud refuses the uplink's credentials", "keys", subject, "reason", refusal)
+			s.log.Warn("the cloud refuses the uplink's credentials", "keys", c.subject, "reason", refusal)
 		}
 	case err != nil && changed:
 		c.refusal.Store(nil)
-		result = subject + ": the new content is not tested yet: " + err.Error()
+		c.result = c.subject + ": the new content is not tested yet: " + err.Error()
 	case err == nil && (changed || wasRefused):
 		c.refusal.Store(nil)
-		result = subject + ": the cloud accepts the new content"
-		s.log.Info("the cloud accepts the uplink's credentials", "keys", subject)
+		c.result = c.subject + ": the cloud accepts the new content"
+		s.log.Info("the cloud accepts the uplink's credentials", "keys", c.subject)
+	case err == nil:
+		c.result = "" // content that was not tested works
 	}
-	return result
 }
 
 // reloadCloudCredentials tries changed or refused credentials at once, and returns the result as a line of the reload.
+// It does so too if the periodic check has seen the change first.
 func (s *server) reloadCloudCredentials() (changes []string) {
 	if len(s.uplinkFiles) == 0 {
 		return nil
 	}
-	retryAfter := credentialRetryInterval
-	if s.cloudCredentials.refusal.Load() != nil {
-		retryAfter = 0
-	}
+	c := &s.cloudCredentials
 	ctx, cancel := context.WithTimeout(context.Background(), credentialReloadTimeout)
 	defer cancel()
-	if result := s.tryCloudCredentials(ctx, retryAfter); result != "" {
-		changes = append(changes, result)
+	select {
+	case c.busy <- struct{}{}:
+		defer func() { <-c.busy }()
+	case <-ctx.Done(): // health reports the result of that attempt
+		return nil
+	}
+	retryAfter := credentialRetryInterval
+	if c.refusal.Load() != nil {
+		retryAfter = 0
+	}
+	s.tryCloudCredentials(ctx, retryAfter)
+	if c.result != "" {
+		changes = append(changes, c.result)
+		c.result = ""
 	}
 	return changes
 }
