@@ -3,6 +3,7 @@ package doctor
 import (
 	"context"
 	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"log/slog"
 	"os"
@@ -58,7 +59,7 @@ func (d *doctor) checkInboundAuth(ctx context.Context) {
 	}
 }
 
-// checkClientCA reports which clients tls.client_ca_file admits.
+// checkClientCA reports which clients tls.client_ca_file admits, and which of its CAs expire soon or have expired.
 func (d *doctor) checkClientCA() {
 	const logsIn = "tls.client_ca_file: every certificate of this CA logs in without a password, with its common name as the role"
 	switch {
@@ -69,6 +70,14 @@ func (d *doctor) checkClientCA() {
 		d.report(Warn, "credentials", logsIn, "if every client must have a password, remove tls.client_ca_file")
 	default:
 		d.report(Note, "credentials", logsIn, "")
+	}
+	bundle, _ := os.ReadFile(d.TLS.ClientCAFile) // checkFiles reports the error
+	for block, rest := pem.Decode(bundle); block != nil; block, rest = pem.Decode(rest) {
+		c, err := x509.ParseCertificate(block.Bytes)
+		if err == nil && creds.ExpiresSoon(uplink.CredentialInfo{NotBefore: c.NotBefore, NotAfter: c.NotAfter}) {
+			d.report(Warn, "certificate", fmt.Sprintf("tls.client_ca_file: clients of the CA %s are rejected after %s", c.Subject, listener.FormatTime(c.NotAfter)),
+				"renew the CA, or remove it if no client uses it")
+		}
 	}
 }
 
