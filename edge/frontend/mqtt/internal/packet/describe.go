@@ -1,6 +1,7 @@
 package packet
 
 import (
+	"cmp"
 	"fmt"
 
 	"wayside/edge/frontend/clients"
@@ -77,7 +78,7 @@ func (d *describer) addContent(name string, b []byte) {
 }
 
 func (d *describer) describeConnect(p *Connect) {
-	id := clients.Conceal(p.ClientID, string(p.Password))
+	id := clients.Conceal(p.ClientID, cmp.Or(string(p.Password), p.UserName)) // a user name alone may be an access key
 	d.add("version:%v client_id:%+.256q clean_start:%t keep_alive:%d", p.Version, id, p.CleanStart, p.KeepAlive)
 	if p.Version == V5 {
 		d.add("session_expiry:%d receive_maximum:%d", p.SessionExpiry, p.ReceiveMaximum)

@@ -20,6 +20,14 @@ func TestDescribeHidesAPasswordInTheClientID(t *testing.T) {
 	}
 }
 
+func TestDescribeHidesAUserNameWithoutPasswordInTheClientID(t *testing.T) {
+	body := bodyOf(connect(V311, 0x82, str("pump-access-key"), str("access-key")))
+	text, _, ok := Describe(0, Header{Type: TypeConnect, Length: len(body)}, []byte(body), nil, true)
+	if !ok || !strings.Contains(text, `client_id:"pump-[redacted]"`) {
+		t.Errorf("got %s", text)
+	}
+}
+
 func TestDescribeNamesEveryFailureThatAClientCanSend(t *testing.T) {
 	for r := UnspecifiedError; r != 0; r++ {
 		text, _, ok := Describe(V5, Header{Type: TypeDisconnect, Length: 1}, []byte{byte(r)}, nil, false)
