@@ -59,13 +59,14 @@ listen:
   # Other names get 403, which protects against DNS rebinding. Always accepted: IP addresses, localhost, the hosts of
   # those listeners and of listen.advertised, and the names in tls.cert_file.
   admin_hosts: []
-  # Address for devices that publish over HTTP or open a WebSocket, also for MQTT, such as ":8081". It serves no admin
-  # API, dashboard or metrics. The admin listeners serve the same endpoints. Empty disables the listener.
+  # Address for devices that publish over HTTP or use Pulsar's WebSocket API, such as ":8081". It serves no admin API,
+  # dashboard or metrics. The admin listeners serve the same endpoints. Empty disables the listener.
   http: ""
   # Address for the endpoints of listen.http with TLS (https:// and wss://). Empty disables the listener.
   http_tls: ""
-  # Origins of the web pages that may publish over HTTP or use Pulsar's WebSocket API, such as [http://hmi.local:1880].
-  # Pages of other origins get 403. "*" allows every page, including any site that a user on your network visits.
+  # Origins of the web pages that may publish over HTTP or open a WebSocket, also for MQTT, such as
+  # [http://hmi.local:1880]. Pages of other origins get 403. "*" allows every page, including any site that a user on
+  # your network visits.
   http_origins: []
   # Declare that everyone who can reach the listeners may have full access. Otherwise a listener on a network address
   # without authentication is a health warning.

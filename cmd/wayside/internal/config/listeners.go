@@ -48,14 +48,14 @@ func (l *Listen) keys() []setting.Key {
 			[pump-7.local]. Other names get 403, which protects against DNS rebinding. Always accepted: IP addresses,
 			localhost, the hosts of those listeners and of listen.advertised, and the names in tls.cert_file.`},
 		{Path: "listen.http", Value: setting.Address(&l.HTTP), Listener: &setting.Listener{},
-			Help: `Address for devices that publish over HTTP or open a WebSocket, also for MQTT, such as ":8081". It serves
+			Help: `Address for devices that publish over HTTP or use Pulsar's WebSocket API, such as ":8081". It serves
 			no admin API, dashboard or metrics. The admin listeners serve the same endpoints. Empty disables the
 			listener.`},
 		{Path: "listen.http_tls", Value: setting.Address(&l.HTTPTLS), Listener: secure,
 			Help: `Address for the endpoints of listen.http with TLS (https:// and wss://). Empty disables the
 			listener.`},
 		{Path: "listen.http_origins", Value: setting.Origins(&l.HTTPOrigins),
-			Help: `Origins of the web pages that may publish over HTTP or use Pulsar's WebSocket API, such as
+			Help: `Origins of the web pages that may publish over HTTP or open a WebSocket, also for MQTT, such as
 			[http://hmi.local:1880]. Pages of other origins get 403. "*" allows every page, including any site that a
 			user on your network visits.`},
 		{Path: "listen.trusted_network", Value: setting.Bool(&l.TrustedNetwork),
