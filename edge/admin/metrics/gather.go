@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -50,12 +51,13 @@ type labelSet struct {
 	key   string
 }
 
-// plus returns s with one more label, unless value is empty. A value that is not UTF-8 is quoted as a Go string.
+// plus returns s with one more label, unless value is empty. A value that is not UTF-8 or has control characters
+// is quoted as a Go string.
 func (s labelSet) plus(name, value string) labelSet {
 	if value == "" {
 		return s
 	}
-	if !utf8.ValidString(value) {
+	if !utf8.ValidString(value) || strings.ContainsFunc(value, unicode.IsControl) {
 		value = strconv.Quote(value)
 	}
 	pairs := append(slices.Clip(s.pairs), &dto.LabelPair{Name: new(name), Value: new(value)})
