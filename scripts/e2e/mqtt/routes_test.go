@@ -217,6 +217,8 @@ func TestBuiltSplitBacklogGoesOnlyToTargetsThatSelectIt(t *testing.T) {
 	s.edit(`routes: [{mqtt: "site/a/#", to: new-a}, {mqtt: "site/b/#", to: new-b}]`)
 	s.publish(text("site/a/x", "3", 1), text("site/b/x", "4", 1))
 	s.setLink(wiretest.Pass)
+	harness.Run(t, "uplink", "wait", "--admin", s.wayside.AdminURL).Want(t, harness.ExitFailed, "", "route site/# is no longer configured and holds 2")
+	s.run("uplink", "routes", "delete", "site/#", "--yes")
 	want(t, "the first target", s.arrived("new-a"), "[site/a/x=1 site/a/x=3]")
 	want(t, "the second target", s.arrived("new-b"), "[site/b/x=2 site/b/x=4]")
 }

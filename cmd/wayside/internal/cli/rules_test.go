@@ -5,6 +5,7 @@ package cli
 import (
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -127,6 +128,16 @@ func TestRulesAppearInStatusHealthAndMetrics(t *testing.T) {
 	}
 	run(t, "", "subscriptions", "list", "boilers", "--admin", b.admin).want(t, exit.OK, "system", "")
 	b.stop()
+}
+
+func TestSubscriptionsListShowsNoBacklogForProcessedMessages(t *testing.T) {
+	t.Parallel()
+	b := serve(t, t.TempDir(), "-c", configFile(t, "rules: [{name: copy, from: mqtt, to: copies}]\n"), "--mqtt", "127.0.0.1:0")
+	publishBatch(t, b.client(), "mqtt", "1", "2", "3")
+	drained := regexp.MustCompile(`system \((MQTT|rules)\) +0 `)
+	cmdtest.Eventually(t, "no backlog", func() bool {
+		return len(drained.FindAllString(b.command("subscriptions list mqtt").stdout, -1)) == 2
+	})
 }
 
 func TestInvalidReloadChangesNeitherRulesNorAnythingElse(t *testing.T) {

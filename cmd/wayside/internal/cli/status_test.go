@@ -44,6 +44,7 @@ func TestStatusDegraded(t *testing.T) {
 		for _, r := range reasons {
 			s.Problems.Add("code", edge.SeverityWarning, "%s", r)
 		}
+		s.Problems.Add("harmless", edge.SeverityInfo, "not a cause")
 		s.Reasons = reasons
 		return s
 	}

@@ -178,6 +178,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 		}
 	}
 	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, text, "")
+	up("wait").want(t, exit.Failure, "", text)
 	response, err := httpClient.Get(b.admin + "/readyz")
 	if err != nil {
 		t.Fatal(err)

@@ -152,11 +152,12 @@ func (f *clientFlags) resolve(ctx context.Context, env *command.Env, name comman
 func withAdvice(err error) string {
 	switch text := strings.ReplaceAll(err.Error(), "\n", "; "); { // joined errors have a line each
 	case strings.Contains(text, "AuthorizationError") && !strings.Contains(text, "is reserved"):
-		return text + "; the role lacks permission. On a Wayside broker, see wayside users list, or grant it with wayside permissions grant. " +
+		return text + "; the role lacks permission. In the cloud, check the topic's tenant and namespace, and the token. " +
+			"On a Wayside broker, see wayside users list, or grant it with wayside permissions grant. " +
 			"A user's --mqtt filters and mqtt.acl_file admit only MQTT clients such as mosquitto_pub, and this command uses the Pulsar protocol"
 	case strings.Contains(text, "TopicNotFound"):
-		return text + "; check the topic name and that its namespace exists with wayside namespaces list; " +
-			"in a cloud topic, an MQTT name is the key of a message"
+		return text + "; check the topic name and that its namespace exists. On a Wayside broker, see wayside namespaces list. " +
+			"In the cloud, see pulsar-admin namespaces list TENANT; there, an MQTT name is the key of a message"
 	case strings.Contains(text, "Quota"), errors.Is(err, context.DeadlineExceeded), errors.Is(err, pulsar.ErrSendTimeout):
 		return text + "; the broker may be full or unable to write: see wayside status"
 	default:

@@ -2,6 +2,7 @@ package messages
 
 import (
 	"errors"
+	"strings"
 	"testing"
 )
 
@@ -12,6 +13,14 @@ func TestAdviceFitsTheError(t *testing.T) {
 	} {
 		if got := withAdvice(err); got != want {
 			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestAdviceAlsoFitsTheCloud(t *testing.T) {
+	for _, text := range []string{"TopicNotFound", "AuthorizationError"} {
+		if got := withAdvice(errors.New(text)); !strings.Contains(got, "In the cloud, ") || !strings.Contains(got, "On a Wayside broker, ") {
+			t.Errorf("got %q, want advice for both brokers", got)
 		}
 	}
 }

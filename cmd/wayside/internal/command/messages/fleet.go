@@ -62,7 +62,8 @@ func FleetCommand(env *command.Env) *cobra.Command {
 	return c
 }
 
-const noRecordsAdvice = "set uplink.status.to on the devices, and give the topic's namespace a retention policy"
+const noRecordsAdvice = "a device sends its first record about ten seconds after its start; if none arrives, " +
+	"check its uplink.status.to and wayside status, and that the topic's namespace has a retention policy"
 
 func (f *fleetFlags) run(ctx context.Context, env *command.Env, topic edge.TopicName) error {
 	client, err := f.connect(ctx, env)

@@ -53,7 +53,8 @@ func Command(env *command.Env) *cobra.Command {
 		}
 		w, reasons := env.Stdout, s.Reasons
 		if !*all && !*asJSON {
-			w, reasons = tty.Summary{Writer: w}, []string{cmp.Or(codesOf(s.Problems), strings.Join(reasons, "; "))}
+			causes := slices.DeleteFunc(slices.Clone(s.Problems), func(p edge.Problem) bool { return p.Severity == edge.SeverityInfo })
+			w, reasons = tty.Summary{Writer: w}, []string{cmp.Or(codesOf(causes), strings.Join(reasons, "; "))}
 		}
 		if *asJSON {
 			fmt.Fprintln(env.Stdout, strings.TrimSpace(string(raw)))

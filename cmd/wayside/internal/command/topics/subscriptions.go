@@ -37,7 +37,8 @@ func subscriptionsListCommand(env *command.Env) *cobra.Command {
 		Long: "A subscription is stuck if it has a backlog and a consumer but acknowledges nothing, " +
 			"and abandoned if its backlog has long waited for a consumer. " +
 			"System subscriptions belong to the uplink, rules, the MQTT listener or compaction. " +
-			"The time of the last acknowledgement is lost when the broker restarts or unloads the topic.",
+			"BACKLOG omits what rules and the MQTT listener have read. " +
+			"A restart or an unload of the topic clears LAST ACK.",
 		Example:    "  wayside subscriptions list\n  wayside subscriptions list temperature --stuck-after 10s --json",
 		Args:       command.AtMost(1, "TOPIC or TENANT/NAMESPACE"),
 		SuggestFor: []string{"ls"},
@@ -327,7 +328,10 @@ func printSubscriptions(w io.Writer, subscriptions []Subscription) {
 	var notes []string
 	for i := range subscriptions {
 		s := &subscriptions[i]
-		state := s.State
+		state, backlog := s.State, s.Backlog
+		if edge.IsOwnReader(s.Name) {
+			backlog = max(0, backlog-s.Unacked)
+		}
 		switch {
 		case s.Owner != "":
 			state += " (" + s.Owner + ")"
@@ -335,7 +339,7 @@ func printSubscriptions(w io.Writer, subscriptions []Subscription) {
 			state = strings.ToUpper(state)
 			notes = append(notes, fmt.Sprintf("%s on %s is %s: %s", s.Name, command.ShortName(s.Topic), s.State, s.Reason))
 		}
-		rows = append(rows, []string{command.ShortName(s.Topic), s.Name, state, fmt.Sprint(s.Backlog),
+		rows = append(rows, []string{command.ShortName(s.Topic), s.Name, state, fmt.Sprint(backlog),
 			strconv.Itoa(len(s.Consumers)), fmt.Sprint(s.Unacked), ago(s.LastAck)})
 	}
 	tty.Table(w, "", rows)

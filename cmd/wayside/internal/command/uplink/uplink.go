@@ -163,7 +163,7 @@ func waitCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "wait",
 		Short: "Wait until the uplink backlog is empty",
-		Long: "Shows progress. Lingering messages are sent at once, if your role is a superuser. " +
+		Long: "Fails if a removed route has left a backlog. Lingering messages are sent at once, if your role is a superuser. " +
 			"Run it before you decommission a device or replace its storage, after stopping the producers.",
 		Example: "  wayside uplink wait --timeout 2h",
 		Args:    command.NoArgs,
@@ -182,6 +182,9 @@ func waitCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
+		if len(last.OrphanedRoutes) > 0 {
+			return orphanedError(last.OrphanedRoutes, client.URL)
+		}
 		fmt.Fprintln(env.Stdout, "the uplink backlog is empty")
 		if page, err := new(dlqFlags).page(ctx, client, "", "", 1); err != nil || len(page.Messages) > 0 || page.Next != "" {
 			fmt.Fprintln(env.Stdout, "wayside uplink dlq list shows any messages that the cloud has refused")
@@ -189,11 +192,17 @@ func waitCommand(env *command.Env) *cobra.Command {
 		for _, text := range unmatchedRoutes(last) {
 			fmt.Fprintln(env.Stdout, text)
 		}
-		for _, orphaned := range last.OrphanedRoutes {
-			fmt.Fprintln(env.Stdout, daemon.DescribeOrphanedRoute(orphaned))
-		}
 		return nil
 	})
+}
+
+// orphanedError returns an error with a line for each route.
+func orphanedError(routes []api.OrphanedRoute, brokerURL string) error {
+	var errs []error
+	for _, r := range routes {
+		errs = append(errs, exit.New(exit.Failure, "a backlog remains", brokerURL, daemon.DescribeOrphanedRoute(r)))
+	}
+	return errors.Join(errs...)
 }
 
 // refusedObject returns the cloud's URL, and the cloud topic that r.Reason is about.
