@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 )
 
 // operation is a queued call to the store. The committer runs each phase for all operations of a
@@ -101,12 +102,7 @@ const maxOverdueCursors = 256
 // writes.
 const maxPiggybacked = 4
 
-func (q *queue) signal() {
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
-}
+func (q *queue) signal() { async.Signal(q.wake) }
 
 // put enqueues op, or fails it with edge.ErrClosing if the queue is closed.
 func (q *queue) put(op operation) {

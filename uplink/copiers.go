@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/topic"
@@ -214,7 +215,7 @@ func (cs *copierSet) start(ctx context.Context, wg *taskGroup, entries *remote.E
 			for _, c := range all {
 				cs.noteFailure(ctx, c, err)
 			}
-			if !sleep(ctx, cs.opts.BackoffMin) {
+			if !async.Sleep(ctx, cs.opts.BackoffMin) {
 				return
 			}
 		}
@@ -319,7 +320,7 @@ func (cs *copierSet) catchUp(ctx context.Context) {
 	for _, c := range cs.all() {
 		if source := cs.broker.Loaded(c.Plan.Source); source != nil {
 			for end := source.Ledgers().End(); !c.Plan.Reached(ctx, source, end); {
-				if !sleep(ctx, reloadDelay) {
+				if !async.Sleep(ctx, reloadDelay) {
 					return
 				}
 			}
@@ -353,7 +354,7 @@ const sweepInterval = 10 * time.Second
 
 // sweep calls deleteUnused until the uplink stops.
 func (u *Uplink) sweep() {
-	for sleep(u.run, sweepInterval) {
+	for async.Sleep(u.run, sweepInterval) {
 		u.deleteUnused()
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/datacap"
 	"wayside/uplink/internal/dlq"
@@ -92,7 +93,7 @@ func (u *Uplink) resend(ctx context.Context, e *dlq.Entry) (linkDown bool, err e
 // receipt counts as success, because an earlier attempt has stored it. linkDown reports that a failure is not specific to the frame.
 func (u *Uplink) sendOne(ctx context.Context, target edge.TopicName, producer string, f *remote.Frame) (linkDown bool, err error) {
 	size := len(f.Payload) + headerSize(f.Header)
-	if delay := reserveRate(u.limiter, size, time.Now()); delay > 0 && !sleep(ctx, delay) {
+	if delay := reserveRate(u.limiter, size, time.Now()); delay > 0 && !async.Sleep(ctx, delay) {
 		return true, api.RequestErrorf("timed out waiting for the rate limit")
 	}
 	began := time.Now()
@@ -109,7 +110,7 @@ func (u *Uplink) sendOne(ctx context.Context, target edge.TopicName, producer st
 	}
 	defer pr.Close()
 	u.pool.Breaker.OnConnected()
-	pr.Expect(datacap.WireCost(size, 1))
+	pr.Expect(datacap.WireCost(size))
 	_, err = pr.Send(ctx, f)
 	switch refusal, refused := errors.AsType[*remote.SendError](err); {
 	case err == nil:

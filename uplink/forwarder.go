@@ -11,6 +11,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/flow"
@@ -283,10 +284,8 @@ func (f *forwarder) recordDoubtWhenDue() time.Time {
 // await blocks until ready is closed, and then returns true. It returns false at the time until, unless that is zero,
 // and when the forwarder is interrupted.
 func (f *forwarder) await(ready <-chan struct{}, until time.Time) bool {
-	select {
-	case <-ready:
+	if async.IsClosed(ready) {
 		return true
-	default:
 	}
 	for until.IsZero() || time.Now().Before(until) {
 		var timeout <-chan time.Time
@@ -375,10 +374,7 @@ func (f *forwarder) wake() {
 
 // interrupt is like wake, and also ends a call of await, because a condition of sending has changed.
 func (f *forwarder) interrupt() {
-	select {
-	case f.interrupts <- struct{}{}:
-	default:
-	}
+	async.Signal(f.interrupts)
 	f.wake()
 }
 

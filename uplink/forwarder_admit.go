@@ -84,7 +84,7 @@ func (f *forwarder) reserve(grant *flow.Grant, b *batch) bool {
 		return false
 	}
 	f.link.slots.noteUse(f.conn.slot, time.Now())
-	cost := datacap.WireCost(b.wireSize(), 1)
+	cost := datacap.WireCost(b.wireSize())
 	f.reporter.shortfall.Store(shortfallTemporary) // first, so that wakeDataCapWaiters cannot miss it
 	granted, final := f.link.dataCap.Reserve(cost, f.route.High())
 	switch {

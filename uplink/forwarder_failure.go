@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"wayside/edge/async"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/remote"
@@ -110,10 +111,7 @@ func (f *forwarder) onReceipt() {
 	f.clearFailure()
 	if !r.confirmed {
 		r.confirmed = true
-		select {
-		case f.link.succeeded <- struct{}{}:
-		default:
-		}
+		async.Signal(f.link.succeeded)
 	}
 }
 

@@ -91,7 +91,7 @@ func (u *Uplink) newDataCap(downlinks int) (*datacap.Controller, error) {
 // dataCapHeadroom returns how many bytes before the end of the cap the link is blocked. Some are left for
 // keepalives. What the cloud has sent to a downlink arrives anyway.
 func (o *Options) dataCapHeadroom(downlinks int) int64 {
-	return datacap.WireCost(32<<10, 1) + int64(downlinks*o.DownlinkBytes)
+	return datacap.WireCost(32<<10) + int64(downlinks*o.DownlinkBytes)
 }
 
 // onBlock is called when the data cap or the schedule blocks or unblocks the link.

@@ -3,7 +3,6 @@ package uplink
 import (
 	"context"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/time/rate"
 
@@ -80,15 +79,5 @@ func (l *link) stateChanged(state, old api.State, name, reason string, attrs ...
 	l.opts.Logger.Debug("uplink state changed", append(attrs, "reason", reason, "state", string(state))...)
 	if l.opts.OnStateChange != nil {
 		l.opts.OnStateChange()
-	}
-}
-
-// sleep waits for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
@@ -166,12 +167,7 @@ func (s *source) addProperties(m *message, buffer []wire.Property) []wire.Proper
 }
 
 func (m *message) hasProperty(name string) bool {
-	for _, p := range m.Properties {
-		if string(p.Key) == name {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(m.Properties, func(p wire.Property) bool { return string(p.Key) == name })
 }
 
 // setProperty sets a property of the uplink. If the producer has used that name, its value is kept under another.

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"wayside/edge/async"
 )
 
 // LinkMonitor holds a connection to the cloud while a local program watches the state of the link. Without it, an idle
@@ -37,7 +39,7 @@ func (m *LinkMonitor) SetWatched(watched bool) {
 // run connects like a topic, so that the circuit breaker has the result and limits the attempts.
 func (m *LinkMonitor) run(ctx context.Context) {
 	u := m.u
-	for delay := time.Duration(0); sleep(ctx, delay); {
+	for delay := time.Duration(0); async.Sleep(ctx, delay); {
 		delay = u.opts.BackoffMin
 		if u.records.blocked() {
 			continue
@@ -69,7 +71,7 @@ func (m *LinkMonitor) hold(ctx context.Context) error {
 	m.u.records.setReached(true)
 	m.u.wg.Go(func() {
 		defer cancel()
-		for sleep(ctx, m.u.opts.BackoffMin) && !m.u.records.blocked() {
+		for async.Sleep(ctx, m.u.opts.BackoffMin) && !m.u.records.blocked() {
 		}
 	})
 	brokers.AwaitEnd()

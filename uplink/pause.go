@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/uplink/api"
 )
 
@@ -126,17 +127,10 @@ func (u *Uplink) checkRouteName(route string) error {
 
 // putValue durably stores a value, or deletes the key if value is nil.
 func (o *Options) putValue(ctx context.Context, key string, value []byte) error {
-	done := make(chan error, 1)
-	o.Store.PutValue(key, value, func(err error) { done <- err })
-	select {
-	case err := <-done:
-		if err != nil {
-			return fmt.Errorf("save uplink state: %w", err)
-		}
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
+	if err := async.Wait(ctx, func(done func(error)) { o.Store.PutValue(key, value, done) }); err != nil {
+		return fmt.Errorf("save uplink state: %w", err)
 	}
+	return nil
 }
 
 // applyPauses updates and wakes the forwarders whose pause state has changed.

@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -105,12 +106,8 @@ func LookupMQTT(ctx context.Context, url string, a Auth, name string) (MQTTName,
 // Targets returns the distinct cloud topics of the valid routes as tenant/namespace/topic. A "*"
 // stands for each part that depends on the local topic, and for the edge ID if EdgeID is empty.
 func (o *Options) Targets() (targets []string) {
-	const wildcard = "wayside-wildcard" // valid in every part of a name
-	id := o.EdgeID
-	if id == "" {
-		id = wildcard
-	}
-	t, _ := route.Parse(id, o.Routes, nil, false) // invalid routes are reported by New
+	const wildcard = "wayside-wildcard"                                   // valid in every part of a name
+	t, _ := route.Parse(cmp.Or(o.EdgeID, wildcard), o.Routes, nil, false) // invalid routes are reported by New
 	for _, r := range t.Routes {
 		name, err := t.SampleTarget(r, wildcard)
 		if target := strings.ReplaceAll(name.NamespaceName()+"/"+name.Local, wildcard, "*"); err == nil && !slices.Contains(targets, target) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/remote"
@@ -124,7 +125,7 @@ func (s *RecordSender) Run(ctx context.Context, build func() api.Record) {
 	}
 	r := recordRun{RecordSender: s, build: build, backoff: flow.Backoff{Min: o.BackoffMin}}
 	r.settle(time.Now())
-	for sleep(ctx, o.BackoffMin) {
+	for async.Sleep(ctx, o.BackoffMin) {
 		if r.isDue(time.Now()) {
 			r.attempt(ctx)
 		}
@@ -263,7 +264,7 @@ func (r *recordRun) send(ctx context.Context, stopping bool) error {
 func (r *recordRun) reserve(ctx context.Context, stopping bool) bool {
 	for {
 		granted, final := r.u.dataCap.Reserve(recordCost, true)
-		if granted || final || !stopping || !sleep(ctx, r.u.opts.BackoffMin/10) {
+		if granted || final || !stopping || !async.Sleep(ctx, r.u.opts.BackoffMin/10) {
 			return granted
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/route"
@@ -160,7 +161,7 @@ func (u *Uplink) retryAfterSuccess() {
 	for {
 		select {
 		case <-u.succeeded:
-			if u.retryRefused() && !sleep(u.run, u.opts.BackoffMax) {
+			if u.retryRefused() && !async.Sleep(u.run, u.opts.BackoffMax) {
 				return
 			}
 		case <-u.run.Done():
@@ -212,7 +213,7 @@ const (
 // probeRefusals repeats some refused requests every RefusalProbeInterval until the uplink stops, so that
 // a refusal ends soon after its cause. A success ends the backoff of the other topics.
 func (u *Uplink) probeRefusals() {
-	for rounds := 0; sleep(u.run, u.opts.RefusalProbeInterval); {
+	for rounds := 0; async.Sleep(u.run, u.opts.RefusalProbeInterval); {
 		refused := slices.DeleteFunc(u.forwarders(), func(f *forwarder) bool { return f.reporter.state() != api.Refused })
 		rand.Shuffle(len(refused), func(i, j int) { refused[i], refused[j] = refused[j], refused[i] })
 		for _, f := range refused[:min(len(refused), probedTopics)] {

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
@@ -317,12 +318,7 @@ func (u *Uplink) deleteTotalsLocked(key topicCursorKey) {
 }
 
 // requestRescan makes watch match topics against routes again.
-func (u *Uplink) requestRescan() {
-	select {
-	case u.rescan <- struct{}{}:
-	default:
-	}
-}
+func (u *Uplink) requestRescan() { async.Signal(u.rescan) }
 
 func (u *Uplink) forwarders() []*forwarder {
 	u.mu.Lock()

@@ -13,7 +13,7 @@ var (
 	// core is the part of the broker that front ends and the uplink are built on.
 	core = []string{
 		"edge", "edge/memory", "edge/broker", "edge/topic", "edge/catalog", "edge/schema", "edge/txn",
-		"edge/clock", "edge/units", "edge/setting", "edge/frontend/listener", "edge/frontend/clients",
+		"edge/async", "edge/clock", "edge/units", "edge/setting", "edge/frontend/listener", "edge/frontend/clients",
 	}
 	codec   = []string{"wire", "wire/pulsarpb"}
 	product = []string{"boltstore/...", "edge/...", "uplink/...", "wire/..."}
@@ -21,7 +21,7 @@ var (
 
 // forComponents lists the packages that a component may import, apart from its own packages.
 var forComponents = slices.Concat(core, codec, []string{
-	"edge/component", "edge/activity", "edge/inproc", "edge/pattern/...", "edge/internal/async", "edge/frontend/tap", "edge/admin/rest",
+	"edge/component", "edge/activity", "edge/inproc", "edge/pattern/...", "edge/frontend/tap", "edge/admin/rest",
 })
 
 // componentOf returns the name and the folder of the component that pkg belongs to, or empty strings. Every folder of
@@ -78,14 +78,14 @@ var layers = []struct {
 	{"scripts/...", nil},
 
 	// The front ends of the core and the uplink never import each other or the store.
-	{"edge/frontend/pulsar", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/inproc", "edge/internal/async"})},
+	{"edge/frontend/pulsar", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/inproc"})},
 	{"edge/admin/admintest", slices.Concat(codec, []string{"edge/..."})},
 	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/pattern/filter", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern/..."})},
 	{"edge/component", slices.Concat(core, []string{"edge/activity", "edge/admin/rest", "edge/frontend/tap", "edge/pattern"})},
 	{"edge/frontend/auth", slices.Concat(core, []string{"edge/pattern/filter"})},
 	{"edge/frontend/tap", slices.Concat(codec, []string{"edge/frontend/clients"})},
-	{"edge/inproc", slices.Concat(core, codec, []string{"edge/internal/async"})},
+	{"edge/inproc", slices.Concat(core, codec)},
 	{"edge/activity", slices.Concat([]string{"edge", "edge/pattern/filter"}, codec)},
 
 	// The core knows no protocol and no storage engine.
@@ -94,7 +94,7 @@ var layers = []struct {
 	{"edge/pattern/...", []string{"edge", "edge/pattern/filter"}},
 	{"edge/edgetest/...", core},
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},
-	{"boltstore/...", []string{"edge", "edge/catalog", "edge/memory", "edge/frontend/listener", "boltstore/..."}},
+	{"boltstore/...", []string{"edge", "edge/async", "edge/catalog", "edge/memory", "edge/frontend/listener", "boltstore/..."}},
 	{"wire/...", []string{"wire/..."}},
 }
 

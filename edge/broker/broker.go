@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/catalog"
 	"wayside/edge/clock"
-	"wayside/edge/internal/async"
 	"wayside/edge/internal/compaction"
 	"wayside/edge/internal/pressure"
 	"wayside/edge/memory"

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/topic"
 )
 

@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/catalog"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/internal/rangeset"
 )
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/catalog"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )

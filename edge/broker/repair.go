@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/catalog"
-	"wayside/edge/internal/async"
 	"wayside/edge/txn"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/topic"
 )
 

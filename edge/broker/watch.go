@@ -2,7 +2,7 @@ package broker
 
 import (
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/memory"
 )
 

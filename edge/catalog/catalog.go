@@ -14,7 +14,7 @@ import (
 	"sync"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/internal/pressure"
 	"wayside/edge/memory"
 )

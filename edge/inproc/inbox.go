@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 )
 
 // minEntryBytes is the least that an entry counts toward the limit of an Inbox. It covers the queue's slot.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 	"wayside/edge/topic"

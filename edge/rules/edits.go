@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/rules/engine"
 )
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
-	"wayside/edge/internal/async"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 	"wayside/edge/txn"

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"

@@ -7,10 +7,10 @@ import (
 	"sync/atomic"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/inproc"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 	"wayside/wire"

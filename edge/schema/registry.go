@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/catalog"
-	"wayside/edge/internal/async"
 	"wayside/edge/internal/pressure"
 	"wayside/edge/memory"
 )

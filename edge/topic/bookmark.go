@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/internal/cursor"
 )
 
@@ -103,14 +104,7 @@ func (ss *SubscriptionSet) SetBookmark(ctx context.Context, name string, b Bookm
 	ss.topic.markUsed()
 	ss.KeepAlive(name)
 	done := make(chan error, 1)
-	synced = func(ctx context.Context) error {
-		select {
-		case err := <-done:
-			return err
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
+	synced = func(ctx context.Context) error { return async.Result(ctx, done) }
 	s, _ := ss.get(ctx, name) // nil if it is missing
 	if s != nil && s.suspended() {
 		if err := ss.Resume(ctx, name); err != nil {

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 )
 
 // deadLetters returns the subscription that retains the topic's dead letters, or nil.

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/catalog"
 	"wayside/edge/clock"
 	"wayside/edge/frontend/listener"
-	"wayside/edge/internal/async"
 	"wayside/edge/internal/compaction"
 	"wayside/edge/internal/entrycache"
 	"wayside/edge/internal/pressure"

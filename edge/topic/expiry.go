@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/clock"
-	"wayside/edge/internal/async"
 )
 
 // minExpiryBacklog is the backlog below which Pulsar 4.0.7 rejects an expiry request if consumers

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/clock"
-	"wayside/edge/internal/async"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/clock"
-	"wayside/edge/internal/async"
 )
 
 // Retention decides how long a topic keeps its entries. The TTL and the backlog quotas bound what is

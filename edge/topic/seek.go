@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/dispatch"
 )

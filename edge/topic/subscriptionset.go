@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/catalog"
-	"wayside/edge/internal/async"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/ratelimit"
 	"wayside/edge/memory"

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/catalog"
-	"wayside/edge/internal/async"
 	"wayside/edge/internal/compaction"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/ratelimit"

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/txn"
 )
 

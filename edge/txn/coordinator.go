@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/internal/pressure"
 	"wayside/edge/memory"
 )

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 )
 
 // End commits or aborts a transaction. done runs when the decision is durable and all participants
@@ -149,9 +150,7 @@ func (c *Coordinator) finishOn(name edge.TopicName, part *Part) {
 			c.cfg.Logger.Error("failed to end transaction on topic; retrying",
 				"transaction", part.ID.String(), "topic", name.String(), "err", err)
 		}
-		select {
-		case <-time.After(finishRetry):
-		case <-c.cfg.Tasks.Context().Done():
+		if !async.Sleep(c.cfg.Tasks.Context(), finishRetry) {
 			return
 		}
 	}

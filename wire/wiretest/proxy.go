@@ -251,27 +251,12 @@ const (
 	modes int = iota
 )
 
-func modeNames() [modes]string {
-	return [modes]string{"pass", "refuse", "reset", "accept-close", "blackhole", "drop-up", "drop-down",
-		"half-open", "stall"}
-}
-
-// String returns the name that ParseMode accepts.
+// String returns the name of the mode.
 func (m Mode) String() string {
 	if m < 0 || int(m) >= modes {
 		return fmt.Sprintf("mode %d", int(m))
 	}
-	return modeNames()[m]
-}
-
-// ParseMode returns the mode with the given name.
-func ParseMode(name string) (Mode, error) {
-	for i, n := range modeNames() {
-		if n == name {
-			return Mode(i), nil
-		}
-	}
-	return 0, fmt.Errorf("unknown proxy mode %q, want one of %v", name, modeNames())
+	return [modes]string{"pass", "refuse", "reset", "accept-close", "blackhole", "drop-up", "drop-down", "half-open", "stall"}[m]
 }
 
 // Direction is a direction of data flow through a Proxy.

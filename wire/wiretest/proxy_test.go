@@ -419,17 +419,6 @@ func TestProxyClosed(t *testing.T) {
 	}
 }
 
-func TestModeNames(t *testing.T) {
-	for m := wiretest.Pass; m <= wiretest.Stall; m++ {
-		if got, err := wiretest.ParseMode(m.String()); err != nil || got != m {
-			t.Errorf("%s: %v, %v", m, got, err)
-		}
-	}
-	if _, err := wiretest.ParseMode("vanish"); err == nil {
-		t.Error("ParseMode accepted an unknown name")
-	}
-}
-
 // Under random mode changes, nothing hangs or leaks, and frames are never reordered.
 func TestProxyRandomModeChanges(t *testing.T) {
 	s := newFixture(t, false)

@@ -50,8 +50,7 @@ func CatchTxFaults(tx *bbolt.Tx, fn func() error) error {
 	if err == nil {
 		return nil
 	}
-	var r *vfs.ReadError
-	if errors.As(err, &r) && r.Page-tx.DB().Info().Data/PageSize >= uintptr(tx.Size()/PageSize) {
+	if r, ok := errors.AsType[*vfs.ReadError](err); ok && r.Page-tx.DB().Info().Data/PageSize >= uintptr(tx.Size()/PageSize) {
 		return fmt.Errorf("a page reference points outside the main file: %w", edge.ErrCorrupt)
 	}
 	return err

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"wayside/boltstore/internal/vfs"
+	"wayside/edge/async"
 )
 
 // preallocator prepares segments in a background goroutine, which runs until close. It keeps one
@@ -69,10 +70,7 @@ func (p *preallocator) onSegmentAdded(s *segment) {
 	p.mu.Lock()
 	p.newest = segmentID{s.number, s.size}
 	p.mu.Unlock()
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
+	async.Signal(p.wake)
 }
 
 func (p *preallocator) prepare() error {

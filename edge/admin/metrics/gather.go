@@ -3,6 +3,7 @@ package metrics
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strconv"
@@ -38,10 +39,7 @@ func NewGatherer(cluster string, collectors ...Collector) prometheus.Gatherer {
 		for _, c := range collectors {
 			err = errors.Join(err, out.collect(c, labelSet{}.plus("cluster", cluster)))
 		}
-		for _, f := range out.families {
-			all = append(all, f)
-		}
-		return all, err
+		return slices.Collect(maps.Values(out.families)), err
 	})
 }
 

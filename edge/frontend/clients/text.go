@@ -84,12 +84,6 @@ func (p *Peer) host() string {
 
 // matches reports whether p or one of others contains search, which is in lower case.
 func (p *Peer) matches(search string, others ...string) bool {
-	for _, texts := range [][]string{{p.Address, p.Name, p.Library, p.Role}, others} {
-		for _, text := range texts {
-			if strings.Contains(strings.ToLower(text), search) {
-				return true
-			}
-		}
-	}
-	return false
+	contains := func(text string) bool { return strings.Contains(strings.ToLower(text), search) }
+	return slices.ContainsFunc([]string{p.Address, p.Name, p.Library, p.Role}, contains) || slices.ContainsFunc(others, contains)
 }

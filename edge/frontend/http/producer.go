@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
+	"wayside/edge/async"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
@@ -106,9 +107,7 @@ func (s *Service) await(ctx context.Context, o *outcome) (id string, err error) 
 	case <-o.done:
 	case <-ctx.Done():
 	}
-	select {
-	case <-o.done: // preferred, because a request may wait for many messages
-	default:
+	if !async.IsClosed(o.done) { // it is preferred, because a request may wait for many messages
 		return "", ctx.Err()
 	}
 	if o.err != nil {

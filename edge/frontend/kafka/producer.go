@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/frontend/kafka/api"
 	"wayside/edge/frontend/kafka/internal/record"
 	"wayside/edge/inproc"
@@ -99,14 +100,7 @@ type batchAppend struct {
 	err    error
 }
 
-func (a *batchAppend) finished() bool {
-	select {
-	case <-a.done:
-		return true
-	default:
-		return false
-	}
-}
+func (a *batchAppend) finished() bool { return async.IsClosed(a.done) }
 
 // wait blocks until the batch is durable or has failed. If ctx ends first, it may still be stored.
 func (a *batchAppend) wait(ctx context.Context) error {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/frontend/clients"
 	"wayside/edge/memory"
 )
@@ -122,10 +123,8 @@ func (s *Server) Serve(l net.Listener) error {
 			s.log.Warn("", "failed to accept a connection", "protocol", s.name, "err", err)
 			s.opts.Clients.Refuse(clients.Peer{}, clients.ReasonLimit, "", "failed to accept a connection: "+err.Error())
 			s.note(&s.acceptTrouble, "connections cannot be accepted: %v", err)
-			select {
-			case <-time.After(backoff):
+			if async.Sleep(s.stopping, backoff) {
 				backoff = min(2*backoff, maxBackoff)
-			case <-s.stopping.Done():
 			}
 		}
 	}

@@ -6,12 +6,12 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/frontend/mqtt"
 	. "wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/edge/inproc"
-	"wayside/edge/internal/async"
 	"wayside/edge/txn"
 	"wayside/wire"
 )

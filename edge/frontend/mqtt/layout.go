@@ -11,11 +11,11 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/frontend/mqtt/api"
 	"wayside/edge/frontend/mqtt/kvlog"
-	"wayside/edge/internal/async"
 	"wayside/edge/topic"
 )
 

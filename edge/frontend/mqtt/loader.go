@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
-	"wayside/edge/internal/async"
 	"wayside/edge/varint"
 )
 

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/catalog"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/inproc"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
@@ -402,10 +402,7 @@ func (l *messageLog) reconnectLoop() {
 			l.srv.logLimiter.Warn(l.name.String(), "cannot store MQTT messages; retrying", "topic", l.name.String(), "err", err)
 			async.Signal(l.disconnected)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(reconnectInterval):
-		}
+		async.Sleep(ctx, reconnectInterval)
 	}
 }
 

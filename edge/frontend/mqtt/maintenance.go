@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/frontend/mqtt/internal/packet"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 )
 

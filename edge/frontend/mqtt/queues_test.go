@@ -10,10 +10,10 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/frontend/mqtt/api"
 	"wayside/edge/frontend/mqtt/kvlog"
 	. "wayside/edge/frontend/mqtt/mqtttest"
-	"wayside/edge/internal/async"
 )
 
 // leave creates a persistent session with subscriptions, and disconnects it.

@@ -7,8 +7,8 @@ import (
 	"sort"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/varint"
 )

@@ -7,8 +7,8 @@ import (
 	"sort"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
-	"wayside/edge/internal/async"
 )
 
 // minQueueSpace is the disk space that the queues get however full the store is, unless their quota is less.

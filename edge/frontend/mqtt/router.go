@@ -13,8 +13,8 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/activity"
+	"wayside/edge/async"
 	"wayside/edge/inproc"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/pattern/filter"
 	"wayside/edge/topic"

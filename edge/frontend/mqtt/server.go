@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/activity"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/component"
 	"wayside/edge/frontend/listener"
@@ -20,7 +21,6 @@ import (
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/frontend/mqtt/kvlog"
 	"wayside/edge/inproc"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/edge/pattern/filter"
 	"wayside/wire"

@@ -3,6 +3,7 @@ package pulsar
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"syscall"
 	"unicode/utf8"
@@ -92,9 +93,8 @@ func (m *errorMapping) message(err error) string {
 	if !m.details {
 		return m.text
 	}
-	var busy *edge.InUseError
 	detail := ""
-	if errors.As(err, &busy) {
+	if busy, ok := errors.AsType[*edge.InUseError](err); ok {
 		detail = busy.Resource
 	} else if _, after, ok := strings.Cut(err.Error(), m.err.Error()+": "); ok {
 		detail = truncate(after)
@@ -127,15 +127,10 @@ func truncate(text string) string {
 // misleading reports whether text contains the name of a different error code. The Go client
 // classifies errors by searching the whole message for these names.
 func misleading(code pulsarpb.ServerError, text string) bool {
-	for _, other := range []pulsarpb.ServerError{
+	return slices.ContainsFunc([]pulsarpb.ServerError{
 		pulsarpb.ServerError_TopicNotFound, pulsarpb.ServerError_TopicTerminatedError,
 		pulsarpb.ServerError_ProducerBlockedQuotaExceededException, pulsarpb.ServerError_ProducerFenced,
-	} {
-		if code != other && strings.Contains(text, other.String()) {
-			return true
-		}
-	}
-	return false
+	}, func(other pulsarpb.ServerError) bool { return code != other && strings.Contains(text, other.String()) })
 }
 
 // protocolError is a protocol violation by the client. It closes the connection.

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/wire/pulsarpb"
 )
 

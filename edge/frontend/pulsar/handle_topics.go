@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
@@ -370,9 +371,7 @@ func (w *topicWatch) await(ctx context.Context) bool {
 		return false
 	}
 	for w.s.slots.congested() {
-		select {
-		case <-time.After(congestionPollInterval):
-		case <-ctx.Done():
+		if !async.Sleep(ctx, congestionPollInterval) {
 			return false
 		}
 	}

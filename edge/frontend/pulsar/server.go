@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/frontend/listener"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/wire"
 )

@@ -9,11 +9,11 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"wayside/edge/async"
 	"wayside/edge/catalog"
 	"wayside/edge/frontend/clients"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/tap"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 	"wayside/wire"
 )

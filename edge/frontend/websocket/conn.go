@@ -182,7 +182,7 @@ func closeStatus(err error) (websocket.StatusCode, string) {
 		code, reason = websocket.StatusTryAgainLater, e.Error()
 	case errors.Is(err, edge.ErrClosing):
 		code = websocket.StatusGoingAway
-	case isAny(err, edge.ErrLimit, edge.ErrUnloaded):
+	case edge.IsAny(err, edge.ErrLimit, edge.ErrUnloaded):
 		code = websocket.StatusTryAgainLater
 	case rest.Status(err) < http.StatusInternalServerError:
 		code = websocket.StatusPolicyViolation
@@ -194,7 +194,7 @@ func closeStatus(err error) (websocket.StatusCode, string) {
 // logClosed logs the end of the connection, as a warning unless it is routine.
 func (c *conn) logClosed(err error) {
 	args := []any{"type", c.kind, "topic", c.topic.String(), "peer", c.address, "role", c.role, "err", fmt.Sprintf("%.512s", err)}
-	if isDisconnect(err) || isAny(err, errUnsubscribed, errDisconnected, edge.ErrClosing, listener.ErrServerClosed) {
+	if isDisconnect(err) || edge.IsAny(err, errUnsubscribed, errDisconnected, edge.ErrClosing, listener.ErrServerClosed) {
 		c.srv.opts.Logger.Debug("WebSocket connection closed", args...)
 		return
 	}
@@ -209,7 +209,7 @@ func (c *conn) logClosed(err error) {
 // isDisconnect reports whether err means that either side has closed the connection.
 func isDisconnect(err error) bool {
 	_, network := errors.AsType[*net.OpError](err)
-	return network || websocket.CloseStatus(err) != -1 || isAny(err, context.Canceled, net.ErrClosed, io.EOF, io.ErrUnexpectedEOF)
+	return network || websocket.CloseStatus(err) != -1 || edge.IsAny(err, context.Canceled, net.ErrClosed, io.EOF, io.ErrUnexpectedEOF)
 }
 
 func (c *conn) warn(message string, args ...any) {

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin/rest"
+	"wayside/edge/async"
 	"wayside/edge/frontend/clients"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
@@ -76,7 +77,7 @@ func (s *send) publish() {
 // interrupted reports whether the broker closed the producer instead of deciding on the message.
 // All later messages of that producer are then interrupted too. s must be done.
 func (s *send) interrupted() bool {
-	return s.ack.Result == "" && isAny(s.err, edge.ErrClosed, edge.ErrStorage, edge.ErrLogFailed)
+	return s.ack.Result == "" && edge.IsAny(s.err, edge.ErrClosed, edge.ErrStorage, edge.ErrLogFailed)
 }
 
 func openProducer(c *conn, r *http.Request) (endpoint, error) {
@@ -224,7 +225,7 @@ func (p *producer) answer() error {
 // sendErrorText describes why the core refused a message. The details of a violated policy are
 // written for clients.
 func sendErrorText(err error) string {
-	if isAny(err, edge.ErrNotAllowed, edge.ErrBadMessage) {
+	if edge.IsAny(err, edge.ErrNotAllowed, edge.ErrBadMessage) {
 		return err.Error()
 	}
 	return rest.Reason(err)
@@ -257,7 +258,7 @@ func (p *producer) resend() error {
 		switch {
 		case err == nil:
 			s.publish()
-		case isAny(err, edge.ErrQuotaFail, edge.ErrTerminated):
+		case edge.IsAny(err, edge.ErrQuotaFail, edge.ErrTerminated):
 			s.ack.fail(resultFailed, rest.Reason(err))
 		default:
 			return err
@@ -270,7 +271,7 @@ func (p *producer) resend() error {
 func (p *producer) reattach(t *target) error {
 	for {
 		err := p.publisher.attach(t)
-		if !isAny(err, edge.ErrQuotaHold, edge.ErrStoreFull) {
+		if !edge.IsAny(err, edge.ErrQuotaHold, edge.ErrStoreFull) {
 			return err
 		}
 		if err := p.hold(); err != nil {
@@ -281,12 +282,10 @@ func (p *producer) reattach(t *target) error {
 
 // hold waits for retryInterval.
 func (p *producer) hold() error {
-	select {
-	case <-time.After(retryInterval):
-		return nil
-	case <-p.conn.ctx.Done():
+	if !async.Sleep(p.conn.ctx, retryInterval) {
 		return p.conn.ctx.Err()
 	}
+	return nil
 }
 
 // close answers the messages that are being stored, for as long as the socket stays open.

@@ -101,7 +101,7 @@ func handshakeError(err error, name edge.TopicName) error {
 	switch {
 	case errors.Is(err, edge.ErrConsumerBusy):
 		e.Status = http.StatusConflict
-	case isAny(err, edge.ErrQuotaHold, edge.ErrQuotaFail, edge.ErrTerminated, edge.ErrLimit):
+	case edge.IsAny(err, edge.ErrQuotaHold, edge.ErrQuotaFail, edge.ErrTerminated, edge.ErrLimit):
 		e.Status = http.StatusServiceUnavailable
 	default:
 		return err
@@ -171,8 +171,4 @@ func (s *Server) Stats() Status {
 		}
 	}
 	return st
-}
-
-func isAny(err error, targets ...error) bool {
-	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 }

@@ -41,8 +41,7 @@ func (k *keySharedState) addConsumer(c *Consumer) error {
 		return k.selector.addAutoSplit(c)
 	}
 	err := k.selector.addSticky(c, c.opts.Ranges)
-	var conflict *rangeConflict[*Consumer]
-	if errors.As(err, &conflict) {
+	if conflict, ok := errors.AsType[*rangeConflict[*Consumer]](err); ok {
 		return &edge.InUseError{
 			Err: edge.ErrHashRangeConflict, Resource: "Range conflict with consumer " + conflict.holder.opts.Consumer,
 			Holder: conflict.holder.peer,

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/memory"
 )
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/inproc"
@@ -210,18 +211,7 @@ func (c *Copier) runPass(ctx context.Context, source *topic.Topic, i int, progre
 			progress()
 		}
 	}
-	synced := make(chan error, 1)
-	consumer.Ack(nil, false, func(err error) { synced <- err })
-	return await(ctx, synced)
-}
-
-func await(ctx context.Context, result <-chan error) error {
-	select {
-	case err := <-result:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return async.Wait(ctx, func(done func(error)) { consumer.Ack(nil, false, done) })
 }
 
 // writer publishes the copies of one pass.
@@ -245,7 +235,7 @@ func (w *writer) copyAll(ctx context.Context, consumer *topic.Consumer, deliveri
 	last, published, err := w.publishAll(ctx, consumer, deliveries, results)
 	inproc.Release(deliveries)
 	for ; err == nil && published > 0; published-- {
-		err = await(ctx, results)
+		err = async.Result(ctx, results)
 	}
 	if err != nil || last == nil {
 		return err

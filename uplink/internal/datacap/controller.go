@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/clock"
 	"wayside/uplink/api"
 )
@@ -138,12 +139,7 @@ func (c *Controller) setNormalBlock(reason string) {
 	c.signalChange()
 }
 
-func (c *Controller) reevaluate() {
-	select {
-	case c.limitsChanged <- struct{}{}:
-	default:
-	}
-}
+func (c *Controller) reevaluate() { async.Signal(c.limitsChanged) }
 
 // Block describes why the schedule or the data cap forbids using the link.
 type Block struct {

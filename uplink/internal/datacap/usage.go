@@ -47,11 +47,8 @@ const (
 	ProducerCost = 3 << 10
 )
 
-// WireCost returns the worst-case traffic for sending the given bytes in the given number of
-// frames.
-func WireCost(bytes, frames int) int64 {
-	return int64(bytes) + int64(bytes)/16 + int64(frames)*FrameCost
-}
+// WireCost returns the worst-case traffic for sending the given bytes in one frame.
+func WireCost(bytes int) int64 { return int64(bytes) + int64(bytes)/16 + FrameCost }
 
 func loadUsage(m *Meter, values edge.KV, limits *parsedLimits) (*usage, error) {
 	a := &usage{meter: m, store: values, limits: limits, resetDay: limits.ResetDay}

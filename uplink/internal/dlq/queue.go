@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/inproc"
 	"wayside/edge/topic"
@@ -230,7 +231,7 @@ func (q *Queue) Get(ctx context.Context, topic, id string) (api.DeadLetter, erro
 		return api.DeadLetter{}, err
 	}
 	m, prefix := e.summary(), e.Payload[:min(len(e.Payload), maxExcerpt)]
-	m.Key, m.Properties, m.Shown = e.Meta.GetPartitionKey(), e.Properties(true), len(prefix)
+	m.Key, m.Properties, m.Shown = e.Meta.GetPartitionKey(), e.properties(), len(prefix)
 	m.Payload, m.Hex = excerpt(prefix)
 	return m, nil
 }
@@ -372,14 +373,11 @@ func (e *Entry) summary() api.DeadLetter {
 	}
 }
 
-// Properties returns the message's properties. It omits the dead letter properties unless all is
-// set.
-func (e *Entry) Properties(all bool) map[string]string {
+// properties returns the message's properties, including those of the dead letter.
+func (e *Entry) properties() map[string]string {
 	properties := map[string]string{}
 	for _, p := range e.Meta.Properties {
-		if all || !strings.HasPrefix(p.GetKey(), PropertyPrefix) {
-			properties[p.GetKey()] = p.GetValue()
-		}
+		properties[p.GetKey()] = p.GetValue()
 	}
 	return properties
 }
@@ -464,8 +462,7 @@ func subscribeQueue(ctx context.Context, t *topic.Topic) (*topic.Consumer, error
 	c, err := t.Subscribe(ctx, edge.SubscribeOptions{
 		Name: route.DeadLetterSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, System: true,
 	}, inproc.Discard{}, local.Peer)
-	var busy *edge.InUseError
-	if errors.As(err, &busy) || errors.Is(err, edge.ErrConsumerBusy) || errors.Is(err, edge.ErrTypeMismatch) {
+	if errors.As(err, new(*edge.InUseError)) || edge.IsAny(err, edge.ErrConsumerBusy, edge.ErrTypeMismatch) {
 		return nil, api.RequestErrorf("a client holds subscription %s of %s exclusively; disconnect it first", route.DeadLetterSubscription, t.Name())
 	}
 	return c, err
@@ -476,12 +473,5 @@ func ackDeadLetters(ctx context.Context, consumer *topic.Consumer, at ...edge.Po
 	for _, p := range at {
 		parts = append(parts, edge.AckID{Position: p})
 	}
-	done := make(chan error, 1)
-	consumer.Ack(parts, false, func(err error) { done <- err })
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return async.Wait(ctx, func(done func(error)) { consumer.Ack(parts, false, done) })
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/flow"
@@ -54,14 +55,7 @@ type Config struct {
 
 func (c *Config) stopping() bool { return c.Context.Err() != nil }
 
-func (c *Config) aborted() bool {
-	select {
-	case <-c.Abort:
-		return true
-	default:
-		return false
-	}
-}
+func (c *Config) aborted() bool { return async.IsClosed(c.Abort) }
 
 // Worker runs one downlink. Its goroutine receives an entry, publishes it on the local topic
 // without waiting for the disk, and acknowledges it in the cloud once it is durable. Any
@@ -164,10 +158,7 @@ func (w *Worker) Run(cfg *Config) {
 // RetryNow ends the backoff of a failing worker. It does not block.
 func (w *Worker) RetryNow() {
 	if w.Status().State.Failing() {
-		select {
-		case w.retry <- struct{}{}:
-		default:
-		}
+		async.Signal(w.retry)
 	}
 }
 
@@ -429,10 +420,7 @@ func (w *Worker) post(result publishResult) {
 	w.mu.Lock()
 	w.results = append(w.results, result)
 	w.mu.Unlock()
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
+	async.Signal(w.wake)
 }
 
 // drainResults counts the posted results and acknowledges the entries that are durable.

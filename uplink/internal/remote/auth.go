@@ -54,8 +54,7 @@ type connectError struct {
 func (e *connectError) Error() string { return e.text }
 
 func credentialError(what string, err error) error {
-	var known *connectError
-	if err == nil || errors.As(err, &known) {
+	if err == nil || errors.As(err, new(*connectError)) {
 		return err
 	}
 	return &connectError{fmt.Sprintf("%s cannot be used: %v", what, err), true}

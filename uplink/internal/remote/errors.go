@@ -132,8 +132,7 @@ func withoutCode(s string) string {
 // DescribeError explains err to the user. hint is the connection failure from the client's log,
 // which is more specific than its errors.
 func DescribeError(err error, hint string) string {
-	var known *connectError
-	if errors.As(err, &known) {
+	if known, ok := errors.AsType[*connectError](err); ok {
 		return known.text
 	}
 	if unparsableName(err) {

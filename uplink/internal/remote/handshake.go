@@ -163,8 +163,7 @@ func (p *Pool) explainAll(errs []error) *connectError {
 
 // explain converts a failure to connect or authenticate to host into an error for the user.
 func (p *Pool) explain(err error, host string) *connectError {
-	var known *connectError
-	if errors.As(err, &known) {
+	if known, ok := errors.AsType[*connectError](err); ok {
 		return known
 	}
 	clientHint := ""

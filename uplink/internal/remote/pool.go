@@ -382,7 +382,7 @@ func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, rea
 		p.Breaker.OnInconclusive()
 		return api.BackingOff, reason, p.cfg.BackoffMax
 	}
-	if own := (*connectError)(nil); !errors.As(err, &own) { // the preflight has already tried every host
+	if !errors.As(err, new(*connectError)) { // the preflight has already tried every host
 		p.failOver(since)
 	}
 	if strings.Contains(err.Error(), "timed out") {

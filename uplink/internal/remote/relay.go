@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/subtle"
-	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -19,6 +18,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"wayside/edge/async"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -107,10 +107,7 @@ func (r *relay) accept(ctx context.Context) {
 	for ctx.Err() == nil {
 		conn, err := r.listener.Accept()
 		if err != nil {
-			select {
-			case <-time.After(acceptRetryDelay):
-			case <-ctx.Done():
-			}
+			async.Sleep(ctx, acceptRetryDelay)
 			continue
 		}
 		r.addUnauthenticated(conn)
@@ -358,7 +355,7 @@ func (p *framePipe) copyFrame(rewrite func(pulsarpb.BaseCommand_Type) func(*puls
 		}
 		return p.write(cmd)
 	}
-	next := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(p.chunk[:0], uint32(h.Total)), uint32(h.Command))
+	next := h.AppendTo(p.chunk[:0])
 	for {
 		if _, err := p.dst.Write(next); err != nil || p.frames.Left() == 0 {
 			return err

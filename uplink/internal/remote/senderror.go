@@ -16,9 +16,8 @@ import (
 
 // SendError is a SEND_ERROR frame: the cloud has refused one send.
 type SendError struct {
-	Sequence uint64
-	Code     pulsarpb.ServerError
-	Message  string
+	Code    pulsarpb.ServerError
+	Message string
 }
 
 // Error uses the format of the official client's server errors, which Classify parses.
@@ -100,7 +99,7 @@ func (r *sendErrorRouter) observe(command proto.Message) {
 	if pr == nil {
 		return
 	}
-	e := &SendError{frame.GetSequenceId(), frame.GetError(), FirstLine(pr.client.pool.auth.redact(frame.GetMessage()))}
+	e := &SendError{frame.GetError(), FirstLine(pr.client.pool.auth.redact(frame.GetMessage()))}
 	if e.endsConnection() {
 		pr.lost.Store(true) // see closeGrace
 	}

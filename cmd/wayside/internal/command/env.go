@@ -17,6 +17,7 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/async"
 )
 
 // Env is the process environment of a command. Commands use no other process state, so several can run concurrently.
@@ -92,16 +93,6 @@ func (env *Env) Query(c *cobra.Command, run func(context.Context, *adminclient.C
 	})
 }
 
-// Sleep waits for d and reports true, or returns false as soon as ctx ends.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
-
 // Bounded runs fn, but stops waiting for it after timeout or when ctx ends. It is for calls of the
 // Pulsar client that take no context, and leaves their goroutine behind.
 func Bounded(ctx context.Context, timeout time.Duration, fn func() error) error {
@@ -109,12 +100,7 @@ func Bounded(ctx context.Context, timeout time.Duration, fn func() error) error 
 	defer cancel()
 	done := make(chan error, 1)
 	go func() { done <- fn() }()
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return async.Result(ctx, done)
 }
 
 // envAnnotation is the key of the flag annotation that names the flag's environment variable.

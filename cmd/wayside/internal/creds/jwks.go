@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/frontend/auth"
 	"wayside/edge/units"
 )
@@ -57,12 +58,7 @@ func (k *JWKSCache) read() ([]byte, error) {
 	return k.lastGood, nil
 }
 
-func (k *JWKSCache) requestRefresh() {
-	select {
-	case k.refresh <- struct{}{}:
-	default:
-	}
-}
+func (k *JWKSCache) requestRefresh() { async.Signal(k.refresh) }
 
 func (k *JWKSCache) warning() string {
 	k.mu.Lock()

@@ -13,6 +13,7 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
 	"wayside/edge/admin/health"
+	"wayside/edge/async"
 	"wayside/edge/units"
 	"wayside/uplink"
 )
@@ -150,12 +151,7 @@ func (s *server) startHealthMonitor() error {
 }
 
 // wakeHealthMonitor causes a health check. It does not block.
-func (s *server) wakeHealthMonitor() {
-	select {
-	case s.healthChanged <- struct{}{}:
-	default:
-	}
-}
+func (s *server) wakeHealthMonitor() { async.Signal(s.healthChanged) }
 
 func (m *healthMonitor) load() {
 	var err error

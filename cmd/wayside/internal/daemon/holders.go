@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/component"
 	"wayside/uplink"
@@ -15,9 +16,7 @@ const maxNamedHolders = 3
 
 // nameHolders adds to each problem about space what holds that space, and how to free it.
 func (s *server) nameHolders(problems edge.Problems) {
-	select {
-	case <-s.componentsStarted:
-	default:
+	if !async.IsClosed(s.componentsStarted) {
 		return // the hooks ask their components
 	}
 	for i := range problems {

@@ -65,8 +65,7 @@ func errorsIn(err error) []*Error {
 		}
 		return all
 	}
-	var e *Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*Error](err); ok {
 		return []*Error{e}
 	}
 	return nil
@@ -81,8 +80,7 @@ func OSReason(err error) string {
 	case errors.As(err, &errno):
 		return errno.Error()
 	}
-	var pathErr *os.PathError
-	if errors.As(err, &pathErr) {
+	if pathErr, ok := errors.AsType[*os.PathError](err); ok {
 		return pathErr.Err.Error()
 	}
 	return err.Error()
@@ -90,8 +88,7 @@ func OSReason(err error) string {
 
 // NetCause unwraps a *net.OpError, dropping the operation and addresses, and explains a DNS failure.
 func NetCause(err error) error {
-	var op *net.OpError
-	if errors.As(err, &op) && op.Err != nil {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Err != nil {
 		err = op.Err
 	}
 	return listener.ExplainDNS(err)
@@ -99,8 +96,7 @@ func NetCause(err error) error {
 
 // Lines returns the lines of an *Error, or the text of any other error.
 func Lines(err error) []string {
-	var e *Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Lines
 	}
 	return []string{fmt.Sprint(err)}

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"wayside/edge"
-	"wayside/edge/internal/async"
+	"wayside/edge/async"
 	"wayside/edge/memory"
 )
 

@@ -15,8 +15,8 @@ import (
 	"go.uber.org/goleak"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/edgetest"
-	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 )
 

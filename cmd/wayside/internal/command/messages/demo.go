@@ -16,6 +16,7 @@ import (
 
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/async"
 )
 
 // maxSensors bounds the demo: each sensor is a goroutine.
@@ -109,7 +110,7 @@ func runSensor(ctx, sending context.Context, i int, p *publisher, perSecond floa
 	kind := sensorKinds()[i%len(sensorKinds())]
 	name := fmt.Sprintf("sensor-%02d", i+1)
 	limiter := newRateLimiter(perSecond)
-	command.Sleep(ctx, time.Duration(rand.Float64()/perSecond*float64(time.Second)))
+	async.Sleep(ctx, time.Duration(rand.Float64()/perSecond*float64(time.Second)))
 	for n := 1; limiter.Wait(ctx) == nil; n++ {
 		now := time.Now()
 		phase := 2*math.Pi*float64(now.UnixMilli())/1000/kind.period + float64(i)

@@ -18,6 +18,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/uplink"
 )
 
@@ -117,7 +118,7 @@ func (f *fleetFlags) printChanges(ctx context.Context, env *command.Env, r *flee
 	}
 	var last *fleetReport
 	var readErr error // the result of the last check
-	for checked := time.Now(); ctx.Err() == nil; command.Sleep(ctx, watchInterval) {
+	for checked := time.Now(); ctx.Err() == nil; async.Sleep(ctx, watchInterval) {
 		height, wasFailing := tty.Height(env.Stdout), readErr != nil
 		if time.Since(checked) > cloudCheckInterval {
 			if readErr, checked = r.readNewPartitions(ctx), time.Now(); ctx.Err() != nil {

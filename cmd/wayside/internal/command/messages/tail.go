@@ -17,6 +17,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/pattern/filter"
 	"wayside/edge/setting"
 	"wayside/uplink"
@@ -107,7 +108,7 @@ func tail(ctx context.Context, client pulsar.Client, o tailOptions) (closeSource
 		if err := t.openTopics(ctx, first); err != nil {
 			stop(err)
 		}
-		command.Sleep(ctx, pollInterval)
+		async.Sleep(ctx, pollInterval)
 	}
 	t.pumps.Wait()
 	if failure, ok := errors.AsType[*exit.Error](context.Cause(ctx)); ok {

@@ -15,6 +15,7 @@ import (
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/host"
+	"wayside/edge/async"
 	"wayside/edge/units"
 	"wayside/uplink"
 )
@@ -177,7 +178,7 @@ func (t *test) publish(ctx context.Context) error {
 	} else {
 		t.logf("publishing for %v: cut the device's power or network now, then restore it", t.Duration)
 	}
-	for due := 0; due < t.messages && command.Sleep(ctx, pollInterval); {
+	for due := 0; due < t.messages && async.Sleep(ctx, pollInterval); {
 		for now := int(min(time.Since(start).Seconds()*float64(t.Rate), float64(t.messages))); due < now; due++ {
 			t.send(ctx, maxPending)
 		}
@@ -191,13 +192,13 @@ func (t *test) publish(ctx context.Context) error {
 func (t *test) injectFaults(ctx context.Context, end time.Time) error {
 	const both, onlyCut, onlyKill, kinds = 0, 1, 2, 3
 	interval := min(faultInterval, t.Duration/4)
-	for kind := both; command.Sleep(ctx, interval/2+rand.N(interval)); kind = rand.IntN(kinds) {
+	for kind := both; async.Sleep(ctx, interval/2+rand.N(interval)); kind = rand.IntN(kinds) {
 		if kind != onlyKill && t.child.cut() {
 			t.tally.update(func(c *Counts) { c.Cuts++ })
 			t.logf("cut the broker's connections to the cloud")
 		}
 		if kind == both {
-			command.Sleep(ctx, rand.N(interval/4))
+			async.Sleep(ctx, rand.N(interval/4))
 		}
 		if kind != onlyCut {
 			t.child.kill()
@@ -226,7 +227,7 @@ func (t *test) drain(ctx context.Context) error {
 		if err := t.checkReadable(ctx); err != nil {
 			return err
 		}
-		if !command.Sleep(ctx, settleTime) || t.received.Load() == before {
+		if !async.Sleep(ctx, settleTime) || t.received.Load() == before {
 			return nil
 		}
 	}
@@ -252,7 +253,7 @@ func (t *test) await(ctx context.Context, done func() bool) bool {
 		if now := t.received.Load() + int64(t.tally.progress().Confirmed); now != events {
 			events, since = now, time.Now()
 		}
-		if time.Since(since) > t.Wait || !command.Sleep(ctx, 5*pollInterval) {
+		if time.Since(since) > t.Wait || !async.Sleep(ctx, 5*pollInterval) {
 			return false
 		}
 	}
@@ -296,7 +297,7 @@ func (t *test) printPlan() {
 }
 
 func (t *test) printProgress(ctx context.Context) {
-	for command.Sleep(ctx, progressInterval) {
+	for async.Sleep(ctx, progressInterval) {
 		c := t.tally.progress()
 		t.logf("sent %d, confirmed %d, in the cloud %d", c.Sent, c.Confirmed, c.Arrived)
 	}

@@ -17,6 +17,7 @@ import (
 	"wayside/cmd/wayside/internal/daemon"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge/async"
 	"wayside/edge/setting"
 	"wayside/edge/units"
 	"wayside/uplink/api"
@@ -222,7 +223,7 @@ func refusedObject(r *api.Status) string {
 
 func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progress) (*api.Status, error) {
 	refused := 0
-	for peak := int64(0); ; command.Sleep(ctx, drainPollInterval) {
+	for peak := int64(0); ; async.Sleep(ctx, drainPollInterval) {
 		r, err := fetchStatus(ctx, client)
 		switch {
 		case errors.Is(ctx.Err(), context.DeadlineExceeded):

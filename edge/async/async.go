@@ -1,9 +1,10 @@
-// Package async has the concurrency helpers that the packages of the core share.
+// Package async has the concurrency helpers that all parts of the broker share.
 package async
 
 import (
 	"context"
 	"sync"
+	"time"
 
 	"wayside/edge"
 )
@@ -13,11 +14,26 @@ import (
 func Wait(ctx context.Context, start func(done func(error))) error {
 	ch := make(chan error, 1)
 	start(func(err error) { ch <- err })
+	return Result(ctx, ch)
+}
+
+// Result returns the next value of result, or ctx.Err() if ctx ends first.
+func Result(ctx context.Context, result <-chan error) error {
 	select {
-	case err := <-ch:
+	case err := <-result:
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
+	}
+}
+
+// Sleep waits for d. It returns false if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
 	}
 }
 
@@ -76,12 +92,7 @@ func (g *Group) RunDetached(ctx context.Context, fn func(context.Context) error)
 	if !g.Go(func() { done <- fn(context.WithoutCancel(ctx)) }) {
 		return edge.ErrClosing
 	}
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return Result(ctx, done)
 }
 
 // Close cancels the group's context and waits until its goroutines have returned or ctx ends.
