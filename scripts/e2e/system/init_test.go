@@ -58,8 +58,8 @@ func testInit(t *testing.T, cloud harness.Listener) {
 	harness.Must(t, m.publishWithTLS(ca, password, "stat/boiler/POWER", "local"))
 	harness.Must(t, m.publishWithTLS(ca, password, "tele/boiler/SENSOR", "forwarded"))
 	m.run(t, "wayside uplink wait --timeout 4m")
-	if got := readTopic(t, harness.NewClient(t, harness.FindPulsar(t).URL), generated); !slices.Equal(got, []string{"forwarded"}) {
-		t.Errorf("the cloud has %q, want only the message that matches the route", got)
+	if got := readTopic(t, harness.NewClient(t, harness.FindPulsar(t).URL), generated); !slices.Equal(got, []string{"before the route", "forwarded"}) {
+		t.Errorf("the cloud has %q, want the stored and the new message that match the route", got)
 	}
 
 	// The new package has another default configuration. A prompt would fail without standard input.
