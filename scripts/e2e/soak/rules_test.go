@@ -92,7 +92,9 @@ func TestBuiltMemoryOfRules(t *testing.T) {
 	}
 	t.Run("a million keys", func(t *testing.T) {
 		const topics, each = 2, 500_000
-		f := startRules(t, deadbandRule, windowRule)
+		// At this memory limit, rules get 3.8 MiB. With four states of 1 MiB, they would wait for memory.
+		fewerKeys := strings.NewReplacer("max_keys: 10000", "max_keys: 3000")
+		f := startRules(t, fewerKeys.Replace(deadbandRule), fewerKeys.Replace(windowRule))
 		f.publishAll(topics, each, pulsar.ProducerOptions{}, func(topic, i int) string {
 			return fmt.Sprintf(`{"id":"%0*d","v":1}`, 10+topic*240, i) // max_keys limits short keys, and the size of the state long ones
 		})
