@@ -90,16 +90,17 @@ func TestBuiltMemoryOfRules(t *testing.T) {
 		f.checkMemory("after a kill")
 		f.Stop()
 	}
-	t.Run("a million keys", func(t *testing.T) {
-		const topics, each = 2, 500_000
-		// At this memory limit, rules get 3.8 MiB. With four states of 1 MiB, they would wait for memory.
-		fewerKeys := strings.NewReplacer("max_keys: 10000", "max_keys: 3000")
-		f := startRules(t, fewerKeys.Replace(deadbandRule), fewerKeys.Replace(windowRule))
-		f.publishAll(topics, each, pulsar.ProducerOptions{}, func(topic, i int) string {
-			return fmt.Sprintf(`{"id":"%0*d","v":1}`, 10+topic*240, i) // max_keys limits short keys, and the size of the state long ones
+	// At this memory limit, rules get 3.8 MiB, which holds two full states with their checkpoints, but not four.
+	for name, rule := range map[string]string{"deadband": deadbandRule, "window": windowRule} {
+		t.Run("a million keys in a "+name, func(t *testing.T) {
+			const topics, each = 2, 500_000
+			f := startRules(t, rule)
+			f.publishAll(topics, each, pulsar.ProducerOptions{}, func(topic, i int) string {
+				return fmt.Sprintf(`{"id":"%0*d","v":1}`, 10+topic*240, i) // short and long keys
+			})
+			finish(f, topics*each)
 		})
-		finish(f, topics*each)
-	})
+	}
 	t.Run("hostile payloads", func(t *testing.T) {
 		const topics, rounds = 8, 10
 		payloads := hostilePayloads()
