@@ -42,7 +42,8 @@ def consume(address, topic, group):
     consumer = KafkaConsumer(bootstrap_servers=address, group_id=group, auto_offset_reset="earliest")
     consumer.subscribe([topic], listener=Listener())
     while stdin.is_alive():
-        for records in consumer.poll(timeout_ms=200).values():
+        # The timeout exceeds a join, because kafka-python can miss an assignment that arrives between two polls.
+        for records in consumer.poll(timeout_ms=5000).values():
             for r in records:
                 headers = [field for name, data in r.headers for field in (name.encode(), data)]
                 print("record", r.partition, r.offset, r.timestamp, *map(encode, [r.key, r.value, *headers]), flush=True)
