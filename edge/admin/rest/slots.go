@@ -33,13 +33,15 @@ func newRequestSlots(n int) *requestSlots { return &requestSlots{turns: listener
 // listing or a peeked message can take megabytes until it is written. Lookups and health checks never wait.
 func (rt *Router) slotsFor(r *http.Request) *requestSlots {
 	switch {
-	case r.ContentLength < 0 || r.ContentLength > smallBody:
+	case hasLargeBody(r):
 		return rt.bodies
 	case isRead(r) && !isCheapRead(r.URL.Path):
 		return rt.reads
 	}
 	return nil
 }
+
+func hasLargeBody(r *http.Request) bool { return r.ContentLength < 0 || r.ContentLength > smallBody }
 
 func isCheapRead(path string) bool {
 	return !strings.HasPrefix(path, "/admin/") || strings.HasPrefix(path, "/admin/v2/brokers/")
@@ -85,15 +87,20 @@ func (s *requestSlots) transfer(w http.ResponseWriter, fn func()) {
 
 // serve calls h and writes its value, while it holds a slot.
 func (s *requestSlots) serve(w http.ResponseWriter, r *http.Request, h Handler) error {
+	readBody := func() {
+		body, _ := io.ReadAll(r.Body) // h gets the error when it reads on
+		r.Body = io.NopCloser(io.MultiReader(bytes.NewReader(body), r.Body))
+	}
+	if r.ContentLength > 0 && !hasLargeBody(r) { // it needs no slot, so a client that withholds it delays nobody
+		readBody()
+	}
 	release, err := s.acquire(r)
 	if err != nil {
 		return err
 	}
 	defer release()
-	if r.ContentLength != 0 {
-		var body []byte
-		s.transfer(w, func() { body, _ = io.ReadAll(r.Body) }) // h gets the error when it reads on
-		r.Body = io.NopCloser(io.MultiReader(bytes.NewReader(body), r.Body))
+	if hasLargeBody(r) {
+		s.transfer(w, readBody)
 	}
 	value, err := h(r)
 	if err == nil {

@@ -124,6 +124,10 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 				defer conn.Close()
 				_, _ = conn.Write([]byte(request)) // the broker may have closed it
 			}
+			if name == "second" { // each connection is answered and then closed, so none is refused
+				b.wantHealth()
+				return
+			}
 			b.wantHealth("connections_refused")
 		})
 	}
