@@ -235,6 +235,9 @@ const maxGrowRetries = 4
 // attempt runs before, unless it is nil, and the batch's operations in one transaction. It commits that if anything
 // has changed.
 func (cb *commitBatch) attempt(before func(cb *commitBatch) error) (err error) {
+	if err := cb.store.committer.commitErr; err != nil {
+		return err // bbolt may build on the failed transaction, and overwrite pages of the last confirmed one
+	}
 	if cb.tx, err = cb.store.main.DB.Begin(true); err != nil {
 		return fmt.Errorf("begin transaction: %w", err)
 	}

@@ -39,6 +39,7 @@ type committer struct {
 
 	failing     atomic.Pointer[failure]
 	lastTxID    uint64
+	commitErr   error // that of a failed commit, until the main file is reverted to lastTxID
 	batches     int
 	delay       groupCommitDelay
 	pacer       *rate.Limiter // has a token for each commit that Options.CommitDelay allows
@@ -251,9 +252,9 @@ func (c *committer) commit(tx *bbolt.Tx) error {
 	if errors.Is(err, berrors.ErrMaxSizeReached) {
 		return errors.Join(errNoContiguousSpace, c.store.allocator.measure())
 	}
-	err = fmt.Errorf("commit: %w", err)
-	c.setFailure(err)
-	return err
+	c.commitErr = fmt.Errorf("commit: %w", err)
+	c.setFailure(c.commitErr)
+	return c.commitErr
 }
 
 // errNoContiguousSpace reports that a transaction did not fit into the main file. Nothing was

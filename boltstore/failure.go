@@ -106,6 +106,7 @@ func (c *committer) repair() error {
 	if err := c.store.allocator.openMain(c.store.main); err != nil {
 		return err
 	}
+	c.commitErr = nil
 	if c.store.table.Journal.Failed() != nil {
 		return c.store.checkpointer.startJournal()
 	}

@@ -53,6 +53,9 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 		t.Fatalf("SetProperties() = %v, want ErrStorage wrapping the cause", err)
 	}
 	broken.Store(false)
+	if err := onCommitter(s, s.committer.commitEmpty); !errors.Is(err, cause) {
+		t.Fatalf("a further step of background work before the repair: got %v, want the cause", err)
+	}
 	for _, l := range []edge.Log{l, other} {
 		if _, err := tryAppend(l, "refused"); !errors.Is(err, edge.ErrStorage) {
 			t.Fatalf("append before the repair: got %v, want ErrStorage", err)
