@@ -426,9 +426,14 @@ func (r *reclaimer) readLiveBlocks(rel *relocation) (blocks []format.RawBlock, n
 			if _, borrowed := blk.Value.(format.BytesValue); borrowed || len(v) <= memory.Large {
 				v = slices.Clone(v) // only a large value that was read has a private buffer
 			}
-			blocks = append(blocks, format.RawBlock{FirstEntry: blk.FirstEntry, Value: v})
+			parts := []format.RawBlock{{FirstEntry: blk.FirstEntry, Value: v}}
+			if last := (edge.Position{Ledger: rel.ledger, Entry: blk.LastEntry()}); !last.Less(rel.topic.Meta.FlushedTo) {
+				// After a salvage, the journal can have the same entries. A damaged copy would hide them from readers.
+				parts, err = intactParts(rel.topic.Number, rel.ledger, parts[0])
+			}
+			blocks = append(blocks, parts...)
 			size += len(v) + boltfile.PageSize
-			return nil
+			return err
 		})
 	})
 	switch {

@@ -75,3 +75,18 @@ func (m *blockMerger) flush() {
 	m.out = append(m.out, flushedBlock{first.Position.Ledger, format.RawBlock{FirstEntry: first.Position.Entry, Value: value}})
 	m.entries, m.bytes = m.entries[:0], 0
 }
+
+// intactParts returns new blocks with the intact entries of a block.
+func intactParts(topic uint64, ledger int64, raw format.RawBlock) (parts []format.RawBlock, err error) {
+	blk, err := format.OpenBlock(ledger, raw.FirstEntry, format.BytesValue(raw.Value))
+	if err != nil {
+		return nil, err
+	}
+	m := blockMerger{topic: topic}
+	err = m.add(&blk)
+	m.flush()
+	for _, b := range m.out {
+		parts = append(parts, b.RawBlock)
+	}
+	return parts, err
+}

@@ -481,3 +481,52 @@ func (image *storeImage) served(t *testing.T, s *Store) map[edge.Position]bool {
 	}
 	return served
 }
+
+// A block at the end of a truncated main file is cut off. The journal still has its last entries.
+func TestDamagedBlockDoesNotHideItsEntriesInTheJournal(t *testing.T) {
+	t.Parallel()
+	overlaps := 0
+	verify := func(image *storeImage, file string, size int, want edge.Position) {
+		o := image.options
+		o.Path = t.TempDir()
+		for name, b := range image.files {
+			must(t, os.WriteFile(filepath.Join(o.Path, name), b, 0o600))
+		}
+		must(t, os.Truncate(filepath.Join(o.Path, file), int64(size)))
+		s, err := openWithoutCommitter(o)
+		must(t, err)
+		replayed := false // intact metadata says that the entry is flushed, and the replay then skips it
+		for topic := range s.table.Unflushed {
+			for _, ref := range topic.JournalRefs {
+				replayed = replayed || ref.Last() == want
+			}
+		}
+		if must(t, s.closeFiles()); !replayed {
+			return
+		}
+		overlaps++
+		s = mustOpen(t, o)
+		must(t, onCommitter(s, s.checkpointer.flushAll))
+		if !image.served(t, s)[want] {
+			t.Errorf("entry %v is not served after the flush", want)
+		}
+		must(t, s.Close())
+	}
+	for seed := uint64(0); overlaps < 2 && seed < 100; seed++ {
+		image := buildImage(t, rand.New(rand.NewPCG(seed, 0)), false, false)
+		for _, b := range image.blocks {
+			last := b.entries.Last
+			endsInJournal := func(j storedBlock) bool {
+				return strings.HasPrefix(j.file, "journal-") && j.entries.Contains(last) && b.entries.First.Less(j.entries.First)
+			}
+			size := (b.from/boltfile.PageSize + 1) * boltfile.PageSize
+			isCut := strings.HasSuffix(b.file, format.FileSuffix) && size < b.to
+			if isCut && slices.ContainsFunc(image.blocks, endsInJournal) {
+				verify(image, b.file, size, last)
+			}
+		}
+	}
+	if overlaps == 0 {
+		t.Error("no block was both in the main file and in the journal")
+	}
+}
