@@ -287,7 +287,7 @@ func (m *modelSite) finish() {
 	m.restart(m.drawRoutes(true))
 	m.publish("p/b", 0)
 	m.publish("q/x", 0)
-	m.run("uplink", "wait")
+	harness.AwaitUplink(m.t, m.broker.AdminURL)
 	if line := harness.FindLine(m.broker.Log(), `"level":"ERROR"`); line != "" {
 		m.t.Errorf("the broker logged: %s", line)
 	}

@@ -67,3 +67,11 @@ func FindLine(text string, fragments ...string) string {
 	}
 	return ""
 }
+
+// AwaitUplink waits until the configured routes have no backlog. It accepts a backlog that a removed route has left.
+func AwaitUplink(t testing.TB, adminURL string) {
+	t.Helper()
+	if r := Run(t, "uplink", "wait", "--admin", adminURL); r.Code != ExitOK && !strings.Contains(r.Stderr, "is no longer configured") {
+		t.Fatalf("wayside uplink wait: %+v", r)
+	}
+}

@@ -65,7 +65,7 @@ func (s *site) edit(config string) string {
 // arrived waits for the backlog, and returns the messages of a cloud topic as KEY=PAYLOAD.
 func (s *site) arrived(topic string) (all []string) {
 	s.t.Helper()
-	s.run("uplink", "wait")
+	harness.AwaitUplink(s.t, s.wayside.AdminURL)
 	c := s.cloud.Client()
 	harness.Publish(s.t, harness.NewProducer(s.t, c, pulsar.ProducerOptions{Topic: topic}), "end")
 	consumer := harness.NewConsumer(s.t, c, topic, "test")
