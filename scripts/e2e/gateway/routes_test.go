@@ -181,11 +181,6 @@ func (m *modelSite) selectMessages() {
 	}
 }
 
-func (m *modelSite) run(args ...string) {
-	m.t.Helper()
-	harness.Run(m.t, append(args, "--admin", m.broker.AdminURL)...).Want(m.t, 0, harness.Any, harness.Any)
-}
-
 // restart kills or stops the broker, and starts it with the given routes.
 func (m *modelSite) restart(routes []modelRoute) {
 	if m.rng.IntN(4) == 0 {
