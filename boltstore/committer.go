@@ -39,7 +39,7 @@ type committer struct {
 
 	failing     atomic.Pointer[failure]
 	lastTxID    uint64
-	commitErr   error // that of a failed commit, until the main file is reverted to lastTxID
+	commitErr   error // the error of a failed commit, until a repair reverts the main file to lastTxID
 	batches     int
 	delay       groupCommitDelay
 	pacer       *rate.Limiter // has a token for each commit that Options.CommitDelay allows

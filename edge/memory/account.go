@@ -28,7 +28,7 @@ func (a *Account) Used() int64 { return a.used.Load() }
 // Limit returns the account's limit in bytes.
 func (a *Account) Limit() int64 { return a.limit }
 
-// Purpose names what the account holds, as a plural noun phrase for error messages.
+// Purpose names the account's objects, as a plural noun phrase for error messages.
 func (a *Account) Purpose() string { return a.purpose }
 
 // NewCharge returns an empty charge against the account for state of the broker itself.

@@ -41,7 +41,7 @@ func (l *Limiter) NewClient(host string, evict func(cause error)) *Client {
 	return c
 }
 
-// SetRole moves the client, with what it holds, to the role as which it has authenticated. The
+// SetRole moves the client and its usage to the role as which it has authenticated. The
 // role is "" if authentication is off.
 func (c *Client) SetRole(role string) {
 	t := &c.limiter.holders

@@ -2,7 +2,7 @@ package memory
 
 import "sync"
 
-// resource identifies what a holder holds: a Pool, converted, or resourceObjects.
+// resource identifies the kind of memory that a holder uses: a Pool, converted, or resourceObjects.
 type resource int
 
 const (
@@ -16,7 +16,7 @@ type holderTree struct {
 	mu      sync.Mutex // leaf lock; guards all holders and the mutable fields of all clients
 	root    holder
 	clients int64 // open ones
-	// evicted is what evicted clients have yet to release. It is no longer part of the tree.
+	// evicted is the memory that evicted clients have yet to release. It is no longer part of the tree.
 	evicted [numResources]int64
 	history Evictions
 	closing chan struct{} // closed when a client is evicted, or an evicted one is closed; nil if no caller waits
@@ -69,7 +69,7 @@ func (h *holder) child(key holderKey) *holder {
 	return c
 }
 
-// attach puts h, with what it holds, below parent.
+// attach puts h and its usage below parent.
 func (h *holder) attach(parent *holder) {
 	h.parent = parent
 	parent.refs++
@@ -80,7 +80,7 @@ func (h *holder) attach(parent *holder) {
 	}
 }
 
-// detach takes h, with what it holds, out of the tree, and removes the ancestors that become empty.
+// detach takes h and its usage out of the tree, and removes the ancestors that become empty.
 func (h *holder) detach() {
 	parent := h.parent
 	if parent == nil {
