@@ -301,7 +301,7 @@ func (r *FrameReader) NextEntry() int64 { return r.FirstEntry + int64(r.next) }
 func (r *FrameReader) More() bool { return r.next < r.Count }
 
 // ReadFrame returns the next frame. If its length is invalid, ok is false and the reader skips to the
-// next intact frame.
+// next intact frame, which can be that of the same entry if an earlier length was corrupt.
 func (r *FrameReader) ReadFrame() (f Frame, ok bool) {
 	f.Entry = r.FirstEntry + int64(r.next)
 	n := r.FrameSize()

@@ -164,11 +164,13 @@ func walkBlock(b []byte) error {
 	blk.Value, blk.length = BytesValue(v), len(v)-blk.framesOffset()
 	for frames := blk.FramesFrom(5 + int64(b[1])%int64(blk.Count)); frames.More(); {
 		before := frames.next
-		if f, ok := frames.ReadFrame(); ok {
+		f, ok := frames.ReadFrame()
+		if !ok && frames.next == before { // the search has found the entry at another offset
+			f, ok = frames.ReadFrame()
+		}
+		if ok {
 			f.crc = PositionCRC(1, f.Entry, f.Body)
-			if _, err := blk.Decode(f); err != nil {
-				continue
-			}
+			_, _ = blk.Decode(f)
 		}
 		if frames.next <= before {
 			panic("ReadFrame made no progress")
