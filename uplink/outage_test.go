@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/remote"
+	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -294,6 +296,19 @@ func TestOneLostReceipt(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The first handshake is the preflight. For its own, the official client would wait a whole keepalive interval.
+func TestLostHandshakeOfTheClientEndsAfterTheTimeout(t *testing.T) {
+	t.Parallel()
+	fx, p := newFaultyLinkFixture(t, func(o *Options) { o.KeepAlive = time.Hour })
+	var handshakes atomic.Int64
+	p.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool {
+		return f.Type == pulsarpb.BaseCommand_CONNECTED && handshakes.Add(1) == 2
+	})
+	fx.publish("in-a", 0, 1)
+	fx.expect("out-a", 1)
+	p.ResetAll()
 }
 
 // A long backlog drains in order and in batches over a high-latency link. New messages of the topic

@@ -398,14 +398,10 @@ func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, rea
 // PartitionCount asks the cloud how many partitions a topic has. It returns 0 for a topic that is
 // not partitioned or does not exist. It blocks until the cloud answers or ctx ends.
 func (p *Pool) PartitionCount(ctx context.Context, topic string) (int, error) {
-	return detach(ctx, p, func() (int, error) { return p.partitionCount(ctx, topic) }, func(int) {})
+	return detach(ctx, p, func(c *client) (int, error) { return c.partitionCount(topic) }, func(int) {})
 }
 
-func (p *Pool) partitionCount(ctx context.Context, topic string) (int, error) {
-	c, err := p.acquire(ctx)
-	if err != nil {
-		return 0, err
-	}
+func (c *client) partitionCount(topic string) (int, error) {
 	defer c.release()
 	began := time.Now()
 	names, err := c.TopicPartitions(topic)

@@ -62,16 +62,26 @@ type ProducerOptions struct {
 // OpenProducer creates a producer on a partition, or on a topic without partitions. It blocks until the cloud answers
 // or ctx ends.
 func (p *Pool) OpenProducer(ctx context.Context, opts ProducerOptions) (*Producer, error) {
-	return detach(ctx, p, func() (*Producer, error) { return p.openProducer(ctx, opts) }, func(pr *Producer) { pr.Close() })
+	return detach(ctx, p, func(c *client) (*Producer, error) { return c.openProducer(opts) }, func(pr *Producer) { pr.Close() })
 }
 
-// detach returns the result of a request that cannot be canceled, or the error of ctx. It passes a late success to discard.
-func detach[T any](ctx context.Context, p *Pool, request func() (T, error), discard func(T)) (T, error) {
+// errSilent is the error of a request that the official client has not ended in time.
+var errSilent = errors.New("request timed out")
+
+// detach runs a request, which cannot be canceled, and returns its result or the error of ctx. It passes a late success to
+// discard. The request must release the client.
+func detach[T any](ctx context.Context, p *Pool, request func(*client) (T, error), discard func(T)) (T, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	var result, zero T
 	done := make(chan error)
 	p.wg.Go(func() {
-		var err error
-		result, err = request()
+		c, err := p.acquire(ctx)
+		if err == nil {
+			stop := c.abandonIfSilent(cancel)
+			result, err = request(c)
+			stop()
+		}
 		select {
 		case done <- err:
 		case <-ctx.Done():
@@ -84,15 +94,24 @@ func detach[T any](ctx context.Context, p *Pool, request func() (T, error), disc
 	case err := <-done:
 		return result, err
 	case <-ctx.Done():
-		return zero, ctx.Err()
+		return zero, context.Cause(ctx)
 	}
 }
 
-func (p *Pool) openProducer(ctx context.Context, opts ProducerOptions) (*Producer, error) {
-	c, err := p.acquire(ctx)
-	if err != nil {
-		return nil, err
-	}
+// abandonIfSilent retires the client and cancels a request that begins now, if that outlasts its timeout on a silent link.
+// The client does not apply the timeout to a handshake, for which it waits a whole keepalive interval.
+func (c *client) abandonIfSilent(cancel context.CancelCauseFunc) (stop func() bool) {
+	began := time.Now()
+	return time.AfterFunc(c.timeout+c.pool.cfg.OperationTimeout/2, func() {
+		if c.pool.Breaker.SilentSince(began) {
+			c.pool.needsPreflight.Store(true)
+			c.retire()
+			cancel(c.finishRequest(began, errSilent))
+		}
+	}).Stop
+}
+
+func (c *client) openProducer(opts ProducerOptions) (_ *Producer, err error) {
 	pr := &Producer{client: c, onLost: opts.OnLost, OpenedAt: time.Now(), closed: make(chan struct{})}
 	pr.ctx, pr.cancel = context.WithCancelCause(context.Background())
 	pr.reserve(datacap.ProducerCost)
