@@ -20,7 +20,8 @@ import (
 )
 
 // forwarder forwards one topic on one route, with one send in flight. It has a goroutine only while it has a backlog
-// that it may send, or something to clean up. That goroutine owns the fields that are neither atomic nor guarded.
+// that it may send, or something to clean up, and not while it waits for a slot.
+// That goroutine owns the fields that are neither atomic nor guarded.
 type forwarder struct {
 	stream
 	memory memory.Charge // Uplink.mu guards it
@@ -112,6 +113,13 @@ func (f *forwarder) step() (busy bool) {
 	}
 	if f.blocked() {
 		return f.rest()
+	}
+	if !f.awaitBackoff() {
+		return true
+	}
+	if !f.takeSlot() { // thousands of topics can wait here, and no limit covers their stacks
+		f.setTimer(f.recordDoubtWhenDue())
+		return false
 	}
 	if f.open(next) {
 		f.resume(next)

@@ -50,11 +50,8 @@ func (f *forwarder) producerName(run uint64) string {
 	return route.ProducerName(f.progress.EdgeID, f.name.String(), lineage, f.cursorID+"."+strconv.FormatUint(run, 36), f.progress.Generation)
 }
 
-// open waits for its turn, and reports whether it has opened a producer for next.
+// open reports whether it has opened a producer for next. The forwarder must have a slot.
 func (f *forwarder) open(next *head) bool {
-	if !f.awaitBackoff() || !f.awaitSlot() {
-		return false
-	}
 	f.conn.previous.AwaitClose(f.ctx)
 	ticket := f.awaitAttempt()
 	if ticket == nil {
@@ -88,14 +85,14 @@ func (f *forwarder) open(next *head) bool {
 // openRoundTrips is the number of requests with which the client opens a producer.
 const openRoundTrips = 3
 
-// awaitSlot reports whether the forwarder has a slot for a producer. It keeps its place if it is interrupted.
-func (f *forwarder) awaitSlot() bool {
+// takeSlot reports whether the forwarder has a slot for a producer. If not, it has a place in the queue, and the grant wakes it.
+func (f *forwarder) takeSlot() bool {
 	if f.conn.slot == nil {
 		f.conn.slot = f.link.slots.request(f.route.High(), f.interrupt)
 	}
-	f.reporter.queued.Store(true)
-	defer f.reporter.queued.Store(false)
-	return f.await(f.conn.slot.ready, time.Time{})
+	granted := f.conn.slot.granted.Load()
+	f.reporter.queued.Store(!granted)
+	return granted
 }
 
 // awaitAttempt returns the permission of the circuit breaker and the pacer for an attempt to connect, or nil after it has waited.
@@ -202,5 +199,6 @@ func (f *forwarder) closeProducer() {
 	if c.slot != nil {
 		f.link.slots.release(c.slot)
 		c.slot = nil
+		f.reporter.queued.Store(false)
 	}
 }

@@ -32,17 +32,17 @@ type slotPool struct {
 
 // slot is a request for the right to have a producer.
 type slot struct {
-	ready     chan struct{} // closed when it is granted
 	high      bool
-	interrupt func() // called after yielding is set
+	granted   atomic.Bool
 	yielding  atomic.Bool
+	interrupt func() // called after granted or yielding is set
 
 	firstUsed, lastUsed time.Time // zero before the first send; guarded by slotPool.mu
 }
 
 // request queues a request. The caller must release it.
 func (p *slotPool) request(high bool, interrupt func()) *slot {
-	s := &slot{ready: make(chan struct{}), high: high, interrupt: interrupt}
+	s := &slot{high: high, interrupt: interrupt}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.queue = append(p.queue, s)
@@ -91,7 +91,8 @@ func (p *slotPool) balanceLocked() {
 		} else {
 			p.overtaken++
 		}
-		close(p.queue[i].ready)
+		p.queue[i].granted.Store(true)
+		p.queue[i].interrupt()
 		p.holders = append(p.holders, p.queue[i])
 		p.queue = slices.Delete(p.queue, i, i+1)
 	}

@@ -94,6 +94,20 @@ func TestContinuousSendersKeepProducerForTheirTurn(t *testing.T) {
 	})
 }
 
+func TestQueuedTopicsHaveNoGoroutine(t *testing.T) {
+	const topics = 10
+	fx := newFewProducersFixture(t, func(o *Options) { o.ProducerTurn = time.Hour })
+	for i := range topics {
+		fx.publish(fmt.Sprint("in-", i), 0, 3)
+		if i < fewProducers {
+			fx.awaitDrained(fmt.Sprint("in-", i))
+		} else {
+			fx.status(fmt.Sprint("in-", i), func(s TopicStatus) bool { return s.Queued })
+		}
+	}
+	fx.awaitResting()
+}
+
 func TestIdleOpenProducersTakeWhatTheyCountFor(t *testing.T) {
 	const topics = 300
 	if raceEnabled {
