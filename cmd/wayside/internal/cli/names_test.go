@@ -71,7 +71,7 @@ func TestCommandsReadMQTTNames(t *testing.T) {
 	b.command("topics stats home/attic/#").want(t, exit.OK, "public/default/attic", "showing a whole topic")
 	b.command("topics stats home/#").want(t, exit.Usage, "", "stored in attic, mqtt")
 	b.command("subscriptions list mqtt:garage/door").want(t, exit.OK, "wayside.mqtt", "showing a whole topic")
-	b.command("topics list").want(t, exit.OK, "MQTT messages are in attic, mqtt; see wayside mqtt topics\n", "")
+	b.command("topics list").want(t, exit.OK, "Topics that store MQTT messages: attic, mqtt; see wayside mqtt topics\n", "")
 }
 
 func TestProduceReachesMQTTSubscribers(t *testing.T) {

@@ -74,7 +74,7 @@ func listCommand(env *command.Env) *cobra.Command {
 		return topics, func() {
 			printTopics(env.Stdout, topics)
 			if storing, _ := env.MQTTTopics(ctx, b.client, "#"); len(storing) > 0 && len(args) == 0 { // A failure only omits the hint.
-				fmt.Fprintf(env.Stdout, "MQTT messages are in %s; see wayside mqtt topics\n", tty.Escape(command.ShortNames(storing)))
+				fmt.Fprintf(env.Stdout, "Topics that store MQTT messages: %s; see wayside mqtt topics\n", tty.Escape(command.ShortNames(storing)))
 			}
 		}, err
 	})
