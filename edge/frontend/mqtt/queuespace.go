@@ -186,7 +186,7 @@ func (qs *queueSet) sweepLocked() (memory int64) {
 		f.audiences = slices.Clone(slices.DeleteFunc(f.audiences, func(a *audience) bool { return a.total().Count == 0 }))
 	}
 	qs.cache = nil
-	qs.memory.Set(memory + int64(len(qs.all))*queueBytes)
+	qs.memory.Set(memory)
 	return memory
 }
 

@@ -16,8 +16,9 @@ import (
 	"wayside/edge/memory"
 )
 
-// sessionBytes is the memory of a session without its strings and subscriptions.
-const sessionBytes = 1000
+// sessionBytes is the memory of a session without its strings and subscriptions. It includes a queue, because
+// creating that cannot be refused.
+const sessionBytes = 1000 + queueBytes
 
 // packetIDBytes is the memory of an element of session.received.
 const packetIDBytes = 2
