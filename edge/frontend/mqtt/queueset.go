@@ -312,8 +312,17 @@ func (qs *queueSet) retryLocked() {
 // stalled reports whether the store refuses copies.
 func (qs *queueSet) stalled() bool { return qs.failure != nil }
 
-// congested reports whether routing has to wait until copies are durable.
-func (qs *queueSet) congested() bool { return qs.copying >= qs.srv.broker.Memory().Limit()/32 }
+// congested reports whether routing has to wait until copies are durable. If a compaction is behind, routing gets a
+// quarter of the bytes of its step. A flood would otherwise add dead entries faster than it frees them, and fill the store.
+func (qs *queueSet) congested() bool {
+	if qs.space.isBehind {
+		return qs.copying >= qs.stepBytes()/4
+	}
+	return qs.copying >= 2*qs.stepBytes()
+}
+
+// stepBytes returns the size of the copies that one step of a compaction makes.
+func (qs *queueSet) stepBytes() int64 { return qs.srv.broker.Memory().Limit() / 64 }
 
 func (qs *queueSet) wakeRouters() {
 	for _, l := range qs.srv.logs {

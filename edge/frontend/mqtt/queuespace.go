@@ -23,6 +23,7 @@ type queueSpace struct {
 	appended int64 // bytes since then
 	maxDead  int64 // see edge.StoreStats.MaxGarbage
 	isShort  bool  // see edge.StoreStats.OutOfSpace
+	isBehind bool  // the store is short of space, and a compaction is due
 	disk     edge.SpaceLimit
 
 	offset     int64       // bytes of all entries that the log has ever had
@@ -290,8 +291,13 @@ func (qs *queueSet) reclaimLocked(isStuck bool) {
 	// A message is moved at most once for half as many dead bytes, which bounds the writes. In a store that is
 	// short of space, it is an eighth.
 	dead := sp.offset - start.offset - live
+	isDue := dead > sp.threshold()+min(live, sp.limit/2, max(sp.maxDead, live/8))
+	if isBehind := isDue && sp.isShort; isBehind != sp.isBehind {
+		sp.isBehind = isBehind
+		qs.wakeRouters()
+	}
 	switch {
-	case dead <= sp.threshold()+min(live, sp.limit/2, max(sp.maxDead, live/8)):
+	case !isDue:
 	case isStuck:
 		qs.evictStartLocked()
 	case !sp.compacting && !qs.stalled():
@@ -334,7 +340,7 @@ func (qs *queueSet) trimLocked(log edge.Log, index int64, busy *bool) bool {
 // planLocked selects the messages of a compaction step, and returns them with their indexes. A moved message
 // takes space twice until the start of the log has passed it, so the step stays within half of maxDead from there.
 func (qs *queueSet) planLocked() (moves []*move, indexes []int64) {
-	sp, budget := &qs.space, qs.srv.broker.Memory().Limit()/64
+	sp, budget := &qs.space, qs.stepBytes()
 	audiences, _ := qs.lowestLocked()
 	if len(audiences) == 0 {
 		return nil, nil
