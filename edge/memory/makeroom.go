@@ -9,15 +9,16 @@ import (
 // the tolerance of the limit.
 const Large = 3 << 19
 
-// MakeRoom is called before n bytes are allocated. If n exceeds Large and would take the
+// MakeRoom is called before n bytes are allocated. If n exceeds Large and four times n would take the
 // process past the limit set with debug.SetMemoryLimit, it blocks for one garbage collection
 // and returns free pages to the system. It is safe for concurrent use.
 //
 // The runtime starts a collection only after an allocation has taken the heap past its goal.
 // With buffers of several MiB and a limit of a few dozen, the previous buffers would then still
-// be resident, although nothing refers to them.
+// be resident, although nothing refers to them. The factor leaves room for the pages that the store
+// maps while it copies such a buffer, which the runtime does not count.
 func MakeRoom(n int) {
-	if n > Large && !fits(uint64(n)) {
+	if n > Large && !fits(4*uint64(n)) {
 		debug.FreeOSMemory()
 	}
 }

@@ -16,6 +16,7 @@ func TestMakeRoomCollectsOnlyForLargeAllocationsOverTheLimit(t *testing.T) {
 	}{
 		{math.MaxInt64, 1 << 30, 0},
 		{1 << 30, 5 << 20, 0},
+		{1 << 30, 1 << 28, 1},
 		{1 << 30, 1 << 30, 1},
 		{1, Large, 0},
 		{1, Large + 1, 1},
