@@ -68,11 +68,14 @@ func (l *softLimit) update() {
 		{Name: "/memory/classes/heap/objects:bytes"},
 		{Name: "/gc/heap/live:bytes"},
 		{Name: "/gc/scan/total:bytes"},
+		{Name: "/memory/classes/heap/unused:bytes"},
 	}
 	metrics.Read(samples)
 	value := func(i int) int64 { return int64(samples[i].Value.Uint64()) }
-	total, released, free, objects, live, scanned := value(0), value(1), value(2), value(3), value(4), value(5)
-	debug.SetMemoryLimit(runtimeLimit(l.configured, total-released-free-objects+live, scanned))
+	total, released, free, objects, live, scanned, unused := value(0), value(1), value(2), value(3), value(4), value(5), value(6)
+	// New objects fill some of the free slots between live ones, so those are part of the headroom.
+	reusable := min(unused/4, minHeadroom*2/3)
+	debug.SetMemoryLimit(runtimeLimit(l.configured, total-released-free-objects+live-reusable, scanned))
 	runtime.AddCleanup(new(*byte), (*softLimit).update, l) // the next collection frees this object
 }
 
