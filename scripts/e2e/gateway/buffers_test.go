@@ -21,7 +21,7 @@ func startQuietSite(t *testing.T) *actor { return startQuietSiteWithMemory(t, 32
 const defaultMemoryMiB = 64
 
 func startQuietSiteWithMemory(t *testing.T, memoryMiB int) *actor {
-	s := startSite(t, settings{memoryMiB: memoryMiB, quotaMiB: 1024, whenFull: "hold"}, clouds{}.start(t))
+	s := startSite(t, settings{memoryMiB: memoryMiB, largeMessages: true, quotaMiB: 1024, whenFull: "hold"}, clouds{}.start(t))
 	ctx, cancel := context.WithCancel(t.Context())
 	a := newActor(ctx, s, 0, step{})
 	t.Cleanup(func() {

@@ -194,7 +194,7 @@ func sendGarbage(a *actor, p protocol) {
 
 func uploadSlowly(a *actor, p protocol) {
 	a.maybeUnauthorized()
-	n, size, perTick := pick(a.rng, 1, 3, 20), a.between(1<<20, 5_000_000), pick(a.rng, 1, 1000, 12_000)
+	n, size, perTick := pick(a.rng, 1, 3, 20), a.largeSize(1<<20), pick(a.rng, 1, 1000, 12_000)
 	a.describe("%d of %d bytes, at %d bytes per second", n, size, 10*perTick)
 	message := p.message(a.user, plainTarget(), 0, a.payload(size))
 	head := pick(a.rng, 300, size/2, size-1000)
@@ -234,10 +234,19 @@ func (a *actor) publish(p protocol, to target, connections, count, size int, int
 	})
 }
 
+// largeSize returns a size from least to nearly 5 MiB, or a fifth of that if limits.message_size is 1 MiB.
+func (a *actor) largeSize(least int) int {
+	size := a.between(least, 5_000_000)
+	if a.memoryMiB < defaultMemoryMiB && !a.largeMessages {
+		return size / 5
+	}
+	return size
+}
+
 func publishLarge(a *actor, p protocol) {
 	connections := a.between(1, 6)
 	to := pick(a.rng, plainTarget(), routedTarget(), ruledTarget(), cappedTarget())
-	a.publish(p, to, connections, 18/connections, a.between(2<<20, 5_000_000), time.Second)
+	a.publish(p, to, connections, 18/connections, a.largeSize(2<<20), time.Second)
 }
 
 // buildBacklog publishes more data than the store can hold to a topic whose backlog is not being consumed.

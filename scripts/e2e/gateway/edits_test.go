@@ -30,7 +30,7 @@ auth:
   anonymous_loopback_only: true
   basic: {htpasswd_file: $passwd}
 storage: {quota: ${quota}MiB, file_limit: ${file_limit}MiB, when_full: $when_full}
-limits: {memory: ${memory}MiB}
+limits: {memory: ${memory}MiB$message_size}
 namespaces:
   site/local: {deduplication: true}
   site/up: {deduplication: true}
@@ -141,6 +141,9 @@ func (s *site) writeConfig() {
 		"certificate": s.certificate, "passwd": s.file("passwd"), "when_full": s.whenFull,
 		"file_limit": strconv.Itoa(s.fileLimitMiB), "memory": strconv.Itoa(s.memoryMiB),
 		"url": "pulsar://" + s.cloud.link.Addr(), "cloud": s.cloud.namespace, "schema": s.file("reading.avsc"),
+	}
+	if s.largeMessages {
+		values["message_size"] = ", message_size: 5MiB"
 	}
 	if s.filters {
 		values["status"] = "status: {to: $cloud/wayside.status, every: 5s},"

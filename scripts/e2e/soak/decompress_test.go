@@ -75,7 +75,7 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 	meta.NumMessagesInBatch = proto.Int32(250_000)
 	publish(meta, batch)
 
-	p := harness.StartBroker(t, t.TempDir(), harness.Set(memoryLimit(smallLimitMiB), "edge.id=pump-7", "uplink.url="+cloud.URL,
+	p := harness.StartBroker(t, t.TempDir(), harness.Set(memoryLimit(smallLimitMiB), largeMessages, "edge.id=pump-7", "uplink.url="+cloud.URL,
 		"uplink.downlinks=[{from: commands, start: earliest}]")...)
 	peak := p.WatchMemory()
 	var r api.Status
@@ -98,7 +98,7 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	const routes, batched, large = 3, 250_000, 6
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=256MiB")...)
-	b := harness.StartBroker(t, t.TempDir(), harness.Set(memoryLimit(smallLimitMiB), "uplink.url="+cloud.URL,
+	b := harness.StartBroker(t, t.TempDir(), harness.Set(memoryLimit(smallLimitMiB), largeMessages, "uplink.url="+cloud.URL,
 		"uplink.routes=[{name: a, from: commands, to: a}, {name: b, from: commands, to: b, compression: lz4}, {name: c, from: commands, to: c, compression: zstd}]")...)
 	peak, publish := b.WatchMemory(), rawPublisher(t, b)
 	batch := func(key *string, payload []byte, n int) {

@@ -57,7 +57,7 @@ func (l largeBacklog) drain(t *testing.T) {
 	}
 
 	dir := t.TempDir()
-	settings := harness.Set(memoryLimit(limitMiB), "uplink.url=pulsar://"+link.Addr(), `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)
+	settings := harness.Set(memoryLimit(limitMiB), largeMessages, "uplink.url=pulsar://"+link.Addr(), `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)
 	p := harness.StartBroker(t, dir, settings...)
 	client, payload := p.Client(), make([]byte, 4_500_000)
 	_, _ = rand.Read(payload) // it never fails

@@ -29,6 +29,9 @@ const (
 )
 
 // memoryLimit returns the setting for a limits.memory of the given size.
+// largeMessages allows the default message size under a memory limit that is below the default.
+const largeMessages = "limits.message_size=5MiB"
+
 func memoryLimit(mib int) string { return fmt.Sprintf("limits.memory=%dMiB", mib) }
 
 // flood is a broker under test, with its clients and its peak memory.
@@ -47,7 +50,7 @@ func startFlood(t *testing.T, limitMiB int, args ...string) *flood {
 	pair := harness.CertificateFile(t)
 	f := &flood{t: t, dir: t.TempDir(), tlsAddr: harness.FreeAddr(), maxMiB: 1.25 * float64(limitMiB)}
 	f.args = append(harness.Set("listen.pulsar_tls="+f.tlsAddr, "tls.cert_file="+pair, "tls.key_file="+pair, "limits.connections=20000",
-		"topics.transactions=true", memoryLimit(limitMiB)), args...)
+		"topics.transactions=true", memoryLimit(limitMiB), largeMessages), args...)
 	t.Cleanup(f.disconnect)
 	f.start()
 	return f

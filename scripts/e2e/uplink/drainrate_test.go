@@ -71,7 +71,7 @@ func (c drainCase) measure(t *testing.T) {
 		link = append(link, "uplink.batch.size=2KiB")
 	}
 	b := harness.StartBroker(t, t.TempDir(), harness.Set(append(link, fmt.Sprintf("limits.memory=%dMiB", c.memoryMiB), "storage.quota=4GiB",
-		"edge.id=gateway-1", `uplink.routes=[{from: "in-*", to: `+target+"}]")...)...)
+		"limits.message_size=5MiB", "edge.id=gateway-1", `uplink.routes=[{from: "in-*", to: `+target+"}]")...)...)
 	harness.Run(t, "uplink", "pause", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	c.fill(t, b)
 	b.Stop()

@@ -102,7 +102,7 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"file limit against the default", "storage:\n  file_limit: 2MiB\n", "f.yaml:2:15: storage.file_limit: 2MiB is less than storage.quota (1GiB)"},
 		{"removed key in_flight", "uplink:\n  batch:\n    in_flight: 6\n", "f.yaml:3:5: uplink.batch.in_flight: this key is no longer needed; delete it (see CHANGELOG.md)"},
 		{"removed key messages", "uplink:\n  batch:\n    messages: 1000\n", "f.yaml:3:5: uplink.batch.messages: this key is no longer needed; delete it (see CHANGELOG.md)"},
-		{"messages too large for the memory", "limits:\n  memory: 16MiB\n", "default: limits.message_size: 5MiB exceeds a quarter of limits.memory (16MiB)"},
+		{"messages too large for the memory", "limits:\n  memory: 16MiB\n  message_size: 5MiB\n", "f.yaml:3:17: limits.message_size: 5MiB exceeds a quarter of limits.memory (16MiB)"},
 		{"anchor", "log:\n  level: &l info\n  format: json\n", "f.yaml:2:10: log.level: YAML anchors and aliases are not supported"},
 		{"two documents", "log: {level: info}\n---\nlog: {level: warn}\n", "f.yaml:2:1: multiple YAML documents are not supported"},
 		{"tabs", "log:\n\tlevel: info\n\tformat: json\n", "f.yaml:2:1: tab in indentation; use spaces\nf.yaml:3:1: tab in indentation; use spaces"},
@@ -188,6 +188,17 @@ func TestConfigPrecedence(t *testing.T) {
 }
 
 // An explicit empty URL switches the uplink off and keeps its routes.
+func TestDefaultMessageSizeFollowsTheMemoryLimit(t *testing.T) {
+	for limits, want := range map[string]int64{
+		"memory: 16MiB": 1 << 20, "memory: 63MiB": 1 << 20, "memory: 64MiB": 5 << 20, "memory: 32MiB, message_size: 5MiB": 5 << 20,
+	} {
+		cfg, err := Input{File: "f.yaml", Text: "limits: {" + limits + "}"}.Load(cmdtest.Env())
+		if err != nil || cfg.Limits.MessageSize != want {
+			t.Errorf("%s: limits.message_size is %d, want %d: %v", limits, cfg.Limits.MessageSize, want, err)
+		}
+	}
+}
+
 func TestEmptyUplinkURLKeepsRoutes(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, "uplink:\n  url: pulsar://cloud:6650\n  routes: [{from: a, to: b}]\n")
 	cfg, err := Load("f.yaml", []Override{{"--set", "uplink.url", ""}}, cmdtest.Env())
