@@ -136,8 +136,8 @@ auth:
   superuser_roles: []
 
 limits:
-  # Maximum message size on the wire, including metadata. At most a quarter of limits.memory. If that is below 64MiB,
-  # the default is 1MiB.
+  # Maximum message size on the wire, including metadata. At most a quarter of limits.memory. The default is 1MiB if
+  # limits.memory is below 64MiB.
   message_size: 5MiB
   # Limit for the process's anonymous memory (heap and stacks). Buffer sizes and the Go runtime's soft limit derive from
   # it. Total resident memory is up to 36MiB more. Connections, topics, subscriptions and other objects may use 36MiB of

@@ -187,8 +187,8 @@ func (l *Limits) keys() []setting.Key {
 	)
 	return []setting.Key{
 		{Path: "limits.message_size", Value: setting.Size(&l.MessageSize, 1<<10, 64<<20), Default: "5MiB",
-			Help: `Maximum message size on the wire, including metadata. At most a quarter of limits.memory. If that is
-			below 64MiB, the default is 1MiB.`},
+			Help: `Maximum message size on the wire, including metadata. At most a quarter of limits.memory. The default
+			is 1MiB if limits.memory is below 64MiB.`},
 		{Path: "limits.memory", Value: setting.Size(&l.Memory, minMemory, 1<<40), Default: "64MiB",
 			Help: `Limit for the process's anonymous memory (heap and stacks). Buffer sizes and the Go runtime's soft
 			limit derive from it. Total resident memory is up to 36MiB more. Connections, topics, subscriptions and
