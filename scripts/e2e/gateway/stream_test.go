@@ -276,11 +276,17 @@ func (st *stream) rollBack(n int) {
 	if st.fromCloud {
 		n = 0
 	}
-	st.optional, st.rolledBack = append(st.optional, span{n, st.sent}), st.sent
 	if st.filtered { // the backup may have queues of another priority
+		for _, s := range st.optional {
+			if len(st.moves) > 0 && s.last >= n { // in the backup, no route has selected these yet; see beginEdit
+				st.moves = append(st.moves, span{s.first, min(s.last, st.sent)})
+			}
+		}
 		st.moves = append(st.moves, span{st.sent, st.sent})
 		st.lastResult = 0
 	}
+	st.optional = append(st.optional, span{n, st.sent})
+	st.rolledBack = st.sent
 	if st.disconnect != nil {
 		st.disconnect()
 	}
