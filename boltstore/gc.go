@@ -518,6 +518,7 @@ func (r *reclaimer) deleteDeadBlocks(t *index.Topic) (found bool, err error) {
 				return nil
 			}
 			cb.changed = true
+			cb.evictOnCommit(ledger, keys)
 			return errors.Join(deleteKeys(ledger, keys), format.AddReclaimed(b, t.Number, lm.Info.Ledger, dead))
 		})
 	}

@@ -7,6 +7,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
@@ -31,7 +32,7 @@ func (r *reclaimer) purge() error {
 	r.store.allocator.tryReserve(0)
 	purged := false
 	err := r.store.committer.update(func(cb *commitBatch) (err error) {
-		cb.changed, err = purgeStep(cb.tx, purgeBlocks)
+		cb.changed, err = cb.purgeStep(purgeBlocks)
 		purged = cb.changed && err == nil
 		return err
 	})
@@ -59,15 +60,15 @@ func (r *reclaimer) skipDeleted() error {
 
 // purgeStep deletes at most budget blocks of the first deleted topic or ledger, and its bucket once
 // it is empty. It reports whether there was anything to purge.
-func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
-	deleted := tx.Bucket(format.BucketDeleted)
+func (cb *commitBatch) purgeStep(budget int) (bool, error) {
+	deleted := cb.tx.Bucket(format.BucketDeleted)
 	path, value := deleted.Cursor().First()
 	if path == nil {
 		return false, nil
 	}
 	path = bytes.Clone(path)
 	const keyLen = 8
-	topic := format.LookupBucket(tx.Bucket(format.BucketTopics), path[:min(keyLen, len(path))])
+	topic := format.LookupBucket(cb.tx.Bucket(format.BucketTopics), path[:min(keyLen, len(path))])
 	validPath := len(path) == keyLen || len(path) == 2*keyLen
 	if topic == nil || !validPath || !format.ValidDeletion(path, value) {
 		return true, format.DeleteKey(deleted, path)
@@ -75,9 +76,9 @@ func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
 	var done bool
 	var err error
 	if len(path) == keyLen {
-		done, err = purgeTopic(tx, topic.Bucket(format.BucketBlocks), path, budget)
+		done, err = cb.purgeTopic(topic.Bucket(format.BucketBlocks), path, budget)
 	} else {
-		_, done, err = purgeLedger(topic.Bucket(format.BucketBlocks), path[keyLen:], budget)
+		_, done, err = cb.purgeLedger(topic.Bucket(format.BucketBlocks), path[keyLen:], budget)
 	}
 	if err != nil || !done {
 		return true, err
@@ -86,25 +87,25 @@ func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
 }
 
 // purgeTopic deletes the ledgers in blocks, which may be nil, one by one, and then the topic.
-func purgeTopic(tx *bbolt.Tx, blocks *bbolt.Bucket, key []byte, budget int) (bool, error) {
+func (cb *commitBatch) purgeTopic(blocks *bbolt.Bucket, key []byte, budget int) (bool, error) {
 	for blocks != nil {
 		k, _ := blocks.Cursor().First()
 		if k == nil {
 			break
 		}
-		left, done, err := purgeLedger(blocks, bytes.Clone(k), budget)
+		left, done, err := cb.purgeLedger(blocks, bytes.Clone(k), budget)
 		if err != nil || !done {
 			return false, err
 		}
 		budget = left
 	}
-	return true, tx.Bucket(format.BucketTopics).DeleteBucket(key)
+	return true, cb.tx.Bucket(format.BucketTopics).DeleteBucket(key)
 }
 
 // purgeLedger deletes at most budget blocks of a ledger, and its bucket once it is empty. It
 // returns the remaining budget and whether the ledger is gone. It collects the keys first, because
 // a bbolt cursor skips keys if its bucket changes.
-func purgeLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error) {
+func (cb *commitBatch) purgeLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error) {
 	ledger := format.LookupBucket(blocks, key)
 	if ledger == nil {
 		return budget, true, format.DeleteKey(blocks, key)
@@ -115,10 +116,27 @@ func purgeLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error
 	for ; k != nil && len(keys) < budget; k, _ = c.Next() {
 		keys = append(keys, bytes.Clone(k))
 	}
+	cb.evictOnCommit(ledger, keys)
 	if k == nil {
 		return budget - len(keys), true, blocks.DeleteBucket(key)
 	}
 	return 0, false, deleteKeys(ledger, keys)
+}
+
+// minEvictedBlock is the size up to which Linux maps the neighbors of a page anyway (fault_around_bytes).
+const minEvictedBlock = 64 << 10
+
+// evictOnCommit drops the large ones among the blocks that are about to be deleted from the page cache. Linux may cache
+// such a block in folios of up to 2 MiB, and maps a whole folio for any page of it. Once bbolt has reused the pages, a
+// transaction that reads a few of them would add many MiB to the resident set.
+func (cb *commitBatch) evictOnCommit(ledger *bbolt.Bucket, keys [][]byte) {
+	for _, key := range keys {
+		block := ledger.Bucket(key)
+		if size := len(format.GetValue(block, format.KeyValue)); size > minEvictedBlock {
+			offset := int64(block.Root()) * boltfile.PageSize
+			cb.onCommit = append(cb.onCommit, func() { vfs.Evict(cb.store.allocator.space.handle, offset, int64(size)+boltfile.PageSize) })
+		}
+	}
 }
 
 // dropIfEmpty deletes a volume that has no ledgers. A file that was set aside is closed but kept.

@@ -1,13 +1,16 @@
 package boltstore
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"unsafe"
 
 	"go.etcd.io/bbolt"
+	"golang.org/x/sys/unix"
 
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
@@ -83,4 +86,35 @@ func TestRotationReleasesPagesWhileItCopies(t *testing.T) {
 		}
 		return err
 	}))
+}
+
+func TestDeletedLargeMessageLeavesThePageCache(t *testing.T) {
+	const size = 4 << 20
+	o := testOptions(t)
+	dir, err := os.MkdirTemp("/var/tmp", "wayside-") // t.TempDir is in memory
+	must(t, err)
+	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
+	o.Path = dir
+	var fs unix.Statfs_t
+	if must(t, unix.Statfs(o.Path, &fs)); fs.Type == unix.TMPFS_MAGIC {
+		t.Skip("the page cache is the only copy of a file on tmpfs")
+	}
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "c")
+	must(t, await(func(done func(error)) {
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: make([]byte, size)}, func(_ edge.Entry, err error) { done(err) })
+	}))
+	must(t, onCommitter(s, s.checkpointer.flushAll))
+	must(t, await(func(done func(error)) { s.DeleteLog(topicName("a"), done) }))
+	pages := make([]byte, size/os.Getpagesize())
+	must(t, onCommitter(s, func() error {
+		err := s.reclaimer.purge()
+		if _, _, errno := unix.Syscall(unix.SYS_MINCORE, s.main.DB.Info().Data, size, uintptr(unsafe.Pointer(&pages[0]))); errno != 0 {
+			return errno
+		}
+		return err
+	}))
+	if cached := bytes.Count(pages, []byte{1}) * os.Getpagesize(); cached > size/4 {
+		t.Errorf("%d of the main file's first %d bytes are cached, want at most a quarter", cached, size)
+	}
 }

@@ -76,6 +76,9 @@ func SyncAndEvict(f *os.File, n int64) error {
 	return nil
 }
 
+// Evict asks Linux to drop n bytes of f, from an offset on, from the page cache. Pages that are dirty or mapped stay.
+func Evict(f *os.File, offset, n int64) { _ = unix.Fadvise(int(f.Fd()), offset, n, unix.FADV_DONTNEED) }
+
 // IsUnlinked reports whether an open file has been deleted, so that writes to it would be lost.
 //
 // It requests only the link count. Since Linux 6.13, querying a file's timestamps makes the next
