@@ -819,6 +819,13 @@ func TestSecondMoveOfTheCursorFurtherBackIsNoticed(t *testing.T) {
 	}
 }
 
+func TestDropAfterALostTailIsSyncedBeforeTheNextSend(t *testing.T) {
+	const seed = 339680824
+	if err := simulate(seed, faultsOf(seed), intact); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestModelFailsWithoutARule(t *testing.T) {
 	for name, c := range map[string]struct {
 		mutation mutation

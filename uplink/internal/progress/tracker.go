@@ -42,6 +42,9 @@ func Load(s State, log Log) (t Tracker, rewound bool) {
 	t.Next = min(t.Next, log.End)
 	t.At = edge.Min(t.At, log.Last)
 	t.incarnation = log.Incarnation
+	if s.incarnation != log.Incarnation && t.At.Less(log.First) {
+		t.Next = min(t.Next, log.FirstIndex) // after a lost tail, new messages have reused its indexes
+	}
 	switch {
 	case !s.Acked.Less(log.First):
 		t.Next = 0
