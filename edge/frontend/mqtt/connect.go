@@ -196,7 +196,8 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 		s.sessions.add(sess)
 	}
 	sess.attachLocked(c)
-	sess.expiry, sess.will = expiry, w
+	sess.expiry = expiry
+	sess.setWillLocked(w)
 	s.connected++
 	c.state.timer = s.afterFuncLocked(c.keepAlive, c.checkAliveLocked)
 	// A client that cannot be stored is refused only if it would lose a new persistent session.
@@ -320,6 +321,10 @@ func (r *sessionRequest) reserveLocked(sess, old *session) error {
 func (r *sessionRequest) reserveWill(sess *session) (*will, error) {
 	w := &will{id: newID(), identity: new(r.identity), delay: time.Duration(r.WillDelay) * time.Second, memory: r.holder.NewCharge()}
 	w.msg = &message{Message: *r.Will, sender: sess.shownID(), owner: r.owner}
+	const remedy = "send smaller wills, delete unused sessions, or raise storage.quota"
+	if err := r.srv.broker.Pressure().CheckQuota(r.srv.willQuota, r.owner, w.msg.size(), "bytes of MQTT wills", remedy); err != nil {
+		return nil, err
+	}
 	if sess.persistent && w.delay > 0 {
 		w.memory = r.srv.broker.Memory().Pinned().NewOwnedCharge(w.msg.owner, memory.KindSessions)
 	}

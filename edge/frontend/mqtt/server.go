@@ -67,6 +67,7 @@ type Server struct {
 	connected int // connections that have a session
 
 	sessions      sessionTable
+	willQuota     *memory.Quota // see newWillQuota
 	subscriptions filter.Trie[*subscription]
 	groups        map[string][]*group // keyed by name
 	retained      retainedStore
@@ -116,9 +117,11 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	}
 	s.namesSize = b.Memory().Objects().NewCharge()
 	s.fitNames() // Names can arrive before the first maintenance.
+	stats := store.Stats()
+	s.willQuota = newWillQuota(&stats)
 	s.checkpointBytes = maxCheckpointBytes
-	if store.Stats().Quota > 0 {
-		s.checkpointBytes = min(s.checkpointBytes, store.Stats().Quota/16)
+	if stats.Quota > 0 {
+		s.checkpointBytes = min(s.checkpointBytes, stats.Quota/16)
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.logLimiter.Log, s.retained.srv, s.loader.srv = o.Logger, s, s

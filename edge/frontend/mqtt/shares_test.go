@@ -127,6 +127,25 @@ func TestDelayedWillsOfOneRoleLeaveRoomAlsoAfterRestart(t *testing.T) {
 	s.wantServed(s.connectAs("app"))
 }
 
+func TestWillsTakeAnEighthOfASmallStore(t *testing.T) {
+	const quota, size = 32 << 20, 65_000
+	b, s := startScene(t, V5, onDisk(quota))
+	flood := func(round string) int {
+		return s.leaveSessions(func(name string) Packet {
+			p := s.withWill(s.persistent(round+name), WillDelay.Int(3000))
+			p.Will.Payload = strings.Repeat("w", size)
+			return p
+		}, func(*Client) {})
+	}
+	n, fit := flood("first"), quota/8/size
+	s.require(n > fit*3/4 && n <= fit, "%d sessions were admitted, of %d that fit", n, fit)
+	problem := b.brokerProblem("limit_reached")
+	s.require(strings.Contains(problem, "bytes of MQTT wills"), "health says %q", problem)
+	b.restart(s)
+	n = flood("second")
+	s.require(n == 0, "%d more sessions were admitted after the restart", n)
+}
+
 func TestAbsentSessionsLeaveRoomForTopicsAndOtherHosts(t *testing.T) {
 	b, s := startScene(t, V5, withMemoryLimit(4<<20))
 	s.leaveSessions(func(name string) Packet { return s.persistent(name) }, func(c *Client) {

@@ -254,16 +254,17 @@ func (s *Server) resumeTimers() error {
 			copy(w.identity.Fingerprint[:], stored.Fingerprint)
 		}
 		if sess := s.sessions.persistent[r.Session]; sess != nil && sess.will == nil {
-			w.memory = s.broker.Memory().Pinned().NewOwnedCharge(sess.memory.Owner(), memory.KindSessions)
+			m.owner = sess.memory.Owner()
+			w.memory = s.broker.Memory().Pinned().NewOwnedCharge(m.owner, memory.KindSessions)
 			w.memory.Set(m.size())
-			sess.will = w
+			sess.setWillLocked(w)
 			return true
 		}
 		gone := &session{srv: s, id: r.Session, clientID: r.ClientID, concealedID: r.ConcealedID}
 		if w.identity != nil {
 			gone.setOwner(*w.identity)
 		}
-		gone.will = w
+		gone.setWillLocked(w)
 		gone.publishWillLocked()
 		return true
 	})

@@ -1,6 +1,8 @@
 package mqtt
 
 import (
+	"cmp"
+	"math"
 	"time"
 
 	"wayside/edge"
@@ -18,18 +20,35 @@ type will struct {
 	memory   memory.Charge
 }
 
-func (w *will) release() {
+// newWillQuota returns the quota of all wills, in bytes: an eighth of what the store can hold. Their memory alone would
+// let them fill a small store. The minimum keeps a disk that is full at the start from locking out clients.
+func newWillQuota(store *edge.StoreStats) *memory.Quota {
+	const minBytes = 2 << 20
+	return memory.NewQuota(max(cmp.Or(store.Capacity, math.MaxInt64)/8, minBytes))
+}
+
+// setWillLocked sets the will of a session that has none, and adds it to the quota. w may be nil.
+func (sess *session) setWillLocked(w *will) {
+	if sess.will = w; w != nil {
+		sess.srv.willQuota.Add(w.msg.owner, w.msg.size())
+	}
+}
+
+// takeWillLocked removes the session's will from memory, but not from the store.
+func (sess *session) takeWillLocked() {
+	w := sess.will
+	sess.will = nil
 	if w.timer != nil {
 		w.timer.Stop()
 	}
+	sess.srv.willQuota.Add(w.msg.owner, -w.msg.size())
 	w.memory.Release()
 }
 
 // discardWillLocked removes the session's will, if it has one.
 func (sess *session) discardWillLocked() {
 	if w := sess.will; w != nil {
-		sess.will = nil
-		w.release()
+		sess.takeWillLocked()
 		sess.srv.state.Delete(willKey(w.id))
 		sess.srv.state.Flush(nil)
 	}
@@ -72,8 +91,7 @@ func (sess *session) publishWillLocked() {
 		sess.dropWillLocked()
 		return
 	}
-	sess.will = nil
-	w.release()
+	sess.takeWillLocked()
 	if s.closing {
 		return
 	}
