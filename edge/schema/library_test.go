@@ -124,6 +124,9 @@ func compareWithLibrary(t *testing.T, choices []byte) (both, fits bool) {
 		if ourErr != nil || theirErr != nil {
 			return false, false
 		}
+		if library.CheckCompatibility(theirs[i], theirs[i]) != nil { // unlike Java, it prefers an alias to a name in a union
+			return false, false
+		}
 		if ours[i], ourErr = avro.Parse([]byte(toJSON(parsed))); ourErr != nil {
 			t.Fatalf("%s: %v", toJSON(parsed), ourErr)
 		}
