@@ -30,20 +30,18 @@ func (s *server) limitMemory() error {
 // site stays small. A higher limit trades more memory for speed.
 func gcPercent(memory int64) int { return int(min(max(100*memory/(64<<20), 100), 400)) }
 
-// The runtime's limit counts about 3 MiB that never become resident, such as the hash table of the profiler.
 const (
-	usualExcess = 2 << 20 // With this much over limits.memory, the process stays below limits.memory.
-	maxExcess   = 5 << 20 // With this much, the total with the program's pages stays within 36 MiB more.
+	// usualExcess lets the process come close to limits.memory. The runtime's limit counts about 3 MiB that never become
+	// resident, such as the hash table of the profiler.
+	usualExcess = 2 << 20
 	minHeadroom = 3 << 20 // The runtime's limit exceeds the memory in use by at least this much.
 )
 
-// runtimeLimit returns the runtime's memory limit. used is the memory that the last collection could not free, and
-// scanned is the part of it that a collection must scan, in bytes. The collector gets room in proportion to its work
-// as far as maxExcess permits, and always enough that it does not run continuously.
-func runtimeLimit(configured, used, scanned int64) int64 {
+// runtimeLimit returns the runtime's memory limit, in bytes. used is the memory that the last collection could not free.
+// The collector always gets enough room that it does not run continuously.
+func runtimeLimit(configured, used int64) int64 {
 	least := used + minHeadroom + configured/32 // the runtime keeps 3% of its limit free
-	wanted := min(used+minHeadroom+scanned/2, configured+maxExcess)
-	return max(configured+usualExcess, wanted, least)
+	return max(configured+usualExcess, least)
 }
 
 // softLimit applies runtimeLimit after each garbage collection.
@@ -67,15 +65,14 @@ func (l *softLimit) update() {
 		{Name: "/memory/classes/heap/free:bytes"},
 		{Name: "/memory/classes/heap/objects:bytes"},
 		{Name: "/gc/heap/live:bytes"},
-		{Name: "/gc/scan/total:bytes"},
 		{Name: "/memory/classes/heap/unused:bytes"},
 	}
 	metrics.Read(samples)
 	value := func(i int) int64 { return int64(samples[i].Value.Uint64()) }
-	total, released, free, objects, live, scanned, unused := value(0), value(1), value(2), value(3), value(4), value(5), value(6)
+	total, released, free, objects, live, unused := value(0), value(1), value(2), value(3), value(4), value(5)
 	// New objects fill some of the free slots between live ones, so those are part of the headroom.
 	reusable := min(unused/4, minHeadroom*2/3)
-	debug.SetMemoryLimit(runtimeLimit(l.configured, total-released-free-objects+live-reusable, scanned))
+	debug.SetMemoryLimit(runtimeLimit(l.configured, total-released-free-objects+live-reusable))
 	runtime.AddCleanup(new(*byte), (*softLimit).update, l) // the next collection frees this object
 }
 

@@ -10,9 +10,9 @@ import (
 )
 
 func TestRuntimeLimitLeavesTheCollectorRoom(t *testing.T) {
-	for _, c := range []struct{ used, scanned, want int64 }{{10, 2, 66}, {45, 30, 66}, {50, 30, 68}, {60, 36, 69}, {63, 2, 68}, {80, 36, 85}} {
-		if got := runtimeLimit(64<<20, c.used<<20, c.scanned<<20); got != c.want<<20 {
-			t.Errorf("the limit is %s if %d MiB are used and %d MiB scanned, want %d MiB", units.FormatSize(got), c.used, c.scanned, c.want)
+	for _, c := range []struct{ used, want int64 }{{10, 66}, {60, 66}, {63, 68}, {80, 85}} {
+		if got := runtimeLimit(64<<20, c.used<<20); got != c.want<<20 {
+			t.Errorf("the limit is %s if %d MiB are used, want %d MiB", units.FormatSize(got), c.used, c.want)
 		}
 	}
 }
