@@ -408,3 +408,18 @@ func TestBackupWhenMetadataExceedsTheRotationThreshold(t *testing.T) {
 	}
 	wantEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "t39"), stored)
 }
+
+// A volume with most of a small store's room could not be relocated, so its deleted entries would keep their space.
+func TestSmallStoreCanBeFilledAgainAfterABackup(t *testing.T) {
+	o := testOptions(t)
+	o.Quota, o.FileLimit = 40<<20, 48<<20
+	s := mustOpen(t, o)
+	kept := fillBytes(t, mustOpenLog(t, s, "kept", "sub"), 14<<20)
+	fillBytes(t, mustOpenLog(t, s, "deleted", "sub"), 20<<20)
+	must(t, onCommitter(s, s.checkpointer.flushAll))
+	target := filepath.Join(t.TempDir(), "b")
+	must(t, restoreTo(t.Context(), s, target))
+	wantEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "kept"), kept)
+	must(t, await(func(done func(error)) { s.DeleteLog(topicName("deleted"), done) }))
+	fillBytes(t, mustOpenLog(t, s, "new", "sub"), 20<<20)
+}

@@ -20,7 +20,7 @@ import (
 
 // A backup of a running store is a snapshot between two commits. In one bounded step, the committer
 // pins the journal, copies the main file within the data directory and opens the volumes. A large
-// main file is rotated first, so that only metadata has to be copied. The caller of Backup then
+// main file is rotated first, so that only metadata has to be copied, except in a small store. The caller of Backup then
 // copies the files to the target.
 
 // snapshotRequest asks the committer for a snapshot.
@@ -34,6 +34,8 @@ const (
 	// maxSnapshotMain is the maximum number of used bytes, excluding topic metadata, in a main file
 	// that is copied without rotation.
 	maxSnapshotMain = 8 << 20
+	// maxUnrotatedMain is the size up to which the main file of a small store grows; see minVolume.
+	maxUnrotatedMain = volumesPerStore * minVolume
 	// snapshotFileName names the temporary copy of the main file. Open deletes a leftover one.
 	snapshotFileName = format.FilePrefix + "frozen" + format.TempSuffix
 )
@@ -98,7 +100,7 @@ func (s *Store) Backup(ctx context.Context, sink BackupSink) error {
 func (s *snapshotter) prefetchMain() {
 	if f, err := os.Open(s.store.table.Files.MainFile().Path); err == nil {
 		defer f.Close()
-		_, _ = io.CopyN(io.Discard, f, maxSnapshotMain)
+		_, _ = io.CopyN(io.Discard, f, maxUnrotatedMain)
 	}
 }
 
@@ -148,7 +150,17 @@ func (s *snapshotter) maxMainBytes() int64 {
 // rotation is enough: what remains is metadata, which another would only copy again.
 func (s *snapshotter) awaitsRotation() bool {
 	req := s.request.Load()
-	return req != nil && req.main == s.store.main.Number && s.store.allocator.space.used > s.maxMainBytes()
+	if req == nil || s.mainFillsStore() {
+		return false
+	}
+	return req.main == s.store.main.Number && s.store.allocator.space.used > s.maxMainBytes()
+}
+
+// mainFillsStore reports whether the main file takes so much of a small store that it must not become a volume. Garbage
+// collection would have no room to relocate it, so its deleted entries would keep their space.
+func (s *snapshotter) mainFillsStore() bool {
+	used := s.store.allocator.space.used
+	return used > s.store.capacity.dataSpace()/4 && used <= maxUnrotatedMain
 }
 
 // shrinkMain runs one step toward rotating a main file that is too large to copy. ready reports
@@ -203,6 +215,9 @@ func (s *snapshotter) copyMain(b *backup.Backup) error {
 	release := func() error { return errors.Join(f.Close(), os.Remove(path)) }
 	b.AddMain(s.store.main.Number, s.store.ids.LeaseEnd, f, sp.used, release)
 	_, err = io.CopyBuffer(struct{ io.Writer }{f}, io.NewSectionReader(sp.handle, 0, sp.used), make([]byte, 256<<10))
+	if vfs.IsFull(err) {
+		return fmt.Errorf("%w: no space for a temporary copy of the main file (%d bytes); free disk space, or stop the broker and retry", edge.ErrStoreFull, sp.used)
+	}
 	return err
 }
 
