@@ -131,8 +131,12 @@ const minEvictedBlock = 64 << 10
 // transaction that reads a few of them would add many MiB to the resident set.
 func (cb *commitBatch) evictOnCommit(ledger *bbolt.Bucket, keys [][]byte) {
 	for _, key := range keys {
-		block := ledger.Bucket(key)
-		if size := len(format.GetValue(block, format.KeyValue)); size > minEvictedBlock {
+		block, size := ledger.Bucket(key), 0
+		_ = boltfile.CatchFaults(func() error { // a damaged block must still be deleted
+			size = len(format.GetValue(block, format.KeyValue))
+			return nil
+		})
+		if size > minEvictedBlock {
 			offset := int64(block.Root()) * boltfile.PageSize
 			cb.onCommit = append(cb.onCommit, func() { vfs.Evict(cb.store.allocator.space.handle, offset, int64(size)+boltfile.PageSize) })
 		}
