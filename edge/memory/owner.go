@@ -189,15 +189,21 @@ func (h *usageTable) describeLargest(format func(int64) string) string {
 // Quota shares a limit other than memory, such as a number of sessions, among owners by the same
 // rule as accounts do. It is safe for concurrent use.
 type Quota struct {
+	mu    sync.Mutex // before held.mu
 	limit int64
-
-	mu   sync.Mutex // before held.mu
-	used int64
-	held usageTable
+	used  int64
+	held  usageTable
 }
 
 // NewQuota returns an unused quota of limit units.
 func NewQuota(limit int64) *Quota { return &Quota{limit: limit} }
+
+// SetLimit changes the limit. Units that are in use stay so, even above it.
+func (q *Quota) SetLimit(limit int64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.limit = limit
+}
 
 // Fits reports whether o may take n more units and still leave room for smaller holders.
 func (q *Quota) Fits(o *Owner, n int64) bool {

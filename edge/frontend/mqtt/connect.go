@@ -293,7 +293,7 @@ func (r *sessionRequest) prepareLocked() (*session, *will, error) {
 	var w *will
 	err := r.reserveLocked(sess, old)
 	if err == nil && r.Will != nil {
-		w, err = r.reserveWill(sess)
+		w, err = r.reserveWill(sess, old)
 	}
 	if err != nil {
 		sess.memory.Release()
@@ -317,13 +317,19 @@ func (r *sessionRequest) reserveLocked(sess, old *session) error {
 }
 
 // reserveWill returns the will with its memory charged. Only one that is delayed in a persistent
-// session outlives the connection.
-func (r *sessionRequest) reserveWill(sess *session) (*will, error) {
+// session outlives the connection. old is the session that has the client ID, or nil.
+func (r *sessionRequest) reserveWill(sess, old *session) (*will, error) {
 	w := &will{id: newID(), identity: new(r.identity), delay: time.Duration(r.WillDelay) * time.Second, memory: r.holder.NewCharge()}
 	w.msg = &message{Message: *r.Will, sender: sess.shownID(), owner: r.owner}
-	const remedy = "send smaller wills, delete unused sessions, or raise storage.quota"
-	if err := r.srv.broker.Pressure().CheckQuota(r.srv.willQuota, r.owner, w.msg.size(), "bytes of MQTT wills", remedy); err != nil {
-		return nil, err
+	growth := w.msg.size()
+	if old != nil && old.will != nil {
+		growth -= old.will.msg.size()
+	}
+	if growth > 0 {
+		const remedy = "send smaller wills, delete unused sessions, or give the store more room"
+		if err := r.srv.broker.Pressure().CheckQuota(r.srv.willQuota, r.owner, growth, "bytes of MQTT wills", remedy); err != nil {
+			return nil, err
+		}
 	}
 	if sess.persistent && w.delay > 0 {
 		w.memory = r.srv.broker.Memory().Pinned().NewOwnedCharge(w.msg.owner, memory.KindSessions)

@@ -54,6 +54,7 @@ func (s *Server) fitToStore() {
 	defer s.mu.Unlock()
 	s.queues.maintainLocked(store)
 	s.retained.fitLocked(&store)
+	s.willQuota.SetLimit(willLimit(&store))
 	s.retained.table.LimitGarbage(store.MaxGarbage())
 	s.state.LimitGarbage(store.MaxGarbage())
 }

@@ -67,7 +67,7 @@ type Server struct {
 	connected int // connections that have a session
 
 	sessions      sessionTable
-	willQuota     *memory.Quota // see newWillQuota
+	willQuota     *memory.Quota // see willLimit
 	subscriptions filter.Trie[*subscription]
 	groups        map[string][]*group // keyed by name
 	retained      retainedStore
@@ -118,7 +118,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.namesSize = b.Memory().Objects().NewCharge()
 	s.fitNames() // Names can arrive before the first maintenance.
 	stats := store.Stats()
-	s.willQuota = newWillQuota(&stats)
+	s.willQuota = memory.NewQuota(willLimit(&stats))
 	s.checkpointBytes = maxCheckpointBytes
 	if stats.Quota > 0 {
 		s.checkpointBytes = min(s.checkpointBytes, stats.Quota/16)

@@ -130,12 +130,13 @@ func TestDelayedWillsOfOneRoleLeaveRoomAlsoAfterRestart(t *testing.T) {
 func TestWillsTakeAnEighthOfASmallStore(t *testing.T) {
 	const quota, size = 32 << 20, 65_000
 	b, s := startScene(t, V5, onDisk(quota))
+	login := func(name string) Packet {
+		p := s.withWill(s.persistent(name), WillDelay.Int(3000))
+		p.Will.Payload = strings.Repeat("w", size)
+		return p
+	}
 	flood := func(round string) int {
-		return s.leaveSessions(func(name string) Packet {
-			p := s.withWill(s.persistent(round+name), WillDelay.Int(3000))
-			p.Will.Payload = strings.Repeat("w", size)
-			return p
-		}, func(*Client) {})
+		return s.leaveSessions(func(name string) Packet { return login(round + name) }, func(*Client) {})
 	}
 	n, fit := flood("first"), quota/8/size
 	s.require(n > fit*3/4 && n <= fit, "%d sessions were admitted, of %d that fit", n, fit)
@@ -144,6 +145,7 @@ func TestWillsTakeAnEighthOfASmallStore(t *testing.T) {
 	b.restart(s)
 	n = flood("second")
 	s.require(n == 0, "%d more sessions were admitted after the restart", n)
+	s.connect(login("first0")).Ping() // its will replaces one that is counted
 }
 
 func TestAbsentSessionsLeaveRoomForTopicsAndOtherHosts(t *testing.T) {

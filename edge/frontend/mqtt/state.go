@@ -264,7 +264,7 @@ func (s *Server) resumeTimers() error {
 		if w.identity != nil {
 			gone.setOwner(*w.identity)
 		}
-		gone.setWillLocked(w)
+		gone.setWillLocked(w) // publishing takes it out of the quota again
 		gone.publishWillLocked()
 		return true
 	})

@@ -20,11 +20,13 @@ type will struct {
 	memory   memory.Charge
 }
 
-// newWillQuota returns the quota of all wills, in bytes: an eighth of what the store can hold. Their memory alone would
-// let them fill a small store. The minimum keeps a disk that is full at the start from locking out clients.
-func newWillQuota(store *edge.StoreStats) *memory.Quota {
-	const minBytes = 2 << 20
-	return memory.NewQuota(max(cmp.Or(store.Capacity, math.MaxInt64)/8, minBytes))
+// minWillQuota is the least room for wills, in bytes. It keeps a full disk from locking out clients.
+const minWillQuota = 4 << 20
+
+// willLimit returns the bytes that all wills may take: an eighth of what the store can hold. Their memory alone would let
+// them fill a small store.
+func willLimit(store *edge.StoreStats) int64 {
+	return max(cmp.Or(store.Capacity, math.MaxInt64)/8, minWillQuota)
 }
 
 // setWillLocked sets the will of a session that has none, and adds it to the quota. w may be nil.
