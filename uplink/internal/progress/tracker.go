@@ -42,8 +42,8 @@ func Load(s State, log Log) (t Tracker, rewound bool) {
 	t.Next = min(t.Next, log.End)
 	t.At = edge.Min(t.At, log.Last)
 	t.incarnation = log.Incarnation
-	if s.incarnation != log.Incarnation && t.At.Less(log.First) {
-		t.Next = min(t.Next, log.FirstIndex) // after a lost tail, new messages have reused its indexes
+	if s.incarnation != log.Incarnation && t.At.Less(log.First) && log.First != edge.Latest {
+		t.Next = 0 // after a lost tail, the backlog has reused indexes below it
 	}
 	switch {
 	case !s.Acked.Less(log.First):
