@@ -31,9 +31,9 @@ func (s *server) limitMemory() error {
 func gcPercent(memory int64) int { return int(min(max(100*memory/(64<<20), 100), 400)) }
 
 const (
-	// usualExcess lets the process come close to limits.memory. The runtime's limit counts about 3 MiB that never become
+	// nonResident lets the process come close to limits.memory. The runtime's limit counts about 3 MiB that never become
 	// resident, such as the hash table of the profiler.
-	usualExcess = 2 << 20
+	nonResident = 2 << 20
 	minHeadroom = 3 << 20 // The runtime's limit exceeds the memory in use by at least this much.
 )
 
@@ -41,7 +41,7 @@ const (
 // The collector always gets enough room that it does not run continuously.
 func runtimeLimit(configured, used int64) int64 {
 	least := used + minHeadroom + configured/32 // the runtime keeps 3% of its limit free
-	return max(configured+usualExcess, least)
+	return max(configured+nonResident, least)
 }
 
 // softLimit applies runtimeLimit after each garbage collection.

@@ -26,7 +26,7 @@ func TestRuntimeLimitIsUpdatedAfterEachCollection(t *testing.T) {
 		debug.SetMemoryLimit(1 << 40)
 		cmdtest.Eventually(t, "the limit to be updated", func() bool {
 			runtime.GC()
-			return debug.SetMemoryLimit(-1) == l.configured+usualExcess
+			return debug.SetMemoryLimit(-1) == l.configured+nonResident
 		})
 	}
 }
