@@ -71,7 +71,7 @@ func TestMemoryLimitIsSet(t *testing.T) {
 	if err := s.limitMemory(); err != nil {
 		t.Fatal(err)
 	}
-	if got := debug.SetMemoryLimit(-1); got != s.Limits.Memory+usualExcess {
+	if got := debug.SetMemoryLimit(-1); got != s.Limits.Memory+nonResident {
 		t.Errorf("limit %d", got)
 	}
 	if err := s.stop(context.Background()); err != nil {
