@@ -146,7 +146,7 @@ func (d *decoder) tagged(meta *edge.EntryMetadata) {
 	case tagSource:
 		meta.Source = &edge.SourcePosition{Position: v.position(), Index: v.Uint()}
 	case tagAnnotation:
-		meta.Annotation = cloneNonNil(v.Rest)
+		meta.Annotation = append([]byte(nil), v.Rest...) // an empty one is the same as none
 	case tagRun:
 		meta.Run = v.Fixed64()
 	}
