@@ -29,6 +29,7 @@ type File struct {
 	Size     atomic.Int64 // bytes on disk
 	lastRead atomic.Int64 // Unix nanoseconds, for LRU eviction
 	isOpen   atomic.Bool  // whether tree is set
+	removed  atomic.Bool  // see Set.Remove
 	// faulted is set once a mapped page was unreadable. Entries are then read with pread, which can
 	// continue after a bad sector, whereas a fault aborts the traversal.
 	faulted atomic.Bool
@@ -111,6 +112,9 @@ func (f *File) openPread(rr *vfs.ReadRetrier) error {
 	defer f.mu.Unlock()
 	if f.DB != nil || f.tree != nil {
 		return nil
+	}
+	if f.removed.Load() {
+		return fmt.Errorf("%s: %w", f.Name(), edge.ErrClosed)
 	}
 	h, err := os.Open(f.Path)
 	if err != nil {

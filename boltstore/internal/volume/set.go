@@ -78,11 +78,15 @@ func (s *Set) leastRecentlyUsed(except *File) (idle *File) {
 	return idle
 }
 
-// Remove removes a file from the set and returns it. Readers can use it until it is closed.
+// Remove removes a file from the set and returns it. Readers can use it until it is closed. A reader that has
+// already looked it up then gets edge.ErrClosed, and does not open it again.
 func (s *Set) Remove(number uint64) *File {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.files[number]
+	if f != nil {
+		f.removed.Store(true)
+	}
 	delete(s.files, number)
 	return f
 }
