@@ -126,7 +126,7 @@ func (cb *commitBatch) purgeLedger(blocks *bbolt.Bucket, key []byte, budget int)
 // minEvictedBlock is the size up to which Linux maps the neighbors of a page anyway (fault_around_bytes).
 const minEvictedBlock = 64 << 10
 
-// evictOnCommit drops the large ones among the blocks that are about to be deleted from the page cache. Linux may cache
+// evictOnCommit is called before blocks are deleted, and drops the large ones from the page cache. Linux may cache
 // such a block in folios of up to 2 MiB, and maps a whole folio for any page of it. Once bbolt has reused the pages, a
 // transaction that reads a few of them would add many MiB to the resident set.
 func (cb *commitBatch) evictOnCommit(ledger *bbolt.Bucket, keys [][]byte) {

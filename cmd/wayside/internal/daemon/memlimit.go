@@ -31,8 +31,8 @@ func (s *server) limitMemory() error {
 func gcPercent(memory int64) int { return int(min(max(100*memory/(64<<20), 100), 400)) }
 
 const (
-	// nonResident lets the process come close to limits.memory. The runtime's limit counts about 3 MiB that never become
-	// resident, such as the hash table of the profiler.
+	// nonResident is the least memory that the runtime counts but that never becomes resident, such as the hash table
+	// of the profiler.
 	nonResident = 2 << 20
 	minHeadroom = 3 << 20 // The runtime's limit exceeds the memory in use by at least this much.
 )
