@@ -17,6 +17,7 @@ var errCrashed = fmt.Errorf("%w: %w", edge.ErrStorage, errors.New("crashed"))
 // never, the two extremes of a real store.
 type crashStore struct {
 	edge.Store
+	mu      sync.Mutex   // serializes the counting of writes
 	left    atomic.Int64 // writes until the crash
 	onCrash func()
 	eager   bool // store deferred cursor saves
@@ -24,13 +25,22 @@ type crashStore struct {
 
 // write counts a write. It returns its callback, or nil if the write must be dropped.
 func (s *crashStore) write(done func(error)) func(error) {
-	if s.left.Add(-1) == 0 {
-		s.onCrash()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.left.Load() == 1 {
+		s.onCrash() // before any write fails, because no client sees what a crashed server does with an error
 	}
-	if s.left.Load() <= 0 {
+	if s.left.Add(-1) <= 0 {
 		return nil
 	}
 	return s.guard(done)
+}
+
+// crash makes all later writes fail, and reports whether they did already.
+func (s *crashStore) crash() (crashed bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.left.Swap(0) <= 0
 }
 
 func (s *crashStore) guard(done func(error)) func(error) {

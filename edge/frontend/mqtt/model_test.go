@@ -110,7 +110,7 @@ func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed 
 		serving.Go(func() { _ = server.Serve(l) })
 		m.server, m.addr = server, l.Addr().String()
 		err = clients(b)
-		crashed = store.left.Swap(-1) <= 0 // every run ends in a crash
+		crashed = store.crash() // every run ends in a crash
 		m.cut()
 		_ = server.Close(stopped) // its writes fail
 		serving.Wait()

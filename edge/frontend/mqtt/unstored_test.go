@@ -113,7 +113,7 @@ func TestCrashKeepsTheOrderOfStoredAndUnstoredRetainedMessages(t *testing.T) {
 				set("c", "stored", 1), set("c", "", 0),
 				set("d", "unstored", 0), set("d", "", 1),
 			)
-			store.left.Store(0)
+			store.crash()
 			b.restart(s)
 			var got []string
 			for _, p := range s.drain(s.subscriber("camera/#", 1)) {
