@@ -2,8 +2,10 @@
 
 import sys
 import threading
+import time
 
 from kafka import ConsumerRebalanceListener, KafkaConsumer, KafkaProducer
+from kafka.errors import KafkaConnectionError
 
 
 def decode(field):
@@ -42,8 +44,13 @@ def consume(address, topic, group):
     consumer = KafkaConsumer(bootstrap_servers=address, group_id=group, auto_offset_reset="earliest")
     consumer.subscribe([topic], listener=Listener())
     while stdin.is_alive():
-        # The timeout exceeds a join, because kafka-python can miss an assignment that arrives between two polls.
-        for records in consumer.poll(timeout_ms=5000).values():
+        try:
+            # The timeout exceeds a join, because kafka-python can miss an assignment that arrives between two polls.
+            polled = consumer.poll(timeout_ms=5000)
+        except KafkaConnectionError:  # poll raises it if it needs metadata while the broker restarts
+            time.sleep(0.1)
+            continue
+        for records in polled.values():
             for r in records:
                 headers = [field for name, data in r.headers for field in (name.encode(), data)]
                 print("record", r.partition, r.offset, r.timestamp, *map(encode, [r.key, r.value, *headers]), flush=True)
