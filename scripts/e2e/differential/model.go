@@ -307,6 +307,10 @@ func (m *model) seek() error {
 			e.unacked = 1<<e.messages - 1
 		}
 	}
+	if m.kind == "Shared" { // the seek has closed all consumers, whose entries differed between the brokers
+		m.pair.pulsar.forgetHolders()
+		m.pair.wayside.forgetHolders()
+	}
 	closed := slices.DeleteFunc(slices.Clone(m.consumers), func(c *consumer) bool { return !m.wasClosed(c) })
 	for _, c := range closed {
 		if err := m.subscribe(c); err != nil {

@@ -124,6 +124,13 @@ func (sess *session) addEvent(e *event) {
 	}
 }
 
+// forgetHolders forgets which consumers have received the entries.
+func (sess *session) forgetHolders() {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
+	clear(sess.holders)
+}
+
 // setLabelLocked records the position of an entry. All entries of non-persistent topics have the
 // zero position, which therefore identifies none.
 func (sess *session) setLabelLocked(at id, label string) {
