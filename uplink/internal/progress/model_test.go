@@ -643,6 +643,9 @@ func (d *device) disturb() {
 		w.backup = new(d.disk)
 	case fault == restores:
 		d.replaceStore()
+		if w.has(forgetting) { // this store's resends may have lowered the cloud's ID below a tail that it has lost
+			d.excuse(slices.DeleteFunc(slices.Clone(w.backup.log), func(m message) bool { return slices.Contains(d.log, m) }))
+		}
 		d.disk = *w.backup
 		d.noteCopy(d.oneIn(2))
 		d.start()
