@@ -90,6 +90,9 @@ func (s *source) next(limit int, conn *connection) (*batch, error) {
 			more = true
 		}
 	}
+	if b.moved { // the batch covers the entries that were dropped or skipped, so a move back to one of them is a rewind
+		s.progress.Acked = edge.Max(s.progress.Acked, s.consumer.Acked())
+	}
 	s.head = b.following
 	if b.messages > 0 {
 		_, b.behind = s.consumer.Readable()

@@ -152,10 +152,8 @@ func (s *source) save(synced func(error)) {
 	s.consumer.SaveAttachment(s.progress.Encode(), s.progress.Next, upTo, synced)
 }
 
-// sync makes the state durable before a send. Its label will cover the messages that were dropped or skipped, so
-// a move of the cursor back to one of them must count as a rewind.
+// sync makes the state durable before a send.
 func (s *source) sync() error {
-	s.progress.Acked = edge.Max(s.progress.Acked, s.consumer.Acked())
 	result := make(chan error, 1)
 	s.save(func(err error) { result <- err })
 	select {

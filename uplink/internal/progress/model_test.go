@@ -49,7 +49,7 @@ const (
 	trustReportedID
 	nameWithoutRun
 	noSyncAfterOmission
-	syncWithoutDrops
+	passWithoutDrops
 	skipWithinBatch
 	trustOwnRun
 	forgetWithoutDisconnect
@@ -328,9 +328,6 @@ func (d *device) save() {
 }
 
 func (d *device) sync() {
-	if d.mutation != syncWithoutDrops {
-		d.tracker.Acked = edge.Max(d.tracker.Acked, d.cursor.acked)
-	}
 	d.save()
 	d.saved = d.cursor
 	d.tracker.Unsynced = false
@@ -375,6 +372,9 @@ func (d *device) read() *batch {
 		}
 		if !finished {
 			b.next, b.at = m.index+1, position(m.entry)
+			if d.mutation != passWithoutDrops {
+				t.Acked = edge.Max(t.Acked, d.cursor.acked)
+			}
 		}
 		if i+1 == len(backlog) || backlog[i+1].entry != m.entry {
 			b.acked = position(m.entry)
@@ -815,17 +815,15 @@ func TestModelKeepsTheGuarantee(t *testing.T) {
 	}
 }
 
-func TestSecondMoveOfTheCursorFurtherBackIsNoticed(t *testing.T) {
-	const seed = 548637981
-	if err := simulate(seed, faultsOf(seed), intact); err != nil {
-		t.Error(err)
-	}
-}
-
-func TestDropAfterALostTailIsSyncedBeforeTheNextSend(t *testing.T) {
-	const seed = 339680824
-	if err := simulate(seed, faultsOf(seed), intact); err != nil {
-		t.Error(err)
+func TestModelKeepsTheGuaranteeInRareCases(t *testing.T) {
+	for name, seed := range map[string]uint64{
+		"second move of the cursor further back":            548637981,
+		"drop after a lost tail":                            339680824,
+		"skip, dead letter in a batch, rewind into the gap": 701593391,
+	} {
+		if err := simulate(seed, faultsOf(seed), intact); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }
 
@@ -840,7 +838,7 @@ func TestModelFailsWithoutARule(t *testing.T) {
 		"trust the reported ID":                     {trustReportedID, failedWrites, errLoss},
 		"name without the run":                      {nameWithoutRun, restores, errLoss},
 		"no sync after a gap":                       {noSyncAfterOmission, crashes | drops, errLoss},
-		"rewind into a gap goes unnoticed":          {syncWithoutDrops, seeks, errLoss},
+		"rewind into a gap goes unnoticed":          {passWithoutDrops, seeks, errLoss},
 		"skip and send in one batch":                {skipWithinBatch, forgetting | crashes, errDuplicate},
 		"trust any ID of the own run":               {trustOwnRun, snapshots, errLoss},
 		"failed write forgotten without disconnect": {forgetWithoutDisconnect, failedWrites, errProbe},
