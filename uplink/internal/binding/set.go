@@ -75,15 +75,25 @@ func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
 // BindAll applies the current routes to the cursors of all topics, but creates none. It blocks while
 // it loads the topics whose cursors change. A failure is left to the next call of Bindings.
 func (s *Set) BindAll(ctx context.Context) {
-	complete := true
-	for _, name := range Topics(s.Broker) {
-		_, err := s.bind(ctx, name, false)
-		if err != nil && ctx.Err() == nil {
-			s.Logger.Error("failed to apply the routes to a topic", "topic", name.String(), "err", err)
+	const concurrency = 16 // these topics share their commits
+	var failed atomic.Bool
+	for names := range slices.Chunk(Topics(s.Broker), concurrency) {
+		var wg sync.WaitGroup
+		s.changeMu.Lock()
+		for _, name := range names {
+			wg.Go(func() {
+				if _, err := s.bindLocked(ctx, name, false); err != nil {
+					failed.Store(true)
+					if ctx.Err() == nil {
+						s.Logger.Error("failed to apply the routes to a topic", "topic", name.String(), "err", err)
+					}
+				}
+			})
 		}
-		complete = complete && err == nil
+		wg.Wait()
+		s.changeMu.Unlock()
 	}
-	if complete {
+	if !failed.Load() {
 		s.deleteFormerKeys()
 	}
 }
@@ -99,15 +109,16 @@ func (s *Set) Bindings(ctx context.Context, name edge.TopicName) ([]Binding, err
 // Bind applies the current routes to the cursors of a topic, and creates the missing ones. It blocks
 // on the store. The caller must not modify the result.
 func (s *Set) Bind(ctx context.Context, name edge.TopicName) ([]Binding, error) {
-	return s.bind(ctx, name, true)
+	s.changeMu.Lock()
+	defer s.changeMu.Unlock()
+	return s.bindLocked(ctx, name, true)
 }
 
-func (s *Set) bind(ctx context.Context, name edge.TopicName, create bool) ([]Binding, error) {
+// bindLocked needs changeMu. Calls for different topics may run concurrently.
+func (s *Set) bindLocked(ctx context.Context, name edge.TopicName, create bool) ([]Binding, error) {
 	if !name.IsPersistent() { // it has no cursors, and ends without a call of TopicDeleted
 		return nil, nil
 	}
-	s.changeMu.Lock()
-	defer s.changeMu.Unlock()
 	for {
 		invalidations := s.invalidations.Load()
 		result, err := s.tryBind(ctx, name, create)
