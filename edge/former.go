@@ -24,7 +24,8 @@ func WholeOfPart(name TopicName) TopicName {
 // FormerFilterName returns the word by which earlier versions named the part and the route of an MQTT filter.
 func FormerFilterName(f string) string {
 	const maxLength = 64
-	words := strings.NewReplacer("/", ".", "+", "any", "#", "all").Replace(strings.TrimSuffix(f, "/#"))
+	words := strings.ReplaceAll(strings.TrimSuffix(f, "/#"), "/", ".") // a strings.Replacer would allocate 6 KiB
+	words = strings.ReplaceAll(strings.ReplaceAll(words, "+", "any"), "#", "all")
 	name := strings.Map(func(r rune) rune {
 		if r == '-' || !ValidPart(string(r)) {
 			return '_'

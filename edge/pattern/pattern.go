@@ -90,7 +90,7 @@ func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
 		return nil, false
 	}
 	base, _ := name.Partition()
-	return matchGlob(p.glob, base.NamespaceName()+"/"+edge.WholeOfPart(base).Local)
+	return Glob(p.glob).match(edge.WholeOfPart(base))
 }
 
 // Glob is a set of topics, written as tenant/namespace/topic with wildcards.
@@ -98,8 +98,20 @@ type Glob string
 
 // Contains reports whether name, including a partition suffix, is in the set. The queue of a route never is.
 func (g Glob) Contains(name edge.TopicName) bool {
-	_, ok := matchGlob(string(g), name.NamespaceName()+"/"+name.Local)
+	_, ok := g.match(name)
 	return ok && !name.IsRouteQueue()
+}
+
+// match matches the tenant, the namespace and the topic of name, and returns the text of each star.
+func (g Glob) match(name edge.TopicName) (captured []string, ok bool) {
+	tenant, rest, _ := strings.Cut(string(g), "/")
+	namespace, local, _ := strings.Cut(rest, "/")
+	for _, part := range [][2]string{{tenant, name.Tenant}, {namespace, name.Namespace}, {local, name.Local}} {
+		if captured, ok = matchGlob(captured, part[0], part[1]); !ok {
+			return nil, false
+		}
+	}
+	return captured, true
 }
 
 // Local returns the part of g after the namespace.
@@ -110,13 +122,10 @@ func (g Glob) Overlaps(other Glob) bool {
 	return slices.EqualFunc(strings.Split(string(g), "/"), strings.Split(string(other), "/"), globsOverlap)
 }
 
-// matchGlob matches text against glob and returns the text of each star. A star
+// matchGlob matches text against glob and appends the text of each star to captured. A star
 // in glob matches one or more characters, as few as possible; a star in text is
 // an ordinary character. It never backtracks, because clients choose the text.
-//
-// A star could match a slash, but cannot when both sides are topic names: they
-// have exactly two slashes each.
-func matchGlob(glob, text string) (captured []string, ok bool) {
+func matchGlob(captured []string, glob, text string) (_ []string, ok bool) {
 	literal, glob, star := strings.Cut(glob, "*")
 	if text, ok = strings.CutPrefix(text, literal); !ok {
 		return nil, false
@@ -144,7 +153,7 @@ func globsOverlap(a, b string) bool {
 		a, b = b, a
 	}
 	if !strings.Contains(b, "*") {
-		_, ok := matchGlob(a, b)
+		_, ok := matchGlob(nil, a, b)
 		return ok
 	}
 	// The stars of each absorb the middle of the other, so only the ends can conflict.

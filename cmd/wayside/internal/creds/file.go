@@ -58,10 +58,10 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 			err = fmt.Errorf("%s: %s", name, exit.OSReason(readErr))
 			break
 		}
-		if data != nil { // no trailing newline: a secret key may be binary
-			data = append(data, '\n')
+		if len(data) > 0 { // no trailing newline: a secret key may be binary
+			part = slices.Concat(data, []byte{'\n'}, part)
 		}
-		data = append(data, part...)
+		data = part
 	}
 	if err == nil && (f.lastGood == nil || !bytes.Equal(data, f.lastGood)) {
 		if err = f.check(data); err != nil {
