@@ -57,9 +57,10 @@ func measureBuffer(st *edge.StoreStats) bufferSpace {
 // addProblems warns of a disk or file limit that is nearly used up. The broker warns of the quota.
 func (b bufferSpace) addProblems(l *edge.Problems, dir *host.DataDir) {
 	const code = "disk_nearly_full"
+	room := max(dir.Free, b.free()) // the store reuses the space that a backlog has left in its files
 	switch crowded := b.used > b.capacity/10*8; {
 	case hasProblem(*l, "disk_full"):
-	case b.limit == history.LimitDisk && (crowded || dir.Free < dir.Capacity/10):
+	case b.limit == history.LimitDisk && (crowded || room < dir.Capacity/10):
 		l.Add(code, edge.SeverityWarning, "the disk has only %s free and will be full before storage.quota is reached; free disk space",
 			units.HumanBytes(dir.Free))
 	case b.limit == history.LimitFile && crowded:

@@ -106,6 +106,7 @@ func TestBufferHasTheTightestLimit(t *testing.T) {
 		{"file limit", 700, 5000, 100, false, "file_limit 600 false"},
 		{"file limit nearly used", 700, 5000, 600, false, "file_limit 100 true"},
 		{"disk filled by others", 700, 200, 0, true, "disk 700 true"},
+		{"disk filled by the files of a drained backlog", 7000, 900, 0, true, "disk 7000 false"},
 	} {
 		b := measureBuffer(&edge.StoreStats{Quota: 1000, Capacity: c.capacity, DiskLimited: c.diskLimited, BacklogBytes: c.stored})
 		var l edge.Problems
