@@ -228,7 +228,11 @@ func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Si
 	s.filesMu.Lock()
 	wasHigh, hadMQTT := s.isPlantHigh(), s.hasMQTT()
 	maps.Copy(s.chosen, choices)
-	restart = restart || !hadMQTT && s.hasMQTT() // a reload refuses mqtt keys while the broker has no MQTT listener
+	if !hadMQTT && s.hasMQTT() { // a reload refuses mqtt keys while the broker has no MQTT listener
+		restart = true
+		s.restartDue.Store(true)
+		defer s.restartDue.Store(false)
+	}
 	for part, variants := range s.parts() {
 		suspended = append(suspended, variants[s.chosen[part]].suspends...)
 	}

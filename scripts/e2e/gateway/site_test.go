@@ -94,6 +94,7 @@ type site struct {
 	requests atomic.Int64 // requests that clients have sent
 
 	abandoners atomic.Int32 // steps that have begun to leave stored objects behind
+	restartDue atomic.Bool  // the configuration file has an edit that a reload refuses
 	restores   atomic.Int32 // backups that have replaced the data directory
 	stops      atomic.Int32 // restarts with SIGTERM
 	diskTaken  atomic.Bool  // another program has filled the disk
@@ -271,7 +272,15 @@ func (s *site) wayside(args ...string) []byte {
 
 const reloadPath = "wayside/uplink/reload"
 
-func (s *site) reload() error { return s.admin(http.MethodPost, reloadPath, "", nil) }
+// reload reloads the configuration. It accepts the refusal of a file that another step is about to apply by a restart.
+func (s *site) reload() error {
+	restartDue := s.restartDue.Load()
+	err := s.admin(http.MethodPost, reloadPath, "", nil)
+	if (restartDue || s.restartDue.Load()) && strings.Contains(fmt.Sprint(err), "restart the broker instead") {
+		return nil
+	}
+	return err
+}
 
 // start starts a broker process. The caller holds processMu, or is the only goroutine.
 func (s *site) start(c harness.Config) {
