@@ -90,8 +90,13 @@ func (s *source) next(limit int, conn *connection) (*batch, error) {
 			more = true
 		}
 	}
-	if b.moved { // the batch covers the entries that were dropped or skipped, so a move back to one of them is a rewind
-		s.progress.Acked = edge.Max(s.progress.Acked, s.consumer.Acked())
+	switch acked := s.consumer.Acked(); {
+	case s.consumer.Closed(): // the cursor may have moved, so the next consumer reads again
+		b.release()
+		return &batch{}, nil
+	case b.moved && s.progress.Acked.Less(acked): // the batch covers dropped or skipped entries, so a move back to them is a rewind
+		s.progress.Acked = acked
+		s.save(nil)
 	}
 	s.head = b.following
 	if b.messages > 0 {
