@@ -105,12 +105,12 @@ func TestBufferHasTheTightestLimit(t *testing.T) {
 		{"roomy", 1000, 5000, 100, false, "quota 900 false"},
 		{"file limit", 700, 5000, 100, false, "file_limit 600 false"},
 		{"file limit nearly used", 700, 5000, 600, false, "file_limit 100 true"},
-		{"disk filled by others", 700, 200, 0, true, "disk 700 true"},
-		{"disk filled by the files of a drained backlog", 7000, 900, 0, true, "disk 7000 false"},
+		{"disk filled by others", 300, 200, 0, true, "disk 300 true"},
+		{"disk filled by the files of a drained backlog", 700, 200, 0, true, "disk 700 false"},
 	} {
 		b := measureBuffer(&edge.StoreStats{Quota: 1000, Capacity: c.capacity, DiskLimited: c.diskLimited, BacklogBytes: c.stored})
 		var l edge.Problems
-		b.addProblems(&l, &host.DataDir{Free: c.diskFree, Capacity: 10_000})
+		b.addProblems(&l, &host.DataDir{Free: c.diskFree, Capacity: 6000})
 		if got := fmt.Sprint(b.limit, " ", b.free(), hasProblem(l, "disk_nearly_full")); got != c.want {
 			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
 		}
