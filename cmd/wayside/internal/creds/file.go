@@ -28,6 +28,7 @@ type ReloadingFile struct {
 
 	mu        sync.Mutex
 	lastGood  []byte // nil before the first successful read
+	buffer    bytes.Buffer
 	lastError string // problem with the current content, if any
 
 	// Every connection checks its credentials periodically, so Read skips files that are unchanged.
@@ -50,19 +51,7 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 		return f.lastGood, nil
 	}
 	age := time.Since(f.statsSince)
-	var data []byte
-	var err error
-	for _, name := range f.Paths {
-		part, readErr := os.ReadFile(name)
-		if readErr != nil {
-			err = fmt.Errorf("%s: %s", name, exit.OSReason(readErr))
-			break
-		}
-		if len(data) > 0 { // no trailing newline: a secret key may be binary
-			part = slices.Concat(data, []byte{'\n'}, part)
-		}
-		data = part
-	}
+	data, err := f.readAllLocked()
 	if err == nil && (f.lastGood == nil || !bytes.Equal(data, f.lastGood)) {
 		if err = f.check(data); err != nil {
 			err = fmt.Errorf("%s: %w", strings.Join(f.Paths, " and "), err)
@@ -75,7 +64,7 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 		}
 		f.lastError = ""
 		if !bytes.Equal(data, f.lastGood) {
-			f.lastGood = data
+			f.lastGood = append([]byte(nil), data...)
 		}
 		f.settled = age > settleTime
 	case f.lastGood == nil:
@@ -85,6 +74,25 @@ func (f *ReloadingFile) Read() ([]byte, error) {
 		f.log.Warn("invalid credential file; keeping the previous content", "key", f.Key, "problem", f.lastError)
 	}
 	return f.lastGood, nil
+}
+
+// readAllLocked returns the concatenated files, in a buffer that the next call reuses.
+func (f *ReloadingFile) readAllLocked() ([]byte, error) {
+	f.buffer.Reset()
+	for _, name := range f.Paths {
+		if f.buffer.Len() > 0 { // no trailing newline: a secret key may be binary
+			f.buffer.WriteByte('\n')
+		}
+		file, err := os.Open(name)
+		if err == nil {
+			_, err = f.buffer.ReadFrom(file)
+			file.Close()
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%s: %s", name, exit.OSReason(err))
+		}
+	}
+	return f.buffer.Bytes(), nil
 }
 
 // KeyOf returns the configuration key of the file that an error of Read concerns. err may be nil.
