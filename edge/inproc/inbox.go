@@ -22,7 +22,6 @@ type Inbox struct {
 	queue  []Queued
 	bytes  int   // counts toward limit
 	leased int64 // is the sum of the leases in queue
-	taken  int   // is the length of the last queue that Take has returned
 	closed error
 }
 
@@ -54,9 +53,6 @@ func (in *Inbox) DeliverFrom(r edge.Receiver, d edge.Delivery) {
 	q := Queued{d, r}
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if in.queue == nil { // a consumer with a backlog takes the same number again and again
-		in.queue = make([]Queued, 0, in.taken)
-	}
 	in.queue = append(in.queue, q)
 	in.bytes += q.size()
 	in.leased += q.Lease.Bytes()
@@ -77,10 +73,7 @@ func (in *Inbox) Closed(reason error) {
 func (in *Inbox) Take() (queue []Queued, closed error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	queue = in.queue
-	in.queue = nil
-	in.bytes, in.leased = 0, 0
-	in.taken = len(queue)
+	queue, in.queue, in.bytes, in.leased = in.queue, nil, 0, 0
 	return queue, in.closed
 }
 
