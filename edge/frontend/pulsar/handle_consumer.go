@@ -87,7 +87,7 @@ func (c *consumer) EndReached() {
 func (c *consumer) Closed(error) {
 	c.notify(func() {
 		c.notifyClosed, c.stopped = true, true
-		if c.responded {
+		if c.responded() {
 			c.closeByBrokerLocked()
 		}
 	})
@@ -121,7 +121,7 @@ func (c *consumer) completeLocked(request uint64) proto.Message {
 	if !c.transition(stateCreating, stateReady) {
 		return nil
 	}
-	c.responded = true
+	c.respondedAt = time.Now()
 	c.created()
 	if c.notifyClosed {
 		c.closeByBrokerLocked()

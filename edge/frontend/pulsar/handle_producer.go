@@ -233,7 +233,7 @@ func (p *producer) completeLocked() proto.Message {
 	if !p.transition(stateCreating, stateReady) {
 		return nil
 	}
-	p.responded = true
+	p.respondedAt = time.Now()
 	p.created()
 	if p.notifyReady {
 		p.notifyReady = false
@@ -288,7 +288,7 @@ func (p *producer) Closed(reason error) {
 	o := p.s.out
 	o.mu.Lock()
 	p.closeReason = reason
-	if p.responded {
+	if p.responded() {
 		p.closeByBrokerLocked()
 	}
 	o.mu.Unlock()

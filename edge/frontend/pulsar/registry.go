@@ -43,26 +43,29 @@ type handle struct {
 	confirmed atomic.Bool
 
 	// Guarded by outbox.mu.
-	responded bool        // the response to the creation is queued
-	timer     *time.Timer // sets confirmed after confirmDelay
-	notifying bool        // is in outbox.notifiers
+	respondedAt time.Time   // when the response to the creation was queued
+	timer       *time.Timer // sets confirmed after confirmDelay
+	notifying   bool        // is in outbox.notifiers
 }
 
 // confirmDelay is how long a client may need to register a new producer or consumer. The Go client
 // does that shortly after reading the response, and drops earlier notifications. They are therefore
-// delayed until the client's first command for the ID, or for this long.
+// delayed until the client's first command for the ID, or until this long after the response.
 const confirmDelay = 200 * time.Millisecond
+
+// responded reports whether the response to the creation is queued. It needs outbox.mu.
+func (h *handle) responded() bool { return !h.respondedAt.IsZero() }
 
 // notifyLocked schedules the notifications of n, the owner of the handle, as soon as the ID is
 // confirmed.
 func (h *handle) notifyLocked(o *outbox, n notifier) {
 	switch {
-	case !h.responded || h.notifying || !n.hasNotifications():
-	case h.confirmed.Load():
+	case !h.responded() || h.notifying || !n.hasNotifications():
+	case h.confirmed.Load() || time.Since(h.respondedAt) >= confirmDelay:
 		h.notifying = true
 		o.notifiers = append(o.notifiers, n)
 	case h.timer == nil:
-		h.timer = time.AfterFunc(confirmDelay, func() { h.confirm(o, n) })
+		h.timer = time.AfterFunc(confirmDelay-time.Since(h.respondedAt), func() { h.confirm(o, n) })
 	}
 }
 

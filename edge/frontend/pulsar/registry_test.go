@@ -227,6 +227,24 @@ func TestNotificationsWaitUntilIDIsConfirmed(t *testing.T) {
 	})
 }
 
+// A timer for each of thousands of idle producers would start as many goroutines at once.
+func TestNotificationForAnOldIDDoesNotWait(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fixture, dial func() *client) {
+		c := dial()
+		if _, err := c.Connect(); err != nil {
+			t.Fatal(err)
+		}
+		c.withProducer("idle")
+		time.Sleep(confirmDelay)
+		start := time.Now()
+		f.unload("idle")
+		c.expect("CLOSE_PRODUCER {producer_id:1 *")
+		if waited := time.Since(start); waited != 0 {
+			t.Errorf("the notification took %v, want none", waited)
+		}
+	})
+}
+
 // Only the last of several pending changes is sent.
 func TestActiveChangesAreCoalesced(t *testing.T) {
 	f := serve(t)
