@@ -49,7 +49,8 @@ type Broker struct {
 	backlogs  savedBacklogs
 
 	// loadMu serializes the loading of stored topics, whose size is unknown until they are read.
-	loadMu sync.Mutex
+	loadMu      sync.Mutex
+	loadedBytes int64 // of the topics that were loaded since a load last waited for memory
 }
 
 // New loads the broker's metadata from store and starts periodic maintenance. The caller keeps

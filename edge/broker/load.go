@@ -143,12 +143,20 @@ func (b *Broker) load(ctx context.Context, name edge.TopicName, exists bool) (*t
 	if exists { // its size is unknown until it is read
 		b.loadMu.Lock()
 		defer b.loadMu.Unlock()
-		b.reclaimer.reclaim(topic.BaseBytes, nil)
+		// Small topics share a wait, because it takes a commit whenever clients keep the memory full.
+		if b.loadedBytes >= b.limiter.Objects().Limit()/64 {
+			b.reclaimer.reclaim(topic.BaseBytes, nil)
+			b.loadedBytes = 0
+		}
 	}
 	t, err := topic.Load(b.env, name, log)
 	if err != nil {
 		_ = async.Wait(context.Background(), log.Close) // the log must be closed before it is opened again
 		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
+	}
+	if exists {
+		bytes, _ := t.MemoryUse()
+		b.loadedBytes += bytes
 	}
 	if len(subscriptions) > 0 { // the uplink is about to subscribe
 		t.Pin()

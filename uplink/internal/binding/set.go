@@ -75,7 +75,7 @@ func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
 // BindAll applies the current routes to the cursors of all topics, but creates none. It blocks while
 // it loads the topics whose cursors change. A failure is left to the next call of Bindings.
 func (s *Set) BindAll(ctx context.Context) {
-	const concurrency = 16 // these topics share their commits
+	const concurrency = 64 // these topics share their commits
 	var failed atomic.Bool
 	for names := range slices.Chunk(Topics(s.Broker), concurrency) {
 		var wg sync.WaitGroup
