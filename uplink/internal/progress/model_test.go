@@ -372,8 +372,9 @@ func (d *device) read() *batch {
 		}
 		if !finished {
 			b.next, b.at = m.index+1, position(m.entry)
-			if d.mutation != passWithoutDrops {
-				t.Acked = edge.Max(t.Acked, d.cursor.acked)
+			if t.Acked.Less(d.cursor.acked) && d.mutation != passWithoutDrops {
+				t.Acked = d.cursor.acked
+				d.save()
 			}
 		}
 		if i+1 == len(backlog) || backlog[i+1].entry != m.entry {
