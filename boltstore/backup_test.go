@@ -313,7 +313,7 @@ func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
 	failed := false
 	for range 2000 {
 		mustAppend(t, l, strings.Repeat("x", 1000))
-		if err := s.snapshotter.checkJournal(); err != nil {
+		if err := b.Check(); err != nil {
 			failed = true
 			break
 		}
@@ -327,7 +327,7 @@ func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
 	for range 300 {
 		mustAppend(t, l, strings.Repeat("x", 1000))
 	}
-	if err := s.snapshotter.checkJournal(); err != nil {
+	if err := b.Check(); err != nil {
 		t.Error(err)
 	}
 }
@@ -422,4 +422,14 @@ func TestSmallStoreCanBeFilledAgainAfterABackup(t *testing.T) {
 	wantEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "kept"), kept)
 	must(t, await(func(done func(error)) { s.DeleteLog(topicName("deleted"), done) }))
 	fillBytes(t, mustOpenLog(t, s, "new", "sub"), 20<<20)
+}
+
+// The segment of a large batch is released only after the next append.
+func TestIdleStoreIsBackedUpAfterABatchLargerThanTheJournal(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	stored := mustAppend(t, mustOpenLog(t, s, "a", "sub"), strings.Repeat("x", 4*int(o.JournalBytes)))
+	target := filepath.Join(t.TempDir(), "b")
+	must(t, restoreTo(t.Context(), s, target))
+	wantEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "a"), stored)
 }

@@ -81,7 +81,7 @@ func (s *Store) Backup(ctx context.Context, sink BackupSink) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.closing, func() { cancel(edge.ErrClosing) })()
-	b := &backup.Backup{Dir: s.opts.Path, Check: s.snapshotter.checkJournal}
+	b := &backup.Backup{Dir: s.opts.Path}
 	s.snapshotter.prefetchMain()
 	err := s.snapshotter.take(ctx, b)
 	if err == nil {
@@ -199,6 +199,7 @@ func (s *snapshotter) pinFiles(b *backup.Backup) (err error) {
 		return err
 	}
 	b.AddJournal(s.store.table.Journal.Snapshot()) // before the volumes, because it blocks segment recycling
+	b.Check = s.journalCheck()
 	return b.AddVolumes(s.store.volumes)
 }
 
@@ -223,10 +224,15 @@ func (s *snapshotter) copyMain(b *backup.Backup) error {
 
 var errBackupTooSlow = errors.New("the journal filled up before it was copied; use a faster backup target or reduce the publish rate")
 
-// checkJournal fails a backup before the segments that it pins would cause appends to be rejected.
-func (s *snapshotter) checkJournal() error {
-	if s.store.table.Journal.UsedBytes() > s.store.opts.JournalBytes+2*s.store.opts.JournalSegment {
-		return errBackupTooSlow
+// journalCheck returns a function that fails a backup before the segments that it pins would cause appends to be
+// rejected. The journal may already exceed its limit, after a large batch, so only further growth fails the backup.
+func (s *snapshotter) journalCheck() func() error {
+	journal := s.store.table.Journal
+	limit := max(s.store.checkpointer.journalLimit(0), journal.UsedBytes())
+	return func() error {
+		if journal.UsedBytes() > limit {
+			return errBackupTooSlow
+		}
+		return nil
 	}
-	return nil
 }
