@@ -96,6 +96,7 @@ func (s *source) next(limit int, conn *connection) (*batch, error) {
 		return &batch{}, nil
 	case b.moved && s.progress.Acked.Less(acked): // the batch covers dropped or skipped entries, so a move back to them is a rewind
 		s.progress.Acked = acked
+		s.progress.Omitted() // a seek can still discard this save, and the sync then prevents the send
 		s.save(nil)
 	}
 	s.head = b.following

@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"errors"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -255,4 +256,48 @@ func TestOpenTransactionDoesNotHoldBackAShortBatch(t *testing.T) {
 	fx.status("in-a", func(s TopicStatus) bool { return s.Lingering > 0 })
 	fx.flush()
 	wantBatchSizes(t, fx.expect("out-a", 3), 3)
+}
+
+// A read that has passed skipped messages must not finish them if the cursor moves back to them in the meantime.
+func TestReadDuringASeekIsDiscarded(t *testing.T) {
+	const subscription = "wayside.uplink.in-any"
+	fx, o := newLingerFixture(t, nil)
+	fx.batch("in-a", 0, 3)
+	fx.awaitLingering("in-a", 3)
+	fx.flush()
+	fx.awaitDrained("in-a")
+
+	// The schema makes dead letters of the numbers, and is loaded during the read.
+	reading, moved := make(chan struct{}), make(chan struct{})
+	o.Routes = slices.Clone(o.Routes)
+	o.Routes[0].SchemaFile = "reading.avsc"
+	o.ReadSchema = func(string) (string, error) {
+		close(reading)
+		select {
+		case <-moved:
+		case <-t.Context().Done():
+		}
+		return "schema", nil
+	}
+	fx.restart(o)
+
+	fx.batch("in-a", 3, 6)
+	fx.awaitLingering("in-a", 3)
+	subscriptions := fx.topic("in-a").Subscriptions()
+	skipped, err := subscriptions.Unacked(fx.context(), subscription, edge.Earliest, 1)
+	if err = errors.Join(err, subscriptions.Skip(fx.context(), subscription, 1)); err != nil {
+		t.Fatal(err)
+	}
+	fx.batch("in-a", 6, 9)
+	fx.awaitLingering("in-a", 3)
+	fx.flush()
+	<-reading
+	if err := subscriptions.Reset(fx.context(), subscription, edge.SeekTarget{Position: skipped[0]}); err != nil {
+		t.Fatal(err)
+	}
+	fx.flush()
+	close(moved)
+	if s := fx.awaitDrained("in-a"); s.DeadLetters != 6 {
+		t.Errorf("got %d dead letters, want 6: the skipped messages and the later ones", s.DeadLetters)
+	}
 }

@@ -374,6 +374,7 @@ func (d *device) read() *batch {
 			b.next, b.at = m.index+1, position(m.entry)
 			if t.Acked.Less(d.cursor.acked) && d.mutation != passWithoutDrops {
 				t.Acked = d.cursor.acked
+				d.omit()
 				d.save()
 			}
 		}
