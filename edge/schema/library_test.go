@@ -43,8 +43,10 @@ func adaptForLibrary(parsed any) {
 		fields, _ := v["fields"].([]any)
 		for _, f := range fields {
 			if f, ok := f.(object); ok {
-				delete(f, "default")
-				delete(f, "aliases")
+				// The library takes the last five for a definition, even if the field refers to a type named "record" or the like.
+				for _, attribute := range []string{"default", "aliases", "items", "values", "symbols", "size", "fields"} {
+					delete(f, attribute)
+				}
 				if order, ok := f["order"].(string); ok {
 					f["order"] = strings.ToLower(order)
 				}
