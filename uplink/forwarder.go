@@ -169,6 +169,7 @@ func (f *forwarder) send() (busy bool) {
 		return true
 	}
 	grant.Sending()
+	began := time.Now()
 	receipt, err := f.conn.producer.Send(f.link.abort, &b.frame)
 	switch {
 	case err != nil:
@@ -178,7 +179,7 @@ func (f *forwarder) send() (busy bool) {
 	default:
 		grant.Confirmed()
 		f.progress.Confirmed(b.run, receipt.Entry, f.link.broker.Clock().Now())
-		f.reporter.countSent(b)
+		f.reporter.countSent(b, began)
 		f.commit(b)
 		f.onReceipt()
 		f.setUrgent(b.behind)

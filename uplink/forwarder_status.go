@@ -149,8 +149,8 @@ func (re *reporter) setProgress(p *progress.State, behind bool) {
 	re.behindBy = backlog.Bytes
 }
 
-// countSent counts a batch that the cloud has stored.
-func (re *reporter) countSent(b *batch) {
+// countSent counts a batch that the cloud has stored, and whose send began at the given time.
+func (re *reporter) countSent(b *batch, began time.Time) {
 	re.counters.Update(func(total *api.TopicCounters) {
 		total.Sent += int64(b.messages)
 		total.SentBytes += int64(b.size)
@@ -160,6 +160,10 @@ func (re *reporter) countSent(b *batch) {
 	}
 	re.update(func(s *snapshot) {
 		s.growing = s.growing && b.behind
+		if began.Sub(s.rateAt) >= rateTimeout { // a pause says nothing about the link's speed
+			s.rate, s.rateBytes = 0, 0
+			s.rateAt = began
+		}
 		s.rateBytes += int64(b.size)
 		if passed := time.Since(s.rateAt); passed >= time.Second {
 			s.rate = float64(s.rateBytes) / passed.Seconds()

@@ -2,6 +2,7 @@ package uplink
 
 import (
 	"testing"
+	"time"
 
 	"wayside/edge"
 	"wayside/uplink/api"
@@ -62,5 +63,15 @@ func TestTopicWithNothingToSendIsNotOfflineAfterADisconnect(t *testing.T) {
 	fx.status("in-a", func(s TopicStatus) bool { return s.Reconnects > 0 && s.State == api.Idle })
 	if st := fx.up.Status(); len(st.Problems()) > 0 {
 		t.Errorf("problems: %v", st.Problems())
+	}
+}
+
+// The time in which nothing was sent must not lower the rate, or the time to drain would be years.
+func TestRateIgnoresTheTimeBeforeTheFirstSend(t *testing.T) {
+	fx := newFixture(t, patient)
+	fx.publish("in-a", 0, 1)
+	s := fx.status("in-a", func(s TopicStatus) bool { return s.Sent == 1 && s.Backlog == 0 })
+	if s.Rate > 0 && s.Rate < float64(s.SentBytes)/time.Hour.Seconds() {
+		t.Errorf("got a rate of %g bytes per second after %d bytes", s.Rate, s.SentBytes)
 	}
 }
