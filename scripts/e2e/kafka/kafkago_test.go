@@ -2,8 +2,10 @@ package kafka
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
+	"net"
 	"regexp"
 	"strings"
 	"time"
@@ -57,9 +59,13 @@ func kafkaGoConsume(ctx context.Context, addr, topic, group string, m *member) e
 		if err == nil && in.Offset+1 == in.HighWaterMark { // ReadMessage would wait for a commit of each record
 			err = reader.CommitMessages(ctx, in)
 		}
-		if ctx.Err() != nil {
+		_, dialFailed := errors.AsType[*net.OpError](err)
+		switch {
+		case ctx.Err() != nil:
 			return nil
-		} else if err != nil {
+		case dialFailed || errors.Is(err, context.Canceled):
+			continue // from the fourth on, the reader reports each failed or canceled dial, and tries again
+		case err != nil:
 			return err
 		}
 		r := record{key: in.Key, value: in.Value, timestamp: in.Time.UnixMilli(), partition: int32(in.Partition), offset: in.Offset}
