@@ -11,7 +11,7 @@ expect_readings() {
 
 publish_reading() { mosquitto_pub $LOGIN -q 1 -t tele/plug/SENSOR -m "{\"celsius\":$1}"; }
 
-# check_fleet_device plays a Tasmota plug, and checks what the tokens of configs/prepare-cloud allow.
+# check_fleet_device simulates a Tasmota plug, and checks what the tokens of configs/prepare-cloud allow.
 check_fleet_device() {
   mosquitto_pub $LOGIN -q 1 -t tele/plug/LWT -m Online
   publish_reading 1

@@ -201,7 +201,7 @@ func testGroup(t *testing.T, b *broker, c client) {
 	b.kill()
 	if b.kind == wayside {
 		second.assign(nil)
-		time.Sleep(4 * time.Second) // as on a busy machine: some clients report only repeated failures to connect
+		time.Sleep(4 * time.Second) // the outage is long enough for each client to fail to connect several times
 	}
 	b.start(t)
 	awaitCommit("restart")
