@@ -240,8 +240,8 @@ func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Si
 		if slices.Contains(suspended, st.name) {
 			st.suspend()
 		}
-		st.beginEdit(wasHigh != s.isPlantHigh())
 	}
+	changesPriority := wasHigh != s.isPlantHigh()
 	s.writeConfig()
 	s.filesMu.Unlock()
 
@@ -260,7 +260,9 @@ func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Si
 		if !slices.Contains(suspended, st.name) {
 			st.resume()
 		}
-		st.endEdit()
+		if changesPriority {
+			st.notePriorityChange()
+		}
 	}
 }
 

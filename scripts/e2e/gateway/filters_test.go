@@ -3,11 +3,8 @@ package gateway
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io/fs"
-	"math"
-	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -15,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	mqttapi "wayside/edge/frontend/mqtt/api"
 	"wayside/edge/frontend/mqtt/mqtttest"
 )
 
@@ -97,51 +93,13 @@ func (s *site) isPlantHigh() bool {
 	return strings.Contains(optionParts()["plant_options"][s.chosen["plant_options"]].text, "high")
 }
 
-// noteLastResult records how far the rule of a filtered stream has got. If the broker does not know, as after a restart,
-// the earlier value remains.
-func (st *stream) noteLastResult(s *site) {
-	if !st.filtered || !st.ruled {
-		return
-	}
-	var page mqttapi.TopicPage
-	s.processMu.RLock()
-	defer s.processMu.RUnlock()
-	_ = s.admin(http.MethodGet, "wayside/mqtt/topics?filter=derived/"+st.name, "", &page) // it fails without an MQTT listener
+// notePriorityChange records that the broker has applied an edit that changes the priority of the mqtt routes.
+func (st *stream) notePriorityChange() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	for _, name := range page.Topics {
-		var m reading
-		if json.Unmarshal(name.Last.Value, &m) == nil {
-			st.lastResult = m.N
-		}
+	if st.filtered {
+		st.priorityChanges = append(st.priorityChanges, st.sent)
 	}
-}
-
-// beginEdit records that an edit is about to be applied. If it changes the priority of an mqtt route, new messages can
-// overtake the backlog.
-func (st *stream) beginEdit(changesPriority bool) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	if !st.filtered || !changesPriority {
-		return
-	}
-	first := st.sent
-	if st.ruled { // the route selects the results, so the rule's backlog gets the new priority
-		first = min(first, st.lastResult+1)
-	}
-	for _, s := range st.optional {
-		if s.last == math.MaxInt { // no route has selected these yet, so they get the new priority
-			first = min(first, s.first)
-		}
-	}
-	st.moves = append(st.moves, span{first, math.MaxInt})
-}
-
-// endEdit records that the broker has applied the edit.
-func (st *stream) endEdit() {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	endSpans(st.moves, st.sent)
 }
 
 // camera returns a publisher of large retained messages with QoS 0, on a topic that has store_qos0: false and lies

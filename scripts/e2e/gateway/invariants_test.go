@@ -70,8 +70,10 @@ func watchService(s *site) (stop func()) {
 	watching.Go(func() { s.watchMemory(ctx) })
 	for _, st := range s.streams {
 		watching.Go(func() {
-			for pause(ctx, 250*time.Millisecond) && s.checkService(st) {
-				st.noteLastResult(s)
+			for pause(ctx, 250*time.Millisecond) {
+				if !s.checkService(st) {
+					return
+				}
 			}
 		})
 	}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"testing"
 	"time"
 
 	"wayside/scripts/e2e/harness"
@@ -37,18 +38,17 @@ type stream struct {
 	fromCloud bool       // it publishes in the cloud, and a downlink stores its messages
 	filtered  bool       // routes select its messages by mqtt filters
 
-	mu         sync.Mutex
-	sent       int    // the number of the latest message
-	suspended  bool   // an edit has removed its route or downlink
-	optional   []span // messages that need not arrive
-	moves      []span // messages from the time of an edit after which new messages may overtake the backlog
-	lastResult int    // the number of a message whose result a rule has stored; see noteLastResult
-	rolledBack int    // the number of the latest message at the time of the latest restore
-	disconnect func() // ends the connection of the local subscriber
-	acked      []int
-	receivers  []*receiver
-	lastServed time.Time
-	lastErr    error
+	mu              sync.Mutex
+	sent            int    // the number of the latest message
+	suspended       bool   // an edit has removed its route or downlink
+	optional        []span // messages that need not arrive
+	priorityChanges []int  // the number of the latest message after each edit of the priority of its route
+	rolledBack      int    // the number of the latest message at the time of the latest restore
+	disconnect      func() // ends the connection of the local subscriber
+	acked           []int
+	receivers       []*receiver
+	lastServed      time.Time
+	lastErr         error
 }
 
 // A span is a range of message numbers, including both ends.
@@ -67,13 +67,6 @@ func spansOf(numbers []int) (spans []span) {
 		spans[len(spans)-1].last = n
 	}
 	return spans
-}
-
-// endSpans ends the spans that reach beyond message last.
-func endSpans(spans []span, last int) {
-	for i := range spans {
-		spans[i].last = min(spans[i].last, last)
-	}
 }
 
 // A receiver records the messages of a stream that have arrived at one subscriber.
@@ -263,7 +256,9 @@ func (st *stream) resume() {
 	if !st.suspended {
 		return
 	}
-	endSpans(st.optional, st.sent)
+	for i := range st.optional {
+		st.optional[i].last = min(st.optional[i].last, st.sent)
+	}
 	st.suspended, st.lastServed = false, time.Now()
 }
 
@@ -275,15 +270,6 @@ func (st *stream) rollBack(n int) {
 	defer st.mu.Unlock()
 	if st.fromCloud {
 		n = 0
-	}
-	if st.filtered { // the backup may have queues of another priority
-		for _, s := range st.optional {
-			if len(st.moves) > 0 && s.last >= n { // in the backup, no route has selected these yet; see beginEdit
-				st.moves = append(st.moves, span{s.first, min(s.last, st.sent)})
-			}
-		}
-		st.moves = append(st.moves, span{st.sent, st.sent})
-		st.lastResult = 0
 	}
 	st.optional = append(st.optional, span{n, st.sent})
 	st.rolledBack = st.sent
@@ -337,18 +323,66 @@ func (st *stream) compare(r *receiver) (missing []int, disorder string) {
 			missing = append(missing, n)
 		}
 	}
-	latest := map[int]int{} // the latest arrival, by the number of moves before it
-	for _, n := range r.order {
-		if _, acked := slices.BinarySearch(st.acked, n); !acked || covers(st.moves, n) {
+	return missing, st.findDisorder(r)
+}
+
+// findDisorder describes the first acknowledged message that has overtaken an earlier one without an excuse, or returns "".
+//
+// A new priority divides the cloud's messages once: those that a route has already queued keep the old priority, and the
+// others may overtake them. The test cannot know that point, because rules and routes read with a delay, but it is not
+// after the edit. A restore divides them once more if the backup may have another priority. The caller holds mu.
+func (st *stream) findDisorder(r *receiver) string {
+	var excuses []int // each allows one of the messages up to that number to be overtaken by its successor
+	if r.name == "cloud" {
+		excuses = slices.Clone(st.priorityChanges)
+	}
+	if len(excuses) > 0 && excuses[0] <= st.rolledBack {
+		excuses = append(excuses, st.rolledBack)
+		slices.Sort(excuses)
+	}
+	arrival := map[int]int{} // positions in r.order, by number
+	for i, n := range r.order {
+		arrival[n] = i
+	}
+	arrived := slices.DeleteFunc(slices.Clone(st.acked), func(n int) bool { _, ok := arrival[n]; return !ok })
+	for i := 1; i < len(arrived); i++ {
+		earlier, later := arrived[i-1], arrived[i]
+		if arrival[earlier] < arrival[later] {
 			continue
 		}
-		moves := len(slices.DeleteFunc(slices.Clone(st.moves), func(s span) bool { return s.first > n }))
-		if n < latest[moves] {
-			return missing, fmt.Sprintf("%d arrived after %d; arrivals: %v; changes of priority: %v", n, latest[moves], spansOf(r.order), st.moves)
+		first, _ := slices.BinarySearch(excuses, earlier)
+		if first == len(excuses) {
+			return fmt.Sprintf("%d arrived after %d; arrivals: %v; changes of priority: %v; restore: %d",
+				earlier, later, spansOf(r.order), st.priorityChanges, st.rolledBack)
 		}
-		latest[moves] = n
+		excuses = excuses[first+1:]
 	}
-	return missing, ""
+	return ""
+}
+
+func TestOrderCheckExcusesOneOvertakingForEachPriorityChange(t *testing.T) {
+	for _, c := range []struct {
+		name, receiver  string
+		order           []int
+		priorityChanges []int
+		rolledBack      int
+		ok              bool
+	}{
+		{"no edit", "cloud", []int{1, 3, 2, 4}, nil, 0, false},
+		{"restore alone", "cloud", []int{1, 3, 2, 4}, nil, 4, false},
+		{"edit", "cloud", []int{3, 1, 4, 2}, []int{2}, 0, true},
+		{"edit while the route lags", "cloud", []int{3, 1, 4, 2}, []int{4}, 0, true},
+		{"after the edit", "cloud", []int{1, 3, 2, 4}, []int{1}, 0, false},
+		{"twice for one edit", "cloud", []int{2, 1, 4, 3}, []int{4}, 0, false},
+		{"edit and restore", "cloud", []int{2, 1, 4, 3}, []int{3}, 4, true},
+		{"restore before the edit", "cloud", []int{2, 1, 4, 3}, []int{4}, 2, false},
+		{"local subscriber", "subscriber", []int{3, 1, 4, 2}, []int{2}, 0, false},
+	} {
+		st := &stream{acked: []int{1, 2, 3, 4}, priorityChanges: c.priorityChanges, rolledBack: c.rolledBack}
+		if disorder := st.findDisorder(&receiver{name: c.receiver, order: c.order}); (disorder == "") != c.ok {
+			t.Errorf("%s: got %q, want accepted = %v", c.name, disorder, c.ok)
+		}
+	}
 }
 
 func (st *stream) count() int {
