@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 	"wayside/wire"
@@ -27,11 +28,18 @@ func (c *keyCodec) Keys(data []byte, visit func(edge.MessageKey)) error {
 	return c.batches.Keys(data, 1<<20, func(k wire.MessageKey) { visit(edge.MessageKey(k)) })
 }
 
-// openFull returns a harness whose store is filled by the topic "full", which is also the queue of a route for the
-// keys cloud/# of "in". The rules are not started.
+// openFull returns a harness of openRouted whose store is filled by the topic "full".
 func openFull(t *testing.T, rules ...engine.Rule) *harness {
+	h := openRouted(t, fullQuota, rules...)
+	h.eventually("the quota", func() bool { return h.broker.StoreFull() })
+	return h
+}
+
+// openRouted returns a harness in which the topic "full" has a backlog of fullQuota bytes. It is also the queue of a
+// route for the keys cloud/# of "in". The rules are not started.
+func openRouted(t *testing.T, storeQuota int64, rules ...engine.Rule) *harness {
 	h := newHarness(t, rules...)
-	h.storeOptions.Quota, h.storeOptions.FileLimit = fullQuota, 1<<30
+	h.storeOptions.Quota, h.storeOptions.FileLimit = storeQuota, 1<<30
 	in, full := h.name("in"), h.name("full")
 	h.brokerOptions = func(o *broker.Options) {
 		o.BatchCodec = &keyCodec{}
@@ -44,7 +52,6 @@ func openFull(t *testing.T, rules ...engine.Rule) *harness {
 	}
 	h.open()
 	h.publish("full", strings.Repeat("x", fullQuota))
-	h.eventually("the quota", func() bool { return h.broker.StoreFull() })
 	return h
 }
 
@@ -99,6 +106,32 @@ func TestQuotaExemptionEndsAtTheAllowance(t *testing.T) {
 	}
 	h.check(h.topic("full").Subscriptions().SkipAll(t.Context(), "test"))
 	h.status("all results", func(s api.Rule) bool { return s.Out == inputs })
+}
+
+func TestTopicQuotaDoesNotHoldARule(t *testing.T) {
+	t.Parallel()
+	const inputs = 200 // their results exceed the quota several times
+	for name, rule := range map[string]engine.Rule{
+		"another topic":                  mqttRule("r", "feed/a", "full", "", ""),
+		"its own topic":                  mqttRule("r", "feed/a", "in", "relay/{key}", ""),
+		"its own topic and a full queue": mqttRule("r", "feed/a", "in", "cloud/{key}", ""),
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			h := openRouted(t, 1<<28, rule)
+			for range inputs {
+				h.check(h.tryPublish("in", &pulsarpb.MessageMetadata{PartitionKey: new("feed/a")}, []byte(strings.Repeat("x", 16<<10)), nil))
+			}
+			for _, name := range []string{"in", "full"} {
+				h.setQuota(name, &catalog.BacklogQuota{Size: fullQuota, Policy: catalog.QuotaHold})
+			}
+			h.m.Start(h.broker)
+			h.status("all results", func(s api.Rule) bool { return s.Out == inputs })
+			if err := h.tryPublish("full", &pulsarpb.MessageMetadata{}, []byte("1"), nil); !errors.Is(err, edge.ErrQuotaHold) {
+				t.Errorf("a client got %v, want the quota", err)
+			}
+		})
+	}
 }
 
 // fillDisk leaves an eighth of the headroom, as another program would.

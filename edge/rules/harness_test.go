@@ -296,11 +296,19 @@ func (h *harness) unsubscribed(source, rule string) {
 // setFull makes a backlog quota refuse all producers of a topic, or removes that quota.
 func (h *harness) setFull(name string, full bool) {
 	h.Helper()
+	var quota *catalog.BacklogQuota
+	if full {
+		quota = &catalog.BacklogQuota{Policy: catalog.QuotaHold}
+	}
+	h.setQuota(name, quota)
+}
+
+// setQuota sets and enforces the size quota of a topic. nil removes it.
+func (h *harness) setQuota(name string, quota *catalog.BacklogQuota) {
+	h.Helper()
 	t := h.topic(name)
 	h.check(h.broker.UpdatePolicies(h.Context(), t.Name().String(), func(p *catalog.Policies) error {
-		if p.BacklogSize = nil; full {
-			p.BacklogSize = &catalog.BacklogQuota{Policy: catalog.QuotaHold}
-		}
+		p.BacklogSize = quota
 		return nil
 	}))
 	t.Maintain(time.Now(), false)

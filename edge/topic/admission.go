@@ -63,6 +63,9 @@ func (env *Env) checkQueue(name edge.TopicName, size int64, drains edge.TopicNam
 	} else if policies.BacklogAge != nil && re.QuotaBlocked() {
 		err = policies.BacklogAge.Err()
 	}
+	if re.exempts(drains) {
+		err = nil
+	}
 	if err != nil || env.Host.StoreHasRoom(size) {
 		return err
 	}
@@ -136,9 +139,6 @@ func (t *Topic) RoutesChanged() {
 	defer t.mu.Unlock()
 	t.producers.held = nil
 }
-
-// isAdmitted reports whether no quota applies to the producer.
-func (p *Producer) isAdmitted() bool { return p.opts.Admitted }
 
 // usesReserve reports whether a full store may admit the producer although it refuses the clients of its topic.
 func (p *Producer) usesReserve() bool { return p.opts.Admitted || p.opts.Drains != edge.TopicName{} }

@@ -38,6 +38,13 @@ func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bo
 	return backlog - q.Size/10*9, backlog >= q.Size
 }
 
+// exempts reports whether a producer is exempt from the backlog quotas because it has edge.ProducerOptions.Drains.
+// A refusal would save no space: the topic that it drains would grow instead. A size of 0 closes the topic to it too.
+func (re *Retention) exempts(drains edge.TopicName) bool {
+	q := re.topic.policies.Load().BacklogSize
+	return drains != edge.TopicName{} && (q == nil || q.Size != 0)
+}
+
 // backlog returns the entries that the durable subscriptions hold.
 func (re *Retention) backlog() edge.Backlog { return re.backlogWithout(nil) }
 
@@ -225,7 +232,7 @@ func (re *Retention) enforceQuota() {
 	re.quotaBlocked.Store(errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrQuotaFail))
 	if err != nil {
 		re.topic.mu.Lock()
-		re.topic.producers.refuseLocked(err, (*Producer).isAdmitted)
+		re.topic.producers.refuseLocked(err, func(p *Producer) bool { return p.opts.Admitted || re.exempts(p.opts.Drains) })
 		re.topic.mu.Unlock()
 	}
 }

@@ -97,7 +97,7 @@ func (re *Retention) checkStoreQuota(size int64, drains edge.TopicName) error {
 // admitLocked checks a message of p against the topic's and the store's quota. If it is refused, the
 // caller must disconnect the producers.
 func (re *Retention) admitLocked(p *Producer, size int64) error {
-	if err := re.checkOvershoot(); err != nil {
+	if err := re.checkOvershoot(); err != nil && !re.exempts(p.opts.Drains) {
 		return err
 	}
 	if re.topic.env.Host.StoreHasRoom(size) {
@@ -135,7 +135,7 @@ func (re *Retention) checkNewProducer(o *edge.ProducerOptions) error {
 	if err == nil && t.name.IsPersistent() {
 		err = t.env.Host.CheckDiskFull()
 	}
-	if err == nil && !o.Admitted {
+	if err == nil && !o.Admitted && !re.exempts(o.Drains) {
 		err = re.checkQuota()
 	}
 	if err != nil {

@@ -251,6 +251,25 @@ func TestBuiltWaitingAlarmHoldsNoLocalPublisher(t *testing.T) {
 	want(t, "the cloud's messages", s.arrived("out"), "[alarm/door=first alarm/door=second]")
 }
 
+func TestBuiltRuleWithAFullTargetHoldsNoLocalPublisher(t *testing.T) {
+	t.Parallel()
+	const config = "routes: [{from: totals, to: out}]\nstorage: {quota: 8MiB}"
+	s := startSite(t, config)
+	s.setLink(wiretest.Reset)
+	frame := make([]byte, 50_000)
+	rand.Read(frame)
+	harness.Publish(t, harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "totals"}), string(frame))
+	s.wayside.TopicRequest(t, http.MethodPost, "totals/backlogQuota", `{"limitSize": 50000, "policy": "producer_request_hold"}`)
+	s.publish(text("meter/main", "1", 1))
+	s.edit(config + "\nrules: [{name: copy, mqtt: meter/+, to: totals}]")
+	camera := s.connect()
+	for range 500 {
+		camera.Publish(mqtttest.Packet{Topic: "camera/door", QoS: 1, Payload: string(frame)}) // it fails if it is held
+	}
+	s.publish(text("meter/main", "2", 1))
+	harness.Eventually(t, "a backlog with both results", func() bool { return s.wayside.UplinkStatus().Backlog == 3 })
+}
+
 // fillQuota publishes on home/a as the Pulsar producer "camera" until a quota of 8 MiB holds it, and then closes it.
 func (s *site) fillQuota() {
 	producer := harness.NewProducer(s.t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "mqtt", Name: "camera", DisableBatching: true})
