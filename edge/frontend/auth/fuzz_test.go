@@ -3,6 +3,7 @@ package auth
 import (
 	"bytes"
 	"encoding/base64"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -45,6 +46,7 @@ func FuzzToken(f *testing.F) {
 // with the one password whose hashes are in the corpus.
 func FuzzPasswords(f *testing.F) {
 	f.Add("# users\na:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=\r\n", "a:test")
+	f.Add(" a :{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=", "a:test")
 	f.Add("b:$apr1$salt$4.4dElGG4ZaH5CX88x1a71\nc:$1$$\n", "b:test")
 	f.Add("d:$2y$04$"+strings.Repeat("a", 53)+"\n:\n", "d:")
 	f.Fuzz(func(t *testing.T, file, credentials string) {
@@ -56,7 +58,11 @@ func FuzzPasswords(f *testing.F) {
 		}
 		_ = CheckHtpasswd([]byte(file))
 		identity, err := New(Config{Htpasswd: static([]byte(file))}).Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
-		if err == nil && (identity.Role != user || password != "test" || !strings.Contains(file, user+":")) {
+		listed := slices.ContainsFunc(strings.Split(file, "\n"), func(line string) bool {
+			name, _, _ := strings.Cut(line, ":")
+			return strings.TrimSpace(name) == user
+		})
+		if err == nil && (identity.Role != user || password != "test" || !listed) {
 			t.Errorf("%q was accepted", identity.Role)
 		}
 	})
