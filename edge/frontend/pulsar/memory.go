@@ -47,7 +47,7 @@ func commandBytes(size int) int {
 
 // requestBytes is how much of the memory limit is needed per concurrent request, over all
 // connections. A request has a goroutine with a stack of up to 16 KiB.
-const requestBytes = 128 << 10
+const requestBytes = 256 << 10
 
 // bufferSize is the size of a pooled read or write buffer.
 const bufferSize = 64 << 10
