@@ -7,8 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"wayside/boltstore/internal/boltfile"
 	"wayside/boltstore/internal/format"
 	"wayside/boltstore/internal/gcplan"
@@ -518,8 +516,7 @@ func (r *reclaimer) deleteDeadBlocks(t *index.Topic) (found bool, err error) {
 				return nil
 			}
 			cb.changed = true
-			cb.evictOnCommit(ledger, keys)
-			return errors.Join(deleteKeys(ledger, keys), format.AddReclaimed(b, t.Number, lm.Info.Ledger, dead))
+			return errors.Join(cb.deleteBlocks(ledger, keys), format.AddReclaimed(b, t.Number, lm.Info.Ledger, dead))
 		})
 	}
 	return false, nil
@@ -541,13 +538,4 @@ func (r *reclaimer) deadBlocks(t *index.Topic, id int64, live *gcplan.LiveSet) (
 		return nil
 	})
 	return keys, dead, err
-}
-
-func deleteKeys(b *bbolt.Bucket, keys [][]byte) error {
-	for _, k := range keys {
-		if err := format.DeleteKey(b, k); err != nil {
-			return err
-		}
-	}
-	return nil
 }

@@ -116,21 +116,25 @@ func (cb *commitBatch) purgeLedger(blocks *bbolt.Bucket, key []byte, budget int)
 	for ; k != nil && len(keys) < budget; k, _ = c.Next() {
 		keys = append(keys, bytes.Clone(k))
 	}
-	cb.evictOnCommit(ledger, keys)
-	if k == nil {
-		return budget - len(keys), true, blocks.DeleteBucket(key)
+	if err := cb.deleteBlocks(ledger, keys); err != nil || k != nil {
+		return 0, false, err
 	}
-	return 0, false, deleteKeys(ledger, keys)
+	return budget - len(keys), true, blocks.DeleteBucket(key)
 }
 
 // minEvictedBlock is the size up to which Linux maps the neighbors of a page anyway (fault_around_bytes).
 const minEvictedBlock = 64 << 10
 
-// evictOnCommit is called before blocks are deleted, and drops the large ones from the page cache. Linux may cache
-// such a block in folios of up to 2 MiB, and maps a whole folio for any page of it. Once bbolt has reused the pages, a
-// transaction that reads a few of them would add many MiB to the resident set.
-func (cb *commitBatch) evictOnCommit(ledger *bbolt.Bucket, keys [][]byte) {
-	for _, key := range keys {
+// deleteBlocks deletes blocks of a ledger. That reads a page of each, so it releases the mapped pages as it goes.
+//
+// It drops large blocks from the page cache after the commit. Linux may cache such a block in folios of up to 2 MiB, and
+// maps a whole folio for any page of it. Once bbolt has reused the pages, a transaction that reads a few of them would
+// add many MiB to the resident set.
+func (cb *commitBatch) deleteBlocks(ledger *bbolt.Bucket, keys [][]byte) error {
+	for i, key := range keys {
+		if (i+1)%(releaseBytes/minEvictedBlock) == 0 {
+			boltfile.ReleasePages(cb.tx)
+		}
 		block, size := ledger.Bucket(key), 0
 		_ = boltfile.CatchFaults(func() error { // a damaged block must still be deleted
 			size = len(format.GetValue(block, format.KeyValue))
@@ -140,7 +144,11 @@ func (cb *commitBatch) evictOnCommit(ledger *bbolt.Bucket, keys [][]byte) {
 			offset := int64(block.Root()) * boltfile.PageSize
 			cb.onCommit = append(cb.onCommit, func() { vfs.Evict(cb.store.allocator.space.handle, offset, int64(size)+boltfile.PageSize) })
 		}
+		if err := format.DeleteKey(ledger, key); err != nil {
+			return err
+		}
 	}
+	return nil
 }
 
 // dropIfEmpty deletes a volume that has no ledgers. A file that was set aside is closed but kept.

@@ -128,7 +128,7 @@ type metadataCopier struct {
 	copied int64             // bytes of keys and values
 }
 
-// releaseBytes is how much a metadataCopier reads before it releases the mapped pages of the old file.
+// releaseBytes is how much a long transaction reads before it releases the mapped pages of its file.
 const releaseBytes = 2 << 20
 
 // errCopyIsStale reports that the main file has changed while its metadata was being copied.
