@@ -31,6 +31,7 @@ type forwarder struct {
 	// unconfirmed is the batch whose send is in doubt, without its payload, or nil. The source stays after it
 	// until its name is resumed.
 	unconfirmed *batch
+	draining    bool // it has not been up to date since its last send
 	conn        connection
 	retry       retryState
 	size        batchSize
@@ -102,6 +103,7 @@ func (f *forwarder) step() (busy bool) {
 		return true
 	}
 	if f.unconfirmed == nil && !f.source.due(f.reporter.state().Failing()) {
+		f.draining = false
 		return f.rest()
 	}
 	if f.conn.producer != nil {

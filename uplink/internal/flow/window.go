@@ -17,7 +17,8 @@ const (
 // Window limits the bytes that all topics have in flight, and so the size of their batches. It doubles while it is
 // well used and receipts are prompt, and is halved when one is late. It is safe for concurrent use.
 //
-// Requests are granted in order. Those of high priority do not wait for normal ones, which keep a tenth of the window.
+// Requests are granted in order, except that topics which were up to date go before those that drain a backlog.
+// Those of high priority do not wait for normal ones, which keep a tenth of the window.
 type Window struct {
 	maxLimit int
 	slack    time.Duration
@@ -50,6 +51,7 @@ type Grant struct {
 
 	window   *Window
 	class    *class
+	draining bool // see Request
 	granted  bool
 	late     bool
 	sentAt   time.Time
@@ -64,15 +66,20 @@ func NewWindow(maxLimit int, slack time.Duration) *Window {
 	return &Window{maxLimit: maxLimit, slack: slack, limit: min(initialWindow, maxLimit)}
 }
 
-// Request asks for a share of the window, and for at least need bytes. It does not block. The caller must call Done.
-func (w *Window) Request(high bool, need int) *Grant {
-	g := &Grant{Ready: make(chan struct{}), Bytes: need, window: w, class: &w.normal}
+// Request asks for a share of the window, and for at least need bytes. draining means that the topic has not been up to
+// date since its last grant. Request does not block. The caller must call Done.
+func (w *Window) Request(high, draining bool, need int) *Grant {
+	g := &Grant{Ready: make(chan struct{}), Bytes: need, window: w, class: &w.normal, draining: draining}
 	if high {
 		g.class = &w.high
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	g.class.queue = append(g.class.queue, g)
+	at := len(g.class.queue)
+	for !draining && at > 1 && g.class.queue[at-1].draining { // the first keeps its place: it may need the whole window
+		at--
+	}
+	g.class.queue = slices.Insert(g.class.queue, at, g)
 	w.grantLocked()
 	return g
 }

@@ -25,7 +25,7 @@ func isReady(g *Grant) bool {
 
 // exchange sends at most size bytes, whose receipt takes the given time, and returns the size of their grant.
 func exchange(w *Window, size int, took time.Duration) int {
-	g := w.Request(false, 0)
+	g := w.Request(false, true, 0)
 	defer g.Done()
 	<-g.Ready
 	granted := g.Bytes
@@ -77,9 +77,9 @@ func TestWindowGrowsToFullBatchesOnALongRoundTrip(t *testing.T) {
 func TestSendWithoutReceiptDoesNotStopOtherTopics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWindow()
-		stuck := w.Request(false, 0)
+		stuck := w.Request(false, true, 0)
 		stuck.Sending()
-		next := w.Request(false, 0)
+		next := w.Request(false, true, 0)
 		if isReady(next) {
 			t.Error("a full window has granted a request")
 		}
@@ -92,13 +92,13 @@ func TestSendWithoutReceiptDoesNotStopOtherTopics(t *testing.T) {
 func TestHighPriorityDoesNotWaitAndLeavesATenth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWindow()
-		normal, high := w.Request(false, 0), w.Request(true, 0)
+		normal, high := w.Request(false, true, 0), w.Request(true, true, 0)
 		if !isReady(normal) || !isReady(high) {
 			t.Fatal("a request waits")
 		}
 		normal.Done()
 		w.SetUrgent(true)
-		if g := w.Request(false, 0); !isReady(g) || g.Bytes > initialWindow/10 {
+		if g := w.Request(false, true, 0); !isReady(g) || g.Bytes > initialWindow/10 {
 			t.Errorf("ready %v with %d bytes beside an urgent topic", isReady(g), g.Bytes)
 		}
 	})
@@ -107,9 +107,9 @@ func TestHighPriorityDoesNotWaitAndLeavesATenth(t *testing.T) {
 func TestMessageLargerThanTheWindowIsSentAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWindow()
-		small := w.Request(false, 0)
+		small := w.Request(false, true, 0)
 		small.Resize(100)
-		large, withdrawn := w.Request(false, MaxBatch), w.Request(false, 0)
+		large, withdrawn := w.Request(false, true, MaxBatch), w.Request(false, true, 0)
 		if isReady(large) || isReady(withdrawn) {
 			t.Fatal("a request was granted beside or before the large message")
 		}
@@ -124,10 +124,10 @@ func TestMessageLargerThanTheWindowIsSentAlone(t *testing.T) {
 func TestSmallSendBehindALargeOneDoesNotGrowTheWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestWindow()
-		large := w.Request(false, 0)
+		large := w.Request(false, true, 0)
 		large.Sending()
 		time.Sleep(time.Second)
-		alarm := w.Request(true, 0)
+		alarm := w.Request(true, true, 0)
 		alarm.Resize(200)
 		alarm.Sending()
 		time.Sleep(700 * time.Millisecond)
@@ -139,4 +139,16 @@ func TestSmallSendBehindALargeOneDoesNotGrowTheWindow(t *testing.T) {
 			t.Errorf("the next grant has %d bytes, want %d", got, initialWindow)
 		}
 	})
+}
+
+func TestTopicThatWasUpToDateDoesNotWaitForBacklogs(t *testing.T) {
+	w := NewWindow(MinWindow, time.Second)
+	request := func(draining bool) *Grant { return w.Request(false, draining, MinWindow) }
+	sending, next, backlog, first, second := request(true), request(true), request(true), request(false), request(false)
+	for i, g := range []*Grant{sending, next, first, second, backlog} {
+		if !g.granted {
+			t.Fatalf("request %d is not granted in its turn", i)
+		}
+		g.Done()
+	}
 }
