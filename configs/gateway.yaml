@@ -17,7 +17,7 @@ listen:
   # you trust everyone on that network.
   pulsar: "127.0.0.1:6650"
   mqtt: "127.0.0.1:1883"
-  admin: "127.0.0.1:8080"
+  admin: "127.0.0.1:6652"
 
 limits:
   message_size: 1MiB

@@ -69,8 +69,8 @@ const pictures = {
     execFileSync(process.env.BINARY, ['init', '--yes', '--dir', site, '--name', 'gateway-7'])
     execFileSync(process.env.BINARY, ['users', 'passwd', 'admin', '--password-stdin', '-c', `${site}/wayside.yaml`], { input: password })
     run('serve', '-c', `${site}/wayside.yaml`)
-    await until('the broker to start', async () => (await fetch('http://127.0.0.1:8080/readyz')).ok)
-    await shoot('http://127.0.0.1:8080/#/mqtt/connect', 'connect', '.connect', async (page) => {
+    await until('the broker to start', async () => (await fetch('http://127.0.0.1:6652/readyz')).ok)
+    await shoot('http://127.0.0.1:6652/#/mqtt/connect', 'connect', '.connect', async (page) => {
       await page.getByLabel('User name').fill('admin')
       await page.getByLabel('Password').fill(password)
       await page.keyboard.press('Enter')

@@ -149,7 +149,7 @@ func TestInitAsksAgainAfterAWrongAnswerAndTestsTheCloud(t *testing.T) {
 	code := Run(t.Context(), command.Env{Stdin: terminal, Stdout: &out, Stderr: &out, LookupEnv: cmdtest.Env()}, []string{"init", "--dir", dir})
 	result{code, out.String(), ""}.want(t, exit.OK, "The cloud accepted the connection.", "")
 	files := filesIn(dir)
-	for _, want := range []string{`id: "pump-7"`, `mqtt: ":`, "pulsar_tls: ", "when_full: hold", dir + "/cloud.token", dir + "/data"} {
+	for _, want := range []string{`id: "pump-7"`, `mqtt: ":`, "pulsar_tls: ", "when_full: drop-oldest", dir + "/cloud.token", dir + "/data"} {
 		if !strings.Contains(files["wayside.yaml"], want) {
 			t.Errorf("the configuration lacks %s:\n%s", want, files["wayside.yaml"])
 		}

@@ -91,10 +91,22 @@ func initialize(ctx context.Context, env *command.Env, o *options, previous *con
 		return err
 	}
 	fmt.Fprintf(env.Stdout, "Wrote %s, with a buffer of %s in %s.\n", o.path(configFile), units.FormatSize(cfg.Storage.Quota), cfg.Storage.Path)
+	fmt.Fprintln(env.Stdout, describeWhenFull(cfg.Storage.WhenFull))
 	made.print(env.Stdout, o)
 	env.Warn(append(warnings, testCloud(ctx, env, &cfg)...))
 	printNextSteps(env, o, &cfg, made.hosts)
 	return nil
+}
+
+// describeWhenFull returns a sentence that explains a value of storage.when_full.
+func describeWhenFull(action string) string {
+	effect := map[string]string{
+		"drop-oldest": "the oldest messages are dropped and counted, and the site keeps running",
+		"hold":        "publishers of forwarded topics wait, and their rules and subscribers stop",
+		"fail":        "publishers of forwarded topics are refused, and their rules and subscribers stop",
+	}[action]
+
+	return fmt.Sprintf("When it is full, %s (when_full: %s).", effect, action)
 }
 
 // renew issues the server certificate again, and creates the credentials that are missing.
@@ -149,6 +161,7 @@ func printNextSteps(env *command.Env, o *options, cfg *config.Loaded, hosts []st
 		dashboard += " or https://" + hosts[i] + cfg.Listen.AdminTLS
 	}
 	fmt.Fprintf(env.Stdout, "Open the dashboard, and accept its certificate or import %s:\n  %s\n", caFile, dashboard)
+	fmt.Fprintf(env.Stdout, "  %s on this machine\n", cfg.LocalAdminURL())
 	if cfg.Uplink.URL != "" {
 		fmt.Fprintf(env.Stdout, "Nothing is forwarded until you add a route at the end of %s.\n", o.path(configFile))
 	}

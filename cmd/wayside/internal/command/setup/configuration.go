@@ -19,6 +19,15 @@ import (
 	"wayside/edge/units"
 )
 
+const (
+	// proposedWhenFull differs from the broker's default. A sensor has no buffer, so holding it would lose the
+	// newest readings without a count, and would stop local control.
+	proposedWhenFull = "drop-oldest"
+	// adminPort replaces the broker's default of 8080, which programs such as Zigbee2MQTT use too. If one of them
+	// is installed later and starts first, the broker cannot start.
+	adminPort = 6652
+)
+
 // layout is the generated file. The uplink is last, so that a route can be appended.
 const layout = `# Written by wayside init. "wayside config default" explains all keys, and "wayside config check" validates an edit.
 # Routes and downlinks take effect at a reload, and most other keys at a restart.
@@ -28,7 +37,10 @@ storage:
   path: %q
   # The buffer for outages. The files can take twice as much.
   quota: %s
-  # hold: publishers wait. fail: they are refused. drop-oldest: the oldest messages are lost.
+  # What happens when a long outage has filled the buffer. Without this key it is hold.
+  #   drop-oldest  The largest backlogs lose their oldest messages, which are counted. The site keeps running.
+  #   hold         Publishers of forwarded topics wait, so the rules and subscribers of those topics stop too.
+  #   fail         As hold, but the publishers are refused.
   when_full: %s
 %s
 limits:
@@ -69,7 +81,7 @@ func (o *options) configuration(previous *config.Config) (text string, warnings 
 	if data.Volatile {
 		warnings = append(warnings, data.Path+" is on "+data.FileSystem+", so a reboot can lose its messages; set storage.path to a directory on a disk")
 	}
-	text = fmt.Sprintf(layout, edge, data.Path, units.FormatSize(quotaFor(data.Free, data.Size())), cmp.Or(o.whenFull, "hold"),
+	text = fmt.Sprintf(layout, edge, data.Path, units.FormatSize(quotaFor(data.Free, data.Size())), cmp.Or(o.whenFull, proposedWhenFull),
 		wearKeys(host.MediumOf(data.Path)), units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile), o.path(keyFile), o.path(passwordFile), o.uplinkSection())
 	return text, warnings, nil
 }
@@ -134,7 +146,7 @@ func (o *options) listenSection(running []config.ListenerSpec) (text string, war
 		{"kafka", loopback, 9092, o.serves("kafka")},
 		{"http_tls", "", 8444, o.serves("http")},
 		{"admin_tls", "", 8443, true},
-		{"admin", loopback, 8080, true},
+		{"admin", loopback, adminPort, true},
 	} {
 		if !l.wanted {
 			continue

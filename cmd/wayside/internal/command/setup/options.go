@@ -53,7 +53,7 @@ func (o *options) addFlags(c *cobra.Command) {
 	f.StringVar(&o.cloud, "cloud", "", "`URL` of the cloud's Pulsar cluster")
 	f.StringVar(&o.tokenFile, "cloud-token-file", "", "copy the token for the cloud from `FILE`")
 	f.StringVar(&o.cloudCAFile, "cloud-ca-file", "", "copy the cloud's CA certificates from `FILE` (default: use the system's)")
-	f.StringVar(&o.whenFull, "when-full", "hold", "`ACTION` when the buffer is full: hold, fail or drop-oldest")
+	f.StringVar(&o.whenFull, "when-full", proposedWhenFull, "`ACTION` when the buffer is full: drop-oldest, hold or fail")
 	f.StringSliceVar(&o.hosts, "host", nil, "a further DNS `NAME` or IP address for the server certificate (repeatable)")
 	f.BoolVarP(&o.yes, "yes", "y", false, "ask no questions")
 	f.BoolVar(&o.force, "force", false, "replace an existing configuration, and save it as wayside.yaml.old")
@@ -155,6 +155,12 @@ func (o *options) check() error {
 	return nil
 }
 
+const whenFullQuestion = `A long outage can fill the buffer. The choices are:
+  drop-oldest  lose the oldest messages, and keep the site running
+  hold         make the publishers of forwarded topics wait, which also stops their rules and subscribers
+  fail         as hold, but refuse the publishers
+When the buffer is full`
+
 // ask asks for the flags that are not set, and repeats a question until its answer is valid.
 func (o *options) ask(ctx context.Context, env *command.Env, flags *pflag.FlagSet) error {
 	next, stop := iter.Pull2(env.Lines(ctx, 4096))
@@ -170,7 +176,7 @@ func (o *options) ask(ctx context.Context, env *command.Env, flags *pflag.FlagSe
 		{"cloud", "URL of the cloud, such as pulsar+ssl://HOST:6651", "none", nil},
 		{"cloud-token-file", "File with the token for the cloud", "none", func() bool { return o.cloud != "" }},
 		{"cloud-ca-file", "File with the cloud's CA certificate", "the system's CAs", func() bool { return strings.HasPrefix(o.cloud, "pulsar+ssl:") }},
-		{"when-full", "When a long outage fills the buffer: hold (senders wait), fail (refuse new messages) or drop-oldest", "", nil},
+		{"when-full", whenFullQuestion, "", nil},
 	} {
 		f := flags.Lookup(q.flag)
 		before, shown := f.Value.String(), f.Value.String()
