@@ -14,8 +14,9 @@ const (
 	MaxBatch      = 1 << 20
 )
 
-// Window limits the bytes that all topics have in flight, and so the size of their batches. It doubles while it is
-// well used and receipts are prompt, and is halved when one is late. It is safe for concurrent use.
+// Window limits the bytes that all topics have in flight, and so the size of their batches. It doubles while receipts
+// are prompt and either the window or a topic's share of it is well used. It is halved when a receipt is late.
+// It is safe for concurrent use.
 //
 // Requests are granted in order, except that topics which were up to date go before those that drain a backlog.
 // Those of high priority do not wait for normal ones, which keep a tenth of the window.
@@ -25,6 +26,7 @@ type Window struct {
 
 	mu        sync.Mutex
 	limit     int
+	maxShare  int           // the largest share; see growLocked
 	changedAt time.Time     // only sends that began later say anything about limit
 	roundTrip time.Duration // the shortest time to a receipt; 0 while unknown
 	normal    class
@@ -52,6 +54,7 @@ type Grant struct {
 	window   *Window
 	class    *class
 	draining bool // see Request
+	share    int  // the bytes that it was offered
 	granted  bool
 	late     bool
 	sentAt   time.Time
@@ -63,7 +66,7 @@ type Grant struct {
 // NewWindow returns a window of at most maxLimit bytes. A receipt is prompt if it takes no more than slack, or a round
 // trip if that is longer, in addition to the round trip. After twice that time it is late.
 func NewWindow(maxLimit int, slack time.Duration) *Window {
-	return &Window{maxLimit: maxLimit, slack: slack, limit: min(initialWindow, maxLimit)}
+	return &Window{maxLimit: maxLimit, slack: slack, limit: min(initialWindow, maxLimit), maxShare: initialWindow}
 }
 
 // Request asks for a share of the window, and for at least need bytes. draining means that the topic has not been up to
@@ -110,7 +113,7 @@ func (w *Window) grantLocked() {
 	for _, c := range []*class{&w.high, &w.normal} {
 		for len(c.queue) > 0 {
 			g := c.queue[0]
-			share := min(w.capacityLocked(c)/min(c.granted+len(c.queue), maxShares), MaxBatch)
+			share := min(w.capacityLocked(c)/min(c.granted+len(c.queue), maxShares), w.maxShare, MaxBatch)
 			bytes := max(share, g.Bytes, 1)
 			if !w.fitsLocked(c, c.bytes, bytes) {
 				break
@@ -119,6 +122,7 @@ func (w *Window) grantLocked() {
 			c.bytes += bytes
 			c.granted++
 			g.Bytes = bytes
+			g.share = share
 			g.granted = true
 			close(g.Ready)
 		}
@@ -187,6 +191,10 @@ func (g *Grant) Confirmed() {
 	defer w.mu.Unlock()
 	took := time.Since(g.sentAt)
 	w.noteRoundTripLocked(took)
+
+	// Quiet topics leave most of their shares unused, so a busy topic beside them never fills half of the window.
+	wellUsed := g.inFlight >= w.limit/2 || g.Bytes >= g.share/2
+
 	switch isLate := took >= w.lateAfterLocked(); {
 	case isLate && g.inFlight <= MinWindow: // it has not waited behind other sends
 		w.roundTrip = took
@@ -194,13 +202,21 @@ func (g *Grant) Confirmed() {
 	case isLate:
 		w.setLimitLocked(max(min(w.limit, g.inFlight)/2, w.limit/maxShares))
 	case g.small: // it is prompt whenever the larger sends before it were nearly through
-	case took <= w.promptWithinLocked() && g.inFlight >= w.limit/2:
-		w.setLimitLocked(2 * w.limit)
+	case took <= w.promptWithinLocked() && wellUsed:
+		w.growLocked(g)
 	}
+}
+
+// growLocked doubles the window after the prompt receipt of g. The link may have carried only one share of the window.
+// maxShare therefore keeps a topic from sending the whole window at once when its neighbors pause.
+func (w *Window) growLocked(g *Grant) {
+	w.maxShare = max(w.maxShare, 2*g.share, 2*g.inFlight)
+	w.setLimitLocked(2 * w.limit)
 }
 
 func (w *Window) setLimitLocked(limit int) {
 	w.limit = max(min(limit, w.maxLimit), MinWindow)
+	w.maxShare = min(w.maxShare, w.limit)
 	w.changedAt = time.Now()
 }
 

@@ -152,3 +152,33 @@ func TestTopicThatWasUpToDateDoesNotWaitForBacklogs(t *testing.T) {
 		g.Done()
 	}
 }
+
+func TestBatchesGrowBesideQuietTopics(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTestWindow()
+		size := 0
+		for range 8 {
+			var quiet []*Grant
+			for range 10 {
+				g := w.Request(false, false, 0)
+				<-g.Ready
+				g.Resize(100)
+				g.Sending()
+				quiet = append(quiet, g)
+			}
+
+			size = exchange(w, MaxBatch, testRoundTrip)
+			for _, g := range quiet {
+				g.Confirmed()
+				g.Done()
+			}
+		}
+		if size < 128<<10 {
+			t.Errorf("batches have %d bytes beside quiet topics", size)
+		}
+
+		if alone := exchange(w, MaxBatch, testRoundTrip); alone > 3*size {
+			t.Errorf("batches jump from %d to %d bytes when the quiet topics pause", size, alone)
+		}
+	})
+}
