@@ -117,6 +117,8 @@ func (u *Uplink) sendOne(ctx context.Context, target edge.TopicName, producer st
 		return false, nil
 	case refused:
 		return false, api.RequestErrorf("the cloud refused it with %v: %s", refusal.Code, refusal.Message)
+	case errors.As(err, new(*remote.TooSlowError)): // each further attempt would hold up the routes again
+		return true, api.RequestErrorf("%v; retry it when the link is faster", err)
 	case pr.Context().Err() != nil:
 		return true, api.RequestErrorf("the cloud has not confirmed it (%v); the message is kept, and a retry is safe if the cloud has deduplication enabled", err)
 	}

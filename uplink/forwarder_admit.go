@@ -13,11 +13,12 @@ import (
 
 // batchSize holds what a topic has learned about the size of its batches, in bytes before compression.
 type batchSize struct {
-	need         int    // the size of a next message that did not fit into its grant, or 0
-	cloudMax     int    // half of the last batch that was too large for the cloud topic, or 0
-	splitMax     int    // half of a batch that was refused for another reason, or 0
-	splitBelow   uint64 // the index at which splitMax ends
-	refusedIndex uint64 // the first index of the batch that retryState.refusals counts
+	need         int       // the size of a next message that did not fit into its grant, or 0
+	heldUntil    time.Time // when the next message may be sent; see oversizeHistory.heldUntil
+	cloudMax     int       // half of the last batch that was too large for the cloud topic, or 0
+	splitMax     int       // half of a batch that was refused for another reason, or 0
+	splitBelow   uint64    // the index at which splitMax ends
+	refusedIndex uint64    // the first index of the batch that retryState.refusals counts
 }
 
 // halve makes the next batches at most half as large as b.
@@ -33,6 +34,7 @@ func (s *batchSize) halve(b *batch, tooLarge bool) {
 // passed is called when the messages below the index next are finished.
 func (s *batchSize) passed(next uint64) {
 	s.need = 0
+	s.heldUntil = time.Time{}
 	if next >= s.splitBelow {
 		s.splitMax = 0
 	}
@@ -46,7 +48,7 @@ func (f *forwarder) admit() *flow.Grant {
 		f.reporter.shortfall.Store(shortfallNone)
 		return nil
 	}
-	if delay := f.rateLimitDelay(); delay > 0 {
+	if delay := max(f.rateLimitDelay(), time.Until(f.size.heldUntil)); delay > 0 {
 		f.setUrgent(false)
 		f.await(nil, time.Now().Add(delay))
 		return nil
@@ -80,6 +82,10 @@ const (
 
 // reserve reports whether the window and the data cap have room for a batch, and takes it.
 func (f *forwarder) reserve(grant *flow.Grant, b *batch) bool {
+	if until := f.link.oversize.heldUntil(int64(len(b.frame.Payload))); b.messages == 1 && time.Now().Before(until) {
+		f.size.heldUntil = until
+		return false
+	}
 	if !grant.Resize(b.size) {
 		f.size.need = b.size
 		return false

@@ -29,6 +29,8 @@ type retryState struct {
 
 	resetAt time.Time // when its connection was reset for smaller batches, or zero after a receipt
 
+	tooSlow *head // the message of the last failed send if the link was too slow for it, or nil
+
 	// These describe consecutive failures of one kind.
 	busySince                         time.Time
 	openTimeouts, readBacks, refusals int
@@ -166,6 +168,12 @@ func (f *forwarder) onOpenError(next *head, err error, began time.Time) {
 // onSendError handles the failed send of a batch. If the cloud will never accept the batch, it is halved until the
 // message at fault is alone, and that is dead-lettered. After any other failure, the batch stays in doubt.
 func (f *forwarder) onSendError(b *batch, err error) {
+	if slow, ok := errors.AsType[*remote.TooSlowError](err); ok {
+		f.onTooSlow(b, slow)
+		return
+	}
+	f.retry.tooSlow = nil
+
 	reason, permanent := f.refusal(b, err)
 	if !permanent {
 		f.retry.sendFailed = true
@@ -233,11 +241,6 @@ func (f *forwarder) fail(err error) {
 		f.link.window.Reset()
 		f.retry.resetAt = now
 		f.closeProducer()
-		return
-	case errors.As(err, new(*remote.TooSlowError)): // each attempt occupies the link for up to two keepalive intervals
-		f.link.window.Reset()
-		f.retry.at = now.Add(4 * o.KeepAlive)
-		f.backOff(api.Waiting, err.Error(), o.RefusedBackoffMax)
 		return
 	case isSendError:
 		reason = describeRefusal(refused)

@@ -27,6 +27,7 @@ type link struct {
 	entries   *remote.EntryReader // Start sets it
 	readBacks chan struct{}       // a semaphore; see maxReadBacks
 	window    *flow.Window        // Start sets it
+	oversize  oversizeHistory
 	slots     slotPool
 	limiter   *rate.Limiter
 	highShare *rate.Limiter // see highRateShare

@@ -230,6 +230,8 @@ func (pr *Producer) Send(ctx context.Context, f *Frame) (Receipt, error) {
 		}
 		if errors.Is(err, ErrDisconnected) {
 			err = w.onDisconnect()
+		} else if ctx.Err() != nil {
+			err = w.onCancel(err)
 		}
 		return Receipt{}, err
 	}

@@ -1,10 +1,15 @@
 package remote
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
+
+	"wayside/uplink/internal/datacap"
 )
 
 const (
@@ -16,15 +21,19 @@ const (
 	slowestRate = 1 << 10
 )
 
-// TooSlowError means that the connection was closed while the link was still carrying a single message.
+// LargeMessage is the size in bytes above which one message can occupy a working link for longer than the cloud waits.
+const LargeMessage = 64 << 10
+
+// TooSlowError means that the link was steadily carrying a single message when the time for it ran out.
+// The send is in doubt. A link that falls silent or loses its connections early causes other errors.
 type TooSlowError struct {
 	Size, Carried int64 // bytes
 	Took          time.Duration
 }
 
 func (e *TooSlowError) Error() string {
-	return fmt.Sprintf("a message of about %d bytes is too large for the link, which had carried %d bytes when the connection was closed after %v; "+
-		"it needs a faster link, or a longer keepAliveIntervalSeconds in the cloud", e.Size, e.Carried, e.Took.Round(time.Second))
+	return fmt.Sprintf("a message of about %d bytes is too large for the link, which had carried %d bytes "+
+		"when the connection was closed after %v", e.Size, e.Carried, e.Took.Round(time.Second))
 }
 
 // sendWatch follows one send on its socket, to tell a slow link from a dead one and from a cloud topic that does not answer.
@@ -34,11 +43,12 @@ type sendWatch struct {
 	size  int64 // of the frame, in bytes
 	lone  bool  // the frame has one message, so it cannot be made smaller
 
-	mu          sync.Mutex // guards the rest until the watch is stopped
-	timer       *time.Timer
-	first, last socketState
-	end         int64     // once this many bytes are acknowledged, so is the frame; 0 before the first check
-	progressAt  time.Time // when the frame last came closer to the peer
+	mu           sync.Mutex // guards the rest until the watch is stopped
+	timer        *time.Timer
+	first, last  socketState
+	end          int64         // once this many bytes are acknowledged, so is the frame; 0 before the first check
+	progressAt   time.Time     // when the frame last came closer to the peer
+	longestStall time.Duration // the longest time without progress that a check has seen
 }
 
 // start checks the send at intervals until it fails or stop is called. A prompt send costs only a timer.
@@ -83,6 +93,7 @@ func (w *sendWatch) check() bool {
 	}
 	w.last = state
 	timeout, silence := pool.cfg.ReceiptTimeout, now.Sub(w.progressAt)
+	w.longestStall = max(w.longestStall, silence)
 	if now.Sub(w.began) < timeout {
 		return true
 	}
@@ -120,27 +131,71 @@ func (w *sendWatch) check() bool {
 // onDisconnect returns the error of a send whose connection has ended. Pulsar closes a connection on which no whole frame
 // arrives for one to two of its keepalive intervals.
 func (w *sendWatch) onDisconnect() error {
-	timeout, took := w.pr.client.pool.cfg.ReceiptTimeout, time.Since(w.began)
-	if w.lone && w.size > smallestBatches && w.inTransit() && took > timeout { // a stall would have ended the send
-		w.pr.client.pool.connects.allowFor(timeout)
-		return &TooSlowError{Size: w.size, Carried: w.last.acked - w.first.acked, Took: took}
+	pool := w.pr.client.pool
+	took := time.Since(w.began)
+	if w.inTransit() && took > pool.cfg.ReceiptTimeout {
+		pool.connects.allowFor(pool.cfg.ReceiptTimeout) // the next connection waits behind what a modem has queued
 	}
-	return ErrDisconnected
+
+	if took < pool.cfg.KeepAlive {
+		return ErrDisconnected
+	}
+	return cmp.Or(w.tooSlow(), ErrDisconnected)
 }
 
-// bytesInFlight returns the size of the frames that await a receipt on the producer's socket, and that size
-// without the largest single message.
+// onCancel returns the error of a send whose caller has stopped waiting. It discards the rest of a large message,
+// which would hold up the other producers of the socket.
+func (w *sendWatch) onCancel(cause error) error {
+	if !w.isLarge() || !w.inTransit() {
+		return cause
+	}
+
+	w.pr.resetSocket(ErrTooMuchInFlight)
+	if errors.Is(cause, context.DeadlineExceeded) {
+		return cmp.Or(w.tooSlow(), cause)
+	}
+	return cause
+}
+
+// tooSlow returns a *TooSlowError if the speed of the link alone explains why the send is unfinished, or else nil.
+func (w *sendWatch) tooSlow() error {
+	carried := w.last.acked - w.first.acked
+	indivisible := w.lone && w.size > smallestBatches
+	unfinished := w.inTransit() && carried < w.size // if the link has carried more, it has waited behind another frame
+	steady := carried > 0 && w.longestStall < w.pr.client.pool.cfg.ReceiptTimeout/2
+
+	if indivisible && unfinished && steady {
+		return &TooSlowError{Size: w.size - datacap.FrameCost, Carried: carried, Took: time.Since(w.began)}
+	}
+	return nil
+}
+
+func (w *sendWatch) isLarge() bool { return w.lone && w.size > LargeMessage }
+
+// bytesInFlight returns the size of the frames that await a receipt on the producer's socket, and the part of it that
+// justifies starting again with smaller batches. That excludes the largest single message. It also excludes the frames
+// behind a large message, which would otherwise cut every attempt at that message short.
 func (pr *Producer) bytesInFlight() (total, reducible int64) {
-	var largest int64
+	var sends []*sendWatch
 	for _, other := range pr.client.sendErrors.all() {
 		if w := other.sending.Load(); w != nil && other.socket == pr.socket {
+			sends = append(sends, w)
 			total += w.size
-			if w.lone {
-				largest = max(largest, w.size)
-			}
 		}
 	}
-	return total, total - largest
+	slices.SortFunc(sends, func(a, b *sendWatch) int { return a.began.Compare(b.began) })
+
+	var largest int64
+	for _, w := range sends {
+		reducible += w.size
+		if w.lone {
+			largest = max(largest, w.size)
+		}
+		if w.isLarge() {
+			break
+		}
+	}
+	return total, reducible - largest
 }
 
 // isHeldUp reports whether one of the client's sends has been in transit for more than d. Its watch then decides whether the link is down.
