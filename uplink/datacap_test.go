@@ -40,6 +40,9 @@ func TestDataCap(t *testing.T) {
 	if st.State != api.Waiting || st.Reason != s.Reason || st.DataCap.Spent > 2<<20 || st.DataCap.Spent < 2<<20*97/100 {
 		t.Errorf("%+v", st)
 	}
+	if p := st.Problems(); len(p) != 1 || p[0].Severity != edge.SeverityWarning {
+		t.Errorf("want one warning, got %+v", p)
+	}
 	if wait := (100 - s.Sent) * 30_000; st.DataCap.Later < wait*9/10 || st.DataCap.Later > wait*11/10 {
 		t.Errorf("%d bytes are deferred to the next month, want about the size of %d messages", st.DataCap.Later, 100-s.Sent)
 	}

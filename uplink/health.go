@@ -128,7 +128,10 @@ func (s *Status) addConditions(problems *edge.Problems) {
 	for _, reason := range reasons[api.BackingOff] {
 		problems.Add("uplink_offline", edge.SeverityWarning, "uplink is offline, messages are kept on disk: %s", reason)
 	}
-	if restricted != "" {
+	if s.waitsForDataCap() {
+		problems.Add("uplink_restricted", edge.SeverityWarning,
+			"messages are held back: %s; to get them sooner, raise uplink.data_cap.monthly and run wayside reload", restricted)
+	} else if restricted != "" {
 		problems.Add("uplink_restricted", edge.SeverityInfo, "uplink is held back by uplink.schedule or uplink.data_cap.monthly: %s", restricted)
 	}
 	if s.restricted != "" { // it is the reason of every waiting topic
@@ -146,6 +149,14 @@ func (s *Status) addConditions(problems *edge.Problems) {
 			problems.Add("uplink_paused", edge.SeverityInfo, "route %s is paused; resume it with %s", r.Name, edge.CommandLine("wayside uplink resume", r.Name))
 		}
 	}
+}
+
+// waitsForDataCap reports whether the data cap holds back a backlog, or a downlink, whose backlog is unknown.
+func (s *Status) waitsForDataCap() bool {
+	holdsDownlink := s.reserved != "" || (s.capReached && len(s.Downlinks) > 0)
+	return holdsDownlink || slices.ContainsFunc(s.Topics, func(t TopicStatus) bool {
+		return t.overDataCap || (s.capReached && t.Backlog > 0)
+	})
 }
 
 // addMissing adds the messages that left the backlog with a gap record.

@@ -49,6 +49,7 @@ type Status struct {
 	unresolved        string             // why a routed topic has no cursor or no valid target, or ""
 	allPaused         bool               // the whole uplink is paused, and not only routes
 	restricted        string             // why the data cap or schedule blocks the link, or ""
+	capReached        bool               // the data cap blocks the link
 	downlinkIncidents api.DownlinkStatus // see downlinkSet.incidents
 	reserved          string             // why the rest of the data cap is not for a waiting downlink, or ""
 }
@@ -105,6 +106,7 @@ func (u *Uplink) Status() Status {
 	if block != nil {
 		st.State, st.Reason, st.Since = api.Waiting, block.Reason, block.Since
 		st.restricted = block.Reason
+		st.capReached = block.CapReached
 	}
 	if since := u.pausedSince(""); since != nil {
 		st.State, st.Reason, st.Since = api.Paused, pausedReason, *since

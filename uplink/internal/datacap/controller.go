@@ -143,8 +143,9 @@ func (c *Controller) reevaluate() { async.Signal(c.limitsChanged) }
 
 // Block describes why the schedule or the data cap forbids using the link.
 type Block struct {
-	Since  time.Time // wall clock
-	Reason string
+	Since      time.Time // wall clock
+	Reason     string
+	CapReached bool // the block lasts until the next month, or until the cap is raised
 }
 
 // Bounds of the interval between checks, which shrinks as usage approaches the cap.
@@ -187,18 +188,19 @@ func (c *Controller) evaluate() time.Duration {
 	}
 	_, ends := limits.month(now)
 	left := limits.limit() - spent - c.headroom.Load()
+	capReached := limits.Monthly > 0 && left <= 0
 	reason := ""
 	switch {
+	case capReached:
+		reason = "monthly data cap reached; resumes at " + formatTime(ends)
 	case len(limits.ranges) > 0 && !clock.Trusted:
 		reason = "cannot apply the schedule without a trusted clock: " + clock.Reason
 	case !limits.inSchedule(now):
 		reason = fmt.Sprintf("outside the schedule %s; resumes at %s", limits.Schedule, formatTime(limits.nextOpening(now)))
 	case limits.Monthly > 0 && err != nil:
 		reason = "cannot measure traffic for the data cap: " + err.Error()
-	case limits.Monthly > 0 && left <= 0:
-		reason = "monthly data cap reached; resumes at " + formatTime(ends)
 	}
-	c.setBlock(reason)
+	c.setBlock(reason, capReached)
 	normalLeft := c.usage.normalLimit() - spent - c.headroom.Load()
 	if limits.Monthly > 0 && normalLeft <= 0 && normalLeft < left {
 		c.setNormalBlock("the rest of the monthly data cap is kept for routes with priority: high; resumes at " + formatTime(ends))
@@ -233,7 +235,7 @@ func formatTime(t time.Time) string { return t.Format("2006-01-02 15:04 MST") }
 
 // setBlock blocks the link for the given reason, or unblocks it if that is empty, and signals the
 // change.
-func (c *Controller) setBlock(reason string) {
+func (c *Controller) setBlock(reason string, capReached bool) {
 	old := c.block.Load()
 	switch {
 	case old == nil && reason == "", old != nil && old.Reason == reason:
@@ -242,10 +244,10 @@ func (c *Controller) setBlock(reason string) {
 		c.block.Store(nil)
 		c.cfg.Logger.Info("uplink unblocked")
 	case old != nil:
-		c.block.Store(&Block{old.Since, reason})
+		c.block.Store(&Block{old.Since, reason, capReached})
 		return
 	default:
-		c.block.Store(&Block{c.cfg.Clock(), reason})
+		c.block.Store(&Block{c.cfg.Clock(), reason, capReached})
 		c.cfg.Logger.Info("uplink blocked", "reason", reason)
 	}
 	c.signalChange()

@@ -204,3 +204,10 @@ func TestRetransmissionsAreCounted(t *testing.T) {
 		t.Error("want over 2 percent retransmitted, and a count within 1 percent")
 	}
 }
+
+func TestUnansweredConnectCostsOnlyItsSYNs(t *testing.T) {
+	info := &unix.TCPInfo{Segs_out: 7, Unacked: 1, Total_retrans: 6, Snd_mss: 524}
+	if got := wireBytes(info, headers4); got != 7*60 {
+		t.Errorf("7 SYNs of 60 bytes count as %d bytes", got)
+	}
+}

@@ -12,21 +12,27 @@ import (
 
 // headers4 and headers6 are the sizes of the IP and TCP headers of a segment, with timestamps.
 // connOverhead covers the handshake options and the final segment in each direction, which the
-// kernel does not count.
+// kernel does not count. synOptions is what a SYN has in addition to the headers.
 const (
 	headers4     = 20 + 32
 	headers6     = 40 + 32
 	connOverhead = 128
+	synOptions   = 8
 )
 
 // wireBytes returns the traffic of a connection in both directions, including headers and
 // retransmissions.
 func wireBytes(i *unix.TCPInfo, headers int64) int64 {
+	segments := int64(i.Segs_out) + int64(i.Segs_in)
+	if neverConnected := i.Bytes_sent+i.Bytes_acked+i.Bytes_received == 0; neverConnected {
+		return segments * (headers + synOptions)
+	}
+
 	sent := i.Bytes_sent
 	if sent == 0 { // not reported before Linux 4.19
 		sent = i.Bytes_acked + uint64(i.Unacked+i.Total_retrans)*uint64(i.Snd_mss)
 	}
-	return connOverhead + int64(sent+i.Bytes_received) + headers*(int64(i.Segs_out)+int64(i.Segs_in))
+	return connOverhead + int64(sent+i.Bytes_received) + headers*segments
 }
 
 // peer is the remote port and address of a connection, in the format of sock_diag.

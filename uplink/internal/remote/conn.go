@@ -65,6 +65,7 @@ type dialOptions struct {
 	proxyTo      string // if not empty, address is a Pulsar proxy and this is the broker behind it
 	authData     []byte
 	smallPackets bool   // use them even if the pool does not
+	singleSYN    bool   // fail instead of repeating an unanswered SYN
 	onProgress   func() // if not nil, it is called when the peer answers
 }
 
@@ -123,6 +124,9 @@ func (p *Pool) connect(ctx context.Context, o dialOptions) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	if o.singleSYN {
+		clearUserTimeout(conn)
+	}
 	if o.onProgress == nil {
 		o.onProgress = func() {}
 	}
@@ -155,6 +159,9 @@ func (p *Pool) dialTCP(ctx context.Context, o dialOptions, timeout time.Duration
 		if o.smallPackets || p.smallPackets.Load() {
 			// The option also limits what the peer sends. Without it, the attempt is an ordinary one.
 			_ = socket.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, smallSegment) })
+		}
+		if o.singleSYN {
+			setUserTimeout(socket, singleSYNTimeout)
 		}
 		return p.meter.Track(network, address, socket)
 	}}

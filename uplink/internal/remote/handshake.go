@@ -80,6 +80,7 @@ func (p *Pool) handshake(ctx context.Context) (*Conn, error) {
 // It starts with the preferred host, and adds an attempt on the next whenever one fails or all are silent. So silent hosts
 // cannot use up the timeout, and a long timeout does not delay the end of an outage. It fails when the first
 // attempt on each host has. The second attempt on a host that accepts connections uses small packets.
+// Further attempts on a silent host send one SYN each, so that an outage costs about as much as an idle connection.
 func (p *Pool) dialAny(ctx context.Context, authData []byte) (_ *Conn, small bool, _ error) {
 	type attempt struct {
 		number int
@@ -113,6 +114,7 @@ func (p *Pool) dialAny(ctx context.Context, authData []byte) (_ *Conn, small boo
 			case <-attemptCtx.Done():
 			}
 		}}
+		o.singleSYN = a.number >= n && !accepted[host]
 		go func() {
 			a.conn, a.err = p.dialBroker(attemptCtx, o)
 			results <- a

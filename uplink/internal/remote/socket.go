@@ -3,6 +3,7 @@ package remote
 import (
 	"net"
 	"reflect"
+	"syscall"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
@@ -33,6 +34,24 @@ func socketOf(conn net.Conn) *net.TCPConn {
 			return socket
 		}
 		conn = wrapper.NetConn()
+	}
+}
+
+// singleSYNTimeout expires before the kernel repeats a SYN, which it does after a second (RFC 6298, section 2.1).
+const singleSYNTimeout = 900 * time.Millisecond
+
+// setUserTimeout limits how long a SYN or data may stay unacknowledged. Unlike the timeout of a dial, that excludes
+// the name lookup. 0 restores the default. It ignores errors, because the option only saves traffic.
+func setUserTimeout(socket syscall.RawConn, d time.Duration) {
+	_ = socket.Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
+	})
+}
+
+// clearUserTimeout undoes setUserTimeout on a TCP connection.
+func clearUserTimeout(conn net.Conn) {
+	if socket, err := socketOf(conn).SyscallConn(); err == nil {
+		setUserTimeout(socket, 0)
 	}
 }
 
