@@ -111,9 +111,10 @@ type netPath struct {
 	device, cloud *netNamespace
 	running       sync.WaitGroup
 
-	mu    sync.Mutex
-	shape linkShape
-	sent  int // bytes from the device
+	mu      sync.Mutex
+	shape   linkShape
+	sent    int // bytes from the device
+	offered int // bytes in both directions, including dropped packets
 }
 
 func newNetPath(t *testing.T, shape linkShape) *netPath {
@@ -142,6 +143,12 @@ func (p *netPath) sentBytes() int {
 	return p.sent
 }
 
+func (p *netPath) offeredBytes() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.offered
+}
+
 func (p *netPath) carry(from, to *netNamespace) {
 	type packet struct {
 		data []byte
@@ -164,6 +171,7 @@ func (p *netPath) carry(from, to *netNamespace) {
 				free = now
 			}
 			passes := !shape.down && (shape.maxPacket == 0 || n <= shape.maxPacket) && free.Sub(now) <= time.Duration(modemQueue-n)*perByte
+			p.offered += n
 			if passes && from == p.device {
 				p.sent += n
 			}

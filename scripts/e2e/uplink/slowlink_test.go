@@ -34,11 +34,13 @@ const (
 	readingSize     = 200
 )
 
-func startRemoteSite(t *testing.T, shape linkShape, url string, silentNameServers int) *remoteSite {
+// startRemoteSite starts a site. settings add to its configuration, or replace keys of it.
+func startRemoteSite(t *testing.T, shape linkShape, url string, silentNameServers int, settings ...string) *remoteSite {
 	s := &remoteSite{t: t, path: newNetPath(t, shape), name: fmt.Sprint("far", time.Now().UnixNano()), published: map[string]int{}}
 	s.command = s.path.command(append(slices.Repeat([]string{silentAddress}, silentNameServers), cloudAddress)...)
 	s.settings = harness.Set("edge.id="+s.name, "uplink.url="+url,
 		`uplink.routes=[{from: "in-*", to: "{edge}-{topic}"}, {from: "alarm*", to: "{edge}-{topic}", priority: high}]`)
+	s.settings = append(s.settings, harness.Set(settings...)...)
 	if url == cloudWithTLS {
 		s.settings = append(s.settings, harness.Set("uplink.tls.ca_file="+harness.Env(t, "WAYSIDE_PULSAR_KEYS")+"/cloud.pem")...)
 	}
