@@ -1,7 +1,6 @@
 package edge
 
 import (
-	"cmp"
 	"strings"
 )
 
@@ -19,18 +18,4 @@ func WholeOfPart(name TopicName) TopicName {
 		name.Local = "mqtt"
 	}
 	return name
-}
-
-// FormerFilterName returns the word by which earlier versions named the part and the route of an MQTT filter.
-func FormerFilterName(f string) string {
-	const maxLength = 64
-	words := strings.ReplaceAll(strings.TrimSuffix(f, "/#"), "/", ".") // a strings.Replacer would allocate 6 KiB
-	words = strings.ReplaceAll(strings.ReplaceAll(words, "+", "any"), "#", "all")
-	name := strings.Map(func(r rune) rune {
-		if r == '-' || !ValidPart(string(r)) {
-			return '_'
-		}
-		return r
-	}, words)
-	return cmp.Or(name[:min(len(name), maxLength)], "_")
 }

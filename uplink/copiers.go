@@ -359,7 +359,7 @@ func (u *Uplink) sweep() {
 	}
 }
 
-// deleteUnused deletes the queues that get no more copies and the former parts, unless they have a backlog.
+// deleteUnused deletes the queues that get no more copies, unless they have a backlog.
 func (u *Uplink) deleteUnused() {
 	u.copiers.editMu.Lock()
 	defer u.copiers.editMu.Unlock()
@@ -369,14 +369,6 @@ func (u *Uplink) deleteUnused() {
 	for _, name := range u.broker.RouteQueues() {
 		if c := u.copiers.find(name); c == nil || !c.fills(u.run, name) {
 			_ = u.broker.Delete(u.run, name, false) // it is refused while the queue has a backlog
-		}
-	}
-	if !slices.ContainsFunc(u.formerParts, u.broker.Exists) {
-		return
-	}
-	for _, s := range u.broker.Summaries() {
-		if slices.Contains(u.formerParts, s.Name) && s.BacklogBytes == 0 {
-			_ = u.broker.Delete(u.run, s.Name, false) // it is refused while the topic has clients
 		}
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"compress/zlib"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -327,48 +326,6 @@ func TestSwitchBetweenFromAndMQTTSendsTheBacklogFirstAndOnce(t *testing.T) {
 			fx.holds("out", count(0, n))
 		})
 	}
-}
-
-func TestBacklogOfAFormerPartPrecedesNewerMessagesAndKeepsItsPause(t *testing.T) {
-	fx := newMQTTFixture(t)
-	if err := fx.up.Close(t.Context()); err != nil { // it would suspend the cursor
-		t.Fatal(err)
-	}
-	if err := fx.topic("mqtt--home").Subscriptions().Ensure(t.Context(), route.SubscriptionPrefix+"mqtt.home"); err != nil {
-		t.Fatal(err)
-	}
-	fx.publish("mqtt--home", 0, 50)
-	part := mustName(t, "mqtt--home")
-	parts, _ := json.Marshal([]map[string]any{{"filter": "home/#", "topic": part}})
-	if err := fx.up.opts.putValue(t.Context(), formerPartsKey, parts); err != nil {
-		t.Fatal(err)
-	}
-	if err := fx.up.setPause(t.Context(), "mqtt.home", new(fx.opts.Clock())); err != nil {
-		t.Fatal(err)
-	}
-	fx.crash(Route{MQTT: "home/#", To: "out"})
-	fx.send(50, "home/a")
-	fx.cloud.until(t, "the backlog under the filter", func() bool {
-		r := fx.up.Status().Routes[0]
-		return r.Name == "home/#" && r.Backlog == 51 && !r.PausedSince.IsZero()
-	})
-	if text := fmt.Sprint(new(fx.up.Status()).Report(10).Topics); strings.Contains(text, "mqtt") {
-		t.Errorf("the status shows an internal name: %s", text)
-	}
-	if listed := fx.broker.Listed(fx.broker.Names("")); slices.Contains(listed, part) {
-		t.Errorf("clients see the topics %v", listed)
-	}
-	subs := fx.topic("mqtt--home").Subscriptions()
-	if err := subs.Create(t.Context(), "archive", edge.Latest); err != nil || len(fx.broker.Listed([]edge.TopicName{part})) != 1 {
-		t.Errorf("a former part with a client's subscription is not listed; error %v", err)
-	}
-	fx.up.deleteUnused()
-	fx.setPaused("home/#", false)
-	fx.expect("out", 51)
-	fx.cloud.until(t, "the deletion of the part", func() bool {
-		fx.up.deleteUnused()
-		return !fx.broker.Exists(part)
-	})
 }
 
 func TestPauseOfOneRouteHoldsTheQueueThatItShares(t *testing.T) {

@@ -1,9 +1,7 @@
 package uplink
 
 import (
-	"encoding/json"
 	"errors"
-	"slices"
 	"time"
 
 	"wayside/edge"
@@ -12,21 +10,18 @@ import (
 )
 
 // drainLimit returns the position in the source after which the messages of the topic name must wait on route r, or
-// edge.Latest if none must. After an upgrade or a switch between From and MQTT, a cursor that only drains and another one
-// have messages of one source for one target. They take turns in the order of the source, and former parts go first. A
-// high route waits only for high ones. It may block on the store.
+// edge.Latest if none must. After a switch between From and MQTT, a cursor that only drains and another one have
+// messages of one source for one target. They take turns in the order of the source. A high route waits only for high
+// ones. It may block on the store.
 func (u *Uplink) drainLimit(name edge.TopicName, r *route.Rule, target edge.TopicName) edge.Position {
-	limit, source := edge.Latest, route.SourceOf(name)
-	if slices.Contains(u.formerParts, name) {
-		return limit
-	}
+	limit, source := edge.Latest, name.Source()
 	for _, c := range u.copiers.all() {
 		if name == c.Plan.Source && !r.Drains && c.Plan.Last().Target == target && c.fills(u.run, c.Plan.Queue(false)) {
 			return edge.Earliest
 		}
 	}
-	for _, other := range slices.Concat(u.formerParts, u.broker.RouteQueues(), []edge.TopicName{source}) {
-		if other == name || route.SourceOf(other) != source || other.IsRouteQueue() && name.IsRouteQueue() {
+	for _, other := range append(u.broker.RouteQueues(), source) {
+		if other == name || other.Source() != source || other.IsRouteQueue() && name.IsRouteQueue() {
 			continue
 		}
 		bindings, err := u.cursors.Bindings(u.run, other)
@@ -43,7 +38,7 @@ func (u *Uplink) drainLimit(name edge.TopicName, r *route.Rule, target edge.Topi
 }
 
 // oldestUnsent returns the position in the source of a cursor's first unacknowledged entry, or edge.Latest if it has
-// none. It returns edge.Earliest for an entry of a former part, and after a failure.
+// none. It returns edge.Earliest after a failure.
 func (u *Uplink) oldestUnsent(name edge.TopicName, cursor string) edge.Position {
 	t, err := u.broker.Open(u.run, name, false)
 	if errors.Is(err, edge.ErrTopicNotFound) {
@@ -56,29 +51,15 @@ func (u *Uplink) oldestUnsent(name edge.TopicName, cursor string) edge.Position 
 		return edge.Latest
 	}
 	first := next[0]
-	if name == route.SourceOf(name) {
+	if !name.IsRouteQueue() {
 		return first
 	}
-	if name.IsRouteQueue() {
-		if e, err := t.Entry(u.run, first); err == nil {
-			return copier.Original(&e.Meta)
-		}
-	}
-	return edge.Earliest
-}
 
-// formerPartsKey is the key in Options.Store under which earlier builds listed the parts of the MQTT topic, as JSON.
-const formerPartsKey = "cmd/mqtt-parts"
-
-// loadFormerParts returns the topics in which earlier builds stored the messages of MQTT routes. It blocks on the store.
-func (o *Options) loadFormerParts() (names []edge.TopicName) {
-	var parts []struct{ Topic edge.TopicName }
-	value, _ := edge.GetValue(o.Store, formerPartsKey) // without it, their backlog is still sent, but not first
-	_ = json.Unmarshal(value, &parts)
-	for _, p := range parts {
-		names = append(names, p.Topic)
+	e, err := t.Entry(u.run, first)
+	if err != nil {
+		return edge.Earliest
 	}
-	return names
+	return copier.Original(&e.Meta)
 }
 
 // fenceInterval is how often a forwarder checks whether a fence still holds its next entry.

@@ -36,7 +36,7 @@ func (u *Uplink) Cursors() *Cursors { return &u.cursors }
 // and blocks on the store.
 func Suspend(b *broker.Broker, o Options) (*Cursors, *DeadLetterQueue) {
 	none := &route.Table{}
-	c := &Cursors{Broker: b, Store: o.Store, Logger: o.Logger, Routes: func() *route.Table { return none }}
+	c := &Cursors{Broker: b, Logger: o.Logger, Routes: func() *route.Table { return none }}
 	c.Forget = func(edge.TopicName, string) {}
 	c.Unpause = func(ctx context.Context, route string) error { return o.putValue(ctx, pauseKey+route, nil) }
 	copiers := copierSet{opts: &o, broker: b}
@@ -199,15 +199,10 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 		if c.Topic.IsRouteQueue() && (c.Kind == binding.Continued || c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic)) {
 			continue
 		}
-		if c.Kind == binding.TakenOver && edge.WholeOfPart(c.Topic) != c.Topic { // the former name is that of an earlier build
-			continue
-		}
 		effects = append(effects, describeChange(&c))
 	}
 	for _, c := range pauses.inherited(t, changes) {
-		if t.CurrentName(c.Former) == c.Former { // an upgrade that renames a route is no edit
-			effects = append(effects, fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s", c.Route, c.Former))
-		}
+		effects = append(effects, fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s", c.Route, c.Former))
 	}
 	last := o.loadLastRun()
 	if o.URL != "" && last.URL != "" && o.URL != last.URL {
@@ -221,7 +216,7 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 
 func describeChange(c *binding.Change) string {
 	short := func(topic string) string { return strings.TrimPrefix(topic, edge.Persistent+"://") }
-	topics := short(route.SourceOf(c.Topic).String())
+	topics := short(c.Topic.Source().String())
 	if c.Topics > 1 {
 		topics += " and " + units.Count(c.Topics-1, "other topic")
 	}

@@ -158,7 +158,6 @@ func TestChangedTargetGetsTheBacklogAndNothingTwice(t *testing.T) {
 	})
 }
 
-// An earlier build gave a narrowed route a second cursor, and left the first behind.
 func TestSecondCursorForOneTargetIsDeleted(t *testing.T) {
 	t.Parallel()
 	for _, from := range []string{"t", "*", "public/*/t"} {

@@ -176,8 +176,7 @@ func (fx *fixture) put(topic string, meta *pulsarpb.MessageMetadata, entryMeta e
 	for attempt := 1; p == nil; attempt++ {
 		var err error
 		t := fx.topic(topic)
-		isPart := edge.WholeOfPart(t.Name()) != t.Name() // clients cannot publish on a former part
-		p, err = t.AddProducer(fx.context(), edge.ProducerOptions{Name: "sensor", System: isPart}, inproc.Discard{}, local.Peer)
+		p, err = t.AddProducer(fx.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer)
 		// Like a front end, retry if the topic was evicted after it was opened.
 		if err != nil && (!errors.Is(err, edge.ErrUnloaded) || attempt == 100) {
 			fx.t.Fatal(err)

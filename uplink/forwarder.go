@@ -330,7 +330,7 @@ func (f *forwarder) attach() (busy bool) {
 	f.reporter.setSource(&f.source)
 	switch {
 	case err == nil:
-		f.reporter.countRepeated(repeated, "they were unconfirmed at an upgrade, or the state of the cursor is damaged")
+		f.reporter.countRepeated(repeated, "the state of the cursor is damaged")
 		f.reporter.setProgress(&f.progress.State, false)
 		f.clearFailure()
 		return true

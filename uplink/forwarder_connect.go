@@ -170,7 +170,7 @@ func (f *forwarder) choosePartition(next *head) (err error) {
 		sum := sha256.Sum256([]byte(f.link.opts.EdgeID))
 		target = target.WithPartition(int(binary.BigEndian.Uint64(sum[:]) % uint64(n)))
 	}
-	f.progress.Use(f.link.opts.EdgeID, target.String(), next.run)
+	f.progress.Use(f.link.opts.EdgeID, target.String())
 	return nil
 }
 

@@ -116,7 +116,7 @@ func (l *link) compress(f *remote.Frame, kind route.Compression, force bool) (er
 }
 
 // sourceName returns the topic that the forwarded messages were published to.
-func (s *stream) sourceName() edge.TopicName { return route.SourceOf(s.name) }
+func (s *stream) sourceName() edge.TopicName { return s.name.Source() }
 
 // originProperty identifies a message by its topic's incarnation ID and its index.
 const originProperty = "wayside"

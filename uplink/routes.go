@@ -179,7 +179,7 @@ func (u *Uplink) Unrouted(limit int) api.Unrouted {
 		isDownlink := slices.ContainsFunc(downlinks, func(d *route.DownlinkRule) bool {
 			return d.Target == base && (d.MQTT == "" || base != d.Layout.Default) // as below
 		})
-		routable := name.IsPersistent() && !table.IsDeadLetterTopic(name) && route.SourceOf(name) == name
+		routable := name.IsPersistent() && !table.IsDeadLetterTopic(name) && !name.IsRouteQueue()
 		isRead := slices.ContainsFunc(table.Readers(name), func(r *route.Rule) bool {
 			return name != r.Layout.Default || r.MQTT == "#" // the default topic stands for the other MQTT names
 		})

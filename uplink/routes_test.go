@@ -160,7 +160,6 @@ func TestSystemSubscription(t *testing.T) {
 	}{
 		{u, "wayside.uplink.a", edge.SystemSubscription{Protected: true, TrackGaps: true, Active: true}},
 		{u, "wayside.uplink.b", edge.SystemSubscription{Protected: true, AllowExpiry: true, TrackGaps: true, Active: true}},
-		{u, "wayside.uplink.b/1.0", edge.SystemSubscription{Protected: true, AllowExpiry: true, TrackGaps: true, Active: true}},
 		{u, "wayside.uplink.former", edge.SystemSubscription{Protected: true, TrackGaps: true}},
 		{u, "wayside.dlq", edge.SystemSubscription{Protected: true}},
 		{u, "archive", edge.SystemSubscription{}},

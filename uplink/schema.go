@@ -136,7 +136,7 @@ func (u *Uplink) routeOf(e *dlq.Entry) *route.Rule {
 	source, _ := edge.ParseTopicName(e.Info["topic"]) // no route matches an invalid name
 	target, _ := edge.ParseTopicName(e.Info["target"])
 	target, _ = target.Partition()
-	for _, other := range append(table.Match(source), table.Drainers(source)...) {
+	for _, other := range append(table.Match(source), table.Readers(source)...) {
 		if table.Target(other, source) == target && (other.MQTT == "" || r == nil) {
 			r = other
 		}

@@ -114,7 +114,7 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 	s.lingerUntil = time.Time{}
 	s.rewind(false)
 	repeated = s.progress.Repeated - saved.Repeated
-	mustSave := saved.Target == "" || rewound || repeated > 0 || saved.IsPlan()
+	mustSave := saved.Target == "" || rewound || repeated > 0
 	if mustSave {
 		s.progress.Target = cmp.Or(saved.Target, s.target.String()) // this ties the cursor to its target; see package binding
 		s.save(nil)

@@ -413,7 +413,7 @@ func (u *Uplink) Progress(names []edge.TopicName) map[edge.TopicName]api.Progres
 	}
 	block, counted := u.dataCap.Blocked(), map[topicRoute]bool{}
 	for _, f := range u.forwarders() {
-		source := route.SourceOf(f.name)
+		source := f.name.Source()
 		p, wanted := all[source]
 		if !wanted {
 			continue

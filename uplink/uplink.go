@@ -33,7 +33,6 @@ type Uplink struct {
 	routes         atomic.Pointer[route.Table]
 	cursors        binding.Set
 	copiers        copierSet
-	formerParts    []edge.TopicName // the hidden MQTT topics of earlier builds; Start sets it
 	downlinks      downlinkSet
 	deadLetters    *dlq.Queue             // Start sets it
 	downlinkConfig *downlink.Config       // Start sets it
@@ -110,7 +109,6 @@ func New(o Options) (*Uplink, error) {
 	u.cursors.Routes = u.routes.Load
 	u.cursors.Logger = o.Logger
 	u.cursors.Forget = u.forget
-	u.cursors.Store = o.Store
 	u.cursors.Unpause = func(ctx context.Context, route string) error { return u.setPause(ctx, route, nil) }
 	u.run, u.stop = context.WithCancel(context.Background())
 	u.abort, u.abortSends = context.WithCancel(context.Background())
@@ -133,7 +131,6 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.deadLetters = dlq.NewQueue(b, u.routes.Load, u.opts.MaxMessageSize, u.opts.Logger)
 	u.downlinkConfig = u.newDownlinkConfig()
 	u.pool.Breaker.DelayAfterBoot(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
-	u.formerParts = u.opts.loadFormerParts()
 	u.copiers.broker = b
 	t := new(*u.routes.Load())
 	failure := u.copiers.prepare(u.run, t)

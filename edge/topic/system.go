@@ -181,26 +181,6 @@ func (ss *SubscriptionSet) ResumeAfter(ctx context.Context, name string, upTo ed
 // Rewind moves one of the broker's own subscriptions to the first entry after a position and replaces its attachment, in
 // one write for which it waits. Unlike a seek, it neither adds nor removes gaps. The subscription must have no consumer.
 func (ss *SubscriptionSet) Rewind(ctx context.Context, name string, after edge.Position, attachment []byte) error {
-	return ss.reset(ctx, name, after, attachment, func(*cursor.Cursor) {})
-}
-
-// Replace is like Rewind, but takes the acknowledged entries and the attachment from state, and also replaces the gaps.
-// It keeps the properties.
-func (ss *SubscriptionSet) Replace(ctx context.Context, name string, state *edge.CursorState, gaps []edge.Gap) error {
-	return ss.reset(ctx, name, state.MarkDelete, state.Attachment, func(c *cursor.Cursor) {
-		for _, r := range state.IndividuallyAcked {
-			first, last := edge.Position{Ledger: r.Ledger, Entry: r.First}, edge.Position{Ledger: r.Ledger, Entry: r.Last}
-			c.AckLost(ss.topic.log.Ledgers(), []edge.Range{{First: first, Last: last}})
-		}
-		c.Gaps = nil
-		for _, g := range gaps {
-			c.Gaps.Add(g)
-		}
-	})
-}
-
-// reset implements Rewind. It calls edit under the subscription's lock, before the write.
-func (ss *SubscriptionSet) reset(ctx context.Context, name string, after edge.Position, attachment []byte, edit func(*cursor.Cursor)) error {
 	s, err := ss.get(ctx, name)
 	if err != nil {
 		return err
@@ -214,7 +194,6 @@ func (ss *SubscriptionSet) reset(ctx context.Context, name string, after edge.Po
 		}
 		s.cursor.Reset(ss.topic.log.Ledgers(), after.Next(), nil)
 		s.cursor.SetAttachment(attachment)
-		edit(s.cursor)
 		s.gaps.forwarded = 0
 		s.dispatcher.Reset()
 		s.readGeneration++

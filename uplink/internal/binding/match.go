@@ -50,7 +50,7 @@ func (c *cursor) keeps() bool { return !c.collects() && c.mark.Less(c.end) }
 
 // ID returns the cursor ID in the name of a subscription, and whether that is one of the uplink's.
 func ID(subscription string) (id string, ok bool) {
-	return strings.CutPrefix(withoutShard(subscription), route.SubscriptionPrefix)
+	return strings.CutPrefix(subscription, route.SubscriptionPrefix)
 }
 
 // decodeCursors returns the cursors of a topic in the order of their names.
@@ -62,9 +62,7 @@ func decodeCursors(topic edge.TopicName, states map[string]edge.CursorState) (al
 		c := &cursor{id: id, next: p.Next, mark: state.MarkDelete, end: edge.CursorEnd(state.Properties)}
 		_ = json.Unmarshal([]byte(state.Properties[labelProperty]), &c.label) // most have none
 		c.Route, c.Target = cmp.Or(c.Route, topic.RouteQueueID(), id), cmp.Or(c.Target, p.Target)
-		if name == c.subscription() { // see upgrade for the others
-			all = append(all, c)
-		}
+		all = append(all, c)
 	}
 	return all
 }
@@ -121,18 +119,17 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 		m.wants = append(m.wants, w)
 	}
 	for _, c := range m.cursors {
-		c.Route = table.CurrentName(c.Route)
 		if !slices.ContainsFunc(m.wants, func(w want) bool { return w.target == c.Target }) {
 			c.Target = withoutPartition(c.Target)
 		}
 	}
-	// Builds without labels left a second cursor behind when a route got another name, and their data must open.
+	// If several cursors have one target, only the one that has got furthest is kept.
 	m.unserved = slices.SortedStableFunc(slices.Values(m.cursors), func(a, b *cursor) int { return cmp.Compare(b.next, a.next) })
 	for i, c := range m.unserved {
 		c.redundant = c.Target != "" && slices.ContainsFunc(m.unserved[:i], func(ahead *cursor) bool { return ahead.Target == c.Target })
 	}
 	m.pair(func(w *want, c *cursor) bool { return c.Target != "" && c.Target == w.target || name.IsRouteQueue() })
-	drainers := table.Drainers(name)
+	drainers := table.Readers(name)
 	m.drain(table, name, drainers, func(w *want, c *cursor) bool { return c.Target == w.target && c.Route == w.route.Name })
 	m.drain(table, name, drainers, func(w *want, c *cursor) bool { return c.Target == w.target })
 	m.pair(func(w *want, c *cursor) bool { return c.Route == w.route.Name && m.repeatsNothing(c, w.target) })
@@ -140,9 +137,6 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 		lostTarget := !c.redundant && (c.collects() || c.Target == "")
 		return lostTarget && m.repeatsNothing(c, w.target)
 	})
-	if route.SourceOf(name) != name { // a former part holds only what its route has selected, so it follows a corrected target
-		m.drain(table, name, drainers, func(w *want, c *cursor) bool { return c.Route == w.route.Name })
-	}
 	for _, c := range m.unserved {
 		if c.Target == "" { // it has sent nothing, and its route continues an older cursor
 			c.redundant = slices.ContainsFunc(m.wants, func(w want) bool { return w.route.Name == c.Route && w.cursor != nil })

@@ -34,7 +34,6 @@ type Binding struct {
 // fields must be set before any method but Lookup is called.
 type Set struct {
 	Broker *broker.Broker
-	Store  edge.KV
 	Routes func() *route.Table // returns the current routes
 	Logger *slog.Logger
 	// Forget is called before the cursor is deleted.
@@ -76,25 +75,18 @@ func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
 // it loads the topics whose cursors change. A failure is left to the next call of Bindings.
 func (s *Set) BindAll(ctx context.Context) {
 	const concurrency = 64 // these topics share their commits
-	var failed atomic.Bool
 	for names := range slices.Chunk(Topics(s.Broker), concurrency) {
 		var wg sync.WaitGroup
 		s.changeMu.Lock()
 		for _, name := range names {
 			wg.Go(func() {
-				if _, err := s.bindLocked(ctx, name, false); err != nil {
-					failed.Store(true)
-					if ctx.Err() == nil {
-						s.Logger.Error("failed to apply the routes to a topic", "topic", name.String(), "err", err)
-					}
+				if _, err := s.bindLocked(ctx, name, false); err != nil && ctx.Err() == nil {
+					s.Logger.Error("failed to apply the routes to a topic", "topic", name.String(), "err", err)
 				}
 			})
 		}
 		wg.Wait()
 		s.changeMu.Unlock()
-	}
-	if !failed.Load() {
-		s.deleteFormerKeys()
 	}
 }
 
@@ -149,12 +141,8 @@ func (s *Set) tryBind(ctx context.Context, name edge.TopicName, create bool) (re
 	if err != nil {
 		return result, err
 	}
-	upgraded, err := s.upgrade(ctx, name, states)
-	if err != nil {
-		return result, err
-	}
 	m := match(routes, name, states, nil)
-	if upgraded || m.needsTopic(create) {
+	if m.needsTopic(create) {
 		t, err := s.Broker.Open(ctx, name, false)
 		if err != nil {
 			return result, err

@@ -39,7 +39,6 @@ func newSet(t *testing.T) (*Set, *observedStore) {
 	})
 	none := &route.Table{}
 	return &Set{
-		Store:  store,
 		Broker: b, Routes: func() *route.Table { return none }, Logger: slog.New(slog.DiscardHandler),
 		Unpause: func(context.Context, string) error { return nil },
 	}, store

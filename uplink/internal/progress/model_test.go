@@ -35,7 +35,6 @@ const (
 	clones
 	restores
 	lostTails
-	upgrade
 	snapshots // the device returns to a snapshot of its memory and its disk
 )
 
@@ -426,7 +425,7 @@ func (d *device) step() {
 
 func (d *device) open(next message, inDoubt bool) {
 	if !inDoubt {
-		d.tracker.Use(d.edgeID, d.target, next.run)
+		d.tracker.Use(d.edgeID, d.target)
 	}
 	name := d.name(next.run)
 	d.generation[name.generation] = true
@@ -669,18 +668,6 @@ func (d *device) disturb() {
 	}
 }
 
-// upgrade gives the device the backlog and the send plan of an earlier build.
-func (d *device) upgrade() {
-	for range 4 {
-		d.publish()
-	}
-	next := d.rand.IntN(len(d.log))
-	planned := 1 + d.rand.IntN(len(d.log)-next)
-	d.entries = append(d.entries, frame{messages: d.log[:next+1+d.rand.IntN(planned)]})
-	d.saved.acked = position(d.log[next].entry).Before()
-	d.saved.state = sendPlan(uint64(next), uint64(planned))
-}
-
 var (
 	errLoss      = errors.New("silent loss")
 	errOrder     = errors.New("wrong order")
@@ -698,9 +685,6 @@ func simulate(seed uint64, f faults, m mutation) error {
 	}
 	d := &device{world: w, edgeID: "0", target: "0", disk: disk{saved: cursor{acked: edge.Earliest}}}
 	w.devices = []*device{d}
-	if w.has(upgrade) {
-		d.upgrade()
-	}
 	d.start()
 	for range 150 {
 		switch d, n := w.devices[w.rand.IntN(len(w.devices))], w.rand.IntN(20); {

@@ -41,7 +41,7 @@ type State struct {
 	known       bool   // the cloud had a sequence ID for the name of knownRun at the last contact
 	knownRun    uint64
 	dedup       deduplication
-	unsettled   bool // the names of the sends in doubt are unknown
+	unsettled   bool // the stored state was damaged, so the names of the sends in doubt are unknown
 }
 
 // deduplication is the latest evidence of whether the cloud deduplicates the target.
@@ -67,7 +67,7 @@ func (s *State) Encode() []byte {
 	for _, text := range []string{s.EdgeID, s.Target, s.incarnation} {
 		b = varint.AppendBytes(b, text)
 	}
-	for _, n := range []uint64{s.Generation, s.Next, s.DoubtEnd, bit(s.Exact) | bit(s.unsettled)<<1, s.Repeated, bit(s.known), s.knownRun, uint64(s.dedup), s.LastContact.Boot} {
+	for _, n := range []uint64{s.Generation, s.Next, s.DoubtEnd, bit(s.Exact), s.Repeated, bit(s.known), s.knownRun, uint64(s.dedup), s.LastContact.Boot} {
 		b = binary.AppendUvarint(b, n)
 	}
 	for _, p := range []edge.Position{s.At, s.Acked, s.LastEntry} {
@@ -86,7 +86,7 @@ func bit(set bool) uint64 {
 
 func checksum(b []byte) uint32 { return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) }
 
-// Decode parses a stored state, or the send plan of an earlier build. Empty input yields the state of a new cursor.
+// Decode parses a stored state. Empty input yields the state of a new cursor.
 // After an error, the result is a state that counts the whole backlog as repeated.
 func Decode(b []byte) (State, error) {
 	s := State{At: edge.Earliest, Acked: edge.Earliest}
@@ -98,15 +98,12 @@ func Decode(b []byte) (State, error) {
 	if end < 1 || checksum(b[:end]) != binary.LittleEndian.Uint32(b[end:]) {
 		return lost, fmt.Errorf("%w: wrong checksum", errDamaged)
 	}
-	d := &varint.Decoder{Rest: b[1:end]}
-	switch b[0] {
-	case version:
-		s.decode(d)
-	case planVersion:
-		s.decodePlan(d)
-	default:
+	if b[0] != version {
 		return lost, fmt.Errorf("%w: unknown version %d", errDamaged, b[0])
 	}
+
+	d := &varint.Decoder{Rest: b[1:end]}
+	s.decode(d)
 	if !d.Done() {
 		return lost, fmt.Errorf("%w: malformed", errDamaged)
 	}
@@ -120,8 +117,7 @@ func (s *State) decode(d *varint.Decoder) {
 	s.Generation = d.Uint()
 	s.Next = d.UintUpTo(maxIndex)
 	s.DoubtEnd = d.UintUpTo(maxIndex)
-	flags := d.UintUpTo(3)
-	s.Exact, s.unsettled = flags&1 != 0, flags&2 != 0
+	s.Exact = d.UintUpTo(1) == 1
 	s.Repeated = d.UintUpTo(maxIndex)
 	s.known = d.UintUpTo(1) == 1
 	s.knownRun = d.Uint()
@@ -132,44 +128,4 @@ func (s *State) decode(d *varint.Decoder) {
 	}
 	s.LastContact.Wall = d.Int()
 	s.LastContact.Up = d.Int()
-}
-
-// planVersion is the version of the send plan that earlier builds have stored.
-const planVersion = 3
-
-// IsPlan reports whether Decode has read s from a send plan.
-func (s *State) IsPlan() bool { return s.At == edge.Latest }
-
-// Upgraded returns the state that replaces send plans. The messages before next, in the entries up to last, are finished.
-// Load counts those from there to doubtEnd as repeated.
-func Upgraded(target string, next uint64, last edge.Position, doubtEnd, repeated uint64) State {
-	return State{Target: target, Next: next, At: last, Acked: edge.Earliest, DoubtEnd: doubtEnd, Repeated: repeated, unsettled: true}
-}
-
-// decodePlan reads the position and the target of a send plan, and the end of the sends that it lists.
-func (s *State) decodePlan(d *varint.Decoder) {
-	s.unsettled = true
-	s.At = edge.Latest // Load lowers it
-	d.Uint()           // the epoch
-	s.Next = d.UintUpTo(maxIndex)
-	d.Bytes() // the edge ID
-	s.Target = d.Text()
-	for range d.Count(3) { // the name, the topic and the batch size of each producer
-		d.Bytes()
-		d.Bytes()
-		d.Uint()
-	}
-	for range d.Count(3) { // the distance, the length less one and the producer of each segment
-		s.DoubtEnd += d.Uint() + d.Uint() + 1
-		d.Uint()
-	}
-	s.DoubtEnd = max(s.DoubtEnd, d.Uint()>>1) // the end of the messages that a read-back has found
-	s.incarnation = d.Text()
-	s.LastContact = clock.Timestamp{Wall: 1000 * int64(d.Uint()), Up: 1000 * int64(d.Uint()), Boot: d.Fixed64()}
-	s.LastEntry = edge.Position{Ledger: int64(d.Uint()), Entry: int64(d.Uint())}
-	d.Uint()                               // the oldest epoch in doubt
-	s.DoubtEnd = max(s.DoubtEnd, d.Uint()) // the end of the messages that were being repeated
-	d.Uint()                               // the count of reordered messages
-	s.Repeated = d.UintUpTo(maxIndex)
-	d.Take(len(d.Rest))
 }

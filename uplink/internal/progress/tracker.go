@@ -35,8 +35,8 @@ type Log struct {
 	Unsent bool
 }
 
-// Load returns the tracker of a saved state, and reports whether the cursor was moved back since. It adds the sends
-// of an earlier build that were unconfirmed to Repeated.
+// Load returns the tracker of a saved state, and reports whether the cursor was moved back since. If the state was
+// damaged, it adds the backlog to Repeated.
 func Load(s State, log Log) (t Tracker, rewound bool) {
 	t = Tracker{State: s, Unsynced: true, ownRun: log.Run}
 	t.Next = min(t.Next, log.End)
@@ -57,9 +57,6 @@ func Load(s State, log Log) (t Tracker, rewound bool) {
 		return t, true
 	case s.unsettled:
 		t.unsettled = false
-		if s.incarnation != "" && s.incarnation != log.Incarnation { // the plan describes the log before a restore or a repair
-			t.Next, t.DoubtEnd = 0, log.End
-		}
 		t.DoubtEnd = min(t.DoubtEnd, log.End)
 		t.GiveUp(max(t.Next, log.FirstIndex))
 	case s.EdgeID == "":
@@ -95,8 +92,8 @@ func (t *Tracker) Reach(run, index uint64) (inDoubt bool) {
 	return index < t.DoubtEnd
 }
 
-// Use selects the edge ID and the cloud topic for the next send, which is of the given run. Nothing may be in doubt.
-func (t *Tracker) Use(edgeID, target string, run uint64) {
+// Use selects the edge ID and the cloud topic for the next send. Nothing may be in doubt.
+func (t *Tracker) Use(edgeID, target string) {
 	if edgeID != t.EdgeID || target != t.Target {
 		if t.EdgeID != "" { // the first names have generation 0 in every copy of the store
 			t.NewGeneration()
@@ -105,9 +102,6 @@ func (t *Tracker) Use(edgeID, target string, run uint64) {
 		t.LastEntry = edge.Position{}
 		t.dedup = dedupUnknown
 		t.RecordDoubt()
-	}
-	if run == 0 && t.Generation == 0 { // an earlier build has stored the message, so the run does not identify it
-		t.NewGeneration()
 	}
 }
 

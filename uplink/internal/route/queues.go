@@ -14,9 +14,6 @@ import (
 // QueueCursor is the ID of the cursor that a queue is created with.
 const QueueCursor = "queue"
 
-// SourceOf returns the topic that the messages of a queue or of a former part were published to, or else name.
-func SourceOf(name edge.TopicName) edge.TopicName { return wholeOf(name.Source()) }
-
 // Filter returns what an MQTT route selects.
 func (r *Rule) Filter() copier.Filter {
 	return copier.Filter{Match: r.MQTT, Except: r.Except, High: r.High()}
@@ -109,7 +106,7 @@ func (t *Table) Successor(name string) string {
 			}
 		}
 	}
-	return t.CurrentName(name)
+	return name
 }
 
 // Draining returns a copy of r with Drains set.
@@ -119,17 +116,8 @@ func (r *Rule) Draining() *Rule {
 	return &c
 }
 
-// Drainers returns the routes that send what cursors of other routes have left on a topic for their target: the MQTT
-// routes on their sources, and all routes of a topic on its former parts.
-func (t *Table) Drainers(name edge.TopicName) []*Rule {
-	if whole := wholeOf(name); whole != name {
-		return append(t.Readers(whole), t.Match(whole)...)
-	}
-	return t.Readers(name)
-}
-
 // Label returns the name under which users see a topic on a route: the filters of an MQTT route, or else the source.
-func (r *Rule) Label(name edge.TopicName) string { return cmp.Or(r.Filters, SourceOf(name).String()) }
+func (r *Rule) Label(name edge.TopicName) string { return cmp.Or(r.Filters, name.Source().String()) }
 
 // conflicts returns an error for each MQTT route that cannot be used together with another route.
 func (t *Table) conflicts() (errs []error) {

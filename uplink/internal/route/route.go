@@ -114,7 +114,6 @@ type Rule struct {
 	// Drains means that the rule only sends a backlog which another route has left. That precedes newer messages.
 	Drains bool
 
-	defaultName        bool
 	sources            []edge.TopicName // the topics that an MQTT route reads
 	pattern            pattern.Pattern
 	target, deadLetter pattern.Template
@@ -122,7 +121,7 @@ type Rule struct {
 }
 
 func parseRoute(r Route, edgeID string) (*Rule, error) {
-	c := &Rule{Filters: r.MQTT, defaultName: r.Name == ""}
+	c := &Rule{Filters: r.MQTT}
 	if r.MQTT != "" {
 		r.Name = cmp.Or(r.Name, r.MQTT)
 		r.From = r.Layout.Default.String()

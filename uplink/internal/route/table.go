@@ -72,13 +72,13 @@ func (t *Table) loops() (errs []error) {
 }
 
 // Match returns the routes of a topic. Of those with the same target, only the first counts, or the
-// first high one. Dead letter topics and former parts have none. An MQTT route matches its queues, not its sources.
+// first high one. Dead letter topics have none. An MQTT route matches its queues, not its sources.
 // A route does not match a topic that it would forward to a reserved cloud topic.
 func (t *Table) Match(name edge.TopicName) []*Rule {
 	if r := t.queues[name]; r != nil {
 		return []*Rule{r}
 	}
-	if !name.IsPersistent() || t.IsDeadLetterTopic(name) || wholeOf(name) != name {
+	if !name.IsPersistent() || t.IsDeadLetterTopic(name) {
 		return nil
 	}
 	var found []*Rule
@@ -142,7 +142,7 @@ func (t *Table) InitialSubscriptions(name edge.TopicName) []string {
 
 // Resolve returns the cloud topic and the dead letter topic of source on route r.
 func (t *Table) Resolve(r *Rule, source edge.TopicName) (to, deadLetter edge.TopicName, err error) {
-	source = SourceOf(source)
+	source = source.Source()
 	if r.MQTT != "" {
 		source = r.Layout.Default
 	}
