@@ -36,7 +36,7 @@ type EntryMetadata struct {
 	ReceiveMono int64  // ms since boot at receipt; with Boot, it can correct ReceiveTime
 	Boot        uint64 // boot ID at receipt
 
-	// Run is a random ID of the process that stored the entry, or 0 for an earlier build. A run and an index
+	// Run is a random ID of the process that stored the entry. A run and an index
 	// mean the same message in every copy of the store. The topic sets it.
 	Run uint64
 

@@ -25,12 +25,9 @@ func IsOwnReader(subscription string) bool {
 	return subscription == MQTTSubscription || strings.HasPrefix(subscription, RuleSubscriptionPrefix) || IsCopier(subscription)
 }
 
-// IsListed reports whether a topic appears in listings. Those that only hold the backlog of MQTT routes do not.
-func (t TopicName) IsListed() bool { return !t.IsRouteQueue() && WholeOfPart(t) == t }
-
-// internalName matches a route's queue, a former part, and the subscription or producer of a copier. A name ends at a
+// internalName matches a route's queue, and the subscription or producer of a copier. A name ends at a
 // space, and punctuation before that space is not part of it.
-var internalName = regexp.MustCompile(`(route://|persistent://[^/\s]+/[^/\s]+/([^/\s]+--)?mqtt--|wayside\.copy[.:])[^\s"]*[^\s"):;,.]( \(high\))?`)
+var internalName = regexp.MustCompile(`(route://|wayside\.copy[.:])[^\s"]*[^\s"):;,.]( \(high\))?`)
 
 // HideInternalNames replaces the names under which MQTT routes store messages with a description, in text for users.
 // Such a name may contain a filter that is no longer configured. A suggested command keeps the names that it needs.
@@ -41,7 +38,7 @@ func HideInternalNames(text string) string {
 	}
 	return internalName.ReplaceAllStringFunc(text[:end], func(match string) string {
 		if name, err := ParseStoredName(match); err == nil && !strings.HasPrefix(match, "wayside.") {
-			return WholeOfPart(name.Source()).String() + " (queue of an mqtt route)"
+			return name.Source().String() + " (queue of an mqtt route)"
 		}
 		return "(mqtt routes)"
 	}) + text[end:]

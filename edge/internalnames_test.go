@@ -8,15 +8,14 @@ import (
 
 func TestTextForUsersHasNoInternalNames(t *testing.T) {
 	const queue = "persistent://a/b/mqtt (queue of an mqtt route)"
-	const command = "run wayside subscriptions delete persistent://a/b/mqtt--home archive"
+	const command = "run wayside subscriptions delete persistent://a/b/mqtt wayside.copy.home"
 	for text, want := range map[string]string{
 		"route://a/b/mqtt/home/#":                       queue,
 		"read route://a/b/mqtt/+/alarm (high): damaged": "read " + queue + ": damaged",
-		"persistent://a/b/mqtt--home.all is full.":      queue + " is full.",
-		"persistent://a/b/in--mqtt--home":               "persistent://a/b/in (queue of an mqtt route)",
+		"route://a/b/mqtt/home/# is full.":              queue + " is full.",
 		`subscription "wayside.copy.home/#" lags`:       `subscription "(mqtt routes)" lags`,
 		"wayside.copy:3":                                "(mqtt routes)",
-		"persistent://a/b/my-mqtt--home":                "persistent://a/b/my-mqtt--home",
+		"persistent://a/b/mqtt--bridge":                 "persistent://a/b/mqtt--bridge",
 		command:                                         command,
 	} {
 		if got := edge.HideInternalNames(text); got != want {

@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -211,19 +209,6 @@ func (b *Broker) Names(namespace string) []edge.TopicName {
 	names := b.topics.namesLocked(namespace)
 	b.topics.mu.Unlock()
 	return sortedNames(names)
-}
-
-// Listed removes from names the former parts (see edge.WholeOfPart) on which no client has a subscription. A consumer
-// of a topic pattern needs the others to finish its backlog. It blocks on the store if names has a former part.
-func (b *Broker) Listed(names []edge.TopicName) []edge.TopicName {
-	return slices.DeleteFunc(names, func(name edge.TopicName) bool {
-		if name.IsListed() {
-			return false
-		}
-		cursors, err := b.store.Cursors(name)
-		maps.DeleteFunc(cursors, func(subscription string, _ edge.CursorState) bool { return strings.HasPrefix(subscription, "wayside.") })
-		return err == nil && len(cursors) == 0
-	})
 }
 
 // RouteQueues returns the sorted queues of routes, which Names leaves out. See edge.TopicName.RouteQueue.

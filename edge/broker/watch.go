@@ -39,7 +39,7 @@ func (b *Broker) Watch(namespace string) ([]edge.TopicName, *TopicWatcher) {
 	names := b.topics.namesLocked(namespace)
 	b.topics.watchers[w] = struct{}{}
 	b.topics.mu.Unlock()
-	return b.Listed(sortedNames(names)), w
+	return sortedNames(names), w
 }
 
 // WatchAll returns a watcher that is woken for the topics of all namespaces. It has no events: the
@@ -67,7 +67,7 @@ func (w *TopicWatcher) Events() (events []TopicEvent, names []edge.TopicName, mi
 		names = b.topics.namesLocked(w.namespace)
 	}
 	b.topics.mu.Unlock()
-	return events, b.Listed(sortedNames(names)), missed
+	return events, sortedNames(names), missed
 }
 
 // Stop unregisters the watcher and releases its memory.

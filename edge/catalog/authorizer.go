@@ -166,9 +166,6 @@ func (a *Authorizer) AllowProduce(role, action string, name edge.TopicName) erro
 	if err := a.Allow(role, action, name, Produce); err != nil {
 		return err
 	}
-	if whole := edge.WholeOfPart(name); whole != name { // no route or rule would read it
-		return edge.WithHint(edge.ErrUnauthorized, "Topic %s has a reserved name: publish to %s, with the MQTT topic as the key", name, whole)
-	}
 	if a.IsInternalTopic(name) && (!a.cfg.Enabled || !a.IsTenantAdmin(role, name.Tenant)) {
 		return edge.WithHint(edge.ErrUnauthorized, "Topic %s is reserved for the broker's own records: publish to another topic", name)
 	}

@@ -28,14 +28,3 @@ func TestContextWithoutRoleBelongsToTheBroker(t *testing.T) {
 		t.Errorf("an unauthenticated client has role %q", got)
 	}
 }
-
-func TestClientsCannotPublishOnAFormerPart(t *testing.T) {
-	a := catalog.NewAuthorizer(nil, catalog.AuthorizerConfig{})
-	part, _ := edge.ParseTopicName("mqtt--home")
-	if err := a.AllowProduce("", "Produce", part); err == nil {
-		t.Error("a client may publish on a topic that nothing reads")
-	}
-	if err := a.AllowProduce("", "Produce", edge.WholeOfPart(part)); err != nil {
-		t.Error(err)
-	}
-}

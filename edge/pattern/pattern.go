@@ -44,9 +44,6 @@ func Parse(s string) (Pattern, error) {
 	if len(part) != 3 {
 		return Pattern{}, fmt.Errorf("%q is neither topic nor tenant/namespace/topic", s)
 	}
-	if whole := edge.WholeOfPart(edge.TopicName{Local: part[2]}).Local; whole != part[2] {
-		return Pattern{}, fmt.Errorf("%q is a reserved name and never matches: select messages of the topic %s with the key mqtt", s, whole)
-	}
 	// The pattern must be a valid name when its wildcards are replaced.
 	if _, err := edge.ParseTopicName(strings.ReplaceAll(strings.Join(part, "/"), "*", "x")); err != nil {
 		return Pattern{}, err
@@ -83,14 +80,14 @@ func namesPartition(s string) bool {
 // Glob returns the pattern in the form tenant/namespace/topic.
 func (p *Pattern) Glob() Glob { return Glob(p.glob) }
 
-// Match reports whether name matches, ignoring the suffix of a partition or a former part (see [edge.WholeOfPart]).
+// Match reports whether name matches, ignoring the suffix of a partition.
 // It returns the text that each wildcard captured. The queue of a route never matches.
 func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
 	if name.IsRouteQueue() {
 		return nil, false
 	}
 	base, _ := name.Partition()
-	return Glob(p.glob).match(edge.WholeOfPart(base))
+	return Glob(p.glob).match(base)
 }
 
 // Glob is a set of topics, written as tenant/namespace/topic with wildcards.
@@ -251,7 +248,7 @@ func (t *Template) Expand(edgeID string, source edge.TopicName, captured []strin
 		case "namespace":
 			return base.Namespace
 		case "topic":
-			return edge.WholeOfPart(base).Local
+			return base.Local
 		}
 		n, _ := strconv.Atoi(name)
 		if n > len(captured) {
@@ -285,6 +282,5 @@ func (t *Template) Glob(edgeID string, from *Pattern) Glob {
 	if !strings.Contains(s, "/") {
 		s = "public/default/" + s
 	}
-	local := Glob(s).Local()
-	return Glob(strings.TrimSuffix(s, local) + edge.WholeOfPart(edge.TopicName{Local: local}).Local)
+	return Glob(s)
 }

@@ -350,17 +350,3 @@ func TestRuleThatIsNewerThanABackupCountsAsRepeated(t *testing.T) {
 		t.Errorf("status %+v", s)
 	}
 }
-
-func TestInputInTheRouteTopicOfAnEarlierVersionComesFirst(t *testing.T) {
-	t.Parallel()
-	const former = "in--mqtt--home"
-	h := newHarness(t, copyAll)
-	h.open()
-	h.check(h.topic(former).Subscriptions().Create(t.Context(), api.SubscriptionPrefix+copyAll.Name, edge.Earliest))
-	h.publish(former, "1", "2")
-	h.publish("in", "3")
-	h.stop()
-	h.start()
-	h.expect("out", "1", "2", "3")
-	h.unsubscribed(former, copyAll.Name)
-}

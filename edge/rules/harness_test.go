@@ -164,8 +164,7 @@ func (h *harness) topic(name string) *topic.Topic {
 // tryPublish stores one entry. adjust may be nil.
 func (h *harness) tryPublish(name string, meta *pulsarpb.MessageMetadata, payload []byte, adjust func(*edge.EntryMetadata)) error {
 	h.Helper()
-	o := edge.ProducerOptions{System: edge.WholeOfPart(h.name(name)) != h.name(name)} // clients cannot publish on a former part
-	p, err := inproc.NewProducer(h.Context(), h.broker, h.topic(name), o, inproc.Peer{})
+	p, err := inproc.NewProducer(h.Context(), h.broker, h.topic(name), edge.ProducerOptions{}, inproc.Peer{})
 	if err != nil {
 		return err
 	}

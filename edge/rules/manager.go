@@ -71,8 +71,7 @@ type Manager struct {
 
 	reloadMu sync.Mutex // serializes reloads and scans; held while keyRules is written
 	removed  []*removal
-	former   []edge.TopicName // see finishFormerLocked
-	saved    string           // the value of keyRules
+	saved    string // the value of keyRules
 
 	mu       sync.Mutex
 	workers  map[workerKey]*worker
@@ -115,9 +114,6 @@ func New(o Options) (*Manager, error) {
 	m.prunePositions(topics)
 	m.restored = map[edge.TopicName]uint64{}
 	for _, t := range topics {
-		if t.Name.IsTopic() && edge.WholeOfPart(t.Name) != t.Name {
-			m.former = append(m.former, t.Name)
-		}
 		if edge.Restored(t.IncarnationID) {
 			m.restored[t.Name] = t.NextIndex
 		}
@@ -140,9 +136,6 @@ func (m *Manager) loadKnown() error {
 		err = json.Unmarshal([]byte(m.saved), &specs)
 	}
 	for _, spec := range specs {
-		if to, err := edge.ParseTopicName(spec.To); err == nil && spec.ToMQTT != "" {
-			spec.To = edge.WholeOfPart(to).String()
-		}
 		r, err := parse(spec.Rule)
 		if err != nil {
 			m.opts.Logger.Warn("a rule of the last run is not valid in this version; if it was removed, delete its subscriptions",
@@ -359,19 +352,18 @@ func (m *Manager) scan() (deferred []workerKey, complete bool) {
 		return nil, true // a worker that is gone may have been stopped before it finished a removal
 	}
 	m.deferred = map[string]int{}
-	waiting := m.finishFormerLocked(current)
 	for _, r := range current {
 		for _, name := range names {
-			if r.matches(name) && !waiting[workerKey{r.id, name}] && !m.startLocked(r, name, workerBytes) {
+			if r.matches(name) && !m.startLocked(r, name, workerBytes) {
 				m.deferred[r.id]++
 				deferred = append(deferred, workerKey{r.id, name})
 			}
 		}
 	}
-	complete = len(deferred)+len(m.former) == 0
+	complete = len(deferred) == 0
 	busy := map[string]bool{} // IDs of the rules that have a worker to finish
 	for _, r := range m.removed {
-		r.started = r.started || len(m.former) == 0 && m.startRemovalLocked(r, names)
+		r.started = r.started || m.startRemovalLocked(r, names)
 		complete = complete && r.started
 	}
 	for key := range m.workers {
@@ -384,26 +376,6 @@ func (m *Manager) scan() (deferred []workerKey, complete bool) {
 		}
 	}
 	return deferred, complete
-}
-
-// finishFormerLocked starts workers on the topics in which an earlier version stored the MQTT messages of routes.
-// Like those of a removed rule, they process their backlog and delete their subscriptions. It returns the workers
-// that must not start before then, because their input is newer.
-func (m *Manager) finishFormerLocked(current []*rule) (waiting map[workerKey]bool) {
-	waiting = map[workerKey]bool{}
-	m.former = slices.DeleteFunc(m.former, func(name edge.TopicName) bool {
-		started := true
-		for _, r := range slices.Concat(current, m.removalsLocked()) {
-			started = started && (!r.matches(edge.WholeOfPart(name)) || m.startLocked(r, name, 0))
-		}
-		return started
-	})
-	for key := range m.workers {
-		if whole := edge.WholeOfPart(key.source); whole != key.source {
-			waiting[workerKey{key.rule, whole}] = true
-		}
-	}
-	return waiting
 }
 
 // startRemovalLocked starts a worker for each source of r that has not had one. It reports whether

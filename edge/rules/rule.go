@@ -114,9 +114,6 @@ func (r *rule) subscription() string { return api.SubscriptionPrefix + r.id }
 
 // matches reports whether a topic or partition is a source of the rule.
 func (r *rule) matches(name edge.TopicName) bool {
-	if edge.WholeOfPart(name) != name { // see Manager.finishFormerLocked
-		return false
-	}
 	if r.MQTT != "" {
 		return slices.Contains(r.mqttSources, name)
 	}
@@ -129,7 +126,6 @@ func (r *rule) target(s stream, source edge.TopicName) (edge.TopicName, error) {
 	if r.MQTT != "" {
 		source, _ = edge.ParseTopicName(r.From) // resolve has written it
 	}
-	source = edge.WholeOfPart(source)
 	captured, _ := r.from.Match(source)
 	name, err := r.targets[s].Expand("", source, captured)
 	if _, i := name.Partition(); err == nil && i >= 0 { // checkLoops relies on this

@@ -79,7 +79,7 @@ type worker struct {
 }
 
 func newWorker(m *Manager, key workerKey, r *rule, c *counters) *worker {
-	log := m.opts.Logger.With("rule", r.Name, "topic", edge.WholeOfPart(key.source).String())
+	log := m.opts.Logger.With("rule", r.Name, "topic", key.source.String())
 	w := &worker{
 		m: m, key: key, sourceName: key.source.String(), log: log, counters: c, changed: make(chan struct{}, 1),
 		source: sourceReader{ctx: m.run, name: r.subscription(), wake: make(chan struct{}, 1)},
@@ -463,11 +463,6 @@ func (w *worker) applyRule() error {
 			return err
 		}
 	}
-	if to := w.sink.Outboxes[results].Topic; r == nil && edge.WholeOfPart(to) != to && !w.engine.Replaying() {
-		if err := w.retarget(w.rule); err != nil { // nothing reads the topic in which an earlier version stored the results
-			return err
-		}
-	}
 	takesInput := state != api.WaitingForTime && state != api.WaitingForMemory
 	switch {
 	case r == w.applied && r != nil:
@@ -549,8 +544,6 @@ func (w *worker) unsubscribe() error {
 	level := slog.LevelInfo
 	if unprocessed > 0 {
 		level = slog.LevelWarn
-	} else if edge.WholeOfPart(w.key.source) != w.key.source { // the rule continues on the whole topic
-		level = slog.LevelDebug
 	}
 	w.log.Log(context.Background(), level, "deleted the subscription of a removed rule", "unprocessed_messages", unprocessed)
 	return w.finish()

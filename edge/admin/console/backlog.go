@@ -19,13 +19,13 @@ func (s *service) listedTopics() (topics []listedTopic) {
 	summaries := s.Broker.WaitingSummaries()
 	queues := map[edge.TopicName][]edge.TopicSummary{}
 	for _, summary := range summaries {
-		if !summary.Name.IsListed() {
-			source := edge.WholeOfPart(summary.Name.Source())
+		if summary.Name.IsRouteQueue() {
+			source := summary.Name.Source()
 			queues[source] = append(queues[source], summary)
 		}
 	}
 	for _, summary := range summaries {
-		if summary.Name.IsListed() {
+		if !summary.Name.IsRouteQueue() {
 			topics = append(topics, listedTopic{summary, queues[summary.Name]})
 		}
 	}

@@ -59,7 +59,7 @@ type dispatchSample struct {
 }
 
 func (s *brokerSample) addTopics(b *broker.Broker, opts *Options) {
-	summaries := slices.DeleteFunc(b.Summaries(), func(summary edge.TopicSummary) bool { return !summary.Name.IsListed() })
+	summaries := slices.DeleteFunc(b.Summaries(), func(summary edge.TopicSummary) bool { return summary.Name.IsRouteQueue() })
 	perTopic := len(summaries) <= opts.MaxTopics
 	perSubscription := perTopic && s.Stats.Subscriptions <= opts.MaxSubscriptions
 	s.Topics = make([]topicSample, len(summaries))

@@ -90,7 +90,7 @@ func (s *Server) metadata(ctx context.Context, c *client, req *kmsg.MetadataRequ
 // listTopics returns the topics that the client may see, sorted by name.
 func (s *Server) listTopics(c *client) (topics []topicInfo) {
 	b, namespace := s.broker, s.opts.Namespace
-	for _, name := range append(b.Listed(b.Names(namespace)), b.Catalog().PartitionedTopics(namespace)...) {
+	for _, name := range append(b.Names(namespace), b.Catalog().PartitionedTopics(namespace)...) {
 		if name.IsPersistent() && validName(name.Local) && c.allowLookup(name) == nil {
 			n, _ := b.Catalog().Partitions(name)
 			topics = append(topics, topicInfo{topic: name.Local, partitions: max(n, 1)})

@@ -75,7 +75,7 @@ func (sess *session) permissionsLocked() *accessCache {
 	if list != nil {
 		return &sess.access
 	}
-	for _, l := range s.activeLogs {
+	for _, l := range s.logs {
 		if s.broker.Authorizer().AllowProduce(sess.role, "publish", l.name) == nil {
 			sess.access.produce |= 1 << l.number
 		}
@@ -119,7 +119,7 @@ func (sess *session) scopeLocked(pattern string) string {
 		return ""
 	case list != nil && list.UsesClientID():
 		return "client " + formatID(sess.id)
-	case list == nil && (!s.broker.Authorizer().Enabled() || sess.permissionsLocked().consume == 1<<len(s.activeLogs)-1):
+	case list == nil && (!s.broker.Authorizer().Enabled() || sess.permissionsLocked().consume == 1<<len(s.logs)-1):
 		return ""
 	}
 	return "role " + sess.role
@@ -345,10 +345,7 @@ func (sess *session) mayPublishWillLocked(w *will) bool {
 	if l.checkPolicies(w.msg) != nil {
 		return false
 	}
-	if w.identity == nil && !sess.persistent {
-		return true // an older build has stored it without its role
-	}
-	if a, id := s.opts.Authenticator, w.identity; a != nil && id != nil {
+	if a, id := s.opts.Authenticator, w.identity; a != nil {
 		if !a.Valid(edge.Identity{Role: id.Role, Method: id.Method, Fingerprint: id.Fingerprint}) {
 			return false
 		}

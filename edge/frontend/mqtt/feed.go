@@ -62,7 +62,6 @@ type audience struct {
 	feeds    []*feed
 	sender   uint64 // ID of the queue whose No Local links skip these messages, or 0
 	messages seqlist.List
-	legacy   *legacyLog // holds the messages, if the shared log does not
 
 	idleAt  uint64 // feedIndex.activations when no queue of it had a consumer
 	cut     int64  // during an eviction: the messages below it are dropped

@@ -229,8 +229,7 @@ func (b *testBroker) produceOn(name edge.TopicName, messages ...Packet) {
 	b.t.Helper()
 	log, err := b.broker.Open(b.t.Context(), name, true)
 	b.check(err)
-	o := edge.ProducerOptions{System: edge.WholeOfPart(name) != name} // clients cannot publish on a former part
-	producer, err := inproc.NewProducer(b.t.Context(), b.broker, log, o, inproc.Peer{Addr: "test"})
+	producer, err := inproc.NewProducer(b.t.Context(), b.broker, log, edge.ProducerOptions{}, inproc.Peer{Addr: "test"})
 	b.check(err)
 	defer producer.Close()
 	for _, p := range messages {

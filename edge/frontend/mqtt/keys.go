@@ -80,8 +80,6 @@ func logValue(p *edge.TopicName) setting.Value {
 		case err != nil:
 		case !name.IsPersistent():
 			err = fmt.Errorf("%q is not persistent, but MQTT messages are acknowledged only after they are stored", s)
-		case edge.WholeOfPart(name) != name:
-			err = fmt.Errorf("%q is a reserved name; choose another one", s)
 		case name.LikePartition():
 			err = fmt.Errorf("%q is named like a partition, but MQTT needs a non-partitioned topic", s)
 		}

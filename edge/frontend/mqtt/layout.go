@@ -28,7 +28,6 @@ type layout []layoutEntry
 type layoutEntry struct {
 	Filter string `json:"filter,omitempty"`
 	Topic  string `json:"topic"`
-	Part   bool   `json:"part,omitempty"` // only in the layouts of earlier versions; see Options.retired
 }
 
 func encodeLayout(o *Options) []byte {
@@ -52,14 +51,9 @@ func decodeLayout(value []byte) (Options, bool) {
 		if err != nil {
 			return o, false
 		}
-		switch {
-		case entry.Filter == "":
+		if entry.Filter == "" {
 			o.Topic = name
-		case entry.Part:
-			if !slices.Contains(o.retired, name) {
-				o.retired = append(o.retired, name)
-			}
-		default:
+		} else {
 			o.Mappings = append(o.Mappings, Mapping{Filter: entry.Filter, Topic: name})
 		}
 	}
@@ -169,8 +163,7 @@ func drainFormerLogs(ctx context.Context, b *broker.Broker, store edge.Store, wa
 	if !ok {
 		return nil, true, nil
 	}
-	former.retired = slices.DeleteFunc(former.retired, func(name edge.TopicName) bool { return !b.Exists(name) })
-	for _, name := range append(former.Topics(), former.retired...) {
+	for _, name := range former.Topics() {
 		if !b.Exists(name) {
 			continue
 		}

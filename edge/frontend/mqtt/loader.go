@@ -7,7 +7,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/async"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
-	"wayside/edge/varint"
 )
 
 // maxLoad limits the entries or retained messages of one read.
@@ -118,7 +117,8 @@ func (q *queue) loadLocked() bool {
 			items = q.newItems(limit)
 			q.behind = len(items) > 0
 		}
-		log, indexes := qs.locate(items)
+		log := qs.log
+		indexes := indexesOf(items)
 		var entries []*edge.Entry
 		var err error
 		if len(indexes) > 0 {
@@ -201,36 +201,25 @@ func (q *queue) newItems(limit int) (items []loadItem) {
 	return items
 }
 
-// locate returns the log of the first item that has to be read, and the indexes of the leading items in it.
-func (qs *queueSet) locate(items []loadItem) (log edge.Log, indexes []int64) {
+// indexesOf returns the indexes in the log of the items that have to be read.
+func indexesOf(items []loadItem) (indexes []int64) {
 	for _, item := range items {
-		if item.audience == nil {
-			continue
+		if item.audience != nil {
+			indexes = append(indexes, item.At)
 		}
-		own := qs.log
-		if item.audience.legacy != nil {
-			own = item.audience.legacy.log
-		}
-		if log != nil && own != log {
-			break
-		}
-		log, indexes = own, append(indexes, item.At)
 	}
-	return log, indexes
+	return indexes
 }
 
 // decode returns the message in the item's entry and its deliveries, or nil if the entry is damaged.
 func (item *loadItem) decode(e *edge.Entry) (*message, []deliveryOptions) {
-	isLegacy := item.audience.legacy != nil
-	if e == nil || !isLegacy && !holdsCopy(e, item.Seq) {
+	if e == nil || !holdsCopy(e, item.Seq) {
 		return nil, nil
 	}
 	m, err := decodeMessage(e.Data)
-	switch d := (varint.Decoder{Rest: e.Meta.Annotation}); {
+	switch {
 	case err != nil:
 		return nil, nil
-	case isLegacy:
-		return m, []deliveryOptions{decodeDeliveryOptions(&d)}
 	case item.slot != nil:
 		return m, []deliveryOptions{item.slot.deliveryOptions}
 	}
@@ -256,9 +245,6 @@ func (q *queue) applyLocked(items []loadItem, entries []*edge.Entry) (progress b
 		}
 		progress = true
 		if item.slot == nil {
-			if item.audience.legacy != nil { // its packet ID may be in use
-				q.nextIndex = max(q.nextIndex, item.At)
-			}
 			q.openLocked(item.audience, item.Seq, m, deliveries)
 			if m == nil {
 				q.countDropLocked(dropDamaged, 1)

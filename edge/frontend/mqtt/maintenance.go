@@ -194,11 +194,7 @@ func (s *Server) checkpoint(ctx context.Context) error {
 	for i, l := range s.logs[:len(routed)] {
 		if r := &l.router; r.acked.Less(routed[i]) {
 			r.acked = routed[i]
-			var done func(error)
-			if len(s.queues.legacy) > 0 && !r.replayed.Load() && !routed[i].Less(r.replayEnd) {
-				done = func(err error) { r.replayed.Store(err == nil) }
-			}
-			r.consumer.Ack([]edge.AckID{{Position: routed[i]}}, true, done)
+			r.consumer.Ack([]edge.AckID{{Position: routed[i]}}, true, nil)
 		}
 	}
 	return nil

@@ -55,8 +55,6 @@ type Options struct {
 	Mappings []Mapping
 	// Unstored has filters of topic names whose QoS 0 messages are not stored, whatever their mapping says.
 	Unstored []string
-	// retired has the topics in which an earlier version stored some names of the log Topic. They are only replayed.
-	retired []edge.TopicName
 
 	// QoS0SyncInterval is how long a QoS 0 message may wait for a sync. 0 syncs at once.
 	QoS0SyncInterval time.Duration

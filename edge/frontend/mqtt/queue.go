@@ -27,9 +27,8 @@ type queue struct {
 	session *session // the owner is a session or a group
 	group   *group
 	links   []*link
-	legacy  *legacyLog // nil for most
-	visit   uint64     // see feedIndex.visits
-	noLocal bool       // a link has had that option
+	visit   uint64 // see feedIndex.visits
+	noLocal bool   // a link has had that option
 	closed  bool
 
 	// Reading.
@@ -527,7 +526,7 @@ func (q *queue) restoreLocked(attachment []byte) {
 		index, seq, count, flags := nextIndex-int64(d.Uint()), next-int64(d.Uint()), int64(d.Uint()), byte(d.Uint())
 		options := decodeDeliveryOptions(&d)
 		for i := range min(count, nextIndex-index) {
-			if options.qos > 0 || q.group != nil || seq < 0 { // other QoS 0 messages are volatile
+			if options.qos > 0 || q.group != nil { // other QoS 0 messages are volatile
 				q.restoreSlot(index+i, seq+i, flags, options).repeat = flags&runRepeat != 0
 			}
 		}

@@ -1,7 +1,6 @@
 package mqtt_test
 
 import (
-	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -10,9 +9,7 @@ import (
 	"testing"
 
 	"wayside/edge"
-	"wayside/edge/async"
 	"wayside/edge/frontend/mqtt/api"
-	"wayside/edge/frontend/mqtt/kvlog"
 	. "wayside/edge/frontend/mqtt/mqtttest"
 )
 
@@ -438,47 +435,6 @@ func TestQueuedMessagesOutliveTheirSubscription(t *testing.T) {
 	c = s.resume(s.persistent("a"))
 	s.require(c.Receive().Payload == messages[0].Payload, "the message in flight was not sent again")
 	s.receiveOnly(c, messages[1:]...)
-}
-
-func TestQueueOfFormat4IsDeliveredFirstAndDeleted(t *testing.T) {
-	b, s := startScene(t, V311)
-	s.absent("a", 2)
-	b.stop()
-	b.memory = b.memory.Reopen()
-	table, err := kvlog.Open(b.memory, "mqtt-sessions", kvlog.Options{})
-	b.check(err)
-	var name edge.TopicName
-	table.Keys("session/", func(key string, _ int) bool {
-		name = edge.QueueLogName("mqtt", strings.TrimPrefix(key, "session/"))
-		return false
-	})
-	b.check(table.Close(t.Context()))
-	log, err := b.memory.OpenLog(name, []string{"queue"})
-	b.check(err)
-	messages := s.numbered("a", 4, 2)
-	for _, m := range messages {
-		record := slices.Concat(binary.AppendUvarint([]byte{2}, uint64(len(m.Topic))), []byte(m.Topic), []byte{0, 0, 0}, []byte(m.Payload))
-		log.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1, Annotation: []byte{2, 0}}, Data: record}, func(edge.Entry, error) {})
-	}
-	// The first message is finished, the second has had its PUBREC, and the third was sent.
-	cursor := edge.CursorState{MarkDelete: log.Ledgers().Start(), Attachment: []byte{3, 2, 1, 4 | 3, 1, 1, 4 | 1}}
-	log.SaveCursor("queue", func() edge.CursorState { return cursor }, func(error) {})
-	b.check(async.Wait(t.Context(), log.Close))
-	b.check(b.memory.Close())
-	b.start()
-	b.restart(s)
-	newer := s.message("a", "newer", 2)
-	s.publish(newer)
-	c := s.resume(s.persistent("a"))
-	c.ExpectAck(PUBREL, 2)
-	c.Send(Packet{Type: PUBCOMP, ID: 2})
-	for i, want := range []Packet{messages[2], messages[3], newer} {
-		p := c.Receive()
-		s.require(p.Payload == want.Payload && int(p.ID) == 3+i && p.Dup == (i == 0), "got %v, want %v", p, want)
-	}
-	b.eventually("the deletion", func() bool {
-		return !slices.ContainsFunc(b.store.Summaries(), func(summary edge.TopicSummary) bool { return summary.Name == name })
-	})
 }
 
 func TestSessionsAreDeletedByPatternRoleOrAge(t *testing.T) {

@@ -50,8 +50,7 @@ type queueSet struct {
 	overflow  []*feed       // the volatile feeds that take the message that is being routed
 
 	space      queueSpace
-	legacy     []*queue // those with a legacy log
-	isRestored bool     // the index is complete
+	isRestored bool // the index is complete
 
 	undecodable int64 // logs and indexes that were dropped at the start because they are corrupt
 	absent      int64 // open entries of queues without a consumer, as of the last maintenance
@@ -126,8 +125,7 @@ func (qs *queueSet) hasCopied(src source, number int) bool {
 }
 
 // replayLocked handles a replayed message that some links of its audience must not get, because it precedes
-// their subscription or is in their legacy log. It addresses it to the others. It returns false if there is
-// no such link.
+// their subscription. It addresses it to the others. It returns false if there is no such link.
 func (qs *queueSet) replayLocked(m *message, src source, a *audience) bool {
 	var links []*link
 	refused := false
@@ -135,7 +133,7 @@ func (qs *queueSet) replayLocked(m *message, src source, a *audience) bool {
 		for _, l := range f.links {
 			switch {
 			case l.sub == nil || l.skips(a):
-			case l.sub.since.covers(src.router.log, src.position) || l.queue.legacy.hasCopied(src):
+			case l.sub.since.covers(src.router.log, src.position):
 				refused = true
 			default:
 				links = append(links, l)

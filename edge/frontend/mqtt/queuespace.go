@@ -131,7 +131,6 @@ func (qs *queueSet) maintainLocked(store edge.StoreStats) {
 		})
 		qs.sweepLocked()
 	}
-	qs.trimLegacyLocked()
 	if qs.log != nil {
 		qs.reclaimLocked(isStuck)
 	}
@@ -270,7 +269,7 @@ func (qs *queueSet) applyCutsLocked() {
 // size of their messages. Each one's covered is the index of that entry.
 func (qs *queueSet) lowestLocked() (audiences []*audience, live int64) {
 	for _, a := range qs.audiences {
-		if a.legacy == nil && a.total().Count > 0 {
+		if a.total().Count > 0 {
 			_, a.covered = a.messages.Lowest()
 			a.visit, audiences, live = 0, append(audiences, a), live+a.total().Size
 		}
@@ -310,30 +309,30 @@ func (qs *queueSet) reclaimLocked(isStuck bool) {
 	if isUrgent || max(freed, sp.offset-sp.saved.offset) >= worthwhile {
 		qs.saveIndexLocked(start)
 	}
-	if qs.trimLocked(qs.log, sp.savedStart.index, &sp.trimming) {
+	if qs.trimLocked(sp.savedStart.index) {
 		qs.changed = true
 	}
 }
 
-// trimLocked frees the entries of a log before an index once they take the threshold. It reports whether
-// that is in progress, as does *busy.
-func (qs *queueSet) trimLocked(log edge.Log, index int64, busy *bool) bool {
-	ledgers := log.Ledgers()
+// trimLocked frees the entries of the log before an index once they take the threshold. It reports whether
+// that is in progress.
+func (qs *queueSet) trimLocked(index int64) bool {
+	ledgers := qs.log.Ledgers()
 	mark := markBefore(ledgers, index)
 	dead := ledgers.BytesBetween(ledgers.Start(), mark) + ledgers.EntriesBetween(ledgers.Start(), mark)*entryBytes
-	if *busy || dead < qs.space.threshold() {
-		return *busy
+	if qs.space.trimming || dead < qs.space.threshold() {
+		return qs.space.trimming
 	}
-	done := qs.srv.locked(func(error) { *busy = false }) // a failure is retried
+	done := qs.srv.locked(func(error) { qs.space.trimming = false }) // a failure is retried
 	switch {
 	case len(ledgers.Closed) == 0:
-		log.Roll(done)
+		qs.log.Roll(done)
 	case !mark.Less(ledgers.Closed[0].End()):
-		log.Trim(mark.Next(), done)
+		qs.log.Trim(mark.Next(), done)
 	default:
 		return false
 	}
-	*busy = true
+	qs.space.trimming = true
 	return true
 }
 

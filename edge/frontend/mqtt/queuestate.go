@@ -19,28 +19,9 @@ const (
 	messagesLogID, cursorsLogID = "messages", "cursors"
 	queueCursor                 = "queue"
 
-	openBatch = 64 // legacy logs that are opened at once, so that they share a commit
-	// longRecovery is the number of entries, or of legacy logs times 100, from which a recovery is logged.
+	// longRecovery is the number of entries from which a recovery is logged.
 	longRecovery = 100_000
 )
-
-// legacyLog is the log that one queue had to itself in format 4. It is only read, and deleted once it is empty.
-// Its messages have negative sequence numbers, their index minus end, so that they precede all others.
-type legacyLog struct {
-	log        edge.Log
-	name       edge.TopicName
-	end        int64
-	attachment []byte  // its cursor's attachment, which applies until the queue has saved its own
-	copied     []int64 // see queueSet.copied
-	audience   *audience
-	start      int64 // the first live index, as saved
-	trimming   bool
-}
-
-// hasCopied reports whether the log, which may be nil, has had a copy of a replayed message.
-func (ll *legacyLog) hasCopied(src source) bool {
-	return ll != nil && src.sequence(0) <= ll.copied[src.router.log.number]
-}
 
 // openedLog is a log with its stored state.
 type openedLog struct {
@@ -95,16 +76,12 @@ func (qs *queueSet) openStored(id string) (openedLog, error) {
 	defer qs.srv.mu.Unlock()
 	qs.srv.countDropLocked(dropDamaged, 1, "queue", id) // the true number is unknown
 	qs.undecodable++
-	qs.deleteLog(edge.QueueLogName(queueOwner, id))
-	return openedLog{}, nil
-}
-
-func (qs *queueSet) deleteLog(name edge.TopicName) {
-	qs.srv.store.DeleteLog(name, func(err error) {
+	qs.srv.store.DeleteLog(edge.QueueLogName(queueOwner, id), func(err error) {
 		if err != nil {
 			qs.srv.logLimiter.Warn("", "failed to delete an MQTT queue; retrying at the next start", "err", err)
 		}
 	})
+	return openedLog{}, nil
 }
 
 // createLogs creates the logs that do not exist yet. After a failure, maintenance calls it again.
@@ -158,43 +135,31 @@ func (qs *queueSet) setLogLocked(o openedLog) {
 // restore opens the logs, and restores the cursors and the index. The subscriptions must be restored already.
 func (qs *queueSet) restore() error {
 	s := qs.srv
-	var ids []string
-	for _, summary := range s.store.Summaries() {
-		if id, ok := summary.Name.QueueID(queueOwner); ok {
-			ids = append(ids, id)
-		}
-	}
-	if len(ids) > longRecovery/100 {
-		s.opts.Logger.Info("opening the MQTT queues of an earlier version; this ends when they are delivered or deleted", "queues", len(ids))
-	}
-	owners := qs.owners()
 	var messages, cursors openedLog
-	for batch := range slices.Chunk(ids, openBatch) {
-		opened, errs := make([]openedLog, len(batch)), make([]error, len(batch))
-		var wg sync.WaitGroup
-		for i, id := range batch {
-			wg.Go(func() { opened[i], errs[i] = qs.openStored(id) })
-		}
-		wg.Wait()
-		s.mu.Lock()
-		for i, id := range batch {
-			switch o := opened[i]; {
-			case o.Log == nil:
-			case id == messagesLogID:
-				messages = o
-				qs.setLogLocked(o)
-			case id == cursorsLogID:
-				cursors, qs.cursors = o, o.Log
-			default:
-				qs.restoreLegacyLocked(id, o, owners(parseID(id)))
-			}
-		}
-		s.mu.Unlock()
-		if err := errors.Join(errs...); err != nil {
-			return err
+	var messagesErr, cursorsErr error
+	var wg sync.WaitGroup // both share a commit
+	for _, summary := range s.store.Summaries() {
+		switch summary.Name {
+		case edge.QueueLogName(queueOwner, messagesLogID):
+			wg.Go(func() { messages, messagesErr = qs.openStored(messagesLogID) })
+		case edge.QueueLogName(queueOwner, cursorsLogID):
+			wg.Go(func() { cursors, cursorsErr = qs.openStored(cursorsLogID) })
 		}
 	}
-	if err := qs.restoreIndex(messages, cursors, owners); err != nil {
+	wg.Wait()
+
+	// Even after an error, closeLocked must find the log that was opened.
+	s.mu.Lock()
+	qs.cursors = cursors.Log
+	if messages.Log != nil {
+		qs.setLogLocked(messages)
+	}
+	s.mu.Unlock()
+	if err := errors.Join(messagesErr, cursorsErr); err != nil {
+		return err
+	}
+
+	if err := qs.restoreIndex(messages, cursors, qs.owners()); err != nil {
 		return fmt.Errorf("read the queued messages: %w", err)
 	}
 	qs.createLogs()
@@ -268,9 +233,6 @@ func (qs *queueSet) restoreIndex(messages, cursors openedLog, owner func(uint64)
 		if len(q.open) > 0 {
 			q.locateSlots()
 			q.requeueLocked(nil)
-			if q.legacy != nil { // the cursor must be saved before its log is deleted
-				q.markDirtyLocked()
-			}
 		}
 	}
 	return nil
@@ -295,7 +257,7 @@ func (qs *queueSet) saveIndexLocked(start milestone) {
 	for _, a := range qs.audiences {
 		var members []int64
 		for _, f := range a.feeds {
-			if len(f.links) == 0 || f.isVolatile() || a.legacy != nil {
+			if len(f.links) == 0 || f.isVolatile() {
 				continue
 			}
 			if _, known := numbers[f]; !known {
@@ -452,76 +414,6 @@ func (qs *queueSet) indexEntryLocked(e *edge.Entry, index int64, owner func(uint
 	return !d.Failed()
 }
 
-// restoreLegacyLocked gives q the messages of its legacy log, or deletes the log if q is nil. The attachment
-// of the cursor consists of uvarints, with a triple for each run of slots:
-//
-//	nextIndex { nextIndex-index count flags }...
-func (qs *queueSet) restoreLegacyLocked(id string, o openedLog, q *queue) {
-	const runQoS2 = 4
-	name := edge.QueueLogName(queueOwner, id)
-	if q == nil {
-		o.Close(func(error) {})
-		qs.deleteLog(name)
-		return
-	}
-	ledgers, cursor := o.Ledgers(), o.cursors[queueCursor]
-	ll := &legacyLog{log: o.Log, name: name, end: endOf(ledgers), attachment: cursor.Attachment, copied: o.copied}
-	ll.start = max(ledgers.EntriesUpTo(cursor.MarkDelete), ledgers.At(0).EntriesBefore)
-	ll.audience = qs.audienceOf([]*feed{qs.directFeed(q, deliveryOptions{})}, newID())
-	ll.audience.legacy, q.legacy, qs.legacy = ll, ll, append(qs.legacy, q)
-	for i := range ledgers.Len() {
-		info := ledgers.At(i)
-		for index := max(info.EntriesBefore, ll.start); index < info.EntriesBefore+info.Entries(); index++ {
-			ll.audience.messages.Add(seqlist.Entry{Seq: index - ll.end, At: index, Size: info.Bytes/info.Entries() + entryBytes})
-		}
-	}
-	d := varint.Decoder{Rest: cursor.Attachment}
-	next := int64(d.Uint())
-	for len(d.Rest) > 0 {
-		first, count, flags := next-int64(d.Uint()), int64(d.Uint()), byte(d.Uint())
-		options := deliveryOptions{qos: 1} // the entry has the true ones
-		if flags&runQoS2 != 0 {
-			options.qos = 2
-		}
-		for index := max(first, 0); index < min(first+count, next, ll.end); index++ {
-			q.restoreSlot(index, index-ll.end, flags, options)
-		}
-	}
-	if d.Failed() {
-		q.open, next = nil, 0
-	}
-	q.nextIndex = min(max(next, ll.start), ll.end)
-	q.next = q.nextIndex - ll.end
-}
-
-// trimLegacyLocked frees the finished entries of the legacy logs, and deletes those that are empty.
-func (qs *queueSet) trimLegacyLocked() {
-	// Until a replay has finally ended, a log tells which messages its queue has had.
-	replayed := !slices.ContainsFunc(qs.srv.logs, func(l *messageLog) bool { return !l.router.replayed.Load() })
-	qs.legacy = slices.DeleteFunc(qs.legacy, func(q *queue) bool {
-		ll := q.legacy
-		start := min(ll.audience.messages.First(), 0) + ll.end
-		isReplaced := replayed && qs.cursors != nil
-		if start == ll.end && (q.closed || isReplaced) {
-			q.flushLocked()
-			q.legacy = nil
-			ll.log.Close(func(error) {})
-			qs.deleteLog(ll.name)
-			return true
-		}
-		if start > ll.start {
-			q.flushLocked()
-			ll.start = start
-			state := edge.CursorState{MarkDelete: markBefore(ll.log.Ledgers(), start), Attachment: ll.attachment}
-			ll.log.SaveCursor(queueCursor, func() edge.CursorState { return state }, func(error) {})
-		}
-		if qs.trimLocked(ll.log, ll.start, &ll.trimming) || start == ll.end {
-			qs.changed = true
-		}
-		return false
-	})
-}
-
 // closeLocked saves the index and closes the logs. closed is done when that has ended.
 func (qs *queueSet) closeLocked(closed *sync.WaitGroup) {
 	logs := []edge.Log{qs.log, qs.cursors}
@@ -530,9 +422,6 @@ func (qs *queueSet) closeLocked(closed *sync.WaitGroup) {
 	if qs.log != nil && qs.isRestored && isIndexStale {
 		sp.savingIndex = false
 		qs.saveIndexLocked(sp.savedStart)
-	}
-	for _, q := range qs.legacy {
-		logs = append(logs, q.legacy.log)
 	}
 	for _, q := range qs.all {
 		q.closed = true

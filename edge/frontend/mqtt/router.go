@@ -41,7 +41,6 @@ type router struct {
 	replayEnd   edge.Position   // the last entry that was stored before the server started
 	routed      edge.Position   // all entries up to this one are routed
 	acked       edge.Position   // routed as of the last checkpoint
-	replayed    atomic.Bool     // no later start can replay the entries up to replayEnd
 
 	entriesAtStart int64 // the index after replayEnd
 
@@ -377,7 +376,7 @@ func (r *router) beginDecompression(n int64) (end func()) {
 func (r *router) checkKey(name string) error {
 	s := r.log.srv
 	l, _ := s.logFor(name)
-	if wasMoved := l.number == 0 && r.log.number >= len(s.activeLogs); l != r.log && !wasMoved {
+	if l != r.log {
 		return fmt.Errorf("key %q maps to topic %s; publish it there", abbreviate(name), l.name)
 	}
 	if IsReserved(name) {
@@ -414,7 +413,6 @@ func (r *router) subscribe(t *topic.Topic) error {
 	if r.consumer == nil {
 		ledgers := t.Ledgers()
 		r.routed, r.replayStart, r.replayEnd, r.entriesAtStart = markDelete, markDelete.Next(), ledgers.End(), endOf(ledgers)
-		r.replayed.Store(!markDelete.Less(r.replayEnd))
 	}
 	r.consumer, r.incarnation, r.acked = consumer, t.IncarnationID(), markDelete
 	s.mu.Unlock()

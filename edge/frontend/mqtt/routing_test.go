@@ -45,27 +45,6 @@ func TestRoutingContinuesAfterTheLogIsUnloadedOrDeleted(t *testing.T) {
 	}
 }
 
-func TestBacklogInTheRouteTopicOfAnEarlierVersionIsRoutedOnce(t *testing.T) {
-	b, s := startScene(t, V311)
-	c := s.connect(s.persistent("absent"))
-	c.Subscribe(s.topic("#"), 1)
-	c.Close()
-	log, m := b.settings.mqtt.Topic, s.message("a", "stored before the upgrade", 1)
-	former := log
-	former.Local = "mqtt--all"
-	topic, err := b.broker.Open(t.Context(), former, true)
-	b.check(err)
-	b.check(topic.Subscriptions().Create(t.Context(), mqtt.Subscription, edge.Earliest))
-	b.produceOn(former, m)
-	b.store.PutValue("mqtt/logs", []byte(`[{"filter":"#","topic":"`+former.String()+`","part":true},{"topic":"`+log.String()+`"}]`), func(error) {})
-	b.restart(s)
-	b.restart(s)
-	s.receiveOnly(s.resume(s.persistent("absent")), m)
-	stats, err := b.broker.TopicStats(t.Context(), former)
-	b.check(err)
-	s.require(len(stats.Subscriptions) == 0, "the topic still has subscriptions: %v", stats.Subscriptions)
-}
-
 func TestDisableDeletesTheRoutersSubscription(t *testing.T) {
 	b, _ := startScene(t, V311)
 	b.check(b.server.Close(t.Context()))

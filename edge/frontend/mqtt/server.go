@@ -36,7 +36,6 @@ type Server struct {
 	opts       Options
 	started    time.Time
 	logs       []*messageLog // the default one first
-	activeLogs []*messageLog // the start of logs, without those of Options.retired
 	mappedLogs []*messageLog // the log of each of Options.Mappings
 	state      *kvlog.Table
 	namesSize  memory.Charge // the memory of Options.Activity as of the last maintenance
@@ -129,13 +128,10 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.listener = listener.NewServer("MQTT", b.Memory(), o.Options, func(c *listener.Conn) { newConn(s, c).serve() })
 	s.queues = newQueueSet(s)
 	names := o.Topics()
-	for _, name := range slices.Concat(names, o.retired) {
-		s.logs = append(s.logs, s.newLog(name))
-	}
 	for _, name := range names {
+		s.logs = append(s.logs, s.newLog(name))
 		s.opts.Activity.AddMQTTTopic(name)
 	}
-	s.activeLogs = s.logs[:len(names)]
 	for _, m := range o.Mappings {
 		l := s.logs[slices.Index(names, m.Topic)]
 		s.mappedLogs = append(s.mappedLogs, l)

@@ -37,8 +37,7 @@ type sessionRecord struct {
 	ConcealedID    string          `json:"concealed,omitempty"`
 	Role           string          `json:"role,omitempty"`
 	Method         string          `json:"method,omitempty"`
-	Host           string          `json:"host,omitempty"` // the host of the last connection
-	Anonymous      bool            `json:"anonymous,omitempty"`
+	Host           string          `json:"host,omitempty"`        // the host of the last connection
 	Expiry         int64           `json:"expiry"`                // seconds
 	DisconnectedAt clock.Timestamp `json:"disconnected,omitzero"` // zero while connected
 	Interrupted    bool            `json:"interrupted,omitempty"`
@@ -61,12 +60,12 @@ type receivedRecord struct {
 }
 
 type willRecord struct {
-	Session     uint64          `json:"session"`
-	ClientID    string          `json:"client"`
-	ConcealedID string          `json:"concealed,omitempty"`
-	Delay       int64           `json:"delay,omitempty"` // seconds
-	Message     []byte          `json:"message"`
-	Identity    *identityRecord `json:"identity,omitempty"`
+	Session     uint64         `json:"session"`
+	ClientID    string         `json:"client"`
+	ConcealedID string         `json:"concealed,omitempty"`
+	Delay       int64          `json:"delay,omitempty"` // seconds
+	Message     []byte         `json:"message"`
+	Identity    identityRecord `json:"identity"`
 }
 
 type identityRecord struct {
@@ -117,7 +116,7 @@ func (s *Server) commitLazyAppends() { s.state.Flush(func(error) {}) }
 func (sess *session) saveLocked() {
 	r := sessionRecord{
 		ClientID: sess.clientID, ConcealedID: sess.concealedID, Role: sess.role, Method: sess.method, Host: sess.memory.Owner().Host(),
-		Anonymous: sess.anonymous, Expiry: int64(sess.expiry / time.Second),
+		Expiry: int64(sess.expiry / time.Second),
 	}
 	if sess.conn == nil {
 		r.DisconnectedAt = sess.disconnectedAt
@@ -154,7 +153,7 @@ func (w *will) saveLocked(sess *session) {
 	id := w.identity
 	sess.srv.putState(willKey(w.id), willRecord{
 		Session: sess.id, ClientID: sess.clientID, ConcealedID: sess.concealedID, Delay: int64(w.delay / time.Second), Message: w.msg.encode(),
-		Identity: &identityRecord{id.Role, id.Method, id.Fingerprint[:]},
+		Identity: identityRecord{id.Role, id.Method, id.Fingerprint[:]},
 	})
 }
 
@@ -203,12 +202,7 @@ func (s *Server) restoreSessionLocked(id uint64, _ string, r *sessionRecord) boo
 		return false // the deletion of one of them was damaged
 	}
 	sess := s.newPersistentSession(id, r.ClientID, memory.NewOwner(r.Role, r.Host))
-	if sess.concealedID = r.ConcealedID; r.ConcealedID == "" {
-		sess.conceal("") // an older build has stored none
-	}
-	if r.Anonymous { // an older build has stored no method
-		r.Method = anonymousMethod
-	}
+	sess.concealedID = r.ConcealedID
 	sess.setOwner(edge.Identity{Role: r.Role, Method: r.Method})
 	sess.expiry = min(time.Duration(r.Expiry)*time.Second, s.opts.SessionExpiry)
 	sess.disconnectedAt, sess.lastSeen = r.DisconnectedAt, r.DisconnectedAt.Wall
@@ -249,10 +243,8 @@ func (s *Server) resumeTimers() error {
 		}
 		m.sender = (&session{id: r.Session, clientID: r.ClientID, concealedID: r.ConcealedID}).shownID()
 		w := &will{id: id, msg: m, delay: time.Duration(r.Delay) * time.Second}
-		if stored := r.Identity; stored != nil {
-			w.identity = &edge.Identity{Role: stored.Role, Method: stored.Method}
-			copy(w.identity.Fingerprint[:], stored.Fingerprint)
-		}
+		w.identity = &edge.Identity{Role: r.Identity.Role, Method: r.Identity.Method}
+		copy(w.identity.Fingerprint[:], r.Identity.Fingerprint)
 		if sess := s.sessions.persistent[r.Session]; sess != nil && sess.will == nil {
 			m.owner = sess.memory.Owner()
 			w.memory = s.broker.Memory().Pinned().NewOwnedCharge(m.owner, memory.KindSessions)
@@ -261,9 +253,7 @@ func (s *Server) resumeTimers() error {
 			return true
 		}
 		gone := &session{srv: s, id: r.Session, clientID: r.ClientID, concealedID: r.ConcealedID}
-		if w.identity != nil {
-			gone.setOwner(*w.identity)
-		}
+		gone.setOwner(*w.identity)
 		gone.setWillLocked(w) // publishing takes it out of the quota again
 		gone.publishWillLocked()
 		return true

@@ -13,7 +13,7 @@ import (
 // until it is discarded, or until the entry in which it was published is stored.
 type will struct {
 	id       uint64
-	identity *edge.Identity // its connection's identity; nil if an older build has stored it
+	identity *edge.Identity // its connection's identity
 	msg      *message
 	delay    time.Duration
 	timer    *time.Timer // runs during the delay

@@ -65,7 +65,7 @@ func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 	}
 	defer h.s.srv.listLock.Release()
 	b := h.s.srv.broker
-	names := filterTopics(b.Listed(b.Names(m.GetNamespace())), m.GetMode(), pattern)
+	names := filterTopics(b.Names(m.GetNamespace()), m.GetMode(), pattern)
 	hash := topicsHash(fullNames(names))
 	changed := m.TopicsHash == nil || m.GetTopicsHash() != hash
 	if !changed {

@@ -9,8 +9,7 @@
 // with the most names loses them first.
 //
 // The names in a table are results of [edge.ProducerKey]. A role's name that has no sequence yet continues
-// the sequence of the same name without a role, which dates from before authentication was turned on or
-// from an older build.
+// the sequence of the same name without a role, which dates from before authentication was turned on.
 //
 // Nothing here is safe for concurrent use. The topic's lock guards it.
 package dedup

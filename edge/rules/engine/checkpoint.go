@@ -21,15 +21,8 @@ import (
 //	for each key: key, time, start, count, properties (a string of names and values), numbers
 //
 // Version 2 has the stateID in place of the key, and the delivery time after the numbers. Version 3 adds
-// the number of counts of missing values, and those counts as numbers. A version is written only if a key needs it,
-// because earlier releases cannot read it.
+// the number of counts of missing values, and those counts as numbers. A version is written only if a key needs it.
 const checkpointVersion = 3
-
-// storedRule is the rule in a checkpoint.
-type storedRule struct {
-	Rule
-	SkipsMissing bool `json:"skips_missing,omitempty"` // for a window: the opposite of Rule.rejectsMissing
-}
 
 var errDamaged = errors.New("the rule's checkpoint is damaged")
 
@@ -37,7 +30,7 @@ var errDamaged = errors.New("the rule's checkpoint is damaged")
 // of the rule. Store it as [Sink.Save] does. It may be called during a replay, but not from Sink.Emit.
 func (e *Engine) Checkpoint() []byte {
 	p := e.program
-	rule, _ := json.Marshal(storedRule{p.rule, p.rule.Window != nil && !p.rule.rejectsMissing}) // cannot fail: Compile refuses a change that is not finite
+	rule, _ := json.Marshal(p.rule) // cannot fail: Compile refuses a change that is not finite
 	b := make([]byte, 0, 64+len(rule)+len(e.topic)+e.keys.bytes-e.keys.len()*(stateBytes+slotBytes-16))
 	version := int64(1)
 	for k := range e.keys.all() {
@@ -73,12 +66,10 @@ func Restore(checkpoint []byte, current *Program) (*Engine, error) {
 	if !d.Failed() && (version < 1 || version > checkpointVersion) {
 		return nil, fmt.Errorf("the rule's checkpoint has version %d; this release reads only versions up to %d", version, checkpointVersion)
 	}
-	var stored storedRule
-	if json.Unmarshal(d.bytes(), &stored) != nil {
+	var rule Rule
+	if json.Unmarshal(d.bytes(), &rule) != nil {
 		return nil, errDamaged
 	}
-	rule := stored.Rule
-	rule.rejectsMissing = rule.Window != nil && !stored.SkipsMissing
 	if current == nil || !current.rule.Equal(rule) {
 		var err error
 		if current, err = Compile(rule); err != nil {

@@ -30,7 +30,6 @@ func TestCheckpointFormatIsStable(t *testing.T) {
 	if e, err := Restore(sampleCheckpoint(t, rule), p); err != nil || e.Program() != p {
 		t.Errorf("Restore did not share the program: %v", err)
 	}
-	rule.rejectsMissing = true
 	checkpoint := sampleCheckpoint(t, rule)
 	if got := hex.EncodeToString(checkpoint); got != want {
 		t.Fatalf("the checkpoint is now %s", got)
@@ -41,24 +40,7 @@ func TestCheckpointFormatIsStable(t *testing.T) {
 	var r recorder
 	must(t, e.SetProgram(p, &r))
 	must(t, e.Advance(60_000, &r))
-	r.expect(t, "save", "save", `60 a [2,"v","t"]`, `60 b [1,"v","t"]`)
-}
-
-// An earlier release has rejected the second message, so its replay must not count it.
-func TestReplayOfAnEarlierCheckpointRejectsMissingValues(t *testing.T) {
-	earlier, p := probes, mustCompile(t, probes)
-	earlier.rejectsMissing = true
-	e, err := Restore(New(mustCompile(t, earlier)).Checkpoint(), p)
-	must(t, err)
-	var r recorder
-	e.Resume(-1, 0, &r)
-	r.feed(e, `1 {"a":1,"b":1}`, `2 {"a":100}`)
-	must(t, e.SetProgram(p, &r))
-	r.feed(e, `3 {"a":3}`)
-	e, err = Restore(e.Checkpoint(), p)
-	must(t, err)
-	must(t, e.Advance(60_000, &r))
-	r.expect(t, "save", "save", "60  [2,2,2,1,1]")
+	r.expect(t, `60 a [2,"v","t"]`, `60 b [1,"v","t"]`)
 }
 
 func TestIncompleteOrNewerCheckpointIsRefused(t *testing.T) {

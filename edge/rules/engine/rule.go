@@ -47,10 +47,6 @@ type Rule struct {
 
 	Raw    bool  `json:"raw,omitempty"`    // a string that Select gives is the output itself, not encoded as JSON
 	Retain *bool `json:"retain,omitempty"` // the MQTT retain flag of the results; nil keeps that of the message
-
-	// rejectsMissing is set for the window rule in a checkpoint of a release that rejected a message with any
-	// missing value. A replay must do the same.
-	rejectsMissing bool
 }
 
 // Deadband passes the first message of a key, and then each that differs enough from the last one passed.
@@ -105,7 +101,7 @@ func Compile(r Rule) (*Program, error) {
 			return nil
 		}
 		// The statistics of a name without values are nil, which must not cost the others their result.
-		passNil := field == "select" && r.Window != nil && !r.rejectsMissing
+		passNil := field == "select" && r.Window != nil
 		x, err := compileExpression(field, source, want, passNil)
 		first = err
 		if err == nil {

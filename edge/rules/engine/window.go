@@ -36,7 +36,7 @@ func (e *Engine) applyWindow(s *scope, sink Sink) (err error) {
 	for i, field := range p.fields {
 		values[i], err = evaluate(s, field, asNumber)
 		switch {
-		case isMissing(err) && !p.rule.rejectsMissing:
+		case isMissing(err):
 			values[i], missing = math.NaN(), append(missing, err)
 		case err != nil:
 			return err

@@ -236,10 +236,6 @@ func isSection(keys []setting.Key, path string) bool {
 
 // unknownKey returns the message for a key that does not exist. Its full path is prefix followed by path.
 func unknownKey(keys []setting.Key, prefix, path string) string {
-	const removed = `^uplink\.(batch\.(messages|in_flight)|routes\[\d+]\.(shared|order|batch_by_key|mix_ordering_keys))$`
-	if regexp.MustCompile(removed).MatchString(prefix + path) {
-		return "this key is no longer needed; delete it (see CHANGELOG.md)"
-	}
 	return "unknown key" + suggestKey(keys, prefix, path)
 }
 

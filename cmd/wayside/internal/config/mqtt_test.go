@@ -148,7 +148,6 @@ func TestErrorsOfTheMQTTKeyGiveAdvice(t *testing.T) {
 		{up + "routes: [{mqtt: a}]", "3:19: uplink.routes[0].mqtt", "set listen.mqtt"},
 		{on + up + "routes: [{from: tele/+/SENSOR}]", "4:12", `write mqtt: "tele/+/SENSOR" instead`},
 		{on + up + "routes: [{from: tele/plug}]", "4:12", `write mqtt: "tele/plug" instead`},
-		{on + up + "routes: [{from: mqtt--tele}]", "4:12", "with the key mqtt"},
 		{on + up + "routes: [{mqtt: a, from: b}]", "4:19", "cannot be combined"},
 		{on + up + "routes: [{mqtt: tele/*}]", "4:19", "not *"},
 		{on + up + "routes: [{mqtt: $SYS/#}]", "4:19", "reserved"},
