@@ -136,12 +136,12 @@ auth:
   superuser_roles: []
 
 limits:
-  # Maximum message size on the wire, including metadata. At most a quarter of limits.memory. The default is 1MiB if
-  # limits.memory is below 64MiB.
+  # Maximum message size on the wire, including metadata. At most a quarter of limits.memory.
   message_size: 5MiB
-  # Limit for the process's anonymous memory (heap and stacks). Buffer sizes and the Go runtime's soft limit derive from
-  # it. Total resident memory is up to 36MiB more. Connections, topics, subscriptions and other objects may use 36MiB of
-  # 64MiB, or 12MiB of 32MiB; further ones are refused. Above 128MiB, garbage collection also runs less often.
+  # Limit for the process's anonymous memory (heap and stacks), at least 64MiB. Buffer sizes and the Go runtime's soft
+  # limit derive from it. Total resident memory is up to 36MiB more. Connections, topics, subscriptions and other
+  # objects may use 36MiB of every 64MiB; further ones are refused. Above 128MiB, garbage collection also runs less
+  # often.
   memory: 64MiB
   # Maximum concurrent connections, counted separately for each protocol. Each is charged to limits.memory; see
   # docs/operations/sizing.md. At the limit, the role or host with the most connections loses one to a smaller one.

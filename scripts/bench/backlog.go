@@ -47,7 +47,7 @@ func backlog(args []string) error {
 	data := f.String("data", "", "data `directory` (default: a temporary one)")
 	gigabytes := f.Float64("gb", 10, "total payload of the backlog in GB")
 	size := f.Int("size", 1000, "payload size in bytes")
-	limit := f.Int64("cgroup", 64<<20, "memory limit of the broker's cgroup in `bytes`")
+	limit := f.Int64("cgroup", 96<<20, "memory limit of the broker's cgroup in `bytes`")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func backlog(args []string) error {
 	defer group.remove()
 	fmt.Println(fileSystem(dir))
 	// The broker must leave part of the default cgroup to the page cache.
-	settings := []string{"--set", "storage.quota=64GiB", "--set", "limits.memory=32MiB"}
+	settings := []string{"--set", "storage.quota=64GiB"}
 	p, d, err := startWayside(group.wrap([]string{*wayside}), dir, "deep", settings...)
 	if err != nil {
 		return err

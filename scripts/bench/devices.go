@@ -183,9 +183,6 @@ func (g *gateway) createWaysides() error {
 		settings = append(settings, "--set", "uplink.url=pulsar://"+address,
 			"--set", `uplink.routes=[{from: "*", to: "public/default/{edge}-{topic}", compression: zstd}]`)
 	}
-	if g.kind.Memory > 0 {
-		settings = append(settings, "--set", fmt.Sprintf("limits.memory=%dMiB", g.kind.Memory>>20))
-	}
 	binary := g.files.wayside
 	if g.group != nil {
 		binary = filepath.Join(g.dir, "wayside")

@@ -54,7 +54,7 @@ func backlogs(wayside, dir string, clients int, millions string) error {
 	if err := os.WriteFile(config, []byte(uplinkConfig), 0o600); err != nil {
 		return err
 	}
-	p, d, err := startWayside([]string{wayside}, dir, "backlog", "-c", config, "--set", "limits.memory=32MiB")
+	p, d, err := startWayside([]string{wayside}, dir, "backlog", "-c", config)
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,6 @@ type Kind struct {
 	Forwards    bool   // otherwise the broker builds a backlog
 	MQTT        bool   // Wayside's clients use MQTT instead of the Pulsar protocol
 	HostName    bool   // the Pulsar clients dial a host name, and so open two connections each
-	Memory      int64  // limits.memory in bytes; 0 for the default
 	Cgroup      int64  // limit of the broker's memory and page cache in bytes; 0 for none
 	devices     []int  // the numbers of devices that the targets need
 }
@@ -31,7 +30,6 @@ type Kind struct {
 var kinds = []Kind{
 	{Name: "forward", Title: "Wayside forwarding, Pulsar clients", Forwards: true, devices: []int{250, 500, 1000}},
 	{Name: "forward-cgroup", Title: "The same in a cgroup of 128 MiB", Forwards: true, Cgroup: 128 << 20, devices: []int{1000}},
-	{Name: "forward-32", Title: "The same with a memory limit of 32 MiB", Forwards: true, Memory: 32 << 20, devices: []int{250}},
 	{Name: "forward-mqtt", Title: "Wayside forwarding, MQTT clients", Forwards: true, MQTT: true, devices: []int{250, 500, 1000}},
 	{Name: "mosquitto", Title: "Mosquitto with a bridge (does not sync)", Peer: "mosquitto", Forwards: true, devices: []int{500, 1000}},
 	{Name: "backlog", Title: "Wayside building a backlog, Pulsar clients", devices: []int{250, 500, 1000}},
@@ -159,7 +157,7 @@ func (r Results) deviceTargets() [][]target {
 	gc := func(r *Row) float64 { return r.GCPercent }
 	slowest := func(r *Row) float64 { return milliseconds(r.Max) }
 	memory := func(r *Row) float64 {
-		return float64(r.Resident) / float64(cmp.Or(r.Kind().Memory, defaultMemory)+memoryMargin)
+		return float64(r.Resident) / (defaultMemory + memoryMargin)
 	}
 	return [][]target{
 		worst("Forwarding: CPU relative to Mosquitto, Pulsar clients", "forward", bridge, 3, "%.2f", 500, 1000),
@@ -180,7 +178,7 @@ func (r Results) deviceTargets() [][]target {
 // headline returns the rows of the chart and the README.
 func (r Results) headline() []*Row {
 	return slices.DeleteFunc(slices.Clone(r.section("card-devices").Rows), func(row *Row) bool {
-		return row.Devices != chartDevices || row.Kind().Cgroup > 0 || row.Kind().Memory > 0 || row.Kind().HostName
+		return row.Devices != chartDevices || row.Kind().Cgroup > 0 || row.Kind().HostName
 	})
 }
 

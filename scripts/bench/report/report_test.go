@@ -42,7 +42,7 @@ func TestDeviceTargetsAreJudgedFromSeparatelySavedRows(t *testing.T) {
 		{Name: "forward", Devices: 1000, CPU: 300 * time.Millisecond, GCPercent: 10, Resident: 48 << 20},
 		{Name: "forward-mqtt", Devices: 1000, CPU: 400 * time.Millisecond, GCPercent: 20},
 		{Name: "forward", Devices: 250, CPU: 200 * time.Millisecond},
-		{Name: "forward-32", Devices: 250, CPU: 200 * time.Millisecond, Resident: 80 << 20},
+		{Name: "forward-cgroup", Devices: 250, CPU: 200 * time.Millisecond, Resident: 120 << 20},
 		{Name: "backlog", Devices: 500, Failed: true},
 	} {
 		row.Messages = 1000

@@ -14,14 +14,12 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// startQuietSite starts a site with a memory limit of 32 MiB and without bystanders, and returns an actor for it.
-func startQuietSite(t *testing.T) *actor { return startQuietSiteWithMemory(t, 32) }
+// memoryMiB is the default limits.memory, which holds 1,000 devices.
+const memoryMiB = 64
 
-// defaultMemoryMiB is the default limits.memory, which holds 1,000 devices.
-const defaultMemoryMiB = 64
-
-func startQuietSiteWithMemory(t *testing.T, memoryMiB int) *actor {
-	s := startSite(t, settings{memoryMiB: memoryMiB, largeMessages: true, quotaMiB: 1024, whenFull: "hold"}, clouds{}.start(t))
+// startQuietSite starts a site without bystanders, and returns an actor for it.
+func startQuietSite(t *testing.T) *actor {
+	s := startSite(t, settings{quotaMiB: 1024, whenFull: "hold"}, clouds{}.start(t))
 	ctx, cancel := context.WithCancel(t.Context())
 	a := newActor(ctx, s, 0, step{})
 	t.Cleanup(func() {
@@ -93,12 +91,8 @@ func TestBuiltStalledClientsDoNotDelayOthers(t *testing.T) {
 
 // Many devices are connected while the largest messages of all protocols pass through a rule and the uplink.
 func TestBuiltLargeMessagesStayWithinMemory(t *testing.T) {
-	t.Run("32 MiB", func(t *testing.T) { passLargeMessages(t, startQuietSite(t), 680) })
-	t.Run("64 MiB", func(t *testing.T) { passLargeMessages(t, startQuietSiteWithMemory(t, defaultMemoryMiB), 1800) })
-}
-
-func passLargeMessages(t *testing.T, a *actor, devices int) {
-	const rounds = 3
+	const devices, rounds = 1800, 3
+	a := startQuietSite(t)
 	for i := range devices {
 		device := &actor{site: a.site, ctx: a.ctx, host: fmt.Sprint("127.0.2.", 1+i%100), rng: rand.New(rand.NewPCG(0, 0))}
 		p := []protocol{mqttProtocol(), pulsarProtocol()}[i%2]
@@ -130,7 +124,7 @@ func passLargeMessages(t *testing.T, a *actor, devices int) {
 		return forwarded >= 7
 	})
 	t.Logf("peak anonymous memory %.1f MiB", peakMiB())
-	if peakMiB() > 1.25*float64(a.memoryMiB) {
-		t.Errorf("want at most 25%% over the limit of %d MiB", a.memoryMiB)
+	if peakMiB() > allowedMiB {
+		t.Errorf("want at most 25%% over the limit of %d MiB", memoryMiB)
 	}
 }

@@ -3,7 +3,6 @@ package gateway
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -107,14 +106,12 @@ func TestBuiltCollectorHasRoomAtTheObjectLimit(t *testing.T) {
 	t.Setenv("WAYSIDE_LIMITS_CONNECTIONS_PER_ADDRESS", "20000")
 	t.Setenv("WAYSIDE_LIMITS_TOPICS_PER_ROLE", "20000")
 	for name, add := range fillers() {
-		for _, limitMiB := range []int{32, defaultMemoryMiB} {
-			t.Run(fmt.Sprintf("%d MiB/%s", limitMiB, name), func(t *testing.T) {
-				if !harness.Full() && (limitMiB != 32 || !strings.HasSuffix(name, "devices")) {
-					t.Skip("runs with WAYSIDE_RUN=full")
-				}
-				fillAndPublish(startQuietSiteWithMemory(t, limitMiB), add)
-			})
-		}
+		t.Run(name, func(t *testing.T) {
+			if !harness.Full() && !strings.HasSuffix(name, "devices") {
+				t.Skip("runs with WAYSIDE_RUN=full")
+			}
+			fillAndPublish(startQuietSite(t), add)
+		})
 	}
 }
 
@@ -162,15 +159,15 @@ func fillAndPublish(a *actor, add func(*actor, int) (*device, error)) {
 	running.Wait()
 	n, total := collections()-before, a.broker.PeakTotalMiB()
 	a.logf("%d objects; %d collections for %d messages; peak %.1f MiB anonymous, %.1f MiB total", added.Load(), n, published.Load(), a.peaksMiB[0](), total)
-	if published.Load() < messages/2 || n > maxCollections || total > a.allowedTotalMiB() {
-		a.t.Errorf("want at least %d messages, at most %d collections and at most %v MiB", messages/2, maxCollections, a.allowedTotalMiB())
+	if published.Load() < messages/2 || n > maxCollections || total > allowedTotalMiB {
+		a.t.Errorf("want at least %d messages, at most %d collections and at most %v MiB", messages/2, maxCollections, allowedTotalMiB)
 	}
 }
 
 // The official Go client keeps a second connection for lookups if its URL is not the advertised address.
 func TestBuiltThousandDevicesWithTwoConnectionsAreAdmitted(t *testing.T) {
 	const devices, workers = 1000, 8
-	a, add := startQuietSiteWithMemory(t, defaultMemoryMiB), fillers()["routed devices with two connections"]
+	a, add := startQuietSite(t), fillers()["routed devices with two connections"]
 	var running sync.WaitGroup
 	for worker := range workers {
 		running.Go(func() {
@@ -184,7 +181,7 @@ func TestBuiltThousandDevicesWithTwoConnectionsAreAdmitted(t *testing.T) {
 	}
 	running.Wait()
 	t.Logf("peak %.1f MiB anonymous, %.1f MiB total", a.peaksMiB[0](), a.broker.PeakTotalMiB())
-	if total := a.broker.PeakTotalMiB(); total > a.allowedTotalMiB() {
+	if total := a.broker.PeakTotalMiB(); total > allowedTotalMiB {
 		t.Errorf("total resident memory reached %.1f MiB", total)
 	}
 }

@@ -81,7 +81,7 @@ func TestBuiltStalledHandshakesStayWithinTheMemoryLimit(t *testing.T) {
 	a := startQuietSite(t)
 	for _, listener := range listenerNames() {
 		request := unfinishedRequest(listener)
-		a.parallel(130, func(int) {
+		a.parallel(260, func(int) {
 			a.persist(listener, nil, func(c *conn) error {
 				c.Conn = secureFor(listener, c.Conn)
 				return errors.Join(c.call(request), errRepeat)
@@ -96,8 +96,8 @@ func TestBuiltStalledHandshakesStayWithinTheMemoryLimit(t *testing.T) {
 		}
 	}
 	peak := a.peaksMiB[0]()
-	if t.Logf("peak memory %.1f MiB", peak); peak > float64(a.memoryMiB) {
-		t.Errorf("want at most %d MiB", a.memoryMiB)
+	if t.Logf("peak memory %.1f MiB", peak); peak > memoryMiB {
+		t.Errorf("want at most %d MiB", memoryMiB)
 	}
 }
 
@@ -105,7 +105,7 @@ func TestBuiltStalledHandshakesStayWithinTheMemoryLimit(t *testing.T) {
 func TestBuiltSensorsOfOneAddressConnectAtOnce(t *testing.T) {
 	for listener, n := range map[string]int{"mqtt": 1000, "mqtt_tls": 300} {
 		t.Run(listener, func(t *testing.T) {
-			a := startQuietSiteWithMemory(t, defaultMemoryMiB)
+			a := startQuietSite(t)
 			var failed atomic.Int32
 			var sensors sync.WaitGroup
 			for range n {

@@ -234,14 +234,8 @@ func (a *actor) publish(p protocol, to target, connections, count, size int, int
 	})
 }
 
-// largeSize returns a size from least to nearly 5 MiB, or a fifth of that if limits.message_size is 1 MiB.
-func (a *actor) largeSize(least int) int {
-	size := a.between(least, 5_000_000)
-	if a.memoryMiB < defaultMemoryMiB && !a.largeMessages {
-		return size / 5
-	}
-	return size
-}
+// largeSize returns a size from least to nearly limits.message_size.
+func (a *actor) largeSize(least int) int { return a.between(least, 5_000_000) }
 
 func publishLarge(a *actor, p protocol) {
 	connections := a.between(1, 6)
@@ -435,7 +429,7 @@ func objectFloods() (all []disturbance) {
 		all = append(all, disturbance{name: o.protocol.name + ": many " + o.name, abandons: o.stored, run: func(a *actor) {
 			a.maybeUnauthorized()
 			size, connections := pick(a.rng, 10, a.between(o.maxSize/2, o.maxSize)), pick(a.rng, 1, 12, 100)
-			count := min(20_000, 2*a.memoryMiB<<20/size)
+			count := min(20_000, 2*memoryMiB<<20/size)
 			a.describe("%d of %d bytes on %d connections", count, size, connections)
 			a.flood(o.protocol, connections, count, func(n int) []byte { return o.request(a, n, a.name(n, size)) })
 		}})

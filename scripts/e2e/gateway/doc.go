@@ -26,7 +26,7 @@
 //     the disk.
 //  3. The broker starts within seconds, and exits only when the test stops it.
 //  4. Anonymous memory stays below 125% of limits.memory. Total resident memory stays below limits.memory
-//     plus 36 MiB, or below 125% of it plus 36 MiB if the limit is lower than the default.
+//     plus 36 MiB.
 //  5. The bytes written to disk are proportional to the clients' traffic, and the log stays short.
 //  6. After the disturbances, the backlog drains and connections close without intervention.
 //  7. No subscription that an edit has left without a reader retains new messages.

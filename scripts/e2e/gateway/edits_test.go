@@ -30,7 +30,6 @@ auth:
   anonymous_loopback_only: true
   basic: {htpasswd_file: $passwd}
 storage: {quota: ${quota}MiB, file_limit: ${file_limit}MiB, when_full: $when_full}
-limits: {memory: ${memory}MiB$message_size}
 namespaces:
   site/local: {deduplication: true}
   site/up: {deduplication: true}
@@ -139,11 +138,8 @@ func (s *site) listenersWithout(off ...string) string {
 func (s *site) writeConfig() {
 	values := map[string]string{
 		"certificate": s.certificate, "passwd": s.file("passwd"), "when_full": s.whenFull,
-		"file_limit": strconv.Itoa(s.fileLimitMiB), "memory": strconv.Itoa(s.memoryMiB),
-		"url": "pulsar://" + s.cloud.link.Addr(), "cloud": s.cloud.namespace, "schema": s.file("reading.avsc"),
-	}
-	if s.largeMessages {
-		values["message_size"] = ", message_size: 5MiB"
+		"file_limit": strconv.Itoa(s.fileLimitMiB),
+		"url":        "pulsar://" + s.cloud.link.Addr(), "cloud": s.cloud.namespace, "schema": s.file("reading.avsc"),
 	}
 	if s.filters {
 		values["status"] = "status: {to: $cloud/wayside.status, every: 5s},"

@@ -87,7 +87,7 @@ func (s *site) checkFullDisk() {
 
 func TestBuiltFullDiskDeletesNoBacklog(t *testing.T) {
 	const messages = 2500
-	s := startSite(t, settings{memoryMiB: defaultMemoryMiB, quotaMiB: 1024, diskMiB: 512, whenFull: "drop-oldest"}, clouds{}.start(t))
+	s := startSite(t, settings{quotaMiB: 1024, diskMiB: 512, whenFull: "drop-oldest"}, clouds{}.start(t))
 	a := newActor(t.Context(), s, 0, step{})
 	a.leaveBacklogs(messages)
 	harness.Eventually(t, "all messages are queued", func() bool { return s.countBacklogs() == backlogCounts{messages, 0, messages} })

@@ -21,6 +21,9 @@ import (
 const (
 	maxLogLines     = 500 // of one process
 	idleDescriptors = 150 // files, listeners, and the connections of the bystanders and the uplink
+
+	allowedMiB      = 1.25 * memoryMiB // of anonymous memory
+	allowedTotalMiB = memoryMiB + 36   // of resident memory
 )
 
 // A problem is an entry of the broker's health report.
@@ -136,7 +139,7 @@ func (s *site) saveProfiles(cause string) {
 func (s *site) watchMemory(ctx context.Context) {
 	for pause(ctx, 50*time.Millisecond) {
 		s.processMu.RLock()
-		if peak := s.peaksMiB[len(s.peaksMiB)-1](); peak > s.allowedMiB() {
+		if peak := s.peaksMiB[len(s.peaksMiB)-1](); peak > allowedMiB {
 			s.logf("anonymous memory has reached %.1f MiB", peak)
 			s.saveProfiles("memory")
 			s.processMu.RUnlock()
@@ -145,17 +148,6 @@ func (s *site) watchMemory(ctx context.Context) {
 		s.processMu.RUnlock()
 	}
 }
-
-// allowedTotalMiB returns the limit of total resident memory: limits.memory plus 36 MiB. If limits.memory is below the
-// default, a few large messages take much of it, so the tolerance for anonymous memory is added.
-func (s *site) allowedTotalMiB() float64 {
-	if s.memoryMiB < defaultMemoryMiB {
-		return s.allowedMiB() + 36
-	}
-	return float64(s.memoryMiB) + 36
-}
-
-func (s *site) allowedMiB() float64 { return 1.25 * float64(s.memoryMiB) }
 
 // drain connects consumers to the subscriptions that had none. They consume until the test ends.
 func (s *site) drain() {
@@ -211,11 +203,11 @@ func (s *site) checkCosts() {
 	total := max(s.totalMiB, s.broker.PeakTotalMiB())
 	s.logf("peak memory %.1f MiB anonymous, %.1f MiB total", peak, total)
 	s.logf("%.0f MiB written for %d requests with %d MiB", written/mib, s.requests.Load(), s.sent.Load()/mib)
-	if peak > s.allowedMiB() {
-		s.failf("anonymous memory reached %.1f MiB with a limit of %d MiB", peak, s.memoryMiB)
+	if peak > allowedMiB {
+		s.failf("anonymous memory reached %.1f MiB with a limit of %d MiB", peak, memoryMiB)
 	}
-	if total > s.allowedTotalMiB() {
-		s.failf("total resident memory reached %.1f MiB with a limit of %d MiB", total, s.memoryMiB)
+	if total > allowedTotalMiB {
+		s.failf("total resident memory reached %.1f MiB with a limit of %d MiB", total, memoryMiB)
 	}
 	if lines := s.broker.LogLines(); lines > maxLogLines {
 		s.failf("the broker logged %d lines, want at most %d", lines, maxLogLines)

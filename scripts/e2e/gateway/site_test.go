@@ -48,25 +48,22 @@ func listenerNames() []string {
 
 // settings is the part of the configuration that a seed selects.
 type settings struct {
-	memoryMiB     int
-	largeMessages bool // limits.message_size is 5 MiB even if the memory is below the default
-	quotaMiB      int
-	fileLimitMiB  int // 0 is the default
-	diskMiB       int // 0 is the test machine's disk
-	whenFull      string
-	acl           bool           // an ACL file replaces the permissions for MQTT clients
-	defaults      bool           // auth.default_permissions replaces the bystanders' grants, unless acl is set
-	filters       bool           // the configuration has mqttParts and status records; the fixed scenarios, which measure memory, do not
-	options       map[string]int // the first variant of each of optionParts
+	quotaMiB     int
+	fileLimitMiB int // 0 is the default
+	diskMiB      int // 0 is the test machine's disk
+	whenFull     string
+	acl          bool           // an ACL file replaces the permissions for MQTT clients
+	defaults     bool           // auth.default_permissions replaces the bystanders' grants, unless acl is set
+	filters      bool           // the configuration has mqttParts and status records; the fixed scenarios, which measure memory, do not
+	options      map[string]int // the first variant of each of optionParts
 }
 
 func drawSettings(rng *rand.Rand) settings {
 	cfg := settings{
-		memoryMiB: pick(rng, 32, 32, 64),
-		quotaMiB:  pick(rng, 16, 24, 48),
-		whenFull:  pick(rng, "hold", "hold", "hold", "fail", "drop-oldest"),
-		acl:       pick(rng, true, false),
-		filters:   true,
+		quotaMiB: pick(rng, 16, 24, 48),
+		whenFull: pick(rng, "hold", "hold", "hold", "fail", "drop-oldest"),
+		acl:      pick(rng, true, false),
+		filters:  true,
 	}
 	switch rng.IntN(5) {
 	case 0:

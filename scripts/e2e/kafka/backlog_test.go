@@ -22,7 +22,7 @@ func TestBuiltBacklogs(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			const topic, count = "backlog", 20_000
-			b := startBroker(t, wayside, "limits.memory=32MiB", retention)
+			b := startBroker(t, wayside, "limits.message_size=1MiB", retention)
 			b.createTopic(t, topic, 8)
 			records := numbered("back", count) // about 1,000 bytes each
 			resent := sendDuringOutage(t, b, c, topic, records)

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// defaultLimitMiB is the default limits.memory. smallLimitMiB is for the tests that need few clients.
-	defaultLimitMiB, smallLimitMiB = 64, 32
+	// limitMiB is the default limits.memory.
+	limitMiB = 64
 	// connackLimit is how long Tasmota waits for CONNACK.
 	connackLimit = 4 * time.Second
 )
@@ -23,13 +23,11 @@ const (
 // A watchedBroker fails the test if its anonymous memory exceeds limits.memory.
 type watchedBroker struct {
 	*broker
-	limitMiB int
-	peakMiB  func() float64 // of the current process
+	peakMiB func() float64 // of the current process
 }
 
-func startWatched(t *testing.T, limitMiB int, settings ...string) *watchedBroker {
-	settings = append(settings, fmt.Sprintf("limits.memory=%dMiB", limitMiB))
-	b := &watchedBroker{broker: startBroker(t, t.TempDir(), nil, settings...), limitMiB: limitMiB}
+func startWatched(t *testing.T, settings ...string) *watchedBroker {
+	b := &watchedBroker{broker: startBroker(t, t.TempDir(), nil, settings...)}
 	b.peakMiB = b.WatchMemory()
 	return b
 }
@@ -37,8 +35,8 @@ func startWatched(t *testing.T, limitMiB int, settings ...string) *watchedBroker
 func (b *watchedBroker) checkMemory(when string) {
 	b.t.Helper()
 	peak := b.peakMiB()
-	if b.t.Logf("%s: peak %.1f MiB", when, peak); peak > float64(b.limitMiB) {
-		b.t.Errorf("want at most %v MiB", b.limitMiB)
+	if b.t.Logf("%s: peak %.1f MiB", when, peak); peak > limitMiB {
+		b.t.Errorf("want at most %v MiB", limitMiB)
 	}
 }
 
@@ -148,7 +146,7 @@ func (b *broker) publishAll(n int, message func(i int) packet) {
 
 func TestBuiltMemoryWithManyConnections(t *testing.T) {
 	const n = 1000
-	b := startWatched(t, defaultLimitMiB)
+	b := startWatched(t)
 	conns := b.connectFleet(n, true)
 	b.checkMemory("connected")
 	for round := range size(2, 20) {
@@ -167,7 +165,7 @@ func TestBuiltMemoryWithManyConnections(t *testing.T) {
 }
 
 func TestBuiltMemoryWithOfflineBacklog(t *testing.T) {
-	n, b := size(20_000, 1_000_000), startWatched(t, smallLimitMiB)
+	n, b := size(20_000, 1_000_000), startWatched(t)
 	b.createSession("absent", "sensor/#", 1)
 	began := time.Now()
 	b.publishAll(n, func(i int) packet { return packet{Topic: fmt.Sprint("sensor/", i%100), Payload: numbered("s", i, 100)} })
@@ -183,7 +181,7 @@ func TestBuiltMemoryWithOfflineBacklog(t *testing.T) {
 }
 
 func TestBuiltMemoryWithRetainedMessagesForASlowClient(t *testing.T) {
-	n, b := size(3000, 50_000), startWatched(t, defaultLimitMiB)
+	n, b := size(3000, 50_000), startWatched(t)
 	message := func(i int) packet {
 		return packet{Topic: fmt.Sprintf("homeassistant/sensor/0x%016x/config", i), Payload: numbered("config", i, 300), Retain: true}
 	}
@@ -210,7 +208,7 @@ func TestBuiltMemoryWithRetainedMessagesForASlowClient(t *testing.T) {
 }
 
 func TestBuiltMemoryWithBroadcastToAbsentSessions(t *testing.T) {
-	n, b := size(200, 1000), startWatched(t, defaultLimitMiB)
+	n, b := size(200, 1000), startWatched(t)
 	for _, conn := range b.connectFleet(n, false) {
 		conn.Close()
 	}
@@ -233,7 +231,7 @@ func TestBuiltMemoryWithBroadcastToAbsentSessions(t *testing.T) {
 // Devices with persistent sessions and wills all connect at the same moment: after a network outage,
 // when the broker still has their connections, and after the broker has crashed.
 func TestBuiltMemoryWithReconnectStorm(t *testing.T) {
-	n, b := size(200, 1000), startWatched(t, defaultLimitMiB)
+	n, b := size(200, 1000), startWatched(t)
 	b.connectFleet(n, false)
 	storm := func(when string) {
 		waits := make([]time.Duration, n)

@@ -15,7 +15,8 @@ func TestBuiltBatchSettingsCanChangeAcrossKills(t *testing.T) {
 	const each = 8000 // messages per process run
 	url, topic := harness.FindPulsar(t).URL, fmt.Sprint("batches-", time.Now().UnixNano())
 	dir, route := t.TempDir(), harness.Set("uplink.routes=[{from: in, to: "+topic+"}]", "uplink.rate_limit=20MB")
-	large, small := []string{memoryLimit(8 * smallLimitMiB), "uplink.batch.size=512KiB"}, []string{memoryLimit(smallLimitMiB), "uplink.batch.size=8KiB"}
+	large := []string{"limits.memory=512MiB", "uplink.batch.size=512KiB"}
+	small := []string{"uplink.batch.size=8KiB"}
 	runs := [][]string{large, nil, large, small, nil}
 	start := func(url string, settings []string) *harness.Broker {
 		return harness.StartBroker(t, dir, append(harness.Set(append(settings, "uplink.url="+url)...), route...)...)

@@ -66,7 +66,7 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it never fails
 	publish(zlibRepeat(zeros, 256))
 	for range 5 {
-		publish(zlibRepeat(zeros, 6))
+		publish(zlibRepeat(zeros, 12))
 		publish(&pulsarpb.MessageMetadata{}, noise)
 		publish(&pulsarpb.MessageMetadata{}, noise)
 	}
@@ -75,7 +75,7 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 	meta.NumMessagesInBatch = proto.Int32(250_000)
 	publish(meta, batch)
 
-	p := harness.StartBroker(t, t.TempDir(), harness.Set(memoryLimit(smallLimitMiB), largeMessages, "edge.id=pump-7", "uplink.url="+cloud.URL,
+	p := harness.StartBroker(t, t.TempDir(), harness.Set("edge.id=pump-7", "uplink.url="+cloud.URL,
 		"uplink.downlinks=[{from: commands, start: earliest}]")...)
 	peak := p.WatchMemory()
 	var r api.Status
@@ -87,8 +87,8 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 		r = p.UplinkStatus()
 	}
 	t.Logf("peak anonymous memory: %.1f MiB", peak())
-	if peak() > 40 || r.Downlinks[0].DeadLetters != 1 {
-		t.Errorf("peak of %.1f MiB, want at most 40; status: %+v", peak(), r.Downlinks[0])
+	if peak() > allowedMiB || r.Downlinks[0].DeadLetters != 1 {
+		t.Errorf("peak of %.1f MiB, want at most %v; status: %+v", peak(), allowedMiB, r.Downlinks[0])
 	}
 	p.Stop()
 }
@@ -98,7 +98,7 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	const routes, batched, large = 3, 250_000, 6
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=256MiB")...)
-	b := harness.StartBroker(t, t.TempDir(), harness.Set(memoryLimit(smallLimitMiB), largeMessages, "uplink.url="+cloud.URL,
+	b := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url="+cloud.URL,
 		"uplink.routes=[{name: a, from: commands, to: a}, {name: b, from: commands, to: b, compression: lz4}, {name: c, from: commands, to: c, compression: zstd}]")...)
 	peak, publish := b.WatchMemory(), rawPublisher(t, b)
 	batch := func(key *string, payload []byte, n int) {
@@ -108,10 +108,10 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 		publish(meta, compressed)
 	}
 	zeros := make([]byte, 1<<20)
-	batch(new("key"), zeros[:80<<10], 100)
+	batch(new("key"), zeros[:160<<10], 100)
 	publish(zlibRepeat(zeros, 256))
 	for range large {
-		publish(zlibRepeat(zeros, 8))
+		publish(zlibRepeat(zeros, limitMiB/4))
 	}
 	batch(nil, []byte("x"), batched)
 	var peeks sync.WaitGroup
@@ -142,8 +142,8 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 		})
 	}
 	t.Logf("peak anonymous memory: %.1f MiB", peak())
-	if parked := b.MetricSum("wayside_uplink_dead_letters_total"); peak() > 40 || parked != routes {
-		t.Errorf("peak of %.1f MiB and %v dead letters, want at most 40 and %d", peak(), parked, routes)
+	if parked := b.MetricSum("wayside_uplink_dead_letters_total"); peak() > allowedMiB || parked != routes {
+		t.Errorf("peak of %.1f MiB and %v dead letters, want at most %v and %d", peak(), parked, allowedMiB, routes)
 	}
 	b.Stop()
 }

@@ -18,24 +18,23 @@ import (
 // cloud is reachable, offline at first, or refuses every topic at first.
 func TestBuiltManyRoutedTopics(t *testing.T) {
 	for i, c := range []struct {
-		state                            string
-		limitMiB, topics, messages, size int
+		state                  string
+		topics, messages, size int
 	}{
-		{"offline", smallLimitMiB, 1000, 1, 1000},
-		{"offline", defaultLimitMiB, 1500, 1, 1000},
-		{"online", defaultLimitMiB, 2400, 1, 1000},
-		{"refusing", smallLimitMiB, 1000, 1, 1000},
-		{"offline", smallLimitMiB, 400, 1000, 20},
-		{"offline", smallLimitMiB, 400, 1, 100_000},
+		{"offline", 2400, 1, 1000},
+		{"online", 2400, 1, 1000},
+		{"refusing", 2400, 1, 1000},
+		{"offline", 800, 1000, 20},
+		{"offline", 800, 1, 100_000},
 	} {
 		if i == 0 || harness.Full() {
-			t.Run(fmt.Sprint(c), func(t *testing.T) { forwardManyTopics(t, c.state, c.limitMiB, c.topics, c.messages, c.size) })
+			t.Run(fmt.Sprint(c), func(t *testing.T) { forwardManyTopics(t, c.state, c.topics, c.messages, c.size) })
 		}
 	}
 }
 
 // forwardManyTopics publishes messages of size bytes to each topic while the cloud is in the given state.
-func forwardManyTopics(t *testing.T, state string, limitMiB, topics, messages, size int) {
+func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=1GiB", "topics.auto_create_namespaces=false")...)
 	link := cloud.Proxy()
 	setMode := func(m wiretest.Mode) {
@@ -48,7 +47,7 @@ func forwardManyTopics(t *testing.T, state string, limitMiB, topics, messages, s
 	if state == "offline" {
 		setMode(wiretest.Reset)
 	}
-	p := harness.StartBroker(t, t.TempDir(), harness.Set(memoryLimit(limitMiB), "uplink.url=pulsar://"+link.Addr(),
+	p := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url=pulsar://"+link.Addr(),
 		`uplink.routes=[{from: "in-*", to: "public/up/{topic}"}]`)...)
 	defer p.Stop()
 	peak := p.WatchMemory()
@@ -99,20 +98,20 @@ func forwardManyTopics(t *testing.T, state string, limitMiB, topics, messages, s
 	}
 	maxMiB := peak()
 	t.Logf("drained in %v; peak anonymous memory %.1f MiB", time.Since(begin).Round(time.Second), maxMiB)
-	if maxMiB > 1.25*float64(limitMiB) {
+	if maxMiB > allowedMiB {
 		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
 	}
 }
 
 // A route that is added over more stored topics than fit leaves the process within limits.memory.
 func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
-	const limitMiB, workers = smallLimitMiB, 10
+	const workers = 10
 	topics := 4000
 	if harness.Full() {
-		topics = 4200 // nearly all that the metadata share holds
+		topics = 12_000 // nearly all that the metadata share holds
 	}
 	dir := t.TempDir()
-	p := harness.StartBroker(t, dir, harness.Set(memoryLimit(limitMiB))...)
+	p := harness.StartBroker(t, dir)
 	var creators sync.WaitGroup
 	for w := range workers {
 		creators.Go(func() {
@@ -127,7 +126,7 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 	p.Stop()
 
 	cloud := harness.StartBroker(t, t.TempDir())
-	p = harness.StartBroker(t, dir, harness.Set(memoryLimit(limitMiB), "uplink.url="+cloud.URL, `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)...)
+	p = harness.StartBroker(t, dir, harness.Set("uplink.url="+cloud.URL, `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)...)
 	defer p.Stop()
 	peak := p.WatchMemory()
 	var deferred float64
@@ -139,7 +138,7 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 	harness.Run(t, "status", "--all", "--admin", p.AdminURL)
 	maxMiB := peak()
 	t.Logf("%v of %d topics are deferred; peak anonymous memory %.1f MiB", deferred, topics, maxMiB)
-	if maxMiB > 1.25*limitMiB {
+	if maxMiB > allowedMiB {
 		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
 	}
 }

@@ -19,20 +19,16 @@ import (
 )
 
 const (
-	// defaultLimitMiB is the default limits.memory, and smallLimitMiB a limit that leaves less room for error.
-	defaultLimitMiB, smallLimitMiB = 64, 32
+	// limitMiB is the default limits.memory.
+	limitMiB = 64
+	// allowedMiB is the most anonymous memory that the broker may take under load.
+	allowedMiB = 1.25 * limitMiB
 	// floodNamespace holds the objects of a flood, so that one request deletes them.
 	floodNamespace = "public/flood"
 	floodTopic     = "persistent://" + floodNamespace + "/t"
 	// memoryRefusal is part of the reason of every refusal for lack of memory.
 	memoryRefusal = "limits.memory"
 )
-
-// memoryLimit returns the setting for a limits.memory of the given size.
-// largeMessages allows the default message size under a memory limit that is below the default.
-const largeMessages = "limits.message_size=5MiB"
-
-func memoryLimit(mib int) string { return fmt.Sprintf("limits.memory=%dMiB", mib) }
 
 // flood is a broker under test, with its clients and its peak memory.
 type flood struct {
@@ -42,15 +38,14 @@ type flood struct {
 	args    []string
 	tlsAddr string
 	peakMiB func() float64 // of the current process
-	maxMiB  float64        // limits.memory plus 25%
 	conns   []net.Conn
 }
 
-func startFlood(t *testing.T, limitMiB int, args ...string) *flood {
+func startFlood(t *testing.T, args ...string) *flood {
 	pair := harness.CertificateFile(t)
-	f := &flood{t: t, dir: t.TempDir(), tlsAddr: harness.FreeAddr(), maxMiB: 1.25 * float64(limitMiB)}
+	f := &flood{t: t, dir: t.TempDir(), tlsAddr: harness.FreeAddr()}
 	f.args = append(harness.Set("listen.pulsar_tls="+f.tlsAddr, "tls.cert_file="+pair, "tls.key_file="+pair, "limits.connections=20000",
-		"topics.transactions=true", memoryLimit(limitMiB), largeMessages), args...)
+		"topics.transactions=true"), args...)
 	t.Cleanup(f.disconnect)
 	f.start()
 	return f
@@ -64,8 +59,8 @@ func (f *flood) start() {
 
 func (f *flood) checkMemory(when string) {
 	f.t.Helper()
-	if peak := f.peakMiB(); peak > f.maxMiB {
-		f.t.Fatalf("%s: anonymous memory reached %.1f MiB, want at most %v", when, peak, f.maxMiB)
+	if peak := f.peakMiB(); peak > allowedMiB {
+		f.t.Fatalf("%s: anonymous memory reached %.1f MiB, want at most %v", when, peak, allowedMiB)
 	}
 }
 
@@ -224,7 +219,7 @@ func TestBuiltMemoryLimit(t *testing.T) {
 				if strings.HasPrefix(name, "full/") && !harness.Full() {
 					t.Skip("runs with WAYSIDE_RUN=full")
 				}
-				f := startFlood(t, smallLimitMiB, harness.Set("topics.deduplication=true")...)
+				f := startFlood(t, harness.Set("topics.deduplication=true")...)
 				harness.Must(t, f.request("PUT", "/admin/v2/namespaces/"+floodNamespace, ""))
 				f.client().must(&pb.CommandProducer{Topic: proto.String(floodTopic), ProducerId: proto.Uint64(0), RequestId: proto.Uint64(0)})
 				f.roundTrip("existing")
@@ -357,7 +352,7 @@ func clientFloods() map[string]func(*flood) {
 			harness.Must(f.t, err)
 		},
 		"full/largest messages at the limit":     largestMessages(0, 0),
-		"full/mixed message sizes at two thirds": largestMessages(6000, 200),
+		"full/mixed message sizes at two thirds": largestMessages(18_000, 200),
 		"watchers": func(f *flood) {
 			f.untilRefused("Unable to create topic list watcher", func(int) error {
 				c, err := f.dial(false)
@@ -639,7 +634,7 @@ func roleList(n int) string {
 // Every second message is delayed by an hour. The others are all delivered and acknowledged.
 func TestBuiltMemoryOfDelayedMessages(t *testing.T) {
 	const immediate, window = 15_000, 1000
-	f := startFlood(t, smallLimitMiB)
+	f := startFlood(t)
 	c, delayed := f.client(), false
 	c.fill("t", 2*immediate, []byte("x"), func(m *pb.MessageMetadata) {
 		if delayed = !delayed; delayed {
@@ -657,7 +652,7 @@ func TestBuiltMemoryOfDelayedMessages(t *testing.T) {
 // The default limits.memory is enough for 1,000 devices, each with its own connection, topic
 // and producer, while 1,500 more topics are created.
 func TestBuiltMemoryOfOrdinaryUse(t *testing.T) {
-	f := startFlood(t, defaultLimitMiB)
+	f := startFlood(t)
 	var c *pipelineClient
 	for i := range 1000 {
 		c = f.client()

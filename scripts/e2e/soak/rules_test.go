@@ -22,7 +22,7 @@ const (
 )
 
 func startRules(t *testing.T, rules ...string) *flood {
-	return startFlood(t, smallLimitMiB, harness.Set("rules=["+strings.Join(rules, ", ")+"]")...)
+	return startFlood(t, harness.Set("rules=["+strings.Join(rules, ", ")+"]")...)
 }
 
 // publishAll publishes n messages on each of the given number of topics at once.
@@ -90,7 +90,6 @@ func TestBuiltMemoryOfRules(t *testing.T) {
 		f.checkMemory("after a kill")
 		f.Stop()
 	}
-	// At this memory limit, rules get 3.8 MiB, which holds two full states with their checkpoints, but not four.
 	for name, rule := range map[string]string{"deadband": deadbandRule, "window": windowRule} {
 		t.Run("a million keys in a "+name, func(t *testing.T) {
 			const topics, each = 2, 500_000

@@ -22,7 +22,7 @@ import (
 const (
 	backlogRoutes = 10
 	backlogBytes  = 1000 // per message
-	backlogMiB    = 32   // limit of anonymous memory, which is limits.memory
+	memoryMiB     = 64   // limit of anonymous memory, which is the default limits.memory
 )
 
 // A backlog of gigabytes on ten routes drains within a fixed amount of memory. The time to resume
@@ -38,7 +38,7 @@ func TestOutageBacklog(t *testing.T) {
 	for i := range backlogRoutes {
 		routes = append(routes, fmt.Sprintf("{from: in-%d}", i))
 	}
-	b := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=32MiB", "storage.quota=64GiB",
+	b := harness.StartBroker(t, t.TempDir(), harness.Set("storage.quota=64GiB",
 		"uplink.url=pulsar://"+link.Addr(), "uplink.routes=["+strings.Join(routes, ", ")+"]")...)
 	each := int(gigabytes * 1e9 / backlogBytes / backlogRoutes)
 	runPhase(t, b, "filling", func() { fillRoutes(t, b, each) })
@@ -81,8 +81,8 @@ func runPhase(t *testing.T, b *harness.Broker, what string, do func()) {
 	wg.Wait()
 	t.Logf("%s: %v, %.0f messages sent, anonymous memory %.1f MiB, peak %.1f", what,
 		time.Since(began).Round(time.Second), b.MetricSum("wayside_uplink_sent_total")-sent, harness.Median(memory), slices.Max(memory))
-	if slices.Max(memory) > backlogMiB {
-		t.Errorf("want at most %d MiB", backlogMiB)
+	if slices.Max(memory) > memoryMiB {
+		t.Errorf("want at most %d MiB", memoryMiB)
 	}
 }
 

@@ -29,7 +29,6 @@ type drainCase struct {
 	batched      bool          // the local entries are batches
 	rtt          time.Duration // of a link with TLS; 0 for loopback without TLS
 	minRate      float64       // messages per second, or 0
-	memoryMiB    int           // limits.memory
 	smallSends   bool          // sends far outnumber the syncs with which the store frees space
 }
 
@@ -41,15 +40,15 @@ func TestDrainRate(t *testing.T) {
 		repetitions = 3
 	}
 	for _, c := range []drainCase{
-		{name: "loopback batches", topics: 1, each: 600_000, size: 200, batched: true, memoryMiB: 64}, // it also warms up the JVM
-		{name: "loopback singles", topics: 1, each: 200_000, size: 200, memoryMiB: 64},
-		{name: "small sends", topics: 1, each: 10_000, size: 200, memoryMiB: 64, smallSends: true},
-		{name: "50 ms", topics: 1, each: 150_000, size: 200, rtt: 50 * ms, minRate: 10_000, memoryMiB: 64},
-		{name: "200 ms", topics: 1, each: 100_000, size: 200, rtt: 200 * ms, minRate: 3000, memoryMiB: 64},
-		{name: "500 ms", topics: 1, each: 60_000, size: 200, rtt: 500 * ms, minRate: 3000, memoryMiB: 64},
-		{name: "700 ms", topics: 1, each: 60_000, size: 200, rtt: 700 * ms, minRate: 3000, memoryMiB: 64},
-		{name: "1000 topics", topics: 1000, each: 300, size: 200, batched: true, rtt: 50 * ms, memoryMiB: 64},
-		{name: "5 MiB messages", topics: 4, each: 8, size: 5<<20 - 16<<10, memoryMiB: 32},
+		{name: "loopback batches", topics: 1, each: 600_000, size: 200, batched: true}, // it also warms up the JVM
+		{name: "loopback singles", topics: 1, each: 200_000, size: 200},
+		{name: "small sends", topics: 1, each: 10_000, size: 200, smallSends: true},
+		{name: "50 ms", topics: 1, each: 150_000, size: 200, rtt: 50 * ms, minRate: 10_000},
+		{name: "200 ms", topics: 1, each: 100_000, size: 200, rtt: 200 * ms, minRate: 3000},
+		{name: "500 ms", topics: 1, each: 60_000, size: 200, rtt: 500 * ms, minRate: 3000},
+		{name: "700 ms", topics: 1, each: 60_000, size: 200, rtt: 700 * ms, minRate: 3000},
+		{name: "1000 topics", topics: 1000, each: 300, size: 200, batched: true, rtt: 50 * ms},
+		{name: "5 MiB messages", topics: 4, each: 8, size: 5<<20 - 16<<10},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			for range repetitions {
@@ -70,7 +69,7 @@ func (c drainCase) measure(t *testing.T) {
 	if c.smallSends {
 		link = append(link, "uplink.batch.size=2KiB")
 	}
-	b := harness.StartBroker(t, t.TempDir(), harness.Set(append(link, fmt.Sprintf("limits.memory=%dMiB", c.memoryMiB), "storage.quota=4GiB",
+	b := harness.StartBroker(t, t.TempDir(), harness.Set(append(link, "storage.quota=4GiB",
 		"limits.message_size=5MiB", "edge.id=gateway-1", `uplink.routes=[{from: "in-*", to: `+target+"}]")...)...)
 	harness.Run(t, "uplink", "pause", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	c.fill(t, b)
@@ -98,8 +97,8 @@ func (c drainCase) measure(t *testing.T) {
 	cloud.GetJSON(t, "/admin/v2/persistent/public/default/"+target+"/internalStats", &stats)
 	t.Logf("%s: %.0f messages per second; %.0f in %.1f s, with %d sends, %.0f syncs, %.1f s of CPU and %.1f MiB of anonymous memory",
 		c.name, rate, total, took.Seconds(), stats.EntriesAddedCounter, syncs, b.CPUSeconds(), peak)
-	if rate < c.minRate || peak > float64(c.memoryMiB) {
-		t.Errorf("want at least %.0f messages per second, and at most %d MiB", c.minRate, c.memoryMiB)
+	if rate < c.minRate || peak > memoryMiB {
+		t.Errorf("want at least %.0f messages per second, and at most %d MiB", c.minRate, memoryMiB)
 	}
 	if c.smallSends && 10*syncs > float64(stats.EntriesAddedCounter) {
 		t.Error("want at most one sync for ten sends")

@@ -58,7 +58,7 @@ func newFleetDevice(t *testing.T, cloud *harness.Pulsar, name string, log *reque
 		}
 		return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT && d.losesReceipts.Load() && d.lostReceipts.Add(1) > 0
 	})
-	settings = append(settings, "edge.id="+name, "uplink.url=pulsar://"+d.proxy.Addr(), "limits.memory=32MiB", "storage.quota=32MiB")
+	settings = append(settings, "edge.id="+name, "uplink.url=pulsar://"+d.proxy.Addr(), "storage.quota=32MiB")
 	d.config = harness.Config{
 		Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: dir, Args: harness.Set(settings...),
 		Addr: harness.FreeAddr(), AdminAddr: harness.FreeAddr(),

@@ -140,7 +140,7 @@ func TestStartLogsWhatAnEditDoesToStoredState(t *testing.T) {
 func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
 	t.Parallel()
 	dir, route := t.TempDir(), "uplink.routes=[{from: t}]"
-	b := serve(t, dir, setFlags("uplink.url=pulsar://"+unusedAddress(t), route)...)
+	b := serve(t, dir, setFlags("uplink.url=pulsar://"+unusedAddress(t), route, "limits.memory=256MiB")...)
 	client := b.client()
 	newConsumer(t, client, "t", "s").Close()
 	want := []string{"first", strings.Repeat("x", 4500<<10), "last"}
@@ -152,7 +152,7 @@ func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
 
 	cloud := serve(t, t.TempDir())
 	arrived := newConsumer(t, cloud.client(), "t", "s")
-	b = serve(t, dir, setFlags("uplink.url="+cloud.url, route, "limits.message_size=64KiB", "limits.memory=16MiB")...)
+	b = serve(t, dir, setFlags("uplink.url="+cloud.url, route, "limits.message_size=64KiB")...)
 	if got := receive(t, arrived, 3); !slices.Equal(got, want) {
 		t.Errorf("the cloud got %.10q", got)
 	}

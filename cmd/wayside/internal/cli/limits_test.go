@@ -115,8 +115,8 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 			if name == "body" {
 				skipIfShort(t)
 			}
-			b := serve(t, t.TempDir(), setFlags("limits.memory=32MiB")...)
-			for range 120 { // more than may be pending
+			b := serve(t, t.TempDir())
+			for range 240 { // more than may be pending
 				conn, err := net.Dial("tcp", b.address("admin"))
 				if err != nil {
 					t.Fatal(err)

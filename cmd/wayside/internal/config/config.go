@@ -170,6 +170,9 @@ func (c *Config) FileLimit() int64 {
 	return c.Storage.Quota + max(c.Storage.Quota, minFileSlack)
 }
 
+// MinMemory is the smallest limits.memory, in bytes.
+const MinMemory = 64 << 20
+
 // Limits is the limits section.
 type Limits struct {
 	MessageSize, Memory           int64
@@ -179,21 +182,19 @@ type Limits struct {
 
 func (l *Limits) keys() []setting.Key {
 	const (
-		minMemory      = 16 << 20 // the idle process needs half of this
-		maxConnections = 100_000  // file descriptors limit them
-		maxPerRole     = 100_000  // the broker's topic limit
+		maxConnections = 100_000 // file descriptors limit them
+		maxPerRole     = 100_000 // the broker's topic limit
 		// The default is enough for 1,000 devices with two connections each, which may all be behind one NAT.
 		connections = "2200"
 	)
 	return []setting.Key{
 		{Path: "limits.message_size", Value: setting.Size(&l.MessageSize, 1<<10, 64<<20), Default: "5MiB",
-			Help: `Maximum message size on the wire, including metadata. At most a quarter of limits.memory. The default
-			is 1MiB if limits.memory is below 64MiB.`},
-		{Path: "limits.memory", Value: setting.Size(&l.Memory, minMemory, 1<<40), Default: "64MiB",
-			Help: `Limit for the process's anonymous memory (heap and stacks). Buffer sizes and the Go runtime's soft
-			limit derive from it. Total resident memory is up to 36MiB more. Connections, topics, subscriptions and
-			other objects may use 36MiB of 64MiB, or 12MiB of 32MiB; further ones are refused. Above 128MiB, garbage
-			collection also runs less often.`},
+			Help: `Maximum message size on the wire, including metadata. At most a quarter of limits.memory.`},
+		{Path: "limits.memory", Value: setting.Size(&l.Memory, MinMemory, 1<<40), Default: "64MiB",
+			Help: `Limit for the process's anonymous memory (heap and stacks), at least 64MiB. Buffer sizes and the Go
+			runtime's soft limit derive from it. Total resident memory is up to 36MiB more. Connections, topics,
+			subscriptions and other objects may use 36MiB of every 64MiB; further ones are refused. Above 128MiB,
+			garbage collection also runs less often.`},
 		{Path: "limits.connections", Value: setting.Int(&l.Connections, 1, maxConnections), Default: connections,
 			Help: `Maximum concurrent connections, counted separately for each protocol. Each is
 			charged to limits.memory; see docs/operations/sizing.md. At the limit, the role or host with the most

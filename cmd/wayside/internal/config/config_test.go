@@ -51,7 +51,7 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"negative size", "storage:\n  quota: -1MiB\n", "f.yaml:2:10: storage.quota: \"-1MiB\" is not a size such as 512KiB, 32MiB or 2GB"},
 		{"duration without unit", "storage:\n  commit_delay: 5\n", "f.yaml:2:17: storage.commit_delay: \"5\" is not a duration such as 500ms, 90s, 36h or 7d"},
 		{"duration's case", "storage:\n  commit_delay: 5S\n", "f.yaml:2:17: storage.commit_delay: \"5S\" has an unknown unit, did you mean s?"},
-		{"too small", "limits:\n  memory: 1MiB\n", "f.yaml:2:11: limits.memory: 1MiB is below the minimum of 16MiB"},
+		{"too small", "limits:\n  memory: 63MiB\n", "f.yaml:2:11: limits.memory: 63MiB is below the minimum of 64MiB"},
 		{"too large", "storage:\n  commit_delay: 1m\n", "f.yaml:2:17: storage.commit_delay: 1m exceeds the maximum of 10s"},
 		{"overflow", "storage:\n  quota: 99999999999TiB\n", "f.yaml:2:10: storage.quota: 99999999999 is too large"},
 		{"out of range", "limits:\n  connections: 0\n", "f.yaml:2:16: limits.connections: 0 is below the minimum of 1"},
@@ -96,7 +96,7 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"CA without TLS", "uplink:\n  url: pulsar://c:1\n  tls: {ca_file: x}\n  routes: [{from: a, to: b}]\n", "f.yaml:3:18: uplink.tls.ca_file: requires a pulsar+ssl:// URL, but uplink.url is pulsar://c:1"},
 		{"file limit under quota", "storage:\n  quota: 1GiB\n  file_limit: 2MiB\n", "f.yaml:3:15: storage.file_limit: 2MiB is less than storage.quota (1GiB)"},
 		{"file limit against the default", "storage:\n  file_limit: 2MiB\n", "f.yaml:2:15: storage.file_limit: 2MiB is less than storage.quota (1GiB)"},
-		{"messages too large for the memory", "limits:\n  memory: 16MiB\n  message_size: 5MiB\n", "f.yaml:3:17: limits.message_size: 5MiB exceeds a quarter of limits.memory (16MiB)"},
+		{"messages too large for the memory", "limits:\n  memory: 64MiB\n  message_size: 17MiB\n", "f.yaml:3:17: limits.message_size: 17MiB exceeds a quarter of limits.memory (64MiB)"},
 		{"anchor", "log:\n  level: &l info\n  format: json\n", "f.yaml:2:10: log.level: YAML anchors and aliases are not supported"},
 		{"two documents", "log: {level: info}\n---\nlog: {level: warn}\n", "f.yaml:2:1: multiple YAML documents are not supported"},
 		{"tabs", "log:\n\tlevel: info\n\tformat: json\n", "f.yaml:2:1: tab in indentation; use spaces\nf.yaml:3:1: tab in indentation; use spaces"},
@@ -182,17 +182,6 @@ func TestConfigPrecedence(t *testing.T) {
 }
 
 // An explicit empty URL switches the uplink off and keeps its routes.
-func TestDefaultMessageSizeFollowsTheMemoryLimit(t *testing.T) {
-	for limits, want := range map[string]int64{
-		"memory: 16MiB": 1 << 20, "memory: 63MiB": 1 << 20, "memory: 64MiB": 5 << 20, "memory: 32MiB, message_size: 5MiB": 5 << 20,
-	} {
-		cfg, err := Input{File: "f.yaml", Text: "limits: {" + limits + "}"}.Load(cmdtest.Env())
-		if err != nil || cfg.Limits.MessageSize != want {
-			t.Errorf("%s: limits.message_size is %d, want %d: %v", limits, cfg.Limits.MessageSize, want, err)
-		}
-	}
-}
-
 func TestEmptyUplinkURLKeepsRoutes(t *testing.T) {
 	cmdtest.ChdirWithConfig(t, "uplink:\n  url: pulsar://cloud:6650\n  routes: [{from: a, to: b}]\n")
 	cfg, err := Load("f.yaml", []Override{{"--set", "uplink.url", ""}}, cmdtest.Env())

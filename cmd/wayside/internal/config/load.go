@@ -72,10 +72,6 @@ func Load(file string, overrides []Override, lookupEnv func(string) (string, boo
 	return in.Load(lookupEnv)
 }
 
-// smallMessageSize is the default limits.message_size if limits.memory is below its default. A message has up to three
-// copies in memory, and those of a larger one would not fit beside the objects that clients may create.
-const smallMessageSize = 1 << 20
-
 // Load is like the function [Load], but opens no file.
 func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
 	l := Loaded{Config: Default(), Input: in, origins: map[string]origin{}}
@@ -99,9 +95,6 @@ func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
 		d := &decoder{source: o.Flag, env: env, origins: l.origins}
 		d.readOverride(&l.Config, o)
 		errs = append(errs, d.errs...)
-	}
-	if l.Limits.Memory < Default().Limits.Memory && !l.isSet("limits.message_size") {
-		l.Limits.MessageSize = smallMessageSize
 	}
 	if len(errs) == 0 {
 		errs = l.locate(l.validate())

@@ -26,9 +26,9 @@ func (s *server) limitMemory() error {
 	return nil
 }
 
-// gcPercent returns the default GOGC for a limits.memory. Up to the default limit it is Go's own 100, so that a small
+// gcPercent returns the default GOGC for a limits.memory. At the default limit it is Go's own 100, so that a small
 // site stays small. A higher limit trades more memory for speed.
-func gcPercent(memory int64) int { return int(min(max(100*memory/(64<<20), 100), 400)) }
+func gcPercent(memory int64) int { return int(min(100*memory/(64<<20), 400)) }
 
 const (
 	// nonResident is the least memory that the runtime counts but that never becomes resident, such as the hash table

@@ -41,7 +41,7 @@ func (d *doctor) checkLimits(context.Context) {
 	}
 	text := fmt.Sprintf("%s is available, limits.memory is %s", units.HumanBytes(free), units.HumanBytes(d.Limits.Memory))
 	if free < d.Limits.Memory {
-		d.report(Warn, "memory", text, "lower limits.memory, or free some memory")
+		d.report(Warn, "memory", text, "free some memory, or lower limits.memory if it is above 64MiB")
 		return
 	}
 	d.report(OK, "memory", text, "")

@@ -23,7 +23,7 @@ func TestSizesFollowTheMachine(t *testing.T) {
 			t.Errorf("quotaFor(%d, %d) = %d, want %d", c.free, c.used, got, c.want)
 		}
 	}
-	for ram, want := range map[int64]int64{0: 32 * mib, 180 * mib: 32 * mib, 430 * mib: 128 * mib, 8 * gib: 256 * mib} {
+	for ram, want := range map[int64]int64{0: 64 * mib, 180 * mib: 64 * mib, 430 * mib: 128 * mib, 8 * gib: 256 * mib} {
 		if got := memoryFor(ram); got != want {
 			t.Errorf("memoryFor(%d) = %d, want %d", ram, got, want)
 		}
