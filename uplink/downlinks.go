@@ -67,7 +67,7 @@ func (w *runningDownlink) addIncidents(sum *api.DownlinkStatus) {
 // Unchanged downlinks are not interrupted. The others stop once the entries that they have received are stored and
 // acknowledged, which SetDownlinks does not wait for. It blocks on the store, and must be called after Start.
 func (u *Uplink) SetDownlinks(downlinks []Downlink) error {
-	t, err := route.Parse(u.opts.EdgeID, nil, downlinks, u.opts.pointsToSelf())
+	t, err := route.Parse(u.opts.EdgeID, nil, downlinks)
 	if err != nil {
 		return fmt.Errorf("uplink: %w", err)
 	}

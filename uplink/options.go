@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"time"
 
 	"wayside/edge"
@@ -23,9 +22,7 @@ type Options struct {
 	EdgeID string
 	// Listener is the advertised listener to request from the cloud, or "" for the default.
 	Listener string
-	// SelfAddresses are this broker's host:port addresses. They are used to detect routing loops.
-	SelfAddresses []string
-	Routes        []Route
+	Routes   []Route
 	// Downlinks copy cloud topics to local topics.
 	Downlinks []Downlink
 	Auth      Auth
@@ -137,6 +134,9 @@ type (
 // SmallPacketSize is the largest IP packet, in bytes, on a path that has dropped packets of full size.
 const SmallPacketSize = remote.SmallPacketSize
 
+// AdvertisedAdvice says what to do about an address in ProbeResult.Advertised that the uplink cannot use.
+const AdvertisedAdvice = remote.AdvertisedAdvice
+
 // MinDataCap is the smallest DataCap.Monthly, in bytes.
 const MinDataCap = datacap.MinMonthly
 
@@ -189,8 +189,7 @@ func (o *Options) validate() error {
 }
 
 // ValidateRoutes checks o.Routes and o.Downlinks, and returns an error with one line for each
-// problem. It also uses o.EdgeID, and o.URL and o.SelfAddresses to detect loops, but does not
-// validate them.
+// problem. It also uses o.EdgeID, but does not validate it.
 func ValidateRoutes(o Options) error {
 	_, err := o.routeTable(o.Routes)
 	return err
@@ -202,6 +201,15 @@ func Forwards(o Options, topic edge.TopicName) bool {
 	return len(t.Match(topic)) > 0
 }
 
+// DownlinkSources returns the full names of the cloud topics that the valid downlinks of o read.
+func DownlinkSources(o Options) (topics []string) {
+	t, _ := o.routeTable(nil) // the table holds the valid ones
+	for _, d := range t.Downlinks {
+		topics = append(topics, d.Source.String())
+	}
+	return topics
+}
+
 // DownlinkTargets returns the local topics that the valid downlinks of o write to.
 func DownlinkTargets(o Options) (topics []edge.TopicName) {
 	t, _ := o.routeTable(nil) // the table holds the valid ones
@@ -211,8 +219,8 @@ func DownlinkTargets(o Options) (topics []edge.TopicName) {
 	return topics
 }
 
-// ReturnsTo returns the local topics on which the forwarded messages of a topic arrive again: through
-// a downlink of this or an equally configured device, or because the cloud is this broker. names is an MQTT
+// ReturnsTo returns the local topics on which the forwarded messages of a topic arrive again through
+// a downlink of this or an equally configured device. names is an MQTT
 // filter that matches the keys of the messages, or "" if they can have any.
 func ReturnsTo(o Options, topic edge.TopicName, names string) (topics []edge.TopicName) {
 	t, _ := o.routeTable(o.Routes) // the table holds the valid ones
@@ -223,9 +231,6 @@ func ReturnsTo(o Options, topic edge.TopicName, names string) (topics []edge.Top
 		to, _, err := t.Resolve(r, topic)
 		if err != nil {
 			continue
-		}
-		if o.pointsToSelf() {
-			topics = append(topics, to)
 		}
 		for _, d := range t.Downlinks {
 			if base, _ := d.Source.Partition(); base == to {
@@ -238,14 +243,8 @@ func ReturnsTo(o Options, topic edge.TopicName, names string) (topics []edge.Top
 
 // routeTable compiles routes together with o.Downlinks.
 func (o *Options) routeTable(routes []Route) (*route.Table, error) {
-	t, err := route.Parse(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())
+	t, err := route.Parse(o.EdgeID, routes, o.Downlinks)
 	return t, errors.Join(err, t.ReserveStatus(o.Records.To))
-}
-
-// pointsToSelf reports whether the service URL names this broker.
-func (o *Options) pointsToSelf() bool {
-	hosts, _ := Hosts(o.URL) // none for an invalid URL
-	return slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(o.SelfAddresses, host) })
 }
 
 // poolConfig returns the settings of the connection pool. dataCap may be nil.

@@ -12,7 +12,7 @@ import (
 )
 
 // Probe connects to the cloud as an Uplink with these options would, and looks up one topic of each
-// route. It creates nothing in the cloud. Its errors are written for operators.
+// route and downlink. It creates nothing in the cloud. Its errors are written for operators.
 func Probe(ctx context.Context, o Options) (ProbeResult, error) {
 	if err := o.validate(); err != nil {
 		return ProbeResult{}, fmt.Errorf("uplink: %w", err)
@@ -58,7 +58,7 @@ func defaultPool(url string, a Auth) *remote.Pool {
 }
 
 // probeTopics returns a cloud topic for each route with a fixed namespace, with "wayside" in place
-// of wildcards. If there is no such route, it returns a placeholder that need not exist.
+// of wildcards, and those of the downlinks. If there is none, it returns a placeholder that need not exist.
 func (o *Options) probeTopics() (all []string) {
 	t, _ := o.routeTable(o.Routes) // invalid routes are omitted
 	for _, r := range t.Routes {
@@ -67,6 +67,7 @@ func (o *Options) probeTopics() (all []string) {
 			all = append(all, to.String())
 		}
 	}
+	all = append(all, DownlinkSources(*o)...)
 	if all == nil {
 		return []string{"persistent://public/default/wayside"}
 	}
@@ -106,8 +107,8 @@ func LookupMQTT(ctx context.Context, url string, a Auth, name string) (MQTTName,
 // Targets returns the distinct cloud topics of the valid routes as tenant/namespace/topic. A "*"
 // stands for each part that depends on the local topic, and for the edge ID if EdgeID is empty.
 func (o *Options) Targets() (targets []string) {
-	const wildcard = "wayside-wildcard"                                   // valid in every part of a name
-	t, _ := route.Parse(cmp.Or(o.EdgeID, wildcard), o.Routes, nil, false) // invalid routes are reported by New
+	const wildcard = "wayside-wildcard"                            // valid in every part of a name
+	t, _ := route.Parse(cmp.Or(o.EdgeID, wildcard), o.Routes, nil) // invalid routes are reported by New
 	for _, r := range t.Routes {
 		name, err := t.SampleTarget(r, wildcard)
 		if target := strings.ReplaceAll(name.NamespaceName()+"/"+name.Local, wildcard, "*"); err == nil && !slices.Contains(targets, target) {

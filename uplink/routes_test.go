@@ -195,15 +195,6 @@ func TestOptionsAreChecked(t *testing.T) {
 	}
 }
 
-func TestValidateRoutesFindsLoopsOnlyThroughThisBroker(t *testing.T) {
-	for url, loop := range map[string]bool{"pulsar://c:1": false, "pulsar://c:1,self:6650": true, "": false} {
-		o := Options{URL: url, EdgeID: "e", SelfAddresses: []string{"self:6650"}, Routes: []Route{{From: "a"}}}
-		if err := ValidateRoutes(o); (err != nil) != loop {
-			t.Errorf("URL %q: ValidateRoutes = %v", url, err)
-		}
-	}
-}
-
 // An asterisk in a topic's name is an ordinary character. As a wildcard it would match the dead
 // letter topic, which is not forwarded.
 func TestTopicNamesAreNotPatterns(t *testing.T) {

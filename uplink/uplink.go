@@ -119,6 +119,10 @@ func New(o Options) (*Uplink, error) {
 	return u, nil
 }
 
+// ClientName returns a text that is unique to u, and part of the client version of all its connections. The local
+// broker must refuse those with [wire.OwnUplink], because the cloud may advertise an address that leads back to it.
+func (u *Uplink) ClientName() string { return u.pool.ClientName }
+
 // Start starts forwarding from b. It blocks while it applies the routes to the stored cursors. The caller
 // keeps ownership of b, and must close it after Close.
 func (u *Uplink) Start(b *broker.Broker) {

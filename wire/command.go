@@ -144,3 +144,6 @@ func countElements(b []byte, message protoreflect.MessageDescriptor, depth int) 
 // response's field filtered reports whether its namespace exists. Its field changed reports whether some of the
 // messages are excluded from storage.
 const MQTTNamespace = "mqtt://"
+
+// OwnUplink is the message of the ERROR with which a Wayside refuses a CONNECT of its own uplink.
+const OwnUplink = "the uplink has connected to its own broker"

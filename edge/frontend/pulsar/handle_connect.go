@@ -35,6 +35,11 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 		return protocolError("duplicate CONNECT")
 	}
 	m := c.GetConnect()
+	if own := s.srv.opts.UplinkClientName; own != "" && strings.Contains(m.GetClientVersion(), own) {
+		s.rejectConnect(pulsarpb.ServerError_NotAllowedError, wire.OwnUplink) // the uplink reports it
+		return errRefused
+	}
+
 	s.client = m.GetClientVersion()
 	if len(s.client) > maxName {
 		s.client = strings.Clone(s.client[:maxName])

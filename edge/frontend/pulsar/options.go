@@ -37,6 +37,9 @@ type Options struct {
 	Advertised, AdvertisedTLS string
 	// ServerVersion is sent in CONNECTED. It must not be empty.
 	ServerVersion string
+	// UplinkClientName is the text by which this process's uplink identifies itself in the client version of CONNECT,
+	// or "". Its connections are refused, because it would take local receipts for those of the cloud.
+	UplinkClientName string
 	// MQTTTopics returns the topics that store the messages of an MQTT name or filter, and whether some are not
 	// stored. It may be nil.
 	MQTTTopics func(filter string) (topics []edge.TopicName, unstored bool)

@@ -74,7 +74,7 @@ func (p *Pool) dialBroker(ctx context.Context, o dialOptions) (_ *Conn, err erro
 	began, timeout := time.Now(), p.connects.get()
 	defer func() { p.connects.observe(began, timeout, err) }()
 	connect := &pulsarpb.CommandConnect{
-		ClientVersion: proto.String("wayside"), ProtocolVersion: proto.Int32(protocolVersion), AuthMethodName: proto.String(p.auth.Name()),
+		ClientVersion: &p.ClientName, ProtocolVersion: proto.Int32(protocolVersion), AuthMethodName: proto.String(p.auth.Name()),
 		AuthData: o.authData, FeatureFlags: &pulsarpb.FeatureFlags{SupportsAuthRefresh: proto.Bool(true)},
 	}
 	if o.proxyTo != "" {

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -168,6 +169,10 @@ func (p *Pool) explain(err error, host string) *connectError {
 	if known, ok := errors.AsType[*connectError](err); ok {
 		return known
 	}
+	if strings.Contains(err.Error(), wire.OwnUplink) {
+		return p.ownBrokerError(host)
+	}
+
 	clientHint := ""
 	if p.cfg.Auth.Certificate != nil {
 		clientHint = p.auth.validityHint()
@@ -198,6 +203,19 @@ func (p *Pool) explain(err error, host string) *connectError {
 	return &connectError{text, denied}
 }
 
+// AdvertisedAdvice says what to do about a broker address from a lookup that the uplink cannot use.
+const AdvertisedAdvice = "set the cloud broker's advertisedAddress to one that this gateway can reach, " +
+	"or select one of its advertisedListeners with uplink.listener_name"
+
+// ownBrokerError returns the error for a host:port at which the local broker has answered.
+func (p *Pool) ownBrokerError(host string) *connectError {
+	text := "the cloud advertises " + host + ", which is this gateway's own broker; " + AdvertisedAdvice
+	if slices.Contains(p.hosts, host) {
+		text = "uplink.url names " + host + ", which is this gateway's own broker; set it to the cloud's address"
+	}
+	return &connectError{text: text, refused: true}
+}
+
 // ProbeResult is the result of Probe.
 type ProbeResult struct {
 	Subject      string    // the subject of the cloud's certificate, or "" without TLS
@@ -205,9 +223,14 @@ type ProbeResult struct {
 	Credentials  CredentialInfo
 	SmallPackets bool   // the path drops packets of full size, but carries those of SmallPacketSize
 	Topic        string // the last topic queried, "" if none was
+
+	// Advertised has the host:port addresses that lookups have named, without those behind a Pulsar proxy.
+	// Unusable means that the connection to the last of them has failed.
+	Advertised []string
+	Unusable   bool
 }
 
-// Probe connects to the cloud and asks for the partitions of each topic. It creates nothing.
+// Probe connects to the cloud and to the broker that owns each topic. It creates nothing.
 func (p *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) {
 	var result ProbeResult
 	p.testPackets.Store(true)
@@ -237,7 +260,34 @@ func (p *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) 
 			return result, fmt.Errorf("query topic %s: %s", result.Topic, reason)
 		}
 	}
-	return result, nil
+
+	err = p.probeOwners(ctx, topics, &result)
+	return result, err
+}
+
+// probeOwners looks up each topic and connects to its broker. It sets Topic, Advertised and Unusable in result.
+func (p *Pool) probeOwners(ctx context.Context, topics []string, result *ProbeResult) error {
+	brokers, err := p.OpenBrokerSet(ctx)
+	if err != nil {
+		return err
+	}
+	defer brokers.Close()
+
+	for _, topic := range topics {
+		_, err := brokers.Lookup(topic)
+		result.Topic = topic
+		result.Advertised = brokers.dialed
+		if err == nil {
+			continue
+		}
+
+		if n := len(brokers.dialed); n > 0 && errors.As(err, new(*connectError)) {
+			result.Unusable = true
+			return fmt.Errorf("the cloud advertises %s for %s: %w", brokers.dialed[n-1], topic, err)
+		}
+		return fmt.Errorf("look up topic %s: %s", topic, DescribeError(err, ""))
+	}
+	return nil
 }
 
 // FirstHost returns the service URL of the first host that completes the handshake.

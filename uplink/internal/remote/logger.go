@@ -4,11 +4,14 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net/url"
 	"slices"
 	"strings"
 
 	"github.com/apache/pulsar-client-go/pulsar/log"
 	"google.golang.org/protobuf/proto"
+
+	"wayside/wire"
 )
 
 // slogAdapter implements the official client's logger interfaces. It passes on to the pool the details
@@ -18,6 +21,7 @@ type slogAdapter struct {
 	sendErrors *sendErrorRouter // may be nil
 	attrs      []any            // has no spare capacity, because several goroutines append to it
 	cause      error
+	peer       *url.URL // the address that a connection has dialed, or nil
 }
 
 var (
@@ -32,7 +36,13 @@ func (l *slogAdapter) with(fields log.Fields) *slogAdapter {
 			attrs = append(attrs, name, value)
 		}
 	}
-	return &slogAdapter{pool: l.pool, sendErrors: l.sendErrors, attrs: slices.Clip(attrs), cause: l.cause}
+
+	derived := *l
+	derived.attrs = slices.Clip(attrs)
+	if peer, ok := fields["remote_addr"].(*url.URL); ok {
+		derived.peer = peer
+	}
+	return &derived
 }
 
 // SubLogger implements log.Logger.
@@ -89,9 +99,12 @@ func (l *slogAdapter) Errorf(format string, args ...any) { l.Error(fmt.Sprintf(f
 func (l *slogAdapter) log(level slog.Level, line string) {
 	p, attrs := l.pool, l.attrs
 	line = p.auth.redact(strings.TrimSpace(line))
-	if level >= slog.LevelWarn {
+	switch {
+	case l.peer != nil && strings.Contains(line, wire.OwnUplink):
+		p.setHint(p.ownBrokerError(l.peer.Host).text, true)
+	case level >= slog.LevelWarn:
 		p.onClientLog(line, l.cause)
-	} else if line == "TCP connection established" {
+	case line == "TCP connection established":
 		_ = p.meter.Poll() // A short-lived connection must be counted too.
 	}
 	if l.cause != nil {

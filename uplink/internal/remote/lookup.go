@@ -24,6 +24,7 @@ type BrokerSet struct {
 	host    string          // the host of the service URL that answered, as host:port
 	service *Conn           // the connection to host
 	conns   map[brokerAddress]*Conn
+	dialed  []string // the advertised addresses that it has tried to connect to directly
 }
 
 // brokerAddress is a broker's host:port and whether it is reached through the service URL.
@@ -144,6 +145,8 @@ func (s *BrokerSet) connect(r *pulsarpb.CommandLookupTopicResponse) (*Conn, erro
 	o := dialOptions{address: address.host}
 	if address.proxied {
 		o = dialOptions{address: s.host, proxyTo: address.host}
+	} else {
+		s.dialed = append(s.dialed, address.host)
 	}
 	if o.authData, err = s.pool.auth.GetData(); err != nil {
 		return nil, s.pool.explain(err, o.address)

@@ -3,6 +3,7 @@ package remote
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -74,6 +75,9 @@ type OAuth2 struct {
 // Pool is the connection to the cloud that all topics share. It holds one official client, and
 // replaces it when it stops responding. It is safe for concurrent use.
 type Pool struct {
+	// ClientName is random, and part of the client version of every connection. The local broker recognizes it.
+	ClientName string
+
 	cfg     *Config
 	Breaker *CircuitBreaker
 	Pacer   *Pacer
@@ -125,6 +129,7 @@ type client struct {
 func NewPool(config Config, wg runner) *Pool {
 	cfg := &config
 	pool := &Pool{cfg: cfg, Breaker: newCircuitBreaker(cfg), auth: newAuthProvider(cfg), wg: wg}
+	pool.ClientName = "wayside-" + rand.Text()[:10]
 	pool.Pacer = &Pacer{cfg: cfg, breaker: pool.Breaker}
 	pool.connects.base, pool.requests.base = cfg.OperationTimeout, cfg.OperationTimeout
 	pool.Pacer.Gate.Patience = cfg.OperationTimeout / 10
@@ -192,7 +197,7 @@ func (p *Pool) newClient(host int) (*client, error) {
 		// The client's metrics are unused, and two clients cannot share a registry.
 		MetricsRegisterer:  prometheus.NewRegistry(),
 		MetricsCardinality: pulsar.MetricsCardinalityNone,
-		Description:        "wayside",
+		Description:        p.ClientName,
 	}
 	if p.cfg.Auth.Proxy != nil || p.smallPackets.Load() {
 		if c.relay, err = p.startRelay(p.hosts[host]); err != nil {

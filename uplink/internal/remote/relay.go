@@ -259,6 +259,8 @@ func (r *relay) rewrite(t pulsarpb.BaseCommand_Type) func(*pulsarpb.BaseCommand)
 		return refuseMigration
 	case pulsarpb.BaseCommand_AUTH_RESPONSE:
 		return r.removeSecret
+	case pulsarpb.BaseCommand_ERROR:
+		return detectOwnBroker
 	}
 	return nil
 }
@@ -290,6 +292,14 @@ func removeAssignedBroker(cmd *pulsarpb.BaseCommand) error {
 // refuseMigration ends the connection, because the client would dial the new cluster (PIP-188) directly.
 func refuseMigration(*pulsarpb.BaseCommand) error {
 	return &connectError{"a topic has migrated to another cluster, which is not followed through uplink.proxy or with small packets; set uplink.url to the new cluster", false}
+}
+
+// detectOwnBroker makes the relay report a refusal by the local broker, because the client does not know the address.
+func detectOwnBroker(cmd *pulsarpb.BaseCommand) error {
+	if cmd.GetError().GetMessage() == wire.OwnUplink {
+		return errors.New(wire.OwnUplink)
+	}
+	return nil
 }
 
 func (r *relay) removeSecret(cmd *pulsarpb.BaseCommand) error {

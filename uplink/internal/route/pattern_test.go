@@ -9,7 +9,7 @@ import (
 func TestPatternsWithManyStarsAreCheap(t *testing.T) {
 	stars := strings.Repeat("*a", 40)
 	routes := []Route{{From: stars + "b", To: "{topic}c", DeadLetterTopic: "{topic}d"}}
-	table, err := Parse("e", routes, nil, true)
+	table, err := Parse("e", routes, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ func TestNoRouteForwardsToAReservedTopic(t *testing.T) {
 		{"a/b/health", "health", true}, {"a/c/health", "health", false}, {"a/b/{edge}.health", "other.health", true},
 		{"a/b/{edge}", "me", true}, {"a/b/{edge}", "temperature", false},
 	} {
-		table, err := Parse("me", []Route{{From: "*", To: "a/b/{topic}"}}, nil, false)
+		table, err := Parse("me", []Route{{From: "*", To: "a/b/{topic}"}}, nil)
 		if err != nil || table.ReserveStatus(c.status) != nil {
 			t.Fatalf("%+v is invalid", c)
 		}

@@ -311,7 +311,7 @@ func (d *DownlinkRule) parse(edgeID string) error {
 
 // addDownlinks validates the downlinks, and adds them to the table. A route may match their targets,
 // because the uplink skips what a downlink has stored.
-func (t *Table) addDownlinks(all []Downlink, toSelf bool) error {
+func (t *Table) addDownlinks(all []Downlink) error {
 	var errs []error
 	seen := map[string]bool{}
 	for _, d := range all {
@@ -330,9 +330,6 @@ func (t *Table) addDownlinks(all []Downlink, toSelf bool) error {
 		}) {
 			errs = append(errs, fmt.Errorf("downlink %s: another downlink copies it to %s too, which would store each message twice; remove one",
 				d.From, c.Target))
-		}
-		if toSelf && c.Source == c.Target {
-			errs = append(errs, fmt.Errorf("downlink %s: copies a topic of this broker to itself, which is a loop", d.From))
 		}
 		t.Downlinks = append(t.Downlinks, c)
 	}

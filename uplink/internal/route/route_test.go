@@ -53,7 +53,7 @@ func TestTargets(t *testing.T) {
 		{"a", "persistent://cloud/n/all", "a-partition-3", "persistent://cloud/n/all"},
 		{"a", "{tenant}/{namespace}/{topic}", "a-partition-0", "persistent://public/default/a"},
 	} {
-		table, err := Parse("edge-1", []Route{{From: c.from, To: c.to}}, nil, false)
+		table, err := Parse("edge-1", []Route{{From: c.from, To: c.to}}, nil)
 		if err != nil {
 			t.Errorf("%s to %s: %v", c.from, c.to, err)
 			continue
@@ -84,13 +84,11 @@ func TestRouteValidation(t *testing.T) {
 		{"missing subscription", []Route{{From: "a", Forward: ForwardAcknowledged}}, []string{"subscription is missing"}},
 		{"reserved subscription", []Route{{From: "a", Forward: ForwardAcknowledged, Subscription: "wayside.uplink.x"}}, []string{"reserved for the uplink"}},
 		{"duplicate name", []Route{{From: "a"}, {From: "a", To: "b"}}, []string{"route a: duplicate name"}},
-		{"loop", []Route{{From: "a", To: "b"}, {From: "b", To: "c"}}, []string{"route a: writes to this broker, where route b forwards b in a loop"}},
-		{"loop by pattern", []Route{{From: "x/*/t", To: "x/{1}-copy/t"}}, []string{"a loop"}},
 		{"bad dead letter topic", []Route{{From: "a", DeadLetterTopic: "{x}"}}, []string{"dead_letter_topic: "}},
 		{"slash in the name", []Route{{From: "a", Name: "a/b"}}, []string{"name: "}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			_, err := Parse("edge-1", c.routes, nil, true)
+			_, err := Parse("edge-1", c.routes, nil)
 			for _, want := range c.want {
 				if err == nil || !strings.Contains(err.Error(), want) {
 					t.Errorf("error = %v, want it to contain %q", err, want)
@@ -100,18 +98,8 @@ func TestRouteValidation(t *testing.T) {
 	}
 }
 
-// A route to another broker may keep the topic name.
-func TestNonLoopingRoutesAreAccepted(t *testing.T) {
-	if _, err := Parse("e", []Route{{From: "a", To: "a"}}, nil, false); err != nil {
-		t.Error(err)
-	}
-	if _, err := Parse("e", []Route{{From: "a", To: "b"}, {From: "c/*/d", To: "e/{1}/d"}}, nil, true); err != nil {
-		t.Error(err)
-	}
-}
-
 func TestInitialSubscriptions(t *testing.T) {
-	table, err := Parse("e", []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", To: "other", DeadLetterTopic: "sensors/{1}/aside"}}, nil, false)
+	table, err := Parse("e", []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", To: "other", DeadLetterTopic: "sensors/{1}/aside"}}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -160,9 +148,8 @@ func TestDownlinkValidation(t *testing.T) {
 		{name: "placeholder", d: []Downlink{{From: "a-{edge}"}, {From: "{topic}"}}, want: []string{"placeholder other than {edge}"}},
 		{name: "two copies", d: []Downlink{{From: "a"}, {From: "a", Subscription: "s"}}, want: []string{"store each message twice"}},
 		{name: "elsewhere", d: []Downlink{{From: "a", To: "b"}}, route: []Route{{From: "b", To: "c"}}},
-		{name: "to itself", d: []Downlink{{From: "a"}}, self: "c:1", want: []string{"of this broker to itself"}},
 	} {
-		table, err := Parse("edge-1", c.route, nil, false)
+		table, err := Parse("edge-1", c.route, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -177,7 +164,7 @@ func TestDownlinkValidation(t *testing.T) {
 			}
 		}
 	}
-	table, _ := Parse("edge-1", nil, nil, false)
+	table, _ := Parse("edge-1", nil, nil)
 	if err := table.addDownlinks([]Downlink{{From: "x/y/a", To: "{edge}-{topic}"}}, false); err != nil {
 		t.Fatal(err)
 	}
@@ -189,7 +176,7 @@ func TestDownlinkValidation(t *testing.T) {
 
 func tableOf(t *testing.T, routes ...Route) *Table {
 	t.Helper()
-	table, err := Parse("edge-1", routes, nil, false)
+	table, err := Parse("edge-1", routes, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -249,7 +236,7 @@ func TestRoutesThatCannotWorkAreRefused(t *testing.T) {
 		"must name one topic": {{From: "*", To: "*"}, {From: "*", To: "out-$1"}, {From: "a", To: "#"}, {From: "a", To: "${edge}"}},
 	} {
 		for _, r := range routes {
-			if _, err := Parse("edge-1", []Route{r}, nil, false); err == nil || !strings.Contains(err.Error(), want) {
+			if _, err := Parse("edge-1", []Route{r}, nil); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%+v: got %v, want %q", r, err, want)
 			}
 		}
@@ -263,7 +250,7 @@ func TestRoutesThatCannotWorkAreRefused(t *testing.T) {
 }
 
 func TestHighRouteTakesATopicFromAnEarlierRouteWithItsTarget(t *testing.T) {
-	table, err := Parse("pi", []Route{{From: "*", To: "{topic}"}, {From: "alarms", To: "alarms", Priority: PriorityHigh}}, nil, false)
+	table, err := Parse("pi", []Route{{From: "*", To: "{topic}"}, {From: "alarms", To: "alarms", Priority: PriorityHigh}}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

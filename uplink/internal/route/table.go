@@ -24,8 +24,8 @@ type Table struct {
 }
 
 // Parse validates routes and downlinks and joins all problems in one error. Even then, the table
-// holds the valid ones. toSelf means that the cloud is this broker, so that routes can loop.
-func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*Table, error) {
+// holds the valid ones.
+func Parse(edgeID string, routes []Route, downlinks []Downlink) (*Table, error) {
 	t := &Table{edgeID: edgeID}
 	var errs []error
 	seen := map[string]bool{}
@@ -52,23 +52,7 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*T
 		}
 	}
 	errs = append(errs, t.conflicts()...)
-	if toSelf {
-		errs = append(errs, t.loops()...)
-	}
-	return t, errors.Join(append(errs, t.addDownlinks(downlinks, toSelf))...)
-}
-
-// loops returns an error for each route whose target would be forwarded again.
-func (t *Table) loops() (errs []error) {
-	for _, r := range t.Routes {
-		to := r.target.Glob(t.edgeID, &r.pattern)
-		for _, other := range t.Routes {
-			if to.Overlaps(other.pattern.Glob()) {
-				errs = append(errs, fmt.Errorf("route %s: writes to this broker, where route %s forwards %s in a loop", r.Name, other.Name, other.From))
-			}
-		}
-	}
-	return errs
+	return t, errors.Join(append(errs, t.addDownlinks(downlinks))...)
 }
 
 // Match returns the routes of a topic. Of those with the same target, only the first counts, or the

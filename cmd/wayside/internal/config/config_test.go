@@ -69,7 +69,6 @@ func TestLoadReportsErrorsWithPositions(t *testing.T) {
 		{"route's key", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, too: b}\n", "f.yaml:4:17: uplink.routes[0].too: unknown key, did you mean uplink.routes[0].to?"},
 		{"placeholder", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: \"{edje}\"}\n", "f.yaml:4:7: uplink.routes[0]: route a: to: \"{edje}\": unknown placeholder {edje}: use {edge}, {tenant}, {namespace}, {topic} or a capture such as {1}"},
 		{"two routes of one name", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b}\n    - {from: a, to: c}\n", "f.yaml:4:5: uplink.routes: route a: duplicate name"},
-		{"loop", "uplink:\n  url: pulsar://localhost:6650\n  routes:\n    - {from: \"a*\", to: \"a-{topic}\"}\n", "f.yaml:4:5: uplink.routes: route aany: writes to this broker, where route aany forwards a* in a loop"},
 		{"route without source", "uplink:\n  url: pulsar://c:1\n  routes:\n    - to: a\n", "f.yaml:4:7: uplink.routes[0]: missing from, expected a topic or pattern; or set mqtt to an MQTT topic filter"},
 		{"route without subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, forward: acknowledged}\n", "f.yaml:4:7: uplink.routes[0]: missing subscription, which forward: acknowledged requires"},
 		{"route with subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, subscription: c}\n", "f.yaml:4:38: uplink.routes[0].subscription: requires forward: acknowledged"},
@@ -293,7 +292,7 @@ func TestSelfAddresses(t *testing.T) {
 		"127.0.0.1:6650": "localhost:6650", ":7000": "127.0.0.1:7000", "0.0.0.0:6650": "localhost:6650", "10.1.2.3:6650": "10.1.2.3:6650",
 	} {
 		c.Listen.Pulsar, c.Listen.Advertised = listen, "broker.plant"
-		got := " " + strings.Join(selfAddresses(&c), " ") + " "
+		got := " " + strings.Join(SelfAddresses(&c), " ") + " "
 		port := listen[strings.LastIndex(listen, ":"):]
 		for _, each := range []string{want, "broker.plant" + port} {
 			if !strings.Contains(got, " "+each+" ") {

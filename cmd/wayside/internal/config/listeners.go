@@ -205,9 +205,9 @@ func WithPort(advertised string, port int) string {
 	return net.JoinHostPort(strings.Trim(advertised, "[]"), strconv.Itoa(port))
 }
 
-// selfAddresses returns the host:port addresses that refer to this broker, according to the
+// SelfAddresses returns the host:port addresses that refer to this broker, according to the
 // configuration and the local interfaces.
-func selfAddresses(c *Config) (all []string) {
+func SelfAddresses(c *Config) (all []string) {
 	for _, address := range []string{c.Listen.Pulsar, c.Listen.PulsarTLS} {
 		hostName, port, err := net.SplitHostPort(address)
 		if err != nil {
@@ -217,9 +217,10 @@ func selfAddresses(c *Config) (all []string) {
 		ip := net.ParseIP(hostName)
 		everywhere := hostName == "" || ip.IsUnspecified()
 		if everywhere || ip.IsLoopback() {
-			hosts = append(hosts, "localhost", "127.0.0.1", "::1")
+			hosts = append(hosts, "localhost", "127.0.0.1", "::1", "0.0.0.0")
 		}
 		if everywhere {
+			hosts = append(hosts, "127.0.1.1") // Debian gives the host name this address
 			hosts = append(hosts, host.Addresses()...)
 		}
 		for _, h := range hosts {

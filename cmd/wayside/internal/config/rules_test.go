@@ -31,7 +31,6 @@ func TestRuleErrorsPointAtTheirCause(t *testing.T) {
 		{"duplicate name", rule + "- {name: r, from: c, to: d}\n", "f.yaml:5:10: rules[1].name: "},
 		{"loop", rule + "- {name: s, from: b, to: a}\n", "loop"},
 		{"loop through a downlink", rule + cloud + "  downlinks: [{from: shared, to: a}]\n", "f.yaml:2:3: rules[0]: the output can return to this rule in a loop through the uplink"},
-		{"loop through this broker", rule + "uplink: {url: \"pulsar://127.0.0.1:6650\", routes: [{from: b, to: a}]}\n", "f.yaml:2:3: rules[0]: the output can return to this rule in a loop through the uplink"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			cmdtest.ChdirWithConfig(t, c.text)

@@ -17,7 +17,8 @@ import (
 
 // Uplink is the uplink section.
 type Uplink struct {
-	URL string
+	URL          string
+	ListenerName string
 	// At most one authentication method is set: token, certificate, password or OAuth2.
 	Token, TokenFile                       string
 	CertFile, KeyFile                      string
@@ -39,7 +40,10 @@ func (u *Uplink) keys() []setting.Key {
 		Help: `Service URL of the cloud cluster: pulsar://HOST:PORT or pulsar+ssl://HOST:PORT. Empty disables the
 		uplink. Set at most one of the methods in uplink.auth. Their files are read for each connection, so they can be
 		replaced in place. If a file is missing or invalid, the previous credentials stay in use and status reports it.`}
-	return slices.Concat([]setting.Key{address}, u.authKeys(), []setting.Key{
+	listener := setting.Key{Path: "uplink.listener_name", Value: setting.Text(&u.ListenerName, "a name", nil),
+		Help: `Name of one of the cloud's advertisedListeners. Set it if the cloud's brokers advertise an address by
+		default that this gateway cannot use. If empty, the cloud chooses.`}
+	return slices.Concat([]setting.Key{address, listener}, u.authKeys(), []setting.Key{
 		{Path: "uplink.tls.ca_file", Value: setting.File(&u.CAFile),
 			Help: `CA certificates that verify the cloud's certificate. The file is read for each connection. If empty,
 			the system CAs are used.`},
@@ -233,7 +237,7 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	o.DataCap, o.Descriptors = u.DataCap, host.VisitDescriptors
 	o.MaxMessageSize, o.MaxUncompressedSize = int(c.Limits.MessageSize), c.MaxUncompressedSize()
 	o.MaxProducers = int(max(1, c.Limits.Memory/memoryPerProducer))
-	o.SelfAddresses = selfAddresses(c)
+	o.Listener = u.ListenerName
 	o.ReadSchema = ReadSchema
 	return o
 }

@@ -134,12 +134,13 @@ func (l *Loaded) checkUplinkAuth(problems *setting.Problems) {
 }
 
 // checkRoutes validates each route and downlink alone, so that errors have a position, and then all
-// together to detect duplicate names and loops.
+// together to detect duplicate names.
 func (l *Loaded) checkRoutes(problems *setting.Problems) {
 	o, before := routes{&l.Config}.options(), len(*problems)
 	checkAlone := func(path string, routes []uplink.Route, downlinks []uplink.Downlink) {
 		single := o
-		single.Routes, single.Downlinks, single.SelfAddresses = routes, downlinks, nil
+		single.Routes = routes
+		single.Downlinks = downlinks
 		for _, text := range uplinkErrors(single) {
 			problems.Add(path, "%s", text)
 		}

@@ -36,6 +36,9 @@ func (s *server) pulsarOptions() pulsar.Options {
 	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Tap = &s.tap
 	o.ServerVersion = "Wayside " + host.ReadBuild().Version
+	if s.uplink != nil {
+		o.UplinkClientName = s.uplink.ClientName()
+	}
 	for _, h := range s.hooks {
 		if h.MQTTTopics != nil {
 			o.MQTTTopics = h.MQTTTopics

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -40,7 +41,10 @@ func (d *doctor) checkUplink(ctx context.Context) {
 		unreachable = Warn // the uplink needs only one of them
 	}
 	for _, host := range hosts {
-		if auth.Proxy != nil {
+		if d.isOwnBroker(ctx, host) {
+			d.report(unreachable, "uplink", "uplink.url names "+host+", which is this gateway's own broker",
+				"set it to the cloud's address")
+		} else if auth.Proxy != nil {
 			reached = d.checkTunnel(ctx, auth.Proxy, host, unreachable) || reached
 		} else {
 			reached = d.checkHost(ctx, host, unreachable) || reached
@@ -136,7 +140,20 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 		d.report(Warn, "uplink", fmt.Sprintf("the path to the cloud drops large packets, so the uplink limits them to %d bytes", uplink.SmallPacketSize),
 			"lower the MTU of the network interface, or let the router clamp the TCP segment size")
 	}
-	if len(o.Routes) == 0 && probe.Topic != "" { // The role needs no access to the topic of this lookup.
+
+	for _, address := range probe.Advertised {
+		if d.isOwnBroker(ctx, address) {
+			d.report(Fail, "uplink", "the cloud advertises "+address+", which is this gateway's own broker",
+				uplink.AdvertisedAdvice)
+			return
+		}
+	}
+	if probe.Unusable {
+		d.report(Fail, "uplink", err.Error(), uplink.AdvertisedAdvice)
+		return
+	}
+
+	if len(o.Routes)+len(o.Downlinks) == 0 && probe.Topic != "" { // The role needs no access to the topic of this lookup.
 		d.report(OK, "uplink", "the cloud accepted the connection; there is no route yet", "")
 		return
 	}
@@ -145,6 +162,9 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 		if probe.Topic != "" {
 			advice = "create the namespace in the cloud and grant this role the produce permission (consume is optional), or correct the route's to"
 		}
+		if slices.Contains(uplink.DownlinkSources(o), probe.Topic) {
+			advice = "create the topic in the cloud and grant this role the consume permission, or correct the downlink's from"
+		}
 		if time.Now().Before(host.EarliestTime()) {
 			advice = "set the clock first; certificates cannot be verified with the current time"
 		}
@@ -152,4 +172,18 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 		return
 	}
 	d.report(OK, "uplink", "the cloud accepted the connection and a lookup of "+probe.Topic, "")
+}
+
+// isOwnBroker reports whether a host:port leads to a Pulsar listener of the configuration. The broker need not run.
+func (d *doctor) isOwnBroker(ctx context.Context, address string) bool {
+	own := config.SelfAddresses(&d.Config)
+	name, port, _ := net.SplitHostPort(address) // uplink.Hosts has validated it
+
+	names := []string{name}
+	hasOwnPort := slices.ContainsFunc(own, func(a string) bool { return strings.HasSuffix(a, ":"+port) })
+	if hasOwnPort && d.Uplink.ProxyURL == "" { // a proxy resolves names itself
+		resolved, _ := net.DefaultResolver.LookupHost(ctx, name) // the connection reports the error
+		names = append(names, resolved...)
+	}
+	return slices.ContainsFunc(names, func(n string) bool { return slices.Contains(own, net.JoinHostPort(n, port)) })
 }

@@ -40,9 +40,10 @@ func (reconnectDelay) Next() time.Duration       { return 250 * time.Millisecond
 func (reconnectDelay) IsMaxBackoffReached() bool { return false }
 func (reconnectDelay) Reset()                    {}
 
-func dial(ctx context.Context, url string, auth uplink.Auth) (pulsar.Client, error) {
+func dial(ctx context.Context, url, listenerName string, auth uplink.Auth) (pulsar.Client, error) {
 	o := uplink.DefaultOptions()
 	o.URL, o.Auth, o.KeepAlive, o.OperationTimeout = url, auth, keepAlive, requestTimeout
+	o.Listener = listenerName
 	return uplink.Dial(ctx, o)
 }
 
@@ -65,7 +66,7 @@ func (t *test) cloudError(err error) error {
 // previous consumer still attached.
 func (t *test) subscribe(ctx context.Context) (err error) {
 	auth, _ := creds.UplinkAuth(t.Config, slog.New(slog.DiscardHandler))
-	if t.cloud, err = dial(ctx, t.Config.Uplink.URL, auth); err != nil {
+	if t.cloud, err = dial(ctx, t.Config.Uplink.URL, t.Config.Uplink.ListenerName, auth); err != nil {
 		return t.cloudError(err)
 	}
 	t.consumer, err = t.cloud.Subscribe(pulsar.ConsumerOptions{
@@ -126,7 +127,7 @@ func (t *test) read(ctx context.Context) {
 
 // openProducer connects to the broker under test.
 func (t *test) openProducer(ctx context.Context, url, topic string, auth uplink.Auth) (err error) {
-	if t.device, err = dial(ctx, url, auth); err != nil {
+	if t.device, err = dial(ctx, url, "", auth); err != nil {
 		reword := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "with --token-file", "uplink.tls.ca_file", "--ca-file")
 		return exit.New(exit.Unreachable, "cannot connect to the broker", url, reword.Replace(err.Error()))
 	}
