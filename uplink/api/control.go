@@ -44,6 +44,9 @@ type ReloadResult struct {
 	// RestartChanges and RestartEffects are the same for the keys in Waiting.
 	RestartChanges []string `json:"restartChanges,omitempty"`
 	RestartEffects []string `json:"restartEffects,omitempty"`
+
+	// CredentialsRefused says why the cloud refuses the uplink's credential files, or is "". The reload is applied anyway.
+	CredentialsRefused string `json:"credentialsRefused,omitempty"`
 }
 
 // RequestError explains why an operator's request was rejected. Its text is shown to the user.

@@ -343,7 +343,8 @@ func TestBuiltChangedCloudTokenIsTriedAtOnce(t *testing.T) {
 
 	s.newKey("wrong.key")
 	s.installToken("wrong.key")
-	want(t, "the refusal in the reload", strings.Contains(s.run("reload"), "the next connection to the cloud will fail"), true)
+	reload := harness.Run(t, "reload", "-c", filepath.Join(s.dir, "wayside.yaml"))
+	reload.Want(t, harness.ExitFailed, "reloaded", "the next connection to the cloud will fail")
 	want(t, "the refusal in health", strings.Contains(fmt.Sprint(s.warnings()), "uplink_credentials"), true)
 	s.settle("a wrong token", "uplink_credentials", "refuses the uplink's credentials")
 

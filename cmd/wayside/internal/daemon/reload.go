@@ -29,6 +29,9 @@ func (s *server) reload() (api.ReloadResult, error) {
 	}
 	s.saveSettings()
 	r.Changes = append(r.Changes, s.reloadCloudCredentials()...)
+	if refusal := s.cloudCredentials.refusal.Load(); refusal != nil {
+		r.CredentialsRefused = *refusal
+	}
 	level := logLevel(s.current.Load().Log.Level)
 	s.level.Set(min(s.level.Level(), level)) // The report appears if either level shows it.
 	s.logEdit(r.Changes, r.Effects)

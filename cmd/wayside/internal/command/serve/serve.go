@@ -50,19 +50,26 @@ func ReloadCommand(env *command.Env) *cobra.Command {
 		Short: "Reload the configuration of a running broker",
 		Long: "The broker reads the file that it was started with, and mqtt.acl_file, as it does on SIGHUP. " +
 			"If either file is invalid, all errors are reported and nothing changes. " +
-			"Otherwise it prints each change, which of them require a restart, and their effects on stored state.",
+			"Otherwise it prints each change, which of them require a restart, and their effects on stored state.\n\n" +
+			"Exit status: 1 if the reload was applied, but the cloud refuses the uplink's credentials.",
 		Example: "  wayside config check -c wayside.yaml --against-running   # a preview\n  wayside reload",
 		Args:    command.NoArgs,
 	}
-	return env.Query(c, func(ctx context.Context, client *adminclient.Client, _ []string) (any, func(), error) {
+	asJSON := command.JSONFlag(c)
+	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var r api.ReloadResult
 		if err := client.PostUplink(ctx, "reload", api.Request{}, &r); err != nil {
 			if e, ok := errors.AsType[*exit.Error](err); ok && e.Code == exit.Usage {
 				e.Lines = append(e.Lines, "nothing was reloaded; the broker keeps running with its previous configuration")
 			}
-			return nil, nil, err
+			return err
 		}
-		return r, func() { printEdit(env, &r, "reloaded", "nothing changed", "changed") }, nil
+
+		err := env.PrintResult(*asJSON, r, func() { printEdit(env, &r, "reloaded", "nothing changed", "changed") })
+		if err == nil && r.CredentialsRefused != "" {
+			return exit.New(exit.Failure, "credentials refused", r.From, tty.Escape(r.CredentialsRefused))
+		}
+		return err
 	})
 }
 
