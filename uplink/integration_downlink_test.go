@@ -623,6 +623,10 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: route.StartEarliest}}
 		b.SchemaAutoUpdate = false
 	})
+	incompatible := edge.Schema{Name: "i", Type: int32(pulsar.INT32)}
+	if _, err := fx.broker.Schemas().Register(fx.context(), mustName(t, "landing"), incompatible, true); err != nil {
+		t.Fatal(err)
+	}
 	fx.downlinkStatus(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("1")})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "2"})
@@ -642,6 +646,9 @@ func TestCloudDownlinkDeadLetters(t *testing.T) {
 	}
 	if _, _, err := fx.up.RetryDeadLetter(fx.context(), "", page.Messages[0].ID); err == nil || !strings.Contains(err.Error(), "its schema: ") {
 		t.Errorf("retry while the schema is rejected: %v", err)
+	}
+	if _, err := fx.broker.Schemas().Delete(fx.context(), mustName(t, "landing")); err != nil {
+		t.Fatal(err)
 	}
 	if _, err := fx.broker.Schemas().Register(fx.context(), mustName(t, "landing"), edge.Schema{Name: "s", Type: int32(pulsar.STRING)}, true); err != nil {
 		t.Fatal(err)

@@ -149,7 +149,9 @@ func (u *Uplink) routeOf(e *dlq.Entry) *route.Rule {
 func (f *forwarder) onSchemaRequired(next *head, err error) bool {
 	switch {
 	case f.conn.declaredSchema() != nil:
-		f.refuseSchema(next.schema, remote.SchemaAnswer(err))
+		if waits := f.refuseSchema(next.schema, remote.SchemaAnswer(err)); waits {
+			return true
+		}
 	case next.schema != nil:
 		f.conn.schemaRequired = true
 		return true
@@ -158,21 +160,29 @@ func (f *forwarder) onSchemaRequired(next *head, err error) bool {
 	default:
 		return false // no message of the topic can be sent, so it waits for the operator
 	}
-	if next.schema == nil || next.schema.file == "" {
-		f.abandonSend(true)
-	}
+	f.abandonSend(true)
 	return true
 }
 
-// refuseSchema makes the messages with a schema dead letters. The schema in a route's file holds its messages back
-// instead, because it concerns all of them and an edit of the file ends the refusal.
-func (f *forwarder) refuseSchema(schema *schemaState, answer string) {
-	if schema.file != "" {
-		reason := "the cloud refuses the schema in " + schema.file + "; correct the file and reload, or change the cloud topic's schema: " + answer
-		f.backOff(api.Refused, reason, f.link.opts.RefusedBackoffMax)
-		return
+// refuseSchema handles the cloud's refusal of a schema, and reports whether its messages wait. They do if the schema
+// only needs to be uploaded, or is that of a route's file, which an edit can correct. Otherwise they become dead letters.
+func (f *forwarder) refuseSchema(schema *schemaState, answer string) (waits bool) {
+	var reason string
+	switch {
+	case schema.file != "":
+		reason = "the cloud refuses the schema in " + schema.file +
+			"; correct the file and reload, or change the cloud topic's schema: " + answer
+	case remote.IsSchemaNotUploaded(answer):
+		reason = "the cloud topic lacks the schema of the next message, and automatic schema updates are off; " +
+			"turn them on, or run pulsar-admin schemas upload --filename FILE " + f.target.String()
+	default:
+		schema.refusal = "the cloud refuses its schema: " + answer
+		schema.refusedAt = time.Now()
+		f.source.forgetHead()
+		return false
 	}
-	schema.refusal = "the cloud refuses its schema: " + answer
-	schema.refusedAt = time.Now()
-	f.source.forgetHead()
+
+	f.retry.sendFailed = true // a producer that connects without the schema does not end the refusal
+	f.backOff(api.Refused, reason, f.link.opts.RefusedBackoffMax)
+	return true
 }

@@ -2,6 +2,7 @@ package downlink
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -21,6 +22,9 @@ type schemaMapper struct {
 
 	failing      string // the version for which the cloud returns errors, "" for none
 	failingSince time.Time
+
+	awaited   *edge.Schema // a schema that must be uploaded to the local topic, or nil
+	awaitedAt time.Time    // when the cloud last delivered a message with it
 }
 
 // maxCachedSchemas bounds the cache, which is emptied when it is full.
@@ -85,8 +89,12 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 		m.missing = true
 		return m, nil
 	}
-	local, err := s.cfg.Broker.Schemas().Register(s.cfg.Context, s.to, *schema, false)
+	local, err := s.register(schema)
 	switch {
+	case errors.Is(err, errNotUploaded):
+		s.awaited = schema
+		s.awaitedAt = time.Now()
+		return m, err
 	case errors.Is(err, edge.ErrIncompatibleSchema), errors.Is(err, edge.ErrInvalidSchema), errors.Is(err, edge.ErrLimit), errors.Is(err, edge.ErrBadRequest):
 		m.refusal = fmt.Sprintf("its schema: %.500s", err)
 	case err != nil:
@@ -95,4 +103,30 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 		m.version = binary.BigEndian.AppendUint64(nil, uint64(local))
 	}
 	return m, nil
+}
+
+// errNotUploaded makes the messages of a schema wait in the cloud.
+var errNotUploaded = errors.New("the local topic lacks the schema of the next message, and automatic schema " +
+	"updates are off; upload the schema, or set schemas.auto_update")
+
+// register returns the local version of a schema. It returns errNotUploaded if the topic would accept it only as an upload.
+func (s *schemaMapper) register(schema *edge.Schema) (version int64, err error) {
+	registry := s.cfg.Broker.Schemas()
+	version, err = registry.Register(s.cfg.Context, s.to, *schema, false)
+	if errors.Is(err, edge.ErrIncompatibleSchema) {
+		err = cmp.Or(registry.CheckUpload(s.cfg.Context, s.to, schema), errNotUploaded)
+	}
+	return version, err
+}
+
+// checkAwaited returns errNotUploaded while subscribing again would only cost traffic. That ends after
+// Config.RefusedBackoffMax, because the cloud may have dropped the message.
+func (s *schemaMapper) checkAwaited() error {
+	if s.awaited != nil && time.Since(s.awaitedAt) < s.cfg.RefusedBackoffMax {
+		if _, err := s.register(s.awaited); errors.Is(err, errNotUploaded) {
+			return err
+		}
+	}
+	s.awaited = nil
+	return nil
 }

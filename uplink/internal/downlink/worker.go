@@ -178,7 +178,7 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 		w.setState(api.Waiting, reason, time.Time{})
 		return nil, w.cfg.BackoffMax, capChanged
 	}
-	if err := w.publisher.probe(w.cfg.Context, w.rule); err != nil {
+	if err := cmp.Or(w.publisher.probe(w.cfg.Context, w.rule), w.schemas.checkAwaited()); err != nil {
 		return nil, w.backOff(api.Waiting, "on "+w.rule.Target.String()+": "+err.Error(), w.cfg.BackoffMax), nil
 	}
 	if why := w.cfg.Blocked(); why != "" {

@@ -213,10 +213,16 @@ func SchemaAnswer(err error) string {
 	return text[:min(len(text), maxSchemaAnswer)]
 }
 
-// IsPermanentSchemaError reports whether text says that the cloud rejected a schema as incompatible
-// or invalid.
+// IsPermanentSchemaError reports whether text says that the cloud rejected a schema as incompatible,
+// invalid or not uploaded.
 func IsPermanentSchemaError(text string) bool {
-	return containsAny(text, "incompatibleschema", "invalidschemadata", "org.apache.avro")
+	return containsAny(text, "incompatibleschema", "invalidschemadata", "org.apache.avro") || IsSchemaNotUploaded(text)
+}
+
+// IsSchemaNotUploaded reports whether text says that the cloud topic lacks a schema, and lets no producer add one.
+// Pulsar then does not check whether the schema is compatible.
+func IsSchemaNotUploaded(text string) bool {
+	return containsAny(text, "schema auto updating is disabled")
 }
 
 // IsTransientSchemaError reports whether text suggests that registering a schema failed because of
