@@ -98,6 +98,7 @@ func (f *forwarder) step() (busy bool) {
 		return f.attach()
 	}
 	f.checkProducer()
+	f.checkDeduplication()
 	if chunks := f.source.expiredChunks(); chunks != nil && f.unconfirmed == nil {
 		f.deadLetterChunks(chunks)
 		return true
@@ -181,6 +182,7 @@ func (f *forwarder) send() (busy bool) {
 	default:
 		grant.Confirmed()
 		f.progress.Confirmed(b.run, receipt.Entry, f.link.broker.Clock().Now())
+		f.conn.confirmedEnd = b.label + 1
 		f.reporter.countSent(b, began)
 		f.commit(b)
 		f.onReceipt()

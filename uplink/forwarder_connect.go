@@ -21,6 +21,8 @@ type connection struct {
 	slot     *slot                   // nil unless it has or awaits a producer
 	lastUsed time.Time
 
+	confirmedEnd uint64 // the index after the last message that the producer has a receipt for, or 0
+
 	run    uint64       // the run whose name the producer has
 	schema *schemaState // the schema of the message that it was opened for, or nil
 
@@ -65,9 +67,7 @@ func (f *forwarder) open(next *head) bool {
 	err := f.choosePartition(next)
 	requested := time.Now()
 	if err == nil {
-		f.conn.producer, err = f.link.pool.OpenProducer(f.ctx, remote.ProducerOptions{
-			Topic: f.progress.Target, Name: f.producerName(next.run), Schema: f.conn.declaredSchema().remote(), OnLost: f.interrupt,
-		})
+		err = f.openProducer()
 	}
 	if err != nil {
 		f.onOpenError(next, err, began)
@@ -80,6 +80,15 @@ func (f *forwarder) open(next *head) bool {
 	f.link.window.NoteRoundTrip(f.conn.lastUsed.Sub(requested) / openRoundTrips)
 	f.onOpened()
 	return true
+}
+
+// openProducer opens the producer for the run and the schema in f.conn.
+func (f *forwarder) openProducer() (err error) {
+	f.conn.confirmedEnd = 0
+	f.conn.producer, err = f.link.pool.OpenProducer(f.ctx, remote.ProducerOptions{
+		Topic: f.progress.Target, Name: f.producerName(f.conn.run), Schema: f.conn.declaredSchema().remote(), OnLost: f.interrupt,
+	})
+	return err
 }
 
 // openRoundTrips is the number of requests with which the client opens a producer.

@@ -21,8 +21,13 @@ func (f *forwarder) resume(next *head) {
 	highest := f.conn.producer.LastSequenceID
 	offline, known := f.link.broker.Clock().Since(f.progress.LastContact)
 	expired := !known || offline >= f.link.opts.DedupWindow
+
+	before := f.progress.State
+	step := f.progress.Opened(next.run, next.index, highest, expired)
+	f.reportDeduplication(&before, highest >= 0)
+
 	resumed := true
-	switch f.progress.Opened(next.run, next.index, highest, expired) {
+	switch step {
 	case progress.Proceed:
 	case progress.Probe:
 		resumed = f.probe(next, highest)
@@ -105,6 +110,8 @@ func (f *forwarder) readBack(next *head, expired bool) bool {
 		f.logger().Info("read back the cloud topic; resending only the unconfirmed messages that are missing", "from", next.index, "highest", found.highest)
 	case f.progress.MayBeForgotten(expired):
 		f.giveUp(max(next.index, uint64(found.highest+1)), "the cloud does not know their producer, and "+found.inconclusive)
+	default:
+		f.progress.AssumeLost(max(next.index, uint64(found.highest+1)))
 	}
 	return true
 }

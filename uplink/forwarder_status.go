@@ -49,6 +49,7 @@ type snapshot struct {
 	oldest         int64        // the publish time of the oldest message that is due, in Unix milliseconds, or 0
 	lingerUntil    time.Time
 	fenced         bool
+	dedup          dedupFinding
 	growing        bool // the backlog grows although batches are confirmed
 	rate           float64
 	rateBytes      int64 // confirmed since rateAt
@@ -250,6 +251,7 @@ func (re *reporter) status() TopicStatus {
 	} else {
 		t.Missing = re.savedMissing()
 	}
+	t.dedup = snap.dedup
 	t.TopicCounters = re.counters.Load()
 	t.Repeated = int64(snap.repeated) // the cursor keeps it across restarts
 	for a := range t.AlteredBy {

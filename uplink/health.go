@@ -37,6 +37,7 @@ func (u *Uplink) incidentsLocked() (sum incidents) {
 func (s *Status) Problems() edge.Problems {
 	var problems edge.Problems
 	s.addConditions(&problems)
+	s.addDeduplication(&problems)
 	if s.Deferred > 0 {
 		problems.Add("uplink_topics_deferred", edge.SeverityWarning, "%s", deferredReason(s.Deferred))
 	}

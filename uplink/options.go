@@ -89,6 +89,8 @@ type Options struct {
 	// DedupWindow is how long the cloud is certain to keep the sequence ID of a disconnected
 	// producer. After a longer outage, unconfirmed sends require a read-back.
 	DedupWindow time.Duration
+	// DedupCheckInterval is how often a busy topic reopens its producer until the cloud has shown that it deduplicates.
+	DedupCheckInterval time.Duration
 	// ChunkTimeout is how long to wait for the remaining chunks of a message.
 	ChunkTimeout time.Duration
 	// RecordDoubtAfter is how long a backlog waits before its cursor records that nothing more of it was sent.
@@ -163,6 +165,7 @@ func DefaultOptions() Options {
 		ReconnectWindow:        time.Minute,
 		PartitionCheckInterval: 5 * time.Minute,
 		DedupWindow:            5 * time.Hour,
+		DedupCheckInterval:     5 * time.Minute,
 		ChunkTimeout:           time.Minute,
 		RecordDoubtAfter:       time.Minute,
 		GrowthInterval:         2 * time.Minute,

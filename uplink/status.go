@@ -79,6 +79,7 @@ type TopicStatus struct {
 
 	name        edge.TopicName // the local topic or queue
 	rule        *route.Rule
+	dedup       dedupFinding
 	counted     bool // the backlog is known
 	overDataCap bool // the state is Waiting because of the data cap
 	growing     bool // the backlog grows although the link is up

@@ -480,8 +480,8 @@ func (d *device) resume(next message) {
 		t.Resumed(next.run, found)
 		if !conclusive && t.MayBeForgotten(expired) {
 			t.GiveUp(max(next.index, uint64(found+1)))
-		} else if !conclusive && d.has(noDedup) {
-			d.excuse(d.log) // nothing has shown yet that the cloud does not deduplicate
+		} else if !conclusive {
+			t.AssumeLost(max(next.index, uint64(found+1)))
 		}
 	}
 	if b := d.unconfirmed; b != nil && t.Stored(next.run, b.messages[len(b.messages)-1].index) {
@@ -564,6 +564,9 @@ func (d *device) replaceStore() {
 
 func (d *device) countedRepeats() uint64 {
 	state, _ := Decode(d.cursor.state)
+	if d.has(noDedup) { // forwarder.checkDeduplication counts these after the next receipt
+		return max(state.Repeated+state.Unproven, d.tracker.Repeated+d.tracker.Unproven)
+	}
 	return max(state.Repeated, d.tracker.Repeated)
 }
 

@@ -36,6 +36,9 @@ type State struct {
 	LastContact clock.Timestamp
 	// Repeated counts the messages that were sent although the cloud may have had them.
 	Repeated uint64
+	// Unproven counts the messages in doubt that were resent only because the cloud did not know their producer. That is
+	// a proof if the cloud turns out to deduplicate. If it does not, they move to Repeated.
+	Unproven uint64
 
 	incarnation string // of the local topic; another one means that the store was restored or repaired
 	known       bool   // the cloud had a sequence ID for the name of knownRun at the last contact
@@ -50,7 +53,8 @@ type deduplication uint8
 const (
 	dedupUnknown deduplication = iota
 	dedupOn
-	dedupOff
+	dedupOff      // it has forgotten a name, as it also does when it deletes the topic or has too many names
+	dedupOffTwice // it has done so at least twice in a row
 )
 
 // A stored state is a version byte, the fields in the order of Encode, and the CRC-32C of both.
@@ -74,6 +78,9 @@ func (s *State) Encode() []byte {
 		b = binary.AppendVarint(binary.AppendVarint(b, p.Ledger), p.Entry)
 	}
 	b = binary.AppendVarint(binary.AppendVarint(b, s.LastContact.Wall), s.LastContact.Up)
+	if s.Unproven > 0 {
+		b = binary.AppendUvarint(b, s.Unproven)
+	}
 	return binary.LittleEndian.AppendUint32(b, checksum(b))
 }
 
@@ -121,11 +128,14 @@ func (s *State) decode(d *varint.Decoder) {
 	s.Repeated = d.UintUpTo(maxIndex)
 	s.known = d.UintUpTo(1) == 1
 	s.knownRun = d.Uint()
-	s.dedup = deduplication(d.UintUpTo(uint64(dedupOff)))
+	s.dedup = deduplication(d.UintUpTo(uint64(dedupOffTwice)))
 	s.LastContact.Boot = d.Uint()
 	for _, p := range []*edge.Position{&s.At, &s.Acked, &s.LastEntry} {
 		*p = edge.Position{Ledger: d.Int(), Entry: d.Int()}
 	}
 	s.LastContact.Wall = d.Int()
 	s.LastContact.Up = d.Int()
+	if len(d.Rest) > 0 {
+		s.Unproven = d.UintUpTo(maxIndex)
+	}
 }

@@ -126,12 +126,13 @@ const (
 
 // Opened is called when a producer has been opened for the message with the given run and index. highest is the ID that
 // the cloud has reported for the name, or -1. expired reports whether the cloud may have forgotten a name
-// since LastContact.
+// since LastContact. It may move Unproven to Repeated.
 func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 	if highest >= 0 {
 		t.dedup = dedupOn
+		t.Unproven = 0
 	} else if t.known && t.knownRun == run && !expired {
-		t.dedup = dedupOff
+		t.onForgotten()
 	}
 	t.known, t.knownRun = highest >= 0, run
 	switch {
@@ -141,10 +142,42 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 		return Probe
 	case highest < 0 && index < t.DoubtEnd && (expired || t.dedup != dedupOn):
 		return ReadBack
+	case highest < 0:
+		t.AssumeLost(index)
 	}
 	t.Resumed(run, -1)
 	return Proceed
 }
+
+// onForgotten records that the cloud does not know a name that it has recently confirmed.
+func (t *Tracker) onForgotten() {
+	if t.dedup < dedupOff {
+		t.dedup = dedupOff
+	} else {
+		t.dedup = dedupOffTwice
+	}
+
+	if t.Unproven > 0 {
+		t.Repeated += t.Unproven
+		t.Unproven = 0
+		t.Unsynced = true
+	}
+}
+
+// AssumeLost adds the messages in doubt from index on to Unproven. The caller sends them again, and reopens the
+// producer after the next receipt.
+func (t *Tracker) AssumeLost(index uint64) {
+	if index < t.DoubtEnd {
+		t.Unproven += t.DoubtEnd - index
+		t.Unsynced = true
+	}
+}
+
+// Deduplicates reports whether the cloud has remembered a name, and has forgotten none since.
+func (t *Tracker) Deduplicates() bool { return t.dedup == dedupOn }
+
+// KeepsForgetting reports whether the cloud has twice in a row forgotten a name that it had recently confirmed.
+func (t *Tracker) KeepsForgetting() bool { return t.dedup == dedupOffTwice }
 
 // Resumed records that the cloud has the run's messages up to highest, or none if that is -1, and no later ones.
 func (t *Tracker) Resumed(run uint64, highest int64) {
@@ -156,8 +189,8 @@ func (t *Tracker) Resumed(run uint64, highest int64) {
 }
 
 // MayBeForgotten reports whether there is a reason to doubt a cloud that does not know a name. Otherwise an
-// inconclusive read-back is no incident.
-func (t *Tracker) MayBeForgotten(expired bool) bool { return expired || t.dedup == dedupOff }
+// inconclusive read-back is no incident yet; see AssumeLost.
+func (t *Tracker) MayBeForgotten(expired bool) bool { return expired || t.dedup >= dedupOff }
 
 // GiveUp ends the doubt about the messages from index on, which will be sent again. It adds them to Repeated.
 func (t *Tracker) GiveUp(index uint64) {

@@ -249,6 +249,7 @@ var problemWords = map[string]string{
 	"uplink_refused":          "cloud refuses it",
 	"uplink_stalled":          "a local fault stops forwarding",
 	"uplink_backlog_growing":  "link is too slow",
+	"uplink_no_deduplication": "cloud does not deduplicate",
 	"uplink_topics_deferred":  "no memory for all topics",
 	"uplink_restricted":       "held by schedule or data cap",
 	"uplink_route_removed":    "a removed route has a backlog",
