@@ -103,6 +103,7 @@ const lastRunKey = "uplink/last-run"
 // lastRun holds the settings of the last start that state in the cloud depends on.
 type lastRun struct {
 	URL       string                  `json:"url,omitempty"`
+	FirstURL  string                  `json:"firstUrl,omitempty"` // see openedKey
 	EdgeID    string                  `json:"edge,omitempty"`
 	Downlinks map[string]lastDownlink `json:"downlinks,omitempty"` // Downlinks is indexed by downlinkKey, and keeps removed ones.
 }
@@ -118,13 +119,15 @@ func downlinkKey(d *route.DownlinkRule) string { return d.Source.String() + " to
 func (o *Options) loadLastRun() (last lastRun) {
 	// Without the value, the downlinks use the names of their current subscriptions.
 	_ = o.Store.ScanValues(lastRunKey, func(_ string, value []byte) bool { return json.Unmarshal(value, &last) == nil })
+	last.FirstURL = cmp.Or(last.FirstURL, last.URL, o.URL)
 	return last
 }
 
 // saveLastRun records the settings of this run, and gives the downlinks of t their Stream and LastOpened.
 func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
 	last := o.loadLastRun()
-	now := lastRun{last.URL, last.EdgeID, map[string]lastDownlink{}}
+	now := last
+	now.Downlinks = map[string]lastDownlink{}
 	if o.URL != "" {
 		now.URL, now.EdgeID = o.URL, o.EdgeID
 	}
@@ -148,9 +151,10 @@ func (o *Options) saveLastRun(ctx context.Context, t *route.Table) {
 	}
 }
 
-// openedKey is the key in Options.Store for the route.Opened of the downlink with a downlinkKey.
-func (o *Options) openedKey(key string) string {
-	return fmt.Sprintf("uplink/downlink/%x", sha256.Sum256([]byte(o.URL+" "+key)))
+// openedKey is the key in Options.Store for the route.Opened of the downlink with a downlinkKey. It does not
+// change with the URL, because only the downlink can find out whether a new one names another cluster.
+func (l lastRun) openedKey(key string) string {
+	return fmt.Sprintf("uplink/downlink/%x", sha256.Sum256([]byte(l.FirstURL+" "+key)))
 }
 
 // loadOpened returns the LastOpened of d. If the last run has read its subscription into another topic, d takes over
@@ -162,8 +166,11 @@ func (o *Options) loadOpened(ctx context.Context, d *route.DownlinkRule, last *l
 			key = formerKey
 		}
 	}
-	value, _ := edge.GetValue(o.Store, o.openedKey(key))
+	value, _ := edge.GetValue(o.Store, last.openedKey(key))
 	opened := route.DecodeOpened(value)
+	if value != nil && opened.Cluster.URL == "" { // it was saved without its cluster
+		opened.Cluster = route.Cluster{URL: last.FirstURL, Name: last.FirstURL}
+	}
 	if key != downlinkKey(d) && value != nil {
 		_ = o.downlinkOpened(ctx, d, opened) // the worker saves it again
 	}
@@ -172,7 +179,7 @@ func (o *Options) loadOpened(ctx context.Context, d *route.DownlinkRule, last *l
 
 // downlinkOpened implements downlink.Config.Opened.
 func (o *Options) downlinkOpened(ctx context.Context, d *route.DownlinkRule, opened route.Opened) error {
-	return o.putValue(ctx, o.openedKey(downlinkKey(d)), opened.Encode())
+	return o.putValue(ctx, o.loadLastRun().openedKey(downlinkKey(d)), opened.Encode())
 }
 
 // Effects returns sentences about what o does to the state that earlier configurations have stored in b

@@ -49,9 +49,9 @@ func (id sourceID) producer(stream string) string {
 }
 
 // streamName identifies the scope in which message IDs are unique: one subscription to one topic or
-// partition of one cluster.
-func streamName(cloud, topic, subscription string) string {
-	sum := sha256.Sum256([]byte(cloud + "\x00" + topic + "\x00" + subscription))
+// partition of one cluster. See route.Cluster.Name.
+func streamName(cluster, topic, subscription string) string {
+	sum := sha256.Sum256([]byte(cluster + "\x00" + topic + "\x00" + subscription))
 	return edge.InternalProducerPrefix + base64.RawURLEncoding.EncodeToString(sum[:12])
 }
 

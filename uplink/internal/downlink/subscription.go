@@ -25,6 +25,7 @@ type subscription struct {
 	partitions int         // 0 if the topic is not partitioned
 	consumers  []*consumer // indexed by consumer ID
 	frames     chan frame
+	cluster    route.Cluster
 
 	cancel  context.CancelFunc
 	readers sync.WaitGroup
@@ -39,6 +40,7 @@ type consumer struct {
 	permits int                       // granted and not yet used; a batch can make it negative
 	acks    []*pulsarpb.MessageIdData // not yet sent
 
+	end      edge.Position // the last entry of the topic when the consumer subscribed
 	received edge.Position // the last entry that is published or skipped
 	done     edge.Position // all entries up to it are durable or skipped
 }
@@ -90,12 +92,16 @@ func (s *subscription) addConsumers(d *route.DownlinkRule, last route.Opened) (e
 			return err
 		}
 	}
+	if err := s.identifyCluster(d, &last); err != nil {
+		return err
+	}
+
 	for i := range max(s.partitions, 1) {
 		c := &consumer{id: uint64(i), topic: d.Source}
 		if s.partitions > 0 {
 			c.topic = d.Source.WithPartition(i)
 		}
-		c.stream = streamName(s.cfg.URL, c.topic.String(), d.Stream)
+		c.stream = streamName(s.cluster.Name, c.topic.String(), d.Stream)
 		if c.conn, err = s.brokers.Lookup(c.topic.String()); err != nil {
 			return err
 		}
@@ -134,6 +140,7 @@ func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opene
 		}
 	}
 	mark, end, err := c.subscribe(d.Subscription, position)
+	c.end = end
 	c.done = edge.Min(mark, end)
 	if err == nil && mark.Less(skipTo) && !end.Less(skipTo) { // a position after the end is that of a former cluster
 		c.done = skipTo

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"reflect"
 	"strings"
@@ -224,6 +225,9 @@ func (w *Worker) savePositions(s *subscription) {
 	for _, c := range s.consumers {
 		now.Positions[c.topic.String()] = c.done
 	}
+	now.Cluster = s.cluster
+	now.Cluster.Samples = maps.Clone(s.cluster.Samples)
+
 	if w.unsaved || !reflect.DeepEqual(now, w.lastOpened) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(w.cfg.Context), closeTimeout)
 		defer cancel()
@@ -365,6 +369,7 @@ func (w *Worker) receive(s *subscription, f *frame) error {
 	defer f.lease.Release()
 	id := f.cmd.GetMessage().GetMessageId()
 	e := &pendingEntry{consumer: f.consumer, id: sourceID{ledger: int64(id.GetLedgerId()), entry: int64(id.GetEntryId())}, refs: 1}
+	w.takeSample(s, f)
 	in := ingestion{worker: w, sub: s, frame: f, entry: e}
 	if err := in.run(); err != nil {
 		return err

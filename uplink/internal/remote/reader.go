@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -93,28 +94,39 @@ func (r *EntryReader) charge(m *wire.Message, limit int, copies int64) (end func
 // noEntry precedes every entry of a cloud topic.
 var noEntry = edge.Position{Ledger: -1, Entry: -1}
 
-// tailPermits is how many messages ReadTail asks for ahead of the one that it is reading.
+// tailPermits is the default of Tail.Permits.
 const tailPermits = 100
 
-// ReadTail passes the entries of a cloud topic to visit, from position from (inclusive; zero for
-// the earliest) to the entry that was last when the call began, or until visit returns false. entry
+// Tail describes what ReadTail reads.
+type Tail struct {
+	Topic string
+	From  edge.Position // inclusive; zero for the earliest entry
+	// Subscription begins the name of the subscription, because the cloud may require a prefix. The default is "wayside".
+	Subscription string
+	// Permits is how many messages are requested ahead, or 0 for the default.
+	Permits uint32
+}
+
+// ReadTail passes the entries of a cloud topic to visit, from tail.From
+// to the entry that was last when the call began, or until visit returns false. entry
 // is valid only during the call. It uses a non-durable subscription on a separate connection.
-func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string, from edge.Position, visit func(at edge.Position, entry []byte) bool) error {
+func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, tail Tail, visit func(at edge.Position, entry []byte) bool) error {
 	brokers, err := p.OpenBrokerSet(ctx)
 	if err != nil {
 		return err
 	}
 	defer brokers.Close()
-	conn, err := brokers.Lookup(topic)
+	conn, err := brokers.Lookup(tail.Topic)
 	if err != nil {
 		return err
 	}
-	end, err := openReader(conn, topic, from)
+	end, err := openReader(conn, tail)
 	if err != nil {
 		return err
 	}
-	for at, used := noEntry, uint32(tailPermits); at.Less(end); {
-		if used >= tailPermits/2 {
+	permits := cmp.Or(tail.Permits, tailPermits)
+	for at, used := noEntry, permits; at.Less(end); {
+		if used >= permits/2 {
 			if err := conn.Send(&pulsarpb.CommandFlow{ConsumerId: proto.Uint64(0), MessagePermits: &used}); err != nil {
 				return err
 			}
@@ -125,7 +137,7 @@ func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string,
 			return err
 		}
 		if cmd.GetType() != pulsarpb.BaseCommand_MESSAGE {
-			return fmt.Errorf("received %v while reading %s", cmd.GetType(), topic)
+			return fmt.Errorf("received %v while reading %s", cmd.GetType(), tail.Topic)
 		}
 		entry, lease, err := entries.Read(ctx, conn)
 		if err != nil {
@@ -143,14 +155,14 @@ func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string,
 
 // openReader subscribes as consumer 0 and returns the position of the last entry that it will
 // receive, or noEntry if there is none.
-func openReader(conn *Conn, topic string, from edge.Position) (end edge.Position, err error) {
-	if from == (edge.Position{}) {
-		from = noEntry
-	}
+func openReader(conn *Conn, tail Tail) (end edge.Position, err error) {
+	from := cmp.Or(tail.From, noEntry)
+	name := cmp.Or(tail.Subscription, "wayside") + "-readback-" + rand.Text()
+
 	// With a batch index, the broker starts at the entry itself instead of after it.
 	start := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(from.Ledger)), EntryId: proto.Uint64(uint64(from.Entry)), BatchIndex: proto.Int32(0)}
 	_, err = conn.Request(&pulsarpb.CommandSubscribe{
-		Topic: &topic, Subscription: proto.String("wayside-readback-" + rand.Text()), SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
+		Topic: &tail.Topic, Subscription: &name, SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
 		ConsumerId: proto.Uint64(0), RequestId: conn.RequestID(), ConsumerName: proto.String("wayside"),
 		Durable: proto.Bool(false), StartMessageId: start,
 	}, pulsarpb.BaseCommand_SUCCESS)

@@ -243,19 +243,39 @@ type Opened struct {
 	Subscription string
 	// Positions maps the cloud topic, or each of its partitions, to an entry up to which all are stored or skipped.
 	Positions map[string]edge.Position
+	Cluster   Cluster
 }
 
-// Encode returns the stored form: the subscription, and the positions as JSON on a second line.
+// Cluster identifies the cluster that a downlink's positions and message IDs belong to.
+type Cluster struct {
+	// URL is the service URL under which it was last reached.
+	URL string
+	// Name is part of the local producer names. It derives from the first URL, and outlasts edits of that.
+	Name string
+	// Samples has the newest received entry of each partition, by its number from 0.
+	Samples map[int]Sample
+}
+
+// Sample describes an entry of a cloud topic. No other cluster has the same bytes at the same position.
+type Sample struct {
+	At  edge.Position
+	Sum uint64
+}
+
+// Encode returns the stored form: a line each for the subscription, the positions and the cluster.
 func (o Opened) Encode() []byte {
 	positions, _ := json.Marshal(o.Positions) // strings and numbers cannot fail
-	return append([]byte(o.Subscription+"\n"), positions...)
+	cluster, _ := json.Marshal(o.Cluster)
+	return fmt.Appendf(nil, "%s\n%s\n%s", o.Subscription, positions, cluster)
 }
 
-// DecodeOpened reverses Opened.Encode. Positions that are missing or damaged are left out.
+// DecodeOpened reverses Opened.Encode. Lines that are missing or damaged are left out.
 func DecodeOpened(value []byte) (o Opened) {
-	subscription, positions, _ := strings.Cut(string(value), "\n")
+	subscription, rest, _ := strings.Cut(string(value), "\n")
+	positions, cluster, _ := strings.Cut(rest, "\n")
 	o.Subscription = subscription
 	_ = json.Unmarshal([]byte(positions), &o.Positions)
+	_ = json.Unmarshal([]byte(cluster), &o.Cluster)
 	return o
 }
 
