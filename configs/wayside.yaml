@@ -273,6 +273,9 @@ uplink:
   # most one of the methods in uplink.auth. Their files are read for each connection, so they can be replaced in place.
   # If a file is missing or invalid, the previous credentials stay in use and status reports it.
   url: ""
+  # Name of one of the cloud's advertisedListeners. Set it if the cloud's brokers advertise an address by default that
+  # this gateway cannot use. If empty, the cloud chooses.
+  listener_name: ""
   auth:
     # Token for the cloud, as ${NAME} to read it from an environment variable. Do not write the token itself here.
     token: ""

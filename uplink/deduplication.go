@@ -42,10 +42,10 @@ func (f *forwarder) checkDeduplication() {
 }
 
 // reportDeduplication publishes what the tracker has concluded from a new producer. before is its state until then.
-func (f *forwarder) reportDeduplication(before *progress.State, remembered bool) {
-	if remembered || f.progress.KeepsForgetting() {
+func (f *forwarder) reportDeduplication(before *progress.State) {
+	if f.progress.Deduplicates() || f.progress.KeepsForgetting() {
 		target, _ := edge.ParseTopicName(f.progress.Target) // the producer is open on it
-		finding := dedupFinding{namespace: target.NamespaceName(), off: !remembered, at: time.Now()}
+		finding := dedupFinding{namespace: target.NamespaceName(), off: f.progress.KeepsForgetting(), at: time.Now()}
 		f.reporter.update(func(s *snapshot) { s.dedup = finding })
 	}
 
@@ -70,7 +70,7 @@ func (s *Status) addDeduplication(problems *edge.Problems) {
 	namespaces := slices.Sorted(maps.Keys(latest))
 	for _, namespace := range namespaces[:min(len(namespaces), maxReasons)] {
 		problems.Add("uplink_no_deduplication", edge.SeverityWarning,
-			"the cloud namespace %s does not deduplicate, so messages can arrive twice after an outage; "+
-				"run pulsar-admin namespaces set-deduplication %[1]s --enable", namespace)
+			"the cloud namespace %s forgets what it has confirmed, so messages can arrive twice after an outage; "+
+				"turn deduplication on with pulsar-admin namespaces set-deduplication %[1]s --enable", namespace)
 	}
 }

@@ -40,6 +40,7 @@ type fakeCloud struct {
 	deny           string                        // error for CONNECT, in which {data} is the auth data; "" accepts
 	owners         map[string]string             // URL returned by lookups, by topic
 	writeOnly      bool                          // subscriptions are refused
+	noDedup        bool                          // sequence IDs are not remembered
 	failedReads    int                           // the number of subscriptions that fail next
 	busyName       string                        // a producer name that another client holds
 	partitions     uint32
@@ -402,7 +403,9 @@ func (c *fakeConn) storeLocked(topic, producer string, entry []byte, sequence in
 	if high, ok := t.highest[producer]; ok && sequence <= high {
 		return false, nil
 	}
-	t.highest[producer] = sequence
+	if !c.noDedup {
+		t.highest[producer] = sequence
+	}
 	m, err := wire.ParseMessage(entry)
 	if err != nil {
 		return false, err

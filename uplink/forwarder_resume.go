@@ -22,9 +22,11 @@ func (f *forwarder) resume(next *head) {
 	offline, known := f.link.broker.Clock().Since(f.progress.LastContact)
 	expired := !known || offline >= f.link.opts.DedupWindow
 
-	before := f.progress.State
+	before := f.progress
 	step := f.progress.Opened(next.run, next.index, highest, expired)
-	f.reportDeduplication(&before, highest >= 0)
+	if highest >= 0 || before.ShouldBeKnown(next.run, expired) {
+		f.reportDeduplication(&before.State)
+	}
 
 	resumed := true
 	switch step {

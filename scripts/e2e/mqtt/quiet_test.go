@@ -354,7 +354,8 @@ func TestBuiltChangedCloudTokenIsTriedAtOnce(t *testing.T) {
 
 	s.newKey("wrong-too.key")
 	s.installToken("wrong-too.key")
-	s.run("reload")
+	reload = harness.Run(t, "reload", "-c", filepath.Join(s.dir, "wayside.yaml"))
+	reload.Want(t, harness.ExitFailed, "reloaded", "credentials refused")
 	s.installToken("token.key")
 	harness.Eventually(t, "the periodic check", func() bool { return len(s.warnings()) == 0 })
 	want(t, "a reload after the periodic check", s.run("reload"),

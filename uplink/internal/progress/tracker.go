@@ -131,7 +131,7 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 	if highest >= 0 {
 		t.dedup = dedupOn
 		t.Unproven = 0
-	} else if t.known && t.knownRun == run && !expired {
+	} else if t.ShouldBeKnown(run, expired) {
 		t.onForgotten()
 	}
 	t.known, t.knownRun = highest >= 0, run
@@ -147,6 +147,11 @@ func (t *Tracker) Opened(run, index uint64, highest int64, expired bool) Step {
 	}
 	t.Resumed(run, -1)
 	return Proceed
+}
+
+// ShouldBeKnown reports whether a cloud that deduplicates still has an ID for the name of a run. See Opened for expired.
+func (t *Tracker) ShouldBeKnown(run uint64, expired bool) bool {
+	return t.known && t.knownRun == run && !expired
 }
 
 // onForgotten records that the cloud does not know a name that it has recently confirmed.

@@ -132,7 +132,6 @@ func TestDownlinkValidation(t *testing.T) {
 		name  string
 		d     []Downlink
 		route []Route
-		self  string
 		want  []string // one fragment per error
 	}{
 		{name: "short", d: []Downlink{{From: "a"}}},
@@ -153,7 +152,7 @@ func TestDownlinkValidation(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = table.addDownlinks(c.d, c.self != "")
+		err = table.addDownlinks(c.d)
 		if err == nil && len(c.want) > 0 || err != nil && len(strings.Split(err.Error(), "\n")) != len(c.want) {
 			t.Errorf("%s: %v", c.name, err)
 			continue
@@ -165,7 +164,7 @@ func TestDownlinkValidation(t *testing.T) {
 		}
 	}
 	table, _ := Parse("edge-1", nil, nil)
-	if err := table.addDownlinks([]Downlink{{From: "x/y/a", To: "{edge}-{topic}"}}, false); err != nil {
+	if err := table.addDownlinks([]Downlink{{From: "x/y/a", To: "{edge}-{topic}"}}); err != nil {
 		t.Fatal(err)
 	}
 	d := table.Downlinks[0]

@@ -357,7 +357,9 @@ func (m *healthMonitor) save() error {
 var outageCodes = []string{"uplink_offline", "uplink_refused", "uplink_stalled"}
 
 // monitoredCodes are the conditions that conditionLog logs. All others are logged where they arise.
-var monitoredCodes = slices.Concat(outageCodes, []string{"quota_exceeded", "disk_full", "data_dir_misplaced", "auth_off"})
+var monitoredCodes = slices.Concat(outageCodes, []string{
+	"quota_exceeded", "disk_full", "data_dir_misplaced", "auth_off", "uplink_no_deduplication",
+})
 
 // maxLoggedCauses bounds the warnings for one uninterrupted condition whose cause keeps changing.
 const maxLoggedCauses = 8
