@@ -23,24 +23,21 @@ const oversize = 600_000
 func narrowPath() linkShape { return linkShape{kbits: 64, rtt: 100 * time.Millisecond} }
 
 // startRemoteMQTTSite starts a site that forwards home/# to the cloud topic of in-0, and has a route for meter-*.
-// publish sends a numbered MQTT message of the given size.
+// publish sends a numbered MQTT message of the given size, without waiting for its acknowledgement.
 func startRemoteMQTTSite(t *testing.T, shape linkShape) (s *remoteSite, publish func(name string, size int)) {
 	address := harness.FreeAddr()
 	s = startRemoteSite(t, shape, cloudWithTLS, 0, "listen.mqtt="+address,
 		`uplink.routes=[{mqtt: "home/#", to: "{edge}-in-0"}, {from: "meter-*", to: "{edge}-{topic}", compression: zstd}]`)
 	s.path.forward(nil, address, s.path.device, address)
 
-	await := func(token paho.Token) {
-		if !token.WaitTimeout(time.Minute) || token.Error() != nil {
-			t.Fatalf("no MQTT acknowledgement: %v", token.Error())
-		}
-	}
 	client := paho.NewClient(paho.NewClientOptions().AddBroker("tcp://" + address))
-	await(client.Connect())
+	connected := client.Connect()
+	connected.Wait()
+	harness.Must(t, connected.Error())
 	t.Cleanup(func() { client.Disconnect(0) })
 
 	return s, func(name string, size int) {
-		await(client.Publish(name, 1, false, fmt.Sprintf("%-*d", size, s.published["in-0"])))
+		client.Publish(name, 1, false, fmt.Sprintf("%-*d", size, s.published["in-0"]))
 		s.published["in-0"]++
 	}
 }
@@ -99,8 +96,12 @@ func TestSlowLinkKeepsUpBesideQuietTopics(t *testing.T) {
 	}
 	s.await("connecting", 2*time.Minute, func() bool { return s.sent("meter-") == len(meters) })
 
+	var backlogs []float64
 	began := time.Now()
 	for i := range readings {
+		if i%300 == 0 {
+			backlogs = append(backlogs, float64(s.UplinkStatus().Backlog))
+		}
 		time.Sleep(time.Until(began.Add(time.Duration(i) * 10 * time.Millisecond)))
 		publish("home/boiler", 100)
 		if i%10 == 0 {
@@ -109,11 +110,12 @@ func TestSlowLinkKeepsUpBesideQuietTopics(t *testing.T) {
 		}
 	}
 
-	backlog := s.UplinkStatus().Backlog
-	t.Logf("the backlog is %d after %d readings in %v", backlog, readings, time.Since(began))
-	if backlog > readings/10 {
+	t.Logf("the backlog, every 3 seconds: %v", backlogs)
+	if lastThird := backlogs[len(backlogs)*2/3:]; harness.Median(lastThird) > readings/10 {
 		t.Error("the uplink does not keep up")
 	}
+
+	s.await("the last reading", 3*time.Minute, func() bool { return int(s.UplinkStatus().Sent)-s.sent("meter-") >= readings })
 	s.verify()
 }
 
@@ -138,7 +140,7 @@ func TestSlowLinkDeadLettersPicturesAndForwardsReadings(t *testing.T) {
 
 	// A retry on the slow link fails with the cause, and leaves the link to the readings.
 	var page api.DeadLetterPage
-	s.GetJSON(t, api.Path+"/dlq", &page)
+	s.GetJSON(t, api.Path+"/dlq?n=1", &page)
 	request := strings.NewReader(fmt.Sprintf(`{"ids": [%q]}`, page.Messages[0].ID))
 	response, err := http.Post(s.AdminURL+api.Path+"/dlq/retry", "application/json", request)
 	harness.Must(t, err)

@@ -124,9 +124,6 @@ func (p *Pool) connect(ctx context.Context, o dialOptions) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if o.singleSYN {
-		clearUserTimeout(conn)
-	}
 	if o.onProgress == nil {
 		o.onProgress = func() {}
 	}
@@ -151,6 +148,9 @@ func (p *Pool) connect(ctx context.Context, o dialOptions) (net.Conn, error) {
 	return secure, nil
 }
 
+// singleSYNTimeout expires before the kernel repeats a SYN, which it does after a second (RFC 6298, section 2.1).
+const singleSYNTimeout = 900 * time.Millisecond
+
 // dialTCP looks up the name and opens a TCP connection, or a tunnel through the HTTP proxy.
 func (p *Pool) dialTCP(ctx context.Context, o dialOptions, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -160,8 +160,8 @@ func (p *Pool) dialTCP(ctx context.Context, o dialOptions, timeout time.Duration
 			// The option also limits what the peer sends. Without it, the attempt is an ordinary one.
 			_ = socket.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, smallSegment) })
 		}
-		if o.singleSYN {
-			setUserTimeout(socket, singleSYNTimeout)
+		if o.singleSYN && p.cfg.Auth.Proxy == nil { // a tunnel takes several round trips
+			time.AfterFunc(singleSYNTimeout, cancel) // it starts here to exclude the name lookup
 		}
 		return p.meter.Track(network, address, socket)
 	}}

@@ -3,7 +3,6 @@ package remote
 import (
 	"net"
 	"reflect"
-	"syscall"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
@@ -37,30 +36,13 @@ func socketOf(conn net.Conn) *net.TCPConn {
 	}
 }
 
-// singleSYNTimeout expires before the kernel repeats a SYN, which it does after a second (RFC 6298, section 2.1).
-const singleSYNTimeout = 900 * time.Millisecond
-
-// setUserTimeout limits how long a SYN or data may stay unacknowledged. Unlike the timeout of a dial, that excludes
-// the name lookup. 0 restores the default. It ignores errors, because the option only saves traffic.
-func setUserTimeout(socket syscall.RawConn, d time.Duration) {
-	_ = socket.Control(func(fd uintptr) {
-		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
-	})
-}
-
-// clearUserTimeout undoes setUserTimeout on a TCP connection.
-func clearUserTimeout(conn net.Conn) {
-	if socket, err := socketOf(conn).SyscallConn(); err == nil {
-		setUserTimeout(socket, 0)
-	}
-}
-
 // socketState is the kernel's view of the sending side of a connection.
 type socketState struct {
-	acked      int64  // bytes that the peer has acknowledged since the connection was opened
-	delivered  uint32 // segments, including those that have arrived after a lost one; 0 before Linux 4.18
-	queued     int    // bytes that are written, and not yet acknowledged
-	packetSize int    // the MTU of the path
+	acked      int64         // bytes that the peer has acknowledged since the connection was opened
+	delivered  uint32        // segments, including those that have arrived after a lost one; 0 before Linux 4.18
+	queued     int           // bytes that are written, and not yet acknowledged
+	packetSize int           // the MTU of the path
+	roundTrip  time.Duration // smoothed, including the time in queues
 }
 
 // readSocketState returns false if the socket is closed.
@@ -75,6 +57,7 @@ func readSocketState(socket *net.TCPConn) (s socketState, ok bool) {
 			return
 		}
 		s = socketState{acked: int64(info.Bytes_acked), delivered: info.Delivered, packetSize: int(info.Pmtu)}
+		s.roundTrip = time.Duration(info.Rtt) * time.Microsecond
 		s.queued, err = unix.IoctlGetInt(int(fd), unix.SIOCOUTQ)
 		ok = err == nil
 	})

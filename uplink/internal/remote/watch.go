@@ -17,6 +17,8 @@ const (
 	checksPerTimeout = 20
 	// smallestBatches is more than the bytes that are in flight when the batches are as small as they get.
 	smallestBatches = 4 << 10
+	// lossRoundTrips is how many round trips TCP may need to recover from a lost packet.
+	lossRoundTrips = 3
 	// slowestRate is the rate in bytes per second that a send allows for after a proxy may have buffered it.
 	slowestRate = 1 << 10
 )
@@ -43,12 +45,12 @@ type sendWatch struct {
 	size  int64 // of the frame, in bytes
 	lone  bool  // the frame has one message, so it cannot be made smaller
 
-	mu           sync.Mutex // guards the rest until the watch is stopped
-	timer        *time.Timer
-	first, last  socketState
-	end          int64         // once this many bytes are acknowledged, so is the frame; 0 before the first check
-	progressAt   time.Time     // when the frame last came closer to the peer
-	longestStall time.Duration // the longest time without progress that a check has seen
+	mu          sync.Mutex // guards the rest until the watch is stopped
+	timer       *time.Timer
+	first, last socketState
+	end         int64     // once this many bytes are acknowledged, so is the frame; 0 before the first check
+	progressAt  time.Time // when the frame last came closer to the peer
+	stalled     bool      // the link has been silent for longer than a lost packet explains
 }
 
 // start checks the send at intervals until it fails or stop is called. A prompt send costs only a timer.
@@ -93,7 +95,9 @@ func (w *sendWatch) check() bool {
 	}
 	w.last = state
 	timeout, silence := pool.cfg.ReceiptTimeout, now.Sub(w.progressAt)
-	w.longestStall = max(w.longestStall, silence)
+	if silence >= max(timeout/2, lossRoundTrips*state.roundTrip) {
+		w.stalled = true
+	}
 	if now.Sub(w.began) < timeout {
 		return true
 	}
@@ -162,7 +166,7 @@ func (w *sendWatch) tooSlow() error {
 	carried := w.last.acked - w.first.acked
 	indivisible := w.lone && w.size > smallestBatches
 	unfinished := w.inTransit() && carried < w.size // if the link has carried more, it has waited behind another frame
-	steady := carried > 0 && w.longestStall < w.pr.client.pool.cfg.ReceiptTimeout/2
+	steady := carried > 0 && !w.stalled
 
 	if indivisible && unfinished && steady {
 		return &TooSlowError{Size: w.size - datacap.FrameCost, Carried: carried, Took: time.Since(w.began)}

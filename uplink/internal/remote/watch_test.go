@@ -16,7 +16,7 @@ func TestOnlySteadyProgressBlamesTheMessage(t *testing.T) {
 	for name, change := range map[string]func(*sendWatch){
 		"steady":                  func(*sendWatch) {},
 		"a silent link":           func(w *sendWatch) { w.last.acked = 0 },
-		"an interruption":         func(w *sendWatch) { w.longestStall = 12 * time.Second },
+		"an interruption":         func(w *sendWatch) { w.stalled = true },
 		"an early reset":          func(w *sendWatch) { w.began = time.Now().Add(-21 * time.Second) },
 		"a batch":                 func(w *sendWatch) { w.lone = false },
 		"behind a larger message": func(w *sendWatch) { w.size = 100_000 },
