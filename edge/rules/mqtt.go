@@ -53,10 +53,28 @@ func resolve(r engine.Rule, layout *pattern.Layout) (engine.Rule, error) {
 
 // resultNames returns an MQTT filter that matches the key of each result of r, or "" if it can be any.
 func resultNames(r *engine.Rule) string {
-	if before, _, found := strings.Cut(r.ToMQTT, keyPlaceholder); found {
-		return before[:strings.LastIndexByte(before, '/')+1] + "#" // a key can have several levels
+	keys := "#"
+	if r.MQTT != "" && r.Key == "" { // a result keeps the key that the filter has selected
+		keys = r.MQTT
 	}
-	return r.ToMQTT
+
+	// "a/#" also matches "a". Text that directly follows the key would extend that level.
+	_, after, _ := strings.Cut(r.ToMQTT, keyPlaceholder)
+	if after != "" && after[0] != '/' {
+		keys = strings.Replace(keys, "/#", "#", 1)
+	}
+
+	levels := strings.Split(strings.ReplaceAll(r.ToMQTT, keyPlaceholder, keys), "/")
+	for i, level := range levels {
+		if strings.Contains(level, "#") {
+			return strings.Join(append(levels[:i], "#"), "/")
+		}
+		if strings.Contains(level, "+") {
+			levels[i] = "+"
+		}
+	}
+
+	return strings.Join(levels, "/")
 }
 
 // ResultKey returns the key under which r stores a result that the engine has given a key.

@@ -147,7 +147,7 @@ func checkLoops(all []*rule) error {
 			if path := pathTo(r, all, r, s, map[*rule]bool{}); path != nil {
 				field, advice := streamFields[s], "write to a topic that its from cannot match, for example in another namespace"
 				if r.MQTT != "" {
-					advice = "set to_mqtt to a topic that its mqtt filter cannot match, where {key} counts as #"
+					advice = "set to_mqtt to a topic that its mqtt filter cannot match; a {key} that the rule computes counts as #"
 				}
 				if r.names(s) != "" {
 					field = "to_mqtt"

@@ -49,3 +49,23 @@ func TestValidateNamesTheRuleAndField(t *testing.T) {
 		}
 	}
 }
+
+func TestResultNamesFollowTheFilter(t *testing.T) {
+	t.Parallel()
+
+	for _, c := range []struct{ mqtt, key, toMQTT, want string }{
+		{"home/+/celsius", "", "{key}/fahrenheit", "home/+/celsius/fahrenheit"},
+		{"home/+/celsius", "", "{key}-avg", "home/+/celsius-avg"},
+		{"+/a/+", "", "x{key}y", "+/a/+"},
+		{"home/#", "", "out/{key}/avg", "out/home/#"},
+		{"home/a/#", "", "{key}-avg", "home/#"},
+		{"home/+", "value.id", "out/{key}/avg", "out/#"},
+		{"", "", "out/x{key}", "out/#"},
+		{"home/#", "", "relay", "relay"},
+		{"home/#", "", "", ""},
+	} {
+		if got := resultNames(&engine.Rule{MQTT: c.mqtt, Key: c.key, ToMQTT: c.toMQTT}); got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}

@@ -162,7 +162,7 @@ func TestErrorsOfTheMQTTKeyGiveAdvice(t *testing.T) {
 		{on + "rules: [{name: r, from: a/+/c, to: t}]", "2:25", `write mqtt: "a/+/c" instead`},
 		{on + "rules: [{name: r, mqtt: a, to: cmnd/relay}]", "2:32", `write to_mqtt: "cmnd/relay" instead`},
 		{on + "rules: [{name: r, mqtt: a/#, to_mqtt: a/b}]", "2:39", "in a loop (r -> r)"},
-		{on + "rules: [{name: r, mqtt: a/+/c, to_mqtt: \"a/{key}\"}]", "2:", "in a loop"},
+		{on + "rules: [{name: r, mqtt: a/+/c, key: value.id, to_mqtt: \"a/{key}\"}]", "2:", "in a loop"},
 		{on + "rules: [{name: r, mqtt: a, to_mqtt: b}, {name: s, mqtt: b, to_mqtt: a}]", "2:37", "(r -> s -> r)"},
 		{on + "rules: [{name: r, mqtt: a, to: mqtt}]", "2:32", "set to_mqtt"},
 		{"uplink:\n  url: pulsar://cloud\n  downlinks: [{from: commands, to: mqtt}]", "3:15", "requires an MQTT listener"},
