@@ -1,6 +1,10 @@
 package clock
 
-import "wayside/edge"
+import (
+	"time"
+
+	"wayside/edge"
+)
 
 // bootRecord is the wall-clock time of a boot, derived from a trusted clock.
 type bootRecord struct {
@@ -48,4 +52,9 @@ func correctedReceiveTime(earlier []bootRecord, meta *edge.EntryMetadata) int64 
 		}
 	}
 	return meta.ReceiveTime
+}
+
+// Since is like Age, for an instant.
+func (s *Snapshot) Since(t Timestamp) time.Duration {
+	return milliseconds(s.Age(&edge.EntryMetadata{ReceiveTime: t.Wall, ReceiveMono: t.Up, Boot: t.Boot}))
 }

@@ -105,6 +105,7 @@ func (s *Server) maintain(updateSystemTopics bool) {
 		c.closeIfBlockedLocked()
 	}
 	s.loader.maintainLocked(evicted)
+	s.correctTimersLocked()
 	if updateSystemTopics {
 		s.updateSystemTopicsLocked()
 	}

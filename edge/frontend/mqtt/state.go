@@ -265,22 +265,46 @@ func (s *Server) resumeTimers() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.relinkLocked()
+
+	now := s.broker.Clock().Snapshot()
 	for _, sess := range s.sessions.persistent {
-		elapsed, known := s.broker.Clock().Since(sess.disconnectedAt)
 		if sess.disconnectedAt == (clock.Timestamp{}) {
-			sess.disconnectedAt, known = s.broker.Clock().Now(), false
+			sess.disconnectedAt = s.broker.Clock().Now()
 			sess.saveLocked()
 		}
-		if !known { // nothing expires early
-			elapsed = 0
-		}
-		if sess.expiry > elapsed {
-			sess.startTimersLocked(elapsed)
-		} else {
-			sess.countDropLocked(dropSessionEnded, sess.queue.backlog())
-			sess.endLocked()
-		}
+		sess.restartTimersLocked(now.Since(sess.disconnectedAt))
 	}
+
 	s.state.Flush(nil)
 	return nil
+}
+
+// correctTimersLocked shortens the timers of the sessions that were disconnected before this boot. Their age is only
+// a lower bound until the clock is set and trusted, which can be long after the start.
+func (s *Server) correctTimersLocked() {
+	boot := s.broker.Clock().Now().Boot
+	now := s.broker.Clock().Snapshot()
+
+	for _, sess := range s.sessions.persistent {
+		if sess.expiryTimer == nil || sess.disconnectedAt.Boot == boot {
+			continue
+		}
+
+		assumed := sess.expiry - time.Until(sess.expiresAt)
+		if elapsed := now.Since(sess.disconnectedAt); elapsed > assumed+maintenanceInterval {
+			sess.restartTimersLocked(elapsed)
+		}
+	}
+}
+
+// restartTimersLocked replaces the timers of a session that has been disconnected for elapsed, or ends it if it has expired.
+func (sess *session) restartTimersLocked(elapsed time.Duration) {
+	if elapsed >= sess.expiry {
+		sess.countDropLocked(dropSessionEnded, sess.queue.backlog())
+		sess.endLocked()
+		return
+	}
+
+	sess.stopTimers()
+	sess.startTimersLocked(elapsed)
 }
