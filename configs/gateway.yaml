@@ -7,8 +7,9 @@ edge:
 storage:
   path: /var/lib/wayside
   # Several days of backlog on a 16 GB card.
-  quota: 4GiB
-  file_limit: 8GiB
+  quota: 2GiB
+  # If an outage lasts longer, the oldest messages are lost, and the site keeps running.
+  when_full: drop-oldest
   # Collect readings for up to this long before each sync, to reduce flash wear. Receipts are delayed too.
   commit_delay: 200ms
 

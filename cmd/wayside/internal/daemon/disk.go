@@ -69,6 +69,14 @@ func (b bufferSpace) addProblems(l *edge.Problems, dir *host.DataDir) {
 	}
 }
 
+// addShortage warns of a disk that is too small for a store whose files take used bytes, unless l has a problem with the disk.
+func addShortage(l *edge.Problems, dir *host.DataDir, used int64) {
+	reported := hasProblem(*l, "disk_full") || hasProblem(*l, "disk_nearly_full")
+	if text := dir.Shortage(used); text != "" && !reported {
+		l.Add("disk_nearly_full", edge.SeverityWarning, "%s", text)
+	}
+}
+
 func hasProblem(l edge.Problems, code string) bool {
 	return slices.ContainsFunc(l, func(p edge.Problem) bool { return p.Code == code })
 }

@@ -36,7 +36,9 @@ func (s *server) uplinkSnapshot() *uplink.Status {
 func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	problems := s.broker.Health()
 	dir := s.currentDataDir()
-	measureBuffer(new(s.store.Stats())).addProblems(&problems, &dir)
+	store := s.store.Stats()
+	measureBuffer(&store).addProblems(&problems, &dir)
+	addShortage(&problems, &dir, store.FileBytes)
 	s.wear.addProblems(&problems, new(s.dataDirStatus()))
 	s.nameHolders(problems)
 	problems = append(problems, s.dataDir.Problems()...)

@@ -65,6 +65,11 @@ func (s *server) logDataDir() {
 	for _, w := range s.dataDir.Warnings() {
 		s.log.Warn(w, "path", s.dataDir.Path)
 	}
+
+	dir := s.currentDataDir()
+	if text := dir.Shortage(s.store.Stats().FileBytes); text != "" {
+		s.log.Warn(text, "path", dir.Path)
+	}
 }
 
 // resolveEdgeID sets the edge ID from the configuration or the store.

@@ -99,6 +99,8 @@ func (d *doctor) checkSpace(dir *host.DataDir) {
 	switch {
 	case dir.Free+used < d.Storage.Quota:
 		d.report(Warn, "space", text, "lower storage.quota or free some space; producers block when the disk is full")
+	case dir.Shortage(used) != "":
+		d.report(Warn, "space", text, dir.Shortage(used))
 	case dir.Free+used < limit:
 		d.report(Note, "space", text, "set storage.file_limit to the available space")
 	default:

@@ -19,6 +19,7 @@ import (
 	"wayside/boltstore/fsck"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
+	"wayside/edge/units"
 )
 
 // HistoryFile is the name of the history in the data directory. The store ignores it.
@@ -412,4 +413,18 @@ func chownFile(name string, uid, gid int) error {
 		return fmt.Errorf("cannot change the owner of %s: it has %d hard links", name, st.Nlink)
 	}
 	return f.Chown(uid, gid)
+}
+
+// minRoom is the least disk space, in bytes, with which the store keeps all topics working under any load.
+const minRoom = 256 << 20
+
+// Shortage returns a warning if the disk has too little room for a store whose files take used bytes, and otherwise "".
+func (d *DataDir) Shortage(used int64) string {
+	room := d.Free + used
+	if d.Capacity == 0 || room >= minRoom {
+		return ""
+	}
+
+	return fmt.Sprintf("the disk is short of space: it has room for %s of data, and the broker needs %s; "+
+		"free disk space, or move storage.path to a larger disk", units.HumanBytes(room), units.FormatSize(minRoom))
 }

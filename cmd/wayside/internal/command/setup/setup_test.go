@@ -17,7 +17,7 @@ const mib, gib = 1 << 20, 1 << 30
 
 func TestSizesFollowTheMachine(t *testing.T) {
 	for _, c := range []struct{ free, used, want int64 }{
-		{12 * gib, 0, 2 * gib}, {1000 * gib, 0, 16 * gib}, {0, 0, 32 * mib}, {100 * mib, 3 * gib, 3 * gib},
+		{12*gib + mib, 0, 1536 * mib}, {1000 * gib, 0, 16 * gib}, {0, 0, 32 * mib}, {100 * mib, 3 * gib, 3 * gib},
 	} {
 		if got := quotaFor(c.free, c.used); got != c.want {
 			t.Errorf("quotaFor(%d, %d) = %d, want %d", c.free, c.used, got, c.want)
