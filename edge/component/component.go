@@ -101,6 +101,9 @@ type Hooks struct {
 	// DescribeHolder returns a sentence that names a holder of disk space and says how to free the space. It
 	// returns "" if the holder is not the component's.
 	DescribeHolder func(broker.Holder) string
+	// DescribeStopped returns a sentence that names what a full store or quota has stopped in the component, or "".
+	// It is called only after Start.
+	DescribeStopped func() string
 	// MQTTTopics returns the topics that store the messages of an MQTT name or filter, which may be invalid, and
 	// whether some are not stored. At most one component sets it.
 	MQTTTopics func(filter string) (topics []edge.TopicName, unstored bool)

@@ -24,6 +24,7 @@ type Site struct {
 	HasDefaults    bool  // auth.default_permissions is not empty
 	HasPasswords   bool  // authentication is on, with a password file
 	StorageQuota   int64 // bytes
+	DropsOldest    bool  // storage.when_full is drop-oldest
 	MaxMessageSize int   // bytes
 	UplinkEnabled  bool
 	Routes         Routes
@@ -39,6 +40,8 @@ type Site struct {
 type Routes interface {
 	// Forwards reports whether a route with from matches the topic.
 	Forwards(edge.TopicName) bool
+	// Patterns returns the value of from of each route that has one.
+	Patterns() []string
 	// Selects reports whether a route with mqtt selects an MQTT topic name.
 	Selects(name string) bool
 	// MQTTFilters returns the filters of the routes with mqtt, each with the exceptions that all its routes have.
@@ -60,6 +63,8 @@ type Checker interface {
 	Advertised(key, address, advice string)
 	// Note reports a fact to doctor. With advice, it is something that the user may want to change.
 	Note(message, advice string)
+	// Caution is like Note, for a consequence of a key that the user may not expect. wayside config check prints it too.
+	Caution(key, message, advice string)
 }
 
 // Env holds the resources that the daemon shares with its components. Its fields do not change after Start.

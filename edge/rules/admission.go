@@ -21,22 +21,30 @@ type destination struct {
 // targets of the rules that select a message, and all that the outputs of those rules reach in turn.
 func (m *Manager) Queues(routes broker.QueuesFunc) broker.QueuesFunc {
 	return func(source edge.TopicName, key string, hasKey bool) (queues []edge.TopicName) {
-		reached := []destination{{source, key}}
-		for i := 0; i < len(reached); i++ { // checkLoops keeps it finite
-			from := reached[i]
+		for _, from := range reach(*m.current.Load(), destination{source, key}, hasKey) {
 			for _, queue := range append(routes(from.topic, from.key, hasKey), from.topic) {
 				if queue != source && !slices.Contains(queues, queue) {
 					queues = append(queues, queue)
 				}
 			}
-			for _, r := range *m.current.Load() {
-				if r.matches(from.topic) && (!hasKey || Selects(&r.Rule, from.key)) {
-					reached = r.appendDestinations(reached, from, hasKey)
-				}
-			}
 		}
 		return queues
 	}
+}
+
+// reach returns the destination of a message, followed by those of all outputs that rules derive from it.
+func reach(rules []*rule, start destination, hasKey bool) []destination {
+	reached := []destination{start}
+	for i := 0; i < len(reached); i++ { // checkLoops keeps it finite
+		from := reached[i]
+		for _, r := range rules {
+			if r.matches(from.topic) && (!hasKey || Selects(&r.Rule, from.key)) {
+				reached = r.appendDestinations(reached, from, hasKey)
+			}
+		}
+	}
+
+	return reached
 }
 
 // appendDestinations appends the destinations of the outputs for a message, unless all has them. Whether a message

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"wayside/edge"
@@ -23,7 +24,8 @@ type Component struct {
 	// Rules is the value of the rules key.
 	Rules []engine.Rule
 
-	resolved []engine.Rule // Rules with the topics of their MQTT keys; set by Validate
+	resolved []engine.Rule                  // Rules with the topics of their MQTT keys; set by Validate
+	site     atomic.Pointer[component.Site] // set by Validate, and replaced by a reload
 	env      *component.Env
 	manager  *Manager
 }
@@ -104,6 +106,8 @@ func expression(p *string) setting.Value {
 // Validate compiles each rule alone, so that every invalid one is reported. It then checks them together for
 // duplicate names, and for loops, which may lead through the uplink.
 func (c *Component) Validate(site *component.Site, problems *setting.Problems) {
+	c.site.Store(site)
+
 	valid := true
 	c.resolved = make([]engine.Rule, len(c.Rules))
 	for i := range c.Rules {
@@ -138,9 +142,11 @@ func report(problems *setting.Problems, first int, err error) (ok bool) {
 func (c *Component) Open(env *component.Env) (component.Hooks, error) {
 	m, err := New(Options{Rules: c.specs(), Store: env.Store, Logger: env.Log, Copied: env.Restored})
 	c.env, c.manager = env, m
+	c.site.Store(&env.Site)
 	return component.Hooks{
 		InitialSubscriptions: m.InitialSubscriptions, SystemSubscription: m.SystemSubscription,
 		ClockChanged: m.ClockChanged, DescribeHolder: c.describeHolder, Queues: m.Queues, WritesTo: m.WritesTo,
+		DescribeStopped: c.describeStopped,
 	}, err
 }
 
@@ -185,6 +191,7 @@ func (c *Component) PrepareReload(next component.Component) (apply func() (chang
 	all, err := parseAll(next.(*Component).specs())
 	return func() (_, _ []string) {
 		c.manager.replace(all)
+		c.site.Store(next.(*Component).site.Load())
 		return nil, nil
 	}, err
 }

@@ -30,8 +30,7 @@ func checkReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(top
 		return flows
 	}
 	for i, r := range all {
-		example, _ := edge.ParseTopicName(strings.ReplaceAll(r.From, "*", "x")) // an invalid name matches no rule
-		for _, source := range slices.Concat(inputs, r.mqttSources, []edge.TopicName{example}) {
+		for _, source := range slices.Concat(inputs, r.mqttSources, []edge.TopicName{exampleTopic(r.From)}) {
 			isGoal := func(f flow) bool { return f.topic == source && r.maySelect(f.names) }
 			if path := findPath(r.targetsOf(flow{topic: source}), isGoal, next, map[flow]bool{}); path != nil {
 				err := fieldError("", fmt.Errorf("the output can return to this rule in a loop through the uplink (%s -> %s): "+

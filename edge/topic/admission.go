@@ -51,6 +51,13 @@ func (p *Producer) ExceedsQuota(key string, size int64) bool {
 	return refuses(p.topic.name) || slices.ContainsFunc(p.QueuesNearQuota(key, true, size), refuses)
 }
 
+// Refuses reports whether a quota of a topic or of one of its queues refuses even the smallest message with a key.
+// It does not block. No lock of the core may be held.
+func (env *Env) Refuses(name edge.TopicName, key string) bool {
+	refuses := func(name edge.TopicName) bool { return env.checkQueue(name, 0, edge.TopicName{}) != nil }
+	return refuses(name) || slices.ContainsFunc(env.Host.Queues(name, key, true), refuses)
+}
+
 func (env *Env) checkQueue(name edge.TopicName, size int64, drains edge.TopicName) error {
 	queue := env.Host.Loaded(name)
 	if queue == nil { // the copy loads it, and its producer keeps it loaded

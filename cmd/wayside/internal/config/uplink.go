@@ -271,6 +271,15 @@ func (r routes) Forwards(t edge.TopicName) bool    { return uplink.Forwards(r.op
 func (r routes) Reserves(t edge.TopicName) bool    { return uplink.Reserves(r.options(), t) }
 func (r routes) DownlinkTargets() []edge.TopicName { return uplink.DownlinkTargets(r.options()) }
 
+func (r routes) Patterns() (patterns []string) {
+	for _, route := range r.Uplink.Routes {
+		if route.From != "" {
+			patterns = append(patterns, route.From)
+		}
+	}
+	return patterns
+}
+
 func (r routes) ReturnsTo(t edge.TopicName, names string) []edge.TopicName {
 	return uplink.ReturnsTo(r.options(), t, names)
 }

@@ -18,6 +18,7 @@ func (c *Config) Site() *component.Site {
 		AuthEnabled: c.Auth.Enabled, HasDefaults: len(c.Auth.DefaultPermissions) > 0,
 		StorageQuota: c.Storage.Quota, MaxMessageSize: int(c.Limits.MessageSize),
 		UplinkEnabled: c.Uplink.URL != "", Routes: routes{c}, Layout: c.Layout(), ReadFile: readFile,
+		DropsOldest:  c.Storage.WhenFull == "drop-oldest",
 		HasPasswords: c.Auth.Enabled && c.Auth.PasswordFile != "",
 	}
 }

@@ -78,6 +78,8 @@ func (c *checker) report(key string, err error, paths ...string) {
 func (c *checker) File(key, name string, load func() error, _ string) { c.report(key, load(), name) }
 func (c *checker) Note(_, _ string)                                   {}
 
+func (c *checker) Caution(key, message, advice string) { c.warn(key, message+";", advice) }
+
 func (c *checker) Advertised(key, address, _ string) {
 	if net.ParseIP(config.AdvertisedHost(address)).IsUnspecified() {
 		c.warn(key, "other machines cannot connect to an unspecified address; give this machine's name, or leave it empty")

@@ -14,19 +14,38 @@ import (
 // maxNamedHolders is the number of holders that a problem names.
 const maxNamedHolders = 3
 
-// nameHolders adds to each problem about space what holds that space, and how to free it.
+// nameHolders adds to each problem about space what it has stopped, what holds that space, and how to free it.
 func (s *server) nameHolders(problems edge.Problems) {
 	if !async.IsClosed(s.componentsStarted) {
 		return // the hooks ask their components
 	}
 	for i := range problems {
 		if p := &problems[i]; component.LacksSpace(*p) {
+			s.nameStopped(p)
+
 			holders := s.broker.Holders(p.Code == "backlog_quota_exceeded")
 			for _, h := range holders[:min(len(holders), maxNamedHolders)] {
 				if h.Bytes >= holders[0].Bytes/20 {
 					p.Message += ". " + s.describeHolder(h)
 				}
 			}
+		}
+	}
+}
+
+// nameStopped adds to a problem about space what it has stopped in the components.
+func (s *server) nameStopped(p *edge.Problem) {
+	refuses := p.Severity == edge.SeverityCritical || p.Code == "backlog_quota_exceeded"
+	if !refuses {
+		return
+	}
+
+	for _, hooks := range s.hooks {
+		if hooks.DescribeStopped == nil {
+			continue
+		}
+		if text := hooks.DescribeStopped(); text != "" {
+			p.Message += ". " + truncate(text, maxProblemMessage/4) // the remedies follow
 		}
 	}
 }

@@ -104,3 +104,5 @@ func (c componentChecker) Note(message, advice string) {
 	}
 	c.doctor.report(severity, c.name, message, advice)
 }
+
+func (c componentChecker) Caution(_, message, advice string) { c.Note(message, advice) }

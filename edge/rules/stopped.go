@@ -1,0 +1,135 @@
+package rules
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"wayside/edge"
+	"wayside/edge/component"
+	"wayside/edge/pattern/filter"
+)
+
+// A rule stops when a full store holds the publishers of its input. This file finds those rules, by following
+// example messages as admission does.
+
+// Check names the rules that stop once an outage has filled the store.
+func (c *Component) Check(site *component.Site, checker component.Checker) {
+	all, err := parseAll(c.specs())
+	if err != nil || site.DropsOldest || !site.UplinkEnabled {
+		return
+	}
+
+	var topics []edge.TopicName
+	for _, from := range site.Routes.Patterns() {
+		topics = append(topics, exampleTopic(from))
+	}
+	for _, r := range all {
+		topics = append(topics, exampleTopic(r.From))
+		topics = append(topics, r.mqttSources...)
+	}
+
+	isForwarded := func(d destination) bool {
+		return site.Routes.Forwards(d.topic) || (storesName(site, d) && site.Routes.Selects(d.key))
+	}
+	if names := stoppedRules(all, site, topics, isForwarded); names != "" {
+		checker.Caution("storage.when_full",
+			"if an outage fills the store, these rules stop, because their input is no longer accepted: "+names,
+			"set storage.when_full to drop-oldest to keep them running")
+	}
+}
+
+// describeStopped implements component.Hooks.DescribeStopped.
+func (c *Component) describeStopped() string {
+	b := c.env.Broker
+	isRefused := func(d destination) bool { return b.Refuses(d.topic, d.key) }
+
+	names := stoppedRules(*c.manager.current.Load(), c.site.Load(), b.Names(""), isRefused)
+	if names == "" {
+		return ""
+	}
+
+	return "These rules stop, because their input is no longer accepted: " + names
+}
+
+// stoppedRules lists the names of the rules that miss input from topics, if every message is held that reaches
+// a full destination. It returns "" if there are none.
+func stoppedRules(all []*rule, site *component.Site, topics []edge.TopicName, isFull func(destination) bool) string {
+	stopped := map[string]bool{}
+	for input := range exampleInputs(all, site, topics) {
+		reached := reach(all, input, true)
+		if !slices.ContainsFunc(reached, isFull) {
+			continue
+		}
+
+		for _, r := range all {
+			if slices.ContainsFunc(reached, r.selects) {
+				stopped[r.Name] = true
+			}
+		}
+	}
+
+	return strings.Join(slices.Sorted(maps.Keys(stopped)), ", ")
+}
+
+// selects reports whether the rule reads a message that is stored at d.
+func (r *rule) selects(d destination) bool { return r.matches(d.topic) && Selects(&r.Rule, d.key) }
+
+// exampleInputs returns messages that the rules read from topics. For MQTT topics, there is one for each
+// filter of a route or a rule that overlaps with a rule's own.
+func exampleInputs(all []*rule, site *component.Site, topics []edge.TopicName) map[destination]bool {
+	inputs := map[destination]bool{}
+	var filters []string
+	for _, r := range all {
+		if r.MQTT != "" {
+			filters = append(filters, r.MQTT)
+			continue
+		}
+
+		for _, topic := range topics {
+			if r.matches(topic) {
+				inputs[destination{topic: topic}] = true
+			}
+		}
+	}
+
+	filters = slices.AppendSeq(filters, maps.Keys(site.Routes.MQTTFilters()))
+	for i, a := range filters {
+		for _, b := range filters[i:] {
+			if filter.Overlaps(a, b) {
+				name := exampleName(a, b)
+				inputs[destination{site.Layout.Mapped(name)[0], name}] = true
+			}
+		}
+	}
+
+	return inputs
+}
+
+// storesName reports whether the key of d is an MQTT name that is stored in its topic.
+func storesName(site *component.Site, d destination) bool {
+	return d.key != "" && slices.Contains(site.Layout.Mapped(d.key), d.topic)
+}
+
+// exampleTopic returns a topic that a pattern matches. If that name is invalid, the result matches no rule.
+func exampleTopic(pattern string) edge.TopicName {
+	name, _ := edge.ParseTopicName(strings.ReplaceAll(pattern, "*", "x"))
+	return name
+}
+
+// exampleName returns an MQTT name that matches two overlapping filters.
+func exampleName(a, b string) string {
+	var levels []string
+	for _, f := range []string{a, b} {
+		for i, level := range strings.Split(strings.TrimSuffix(f, "/#"), "/") {
+			if i == len(levels) {
+				levels = append(levels, "x")
+			}
+			if !filter.HasWildcard(level) {
+				levels[i] = level
+			}
+		}
+	}
+
+	return strings.Join(levels, "/")
+}
