@@ -119,3 +119,27 @@ func TestBuiltInitServesHomeAssistant(t *testing.T) {
 		wantPayload(t, status, "offline")
 	}
 }
+
+func TestBuiltInitLeavesPort8080ToOtherPrograms(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+
+	// The namespaces have all ports free, and end all programs with the shell.
+	const script = `set -e
+		ip link set lo up
+		"$0" init --yes --dir "$1"
+		"$0" serve --data "$1/other" --listen 127.0.0.1:7650 --admin 127.0.0.1:8080 &
+		until "$0" healthcheck --data "$1/other"; do kill -0 $!; sleep 0.1; done
+
+		export WAYSIDE_CONFIG="$2"
+		"$0" serve &
+		until test -S "$1/data/admin.sock" && "$0" healthcheck; do kill -0 $!; sleep 0.1; done
+		echo only-for-this-test | "$0" users passwd admin --password-stdin
+		until WAYSIDE_PASSWORD=only-for-this-test "$0" status --json --user admin | grep -F "$1/data"; do kill -0 $!; sleep 1; done`
+	cmd := command("unshare", "-rn", "--pid", "--kill-child", "--mount-proc", "timeout", fmt.Sprint(harness.Timeout.Seconds()),
+		"sh", "-c", script, harness.Env(t, "WAYSIDE_BINARY"), dir, filepath.Join(dir, "wayside.yaml"))
+
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v:\n%s", err, out)
+	}
+}

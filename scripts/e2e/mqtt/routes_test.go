@@ -62,6 +62,17 @@ rules: [{name: heating, mqtt: ` + name + `, to_mqtt: cmnd/boiler/POWER, deadband
 	want(t, "the commands", bodies(relay.take(2)), "[on off]")
 }
 
+func TestBuiltRuleWritesBelowTheNameThatItReads(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, homeRoute+`
+rules: [{name: convert, mqtt: home/+/celsius, to_mqtt: "{key}/fahrenheit", select: value * 1.8 + 32}]`)
+
+	panel := s.subscribe("panel", "home/attic/celsius/fahrenheit")
+	s.publish(text("home/attic/celsius", "100", 1))
+	wantPayload(t, panel, "212")
+	want(t, "the cloud's messages", s.arrived("out"), "[home/attic/celsius=100 home/attic/celsius/fahrenheit=212]")
+}
+
 func TestBuiltRetainedValueFromTheCloudSurvivesAKill(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, homeRoute+"\n  downlinks: [{from: commands, mqtt: home/set/#, start: earliest}]")

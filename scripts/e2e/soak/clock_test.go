@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/scripts/e2e/harness"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -168,4 +169,43 @@ func synchronized() bool {
 	var timex unix.Timex
 	state, err := unix.Adjtimex(&timex)
 	return err == nil && state != unix.TIME_ERROR && timex.Status&unix.STA_UNSYNC == 0
+}
+
+// The gateway boots with the time of its shutdown, and gets the true time only after the broker has started.
+func TestBuiltAbandonedSessionExpiresAfterAReboot(t *testing.T) {
+	t.Parallel()
+	const day = 24 * time.Hour
+	clock := harness.NewFakeClock(t)
+	addr := harness.FreeAddr()
+
+	// The expiries exceed this machine's uptime, which counts as time since the reboot.
+	b := clock.StartBroker(t.TempDir(), harness.Set(frequentChecks, "listen.mqtt="+addr, "mqtt.session_expiry=3000d")...)
+	for id, expiry := range map[string]time.Duration{"abandoned": 1000 * day, "patient": 3000 * day} {
+		properties := mqtttest.Properties{mqtttest.SessionExpiry.Int(uint32(expiry.Seconds()))}
+		mqtttest.Connect(t, addr, mqtttest.V5, mqtttest.Packet{ClientID: id, Properties: properties}).Disconnect()
+	}
+	b.Stop()
+
+	rebooted := b.Config
+	bootID := harness.TempFile(t, []byte("11111111-2222-4333-8444-555555555555\n"))
+	const withBootID = `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`
+	rebooted.Command = append([]string{"unshare", "-rm", "sh", "-c", withBootID, bootID}, rebooted.Command...)
+	b = harness.StartBrokerWith(t, rebooted)
+
+	hasSession := func(id string) bool {
+		r := harness.Run(t, "mqtt", "sessions", "--admin", b.AdminURL)
+		r.Want(t, harness.ExitOK, harness.Any, harness.Any)
+		return strings.Contains(r.Stdout, id)
+	}
+	if !hasSession("abandoned") {
+		t.Fatal("the session has expired before the clock was set")
+	}
+
+	clock.Set(1001 * day)
+	harness.Eventually(t, "the step to be detected", func() bool { return b.Metric("wayside_clock_steps_total") > 0 })
+	harness.Run(t, "clock", "trust", "--admin", b.AdminURL).Want(t, harness.ExitOK, "trusted", "")
+	harness.Eventually(t, "the session to expire", func() bool { return !hasSession("abandoned") })
+	if !hasSession("patient") {
+		t.Error("a session has expired early")
+	}
 }

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,25 +17,6 @@ import (
 	"wayside/edge/edgetest"
 	"wayside/scripts/e2e/harness"
 )
-
-// smallDisk returns the path of a file system of the given size. It lasts until the test ends, and needs no privileges.
-func smallDisk(t *testing.T, mebibytes int) string {
-	dir := t.TempDir()
-	holder := exec.Command("unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size="$1"m small "$0" && echo && exec cat`, dir, fmt.Sprint(mebibytes))
-	in, err := holder.StdinPipe()
-	harness.Must(t, err)
-	out, err := holder.StdoutPipe()
-	harness.Must(t, err)
-	harness.Must(t, holder.Start())
-	t.Cleanup(func() {
-		in.Close()
-		_ = holder.Wait() // a failed mount is reported below
-	})
-	if _, err := out.Read(make([]byte, 1)); err != nil {
-		t.Fatalf("cannot mount a tmpfs: %v", err)
-	}
-	return fmt.Sprintf("/proc/%d/root%s", holder.Process.Pid, dir)
-}
 
 // overwriteJournalPage overwrites the page of the journal that holds text.
 func overwriteJournalPage(t *testing.T, dir, text string) {
@@ -60,7 +40,7 @@ func TestCloudGetsTheBacklogOfADamagedStoreOnAFullDisk(t *testing.T) {
 	const messages, damaged, size = 400, 390, 64 << 10
 	for _, repair := range []bool{false, true} {
 		t.Run(fmt.Sprint("repair=", repair), func(t *testing.T) {
-			cloud, dir := harness.FindPulsar(t), filepath.Join(smallDisk(t, 128), "data")
+			cloud, dir := harness.FindPulsar(t), filepath.Join(harness.SmallDisk(t, 128), "data")
 			target := fmt.Sprint("rescued-", time.Now().UnixNano())
 			start := func(url string) *harness.Broker {
 				return harness.StartBroker(t, dir, harness.Set("uplink.url="+url, "uplink.routes=[{from: readings, to: "+target+"}]")...)
@@ -105,7 +85,7 @@ func TestCloudGetsTheBacklogOfADamagedStoreOnAFullDisk(t *testing.T) {
 func TestCloudGetsTheBacklogBehindADeadLetterWithoutRoom(t *testing.T) {
 	t.Parallel()
 	const readings = 200
-	cloud, dir, address := harness.FindPulsar(t), filepath.Join(smallDisk(t, 128), "data"), harness.FreeAddr()
+	cloud, dir, address := harness.FindPulsar(t), filepath.Join(harness.SmallDisk(t, 128), "data"), harness.FreeAddr()
 	schema := harness.TempFile(t, []byte(`{"type": "record", "name": "Reading", "fields": [{"name": "s", "type": "string"}]}`))
 	routes := fmt.Sprintf(`uplink.routes=[{from: mqtt, to: behind-%d, schema_file: %s}]`, time.Now().UnixNano(), schema)
 	start := func(url string) *harness.Broker {

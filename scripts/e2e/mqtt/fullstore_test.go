@@ -1,0 +1,213 @@
+package mqtt
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/scripts/e2e/harness"
+)
+
+// controlledSite continues an uplink section with the README's route, an alarm route, a downlink and the guide's relay rule.
+const controlledSite = `routes: [{mqtt: "home/#", to: out}, {mqtt: "alarm/#", to: out, priority: high}]
+  downlinks: [{from: commands, mqtt: "valve/#", start: earliest}]
+rules:
+  - name: heating
+    mqtt: home/boiler/temperature
+    to_mqtt: cmnd/boiler/POWER
+    deadband: {of: value < 55}
+    select: 'value < 55 ? "on" : "off"'
+    raw: true
+`
+
+// pictures returns n messages of size bytes that cannot be compressed.
+func pictures(n, size int) []message {
+	payload := make([]byte, size)
+	rand.Read(payload)
+	return slices.Repeat([]message{{Topic: "home/camera", Payload: payload, QoS: 1}}, n)
+}
+
+// problemOf returns the message of a health problem, or "" if the broker does not have it.
+func problemOf(t *testing.T, b *harness.Broker, code string) string {
+	var status struct {
+		Problems []struct{ Code, Message string }
+	}
+	b.GetJSON(t, harness.StatusPath, &status)
+
+	for _, p := range status.Problems {
+		if p.Code == code {
+			return p.Message
+		}
+	}
+	return ""
+}
+
+// proposedWhenFull returns the value of storage.when_full that wayside init writes.
+func proposedWhenFull(t *testing.T) string {
+	dir := t.TempDir()
+	mustRun(t, "init", "--yes", "--dir", dir)
+	return regexp.MustCompile(`(?m)^  when_full: (\S+)`).FindStringSubmatch(readFile(t, dir, "wayside.yaml"))[1]
+}
+
+func TestBuiltFullStoreKeepsTheSiteRunning(t *testing.T) {
+	t.Parallel()
+
+	for name, c := range map[string]struct {
+		whenFull                         string
+		quotaMiB, loweredMiB, pictureKiB int
+	}{
+		"as set up by init":             {proposedWhenFull(t), 8, 8, 100},
+		"quota lowered far":             {"drop-oldest", 128, 4, 100},
+		"pictures above the fair share": {"drop-oldest", 8, 1, 900},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			const rounds = 20
+			config := func(quotaMiB int) string {
+				return fmt.Sprintf("%sstorage: {quota: %dMiB, when_full: %s}", controlledSite, quotaMiB, c.whenFull)
+			}
+			s := startSite(t, config(c.quotaMiB))
+			s.run("uplink", "pause")
+
+			// The oldest messages are an alarm, and a command for an absent valve.
+			valve := s.operator("valve")
+			valve.Persistent = true
+			valve.Filters = []string{"valve/#"}
+			open(t, connectPaho5, valve).mustSucceed().disconnect()
+			cloud := harness.NewProducer(t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands"})
+			var sent []string
+			sendAlarmAndCommand := func() {
+				payload := fmt.Sprint(len(sent))
+				sent = append(sent, payload)
+				sendPulsar(t, cloud, &pulsar.ProducerMessage{Key: "valve/a", Payload: []byte(payload)})
+				s.publishAll(append([]message{text("alarm/smoke", payload, 1)}, pictures(2, c.pictureKiB<<10)...))
+			}
+			sendAlarmAndCommand()
+
+			s.publishAll(pictures(c.quotaMiB*5, 256<<10))
+			s.stop(syscall.SIGTERM)
+			s.configure(config(c.loweredMiB))
+			s.start()
+
+			relay := s.subscribe("relay", "cmnd/#")
+			lamp := s.subscribe("lamp", "home/lamp")
+			for i := range rounds {
+				reading := text("home/boiler/temperature", []string{"40", "95"}[i%2], 1)
+				picture := pictures(1, c.pictureKiB<<10)[0]
+				s.publishAll([]message{picture, reading, text("home/lamp", fmt.Sprint(i), 1), picture})
+				sendAlarmAndCommand()
+
+				wantPayload(t, relay, []string{"on", "off"}[i%2])
+				wantPayload(t, lamp, fmt.Sprint(i))
+			}
+
+			if problemOf(t, s.wayside, "backlog_dropped") == "" {
+				t.Error("health reports no dropped messages")
+			}
+			want(t, "the rule's losses", problemOf(t, s.wayside, "rule_input_lost"), "")
+
+			s.run("uplink", "resume")
+			want(t, "the commands", bodies(open(t, connectPaho5, valve).mustSucceed().take(len(sent))), sent)
+			var alarms []string
+			for _, m := range s.arrived("out") {
+				if payload, ok := strings.CutPrefix(m, "alarm/smoke="); ok {
+					alarms = append(alarms, payload)
+				}
+			}
+			want(t, "the alarms", alarms, sent)
+		})
+	}
+}
+
+func TestBuiltHoldNamesTheRulesThatStop(t *testing.T) {
+	t.Parallel()
+	const config = controlledSite + `  - {name: chained, mqtt: cmnd/boiler/POWER, to_mqtt: panel/boiler}
+  - {name: local, mqtt: shed/switch, to_mqtt: cmnd/shed/POWER}
+  - {name: siren, mqtt: alarm/smoke, to_mqtt: cmnd/siren/POWER}
+  - {name: summary, mqtt: "barn/+", to_mqtt: "home/{key}"}
+storage: {quota: 1MiB}`
+	s := startSite(t, "routes: []\nstorage: {quota: 1MiB}")
+	s.run("uplink", "pause")
+	s.edit(config)
+
+	check := []string{"config", "check", "-c", s.file, "--mqtt", s.addr, "--data", s.path("data")}
+	harness.Run(t, check...).Want(t, harness.ExitOK, "ok", ": chained, heating, siren, summary;")
+	harness.Run(t, append(check, "--set", "storage.when_full=drop-oldest")...).Want(t, harness.ExitOK, "ok", "")
+
+	// The siren keeps working, because the queue of the alarms is empty.
+	harness.Eventually(t, "health to name the rules", func() bool {
+		s.wayside.Do(http.MethodPost, "/publish/mqtt?key=home/camera", strings.Repeat("x", 50_000))
+		return strings.Contains(problemOf(t, s.wayside, "quota_exceeded"), ": chained, heating, summary.")
+	})
+}
+
+func TestBuiltTinyReadingsReachTheQuotaBeforeTheFileLimit(t *testing.T) {
+	if !harness.Full() {
+		t.Skip("needs the full run")
+	}
+	t.Parallel()
+	b := harness.StartBroker(t, t.TempDir(), harness.Set("storage.quota=48MiB")...)
+	harness.NewConsumer(t, b.Client(), "readings", "absent").Close()
+	producer := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{
+		Topic: "readings", DisableBatching: true, DisableBlockIfQueueFull: true, MaxPendingMessages: 10_000,
+	})
+
+	for deadline := time.Now().Add(10 * time.Minute); problemOf(t, b, "quota_exceeded") == ""; {
+		if problem := problemOf(t, b, "disk_full"); problem != "" || time.Now().After(deadline) {
+			t.Fatalf("the quota is not reached: %s", problem)
+		}
+		for range 5000 {
+			producer.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("21.5")},
+				func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
+		}
+	}
+
+	want(t, "disk_full", problemOf(t, b, "disk_full"), "")
+	want(t, "disk_nearly_full", problemOf(t, b, "disk_nearly_full"), "")
+}
+
+// fillDisk leaves free bytes on the file system of dir.
+func fillDisk(t *testing.T, dir string, free int64) {
+	var fs syscall.Statfs_t
+	harness.Must(t, syscall.Statfs(dir, &fs))
+	f, err := os.CreateTemp(dir, "other")
+	harness.Must(t, err)
+
+	size := int64(fs.Bavail)*fs.Bsize - free
+	harness.Must(t, errors.Join(syscall.Fallocate(int(f.Fd()), 0, 0, size), f.Close()))
+}
+
+func TestBuiltShortDiskIsReportedAndLosesNothing(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, homeRoute+"\nstorage: {when_full: drop-oldest}\ntopics: {backlog_check_interval: 100ms}")
+	s.stop(syscall.SIGTERM)
+	s.dir = harness.SmallDisk(t, 200)
+	s.start()
+	if problem := problemOf(t, s.wayside, "disk_nearly_full"); !strings.Contains(problem, "256MiB") {
+		t.Errorf("health does not say that the disk is short: %q", problem)
+	}
+
+	s.run("uplink", "pause")
+	sent := pictures(200, 100<<10)
+	s.publishAll(sent)
+
+	for _, free := range []int64{8 << 20, 0} {
+		s.stop(syscall.SIGKILL)
+		fillDisk(t, s.dir, free)
+		s.start()
+		s.wayside.WaitLog("the disk is short of space")
+	}
+
+	s.run("uplink", "resume")
+	want(t, "the number of messages in the cloud", len(s.arrived("out")), len(sent))
+}
