@@ -59,6 +59,8 @@ const (
 	smallMessage = 1 << 10
 	// minConsumedBacklog is the backlog that a topic with consumers may have even if the headroom is used up.
 	minConsumedBacklog = 64 << 10
+	// minSparedInput is the least input of the broker's own readers that drop-oldest spares, in bytes; see dropOldest.
+	minSparedInput = 16 << 20
 	// heldTimeout is how long health remembers a topic that was held for lack of space.
 	heldTimeout = 30 * time.Second
 	// trimInterval limits how often held topics cause a trim.
@@ -308,10 +310,12 @@ func (q *storeQuota) dropExcess(st *edge.StoreStats) {
 	if !overDisk && !atQuota(st) {
 		return
 	}
+
+	input := max(minSparedInput, 2*int64(q.broker.opts.MaxMessageSize))
 	if summaries, backlog := q.backlogs(); backlog >= st.Quota {
-		q.dropOldest(st, summaries, st.QueueBytes, st.Quota/10*9)
+		q.dropOldest(st, summaries, st.QueueBytes, st.Quota/10*9, input)
 	} else if overDisk {
-		q.dropOldest(st, summaries, 0, limit+spare(q.deadLetters.size(), st)) // size leaves those out
+		q.dropOldest(st, summaries, 0, limit+spare(q.deadLetters.size(), st), input) // size leaves those out
 	}
 }
 
@@ -321,7 +325,7 @@ func (q *storeQuota) dropIfStuck(st *edge.StoreStats) {
 	stuck := q.broker.opts.WhenFull == FullDropOldest && st.CausedShortage() && q.holdsForSpace(st) && !st.Reclaiming
 	if stuck && q.wasStuck {
 		summaries, backlog := q.backlogs()
-		q.dropOldest(st, summaries, 0, max(backlog-st.QueueBytes-st.Overrun, 0))
+		q.dropOldest(st, summaries, 0, max(backlog-st.QueueBytes-st.Overrun, 0), 0)
 		stuck = false
 	}
 	q.wasStuck = stuck
@@ -343,23 +347,37 @@ func (q *storeQuota) backlogs() (summaries []edge.TopicSummary, total int64) {
 
 // dropOldest cuts the largest backlogs down to a common size, so that all add up to target bytes. The
 // queues of front ends count as one backlog of queued bytes, but only their owners drop from them.
-func (q *storeQuota) dropOldest(st *edge.StoreStats, summaries []edge.TopicSummary, queued, target int64) {
+//
+// It spares up to input bytes that the MQTT listener, the rules and the copiers have yet to process. Alarms and commands
+// are among those, and one picture next to them can exceed the share of their topic.
+func (q *storeQuota) dropOldest(st *edge.StoreStats, summaries []edge.TopicSummary, queued, target, input int64) {
 	summaries = slices.DeleteFunc(summaries, func(s edge.TopicSummary) bool { return !s.Name.IsTopic() || s.BacklogBytes == 0 })
 	sizes := []int64{queued}
 	for i := range summaries {
 		sizes = append(sizes, summaries[i].BacklogBytes)
 	}
 	share := max(fairShare(sizes, target), min(smallMessage, st.Quota/quotaSteps))
-	slices.SortFunc(summaries, func(a, b edge.TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
+
+	// The smallest go first, so that a rule that is stuck does not use up what is spared.
+	slices.SortFunc(summaries, func(a, b edge.TopicSummary) int { return cmp.Compare(a.BacklogBytes, b.BacklogBytes) })
 	for _, summary := range summaries {
 		if summary.BacklogBytes <= share {
-			return
+			continue
 		}
+
 		ctx, cancel := context.WithTimeout(q.broker.ctx, 10*time.Second)
 		t, err := q.broker.Open(ctx, summary.Name, false)
 		cancel()
-		if err == nil {
-			t.Retention().DropOldest(summary.BacklogBytes-share, "the store is full; dropped the oldest messages")
+		if err != nil {
+			continue
+		}
+
+		const warning = "the store is full; dropped the oldest messages"
+		if bytes := t.Retention().InputBytes(); bytes <= input {
+			input -= bytes
+			t.Retention().DropOldestExceptInput(share, warning)
+		} else {
+			t.Retention().DropOldest(summary.BacklogBytes-share, warning)
 		}
 	}
 }

@@ -72,6 +72,38 @@ func TestDropOldestUnblocksConsumer(t *testing.T) {
 	}
 }
 
+func TestDropOldestSparesALimitedInputOfRules(t *testing.T) {
+	const rule = edge.RuleSubscriptionPrefix + "r"
+	k := newKit(t, func(o *broker.Options) {
+		o.WhenFull = broker.FullDropOldest
+		o.SystemSubscription = func(_ edge.TopicName, name string) edge.SystemSubscription {
+			return edge.SystemSubscription{Active: name == rule}
+		}
+	})
+	topic := k.topic("drop")
+	k.subscribe(topic, subscription("s", edge.Exclusive))
+	if err := topic.Subscriptions().Ensure(t.Context(), rule); err != nil {
+		t.Fatal(err)
+	}
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	backlog := func(name string) int64 { return topic.SubscriptionStats(name).Backlog }
+
+	k.publishAll(p, messages(100, hundredBytes)...)
+	k.setQuota(4_000)
+	k.broker.RunMaintenance(0)
+	if backlog(rule) != 100 || backlog("s") > 36 {
+		t.Fatalf("the rule has %d entries and the client %d, want 100 and at most 36", backlog(rule), backlog("s"))
+	}
+
+	for _, m := range messages(20, func(_ int, m *edge.Message) { m.Data = make([]byte, 1<<20) }) {
+		k.publishAll(p, m)
+	}
+	k.broker.RunMaintenance(0)
+	if backlog(rule) == 120 {
+		t.Fatal("a rule that does not advance keeps its whole backlog")
+	}
+}
+
 // Acknowledged entries that only a reader has not read do not count as freed space.
 func TestDropOldestStartsAtSlowestDurableCursor(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"wayside/edge"
@@ -53,8 +54,13 @@ type rereads map[string]edge.Position
 
 // backlogWithout is backlog without the entries that are only reread. ends may be nil.
 func (re *Retention) backlogWithout(ends *rereads) edge.Backlog {
+	return backlogOf(re.topic.subs.all(), ends)
+}
+
+// backlogOf is Retention.backlogWithout for some of a topic's subscriptions.
+func backlogOf(subs []*Subscription, ends *rereads) edge.Backlog {
 	held := edge.NoBacklog()
-	for _, s := range re.topic.subs.all() {
+	for _, s := range subs {
 		if end := s.end.Load(); end != nil {
 			held.Add(*s.markDelete.Load(), *end)
 		} else if s.durable {
@@ -255,9 +261,29 @@ func (re *Retention) dropOlderThan(ms int64) {
 // DropOldest acknowledges about the given number of bytes of the oldest backlog on every
 // subscription. It logs warning if it drops any entry.
 func (re *Retention) DropOldest(bytes int64, warning string) {
+	re.dropOldest(re.topic.subs.all(), bytes, warning)
+}
+
+// InputBytes returns the backlog of the MQTT listener, the rules and the copiers, without the entries that are only reread.
+func (re *Retention) InputBytes() int64 {
+	isOther := func(s *Subscription) bool { return !s.isActiveReader() }
+	return re.bytesHeldBy(slices.DeleteFunc(slices.Clone(re.topic.subs.all()), isOther))
+}
+
+// DropOldestExceptInput is like DropOldest, but leaves about keep bytes, and skips the subscriptions of InputBytes.
+func (re *Retention) DropOldestExceptInput(keep int64, warning string) {
+	subs := slices.DeleteFunc(slices.Clone(re.topic.subs.all()), (*Subscription).isActiveReader)
+	held := backlogOf(subs, re.rereads.Load())
+
+	if excess := held.Bytes(re.topic.log.Ledgers()) - keep; excess > 0 {
+		re.dropOldest(subs, excess, warning)
+	}
+}
+
+// dropOldest is DropOldest for some of the topic's subscriptions.
+func (re *Retention) dropOldest(subs []*Subscription, bytes int64, warning string) {
 	ledgers := re.topic.log.Ledgers()
-	subs := re.topic.subs.all()
-	held := re.backlog() // non-durable subscriptions do not count toward the quota
+	held := backlogOf(subs, nil) // non-durable subscriptions do not count toward the quota
 	from := edge.Min(held.Start(), ledgers.End())
 	upTo := ledgers.PositionAfterBytes(from, bytes)
 	var dropped int64
