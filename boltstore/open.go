@@ -222,7 +222,7 @@ func (rc *recovery) listFiles() (dir directory, err error) {
 // still names the file that was set aside.
 func (rc *recovery) resume(dir *directory) error {
 	f := rc.formerMain
-	if f == nil || slices.Contains(dir.files, f.Number) { // earlier builds could give its number to a later main file
+	if f == nil || slices.Contains(dir.files, f.Number) { // the rename below must not replace a file
 		rc.formerMain = nil
 		return nil
 	}

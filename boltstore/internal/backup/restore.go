@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -129,6 +130,13 @@ func assignIdentity(dir string) error {
 	high := int64(0)
 	err = db.Update(func(tx *bbolt.Tx) error {
 		meta := tx.Bucket(format.BucketMeta)
+
+		// A store that no start would accept must not replace a usable one.
+		version, err := format.DecodeNumber(meta.Get(format.KeyFormat))
+		if err := cmp.Or(err, format.CheckVersion(version), format.CheckObsolete(format.RootBucket(tx))); err != nil {
+			return err
+		}
+
 		return errors.Join(format.RequestRenewal(tx), format.PutNumber(meta, format.KeyLease, lease))
 	})
 	if err == nil {

@@ -14,24 +14,23 @@ import (
 	"wayside/edge"
 )
 
-// Version is the on-disk format that this build writes. It also reads those from oldestVersion on, which lack
-// some values and fields. A start records Version in the ID file, so that older builds refuse the directory.
+// Version is the on-disk format that this build writes. It also reads those from oldestVersion on.
+// A start records Version in the ID file, so that older builds refuse the directory.
 const (
 	Version       = 7
-	oldestVersion = 4
+	oldestVersion = 7
 )
 
 // ErrFormat reports a data directory in an unsupported on-disk format. The directory has not
 // been changed.
 var ErrFormat = errors.New("unsupported store format")
 
-// CheckVersion returns ErrFormat, with advice, unless v is a supported version.
+// CheckVersion returns ErrFormat unless v is a supported version.
 func CheckVersion(v int64) error {
 	if v >= oldestVersion && v <= Version {
 		return nil
 	}
-	const advice = "drain the data directory with the build that wrote it, then start with an empty one"
-	return fmt.Errorf("%w: found format %d, this build reads formats %d to %d; %s", ErrFormat, v, oldestVersion, Version, advice)
+	return fmt.Errorf("%w: found format %d, but this build has format %d", ErrFormat, v, Version)
 }
 
 // Top-level buckets. Numbers in keys are 8 bytes, big endian, so that they sort.

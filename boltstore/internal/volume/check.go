@@ -26,7 +26,10 @@ func checkContents(f io.ReaderAt, m boltfile.MetaPage) error {
 			err = fmt.Errorf("bucket %s: %w", name, missing)
 		}
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return format.CheckObsolete(bf.RootBucket())
 }
 
 // ReadVersion returns the on-disk format version of a file.

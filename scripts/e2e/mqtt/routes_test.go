@@ -332,7 +332,7 @@ func TestBuiltUsersSeeAQueueUnderItsFilter(t *testing.T) {
 	r.Want(t, 0, "queue of an mqtt route", harness.Any)
 	shown["store stat"] = r.Stdout
 	for where, text := range shown {
-		for _, internal := range []string{"mqtt--", "mqtt.ho", "route://", "wayside.copy", "house/#"} {
+		for _, internal := range []string{"route://", "wayside.copy", "house/#"} {
 			want(t, where, harness.FindLine(text, internal), "")
 		}
 	}

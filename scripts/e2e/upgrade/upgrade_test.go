@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/apache/pulsar-client-go/pulsar"
@@ -32,7 +33,7 @@ const (
 	total     = 210
 )
 
-// allTopics is the source of the one route with which the archives were written.
+// allTopics is the source of the from route with which the archives were written.
 const allTopics = `"*"`
 
 func TestRecordArchive(t *testing.T) {
@@ -43,6 +44,7 @@ func TestRecordArchive(t *testing.T) {
 	for _, topic := range cloudTopics() {
 		s.cloud.Request(t, http.MethodPut, "/admin/v2/persistent/public/default/"+topic+"/subscription/reader", "")
 	}
+	s.cloud.TopicRequest(t, http.MethodPut, "commands/subscription/reader", "")
 	for _, topic := range []string{"readings", "totals"} {
 		s.gateway.Request(t, http.MethodPut, "/admin/v2/persistent/public/default/"+topic+"/subscription/reader", "")
 	}
@@ -58,13 +60,15 @@ func TestRecordArchive(t *testing.T) {
 			consumer.Close()
 		}
 	}
+
+	s.causeDeadLetters()
 	s.publish(0, consumed)
 	s.consume(0, consumed)
 	s.publish(consumed, forwarded)
 	awaitInCloud(forwarded)
 	s.gateway.Stop() // it saves the acknowledgements and the rule's window
 
-	// Without receipts, the send plans stay open.
+	// Without receipts, the sends stay unconfirmed.
 	link.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool { return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT })
 	s.gateway = harness.StartBrokerWith(t, s.gateway.Config)
 	s.publish(forwarded, recorded)
@@ -101,6 +105,49 @@ func TestBuiltBrokerOpensDirectoriesOfEarlierBuilds(t *testing.T) {
 				s.verify()
 			})
 		}
+	}
+}
+
+func TestBuiltBrokerRefusesUnsupportedDirectoriesUnchanged(t *testing.T) {
+	for name, cause := range map[string]string{"format6": "found format 6", "converted": "the topics of mqtt routes"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			const advice = "drain it with the build that wrote it"
+			dir := extractSite(t, "testdata/refused/"+name+".tar.gz").gatewayDir()
+			before := readFiles(t, dir)
+
+			p, err := harness.Start(harness.Config{Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: dir})
+			if err == nil {
+				p.Kill()
+			}
+			if harness.FindLine(fmt.Sprint(err), cause, advice) == "" {
+				t.Fatalf("got %v, want a refusal with its cause and advice", err)
+			}
+
+			harness.Run(t, "store", "repair", dir).Want(t, 1, harness.Any, advice)
+			if !maps.Equal(before, readFiles(t, dir)) {
+				t.Error("the directory was changed")
+			}
+		})
+	}
+}
+
+// Development builds reserved such names. They must not make a directory look like one of theirs.
+func TestBuiltTopicNamedAfterTheMQTTTopicIsForwarded(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.start(allTopics)
+	consumer := harness.NewConsumer(t, s.cloud.Client(), "gateway-mqtt--bridge", "reader")
+
+	for n := range 2 {
+		producer := harness.NewProducer(t, s.gateway.Client(), pulsar.ProducerOptions{Topic: "mqtt--bridge"})
+		harness.Publish(t, producer, strconv.Itoa(n))
+		producer.Close()
+		s.expect("the cloud", n, n+1, harness.Receive(t, consumer, 1))
+
+		s.run("uplink", "wait")
+		s.gateway.Stop()
+		s.gateway = harness.StartBrokerWith(t, s.gateway.Config)
 	}
 }
 
@@ -189,7 +236,9 @@ func readFiles(t *testing.T, dir string) map[string]string {
 	return files
 }
 
-func cloudTopics() []string { return []string{"gateway-readings", "gateway-mqtt", "gateway-events"} }
+func cloudTopics() []string {
+	return []string{"gateway-readings", "gateway-mqtt", "gateway-events", "gateway-data", "gateway-alarms"}
+}
 
 func tar(t *testing.T, args ...string) {
 	t.Helper()
@@ -217,7 +266,11 @@ rules:
   - {name: sum, from: readings, to: totals, window: {every: 24h, time: "value < %d ? 0 : 86400000", of: {n: value}}}
 uplink:
   url: pulsar://%s
+  downlinks:
+    - {from: commands, mqtt: "cmnd/#", start: earliest}
   routes:
+    - {mqtt: "data/#", to: gateway-data}
+    - {mqtt: data/pump, to: gateway-alarms, priority: high}
 `
 
 func newSite(t *testing.T) *site {
@@ -232,7 +285,7 @@ func extractSite(t *testing.T, archive string) *site {
 
 func (s *site) gatewayDir() string { return filepath.Join(s.dir, "gateway") }
 
-// start starts the cloud, and a gateway with a route for each source. It returns the link between them.
+// start starts the cloud, and a gateway with a from route for each source. It returns the link between them.
 func (s *site) start(sources ...string) *wiretest.Proxy {
 	link := s.startCloud()
 	s.startGateway(nil, link.Addr(), sources...)
@@ -240,7 +293,8 @@ func (s *site) start(sources ...string) *wiretest.Proxy {
 }
 
 func (s *site) startCloud() *wiretest.Proxy {
-	s.cloud = harness.StartBroker(s.t, filepath.Join(s.dir, "cloud"), harness.Set("storage.quota=64MiB", "storage.segment_size=1MiB")...)
+	settings := harness.Set("storage.quota=64MiB", "storage.segment_size=1MiB", "limits.message_size=64KiB")
+	s.cloud = harness.StartBroker(s.t, filepath.Join(s.dir, "cloud"), settings...)
 	return s.cloud.Proxy()
 }
 
@@ -284,60 +338,57 @@ func (s *site) eraseFingerprint() {
 }
 
 // verify publishes the remaining messages, and checks that every consumer gets the rest of its stream exactly once.
-// The cloud may get the unconfirmed messages twice.
 func (s *site) verify() {
 	s.checkRetained(recorded - 1)
 	s.publish(recorded, total)
 	s.consume(consumed, total)
 	s.checkWindow(total - 1)
 	s.run("uplink", "wait")
-	repeats := 0
 	for _, topic := range cloudTopics() {
-		repeats += s.checkCloud(topic, forwarded, nil)
+		consumer := harness.NewConsumer(s.t, s.cloud.Client(), topic, "reader")
+		s.expect("the cloud's "+topic, 0, total, harness.Receive(s.t, consumer, total))
+		consumer.Close()
 	}
-	s.checkCounted(repeats)
+
+	if !s.hasDeadLetters() {
+		s.t.Errorf("dead letters are missing:\n%s", s.run("uplink", "dlq", "list"))
+	}
 	if line := harness.FindLine(s.gateway.Log(), `"level":"ERROR"`); line != "" {
 		s.t.Errorf("the broker logged: %s", line)
 	}
 }
 
-// checkCloud checks that a cloud topic has all messages of each key in keys, or of one stream if that is nil. The
-// stream may go back once, to a message from unconfirmed on. It returns the number of repeats.
-func (s *site) checkCloud(topic string, unconfirmed int, keys []string) (repeats int) {
+// run runs a command against the gateway, and returns its output.
+func (s *site) run(args ...string) string {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), harness.Timeout)
-	defer cancel()
-	consumer := harness.NewConsumer(s.t, s.cloud.Client(), topic, "reader")
-	defer consumer.Close()
-	next, rewound := map[string]int{}, map[string]bool{}
-	for complete := 0; complete < max(len(keys), 1); {
-		m, err := consumer.Receive(ctx)
-		if err != nil {
-			s.t.Fatalf("the cloud's %s ends before %v: %v", topic, next, err)
-		}
-		key := ""
-		if keys != nil {
-			key = m.Key()
-		}
-		n, _ := strconv.Atoi(string(m.Payload()))
-		if n < next[key] && n >= unconfirmed && next[key] <= recorded && !rewound[key] {
-			repeats += next[key] - n
-			rewound[key] = true
-		} else if n != next[key] {
-			s.t.Fatalf("the cloud's %s has message %d of key %q, want %d", topic, n, key, next[key])
-		}
-		if next[key] = n + 1; next[key] == total {
-			complete++
-		}
-	}
-	return repeats
+	r := harness.Run(s.t, append(args, "--admin", s.gateway.AdminURL)...)
+	r.Want(s.t, 0, harness.Any, harness.Any)
+	return r.Stdout
 }
 
-// checkCounted checks that the gateway has counted at least the given number of repeated messages.
-func (s *site) checkCounted(repeats int) {
-	s.t.Helper()
-	if counted := int(s.gateway.MetricSum("wayside_uplink_repeated_total")); counted < repeats {
-		s.t.Errorf("the cloud has %d repeats, but the gateway has counted %d", repeats, counted)
+// causeDeadLetters sends a message that is too large for the cloud, and a command outside the downlink's filter.
+func (s *site) causeDeadLetters() {
+	producer := harness.NewProducer(s.t, s.gateway.Client(), pulsar.ProducerOptions{Topic: "exposures"})
+	defer producer.Close()
+	harness.Publish(s.t, producer, strings.Repeat("x", 100<<10))
+
+	s.sendCommands("door/open", "now")
+	harness.Eventually(s.t, "the dead letters", s.hasDeadLetters)
+}
+
+// hasDeadLetters reports whether the gateway has exactly the two dead letters of causeDeadLetters.
+func (s *site) hasDeadLetters() bool {
+	return strings.Count(s.run("uplink", "dlq", "list", "--json"), `"deadLetterTopic"`) == 2
+}
+
+// sendCommands publishes messages on the cloud topic of the downlink.
+func (s *site) sendCommands(key string, payloads ...string) {
+	producer := harness.NewProducer(s.t, s.cloud.Client(), pulsar.ProducerOptions{Topic: "commands", DisableBatching: true})
+	defer producer.Close()
+
+	for _, payload := range payloads {
+		_, err := producer.Send(s.t.Context(), &pulsar.ProducerMessage{Key: key, Payload: []byte(payload)})
+		harness.Must(s.t, err)
 	}
 }
 
@@ -366,7 +417,12 @@ type session struct {
 }
 
 func sessions() []session {
-	return []session{{"at-least-once", "data/#", 1}, {"exactly-once", "data/+", 2}, {"member", "$share/group/data/#", 1}}
+	return []session{
+		{"at-least-once", "data/#", 1},
+		{"exactly-once", "data/+", 2},
+		{"member", "$share/group/data/#", 1},
+		{"relay", "cmnd/#", 1},
+	}
 }
 
 func (s *site) resume(clientID string) *mqtttest.Client {
@@ -393,8 +449,10 @@ func (s *site) expect(consumer string, from, to int, got []string) {
 	}
 }
 
-// publish publishes the messages from to to-1 with each protocol.
+// publish publishes the messages from to to-1 with each protocol, and as commands in the cloud.
 func (s *site) publish(from, to int) {
+	s.sendCommands("cmnd/relay", numbers(from, to)...)
+
 	producer := harness.NewProducer(s.t, s.gateway.Client(), pulsar.ProducerOptions{Topic: "readings", DisableBatching: true})
 	defer producer.Close()
 	harness.Publish(s.t, producer, numbers(from, to)...)

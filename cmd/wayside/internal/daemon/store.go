@@ -51,8 +51,7 @@ func (s *server) openStoreError(err error) error {
 	case errors.Is(err, boltstore.ErrLocked):
 		return s.dataDir.InUseError(" or choose another directory with --data")
 	case errors.Is(err, boltstore.ErrFormat):
-		return exit.New(exit.Failure, "data directory was written by another version", s.dataDir.Path,
-			"it was not changed; install the build that wrote it, or a later one")
+		return s.dataDir.StoreError("cannot open the data directory", err)
 	case errors.Is(err, os.ErrPermission):
 		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path, err.Error()+"; change the owner of its files to this user")
 	}

@@ -344,7 +344,9 @@ func (d *DataDir) StoreError(summary string, err error) error {
 	case errors.Is(err, fsck.ErrNoStore):
 		summary, advice = "not a Wayside data directory", "specify the directory given by storage.path or --data"
 	case errors.Is(err, boltstore.ErrFormat):
-		summary, advice = "data directory was written by another version", "it was not changed; install the build that wrote it, or a later one"
+		summary = "data directory was written by another version"
+		advice += "; the directory was not changed; drain it with the build that wrote it (wayside uplink wait), " +
+			"then start this build on an empty directory"
 	case errors.Is(err, os.ErrPermission):
 		advice += "; run this command as the owner of its files"
 	case errors.Is(err, fsck.ErrNeedsRepair):
