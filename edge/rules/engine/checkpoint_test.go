@@ -40,7 +40,7 @@ func TestCheckpointFormatIsStable(t *testing.T) {
 	var r recorder
 	must(t, e.SetProgram(p, &r))
 	must(t, e.Advance(60_000, &r))
-	r.expect(t, `60 a [2,"v","t"]`, `60 b [1,"v","t"]`)
+	r.expect(t, "save", `60 a [2,"v","t"]`, `60 b [1,"v","t"]`)
 }
 
 func TestIncompleteOrNewerCheckpointIsRefused(t *testing.T) {
