@@ -554,8 +554,8 @@ func (k *kit) client(role, host string) *memory.Client {
 	return c
 }
 
-// limitForObjects returns the memory limit that leaves n bytes, at most 12 MiB, for objects.
-func limitForObjects(n int64) int64 { return n * 8 / 3 }
+// limitForObjects returns the memory limit that leaves n bytes for objects.
+func limitForObjects(n int64) int64 { return (n + 8) / 9 * 16 }
 
 // The uplink opens many topics in a row to create their subscriptions, and connects to none of them.
 func TestTopicsThatWereOnlyOpenedLeaveRoomForAClient(t *testing.T) {

@@ -13,9 +13,6 @@ const (
 	numPools
 )
 
-// fixedCost is the memory in bytes that the runtime, the program, the store and the collector take without any client.
-const fixedCost = 12 << 20
-
 // Limiter divides the memory limit into pools and accounts. It is safe for concurrent use.
 type Limiter struct {
 	pools      [numPools]poolState
@@ -33,8 +30,7 @@ type Limiter struct {
 
 // NewLimiter returns a limiter for limit bytes. Three quarters are divided 4:4:2:1:3 among PoolPublish,
 // PoolRead, PoolSubscription, PoolCache and PoolUplink. Objects borrow from PoolPublish, PoolRead and PoolCache.
-// So that the garbage collector has room, objects may use those three quarters less a fixed cost, but at least three
-// eighths and at most nine sixteenths of limit: 12 MiB of 32 MiB, and 36 MiB of 64 MiB.
+// So that the garbage collector has room, objects may use nine sixteenths of limit, which is 36 MiB of 64 MiB.
 func NewLimiter(limit int64) *Limiter {
 	l := &Limiter{limit: limit}
 	rest := limit - limit/4
@@ -42,12 +38,12 @@ func NewLimiter(limit int64) *Limiter {
 		l.pools[pool].id, l.pools[pool].holders, l.pools[pool].limit = Pool(pool), &l.holders, rest*part/14
 		l.pools[pool].overcommit = &l.overcommit
 	}
-	l.objects.limit = min(max(rest-fixedCost, limit/8*3), limit/16*9)
+	l.objects.limit = limit / 16 * 9
 	l.objects.purpose = "connections, producers, consumers and loaded topics"
 	// One owner can fill eight ninths of an account, so it can use three eighths of objects for metadata.
 	l.metadata.limit, l.metadata.purpose = l.objects.limit/64*27, "topics, namespaces, policies and open transactions"
 	// This limit leaves room in pinned for the routed topics themselves, and room for the garbage collector.
-	l.forwarding.limit = min(l.objects.limit/40*17, limit/16*3)
+	l.forwarding.limit = limit / 16 * 3
 	l.forwarding.purpose = "topics with an uplink route or another built-in consumer"
 	l.pinned.limit, l.pinned.purpose = l.objects.limit/8*7, "metadata, MQTT sessions, retained messages and routed topics"
 	l.retained.limit, l.retained.purpose = l.objects.limit/2, KindRetained.String()

@@ -116,7 +116,7 @@ func TestUnknownCommandsAreLoggedOnce(t *testing.T) {
 // Producers and consumers are refused with a reason at the memory limit. Closing them frees memory
 // immediately, also for other connections.
 func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
-	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(640 << 10 * 8 / 3) })
+	f := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(640 << 10 * 16 / 9) })
 	objects := f.broker.Memory().Objects()
 	long := strings.Repeat("v", maxProducerMetadata-1)
 	producer := func(id uint64) *pulsarpb.CommandProducer {
