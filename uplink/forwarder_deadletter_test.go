@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -32,4 +33,56 @@ func TestDeadLetterIsDroppedOnlyAfterALastingLackOfRoom(t *testing.T) {
 			t.Errorf("step %d: shouldDrop = %v, want %v", i, got, step.drop)
 		}
 	}
+}
+
+// syncedCursor is a store that counts the entries of in-a whose acknowledgement is certain to survive a power cut.
+type syncedCursor struct {
+	edge.Store
+	entries *atomic.Int64
+}
+
+type syncedCursorLog struct {
+	edge.Log
+	entries *atomic.Int64
+}
+
+func (s syncedCursor) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	l, err := s.Store.OpenLog(name, reserved)
+	if err != nil || name.Local != "in-a" {
+		return l, err
+	}
+	return syncedCursorLog{l, s.entries}, nil
+}
+
+func (l syncedCursorLog) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
+	if done == nil { // the store may defer this save
+		l.Log.SaveCursor(name, state, nil)
+		return
+	}
+	l.Log.SaveCursor(name, state, func(err error) {
+		l.entries.Store(state().MarkDelete.Entry + 1)
+		done(err)
+	})
+}
+
+// The label of a later send covers the dead letter. If a power cut brought that message back, it would count as
+// stored in the cloud.
+func TestCursorIsSyncedPastADeadLetterBeforeTheNextSend(t *testing.T) {
+	const refused = 1
+	var synced atomic.Int64
+	fx := newFixture(t, patient)
+	fx.wrapStore = func(s edge.Store) edge.Store { return syncedCursor{s, &synced} }
+	fx.restart(fx.up.opts)
+
+	fx.cloud.set(func() {
+		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
+			if n := synced.Load(); s.sequence > refused && n <= refused {
+				t.Errorf("message %d was sent while the synced cursor had passed only %d messages", s.sequence, n)
+			}
+			return refusing(refused)(s)
+		}
+	})
+	fx.publish("in-a", 0, 3)
+
+	fx.status("in-a", func(s TopicStatus) bool { return s.Sent == 2 && s.DeadLetters == 1 })
 }

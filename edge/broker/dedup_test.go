@@ -197,6 +197,25 @@ func TestResentMessageWaitsForFirstOutcome(t *testing.T) {
 	}
 }
 
+func TestResentMessageGetsNoReceiptIfItsFirstWriteFails(t *testing.T) {
+	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
+	p := meterProducer(k, k.topic("t"))
+
+	k.store.Hold()
+	k.store.Fail(errors.New("input/output error"))
+	defer k.store.Fail(nil)
+	original := send(p, numbered(0))
+	resent := send(p, numbered(0))
+	k.store.Release()
+
+	if a := recv(t, original); !errors.Is(a.err, edge.ErrStorage) {
+		t.Fatalf("the original: got %v, want ErrStorage", a.err)
+	}
+	if a := recv(t, resent); a.err == nil {
+		t.Errorf("the resend got the receipt %+v, but nothing is stored", a.Receipt)
+	}
+}
+
 // A device that restarts its sequence IDs under the same name has all new messages dropped as
 // duplicates, so the broker must warn about it.
 func TestProducerThatRestartsItsSequenceIsLogged(t *testing.T) {
