@@ -89,7 +89,7 @@ func (f *forwarder) writeDeadLetter(d *deadLetter, id string) error {
 	}
 	behind := max(nextIndex(t), d.last+1) - d.last - 1
 	if f.deadLetters.room.shouldDrop(err, behind, f.link.opts.BackoffMax, time.Now()) {
-		t.Retention().CountDeadLettersWithoutRoom(1)
+		t.Retention().CountDeadLettersWithoutRoom(int64(d.last - d.first + 1))
 	} else if err != nil {
 		return fmt.Errorf("write to %s: %w", f.deadLetterTopic, err)
 	}

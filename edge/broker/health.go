@@ -66,7 +66,7 @@ func (b *Broker) Health() edge.Problems {
 		l.AddLoss("storage_damaged", edge.SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(st.RecoveryNotes, "; "))
 	}
 	st.Damage.AddProblems(&l)
-	l.AddLoss("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "entry",
+	l.AddLoss("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "message",
 		"dropped by a backlog quota, by storage.when_full: drop-oldest, or as dead letters or for a slow reader in a full store; "+
 			freeSpace+" that the log names")
 	return l

@@ -212,6 +212,9 @@ func TestBacklogAgeQuota(t *testing.T) {
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2 {
 		t.Errorf("backlog = %d, want 2", n)
 	}
+	if n := k.broker.Stats().Dropped; n != 3 {
+		t.Errorf("%d messages count as dropped, want 3", n)
+	}
 }
 
 func TestMessagesExpire(t *testing.T) {

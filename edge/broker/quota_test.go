@@ -53,6 +53,31 @@ func TestQuotaBlocksProducersUntilBacklogDrains(t *testing.T) {
 	}
 }
 
+func TestDropOldestCountsTheMessagesOfBatches(t *testing.T) {
+	k := newKit(t, func(o *broker.Options) { o.WhenFull = broker.FullDropOldest })
+	topic := k.topic("drop")
+	k.subscribe(topic, subscription("s", edge.Exclusive))
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+
+	var published int64
+	k.publishAll(p, messages(30, func(i int, m *edge.Message) {
+		hundredBytes(i, m)
+		m.Meta.Batch = true
+		m.Meta.Messages = int32(1 + i)
+		published += int64(m.Meta.Messages)
+	})...)
+
+	for _, quota := range []int64{2_000, 1_000} {
+		k.setQuota(quota)
+		k.broker.RunMaintenance(0)
+
+		kept := topic.Subscriptions().BacklogMessages(t.Context(), "s")
+		if dropped := k.broker.Stats().Dropped; dropped == 0 || dropped+kept != published {
+			t.Errorf("quota %d: %d of %d messages are kept, and %d count as dropped", quota, kept, published, dropped)
+		}
+	}
+}
+
 func TestDropOldestUnblocksConsumer(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.WhenFull, o.UnackedPerConsumer = broker.FullDropOldest, 10 })
 	topic := k.topic("drop")

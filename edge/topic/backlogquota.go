@@ -253,9 +253,23 @@ func (re *Retention) dropOlderThan(ms int64) {
 	if !ok {
 		return
 	}
+
+	var dropped int64
 	for _, s := range subs {
-		s.drop(upTo, edge.DropAge, nil)
+		dropped += s.dropMessages(upTo, edge.DropAge, nil)
 	}
+	re.countDropped(dropped, "backlog quota by age exceeded; dropped the oldest messages")
+}
+
+// countDropped counts dropped messages and logs a warning, unless there are none.
+func (re *Retention) countDropped(messages int64, warning string) {
+	if messages == 0 {
+		return
+	}
+
+	name := re.topic.name.String()
+	re.topic.env.counts.dropped.Add(messages)
+	re.topic.env.logLimiter.Warn(name, warning, "topic", name, "messages", messages)
 }
 
 // DropOldest acknowledges about the given number of bytes of the oldest backlog on every
@@ -288,13 +302,9 @@ func (re *Retention) dropOldest(subs []*Subscription, bytes int64, warning strin
 	upTo := ledgers.PositionAfterBytes(from, bytes)
 	var dropped int64
 	for _, s := range subs {
-		dropped += s.drop(upTo, edge.DropFull, nil)
+		dropped += s.dropMessages(upTo, edge.DropFull, nil)
 	}
-	if dropped > 0 {
-		re.topic.env.counts.dropped.Add(dropped)
-		re.topic.env.logLimiter.Warn(re.topic.name.String(), warning, "topic", re.topic.name.String(),
-			"entries", dropped, "up_to", upTo.String())
-	}
+	re.countDropped(dropped, warning)
 }
 
 // NearsSizeQuota reports whether a backlog of the given bytes is more than half of the topic's size

@@ -60,18 +60,13 @@ func (re *Retention) DropDeadLetters(ctx context.Context, bytes int64) error {
 		}
 	}
 	var dropped int64
-	err := async.Wait(ctx, func(done func(error)) { dropped = letters.drop(upTo, edge.DropFull, done) })
-	if env, name := re.topic.env, re.topic.name.String(); dropped > 0 {
-		env.counts.dropped.Add(dropped)
-		env.logLimiter.Warn(name, "the store is nearly full; dropped the oldest dead letters; see wayside uplink dlq list", "topic", name, "entries", dropped)
-	}
+	err := async.Wait(ctx, func(done func(error)) { dropped = letters.dropMessages(upTo, edge.DropFull, done) })
+	re.countDropped(dropped, "the store is nearly full; dropped the oldest dead letters; see wayside uplink dlq list")
 	return err
 }
 
-// CountDeadLettersWithoutRoom counts and logs entries of this topic that a route has dropped, because the store had
+// CountDeadLettersWithoutRoom counts and logs messages of this topic that a route has dropped, because the store had
 // no room for their dead letters. It does not block.
-func (re *Retention) CountDeadLettersWithoutRoom(entries int64) {
-	env, name := re.topic.env, re.topic.name.String()
-	env.counts.dropped.Add(entries)
-	env.logLimiter.Warn(name, "the store has no room for a dead letter; dropped it so that the route can continue; free disk space", "topic", name, "entries", entries)
+func (re *Retention) CountDeadLettersWithoutRoom(messages int64) {
+	re.countDropped(messages, "the store has no room for a dead letter; dropped it so that the route can continue; free disk space")
 }

@@ -2,6 +2,7 @@ package topic
 
 import (
 	"context"
+	"math"
 	"time"
 
 	"wayside/edge"
@@ -41,6 +42,40 @@ func (s *Subscription) drop(upTo edge.Position, reason edge.DropReason, done fun
 	}
 	s.cursorChangedLocked(done)
 	return dropped
+}
+
+// dropMessages is like drop, but returns a number of messages. A partly acknowledged batch counts in
+// full, and batches that were acknowledged out of order are subtracted with the average size.
+func (s *Subscription) dropMessages(upTo edge.Position, reason edge.DropReason, done func(error)) (messages int64) {
+	ledgers := s.topic.log.Ledgers()
+	mark := *s.markDelete.Load()
+	if end := s.end.Load(); end != nil {
+		upTo = edge.Min(upTo, *end)
+	}
+
+	// The entries can be trimmed as soon as they are dropped, so they are measured first.
+	perEntry := 1.0
+	if entries := ledgers.EntriesBetween(mark, upTo); entries > 0 {
+		inRange := s.topic.messagesAfter(ledgers, mark) - s.topic.messagesAfter(ledgers, upTo)
+		perEntry = max(float64(inRange)/float64(entries), 1)
+	}
+
+	return int64(math.Round(perEntry * float64(s.drop(upTo, reason, done))))
+}
+
+// messagesAfter counts the stored messages after p. It reads the next entry if its ledger has batches.
+func (t *Topic) messagesAfter(ledgers edge.LedgerList, p edge.Position) int64 {
+	next, ok := ledgers.After(p)
+	if !ok {
+		return 0
+	}
+
+	index := ledgers.MessagesUpTo(next.Before())
+	if ledger := ledgers.At(ledgers.Search(next.Ledger)); ledger.Messages > ledger.Entries() {
+		first, _ := t.messageIndexes(ledgers, next)
+		index = int64(first)
+	}
+	return ledgers.MessagesAfter(p, index)
 }
 
 // gapTracker records the messages that a system subscription drops, as gaps in its cursor, so that

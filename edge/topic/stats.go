@@ -15,7 +15,7 @@ import (
 type counters struct {
 	msgIn, bytesIn   atomic.Int64
 	msgOut, bytesOut atomic.Int64
-	dropped          atomic.Int64 // entries dropped for space, and undeliverable non-persistent messages
+	dropped          atomic.Int64 // messages dropped for space, and undeliverable non-persistent messages
 	rate             rateMeter
 }
 
@@ -224,7 +224,7 @@ type Counters struct {
 
 	MsgIn                int64 `metric:"wayside_messages_in_total" help:"Messages published."`
 	MsgOut               int64 `metric:"wayside_messages_out_total" help:"Messages dispatched."`
-	Dropped              int64 `metric:"wayside_dropped_entries_total" help:"Entries dropped because of a backlog quota or a full store."`
+	Dropped              int64 `metric:"wayside_dropped_messages_total" help:"Messages dropped by a backlog quota or a full store, once for each subscription."`
 	Duplicates           int64 `metric:"wayside_duplicates_total" help:"Messages dropped by deduplication."`
 	EvictedProducerNames int64 `metric:"wayside_producer_names_evicted_total" help:"Unused producer names whose deduplication state was evicted by a limit."`
 	// Pauses counts how often delivery was paused, by reason.

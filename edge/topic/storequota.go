@@ -175,18 +175,15 @@ func (re *Retention) ReaderBytes() int64 {
 }
 
 // SkipReaders moves the slowest readers past about the given number of ReaderBytes, so that these can
-// be trimmed. It counts and logs the entries that they miss.
+// be trimmed. It counts and logs the messages that they miss.
 func (re *Retention) SkipReaders(bytes int64) {
 	ledgers, subs := re.topic.log.Ledgers(), re.topic.subs.all()
 	upTo := edge.Min(ledgers.PositionAfterBytes(minMarkDelete(subs, ledgers), bytes), minDurableMarkDelete(subs, ledgers))
 	var dropped int64
 	for _, s := range subs {
 		if !s.durable {
-			dropped += s.drop(upTo, edge.DropFull, nil)
+			dropped += s.dropMessages(upTo, edge.DropFull, nil)
 		}
 	}
-	if env, name := re.topic.env, re.topic.name.String(); dropped > 0 {
-		env.counts.dropped.Add(dropped)
-		env.logLimiter.Warn(name, "the store is out of space; a slow reader skips the oldest messages", "topic", name, "entries", dropped)
-	}
+	re.countDropped(dropped, "the store is out of space; a slow reader skips the oldest messages")
 }

@@ -43,7 +43,7 @@ func TestCloudDeadLettersHoldNoPublisher(t *testing.T) {
 			}
 			harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t, 0, "backlog is empty", "")
 
-			st, dropped := b.UplinkStatus(), b.Metric("wayside_dropped_entries_total")
+			st, dropped := b.UplinkStatus(), b.Metric("wayside_dropped_messages_total")
 			if st.Sent != images || st.DeadLetters != images || dropped == 0 || dropped > images-6 {
 				t.Errorf("%d readings were sent, and %v of %d dead letters dropped", st.Sent, dropped, st.DeadLetters)
 			}

@@ -111,7 +111,7 @@ func TestCloudGetsTheBacklogBehindADeadLetterWithoutRoom(t *testing.T) {
 	b = start(cloud.URL)
 	b.WaitLog("the store has no room for a dead letter")
 	harness.Run(t, "uplink", "wait", "--timeout", "1m", "--admin", b.AdminURL).Want(t, 0, "backlog is empty", "")
-	if sent, dropped := b.UplinkStatus().Sent, b.Metric("wayside_dropped_entries_total"); sent != readings || dropped != 1 {
+	if sent, dropped := b.UplinkStatus().Sent, b.Metric("wayside_dropped_messages_total"); sent != readings || dropped != 1 {
 		t.Errorf("%d readings were sent and %v entries dropped, want %d and 1", sent, dropped, readings)
 	}
 }
