@@ -45,7 +45,7 @@ type copierSet struct {
 	running    atomic.Pointer[[]*runningCopier]
 	failure    atomic.Pointer[string] // why the copiers were not started, or nil
 	unreadable atomic.Int64           // see copier.Copier.Unreadable
-	repeated   atomic.Int64           // see copier.Copier.Repeated
+	repeated   copier.Repeats         // see copier.Copier.Repeated
 }
 
 type runningCopier struct {

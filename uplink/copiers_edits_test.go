@@ -99,6 +99,14 @@ func TestMessagesThatABackupHadNotQueuedCountAsPossibleDuplicates(t *testing.T) 
 		if got := fx.up.Status().incidents.repeated; got != n {
 			t.Errorf("%d messages count as repeated, want %d", got, n)
 		}
+
+		var shown int64
+		for _, topic := range fx.up.Status().Topics {
+			shown += topic.Repeated
+		}
+		if shown != n {
+			t.Errorf("the topics show %d repeated messages, want %d", shown, n)
+		}
 	}
 	fx.opts.Restored = true
 	fx.crash(Route{MQTT: "a/#", To: "one"})

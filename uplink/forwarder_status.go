@@ -254,6 +254,7 @@ func (re *reporter) status() TopicStatus {
 	t.dedup = snap.dedup
 	t.TopicCounters = re.counters.Load()
 	t.Repeated = int64(snap.repeated) // the cursor keeps it across restarts
+	t.Repeated += re.up.copiers.repeated.Of(re.name)
 	for a := range t.AlteredBy {
 		t.AlteredBy[a] = re.counters.alteredBy[a].Load()
 	}

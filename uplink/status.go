@@ -123,7 +123,7 @@ func (u *Uplink) Status() Status {
 	st.GapError, st.incidents = u.gapError, u.incidentsLocked()
 	u.mu.Unlock()
 	st.incidents.unreadable = u.copiers.unreadable.Load()
-	st.incidents.repeated += u.copiers.repeated.Load()
+	st.incidents.repeated += u.copiers.repeated.Total()
 	for i := range st.Topics {
 		t := &st.Topics[i]
 		t.Namespace = t.name.NamespaceName()

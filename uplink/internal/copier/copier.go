@@ -45,7 +45,7 @@ type Copier struct {
 	// Unreadable counts the messages that are skipped because their keys cannot be read.
 	Unreadable *atomic.Int64
 	// Repeated counts the possible duplicates; see Restore.
-	Repeated *atomic.Int64
+	Repeated *Repeats
 
 	normal, high atomic.Int64 // the messages that are published to each queue and not yet synced
 	consumer     atomic.Pointer[topic.Consumer]
@@ -277,7 +277,7 @@ func (w *writer) publishAll(ctx context.Context, consumer *topic.Consumer, deliv
 			m.KeepsRun = restored.has(e) && e.Meta.Run == restored.Run && pass.Number <= restored.Pass && !w.hasMissed(consumer.Topic())
 			mayRepeat := restored.has(e) && !m.KeepsRun
 			producer.PublishAsync(m, func(receipt edge.Receipt, err error) {
-				if mayRepeat && err == nil && !receipt.Duplicate && w.Repeated.Add(n) == n {
+				if mayRepeat && err == nil && !receipt.Duplicate && w.Repeated.add(w.Plan.Queue(high), n) {
 					w.Logger.Warn("an mqtt route sends messages of a restored backup; the original may have sent them too", "topic", w.Plan.Source.String())
 				}
 				pending.Add(-n)

@@ -1,0 +1,42 @@
+package copier
+
+import (
+	"sync"
+
+	"wayside/edge"
+)
+
+// Repeats counts, for each queue, the copies that the original of a restored store may have sent too. The zero value is
+// empty. It is safe for concurrent use, and its methods do not block.
+type Repeats struct {
+	mu      sync.Mutex
+	byQueue map[edge.TopicName]int64
+	total   int64
+}
+
+// add counts n messages, and reports whether they are the first of their queue.
+func (r *Repeats) add(queue edge.TopicName, n int64) (first bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if r.byQueue == nil {
+		r.byQueue = map[edge.TopicName]int64{}
+	}
+	r.byQueue[queue] += n
+	r.total += n
+	return r.byQueue[queue] == n
+}
+
+// Of returns the number of messages for one queue.
+func (r *Repeats) Of(queue edge.TopicName) int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.byQueue[queue]
+}
+
+// Total returns the number of messages for all queues.
+func (r *Repeats) Total() int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.total
+}
