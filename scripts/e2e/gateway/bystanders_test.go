@@ -38,13 +38,14 @@ func newStreams(s *site) []*stream {
 	const often, rarely = 100 * time.Millisecond, time.Second
 	return append(mqttStreams(s), []*stream{
 		{name: "pulsar", interval: often, publish: s.pulsarPublisher("pulsar", same("site/local/pulsar")), local: s.pulsarSubscriber("site/local/pulsar")},
-		{name: "pulsar-routed", interval: often, publish: s.pulsarPublisher("pulsar", same("site/up/pulsar")), cloud: s.cloudSubscriber("pulsar")},
+		{name: "pulsar-routed", interval: often, publish: s.pulsarPublisher("pulsar", same("site/up/pulsar")), target: "pulsar", bulky: true},
+		{name: "pulsar-absent", interval: often, publish: s.pulsarPublisher("pulsar", same("site/local/history")), local: s.pulsarSubscriber("site/local/history"), absent: true, bulky: true},
 		{name: "mqtt", interval: often, publish: s.mqttPublisher("mqtt", "site/valve", 2), local: s.mqttSubscriber("mqtt", "valve", "site/valve")},
-		{name: "mqtt-routed", interval: often, publish: s.mqttPublisher("mqtt", "tele/pump", 1), cloud: s.cloudSubscriber("mqtt")},
+		{name: "mqtt-routed", interval: often, publish: s.mqttPublisher("mqtt", "tele/pump", 1), target: "mqtt", bulky: true},
 		{name: "mqtt-absent", interval: rarely, publish: s.mqttPublisher("mqtt", "site/meter", 2), local: s.mqttSubscriber("mqtt", "meter", "site/meter"), absent: true},
 		{name: "kafka", interval: often, publish: s.kafkaPublisher("kafka"), local: s.kafkaSubscriber("kafka")},
 		{name: "http", interval: often, publish: s.httpPublisher("site/local/http"), local: s.websocketSubscriber("site/local/http")},
-		{name: "websocket-rule", interval: often, publish: s.websocketPublisher("site/local/readings"), cloud: s.cloudSubscriber("results"), ruled: true},
+		{name: "websocket-rule", interval: often, publish: s.websocketPublisher("site/local/readings"), target: "results", rules: []string{"readings", "renamed"}},
 		{name: "downlink", interval: often, publish: s.cloudPublisher("gateway-commands", ""), local: s.pulsarSubscriber("site/local/commands"), fromCloud: true},
 		{name: "new-topics", interval: rarely, publish: s.pulsarPublisher("installer", numbered("site/local/new-")), creates: true},
 		{name: "new-sessions", interval: rarely, publish: s.mqttNewcomer(), creates: true},

@@ -81,12 +81,20 @@ func reloadRepeatedly(a *actor) {
 }
 
 func cutLink(a *actor) {
+	defer a.beginOutage()()
+	<-a.ctx.Done()
+}
+
+// beginOutage holds the link down until the returned function is called.
+func (a *actor) beginOutage() (end func()) {
 	a.cloud.interrupted.Store(true)
 	a.cloud.outages.Add(1)
 	a.check(a.cloud.link.SetMode(pick(a.rng, wiretest.Reset, wiretest.Stall)))
-	<-a.ctx.Done()
-	if a.cloud.outages.Add(-1) == 0 {
-		a.check(a.cloud.link.SetMode(wiretest.Pass))
+
+	return func() {
+		if a.cloud.outages.Add(-1) == 0 {
+			a.check(a.cloud.link.SetMode(wiretest.Pass))
+		}
 	}
 }
 

@@ -18,8 +18,10 @@
 //
 // # Invariants
 //
-//  1. Every acknowledged message arrives once and in order, or its loss is counted. No message from a
-//     client without permission arrives.
+//  1. Every acknowledged message arrives once and in order. Only an overflow under drop-oldest may lose any:
+//     each that a route loses has its own index in a gap record, and the others are counted. No gap record lists
+//     a message that has arrived. Only a restore may repeat messages in the cloud, and no more than are
+//     counted. No message from a client without permission arrives.
 //  2. Every bystander is served within seconds, unless health reports one of these causes:
 //     the store is full and the bystander's topic has a backlog; several other roles have filled the
 //     memory with stored objects and the bystander keeps creating more; or another program has filled
@@ -50,7 +52,7 @@
 // Add the feature's configuration and its variants to edits_test.go. If it carries messages, add a
 // bystander to bystanders_test.go. Add the ways in which a client can abuse it to disturbances_test.go.
 // The parts for MQTT filters are in filters_test.go, those for authentication in access_test.go, and those
-// for the slow link and the options of routes in link_test.go.
+// for the slow link and the options of routes in link_test.go. losses_test.go accounts for losses and duplicates.
 //
 // The tests in buffers_test.go, collector_test.go, connections_test.go and fulldisk_test.go use the same
 // helpers for fixed scenarios.

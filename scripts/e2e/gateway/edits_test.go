@@ -220,6 +220,10 @@ func edit(a *actor, parts []string, restartEvery int) {
 
 // applyEdit chooses variants and applies them. It restarts the broker if restart is set or the edit requires it.
 func (s *site) applyEdit(choices map[string]int, restart bool, signal syscall.Signal) {
+	s.processMu.RLock()
+	s.sampleCounters() // the edit may remove a route or a rule with its counters
+	s.processMu.RUnlock()
+
 	var suspended []string
 	s.filesMu.Lock()
 	wasHigh, hadMQTT := s.isPlantHigh(), s.hasMQTT()

@@ -24,11 +24,13 @@ func plantNames() []string {
 func mqttStreams(s *site) (all []*stream) {
 	const interval = 200 * time.Millisecond
 	for i, name := range plantNames() {
-		st := &stream{name: name, interval: interval, publish: s.mqttPublisher("mqtt", name, 2), filtered: true, ruled: name == "plant/c/level"}
-		if st.ruled {
-			st.cloud = s.cloudSubscriber("derived")
+		st := &stream{name: name, interval: interval, publish: s.mqttPublisher("mqtt", name, 2), filtered: true, bulky: i == 0}
+		if name == "plant/c/level" {
+			st.target = "derived"
+			st.rules = []string{"levels", "level"}
 		} else { // It takes any key that belongs to no other stream for one of its own, and so notices it.
-			st.cloud = subscribeWith(s.cloudClient, s.cloud.namespace+"/plant", fmt.Sprint("bystander-", i), slices.Delete(plantNames(), i, i+1)...)
+			st.target = "plant"
+			st.otherKeys = slices.Delete(plantNames(), i, i+1)
 			st.local = s.mqttSubscriber("mqtt", fmt.Sprint("plant-", i), name)
 		}
 		all = append(all, st)

@@ -36,8 +36,7 @@ func TestBuiltGateway(t *testing.T) {
 		seed := harness.Seed(t) + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
-			cfg := drawSettings(rng)
-			cfg.defaults = seed%2 == 0
+			cfg := drawSettings(rng, seed)
 			steps := slices.DeleteFunc(drawSteps(rng, cfg), func(st step) bool { return !only.MatchString(st.name) })
 			cfg.options = drawOptions(rng)
 			if len(steps) == 0 {
@@ -63,6 +62,8 @@ func TestBuiltGateway(t *testing.T) {
 			s.checkSnapshots()
 			releaseJob() // the rest mostly waits, first for the checkpoints of the rules
 			s.checkCursors()
+			s.checkLosses()
+			s.checkRepeats()
 			s.checkFullDisk()
 			s.logf("waiting for health to recover")
 			if !t.Failed() {
@@ -102,6 +103,12 @@ func drawSteps(rng *rand.Rand, cfg settings) (steps []step) {
 		steps = append(steps, st)
 	}
 	steps = append(steps, drawSlowLink(rng)...)
+	if cfg.overflows {
+		st := step{disturbance: disturbance{name: "an outage overflows the store", run: overflowStore}, seed: rng.Uint64()}
+		st.start = between(2*time.Second, 8*time.Second)
+		st.duration = between(12*time.Second, disturbedFor-st.start)
+		steps = append(steps, st)
+	}
 	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.start, b.start) })
 	return steps
 }

@@ -27,7 +27,10 @@ const (
 )
 
 // A problem is an entry of the broker's health report.
-type problem struct{ Code, Severity, Message string }
+type problem struct {
+	Code, Severity, Message string
+	Count                   int
+}
 
 type problems []problem
 
@@ -48,11 +51,6 @@ func (s *site) requestProblems() problems {
 		return problems{{Code: "no_status", Message: err.Error()}}
 	}
 	return slices.DeleteFunc(status.Problems, func(p problem) bool { return p.Severity == "info" })
-}
-
-// droppedForQuota reports whether storage.when_full is drop-oldest and health reports lost uplink messages.
-func (s *site) droppedForQuota() bool {
-	return s.whenFull == "drop-oldest" && s.problems().has("uplink_messages_lost")
 }
 
 // eventually polls cond, and reports whether it became true within the timeout. If the test has already failed, it
@@ -99,9 +97,9 @@ func (s *site) checkService(st *stream) bool {
 	if waited < patience/2 || suspended || st.fromCloud {
 		return true
 	}
-	// A full store may block a routed topic, which has a backlog during and after an outage. If another program has
+	// A full store may block a topic that has a backlog for a route or an absent consumer. If another program has
 	// filled the disk, any topic may be blocked.
-	mayWait := st.cloud != nil || s.diskTaken.Load()
+	mayWait := st.target != "" || (st.absent && st.bulky) || s.diskTaken.Load()
 	if mayWait && s.problems().has("quota_exceeded", "disk_full") || s.exhaustedObjectMemory(st) {
 		st.served()
 		return true
@@ -259,10 +257,10 @@ func (s *site) checkRecovery(steps []step) {
 	incidents := []string{
 		"mqtt_not_delivered", "mqtt_not_stored", "rule_rejected", "backlog_dropped",
 	}
-	if s.whenFull == "drop-oldest" {
+	if s.overflows { // checkLosses has compared them with the missing messages
 		incidents = append(incidents, "uplink_messages_lost", "rule_input_lost")
 	}
-	if s.restores.Load() > 0 { // the streams still check the bystanders' messages for duplicates
+	if s.restores.Load() > 0 { // checkRepeats has compared them with the duplicates
 		incidents = append(incidents, "rule_results_repeated", "uplink_possible_duplicates")
 	}
 	var present []string

@@ -33,7 +33,7 @@ const (
 	password = "correct horse"
 	operator = "operator" // the superuser
 	nobody   = "nobody"   // a user without any permission
-	maxSteps = 16         // each step has the users noisy-N and leaver-N
+	maxSteps = 18         // each step has the users noisy-N and leaver-N
 	guests   = 200        // the users guest-N have slow password hashes, and each logs in once
 
 	administrator = "admin" // an administrator by its line in the password file
@@ -52,24 +52,47 @@ type settings struct {
 	fileLimitMiB int // 0 is the default
 	diskMiB      int // 0 is the test machine's disk
 	whenFull     string
+	overflows    bool           // a step overflows the store, so that drop-oldest costs the bystanders messages
 	acl          bool           // an ACL file replaces the permissions for MQTT clients
 	defaults     bool           // auth.default_permissions replaces the bystanders' grants, unless acl is set
 	filters      bool           // the configuration has mqttParts and status records; the fixed scenarios, which measure memory, do not
 	options      map[string]int // the first variant of each of optionParts
 }
 
-func drawSettings(rng *rand.Rand) settings {
+// defaultQuotaMiB is the default storage.quota.
+const defaultQuotaMiB = 1024
+
+// drawSettings chooses the settings. The seed's number fixes the kind of store, so that any four consecutive seeds have
+// two of the default size, a small one that holds or refuses producers, and a small one that drops messages.
+func drawSettings(rng *rand.Rand, seed uint64) settings {
 	cfg := settings{
-		quotaMiB: pick(rng, 16, 24, 48),
-		whenFull: pick(rng, "hold", "hold", "hold", "fail", "drop-oldest"),
+		quotaMiB: defaultQuotaMiB,
+		whenFull: "drop-oldest",
 		acl:      pick(rng, true, false),
+		defaults: pick(rng, true, false),
 		filters:  true,
 	}
-	switch rng.IntN(5) {
+
+	switch seed % 4 {
 	case 0:
-		cfg.quotaMiB, cfg.diskMiB = 1024, pick(rng, 80, 112)
+		cfg.whenFull = pick(rng, "hold", "drop-oldest")
+		return cfg
 	case 1:
-		cfg.quotaMiB, cfg.fileLimitMiB = 40, 56
+		cfg.whenFull = pick(rng, "hold", "hold", "hold", "fail")
+	case 2:
+		return cfg
+	case 3:
+		cfg.overflows = true
+	}
+
+	switch rng.IntN(4) {
+	case 0:
+		cfg.diskMiB = pick(rng, 80, 112)
+	case 1:
+		cfg.quotaMiB = 40
+		cfg.fileLimitMiB = 56
+	default:
+		cfg.quotaMiB = pick(rng, 16, 24, 48)
 	}
 	return cfg
 }
@@ -95,10 +118,11 @@ type site struct {
 	restores   atomic.Int32 // backups that have replaced the data directory
 	stops      atomic.Int32 // restarts with SIGTERM
 	diskTaken  atomic.Bool  // another program has filled the disk
-	processes  sync.Map     // the set of each *harness.Broker that was started
+	padding    atomic.Int64 // bytes that the bulky streams add to each message
 	profiled   sync.Map     // the causes for which saveProfiles has been called
 
 	statusRequests singleflight.Group
+	counters       counters
 
 	filesMu sync.Mutex     // guards grants and chosen, and the files that are written from them
 	chosen  map[string]int // the variant of each part of the configuration
@@ -155,7 +179,7 @@ func initialGrants() map[string][]grant {
 		administrator: nil,
 		plug:          nil,
 		anonymous:     {{mqtt, "local/#"}},
-		"pulsar":      {{"persistent/site/local/pulsar", ""}, {"persistent/site/up/pulsar", ""}, {"persistent/site/local/commands", ""}},
+		"pulsar":      {{"persistent/site/local/pulsar", ""}, {"persistent/site/up/pulsar", ""}, {"persistent/site/local/commands", ""}, {"persistent/site/local/history", ""}},
 		"mqtt":        {{mqtt, "site/#"}, {"persistent/site/up/mqtt", "tele/#"}, {"persistent/site/local/devices", "plant/#"}},
 		"kafka":       {{"persistent/site/local/kafka", ""}},
 		"http":        {{"persistent/site/local/http", ""}},
@@ -218,7 +242,7 @@ func (s *site) writeACL() {
 func (s *site) provision() {
 	for _, topic := range []string{
 		"site/local/pulsar", "site/up/pulsar", "site/local/kafka", "site/local/http", "site/local/readings",
-		"site/local/devices", "noise/local/data", "noise/local/idle",
+		"site/local/devices", "site/local/history", "noise/local/data", "noise/local/idle",
 	} {
 		harness.Must(s.t, s.admin(http.MethodPut, "persistent/"+topic, "", nil))
 	}
@@ -284,7 +308,6 @@ func (s *site) start(c harness.Config) {
 	began := time.Now()
 	s.broker = harness.StartBrokerWith(s.t, c)
 	s.started = time.Now()
-	s.processes.Store(s.broker, true)
 	s.peaksMiB = append(s.peaksMiB, s.broker.WatchMemory())
 	if took := time.Since(began); took > patience {
 		s.failf("the broker took %v to start", took.Round(time.Second))
@@ -301,27 +324,17 @@ func (s *site) restartWith(signal syscall.Signal, between func(dir string)) {
 	s.cloud.interrupted.Store(true)
 	s.written += s.processWritten()
 	s.totalMiB = max(s.totalMiB, s.broker.PeakTotalMiB())
+	s.sampleCounters()
 	if signal == syscall.SIGKILL {
 		s.broker.Kill()
 	} else {
 		s.stops.Add(1)
 		s.broker.Stop()
 	}
+	s.counters.noteRestart()
 	between(s.broker.Config.Dir)
 	s.start(s.broker.Config)
 	s.logf("the broker has restarted")
-}
-
-// hasLogged reports whether any of the broker's processes has logged a text, or does so within seconds.
-func (s *site) hasLogged(text string) bool {
-	return s.eventually(patience/2, func() bool {
-		for b := range s.processes.Range {
-			if strings.Contains(b.(*harness.Broker).Log(), text) {
-				return true
-			}
-		}
-		return false
-	})
 }
 
 // admin sends a request to a path below /admin/v2 as the superuser, and decodes the response into result unless that

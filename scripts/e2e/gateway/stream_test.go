@@ -31,10 +31,12 @@ type stream struct {
 	interval  time.Duration
 	publish   publisher
 	local     subscriber // nil if the bystander only publishes
-	cloud     subscriber // nil unless the topic is routed
+	target    string     // its cloud topic, or "" if it is not routed
+	otherKeys []string   // the keys of the other streams on the target
+	bulky     bool       // its messages are large while a step overflows the store
 	absent    bool       // the local subscriber is disconnected during the disturbances
 	creates   bool       // it creates a stored object instead of sending a message
-	ruled     bool       // its messages pass through a rule before they are routed
+	rules     []string   // the names of the rule that its messages pass through before they are routed
 	fromCloud bool       // it publishes in the cloud, and a downlink stores its messages
 	filtered  bool       // routes select its messages by mqtt filters
 
@@ -102,13 +104,14 @@ func startBystanders(s *site, rng *rand.Rand) *bystanders {
 	publishing, stopPublishing := context.WithCancel(receiving)
 	b.stopReceiving, b.stopPublishing = stopReceiving, stopPublishing
 	s.t.Cleanup(b.stop)
-	for _, st := range b.streams {
+	for i, st := range b.streams {
 		period := func() time.Duration { return time.Duration(3000+rng.IntN(5000)) * time.Millisecond }
 		if st.local != nil {
 			b.subscribe(receiving, st, "subscriber", st.local, period())
 		}
-		if st.cloud != nil {
-			b.subscribe(receiving, st, "cloud", st.cloud, time.Hour)
+		if st.target != "" {
+			topic := s.cloud.namespace + "/" + st.target
+			b.subscribe(receiving, st, "cloud", subscribeWith(s.cloudClient, topic, fmt.Sprint("bystander-", i), st.otherKeys...), time.Hour)
 		}
 		st.served()
 		reconnectAfter := period()
@@ -136,6 +139,10 @@ func (b *bystanders) publish(ctx context.Context, st *stream, period time.Durati
 			}
 			pending = true
 			payload, _ := json.Marshal(reading{st.name, st.next()}) // it cannot fail
+			if st.bulky {
+				payload = append(payload, strings.Repeat(" ", int(b.site.padding.Load()))...)
+			}
+			b.site.sent.Add(int64(len(payload)))
 			b.site.requests.Add(1)
 			return payload
 		})
@@ -151,7 +158,7 @@ func (b *bystanders) subscribe(ctx context.Context, st *stream, name string, rec
 	ready := sync.OnceFunc(func() { close(subscribed) })
 	var report sync.Once
 	deliver := func(id string, payload []byte) {
-		if err := st.arrived(b.site, r, id, payload); err != nil {
+		if err := st.arrived(r, id, payload); err != nil {
 			report.Do(func() { b.site.failf("%s: %s: %v", st.name, name, err) })
 		}
 	}
@@ -239,9 +246,9 @@ func (st *stream) acknowledged() {
 func (st *stream) suspend() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if !st.suspended && st.cloud != nil {
+	if !st.suspended && st.target != "" {
 		first := st.sent
-		if st.ruled {
+		if st.rules != nil {
 			first = 0
 		}
 		st.optional = append(st.optional, span{first, math.MaxInt})
@@ -278,19 +285,8 @@ func (st *stream) rollBack(n int) {
 	}
 }
 
-// mayRepeat reports whether a restore explains a duplicate of message n. After a restore, local subscriptions return to
-// their positions in the backup, a publisher resends the message that it had in flight, and a rule or an mqtt route may
-// repeat messages if it logs that. The caller holds mu.
-func (st *stream) mayRepeat(s *site, r *receiver, n int) bool {
-	if n >= st.rolledBack {
-		return n == st.rolledBack
-	}
-	return r.name != "cloud" || st.ruled && s.hasLogged("the original may have sent the same results") ||
-		st.filtered && s.hasLogged("the original may have sent them too")
-}
-
 // arrived records a message, and returns an error if it should not have arrived.
-func (st *stream) arrived(s *site, r *receiver, id string, payload []byte) error {
+func (st *stream) arrived(r *receiver, id string, payload []byte) error {
 	var m reading
 	err := json.Unmarshal(payload, &m)
 	if m.Stream == probeStream {
@@ -302,7 +298,9 @@ func (st *stream) arrived(s *site, r *receiver, id string, payload []byte) error
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if earlier, seen := r.ids[m.N]; seen {
-		if (id == "" || id != earlier) && !st.mayRepeat(s, r, m.N) {
+		// A restore returns local subscriptions to their positions in the backup. checkRepeats checks the cloud's duplicates.
+		redelivered := id != "" && id == earlier
+		if !redelivered && m.N > st.rolledBack {
 			return fmt.Errorf("message %d arrived twice, as %q and as %q", m.N, earlier, id)
 		}
 		return nil
@@ -391,6 +389,12 @@ func (st *stream) count() int {
 	return len(st.acked)
 }
 
+func (st *stream) lastAcked() int {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.acked[len(st.acked)-1]
+}
+
 // awaitService connects the absent subscribers, and checks that every stream is served again.
 func (b *bystanders) awaitService() {
 	s := b.site
@@ -427,7 +431,10 @@ func (b *bystanders) checkArrivals(st *stream, r *receiver) {
 	var disorder string
 	complete := s.eventually(harness.Timeout, func() bool {
 		missing, disorder = st.compare(r)
-		return len(missing) == 0 || r.name == "cloud" && s.droppedForQuota()
+		if len(missing) > 0 && s.mayLose(st, r) { // only the oldest are dropped; checkLosses accounts for them
+			return missing[len(missing)-1] < st.lastAcked()
+		}
+		return len(missing) == 0
 	})
 	if !complete {
 		s.failf("%s: %d of %d acknowledged messages did not reach the %s, the first is %d: %v; health: %v",
