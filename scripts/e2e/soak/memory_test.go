@@ -45,7 +45,7 @@ func startFlood(t *testing.T, args ...string) *flood {
 	pair := harness.CertificateFile(t)
 	f := &flood{t: t, dir: t.TempDir(), tlsAddr: harness.FreeAddr()}
 	f.args = append(harness.Set("listen.pulsar_tls="+f.tlsAddr, "tls.cert_file="+pair, "tls.key_file="+pair, "limits.connections=20000",
-		"topics.transactions=true"), args...)
+		"limits.connections_per_address=20000", "topics.transactions=true"), args...)
 	t.Cleanup(f.disconnect)
 	f.start()
 	return f
