@@ -18,4 +18,6 @@
 // The local topic's deduplication drops redeliveries. The producer name and the sequence ID of a
 // local entry follow from the cloud's message ID alone, with one name for each cloud ledger,
 // because a message ID does not fit into a sequence ID.
+//
+// After a restore, the worker first reads the retained messages again that the backup lacks.
 package downlink

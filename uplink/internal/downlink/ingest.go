@@ -49,6 +49,8 @@ type ingestion struct {
 	frame  *frame
 	entry  *pendingEntry
 
+	retainedOnly bool // the entry is part of a replay
+
 	permits    int          // the message count that the entry claims, 0 if it is unreadable
 	partitions int          // the partition count of the local topic
 	schema     mappedSchema // zero without a schema version
@@ -182,6 +184,9 @@ func (in *ingestion) storeBatch(m *wire.Message, meta *pulsarpb.MessageMetadata,
 	fits := in.fits(meta, len(m.Payload))
 	whole := localEntry{topic: topic, meta: meta, payload: m.Payload, messages: n, deadLetter: in.schema.refusal}
 	if m.EncryptionKeys > 0 { // it cannot be split
+		if in.retainedOnly {
+			return nil
+		}
 		if !fits {
 			return fmt.Errorf("the encrypted batch is %w", errDoesNotFit)
 		}
@@ -195,7 +200,7 @@ func (in *ingestion) storeBatch(m *wire.Message, meta *pulsarpb.MessageMetadata,
 	partlyStored := p.LastSequence() >= first && p.LastSequence() < in.entry.id.sequence(n-1)
 	split := !fits || mixed || partlyStored || n > maxWholeBatch || in.schema.refusal != ""
 	for i := 0; i < n && !split; i++ {
-		split = !in.unacked(i)
+		split = in.retainedOnly || !in.unacked(i)
 	}
 	if split {
 		return in.splitBatch(m, meta)
@@ -234,6 +239,10 @@ func (in *ingestion) splitBatch(m *wire.Message, batch *pulsarpb.MessageMetadata
 // storeMessage stores an unbatched message or a chunk. batchIndex is its position in the
 // batch that it was split from, or -1.
 func (in *ingestion) storeMessage(meta *pulsarpb.MessageMetadata, payload []byte, partition, batchIndex int) error {
+	if in.retainedOnly && !isRetained(meta) {
+		return nil
+	}
+
 	meta.Properties = slices.DeleteFunc(meta.Properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == SourceProperty })
 	meta.Properties = append(meta.Properties, local.Property(SourceProperty, in.entry.id.property(batchIndex)))
 	in.markRefused(meta)
@@ -267,6 +276,10 @@ func (in *ingestion) deadLetterProperties(reason string) []*pulsarpb.KeyValue {
 // deadLetter stores the entry's bytes as the payload of a plain message on the dead-letter
 // topic, where no consumer parses or decompresses them.
 func (in *ingestion) deadLetter(reason string) error {
+	if in.retainedOnly { // the original has reported it
+		return nil
+	}
+
 	cfg := in.worker.cfg
 	in.schema = mappedSchema{}
 	meta := &pulsarpb.MessageMetadata{

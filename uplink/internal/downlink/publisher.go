@@ -37,18 +37,26 @@ type cachedProducer struct {
 // baseProducerCache is the size of the producer cache, in addition to two per partition.
 const baseProducerCache = 16
 
-// probe returns an error if the target topic of d does not accept a producer now.
-func (pub *publisher) probe(ctx context.Context, d *route.DownlinkRule) error {
+// probe returns the incarnation ID of the target topic of d, or an error if it does not accept a producer now.
+func (pub *publisher) probe(ctx context.Context, d *route.DownlinkRule) (incarnation string, err error) {
 	to := d.Target
 	n, err := pub.cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(ctx), to, true)
 	if err != nil {
-		return err
+		return "", err
 	}
 	if n > 0 {
 		to = to.WithPartition(0)
 	}
 	_, err = pub.producer(ctx, producerKey{topic: to, name: streamName(pub.cfg.URL, d.Source.String(), d.Stream)})
-	return err
+	if err != nil {
+		return "", err
+	}
+
+	t, err := pub.cfg.Broker.Open(catalog.WithSystemTopic(ctx), to, false)
+	if err != nil {
+		return "", err
+	}
+	return t.IncarnationID(), nil
 }
 
 // producer returns a cached producer or opens one, evicting the least recently used if the cache is

@@ -43,6 +43,8 @@ type consumer struct {
 	end      edge.Position // the last entry of the topic when the consumer subscribed
 	received edge.Position // the last entry that is published or skipped
 	done     edge.Position // all entries up to it are durable or skipped
+	mark     edge.Position // the mark-delete position in the cloud when the consumer was opened
+	replay   *replay       // nil unless entries have to be read again
 }
 
 // frame is a command from the cloud, or the error that ended its connection.
@@ -140,6 +142,7 @@ func (s *subscription) open(c *consumer, d *route.DownlinkRule, last route.Opene
 		}
 	}
 	mark, end, err := c.subscribe(d.Subscription, position)
+	c.mark = mark
 	c.end = end
 	c.done = edge.Min(mark, end)
 	if err == nil && mark.Less(skipTo) && !end.Less(skipTo) { // a position after the end is that of a former cluster

@@ -63,14 +63,15 @@ func (c *Config) aborted() bool { return async.IsClosed(c.Abort) }
 // failure ends the subscription, and the cloud redelivers what was not acknowledged. Fields
 // without a comment belong to that goroutine.
 type Worker struct {
-	cfg        *Config
-	rule       *route.DownlinkRule
-	publisher  publisher
-	schemas    schemaMapper
-	backoff    flow.Backoff
-	limiter    flow.ReconnectLimiter
-	lastOpened route.Opened // see route.DownlinkRule.LastOpened
-	unsaved    bool         // lastOpened is newer than the stored value
+	cfg         *Config
+	rule        *route.DownlinkRule
+	publisher   publisher
+	schemas     schemaMapper
+	backoff     flow.Backoff
+	limiter     flow.ReconnectLimiter
+	lastOpened  route.Opened // see route.DownlinkRule.LastOpened
+	unsaved     bool         // lastOpened is newer than the stored value
+	incarnation string       // the incarnation ID of the local topic, or of its first partition
 
 	meanSize int                 // moving average of the bytes per message, 0 before the first
 	corrupt  map[uint64]sourceID // the last entry of each consumer ID that may have been damaged in transit
@@ -179,7 +180,8 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 		w.setState(api.Waiting, reason, time.Time{})
 		return nil, w.cfg.BackoffMax, capChanged
 	}
-	if err := cmp.Or(w.publisher.probe(w.cfg.Context, w.rule), w.schemas.checkAwaited()); err != nil {
+	incarnation, err := w.publisher.probe(w.cfg.Context, w.rule)
+	if err := cmp.Or(err, w.schemas.checkAwaited()); err != nil {
 		return nil, w.backOff(api.Waiting, "on "+w.rule.Target.String()+": "+err.Error(), w.cfg.BackoffMax), nil
 	}
 	if why := w.cfg.Blocked(); why != "" {
@@ -193,7 +195,7 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 		return nil, max(delay, time.Millisecond), changed
 	}
 	since := time.Now()
-	s, err := w.cfg.subscribe(w.rule, w.lastOpened)
+	s, err = w.cfg.subscribe(w.rule, w.lastOpened)
 	if err != nil && w.cfg.stopping() {
 		pool.Breaker.OnInconclusive()
 		return nil, 0, nil
@@ -209,6 +211,8 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 		return nil, w.backOff(state, reason, maxDelay), nil
 	}
 	pool.Breaker.OnConnected()
+	w.incarnation = incarnation
+	w.planReplays(s)
 	w.savePositions(s)
 	w.publisher.maxProducers = baseProducerCache + 2*s.partitions
 	w.setState(api.Connected, "", time.Time{})
@@ -221,9 +225,12 @@ const saveInterval = time.Minute
 
 // savePositions stores the subscription and its positions, if they have changed. The next call repeats a failed write.
 func (w *Worker) savePositions(s *subscription) {
-	now := route.Opened{Subscription: w.rule.Subscription, Positions: map[string]edge.Position{}}
+	now := route.Opened{Subscription: w.rule.Subscription, Positions: map[string]edge.Position{}, Incarnation: w.incarnation}
 	for _, c := range s.consumers {
 		now.Positions[c.topic.String()] = c.done
+		if c.replay != nil {
+			now.Incarnation = w.lastOpened.Incarnation
+		}
 	}
 	now.Cluster = s.cluster
 	now.Cluster.Samples = maps.Clone(s.cluster.Samples)
@@ -306,7 +313,12 @@ func (w *Worker) consume(s *subscription) error {
 	if w.cfg.DataCap.BlockedFor(false) != "" {
 		return nil
 	}
-	var err error
+
+	err := w.runReplays(s)
+	if err != nil {
+		return err
+	}
+
 	for _, c := range s.consumers {
 		if err = c.flow(w.window(s)); err != nil {
 			return err

@@ -244,6 +244,8 @@ type Opened struct {
 	// Positions maps the cloud topic, or each of its partitions, to an entry up to which all are stored or skipped.
 	Positions map[string]edge.Position
 	Cluster   Cluster
+	// Incarnation is the incarnation ID of the local topic for which Positions is complete, or "" if that is unknown.
+	Incarnation string
 }
 
 // Cluster identifies the cluster that a downlink's positions and message IDs belong to.
@@ -262,17 +264,20 @@ type Sample struct {
 	Sum uint64
 }
 
-// Encode returns the stored form: a line each for the subscription, the positions and the cluster.
+// Encode returns the stored form: a line each for the subscription, the positions, the cluster and the incarnation ID.
 func (o Opened) Encode() []byte {
 	positions, _ := json.Marshal(o.Positions) // strings and numbers cannot fail
 	cluster, _ := json.Marshal(o.Cluster)
-	return fmt.Appendf(nil, "%s\n%s\n%s", o.Subscription, positions, cluster)
+	return fmt.Appendf(nil, "%s\n%s\n%s\n%s", o.Subscription, positions, cluster, o.Incarnation)
 }
 
 // DecodeOpened reverses Opened.Encode. Lines that are missing or damaged are left out.
 func DecodeOpened(value []byte) (o Opened) {
 	subscription, rest, _ := strings.Cut(string(value), "\n")
-	positions, cluster, _ := strings.Cut(rest, "\n")
+	positions, rest, _ := strings.Cut(rest, "\n")
+	cluster, incarnation, _ := strings.Cut(rest, "\n")
+
+	o.Incarnation = incarnation
 	o.Subscription = subscription
 	_ = json.Unmarshal([]byte(positions), &o.Positions)
 	_ = json.Unmarshal([]byte(cluster), &o.Cluster)

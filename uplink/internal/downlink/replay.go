@@ -1,0 +1,136 @@
+package downlink
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"wayside/edge"
+	"wayside/uplink/internal/remote"
+	"wayside/uplink/internal/route"
+	"wayside/wire/pulsarpb"
+)
+
+// A restored or repaired store can lack entries that are acknowledged in the cloud. A replay reads them again and stores
+// only the retained messages, because those are states. The others are actions, which must not happen twice.
+//
+// Such a store has new incarnation IDs. The saved positions keep the former ID of the local topic until the replay is
+// durable, so a replay continues after a crash. It uses a reader, and never moves the subscription.
+
+// replay describes the entries after consumer.done that have to be read again.
+type replay struct {
+	upTo   edge.Position // the last entry that is acknowledged in the cloud
+	resume edge.Position // consumer.done without the replay
+}
+
+const stale = "retained commands of the restored backup can be stale; send the current ones again"
+
+var errDataCap = errors.New("the data cap is reached")
+
+// planReplays moves the consumers of a new subscription back to the saved positions, if the store was restored since.
+func (w *Worker) planReplays(s *subscription) {
+	last := w.lastOpened
+	if !edge.Restored(w.incarnation) || w.incarnation == last.Incarnation {
+		return
+	}
+	if len(last.Positions) > 0 && s.cluster.Name != last.Cluster.Name {
+		w.cfg.Logger.Warn(stale, "from", w.rule.Source.String(), "reason", "uplink.url may name another cluster")
+		return
+	}
+	if len(last.Positions) == 0 && w.rule.Start != route.StartEarliest { // it is unknown where the downlink began
+		return
+	}
+
+	for _, c := range s.consumers {
+		saved, known := last.Positions[c.topic.String()]
+		if !known {
+			saved = edge.Position{Ledger: -1, Entry: -1}
+		}
+
+		if upTo := edge.Max(c.mark, c.done); saved.Less(upTo) {
+			c.replay = &replay{upTo: upTo, resume: c.done}
+			c.done = saved
+			c.received = saved
+		}
+	}
+}
+
+// runReplays returns once all replays are durable. It must precede the first permit: after a newer entry, the local
+// topic would drop the replayed ones as duplicates.
+func (w *Worker) runReplays(s *subscription) error {
+	for _, c := range s.consumers {
+		if c.replay == nil {
+			continue
+		}
+		if err := w.runReplay(s, c); err != nil {
+			return err
+		}
+
+		c.done = edge.Max(c.done, c.replay.resume)
+		c.received = c.done
+		c.replay = nil
+		w.savePositions(s)
+	}
+	return nil
+}
+
+func (w *Worker) runReplay(s *subscription, c *consumer) error {
+	from := c.done
+	storedBefore := w.Status().Received
+	complete := from.Ledger < 0 // the cloud deletes whole ledgers, oldest first
+	var localErr error
+
+	visit := func(at edge.Position, entry []byte) bool {
+		complete = complete || at.Ledger == from.Ledger
+		if from.Less(at) && !c.replay.upTo.Less(at) {
+			localErr = w.replayEntry(s, c, at, entry)
+		}
+		return localErr == nil && at.Less(c.replay.upTo)
+	}
+	tail := remote.Tail{Topic: c.topic.String(), From: from, Subscription: w.rule.Subscription}
+	readErr := w.cfg.Pool.ReadTail(w.cfg.Context, w.cfg.Entries, tail, visit)
+	if err := cmp.Or(localErr, w.awaitRoom(s, maxInFlightBytes)); err != nil {
+		return err
+	}
+
+	log := w.cfg.Logger.With("from", c.topic.String(), "stored", w.Status().Received-storedBefore)
+	switch {
+	case isRefusal(readErr): // waiting would stop new commands too
+		log.Warn(stale, "reason", "the cloud refuses a reader", "err", readErr)
+	case readErr != nil:
+		return fromCloud(fmt.Errorf("read the retained commands again: %w", readErr))
+	case !complete:
+		log.Warn(stale, "reason", "the cloud no longer has the position of the backup")
+	default:
+		log.Info("downlink has fetched the retained commands that are newer than the restored backup")
+	}
+	return nil
+}
+
+// replayEntry publishes the retained messages of an entry. It does not keep data.
+func (w *Worker) replayEntry(s *subscription, c *consumer, at edge.Position, data []byte) error {
+	if w.cfg.DataCap.BlockedFor(false) != "" {
+		return errDataCap
+	}
+
+	// The first reference is never released, because the entry needs no acknowledgement.
+	e := &pendingEntry{consumer: c, id: sourceID{ledger: at.Ledger, entry: at.Entry}, refs: 1}
+	in := ingestion{worker: w, sub: s, frame: &frame{data: data, size: len(data)}, entry: e, retainedOnly: true}
+	if err := in.run(); err != nil {
+		return err
+	}
+
+	c.received = at
+	w.advance(s)
+	return nil
+}
+
+func isRetained(meta *pulsarpb.MessageMetadata) (retained bool) {
+	for _, p := range meta.Properties {
+		if p.GetKey() == edge.RetainProperty {
+			retained, _ = strconv.ParseBool(p.GetValue()) // MQTT does not deliver a message with an invalid value
+		}
+	}
+	return retained
+}
