@@ -29,7 +29,7 @@ func restoreTo(ctx context.Context, from interface {
 	Backup(context.Context, BackupSink) error
 }, target string,
 ) error {
-	return Restore(target, time.Unix(1e9, 0), func(sink BackupSink) error { return from.Backup(ctx, sink) })
+	return Restore(target, time.Unix(1e9, 0), func(sink BackupSink) error { return from.Backup(ctx, sink) }, RestoreHooks{})
 }
 
 // backupStopped restores a backup of the stopped store in dir to target.
@@ -100,7 +100,7 @@ func TestFailedRestoreKeepsTheOldStore(t *testing.T) {
 				}
 				return sink(name, size, content)
 			})
-		})
+		}, RestoreHooks{})
 		if err == nil || !maps.Equal(before, dirSnapshot(t, old.Path)) {
 			t.Errorf("the restore changed the directory, or did not fail at %s: %v", failing, err)
 		}
@@ -116,7 +116,20 @@ func TestInterruptedRestoreMustBeRepeated(t *testing.T) {
 	o, old := testOptions(t), testOptions(t)
 	stored := populate(t, o)
 	populate(t, old)
-	must(t, os.Mkdir(filepath.Join(old.Path, "restore.unfinished"), 0o700))
+
+	i, err := fsck.Inspect(o.Path)
+	must(t, err)
+	source := func(sink BackupSink) error { return i.Backup(t.Context(), sink) }
+	for _, hooks := range []RestoreHooks{
+		{Replaced: func() error { return io.ErrShortWrite }},
+		{Staged: func(string) error { return io.ErrShortWrite }}, // a second failure must not hide the first
+	} {
+		if err := Restore(old.Path, time.Now(), source, hooks); !errors.Is(err, io.ErrShortWrite) {
+			t.Fatal(err)
+		}
+	}
+	must(t, i.Close())
+
 	if _, err := Open(old); err == nil || !strings.Contains(err.Error(), "a restore was interrupted") {
 		t.Fatal(err)
 	}

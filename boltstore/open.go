@@ -53,6 +53,10 @@ func openWithoutCommitter(o Options) (*Store, error) {
 		return nil, errors.Join(err, lock.Close())
 	}
 	s := newStore(o, lock)
+	if err := backup.RemoveStaged(o.Path); err != nil {
+		s.logger().Warn("failed to remove the files of an interrupted restore; delete them to free their space", "err", err)
+	}
+
 	if err = s.recovery.openFiles(); err == nil {
 		err = s.table.Retrier.Offline()
 	}

@@ -54,10 +54,21 @@ type BackupSink = backup.Sink
 // IsStoreFile reports whether a backup can have a file of this name.
 func IsStoreFile(name string) bool { return backup.IsStoreFile(name) }
 
+// LockFileName is the file in the data directory that an open store and a restore lock.
+const LockFileName = vfs.LockFileName
+
+// OpensFile reports whether a store needs access to a file of this name in its directory.
+func OpensFile(name string) bool {
+	return IsStoreFile(name) || name == LockFileName || name == backup.TimeFile
+}
+
+// RestoreHooks lets the caller of [Restore] add its own steps.
+type RestoreHooks = backup.Hooks
+
 // Restore replaces the store in dir, which is created if needed, with the files of a backup from the time taken. source
 // must pass them to its argument. The old store is not changed until they are all synced. If Restore is interrupted after
 // that, Open fails until it is repeated. It returns [ErrLocked] if the directory is in use.
-func Restore(dir string, taken time.Time, source func(BackupSink) error) error {
+func Restore(dir string, taken time.Time, source func(BackupSink) error, hooks RestoreHooks) error {
 	if err := makeDir(dir); err != nil {
 		return err
 	}
@@ -65,7 +76,7 @@ func Restore(dir string, taken time.Time, source func(BackupSink) error) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(backup.Restore(dir, taken, source), lock.Close())
+	return errors.Join(backup.Restore(dir, taken, source, hooks), lock.Close())
 }
 
 // Backup passes the files of a consistent snapshot to sink, and blocks until that is done. It returns

@@ -76,8 +76,13 @@ type Env struct {
 	Restored   bool   // this is the first start of a restored backup
 	Store      edge.Store
 	Broker     *broker.Broker // nil until Open has returned
-	Tap        *tap.Hub
-	Activity   *activity.Tracker // the last values of keys
+
+	// QueuesDiscarded is nil unless a restore has asked to discard the messages that are queued for sessions. The component
+	// that has such queues empties them, and calls it before it serves a client. It waits for the disk.
+	QueuesDiscarded func() error
+
+	Tap      *tap.Hub
+	Activity *activity.Tracker // the last values of keys
 
 	// Previous returns the value that a key had in the last run, or "" if that is unknown. It is valid from Start.
 	Previous func(path string) string

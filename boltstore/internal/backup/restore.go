@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"syscall"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -25,8 +26,8 @@ const (
 	stagingDir = "restore.tmp"
 	// movingDir is an empty subdirectory that exists while there is no complete store.
 	movingDir = "restore.unfinished"
-	// timeFile holds the time of the backup, from the restore until the first start.
-	timeFile = "wayside.restored"
+	// TimeFile holds the time of the backup, from the restore until the first start.
+	TimeFile = "wayside.restored"
 )
 
 // IsStoreFile reports whether name is that of a file with a store's data, without a directory.
@@ -45,33 +46,82 @@ func CheckFinished(dir string) error {
 
 // RestoredFrom returns the time that Restore has recorded in dir, or the zero time.
 func RestoredFrom(dir string) time.Time {
-	text, _ := os.ReadFile(filepath.Join(dir, timeFile)) // it exists only after a restore
+	text, _ := os.ReadFile(filepath.Join(dir, TimeFile)) // it exists only after a restore
 	taken, _ := time.Parse(time.RFC3339, string(text))
 	return taken
 }
 
 // ForgetRestore durably removes the time that Restore has recorded.
 func ForgetRestore(dir string) error {
-	if err := os.Remove(filepath.Join(dir, timeFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(filepath.Join(dir, TimeFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return vfs.SyncDir(dir)
 }
 
+// RemoveStaged frees the space that a killed restore has taken. The caller holds the lock of dir.
+func RemoveStaged(dir string) error { return os.RemoveAll(filepath.Join(dir, stagingDir)) }
+
+// Hooks are steps of a restore. Each may be nil.
+type Hooks struct {
+	// Staged may read the new store in a temporary directory. After an error, the old store is unchanged.
+	Staged func(dir string) error
+	// Replaced runs when the new files are in place. The store does not open unless it has succeeded.
+	Replaced func() error
+}
+
 // Restore replaces the store in dir, if there is one, with the files that source passes to its Sink. The caller holds
 // the lock of dir. The old store is not changed until all new files are synced.
-func Restore(dir string, taken time.Time, source func(Sink) error) error {
-	staging, moving := filepath.Join(dir, stagingDir), filepath.Join(dir, movingDir)
-	if err := errors.Join(os.RemoveAll(staging), os.Mkdir(staging, 0o700)); err != nil {
-		return err
-	}
+func Restore(dir string, taken time.Time, source func(Sink) error, hooks Hooks) error {
+	staging := filepath.Join(dir, stagingDir)
+	moving := filepath.Join(dir, movingDir)
+	defer func() { _ = RemoveStaged(dir) }() // the next start tries again
+
+	// After a kill, a start must not create an empty store.
 	old, _ := os.ReadDir(dir) // replaceFiles reports the error
-	if !slices.ContainsFunc(old, func(e os.DirEntry) bool { return IsStoreFile(e.Name()) }) {
-		if err := os.MkdirAll(moving, 0o700); err != nil { // after a kill, a start must not create an empty store
+	isEmpty := !slices.ContainsFunc(old, func(e os.DirEntry) bool { return IsStoreFile(e.Name()) || e.Name() == movingDir })
+	if isEmpty {
+		if err := os.Mkdir(moving, 0o700); err != nil {
 			return err
 		}
 	}
-	defer func() { _ = os.RemoveAll(staging) }() // the next restore tries again
+
+	err := stage(dir, taken, source)
+	if err == nil && hooks.Staged != nil {
+		err = hooks.Staged(staging)
+	}
+	if err != nil {
+		if isEmpty {
+			err = errors.Join(err, os.Remove(moving))
+		}
+		return err
+	}
+
+	if err := errors.Join(os.MkdirAll(moving, 0o700), vfs.SyncDir(dir)); err != nil {
+		return err
+	}
+	if err := replaceFiles(dir, staging); err != nil {
+		return err
+	}
+	if hooks.Replaced != nil {
+		if err := hooks.Replaced(); err != nil {
+			return err
+		}
+	}
+	return errors.Join(os.Remove(moving), vfs.SyncDir(dir))
+}
+
+// stage writes the new store to the staging directory in dir.
+func stage(dir string, taken time.Time, source func(Sink) error) error {
+	staging := filepath.Join(dir, stagingDir)
+	if err := errors.Join(RemoveStaged(dir), os.Mkdir(staging, 0o700)); err != nil {
+		return err
+	}
+	var owner syscall.Stat_t
+	if syscall.Stat(dir, &owner) == nil {
+		_ = os.Lchown(staging, int(owner.Uid), -1) // so that the broker can remove it after a kill; only root may do this
+	}
+
 	err := source(func(name string, _ int64, content io.Reader) error {
 		if !IsStoreFile(name) {
 			return fmt.Errorf("%q is not a file of a store", name)
@@ -81,17 +131,11 @@ func Restore(dir string, taken time.Time, source func(Sink) error) error {
 	if err != nil {
 		return err
 	}
+
 	if err := assignIdentity(staging); err != nil {
 		return err
 	}
-	text := bytes.NewBufferString(taken.UTC().Format(time.RFC3339))
-	if err := errors.Join(vfs.CreateFile(filepath.Join(staging, timeFile), text), os.MkdirAll(moving, 0o700), vfs.SyncDir(dir)); err != nil {
-		return err
-	}
-	if err := replaceFiles(dir, staging); err != nil {
-		return err
-	}
-	return errors.Join(os.Remove(moving), vfs.SyncDir(dir))
+	return vfs.CreateFile(filepath.Join(staging, TimeFile), bytes.NewBufferString(taken.UTC().Format(time.RFC3339)))
 }
 
 // replaceFiles deletes the store's files in dir, and moves those of from there.
@@ -104,7 +148,7 @@ func replaceFiles(dir, from string) error {
 	}
 	files, listErr := os.ReadDir(from)
 	for _, e := range files {
-		if (IsStoreFile(e.Name()) || e.Name() == timeFile) && err == nil { // the owner of dir can replace from by a link
+		if (IsStoreFile(e.Name()) || e.Name() == TimeFile) && err == nil { // the owner of dir can replace from by a link
 			err = os.Rename(filepath.Join(from, e.Name()), filepath.Join(dir, e.Name()))
 		}
 	}

@@ -44,6 +44,8 @@ type Options struct {
 	Version string
 	// SystemTopics returns more topics below $SYS. It is called every second, without locks held. It may be nil.
 	SystemTopics func() []component.SystemTopic
+	// QueuesDiscarded, unless it is nil, makes New empty the queues of all sessions and then call it.
+	QueuesDiscarded func() error
 	// Activity receives every routed message. The server sets its limit and charges its memory. If it is nil, the server has its own.
 	Activity *activity.Tracker
 	// Tap receives the packets of all connections. It may be nil.

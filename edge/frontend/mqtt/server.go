@@ -158,6 +158,14 @@ func (s *Server) start() error {
 	if err := s.restore(); err != nil {
 		return err
 	}
+
+	if done := s.opts.QueuesDiscarded; done != nil {
+		// The request ends even after a failure, because the next start would discard newer messages too.
+		if err := errors.Join(s.discardQueued(), done()); err != nil {
+			s.opts.Logger.Error("failed to discard all queued MQTT messages of the restored backup; commands can be repeated", "err", err)
+		}
+	}
+
 	if err := s.resumeTimers(); err != nil {
 		return fmt.Errorf("restore the MQTT wills: %w", err)
 	}

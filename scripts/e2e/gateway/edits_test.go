@@ -279,7 +279,7 @@ func backUpAndRestore(a *actor) {
 	}
 	pause(a.ctx, time.Duration(a.between(1000, 10_000))*time.Millisecond)
 	a.restartWith(pick(a.rng, syscall.SIGTERM, syscall.SIGKILL), func(dir string) {
-		a.check(exec.Command(harness.Env(a.t, "WAYSIDE_BINARY"), "restore", backup, "--force", "--data", dir).Run())
+		a.check(exec.Command(harness.Env(a.t, "WAYSIDE_BINARY"), "restore", backup, "--force", "--only", "data", "--data", dir).Run())
 		a.restores.Add(1)
 		for _, st := range a.streams {
 			st.rollBack(sent[st])

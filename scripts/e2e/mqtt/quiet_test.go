@@ -318,7 +318,7 @@ func TestBuiltQuietSiteRaisesNoAlarm(t *testing.T) {
 	s.settle("a backup")
 	s.restart(func() {
 		harness.Must(t, os.RemoveAll(s.dir))
-		mustRun(t, "restore", archive)
+		mustRun(t, "restore", archive, "--dir", s.dir)
 	})
 	s.settle("a restore")
 	want(t, "the restore in the history", strings.Contains(strings.ToLower(s.run("history")), "restored from the backup"), true)

@@ -120,7 +120,7 @@ func testCommandsWork(t *testing.T, s *site) {
 	s.awaitSuccess(t, "wayside status")
 	t.Log(s.run(t, "wayside status; wayside history; runuser -u wayside -- wayside doctor -c "+configFile))
 
-	s.run(t, "wayside backup /var/tmp/wayside.tar && wayside restore /var/tmp/wayside.tar --data /var/tmp/restored && "+
+	s.run(t, "wayside backup /var/tmp/wayside.tar && wayside restore /var/tmp/wayside.tar --only data --data /var/tmp/restored && "+
 		"runuser -u wayside wayside store check /var/tmp/restored")
 }
 

@@ -24,10 +24,11 @@ import (
 
 func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 	t.Parallel()
-	dir, elsewhere := filepath.Join(t.TempDir(), "device"), t.TempDir()
+	dir := filepath.Join(t.TempDir(), "device")
+	elsewhere := filepath.Join(dir, "access")
 	data, file, archive := filepath.Join(dir, "data"), filepath.Join(dir, "wayside.yaml"), filepath.Join(t.TempDir(), "b.tar")
 	runWithEnv(t, cmdtest.Env("HOME", dir), "", "init", "--dir", dir).want(t, exit.OK, anything, anything)
-	if err := os.Chmod(elsewhere, 0o710); err != nil {
+	if err := cmp.Or(os.Mkdir(elsewhere, 0o700), os.Chmod(elsewhere, 0o710)); err != nil {
 		t.Fatal(err)
 	}
 	acl := writeInto(t, elsewhere, "acl", "pattern readwrite tele/%u/#\n")
@@ -45,9 +46,9 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 		t.Error(info, err)
 	}
 	run(t, "", "produce", "pump", "-m", "later", "-c", file).want(t, exit.OK, anything, anything)
-	run(t, "", "restore", archive, "--force").want(t, exit.InUse, "", "stop it before you restore")
+	run(t, "", "restore", archive, "--dir", dir, "--force").want(t, exit.InUse, "", "stop it before you restore")
 	b.stop()
-	run(t, "", "restore", archive).want(t, exit.Failure, "", "pass --force")
+	run(t, "", "restore", archive, "--dir", dir).want(t, exit.Failure, "", "pass --force")
 
 	files := filesIn(dir)
 	for _, c := range []struct {
@@ -56,7 +57,7 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 		flags   []string
 	}{
 		{"over the old data", func() error { return nil }, []string{"--force"}},
-		{"on an empty system", func() error { return cmp.Or(os.RemoveAll(dir), os.RemoveAll(elsewhere)) }, nil},
+		{"on an empty system", func() error { return os.RemoveAll(dir) }, nil},
 		{"on a new installation", func() error {
 			err := os.RemoveAll(data)
 			serve(t, data).stop()
@@ -67,7 +68,7 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 		if err := c.prepare(); err != nil {
 			t.Fatal(err)
 		}
-		run(t, "", append([]string{"restore", archive}, c.flags...)...).want(t, exit.OK, "Restored from the backup of ", "")
+		run(t, "", append([]string{"restore", archive, "--dir", dir}, c.flags...)...).want(t, exit.OK, "Restored from the backup of ", "")
 		key, err := os.Stat(filepath.Join(dir, "ca.key"))
 		if err != nil || key.Mode() != 0o600 || !maps.Equal(files, filesIn(dir)) || filesIn(elsewhere)["acl"] == "" {
 			t.Errorf("%s: the files differ: %v", c.name, slices.Sorted(maps.Keys(filesIn(dir))))
@@ -133,7 +134,7 @@ func TestRestoreRefusesBadArchivesBeforeAnyChange(t *testing.T) {
 	refuse := func(content []byte, reason string) {
 		t.Helper()
 		cmdtest.WriteFile(t, archive, content)
-		run(t, "", "restore", archive, "--force").want(t, exit.Failure, "", reason)
+		run(t, "", "restore", archive, "--data", data, "--force").want(t, exit.Failure, "", reason)
 		if !maps.Equal(before, filesIn(data)) || len(filesIn(outside)) > 0 {
 			t.Fatal("a refused restore has changed files")
 		}

@@ -22,10 +22,22 @@ type Component struct {
 	// MQTTTopics returns the topics that store the messages of an MQTT name or filter.
 	MQTTTopics func(ctx context.Context, client *adminclient.Client, name string) ([]edge.TopicName, error)
 
+	// DescribeBackup writes paragraphs, each after an empty line, about what the first start of a backup can repeat.
+	DescribeBackup func(io.Writer, Backup) error
+
 	// Owner describes the component's system subscriptions.
 	Owner Owner
 	// Groups maps each subscription that stores the offset of a consumer group to that group.
 	Groups func(ctx context.Context, client *adminclient.Client, subscriptions []string) (map[string]ConsumerGroup, error)
+}
+
+// Backup describes a backup that wayside restore is about to put in place.
+type Backup struct {
+	Store edge.StoreView
+	// CommandFilters holds the MQTT filters of the downlinks in its configuration.
+	CommandFilters []string
+	// DiscardCommand repeats the restore with --discard-queued. It is empty if this restore has that flag.
+	DiscardCommand string
 }
 
 // Owner describes a part of the broker that has system subscriptions, which commands protect.

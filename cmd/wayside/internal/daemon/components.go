@@ -26,6 +26,10 @@ func (s *server) openComponents() error {
 		Handle: func(routes ...rest.Route) { s.routes = append(s.routes, routes...) },
 		Mount:  func(newService func(rest.Host) rest.Service) { s.services = append(s.services, newService) },
 	}
+	if s.dataDir.DiscardsQueued() {
+		s.componentEnv.QueuesDiscarded = func() error { return s.dataDir.SetDiscardQueued(false) }
+	}
+
 	for _, c := range s.Components {
 		h, err := c.Open(&s.componentEnv)
 		if err != nil {

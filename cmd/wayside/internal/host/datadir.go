@@ -25,6 +25,9 @@ import (
 // HistoryFile is the name of the history in the data directory. The store ignores it.
 const HistoryFile = "wayside.history"
 
+// discardFile exists in the data directory from wayside restore --discard-queued until a start has done that.
+const discardFile = "wayside.discard-queued"
+
 // DataDir describes a data directory, which need not exist yet.
 type DataDir struct {
 	Path         string // absolute
@@ -385,6 +388,54 @@ func (d *DataDir) PreserveOwner(modify func() error) error {
 		}
 	}
 	return errors.Join(modifyErr, err)
+}
+
+// GiveStoreToOwner gives the store's files that belong to root to the directory's owner. For a user other than root, it
+// does nothing.
+func (d *DataDir) GiveStoreToOwner() error {
+	var dir unix.Stat_t
+	if err := unix.Stat(d.Path, &dir); err != nil || dir.Uid == 0 || os.Geteuid() != 0 {
+		return err
+	}
+
+	files, err := rootOwnedFiles(d.Path)
+	for path, info := range files {
+		if boltstore.OpensFile(info.Name()) {
+			err = errors.Join(err, chownFile(path, int(dir.Uid), int(dir.Gid)))
+		}
+	}
+	return err
+}
+
+// DiscardsQueued reports whether a restore has asked to discard the messages that are queued for clients.
+func (d *DataDir) DiscardsQueued() bool {
+	_, err := os.Lstat(filepath.Join(d.Path, discardFile))
+	return err == nil
+}
+
+// SetDiscardQueued durably sets the result of DiscardsQueued.
+func (d *DataDir) SetDiscardQueued(discard bool) error {
+	path := filepath.Join(d.Path, discardFile)
+	if err := os.RemoveAll(path); err != nil {
+		return err
+	}
+	if discard {
+		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+	}
+
+	dir, err := os.Open(d.Path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := dir.Sync(); !errors.Is(err, syscall.EINVAL) { // not every file system can
+		return err
+	}
+	return nil
 }
 
 // rootOwnedFiles returns the regular files in dir that belong to root, by path.

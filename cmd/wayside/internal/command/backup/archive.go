@@ -51,13 +51,12 @@ type file struct {
 	content []byte
 }
 
-// paths returns the files that belong in the archive, apart from the store's. text is the configuration. The
-// environment is not consulted, so that a restore finds the same paths.
+// paths returns the files that belong in the archive, apart from the store's. text is the configuration.
 func (m *manifest) paths(text []byte) (paths []string) {
 	if m.Config == "" {
 		return nil
 	}
-	cfg, _ := config.Input{File: m.Config, Text: string(text)}.Load(func(string) (string, bool) { return "", false }) // valid keys are set despite errors
+	cfg := m.load(text)
 	dir := filepath.Dir(m.Config)
 	for _, path := range append(cfg.Files(), filepath.Join(dir, "ca.crt"), filepath.Join(dir, "ca.key")) { // those of wayside init
 		if path = m.abs(path); !slices.Contains(paths, path) && path != m.Config {
@@ -65,6 +64,13 @@ func (m *manifest) paths(text []byte) (paths []string) {
 		}
 	}
 	return append(paths, m.Config)
+}
+
+// load returns the valid settings of a configuration. It ignores the environment, so that a restore finds the same paths.
+func (m *manifest) load(text []byte) config.Loaded {
+	noVariables := func(string) (string, bool) { return "", false }
+	cfg, _ := config.Input{File: m.Config, Text: string(text)}.Load(noVariables) // valid keys are set despite errors
+	return cfg
 }
 
 func (m *manifest) abs(path string) string {
@@ -87,10 +93,11 @@ func trailer(sum [sha256.Size]byte) []byte {
 // archive is a backup that has been verified.
 type archive struct {
 	manifest
-	owner *tar.Header // has the owner of the data directory
-	files []file
-	dirs  map[string]*tar.Header // the directories of files, by path
-	body  *io.SectionReader      // all but the trailer
+	owner    *tar.Header // has the owner of the data directory
+	files    []file      // the configuration is last
+	settings config.Loaded
+	dirs     map[string]*tar.Header // the directories of files, by path
+	body     *io.SectionReader      // all but the trailer
 }
 
 var errNotBackup = errors.New("it is not a backup of Wayside")
@@ -122,13 +129,18 @@ func readArchive(f *os.File) (*archive, error) {
 	if last := len(a.files) - 1; last >= 0 {
 		text = a.files[last].content
 	}
+	a.settings = a.load(text)
+
 	allowed := a.paths(text)
 	for _, f := range a.files {
 		if !slices.Contains(allowed, f.path) || !filepath.IsAbs(f.path) || filepath.Clean(f.path) != f.path {
 			return nil, fmt.Errorf("it contains %q, which its configuration does not name", f.path)
 		}
+		allowed = slices.DeleteFunc(allowed, func(path string) bool { return path == f.path }) // each file appears once
 	}
-	if !filepath.IsAbs(a.DataDir) {
+
+	endsWithConfig := len(a.files) == 0 || a.files[len(a.files)-1].path == a.Config
+	if !endsWithConfig || !filepath.IsAbs(a.DataDir) || filepath.Clean(a.DataDir) != a.DataDir {
 		return nil, errNotBackup
 	}
 	return a, nil

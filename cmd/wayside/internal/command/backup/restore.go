@@ -2,17 +2,13 @@ package backup
 
 import (
 	"archive/tar"
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
-	"os/user"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -21,7 +17,6 @@ import (
 	"wayside/boltstore"
 	"wayside/boltstore/fsck"
 	"wayside/cmd/wayside/internal/command"
-	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
@@ -32,191 +27,216 @@ func RestoreCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Restore a device from a file of wayside backup",
-		Long: "Verifies the archive, and puts each file where it was, with its owner and mode. The broker must be stopped. " +
-			"The device keeps its edge ID, also on other hardware, so do not run the original as well.\n\n" +
-			"Restore only archives that you trust: their configuration decides which files are written.",
-		Example: "  sudo systemctl stop wayside\n  sudo wayside restore /media/usb/pump-7.tar",
-		Args:    command.Exactly("FILE"),
+		Long: "Verifies the archive, and restores the configuration directory and the data directory, with owners and modes. " +
+			"It writes nowhere else, and lists the other files of the archive. The broker must be stopped, except with --only config. " +
+			"The device keeps its edge ID, also on other hardware, so do not run the original as well.",
+		Example: "  sudo systemctl stop wayside\n  sudo wayside restore /media/usb/pump-7.tar\n" +
+			"  sudo wayside restore /media/usb/pump-7.tar --only config --force",
+		Args: command.Exactly("FILE"),
 	}
-	force := c.Flags().Bool("force", false, "replace existing data and files")
-	data := c.Flags().String("data", "", "restore only the data, into `DIR`")
+
+	var o restoreOptions
+	c.Flags().StringVar(&o.dir, "dir", serviceDir(), "restore the configuration into `DIR`; unless it is the default, the data goes to DIR/data")
+	c.Flags().StringVar(&o.data, "data", "", "restore the data into `DIR`")
+	c.Flags().StringVar(&o.only, "only", "", "restore only one `PART`: config or data")
+	c.Flags().BoolVar(&o.force, "force", false, "replace existing data and files")
+	c.Flags().BoolVar(&o.discardQueued, "discard-queued", false, "discard the messages that wait for MQTT sessions, so that no command is repeated")
+
 	c.RunE = func(c *cobra.Command, args []string) error {
 		ctx, cancel := env.SignalContext(c.Context())
 		defer cancel()
-		f, err := os.Open(args[0])
+		o.file = args[0]
+		if err := o.validate(); err != nil {
+			return err
+		}
+
+		f, err := os.Open(o.file)
 		if err != nil {
-			return exit.New(exit.Failure, "cannot read the backup", args[0], reason(err))
+			return exit.New(exit.Failure, "cannot read the backup", o.file, reason(err))
 		}
 		defer f.Close()
 		a, err := readArchive(f)
 		if err != nil {
-			return exit.New(exit.Failure, "cannot use the backup", args[0], err.Error()+"; nothing was changed")
+			return exit.New(exit.Failure, "cannot use the backup", o.file, err.Error()+unchanged)
 		}
-		if *data != "" {
-			a.DataDir, a.files = *data, nil
-		}
-		if err := a.checkTargets(*force); err != nil {
+
+		r := &restore{restoreOptions: o, env: env, archive: a}
+		if err := r.plan(); err != nil {
 			return err
 		}
-		if err := a.restore(ctx, env); err != nil {
-			return exit.New(exit.Failure, "the restore failed", args[0], reason(err))
-		}
-		for _, f := range a.files {
-			fmt.Fprintln(env.Stdout, f.path)
-		}
-		fmt.Fprintf(env.Stdout, "%s\nRestored from the backup of %s. You can start the broker.\n", a.DataDir, a.Time.Format(time.RFC3339))
-		return nil
+		return r.run(ctx)
 	}
 	return c
 }
 
-// checkTargets returns an error if the restore must not begin. What a new installation has needs no --force: the
-// default configuration, and a store without topics.
-func (a *archive) checkTargets(force bool) error {
-	if err := host.CheckVolume(a.DataDir); err != nil {
-		return err
+const unchanged = "; nothing was changed"
+
+// restore is one run of wayside restore. plan decides what to write, and run writes it.
+type restore struct {
+	restoreOptions
+	env     *command.Env
+	archive *archive
+
+	targets      []target        // the files to write; the configuration is last
+	adoptDataDir bool            // the data directory is Wayside's alone, so its owner may be corrected
+	notes        strings.Builder // printed after a success
+	unknownOwner string          // a user and group of the archive that this system lacks
+
+	undo      []func() // removes what was staged
+	replacing bool     // staging is over, and existing files may have changed
+}
+
+// run replaces no file until all new ones are on the disk.
+func (r *restore) run(ctx context.Context) error {
+	if err := r.write(ctx); err != nil {
+		for _, undo := range slices.Backward(r.undo) {
+			undo()
+		}
+		outcome := unchanged
+		if r.replacing {
+			outcome = "; it is incomplete, so correct that and run " + r.forced().commandLine()
+		}
+		return exit.New(exit.Failure, "the restore failed", r.file, reason(err)+outcome)
 	}
-	var taken []string
-	if _, err := os.Stat(a.DataDir); !errors.Is(err, fs.ErrNotExist) {
-		if _, err := host.UnusedDataDir(a.DataDir, " before you restore"); err != nil {
+
+	out := r.env.Stdout
+	for _, t := range r.targets {
+		fmt.Fprintln(out, t.path)
+	}
+	next := "The data was not changed. Restart the broker to use the configuration."
+	if r.only != onlyConfig {
+		fmt.Fprintln(out, r.dataDir())
+		next = "You can start the broker."
+	}
+	if r.unknownOwner != "" {
+		next = "The service cannot read its files yet."
+		r.env.Warn([]string{fmt.Sprintf("the files belong to root, because %s does not exist; install the package, stop the broker and run %s",
+			r.unknownOwner, r.forced().commandLine())})
+	}
+
+	if r.notes.Len() > 0 {
+		fmt.Fprintln(out, r.notes.String())
+	}
+	fmt.Fprintf(out, "Restored from the backup of %s. %s\n", r.archive.Time.Format(time.RFC3339), next)
+	return nil
+}
+
+func (r *restore) write(ctx context.Context) error {
+	for _, t := range r.targets {
+		if err := r.stageFile(t); err != nil {
 			return err
 		}
-		if hasData(a.DataDir) {
-			taken = append(taken, a.DataDir)
+	}
+	if r.only == onlyConfig {
+		r.replacing = true
+		return r.commitFiles()
+	}
+
+	dir := host.DataDir{Path: r.dataDir()}
+	if err := r.makeDirs(dir.Path); err != nil {
+		return err
+	}
+	source := func(add boltstore.BackupSink) error {
+		return r.archive.walk(func(h *tar.Header, content io.Reader) error {
+			if name, isData := strings.CutPrefix(h.Name, dataPrefix); isData && ctx.Err() == nil {
+				return add(name, h.Size, content)
+			}
+			return ctx.Err()
+		})
+	}
+	hooks := boltstore.RestoreHooks{
+		Staged: func(staging string) error {
+			err := errors.Join(r.describeStore(staging), ctx.Err())
+			r.replacing = err == nil
+			return err
+		},
+		Replaced: func() error { return errors.Join(r.commitFiles(), r.finishDataDir()) },
+	}
+	return dir.PreserveOwner(func() error { return boltstore.Restore(dir.Path, r.archive.Time, source, hooks) })
+}
+
+// describeStore adds to the notes what the store in dir will repeat. It fails if this build cannot read that store.
+func (r *restore) describeStore(dir string) error {
+	store, err := fsck.Inspect(dir)
+	if err != nil {
+		return err
+	}
+	defer store.Close()
+
+	b := command.Backup{Store: store}
+	if !r.discardQueued {
+		again := r.forced()
+		again.discardQueued = true
+		b.DiscardCommand = again.commandLine()
+	}
+	for _, d := range r.archive.settings.Uplink.Downlinks {
+		if d.MQTT != "" {
+			b.CommandFilters = append(b.CommandFilters, d.MQTT)
 		}
 	}
-	for _, f := range a.files {
-		old, err := os.ReadFile(f.path)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		} else if err != nil {
-			return exit.New(exit.Failure, "cannot replace", f.path, reason(err))
-		}
-		if !bytes.Equal(old, f.content) && string(old) != config.DefaultFile() {
-			taken = append(taken, f.path)
+
+	err = describeSubscriptions(&r.notes, store)
+	for _, c := range r.env.Components {
+		if c.DescribeBackup != nil {
+			err = errors.Join(err, c.DescribeBackup(&r.notes, b))
 		}
 	}
-	if len(taken) > 0 && !force {
-		return exit.New(exit.Failure, "the restore would overwrite", strings.Join(taken, ", "), "pass --force to do that; nothing was changed")
+	if err != nil { // a start repairs the store, which is better than no restore
+		r.env.Warn([]string{"cannot list all commands that the backup can repeat: " + err.Error()})
 	}
 	return nil
 }
 
-// hasData reports whether dir has, or may have, a topic or a stored entry.
-func hasData(dir string) bool {
-	i, err := fsck.Inspect(dir)
-	if err != nil {
-		return !errors.Is(err, fsck.ErrNoStore)
-	}
-	defer i.Close()
-	s := i.Summary()
-	return s.Entries > 0 || i.NeedsRepair() != nil || slices.ContainsFunc(s.Topics, func(t edge.TopicSummary) bool { return !t.Name.IsHidden() })
-}
-
-// restore replaces no file until all new ones are on the disk. The configuration is last.
-func (a *archive) restore(ctx context.Context, env *command.Env) error {
-	a.files = slices.DeleteFunc(a.files, func(f file) bool { // these may be links that another program maintains
-		old, err := os.ReadFile(f.path)
-		return err == nil && bytes.Equal(old, f.content)
-	})
-	var staged []string
-	defer func() {
-		for _, temp := range staged {
-			_ = os.Remove(temp) // it exists only after a failure
-		}
-	}()
-	for _, f := range a.files {
-		if err := a.makeDirs(env, filepath.Dir(f.path)); err != nil {
-			return err
-		}
-		temp, err := stage(f.path, func(out *os.File) error {
-			_, err := out.Write(f.content)
-			return errors.Join(err, out.Chown(ownerOf(env, f.path, f.header)), out.Chmod(fs.FileMode(f.header.Mode)&0o664))
-		})
+// describeSubscriptions names the subscriptions of clients for which messages of a downlink wait.
+func describeSubscriptions(w io.Writer, store edge.StoreView) error {
+	var resets []string
+	for _, log := range store.Logs() {
+		cursors, err := store.Cursors(log)
 		if err != nil {
 			return err
 		}
-		staged = append(staged, temp)
-	}
-	if err := a.restoreData(ctx, env); err != nil {
-		return err
-	}
-	for i, temp := range staged {
-		if err := commit(temp, a.files[i].path); err != nil {
-			return err
+
+		for name, cursor := range cursors {
+			isSystem := strings.HasPrefix(name, "wayside.") || strings.HasPrefix(name, "__")
+			if !log.IsTopic() || isSystem {
+				continue
+			}
+			err := store.Scan(log, func(p edge.Position, meta edge.EntryMetadata) bool {
+				waits := meta.Downlink && cursor.HasInBacklog(p)
+				if waits {
+					resets = append(resets, edge.CommandLine("wayside subscriptions reset", log.String(), name, "latest"))
+				}
+				return !waits
+			})
+			if err != nil {
+				return err
+			}
 		}
+	}
+
+	if len(resets) > 0 {
+		slices.Sort(resets)
+		fmt.Fprintf(w, "\nCommands can be repeated for these subscriptions. To discard their backlog, stop their consumers, "+
+			"start the broker and run:\n  %s\n", strings.Join(resets, "\n  "))
 	}
 	return nil
 }
 
-func (a *archive) restoreData(ctx context.Context, env *command.Env) error {
-	dir := host.DataDir{Path: filepath.Clean(a.DataDir)}
-	if err := a.makeDirs(env, filepath.Dir(dir.Path)); err != nil {
+// finishDataDir prepares the restored store for its first start.
+func (r *restore) finishDataDir() error {
+	dir := host.DataDir{Path: r.dataDir()}
+	if err := os.RemoveAll(filepath.Join(dir.Path, host.HistoryFile)); err != nil { // it describes the replaced store
 		return err
 	}
-	if err := os.Mkdir(dir.Path, 0o750); err == nil {
-		uid, gid := ownerOf(env, dir.Path, a.owner)
-		if err := errors.Join(os.Lchown(dir.Path, uid, gid), syncDir(filepath.Dir(dir.Path))); err != nil {
+	if err := dir.SetDiscardQueued(r.discardQueued); err != nil {
+		return err
+	}
+
+	if info, err := os.Stat(dir.Path); err == nil && r.adoptDataDir && belongsTo(info, 0, -1) {
+		uid, gid := r.ownerOf(r.archive.owner)
+		if err := os.Chown(dir.Path, uid, gid); err != nil {
 			return err
 		}
-	} else if !errors.Is(err, fs.ErrExist) {
-		return err
 	}
-	err := dir.PreserveOwner(func() error {
-		return boltstore.Restore(dir.Path, a.Time, func(add boltstore.BackupSink) error {
-			return a.walk(func(h *tar.Header, r io.Reader) error {
-				if name, isData := strings.CutPrefix(h.Name, dataPrefix); isData && ctx.Err() == nil {
-					return add(name, h.Size, r)
-				}
-				return ctx.Err()
-			})
-		})
-	})
-	if err != nil {
-		return err
-	}
-	return os.RemoveAll(filepath.Join(dir.Path, host.HistoryFile)) // it describes the replaced store
-}
-
-// makeDirs creates the missing directories of path as they were, or else so that every user can enter them.
-func (a *archive) makeDirs(env *command.Env, path string) error {
-	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	parent := filepath.Dir(path)
-	if err := a.makeDirs(env, parent); err != nil {
-		return err
-	}
-	if err := os.Mkdir(path, 0o700); err != nil {
-		return err
-	}
-	mode, uid, gid := fs.FileMode(0o755), -1, -1
-	if h := a.dirs[path]; h != nil {
-		mode = fs.FileMode(h.Mode)&0o775 | 0o700
-		uid, gid = ownerOf(env, path, h)
-	}
-	return errors.Join(os.Chmod(path, mode), os.Lchown(path, uid, gid), syncDir(parent))
-}
-
-// ownerOf returns the arguments of chown for the file that h describes. Names take precedence over numbers, which
-// differ between installations. Only root changes owners.
-func ownerOf(env *command.Env, path string, h *tar.Header) (uid, gid int) {
-	if os.Geteuid() != 0 {
-		return -1, -1
-	}
-	uid, gid = h.Uid, h.Gid
-	u, userErr := user.Lookup(h.Uname)
-	g, groupErr := user.LookupGroup(h.Gname)
-	if h.Uname != "" && userErr != nil || h.Gname != "" && groupErr != nil {
-		env.Warn([]string{fmt.Sprintf("%s now belongs to root, because %s:%s does not exist; install the package and restore again, or change the owner",
-			path, h.Uname, h.Gname)})
-		return -1, -1
-	}
-	if userErr == nil {
-		uid, _ = strconv.Atoi(u.Uid) // decimal on Linux
-	}
-	if groupErr == nil {
-		gid, _ = strconv.Atoi(g.Gid)
-	}
-	return uid, gid
+	return dir.GiveStoreToOwner()
 }

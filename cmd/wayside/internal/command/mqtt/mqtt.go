@@ -34,8 +34,9 @@ func Component() command.Component {
 			env.AddAuthFlags(c)
 			return c
 		},
-		PrintStatus: printStatus,
-		MQTTTopics:  topicsOf,
+		PrintStatus:    printStatus,
+		MQTTTopics:     topicsOf,
+		DescribeBackup: describeBackup,
 		Owner: command.Owner{
 			Name:         "MQTT",
 			Subscription: mqtt.Subscription,

@@ -1,0 +1,316 @@
+package backup
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"wayside/boltstore"
+	"wayside/boltstore/fsck"
+	"wayside/cmd/wayside/internal/command"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/edge"
+	"wayside/edge/units"
+	"wayside/uplink"
+)
+
+// The values of --only.
+const (
+	onlyConfig = "config"
+	onlyData   = "data"
+)
+
+// restoreOptions holds the argument and the flags of wayside restore.
+type restoreOptions struct {
+	file, dir, data, only string
+	force, discardQueued  bool
+}
+
+func serviceDir() string { return filepath.Dir(command.InstalledConfig) }
+
+// validate also makes the directories absolute.
+func (o *restoreOptions) validate() (err error) {
+	if !slices.Contains([]string{"", onlyConfig, onlyData}, o.only) {
+		return command.Invalid("--only "+o.only, "expected config or data")
+	}
+	if o.only == onlyConfig && o.discardQueued {
+		return command.Invalid("--discard-queued", "it applies to the data, which --only config does not restore")
+	}
+
+	if o.dir, err = filepath.Abs(o.dir); err == nil && o.data != "" {
+		o.data, err = filepath.Abs(o.data)
+	}
+	return err
+}
+
+// dataDir returns the data directory that the operator has named. Its default is that of wayside init.
+func (o restoreOptions) dataDir() string {
+	switch {
+	case o.data != "":
+		return o.data
+	case o.dir != serviceDir():
+		return filepath.Join(o.dir, "data")
+	}
+	return config.Default().Storage.Path
+}
+
+func (o restoreOptions) forced() restoreOptions {
+	o.force = true
+	return o
+}
+
+func (o restoreOptions) commandLine() string {
+	words := []string{"wayside", "restore", o.file}
+	add := func(needed bool, more ...string) {
+		if needed {
+			words = append(words, more...)
+		}
+	}
+
+	add(o.dir != serviceDir(), "--dir", o.dir)
+	add(o.data != "", "--data", o.data)
+	add(o.only != "", "--only", o.only)
+	add(o.force, "--force")
+	add(o.discardQueued, "--discard-queued")
+	return edge.ShellLine(words...)
+}
+
+func (r *restore) restoresConfig() bool { return r.only != onlyData && len(r.archive.files) > 0 }
+
+// plan chooses the files to write, or returns why the restore must not begin. It changes nothing. What a new
+// installation has needs no --force: the default configuration, and a store without topics.
+func (r *restore) plan() error {
+	if r.only == onlyConfig && !r.restoresConfig() {
+		return exit.New(exit.Failure, "cannot use the backup", r.file, "it has no configuration"+unchanged)
+	}
+	if err := r.checkDirectories(); err != nil {
+		return err
+	}
+
+	overwritten, err := r.planFiles()
+	if err != nil {
+		return err
+	}
+	contents, err := r.planData()
+	if err != nil {
+		return err
+	}
+
+	if contents != "" {
+		overwritten = append(overwritten, r.dataDir())
+		fmt.Fprintf(&r.notes, "\nThe replaced store had %s. Messages that are not in the backup were deleted.\n", contents)
+	}
+	if len(overwritten) == 0 || r.force {
+		return nil
+	}
+
+	refusal := exit.New(exit.Failure, "the restore would overwrite", strings.Join(overwritten, ", "), "pass --force to do that"+unchanged)
+	if contents != "" {
+		refusal.Lines = append(refusal.Lines, "the data directory has "+contents+"; --force deletes all messages that are not in the backup")
+	}
+	if contents != "" && r.restoresConfig() {
+		alone := r.forced()
+		alone.only = onlyConfig
+		alone.discardQueued = false
+		refusal.Lines = append(refusal.Lines, "to keep the data and restore only the configuration, run "+alone.commandLine())
+	}
+	return refusal
+}
+
+// checkDirectories refuses a backup of other directories than the operator has named, because its configuration would
+// not find the files. The data alone can go to any directory.
+func (r *restore) checkDirectories() error {
+	a := r.archive
+	right := r.restoreOptions
+	var others []string
+
+	if dir := filepath.Dir(a.Config); r.restoresConfig() && !sameDir(dir, r.dir) {
+		right.dir = dir
+		others = append(others, dir)
+	}
+	mayMove := !r.restoresConfig() && r.data != ""
+	if !mayMove && !sameDir(a.DataDir, right.dataDir()) {
+		right.data = a.DataDir
+		others = append(others, a.DataDir)
+	}
+	if len(others) > 0 {
+		return exit.New(exit.Failure, "the backup belongs in another directory", strings.Join(others, ", "),
+			"nothing was changed; if Wayside may write there, run "+right.commandLine())
+	}
+
+	if configured := a.abs(a.settings.Storage.Path); r.restoresConfig() && !sameDir(configured, r.dataDir()) {
+		fmt.Fprintf(&r.notes, "\nThe configuration does not name this data directory. Start the broker with %s.\n", edge.ShellLine("--data", r.dataDir()))
+	}
+	return nil
+}
+
+func sameDir(a, b string) bool {
+	infoA, errA := os.Stat(a)
+	infoB, errB := os.Stat(b)
+	return a == b || (errA == nil && errB == nil && os.SameFile(infoA, infoB))
+}
+
+// planFiles sets r.targets, and returns the files whose content would be lost.
+func (r *restore) planFiles() (overwritten []string, err error) {
+	if !r.restoresConfig() {
+		return nil, nil
+	}
+
+	var outside []file
+	for _, f := range r.archive.files {
+		t, inside := r.locate(f)
+		if !inside {
+			outside = append(outside, f)
+			continue
+		}
+
+		old, err := readRegular(filepath.Join(t.root, t.name))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, exit.New(exit.Failure, "cannot replace", f.path, reason(err)+unchanged)
+		}
+		same := err == nil && bytes.Equal(old, f.content)
+		if err == nil && !same && string(old) != config.DefaultFile() {
+			overwritten = append(overwritten, f.path)
+		}
+		if !same || !r.hasOwnerAndMode(t) {
+			r.targets = append(r.targets, t)
+		}
+	}
+	return overwritten, r.checkOutside(outside)
+}
+
+// readRegular is like os.ReadFile, but refuses a device, a pipe and a file that is larger than any in an archive.
+func readRegular(path string) ([]byte, error) {
+	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxFileBytes) {
+		return nil, errors.New("it is not a regular file, or too large")
+	}
+	return os.ReadFile(path)
+}
+
+// locate returns the place of a file in one of the two directories. A file behind a symbolic link has none: the link
+// can lead anywhere, and another program may maintain it.
+func (r *restore) locate(f file) (t target, inside bool) {
+	for _, dir := range []struct{ archived, named string }{{r.archive.DataDir, r.dataDir()}, {filepath.Dir(r.archive.Config), r.dir}} {
+		name, err := filepath.Rel(dir.archived, f.path)
+		if err != nil || !filepath.IsLocal(name) {
+			continue
+		}
+		if boltstore.IsStoreFile(name) || (isSystemDir(dir.named) && f.path != r.archive.Config) {
+			return t, false
+		}
+
+		for part := name; part != "."; part = filepath.Dir(part) {
+			if info, err := os.Lstat(filepath.Join(dir.named, part)); err == nil && info.Mode().Type() == fs.ModeSymlink {
+				return t, false
+			}
+		}
+		return target{file: f, root: dir.named, name: name}, true
+	}
+	return t, false
+}
+
+// isSystemDir reports whether dir has the system's files, even if Wayside's configuration file is there too.
+func isSystemDir(dir string) bool { return sameDir(dir, "/") || sameDir(dir, "/etc") }
+
+// checkOutside lists the files that the restore does not write. It fails if the broker would lack one of them.
+func (r *restore) checkOutside(files []file) error {
+	var required []string
+	for _, path := range r.archive.settings.Files() {
+		path = r.archive.abs(path)
+		required = append(required, path)
+
+		archived := slices.ContainsFunc(r.archive.files, func(f file) bool { return f.path == path })
+		if _, err := os.Stat(path); err != nil && !archived { // the original ran without it too
+			r.env.Warn([]string{"the configuration names " + path + ", which is neither in the backup nor on this system"})
+		}
+	}
+
+	if len(files) > 0 {
+		r.notes.WriteString("\nThese files are outside the configuration and data directories, and were not restored:\n")
+	}
+	var refusals []error
+	for _, f := range files {
+		state := "differs from the backup"
+		old, err := readRegular(f.path)
+		missing := errors.Is(err, fs.ErrNotExist)
+		same := err == nil && bytes.Equal(old, f.content)
+		if missing {
+			state = "is missing"
+		} else if same {
+			state = "is the same as in the backup"
+		}
+
+		extract := "to print the archived file, run " + edge.ShellLine("tar", "-xOf", r.file, f.header.Name)
+		fmt.Fprintf(&r.notes, "  %s %s; %s\n", tty.Escape(f.path), state, tty.Escape(extract))
+		if (missing && slices.Contains(required, f.path)) || (f.path == r.archive.Config && !same) {
+			refusals = append(refusals, exit.New(exit.Failure, "a required file "+state, f.path,
+				"it is outside the configuration and data directories or behind a link, so install it yourself and restore again"+
+					unchanged+"; "+extract))
+		}
+	}
+	return errors.Join(refusals...)
+}
+
+// planData checks the data directory, and describes the store that would be replaced. That is "" for an empty one.
+func (r *restore) planData() (contents string, err error) {
+	if r.only == onlyConfig {
+		return "", nil
+	}
+	dir := r.dataDir()
+	if err := host.CheckVolume(dir); err != nil {
+		return "", err
+	}
+
+	entries, err := os.ReadDir(dir)
+	hasStore := slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return boltstore.IsStoreFile(e.Name()) })
+	r.adoptDataDir = hasStore || !slices.ContainsFunc(entries, isForeign)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	if _, err := host.UnusedDataDir(dir, " before you restore, or pass --only config"); err != nil {
+		return "", err
+	}
+	return describeContents(dir), nil
+}
+
+// isForeign reports whether an entry of a data directory is neither from a restore nor from a new file system.
+func isForeign(e fs.DirEntry) bool {
+	return !slices.ContainsFunc([]string{"wayside.", "restore.", "lost+found"}, func(p string) bool { return strings.HasPrefix(e.Name(), p) })
+}
+
+func describeContents(dir string) string {
+	const unknown = "an unknown number of unsent messages"
+	store, err := fsck.Inspect(dir)
+	if errors.Is(err, fsck.ErrNoStore) {
+		return ""
+	} else if err != nil {
+		return fmt.Sprintf("%s (%v)", unknown, err)
+	}
+	defer store.Close()
+
+	if err := store.NeedsRepair(); err != nil {
+		return fmt.Sprintf("%s (%v)", unknown, err)
+	}
+	hasTopics := slices.ContainsFunc(store.Logs(), func(name edge.TopicName) bool { return !name.IsHidden() })
+	if !hasTopics && store.Summary().Entries == 0 {
+		return ""
+	}
+
+	backlog, deadLetters, err := uplink.CountUnsent(store)
+	if err != nil {
+		return fmt.Sprintf("%s (%v)", unknown, err)
+	}
+	contents := units.Count(backlog, "unsent message")
+	if deadLetters > 0 {
+		contents += " and " + units.Count(deadLetters, "dead letter")
+	}
+	return contents
+}

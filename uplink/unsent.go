@@ -1,0 +1,72 @@
+package uplink
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"wayside/edge"
+	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/route"
+)
+
+// CountUnsent returns the messages of a stopped store that wait for the cloud, and its dead letters. After a crash, they
+// can include the last ones that the cloud has confirmed. It blocks while it reads the store.
+func CountUnsent(store edge.StoreView) (backlog, deadLetters int64, err error) {
+	for _, log := range store.Logs() {
+		cursors, err := store.Cursors(log)
+		if err != nil {
+			return 0, 0, err
+		}
+
+		var routes []edge.CursorState
+		for name, state := range cursors {
+			if strings.HasPrefix(name, route.SubscriptionPrefix) {
+				routes = append(routes, state)
+			}
+		}
+		kept, hasDeadLetters := cursors[route.DeadLetterSubscription]
+		if len(routes) == 0 && !hasDeadLetters {
+			continue
+		}
+
+		err = store.Scan(log, func(p edge.Position, meta edge.EntryMetadata) bool {
+			waits := func(c edge.CursorState) bool { return c.HasInBacklog(p) }
+			switch {
+			case meta.Marker != 0 || meta.Chunk.ID > 0: // a chunked message counts once
+			case hasDeadLetters && waits(kept):
+				deadLetters += int64(meta.Messages)
+			case !meta.Downlink && slices.ContainsFunc(routes, waits):
+				backlog += int64(meta.Messages)
+			}
+			return true
+		})
+		if err != nil {
+			return 0, 0, err
+		}
+	}
+
+	uncopied, err := countUncopied(store)
+	return backlog + uncopied, deadLetters, err
+}
+
+// countUncopied returns the messages that MQTT routes select, and that are not in their queues yet.
+func countUncopied(store edge.StoreView) (total int64, err error) {
+	value, err := store.Value(copiersKey)
+	if err != nil || value == nil {
+		return 0, err
+	}
+	var plans []copier.Plan
+	if err := json.Unmarshal(value, &plans); err != nil {
+		return 0, err
+	}
+
+	for i := range plans {
+		n, err := plans[i].CountUncopied(store)
+		if err != nil {
+			return 0, err
+		}
+		total += n
+	}
+	return total, nil
+}
