@@ -28,6 +28,7 @@ type Window struct {
 	limit     int
 	maxShare  int           // the largest share; see growLocked
 	changedAt time.Time     // only sends that began later say anything about limit
+	filledAt  time.Time     // when a send that was not small last brought half of limit in flight
 	roundTrip time.Duration // the shortest time to a receipt; 0 while unknown
 	normal    class
 	high      class
@@ -55,6 +56,7 @@ type Grant struct {
 	class    *class
 	draining bool // see Request
 	share    int  // the bytes that it was offered
+	yielded  bool // its share was reduced in favor of high priority, or because of late sends
 	granted  bool
 	late     bool
 	sentAt   time.Time
@@ -123,6 +125,7 @@ func (w *Window) grantLocked() {
 			c.granted++
 			g.Bytes = bytes
 			g.share = share
+			g.yielded = w.capacityLocked(c) <= w.limit/2
 			g.granted = true
 			close(g.Ready)
 		}
@@ -181,6 +184,9 @@ func (g *Grant) Sending() {
 	g.sentAt = time.Now()
 	g.element = w.prompt.PushBack(g)
 	g.small = g.Bytes < g.inFlight/(2*w.prompt.Len())
+	if !g.small && g.inFlight >= w.limit/2 {
+		w.filledAt = g.sentAt
+	}
 	w.grantLocked()
 }
 
@@ -193,7 +199,9 @@ func (g *Grant) Confirmed() {
 	w.noteRoundTripLocked(took)
 
 	// Quiet topics leave most of their shares unused, so a busy topic beside them never fills half of the window.
-	wellUsed := g.inFlight >= w.limit/2 || g.Bytes >= g.share/2
+	// If later sends have filled it, only their receipts show whether the link can carry more.
+	limitedByShare := g.Bytes >= g.share/2 && !g.yielded && w.filledAt.Before(g.sentAt)
+	wellUsed := g.inFlight >= w.limit/2 || limitedByShare
 
 	switch isLate := took >= w.lateAfterLocked(); {
 	case isLate && g.inFlight <= MinWindow: // it has not waited behind other sends

@@ -182,3 +182,14 @@ func TestBatchesGrowBesideQuietTopics(t *testing.T) {
 		}
 	})
 }
+
+func TestTenthBesideAnUrgentTopicDoesNotGrowTheWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTestWindow()
+		w.SetUrgent(true)
+		first := exchange(w, MaxBatch, testRoundTrip)
+		if second := exchange(w, MaxBatch, testRoundTrip); second != first {
+			t.Errorf("the share has changed from %d to %d bytes", first, second)
+		}
+	})
+}
