@@ -46,7 +46,7 @@ type Problems []Problem
 
 // Add appends a condition.
 func (ps *Problems) Add(code string, severity Severity, format string, args ...any) {
-	*ps = append(*ps, Problem{Code: code, Severity: severity, Message: HideInternalNames(fmt.Sprintf(format, args...))})
+	*ps = append(*ps, Problem{Code: code, Severity: severity, Message: fmt.Sprintf(format, args...)})
 }
 
 // AddIncident appends an incident that has occurred count times since the process started.
@@ -54,7 +54,7 @@ func (ps *Problems) Add(code string, severity Severity, format string, args ...a
 // It is for events that lose nothing; see AddLoss.
 func (ps *Problems) AddIncident(code string, severity Severity, count int64, unit, message string) {
 	if count > 0 {
-		p := Problem{Severity: severity, Message: HideInternalNames(message), Count: count, Unit: unit}
+		p := Problem{Severity: severity, Message: message, Count: count, Unit: unit}
 		p.Code, p.Reason, _ = strings.Cut(code, "/")
 		*ps = append(*ps, p)
 	}

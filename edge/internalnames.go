@@ -1,7 +1,9 @@
 package edge
 
 import (
+	"maps"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -25,21 +27,40 @@ func IsOwnReader(subscription string) bool {
 	return subscription == MQTTSubscription || strings.HasPrefix(subscription, RuleSubscriptionPrefix) || IsCopier(subscription)
 }
 
-// internalName matches a route's queue, and the subscription or producer of a copier. A name ends at a
-// space, and punctuation before that space is not part of it.
-var internalName = regexp.MustCompile(`(route://|wayside\.copy[.:])[^\s"]*[^\s"):;,.]( \(high\))?`)
+var (
+	// queuePrefix matches the name of a route's queue up to its ID.
+	queuePrefix = regexp.MustCompile(routeDomain + `://[^/\s]+/[^/\s]+/[^/]+/`)
+	// copierName matches the subscription or producer of a copier. It ends at a space, and punctuation before that
+	// space is not part of it.
+	copierName = regexp.MustCompile(`wayside\.copy[.:][^\s"]*[^\s"):;,.]`)
+)
 
-// HideInternalNames replaces the names under which MQTT routes store messages with a description, in text for users.
-// Such a name may contain a filter that is no longer configured. A suggested command keeps the names that it needs.
+// queueDescription precedes the filters of a queue in text for users.
+const queueDescription = "the uplink queue of "
+
+// HideInternalNames replaces the names under which MQTT routes store messages with a description, in text for users. It
+// names a queue by the filter that it was created for; see QueueFilters for the current ones. A suggested command keeps
+// the names that it needs.
 func HideInternalNames(text string) string {
+	text = queuePrefix.ReplaceAllLiteralString(text, queueDescription)
+
 	end := strings.Index(text, "wayside subscriptions ")
 	if end < 0 {
 		end = len(text)
 	}
-	return internalName.ReplaceAllStringFunc(text[:end], func(match string) string {
-		if name, err := ParseStoredName(match); err == nil && !strings.HasPrefix(match, "wayside.") {
-			return name.Source().String() + " (queue of an mqtt route)"
+	return copierName.ReplaceAllLiteralString(text[:end], "(mqtt routes)") + text[end:]
+}
+
+// QueueFilters maps the queues of MQTT routes to a list of the filters that fill them. It may be nil.
+type QueueFilters map[TopicName]string
+
+// HideInternalNames is like the function of that name, but names the queues in q by their filters.
+func (q QueueFilters) HideInternalNames(text string) string {
+	if strings.Contains(text, routeDomain+"://") {
+		// In this order, a name precedes those that it begins with.
+		for _, queue := range slices.Backward(slices.SortedFunc(maps.Keys(q), TopicName.Compare)) {
+			text = strings.ReplaceAll(text, queue.String(), queueDescription+q[queue])
 		}
-		return "(mqtt routes)"
-	}) + text[end:]
+	}
+	return HideInternalNames(text)
 }

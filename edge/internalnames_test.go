@@ -7,18 +7,20 @@ import (
 )
 
 func TestTextForUsersHasNoInternalNames(t *testing.T) {
-	const queue = "persistent://a/b/mqtt (queue of an mqtt route)"
-	const command = "run wayside subscriptions delete persistent://a/b/mqtt wayside.copy.home"
+	const command = "run wayside subscriptions delete persistent://a/b/mqtt wayside.copy.home/#"
+	source := edge.TopicName{Domain: edge.Persistent, Tenant: "a", Namespace: "b", Local: "mqtt"}
+	filters := edge.QueueFilters{source.RouteQueue("old/#"): "home/#, shed/#", source.RouteQueue("old/# (high)"): "+/alarm"}
+
 	for text, want := range map[string]string{
-		"route://a/b/mqtt/home/#":                       queue,
-		"read route://a/b/mqtt/+/alarm (high): damaged": "read " + queue + ": damaged",
-		"route://a/b/mqtt/home/# is full.":              queue + " is full.",
-		`subscription "wayside.copy.home/#" lags`:       `subscription "(mqtt routes)" lags`,
-		"wayside.copy:3":                                "(mqtt routes)",
-		"persistent://a/b/mqtt--bridge":                 "persistent://a/b/mqtt--bridge",
-		command:                                         command,
+		"route://a/b/mqtt/old/# is full.":             "the uplink queue of home/#, shed/# is full.",
+		"read route://a/b/mqtt/old/# (high): damaged": "read the uplink queue of +/alarm: damaged",
+		"route://a/b/mqtt/living room/#":              "the uplink queue of living room/#",
+		`subscription "wayside.copy.home/#" lags`:     `subscription "(mqtt routes)" lags`,
+		"wayside.copy:3":                              "(mqtt routes)",
+		"persistent://a/b/mqtt--home":                 "persistent://a/b/mqtt--home",
+		command:                                       command,
 	} {
-		if got := edge.HideInternalNames(text); got != want {
+		if got := filters.HideInternalNames(text); got != want {
 			t.Errorf("HideInternalNames(%q) = %q, want %q", text, got, want)
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -46,6 +45,7 @@ type copierSet struct {
 	failure    atomic.Pointer[string] // why the copiers were not started, or nil
 	unreadable atomic.Int64           // see copier.Copier.Unreadable
 	repeated   copier.Repeats         // see copier.Copier.Repeated
+	unsynced   atomic.Int64           // see copier.Copier.UnsyncedBytes
 }
 
 type runningCopier struct {
@@ -59,13 +59,30 @@ func (cs *copierSet) load() error {
 	if err != nil {
 		return fmt.Errorf("read the state of the mqtt routes: %w", err)
 	}
-	isEmpty := func(p copier.Plan) bool { return len(p.Passes) == 0 }
-	if value != nil && (json.Unmarshal(value, &cs.plans) != nil || slices.ContainsFunc(cs.plans, isEmpty)) {
+
+	var ok bool
+	if cs.plans, ok = decodePlans(value); !ok {
 		cs.opts.Logger.Error("failed to decode the state of the mqtt routes; the stored messages may be sent again")
-		cs.plans = nil
 	}
 	cs.saved = cs.plans
 	return nil
+}
+
+// decodePlans decodes the value of copiersKey, which may be nil.
+func decodePlans(value []byte) (plans []copier.Plan, ok bool) {
+	isEmpty := func(p copier.Plan) bool { return len(p.Passes) == 0 }
+	if value != nil && (json.Unmarshal(value, &plans) != nil || slices.ContainsFunc(plans, isEmpty)) {
+		return nil, false
+	}
+	return plans, true
+}
+
+// StoredQueueFilters returns the filters of the queues in the store of a stopped broker. get returns a value of that
+// store, or nil.
+func StoredQueueFilters(get func(key string) ([]byte, error)) edge.QueueFilters {
+	value, _ := get(copiersKey) // without the plans, each queue is named by its first filter
+	plans, _ := decodePlans(value)
+	return copier.QueueFilters(plans)
 }
 
 // save makes the plans durable if they have changed.
@@ -83,7 +100,12 @@ func (cs *copierSet) save(ctx context.Context) error {
 
 // prepare gives t the plans that follow from its routes. It changes nothing else, and blocks while it loads the sources.
 // Even after an error, t can be used to describe the edit.
-func (cs *copierSet) prepare(ctx context.Context, t *route.Table) (err error) {
+func (cs *copierSet) prepare(ctx context.Context, t *route.Table) error {
+	return cs.prepareFrom(ctx, t, cs.plans)
+}
+
+// prepareFrom is like prepare, but starts from a modified copy of cs.plans.
+func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []copier.Plan) (err error) {
 	open := func(name edge.TopicName) (*topic.Topic, bool) {
 		source, openErr := cs.broker.Open(ctx, name, false)
 		if openErr != nil && !errors.Is(openErr, edge.ErrTopicNotFound) {
@@ -97,7 +119,7 @@ func (cs *copierSet) prepare(ctx context.Context, t *route.Table) (err error) {
 		}
 		return edge.Earliest
 	}
-	plans := slices.Clone(cs.plans)
+	plans = slices.Clone(plans)
 	for i, p := range plans {
 		if source, err := cs.broker.Open(ctx, p.Source, false); err == nil { // after routes delete, a restored route gets only later messages
 			for _, high := range []bool{false, true} {
@@ -107,7 +129,11 @@ func (cs *copierSet) prepare(ctx context.Context, t *route.Table) (err error) {
 			}
 		}
 	}
-	plans = copier.Edit(plans, t.Wants(), end, func(p *copier.Plan) uint64 { return p.OldestUnsent(ctx, cs.broker) })
+
+	edit := copier.Edit{Wants: t.Wants(), End: end, IsDrained: t.Drains}
+	edit.OldestUnsent = func(p *copier.Plan) uint64 { return p.OldestUnsent(ctx, cs.broker) }
+	plans = edit.Apply(plans)
+
 	for _, added := range plans[len(cs.plans):] {
 		if source, ok := open(added.Source); ok { // it may have the cursor of a lost plan, whose numbers are used up
 			added.Last().Number += added.CurrentPass(source)
@@ -137,10 +163,10 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 	cs.plans = t.Copiers
 	_ = cs.save(ctx) // a full disk must not prevent an edit; no copier runs until start has saved the plans
 	cs.eachSource(ctx, func(p *copier.Plan, source *topic.Topic) error {
+		source.Retention().ExpectReread(p.Subscription())
 		if !p.Active() {
 			return nil
 		}
-		source.Retention().ExpectReread(p.Subscription())
 		subs := source.Subscriptions()
 		return errors.Join(subs.Ensure(ctx, p.Subscription()), subs.Resume(ctx, p.Subscription()))
 	})
@@ -173,7 +199,7 @@ func (cs *copierSet) eachSource(ctx context.Context, do func(*copier.Plan, *topi
 		p := &cs.plans[i]
 		err := cs.broker.WithTopic(ctx, p.Source, false, func(source *topic.Topic) error { return do(p, source) })
 		if err != nil && cs.broker.Exists(p.Source) && ctx.Err() == nil {
-			cs.opts.Logger.Error("failed to apply the mqtt routes to a topic", "topic", p.Source.String(), "err", err)
+			cs.opts.Logger.Error("failed to apply the mqtt routes to a topic", "topic", p.Last().Filters.String(), "err", err)
 		}
 	}
 }
@@ -201,7 +227,7 @@ func (cs *copierSet) start(ctx context.Context, wg *taskGroup, entries *remote.E
 			}
 		}
 		all = append(all, &runningCopier{Copier: copier.Copier{
-			Plan: p, Broker: cs.broker, Logger: cs.opts.Logger,
+			Plan: p, Broker: cs.broker, Logger: cs.opts.Logger, UnsyncedBytes: &cs.unsynced,
 			Entries: entries, MaxUncompressedSize: cs.opts.MaxUncompressedSize, Unreadable: &cs.unreadable, Repeated: &cs.repeated,
 		}})
 	}
@@ -271,9 +297,11 @@ func (cs *copierSet) noteFailure(ctx context.Context, c *runningCopier, err erro
 	if ctx.Err() != nil {
 		return
 	}
-	reason := fmt.Sprintf("failed to queue the messages of %s for the mqtt routes; retrying: %v", c.Plan.Source, err)
+
+	filters := c.Plan.Last().Filters.String()
+	reason := fmt.Sprintf("failed to queue the messages of %s for the mqtt routes; retrying: %v", filters, err)
 	if before := c.failure.Swap(&reason); before == nil || *before != reason {
-		cs.opts.Logger.Warn("failed to queue messages for the mqtt routes; retrying", "topic", c.Plan.Source.String(), "err", err)
+		cs.opts.Logger.Warn("failed to queue messages for the mqtt routes; retrying", "topic", filters, "err", err)
 	}
 }
 
@@ -328,9 +356,16 @@ func (cs *copierSet) catchUp(ctx context.Context) {
 	}
 }
 
-// addStatus adds to the status of a queue what its copier knows. pending was read before the queue's backlog.
-func (c *runningCopier) addStatus(t *TopicStatus, queue edge.TopicName, pending int64) {
-	t.Backlog += pending
+// addStatus adds to the status of a queue what its copier knows. lag was read before the queue's backlog.
+func (c *runningCopier) addStatus(t *TopicStatus, queue edge.TopicName, lag copier.Lag) {
+	t.Backlog += lag.Pending + lag.Unread
+	t.BacklogBytes += lag.UnreadBytes
+	t.Unread = lag.Unread
+	t.counted = t.counted && !lag.Behind
+	if lag.Waiting && t.Reason == "" {
+		t.Reason = "the stored messages that an edit has selected do not fit the quota, and follow as the backlog is sent"
+	}
+
 	if failure := c.failure.Load(); failure != nil && !t.State.Failing() {
 		t.State = api.Waiting
 		t.Reason = *failure
@@ -346,7 +381,6 @@ func (c *runningCopier) addStatus(t *TopicStatus, queue edge.TopicName, pending 
 			t.Missing[reason] += n
 		}
 	}
-	t.counted = t.counted && !c.Behind(source)
 }
 
 // sweepInterval is how often sweep runs.
@@ -403,12 +437,78 @@ func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effe
 		for _, r := range t.Readers(p.Source) {
 			known := i < len(former) && former[i].Active() && former[i].Last().Filters.Covers(r.Filter())
 			if !known && t.Target(r, p.Source) == p.Last().Target {
-				effects = append(effects, fmt.Sprintf("route %s starts with the messages that are still stored in %s, except those already forwarded to its cloud topic",
-					r.Name, strings.TrimPrefix(p.Source.String(), edge.Persistent+"://")))
+				effects = append(effects, fmt.Sprintf("route %s starts with the messages that are still stored for %s, except those already forwarded",
+					r.Name, r.MQTT))
 			}
 		}
 	}
 	return effects
+}
+
+// priorityEffects describes the filters of t whose new messages can overtake their own backlog, because they go to
+// another queue. former are the plans before the edit. It blocks on the store.
+func priorityEffects(ctx context.Context, b *broker.Broker, former []copier.Plan, t *route.Table) (effects []string) {
+	for i, p := range t.Copiers {
+		if !p.Active() {
+			continue
+		}
+
+		var before copier.Selection
+		if i < len(former) && former[i].Active() {
+			before = former[i].Last().Filters
+		}
+		now := p.Last().Filters
+
+		var changed copier.Selection
+		for _, f := range now.Of(true) {
+			if !before.Of(true).Covers(f) && backlogFilters(ctx, b, former, t, &p, false).Overlaps(f) {
+				changed = append(changed, f)
+			}
+		}
+		for _, f := range before.Of(true) {
+			becomesNormal := !now.Of(true).Covers(f) && now.Of(false).Overlaps(f)
+			if becomesNormal && backlogFilters(ctx, b, former, t, &p, true).Overlaps(f) {
+				changed = append(changed, f)
+			}
+		}
+
+		if len(changed) > 0 {
+			effects = append(effects, fmt.Sprintf("the priority of %s changes, but its backlog keeps the former one: "+
+				"new messages can reach the cloud before older ones of the same MQTT topic", changed))
+		}
+	}
+	return effects
+}
+
+// backlogFilters returns the filters of one priority that may have left a backlog for the source and target of p.
+func backlogFilters(ctx context.Context, b *broker.Broker, former []copier.Plan, t *route.Table, p *copier.Plan, high bool) (all copier.Selection) {
+	target := p.Last().Target
+	for i, old := range former {
+		sameTarget := old.Source == p.Source && t.Copiers[i].Last().Target == target
+		if sameTarget && (isCopying(ctx, b, &old) || queuedMessages(ctx, b, old.Queue(high)) > 0) {
+			all = append(all, old.FiltersSince(old.OldestUnsent(ctx, b)).Of(high)...)
+		}
+	}
+
+	if source, err := b.Open(ctx, p.Source, false); err == nil && binding.HasLeftover(ctx, t, source, target, high) {
+		all = append(all, copier.Filter{Match: "#"})
+	}
+	return all
+}
+
+// isCopying reports whether messages may be on their way into the queues of a plan.
+func isCopying(ctx context.Context, b *broker.Broker, p *copier.Plan) bool {
+	source := b.Loaded(p.Source)
+	return source != nil && source.Subscriptions().BacklogMessages(ctx, p.Subscription()) > 0
+}
+
+// queuedMessages returns the backlog of a queue, or 0 if it cannot be opened. It blocks on the store.
+func queuedMessages(ctx context.Context, b *broker.Broker, name edge.TopicName) int64 {
+	queue, err := b.Open(ctx, name, false)
+	if err != nil {
+		return 0
+	}
+	return queue.Subscriptions().BacklogMessages(ctx, QueueSubscription)
 }
 
 // wasActive reports whether a queue belongs to one of the plans, and that has routes.

@@ -39,6 +39,65 @@ func TestQueueFollowsACorrectedTargetOnceARemovedFilterIsSent(t *testing.T) {
 	fx.holds("two", "2")
 }
 
+func TestBacklogFollowsACorrectedTargetWhoseFiltersSelectIt(t *testing.T) {
+	wrong := Route{MQTT: "a/#", To: "typo"}
+	a := Route{MQTT: "a/#", To: "out"}
+	b := Route{MQTT: "b/#", To: "out"}
+
+	for name, edits := range map[string][][]Route{
+		"an added filter":     {{wrong}, {a, b}},
+		"a wider filter":      {{wrong}, {{MQTT: "#", To: "out"}}},
+		"a target in use":     {{wrong, b}, {a, b}},
+		"two wrong targets":   {{{MQTT: "b/#", To: "other"}, wrong}, {a, b}},
+		"a second correction": {{wrong, {MQTT: "b/#", To: "other"}}, {{MQTT: "#", To: "other"}}, {{MQTT: "#", To: "out"}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fx := newMQTTFixture(t, edits[0]...)
+			fx.setPaused("", true)
+			const perEdit = 50
+			for i, routes := range edits {
+				fx.reload(routes...)
+				for n := range perEdit {
+					fx.send(i*perEdit+n, "a/1")
+				}
+			}
+
+			fx.crash(edits[len(edits)-1]...)
+			fx.setPaused("", false)
+			fx.settle()
+			fx.holds("out", count(0, perEdit*len(edits)))
+			if got := fx.up.Status().OrphanedRoutes; len(got) > 0 {
+				t.Errorf("orphaned routes = %+v, want none", got)
+			}
+		})
+	}
+}
+
+func TestBacklogMovesToATargetThatHasItOnlyOnRequest(t *testing.T) {
+	kept := Route{Name: "kept", MQTT: "a/#", To: "out"}
+	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "copy"}, kept)
+	fx.setPaused("", true)
+	fx.send(0, "a/1")
+	fx.reload(kept)
+	fx.setPaused("", false)
+	fx.settle()
+	fx.holds("out", "0")
+
+	for _, names := range [][2]string{{"a/#", "unknown"}, {"kept", "kept"}} {
+		if _, err := fx.up.MoveBacklog(names[0], names[1]); err == nil {
+			t.Errorf("moving %s to %s succeeded", names[0], names[1])
+		}
+	}
+	if moved, err := fx.up.MoveBacklog("a/#", "kept"); err != nil || moved.Repeated != 1 {
+		t.Fatalf("got %+v, %v; want one possible duplicate", moved, err)
+	}
+
+	fx.crash(kept)
+	fx.send(1, "a/1")
+	fx.settle()
+	fx.holds("out", "0 0 1")
+}
+
 func TestRouteThatTakesOverAFormerTargetRepeatsNothing(t *testing.T) {
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"}, Route{MQTT: "b/#", To: "three"})
 	fx.send(0, "a/1")

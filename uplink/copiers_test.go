@@ -253,7 +253,7 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 	}
 }
 
-func TestQueueFollowsACorrectedTargetOnlyWithTheSameFilters(t *testing.T) {
+func TestQueueFollowsACorrectedTargetOnlyIfThatSelectsIt(t *testing.T) {
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "typo"})
 	fx.setPaused("", true)
 	fx.send(0, "a/1")

@@ -16,10 +16,11 @@ import (
 func (u *Uplink) drainLimit(name edge.TopicName, r *route.Rule, target edge.TopicName) edge.Position {
 	limit, source := edge.Latest, name.Source()
 	for _, c := range u.copiers.all() {
-		if name == c.Plan.Source && !r.Drains && c.Plan.Last().Target == target && c.fills(u.run, c.Plan.Queue(false)) {
-			return edge.Earliest
+		if c.Plan.Source == source && c.Plan.Last().Target == target {
+			limit = edge.Min(limit, u.copierLimit(c, name, r))
 		}
 	}
+
 	for _, other := range append(u.broker.RouteQueues(), source) {
 		if other == name || other.Source() != source || other.IsRouteQueue() && name.IsRouteQueue() {
 			continue
@@ -35,6 +36,35 @@ func (u *Uplink) drainLimit(name edge.TopicName, r *route.Rule, target edge.Topi
 		}
 	}
 	return limit
+}
+
+// copierLimit is the part of drainLimit that a copier with the same source and target causes.
+func (u *Uplink) copierLimit(c *runningCopier, name edge.TopicName, r *route.Rule) edge.Position {
+	p := &c.Plan
+	switch {
+	case name.IsRouteQueue(): // a backlog that was moved to this target precedes the messages after its end
+		own := u.copiers.find(name)
+		isOlder := own != nil && p.Last().UpTo.Less(own.Plan.Last().UpTo)
+		if isOlder && u.hasUnsent(c, name == own.Plan.Queue(true)) {
+			return p.Last().UpTo
+		}
+
+	case !r.Drains:
+		if c.fills(u.run, p.Queue(false)) {
+			return edge.Earliest
+		}
+
+	case !r.High(): // a pass that is older than the cursor's backlog may still wait for room
+		if source := u.broker.Loaded(name); source != nil && p.Active() && p.CurrentPass(source) != p.Last().Number {
+			return p.Acked(source)
+		}
+	}
+	return edge.Latest
+}
+
+// hasUnsent reports whether one queue of a copier without routes has a backlog, or may still get one.
+func (u *Uplink) hasUnsent(c *runningCopier, high bool) bool {
+	return c.MayCopy(high) || u.oldestUnsent(c.Plan.Queue(high), route.QueueCursor) != edge.Latest
 }
 
 // oldestUnsent returns the position in the source of a cursor's first unacknowledged entry, or edge.Latest if it has
@@ -67,9 +97,10 @@ const fenceInterval = 250 * time.Millisecond
 
 // fence holds the entries of a forwarder that must follow the backlog of another cursor; see drainLimit.
 type fence struct {
-	holding bool          // the last result of holds
-	limit   edge.Position // the last result of drainLimit
-	routes  *route.Table  // the routes at that time
+	holding bool              // the last result of holds
+	limit   edge.Position     // the last result of drainLimit
+	routes  *route.Table      // the routes at that time
+	copiers *[]*runningCopier // and the copiers, which an edit replaces after the routes
 }
 
 // holds reports whether older messages on another topic must be sent before e. It may block on the store.
@@ -78,8 +109,12 @@ func (g *fence) holds(s *stream, e *edge.Entry) bool {
 	if s.name.IsRouteQueue() {
 		at = copier.Original(&e.Meta)
 	}
-	if routes := s.up.routes.Load(); routes != g.routes || !at.Less(g.limit) {
+
+	routes := s.up.routes.Load()
+	copiers := s.up.copiers.running.Load()
+	if routes != g.routes || copiers != g.copiers || !at.Less(g.limit) {
 		g.routes = routes
+		g.copiers = copiers
 		g.limit = s.up.drainLimit(s.name, s.route, s.target)
 	}
 	g.holding = g.limit.Less(at)

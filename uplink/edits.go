@@ -200,13 +200,13 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	_ = copiers.prepare(ctx, t) // the edit itself reports an unreadable source
-	effects = copierEffects(b, copiers.plans, t)
+	effects = slices.Compact(append(copierEffects(b, copiers.plans, t), priorityEffects(ctx, b, copiers.plans, t)...))
 	changes, _ := binding.Preview(ctx, b, t, true) // unreadable cursors must not stop an edit, and BindAll reports them
 	for _, c := range changes {
 		if c.Topic.IsRouteQueue() && (c.Kind == binding.Continued || c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic)) {
 			continue
 		}
-		effects = append(effects, describeChange(&c))
+		effects = append(effects, describeChange(&c, t.QueueFilters))
 	}
 	for _, c := range pauses.inherited(t, changes) {
 		effects = append(effects, fmt.Sprintf("route %s is paused like route %s; resume it with wayside uplink resume %[1]s", c.Route, c.Former))
@@ -221,9 +221,12 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	return slices.Concat(effects, dlq.Effects(ctx, b, t), last.downlinkEffects(t)), nil
 }
 
-func describeChange(c *binding.Change) string {
+func describeChange(c *binding.Change, filters edge.QueueFilters) string {
 	short := func(topic string) string { return strings.TrimPrefix(topic, edge.Persistent+"://") }
 	topics := short(c.Topic.Source().String())
+	if c.Topic.IsRouteQueue() {
+		topics = cmp.Or(filters[c.Topic], c.Topic.RouteQueueID())
+	}
 	if c.Topics > 1 {
 		topics += " and " + units.Count(c.Topics-1, "other topic")
 	}
@@ -250,8 +253,8 @@ func describeChange(c *binding.Change) string {
 	if c.Messages == 0 {
 		return fmt.Sprintf("route %s no longer forwards %s: it has no backlog there and collects nothing new", c.Route, topics)
 	}
-	return fmt.Sprintf("route %s no longer forwards %s: its %s is kept and collects nothing new; restore the route to send it, "+
-		"or discard it with wayside uplink routes delete %[1]s", c.Route, topics, backlog)
+	return fmt.Sprintf("route %s no longer forwards %s: its %s is kept and collects nothing new; send it as wayside uplink status describes, "+
+		"or discard it with %s", c.Route, topics, backlog, edge.CommandLine("wayside uplink routes delete", c.Route))
 }
 
 // downlinkEffects describes how the downlinks of t differ from those of the last run.
@@ -268,7 +271,7 @@ func (l *lastRun) downlinkEffects(t *route.Table) (effects []string) {
 				"until you restore the downlink, or run pulsar-admin topics unsubscribe -s %[1]s %[2]s", old.Subscription, old.Source))
 		case downlinkKey(t.Downlinks[i]) != key:
 			effects = append(effects, fmt.Sprintf("downlink %s continues at its position and writes to %s; what it has copied stays where it is",
-				old.Source, t.Downlinks[i].Target))
+				old.Source, t.Downlinks[i].Label()))
 		}
 	}
 	for _, d := range t.Downlinks {

@@ -144,6 +144,9 @@ func (s *source) describe(d *deadLetter, source edge.TopicName, entry edge.Posit
 	d.addProperty("index", strconv.FormatUint(d.first, 10))
 	d.addProperty("messages", strconv.FormatUint(d.last-d.first+1, 10))
 	d.addProperty("route", s.route.Name)
+	if name := s.route.MQTTTopic(s.name, d.Header.GetPartitionKey()); name != "" {
+		d.addProperty("mqtt", name)
+	}
 }
 
 func (d *deadLetter) addProperty(name, value string) {

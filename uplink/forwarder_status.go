@@ -9,6 +9,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/topic"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/progress"
 )
 
@@ -211,7 +212,8 @@ func (re *reporter) countDeadLetter(d *deadLetter) {
 		return
 	}
 	re.deadLetterLoggedAt = time.Now()
-	re.link.opts.Logger.Warn("dead-lettered a message that cannot be forwarded", "topic", re.label(), "index", d.first,
+	name := cmp.Or(re.route.MQTTTopic(re.name, d.Header.GetPartitionKey()), re.label())
+	re.link.opts.Logger.Warn("dead-lettered a message that cannot be forwarded", "topic", name, "index", d.first,
 		"reason", d.reason, "dead_letter_topic", re.deadLetterTopic.String(), "total", re.counters.Load().DeadLetters)
 }
 
@@ -233,16 +235,17 @@ const rateTimeout = 10 * time.Second
 
 // status returns the status of the topic. Any goroutine may call it.
 func (re *reporter) status() TopicStatus {
-	snap, copier := re.load(), re.up.copiers.find(re.name)
+	snap := re.load()
+	c := re.up.copiers.find(re.name)
 	t := TopicStatus{name: re.name, rule: re.route, counted: snap.topic != nil, growing: snap.growing && !snap.state.Failing()}
 	t.TopicStatus = api.TopicStatus{
 		Route: re.route.Name, Topic: re.label(), Target: re.target.String(),
 		State: snap.state, Since: api.NewTime(snap.since), RetrySeconds: secondsUntil(snap.until), Reason: snap.reason,
 	}
 	// The copier, the backlog and the counters are read in this order, so that no message is missing from all of them.
-	var pending int64
-	if copier != nil {
-		pending = copier.Pending(re.name == copier.Plan.Queue(true))
+	var lag copier.Lag
+	if c != nil {
+		lag = c.Lag(re.name == c.Plan.Queue(true))
 	}
 	if snap.topic != nil {
 		sub := snap.topic.SubscriptionStats(re.subscription())
@@ -269,8 +272,8 @@ func (re *reporter) status() TopicStatus {
 	if time.Since(snap.rateAt) < rateTimeout {
 		t.Rate = snap.rate
 	}
-	if copier != nil {
-		copier.addStatus(&t, re.name, pending)
+	if c != nil {
+		c.addStatus(&t, re.name, lag)
 	}
 	re.describeWait(&t)
 	return t

@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -17,11 +18,12 @@ import (
 // gapRecord is the JSON payload of a message on route.GapTopic.
 type gapRecord struct {
 	Edge        string `json:"edge"`
-	Topic       string `json:"topic"`  // local topic
-	Incarnation string `json:"birth"`  // the ID in the wayside property of the topic's messages
-	Target      string `json:"target"` // cloud topic
-	From        uint64 `json:"from"`   // first index, as in the wayside property
-	To          uint64 `json:"to"`     // last index, inclusive
+	Topic       string `json:"topic"`          // local topic
+	MQTT        string `json:"mqtt,omitempty"` // the filters of an MQTT route
+	Incarnation string `json:"birth"`          // the ID in the wayside property of the topic's messages
+	Target      string `json:"target"`         // cloud topic
+	From        uint64 `json:"from"`           // first index, as in the wayside property
+	To          uint64 `json:"to"`             // last index, inclusive
 	Messages    uint64 `json:"messages"`
 	// Unsure is the number of leading indexes that may have arrived. Their send was in doubt
 	// when they were dropped.
@@ -67,6 +69,7 @@ func (gr *gapReporter) reportForwarder(f *forwarder) {
 		return
 	}
 	r := gapRecord{Topic: f.sourceName().String(), Incarnation: snap.consumer.Topic().IncarnationID(), Target: f.target.String()}
+	r.MQTT = f.route.Filters
 	for _, g := range snap.consumer.Gaps() {
 		g.UnsureEnd = max(g.UnsureEnd, min(f.reporter.unsureBelow.Load(), g.Last+1))
 		if !gr.send(&r, f.target, f.subscription(), &g) {
@@ -85,6 +88,7 @@ func (gr *gapReporter) reportCopier(c *runningCopier) {
 		return
 	}
 	r := gapRecord{Topic: c.Plan.Source.String(), Incarnation: consumer.Topic().IncarnationID(), Target: target.String()}
+	r.MQTT = c.Plan.Last().Filters.String()
 	for _, g := range consumer.Gaps() {
 		if !gr.send(&r, target, c.Plan.Subscription(), &g) {
 			return
@@ -115,6 +119,7 @@ func (gr *gapReporter) reportDeletedTopics() {
 			continue
 		}
 		r, reported := gapRecord{Topic: topic.Source().String(), Incarnation: orphan.IncarnationID, Target: to.String()}, true
+		r.MQTT = route.Filters
 		for _, g := range orphan.Gaps {
 			reported = reported && gr.send(&r, to, orphan.Subscription, &g)
 		}
@@ -160,7 +165,7 @@ func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription st
 		u.setGapError(fmt.Sprintf("%s: %v", to, err))
 	default:
 		u.setGapError("")
-		u.opts.Logger.Warn("reported lost messages to the cloud", "topic", r.Topic, "from", r.From, "to", r.To,
+		u.opts.Logger.Warn("reported lost messages to the cloud", "topic", cmp.Or(r.MQTT, r.Topic), "from", r.From, "to", r.To,
 			"messages", r.Messages, "reason", r.Reason, "gap_topic", to.String())
 	}
 	return err == nil

@@ -11,6 +11,7 @@ import (
 	"wayside/edge/async"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/route"
 )
 
@@ -27,15 +28,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	}
 	u.copiers.editMu.Lock()
 	defer u.copiers.editMu.Unlock()
-	u.copiers.stop()
-	if err = u.copiers.prepare(u.run, t); err == nil {
-		err = u.inheritPauses(t)
-	}
-	var stopping []*forwarder
-	if err == nil {
-		u.copiers.apply(u.run, t, &u.cursors, func() { stopping = u.setRoutes(t) })
-	}
-	u.copiers.start(u.run, u.wg, u.entries)
+	stopping, err := u.applyRoutesLocked(t, u.copiers.plans)
 	if err != nil {
 		return fmt.Errorf("uplink: %w", err)
 	}
@@ -48,6 +41,79 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	u.retryRefused()
 	u.records.retryNow()
 	return nil
+}
+
+// applyRoutesLocked makes t the current table, with the plans that follow from the given ones, and returns the
+// forwarders that this stops. It needs copiers.editMu.
+func (u *Uplink) applyRoutesLocked(t *route.Table, plans []copier.Plan) (stopping []*forwarder, err error) {
+	u.copiers.stop()
+	defer u.copiers.start(u.run, u.wg, u.entries)
+
+	if err := u.copiers.prepareFrom(u.run, t, plans); err != nil {
+		return nil, err
+	}
+	if err := u.inheritPauses(t); err != nil {
+		return nil, err
+	}
+
+	u.copiers.apply(u.run, t, &u.cursors, func() { stopping = u.setRoutes(t) })
+	return stopping, nil
+}
+
+// MoveBacklog sends the queues that the MQTT route named from has left to the target of the configured route named to.
+// It blocks on the store, but not on the cloud. It returns an api.RequestError if there is no such queue or route.
+func (u *Uplink) MoveBacklog(from, to string) (moved api.MovedBacklog, err error) {
+	u.copiers.editMu.Lock()
+	defer u.copiers.editMu.Unlock()
+
+	t := *u.routes.Load()
+	r := t.Lookup(to)
+	if r == nil {
+		return moved, api.RequestErrorf("no route %s is configured; wayside uplink status lists the routes", to)
+	}
+
+	isLeft := func(queue edge.TopicName) bool {
+		return u.broker.Exists(queue) && len(t.Match(queue)) == 0 && u.cursors.RouteOf(queue, QueueSubscription) == from
+	}
+	plans := slices.Clone(u.copiers.plans)
+	repeats := map[edge.TopicName]int64{}
+	for i := range plans {
+		p := &plans[i]
+		if p.Active() || (!isLeft(p.Queue(false)) && !isLeft(p.Queue(true))) {
+			continue
+		}
+		if r.MQTT == "" && !slices.Contains(t.Match(p.Source), r) {
+			return moved, api.RequestErrorf("route %s does not forward %s; name a route that does, or one with mqtt", to, p.Source)
+		}
+
+		target := t.Target(r, p.Source)
+		p.Move(target)
+		moved.Target = target.String()
+
+		for _, queue := range []edge.TopicName{p.Queue(false), p.Queue(true)} {
+			messages := queuedMessages(u.run, u.broker, queue)
+			moved.Messages += messages
+			if t.Drains(p) || p.MayRepeat(plans, target) {
+				repeats[queue] = messages
+			}
+		}
+	}
+	if moved.Target == "" {
+		return moved, api.RequestErrorf("no mqtt route %s has left a backlog; wayside uplink status says how to send each backlog", from)
+	}
+
+	if _, err := u.applyRoutesLocked(&t, plans); err != nil {
+		return moved, fmt.Errorf("move the backlog of route %s: %w", from, err)
+	}
+	u.requestRescan()
+
+	for queue, messages := range repeats {
+		u.copiers.repeated.Add(queue, messages)
+		moved.Repeated += messages
+	}
+	u.opts.Logger.Info("backlog moved by an operator", "route", from, "target", moved.Target,
+		"messages", moved.Messages, "possible_duplicates", moved.Repeated)
+	return moved, nil
 }
 
 // setRoutes makes t the current table, and stops and returns the forwarders that it changes.
@@ -123,7 +189,8 @@ func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) e
 		return edge.SystemSubscription{Protected: true, Active: u != nil && u.routes.Load().IsDeadLetterTopic(topic)}
 	}
 	if strings.HasPrefix(subscription, edge.CopierPrefix) {
-		active := u != nil && slices.Contains(u.InitialSubscriptions(topic), subscription)
+		uses := func(p copier.Plan) bool { return p.Uses(topic, subscription) }
+		active := u != nil && slices.ContainsFunc(u.routes.Load().Copiers, uses)
 		return edge.SystemSubscription{Protected: true, TrackGaps: true, Active: active, Owner: "an mqtt route"}
 	}
 	id, ok := binding.ID(subscription)

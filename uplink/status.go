@@ -113,8 +113,10 @@ func (u *Uplink) Status() Status {
 		st.State, st.Reason, st.Since = api.Paused, pausedReason, *since
 		st.allPaused = true
 	}
+	filters := u.routes.Load().QueueFilters
 	if last := u.lastError.Load(); last != nil {
 		st.LastError = *last
+		st.LastError.Reason = filters.HideInternalNames(last.Reason)
 	}
 	st.Topics = u.topicStatus()
 	st.Uncounted = u.uncounted(st.Topics)
@@ -135,7 +137,7 @@ func (u *Uplink) Status() Status {
 		for i := range st.Routes {
 			addToRoute(&st.Routes[i], t)
 		}
-		t.Reason = edge.HideInternalNames(t.Reason)
+		t.Reason = filters.HideInternalNames(t.Reason)
 		st.consider(t.State, t.Reason, t.Since.Time)
 	}
 	st.downlinkIncidents = u.downlinks.incidents()
@@ -153,7 +155,7 @@ func (u *Uplink) Status() Status {
 	}
 	st.DataCap = u.dataCapStatus(st.Topics)
 	if st.Uncounted > 0 || u.copiers.failure.Load() != nil {
-		st.unresolved = edge.HideInternalNames(u.unresolved())
+		st.unresolved = filters.HideInternalNames(u.unresolved())
 		if st.unresolved != "" {
 			st.consider(api.Waiting, st.unresolved, time.Time{})
 		}
@@ -286,7 +288,7 @@ func (s *Status) Report(maxTopics int) *api.Status {
 		AlteredBy: map[string]int64{}, Records: s.Records,
 	}
 	if !s.LastError.At.IsZero() {
-		r.LastError, r.LastErrorAt = edge.HideInternalNames(s.LastError.Topic+": "+s.LastError.Reason), api.NewTime(s.LastError.At)
+		r.LastError, r.LastErrorAt = s.LastError.Topic+": "+s.LastError.Reason, api.NewTime(s.LastError.At)
 	}
 	var dueBytes int64
 	for i := range s.Topics {

@@ -57,7 +57,7 @@ func (b *Broker) quotaBlockedTopics() (count int, first string) {
 		if !b.refusesProducers(t) {
 			continue
 		}
-		if name := t.Name().Source().String(); count == 0 || name < first {
+		if name := t.Name().String(); count == 0 || name < first {
 			first = name
 		}
 		count++

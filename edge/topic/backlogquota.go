@@ -39,6 +39,17 @@ func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bo
 	return backlog - q.Size/10*9, backlog >= q.Size
 }
 
+// SizeQuota returns the backlog including the messages that wait for a sync, the size quota or a negative value if there
+// is none, and whether that quota drops messages. Sizes are in bytes. It does not block.
+func (re *Retention) SizeQuota() (backlog, quota int64, drops bool) {
+	backlog = re.unstored.Load() + re.BacklogBytes()
+	q := re.topic.policies.Load().BacklogSize
+	if q == nil {
+		return backlog, -1, false
+	}
+	return backlog, q.Size, q.Policy == catalog.QuotaEvict
+}
+
 // exempts reports whether a producer is exempt from the backlog quotas because it has edge.ProducerOptions.Drains.
 // A refusal would save no space: the topic that it drains would grow instead. A size of 0 closes the topic to it too.
 func (re *Retention) exempts(drains edge.TopicName) bool {
@@ -62,7 +73,7 @@ func backlogOf(subs []*Subscription, ends *rereads) edge.Backlog {
 	held := edge.NoBacklog()
 	for _, s := range subs {
 		if end := s.end.Load(); end != nil {
-			held.Add(*s.markDelete.Load(), *end)
+			held.Add(s.backlogStart(ends), *end)
 		} else if s.durable {
 			held.Add(s.backlogStart(ends), edge.Latest)
 		}

@@ -78,6 +78,28 @@ func (t *Topic) messagesAfter(ledgers edge.LedgerList, p edge.Position) int64 {
 	return ledgers.MessagesAfter(p, index)
 }
 
+// RecordDrop counts and logs that a queue has no room for its copy of an entry, and adds the entry to the gaps of the
+// copier's subscription. It does not move the cursor, and does not wait for the commit.
+func (ss *SubscriptionSet) RecordDrop(ctx context.Context, name string, e *edge.Entry, queue edge.TopicName) error {
+	s, err := ss.get(ctx, name)
+	if err != nil {
+		return err
+	}
+
+	env := ss.topic.env
+	env.counts.dropped.Add(int64(e.Meta.Messages))
+	env.logLimiter.Warn(queue.String(), "the quota has no room for stored messages that an edit has selected; dropped them",
+		"topic", queue.String())
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed == nil {
+		s.cursor.Gaps.Add(edge.Gap{First: e.Index, Last: e.LastIndex(), Bytes: int64(len(e.Data)), Reason: edge.DropFull})
+		s.cursorChangedLocked(nil)
+	}
+	return s.closed
+}
+
 // gapTracker records the messages that a system subscription drops, as gaps in its cursor, so that
 // the uplink can report them. It does nothing unless edge.SystemSubscription.TrackGaps is set.
 type gapTracker struct {

@@ -13,6 +13,7 @@ const Path = "/admin/v2/wayside/uplink"
 type Request struct {
 	Route string `json:"route,omitempty"` // "" means all routes for pause, resume, retry and flush
 	Rate  *int64 `json:"rate,omitempty"`  // 0 means no limit
+	To    string `json:"to,omitempty"`    // the route that gets the backlog of Route
 
 	Topic string   `json:"topic,omitempty"` // the dead letter topic; "" finds it by ID
 	IDs   []string `json:"ids,omitempty"`   // dead letter IDs
@@ -24,6 +25,13 @@ type Routes struct {
 	Routes         []RouteStatus   `json:"routes"`
 	OrphanedRoutes []OrphanedRoute `json:"orphanedRoutes,omitempty"`
 	DataCap        DataCapStatus   `json:"dataCap"`
+}
+
+// MovedBacklog is the response to moving the backlog of an MQTT route to another route.
+type MovedBacklog struct {
+	Target   string `json:"target"` // the cloud topic
+	Messages int64  `json:"messages"`
+	Repeated int64  `json:"repeated"` // an upper bound of the messages that Target also gets from its own routes
 }
 
 // Unrouted lists the persistent topics that no route forwards. It excludes dead letter topics and

@@ -26,6 +26,7 @@ type DeadLetter struct {
 	ID              string  `json:"id"`              // "ledger:entry" on DeadLetterTopic
 	DeadLetterTopic string  `json:"deadLetterTopic"` // the local topic that holds it
 	Topic           string  `json:"topic"`           // the source topic
+	MQTT            string  `json:"mqtt,omitempty"`  // its MQTT topic or the filter of its downlink, if any
 	Target          string  `json:"target"`          // the destination topic
 	Index           string  `json:"index,omitempty"` // its index in a local source topic
 	Reason          string  `json:"reason"`

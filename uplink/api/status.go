@@ -102,6 +102,10 @@ type TopicStatus struct {
 	Rate         float64 `json:"bytesPerSecond" metric:"pulsar_replication_throughput_out" help:"Bytes per second recently confirmed, uncompressed."`
 	Drain        float64 `json:"drainSeconds,omitempty"` // time to send the backlog at Rate
 
+	// Unread is the part of Backlog that an MQTT route has not compared with its filters yet, so that it may never be
+	// sent. It is 0 while the route keeps up with its source.
+	Unread int64 `json:"unread,omitempty"`
+
 	// Lingering is the part of Backlog that waits for the route's linger time to end. That is not a
 	// fault: State stays Idle or Connected, and OldestAge and Drain leave these messages out.
 	Lingering int64 `json:"lingering,omitempty" metric:"wayside_uplink_lingering_messages" help:"Messages that wait for their route's linger time to end."`
@@ -179,6 +183,7 @@ type RouteStatus struct {
 type OrphanedRoute struct {
 	Name       string `json:"name"`
 	Configured bool   `json:"configured,omitempty"` // the route still exists, for other topics
+	Queued     bool   `json:"queued,omitempty"`     // it is in the queue of an MQTT route, and can be moved to another route
 	Topics     int    `json:"topics"`
 	Messages   int64  `json:"messages"`
 	Bytes      int64  `json:"bytes"`

@@ -251,8 +251,9 @@ func (s *Server) Problems() (problems edge.Problems) {
 	problems.AddLoss("storage_damaged/mqtt", edge.SeverityError, s.queues.undecodable, "queue", // the store counts damaged entries
 		"lost to storage damage, with an unknown number of MQTT messages; check the storage device with wayside doctor")
 	for _, l := range s.logs {
-		if n := len(l.returned) + len(l.held); n > 0 {
-			problems.Add("mqtt_publishes_held", edge.SeverityWarning, "%d MQTT publishes wait unacknowledged for topic %s: %v", n, l.name, l.failure)
+		if waiting := slices.Concat(l.returned, l.held); len(waiting) > 0 {
+			problems.Add("mqtt_publishes_held", edge.SeverityWarning, "%d MQTT publishes wait unacknowledged, the oldest on %q: %v",
+				len(waiting), abbreviate(waiting[0].msg.Topic), l.failure)
 		}
 		refusal := l.checkPolicies(&message{})
 		if l.isRefused() {

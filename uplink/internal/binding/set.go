@@ -71,6 +71,16 @@ func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
 	return last
 }
 
+// HasLeftover reports whether an MQTT route of one priority sends a backlog that a route with From has left on a
+// topic for a target. It may read from the store.
+func HasLeftover(ctx context.Context, routes *route.Table, t *topic.Topic, target edge.TopicName, high bool) bool {
+	m := match(routes, t.Name(), t.Subscriptions().SystemCursors(route.SubscriptionPrefix), deletedTargets(t))
+	return slices.ContainsFunc(m.wants, func(w want) bool {
+		isLeftover := w.drains && w.target == target.String() && w.route.High() == high
+		return isLeftover && t.Subscriptions().BacklogMessages(ctx, w.cursor.subscription()) > 0
+	})
+}
+
 // BindAll applies the current routes to the cursors of all topics, but creates none. It blocks while
 // it loads the topics whose cursors change. A failure is left to the next call of Bindings.
 func (s *Set) BindAll(ctx context.Context) {
@@ -322,6 +332,7 @@ func (s *Set) Orphaned(ctx context.Context) (all []api.OrphanedRoute) {
 				byName[b.Route] = api.OrphanedRoute{
 					Name: b.Route, Configured: s.Routes().Lookup(b.Route) != nil,
 					Topics: r.Topics + 1, Messages: r.Messages + b.messages, Bytes: r.Bytes + b.bytes,
+					Queued: r.Queued || name.IsRouteQueue(),
 				}
 			}
 		}
@@ -442,7 +453,7 @@ func (s *Set) eachOrphan(ctx context.Context, routeName string, do func(*topic.T
 			err = s.visitOrphans(ctx, name, &r, do)
 		}
 		if err != nil && !errors.Is(err, edge.ErrTopicNotFound) {
-			return r, fmt.Errorf("route %s on topic %s: %w", routeName, name, err)
+			return r, fmt.Errorf("route %s on topic %s: %w", routeName, s.Routes().QueueFilters.HideInternalNames(name.String()), err)
 		}
 	}
 	switch {

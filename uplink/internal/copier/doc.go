@@ -13,4 +13,12 @@
 //     Positions are never reused, so a queue drops exactly the copies that are repeated after a crash.
 //  3. The source is acknowledged only after the copies are synced.
 //  4. The cursor's attachment is the number of its pass. One write changes it and moves the cursor.
+//
+// Each queue has its own writer, so that alarms never wait for other messages. The writer of the normal queue owns the
+// cursor. That of the high queue reads ahead without a durable position, and the cursor never passes it. After a
+// restart it begins at the cursor again, and its queue drops the repeated copies.
+//
+// The quotas have admitted each new message for its queue, but not the stored messages that an edit selects. Their
+// reread therefore waits for room in the normal queue. If it cannot wait, and the quota drops messages, it drops its own
+// copies and records them as gaps.
 package copier

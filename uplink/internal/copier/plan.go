@@ -2,7 +2,6 @@ package copier
 
 import (
 	"slices"
-	"strconv"
 	"strings"
 
 	"wayside/edge"
@@ -21,11 +20,15 @@ func (f Filter) Selects(name string) bool {
 	return filter.Match(f.Match, name) && !slices.ContainsFunc(f.Except, func(e string) bool { return filter.Match(e, name) })
 }
 
+// excepts reports whether an exception of f covers an MQTT filter.
+func (f Filter) excepts(names string) bool {
+	return slices.ContainsFunc(f.Except, func(e string) bool { return filter.Covers(e, names) })
+}
+
 // covers reports whether f certainly selects every name that inner selects.
 func (f Filter) covers(inner Filter) bool {
 	for _, e := range f.Except {
-		alsoExcepted := slices.ContainsFunc(inner.Except, func(other string) bool { return filter.Covers(other, e) })
-		if filter.Overlaps(e, inner.Match) && !alsoExcepted {
+		if filter.Overlaps(e, inner.Match) && !inner.excepts(e) {
 			return false
 		}
 	}
@@ -51,6 +54,29 @@ func (s Selection) Has(high bool) bool {
 	return slices.ContainsFunc(s, func(f Filter) bool { return f.High == high })
 }
 
+// Of returns the filters of the given priority.
+func (s Selection) Of(high bool) Selection {
+	return slices.DeleteFunc(slices.Clone(s), func(f Filter) bool { return f.High != high })
+}
+
+// Overlaps reports whether s may select a name that other selects.
+func (s Selection) Overlaps(other Filter) bool {
+	return slices.ContainsFunc(s, func(f Filter) bool {
+		return filter.Overlaps(f.Match, other.Match) && !f.excepts(other.Match) && !other.excepts(f.Match)
+	})
+}
+
+// String lists the filters without their exceptions.
+func (s Selection) String() string {
+	var all []string
+	for _, f := range s {
+		if !slices.Contains(all, f.Match) {
+			all = append(all, f.Match)
+		}
+	}
+	return strings.Join(all, ", ")
+}
+
 // Covers reports whether s certainly selects every name that inner selects.
 func (s Selection) Covers(inner ...Filter) bool {
 	for _, i := range inner {
@@ -69,12 +95,14 @@ func (s Selection) equal(other Selection) bool {
 
 // Pass copies the entries in (After, UpTo] that its filters select and those of no earlier pass did.
 type Pass struct {
-	// Number increases within a plan. It is 0 for a pass that another plan has made to the same target, or from Discard.
+	// Number increases within a plan. It is 0 for a pass that another plan has made to the same target, or from Discard or Move.
 	Number  uint64         `json:"number"`
 	Filters Selection      `json:"filters"`
 	Target  edge.TopicName `json:"target"`
 	After   edge.Position  `json:"after"`
 	UpTo    edge.Position  `json:"upTo"` // edge.Latest until an edit ends the pass
+	// Stored is the last entry at the time of the edit that added the pass. The entries up to it are reread.
+	Stored edge.Position `json:"stored,omitzero"`
 }
 
 // Plan is the stored description of a copier.
@@ -102,12 +130,43 @@ func (r Restore) has(e *edge.Entry) bool { return r != Restore{} && !r.End.Less(
 // Subscription returns the name of the copier's subscription.
 func (p *Plan) Subscription() string { return edge.CopierPrefix + p.ID }
 
+// highPrefix, followed by the number of a pass, is the non-durable subscription that reads ahead for the high queue.
+func (p *Plan) highPrefix() string { return p.Subscription() + ":high:" }
+
+// Uses reports whether the copier has routes, and reads a topic through a subscription.
+func (p *Plan) Uses(source edge.TopicName, subscription string) bool {
+	if p.Source != source || !p.Active() {
+		return false
+	}
+	return subscription == p.Subscription() || strings.HasPrefix(subscription, p.highPrefix())
+}
+
 // Queue returns the name of the normal or the high queue.
 func (p *Plan) Queue(high bool) edge.TopicName {
 	if high {
 		return p.Source.RouteQueue(p.ID + " (high)")
 	}
 	return p.Source.RouteQueue(p.ID)
+}
+
+// Label lists the filters that fill a queue, or that last did.
+func (p *Plan) Label(high bool) string {
+	for _, pass := range slices.Backward(p.Passes) {
+		if pass.Number > 0 && pass.Filters.Has(high) {
+			return pass.Filters.Of(high).String()
+		}
+	}
+	return p.Last().Filters.String()
+}
+
+// QueueFilters returns the labels of the queues of all plans.
+func QueueFilters(plans []Plan) edge.QueueFilters {
+	all := edge.QueueFilters{}
+	for _, p := range plans {
+		all[p.Queue(false)] = p.Label(false)
+		all[p.Queue(true)] = p.Label(true)
+	}
+	return all
 }
 
 // HasQueue reports whether name is one of the two queues.
@@ -139,117 +198,40 @@ func (p *Plan) copied(i int, name string, at edge.Position) bool {
 	return false
 }
 
-// Want holds the filters of the routes with one source and target.
-type Want struct {
-	Source, Target edge.TopicName
-	Filters        Selection
-}
-
-// Edit returns the plans after a change of the routes, and does not modify former. A plan continues with the same
-// target, or else with the same filters if its target is gone and they select all of its backlog. No plan is removed. end
-// returns the position of the last entry that the former filters apply to, and unsent is Plan.OldestUnsent.
-func Edit(former []Plan, wants []Want, end func(source edge.TopicName) edge.Position, unsent func(*Plan) uint64) []Plan {
-	corrects := func(p *Plan, w *Want) bool {
-		return sameNames(p.Last().Filters, w.Filters) && !slices.ContainsFunc(p.Passes, func(pass Pass) bool {
-			return pass.Number > 0 && !w.Filters.Covers(pass.Filters...) && pass.Number >= unsent(p)
-		})
-	}
-	plans := slices.Clone(former)
-	served := make([]*Want, len(plans))
-	for _, continues := range []func(*Plan, *Want) bool{
-		func(p *Plan, w *Want) bool { return p.Last().Target == w.Target },
-		func(p *Plan, w *Want) bool { return p.Active() && corrects(p, w) },
-		corrects,
-	} {
-		for k := range wants {
-			for i := range plans {
-				w := &wants[k]
-				if served[i] == nil && !slices.Contains(served, w) && plans[i].Source == w.Source && continues(&plans[i], w) {
-					served[i] = w
-				}
-			}
-		}
-	}
-	for i, w := range served {
-		p := &plans[i]
-		p.Passes = slices.Clone(p.Passes)
-		if p.Active() && w != nil && p.Last().Target == w.Target && p.Last().Filters.equal(w.Filters) {
-			continue
-		}
-		if p.Active() {
-			p.Last().UpTo = end(p.Source)
-		}
-		if w != nil {
-			p.addPass(plans, w, p.Last().Number+1)
-		}
-	}
-	for k := range wants {
-		if !slices.Contains(served, &wants[k]) {
-			plans = append(plans, newPlan(plans, &wants[k]))
-		}
-	}
-	return plans
-}
-
-func sameNames(a, b Selection) bool { return a.Covers(b...) && b.Covers(a...) }
-
-// maxID is the length in bytes at which a filter is cut to form a Plan.ID.
-const maxID = 200
-
-// newPlan returns a plan with an ID that none of the others has.
-func newPlan(others []Plan, w *Want) Plan {
-	first := w.Filters[0].Match
-	first = strings.ToValidUTF8(first[:min(len(first), maxID)], "")
-	p := Plan{ID: first, Source: w.Source}
-	collides := func(o Plan) bool { return o.HasQueue(p.Queue(false)) || o.HasQueue(p.Queue(true)) }
-	for n := 2; slices.ContainsFunc(others, collides); n++ {
-		p.ID = first + "-" + strconv.Itoa(n)
-	}
-	for _, other := range others {
-		if other.Source == w.Source {
-			p.Restored.End = edge.Max(p.Restored.End, other.Restored.End)
-		}
-	}
-	p.addPass(others, w, 1)
-	return p
-}
-
-// addPass adds a pass that skips the messages that other plans have copied for the same target. It starts after the
-// entries in which the earlier passes have left nothing for it.
-func (p *Plan) addPass(all []Plan, w *Want, number uint64) {
-	for _, other := range all {
-		for _, pass := range other.Passes {
-			known := func(own Pass) bool {
-				return own.Target == pass.Target && own.UpTo == pass.UpTo && own.Filters.equal(pass.Filters)
-			}
-			if other.Source == w.Source && pass.Target == w.Target && pass.UpTo != edge.Latest && !slices.ContainsFunc(p.Passes, known) {
-				pass.Number = 0
-				p.Passes = append(p.Passes, pass)
-			}
-		}
-	}
-	after := edge.Latest
-	for _, f := range w.Filters {
-		covered := edge.Earliest
-		for _, earlier := range p.Passes {
+// covered returns the position up to which the passes before the index i have left nothing for some filters.
+func (p *Plan) covered(i int, filters Selection) edge.Position {
+	all := edge.Latest
+	for _, f := range filters {
+		upTo := edge.Earliest
+		for _, earlier := range p.Passes[:i] {
 			if earlier.Filters.Covers(f) {
-				covered = edge.Max(covered, earlier.UpTo)
+				upTo = edge.Max(upTo, earlier.UpTo)
 			}
 		}
-		after = edge.Min(after, covered)
+		all = edge.Min(all, upTo)
 	}
-	p.Passes = append(p.Passes, Pass{Number: number, Filters: w.Filters, Target: w.Target, After: after, UpTo: edge.Latest})
+	return all
+}
+
+// start returns the position after which the pass at index i may find messages for one queue.
+func (p *Plan) start(i int, high bool) edge.Position {
+	return edge.Max(p.Passes[i].After, p.covered(i, p.Passes[i].Filters.Of(high)))
+}
+
+// FiltersSince returns the filters of the plan's own passes, from the one with the given number on.
+func (p *Plan) FiltersSince(number uint64) (all Selection) {
+	for _, pass := range p.Passes {
+		if pass.Number > 0 && pass.Number >= number {
+			all = append(all, pass.Filters...)
+		}
+	}
+	return all
 }
 
 // Discard makes later passes skip the messages for one queue up to a position, if the last pass has ended before that.
 func (p *Plan) Discard(high bool, upTo edge.Position) {
 	last := p.Last()
-	mark := Pass{Target: last.Target, UpTo: upTo}
-	for _, f := range last.Filters {
-		if f.High == high {
-			mark.Filters = append(mark.Filters, f)
-		}
-	}
+	mark := Pass{Filters: last.Filters.Of(high), Target: last.Target, UpTo: upTo}
 	known := func(pass Pass) bool { return pass.UpTo == upTo && pass.Filters.equal(mark.Filters) }
 	if last.UpTo.Less(upTo) && !slices.ContainsFunc(p.Passes, known) {
 		p.Passes = slices.Concat([]Pass{mark}, p.Passes)

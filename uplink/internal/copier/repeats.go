@@ -6,16 +6,16 @@ import (
 	"wayside/edge"
 )
 
-// Repeats counts, for each queue, the copies that the original of a restored store may have sent too. The zero value is
-// empty. It is safe for concurrent use, and its methods do not block.
+// Repeats counts, for each queue, the copies that the original of a restored store or another route may have sent too.
+// The zero value is empty. It is safe for concurrent use, and its methods do not block.
 type Repeats struct {
 	mu      sync.Mutex
 	byQueue map[edge.TopicName]int64
 	total   int64
 }
 
-// add counts n messages, and reports whether they are the first of their queue.
-func (r *Repeats) add(queue edge.TopicName, n int64) (first bool) {
+// Add counts n messages, and reports whether they are the first of their queue.
+func (r *Repeats) Add(queue edge.TopicName, n int64) (first bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 

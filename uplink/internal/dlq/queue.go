@@ -369,7 +369,7 @@ func (e *Entry) summary() api.DeadLetter {
 	return api.DeadLetter{
 		ID: e.position.String(), DeadLetterTopic: e.topic.Name().String(), Topic: e.Info["topic"], Target: e.Info["target"], Index: e.Info["index"],
 		Reason: e.Info["reason"], Size: len(e.Payload), Time: api.NewTime(published), AgeSeconds: max(0, time.Since(published).Seconds()),
-		Downlink: e.FromDownlink(), NotRetryable: e.notRetryable(),
+		Downlink: e.FromDownlink(), NotRetryable: e.notRetryable(), MQTT: e.Info["mqtt"],
 	}
 }
 

@@ -266,11 +266,15 @@ func (in *ingestion) markRefused(meta *pulsarpb.MessageMetadata) {
 }
 
 func (in *ingestion) deadLetterProperties(reason string) []*pulsarpb.KeyValue {
-	return []*pulsarpb.KeyValue{
+	properties := []*pulsarpb.KeyValue{
 		local.Property(dlq.PropertyPrefix+"reason", reason),
 		local.Property(dlq.PropertyPrefix+"topic", in.entry.consumer.topic.String()),
 		local.Property(dlq.PropertyPrefix+"target", in.worker.rule.Target.String()),
 	}
+	if filter := in.worker.rule.MQTT; filter != "" {
+		properties = append(properties, local.Property(dlq.PropertyPrefix+"mqtt", filter))
+	}
+	return properties
 }
 
 // deadLetter stores the entry's bytes as the payload of a plain message on the dead-letter

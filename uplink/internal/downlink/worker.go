@@ -129,7 +129,7 @@ func NewWorker(d *route.DownlinkRule, now time.Time) *Worker {
 	return &Worker{
 		rule: d, wake: make(chan struct{}, 1), retry: make(chan struct{}, 1), corrupt: map[uint64]sourceID{}, lastLogged: map[string]time.Time{},
 		status: api.DownlinkStatus{
-			From: d.Source.String(), To: cmp.Or(d.MQTT, d.Target.String()), Subscription: d.Subscription,
+			From: d.Source.String(), To: d.Label(), Subscription: d.Subscription,
 			State: api.Connecting, Since: api.NewTime(now),
 		},
 	}
@@ -182,7 +182,7 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 	}
 	incarnation, err := w.publisher.probe(w.cfg.Context, w.rule)
 	if err := cmp.Or(err, w.schemas.checkAwaited()); err != nil {
-		return nil, w.backOff(api.Waiting, "on "+w.rule.Target.String()+": "+err.Error(), w.cfg.BackoffMax), nil
+		return nil, w.backOff(api.Waiting, "on "+w.rule.Label()+": "+err.Error(), w.cfg.BackoffMax), nil
 	}
 	if why := w.cfg.Blocked(); why != "" {
 		return nil, w.backOff(api.Waiting, why, w.cfg.BackoffMax), nil
@@ -277,7 +277,7 @@ func (w *Worker) serve(s *subscription) time.Duration {
 	}
 	w.count(func(s *api.DownlinkStatus) { s.Reconnects++ })
 	if !isFromCloud(err) {
-		return w.backOff(api.Waiting, "on "+w.rule.Target.String()+": "+err.Error(), w.cfg.BackoffMax)
+		return w.backOff(api.Waiting, "on "+w.rule.Label()+": "+err.Error(), w.cfg.BackoffMax)
 	}
 	now, breaker := time.Now(), w.cfg.Pool.Breaker
 	if now.Sub(opened) > w.cfg.ReconnectWindow {
@@ -518,7 +518,7 @@ func (w *Worker) setState(state api.State, reason string, until time.Time) {
 	}
 	w.status.State, w.status.Reason, w.retryAt = state, reason, until
 	w.mu.Unlock()
-	w.cfg.OnState(state, old, w.rule.Target, reason, "from", w.rule.Source.String(), "to", w.rule.Target.String())
+	w.cfg.OnState(state, old, w.rule.Target, reason, "from", w.rule.Source.String(), "to", w.rule.Label())
 }
 
 func (w *Worker) count(change func(*api.DownlinkStatus)) {
@@ -560,7 +560,7 @@ func (w *Worker) record(result *publishResult) {
 func (w *Worker) recordOwn(messages int) {
 	w.count(func(s *api.DownlinkStatus) { s.Own += int64(messages) })
 	if w.Status().Own == int64(messages) {
-		w.cfg.Logger.Info("downlink skips messages that this device sent to the cloud", "from", w.rule.Source.String(), "to", w.rule.Target.String())
+		w.cfg.Logger.Info("downlink skips messages that this device sent to the cloud", "from", w.rule.Source.String(), "to", w.rule.Label())
 	}
 }
 
@@ -573,7 +573,7 @@ func (w *Worker) logLimited(level slog.Level, message string, args ...any) {
 		return
 	}
 	w.lastLogged[message] = time.Now()
-	w.cfg.Logger.With("from", w.rule.Source.String(), "to", w.rule.Target.String()).Log(w.cfg.Context, level, message, args...)
+	w.cfg.Logger.With("from", w.rule.Source.String(), "to", w.rule.Label()).Log(w.cfg.Context, level, message, args...)
 }
 
 // Status returns a snapshot of the downlink's status. It is safe for concurrent use.

@@ -49,6 +49,7 @@ func (t *Table) Wants() (all []copier.Want) {
 // SetCopiers gives the queues of the plans their routes. It must be called before t is shared.
 func (t *Table) SetCopiers(plans []copier.Plan) {
 	t.Copiers = plans
+	t.QueueFilters = copier.QueueFilters(plans)
 	t.queues = map[edge.TopicName]*Rule{}
 	for i := range plans {
 		for _, high := range []bool{false, true} {
@@ -57,6 +58,11 @@ func (t *Table) SetCopiers(plans []copier.Plan) {
 			}
 		}
 	}
+}
+
+// Drains reports whether a route with From has the source and the target of a plan, and so sends its queues.
+func (t *Table) Drains(p *copier.Plan) bool {
+	return slices.ContainsFunc(t.Match(p.Source), func(r *Rule) bool { return t.Target(r, p.Source) == p.Last().Target })
 }
 
 // queueRule returns the rule that forwards a queue, or nil. A queue is sent while any MQTT route has its target, or
@@ -118,6 +124,14 @@ func (r *Rule) Draining() *Rule {
 
 // Label returns the name under which users see a topic on a route: the filters of an MQTT route, or else the source.
 func (r *Rule) Label(name edge.TopicName) string { return cmp.Or(r.Filters, name.Source().String()) }
+
+// MQTTTopic returns the key of a message of a topic or queue if that key is an MQTT topic, and otherwise "".
+func (r *Rule) MQTTTopic(name edge.TopicName, key string) string {
+	if name.IsRouteQueue() || (r.Layout != nil && r.Layout.Stores(name)) {
+		return key
+	}
+	return ""
+}
 
 // conflicts returns an error for each MQTT route that cannot be used together with another route.
 func (t *Table) conflicts() (errs []error) {

@@ -284,6 +284,9 @@ func DecodeOpened(value []byte) (o Opened) {
 	return o
 }
 
+// Label returns the name under which users see the local side of the downlink: its MQTT filter, or else its topic.
+func (d *DownlinkRule) Label() string { return cmp.Or(d.MQTT, d.Target.String()) }
+
 // Equal reports whether o copies the same messages to the same topic.
 func (d *DownlinkRule) Equal(o *DownlinkRule) bool {
 	return d.Source == o.Source && d.Target == o.Target && d.MQTT == o.MQTT && d.Subscription == o.Subscription && d.Start == o.Start

@@ -19,8 +19,11 @@ type Table struct {
 	Downlinks []*DownlinkRule
 	// Copiers are the plans of all copiers, also of those that no longer have routes. See SetCopiers.
 	Copiers []copier.Plan
-	queues  map[edge.TopicName]*Rule
-	status  pattern.Glob // matches the cloud topics of status records; "" if none are sent
+	// QueueFilters names their queues.
+	QueueFilters edge.QueueFilters
+
+	queues map[edge.TopicName]*Rule
+	status pattern.Glob // matches the cloud topics of status records; "" if none are sent
 }
 
 // Parse validates routes and downlinks and joins all problems in one error. Even then, the table

@@ -176,6 +176,11 @@ var remedies = []struct {
 		s.connectMQTT("sensor", "").Publish(sensorMessage("a/b", 0))
 		s.restart(withMQTT + s.offline("{from: b}"))
 	}},
+	{"moved backlog", "uplink_route_removed", "move it", []string{"daemon: uplink routes move"}, func(s *remedySite) {
+		s.restart(withMQTT + s.offline("{mqtt: 'a/#', to: typo}"))
+		s.connectMQTT("sensor", "").Publish(sensorMessage("a/b", 0))
+		s.restart(withMQTT + s.offline("{name: ROUTE, mqtt: 'a/c', to: out}")) // the name is the message's placeholder
+	}},
 	{"dead letters", "quota_nearly_full", "The dead-letter queue", []string{"daemon: uplink dlq retry", "daemon: uplink dlq drop"}, func(s *remedySite) {
 		cloud := serve(s.t, s.t.TempDir(), setFlags("limits.message_size=64KiB")...)
 		s.restart(smallStore + "uplink: {url: '" + cloud.url + "', routes: [{from: a}]}\n")
@@ -348,6 +353,10 @@ func TestCommandsInHealthMessagesClearTheirProblems(t *testing.T) {
 				return strings.Contains(message, c.says)
 			})
 			before, after, _ := strings.Cut(message, c.says)
+			if c.code == "uplink_route_removed" { // its commands are alternatives
+				before = ""
+				after = strings.SplitAfter(after, "; ")[0]
+			}
 			if s.runCommands(after) == 0 {
 				t.Fatal("the message has no command")
 			}

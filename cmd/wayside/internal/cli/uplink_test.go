@@ -177,7 +177,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 			t.Fatalf("%s", up("status").stdout)
 		}
 	}
-	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.OK, text, "")
+	run(t, "", "status", "--all", "--admin", b.admin).want(t, exit.Failure, text, anything)
 	up("wait").want(t, exit.Failure, "", text)
 	response, err := httpClient.Get(b.admin + "/readyz")
 	if err != nil {
@@ -313,9 +313,9 @@ func TestBacklogOfRemovedUplinkIsNamedAndCanBeDeleted(t *testing.T) {
 	b.stop()
 	b = serve(t, dir)
 	run(t, "", "produce", "a", "-m", "y", "--url", b.url).want(t, exit.OK, anything, anything)
-	for _, args := range []string{"status --all", "uplink status"} {
-		run(t, "", append(strings.Fields(args), "--admin", b.admin)...).want(t, exit.OK, "route a is no longer configured and holds 1 message (", "")
-	}
+	const warning = "route a is no longer configured and holds 1 message ("
+	b.command("status --all").want(t, exit.Failure, warning, anything)
+	b.command("uplink status").want(t, exit.OK, warning, "")
 	run(t, "", "uplink", "routes", "delete", "a", "--yes", "--admin", b.admin).want(t, exit.OK, "route a deleted, discarding 1 message (", anything)
 	if o := run(t, "", "status", "--all", "--admin", b.admin); strings.Contains(o.stdout, "no longer") {
 		t.Errorf("%s", o.stdout)

@@ -34,6 +34,14 @@ func (s *server) uplinkSnapshot() *uplink.Status {
 
 // problemsWith is like problems, for a caller that has a result of uplinkSnapshot.
 func (s *server) problemsWith(st *uplink.Status) edge.Problems {
+	problems := s.collectProblems(st)
+	for i := range problems {
+		problems[i].Message = s.hideInternalNames(problems[i].Message)
+	}
+	return problems
+}
+
+func (s *server) collectProblems(st *uplink.Status) edge.Problems {
 	problems := s.broker.Health()
 	dir := s.currentDataDir()
 	store := s.store.Stats()
@@ -45,7 +53,7 @@ func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 	problems = append(problems, s.problemSources.collect(problems)...)
 	s.addAuthProblems(&problems)
 	for _, r := range s.cursors.Orphaned(context.Background()) {
-		problems.Add("uplink_route_removed", edge.SeverityInfo, "%s", DescribeOrphanedRoute(r))
+		problems.Add("uplink_route_removed", edge.SeverityWarning, "%s", DescribeOrphanedRoute(r))
 	}
 	if st == nil {
 		return problems
@@ -360,7 +368,7 @@ var outageCodes = []string{"uplink_offline", "uplink_refused", "uplink_stalled"}
 
 // monitoredCodes are the conditions that conditionLog logs. All others are logged where they arise.
 var monitoredCodes = slices.Concat(outageCodes, []string{
-	"quota_exceeded", "disk_full", "data_dir_misplaced", "auth_off", "uplink_no_deduplication",
+	"quota_exceeded", "disk_full", "data_dir_misplaced", "auth_off", "uplink_no_deduplication", "uplink_route_removed",
 })
 
 // maxLoggedCauses bounds the warnings for one uninterrupted condition whose cause keeps changing.

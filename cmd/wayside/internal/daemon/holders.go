@@ -81,6 +81,5 @@ func (s *server) describeHolder(h broker.Holder) string {
 	case h.Name == api.DeadLetterSubscription:
 		who, remedy = "The dead-letter queue", "see wayside uplink dlq list, and run wayside uplink dlq retry --all or wayside uplink dlq drop --all"
 	}
-	h.Largest = h.Largest.Source()
 	return component.DescribeBacklog(h, who, remedy)
 }

@@ -13,17 +13,18 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/tty"
-	"wayside/edge"
 )
 
 // newLogger returns a rate-limited logger in the given format. It calls onWarning for each warning or error.
-func newLogger(w io.Writer, format string, level *slog.LevelVar, env func(string) (string, bool), onWarning func()) *slog.Logger {
-	options := &slog.HandlerOptions{Level: level, ReplaceAttr: withoutInternalNames}
+func newLogger(
+	w io.Writer, format string, level *slog.LevelVar, env func(string) (string, bool), onWarning func(), rewrite rewriter,
+) *slog.Logger {
+	options := &slog.HandlerOptions{Level: level, ReplaceAttr: rewrite.attr}
 	switch {
 	case format == "json":
 		return slog.New(newLimitedHandler(slog.NewJSONHandler(w, options), onWarning))
 	case isJournalStream(w, env):
-		w, options.ReplaceAttr = journalWriter{w}, withoutTime
+		w, options.ReplaceAttr = journalWriter{w}, rewrite.withoutTime
 	}
 	return slog.New(newLimitedHandler(slog.NewTextHandler(w, options), onWarning))
 }
@@ -43,18 +44,21 @@ func isJournalStream(w io.Writer, env func(string) (string, bool)) bool {
 // journalStreamID formats a file's identity as JOURNAL_STREAM does.
 func journalStreamID(st *syscall.Stat_t) string { return fmt.Sprintf("%d:%d", st.Dev, st.Ino) }
 
-func withoutTime(groups []string, a slog.Attr) slog.Attr {
+// rewriter changes the text of log attributes.
+type rewriter func(string) string
+
+func (r rewriter) withoutTime(groups []string, a slog.Attr) slog.Attr {
 	if len(groups) == 0 && a.Key == slog.TimeKey {
 		return slog.Attr{}
 	}
-	return withoutInternalNames(groups, a)
+	return r.attr(groups, a)
 }
 
-// withoutInternalNames applies edge.HideInternalNames to strings, errors and topic names.
-func withoutInternalNames(_ []string, a slog.Attr) slog.Attr {
+// attr rewrites strings, errors and topic names.
+func (r rewriter) attr(_ []string, a slog.Attr) slog.Attr {
 	if kind := a.Value.Kind(); kind == slog.KindString || kind == slog.KindAny {
 		text := a.Value.String()
-		if shown := edge.HideInternalNames(text); shown != text {
+		if shown := r(text); shown != text {
 			a.Value = slog.StringValue(shown)
 		}
 	}

@@ -17,7 +17,7 @@ import (
 func TestRepeatedWarningsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
-		log := newLogger(&out, "text", &slog.LevelVar{}, cmdtest.Env(), func() {})
+		log := newLogger(&out, "text", &slog.LevelVar{}, cmdtest.Env(), func() {}, strings.Clone)
 		for i := range 1000 {
 			log.With("topic", i).Warn("flood")
 			log.Info("state")
@@ -50,7 +50,7 @@ func TestJournalLinesCarryAPriority(t *testing.T) {
 			t.Fatal(err)
 		}
 		env := func(string) (string, bool) { return c.stream, true }
-		newLogger(f, "text", &slog.LevelVar{}, env, func() {}).Warn("slow", "disk", "sda")
+		newLogger(f, "text", &slog.LevelVar{}, env, func() {}, strings.Clone).Warn("slow", "disk", "sda")
 		got, err := os.ReadFile(f.Name())
 		if err != nil || !bytes.HasSuffix(got, []byte(c.want)) || c.want[0] == '<' && !bytes.Contains(got, []byte(c.want)) {
 			t.Errorf("%s: got %q, want %q (%v)", c.stream, got, c.want, err)

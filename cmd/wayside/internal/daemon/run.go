@@ -52,7 +52,7 @@ func Run(ctx context.Context, opts Options) error {
 		listenerErrs: make(chan error, len(cfg.Listeners())), reloads: make(chan chan reloadOutcome), stopping: make(chan struct{}),
 	}
 	// Every incident is logged, so this stores a new one at once.
-	s.log = newLogger(opts.Log, cfg.Log.Format, level, opts.Env, s.wakeHealthMonitor)
+	s.log = newLogger(opts.Log, cfg.Log.Format, level, opts.Env, s.wakeHealthMonitor, s.hideInternalNames)
 	if err := s.start(); err != nil {
 		return errors.Join(err, s.rollback())
 	}

@@ -77,6 +77,8 @@ type server struct {
 
 	componentsStarted chan struct{} // closed when all components have started, and so have their subscriptions
 
+	startedCursors atomic.Pointer[uplink.Cursors] // cursors, for the goroutines that log before startUplink
+
 	healthChanged chan struct{}               // wakes the health monitor
 	localRecord   atomic.Pointer[localRecord] // the health monitor sets it if there is an uplink
 

@@ -41,6 +41,8 @@ func (s *server) newUplink() (err error) {
 
 // startUplink starts forwarding, or suspends the cursors of earlier runs. The uplink stops before the broker.
 func (s *server) startUplink() error {
+	defer func() { s.startedCursors.Store(s.cursors) }()
+
 	if s.uplink == nil {
 		o := uplink.Options{Store: s.store, Restored: s.store.Copied(), Logger: s.log, MaxMessageSize: int(s.Limits.MessageSize)}
 		s.cursors, s.deadLetters = uplink.Suspend(s.broker, o)
@@ -56,6 +58,14 @@ func (s *server) startUplink() error {
 	}
 	s.log.Info("uplink", attrs...)
 	return nil
+}
+
+// hideInternalNames names the queues of MQTT routes in text by their filters. It does not block.
+func (s *server) hideInternalNames(text string) string {
+	if cursors := s.startedCursors.Load(); cursors != nil {
+		return cursors.Routes().QueueFilters.HideInternalNames(text)
+	}
+	return edge.HideInternalNames(text)
 }
 
 // uplinkStopTimeout is how long a stop waits for the cloud's receipts. Closing the
@@ -98,13 +108,22 @@ func (s *server) uplinkEffects(c *config.Config) ([]string, error) {
 	return uplink.Effects(context.Background(), s.broker, o)
 }
 
-// DescribeOrphanedRoute describes the backlog that no route forwards, and how to discard it.
+// DescribeOrphanedRoute describes the backlog that no route forwards, and how to send or discard it.
 func DescribeOrphanedRoute(r api.OrphanedRoute) string {
 	state, where := "is no longer configured and holds", ""
 	if r.Configured {
 		state, where = "holds", " that it no longer forwards"
 	}
-	return fmt.Sprintf("route %s %s %s (%s) in %s%s; restore the route to send that backlog, or discard it with %s",
+
+	send := fmt.Sprintf("configure a route with name: %s, the former from and the cloud topic as to, and reload", r.Name)
+	if r.Queued {
+		send = "restore the route, or move it to the cloud topic of another route with " +
+			edge.CommandLine("wayside uplink routes move", r.Name, "ROUTE")
+	} else if r.Configured {
+		send = "let its from match those topics again, and reload"
+	}
+
+	return fmt.Sprintf("route %s %s %s (%s) in %s%s; to send that backlog, %s; or discard it with %s",
 		r.Name, state, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"), where,
-		edge.CommandLine("wayside uplink routes delete", r.Name))
+		send, edge.CommandLine("wayside uplink routes delete", r.Name))
 }

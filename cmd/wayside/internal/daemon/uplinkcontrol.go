@@ -38,6 +38,7 @@ func (s *server) controlRoutes() []rest.Route {
 		get("/routes/orphaned", c.showOrphanedRoute),
 		get("/unrouted", c.listUnrouted),
 		post("/routes/delete", c.deleteRoute, "route"),
+		post("/routes/move", c.moveRoute, "route", "to"),
 		post("/pause", c.pause, "route"),
 		post("/resume", c.resume, "route"),
 		post("/retry", c.retry, "route"),
@@ -100,6 +101,10 @@ func (c controlService) listUnrouted(*http.Request) (any, error) {
 
 func (c controlService) deleteRoute(ctx context.Context, req *api.Request) (any, error) {
 	return withConflicts(c.server.cursors.Delete(ctx, req.Route))
+}
+
+func (c controlService) moveRoute(_ context.Context, req *api.Request) (any, error) {
+	return c.withUplink(func(u *uplink.Uplink) (any, error) { return u.MoveBacklog(req.Route, req.To) })
 }
 
 func (c controlService) pause(ctx context.Context, req *api.Request) (any, error) {

@@ -131,7 +131,7 @@ function orphanedRoutes(list, post) {
     }
   }
   return list.length > 0 && section('orphaned', 'Orphaned routes',
-    h('p', { class: 'muted' }, 'These routes were removed or narrowed, but their backlog still uses the buffer. Restore a route to forward it.'),
+    h('p', { class: 'muted' }, 'These routes were removed or narrowed, but their backlog still uses the buffer. Its health warning says how to forward it.'),
     table('Orphaned routes', ['Route', '#-Topics', '#Backlog', '#Action'], list.map((r) => [
       untrusted(r.name), number(r.topics), [number(r.messages), h('small', null, size(r.bytes))],
       button('Discard', () => discard(r), { class: 'danger', 'data-name': `orphan ${r.name}`, 'aria-label': `Discard the backlog of ${r.name}` }),
@@ -168,7 +168,7 @@ function deadLetters(page, refresh) {
     page.error ? callout('error', h('p', null, 'The dead letters cannot be listed.'), reason(page.error))
       : list.length === 0 ? h('p', { class: 'empty' }, 'None. A message that can never be delivered, such as one that is too large for the cloud, is kept here.')
         : table('Dead letters', ['Topic and reason', '-Time', '#-Size', '#Actions'], list.map((d) => [
-          [untrusted(shortName(d.topic)), h('small', null, untrusted(capitalize(d.reason), 300)), d.notRetryable && h('small', null, `Cannot be retried: ${d.notRetryable}`)],
+          [untrusted(d.mqtt ?? shortName(d.topic)), h('small', null, untrusted(capitalize(d.reason), 300)), d.notRetryable && h('small', null, `Cannot be retried: ${d.notRetryable}`)],
           clock(d.deadLetteredAt), size(d.size),
           h('div', { class: 'actions' },
             !d.notRetryable && action('Retry', d, () => act(() => retry([d]), refresh)), action('Drop', d, () => drop([d], refresh), { class: 'danger' })),

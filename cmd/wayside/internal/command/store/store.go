@@ -19,6 +19,7 @@ import (
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/edge"
 	"wayside/edge/units"
+	"wayside/uplink"
 )
 
 // Command returns wayside store.
@@ -107,14 +108,14 @@ func Stat(path string, n int, alternative string) (*Report, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := newReport(d.Path, i.Summary(), n)
+	r := newReport(d.Path, i.Summary(), n, uplink.StoredQueueFilters(i.Value))
 	if err := i.Close(); err != nil {
 		return nil, d.StoreError("cannot read the data directory", err)
 	}
 	return r, nil
 }
 
-func newReport(path string, s fsck.Summary, n int) *Report {
+func newReport(path string, s fsck.Summary, n int, filters edge.QueueFilters) *Report {
 	r := &Report{
 		Path: path, Format: s.Format, Topics: len(s.Topics), Entries: s.Entries, LiveBytes: s.LiveBytes,
 		FileBytes: s.FileBytes, JournalBytes: s.JournalBytes, Volumes: s.Volumes, RecoveryNotes: []string{}, Largest: []topicReport{},
@@ -134,7 +135,7 @@ func newReport(path string, s fsck.Summary, n int) *Report {
 	}
 	slices.SortStableFunc(s.Topics, func(a, b edge.TopicSummary) int { return cmp.Compare(b.Bytes, a.Bytes) })
 	for _, t := range s.Topics[:min(n, len(s.Topics))] {
-		name := edge.HideInternalNames(t.Name.String())
+		name := filters.HideInternalNames(t.Name.String())
 		r.Largest = append(r.Largest, topicReport{name, t.Entries, t.Bytes, t.BacklogBytes, t.Subscriptions, pending[t.Name]})
 	}
 	r.Omitted = len(s.Topics) - len(r.Largest)
@@ -235,7 +236,7 @@ func repairCommand(env *command.Env) *cobra.Command {
 			})
 			bar.Stop()
 			for _, r := range out.Notes {
-				fmt.Fprintln(env.Stdout, tty.Escape(r))
+				fmt.Fprintln(env.Stdout, tty.Escape(edge.HideInternalNames(r)))
 			}
 			if err != nil {
 				return d.StoreError("cannot repair the data directory", err)

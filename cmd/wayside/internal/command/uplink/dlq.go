@@ -73,9 +73,9 @@ func deadLetterRows(all []api.DeadLetter) [][]string {
 	rows := [][]string{{"ID", "TOPIC", "INDEX", "SIZE", "AGE", "REASON"}}
 	for i := range all {
 		d := &all[i]
-		topic := d.Topic
+		topic := cmp.Or(d.MQTT, d.Topic)
 		if d.Downlink {
-			topic = "cloud " + topic
+			topic = "cloud " + d.Topic
 		}
 		rows = append(rows, []string{d.ID, topic, cmp.Or(d.Index, "-"), units.HumanBytes(int64(d.Size)), units.Seconds(d.AgeSeconds), d.Reason})
 	}
@@ -112,7 +112,14 @@ func dlqShowCommand(env *command.Env) *cobra.Command {
 }
 
 func printDeadLetter(env *command.Env, d *api.DeadLetter) {
-	rows := [][]string{{"id", d.ID}, {"on", d.DeadLetterTopic}, {"from", d.Topic}, {"to", d.Target}, {"index", d.Index}, {"key", d.Key},
+	from := cmp.Or(d.MQTT, d.Topic)
+	to := d.Target
+	if d.Downlink {
+		from = d.Topic
+		to = cmp.Or(d.MQTT, d.Target)
+	}
+
+	rows := [][]string{{"id", d.ID}, {"on", d.DeadLetterTopic}, {"from", from}, {"to", to}, {"index", d.Index}, {"key", d.Key},
 		{"reason", d.Reason}, {"since", d.Time.String()}}
 	if d.Downlink {
 		rows = append(rows, []string{"direction", "downlink"})

@@ -237,7 +237,7 @@ func describeTopic(t *api.TopicStatus) string {
 	if t.RetrySeconds > 0 {
 		text += ", retry in " + units.Seconds(t.RetrySeconds)
 	}
-	return text + counted(t.Repeated, "possibly duplicated") +
+	return text + counted(t.Unread, "not yet compared with the filter") + counted(t.Repeated, "possibly duplicated") +
 		counted(t.Altered, "altered") + counted(t.DeadLetters, "dead-lettered")
 }
 

@@ -44,7 +44,7 @@ func Command(env *command.Env) *cobra.Command {
 		Long:    "Without ROUTE, all routes and downlinks are retried. The command does not wait for the result; wayside status shows it.",
 		Example: "  wayside uplink retry && wayside uplink wait --timeout 1m",
 	})
-	routes := command.Group("routes", "Manage the backlog of former routes", routesDeleteCommand(env))
+	routes := command.Group("routes", "Manage the backlog of former routes", routesMoveCommand(env), routesDeleteCommand(env))
 	return command.Group("uplink", "Control the uplink of a running broker",
 		statusCommand(env), pause, resume, retry, rateCommand(env), routes, waitCommand(env), dlqCommand(env))
 }
@@ -97,6 +97,40 @@ func rateCommand(env *command.Env) *cobra.Command {
 	})
 }
 
+func routesMoveCommand(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "move FORMER ROUTE",
+		Short: "Send the backlog that an mqtt route has left to another route's cloud topic",
+		Long: "The whole backlog of FORMER goes to the cloud topic of ROUTE, whatever ROUTE selects. " +
+			"If ROUTE has started with stored messages that are also in that backlog, those arrive twice, and older ones arrive after them.",
+		Example: "  wayside uplink routes move 'home/#' 'home/+/temperature'",
+		Args:    command.Exactly("FORMER", "ROUTE"),
+	}
+	yes := command.YesFlag(c)
+
+	return env.Query(c, func(ctx context.Context, client *adminclient.Client, args []string) (any, func(), error) {
+		request := api.Request{Route: args[0], To: args[1]}
+		var kept api.OrphanedRoute
+		if err := client.GetUplink(ctx, "routes/orphaned?route="+url.QueryEscape(request.Route), &kept); err != nil {
+			return nil, nil, suggestRoute(ctx, client, request.Route, err)
+		}
+
+		err := env.Confirm(ctx, *yes, "move that backlog of route "+kept.Name,
+			"This sends "+describeKept(&kept)+" to the cloud topic of route "+request.To+", whatever that route selects.",
+			"Messages that it has also taken from the store arrive twice.")
+		if err != nil {
+			return nil, nil, err
+		}
+
+		var moved api.MovedBacklog
+		if err := client.PostUplink(ctx, "routes/move", request, &moved); err != nil {
+			return nil, nil, err
+		}
+		return moved, env.Sentence("backlog of %s moved to %s%s",
+			units.Count(moved.Messages, "message"), moved.Target, counted(moved.Repeated, "possibly duplicated")), nil
+	})
+}
+
 func routesDeleteCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "delete ROUTE",
@@ -117,7 +151,7 @@ func routesDeleteCommand(env *command.Env) *cobra.Command {
 		consequences := []string{"This discards " + describeKept(&r) + " that route " + r.Name + " no longer forwards."}
 		if r.Messages > 0 {
 			consequences = append(consequences,
-				"WARNING: that backlog did NOT reach the cloud on this route. To forward it, restore the route in uplink.routes as it was.")
+				"WARNING: that backlog did NOT reach the cloud on this route. wayside uplink status says how to forward it.")
 		}
 		if err := env.Confirm(ctx, *yes, "delete that backlog of route "+r.Name, consequences...); err != nil {
 			return nil, nil, err

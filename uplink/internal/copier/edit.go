@@ -1,0 +1,192 @@
+package copier
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"wayside/edge"
+)
+
+// Want holds the filters of the routes with one source and target.
+type Want struct {
+	Source, Target edge.TopicName
+	Filters        Selection
+}
+
+// Edit is a change of the routes.
+type Edit struct {
+	Wants []Want
+	// End returns the position of the last entry that the former filters apply to.
+	End func(source edge.TopicName) edge.Position
+	// OldestUnsent is Plan.OldestUnsent.
+	OldestUnsent func(*Plan) uint64
+	// IsDrained reports whether a route without a filter has the source and the target of a plan.
+	IsDrained func(*Plan) bool
+}
+
+// Apply returns the plans after the edit, and does not modify former. No plan is removed.
+//
+// A plan continues with the same target. If its target is gone, its backlog goes to a target whose filters select all
+// of it: the plan continues there, or is moved there if that target has a plan already.
+func (e *Edit) Apply(former []Plan) []Plan {
+	served := e.match(former)
+
+	plans := slices.Clone(former)
+	for i, w := range served {
+		p := &plans[i]
+		p.Passes = slices.Clone(p.Passes)
+		isUnchanged := w != nil && p.Last().Target == w.Target && p.Last().Filters.equal(w.Filters)
+		if p.Active() && !isUnchanged {
+			p.Last().UpTo = e.End(p.Source)
+		}
+	}
+
+	for i := range plans {
+		if served[i] != nil {
+			continue
+		}
+		if w := e.destination(former, served, plans, i); w != nil {
+			plans[i].Move(w.Target)
+		}
+	}
+
+	// New passes come last, because they skip what the other plans have copied for their target.
+	for i, w := range served {
+		if p := &plans[i]; w != nil && !p.Active() {
+			p.addPass(plans, w, p.Last().Number+1, e.End(p.Source))
+		}
+	}
+	for k := range e.Wants {
+		if w := &e.Wants[k]; !slices.Contains(served, w) {
+			plans = append(plans, newPlan(plans, w, e.End(w.Source)))
+		}
+	}
+	return plans
+}
+
+// match returns for each plan the want that it continues with, or nil.
+func (e *Edit) match(plans []Plan) []*Want {
+	newestFirst := make([]int, len(plans))
+	for i := range plans {
+		newestFirst[i] = i
+	}
+	slices.SortStableFunc(newestFirst, func(a, b int) int { return plans[b].Last().UpTo.Compare(plans[a].Last().UpTo) })
+
+	corrects := func(p *Plan, w *Want) bool { return sameNames(p.Last().Filters, w.Filters) && e.mayFollow(p, w) }
+	served := make([]*Want, len(plans))
+	for _, continues := range []func(*Plan, *Want) bool{
+		func(p *Plan, w *Want) bool { return p.Last().Target == w.Target },
+		func(p *Plan, w *Want) bool { return p.Active() && corrects(p, w) },
+		func(p *Plan, w *Want) bool { return p.Active() && e.mayFollow(p, w) },
+		corrects,
+	} {
+		for k := range e.Wants {
+			for _, i := range newestFirst {
+				w := &e.Wants[k]
+				if served[i] == nil && !slices.Contains(served, w) && plans[i].Source == w.Source && continues(&plans[i], w) {
+					served[i] = w
+				}
+			}
+		}
+	}
+	return served
+}
+
+// mayFollow reports whether the target of a plan is gone, and w selects all of its backlog.
+func (e *Edit) mayFollow(p *Plan, w *Want) bool {
+	hasTarget := func(other Want) bool { return other.Source == p.Source && other.Target == p.Last().Target }
+	if p.Source != w.Source || slices.ContainsFunc(e.Wants, hasTarget) || e.IsDrained(p) {
+		return false
+	}
+	return w.Filters.Covers(p.Last().Filters...) && w.Filters.Covers(p.FiltersSince(e.OldestUnsent(p))...)
+}
+
+// destination returns the want that gets the backlog of the plan at index i, which continues with none, or nil. The
+// backlog moves only in the edit that takes its target away, and only if the new target gets no message twice.
+func (e *Edit) destination(former []Plan, served []*Want, edited []Plan, i int) *Want {
+	p := &former[i]
+	for k, w := range served {
+		if w == nil {
+			continue
+		}
+
+		sharedTarget := former[k].Last().Target == p.Last().Target // an earlier edit has moved p there
+		isNewThere := p.Active() && !p.overlaps(former[k].FiltersSince(0)) && !p.MayRepeat(edited, w.Target)
+		if (sharedTarget || isNewThere) && e.mayFollow(p, w) {
+			return w
+		}
+	}
+	return nil
+}
+
+func (p *Plan) overlaps(filters Selection) bool {
+	return slices.ContainsFunc(p.FiltersSince(0), filters.Overlaps)
+}
+
+// MayRepeat reports whether another one of the plans may have copied some of the same messages for a target.
+func (p *Plan) MayRepeat(plans []Plan, target edge.TopicName) bool {
+	repeats := func(pass Pass) bool { return pass.Target == target && p.overlaps(pass.Filters) }
+	return slices.ContainsFunc(plans, func(other Plan) bool {
+		return other.Source == p.Source && other.ID != p.ID && slices.ContainsFunc(other.Passes, repeats)
+	})
+}
+
+// Move gives the queues of a plan that is not active another target. It records the passes for that target too, so that
+// other plans do not copy their messages again. It does not modify the former passes.
+func (p *Plan) Move(target edge.TopicName) {
+	var marks []Pass
+	for _, pass := range p.Passes[:len(p.Passes)-1] {
+		if pass.Number > 0 {
+			marks = append(marks, Pass{Filters: pass.Filters, Target: target, UpTo: pass.UpTo})
+		}
+	}
+
+	last := p.Last()
+	empty := Pass{Number: last.Number + 1, Filters: last.Filters, Target: target, After: last.UpTo, UpTo: last.UpTo}
+	p.Passes = slices.Concat(p.Passes, marks, []Pass{empty})
+}
+
+func sameNames(a, b Selection) bool { return a.Covers(b...) && b.Covers(a...) }
+
+// maxID is the length in bytes at which a filter is cut to form a Plan.ID.
+const maxID = 200
+
+// newPlan returns a plan with an ID that none of the others has.
+func newPlan(others []Plan, w *Want, stored edge.Position) Plan {
+	first := w.Filters[0].Match
+	first = strings.ToValidUTF8(first[:min(len(first), maxID)], "")
+	p := Plan{ID: first, Source: w.Source}
+	collides := func(o Plan) bool { return o.HasQueue(p.Queue(false)) || o.HasQueue(p.Queue(true)) }
+	for n := 2; slices.ContainsFunc(others, collides); n++ {
+		p.ID = first + "-" + strconv.Itoa(n)
+	}
+	for _, other := range others {
+		if other.Source == w.Source {
+			p.Restored.End = edge.Max(p.Restored.End, other.Restored.End)
+		}
+	}
+	p.addPass(others, w, 1, stored)
+	return p
+}
+
+// addPass adds a pass that skips the messages that other plans have copied for the same target. It starts after the
+// entries in which the earlier passes have left nothing for it.
+func (p *Plan) addPass(all []Plan, w *Want, number uint64, stored edge.Position) {
+	for _, other := range all {
+		for _, pass := range other.Passes {
+			known := func(own Pass) bool {
+				return own.Target == pass.Target && own.UpTo == pass.UpTo && own.Filters.equal(pass.Filters)
+			}
+			if other.Source == w.Source && pass.Target == w.Target && pass.UpTo != edge.Latest && !slices.ContainsFunc(p.Passes, known) {
+				pass.Number = 0
+				p.Passes = append(p.Passes, pass)
+			}
+		}
+	}
+
+	after := p.covered(len(p.Passes), w.Filters)
+	p.Passes = append(p.Passes, Pass{
+		Number: number, Filters: w.Filters, Target: w.Target, After: after, UpTo: edge.Latest, Stored: stored,
+	})
+}

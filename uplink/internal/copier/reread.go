@@ -1,0 +1,111 @@
+package copier
+
+import (
+	"context"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/async"
+	"wayside/edge/broker"
+)
+
+// roomInterval is how often a reread that waits checks for room.
+const roomInterval = 100 * time.Millisecond
+
+// decision says what happens to the copy of a reread entry. Among several limits, the highest value applies.
+type decision int
+
+const (
+	storeCopy decision = iota
+	waitForRoom
+	dropCopy
+)
+
+// limit is a quota as a reread sees it. Sizes are in bytes.
+type limit struct {
+	broker.BacklogLimit
+	queued  int64 // the backlog of the queue, which is part of Used
+	newer   int64 // the entries that have arrived since the edit and are kept only for the copier; not part of Used
+	mayWait bool
+}
+
+// decide decides about a copy of size bytes.
+func (l *limit) decide(size int64) decision {
+	// A reread leaves a quarter of the quota to new messages. If other backlogs take more than the rest, it
+	// proceeds in small portions as the cloud confirms them.
+	leavesRoom := l.Used+l.newer+size <= l.Max/4*3
+	isSmallPortion := l.queued == 0 || l.queued+size <= l.Max/32
+	causesDrop := l.Drops && l.Used+size >= l.Max
+
+	// While it waits, the source keeps the new messages of all MQTT topics. That must end before the disk is full.
+	isOverdue := l.OutOfSpace || l.newer > max(l.Max-l.Used, l.Max/8)
+
+	switch {
+	case leavesRoom || (isSmallPortion && !causesDrop):
+		return storeCopy
+	case l.mayWait && l.queued > 0 && !isOverdue:
+		return waitForRoom
+	case l.Drops:
+		return dropCopy
+	}
+	return storeCopy // the policy is to lose nothing
+}
+
+// room holds the limits of one queue.
+type room []limit
+
+func (r room) decide(size int64) (d decision) {
+	for i := range r {
+		d = max(d, r[i].decide(size))
+	}
+	return d
+}
+
+// take accounts for a copy of size bytes.
+func (r room) take(size int64) {
+	for i := range r {
+		r[i].Used += size
+		r[i].queued += size
+	}
+}
+
+// measureRoom returns the limits of the writer's queue. The result is not nil.
+func (w *writer) measureRoom() room {
+	// The entries that only the copier holds must neither hold publishers nor cause a drop. They count as limit.newer.
+	retention := w.source.Retention()
+	retention.ExpectReread(w.Plan.Subscription())
+
+	ledgers := w.source.Ledgers()
+	sinceEdit := ledgers.BytesBetween(w.Plan.Passes[w.pass].Stored, edge.Min(w.Plan.Last().UpTo, ledgers.End()))
+	newer := max(sinceEdit-retention.BacklogBytes(), 0)
+
+	r := room{}
+	queued, limits := w.Broker.BacklogLimits(w.Plan.Queue(w.isHigh))
+	for _, l := range limits {
+		r = append(r, limit{BacklogLimit: l, queued: queued, newer: newer, mayWait: !w.isHigh})
+	}
+	return r
+}
+
+// awaitRoom blocks until the copy of w.needs bytes no longer has to wait.
+func (w *writer) awaitRoom(ctx context.Context) error {
+	if !w.hasWaited {
+		w.hasWaited = true
+		w.logger().Info("the stored messages that an edit has selected do not fit the quota; they follow as the backlog is sent")
+	}
+	w.progress()
+	w.normal.waiting.Store(true)
+	defer w.normal.waiting.Store(false)
+
+	for async.Sleep(ctx, roomInterval) {
+		if w.Broker.Loaded(w.Plan.Source) != w.source || w.Broker.Loaded(w.Plan.Queue(w.isHigh)) == nil {
+			return edge.ErrUnloaded
+		}
+
+		if w.measureRoom().decide(w.needs) != waitForRoom {
+			w.needs = 0
+			return nil
+		}
+	}
+	return ctx.Err()
+}

@@ -1,0 +1,423 @@
+package copier
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/async"
+	"wayside/edge/catalog"
+	"wayside/edge/inproc"
+	"wayside/edge/topic"
+	"wayside/uplink/internal/local"
+	"wayside/wire"
+)
+
+const (
+	// inboxBytes and permits bound the entries that a writer has read ahead.
+	inboxBytes = 128 << 10
+	permits    = 1000
+	// usualLagBytes is how much a writer that keeps up may have left to read.
+	usualLagBytes = 4 * inboxBytes
+	// maxUnsyncedBytes bounds Copier.UnsyncedBytes, except for one inbox of each writer. It exceeds a full batch of the
+	// store, which storage.commit_delay does not delay. A copy counts as at least minCopyBytes.
+	maxUnsyncedBytes = 2 << 20
+	minCopyBytes     = 256
+	// maxSteps bounds the steps that a writer has not acknowledged.
+	maxSteps = 256
+	// linger is how long a copy waits for another commit before it causes one. It does not wait if the
+	// writer is more than behindBytes from the end of the source.
+	linger      = 100 * time.Millisecond
+	behindBytes = inboxBytes / 2
+	// endInterval is how often an ended pass checks whether entries remain. Some are never delivered, such as
+	// those of an aborted transaction.
+	endInterval = 50 * time.Millisecond
+)
+
+// writer runs one pass for one queue. It goes on reading while its copies wait for a sync.
+type writer struct {
+	*Copier
+	source   *topic.Topic
+	pass     int // the index in Plan.Passes
+	isHigh   bool
+	progress func()
+
+	producer  *inproc.Producer // opened for the first copy
+	published int              // the number of copies
+	steps     []step           // oldest first
+	room      room             // measured once in each step of a reread; nil before that
+	needs     int64            // the size of the copy that waits for room, or 0
+	hasWaited bool
+
+	mu     sync.Mutex // leaf
+	synced int        // the number of copies with a result; results arrive in order
+	failed error
+}
+
+// step is a range of entries that a writer has read.
+type step struct {
+	last      edge.Position
+	nextIndex uint64
+	published int // writer.published after the step
+}
+
+// run copies the entries after a position, and returns nil once the end of the pass is acknowledged and synced.
+func (w *writer) run(ctx context.Context, after edge.Position) error {
+	defer func() {
+		if w.producer != nil {
+			w.producer.Close()
+		}
+	}()
+
+	w.state(w.isHigh).read.Store(&point{w.pass, after})
+	options := edge.SubscribeOptions{
+		Name: w.subscription(), Type: edge.Exclusive, Durable: !w.isHigh, Consumer: "uplink", Epoch: -1, System: true,
+	}
+	if w.isHigh {
+		options.Start = new(after.Next())
+		options.Initial = edge.InitialEarliest
+		w.setHighDone(point{w.pass, after})
+	}
+
+	for {
+		if err := w.consume(ctx, options); err != nil || w.needs == 0 {
+			return err
+		}
+
+		// The wait can last for days, so it holds no consumer and no entries.
+		if err := w.awaitRoom(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+func (w *writer) subscription() string {
+	if w.isHigh {
+		return fmt.Sprint(w.Plan.highPrefix(), w.Plan.Passes[w.pass].Number)
+	}
+	return w.Plan.Subscription()
+}
+
+// consume copies until the pass is finished, or until a copy must wait for room and all earlier ones are acknowledged.
+func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) error {
+	wake := w.state(w.isHigh).wake
+	inbox := inproc.NewInbox(inboxBytes, wake)
+	consumer, err := w.source.Subscribe(ctx, options, inbox, local.Peer)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		consumer.Close()
+		unread, _ := inbox.Take()
+		inproc.Release(unread)
+	}()
+	if !w.isHigh {
+		w.consumer.Store(consumer)
+		defer w.consumer.Store(nil)
+	}
+
+	upTo := w.Plan.Passes[w.pass].UpTo
+	var tick <-chan time.Time
+	if upTo != edge.Latest {
+		tick = time.Tick(endInterval)
+	}
+	if acknowledged(ctx, w.source, options.Name, upTo) {
+		w.progress()
+	}
+
+	consumer.Flow(permits)
+	for tick == nil || !w.isFinished(ctx) {
+		select {
+		case <-wake:
+		case <-tick:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+
+		if err := w.advance(ctx, consumer, inbox); err != nil {
+			return err
+		}
+		if w.needs > 0 && len(w.steps) == 0 {
+			return nil
+		}
+	}
+
+	w.needs = 0 // the entry may have been dropped
+	w.state(w.isHigh).read.Store(&point{w.pass, edge.Latest})
+	if w.isHigh {
+		return w.checkOvertaken(consumer)
+	}
+	return async.Wait(ctx, func(done func(error)) { consumer.Ack(nil, false, done) })
+}
+
+func (w *writer) isFinished(ctx context.Context) bool {
+	upTo := w.Plan.Passes[w.pass].UpTo
+	return len(w.steps) == 0 && w.mayAcknowledge(edge.Latest) && acknowledged(ctx, w.source, w.subscription(), upTo)
+}
+
+// mayAcknowledge reports whether the high queue no longer needs the writer to hold the entries up to a position.
+func (w *writer) mayAcknowledge(upTo edge.Position) bool {
+	return w.isHigh || !w.highDone.Load().before(point{w.pass, upTo})
+}
+
+// advance copies the entries in the inbox, unless too many copies wait for a sync, and acknowledges what is synced.
+func (w *writer) advance(ctx context.Context, consumer *topic.Consumer, inbox *inproc.Inbox) error {
+	if err := w.acknowledge(consumer); err != nil {
+		return err
+	}
+
+	awaitsSync := len(w.steps) > 0 && w.UnsyncedBytes.Load() >= maxUnsyncedBytes
+	if awaitsSync || len(w.steps) >= maxSteps || w.needs > 0 {
+		return nil
+	}
+
+	deliveries, closed := inbox.Take()
+	if len(deliveries) == 0 {
+		return closed
+	}
+	defer inproc.Release(deliveries)
+
+	consumer.Wake()
+	if err := w.copyAll(ctx, consumer, deliveries); err != nil {
+		return err
+	}
+	return cmp.Or(w.acknowledge(consumer), closed)
+}
+
+// acknowledge acknowledges the steps whose copies are synced. It returns the error of a failed copy.
+func (w *writer) acknowledge(consumer *topic.Consumer) error {
+	w.mu.Lock()
+	synced := w.synced
+	err := w.failed
+	w.mu.Unlock()
+
+	n := 0
+	for n < len(w.steps) && w.steps[n].published <= synced && w.mayAcknowledge(w.steps[n].last) {
+		n++
+	}
+	if err != nil || n == 0 {
+		return err
+	}
+	s := w.steps[n-1]
+	w.steps = w.steps[n:]
+
+	if w.isHigh {
+		if err := w.checkOvertaken(consumer); err != nil {
+			return err
+		}
+		w.setHighDone(point{w.pass, s.last})
+	}
+
+	// The entries up to here are copied, so dropping them is no gap.
+	consumer.Ack([]edge.AckID{{Position: s.last}}, true, nil)
+	consumer.SaveAttachment(w.Plan.Passes[w.pass].attachment(), s.nextIndex, nil, nil)
+	w.progress()
+	return nil
+}
+
+// checkOvertaken returns errOvertaken or nil. Damage does not count, because both writers find it.
+func (w *writer) checkOvertaken(consumer *topic.Consumer) error {
+	if !consumer.HasGaps() {
+		return nil
+	}
+
+	for reason, n := range w.source.SubscriptionStats(w.subscription()).Missing {
+		if n > 0 && edge.DropReason(reason) != edge.DropDamage {
+			return errOvertaken
+		}
+	}
+	return nil
+}
+
+// copyAll copies the deliveries that belong to the pass as one step. It stops at a copy that must wait for room.
+func (w *writer) copyAll(ctx context.Context, consumer *topic.Consumer, deliveries []inproc.Queued) error {
+	ledgers := w.source.Ledgers()
+	isUpToDate := ledgers.BytesBetween(deliveries[0].Entry.Position, ledgers.End()) < behindBytes
+	w.room = nil
+
+	var last *edge.Entry
+	used := 0
+	for i := range deliveries {
+		e := &deliveries[i].Entry
+		if w.Plan.Passes[w.pass].UpTo.Less(e.Position) {
+			break
+		}
+
+		if m, ok := w.copyOf(e); ok {
+			if isUpToDate {
+				m.Linger = linger
+			}
+			if err := w.copy(ctx, e, m); err != nil {
+				return err
+			}
+		}
+		if w.needs > 0 {
+			break
+		}
+
+		last = e
+		used += deliveries[i].Unacked()
+	}
+
+	if last != nil {
+		consumer.Flow(used)
+		w.steps = append(w.steps, step{last.Position, last.LastIndex() + 1, w.published})
+		w.state(w.isHigh).read.Store(&point{w.pass, last.Position})
+	}
+	return nil
+}
+
+// copy publishes the copy m of an entry. If the entry is reread and finds no room, copy drops it or sets w.needs.
+func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error {
+	if err := w.openProducer(ctx); err != nil {
+		return err
+	}
+
+	isReread := !w.Plan.Passes[w.pass].Stored.Less(e.Position)
+	isDuplicate := m.Meta.SequenceID <= w.producer.LastSequence() // the queue discards it
+	if isReread && !isDuplicate {
+		if w.room == nil {
+			w.room = w.measureRoom()
+		}
+
+		size := int64(len(m.Data))
+		switch w.room.decide(size) {
+		case waitForRoom:
+			w.needs = size
+			return nil
+		case dropCopy:
+			return w.source.Subscriptions().RecordDrop(ctx, w.Plan.Subscription(), e, w.Plan.Queue(w.isHigh))
+		}
+		w.room.take(size)
+	}
+
+	w.publish(e, m)
+	return nil
+}
+
+// publish publishes the copy m of an entry, and does not wait for the sync.
+func (w *writer) publish(e *edge.Entry, m edge.Message) {
+	restored := w.Plan.Restored
+	isSameRun := e.Meta.Run == restored.Run && w.Plan.Passes[w.pass].Number <= restored.Pass
+	m.KeepsRun = restored.has(e) && isSameRun && !w.hasMissed()
+	mayRepeat := restored.has(e) && !m.KeepsRun
+
+	if len(m.Data) < inboxBytes { // it would keep the whole buffer of its read in memory
+		m.Data = bytes.Clone(m.Data)
+	}
+
+	state := w.state(w.isHigh)
+	wake := state.wake // the next run replaces it
+	messages := int64(m.Meta.Messages)
+	size := int64(max(len(m.Data), minCopyBytes))
+	state.pending.Add(messages)
+	w.UnsyncedBytes.Add(size)
+	w.published++
+
+	w.producer.PublishAsync(m, func(receipt edge.Receipt, err error) {
+		if mayRepeat && err == nil && !receipt.Duplicate && w.Repeated.Add(w.Plan.Queue(w.isHigh), messages) {
+			w.logger().Warn("an mqtt route sends messages of a restored backup; the original may have sent them too")
+		}
+		state.pending.Add(-messages)
+		w.UnsyncedBytes.Add(-size)
+
+		w.mu.Lock()
+		w.synced++
+		if w.failed == nil {
+			w.failed = err
+		}
+		w.mu.Unlock()
+		async.Signal(wake)
+	})
+}
+
+func (w *writer) logger() *slog.Logger {
+	return w.Logger.With("topic", w.Plan.Label(w.isHigh))
+}
+
+// hasMissed reports whether entries were dropped or unreadable, so that later copies have other indexes than the original's.
+func (w *writer) hasMissed() bool {
+	stats := w.source.SubscriptionStats(w.Plan.Subscription())
+	return w.warned.Load() || stats.Gaps > 0 || stats.Missing != [edge.NumDropReasons]int64{}
+}
+
+func (w *writer) openProducer(ctx context.Context) error {
+	if w.producer != nil {
+		return nil
+	}
+
+	o := edge.ProducerOptions{
+		Name: producerName(w.Plan.Passes[w.pass].Number), UserProvided: true, Deduplicate: true, System: true, Admitted: true,
+	}
+	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.isHigh), true, func(queue *topic.Topic) (err error) {
+		w.producer, err = inproc.NewProducer(ctx, w.Broker, queue, o, local.Peer)
+		return err
+	})
+}
+
+// entryBits is the part of a sequence ID that holds the entry ID. A ledger has far fewer entries.
+const entryBits = 20
+
+// Original returns the position in the source that an entry of a queue was copied from.
+func Original(meta *edge.EntryMetadata) edge.Position {
+	return edge.Position{Ledger: meta.SequenceID >> entryBits, Entry: meta.SequenceID & (1<<entryBits - 1)}
+}
+
+// copyOf returns the messages of an entry that belong into the queue, as one entry. ok is false if there are none.
+func (w *writer) copyOf(e *edge.Entry) (m edge.Message, ok bool) {
+	pass := &w.Plan.Passes[w.pass]
+	if e.Meta.Downlink || !pass.Filters.Has(w.isHigh) || !pass.After.Less(e.Position) {
+		return m, false
+	}
+	belongs := func(key []byte, binary bool) bool {
+		name := string(key)
+		selected, isHigh := pass.Filters.Selects(name)
+		return name != "" && !binary && selected && isHigh == w.isHigh && !w.Plan.copied(w.pass, name, e.Position)
+	}
+	m = edge.Message{Meta: e.Meta, Data: e.Data}
+	var parsed wire.Message
+	err := parsed.ParseStored(e.Data)
+	switch {
+	case err != nil:
+	case parsed.LocalOnly:
+		return m, false
+	case !parsed.Batch || parsed.EncryptionKeys > 0 && parsed.NumMessages == 1 && parsed.HasPartitionKey:
+		ok = belongs(parsed.PartitionKey, parsed.PartitionKeyB64)
+	default:
+		limit := max(w.MaxUncompressedSize, len(parsed.Payload))
+		m.Data, m.Meta.Messages, err = w.Entries.SelectBatch(&parsed, e.Data, limit, func(s *wire.SingleMessage) bool { return belongs(s.Key, s.KeyB64) })
+		ok = err == nil && m.Meta.Messages > 0
+	}
+	if firstQueue := !w.isHigh || !pass.Filters.Has(false); err != nil && firstQueue {
+		w.countUnreadable(e, err)
+	}
+	m.Meta.SequenceID = e.Position.Ledger<<entryBits | e.Position.Entry
+	m.Meta.HighestSequenceID = m.Meta.SequenceID
+	m.Meta.Chunk.Sequenced = m.Meta.Chunk.IsChunk()
+	m.Meta.InTxn = false // only committed messages are delivered
+	m.Meta.Txn = edge.TxnID{}
+	m.Meta.Annotation = nil
+	return m, ok
+}
+
+// countUnreadable counts the messages of an entry, unless an earlier pass has read it.
+func (w *writer) countUnreadable(e *edge.Entry, cause error) {
+	if w.pass > 0 && !w.Plan.Passes[w.pass-1].UpTo.Less(e.Position) {
+		return
+	}
+	w.Unreadable.Add(int64(e.Meta.Messages))
+	if w.warned.Swap(true) {
+		return
+	}
+	if errors.Is(cause, wire.ErrEncrypted) {
+		cause = fmt.Errorf("%w; disable batching in the producer", cause)
+	}
+	w.Logger.Warn("messages whose keys cannot be read are not forwarded by mqtt routes",
+		"topic", w.Plan.Source.String(), "entry", e.Position.String(), "err", cause)
+}
