@@ -312,6 +312,7 @@ func TestBuiltUsersSeeAQueueUnderItsFilter(t *testing.T) {
 	want(t, "the other MQTT topics in the status", strings.Contains(s.run("uplink", "status"), "LOCAL ONLY"), true)
 	want(t, "the routes in the statistics", strings.Contains(s.run("topics", "stats", "mqtt"), "depends on the MQTT filters"), true)
 	want(t, "a routed topic that counts as local", harness.FindLine(s.run("topics", "list"), "mqtt", "local"), "")
+	want(t, "the queue in health", strings.Contains(s.problem("quota_exceeded").Message, "on the uplink queue of home/#"), true)
 	shown := map[string]string{}
 	for _, args := range []string{"uplink status", "uplink dlq list", "status --all", "topics list", "topics stats mqtt", "subscriptions list",
 		"mqtt topics", "clients list", "clients refusals"} {
@@ -329,7 +330,7 @@ func TestBuiltUsersSeeAQueueUnderItsFilter(t *testing.T) {
 	shown["the log"] = s.wayside.Log()[logStart:]
 	want(t, "the log before the edit", harness.FindLine(s.wayside.Log(), "route://"), "")
 	r := harness.Run(t, "store", "stat", s.path("data"))
-	r.Want(t, 0, "queue of an mqtt route", harness.Any)
+	r.Want(t, 0, "the uplink queue of home/#", harness.Any)
 	shown["store stat"] = r.Stdout
 	for where, text := range shown {
 		for _, internal := range []string{"route://", "wayside.copy", "house/#"} {
