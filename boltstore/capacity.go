@@ -73,10 +73,13 @@ func (c *capacity) recount() {
 	for _, t := range c.store.table.Topics {
 		c.count(t.Name, &t.Meta, 1)
 	}
-	if o := &c.store.opts; c.needed() > o.FileLimit-o.journalReserve() {
-		c.allowance.Store(allowanceFactor * c.needed())
-	}
 	c.measure()
+
+	if o := &c.store.opts; max(c.needed(), c.filled.Load()) > o.FileLimit-o.journalReserve() {
+		c.allowance.Store(c.neededAllowance())
+		c.measure()
+	}
+
 	c.ceiling.Store(max(c.dataSpace()-c.headroom(), c.dataSpace()-c.freeAfterFlush())) // the data once had room
 }
 
@@ -86,16 +89,30 @@ func (c *capacity) needed() int64 {
 	return int64(float64(c.backlog.Load())*(1+perByte)) + c.tables.Load()
 }
 
-// fileLimit returns the limit in effect. If the store is opened with a limit that is too low for its backlog,
-// no log could be written. It then gets an allowance, which shrinks with the backlog and never grows.
+// fileLimit returns the limit in effect. If the store is opened with a limit that is too low for its data,
+// no log could be written. It then gets an allowance, which shrinks with the data and never grows.
 func (c *capacity) fileLimit() int64 { return c.store.opts.FileLimit + c.allowance.Load() }
+
+// neededAllowance returns the allowance that the data needs. When a backlog is dropped or drained, a few remaining
+// entries can pin all its volumes, and garbage collection needs room to move them.
+func (c *capacity) neededAllowance() int64 {
+	return max(0, allowanceFactor*c.needed(), 2*c.excess()) // needed is negative before recount
+}
+
+// excess returns by how much the filled space exceeds half of Options.FileLimit. That half always leaves the headroom free.
+func (c *capacity) excess() int64 {
+	return c.filled.Load() + c.store.table.UnflushedBytes.Load() - c.store.opts.FileLimit/2
+}
+
+// mustShrink reports whether the files still have to shrink to a limit that was lowered.
+func (c *capacity) mustShrink() bool { return c.allowance.Load() > 0 && c.excess() > 0 }
 
 // measure updates the filled space, the room and the main file's reserve. The reserve shrinks with the room,
 // because a flush could otherwise not free the journal on a disk that another program has filled.
 func (c *capacity) measure() {
 	a := &c.store.allocator
-	c.allowance.Store(min(c.allowance.Load(), allowanceFactor*max(0, c.needed()))) // negative before recount
 	c.filled.Store(a.volumeBytes() + a.space.used - a.space.free)
+	c.allowance.Store(min(c.allowance.Load(), c.neededAllowance()))
 	c.refresh()
 	a.space.reserve = mainReserve(c.room.Load())
 }

@@ -65,7 +65,7 @@ type reclaimer struct {
 // spaceIsShort reports whether a garbage collection pass is needed.
 func (r *reclaimer) spaceIsShort() bool {
 	c := &r.store.capacity
-	return c.freeAfterFlush() < c.headroom()/3*4
+	return c.freeAfterFlush() < c.headroom()/3*4 || c.mustShrink()
 }
 
 // urgent reports whether the free space is down to the reserve for relocation.

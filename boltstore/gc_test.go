@@ -305,3 +305,32 @@ func TestBacklogThatShrinksDuringRecoveryLeavesTheFileLimit(t *testing.T) {
 	}
 	must(t, s.closeFiles())
 }
+
+// The limit is lowered far below a backlog, which is then dropped. A few entries of another topic pin its volumes.
+func TestGCFreesPinnedVolumesAboveALoweredLimit(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	alarms := mustOpenLog(t, s, "alarms", "c")
+	pictures := mustOpenLog(t, s, "pictures")
+
+	var kept []edge.Entry
+	for i := range 3 {
+		kept = append(kept, mustAppend(t, alarms, numbered(i, i+1)...)...)
+		fillBytes(t, pictures, 3<<20)
+		must(t, onCommitter(s, func() error {
+			return errors.Join(s.checkpointer.checkpointStep(), s.checkpointer.flushAll(), s.allocator.rotate())
+		}))
+	}
+	must(t, await(pictures.Roll))
+	must(t, await(func(done func(error)) { pictures.Trim(pictures.Ledgers().Open.Start(), done) }))
+	must(t, s.Close())
+
+	o.FileLimit = 4 << 20
+	reclaimAll(t, o, retainNothing)
+
+	s = mustOpen(t, o)
+	if st := s.Stats(); st.OutOfSpace() || s.capacity.fileLimit() != o.FileLimit {
+		t.Errorf("the files have not shrunk to the limit: %+v", st)
+	}
+	wantEntries(t, mustOpenLog(t, s, "alarms"), kept)
+}

@@ -267,6 +267,9 @@ func (s *site) checkRecovery(steps []step) {
 	if slices.ContainsFunc(steps, func(st step) bool { return st.abandons }) {
 		present = []string{"memory_full", "disk_nearly_full"}
 	}
+	if s.diskMiB > 0 && s.diskMiB < 256 {
+		present = append(present, "disk_nearly_full") // such a disk is always short
+	}
 	s.deleteRemovedRoutes()
 	s.awaitHealth(append(incidents, present...), time.Minute+patience) // a refusal shows in health for a minute
 	s.check(s.admin(http.MethodPost, "wayside/health/acknowledge", "", nil))

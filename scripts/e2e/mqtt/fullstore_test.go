@@ -92,9 +92,12 @@ func TestBuiltFullStoreKeepsTheSiteRunning(t *testing.T) {
 				sendPulsar(t, cloud, &pulsar.ProducerMessage{Key: "valve/a", Payload: []byte(payload)})
 				s.publishAll(append([]message{text("alarm/smoke", payload, 1)}, pictures(2, c.pictureKiB<<10)...))
 			}
-			sendAlarmAndCommand()
 
-			s.publishAll(pictures(c.quotaMiB*5, 256<<10))
+			// Each file of the store gets some, which remain when the pictures are dropped.
+			for range 5 {
+				sendAlarmAndCommand()
+				s.publishAll(pictures(c.quotaMiB, 256<<10))
+			}
 			s.stop(syscall.SIGTERM)
 			s.configure(config(c.loweredMiB))
 			s.start()
