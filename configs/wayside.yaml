@@ -19,7 +19,7 @@ storage:
   path: /var/lib/wayside
   # Maximum backlog of all topics together: the bytes that at least one subscription has not acknowledged.
   quota: 1GiB
-  # Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: five times the
+  # Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: six times the
   # quota, and at least 64MiB more than the quota. With less, small messages can reach this limit before the quota. The
   # journal can exceed its share, and the files this limit, if a segment or a message is larger than a 32nd of the
   # limit, while the journal's transfer to the main file lags, or by acknowledgements in a full store. A damaged file

@@ -169,6 +169,8 @@ func TestBuiltTinyReadingsReachTheQuotaBeforeTheFileLimit(t *testing.T) {
 		if problem := problemOf(t, b, "disk_full"); problem != "" || time.Now().After(deadline) {
 			t.Fatalf("the quota is not reached: %s", problem)
 		}
+
+		time.Sleep(20 * time.Millisecond) // a full queue does not block
 		for range 5000 {
 			producer.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("21.5")},
 				func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})

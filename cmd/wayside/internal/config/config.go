@@ -132,7 +132,7 @@ func (s *Storage) keys() []setting.Key {
 			Help: `Maximum backlog of all topics together: the bytes that at least one subscription has not
 			acknowledged.`},
 		{Path: "storage.file_limit", Value: setting.SizeOrZero(&s.FileLimit, minFileLimit, setting.MaxDisk),
-			Help: `Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: five
+			Help: `Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: six
 			times the quota, and at least 64MiB more than the quota. With less, small messages can reach this limit before
 			the quota. The journal can exceed its share, and the files this
 			limit, if a segment or a message is larger than a 32nd of the limit, while the journal's transfer to the
@@ -166,7 +166,7 @@ const minFileSlack = 64 << 20
 // fileLimitFactor is the default ratio of the file limit to the quota, with which the quota is reached first. The quota
 // omits what the store adds to each entry, so the smallest readings take two and a half times their size. The
 // journal and the headroom take up to half of the limit.
-const fileLimitFactor = 5
+const fileLimitFactor = 6
 
 // FileLimit returns the effective limit on the total size of the store's files, in bytes.
 func (c *Config) FileLimit() int64 {

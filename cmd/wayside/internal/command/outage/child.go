@@ -24,7 +24,7 @@ import (
 const (
 	// childTopic is the child's only topic.
 	childTopic = "persistent://public/default/outage-test"
-	// childQuota is the child's storage.quota in bytes. Its files take at most five times as much.
+	// childQuota is the child's storage.quota in bytes. Its files take at most six times as much.
 	childQuota = 16 << 20
 	// minFree is the free space that a test requires, in bytes, so that it cannot fill the disk of a
 	// running broker.

@@ -35,7 +35,7 @@ const layout = `# Written by wayside init. "wayside config default" explains all
 %s
 storage:
   path: %q
-  # The buffer for outages. The files can take up to five times as much.
+  # The buffer for outages. The files can take up to six times as much.
   quota: %s
   # What happens when a long outage has filled the buffer. Without this key it is hold.
   #   drop-oldest  The largest backlogs lose their oldest messages, which are counted. The site keeps running.
@@ -107,7 +107,7 @@ func (o *options) inspectDataDir(path string) (host.DataDir, error) {
 	return data, host.CheckVolume(path)
 }
 
-// quotaFor returns a storage.quota whose files leave over a third of the free space. It is never below the bytes
+// quotaFor returns a storage.quota whose files leave a quarter of the free space. It is never below the bytes
 // that the store already uses, so that no backlog is dropped.
 func quotaFor(free, used int64) int64 {
 	const mib = 1 << 20
