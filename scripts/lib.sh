@@ -85,6 +85,7 @@ go_tool() {
 component_dir() {
   case $1 in
     pulsar) echo "$CACHE/pulsar-$PULSAR_VERSION" ;;
+    cluster-*) echo "$CACHE/$1-$(digest e2e/cluster/pom.xml)" ;;
     python) echo "$CACHE/conformance/python-$(digest e2e/clients/python/requirements.txt)" ;;
     java) echo "$CACHE/conformance/java-$(digest e2e/clients/java/pom.xml)" ;;
     node) echo "$CACHE/conformance/node-$(digest e2e/clients/node/package.json)" ;;
