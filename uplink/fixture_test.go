@@ -56,7 +56,8 @@ func testOptions(url string, routes ...route.Route) Options {
 	o.URL, o.EdgeID, o.Routes = url, "edge-1", routes
 	o.ReceiptTimeout, o.OperationTimeout = 500*time.Millisecond, time.Second
 	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 5*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
-	o.OverloadBackoffMax, o.ReconnectsPerMinute, o.Auth.Proxy = 200*time.Millisecond, 0, proxyOfRun()
+	o.OverloadBackoffMax = 200 * time.Millisecond
+	o.Auth.Proxy = proxyOfRun()
 	o.IdleTimeout, o.GapInterval, o.Store = time.Hour, 20*time.Millisecond, noStore{}
 	return o
 }

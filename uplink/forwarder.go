@@ -76,7 +76,6 @@ func newForwarder(u *Uplink, r *route.Rule, key topicCursorKey, target, deadLett
 	f.source.progress = &f.progress
 	f.reporter.stream = &f.stream
 	f.retry.backoff = flow.Backoff{Min: u.opts.BackoffMin}
-	f.retry.reconnects = flow.ReconnectLimiter{Limit: u.opts.ReconnectsPerMinute, Window: u.opts.ReconnectWindow}
 	f.reporter.setState(api.Idle, "", time.Time{})
 	return f
 }

@@ -76,7 +76,8 @@ func (f *forwarder) open(next *head) bool {
 	}
 	f.conn.lastUsed = time.Now()
 	f.link.pool.Breaker.OnProducerOpened()
-	ticket.Done(f.link.pool.Pacer.OnOpened(began, f.conn.lastUsed))
+	prompt := f.conn.lastUsed.Sub(began) <= f.link.opts.OperationTimeout/2
+	ticket.Done(prompt)
 	f.link.window.NoteRoundTrip(f.conn.lastUsed.Sub(requested) / openRoundTrips)
 	f.onOpened()
 	return true
@@ -104,20 +105,25 @@ func (f *forwarder) takeSlot() bool {
 	return granted
 }
 
-// awaitAttempt returns the permission of the circuit breaker and the pacer for an attempt to connect, or nil after it has waited.
+// awaitAttempt returns the permission of the circuit breaker and the gate for an attempt to connect, or nil after it has waited.
 func (f *forwarder) awaitAttempt() *remote.Ticket {
 	pool, now := f.link.pool, time.Now()
 	if reason := f.link.blockedReason(); reason != "" {
 		f.backOff(api.Waiting, reason, f.link.opts.BackoffMax)
 		return nil
 	}
-	if allowed, delay, changed := pool.Breaker.Allow(now); !allowed {
+
+	allow := pool.Breaker.AllowFirst
+	if f.retry.openFailed || f.retry.sendFailed {
+		allow = pool.Breaker.Allow
+	}
+	if allowed, delay, changed := allow(now); !allowed {
 		reason, state, until := pool.Breaker.State()
 		f.reporter.setBreakerState(state, reason, until)
 		f.await(changed, now.Add(delay))
 		return nil
 	}
-	ticket, err := pool.Pacer.Gate.Enter(f.ctx, f.openRank(now))
+	ticket, err := pool.Gate.Enter(f.ctx, f.openRank(now))
 	switch {
 	case err != nil:
 		pool.Breaker.OnInconclusive()

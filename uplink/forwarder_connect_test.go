@@ -59,7 +59,6 @@ func TestClosedConnectionsAreRetriedWithBackoff(t *testing.T) {
 	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
 		o.BackoffMin, o.BackoffMax = 10*time.Millisecond, 300*time.Millisecond
-		o.ReconnectsPerMinute, o.ReconnectWindow = 5, time.Second
 	})
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_UnknownError) })
 	for i := range 5 {
@@ -110,7 +109,6 @@ func TestAuthFailuresAreRetriedWithBackoff(t *testing.T) {
 			_, others := selfSigned(t)
 			fx := newTLSFixture(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
 				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
-				o.ReconnectsPerMinute, o.ReconnectWindow = 10, 600*time.Millisecond
 				o.Auth.Token = func() (string, error) { return "t", nil }
 				o.Auth.Roots = func() ([]byte, error) {
 					if untrusted.Load() {

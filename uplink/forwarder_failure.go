@@ -16,14 +16,12 @@ import (
 
 // retryState is what a forwarder remembers of its failures.
 type retryState struct {
-	backoff    flow.Backoff
-	reconnects flow.ReconnectLimiter
-	at         time.Time   // the earliest time of the next attempt
-	skip       atomic.Bool // any goroutine sets it to end the backoff
+	backoff flow.Backoff
+	at      time.Time   // the earliest time of the next attempt
+	skip    atomic.Bool // any goroutine sets it to end the backoff
 
 	local      bool // the last failure was one of this device
 	openFailed bool // the last attempt to open a producer has failed
-	overloaded bool // it has failed because the cloud is overloaded
 	sendFailed bool // a send has failed since the last receipt, which a new producer does not disprove
 	confirmed  bool // a receipt has arrived since the start or the last failure
 
@@ -47,11 +45,6 @@ func (f *forwarder) awaitBackoff() bool {
 	r, now := &f.retry, time.Now()
 	if r.skip.Swap(false) {
 		r.at = time.Time{}
-		r.overloaded = false
-	}
-	if until := f.link.pool.Pacer.PausedUntil(); r.overloaded && !now.Before(r.at) && now.Before(until) {
-		r.at = flow.Earlier(until, now.Add(f.link.opts.BackoffMax)) // another topic's success may end the pause
-		f.reporter.setRetryTime(until)
 	}
 	if now.Before(r.at) {
 		f.await(nil, r.at)
@@ -95,7 +88,7 @@ func (f *forwarder) clearFailure() {
 // onOpened forgets the failures that an open producer disproves.
 func (f *forwarder) onOpened() {
 	r := &f.retry
-	r.openFailed, r.overloaded = false, false
+	r.openFailed = false
 	r.busySince = time.Time{}
 	r.openTimeouts = 0
 	if !r.sendFailed || !f.reporter.state().Failing() {
@@ -133,7 +126,6 @@ func (f *forwarder) onOpenError(next *head, err error, began time.Time) {
 	pool, r, now := f.link.pool, &f.retry, time.Now()
 	f.closeProducer() // other topics may be on a cloud broker that is reachable
 	r.openFailed = true
-	r.overloaded = pool.Pacer.OnOpenFailed(err, began, now)
 	if name, _ := remote.ParseServerError(err.Error()); name != "ProducerBusy" {
 		r.busySince = time.Time{}
 	} else if r.busySince.IsZero() {
@@ -257,8 +249,6 @@ func (f *forwarder) fail(err error) {
 		reason = err.Error()
 	}
 	f.counters.Update(func(total *api.TopicCounters) { total.Reconnects++ })
-	f.retry.reconnects.Record(now)
-	f.retry.at = now.Add(f.retry.reconnects.Delay(now, o.BackoffMax))
 	if class != remote.ClassUnreachable {
 		f.backOff(api.Refused, reason, o.RefusedBackoffMax)
 		return

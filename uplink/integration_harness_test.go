@@ -178,7 +178,8 @@ func (c *childConfig) options() Options {
 	o.ReceiptTimeout = 2 * time.Second
 	o.OperationTimeout, o.KeepAlive = 2*time.Second, 2*time.Second
 	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 50*time.Millisecond, 500*time.Millisecond, 2*time.Second
-	o.ReconnectWindow = 2 * time.Second
+	o.StableAfter = 2 * time.Second
+	o.OverloadBackoffMax = 4 * time.Second
 	o.IdleTimeout, o.GapInterval = 2*time.Second, 300*time.Millisecond
 	if c.DedupWindow > 0 {
 		o.DedupWindow = c.DedupWindow

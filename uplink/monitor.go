@@ -52,7 +52,7 @@ func (m *LinkMonitor) run(ctx context.Context) {
 		case ctx.Err() != nil: // the breaker lets another caller try after its timeout
 		case err != nil:
 			u.pool.OpenFailed(err, since, time.Now())
-		case time.Since(since) < u.opts.ReconnectWindow: // the cloud accepts connections and closes them
+		case time.Since(since) < u.opts.StableAfter: // the cloud accepts connections and closes them
 			delay = u.opts.BackoffMax
 		}
 	}

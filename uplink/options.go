@@ -76,14 +76,13 @@ type Options struct {
 	// The retry backoff is randomized. Its upper bound doubles from BackoffMin to BackoffMax, or to
 	// RefusedBackoffMax if the cloud is reachable but refuses the request.
 	BackoffMin, BackoffMax, RefusedBackoffMax time.Duration
-	// OverloadBackoffMax replaces BackoffMax step by step while the cloud is overloaded.
+	// OverloadBackoffMax replaces BackoffMax step by step while the cloud says that it is overloaded, or keeps
+	// accepting connections without serving them.
 	OverloadBackoffMax time.Duration
 	// RefusalProbeInterval is how often some refused requests are repeated before their backoff ends.
 	RefusalProbeInterval time.Duration
-	// After ReconnectsPerMinute connections within ReconnectWindow, the backoff is at least three
-	// quarters of its maximum. 0 means no limit. ReconnectWindow is one minute except in tests.
-	ReconnectsPerMinute int
-	ReconnectWindow     time.Duration
+	// StableAfter is how long a connection without messages must last to show that the cloud works.
+	StableAfter time.Duration
 	// PartitionCheckInterval is how often the partition count of a downlink's topic is refreshed.
 	PartitionCheckInterval time.Duration
 	// DedupWindow is how long the cloud is certain to keep the sequence ID of a disconnected
@@ -161,8 +160,7 @@ func DefaultOptions() Options {
 		RefusedBackoffMax:      5 * time.Minute,
 		OverloadBackoffMax:     time.Minute,
 		RefusalProbeInterval:   30 * time.Second,
-		ReconnectsPerMinute:    10,
-		ReconnectWindow:        time.Minute,
+		StableAfter:            time.Minute,
 		PartitionCheckInterval: 5 * time.Minute,
 		DedupWindow:            5 * time.Hour,
 		DedupCheckInterval:     5 * time.Minute,
@@ -256,6 +254,6 @@ func (o *Options) poolConfig(dataCap *datacap.Controller) remote.Config {
 		URL: o.URL, Listener: o.Listener, Auth: o.Auth, Logger: o.Logger, Clock: o.Clock, DataCap: dataCap,
 		OperationTimeout: o.OperationTimeout, KeepAlive: o.KeepAlive,
 		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax, OverloadBackoffMax: o.OverloadBackoffMax,
-		ReconnectsPerMinute: o.ReconnectsPerMinute, ReconnectWindow: o.ReconnectWindow, ReceiptTimeout: o.ReceiptTimeout,
+		StableAfter: o.StableAfter, ReceiptTimeout: o.ReceiptTimeout,
 	}
 }

@@ -112,7 +112,7 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 			t.Parallel()
 			fx := newFixture(t, func(o *Options) {
 				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
-				o.ReconnectsPerMinute, o.ReconnectWindow = 10, 600*time.Millisecond
+				o.OverloadBackoffMax = 600 * time.Millisecond
 			})
 			fx.cloud.set(func() {
 				if at == "producer" {

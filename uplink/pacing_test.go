@@ -86,7 +86,8 @@ func TestOverloadedCloudIsRetriedLessOften(t *testing.T) {
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_TooManyRequests) })
 	fx.publish("in-a", 0, 3)
 	fx.cloud.until(t, "a pause of four times BackoffMax", func() bool {
-		return time.Until(fx.up.pool.Pacer.PausedUntil()) > 4*fx.up.opts.BackoffMax
+		_, _, until := fx.up.pool.Breaker.State()
+		return time.Until(until) > 4*fx.up.opts.BackoffMax
 	})
 	if s := fx.status("in-a", inState(api.BackingOff)); !strings.Contains(s.Reason, "overloaded") {
 		t.Errorf("reason: %s", s.Reason)

@@ -68,7 +68,7 @@ type Worker struct {
 	publisher   publisher
 	schemas     schemaMapper
 	backoff     flow.Backoff
-	limiter     flow.ReconnectLimiter
+	failed      bool         // the last attempt has failed, or its subscription has ended early
 	lastOpened  route.Opened // see route.DownlinkRule.LastOpened
 	unsaved     bool         // lastOpened is newer than the stored value
 	incarnation string       // the incarnation ID of the local topic, or of its first partition
@@ -139,7 +139,6 @@ func NewWorker(d *route.DownlinkRule, now time.Time) *Worker {
 func (w *Worker) Run(cfg *Config) {
 	w.cfg, w.lastOpened = cfg, w.rule.LastOpened
 	w.backoff = flow.Backoff{Min: cfg.BackoffMin}
-	w.limiter = flow.ReconnectLimiter{Limit: cfg.ReconnectsPerMinute, Window: cfg.ReconnectWindow}
 	w.publisher = publisher{cfg: cfg, maxProducers: baseProducerCache}
 	w.schemas = schemaMapper{cfg: cfg, from: w.rule.Source, to: w.rule.Target}
 	for !w.cfg.stopping() {
@@ -167,7 +166,7 @@ func (w *Worker) RetryNow() {
 // backOff reports why the worker waits and returns the delay, which grows up to maxDelay.
 func (w *Worker) backOff(state api.State, reason string, maxDelay time.Duration) time.Duration {
 	now := time.Now()
-	delay := max(w.backoff.Next(maxDelay), w.limiter.Delay(now, w.cfg.BackoffMax))
+	delay := w.backoff.Next(maxDelay)
 	w.setState(state, reason, now.Add(delay))
 	return delay
 }
@@ -187,7 +186,12 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 	if why := w.cfg.Blocked(); why != "" {
 		return nil, w.backOff(api.Waiting, why, w.cfg.BackoffMax), nil
 	}
-	ok, delay, changed := pool.Breaker.Allow(time.Now())
+
+	allow := pool.Breaker.AllowFirst
+	if w.failed {
+		allow = pool.Breaker.Allow
+	}
+	ok, delay, changed := allow(time.Now())
 	if !ok {
 		if reason, state, until := pool.Breaker.State(); reason != "" {
 			w.setState(state, reason, until)
@@ -201,7 +205,7 @@ func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan st
 		return nil, 0, nil
 	}
 	if err != nil {
-		w.limiter.Record(since)
+		w.failed = true
 		state, reason, maxDelay := pool.OpenFailed(err, since, time.Now())
 		reason = strings.Replace(reason, "producing to", "consuming from", 1)
 		if maxDelay == 0 { // the circuit breaker decides when to retry
@@ -280,13 +284,13 @@ func (w *Worker) serve(s *subscription) time.Duration {
 		return w.backOff(api.Waiting, "on "+w.rule.Label()+": "+err.Error(), w.cfg.BackoffMax)
 	}
 	now, breaker := time.Now(), w.cfg.Pool.Breaker
-	if now.Sub(opened) > w.cfg.ReconnectWindow {
+	w.failed = now.Sub(opened) <= w.cfg.StableAfter
+	if !w.failed {
 		w.backoff.Reset()
 	}
 	if errors.As(err, new(connectionError)) && breaker.SilentSince(opened) {
 		breaker.OnFailure(now, opened, false, err.Error())
 	}
-	w.limiter.Record(now)
 	return w.backOff(api.BackingOff, err.Error(), w.cfg.BackoffMax)
 }
 

@@ -8,7 +8,7 @@ import (
 // Delays are uniformly distributed between zero and a bound that doubles.
 func TestBackoff(t *testing.T) {
 	p := Backoff{Min: time.Second}
-	for try, bound := range []time.Duration{1, 2, 4, 8, 10, 10, 10} {
+	for try, bound := range []time.Duration{1, 2, 4, 8} {
 		bound *= time.Second
 		sum, most := time.Duration(0), time.Duration(0)
 		for range 2000 {
@@ -31,23 +31,11 @@ func TestBackoff(t *testing.T) {
 	}
 }
 
-func TestReconnectLimiter(t *testing.T) {
-	now := time.Now()
-	r := ReconnectLimiter{Limit: 3, Window: time.Minute}
-	for i := range 3 {
-		if d := r.Delay(now, time.Hour); d != 0 {
-			t.Errorf("event %d: delay = %v, want 0", i, d)
+func TestBackoffStaysNearItsMaximum(t *testing.T) {
+	b := Backoff{Min: time.Second}
+	for attempt := range 1000 {
+		if d := b.Next(8 * time.Second); attempt >= 3 && (d < 6*time.Second || d > 8*time.Second) {
+			t.Fatalf("attempt %d: delay = %v, want 6s to 8s", attempt, d)
 		}
-		r.Record(now)
-		now = now.Add(time.Second)
-	}
-	if d := r.Delay(now, time.Hour); d != 57*time.Second {
-		t.Errorf("fourth event: delay = %v, want 57s", d)
-	}
-	if d := r.Delay(now, 10*time.Second); d < 5*time.Second || d > 10*time.Second {
-		t.Errorf("capped delay = %v, want 5s to 10s", d)
-	}
-	if d := (&ReconnectLimiter{}).Delay(now, time.Hour); d != 0 {
-		t.Errorf("delay without a limit = %v, want 0", d)
 	}
 }

@@ -20,18 +20,20 @@ import (
 // CircuitBreaker controls connection attempts. While it is tripped, it allows one attempt at a
 // time, so an outage costs the same traffic for any number of topics. A successful attempt or a
 // receipt closes it. It is safe for concurrent use.
+//
+// One backoff spaces out the attempts. Only its maximum depends on the failure; see maxDelayLocked.
 type CircuitBreaker struct {
-	maxBackoff        time.Duration // while the cloud is unreachable
-	maxRefusedBackoff time.Duration // while the credentials are refused
-	probeTime         time.Duration // how long an attempt excludes others
+	maxBackoff         time.Duration // while the cloud is unreachable
+	maxOverloadBackoff time.Duration // while it accepts connections and does not serve them
+	maxRefusedBackoff  time.Duration // while the credentials are refused
+	stableAfter        time.Duration // see Config.StableAfter
+	probeTime          time.Duration // how long an attempt excludes others
 
 	mu           sync.Mutex
 	backoff      flow.Backoff
-	limiter      flow.ReconnectLimiter // limits connection attempts during an outage
+	unserved     int // consecutive attempts that have reached the cloud, and have ended without a receipt
 	tripped      bool
 	probing      bool
-	closesEarly  bool      // since the last receipt, the cloud has accepted a connection and closed it
-	probeOpened  bool      // the attempt has opened a producer, and its send decides
 	probeEnd     time.Time // when another caller may try too, because the attempt may hang on its cloud topic
 	until        time.Time // earliest time of the next attempt
 	trippedAt    time.Time
@@ -48,12 +50,15 @@ type CircuitBreaker struct {
 
 func newCircuitBreaker(cfg *Config) *CircuitBreaker {
 	return &CircuitBreaker{
-		maxBackoff: cfg.BackoffMax, maxRefusedBackoff: cfg.RefusedBackoffMax, probeTime: cfg.OperationTimeout,
-		backoff:      flow.Backoff{Min: cfg.BackoffMin},
-		limiter:      flow.ReconnectLimiter{Limit: cfg.ReconnectsPerMinute, Window: cfg.ReconnectWindow},
-		tripped:      true, // the first topic probes for all
-		changed:      make(chan struct{}),
-		earlyRetries: rate.NewLimiter(rate.Every(earlyRetryInterval), earlyRetryBurst),
+		maxBackoff:         cfg.BackoffMax,
+		maxOverloadBackoff: cfg.OverloadBackoffMax,
+		maxRefusedBackoff:  cfg.RefusedBackoffMax,
+		stableAfter:        cfg.StableAfter,
+		probeTime:          cfg.OperationTimeout,
+		backoff:            flow.Backoff{Min: cfg.BackoffMin},
+		tripped:            true, // the first topic probes for all
+		changed:            make(chan struct{}),
+		earlyRetries:       rate.NewLimiter(rate.Every(earlyRetryInterval), earlyRetryBurst),
 	}
 }
 
@@ -104,7 +109,24 @@ func (cb *CircuitBreaker) dueLocked() time.Time {
 func (cb *CircuitBreaker) Allow(now time.Time) (ok bool, delay time.Duration, changed <-chan struct{}) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
-	switch due := cb.dueLocked(); {
+	return cb.allowLocked(now, cb.dueLocked())
+}
+
+// AllowFirst is like Allow for a caller that has not failed itself. Unless the credentials are refused, that caller
+// waits no longer than during an outage, because the others may have failed on one cloud topic or one broker of several.
+func (cb *CircuitBreaker) AllowFirst(now time.Time) (ok bool, delay time.Duration, changed <-chan struct{}) {
+	cb.mu.Lock()
+	defer cb.mu.Unlock()
+
+	due := cb.dueLocked()
+	if latest := cb.trippedAt.Add(cb.maxBackoff); cb.unserved > 0 && due.After(latest) {
+		due = latest
+	}
+	return cb.allowLocked(now, due)
+}
+
+func (cb *CircuitBreaker) allowLocked(now, due time.Time) (ok bool, delay time.Duration, changed <-chan struct{}) {
+	switch {
 	case !cb.tripped:
 		return true, 0, nil
 	case cb.probing && now.Before(cb.probeEnd):
@@ -116,7 +138,6 @@ func (cb *CircuitBreaker) Allow(now time.Time) (ok bool, delay time.Duration, ch
 	}
 	cb.probing = true
 	cb.probeEnd = now.Add(cb.probeTime)
-	cb.limiter.Record(now)
 	return true, 0, nil
 }
 
@@ -125,45 +146,89 @@ func (cb *CircuitBreaker) Allow(now time.Time) (ok bool, delay time.Duration, ch
 func (cb *CircuitBreaker) OnFailure(now, since time.Time, refused bool, reason string) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
-	cb.tripLocked(now, since, 0, refused, reason)
+	if cb.isReportedLocked(since) {
+		return
+	}
+
+	wasStable := now.Sub(since) > cb.stableAfter // an idle downlink works without receipts
+	switch {
+	case refused || wasStable:
+		cb.unserved = 0
+	case !cb.tripped || cb.needsReceiptLocked():
+		cb.unserved++
+	}
+	cb.tripLocked(now, 0, refused, reason)
 }
 
-// onUnreachable reports that an attempt started at since did not reach the cloud. Its duration
-// counts toward the backoff, because a starting broker accepts connections long before it answers.
-func (cb *CircuitBreaker) onUnreachable(now, since time.Time, reason string) {
+// attemptFailure says how far a failed attempt has come.
+type attemptFailure int
+
+const (
+	notReached attemptFailure = iota // no handshake has succeeded
+	notServed                        // the cloud has closed the connection, or has let a request time out
+	throttled                        // the cloud has answered that it gets too many requests
+)
+
+// onAttemptFailed reports the failure of an attempt that started at since. Its duration counts toward the backoff,
+// because a starting broker accepts connections long before it answers.
+func (cb *CircuitBreaker) onAttemptFailed(now, since time.Time, failure attemptFailure, reason string) {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
+	if cb.isReportedLocked(since) {
+		return
+	}
+
+	switch failure {
+	case notReached: // the end of an outage must be noticed soon
+		cb.unserved = 0
+	case notServed:
+		cb.unserved++
+	case throttled:
+		cb.unserved = max(cb.unserved+1, promptAttempts)
+	}
+
 	waited := max(now.Sub(since), 0) // the caller may have read now before the attempt began
 	if since.Before(cb.trippedAt) {  // one of several concurrent attempts
 		waited = 0
 	}
-	cb.tripLocked(now, since, waited, false, reason)
+	cb.tripLocked(now, waited, false, reason)
 }
 
-func (cb *CircuitBreaker) tripLocked(now, since time.Time, waited time.Duration, refused bool, reason string) {
-	if cb.tripped && !cb.probing && since.Before(cb.trippedAt) {
-		return
-	}
-	maxDelay := cb.maxBackoff
-	if refused {
-		maxDelay = cb.maxRefusedBackoff
-	}
-	longest := maxDelay
-	// The cloud accepted the connection but sent no receipt. The link is up, so a fast retry gains
-	// nothing.
-	if (!cb.tripped || cb.probeOpened) && !cb.lastReceipt.After(cb.trippedAt) && waited < maxDelay {
-		cb.closesEarly = true
-		for range 3 { // the client's two connections after the preflight, and one so that the next attempt's fit the limit too
-			cb.limiter.Record(now)
-		}
-		longest = 2 * cb.limiter.Window
-	}
-	cb.tripped, cb.probing, cb.trippedAt, cb.reason, cb.refused = true, false, now, reason, refused
-	cb.probeOpened = false
-	from := now.Add(-waited)
-	cb.until = now.Add(rand.N(min(waited, maxDelay)/8 + 1)) // jitter for a fleet that timed out together
-	cb.until = flow.Later(cb.until, from.Add(max(cb.backoff.Next(maxDelay), cb.limiter.Delay(from, longest))))
+// isReportedLocked reports whether another caller has already reported the failure of what began at since.
+func (cb *CircuitBreaker) isReportedLocked(since time.Time) bool {
+	return cb.tripped && !cb.probing && since.Before(cb.trippedAt)
+}
+
+// tripLocked schedules the next attempt. waited is the part of the backoff that has already passed.
+func (cb *CircuitBreaker) tripLocked(now time.Time, waited time.Duration, refused bool, reason string) {
+	cb.tripped = true
+	cb.probing = false
+	cb.trippedAt = now
+	cb.reason = reason
+	cb.refused = refused
+
+	maxDelay := cb.maxDelayLocked()
+	jitter := rand.N(min(waited, maxDelay)/8 + 1) // for a fleet that has timed out together
+	cb.until = now.Add(max(cb.backoff.Next(maxDelay)-waited, jitter))
 	cb.wakeLocked()
+}
+
+// promptAttempts is how many attempts in a row may reach the cloud in vain before the backoff grows beyond that of an
+// outage. They take about a minute if each fails at once, and several minutes if they time out.
+const promptAttempts = 12
+
+// maxDelayLocked returns the maximum of the backoff. An attempt that reaches the cloud costs it work, and costs the
+// data cap several handshakes. So after promptAttempts of those, each doubles the maximum.
+func (cb *CircuitBreaker) maxDelayLocked() time.Duration {
+	if cb.refused {
+		return cb.maxRefusedBackoff
+	}
+
+	delay := cb.maxBackoff
+	for n := promptAttempts; n < cb.unserved && delay < cb.maxOverloadBackoff; n++ {
+		delay = min(2*delay, cb.maxOverloadBackoff)
+	}
+	return delay
 }
 
 // OnConnected reports that a producer or consumer was created. Only a receipt resets the backoff,
@@ -174,18 +239,20 @@ func (cb *CircuitBreaker) OnConnected() {
 	cb.closeLocked()
 }
 
-// OnProducerOpened is like OnConnected for a producer that sends next. If the cloud has closed the last connection
-// before a receipt, the other callers wait for that send, because each of theirs would cost another connection.
+// OnProducerOpened is like OnConnected for a producer that sends next. If the cloud keeps failing after that point,
+// the other callers wait for the send, because each of theirs would cost another connection.
 func (cb *CircuitBreaker) OnProducerOpened() {
 	cb.mu.Lock()
 	defer cb.mu.Unlock()
-	if cb.probeOpened = cb.tripped && cb.closesEarly; !cb.probeOpened {
+	if !cb.needsReceiptLocked() {
 		cb.closeLocked()
 	}
 }
 
+// needsReceiptLocked reports whether a retry has reached the cloud in vain. The first failure is not a retry.
+func (cb *CircuitBreaker) needsReceiptLocked() bool { return cb.unserved > 1 }
+
 func (cb *CircuitBreaker) closeLocked() {
-	cb.probeOpened = false
 	if cb.tripped {
 		cb.tripped, cb.probing, cb.earlyRetryAt = false, false, time.Time{}
 		cb.wakeLocked()
@@ -202,7 +269,7 @@ func (cb *CircuitBreaker) OnReceipt(now time.Time) {
 	defer cb.mu.Unlock()
 	cb.backoff.Reset()
 	cb.lastReceipt = now
-	cb.closesEarly = false
+	cb.unserved = 0
 	cb.reason = ""
 	cb.closeLocked()
 }

@@ -125,7 +125,7 @@ func TestAttemptDurationCountsTowardBackoff(t *testing.T) {
 			if wait > cb.maxBackoff && attempts%2 == 1 {
 				cb.OnInconclusive() // a starting cloud answers another topic with an error
 			}
-			cb.onUnreachable(now.Add(wait), now, "silent")
+			cb.onAttemptFailed(now.Add(wait), now, notReached, "silent")
 			if apart := cb.until.Sub(now); apart > max(wait+time.Second, cb.maxBackoff) {
 				t.Fatalf("attempts of %v start %v apart", wait, apart)
 			}
@@ -141,7 +141,7 @@ func TestAttemptDurationCountsTowardBackoff(t *testing.T) {
 func trippedBreaker(now time.Time) *CircuitBreaker {
 	cb := testBreaker()
 	cb.Allow(now)
-	cb.onUnreachable(now, now, "no route")
+	cb.onAttemptFailed(now, now, notReached, "no route")
 	cb.until = now.Add(time.Hour)
 	return cb
 }
@@ -210,12 +210,16 @@ func TestNewRouteTriggersOneEarlyRetry(t *testing.T) {
 		"during backoff": {want: true},
 		"during a failing attempt": {
 			before: func(cb *CircuitBreaker) { cb.RetryNow(); cb.Allow(now) },
-			after:  func(cb *CircuitBreaker) { cb.onUnreachable(now, now, "silent") }, want: true,
+			after:  func(cb *CircuitBreaker) { cb.onAttemptFailed(now, now, notReached, "silent") }, want: true,
 		},
 		"just before an attempt that is too early for the route": {
-			after: func(cb *CircuitBreaker) { cb.RetryNow(); cb.Allow(now); cb.onUnreachable(now, now, "no name server") }, want: true,
+			after: func(cb *CircuitBreaker) {
+				cb.RetryNow()
+				cb.Allow(now)
+				cb.onAttemptFailed(now, now, notReached, "no name server")
+			}, want: true,
 		},
-		"not after the early retry was used": {after: func(cb *CircuitBreaker) { cb.Allow(soon); cb.onUnreachable(soon, soon, "silent") }},
+		"not after the early retry was used": {after: func(cb *CircuitBreaker) { cb.Allow(soon); cb.onAttemptFailed(soon, soon, notReached, "silent") }},
 		"not with rejected credentials":      {before: func(cb *CircuitBreaker) { cb.OnFailure(now, now, true, "expired") }},
 		"not just after boot":                {before: func(cb *CircuitBreaker) { cb.DelayAfterBoot(bootWindow/2, now) }},
 	} {
@@ -241,7 +245,7 @@ func TestFlappingLinkLimitsEarlyRetries(t *testing.T) {
 		cb.onNewRoute(now)
 		if ok, _, _ := cb.Allow(now); ok {
 			attempts++
-			cb.onUnreachable(now, now, "no route")
+			cb.onAttemptFailed(now, now, notReached, "no route")
 			cb.until = now.Add(time.Hour)
 		}
 	}
@@ -252,8 +256,54 @@ func TestFlappingLinkLimitsEarlyRetries(t *testing.T) {
 
 func TestBreakerAcceptsAFailureThatWasTimedBeforeItsAttempt(t *testing.T) {
 	cb, now := testBreaker(), time.Now()
-	cb.onUnreachable(now, now.Add(time.Millisecond), "refused")
+	cb.onAttemptFailed(now, now.Add(time.Millisecond), notReached, "refused")
 	if reason, _, until := cb.State(); reason != "refused" || until.Before(now) {
 		t.Errorf("reason %q, next attempt in %v", reason, until.Sub(now))
+	}
+}
+
+// failAttempts lets n attempts fail at once, each when it is due, and returns the delay after the last.
+func failAttempts(cb *CircuitBreaker, n int, failure attemptFailure) (delay time.Duration) {
+	for range n {
+		time.Sleep(time.Until(cb.until))
+		now := time.Now()
+		cb.Allow(now)
+		cb.onAttemptFailed(now, now, failure, "failed")
+		delay = cb.until.Sub(now)
+	}
+	return delay
+}
+
+// While its bookies stall, a cloud accepts producers and confirms nothing.
+func TestShortStallKeepsTheShortBackoff(t *testing.T) {
+	cb := testBreaker()
+	now := time.Now()
+	for attempt := range promptAttempts {
+		cb.Allow(now)
+		cb.OnProducerOpened()
+		cb.OnFailure(now, now, false, "closed")
+
+		if delay := cb.until.Sub(now); delay > cb.maxBackoff {
+			t.Fatalf("attempt %d: the delay is %v, want at most %v", attempt, delay, cb.maxBackoff)
+		}
+		now = cb.until
+	}
+}
+
+func TestCloudThatDoesNotServeIsRetriedLessOften(t *testing.T) {
+	for failure, attempts := range map[attemptFailure]int{notServed: promptAttempts + 4, throttled: 7} {
+		synctest.Test(t, func(t *testing.T) {
+			cb := testBreaker()
+			if delay := failAttempts(cb, attempts, failure); delay < 45*time.Second || delay > time.Minute {
+				t.Errorf("the delay after %d attempts is %v, want 45s to 1m", attempts, delay)
+			}
+
+			if _, delay, _ := cb.AllowFirst(time.Now()); delay > cb.maxBackoff {
+				t.Errorf("a topic that has not failed waits for %v", delay)
+			}
+			if delay := failAttempts(cb, 1, notReached); delay > cb.maxBackoff {
+				t.Errorf("the delay in an outage is %v", delay)
+			}
+		})
 	}
 }

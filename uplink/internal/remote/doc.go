@@ -4,7 +4,7 @@
 // A [Pool] is shared by all topics. It owns one official client, which it replaces when its
 // connection stops answering, and fails over between the hosts of the service URL. Its
 // [CircuitBreaker] lets one caller at a time retry while the cloud is unreachable, and its
-// [Pacer] spreads the requests of a reconnect over time.
+// [Gate] spreads the requests of a reconnect over time.
 //
 // A [Producer] is one producer of the official client. It never reconnects or resends: it ends
 // with its connection or its first failure, and the caller decides what to send again. It

@@ -35,8 +35,7 @@ type Config struct {
 	ReceiptTimeout                            time.Duration
 	BackoffMin, BackoffMax, RefusedBackoffMax time.Duration
 	OverloadBackoffMax                        time.Duration
-	ReconnectsPerMinute                       int
-	ReconnectWindow                           time.Duration
+	StableAfter                               time.Duration
 
 	// DataCap counts the connections, and prevents new ones while it blocks the link. It may be nil.
 	DataCap *datacap.Controller
@@ -80,7 +79,7 @@ type Pool struct {
 
 	cfg     *Config
 	Breaker *CircuitBreaker
-	Pacer   *Pacer
+	Gate    Gate // limits the producers that are being opened, which spares a cloud that has just returned
 	auth    *authProvider
 	wg      runner         // closes clients and producers in the background
 	meter   *datacap.Meter // may be nil
@@ -130,9 +129,8 @@ func NewPool(config Config, wg runner) *Pool {
 	cfg := &config
 	pool := &Pool{cfg: cfg, Breaker: newCircuitBreaker(cfg), auth: newAuthProvider(cfg), wg: wg}
 	pool.ClientName = "wayside-" + rand.Text()[:10]
-	pool.Pacer = &Pacer{cfg: cfg, breaker: pool.Breaker}
 	pool.connects.base, pool.requests.base = cfg.OperationTimeout, cfg.OperationTimeout
-	pool.Pacer.Gate.Patience = cfg.OperationTimeout / 10
+	pool.Gate.Patience = cfg.OperationTimeout / 10
 	pool.hosts, _ = Hosts(cfg.URL) // callers have validated the URL
 	if cfg.DataCap != nil {
 		pool.meter = cfg.DataCap.Meter()
@@ -387,6 +385,15 @@ func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, rea
 		p.Breaker.OnInconclusive()
 		return api.BackingOff, reason, p.cfg.BackoffMax
 	}
+
+	failure := notServed
+	switch {
+	case isThrottled(err):
+		failure = throttled
+	case errors.As(err, new(*connectError)):
+		failure = notReached
+	}
+
 	if !errors.As(err, new(*connectError)) { // the preflight has already tried every host
 		p.failOver(since)
 	}
@@ -396,7 +403,7 @@ func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, rea
 	if errors.Is(err, context.DeadlineExceeded) { // the client has exhausted its retries
 		p.needsPreflight.Store(true)
 	}
-	p.Breaker.onUnreachable(now, since, reason)
+	p.Breaker.onAttemptFailed(now, since, failure, reason)
 	return api.BackingOff, reason, 0
 }
 

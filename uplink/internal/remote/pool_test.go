@@ -16,7 +16,7 @@ func testConfig(url string) Config {
 		URL: url, Logger: slog.New(slog.DiscardHandler), Clock: time.Now,
 		OperationTimeout: time.Second, KeepAlive: 30 * time.Second,
 		BackoffMin: time.Second, BackoffMax: 7 * time.Second, RefusedBackoffMax: 5 * time.Minute,
-		ReconnectsPerMinute: 10, ReconnectWindow: time.Minute,
+		OverloadBackoffMax: time.Minute, StableAfter: time.Minute,
 	}
 }
 
