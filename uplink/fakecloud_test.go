@@ -35,14 +35,15 @@ type fakeCloud struct {
 	accepts        int
 	creations      int
 	requests       map[pulsarpb.BaseCommand_Type]int
-	ignore         func(*wiretest.Received) bool // selects commands that get no answer
-	logins         []string                      // auth method and data of each CONNECT
-	deny           string                        // error for CONNECT, in which {data} is the auth data; "" accepts
-	owners         map[string]string             // URL returned by lookups, by topic
-	writeOnly      bool                          // subscriptions are refused
-	noDedup        bool                          // sequence IDs are not remembered
-	failedReads    int                           // the number of subscriptions that fail next
-	busyName       string                        // a producer name that another client holds
+	ignore         func(*wiretest.Received) bool          // selects commands that get no answer
+	override       func(*wiretest.Received) proto.Message // a result other than nil replaces the usual answer
+	logins         []string                               // auth method and data of each CONNECT
+	deny           string                                 // error for CONNECT, in which {data} is the auth data; "" accepts
+	owners         map[string]string                      // URL returned by lookups, by topic
+	writeOnly      bool                                   // subscriptions are refused
+	noDedup        bool                                   // sequence IDs are not remembered
+	failedReads    int                                    // the number of subscriptions that fail next
+	busyName       string                                 // a producer name that another client holds
 	partitions     uint32
 	schemas        []*pulsarpb.Schema
 	maxMessageSize int32                                                    // advertised max message size, 0 for the default
@@ -216,6 +217,17 @@ func (c *fakeConn) handle(got *wiretest.Received) error {
 	if ignored {
 		return nil
 	}
+
+	var answer proto.Message
+	c.set(func() {
+		if c.override != nil {
+			answer = c.override(got)
+		}
+	})
+	if answer != nil {
+		return c.p.Send(answer)
+	}
+
 	switch got.GetType() {
 	case pulsarpb.BaseCommand_CONNECT:
 		c.mu.Lock()

@@ -164,7 +164,7 @@ func (cb *CircuitBreaker) OnFailure(now, since time.Time, refused bool, reason s
 type attemptFailure int
 
 const (
-	notReached attemptFailure = iota // no handshake has succeeded
+	notReached attemptFailure = iota // no host has completed a handshake, or the host says that it is not ready
 	notServed                        // the cloud has closed the connection, or has let a request time out
 	throttled                        // the cloud has answered that it gets too many requests
 )

@@ -267,7 +267,7 @@ func (c *Conn) Next() (*pulsarpb.BaseCommand, error) {
 		case pulsarpb.BaseCommand_AUTH_CHALLENGE:
 			err = c.reauthenticate()
 		case pulsarpb.BaseCommand_ERROR:
-			err = c.newError(cmd.GetError().GetError(), cmd.GetError().GetMessage())
+			err = c.pool.newError(cmd.GetError().GetError(), cmd.GetError().GetMessage())
 		default:
 			return cmd, nil
 		}
@@ -319,9 +319,14 @@ func (c *Conn) roundTrip(cmd proto.Message, want pulsarpb.BaseCommand_Type, time
 	defer func() { c.deadline = time.Time{} }()
 	sendErr := c.Send(cmd) // a broker that has closed the connection may have sent the reason first
 	reply, err := c.Next()
+
+	lookup := reply.GetLookupTopicResponse()
 	switch {
 	case err != nil:
 		return nil, errors.Join(err, sendErr)
+	case reply.GetType() != want && lookup.GetResponse() == pulsarpb.CommandLookupTopicResponse_Failed:
+		// This is how a Pulsar proxy reports a failed PARTITIONED_METADATA request.
+		return nil, c.pool.newError(lookup.GetError(), lookup.GetMessage())
 	case reply.GetType() != want:
 		return nil, fmt.Errorf("received %v, expected %v", reply.GetType(), want)
 	}
@@ -338,6 +343,6 @@ type BrokerError struct {
 func (e *BrokerError) Error() string { return fmt.Sprintf("server error: %v: %s", e.code, e.message) }
 
 // newError returns an error reply as an error of one short line without credentials.
-func (c *Conn) newError(code pulsarpb.ServerError, message string) error {
-	return &BrokerError{code, fmt.Sprintf("%.500s", FirstLine(c.pool.auth.redact(message)))}
+func (p *Pool) newError(code pulsarpb.ServerError, message string) *BrokerError {
+	return &BrokerError{code, fmt.Sprintf("%.500s", FirstLine(p.auth.redact(message)))}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
 	"strconv"
@@ -82,7 +83,7 @@ func ClassifyServerError(name string) ErrorClass {
 		return ClassCredentials
 	case "AuthorizationError", "TopicNotFound", "TopicTerminatedError", "ProducerBlockedQuotaExceededError",
 		"ProducerBlockedQuotaExceededException", "ProducerFenced", "IncompatibleSchema", "InvalidTopicName",
-		"NotAllowedError", "UnsupportedVersionError", "MetadataError", "SubscriptionNotFound", limitReached, subscriptionShared:
+		"NotAllowedError", "UnsupportedVersionError", "SubscriptionNotFound", limitReached, subscriptionShared, encryptionRequired:
 		return ClassRefused
 	}
 	return ClassUnreachable // includes ProducerBusy: a dead connection holds the name for a while
@@ -92,15 +93,20 @@ func ClassifyServerError(name string) ErrorClass {
 const (
 	limitReached       = "limit reached"
 	subscriptionShared = "subscription shared"
+	encryptionRequired = "encryption required"
 )
 
 // ParseServerError extracts the name of a ServerError and its message from the text of an error.
 // Pulsar sends ProducerBusy and ConsumerBusy for several causes. They are returned only for a name that
-// another connection holds.
+// another connection holds. It sends MetadataError mostly while a topic moves, so only the message makes that a refusal.
 func ParseServerError(text string) (name, message string) {
 	if _, after, ok := strings.Cut(text, "server error: "); ok {
 		name, message, _ = strings.Cut(after, ": ")
-		switch message = FirstLine(message); {
+		switch message = withoutProxyDetails(FirstLine(message)); {
+		case containsAny(message, "namespace not found", "namespace does not exist", "policies not found for", "topic not exist"):
+			name = "TopicNotFound"
+		case containsAny(message, "encryption is required", "must be encrypted"):
+			name = encryptionRequired
 		case containsAny(message, " reached max ", "maximum number of "):
 			name = limitReached
 		case containsAny(message, "existing exclusive producer"):
@@ -116,6 +122,18 @@ func ParseServerError(text string) (name, message string) {
 		}
 	}
 	return "", ""
+}
+
+// withoutProxyDetails returns a broker's own words from a message that a Pulsar proxy has passed on. The proxy adds
+// a request ID and addresses, in a form that looks like JSON but is not escaped.
+func withoutProxyDetails(message string) string {
+	_, inner, ok := strings.Cut(message, `{"errorMsg":"`)
+	if !ok {
+		return message
+	}
+
+	inner, _, _ = strings.Cut(inner, `","reqId":`)
+	return withoutProxyDetails(inner)
 }
 
 // FirstLine returns the first line of s without surrounding white space.
@@ -142,7 +160,7 @@ func DescribeError(err error, hint string) string {
 		return "the message exceeds the cloud's size limit"
 	}
 	name, message := ParseServerError(err.Error())
-	if strings.HasPrefix(message, "Encryption is required") { // the official client never declares a producer as encrypted
+	if name == encryptionRequired { // the official client never declares a producer as encrypted
 		return "the cloud topic has encryptionRequired, which the uplink cannot satisfy even with encrypted messages; turn it off"
 	}
 	text := describeServerError(cmp.Or(name, err.Error()))                              // the error of a lookup is a bare name
@@ -157,6 +175,10 @@ func DescribeError(err error, hint string) string {
 		return fmt.Sprintf("%s (%s)", text, message)
 	case text != "":
 		return text
+	case errors.Is(err, os.ErrDeadlineExceeded): // a request on a Conn
+		return "the cloud has accepted the connection, but does not answer in time"
+	case strings.HasPrefix(hint, describeServerError("ServiceNotReady")): // see observeNotReady
+		return hint
 	case hint != "":
 		return "the cloud cannot be reached: " + hint
 	}
@@ -177,7 +199,7 @@ func describeServerError(name string) string {
 		"IncompatibleSchema":                    "the cloud topic has an incompatible schema",
 		"InvalidTopicName":                      "the cloud does not accept the topic's name",
 		"NotAllowedError":                       "the cloud does not allow the operation",
-		"MetadataError":                         "the cloud has no such namespace, or cannot read its metadata",
+		"MetadataError":                         "the cloud cannot serve the topic at the moment",
 		"ProducerBusy":                          "an earlier connection still holds the producer's name",
 		"ConsumerBusy": "another connection holds the subscription: an earlier one of this device, " +
 			"or another device with the same edge ID",

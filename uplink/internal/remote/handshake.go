@@ -223,6 +223,7 @@ type ProbeResult struct {
 	Credentials  CredentialInfo
 	SmallPackets bool   // the path drops packets of full size, but carries those of SmallPacketSize
 	Topic        string // the last topic queried, "" if none was
+	Temporary    bool   // the query has failed, but the cloud has not refused it
 
 	// Advertised has the host:port addresses that lookups have named, without those behind a Pulsar proxy.
 	// Unusable means that the connection to the last of them has failed.
@@ -255,8 +256,9 @@ func (p *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) 
 	for _, topic := range topics {
 		result.Topic = topic
 		began := time.Now()
-		if _, err = c.TopicPartitions(result.Topic); err != nil {
-			reason, _ := p.Describe(err, began)
+		if _, err = c.partitionNames(result.Topic); err != nil {
+			reason, denied := p.Describe(err, began)
+			result.Temporary = !denied && Classify(err) == ClassUnreachable
 			return result, fmt.Errorf("query topic %s: %s", result.Topic, reason)
 		}
 	}
@@ -285,6 +287,7 @@ func (p *Pool) probeOwners(ctx context.Context, topics []string, result *ProbeRe
 			result.Unusable = true
 			return fmt.Errorf("the cloud advertises %s for %s: %w", brokers.dialed[n-1], topic, err)
 		}
+		result.Temporary = Classify(err) == ClassUnreachable
 		return fmt.Errorf("look up topic %s: %s", topic, DescribeError(err, ""))
 	}
 	return nil
@@ -361,9 +364,16 @@ func (p *Pool) TopicMissing(ctx context.Context, topic string) (bool, error) {
 	answer, err := conn.Request(&pulsarpb.CommandPartitionedTopicMetadata{
 		Topic: &topic, RequestId: conn.RequestID(), MetadataAutoCreationEnabled: proto.Bool(false),
 	}, pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE)
-	if err != nil || answer.GetPartitionMetadataResponse().GetError() != pulsarpb.ServerError_TopicNotFound {
+	code := answer.GetPartitionMetadataResponse().GetError()
+	if refusal, ok := errors.AsType[*BrokerError](err); ok { // from a Pulsar proxy
+		code = refusal.code
+	} else if err != nil {
 		return false, err
 	}
+	if code != pulsarpb.ServerError_TopicNotFound {
+		return false, nil
+	}
+
 	answer, err = conn.Request(&pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: conn.RequestID()}, pulsarpb.BaseCommand_LOOKUP_RESPONSE)
 	return err == nil && answer.GetLookupTopicResponse().GetResponse() != pulsarpb.CommandLookupTopicResponse_Failed, err
 }

@@ -17,11 +17,11 @@ import (
 // slogAdapter implements the official client's logger interfaces. It passes on to the pool the details
 // that the client's errors omit. It logs everything at DEBUG, because the uplink reports the consequences itself.
 type slogAdapter struct {
-	pool       *Pool
-	sendErrors *sendErrorRouter // may be nil
-	attrs      []any            // has no spare capacity, because several goroutines append to it
-	cause      error
-	peer       *url.URL // the address that a connection has dialed, or nil
+	pool   *Pool
+	client *client // may be nil
+	attrs  []any   // has no spare capacity, because several goroutines append to it
+	cause  error
+	peer   *url.URL // the address that a connection has dialed, or nil
 }
 
 var (
@@ -49,7 +49,12 @@ func (l *slogAdapter) with(fields log.Fields) *slogAdapter {
 func (l *slogAdapter) SubLogger(fields log.Fields) log.Logger { return l.with(fields) }
 
 // WithFields implements log.Logger.
-func (l *slogAdapter) WithFields(fields log.Fields) log.Entry { return l.with(fields) }
+func (l *slogAdapter) WithFields(fields log.Fields) log.Entry {
+	if l.client != nil {
+		l.client.observeFields(fields)
+	}
+	return l.with(fields)
+}
 
 // WithField implements log.Logger.
 func (l *slogAdapter) WithField(name string, value any) log.Entry {
@@ -68,13 +73,17 @@ func (l *slogAdapter) WithError(err error) log.Entry {
 // Debug logs nothing, because the client calls it for every message.
 func (l *slogAdapter) Debug(...any) {}
 
-// Debugf logs nothing. It passes received commands to sendErrorRouter.
+// Debugf logs nothing. It passes on the answers of the cloud that the client does not report.
 func (l *slogAdapter) Debugf(format string, args ...any) {
-	if format != receivedCommand || l.sendErrors == nil {
-		return
-	}
-	if command, ok := args[0].(proto.Message); ok {
-		l.sendErrors.observe(command)
+	switch {
+	case l.client == nil:
+	case format == receivedPartitions:
+		l.client.observePartitions(args[0], args[1])
+	case format == receivedCommand:
+		if command, ok := args[0].(proto.Message); ok {
+			l.client.sendErrors.observe(command)
+			l.client.observeNotReady(command)
+		}
 	}
 }
 

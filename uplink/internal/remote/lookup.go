@@ -84,7 +84,7 @@ func (s *BrokerSet) Partitions(topic string) (int, error) {
 	r := reply.GetPartitionMetadataResponse()
 	switch {
 	case r.GetResponse() == pulsarpb.CommandPartitionedTopicMetadataResponse_Failed:
-		return 0, c.newError(r.GetError(), r.GetMessage())
+		return 0, c.pool.newError(r.GetError(), r.GetMessage())
 	case r.GetPartitions() > maxSourcePartitions:
 		return 0, &BrokerError{pulsarpb.ServerError_NotAllowedError,
 			fmt.Sprintf("the topic has %d partitions and a downlink reads at most %d; name a single partition", r.GetPartitions(), maxSourcePartitions)}
@@ -106,7 +106,7 @@ func (s *BrokerSet) Lookup(topic string) (*Conn, error) {
 		}
 		r := reply.GetLookupTopicResponse()
 		if r.GetResponse() == pulsarpb.CommandLookupTopicResponse_Failed {
-			return nil, c.newError(r.GetError(), r.GetMessage())
+			return nil, c.pool.newError(r.GetError(), r.GetMessage())
 		}
 		if c, err = s.connect(r); err != nil || r.GetResponse() == pulsarpb.CommandLookupTopicResponse_Connect {
 			return c, err
@@ -182,7 +182,7 @@ func (p *Pool) GetSchema(ctx context.Context, topic string, version []byte) (*ed
 	r := reply.GetGetSchemaResponse()
 	switch {
 	case r.ErrorCode != nil && r.GetErrorCode() != pulsarpb.ServerError_TopicNotFound:
-		return nil, c.newError(r.GetErrorCode(), r.GetErrorMessage())
+		return nil, c.pool.newError(r.GetErrorCode(), r.GetErrorMessage())
 	case r.ErrorCode != nil || r.Schema == nil:
 		return nil, nil
 	}

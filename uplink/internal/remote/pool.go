@@ -112,6 +112,7 @@ type client struct {
 	pulsar.Client
 	pool           *Pool
 	sendErrors     *sendErrorRouter
+	lookupErrors   lookupErrors
 	relay          *relay                // nil if it connects directly
 	host           int                   // index in Pool.hosts
 	timeout        time.Duration         // of its connects and requests
@@ -191,7 +192,7 @@ func (p *Pool) newClient(host int) (*client, error) {
 		ConnectionTimeout: c.timeout,
 		OperationTimeout:  c.timeout,
 		KeepAliveInterval: p.cfg.KeepAlive,
-		Logger:            &slogAdapter{pool: p, sendErrors: c.sendErrors},
+		Logger:            &slogAdapter{pool: p, client: c},
 		// The client's metrics are unused, and two clients cannot share a registry.
 		MetricsRegisterer:  prometheus.NewRegistry(),
 		MetricsCardinality: pulsar.MetricsCardinalityNone,
@@ -368,11 +369,14 @@ func (p *Pool) HintSince(t time.Time) (text string, denied bool) {
 
 // OpenFailed reports to the circuit breaker that a producer or consumer could not be created. It
 // returns the topic's new state and its maximum backoff, which is 0 if the breaker alone decides.
-// An error reply from the cloud, except for an overload, affects only this topic; any other error affects the link.
+// Most error replies from the cloud affect only this topic; any other error affects the link.
 func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, reason string, maxDelay time.Duration) {
 	reason, denied := p.Describe(err, since)
 	name, _ := ParseServerError(err.Error())
 	kind := Classify(err)
+
+	// A broker answers MetadataError while one topic moves. Other failed lookups suggest a host that cannot serve any.
+	hostNotReady := errors.As(err, new(*lookupError)) && name != "MetadataError"
 	switch {
 	case denied:
 		p.Breaker.OnFailure(now, since, true, reason)
@@ -380,7 +384,7 @@ func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, rea
 	case kind == ClassRefused || kind == ClassPoison:
 		p.Breaker.OnInconclusive()
 		return api.Refused, reason, p.cfg.RefusedBackoffMax
-	case isThrottled(err): // the breaker lets one topic at a time try again
+	case isThrottled(err) || hostNotReady: // the breaker lets one topic at a time try again
 	case name != "" || strings.Contains(err.Error(), "server error"):
 		p.Breaker.OnInconclusive()
 		return api.BackingOff, reason, p.cfg.BackoffMax
@@ -390,7 +394,7 @@ func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, rea
 	switch {
 	case isThrottled(err):
 		failure = throttled
-	case errors.As(err, new(*connectError)):
+	case hostNotReady || errors.As(err, new(*connectError)):
 		failure = notReached
 	}
 
@@ -416,7 +420,7 @@ func (p *Pool) PartitionCount(ctx context.Context, topic string) (int, error) {
 func (c *client) partitionCount(topic string) (int, error) {
 	defer c.release()
 	began := time.Now()
-	names, err := c.TopicPartitions(topic)
+	names, err := c.partitionNames(topic)
 	if err != nil { // a success leaves the timeout to the producer that follows
 		return 0, c.finishRequest(began, err)
 	}
@@ -424,6 +428,13 @@ func (c *client) partitionCount(topic string) (int, error) {
 		return 0, nil
 	}
 	return len(names), nil
+}
+
+// partitionNames is like TopicPartitions, but its error has the cloud's answer.
+func (c *client) partitionNames(topic string) ([]string, error) {
+	restore := c.lookupErrors.watch(topic)
+	names, err := c.TopicPartitions(topic)
+	return names, restore(err)
 }
 
 // Redact removes the credentials that were sent to the cloud from text.

@@ -115,6 +115,7 @@ func (c *client) openProducer(opts ProducerOptions) (_ *Producer, err error) {
 	pr := &Producer{client: c, onLost: opts.OnLost, OpenedAt: time.Now(), closed: make(chan struct{})}
 	pr.ctx, pr.cancel = context.WithCancelCause(context.Background())
 	pr.reserve(datacap.ProducerCost)
+	restore := c.lookupErrors.watch(opts.Topic)
 	pr.inner, err = c.CreateProducer(pulsar.ProducerOptions{
 		Topic:                           opts.Topic,
 		Name:                            opts.Name,
@@ -126,7 +127,7 @@ func (c *client) openProducer(opts ProducerOptions) (_ *Producer, err error) {
 		PartitionsAutoDiscoveryInterval: never,
 		BackOffPolicyFunc:               pr.reconnecting,
 	})
-	if err = c.finishRequest(pr.OpenedAt, err); err != nil {
+	if err = c.finishRequest(pr.OpenedAt, restore(err)); err != nil {
 		pr.cancel(err)
 		close(pr.closed)
 		pr.reserve(0)

@@ -62,7 +62,7 @@ func (c *Conn) awaitReceipt() error {
 	case err != nil:
 		return fmt.Errorf("no receipt: %w", err)
 	case reply.GetType() == pulsarpb.BaseCommand_SEND_ERROR:
-		return c.newError(reply.GetSendError().GetError(), reply.GetSendError().GetMessage())
+		return c.pool.newError(reply.GetSendError().GetError(), reply.GetSendError().GetMessage())
 	case reply.GetType() != pulsarpb.BaseCommand_SEND_RECEIPT:
 		return fmt.Errorf("received %v instead of a receipt", reply.GetType())
 	case PositionOf(reply.GetSendReceipt().GetMessageId()) == noEntry:

@@ -53,8 +53,23 @@ type sendErrorRouter struct {
 // receivedCommand is the format of the client's debug line whose first argument is the command.
 const receivedCommand = "Received command: %s -- payload: %v"
 
-// sendErrorField is the number of BaseCommand.send_error.
-const sendErrorField = protoreflect.FieldNumber(pulsarpb.BaseCommand_SEND_ERROR)
+// convertCommand converts a command of the client's own BaseCommand type. It returns nil unless that is of the given kind.
+func convertCommand(command proto.Message, kind pulsarpb.BaseCommand_Type) *pulsarpb.BaseCommand {
+	m := command.ProtoReflect()
+	if field := m.Descriptor().Fields().ByNumber(protoreflect.FieldNumber(kind)); field == nil || !m.Has(field) {
+		return nil
+	}
+
+	encoded, err := proto.Marshal(command)
+	if err != nil {
+		return nil
+	}
+	decoded, err := wire.Decode(encoded)
+	if err != nil {
+		return nil
+	}
+	return decoded
+}
 
 func (r *sendErrorRouter) add(pr *Producer) {
 	r.mu.Lock()
@@ -80,19 +95,11 @@ func (r *sendErrorRouter) all() []*Producer {
 // observe is called on the connection's reader goroutine, in order with the receipts, before the
 // client handles command, which has the client's own BaseCommand type.
 func (r *sendErrorRouter) observe(command proto.Message) {
-	m := command.ProtoReflect()
-	if field := m.Descriptor().Fields().ByNumber(sendErrorField); field == nil || !m.Has(field) {
+	frame := convertCommand(command, pulsarpb.BaseCommand_SEND_ERROR).GetSendError()
+	if frame == nil {
 		return
 	}
-	encoded, err := proto.Marshal(command)
-	if err != nil {
-		return // the receipt timeout ends the producer
-	}
-	decoded, err := wire.Decode(encoded)
-	if err != nil {
-		return
-	}
-	frame := decoded.GetSendError()
+
 	r.mu.Lock()
 	pr := r.producers[frame.GetProducerId()]
 	r.mu.Unlock()

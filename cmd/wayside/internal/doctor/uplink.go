@@ -160,10 +160,13 @@ func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 	if err != nil {
 		advice := "check uplink.url, uplink.tls and uplink.auth"
 		if probe.Topic != "" {
-			advice = "create the namespace in the cloud and grant this role the produce permission (consume is optional), or correct the route's to"
+			advice = "create the namespace or topic in the cloud and grant this role the produce permission (consume is optional), or correct the route's to"
 		}
 		if slices.Contains(uplink.DownlinkSources(o), probe.Topic) {
 			advice = "create the topic in the cloud and grant this role the consume permission, or correct the downlink's from"
+		}
+		if probe.Temporary {
+			advice = "try again in a minute; if the failure remains, check the cloud's brokers"
 		}
 		if time.Now().Before(host.EarliestTime()) {
 			advice = "set the clock first; certificates cannot be verified with the current time"
