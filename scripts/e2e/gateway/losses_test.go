@@ -405,7 +405,7 @@ func (s *site) checkRepeats() {
 	var all, byRoutes int
 	for _, st := range s.streams {
 		copies := map[int]int{}
-		repeats := 0
+		var repeated []arrival
 		for _, a := range arrivals[st.target] {
 			if a.Stream != st.name {
 				continue
@@ -413,8 +413,13 @@ func (s *site) checkRepeats() {
 			copies[a.N]++
 			resent := a.N == st.rolledBack && copies[a.N] == 2
 			if copies[a.N] > 1 && !resent {
-				repeats++
+				repeated = append(repeated, a)
 			}
+		}
+
+		repeats := len(repeated)
+		if repeats > 0 {
+			s.logf("%s: %d duplicates, from %+v to %+v", st.name, repeats, repeated[0], repeated[repeats-1])
 		}
 
 		all += repeats
