@@ -19,11 +19,11 @@ storage:
   path: /var/lib/wayside
   # Maximum backlog of all topics together: the bytes that at least one subscription has not acknowledged.
   quota: 1GiB
-  # Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: six times the
-  # quota, and at least 64MiB more than the quota. With less, small messages can reach this limit before the quota. The
-  # journal can exceed its share, and the files this limit, if a segment or a message is larger than a 32nd of the
-  # limit, while the journal's transfer to the main file lags, or by acknowledgements in a full store. A damaged file
-  # that recovery keeps can exceed it too, as can a backlog from before the limit was lowered.
+  # Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: six times the quota,
+  # and at least 64MiB more than the quota. With less, small messages can reach this limit before the quota. The journal
+  # can exceed its share, and the files this limit, if a segment or a message is larger than a 32nd of the limit, while
+  # the journal's transfer to the main file lags, or by acknowledgements in a full store. A damaged file that recovery
+  # keeps can exceed it too, as can a backlog from before the limit was lowered.
   file_limit: 0
   # Bytes of acknowledged messages that stay available to readers and seeks, as far as disk space allows.
   keep_acked: 32MiB
