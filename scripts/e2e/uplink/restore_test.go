@@ -262,7 +262,7 @@ func TestCloudRestoreOnAFullDiskChangesNothing(t *testing.T) {
 	g.backUp()
 
 	for _, hasStore := range []bool{false, true} {
-		disk := filepath.Join(smallDisk(t, 32), "data")
+		disk := filepath.Join(harness.SmallDisk(t, 32), "data")
 		harness.Must(t, os.RemoveAll(g.data))
 		harness.Must(t, os.Symlink(disk, g.data))
 		putFile(t, disk+"/wayside.lock", "")
