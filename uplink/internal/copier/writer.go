@@ -172,7 +172,8 @@ func (w *writer) advance(ctx context.Context, consumer *topic.Consumer, inbox *i
 		return err
 	}
 
-	awaitsSync := len(w.steps) > 0 && w.UnsyncedBytes.Load() >= maxUnsyncedBytes
+	// Only the sync of its own copies wakes the writer, so it must not wait for those of others.
+	awaitsSync := w.hasUnsynced() && w.UnsyncedBytes.Load() >= maxUnsyncedBytes
 	if awaitsSync || len(w.steps) >= maxSteps || w.needs > 0 {
 		return nil
 	}
@@ -188,6 +189,12 @@ func (w *writer) advance(ctx context.Context, consumer *topic.Consumer, inbox *i
 		return err
 	}
 	return cmp.Or(w.acknowledge(consumer), closed)
+}
+
+func (w *writer) hasUnsynced() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.synced < w.published
 }
 
 // acknowledge acknowledges the steps whose copies are synced. It returns the error of a failed copy.
