@@ -75,8 +75,6 @@ func (re *reporter) setSource(source *source) {
 	re.update(func(s *snapshot) { s.consumer, s.topic = source.consumer, source.topic() })
 }
 
-func (re *reporter) setRetryTime(until time.Time) { re.update(func(s *snapshot) { s.until = until }) }
-
 func (re *reporter) setOldest(publishTime int64) {
 	re.update(func(s *snapshot) {
 		s.oldest = publishTime
