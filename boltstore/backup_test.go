@@ -446,3 +446,21 @@ func TestIdleStoreIsBackedUpAfterABatchLargerThanTheJournal(t *testing.T) {
 	must(t, restoreTo(t.Context(), s, target))
 	wantEntries(t, mustOpenLog(t, mustOpen(t, withPath(o, target)), "a"), stored)
 }
+
+// Root restores into a directory whose owner can replace any file by a link.
+func TestRestoreDoesNotWriteThroughLinks(t *testing.T) {
+	dir := t.TempDir()
+	outside := t.TempDir()
+	for _, name := range []string{LockFileName, identity.FileName} {
+		if err := os.Symlink(filepath.Join(outside, name), filepath.Join(dir, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	restoreErr := Restore(dir, time.Unix(1e9, 0), func(BackupSink) error { return io.EOF }, RestoreHooks{})
+	identityErr := identity.InitCopy(dir, 1, 1)
+
+	if created, err := os.ReadDir(outside); err != nil || len(created) > 0 {
+		t.Errorf("files outside the directory: %v; errors: %v", created, errors.Join(err, restoreErr, identityErr))
+	}
+}

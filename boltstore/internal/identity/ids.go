@@ -40,9 +40,9 @@ type Allocator struct {
 	recorded    dirFingerprint // the fingerprint in the file
 }
 
-// Open opens or creates the ID file. Unreadable slots are treated as empty.
+// Open opens or creates the ID file. Unreadable slots are treated as empty. It refuses a symbolic link.
 func Open(dir, deviceID string, rr *vfs.ReadRetrier) (*Allocator, error) {
-	f, err := os.OpenFile(filepath.Join(dir, FileName), os.O_RDWR|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(filepath.Join(dir, FileName), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open ID file: %w", err)
 	}

@@ -19,9 +19,10 @@ import (
 const LockFileName = "wayside.lock"
 
 // LockDir locks dir exclusively, or returns ErrLocked without blocking. The lock is released when
-// the returned file is closed or the process exits.
+// the returned file is closed or the process exits. It refuses a symbolic link, through which the
+// owner of dir could make root create a file elsewhere.
 func LockDir(dir string) (*os.File, error) {
-	f, err := os.OpenFile(filepath.Join(dir, LockFileName), os.O_RDWR|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(filepath.Join(dir, LockFileName), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open lock file: %w", err)
 	}
@@ -118,9 +119,9 @@ func RemoveIfExists(path string) error {
 	return nil
 }
 
-// TruncateAndSync durably truncates a file to size bytes.
+// TruncateAndSync durably truncates a file to size bytes. It refuses a symbolic link.
 func TruncateAndSync(path string, size int64) error {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	f, err := os.OpenFile(path, os.O_RDWR|syscall.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
