@@ -270,8 +270,7 @@ func (r *restore) planData() (contents string, err error) {
 	}
 
 	entries, err := os.ReadDir(dir)
-	hasStore := slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return boltstore.IsStoreFile(e.Name()) })
-	r.adoptDataDir = hasStore || !slices.ContainsFunc(entries, isForeign)
+	r.adoptDataDir = !slices.ContainsFunc(entries, isForeign)
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
@@ -281,9 +280,10 @@ func (r *restore) planData() (contents string, err error) {
 	return describeContents(dir), nil
 }
 
-// isForeign reports whether an entry of a data directory is neither from a restore nor from a new file system.
+// isForeign reports whether an entry of a data directory is neither from Wayside nor from a new file system.
 func isForeign(e fs.DirEntry) bool {
-	return !slices.ContainsFunc([]string{"wayside.", "restore.", "lost+found"}, func(p string) bool { return strings.HasPrefix(e.Name(), p) })
+	own := []string{"wayside.", "wayside-", "journal-", "spare-", "admin.sock", "restore.", "lost+found"}
+	return !slices.ContainsFunc(own, func(p string) bool { return strings.HasPrefix(e.Name(), p) })
 }
 
 func describeContents(dir string) string {
