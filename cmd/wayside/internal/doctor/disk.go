@@ -98,7 +98,7 @@ func (d *doctor) checkSpace(dir *host.DataDir) {
 		units.HumanBytes(dir.Free), units.HumanBytes(dir.Capacity), units.HumanBytes(used), units.HumanBytes(limit))
 	switch {
 	case dir.Free+used < d.Storage.Quota:
-		d.report(Warn, "space", text, "lower storage.quota or free some space; producers block when the disk is full")
+		d.report(Warn, "space", text, "lower storage.quota or free some space; the disk will be full before the quota is reached")
 	case dir.Shortage(used) != "":
 		d.report(Warn, "space", text, dir.Shortage(used))
 	case dir.Free+used < limit:
