@@ -409,7 +409,7 @@ func backUp(t *testing.T, dir string) (target string) {
 		t.Fatal(err)
 	}
 	defer i.Close()
-	if err := boltstore.Restore(target, time.Now(), func(sink boltstore.BackupSink) error { return i.Backup(t.Context(), sink) }); err != nil {
+	if err := boltstore.Restore(target, time.Now(), func(sink boltstore.BackupSink) error { return i.Backup(t.Context(), sink) }, boltstore.RestoreHooks{}); err != nil {
 		t.Fatal(err)
 	}
 	return target
