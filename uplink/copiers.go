@@ -144,7 +144,10 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 			r := copier.Restore{End: end(plans[i].Source)}
 			if source, ok := open(plans[i].Source); ok && i < len(cs.plans) {
 				if last, err := source.Entry(ctx, r.End); err == nil { // an empty ledger has none
-					r.Run, r.Pass = last.Meta.Run, cs.plans[i].Last().Number
+					r.Run = last.Meta.Run
+					r.Pass = cs.plans[i].Last().Number
+					r.HasNormal = cs.broker.Exists(plans[i].Queue(false))
+					r.HasHigh = cs.broker.Exists(plans[i].Queue(true))
 				}
 			}
 			plans[i].Restored = r

@@ -176,8 +176,10 @@ func TestMessagesThatABackupHadNotQueuedCountAsPossibleDuplicates(t *testing.T) 
 	want(1)
 }
 
-func TestMessagesThatTheOriginalQueuedAfterABackupAreNotRepeated(t *testing.T) {
-	t.Parallel()
+// restoreUncopied restores a backup with the messages 1 and 2, which the original has queued and sent only afterwards.
+// It calls beforeBackup while the copier is stopped.
+func restoreUncopied(t *testing.T, beforeBackup func(*mqttFixture)) *mqttFixture {
+	t.Helper()
 	cloud, layout := startFakeCloud(t), &pattern.Layout{On: true, Default: mustName(t, "mqtt")}
 	var disk *diskFixture
 	start := func(dir string, restored bool) *mqttFixture {
@@ -195,6 +197,7 @@ func TestMessagesThatTheOriginalQueuedAfterABackupAreNotRepeated(t *testing.T) {
 	fx.up.copiers.stop()
 	fx.send(1, "a/1")
 	fx.send(2, "a/1")
+	beforeBackup(fx)
 	image := readFiles(t, original)
 	fx.up.copiers.start(fx.up.run, fx.up.wg, fx.up.entries)
 	fx.send(3, "a/1")
@@ -205,6 +208,30 @@ func TestMessagesThatTheOriginalQueuedAfterABackupAreNotRepeated(t *testing.T) {
 	fx = start(original, true)
 	fx.send(4, "a/1")
 	fx.settle()
+	return fx
+}
+
+func TestRepeatsFromAQueueThatTheBackupLacksAreCounted(t *testing.T) {
+	t.Parallel()
+	fx := restoreUncopied(t, func(fx *mqttFixture) {
+		queue := fx.up.copiers.all()[0].Plan.Queue(false)
+		if err := fx.up.broker.Delete(t.Context(), queue, false); err != nil {
+			t.Fatal(err)
+		}
+	})
+
+	// The backup may also lack the acknowledgement of message 0.
+	const sent = 5
+	repeats := int64(len(strings.Fields(texts(fx.cloud.frames(t, "one", 0)))) - sent)
+	if counted := fx.up.Status().incidents.repeated; repeats < 2 || counted != repeats {
+		t.Errorf("the cloud has %d duplicates, and %d are counted", repeats, counted)
+	}
+}
+
+func TestMessagesThatTheOriginalQueuedAfterABackupAreNotRepeated(t *testing.T) {
+	t.Parallel()
+	fx := restoreUncopied(t, func(*mqttFixture) {})
+
 	fx.holds("one", "0 1 2 3 4")
 	if problems := new(fx.up.Status()).Problems(); len(problems) > 0 {
 		t.Errorf("health reports %v", problems)

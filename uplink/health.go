@@ -56,7 +56,7 @@ func (s *Status) Problems() edge.Problems {
 	problems.AddIncident("uplink_messages_altered", edge.SeverityWarning, s.incidents.altered, "message",
 		"forwarded with a field changed, such as a reserved property; the property wayside.altered and wayside status say which")
 	problems.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, s.incidents.repeated, "message",
-		"resent without proof that the first send was lost; the cloud may hold duplicates, and the log says why")
+		"may reach the cloud twice, because an earlier send cannot be ruled out; the log says why")
 	problems.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, s.incidents.nameConflicts, "producer conflict",
 		"with another device that uses this edge.id; give each device its own edge.id")
 	problems.AddLoss("uplink_keys_unreadable", edge.SeverityWarning, s.incidents.unreadable, "message",

@@ -129,9 +129,9 @@ type TopicCounters struct {
 
 	// NameConflicts counts changes of the producer name because another device had used it.
 	NameConflicts int64 `json:"nameConflicts"`
-	// Repeated counts messages that may be in the cloud twice. They were resent
-	// because the cloud could not say whether they had arrived. It survives restarts.
-	Repeated int64 `json:"repeated" metric:"wayside_uplink_repeated_total" help:"Resent messages that may be in the cloud twice."`
+	// Repeated counts queued or sent messages that may reach the cloud twice, because an earlier send cannot be ruled
+	// out. It survives restarts, except for the messages that an mqtt route has counted when it queued them.
+	Repeated int64 `json:"repeated" metric:"wayside_uplink_repeated_total" help:"Queued or sent messages that may reach the cloud twice."`
 	// Refusals counts sends that the cloud answered with an error.
 	Refusals int64 `json:"sendErrors"`
 }

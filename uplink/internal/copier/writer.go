@@ -312,7 +312,7 @@ func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error 
 func (w *writer) publish(e *edge.Entry, m edge.Message) {
 	restored := w.Plan.Restored
 	isSameRun := e.Meta.Run == restored.Run && w.Plan.Passes[w.pass].Number <= restored.Pass
-	m.KeepsRun = restored.has(e) && isSameRun && !w.hasMissed()
+	m.KeepsRun = restored.has(e) && isSameRun && restored.hasQueue(w.isHigh) && !w.hasMissed()
 	mayRepeat := restored.has(e) && !m.KeepsRun
 
 	if len(m.Data) < inboxBytes { // it would keep the whole buffer of its read in memory
@@ -329,7 +329,7 @@ func (w *writer) publish(e *edge.Entry, m edge.Message) {
 
 	w.producer.PublishAsync(m, func(receipt edge.Receipt, err error) {
 		if mayRepeat && err == nil && !receipt.Duplicate && w.Repeated.Add(w.Plan.Queue(w.isHigh), messages) {
-			w.logger().Warn("an mqtt route sends messages of a restored backup; the original may have sent them too")
+			w.logger().Warn("an mqtt route has queued messages of a restored backup; the original may have sent them already")
 		}
 		state.pending.Add(-messages)
 		w.UnsyncedBytes.Add(-size)
