@@ -101,8 +101,9 @@ type linkShape struct {
 	down      bool
 }
 
-// modemQueue is the bytes that wait for the link at most.
-const modemQueue = 16 << 10
+// queueBytes returns the bytes that wait for the link at most. With less than the link carries in a round trip,
+// TCP itself could not fill it.
+func (l linkShape) queueBytes() int { return max(16<<10, int(l.kbits*1000/8*l.rtt.Seconds())) }
 
 // netPath carries IP packets between a device and the cloud, so that both kernels see the link as it is. At the far end,
 // cloud.test has the ports of Pulsar's listener "far".
@@ -170,7 +171,7 @@ func (p *netPath) carry(from, to *netNamespace) {
 			if free.Before(now) {
 				free = now
 			}
-			passes := !shape.down && (shape.maxPacket == 0 || n <= shape.maxPacket) && free.Sub(now) <= time.Duration(modemQueue-n)*perByte
+			passes := !shape.down && (shape.maxPacket == 0 || n <= shape.maxPacket) && free.Sub(now) <= time.Duration(shape.queueBytes()-n)*perByte
 			p.offered += n
 			if passes && from == p.device {
 				p.sent += n

@@ -162,6 +162,9 @@ type referenceSite struct {
 func startReferenceSite(t *testing.T, shape linkShape) *referenceSite {
 	s := &referenceSite{t: t, path: newNetPath(t, shape), dir: t.TempDir(), phase: "the start"}
 
+	// Whatever this machine prefers, the gateway has Linux's default congestion control.
+	harness.Must(t, s.path.device.do(exec.Command("ip", "route", "add", cloudAddress, "dev", "tun0", "congctl", "cubic").Run))
+
 	s.configure()
 	s.prepareCloud("fleet", "acme")
 	s.prepareCloud("device", "acme", "pump-7", filepath.Join(s.dir, "cloud.token"))
