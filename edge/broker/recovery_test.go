@@ -136,7 +136,8 @@ func TestFeaturesSurviveRecovery(t *testing.T) {
 		"shutdown": func(k *kit) { k.restart(withCompaction) },
 		"restore of a live backup": func(k *kit) {
 			target := filepath.Join(k.TempDir(), "backup")
-			k.must(boltstore.Restore(target, time.Now(), func(sink boltstore.BackupSink) error { return k.store.(*boltStore).Backup(k.Context(), sink) }))
+			source := func(sink boltstore.BackupSink) error { return k.store.(*boltStore).Backup(k.Context(), sink) }
+			k.must(boltstore.Restore(target, time.Now(), source, boltstore.RestoreHooks{}))
 			k.restartOn(func(string) string { return target })
 		},
 		"damaged bbolt meta page": func(k *kit) {

@@ -280,7 +280,7 @@ func (h *harness) backUp() (restore func()) {
 	to := h.TempDir()
 	h.check(boltstore.Restore(to, time.Now(), func(sink boltstore.BackupSink) error {
 		return h.store.Store.(*boltstore.Store).Backup(h.Context(), sink)
-	}))
+	}, boltstore.RestoreHooks{}))
 	return func() {
 		h.stop()
 		h.storeOptions.Path = to

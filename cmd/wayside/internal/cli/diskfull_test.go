@@ -166,7 +166,7 @@ func TestAcknowledgedDataDoesNotFillASmallDisk(t *testing.T) {
 
 // Both conditions would otherwise go unnoticed until the next reboot.
 func TestVolatileOrMovedDataDirIsReported(t *testing.T) {
-	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
+	edgetest.OnSmallDisk(t, 512<<20, func(t *testing.T, dir string) {
 		b := serve(t, dir)
 		defer b.stop()
 		b.waitLog("data directory is on tmpfs; its contents can be lost on reboot")

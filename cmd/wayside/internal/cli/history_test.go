@@ -52,9 +52,13 @@ func TestHistorySurvivesRestartsAndCrashes(t *testing.T) {
 	editFiles(t, dir, "wayside.history", func(b []byte) []byte { return bytes.Repeat([]byte("?"), len(b)) })
 	run(t, "", "store", "check", dir).want(t, exit.OK, anything, "")
 	run(t, "", "backup", t.TempDir()+"/b", "--data", dir).want(t, exit.OK, anything, anything)
-	if _, kinds := report(serve(t, dir)); !slices.Equal(kinds, []history.Kind{history.KindStart}) {
-		t.Errorf("after corruption, got the events %v, want only the start", kinds)
-	}
+
+	// This start has no uplink, so health warns of the backlog.
+	b = serve(t, dir)
+	b.waitFor("only the events since the corruption", func() bool {
+		_, kinds := report(b)
+		return slices.Equal(kinds, []history.Kind{history.KindHealth, history.KindStart})
+	})
 }
 
 func TestConfigEndpointMasksSecrets(t *testing.T) {

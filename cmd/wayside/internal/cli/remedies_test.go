@@ -189,6 +189,16 @@ var remedies = []struct {
 		s.addBacklog(8)
 		cmdtest.Eventually(s.t, "the route frees its space", func() bool { return !strings.Contains(s.messages("quota_nearly_full"), "Route") })
 	}},
+	{"data cap", "uplink_restricted", "raise uplink.data_cap.monthly", []string{"uplink: reload"}, func(s *remedySite) {
+		cloud := serve(s.t, s.t.TempDir())
+		capped := func(monthly string) string {
+			return "uplink: {url: '" + cloud.url + "', data_cap: {monthly: " + monthly + "}, routes: [{from: a}]}\n"
+		}
+
+		s.restart(capped("2MiB"))
+		s.produce("a", 25)
+		s.edit(capped("1GiB"))
+	}},
 	{"paused route", "uplink_paused", "route", []string{"uplink: uplink resume"}, func(s *remedySite) {
 		s.restart(s.offline("{from: a}"))
 		s.command("uplink pause a").want(s.t, exit.OK, anything, anything)
