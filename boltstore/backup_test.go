@@ -458,9 +458,35 @@ func TestRestoreDoesNotWriteThroughLinks(t *testing.T) {
 	}
 
 	restoreErr := Restore(dir, time.Unix(1e9, 0), func(BackupSink) error { return io.EOF }, RestoreHooks{})
-	identityErr := identity.InitCopy(dir, 1, 1)
+	root, err := os.OpenRoot(dir)
+	must(t, err)
+	defer root.Close()
+	identityErr := identity.InitCopy(root, 1, 1)
 
 	if created, err := os.ReadDir(outside); err != nil || len(created) > 0 {
 		t.Errorf("files outside the directory: %v; errors: %v", created, errors.Join(err, restoreErr, identityErr))
+	}
+}
+
+func TestRestoreDoesNotFollowAReplacedStagingDirectory(t *testing.T) {
+	o := testOptions(t)
+	populate(t, o)
+	i, err := fsck.Inspect(o.Path)
+	must(t, err)
+	defer i.Close()
+
+	dir := t.TempDir()
+	outside := t.TempDir()
+	must(t, os.WriteFile(filepath.Join(outside, format.FileName(99)), []byte("another store"), 0o600))
+	before := dirSnapshot(t, outside)
+
+	err = Restore(dir, time.Unix(1e9, 0), func(sink BackupSink) error {
+		staging := filepath.Join(dir, "restore.tmp")
+		must(t, os.Rename(staging, staging+".moved"))
+		must(t, os.Symlink(outside, staging))
+		return i.Backup(t.Context(), sink)
+	}, RestoreHooks{})
+	if err == nil || !maps.Equal(before, dirSnapshot(t, outside)) {
+		t.Errorf("the restore changed another directory, or did not fail: %v", err)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -73,6 +74,13 @@ type Hooks struct {
 // Restore replaces the store in dir, if there is one, with the files that source passes to its Sink. The caller holds
 // the lock of dir. The old store is not changed until all new files are synced.
 func Restore(dir string, taken time.Time, source func(Sink) error, hooks Hooks) error {
+	// The superuser may run this, and the owner of dir can replace anything in it by a link.
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+
 	staging := filepath.Join(dir, stagingDir)
 	moving := filepath.Join(dir, movingDir)
 	defer func() { _ = RemoveStaged(dir) }() // the next start tries again
@@ -86,7 +94,7 @@ func Restore(dir string, taken time.Time, source func(Sink) error, hooks Hooks) 
 		}
 	}
 
-	err := stage(dir, taken, source)
+	err = stage(root, taken, source)
 	if err == nil && hooks.Staged != nil {
 		err = hooks.Staged(staging)
 	}
@@ -100,7 +108,7 @@ func Restore(dir string, taken time.Time, source func(Sink) error, hooks Hooks) 
 	if err := errors.Join(os.MkdirAll(moving, 0o700), vfs.SyncDir(dir)); err != nil {
 		return err
 	}
-	if err := replaceFiles(dir, staging); err != nil {
+	if err := replaceFiles(root); err != nil {
 		return err
 	}
 	if hooks.Replaced != nil {
@@ -112,21 +120,26 @@ func Restore(dir string, taken time.Time, source func(Sink) error, hooks Hooks) 
 }
 
 // stage writes the new store to the staging directory in dir.
-func stage(dir string, taken time.Time, source func(Sink) error) error {
-	staging := filepath.Join(dir, stagingDir)
-	if err := errors.Join(RemoveStaged(dir), os.Mkdir(staging, 0o700)); err != nil {
+func stage(dir *os.Root, taken time.Time, source func(Sink) error) error {
+	if err := errors.Join(dir.RemoveAll(stagingDir), dir.Mkdir(stagingDir, 0o700)); err != nil {
 		return err
 	}
 	var owner syscall.Stat_t
-	if syscall.Stat(dir, &owner) == nil {
-		_ = os.Lchown(staging, int(owner.Uid), -1) // so that the broker can remove it after a kill; only root may do this
+	if syscall.Stat(dir.Name(), &owner) == nil {
+		_ = dir.Lchown(stagingDir, int(owner.Uid), -1) // so that the broker can remove it after a kill; only root may do this
 	}
 
-	err := source(func(name string, _ int64, content io.Reader) error {
+	staging, err := dir.OpenRoot(stagingDir)
+	if err != nil {
+		return err
+	}
+	defer staging.Close()
+
+	err = source(func(name string, _ int64, content io.Reader) error {
 		if !IsStoreFile(name) {
 			return fmt.Errorf("%q is not a file of a store", name)
 		}
-		return vfs.CreateFile(filepath.Join(staging, name), content)
+		return vfs.CreateFileWith(staging.OpenFile, name, content)
 	})
 	if err != nil {
 		return err
@@ -135,39 +148,39 @@ func stage(dir string, taken time.Time, source func(Sink) error) error {
 	if err := assignIdentity(staging); err != nil {
 		return err
 	}
-	return vfs.CreateFile(filepath.Join(staging, TimeFile), bytes.NewBufferString(taken.UTC().Format(time.RFC3339)))
+	return vfs.CreateFileWith(staging.OpenFile, TimeFile, bytes.NewBufferString(taken.UTC().Format(time.RFC3339)))
 }
 
-// replaceFiles deletes the store's files in dir, and moves those of from there.
-func replaceFiles(dir, from string) error {
-	old, err := os.ReadDir(dir)
+// replaceFiles deletes the store's files in dir, and moves the staged ones there.
+func replaceFiles(dir *os.Root) error {
+	old, err := fs.ReadDir(dir.FS(), ".")
 	for _, e := range old {
 		if IsStoreFile(e.Name()) && err == nil {
-			err = os.Remove(filepath.Join(dir, e.Name()))
+			err = dir.Remove(e.Name())
 		}
 	}
-	files, listErr := os.ReadDir(from)
+	files, listErr := fs.ReadDir(dir.FS(), stagingDir)
 	for _, e := range files {
-		if (IsStoreFile(e.Name()) || e.Name() == TimeFile) && err == nil { // the owner of dir can replace from by a link
-			err = os.Rename(filepath.Join(from, e.Name()), filepath.Join(dir, e.Name()))
+		if (IsStoreFile(e.Name()) || e.Name() == TimeFile) && err == nil {
+			err = dir.Rename(filepath.Join(stagingDir, e.Name()), e.Name())
 		}
 	}
-	return errors.Join(err, listErr, vfs.SyncDir(dir))
+	return errors.Join(err, listErr, vfs.SyncDir(dir.Name()))
 }
 
 // assignIdentity gives the store in dir a separate range of ledger IDs and marks it as needing new
 // incarnation IDs, so that it cannot be mistaken for the original, which may have kept running.
-func assignIdentity(dir string) error {
-	lease, main, _, err := identity.Read(dir)
+func assignIdentity(dir *os.Root) error {
+	lease, main, _, err := identity.ReadWith(dir.OpenFile, ".")
 	if err != nil {
 		return err
 	}
 	lease += identity.RandomIDGap()
-	path := filepath.Join(dir, format.FileName(main))
-	if _, err := os.Stat(path); err != nil {
+	path := format.FileName(main)
+	if _, err := dir.Stat(path); err != nil {
 		return err
 	}
-	db, err := boltfile.OpenWritable(path, 0)
+	db, err := boltfile.OpenWritableWith(dir.OpenFile, path, 0)
 	if err != nil {
 		return err
 	}
@@ -192,7 +205,12 @@ func assignIdentity(dir string) error {
 	if err = errors.Join(err, db.Close()); err != nil {
 		return err
 	}
-	if err := vfs.TruncateAndSync(path, high); err != nil {
+
+	f, err := dir.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	if err := vfs.TruncateAndClose(f, high); err != nil {
 		return err
 	}
 	return identity.InitCopy(dir, lease, main)

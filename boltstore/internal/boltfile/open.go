@@ -3,6 +3,7 @@ package boltfile
 import (
 	"errors"
 	"fmt"
+	"os"
 	"runtime/debug"
 	"syscall"
 	"time"
@@ -71,6 +72,11 @@ func ReleasePages(tx *bbolt.Tx) {
 // bbolt never has to wait for readers to remap it. If address space is short, a smaller mapping is
 // used.
 func OpenWritable(path string, mapSize int64) (*bbolt.DB, error) {
+	return OpenWritableWith(os.OpenFile, path, mapSize)
+}
+
+// OpenWritableWith is like OpenWritable, but lets open resolve the path.
+func OpenWritableWith(open vfs.OpenFunc, path string, mapSize int64) (*bbolt.DB, error) {
 	for {
 		var db *bbolt.DB
 		err := CatchFaults(func() (err error) {
@@ -80,6 +86,7 @@ func OpenWritable(path string, mapSize int64) (*bbolt.DB, error) {
 				FreelistType:    bbolt.FreelistMapType,
 				PageSize:        PageSize,
 				InitialMmapSize: int(mapSize),
+				OpenFile:        open,
 			})
 			return err
 		})

@@ -42,7 +42,11 @@ type Allocator struct {
 
 // Open opens or creates the ID file. Unreadable slots are treated as empty. It refuses a symbolic link.
 func Open(dir, deviceID string, rr *vfs.ReadRetrier) (*Allocator, error) {
-	f, err := os.OpenFile(filepath.Join(dir, FileName), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
+	return openWith(os.OpenFile, filepath.Join(dir, FileName), deviceID, rr)
+}
+
+func openWith(open vfs.OpenFunc, path, deviceID string, rr *vfs.ReadRetrier) (*Allocator, error) {
+	f, err := open(path, os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open ID file: %w", err)
 	}
@@ -142,7 +146,12 @@ func (a *Allocator) Close() error { return a.file.Close() }
 // Read reads the ID file of a directory without changing it. intact reports whether it has a valid
 // slot. The error is os.ErrNotExist if there is no such file.
 func Read(dir string) (lease int64, main uint64, intact bool, err error) {
-	f, err := os.Open(filepath.Join(dir, FileName))
+	return ReadWith(os.OpenFile, dir)
+}
+
+// ReadWith is like Read, but lets open resolve the path.
+func ReadWith(open vfs.OpenFunc, dir string) (lease int64, main uint64, intact bool, err error) {
+	f, err := open(filepath.Join(dir, FileName), os.O_RDONLY, 0)
 	if err != nil {
 		return 0, 0, false, err
 	}
@@ -153,8 +162,8 @@ func Read(dir string) (lease int64, main uint64, intact bool, err error) {
 }
 
 // InitCopy writes the ID file of a backup, so that its first start recognizes it as a copy.
-func InitCopy(dir string, lease int64, main uint64) error {
-	a, err := Open(dir, "", nil)
+func InitCopy(dir *os.Root, lease int64, main uint64) error {
+	a, err := openWith(dir.OpenFile, FileName, "", nil)
 	if err != nil {
 		return err
 	}

@@ -125,7 +125,12 @@ func TruncateAndSync(path string, size int64) error {
 	if err != nil {
 		return err
 	}
-	err = f.Truncate(size)
+	return TruncateAndClose(f, size)
+}
+
+// TruncateAndClose durably truncates f to size bytes. It closes f in any case.
+func TruncateAndClose(f *os.File, size int64) error {
+	err := f.Truncate(size)
 	if err == nil {
 		err = f.Sync()
 	}
@@ -166,9 +171,17 @@ func DiskFree(dir string) int64 {
 	return int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // the field types vary by architecture
 }
 
+// OpenFunc is os.OpenFile, or that method of an os.Root.
+type OpenFunc func(path string, flag int, perm os.FileMode) (*os.File, error)
+
 // CreateFile writes and syncs a file, which must not exist yet.
 func CreateFile(path string, content io.Reader) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	return CreateFileWith(os.OpenFile, path, content)
+}
+
+// CreateFileWith is like CreateFile, but lets open resolve the path.
+func CreateFileWith(open OpenFunc, path string, content io.Reader) error {
+	f, err := open(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
