@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/topic"
 )
 
 // HolderKind is the reason for which stored entries cannot be deleted.
@@ -60,6 +61,9 @@ func (b *Broker) Holders(blocked bool) []Holder {
 			add(HeldByTable, s.Name.Local, s.Name, s.Bytes)
 		case s.Name.IsHidden():
 			add(HeldByQueue, s.Name.Namespace, s.Name, s.BacklogBytes)
+		case t != nil && !blocked && b.isHeldBySparedInput(t):
+			name, bytes := b.largestExceptInput(t)
+			add(HeldByBacklog, name, s.Name, bytes)
 		case t != nil:
 			add(HeldByBacklog, t.Retention().SlowestSubscription(), s.Name, s.BacklogBytes)
 		default:
@@ -72,6 +76,31 @@ func (b *Broker) Holders(blocked bool) []Holder {
 	return slices.SortedFunc(maps.Values(holders), func(x, y Holder) int {
 		return cmp.Or(cmp.Compare(y.Bytes, x.Bytes), x.Largest.Compare(y.Largest))
 	})
+}
+
+// isHeldBySparedInput reports whether drop-oldest spares the largest backlog of t. Such a backlog ends with its burst.
+func (b *Broker) isHeldBySparedInput(t *topic.Topic) bool {
+	if b.opts.WhenFull != FullDropOldest {
+		return false
+	}
+	return b.isInput(t, t.Retention().SlowestSubscription()) && t.Retention().InputBytes() <= b.quota.sparedInput()
+}
+
+// isInput reports whether the MQTT listener, a rule or a copier reads a subscription.
+func (b *Broker) isInput(t *topic.Topic, subscription string) bool {
+	describe := b.opts.SystemSubscription
+	return edge.IsOwnReader(subscription) && describe != nil && describe(t.Name(), subscription).Active
+}
+
+// largestExceptInput returns the largest durable backlog of t for which isInput is false, or 0 bytes.
+func (b *Broker) largestExceptInput(t *topic.Topic) (subscription string, bytes int64) {
+	for _, name := range t.Subscriptions().Names() {
+		if stats := t.SubscriptionStats(name); stats.Durable && stats.BacklogBytes > bytes && !b.isInput(t, name) {
+			subscription = name
+			bytes = stats.BacklogBytes
+		}
+	}
+	return subscription, bytes
 }
 
 // loadLargestBacklogs loads the topics with the largest backlogs if the store is nearly full, so that

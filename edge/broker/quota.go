@@ -311,12 +311,17 @@ func (q *storeQuota) dropExcess(st *edge.StoreStats) {
 		return
 	}
 
-	input := max(minSparedInput, 2*int64(q.broker.opts.MaxMessageSize))
+	input := q.sparedInput()
 	if summaries, backlog := q.backlogs(); backlog >= st.Quota {
 		q.dropOldest(st, summaries, st.QueueBytes, st.Quota/10*9, input)
 	} else if overDisk {
 		q.dropOldest(st, summaries, 0, limit+spare(q.deadLetters.size(), st), input) // size leaves those out
 	}
+}
+
+// sparedInput returns how many bytes of input of the broker's own readers drop-oldest spares.
+func (q *storeQuota) sparedInput() int64 {
+	return max(minSparedInput, 2*int64(q.broker.opts.MaxMessageSize))
 }
 
 // dropIfStuck drops the store's overrun if topics have been held for lack of space in two maintenance

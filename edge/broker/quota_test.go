@@ -119,6 +119,9 @@ func TestDropOldestSparesALimitedInputOfRules(t *testing.T) {
 	if backlog(rule) != 100 || backlog("s") > 36 {
 		t.Fatalf("the rule has %d entries and the client %d, want 100 and at most 36", backlog(rule), backlog("s"))
 	}
+	if holders := k.broker.Holders(false); len(holders) == 0 || holders[0].Name != "s" {
+		t.Errorf("the holders are %+v, want the client first", holders)
+	}
 
 	for _, m := range messages(20, func(_ int, m *edge.Message) { m.Data = make([]byte, 1<<20) }) {
 		k.publishAll(p, m)
@@ -586,6 +589,9 @@ func TestRereadEntriesHoldNoProducer(t *testing.T) {
 		t.Fatal(err)
 	}
 	k.broker.RunMaintenance(0)
+	if store := k.broker.Stats().Store; store.BacklogBytes >= store.Quota {
+		t.Errorf("the statistics show %d bytes of a quota of %d", store.BacklogBytes, store.Quota)
+	}
 	for _, topic := range []*topic.Topic{source, unread} {
 		if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &producerEvents{}, &peer{}); err != nil {
 			t.Error(err)

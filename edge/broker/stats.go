@@ -32,7 +32,7 @@ func (b *Broker) Stats() Stats {
 	st := Stats{
 		Gauges: topic.Measure(b.topics.snapshot()), Counters: b.env.Counters(), MemoryRefusals: b.pressure.Refusals(),
 		MemoryEvictions: b.limiter.Evictions().Count,
-		Store:           b.store.Stats(), Clock: b.clock.Status(), BufferedBytes: b.env.BufferedBytes(),
+		Store:           b.StoreStats(), Clock: b.clock.Status(), BufferedBytes: b.env.BufferedBytes(),
 	}
 	st.RateIn, st.ThroughputIn, st.RateOut, st.ThroughputOut = b.env.Rates()
 	st.Topics = b.topics.count()
@@ -41,6 +41,9 @@ func (b *Broker) Stats() Stats {
 	}
 	return st
 }
+
+// StoreStats returns the store's statistics, with only the backlog that counts toward the quota. It does not block on the disk.
+func (b *Broker) StoreStats() edge.StoreStats { return b.quota.stats() }
 
 // Totals returns the counters of a topic without loading it. They are zero for a missing topic.
 func (b *Broker) Totals(name edge.TopicName) topic.Totals {

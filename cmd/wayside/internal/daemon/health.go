@@ -44,7 +44,7 @@ func (s *server) problemsWith(st *uplink.Status) edge.Problems {
 func (s *server) collectProblems(st *uplink.Status) edge.Problems {
 	problems := s.broker.Health()
 	dir := s.currentDataDir()
-	store := s.store.Stats()
+	store := s.broker.StoreStats()
 	measureBuffer(&store).addProblems(&problems, &dir)
 	addShortage(&problems, &dir, store.FileBytes)
 	s.wear.addProblems(&problems, new(s.dataDirStatus()))
