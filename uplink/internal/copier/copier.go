@@ -43,6 +43,7 @@ type queueState struct {
 	read    atomic.Pointer[point] // the last entry that was examined; nil before Run
 	waiting atomic.Bool           // a reread waits for room
 	wake    chan struct{}         // capacity one; wakes the queue's writer
+	dropped dropRun               // used only by the queue's writer
 }
 
 // point is a position of the source in the pass with an index in Plan.Passes.
@@ -291,7 +292,7 @@ func (c *Copier) Lag(high bool) (lag Lag) {
 	return lag
 }
 
-// Consumer returns the copier's consumer of the source, which has its gaps, or nil.
+// Consumer returns the copier's consumer of the source, which has its gaps, or nil. It may be closed.
 func (c *Copier) Consumer() *topic.Consumer { return c.consumer.Load() }
 
 func producerName(pass uint64) string { return edge.CopyProducerPrefix + strconv.FormatUint(pass, 10) }

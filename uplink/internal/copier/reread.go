@@ -109,3 +109,26 @@ func (w *writer) awaitRoom(ctx context.Context) error {
 	}
 	return ctx.Err()
 }
+
+// dropRun is the latest range of entries whose copies were all dropped. A writer that starts again at the cursor must not
+// count them again. Earlier drops precede a stored copy, so the queue takes them for duplicates.
+type dropRun struct {
+	first, end point // end is exclusive
+}
+
+func (r *dropRun) has(p point) bool { return !p.before(r.first) && p.before(r.end) }
+
+// drop records that the copy of an entry finds no room.
+func (w *writer) drop(ctx context.Context, e *edge.Entry) error {
+	if err := w.source.Subscriptions().RecordDrop(ctx, w.Plan.Subscription(), e, w.Plan.Queue(w.isHigh)); err != nil {
+		return err
+	}
+
+	run := &w.state(w.isHigh).dropped
+	if !w.isDropping {
+		run.first = point{w.pass, e.Position}
+	}
+	run.end = point{w.pass, e.Position.Next()}
+	w.isDropping = true
+	return nil
+}

@@ -48,12 +48,13 @@ type writer struct {
 	isHigh   bool
 	progress func()
 
-	producer  *inproc.Producer // opened for the first copy
-	published int              // the number of copies
-	steps     []step           // oldest first
-	room      room             // measured once in each step of a reread; nil before that
-	needs     int64            // the size of the copy that waits for room, or 0
-	hasWaited bool
+	producer   *inproc.Producer // opened for the first copy
+	published  int              // the number of copies
+	steps      []step           // oldest first
+	room       room             // measured once in each step of a reread; nil before that
+	needs      int64            // the size of the copy that waits for room, or 0
+	hasWaited  bool
+	isDropping bool // the last copy was dropped
 
 	mu     sync.Mutex // leaf
 	synced int        // the number of copies with a result; results arrive in order
@@ -83,6 +84,8 @@ func (w *writer) run(ctx context.Context, after edge.Position) error {
 		options.Start = new(after.Next())
 		options.Initial = edge.InitialEarliest
 		w.setHighDone(point{w.pass, after})
+	} else {
+		defer w.consumer.Store(nil) // during a wait, the closed consumer still gives access to the gaps
 	}
 
 	for {
@@ -90,7 +93,7 @@ func (w *writer) run(ctx context.Context, after edge.Position) error {
 			return err
 		}
 
-		// The wait can last for days, so it holds no consumer and no entries.
+		// The wait can last for days, so it holds no open consumer and no entries.
 		if err := w.awaitRoom(ctx); err != nil {
 			return err
 		}
@@ -119,7 +122,6 @@ func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) err
 	}()
 	if !w.isHigh {
 		w.consumer.Store(consumer)
-		defer w.consumer.Store(nil)
 	}
 
 	upTo := w.Plan.Passes[w.pass].UpTo
@@ -289,6 +291,11 @@ func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error 
 	isReread := !w.Plan.Passes[w.pass].Stored.Less(e.Position)
 	isDuplicate := m.Meta.SequenceID <= w.producer.LastSequence() // the queue discards it
 	if isReread && !isDuplicate {
+		if w.state(w.isHigh).dropped.has(point{w.pass, e.Position}) {
+			w.isDropping = true
+			return nil
+		}
+
 		if w.room == nil {
 			w.room = w.measureRoom()
 		}
@@ -299,11 +306,12 @@ func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error 
 			w.needs = size
 			return nil
 		case dropCopy:
-			return w.source.Subscriptions().RecordDrop(ctx, w.Plan.Subscription(), e, w.Plan.Queue(w.isHigh))
+			return w.drop(ctx, e)
 		}
 		w.room.take(size)
 	}
 
+	w.isDropping = false
 	w.publish(e, m)
 	return nil
 }
