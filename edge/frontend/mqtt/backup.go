@@ -100,6 +100,7 @@ func (s *Server) discardQueued() error {
 			saves++
 		}
 	}
+	s.counters.Dropped.Discarded += discarded
 	s.mu.Unlock()
 
 	for range saves {

@@ -82,6 +82,8 @@ type Server struct {
 	matches                []*subscription // its scratch space
 	counters               api.Counters
 	notStored, notRetained error // why the last such message was counted
+
+	discardErr error // why Options.QueuesDiscarded was not carried out in full; constant after New
 }
 
 // New returns a server for a broker and its store. It restores the sessions, replays what was not
@@ -163,6 +165,7 @@ func (s *Server) start() error {
 		// The request ends even after a failure, because the next start would discard newer messages too.
 		if err := errors.Join(s.discardQueued(), done()); err != nil {
 			s.opts.Logger.Error("failed to discard all queued MQTT messages of the restored backup; commands can be repeated", "err", err)
+			s.discardErr = err
 		}
 	}
 

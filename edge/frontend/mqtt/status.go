@@ -248,6 +248,12 @@ func (s *Server) Problems() (problems edge.Problems) {
 			problems.AddLoss("mqtt_not_delivered/"+kind.reason, kind.severity, *kind.count, unit, kind.text)
 		}
 	}
+	problems.AddLoss("mqtt_not_delivered/discarded", edge.SeverityWarning, drops.Discarded, unit,
+		"discarded by wayside restore --discard-queued; send those again that are still needed")
+	if s.discardErr != nil {
+		problems.AddLoss("mqtt_not_delivered/discard_failed", edge.SeverityError, 1, "", fmt.Sprintf(
+			"wayside restore --discard-queued has failed, so old commands can be repeated: %v; check the devices", s.discardErr))
+	}
 	problems.AddLoss("storage_damaged/mqtt", edge.SeverityError, s.queues.undecodable, "queue", // the store counts damaged entries
 		"lost to storage damage, with an unknown number of MQTT messages; check the storage device with wayside doctor")
 	for _, l := range s.logs {

@@ -44,6 +44,7 @@ const dropReasons = {
   unroutable: 'not valid in MQTT', queueFull: 'queue full', sessionEnded: 'session ended',
   expired: 'expired', tooLarge: 'too large', denied: 'permission lost', unacknowledged: 'never acknowledged', damaged: 'storage damage',
   tooSlow: 'too slow',
+  discarded: 'discarded by a restore',
 }
 
 const describeDrops = (dropped) => Object.entries(dropped).filter(([, n]) => n > 0).map(([reason, n]) => `${number(n)} ${dropReasons[reason] ?? reason}`).join(', ')

@@ -54,6 +54,7 @@ type Drops struct {
 	Unacknowledged int64 `json:"unacknowledged" as:"unacknowledged"` // sent, but never acknowledged while later ones were
 	TooSlow        int64 `json:"tooSlow" as:"too_slow"`              // excluded from storage, and the subscriber's buffer was full
 	Damaged        int64 `json:"damaged" as:"damaged"`               // unreadable on disk
+	Discarded      int64 `json:"discarded" as:"discarded"`           // queued in a backup that was restored with --discard-queued
 }
 
 // Session describes the session of one client ID.
