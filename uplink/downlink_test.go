@@ -452,3 +452,44 @@ func FuzzDownlinkFrames(f *testing.F) {
 		fx.eventually("the release of all memory", fx.memoryReleased)
 	})
 }
+
+func TestDownlinkMovesToAClusterThatSendsReadersNothing(t *testing.T) {
+	former := startFakeSource(t)
+	former.publish(plainEntry("a"))
+	var options Options
+	fx := newDownlinkFixture(t, former.url(), "persistent://public/default/commands", func(o *Options) {
+		o.Downlinks[0].Subscription = "former"
+		options = *o
+	})
+	fx.downlinkStatus(received(1))
+
+	next := startFakeSource(t)
+	next.publish(plainEntry("b"))
+	readers := map[*wiretest.Peer]bool{}
+	next.locked(func() {
+		next.intercept = func(p *wiretest.Peer, cmd *pulsarpb.BaseCommand) bool {
+			if subscribe := cmd.GetSubscribe(); subscribe != nil {
+				readers[p] = !subscribe.GetDurable()
+			}
+			if request := cmd.GetGetLastMessageId(); request != nil && readers[p] {
+				last := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(8), EntryId: proto.Uint64(0)}
+				return p.Send(&pulsarpb.CommandGetLastMessageIdResponse{RequestId: request.RequestId, LastMessageId: last}) == nil
+			}
+			return readers[p] && cmd.GetFlow() != nil
+		}
+	})
+
+	options.URL = next.url()
+	options.Downlinks = slices.Clone(options.Downlinks)
+	options.Downlinks[0].Subscription = "next"
+	options.KeepAlive = 250 * time.Millisecond
+	options.OperationTimeout = 500 * time.Millisecond
+	fx.restart(options)
+	fx.downlinkStatus(received(1))
+
+	for _, cmd := range next.seen(pulsarpb.BaseCommand_SUBSCRIBE) {
+		if cmd.GetSubscribe().GetSubscription() == "former" {
+			t.Error("the former subscription was created in the other cluster")
+		}
+	}
+}

@@ -45,7 +45,7 @@ func (u *Uplink) WritesTo(name edge.TopicName) bool {
 	return u != nil && slices.ContainsFunc(u.downlinks.workers(), func(w *runningDownlink) bool { return w.rule.Target == name })
 }
 
-// incidents returns the sums of DeadLetters and WithoutSchema since the start, including those of removed downlinks.
+// incidents returns the sums of the counters for health since the start, including those of removed downlinks.
 func (s *downlinkSet) incidents() api.DownlinkStatus {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -60,6 +60,7 @@ func (w *runningDownlink) addIncidents(sum *api.DownlinkStatus) {
 	status := w.Status()
 	sum.DeadLetters += status.DeadLetters
 	sum.WithoutSchema += status.WithoutSchema
+	sum.IncompleteReplays += status.IncompleteReplays
 }
 
 // SetDownlinks replaces Options.Downlinks while running. If any is invalid, it returns all errors and changes nothing.

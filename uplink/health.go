@@ -67,6 +67,8 @@ func (s *Status) Problems() edge.Problems {
 		"dead-lettered instead of stored; see wayside uplink dlq list")
 	problems.AddIncident("downlink_schema_missing", edge.SeverityWarning, down.WithoutSchema, "cloud message",
 		"stored without a schema version, because the cloud does not have the one that the producer named")
+	problems.AddLoss("mqtt_not_stored/restore", edge.SeverityWarning, down.IncompleteReplays, "cloud topic",
+		"not read again in full after the restore, so retained commands can be stale; send the current ones again")
 	return problems
 }
 

@@ -158,6 +158,8 @@ type DownlinkStatus struct {
 	WithoutSchema int64 `json:"withoutSchema" metric:"wayside_downlink_without_schema_total" help:"Messages stored without their schema version."`
 	Reconnects    int64 `json:"reconnects"`
 	LastReceived  Time  `json:"lastReceived,omitzero"`
+	// IncompleteReplays counts the cloud topics or partitions whose retained commands can be stale after a restore.
+	IncompleteReplays int64 `json:"incompleteReplays,omitempty" metric:"wayside_downlink_incomplete_replays_total" help:"Incomplete rereads after a restore."`
 }
 
 // RouteStatus describes one configured route.

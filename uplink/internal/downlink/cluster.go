@@ -42,7 +42,7 @@ func (w *Worker) takeSample(s *subscription, f *frame) {
 	}
 }
 
-// identifyCluster sets s.cluster. It removes the positions from last if they are those of another cluster.
+// identifyCluster sets s.cluster. It removes the subscription and the positions of another cluster from last.
 func (s *subscription) identifyCluster(d *route.DownlinkRule, last *route.Opened) (err error) {
 	known := last.Cluster
 	isSame := known.URL == s.cfg.URL
@@ -59,6 +59,12 @@ func (s *subscription) identifyCluster(d *route.DownlinkRule, last *route.Opened
 		return nil
 	}
 
+	if last.Subscription != "" && last.Subscription != d.Subscription {
+		s.cfg.Logger.Warn("uplink.url may name another cluster, so a downlink leaves the messages of its former subscription",
+			"from", d.Source.String(), "former", last.Subscription)
+	}
+
+	last.Subscription = "" // looking at its backlog would create it
 	last.Positions = nil
 	if s.cluster.Name == known.Name { // the former cluster once had this URL
 		s.cluster.Name += " after " + known.URL
@@ -79,12 +85,12 @@ func (s *subscription) hasSample(d *route.DownlinkRule, samples map[int]route.Sa
 
 		sample := samples[partition]
 		tail := remote.Tail{Topic: topic.String(), From: sample.At, Subscription: d.Subscription, Permits: 1}
-		err := s.cfg.Pool.ReadTail(s.cfg.Context, s.cfg.Entries, tail, func(at edge.Position, entry []byte) bool {
+		err := s.cfg.readTail(tail, func(at edge.Position, entry []byte) bool {
 			found = sampleOf(at, entry) == sample
 			return at.Less(sample.At)
 		})
-		if isRefusal(err) {
-			s.cfg.Logger.Warn("the cloud refuses a reader, so a downlink takes the new uplink.url for another cluster; "+
+		if isUnreadable(err) {
+			s.cfg.Logger.Warn("the cloud does not serve a reader, so a downlink takes the new uplink.url for another cluster; "+
 				"unacknowledged messages may be stored twice", "from", topic.String(), "err", err)
 			break
 		}

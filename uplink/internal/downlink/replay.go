@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strconv"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
@@ -24,7 +26,8 @@ type replay struct {
 	resume edge.Position // consumer.done without the replay
 }
 
-const stale = "retained commands of the restored backup can be stale; send the current ones again"
+// idleAttempts is how often a reader may fall idle before a downlink goes on without it.
+const idleAttempts = 3
 
 var errDataCap = errors.New("the data cap is reached")
 
@@ -35,7 +38,7 @@ func (w *Worker) planReplays(s *subscription) {
 		return
 	}
 	if len(last.Positions) > 0 && s.cluster.Name != last.Cluster.Name {
-		w.cfg.Logger.Warn(stale, "from", w.rule.Source.String(), "reason", "uplink.url may name another cluster")
+		w.reportStale(w.cfg.Logger.With("from", w.rule.Source.String()), "uplink.url may name another cluster")
 		return
 	}
 	if len(last.Positions) == 0 && w.rule.Start != route.StartEarliest { // it is unknown where the downlink began
@@ -83,30 +86,50 @@ func (w *Worker) runReplay(s *subscription, c *consumer) error {
 
 	visit := func(at edge.Position, entry []byte) bool {
 		complete = complete || at.Ledger == from.Ledger
-		if from.Less(at) && !c.replay.upTo.Less(at) {
+		if c.received.Less(at) && !c.replay.upTo.Less(at) {
 			localErr = w.replayEntry(s, c, at, entry)
 		}
 		return localErr == nil && at.Less(c.replay.upTo)
 	}
 	tail := remote.Tail{Topic: c.topic.String(), From: from, Subscription: w.rule.Subscription}
-	readErr := w.cfg.Pool.ReadTail(w.cfg.Context, w.cfg.Entries, tail, visit)
+	readErr := w.cfg.readTail(tail, visit)
 	if err := cmp.Or(localErr, w.awaitRoom(s, maxInFlightBytes)); err != nil {
 		return err
 	}
 
 	log := w.cfg.Logger.With("from", c.topic.String(), "stored", w.Status().Received-storedBefore)
 	switch {
-	case isRefusal(readErr): // waiting would stop new commands too
-		log.Warn(stale, "reason", "the cloud refuses a reader", "err", readErr)
+	case isUnreadable(readErr):
+		w.reportStale(log.With("err", readErr), "the cloud does not serve a reader")
 	case readErr != nil:
 		return fromCloud(fmt.Errorf("read the retained commands again: %w", readErr))
 	case !complete:
-		log.Warn(stale, "reason", "the cloud no longer has the position of the backup")
+		w.reportStale(log, "the cloud no longer has the position of the backup")
 	default:
 		log.Info("downlink has fetched the retained commands that are newer than the restored backup")
 	}
 	return nil
 }
+
+// reportStale counts and logs a replay that may have missed entries.
+func (w *Worker) reportStale(log *slog.Logger, reason string) {
+	w.count(func(s *api.DownlinkStatus) { s.IncompleteReplays++ })
+	log.Warn("retained commands of the restored backup can be stale; send the current ones again", "reason", reason)
+}
+
+// readTail is remote.Pool.ReadTail, but starts over if the reader falls idle. visit can thus see an entry again.
+func (c *Config) readTail(tail remote.Tail, visit func(at edge.Position, entry []byte) bool) (err error) {
+	for range idleAttempts {
+		err = c.Pool.ReadTail(c.Context, c.Entries, tail, visit)
+		if !errors.Is(err, remote.ErrReaderIdle) {
+			break
+		}
+	}
+	return err
+}
+
+// isUnreadable reports whether an error of readTail may last, so that waiting for its end would stop new commands too.
+func isUnreadable(err error) bool { return isRefusal(err) || errors.Is(err, remote.ErrReaderIdle) }
 
 // replayEntry publishes the retained messages of an entry. It does not keep data.
 func (w *Worker) replayEntry(s *subscription, c *consumer, at edge.Position, data []byte) error {

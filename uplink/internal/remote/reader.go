@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -107,9 +109,14 @@ type Tail struct {
 	Permits uint32
 }
 
+// ErrReaderIdle means that the cloud keeps the connection alive, but does not send the next entry. Its storage may have
+// stalled, or the remaining entries are never delivered, such as those of an aborted transaction.
+var ErrReaderIdle = errors.New("the cloud sends a reader no more entries")
+
 // ReadTail passes the entries of a cloud topic to visit, from tail.From
 // to the entry that was last when the call began, or until visit returns false. entry
 // is valid only during the call. It uses a non-durable subscription on a separate connection.
+// It returns ErrReaderIdle if no entry begins within two keepalive intervals and the timeout of a request.
 func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, tail Tail, visit func(at edge.Position, entry []byte) bool) error {
 	brokers, err := p.OpenBrokerSet(ctx)
 	if err != nil {
@@ -132,7 +139,7 @@ func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, tail Tail, vi
 			}
 			used = 0
 		}
-		cmd, err := conn.Next()
+		cmd, err := p.awaitEntry(conn)
 		if err != nil {
 			return err
 		}
@@ -151,6 +158,16 @@ func (p *Pool) ReadTail(ctx context.Context, entries *EntryReader, tail Tail, vi
 		}
 	}
 	return nil
+}
+
+// awaitEntry is conn.Next with a timeout. That does not cover the entry's body, which can take long on a slow link.
+func (p *Pool) awaitEntry(conn *Conn) (*pulsarpb.BaseCommand, error) {
+	idle := time.AfterFunc(2*p.cfg.KeepAlive+p.timeout(), conn.cancel) // a dead link fails sooner
+	cmd, err := conn.Next()
+	if !idle.Stop() {
+		return nil, ErrReaderIdle
+	}
+	return cmd, err
 }
 
 // openReader subscribes as consumer 0 and returns the position of the last entry that it will
