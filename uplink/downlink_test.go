@@ -459,6 +459,7 @@ func TestDownlinkMovesToAClusterThatSendsReadersNothing(t *testing.T) {
 	var options Options
 	fx := newDownlinkFixture(t, former.url(), "persistent://public/default/commands", func(o *Options) {
 		o.Downlinks[0].Subscription = "former"
+		o.Store = nil // the fixture then saves the positions
 		options = *o
 	})
 	fx.downlinkStatus(received(1))
