@@ -117,7 +117,8 @@ func routesMoveCommand(env *command.Env) *cobra.Command {
 
 		err := env.Confirm(ctx, *yes, "move that backlog of route "+kept.Name,
 			"This sends "+describeKept(&kept)+" to the cloud topic of route "+request.To+", whatever that route selects.",
-			"Messages that it has also taken from the store arrive twice.")
+			"Messages that it has also taken from the store arrive twice.",
+			"The backlogs of former mqtt routes with the same target move too, whatever their priority, so the total can be higher.")
 		if err != nil {
 			return nil, nil, err
 		}
