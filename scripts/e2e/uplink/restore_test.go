@@ -81,6 +81,13 @@ func (g *backedUpGateway) connect(id string) (c paho.Client, receive func(last s
 	}
 }
 
+func (g *backedUpGateway) awaitStored(n int) {
+	harness.Eventually(g.t, "the downlink to store the commands", func() bool {
+		d := g.UplinkStatus().Downlinks
+		return len(d) == 1 && d[0].State == api.Connected && d[0].Received >= int64(n)
+	})
+}
+
 // addAbsentRelay leaves a persistent session for the commands.
 func (g *backedUpGateway) addAbsentRelay() {
 	relay, _ := g.connect("relay")
@@ -293,17 +300,11 @@ func TestCloudRestoreFetchesOnlyRetainedCommandsAgain(t *testing.T) {
 	}
 
 	g := newBackedUpGateway(t, t.TempDir(), fmt.Sprintf(`uplink: {url: %q, downlinks: [{from: %s, mqtt: "cmnd/#"}]}`, cloud.URL, topic))
-	awaitStored := func(n int) {
-		harness.Eventually(t, "the downlink to store the commands", func() bool {
-			d := g.UplinkStatus().Downlinks
-			return len(d) == 1 && d[0].State == api.Connected && d[0].Received >= int64(n)
-		})
-	}
-	awaitStored(0)
+	g.awaitStored(0)
 	g.addAbsentRelay()
 	harness.NewConsumer(t, g.Client(), "mqtt", "panel").Close()
 	send(single, "on", true)
-	awaitStored(1)
+	g.awaitStored(1)
 	g.backUp()
 
 	const levels = 1000
@@ -313,10 +314,10 @@ func TestCloudRestoreFetchesOnlyRetainedCommandsAgain(t *testing.T) {
 		send(batched, want[i+1], true)
 		send(batched, "toggle", false)
 	}
-	awaitStored(1 + 2*levels)
+	g.awaitStored(1 + 2*levels)
 	send(single, "off", true)
 	send(single, "toggle", false)
-	awaitStored(3 + 2*levels)
+	g.awaitStored(3 + 2*levels)
 	g.Stop()
 	send(single, "new", false)
 
@@ -327,7 +328,7 @@ func TestCloudRestoreFetchesOnlyRetainedCommandsAgain(t *testing.T) {
 	// One kill precedes the first connection, and one follows the first commands. The delay slows those down.
 	harness.StartBroker(t, g.data, "-c", g.config, "--set", "uplink.url=").Kill()
 	g.Broker = harness.StartBroker(t, g.data, "-c", g.config, "--set", "storage.commit_delay=200ms")
-	awaitStored(1)
+	g.awaitStored(1)
 	g.Kill()
 	g.start()
 
@@ -374,4 +375,33 @@ func TestCloudRestoreWarnsOfQueuedCommandsAndCanDiscardThem(t *testing.T) {
 	g.Kill()
 	g.start()
 	relayGets("new")
+}
+
+func TestCloudRestoreUnderAnotherURLFetchesTheFirstRetainedCommand(t *testing.T) {
+	cloud := harness.FindPulsar(t)
+	topic := "public/default/commands-" + rand.Text()
+	producer := harness.NewProducer(t, harness.NewClient(t, cloud.URL), pulsar.ProducerOptions{Topic: topic})
+	send := func(payload string, retain bool) {
+		properties := map[string]string{"mqtt.retain": fmt.Sprint(retain)}
+		_, err := producer.Send(t.Context(), &pulsar.ProducerMessage{Key: "cmnd/relay", Payload: []byte(payload), Properties: properties})
+		harness.Must(t, err)
+	}
+
+	g := newBackedUpGateway(t, t.TempDir(), fmt.Sprintf(`uplink: {url: %q, downlinks: [{from: %s, mqtt: "cmnd/#"}]}`, cloud.URL, topic))
+	g.awaitStored(0)
+	g.addAbsentRelay()
+	g.backUp()
+
+	send("off", true)
+	send("toggle", false)
+	g.awaitStored(2)
+	g.Stop()
+	send("new", false)
+
+	g.restore("--force").Want(t, harness.ExitOK, harness.Any, "")
+	g.Broker = harness.StartBroker(t, g.data, "-c", g.config, "--set", "uplink.url="+cloud.URL+"/")
+	_, receive := g.connect("relay")
+	if got := receive("new"); !slices.Equal(got, []string{"off", "new"}) {
+		t.Errorf("the relay has received %q", got)
+	}
 }

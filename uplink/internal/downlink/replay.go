@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strconv"
 
 	"wayside/edge"
@@ -37,7 +38,7 @@ func (w *Worker) planReplays(s *subscription) {
 	if !edge.Restored(w.incarnation) || w.incarnation == last.Incarnation {
 		return
 	}
-	if len(last.Positions) > 0 && s.cluster.Name != last.Cluster.Name {
+	if len(last.Positions) > 0 && !s.mayReplayFrom(last) {
 		w.reportStale(w.cfg.Logger.With("from", w.rule.Source.String()), "uplink.url may name another cluster")
 		return
 	}
@@ -57,6 +58,20 @@ func (w *Worker) planReplays(s *subscription) {
 			c.received = saved
 		}
 	}
+}
+
+// mayReplayFrom reports whether saved positions can be those of the subscription's cluster. Without a sample, only a
+// position after the end rules that out. If it is another cluster after all, the replay fetches its retained commands.
+func (s *subscription) mayReplayFrom(last route.Opened) bool {
+	if s.cluster.Name == last.Cluster.Name {
+		return true
+	}
+
+	endsEarlier := func(c *consumer) bool {
+		saved, known := last.Positions[c.topic.String()]
+		return known && c.end.Less(saved)
+	}
+	return len(last.Cluster.Samples) == 0 && !slices.ContainsFunc(s.consumers, endsEarlier)
 }
 
 // runReplays returns once all replays are durable. It must precede the first permit: after a newer entry, the local
