@@ -110,6 +110,28 @@ func TestRouteThatTakesOverAFormerTargetRepeatsNothing(t *testing.T) {
 	fx.holds("one", "0 1")
 }
 
+func TestBacklogThatSeveralWrongTargetsLeaveIsReportedAndCanBeMoved(t *testing.T) {
+	fx := newMQTTFixture(t, Route{Name: "wide", MQTT: "#", To: "typo"})
+	fx.setPaused("", true)
+	fx.send(0, "a/1")
+	fx.reload(Route{Name: "wide", MQTT: "#", To: "other"})
+	fx.up.copiers.catchUp(t.Context())
+	fx.reload(Route{MQTT: "a/#", To: "typo"})
+	fx.reload(Route{MQTT: "a/#", To: "out"})
+	fx.setPaused("", false)
+	fx.settle()
+	if got := fx.up.Status().OrphanedRoutes; len(got) != 1 || got[0].Messages != 1 {
+		t.Errorf("orphaned routes = %+v, want one with the message", got)
+	}
+
+	if _, err := fx.up.MoveBacklog("wide", "a/#"); err != nil {
+		t.Fatal(err)
+	}
+	fx.send(1, "a/1")
+	fx.settle()
+	fx.holds("out", "0 1")
+}
+
 func TestRoutesContinueAfterTheLossOfTheirPlans(t *testing.T) {
 	for name, value := range map[string][]byte{"lost": nil, "undecodable": []byte("[{"), "without passes": []byte("[{}]")} {
 		t.Run(name, func(t *testing.T) {
