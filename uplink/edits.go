@@ -14,6 +14,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/units"
+	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/route"
@@ -230,7 +231,7 @@ func describeChange(c *binding.Change, filters edge.QueueFilters) string {
 	if c.Topics > 1 {
 		topics += " and " + units.Count(c.Topics-1, "other topic")
 	}
-	backlog := "backlog of " + units.Count(c.Messages, "message")
+	backlog := "backlog of " + api.DescribeBacklog(c.Messages, c.Unread)
 	switch c.Kind {
 	case binding.Created:
 		return fmt.Sprintf("route %s starts on %s with the messages that are still stored", c.Route, topics)

@@ -91,7 +91,9 @@ func (u *Uplink) MoveBacklog(from, to string) (moved api.MovedBacklog, err error
 		moved.Target = target.String()
 
 		for _, queue := range []edge.TopicName{p.Queue(false), p.Queue(true)} {
-			messages := queuedMessages(u.run, u.broker, queue)
+			unread, _ := binding.Unread(u.broker, &t, queue)
+			messages := unread + queuedMessages(u.run, u.broker, queue)
+			moved.Unread += unread
 			moved.Messages += messages
 			if t.Drains(p) || p.MayRepeat(plans, target) {
 				repeats[queue] = messages

@@ -31,7 +31,8 @@ type Routes struct {
 type MovedBacklog struct {
 	Target   string `json:"target"` // the cloud topic
 	Messages int64  `json:"messages"`
-	Repeated int64  `json:"repeated"` // an upper bound of the messages that Target also gets from its own routes
+	Repeated int64  `json:"repeated"`         // an upper bound of the messages that Target also gets from its own routes
+	Unread   int64  `json:"unread,omitempty"` // the part of Messages that is not yet compared with the filter
 }
 
 // Unrouted lists the persistent topics that no route forwards. It excludes dead letter topics and

@@ -189,6 +189,7 @@ type OrphanedRoute struct {
 	Topics     int    `json:"topics"`
 	Messages   int64  `json:"messages"`
 	Bytes      int64  `json:"bytes"`
+	Unread     int64  `json:"unread,omitempty"` // the part of Messages that is not yet compared with the filter
 }
 
 // DataCapStatus describes the use of a metered link. Traffic is counted on the wire, in both

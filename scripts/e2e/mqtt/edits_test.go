@@ -169,6 +169,43 @@ func TestBuiltRereadThatCannotWaitDropsOnlyItsOwnMessages(t *testing.T) {
 	want(t, "a log line with the filters", harness.FindLine(s.wayside.Log(), "dropped", "queue of home/#, camera/#") != "", true)
 }
 
+func TestBuiltBacklogOfARemovedRouteIncludesAWaitingReread(t *testing.T) {
+	t.Parallel()
+	const quota = "\nstorage: {quota: 16MiB, file_limit: 512MiB, when_full: hold}"
+	for _, args := range [][]string{{"delete", "home/#"}, {"move", "home/#", "shed/#"}} {
+		t.Run(args[0], func(t *testing.T) {
+			t.Parallel()
+			s := startSite(t, homeRoute+quota)
+			s.run("uplink", "pause")
+			s.publishFrames("camera/a", 0, 150)
+			s.edit(routesToOut("home/#", "camera/#") + quota)
+			harness.Eventually(t, "the reread to wait", func() bool { return strings.Contains(s.wayside.Log(), "do not fit the quota") })
+
+			reload := s.edit(`routes: [{mqtt: "shed/#", to: other}]` + quota)
+			health := s.problem("uplink_route_removed").Message
+			result := s.run(append([]string{"uplink", "routes"}, append(args, "--yes")...)...)
+			for _, report := range []string{reload, health, result} {
+				var bound int // a message that is being copied counts twice
+				_, rest, _ := strings.Cut(report, "up to ")
+				if _, err := fmt.Sscan(rest, &bound); err != nil || bound < 150 {
+					t.Errorf("want a bound of at least 150 messages in %q", report)
+				}
+			}
+		})
+	}
+}
+
+func TestBuiltWarningAboutAMovedBacklogSurvivesAKill(t *testing.T) {
+	t.Parallel()
+	s := startWithBacklog(t, `routes: [{mqtt: "home/#", to: typo}]`)
+	s.edit(routesToOut("home/a") + keepNothing)
+	s.run("uplink", "routes", "move", "home/#", "home/a", "--yes")
+
+	s.stop(syscall.SIGKILL)
+	s.start()
+	want(t, "the health of the duplicates", s.problem("uplink_possible_duplicates").Severity, "warning")
+}
+
 // startWithBacklog returns a site whose routes have a backlog of frames on home/a. Only a route with from keeps all
 // of them in the MQTT topic.
 func startWithBacklog(t *testing.T, routes string) *site {

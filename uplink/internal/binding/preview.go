@@ -31,6 +31,7 @@ type Change struct {
 	Route, Former string
 	Topics        int
 	Messages      int64 // their backlog, if it was counted
+	Unread        int64 // the part of Messages that a filter may not select
 
 	// The first of the topics, and its old and new cloud topic.
 	Topic    edge.TopicName
@@ -69,8 +70,10 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 				return
 			}
 			if t, err := b.Open(ctx, name, false); err == nil {
+				unread, _ := Unread(b, routes, name)
 				messages, _ := backlog(ctx, t, c)
-				change.Messages += messages
+				change.Messages += messages + unread
+				change.Unread += unread
 			}
 		}
 		m := match(routes, name, states, nil)

@@ -247,6 +247,17 @@ func backlog(ctx context.Context, t *topic.Topic, c *cursor) (messages, bytes in
 	return t.Subscriptions().BacklogMessages(ctx, c.subscription()), t.SubscriptionStats(c.subscription()).BacklogBytes
 }
 
+// Unread returns the part of a queue's backlog that still waits in its source; see copier.Plan.Unread. It returns
+// zeros for other topics, and if the source is not loaded. It does not block.
+func Unread(b *broker.Broker, routes *route.Table, queue edge.TopicName) (messages, bytes int64) {
+	for _, p := range routes.Copiers {
+		if source := b.Loaded(p.Source); source != nil && p.Queue(false) == queue {
+			return p.Unread(source)
+		}
+	}
+	return 0, 0
+}
+
 // suspendedCursors returns the suspended cursors of t that may have a backlog, or the cursors of a queue.
 func suspendedCursors(ctx context.Context, t *topic.Topic) (all []Binding) {
 	for _, c := range decodeCursors(t.Name(), t.Subscriptions().SystemCursors(route.SubscriptionPrefix)) {
@@ -322,17 +333,19 @@ func (s *Set) Orphaned(ctx context.Context) (all []api.OrphanedRoute) {
 	s.mu.Unlock()
 	byName := map[string]api.OrphanedRoute{}
 	for name, bindings := range kept {
+		unread, unreadBytes := Unread(s.Broker, s.Routes(), name) // first, because these messages move into the queue
 		if t := s.Broker.Loaded(name); t != nil {
 			bindings = s.recount(ctx, t, bindings)
 		} else if !s.Broker.Exists(name) {
 			continue
 		}
+
 		for _, b := range bindings {
-			if r := byName[b.Route]; b.messages > 0 {
+			if r := byName[b.Route]; b.Rule == nil && b.messages+unread > 0 {
 				byName[b.Route] = api.OrphanedRoute{
 					Name: b.Route, Configured: s.Routes().Lookup(b.Route) != nil,
-					Topics: r.Topics + 1, Messages: r.Messages + b.messages, Bytes: r.Bytes + b.bytes,
-					Queued: r.Queued || name.IsRouteQueue(),
+					Topics: r.Topics + 1, Messages: r.Messages + b.messages + unread, Bytes: r.Bytes + b.bytes + unreadBytes,
+					Unread: r.Unread + unread, Queued: r.Queued || name.IsRouteQueue(),
 				}
 			}
 		}
@@ -477,11 +490,18 @@ func (s *Set) visitOrphans(ctx context.Context, name edge.TopicName, sum *api.Or
 		if err != nil {
 			return err
 		}
+
+		_, _ = s.Broker.Open(ctx, name.Source(), false) // a damaged source must not prevent the deletion of its queue
+		unread, unreadBytes := Unread(s.Broker, s.Routes(), name)
 		messages, bytes := backlog(ctx, t, c)
 		if err := do(t, c); err != nil {
 			return err
 		}
-		sum.Topics, sum.Messages, sum.Bytes = sum.Topics+1, sum.Messages+messages, sum.Bytes+bytes
+
+		sum.Topics++
+		sum.Messages += messages + unread
+		sum.Bytes += bytes + unreadBytes
+		sum.Unread += unread
 	}
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"strconv"
 
 	"wayside/edge"
+	"wayside/edge/topic"
 	"wayside/wire"
 )
 
@@ -67,4 +68,38 @@ func (p *Plan) CountUncopied(store edge.StoreView) (n int64, err error) {
 		}
 	}
 	return n, nil
+}
+
+// Unread returns what the ended passes have yet to read for the normal queue, if one of them is in a reread. Their
+// filters may select only some of it. Other copies never wait for room. It needs no running copier, and does not block.
+func (p *Plan) Unread(source *topic.Topic) (messages, bytes int64) {
+	if !source.Subscriptions().Has(p.Subscription()) {
+		return 0, 0
+	}
+
+	current := p.CurrentPass(source)
+	ledgers := source.Ledgers()
+	from := edge.Latest
+	upTo := edge.Earliest
+	isRereading := false
+	for i, pass := range p.Passes {
+		if pass.Number == 0 || pass.Number < current || pass.UpTo == edge.Latest || !pass.Filters.Has(false) {
+			continue
+		}
+
+		start := p.start(i, false)
+		if pass.Number == current {
+			start = edge.Max(start, p.Acked(source))
+		}
+		if start.Less(pass.Stored) && ledgers.BytesBetween(start, pass.Stored) > 0 {
+			isRereading = true
+		}
+		from = edge.Min(from, start)
+		upTo = pass.UpTo
+	}
+
+	if !isRereading {
+		return 0, 0
+	}
+	return ledgers.MessagesUpTo(upTo) - ledgers.MessagesUpTo(from), ledgers.BytesBetween(from, upTo)
 }

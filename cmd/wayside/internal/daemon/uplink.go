@@ -124,6 +124,6 @@ func DescribeOrphanedRoute(r api.OrphanedRoute) string {
 	}
 
 	return fmt.Sprintf("route %s %s %s (%s) in %s%s; to send that backlog, %s; or discard it with %s",
-		r.Name, state, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"), where,
+		r.Name, state, api.DescribeBacklog(r.Messages, r.Unread), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"), where,
 		send, edge.CommandLine("wayside uplink routes delete", r.Name))
 }

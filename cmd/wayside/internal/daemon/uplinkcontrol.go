@@ -104,7 +104,13 @@ func (c controlService) deleteRoute(ctx context.Context, req *api.Request) (any,
 }
 
 func (c controlService) moveRoute(_ context.Context, req *api.Request) (any, error) {
-	return c.withUplink(func(u *uplink.Uplink) (any, error) { return u.MoveBacklog(req.Route, req.To) })
+	return c.withUplink(func(u *uplink.Uplink) (any, error) {
+		moved, err := u.MoveBacklog(req.Route, req.To)
+		if moved.Repeated > 0 {
+			c.server.health.Problems() // stores the warning, so that a crash does not remove it
+		}
+		return moved, err
+	})
 }
 
 func (c controlService) pause(ctx context.Context, req *api.Request) (any, error) {

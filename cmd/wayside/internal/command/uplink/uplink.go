@@ -128,7 +128,7 @@ func routesMoveCommand(env *command.Env) *cobra.Command {
 			return nil, nil, err
 		}
 		return moved, env.Sentence("backlog of %s moved to %s%s",
-			units.Count(moved.Messages, "message"), moved.Target, counted(moved.Repeated, "possibly duplicated")), nil
+			api.DescribeBacklog(moved.Messages, moved.Unread), moved.Target, counted(moved.Repeated, "possibly duplicated")), nil
 	})
 }
 
@@ -165,7 +165,8 @@ func routesDeleteCommand(env *command.Env) *cobra.Command {
 }
 
 func describeKept(r *api.OrphanedRoute) string {
-	return fmt.Sprintf("%s (%s) in %s", units.Count(r.Messages, "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
+	return fmt.Sprintf("%s (%s) in %s",
+		api.DescribeBacklog(r.Messages, r.Unread), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
 }
 
 // suggestRoute returns the error of a request for a route, or a suggestion if name is misspelled.
