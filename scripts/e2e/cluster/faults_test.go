@@ -113,7 +113,7 @@ func (f *fleet) checkRecovery(fault string) (longestRetry float64) {
 func isFalseCause(p problem) bool {
 	for _, cause := range []string{
 		"no such namespace", "does not exist in the cloud", "does not allow", "credentials", "check that", "advertise",
-		"no partitioned metadata", "LOOKUP_RESPONSE", "the link has",
+		"no partitioned metadata", "LOOKUP_RESPONSE", "the link has", "cannot be reached: request timed out",
 	} {
 		if strings.Contains(p.Message, cause) {
 			return true

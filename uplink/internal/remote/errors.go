@@ -181,6 +181,8 @@ func DescribeError(err error, hint string) string {
 		return hint
 	case hint != "":
 		return "the cloud cannot be reached: " + hint
+	case strings.Contains(err.Error(), "request timed out"): // the link may work, and the cloud's storage may stall
+		return "the cloud does not answer: request timed out"
 	}
 	return "the cloud cannot be reached: " + withoutCode(FirstLine(listener.ExplainDNS(err).Error()))
 }

@@ -16,7 +16,7 @@ func TestClassify(t *testing.T) {
 		text string
 	}{
 		{errors.New("connection error"), ClassUnreachable, "the cloud cannot be reached: connection error"},
-		{errors.New("request timed out"), ClassUnreachable, "the cloud cannot be reached: request timed out"},
+		{errors.New("request timed out"), ClassUnreachable, "the cloud does not answer: request timed out"},
 		{pulsar.ErrProducerClosed, ClassUnreachable, "the cloud cannot be reached: producer already been closed"},
 		{errors.New("server error: ProducerBusy: Producer with name 'x' is already connected to topic"), ClassUnreachable,
 			"an earlier connection still holds the producer's name (Producer with name 'x' is already connected to topic)"},
@@ -56,7 +56,7 @@ func TestClassify(t *testing.T) {
 		{fmt.Errorf("encryptedPayload exceeds MaxMessageSize, size: 7, MaxMessageSize: 5"), ClassPoison, "the message exceeds the cloud's size limit"},
 		{errors.Join(pulsar.ErrSchema, errors.New("get schema version fail, err: server error: IncompatibleSchema: no")), ClassPoison,
 			"the cloud topic has an incompatible schema (no)"},
-		{errors.Join(pulsar.ErrSchema, errors.New("get schema version fail, err: request timed out")), ClassUnreachable, "the cloud cannot be reached: schema error"},
+		{errors.Join(pulsar.ErrSchema, errors.New("get schema version fail, err: request timed out")), ClassUnreachable, "the cloud does not answer: request timed out"},
 	} {
 		if got := Classify(c.err); got != c.want {
 			t.Errorf("%v: %d, want %d", c.err, got, c.want)
