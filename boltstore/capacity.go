@@ -33,6 +33,8 @@ const (
 type capacity struct {
 	store *Store
 
+	savedCeiling int64 // the ceiling at the last checkpoint before the store was opened, or 0 if that is unknown
+
 	room       atomic.Int64 // the result of the last call of refresh
 	filled     atomic.Int64 // the volumes and the main file's pages in use
 	ceiling    atomic.Int64 // the data space below the headroom, when the data last fitted into it; see overrun
@@ -80,7 +82,13 @@ func (c *capacity) recount() {
 		c.measure()
 	}
 
-	c.ceiling.Store(max(c.dataSpace()-c.headroom(), c.dataSpace()-c.freeAfterFlush())) // the data once had room
+	// The data once had room, except for the part that was already an overrun before the restart.
+	hadRoom := c.dataSpace() - c.freeAfterFlush()
+	if c.savedCeiling > 0 {
+		hadRoom = min(hadRoom, c.savedCeiling)
+	}
+
+	c.ceiling.Store(max(c.dataSpace()-c.headroom(), hadRoom))
 }
 
 // needed estimates the space of the entries that cannot be deleted.
@@ -179,6 +187,15 @@ func (c *capacity) overrun() int64 {
 		c.ceiling.Store(ceiling)
 	}
 	return max(0, used-c.ceiling.Load())
+}
+
+// ceilingToSave returns the ceiling that the next start needs. During recovery, that is still the saved one.
+func (c *capacity) ceilingToSave() int64 {
+	if !c.store.serving {
+		return c.savedCeiling
+	}
+
+	return c.ceiling.Load()
 }
 
 // takesGCReserve reports whether the store's own data, once flushed, takes part of the reserve for relocation.

@@ -350,7 +350,13 @@ func (cp *checkpointer) checkpointStep() error {
 			return nil
 		}
 		cb.changed = true
-		return format.PutNumber(cb.tx.Bucket(format.BucketMeta), format.KeyCheckpoint, int64(running.upTo))
+
+		meta := cb.tx.Bucket(format.BucketMeta)
+		if err := format.PutNumber(meta, format.KeyCeiling, cp.store.capacity.ceilingToSave()); err != nil {
+			return err
+		}
+
+		return format.PutNumber(meta, format.KeyCheckpoint, int64(running.upTo))
 	})
 	if err != nil {
 		cp.running = nil

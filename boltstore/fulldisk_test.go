@@ -294,3 +294,27 @@ func TestPostponedRecountAcceptsAVolumeThatWasSetAside(t *testing.T) {
 		return s.recovery.recountVolumes()
 	}))
 }
+
+// Without an overrun, the broker blames another program for the shortage, and drop-oldest makes no room.
+func TestOverrunSurvivesARestart(t *testing.T) {
+	t.Parallel()
+
+	o := testOptions(t)
+	o.FileLimit = 16 << 20
+	o.JournalBytes = 2 << 20
+	o.JournalSegment = 512 << 10
+	o.BatchBytes = 256 << 10
+
+	s := mustOpen(t, o)
+	l := mustOpenLog(t, s, "a", "c")
+
+	for st := s.Stats(); st.FreeBytes > st.Headroom/2; st = s.Stats() {
+		fillBytes(t, l, 200<<10)
+	}
+
+	must(t, s.Close())
+
+	if st := mustOpen(t, o).Stats(); !st.CausedShortage() {
+		t.Errorf("the store has filled itself, but reports %+v", st)
+	}
+}

@@ -322,6 +322,7 @@ func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 	rc.store.uptimeBase, rc.store.committer.savedUptime = meta.Uptime, meta.Uptime
 	rc.store.committer.savedLease, rc.store.checkpointer.lsn, rc.store.volumes = meta.Lease, meta.Checkpoint, meta.Volumes
 	rc.needsRenewal = rc.needsRenewal || meta.Renewal
+	rc.store.capacity.savedCeiling = meta.Ceiling
 	rc.misplacedVolumes = meta.Misplaced
 	if err := rc.loadDeleted(tx); err != nil {
 		return err

@@ -193,6 +193,9 @@ func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*format.VolumeMeta) e
 			return err
 		}
 	}
+	if err := format.PutNumber(meta, format.KeyCeiling, a.store.capacity.ceilingToSave()); err != nil {
+		return err
+	}
 	if err := format.PutNumber(meta, format.KeyUptime, a.store.uptime()); err != nil {
 		return err
 	}

@@ -56,6 +56,7 @@ var (
 	KeyLease             = []byte("ledger-id-lease")    // ledger IDs below it may have been used
 	KeyUptime            = []byte("uptime")             // seconds that brokers have run on this store
 	KeyCheckpoint        = []byte("checkpoint")         // last journal record whose state is in this file
+	KeyCeiling           = []byte("ceiling")            // bytes of data that last had room below the headroom
 	KeyRenewIncarnations = []byte("renew-incarnations") // present until all topics have new incarnation IDs
 	prefixVolume         = []byte("volume/")            // followed by a file number -> volume metadata
 )

@@ -82,6 +82,7 @@ type StoreMeta struct {
 	Lease      int64  // ledger IDs below it may have been used
 	Uptime     int64  // the time that brokers have run on the store, in seconds
 	Checkpoint uint64 // last journal record whose state is in the file
+	Ceiling    int64  // bytes of data that last had room below the headroom
 	Renewal    bool   // see RequestRenewal
 	Volumes    map[uint64]*VolumeMeta
 	Corrupt    []uint64 // volumes whose metadata is corrupt; they count as holding UnknownLedgers
@@ -96,6 +97,7 @@ func ReadStoreMeta[B BucketReader[B]](b B) (StoreMeta, error) {
 		Lease:      getNumber(b, KeyLease),
 		Uptime:     getNumber(b, KeyUptime),
 		Checkpoint: uint64(getNumber(b, KeyCheckpoint)),
+		Ceiling:    getNumber(b, KeyCeiling),
 		Renewal:    GetValue(b, KeyRenewIncarnations) != nil,
 		Volumes:    map[uint64]*VolumeMeta{},
 		Misplaced:  map[uint64]uint64{},
