@@ -77,7 +77,7 @@ func (c *capacity) recount() {
 	}
 	c.measure()
 
-	if o := &c.store.opts; max(c.needed(), c.filled.Load()) > o.FileLimit-o.journalReserve() {
+	if c.exceedsLimit() {
 		c.allowance.Store(c.neededAllowance())
 		c.measure()
 	}
@@ -89,6 +89,24 @@ func (c *capacity) recount() {
 	}
 
 	c.ceiling.Store(max(c.dataSpace()-c.headroom(), hadRoom))
+}
+
+// exceedsLimit reports whether the store was opened with a limit that is too low for its data.
+func (c *capacity) exceedsLimit() bool {
+	o := &c.store.opts
+	data := max(c.needed(), c.filled.Load())
+
+	// The journal of a higher limit shrinks only after its entries have moved to the main file.
+	if wasHigher := c.savedCeiling > o.FileLimit; wasHigher {
+		data += c.store.table.UnflushedBytes.Load() + c.journalExcess()
+	}
+
+	return data > o.FileLimit-o.journalReserve()
+}
+
+// journalExcess returns by how much the journal exceeds its part of Options.FileLimit.
+func (c *capacity) journalExcess() int64 {
+	return c.store.allocator.journalShare() - c.store.opts.journalReserve()
 }
 
 // needed estimates the space of the entries that cannot be deleted.
@@ -104,7 +122,7 @@ func (c *capacity) fileLimit() int64 { return c.store.opts.FileLimit + c.allowan
 // neededAllowance returns the allowance that the data needs. When a backlog is dropped or drained, a few remaining
 // entries can pin all its volumes, and garbage collection needs room to move them.
 func (c *capacity) neededAllowance() int64 {
-	return max(0, allowanceFactor*c.needed(), 2*c.excess()) // needed is negative before recount
+	return max(0, allowanceFactor*c.needed(), 2*c.excess()) + c.journalExcess() // needed is negative before recount
 }
 
 // excess returns by how much the filled space exceeds half of Options.FileLimit. That half always leaves the headroom free.

@@ -51,7 +51,8 @@ const (
 // The number of steps that a batch waits for before its appends may be rejected.
 const (
 	maxStepsWhenJournalFull = 16
-	maxStepsWhenReclaiming  = 64 // garbage collection precedes the flush
+	maxStepsWhenOversized   = 1024 // the journal is that of a higher file limit
+	maxStepsWhenReclaiming  = 64   // garbage collection precedes the flush
 	// A full disk has room again only when a whole segment has been flushed, which is 4 MiB by
 	// default. That must be possible with steps of the minimum size.
 	maxStepsWhenDiskFull = (8 << 20) / minStepBytes
@@ -260,6 +261,18 @@ func (cp *checkpointer) journalLimit(appendBytes int) int64 {
 	return cp.store.opts.JournalBytes + 2*max(cp.store.opts.JournalSegment, int64(appendBytes))
 }
 
+// maxStepsForRoom returns for how many steps an append may wait while the journal exceeds limit bytes.
+func (cp *checkpointer) maxStepsForRoom(limit int64) int {
+	switch {
+	case cp.store.table.Journal.UsedBytes() > 2*limit: // the append would be refused
+		return maxStepsWhenOversized
+	case cp.store.reclaimer.urgent():
+		return maxStepsWhenReclaiming
+	}
+
+	return maxStepsWhenJournalFull
+}
+
 // reserveJournal makes room in the journal for the given number of appended bytes, or returns
 // edge.ErrStoreFull.
 func (cp *checkpointer) reserveJournal(appendBytes int) error {
@@ -275,7 +288,7 @@ func (cp *checkpointer) reserveJournal(appendBytes int) error {
 		return err
 	}
 	limit := cp.journalLimit(appendBytes)
-	for i := 0; i < maxStepsWhenJournalFull || i < maxStepsWhenReclaiming && cp.store.reclaimer.urgent(); i++ {
+	for i := 0; i < cp.maxStepsForRoom(limit); i++ {
 		if cp.store.table.Journal.UsedBytes() <= limit {
 			return nil
 		}

@@ -334,3 +334,28 @@ func TestGCFreesPinnedVolumesAboveALoweredLimit(t *testing.T) {
 	}
 	wantEntries(t, mustOpenLog(t, s, "alarms"), kept)
 }
+
+// A lower limit also means a smaller journal. The former one must move to the main file before its space is free.
+func TestAppendsContinueWithTheJournalOfAHigherLimit(t *testing.T) {
+	t.Parallel()
+
+	o := testOptions(t)
+	o.JournalBytes = 8 << 20
+	o.JournalSegment = 2 << 20
+	o.BatchBytes = 256 << 10
+
+	s := mustOpen(t, o)
+	fillBytes(t, mustOpenLog(t, s, "acknowledged"), 15<<20)
+	must(t, s.Close())
+
+	o.FileLimit = 16 << 20
+	o.JournalBytes = 1 << 20
+	o.JournalSegment = 256 << 10
+
+	s = mustOpen(t, o)
+	mustAppend(t, mustOpenLog(t, s, "readings", "c"), numbered(0, 1)...)
+
+	if st := s.Stats(); st.OutOfSpace() {
+		t.Errorf("publishers would be held: %+v", st)
+	}
+}
