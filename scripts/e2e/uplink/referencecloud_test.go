@@ -131,8 +131,9 @@ func (c *siteCloud) unexplained(n int, kept []api.DeadLetter) (indexes []int) {
 	return indexes
 }
 
-// verify accounts for every acknowledged message. The clients must be stopped.
-func (s *referenceSite) verify() {
+// verify accounts for every acknowledged message. countedAsDropped is the gateway's count of the messages that it has
+// dropped, including dead letters. The clients must be stopped.
+func (s *referenceSite) verify(countedAsDropped int) {
 	s.phase = "the end"
 	s.runFor(maxLag)
 	s.catchUp(time.Minute)
@@ -149,7 +150,7 @@ func (s *referenceSite) verify() {
 	var kept api.DeadLetterPage
 	harness.Must(s.t, json.Unmarshal([]byte(s.command("uplink", "dlq", "list", "--json")), &kept))
 
-	dropped := s.droppedDeadLetters()
+	dropped := s.problem("uplink_dead_letters").Count - len(kept.Messages)
 	s.await("a gap record or a dead letter for each missing reading", 90*time.Second, func() bool {
 		return len(s.cloud.unexplained(queued, kept.Messages)) == dropped
 	})
@@ -169,6 +170,10 @@ func (s *referenceSite) verify() {
 		}
 	}
 
+	if lost := queued - len(s.cloud.readings) - len(kept.Messages); lost > countedAsDropped {
+		s.t.Errorf("%d readings are lost, but only %d are counted as dropped", lost, countedAsDropped)
+	}
+
 	// Alarms and meters stay below their share of the quota, and so lose nothing.
 	for _, sensor := range s.sensors {
 		arrived := len(s.cloud.numbers[sensor.name])
@@ -183,18 +188,4 @@ func (s *referenceSite) verify() {
 
 	s.t.Logf("of %d readings, %d arrived, %d are dead letters, %d were dropped as such, and the rest is in %d gap records",
 		queued, len(s.cloud.readings), len(kept.Messages), dropped, len(s.cloud.gaps))
-}
-
-// droppedDeadLetters returns how many dead letters the gateway has counted as dropped. Only its log tells them from
-// other dropped messages.
-func (s *referenceSite) droppedDeadLetters() (n int) {
-	for line := range strings.Lines(s.earlierLogs + s.gateway.Log()) {
-		if strings.Contains(line, "dropped the oldest dead letters") {
-			var record struct{ Messages int }
-			harness.Must(s.t, json.Unmarshal([]byte(line), &record))
-			n += record.Messages
-		}
-	}
-
-	return n
 }

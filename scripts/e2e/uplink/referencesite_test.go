@@ -99,6 +99,8 @@ func TestReferenceSite(t *testing.T) {
 	s.begin("the end of the outage", good, outage...)
 	s.catchUp(3 * time.Minute)
 
+	countedAsDropped := s.problem("backlog_dropped").Count // a kill may lose the last seconds of a count
+
 	s.begin("a kill", good, outage...)
 	s.restart(s.gateway.Kill)
 	s.takePicture(oversized)
@@ -106,7 +108,7 @@ func TestReferenceSite(t *testing.T) {
 	s.catchUp(time.Minute)
 
 	s.stopClients()
-	s.verify()
+	s.verify(countedAsDropped)
 
 	s.command("status", "acknowledge")
 	s.await("good health", 2*time.Minute, func() bool { return len(s.warnings()) == 0 })
