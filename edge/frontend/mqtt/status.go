@@ -249,10 +249,10 @@ func (s *Server) Problems() (problems edge.Problems) {
 		}
 	}
 	problems.AddLoss("mqtt_not_delivered/discarded", edge.SeverityWarning, drops.Discarded, unit,
-		"discarded by wayside restore --discard-queued; send those again that are still needed")
+		"discarded by a restore with --discard-queued; send those again that are still needed")
 	if s.discardErr != nil {
 		problems.AddLoss("mqtt_not_delivered/discard_failed", edge.SeverityError, 1, "", fmt.Sprintf(
-			"wayside restore --discard-queued has failed, so old commands can be repeated: %v; check the devices", s.discardErr))
+			"--discard-queued of the restore has failed, so old commands can be repeated: %v; check the devices", s.discardErr))
 	}
 	problems.AddLoss("storage_damaged/mqtt", edge.SeverityError, s.queues.undecodable, "queue", // the store counts damaged entries
 		"lost to storage damage, with an unknown number of MQTT messages; check the storage device with wayside doctor")
