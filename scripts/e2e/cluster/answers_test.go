@@ -20,7 +20,7 @@ func TestClusterAnswersPassTheProxy(t *testing.T) {
 	forbidden := c.newNamespace()
 	c.admin(http.MethodDelete, "namespaces/"+forbidden+"/permissions/gateway", "")
 
-	// The cloud tells only a superuser that a namespace does not exist.
+	// The cloud reports a missing namespace only to a superuser.
 	superuser := "uplink.auth.token_file=" + harness.TempFile(t, []byte(c.run("token", "admin")))
 
 	for _, refusal := range []struct{ name, namespace, token, cause string }{

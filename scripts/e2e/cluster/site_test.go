@@ -114,7 +114,7 @@ type site struct {
 	seen observations
 }
 
-// observations are what the status reports of a site have shown.
+// observations summarizes the status reports of a site.
 type observations struct {
 	problems     map[problem]bool
 	longestRetry float64 // seconds

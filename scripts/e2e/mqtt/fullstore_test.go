@@ -156,7 +156,7 @@ storage: {quota: 1MiB}`
 
 func TestBuiltTinyReadingsReachTheQuotaBeforeTheFileLimit(t *testing.T) {
 	if !harness.Full() {
-		t.Skip("needs the full run")
+		t.Skip("filling the quota with 4-byte readings is slow; run scripts/e2e/mqtt/run full")
 	}
 	t.Parallel()
 	b := harness.StartBroker(t, t.TempDir(), harness.Set("storage.quota=48MiB")...)

@@ -198,7 +198,7 @@ func (g *Grant) Confirmed() {
 	took := time.Since(g.sentAt)
 	w.noteRoundTripLocked(took)
 
-	// Quiet topics leave most of their shares unused, so a busy topic beside them never fills half of the window.
+	// Quiet topics leave most of their shares unused, so a single busy topic never fills half of the window.
 	// If later sends have filled it, only their receipts show whether the link can carry more.
 	limitedByShare := g.Bytes >= g.share/2 && !g.yielded && w.filledAt.Before(g.sentAt)
 	wellUsed := g.inFlight >= w.limit/2 || limitedByShare

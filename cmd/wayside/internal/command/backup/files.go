@@ -160,7 +160,7 @@ func (r *restore) hasOwnerAndMode(t target) bool {
 	return err == nil && info.Mode()&0o664 == t.mode() && belongsTo(info, uid, gid)
 }
 
-// belongsTo reports whether a file has an owner and a group. As for chown, -1 stands for any.
+// belongsTo reports whether a file has the given owner and group. An ID of -1 matches any.
 func belongsTo(info fs.FileInfo, uid, gid int) bool {
 	st, ok := info.Sys().(*syscall.Stat_t)
 	matches := func(want int, got uint32) bool { return want == -1 || want == int(got) }

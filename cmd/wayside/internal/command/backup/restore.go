@@ -71,7 +71,7 @@ func RestoreCommand(env *command.Env) *cobra.Command {
 
 const unchanged = "; nothing was changed"
 
-// restore is one run of wayside restore. plan decides what to write, and run writes it.
+// restore is one run of wayside restore. plan selects the files, and run writes them.
 type restore struct {
 	restoreOptions
 	env     *command.Env
@@ -82,7 +82,7 @@ type restore struct {
 	notes        strings.Builder // printed after a success
 	unknownOwner string          // a user and group of the archive that this system lacks
 
-	undo      []func() // removes what was staged
+	undo      []func() // removes the staged files
 	replacing bool     // staging is over, and existing files may have changed
 }
 
@@ -155,7 +155,7 @@ func (r *restore) write(ctx context.Context) error {
 	return dir.PreserveOwner(func() error { return boltstore.Restore(dir.Path, r.archive.Time, source, hooks) })
 }
 
-// describeStore adds to the notes what the store in dir will repeat. It fails if this build cannot read that store.
+// describeStore notes the messages that the store in dir will repeat. It fails if this build cannot read that store.
 func (r *restore) describeStore(dir string) error {
 	store, err := fsck.Inspect(dir)
 	if err != nil {
