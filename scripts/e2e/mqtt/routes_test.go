@@ -306,6 +306,10 @@ func TestBuiltUsersSeeAQueueUnderItsFilter(t *testing.T) {
 	s.setLink(wiretest.Reset)
 	s.publish(text("house/a", "1", 1))
 	s.edit(homeRoute + others)
+	// The lines about the edit name the former filter, and can arrive after the reload has returned.
+	harness.Eventually(t, "the end of the reload in the log", func() bool {
+		return strings.Contains(s.wayside.Log(), "configuration reloaded")
+	})
 	logStart := len(s.wayside.Log())
 	s.fillQuota()
 	want(t, "the filter in the status", strings.Contains(s.run("uplink", "status"), "home/#"), true)
