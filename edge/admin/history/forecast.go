@@ -1,16 +1,21 @@
 package history
 
-import "slices"
-
-// Windows of the estimates, in ms.
-const (
-	rateWindow  = 10_000
-	shortWindow = 20_000 // samples are up to 15 seconds apart, so it can be that much longer
-	longWindow  = 30 * 60_000
+import (
+	"cmp"
+	"math"
+	"slices"
 )
 
-// sparseInput is the number of messages per shortWindow below which longWindow is used.
-const sparseInput = 10
+// Times of the estimates, in ms.
+const (
+	rateWindow     = 10_000 // samples are up to 15 seconds apart, so it can be that much longer
+	forecastWindow = 30 * 60_000
+	// earlyOutage is the part of an outage that has too few bursts to show how fast the backlog grows.
+	earlyOutage = 10 * 60_000
+)
+
+// sustainedSteps is the number of steps of a trail that a rate must last in order not to count as a burst.
+const sustainedSteps = 3
 
 // point holds the counters of a Sample.
 type point struct {
@@ -38,62 +43,108 @@ func (t trail) before(up int64) (i int) {
 	return i
 }
 
+// rate returns the growth per second of a counter up to last. That is the average over the trail, because sensors
+// report in bursts, or a higher rate that all of the newest steps have sustained.
+func (t trail) rate(last point, counter func(point) int64) float64 {
+	average := perSecond(t[0], last, counter)
+	if len(t) <= sustainedSteps {
+		return average
+	}
+
+	sustained := math.Inf(1)
+	for i := len(t) - sustainedSteps; i < len(t); i++ {
+		sustained = min(sustained, perSecond(t[i-1], t[i], counter))
+	}
+
+	return max(average, sustained)
+}
+
+// perSecond returns the average rate of a counter between two points.
+func perSecond(from, to point, counter func(point) int64) float64 {
+	return float64(counter(to)-counter(from)) * 1000 / float64(max(to.up-from.up, 1000))
+}
+
 // estimator derives rates from the counters of recent samples.
 type estimator struct {
-	short, long    trail
+	short          trail // covers rateWindow
+	long           trail // covers forecastWindow
+	sameLink       trail // the part of forecastWindow since the link went up or down
 	previous, last point
 }
 
 func (e *estimator) add(p point) {
-	e.short.add(p, shortWindow)
-	e.long.add(p, longWindow)
-	e.previous, e.last = e.last, p
-}
+	if p.held != e.last.held {
+		e.sameLink = nil
+	}
 
-// perSecond returns the rate of a counter that has grown by n since base.
-func (e *estimator) perSecond(n int64, base point) float64 {
-	return float64(n) * 1000 / float64(max(e.last.up-base.up, 1000))
+	e.short.add(p, rateWindow)
+	e.long.add(p, forecastWindow)
+	e.sameLink.add(p, forecastWindow)
+
+	e.previous = e.last
+	e.last = p
 }
 
 func (e *estimator) rates() Rates {
-	base := e.short[e.short.before(e.last.up-rateWindow)]
-	return Rates{In: e.perSecond(e.last.in-base.in, base), Forwarded: e.perSecond(e.last.forwarded-base.forwarded, base)}
+	return Rates{
+		In:        perSecond(e.short[0], e.last, func(p point) int64 { return p.in }),
+		Forwarded: perSecond(e.short[0], e.last, func(p point) int64 { return p.forwarded }),
+	}
 }
 
-// base returns the start of the window for the forecast. A sensor that reports once a minute needs
-// the long window, or the forecast would come and go.
-func (e *estimator) base() point {
-	short, long := e.short[0], e.long[0]
-	sparse := e.last.in-short.in < sparseInput && (e.last.in-long.in)*shortWindow < sparseInput*(e.last.up-long.up)
-	if sparse && e.last.stored >= short.stored {
-		return long
+// growth returns the bytes per second by which the buffer fills. It is negative while a backlog drains. input is the
+// rate at which an outage would fill it.
+func (e *estimator) growth(input float64) float64 {
+	stored := func(p point) int64 { return p.stored }
+	measured := e.sameLink.rate(e.last, stored)
+
+	if e.last.held {
+		if e.last.up-e.sameLink[0].up < earlyOutage {
+			return input
+		}
+
+		return measured
 	}
-	return short
+
+	// A backlog that has grown for most of the window may be draining by now.
+	recent := e.sameLink[max(len(e.sameLink)-1-sustainedSteps, 0)]
+	if e.last.stored < recent.stored {
+		return perSecond(recent, e.last, stored)
+	}
+
+	// Messages in flight are part of the backlog. While the link works, growth therefore counts only
+	// if two samples show that it is a notable part of the input.
+	lowest := slices.MinFunc(e.sameLink, func(a, b point) int { return cmp.Compare(a.stored, b.stored) })
+	grown := min(e.previous.stored, e.last.stored) - lowest.stored
+
+	if grown <= (e.last.written-e.long[0].written)/10 {
+		return 0
+	}
+
+	return measured
 }
 
 func (e *estimator) forecast(free int64, limit Limit) Forecast {
-	base := e.base()
-	f := Forecast{LimitedBy: limit, FreeBytes: free, Growth: e.perSecond(e.last.stored-base.stored, base)}
-	input := e.perSecond(e.last.written-base.written, base)
+	input := e.long.rate(e.last, func(p point) int64 { return p.written })
+	growth := e.growth(input)
+
+	return Forecast{
+		LimitedBy:        limit,
+		FreeBytes:        free,
+		Growth:           growth,
+		SecondsUntilFull: secondsToFill(free, growth),
+		OfflineSeconds:   secondsToFill(free, max(input, growth)),
+	}
+}
+
+// secondsToFill returns how long free bytes last at a rate in bytes per second, or nil if they last forever.
+func secondsToFill(free int64, rate float64) *int64 {
 	switch {
-	case e.last.held && !base.held: // The window began before the outage, so its growth is too low.
-		f.Growth = max(f.Growth, input)
-	case !e.last.held && f.Growth > 0:
-		// Messages in flight are part of the backlog. While the link works, growth therefore counts only
-		// if two samples show that it is a notable part of the input.
-		if e.perSecond(min(e.previous.stored, e.last.stored)-base.stored, base) <= input/10 {
-			f.Growth = 0
-		}
+	case free == 0:
+		return new(int64(0))
+	case rate <= 0:
+		return nil
 	}
-	seconds := func(rate float64) *int64 {
-		switch {
-		case free == 0:
-			return new(int64(0))
-		case rate <= 0:
-			return nil
-		}
-		return new(int64(min(float64(free)/rate, 1<<40)))
-	}
-	f.SecondsUntilFull, f.OfflineSeconds = seconds(f.Growth), seconds(max(input, f.Growth))
-	return f
+
+	return new(int64(min(float64(free)/rate, 1<<40)))
 }

@@ -325,7 +325,7 @@ func TestForecastFollowsTheBacklog(t *testing.T) {
 	d.setLink(LinkDown)
 	d.run(30*time.Second, 150)
 	want("offline", "1000 1000 10 0")
-	d.run(30*time.Second, 0)
+	d.run(31*time.Minute, 0) // a shorter pause may lie between two bursts
 	want("input stopped", "never never 0 0")
 	for i := range 60 {
 		d.run(15*time.Second, 1)
@@ -371,6 +371,56 @@ func TestDiscardingTheBacklogIsNoRecovery(t *testing.T) {
 	d.sample.Backlog, d.sample.LinkIdle = 0, true
 	d.setLink(LinkUp)
 	d.wantEvents(t, "12:00:00 start", "12:00:00 outage", "12:01:00 recovered 1 the uplink has nothing left to send after 1m0s")
+}
+
+func wantAbout(t *testing.T, what string, seconds *int64, want float64) {
+	t.Helper()
+
+	if seconds == nil {
+		t.Fatalf("%s: got no forecast, want about %v s", what, want)
+	}
+
+	if math.Abs(float64(*seconds)/want-1) > 0.1 {
+		t.Fatalf("%s: got %d s, want about %v s", what, *seconds, want)
+	}
+}
+
+func TestForecastIsSteadyForSensorsThatArePolledTogether(t *testing.T) {
+	d := newDevice(epoch)
+	poll := func(span time.Duration, check func(Forecast)) {
+		for tick := range span / (15 * time.Second) {
+			d.run(15*time.Second, []int64{570, 10, 10, 10}[tick%4])
+
+			f, _ := d.Current()
+			check(f)
+		}
+	}
+	online := func(f Forecast) {
+		wantAbout(t, "the time that the buffer would last", f.OfflineSeconds, 1000)
+
+		if f.SecondsUntilFull != nil {
+			t.Fatalf("the buffer fills although the link is up: %+v", f)
+		}
+	}
+
+	poll(10*time.Minute, func(Forecast) {})
+	poll(time.Hour, online)
+
+	d.setLink(LinkDown)
+	poll(time.Hour, func(f Forecast) { wantAbout(t, "the time until the buffer is full", f.SecondsUntilFull, 1000) })
+
+	d.setLink(LinkUp)
+	poll(time.Hour, online)
+}
+
+func TestForecastFollowsALastingRiseOfTheInput(t *testing.T) {
+	d := newDevice(epoch)
+	d.setLink(LinkDown)
+	d.run(time.Hour, 1)
+	d.run(4*time.Minute, 150)
+
+	f, _ := d.Current()
+	wantAbout(t, "the time until the buffer is full", f.SecondsUntilFull, 1000)
 }
 
 func TestForecastUsesThePublishRateEarlyInAnOutage(t *testing.T) {
