@@ -356,9 +356,11 @@ uplink:
   #   forward            stored forwards every message. acknowledged forwards messages, in order, after a local
   #                      subscription has acknowledged them. Default: stored
   #   subscription       The local subscription for forward: acknowledged.
-  #   compression        none, lz4 or zstd. Default: none
+  #   compression        none, lz4 or zstd. A batch that does not shrink is sent uncompressed. Pulsar 4.0 cannot compact
+  #                      a topic that has compressed batches. Default: none
   #   provenance         Properties to add to each message: none, id or full. id adds one short property, and the edge
-  #                      ID and the local topic unless the cloud topic's name has them. Default: id
+  #                      ID and the local topic unless the cloud topic's name has them. On an mqtt route, id leaves out
+  #                      the local topic. Default: id
   #   priority           high sends the route's messages ahead of other routes, which keep a tenth of the link and stop
   #                      at 95% of the data cap. Default: normal
   #   linger             How long a message may wait on disk for others to fill a batch, up to 24h. This saves much of

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 )
 
 // incidents are sums of counters. They include the topics whose forwarders have stopped, because a count
@@ -45,8 +46,15 @@ func (s *Status) Problems() edge.Problems {
 		problems.Add("uplink_stalled", edge.SeverityWarning, "a topic is not forwarded: %s", s.unresolved)
 	}
 	if i := slices.IndexFunc(s.Topics, func(t TopicStatus) bool { return t.growing }); i >= 0 {
-		problems.Add("uplink_backlog_growing", edge.SeverityWarning, "the backlog of %s grows although the uplink is connected, because messages arrive "+
-			"faster than the link or a rate limit allows; set compression: zstd on route %s, or forward less", s.Topics[i].Topic, s.Topics[i].Route)
+		t := &s.Topics[i]
+
+		advice := "forward less"
+		if t.rule.Compression != route.CompressionZstd {
+			advice = "set compression: zstd on route " + t.Route + ", or " + advice
+		}
+
+		problems.Add("uplink_backlog_growing", edge.SeverityWarning, "the backlog of %s grows although the uplink is connected, "+
+			"because messages arrive faster than the link or a rate limit allows; %s", t.Topic, advice)
 	}
 	if r := s.Records; r != nil && r.Error != "" && s.State != api.BackingOff { // An outage is reported once.
 		problems.Add("uplink_status_failed", edge.SeverityWarning, "status records do not reach %s: %s", r.To, r.Error)

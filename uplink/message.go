@@ -92,27 +92,49 @@ func headerSize(header *pulsarpb.MessageMetadata) int {
 	return proto.MarshalOptions{AllowPartial: true}.Size(header)
 }
 
-// compress compresses a plain payload as a route asks for, or with zstd if force is set.
+// compress compresses a plain payload as a route asks for, or with zstd if force is set. A payload that would not
+// shrink stays as it is.
 func (l *link) compress(f *remote.Frame, kind route.Compression, force bool) (err error) {
 	if f.Header.Compression != nil || len(f.Header.EncryptionKeys) > 0 {
 		return nil
 	}
+
 	f.Header.UncompressedSize = new(uint32(len(f.Payload)))
+
+	var (
+		codec      pulsarpb.CompressionType
+		compressed []byte
+	)
+
 	switch {
 	case force || kind == route.CompressionZstd:
-		encoder, err := l.zstdEncoder()
-		if err != nil {
-			return err
-		}
-		size := encoder.MaxEncodedSize(len(f.Payload))
-		memory.MakeRoom(size)
-		f.Header.Compression = pulsarpb.CompressionType_ZSTD.Enum()
-		f.Payload = encoder.EncodeAll(f.Payload, make([]byte, 0, size))
+		codec = pulsarpb.CompressionType_ZSTD
+		compressed, err = l.compressZstd(f.Payload)
 	case kind == route.CompressionLZ4:
-		f.Header.Compression = pulsarpb.CompressionType_LZ4.Enum()
-		f.Payload, err = wire.Compress(pulsarpb.CompressionType_LZ4, f.Payload)
+		codec = pulsarpb.CompressionType_LZ4
+		compressed, err = wire.Compress(codec, f.Payload)
+	default:
+		return nil
 	}
+
+	if err == nil && len(compressed) < len(f.Payload) {
+		f.Header.Compression = &codec
+		f.Payload = compressed
+	}
+
 	return err
+}
+
+func (l *link) compressZstd(payload []byte) ([]byte, error) {
+	encoder, err := l.zstdEncoder()
+	if err != nil {
+		return nil, err
+	}
+
+	size := encoder.MaxEncodedSize(len(payload))
+	memory.MakeRoom(size)
+
+	return encoder.EncodeAll(payload, make([]byte, 0, size)), nil
 }
 
 // sourceName returns the topic that the forwarded messages were published to.

@@ -172,6 +172,25 @@ func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
 	}
 }
 
+func TestOnlyABatchThatShrinksIsSentCompressed(t *testing.T) {
+	t.Parallel()
+
+	for _, how := range []route.Compression{route.CompressionZstd, route.CompressionLZ4} {
+		fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = how })
+
+		fx.send("in-a", &pulsarpb.MessageMetadata{}, []byte("21.5"))
+		fx.send("in-b", &pulsarpb.MessageMetadata{}, bytes.Repeat([]byte("21.5"), 100))
+
+		if got := fx.cloud.frames(t, "out-a", 1)[0].meta.GetCompression(); got != pulsarpb.CompressionType_NONE {
+			t.Errorf("%s: a lone short reading was sent with %v", how, got)
+		}
+
+		if fx.cloud.frames(t, "out-b", 1)[0].meta.GetCompression() == pulsarpb.CompressionType_NONE {
+			t.Errorf("%s: a repetitive message was sent uncompressed", how)
+		}
+	}
+}
+
 func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = route.CompressionLZ4 })
 	var sent []*pulsarpb.MessageMetadata
@@ -186,12 +205,13 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 		fx.send("in-a", meta, fmt.Append(nil, "ciphertext", i))
 		sent = append(sent, meta)
 	}
-	fx.publish("in-a", 0, 1)
+	compressible := bytes.Repeat([]byte("0"), 200)
+	fx.send("in-a", &pulsarpb.MessageMetadata{}, compressible)
 	if s := fx.awaitDrained("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("status is %+v", s)
 	}
 	frames := fx.cloud.frames(t, "out-a", 5)
-	if got := texts(frames); got != "ciphertext0 ciphertext1 ciphertext2 ciphertext3 0" {
+	if got := texts(frames); got != "ciphertext0 ciphertext1 ciphertext2 ciphertext3 "+string(compressible) {
 		t.Fatalf("the cloud has %q", got)
 	}
 	for i, want := range sent {

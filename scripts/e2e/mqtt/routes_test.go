@@ -426,3 +426,30 @@ mqtt: {mappings: [` + earlier + `{filter: "cmnd/#", topic: commands}]}`)
 	s.start()
 	want(t, "the command", bodies(s.subscribe("device", "cmnd/#").take(1)), "[on]")
 }
+
+func TestBuiltRouteThatDisagreesWithItsQueueIsShownTheLineToWrite(t *testing.T) {
+	t.Parallel()
+
+	const routes = `routes:
+    - {mqtt: "home/#", to: out, compression: zstd, linger: 90s, rate_limit: 50KiB, apply_ttl: true}
+    `
+
+	s := startSite(t, routes)
+	s.configure(routes + `- {name: shed, mqtt: "shed/#", except: ["shed/+/LWT", shed/x], to: out, provenance: none}`)
+
+	refused := harness.Run(t, "reload", "--admin", s.wayside.AdminURL)
+	_, line, found := strings.Cut(harness.FindLine(refused.Stderr, "shares a queue"), "write: ")
+	if !found {
+		t.Fatalf("the reload shows no line: %+v", refused)
+	}
+
+	s.edit(routes + line)
+	s.publish(text("shed/x", "1", 1))
+	s.publish(text("shed/y", "2", 1))
+	s.run("uplink", "wait")
+	want(t, "the cloud's messages", s.arrived("out"), "[shed/y=2]")
+
+	properties := receivePulsar(t, harness.NewConsumer(t, s.cloud.Client(), "out", "properties")).Properties()
+	want(t, "the property wayside.edge", properties["wayside.edge"], "pi")
+	want(t, "the property wayside.topic", properties["wayside.topic"], "")
+}

@@ -3,8 +3,8 @@ package route
 import (
 	"cmp"
 	"fmt"
-	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 
 	"wayside/edge"
@@ -151,11 +151,12 @@ func (t *Table) conflicts() (errs []error) {
 			}
 			differs := func(other *Rule) bool {
 				sharesQueue := slices.Contains(other.sources, source) && sameTarget(other) && other.High() == r.High()
-				return sharesQueue && !reflect.DeepEqual(other.queueSettings(), r.queueSettings())
+				return sharesQueue && !slices.Equal(other.queueSettings(), r.queueSettings())
 			}
 			if k := slices.IndexFunc(t.Routes[:i], differs); k >= 0 {
-				errs = append(errs, fmt.Errorf("route %s: it shares a queue with route %s, which has the same target and priority; "+
-					"give both the same settings apart from name, mqtt and except", r.Name, t.Routes[k].Name))
+				errs = append(errs, fmt.Errorf("route %s: it shares a queue with route %s, which has the same target and priority, "+
+					"so their settings must agree; give it another target or priority, or write: %s",
+					r.Name, t.Routes[k].Name, r.lineAgreeingWith(t.Routes[k])))
 				break
 			}
 		}
@@ -163,9 +164,47 @@ func (t *Table) conflicts() (errs []error) {
 	return errs
 }
 
-// queueSettings returns the settings that the routes of one queue must have in common.
-func (r *Rule) queueSettings() Route {
-	s := r.Route
-	s.Name, s.MQTT, s.Except, s.To, s.Layout, s.Schema = "", "", nil, "", nil, ""
-	return s
+// queueSettings returns the settings that the routes of one queue must have in common, each as "key: value" in YAML.
+// It leaves out those that have their default.
+func (r *Rule) queueSettings() (settings []string) {
+	add := func(key string, value any, isDefault bool) {
+		if !isDefault {
+			settings = append(settings, fmt.Sprintf("%s: %v", key, value))
+		}
+	}
+
+	add("priority", r.Priority, r.Priority == PriorityNormal)
+	add("compression", r.Compression, r.Compression == CompressionNone)
+	add("linger", r.Linger, r.Linger == 0)
+	add("provenance", r.Provenance, r.Provenance == ProvenanceID)
+	add("schema_file", strconv.Quote(r.SchemaFile), r.SchemaFile == "")
+	add("dead_letter_topic", strconv.Quote(r.DeadLetterTopic), r.DeadLetterTopic == defaultDeadLetterTopic)
+	add("apply_ttl", r.ApplyTTL, !r.ApplyTTL)
+	add("rate_limit", r.RateLimit, r.RateLimit == 0)
+
+	return settings
+}
+
+// lineAgreeingWith returns the MQTT route r as a line of the configuration file, with the queue settings of other.
+func (r *Rule) lineAgreeingWith(other *Rule) string {
+	var settings []string
+	if r.Name != r.MQTT {
+		settings = append(settings, "name: "+strconv.Quote(r.Name))
+	}
+
+	settings = append(settings, "mqtt: "+strconv.Quote(r.MQTT))
+
+	if len(r.Except) > 0 {
+		var quoted []string
+		for _, except := range r.Except {
+			quoted = append(quoted, strconv.Quote(except))
+		}
+
+		settings = append(settings, "except: ["+strings.Join(quoted, ", ")+"]")
+	}
+
+	settings = append(settings, "to: "+strconv.Quote(r.To))
+	settings = append(settings, other.queueSettings()...)
+
+	return "- {" + strings.Join(settings, ", ") + "}"
 }

@@ -54,7 +54,7 @@ const (
 )
 
 // Route maps local topics to cloud topics. Only From or MQTT is required. Parse checks the names and how the fields
-// combine; the range of each field is that of its configuration key.
+// combine; the range of each field is that of its configuration key. A field that affects sending also belongs in queueSettings.
 type Route struct {
 	// Name identifies the route in status and commands. The default is From with "." for "/" and
 	// "any" for "*".
@@ -182,9 +182,12 @@ func (r *Rule) AddsEdge() bool {
 	return r.Provenance == ProvenanceFull || r.Provenance == ProvenanceID && !inName
 }
 
-// AddsTopic reports whether messages get their local topic as a property.
+// AddsTopic reports whether messages get their local topic as a property. On an MQTT route, the message key
+// already says where a message was published.
 func (r *Rule) AddsTopic() bool {
-	return r.Provenance == ProvenanceFull || r.Provenance == ProvenanceID && (!r.keepsName() || len(r.sources) > 1)
+	isEvident := r.MQTT != "" || r.keepsName()
+
+	return r.Provenance == ProvenanceFull || (r.Provenance == ProvenanceID && !isEvident)
 }
 
 // keepsName reports whether the name of the cloud topic tells the route's local topics apart, and contains their names.

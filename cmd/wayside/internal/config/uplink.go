@@ -144,10 +144,11 @@ func route(r *uplink.Route) setting.Value {
 		{Path: "subscription", Value: setting.NonEmpty(&r.Subscription, "a subscription name"),
 			Help: `The local subscription for forward: acknowledged.`},
 		{Path: "compression", Value: setting.Enum(&r.Compression, "none", "lz4", "zstd"), Default: "none",
-			Help: `none, lz4 or zstd.`},
+			Help: `none, lz4 or zstd. A batch that does not shrink is sent uncompressed. Pulsar 4.0 cannot compact a topic
+			that has compressed batches.`},
 		{Path: "provenance", Value: setting.Enum(&r.Provenance, "none", "id", "full"), Default: "id",
 			Help: `Properties to add to each message: none, id or full. id adds one short property, and the edge ID and
-			the local topic unless the cloud topic's name has them.`},
+			the local topic unless the cloud topic's name has them. On an mqtt route, id leaves out the local topic.`},
 		{Path: "priority", Value: setting.Enum(&r.Priority, "normal", "high"), Default: "normal",
 			Help: `high sends the route's messages ahead of other routes, which keep a tenth of the link and stop at 95% of
 			the data cap.`},
