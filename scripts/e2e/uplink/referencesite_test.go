@@ -131,8 +131,11 @@ const siteAdditions = `    - {mqtt: "alarm/#", to: ` + siteAlarms + `, priority:
   tls: {ca_file: CA_FILE}
 `
 
-// maxLag is the longest time by which a cloud that has caught up is behind the sensors.
+// maxLag is the longest time by which a cloud that has caught up is behind the sensors, apart from a linger.
 const maxLag = 5 * time.Second
+
+// readmeLinger is the linger time of the README's route.
+const readmeLinger = 5 * time.Second
 
 // referenceSite is a gateway behind a netPath, with its clients and its view of the cloud.
 type referenceSite struct {
@@ -354,7 +357,12 @@ func (s *referenceSite) catchUp(limit time.Duration) {
 			return false
 		}
 
-		return s.cloud.next(sensor.name) < sensor.acknowledgedBefore(time.Now().Add(-maxLag))
+		lag := maxLag
+		if strings.HasPrefix(sensor.name, "home/") {
+			lag += readmeLinger
+		}
+
+		return s.cloud.next(sensor.name) < sensor.acknowledgedBefore(time.Now().Add(-lag))
 	}
 
 	s.await("the cloud to catch up", limit, func() bool { return !slices.ContainsFunc(s.sensors, behind) })

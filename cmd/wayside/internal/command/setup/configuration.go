@@ -195,14 +195,24 @@ func (o *options) uplinkSection() string {
 	if o.cloudCAFile != "" {
 		text += fmt.Sprintf("  tls:\n    ca_file: %q\n", o.path(cloudCAFile))
 	}
-	route := `- {from: "*", to: "acme/plant/{edge}-{topic}"}`
+
+	route := `from: "*", to: "acme/plant/{edge}-{topic}"`
 	if o.serves("mqtt") {
-		route = `- {mqtt: "tele/#", to: "acme/plant/{edge}"}`
+		route = `mqtt: "tele/#", to: "acme/plant/{edge}"`
 	}
+
+	route = "- {" + route + ", compression: zstd, linger: 5s}\n"
+	text += routesComment + "  routes:\n"
+
 	if o.cloud == "" {
 		return "# To forward messages to a cloud, adapt this section and restart the broker:\n# " +
-			strings.ReplaceAll(text, "\n", "\n# ") + "  routes:\n#     " + route + "\n"
+			strings.ReplaceAll(text, "\n", "\n# ") + "    " + route
 	}
-	return text + "  # One line for each thing to forward. acme/plant is a namespace in the cloud, and {edge} this device's name.\n" +
-		"  routes:\n    # " + route + "\n"
+
+	return text + "    # " + route
 }
+
+const routesComment = `  # One line for each thing to forward. acme/plant is a namespace in the cloud, and {edge} this device's name.
+  # With linger, readings wait that long to share a compressed batch, which saves traffic. Give alarms a route with
+  # priority: high and no linger. Leave out compression if Pulsar 4.0 must compact the cloud topic.
+`
