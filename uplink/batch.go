@@ -8,6 +8,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/remote"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -274,8 +275,17 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 	if it.Remaining() != int(e.Meta.Messages) {
 		return r.rejectEntry(e, fmt.Sprintf("it holds %d messages, but its header says %d", it.Remaining(), e.Meta.Messages))
 	}
+
+	isCopierBatch := r.isCopierBatch(e)
+	if isCopierBatch {
+		m.entry = new(*e) // it gets the times of each message in turn
+	}
 	for it.Next() {
 		m.SingleMessage = it.Message
+		if isCopierBatch {
+			copier.RestoreTimes(&m.entry.Meta, &m.SingleMessage)
+		}
+
 		index := m.index()
 		switch {
 		case r.progress.Finished(e.Position, index) || d.IsAcked(m.Index) || m.CompactedOut:
@@ -290,6 +300,11 @@ func (r *batchBuilder) addMessages(d *edge.Delivery, header *wire.Message) (whol
 		r.pass(e.Position, index)
 	}
 	return true, nil
+}
+
+// isCopierBatch reports whether e is a batch into which a copier has compressed a backlog.
+func (s *stream) isCopierBatch(e *edge.Entry) bool {
+	return s.name.IsRouteQueue() && copier.IsBatch(&e.Meta)
 }
 
 // addMessage reports whether it has added a message to the batch, or made it the batch's dead letter.

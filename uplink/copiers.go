@@ -19,7 +19,6 @@ import (
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/copier"
-	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 )
 
@@ -46,6 +45,7 @@ type copierSet struct {
 	unreadable atomic.Int64           // see copier.Copier.Unreadable
 	repeated   copier.Repeats         // see copier.Copier.Repeated
 	unsynced   atomic.Int64           // see copier.Copier.UnsyncedBytes
+	saveable   atomic.Int64           // see copier.Compression.Saveable
 }
 
 type runningCopier struct {
@@ -217,8 +217,9 @@ func suspendUnknown(ctx context.Context, t *route.Table, source *topic.Topic) (e
 	return err
 }
 
-// start creates the queues that have routes, and runs the copiers in wg until ctx ends or stop is called.
-func (cs *copierSet) start(ctx context.Context, wg *taskGroup, entries *remote.EntryReader) {
+// start creates the queues that have routes, and runs the copiers until the uplink stops or stop is called.
+func (cs *copierSet) start(l *link, routes *route.Table) {
+	ctx := l.run
 	if cs.failure.Load() != nil { // the plans are those of an earlier configuration
 		return
 	}
@@ -231,14 +232,15 @@ func (cs *copierSet) start(ctx context.Context, wg *taskGroup, entries *remote.E
 		}
 		all = append(all, &runningCopier{Copier: copier.Copier{
 			Plan: p, Broker: cs.broker, Logger: cs.opts.Logger, UnsyncedBytes: &cs.unsynced,
-			Entries: entries, MaxUncompressedSize: cs.opts.MaxUncompressedSize, Unreadable: &cs.unreadable, Repeated: &cs.repeated,
+			Compression: cs.compression(l, routes.Match(p.Queue(false))),
+			Entries:     l.entries, MaxUncompressedSize: cs.opts.MaxUncompressedSize, Unreadable: &cs.unreadable, Repeated: &cs.repeated,
 		}})
 	}
 	cs.running.Store(&all)
 	ctx, cs.cancel = context.WithCancel(ctx)
 	done := make(chan struct{})
 	cs.done = done
-	wg.Go(func() {
+	l.wg.Go(func() {
 		defer close(done)
 		for err := cs.save(ctx); err != nil; err = cs.save(ctx) {
 			for _, c := range all {
@@ -254,6 +256,26 @@ func (cs *copierSet) start(ctx context.Context, wg *taskGroup, entries *remote.E
 		}
 		copiers.Wait()
 	})
+}
+
+const (
+	// compressAbove is the least value of copier.Compression.Above. It exceeds lingerBytes.
+	compressAbove = 64 << 10
+	// batchSpan is copier.Compression.Span. A batch expires with its last message, so a route that applies the TTL
+	// uses expiringBatchSpan.
+	batchSpan         = time.Minute
+	expiringBatchSpan = 5 * time.Second
+)
+
+// compression returns the settings for a queue with the given routes. Lingering messages do not count as a backlog.
+func (cs *copierSet) compression(l *link, routes []*route.Rule) copier.Compression {
+	c := copier.Compression{
+		Above: int64(max(compressAbove, cs.opts.MaxBatchBytes)), Span: batchSpan, Encoder: l.zstdEncoder, Saveable: &cs.saveable,
+	}
+	if slices.ContainsFunc(routes, func(r *route.Rule) bool { return r.ApplyTTL }) {
+		c.Span = expiringBatchSpan
+	}
+	return c
 }
 
 // stop stops the copiers and waits for them.
@@ -348,21 +370,34 @@ const catchUpTimeout = time.Second
 func (cs *copierSet) catchUp(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
+
+	var conditions []func() bool
 	for _, c := range cs.all() {
 		if source := cs.broker.Loaded(c.Plan.Source); source != nil {
-			for end := source.Ledgers().End(); !c.Plan.Reached(ctx, source, end); {
-				if !async.Sleep(ctx, reloadDelay) {
-					return
-				}
+			end := source.Ledgers().End()
+			c.Flush(end)
+			conditions = append(conditions, func() bool { return c.Plan.Reached(ctx, source, end) })
+		}
+	}
+
+	for _, hasCaughtUp := range conditions {
+		for !hasCaughtUp() {
+			if !async.Sleep(ctx, reloadDelay) {
+				return
 			}
 		}
 	}
 }
 
+// FillQueues makes the MQTT routes store their open batches. It blocks until the messages that are stored now are in
+// their queues, but for at most a second.
+func (u *Uplink) FillQueues(ctx context.Context) { u.copiers.catchUp(ctx) }
+
 // addStatus adds to the status of a queue what its copier knows. lag was read before the queue's backlog.
 func (c *runningCopier) addStatus(t *TopicStatus, queue edge.TopicName, lag copier.Lag) {
 	t.Backlog += lag.Pending + lag.Unread
-	t.BacklogBytes += lag.UnreadBytes
+	t.BacklogBytes += lag.BatchedBytes + lag.UnreadBytes
+	t.BatchedBytes = lag.BatchedBytes
 	t.Unread = lag.Unread
 	t.counted = t.counted && !lag.Behind
 	if lag.Waiting && t.Reason == "" {

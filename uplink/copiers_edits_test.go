@@ -221,7 +221,7 @@ func restoreUncopied(t *testing.T, beforeBackup func(*mqttFixture)) *mqttFixture
 	fx.send(2, "a/1")
 	beforeBackup(fx)
 	image := readFiles(t, original)
-	fx.up.copiers.start(fx.up.run, fx.up.wg, fx.up.entries)
+	fx.up.copiers.start(&fx.up.link, fx.up.routes.Load())
 	fx.send(3, "a/1")
 	fx.settle()
 	disk.close()

@@ -104,6 +104,7 @@ type fence struct {
 }
 
 // holds reports whether older messages on another topic must be sent before e. It may block on the store.
+// A batch of a copier takes its turn at the position of its last message, here and in oldestUnsent.
 func (g *fence) holds(s *stream, e *edge.Entry) bool {
 	at := e.Position
 	if s.name.IsRouteQueue() {

@@ -248,6 +248,7 @@ func (re *reporter) status() TopicStatus {
 	if snap.topic != nil {
 		sub := snap.topic.SubscriptionStats(re.subscription())
 		t.Backlog, t.BacklogBytes = backlogOf(snap.topic, &sub, snap.next)
+		t.compressed = re.name.IsRouteQueue() && t.Backlog > sub.Backlog
 		t.Missing, t.Gaps = sub.Missing, sub.Gaps
 	} else {
 		t.Missing = re.savedMissing()

@@ -120,10 +120,16 @@ func (u *Uplink) wakeDataCapWaiters() {
 }
 
 func (u *Uplink) dataCapStatus(topics []TopicStatus) api.DataCapStatus {
-	var sent, backlog int64
+	var sent, stored, unsent int64
 	for i := range topics {
 		sent += topics[i].SentBytes
-		backlog += topics[i].BacklogBytes
+		stored += topics[i].BacklogBytes
+		unsent += topics[i].toSentBytes(topics[i].BacklogBytes)
 	}
-	return u.dataCap.Status(sent, backlog)
+
+	status := u.dataCap.Status(sent, unsent)
+	if unsent > stored { // users compare it with the stored size of the backlog
+		status.Later = int64(float64(status.Later) / float64(unsent) * float64(stored))
+	}
+	return status
 }

@@ -47,7 +47,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 // forwarders that this stops. It needs copiers.editMu.
 func (u *Uplink) applyRoutesLocked(t *route.Table, plans []copier.Plan) (stopping []*forwarder, err error) {
 	u.copiers.stop()
-	defer u.copiers.start(u.run, u.wg, u.entries)
+	defer func() { u.copiers.start(&u.link, u.routes.Load()) }()
 
 	if err := u.copiers.prepareFrom(u.run, t, plans); err != nil {
 		return nil, err

@@ -221,7 +221,7 @@ func (s *source) lingers(r topic.Readable) bool {
 	if s.lingerUntil.IsZero() {
 		e, err := s.topic().Entry(s.ctx, r.First)
 		age, known := s.link.broker.Clock().Since(clock.Timestamp{Wall: e.Meta.ReceiveTime, Up: e.Meta.ReceiveMono, Boot: e.Meta.Boot})
-		if err != nil || !known {
+		if err != nil || !known || s.isCopierBatch(&e) { // the rest of a backlog is larger than its stored size
 			return false
 		}
 		s.lingerUntil = time.Now().Add(s.route.Linger - age)

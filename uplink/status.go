@@ -9,6 +9,7 @@ import (
 	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/copier"
 	"wayside/uplink/internal/route"
 )
 
@@ -24,6 +25,9 @@ type Status struct {
 	// Deferred counts the topics, once for each route, that are not forwarded because limits.memory has
 	// no room for them. Their messages are retained. They are in Uncounted and not in Topics.
 	Deferred int
+	// SaveableBytes estimates how many of the bytes that were queued since the start an outage would have saved,
+	// because the queues of MQTT routes are then compressed.
+	SaveableBytes int64
 
 	URL   string
 	Proxy string // URL of the HTTP proxy, "" if there is none
@@ -76,11 +80,14 @@ type TopicStatus struct {
 	Queued bool
 	// Namespace is that of the local topic. Topic does not show it for an MQTT route.
 	Namespace string
+	// BatchedBytes is the part of BacklogBytes that waits in memory for its batch to be stored.
+	BatchedBytes int64
 
 	name        edge.TopicName // the local topic or queue
 	rule        *route.Rule
 	dedup       dedupFinding
 	counted     bool // the backlog is known
+	compressed  bool // the backlog is in a queue, and has batches
 	overDataCap bool // the state is Waiting because of the data cap
 	growing     bool // the backlog grows although the link is up
 }
@@ -91,6 +98,23 @@ func (t *TopicStatus) DueBytes() int64 {
 		return t.BacklogBytes
 	}
 	return int64(float64(t.BacklogBytes) * float64(t.Backlog-t.Lingering) / float64(t.Backlog))
+}
+
+// typicalMessageBytes is the assumed size of a message in a compressed queue until its route has sent one.
+const typicalMessageBytes = 256
+
+// toSentBytes converts a part of BacklogBytes to the unit of SentBytes and Rate, which is bytes before compression.
+func (t *TopicStatus) toSentBytes(stored int64) int64 {
+	if !t.compressed || t.BacklogBytes == 0 {
+		return stored
+	}
+
+	perMessage := int64(typicalMessageBytes)
+	if t.Sent > 0 {
+		perMessage = min(t.SentBytes/t.Sent, copier.MaxBatchedBytes)
+	}
+	expansion := float64(t.Backlog*perMessage) / float64(t.BacklogBytes)
+	return int64(float64(stored) * max(expansion, 1))
 }
 
 // Status returns a snapshot of the uplink. It reads the statistics of every routed topic.
@@ -124,6 +148,7 @@ func (u *Uplink) Status() Status {
 	u.mu.Lock()
 	st.GapError, st.incidents = u.gapError, u.incidentsLocked()
 	u.mu.Unlock()
+	st.SaveableBytes = u.copiers.saveable.Load()
 	st.incidents.unreadable = u.copiers.unreadable.Load()
 	st.incidents.repeated += u.copiers.repeated.Total()
 	for i := range st.Topics {
@@ -292,7 +317,8 @@ func (s *Status) Report(maxTopics int) *api.Status {
 	}
 	var dueBytes int64
 	for i := range s.Topics {
-		t, due := s.Topics[i].TopicStatus, s.Topics[i].DueBytes()
+		t := s.Topics[i].TopicStatus
+		due := s.Topics[i].toSentBytes(s.Topics[i].DueBytes())
 		t.Drain = drainSeconds(due, t.Rate)
 		dueBytes += due
 		r.Lingering += t.Lingering
@@ -342,7 +368,7 @@ func (s *Status) Metrics(maxTopics int) *api.Metrics {
 		if len(s.Topics) <= maxTopics {
 			topic.Topic = t.Topic
 		}
-		if due := t.DueBytes(); due > 0 {
+		if due := t.toSentBytes(t.DueBytes()); due > 0 {
 			topic.Drain = float64(due) / t.Rate
 		}
 		m.Topics = append(m.Topics, topic)

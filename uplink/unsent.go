@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/progress"
 	"wayside/uplink/internal/route"
 )
 
@@ -44,10 +45,34 @@ func CountUnsent(store edge.StoreView) (backlog, deadLetters int64, err error) {
 		if err != nil {
 			return 0, 0, err
 		}
+
+		if log.IsRouteQueue() && len(routes) == 1 {
+			sent, err := countSentOfBatch(store, log, &routes[0])
+			if err != nil {
+				return 0, 0, err
+			}
+			backlog -= sent
+		}
 	}
 
 	uncopied, err := countUncopied(store)
 	return backlog + uncopied, deadLetters, err
+}
+
+// countSentOfBatch returns how many messages the cloud has confirmed of the entry in which a route's cursor has stopped.
+func countSentOfBatch(store edge.StoreView, log edge.TopicName, cursor *edge.CursorState) (sent int64, err error) {
+	state, _ := progress.Decode(cursor.Attachment) // a damaged one names no entry
+	if state.Next == 0 || !cursor.HasInBacklog(state.At) {
+		return 0, nil
+	}
+
+	isCurrent := func(p edge.Position, meta edge.EntryMetadata) bool { return p == state.At && meta.Batch }
+	err = store.ReadEach(log, isCurrent, func(e *edge.Entry) {
+		if e.Index < state.Next && state.Next <= e.LastIndex() {
+			sent = int64(state.Next - e.Index)
+		}
+	})
+	return sent, err
 }
 
 // countUncopied returns the messages that MQTT routes select, and that are not in their queues yet.

@@ -147,7 +147,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 		u.cursors.BindAll(u.run)
 	} else {
 		u.copiers.apply(u.run, t, &u.cursors, func() { u.routes.Store(t) })
-		u.copiers.start(u.run, u.wg, u.entries)
+		u.copiers.start(&u.link, t)
 	}
 	u.deadLetters.Apply(u.run)
 	u.restoreDeletedLosses()

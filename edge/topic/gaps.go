@@ -44,8 +44,8 @@ func (s *Subscription) drop(upTo edge.Position, reason edge.DropReason, done fun
 	return dropped
 }
 
-// dropMessages is like drop, but returns a number of messages. A partly acknowledged batch counts in
-// full, and batches that were acknowledged out of order are subtracted with the average size.
+// dropMessages is like drop, but returns a number of messages. A batch that a client has partly acknowledged counts
+// in full, and batches that were acknowledged out of order are subtracted with the average size.
 func (s *Subscription) dropMessages(upTo edge.Position, reason edge.DropReason, done func(error)) (messages int64) {
 	ledgers := s.topic.log.Ledgers()
 	mark := *s.markDelete.Load()
@@ -57,10 +57,34 @@ func (s *Subscription) dropMessages(upTo edge.Position, reason edge.DropReason, 
 	perEntry := 1.0
 	if entries := ledgers.EntriesBetween(mark, upTo); entries > 0 {
 		inRange := s.topic.messagesAfter(ledgers, mark) - s.topic.messagesAfter(ledgers, upTo)
+		inRange -= s.forwardedOfFirst(s.topic.env.ctx, ledgers)
 		perEntry = max(float64(inRange)/float64(entries), 1)
 	}
 
 	return int64(math.Round(perEntry * float64(s.drop(upTo, reason, done))))
+}
+
+// forwardedOfFirst returns how many messages of the first unacknowledged entry the uplink has forwarded. It reads
+// that entry if its ledger has batches.
+func (s *Subscription) forwardedOfFirst(ctx context.Context, ledgers edge.LedgerList) int64 {
+	s.mu.Lock()
+	first, ok := s.cursor.FirstUnacked(ledgers)
+	forwarded := s.gaps.forwarded
+	s.mu.Unlock()
+	if !ok || forwarded == 0 {
+		return 0
+	}
+	if ledger := ledgers.At(ledgers.Search(first.Ledger)); ledger.Messages == ledger.Entries() {
+		return 0
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, indexReadTimeout)
+	defer cancel()
+	e := s.sampleFirst(ctx, first)
+	if e == nil || forwarded < e.index || forwarded >= e.index+uint64(e.messages) {
+		return 0
+	}
+	return int64(forwarded - e.index)
 }
 
 // messagesAfter counts the stored messages after p. It reads the next entry if its ledger has batches.

@@ -216,6 +216,7 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 	if s == nil {
 		return 0
 	}
+	incoming := ss.incoming.Load() // first, because these messages move into the log
 	s.mu.Lock()
 	ledgers := ss.topic.log.Ledgers().UpTo(s.cursor.End())
 	entries := s.cursor.Backlog(ledgers)
@@ -223,7 +224,7 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 	rest := int64(cursor.AckSetLen(s.cursor.AckSet(first))) // unacknowledged messages of a partly acknowledged first entry
 	s.mu.Unlock()
 	if !ok || entries == 0 {
-		return entries
+		return entries + incoming
 	}
 	index, acked := int64(-1), int64(0) // unknown
 	if ledger := ledgers.At(ledgers.Search(first.Ledger)); ledger.Messages > ledger.Entries() && (first.Entry > ledger.First || rest > 0) {
@@ -234,12 +235,16 @@ func (ss *SubscriptionSet) BacklogMessages(ctx context.Context, subscription str
 			}
 		}
 	}
-	messages := ledgers.MessagesAfter(first.Before(), index) - acked
+	messages := ledgers.MessagesAfter(first.Before(), index) - max(acked, s.forwardedOfFirst(ctx, ledgers))
 	if all := ledgers.EntriesBetween(first.Before(), ledgers.End()); entries < all {
 		messages = int64(float64(messages) * float64(entries) / float64(all))
 	}
-	return max(messages, entries)
+	return max(messages, entries) + incoming
 }
+
+// AddIncoming changes the number of messages that the queue of a route has yet to store, and that BacklogMessages
+// counts already. It does not block.
+func (ss *SubscriptionSet) AddIncoming(messages int64) { ss.incoming.Add(messages) }
 
 // LargestBacklog returns BacklogMessages of the subscription with the most unacknowledged entries. Like Waiting, it
 // leaves out the broker's own readers.

@@ -166,6 +166,9 @@ func (re *Retention) TrimRetained(full bool) {
 	}
 }
 
+// Roll makes the entries that are published from now on begin a new ledger. It does not block, and ignores a failure.
+func (re *Retention) Roll() { re.topic.log.Roll(func(error) {}) }
+
 // TrimNow rolls over the open ledger and deletes the acknowledged ledgers that are not retained,
 // without waiting until space is needed. If all is set, retention yields as it does for a full
 // store.

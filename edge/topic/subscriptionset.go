@@ -21,7 +21,8 @@ import (
 // SubscriptionSet holds the subscriptions of a topic. Its exported methods address them by name, and
 // block until their change is durable unless they say otherwise.
 type SubscriptionSet struct {
-	topic *Topic
+	topic    *Topic
+	incoming atomic.Int64 // see AddIncoming
 	// snapshot is an immutable copy of the values of byName, for readers that do not hold Topic.mu.
 	snapshot atomic.Pointer[[]*Subscription]
 

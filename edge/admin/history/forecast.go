@@ -21,6 +21,7 @@ const sustainedSteps = 3
 type point struct {
 	up                             int64 // ms since boot
 	in, forwarded, written, stored int64
+	saveable                       int64
 	held                           bool // the link is down or paused
 }
 
@@ -125,7 +126,7 @@ func (e *estimator) growth(input float64) float64 {
 }
 
 func (e *estimator) forecast(free int64, limit Limit) Forecast {
-	input := e.long.rate(e.last, func(p point) int64 { return p.written })
+	input := e.long.rate(e.last, func(p point) int64 { return p.written - p.saveable })
 	growth := e.growth(input)
 
 	return Forecast{

@@ -37,6 +37,8 @@ type Sample struct {
 	// TransientBytes is the part of StoredBytes that is not growth: lingering messages, the backlog of the
 	// broker's own readers, and queues that have a quota of their own.
 	TransientBytes int64
+	// SaveableBytes counts the part of WrittenBytes that compression would have saved during an outage.
+	SaveableBytes int64
 
 	Link       Link   // "" while it is not known whether the cloud is reachable
 	LinkReason string // explains LinkDown
@@ -227,7 +229,7 @@ func (r *Recorder) sampleLocked(now clock.Timestamp) {
 	total := r.estimator.last
 	r.estimator.add(point{
 		up: now.Up, in: total.in + in, forwarded: total.forwarded + forwarded, written: s.WrittenBytes, stored: max(s.StoredBytes-s.TransientBytes, 0),
-		held: s.Link == LinkDown || s.Link == LinkPaused,
+		saveable: s.SaveableBytes, held: s.Link == LinkDown || s.Link == LinkPaused,
 	})
 
 	r.trackLinkLocked(at, &s)

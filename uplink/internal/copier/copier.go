@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"wayside/edge"
 	"wayside/edge/async"
@@ -30,20 +31,28 @@ type Copier struct {
 	Repeated *Repeats
 	// UnsyncedBytes is the size of the copies that wait for a sync. All copiers share it.
 	UnsyncedBytes *atomic.Int64
+	Compression   Compression
 
 	normal, high queueState
 	highDone     atomic.Pointer[point] // the copies for the high queue are synced up to here
 	consumer     atomic.Pointer[topic.Consumer]
-	warned       atomic.Bool // about an unreadable key
+	warned       atomic.Bool                   // about an unreadable key
+	flushUpTo    atomic.Pointer[edge.Position] // see Flush; nil before its first call
+
+	// Only the writer of the normal queue uses these.
+	period    backlogPeriod
+	ratio     ratio
+	sampledAt time.Time // the end of the last large sample
 }
 
 // queueState says how far the copying into one queue has got.
 type queueState struct {
-	pending atomic.Int64          // the messages that are published and not yet synced
-	read    atomic.Pointer[point] // the last entry that was examined; nil before Run
-	waiting atomic.Bool           // a reread waits for room
-	wake    chan struct{}         // capacity one; wakes the queue's writer
-	dropped dropRun               // used only by the queue's writer
+	pending      atomic.Int64          // the messages that are copied and not yet synced
+	batchedBytes atomic.Int64          // see Lag.BatchedBytes
+	read         atomic.Pointer[point] // the last entry that was examined; nil before Run
+	waiting      atomic.Bool           // a reread waits for room
+	wake         chan struct{}         // capacity one; wakes the queue's writer
+	dropped      dropRun               // used only by the queue's writer
 }
 
 // point is a position of the source in the pass with an index in Plan.Passes.
@@ -235,8 +244,10 @@ func (c *Copier) end() point { return point{len(c.Plan.Passes) - 1, edge.Latest}
 
 // Lag describes the messages that are not in a queue yet.
 type Lag struct {
-	// Pending is the number of copies that wait for a sync.
+	// Pending is the number of copies that are in the open batch or wait for a sync.
 	Pending int64
+	// BatchedBytes estimates the compressed size of those that are in batches.
+	BatchedBytes int64
 	// Behind means that the copier has more to read than it normally does, as after an edit.
 	Behind bool
 	// Unread and UnreadBytes estimate the messages that it then has to read. Its filters may select only some of them.
@@ -250,6 +261,7 @@ func (c *Copier) Lag(high bool) (lag Lag) {
 	state := c.state(high)
 	read := state.read.Load() // first, because a message becomes pending before it counts as read
 	lag.Pending = state.pending.Load()
+	lag.BatchedBytes = state.batchedBytes.Load()
 	lag.Waiting = state.waiting.Load()
 
 	source := c.Broker.Loaded(c.Plan.Source)

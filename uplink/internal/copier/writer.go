@@ -49,7 +49,10 @@ type writer struct {
 	progress func()
 
 	producer   *inproc.Producer // opened for the first copy
-	published  int              // the number of copies
+	queue      *topic.Topic     // the producer's topic
+	open       *batch           // the copies that are not published yet, or nil
+	sample     *batch           // see addToSample; nil while a batch is open
+	published  int              // the number of entries
 	steps      []step           // oldest first
 	room       room             // measured once in each step of a reread; nil before that
 	needs      int64            // the size of the copy that waits for room, or 0
@@ -57,7 +60,7 @@ type writer struct {
 	isDropping bool // the last copy was dropped
 
 	mu     sync.Mutex // leaf
-	synced int        // the number of copies with a result; results arrive in order
+	synced int        // the number of entries with a result; results arrive in order
 	failed error
 }
 
@@ -65,12 +68,14 @@ type writer struct {
 type step struct {
 	last      edge.Position
 	nextIndex uint64
-	published int // writer.published after the step
+	published int // writer.published once all copies of the step are published
 }
 
 // run copies the entries after a position, and returns nil once the end of the pass is acknowledged and synced.
 func (w *writer) run(ctx context.Context, after edge.Position) error {
 	defer func() {
+		w.closeSample()
+		_ = w.closeBatch() // the source still has its messages
 		if w.producer != nil {
 			w.producer.Close()
 		}
@@ -133,10 +138,17 @@ func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) err
 		w.progress()
 	}
 
+	batchTick := time.Tick(batchInterval)
 	consumer.Flow(permits)
 	for tick == nil || !w.isFinished(ctx) {
+		var checkBatch <-chan time.Time
+		if w.open != nil {
+			checkBatch = batchTick
+		}
+
 		select {
 		case <-wake:
+		case <-checkBatch:
 		case <-tick:
 		case <-ctx.Done():
 			return ctx.Err()
@@ -144,6 +156,11 @@ func (w *writer) consume(ctx context.Context, options edge.SubscribeOptions) err
 
 		if err := w.advance(ctx, consumer, inbox); err != nil {
 			return err
+		}
+		if w.isBatchDue() {
+			if err := w.closeBatch(); err != nil {
+				return err
+			}
 		}
 		if w.needs > 0 && len(w.steps) == 0 {
 			return nil
@@ -265,6 +282,11 @@ func (w *writer) copyAll(ctx context.Context, consumer *topic.Consumer, deliveri
 			if err := w.copy(ctx, e, m); err != nil {
 				return err
 			}
+
+			// The entries before a new batch need not wait for it.
+			if opensBatch := w.open != nil && w.open.messages == 1; opensBatch && last != nil {
+				w.steps = append(w.steps, step{last.Position, last.LastIndex() + 1, w.published})
+			}
 		}
 		if w.needs > 0 {
 			break
@@ -276,13 +298,25 @@ func (w *writer) copyAll(ctx context.Context, consumer *topic.Consumer, deliveri
 
 	if last != nil {
 		consumer.Flow(used)
-		w.steps = append(w.steps, step{last.Position, last.LastIndex() + 1, w.published})
+		w.endStep(last)
 		w.state(w.isHigh).read.Store(&point{w.pass, last.Position})
 	}
 	return nil
 }
 
-// copy publishes the copy m of an entry. If the entry is reread and finds no room, copy drops it or sets w.needs.
+// endStep adds the step that ends with an entry. All entries that wait for the open batch form one step.
+func (w *writer) endStep(last *edge.Entry) {
+	s := step{last.Position, last.LastIndex() + 1, w.published}
+	if w.open != nil {
+		s.published++
+		if n := len(w.steps); n > 0 && w.steps[n-1].published == s.published {
+			w.steps = w.steps[:n-1]
+		}
+	}
+	w.steps = append(w.steps, s)
+}
+
+// copy stores the copy m of an entry. If the entry is reread and finds no room, copy drops it or sets w.needs.
 func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error {
 	if err := w.openProducer(ctx); err != nil {
 		return err
@@ -312,12 +346,15 @@ func (w *writer) copy(ctx context.Context, e *edge.Entry, m edge.Message) error 
 	}
 
 	w.isDropping = false
-	w.publish(e, m)
-	return nil
+
+	// The queue would discard a whole batch that begins with a duplicate. The duplicate cannot be skipped either,
+	// because only its receipt shows that the earlier copy is synced.
+	isNew := !isDuplicate && !isReread && !w.Plan.Restored.has(e)
+	return w.store(e, m, isNew && !w.isHigh)
 }
 
-// publish publishes the copy m of an entry, and does not wait for the sync.
-func (w *writer) publish(e *edge.Entry, m edge.Message) {
+// publishSingle publishes the copy m of an entry. saveable is what it adds to Compression.Saveable.
+func (w *writer) publishSingle(e *edge.Entry, m edge.Message, saveable int64) {
 	restored := w.Plan.Restored
 	isSameRun := e.Meta.Run == restored.Run && w.Plan.Passes[w.pass].Number <= restored.Pass
 	m.KeepsRun = restored.has(e) && isSameRun && restored.hasQueue(w.isHigh) && !w.hasMissed()
@@ -328,18 +365,31 @@ func (w *writer) publish(e *edge.Entry, m edge.Message) {
 	}
 
 	state := w.state(w.isHigh)
-	wake := state.wake // the next run replaces it
 	messages := int64(m.Meta.Messages)
-	size := int64(max(len(m.Data), minCopyBytes))
 	state.pending.Add(messages)
+
+	w.publish(m, func(receipt edge.Receipt, err error) error {
+		if mayRepeat && err == nil && !receipt.Duplicate && w.Repeated.Add(w.Plan.Queue(w.isHigh), messages) {
+			w.logger().Warn("an mqtt route has queued messages of a restored backup; the original may have sent them already")
+		}
+		if err == nil {
+			w.Compression.Saveable.Add(saveable)
+		}
+		state.pending.Add(-messages)
+		return err
+	})
+}
+
+// publish publishes an entry, and does not wait for the sync. done gets the result on the store's goroutine, and
+// returns the error that stops the writer, or nil.
+func (w *writer) publish(m edge.Message, done func(edge.Receipt, error) error) {
+	wake := w.state(w.isHigh).wake // the next run replaces it
+	size := int64(max(len(m.Data), minCopyBytes))
 	w.UnsyncedBytes.Add(size)
 	w.published++
 
 	w.producer.PublishAsync(m, func(receipt edge.Receipt, err error) {
-		if mayRepeat && err == nil && !receipt.Duplicate && w.Repeated.Add(w.Plan.Queue(w.isHigh), messages) {
-			w.logger().Warn("an mqtt route has queued messages of a restored backup; the original may have sent them already")
-		}
-		state.pending.Add(-messages)
+		err = done(receipt, err)
 		w.UnsyncedBytes.Add(-size)
 
 		w.mu.Lock()
@@ -371,6 +421,7 @@ func (w *writer) openProducer(ctx context.Context) error {
 		Name: producerName(w.Plan.Passes[w.pass].Number), UserProvided: true, Deduplicate: true, System: true, Admitted: true,
 	}
 	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.isHigh), true, func(queue *topic.Topic) (err error) {
+		w.queue = queue
 		w.producer, err = inproc.NewProducer(ctx, w.Broker, queue, o, local.Peer)
 		return err
 	})
@@ -379,9 +430,9 @@ func (w *writer) openProducer(ctx context.Context) error {
 // entryBits is the part of a sequence ID that holds the entry ID. A ledger has far fewer entries.
 const entryBits = 20
 
-// Original returns the position in the source that an entry of a queue was copied from.
+// Original returns the position in the source that an entry of a queue was copied from. For a batch, it is the last one.
 func Original(meta *edge.EntryMetadata) edge.Position {
-	return edge.Position{Ledger: meta.SequenceID >> entryBits, Entry: meta.SequenceID & (1<<entryBits - 1)}
+	return edge.Position{Ledger: meta.HighestSequenceID >> entryBits, Entry: meta.HighestSequenceID & (1<<entryBits - 1)}
 }
 
 // copyOf returns the messages of an entry that belong into the queue, as one entry. ok is false if there are none.

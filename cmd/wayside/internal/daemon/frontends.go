@@ -3,6 +3,7 @@ package daemon
 import (
 	"cmp"
 	"context"
+	"io"
 	"slices"
 
 	"wayside/cmd/wayside/internal/exit"
@@ -47,6 +48,14 @@ func (s *server) pulsarOptions() pulsar.Options {
 	return o
 }
 
+// backUp implements admin.Options.Backup. A restored store can repeat the messages that were not in their queues yet.
+func (s *server) backUp(ctx context.Context, add func(name string, size int64, content io.Reader) error) error {
+	if s.uplink != nil {
+		s.uplink.FillQueues(ctx)
+	}
+	return s.store.Backup(ctx, add)
+}
+
 func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	o, l := admin.DefaultOptions(), s.listeners
 	o.Listener, o.TLSListener, o.DataListener, o.DataTLSListener = l["listen.admin"], l["listen.admin_tls"], l["listen.http"], l["listen.http_tls"]
@@ -64,7 +73,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
 	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.routes)
 	o.Routes = append(o.Routes, rest.Route{Pattern: "GET " + console.LocalLoginPath, Permission: rest.Superuser, Handler: s.localLogin})
-	o.Backup = s.store.Backup
+	o.Backup = s.backUp
 	o.Health, o.History, o.ResidentMemory = s.health, s.history, host.ResidentMemory
 	o.Tap = &s.tap
 	o.Activity, o.Progress = s.activity, s.uplink.Progress

@@ -80,7 +80,9 @@ func (s *server) sample() history.Sample {
 		sample.TransientBytes -= t.BacklogBytes
 	}
 	if up != nil {
+		sample.SaveableBytes = up.SaveableBytes
 		for i := range up.Topics {
+			sample.WrittenBytes += up.Topics[i].BatchedBytes
 			sample.Forwarded += up.Topics[i].Sent
 			sample.Backlog += up.Topics[i].Backlog - up.Topics[i].Lingering
 			sample.TransientBytes += up.Topics[i].BacklogBytes - up.Topics[i].DueBytes()

@@ -1,0 +1,154 @@
+package uplink
+
+import (
+	"maps"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/topic"
+	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
+	"wayside/wire/pulsarpb"
+)
+
+// firstReadingTime is the receive time of reading 0 in Unix ms. The readings are 10 ms apart.
+const firstReadingTime = 1_750_000_000_000
+
+func readingTime(n int) int64 { return firstReadingTime + 10*int64(n) }
+
+// sendReadings stores the numbers in [from, to) as the MQTT listener does, with about 250 bytes each.
+func (fx *mqttFixture) sendReadings(key string, from, to int) {
+	fx.t.Helper()
+	for n := from; n < to; n++ {
+		fx.sendReading(key, n, edge.EntryMetadata{ReceiveTime: readingTime(n), ReceiveMono: 1000 + 10*int64(n)})
+	}
+}
+
+func (fx *mqttFixture) sendReading(key string, n int, received edge.EntryMetadata) {
+	fx.t.Helper()
+	header := &pulsarpb.MessageMetadata{
+		PartitionKey: &key,
+		PublishTime:  new(uint64(received.ReceiveTime)),
+		Properties:   []*pulsarpb.KeyValue{local.Property(edge.ExpiryProperty, "60"), local.Property("pad", strings.Repeat("x", 180))},
+	}
+	fx.put("mqtt", header, received, []byte(strconv.Itoa(n)))
+}
+
+// firstCompressed is the number of readings that beginBacklog stores.
+const firstCompressed = 300
+
+// beginBacklog pauses the uplink, and queues enough readings for the following ones to be compressed.
+func (fx *mqttFixture) beginBacklog(key string) {
+	fx.t.Helper()
+	fx.setPaused("", true)
+	fx.sendReadings(key, 0, firstCompressed)
+	fx.closeBatches()
+}
+
+// closeBatches waits until all messages are in their queues.
+func (fx *mqttFixture) closeBatches() {
+	fx.t.Helper()
+	for _, c := range fx.up.copiers.all() {
+		fx.eventually("the copier to catch up", func() bool {
+			fx.up.copiers.catchUp(fx.t.Context())
+			return c.Plan.Reached(fx.t.Context(), fx.topic("mqtt"), edge.Latest)
+		})
+	}
+}
+
+func (fx *mqttFixture) queue(id string) *topic.Topic {
+	return fx.broker.Loaded(fx.layout.Default.RouteQueue(id))
+}
+
+func TestCrashThatMovesBatchBoundariesLosesNothing(t *testing.T) {
+	r := Route{MQTT: "#", To: "out"}
+	fx := newMQTTFixture(t, r)
+	fx.beginBacklog("a")
+	plan := fx.up.copiers.all()[0].Plan
+	saved := plan.Acked(fx.topic("mqtt"))
+
+	// A short batch is synced. The power fails before the cursor is saved and before more readings are copied.
+	fx.sendReadings("a", firstCompressed, 350)
+	fx.closeBatches()
+	fx.up.copiers.stop()
+	fx.sendReadings("a", 350, 1000)
+	if err := fx.topic("mqtt").Subscriptions().Rewind(t.Context(), plan.Subscription(), saved, []byte("1")); err != nil {
+		t.Fatal(err)
+	}
+	fx.crash(r)
+
+	fx.closeBatches()
+	if entries := fx.queue("#").SubscriptionStats(QueueSubscription).Backlog; entries > 400 {
+		t.Errorf("the queue has %d entries for 1000 readings, want batches", entries)
+	}
+
+	fx.setPaused("", false)
+	fx.settle()
+	fx.holds("out", count(0, 1000))
+}
+
+func (fx *mqttFixture) cloudMessages(target string, n int) (all []fakeMessage) {
+	for _, frame := range fx.expect(target, n) {
+		all = append(all, frame.messages...)
+	}
+	return all
+}
+
+// A high queue is never compressed, so it shows what the cloud must get.
+func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
+	const boot = 7
+	const total = 1000
+	fx := newMQTTFixture(t,
+		Route{MQTT: "#", To: "out", Provenance: route.ProvenanceFull},
+		Route{MQTT: "+", To: "plain", Provenance: route.ProvenanceFull, Priority: route.PriorityHigh})
+	now := time.Now()
+	fx.brokerOptions = func(o *broker.Options) {
+		o.Boot = boot
+		o.Clock = func() time.Time { return now }
+		o.SinceBoot = func() time.Duration { return time.Hour }
+	}
+	fx.restart(fx.opts)
+
+	fx.beginBacklog("a")
+	for n := firstCompressed; n < total; n++ {
+		received := edge.EntryMetadata{ReceiveTime: readingTime(n), ReceiveMono: 1000 + 10*int64(n)}
+		if n >= 400 {
+			received.Boot = boot // from here on, the times are corrected
+		}
+		if n >= 500 {
+			received.ReceiveTime -= 3000 // a step of the clock
+		}
+
+		if n == 600 {
+			header := &pulsarpb.MessageMetadata{PartitionKey: new("own"), PublishTime: new(uint64(received.ReceiveTime)), EventTime: new(uint64(5))}
+			fx.put("mqtt", header, received, []byte("600"))
+			continue
+		}
+		fx.sendReading(keyOf(n), n, received)
+	}
+	fx.setPaused("", false)
+
+	batched := 0
+	plain := fx.cloudMessages("plain", total)
+	for n, got := range fx.cloudMessages("out", total) {
+		want := plain[n]
+		if strings.Count(got.properties["wayside.entry"], ":") == 2 {
+			batched++
+		}
+		for _, m := range []fakeMessage{got, want} { // each queue has its own incarnation ID and positions
+			_, m.properties[originProperty], _ = strings.Cut(m.properties[originProperty], ":")
+			delete(m.properties, "wayside.entry")
+		}
+
+		if got.key != want.key || got.event != want.event || !maps.Equal(got.properties, want.properties) {
+			t.Fatalf("message %d is %+v, want %+v", n, got, want)
+		}
+	}
+	if batched == 0 {
+		t.Error("no message came from a batch")
+	}
+}
