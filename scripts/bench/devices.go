@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -22,6 +23,7 @@ import (
 	"bench/report"
 
 	"golang.org/x/sys/unix"
+	"gopkg.in/yaml.v3"
 )
 
 const (
@@ -38,6 +40,8 @@ func devices(args []string) error {
 	var files programs
 	o.flags.StringVar(&files.redis, "redis", "", "`path` of redis-server")
 	o.flags.StringVar(&files.mosquitto, "mosquitto", "", "`path` of mosquitto")
+	baseline := o.flags.String("baseline", "", "`path` of an earlier wayside binary, for the row baseline-mqtt")
+	readme := o.flags.String("readme", "README.md", "`path` of the README, whose route the MQTT rows use")
 	countList := o.flags.String("devices", "1000,500,250", "comma-separated `numbers` of devices")
 	names := o.flags.String("rows", "", "comma-separated `names` of the rows (default: those that the targets need)")
 	duration := o.flags.Duration("time", 2*time.Minute, "duration of each row")
@@ -56,10 +60,26 @@ func devices(args []string) error {
 	if *duration < time.Second || o.size < 1 || o.flags.NArg() > 0 {
 		return fmt.Errorf("want a time of at least 1s, a positive size and no arguments; got arguments %q", o.flags.Args())
 	}
+
+	routes, err := printedRoutes(*readme)
+	if err != nil {
+		return err
+	}
+
 	section := &report.Section{}
 	for _, row := range rows {
 		row.Duration = duration.Truncate(time.Second)
-		g := &gateway{row: row, kind: row.Kind(), files: files, data: readings(o.size)}
+		g := &gateway{row: row, kind: row.Kind(), files: files, mqttRoutes: routes, data: readings(o.size)}
+
+		if g.kind.Baseline {
+			if *baseline == "" {
+				fmt.Fprintf(os.Stderr, "bench: %s is skipped: BASELINE is not set\n", row.Name)
+				continue
+			}
+
+			g.files.wayside = *baseline
+		}
+
 		if section.Setup, err = g.measure(o); err != nil {
 			return fmt.Errorf("%s with %d devices: %w", row.Name, row.Devices, err)
 		}
@@ -72,12 +92,38 @@ func devices(args []string) error {
 	return section.WriteTable(os.Stdout)
 }
 
+// printedRoutes returns the routes of a document's first uplink section, as a value for uplink.routes.
+func printedRoutes(document string) (string, error) {
+	text, err := os.ReadFile(document)
+	if err != nil {
+		return "", err
+	}
+
+	_, section, _ := bytes.Cut(text, []byte("\nuplink:\n"))
+	section, _, _ = bytes.Cut(section, []byte("```"))
+
+	var uplink struct{ Routes []map[string]any }
+	if err := yaml.Unmarshal(section, &uplink); err != nil {
+		return "", fmt.Errorf("parse the uplink section of %s: %w", document, err)
+	}
+
+	if len(uplink.Routes) == 0 {
+		return "", fmt.Errorf("%s has no uplink section with routes", document)
+	}
+
+	routes, err := json.Marshal(uplink.Routes)
+
+	return string(routes), err
+}
+
 // A gateway is the broker of one row, with its link and its cloud if it forwards.
 type gateway struct {
 	row   *report.Row
 	kind  report.Kind
 	files programs
 	data  [][]byte
+
+	mqttRoutes string // uplink.routes if the clients use MQTT
 
 	dir, scratch  string // on the measured device, and elsewhere
 	device        device
@@ -175,13 +221,19 @@ func (g *gateway) createWaysides() error {
 	if g.kind.Forwards {
 		address := g.link.listener.Addr().String()
 		cloud, d, err := newWayside([]string{g.files.wayside}, g.scratch, "cloud",
-			"--set", "limits.memory=512MiB", "--set", "topics.deduplication=true", "--set", "listen.advertised="+address)
+			"--set", "limits.memory=512MiB", "--set", "topics.deduplication=true", "--set", "listen.advertised="+address,
+			"--set", "topics.auto_create_namespaces=true")
 		if err != nil {
 			return err
 		}
 		g.cloud, cloud.driver = cloud, d
-		settings = append(settings, "--set", "uplink.url=pulsar://"+address,
-			"--set", `uplink.routes=[{from: "*", to: "public/default/{edge}-{topic}", compression: zstd}]`)
+
+		routes := `[{from: "*", to: "public/default/{edge}-{topic}", compression: zstd}]`
+		if g.kind.MQTT {
+			routes = g.mqttRoutes
+		}
+
+		settings = append(settings, "--set", "uplink.url=pulsar://"+address, "--set", "uplink.routes="+routes)
 	}
 	binary := g.files.wayside
 	if g.group != nil {
@@ -279,6 +331,9 @@ func (g *gateway) connect(publishers []publisher) error {
 			return nil
 		}
 		t := topic{name: fmt.Sprintf("greenhouse-north-sensor-%04d-state", i)}
+		if _, isMQTT := g.broker.driver.(*mqttDriver); isMQTT && g.kind.Forwards {
+			t.name = "home/" + t.name // for the README's route
+		}
 		if !g.kind.Forwards {
 			t.subscriptions = []string{"keep"}
 			err = g.broker.driver.prepare(t)

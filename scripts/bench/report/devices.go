@@ -21,6 +21,7 @@ type Kind struct {
 	Peer        string // "mosquitto" or "redis"; empty for Wayside
 	Forwards    bool   // otherwise the broker builds a backlog
 	MQTT        bool   // Wayside's clients use MQTT instead of the Pulsar protocol
+	Baseline    bool   // the broker is an earlier build of Wayside
 	HostName    bool   // the Pulsar clients dial a host name, and so open two connections each
 	Cgroup      int64  // limit of the broker's memory and page cache in bytes; 0 for none
 	devices     []int  // the numbers of devices that the targets need
@@ -31,6 +32,7 @@ var kinds = []Kind{
 	{Name: "forward", Title: "Wayside forwarding, Pulsar clients", Forwards: true, devices: []int{250, 500, 1000}},
 	{Name: "forward-cgroup", Title: "The same in a cgroup of 128 MiB", Forwards: true, Cgroup: 128 << 20, devices: []int{1000}},
 	{Name: "forward-mqtt", Title: "Wayside forwarding, MQTT clients", Forwards: true, MQTT: true, devices: []int{250, 500, 1000}},
+	{Name: "baseline-mqtt", Title: "The same with an earlier build", Forwards: true, MQTT: true, Baseline: true, devices: []int{1000}},
 	{Name: "mosquitto", Title: "Mosquitto with a bridge (does not sync)", Peer: "mosquitto", Forwards: true, devices: []int{500, 1000}},
 	{Name: "backlog", Title: "Wayside building a backlog, Pulsar clients", devices: []int{250, 500, 1000}},
 	{Name: "backlog-two", Title: "The same with two connections per device", HostName: true, devices: []int{500, 1000}},
@@ -135,7 +137,8 @@ func (r Results) deviceTargets() [][]target {
 		for _, devices := range []int{250, 500, 1000} {
 			t := target{Name: title, bound: bound, format: format}
 			for _, row := range rows {
-				named := row.Name == name || name == "" && row.Kind().Peer == ""
+				isOurs := row.Kind().Peer == "" && !row.Kind().Baseline
+				named := row.Name == name || (name == "" && isOurs)
 				if !named || row.Devices != devices || !slices.Contains(counts, devices) {
 					continue
 				}
@@ -159,11 +162,20 @@ func (r Results) deviceTargets() [][]target {
 	memory := func(r *Row) float64 {
 		return float64(r.Resident) / (defaultMemory + memoryMargin)
 	}
+	written := func(r *Row) float64 { return r.PerMessage(r.Written) }
+	noWorse := func(what string, f figure) []target {
+		title := "Forwarding: " + what + " relative to the earlier build, MQTT clients"
+		return worst(title, "forward-mqtt", relative(f, "baseline-mqtt", 0), 1, "%.2f", 1000)
+	}
+
 	return [][]target{
 		worst("Forwarding: CPU relative to Mosquitto, Pulsar clients", "forward", bridge, 3, "%.2f", 500, 1000),
 		worst("The same in a cgroup of 128 MiB", "forward-cgroup", bridge, 3, "%.2f", 1000),
 		worst("Forwarding: CPU relative to Mosquitto, MQTT clients", "forward-mqtt", bridge, 3, "%.2f", 500, 1000),
 		worst("Forwarding: link bytes relative to Mosquitto, MQTT clients", "forward-mqtt", link, 1, "%.2f", 500, 1000),
+		noWorse("CPU", cpu),
+		noWorse("total memory", memory),
+		noWorse("card writes", written),
 		worst("Backlog: CPU relative to Redis, Pulsar clients", "backlog", redis, 2.5, "%.2f", 500, 1000),
 		worst("The same with two connections per device", "backlog-two", redis, 2.5, "%.2f", 500, 1000),
 		worst("Backlog: CPU relative to Redis, MQTT clients", "backlog-mqtt", redis, 2.5, "%.2f", 500, 1000),
@@ -178,7 +190,8 @@ func (r Results) deviceTargets() [][]target {
 // headline returns the rows of the chart and the README.
 func (r Results) headline() []*Row {
 	return slices.DeleteFunc(slices.Clone(r.section("card-devices").Rows), func(row *Row) bool {
-		return row.Devices != chartDevices || row.Kind().Cgroup > 0 || row.Kind().HostName
+		isVariant := row.Kind().Cgroup > 0 || row.Kind().HostName || row.Kind().Baseline
+		return row.Devices != chartDevices || isVariant
 	})
 }
 

@@ -17,13 +17,14 @@ var pageTemplate string
 // "chart" as SVG. The page marks missing sections as not measured.
 func (r Results) Write(w io.Writer, document string) error { return r.execute(w, document, r) }
 
-// WriteTable writes the table of a devices, outage, sensor or restart section as Markdown.
+// WriteTable writes the table of a cost, devices, outage, sensor or restart section as Markdown.
 func (s *Section) WriteTable(w io.Writer) error { return Results{}.execute(w, "table", s) }
 
 func (r Results) execute(w io.Writer, name string, data any) error {
 	t, err := template.New("page").Funcs(template.FuncMap{
 		"targets":       r.targets,
 		"deviceTargets": r.deviceTargets,
+		"costLines":     costLines,
 		"headline":      r.headline,
 		"bars":          r.bars,
 		"step":          func(start, step, i int) int { return start + step*i },

@@ -41,6 +41,7 @@ func TestDeviceTargetsAreJudgedFromSeparatelySavedRows(t *testing.T) {
 		{Name: "mosquitto", Devices: 1000, CPU: 100 * time.Millisecond},
 		{Name: "forward", Devices: 1000, CPU: 300 * time.Millisecond, GCPercent: 10, Resident: 48 << 20},
 		{Name: "forward-mqtt", Devices: 1000, CPU: 400 * time.Millisecond, GCPercent: 20},
+		{Name: "baseline-mqtt", Devices: 1000, CPU: 500 * time.Millisecond, GCPercent: 30},
 		{Name: "forward", Devices: 250, CPU: 200 * time.Millisecond},
 		{Name: "forward-cgroup", Devices: 250, CPU: 200 * time.Millisecond, Resident: 120 << 20},
 		{Name: "backlog", Devices: 500, Failed: true},
@@ -54,10 +55,37 @@ func TestDeviceTargetsAreJudgedFromSeparatelySavedRows(t *testing.T) {
 	for _, want := range []string{
 		"Mosquitto, Pulsar clients | at most 3.00 | | | 3.00, met |",
 		"Mosquitto, MQTT clients | at most 3.00 | | | 4.00, **missed** |",
+		"CPU relative to the earlier build, MQTT clients | at most 1.00 | | | 0.80, met |",
 		"Redis, Pulsar clients | at most 2.50 | | failed, **missed** | |",
 		"250 devices | at most 1.20 | | | 1.50, **missed** |",
 		"CPU time | at most 15.0% | 0.0%, met | failed, **missed** | 20.0%, **missed** |",
 		"plus 32 MiB | at most 1.00 | 1.25, **missed** | failed, **missed** | 0.50, met |",
+	} {
+		if !strings.Contains(page, want) {
+			t.Errorf("the page lacks %q", want)
+		}
+	}
+}
+
+func TestCostsAreJudgedFromSeparatelySavedFigures(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "results.json")
+
+	for _, costs := range []Costs{
+		{"busy/wayside": 900, "busy/mosquitto": 1000, "medium/wayside": 50, "buffer/wayside": 4.2},
+		{"busy/wayside": 250, "reconnect/wayside": 30, "reconnect/mosquitto": 5},
+	} {
+		if err := Save(file, "card-cost", &Section{Costs: costs}); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	page := generate(t, file, "page")
+
+	for _, want := range []string{
+		"| 250 MB | 1,000 MB | 0.25 | at most 0.3 times | met |",
+		"| 50.0 MB |  |  | at most 0.6 times | not measured |",
+		"| 30.0 KB | 5.0 KB | 6.00 | at most 20 KB | **missed** |",
+		"| 4.2 million |  |  | at least 25 million | **missed** |",
 	} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)

@@ -9,13 +9,14 @@ import (
 	"time"
 )
 
-// Results holds the sections by name. A name is "card" or "disk", a dash, and "devices", "outage",
+// Results holds the sections by name. A name is "card" or "disk", a dash, and "cost", "devices", "outage",
 // "publish", "sensor" or "restart".
 type Results map[string]*Section
 
 // A Section is the result of one scenario on one device. Only that scenario's field is set.
 type Section struct {
 	Setup    Setup     `json:"setup"`
+	Costs    Costs     `json:"costs,omitempty"`
 	Rows     []*Row    `json:"rows,omitempty"`
 	Outage   *Outage   `json:"outage,omitempty"`
 	Publish  []Sample  `json:"publish,omitempty"`
@@ -108,7 +109,7 @@ func Load(file string) (Results, error) {
 }
 
 // Save replaces one section of a results file, which it creates if necessary. Of a section with
-// rows, it replaces only the given rows. Calls for the same file must not overlap.
+// rows or costs, it replaces only the given ones. Calls for the same file must not overlap.
 func Save(file, name string, section *Section) error {
 	results, err := Load(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -119,6 +120,9 @@ func Save(file, name string, section *Section) error {
 	}
 	if len(section.Rows) > 0 {
 		section = section.withRowsOf(results.section(name))
+	}
+	if len(section.Costs) > 0 {
+		section = section.withCostsOf(results.section(name))
 	}
 	results[name] = section
 	data, err := json.MarshalIndent(results, "", " ")

@@ -68,7 +68,8 @@ func newNetNamespace(t *testing.T, addresses ...string) *netNamespace {
 			return err
 		}
 		n.tun = os.NewFile(uintptr(fd), "tun0")
-		script := "link set lo up\nlink set tun0 up\n"
+		// Without an IPv6 address, the kernel sends no packets of its own.
+		script := "link set lo up\nlink set tun0 addrgenmode none\nlink set tun0 up\n"
 		for _, address := range addresses {
 			script += "address add " + address + "/24 dev tun0\n"
 		}
@@ -198,7 +199,8 @@ func (p *netPath) carry(from, to *netNamespace) {
 func (p *netPath) forward(in *netNamespace, address string, out *netNamespace, target string) {
 	var l net.Listener
 	harness.Must(p.t, in.do(func() (err error) {
-		l, err = net.Listen("tcp", address)
+		config := net.ListenConfig{KeepAlive: -1} // Pulsar sends no TCP keepalives
+		l, err = config.Listen(p.t.Context(), "tcp", address)
 		return err
 	}))
 	context.AfterFunc(p.t.Context(), func() { l.Close() })
@@ -255,9 +257,14 @@ func (p *netPath) serveNames(address string) {
 
 // command returns the command line that runs the binary under test on the device, with the given name servers.
 func (p *netPath) command(nameServers ...string) []string {
+	return append(p.wrapper(p.device, nameServers...), harness.Env(p.t, "WAYSIDE_BINARY"))
+}
+
+// wrapper returns the start of a command line that runs a program in a namespace, with the given name servers.
+func (p *netPath) wrapper(in *netNamespace, nameServers ...string) []string {
 	resolvConf := harness.TempFile(p.t, []byte("nameserver "+strings.Join(nameServers, "\nnameserver ")+"\n"))
 	return []string{
-		"nsenter", fmt.Sprintf("--net=/proc/%d/fd/%d", os.Getpid(), p.device.handle.Fd()), "unshare", "--mount",
-		"sh", "-c", `mount --bind "$0" /etc/resolv.conf && exec "$@"`, resolvConf, harness.Env(p.t, "WAYSIDE_BINARY"),
+		"nsenter", fmt.Sprintf("--net=/proc/%d/fd/%d", os.Getpid(), in.handle.Fd()), "unshare", "--mount",
+		"sh", "-c", `mount --bind "$0" /etc/resolv.conf && exec "$@"`, resolvConf,
 	}
 }

@@ -146,7 +146,8 @@ type referenceSite struct {
 	gateway  *harness.Broker
 	cloud    *siteCloud
 
-	earlierLogs string // of the processes before a restart
+	adminPassword string
+	earlierLogs   string // of the processes before a restart
 
 	phase   string
 	allowed []string // the health codes that the phase explains
@@ -164,17 +165,33 @@ type referenceSite struct {
 	cancel     context.CancelFunc
 }
 
-func startReferenceSite(t *testing.T, shape linkShape) *referenceSite {
+// newReferenceSite returns a site that has only its link.
+func newReferenceSite(t *testing.T, shape linkShape) *referenceSite {
 	s := &referenceSite{t: t, path: newNetPath(t, shape), dir: t.TempDir(), phase: "the start"}
 
 	// Whatever this machine prefers, the gateway has Linux's default congestion control.
 	harness.Must(t, s.path.device.do(exec.Command("ip", "route", "add", cloudAddress, "dev", "tun0", "congctl", "cubic").Run))
 
+	return s
+}
+
+func startReferenceSite(t *testing.T, shape linkShape) *referenceSite {
+	t.Setenv("PARTITIONS", "4") // for prepare-cloud
+
+	s := newReferenceSite(t, shape)
 	s.configure()
 	s.prepareCloud("fleet", "acme")
 	s.prepareCloud("device", "acme", "pump-7", filepath.Join(s.dir, "cloud.token"))
 	s.cloud = watchSiteCloud(t)
 
+	s.install()
+	s.startClients()
+
+	return s
+}
+
+// install starts the configured gateway for the first time, and adds the sensors' user.
+func (s *referenceSite) install() {
 	config := harness.Config{
 		Command:   s.path.command(cloudAddress),
 		Dir:       filepath.Join(s.dir, "data"),
@@ -184,16 +201,13 @@ func startReferenceSite(t *testing.T, shape linkShape) *referenceSite {
 	s.path.forward(nil, config.AdminAddr, s.path.device, config.AdminAddr)
 	s.startGateway(config)
 
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(s.earlierLogs + s.gateway.Log())
+	s.t.Cleanup(func() {
+		if s.t.Failed() {
+			s.t.Log(s.earlierLogs + s.gateway.Log())
 		}
 	})
 
 	s.password = regexp.MustCompile(` -P '?(\w+)`).FindStringSubmatch(s.command("users", "add", "boiler"))[1]
-	s.startClients()
-
-	return s
 }
 
 func (s *referenceSite) configFile() string { return filepath.Join(s.dir, "wayside.yaml") }
@@ -218,12 +232,18 @@ func (s *referenceSite) example(document, start string) string {
 }
 
 func (s *referenceSite) configure() {
-	harness.Run(s.t, "init", "--yes", "--dir", s.dir, "--name", "pump-7", "--host", deviceAddress).
-		Want(s.t, harness.ExitOK, harness.Any, harness.Any)
-
 	added := s.example("README.md", "uplink:\n") +
 		siteAdditions +
 		s.example("docs/guides/rules.md", "rules:\n  - name: heating\n")
+	s.configureWith(added)
+}
+
+// configureWith runs wayside init, and appends text from the documents to its configuration.
+func (s *referenceSite) configureWith(added string) {
+	result := harness.Run(s.t, "init", "--yes", "--dir", s.dir, "--name", "pump-7", "--host", deviceAddress)
+	result.Want(s.t, harness.ExitOK, harness.Any, harness.Any)
+	s.adminPassword = regexp.MustCompile(`Password: (\w+)`).FindStringSubmatch(result.Stdout)[1]
+
 	added = strings.NewReplacer(
 		"pulsar.example.com", "cloud.test",
 		"/etc/wayside", s.dir,
@@ -242,7 +262,6 @@ func (s *referenceSite) prepareCloud(args ...string) {
 		"PATH="+bin+":"+os.Getenv("PATH"),
 		"ADMIN_URL="+harness.FindPulsar(s.t).AdminURL,
 		"TOKEN_KEY_FILE="+harness.Env(s.t, "WAYSIDE_PULSAR_KEYS")+"/secret",
-		"PARTITIONS=4",
 	)
 
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -1,0 +1,63 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	"bench/report"
+)
+
+// cost measures the traffic, the buffer and the local delays of the README's gateway. TestSiteCost in
+// scripts/e2e/uplink does the work, because that package has the reference site and its link. If a row fails, the
+// others are still saved.
+func cost(args []string) error {
+	flags := flag.NewFlagSet("cost", flag.ExitOnError)
+	wayside := flags.String("wayside", "", "`path` of the wayside binary")
+	root := flags.String("root", ".", "`directory` of the repository")
+	data := flags.String("data", "", "`directory` in which to create the data directory of the row delay")
+	save := flags.String("save", "", "results `file` in which to save the figures")
+	rows := flags.String("rows", "", "comma-separated `names` of the rows (default: all)")
+	duration := flags.Duration("time", 3*time.Minute, "time for which bytes are counted, in whole minutes")
+
+	if err := flags.Parse(args); err != nil {
+		return err
+	}
+
+	if *duration < time.Minute || *duration%time.Minute != 0 || flags.NArg() > 0 {
+		return fmt.Errorf("want a time in whole minutes and no arguments; got %v and %q", *duration, flags.Args())
+	}
+
+	card, err := filepath.Abs(cmp.Or(*data, os.TempDir()))
+	if err != nil {
+		return err
+	}
+
+	figures, err := os.CreateTemp("", "figures")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(figures.Name())
+	defer figures.Close()
+
+	section := &report.Section{Setup: describeSetup(card, flags, []string{"time"}, *wayside, "mosquitto")}
+
+	test := exec.Command(filepath.Join(*root, "scripts/e2e/uplink/run"), "cost", duration.String())
+	test.Stdout = os.Stderr
+	test.Stderr = os.Stderr
+	test.Env = append(os.Environ(),
+		"WAYSIDE_BINARY="+*wayside, "WAYSIDE_ROWS="+*rows, "WAYSIDE_CARD="+card, "WAYSIDE_FIGURES="+figures.Name())
+	testErr := test.Run()
+
+	if err := json.NewDecoder(figures).Decode(&section.Costs); err != nil || len(section.Costs) == 0 {
+		return errors.Join(errors.New("no row was measured"), testErr, err)
+	}
+
+	return errors.Join(testErr, section.WriteTable(os.Stdout), saveSection(*save, "cost", section))
+}
