@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"fmt"
 	"maps"
 	"strconv"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"wayside/edge/topic"
 	"wayside/uplink/internal/local"
 	"wayside/uplink/internal/route"
+	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
@@ -150,5 +152,105 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 	}
 	if batched == 0 {
 		t.Error("no message came from a batch")
+	}
+}
+
+func TestRefusedMessageOfABatchIsDeadLetteredAlone(t *testing.T) {
+	const refused = 320
+	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out"})
+	fx.cloud.set(func() { fx.cloud.onSend = refusing(refused) })
+	fx.beginBacklog("a")
+	fx.sendReadings("a", firstCompressed, 350)
+	fx.closeBatches()
+
+	fx.setPaused("", false)
+	fx.settle()
+	fx.holds("out", count(0, refused)+" "+count(refused+1, 350))
+
+	letters := fx.topic(fx.up.forwarders()[0].deadLetterTopic.String())
+	e, err := letters.Entry(t.Context(), letters.Ledgers().End())
+	if err != nil {
+		t.Fatal(err)
+	}
+	m, err := wire.ParseMessage(e.Data)
+	if err != nil || string(m.Payload) != strconv.Itoa(refused) || m.EventTime != readingTime(refused) {
+		t.Errorf("the dead letter is %q with the event time %d (%v), want reading %d", m.Payload, m.EventTime, err, refused)
+	}
+}
+
+func TestDamagedBatchIsAGapOfAllItsMessages(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out"})
+	fx.beginBacklog("a")
+	fx.sendReadings("a", firstCompressed, 400)
+	fx.closeBatches()
+	queue := fx.queue("#")
+	damaged, err := queue.Entry(t.Context(), queue.Ledgers().End())
+	if err != nil {
+		t.Fatal(err)
+	}
+	fx.sendReadings("a", 400, 420)
+	fx.closeBatches()
+
+	fx.store.Damage(queue.Name(), damaged.Position)
+	fx.restart(fx.opts) // the entry may be cached
+	fx.setPaused("", false)
+	fx.settle()
+
+	fx.holds("out", count(0, int(damaged.Index))+" "+count(400, 420))
+	want := fmt.Sprintf(`"from":%d,"to":399,"messages":%d,`, damaged.Index, damaged.Meta.Messages)
+	if record := texts(fx.cloud.frames(t, gapTopic, 1)); !strings.Contains(record, want) {
+		t.Errorf("gap record = %s, want %s", record, want)
+	}
+}
+
+func TestOpenBatchIsSentWithItsBacklogDespiteALinger(t *testing.T) {
+	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out", Linger: time.Hour})
+	fx.beginBacklog("a")
+	var received edge.EntryMetadata
+	fx.broker.Clock().Stamp(&received)
+	for n := firstCompressed; n < 500; n++ {
+		fx.sendReading("a", n, received)
+	}
+	fx.eventually("the open batch to count as backlog", func() bool {
+		return fx.queue("#").Subscriptions().BacklogMessages(t.Context(), QueueSubscription) == 500
+	})
+
+	fx.setPaused("", false)
+	fx.expect("out", 500)
+}
+
+func TestDataCapComparesACompressedBacklogByItsSentSize(t *testing.T) {
+	const monthly = 100 << 20
+	fx := newFixture(t, func(o *Options) {
+		o.DataCap.Monthly = monthly
+		o.Descriptors = visitDescriptors
+	})
+
+	queue := TopicStatus{compressed: true}
+	queue.Backlog = 2 * monthly / typicalMessageBytes
+	queue.BacklogBytes = monthly / 4
+
+	later := fx.up.dataCapStatus([]TopicStatus{queue}).Later
+	if later < queue.BacklogBytes/2 || later >= queue.BacklogBytes {
+		t.Errorf("%d of %d stored bytes exceed the cap, want a little more than half", later, queue.BacklogBytes)
+	}
+}
+
+// Sizes within a ledger are averages. Next to batches, a few readings would look large enough to end a linger time.
+func TestReadingsAfterABacklogHaveTheirOwnSizeEvenAfterARestart(t *testing.T) {
+	const backlog = 3500
+	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out"})
+	fx.beginBacklog("a")
+	fx.sendReadings("a", firstCompressed, backlog)
+	fx.closeBatches()
+	fx.restart(fx.opts)
+	fx.setPaused("", false)
+	fx.settle()
+
+	fx.setPaused("", true)
+	fx.sendReadings("a", backlog, backlog+1)
+	fx.closeBatches()
+	if open := fx.queue("#").Ledgers().Open; open.Messages != 1 {
+		t.Errorf("the ledger of the new reading has %d messages, want only that one", open.Messages)
 	}
 }

@@ -40,7 +40,6 @@ type Copier struct {
 	flushUpTo    atomic.Pointer[edge.Position] // see Flush; nil before its first call
 
 	// Only the writer of the normal queue uses these.
-	period    backlogPeriod
 	ratio     ratio
 	sampledAt time.Time // the end of the last large sample
 }

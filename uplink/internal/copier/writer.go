@@ -52,10 +52,11 @@ type writer struct {
 	queue      *topic.Topic     // the producer's topic
 	open       *batch           // the copies that are not published yet, or nil
 	sample     *batch           // see addToSample; nil while a batch is open
-	published  int              // the number of entries
-	steps      []step           // oldest first
-	room       room             // measured once in each step of a reread; nil before that
-	needs      int64            // the size of the copy that waits for room, or 0
+	period     backlogPeriod
+	published  int    // the number of entries
+	steps      []step // oldest first
+	room       room   // measured once in each step of a reread; nil before that
+	needs      int64  // the size of the copy that waits for room, or 0
 	hasWaited  bool
 	isDropping bool // the last copy was dropped
 
@@ -422,6 +423,11 @@ func (w *writer) openProducer(ctx context.Context) error {
 	}
 	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.isHigh), true, func(queue *topic.Topic) (err error) {
 		w.queue = queue
+		if !w.isHigh { // an earlier writer may have left a ledger of batches
+			open := queue.Ledgers().Open
+			w.period.hasOwnLedger = open.Messages > 2*open.Entries()
+		}
+
 		w.producer, err = inproc.NewProducer(ctx, w.Broker, queue, o, local.Peer)
 		return err
 	})
