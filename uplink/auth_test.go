@@ -165,7 +165,8 @@ func TestTrustedCAsAreReloaded(t *testing.T) {
 	second, secondPEM := selfSigned(t)
 	shown.Store(&first)
 	trusted.Store(&firstPEM)
-	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return shown.Load(), nil }})
+	server := &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return shown.Load(), nil }}
+	l, err := tls.Listen("tcp", "127.0.0.1:0", server)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,6 +178,7 @@ func TestTrustedCAsAreReloaded(t *testing.T) {
 	fx.publish("in-a", 0, 1)
 	fx.expect("out-a", 1)
 	shown.Store(&second)
+	server.SetSessionTicketKeys([][32]byte{{1}}) // a resumed handshake would not show the new certificate
 	fx.cloud.disconnect()
 	fx.publish("in-a", 1, 2)
 	fx.status("in-a", inState(api.Refused))
@@ -427,9 +429,9 @@ func TestWrongPort(t *testing.T) {
 func TestServerName(t *testing.T) {
 	cert, pem := selfSignedWith(t, func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} })
 	serverNames := make(chan string, 10)
-	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetCertificate: func(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
 		serverNames <- h.ServerName
-		return &cert, nil
+		return &tls.Config{Certificates: []tls.Certificate{cert}}, nil
 	}})
 	if err != nil {
 		t.Fatal(err)

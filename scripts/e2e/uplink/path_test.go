@@ -96,10 +96,11 @@ func (n *netNamespace) do(f func() error) error {
 
 // linkShape describes both directions of a netPath.
 type linkShape struct {
-	kbits     float64
-	rtt       time.Duration
-	maxPacket int // larger packets are dropped without ICMP; 0 means no limit
-	down      bool
+	kbits         float64
+	rtt           time.Duration
+	maxPacket     int // larger packets are dropped without ICMP; 0 means no limit
+	maxDownPacket int // like maxPacket, but only for packets from the cloud
+	down          bool
 }
 
 // queueBytes returns the bytes that wait for the link at most. With less than the link carries in a round trip,
@@ -117,6 +118,9 @@ type netPath struct {
 	shape   linkShape
 	sent    int // bytes from the device
 	offered int // bytes in both directions, including dropped packets
+
+	handshakes tlsHandshakes
+	accepted   []net.Conn // at the cloud's end
 }
 
 func newNetPath(t *testing.T, shape linkShape) *netPath {
@@ -151,6 +155,27 @@ func (p *netPath) offeredBytes() int {
 	return p.offered
 }
 
+// disconnect closes all connections at the cloud's end.
+func (p *netPath) disconnect() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for _, conn := range p.accepted {
+		conn.Close()
+	}
+	p.accepted = nil
+}
+
+// takeHandshakes returns the TLS handshakes since its last call.
+func (p *netPath) takeHandshakes() tlsHandshakes {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	taken := p.handshakes
+	p.handshakes = tlsHandshakes{}
+	return taken
+}
+
 func (p *netPath) carry(from, to *netNamespace) {
 	type packet struct {
 		data []byte
@@ -173,7 +198,13 @@ func (p *netPath) carry(from, to *netNamespace) {
 				free = now
 			}
 			passes := !shape.down && (shape.maxPacket == 0 || n <= shape.maxPacket) && free.Sub(now) <= time.Duration(shape.queueBytes()-n)*perByte
+			if from == p.cloud && shape.maxDownPacket > 0 && n > shape.maxDownPacket {
+				passes = false
+			}
 			p.offered += n
+			if passes && from == p.cloud {
+				p.handshakes.count(data[:n])
+			}
 			if passes && from == p.device {
 				p.sent += n
 			}
@@ -210,6 +241,12 @@ func (p *netPath) forward(in *netNamespace, address string, out *netNamespace, t
 			if err != nil {
 				return
 			}
+			if in == p.cloud {
+				p.mu.Lock()
+				p.accepted = append(p.accepted, near)
+				p.mu.Unlock()
+			}
+
 			var far net.Conn
 			if out.do(func() (err error) {
 				far, err = net.Dial("tcp", target)

@@ -23,6 +23,7 @@ type authProvider struct {
 	pulsarauth.Provider // the no-op provider, for the methods that are not overridden
 	cfg                 *Config
 	oauth2              *oauth2Source
+	sessions            sessionStore
 
 	mu      sync.Mutex
 	secrets []string       // the most recent secrets, guarded by mu
@@ -160,11 +161,12 @@ func (ap *authProvider) redact(text string) string {
 
 // tlsConfig returns the TLS configuration, or nil for a plaintext URL. The host name is always
 // verified.
-func (ap *authProvider) tlsConfig(roots []byte) (*tls.Config, error) {
+func (ap *authProvider) tlsConfig(files tlsFiles) (*tls.Config, error) {
 	if !strings.HasPrefix(ap.cfg.URL, "pulsar+ssl:") {
 		return nil, nil
 	}
 	c := &tls.Config{MinVersion: tls.VersionTLS12, Time: ap.cfg.Clock, ServerName: ap.cfg.Auth.ServerName}
+	c.ClientSessionCache = sessionCache{auth: ap, fingerprint: files.fingerprint}
 	if ap.cfg.Auth.Certificate != nil {
 		c.GetClientCertificate = ap.certificate
 	}
@@ -172,7 +174,7 @@ func (ap *authProvider) tlsConfig(roots []byte) (*tls.Config, error) {
 		return c, nil
 	}
 	c.RootCAs = x509.NewCertPool()
-	if !c.RootCAs.AppendCertsFromPEM(roots) {
+	if !c.RootCAs.AppendCertsFromPEM(files.roots) {
 		return nil, credentialError("the CA certificates", errors.New("no PEM certificate found"))
 	}
 	return c, nil

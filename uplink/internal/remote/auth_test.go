@@ -45,7 +45,7 @@ func TestSecretsAreRedacted(t *testing.T) {
 				t.Fatal("acquire succeeded, want an authentication error")
 			}
 			fmt.Fprintln(&output, err)
-			pool.needsPreflight.Store(false) // let the official client see the error
+			pool.doubt.take(0) // let the official client see the error
 			c, err := pool.acquire(t.Context())
 			if err != nil {
 				t.Fatal(err)

@@ -45,8 +45,10 @@ type Conn struct {
 
 	writeMu sync.Mutex
 
-	cancel    context.CancelFunc
-	keepalive sync.WaitGroup
+	cancel       context.CancelFunc
+	keepalive    sync.WaitGroup
+	pingTimer    *time.Timer
+	sawKeepalive bool // a PING or a PONG has arrived
 }
 
 const (
@@ -61,12 +63,13 @@ const (
 
 // dialOptions describe one attempt to connect.
 type dialOptions struct {
-	address      string // host:port
-	proxyTo      string // if not empty, address is a Pulsar proxy and this is the broker behind it
-	authData     []byte
-	smallPackets bool   // use them even if the pool does not
-	singleSYN    bool   // fail instead of repeating an unanswered SYN
-	onProgress   func() // if not nil, it is called when the peer answers
+	address       string // host:port
+	proxyTo       string // if not empty, address is a Pulsar proxy and this is the broker behind it
+	authData      []byte
+	smallPackets  bool   // use them even if the pool does not
+	singleSYN     bool   // fail instead of repeating an unanswered SYN
+	fullHandshake bool   // resume no TLS session, so that the cloud sends its certificates in large packets
+	onProgress    func() // if not nil, it is called when the peer answers
 }
 
 // dialBroker connects and authenticates. The connection is closed when ctx is canceled; the caller must call close in any case.
@@ -89,7 +92,7 @@ func (p *Pool) dialBroker(ctx context.Context, o dialOptions) (_ *Conn, err erro
 	if err != nil {
 		return nil, err
 	}
-	c := &Conn{pool: p, conn: conn}
+	c := &Conn{pool: p, conn: conn, pingTimer: time.NewTimer(p.cfg.KeepAlive)}
 	c.Reader = wire.NewReader(c, maxCommandSize)
 	ctx, c.cancel = context.WithCancel(ctx)
 	context.AfterFunc(ctx, func() { conn.Close() })
@@ -111,11 +114,11 @@ func (p *Pool) dialBroker(ctx context.Context, o dialOptions) (_ *Conn, err erro
 // connect opens a connection, through the HTTP proxy if there is one, and
 // completes the TLS handshake if the service URL asks for it. ctx applies only until it returns.
 func (p *Pool) connect(ctx context.Context, o dialOptions) (net.Conn, error) {
-	roots, err := p.auth.roots()
+	files, err := p.auth.loadTLSFiles()
 	if err != nil {
 		return nil, err
 	}
-	tlsConfig, err := p.auth.tlsConfig(roots)
+	tlsConfig, err := p.auth.tlsConfig(files)
 	if err != nil {
 		return nil, err
 	}
@@ -134,6 +137,7 @@ func (p *Pool) connect(ctx context.Context, o dialOptions) (net.Conn, error) {
 	if tlsConfig.ServerName == "" {
 		tlsConfig.ServerName, _, _ = net.SplitHostPort(o.address) // Hosts has validated it
 	}
+	tlsConfig.SessionTicketsDisabled = o.fullHandshake
 	tlsConfig.DynamicRecordSizingDisabled = true // it would divide a padded CONNECT into small packets
 	watched := &handshakeConn{Conn: conn, timeout: timeout, onProgress: o.onProgress}
 	secure := tls.Client(watched, tlsConfig)
@@ -165,6 +169,8 @@ func (p *Pool) dialTCP(ctx context.Context, o dialOptions, timeout time.Duration
 		}
 		return p.meter.Track(network, address, socket)
 	}}
+	dialer.KeepAlive = -1 // PINGs detect a dead link, so TCP keepalives would only add traffic
+
 	if p.cfg.Auth.Proxy == nil {
 		return dialer.DialContext(ctx, "tcp", o.address)
 	}
@@ -185,11 +191,10 @@ func (c *Conn) close() {
 // ping sends keepalives. They also keep the broker from closing the connection while the
 // reader is blocked by backpressure and does not see the broker's own PINGs.
 func (c *Conn) ping(ctx context.Context) {
-	t := time.NewTicker(c.pool.cfg.KeepAlive)
-	defer t.Stop()
 	for {
 		select {
-		case <-t.C:
+		case <-c.pingTimer.C:
+			c.pingTimer.Reset(c.pool.cfg.KeepAlive)
 			if c.write([]byte(wire.PingFrame)) != nil {
 				return
 			}
@@ -197,6 +202,17 @@ func (c *Conn) ping(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// answerPing answers a PING of the broker. That exchange serves both sides, so the connection's own PING waits until
+// the broker's next one is overdue. waited is how long Next has been reading. A PING that was already
+// buffered does not show when the next is due.
+func (c *Conn) answerPing(waited time.Duration) error {
+	interval := c.pool.cfg.KeepAlive
+	if waited > interval/100 {
+		c.pingTimer.Reset(interval + interval/10)
+	}
+	return c.write([]byte(wire.PongFrame))
 }
 
 // Read implements io.Reader for c.Reader. It fails at the deadline of the current request, or
@@ -210,10 +226,23 @@ func (c *Conn) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	n, err := c.conn.Read(p)
-	if c.deadline.IsZero() && errors.Is(err, os.ErrDeadlineExceeded) {
-		c.pool.testPackets.Store(true)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		c.onStall()
 	}
 	return n, err
+}
+
+// onStall makes the next handshake test whether the path drops large packets.
+func (c *Conn) onStall() {
+	if c.deadline.IsZero() {
+		c.pool.testPackets.Store(true)
+	}
+
+	// Only a full TLS handshake tests the direction from the cloud. Such a path stalls each new connection at the
+	// same message, whereas an outage usually ends an old connection.
+	if !c.sawKeepalive {
+		c.pool.auth.sessions.clear()
+	}
 }
 
 // Send writes one command. It blocks for at most the timeout of a request.
@@ -248,6 +277,7 @@ func (c *Conn) RequestID() *uint64 {
 // a *BrokerError. After a MESSAGE the caller may read the entry from c.Reader; the next call skips
 // any unread part.
 func (c *Conn) Next() (*pulsarpb.BaseCommand, error) {
+	began := time.Now()
 	for {
 		h, err := c.Reader.Next()
 		if err != nil {
@@ -261,9 +291,12 @@ func (c *Conn) Next() (*pulsarpb.BaseCommand, error) {
 			return nil, err
 		}
 		switch cmd.GetType() {
-		case pulsarpb.BaseCommand_PONG, pulsarpb.BaseCommand_ACTIVE_CONSUMER_CHANGE, pulsarpb.BaseCommand_REACHED_END_OF_TOPIC:
+		case pulsarpb.BaseCommand_ACTIVE_CONSUMER_CHANGE, pulsarpb.BaseCommand_REACHED_END_OF_TOPIC:
+		case pulsarpb.BaseCommand_PONG:
+			c.sawKeepalive = true
 		case pulsarpb.BaseCommand_PING:
-			err = c.write([]byte(wire.PongFrame))
+			c.sawKeepalive = true
+			err = c.answerPing(time.Since(began))
 		case pulsarpb.BaseCommand_AUTH_CHALLENGE:
 			err = c.reauthenticate()
 		case pulsarpb.BaseCommand_ERROR:

@@ -17,6 +17,8 @@
 // is unsafe or hides the cause of an error: the preflight handshake, downlinks, and reading back
 // a cloud topic. An [EntryReader] reads entries from it within the broker's memory limit.
 //
+// All connections of a pool share their TLS sessions; see sessionCache.
+//
 // With a [Proxy], a Conn dials through an HTTP CONNECT tunnel. The official client cannot, so it
 // connects to a relay on a loopback port, which does. The relay also serves a path that drops large packets.
 //

@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -22,9 +23,50 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+// linkDoubt records whether the connection or the credentials are in doubt. It is safe for concurrent use.
+type linkDoubt struct {
+	mu       sync.Mutex
+	raisedAt time.Time // zero if there is no doubt
+	passedAt time.Time // the end of the last successful handshake that began after raisedAt, or zero
+}
+
+// raise requires a new handshake before the next request of the official client.
+func (d *linkDoubt) raise() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	d.raisedAt = time.Now()
+	d.passedAt = time.Time{}
+}
+
+// onHandshake reports the result of a handshake that began at the given time.
+func (d *linkDoubt) onHandshake(began time.Time, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	switch {
+	case err != nil:
+		d.passedAt = time.Time{}
+	case began.After(d.raisedAt):
+		d.passedAt = time.Now()
+	}
+}
+
+// take ends the doubt. It reports whether there was one, and whether a handshake has answered it within maxAge.
+func (d *linkDoubt) take(maxAge time.Duration) (raised, answered bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	raised = !d.raisedAt.IsZero()
+	d.raisedAt = time.Time{}
+	return raised, time.Since(d.passedAt) < maxAge
+}
+
 // preflight tests the connection and the credentials, if they are in doubt, before the official
 // client connects. The client would retry seven times in ten seconds for each topic, and report the
 // cause only in its log. Concurrent callers share one result.
+//
+// It opens no connection if another one, such as that of a downlink, has just passed the same test.
 func (p *Pool) preflight(ctx context.Context) error {
 	asked := time.Now()
 	p.preflightMu.Lock()
@@ -32,15 +74,22 @@ func (p *Pool) preflight(ctx context.Context) error {
 	if p.preflightAt.After(asked) {
 		return p.preflightErr
 	}
-	if !p.needsPreflight.Swap(false) {
+
+	raised, answered := p.doubt.take(p.cfg.OperationTimeout)
+	if !raised {
 		return nil
 	}
+	if answered {
+		p.retireIfOutdated()
+		return nil
+	}
+
 	conn, err := p.handshake(ctx)
 	if err == nil {
 		conn.close()
 		p.retireIfOutdated()
 	} else {
-		p.needsPreflight.Store(true)
+		p.doubt.raise()
 	}
 	if ctx.Err() == nil { // otherwise the result is of no use to other callers
 		p.preflightAt, p.preflightErr = time.Now(), err
@@ -52,7 +101,10 @@ func (p *Pool) preflight(ctx context.Context) error {
 // preferred one. The connection is closed when ctx ends. An error is ready to be shown to the user.
 //
 // If small packets have succeeded, and packets of full size then fail again, the pool uses small ones from then on.
-func (p *Pool) handshake(ctx context.Context) (*Conn, error) {
+func (p *Pool) handshake(ctx context.Context) (_ *Conn, err error) {
+	started := time.Now()
+	defer func() { p.doubt.onHandshake(started, err) }()
+
 	authData, err := p.auth.GetData()
 	if err != nil {
 		return nil, p.explain(err, p.hosts[p.host.Load()])
@@ -65,8 +117,10 @@ func (p *Pool) handshake(ctx context.Context) (*Conn, error) {
 	if !small || p.smallPackets.Load() {
 		return conn, nil
 	}
+
 	began := time.Now()
-	switch full, err := p.dialBroker(ctx, dialOptions{address: p.hosts[conn.host], authData: authData}); {
+	largePackets := dialOptions{address: p.hosts[conn.host], authData: authData, fullHandshake: true}
+	switch full, err := p.dialBroker(ctx, largePackets); {
 	case err == nil:
 		full.close()
 	case time.Since(began) > p.cfg.OperationTimeout/2 && !p.smallPackets.Swap(true): // either side may have timed out first
@@ -81,7 +135,7 @@ func (p *Pool) handshake(ctx context.Context) (*Conn, error) {
 // It starts with the preferred host, and adds an attempt on the next whenever one fails or all are silent. So silent hosts
 // cannot use up the timeout, and a long timeout does not delay the end of an outage. It fails when the first
 // attempt on each host has. The second attempt on a host that accepts connections uses small packets.
-// Further attempts on a silent host send one SYN each, so that an outage costs about as much as an idle connection.
+// Further attempts on a silent host send one SYN each, so that an outage costs little traffic.
 func (p *Pool) dialAny(ctx context.Context, authData []byte) (_ *Conn, small bool, _ error) {
 	type attempt struct {
 		number int
@@ -247,7 +301,6 @@ func (p *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) 
 		}
 	}
 	conn.close()
-	p.needsPreflight.Store(false)
 	c, err := p.acquire(ctx)
 	if err != nil {
 		return result, err

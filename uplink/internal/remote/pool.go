@@ -1,7 +1,6 @@
 package remote
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -93,10 +92,10 @@ type Pool struct {
 	testPackets  atomic.Bool // a connection has stalled, so handshakes include a packet of full size until one passes
 	smallPackets atomic.Bool // the path has dropped such packets, so all connections use smallSegment
 
-	preflightMu    sync.Mutex
-	preflightAt    time.Time   // end of the last preflight, guarded by preflightMu
-	preflightErr   error       // its result, guarded by preflightMu
-	needsPreflight atomic.Bool // the connection or the credentials are in doubt
+	preflightMu  sync.Mutex
+	preflightAt  time.Time // end of the last preflight, guarded by preflightMu
+	preflightErr error     // its result, guarded by preflightMu
+	doubt        linkDoubt
 
 	mu      sync.Mutex
 	current *client
@@ -118,8 +117,8 @@ type client struct {
 	timeout        time.Duration         // of its connects and requests
 	resetCause     atomic.Pointer[error] // why one of its sockets was reset, or nil
 	createdAt      time.Time
-	roots          []byte    // its CA certificates
-	rootsCheckedAt time.Time // guarded by Pool.mu
+	fingerprint    string    // of its tlsFiles
+	filesCheckedAt time.Time // guarded by Pool.mu
 	refs           int       // guarded by Pool.mu
 	retired        bool      // guarded by Pool.mu
 }
@@ -136,7 +135,7 @@ func NewPool(config Config, wg runner) *Pool {
 	if cfg.DataCap != nil {
 		pool.meter = cfg.DataCap.Meter()
 	}
-	pool.needsPreflight.Store(true)
+	pool.doubt.raise()
 	return pool
 }
 
@@ -160,7 +159,7 @@ func (p *Pool) acquire(ctx context.Context) (*client, error) {
 		p.current.retireLocked()
 	}
 	if p.current != nil {
-		p.current.checkRootsLocked()
+		p.current.checkTLSFilesLocked()
 	}
 	if p.current == nil {
 		c, err := p.newClient(host)
@@ -175,12 +174,15 @@ func (p *Pool) acquire(ctx context.Context) (*client, error) {
 
 // newClient creates a client, which connects on first use.
 func (p *Pool) newClient(host int) (*client, error) {
-	roots, err := p.auth.roots()
+	files, err := p.auth.loadTLSFiles()
 	if err != nil {
 		return nil, err
 	}
-	c := &client{pool: p, sendErrors: new(sendErrorRouter), host: host, timeout: p.timeout(), createdAt: time.Now(), roots: roots, rootsCheckedAt: time.Now()}
-	transport, err := p.auth.tlsConfig(roots)
+	c := &client{
+		pool: p, sendErrors: new(sendErrorRouter), host: host, timeout: p.timeout(), createdAt: time.Now(),
+		fingerprint: files.fingerprint, filesCheckedAt: time.Now(),
+	}
+	transport, err := p.auth.tlsConfig(files)
 	if err != nil {
 		return nil, err
 	}
@@ -254,13 +256,13 @@ func (c *client) retire() {
 	c.retireLocked()
 }
 
-// checkRootsLocked retires the client if the CA certificates have changed.
-func (c *client) checkRootsLocked() {
-	if time.Since(c.rootsCheckedAt) < time.Second {
+// checkTLSFilesLocked retires the client if the CA certificates or the client certificate have changed.
+func (c *client) checkTLSFilesLocked() {
+	if time.Since(c.filesCheckedAt) < time.Second {
 		return
 	}
-	c.rootsCheckedAt = time.Now()
-	if now, err := c.pool.auth.roots(); err == nil && !bytes.Equal(now, c.roots) {
+	c.filesCheckedAt = time.Now()
+	if files, err := c.pool.auth.loadTLSFiles(); err == nil && files.fingerprint != c.fingerprint {
 		c.retireLocked()
 	}
 }
@@ -297,7 +299,7 @@ func (p *Pool) onTimeout(since time.Time) {
 	c := p.current
 	p.mu.Unlock()
 	if c != nil && c.createdAt.Before(since) {
-		p.needsPreflight.Store(true) // the official client would wait a whole keepalive interval for a handshake
+		p.doubt.raise() // the official client would wait a whole keepalive interval for a handshake
 		c.retire()
 	}
 }
@@ -405,7 +407,7 @@ func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, rea
 		p.onTimeout(since)
 	}
 	if errors.Is(err, context.DeadlineExceeded) { // the client has exhausted its retries
-		p.needsPreflight.Store(true)
+		p.doubt.raise()
 	}
 	p.Breaker.onAttemptFailed(now, since, failure, reason)
 	return api.BackingOff, reason, 0
@@ -498,7 +500,7 @@ func (p *Pool) failOver(since time.Time) {
 	if c := p.current; c != nil && since.After(p.failedOverAt) {
 		p.failedOverAt = time.Now()
 		p.host.Store(int32((c.host + 1) % len(p.hosts)))
-		p.needsPreflight.Store(true)
+		p.doubt.raise()
 		c.retireLocked()
 	}
 }

@@ -104,7 +104,7 @@ func (c *client) abandonIfSilent(cancel context.CancelCauseFunc) (stop func() bo
 	began := time.Now()
 	return time.AfterFunc(c.timeout+c.pool.cfg.OperationTimeout/2, func() {
 		if c.pool.Breaker.SilentSince(began) {
-			c.pool.needsPreflight.Store(true)
+			c.pool.doubt.raise()
 			c.retire()
 			cancel(c.finishRequest(began, errSilent))
 		}
@@ -139,6 +139,8 @@ func (c *client) openProducer(opts ProducerOptions) (_ *Producer, err error) {
 		pr.Close()
 		return nil, err
 	}
+
+	_ = pr.socket.SetKeepAlive(false) // as in dialTCP; the client reports a socket that is closed
 	c.sendErrors.add(pr)
 	return pr, nil
 }
@@ -196,7 +198,7 @@ func (pr *Producer) Expect(cost int64) { pr.reserve(datacap.FrameCost + cost) }
 func (pr *Producer) reconnecting() backoff.Policy {
 	pr.lost.Store(true)
 	if pr.client.resetCause.Load() == nil {
-		pr.client.pool.needsPreflight.Store(true)
+		pr.client.pool.doubt.raise()
 	}
 	pr.cancel(ErrDisconnected)
 	if pr.onLost != nil {

@@ -113,7 +113,7 @@ func (w *sendWatch) check() bool {
 				ErrNoReceipt, timeout, state.packetSize)
 		}
 		pool.testPackets.Store(true)
-		pool.needsPreflight.Store(true)
+		pool.doubt.raise()
 		pr.resetSocket(cause)
 	case w.inTransit():
 		_ = pr.socket.SetLinger(0) // if the client closes the socket, the kernel must not go on sending the frame
@@ -121,7 +121,7 @@ func (w *sendWatch) check() bool {
 	case silence < timeout:
 		return true
 	case reducible > smallestBatches && pool.Breaker.SilentSince(w.progressAt): // a proxy may have buffered the batches
-		pool.needsPreflight.Store(true)
+		pool.doubt.raise()
 		pr.resetSocket(ErrTooMuchInFlight)
 	case silence < timeout+min(time.Duration(w.size/slowestRate)*time.Second, timeout):
 		return true
