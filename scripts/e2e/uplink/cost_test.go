@@ -140,7 +140,7 @@ func (s *costSite) measureLink(load sensorLoad) {
 	s.record(s.row.name, perReading*float64(month/load.interval)/1e6)
 }
 
-// measureIdleLink records the megabytes per month of a site that has forwarded one reading and waits for commands.
+// measureIdleLink records the megabytes per month of a site that only waits for commands.
 func (s *costSite) measureIdleLink() {
 	time.Sleep(s.run.duration / 3)
 

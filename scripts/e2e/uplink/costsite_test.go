@@ -45,7 +45,7 @@ type costSite struct {
 	arrived     atomic.Int64 // readings in the cloud
 }
 
-// startCostSite returns when a reading and a command have crossed the link.
+// startCostSite returns when the site is connected to its cloud.
 func startCostSite(t *testing.T, run *costRun, row costRow, broker string) *costSite {
 	s := &costSite{referenceSite: newReferenceSite(t, costLink), run: run, row: row, broker: broker}
 
@@ -60,8 +60,13 @@ func startCostSite(t *testing.T, run *costRun, row costRow, broker string) *cost
 	harness.Must(t, awaitToken(subscriber.Subscribe("home/#", 1, func(paho.Client, paho.Message) {})))
 	harness.Must(t, awaitToken(subscriber.Subscribe(costCommandTopic, 1, countCommand)))
 
-	s.publishOneReading()
-	s.awaitCloud()
+	// A reading would leave an idle Wayside with a producer for some minutes. For Mosquitto, it shows that the bridge has
+	// subscribed to commands.
+	if row.name != "idle" || broker == "mosquitto" {
+		s.publishOneReading()
+		s.awaitCloud()
+	}
+
 	s.exchangeCommand()
 
 	return s
