@@ -210,8 +210,8 @@ mqtt:
   #               one of each MQTT topic is saved every 30 minutes and at shutdown. QoS 1 and 2 messages are always
   #               stored. Default: true
   mappings: []
-  # QoS 0 messages cause at most one sync in this time, so a crash can lose those of the last interval. 0s: sync at
-  # once.
+  # QoS 0 messages cause at most one sync in this time, so a crash can lose those of the last interval. Those that a
+  # rule without a window selects wait only 10ms. storage.commit_delay still applies. 0s: sync at once.
   qos0_sync_interval: 250ms
   # Maximum number of persistent MQTT sessions.
   sessions: 5000

@@ -89,6 +89,8 @@ type Env struct {
 	// UserDeleted reports whether the user behind an identity's role and method certainly no longer exists.
 	// host is the address of its last connection, or "".
 	UserDeleted func(role, method, host string) bool
+	// ReactsTo reports whether Hooks.ReactsTo of any component does. It does not block, and is valid from Start.
+	ReactsTo func(topic edge.TopicName, key string) bool
 	// WebPages decides which web pages may open a WebSocket.
 	WebPages rest.WebPages
 

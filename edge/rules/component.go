@@ -146,7 +146,7 @@ func (c *Component) Open(env *component.Env) (component.Hooks, error) {
 	return component.Hooks{
 		InitialSubscriptions: m.InitialSubscriptions, SystemSubscription: m.SystemSubscription,
 		ClockChanged: m.ClockChanged, DescribeHolder: c.describeHolder, Queues: m.Queues, WritesTo: m.WritesTo,
-		DescribeStopped: c.describeStopped,
+		DescribeStopped: c.describeStopped, ReactsTo: m.ReactsTo,
 	}, err
 }
 

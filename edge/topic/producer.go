@@ -201,7 +201,16 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 		unstored = size
 	}
 	t.retention.addUnstored(unstored)
+
+	var watched func(edge.Position, error)
+	if t.watcher != nil {
+		watched = t.watcher(m)
+	}
+
 	t.log.Append(m, func(e edge.Entry, err error) {
+		if watched != nil {
+			watched(e.Position, err)
+		}
 		t.retention.addUnstored(-unstored)
 		switch {
 		case err == nil:
@@ -222,6 +231,18 @@ func (p *Producer) publishLocked(m edge.Message, demand int64, done func(edge.Re
 			done(edge.Receipt{}, fmt.Errorf("%w: %w", edge.ErrStorage, err))
 		}
 	})
+}
+
+// AppendWatcher is called with the topic's lock held, before a producer's message is appended. It must not keep m.Data.
+// Its result, unless it is nil, is called on the store's goroutine when the append has ended, before the producer's
+// callback. Neither may block or call the topic.
+type AppendWatcher func(m edge.Message) (done func(edge.Position, error))
+
+// WatchAppends sets the topic's only watcher, which lasts until the topic is unloaded. It does not block.
+func (t *Topic) WatchAppends(w AppendWatcher) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.watcher = w
 }
 
 // onRejected runs on the store's goroutine after the store has rejected a message as invalid. Only

@@ -55,6 +55,7 @@ type Topic struct {
 	producers producerSet
 	dedup     deduplicator
 	subs      SubscriptionSet
+	watcher   AppendWatcher // may be nil
 }
 
 // Load reads the state, producers and cursors of a topic from its open log. It blocks on the store.

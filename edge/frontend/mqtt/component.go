@@ -160,6 +160,7 @@ func (c *Component) Start(env *component.Env) (err error) {
 	o.Options, o.UserDeleted, o.ACL = env.ListenerOptions(c.Name()), env.UserDeleted, c.acl
 	o.Version, o.Tap, o.SystemTopics = "Wayside "+env.Version, env.Tap, env.SystemTopics
 	o.Activity = env.Activity
+	o.ReactsTo = env.ReactsTo
 	o.QueuesDiscarded = env.QueuesDiscarded
 	if c.server, err = New(env.Broker, env.Store, o); err != nil {
 		return err

@@ -10,8 +10,9 @@
 //
 // If the queue of an uplink route is at a quota, only the publishes that the route selects are held or refused.
 //
-// A QoS 0 message is stored too, but is routed from memory as soon as everything admitted before it
-// has been routed. The router skips its entry later.
+// A QoS 0 message is stored too, but is routed from memory. The router skips its entry later. It overtakes
+// the publishes that wait for their sync, unless one has its client or its topic name. It also stays behind the
+// entries of other producers, such as rules, that have its topic name.
 //
 // A mapping can exclude QoS 0 messages from storage. Such an unstored message is in no log and no queue: it
 // waits in the outbox for the queued messages that precede it, or is dropped. As a retained message, it is a
@@ -36,7 +37,8 @@
 //
 // A message on its way into that log is a copy. The queues are congested while too many copies are not
 // durable yet, and routing then waits. They are stalled while the store refuses copies. Stored messages
-// then wait in their logs, and QoS 0 messages overtake them.
+// then wait in their logs, and QoS 0 messages overtake them. A connected client that keeps up gets a QoS 0 or 1
+// delivery before its copy is durable; early.go has the rules.
 //
 // # Recovery
 //

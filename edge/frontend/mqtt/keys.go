@@ -38,7 +38,7 @@ func (c *Component) Keys() []setting.Key {
 			rules need none, because they have the key mqtt. Keys of a mapping:`},
 		{Path: "mqtt.qos0_sync_interval", Value: setting.Duration(&o.QoS0SyncInterval, 0, time.Minute),
 			Help: `QoS 0 messages cause at most one sync in this time, so a crash can lose those of the last interval.
-			0s: sync at once.`},
+			Those that a rule without a window selects wait only 10ms. storage.commit_delay still applies. 0s: sync at once.`},
 		{Path: "mqtt.sessions", Value: setting.Int(&o.Sessions, 1, 1_000_000),
 			Help: `Maximum number of persistent MQTT sessions.`},
 		{Path: "mqtt.session_expiry", Value: setting.Duration(&o.SessionExpiry, time.Second, setting.MaxAge),

@@ -87,7 +87,11 @@ func (ld *loader) run() {
 }
 
 func (q *queue) needsLoad() bool {
-	return q.active && len(q.ready) == 0 && (len(q.replay) > 0 || q.behind)
+	hasReadable := q.behind
+	if len(q.replay) > 0 {
+		hasReadable = !q.replay[0].isEarly()
+	}
+	return q.active && len(q.ready) == 0 && hasReadable
 }
 
 // scheduleLocked has the loader refill the queue if necessary.
@@ -148,7 +152,7 @@ func (q *queue) loadLocked() bool {
 }
 
 func (q *queue) replayItems(limit int) (items []loadItem) {
-	for _, sl := range q.replay[:min(len(q.replay), limit)] {
+	for _, sl := range withoutEarly(q.replay[:min(len(q.replay), limit)]) {
 		item := loadItem{slot: sl}
 		if sl.needsEntry() && !sl.finished {
 			item.Entry, _ = sl.audience.messages.Find(sl.seq) // otherwise the read finds another copy, or none

@@ -19,6 +19,10 @@ import (
 // reconnectInterval is the delay between attempts to add a log's producer or consumer.
 const reconnectInterval = 200 * time.Millisecond
 
+// reactionLinger is how long a QoS 0 message that Options.ReactsTo selects may wait for a sync. It is not 0, so that
+// such messages share their syncs also in a store without a commit delay.
+const reactionLinger = 10 * time.Millisecond
+
 // metadataAllowance is the number of bytes by which an entry may exceed Options.MaxMessageSize.
 // Pulsar clients accept frames of 10 KiB more.
 const metadataAllowance = 8 << 10
@@ -69,11 +73,12 @@ func (l *messageLog) isFullLocked(c *conn, size int64) bool {
 
 // publish is a message from its admission until it is both stored and routed.
 type publish struct {
-	msg    *message // nil once it is stored and routed
-	origin origin
-	size   int64
-	lease  memory.Lease
-	buffer []byte // ends with the payload, and may be overwritten before it; nil once it is
+	msg      *message // nil once it is stored and routed
+	clientID string   // of its publisher, also for a will
+	origin   origin
+	size     int64
+	lease    memory.Lease
+	buffer   []byte // ends with the payload, and may be overwritten before it; nil once it is
 
 	// For a message from a client.
 	session  *session
@@ -196,7 +201,7 @@ func (l *messageLog) submitLocked(p *publish) {
 	l.submitted++
 	p.storing = true
 	if p.isLive() {
-		m.Linger = l.srv.opts.QoS0SyncInterval
+		m.Linger = l.lingerOf(p.msg.Topic)
 		l.router.addLiveLocked(p)
 	} else {
 		l.router.addStoredLocked(p)
@@ -213,6 +218,15 @@ func (l *messageLog) submitLocked(p *publish) {
 			p.settleLocked()
 		})
 	})
+}
+
+// lingerOf returns how long a QoS 0 message with a topic name may wait for a sync.
+func (l *messageLog) lingerOf(name string) time.Duration {
+	o := &l.srv.opts
+	if o.ReactsTo != nil && o.ReactsTo(l.name, name) {
+		return min(o.QoS0SyncInterval, reactionLinger)
+	}
+	return o.QoS0SyncInterval
 }
 
 // newEntry encodes p with the next sequence ID.

@@ -34,7 +34,8 @@ type model struct {
 	disk   *edgetest.MemStore
 	server *mqtt.Server
 	addr   string
-	eager  bool // checkpoints and cursor saves are frequent
+	eager  bool                        // checkpoints and cursor saves are frequent
+	wrap   func(edge.Store) edge.Store // if not nil, it returns the store that the server sees
 
 	mu      sync.Mutex
 	conns   []*mqtttest.Conn
@@ -97,6 +98,9 @@ func (m *model) run(crashAt int64, clients func(*broker.Broker) error) (crashed 
 	view := edge.Store(store)
 	if m.eager {
 		view = tinyQuota{store}
+	}
+	if m.wrap != nil {
+		view = m.wrap(view)
 	}
 	server, err := mqtt.New(b, view, o)
 	stopped, cancel := context.WithCancel(m.t.Context())

@@ -60,6 +60,9 @@ type Options struct {
 
 	// QoS0SyncInterval is how long a QoS 0 message may wait for a sync. 0 syncs at once.
 	QoS0SyncInterval time.Duration
+	// ReactsTo reports whether a reader of a log, such as a rule, waits for the messages with a topic name. Those with
+	// QoS 0 are then synced sooner. It must not block, and may be nil.
+	ReactsTo func(log edge.TopicName, name string) bool
 	// Sessions limits the persistent sessions, and SessionExpiry the absence that one survives.
 	Sessions      int
 	SessionExpiry time.Duration

@@ -64,7 +64,7 @@ func (c *conn) readPublish(h packet.Header) error {
 	if !open {
 		return net.ErrClosed
 	}
-	p := &publish{session: sess, conn: c, denied: denied}
+	p := &publish{clientID: sess.clientID, session: sess, conn: c, denied: denied}
 	var body []byte
 	var lease memory.Lease
 	defer func() { lease.Release() }()
@@ -183,6 +183,20 @@ func (c *conn) publishLocked(p *publish, dup bool, alias uint16, lease *memory.L
 	clearsRetained := m.Retain && len(m.Payload) == 0
 	m.unstored = m.QoS == 0 && !storeQoS0 && !clearsRetained
 	l.admitLocked(p)
+
+	// A burst can gather before any of it is routed, and is then routed without releasing Server.mu.
+	isWaiting := p.counted
+	if isWaiting && sess.admitted > 1 {
+		sess.routingSteps = max(sess.routingSteps, s.routingStepsLocked(m.Topic))
+	}
+}
+
+// routingStepsLocked returns the number of filter levels and subscriptions that routing a topic name visits.
+func (s *Server) routingStepsLocked(name string) int {
+	matches, visits := s.subscriptions.Search(s.matches[:0], name)
+	clear(matches)
+	s.matches = matches
+	return visits + len(matches)
 }
 
 // expectAnswerLocked queues the answer to a QoS 1 or 2 publish. It returns false if p must not be

@@ -34,6 +34,7 @@ type queue struct {
 	// Reading.
 	next          int64   // sequence number
 	nextIndex     int64   // the index of the next slot
+	earlySlots    int64   // how many of the last slots, open or finished, have a copy that is not durable
 	open          []*slot // ascending
 	replay, ready []*slot
 	readyBytes    int64
@@ -93,7 +94,16 @@ func compareSlots(a, b *slot) int { return cmp.Compare(a.index, b.index) }
 // hasUnsent reports whether a new delivery has to go through the queue to keep its order. The queue must
 // have a consumer.
 func (q *queue) hasUnsent() bool {
-	return q != nil && (q.behind || q.awaited > q.srv.queues.durableSeq || len(q.replay)+len(q.ready) > 0)
+	return q != nil && (q.behind || q.awaitsCopy() || len(q.replay)+len(q.ready) > 0)
+}
+
+// awaitsCopy reports whether the queue has a message that gets its slots only when its copy is durable.
+func (q *queue) awaitsCopy() bool { return q.awaited > max(q.next, q.srv.queues.durableSeq) }
+
+// canTake reports whether m fits into ready, and no message has to be read before it.
+func (q *queue) canTake(m *message) bool {
+	hasRoom := q.readyBytes < maxReady && q.srv.buffers.fits(q.readyBytes, m)
+	return hasRoom && !q.behind && len(q.replay) == 0
 }
 
 // measure sums the queue's messages from a sequence number on, up to the one that limit returns for their
@@ -171,8 +181,11 @@ func (q *queue) noteConsumersLocked() {
 // offerLocked handles a copy that has become durable. If nothing precedes it, it is sent from memory
 // instead of being read back.
 func (q *queue) offerLocked(c *queuedCopy, links []*link) {
-	hasRoom := q.readyBytes < maxReady && q.srv.buffers.fits(q.readyBytes, c.msg)
-	if q.behind || len(q.replay) > 0 || !hasRoom {
+	if c.seq < q.next { // it was taken early
+		return
+	}
+
+	if !q.canTake(c.msg) {
 		q.behind = true
 		q.scheduleLocked()
 		return
@@ -265,7 +278,7 @@ func (q *queue) dropReadAhead() {
 	n := 0
 	for i, sl := range slices.Backward(q.replay) {
 		later := len(q.replay) - 1 - i
-		if sl.index != q.nextIndex-1-int64(later) || sl.mayBeDuplicate() {
+		if sl.index != q.nextIndex-1-int64(later) || sl.mayBeDuplicate() || sl.isEarly() {
 			break
 		}
 		if !sl.repeat {
@@ -470,7 +483,7 @@ func (sl *slot) continuesRun(first *slot, n int64) bool {
 //	next nextIndex closedLinks { filter scope from to options noLocal }...
 //	{ nextIndex-index next-seq count flags options }...
 //
-// with one element of the last list for each run of slots.
+// with one element of the last list for each run of slots. Early slots are left out.
 func (q *queue) cursorState() edge.CursorState {
 	q.srv.mu.Lock()
 	defer q.srv.mu.Unlock()
@@ -484,13 +497,20 @@ func (q *queue) cursorState() edge.CursorState {
 			links = append(deliveryOptions{l.id, l.qos, l.retainAsPublished}.append(links), flagIf(l.noLocal, 1))
 		}
 	}
-	b := append(appendNumbers(nil, q.next, q.nextIndex, closed), links...)
-	for rest := q.open; len(rest) > 0; {
+
+	next := q.next
+	if q.earlySlots > 0 {
+		next = q.srv.queues.durableSeq
+	}
+	nextIndex := q.nextIndex - q.earlySlots
+
+	b := append(appendNumbers(nil, next, nextIndex, closed), links...)
+	for rest := withoutEarly(q.open); len(rest) > 0; {
 		first, n := rest[0], 1
 		for n < len(rest) && rest[n].continuesRun(first, int64(n)) {
 			n++
 		}
-		b = first.deliveryOptions.append(appendNumbers(b, q.nextIndex-first.index, q.next-first.seq, int64(n), int64(first.runFlags())))
+		b = first.deliveryOptions.append(appendNumbers(b, nextIndex-first.index, next-first.seq, int64(n), int64(first.runFlags())))
 		rest = rest[n:]
 	}
 	return edge.CursorState{MarkDelete: q.srv.queues.cursors.Ledgers().End(), Attachment: b}

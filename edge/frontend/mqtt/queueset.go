@@ -49,6 +49,8 @@ type queueSet struct {
 	copying   int64         // bytes of pending
 	overflow  []*feed       // the volatile feeds that take the message that is being routed
 
+	earlySlots int // the sum over all queues
+
 	space      queueSpace
 	isRestored bool // the index is complete
 
@@ -64,7 +66,8 @@ type queuedCopy struct {
 	entry    edge.Message
 	msg      *message
 	audience *audience
-	move     *move // set instead of msg and audience if a compaction writes the copy
+	early    []*queue // the queue of each of its early slots
+	move     *move    // set instead of msg and audience if a compaction writes the copy
 }
 
 func newQueueSet(s *Server) queueSet {
@@ -220,9 +223,7 @@ func (qs *queueSet) appendLocked(m *message, a *audience, src source, number int
 	}
 	qs.enqueueLocked(c)
 	a.messages.Add(seqlist.Entry{Seq: c.seq, At: c.at, Size: storedSize(c.entry.Data)})
-	for _, l := range qs.activeLinks(a, c.seq) {
-		l.queue.awaited = c.seq + 1
-	}
+	qs.offerToQueuesLocked(c, (*queue).offerEarlyLocked)
 }
 
 func newCopyEntry(kind byte, seq int64, details, data []byte) edge.Message {
@@ -281,10 +282,19 @@ func (qs *queueSet) appendedLocked(err error) {
 	if c.at != at {
 		c.audience.messages.Move([]seqlist.Entry{{Seq: c.seq, At: at}})
 	}
+
+	for _, q := range c.early {
+		q.confirmEarlyLocked()
+	}
+	qs.offerToQueuesLocked(c, (*queue).offerLocked)
+}
+
+// offerToQueuesLocked calls offer for each queue of a copy that has a consumer, with that queue's links.
+func (qs *queueSet) offerToQueuesLocked(c *queuedCopy, offer func(*queue, *queuedCopy, []*link)) {
 	for links := qs.activeLinks(c.audience, c.seq); len(links) > 0; {
 		var own []*link
 		own, links = cutQueue(links)
-		own[0].queue.offerLocked(c, own)
+		offer(own[0].queue, c, own)
 	}
 }
 

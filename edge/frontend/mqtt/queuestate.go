@@ -226,10 +226,8 @@ func (qs *queueSet) restoreIndex(messages, cursors openedLog, owner func(uint64)
 		}
 	}
 	qs.durableSeq, qs.cache, qs.isRestored = qs.nextSeq, nil, true
+	qs.markUncertainLocked()
 	for _, q := range qs.all {
-		if q.session != nil && q.session.interrupted {
-			q.uncertainEnd = qs.nextSeq
-		}
 		if len(q.open) > 0 {
 			q.locateSlots()
 			q.requeueLocked(nil)

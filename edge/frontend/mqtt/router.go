@@ -44,8 +44,13 @@ type router struct {
 
 	entriesAtStart int64 // the index after replayEnd
 
-	// order holds what the server has admitted to this log and not routed yet, in admission order.
+	// order holds what the server has admitted to this log and not routed yet. See placeLocked.
 	order []*routingItem
+	// waitingClients and waitingNames hold the client IDs and the topic names of the publishes in order.
+	waitingClients, waitingNames multiset
+	foreign                      foreignIndex
+	skipped                      edge.Position // the entries up to this one that are not routed will never be delivered
+
 	// resolved is the sequence ID up to which no stored publish is awaited any longer.
 	resolved int64
 	busy     bool // a message is being routed, possibly with Server.mu released
@@ -60,9 +65,10 @@ type router struct {
 // routingItem is a place in the routing order. It is a publish that is awaited from the log, a
 // publish to route from memory, or a barrier.
 type routingItem struct {
-	sequence int64    // the ID of the last entry that had been submitted when the item was added
-	publish  *publish // nil for a barrier or a canceled publish
-	live     bool     // route the publish from memory
+	sequence int64         // the ID of the last entry that had been submitted at the item's place
+	publish  *publish      // nil for a barrier or a canceled publish
+	live     bool          // route the publish from memory
+	follows  *foreignEntry // must be routed before a live publish; may be nil
 	barrier  func()
 }
 
@@ -85,30 +91,52 @@ func (src source) sequence(number int) int64 { return int64(src.index)<<copyBits
 
 // addStoredLocked reserves the place of a publish that the router will read from the log.
 func (r *router) addStoredLocked(p *publish) {
-	p.routing = &routingItem{sequence: r.log.sequence, publish: p}
-	r.order = append(r.order, p.routing)
+	r.enterLocked(len(r.order), routingItem{sequence: r.log.sequence, publish: p})
+}
+
+// enterLocked inserts the item of a publish into the routing order.
+func (r *router) enterLocked(place int, item routingItem) {
+	p := item.publish
+	p.routing = &item
+	r.order = slices.Insert(r.order, place, &item)
+	r.waitingClients.add(p.clientID)
+	r.waitingNames.add(p.msg.Topic)
+}
+
+// leaveLocked separates p from its item.
+func (r *router) leaveLocked(p *publish) {
+	p.routing.publish = nil
+	p.routing = nil
+	r.waitingClients.remove(p.clientID)
+	r.waitingNames.remove(p.msg.Topic)
 }
 
 // cancelLocked gives up the place of a publish that was not stored.
 func (r *router) cancelLocked(p *publish) {
 	if p.routing != nil {
-		p.routing.publish, p.routing = nil, nil
+		r.leaveLocked(p)
 		async.Signal(r.wake)
 	}
 }
 
-// addLiveLocked routes p from memory, at once if nothing precedes it.
+// addLiveLocked routes p from memory, at once if nothing has to precede it.
 func (r *router) addLiveLocked(p *publish) {
 	s := r.log.srv
+	item := routingItem{sequence: r.log.sequence, publish: p, live: true, follows: r.foreign.find(p.msg.Topic)}
+	place := r.placeLocked(&item)
+	isNext := place == 0 && !r.busy && !r.awaitsForeignLocked(item.follows)
+
 	// A will can arise in the middle of routing, and a retained scan can make routing read the disk.
-	isIdle := len(r.order) == 0 && !r.busy
 	mayRouteNow := p.conn != nil && s.retained.scans == 0
-	if isIdle && mayRouteNow && !s.queues.congested() {
+	if isNext && mayRouteNow && !s.queues.congested() {
 		s.routeLocked(p.msg, source{})
 		return
 	}
-	p.routing = &routingItem{sequence: r.log.sequence, publish: p, live: true}
-	r.order = append(r.order, p.routing)
+
+	if place < len(r.order) {
+		item.sequence = r.order[place].sequence - 1
+	}
+	r.enterLocked(place, item)
 	async.Signal(r.wake)
 }
 
@@ -148,6 +176,8 @@ func (r *router) advanceLocked() {
 			return
 		case item.live && s.queues.congested() && !s.queues.stalled():
 			return
+		case r.awaitsForeignLocked(item.follows):
+			return
 		case item.live:
 			r.routeLocked(p.msg, source{})
 			if p.origin.kind == originWill {
@@ -157,7 +187,7 @@ func (r *router) advanceLocked() {
 		}
 		popFront(&r.order)
 		if p != nil {
-			p.routing = nil
+			r.leaveLocked(p)
 			p.settleLocked()
 		}
 	}
@@ -253,6 +283,7 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 
 // awaitTurnLocked waits until everything that was admitted before e has been routed.
 func (r *router) awaitTurnLocked(e *edge.Entry, from origin) bool {
+	r.skipped = e.Position.Before()
 	return from.kind == originPulsar || r.resolveLocked(e.Meta.SequenceID-1)
 }
 
@@ -271,7 +302,10 @@ func (r *router) ownerLocked(e *edge.Entry, from origin) *memory.Owner {
 // router has not seen were dropped or lost in the log.
 func (r *router) resolveLocked(sequence int64) bool {
 	r.resolved = max(r.resolved, sequence)
-	return r.waitLocked(func() bool { return len(r.order) == 0 || r.order[0].sequence > sequence })
+	return r.waitLocked(func() bool {
+		// An unstored message has the sequence ID of an earlier entry, but can follow a later foreign one.
+		return len(r.order) == 0 || r.order[0].sequence > sequence || r.awaitsForeignLocked(r.order[0].follows)
+	})
 }
 
 // finishEntryLocked applies an entry's origin, and lets the routing order pass the entry.
@@ -408,6 +442,7 @@ func (r *router) subscribe(t *topic.Topic) error {
 		r.inbox.Closed(err)
 		return err
 	}
+	t.WatchAppends(r.watchAppend)
 	markDelete := consumer.LastID().MarkDelete
 	s.mu.Lock()
 	if r.consumer == nil {
@@ -430,7 +465,7 @@ func (r *router) hasUnrouted(limit edge.Position) bool {
 	return err != nil || len(next) > 0 && !limit.Less(next[0])
 }
 
-// skipDropped ends the wait for a publish that was stored but will never be delivered, because a
+// skipDropped ends the wait for an entry that was stored but will never be delivered, because a
 // quota, an administrator or damage has removed it. A later entry would do that too, if one came.
 func (r *router) skipDropped() {
 	s := r.log.srv
@@ -441,6 +476,9 @@ func (r *router) skipDropped() {
 		if item.publish != nil && !item.live && !item.publish.storing {
 			sequence, at = item.sequence, item.publish.position
 		}
+		if foreign, _ := r.foreign.outcome(item.follows); at.Less(foreign) {
+			at = foreign
+		}
 	}
 	s.mu.Unlock()
 	if at == (edge.Position{}) || r.hasUnrouted(at) {
@@ -449,6 +487,7 @@ func (r *router) skipDropped() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r.resolved = max(r.resolved, sequence)
+	r.skipped = at
 	async.Signal(r.wake)
 }
 

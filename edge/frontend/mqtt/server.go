@@ -204,6 +204,11 @@ func (s *Server) restore() (err error) {
 		s.poll(s.ctx, func() bool { return !l.router.hasUnrouted(l.router.replayEnd) })
 		l.router.applyUnroutedOrigins()
 	}
+
+	s.mu.Lock()
+	s.queues.markUncertainLocked() // the replay has made the copies of early slots again
+	s.mu.Unlock()
+
 	s.fitToStore() // the queues keep what they receive before their limit is known
 	return nil
 }

@@ -271,11 +271,18 @@ func (sess *session) detachLocked() {
 	}
 	if q := sess.queue; q != nil {
 		q.requeueLocked(&c.out)
+	}
+	sess.saveDisconnectedLocked()
+	sess.startTimersLocked(0)
+}
+
+// saveDisconnectedLocked saves the cursor and the record of a persistent session without a connection.
+func (sess *session) saveDisconnectedLocked() {
+	if q := sess.queue; q != nil {
 		q.flushLocked() // this precedes the session's record, which says that the cursor is up to date
 	}
 	sess.saveLocked()
-	s.state.Flush(nil)
-	sess.startTimersLocked(0)
+	sess.srv.state.Flush(nil)
 }
 
 // startTimersLocked schedules the will and the expiry of a session that has been disconnected for elapsed.

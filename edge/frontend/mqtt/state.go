@@ -120,7 +120,10 @@ func (sess *session) saveLocked() {
 	}
 	if sess.conn == nil {
 		r.DisconnectedAt = sess.disconnectedAt
-		r.Interrupted = sess.queue != nil && sess.queue.firstNeeded() < sess.queue.uncertainEnd && sess.queue.backlog() > 0
+		if q := sess.queue; q != nil {
+			hasUncertain := q.firstNeeded() < q.uncertainEnd && q.backlog() > 0
+			r.Interrupted = hasUncertain || q.earlySlots > 0
+		}
 	}
 	sess.srv.putState(sessionKey(sess.id), r)
 }

@@ -98,7 +98,7 @@ func (sess *session) publishWillLocked() {
 		return
 	}
 	w.msg.received, w.msg.record = s.broker.Clock().Now(), nil
-	p := &publish{msg: w.msg, origin: origin{kind: originWill, id: w.id}, size: w.msg.size()}
+	p := &publish{msg: w.msg, clientID: sess.clientID, origin: origin{kind: originWill, id: w.id}, size: w.msg.size()}
 	p.lease = s.broker.Memory().ForceAcquire(memory.PoolPublish, p.size)
 	l, _ := s.logFor(w.msg.Topic)
 	l.admitLocked(p)

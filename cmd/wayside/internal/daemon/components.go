@@ -20,6 +20,7 @@ func (s *server) openComponents() error {
 		Site: *s.Site(), Log: s.log, Version: host.ReadBuild().Version, Tap: &s.tap,
 		FirstStart: !s.dataDir.Exists, Restored: s.store.Copied(), Store: s.store,
 		SystemTopics: s.systemTopics,
+		ReactsTo:     s.reactsTo,
 		Previous:     func(path string) string { return s.lastSettings.Text(path) },
 		UserDeleted:  s.inbound.UserDeleted, WebPages: rest.WebPages{Origins: s.Listen.HTTPOrigins, KnownHost: s.knownHosts()},
 		ListenerOptions: s.listenerOptions, Endpoint: s.endpoint, Serve: s.serve,
@@ -113,4 +114,14 @@ func (all hooks) clockChanged() {
 			h.ClockChanged()
 		}
 	}
+}
+
+// reactsTo implements component.Env.ReactsTo.
+func (s *server) reactsTo(topic edge.TopicName, key string) bool {
+	for _, h := range s.hooks {
+		if h.ReactsTo != nil && h.ReactsTo(topic, key) {
+			return true
+		}
+	}
+	return false
 }

@@ -1,0 +1,73 @@
+package mqtt
+
+import "slices"
+
+// An early slot is one whose copy is not durable yet. It can be sent, because the router acknowledges the original
+// only after the copy's sync, and makes the copy again after a crash. These rules keep that safe:
+//
+//  1. A QoS 2 delivery is never early, and no later one overtakes it. The early slots are the last of their queue.
+//  2. The saved cursor ends before the early slots. After a crash they are delivered again, even if acknowledged.
+//  3. An early slot that has lost its connection is read back only when its copy is durable.
+
+// maxEarlySlots limits the early slots of all queues, and so the memory of queuedCopy.early.
+const maxEarlySlots = 16 << 10
+
+// offerEarlyLocked sends a new copy from memory, unless it has to wait for its sync and offerLocked.
+func (q *queue) offerEarlyLocked(c *queuedCopy, links []*link) {
+	qs := &q.srv.queues
+	isNext := !q.awaitsCopy() && q.canTake(c.msg)
+	q.awaited = c.seq + 1
+	if !isNext || qs.stalled() {
+		return
+	}
+
+	deliveries := deliveriesOf(links, c.msg)
+	hasQoS2 := slices.ContainsFunc(deliveries, func(d deliveryOptions) bool { return d.qos == 2 })
+	if hasQoS2 || qs.earlySlots+len(deliveries) > maxEarlySlots {
+		return
+	}
+
+	for range deliveries {
+		c.early = append(c.early, q)
+		q.earlySlots++
+		qs.earlySlots++
+	}
+	q.openLocked(c.audience, c.seq, c.msg, deliveries)
+	q.wakeConsumersLocked()
+}
+
+// confirmEarlyLocked handles the sync of the copy of the queue's first early slot.
+func (q *queue) confirmEarlyLocked() {
+	q.earlySlots--
+	q.srv.queues.earlySlots--
+	if q.closed {
+		return
+	}
+
+	q.markDirtyLocked()
+	q.scheduleLocked()
+
+	hasLeft := q.session != nil && q.session.conn == nil
+	if hasLeft && q.earlySlots == 0 { // the save at its disconnection has left out the early slots
+		q.session.saveDisconnectedLocked()
+	}
+}
+
+func (sl *slot) isEarly() bool { return sl.seq >= sl.queue.srv.queues.durableSeq }
+
+// withoutEarly returns the slots before the first early one.
+func withoutEarly(slots []*slot) []*slot {
+	if i := slices.IndexFunc(slots, (*slot).isEarly); i >= 0 {
+		return slots[:i]
+	}
+	return slots
+}
+
+// markUncertainLocked notes that the sessions that a crash has interrupted may have received all present copies.
+func (qs *queueSet) markUncertainLocked() {
+	for _, q := range qs.all {
+		if q.session != nil && q.session.interrupted {
+			q.uncertainEnd = qs.nextSeq
+		}
+	}
+}
