@@ -62,6 +62,23 @@ func (fx *mqttFixture) closeBatches() {
 	}
 }
 
+// sendBatch stores the readings in [from, to) as one entry of the queue "#", which must have a backlog.
+func (fx *mqttFixture) sendBatch(from, to int) {
+	fx.t.Helper()
+	before := fx.queue("#").SubscriptionStats(QueueSubscription).Backlog
+	fx.sendReadings("a", from, to)
+
+	// An earlier flush would end a batch wherever the copier happens to be.
+	fx.eventually("the open batch to have all readings", func() bool {
+		return fx.up.copiers.all()[0].Lag(false).Pending == int64(to-from)
+	})
+	fx.closeBatches()
+
+	if added := fx.queue("#").SubscriptionStats(QueueSubscription).Backlog - before; added != 1 {
+		fx.t.Fatalf("%d readings became %d entries, want one batch", to-from, added)
+	}
+}
+
 func (fx *mqttFixture) queue(id string) *topic.Topic {
 	return fx.broker.Loaded(fx.layout.Default.RouteQueue(id))
 }
@@ -74,8 +91,7 @@ func TestCrashThatMovesBatchBoundariesLosesNothing(t *testing.T) {
 	saved := plan.Acked(fx.topic("mqtt"))
 
 	// A short batch is synced. The power fails before the cursor is saved and before more readings are copied.
-	fx.sendReadings("a", firstCompressed, 350)
-	fx.closeBatches()
+	fx.sendBatch(firstCompressed, 350)
 	fx.up.copiers.stop()
 	fx.sendReadings("a", 350, 1000)
 	if err := fx.topic("mqtt").Subscriptions().Rewind(t.Context(), plan.Subscription(), saved, []byte("1")); err != nil {
@@ -132,6 +148,8 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 		}
 		fx.sendReading(keyOf(n), n, received)
 	}
+
+	fx.closeBatches() // otherwise the backlog could end before the copier has read the messages
 	fx.setPaused("", false)
 
 	batched := 0
@@ -160,8 +178,7 @@ func TestRefusedMessageOfABatchIsDeadLetteredAlone(t *testing.T) {
 	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out"})
 	fx.cloud.set(func() { fx.cloud.onSend = refusing(refused) })
 	fx.beginBacklog("a")
-	fx.sendReadings("a", firstCompressed, 350)
-	fx.closeBatches()
+	fx.sendBatch(firstCompressed, 350)
 
 	fx.setPaused("", false)
 	fx.settle()
@@ -181,8 +198,7 @@ func TestRefusedMessageOfABatchIsDeadLetteredAlone(t *testing.T) {
 func TestDamagedBatchIsAGapOfAllItsMessages(t *testing.T) {
 	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out"})
 	fx.beginBacklog("a")
-	fx.sendReadings("a", firstCompressed, 400)
-	fx.closeBatches()
+	fx.sendBatch(firstCompressed, 400)
 	queue := fx.queue("#")
 	damaged, err := queue.Entry(t.Context(), queue.Ledgers().End())
 	if err != nil {
