@@ -259,10 +259,10 @@ func (cs *copierSet) start(l *link, routes *route.Table) {
 }
 
 const (
-	// compressAbove is the least value of copier.Compression.Above. It exceeds lingerBytes.
+	// compressAbove is the backlog in bytes up to which no queue is compressed. It exceeds lingerBytes.
 	compressAbove = 64 << 10
-	// batchSpan is copier.Compression.Span. A batch expires with its last message, so a route that applies the TTL
-	// uses expiringBatchSpan.
+	// batchSpan is how long a batch may stay open. A batch expires with its last message, so a route that applies
+	// the TTL uses expiringBatchSpan.
 	batchSpan         = time.Minute
 	expiringBatchSpan = 5 * time.Second
 )

@@ -98,8 +98,8 @@ type Options struct {
 	GrowthInterval time.Duration
 	// GapInterval is how often pending gap records are sent.
 	GapInterval time.Duration
-	// IdleTimeout is how long a topic keeps its producer open without messages. The PINGs of the default
-	// cost about as much traffic as connecting again, and it covers sensors that report every five minutes.
+	// IdleTimeout is how long a topic keeps its producer open without messages. The default covers sensors that
+	// report every five minutes. The keepalives during that time cost about as much traffic as connecting again.
 	IdleTimeout time.Duration
 	// MaxProducers limits the producers that topics have open in the cloud, at least 1. When
 	// more topics need one, each keeps its own for ProducerTurn.

@@ -25,8 +25,8 @@ type Status struct {
 	// Deferred counts the topics, once for each route, that are not forwarded because limits.memory has
 	// no room for them. Their messages are retained. They are in Uncounted and not in Topics.
 	Deferred int
-	// SaveableBytes estimates how many of the bytes that were queued since the start an outage would have saved,
-	// because the queues of MQTT routes are then compressed.
+	// SaveableBytes estimates what compression would have saved in the queues of MQTT routes since the start.
+	// They are compressed only while they have a backlog.
 	SaveableBytes int64
 
 	URL   string

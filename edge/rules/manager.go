@@ -245,7 +245,8 @@ func (m *Manager) InitialSubscriptions(name edge.TopicName) (subscriptions []str
 	return subscriptions
 }
 
-// ReactsTo reports whether a rule without a window selects the messages of a topic that have a key. It does not block.
+// ReactsTo reports whether a rule without a window selects the messages of source with the given key.
+// It does not block.
 func (m *Manager) ReactsTo(source edge.TopicName, key string) bool {
 	return slices.ContainsFunc(*m.current.Load(), func(r *rule) bool {
 		return r.Window == nil && Selects(&r.Rule, key) && r.matches(source)

@@ -14,8 +14,12 @@ const (
 	earlyOutage = 10 * 60_000
 )
 
-// sustainedSteps is the number of steps of a trail that a rate must last in order not to count as a burst.
-const sustainedSteps = 3
+const (
+	// stepsPerWindow sets the least distance between the points of a trail. In forecastWindow, a step is a minute.
+	stepsPerWindow = 30
+	// sustainedSteps is the number of steps that a rate must last in order not to count as a burst.
+	sustainedSteps = 3
+)
 
 // point holds the counters of a Sample.
 type point struct {
@@ -28,20 +32,15 @@ type point struct {
 // trail holds the points of a window, and the newest one before it. It is ordered oldest first.
 type trail []point
 
-// add appends p if the previous point is at least a thirtieth of the window older.
+// add appends p if the previous point is at least one step older, and removes the points that have left the window.
 func (t *trail) add(p point, window int64) {
-	if n := len(*t); n == 0 || p.up-(*t)[n-1].up >= window/30 {
+	if n := len(*t); n == 0 || p.up-(*t)[n-1].up >= window/stepsPerWindow {
 		*t = append(*t, p)
 	}
-	*t = slices.Delete(*t, 0, t.before(p.up-window))
-}
 
-// before returns the index of the newest point at or before up, or 0 if there is none.
-func (t trail) before(up int64) (i int) {
-	for i+1 < len(t) && t[i+1].up <= up {
-		i++
+	for len(*t) > 1 && (*t)[1].up <= p.up-window {
+		*t = slices.Delete(*t, 0, 1)
 	}
-	return i
 }
 
 // rate returns the growth per second of a counter up to last. That is the average over the trail, because sensors

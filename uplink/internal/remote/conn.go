@@ -238,8 +238,8 @@ func (c *Conn) onStall() {
 		c.pool.testPackets.Store(true)
 	}
 
-	// Only a full TLS handshake tests the direction from the cloud. Such a path stalls each new connection at the
-	// same message, whereas an outage usually ends an old connection.
+	// Only a full TLS handshake tests the direction from the cloud. A path that drops large packets stalls a
+	// connection before its first keepalive. A later stall is usually an outage, which need not cost the sessions.
 	if !c.sawKeepalive {
 		c.pool.auth.sessions.clear()
 	}
