@@ -103,6 +103,11 @@ func (e *estimator) growth(input float64) float64 {
 			return input
 		}
 
+		// The start of a backlog is not compressed, so it grows faster than the rest will.
+		if includesStart := e.last.saveable != e.sameLink[0].saveable; includesStart {
+			return min(measured, input)
+		}
+
 		return measured
 	}
 

@@ -431,3 +431,32 @@ func TestForecastUsesThePublishRateEarlyInAnOutage(t *testing.T) {
 		t.Errorf("got %+v, want a buffer that is full in 1,000 s", f)
 	}
 }
+
+// Ten readings a minute take 26 minutes to build the backlog above which a queue is compressed.
+func TestForecastOfAQuietSiteAllowsForCompressionThatHasYetToBegin(t *testing.T) {
+	const (
+		plainPerMinute      = 2500
+		compressedPerMinute = 600
+		compressAbove       = 64 << 10
+		free                = 1 << 20
+	)
+
+	var e estimator
+	p := point{held: true}
+	e.add(p)
+
+	for minute := range 90 {
+		added := int64(compressedPerMinute)
+		if p.stored <= compressAbove {
+			added = plainPerMinute
+		}
+
+		p.up += time.Minute.Milliseconds()
+		p.written += added
+		p.stored += added
+		p.saveable += added - compressedPerMinute
+		e.add(p)
+
+		wantAbout(t, fmt.Sprint("minute ", minute), e.forecast(free, "").SecondsUntilFull, 60*free/compressedPerMinute)
+	}
+}
