@@ -46,17 +46,21 @@ func (t *trail) add(p point, window int64) {
 // rate returns the growth per second of a counter up to last. That is the average over the trail, because sensors
 // report in bursts, or a higher rate that all of the newest steps have sustained.
 func (t trail) rate(last point, counter func(point) int64) float64 {
-	average := perSecond(t[0], last, counter)
+	return max(perSecond(t[0], last, counter), t.sustained(counter))
+}
+
+// sustained returns the lowest rate of a counter in the newest steps, or -Inf if there are too few.
+func (t trail) sustained(counter func(point) int64) float64 {
 	if len(t) <= sustainedSteps {
-		return average
+		return math.Inf(-1)
 	}
 
-	sustained := math.Inf(1)
+	lowest := math.Inf(1)
 	for i := len(t) - sustainedSteps; i < len(t); i++ {
-		sustained = min(sustained, perSecond(t[i-1], t[i], counter))
+		lowest = min(lowest, perSecond(t[i-1], t[i], counter))
 	}
 
-	return max(average, sustained)
+	return lowest
 }
 
 // perSecond returns the average rate of a counter between two points.
@@ -121,8 +125,13 @@ func (e *estimator) growth(input float64) float64 {
 	// if two samples show that it is a notable part of the input.
 	lowest := slices.MinFunc(e.sameLink, func(a, b point) int { return cmp.Compare(a.stored, b.stored) })
 	grown := min(e.previous.stored, e.last.stored) - lowest.stored
+	isNotable := grown > (e.last.written-e.long[0].written)/10
 
-	if grown <= (e.last.written-e.long[0].written)/10 {
+	// A compressed backlog is small next to the earlier input, so the newest steps are also judged on their own.
+	written := func(p point) int64 { return p.written }
+	isSustained := e.sameLink.sustained(stored) > max(e.sameLink.sustained(written)/10, 0)
+
+	if !isNotable && !isSustained {
 		return 0
 	}
 

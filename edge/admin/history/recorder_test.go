@@ -460,3 +460,19 @@ func TestForecastOfAQuietSiteAllowsForCompressionThatHasYetToBegin(t *testing.T)
 		wantAbout(t, fmt.Sprint("minute ", minute), e.forecast(free, "").SecondsUntilFull, 60*free/compressedPerMinute)
 	}
 }
+
+func TestForecastNoticesACompressedBacklogWhileTheLinkIsUp(t *testing.T) {
+	d := newDevice(epoch)
+	d.run(time.Hour, 1500)
+
+	// The route stalls, and its queue stores the same input in a tenth of the bytes.
+	for range 4 * time.Minute / (15 * time.Second) {
+		d.sleep(15 * time.Second)
+		d.sample.WrittenBytes += 15_000
+		d.sample.StoredBytes += 15_000
+		d.Tick()
+	}
+
+	f, _ := d.Current()
+	wantAbout(t, "the time until the buffer is full", f.SecondsUntilFull, 1000)
+}
