@@ -141,7 +141,7 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 // A whole fleet loses the cloud for one minute. At most a fifth of the devices reconnect in any
 // second.
 func TestFleetReconnectsAreSpreadOut(t *testing.T) {
-	const fleet, away = 5000, time.Minute
+	const fleet, away = 50_000, time.Minute // in a smaller sample, chance can fill one second
 	lost, bins := time.Now(), map[time.Duration]int{}
 	for range fleet {
 		cb, now := defaultBreaker(), lost
