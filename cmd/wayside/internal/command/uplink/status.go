@@ -89,6 +89,8 @@ func printReport(w io.Writer, r report) {
 		reason := t.Reason
 		if reason != "" && reason == r.Reason {
 			reason = "as above"
+		} else if reason == "" && t.Lingering > 0 {
+			reason = "lingering"
 		}
 		topics = append(topics, []string{command.ShortName(t.Topic), t.Route, strings.TrimPrefix(t.Target, "persistent://"),
 			string(t.State), fmt.Sprint(t.Backlog), fmt.Sprint(t.Sent), reason})

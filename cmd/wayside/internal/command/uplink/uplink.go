@@ -201,6 +201,7 @@ func waitCommand(env *command.Env) *cobra.Command {
 		Use:   "wait",
 		Short: "Wait until the uplink backlog is empty",
 		Long: "Fails if a removed route has left a backlog. Lingering messages are sent at once, if your role is a superuser. " +
+			"It does not wait for newer messages that linger. " +
 			"Run it before you decommission a device or replace its storage, after stopping the producers.",
 		Example: "  wayside uplink wait --timeout 2h",
 		Args:    command.NoArgs,
@@ -222,7 +223,12 @@ func waitCommand(env *command.Env) *cobra.Command {
 		if len(last.OrphanedRoutes) > 0 {
 			return orphanedError(last.OrphanedRoutes, client.URL)
 		}
-		fmt.Fprintln(env.Stdout, "the uplink backlog is empty")
+		if last.Backlog == 0 {
+			fmt.Fprintln(env.Stdout, "the uplink backlog is empty")
+		} else {
+			fmt.Fprintf(env.Stdout, "the backlog was forwarded, but clients keep publishing: %s lingering\n",
+				units.Count(last.Backlog, "newer message"))
+		}
 		if page, err := new(dlqFlags).page(ctx, client, "", "", 1); err != nil || len(page.Messages) > 0 || page.Next != "" {
 			fmt.Fprintln(env.Stdout, "wayside uplink dlq list shows any messages that the cloud has refused")
 		}
@@ -259,6 +265,7 @@ func refusedObject(r *api.Status) string {
 
 func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progress) (*api.Status, error) {
 	refused := 0
+	goals := sentGoals{}
 	for peak := int64(0); ; async.Sleep(ctx, drainPollInterval) {
 		r, err := fetchStatus(ctx, client)
 		switch {
@@ -283,8 +290,15 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 				return nil, exit.New(exit.Failure, "the cloud refused the uplink", refusedObject(r), r.Reason+"; fix the cause, then run wayside reload")
 			}
 		}
+
+		// On a route with a linger time, the backlog is never empty while sensors publish.
+		reached := goals.update(r)
+		if reached && !slices.ContainsFunc(r.Topics, hasDueBacklog) {
+			return r, nil
+		}
+
 		detail := r.Reason
-		if r.Lingering > 0 {
+		if r.Lingering > 0 && !reached {
 			if err := client.PostUplink(ctx, "flush", api.Request{}, nil); err != nil && detail == "" {
 				detail = "waiting for the linger time: " + err.Error()
 			}
@@ -298,4 +312,40 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 		bar.Set(peak-r.BacklogBytes, peak)
 		bar.SetStatus(fmt.Sprintf("%s left  %s", units.HumanBytes(r.BacklogBytes), detail))
 	}
+}
+
+func hasDueBacklog(t api.TopicStatus) bool { return t.Backlog > 0 && t.Lingering == 0 }
+
+// sentGoals has, for each topic of each route, the count of sent messages at which its first backlog is forwarded.
+type sentGoals map[routeTopic]int64
+
+type routeTopic struct{ route, topic string }
+
+// update takes the goals from a status, and reports whether that status has reached all of them.
+func (goals sentGoals) update(r *api.Status) (reached bool) {
+	if r.Uncounted > 0 || r.Omitted > 0 {
+		return false
+	}
+
+	sent := map[routeTopic]int64{}
+	backlog := map[routeTopic]int64{}
+
+	for i := range r.Topics { // the queues of one route can have the same label
+		t := &r.Topics[i]
+		sent[routeTopic{t.Route, t.Topic}] += t.Sent
+		backlog[routeTopic{t.Route, t.Topic}] += t.Backlog
+	}
+
+	reached = true
+
+	for key := range sent {
+		// Dropped and dead-lettered messages lower a goal.
+		if goal, ok := goals[key]; !ok || sent[key]+backlog[key] < goal {
+			goals[key] = sent[key] + backlog[key]
+		}
+
+		reached = reached && sent[key] >= goals[key]
+	}
+
+	return reached
 }
