@@ -19,6 +19,8 @@ const (
 	stepsPerWindow = 30
 	// sustainedSteps is the number of steps that a rate must last in order not to count as a burst.
 	sustainedSteps = 3
+	// drainingSteps is the number of steps over which a backlog must shrink. Fewer could lie between two bursts.
+	drainingSteps = 10
 )
 
 // point holds the counters of a Sample.
@@ -72,12 +74,13 @@ func perSecond(from, to point, counter func(point) int64) float64 {
 type estimator struct {
 	short          trail // covers rateWindow
 	long           trail // covers forecastWindow
-	sameLink       trail // the part of forecastWindow since the link went up or down
+	sameLink       trail // the part of forecastWindow since the link went up or down, or the backlog was discarded
 	previous, last point
 }
 
 func (e *estimator) add(p point) {
-	if p.held != e.last.held {
+	isDiscarded := p.held && p.stored < e.last.stored/2
+	if p.held != e.last.held || isDiscarded {
 		e.sameLink = nil
 	}
 
@@ -116,7 +119,7 @@ func (e *estimator) growth(input float64) float64 {
 	}
 
 	// A backlog that has grown for most of the window may be draining by now.
-	recent := e.sameLink[max(len(e.sameLink)-1-sustainedSteps, 0)]
+	recent := e.sameLink[max(len(e.sameLink)-1-drainingSteps, 0)]
 	if e.last.stored < recent.stored {
 		return perSecond(recent, e.last, stored)
 	}

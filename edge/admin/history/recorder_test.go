@@ -413,6 +413,18 @@ func TestForecastIsSteadyForSensorsThatArePolledTogether(t *testing.T) {
 	poll(time.Hour, online)
 }
 
+func TestForecastContinuesAfterTheBacklogIsDiscarded(t *testing.T) {
+	d := newDevice(epoch)
+	d.setLink(LinkDown)
+	d.run(time.Hour, 150)
+
+	d.sample.Backlog = 0
+	d.run(time.Minute, 150)
+
+	f, _ := d.Current()
+	wantAbout(t, "the time until the buffer is full", f.SecondsUntilFull, 1000)
+}
+
 func TestForecastFollowsALastingRiseOfTheInput(t *testing.T) {
 	d := newDevice(epoch)
 	d.setLink(LinkDown)

@@ -1,6 +1,7 @@
 package route
 
 import (
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -256,5 +257,31 @@ func TestHighRouteTakesATopicFromAnEarlierRouteWithItsTarget(t *testing.T) {
 	alarms, _ := edge.ParseTopicName("alarms")
 	if got := table.Match(alarms); len(got) != 1 || !got[0].High() {
 		t.Errorf("routes = %+v, want only the high one", got)
+	}
+}
+
+func TestQueueSettingsCoverEveryFieldThatAffectsSending(t *testing.T) {
+	// These select the messages or the queue, follow from another field, or are not valid with MQTT.
+	exempt := []string{"Name", "From", "MQTT", "Layout", "Except", "To", "Forward", "Subscription", "Schema"}
+
+	for field := range reflect.TypeFor[Route]().Fields() {
+		if slices.Contains(exempt, field.Name) {
+			continue
+		}
+
+		var unchanged, changed Rule
+
+		switch value := reflect.ValueOf(&changed.Route).Elem().FieldByIndex(field.Index); {
+		case value.CanInt():
+			value.SetInt(1)
+		case value.Kind() == reflect.Bool:
+			value.SetBool(true)
+		default:
+			value.SetString("changed")
+		}
+
+		if slices.Equal(changed.queueSettings(), unchanged.queueSettings()) {
+			t.Errorf("routes of one queue may differ in %s", field.Name)
+		}
 	}
 }
