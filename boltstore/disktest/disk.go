@@ -35,6 +35,39 @@ func NewDisk() *Disk {
 	return &Disk{names: map[string]*diskFile{}, visible: map[string]*diskFile{}}
 }
 
+// LoadDisk returns a disk on which the regular files directly in dir are durable, or the error of reading them.
+func LoadDisk(dir string) (*Disk, error) {
+	files, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+
+	d := NewDisk()
+	for _, f := range files {
+		if !f.Type().IsRegular() {
+			continue
+		}
+		content, err := os.ReadFile(filepath.Join(dir, f.Name()))
+		if err != nil {
+			return nil, err
+		}
+		d.visible[f.Name()] = &diskFile{synced: content}
+	}
+
+	d.Apply(Event{Kind: SyncDir})
+	return d, nil
+}
+
+// HasUnsynced reports whether a file was changed after its last sync.
+func (d *Disk) HasUnsynced() bool {
+	for _, f := range d.visible {
+		if len(f.pending) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // Apply replays the next event.
 func (d *Disk) Apply(ev Event) {
 	switch ev.Kind {

@@ -3,7 +3,6 @@ package disktest
 import (
 	"bytes"
 	"cmp"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -38,14 +37,11 @@ type Host struct {
 
 // Boot starts to follow the files directly in dir, whose present content is durable. The host owns r.
 func (h *Host) Boot(dir string, r *rand.Rand) error {
-	disk := NewDisk()
-	files, err := os.ReadDir(dir)
-	for _, f := range files {
-		content, readErr := os.ReadFile(filepath.Join(dir, f.Name()))
-		err = errors.Join(err, readErr)
-		disk.visible[f.Name()] = &diskFile{synced: content}
+	disk, err := LoadDisk(dir)
+	if err != nil {
+		return err
 	}
-	disk.Apply(Event{Kind: SyncDir})
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.dir = dir
@@ -53,7 +49,7 @@ func (h *Host) Boot(dir string, r *rand.Rand) error {
 	h.rand = r
 	h.fault = nil
 	h.killed = false
-	return err
+	return nil
 }
 
 // Inject lets fault decide on each call, unless it is nil. fault runs on the host's goroutine, and must

@@ -51,7 +51,7 @@ type recording struct {
 }
 
 var (
-	straceCall    = regexp.MustCompile(`^(\d+) +(\w+)\((.*)$`)
+	straceCall    = regexp.MustCompile(`^(\d+) +(\w+)\(`)
 	straceResumed = regexp.MustCompile(`^(\d+) +<\.\.\. (\w+) resumed>(.*)$`)
 	stracePeer    = regexp.MustCompile(`^\d+<TCP:\[[^>]*->([^>]*)\]>`)
 	straceFD      = regexp.MustCompile(`^\d+<([^>]*)>`)
@@ -65,8 +65,8 @@ func Strace(log string) []string {
 		"-e", "trace=pwrite64,write,writev,fdatasync,fsync,ftruncate,fallocate,rename,renameat,unlink,unlinkat,openat"}
 }
 
-// Parse returns the events in a log of Strace. It ignores files that are not directly in dir, which
-// must have been empty. Writes to sockets are assumed to be complete.
+// Parse returns the events in a log of Strace. It ignores files that are not directly in dir. Unless that
+// was empty, apply them to the result of [LoadDisk]. Writes to sockets are assumed to be complete.
 func Parse(dir, log string) ([]Event, error) {
 	f, err := os.Open(log)
 	if err != nil {
@@ -101,7 +101,7 @@ func (r *recording) parseLine(line string) {
 	if m == nil {
 		return
 	}
-	args, unfinished := strings.CutSuffix(m[3], " <unfinished ...>")
+	args, unfinished := strings.CutSuffix(line[len(m[0]):], " <unfinished ...>")
 	r.callStarted(m[2], args)
 	if unfinished {
 		r.started[m[1]] = args
@@ -134,7 +134,8 @@ func (r *recording) callStarted(call, args string) {
 
 // callReturned records the calls that take effect when they return successfully.
 func (r *recording) callReturned(call, args, result string) {
-	if strings.Contains(result, "= -1 ") {
+	wasKilled := strings.Contains(result, "= ?")
+	if wasKilled || strings.Contains(result, "= -1 ") {
 		return
 	}
 	switch call {
