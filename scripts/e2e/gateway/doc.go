@@ -46,6 +46,8 @@
 //     routed message.
 //  14. After the disturbances, the cloud gets a new status record.
 //  15. A small disk that another program fills while no client publishes costs no unacknowledged message.
+//  16. The backlog of an mqtt route is compressed. One route is paused until the disturbances end, and they begin
+//     only once its queue is compressed. Other queues reach that size in a few seconds of an outage.
 //
 // # Adding a feature
 //

@@ -65,9 +65,9 @@ func (s *site) parts() map[string][]variant {
 		noise   = `{filter: "bulk/#", topic: noise/up/bulk}, {filter: "camera/#", topic: noise/capped/frames}, ` +
 			`{filter: "archive/#", topic: noise/local/archive}`
 	)
-	routed := []string{"pulsar-routed", "mqtt-routed", "websocket-rule"}
+	routed := []string{"pulsar-routed", "mqtt-routed", "websocket-rule", meterName}
 	const uplink = `url: "$url", $status routes: [$mqtt_routes $result_route $routes, $noise_route], downlinks: [$mqtt_downlink $downlink]`
-	withMQTT := append(plantNames(), "mqtt", "mqtt-routed", "mqtt-absent", "new-sessions", "mqtt-downlink", "anonymous", "snapshots")
+	withMQTT := append(plantNames(), "mqtt", "mqtt-routed", "mqtt-absent", "new-sessions", "mqtt-downlink", "anonymous", "snapshots", meterName)
 	all := mqttParts()
 	maps.Copy(all, optionParts())
 	maps.Copy(all, map[string][]variant{

@@ -30,12 +30,14 @@ func mqttStreams(s *site) (all []*stream) {
 			st.rules = []string{"levels", "level"}
 		} else { // It takes any key that belongs to no other stream for one of its own, and so notices it.
 			st.target = "plant"
+			st.padded = true
 			st.otherKeys = slices.Delete(plantNames(), i, i+1)
 			st.local = s.mqttSubscriber("mqtt", fmt.Sprint("plant-", i), name)
 		}
 		all = append(all, st)
 	}
 	return append(all,
+		meterStream(s),
 		// Its subscriber asks for all topics, but is restricted to this one.
 		&stream{
 			name: "mqtt-downlink", interval: interval, fromCloud: true,
@@ -61,6 +63,7 @@ func mqttParts() map[string][]variant {
 	downlink := func(filter string) string {
 		return fmt.Sprintf("{from: $cloud/gateway-cmnd, mqtt: %q, start: earliest},", filter)
 	}
+	meterRoute := fmt.Sprintf("{name: %s, mqtt: %[1]s, to: $cloud/%[1]s},", meterName)
 	return map[string][]variant{
 		"mqtt_routes": {
 			routes(nil, "plant/#"),
@@ -74,7 +77,7 @@ func mqttParts() map[string][]variant {
 			{`{$plant_options mqtt: "plant/#", except: ["+/+/door"], to: $cloud/plant},`, names[1:2]},
 			routes(names[:3]),
 		},
-		"result_route": {{text: `{$plant_options mqtt: "derived/#", to: $cloud/derived},`}},
+		"result_route": {{text: `{$plant_options mqtt: "derived/#", to: $cloud/derived},` + meterRoute}},
 		"mqtt_rule": {
 			{text: rule("levels", "plant/+/level")},
 			{text: rule("levels", "plant/c/#")},

@@ -50,7 +50,9 @@ func TestBuiltGateway(t *testing.T) {
 			s := startSite(t, cfg, clouds.start(t))
 			b := startBystanders(s, rng)
 			stopWatching := watchService(s)
+			resumeMeter := s.holdCompressedQueue()
 			s.run(steps)
+			resumeMeter()
 
 			s.logf("the disturbances have ended")
 			s.drain()

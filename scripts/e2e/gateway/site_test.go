@@ -180,7 +180,7 @@ func initialGrants() map[string][]grant {
 		plug:          nil,
 		anonymous:     {{mqtt, "local/#"}},
 		"pulsar":      {{"persistent/site/local/pulsar", ""}, {"persistent/site/up/pulsar", ""}, {"persistent/site/local/commands", ""}, {"persistent/site/local/history", ""}},
-		"mqtt":        {{mqtt, "site/#"}, {"persistent/site/up/mqtt", "tele/#"}, {"persistent/site/local/devices", "plant/#"}},
+		"mqtt":        {{mqtt, "site/#"}, {"", meterName}, {"persistent/site/up/mqtt", "tele/#"}, {"persistent/site/local/devices", "plant/#"}},
 		"kafka":       {{"persistent/site/local/kafka", ""}},
 		"http":        {{"persistent/site/local/http", ""}},
 		"websocket":   {{"persistent/site/local/readings", ""}},

@@ -34,6 +34,7 @@ type stream struct {
 	target    string     // its cloud topic, or "" if it is not routed
 	otherKeys []string   // the keys of the other streams on the target
 	bulky     bool       // its messages are large while a step overflows the store
+	padded    bool       // its messages have queuePadding
 	absent    bool       // the local subscriber is disconnected during the disturbances
 	creates   bool       // it creates a stored object instead of sending a message
 	rules     []string   // the names of the rule that its messages pass through before they are routed
@@ -139,6 +140,9 @@ func (b *bystanders) publish(ctx context.Context, st *stream, period time.Durati
 			}
 			pending = true
 			payload, _ := json.Marshal(reading{st.name, st.next()}) // it cannot fail
+			if st.padded {
+				payload = append(payload, strings.Repeat(" ", queuePadding)...)
+			}
 			if st.bulky {
 				payload = append(payload, strings.Repeat(" ", int(b.site.padding.Load()))...)
 			}
