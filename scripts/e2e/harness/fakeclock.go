@@ -39,7 +39,13 @@ func (c *FakeClock) SetToEpoch() { c.Set(time.Until(time.Unix(60, 0))) }
 // StartBroker is like the function StartBroker, for a broker that uses this clock.
 func (c *FakeClock) StartBroker(dir string, args ...string) *Broker {
 	c.t.Helper()
-	return StartBrokerWith(c.t, Config{
+	return StartBrokerWith(c.t, c.Config(dir, args...))
+}
+
+// Config returns the configuration of a broker that uses this clock.
+func (c *FakeClock) Config(dir string, args ...string) Config {
+	c.t.Helper()
+	return Config{
 		Command: []string{Env(c.t, "WAYSIDE_FAKECLOCK_BINARY")}, Env: []string{"WAYSIDE_CLOCK=" + c.file.Name()}, Dir: dir, Args: args,
-	})
+	}
 }

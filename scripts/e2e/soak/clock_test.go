@@ -171,6 +171,11 @@ func synchronized() bool {
 	return err == nil && state != unix.TIME_ERROR && timex.Status&unix.STA_UNSYNC == 0
 }
 
+// withBootID returns the prefix of a command that sees the content of a file as the machine's boot ID.
+func withBootID(file string) []string {
+	return []string{"unshare", "-rm", "sh", "-c", `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`, file}
+}
+
 // The gateway boots with the time of its shutdown, and gets the true time only after the broker has started.
 func TestBuiltAbandonedSessionExpiresAfterAReboot(t *testing.T) {
 	t.Parallel()
@@ -188,8 +193,7 @@ func TestBuiltAbandonedSessionExpiresAfterAReboot(t *testing.T) {
 
 	rebooted := b.Config
 	bootID := harness.TempFile(t, []byte("11111111-2222-4333-8444-555555555555\n"))
-	const withBootID = `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`
-	rebooted.Command = append([]string{"unshare", "-rm", "sh", "-c", withBootID, bootID}, rebooted.Command...)
+	rebooted.Command = append(withBootID(bootID), rebooted.Command...)
 	b = harness.StartBrokerWith(t, rebooted)
 
 	hasSession := func(id string) bool {
