@@ -293,7 +293,7 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 
 		// On a route with a linger time, the backlog is never empty while sensors publish.
 		reached := goals.update(r)
-		if reached && !slices.ContainsFunc(r.Topics, hasDueBacklog) {
+		if reached && r.Lingering > 0 && !slices.ContainsFunc(r.Topics, hasDueBacklog) {
 			return r, nil
 		}
 
