@@ -49,12 +49,17 @@ type Record struct {
 	FlashYears        float64 `json:"flashYears,omitempty"`        // life of a new storage device at the current write rate
 
 	Process string `json:"process,omitempty"` // a random ID that is new at each start
+
+	Clients             int64  `json:"clients"`                       // connected clients of all protocols
+	LastMessageAge      *int64 `json:"lastMessageSeconds,omitempty"`  // since a client's last message; nil if none is known
+	SilentSensors       int64  `json:"silentSensors,omitempty"`       // expected sensors that do not report
+	UndeliveredCommands int64  `json:"undeliveredCommands,omitempty"` // commands that matched no subscriber
 }
 
 // Encode returns r as JSON. It omits the last problems until that has at most MaxRecordSize bytes, which
 // is possible with every valid edge ID.
 func (r Record) Encode() []byte {
-	r.Version = fmt.Sprintf("%.40s", r.Version)
+	r.Version = fmt.Sprintf("%.40s", strings.Map(singleByte, r.Version))
 	for {
 		data, _ := json.Marshal(r) // It fails only for numbers that are not finite.
 		if len(data) <= MaxRecordSize || len(r.Problems) == 0 {
@@ -62,6 +67,14 @@ func (r Record) Encode() []byte {
 		}
 		r.Problems, r.OmittedProblems = r.Problems[:len(r.Problems)-1], r.OmittedProblems+1
 	}
+}
+
+// singleByte replaces a character that takes more than one byte in JSON with a question mark.
+func singleByte(c rune) rune {
+	if c < ' ' || c > '~' || strings.ContainsRune(`"\<>&`, c) {
+		return '?'
+	}
+	return c
 }
 
 // HealthKey returns a text that is equal for records with the same health.
