@@ -261,6 +261,7 @@ func (s *referenceSite) prepareCloud(args ...string) {
 	cmd.Env = append(os.Environ(),
 		"PATH="+bin+":"+os.Getenv("PATH"),
 		"ADMIN_URL="+harness.FindPulsar(s.t).AdminURL,
+		"SERVICE_URL="+harness.FindPulsar(s.t).URL,
 		"TOKEN_KEY_FILE="+harness.Env(s.t, "WAYSIDE_PULSAR_KEYS")+"/secret",
 	)
 
