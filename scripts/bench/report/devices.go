@@ -63,6 +63,9 @@ type Row struct {
 	Written   int64         `json:"device_bytes_written"`
 	LinkBytes int64         `json:"link_bytes"` // in both directions
 	Lag       time.Duration `json:"lag_ns"`     // from the last acknowledgement until the cloud reported every message
+
+	// OtherMachine names the machine that measured the row, unless that is the machine of its section.
+	OtherMachine string `json:"other_machine,omitempty"`
 }
 
 // SelectRows returns an unmeasured row for each of the comma-separated names and each number of
@@ -90,6 +93,13 @@ func SelectRows(names string, counts []int) ([]*Row, error) {
 
 // withRowsOf returns a copy of s that also has the rows of old that s does not replace.
 func (s Section) withRowsOf(old *Section) *Section {
+	for _, r := range old.Rows {
+		r.OtherMachine = cmp.Or(r.OtherMachine, old.Setup.Machine)
+		if r.OtherMachine == s.Setup.Machine {
+			r.OtherMachine = ""
+		}
+	}
+
 	order := func(a, b *Row) int { return cmp.Or(b.Devices-a.Devices, kindIndex(a.Name)-kindIndex(b.Name)) }
 	s.Rows = slices.Concat(s.Rows, old.Rows)
 	slices.SortStableFunc(s.Rows, order)
@@ -124,7 +134,8 @@ func (r Results) deviceTargets() [][]target {
 	relative := func(f figure, name string, devices int) figure {
 		return func(ours *Row) float64 {
 			for _, theirs := range rows {
-				if theirs.Name == cmp.Or(name, ours.Name) && theirs.Devices == cmp.Or(devices, ours.Devices) && !theirs.Failed {
+				isComparable := !theirs.Failed && theirs.OtherMachine == ours.OtherMachine
+				if theirs.Name == cmp.Or(name, ours.Name) && theirs.Devices == cmp.Or(devices, ours.Devices) && isComparable {
 					return f(ours) / f(theirs)
 				}
 			}
@@ -191,7 +202,7 @@ func (r Results) deviceTargets() [][]target {
 func (r Results) headline() []*Row {
 	return slices.DeleteFunc(slices.Clone(r.section("card-devices").Rows), func(row *Row) bool {
 		isVariant := row.Kind().Cgroup > 0 || row.Kind().HostName || row.Kind().Baseline
-		return row.Devices != chartDevices || isVariant
+		return row.Devices != chartDevices || isVariant || row.OtherMachine != ""
 	})
 }
 
