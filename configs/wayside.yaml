@@ -353,6 +353,8 @@ uplink:
   #   except             With mqtt: filters of the MQTT topics that the route leaves out, such as ["tele/+/LWT"].
   #   to                 The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
   #                      the text that each * matched. Default: {tenant}/{namespace}/{topic}
+  #   key_prefix         Text that precedes each message key in the cloud, such as "{edge}/", so that the keys of
+  #                      gateways differ on a shared topic. All mqtt routes of one target must agree on it.
   #   forward            stored forwards every message. acknowledged forwards messages, in order, after a local
   #                      subscription has acknowledged them. Default: stored
   #   subscription       The local subscription for forward: acknowledged.

@@ -62,6 +62,7 @@ type batchBuilder struct {
 	needMemory int64  // the bytes that the first entry needs and the pool does not have
 	covered    int64  // the bytes of the lease that are not used yet
 	properties []wire.Property
+	key        []byte // the buffer for a key with the route's prefix
 }
 
 // maxReadEntries bounds the entries of one read, most of which may be skipped.
@@ -224,7 +225,8 @@ func (r *batchBuilder) takeMemory(e *edge.Entry, m *wire.Message) bool {
 	if e.Meta.Chunk.IsChunk() {
 		size = max(size, int64(m.TotalChunkSize))
 	}
-	cost := 3*size + 2*min(int64(e.Meta.Messages)*4*messageOverhead, int64(r.limit))
+	addedPerMessage := int64(4*messageOverhead + len(r.route.CloudKeyPrefix))
+	cost := 3*size + 2*min(int64(e.Meta.Messages)*addedPerMessage, int64(r.limit))
 	if cost > r.covered {
 		lease, ok := r.link.broker.Memory().TryAcquire(memory.PoolUplink, cost-r.covered)
 		if !ok {
@@ -319,6 +321,10 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 	}
 	reason := r.rejection(m, &h)
 	r.properties = r.addProperties(m, r.properties[:0])
+	if reason == "" { // a dead letter gets the prefix when it is retried
+		r.prefixKey(m)
+	}
+
 	size := m.size()
 	joinsBatch := reason == "" && m.batchable() && m.schema == b.schema && b.size+size <= r.limit
 	if b.messages > 0 && !joinsBatch {
@@ -354,6 +360,17 @@ func (r *batchBuilder) addMessage(m *message) (added bool, err error) {
 	r.grow(size)
 	b.frame.Payload = m.AppendTo(b.frame.Payload)
 	return true, nil
+}
+
+// prefixKey gives the key of m the route's prefix. The new key is valid until the next call.
+func (r *batchBuilder) prefixKey(m *message) {
+	if r.route.CloudKeyPrefix == "" || !takesKeyPrefix(len(m.Key), m.KeyB64, m.schema) {
+		return
+	}
+
+	r.key = append(r.key[:0], r.route.CloudKeyPrefix...)
+	r.key = append(r.key, m.Key...)
+	m.Key = r.key
 }
 
 // grow makes room for size more bytes in the payload. It doubles the payload, but not beyond the limit.

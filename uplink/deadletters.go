@@ -155,10 +155,15 @@ func (u *Uplink) frameOfDeadLetter(ctx context.Context, e *dlq.Entry) (*remote.F
 		return nil, err
 	}
 	f.Schema = schema.remote()
-	if r != nil {
-		err = u.compress(f, r.Compression, false)
+	if r == nil {
+		return f, nil
 	}
-	return f, err
+
+	if key := header.GetPartitionKey(); takesKeyPrefix(len(key), header.GetPartitionKeyB64Encoded(), schema) {
+		header.PartitionKey = new(r.CloudKeyPrefix + key)
+	}
+
+	return f, u.compress(f, r.Compression, false)
 }
 
 // schemaOfDeadLetter returns the schema of a dead letter, or else that of its route r, or nil. r may be nil. It marks an

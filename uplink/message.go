@@ -140,6 +140,14 @@ func (l *link) compressZstd(payload []byte) ([]byte, error) {
 // sourceName returns the topic that the forwarded messages were published to.
 func (s *stream) sourceName() edge.TopicName { return s.name.Source() }
 
+// takesKeyPrefix reports whether a message key of the given length gets its route's prefix. Consumers could not decode
+// a binary key or that of a KeyValue schema with one. schema may be nil.
+func takesKeyPrefix(length int, isBinary bool, schema *schemaState) bool {
+	isKeyValue := schema != nil && int(schema.GetSchemaInfo().Type) == int(pulsarpb.Schema_KeyValue)
+
+	return length > 0 && !isBinary && !isKeyValue
+}
+
 // originProperty identifies a message by its topic's incarnation ID and its index.
 const originProperty = "wayside"
 

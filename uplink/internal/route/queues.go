@@ -159,6 +159,18 @@ func (t *Table) conflicts() (errs []error) {
 					r.Name, t.Routes[k].Name, r.lineAgreeingWith(t.Routes[k])))
 				break
 			}
+
+			// A name can move between the queues of a target, and must keep its key in the cloud.
+			otherPrefix := func(other *Rule) bool {
+				return len(other.sources) > 0 && sameTarget(other) && other.KeyPrefix != r.KeyPrefix
+			}
+			if k := slices.IndexFunc(t.Routes[:i], otherPrefix); k >= 0 {
+				other := t.Routes[k]
+				errs = append(errs, fmt.Errorf("route %s: all mqtt routes of one target must agree on key_prefix; "+
+					"give it and route %s key_prefix: %q, or different targets",
+					r.Name, other.Name, cmp.Or(other.KeyPrefix, r.KeyPrefix)))
+				break
+			}
 		}
 	}
 	return errs
@@ -173,6 +185,7 @@ func (r *Rule) queueSettings() (settings []string) {
 		}
 	}
 
+	add("key_prefix", strconv.Quote(r.KeyPrefix), r.KeyPrefix == "")
 	add("priority", r.Priority, r.Priority == PriorityNormal)
 	add("compression", r.Compression, r.Compression == CompressionNone)
 	add("linger", r.Linger, r.Linger == 0)

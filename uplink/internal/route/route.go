@@ -70,6 +70,8 @@ type Route struct {
 	// To is the cloud topic. It may contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}
 	// and so on for the captures of From. The default is {tenant}/{namespace}/{topic}.
 	To string
+	// KeyPrefix precedes the text key of each message in the cloud. It may contain {edge}, and has at most 256 bytes.
+	KeyPrefix string
 	// Forward defaults to ForwardStored. ForwardAcknowledged requires Subscription.
 	Forward      Forward
 	Subscription string
@@ -113,6 +115,8 @@ type Rule struct {
 	Filters string
 	// Drains means that the rule only sends a backlog which another route has left. That precedes newer messages.
 	Drains bool
+	// CloudKeyPrefix is KeyPrefix with the edge ID filled in.
+	CloudKeyPrefix string
 
 	sources            []edge.TopicName // the topics that an MQTT route reads
 	pattern            pattern.Pattern
@@ -164,6 +168,22 @@ func (r *Rule) parse(edgeID string) (err error) {
 	if r.deadLetter, err = pattern.ParseTemplate(r.DeadLetterTopic, &r.pattern); err != nil {
 		return fmt.Errorf("dead_letter_topic: %w", err)
 	}
+	return r.parseKeyPrefix(edgeID)
+}
+
+// maxKeyPrefix is the length of the longest KeyPrefix, in bytes.
+const maxKeyPrefix = 256
+
+func (r *Rule) parseKeyPrefix(edgeID string) error {
+	if len(r.KeyPrefix) > maxKeyPrefix {
+		return fmt.Errorf("key_prefix: at most %d bytes, got %d", maxKeyPrefix, len(r.KeyPrefix))
+	}
+	if strings.ContainsAny(strings.ReplaceAll(r.KeyPrefix, "{edge}", ""), "{}") {
+		return fmt.Errorf("key_prefix: the only placeholder is {edge}, got %q", r.KeyPrefix)
+	}
+
+	r.CloudKeyPrefix = strings.ReplaceAll(r.KeyPrefix, "{edge}", edgeID)
+
 	return nil
 }
 

@@ -204,6 +204,7 @@ func TestUnchangedTopics(t *testing.T) {
 		{"renamed", []Route{a, with(b, func(r *Route) { r.Name = "x" })}, true, false},
 		{"target", []Route{with(a, func(r *Route) { r.To = "x" }), b}, false, true},
 		{"compression", []Route{a, with(b, func(r *Route) { r.Compression = CompressionLZ4 })}, true, false},
+		{"key prefix", []Route{a, with(b, func(r *Route) { r.KeyPrefix = "{edge}/" })}, true, false},
 		{"provenance", []Route{a, with(b, func(r *Route) { r.Provenance = ProvenanceFull })}, true, false},
 		{"forward", []Route{a, with(b, func(r *Route) { r.Forward, r.Subscription = ForwardAcknowledged, "s" })}, true, false},
 		{"dead letter topic", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "p" })}, true, false},

@@ -138,6 +138,9 @@ func route(r *uplink.Route) setting.Value {
 		{Path: "to", Value: setting.NonEmpty(&r.To, "a topic template"), Default: sameTopic,
 			Help: `The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
 			text that each * matched.`},
+		{Path: "key_prefix", Value: setting.NonEmpty(&r.KeyPrefix, "a prefix for message keys"),
+			Help: `Text that precedes each message key in the cloud, such as "{edge}/", so that the keys of gateways differ
+			on a shared topic. All mqtt routes of one target must agree on it.`},
 		{Path: "forward", Value: setting.Enum(&r.Forward, "stored", "acknowledged"), Default: "stored",
 			Help: `stored forwards every message. acknowledged forwards messages, in order, after a local subscription
 			has acknowledged them.`},
