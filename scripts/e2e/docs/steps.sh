@@ -1,11 +1,11 @@
 # shellcheck shell=bash disable=SC2086,SC2154
 # The steps that the pages name in "<!-- test: ... -->". LOGIN, CLOUD and OPS are variables of the pages.
 
-# expect_readings VALUE... checks that the cloud has exactly these readings.
+# expect_readings VALUE... checks that the cloud has exactly these readings of the plug.
 expect_readings() {
   local got
   run_command "sudo wayside uplink wait --timeout 2m"
-  got=$(timeout 5 wayside sub acme/plant/readings $OPS --from earliest 2>&1 | grep -oE '"celsius":[0-9]+' | cut -d: -f2 | xargs) || true
+  got=$(timeout 5 wayside sub acme/plant/readings '+/tele/plug/SENSOR' $OPS --from earliest 2>&1 | grep -oE '"celsius":[0-9]+' | cut -d: -f2 | xargs) || true
   [ "$got" = "$*" ] || fail "the cloud has the readings \"$got\", want \"$*\""
 }
 
