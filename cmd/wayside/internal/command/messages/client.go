@@ -36,6 +36,7 @@ type clientFlags struct {
 	url     string
 	verbose bool
 
+	cloud    bool // the command is meant for the cloud
 	unstored bool // a resolved MQTT name or filter includes messages that are not stored
 }
 
@@ -63,8 +64,12 @@ func (f *clientFlags) connect(ctx context.Context, env *command.Env) (pulsar.Cli
 		return nil, command.Invalid("--url "+f.url, "expected pulsar://HOST:PORT")
 	}
 	if err := host.DialAny(ctx, hosts...); err != nil {
-		return nil, exit.New(exit.Unreachable, "broker not reachable", f.url,
-			fmt.Sprintf("%v; start a broker with wayside serve, or set --url", exit.NetCause(err)))
+		advice := "start a broker with wayside serve, or set --url"
+		if f.cloud {
+			advice = "check that --url names the cloud, and that the cloud is running"
+		}
+
+		return nil, exit.New(exit.Unreachable, "broker not reachable", f.url, fmt.Sprintf("%v; %s", exit.NetCause(err), advice))
 	}
 	hostURL, err := f.handshake(ctx, credentials)
 	if err != nil {

@@ -22,7 +22,7 @@ func (c silentCloud) TopicPartitions(string) ([]string, error) {
 func TestFleetIsInterruptedWhileTheCloudDoesNotAnswer(t *testing.T) {
 	ctx, interrupt := context.WithCancel(t.Context())
 	r := fleetReader{client: silentCloud{wait: func() { interrupt(); <-t.Context().Done() }}}
-	if err := r.readNewPartitions(ctx); !errors.Is(err, context.Canceled) {
+	if err := r.catchUp(ctx); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want a cancellation", err)
 	}
 }

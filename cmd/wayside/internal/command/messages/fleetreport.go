@@ -21,7 +21,7 @@ const (
 	stateSilent   = "silent"
 	stateConflict = "conflict" // two devices use one ID
 	stateStopped  = "stopped"
-	stateUnknown  = "unknown" // the record reports no problem, but its age is unknown
+	stateUnknown  = "unknown" // the record reports no problem, but it may be out of date
 )
 
 // deviceStates lists the states from worst to best.
@@ -34,7 +34,7 @@ const (
 	silentIntervals = 3
 	// clockTolerance is how far the time of a record may be in the future.
 	clockTolerance = time.Minute
-	// maxRecordPayload bounds the memory of a device, and leaves room for the fields of later versions.
+	// maxRecordPayload leaves room for the fields of later versions.
 	maxRecordPayload = 4 * api.MaxRecordSize
 	// expiryNotice is the remaining life below which an expiry is taken for the cause of a credential problem.
 	expiryNotice = 30 * 24 * time.Hour
@@ -42,6 +42,12 @@ const (
 	conflictNotice = 24 * time.Hour
 	// maxProcesses is the number of process IDs that are remembered for each device.
 	maxProcesses = 16
+
+	// Every gateway can write any record, so these limits bound the memory of a fleet.
+	maxGateways  = 100_000
+	maxProblems  = 24  // of one record
+	maxEdgeID    = 128 // bytes, as for edge.id
+	maxFieldText = 48  // bytes of any other text in a record
 )
 
 // fleet holds the latest record of each device. It is safe for concurrent use.
@@ -50,14 +56,21 @@ type fleet struct {
 
 	mu      sync.Mutex
 	devices map[string]*device
-	ignored int
+	ignored int // messages that are not status records
+	excess  int // records of gateways beyond maxGateways
+
+	followed bool          // a fleetFollower advances listened
+	listened time.Duration // the time in which gateways could report and the topic was read
 }
 
-// device does not change once it is in a fleet.
+// device is the state of one gateway. Its record does not change once it is in a fleet.
 type device struct {
 	record    api.Record
 	partition string
-	seen      time.Time // when the record was sent, or zero if that is unknown
+	seen      time.Time     // when the record was sent, or zero if that is unknown
+	heard     time.Duration // the fleet's listened time at this record
+
+	hasClients bool // the records of earlier versions do not count clients
 
 	processes []string  // the process IDs of the latest records, each once, the newest first
 	conflict  time.Time // when an earlier process last returned after a later one, or zero
@@ -89,7 +102,7 @@ func newFleet(now time.Time) *fleet { return &fleet{started: now, devices: map[s
 func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 	d := &device{partition: partition, seen: arrived}
 	r := &d.record
-	valid := len(payload) <= maxRecordPayload && json.Unmarshal(payload, r) == nil && isRecordOf(key, r)
+	valid := d.decode(payload) && isRecordOf(key, r)
 	if sent := time.UnixMilli(r.Time); arrived.IsZero() && r.ClockTrusted && r.Time > 0 && sent.Before(f.started.Add(clockTolerance)) {
 		d.seen = sent
 	}
@@ -102,23 +115,65 @@ func (f *fleet) add(partition, key string, payload []byte, arrived time.Time) {
 		}
 	case !valid:
 		f.ignored++
+	case old == nil && len(f.devices) >= maxGateways:
+		f.excess++
 	case old == nil || old.partition == partition || d.seen.After(old.seen): // A device moves if partitions are added.
 		d.follow(old, f.started)
+		d.heard = f.listened + cloudCheckInterval // The current interval has not been added yet.
 		f.devices[key] = d
 	}
 }
 
+// decode sets the record, with its texts cut to the limits. It reports whether payload could be decoded.
+func (d *device) decode(payload []byte) bool {
+	r := &d.record
+	r.Clients = -1
+	if len(payload) > maxRecordPayload || json.Unmarshal(payload, r) != nil {
+		return false
+	}
+
+	d.hasClients = r.Clients >= 0
+	r.Clients = max(r.Clients, 0)
+
+	if omitted := len(r.Problems) - maxProblems; omitted > 0 {
+		r.Problems = r.Problems[:maxProblems]
+		r.OmittedProblems += int64(omitted)
+	}
+	r.Problems = slices.Clone(r.Problems) // frees the unused capacity
+
+	for i := range r.Problems {
+		cutText(&r.Problems[i])
+	}
+	for _, text := range []*string{&r.Version, &r.Config, &r.Health, &r.Process} {
+		cutText(text)
+	}
+
+	return true
+}
+
+// cutText replaces a text of more than maxFieldText bytes with a copy of its start.
+func cutText(text *string) {
+	if len(*text) > maxFieldText {
+		*text = strings.Clone(strings.ToValidUTF8((*text)[:maxFieldText], ""))
+	}
+}
+
+func (d *device) interval() time.Duration { return time.Duration(d.record.Interval) * time.Second }
+
 // isRecordOf reports whether r is a plausible status record of the device with the given edge ID.
 func isRecordOf(edgeID string, r *api.Record) bool {
 	validInterval := r.Interval > 0 && r.Interval <= int64(api.MaxRecordInterval.Seconds())
-	return r.Edge == edgeID && edge.ValidPart(edgeID) && r.Health != "" && validInterval
+	validID := len(edgeID) <= maxEdgeID && edge.ValidPart(edgeID)
+
+	return r.Edge == edgeID && validID && r.Health != "" && validInterval
 }
 
 // fleetReport is the output of wayside fleet.
 type fleetReport struct {
 	Devices   []deviceReport `json:"devices"` // the worst first
 	Unhealthy int            `json:"unhealthy"`
-	Ignored   int            `json:"ignoredMessages"` // messages that are not status records
+	Ignored   int            `json:"ignoredMessages"`         // messages that are not status records
+	Excess    int            `json:"excessRecords,omitempty"` // records of gateways beyond maxGateways
 
 	differences []string // a line for each field in which devices differ
 }
@@ -130,14 +185,18 @@ type deviceReport struct {
 	Differs []string    `json:"differs,omitempty"`    // "version" and "configuration", if they are not the most common
 	Age     *int64      `json:"ageSeconds,omitempty"` // nil if unknown
 	Record  *api.Record `json:"record"`
+
+	overdue    bool // silent, or stopped for as long
+	hasClients bool
 }
 
 func (f *fleet) report(now time.Time) *fleetReport {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	report := &fleetReport{Devices: make([]deviceReport, 0, len(f.devices)), Ignored: f.ignored}
+	report := &fleetReport{Devices: make([]deviceReport, 0, len(f.devices)), Ignored: f.ignored, Excess: f.excess}
 	for _, d := range f.devices {
-		row := d.assess(now, f.started)
+		couldReport := !f.followed || f.listened-d.heard >= silentIntervals*d.interval()
+		row := d.assess(now, f.started, couldReport)
 		if !row.Healthy {
 			report.Unhealthy++
 		}
@@ -172,7 +231,7 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 	for i := range r.Devices {
 		if d := &r.Devices[i]; value(d.Record) != usual {
 			d.Differs = append(d.Differs, field)
-			names = append(names, d.Record.Edge)
+			names = append(names, fmt.Sprintf("%s (%s)", d.Record.Edge, shortVersion(value(d.Record))))
 		}
 	}
 	if len(names) > maxNamed {
@@ -194,15 +253,22 @@ func (r *fleetReport) compare(field string, value func(*api.Record) string) {
 }
 
 // assess derives the state of the device. A record of unknown age was sent before started.
-func (d *device) assess(now, started time.Time) deviceReport {
+// couldReport is false if an old record can be due to an outage of the cloud, or to the device's clock.
+func (d *device) assess(now, started time.Time, couldReport bool) deviceReport {
 	r := &d.record
 	row, age := deviceReport{State: r.Health, Record: r}, now.Sub(started)
 	if !d.seen.IsZero() {
 		age = max(now.Sub(d.seen), 0)
 		row.Age = new(int64(age.Seconds()))
 	}
-	interval := time.Duration(r.Interval) * time.Second
-	overdue, why := age > silentIntervals*interval, d.reasons(age)
+
+	interval := d.interval()
+	outdated := age > silentIntervals*interval
+	overdue := outdated && couldReport
+	row.overdue = overdue
+	row.hasClients = d.hasClients
+
+	why := d.reasons(age)
 	switch {
 	case r.Stopped: // A restart or an update takes less than three intervals.
 		row.State, row.Healthy = stateStopped, r.Health == api.HealthOK && row.Age != nil && !overdue
@@ -213,6 +279,9 @@ func (d *device) assess(now, started time.Time) deviceReport {
 		row.State, why = stateSilent, slices.Insert(why, 0, "reports every "+shortDuration(interval))
 	case r.Health == api.HealthOK && row.Age == nil:
 		row.State = stateUnknown
+	case r.Health == api.HealthOK && outdated:
+		row.State = stateUnknown
+		why = slices.Insert(why, 0, "waiting for a new record")
 	case r.Health == api.HealthOK:
 		row.Healthy = true
 	case r.Health != string(edge.SeverityCritical) && r.Health != string(edge.SeverityError): // also that of a later version
@@ -275,6 +344,8 @@ func (d *device) reasons(age time.Duration) (why []string) {
 		switch {
 		case code == "uplink_messages_lost":
 			text = units.Count(r.Lost, "message") + " lost"
+		case code == "sensors_silent":
+			text = units.Count(r.SilentSensors, "silent sensor")
 		case strings.HasSuffix(code, "_dead_letters"):
 			text = units.Count(r.DeadLetters, "dead letter")
 		case !expiring || !strings.HasSuffix(code, "_credentials"):
@@ -303,6 +374,15 @@ func shortDuration(d time.Duration) string {
 	return fmt.Sprintf("%ds", d/time.Second)
 }
 
+// shortAge formats an age in seconds, or returns missing if it is nil.
+func shortAge(seconds *int64, missing string) string {
+	if seconds == nil {
+		return missing
+	}
+
+	return shortDuration(time.Duration(*seconds) * time.Second)
+}
+
 // shortVersion returns a version in at most 12 columns. The long version of a build between releases ends in its
 // commit, which is then more useful than its start.
 func shortVersion(version string) string {
@@ -324,17 +404,20 @@ func (r *fleetReport) print(w io.Writer) { r.printRows(w, len(r.Devices)) }
 // printRows prints the first n devices and a summary. A row exceeds 80 columns only to show its first reason.
 func (r *fleetReport) printRows(w io.Writer, n int) {
 	const width, maxName, maxReason = 80, 48, 40
-	rows := [][]string{{"DEVICE", "STATE", "SEEN", "BACKLOG", "VERSION", "WHY"}}
+	rows := [][]string{{"DEVICE", "STATE", "SEEN", "CLIENTS", "MESSAGE", "BACKLOG", "WHY"}}
 	for _, d := range r.Devices[:min(n, len(r.Devices))] {
-		seen := "?"
-		if d.Age != nil {
-			seen = shortDuration(time.Duration(*d.Age) * time.Second)
+		clients := "-"
+		if d.hasClients {
+			clients = fmt.Sprint(d.Record.Clients)
 		}
+
 		rows = append(rows, []string{
-			tty.Truncate(d.Record.Edge, maxName), d.State, seen, fmt.Sprint(d.Record.Backlog), shortVersion(d.Record.Version), d.Why,
+			tty.Truncate(d.Record.Edge, maxName), d.State, shortAge(d.Age, "?"),
+			clients, shortAge(d.Record.LastMessageAge, "-"), fmt.Sprint(d.Record.Backlog), d.Why,
 		})
 	}
-	const whyColumn = 5
+
+	const whyColumn = 6
 	room := width
 	for column := range whyColumn {
 		room -= 2 + len(slices.MaxFunc(rows, func(a, b []string) int { return len(a[column]) - len(b[column]) })[column])
@@ -354,5 +437,14 @@ func (r *fleetReport) printRows(w io.Writer, n int) {
 	if r.Ignored > 0 {
 		summary += "; ignored " + units.Count(r.Ignored, "other message")
 	}
+	if r.Excess > 0 {
+		summary += fmt.Sprintf("; ignored %s of further devices", units.Count(r.Excess, "record"))
+	}
+
+	otherVersion := func(d deviceReport) bool { return slices.Contains(d.Differs, "version") }
+	if len(r.Devices) > 0 && !slices.ContainsFunc(r.Devices, otherVersion) {
+		summary += "; version " + shortVersion(r.Devices[0].Record.Version)
+	}
+
 	fmt.Fprintln(w, strings.Join(append([]string{summary}, r.differences...), "\n"))
 }

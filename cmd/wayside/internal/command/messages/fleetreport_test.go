@@ -35,6 +35,8 @@ func TestFleetTableHasTheWorstDeviceFirstAndSaysWhy(t *testing.T) {
 	})
 	add("token", time.Minute, func(r *api.Record) {
 		r.Config = "ffffffffffff"
+		r.Clients = 30
+		r.LastMessageAge = new(int64(7200))
 		r.Health, r.Problems, r.CredentialExpires = "warning", []string{"uplink_credentials"}, now.Add(80*time.Hour).UnixMilli()
 	})
 	add("hostile", time.Minute, func(r *api.Record) { r.Health, r.Problems = "\x1b", []string{"\x1b[2J\n" + strings.Repeat("x", 500)} })
@@ -47,21 +49,21 @@ func TestFleetTableHasTheWorstDeviceFirstAndSaysWhy(t *testing.T) {
 
 	var out strings.Builder
 	f.report(now).print(&out)
-	want := `DEVICE      STATE     SEEN  BACKLOG  VERSION  WHY
-killed      silent    46m   0        1.0.0    reports every 15m
-full        critical  60s   9000     1.0.0    store is full, cloud refuses it +1
-hostile     warning   60s   0        1.0.0    \u001b[2J\u000axxxxxxxxxxxxxxxxxxxxxxxx~
-token       warning   60s   0        1.0.0    credential expires in 3d
-future      unknown   ?     0        1.0.0    its clock is wrong
-unset       unknown   ?     0        1.0.0    its clock is wrong
-off         stopped   3d    0        1.0.0    has not started again
-restarting  stopped   60s   0        1.0.0
-late        ok        44m   0        53e39a1
-stamped     ok        60s   0        1.0.0
+	want := `DEVICE      STATE     SEEN  CLIENTS  MESSAGE  BACKLOG  WHY
+killed      silent    46m   0        -        0        reports every 15m
+full        critical  60s   0        -        9000     store is full +2
+hostile     warning   60s   0        -        0        \u001b[2J\u000axxxxxxxxxxxxxxxxxxxxxxxx~
+token       warning   60s   30       2h       0        credential expires in 3d
+future      unknown   ?     0        -        0        its clock is wrong
+unset       unknown   ?     0        -        0        its clock is wrong
+off         stopped   3d    0        -        0        has not started again
+restarting  stopped   60s   0        -        0
+late        ok        44m   0        -        0
+stamped     ok        60s   0        -        0
 
 10 devices, 7 unhealthy; ignored 3 other messages
-version differs from 1.0.0 (9 devices): late
-configuration differs from 0123456789ab (9 devices): token
+version differs from 1.0.0 (9 devices): late (53e39a1)
+configuration differs from 0123456789ab (9 devices): token (ffffffffffff)
 `
 	if out.String() != want {
 		t.Errorf("got\n%swant\n%s", &out, want)

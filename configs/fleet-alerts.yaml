@@ -1,0 +1,92 @@
+# Prometheus alert rules for a fleet. List this file under rule_files, and scrape "wayside fleet --listen" in a job named
+# "wayside-fleet". A critical alert means that data is being lost, or that no gateway is being monitored.
+groups:
+  - name: wayside-fleet
+    rules:
+      - alert: WaysideFleetDown
+        expr: up{job="wayside-fleet"} == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "wayside fleet at {{ $labels.instance }} is unreachable"
+          description: No gateway is being monitored. Start wayside fleet --listen.
+      - alert: WaysideFleetCloudDown
+        expr: wayside_fleet_cloud_up == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "wayside fleet at {{ $labels.instance }} cannot read the status topic"
+          description: The states of the gateways are out of date. The log of wayside fleet gives the cause.
+      - alert: WaysideFleetNoRecords
+        # Even the newest record is late, although the topic can be read.
+        expr: >
+          min without (gateway) (wayside_fleet_gateway_record_age_seconds / wayside_fleet_gateway_interval_seconds) > 1.5
+          and wayside_fleet_gateways >= 3 and wayside_fleet_cloud_up == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: No gateway reports
+          description: Check that the cloud accepts messages, and that the gateways can reach its public address.
+      - alert: WaysideFleetIncomplete
+        expr: wayside_fleet_excess_records > 0 or (wayside_fleet_gateways == 0 and wayside_fleet_cloud_up == 1)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The status topic has no gateways, or more than 100,000
+          description: Check the name of the topic, its retention, and which roles write to it.
+      - alert: WaysideGatewaySilent
+        expr: >
+          wayside_fleet_gateway_overdue == 1
+          unless on (job, instance) ALERTS{alertname="WaysideFleetNoRecords", alertstate="firing"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.gateway }} has missed three status records"
+          description: Check its power, its link and its token. If it is out of service, run prepare-cloud retire.
+      - alert: WaysideGatewaySensorsSilent
+        expr: >
+          wayside_fleet_gateway_silent_sensors > 0
+          and wayside_fleet_gateway_last_message_age_seconds < wayside_fleet_gateway_interval_seconds
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.gateway }} has {{ $value }} silent sensors"
+          description: Other clients still publish. wayside status on the gateway names the sensors.
+      - alert: WaysideGatewaySiteSilent
+        expr: >
+          wayside_fleet_gateway_silent_sensors > 0
+          unless wayside_fleet_gateway_last_message_age_seconds < wayside_fleet_gateway_interval_seconds
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.gateway }} receives no messages"
+          description: Expected sensors are silent, and no other client publishes. Check the network and the power of the sensors.
+      - alert: WaysideGatewayMessagesLost
+        # An old loss stays in the record, but no longer as an error.
+        expr: >
+          wayside_fleet_gateway_severity >= 2 and ignoring (code) (
+            wayside_fleet_gateway_lost_messages > 0
+            or wayside_fleet_gateway_problem{code=~"messages_lost|backlog_dropped|rule_input_lost|mqtt_not_stored"}
+          )
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.gateway }} has lost messages"
+          description: wayside fleet gives the cause. The alert ends after three days, or with wayside status acknowledge.
+      - alert: WaysideGatewayRefusesPublishers
+        expr: wayside_fleet_gateway_severity == 3
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.gateway }} refuses publishes"
+          description: The quota or disk is full, or the storage device is failing. wayside fleet gives the cause.
+      - alert: WaysideGatewayDegraded
+        expr: wayside_fleet_gateway_severity > 0 < 3
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.gateway }} is degraded"
+          description: wayside fleet and the dashboard list its problems, such as a credential that expires soon.
+      - alert: WaysideGatewayIDConflict
+        expr: wayside_fleet_gateway_state{state="conflict"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "Two gateways use the ID {{ $labels.gateway }}"
+          description: Give one of them another edge.id. The alert ends a day later.
