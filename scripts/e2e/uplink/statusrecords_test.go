@@ -207,3 +207,16 @@ func TestCloudAcceptsStatusRecordsOfSeveralVersions(t *testing.T) {
 		t.Logf("%s: %d bytes on the wire for %d records and %d failures", name, st.DataCap.Wire, st.Records.Sent, st.Records.Failures)
 	}
 }
+
+// The cloud was prepared for a version whose records ended with the field process.
+func TestCloudWithAnEarlierSchemaAcceptsStatusRecords(t *testing.T) {
+	c := newStatusCloud(t)
+
+	earlier, _, _ := strings.Cut(string(api.RecordSchema()), `,{"name":"clients"`)
+	upload, err := json.Marshal(map[string]any{"type": "JSON", "schema": earlier + "]}", "properties": map[string]string{}})
+	harness.Must(t, err)
+	c.admin("POST", "schemas/"+c.topic+"/schema", string(upload))
+
+	c.awaitRecords(c.start("pump"), 1)
+	c.fleet().Want(t, harness.ExitOK, "CLIENTS  MESSAGE", "")
+}
