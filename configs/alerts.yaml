@@ -18,13 +18,19 @@ groups:
           summary: "{{ $labels.instance }} refuses publishes"
           description: The quota or disk is full, or the storage device is failing. Run wayside status.
       - alert: WaysideDegraded
-        # An offline cloud has its own alert below.
-        expr: wayside_health_problem{severity=~"warning|error", code!="uplink_offline"} == 1
+        # An offline cloud and silent sensors have their own alerts below.
+        expr: wayside_health_problem{severity=~"warning|error", code!~"uplink_offline|sensors_silent"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is degraded: {{ $labels.code }}"
           description: wayside status gives the details, and wayside status acknowledge clears past incidents.
+      - alert: WaysideSensorsSilent
+        expr: wayside_sensors_silent > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Expected sensors of {{ $labels.instance }} are silent: {{ $value }}"
+          description: wayside status names them. Check their power and network, or use wayside topics forget for a retired one.
       - alert: WaysideQuotaNearlyUsed
         expr: wayside_store_live_bytes / wayside_store_quota_bytes > 0.8
         for: 10m

@@ -86,7 +86,7 @@ var layers = []struct {
 	{"edge/frontend/auth", slices.Concat(core, []string{"edge/pattern/filter"})},
 	{"edge/frontend/tap", slices.Concat(codec, []string{"edge/frontend/clients"})},
 	{"edge/inproc", slices.Concat(core, codec)},
-	{"edge/activity", slices.Concat([]string{"edge", "edge/pattern/filter"}, codec)},
+	{"edge/activity", slices.Concat([]string{"edge", "edge/pattern/...", "edge/varint"}, codec)},
 
 	// The core knows no protocol and no storage engine.
 	{"edge/memory", nil},

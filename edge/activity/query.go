@@ -39,10 +39,28 @@ type Key struct {
 	Truncated bool   // the key is longer than Name
 	Last      Value
 	Age       time.Duration // the age of the last message
-	Interval  time.Duration // the usual time between messages; 0 if it is not known yet
+	Interval  time.Duration // the expected time between messages; 0 if the key is not a sensor
 	Messages  int64         // the number of messages since the key is tracked
 	Rate      float64       // recent messages per second; 0 before the second message
-	Silent    bool
+	Silent    bool          // if set, Last and Age describe the last message that was not indirect
+}
+
+func (k *Key) setName(name string) {
+	k.Name = name
+	k.Truncated = !k.MQTT && len(name) > maxKeyBytes
+
+	if k.Truncated {
+		k.Name = name[:maxKeyBytes]
+	}
+}
+
+// Label returns the name as valid UTF-8, with an ellipsis if it is truncated.
+func (k *Key) Label() string {
+	if k.Truncated {
+		return strings.ToValidUTF8(k.Name, "") + "…"
+	}
+
+	return strings.ToValidUTF8(k.Name, "\uFFFD")
 }
 
 // Topic returns the activity of a topic.
@@ -70,17 +88,49 @@ func (tr *Tracker) Topic(name edge.TopicName) Topic {
 
 // exportLocked describes k, and copies its value to buffer.
 func (tr *Tracker) exportLocked(k *keyRecord, now time.Duration, buffer []byte) Key {
+	id := sensorID{key: string(k.name)}
+	if k.scope != &tr.names {
+		id = keyID(k.topic.name, id.key)
+	}
+
+	s := tr.watched.sensors[id]
+	if s != nil && s.topic == k.topic.name && s.passed(now) {
+		return s.export(now, buffer)
+	}
+
 	key := Key{
-		Topic: k.topic.name, Name: string(k.name), MQTT: k.scope == &tr.names, Live: k.live, Last: k.value.export(buffer),
-		Age: now - k.last.at, Messages: k.last.messages, Rate: k.rate(now), Silent: k.silent(now),
+		Topic: k.topic.name, MQTT: k.scope == &tr.names, Live: k.live, Last: k.value.export(buffer),
+		Age: now - k.last.at, Messages: k.last.messages, Rate: k.rate(now),
 	}
-	if key.Truncated = !key.MQTT && len(key.Name) > maxKeyBytes; key.Truncated {
-		key.Name = key.Name[:maxKeyBytes]
+	key.setName(id.key)
+
+	if s != nil {
+		key.Interval = s.every
 	}
-	if k.regular {
-		key.Interval, _ = k.usualIntervals()
-	}
+
 	return key
+}
+
+// eachUnrecorded calls visit, without the lock, for the selected sensors that each misses because they have no record.
+func (tr *Tracker) eachUnrecorded(selects func(*sensor) bool, visit func(*Key)) {
+	var sensors []*sensor
+
+	tr.mu.Lock()
+	for _, s := range tr.watched.sensors {
+		if selects(s) && tr.recordOfLocked(s) == nil {
+			sensors = append(sensors, s)
+		}
+	}
+	tr.mu.Unlock()
+
+	var key Key
+	for _, s := range sensors {
+		tr.mu.Lock()
+		key = s.export(tr.now(), key.Last.Prefix)
+		tr.mu.Unlock()
+
+		visit(&key)
+	}
 }
 
 // each calls visit, without the lock, for the keys of a scope that have a prefix. The value is valid only during the call.
@@ -115,6 +165,8 @@ func (tr *Tracker) each(s *scope, prefix []byte, visit func(*Key)) {
 // whether any name was longer than MaxNameBytes.
 func (tr *Tracker) EachName(prefix string, visit func(*Key)) (evictions int64, longNames bool) {
 	tr.each(&tr.names, []byte(prefix), visit)
+	tr.eachUnrecorded(func(s *sensor) bool { return s.id.isMQTT() && strings.HasPrefix(s.id.key, prefix) }, visit)
+
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	return tr.names.evictions, tr.longNames
@@ -126,7 +178,7 @@ func (tr *Tracker) HasName(name string) bool {
 	defer tr.mu.Unlock()
 	tr.probe.scope = &tr.names
 	tr.probe.name = append(tr.probe.name[:0], name...)
-	return tr.keys.Has(&tr.probe)
+	return tr.keys.Has(&tr.probe) || tr.watched.sensors[sensorID{key: name}] != nil
 }
 
 // Keys returns the first limit keys of a topic that contain search, the silent ones first and otherwise in the order of
@@ -135,10 +187,8 @@ func (tr *Tracker) Keys(name edge.TopicName, search string, limit int) (keys []K
 	tr.mu.Lock()
 	t := tr.topics[name]
 	tr.mu.Unlock()
-	if t == nil {
-		return nil, 0, 0
-	}
-	tr.each(t.scope, nil, func(k *Key) {
+
+	add := func(k *Key) {
 		if k.Topic != name || !strings.Contains(k.Name, search) {
 			return
 		}
@@ -147,7 +197,13 @@ func (tr *Tracker) Keys(name edge.TopicName, search string, limit int) (keys []K
 			silent++
 		}
 		keys = insertKey(keys, k, limit)
-	})
+	}
+
+	if t != nil {
+		tr.each(t.scope, nil, add)
+	}
+	tr.eachUnrecorded(func(s *sensor) bool { return s.topic == name }, add)
+
 	return keys, total, silent
 }
 
@@ -156,7 +212,7 @@ func insertKey(keys []Key, k *Key, limit int) []Key {
 	i, _ := slices.BinarySearchFunc(keys, k, func(a Key, b *Key) int {
 		switch {
 		case a.Silent == b.Silent:
-			return CompareNames(a.Name, b.Name)
+			return cmp.Or(CompareNames(a.Name, b.Name), a.Topic.Compare(b.Topic))
 		case a.Silent:
 			return -1
 		}
@@ -168,25 +224,6 @@ func insertKey(keys []Key, k *Key, limit int) []Key {
 	keys = slices.Insert(keys[:min(len(keys), limit-1)], i, *k)
 	keys[i].Last.Prefix = slices.Clone(k.Last.Prefix)
 	return keys
-}
-
-// SilentKeys returns the number of silent keys of each topic that has any, and up to limit of those keys, the most
-// recently seen first.
-func (tr *Tracker) SilentKeys(limit int) (counts map[edge.TopicName]int, keys []Key) {
-	tr.mu.Lock()
-	defer tr.mu.Unlock()
-	now := tr.nowLocked()
-	counts = map[edge.TopicName]int{}
-	for k := tr.regular.newest; k != nil; k = k.older {
-		if !k.silent(now) {
-			continue
-		}
-		counts[k.topic.name]++
-		if len(keys) < limit {
-			keys = append(keys, tr.exportLocked(k, now, nil))
-		}
-	}
-	return counts, keys
 }
 
 // CompareNames orders names by their bytes, but numbers in them by value, so that plug-2 precedes plug-10. It returns 0

@@ -3,7 +3,6 @@ package activity
 import (
 	"bytes"
 	"encoding/binary"
-	"hash/maphash"
 	"sync"
 	"time"
 
@@ -16,11 +15,11 @@ import (
 
 // Limits of a Tracker.
 const (
-	MaxTopics = 2048 // further topics are not tracked until there is room
+	MaxTopics = 2048 // further topics are not tracked until there is room, unless they are expected
 	Minutes   = 30   // the length of Topic.PerMinute
 
-	retention  = 7 * 24 * time.Hour // how long a silent key or an idle topic is kept
-	protection = 24 * time.Hour     // how long a silent key or an idle topic is safe from eviction
+	retention  = 7 * 24 * time.Hour // how long an idle topic is kept
+	protection = 24 * time.Hour     // how long an idle topic is safe from eviction
 
 	initialLimit = 768 << 10 // bytes for keys until Resize; about 2,000 keys
 )
@@ -41,19 +40,19 @@ const (
 
 // Tracker records the activity of topics. It is safe for concurrent use, and never waits for I/O.
 type Tracker struct {
-	now  func() time.Duration
-	seed maphash.Seed
+	now func() time.Duration
 
 	mu           sync.Mutex // leaf; guards the fields below
 	topics       map[edge.TopicName]*topicRecord
 	names        scope                     // the MQTT topic names of all topics
 	keys         *btree.BTreeG[*keyRecord] // ordered by scope and name
-	regular      keyList
-	crowded      *scope     // has had the most irregular keys
-	bytes, limit int64      // of the keys
-	probe        keyRecord  // the search key, kept here to avoid an allocation
-	spare        *keyRecord // the last evicted record, for reuse
-	scopes       int64      // the last scope.id
+	watched      watchList
+	lastMessage  time.Duration // of any client; 0 if there has been none
+	crowded      *scope        // has had the most keys
+	bytes, limit int64         // of the keys
+	probe        keyRecord     // the search key, kept here to avoid an allocation
+	spare        *keyRecord    // the last evicted record, for reuse
+	scopes       int64         // the last scope.id
 	longNames    bool
 	spent        spending
 	lastSweep    time.Duration
@@ -63,8 +62,8 @@ type Tracker struct {
 // scope is a set of keys with distinct names: those of one topic, or the MQTT topic names.
 type scope struct {
 	id           int64
-	irregular    keyList
-	lastSkip     time.Duration // when an entry was last not inspected; 0 if never
+	keys         keyList
+	lastSkip     time.Duration // when an entry was last not inspected, to within a second; 0 if never
 	lastEviction time.Duration
 	evictions    int64
 }
@@ -73,6 +72,7 @@ type scope struct {
 type topicRecord struct {
 	name      edge.TopicName
 	scope     *scope
+	expected  bool // an entry matches the topic
 	lastSeen  time.Duration
 	spent     spending
 	perMinute [Minutes]uint32 // indexed by the minute modulo Minutes, up to that of lastSeen
@@ -103,7 +103,7 @@ func NewTracker(now func() time.Duration) *Tracker {
 		}
 		return bytes.Compare(a.name, b.name) < 0
 	}
-	tr := &Tracker{now: now, seed: maphash.MakeSeed(), topics: map[edge.TopicName]*topicRecord{}, keys: btree.NewG(degree, less), limit: initialLimit}
+	tr := &Tracker{now: now, topics: map[edge.TopicName]*topicRecord{}, keys: btree.NewG(degree, less), limit: initialLimit}
 	tr.crowded = &tr.names
 	return tr
 }
@@ -129,6 +129,7 @@ func (tr *Tracker) AddMQTTTopic(name edge.TopicName) {
 
 func (tr *Tracker) addTopicLocked(name edge.TopicName, s *scope, now time.Duration) *topicRecord {
 	t := &topicRecord{name: name, scope: s, lastSeen: now, value: value{size: -1, schema: -1}}
+	t.expected = tr.watched.expects(keyID(name, ""))
 	tr.topics[name] = t
 	return t
 }
@@ -139,7 +140,9 @@ type Message struct {
 	Name    string
 	Payload []byte
 	Live    bool // it is routed from memory, so that its mapping decides whether it is stored
-	Event   bool // its sender has no schedule, so that Name is never silent
+	// Indirect marks a message that is no sign of a working sensor: a will, a cleared retained value, or the output
+	// of a rule or a downlink.
+	Indirect bool
 }
 
 // See records an MQTT message, and does not retain its payload. It allocates only for a new name or a longer value.
@@ -147,6 +150,11 @@ func (tr *Tracker) See(m Message) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	now, t := tr.nowLocked(), tr.topics[m.Topic]
+
+	if !m.Indirect {
+		tr.lastMessage = now
+	}
+
 	if len(m.Name) > MaxNameBytes {
 		tr.longNames = true
 	} else if t != nil {
@@ -154,21 +162,36 @@ func (tr *Tracker) See(m Message) {
 		k := tr.takeLocked(t, now)
 		k.live = m.Live
 		k.value.set(m.Payload, true, -1)
-		k.see(now, m.Event)
+		k.see(now)
+
+		if !m.Indirect {
+			tr.watched.report(sensorID{key: m.Name}, k, now)
+		}
 		tr.putLocked(k, now)
 	}
 }
 
 // Observe records a stored entry with the given number of messages. It does not retain data. If data
-// is nil, the messages are only counted. event is as in Message. Once its records exist, Observe allocates
-// only to decompress.
-func (tr *Tracker) Observe(name edge.TopicName, messages int32, data []byte, event bool) {
+// is nil, the messages are only counted. indirect is as in Message. Once its records exist, Observe allocates
+// only to decompress, and for the keys of expected topics.
+func (tr *Tracker) Observe(name edge.TopicName, messages int32, data []byte, indirect bool) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	now := tr.nowLocked()
 	t := tr.topics[name]
+
+	storesMQTT := t != nil && t.scope == &tr.names
+	if !indirect && !storesMQTT {
+		tr.lastMessage = now
+	}
+
 	if t == nil {
-		if len(tr.topics) >= MaxTopics {
+		limit := MaxTopics
+		if tr.watched.expects(keyID(name, "")) {
+			limit += MaxSensors
+		}
+
+		if len(tr.topics) >= limit {
 			return
 		}
 		tr.scopes++
@@ -178,8 +201,8 @@ func (tr *Tracker) Observe(name edge.TopicName, messages int32, data []byte, eve
 	t.spent.advance(now)
 	tr.spent.advance(now)
 	affordable := t.spent.used < topicBudget && tr.spent.used < totalBudget || t.spent.used == 0 && tr.spent.used < firstEntryBudget
-	if inspected := affordable && tr.inspectLocked(t, now, data, event); !inspected && t.scope != &tr.names {
-		tr.skipLocked(t.scope, now)
+	if inspected := affordable && tr.inspectLocked(t, now, data, indirect); !inspected && !storesMQTT {
+		tr.skipLocked(t, now, indirect)
 	}
 }
 
@@ -194,7 +217,7 @@ func (t *topicRecord) count(now time.Duration, messages int32) {
 }
 
 // inspectLocked records the keys and values of an entry. It reports whether it could read all keys.
-func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte, event bool) bool {
+func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte, indirect bool) bool {
 	var m wire.Message
 	if data == nil || m.ParseStored(data) != nil || m.NumMessages > topicBudget {
 		return false
@@ -214,13 +237,15 @@ func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte,
 		if t.scope == &tr.names {
 			return
 		}
-		tr.probe.name = append(tr.probe.name[:0], key[:min(len(key), maxKeyBytes)]...)
-		if len(key) > maxKeyBytes {
-			tr.probe.name = binary.BigEndian.AppendUint64(tr.probe.name, maphash.Bytes(tr.seed, key))
-		}
+
+		tr.probe.name = appendKey(tr.probe.name[:0], key)
 		k := tr.takeLocked(t, now)
 		k.value.set(payload, readable, schema)
-		k.see(now, event || len(key) == 0 && t.name.LikePartition()) // a producer may leave a partition for another
+		k.see(now)
+
+		if t.expected && !indirect {
+			tr.watched.report(keyID(t.name, string(k.name)), k, now)
+		}
 		tr.putLocked(k, now)
 	}
 	if !m.IsChunk() && tr.batches.Walk(&m, limit, func(key, payload []byte) { record(key, payload, true) }) == nil {
@@ -234,17 +259,16 @@ func (tr *Tracker) inspectLocked(t *topicRecord, now time.Duration, data []byte,
 	return true
 }
 
-// skipLocked notes that the keys of an entry are unknown. Keys that are silent already remain so
-// until they are seen.
-func (tr *Tracker) skipLocked(s *scope, now time.Duration) {
-	if now-s.lastSkip > minSilence {
-		for k := tr.regular.oldest; k != nil; k = k.newer {
-			if k.scope == s {
-				k.wasSilent = k.silent(now)
-			}
-		}
+// skipLocked notes that the keys of an entry are unknown. It does so once a second, because it visits all sensors.
+func (tr *Tracker) skipLocked(t *topicRecord, now time.Duration, indirect bool) {
+	if last := t.scope.lastSkip; last > 0 && now-last < time.Second {
+		return
 	}
-	s.lastSkip = now
+
+	t.scope.lastSkip = now
+	if t.expected && !indirect {
+		tr.watched.reportUnknown(t.name, now)
+	}
 }
 
 // takeLocked returns the record of the key tr.probe.name, which it creates if necessary. The caller must update it
@@ -263,7 +287,7 @@ func (tr *Tracker) takeLocked(t *topicRecord, now time.Duration) *keyRecord {
 	}
 	*k = keyRecord{
 		scope: t.scope, topic: t, name: overwrite(k.name, tr.probe.name), value: k.value,
-		firstSeen: now, lastReport: now, since: mark{now, 1}, next: mark{now, 1},
+		since: mark{now, 1}, next: mark{now, 1},
 	}
 	tr.keys.ReplaceOrInsert(k)
 	return k
@@ -271,41 +295,31 @@ func (tr *Tracker) takeLocked(t *topicRecord, now time.Duration) *keyRecord {
 
 // putLocked makes k the most recently used key.
 func (tr *Tracker) putLocked(k *keyRecord, now time.Duration) {
-	tr.listOf(k).push(k)
+	k.scope.keys.push(k)
 	tr.bytes += k.bytes()
-	if k.scope.irregular.size > tr.crowded.irregular.size {
+	if k.scope.keys.size > tr.crowded.keys.size {
 		tr.crowded = k.scope
 	}
 	tr.evictLocked(now)
 }
 
 func (tr *Tracker) unlinkLocked(k *keyRecord) {
-	tr.listOf(k).remove(k)
+	k.scope.keys.remove(k)
 	tr.bytes -= k.bytes()
 }
 
-func (tr *Tracker) listOf(k *keyRecord) *keyList {
-	if k.regular {
-		return &tr.regular
-	}
-	return &k.scope.irregular
-}
-
-// evictLocked removes keys until the rest fit the limit. A plain LRU policy would evict the silent keys first, and
-// would let a topic with unique keys, such as order IDs, displace the sensors of all topics.
+// evictLocked removes keys until the rest fit the limit. A plain LRU policy would let a topic with unique keys,
+// such as order IDs, displace the sensors of all topics.
 func (tr *Tracker) evictLocked(now time.Duration) {
 	for tr.bytes > tr.limit {
-		if tr.crowded.irregular.size == 0 {
+		if tr.crowded.keys.size == 0 {
 			for _, t := range tr.topics {
-				if t.scope.irregular.size > tr.crowded.irregular.size {
+				if t.scope.keys.size > tr.crowded.keys.size {
 					tr.crowded = t.scope
 				}
 			}
 		}
-		victim := tr.crowded.irregular.oldest
-		if k := tr.regular.oldest; victim == nil || k != nil && now-k.last.at > protection && k.silent(now) {
-			victim = k
-		}
+		victim := tr.crowded.keys.oldest
 		tr.removeLocked(victim)
 		victim.scope.lastEviction = now
 		victim.scope.evictions++
@@ -316,17 +330,6 @@ func (tr *Tracker) evictLocked(now time.Duration) {
 func (tr *Tracker) removeLocked(k *keyRecord) {
 	tr.keys.Delete(k)
 	tr.unlinkLocked(k)
-}
-
-// removeFromLocked removes the keys of a list that match, and returns their number.
-func (tr *Tracker) removeFromLocked(l *keyList, match func(*keyRecord) bool) (removed int) {
-	for k := l.oldest; k != nil; k = k.newer { // a removal leaves k.newer intact
-		if match(k) {
-			tr.removeLocked(k)
-			removed++
-		}
-	}
-	return removed
 }
 
 // nowLocked returns the current time. Once a minute, it first removes what has expired.
@@ -340,7 +343,6 @@ func (tr *Tracker) nowLocked() time.Duration {
 	if len(tr.topics) >= MaxTopics {
 		maxIdle = protection
 	}
-	tr.removeFromLocked(&tr.regular, func(k *keyRecord) bool { return now-k.last.at > retention })
 	for _, t := range tr.topics {
 		if now-t.lastSeen > maxIdle && t.scope != &tr.names {
 			tr.forgetLocked(t)
@@ -352,14 +354,17 @@ func (tr *Tracker) nowLocked() time.Duration {
 // forgetLocked removes a topic, which may be nil, and its keys.
 func (tr *Tracker) forgetLocked(t *topicRecord) {
 	if t != nil {
-		ofTopic := func(k *keyRecord) bool { return k.topic == t }
-		tr.removeFromLocked(&tr.regular, ofTopic)
-		tr.removeFromLocked(&t.scope.irregular, ofTopic)
+		for k := t.scope.keys.oldest; k != nil; k = k.newer { // a removal leaves k.newer intact
+			if k.topic == t {
+				tr.removeLocked(k)
+			}
+		}
+
 		delete(tr.topics, t.name)
 	}
 }
 
-// ForgetTopic removes all records of a deleted topic.
+// ForgetTopic removes the records of a deleted topic. Its sensors remain expected.
 func (tr *Tracker) ForgetTopic(name edge.TopicName) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -368,12 +373,4 @@ func (tr *Tracker) ForgetTopic(name edge.TopicName) {
 	if t != nil && t.scope == &tr.names { // the MQTT listener creates it again
 		tr.addTopicLocked(name, t.scope, now)
 	}
-}
-
-// ForgetSilent removes the silent keys of a topic and returns their number.
-func (tr *Tracker) ForgetSilent(name edge.TopicName) int {
-	tr.mu.Lock()
-	defer tr.mu.Unlock()
-	now, t := tr.nowLocked(), tr.topics[name]
-	return tr.removeFromLocked(&tr.regular, func(k *keyRecord) bool { return k.topic == t && k.silent(now) })
 }

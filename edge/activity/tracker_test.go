@@ -3,7 +3,6 @@ package activity
 import (
 	"bytes"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,7 +18,7 @@ import (
 )
 
 var (
-	sensors = edge.TopicName{Local: "sensors"}
+	sensors = edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "sensors"}
 	orders  = edge.TopicName{Local: "orders"}
 )
 
@@ -95,49 +94,12 @@ func (f *fixture) wantSilent(want ...string) {
 	}
 }
 
-func TestSilenceIsRelativeToTheKeysOwnInterval(t *testing.T) {
-	f := newFixture(t)
-	f.report(1, 0, "once")
-	for range 6 {
-		f.report(1, 0, "hourly")
-		f.report(60, time.Minute, "fast")
-	}
-	f.time += 2 * time.Minute
-	f.wantSilent()
-	f.time += 2 * time.Minute
-	f.wantSilent("fast")
-	f.time += 2 * time.Hour
-	f.wantSilent("fast", "hourly")
-	f.report(1, 0, "fast")
-	f.wantSilent("hourly")
-	f.time += 4 * time.Minute // the outage has not become its usual interval
-	f.wantSilent("fast", "hourly")
-	if keys, _, _ := f.Keys(sensors, "hour", 9); len(keys) != 1 || keys[0].Interval != time.Hour || keys[0].Messages != 6 || string(keys[0].Last.Prefix) != "21.5" {
-		t.Errorf("keys = %+v", keys)
-	}
-	if n := f.ForgetSilent(sensors); n != 2 {
-		t.Errorf("forgot %d keys, want 2", n)
-	}
-	f.wantSilent()
-}
-
-func TestBurstsAreOneReport(t *testing.T) {
-	f := newFixture(t)
-	for range 6 {
-		f.report(20, time.Millisecond, "bursty")
-		f.time += 10 * time.Minute
-	}
-	f.wantSilent()
-	f.time += time.Hour
-	f.wantSilent("bursty")
-}
-
 func TestSilentKeyOutlastsANightOfUniqueKeys(t *testing.T) {
-	f := newFixture(t)
+	f := newExpectingFixture(t, time.Minute)
 	f.report(10, time.Minute, "dead", "alive")
 	for minute := range 600 {
 		for i := range 10 {
-			f.observe([]edge.TopicName{sensors, orders}[i%2], 1, f.single(fmt.Sprint("id", minute, i), "x"))
+			f.observe(orders, 1, f.single(fmt.Sprint("id", minute, i), "x"))
 		}
 		f.report(1, time.Minute, "alive")
 	}
@@ -146,14 +108,14 @@ func TestSilentKeyOutlastsANightOfUniqueKeys(t *testing.T) {
 		t.Errorf("%d keys take %d bytes, want a full tracker and an eviction", f.keys.Len(), f.bytes)
 	}
 	f.time += retention + time.Minute
-	f.wantSilent()
+	f.wantSilent("alive", "dead")
 	if len(f.topics)+f.keys.Len() != 0 || f.bytes != 0 {
 		t.Error("records remain after the retention period")
 	}
 }
 
 func TestSkippedEntriesNeitherCauseNorClearSilence(t *testing.T) {
-	f := newFixture(t)
+	f := newExpectingFixture(t, 5*time.Second)
 	f.report(10, 5*time.Second, "dead", "rare")
 	f.report(10, 5*time.Second, "rare")
 	flood := f.batch(false, slices.Repeat([]string{"flood"}, topicBudget)...)
@@ -267,35 +229,10 @@ func BenchmarkObserve(b *testing.B) {
 	}
 }
 
-func TestSourcesOfEventsAreNeverSilent(t *testing.T) {
-	f := newFixture(t)
-	for range 20 {
-		f.time += time.Minute
-		f.Observe(sensors, 1, f.single("alarm", "93"), true)
-	}
-	for _, seconds := range []time.Duration{5, 40, 12, 300, 7, 95, 33, 600, 20, 61, 8} {
-		f.report(1, seconds*time.Second, "door")
-	}
-	f.time += 24 * time.Hour
-	f.wantSilent()
-}
-
-func TestSensorWithJitterAndOutagesStaysRegular(t *testing.T) {
-	f, random := newFixture(t), rand.New(rand.NewPCG(1, 2))
-	for i := range 50 {
-		interval := time.Minute + time.Duration(random.IntN(10)-5)*time.Second
-		if i > 40 && i%3 == 0 {
-			interval *= 2
-		}
-		f.report(1, interval, "flaky")
-	}
-	f.time += 10 * time.Minute
-	f.wantSilent("flaky")
-}
-
 func TestMQTTNamesAreTheKeysOfTheirTopicUnderAnyLoad(t *testing.T) {
 	f := newFixture(t)
 	f.AddMQTTTopic(sensors)
+	f.Expect([]Expectation{{MQTT: "home/#", Every: time.Minute}})
 	for i := range 20 {
 		f.time += time.Minute
 		for _, name := range []string{"home/hall", "home/garage"}[:2-i/10] {

@@ -55,6 +55,8 @@ type Value struct {
 	Expected string // describes the valid values, such as "true or false"
 	IsFile   bool   // the value is the path of a file that the broker reads
 	Absent   bool   // the value is optional and not set
+	// OneOrMore marks a list of texts that must not be empty, and that needs no brackets around a single element.
+	OneOrMore bool
 
 	// Reset, unless it is nil, is called before a value is decoded.
 	Reset func()

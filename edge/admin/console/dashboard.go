@@ -36,7 +36,6 @@ func (s *service) dashboardRoutes(rt *rest.Router) {
 	rt.Handle("GET "+TopicPagePath, rest.Authenticated, s.topicPage)
 	rt.HandleTopic("GET", "/wayside/summary", rest.Lookup, s.topicDetail)
 	rt.HandleTopic("GET", KeysSuffix, rest.Consume, s.keyPage)
-	rt.HandleTopic("POST", KeysSuffix+"/forget", rest.Superuser, s.forgetSilentKeys)
 	rt.HandlePersistentTopic("GET", "/wayside/messages", rest.Consume, s.recentMessages)
 	rt.HandlePersistentTopic("POST", "/wayside/messages", rest.Produce, s.publish)
 }

@@ -44,9 +44,9 @@ type KeyRow struct {
 	Size            int     `json:"size"`                    // the size of the whole payload in bytes; -1 if it cannot be read
 	Schema          *int64  `json:"schemaVersion,omitempty"` // nil without a schema
 	AgeSeconds      float64 `json:"ageSeconds"`
-	IntervalSeconds float64 `json:"intervalSeconds,omitempty"` // the key's usual interval; 0 if it is not known yet
+	IntervalSeconds float64 `json:"intervalSeconds,omitempty"` // the key's expected interval; 0 if it is not expected
 	Messages        int64   `json:"messages"`
-	Silent          bool    `json:"silent"` // the key has published regularly and then stopped
+	Silent          bool    `json:"silent"` // the key is expected and has stopped reporting
 }
 
 func (s *service) keyPage(r *http.Request, name edge.TopicName) (any, error) {
@@ -58,11 +58,8 @@ func (s *service) keyPage(r *http.Request, name edge.TopicName) (any, error) {
 	page := KeyPage{Total: total, Silent: silent, Keys: make([]KeyRow, len(keys)), Sampled: recent.Sampled, Incomplete: recent.Evicted}
 	for i, k := range keys {
 		row := KeyRow{
-			Key: k.Name, Value: valueText(k.Last), Payload: k.Last.Prefix, Size: k.Last.Size,
+			Key: k.Label(), Value: valueText(k.Last), Payload: k.Last.Prefix, Size: k.Last.Size,
 			AgeSeconds: float64(k.Age.Milliseconds()) / 1000, IntervalSeconds: k.Interval.Seconds(), Messages: k.Messages, Silent: k.Silent,
-		}
-		if k.Truncated {
-			row.Key = strings.ToValidUTF8(row.Key, "") + "…"
 		}
 		if k.Last.Schema >= 0 {
 			row.Schema = new(k.Last.Schema)
@@ -72,30 +69,32 @@ func (s *service) keyPage(r *http.Request, name edge.TopicName) (any, error) {
 	return page, nil
 }
 
-// SilentKey names a key that has published regularly and then stopped.
+// SilentKey names a key that is expected and has stopped reporting.
 type SilentKey struct {
 	Topic   string `json:"topic"`
 	Key     string `json:"key"`
 	Message string `json:"message"` // such as "home/garage/temperature has been silent for 5 minutes"
 }
 
-func newSilentKey(k *activity.Key) SilentKey {
+// NewSilentKey describes a silent key.
+func NewSilentKey(k *activity.Key) SilentKey {
 	subject := strings.TrimPrefix(k.Topic.String(), "persistent://public/default/")
 	switch {
 	case k.MQTT:
 		subject = k.Name
 	case k.Name != "":
-		subject = k.Name + " on " + subject
+		subject = k.Label() + " on " + subject
 	}
-	return SilentKey{Topic: k.Topic.String(), Key: k.Name, Message: subject + " has been silent for " + units.Rough(int64(k.Age.Seconds()))}
+	return SilentKey{Topic: k.Topic.String(), Key: k.Label(), Message: subject + " has been silent for " + units.Rough(int64(k.Age.Seconds()))}
 }
 
-// forgetSilentKeys removes the silent keys of a topic, such as those of retired sensors.
-func (s *service) forgetSilentKeys(_ *http.Request, name edge.TopicName) (any, error) {
-	if !s.Broker.Exists(name) {
-		return nil, s.notATopic(name)
-	}
-	return map[string]int{"forgotten": s.opts.Activity.ForgetSilent(name)}, nil
+// ForgetSensorPath is where a POST of a Sensor ends the watch for its silence, until it publishes again.
+const ForgetSensorPath = "/admin/v2/wayside/sensors/forget"
+
+// Sensor names an expected sensor.
+type Sensor struct {
+	Topic string `json:"topic,omitempty"` // a local topic; optional if Key is an MQTT topic name
+	Key   string `json:"key"`
 }
 
 // notATopic returns the error for a name that has no log of its own.

@@ -131,8 +131,8 @@ type TopicTotals struct {
 	Largest       []TopicStatus `json:"largest"`      // the largest backlog first; bounded
 	Omitted       int           `json:"omitted"`      // topics with a backlog that Largest omits
 
-	// SilentKeys counts the message keys, such as sensors and MQTT topics, that have published
-	// regularly and then stopped. Silent names the three that have stopped last.
+	// SilentKeys counts the message keys, such as sensors and MQTT topics, that are expected
+	// and have stopped reporting. Silent lists the first three by name.
 	SilentKeys int         `json:"silentKeys"`
 	Silent     []SilentKey `json:"silent,omitempty"`
 }
@@ -249,7 +249,7 @@ func (s *service) topicTotals(stats broker.Stats) TopicTotals {
 		sum.SilentKeys += n
 	}
 	for i := range silent {
-		sum.Silent = append(sum.Silent, newSilentKey(&silent[i]))
+		sum.Silent = append(sum.Silent, NewSilentKey(&silent[i]))
 	}
 	return sum
 }

@@ -72,9 +72,10 @@ func TestBacklogIsCountedInMessagesAndLeavesTheTopicUnloaded(t *testing.T) {
 
 func TestSilentKeysAppearInEveryView(t *testing.T) {
 	var minutes atomic.Int64
-	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
-		o.Activity = activity.NewTracker(func() time.Duration { return time.Duration(minutes.Load()) * time.Minute })
-	})
+	tracker := activity.NewTracker(func() time.Duration { return time.Duration(minutes.Load()) * time.Minute })
+	tracker.Expect([]activity.Expectation{{From: topicName, Every: time.Minute}})
+
+	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.Activity = tracker })
 	admintest.OpenTopic(t, server, "persistent://public/default/a")
 	admintest.OpenTopic(t, server, topicName)
 	for i := range 20 {
@@ -99,7 +100,7 @@ func TestSilentKeysAppearInEveryView(t *testing.T) {
 		if n := getJSON[console.Status](t, server, console.StatusPath).Topics.SilentKeys; n != want {
 			t.Errorf("the status has %d silent keys, want %d", n, want)
 		}
-		admintest.MustDo(t, server, http.MethodPost, admintest.TopicPath+console.KeysSuffix+"/forget", "", http.StatusOK)
+		tracker.Expect(nil)
 	}
 	admintest.MustDo(t, server, http.MethodGet, admintest.TopicPath+"x"+console.KeysSuffix, "", http.StatusNotFound)
 }

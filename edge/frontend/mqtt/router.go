@@ -79,6 +79,7 @@ type source struct {
 	index    uint64
 	system   bool // the message is one of Options.SystemTopics
 	derived  bool // it comes from a rule or a downlink
+	will     bool
 }
 
 // isReplay reports whether the message may have been routed before the server started.
@@ -179,7 +180,7 @@ func (r *router) advanceLocked() {
 		case r.awaitsForeignLocked(item.follows):
 			return
 		case item.live:
-			r.routeLocked(p.msg, source{})
+			r.routeLocked(p.msg, source{will: p.origin.kind == originWill})
 			if p.origin.kind == originWill {
 				s.state.Delete(willKey(p.origin.id))
 				s.state.Flush(nil)
@@ -260,7 +261,10 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 			open = r.awaitTurnLocked(e, from) && r.waitLocked(func() bool { return !s.queues.congested() })
 			if open {
 				m.owner = r.ownerLocked(e, from)
-				r.routeLocked(m, source{router: r, position: e.Position, index: index, derived: edge.IsDerivingProducer(e.Meta.Producer)})
+				r.routeLocked(m, source{
+					router: r, position: e.Position, index: index,
+					derived: edge.IsDerivingProducer(e.Meta.Producer), will: from.kind == originWill,
+				})
 			}
 			return open
 		})
@@ -541,7 +545,10 @@ func (s *Server) logFor(name string) (l *messageLog, storeQoS0 bool) {
 
 // track records m as the last message of its name.
 func (s *Server) track(m *message, src source) {
-	seen := activity.Message{Name: m.Topic, Payload: m.Payload, Live: src.router == nil, Event: src.derived}
+	seen := activity.Message{Name: m.Topic, Payload: m.Payload, Live: src.router == nil}
+	clearsRetained := m.Retain && len(m.Payload) == 0
+	seen.Indirect = src.derived || src.will || clearsRetained
+
 	if seen.Live {
 		l, _ := s.logFor(m.Topic)
 		seen.Topic = l.name

@@ -54,7 +54,8 @@ func TestBuiltPrometheus(t *testing.T) {
 		"rules=[{name: strict, from: t, to: u, where: value.ok}, {name: lost, from: t, to: no/such/t}]")...)
 	droppingAddr, expiringAddr := harness.FreeAddr(), harness.FreeAddr()
 	dropping := harness.StartBroker(t, t.TempDir(), harness.Set("listen.kafka="+droppingAddr, "limits.message_size=64KiB")...)
-	expiring := harness.StartBroker(t, t.TempDir(), harness.Set("listen.kafka="+expiringAddr, "kafka.group_expiry=1s")...)
+	expiring := harness.StartBroker(t, t.TempDir(), harness.Set("listen.kafka="+expiringAddr, "kafka.group_expiry=1s",
+		"expect=[{from: absent, every: 1s}]")...)
 	alertsByInstance := map[string]string{
 		"127.0.0.1:1": "Down", healthy.Config.AdminAddr: "", full.Config.AdminAddr: "RefusesPublishers QuotaNearlyUsed BufferFullSoon UplinkDown",
 		refused.Config.AdminAddr: "UplinkRefused MessagesLost Degraded", metered.Config.AdminAddr: "DataCapNearlyUsed DataCapWillBeReached MessagesDeadLettered",
@@ -62,7 +63,7 @@ func TestBuiltPrometheus(t *testing.T) {
 		crowded.Config.AdminAddr:       "MQTTMessagesLost MQTTQueueQuotaNearlyUsed MQTTRetainedQuotaNearlyUsed MQTTClientIDConflict",
 		ruled.Config.AdminAddr:         "RuleBlocked RuleRejectsMessages",
 		dropping.Config.AdminAddr:      "KafkaRecordsLost",
-		expiring.Config.AdminAddr:      "KafkaRecordsLost",
+		expiring.Config.AdminAddr:      "KafkaRecordsLost SensorsSilent",
 	}
 	p := startPrometheus(t, alertsByInstance)
 	publishN(t, healthy, 1, 10)

@@ -199,7 +199,7 @@ func TestHTTPPermissionsByRole(t *testing.T) {
 		{"GET /admin/v2/wayside/topics", "!!!+++++"},
 		{"GET " + topic + "/wayside/messages", "!!!--+++"},
 		{"GET " + topic + "/wayside/keys", "!!!--+++"},
-		{"POST " + topic + "/wayside/keys/forget", "!!!----+"},
+		{"POST /admin/v2/wayside/sensors/forget", "!!!----+"},
 		{"POST " + topic + `/wayside/messages {"payload":"x"}`, "!!!-+-++"},
 		{"GET /admin/v2/clusters", "!!!+++++"},
 		{"GET /admin/v2/brokers/version", "!!!+++++"},

@@ -22,6 +22,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -32,6 +33,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/frontend/mqtt"
+	"wayside/edge/frontend/mqtt/mqtttest"
 )
 
 // remedySite is a broker with a configuration file that a case can edit.
@@ -140,6 +142,25 @@ func (s *remedySite) changeAddress() {
 	s.restart("listen: {admin_tls: '" + anyPort + "'}\ntls: {cert_file: " + certFile + ", key_file: " + keyFile + "}\n")
 }
 
+// retireSensor lets one expected sensor report once, while another goes on.
+func (s *remedySite) retireSensor() {
+	s.restart(withMQTT + "expect: [{mqtt: '#', every: 1s}]\n")
+	c := s.connectMQTT("sensor", "")
+	c.Publish(sensorMessage(awkwardName, 0))
+
+	reading := sensorMessage("working", 0)
+	reading.Type = mqtttest.PUBLISH
+	reading.QoS = 0
+
+	var reporting sync.WaitGroup
+	s.t.Cleanup(reporting.Wait)
+	reporting.Go(func() {
+		for s.t.Context().Err() == nil && c.Conn.Send(reading) == nil {
+			time.Sleep(200 * time.Millisecond)
+		}
+	})
+}
+
 // remedies has a case for each command in a health message that changes something. cause brings about the problem,
 // and does what the message asks for besides commands. sources are the entries of printedCommands that it covers.
 var remedies = []struct {
@@ -149,6 +170,7 @@ var remedies = []struct {
 }{
 	{"quota", "quota_exceeded", "Subscription", []string{"daemon: DeleteCommand", "component: subscriptions delete"},
 		func(s *remedySite) { s.overfill(smallStore) }},
+	{"retired sensor", "sensors_silent", awkwardName + " has been silent", []string{"daemon: topics forget"}, (*remedySite).retireSensor},
 	{"changed address", "auth_credentials", "does not cover", []string{"creds: init"}, (*remedySite).changeAddress},
 	{"namespace quota", "backlog_quota_exceeded", "Subscription", nil,
 		func(s *remedySite) { s.overfill("namespaces: {public/default: {quota: 256KiB, when_full: fail}}\n") }},

@@ -8,6 +8,7 @@ import (
 
 	"wayside/cmd/wayside/internal/components"
 	"wayside/edge"
+	"wayside/edge/activity"
 	"wayside/edge/component"
 	"wayside/edge/setting"
 )
@@ -23,6 +24,7 @@ type Config struct {
 	Topics     Topics
 	Namespaces map[string]Namespace // The key is tenant/namespace.
 	Schemas    Schemas
+	Expect     []activity.Expectation
 	Uplink     Uplink
 	Log        struct{ Level, Format string }
 
@@ -47,6 +49,7 @@ func (c *Config) allKeys() []setting.Key {
 	for _, part := range c.Components {
 		all = append(all, part.Keys()...)
 	}
+	all = append(all, expectKey(&c.Expect))
 	all = slices.Concat(all, c.Uplink.keys(), []setting.Key{
 		{Path: "log.level", Value: setting.Enum(&c.Log.Level, "debug", "info", "warn", "error"), Default: "info", Reloadable: true,
 			Help: `Minimum log level: debug, info, warn or error.`},

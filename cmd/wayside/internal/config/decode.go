@@ -143,6 +143,13 @@ func (d *decoder) readKey(n *yaml.Node, path string, k setting.Key) {
 	case v.Kind == setting.KindIgnored, d.refuseAnchor(n, path):
 	case d.startsWithTag(n):
 		d.report(n, path, "a value that starts with ! needs quotes")
+	case v.OneOrMore && n.Tag == "!!str":
+		v.Reset()
+		element, add := v.New("")
+		d.readValue(n, path, setting.Key{Value: element})
+		add()
+	case v.OneOrMore && len(n.Content) == 0 && slices.Contains(tags(v.Kind), n.Tag):
+		d.report(n, path, "missing value, expected %s", v.Expected)
 	case slices.Contains(tags(v.Kind), n.Tag):
 		d.readValue(n, path, k)
 	case n.Tag == "!!null":

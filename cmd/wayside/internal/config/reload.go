@@ -29,6 +29,7 @@ func (l *Loaded) Reloaded(from *Loaded) (next *Loaded, needRestart []string, err
 	}
 	var problems setting.Problems
 	next.checkMQTTKeys(&problems)
+	next.checkExpect(&problems)
 	next.checkComponents(&problems)
 	if len(problems) > 0 {
 		problems[0].Message += " while the keys that need a restart keep their values; restart the broker instead"

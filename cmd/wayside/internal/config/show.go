@@ -148,6 +148,9 @@ func format(v setting.Value) string {
 			items = append(items, yamlString(m.Path)+": "+text)
 		}
 	}
+	if v.OneOrMore && len(items) <= 1 {
+		return strings.Join(items, "")
+	}
 	if v.Kind == setting.KindList {
 		return "[" + strings.Join(items, ", ") + "]"
 	}

@@ -37,6 +37,7 @@ func (l *Loaded) validate() (problems setting.Problems) {
 	l.checkListeners(&problems)
 	l.checkAuth(&problems)
 	l.checkNamespaces(&problems)
+	l.checkExpect(&problems)
 	l.checkUplink(&problems)
 	l.checkComponents(&problems)
 	return problems

@@ -73,6 +73,7 @@ func (s *server) startAdmin(pulsarServer *pulsar.Server) {
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
 	o.Routes = slices.Concat(s.controlRoutes(), s.configRoutes(), s.routes)
 	o.Routes = append(o.Routes, rest.Route{Pattern: "GET " + console.LocalLoginPath, Permission: rest.Superuser, Handler: s.localLogin})
+	o.Routes = append(o.Routes, rest.Route{Pattern: "POST " + console.ForgetSensorPath, Permission: rest.Superuser, Handler: s.forgetSensor})
 	o.Backup = s.backUp
 	o.Health, o.History, o.ResidentMemory = s.health, s.history, host.ResidentMemory
 	o.Tap = &s.tap

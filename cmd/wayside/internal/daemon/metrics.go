@@ -3,6 +3,7 @@ package daemon
 import (
 	"math"
 	"slices"
+	"time"
 
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/admin/metrics"
@@ -42,6 +43,10 @@ type deviceMetrics struct {
 	Stuck    int                      `metric:"wayside_clients_stuck" help:"Clients with a consumer that has messages and has made no progress for 30 seconds."`
 	Refusals map[clients.Reason]int64 `metric:"wayside_client_refusals_total" by:"reason" help:"Connections, requests and messages that were refused."`
 
+	LastMessage time.Duration `metric:"wayside_last_message_age_seconds" help:"Time since the last message from a client, or since the start. Wills, rule results and downlinks do not count."`
+	Expected    int           `metric:"wayside_sensors_expected" help:"Names that have matched an entry of expect."`
+	Silent      int           `metric:"wayside_sensors_silent" help:"Expected names without a message for three intervals, and entries of expect that nothing has matched."`
+
 	CertificateExpiry *int64 `metric:"wayside_certificate_expiry_timestamp_seconds" help:"Expiry time of the server's TLS certificate, in Unix seconds."`
 }
 
@@ -59,6 +64,12 @@ func (s *server) deviceMetrics() any {
 		UntilFull: orInf(forecast.SecondsUntilFull), Offline: orInf(forecast.OfflineSeconds),
 		Clients: summary.ByProtocol, Stuck: summary.Stuck, Refusals: map[clients.Reason]int64{},
 	}
+
+	sensors := s.activity.Sensors()
+	m.Expected = sensors.Watched
+	m.Silent = sensors.Silent
+	m.LastMessage, _ = s.activity.LastMessage()
+
 	for _, reason := range clients.Reasons() {
 		m.Refusals[reason] = refused[reason]
 	}

@@ -97,6 +97,13 @@ func (s *server) buildRecord(problems edge.Problems) api.Record {
 	forecast, _ := s.history.Current()
 	r.SecondsUntilFull = forecast.SecondsUntilFull
 	r.FlashYears = math.Round(s.dataDirStatus().Years*10) / 10
+
+	r.Clients = int64(s.clients.Summary().Total)
+	r.SilentSensors = int64(s.activity.Sensors().Silent)
+	if age, ok := s.activity.LastMessage(); ok {
+		r.LastMessageAge = new(int64(age.Seconds()))
+	}
+
 	var expiries []int64
 	if s.Uplink.OAuth2KeyFile == "" && !st.Credentials.NotAfter.IsZero() { // OAuth2 tokens are renewed automatically
 		expiries = append(expiries, st.Credentials.NotAfter.UnixMilli())

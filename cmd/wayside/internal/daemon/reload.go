@@ -74,6 +74,7 @@ func (s *server) applyReload() (r api.ReloadResult, _ error) {
 		changes, effects := apply()
 		r.Changes, r.Effects = append(r.Changes, changes...), append(r.Effects, effects...)
 	}
+	s.activity.Expect(next.Expect)
 	s.current.Store(next)
 	return r, nil
 }

@@ -54,6 +54,7 @@ type server struct {
 	store       *boltstore.Store
 	broker      *broker.Broker
 	activity    *activity.Tracker
+	sensors     savedSensors
 	uplink      *uplink.Uplink          // nil if disabled
 	cursors     *uplink.Cursors         // startUplink sets it, also if the uplink is off.
 	deadLetters *uplink.DeadLetterQueue // startUplink sets it, also if the uplink is off.
@@ -106,7 +107,7 @@ func (s *server) start() error {
 	for _, step := range []func() error{
 		s.checkDataDir, s.bindListeners, s.startClientRegistry, s.loadInboundCredentials,
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
-		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startUplink,
+		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startSensors, s.startUplink,
 		s.openHistory, s.startHealthMonitor, s.startComponents, s.startRecords, s.watchUsers, s.watchCloudCredentials,
 		s.startFrontEnds, s.notifyReady,
 	} {

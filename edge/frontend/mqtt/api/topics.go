@@ -48,7 +48,7 @@ type LastMessage struct {
 	// read from disk, so it has no Value and an approximate Size.
 	Value     []byte `json:"value"`
 	Size      int    `json:"size"`
-	Silent    bool   `json:"silent"`             // the name has had messages regularly, and they have stopped
+	Silent    bool   `json:"silent"`             // the name is expected, and its messages have stopped
 	Retained  bool   `json:"retained"`           // the name has a retained message
 	StoredIn  string `json:"storedIn,omitempty"` // the topic that stores it; empty if store_qos0 excludes it
 	Forwarded bool   `json:"forwarded"`          // an uplink route sends it to the cloud

@@ -61,6 +61,9 @@ auth:
     htpasswd_file: %q
   default_permissions: [produce, consume]
 
+# To get a warning when a sensor misses three reports:
+# expect: [{%s, every: 5m}]
+
 %s`
 
 // configuration returns the text of wayside.yaml. It keeps the data directory of the previous configuration.
@@ -82,8 +85,18 @@ func (o *options) configuration(previous *config.Config) (text string, warnings 
 		warnings = append(warnings, data.Path+" is on "+data.FileSystem+", so a reboot can lose its messages; set storage.path to a directory on a disk")
 	}
 	text = fmt.Sprintf(layout, edge, data.Path, units.FormatSize(quotaFor(data.Free, data.Size())), cmp.Or(o.whenFull, proposedWhenFull),
-		wearKeys(host.MediumOf(data.Path)), units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile), o.path(keyFile), o.path(passwordFile), o.uplinkSection())
+		wearKeys(host.MediumOf(data.Path)), units.FormatSize(memoryFor(totalMemory())), listen, o.path(certFile), o.path(keyFile), o.path(passwordFile),
+		o.expectedExample(), o.uplinkSection())
 	return text, warnings, nil
+}
+
+// expectedExample returns the selection of the example for expect.
+func (o *options) expectedExample() string {
+	if o.serves("mqtt") {
+		return `mqtt: "tele/+/SENSOR"`
+	}
+
+	return "from: readings"
 }
 
 // wearKeys returns the storage keys that a medium needs.

@@ -155,7 +155,6 @@ func printStatus(w io.Writer, components []command.Component, url string, s *con
 	tty.Line(w, "topics", "%s, %s, %.1f msg/s in, %.1f msg/s out",
 		units.Count(t.Count, "topic"), units.Count(t.Subscriptions, "subscription"), t.RateIn, t.RateOut)
 	tty.Line(tty.Details(w), "", "%d open", t.Open)
-	printSilent(w, t)
 	printBacklog(w, t)
 	printDisk(w, s.Disk)
 	printForecast(w, s.Forecast)
@@ -171,16 +170,6 @@ func printStatus(w io.Writer, components []command.Component, url string, s *con
 	}
 	uplinkcmd.PrintStatus(w, s.Sections.Uplink, s.Problems)
 	return nil
-}
-
-func printSilent(w io.Writer, t console.TopicTotals) {
-	shown := tty.Shown(w, t.Silent, 1)
-	for _, k := range shown {
-		tty.Line(w, "", "%s", k.Message)
-	}
-	if more := t.SilentKeys - len(shown); more > 0 {
-		tty.Line(w, "", "and %s; see wayside topics list", units.Count(more, "more silent key"))
-	}
 }
 
 func printDataDir(w io.Writer, d *console.DataDirStatus) {

@@ -5,9 +5,13 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
 
 	"wayside/cmd/wayside/internal/command"
 	"wayside/cmd/wayside/internal/tty"
@@ -51,6 +55,34 @@ func (b broker) Keys(ctx context.Context, name command.Name, search string) (con
 	return all, nil
 }
 
+func forgetCommand(env *command.Env) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "forget NAME [KEY]",
+		Short: "Forget a retired sensor, so that it is no longer reported as silent",
+		Long: "NAME is the sensor's MQTT topic. For other protocols, give a topic and the message key, or '' for no key. " +
+			"No message is deleted. If the sensor publishes again, it is expected again.",
+		Example: "  wayside topics forget tele/freezer/SENSOR\n  wayside topics forget meters meter-7",
+		Args: func(c *cobra.Command, args []string) error {
+			if len(args) == 2 { // the key may be empty
+				args = args[:1]
+			}
+			return command.Exactly("NAME")(c, args)
+		},
+	}
+
+	return brokerCommand(env, c, func(ctx context.Context, b broker, args []string) (any, func(), error) {
+		sensor := console.Sensor{Key: strings.TrimPrefix(args[0], command.MQTTPrefix)}
+		if len(args) > 1 {
+			sensor = console.Sensor{Topic: args[0], Key: args[1]}
+		}
+
+		name := strings.TrimSpace(strings.Join(args, " "))
+		err := b.client.Request(ctx, http.MethodPost, console.ForgetSensorPath, sensor, nil)
+
+		return sensor, env.Sentence("sensor %s forgotten", name), failed(err, "forget sensor", name)
+	})
+}
+
 // matchingKeys returns the part of a page whose keys match an MQTT filter.
 func matchingKeys(page console.KeyPage, pattern string) console.KeyPage {
 	page.Keys = slices.DeleteFunc(page.Keys, func(k console.KeyRow) bool { return k.Key == "" || !filter.Match(pattern, k.Key) })
@@ -72,7 +104,7 @@ func keyState(k *console.KeyRow) string {
 
 // printKeys writes a table of keys.
 func printKeys(w io.Writer, page console.KeyPage) {
-	rows := [][]string{{"KEY", "STATE", "AGE", "INTERVAL", "MESSAGES", "LAST VALUE"}}
+	rows := [][]string{{"KEY", "STATE", "AGE", "EXPECTED", "MESSAGES", "LAST VALUE"}}
 	for i := range page.Keys {
 		k, interval := &page.Keys[i], "-"
 		if k.IntervalSeconds > 0 {

@@ -34,6 +34,7 @@ func Command(env *command.Env) *cobra.Command {
 		statsCommand(env),
 		peekCommand(env),
 		keysCommand(env),
+		forgetCommand(env),
 		createCommand(env),
 		deleteCommand(env),
 	)
@@ -119,8 +120,8 @@ func keysCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "keys TOPIC",
 		Short: "Show the last value and age of each key, and which keys have fallen silent",
-		Long: "A key is silent if it has published regularly and then stopped for three of its own intervals. " +
-			"The key of an MQTT message is its MQTT topic. The broker knows the keys that it has received since it started.",
+		Long: "A key is silent if the setting expect selects it and it has had no message for three intervals. " +
+			"The key of an MQTT message is its MQTT topic. The broker knows the expected keys, and those that it has received since it started.",
 		Example:    "  wayside topics keys temperature\n  wayside topics keys 'home/#'",
 		Args:       command.Exactly("TOPIC"),
 		SuggestFor: []string{"sensors", "silent", "values"},

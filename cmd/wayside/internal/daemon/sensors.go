@@ -1,0 +1,184 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"wayside/cmd/wayside/internal/host"
+	"wayside/edge"
+	"wayside/edge/activity"
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/rest"
+	"wayside/edge/units"
+)
+
+const (
+	// sensorsKey is the store value that holds the snapshot of the expected sensors.
+	sensorsKey = "cmd/sensors"
+	// sensorCheckInterval is how often the sensors are checked for a change.
+	sensorCheckInterval = time.Second
+	// sensorSaveInterval is how often last values and ages are saved while nothing else changes.
+	sensorSaveInterval = time.Hour
+	// sensorSaveRate limits the flash wear from sensors that come and go, in bytes per second.
+	sensorSaveRate = 4 << 10
+	// namedSensors is the number of names, and of entries, that a health message lists.
+	namedSensors = 3
+)
+
+// savedSensors describes the value of sensorsKey.
+type savedSensors struct {
+	mu     sync.Mutex // serializes saves, and guards exists
+	exists bool
+}
+
+// startSensors restores the expected sensors, and saves them until the server stops.
+func (s *server) startSensors() error {
+	s.activity.Expect(s.Expect)
+
+	snapshot, err := edge.GetValue(s.store, sensorsKey)
+	if len(snapshot) > 0 {
+		s.sensors.exists = true
+		err = s.activity.Restore(snapshot, s.trustedTime(), s.Layout())
+	}
+	if err != nil {
+		s.log.Warn("failed to read the expected sensors; each is watched again from its next message", "err", err)
+	}
+
+	s.runUntilStop("expected sensors", s.watchSensors)
+
+	return nil
+}
+
+// trustedTime returns the time in Unix milliseconds, or 0 if the clock is not trusted.
+func (s *server) trustedTime() int64 {
+	if clock := s.broker.Clock(); clock.Status().Trusted {
+		return clock.Now().Wall
+	}
+
+	return 0
+}
+
+// watchSensors saves the sensors after a change, periodically, and when ctx ends.
+func (s *server) watchSensors(ctx context.Context) {
+	var savedRevision int64
+	var savedAt time.Time
+	pause := sensorCheckInterval
+
+	for stopping := false; !stopping; {
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			stopping = true
+		}
+		pause = sensorCheckInterval
+
+		revision := s.activity.Revision()
+		if !stopping && revision == savedRevision && time.Since(savedAt) < sensorSaveInterval {
+			continue
+		}
+
+		size, err := s.saveSensors()
+		pause = max(pause, time.Duration(size)*time.Second/sensorSaveRate)
+		if err != nil { // the store logs its own failure
+			s.log.Debug("failed to save the expected sensors; retrying", "err", err)
+			continue
+		}
+
+		savedRevision = revision
+		savedAt = time.Now()
+	}
+}
+
+// saveSensors stores the sensors, waits for the commit, and causes a health check. It returns their size in bytes.
+func (s *server) saveSensors() (int, error) {
+	s.sensors.mu.Lock()
+	defer s.sensors.mu.Unlock()
+
+	state := s.activity.Sensors()
+	snapshot := s.activity.Snapshot(s.trustedTime())
+	if snapshot == nil && !s.sensors.exists {
+		return 0, nil
+	}
+
+	if err := host.StoreValue(s.store, sensorsKey, string(snapshot)); err != nil {
+		return len(snapshot), fmt.Errorf("save the expected sensors: %w", err)
+	}
+
+	s.sensors.exists = snapshot != nil
+	s.log.Debug("expected sensors saved", "names", state.Watched, "silent", state.Silent)
+	s.wakeHealthMonitor()
+
+	return len(snapshot), nil
+}
+
+// forgetSensor serves console.ForgetSensorPath.
+func (s *server) forgetSensor(r *http.Request) (any, error) {
+	var sensor console.Sensor
+	err := rest.DecodeStrict(r, &sensor, "topic", "key")
+	if err != nil {
+		return nil, err
+	}
+
+	var topic edge.TopicName
+	if sensor.Topic != "" {
+		if topic, err = edge.ParseTopicName(sensor.Topic); err != nil {
+			return nil, rest.InvalidBody(err)
+		}
+	}
+
+	if !s.activity.Forget(topic, sensor.Key) {
+		return nil, rest.Errorf(http.StatusNotFound, "No expected sensor has this name; give its full MQTT topic, or its topic and key")
+	}
+
+	s.log.Info("sensor forgotten", "topic", sensor.Topic, "key", sensor.Key)
+	_, err = s.saveSensors()
+
+	return map[string]int{"forgotten": 1}, err
+}
+
+// addSensorProblems reports silence, and expected names that are not watched.
+func (s *server) addSensorProblems(problems *edge.Problems) {
+	state := s.activity.Sensors()
+	if state.Overflowed {
+		problems.Add("sensors_unwatched", edge.SeverityWarning,
+			"expect matches more than the %d names that can be watched, so the silence of others goes unnoticed; narrow its entries",
+			state.Watched)
+	}
+
+	var findings []string
+	_, keys := s.activity.SilentKeys(namedSensors)
+	for i := range keys {
+		findings = append(findings, console.NewSilentKey(&keys[i]).Message)
+	}
+	for _, entry := range state.Unmatched[:min(len(state.Unmatched), namedSensors)] {
+		findings = append(findings, "no sensor reports to "+entry)
+	}
+
+	if len(findings) == 0 {
+		return
+	}
+	if state.Silent > len(findings) {
+		findings = append(findings, units.Count(state.Silent, "sensor")+" are silent in all")
+	}
+
+	advice := "correct expect in the configuration"
+	if len(keys) > 0 {
+		advice = "forget a retired one with " + forgetCommand(&keys[0])
+	}
+
+	problems.Add("sensors_silent", edge.SeverityWarning, "%s; check the sensors and their network, or %s",
+		strings.Join(findings, "; "), advice)
+}
+
+func forgetCommand(k *activity.Key) string {
+	args := []string{k.Label()}
+	if !k.MQTT {
+		args = []string{strings.TrimPrefix(k.Topic.String(), "persistent://public/default/"), k.Label()}
+	}
+
+	return edge.CommandLine("wayside topics forget", args...)
+}
