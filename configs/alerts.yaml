@@ -149,10 +149,11 @@ groups:
           summary: "Rule {{ $labels.rule }} of {{ $labels.instance }} is not processing messages"
           description: wayside rules list gives the reason. The backlog waits in the rule's source.
       - alert: WaysideRuleRejectsMessages
-        expr: increase(wayside_rule_rejected_total[1h]) > 0
+        expr: wayside_rule_rejecting == 1
+        for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Rule {{ $labels.rule }} of {{ $labels.instance }} cannot evaluate some messages"
+          summary: "Rule {{ $labels.rule }} of {{ $labels.instance }} keeps rejecting its input"
           description: wayside rules list gives the last reason. The messages are in the rule's error topic.
       - alert: WaysideClockWrong
         expr: wayside_clock_trusted == 0

@@ -59,6 +59,7 @@ func (s *downlinkSet) incidents() api.DownlinkStatus {
 func (w *runningDownlink) addIncidents(sum *api.DownlinkStatus) {
 	status := w.Status()
 	sum.DeadLetters += status.DeadLetters
+	sum.InvalidCommands += status.InvalidCommands
 	sum.WithoutSchema += status.WithoutSchema
 	sum.IncompleteReplays += status.IncompleteReplays
 }

@@ -71,8 +71,10 @@ func (s *Status) Problems() edge.Problems {
 		"skipped by the mqtt routes because the keys cannot be read, as in an encrypted batch; disable batching in that producer")
 	s.addMissing(&problems)
 	down := &s.downlinkIncidents
-	problems.AddIncident("downlink_dead_letters", edge.SeverityError, down.DeadLetters, "cloud message",
+	problems.AddIncident("downlink_dead_letters", edge.SeverityError, down.DeadLetters-down.InvalidCommands, "cloud message",
 		"dead-lettered instead of stored; see wayside uplink dlq list")
+	problems.AddIncident("downlink_dead_letters/invalid_command", edge.SeverityInfo, down.InvalidCommands, "command",
+		"dead-lettered for a mistake of the sender, such as a key outside the downlink's filter; see wayside uplink dlq list")
 	problems.AddIncident("downlink_schema_missing", edge.SeverityWarning, down.WithoutSchema, "cloud message",
 		"stored without a schema version, because the cloud does not have the one that the producer named")
 	problems.AddLoss("mqtt_not_stored/restore", edge.SeverityWarning, down.IncompleteReplays, "cloud topic",

@@ -117,13 +117,14 @@ func (s *RecordSender) blocked() bool {
 }
 
 // Run sends records until ctx ends, and then a last one unless the cloud is known to be unreachable. It calls
-// build for each, just before the send. Call it once, after Uplink.Start, and let it return before Uplink.Close.
-func (s *RecordSender) Run(ctx context.Context, build func() api.Record) {
+// build for each, just before the send, and confirmed once the cloud has stored that record.
+// Call it once, after Uplink.Start, and let it return before Uplink.Close.
+func (s *RecordSender) Run(ctx context.Context, build func() api.Record, confirmed func()) {
 	o := &s.u.opts
 	if o.Records.To == "" {
 		return
 	}
-	r := recordRun{RecordSender: s, build: build, backoff: flow.Backoff{Min: o.BackoffMin}}
+	r := recordRun{RecordSender: s, build: build, confirmed: confirmed, backoff: flow.Backoff{Min: o.BackoffMin}}
 	r.settle(time.Now())
 	for async.Sleep(ctx, o.BackoffMin) {
 		if r.isDue(time.Now()) {
@@ -143,8 +144,9 @@ func (s *RecordSender) Run(ctx context.Context, build func() api.Record) {
 // recordRun is the state of RecordSender.Run. Its times are monotonic.
 type recordRun struct {
 	*RecordSender
-	build   func() api.Record
-	backoff flow.Backoff
+	build     func() api.Record
+	confirmed func()
+	backoff   flow.Backoff
 
 	next        time.Time // when the interval ends; zero before the first record
 	notBefore   time.Time // the end of a backoff, or of the time to settle
@@ -293,6 +295,7 @@ func (r *recordRun) publish(brokers *remote.BrokerSet, stopping bool) error {
 	})
 	if err == nil {
 		r.sentHealth = record.HealthKey()
+		r.confirmed()
 	}
 	return err
 }

@@ -32,7 +32,7 @@ func (fx *fixture) runRecords(health *atomic.Pointer[string]) (stop func()) {
 				return api.Record{Health: api.HealthOK}
 			}
 			return api.Record{Health: *health.Load()}
-		})
+		}, func() {})
 	})
 	stop = func() { cancel(); running.Wait() }
 	fx.t.Cleanup(stop)
@@ -209,7 +209,7 @@ func TestRecordsLeaveTheEndOfTheDataCapToAlarms(t *testing.T) {
 		fx.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 30_000))
 	}
 	fx.status("in-a", func(s TopicStatus) bool { return strings.Contains(s.Reason, "priority: high") })
-	r, sent := recordRun{RecordSender: fx.up.Records(), build: func() api.Record { return api.Record{} }}, 0
+	r, sent := recordRun{RecordSender: fx.up.Records(), build: func() api.Record { return api.Record{} }, confirmed: func() {}}, 0
 	for ; sent < 1000 && r.send(t.Context(), true) == nil; sent++ {
 		fx.cloud.until(t, "the producers to close", func() bool { return len(fx.cloud.names) == 0 })
 	}

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 
 	"wayside/edge"
@@ -56,6 +57,7 @@ type sink struct {
 	engine   *engine.Engine
 	cursor   *topic.Consumer // saves the checkpoints; nil once the source is deleted
 	input    *input          // the message that the engine is processing, or nil
+	rejected bool            // input has failed at stageInput
 
 	state
 	since      changes
@@ -113,6 +115,7 @@ func (k *sink) skipReplay(reason string) error {
 
 // Emit implements engine.Sink. If the outputs cannot be published, it sets k.err and keeps them.
 func (k *sink) Emit(out engine.Output) {
+	at := stageOf(&out)
 	o := newOutput(&out, k.input)
 	if r := k.engine.Program().Rule(); r.ToMQTT != "" && out.Rejected == "" {
 		o.key, o.binaryKey = ResultKey(&r, o.key), false
@@ -126,6 +129,8 @@ func (k *sink) Emit(out engine.Output) {
 		}
 		o.truncate(k.m.maxOutput)
 	}
+	k.updateStreaks(at, &out)
+
 	s := results
 	if out.Rejected != "" {
 		s = rejections
@@ -215,11 +220,52 @@ func stoppedTimer() *time.Timer {
 	return t
 }
 
+// process applies the rule to a message.
+func (k *sink) process(in *input) {
+	k.input = in
+	k.rejected = false
+	k.engine.Process(in.Message, k)
+
+	if !k.rejected {
+		k.counters.streaks.succeed(stageInput, in.Key)
+	}
+
+	k.input = nil
+	k.Next = in.Index + 1
+}
+
+// stageOf returns the stage at which the engine has emitted out. A reason begins with the setting that has failed.
+func stageOf(out *engine.Output) stage {
+	if out.Rejected == "" || out.Window || strings.HasPrefix(out.Rejected, "select") {
+		return stageResult
+	}
+	return stageInput
+}
+
+// updateStreaks records a result or a rejection, and logs when the rule begins to need a person.
+func (k *sink) updateStreaks(at stage, out *engine.Output) {
+	key := out.Key
+	if !out.Window {
+		key = k.input.Key // the rule may have given the result another one
+		k.rejected = at == stageInput
+	}
+
+	clearsRetained := len(out.Payload) == 0 && out.Properties[edge.RetainProperty] != ""
+
+	switch {
+	case out.Rejected == "":
+		k.counters.streaks.succeed(at, key)
+	case clearsRetained:
+	case k.counters.streaks.reject(at, key, out.Rejected, time.Now()):
+		k.log.Warn("rule keeps rejecting its input", "key", fmt.Sprintf("%.100s", key), "reason", out.Rejected)
+	}
+}
+
 // noteRejection records the reason for a rejection, and logs it at a limited rate.
 func (k *sink) noteRejection(reason string) {
 	k.counters.Update(func(total *api.Rule) { total.LastRejection = reason })
 	k.counters.rejectionLog.Do(func() {
-		k.log.Warn("rule rejected a message; further rejections are logged once a minute", "reason", reason, "copied_to", k.Outboxes[rejections].Topic.String())
+		k.log.Info("rule rejected a message; further rejections are logged once a minute", "reason", reason, "copied_to", k.Outboxes[rejections].Topic.String())
 	})
 }
 

@@ -226,6 +226,12 @@ func statusProblems(all []api.Rule) (problems edge.Problems) {
 		default:
 			problems.Add("rule_held", edge.SeverityWarning, "rule %s is %s: %s", r.Name, r.State, r.Reason)
 		}
+
+		if r.Rejecting {
+			problems.Add("rule_rejected", edge.SeverityWarning,
+				"rule %s keeps rejecting its input (%s); correct the sensor or the rule", r.Name, r.KeepsRejecting)
+		}
+
 		rejected += r.Rejected
 		if r.Rejected > mostRejected.Rejected {
 			mostRejected = r
@@ -240,7 +246,7 @@ func statusProblems(all []api.Rule) (problems edge.Problems) {
 	if mostRejected.LastRejection != "" { // the reason does not survive a restart
 		example += " (" + mostRejected.LastRejection + ")"
 	}
-	problems.AddIncident("rule_rejected", edge.SeverityWarning, rejected, "message",
+	problems.AddIncident("rule_rejected", edge.SeverityInfo, rejected, "message",
 		"rejected by rules and copied to their error topics, including by rule "+example+"; see wayside rules list")
 	problems.AddLoss("rule_input_lost", edge.SeverityError, dropped, "message",
 		fmt.Sprintf("dropped before a rule had processed the input, including for rule %s; the log has the cause", mostDropped.Name))

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -216,10 +217,25 @@ func (m *Manager) Start(b *broker.Broker) {
 // and deletes its subscriptions. See [Manager.Effects].
 func (m *Manager) replace(all []*rule) {
 	m.reloadMu.Lock()
+	former := *m.current.Load()
 	m.replaceLocked(all)
+	m.resetEditedStreaks(former, all)
 	m.reloadMu.Unlock()
 	m.wakeWorkers()
 	async.Signal(m.rescan)
+}
+
+// resetEditedStreaks ends the streaks of the rules that have changed, because they may no longer read the same keys.
+func (m *Manager) resetEditedStreaks(former, all []*rule) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	for _, old := range former {
+		unchanged := slices.ContainsFunc(all, func(r *rule) bool { return reflect.DeepEqual(r.Rule, old.Rule) })
+		if c := m.counters[old.id]; c != nil && !unchanged {
+			c.streaks.reset()
+		}
+	}
 }
 
 // ClockChanged is a callback for broker.Options.OnClockStep. It makes the rules recompute when their

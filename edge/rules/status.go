@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/time/rate"
 
@@ -20,6 +21,7 @@ import (
 type counters struct {
 	edge.Counters[api.Rule]
 	rejectionLog rate.Sometimes
+	streaks      streaks
 }
 
 // progress is what a worker publishes for Status. It is immutable.
@@ -119,6 +121,8 @@ func (m *Manager) status(r *rule) api.Rule {
 	s.Name, s.From, s.To, s.Errors = r.Name, cmp.Or(r.MQTT, r.From), cmp.Or(r.ToMQTT, r.To), r.Errors
 	s.State, s.Reason, s.Sources = state, reason, len(workers)+deferred
 	s.Steps = r.steps()
+	s.KeepsRejecting = c.streaks.example(time.Now())
+	s.Rejecting = s.KeepsRejecting != ""
 	if deferred > 0 {
 		s.State, s.Reason = api.WaitingForMemory, fmt.Sprintf("no memory to read %d of the source topics; raise limits.memory", deferred)
 	}

@@ -373,9 +373,7 @@ func (w *worker) process(in *input) {
 		}
 		defer end()
 	}
-	w.sink.input = in
-	w.engine.Process(in.Message, &w.sink)
-	w.sink.input, w.sink.Next = nil, in.Index+1
+	w.sink.process(in)
 	w.counters.Update(func(total *api.Rule) {
 		total.In++
 		total.BytesIn += int64(len(in.Payload))

@@ -40,7 +40,7 @@ type Record struct {
 	BacklogBytes     int64  `json:"backlogBytes"`
 	OldestAge        int64  `json:"oldestSeconds"`
 	SecondsUntilFull *int64 `json:"secondsUntilFull,omitempty"` // nil if the backlog is not growing
-	Lost             int64  `json:"lost"`                       // messages, in unacknowledged incidents
+	Lost             int64  `json:"lost"`                       // messages, in incidents that degrade health
 	DeadLetters      int64  `json:"deadLetters"`                // likewise
 
 	DataCap           int64   `json:"dataCap,omitempty"`

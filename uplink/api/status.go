@@ -151,6 +151,8 @@ type DownlinkStatus struct {
 	Own        int64 `json:"own"`        // messages skipped because this device had sent them
 	// DeadLetters counts dead letters. An invalid entry counts once, whatever it claims to hold.
 	DeadLetters int64 `json:"deadLetters" metric:"wayside_downlink_dead_letters_total" help:"Cloud messages and invalid entries that were dead-lettered."`
+	// InvalidCommands counts those of DeadLetters that their sender did not address or form as an MQTT downlink requires.
+	InvalidCommands int64 `json:"invalidCommands,omitempty"`
 	// DeadLetterReason is the reason of the latest dead letter.
 	DeadLetterReason string `json:"deadLetterReason,omitempty"`
 	// WithoutSchema counts messages stored without a schema version, because the cloud does

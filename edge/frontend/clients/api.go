@@ -82,13 +82,16 @@ const (
 	ReasonLimit          Reason = "limit"    // connections, memory, message size or rate
 	ReasonQuota          Reason = "quota"    // the store or a backlog quota is full
 	ReasonSchema         Reason = "schema"
-	ReasonTimeout        Reason = "timeout"  // the keepalive, a handshake or a transfer timed out
+	ReasonTimeout        Reason = "timeout"  // a handshake or a transfer timed out
 	ReasonTakeover       Reason = "takeover" // clients with the same MQTT client ID keep replacing each other
 	ReasonStorage        Reason = "storage"
 	ReasonRequest        Reason = "request" // any other, such as a missing topic or a subscription in use
+
+	// ReasonConnectionLost is for a client that has missed its keepalive. It is listed, but not counted as a refusal.
+	ReasonConnectionLost Reason = "connection_lost"
 )
 
-// Reasons returns all reasons.
+// Reasons returns all reasons that count as refusals.
 func Reasons() []Reason {
 	return []Reason{
 		ReasonAuthentication, ReasonPermission, ReasonTLS, ReasonProtocol, ReasonLimit, ReasonQuota,
@@ -121,5 +124,6 @@ type Summary struct {
 	ByProtocol      map[string]int `json:"byProtocol"`      // has a key for each front end
 	Refused         int64          `json:"refused"`         // the count since the process started
 	RecentlyRefused int64          `json:"recentlyRefused"` // the count in the last 5 minutes
+	Lost            int64          `json:"lost"`            // connections lost since the process started
 	Stuck           int            `json:"stuck"`           // clients with a stuck consumer
 }

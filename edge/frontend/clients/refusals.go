@@ -68,14 +68,11 @@ func (r *recorder) add(f Refusal, uptime time.Duration) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.total++
+
 	r.byReason[f.Reason]++
-	step := int64(uptime / recentStep)
-	counter := &r.recent[step%recentSteps]
-	if counter.step != step {
-		counter.step, counter.count = step, 0
+	if f.Reason != ReasonConnectionLost {
+		r.countRefusalLocked(uptime)
 	}
-	counter.count++
 
 	if i := slices.IndexFunc(r.records, func(old *record) bool { return old.key == key }); i >= 0 {
 		f.FirstTime, f.Count = r.records[i].FirstTime, r.records[i].Count+1
@@ -85,6 +82,18 @@ func (r *recorder) add(f Refusal, uptime time.Duration) {
 	if len(r.records) > MaxRefusals {
 		r.evictLocked()
 	}
+}
+
+func (r *recorder) countRefusalLocked(uptime time.Duration) {
+	r.total++
+
+	step := int64(uptime / recentStep)
+	counter := &r.recent[step%recentSteps]
+	if counter.step != step {
+		counter.step = step
+		counter.count = 0
+	}
+	counter.count++
 }
 
 // withoutNumbers removes the digits from text, except in quoted names.
@@ -136,7 +145,7 @@ func (r *recorder) latest(protocol, host, name string) *Refusal {
 	return nil
 }
 
-func (r *recorder) counts(uptime time.Duration) (total, recent int64) {
+func (r *recorder) counts(uptime time.Duration) (total, recent, lost int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, counter := range r.recent {
@@ -144,7 +153,7 @@ func (r *recorder) counts(uptime time.Duration) (total, recent int64) {
 			recent += counter.count
 		}
 	}
-	return r.total, recent
+	return r.total, recent, r.byReason[ReasonConnectionLost]
 }
 
 // Refusals returns the n newest refusals that contain search in any field, ignoring case.
@@ -161,7 +170,7 @@ func (r *Registry) Refusals(search string, n int) RefusalList {
 	return list
 }
 
-// RefusedByReason returns the number of refusals since the process started.
+// RefusedByReason returns the number of refusals and lost connections since the process started.
 func (r *Registry) RefusedByReason() map[Reason]int64 {
 	r.refusals.mu.Lock()
 	defer r.refusals.mu.Unlock()

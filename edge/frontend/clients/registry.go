@@ -86,7 +86,7 @@ func (r *Registry) setProblemLocked(e *Entry, problem string) {
 
 // Summary returns the totals. Its cost does not depend on the number of clients.
 func (r *Registry) Summary() (s Summary) {
-	s.Refused, s.RecentlyRefused = r.refusals.counts(time.Since(r.started))
+	s.Refused, s.RecentlyRefused, s.Lost = r.refusals.counts(time.Since(r.started))
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s.Total, s.ByProtocol, s.Stuck = len(r.entries), maps.Clone(r.byProtocol), r.stuck

@@ -145,7 +145,7 @@ func reasonFor(code packet.Reason) clients.Reason {
 	case packet.QuotaExceeded, packet.PacketTooLarge:
 		return clients.ReasonLimit
 	case packet.KeepAliveTimeout:
-		return clients.ReasonTimeout
+		return clients.ReasonConnectionLost
 	case packet.ServerUnavailable, packet.UnspecifiedError, packet.ImplementationSpecificError:
 		return clients.ReasonRequest
 	default:

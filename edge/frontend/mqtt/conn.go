@@ -400,6 +400,13 @@ func (c *conn) logCloseLocked(code *packet.Error, reason error) {
 		c.listing.warnAbout("MQTT connection refused", code.Error(), "err", reason)
 		return
 	}
+
+	if code.Reason == packet.KeepAliveTimeout {
+		s.logLimiter.LogAt(slog.LevelInfo, c.sock.host, "lost "+c.listing.name, "MQTT client lost its connection",
+			"peer", c.nc.RemoteAddr().String(), "client", c.listing.name, "err", reason)
+		return
+	}
+
 	c.listing.warnAbout("MQTT connection closed", code.Reason.String(), "err", reason)
 }
 

@@ -34,6 +34,7 @@ type session struct {
 	anonymous    bool
 	persistent   bool          // the session is stored, and may outlive its connection
 	expiry       time.Duration // how long it outlives its connection
+	expired      bool          // it has ended because that time has passed
 	memory       memory.Charge // charges its connection or, if it is persistent, the owner who last connected
 	access       accessCache
 	ended        bool
@@ -293,11 +294,26 @@ func (sess *session) startTimersLocked(elapsed time.Duration) {
 	var timer *time.Timer
 	timer = s.afterFuncLocked(sess.expiry-elapsed, func() {
 		if sess.expiryTimer == timer {
-			sess.countDropLocked(dropSessionEnded, sess.queue.backlog())
-			sess.endLocked()
+			sess.expireLocked()
 		}
 	})
 	sess.expiryTimer = timer
+}
+
+// expireLocked ends a session whose client has been absent for its expiry interval.
+func (sess *session) expireLocked() {
+	sess.expired = true
+	sess.countDropLocked(sess.endCause(), sess.queue.backlog())
+	sess.endLocked()
+}
+
+// endCause returns the cause of the drops at the end of the session. They are intended if the client has chosen the
+// interval, and a loss if the broker's limit has.
+func (sess *session) endCause() dropCause {
+	if sess.expired && sess.expiry < sess.srv.opts.SessionExpiry {
+		return dropSessionExpired
+	}
+	return dropSessionEnded
 }
 
 func (sess *session) stopTimers() {

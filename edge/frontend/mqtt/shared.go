@@ -74,7 +74,7 @@ func (g *group) leaveLocked(sub *subscription) {
 // endLocked deletes the group, before its last member leaves.
 func (g *group) endLocked(last *session) {
 	if last.persistent && last.ended && g.queue != nil {
-		g.queue.countDropLocked(dropSessionEnded, g.queue.backlog())
+		g.queue.countDropLocked(last.endCause(), g.queue.backlog())
 	}
 	groups := g.srv.groups
 	groups[g.name] = slices.DeleteFunc(groups[g.name], func(other *group) bool { return other == g })

@@ -303,8 +303,7 @@ func (s *Server) correctTimersLocked() {
 // restartTimersLocked replaces the timers of a session that has been disconnected for elapsed, or ends it if it has expired.
 func (sess *session) restartTimersLocked(elapsed time.Duration) {
 	if elapsed >= sess.expiry {
-		sess.countDropLocked(dropSessionEnded, sess.queue.backlog())
-		sess.endLocked()
+		sess.expireLocked()
 		return
 	}
 

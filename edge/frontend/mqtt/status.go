@@ -19,6 +19,7 @@ type dropCause int
 const (
 	dropQueueFull dropCause = iota
 	dropSessionEnded
+	dropSessionExpired
 	dropExpired
 	dropTooLarge
 	dropDenied
@@ -39,7 +40,10 @@ func dropKinds(d *api.Drops) [dropDamaged + 1]dropKind {
 	return [...]dropKind{
 		dropQueueFull: {&d.QueueFull, "queue_full", edge.SeverityError,
 			"dropped for slow or absent subscribers; delete unused sessions, or raise mqtt.queue_quota"},
-		dropSessionEnded:   {&d.SessionEnded, "session_ended", edge.SeverityWarning, "dropped with a session that expired, was deleted or was revoked"},
+		dropSessionEnded: {&d.SessionEnded, "session_ended", edge.SeverityWarning,
+			"dropped with a session that reached mqtt.session_expiry, was deleted or was revoked"},
+		dropSessionExpired: {&d.SessionExpired, "session_expired", edge.SeverityInfo,
+			"dropped with a session that expired as its client had asked"},
 		dropExpired:        {&d.Expired, "", edge.SeverityInfo, "dropped at the end of the expiry interval"},
 		dropTooLarge:       {&d.TooLarge, "too_large", edge.SeverityWarning, "dropped for a subscriber with a smaller Maximum Packet Size"},
 		dropDenied:         {&d.Denied, "denied", edge.SeverityWarning, "dropped for a client that has lost its permission"},
@@ -156,6 +160,7 @@ func (sess *session) statusLocked() api.Session {
 	for cause, name := range [len(sess.droppedFor)]string{
 		dropQueueFull: "queueFull", dropSessionEnded: "sessionEnded", dropExpired: "expired", dropTooLarge: "tooLarge",
 		dropDenied: "denied", dropUnacknowledged: "unacknowledged", dropTooSlow: "tooSlow", dropDamaged: "damaged",
+		dropSessionExpired: "sessionExpired",
 	} {
 		if sess.droppedFor[cause] {
 			st.DropReasons = append(st.DropReasons, name)
@@ -244,7 +249,12 @@ func (s *Server) Problems() (problems edge.Problems) {
 		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {
 			kind.text += s.queues.describeLargestLocked()
 		}
-		if kind.reason != "" {
+
+		switch {
+		case kind.reason == "":
+		case kind.severity == edge.SeverityInfo:
+			problems.AddIncident("mqtt_not_delivered/"+kind.reason, kind.severity, *kind.count, unit, kind.text)
+		default:
 			problems.AddLoss("mqtt_not_delivered/"+kind.reason, kind.severity, *kind.count, unit, kind.text)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
@@ -173,7 +174,11 @@ func (s *session) logClose(err error) {
 		s.reportConnection(clients.ReasonProtocol, "connection closed: malformed data", err)
 	case errors.Is(err, errReadTimeout):
 		s.reportConnection(clients.ReasonTimeout, "connection closed: "+errReadTimeout.Error(), nil)
-	case errors.Is(err, errWriteTimeout), errors.Is(err, errKeepaliveTimeout):
+	case errors.Is(err, errKeepaliveTimeout):
+		message := "connection lost: " + err.Error()
+		s.srv.logLimiter.LogAt(slog.LevelInfo, s.conn.Host(), message, message, s.logAttrs(operation{})...)
+		s.refuse(clients.ReasonConnectionLost, "", message)
+	case errors.Is(err, errWriteTimeout):
 		s.reportConnection(clients.ReasonTimeout, "connection closed: "+err.Error(), nil)
 	case errors.Is(err, errRefused), errors.Is(err, errPanic): // already logged
 	case errors.Is(err, io.EOF):

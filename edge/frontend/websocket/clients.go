@@ -46,7 +46,7 @@ func (c *conn) recordClose(err error) {
 	if e, ok := errors.AsType[*closeError](err); ok {
 		switch e.code {
 		case websocket.StatusGoingAway:
-			reason = clients.ReasonTimeout
+			reason = clients.ReasonConnectionLost
 		case websocket.StatusTryAgainLater, websocket.StatusMessageTooBig:
 			reason = clients.ReasonLimit
 		default:

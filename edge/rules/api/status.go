@@ -36,6 +36,9 @@ type Rule struct {
 
 	Rejected      int64  `json:"rejected" metric:"wayside_rule_rejected_total" help:"Messages that the rule could not evaluate and copied to its error topic."`
 	LastRejection string `json:"lastRejection,omitempty"` // the reason for the latest of them
+	// KeepsRejecting gives an example while the rule keeps rejecting its input, or that of one key.
+	KeepsRejecting string `json:"keepsRejecting,omitempty"`
+	Rejecting      bool   `json:"-" metric:"wayside_rule_rejecting" help:"1 while the rule keeps rejecting its input, or that of one key."`
 	// Dropped counts messages that left a source before the rule had processed them: by a quota,
 	// an administrator, corruption or the deletion of the topic.
 	Dropped int64 `json:"dropped" metric:"wayside_rule_dropped_total" help:"Messages that left a source before the rule had processed them."`

@@ -76,7 +76,7 @@ func TestBuiltPrometheus(t *testing.T) {
 	p.await(fmt.Sprintf(`wayside_mqtt_takeovers_total{instance=%q}`, crowded.Config.AdminAddr))
 	overloadMQTT(t, mqttAddr, crowded)
 	p.await(fmt.Sprintf(`wayside_rule_rejected_total{instance=%q}`, ruled.Config.AdminAddr))
-	publishN(t, ruled, 1, 10)
+	publishN(t, ruled, 5, 10)
 	leaveKafkaBacklog(t, healthyKafkaAddr)
 	p.await(fmt.Sprintf(`wayside_kafka_dropped_batches_total{instance=%q}`, dropping.Config.AdminAddr))
 	produceKafka(t, droppingAddr, 100<<10, kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite())

@@ -250,6 +250,7 @@ func (in *ingestion) storeMessage(meta *pulsarpb.MessageMetadata, payload []byte
 	if reason := setMQTTName(in.worker.rule.MQTT, meta); reason != "" && e.deadLetter == "" {
 		e.topic, e.deadLetter = in.worker.rule.DeadLetterTopic, reason
 		meta.SchemaVersion, meta.Properties = nil, append(meta.Properties, in.deadLetterProperties(reason)...)
+		e.invalidCommand = true
 	}
 	if meta.GetNumChunksFromMsg() > 1 {
 		return in.publishChunk(e)
@@ -306,6 +307,8 @@ type localEntry struct {
 	messages   int    // number of messages that it completes
 	sequenced  bool   // see edge.Chunk.Sequenced
 	deadLetter string // the reason, "" for none
+
+	invalidCommand bool // see api.DownlinkStatus.InvalidCommands
 }
 
 // fits reports whether local consumers can receive an entry.
@@ -400,6 +403,7 @@ func (in *ingestion) publish(e localEntry) error {
 	}
 	m.Meta.Chunk.Sequenced = e.sequenced
 	result := publishResult{entry: in.entry, messages: e.messages, bytes: len(m.Data), deadLetter: e.deadLetter, noSchema: in.schema.missing}
+	result.invalidCommand = e.invalidCommand
 	in.entry.refs++
 	w.inFlight++
 	w.inFlightBytes += result.bytes

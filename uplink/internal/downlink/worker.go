@@ -102,13 +102,14 @@ type pendingEntry struct {
 
 // publishResult is the outcome of publishing one local entry.
 type publishResult struct {
-	entry      *pendingEntry
-	messages   int    // the messages that the local entry completes; 0 for a chunk other than the last
-	bytes      int    // the size of the local entry
-	deadLetter string // the reason, "" for an entry on the target topic
-	noSchema   bool   // the cloud does not have the entry's schema version
-	duplicate  bool
-	err        error
+	entry          *pendingEntry
+	messages       int    // the messages that the local entry completes; 0 for a chunk other than the last
+	bytes          int    // the size of the local entry
+	deadLetter     string // the reason, "" for an entry on the target topic
+	invalidCommand bool   // see api.DownlinkStatus.InvalidCommands
+	noSchema       bool   // the cloud does not have the entry's schema version
+	duplicate      bool
+	err            error
 }
 
 const (
@@ -541,6 +542,9 @@ func (w *Worker) record(result *publishResult) {
 		case result.deadLetter != "":
 			s.DeadLetters += n
 			s.DeadLetterReason = result.deadLetter
+			if result.invalidCommand {
+				s.InvalidCommands += n
+			}
 		default:
 			s.Received += n
 			s.LastReceived = api.NewTime(w.cfg.Clock())
@@ -552,7 +556,14 @@ func (w *Worker) record(result *publishResult) {
 	switch {
 	case result.duplicate || n == 0:
 	case result.deadLetter != "":
-		w.logLimited(slog.LevelError, "downlink dead-lettered a cloud entry", "entry", result.entry.id.String(),
+		level := slog.LevelError
+		message := "downlink dead-lettered a cloud entry"
+		if result.invalidCommand {
+			level = slog.LevelInfo
+			message += " with an invalid command"
+		}
+
+		w.logLimited(level, message, "entry", result.entry.id.String(),
 			"reason", result.deadLetter, "dead_letter_topic", w.rule.DeadLetterTopic.String(), "total", w.Status().DeadLetters)
 	case result.noSchema:
 		w.logLimited(slog.LevelWarn, "downlink stored a message without its schema version, which the cloud does not have",

@@ -119,7 +119,7 @@ func TestRulesAppearInStatusHealthAndMetrics(t *testing.T) {
 	})
 	status := run(t, "", "status", "--all", "--admin", b.admin)
 	for _, want := range []string{"rule_rejected: 1 message", "rules    3 rules", "hot: last rejection: not JSON"} {
-		status.want(t, exit.Failure, want, "degraded")
+		status.want(t, exit.OK, want, "")
 	}
 	b.wantResponse("GET /metrics", 200, `wayside_rule_rejected_total{cluster="standalone",rule="hot"} 1`)
 	var s struct{ Sections struct{ Rules []any } }

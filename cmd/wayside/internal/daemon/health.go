@@ -95,6 +95,8 @@ const (
 	incidentSaveInterval = 15 * time.Second
 	// incidentLifetime is the running time after its last occurrence at which an incident ends, unless it is a loss.
 	incidentLifetime = 24 * time.Hour
+	// lossAlarmTime is the age at which a loss stops degrading health.
+	lossAlarmTime = 3 * 24 * time.Hour
 	// maxSaveWait bounds how long readers of health wait for a new incident to be stored.
 	maxSaveWait = 2 * time.Second
 	// minCheckInterval bounds the monitor's work while many topics change state.
@@ -114,8 +116,21 @@ type incident struct {
 	Last     time.Time     `json:"last"` // when the count was last seen to grow
 	// Remaining is the running time until the incident ends, or 0 for a loss. It does not depend on the wall clock.
 	Remaining time.Duration `json:"remaining,omitempty"`
+	// Age is the running time since the last occurrence of a loss, up to lossAlarmTime. With status records, it counts
+	// only once Reported is set, so that an outage cannot hide a loss from the cloud.
+	Age time.Duration `json:"age,omitempty"`
+	// Reported is set when the cloud confirms a status record that was built after the last occurrence.
+	Reported bool `json:"reported,omitempty"`
 
-	counted int64 // the growth that this process has seen
+	counted  int64 // the growth that this process has seen
+	inRecord bool  // the latest status record was built after the last occurrence
+}
+
+func (i *incident) severity() edge.Severity {
+	if i.Age >= lossAlarmTime {
+		return edge.SeverityInfo
+	}
+	return i.Severity
 }
 
 func (i *incident) problem() edge.Problem {
@@ -123,7 +138,7 @@ func (i *incident) problem() edge.Problem {
 	if i.Unit != "" {
 		message = units.Count(i.Count, i.Unit) + " " + message
 	}
-	return edge.Problem{Code: i.Code, Severity: i.Severity, Count: i.Count, Message: fmt.Sprintf("%s (as of %s)", message, i.Last.UTC().Format(time.RFC3339))}
+	return edge.Problem{Code: i.Code, Severity: i.severity(), Count: i.Count, Message: fmt.Sprintf("%s (as of %s)", message, i.Last.UTC().Format(time.RFC3339))}
 }
 
 // healthMonitor turns the counters of incidents, which start at zero in every process, into
@@ -137,6 +152,8 @@ type healthMonitor struct {
 	uptime  func() time.Duration // monotonic
 	wake    func()               // makes run check health soon
 	log     *slog.Logger
+
+	sendsRecords bool // status records are on
 
 	saveMu sync.Mutex // serializes writes to the store, and guards saved
 	saved  string     // the stored value
@@ -153,6 +170,7 @@ type healthMonitor struct {
 func (s *server) startHealthMonitor() error {
 	m := &healthMonitor{collect: s.problems, onCheck: s.afterHealthCheck, values: s.store, now: time.Now, wake: s.wakeHealthMonitor, log: s.log}
 	m.uptime = func() time.Duration { return time.Since(s.started) }
+	m.sendsRecords = s.sendsRecords()
 	m.load()
 	s.health = m
 	s.runUntilStop("health monitor", func(ctx context.Context) {
@@ -173,6 +191,10 @@ func (m *healthMonitor) load() {
 		m.log.Warn("failed to read the unacknowledged incidents of earlier runs", "err", err)
 	}
 	for i := range m.incidents {
+		if m.incidents[i].severity() == edge.SeverityInfo {
+			continue
+		}
+
 		m.log.Warn("unacknowledged incident from an earlier run; clear it with wayside status acknowledge",
 			"code", m.incidents[i].Code, "problem", m.incidents[i].problem().Message)
 	}
@@ -221,6 +243,31 @@ func (m *healthMonitor) Problems() edge.Problems {
 	return problems
 }
 
+// problemsForRecord is like Problems, for a status record that is about to be sent.
+func (m *healthMonitor) problemsForRecord() edge.Problems {
+	m.mu.Lock()
+	m.updateLocked()
+	for i := range m.incidents {
+		m.incidents[i].inRecord = true
+	}
+	m.mu.Unlock()
+
+	return m.Problems()
+}
+
+// recordConfirmed notes that the cloud has the last result of problemsForRecord.
+func (m *healthMonitor) recordConfirmed() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	m.ageLocked()
+	for i := range m.incidents {
+		if m.incidents[i].inRecord {
+			m.incidents[i].Reported = true
+		}
+	}
+}
+
 // check returns the current problems. If an incident is new, it also returns a channel that is closed when that is stored.
 func (m *healthMonitor) check() (problems edge.Problems, unsaved <-chan struct{}) {
 	m.mu.Lock()
@@ -233,13 +280,18 @@ func (m *healthMonitor) check() (problems edge.Problems, unsaved <-chan struct{}
 }
 
 // incidentsLocked returns one problem for each code, with the messages of its reasons, the most severe first.
+// Reasons that are only info get a problem of their own, so that they do not add to the count of an alarm.
 func (m *healthMonitor) incidentsLocked() (merged edge.Problems) {
 	var all edge.Problems
 	for i := range m.incidents {
 		all = append(all, m.incidents[i].problem())
 	}
 	for _, p := range health.NewReport(all).Problems {
-		if i := slices.IndexFunc(merged, func(q edge.Problem) bool { return q.Code == p.Code }); i >= 0 {
+		sameKind := func(q edge.Problem) bool {
+			return q.Code == p.Code && (q.Severity == edge.SeverityInfo) == (p.Severity == edge.SeverityInfo)
+		}
+
+		if i := slices.IndexFunc(merged, sameKind); i >= 0 {
 			merged[i].Count += p.Count
 			merged[i].Message += "; also " + p.Message
 		} else {
@@ -293,7 +345,7 @@ func (m *healthMonitor) addLocked(p edge.Problem, n int64) {
 	m.incidents[i] = next
 }
 
-// ageLocked subtracts the time since the last update from the incidents that are not losses, and removes those that end.
+// ageLocked applies the time since the last update to the incidents, and removes those that end.
 func (m *healthMonitor) ageLocked() {
 	elapsed := m.uptime() - m.updatedAt
 	m.updatedAt += elapsed
@@ -304,8 +356,20 @@ func (m *healthMonitor) ageLocked() {
 		}
 		return ends
 	})
+
 	for i := range m.incidents {
-		m.incidents[i].Remaining = max(m.incidents[i].Remaining-elapsed, 0)
+		in := &m.incidents[i]
+		waitsForRecord := m.sendsRecords && !in.Reported
+
+		switch {
+		case in.Remaining > 0:
+			in.Remaining -= elapsed
+		case in.Age < lossAlarmTime && !waitsForRecord:
+			in.Age = min(in.Age+elapsed, lossAlarmTime)
+			if in.Age == lossAlarmTime {
+				m.log.Info("loss no longer degrades health after three days", "code", in.Code, "problem", in.problem().Message)
+			}
+		}
 	}
 }
 
@@ -348,6 +412,7 @@ func (m *healthMonitor) save() error {
 	m.mu.Unlock()
 	for i := range incidents { // so that aging causes only one write a minute
 		incidents[i].Remaining = (incidents[i].Remaining + time.Minute - 1).Truncate(time.Minute)
+		incidents[i].Age = incidents[i].Age.Truncate(time.Minute)
 	}
 	var value []byte
 	var err error

@@ -136,19 +136,27 @@ func incidentCounter(p edge.Problem) history.Counter {
 	return c
 }
 
-// refusalCounters returns a counter for each reason for which clients were refused.
+// refusalCounters returns a counter for each reason for which clients were refused, and one for lost connections.
 func refusalCounters(registry *clients.Registry) (counters []history.Counter) {
 	totals := registry.RefusedByReason()
 	recent := registry.Refusals("", clients.MaxRefusals).Refusals
 	for reason, total := range totals {
-		text := fmt.Sprintf("clients refused (%s)", reason)
+		c := history.Counter{
+			Key: "refusal/" + string(reason), Kind: history.KindRefusal, Severity: edge.SeverityWarning,
+			Text: fmt.Sprintf("clients refused (%s)", reason), Total: total,
+		}
+		if reason == clients.ReasonConnectionLost {
+			c.Kind = history.KindHealth
+			c.Severity = edge.SeverityInfo
+			c.Text = "clients lost their connection"
+		}
+
 		if i := slices.IndexFunc(recent, func(r clients.Refusal) bool { return r.Reason == reason }); i >= 0 {
 			r := &recent[i]
-			text += fmt.Sprintf(", last %s: %s", strings.TrimSpace(r.Protocol+" "+r.Address+" "+r.Name), r.Detail)
+			c.Text += fmt.Sprintf(", last %s: %s", strings.TrimSpace(r.Protocol+" "+r.Address+" "+r.Name), r.Detail)
 		}
-		counters = append(counters, history.Counter{
-			Key: "refusal/" + string(reason), Kind: history.KindRefusal, Severity: edge.SeverityWarning, Text: text, Total: total,
-		})
+
+		counters = append(counters, c)
 	}
 	return counters
 }

@@ -42,6 +42,7 @@ type deviceMetrics struct {
 	Clients  map[string]int           `metric:"wayside_clients" by:"protocol" help:"Number of connected clients."`
 	Stuck    int                      `metric:"wayside_clients_stuck" help:"Clients with a consumer that has messages and has made no progress for 30 seconds."`
 	Refusals map[clients.Reason]int64 `metric:"wayside_client_refusals_total" by:"reason" help:"Connections, requests and messages that were refused."`
+	Lost     int64                    `metric:"wayside_client_connections_lost_total" help:"Connections whose client missed its keepalive."`
 
 	LastMessage time.Duration `metric:"wayside_last_message_age_seconds" help:"Time since the last message from a client, or since the start. Wills, rule results and downlinks do not count."`
 	Expected    int           `metric:"wayside_sensors_expected" help:"Names that have matched an entry of expect."`
@@ -62,7 +63,7 @@ func (s *server) deviceMetrics() any {
 	m := deviceMetrics{
 		DiskFree: dir.Free, DiskWritten: host.DeviceBytesWritten(dir.Path), DiskWarnings: len(dir.Warnings),
 		UntilFull: orInf(forecast.SecondsUntilFull), Offline: orInf(forecast.OfflineSeconds),
-		Clients: summary.ByProtocol, Stuck: summary.Stuck, Refusals: map[clients.Reason]int64{},
+		Clients: summary.ByProtocol, Stuck: summary.Stuck, Lost: summary.Lost, Refusals: map[clients.Reason]int64{},
 	}
 
 	sensors := s.activity.Sensors()

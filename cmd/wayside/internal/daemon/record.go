@@ -25,13 +25,16 @@ const localRecordInterval = time.Minute
 
 // startRecords sends status records until shutdown. It must follow startComponents, whose health they include.
 func (s *server) startRecords() error {
-	if s.uplink != nil && s.Uplink.Status.To != "" {
+	if s.sendsRecords() {
 		s.runUntilStop("status records", func(ctx context.Context) {
-			s.uplink.Records().Run(ctx, func() api.Record { return s.buildRecord(s.health.Problems()) })
+			build := func() api.Record { return s.buildRecord(s.health.problemsForRecord()) }
+			s.uplink.Records().Run(ctx, build, s.health.recordConfirmed)
 		})
 	}
 	return nil
 }
+
+func (s *server) sendsRecords() bool { return s.uplink != nil && s.Uplink.Status.To != "" }
 
 // afterHealthCheck passes the result of a check to the history and the status records.
 func (s *server) afterHealthCheck(problems edge.Problems) {
@@ -66,12 +69,13 @@ func (s *server) systemTopics() []component.SystemTopic {
 func healthRecord(problems edge.Problems) api.Record {
 	r := api.Record{Health: api.HealthOK}
 	for _, p := range health.NewReport(problems).Problems {
-		switch p.Code {
-		case "uplink_status_failed":
+		switch {
+		case p.Code == "uplink_status_failed":
 			continue
-		case "uplink_messages_lost":
+		case p.Severity == edge.SeverityInfo: // the counts raise alerts
+		case p.Code == "uplink_messages_lost":
 			r.Lost += p.Count
-		case "uplink_dead_letters", "downlink_dead_letters":
+		case p.Code == "uplink_dead_letters", p.Code == "downlink_dead_letters":
 			r.DeadLetters += p.Count
 		}
 		if len(r.Problems) == 0 && p.Severity != edge.SeverityInfo {

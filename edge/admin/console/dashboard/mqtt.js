@@ -41,7 +41,7 @@ async function loadSessions() {
 // The keys are those of the status. A session names the same reasons.
 const dropReasons = {
   notStored: 'not stored', notRetained: 'not retained',
-  unroutable: 'not valid in MQTT', queueFull: 'queue full', sessionEnded: 'session ended',
+  unroutable: 'not valid in MQTT', queueFull: 'queue full', sessionEnded: 'session ended', sessionExpired: 'session expired',
   expired: 'expired', tooLarge: 'too large', denied: 'permission lost', unacknowledged: 'never acknowledged', damaged: 'storage damage',
   tooSlow: 'too slow',
   discarded: 'discarded by a restore',

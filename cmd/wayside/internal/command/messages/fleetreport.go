@@ -342,11 +342,13 @@ func (d *device) reasons(age time.Duration) (why []string) {
 	for _, code := range r.Problems {
 		text := cmp.Or(problemWords[code], strings.ReplaceAll(code, "_", " "))
 		switch {
+		case code == "uplink_messages_lost" && r.Lost == 0:
+			text = "an earlier loss"
 		case code == "uplink_messages_lost":
 			text = units.Count(r.Lost, "message") + " lost"
 		case code == "sensors_silent":
 			text = units.Count(r.SilentSensors, "silent sensor")
-		case strings.HasSuffix(code, "_dead_letters"):
+		case strings.HasSuffix(code, "_dead_letters") && r.DeadLetters > 0:
 			text = units.Count(r.DeadLetters, "dead letter")
 		case !expiring || !strings.HasSuffix(code, "_credentials"):
 		case left <= 0:

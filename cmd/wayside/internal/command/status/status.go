@@ -91,7 +91,7 @@ func acknowledgeCommand(env *command.Env) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "acknowledge",
 		Short: "Clear past incidents, such as lost messages, from the broker's health",
-		Long: "Losses degrade health until they are acknowledged, also across restarts. Other incidents also clear after a day. " +
+		Long: "Losses degrade health for three days, and stay listed until they are acknowledged. Other incidents also clear after a day. " +
 			"Ongoing problems and metric counters are not affected.",
 		Example: "  wayside status acknowledge",
 		Args:    command.NoArgs,
@@ -263,6 +263,9 @@ func printConnections(w io.Writer, s clients.Summary, t console.TopicTotals) {
 	tty.Line(w, "clients", "%s, %s, %s", connected, units.Count(t.Producers, "producer"), units.Count(t.Consumers, "consumer"))
 	if s.Stuck > 0 {
 		tty.Line(w, "", "%s with a stuck consumer; see wayside clients list", units.Count(s.Stuck, "client"))
+	}
+	if s.Lost > 0 {
+		tty.Line(w, "", "clients lost their connection %s since the start", units.Count(s.Lost, "time"))
 	}
 	if s.Refused > 0 {
 		tty.Line(tty.DetailsUnless(s.RecentlyRefused > 0, w), "", "%s in 5 minutes, %d in all; see wayside clients refusals",
