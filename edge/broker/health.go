@@ -6,7 +6,6 @@ import (
 	"syscall"
 
 	"wayside/edge"
-	"wayside/edge/topic"
 )
 
 // freeSpace is the remedy for every problem with a quota.
@@ -49,13 +48,6 @@ func (b *Broker) Health() edge.Problems {
 	}
 	if problem := b.pressure.QuotaProblem(); problem != "" {
 		l.Add("limit_reached", edge.SeverityWarning, "%s", problem)
-	}
-	gauges := topic.Measure(b.topics.snapshot())
-	for reason := edge.PausedConsumerUnacked; reason <= edge.PausedReplayLimit; reason++ {
-		if n := gauges.Paused[reason]; n > 0 {
-			l.Add("delivery_paused", edge.SeverityWarning, "delivery is paused on %d subscription(s), including %s: %v",
-				n, gauges.PausedExample[reason], reason)
-		}
 	}
 	if clock := b.clock.Status(); clock.Lost {
 		l.Add("clock_wrong", edge.SeverityWarning, "the system clock is wrong: %s", clock.Reason)

@@ -120,8 +120,8 @@ func TestConsumerThatNeverAcknowledgesDoesNotStopOthers(t *testing.T) {
 	greedy, _ := k.subscribe(topic, subscription("greedy", edge.Shared))
 	greedy.Flow(10_000)
 	eventually(t, "the memory is used up", func() bool { return k.broker.Stats().Paused[edge.PausedPendingMemory] == 1 })
-	if got := k.problem("delivery_paused"); !strings.Contains(got, " of persistent://") {
-		t.Errorf("delivery_paused is %q, want it to name the subscription", got)
+	if got := greedy.Progress().PausedBy; got != edge.PausedPendingMemory.String() {
+		t.Errorf("the consumer is paused by %q, want the memory limit", got)
 	}
 	c, in := k.subscribe(topic, subscription("modest", edge.Shared))
 	c.Flow(100)

@@ -193,6 +193,12 @@ func (c *Consumer) Progress() clients.Consumer {
 	backlog := s.cursor.Backlog(ledgers)
 	unread := min(backlog, ledgers.EntriesBetween(s.dispatcher.ReadPosition().Before(), ledgers.End()))
 	p.Starved = unread > 0 && c.flow.Permits() <= 0
+
+	// A transaction and a dispatch rate pause delivery on purpose.
+	if reason := s.pauses.currentLocked(); reason >= edge.PausedConsumerUnacked && reason <= edge.PausedReplayLimit {
+		p.PausedBy = reason.String()
+	}
+
 	switch {
 	case !s.durable:
 	case isSingle:
@@ -259,8 +265,6 @@ type Gauges struct {
 	SystemProducers, SystemConsumers int
 	// Paused counts the subscriptions whose delivery is paused, by reason.
 	Paused [edge.NumPauseReasons]int
-	// PausedExample names one of them, with its topic.
-	PausedExample [edge.NumPauseReasons]string
 }
 
 // Measure returns the gauges of topics. It locks each topic and subscription briefly.
@@ -281,7 +285,6 @@ func Measure(topics []*Topic) Gauges {
 			s.mu.Unlock()
 			if reason != edge.NotPaused {
 				g.Paused[reason]++
-				g.PausedExample[reason] = max(g.PausedExample[reason], s.name+" of "+t.name.String())
 			}
 			g.Consumers += n
 			if n > 0 && t.IsProtected(s.name) {

@@ -28,6 +28,8 @@ type Consumer struct {
 
 	Unacked int64 // delivered messages for which an acknowledgement is expected
 	Starved bool  // messages are waiting, but the client accepts none
+	// PausedBy describes the limit that keeps the broker from delivering the waiting messages, or is "".
+	PausedBy string
 	// Acks changes with each acknowledgement, and Deliveries with each delivery.
 	Acks, Deliveries int64
 }
@@ -88,6 +90,7 @@ type Entry struct {
 	lastMessageAt     time.Duration // the time of the last sample in which in had grown
 	unacked           int64
 	problem           string
+	pause             string // see stuckCheck.pause
 
 	waits map[consumerKey]wait // used only by Registry.Run
 }

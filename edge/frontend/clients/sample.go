@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/units"
 )
 
 // StuckAfter is how long a consumer or a subscription must have messages waiting, and make no
@@ -69,6 +70,7 @@ func (r *Registry) sample() {
 				e.lastMessageAt = check.now
 			}
 			e.unacked = check.unacked
+			e.pause = check.pause
 			r.setProblemLocked(e, problem)
 		}
 		r.mu.Unlock()
@@ -84,13 +86,15 @@ type stuckCheck struct {
 	stuck   int // number of stuck consumers
 	worst   Consumer
 	longest time.Duration // how long worst has made no progress
+
+	pause string // describes a consumer that a limit has paused and that makes no progress, or is ""
 }
 
 func (s *stuckCheck) visit(c Consumer) {
 	s.unacked += c.Unacked
 	progress := c.Acks
 	if c.Unacked == 0 {
-		if !c.Starved {
+		if !c.Starved && c.PausedBy == "" {
 			return
 		}
 		progress += c.Deliveries
@@ -105,12 +109,55 @@ func (s *stuckCheck) visit(c Consumer) {
 		s.entry.waits = map[consumerKey]wait{}
 	}
 	s.entry.waits[key] = w
-	if waited := s.now - w.since; waited >= StuckAfter {
+
+	waited := s.now - w.since
+	if waited < StuckAfter {
+		return
+	}
+
+	if c.PausedBy != "" {
+		s.pause = max(s.pause, s.describePause(&c))
+	}
+
+	if c.Unacked > 0 || c.Starved { // otherwise the cause is not with this consumer
 		s.stuck++
 		if waited > s.longest {
 			s.worst, s.longest = c, waited
 		}
 	}
+}
+
+func (s *stuckCheck) describePause(c *Consumer) string {
+	if c.Subscription == "" {
+		return fmt.Sprintf("subscriber %q at %s: %s", s.entry.peer.Name, s.entry.peer.host(), c.PausedBy)
+	}
+
+	return fmt.Sprintf("subscription %q of %s: %s",
+		Clean(c.Subscription, maxName), Clean(c.Topic.String(), maxTopic), c.PausedBy)
+}
+
+// Problems returns a warning while a limit pauses delivery to a consumer that has made no progress for StuckAfter.
+// It does not call the connections.
+func (r *Registry) Problems() (problems edge.Problems) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	var paused int
+	var example string
+	for _, e := range r.entries {
+		if e.pause != "" {
+			paused++
+			example = max(example, e.pause) // so that the choice does not vary between calls
+		}
+	}
+
+	if paused > 0 {
+		problems.Add("delivery_paused", edge.SeverityWarning,
+			"delivery is paused for %s, including %s; check that the application acknowledges every message",
+			units.Count(paused, "client"), example)
+	}
+
+	return problems
 }
 
 // explain returns the text for Client.Problem.

@@ -87,8 +87,23 @@ func (c *conn) Consumers(visit func(clients.Consumer)) {
 	c.srv.mu.Lock()
 	state := clients.Consumer{Unacked: int64(len(c.out.inflight)), Acks: c.listing.acks, Deliveries: c.listing.sent}
 	state.Starved = c.out.writing && (len(c.session.outbox) > 0 || c.session.queue.hasUnsent())
+	if c.waitsForWindowLocked() {
+		state.PausedBy = "it has reached its limit of unacknowledged messages"
+	}
 	c.srv.mu.Unlock()
 	visit(state)
+}
+
+// waitsForWindowLocked reports whether messages wait until the client acknowledges one.
+func (c *conn) waitsForWindowLocked() bool {
+	if c.out.hasWindow(1) && c.out.hasWindow(2) {
+		return false
+	}
+
+	sess := c.session
+	sharedWaits := slices.ContainsFunc(sess.shared, func(sub *subscription) bool { return sub.group.queue.hasUnsent() })
+
+	return len(sess.outbox) > 0 || sess.queue.hasUnsent() || sharedWaits
 }
 
 // Disconnect implements clients.Conn. The session stays if it is persistent, and the will is published.

@@ -51,6 +51,7 @@ func (s *server) collectProblems(st *uplink.Status) edge.Problems {
 	s.nameHolders(problems)
 	problems = append(problems, s.dataDir.Problems()...)
 	problems = append(problems, s.problemSources.collect(problems)...)
+	problems = append(problems, s.clients.Problems()...)
 	s.addAuthProblems(&problems)
 	s.addSensorProblems(&problems)
 	for _, r := range s.cursors.Orphaned(context.Background()) {
@@ -435,7 +436,7 @@ var outageCodes = []string{"uplink_offline", "uplink_refused", "uplink_stalled"}
 // monitoredCodes are the conditions that conditionLog logs. All others are logged where they arise.
 var monitoredCodes = slices.Concat(outageCodes, []string{
 	"quota_exceeded", "disk_full", "data_dir_misplaced", "auth_off", "uplink_no_deduplication", "uplink_route_removed",
-	"sensors_silent", "sensors_unwatched",
+	"sensors_silent", "sensors_unwatched", "delivery_paused",
 })
 
 // maxLoggedCauses bounds the warnings for one uninterrupted condition whose cause keeps changing.
