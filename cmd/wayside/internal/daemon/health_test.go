@@ -103,3 +103,59 @@ func TestLossWithGapRecordsSurvivesRestartsAndCountsOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestLossBecomesInfoThreeDaysAfterItIsReported(t *testing.T) {
+	store := edgetest.NewMemStore()
+	var reported edge.Problems
+	var m *healthMonitor
+	var uptime time.Duration
+
+	restart := func(sendsRecords bool) {
+		reported = nil
+		uptime = 0
+		m = loadMonitor(store, &reported)
+		m.uptime = func() time.Duration { return uptime }
+		m.sendsRecords = sendsRecords
+	}
+
+	after := func(d time.Duration, health string, lost int64) {
+		t.Helper()
+		uptime += d
+
+		r := healthRecord(m.Problems())
+		if err := m.save(); err != nil || r.Health != health || r.Lost != lost || len(r.Problems) != 1 {
+			t.Fatalf("got %+v and %v, want %s with %d lost", r, err, health, lost)
+		}
+	}
+
+	restart(false)
+	reported.AddLoss("uplink_messages_lost", edge.SeverityError, 1, "message", "lost")
+	after(0, "error", 1)
+	after(lossAlarmTime-time.Minute, "error", 1)
+	after(time.Minute, "ok", 0)
+
+	// A record that was built before an occurrence does not report it.
+	restart(true)
+	m.problemsForRecord()
+	reported.AddLoss("uplink_messages_lost", edge.SeverityError, 1, "message", "lost")
+	after(0, "error", 2)
+	m.recordConfirmed()
+	after(2*lossAlarmTime, "error", 2)
+
+	m.problemsForRecord()
+	m.recordConfirmed()
+	after(lossAlarmTime-time.Minute, "error", 2)
+
+	restart(true)
+	after(time.Minute, "ok", 0)
+}
+
+func TestInfoDoesNotAddToTheCountOfAnAlarm(t *testing.T) {
+	var reported edge.Problems
+	reported.AddIncident("downlink_dead_letters", edge.SeverityError, 1, "message", "malformed")
+	reported.AddIncident("downlink_dead_letters/invalid_command", edge.SeverityInfo, 5, "command", "mistyped")
+
+	if r := healthRecord(loadMonitor(edgetest.NewMemStore(), &reported).Problems()); r.DeadLetters != 1 {
+		t.Errorf("got %+v, want 1 dead letter", r)
+	}
+}
