@@ -268,6 +268,15 @@ kafka:
 #             {tenant}/{namespace}/wayside.rejected
 rules: []
 
+# Sensors that must report regularly. A name that has matched once is silent after three intervals without a message
+# from a client, and so is an entry that nothing has matched. Silence is the health warning sensors_silent. Keys of an
+# entry:
+#   mqtt   An MQTT topic filter, such as "tele/+/SENSOR", or a list of them. Each matching MQTT topic is a sensor.
+#   from   In place of mqtt, for other protocols: a local topic, or a pattern with *. Each message key of each topic is
+#          a sensor.
+#   every  The time between two messages of a sensor, at least 1s. If several entries match, the shortest applies.
+expect: []
+
 uplink:
   # Service URL of the cloud cluster: pulsar://HOST:PORT or pulsar+ssl://HOST:PORT. Empty disables the uplink. Set at
   # most one of the methods in uplink.auth. Their files are read for each connection, so they can be replaced in place.

@@ -43,7 +43,7 @@ expect:
 	meters := harness.NewProducer(t, s.wayside.Client(), pulsar.ProducerOptions{Topic: "meters"})
 	sendPulsar(t, meters, &pulsar.ProducerMessage{Key: "m7", Payload: []byte("230 V")})
 	meters.Close()
-	s.wayside.WaitLog("expected sensors saved", "names=4", "silent=4")
+	s.wayside.WaitLog("expected sensors saved", `"names":4`, `"silent":4`)
 
 	for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
 		s.stop(signal)
