@@ -142,7 +142,10 @@ type listedConn struct {
 	topic edge.TopicName
 }
 
-func (c listedConn) Topics(visit func(string))        { visit(c.topic.String()) }
+func (c listedConn) Topics(visit func(string, clients.Use)) {
+	visit(c.topic.String(), clients.Publishes)
+}
+
 func (c listedConn) Consumers(func(clients.Consumer)) {}
 func (c listedConn) Disconnect()                      { _ = c.conn.Socket().Close() }
 

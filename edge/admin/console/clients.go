@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"wayside/edge/activity"
 	"wayside/edge/admin/rest"
 	"wayside/edge/frontend/clients"
 )
@@ -29,6 +30,7 @@ func (s *service) listClients(r *http.Request) (any, error) {
 		return nil, err
 	}
 	q := clients.Query{Search: r.URL.Query().Get("search"), Protocol: r.URL.Query().Get("protocol"), From: from, N: n}
+	q.CompareNames = activity.CompareNames
 	if q.Protocol != "" {
 		if known := slices.Sorted(maps.Keys(s.opts.Registry.Summary().ByProtocol)); !slices.Contains(known, q.Protocol) {
 			return nil, rest.Errorf(http.StatusPreconditionFailed,

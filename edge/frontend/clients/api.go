@@ -38,6 +38,8 @@ type Client struct {
 
 	Topics     []string `json:"topics"`               // topics and MQTT filters, sorted; at most MaxTopics
 	MoreTopics bool     `json:"moreTopics,omitempty"` // Topics omits some
+	Published  []string `json:"published,omitempty"`  // like Topics, but only those that the client publishes to
+	Subscribed []string `json:"subscribed,omitempty"` // like Topics, but only those that it reads
 
 	// Rates are in messages per second over the last 5 to 15 seconds. "In" is from the client.
 	RateIn      float64 `json:"rateIn"`
@@ -56,9 +58,12 @@ type Query struct {
 	Search   string // a part of the ID, address, name, library, role or a topic, in any case
 	Protocol string // "" for all
 	From, N  int    // the index of the first client, and the size of the page; not negative
+
+	CompareNames func(a, b string) int // orders names and addresses; nil compares their bytes
 }
 
-// Page is a part of the client list. Stuck consumers come first, then the oldest connections.
+// Page is a part of the client list. Stuck consumers come first, then the clients by name, and
+// then those without a name by address.
 type Page struct {
 	Total   int      `json:"total"` // clients that match the query
 	From    int      `json:"from"`  // index of the first of Clients

@@ -21,10 +21,10 @@ type fakeConn struct {
 	disconnected bool
 }
 
-func (c *fakeConn) Topics(visit func(string)) {
+func (c *fakeConn) Topics(visit func(string, Use)) {
 	c.listed++
 	for _, name := range c.topics {
-		visit(name)
+		visit(name, Publishes)
 	}
 }
 

@@ -7,11 +7,20 @@ import (
 	"wayside/edge"
 )
 
+// Use says what a client does with a topic.
+type Use uint8
+
+// The uses.
+const (
+	Publishes Use = iota
+	Subscribes
+)
+
 // Conn is what a front end implements for each client. Its methods are called concurrently and without
 // a lock of the Registry, possibly just after Entry.Remove. They must not wait for I/O.
 type Conn interface {
 	// Topics calls visit for each topic or filter that the client uses, in any order. Names may repeat.
-	Topics(visit func(name string))
+	Topics(visit func(name string, use Use))
 	// Consumers calls visit for each of the client's consumers.
 	Consumers(visit func(Consumer))
 	// Disconnect begins to close the connection.

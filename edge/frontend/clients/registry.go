@@ -96,7 +96,7 @@ func (r *Registry) Summary() (s Summary) {
 // List returns a page of the clients. Without a search, it calls only the connections on that page.
 func (r *Registry) List(q Query) Page {
 	search := strings.ToLower(q.Search)
-	all := slices.DeleteFunc(r.sorted(), func(e *Entry) bool {
+	all := slices.DeleteFunc(r.sorted(q.CompareNames), func(e *Entry) bool {
 		return q.Protocol != "" && q.Protocol != e.frontEnd.protocol || search != "" && !e.matches(search)
 	})
 	page := Page{Total: len(all), From: min(q.From, len(all))}
@@ -109,14 +109,32 @@ func (r *Registry) List(q Query) Page {
 }
 
 // sorted returns the entries in the order of a Page.
-func (r *Registry) sorted() []*Entry {
+func (r *Registry) sorted(compare func(a, b string) int) []*Entry {
+	if compare == nil {
+		compare = strings.Compare
+	}
+
+	var stuck, named, unnamed []*Entry
 	r.mu.Lock()
-	defer r.mu.Unlock()
-	all := slices.AppendSeq(make([]*Entry, 0, len(r.entries)), maps.Values(r.entries))
-	slices.SortFunc(all, func(a, b *Entry) int {
-		return cmp.Or(min(len(b.problem), 1)-min(len(a.problem), 1), cmp.Compare(a.id, b.id))
-	})
-	return all
+	for _, e := range r.entries {
+		switch {
+		case e.problem != "":
+			stuck = append(stuck, e)
+		case e.peer.Name != "":
+			named = append(named, e)
+		default:
+			unnamed = append(unnamed, e)
+		}
+	}
+	r.mu.Unlock()
+
+	label := func(e *Entry) string { return cmp.Or(e.peer.Name, e.peer.Address) }
+	for _, group := range [][]*Entry{stuck, named, unnamed} {
+		slices.SortFunc(group, func(a, b *Entry) int {
+			return cmp.Or(compare(label(a), label(b)), cmp.Compare(a.id, b.id))
+		})
+	}
+	return slices.Concat(stuck, named, unnamed)
 }
 
 func (e *Entry) formatID() string { return strconv.FormatUint(e.id, 16) }
@@ -125,7 +143,7 @@ func (e *Entry) formatID() string { return strconv.FormatUint(e.id, 16) }
 func (e *Entry) matches(search string) bool {
 	found := e.peer.matches(search, e.formatID())
 	if !found {
-		e.conn.Topics(func(name string) { found = found || strings.Contains(strings.ToLower(name), search) })
+		e.conn.Topics(func(name string, _ Use) { found = found || strings.Contains(strings.ToLower(name), search) })
 	}
 	return found
 }
@@ -136,8 +154,10 @@ func (r *Registry) describe(e *Entry) Client {
 		Topics: []string{}, MessagesIn: e.in.Load(), MessagesOut: e.out.Load(),
 	}
 	e.conn.Topics(c.addTopic)
-	for i, name := range c.Topics {
-		c.Topics[i] = Clean(name, maxTopic)
+	for _, names := range [][]string{c.Topics, c.Published, c.Subscribed} {
+		for i, name := range names {
+			names[i] = Clean(name, maxTopic)
+		}
 	}
 	if last := e.lastError.Load(); last != nil {
 		c.LastError, c.LastErrorAt = last.Detail, last.Time
@@ -159,12 +179,20 @@ func (r *Registry) describe(e *Entry) Client {
 }
 
 // addTopic keeps the first MaxTopics names in sorted order, so that the list does not vary between requests.
-func (c *Client) addTopic(name string) {
-	if i, found := slices.BinarySearch(c.Topics, name); !found {
-		c.Topics = slices.Insert(c.Topics, i, name)
+func (c *Client) addTopic(name string, use Use) {
+	insert := func(names []string) []string {
+		if i, found := slices.BinarySearch(names, name); !found {
+			names = slices.Insert(names, i, name)
+		}
+		c.MoreTopics = c.MoreTopics || len(names) > MaxTopics
+		return names[:min(len(names), MaxTopics)]
 	}
-	if len(c.Topics) > MaxTopics {
-		c.Topics, c.MoreTopics = c.Topics[:MaxTopics], true
+
+	c.Topics = insert(c.Topics)
+	if use == Publishes {
+		c.Published = insert(c.Published)
+	} else {
+		c.Subscribed = insert(c.Subscribed)
 	}
 }
 

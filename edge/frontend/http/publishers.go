@@ -74,11 +74,11 @@ func (ps *publishers) done(r *http.Request, topic edge.TopicName, messages int, 
 	}
 }
 
-func (p *publisher) Topics(visit func(name string)) {
+func (p *publisher) Topics(visit func(name string, use clients.Use)) {
 	p.set.mu.Lock()
 	defer p.set.mu.Unlock()
 	for _, name := range p.topics {
-		visit(name)
+		visit(name, clients.Publishes)
 	}
 }
 

@@ -40,8 +40,8 @@ type client struct {
 	password                string         // kept until then, to conceal it in clientID
 	listed                  *clients.Entry // nil until then
 
-	mu     sync.Mutex       // guards topics
-	topics []edge.TopicName // the most recently used ones
+	mu     sync.Mutex  // guards topics
+	topics []usedTopic // the most recently used ones
 }
 
 // identify notes the client ID of a request, and lists the client once its handshake is over.
@@ -76,27 +76,35 @@ func (c *client) leaseResponse(ctx context.Context, size int) (memory.Lease, err
 	return c.srv.broker.Memory().Acquire(ctx, memory.PoolRead, 2*int64(size))
 }
 
+// usedTopic is a topic that a client has published to or read.
+type usedTopic struct {
+	name edge.TopicName
+	use  clients.Use
+}
+
 // noteTopic records for the list of clients that the client uses a topic.
-func (c *client) noteTopic(name edge.TopicName) {
+func (c *client) noteTopic(name edge.TopicName, use clients.Use) {
 	name, _ = name.Partition()
+	used := usedTopic{name, use}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if slices.Contains(c.topics, name) {
+	if slices.Contains(c.topics, used) {
 		return
 	}
 	if len(c.topics) > clients.MaxTopics { // one more than the list shows, so that it reports an omission
 		c.topics = slices.Delete(c.topics, 0, 1)
 	}
-	c.topics = append(c.topics, name)
+	c.topics = append(c.topics, used)
 }
 
 // Topics implements clients.Conn.
-func (c *client) Topics(visit func(name string)) {
+func (c *client) Topics(visit func(name string, use clients.Use)) {
 	c.mu.Lock()
 	topics := slices.Clone(c.topics)
 	c.mu.Unlock()
-	for _, name := range topics {
-		visit(name.String())
+	for _, t := range topics {
+		visit(t.name.String(), t.use)
 	}
 }
 

@@ -275,6 +275,9 @@ func TestClientsAreListedAndCanBeDisconnected(t *testing.T) {
 	if got.Name != "test" || got.Library != "lib 1.2" || got.Address != c.LocalAddr().String() || !slices.Equal(got.Topics, []string{name.String()}) {
 		t.Errorf("got %+v", got)
 	}
+	if !slices.Equal(got.Published, got.Topics) || len(got.Subscribed) > 0 {
+		t.Errorf("a producer publishes to %q and reads %q", got.Published, got.Subscribed)
+	}
 	f.clients.Disconnect(got.ID)
 	c.expectClosed()
 	f.eventually("the list is empty", func() bool { return f.clients.Summary().Total == 0 })

@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/frontend/clients"
 )
 
 // parseTopic returns the topic that a client's name stands for: one in Options.Namespace, or
@@ -57,7 +58,7 @@ func (c *client) resolve(topic string, partition int32) (edge.TopicName, errorCo
 	if err != nil {
 		return edge.TopicName{}, c.refuse(string(catalog.Consume), topic, err)
 	}
-	c.noteTopic(name)
+	c.noteTopic(name, clients.Subscribes)
 	return name, errNone
 }
 

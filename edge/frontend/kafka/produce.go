@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/frontend/clients"
 	"wayside/edge/frontend/kafka/api"
 	"wayside/edge/frontend/kafka/internal/record"
 	"wayside/edge/memory"
@@ -264,7 +265,7 @@ func (r *produceRequest) produceBatch(topic string, partition int32, data []byte
 	if missing != nil {
 		return nil, missing
 	}
-	c.noteTopic(name)
+	c.noteTopic(name, clients.Publishes)
 	c.listed.CountIn(int(batch.Count))
 	return p.publish(name, c, &batch, len(data))
 }

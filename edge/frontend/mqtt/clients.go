@@ -71,14 +71,14 @@ func (l *listing) peerLocked() clients.Peer {
 }
 
 // Topics implements clients.Conn.
-func (c *conn) Topics(visit func(name string)) {
+func (c *conn) Topics(visit func(name string, use clients.Use)) {
 	c.srv.mu.Lock()
 	defer c.srv.mu.Unlock()
 	for _, name := range c.listing.published {
-		visit(name)
+		visit(name, clients.Publishes)
 	}
 	for pattern := range c.session.subscriptions {
-		visit(pattern)
+		visit(pattern, clients.Subscribes)
 	}
 }
 

@@ -16,15 +16,15 @@ func (s *session) peer() clients.Peer {
 }
 
 // Topics implements clients.Conn.
-func (s *session) Topics(visit func(name string)) {
+func (s *session) Topics(visit func(name string, use clients.Use)) {
 	for _, p := range s.producerCmds.producers.all() {
 		if p.state.Load() == stateReady {
-			visit(p.topic.String())
+			visit(p.topic.String(), clients.Publishes)
 		}
 	}
 	for _, c := range s.consumerCmds.consumers.all() {
 		if c.state.Load() == stateReady {
-			visit(c.topic.String())
+			visit(c.topic.String(), clients.Subscribes)
 		}
 	}
 }

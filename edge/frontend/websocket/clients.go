@@ -15,7 +15,16 @@ import (
 var errDisconnected = closef(websocket.StatusGoingAway, "Disconnected by an administrator")
 
 // Topics implements clients.Conn.
-func (c *conn) Topics(visit func(name string)) { visit(c.topic.String()) }
+func (c *conn) Topics(visit func(name string, use clients.Use)) {
+	use := clients.Publishes
+	c.mu.Lock()
+	if len(c.consumers) > 0 {
+		use = clients.Subscribes
+	}
+	c.mu.Unlock()
+
+	visit(c.topic.String(), use)
+}
 
 // Consumers implements clients.Conn.
 func (c *conn) Consumers(visit func(clients.Consumer)) {
