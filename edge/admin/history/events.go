@@ -35,11 +35,24 @@ type event struct {
 	key      string // events of one kind and key are combined, unless it is ""; not saved
 }
 
+// shorten returns at most maxText bytes of text. It leaves out whole clauses if enough of the text remains.
+func shorten(text string) string {
+	const minText = 40
+
+	if len(text) <= maxText {
+		return text
+	}
+	for _, separator := range []string{"; ", ". ", ": ", ", "} {
+		if end := strings.LastIndex(text[:maxText], separator); end >= minText {
+			return strings.Clone(text[:end])
+		}
+	}
+	return strings.ToValidUTF8(text[:maxText-3], "") + "..."
+}
+
 // add records an event, and reports whether it was combined with an earlier one.
 func (h *state) add(e event) (combined bool) {
-	if len(e.text) > maxText {
-		e.text = strings.ToValidUTF8(e.text[:maxText-3], "") + "..."
-	}
+	e.text = shorten(e.text)
 	n, oldest := 0, 0
 	for i := len(h.events) - 1; i >= 0; i-- {
 		other := &h.events[i]

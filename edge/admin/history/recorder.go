@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -90,7 +91,7 @@ type Recorder struct {
 	last       Sample // its Link is never ""
 	estimator  estimator
 	totals     map[string]int64 // the last total of each Counter.Key
-	conditions []string         // the codes of the current conditions
+	conditions edge.Problems    // the current conditions, one for each code
 }
 
 // Open loads the saved history, records the start and saves it. A file that cannot be read or
@@ -268,13 +269,19 @@ func (r *Recorder) trackLinkLocked(at int64, s *Sample) {
 // has a single event for its beginnings, and another while it is resolved.
 func (r *Recorder) trackConditionsLocked(at int64, conditions edge.Problems) {
 	const resolved = "resolved: "
-	var codes []string
+	has := func(list edge.Problems, code string) bool {
+		return slices.ContainsFunc(list, func(p edge.Problem) bool { return p.Code == code })
+	}
+
+	var current edge.Problems
 	for _, p := range conditions {
-		known := slices.Contains(codes, p.Code) || slices.Contains(r.conditions, p.Code)
-		if !slices.Contains(codes, p.Code) {
-			codes = append(codes, p.Code)
+		if has(current, p.Code) {
+			continue
 		}
-		if known || !r.addLocked(at, event{kind: KindHealth, severity: p.Severity, text: p.Code + ": " + p.Message, key: p.Code}) {
+		current = append(current, p)
+
+		begun := event{kind: KindHealth, severity: p.Severity, text: p.Message, key: p.Code}
+		if has(r.conditions, p.Code) || !r.addLocked(at, begun) {
 			continue
 		}
 		for i, e := range slices.Backward(r.state.events) {
@@ -284,12 +291,14 @@ func (r *Recorder) trackConditionsLocked(at int64, conditions edge.Problems) {
 			}
 		}
 	}
-	for _, code := range r.conditions {
-		if !slices.Contains(codes, code) {
-			r.addLocked(at, event{kind: KindHealth, severity: edge.SeverityInfo, text: resolved + code, key: resolved + code})
+
+	for _, p := range r.conditions {
+		if !has(current, p.Code) {
+			finding, _, _ := strings.Cut(p.Message, "; ") // the rest is advice
+			r.addLocked(at, event{kind: KindHealth, severity: edge.SeverityInfo, text: resolved + finding, key: resolved + p.Code})
 		}
 	}
-	r.conditions = codes
+	r.conditions = current
 }
 
 // Current returns the forecast and the recent rates, as of at most two seconds ago.

@@ -241,7 +241,20 @@ func TestRepetitionsAreCombined(t *testing.T) {
 		}
 		d.run(15*time.Second, 0)
 	}
-	d.wantEvents(t, "12:00:00 start", "12:00:15 drop 300 lost 99", "12:00:30 health 50 flaps: again")
+	d.wantEvents(t, "12:00:00 start", "12:00:15 drop 300 lost 99", "12:00:30 health 50 again")
+}
+
+func TestHealthEventsAreWholeClausesWithoutCodes(t *testing.T) {
+	const finding = "the disk of the data directory is nearly full"
+	d := newDevice(epoch)
+	d.sample.Conditions.Add("disk_nearly_full", edge.SeverityWarning, "%s; %s", finding, strings.Repeat("advice ", 40))
+	d.run(15*time.Second, 0)
+	d.sample.Conditions = nil
+	d.run(15*time.Second, 0)
+
+	if r, _ := d.Report("1h"); r.Events[0].Text != "resolved: "+finding || r.Events[1].Text != finding {
+		t.Errorf("got %+v", r.Events)
+	}
 }
 
 func TestFloodEvictsOnlyItsOwnKind(t *testing.T) {
