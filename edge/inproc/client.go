@@ -8,6 +8,7 @@ import (
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 	"wayside/wire"
+	"wayside/wire/pulsarpb"
 )
 
 // Peer is the [edge.Peer] of an in-process client. Its fields appear in topic statistics.
@@ -117,13 +118,26 @@ func (p *Producer) Close() { p.core.Close(func() {}) }
 // PublishOnce publishes one message on t through a producer of its own, and blocks as [Producer.Publish] does. An
 // empty key sets no key, and payload is copied. The message is never deduplicated. The caller must have checked
 // that the peer may produce.
-func PublishOnce(ctx context.Context, b *broker.Broker, t *topic.Topic, peer Peer, key string, payload []byte) (edge.Receipt, error) {
+func PublishOnce(ctx context.Context, b *broker.Broker, t *topic.Topic, peer Peer, key string, payload []byte,
+	properties ...*pulsarpb.KeyValue,
+) (edge.Receipt, error) {
 	p, err := NewProducer(ctx, b, t, edge.ProducerOptions{Unsequenced: true}, peer)
 	if err != nil {
 		return edge.Receipt{}, err
 	}
 	defer p.Close()
-	data, err := wire.BuildPlain(p.Name(), b.Options().Clock().UnixMilli(), key, payload)
+
+	meta := &pulsarpb.MessageMetadata{
+		ProducerName: new(p.Name()),
+		SequenceId:   new(uint64(0)),
+		PublishTime:  new(uint64(b.Options().Clock().UnixMilli())),
+		Properties:   properties,
+	}
+	if key != "" {
+		meta.PartitionKey = &key
+	}
+
+	data, err := wire.Build(meta, payload)
 	if err != nil {
 		return edge.Receipt{}, err
 	}

@@ -165,6 +165,7 @@ func TestPublishAndListRecentMessages(t *testing.T) {
 	if list := getRecent(t, server, "broken"); len(list) != 1 || list[0].Problem == "" {
 		t.Errorf("corrupt message = %+v, want one with a problem", list)
 	}
+	admintest.MustDo(t, server, http.MethodPost, at, `{"payload":"x","qos":3}`, http.StatusBadRequest)
 	admintest.MustDo(t, server, http.MethodPost, at, "", http.StatusBadRequest)
 	admintest.MustDo(t, server, http.MethodPost, strings.Replace(at, "/t/", "/none/", 1), `{"payload":"x"}`, http.StatusNotFound)
 }

@@ -25,6 +25,7 @@ const (
 	maxTailRead       = 512 << 10 // replaces maxRecentRead if the parameter after is set
 	maxPlainPayload   = 2 << 10   // payload of a message without a schema
 	maxSchemaPayload  = 16 << 10  // payload of a message with a schema, which the page can decode only in full
+	maxWholePayload   = 256 << 10 // payload of the only message if the parameter whole is set
 	maxRecentRead     = 8 << 20   // entry data read for one response, uncompressed
 	maxSearched       = 10_000    // entries examined if the parameter mqtt is set
 	maxTextField      = 1 << 10   // each of the key, the producer name, and all properties together
@@ -49,6 +50,7 @@ type recentQuery struct {
 	count      int           // n: the number of messages
 	after      edge.Position // after: only later entries are read
 	keys       string        // mqtt: an MQTT name or filter that keys must match, or ""
+	maxPayload int           // bytes of a message without a schema
 	maxRead    int           // bytes
 	maxEntries int64
 }
@@ -56,7 +58,11 @@ type recentQuery struct {
 func parseRecentQuery(r *http.Request) (recentQuery, error) {
 	q := recentQuery{
 		count: countParameter(r, maxRecentMessages, maxRequested), after: edge.Earliest, keys: r.URL.Query().Get("mqtt"),
-		maxRead: maxRecentRead, maxEntries: 10 * maxRecentMessages,
+		maxPayload: maxPlainPayload, maxRead: maxRecentRead, maxEntries: 10 * maxRecentMessages,
+	}
+	if r.URL.Query().Has("whole") {
+		q.count = 1
+		q.maxPayload = maxWholePayload
 	}
 	if id := r.URL.Query().Get("after"); id != "" {
 		if _, err := fmt.Sscanf(id, "%d:%d", &q.after.Ledger, &q.after.Entry); err != nil {
@@ -113,7 +119,7 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 				}
 				continue
 			}
-			for _, msg := range newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, q.count-len(list), q.keys) {
+			for _, msg := range newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, q.count-len(list), q.maxPayload, q.keys) {
 				if room > 0 {
 					list = append(list, msg)
 					room -= len(msg.Payload) + len(msg.Key) + len(msg.Producer) + min(len(msg.Properties), 1)*maxTextField
@@ -131,15 +137,15 @@ func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, err
 // newestInEntry returns the last count messages of an entry, newest first. It decompresses at most
 // limit bytes. For an entry that cannot be decoded, it returns one message with a Problem. Unless keys is
 // empty, it returns only messages whose key matches that MQTT filter.
-func newestInEntry(e *edge.Entry, m *wire.Message, limit, count int, keys string) []RecentMessage {
+func newestInEntry(e *edge.Entry, m *wire.Message, limit, count, maxPayload int, keys string) []RecentMessage {
 	matches := func(key []byte) bool { return keys == "" || len(key) > 0 && filter.Match(keys, string(key)) }
 	base := RecentMessage{
 		ID: e.Position.String(), Index: e.Index, Published: rest.FormatMillis(m.PublishTime),
 		Producer: prefix(m.ProducerName, maxTextField), Key: prefix(m.PartitionKey, maxTextField), Size: len(m.Payload),
 	}
-	maxPayload := maxPlainPayload
 	if len(m.SchemaVersion) == 8 {
-		base.Schema, maxPayload = new(binary.BigEndian.Uint64(m.SchemaVersion)), maxSchemaPayload
+		base.Schema = new(binary.BigEndian.Uint64(m.SchemaVersion))
+		maxPayload = max(maxPayload, maxSchemaPayload)
 	}
 	var list []RecentMessage
 	err := wire.Unpack(e.Data, limit, func(single wire.SingleMessage) error {

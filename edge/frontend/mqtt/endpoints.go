@@ -15,7 +15,6 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/activity"
 	"wayside/edge/admin/rest"
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/mqtt/api"
@@ -185,7 +184,8 @@ func (n nameSource) Retained(name string, last *api.LastMessage, withValue bool)
 		return
 	}
 	if m, _ := n.srv.retained.read(name); m != nil { // the table reports damage
-		last.Value, last.Size = slices.Clone(m.Payload[:min(len(m.Payload), activity.MaxValueBytes)]), len(m.Payload)
+		last.Value = m.Payload
+		last.Size = len(m.Payload)
 		last.StoredIn, last.Forwarded = n.Destination(name, m.QoS == 0)
 	}
 }

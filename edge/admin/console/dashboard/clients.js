@@ -67,7 +67,7 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
           page.total > page.clients.length ? `${number(page.from + 1)}–${number(page.from + page.clients.length)} of ${number(page.total)}` : count(page.total, 'client'))),
       page.total === 0
         ? h('p', { class: 'empty' }, query.search || query.protocol ? 'No connected client matches.' : 'No client is connected.')
-        : table('Connections', ['Client', '-Topics', '#-In/s', '#-Out/s', '-Last message', '-Connected', '#Action'], page.clients.map((c) => row(c, refresh))),
+        : table('Connections', ['Client', '-Publishes', '-Subscribes', '#-In/s', '#-Out/s', '-Last message', '-Connected', '#Action'], page.clients.map((c) => row(c, refresh))),
       pager('Pages of clients', page, page.clients.length, pageSize, (from) => change({ from }))),
   ]
 }
@@ -79,17 +79,31 @@ const identity = (c) => [
     .filter(Boolean).map((text, i) => [i > 0 && ' · ', untrusted(text, 50)])),
 ]
 
-const topicName = (c, name) => (traits(c).ownTopicNames || name.endsWith('…') ? untrusted(shortName(name)) : topicLink(name, c.id))
+const topicName = (c, verb, name) => (traits(c).ownTopicNames || name.endsWith('…') ? untrusted(shortName(name)) : topicLink(name, c.id + verb))
+
+function topicList(c, verb, names = []) {
+  if (names.length === 0) return h('span', { class: 'muted' }, '–')
+
+  const more = names.length - shownTopics
+  return [
+    names.slice(0, shownTopics).map((name) => h('div', null, topicName(c, verb, name))),
+    more > 0 && h('small', null, c.moreTopics ? 'and more' : `and ${more} more`),
+  ]
+}
+
+/** topicLine replaces a column of topics on a phone. */
+const topicLine = (verb, names) => names && h('small', { class: 'narrow' }, `${verb} `,
+  names.slice(0, shownTopics).map((name, i) => [i > 0 && ', ', untrusted(shortName(name), 40)]))
 
 function row(c, refresh) {
-  const topics = c.topics.slice(0, shownTopics)
   return [
     [identity(c),
-      h('small', { class: 'narrow' }, c.lastMessageAt ? `Last message ${ago(c.lastMessageAt)}` : 'Has not published', topics.map((name) => [' · ', untrusted(shortName(name), 40)])),
+      h('small', { class: 'narrow' }, c.lastMessageAt ? `Last message ${ago(c.lastMessageAt)}` : 'Has not published'),
+      topicLine('Publishes', c.published), topicLine('Subscribes', c.subscribed),
       c.problem && h('p', { class: 'client-note' }, badge('warning', 'Stuck'), ' ', untrusted(c.problem, 600)),
       c.lastError && h('small', { class: 'client-note failed' }, `Last error (${ago(c.lastErrorAt)}): `, untrusted(c.lastError, 300))],
-    [topics.map((name) => h('div', null, topicName(c, name))),
-      c.topics.length > topics.length && h('small', null, c.moreTopics ? 'and more' : `and ${c.topics.length - topics.length} more`)],
+    topicList(c, 'publishes', c.published),
+    topicList(c, 'subscribes', c.subscribed),
     [rate(c.rateIn), h('small', null, `${number(c.messagesIn)} total`)],
     [rate(c.rateOut), h('small', null, c.unacked ? `${number(c.unacked)} unacked` : `${number(c.messagesOut)} total`)],
     c.lastMessageAt ? ago(c.lastMessageAt) : '–',

@@ -58,7 +58,11 @@ export function estimate(seconds) {
   return `about ${count(Math.round(seconds / length), unit)}`
 }
 
-export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1)
+/** capitalize leaves a text alone that starts with a topic or a setting, whose case matters. */
+export const capitalize = (text) => (/^\S*[/._]\S/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1))
+
+/** visible spells out the characters that have no width or reorder the text. */
+export const visible = (text) => text.replace(/[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\u200b\u2060\ufeff]/gu, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`)
 
 /** shortName omits the default domain and namespace. */
 export const shortName = (topic) => topic.replace(/^persistent:\/\//, '').replace(/^public\/default\//, '')

@@ -3,7 +3,7 @@
 import * as components from './components.js'
 import { capitalize, count, estimate, size } from './format.js'
 import { h } from './render.js'
-import { callout, details, keyHref } from './ui.js'
+import { callout, details, sensorHref } from './ui.js'
 
 const levels = { critical: 'error', error: 'error', warning: 'warning', info: 'info' }
 const order = ['error', 'warning', 'info']
@@ -32,7 +32,7 @@ function pageOf(code) {
   if (component) return component
   if (/^(up|down)link_/.test(code)) return 'uplink'
   if (/connections_refused|delivery_paused/.test(code)) return 'clients'
-  return /quota|topic/.test(code) ? 'topics' : 'system'
+  return /quota|topic|sensors/.test(code) ? 'topics' : 'system'
 }
 
 /** reported returns the problems of a report, which is the status or the response of /readyz. */
@@ -42,6 +42,7 @@ export const reported = (report) => report.problems.map((p) => ({
   detail: `${p.severity}: ${p.code}${explain(p.code) && p.message ? `\n${p.message}` : ''}`,
   page: pageOf(p.code),
   incident: p.count > 0,
+  sensors: p.code === 'sensors_silent' && report.topics?.silent,
 }))
 
 /** diskIsLow reports whether the file system is nearly full. A tenth of a large disk is plenty, unless the buffer may need it. */
@@ -60,16 +61,13 @@ function observed(status) {
   const { clients, topics, forecast, ready } = status
   const { data, uplink } = status.sections ?? {}
   const unmatched = topics.count > 0 && !uplink?.uncounted ? uplink?.byRoute?.filter((r) => r.topics === 0) ?? [] : []
-  const silent = topics.silent ?? []
   const warn = (page, text) => ({ level: 'warning', page, text })
-  const diskReported = status.problems.some((p) => p.code === 'disk_nearly_full')
+  const isReported = (code) => status.problems.some((p) => p.code === code)
   return [
-    ready && diskIsLow(status) && !diskReported && warn('system', `The disk is nearly full: ${size(data.free)} of ${size(data.volume)} are free.`),
+    ready && diskIsLow(status) && !isReported('disk_nearly_full') && warn('system', `The disk is nearly full: ${size(data.free)} of ${size(data.volume)} are free.`),
     ready && fillsSoon(status) && warn('topics', `At the current rate, the buffer is full in ${estimate(forecast.secondsUntilFull)}.`),
     clients?.recentlyRefused > 0 && warn('clients', `Clients were refused ${count(clients.recentlyRefused, 'time')} in the last 5 minutes.`),
-    clients?.stuck > 0 && warn('clients', `${count(clients.stuck, 'client')} with a stuck consumer: messages are waiting, but none are acknowledged.`),
-    ...silent.map((k) => ({ ...warn('topics', `${k.message}.`), href: keyHref(k.topic, k.key) })),
-    topics.silentKeys > silent.length && warn('topics', `Also silent: ${count(topics.silentKeys - silent.length, 'more sensor')}.`),
+    clients?.stuck > 0 && !isReported('delivery_paused') && warn('clients', `${count(clients.stuck, 'client')} with a stuck consumer: messages are waiting, but none are acknowledged.`),
     uplink?.dataCap.exhaustedAt && warn('uplink', 'At the current rate, the data cap is reached before the month ends.'),
     ...unmatched.map((r) => ({ level: 'info', page: 'uplink', text: `Route “${r.name}” matches no topic, so it forwards nothing.` })),
     ...present(status).flatMap(([page, c, own]) => (c.observed?.(own, status) ?? []).map((text) => ({ level: 'info', page, text }))),
@@ -80,11 +78,15 @@ function observed(status) {
 export const problems = (status, ready) =>
   (status ? [...reported(status), ...observed(status)] : reported(ready)).sort((a, b) => order.indexOf(a.level) - order.indexOf(b.level))
 
+const sensorList = (sensors) => h('ul', { class: 'silent' }, sensors.map(({ topic, key, message }) =>
+  h('li', null, h('span', { class: 'name' }, `${message}. `), topic && h('a', { href: sensorHref(topic, key) }, 'Show sensor'))))
+
 /** problemList shows problems. If linked is set, each links to the page that explains it. */
 export const problemList = (list, linked) => list.length > 0 && h('ul', { class: 'problems', 'aria-label': 'Problems' }, list.map((p) =>
-  h('li', { key: p.detail?.split('\n')[0] ?? p.href ?? p.page }, callout(p.level,
+  h('li', { key: p.detail?.split('\n')[0] ?? p.page }, callout(p.level,
     h('p', { class: 'name' }, p.text),
-    linked && h('a', { href: p.href ?? `#/${p.page}` }, p.href ? 'Show sensor' : linkTexts[p.page] ?? components[p.page].page.link),
+    linked && h('a', { href: `#/${p.page}` }, linkTexts[p.page] ?? components[p.page].page.link),
+    p.sensors && sensorList(p.sensors),
     p.detail && details('Details', h('pre', { tabindex: 0 }, p.detail),
       linked && p.incident && h('p', null, 'This is a past incident. ', h('a', { href: '#/system' }, 'Acknowledge it'), ' to clear it.'))))))
 
@@ -93,6 +95,9 @@ export function summary(status, ready) {
   const report = status ?? ready
   if (!report) return null
   if (!report.ready) return { level: 'error', label: 'Not ready' }
-  if (report.healthy) return { level: 'ok', label: 'Healthy' }
+  if (report.healthy) {
+    const warnings = problems(status, ready).filter((p) => p.level === 'warning').length
+    return warnings > 0 ? { level: 'warning', label: count(warnings, 'warning') } : { level: 'ok', label: 'Healthy' }
+  }
   return { level: report.problems.some((p) => p.severity === 'error') ? 'error' : 'warning', label: 'Degraded' }
 }

@@ -111,13 +111,18 @@ export function backlogChart(history, height, bytes) {
     : { ...common, label: `Backlog, at most ${count(peak(history.backlog), 'message')}.`, series: [{ label: 'Messages', values: history.backlog, color: 'series3', fill: true }] })
 }
 
+/** eventText says what happened, and keeps advice, addresses and raw errors under Details. */
+function eventText({ kind, text }) {
+  const finding = kind === 'outage' ? 'Forwarding to the cloud stopped' : text.split(/; |, last /, 1)[0]
+  return [capitalize(finding), finding !== text && details('Details', h('pre', { tabindex: 0 }, text))]
+}
+
 export function eventList(events) {
   if (events.length === 0) return h('p', { class: 'empty' }, 'No events.')
   return h('ol', { class: 'events' }, events.map((e) => h('li', { key: `${e.time} ${e.kind}` },
     h('time', { datetime: e.time }, clock(e.time)),
     badge(e.kind === 'recovered' ? 'ok' : e.severity, kinds[e.kind] ?? e.kind),
     h('div', { class: 'name' },
-      e.kind === 'outage' ? ['Forwarding to the cloud stopped', details('Details', h('pre', { tabindex: 0 }, e.text))]
-        : e.kind === 'health' ? e.text : capitalize(e.text), // keep the case of a health code
+      eventText(e),
       e.count > 1 && h('small', null, e.kind === 'drop' ? `${number(e.count)} in total` : count(e.count, 'time'))))))
 }

@@ -46,7 +46,7 @@ let timer
 
 /** route returns the page that the URL selects and its key, such as a topic name. The id identifies both. */
 function route() {
-  const [, path = '', encoded = ''] = location.hash.match(/^#\/([^/]*)\/?([^?]*)/) ?? []
+  const [, path = '', encoded = ''] = location.hash.match(/^#\/([^/?]*)\/?([^?]*)/) ?? []
   try {
     return { page: pages.find((p) => p.path === path) ?? pages[0], key: decodeURIComponent(encoded), id: `${path}/${encoded}` }
   } catch {

@@ -3,9 +3,10 @@
 // A level is the prefix of its children's names: '' at the top, and 'home/' below home. Only the open levels are fetched.
 
 import { cached, request } from './broker.js'
-import { count, duration, number, payload, rate, size } from './format.js'
+import { count, duration, number, payload, size, visible } from './format.js'
 import { h } from './render.js'
-import { badge, button, icon, keyHref, topicLink } from './ui.js'
+import * as sensor from './sensor.js'
+import { badge, button, icon } from './ui.js'
 
 const path = 'admin/v2/wayside/mqtt/topics'
 const pageSize = 50 // rows of one level
@@ -17,7 +18,6 @@ const chevron = 'M9 5l7 7-7 7'
 const isOpen = new Map() // by level
 const pageStarts = new Map() // by level, or null for search results: the first names of the pages after the first, up to the current one
 let searched = ''
-let selected // the ID of the row that shows its details
 let focused // the ID of the row that the Tab key reaches
 
 export const searchHint = 'Search, or filter like home/+/power'
@@ -86,36 +86,52 @@ function group(names, level) {
     const all = node.names.map((t) => t.last)
     const sum = (field) => all.reduce((total, last) => total + last[field], 0)
     const ageMillis = Math.min(...all.filter((last) => last.messages > 0).map((last) => last.ageMillis))
-    return { ...node, below: { names: all.length, forwarded: sum('forwarded'), silent: sum('silent'), messages: sum('messages'), rate: sum('rate'), ageMillis } }
+    return { ...node, below: { names: all.length, forwarded: sum('forwarded'), silent: sum('silent'), messages: sum('messages'), ageMillis } }
   })
   return { topics, grouped: true }
 }
 
 export function view(top, { refresh, draw }) {
   const rows = flatten(top, top.search ? null : '', 0)
-  const current = rows.find((row) => row.id === focused) ?? rows[0]
-  const activate = (row) => {
-    if (row.node.last) selected = selected === row.id ? undefined : row.id
-    if (row.node.below) isOpen.set(`${row.node.name}/`, !row.open)
+  const selected = sensor.selected() && `topic ${sensor.selected().key}`
+  const current = rows.find((row) => row.id === (focused ?? selected)) ?? rows[0]
+
+  // A row with both a value and children is selected, except by its arrow and the arrow keys.
+  const activate = (row, byArrow) => {
+    const toggles = row.node.below && (byArrow || !row.node.last)
+    if (toggles) isOpen.set(`${row.node.name}/`, !row.open)
+    else sensor.select(row.node.name)
     draw()
-    if (row.node.below) refresh()
+    refresh()
   }
-  const columns = [['Topic'], ['Last value', 'wide'], ['Age', 'wide numeric'], ['Rate', 'wide numeric'], ['Cloud']]
+
+  queueMicrotask(revealCurrent)
+  const columns = [['Topic'], ['Last value'], ['Age', 'numeric'], ['Cloud']]
   return h('section', { 'aria-labelledby': 'mqtt-topics' },
     h('div', { class: 'heading' }, h('h2', { id: 'mqtt-topics' }, 'MQTT topics'), h('p', { class: 'muted', role: 'status' }, count(top.total, 'topic'))),
     rows.length === 0
       ? h('p', { class: 'empty name' }, top.search ? `No MQTT topics match “${top.search}”.` : 'No MQTT message has arrived since the broker started.')
-      : h('table', { class: top.search ? 'tree found' : 'tree', role: 'treegrid', 'aria-labelledby': 'mqtt-topics', onkeydown: (e) => onKey(e, rows, activate) },
+      : h('div', { class: 'tree-scroll' }, h('table', { class: top.search ? 'tree found' : 'tree', role: 'treegrid', 'aria-labelledby': 'mqtt-topics', onkeydown: (e) => onKey(e, rows, activate) },
         h('thead', null, h('tr', null, columns.map(([name, style]) => h('th', { scope: 'col', class: style }, name)))),
         h('tbody', null, rows.map((row) => h('tr', {
           key: row.id, 'data-name': row.id, class: `depth-${Math.min(row.depth, maxIndent)}`, 'aria-level': row.depth + 1,
           tabindex: row === current ? 0 : -1, onfocus: () => { focused = row.id; queueMicrotask(draw) },
           'aria-expanded': row.node?.below && String(row.open), 'aria-selected': row.node?.last && String(row.id === selected),
-          onclick: (e) => { if (row.node && !e.target.closest('a') && getSelection().isCollapsed) activate(row) }, // false would cancel a link
-        }, row.node ? cells(row) : pageButtons(row, refresh))))),
+          onclick: (e) => { if (row.node) activate(row, Boolean(e.target.closest('th .icon'))) },
+        }, row.node ? cells(row) : pageButtons(row, refresh)))))),
     top.evicted > 0 && h('small', { class: 'notice' },
       'There are more topics than the broker can remember. Those that have been quiet the longest are missing, unless they have a retained message.'),
     top.longNames && h('small', { class: 'notice' }, 'Names of more than 1,024 bytes are not shown.'))
+}
+
+/** revealCurrent scrolls a tree that has just appeared to its selected row. */
+function revealCurrent() {
+  const box = document.querySelector('.tree-scroll')
+  if (!box || box.revealed) return
+
+  box.revealed = true
+  const row = box.querySelector('[aria-selected=true]')
+  if (row) box.scrollTop = row.offsetTop - box.clientHeight / 2
 }
 
 /** flatten returns the visible rows of a page: its nodes with their open children, and then its buttons for other pages. */
@@ -140,8 +156,8 @@ function onKey(event, rows, activate) {
     ArrowUp: () => go(at - 1),
     Home: () => go(0),
     End: () => go(rows.length - 1),
-    ArrowRight: () => row.node?.below && (row.open ? go(at + 1) : press()),
-    ArrowLeft: () => (row.open ? press() : go(rows.findLastIndex((other, i) => i < at && other.depth < row.depth))),
+    ArrowRight: () => row.node?.below && (row.open ? go(at + 1) : activate(row, true)),
+    ArrowLeft: () => (row.open ? activate(row, true) : go(rows.findLastIndex((other, i) => i < at && other.depth < row.depth))),
     Enter: press,
     ' ': press,
   }[event.key]
@@ -157,55 +173,46 @@ function pageButtons({ level, next }, refresh) {
     pageStarts.set(level, to)
     refresh()
   }, { 'aria-disabled': String(!enabled) })
-  return h('td', { colspan: 5 }, h('div', { class: 'pages' },
+  return h('td', { colspan: 4 }, h('div', { class: 'pages' },
     step('Previous', starts.length > 0, starts.slice(0, -1)), step('Next', Boolean(next), [...starts, next]), h('small', null, `Page ${starts.length + 1}`)))
 }
 
-/** visible spells out the characters that have no width or reorder the text. */
-const visible = (text) => text.replace(/[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\u200b\u2060\ufeff]/gu, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`)
+function cells({ node: { last, below }, label, open }) {
+  const name = label.trim() ? h('span', { class: 'name', title: visible(label) }, visible(label)) : h('em', { class: 'muted' }, label ? 'spaces' : 'empty level')
 
-function cells({ id, node: { name, last, below }, label, open }) {
-  const traffic = last ?? below
-  const content = [
-    h('div', { class: 'line' }, last ? value(last) : !open && h('small', null, count(below.names, 'topic')), last?.retained && h('span', { class: 'tag' }, 'retained'),
-      last?.silent && badge('warning', 'Silent'), !open && below?.silent > 0 && badge('warning', `${number(below.silent)} silent`)),
-    id === selected && last && details(name, last),
-  ]
   return [
-    h('th', { scope: 'row' },
-      h('div', { class: 'line' }, icon(below ? chevron : ''), label.trim() ? h('span', { class: 'name' }, visible(label)) : h('em', { class: 'muted' }, label ? 'spaces' : 'empty level')),
-      h('div', { class: 'narrow' }, content, last && h('small', null, [age(last), frequency(last)].filter(Boolean).join(' · ')))),
-    h('td', { class: 'wide' }, content),
-    h('td', { class: 'wide numeric' }, age(traffic)),
-    h('td', { class: 'wide numeric' }, frequency(traffic)),
+    h('th', { scope: 'row' }, h('div', { class: 'line' }, icon(below ? chevron : ''), name)),
+    h('td', null, h('div', { class: 'line' },
+      last?.silent && badge('warning', 'Silent'),
+      !open && below?.silent > 0 && badge('warning', `${number(below.silent)} silent`),
+      last ? value(last) : h('small', null, count(below.names, 'topic')),
+      last?.retained && h('span', { class: 'tag wide' }, 'retained'))),
+    h('td', { class: 'numeric' }, age(last ?? below)),
     h('td', null, cloud(last, below)),
   ]
 }
 
 function value(last) {
+  if (last.size < 0) return null
   if (last.size === 0) return h('small', null, 'empty')
   const { text, binary } = payload(last.value, last.size)
   if (binary || !last.value) return h('small', null, binary ? `binary, ${size(last.size)}` : `about ${size(last.size)}`)
   return h('code', null, visible(text.replace(/[\t\r\n]\s*/g, ' ')), atob(last.value).length < last.size && '…')
 }
 
-const details = (name, last) => [
-  h('small', { class: 'name' }, visible(name)),
-  h('small', null, `${size(last.size)} · ${count(last.messages, 'message')} since the start · `,
-    last.storedIn ? ['stored in ', topicLink(last.storedIn, 'stored ')] : 'not stored (store_qos0)'),
-  last.storedIn && h('a', { href: keyHref(last.storedIn, name), 'data-name': `plot ${name}` }, 'Plot and live tail'),
-]
-
-const age = ({ messages, ageMillis }) => (messages === 0 ? 'before the start' : ageMillis < 2000 ? 'now' : `${duration(ageMillis / 1000)} ago`)
-
-function frequency({ rate: perSecond, silent }) {
-  if (silent === true) return ''
-  const [seconds, unit] = perSecond >= 0.95 ? [1, 's'] : perSecond >= 0.95 / 60 ? [60, 'min'] : [3600, 'h']
-  return perSecond * seconds >= 0.05 ? `${rate(perSecond * seconds)}/${unit}` : ''
+/** age has only the largest unit, so that the column stays narrow. */
+function age({ messages, ageMillis }) {
+  if (messages === 0) return mark('before the start', '–')
+  return ageMillis < 2000 ? 'now' : duration(ageMillis / 1000).split(' ', 2).join(' ')
 }
 
+/** mark shows a symbol, and gives its meaning to the pointer and to screen readers. */
+const mark = (meaning, symbol) => h('span', { class: 'mark', title: meaning }, symbol, h('span', { class: 'hidden' }, meaning))
+
 function cloud(last, below) {
-  const [forwarded, names] = [(below?.forwarded ?? 0) + (last?.forwarded ? 1 : 0), (below?.names ?? 0) + (last ? 1 : 0)]
-  if (forwarded === 0) return h('small', null, !below && !last.storedIn ? 'Not stored' : 'Local')
-  return forwarded === names ? h('span', { class: 'badge info' }, icon('cloud'), h('span', null, 'To cloud')) : h('small', null, `${number(forwarded)} of ${number(names)}`)
+  const forwarded = (below?.forwarded ?? 0) + (last?.forwarded ? 1 : 0)
+  const names = (below?.names ?? 0) + (last ? 1 : 0)
+
+  if (forwarded === 0) return mark(!below && !last.storedIn ? 'Not stored' : 'Local')
+  return forwarded === names ? mark('To cloud', icon('cloud')) : mark(`${number(forwarded)} of ${number(names)} to cloud`, 'some')
 }

@@ -26,7 +26,7 @@ export class Tail {
   constructor(topic, key) {
     this.topic = topic
     this.key = key
-    this.filter = /^[^+#\0]+$/.test(key ?? '') ? key : ''
+    this.filter = /^[^+#\p{Cc}]+$/u.test(key ?? '') ? key : ''
   }
 
   /** schema returns a version of the topic's schema, or null if it was deleted. */
@@ -124,17 +124,17 @@ export function list(tail, refresh, draw) {
     h('p', { class: 'muted' }, 'Newest first. Reading them here consumes nothing.',
       tail.skipped > 0 && ` The tail and the plot have skipped ${count(tail.skipped, 'message')} to keep up.`),
     shown.length === 0 ? h('p', { class: 'empty' }, tail.key === undefined ? 'No messages are stored.' : 'No recent message has this key.')
-      : h('ol', { class: 'messages', tabindex: 0, 'aria-label': 'Messages' }, shown.map(message)))
+      : h('ol', { class: 'messages', tabindex: 0, 'aria-label': 'Messages' }, shown.map((m) => message(m, !tail.filter))))
 }
 
 export const unavailable = (reason) => section('messages', 'Live tail', h('p', { class: 'empty name' }, reason))
 
-function message(m) {
+function message(m, withKey) {
   const { formatted } = m
   const properties = Object.entries(m.properties ?? {})
   return h('li', null,
     h('p', { class: 'muted' },
-      m.published && h('time', { datetime: m.published }, clock(m.published)), m.key && untrusted(`key ${m.key}`),
+      m.published && h('time', { datetime: m.published }, clock(m.published)), withKey && m.key && untrusted(`key ${m.key}`),
       h('span', null, formatted.note), m.producer && untrusted(`from ${m.producer}`)),
     formatted.text && h('pre', { tabindex: formatted.text.length > 400 || formatted.text.includes('\n') ? 0 : null }, formatted.text),
     properties.length > 0 && h('p', { class: 'muted name' }, properties.map(([k, v]) => `${k}=${v}`).join('  ').slice(0, 500)))

@@ -2,13 +2,12 @@
 
 import { request, topicPath, HTTPError } from './broker.js'
 import * as components from './components.js'
-import { act, confirm } from './dialog.js'
 import { count, duration, number, rate, shortName, size } from './format.js'
 import { h } from './render.js'
 import { formatMessage } from './schema.js'
 import { Tail, keyLabel, list, plot, unavailable } from './tail.js'
 import { activity, backlog, cloudBadge } from './topics.js'
-import { ago, badge, button, callout, details, figures, heading, section, table, untrusted } from './ui.js'
+import { ago, badge, button, callout, details, figures, heading, section, sensorHref, table, untrusted } from './ui.js'
 
 export const title = shortName
 
@@ -21,8 +20,7 @@ let current = {}
 
 function stateOf(topic, { role }) {
   if (current.topic !== topic || current.role !== role) {
-    const key = new URLSearchParams(location.hash.split('?')[1]).get('key') ?? undefined // see keyHref
-    current = { topic, role, tail: new Tail(topic, key), search: key ?? '', searched: Boolean(key) }
+    current = { topic, role, tail: new Tail(topic), search: '' }
   }
   return current
 }
@@ -59,7 +57,7 @@ export function view({ key: topic, data: { summary, keys }, access, status, refr
     h('div', { class: 'notes' }, ['buffering', 'failing'].includes(summary.cloud) && callout(summary.cloud === 'failing' ? 'error' : 'warning',
       h('p', null, 'Messages are kept here until the cloud accepts them.'),
       summary.cloudReason && details('Details', h('p', { class: 'name' }, summary.cloudReason)))),
-    keys && keySection(keys, access, refresh, draw),
+    keys && keySection(keys, refresh, draw),
     h('div', { class: 'notes' }, keys && plot(tail, draw)),
     !isPersistent(topic) ? unavailable('A non-persistent topic stores no messages.')
       : keys ? list(tail, refresh, draw) : unavailable(`${access.role || 'The anonymous role'} has no permission to read messages.`),
@@ -68,40 +66,32 @@ export function view({ key: topic, data: { summary, keys }, access, status, refr
   ]
 }
 
-function keySection(page, access, refresh, draw) {
+function keySection(page, refresh, draw) {
   const own = current
   const { tail } = own
   const select = (key) => {
-    if (tail.filter) Object.assign(own, { tail: new Tail(own.topic), search: '' })
-    own.tail.key = tail.key === key ? undefined : key
+    tail.key = tail.key === key ? undefined : key
     draw()
-    if (tail.filter) refresh()
-  }
-  const forget = async () => {
-    const body = 'Their last values are discarded, and they are no longer reported. No message is deleted. A key reappears when it publishes again.'
-    if (!await confirm({ title: 'Forget the silent keys of this topic?', body, action: 'Forget' })) return
-    act(async () => `Forgot ${count((await request(`${topicPath(own.topic)}/wayside/keys/forget`, { post: {} })).forgotten, 'key')}.`, refresh)
   }
   return h('section', { key: 'keys', class: 'keys', 'aria-labelledby': 'keys' },
     h('div', { class: 'heading' }, h('h2', { id: 'keys' }, 'Latest value per key'), h('div', { class: 'actions' },
-      tail.key !== undefined && button('Plot and tail all keys', () => select(undefined)),
-      page.silent > 0 && access.superuser && button('Forget silent keys', forget))),
+      tail.key !== undefined && button('Plot and tail all keys', () => select(undefined)))),
     (page.total > maxKeys || own.searched) && h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
       h('label', { for: 'search' }, 'Search keys'),
       h('input', {
-        key: String(Boolean(tail.filter)), id: 'search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 1024, placeholder: 'Search keys', value: own.search,
+        id: 'search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 1024, placeholder: 'Search keys', value: own.search,
         oninput: (e) => { Object.assign(own, { search: e.target.value.trim(), searched: true }); refresh() },
       }),
       h('p', { class: 'muted' }, `${number(page.keys.length)} of ${number(page.total)}`)),
     page.total === 0 ? h('p', { class: 'empty' }, own.search ? 'No keys match.' : 'No message has arrived since the broker started.')
-      : table('Keys', ['Key', '-Latest value', '#-Usual interval', '#Age'], page.keys.map((k) => {
+      : table('Keys', ['Key', '-Latest value', '#Age', '#Sensor'], page.keys.map((k) => {
         const value = h('code', { class: 'value' }, k.size < 0 ? '(not readable)' : k.value)
         return [
           [button(untrusted(keyLabel(k.key), 100), () => select(k.key), { class: 'plain', 'data-name': `key ${k.key}`, 'aria-pressed': String(tail.key === k.key) }),
             h('div', { class: 'narrow' }, value)],
           value,
-          !k.intervalSeconds ? h('span', { class: 'muted' }, '–') : k.intervalSeconds < 0.95 ? 'under 1 s' : duration(k.intervalSeconds),
           k.silent ? badge('warning', `Silent for ${duration(k.ageSeconds)}`) : duration(k.ageSeconds),
+          h('a', { href: sensorHref(own.topic, k.key), 'data-name': `sensor ${k.key}` }, 'Show'),
         ]
       })),
     page.sampled && h('p', { class: 'muted notice' }, 'The broker has not inspected every recent message. Ages may be too high, and no further key is marked as silent.'),

@@ -5,6 +5,7 @@ import { sparkline } from './chart.js'
 import * as components from './components.js'
 import { count, number, rate, size } from './format.js'
 import { h } from './render.js'
+import * as sensor from './sensor.js'
 import { ago, badge, button, callout, heading, pager, table, topicLink } from './ui.js'
 
 const pageSize = 20
@@ -17,12 +18,15 @@ export const ownTopics = (status) => Object.entries(components).filter(([name, c
 /** connectLinks leads to the components' instructions for a new device. */
 export const connectLinks = () => Object.values(components).map((c) => c.ownTopics?.link)
 
+export const title = () => sensor.selected()?.key || undefined
+
 export async function load(key, access, status) {
-  const [page, ...own] = await Promise.all([
+  const [page, selected, ...own] = await Promise.all([
     request(`admin/v2/wayside/topics?${new URLSearchParams(query)}`),
+    sensor.load(access, ownTopics(status).length > 0),
     ...ownTopics(status).map(async (source) => ({ source, data: await source.load(query.search) })),
   ])
-  return { ...page, own }
+  return { ...page, selected, own }
 }
 
 export const cloudStates = {
@@ -73,13 +77,14 @@ export function view({ data: page, access, status, refresh, draw }) {
     page.own.length === 0 && total)
   return [
     heading('Topics', access.superuser && connectLinks()),
+    h('div', { class: 'explorer' },
+      page.own.length > 0 && h('div', { class: 'names' }, searchForm, page.own.map(({ source, data }) => source.view(data, { refresh, draw }))),
+      (page.own.length > 0 || sensor.selected()) && sensor.view(page.selected, { access, refresh, draw })),
     h('div', { class: 'notes' },
       !access.superuser && h('p', null, `Showing the topics that ${access.role || 'the anonymous role'} may use.`),
       page.silentKeys > 0 && callout('warning', h('div', { class: 'heading' },
-        h('p', { class: 'name' }, page.silentKeys === 1 && status?.topics.silentKeys === 1 ? `${status.topics.silent[0].message}.`
-          : `${count(page.silentKeys, 'sensor')} published regularly and then fell silent.`),
+        h('p', { class: 'name' }, `${count(page.silentKeys, 'expected sensor')} ${page.silentKeys === 1 ? 'is' : 'are'} silent.`),
         button('Show silent keys first', () => change({ sort: query.sort === 'silent' ? 'backlog' : 'silent' }), { 'aria-pressed': String(query.sort === 'silent') })))),
-    page.own.length > 0 && [searchForm, page.own.map(({ source, data }) => source.view(data, { refresh, draw }))],
     h('section', { class: 'topics', 'aria-labelledby': 'topics' },
       page.own.length > 0
         ? h('div', { class: 'heading' }, h('h2', { id: 'topics' }, 'Stored topics'), total)

@@ -82,8 +82,8 @@ export function pager(label, { from, total }, shown, pageSize, go) {
 
 export const topicLink = (name, keyPrefix = '') => h('a', { class: 'name', 'data-name': keyPrefix + name, href: `#/topic/${encodeURIComponent(name)}` }, shortName(name))
 
-/** keyHref is the address of a topic's page with one key selected. */
-export const keyHref = (topic, key) => `#/topic/${encodeURIComponent(topic)}?${new URLSearchParams({ key })}`
+/** sensorHref is the address of the view of one sensor. An MQTT topic is the key, and needs no topic. */
+export const sensorHref = (topic, key) => `#/topics?${new URLSearchParams(topic ? { topic, key } : { key })}`
 
 /** ago formats the age of an RFC 3339 time by the broker's clock. */
 export function ago(at) {

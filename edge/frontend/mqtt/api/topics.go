@@ -25,6 +25,8 @@ type TopicPage struct {
 	Evicted int64 `json:"evicted"`
 	// LongNames reports that names of more than 1,024 bytes were left out.
 	LongNames bool `json:"longNames,omitempty"`
+	// MappedTo is set if the filter is one name. It is the topic through which other protocols publish to that name.
+	MappedTo string `json:"mappedTo,omitempty"`
 }
 
 // TopicNode is an MQTT topic name, a level with names below it, or both.
@@ -45,7 +47,7 @@ type Traffic struct {
 type LastMessage struct {
 	Traffic
 	// Value is the first 128 bytes of the payload, and Size its whole length in bytes. A large retained message is not
-	// read from disk, so it has no Value and an approximate Size.
+	// read from disk, so it has no Value and an approximate Size. If the filter is one name, Value is all that is known.
 	Value     []byte `json:"value"`
 	Size      int    `json:"size"`
 	Silent    bool   `json:"silent"`             // the name is expected, and its messages have stopped

@@ -55,14 +55,32 @@ func Build(t *activity.Tracker, q Query, b Broker) api.TopicPage {
 	}
 	for _, node := range p.Topics {
 		if node.Last != nil {
-			b.Retained(node.Name, node.Last, node.Last.Messages == 0)
+			p.addRetained(&node)
 		}
 		if node.Below != nil && node.Below.Only != nil {
-			only := node.Below.Only
-			b.Retained(only.Name, only.Last, only.Last.Messages == 0)
+			p.addRetained(node.Below.Only)
 		}
 	}
+	if q.isOneName() {
+		p.MappedTo, _ = b.Destination(q.Filter, false)
+	}
 	return p.TopicPage
+}
+
+func (q *Query) isOneName() bool { return q.Filter != "" && !strings.ContainsAny(q.Filter, "+#") }
+
+// copyValue returns a copy of as much of a payload as the page shows.
+func (q *Query) copyValue(payload []byte) []byte {
+	if !q.isOneName() {
+		payload = payload[:min(len(payload), activity.MaxValueBytes)]
+	}
+	return slices.Clone(payload)
+}
+
+// addRetained completes the last message of a node from its retained message.
+func (p *pager) addRetained(node *api.TopicNode) {
+	p.broker.Retained(node.Name, node.Last, node.Last.Messages == 0)
+	node.Last.Value = p.copyValue(node.Last.Value)
 }
 
 // pager collects the first N+1 nodes of a query from names in any order.

@@ -1,0 +1,228 @@
+// The view of one sensor on the Topics page: its age, last value, plot and live messages, and a form to publish.
+//
+// A sensor is an MQTT topic, or a key of a stored topic. The URL selects it (see sensorHref). Its name and values are untrusted.
+
+import { HTTPError, request, topicPath } from './broker.js'
+import { bytesOf } from './bytes.js'
+import { act, confirm } from './dialog.js'
+import { count, duration, indentJSON, rate, shortName, visible } from './format.js'
+import { h } from './render.js'
+import { formatMessage } from './schema.js'
+import { Tail, list, plot } from './tail.js'
+import { ago, badge, button, figures, section, sensorHref, topicLink, untrusted } from './ui.js'
+
+const settleSeconds = 10 // a message is counted at once, but can be stored this much later
+const oneLine = 60 // longer JSON is indented
+
+// The tail and the publish result of the sensor that is displayed.
+let current = {}
+
+/** selected returns the key and, unless it was chosen in the tree, the topic of the selected sensor. It returns null if there is none. */
+export function selected() {
+  const params = new URLSearchParams(location.hash.split('?')[1])
+  return params.has('key') ? { key: params.get('key'), topic: params.get('topic') } : null
+}
+
+/** select changes the URL without the scrolling and the change of focus that a new page causes. */
+export function select(name) {
+  const change = selected() ? 'replaceState' : 'pushState'
+  history[change](null, '', sensorHref(null, name))
+}
+
+/** findName returns what the MQTT listener knows about a name. */
+const findName = (name) => request(`admin/v2/wayside/mqtt/topics?${new URLSearchParams({ filter: name })}`)
+
+/** findMQTT returns the sensor if it is an MQTT topic, and otherwise null. */
+async function findMQTT({ topic, key }) {
+  if (!/^[^+#\p{Cc}]+$/u.test(key)) return null
+
+  const { mappedTo, topics } = await findName(key)
+  if (topic && topic !== mappedTo) return null
+
+  const last = topics[0]?.last
+  return { mqtt: true, topic: mappedTo, last: last && { ...last, payload: last.value, ageSeconds: last.ageMillis / 1000 } }
+}
+
+async function findKey({ topic, key }) {
+  if (!topic?.includes('://')) throw new HTTPError(404, 'The address does not name a sensor of this gateway.')
+
+  const { keys } = await request(`${topicPath(topic)}/wayside/keys?${new URLSearchParams({ search: key })}`)
+  return { topic, last: keys.find((k) => k.key === key) }
+}
+
+/** load fetches the selected sensor, if there is one. hasTree says whether the user can see the MQTT topics. */
+export async function load({ role }, hasTree) {
+  const choice = selected()
+  if (!choice) return null
+
+  const { hash } = location
+  if (current.hash !== hash || current.role !== role) current = { hash, role }
+  const own = current
+
+  try {
+    const sensor = (hasTree && await findMQTT(choice)) || await findKey(choice)
+    const access = await request(`admin/v2/wayside/access?${new URLSearchParams({ topic: sensor.topic })}`)
+    const persistent = sensor.topic.startsWith('persistent://')
+
+    own.tail ??= new Tail(sensor.topic, choice.key)
+    if (persistent) await pollTail(own, sensor.last)
+
+    return { ...sensor, own, key: choice.key, value: await lastValue(own, sensor.last), mayPublish: access.produce && persistent }
+  } catch (error) {
+    if (!(error instanceof HTTPError) || error.status === 401) throw error
+    return { own, error: error.message }
+  }
+}
+
+/** pollTail skips a quiet sensor, because the search for its messages reads those of all others. */
+async function pollTail(own, last) {
+  const isQuiet = last && last.messages === own.polledAt && (last.messages === 0 || last.ageSeconds > settleSeconds)
+  if (isQuiet || own.tail.paused) return
+
+  await own.tail.poll()
+  own.polledAt = last?.messages
+}
+
+const isWhole = (message) => message?.size > 0 && bytesOf(message.payload).length === message.size
+
+/** lastValue formats the last message. The broker remembers its start, and the stored message has the rest. */
+async function lastValue(own, last) {
+  const { tail } = own
+  const format = async (message) => formatMessage(message, await tail.schema(message.schemaVersion))
+  const seen = last?.messages > 0
+  if (seen && isWhole(last)) return format(last)
+
+  const [newest] = tail.shown
+  if (newest && tail.filter && own.stored?.id !== newest.id) {
+    const found = await request(`${topicPath(tail.topic)}/wayside/messages?${new URLSearchParams({ mqtt: tail.filter, whole: true })}`)
+    own.stored = found[0] ?? own.stored
+  }
+
+  const { stored } = own
+  const isSame = seen && stored?.size === last.size && atob(stored.payload ?? '').startsWith(atob(last.payload ?? ''))
+  if (stored && (isSame || !seen)) return format(stored)
+
+  const isRemembered = last?.size > 0 || (seen && last.size === 0)
+  return isRemembered ? format(last) : newest?.formatted
+}
+
+export function view(sensor, { access, refresh, draw }) {
+  const choice = selected()
+  if (!choice) return h('p', { class: 'sensor-hint' }, 'Select a topic to see its value, plot and live messages, or to publish.')
+
+  const loaded = sensor?.own.hash === location.hash
+  const name = choice.key || shortName(choice.topic ?? '')
+  const silent = loaded && sensor.last?.silent
+
+  return h('section', { key: location.hash, class: 'sensor', 'aria-labelledby': 'sensor' },
+    h('a', { class: 'close', href: '#/topics' }, '← All topics'),
+    h('div', { class: 'heading' },
+      h('h2', { id: 'sensor', class: 'name' }, visible(name)),
+      h('div', { class: 'actions' },
+        silent && badge('warning', 'Silent'),
+        silent && access.superuser && button('Forget sensor', () => forget(sensor, name, refresh)))),
+    loaded ? content(sensor, refresh, draw) : h('p', { class: 'empty' }, 'Loading…'))
+}
+
+function content(sensor, refresh, draw) {
+  if (sensor.error) return h('p', { class: 'failed name' }, sensor.error)
+
+  const { last, own, mqtt, topic } = sensor
+  const unstored = mqtt && last && !last.storedIn
+  const cloud = mqtt && last && (last.forwarded ? 'forwarded to the cloud' : 'not forwarded')
+
+  return [
+    figures(
+      ['Last message', age(sensor), last?.intervalSeconds > 0 && `expected every ${duration(last.intervalSeconds)}`],
+      ['Since the start', count(last?.messages ?? 0, 'message'), last && !last.silent && frequency(last.rate)],
+      unstored ? ['Stored in', 'Not stored', 'store_qos0 is false'] : ['Stored in', topicLink(topic, 'stored '), cloud]),
+    valueSection(sensor),
+    h('div', { class: 'notes' }, plot(own.tail, draw)),
+    h('div', { class: 'notes' }, !unstored && list(own.tail, refresh, draw)),
+    sensor.mayPublish && publishForm(sensor, refresh, draw),
+  ]
+}
+
+function age({ last, own }) {
+  if (last?.messages > 0) return last.ageSeconds < 2 ? 'now' : `${duration(last.ageSeconds)} ago`
+
+  const published = own.tail.shown[0]?.published
+  if (published) return ago(published)
+  if (last?.ageSeconds > 0) return `over ${duration(last.ageSeconds)} ago`
+  return last ? 'before the start' : 'unknown'
+}
+
+function frequency(perSecond) {
+  if (perSecond >= 0.95) return `${rate(perSecond)} per second`
+  return perSecond > 0 && `about every ${duration(1 / perSecond)}`
+}
+
+function valueSection({ value, last }) {
+  if (!value) return section('last-value', 'Last value', h('p', { class: 'empty' }, 'No recent message of this sensor is stored.'))
+
+  const { text = '', note } = value
+  const shown = /^\s*\{\s*"/.test(text) && text.length > oneLine ? indentJSON(text) : text
+
+  return section('last-value', 'Last value',
+    h('pre', { tabindex: 0, class: text.length <= 20 ? 'short' : null }, shown.replace(/[^\t\r\n]+/g, visible)),
+    h('small', null, note, last?.retained && ' · the topic has a retained message'))
+}
+
+async function forget({ topic, key }, name, refresh) {
+  const body = [h('strong', null, untrusted(name)),
+    ' is no longer reported as silent. No message is deleted. If it publishes again, it is expected again.']
+  if (!await confirm({ title: 'Forget this sensor?', body, action: 'Forget' })) return
+
+  act(async () => {
+    await request('admin/v2/wayside/sensors/forget', { post: { topic, key } })
+    return 'Forgot the sensor.'
+  }, refresh)
+}
+
+async function publish(sensor, { name, payload, qos, retain }) {
+  const post = (topic, fields) => request(`${topicPath(topic)}/wayside/messages`, { post: { key: name, payload, ...fields } })
+  if (!sensor.mqtt) return post(sensor.topic)
+
+  if (/^\$SYS(\/|$)|[+#]/.test(name)) throw new HTTPError(400, 'The topic must not contain + or #, or start with $SYS.')
+  const { mappedTo } = await findName(name)
+  return post(mappedTo, { qos: Number(qos), retain: Boolean(retain) })
+}
+
+function publishForm(sensor, refresh, draw) {
+  const { own, mqtt, key } = sensor
+  const report = (text, failed) => {
+    own.sent = { text, failed }
+    draw()
+  }
+
+  const send = async (event) => {
+    event.preventDefault()
+    const fields = Object.fromEntries(new FormData(event.target))
+
+    report('Publishing…')
+    try {
+      await publish(sensor, fields)
+      report('Published and stored.')
+      refresh()
+    } catch (error) {
+      report(error instanceof HTTPError ? error.message : 'The broker did not respond. The message may have been stored.', true)
+    }
+  }
+
+  return section('publish', 'Publish',
+    h('form', { onsubmit: send },
+      h('label', { for: 'name' }, mqtt ? 'MQTT topic' : 'Key'),
+      h('input', { id: 'name', name: 'name', value: key, required: mqtt, autocomplete: 'off', autocapitalize: 'none', spellcheck: 'false' }),
+      h('label', { for: 'payload' }, 'Payload'),
+      h('textarea', { id: 'payload', name: 'payload', rows: 2, autocapitalize: 'none', spellcheck: 'false' }),
+      h('div', { class: 'actions' },
+        mqtt && [
+          h('label', { for: 'qos' }, 'QoS'),
+          h('select', { id: 'qos', name: 'qos' }, [0, 1, 2].map((qos) => h('option', { selected: qos === 1 }, qos))),
+          h('label', null, h('input', { type: 'checkbox', name: 'retain' }), 'Retain'),
+        ],
+        h('button', { type: 'submit' }, 'Publish')),
+      h('small', null, 'Subscribers, rules and routes receive it like any other message.',
+        mqtt && ' An empty payload with Retain clears the retained message.')),
+    h('p', { role: 'status', class: own.sent?.failed ? 'failed' : null }, own.sent?.text))
+}
