@@ -17,7 +17,8 @@ function packet(first, ...parts) {
   return Buffer.concat([Buffer.from([...header, rest]), body])
 }
 
-const connectPacket = (clientId, token, clean) => packet(0x10, string('MQTT'), [4, clean ? 0xc2 : 0xc0, 0, 0], string(clientId), string('token'), string(token))
+const connectPacket = (clientId, token, clean, keepalive = 0) =>
+  packet(0x10, string('MQTT'), [4, clean ? 0xc2 : 0xc0, 0, keepalive], string(clientId), string('token'), string(token))
 
 // refused connects with an invalid token, and waits for the refusal.
 exports.refused = async (port, clientId, token) => {
@@ -29,7 +30,8 @@ exports.refused = async (port, clientId, token) => {
 }
 
 // connect opens a session with a QoS 1 subscription, which is persistent unless clean is set. The token is the password.
-exports.connect = async (port, clientId, token, filter, { clean } = {}) => {
+// The filter may be null. The client sends no pings, so it misses a keepalive, which is in seconds.
+exports.connect = async (port, clientId, token, filter, { clean, keepalive } = {}) => {
   const socket = net.connect(Number(port), '127.0.0.1')
   const closed = new Promise((resolve) => socket.on('error', () => {}).on('close', resolve))
   const exchange = async (request, response) => {
@@ -37,8 +39,8 @@ exports.connect = async (port, clientId, token, filter, { clean } = {}) => {
     const [got] = await once(socket, 'data', { signal: AbortSignal.timeout(30000) })
     assert.deepEqual([...got], response)
   }
-  await exchange(connectPacket(clientId, token, clean), [0x20, 2, 0, 0])
-  await exchange(packet(0x82, [0, 1], string(filter), [1]), [0x90, 3, 0, 1, 1])
+  await exchange(connectPacket(clientId, token, clean, keepalive), [0x20, 2, 0, 0])
+  if (filter) await exchange(packet(0x82, [0, 1], string(filter), [1]), [0x90, 3, 0, 1, 1])
   return {
     closed,
     publish: (topic, payload) => exchange(packet(0x32, string(topic), [0, 2], payload), [0x40, 2, 0, 2]),

@@ -16,7 +16,7 @@ async function shoot(url, name, last, prepare) {
   await page.goto(url)
   await prepare?.(page)
   const { y, height } = await page.locator(last).last().boundingBox()
-  await page.screenshot({ path: `${dir}/${name}.png`, clip: { x: 0, y: 0, width: 1200, height: y + height + 11 } })
+  await page.screenshot({ path: `${dir}/${name}.png`, fullPage: true, clip: { x: 0, y: 0, width: 1200, height: y + height + 11 } })
   await browser.close()
 }
 
@@ -38,7 +38,7 @@ async function gateway(from) {
     [2, 'zigbee2mqtt/washer', '{"power":412,"energy":38.2,"state":"ON"}']
   ]
   for (const [seconds, ...message] of sensors) setInterval(() => mqtt.publish(port, [message]), 1000 * seconds)
-  return { broker, link }
+  return { broker, link, port }
 }
 
 const pictures = {
@@ -58,9 +58,14 @@ const pictures = {
   },
 
   async 'mqtt-topics'() {
-    const { broker } = await gateway('home')
-    await sleep(33000)
-    await shoot(`${broker.url}/#/topics`, 'mqtt-topics', '[aria-labelledby=mqtt-topics]:has(.tree)')
+    const { broker, port } = await gateway('home')
+    for (let i = 0; i < 30; i++) {
+      await mqtt.publish(port, ['attic', 'bath', 'cellar', 'garage'].flatMap((room, n) => [
+        [`home/${room}/temperature`, (19 - n + Math.sin(i / 5)).toFixed(1)], [`home/${room}/humidity`, String(48 + 5 * n)]
+      ]))
+      await sleep(1000)
+    }
+    await shoot(`${broker.url}/#/topics?key=home/cellar/temperature`, 'mqtt-topics', '.sensor:has(canvas)')
   },
 
   async connect() {

@@ -19,7 +19,7 @@ const allRefusals = 200
 const protocols = { pulsar: 'Pulsar', websocket: 'WebSocket', http: 'HTTP' }
 const reasons = {
   authentication: 'Authentication', permission: 'Permission', tls: 'TLS', protocol: 'Protocol', limit: 'Limit', quota: 'Quota', schema: 'Schema',
-  timeout: 'Timeout', takeover: 'Duplicate ID', storage: 'Storage', request: 'Request',
+  timeout: 'Timeout', takeover: 'Duplicate ID', storage: 'Storage', request: 'Request', connection_lost: 'Connection lost',
 }
 const protocolName = (protocol) => protocols[protocol] ?? components[protocol]?.page.label ?? protocol
 const traits = (client) => components[client.protocol]?.client ?? {}
@@ -57,6 +57,7 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
       ['Connected', number(summary.total), busiest.filter((p) => summary.byProtocol[p]).map((p) => `${number(summary.byProtocol[p])} ${protocolName(p)}`).join(', ')],
       ['Stuck consumers', summary.stuck ? badge('warning', `${number(summary.stuck)} stuck`) : '0', 'no progress for 30 s'],
       ['Refused in 5 min', summary.recentlyRefused ? badge('warning', `${number(summary.recentlyRefused)} refused`) : '0', `${number(summary.refused)} since the start`],
+      ['Lost connections', number(summary.lost), 'since the start'],
       ...present(status).map(([, c, own]) => c.clientsFigure?.(own))),
     refusalSection(refusals, refresh),
     section('connections', 'Connections',
@@ -127,13 +128,13 @@ function refusalSection(refusals, refresh) {
     refusalLimit = refusalLimit === fewRefusals ? allRefusals : fewRefusals
     refresh()
   }
-  return section('refusals', 'Recent refusals',
+  return section('refusals', 'Recent refusals and lost connections',
     refusals.length === 0 && h('p', { class: 'empty' }, query.search
       ? 'No refusal matches. A device that is in neither list does not reach the broker: check its address, port and network.'
       : 'No client has been refused since the broker started.'),
     refusals.length > 0 && h('ul', { class: 'refusals' }, refusals.slice(0, refusalLimit).map((f) => h('li', null,
       h('div', null, identity(f)),
-      h('div', null, badge('warning', reasons[f.reason] ?? f.reason), ' ', untrusted(f.detail, 500),
+      h('div', null, badge(f.reason === 'connection_lost' ? 'info' : 'warning', reasons[f.reason] ?? f.reason), ' ', untrusted(f.detail, 500),
         f.topic && h('small', null, 'Topic ', untrusted(shortName(f.topic), 200))),
       h('div', null, ago(f.time), f.count > 1 && h('small', null, `${number(f.count)} times since ${clock(f.firstTime)}`))))),
     refusals.length > fewRefusals && button(refusalLimit === fewRefusals ? 'Show all' : 'Show fewer', toggle, { 'data-name': 'all refusals' }))

@@ -42,8 +42,16 @@ export const reported = (report) => report.problems.map((p) => ({
   detail: `${p.severity}: ${p.code}${explain(p.code) && p.message ? `\n${p.message}` : ''}`,
   page: pageOf(p.code),
   incident: p.count > 0,
-  sensors: p.code === 'sensors_silent' && report.topics?.silent,
+  ...(p.code === 'sensors_silent' && report.topics?.silent && silence(p, report.topics)),
 }))
+
+/** silence replaces the names and the command in the message about silent sensors with a list of links. */
+function silence({ severity, code, message }, { silent, silentKeys }) {
+  const total = `${count(silentKeys, 'expected sensor')} ${silentKeys === 1 ? 'is' : 'are'} silent`
+  const unmatched = message.split('; ').filter((clause) => clause.startsWith('no sensor reports'))
+
+  return { text: `${[total, ...unmatched].join('; ')}.`, detail: `${severity}: ${code}\n${message}`, sensors: silent }
+}
 
 /** diskIsLow reports whether the file system is nearly full. A tenth of a large disk is plenty, unless the buffer may need it. */
 export function diskIsLow({ sections, forecast }) {
@@ -79,7 +87,7 @@ export const problems = (status, ready) =>
   (status ? [...reported(status), ...observed(status)] : reported(ready)).sort((a, b) => order.indexOf(a.level) - order.indexOf(b.level))
 
 const sensorList = (sensors) => h('ul', { class: 'silent' }, sensors.map(({ topic, key, message }) =>
-  h('li', null, h('span', { class: 'name' }, `${message}. `), topic && h('a', { href: sensorHref(topic, key) }, 'Show sensor'))))
+  h('li', null, h('span', { class: 'name' }, `${message}. `), h('a', { href: sensorHref(topic, key) }, 'Show sensor'))))
 
 /** problemList shows problems. If linked is set, each links to the page that explains it. */
 export const problemList = (list, linked) => list.length > 0 && h('ul', { class: 'problems', 'aria-label': 'Problems' }, list.map((p) =>

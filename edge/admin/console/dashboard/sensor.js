@@ -134,7 +134,7 @@ function content(sensor, refresh, draw) {
   return [
     figures(
       ['Last message', age(sensor), last?.intervalSeconds > 0 && `expected every ${duration(last.intervalSeconds)}`],
-      ['Since the start', count(last?.messages ?? 0, 'message'), last && !last.silent && frequency(last.rate)],
+      ['Received', count(last?.messages ?? 0, 'message'), last && !last.silent && frequency(last.rate)],
       unstored ? ['Stored in', 'Not stored', 'store_qos0 is false'] : ['Stored in', topicLink(topic, 'stored '), cloud]),
     valueSection(sensor),
     h('div', { class: 'notes' }, plot(own.tail, draw)),
@@ -148,7 +148,6 @@ function age({ last, own }) {
 
   const published = own.tail.shown[0]?.published
   if (published) return ago(published)
-  if (last?.ageSeconds > 0) return `over ${duration(last.ageSeconds)} ago`
   return last ? 'before the start' : 'unknown'
 }
 

@@ -41,17 +41,18 @@ module.exports = {
       await page.keyboard.press(key)
       assert.equal(await focused(page), `topic ${want}`, `after ${key}`)
     }
-    await row(page, 'home/boiler/temperature').getByRole('link', { name: 'home' }).waitFor()
+    await page.getByRole('region', { name: 'home/boiler/temperature' }).getByRole('link', { name: 'home' }).waitFor()
     await broker.request('POST', 'persistent/public/default/home/wayside/messages', { key: 'home/boiler/temperature', payload: '62.5' })
     await row(page, 'home/boiler/temperature').getByRole('gridcell', { name: /62\.5/ }).waitFor()
     await auditBoth(page, 'mqtt-tree')
+    await row(page, 'home/boiler/temperature').focus() // the sensor has replaced the tree on the phone
     for (let i = 0; i < 2; i++) await page.keyboard.press('ArrowLeft')
     await expectNames(page, ['camera/door', 'home', 'home/boiler', 'home/boiler 2/mode'])
 
     await broker.restart()
     await page.reload()
     await expectNames(page, ['home/boiler'])
-    assert.match(await row(page, 'home/boiler').innerText(), /online\s+retained\s+before the start/)
+    assert.match(await row(page, 'home/boiler').innerText(), /online\s+retained\s+–\s*before the start/)
     await page.context().close()
     await broker.stop()
   },
@@ -100,7 +101,10 @@ module.exports = {
     await waitForText(page, 'Names of more than 1,024 bytes are not shown')
     const shown = await names(page)
     assert.deepEqual(hostile.filter((name) => !shown.includes(name)), [])
-    for (const name of ['W'.repeat(1024), 'a//b']) await row(page, name).getByRole('rowheader').click()
+    for (const name of ['a//b', HTML, hostile[1], '$private/x', 'W'.repeat(1024)]) {
+      await row(page, name).getByRole('rowheader').click()
+      await page.getByRole('region', { name, exact: true }).getByRole('region', { name: 'Last value' }).waitFor()
+    }
     const text = await page.locator('.tree').innerText()
     assert(text.includes('\\u202egnp.exe') && text.includes(HTML) && text.includes('empty level'), text)
     assert.doesNotMatch(text, /[\u202e\u2066\u0085]/)

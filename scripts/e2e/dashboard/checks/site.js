@@ -23,6 +23,7 @@ module.exports = {
     const edge = await serve({
       edge: { id: 'gateway-7' },
       listen: { mqtt: `127.0.0.1:${port}` },
+      expect: [{ mqtt: stopped, every: '2s' }, { mqtt: 'tele/+/SENSOR', every: '5m' }],
       rules: [
         { name: 'too-hot', mqtt: 'home/+/temperature', where: 'value > 80', to: 'alarms' },
         { name: 'siren', mqtt: 'home/+/temperature', where: 'value > 80', to_mqtt: 'siren/heat' }
@@ -42,7 +43,7 @@ module.exports = {
     await until('the sensor to be silent', async () => {
       const { forecast, topics } = await status()
       if (forecast.secondsUntilFull !== undefined) forecasts++
-      return topics.silentKeys > 0
+      return round > 18 && topics.silentKeys > 0
     })
     assert.equal(forecasts, 0, 'the buffer of a healthy site fills')
     assert.deepEqual((await status()).topics.silent.map((k) => k.key), [stopped])
@@ -66,7 +67,6 @@ module.exports = {
     assert.deepEqual(await page.locator('tr[data-name^="topic tele/"] th .name').allInnerTexts(), Array.from({ length: 14 }, (_, i) => `plug-${i + 1}/SENSOR`))
     await auditBoth(page, 'site-topics')
     await row('home/hall/temperature').getByRole('rowheader').click()
-    await page.getByRole('link', { name: 'Plot and live tail' }).click()
     await page.getByRole('img', { name: /^value: \d+ values from 21/ }).waitFor()
     await auditBoth(page, 'site-plot')
 

@@ -1,11 +1,11 @@
 // The Topics page and the page of one topic.
 'use strict'
 const assert = require('node:assert/strict')
-const { setTimeout: sleep } = require('node:timers/promises')
+const { freePort, serve } = require('../broker.js')
 const { busy, guarded, small, PHONE, HTML, open, audit, auditBoth, waitForText, press, signIn } = require('../lib.js')
 const mqtt = require('../mqtt.js')
 
-const { OPS, PUMP, MQTT_PORT } = process.env
+const { OPS, PUMP } = process.env
 const rows = (page) => page.locator('section[aria-labelledby=topics] tbody tr')
 const keyRow = (page, key) => page.locator('.keys tbody tr').filter({ has: page.getByRole('button', { name: key, exact: true }) })
 const topicURL = (broker, name) => `${broker}/#/topic/${encodeURIComponent(`persistent://public/default/${name}`)}`
@@ -20,28 +20,11 @@ async function call(broker, method, topic, path, body) {
 
 const publish = (broker, topic, key, payload) => call(broker, 'POST', topic, '/wayside/messages', { key, payload })
 
-// A sensor needs 20 seconds to become silent, and a consumer 30 to become stuck. The first check starts both, and the last ones look.
+// A consumer needs 30 seconds to become stuck. The first check starts it, and the last one looks.
 const faults = {}
-
-// runSensors publishes three MQTT topics until faults.done is set. The boiler stops after 11 seconds.
-async function runSensors() {
-  const client = await mqtt.connect(MQTT_PORT, 'sensors', OPS, 'unused')
-  let first
-  for (let i = 0, reports = 0; !faults.done && i < 1000; i++, await sleep(600)) {
-    if (reports < 8 || performance.now() - first < 11500) {
-      await client.publish('plant/boiler', JSON.stringify({ celsius: 60 + i % 3, pump: { rpm: 900 + i } }))
-      first ??= performance.now()
-      reports++
-    }
-    await client.publish('plant/hall', JSON.stringify({ celsius: Math.round(300 + 50 * Math.sin(i / 4)) / 10 }))
-    await client.publish('plant/level', String(i))
-  }
-  await client.disconnect()
-}
 
 module.exports = {
   async 'the table shows activity, backlog and cloud state among 1,000 topics'(browser) {
-    faults.sensors = runSensors()
     faults.consumer = await open(browser, `${small}/readyz`)
     await faults.consumer.evaluate(() => new Promise((resolve) => {
       window.socket = new WebSocket(`ws://${location.host}/ws/v2/consumer/persistent/public/default/jobs/worker?subscriptionType=Shared`)
@@ -193,6 +176,9 @@ module.exports = {
     await waitForText(page, 'Published and stored')
     assert.equal(await page.locator('.keys, .chart, .messages').count(), 0)
     await audit(page, 'role-topic-desktop-light')
+    await page.evaluate(() => { location.hash = '#/topics?topic=persistent://public/default/flow&key=' })
+    await page.locator('.sensor .failed').waitFor()
+    assert.equal(await page.locator('.sensor pre').count(), 0)
     await page.evaluate(() => { location.hash = `#/topic/${encodeURIComponent('persistent://public/default/secret')}` })
     await waitForText(page, 'Permission denied')
     assert.equal(await page.getByLabel('Text').count(), 0)
@@ -205,8 +191,16 @@ module.exports = {
   },
 
   async 'a silent MQTT sensor is marked, plotted and forgotten'(browser) {
-    const page = await open(browser, `${guarded}/#/topics`)
-    await signIn(page, OPS)
+    const port = await freePort()
+    const broker = await serve({ listen: { mqtt: `127.0.0.1:${port}` }, expect: [{ mqtt: 'plant/boiler', every: '1s' }] })
+    const client = await mqtt.connect(port, 'sensors', 'unused', null)
+    for (let i = 0; i < 20; i++) {
+      await client.publish('plant/boiler', JSON.stringify({ celsius: 60 + i % 3, pump: { rpm: 900 + i } }))
+      await client.publish('plant/hall', JSON.stringify({ celsius: 30 + i / 10 }))
+      await client.publish('plant/level', String(i))
+    }
+
+    const page = await open(browser, `${broker.url}/#/topics`)
     await press(page, 'Show silent keys first')
     const row = rows(page).first().filter({ hasText: '1 silent' })
     await row.waitFor()
@@ -219,12 +213,15 @@ module.exports = {
     await auditBoth(page, 'topic-silent')
     await press(page, 'plant/level')
     await page.getByRole('img', { name: /^value: \d+ values/ }).waitFor()
-    await press(page, 'Forget silent keys')
+    await keyRow(page, 'plant/boiler').getByRole('link').click()
+    await press(page, 'Forget sensor')
     await press(page, 'Forget')
+    await waitForText(page, 'Forgot the sensor.')
+    await page.goBack()
+    await keyRow(page, 'plant/hall').waitFor()
     await keyRow(page, 'plant/boiler').waitFor({ state: 'detached' })
-    faults.done = true
-    await faults.sensors
     await page.context().close()
+    await broker.stop()
   },
 
   async 'a consumer that acknowledges nothing is marked as stuck'(browser) {
