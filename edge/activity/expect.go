@@ -16,6 +16,8 @@ const (
 	MaxSensors = 2000
 	// maxSensorNames limits the bytes of their keys and topic names, so that a snapshot fits in edge.MaxValue.
 	maxSensorNames = 256 << 10
+	// maxSensorValues is the total size of their values beyond which none grows above MaxValueBytes, for the same reason.
+	maxSensorValues = 256 << 10
 	// silentIntervals is the number of intervals without a message after which a sensor is silent.
 	silentIntervals = 3
 )
@@ -101,6 +103,7 @@ type watchList struct {
 	entries    []*entry
 	sensors    map[sensorID]*sensor
 	nameBytes  int
+	valueBytes int
 	overflowed bool // a name has been refused since room was last made
 	revision   int64
 }
@@ -135,6 +138,7 @@ func (w *watchList) add(s *sensor) {
 
 	w.sensors[s.id] = s
 	w.nameBytes += s.id.bytes()
+	w.valueBytes += cap(s.value.data)
 	w.revision++
 }
 
@@ -148,6 +152,7 @@ func (w *watchList) remove(s *sensor, now time.Duration) {
 
 	delete(w.sensors, s.id)
 	w.nameBytes -= s.id.bytes()
+	w.valueBytes -= cap(s.value.data)
 	w.overflowed = false
 	w.revision++
 }
@@ -180,7 +185,14 @@ func (w *watchList) report(id sensorID, k *keyRecord, now time.Duration) {
 	s.topic = k.topic.name
 	s.live = k.live
 	s.last = mark{now, s.last.messages + 1}
-	s.value = value{data: overwrite(s.value.data, k.value.data), schema: k.value.schema, size: k.value.size}
+
+	data := k.value.data
+	held := cap(s.value.data)
+	if w.valueBytes >= maxSensorValues {
+		data = data[:min(len(data), max(held, MaxValueBytes))]
+	}
+	s.value = value{data: overwrite(s.value.data, data), schema: k.value.schema, size: k.value.size}
+	w.valueBytes += cap(s.value.data) - held
 }
 
 // reportUnknown notes messages of a topic whose keys were not read. They may be from any sensor that is not silent.

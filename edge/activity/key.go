@@ -8,6 +8,9 @@ import (
 const (
 	// MaxValueBytes is the number of bytes that are kept of a payload.
 	MaxValueBytes = 128
+	// maxWholeBytes is the size of the largest MQTT payload that is kept whole instead, for [Tracker.EachName]. Its
+	// stored message may be deleted long before somebody looks for a sensor's last value.
+	maxWholeBytes = 1024
 	// MaxNameBytes is the length of the longest MQTT topic name that is tracked.
 	MaxNameBytes = 1024
 	// maxKeyBytes is the number of bytes that are kept of any other key. A hash of a longer key follows them.
@@ -33,6 +36,16 @@ func (v *value) set(payload []byte, readable bool, schema int32) {
 	if readable {
 		v.size = int32(len(payload))
 	}
+}
+
+// setMQTT is like set, but keeps a payload of up to maxWholeBytes whole.
+func (v *value) setMQTT(payload []byte) {
+	if len(payload) > maxWholeBytes {
+		v.set(payload, true, -1)
+		return
+	}
+
+	*v = value{data: overwrite(v.data, payload), schema: -1, size: int32(len(payload))}
 }
 
 // export copies the payload's start to buffer.

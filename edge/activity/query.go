@@ -12,7 +12,7 @@ import (
 
 // Value is the payload of a message.
 type Value struct {
-	Prefix []byte // its first bytes, at most MaxValueBytes
+	Prefix []byte // its first bytes, at most MaxValueBytes; EachName gives a whole payload of up to 1 KiB
 	Size   int    // its size in bytes; -1 if it is unknown, encrypted, chunked or too large to decompress
 	Schema int64  // the schema version, or -1
 }
@@ -222,7 +222,7 @@ func insertKey(keys []Key, k *Key, limit int) []Key {
 		return keys
 	}
 	keys = slices.Insert(keys[:min(len(keys), limit-1)], i, *k)
-	keys[i].Last.Prefix = slices.Clone(k.Last.Prefix)
+	keys[i].Last.Prefix = slices.Clone(k.Last.Prefix[:min(len(k.Last.Prefix), MaxValueBytes)])
 	return keys
 }
 

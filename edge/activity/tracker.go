@@ -161,7 +161,7 @@ func (tr *Tracker) See(m Message) {
 		tr.probe.name = append(tr.probe.name[:0], m.Name...)
 		k := tr.takeLocked(t, now)
 		k.live = m.Live
-		k.value.set(m.Payload, true, -1)
+		k.value.setMQTT(m.Payload)
 		k.see(now)
 
 		if !m.Indirect {

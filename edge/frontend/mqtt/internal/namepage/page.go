@@ -108,7 +108,7 @@ func (p *pager) add(k *activity.Key) {
 	topic, forwarded := p.broker.Destination(name, k.Live)
 	traffic := api.Traffic{Messages: k.Messages, AgeMillis: k.Age.Milliseconds(), Rate: k.Rate}
 	last := func() *api.LastMessage {
-		return &api.LastMessage{Traffic: traffic, Value: slices.Clone(k.Last.Prefix), Size: k.Last.Size, Silent: k.Silent, StoredIn: topic, Forwarded: forwarded}
+		return &api.LastMessage{Traffic: traffic, Value: p.copyValue(k.Last.Prefix), Size: k.Last.Size, Silent: k.Silent, StoredIn: topic, Forwarded: forwarded}
 	}
 	switch {
 	case nodeName == name:
