@@ -2,7 +2,7 @@
 // while the status has no such section. Besides the exports of every page (see main.js), each exports:
 //   page                    label, link (the text of links to it), codes (matches its health codes), and either icon (an SVG
 //                           path, for a place in the navigation) or parent
-//   explanations            optional; texts that replace the messages of health codes
+//   explanations            optional; texts that replace the messages of health codes, by 'CODE' or 'SEVERITY CODE'
 //   observed(own, status)   optional; warnings derived from its status section
 //   clientsFigure(own)      optional; its figure on the Clients page
 //   client                  optional; how the Clients page treats its connections

@@ -25,7 +25,10 @@ const explanations = {
 
 const linkTexts = { clients: 'Show clients', topics: 'Show topics', uplink: 'Show uplink', system: 'Show system' }
 
-const explain = (code) => explanations[code] ?? components[pageOf(code)]?.explanations?.[code]
+function explain({ code, severity }) {
+  const own = components[pageOf(code)]?.explanations
+  return explanations[code] ?? own?.[`${severity} ${code}`] ?? own?.[code]
+}
 
 function pageOf(code) {
   const component = Object.keys(components).find((name) => components[name].page.codes.test(code))
@@ -38,8 +41,8 @@ function pageOf(code) {
 /** reported returns the problems of a report, which is the status or the response of /readyz. */
 export const reported = (report) => report.problems.map((p) => ({
   level: levels[p.severity],
-  text: explain(p.code) ?? capitalize(p.message || p.code),
-  detail: `${p.severity}: ${p.code}${explain(p.code) && p.message ? `\n${p.message}` : ''}`,
+  text: explain(p) ?? capitalize(p.message || p.code),
+  detail: `${p.severity}: ${p.code}${explain(p) && p.message ? `\n${p.message}` : ''}`,
   page: pageOf(p.code),
   incident: p.count > 0,
   ...(p.code === 'sensors_silent' && report.topics?.silent && silence(p, report.topics)),

@@ -213,6 +213,6 @@ function cloud(last, below) {
   const forwarded = (below?.forwarded ?? 0) + (last?.forwarded ? 1 : 0)
   const names = (below?.names ?? 0) + (last ? 1 : 0)
 
-  if (forwarded === 0) return mark(!below && !last.storedIn ? 'Not stored' : 'Local')
+  if (forwarded === 0) return mark(!below && !last.storedIn ? 'Not stored' : 'Local', 'no')
   return forwarded === names ? mark('To cloud', icon('cloud')) : mark(`${number(forwarded)} of ${number(names)} to cloud`, 'some')
 }

@@ -9,6 +9,7 @@ export const page = { label: 'Rules', link: 'Show rules', codes: /^rule_/, icon:
 
 export const explanations = {
   rule_rejected: 'Rules could not evaluate some messages, and copied them to their error topics.',
+  'warning rule_rejected': 'A rule keeps rejecting its input. Correct the sensor or the rule.',
   rule_failing: 'A rule is failing and retries. Its input is kept on disk.',
 }
 

@@ -135,7 +135,7 @@ function message(m, withKey) {
   return h('li', null,
     h('p', { class: 'muted' },
       m.published && h('time', { datetime: m.published }, clock(m.published)), withKey && m.key && untrusted(`key ${m.key}`),
-      h('span', null, formatted.note), m.producer && untrusted(`from ${m.producer}`)),
+      h('span', null, formatted.note), m.producer && !m.properties?.['mqtt.client'] && untrusted(`from ${m.producer}`)),
     formatted.text && h('pre', { tabindex: formatted.text.length > 400 || formatted.text.includes('\n') ? 0 : null }, formatted.text),
     properties.length > 0 && h('p', { class: 'muted name' }, properties.map(([k, v]) => `${k}=${v}`).join('  ').slice(0, 500)))
 }

@@ -111,7 +111,8 @@ function routes(up, post) {
       const state = r.topics === 0 && !r.pausedSince ? badge('off', 'Matches no topic') : stateBadge(r)
       const topics = ranked.filter((t) => t.route === r.name).slice(0, topicsPerRoute)
       const only = r.topics === 1 && topics[0]
-      const notes = [r.topics > 1 && count(r.topics, 'topic'), r.topics > Math.max(topics.length, 1) && `${topics.length} shown`, r.lingerSeconds > 0 && `linger ${duration(r.lingerSeconds)}`]
+      const notes = [r.sharedWith && `${r.sharedWith.length + 1} routes share this queue, and pause together`,
+        r.topics > 1 && count(r.topics, 'topic'), r.topics > Math.max(topics.length, 1) && `${topics.length} shown`, r.lingerSeconds > 0 && `linger ${duration(r.lingerSeconds)}`]
       return [[
         [h('strong', null, untrusted(r.name)), h('small', { class: 'name' }, r.from, r.except && ` except ${r.except.join(', ')}`, ` → ${only ? target(only) : r.to}`),
           h('small', null, notes.filter(Boolean).join(' · ')), h('div', { class: 'narrow' }, state), only && why(only)],
