@@ -80,11 +80,13 @@ type Access struct {
 	// permit more applies to a restricted user.
 	MQTT   []string `json:"mqtt,omitempty"`
 	Topics []string `json:"topics,omitempty"`
+	// Metrics is a restriction too: the user may read /metrics, and use only what MQTT and Topics list.
+	Metrics bool `json:"metrics,omitempty"`
 	// Unreadable restricts the user to nothing, because its restrictions cannot be parsed.
 	Unreadable bool `json:"-"`
 }
 
 // IsRestricted reports whether the user may use only what a lists. a may be nil.
 func (a *Access) IsRestricted() bool {
-	return a != nil && (a.Unreadable || len(a.MQTT)+len(a.Topics) > 0)
+	return a != nil && (a.Unreadable || a.Metrics || len(a.MQTT)+len(a.Topics) > 0)
 }

@@ -55,7 +55,7 @@ type Options struct {
 	Advertised    string
 	AdvertisedTLS string
 
-	// AuthenticateMetrics makes /metrics require a role that may see all topics. It has no
+	// AuthenticateMetrics makes /metrics require a role that may read the metrics. It has no
 	// effect without an Authenticator.
 	AuthenticateMetrics bool
 	// KnownHost reports whether a lowercase DNS name belongs to this broker. A request without

@@ -99,8 +99,12 @@ func (a *Authorizer) defaults(role string) []Action {
 	return a.cfg.Defaults
 }
 
-// SeesAllTopics reports whether role may see the name and the statistics of every topic, present or future.
-func (a *Authorizer) SeesAllTopics(role string) bool {
+// MayReadMetrics reports whether role may read the metrics, which have the name and the statistics of every topic.
+func (a *Authorizer) MayReadMetrics(role string) bool {
+	if access, _ := a.Access(role); access != nil && access.Metrics {
+		return true
+	}
+
 	return a.IsSuperuser(role) || len(a.defaults(role)) > 0
 }
 

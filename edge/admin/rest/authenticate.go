@@ -73,7 +73,7 @@ func Credentials(r *http.Request) edge.Credentials {
 	return c
 }
 
-// GuardMetrics returns a handler that admits the roles that may see all topics, except the anonymous one. It
+// GuardMetrics returns a handler that admits the roles that may read the metrics, except the anonymous one. It
 // returns next itself if authentication is disabled.
 func (rt *Router) GuardMetrics(next http.Handler) http.Handler {
 	if rt.cfg.Authenticator == nil {
@@ -84,9 +84,10 @@ func (rt *Router) GuardMetrics(next http.Handler) http.Handler {
 		if err == nil && identity.Method == "" {
 			rt.logUnauthenticated(r, errors.New("no credentials, and this endpoint does not accept the anonymous role"))
 			err = errUnauthenticated
-		} else if err == nil && !rt.cfg.Broker.Authorizer().SeesAllTopics(identity.Role) {
+		} else if err == nil && !rt.cfg.Broker.Authorizer().MayReadMetrics(identity.Role) {
 			r = r.WithContext(OnBehalfOf(r.Context(), r, identity.Role))
-			err = Errorf(http.StatusForbidden, "Role %s may not see all topics: use an administrator, or a user with auth.default_permissions", identity.Role)
+			err = Errorf(http.StatusForbidden,
+				"Role %s may not read the metrics: add a user for them with wayside users add NAME --metrics", identity.Role)
 		}
 		if err != nil {
 			rt.WriteError(w, r, err)

@@ -76,7 +76,7 @@ func parseUser(line string, restrictions map[string]string) (u User, err error) 
 		access = field
 	}
 	if u.Access, err = parseAccess(access); err == nil && restricted && !u.IsRestricted() {
-		err = errors.New(`expected lists named "mqtt" and "topics"`)
+		err = errors.New(`expected lists named "mqtt" and "topics", or {"metrics":true}`)
 	}
 	if err != nil {
 		u.Access = edge.Access{Unreadable: true}
@@ -98,7 +98,7 @@ func parseAccess(field string) (a edge.Access, err error) {
 	decoder := json.NewDecoder(strings.NewReader(field))
 	decoder.DisallowUnknownFields()
 	if !json.Valid([]byte(field)) || decoder.Decode(&a) != nil || a.Admin == a.IsRestricted() {
-		return a, errors.New(`expected {"admin":true}, or lists named "mqtt" and "topics"`)
+		return a, errors.New(`expected {"admin":true}, or lists named "mqtt" and "topics", or {"metrics":true}`)
 	}
 	for _, f := range a.MQTT {
 		if err := filter.ValidateFilter(f); err != nil {

@@ -46,8 +46,9 @@ func (a *Auth) keys() []setting.Key {
 			Help: `Require clients and admin requests to authenticate, and enforce the permissions of their roles. Key
 			and password files can be replaced without a restart.`},
 		{Path: "auth.authenticate_metrics", Value: setting.Bool(&a.Metrics), Default: "true",
-			Help: `With auth.enabled, serve /metrics, which contains the names of all topics, only to superusers and
-			to users with auth.default_permissions. If false, any client that reaches the admin listener may read it.`},
+			Help: `With auth.enabled, serve /metrics, which contains the names of all topics, only to superusers,
+			to users with auth.default_permissions, and to those added with --metrics. If false,
+			any client that reaches the admin listener may read it.`},
 		{Path: "auth.anonymous_role", Value: anyName(&a.Anonymous),
 			Help: `Role of clients without credentials. If empty, they are rejected.`},
 		{Path: "auth.anonymous_loopback_only", Value: setting.Bool(&a.AnonymousLoopbackOnly),

@@ -87,6 +87,7 @@ func (e *editor) addAccessFlags(c *cobra.Command) {
 	c.Flags().BoolVar(&e.access.Admin, "admin", false, "let the user administer the broker")
 	c.Flags().StringArrayVar(&e.access.MQTT, "mqtt", nil, "restrict the user to the MQTT topics that match `FILTER` (repeatable)")
 	c.Flags().StringArrayVar(&e.access.Topics, "topic", nil, "restrict the user to `TOPIC` over Pulsar, Kafka, HTTP and WebSocket (repeatable)")
+	c.Flags().BoolVar(&e.access.Metrics, "metrics", false, "restrict the user to reading /metrics, as for Prometheus")
 }
 
 // checkAccess validates the flags of addAccessFlags, and completes the topic names.
@@ -95,7 +96,7 @@ func (e *editor) checkAccess(name string) error {
 	case name == a.Anonymous:
 		return command.Invalid(name, "this name is auth.anonymous_role; choose another")
 	case e.access.Admin && e.access.IsRestricted():
-		return command.Invalid("--admin", "an administrator cannot be restricted with --mqtt or --topic")
+		return command.Invalid("--admin", "an administrator cannot be restricted with --mqtt, --topic or --metrics")
 	case e.access.IsRestricted() && slices.Contains(a.Superusers, name):
 		return command.Invalid(name, "this name is in auth.superuser_roles, so it cannot be restricted")
 	}
@@ -226,7 +227,7 @@ func (e *editor) setCommand() *cobra.Command {
 	ordinary := c.Flags().Bool("default", false, "remove the restrictions and --admin, which leaves auth.default_permissions")
 	return e.complete(c, func(c *cobra.Command, name string) error {
 		if *ordinary == (e.access.Admin || e.access.IsRestricted()) {
-			return command.UsageError(c, name, "pass either --default, or --admin, or --mqtt and --topic; ")
+			return command.UsageError(c, name, "pass either --default, or --admin, or any of --mqtt, --topic and --metrics; ")
 		}
 		if err := e.checkAccess(name); err != nil {
 			return err
@@ -302,6 +303,10 @@ func (e *editor) describe(name string, a edge.Access) string {
 	for _, topic := range a.Topics {
 		parts = append(parts, "topic "+command.ShortName(topic))
 	}
+	if a.Metrics {
+		parts = append(parts, "metrics")
+	}
+
 	hasACL := slices.ContainsFunc(e.cfg.Keys(), func(k setting.Key) bool { return k.Path == "mqtt.acl_file" && k.Value.Get() != "" })
 	switch defaults := e.cfg.Auth.DefaultPermissions; {
 	case a.IsRestricted():
