@@ -217,7 +217,21 @@ func (s *Server) logsOf(pattern string) (logs uint32) {
 // Mosquitto's bridges report their state below $SYS.
 func IsReserved(name string) bool {
 	first, _, _ := strings.Cut(name, "/")
-	return first == "$share" || first == "$SYS" && !filter.Overlaps("$SYS/broker/connection/+/state", name)
+	return first == "$share" || first == "$SYS" && !filter.Overlaps(bridgeStates, name)
+}
+
+// bridgeStates matches the topics on which Mosquitto's bridges report whether they are connected.
+const bridgeStates = "$SYS/broker/connection/+/state"
+
+// isIgnoredStateLocked reports whether name is the state of a bridge, and the session may not publish it. Bridges send
+// their state by default, as a will and as a message. Both are dropped without a refusal, because no user relies on them.
+func (sess *session) isIgnoredStateLocked(name string) bool {
+	if !filter.Match(bridgeStates, name) {
+		return false
+	}
+
+	l, _ := sess.srv.logFor(name)
+	return !sess.mayWriteLocked(l, name)
 }
 
 // revocationInterval is how often the server looks for the sessions of revoked roles.

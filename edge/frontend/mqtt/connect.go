@@ -283,6 +283,10 @@ func (r *sessionRequest) prepareLocked() (*session, *will, error) {
 		old.revokeLocked(cause)
 		old = nil
 	}
+
+	if r.Will != nil && sess.isIgnoredStateLocked(r.Will.Topic) {
+		r.Will = nil
+	}
 	if r.Will != nil {
 		if l, _ := s.logFor(r.Will.Topic); !sess.mayWriteLocked(l, r.Will.Topic) {
 			denied := packet.Errorf(packet.NotAuthorized, "role %q may not publish its will to %q: %s",

@@ -284,6 +284,8 @@ func (p *publish) rejectLocked(reason packet.Reason, err error) {
 	canAnswer := c.sock.version == packet.V5 && reason != packet.ServerUnavailable && reason != packet.PacketTooLarge
 	switch {
 	case c.state.closed:
+	case c.session.isIgnoredStateLocked(p.msg.Topic):
+		c.srv.counters.Rejected++
 	case p.qos > 0 && !canAnswer:
 		c.srv.counters.Rejected++
 		c.closeLocked(&refusal{packet.Errorf(reason, "PUBLISH to %q refused: %s", name, errorText(err)), class, name})
