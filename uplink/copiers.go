@@ -473,10 +473,12 @@ func copierEffects(b *broker.Broker, former []copier.Plan, t *route.Table) (effe
 			continue
 		}
 		for _, r := range t.Readers(p.Source) {
-			known := i < len(former) && former[i].Active() && former[i].Last().Filters.Covers(r.Filter())
-			if !known && t.Target(r, p.Source) == p.Last().Target {
-				effects = append(effects, fmt.Sprintf("route %s starts with the messages that are still stored for %s, "+
-					"except those already forwarded to its target", r.Name, r.MQTT))
+			for _, f := range r.FiltersOn(p.Source) {
+				known := i < len(former) && former[i].Active() && former[i].Last().Filters.Covers(f)
+				if !known && t.Target(r, p.Source) == p.Last().Target {
+					effects = append(effects, fmt.Sprintf("route %s starts with the messages that are still stored for %s, "+
+						"except those already forwarded to its target", r.Name, f.Match))
+				}
 			}
 		}
 	}

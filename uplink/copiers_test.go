@@ -137,7 +137,7 @@ func (m *routeModel) apply(routes []Route) {
 	for n, key := range m.keys {
 		high := map[string]bool{}
 		for _, r := range routes {
-			if filter.Match(r.MQTT, key) && !slices.ContainsFunc(r.Except, func(e string) bool { return filter.Match(e, key) }) {
+			if r.MQTT.Match(key) && !slices.ContainsFunc(r.Except, func(e string) bool { return filter.Match(e, key) }) {
 				high[r.To] = high[r.To] || r.Priority == route.PriorityHigh
 			}
 		}
@@ -171,7 +171,10 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 			pick := func(from []string) string { return from[rng.IntN(len(from))] }
 			randomRoutes := func() (routes []Route) {
 				for range rng.IntN(4) {
-					r := Route{MQTT: pick(filters), To: pick(targets)}
+					r := Route{MQTT: filter.List(pick(filters)), To: pick(targets)}
+					if more := pick(filters); more < r.MQTT.First() {
+						r.MQTT = r.MQTT.With(more)
+					}
 					if rng.IntN(3) == 0 {
 						r.Except = []string{pick(filters[1:])}
 					}

@@ -4,12 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/pattern/filter"
 	"wayside/uplink/internal/datacap"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
+	"wayside/wire"
 )
 
 // Options configure an Uplink. DefaultOptions fills in all but URL, EdgeID, Routes and Store.
@@ -39,6 +42,12 @@ type Options struct {
 	// DownlinksReady, if not nil, keeps the downlinks from starting until it is closed. The caller
 	// closes it once the subscriptions that must receive their messages exist.
 	DownlinksReady <-chan struct{}
+	// SensorsReady is closed once MQTT clients have had time to reconnect after the start. Until then, downlinks with
+	// MQTT filters subscribe in the cloud, but leave their messages there. Such downlinks require it.
+	SensorsReady <-chan struct{}
+	// CheckMQTT returns why a message with a topic name and properties cannot be sent to MQTT subscribers, or nil.
+	// It must not block. Downlinks with MQTT filters require it, and make such a message a dead letter.
+	CheckMQTT func(name string, properties []wire.Property) error
 
 	// RateLimit limits all topics together, in bytes per second before compression. 0 means
 	// unlimited. SetRateLimit changes it.
@@ -222,12 +231,12 @@ func DownlinkTargets(o Options) (topics []edge.TopicName) {
 }
 
 // ReturnsTo returns the local topics on which the forwarded messages of a topic arrive again through
-// a downlink of this or an equally configured device. names is an MQTT
-// filter that matches the keys of the messages, or "" if they can have any.
-func ReturnsTo(o Options, topic edge.TopicName, names string) (topics []edge.TopicName) {
+// a downlink of this or an equally configured device. names matches the keys of the messages,
+// or is "" if they can have any.
+func ReturnsTo(o Options, topic edge.TopicName, names filter.List) (topics []edge.TopicName) {
 	t, _ := o.routeTable(o.Routes) // the table holds the valid ones
 	for _, r := range append(t.Match(topic), t.Readers(topic)...) {
-		if r.MQTT != "" && names != "" && !r.MaySelect(names) {
+		if r.MQTT != "" && names != "" && !slices.ContainsFunc(names.All(), r.MaySelect) {
 			continue
 		}
 		to, _, err := t.Resolve(r, topic)

@@ -250,7 +250,7 @@ func (u *Uplink) Unrouted(limit int) api.Unrouted {
 		})
 		routable := name.IsPersistent() && !table.IsDeadLetterTopic(name) && !name.IsRouteQueue()
 		isRead := slices.ContainsFunc(table.Readers(name), func(r *route.Rule) bool {
-			return name != r.Layout.Default || r.MQTT == "#" // the default topic stands for the other MQTT names
+			return name != r.Layout.Default || slices.Contains(r.MQTT.All(), "#") // the default topic stands for the other MQTT names
 		})
 		if routable && !isDownlink && !isRead && len(table.Match(name)) == 0 {
 			names = append(names, base)

@@ -254,7 +254,7 @@ func (u *Uplink) routeStatus() []api.RouteStatus {
 	defer u.mu.Unlock()
 	for _, r := range u.routes.Load().Routes {
 		s := api.RouteStatus{
-			Name: r.Name, From: cmp.Or(r.MQTT, r.From), Except: r.Except, To: r.To,
+			Name: r.Name, From: cmp.Or(r.MQTT.String(), r.From), Except: r.Except, To: r.To,
 			State: api.Idle, RateLimit: r.RateLimit, Linger: r.Linger.Seconds(),
 		}
 		if since := u.pauses.pausedSince(r.Name); since != nil {

@@ -82,7 +82,7 @@ var layers = []struct {
 	{"edge/admin/admintest", slices.Concat(codec, []string{"edge/..."})},
 	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/frontend/tap", "edge/admin/...", "edge/activity", "edge/inproc", "edge/pattern/filter", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/frontend/auth", "edge/pattern/..."})},
-	{"edge/component", slices.Concat(core, []string{"edge/activity", "edge/admin/rest", "edge/frontend/tap", "edge/pattern"})},
+	{"edge/component", slices.Concat(core, []string{"edge/activity", "edge/admin/rest", "edge/frontend/tap", "edge/pattern/...", "wire"})},
 	{"edge/frontend/auth", slices.Concat(core, []string{"edge/pattern/filter"})},
 	{"edge/frontend/tap", slices.Concat(codec, []string{"edge/frontend/clients"})},
 	{"edge/inproc", slices.Concat(core, codec)},
@@ -90,7 +90,8 @@ var layers = []struct {
 
 	// The core knows no protocol and no storage engine.
 	{"edge/memory", nil},
-	{"edge/rules/engine", nil},
+	{"edge/rules/engine", []string{"edge/pattern/filter"}},
+	{"edge/setting", slices.Concat(core, []string{"edge/pattern/filter"})},
 	{"edge/pattern/...", []string{"edge", "edge/pattern/filter"}},
 	{"edge/edgetest/...", core},
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},

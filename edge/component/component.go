@@ -9,6 +9,7 @@ import (
 	"wayside/edge/pattern"
 	"wayside/edge/setting"
 	"wayside/edge/units"
+	"wayside/wire"
 )
 
 // Component is an optional part of the broker. Embed [Base] for the methods that it does not need.
@@ -55,6 +56,9 @@ type MQTT interface {
 	Component
 	// Layout returns the topics that store MQTT messages. It may be called before Validate.
 	Layout() pattern.Layout
+	// CheckMessage returns why a message with a topic name and properties cannot be sent to subscribers, or nil.
+	// It may be called at any time, does not block, and does not keep the properties.
+	CheckMessage(name string, properties []wire.Property) error
 }
 
 // Find returns the component of type T, or the zero value if there is none.

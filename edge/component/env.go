@@ -16,6 +16,7 @@ import (
 	"wayside/edge/frontend/listener"
 	"wayside/edge/frontend/tap"
 	"wayside/edge/pattern"
+	"wayside/edge/pattern/filter"
 )
 
 // Site is the part of the core's configuration that components depend on. In an [Env], it is that of the start.
@@ -50,9 +51,9 @@ type Routes interface {
 	Reserves(edge.TopicName) bool
 	// DownlinkTargets returns the local topics that downlinks write to.
 	DownlinkTargets() []edge.TopicName
-	// ReturnsTo returns the local topics on which the forwarded messages of a topic arrive again. names is an
-	// MQTT filter that matches their keys, or "" if they can have any.
-	ReturnsTo(topic edge.TopicName, names string) []edge.TopicName
+	// ReturnsTo returns the local topics on which the forwarded messages of a topic arrive again. names
+	// matches their keys, or is "" if they can have any.
+	ReturnsTo(topic edge.TopicName, names filter.List) []edge.TopicName
 }
 
 // Checker receives the checks of a component. wayside config check runs only those that need no network.

@@ -37,18 +37,42 @@ func (l *Layout) Mapped(f string) (topics []edge.TopicName) {
 	return topics
 }
 
+// MappedAll returns the topics that can store names which match any of the filters.
+func (l *Layout) MappedAll(filters filter.List) (topics []edge.TopicName) {
+	for _, f := range filters.All() {
+		for _, topic := range l.Mapped(f) {
+			if !slices.Contains(topics, topic) {
+				topics = append(topics, topic)
+			}
+		}
+	}
+
+	return topics
+}
+
 // Stores reports whether a topic stores MQTT messages, or would with a listener.
 func (l *Layout) Stores(topic edge.TopicName) bool {
 	return topic == l.Default || slices.ContainsFunc(l.Mappings, func(m Mapping) bool { return m.Topic == topic })
 }
 
-// TopicOf returns the one topic that stores all names which match a filter, or an error if there are several.
-func (l *Layout) TopicOf(f string) (edge.TopicName, error) {
-	topics := l.Mapped(f)
+// TopicOf returns the one topic that stores all names which match f, or an error if there are several. f must not be empty.
+func (l *Layout) TopicOf(f filter.List) (edge.TopicName, error) {
+	topics := l.MappedAll(f)
 	if len(topics) > 1 {
 		return topics[0], fmt.Errorf("mqtt.mappings divides %q between the topics %s and %s; narrow it to one of them", f, topics[0].Local, topics[1].Local)
 	}
 	return topics[0], nil
+}
+
+// CheckFilters returns the first error of CheckFilter for the filters.
+func (l *Layout) CheckFilters(filters filter.List) error {
+	for _, f := range filters.All() {
+		if err := l.CheckFilter(f); err != nil {
+			return err
+		}
+	}
+
+	return nil
 }
 
 // CheckFilter returns an error unless a configuration can use the MQTT filter f.

@@ -10,6 +10,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/rules/api"
 	"wayside/edge/rules/engine"
 	"wayside/wire"
@@ -55,8 +56,8 @@ func openRouted(t *testing.T, storeQuota int64, rules ...engine.Rule) *harness {
 	return h
 }
 
-func mqttRule(name, filter, to, toMQTT, key string) engine.Rule {
-	return engine.Rule{Name: name, From: "in", MQTT: filter, MQTTSources: "in\n", To: to, ToMQTT: toMQTT, Key: key}
+func mqttRule(name string, filters filter.List, to, toMQTT, key string) engine.Rule {
+	return engine.Rule{Name: name, From: "in", MQTT: filters, MQTTSources: "in\n", To: to, ToMQTT: toMQTT, Key: key}
 }
 
 func TestFullStoreHoldsOnlyThePublishersThatFeedAFullBacklog(t *testing.T) {

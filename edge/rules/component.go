@@ -49,9 +49,9 @@ func ruleValue(r *engine.Rule) setting.Value {
 			Help: `Identifies the rule in the status. A renamed rule keeps its position and its state.`},
 		{Path: "from", Value: setting.NonEmpty(&r.From, "a topic or pattern"),
 			Help: `A topic or pattern, as in uplink.routes. Each matching topic or partition has its own state.`},
-		{Path: "mqtt", Value: setting.NonEmpty(&r.MQTT, "an MQTT topic filter"),
-			Help: `Instead of from: an MQTT topic filter, such as "home/+/temperature". The rule sees no other messages.
-			The key of a message is its MQTT topic.`},
+		{Path: "mqtt", Value: setting.MQTTFilters(&r.MQTT),
+			Help: `Instead of from: an MQTT topic filter, such as "home/+/temperature", or a list of them. The rule sees
+			no other messages. The key of a message is its MQTT topic.`},
 		{Path: "to", Value: setting.NonEmpty(&r.To, "a topic template"),
 			Help: `The local topic for the results. It can contain {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
 			the text that each * matched. It cannot be partitioned.`},

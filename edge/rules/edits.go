@@ -97,7 +97,7 @@ func sourcesOnlyOf(r, other *rule, topics []edge.TopicName) string {
 	case len(topics) == 0:
 		return ""
 	case r.MQTT != "" && other == nil:
-		return r.MQTT
+		return r.MQTT.String()
 	case len(topics) == 1:
 		return topics[0].String()
 	}

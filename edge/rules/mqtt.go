@@ -29,11 +29,11 @@ func resolve(r engine.Rule, layout *pattern.Layout) (engine.Rule, error) {
 		return r, fieldError("to_mqtt", errors.New("cannot be combined with to; remove one"))
 	}
 	if r.MQTT != "" {
-		if err := layout.CheckFilter(r.MQTT); err != nil {
+		if err := layout.CheckFilters(r.MQTT); err != nil {
 			return r, fieldError("mqtt", err)
 		}
 		r.From = layout.Default.String()
-		for _, name := range layout.Mapped(r.MQTT) {
+		for _, name := range layout.MappedAll(r.MQTT) {
 			r.MQTTSources += name.String() + "\n"
 		}
 	}
@@ -44,20 +44,33 @@ func resolve(r engine.Rule, layout *pattern.Layout) (engine.Rule, error) {
 		return r, fieldError("to_mqtt", fmt.Errorf("%q must be an MQTT topic without wildcards; its only placeholder is {key}", r.ToMQTT))
 	}
 	to, err := layout.TopicOf(resultNames(&r))
-	if err = cmp.Or(layout.CheckFilter(resultNames(&r)), err); err != nil {
+	if err = cmp.Or(layout.CheckFilters(resultNames(&r)), err); err != nil {
 		return r, fieldError("to_mqtt", err)
 	}
 	r.To = to.String()
 	return r, nil
 }
 
-// resultNames returns an MQTT filter that matches the key of each result of r, or "" if it can be any.
-func resultNames(r *engine.Rule) string {
-	keys := "#"
+// resultNames returns MQTT filters that match the key of each result of r, or "" if it can be any.
+func resultNames(r *engine.Rule) (names filter.List) {
+	if r.ToMQTT == "" {
+		return ""
+	}
+
+	keys := filter.List("#")
 	if r.MQTT != "" && r.Key == "" { // a result keeps the key that the filter has selected
 		keys = r.MQTT
 	}
 
+	for _, f := range keys.All() {
+		names = names.With(resultFilter(r, f))
+	}
+
+	return names
+}
+
+// resultFilter returns an MQTT filter that matches r.ToMQTT for each key that matches the filter keys.
+func resultFilter(r *engine.Rule, keys string) string {
 	// "a/#" also matches "a". Text that directly follows the key would extend that level.
 	_, after, _ := strings.Cut(r.ToMQTT, keyPlaceholder)
 	if after != "" && after[0] != '/' {
@@ -83,15 +96,15 @@ func ResultKey(r *engine.Rule, key string) string {
 }
 
 // Selects reports whether r looks at a message with a key.
-func Selects(r *engine.Rule, key string) bool { return r.MQTT == "" || filter.Match(r.MQTT, key) }
+func Selects(r *engine.Rule, key string) bool { return r.MQTT == "" || r.MQTT.Match(key) }
 
 // maySelect reports whether r looks at any of the keys that a result of resultNames describes.
-func (r *rule) maySelect(names string) bool {
-	return r.MQTT == "" || names == "" || filter.Overlaps(r.MQTT, names)
+func (r *rule) maySelect(names filter.List) bool {
+	return r.MQTT == "" || names == "" || slices.ContainsFunc(names.All(), r.MQTT.Overlaps)
 }
 
 // names is like resultNames for a stream.
-func (r *rule) names(s stream) string {
+func (r *rule) names(s stream) filter.List {
 	if s != results {
 		return ""
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/rules/engine"
 )
 
@@ -15,7 +16,7 @@ const maxReachable = 1000
 // checkReturns is like [Validate], but also finds loops that lead through the uplink. returns gives the
 // local topics on which the forwarded messages of a topic arrive again. The search starts at the topics
 // in inputs, which are the targets of downlinks, and at one example of each rule's pattern.
-func checkReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(topic edge.TopicName, names string) []edge.TopicName) error {
+func checkReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(topic edge.TopicName, names filter.List) []edge.TopicName) error {
 	all, err := parseAll(rules)
 	if err != nil {
 		return err
@@ -43,10 +44,10 @@ func checkReturns(rules []engine.Rule, inputs []edge.TopicName, returns func(top
 	return nil
 }
 
-// flow is the messages of a topic whose keys match an MQTT filter, or all of them if names is "".
+// flow is the messages of a topic whose keys match MQTT filters, or all of them if names is "".
 type flow struct {
 	topic edge.TopicName
-	names string
+	names filter.List
 }
 
 // targetsOf returns what r writes for the messages of source.

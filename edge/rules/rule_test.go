@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/edge/pattern/filter"
 	"wayside/edge/rules/engine"
 )
 
@@ -64,7 +65,7 @@ func TestResultNamesFollowTheFilter(t *testing.T) {
 		{"home/#", "", "relay", "relay"},
 		{"home/#", "", "", ""},
 	} {
-		if got := resultNames(&engine.Rule{MQTT: c.mqtt, Key: c.key, ToMQTT: c.toMQTT}); got != c.want {
+		if got := resultNames(&engine.Rule{MQTT: filter.List(c.mqtt), Key: c.key, ToMQTT: c.toMQTT}); got.String() != c.want {
 			t.Errorf("%+v: got %q", c, got)
 		}
 	}

@@ -118,7 +118,7 @@ func (m *Manager) status(r *rule) api.Rule {
 	m.mu.Unlock()
 
 	s := c.Load()
-	s.Name, s.From, s.To, s.Errors = r.Name, cmp.Or(r.MQTT, r.From), cmp.Or(r.ToMQTT, r.To), r.Errors
+	s.Name, s.From, s.To, s.Errors = r.Name, cmp.Or(r.MQTT.String(), r.From), cmp.Or(r.ToMQTT, r.To), r.Errors
 	s.State, s.Reason, s.Sources = state, reason, len(workers)+deferred
 	s.Steps = r.steps()
 	s.KeepsRejecting = c.streaks.example(time.Now())

@@ -82,7 +82,7 @@ func exampleInputs(all []*rule, site *component.Site, topics []edge.TopicName) m
 	var filters []string
 	for _, r := range all {
 		if r.MQTT != "" {
-			filters = append(filters, r.MQTT)
+			filters = append(filters, r.MQTT.All()...)
 			continue
 		}
 

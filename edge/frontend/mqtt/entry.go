@@ -96,6 +96,12 @@ func fromPulsar(single *wire.SingleMessage, defaultTopic string) (*message, erro
 	return m, m.Validate()
 }
 
+// CheckMessage implements [component.MQTT], with the conversion that the router applies.
+func (*Component) CheckMessage(name string, properties []wire.Property) error {
+	_, err := fromPulsar(&wire.SingleMessage{Key: []byte(name), Properties: properties}, "")
+	return err
+}
+
 // setProperty sets the field that a Pulsar property carries.
 func (m *message) setProperty(p wire.Property) (err error) {
 	value := string(p.Value)

@@ -106,10 +106,11 @@ func (qs *queueSet) deleteLocked(q *queue) {
 }
 
 // routeLocked copies a QoS 1 or 2 message for the subscriptions that have a link.
-func (qs *queueSet) routeLocked(m *message, src source) {
+// It reports whether any queue matches.
+func (qs *queueSet) routeLocked(m *message, src source) bool {
 	// Copy 0 is the only one of its message. The copies from 1 on are those of replayLocked.
 	if qs.hasCopied(src, 1<<copyBits-1) || qs.hasCopied(src, 0) && !qs.hasCopied(src, 1) {
-		return
+		return true
 	}
 	var sender *queue
 	if sess := qs.srv.sessions.find(m.sender); sess != nil {
@@ -117,9 +118,10 @@ func (qs *queueSet) routeLocked(m *message, src source) {
 	}
 	a := qs.matchLocked(m.Topic, sender, false)
 	if a == nil || src.isReplay() && qs.replayLocked(m, src, a) {
-		return
+		return a != nil
 	}
 	qs.appendLocked(m, a, src, 0, copyMatched, binary.AppendUvarint(nil, a.sender))
+	return true
 }
 
 // hasCopied reports whether a copy was added before a restart.

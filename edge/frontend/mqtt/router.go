@@ -77,6 +77,7 @@ type source struct {
 	router   *router // nil if the message is routed from memory
 	position edge.Position
 	index    uint64
+	command  bool // a downlink has stored it
 	system   bool // the message is one of Options.SystemTopics
 	derived  bool // it comes from a rule or a downlink
 	will     bool
@@ -262,7 +263,7 @@ func (r *router) routeEntry(e *edge.Entry) bool {
 			if open {
 				m.owner = r.ownerLocked(e, from)
 				r.routeLocked(m, source{
-					router: r, position: e.Position, index: index,
+					router: r, position: e.Position, index: index, command: e.Meta.Downlink,
 					derived: edge.IsDerivingProducer(e.Meta.Producer), will: from.kind == originWill,
 				})
 			}
@@ -576,12 +577,17 @@ func (s *Server) routeLocked(m *message, src source) {
 	}
 	// The first pass finds the matches of each session and group, and the second one delivers.
 	var overlapping []*subscription
+	matched := false
 	for _, sub := range matches {
 		if sub.scan != nil {
 			sub.scan.precedeLocked(m, previous)
 		}
+		if !sub.acceptsLocked(m, src) {
+			continue
+		}
+
+		matched = true
 		switch sess := sub.session; {
-		case !sub.acceptsLocked(m, src):
 		case sub.group != nil:
 			sub.group.noteMatch(sub, s.routings)
 		case sess.match.routing != s.routings:
@@ -608,9 +614,16 @@ func (s *Server) routeLocked(m *message, src source) {
 	}
 	deliverOverlappingLocked(overlapping, m)
 	s.queues.flushOverflowLocked(m)
-	if m.QoS > 0 {
-		s.queues.routeLocked(m, src)
+	if m.QoS > 0 && s.queues.routeLocked(m, src) {
+		matched = true
 	}
+
+	// A replayed command has usually reached its subscribers before the restart.
+	isNewCommand := src.command && !src.isReplay()
+	if isNewCommand && !matched && !m.Retain {
+		s.countUndeliveredLocked(m)
+	}
+
 	clear(matches)
 	s.matches = matches
 	if m.Retain {

@@ -54,6 +54,14 @@ func dropKinds(d *api.Drops) [dropDamaged + 1]dropKind {
 	}
 }
 
+// countUndeliveredLocked counts and logs a command that has matched no subscriber.
+func (s *Server) countUndeliveredLocked(m *message) {
+	const text = "command from the cloud matched no MQTT subscriber"
+
+	s.counters.Dropped.NoSubscriber++
+	s.logLimiter.LogAt(slog.LevelInfo, abbreviate(m.Topic), text, text, "topic", abbreviate(m.Topic))
+}
+
 // countDropLocked counts and logs n dropped deliveries. key and subscriber are a log attribute.
 func (s *Server) countDropLocked(cause dropCause, n int64, key, subscriber string) {
 	if n == 0 {
@@ -245,6 +253,8 @@ func (s *Server) Problems() (problems edge.Problems) {
 	problems.AddLoss("mqtt_not_stored/retained", edge.SeverityWarning, drops.NotRetained, unit,
 		fmt.Sprint("delivered but not retained; the last cause: ", s.notRetained))
 	problems.AddLoss("mqtt_not_delivered/unroutable", edge.SeverityWarning, drops.Unroutable, "message", "not delivered to MQTT subscribers; the log has the reason")
+	problems.AddIncident("mqtt_not_delivered/no_subscriber", edge.SeverityInfo, drops.NoSubscriber, "command",
+		"from the cloud matched no MQTT subscriber; see the log for the topics, and check those sensors")
 	for _, kind := range dropKinds(drops) {
 		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {
 			kind.text += s.queues.describeLargestLocked()

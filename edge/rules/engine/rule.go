@@ -9,6 +9,8 @@ import (
 	"reflect"
 	"slices"
 	"time"
+
+	"wayside/edge/pattern/filter"
 )
 
 // Defaults and limits of a rule.
@@ -34,9 +36,9 @@ type Rule struct {
 	To     string `json:"to"`
 	Errors string `json:"errors,omitempty"`
 	// The engine only stores these too.
-	MQTT        string `json:"mqtt,omitempty"`         // the MQTT filter of the input
-	MQTTSources string `json:"mqtt_sources,omitempty"` // the topics that store the input, one on each line
-	ToMQTT      string `json:"to_mqtt,omitempty"`      // the MQTT topic of the results
+	MQTT        filter.List `json:"mqtt,omitempty"`         // the MQTT filters of the input
+	MQTTSources string      `json:"mqtt_sources,omitempty"` // the topics that store the input, one on each line
+	ToMQTT      string      `json:"to_mqtt,omitempty"`      // the MQTT topic of the results
 
 	Where    string    `json:"where,omitempty"` // a condition; other messages are dropped
 	Key      string    `json:"key,omitempty"`   // a string or number; default: the message's key

@@ -71,6 +71,7 @@ func mqttParts() map[string][]variant {
 			routes(names[1:2], "plant/+/temp"),
 			routes(nil, "plant/a/#", "plant/b/#"),
 			routes(nil, "plant/a/temp", "plant/#"),
+			{text: `{$plant_options mqtt: ["plant/b/#", "plant/a/#"], to: $cloud/plant},`},
 			routes(names[1:2], "plant/+/temp", "plant/b/temp"),
 			{text: `{mqtt: "plant/a/#", to: $cloud/plant-copy}, {$plant_options mqtt: "plant/#", to: $cloud/plant},`},
 			routes(names[2:3], "+/a/+", "plant/+/door", "+/a/temp"),

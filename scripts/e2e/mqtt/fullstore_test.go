@@ -93,6 +93,9 @@ func TestBuiltFullStoreKeepsTheSiteRunning(t *testing.T) {
 				s.publishAll(append([]message{text("alarm/smoke", payload, 1)}, pictures(2, c.pictureKiB<<10)...))
 			}
 
+			sendAlarmAndCommand()
+			s.awaitCommands(1)
+
 			// Each file of the store gets some, which remain when the pictures are dropped.
 			for range 5 {
 				sendAlarmAndCommand()
@@ -119,6 +122,7 @@ func TestBuiltFullStoreKeepsTheSiteRunning(t *testing.T) {
 			}
 			want(t, "the rule's losses", problemOf(t, s.wayside, "rule_input_lost"), "")
 
+			s.awaitCommands(rounds)
 			s.run("uplink", "resume")
 			want(t, "the commands", bodies(open(t, connectPaho5, valve).mustSucceed().take(len(sent))), sent)
 			var alarms []string

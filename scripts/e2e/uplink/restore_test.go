@@ -289,6 +289,8 @@ func TestCloudRestoreOnAFullDiskChangesNothing(t *testing.T) {
 }
 
 func TestCloudRestoreFetchesOnlyRetainedCommandsAgain(t *testing.T) {
+	t.Parallel() // the downlink waits for sensors after each start
+
 	cloud := harness.FindPulsar(t)
 	topic := "public/default/commands-" + rand.Text()
 	client := harness.NewClient(t, cloud.URL)
@@ -378,6 +380,8 @@ func TestCloudRestoreWarnsOfQueuedCommandsAndCanDiscardThem(t *testing.T) {
 }
 
 func TestCloudRestoreUnderAnotherURLFetchesTheFirstRetainedCommand(t *testing.T) {
+	t.Parallel() // the downlink waits for sensors after each start
+
 	cloud := harness.FindPulsar(t)
 	topic := "public/default/commands-" + rand.Text()
 	producer := harness.NewProducer(t, harness.NewClient(t, cloud.URL), pulsar.ProducerOptions{Topic: topic})

@@ -139,8 +139,7 @@ func (in *ingestion) inspect(m *wire.Message) (partition int, mixed bool, err er
 		if s.Index == 0 {
 			partition = p
 		}
-		f := in.worker.rule.MQTT
-		mixed = mixed || p != partition || f != "" && (s.KeyB64 || s.NullKey || !isNameIn(f, string(s.Key)))
+		mixed = mixed || p != partition || !in.worker.cfg.isReadyForMQTT(in.worker.rule.MQTT, &s)
 		return nil
 	})
 	return partition, mixed, err
@@ -247,7 +246,7 @@ func (in *ingestion) storeMessage(meta *pulsarpb.MessageMetadata, payload []byte
 	meta.Properties = append(meta.Properties, local.Property(SourceProperty, in.entry.id.property(batchIndex)))
 	in.markRefused(meta)
 	e := localEntry{topic: in.target(partition), meta: meta, payload: payload, index: max(batchIndex, 0), messages: 1, deadLetter: in.schema.refusal}
-	if reason := setMQTTName(in.worker.rule.MQTT, meta); reason != "" && e.deadLetter == "" {
+	if reason := in.worker.cfg.prepareForMQTT(in.worker.rule.MQTT, meta); reason != "" && e.deadLetter == "" {
 		e.topic, e.deadLetter = in.worker.rule.DeadLetterTopic, reason
 		meta.SchemaVersion, meta.Properties = nil, append(meta.Properties, in.deadLetterProperties(reason)...)
 		e.invalidCommand = true
@@ -273,7 +272,7 @@ func (in *ingestion) deadLetterProperties(reason string) []*pulsarpb.KeyValue {
 		local.Property(dlq.PropertyPrefix+"target", in.worker.rule.Target.String()),
 	}
 	if filter := in.worker.rule.MQTT; filter != "" {
-		properties = append(properties, local.Property(dlq.PropertyPrefix+"mqtt", filter))
+		properties = append(properties, local.Property(dlq.PropertyPrefix+"mqtt", filter.String()))
 	}
 	return properties
 }

@@ -31,7 +31,7 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry, downlinks []*route
 	base, _ := from.Partition()
 	for _, d := range downlinks {
 		if (d.Source == from || d.Source == base) && d.Target == to {
-			if reason := setMQTTName(d.MQTT, meta); reason != "" {
+			if reason := c.prepareForMQTT(d.MQTT, meta); reason != "" {
 				return api.RequestErrorf("%s", reason)
 			}
 		}

@@ -58,17 +58,48 @@ func checkMetadata(m *wire.Message) error {
 	return nil
 }
 
-func isNameIn(f, key string) bool { return filter.ValidateName(key) == nil && filter.Match(f, key) }
+func isNameIn(f filter.List, key string) bool { return filter.ValidateName(key) == nil && f.Match(key) }
 
-// setMQTTName makes the key of a single message an MQTT topic name that matches the filter f, or returns why the message
-// has none. It does nothing if f is "".
-func setMQTTName(f string, meta *pulsarpb.MessageMetadata) (refusal string) {
+// isReadyForMQTT reports whether prepareForMQTT would accept a message of a batch without changing it.
+func (c *Config) isReadyForMQTT(f filter.List, s *wire.SingleMessage) bool {
+	if f == "" {
+		return true
+	}
+
+	hasName := !s.KeyB64 && !s.NullKey && isNameIn(f, string(s.Key))
+	return hasName && c.CheckMQTT(string(s.Key), s.Properties) == nil
+}
+
+// prepareForMQTT gives a single message its MQTT topic name, or returns why MQTT subscribers cannot receive it.
+// It does nothing if f is "".
+func (c *Config) prepareForMQTT(f filter.List, meta *pulsarpb.MessageMetadata) (refusal string) {
+	if f == "" {
+		return ""
+	}
+	if reason := setMQTTName(f, meta); reason != "" {
+		return reason
+	}
+
+	properties := make([]wire.Property, len(meta.Properties))
+	for i, p := range meta.Properties {
+		properties[i] = wire.Property{Key: []byte(p.GetKey()), Value: []byte(p.GetValue())}
+	}
+	if err := c.CheckMQTT(meta.GetPartitionKey(), properties); err != nil {
+		return fmt.Sprintf("%v; correct the message and send it again", err)
+	}
+
+	return ""
+}
+
+// setMQTTName makes the key of a single message an MQTT topic name that matches f, or returns why it has none.
+func setMQTTName(f filter.List, meta *pulsarpb.MessageMetadata) (refusal string) {
 	switch key := meta.GetPartitionKey(); {
-	case f == "":
-	case key == "" && filter.HasWildcard(f):
+	case key == "" && !f.IsName():
 		return fmt.Sprintf("the message has no key; set its key to an MQTT topic that matches %q", f)
 	case key == "":
-		meta.PartitionKey, meta.PartitionKeyB64Encoded, meta.NullPartitionKey = &f, nil, nil
+		meta.PartitionKey = new(f.First())
+		meta.PartitionKeyB64Encoded = nil
+		meta.NullPartitionKey = nil
 	case meta.GetPartitionKeyB64Encoded() || meta.GetNullPartitionKey():
 		return "the key is binary; set it to the MQTT topic as text"
 	case !isNameIn(f, key):

@@ -23,6 +23,7 @@ import (
 	"wayside/uplink/internal/flow"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
+	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
@@ -45,6 +46,9 @@ type Config struct {
 	OnState func(state, old api.State, name edge.TopicName, reason string, attrs ...any)
 	// Opened stores the LastOpened of d for later runs. It blocks on the store.
 	Opened func(ctx context.Context, d *route.DownlinkRule, opened route.Opened) error
+
+	SensorsReady <-chan struct{}
+	CheckMQTT    func(name string, properties []wire.Property) error
 
 	EdgeID         string
 	MaxMessageSize int
@@ -324,11 +328,15 @@ func (w *Worker) consume(s *subscription) error {
 		return err
 	}
 
-	for _, c := range s.consumers {
-		if err = c.flow(w.window(s)); err != nil {
-			return err
-		}
+	// Only the permits wait for the sensors. A new subscription has to exist already, or it would miss commands.
+	var sensorsReady <-chan struct{}
+	if w.awaitsSensors() {
+		sensorsReady = w.cfg.SensorsReady
+		w.logLimited(slog.LevelInfo, "downlink leaves commands in the cloud while MQTT clients reconnect after the start")
+	} else {
+		err = w.grantPermits(s)
 	}
+
 	recount := time.NewTicker(w.cfg.PartitionCheckInterval)
 	defer recount.Stop()
 	save := time.Tick(saveInterval)
@@ -342,6 +350,9 @@ func (w *Worker) consume(s *subscription) error {
 			err = w.handle(s, &f)
 		case <-w.wake:
 			err = w.drainResults(s)
+		case <-sensorsReady:
+			sensorsReady = nil
+			err = w.grantPermits(s)
 		case <-recount.C:
 			if conn := s.consumers[0].conn; s.partitions > 0 {
 				err = fromCloud(conn.Send(&pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String(w.rule.Source.String()), RequestId: conn.RequestID()}))
@@ -360,6 +371,22 @@ func (w *Worker) consume(s *subscription) error {
 		return nil
 	}
 	return err
+}
+
+// awaitsSensors reports whether a command could still miss a subscriber that has not reconnected since the start.
+func (w *Worker) awaitsSensors() bool {
+	return w.rule.MQTT != "" && !async.IsClosed(w.cfg.SensorsReady)
+}
+
+// grantPermits lets the cloud begin to send on all partitions.
+func (w *Worker) grantPermits(s *subscription) error {
+	for _, c := range s.consumers {
+		if err := c.flow(w.window(s)); err != nil {
+			return err
+		}
+	}
+
+	return nil
 }
 
 func (w *Worker) handle(s *subscription, f *frame) error {

@@ -14,9 +14,15 @@ import (
 // QueueCursor is the ID of the cursor that a queue is created with.
 const QueueCursor = "queue"
 
-// Filter returns what an MQTT route selects.
-func (r *Rule) Filter() copier.Filter {
-	return copier.Filter{Match: r.MQTT, Except: r.Except, High: r.High()}
+// FiltersOn returns what an MQTT route selects from a topic. A list selects the same as one route for each filter.
+func (r *Rule) FiltersOn(source edge.TopicName) (filters []copier.Filter) {
+	for _, f := range r.MQTT.All() {
+		if slices.Contains(r.Layout.Mapped(f), source) {
+			filters = append(filters, copier.Filter{Match: f, Except: r.Except, High: r.High()})
+		}
+	}
+
+	return filters
 }
 
 // Readers returns the MQTT routes that select messages from a topic.
@@ -40,7 +46,7 @@ func (t *Table) Wants() (all []copier.Want) {
 				i = len(all)
 				all = append(all, copier.Want{Source: source, Target: target})
 			}
-			all[i].Filters = append(all[i].Filters, r.Filter())
+			all[i].Filters = append(all[i].Filters, r.FiltersOn(source)...)
 		}
 	}
 	return all
@@ -91,7 +97,7 @@ func (t *Table) queueRule(p *copier.Plan, high bool) *Rule {
 	var filters []string
 	for _, r := range sharing {
 		first.Names = append(first.Names, r.Name)
-		filters = append(filters, r.MQTT)
+		filters = append(filters, r.MQTT.All()...)
 	}
 	first.Filters = strings.Join(filters, ", ")
 	return &first
@@ -201,11 +207,11 @@ func (r *Rule) queueSettings() (settings []string) {
 // lineAgreeingWith returns the MQTT route r as a line of the configuration file, with the queue settings of other.
 func (r *Rule) lineAgreeingWith(other *Rule) string {
 	var settings []string
-	if r.Name != r.MQTT {
+	if r.Name != r.MQTT.First() {
 		settings = append(settings, "name: "+strconv.Quote(r.Name))
 	}
 
-	settings = append(settings, "mqtt: "+strconv.Quote(r.MQTT))
+	settings = append(settings, "mqtt: "+r.MQTT.YAML())
 
 	if len(r.Except) > 0 {
 		var quoted []string

@@ -61,9 +61,9 @@ type Route struct {
 	Name string
 	// From is a topic or a [pattern.Pattern]. It may contain {edge}. All partitions of a topic match.
 	From string
-	// MQTT is a valid MQTT filter, and takes the place of From. The route forwards the messages whose keys match it from
-	// the topics of Layout, through a queue. It expands its templates for Layout.Default. Its default name is the filter.
-	MQTT   string
+	// MQTT has valid MQTT filters, and takes the place of From. The route forwards the messages whose keys match from
+	// the topics of Layout, through a queue. It expands its templates for Layout.Default. Its default name is the first filter.
+	MQTT   filter.List
 	Layout *pattern.Layout
 	// Except has valid MQTT filters of names that MQTT does not select. It requires MQTT.
 	Except []string
@@ -125,11 +125,11 @@ type Rule struct {
 }
 
 func parseRoute(r Route, edgeID string) (*Rule, error) {
-	c := &Rule{Filters: r.MQTT}
+	c := &Rule{Filters: r.MQTT.String()}
 	if r.MQTT != "" {
-		r.Name = cmp.Or(r.Name, r.MQTT)
+		r.Name = cmp.Or(r.Name, r.MQTT.First())
 		r.From = r.Layout.Default.String()
-		c.sources = r.Layout.Mapped(r.MQTT)
+		c.sources = r.Layout.MappedAll(r.MQTT)
 	}
 	r.Name = cmp.Or(r.Name, strings.NewReplacer("/", ".", "*", "any").Replace(strings.TrimPrefix(r.From, edge.Persistent+"://")))
 	r.To, r.DeadLetterTopic = cmp.Or(r.To, defaultTarget), cmp.Or(r.DeadLetterTopic, defaultDeadLetterTopic)
@@ -156,7 +156,7 @@ func (r *Rule) parse(edgeID string) (err error) {
 		return fmt.Errorf("subscription is missing: forward: acknowledged requires a local subscription")
 	case strings.HasPrefix(r.Subscription, SubscriptionPrefix):
 		return fmt.Errorf("subscription: %s is reserved for the uplink", r.Subscription)
-	case r.Name != r.MQTT && (len(r.Name) > maxRouteName || strings.ContainsAny(r.Name, "/ \t\n")):
+	case r.Name != r.MQTT.First() && (len(r.Name) > maxRouteName || strings.ContainsAny(r.Name, "/ \t\n")):
 		return fmt.Errorf("name: at most %d characters, without white space or slashes", maxRouteName)
 	}
 	if r.pattern, err = pattern.Parse(strings.ReplaceAll(r.From, "{edge}", edgeID)); err != nil {
@@ -193,7 +193,7 @@ func (r *Rule) High() bool { return r.Priority == PriorityHigh }
 // MaySelect reports whether an MQTT route may select a name that matches the MQTT filter names.
 func (r *Rule) MaySelect(names string) bool {
 	isLeftOut := slices.ContainsFunc(r.Except, func(except string) bool { return filter.Covers(except, names) })
-	return filter.Overlaps(r.MQTT, names) && !isLeftOut
+	return r.MQTT.Overlaps(names) && !isLeftOut
 }
 
 // AddsEdge reports whether messages get the edge ID as a property.
@@ -238,8 +238,8 @@ type Downlink struct {
 	// To is the local topic, with {edge}, {tenant}, {namespace} and {topic}. Default:
 	// {tenant}/{namespace}/{topic}.
 	To string
-	// MQTT is a valid MQTT filter that the keys must match. It replaces To by the topic to which Layout maps it.
-	MQTT   string
+	// MQTT has valid MQTT filters, one of which each key must match. It replaces To by the topic to which Layout maps them.
+	MQTT   filter.List
 	Layout *pattern.Layout
 	// Subscription is the durable subscription in the cloud. It may contain {edge}. The default is
 	// wayside.{edge}.
@@ -308,7 +308,7 @@ func DecodeOpened(value []byte) (o Opened) {
 }
 
 // Label returns the name under which users see the local side of the downlink: its MQTT filter, or else its topic.
-func (d *DownlinkRule) Label() string { return cmp.Or(d.MQTT, d.Target.String()) }
+func (d *DownlinkRule) Label() string { return cmp.Or(d.MQTT.String(), d.Target.String()) }
 
 // Equal reports whether o copies the same messages to the same topic.
 func (d *DownlinkRule) Equal(o *DownlinkRule) bool {
@@ -331,7 +331,7 @@ func (d *DownlinkRule) parse(edgeID string) error {
 		return fmt.Errorf("from: %w", err)
 	}
 	if d.To = cmp.Or(d.To, defaultTarget); d.MQTT != "" {
-		d.To = d.Layout.Mapped(d.MQTT)[0].String()
+		d.To = d.Layout.MappedAll(d.MQTT)[0].String()
 	}
 	to, err := pattern.ParseTemplate(d.To, &pattern.Pattern{})
 	if err == nil {

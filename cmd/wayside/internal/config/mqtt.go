@@ -58,7 +58,7 @@ func (l *Loaded) checkMQTTKeys(problems *setting.Problems) {
 		if d.MQTT == "" {
 			continue
 		}
-		err := layout.CheckFilter(d.MQTT)
+		err := layout.CheckFilters(d.MQTT)
 		if err == nil {
 			_, err = layout.TopicOf(d.MQTT)
 		}
@@ -72,27 +72,31 @@ func (l *Loaded) checkMQTTKeys(problems *setting.Problems) {
 
 // checkRouteFilters checks the keys mqtt and except of the route at path.
 func checkRouteFilters(layout *pattern.Layout, r *uplink.Route, path string, problems *setting.Problems) {
-	if err := layout.CheckFilter(r.MQTT); err != nil {
+	if err := layout.CheckFilters(r.MQTT); err != nil {
 		problems.Add(path+".mqtt", "%v", err)
 		return
 	}
+
+	filters := r.MQTT.All()
 	for i, except := range r.Except {
+		covered := slices.IndexFunc(filters, func(f string) bool { return filter.Covers(except, f) })
+
 		switch path, err := fmt.Sprintf("%s.except[%d]", path, i), layout.CheckFilter(except); {
 		case err != nil:
 			problems.Add(path, "%v", err)
-		case !filter.Overlaps(r.MQTT, except):
+		case !r.MQTT.Overlaps(except):
 			problems.Add(path, "%q never applies, because it matches no MQTT topic of %q; write the filter in full, or remove it", except, r.MQTT)
-		case filter.Covers(except, r.MQTT):
-			problems.Add(path, "%q leaves out every MQTT topic of %q; narrow it, or remove the route", except, r.MQTT)
+		case covered >= 0:
+			problems.Add(path, "%q leaves out every MQTT topic of %q; narrow it, or remove that filter", except, filters[covered])
 		}
 	}
 }
 
 // Selects implements component.Routes.
 func (r routes) Selects(name string) bool {
-	matches := func(f string) bool { return f != "" && filter.Match(f, name) }
+	matches := func(f string) bool { return filter.Match(f, name) }
 	return slices.ContainsFunc(r.Uplink.Routes, func(route uplink.Route) bool {
-		return matches(route.MQTT) && !slices.ContainsFunc(route.Except, matches)
+		return route.MQTT.Match(name) && !slices.ContainsFunc(route.Except, matches)
 	})
 }
 
@@ -100,10 +104,12 @@ func (r routes) Selects(name string) bool {
 func (r routes) MQTTFilters() map[string][]string {
 	filters := map[string][]string{}
 	for _, route := range r.Uplink.Routes {
-		if except, ok := filters[route.MQTT]; ok {
-			filters[route.MQTT] = slices.DeleteFunc(except, func(e string) bool { return !slices.Contains(route.Except, e) })
-		} else if route.MQTT != "" {
-			filters[route.MQTT] = slices.Clone(route.Except)
+		for _, f := range route.MQTT.All() {
+			if except, ok := filters[f]; ok {
+				filters[f] = slices.DeleteFunc(except, func(e string) bool { return !slices.Contains(route.Except, e) })
+			} else {
+				filters[f] = slices.Clone(route.Except)
+			}
 		}
 	}
 	return filters

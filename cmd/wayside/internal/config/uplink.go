@@ -9,6 +9,7 @@ import (
 
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
+	"wayside/edge/pattern/filter"
 	"wayside/edge/schema"
 	"wayside/edge/setting"
 	"wayside/uplink"
@@ -130,9 +131,9 @@ func route(r *uplink.Route) setting.Value {
 		{Path: "from", Value: setting.NonEmpty(&r.From, "a topic or pattern"),
 			Help: `A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters within a
 			part, and {edge} is the edge ID. All partitions of a topic match.`},
-		{Path: "mqtt", Value: mqttFilter(&r.MQTT),
-			Help: `Instead of from: an MQTT topic filter, such as "tele/#". The key of each message in the cloud is its MQTT
-			topic. The placeholders of to are those of mqtt.topic. Filters may overlap.`},
+		{Path: "mqtt", Value: setting.MQTTFilters(&r.MQTT),
+			Help: `Instead of from: an MQTT topic filter, such as "tele/#", or a list of them. The key of each message
+			in the cloud is its MQTT topic. The placeholders of to are those of mqtt.topic. Filters may overlap.`},
 		{Path: "except", Value: setting.List(&r.Except, "a list of MQTT topic filters", mqttFilter),
 			Help: `With mqtt: filters of the MQTT topics that the route leaves out, such as ["tele/+/LWT"].`},
 		{Path: "to", Value: setting.NonEmpty(&r.To, "a topic template"), Default: sameTopic,
@@ -177,9 +178,10 @@ func downlink(d *uplink.Downlink) setting.Value {
 			Patterns are not allowed.`},
 		{Path: "to", Value: setting.NonEmpty(&d.To, "a topic template"), Default: sameTopic,
 			Help: `The local topic. It can contain {edge}, {tenant}, {namespace} and {topic}.`},
-		{Path: "mqtt", Value: mqttFilter(&d.MQTT),
-			Help: `Instead of to: an MQTT topic filter, such as "cmnd/#". Each message is published on the MQTT topic in its
-			key, or without a key on the filter if that has no wildcard. Other messages become dead letters.`},
+		{Path: "mqtt", Value: setting.MQTTFilters(&d.MQTT),
+			Help: `Instead of to: an MQTT topic filter, such as "cmnd/#", or a list of them. Each message is published
+			on the MQTT topic in its key, or without a key on the filter if there is only one and it has no wildcard.
+			Other messages become dead letters.`},
 		{Path: "subscription", Value: setting.NonEmpty(&d.Subscription, "a name"), Default: "wayside.{edge}",
 			Help: `The subscription name in the cloud, which must be unique per device.`},
 		{Path: "start", Value: setting.Enum(&d.Start, "latest", "earliest"), Default: "latest",
@@ -284,6 +286,6 @@ func (r routes) Patterns() (patterns []string) {
 	return patterns
 }
 
-func (r routes) ReturnsTo(t edge.TopicName, names string) []edge.TopicName {
+func (r routes) ReturnsTo(t edge.TopicName, names filter.List) []edge.TopicName {
 	return uplink.ReturnsTo(r.options(), t, names)
 }

@@ -77,6 +77,10 @@ func healthRecord(problems edge.Problems) api.Record {
 			r.Lost += p.Count
 		case p.Code == "uplink_dead_letters", p.Code == "downlink_dead_letters":
 			r.DeadLetters += p.Count
+		case "mqtt_not_delivered":
+			if p.Reason == "no_subscriber" {
+				r.UndeliveredCommands += p.Count
+			}
 		}
 		if len(r.Problems) == 0 && p.Severity != edge.SeverityInfo {
 			r.Health = string(p.Severity)

@@ -77,6 +77,7 @@ type server struct {
 	services     []func(rest.Host) rest.Service // added by components
 
 	componentsStarted chan struct{} // closed when all components have started, and so have their subscriptions
+	sensorsReady      chan struct{} // closed when MQTT clients have had time to reconnect
 
 	startedCursors atomic.Pointer[uplink.Cursors] // cursors, for the goroutines that log before startUplink
 
@@ -96,6 +97,7 @@ type server struct {
 func (s *server) start() error {
 	s.started = time.Now()
 	s.componentsStarted = make(chan struct{})
+	s.sensorsReady = make(chan struct{})
 	s.processID = rand.Text()[:8]
 	s.current.Store(&s.Loaded)
 	build := host.ReadBuild()
@@ -109,7 +111,7 @@ func (s *server) start() error {
 		s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh,
 		s.newUplink, s.openComponents, s.openBroker, s.findLastRunning, s.reportEdits, s.startSensors, s.startUplink,
 		s.openHistory, s.startHealthMonitor, s.startComponents, s.startRecords, s.watchUsers, s.watchCloudCredentials,
-		s.startFrontEnds, s.notifyReady,
+		s.startFrontEnds, s.startSensorWait, s.notifyReady,
 	} {
 		if err := step(); err != nil {
 			return err

@@ -10,6 +10,7 @@ import (
 	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
+	"wayside/edge/component"
 	"wayside/edge/units"
 	"wayside/uplink"
 	"wayside/uplink/api"
@@ -23,6 +24,10 @@ func (s *server) newUplink() (err error) {
 	}
 	o := config.UplinkOptions(&s.Config, s.edgeID)
 	o.Logger, o.DownlinksReady = s.log, s.componentsStarted
+	o.SensorsReady = s.sensorsReady
+	if m := component.Find[component.MQTT](s.Components); m != nil {
+		o.CheckMQTT = m.CheckMessage
+	}
 	o.OnStateChange = s.wakeHealthMonitor
 	o.Auth, s.uplinkFiles = creds.UplinkAuth(&s.Config, s.log)
 	if err := s.loadFiles(s.uplinkFiles, "failed to load an uplink credential file; forwarding waits until it is valid"); err != nil {
@@ -57,6 +62,23 @@ func (s *server) startUplink() error {
 		attrs = append(attrs, "proxy", s.Uplink.ProxyURL)
 	}
 	s.log.Info("uplink", attrs...)
+	return nil
+}
+
+// sensorReconnectTime is how long commands wait in the cloud after a start. A sensor with a clean session misses
+// those that arrive before it has subscribed again.
+const sensorReconnectTime = 15 * time.Second
+
+// startSensorWait closes sensorsReady after sensorReconnectTime. It must follow the start of the listeners.
+func (s *server) startSensorWait() error {
+	s.runUntilStop("wait for sensors", func(ctx context.Context) {
+		select {
+		case <-time.After(sensorReconnectTime):
+			close(s.sensorsReady)
+		case <-ctx.Done():
+		}
+	})
+
 	return nil
 }
 

@@ -43,7 +43,7 @@ const dropReasons = {
   notStored: 'not stored', notRetained: 'not retained',
   unroutable: 'not valid in MQTT', queueFull: 'queue full', sessionEnded: 'session ended', sessionExpired: 'session expired',
   expired: 'expired', tooLarge: 'too large', denied: 'permission lost', unacknowledged: 'never acknowledged', damaged: 'storage damage',
-  tooSlow: 'too slow',
+  tooSlow: 'too slow', noSubscriber: 'command without a subscriber',
   discarded: 'discarded by a restore',
 }
 

@@ -43,6 +43,8 @@ type Drops struct {
 	// Unroutable messages of Pulsar producers were not delivered to MQTT subscribers, because they
 	// are encrypted or chunked, or their key or properties are not valid in MQTT.
 	Unroutable int64 `json:"unroutable" as:"unroutable"`
+	// NoSubscriber messages came from a downlink, were not retained, and reached no subscriber or queue.
+	NoSubscriber int64 `json:"noSubscriber" as:"no_subscriber"`
 
 	// The remaining fields count deliveries to one subscriber.
 

@@ -170,9 +170,7 @@ func (r *restore) describeStore(dir string) error {
 		b.DiscardCommand = again.commandLine()
 	}
 	for _, d := range r.archive.settings.Uplink.Downlinks {
-		if d.MQTT != "" {
-			b.CommandFilters = append(b.CommandFilters, d.MQTT)
-		}
+		b.CommandFilters = append(b.CommandFilters, d.MQTT.All()...)
 	}
 
 	err = describeSubscriptions(&r.notes, store)

@@ -142,7 +142,7 @@ func testCommand(env *command.Env) *cobra.Command {
 			return exit.New(exit.Usage, "invalid configuration", "rule "+args[0], err.Error())
 		}
 		in := samples{parse: parseSample, rule: &all[i], topic: cmp.Or(all[i].From, cfg.Layout().Default.String())}
-		in.key = cmp.Or(*key, strings.NewReplacer("+", "x", "#", "x").Replace(all[i].MQTT))
+		in.key = cmp.Or(*key, strings.NewReplacer("+", "x", "#", "x").Replace(all[i].MQTT.First()))
 		if *key != "" && !rules.Selects(in.rule, *key) {
 			return exit.New(exit.Usage, "the rule would skip the key", *key, fmt.Sprintf("pass an MQTT topic that matches %q", all[i].MQTT))
 		}
