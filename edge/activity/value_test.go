@@ -10,7 +10,7 @@ import (
 
 func TestWholeValuesOfSensorsFitInASnapshot(t *testing.T) {
 	tr := &Tracker{now: func() time.Duration { return time.Hour }}
-	tr.Expect([]Expectation{{MQTT: []string{"#"}, Every: time.Minute}})
+	tr.Expect([]Expectation{{MQTT: "#", Every: time.Minute}})
 
 	k := &keyRecord{topic: new(topicRecord)}
 	k.value.setMQTT(make([]byte, maxWholeBytes))

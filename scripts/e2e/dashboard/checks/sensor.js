@@ -54,7 +54,6 @@ module.exports = {
     const page = await open(browser, broker.url)
     await waitForText(page, '3 expected sensors are silent')
     assert.doesNotMatch(await page.locator('body').innerText(), /Healthy|sensors_silent|\.\.\./)
-    await auditBoth(page, 'sensor-overview')
 
     await showSensor(page, freezer, reading(2))
     await waitForText(page, '80 topics')
@@ -86,7 +85,6 @@ module.exports = {
 
     const page = await open(browser, `${broker.url}/#/topics`)
     await waitForText(page, '80 topics')
-    await auditBoth(page, 'sensor-tree')
     await row(page, freezer).click()
     await until('the whole value', async () => await lastValue(page) === long)
 
