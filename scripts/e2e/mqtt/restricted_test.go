@@ -33,14 +33,18 @@ func TestBuiltDefaultBridgeWorksWithARestrictedUser(t *testing.T) {
 		QoS: 1, Filters: []string{"shed/#", "$SYS/broker/connection/+/state"},
 	}).mustSucceed()
 
-	// The state or the will of a bridge would arrive in place of the next reading.
 	for _, version := range []string{"mqttv311", "mqttv50", "mqttv31"} {
 		shed := startBroker(t, mosquitto, settings{}, "connection wayside", "address "+addrs["mqtt"],
 			"bridge_protocol_version "+version, "remote_clientid "+version, "remote_username shed",
 			"remote_password "+restrictedPassword, "topic shed/# out 0")
 
-		shed.publish(retained("shed/door", version, 1))
-		wantPayload(t, panel, version)
+		shed.publish(retained("shed/"+version, "open", 1))
+		for _, m := range panel.takeUntil("shed/" + version) { // Mosquitto can send a retained message twice
+			if strings.HasPrefix(m.Topic, "$SYS/") {
+				t.Errorf("the state of a bridge was published: %v", m)
+			}
+		}
+
 		shed.stop(syscall.SIGKILL)
 	}
 
