@@ -253,7 +253,7 @@ func (s *Server) Problems() (problems edge.Problems) {
 	problems.AddLoss("mqtt_not_stored/retained", edge.SeverityWarning, drops.NotRetained, unit,
 		fmt.Sprint("delivered but not retained; the last cause: ", s.notRetained))
 	problems.AddLoss("mqtt_not_delivered/unroutable", edge.SeverityWarning, drops.Unroutable, "message", "not delivered to MQTT subscribers; the log has the reason")
-	problems.AddIncident("mqtt_not_delivered/no_subscriber", edge.SeverityInfo, drops.NoSubscriber, "command",
+	problems.AddIncident("commands_undelivered", edge.SeverityInfo, drops.NoSubscriber, "command",
 		"from the cloud matched no MQTT subscriber; see the log for the topics, and check those sensors")
 	for _, kind := range dropKinds(drops) {
 		if kind.count == &drops.QueueFull && drops.QueueFull > 0 {

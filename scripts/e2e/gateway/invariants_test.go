@@ -255,7 +255,7 @@ func (s *site) awaitDrain() {
 func (s *site) checkRecovery(steps []step) {
 	// These incidents count the losses of the misbehaving clients. They stay until an operator acknowledges them.
 	incidents := []string{
-		"mqtt_not_delivered", "mqtt_not_stored", "rule_rejected", "backlog_dropped",
+		"mqtt_not_delivered", "commands_undelivered", "mqtt_not_stored", "rule_rejected", "backlog_dropped",
 	}
 	if s.overflows { // checkLosses has compared them with the missing messages
 		incidents = append(incidents, "uplink_messages_lost", "rule_input_lost")

@@ -90,7 +90,7 @@ func TestBuiltCommandReachesItsSensorOrIsCounted(t *testing.T) {
 		harness.Must(t, json.Unmarshal(records.take(1)[0].Payload, &record))
 		return record.UndeliveredCommands == 1
 	})
-	want(t, "the severity", s.problem("mqtt_not_delivered").Severity, "info")
+	want(t, "the severity", s.problem("commands_undelivered").Severity, "info")
 }
 
 func TestBuiltCommandWithAnInvalidPropertyIsADeadLetter(t *testing.T) {

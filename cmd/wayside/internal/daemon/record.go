@@ -72,15 +72,13 @@ func healthRecord(problems edge.Problems) api.Record {
 		switch {
 		case p.Code == "uplink_status_failed":
 			continue
+		case p.Code == "commands_undelivered":
+			r.UndeliveredCommands += p.Count
 		case p.Severity == edge.SeverityInfo: // the counts raise alerts
 		case p.Code == "uplink_messages_lost":
 			r.Lost += p.Count
 		case p.Code == "uplink_dead_letters", p.Code == "downlink_dead_letters":
 			r.DeadLetters += p.Count
-		case "mqtt_not_delivered":
-			if p.Reason == "no_subscriber" {
-				r.UndeliveredCommands += p.Count
-			}
 		}
 		if len(r.Problems) == 0 && p.Severity != edge.SeverityInfo {
 			r.Health = string(p.Severity)
