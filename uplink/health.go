@@ -159,7 +159,8 @@ func (s *Status) addConditions(problems *edge.Problems) {
 	}
 	for i := range s.Routes {
 		if r := &s.Routes[i]; !r.PausedSince.IsZero() {
-			problems.Add("uplink_paused", edge.SeverityInfo, "route %s is paused; resume it with %s", r.Name, edge.CommandLine("wayside uplink resume", r.Name))
+			problems.Add("uplink_paused", edge.SeverityInfo, "route %s is paused; resume it with %s",
+				strings.Join(r.Names(), ", "), edge.CommandLine("wayside uplink resume", r.Name))
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -42,7 +43,7 @@ func (p pauseSet) pausedSince(routes ...string) *time.Time {
 }
 
 // Pause stops sending on a route, or on all routes if route is "". Sends in flight complete. The
-// pause lasts until Resume, even across restarts.
+// pause lasts until Resume, even across restarts. It includes the routes that share the queue.
 func (u *Uplink) Pause(ctx context.Context, route string) error {
 	if err := u.checkRouteName(route); err != nil {
 		return err
@@ -64,13 +65,18 @@ func (u *Uplink) Pause(ctx context.Context, route string) error {
 	return nil
 }
 
-// Resume ends the pause of a route, or all pauses if route is "".
+// Resume ends the pause of a route and of those that share its queue, or all pauses if route is "".
 func (u *Uplink) Resume(ctx context.Context, route string) error {
+	group := []string{route}
+	if r := u.routes.Load().Lookup(route); r != nil {
+		group = r.Names
+	}
+
 	u.mu.Lock()
 	_, all := u.pauses[""]
 	var names []string
 	for name := range u.pauses {
-		if route == "" || name == route {
+		if route == "" || slices.Contains(group, name) {
 			names = append(names, name)
 		}
 	}

@@ -40,7 +40,7 @@ type Status struct {
 	Topics    []TopicStatus // sorted by route, then by topic
 	// Downlinks are in the order of Options.
 	Downlinks      []api.DownlinkStatus
-	Routes         []api.RouteStatus   // the routes in configuration order
+	Routes         []api.RouteStatus   // in configuration order; routes that share a queue are one
 	OrphanedRoutes []api.OrphanedRoute // the backlogs that no route forwards
 	GapError       string              // why gap records cannot be sent, or ""
 	// RateLimit is the current limit for all topics in bytes per second, or 0 if there is none.
@@ -252,12 +252,24 @@ func (u *Uplink) routeStatus() []api.RouteStatus {
 	all := []api.RouteStatus{}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	for _, r := range u.routes.Load().Routes {
+
+	table := u.routes.Load()
+	for _, r := range table.Routes {
+		if r.Name != r.Names[0] {
+			continue
+		}
+
 		s := api.RouteStatus{
 			Name: r.Name, From: cmp.Or(r.MQTT.String(), r.From), Except: r.Except, To: r.To,
 			State: api.Idle, RateLimit: r.RateLimit, Linger: r.Linger.Seconds(),
 		}
-		if since := u.pauses.pausedSince(r.Name); since != nil {
+		if len(r.Names) > 1 {
+			s.SharedWith = r.Names[1:]
+			s.From = table.GroupFilters(r)
+			s.Except = nil
+		}
+
+		if since := u.pauses.pausedSince(r.Names...); since != nil {
 			s.State, s.Reason, s.PausedSince = api.Paused, pausedReason, api.NewTime(*since)
 		}
 		all = append(all, s)

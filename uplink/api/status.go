@@ -54,7 +54,7 @@ type Status struct {
 	LastError   string `json:"lastError,omitempty"`
 	LastErrorAt Time   `json:"lastErrorAt,omitzero"`
 
-	Routes       int              `json:"routes"`  // number of configured routes
+	Routes       int              `json:"routes"`  // the length of ByRoute
 	Backlog      int64            `json:"backlog"` // messages that the cloud has not confirmed
 	BacklogBytes int64            `json:"backlogBytes"`
 	OldestAge    float64          `json:"oldestSeconds"`          // age of the oldest message in the backlog
@@ -164,7 +164,7 @@ type DownlinkStatus struct {
 	IncompleteReplays int64 `json:"incompleteReplays,omitempty" metric:"wayside_downlink_incomplete_replays_total" help:"Incomplete rereads after a restore."`
 }
 
-// RouteStatus describes one configured route.
+// RouteStatus describes one configured route, or all MQTT routes that share a queue.
 type RouteStatus struct {
 	Name         string   `json:"name"`
 	From         string   `json:"from"`             // the pattern of local topics or the MQTT filter, as configured
@@ -181,7 +181,13 @@ type RouteStatus struct {
 
 	Linger    float64 `json:"lingerSeconds,omitempty"` // the configured time; 0 sends at once
 	Lingering int64   `json:"lingering,omitempty"`     // see TopicStatus.Lingering
+
+	// SharedWith names the other routes of the queue. From then has the filters and the exceptions of all.
+	SharedWith []string `json:"sharedWith,omitempty"`
 }
+
+// Names returns the names of all routes that r describes.
+func (r *RouteStatus) Names() []string { return append([]string{r.Name}, r.SharedWith...) }
 
 // OrphanedRoute is the backlog that a route has left on the topics that it no longer forwards.
 type OrphanedRoute struct {

@@ -93,14 +93,60 @@ func (t *Table) queueRule(p *copier.Plan, high bool) *Rule {
 		return routes[0]
 	}
 	first := *sharing[0]
-	first.Names = nil
 	var filters []string
 	for _, r := range sharing {
-		first.Names = append(first.Names, r.Name)
 		filters = append(filters, r.MQTT.All()...)
 	}
 	first.Filters = strings.Join(filters, ", ")
 	return &first
+}
+
+// groupRoutes sets the Names of each route to the routes that share a queue with it. A route that reads several
+// topics has several queues, and joins their groups.
+func (t *Table) groupRoutes() {
+	for _, first := range t.Routes {
+		if first.Names != nil {
+			continue
+		}
+
+		group := []*Rule{first}
+		names := []string{first.Name}
+		for i := 0; i < len(group); i++ {
+			for _, r := range t.Routes {
+				if !slices.Contains(group, r) && t.shareQueue(group[i], r) {
+					group = append(group, r)
+					names = append(names, r.Name)
+				}
+			}
+		}
+
+		for _, r := range group {
+			r.Names = names
+		}
+	}
+}
+
+func (t *Table) shareQueue(a, b *Rule) bool {
+	return a.High() == b.High() && slices.ContainsFunc(a.sources, func(source edge.TopicName) bool {
+		return slices.Contains(b.sources, source) && t.Target(a, source) == t.Target(b, source)
+	})
+}
+
+// GroupFilters describes what the routes in r.Names select.
+func (t *Table) GroupFilters(r *Rule) string {
+	var all []string
+	for _, name := range r.Names {
+		member := t.Lookup(name)
+
+		text := member.Filters
+		if len(member.Except) > 0 {
+			text += " (except " + strings.Join(member.Except, ", ") + ")"
+		}
+
+		all = append(all, text)
+	}
+
+	return strings.Join(all, ", ")
 }
 
 // Successor returns the route that sends the queue of the former route with the given default name. It returns name

@@ -45,7 +45,6 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink) (*Table, error) 
 			errs = append(errs, fmt.Errorf("route %s: duplicate name", c.Name))
 		}
 		seen[c.Name] = true
-		c.Names = []string{c.Name}
 		c.deadLetterGlob = c.deadLetter.Glob(edgeID, &c.pattern)
 		t.Routes = append(t.Routes, c)
 	}
@@ -54,6 +53,7 @@ func Parse(edgeID string, routes []Route, downlinks []Downlink) (*Table, error) 
 			errs = append(errs, fmt.Errorf("route %s: from: %s is a dead-letter topic, which is never forwarded; use wayside uplink dlq retry", r.Name, r.From))
 		}
 	}
+	t.groupRoutes()
 	errs = append(errs, t.conflicts()...)
 	return t, errors.Join(append(errs, t.addDownlinks(downlinks))...)
 }

@@ -305,9 +305,11 @@ func printRoutes(w io.Writer, s *api.Status) {
 	if len(paused) > 1 {
 		tty.Line(w, "", "%d routes paused; see wayside uplink status", len(paused))
 	} else if len(paused) == 1 {
-		tty.Line(w, "", "route %s paused since %s", paused[0].Name, paused[0].PausedSince)
+		tty.Line(w, "", "route %s paused since %s", routeLabel(&paused[0]), paused[0].PausedSince)
 	}
 }
+
+func routeLabel(r *api.RouteStatus) string { return strings.Join(r.Names(), ", ") }
 
 func routeRows(all []api.RouteStatus) [][]string {
 	rows := [][]string{{"ROUTE", "STATE", "TOPICS", "BACKLOG", "BYTES", "RATE", "LIMIT", "PAUSED SINCE"}}
@@ -321,7 +323,7 @@ func routeRows(all []api.RouteStatus) [][]string {
 			paused = r.PausedSince.String()
 		}
 		rows = append(rows, []string{
-			r.Name, string(r.State), strconv.Itoa(r.Topics), strconv.FormatInt(r.Backlog, 10), units.HumanBytes(r.BacklogBytes),
+			routeLabel(r), string(r.State), strconv.Itoa(r.Topics), strconv.FormatInt(r.Backlog, 10), units.HumanBytes(r.BacklogBytes),
 			units.HumanBytes(int64(r.Rate)) + "/s", limit, paused,
 		})
 	}

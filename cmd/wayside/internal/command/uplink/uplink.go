@@ -53,16 +53,36 @@ func Command(env *command.Env) *cobra.Command {
 func routeCommand(env *command.Env, outcome string, c *cobra.Command) *cobra.Command {
 	c.Args = command.AtMost(1, "ROUTE")
 	return env.Admin(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
-		name, route := "all routes", ""
-		if len(args) == 1 && args[0] != "" {
-			name, route = "route "+args[0], args[0]
+		route := ""
+		if len(args) == 1 {
+			route = args[0]
 		}
+
 		if err := client.PostUplink(ctx, c.Name(), api.Request{Route: route}, nil); err != nil {
 			return suggestRoute(ctx, client, route, err)
 		}
-		fmt.Fprintf(env.Stdout, "%s: %s\n", name, outcome)
+
+		fmt.Fprintf(env.Stdout, "%s: %s\n", affectedRoutes(ctx, client, route), outcome)
 		return nil
 	})
+}
+
+// affectedRoutes names the routes that a command for one route, or for all if that is "", applies to.
+func affectedRoutes(ctx context.Context, client *adminclient.Client, route string) string {
+	if route == "" {
+		return "all routes"
+	}
+
+	var list api.Routes
+	_ = client.GetUplink(ctx, "routes", &list) // The command has succeeded anyway.
+
+	for i := range list.Routes {
+		if r := &list.Routes[i]; len(r.SharedWith) > 0 && slices.Contains(r.Names(), route) {
+			return "routes " + routeLabel(r) + " (one queue)"
+		}
+	}
+
+	return "route " + route
 }
 
 func rateCommand(env *command.Env) *cobra.Command {
@@ -177,7 +197,7 @@ func suggestRoute(ctx context.Context, client *adminclient.Client, name string, 
 	}
 	var known []string
 	for _, r := range all.Routes {
-		known = append(known, r.Name)
+		known = append(known, r.Names()...)
 	}
 	for _, r := range all.OrphanedRoutes {
 		known = append(known, r.Name)
