@@ -2,16 +2,12 @@ package soak
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"net/http"
-	"net/url"
+	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"regexp"
+	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -65,40 +61,40 @@ func TestBuiltPrometheus(t *testing.T) {
 		dropping.Config.AdminAddr:      "KafkaRecordsLost",
 		expiring.Config.AdminAddr:      "KafkaRecordsLost SensorsSilent",
 	}
-	p := startPrometheus(t, alertsByInstance)
+	p := harness.StartPrometheus(t, "alerts.yaml", "wayside", slices.Collect(maps.Keys(alertsByInstance))...)
 	publishN(t, healthy, 1, 10)
 	publishN(t, metered, 1, 10)
 	publishN(t, full, 1, 1<<20)
 	publishN(t, refused, 200, 10<<10)
-	p.await(fmt.Sprintf(`wayside_uplink_dead_letters_total{instance=%q}`, metered.Config.AdminAddr))
+	p.Await(fmt.Sprintf(`wayside_uplink_dead_letters_total{instance=%q}`, metered.Config.AdminAddr))
 	publishN(t, metered, 1, 100<<10)
 	publishN(t, metered, 500, 10<<10)
-	p.await(fmt.Sprintf(`wayside_mqtt_takeovers_total{instance=%q}`, crowded.Config.AdminAddr))
+	p.Await(fmt.Sprintf(`wayside_mqtt_takeovers_total{instance=%q}`, crowded.Config.AdminAddr))
 	overloadMQTT(t, mqttAddr, crowded)
-	p.await(fmt.Sprintf(`wayside_rule_rejected_total{instance=%q}`, ruled.Config.AdminAddr))
+	p.Await(fmt.Sprintf(`wayside_rule_rejected_total{instance=%q}`, ruled.Config.AdminAddr))
 	publishN(t, ruled, 5, 10)
 	leaveKafkaBacklog(t, healthyKafkaAddr)
-	p.await(fmt.Sprintf(`wayside_kafka_dropped_batches_total{instance=%q}`, dropping.Config.AdminAddr))
+	p.Await(fmt.Sprintf(`wayside_kafka_dropped_batches_total{instance=%q}`, dropping.Config.AdminAddr))
 	produceKafka(t, droppingAddr, 100<<10, kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite())
-	p.await(fmt.Sprintf(`wayside_kafka_expired_records_total{instance=%q}`, expiring.Config.AdminAddr))
+	p.Await(fmt.Sprintf(`wayside_kafka_expired_records_total{instance=%q}`, expiring.Config.AdminAddr))
 	leaveKafkaBacklog(t, expiringAddr)
 
 	tried := map[string]bool{}
 	for instance, alerts := range alertsByInstance {
 		for alert := range strings.FieldsSeq(alerts) {
 			if tried[alert] = true; alert != "FlashWear" || misconfigured.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has block device statistics
-				p.await(fmt.Sprintf(`ALERTS{alertname="Wayside%s",alertstate="firing",instance=%q}`, alert, instance))
+				p.Await(fmt.Sprintf(`ALERTS{alertname="Wayside%s",alertstate="firing",instance=%q}`, alert, instance))
 			}
 		}
 	}
-	if all := strings.Count(readConfig(t, "alerts.yaml"), "- alert:"); len(tried) != all {
+	if all := strings.Count(harness.ReadConfig(t, "alerts.yaml"), "- alert:"); len(tried) != all {
 		t.Errorf("%d of %d alerts are covered", len(tried), all)
 	}
 	const volatile = ` unless on (instance) wayside_disk_warnings > 0` // temporary directories may be volatile
-	if got := p.query(fmt.Sprintf(`ALERTS{instance=%q}`, healthy.Config.AdminAddr) + volatile); len(got) > 0 {
+	if got := p.Query(fmt.Sprintf(`ALERTS{instance=%q}`, healthy.Config.AdminAddr) + volatile); len(got) > 0 {
 		t.Errorf("the healthy broker has the alerts %s", got)
 	}
-	p.awaitDashboard()
+	p.AwaitDashboard("grafana.json")
 }
 
 // publishN publishes n messages of size bytes to the topic "t".
@@ -147,76 +143,4 @@ func leaveKafkaBacklog(t *testing.T, addr string) {
 	resp, err := req.RequestWith(t.Context(), produceKafka(t, addr, 10))
 	harness.Must(t, err)
 	harness.Must(t, kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode))
-}
-
-// readConfig returns the contents of a file in configs/.
-func readConfig(t *testing.T, name string) string {
-	text, err := os.ReadFile(filepath.Join("..", "..", "..", "configs", name))
-	harness.Must(t, err)
-	return string(text)
-}
-
-type prometheusServer struct {
-	t       *testing.T
-	address string
-}
-
-// startPrometheus starts a Prometheus that scrapes the keys of targets. Its alerts fire without
-// their "for" delay.
-func startPrometheus(t *testing.T, targets map[string]string) *prometheusServer {
-	if out, err := exec.Command("promtool", "check", "rules", "../../../configs/alerts.yaml").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	dir := t.TempDir()
-	config := "global: {scrape_interval: 2s, evaluation_interval: 1s}\nrule_files: [alerts]\nscrape_configs:\n- job_name: wayside\n  static_configs:\n"
-	for target := range targets {
-		config += fmt.Sprintf("  - targets: [%q]\n", target)
-	}
-	harness.Must(t, os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600))
-	rules := regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAllString(readConfig(t, "alerts.yaml"), "")
-	harness.Must(t, os.WriteFile(filepath.Join(dir, "alerts"), []byte(rules), 0o600))
-	addr := harness.FreeAddr()
-	cmd := exec.CommandContext(t.Context(), "prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=error",
-		"--web.listen-address="+addr)
-	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = dir, t.Output(), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	harness.Must(t, cmd.Start())
-	t.Cleanup(func() { _ = cmd.Wait() }) // the test's context kills it
-	t.Cleanup(http.DefaultClient.CloseIdleConnections)
-	return &prometheusServer{t, addr}
-}
-
-// query returns the result of a PromQL expression, or nil while Prometheus is starting.
-func (p *prometheusServer) query(expression string) []json.RawMessage {
-	response, err := http.PostForm("http://"+p.address+"/api/v1/query", url.Values{"query": {expression}})
-	if err != nil {
-		return nil
-	}
-	defer response.Body.Close()
-	var answer struct {
-		Error string
-		Data  struct{ Result []json.RawMessage }
-	}
-	if json.NewDecoder(response.Body).Decode(&answer) == nil && answer.Error != "" {
-		p.t.Fatalf("%s: %s", expression, answer.Error)
-	}
-	return answer.Data.Result
-}
-
-func (p *prometheusServer) await(expression string) {
-	p.t.Helper()
-	harness.Eventually(p.t, expression, func() bool { return len(p.query(expression)) > 0 })
-}
-
-func (p *prometheusServer) awaitDashboard() {
-	var dashboard struct {
-		Panels []struct{ Targets []struct{ Expr string } }
-	}
-	if err := json.Unmarshal([]byte(readConfig(p.t, "grafana.json")), &dashboard); err != nil || len(dashboard.Panels) == 0 {
-		p.t.Fatalf("%d panels, %v", len(dashboard.Panels), err)
-	}
-	for _, panel := range dashboard.Panels {
-		for _, target := range panel.Targets {
-			p.await(strings.NewReplacer("$device", ".+", "$__rate_interval", "1m").Replace(target.Expr))
-		}
-	}
 }
