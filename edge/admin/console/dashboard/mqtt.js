@@ -8,7 +8,7 @@ import * as connect from './mqtt-connect.js'
 import { h } from './render.js'
 import { ago, bar, button, figures, heading, pager, table, untrusted } from './ui.js'
 
-export const page = { label: 'MQTT', link: 'Show MQTT sessions', codes: /^mqtt_/, parent: 'clients' }
+export const page = { label: 'MQTT', link: 'Show MQTT sessions', codes: /^(mqtt|commands)_/, parent: 'clients' }
 
 export * as ownTopics from './mqtt-tree.js'
 

@@ -50,7 +50,7 @@ module.exports = {
     await until('an empty backlog', async () => (await status()).topics.backlogBytes === 0)
     const { topics } = await edge.request('GET', 'wayside/topics')
     assert.equal((await status()).topics.subscriptions, topics.reduce((sum, t) => sum + t.subscriptions, 0))
-    assert.match(await wayside('status'), /home\/garage\/temperature has been silent for \d+ seconds/)
+    assert.match(await wayside('status'), /home\/garage\/temperature has been silent for\s+\d+\s+seconds/)
     assert.match(await wayside('uplink', 'status'), /home\/# except home\/bath\/#/)
     assert.match(await output('doctor', '-c', edge.config, '--data', temporaryDirectory()), /forwarded to the cloud,\s+except\s+home\/bath\/#/)
 
