@@ -1,12 +1,29 @@
 // The actions of the Uplink and System pages, on a broker that forwards to another one through a proxy.
 'use strict'
 const assert = require('node:assert/strict')
-const { proxy, serve, until } = require('../broker.js')
+const { freePort, proxy, serve, until } = require('../broker.js')
 const { HTML, open, audit, auditBoth, waitForText, waitForHeading, press, navigate } = require('../lib.js')
 
 const hostile = '<img src=x onerror=alert(1)>\u202e'
 
 module.exports = {
+  async 'routes that share a queue have one row, and pause together'(browser) {
+    const edge = await serve({
+      listen: { mqtt: `127.0.0.1:${await freePort()}` },
+      uplink: { url: 'pulsar://127.0.0.1:1', routes: ['home', 'tele'].map((name) => ({ name, mqtt: `${name}/#`, to: 'readings' })) }
+    })
+    const page = await open(browser, `${edge.url}/#/uplink`)
+    const routes = page.getByRole('region', { name: 'Routes', exact: true })
+    await waitForText(page, '2 routes share this queue')
+    assert.match(await routes.getByRole('rowheader').first().innerText(), /home\/#.*tele\/#/)
+
+    await press(routes, 'Pause route home')
+    await page.getByRole('button', { name: 'Resume all' }).waitFor()
+    assert.equal(await routes.getByRole('button').count(), 1)
+    await page.context().close()
+    await edge.stop()
+  },
+
   async 'pause, resume, retry, dead letters, orphaned routes and incidents'(browser) {
     const cloud = await serve({})
     const link = await proxy(cloud.port)
