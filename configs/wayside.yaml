@@ -101,8 +101,9 @@ auth:
   # Require clients and admin requests to authenticate, and enforce the permissions of their roles. Key and password
   # files can be replaced without a restart.
   enabled: false
-  # With auth.enabled, serve /metrics, which contains the names of all topics, only to superusers and to users with
-  # auth.default_permissions. If false, any client that reaches the admin listener may read it.
+  # With auth.enabled, serve /metrics, which contains the names of all topics, only to superusers, to users with
+  # auth.default_permissions, and to those added with --metrics. If false, any client that reaches the admin listener
+  # may read it.
   authenticate_metrics: true
   # Role of clients without credentials. If empty, they are rejected.
   anonymous_role: ""
@@ -245,8 +246,8 @@ kafka:
 # of a rule:
 #   name      Identifies the rule in the status. A renamed rule keeps its position and its state.
 #   from      A topic or pattern, as in uplink.routes. Each matching topic or partition has its own state.
-#   mqtt      Instead of from: an MQTT topic filter, such as "home/+/temperature". The rule sees no other messages. The
-#             key of a message is its MQTT topic.
+#   mqtt      Instead of from: an MQTT topic filter, such as "home/+/temperature", or a list of them. The rule sees no
+#             other messages. The key of a message is its MQTT topic.
 #   to        The local topic for the results. It can contain {tenant}, {namespace}, {topic}, and {1}, {2}, ... for the
 #             text that each * matched. It cannot be partitioned.
 #   to_mqtt   Instead of to: the MQTT topic on which the results are published, for subscribers and for routes with
@@ -357,8 +358,9 @@ uplink:
   #                      Default: derived from the from or mqtt key.
   #   from               A topic or pattern, as topic or tenant/namespace/topic. * matches one or more characters within
   #                      a part, and {edge} is the edge ID. All partitions of a topic match.
-  #   mqtt               Instead of from: an MQTT topic filter, such as "tele/#". The key of each message in the cloud
-  #                      is its MQTT topic. The placeholders of to are those of mqtt.topic. Filters may overlap.
+  #   mqtt               Instead of from: an MQTT topic filter, such as "tele/#", or a list of them. The key of each
+  #                      message in the cloud is its MQTT topic. The placeholders of to are those of mqtt.topic. Filters
+  #                      may overlap.
   #   except             With mqtt: filters of the MQTT topics that the route leaves out, such as ["tele/+/LWT"].
   #   to                 The cloud topic. It can contain {edge}, {tenant}, {namespace}, {topic}, and {1}, {2}, ... for
   #                      the text that each * matched. Default: {tenant}/{namespace}/{topic}
@@ -390,9 +392,9 @@ uplink:
   #                 Patterns are not allowed.
   #   to            The local topic. It can contain {edge}, {tenant}, {namespace} and {topic}. Default:
   #                 {tenant}/{namespace}/{topic}
-  #   mqtt          Instead of to: an MQTT topic filter, such as "cmnd/#". Each message is published on the MQTT topic
-  #                 in its key, or without a key on the filter if that has no wildcard. Other messages become dead
-  #                 letters.
+  #   mqtt          Instead of to: an MQTT topic filter, such as "cmnd/#", or a list of them. Each message is published
+  #                 on the MQTT topic in its key, or without a key on the filter if there is only one and it has no
+  #                 wildcard. Other messages become dead letters.
   #   subscription  The subscription name in the cloud, which must be unique per device. Default: wayside.{edge}
   #   start         The initial position of a new subscription: latest or earliest. Default: latest
   downlinks: []
