@@ -159,7 +159,7 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 	names := []string{"a", "a/1", "a/2", "b/1", "b/2", "b/2/c", "c/1", ""}
 	filters := []string{"#", "a/#", "a/+", "b/#", "+/1", "+/2/#", "b/2", "c/1"}
 	// Each target has a filter of its own, so that no edit looks like a corrected target.
-	own := func(to string) Route { return Route{MQTT: "$" + to, To: to} }
+	own := func(to string) Route { return Route{MQTT: filter.List("$" + to), To: to} }
 	seeds := uint64(12)
 	if testing.Short() {
 		seeds = 4
