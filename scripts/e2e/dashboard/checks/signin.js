@@ -53,7 +53,7 @@ module.exports = {
     await page.route('**/wayside/status', async (route) => {
       const json = await (await route.fetch()).json()
       json.sections.data.edgeId = 'pumping-station-north-7'
-      json.sections.rules ??= {}
+      json.sections.rules ??= []
       await route.fulfill({ json })
     })
     await page.goto(`${guarded}/#/topics`)
