@@ -15,8 +15,10 @@ const (
 	ruleStreakLimit = 100
 	// streakSuccesses is the number of successes in a row that end a streak.
 	streakSuccesses = 3
-	// streakLifetime is the time without a rejection that ends a streak.
+	// streakLifetime is the time without a rejection after which a streak no longer needs a person.
 	streakLifetime = 24 * time.Hour
+	// maxStreakGap is the time without a rejection that ends a streak. It allows for daily sensors and windows.
+	maxStreakGap = 2 * streakLifetime
 	// maxStreaks bounds the streaks of a rule. Each needs a few hundred bytes.
 	maxStreaks = 64
 )
@@ -40,10 +42,14 @@ type streak struct {
 }
 
 func (s *streak) length(now time.Time) int {
-	if now.Sub(s.last) >= streakLifetime {
+	if now.Sub(s.last) >= maxStreakGap {
 		return 0
 	}
 	return s.rejections
+}
+
+func (s *streak) needsPerson(limit int, now time.Time) bool {
+	return s.rejections >= limit && now.Sub(s.last) < streakLifetime
 }
 
 func (s *streak) extend(example string, now time.Time) {
@@ -153,13 +159,13 @@ func (s *streaks) example(now time.Time) (text string) {
 	maps.DeleteFunc(s.byKey, func(_ streakID, old *streak) bool { return old.length(now) == 0 })
 
 	for _, current := range s.byKey {
-		if current.rejections >= keyStreakLimit {
+		if current.needsPerson(keyStreakLimit, now) {
 			text = max(text, current.example) // so that the choice does not vary between calls
 		}
 	}
 
 	for _, current := range s.allKeys {
-		if text == "" && current.length(now) >= ruleStreakLimit {
+		if text == "" && current.needsPerson(ruleStreakLimit, now) {
 			text = current.example
 		}
 	}

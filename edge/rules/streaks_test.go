@@ -40,3 +40,20 @@ func TestOnlyFrequentRejectionsAreAStreak(t *testing.T) {
 		}
 	}
 }
+
+func TestDailyRejectionsAreAStreak(t *testing.T) {
+	var s streaks
+	now := time.Now()
+
+	for range keyStreakLimit {
+		now = now.Add(24*time.Hour + time.Second)
+		s.reject(stageInput, "meter", "not JSON", now)
+	}
+
+	if s.example(now) == "" {
+		t.Error("no streak, although every daily message was rejected")
+	}
+	if got := s.example(now.Add(streakLifetime)); got != "" {
+		t.Errorf("a streak a day after the last rejection: %s", got)
+	}
+}
