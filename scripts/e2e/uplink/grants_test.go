@@ -170,3 +170,18 @@ func TestCloudGrantsEndWhenAGatewayIsRevokedOrRetired(t *testing.T) {
 
 	p.runAs("ops", "pub", "status/wayside.status", "--key", "pump-8", "-m", "").Want(t, harness.ExitOK, "1 confirmed", "")
 }
+
+func TestCloudGrantsOnWholeNamespacesCanBeRevokedTwice(t *testing.T) {
+	t.Parallel()
+	p := newPreparedTenant(t)
+
+	p.cloud.Request(t, http.MethodPost, "/admin/v2/namespaces/"+p.name+"/plant/permissions/pump-9", `["produce"]`)
+	p.cloud.Request(t, http.MethodPost, "/admin/v2/namespaces/"+p.name+"/commands/permissions/pump-9", `["consume"]`)
+
+	for range 2 {
+		p.prepare("", "revoke", p.name, "pump-9")
+	}
+
+	p.sendCommand("all", "kept")
+	p.wantRefused("pump-8", "sub", "commands/all", "-s", "wayside.pump-9", "--from", "earliest")
+}
