@@ -137,7 +137,9 @@ func (u *Uplink) routeOf(e *dlq.Entry) *route.Rule {
 	target, _ := edge.ParseTopicName(e.Info["target"])
 	target, _ = target.Partition()
 	for _, other := range append(table.Match(source), table.Readers(source)...) {
-		if table.Target(other, source) == target && (other.MQTT == "" || r == nil) {
+		// An edit can pass a default name on to a route with another target.
+		isFound := r != nil && (r.MQTT == "" || table.Target(r, source) == target)
+		if table.Target(other, source) == target && (other.MQTT == "" || !isFound) {
 			r = other
 		}
 	}
