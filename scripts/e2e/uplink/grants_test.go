@@ -44,6 +44,12 @@ func (p *preparedTenant) token(role string) string { return filepath.Join(p.dir,
 func (p *preparedTenant) prepare(gatewayRole string, args ...string) {
 	p.t.Helper()
 
+	if out, err := p.tryPrepare(gatewayRole, args...); err != nil {
+		p.t.Fatalf("prepare-cloud %s: %v: %s", args[0], err, out)
+	}
+}
+
+func (p *preparedTenant) tryPrepare(gatewayRole string, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(p.t.Context(), "../../../configs/prepare-cloud", args...)
 	cmd.Env = append(os.Environ(),
 		"PATH="+p.dir+":"+os.Getenv("PATH"),
@@ -54,9 +60,7 @@ func (p *preparedTenant) prepare(gatewayRole string, args ...string) {
 		"PARTITIONS=1",
 	)
 
-	if out, err := cmd.CombinedOutput(); err != nil {
-		p.t.Fatalf("prepare-cloud %s: %v: %s", args[0], err, out)
-	}
+	return cmd.CombinedOutput()
 }
 
 // runAs runs a command of wayside on a topic of the tenant.
@@ -184,4 +188,14 @@ func TestCloudGrantsOnWholeNamespacesCanBeRevokedTwice(t *testing.T) {
 
 	p.sendCommand("all", "kept")
 	p.wantRefused("pump-8", "sub", "commands/all", "-s", "wayside.pump-9", "--from", "earliest")
+}
+
+func TestCloudGrantsGiveARoleToOnlyOneGateway(t *testing.T) {
+	t.Parallel()
+	p := newPreparedTenant(t)
+
+	out, err := p.tryPrepare("pump-7", "device", p.name, "pump-9")
+	if err == nil || !strings.Contains(string(out), "another gateway has the role") {
+		t.Fatalf("a second gateway with the role pump-7: %v: %s", err, out)
+	}
 }
