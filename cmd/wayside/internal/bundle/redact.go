@@ -48,6 +48,9 @@ var harmlessQuotations = []string{"role", "client", "ID", "origin", "subscriptio
 // messageFields are the JSON fields and log attributes that hold parts of a message.
 var messageFields = []string{"key", "payload", "properties", "value", "lastValue", "filter", "filters", "panic"}
 
+// topicFields are the JSON fields of a client or a refusal that name topics.
+var topicFields = []string{"topic", "topics", "published", "subscribed"}
+
 // redactor removes secrets and message contents from text.
 type redactor struct {
 	known      []string // the secrets of this installation, the longest first
@@ -98,6 +101,10 @@ func (r redactor) secrets(text string) string {
 
 // prose masks secrets and quotations in a message or an error text.
 func (r redactor) prose(text string) string {
+	if strings.Contains(text, " has been silent for ") { // it names message keys without quotes
+		return "expected sensors are silent: " + mask
+	}
+
 	return quotation.ReplaceAllStringFunc(r.secrets(text), func(match string) string {
 		before, _, _ := strings.Cut(match, `"`)
 		if slices.Contains(harmlessQuotations, strings.TrimSpace(before)) {
@@ -151,7 +158,7 @@ func (r redactor) value(name string, v any) any {
 		isMQTT := v["protocol"] == "mqtt"
 		for member := range v {
 			v[member] = r.value(member, v[member])
-			if isMQTT && (member == "topic" || member == "topics") { // an MQTT topic name is a message key
+			if isMQTT && slices.Contains(topicFields, member) { // an MQTT topic name is a message key
 				v[member] = mask
 			}
 		}

@@ -45,3 +45,16 @@ func TestJSONLosesMessageContentsAndMQTTTopics(t *testing.T) {
 		t.Errorf("got %s, %v\nwant %s", got, err, want)
 	}
 }
+
+func TestSilentSensorsAreNotNamed(t *testing.T) {
+	const message = `"home/safe has been silent for 5 minutes; forget a retired one with wayside topics forget home/safe"`
+
+	r := newRedactor(&config.Config{}, "")
+
+	got, err := r.json([]byte(`{"message":` + message + `}`))
+	got += r.log(`msg="health degraded" problem=` + message)
+
+	if err != nil || strings.Contains(got, "home/safe") {
+		t.Errorf("got %s, %v", got, err)
+	}
+}
