@@ -118,6 +118,11 @@ func (e *estimator) growth(input float64) float64 {
 		return measured
 	}
 
+	// Within the first step, one burst in flight can be all of the input.
+	if len(e.sameLink) == 1 {
+		return min(measured, 0)
+	}
+
 	// A backlog that has grown for most of the window may be draining by now.
 	recent := e.sameLink[max(len(e.sameLink)-1-drainingSteps, 0)]
 	if e.last.stored < recent.stored {

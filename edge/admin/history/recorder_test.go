@@ -438,6 +438,20 @@ func TestForecastContinuesAfterTheBacklogIsDiscarded(t *testing.T) {
 	wantAbout(t, "the time until the buffer is full", f.SecondsUntilFull, 1000)
 }
 
+func TestFirstBurstAfterAStartIsNoGrowth(t *testing.T) {
+	d := newDevice(epoch)
+	d.sample.WrittenBytes = 5000
+	d.sample.StoredBytes = 5000
+
+	for range 3 {
+		d.sleep(3 * time.Second)
+
+		if f, _ := d.Current(); f.SecondsUntilFull != nil {
+			t.Fatalf("the buffer fills although the link is up: %+v", f)
+		}
+	}
+}
+
 func TestForecastFollowsALastingRiseOfTheInput(t *testing.T) {
 	d := newDevice(epoch)
 	d.setLink(LinkDown)
