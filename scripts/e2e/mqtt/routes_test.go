@@ -288,10 +288,14 @@ func (s *site) fillQuota() {
 	frame := make([]byte, 200_000)
 	rand.Read(frame)
 	var sending atomic.Bool
+	var sentAt time.Time
 	harness.Eventually(s.t, "the producer to be held", func() bool {
 		if !sending.Swap(true) {
 			producer.SendAsync(s.t.Context(), &pulsar.ProducerMessage{Key: "home/a", Payload: frame},
 				func(pulsar.MessageID, *pulsar.ProducerMessage, error) { sending.Store(false) })
+			sentAt = time.Now()
+		}
+		if time.Since(sentAt) < time.Second { // on a busy machine, a command for each frame would take too long
 			return false
 		}
 		return !strings.Contains(s.run("topics", "stats", "mqtt"), "camera") &&
