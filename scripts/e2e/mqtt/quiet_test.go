@@ -230,7 +230,7 @@ var (
 		"topics peek mqtt", "topics stats mqtt", "uplink dlq list", "uplink status", "users list",
 	}
 	otherCommands = regexp.MustCompile(`^(backup|clock|completion|demo|fleet|init|kafka|outage-test|produce|reload|restore|serve|store|token|trace|version)\b|` +
-		` (acknowledge|add|create|default|delete|disconnect|drop|grant|move|passwd|pause|rate|remove|reset|resume|retry|revoke|set|show|test|wait)$`)
+		` (acknowledge|add|create|default|delete|disconnect|drop|forget|grant|move|passwd|pause|rate|remove|reset|resume|retry|revoke|set|show|test|wait)$`)
 )
 
 func (s *quietSite) runReadOnlyCommands() {
