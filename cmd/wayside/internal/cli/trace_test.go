@@ -80,9 +80,10 @@ func TestTraceShowsTLSAndMQTTClientsWithoutSecrets(t *testing.T) {
 	stopTrace(t, full, filepath.Join(dir, "full"), "hunter2")
 }
 
+// The test is not parallel, because the broker ends a trace that has stalled for 30 seconds. Beside other
+// tests, the round trips can take longer than that.
 func TestAStalledTraceHoldsNeitherPublishersNorShutdown(t *testing.T) {
 	skipIfShort(t)
-	t.Parallel()
 	b := serve(t, t.TempDir(), "--mqtt", anyPort)
 	var traces [2]*http.Response
 	for i := range traces {
