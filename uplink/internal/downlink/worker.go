@@ -587,7 +587,7 @@ func (w *Worker) record(result *publishResult) {
 		message := "downlink dead-lettered a cloud entry"
 		if result.invalidCommand {
 			level = slog.LevelInfo
-			message += " with an invalid command"
+			message = "downlink dead-lettered a cloud entry with an invalid command"
 		}
 
 		w.logLimited(level, message, "entry", result.entry.id.String(),
