@@ -94,6 +94,7 @@ var layers = []struct {
 	{"edge/setting", slices.Concat(core, []string{"edge/pattern/filter"})},
 	{"edge/pattern/...", []string{"edge", "edge/pattern/filter"}},
 	{"edge/edgetest/...", core},
+	{"edge/broker/brokertest", slices.Concat(core, []string{"edge/edgetest", "boltstore"})}, // only tests import it
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},
 	{"boltstore/...", []string{"edge", "edge/async", "edge/catalog", "edge/memory", "edge/frontend/listener", "boltstore/..."}},
 	{"wire/...", []string{"wire/..."}},

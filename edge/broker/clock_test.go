@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/broker/brokertest"
 	"wayside/edge/catalog"
 	"wayside/edge/clock"
 )
@@ -39,28 +40,28 @@ var baseTime = time.Date(2033, time.May, 18, 0, 0, 0, 0, time.UTC)
 // clockCase is a broker with one topic, one subscription and a TTL of one hour.
 type clockCase struct {
 	t *testing.T
-	k *kit
+	k *brokertest.Kit
 	m *fakeHost
 }
 
 func newClockCase(t *testing.T, host *fakeHost) *clockCase {
-	c := &clockCase{t, newKit(t, host.options), host}
-	c.k.setPolicies(defaultNamespace, func(p *catalog.Policies) { p.TTL = new(int64(3600)) })
-	c.k.subscribe(c.k.topic("ttl"), subscription("s", edge.Shared))
+	c := &clockCase{t, brokertest.New(t, host.options), host}
+	c.k.SetPolicies(brokertest.DefaultNamespace, func(p *catalog.Policies) { p.TTL = new(int64(3600)) })
+	c.k.Subscribe(c.k.Topic("ttl"), brokertest.Subscription("s", edge.Shared))
 	return c
 }
 
 func (c *clockCase) publish(n int) {
 	c.t.Helper()
-	p, _ := c.k.producer(c.k.topic("ttl"), edge.ProducerOptions{})
-	c.k.publishAll(p, messages(n, func(_ int, m *edge.Message) { c.k.broker.Clock().Stamp(&m.Meta) })...)
+	p, _ := c.k.Producer(c.k.Topic("ttl"), edge.ProducerOptions{})
+	c.k.PublishAll(p, brokertest.Messages(n, func(_ int, m *edge.Message) { c.k.Broker.Clock().Stamp(&m.Meta) })...)
 	p.Close(nil)
 }
 
 func (c *clockCase) wantBacklog(when string, want int64) {
 	c.t.Helper()
-	c.k.broker.RunMaintenance(0)
-	if n := c.k.topic("ttl").Stats().Subscriptions["s"].Backlog; n != want {
+	c.k.Broker.RunMaintenance(0)
+	if n := c.k.Topic("ttl").Stats().Subscriptions["s"].Backlog; n != want {
 		c.t.Errorf("%s: backlog = %d, want %d", when, n, want)
 	}
 }
@@ -69,15 +70,15 @@ func (c *clockCase) wantBacklog(when string, want int64) {
 // be in flight.
 func (c *clockCase) saveClock() {
 	for range 2 {
-		c.k.broker.RunMaintenance(0)
-		barrier(c.t, c.k, c.k.topic("ttl"))
+		c.k.Broker.RunMaintenance(0)
+		brokertest.Barrier(c.t, c.k, c.k.Topic("ttl"))
 	}
 }
 
 // reboot restarts the broker on the newly booted host.
 func (c *clockCase) reboot(host *fakeHost) {
 	c.m = host
-	c.k.restart(host.options)
+	c.k.Restart(host.options)
 }
 
 func TestTTLIgnoresClockSteps(t *testing.T) {
@@ -95,7 +96,7 @@ func TestTTLIgnoresClockSteps(t *testing.T) {
 			c.wantBacklog("after the step back", 2)
 			c.m.advance(30 * time.Minute)
 			c.wantBacklog("an hour after the last publish", 0)
-			r := c.k.broker.Clock().Status()
+			r := c.k.Broker.Clock().Status()
 			if r.Steps != 2 || r.LastStep.Round(time.Second) != -by {
 				t.Errorf("got %d steps, the last by %v; want 2, the last by %v", r.Steps, r.LastStep, -by)
 			}
@@ -107,26 +108,26 @@ func TestTTLIgnoresClockSteps(t *testing.T) {
 func TestLateClockSyncCorrectsReceiveTimes(t *testing.T) {
 	c := newClockCase(t, &fakeHost{boot: 1, wall: time.Unix(100, 0)})
 	c.publish(3)
-	if r := c.k.broker.Clock().Status(); r.Trusted || r.Reason == "" {
+	if r := c.k.Broker.Clock().Status(); r.Trusted || r.Reason == "" {
 		t.Errorf("in 1970: %+v", r)
 	}
 	c.m.advance(30 * time.Minute)
 	c.m.synced = true
 	c.m.step(baseTime.Sub(time.Unix(100, 0)))
 	c.wantBacklog("after synchronization", 3)
-	at := c.k.broker.Options().Clock()
-	if r := c.k.broker.Clock().Status(); !r.Trusted {
+	at := c.k.Broker.Options().Clock()
+	if r := c.k.Broker.Clock().Status(); !r.Trusted {
 		t.Errorf("synchronized: %+v", r)
 	}
 	f := edge.EntryMetadata{ReceiveTime: 100_000, ReceiveMono: 1000, Boot: 1}
-	if got := time.UnixMilli(c.k.broker.Clock().ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
+	if got := time.UnixMilli(c.k.Broker.Clock().ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
 		t.Errorf("corrected receive time = %v, want 30 minutes before %v", got, at)
 	}
 
 	// The host is off for ten minutes and boots in 1970 again.
 	c.reboot(&fakeHost{boot: 2, wall: time.Unix(100, 0)})
 	c.wantBacklog("before synchronization", 3)
-	if got := time.UnixMilli(c.k.broker.Clock().ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
+	if got := time.UnixMilli(c.k.Broker.Clock().ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
 		t.Errorf("after reboot: corrected receive time = %v, want 30 minutes before %v", got, at)
 	}
 	c.m.step(at.Add(10*time.Minute).Sub(time.Unix(100, 0)) - time.Minute)
@@ -145,10 +146,10 @@ func TestClockBehindLastKnownTimeIsNotTrusted(t *testing.T) {
 		c.saveClock()
 	}
 	c.publish(3)
-	last := c.k.broker.Options().Clock()
+	last := c.k.Broker.Options().Clock()
 
 	c.reboot(&fakeHost{boot: 2, wall: last.AddDate(0, 0, -10)})
-	r := c.k.broker.Clock().Status()
+	r := c.k.Broker.Clock().Status()
 	if r.Trusted || r.Behind.Round(time.Hour) != 240*time.Hour {
 		t.Errorf("ten days behind: %+v", r)
 	}
@@ -158,7 +159,7 @@ func TestClockBehindLastKnownTimeIsNotTrusted(t *testing.T) {
 	c.m.synced = true
 	c.m.step(10*24*time.Hour - 50*time.Minute + 61*time.Minute) // 61 minutes after the first publish
 	c.wantBacklog("after synchronization, with the first messages expired", 2)
-	if r := c.k.broker.Clock().Status(); !r.Trusted || r.Steps != 1 || r.Behind != 0 {
+	if r := c.k.Broker.Clock().Status(); !r.Trusted || r.Steps != 1 || r.Behind != 0 {
 		t.Errorf("after synchronization: %+v", r)
 	}
 	c.m.advance(11 * time.Minute)
@@ -175,17 +176,17 @@ func TestClockIsTrustedAgainAfterWrongForwardStep(t *testing.T) {
 	}
 	c.m.step(-1000 * 24 * time.Hour)
 	c.wantBacklog("back", 0)
-	if r := c.k.broker.Clock().Status(); r.Trusted || r.Behind == 0 {
+	if r := c.k.Broker.Clock().Status(); r.Trusted || r.Behind == 0 {
 		t.Errorf("right after the step back: %+v", r)
 	}
 	c.m.advance(11 * time.Minute)
 	c.wantBacklog("later", 0)
-	if r := c.k.broker.Clock().Status(); !r.Trusted || r.Behind != 0 {
+	if r := c.k.Broker.Clock().Status(); !r.Trusted || r.Behind != 0 {
 		t.Errorf("11 minutes after the step back: %+v", r)
 	}
 	c.saveClock()
 	c.reboot(&fakeHost{boot: 2, wall: baseTime.Add(time.Hour)})
-	if r := c.k.broker.Clock().Status(); !r.Trusted {
+	if r := c.k.Broker.Clock().Status(); !r.Trusted {
 		t.Errorf("after reboot: %+v", r)
 	}
 }
@@ -193,54 +194,54 @@ func TestClockIsTrustedAgainAfterWrongForwardStep(t *testing.T) {
 // Messages from a client whose clock is a year ahead must still expire, or the disk would fill.
 func TestTTLUsesBrokerReceiveTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		now := &fakeClock{}
-		k := newKit(t, func(o *broker.Options) { o.Clock, o.KeepAcked = now.time, 0 })
-		topic := k.topic("ttl")
-		k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(5)) })
-		k.subscribe(topic, subscription("s", edge.Shared))
-		p, _ := k.producer(topic, edge.ProducerOptions{})
+		now := &brokertest.FakeClock{}
+		k := brokertest.New(t, func(o *broker.Options) { o.Clock, o.KeepAcked = now.Time, 0 })
+		topic := k.Topic("ttl")
+		k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(5)) })
+		k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
+		p, _ := k.Producer(topic, edge.ProducerOptions{})
 		ahead := func(_ int, m *edge.Message) {
-			m.Meta.ReceiveTime = now.time().UnixMilli()
-			m.Meta.PublishTime = now.time().AddDate(1, 0, 0).UnixMilli()
+			m.Meta.ReceiveTime = now.Time().UnixMilli()
+			m.Meta.PublishTime = now.Time().AddDate(1, 0, 0).UnixMilli()
 		}
-		k.publishAll(p, messages(2_500, ahead)...)
-		k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
-		now.advance(5 * time.Second)
-		k.broker.RunMaintenance(0)
+		k.PublishAll(p, brokertest.Messages(2_500, ahead)...)
+		k.PublishAll(p, brokertest.Messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.Time().UnixMilli() })...)
+		now.Advance(5 * time.Second)
+		k.Broker.RunMaintenance(0)
 		if n := topic.Stats().Subscriptions["s"].Backlog; n != 2_501 {
 			t.Errorf("backlog after 5s = %d, want 2501", n)
 		}
-		now.advance(time.Second)
-		k.broker.RunMaintenance(0)
+		now.Advance(time.Second)
+		k.Broker.RunMaintenance(0)
 		if st := topic.Stats().Subscriptions["s"]; st.Backlog != 0 || st.Expired != 2_501 {
 			t.Errorf("backlog = %d, expired = %d; want 0 and 2501", st.Backlog, st.Expired)
 		}
-		eventually(t, "the expired ledgers are trimmed", func() bool {
-			k.broker.RunMaintenance(0)
+		brokertest.Eventually(t, "the expired ledgers are trimmed", func() bool {
+			k.Broker.RunMaintenance(0)
 			return topic.Stats().Entries < 1_000
 		})
 	})
 }
 
 func TestRestartDoesNotExtendTTL(t *testing.T) {
-	now := &fakeClock{}
-	clock := func(o *broker.Options) { o.Clock = now.time }
-	k := newKit(t, clock)
-	topic := k.topic("ttl")
-	k.setPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
-	k.subscribe(topic, subscription("s", edge.Shared))
-	p, _ := k.producer(topic, edge.ProducerOptions{})
-	k.publishAll(p, messages(10, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
-	now.advance(30 * time.Second)
-	k.restart(clock)
-	topic = k.topic("ttl")
-	now.advance(30 * time.Second)
-	k.broker.RunMaintenance(0)
+	now := &brokertest.FakeClock{}
+	clock := func(o *broker.Options) { o.Clock = now.Time }
+	k := brokertest.New(t, clock)
+	topic := k.Topic("ttl")
+	k.SetPolicies(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
+	k.Subscribe(topic, brokertest.Subscription("s", edge.Shared))
+	p, _ := k.Producer(topic, edge.ProducerOptions{})
+	k.PublishAll(p, brokertest.Messages(10, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.Time().UnixMilli() })...)
+	now.Advance(30 * time.Second)
+	k.Restart(clock)
+	topic = k.Topic("ttl")
+	now.Advance(30 * time.Second)
+	k.Broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 10 {
 		t.Errorf("backlog after 60s = %d, want 10", n)
 	}
-	now.advance(time.Second)
-	k.broker.RunMaintenance(0)
+	now.Advance(time.Second)
+	k.Broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 0 {
 		t.Errorf("backlog after 61s = %d, want 0", n)
 	}
@@ -255,15 +256,15 @@ func TestDelaysFromProducersWithWrongClocks(t *testing.T) {
 		clock, due time.Duration
 	}{{true, -off, delay}, {true, off, delay}, {false, -off, 0}, {false, off, off + delay}} {
 		synctest.Test(t, func(t *testing.T) {
-			k := newKit(t, func(o *broker.Options) { o.RelativeDelays = c.relative })
-			consumer, in := k.subscribe(k.topic("t"), subscription("s", edge.Shared))
+			k := brokertest.New(t, func(o *broker.Options) { o.RelativeDelays = c.relative })
+			consumer, in := k.Subscribe(k.Topic("t"), brokertest.Subscription("s", edge.Shared))
 			consumer.Flow(1)
-			p, _ := k.producer(k.topic("t"), edge.ProducerOptions{})
-			m, began := message("later"), time.Now()
+			p, _ := k.Producer(k.Topic("t"), edge.ProducerOptions{})
+			m, began := brokertest.Message("later"), time.Now()
 			m.Meta.PublishTime, m.Meta.DeliverAt = began.Add(c.clock).UnixMilli(), began.Add(c.clock+delay).UnixMilli()
-			k.broker.Clock().Stamp(&m.Meta)
-			k.publishAll(p, m)
-			for in.count() == 0 && time.Since(began) < time.Hour {
+			k.Broker.Clock().Stamp(&m.Meta)
+			k.PublishAll(p, m)
+			for in.Count() == 0 && time.Since(began) < time.Hour {
 				time.Sleep(100 * time.Millisecond)
 			}
 			if late := time.Since(began) - c.due; late < 0 || late > 200*time.Millisecond {
@@ -279,11 +280,11 @@ func TestClockSinceAcrossStepsAndReboots(t *testing.T) {
 	c := newClockCase(t, &fakeHost{boot: 1, wall: baseTime})
 	want := func(when string, i clock.Timestamp, d time.Duration, known bool) {
 		t.Helper()
-		if got, ok := c.k.broker.Clock().Since(i); ok != known || known && got != d {
+		if got, ok := c.k.Broker.Clock().Since(i); ok != known || known && got != d {
 			t.Errorf("%s: %v, %v", when, got, ok)
 		}
 	}
-	then := c.k.broker.Clock().Now()
+	then := c.k.Broker.Clock().Now()
 	c.m.advance(time.Hour)
 	c.m.step(-24 * time.Hour)
 	want("an hour later, after a step", then, time.Hour, true)

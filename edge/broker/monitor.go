@@ -50,6 +50,23 @@ func (m *monitor) loop() {
 	}
 }
 
+// RunMaintenance runs one maintenance round in addition to the periodic ones, and blocks until it ends. The round
+// measures how long topics and subscriptions have been idle as if the time were now plus ahead. It does nothing
+// after Close.
+func (b *Broker) RunMaintenance(ahead time.Duration) {
+	done := make(chan struct{})
+	round := func() {
+		b.monitor.runMaintenance(time.Now().Add(ahead))
+		close(done)
+	}
+
+	select {
+	case b.monitor.calls <- round:
+		<-done
+	case <-b.ctx.Done():
+	}
+}
+
 // runMaintenance runs one maintenance round.
 func (m *monitor) runMaintenance(now time.Time) {
 	m.broker.clock.Check()

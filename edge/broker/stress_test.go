@@ -13,6 +13,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/broker/brokertest"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
@@ -39,7 +40,7 @@ func TestStressWithStoreFaults(t *testing.T) {
 }
 
 type stress struct {
-	*kit
+	*brokertest.Kit
 	rnd   *rand.Rand
 	names []edge.TopicName
 	subs  []edge.SubscribeOptions
@@ -55,7 +56,7 @@ func newStress(t *testing.T, seed uint64) *stress {
 		last:     map[edge.TopicName]edge.Position{},
 		receipts: map[edge.TopicName]map[edge.Position]string{},
 	}
-	s.kit = newKit(t, func(o *broker.Options) {
+	s.Kit = brokertest.New(t, func(o *broker.Options) {
 		o.Deduplication = seed%2 == 0
 		o.UnackedPerConsumer, o.UnackedPerSubscription = 40, 100
 		o.KeepAcked = 1 << 10
@@ -63,20 +64,20 @@ func newStress(t *testing.T, seed uint64) *stress {
 		o.FailoverDelay = time.Millisecond
 	})
 	for _, name := range []string{"kept", "mortal"} {
-		s.names = append(s.names, s.name(name))
+		s.names = append(s.names, s.TopicName(name))
 	}
 	for kind := edge.Exclusive; kind <= edge.KeyShared; kind++ {
-		s.subs = append(s.subs, subscription(kind.String(), kind))
+		s.subs = append(s.subs, brokertest.Subscription(kind.String(), kind))
 	}
 	reader := edge.SubscribeOptions{Name: "reader", Type: edge.Exclusive, Start: &edge.Earliest, Epoch: -1}
-	follower := subscription("follower", edge.Exclusive)
+	follower := brokertest.Subscription("follower", edge.Exclusive)
 	follower.Follow = edge.Shared.String()
 	s.subs = append(s.subs, reader, follower)
 	return s
 }
 
 func (s *stress) run() {
-	ctx, cancel := context.WithTimeout(s.Context(), 6*waitTimeout)
+	ctx, cancel := context.WithTimeout(s.Context(), 6*brokertest.WaitTimeout)
 	defer cancel()
 	stop := make(chan struct{})
 	var faults, clients sync.WaitGroup
@@ -105,20 +106,20 @@ func (s *stress) injectFaults(stop <-chan struct{}) {
 	for i := 0; ; i++ {
 		switch i % 6 {
 		case 1, 3:
-			s.store.Hold()
+			s.Store.Hold()
 		case 5:
-			if mem, ok := s.store.(memStore); ok {
+			if mem, ok := s.Store.(brokertest.MemStore); ok {
 				mem.Fail(errors.New("no space"))
 			}
 		default:
-			s.store.Fail(nil)
-			s.store.Release()
+			s.Store.Fail(nil)
+			s.Store.Release()
 		}
 		select {
 		case <-time.After(3 * time.Millisecond):
 		case <-stop:
-			s.store.Fail(nil)
-			s.store.Release()
+			s.Store.Fail(nil)
+			s.Store.Release()
 			return
 		}
 	}
@@ -141,7 +142,7 @@ func (s *stress) client(ctx context.Context, do func(*stressClient)) func() {
 
 // drain consumes and acknowledges the backlog of every subscription of a topic.
 func (s *stress) drain(name edge.TopicName) {
-	topic, err := s.broker.Open(s.Context(), name, true)
+	topic, err := s.Broker.Open(s.Context(), name, true)
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -151,14 +152,14 @@ func (s *stress) drain(name edge.TopicName) {
 	}
 	for _, sub := range topic.Subscriptions().Names() {
 		in := &stressInbox{s: s}
-		c, err := topic.Subscribe(s.Context(), subscription(sub, kinds[sub]), in, &peer{})
+		c, err := topic.Subscribe(s.Context(), brokertest.Subscription(sub, kinds[sub]), in, &brokertest.Peer{})
 		if err != nil {
 			s.Fatal(err)
 		}
 		in.flow(c, 1<<20)
-		eventually(s.T, fmt.Sprintf("%s of %s drains", sub, name), func() bool {
+		brokertest.Eventually(s.T, fmt.Sprintf("%s of %s drains", sub, name), func() bool {
 			if at := in.take(100); len(at) > 0 {
-				c.Ack(ackIDs(at...), false, nil)
+				c.Ack(brokertest.AckIDs(at...), false, nil)
 			}
 			return topic.Stats().Subscriptions[sub].Backlog == 0
 		})
@@ -172,7 +173,7 @@ func (s *stress) drain(name edge.TopicName) {
 
 // verifyReceipts checks every receipt for an untrimmed entry against the stored data.
 func (s *stress) verifyReceipts(name edge.TopicName) {
-	topic, err := s.broker.Open(s.Context(), name, true)
+	topic, err := s.Broker.Open(s.Context(), name, true)
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -220,7 +221,7 @@ type stressClient struct {
 }
 
 func (c *stressClient) anyTopic() (*topic.Topic, error) {
-	return c.broker.Open(c.ctx, c.names[c.rnd.IntN(len(c.names))], true)
+	return c.Broker.Open(c.ctx, c.names[c.rnd.IntN(len(c.names))], true)
 }
 
 func (c *stressClient) leave() {
@@ -242,7 +243,7 @@ func (c *stressClient) produce() {
 			return
 		}
 		o := edge.ProducerOptions{Access: []edge.AccessMode{0, 0, 0, edge.AccessWait, edge.AccessFence}[c.rnd.IntN(5)]}
-		if c.producer, err = topic.AddProducer(c.ctx, o, &producerEvents{}, &peer{}); err != nil {
+		if c.producer, err = topic.AddProducer(c.ctx, o, &brokertest.ProducerEvents{}, &brokertest.Peer{}); err != nil {
 			c.producer = nil
 			return
 		}
@@ -257,7 +258,7 @@ func (c *stressClient) produce() {
 }
 
 func (c *stressClient) publish() {
-	m := message(fmt.Sprintf("%p %s %d", c, c.producer.Name(), c.sequence))
+	m := brokertest.Message(fmt.Sprintf("%p %s %d", c, c.producer.Name(), c.sequence))
 	m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = c.producer.Name(), c.sequence, c.sequence
 	m.Meta.KeyHash = uint16(c.rnd.IntN(5) * 13_000)
 	switch c.rnd.IntN(8) {
@@ -269,7 +270,7 @@ func (c *stressClient) publish() {
 		m.Meta.Chunk = edge.Chunk{UUID: fmt.Sprint(c.sequence / 3), ID: int32(c.sequence % 3), Total: 3}
 	}
 	c.sequence++
-	m.Lease, _ = c.broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data)))
+	m.Lease, _ = c.Broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data)))
 	name, body := c.topicName, string(m.Data)
 	c.producer.Publish(m, func(r edge.Receipt, err error) {
 		if err == nil && !r.Duplicate {
@@ -319,7 +320,7 @@ func (c *stressClient) join() {
 	o := c.subs[c.rnd.IntN(len(c.subs))]
 	o.Consumer, o.Priority = fmt.Sprint(c.rnd.IntN(5)), c.rnd.IntN(2)
 	c.in = &stressInbox{s: c.stress}
-	if c.consumer, err = topic.Subscribe(c.ctx, o, c.in, &peer{}); err != nil {
+	if c.consumer, err = topic.Subscribe(c.ctx, o, c.in, &brokertest.Peer{}); err != nil {
 		c.consumer = nil
 		if errors.Is(err, edge.ErrClosed) {
 			c.Errorf("subscribe: %v", err)
@@ -336,7 +337,7 @@ func (c *stressClient) ack() {
 	if cumulative {
 		at = at[len(at)-1:]
 	}
-	all := ackIDs(at...)
+	all := brokertest.AckIDs(at...)
 	if c.rnd.IntN(5) == 0 {
 		all[0].AckSet = []uint64{c.rnd.Uint64()}
 	}
@@ -370,9 +371,9 @@ func (c *stressClient) administer() {
 	sub := c.subs[c.rnd.IntN(len(c.subs))].Name
 	switch n := c.rnd.IntN(100); {
 	case n < 20:
-		_ = c.broker.Unload(c.ctx, name)
+		_ = c.Broker.Unload(c.ctx, name)
 	case n < 25 && name == c.names[1]:
-		_ = c.broker.Delete(c.ctx, name, c.rnd.IntN(2) == 0)
+		_ = c.Broker.Delete(c.ctx, name, c.rnd.IntN(2) == 0)
 	case n < 35:
 		_ = topic.Subscriptions().Reset(c.ctx, sub, edge.SeekTarget{Position: edge.Latest})
 	case n < 40:
@@ -382,10 +383,10 @@ func (c *stressClient) administer() {
 	case n < 60:
 		_ = topic.Subscriptions().Create(c.ctx, sub, edge.Earliest)
 	case n < 64:
-		c.broker.RunMaintenance(time.Duration(c.rnd.IntN(2)) * time.Hour)
+		c.Broker.RunMaintenance(time.Duration(c.rnd.IntN(2)) * time.Hour)
 	default:
 		topic.Stats()
-		c.broker.Stats()
+		c.Broker.Stats()
 		_, _ = topic.Subscriptions().Peek(c.ctx, sub, 1+c.rnd.IntN(5))
 	}
 }
