@@ -65,6 +65,7 @@ var layers = []struct {
 	// Only the daemon composes the product, and nothing but main imports the command line.
 	{"cmd/wayside", cmd("cli", "command")},
 	{"cmd/wayside/internal/genman", cmd("cli")},
+	{"cmd/wayside/internal/systemtest", nil}, // it has only tests
 	{"cmd/wayside/internal/cli", cmd("command/...", "host", "exit", "tty")},
 	{"cmd/wayside/internal/command", slices.Concat(core, []string{"edge/admin/console", "edge/pattern/..."}, cmd("adminclient", "config", "host", "exit", "tty"))},
 	{"cmd/wayside/internal/command/...", slices.Concat(product, cmd("command", "command/messages", "command/store", "command/uplink",

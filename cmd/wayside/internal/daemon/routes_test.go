@@ -40,7 +40,7 @@ func checkExchanges(t *testing.T, routes []rest.Route, prefix string, exchanges 
 	}
 }
 
-// The tests of package cli cover these endpoints with a running uplink.
+// The tests of package systemtest cover these endpoints with a running uplink.
 func TestControlRoutesValidateRequests(t *testing.T) {
 	const off = `{"reason":"the uplink is off`
 	checkExchanges(t, (&server{cursors: new(uplink.Cursors)}).controlRoutes(), api.Path, []exchange{

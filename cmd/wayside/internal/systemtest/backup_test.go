@@ -1,0 +1,185 @@
+package systemtest
+
+import (
+	"archive/tar"
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"wayside/boltstore"
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+)
+
+func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "device")
+	elsewhere := filepath.Join(dir, "access")
+	data, file, archive := filepath.Join(dir, "data"), filepath.Join(dir, "wayside.yaml"), filepath.Join(t.TempDir(), "b.tar")
+	runWithEnv(t, cmdtest.Env("HOME", dir), "", "init", "--dir", dir).want(t, exit.OK, anything, anything)
+	if err := cmp.Or(os.Mkdir(elsewhere, 0o700), os.Chmod(elsewhere, 0o710)); err != nil {
+		t.Fatal(err)
+	}
+	acl := writeInto(t, elsewhere, "acl", "pattern readwrite tele/%u/#\n")
+	writeInto(t, dir, "wayside.yaml", filesIn(dir)["wayside.yaml"]+"mqtt: {acl_file: "+acl+"}\n")
+	startBroker := func() *testBroker {
+		return serve(t, data, "-c", file, "--set", "listen.admin_tls=127.0.0.1:0", "--set", "listen.mqtt_tls=127.0.0.1:0", "--set", "listen.mqtt=")
+	}
+	b := startBroker()
+	run(t, "", "pub", "pump", "one", "-c", file).want(t, exit.OK, anything, anything)
+	run(t, "", "backup", file, "-c", file).want(t, exit.Failure, "", "is not a backup")
+	for range 2 {
+		run(t, "", "backup", archive, "-c", file).want(t, exit.OK, "It holds secrets", "")
+	}
+	if info, err := os.Stat(archive); err != nil || info.Mode() != 0o600 {
+		t.Error(info, err)
+	}
+	run(t, "", "produce", "pump", "-m", "later", "-c", file).want(t, exit.OK, anything, anything)
+	run(t, "", "restore", archive, "--dir", dir, "--force").want(t, exit.InUse, "", "stop it before you restore")
+	b.stop()
+	run(t, "", "restore", archive, "--dir", dir).want(t, exit.Failure, "", "pass --force")
+
+	files := filesIn(dir)
+	for _, c := range []struct {
+		name    string
+		prepare func() error
+		flags   []string
+	}{
+		{"over the old data", func() error { return nil }, []string{"--force"}},
+		{"on an empty system", func() error { return os.RemoveAll(dir) }, nil},
+		{"on a new installation", func() error {
+			err := os.RemoveAll(data)
+			serve(t, data).stop()
+			writeInto(t, dir, "wayside.yaml", config.DefaultFile())
+			return err
+		}, nil},
+	} {
+		if err := c.prepare(); err != nil {
+			t.Fatal(err)
+		}
+		run(t, "", append([]string{"restore", archive, "--dir", dir}, c.flags...)...).want(t, exit.OK, "Restored from the backup of ", "")
+		key, err := os.Stat(filepath.Join(dir, "ca.key"))
+		if err != nil || key.Mode() != 0o600 || !maps.Equal(files, filesIn(dir)) || filesIn(elsewhere)["acl"] == "" {
+			t.Errorf("%s: the files differ: %v", c.name, slices.Sorted(maps.Keys(filesIn(dir))))
+		}
+		if info, err := os.Stat(elsewhere); err != nil || info.Mode().Perm() != 0o710 {
+			t.Errorf("%s: the mode of a directory has changed: %v, %v", c.name, info, err)
+		}
+		b = startBroker()
+		run(t, "", "consume", "pump", "-n", "1", "--from", "earliest", "-c", file).want(t, exit.OK, "one", anything)
+		history := run(t, "", "history", "-c", file).stdout
+		if !strings.Contains(history, "Restored from the backup of ") || strings.Contains(history, "gap") || strings.Contains(history, "stopped") {
+			t.Errorf("%s: history:\n%s", c.name, history)
+		}
+		b.stop()
+		for line := range strings.Lines(b.stderr()) {
+			isAboutMachine := strings.Contains(line, "data directory is on ") || strings.Contains(line, "clock")
+			if (strings.Contains(line, `"WARN"`) || strings.Contains(line, `"ERROR"`)) && !isAboutMachine {
+				t.Errorf("%s: %s", c.name, line)
+			}
+		}
+		if !strings.Contains(b.stderr(), "Restored from the backup of ") {
+			t.Errorf("%s: the log does not mention the restore", c.name)
+		}
+		run(t, "", "store", "stat", data).want(t, exit.OK, "public/default/pump, 1 entry", "")
+	}
+}
+
+// withEntry returns a backup with one more entry and a correct checksum.
+func withEntry(t *testing.T, backup []byte, h *tar.Header) []byte {
+	t.Helper()
+	var out bytes.Buffer
+	r, w := tar.NewReader(bytes.NewReader(backup)), tar.NewWriter(&out)
+	for {
+		next, err := r.Next()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if next.Name == "SHA256" {
+			err = cmp.Or(w.WriteHeader(h), w.Flush())
+			sum := sha256.Sum256(out.Bytes())
+			err = cmp.Or(err, w.WriteHeader(next))
+			fmt.Fprintf(w, "%x\n", sum)
+			if err = cmp.Or(err, w.Close()); err != nil {
+				t.Fatal(err)
+			}
+			return out.Bytes()
+		}
+		_ = w.WriteHeader(next) // a failure is returned again
+		_, _ = io.Copy(w, r)
+	}
+}
+
+func TestRestoreRefusesBadArchivesBeforeAnyChange(t *testing.T) {
+	t.Parallel()
+	data, outside := populatedDataDir(t), t.TempDir()
+	archive := filepath.Join(t.TempDir(), "b.tar")
+	run(t, "", "backup", archive, "--data", data).want(t, exit.OK, anything, "")
+	good, err := os.ReadFile(archive)
+	if err != nil {
+		t.Fatal(err)
+	}
+	before := filesIn(data)
+	refuse := func(content []byte, reason string) {
+		t.Helper()
+		cmdtest.WriteFile(t, archive, content)
+		run(t, "", "restore", archive, "--data", data, "--force").want(t, exit.Failure, "", reason)
+		if !maps.Equal(before, filesIn(data)) || len(filesIn(outside)) > 0 {
+			t.Fatal("a refused restore has changed files")
+		}
+	}
+	refuse(nil, "not a backup")
+	for _, at := range []int{512, 600, len(good) / 2, len(good) - 2048, len(good) - 1024, len(good) - 1} {
+		refuse(good[:at], "damaged or incomplete")
+		flipped := bytes.Clone(good)
+		flipped[at] ^= 1
+		refuse(flipped, "damaged or incomplete")
+	}
+	for _, h := range []*tar.Header{
+		{Name: outside + "/x"},
+		{Name: "files" + outside + "/x"},
+		{Name: "files/../x"},
+		{Name: "data/../wayside.ids"},
+		{Name: "data/notes"},
+		{Name: "data/wayside-000009.db", Typeflag: tar.TypeSymlink, Linkname: outside + "/x"},
+	} {
+		refuse(withEntry(t, good, h), "it contains ")
+	}
+}
+
+func TestRestoreKeepsAGeneratedEdgeIDOnAnotherMachine(t *testing.T) {
+	t.Parallel()
+	data, archive := filepath.Join(t.TempDir(), "data"), filepath.Join(t.TempDir(), "b.tar")
+	edgeID := func(dir string) string {
+		b := serve(t, dir, "--set", "uplink.url=pulsar://"+unusedAddress(t))
+		defer b.stop()
+		return regexp.MustCompile(`"edge_id":"[^"]+"`).FindString(b.stderr())
+	}
+	want := edgeID(data)
+	o := boltstore.DefaultOptions()
+	o.Path = data
+	store, err := boltstore.Open(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmp.Or(host.StoreValue(store, "cmd/machine", "another board\nanother system"), store.Close()); err != nil {
+		t.Fatal(err)
+	}
+	restored := filepath.Join(t.TempDir(), "data")
+	run(t, "", "backup", archive, "--data", data).want(t, exit.OK, anything, "")
+	run(t, "", "restore", archive, "--data", restored).want(t, exit.OK, anything, "")
+	if got := edgeID(restored); got != want || want == "" {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}

@@ -1,0 +1,137 @@
+package systemtest
+
+import (
+	"bytes"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/command/store"
+	"wayside/cmd/wayside/internal/exit"
+)
+
+// populatedDataDir is the data directory of a stopped broker with some messages.
+func populatedDataDir(t *testing.T) string {
+	t.Helper()
+	dir := filepath.Join(t.TempDir(), "data")
+	b := serve(t, dir)
+
+	run(t, "", "produce", "pump", "-m", "one", "-m", "two", "-m", "three of them", "--url", b.url).want(t, exit.OK, anything, anything)
+	b.stop()
+	return dir
+}
+
+func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
+	t.Parallel()
+	dir, nothing := filepath.Join(t.TempDir(), "data"), t.TempDir()
+	b := serve(t, dir)
+	defer b.stop()
+	for _, name := range []string{"stat", "check", "repair", "compact"} {
+		args := []string{"store", name, dir}
+		run(t, "", args...).want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": locked by process ")
+		args[2] = nothing
+		run(t, "", args...).want(t, exit.Failure, "", "wayside: not a Wayside data directory: "+nothing+": specify the directory")
+		args[2] = filepath.Join(nothing, "none")
+		run(t, "", args...).want(t, exit.Failure, "", "wayside: cannot read the data directory: "+args[2]+": no such file or directory")
+	}
+	if names, err := os.ReadDir(nothing); err != nil || len(names) > 0 {
+		t.Errorf("the commands left files: %v", names)
+	}
+	for _, args := range []string{"store chek x", "store stat", "store check a b", "store stat x -n -1"} {
+		run(t, "", strings.Fields(args)...).want(t, exit.Usage, "", "wayside: ")
+	}
+}
+
+func TestStoreStatCheckCompact(t *testing.T) {
+	t.Parallel()
+	dir := populatedDataDir(t)
+	run(t, "", "store", "stat", dir).want(t, exit.OK, "persistent://public/default/pump, ", "")
+	var r store.Report
+	res := run(t, "", "store", "stat", dir, "--json", "-n", "1")
+	if err := json.Unmarshal([]byte(res.stdout), &r); err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 || len(r.RecoveryNotes) > 0 {
+		t.Errorf("%v: %s", err, res.stdout)
+	}
+	run(t, "", "store", "check", dir).want(t, exit.OK, dir+": ok, 1 topic, ", "")
+	run(t, "", "store", "repair", dir).want(t, exit.OK, dir+": nothing to repair, 1 topic, ", "")
+	run(t, "", "store", "compact", dir).want(t, exit.OK, dir+": compacted from ", "")
+	run(t, "", "store", "check", dir).want(t, exit.OK, "ok, 1 topic, ", "")
+	b := serve(t, dir)
+	run(t, "", "consume", "pump", "--from", "earliest", "-n", "3", "--url", b.url).want(t, exit.OK, "three of them", anything)
+	b.stop()
+}
+
+// check detects a main file whose meta pages are zeroed, and repair quarantines it.
+func TestStoreRepairQuarantinesADamagedFile(t *testing.T) {
+	t.Parallel()
+	dir := populatedDataDir(t)
+	paths, err := filepath.Glob(filepath.Join(dir, "wayside-*.db"))
+	if err != nil || len(paths) != 1 {
+		t.Fatal(paths, err)
+	}
+	raw, err := os.ReadFile(paths[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	clear(raw[:8192])
+	if err := os.WriteFile(paths[0], raw, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	res := run(t, "", "store", "check", dir)
+	res.want(t, exit.Failure, "the main file is damaged: wayside-000001.db", "wayside: data directory is damaged: "+dir)
+	if after, err := os.ReadFile(paths[0]); err != nil || !bytes.Equal(raw, after) {
+		t.Error("check modified the file")
+	}
+	for _, args := range [][]string{{"store", "compact", dir}, {"backup", filepath.Join(t.TempDir(), "b"), "--data", dir}} {
+		run(t, "", args...).want(t, exit.Failure, "", "run wayside store repair first")
+	}
+	run(t, "", "store", "repair", dir).want(t, exit.OK, "was set aside as wayside-000001.damaged-", "")
+	run(t, "", "store", "check", dir).want(t, exit.OK, "a damaged file was set aside: wayside-000001.damaged-", "")
+	b := serve(t, dir)
+	b.stop()
+}
+
+func TestStoreCommandsRunByRootPreserveTheOwner(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() != 0 {
+		t.Skip("requires root")
+	}
+	const owner = 1234
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, command := range []string{"compact", "repair"} {
+		dir := populatedDataDir(t)
+		must(os.Remove(filepath.Join(dir, "wayside.lock"))) // as in a restored backup
+		if command == "repair" {
+			cmdtest.WriteFile(t, filepath.Join(dir, "wayside-000001.db"), make([]byte, 1<<16))
+		}
+		paths, _ := filepath.Glob(filepath.Join(dir, "*"))
+		for _, path := range append(paths, dir) {
+			must(os.Chown(path, owner, owner))
+		}
+		unrelated := filepath.Join(dir, "notes.txt")
+		cmdtest.WriteFile(t, unrelated, nil)
+
+		run(t, "", "store", command, dir).want(t, exit.OK, anything, "")
+
+		paths, _ = filepath.Glob(filepath.Join(dir, "*"))
+		for _, path := range paths {
+			var st syscall.Stat_t
+			must(syscall.Stat(path, &st))
+			want := uint32(owner)
+			if path == unrelated {
+				want = 0
+			}
+			if st.Uid != want {
+				t.Errorf("after %s, %s belongs to user %d, want %d", command, filepath.Base(path), st.Uid, want)
+			}
+		}
+	}
+}
