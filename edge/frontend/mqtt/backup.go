@@ -93,7 +93,7 @@ func (s *Server) discardQueued() error {
 			}
 		}
 		q.requeueLocked(nil)
-		q.next = max(q.next, s.queues.durableSeq)
+		q.next = max(q.next, s.queues.copies.durableSeq)
 
 		if q.markDirtyLocked(); q.dirty {
 			s.queues.cursors.SaveCursor(formatID(q.id), q.cursorState, func(err error) { saved <- err })

@@ -5,14 +5,49 @@ import (
 	"slices"
 	"sort"
 
+	"wayside/edge"
 	"wayside/edge/async"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
 )
 
-// milestone relates an index in the log to queueSpace.offset.
+// compactor frees the disk space of dead entries in the copyLog. An entry is live while an audience lists it. A log can
+// only be trimmed from its start, so one old command for an absent client would keep all later entries on disk.
+//
+// Space is therefore freed in three stages, which queueSet.reclaimLocked starts:
+//
+//  1. A step appends the oldest live messages again. When that is durable, their audiences point to the new entries.
+//  2. The queueSet saves the feed index. Until then, a crash goes back to the old entries.
+//  3. The log is trimmed up to the first entry that the saved feed index needs.
+//
+// The compactor never drops a message, and knows no queue. Server.mu guards it.
+type compactor struct {
+	srv       *Server
+	log       compactedLog
+	audiences map[uint64]*audience // feedIndex.audiences; the compactor changes only the indexes of their messages
+	space     *queueSpace          // read only
+
+	offset     int64       // bytes of all entries that the log has ever had
+	milestones []milestone // ascending; the first is not after the first live entry
+
+	stepping bool // a step is in progress
+	trimming bool // a trim is in progress
+	isBehind bool // the store is short of space, and a step is due
+	moves    int  // completed moves; a read that spans a change may have used an obsolete index
+}
+
+// compactedLog is all that the compactor needs of the copyLog. The result of addLocked comes back through movedLocked.
+type compactedLog interface {
+	durableEnd() (seq, index int64)
+	read(indexes []int64, maxBytes int) ([]*edge.Entry, error)
+	addLocked(c *queuedCopy)
+	trimLocked(index, minBytes int64, done func(error)) bool
+}
+
+// milestone relates an index in the log to compactor.offset. Milestones give the approximate bytes between two entries
+// without a record for each entry.
 type milestone struct{ index, offset int64 }
 
-// move is the part of a compaction step that belongs to one audience.
+// move is the part of a step that belongs to one audience.
 type move struct {
 	audience *audience
 	entries  []seqlist.Entry
@@ -20,107 +55,212 @@ type move struct {
 	last     bool // this is the last move of its step
 }
 
-// milestoneOf returns the last milestone that is not after an index.
-func (sp *queueSpace) milestoneOf(index int64) int {
-	return max(sort.Search(len(sp.milestones), func(i int) bool { return sp.milestones[i].index > index })-1, 0)
+// openLocked sets a milestone at each ledger of a log that has just been opened.
+func (cp *compactor) openLocked(ledgers edge.LedgerList) {
+	for i := range ledgers.Len() {
+		info := ledgers.At(i)
+		offset := info.BytesBefore + info.EntriesBefore*entryBytes
+		cp.milestones = append(cp.milestones, milestone{info.EntriesBefore, offset})
+	}
+
+	cp.offset = ledgers.Open.BytesBefore + ledgers.Open.Bytes + endOf(ledgers)*entryBytes
+	cp.milestones = append(cp.milestones, cp.end())
 }
+
+// first returns the oldest milestone.
+func (cp *compactor) first() milestone { return cp.milestones[0] }
+
+// end returns the milestone after the last durable entry.
+func (cp *compactor) end() milestone {
+	_, index := cp.log.durableEnd()
+	return milestone{index, cp.offset}
+}
+
+// milestonesFrom returns the milestones from the last one that is not after an index.
+func (cp *compactor) milestonesFrom(index int64) []milestone {
+	after := sort.Search(len(cp.milestones), func(i int) bool { return cp.milestones[i].index > index })
+	return cp.milestones[max(after-1, 0):]
+}
+
+// forgetBeforeLocked drops the milestones that only the entries before an index need.
+func (cp *compactor) forgetBeforeLocked(index int64) { cp.milestones = cp.milestonesFrom(index) }
 
 // noteStoredLocked accounts for a new entry of the log.
-func (qs *queueSet) noteStoredLocked(size int64) {
-	sp := &qs.space
-	sp.offset += size
-	if sp.offset-sp.milestones[len(sp.milestones)-1].offset >= max(sp.threshold()/4, sp.live/1024) {
-		sp.milestones = append(sp.milestones, milestone{qs.end, sp.offset})
-	}
-	sp.appended += size
-	if sp.appended > min(sp.limit/16, 4<<20) {
-		async.Signal(qs.srv.maintenanceDue)
+func (cp *compactor) noteStoredLocked(size int64) {
+	cp.offset += size
+
+	// The distance grows with the queues, which bounds the memory of the milestones.
+	distance := max(cp.space.threshold()/4, cp.space.live/1024)
+	if last := cp.milestones[len(cp.milestones)-1]; cp.offset-last.offset >= distance {
+		cp.milestones = append(cp.milestones, cp.end())
 	}
 }
 
-// lowestLocked returns the audiences of the shared log in the order of their first entries in it, and the
-// size of their messages. Each one's covered is the index of that entry.
-func (qs *queueSet) lowestLocked() (audiences []*audience, live int64) {
-	for _, a := range qs.audiences {
-		if a.total().Count > 0 {
-			_, a.covered = a.messages.Lowest()
-			a.visit, audiences, live = 0, append(audiences, a), live+a.total().Size
+// logSurvey describes the live part of the log.
+type logSurvey struct {
+	start     milestone // the first live entry, or the end of the log
+	live      int64     // bytes
+	isStepDue bool      // enough dead entries follow start
+}
+
+// surveyLocked measures the log, and updates isBehind.
+func (cp *compactor) surveyLocked() logSurvey {
+	start := cp.end()
+	var live int64
+	for _, a := range cp.audiences {
+		live += a.total().Size
+		if _, at := a.messages.Lowest(); at < start.index {
+			start = milestone{at, cp.milestonesFrom(at)[0].offset}
 		}
 	}
-	slices.SortFunc(audiences, func(a, b *audience) int { return cmp.Compare(a.covered, b.covered) })
-	return audiences, live
+
+	// A message is moved at most once for half as many dead bytes, which bounds the writes. In a store that is
+	// short of space, it is an eighth.
+	sp := cp.space
+	tolerated := sp.threshold() + min(live, sp.limit/2, max(sp.maxDead, live/8))
+	dead := cp.offset - start.offset - live
+
+	isStepDue := dead > tolerated
+	cp.isBehind = isStepDue && sp.isShort
+
+	return logSurvey{start: start, live: live, isStepDue: isStepDue}
 }
 
-// planLocked selects the messages of a compaction step, and returns them with their indexes. A moved message
-// takes space twice until the start of the log has passed it, so the step stays within half of maxDead from there.
-func (qs *queueSet) planLocked() (moves []*move, indexes []int64) {
-	sp, budget := &qs.space, qs.stepBytes()
-	audiences, _ := qs.lowestLocked()
-	if len(audiences) == 0 {
+// startStepLocked has the loader run a step, unless one is in progress.
+func (cp *compactor) startStepLocked() {
+	if !cp.stepping {
+		cp.stepping = true
+		cp.srv.loader.addLocked(cp)
+	}
+}
+
+// stepBytes returns the size of the copies that one step makes.
+func (cp *compactor) stepBytes() int64 { return cp.srv.broker.Memory().Limit() / 64 }
+
+// audienceStart is the message of an audience that comes first in the log. After a move, it need not be the oldest.
+type audienceStart struct {
+	audience *audience
+	seq, at  int64
+}
+
+// audienceStarts returns the starts of the audiences that have messages, in the order of the log.
+func (cp *compactor) audienceStarts() (starts []audienceStart) {
+	for _, a := range cp.audiences {
+		if a.total().Count > 0 {
+			seq, at := a.messages.Lowest()
+			starts = append(starts, audienceStart{a, seq, at})
+		}
+	}
+
+	slices.SortFunc(starts, func(a, b audienceStart) int { return cmp.Compare(a.at, b.at) })
+
+	return starts
+}
+
+// planLocked selects the messages of the next step, and returns them with their indexes. It changes nothing.
+func (cp *compactor) planLocked() (moves []*move, indexes []int64) {
+	starts := cp.audienceStarts()
+	if len(starts) == 0 {
 		return nil, nil
 	}
-	near, end := sp.milestones[sp.milestoneOf(audiences[0].covered):], qs.end
-	if i := slices.IndexFunc(near, func(m milestone) bool { return m.offset-near[0].offset > sp.maxDead/2 }); i > 0 {
-		end = near[i].index
+
+	// A moved message takes space twice until the start of the log has passed it, so the step stays within half of
+	// maxDead from there.
+	durableSeq, end := cp.log.durableEnd()
+	ahead := cp.milestonesFrom(starts[0].at)
+	isTooFar := func(m milestone) bool { return m.offset-ahead[0].offset > cp.space.maxDead/2 }
+	if i := slices.IndexFunc(ahead, isTooFar); i > 0 {
+		end = ahead[i].index
 	}
-	for i, a := range audiences {
+
+	budget := cp.stepBytes()
+	for i, start := range starts {
 		// An audience gets a part of the step, and takes its later messages along so that they form one chunk.
-		mv, share := &move{audience: a}, budget/int64(min(len(audiences)-i, 4))
-		seq, _ := a.messages.Lowest()
-		for e := range a.messages.From(seq) {
-			if e.Seq >= qs.durableSeq || e.At >= end || share <= 0 {
+		share := budget / int64(min(len(starts)-i, 4))
+		mv := &move{audience: start.audience}
+
+		for e := range start.audience.messages.From(start.seq) {
+			if e.Seq >= durableSeq || e.At >= end || share <= 0 {
 				break
 			}
-			mv.entries, indexes = append(mv.entries, e), append(indexes, e.At)
-			share, budget = share-e.Size-copyBytes, budget-e.Size-copyBytes
+
+			mv.entries = append(mv.entries, e)
+			indexes = append(indexes, e.At)
+			share -= e.Size + copyBytes
+			budget -= e.Size + copyBytes
 		}
+
 		if len(mv.entries) > 0 {
 			moves = append(moves, mv)
 		}
+
 		if budget <= 0 {
 			break
 		}
 	}
+
 	return moves, indexes
 }
 
-// loadLocked does one step of a compaction: it appends copies of the live messages at the start of the log.
-func (qs *queueSet) loadLocked() bool {
-	s := qs.srv
-	moves, indexes := qs.planLocked()
+// loadLocked implements loadTask with one step: it appends copies of the live messages at the start of the log.
+func (cp *compactor) loadLocked() bool {
+	s := cp.srv
+	moves, indexes := cp.planLocked()
+
 	s.mu.Unlock()
-	entries, err := readEntries(qs.log, indexes, int(s.broker.Memory().Limit()/32))
+	entries, err := cp.log.read(indexes, int(s.broker.Memory().Limit()/32))
 	s.mu.Lock()
+
 	if err != nil {
 		s.logLimiter.Warn("", "failed to read an MQTT queue; retrying", "err", err)
 		return false
 	}
-	qs.space.compacting = len(entries) > 0
+
+	cp.stepping = len(entries) > 0 // movedLocked ends the step, if there is anything to move
+
 	for _, mv := range moves {
+		// The read may have ended early. A later step moves the rest.
 		mv.entries = mv.entries[:min(len(mv.entries), len(entries))]
+
 		for _, old := range mv.entries {
 			data := []byte{0xff} // not a message, so that its readers count the damage
 			if e := popFront(&entries); holdsCopy(e, old.Seq) {
 				data = e.Data
 			}
-			qs.enqueueLocked(&queuedCopy{move: mv, entry: newCopyEntry(copyUnlisted, old.Seq, nil, data)})
+
+			cp.log.addLocked(&queuedCopy{move: mv, entry: newCopyEntry(copyUnlisted, old.Seq, nil, data)})
 		}
+
 		mv.last = len(entries) == 0
 	}
+
 	return true
 }
 
-// movedLocked records the new index of the next message of a move.
-func (qs *queueSet) movedLocked(mv *move, at int64) {
+// movedLocked records the new index of the next message of a move. The audience is updated once, after the last one,
+// because that rewrites its list.
+func (cp *compactor) movedLocked(mv *move, at int64) {
 	mv.entries[mv.stored].At = at
 	mv.stored++
 	if mv.stored < len(mv.entries) {
 		return
 	}
+
 	mv.audience.messages.Move(mv.entries)
-	qs.space.moves++
+	cp.moves++
+
 	if mv.last {
-		qs.space.compacting = false
-		async.Signal(qs.srv.maintenanceDue)
+		cp.stepping = false
+		async.Signal(cp.srv.maintenanceDue) // the next stage or step need not wait for the interval
 	}
+}
+
+// trimLocked frees the entries before an index, once that is worthwhile. It reports whether a trim is in progress.
+func (cp *compactor) trimLocked(index int64) bool {
+	if !cp.trimming {
+		done := cp.srv.locked(func(error) { cp.trimming = false }) // the next maintenance retries a failure
+		cp.trimming = cp.log.trimLocked(index, cp.space.threshold(), done)
+	}
+
+	return cp.trimming
 }

@@ -7,7 +7,6 @@ import (
 	"sort"
 
 	"wayside/edge"
-	"wayside/edge/frontend/mqtt/internal/seqlist"
 	"wayside/edge/varint"
 )
 
@@ -26,16 +25,55 @@ const (
 	copyUnlisted         // a volatile copy, or one that a compaction has moved; recovery ignores it
 )
 
-// queuedCopy is a message on its way into the log.
+// copyLog is the hidden log in which all queues share their messages. It numbers the copies, appends them in order, and
+// keeps them in memory until the store has taken them. It does not know which queues need a copy. Server.mu guards it,
+// and only its methods change its fields.
+//
+// Three numbers describe a copy:
+//
+//   - Its sequence number (seq) orders it in the queues, and never changes.
+//   - Its index (at) is its place in the log, and changes when the compactor moves it.
+//   - Its sequence ID names the stored message that it was made from. See hasCopied.
+type copyLog struct {
+	listener copyListener
+	handOff  func(fn func()) // has fn called with Server.mu held, without waiting for it
+
+	log        edge.Log // nil until it is open
+	copied     []int64  // the highest sequence ID from each of Server.logs before the server started
+	nextSeq    int64    // the sequence number of the next copy
+	durableSeq int64    // the copies below it are durable
+	end        int64    // the index after the last durable entry
+
+	pending      []*queuedCopy // not durable yet
+	pendingBytes int64         // their memory
+	submitted    int           // leading elements of pending that the store has
+	refused      int           // how many of those it has refused
+	failure      error         // why opening or appending has failed; maintenance retries
+}
+
+// copyListener receives the events of a copyLog. queueSet implements it.
+type copyListener interface {
+	// copySettledLocked is called for each copy, in order, when it is no longer pending. If stored is true, the copy is
+	// durable at the index at. Otherwise it is lost, which the queues notice when they read that index.
+	copySettledLocked(c *queuedCopy, at int64, stored bool)
+	// copiesStalledLocked is called when the store begins to refuse copies.
+	copiesStalledLocked(err error)
+}
+
+// queuedCopy is a message on its way into the copyLog.
 type queuedCopy struct {
-	seq      int64
-	at       int64 // the index that audience has for it
-	entry    edge.Message
+	entry edge.Message
+	seq   int64 // set by copyLog.addLocked
+	at    int64 // likewise: the index that it gets unless an earlier copy is lost
+
+	// The copyLog only passes these on to its listener.
 	msg      *message
 	audience *audience
 	early    []*queue // the queue of each of its early slots
-	move     *move    // set instead of msg and audience if a compaction writes the copy
+	move     *move    // set instead of msg and audience if the compactor writes the copy
 }
+
+func (c *queuedCopy) memory() int64 { return int64(len(c.entry.Data)) + copyBytes }
 
 func newCopyEntry(kind byte, seq int64, details, data []byte) edge.Message {
 	annotation := append(binary.AppendUvarint([]byte{kind}, uint64(seq)), details...)
@@ -45,115 +83,158 @@ func newCopyEntry(kind byte, seq int64, details, data []byte) edge.Message {
 func storedSize(data []byte) int64 { return int64(len(data)) + entryBytes }
 
 // hasCopied reports whether a copy was added before a restart.
-func (qs *queueSet) hasCopied(src source, number int) bool {
-	return qs.copied != nil && src.isReplay() && src.sequence(number) <= qs.copied[src.router.log.number]
+func (cl *copyLog) openLocked(o openedLog) {
+	cl.log = o.Log
+	cl.copied = o.copied
+	cl.end = endOf(o.Ledgers())
 }
 
-// enqueueLocked numbers a copy and hands it to the log. A moved copy uses up a sequence number too, so that
-// sequence numbers and indexes advance together.
-func (qs *queueSet) enqueueLocked(c *queuedCopy) {
-	c.seq, c.at = qs.nextSeq, qs.end+int64(len(qs.pending))
-	qs.nextSeq++
-	qs.copying += int64(len(c.entry.Data)) + copyBytes
-	qs.pending = append(qs.pending, c)
-	qs.submitLocked()
+func (cl *copyLog) isOpen() bool { return cl.log != nil }
+
+// skipToLocked marks the sequence numbers below seq as used. Recovery calls it before the first copy is added.
+func (cl *copyLog) skipToLocked(seq int64) {
+	cl.nextSeq = max(cl.nextSeq, seq)
+	cl.durableSeq = cl.nextSeq
 }
 
-// submitLocked hands the pending copies to the log, if it can take them.
-func (qs *queueSet) submitLocked() {
-	for ; qs.log != nil && !qs.stalled() && qs.submitted < len(qs.pending); qs.submitted++ {
-		qs.log.Append(qs.pending[qs.submitted].entry, qs.appended)
+// durableEnd returns the sequence number and the index that follow the last durable copy.
+func (cl *copyLog) durableEnd() (seq, index int64) { return cl.durableSeq, cl.end }
+
+// hasCopied reports whether a copy of a replayed message was durable before the restart. The store keeps the highest
+// sequence ID of each source in the same commit as the copy, so the answer is exact.
+func (cl *copyLog) hasCopied(src source, number int) bool {
+	return cl.copied != nil && src.isReplay() && src.sequence(number) <= cl.copied[src.router.log.number]
+}
+
+// addLocked numbers a copy and begins to append it. A moved copy keeps its sequence number, but uses up a new one too,
+// so that sequence numbers and indexes advance together.
+func (cl *copyLog) addLocked(c *queuedCopy) {
+	c.seq = cl.nextSeq
+	c.at = cl.end + int64(len(cl.pending))
+	cl.nextSeq++
+
+	cl.pending = append(cl.pending, c)
+	cl.pendingBytes += c.memory()
+	cl.submitLocked()
+}
+
+// submitLocked hands the pending copies to the store, if it can take them.
+func (cl *copyLog) submitLocked() {
+	for cl.isOpen() && !cl.stalled() && cl.submitted < len(cl.pending) {
+		cl.log.Append(cl.pending[cl.submitted].entry, cl.appended)
+		cl.submitted++
 	}
 }
 
-// appended is the callback of an append.
-func (qs *queueSet) appended(_ edge.Entry, err error) { qs.srv.locked(qs.appendedLocked)(err) }
+// appended is the callback of an append. The store calls it in the order of the appends.
+func (cl *copyLog) appended(_ edge.Entry, err error) {
+	cl.handOff(func() { cl.appendedLocked(err) })
+}
 
-func (qs *queueSet) appendedLocked(err error) {
-	s := qs.srv
+func (cl *copyLog) appendedLocked(err error) {
 	// A retry would not help a copy that is too large, or a log that is damaged. Its readers count the loss.
-	permanent := qs.refused == 0 && (errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrBadRequest))
-	if err != nil && !permanent {
-		qs.refused++
-		qs.failLocked(err)
+	// Only the first pending copy can be given up, because copies settle in order.
+	isPermanent := errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrBadRequest)
+	isLost := isPermanent && cl.refused == 0
+	if err != nil && !isLost {
+		cl.refused++
+		cl.failLocked(err)
 		return
-	}
-	c, at, wasCongested := popFront(&qs.pending), qs.end, qs.congested()
-	qs.submitted--
-	qs.copying -= int64(len(c.entry.Data)) + copyBytes
-	qs.durableSeq = c.seq + 1
-	qs.changed = true
-	if wasCongested && !qs.congested() {
-		qs.wakeRouters()
-		s.loader.resumeLocked()
-	}
-	if err == nil {
-		qs.end++
-		qs.noteStoredLocked(storedSize(c.entry.Data))
-	}
-	if c.move != nil {
-		qs.movedLocked(c.move, at)
-		return
-	}
-	if c.at != at {
-		c.audience.messages.Move([]seqlist.Entry{{Seq: c.seq, At: at}})
 	}
 
-	for _, q := range c.early {
-		q.confirmEarlyLocked()
+	c := popFront(&cl.pending)
+	cl.submitted--
+	cl.pendingBytes -= c.memory()
+	cl.durableSeq = c.seq + 1
+
+	at := cl.end
+	if !isLost {
+		cl.end++
 	}
-	qs.offerToQueuesLocked(c, (*queue).offerLocked)
+
+	cl.listener.copySettledLocked(c, at, !isLost)
 }
 
-func (qs *queueSet) failLocked(err error) {
-	if qs.stalled() {
+// stalled reports whether the store refuses copies.
+func (cl *copyLog) stalled() bool { return cl.failure != nil }
+
+// failLocked stalls the log until retryLocked.
+func (cl *copyLog) failLocked(err error) {
+	if cl.stalled() {
 		return
 	}
-	qs.failure = err
-	qs.srv.logLimiter.Warn("", "failed to queue MQTT messages; retrying", "err", err)
-	qs.wakeRouters()
+
+	cl.failure = err
+	cl.listener.copiesStalledLocked(err)
 }
 
 // retryLocked resubmits the pending copies after a failure.
-func (qs *queueSet) retryLocked() {
-	if !qs.stalled() || qs.log == nil || qs.refused < qs.submitted { // the log has yet to refuse the others
+func (cl *copyLog) retryLocked() {
+	// After one failed append, the store refuses all later ones. A late refusal must not be taken for that of a retry.
+	awaitsRefusals := cl.refused < cl.submitted
+	if !cl.stalled() || !cl.isOpen() || awaitsRefusals {
 		return
 	}
-	qs.submitted, qs.refused, qs.failure = 0, 0, nil
-	qs.log.Recover(func(error) {})
-	qs.submitLocked()
+
+	cl.submitted = 0
+	cl.refused = 0
+	cl.failure = nil
+
+	cl.log.Recover(func(error) {}) // if this fails, so do the appends
+	cl.submitLocked()
 }
 
-// trimLocked frees the entries of the log before an index once they take the threshold. It reports whether
-// that is in progress.
-func (qs *queueSet) trimLocked(index int64) bool {
-	ledgers := qs.log.Ledgers()
+// barrier has the store call done after the appends that it has been given. The log must be open.
+func (cl *copyLog) barrier(done func(error)) { cl.log.Barrier(done) }
+
+// saveCursorLocked saves the log's one cursor, which keeps the entries from the index start on. It calls done with
+// Server.mu held.
+func (cl *copyLog) saveCursorLocked(start int64, attachment []byte, done func(error)) {
+	state := edge.CursorState{MarkDelete: markBefore(cl.log.Ledgers(), start), Attachment: attachment}
+
+	cl.log.SaveCursor(queueCursor, func() edge.CursorState { return state }, func(err error) {
+		cl.handOff(func() { done(err) })
+	})
+}
+
+// trimLocked begins to free the entries before an index, if they take at least minBytes. If it returns true, the store
+// calls done, and another call may then free more.
+func (cl *copyLog) trimLocked(index, minBytes int64, done func(error)) bool {
+	ledgers := cl.log.Ledgers()
 	mark := markBefore(ledgers, index)
+
 	dead := ledgers.BytesBetween(ledgers.Start(), mark) + ledgers.EntriesBetween(ledgers.Start(), mark)*entryBytes
-	if qs.space.trimming || dead < qs.space.threshold() {
-		return qs.space.trimming
+	if dead < minBytes {
+		return false
 	}
-	done := qs.srv.locked(func(error) { qs.space.trimming = false }) // a failure is retried
+
+	// The store deletes only whole ledgers that are closed.
 	switch {
 	case len(ledgers.Closed) == 0:
-		qs.log.Roll(done)
+		cl.log.Roll(done)
 	case !mark.Less(ledgers.Closed[0].End()):
-		qs.log.Trim(mark.Next(), done)
+		cl.log.Trim(mark.Next(), done)
 	default:
 		return false
 	}
-	qs.space.trimming = true
+
 	return true
 }
 
 // positionOf returns the position of the entry with an index, or false if it is not stored.
 func positionOf(ledgers edge.LedgerList, index int64) (edge.Position, bool) {
-	i := sort.Search(ledgers.Len(), func(i int) bool { return ledgers.At(i).EntriesBefore+ledgers.At(i).Entries() > index })
+	i := sort.Search(ledgers.Len(), func(i int) bool {
+		return ledgers.At(i).EntriesBefore+ledgers.At(i).Entries() > index
+	})
+
 	if i == ledgers.Len() {
 		return ledgers.End().Next(), false
 	}
+
 	info := ledgers.At(i)
-	return edge.Position{Ledger: info.Ledger, Entry: info.First + max(index-info.EntriesBefore, 0)}, index >= info.EntriesBefore
+	p := edge.Position{Ledger: info.Ledger, Entry: info.First + max(index-info.EntriesBefore, 0)}
+
+	return p, index >= info.EntriesBefore
 }
 
 // markBefore returns the mark-delete position that keeps the entries from an index on.
@@ -165,35 +246,55 @@ func markBefore(ledgers edge.LedgerList, index int64) edge.Position {
 // endOf returns the index after the last entry.
 func endOf(ledgers edge.LedgerList) int64 { return ledgers.Open.EntriesBefore + ledgers.Open.Entries() }
 
-// readEntries reads the entries with some indexes, in that order, until it has about maxBytes. It returns
-// an element for each index that it has reached, which is nil if the entry is lost. It may wait for the disk.
-func readEntries(log edge.Log, indexes []int64, maxBytes int) ([]*edge.Entry, error) {
-	ledgers := log.Ledgers()
-	var ranges []edge.Range
+// rangesOf returns the positions of those indexes that are stored, with consecutive ones in one range.
+func rangesOf(ledgers edge.LedgerList, indexes []int64) (ranges []edge.Range) {
 	for _, index := range indexes {
-		switch p, stored := positionOf(ledgers, index); {
-		case !stored:
-		case len(ranges) > 0 && ranges[len(ranges)-1].Last.Next() == p:
-			ranges[len(ranges)-1].Last = p
-		default:
+		p, stored := positionOf(ledgers, index)
+		if !stored {
+			continue
+		}
+
+		if n := len(ranges); n > 0 && ranges[n-1].Last.Next() == p {
+			ranges[n-1].Last = p
+		} else {
 			ranges = append(ranges, edge.Range{First: p, Last: p})
 		}
 	}
-	result, err := log.Read(ranges, len(indexes)+1, maxBytes)
+
+	return ranges
+}
+
+// read reads the entries with some indexes, in that order, until it has about maxBytes. It returns an element for each
+// index that it has reached, which is nil if the entry is lost. The log must be open. read may wait for the disk, so
+// the caller must not hold Server.mu.
+func (cl *copyLog) read(indexes []int64, maxBytes int) ([]*edge.Entry, error) {
+	ledgers := cl.log.Ledgers()
+
+	result, err := cl.log.Read(rangesOf(ledgers, indexes), len(indexes)+1, maxBytes)
 	if err != nil {
 		return nil, err
 	}
+
+	isLost := func(p edge.Position) bool {
+		return slices.ContainsFunc(result.Lost, func(r edge.Range) bool { return r.Contains(p) })
+	}
+
 	entries := make([]*edge.Entry, 0, len(indexes))
+	rest := result.Entries
 	for _, index := range indexes {
 		p, stored := positionOf(ledgers, index)
-		var e *edge.Entry
-		if stored && len(result.Entries) > 0 && result.Entries[0].Position == p {
-			e, result.Entries = &result.Entries[0], result.Entries[1:]
-		} else if stored && len(result.Entries) == 0 && !slices.ContainsFunc(result.Lost, func(r edge.Range) bool { return r.Contains(p) }) {
-			break // the read ended here
+
+		switch {
+		case stored && len(rest) > 0 && rest[0].Position == p:
+			entries = append(entries, &rest[0])
+			rest = rest[1:]
+		case stored && len(rest) == 0 && !isLost(p): // the read has reached maxBytes
+			return entries, nil
+		default:
+			entries = append(entries, nil)
 		}
-		entries = append(entries, e)
 	}
+
 	return entries, nil
 }
 
@@ -202,7 +303,9 @@ func holdsCopy(e *edge.Entry, seq int64) bool {
 	if e == nil {
 		return false
 	}
+
 	d := varint.Decoder{Rest: e.Meta.Annotation}
-	d.Uint()
+	d.Uint() // the kind
+
 	return int64(d.Uint()) == seq && !d.Failed()
 }

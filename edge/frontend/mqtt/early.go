@@ -15,6 +15,8 @@ const maxEarlySlots = 16 << 10
 // offerEarlyLocked sends a new copy from memory, unless it has to wait for its sync and offerLocked.
 func (q *queue) offerEarlyLocked(c *queuedCopy, links []*link) {
 	qs := &q.srv.queues
+
+	// The copy must not overtake an earlier one that waits for its sync or has to be read.
 	isNext := !q.awaitsCopy() && q.canTake(c.msg)
 	q.awaited = c.seq + 1
 	if !isNext || qs.stalled() {
@@ -32,6 +34,7 @@ func (q *queue) offerEarlyLocked(c *queuedCopy, links []*link) {
 		q.earlySlots++
 		qs.earlySlots++
 	}
+
 	q.openLocked(c.audience, c.seq, c.msg, deliveries)
 	q.wakeConsumersLocked()
 }
@@ -53,13 +56,14 @@ func (q *queue) confirmEarlyLocked() {
 	}
 }
 
-func (sl *slot) isEarly() bool { return sl.seq >= sl.queue.srv.queues.durableSeq }
+func (sl *slot) isEarly() bool { return sl.seq >= sl.queue.srv.queues.copies.durableSeq }
 
 // withoutEarly returns the slots before the first early one.
 func withoutEarly(slots []*slot) []*slot {
 	if i := slices.IndexFunc(slots, (*slot).isEarly); i >= 0 {
 		return slots[:i]
 	}
+
 	return slots
 }
 
@@ -67,7 +71,7 @@ func withoutEarly(slots []*slot) []*slot {
 func (qs *queueSet) markUncertainLocked() {
 	for _, q := range qs.all {
 		if q.session != nil && q.session.interrupted {
-			q.uncertainEnd = qs.nextSeq
+			q.uncertainEnd = qs.copies.nextSeq
 		}
 	}
 }

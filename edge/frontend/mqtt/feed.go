@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	firstSeq, lastSeq = math.MinInt64, math.MaxInt64 // the bounds of an unlimited range of sequence numbers
+	firstSeq = math.MinInt64
+	lastSeq  = math.MaxInt64 // the bounds of an unlimited range of sequence numbers
 
 	linkBytes     = 300 // memory of a link and of its feed, without the filter
 	audienceBytes = 200 // memory of an audience without its feeds and its messages
@@ -42,7 +43,8 @@ type feed struct {
 	active    int     // their number
 	open      int     // links that are not closed
 	audiences []*audience
-	scratch   int64 // belongs to one pass over the feeds
+
+	inOverflow bool // queueSet.overflow has it
 }
 
 // link puts the messages of a feed with from <= seq < to into a queue. It is closed when its subscription
@@ -63,10 +65,7 @@ type audience struct {
 	sender   uint64 // ID of the queue whose No Local links skip these messages, or 0
 	messages seqlist.List
 
-	idleAt  uint64 // feedIndex.activations when no queue of it had a consumer
-	cut     int64  // during an eviction: the messages below it are dropped
-	visit   uint64 // the value of feedIndex.visits that covered belongs to
-	covered int64
+	idleAt uint64 // feedIndex.activations when no queue of it had a consumer
 }
 
 // feedIndex records which queued messages each queue has to deliver. The work for a new message depends on
@@ -76,10 +75,9 @@ type feedIndex struct {
 	filters   filter.Trie[*feed]
 	audiences map[uint64]*audience // keyed by hash
 	cache     map[string]*audience // keyed by topic name
-	matches   []*feed              // scratch space
+	matches   []*feed              // the buffer of matchLocked, which saves an allocation for each message
 
 	activations uint64 // changes when a feed gets a link with a consumer; never 0
-	visits      uint64 // numbers the passes that must visit a queue or an audience once
 }
 
 func (f *feed) isDirect() bool { return f.queue != nil }
@@ -91,7 +89,8 @@ func (f *feed) isVolatile() bool {
 
 func (f *feed) swap(i, j int) {
 	f.links[i], f.links[j] = f.links[j], f.links[i]
-	f.links[i].place, f.links[j].place = i, j
+	f.links[i].place = i
+	f.links[j].place = j
 }
 
 // mayReadLocked reports whether any subscriber of the feed may read a topic name.
@@ -99,20 +98,24 @@ func (f *feed) mayReadLocked(name string) bool {
 	if f.scope == "" {
 		return true
 	}
+
 	var denied *session
 	for _, l := range f.links {
 		switch {
 		case l.sub == nil, denied != nil && denied.hasAccessOf(l.sub.session):
-		case l.sub.session.mayReadLocked(name), l.sub.session.permissionsLocked().inDoubt: // it is checked again when it is sent
-			return true
+		case l.sub.session.mayReadLocked(name), l.sub.session.permissionsLocked().inDoubt:
+			return true // it is checked again when it is sent
 		default:
 			denied = l.sub.session
 		}
 	}
+
 	return false
 }
 
 func (l *link) isClosed() bool { return l.to != lastSeq }
+
+func (l *link) covers(seq int64) bool { return l.from <= seq && seq < l.to }
 
 // skips reports whether the link ignores all messages of an audience (MQTT-3.8.3-3).
 func (l *link) skips(a *audience) bool { return l.noLocal && a.sender == l.queue.id }
@@ -142,16 +145,21 @@ func (ix *feedIndex) addLink(key feedKey, l *link) *link {
 			ix.filters.Add(f.filter, f)
 		}
 	}
-	l.feed, l.place = f, len(f.links)
-	f.links, l.queue.links = append(f.links, l), append(l.queue.links, l)
+
+	l.feed = f
+	l.place = len(f.links)
+	f.links = append(f.links, l)
+	l.queue.links = append(l.queue.links, l)
 	l.setActive(l.queue.active)
 	if l.sub != nil {
 		f.open++
 		ix.cache = nil
 	}
+
 	if l.noLocal {
 		l.queue.noLocal = true
 	}
+
 	return l
 }
 
@@ -167,13 +175,16 @@ func (ix *feedIndex) removeLink(l *link) {
 		if !f.isDirect() {
 			ix.filters.Remove(f.filter, f)
 		}
-		f.feedKey, f.links = feedKey{}, nil // audiences may refer to it for long
+
+		f.feedKey = feedKey{}
+		f.links = nil // audiences may refer to it for long
 	}
 }
 
 func (ix *feedIndex) endSubscription(l *link) {
 	if l.sub != nil {
-		l.sub.link, l.sub = nil, nil
+		l.sub.link = nil
+		l.sub = nil
 		l.feed.open--
 		ix.cache = nil
 	}
@@ -185,6 +196,7 @@ func (ix *feedIndex) directFeed(q *queue, options deliveryOptions) *feed {
 	if f := ix.feeds[key]; f != nil {
 		return f
 	}
+
 	return ix.addLink(key, &link{queue: q, from: firstSeq, to: lastSeq}).feed
 }
 
@@ -194,6 +206,7 @@ func (ix *feedIndex) audienceOf(feeds []*feed, sender uint64) *audience {
 	for _, f := range feeds {
 		hash += f.hash
 	}
+
 	a := ix.audiences[hash]
 	if a == nil {
 		a = &audience{hash: hash, feeds: slices.Clone(feeds), sender: sender}
@@ -202,6 +215,7 @@ func (ix *feedIndex) audienceOf(feeds []*feed, sender uint64) *audience {
 			f.audiences = append(f.audiences, a)
 		}
 	}
+
 	return a
 }
 
@@ -214,53 +228,74 @@ func (ix *feedIndex) matchLocked(name string, sender *queue, stored bool) *audie
 	} else if a := ix.cache[name]; a != nil {
 		return a
 	}
+
 	all := ix.filters.AppendMatches(ix.matches[:0], name)
 	defer clear(all)
 	ix.matches = all
+
 	feeds := slices.DeleteFunc(all, func(f *feed) bool {
 		if stored && f.open < len(f.links) {
 			return false
 		}
+
 		first := f.links[0]
 		isOwn := len(f.links) == 1 && first.noLocal && first.queue == sender
 		return f.open == 0 || isOwn || !f.mayReadLocked(name)
 	})
+
 	if len(feeds) == 0 {
 		return nil
 	}
+
 	a := ix.audienceOf(feeds, senderID)
 	if senderID == 0 && len(feeds) > cachedFeeds && len(name) <= listedNameBytes {
 		if len(ix.cache) >= cachedNames || ix.cache == nil {
 			ix.cache = map[string]*audience{}
 		}
+
 		ix.cache[name] = a
 	}
+
 	return a
 }
 
 // activeLinks returns the links that put a message of a into a queue with a consumer, grouped by queue.
 func (ix *feedIndex) activeLinks(a *audience, seq int64) (links []*link) {
-	if a.idleAt == ix.activations {
+	if a.idleAt == ix.activations { // no client has connected since the audience was found idle
 		return nil
 	}
-	idle, repeated := true, false
-	ix.visits++
+
+	idle := true
+	mayRepeatQueue := false
 	for _, f := range a.feeds {
 		for _, l := range f.links[:f.active] {
 			idle = false
-			if seq >= l.from && seq < l.to && !l.skips(a) {
-				links, repeated = append(links, l), repeated || l.queue.visit == ix.visits
-				l.queue.visit = ix.visits
+			if l.covers(seq) && !l.skips(a) {
+				links = append(links, l)
+				mayRepeatQueue = mayRepeatQueue || l.mayOverlap(a)
 			}
 		}
 	}
+
 	if idle {
 		a.idleAt = ix.activations
 	}
-	if repeated {
+
+	if mayRepeatQueue { // a broadcast through one filter needs no sorting
 		sortByQueue(links)
 	}
+
 	return links
+}
+
+// mayOverlap reports whether another link of l's queue may have the same message of a. Within one feed, a session has
+// only one open link, but a group has one for each member.
+func (l *link) mayOverlap(a *audience) bool {
+	if len(l.queue.links) == 1 {
+		return false
+	}
+
+	return len(a.feeds) > 1 || l.isClosed() || l.queue.group != nil
 }
 
 func sortByQueue(links []*link) {
@@ -273,6 +308,7 @@ func cutQueue(links []*link) (first, rest []*link) {
 	for n < len(links) && links[n].queue == links[0].queue {
 		n++
 	}
+
 	return links[:n], links[n:]
 }
 
@@ -286,11 +322,13 @@ func deliveriesOf(links []*link, m *message) (deliveries []deliveryOptions) {
 			deliveries = append(deliveries, l.feed.options)
 		case i > 0 && links[i-1].id == l.id:
 			last := &deliveries[len(deliveries)-1]
-			last.qos, last.retain = max(last.qos, d.qos), last.retain || d.retain
+			last.qos = max(last.qos, d.qos)
+			last.retain = last.retain || d.retain
 		default:
 			deliveries = append(deliveries, d)
 		}
 	}
+
 	return deliveries
 }
 
@@ -308,19 +346,23 @@ func (sub *subscription) linkLocked() bool {
 		sub.unlinkLocked()
 		return had
 	}
+
 	scope := sub.session.scopeLocked(sub.filter)
 	if l := sub.link; l != nil && l.feed.scope == scope && l.subscriptionOptions == sub.linkOptions() {
 		return false
 	}
+
 	sub.unlinkLocked()
 	qs := &sub.session.srv.queues
-	from := qs.nextSeq
+	from := qs.copies.nextSeq
 	if sub.group != nil && sub.group.queue != nil {
 		// The new member takes over the backlog if the others leave.
-		if i := slices.IndexFunc(sub.group.queue.links, func(l *link) bool { return l.sub != nil && l.feed.scope == scope }); i >= 0 {
+		isPeer := func(l *link) bool { return l.sub != nil && l.feed.scope == scope }
+		if i := slices.IndexFunc(sub.group.queue.links, isPeer); i >= 0 {
 			from = sub.group.queue.links[i].from
 		}
 	}
+
 	sub.addLinkLocked(scope, from)
 	return true
 }
@@ -334,6 +376,7 @@ func (sub *subscription) linkOptions() subscriptionOptions {
 	if sub.group != nil { // the member that gets a message applies its own options
 		return subscriptionOptions{qos: 1}
 	}
+
 	return sub.subscriptionOptions
 }
 
@@ -344,6 +387,7 @@ func (sub *subscription) addLinkLocked(scope string, from int64) {
 	} else {
 		l.queue = sub.session.queueLocked()
 	}
+
 	sub.link = sub.session.srv.queues.addLink(feedKey{filter: sub.filter, scope: scope}, l)
 }
 
@@ -354,27 +398,41 @@ func (sub *subscription) unlinkLocked() {
 	if l == nil {
 		return
 	}
-	q, qs := l.queue, &sub.session.srv.queues
+
+	q := l.queue
+	qs := &sub.session.srv.queues
 	qs.endSubscription(l)
-	l.to, qs.changed = qs.nextSeq, true
-	closed, covered := 0, false
+	l.to = qs.copies.nextSeq
+	qs.changed = true
+	closed := 0
+	covered := false
 	if q.group != nil {
 		for _, other := range q.links {
-			covered = covered || other.sub != nil && other.feed == l.feed && other.from <= l.from
+			if other.sub != nil && other.feed == l.feed && other.from <= l.from {
+				covered = true // the link of another member has all its messages
+			}
+
 			if other.isClosed() {
 				closed++
 			}
 		}
 	}
+
 	switch {
 	case covered || l.isPassed(q.firstNeeded()):
 		q.removeLinkLocked(l)
-	case closed <= maxClosedGroupLinks && (q.group != nil || q.session.reserve(l.closedBytes(), "the queue of a removed MQTT subscription") == nil):
+	case closed <= maxClosedGroupLinks && l.reserveClosedLocked():
 		q.markDirtyLocked()
 		q.flushLocked() // this precedes the change of the subscription's record
 	default:
 		q.discardLinkLocked(l)
 	}
+}
+
+// reserveClosedLocked charges a closed link to its session, if it has one. It reports whether the link can be kept.
+func (l *link) reserveClosedLocked() bool {
+	q := l.queue
+	return q.group != nil || q.session.reserve(l.closedBytes(), "the queue of a removed MQTT subscription") == nil
 }
 
 // isPassed reports whether a link has no message from seq on.
@@ -393,6 +451,7 @@ func (sess *session) relinkLocked() {
 			sub.saveLocked()
 		}
 	}
+
 	if changed {
 		sess.srv.state.Flush(nil)
 	}

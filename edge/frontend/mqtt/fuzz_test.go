@@ -67,7 +67,7 @@ func (s *fuzzServer) isIdle() bool {
 			return false
 		}
 	}
-	return s.queues.copying == 0 && len(s.loader.tasks) == 0 &&
+	return s.queues.copies.pendingBytes == 0 && len(s.loader.tasks) == 0 &&
 		!slices.ContainsFunc(s.logs, func(l *messageLog) bool { return l.submitted > 0 || len(l.router.order) > 0 })
 }
 

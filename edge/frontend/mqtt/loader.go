@@ -50,18 +50,23 @@ func (ld *loader) demoteLocked(stalled *conn) {
 		if !ok || q.closed {
 			return 0
 		}
+
 		sess := q.session
 		if q.group != nil {
 			sess = q.group.members[0].session
 		}
+
 		if sess.role == stalled.session.role {
 			n++
 		}
+
 		if sess.conn != nil && sess.conn.sock.host == stalled.sock.host {
 			n++
 		}
+
 		return n
 	}
+
 	slices.SortStableFunc(ld.blocked, func(a, b loadTask) int { return cmp.Compare(likeness(a), likeness(b)) })
 }
 
@@ -79,6 +84,7 @@ func (ld *loader) run() {
 	s := ld.srv
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for len(ld.tasks) > 0 && s.ctx.Err() == nil {
 		if t := popFront(&ld.tasks); !t.loadLocked() {
 			ld.blocked = append(ld.blocked, t)
@@ -91,6 +97,7 @@ func (q *queue) needsLoad() bool {
 	if len(q.replay) > 0 {
 		hasReadable = !q.replay[0].isEarly()
 	}
+
 	return q.active && len(q.ready) == 0 && hasReadable
 }
 
@@ -110,44 +117,60 @@ type loadItem struct {
 	links    []*link
 }
 
-// loadLocked reads the next messages into ready: those in replay, or else new ones.
+// loadLocked implements loadTask.
 func (q *queue) loadLocked() bool {
-	s, qs := q.srv, &q.srv.queues
-	if q.needsLoad() {
-		generation, moves, maxBytes := q.generation, qs.space.moves, s.buffers.chunk()
-		limit := min(maxBytes/messageBytes, maxLoad)
-		items := q.replayItems(limit)
-		if len(q.replay) == 0 {
-			items = q.newItems(limit)
-			q.behind = len(items) > 0
-		}
-		log := qs.log
-		indexes := indexesOf(items)
-		var entries []*edge.Entry
-		var err error
-		if len(indexes) > 0 {
-			s.mu.Unlock()
-			entries, err = readEntries(log, indexes, maxBytes/2)
-			s.mu.Lock()
-		}
-		switch {
-		case q.closed || q.generation != generation || len(items) == 0:
-		case !q.active: // the last member of a group has left, and nothing would free the messages
-		case qs.space.moves != moves && slices.Contains(entries, nil): // it may have been moved meanwhile
-		case err != nil:
-			s.logLimiter.Warn("", "failed to read an MQTT queue; retrying", "err", err)
-			return false
-		case !q.applyLocked(items, entries):
-			s.loader.starved = true
-			q.wakeConsumersLocked() // see session.outboxWaits
-			return false
-		}
-		if !q.closed {
-			q.wakeConsumersLocked()
-		}
+	if q.needsLoad() && !q.refillLocked() {
+		return false
 	}
+
 	q.scheduled = false
 	q.scheduleLocked()
+
+	return true
+}
+
+// refillLocked reads the next messages into ready: those in replay, or else new ones. It returns false if the read has
+// failed or there is no memory.
+func (q *queue) refillLocked() bool {
+	s := q.srv
+	maxBytes := s.buffers.chunk()
+	limit := min(maxBytes/messageBytes, maxLoad)
+
+	items := q.replayItems(limit)
+	if len(q.replay) == 0 {
+		items = q.newItems(limit)
+		q.behind = len(items) > 0
+	}
+
+	// These show afterwards whether the items have become obsolete while the lock was released.
+	generation := q.generation
+	moves := s.queues.compactor.moves
+
+	var entries []*edge.Entry
+	var err error
+	if indexes := indexesOf(items); len(indexes) > 0 {
+		s.mu.Unlock()
+		entries, err = s.queues.copies.read(indexes, maxBytes/2)
+		s.mu.Lock()
+	}
+
+	switch {
+	case q.closed || q.generation != generation || len(items) == 0:
+	case !q.active: // the last member of a group has left, and nothing would free the messages
+	case s.queues.compactor.moves != moves && slices.Contains(entries, nil): // it may be moved rather than lost
+	case err != nil:
+		s.logLimiter.Warn("", "failed to read an MQTT queue; retrying", "err", err)
+		return false
+	case !q.applyLocked(items, entries):
+		s.loader.starved = true
+		q.wakeConsumersLocked() // see session.outboxWaits
+		return false
+	}
+
+	if !q.closed {
+		q.wakeConsumersLocked()
+	}
+
 	return true
 }
 
@@ -156,16 +179,19 @@ func (q *queue) replayItems(limit int) (items []loadItem) {
 		item := loadItem{slot: sl}
 		if sl.needsEntry() && !sl.finished {
 			item.Entry, _ = sl.audience.messages.Find(sl.seq) // otherwise the read finds another copy, or none
-			item.Seq, item.audience = sl.seq, sl.audience
+			item.Seq = sl.seq
+			item.audience = sl.audience
 		}
+
 		items = append(items, item)
 	}
+
 	return items
 }
 
 // newItems returns up to limit durable messages from next on, in order.
 func (q *queue) newItems(limit int) (items []loadItem) {
-	end := q.srv.queues.durableSeq
+	end := q.srv.queues.copies.durableSeq
 	// Each message becomes one item with all its links. Those beyond limit make room for earlier ones.
 	merge := func() {
 		slices.SortFunc(items, func(a, b loadItem) int { return cmp.Compare(a.Seq, b.Seq) })
@@ -177,30 +203,37 @@ func (q *queue) newItems(limit int) (items []loadItem) {
 				merged = append(merged, item)
 			}
 		}
+
 		items = merged
 		if len(items) >= limit {
-			items, end = items[:limit], items[limit-1].Seq+1
+			items = items[:limit]
+			end = items[limit-1].Seq + 1
 		}
 	}
+
 	for _, l := range q.links {
 		only := []*link{l}
 		for _, a := range l.feed.audiences {
 			if l.skips(a) || a.messages.First() >= end {
 				continue
 			}
+
 			n := 0
 			for e := range a.messages.From(max(q.next, l.from)) {
 				n++
 				if n > limit || e.Seq >= min(end, l.to) {
 					break
 				}
+
 				items = append(items, loadItem{Entry: e, audience: a, links: only})
 			}
+
 			if len(items) >= 2*limit {
 				merge()
 			}
 		}
 	}
+
 	merge()
 	return items
 }
@@ -212,21 +245,24 @@ func indexesOf(items []loadItem) (indexes []int64) {
 			indexes = append(indexes, item.At)
 		}
 	}
+
 	return indexes
 }
 
-// decode returns the message in the item's entry and its deliveries, or nil if the entry is damaged.
+// decode returns the message in the item's entry and its new deliveries, or nil if the entry is damaged.
 func (item *loadItem) decode(e *edge.Entry) (*message, []deliveryOptions) {
 	if e == nil || !holdsCopy(e, item.Seq) {
 		return nil, nil
 	}
+
 	m, err := decodeMessage(e.Data)
 	switch {
 	case err != nil:
 		return nil, nil
-	case item.slot != nil:
-		return m, []deliveryOptions{item.slot.deliveryOptions}
+	case item.slot != nil: // the slot has its options already
+		return m, nil
 	}
+
 	return m, deliveriesOf(item.links, m)
 }
 
@@ -238,15 +274,18 @@ func (q *queue) applyLocked(items []loadItem, entries []*edge.Entry) (progress b
 		var m *message
 		var deliveries []deliveryOptions
 		if item.audience != nil {
-			if len(entries) == 0 {
+			if len(entries) == 0 { // the read has reached its limit
 				break
 			}
+
 			m, deliveries = item.decode(entries[0])
 			entries = entries[1:]
 		}
+
 		if m != nil && !q.srv.buffers.fits(q.readyBytes, m) {
 			break
 		}
+
 		progress = true
 		if item.slot == nil {
 			q.openLocked(item.audience, item.Seq, m, deliveries)
@@ -254,14 +293,15 @@ func (q *queue) applyLocked(items []loadItem, entries []*edge.Entry) (progress b
 				q.countDropLocked(dropDamaged, 1)
 				q.markDirtyLocked()
 			}
+
 			continue
 		}
+
 		switch sl := popFront(&q.replay); {
 		case sl.finished:
-		case !sl.needsEntry():
+		case !sl.needsEntry(): // only its PUBREL is left
 			q.makeReadyLocked(sl, nil)
 		case m != nil:
-			sl.deliveryOptions = deliveries[0]
 			q.makeReadyLocked(sl, m)
 		default:
 			q.countDropLocked(dropDamaged, 1)
@@ -270,8 +310,10 @@ func (q *queue) applyLocked(items []loadItem, entries []*edge.Entry) (progress b
 			}
 		}
 	}
+
 	if progress && len(q.replay) == 0 && q.behind { // later messages then need not wait for another step
 		q.behind = len(q.newItems(1)) > 0
 	}
+
 	return progress
 }

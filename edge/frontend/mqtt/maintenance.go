@@ -178,7 +178,7 @@ func (s *Server) checkpoint(ctx context.Context) error {
 		sess.saveReceivedLocked()
 	}
 	s.routedBytes = 0
-	copies := s.queues.nextSeq
+	copies := s.queues.copies.nextSeq
 	s.mu.Unlock()
 	results := make(chan error, 2)
 	s.retained.table.Flush(func(err error) { results <- err })
@@ -205,5 +205,5 @@ func (s *Server) checkpoint(ctx context.Context) error {
 func (s *Server) areDurable(seq int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.queues.durableSeq >= seq
+	return s.queues.copies.durableSeq >= seq
 }

@@ -23,8 +23,7 @@ type queue struct {
 	session *session // the owner is a session or a group
 	group   *group
 	links   []*link
-	visit   uint64 // see feedIndex.visits
-	noLocal bool   // a link has had that option
+	noLocal bool // a link has had that option
 	closed  bool
 
 	// Reading.
@@ -58,7 +57,7 @@ func (q *queue) hasUnsent() bool {
 }
 
 // awaitsCopy reports whether the queue has a message that gets its slots only when its copy is durable.
-func (q *queue) awaitsCopy() bool { return q.awaited > max(q.next, q.srv.queues.durableSeq) }
+func (q *queue) awaitsCopy() bool { return q.awaited > max(q.next, q.srv.queues.copies.durableSeq) }
 
 // canTake reports whether m fits into ready, and no message has to be read before it.
 func (q *queue) canTake(m *message) bool {
@@ -69,22 +68,34 @@ func (q *queue) canTake(m *message) bool {
 // measure sums the queue's messages from a sequence number on, up to the one that limit returns for their
 // audience. A message counts once, however many links it has.
 func (q *queue) measure(from int64, limit func(*audience) int64) (sum seqlist.Total) {
-	ix := &q.srv.queues.feedIndex
-	ix.visits++
-	if byStart := func(a, b *link) int { return cmp.Compare(a.from, b.from) }; !slices.IsSortedFunc(q.links, byStart) {
+	// With the links in this order, one number for each audience says what the earlier ones have counted.
+	byStart := func(a, b *link) int { return cmp.Compare(a.from, b.from) }
+	if !slices.IsSortedFunc(q.links, byStart) {
 		slices.SortFunc(q.links, byStart)
 	}
+
+	countedTo := map[*audience]int64{}
 	for _, l := range q.links {
 		for _, a := range l.feed.audiences {
-			if a.visit != ix.visits {
-				a.visit, a.covered = ix.visits, from
+			if l.skips(a) {
+				continue
 			}
-			if !l.skips(a) {
-				part := a.messages.Measure(max(a.covered, l.from), min(l.to, limit(a)))
-				sum.Count, sum.Size, a.covered = sum.Count+part.Count, sum.Size+part.Size, max(a.covered, l.to)
+
+			start, ok := countedTo[a]
+			if !ok {
+				start = from
+			}
+
+			part := a.messages.Measure(max(start, l.from), min(l.to, limit(a)))
+			sum.Count += part.Count
+			sum.Size += part.Size
+
+			if len(q.links) > 1 { // a single wildcard can have thousands of audiences, and needs no record
+				countedTo[a] = max(start, l.to)
 			}
 		}
 	}
+
 	return sum
 }
 
@@ -95,6 +106,7 @@ func (q *queue) backlog() int64 {
 	if q == nil {
 		return 0
 	}
+
 	return int64(len(q.open)) + q.measure(q.next, unlimited).Count
 }
 
@@ -103,6 +115,7 @@ func (q *queue) diskBytes() int64 {
 	if q == nil {
 		return 0
 	}
+
 	return q.measure(q.firstNeeded(), unlimited).Size
 }
 
@@ -111,6 +124,7 @@ func (q *queue) hasConsumer() bool {
 	if q.group != nil {
 		return q.group.hasConnectedMember()
 	}
+
 	return q.session.conn != nil
 }
 
@@ -127,14 +141,19 @@ func (q *queue) noteConsumersLocked() {
 	if q == nil || q.closed || q.active == q.hasConsumer() {
 		return
 	}
+
 	q.active = !q.active
 	for _, l := range q.links {
 		l.setActive(q.active)
 	}
+
+	// Routing skips a queue without a consumer, so the queue has to look for what it has missed. Any pending copy may
+	// be among that.
 	q.behind = q.active && q.measure(q.next, unlimited).Count > 0
 	if q.behind {
-		q.awaited = q.srv.queues.nextSeq
+		q.awaited = q.srv.queues.copies.nextSeq
 	}
+
 	q.scheduleLocked()
 }
 
@@ -150,6 +169,7 @@ func (q *queue) offerLocked(c *queuedCopy, links []*link) {
 		q.scheduleLocked()
 		return
 	}
+
 	q.openLocked(c.audience, c.seq, c.msg, deliveriesOf(links, c.msg))
 	q.wakeConsumersLocked()
 }
@@ -158,7 +178,15 @@ func (q *queue) offerLocked(c *queuedCopy, links []*link) {
 func (q *queue) openLocked(a *audience, seq int64, m *message, deliveries []deliveryOptions) {
 	q.next = seq + 1
 	for i, options := range deliveries {
-		sl := &slot{delivery: delivery{deliveryOptions: options}, queue: q, audience: a, seq: seq, index: q.nextIndex, repeat: i > 0}
+		sl := &slot{
+			delivery: delivery{deliveryOptions: options},
+			queue:    q,
+			audience: a,
+			seq:      seq,
+			index:    q.nextIndex,
+			repeat:   i > 0,
+		}
+
 		q.nextIndex++
 		q.open = append(q.open, sl)
 		q.makeReadyLocked(sl, m)
@@ -168,9 +196,9 @@ func (q *queue) openLocked(a *audience, seq int64, m *message, deliveries []deli
 // makeReadyLocked adds a slot to ready. m is nil if only its PUBREL is left to send.
 func (q *queue) makeReadyLocked(sl *slot, m *message) {
 	if m != nil {
-		sl.msg = m
-		q.readyBytes += q.srv.buffers.retain(m)
+		q.readyBytes += sl.loadLocked(&q.srv.buffers, m)
 	}
+
 	q.ready = append(q.ready, sl)
 }
 
@@ -180,6 +208,7 @@ func (q *queue) takeLocked() *slot {
 	if sl.msg != nil {
 		q.readyBytes -= sl.msg.size()
 	}
+
 	q.scheduleLocked()
 	return sl
 }
@@ -189,12 +218,15 @@ func (q *queue) finishLocked(sl *slot) {
 	if q.closed || sl.finished {
 		return
 	}
-	sl.finished = true
+
+	sl.markFinished()
+
 	if q.open[0] == sl {
 		popFront(&q.open)
 	} else if i, ok := slices.BinarySearchFunc(q.open, sl, compareSlots); ok {
 		q.open = slices.Delete(q.open, i, i+1)
 	}
+
 	q.markDirtyLocked()
 }
 
@@ -203,41 +235,58 @@ func (q *queue) requeueLocked(w *connWriter) {
 	if q.closed {
 		return
 	}
+
 	q.generation++
-	q.replay, q.ready, q.readyBytes = nil, nil, 0
+	q.replay = nil
+	q.ready = nil
+	q.readyBytes = 0
+
 	var dropped int64
-	for _, sl := range slices.Clone(q.open) {
+	for _, sl := range slices.Clone(q.open) { // abandonLocked removes from open
 		if sl.writer != nil && sl.writer != w {
 			continue
 		}
-		sl.writer = nil
-		sl.unloadLocked(&q.srv.buffers)
-		if sl.evicted && sl.state <= slotSent {
+
+		sl.detachLocked(&q.srv.buffers)
+
+		// An evicted message is lost only now that it would have to be read again.
+		if sl.evicted && sl.needsPublish() {
 			dropped++
 			if !q.abandonLocked(sl) {
 				continue
 			}
 		}
+
 		q.replay = append(q.replay, sl)
 	}
+
 	q.dropReadAhead()
 	q.countDropLocked(dropQueueFull, dropped)
 	q.scheduleLocked()
 }
 
-// dropReadAhead frees the last slots in replay if they were never sent, and moves next back to them.
+// dropReadAhead frees the last slots in replay if they were never sent, and moves next back to them. An absent client
+// then costs memory only for the messages that it has left unacknowledged.
 func (q *queue) dropReadAhead() {
 	n := 0
 	for i, sl := range slices.Backward(q.replay) {
-		later := len(q.replay) - 1 - i
-		if sl.index != q.nextIndex-1-int64(later) || sl.mayBeDuplicate() || sl.isEarly() {
+		// A gap is a slot that is finished or in flight. Its message would be read a second time.
+		count := len(q.replay) - i
+		precedesGap := sl.index != q.nextIndex-int64(count)
+		if precedesGap || sl.mayBeDuplicate() || sl.isEarly() {
 			break
 		}
-		if !sl.repeat {
-			n, q.next, q.behind = later+1, sl.seq, q.active
+
+		if !sl.repeat { // next cannot point between the slots of one message
+			n = count
+			q.next = sl.seq
+			q.behind = q.active
 		}
 	}
+
 	q.nextIndex -= int64(n)
+
+	// New arrays let the garbage collector free the old ones.
 	q.replay = append([]*slot(nil), q.replay[:len(q.replay)-n]...)
 	q.open = append([]*slot(nil), q.open[:len(q.open)-n]...)
 }
@@ -247,25 +296,28 @@ func (q *queue) dropReadAhead() {
 func (q *queue) abandonLocked(sl *slot) (open bool) {
 	sl.unloadLocked(&q.srv.buffers)
 	if sl.qos == 2 && sl.mayBeDuplicate() {
-		sl.state = slotReleased
+		sl.markReleased()
 		q.markDirtyLocked()
 		return true
 	}
+
 	q.finishLocked(sl)
 	return false
 }
 
-// evictLocked drops the messages below audience.cut, before their audiences do. Those in flight are counted
+// evictLocked drops the messages of ev, before their audiences do. Those in flight are counted
 // only if they turn out to be needed again.
-func (q *queue) evictLocked() {
-	dropped := q.measure(q.next, func(a *audience) int64 { return a.cut }).Count
+func (q *queue) evictLocked(ev eviction) {
+	dropped := q.measure(q.next, ev.cutOf).Count
 	affected := dropped > 0
 	for _, sl := range q.open {
-		if sl.needsEntry() && sl.seq < sl.audience.cut {
-			sl.evicted, affected = true, true
+		if sl.needsEntry() && sl.seq < ev.cutOf(sl.audience) {
+			sl.markEvicted()
+			affected = true
 			q.markDirtyLocked()
 		}
 	}
+
 	if affected {
 		q.countDropLocked(dropQueueFull, dropped)
 		q.requeueLocked(nil)
@@ -292,9 +344,11 @@ func (q *queue) pruneLinksLocked() {
 		if l.sub != nil || !l.isPassed(q.firstNeeded()) {
 			return false
 		}
+
 		if l.isClosed() && q.session != nil {
 			q.session.memory.Set(q.session.memory.Bytes() - l.closedBytes())
 		}
+
 		q.srv.queues.removeLink(l)
 		return true
 	})
@@ -304,8 +358,7 @@ func (q *queue) pruneLinksLocked() {
 func (q *queue) locateSlots() {
 	for _, sl := range q.open {
 		if sl.needsEntry() {
-			sl.audience = q.audienceWith(sl.seq)
-			sl.evicted = sl.audience == nil
+			sl.locate()
 		}
 	}
 }
@@ -313,11 +366,12 @@ func (q *queue) locateSlots() {
 func (q *queue) audienceWith(seq int64) *audience {
 	for _, l := range q.links {
 		for _, a := range l.feed.audiences {
-			if seq >= l.from && seq < l.to && a.messages.Measure(seq, seq+1).Count > 0 {
+			if l.covers(seq) && a.messages.Measure(seq, seq+1).Count > 0 {
 				return a
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -334,6 +388,7 @@ func (q *queue) floor() int64 {
 	if len(q.open) > 0 {
 		return q.open[0].index
 	}
+
 	return q.nextIndex
 }
 
@@ -342,5 +397,6 @@ func (q *queue) firstNeeded() int64 {
 	if i := slices.IndexFunc(q.open, (*slot).needsEntry); i >= 0 {
 		return q.open[i].seq
 	}
+
 	return q.next
 }

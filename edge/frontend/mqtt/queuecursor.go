@@ -16,7 +16,8 @@ func (q *queue) markDirtyLocked() {
 	qs := &q.srv.queues
 	qs.changed = true
 	if !q.dirty && q.isDurable() && qs.cursors != nil {
-		q.dirty, q.stored = true, true
+		q.dirty = true
+		q.stored = true
 		qs.cursors.SaveCursor(formatID(q.id), q.cursorState, nil)
 	}
 }
@@ -24,6 +25,7 @@ func (q *queue) markDirtyLocked() {
 // flushLocked has a dirty cursor saved before the changes that the store is given later.
 func (q *queue) flushLocked() {
 	if q.dirty && !q.closed {
+		// The store postpones only a save without a callback.
 		q.srv.queues.cursors.SaveCursor(formatID(q.id), q.cursorState, func(error) {})
 	}
 }
@@ -31,37 +33,62 @@ func (q *queue) flushLocked() {
 // saveLocked saves the cursor now. Afterwards the QoS 2 messages that it has recorded can be sent, and so
 // can PUBREL for the PUBRECs that it has recorded.
 func (q *queue) saveLocked() {
-	qs := &q.srv.queues
-	q.saveWanted = true
-	if q.saving || q.closed || qs.cursors == nil {
+	cursors := q.srv.queues.cursors
+	if q.saving || q.closed || cursors == nil {
+		q.saveWanted = true
 		return
 	}
-	received, ready := q.received, slices.Clone(q.ready)
-	q.saving, q.stored, q.saveWanted, q.received = true, true, false, nil
-	qs.cursors.SaveCursor(formatID(q.id), q.cursorState, q.srv.locked(func(err error) {
-		q.saving = false
-		if q.closed {
-			return
+
+	// The store encodes the cursor at some later time, so only the present slots are certain to be in it.
+	ready := slices.Clone(q.ready)
+	received := q.received
+	q.received = nil
+
+	q.saving = true
+	q.saveWanted = false
+	q.stored = true
+
+	done := q.srv.locked(func(err error) { q.savedLocked(ready, received, err) })
+	cursors.SaveCursor(formatID(q.id), q.cursorState, done)
+}
+
+// savedLocked handles the result of saveLocked for the slots that have waited for it.
+func (q *queue) savedLocked(ready, received []*slot, err error) {
+	q.saving = false
+	if q.closed {
+		return
+	}
+
+	if err != nil { // maintenance retries
+		q.received = append(received, q.received...)
+		q.saveWanted = true
+		return
+	}
+
+	for _, sl := range ready {
+		sl.markRecorded()
+	}
+
+	for _, sl := range received {
+		sl.markReleased()
+		if sl.writer != nil && !sl.finished {
+			sl.writer.sendReleaseLocked(sl.packetID)
 		}
-		if err != nil { // maintenance retries
-			q.received, q.saveWanted = append(received, q.received...), true
-			return
-		}
-		for _, sl := range ready {
-			sl.recorded = true
-		}
-		for _, sl := range received {
-			sl.state = slotReleased
-			if sl.writer != nil && !sl.finished {
-				sl.writer.sendReleaseLocked(sl.packetID)
-			}
-		}
-		q.saveWanted = false // the writer asks again if it has to
-		if len(q.received) > 0 {
-			q.saveLocked()
-		}
-		q.wakeConsumersLocked()
-	}))
+	}
+
+	q.saveWanted = false // the writer asks again if it has to
+	if len(q.received) > 0 {
+		q.saveLocked()
+	}
+
+	q.wakeConsumersLocked()
+}
+
+// receiveLocked handles the PUBREC of a slot. savedLocked sends the PUBREL.
+func (q *queue) receiveLocked(sl *slot) {
+	sl.markReceived()
+	q.received = append(q.received, sl)
+	q.saveLocked()
 }
 
 // mayUseIDLocked reports whether the packet ID of a slot is free and, for QoS 2, would be the same after a
@@ -70,17 +97,20 @@ func (q *queue) mayUseIDLocked(sl *slot) bool {
 	if sl.index >= q.floor()+queueIDs {
 		return false
 	}
+
 	if sl.qos == 2 && !sl.recorded {
 		q.saveLocked()
 		return false
 	}
+
 	return true
 }
 
-// Flags of a run of slots in a cursor's attachment, above the two bits of their state.
+// The flags of a run of slots in a cursor's attachment.
 const (
-	runRepeat = 4 << iota
-	runEvicted
+	runStateMask = 0b0011
+	runRepeat    = 0b0100
+	runEvicted   = 0b1000
 )
 
 func (sl *slot) runFlags() byte {
@@ -102,32 +132,44 @@ func (sl *slot) continuesRun(first *slot, n int64) bool {
 func (q *queue) cursorState() edge.CursorState {
 	q.srv.mu.Lock()
 	defer q.srv.mu.Unlock()
+
 	q.dirty = false
+
+	// An open link is restored from the record of its subscription. A closed one has no such record.
 	var links []byte
 	var closed int64
 	for _, l := range q.links {
 		if l.isClosed() {
 			closed++
-			links = appendNumbers(varint.AppendBytes(varint.AppendBytes(links, l.feed.filter), l.feed.scope), l.from, l.to)
-			links = append(deliveryOptions{l.id, l.qos, l.retainAsPublished}.append(links), flagIf(l.noLocal, 1))
+			links = varint.AppendBytes(links, l.feed.filter)
+			links = varint.AppendBytes(links, l.feed.scope)
+			links = appendNumbers(links, l.from, l.to)
+			links = deliveryOptions{l.id, l.qos, l.retainAsPublished}.append(links)
+			links = append(links, flagIf(l.noLocal, 1))
 		}
 	}
 
+	// A crash can lose the copies of early slots, and the replay may give them other sequence numbers.
 	next := q.next
 	if q.earlySlots > 0 {
-		next = q.srv.queues.durableSeq
+		next = q.srv.queues.copies.durableSeq
 	}
+
 	nextIndex := q.nextIndex - q.earlySlots
 
 	b := append(appendNumbers(nil, next, nextIndex, closed), links...)
 	for rest := withoutEarly(q.open); len(rest) > 0; {
-		first, n := rest[0], 1
+		first := rest[0]
+		n := 1
 		for n < len(rest) && rest[n].continuesRun(first, int64(n)) {
 			n++
 		}
-		b = first.deliveryOptions.append(appendNumbers(b, nextIndex-first.index, next-first.seq, int64(n), int64(first.runFlags())))
+
+		b = appendNumbers(b, nextIndex-first.index, next-first.seq, int64(n), int64(first.runFlags()))
+		b = first.deliveryOptions.append(b)
 		rest = rest[n:]
 	}
+
 	return edge.CursorState{MarkDelete: q.srv.queues.cursors.Ledgers().End(), Attachment: b}
 }
 
@@ -135,6 +177,7 @@ func appendNumbers(b []byte, numbers ...int64) []byte {
 	for _, n := range numbers {
 		b = binary.AppendUvarint(b, uint64(n))
 	}
+
 	return b
 }
 
@@ -142,38 +185,68 @@ func appendNumbers(b []byte, numbers ...int64) []byte {
 // starts at its first stored message.
 func (q *queue) restoreLocked(attachment []byte) {
 	q.stored = true
+
 	d := varint.Decoder{Rest: attachment}
-	next, nextIndex := int64(d.Uint()), int64(d.Uint())
+	next := int64(d.Uint())
+	nextIndex := int64(d.Uint())
 	if d.Failed() {
 		return
 	}
-	q.next, q.nextIndex, q.open = next, nextIndex, nil
+
+	q.next = next
+	q.nextIndex = nextIndex
+	q.open = nil
+
 	for n := d.Uint(); n > 0 && !d.Failed(); n-- {
-		key, l := feedKey{filter: d.Text(), scope: d.Text()}, &link{queue: q, from: int64(d.Uint()), to: int64(d.Uint())}
-		options := decodeDeliveryOptions(&d)
-		l.subscriptionOptions = subscriptionOptions{options.subscriptionID, options.qos, d.Uint() != 0, options.retain}
-		q.srv.queues.addLink(key, l)
-		if q.session != nil {
-			q.session.memory.Set(q.session.memory.Bytes() + l.closedBytes())
-		}
+		q.restoreClosedLinkLocked(&d)
 	}
+
 	for len(d.Rest) > 0 {
-		index, seq, count, flags := nextIndex-int64(d.Uint()), next-int64(d.Uint()), int64(d.Uint()), byte(d.Uint())
-		options := decodeDeliveryOptions(&d)
-		for i := range min(count, nextIndex-index) {
-			if options.qos > 0 || q.group != nil { // other QoS 0 messages are volatile
-				q.restoreSlot(index+i, seq+i, flags, options).repeat = flags&runRepeat != 0
-			}
-		}
+		q.restoreRun(&d)
 	}
 }
 
-func (q *queue) restoreSlot(index, seq int64, flags byte, options deliveryOptions) *slot {
-	sl := &slot{queue: q, index: index, seq: seq, state: slotState(flags & 3), evicted: flags&runEvicted != 0, recorded: true}
-	sl.deliveryOptions = options
-	if sl.state == slotReceived {
-		sl.state = slotReleased
+func (q *queue) restoreClosedLinkLocked(d *varint.Decoder) {
+	key := feedKey{filter: d.Text(), scope: d.Text()}
+	l := &link{queue: q, from: int64(d.Uint()), to: int64(d.Uint())}
+	options := decodeDeliveryOptions(d)
+	noLocal := d.Uint() != 0
+	l.subscriptionOptions = subscriptionOptions{options.subscriptionID, options.qos, noLocal, options.retain}
+
+	q.srv.queues.addLink(key, l)
+	if q.session != nil {
+		q.session.memory.Set(q.session.memory.Bytes() + l.closedBytes())
 	}
-	q.open = append(q.open, sl)
-	return sl
+}
+
+// restoreRun opens the slots of the run that d has next.
+func (q *queue) restoreRun(d *varint.Decoder) {
+	index := q.nextIndex - int64(d.Uint())
+	seq := q.next - int64(d.Uint())
+	count := int64(d.Uint())
+	flags := byte(d.Uint())
+	options := decodeDeliveryOptions(d)
+
+	// A session's QoS 0 messages are volatile. In a group, the QoS is only that of the member that had the slot.
+	if options.qos == 0 && q.group == nil {
+		return
+	}
+
+	state := slotState(flags & runStateMask)
+	if state == slotReceived { // the save that it waited for is the one that is being read
+		state = slotReleased
+	}
+
+	for i := range min(count, q.nextIndex-index) {
+		q.open = append(q.open, &slot{
+			delivery: delivery{deliveryOptions: options},
+			queue:    q,
+			seq:      seq + i,
+			index:    index + i,
+			repeat:   flags&runRepeat != 0,
+			state:    state,
+			recorded: true,
+			evicted:  flags&runEvicted != 0,
+		})
+	}
 }

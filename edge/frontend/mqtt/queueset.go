@@ -10,43 +10,41 @@ import (
 	"wayside/edge/memory"
 )
 
-// queueSet holds all queues, and the one log in which they share their messages. A message is copied to
-// that log once, and gets a sequence number. A queue is a cursor in the sequence numbers of its feeds.
+// queueSet holds all queues, and connects the three parts that they share: the copyLog stores each message once, the
+// feedIndex records which queues need it, and the compactor frees the space of those that none needs.
+// Server.mu guards it.
 type queueSet struct {
 	feedIndex
-	srv    *Server
-	all    map[uint64]*queue
-	memory memory.Charge
+	copies    copyLog
+	compactor compactor
 
-	log, cursors edge.Log // nil until they are open
-	copied       []int64  // each log's highest sequence ID before the server started
-	nextSeq      int64    // the sequence number of the next copy
-	durableSeq   int64    // the copies below it are durable
-	end          int64    // index in the log after the last durable entry
+	srv     *Server
+	all     map[uint64]*queue
+	cursors edge.Log      // has the cursors of the queues; nil until it is open
+	memory  memory.Charge // of the audiences
+	space   queueSpace
+	saved   savedIndex
 
-	pending   []*queuedCopy // not durable yet
-	submitted int           // leading elements of pending that the log has
-	refused   int           // how many of those it has refused
-	failure   error         // why opening or appending has failed; maintenance retries
-	copying   int64         // bytes of pending
-	overflow  []*feed       // the volatile feeds that take the message that is being routed
+	overflow   []*feed // the volatile feeds that take the message that is being routed
+	earlySlots int     // the sum over all queues
 
-	earlySlots int // the sum over all queues
-
-	space      queueSpace
-	isRestored bool // the index is complete
-
+	isRestored  bool  // the feed index is complete
 	undecodable int64 // logs and indexes that were dropped at the start because they are corrupt
-	absent      int64 // open entries of queues without a consumer, as of the last maintenance
+	absent      int64 // open slots of queues without a consumer, as of the last maintenance
 	changed     bool  // maintenance may have something to do
 }
 
-func newQueueSet(s *Server) queueSet {
-	return queueSet{
-		feedIndex: feedIndex{feeds: map[feedKey]*feed{}, audiences: map[uint64]*audience{}, activations: 1},
-		srv:       s, all: map[uint64]*queue{}, memory: s.broker.Memory().Pinned().NewCharge(),
-		space: queueSpace{limit: s.opts.QueueQuota}, changed: true,
-	}
+// init prepares an empty set. Its parts point to each other, so it must not be copied afterwards.
+func (qs *queueSet) init(s *Server) {
+	qs.srv = s
+	qs.all = map[uint64]*queue{}
+	qs.memory = s.broker.Memory().Pinned().NewCharge()
+	qs.space = queueSpace{limit: s.opts.QueueQuota}
+	qs.changed = true
+
+	qs.feedIndex = feedIndex{feeds: map[feedKey]*feed{}, audiences: map[uint64]*audience{}, activations: 1}
+	qs.copies = copyLog{listener: qs, handOff: s.callbacks.Do}
+	qs.compactor = compactor{srv: s, log: &qs.copies, audiences: qs.audiences, space: &qs.space}
 }
 
 // createLocked returns a queue for a session or a group.
@@ -62,15 +60,26 @@ func (qs *queueSet) deleteLocked(q *queue) {
 	if q == nil {
 		return
 	}
-	q.closed, qs.changed = true, true
+
+	q.closed = true
 	delete(qs.all, q.id)
+	qs.changed = true
+
 	for _, l := range q.links {
 		qs.removeLink(l)
 	}
+
 	for _, sl := range q.ready {
 		sl.unloadLocked(&qs.srv.buffers)
 	}
-	q.links, q.replay, q.ready, q.open, q.behind = nil, nil, nil, nil, false
+
+	// The loader or a pending copy may still refer to q, and must find nothing to do.
+	q.links = nil
+	q.replay = nil
+	q.ready = nil
+	q.open = nil
+	q.behind = false
+
 	if q.stored {
 		qs.cursors.DeleteCursor(formatID(q.id), func(error) {}) // the next start deletes it otherwise
 	}
@@ -79,19 +88,30 @@ func (qs *queueSet) deleteLocked(q *queue) {
 // routeLocked copies a QoS 1 or 2 message for the subscriptions that have a link.
 // It reports whether any queue matches.
 func (qs *queueSet) routeLocked(m *message, src source) bool {
-	// Copy 0 is the only one of its message. The copies from 1 on are those of replayLocked.
-	if qs.hasCopied(src, 1<<copyBits-1) || qs.hasCopied(src, 0) && !qs.hasCopied(src, 1) {
+	// Copy 0 is the only one of its message. The copies from 1 on are those of replayLocked, and are known to be
+	// complete only if a later message has been copied.
+	const lastCopy = 1<<copyBits - 1
+	hasOnlyCopy := qs.copies.hasCopied(src, 0) && !qs.copies.hasCopied(src, 1)
+	if hasOnlyCopy || qs.copies.hasCopied(src, lastCopy) {
 		return true
 	}
+
 	var sender *queue
 	if sess := qs.srv.sessions.find(m.sender); sess != nil {
 		sender = sess.queue
 	}
+
 	a := qs.matchLocked(m.Topic, sender, false)
-	if a == nil || src.isReplay() && qs.replayLocked(m, src, a) {
-		return a != nil
+	if a == nil {
+		return false
 	}
+
+	if src.isReplay() && qs.replayLocked(m, src, a) {
+		return true
+	}
+
 	qs.appendLocked(m, a, src, 0, copyMatched, binary.AppendUvarint(nil, a.sender))
+
 	return true
 }
 
@@ -111,24 +131,32 @@ func (qs *queueSet) replayLocked(m *message, src source, a *audience) bool {
 			}
 		}
 	}
-	if !refused && !qs.hasCopied(src, 1) {
+
+	// If an earlier replay has begun to address the message, this one has to complete that.
+	if !refused && !qs.copies.hasCopied(src, 1) {
 		return false
 	}
+
+	// The order must be the same in each replay, because it decides which queues the copy with a number names.
+	sortByQueue(links)
+
 	var feeds []*feed
-	for sortByQueue(links); len(links) > 0; {
+	for len(links) > 0 {
 		var own []*link
 		own, links = cutQueue(links)
 		for _, options := range deliveriesOf(own, m) {
 			feeds = append(feeds, qs.directFeed(own[0].queue, options))
 		}
 	}
+
 	number := 0
 	for part := range slices.Chunk(feeds, maxAddressees) {
 		number++
-		if !qs.hasCopied(src, number) {
+		if !qs.copies.hasCopied(src, number) {
 			qs.addressLocked(m, part, src, number)
 		}
 	}
+
 	return true
 }
 
@@ -138,10 +166,13 @@ func (qs *queueSet) addressLocked(m *message, feeds []*feed, src source, number 
 		qs.appendLocked(m, qs.audienceOf(feeds, 0), src, number, copyUnlisted, nil)
 		return
 	}
+
+	// No filter leads to a direct feed, so the copy has to name its queues for recovery.
 	var addressees []byte
 	for _, f := range feeds {
 		addressees = f.options.append(binary.AppendUvarint(addressees, f.queue.id))
 	}
+
 	qs.appendLocked(m, qs.audienceOf(feeds, 0), src, number, copyAddressed, addressees)
 }
 
@@ -149,49 +180,108 @@ func (qs *queueSet) addressLocked(m *message, feeds []*feed, src source, number 
 // one message share the copy that flushOverflowLocked makes.
 func (qs *queueSet) addOverflowLocked(q *queue, d delivery) {
 	f := qs.directFeed(q, d.deliveryOptions)
-	if i := f.scratch; i >= 0 && i < int64(len(qs.overflow)) && qs.overflow[i] == f { // a shared subscription delivers it too
-		if d.qos == 0 && qs.space.isShort { // a copy for each of thousands of subscriptions would outrun the compaction
-			q.countDropLocked(dropQueueFull, 1)
-		} else {
-			qs.addressLocked(d.msg, []*feed{f}, source{}, 0)
-		}
+	if !f.inOverflow {
+		f.inOverflow = true
+		qs.overflow = append(qs.overflow, f)
 		return
 	}
-	f.scratch, qs.overflow = int64(len(qs.overflow)), append(qs.overflow, f)
+
+	// A shared subscription delivers the message to this session again, which takes a copy of its own. On a short disk,
+	// a copy for each of thousands of subscriptions would outrun the compactor.
+	if d.qos == 0 && qs.space.isShort {
+		q.countDropLocked(dropQueueFull, 1)
+		return
+	}
+
+	qs.addressLocked(d.msg, []*feed{f}, source{}, 0)
 }
 
 func (qs *queueSet) flushOverflowLocked(m *message) {
-	if len(qs.overflow) > 0 {
-		qs.addressLocked(m, qs.overflow, source{}, 0)
-		clear(qs.overflow)
-		qs.overflow = qs.overflow[:0]
+	if len(qs.overflow) == 0 {
+		return
 	}
+
+	qs.addressLocked(m, qs.overflow, source{}, 0)
+
+	for _, f := range qs.overflow {
+		f.inOverflow = false
+	}
+
+	clear(qs.overflow)
+	qs.overflow = qs.overflow[:0]
 }
 
 // appendLocked adds a copy of m for an audience. number distinguishes several copies of a stored message.
 func (qs *queueSet) appendLocked(m *message, a *audience, src source, number int, kind byte, details []byte) {
 	qs.changed = true
-	if src.router == nil && qs.congested() && qs.stalled() { // only a stored message can wait until the store recovers
-		qs.visits++
-		for _, f := range a.feeds {
-			for _, l := range f.links {
-				if !l.isClosed() && !l.skips(a) && l.queue.visit != qs.visits {
-					l.queue.visit = qs.visits
-					l.queue.countDropLocked(dropQueueFull, 1)
-				}
-			}
-		}
+
+	// Only a stored message can wait until the store recovers. The others would pile up in memory.
+	isStored := src.router != nil
+	if !isStored && qs.congested() && qs.stalled() {
+		a.countRefusedLocked()
 		return
 	}
-	c := &queuedCopy{msg: m, audience: a, entry: newCopyEntry(kind, qs.nextSeq, details, m.encode())}
-	if src.router != nil {
-		meta := &c.entry.Meta
-		c.entry.Sequenced, meta.Producer = true, src.router.incarnation
-		meta.SequenceID, meta.HighestSequenceID = src.sequence(number), src.sequence(number)
+
+	c := &queuedCopy{msg: m, audience: a, entry: newCopyEntry(kind, qs.copies.nextSeq, details, m.encode())}
+	if isStored { // see copyLog.hasCopied
+		c.entry.Sequenced = true
+		c.entry.Meta.Producer = src.router.incarnation
+		c.entry.Meta.SequenceID = src.sequence(number)
+		c.entry.Meta.HighestSequenceID = src.sequence(number)
 	}
-	qs.enqueueLocked(c)
+
+	qs.copies.addLocked(c)
 	a.messages.Add(seqlist.Entry{Seq: c.seq, At: c.at, Size: storedSize(c.entry.Data)})
 	qs.offerToQueuesLocked(c, (*queue).offerEarlyLocked)
+}
+
+// countRefusedLocked counts a dropped message once for each queue that would have taken it.
+func (a *audience) countRefusedLocked() {
+	counted := map[*queue]bool{}
+	for _, f := range a.feeds {
+		for _, l := range f.links {
+			if !l.isClosed() && !l.skips(a) && !counted[l.queue] {
+				counted[l.queue] = true
+				l.queue.countDropLocked(dropQueueFull, 1)
+			}
+		}
+	}
+}
+
+// copySettledLocked implements copyListener.
+func (qs *queueSet) copySettledLocked(c *queuedCopy, at int64, stored bool) {
+	qs.changed = true
+
+	wasCongested := qs.copies.pendingBytes+c.memory() >= qs.maxPendingBytes()
+	if wasCongested && !qs.congested() {
+		qs.wakeRouters()
+		qs.srv.loader.resumeLocked()
+	}
+
+	if stored {
+		qs.noteStoredLocked(storedSize(c.entry.Data))
+	}
+
+	if c.move != nil {
+		qs.compactor.movedLocked(c.move, at)
+		return
+	}
+
+	if c.at != at { // an earlier copy was lost, and took no index
+		c.audience.messages.Move([]seqlist.Entry{{Seq: c.seq, At: at}})
+	}
+
+	for _, q := range c.early {
+		q.confirmEarlyLocked()
+	}
+
+	qs.offerToQueuesLocked(c, (*queue).offerLocked)
+}
+
+// copiesStalledLocked implements copyListener.
+func (qs *queueSet) copiesStalledLocked(err error) {
+	qs.srv.logLimiter.Warn("", "failed to queue MQTT messages; retrying", "err", err)
+	qs.wakeRouters() // QoS 0 messages no longer have to wait
 }
 
 // offerToQueuesLocked calls offer for each queue of a copy that has a consumer, with that queue's links.
@@ -204,19 +294,19 @@ func (qs *queueSet) offerToQueuesLocked(c *queuedCopy, offer func(*queue, *queue
 }
 
 // stalled reports whether the store refuses copies.
-func (qs *queueSet) stalled() bool { return qs.failure != nil }
+func (qs *queueSet) stalled() bool { return qs.copies.stalled() }
 
-// congested reports whether routing has to wait until copies are durable. If a compaction is behind, routing gets a
-// quarter of the bytes of its step. A flood would otherwise add dead entries faster than it frees them, and fill the store.
-func (qs *queueSet) congested() bool {
-	if qs.space.isBehind {
-		return qs.copying >= qs.stepBytes()/4
+// congested reports whether routing has to wait until copies are durable.
+func (qs *queueSet) congested() bool { return qs.copies.pendingBytes >= qs.maxPendingBytes() }
+
+func (qs *queueSet) maxPendingBytes() int64 {
+	// A flood would otherwise add dead entries faster than the compactor frees them, and fill the store.
+	if qs.compactor.isBehind {
+		return qs.compactor.stepBytes() / 4
 	}
-	return qs.copying >= 2*qs.stepBytes()
-}
 
-// stepBytes returns the size of the copies that one step of a compaction makes.
-func (qs *queueSet) stepBytes() int64 { return qs.srv.broker.Memory().Limit() / 64 }
+	return 2 * qs.compactor.stepBytes()
+}
 
 func (qs *queueSet) wakeRouters() {
 	for _, l := range qs.srv.logs {

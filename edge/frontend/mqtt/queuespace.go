@@ -5,40 +5,38 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/async"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
 )
 
 // minQueueSpace is the disk space that the queues get however full the store is, unless their quota is less.
 const minQueueSpace = 1 << 20
 
-// queueSpace is the state with which a queueSet limits its disk space. A message is live while an audience
-// lists it. The log can only be trimmed from its start, so a compaction moves the oldest live messages to its
-// end once enough dead ones have gathered behind them.
+// queueSpace is the disk space that the queues use and may use. A message is live while an audience lists it.
+// Eviction limits the live messages, and the compactor the dead ones.
 type queueSpace struct {
 	limit    int64 // limits live: the quota, or less while the store is short of space
 	live     int64 // bytes, as of the last maintenance
 	appended int64 // bytes since then
 	maxDead  int64 // see edge.StoreStats.MaxGarbage
 	isShort  bool  // see edge.StoreStats.OutOfSpace
-	isBehind bool  // the store is short of space, and a compaction is due
 	disk     edge.SpaceLimit
-
-	offset     int64       // bytes of all entries that the log has ever had
-	milestones []milestone // ascending; the first is not after the first live entry
-
-	compacting bool // a step is in progress
-	moves      int  // completed moves
-
-	saved       milestone // the end of the log when the index was saved
-	savedStart  milestone // the first live entry at that time
-	savedBytes  int64     // size of the saved index
-	savingIndex bool
-	evicted     bool // messages were evicted since the index was saved
-	trimming    bool
 }
 
 // threshold returns the number of bytes that are worth trimming.
 func (sp *queueSpace) threshold() int64 { return min(max(sp.limit/16, 4<<10), 1<<20) }
+
+// noteStoredLocked accounts for a new entry of the log.
+func (qs *queueSet) noteStoredLocked(size int64) {
+	qs.compactor.noteStoredLocked(size)
+
+	// A flood could exceed the limit by far within one maintenance interval.
+	sp := &qs.space
+	sp.appended += size
+	if sp.appended > min(sp.limit/16, 4<<20) {
+		async.Signal(qs.srv.maintenanceDue)
+	}
+}
 
 // room returns the bytes up to which the store lets the queues grow.
 func (qs *queueSet) room(store *edge.StoreStats) int64 {
@@ -50,6 +48,7 @@ func (qs *queueSet) room(store *edge.StoreStats) int64 {
 		// Dead entries add up to half as much again, so the queues take half of the store.
 		return max(store.Capacity/3, minQueueSpace)
 	}
+
 	return qs.srv.opts.QueueQuota
 }
 
@@ -62,44 +61,59 @@ func filledItself(store *edge.StoreStats) bool {
 // maintainLocked retries failed writes, enforces the limits and frees finished entries.
 func (qs *queueSet) maintainLocked(store edge.StoreStats) {
 	sp := &qs.space
-	isStuck := errors.Is(qs.failure, edge.ErrStoreFull) && filledItself(&store) && !store.Reclaiming
-	qs.retryLocked()
-	qs.absent, qs.cache = 0, nil // permissions may have changed
+
+	// This precedes the retry, which clears the failure.
+	isStuck := errors.Is(qs.copies.failure, edge.ErrStoreFull) && filledItself(&store) && !store.Reclaiming
+	qs.copies.retryLocked()
+
+	qs.cache = nil // permissions may have changed
+
+	qs.absent = 0
 	for _, q := range qs.all {
 		if !q.active {
 			qs.absent += int64(len(q.open))
 		}
+
 		if q.saveWanted {
 			q.saveLocked()
 		}
 	}
-	sp.maxDead, sp.isShort = store.MaxGarbage(), store.OutOfSpace()
+
+	sp.maxDead = store.MaxGarbage()
+	sp.isShort = store.OutOfSpace()
+
+	// A sweep visits all queues and audiences, which an idle server should not pay for.
 	isIdle := !qs.changed && !qs.stalled() && !isStuck
 	var memory int64
 	if !isIdle {
-		qs.changed, sp.appended = false, 0
+		qs.changed = false
+		sp.appended = 0
 		memory = qs.sweepLocked()
 	}
+
 	quota := qs.srv.opts.QueueQuota
 	sp.limit = min(quota, sp.disk.Update(sp.live, qs.room(&store)))
 	if isIdle {
 		return
 	}
+
 	// Pending copies cannot be evicted yet. If they counted, the smallest queues would lose messages in their place.
-	if excess := sp.live - qs.copying - sp.limit; excess > 0 {
+	if excess := sp.live - qs.copies.pendingBytes - sp.limit; excess > 0 {
 		if sp.limit == quota { // evictions are rare that way
 			excess += quota / 16
 		}
+
 		qs.evictLocked(excess, diskCost)
 		memory = qs.sweepLocked()
 	}
+
+	// Many small audiences can exhaust the memory before their messages fill the disk.
 	if limit := qs.srv.broker.Memory().Limit() / 8; memory > limit {
-		qs.evictLocked(memory-limit+limit/16, func(a *audience, part seqlist.Total) int64 {
-			return a.memory() * part.Count / max(a.total().Count, 1)
-		})
+		qs.evictLocked(memory-limit+limit/16, memoryCost)
 		qs.sweepLocked()
 	}
-	if qs.log != nil {
+
+	if qs.copies.isOpen() {
 		qs.reclaimLocked(isStuck)
 	}
 }
@@ -107,24 +121,33 @@ func (qs *queueSet) maintainLocked(store edge.StoreStats) {
 // eachFloor calls visit with each audience and the first sequence number that one of the selected queues
 // needs of it. Messages that are not durable yet always count as needed.
 func (qs *queueSet) eachFloor(selected func(*queue) bool, visit func(a *audience, floor int64)) {
-	for _, f := range qs.feeds {
-		f.scratch = lastSeq
-	}
+	floors := map[*feed]int64{}
 	for _, q := range qs.all {
-		if selected(q) {
-			first := q.firstNeeded()
-			for _, l := range q.links {
-				l.feed.scratch = min(l.feed.scratch, max(first, l.from))
+		if !selected(q) {
+			continue
+		}
+
+		first := q.firstNeeded()
+		for _, l := range q.links {
+			if len(l.feed.audiences) == 0 { // most feeds have no messages, so this keeps the map small
+				continue
+			}
+
+			needed := max(first, l.from)
+			if floor, ok := floors[l.feed]; !ok || needed < floor {
+				floors[l.feed] = needed
 			}
 		}
 	}
+
 	for _, a := range qs.audiences {
-		floor := qs.durableSeq
+		floor := qs.copies.durableSeq
 		for _, f := range a.feeds {
-			if len(f.links) > 0 {
-				floor = min(floor, f.scratch)
+			if needed, ok := floors[f]; ok {
+				floor = min(floor, needed)
 			}
 		}
+
 		visit(a, floor)
 	}
 }
@@ -133,154 +156,220 @@ func (qs *queueSet) eachFloor(selected func(*queue) bool, visit func(a *audience
 func (qs *queueSet) sweepLocked() (memory int64) {
 	for _, q := range qs.all {
 		if q.active && !q.hasUnsent() { // it passes the messages that its No Local links skip
-			q.next = max(q.next, qs.durableSeq)
+			q.next = max(q.next, qs.copies.durableSeq)
 		}
+
 		q.pruneLinksLocked()
 	}
+
 	qs.space.live = 0
 	emptied := map[*feed]struct{}{}
 	qs.eachFloor(func(*queue) bool { return true }, func(a *audience, floor int64) {
 		a.messages.Cut(floor)
 		if total := a.total(); total.Count > 0 {
-			qs.space.live, memory = qs.space.live+total.Size, memory+a.memory()
+			qs.space.live += total.Size
+			memory += a.memory()
 			return
 		}
+
 		delete(qs.audiences, a.hash)
 		for _, f := range a.feeds {
 			emptied[f] = struct{}{}
 		}
 	})
+
+	isEmpty := func(a *audience) bool { return a.total().Count == 0 }
 	for f := range emptied {
-		f.audiences = slices.Clone(slices.DeleteFunc(f.audiences, func(a *audience) bool { return a.total().Count == 0 }))
+		f.audiences = slices.Clone(slices.DeleteFunc(f.audiences, isEmpty)) // the clone frees the spare capacity
 	}
-	qs.cache = nil
+
+	qs.cache = nil // it may refer to the deleted audiences
 	qs.memory.Set(memory)
 	return memory
 }
 
 // weighLocked returns the cost of all that each queue keeps live, which can be more than it delivers, and the largest.
-func (qs *queueSet) weighLocked(cost func(*audience, seqlist.Total) int64) (weights map[*queue]int64, largest int64) {
+func (qs *queueSet) weighLocked(cost costFunc) (weights map[*queue]int64, largest int64) {
 	weights = make(map[*queue]int64, len(qs.all))
+	weighedFor := make(map[*audience]*queue, len(qs.audiences)) // several links can lead to one audience
+
 	for _, q := range qs.all {
 		first := q.firstNeeded()
-		qs.visits++
 		var weight int64
+
 		for _, l := range q.links {
 			for _, a := range l.feed.audiences {
-				if a.visit != qs.visits {
-					a.visit = qs.visits
+				if weighedFor[a] != q {
+					weighedFor[a] = q
 					weight += cost(a, a.messages.Measure(max(first, l.from), lastSeq))
 				}
 			}
 		}
-		weights[q], largest = weight, max(largest, weight)
+
+		weights[q] = weight
+		largest = max(largest, weight)
 	}
+
 	return weights, largest
 }
 
+// costFunc returns the bytes, on disk or in memory, that a part of an audience's messages takes.
+type costFunc func(a *audience, part seqlist.Total) int64
+
 func diskCost(_ *audience, part seqlist.Total) int64 { return part.Size }
+
+func memoryCost(a *audience, part seqlist.Total) int64 {
+	return a.memory() * part.Count / max(a.total().Count, 1)
+}
+
+// eviction holds, for each audience that loses messages, the sequence number below which it loses them.
+type eviction map[*audience]int64
+
+func (ev eviction) cutOf(a *audience) int64 {
+	if cut, ok := ev[a]; ok {
+		return cut
+	}
+
+	return firstSeq
+}
 
 // evictLocked drops messages whose cost adds up to excess. It takes the oldest of those that only the largest
 // queues need, so that a queue loses nothing while much larger ones exist.
-func (qs *queueSet) evictLocked(excess int64, cost func(*audience, seqlist.Total) int64) {
+func (qs *queueSet) evictLocked(excess int64, cost costFunc) {
+	ev := eviction{}
 	weights, level := qs.weighLocked(cost)
-	for _, a := range qs.audiences {
-		a.cut = firstSeq
-	}
-	type candidate struct {
-		*audience
-		floor int64
-	}
+
+	// Each round lowers the weight up to which a queue is spared.
 	for excess > 0 && level > 0 {
 		level = level * 7 / 8
-		var candidates []candidate
-		oldest := qs.durableSeq
-		qs.eachFloor(func(q *queue) bool { return weights[q] <= level }, func(a *audience, floor int64) {
-			if first := max(a.cut, a.messages.First()); first < floor {
-				candidates, oldest = append(candidates, candidate{a, floor}), min(oldest, first)
-			}
-		})
-		costBelow := func(seq int64) (sum int64) {
-			for _, c := range candidates {
-				sum += cost(c.audience, c.messages.Measure(c.cut, min(seq, c.floor)))
-			}
-			return sum
-		}
-		goal, low, high := min(excess, (costBelow(lastSeq)+3)/4), oldest, qs.durableSeq
-		for low < high {
-			if middle := low + (high-low)/2; costBelow(middle) < goal {
-				low = middle + 1
-			} else {
-				high = middle
-			}
-		}
-		excess -= costBelow(low)
-		for _, c := range candidates {
-			c.cut = max(c.cut, min(low, c.floor))
-		}
+		isSpared := func(q *queue) bool { return weights[q] <= level }
+		excess -= qs.extendEviction(ev, isSpared, excess, cost)
 	}
-	qs.applyCutsLocked()
+
+	qs.applyEvictionLocked(ev)
 }
 
-// applyCutsLocked drops the messages below audience.cut, and counts them for each queue.
-func (qs *queueSet) applyCutsLocked() {
+// extendEviction adds the oldest messages that no spared queue needs to ev, and returns their cost. It stops at excess.
+func (qs *queueSet) extendEviction(ev eviction, isSpared func(*queue) bool, excess int64, cost costFunc) int64 {
+	type candidate struct {
+		audience *audience
+		from, to int64 // the messages that may be added
+	}
+
+	var candidates []candidate
+	oldest := qs.copies.durableSeq
+	qs.eachFloor(isSpared, func(a *audience, floor int64) {
+		cut := ev.cutOf(a)
+		if first := max(cut, a.messages.First()); first < floor {
+			candidates = append(candidates, candidate{a, cut, floor})
+			oldest = min(oldest, first)
+		}
+	})
+
+	costBelow := func(seq int64) (sum int64) {
+		for _, c := range candidates {
+			sum += cost(c.audience, c.audience.messages.Measure(c.from, min(seq, c.to)))
+		}
+
+		return sum
+	}
+
+	// One round takes only a quarter, so that the next smaller queues share the loss before these are empty.
+	goal := min(excess, (costBelow(lastSeq)+3)/4)
+
+	// Find the lowest cut that reaches the goal. sort.Search would overflow where int has 32 bits.
+	low := oldest
+	high := qs.copies.durableSeq
+	for low < high {
+		if middle := low + (high-low)/2; costBelow(middle) < goal {
+			low = middle + 1
+		} else {
+			high = middle
+		}
+	}
+
+	for _, c := range candidates {
+		ev[c.audience] = max(c.from, min(low, c.to))
+	}
+
+	return costBelow(low)
+}
+
+// applyEvictionLocked drops the messages of ev.
+func (qs *queueSet) applyEvictionLocked(ev eviction) {
+	// The queues come first, because they count their losses in the lists of the audiences.
 	for _, q := range qs.all {
-		q.evictLocked()
+		q.evictLocked(ev)
 	}
-	for _, a := range qs.audiences {
-		a.messages.Cut(a.cut)
+
+	for a, cut := range ev {
+		a.messages.Cut(cut)
 	}
-	qs.space.evicted, qs.changed = true, true
+
+	qs.saved.hasEvicted = true
+	qs.changed = true
 }
 
 // reclaimLocked starts whichever is due of a compaction step, a save of the index and a trim. If isStuck is set,
 // the store has no room for a move and will not get any by itself. The largest queues then lose what pins dead entries.
 func (qs *queueSet) reclaimLocked(isStuck bool) {
-	sp := &qs.space
-	audiences, live := qs.lowestLocked()
-	start := milestone{qs.end, sp.offset}
-	if len(audiences) > 0 && audiences[0].covered < qs.end {
-		start = milestone{audiences[0].covered, sp.milestones[sp.milestoneOf(audiences[0].covered)].offset}
-	}
-	// A message is moved at most once for half as many dead bytes, which bounds the writes. In a store that is
-	// short of space, it is an eighth.
-	dead := sp.offset - start.offset - live
-	isDue := dead > sp.threshold()+min(live, sp.limit/2, max(sp.maxDead, live/8))
-	if isBehind := isDue && sp.isShort; isBehind != sp.isBehind {
-		sp.isBehind = isBehind
+	wasBehind := qs.compactor.isBehind
+	survey := qs.compactor.surveyLocked()
+	if qs.compactor.isBehind != wasBehind { // see maxPendingBytes
 		qs.wakeRouters()
 	}
+
 	switch {
-	case !isDue:
-	case isStuck:
+	case survey.isStepDue && isStuck:
 		qs.evictStartLocked()
-	case !sp.compacting && !qs.stalled():
-		sp.compacting = true
-		qs.srv.loader.addLocked(qs)
+	case survey.isStepDue && !qs.stalled():
+		qs.compactor.startStepLocked()
 	}
-	// The index is saved for at least four times its size. That also bounds what a start has to read.
-	freed, worthwhile := start.offset-sp.savedStart.offset, max(sp.threshold(), 4*sp.savedBytes)
-	isUrgent := freed > 0 && (sp.evicted && freed >= sp.limit/32 || qs.stalled() || isStuck || live == 0 && freed >= sp.threshold())
-	if isUrgent || max(freed, sp.offset-sp.saved.offset) >= worthwhile {
-		qs.saveIndexLocked(start)
+
+	if qs.isIndexSaveDue(survey, isStuck) {
+		qs.saveIndexLocked(survey.start)
 	}
-	if qs.trimLocked(sp.savedStart.index) {
+
+	// A crash goes back to the saved index, so the entries that it lists must stay.
+	if qs.compactor.trimLocked(qs.saved.start.index) {
 		qs.changed = true
 	}
 }
 
+// isIndexSaveDue reports whether saving the feed index is worth its write.
+func (qs *queueSet) isIndexSaveDue(survey logSurvey, isStuck bool) bool {
+	sp := &qs.space
+	freed := survey.start.offset - qs.saved.start.offset // what the save allows to trim
+
+	evictedEnough := qs.saved.hasEvicted && freed >= sp.limit/32
+	blocked := qs.stalled() || isStuck
+	drained := survey.live == 0 && freed >= sp.threshold()
+	if freed > 0 && (evictedEnough || blocked || drained) {
+		return true
+	}
+
+	// Otherwise the index is saved for at least four times its size. That also bounds what a start has to read.
+	appended := qs.compactor.end().offset - qs.saved.end.offset
+
+	return max(freed, appended) >= max(sp.threshold(), 4*qs.saved.bytes)
+}
+
 // evictStartLocked drops the messages that the next compaction step would move, and the older ones of their audiences.
-// Only the largest queues give way: it keeps what a queue needs that has at most half of the largest, or minQueueSpace.
 func (qs *queueSet) evictStartLocked() {
-	for _, a := range qs.audiences {
-		a.cut = firstSeq
-	}
-	moves, _ := qs.planLocked()
+	ev := eviction{}
+	moves, _ := qs.compactor.planLocked()
 	for _, mv := range moves {
-		mv.audience.cut = mv.entries[len(mv.entries)-1].Seq + 1
+		ev[mv.audience] = mv.entries[len(mv.entries)-1].Seq + 1
 	}
+
+	// Only the largest queues lose messages. A small one has not filled the store, and may hold commands.
 	weights, largest := qs.weighLocked(diskCost)
 	isSmall := func(q *queue) bool { return weights[q] <= max(largest/2, minQueueSpace) }
-	qs.eachFloor(isSmall, func(a *audience, floor int64) { a.cut = min(a.cut, floor) })
-	qs.applyCutsLocked()
+	qs.eachFloor(isSmall, func(a *audience, floor int64) {
+		if floor < ev.cutOf(a) {
+			ev[a] = floor
+		}
+	})
+
+	qs.applyEvictionLocked(ev)
 }

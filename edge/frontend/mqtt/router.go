@@ -599,7 +599,7 @@ func (s *Server) routeLocked(m *message, src source) {
 			overlapping = append(overlapping, sub)
 		}
 	}
-	m.after = s.queues.nextSeq
+	m.after = s.queues.copies.nextSeq
 	for _, sub := range matches {
 		switch sess := sub.session; {
 		case sub.group != nil && sub.group.match.first == sub:

@@ -128,7 +128,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.logLimiter.Log, s.retained.srv, s.loader.srv = o.Logger, s, s
 	s.writeBatches.New = func() any { return new(writeBatch) }
 	s.listener = listener.NewServer("MQTT", b.Memory(), o.Options, func(c *listener.Conn) { newConn(s, c).serve() })
-	s.queues = newQueueSet(s)
+	s.queues.init(s)
 	names := o.Topics()
 	for _, name := range names {
 		s.logs = append(s.logs, s.newLog(name))
@@ -220,7 +220,7 @@ func (s *Server) poll(ctx context.Context, done func() bool) {
 	var routings uint64
 	for last := time.Now(); !done() && ctx.Err() == nil && time.Since(last) < noProgressTimeout; time.Sleep(pollInterval) {
 		s.mu.Lock()
-		if s.routings != routings || s.queues.copying > 0 && !s.queues.stalled() {
+		if s.routings != routings || s.queues.copies.pendingBytes > 0 && !s.queues.stalled() {
 			routings, last = s.routings, time.Now()
 		}
 		s.mu.Unlock()

@@ -138,7 +138,7 @@ func (g *group) dispatchLocked() {
 			continue
 		}
 		w := &sub.session.conn.out
-		sl.delivery, sl.writer = sub.deliveryOf(m), w
+		sl.assign(w, sub.deliveryOf(m).deliveryOptions)
 		w.assigned = append(w.assigned, sl)
 		w.wakeLocked()
 	}

@@ -207,10 +207,10 @@ func (req *subscribeRequest) continueLocked() {
 	}
 	s := req.conn.srv
 	switch {
-	case req.queued && s.queues.log != nil:
+	case req.queued && s.queues.copies.isOpen():
 		// A flush alone may end with a commit that began before the scans' last copies.
 		s.state.Flush(nil)
-		s.queues.log.Barrier(func(error) { s.flushState(req.answerLocked) })
+		s.queues.copies.barrier(func(error) { s.flushState(req.answerLocked) })
 	case !req.queued && len(req.changed) == 0 && req.conn.state.pendingSubacks == 1:
 		req.answerLocked(nil)
 	default:

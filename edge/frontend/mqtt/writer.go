@@ -254,7 +254,7 @@ func (w *connWriter) addDirectLocked(batch *writeBatch, limit int, d delivery) {
 		packetID = w.freePacketID()
 	}
 	if w.addPublishLocked(batch, limit, d, packetID, false) && d.qos > 0 {
-		w.trackLocked(&slot{delivery: delivery{deliveryOptions: d.deliveryOptions}, state: slotSent}, packetID)
+		w.trackLocked(newDirectSlot(d.deliveryOptions), packetID)
 	}
 	w.srv.buffers.release(d.msg)
 }
@@ -264,21 +264,21 @@ func (w *connWriter) addSlotLocked(batch *writeBatch, limit int, sl *slot) {
 	q := sl.queue
 	own := q.session != nil
 	isNeverResent := sl.qos == 0 || own && !w.session.persistent
-	if sl.state <= slotSent && isNeverResent {
-		d := sl.delivery
-		sl.msg = nil
+	if sl.needsPublish() && isNeverResent {
+		d := sl.takeDelivery()
 		q.finishLocked(sl)
 		w.addDirectLocked(batch, limit, d)
 		return
 	}
+
+	// A session must get the same packet ID again (MQTT-4.4.0-1). The message of a group may go to another member.
 	packetID := uint16(1 + sl.index%queueIDs)
 	if !own {
 		packetID = w.freePacketID()
 	}
-	if sl.state <= slotSent {
+	if sl.needsPublish() {
 		if w.addPublishLocked(batch, limit, sl.delivery, packetID, own && sl.mayBeDuplicate()) {
-			sl.state = slotSent
-			sl.unloadLocked(&w.srv.buffers)
+			sl.markSentLocked(&w.srv.buffers)
 			q.markDirtyLocked()
 		} else if !q.abandonLocked(sl) {
 			return
@@ -344,7 +344,7 @@ func (w *connWriter) trackLocked(sl *slot, packetID uint16) {
 	if w.inflight == nil {
 		w.inflight = map[uint16]*slot{}
 	}
-	sl.writer, sl.packetID, sl.sentAt = w, packetID, w.srv.uptime()
+	sl.markInFlight(w, packetID)
 	if w.inflight[packetID] == nil {
 		w.srv.inflight++
 	}
@@ -371,12 +371,10 @@ func (w *connWriter) acknowledgeLocked(ack packet.Ack) error {
 	case ack.Reason.Failed(): // MQTT-4.3.3-4
 		w.finishLocked(sl)
 	case sl.queue == nil || sl.state == slotReleased:
-		sl.state = slotReleased
+		sl.markReleased()
 		w.sendReleaseLocked(ack.ID)
 	default:
-		sl.state = slotReceived
-		sl.queue.received = append(sl.queue.received, sl)
-		sl.queue.saveLocked()
+		sl.queue.receiveLocked(sl)
 	}
 	return nil
 }
