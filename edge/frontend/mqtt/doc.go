@@ -40,6 +40,15 @@
 // then wait in their logs, and QoS 0 messages overtake them. A connected client that keeps up gets a QoS 0 or 1
 // delivery before its copy is durable; early.go has the rules.
 //
+// To read the code of the queues, follow a message:
+//
+//   - queueSet.routeLocked (queueset.go) finds its audience in the feedIndex (feed.go), and makes the copy.
+//   - The copyLog (copylog.go) makes the copy durable.
+//   - Each queue (queue.go) opens a slot for it, from memory or through the loader. slot.go has the states of a slot.
+//   - The connWriter (writer.go) sends the slot, and finishes it at PUBACK. The queue saves its cursor (queuecursor.go).
+//   - queueSet.maintainLocked (queuespace.go) forgets the message, or evicts it earlier, and saves the feed index
+//     (queuestate.go). The compactor (compactor.go) frees its space.
+//
 // # Recovery
 //
 // Sessions, subscriptions, wills and inbound QoS 2 packet IDs are in one table, and retained
@@ -54,9 +63,43 @@
 //   - A queued QoS 2 message is sent only when the queue's cursor has recorded its packet ID, and its
 //     PUBREL only when the cursor has recorded the PUBREC.
 //
-// The audiences are saved now and then. A start matches the newer copies against the feeds again.
+// The feed index, which holds the audiences, is saved now and then and at a clean stop. A start
+// matches the newer copies against the feeds again.
 //
 // If the logs or mappings have changed, or MQTT is disabled, the replay first runs with the former ones.
+//
+// # A queued QoS 1 message at a crash
+//
+// Once its publisher has the PUBACK, a crash cannot lose a message for a persistent session. It can only make the
+// subscriber receive the message twice. What happens depends on the last stage that the message has reached:
+//
+//  1. The PUBLISH has arrived, but its entry in the topic is not synced. The message may be gone. No PUBACK was sent,
+//     so the publisher has to send it again. If the entry did reach the disk, that makes a second message.
+//  2. The entry is synced and PUBACK is sent, but the copy is not durable. The router has not acknowledged the entry,
+//     so it replays it and makes the copy again. A connected subscriber may have received the message early. It
+//     receives it again even if it has acknowledged it, because a saved cursor never passes a copy that is not durable.
+//  3. The copy is durable. queueSet.restore finds it in the saved feed index, or by scanning the newer copies. Until
+//     the next Server.checkpoint the router also replays the entry, but copyLog.hasCopied prevents a second copy.
+//     After that checkpoint the topic may delete the entry, and the queue relies on the copy alone.
+//  4. The message is sent, but not acknowledged. It is sent again, before newer ones, when the subscriber returns.
+//     Sending does not wait for a save of the cursor. If the saved cursor has the slot, the packet ID is the same.
+//     Otherwise the cursor is still before the message, and the queue opens a new slot.
+//  5. The subscriber's PUBACK has arrived, but the cursor is not saved. The message is sent again as in stage 4. The
+//     store saves a changed cursor within its save interval, which is a second plus the commit delay. A disconnection
+//     and a clean stop save it at once.
+//  6. The cursor is saved. The message is not sent again. Its copy is dead when all other queues have passed it too.
+//
+// The server cannot know what it has sent since the last save. A session that was connected at the crash therefore gets
+// the DUP flag on all messages that are queued at the start; see queueSet.markUncertainLocked. A shared subscription
+// repeats a message to any member, with a new packet ID and without that flag. A session that is not persistent ends
+// with the crash, and so does its queue.
+//
+// A crash during a compaction changes none of this. The old entry of a moved message is trimmed only after a feed index
+// with the new entry is saved. Before that, recovery uses the old entry and ignores the new one.
+//
+// TestSessionsSurviveACrashAtEveryWrite checks recovery against a model, and
+// TestEarlyDeliverySurvivesACrashThatLosesItsCopy shows stage 2. The tests of eviction and compaction are in
+// queues_test.go.
 //
 // # Ownership
 //
