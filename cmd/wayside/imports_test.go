@@ -12,7 +12,7 @@ import (
 var (
 	// core is the part of the broker that front ends and the uplink are built on.
 	core = []string{
-		"edge", "edge/memory", "edge/broker", "edge/topic", "edge/catalog", "edge/schema", "edge/txn",
+		"edge", "edge/memory", "edge/broker", "edge/topic", "edge/catalog", "edge/schema", "edge/txn", "edge/space",
 		"edge/async", "edge/clock", "edge/units", "edge/setting", "edge/frontend/listener", "edge/frontend/clients",
 	}
 	codec   = []string{"wire", "wire/pulsarpb"}
@@ -91,6 +91,7 @@ var layers = []struct {
 
 	// The core knows no protocol and no storage engine.
 	{"edge/memory", nil},
+	{"edge/space", []string{"edge"}},
 	{"edge/rules/engine", []string{"edge/pattern/filter"}},
 	{"edge/setting", slices.Concat(core, []string{"edge/pattern/filter"})},
 	{"edge/pattern/...", []string{"edge", "edge/pattern/filter"}},
