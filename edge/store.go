@@ -2,7 +2,6 @@ package edge
 
 import (
 	"bytes"
-	"math"
 	"strconv"
 )
 
@@ -282,7 +281,7 @@ type StoreStats struct {
 	// FreeBytes estimates the space that is left for entries, given FileLimit and the disk.
 	FreeBytes int64
 	// Headroom is the part of FreeBytes that a backlog must leave to garbage collection and to the logs
-	// that have no backlog. The broker enforces that.
+	// that have no backlog. Package space divides it, and the broker enforces that.
 	Headroom int64
 	// Overrun is the part of the headroom that the store's own data has taken. Disk space that another
 	// program takes does not add to it.
@@ -302,14 +301,6 @@ func (st *StoreStats) OutOfSpace() bool { return st.FreeBytes < st.Headroom }
 // CausedShortage reports whether the store is out of space, and has taken more of the headroom than other programs.
 func (st *StoreStats) CausedShortage() bool {
 	return st.OutOfSpace() && 2*st.Overrun > st.Headroom-st.FreeBytes
-}
-
-// MaxGarbage returns how many bytes of obsolete entries the owner of a hidden log may leave uncompacted.
-func (st *StoreStats) MaxGarbage() int64 {
-	if st.Headroom == 0 { // the store has no limit
-		return math.MaxInt64
-	}
-	return max(st.FreeBytes-st.Headroom, 0) + st.Headroom/4
 }
 
 // SameLineage reports whether id is a successor of the incarnation ID former: the log was restored

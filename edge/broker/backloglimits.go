@@ -1,6 +1,8 @@
 package broker
 
-import "wayside/edge"
+import (
+	"wayside/edge"
+)
 
 // BacklogLimit is a quota that applies to the backlog of a topic.
 type BacklogLimit struct {
@@ -25,16 +27,17 @@ func (b *Broker) BacklogLimits(name edge.TopicName) (backlog int64, limits []Bac
 	}
 
 	unstored := b.env.UnstoredBytes() // first, so that a message that is stored meanwhile is not missed
-	st := b.quota.stats()
-	if st.Capacity == 0 {
+	budget := b.quota.budget()
+	if budget.Capacity == 0 {
 		return backlog, limits
 	}
 
-	if st.BacklogBytes > st.Capacity/2 { // only then is it worth leaving out what was acknowledged a moment ago
+	// Leaving out what was acknowledged a moment ago visits all topics, and changes nothing in a store with much room.
+	if halfFull := budget.BacklogBytes > budget.Capacity/2; halfFull {
 		_, current := b.quota.backlogs()
-		st.BacklogBytes = min(st.BacklogBytes, current)
+		budget.BacklogBytes = min(budget.BacklogBytes, current)
 	}
 	return backlog, append(limits, BacklogLimit{
-		Used: st.BacklogBytes + unstored, Max: st.Capacity, Drops: b.opts.WhenFull == FullDropOldest, OutOfSpace: st.OutOfSpace(),
+		Used: budget.BacklogBytes + unstored, Max: budget.Capacity, Drops: budget.DropsOldest, OutOfSpace: budget.OutOfSpace(),
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 	"sync"
@@ -18,6 +17,7 @@ import (
 	"wayside/edge/internal/pressure"
 	"wayside/edge/memory"
 	"wayside/edge/schema"
+	"wayside/edge/space"
 	"wayside/edge/topic"
 	"wayside/edge/txn"
 )
@@ -66,10 +66,10 @@ func New(store edge.Store, o Options) (*Broker, error) {
 		watchers: map[*TopicWatcher]struct{}{},
 	}
 	b.monitor = monitor{broker: b, trimDue: make(chan struct{}, 1), calls: make(chan func()), ttlAppliedUpTo: map[edge.TopicName]edge.Position{}}
-	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1), filling: make(chan struct{}, 1), base: -1}
+	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1), filling: make(chan struct{}, 1)}
 	b.quota.deadLetters.broker = b
 	b.quota.deadLetters.find()
-	b.quota.smallBytes.Store(math.MaxInt64)
+	b.quota.delayedAcks.Store(space.Unlimited)
 	b.reclaimer = reclaimer{broker: b}
 	if err := b.loadMetadata(); err != nil {
 		_ = tasks.Close(context.Background()) // nothing runs yet
@@ -77,7 +77,7 @@ func New(store edge.Store, o Options) (*Broker, error) {
 	}
 	b.txns.Resume()
 	b.monitor.started = time.Now()
-	b.monitor.scheduleTrim(new(b.quota.measure()))
+	b.monitor.scheduleTrim(b.quota.measure())
 	b.tasks.Go(b.monitor.loop)
 	return b, nil
 }
@@ -179,7 +179,7 @@ func (b *Broker) Coordinator() *txn.Coordinator { return b.txns }
 func (b *Broker) Memory() *memory.Limiter { return b.limiter }
 
 // StoreFull reports whether the store holds up the producers of topics with a backlog. It does not block.
-func (b *Broker) StoreFull() bool { return b.quota.isFull(new(b.quota.stats())) }
+func (b *Broker) StoreFull() bool { return b.quota.budget().Full() }
 
 // Refuses reports whether a full store or a backlog quota holds or refuses the messages with a key that clients publish
 // to a topic. It does not block.
@@ -289,15 +289,15 @@ func (h topicHost) Queues(source edge.TopicName, key string, hasKey bool) []edge
 	return h.b.opts.Queues(source, key, hasKey)
 }
 
-func (h topicHost) CheckStoreQuota(size int64, describe func(time.Time) topic.Demand) error {
+func (h topicHost) CheckStoreQuota(size int64, describe func(time.Time) space.Demand) error {
 	return h.b.quota.check(size, describe)
 }
 
-func (h topicHost) NearsStoreQuota(backlog int64) bool { return backlog > h.b.quota.smallBytes.Load() }
+func (h topicHost) NearsStoreQuota(backlog int64) bool { return backlog > h.b.quota.delayedAcks.Load() }
 
 func (h topicHost) CheckDiskFull() error {
 	if h.b.env.DiskFullBackoff() {
-		return h.b.quota.err(noRoom(new(h.b.store.Stats())), false)
+		return h.b.quota.err(noRoom(space.New(h.b.store.Stats())), false)
 	}
 	return nil
 }

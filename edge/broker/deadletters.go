@@ -6,12 +6,13 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/async"
+	"wayside/edge/space"
 	"wayside/edge/topic"
 )
 
 // deadLetters keeps dead letters from holding up publishers. They may use the free part of the store's capacity.
-// Once the backlog exceeds nine tenths of it, the oldest are dropped, down to a tenth. Until then, that spare
-// part does not count toward the quota, so no publisher depends on how soon the monitor runs.
+// What exceeds space.Budget.DeadLetters is dropped when the store is nearly full. Until then, it does not count
+// toward the quota, so no publisher depends on how soon the monitor runs.
 type deadLetters struct {
 	broker *Broker
 	topics atomic.Pointer[[]deadLetterTopic]
@@ -75,13 +76,6 @@ func (d *deadLetters) size() (bytes int64) {
 	return max(bytes, d.beforeDrop.Load())
 }
 
-// spare returns how many of the given bytes of dead letters may be dropped. A tenth of the capacity is kept. A full
-// disk lowers that only to the size of the headroom, because dropping less frees no room for a backlog.
-func spare(bytes int64, st *edge.StoreStats) int64 {
-	kept := min(st.Quota/10, max(st.Capacity/10, st.Headroom))
-	return max(bytes-kept, 0)
-}
-
 // makeRoom drops the oldest dead letters of the topics that have the most, if the store is nearly full. It
 // waits for the commit.
 func (d *deadLetters) makeRoom() {
@@ -90,9 +84,9 @@ func (d *deadLetters) makeRoom() {
 	published := stored - d.stored
 	d.stored = stored
 	d.refresh()
-	st := b.store.Stats()
-	limit := st.Capacity / 10 * 9
-	if st.Capacity == 0 || st.BacklogBytes <= limit || spare(d.size(), &st) == 0 {
+	budget := space.New(b.store.Stats()) // unlike storeQuota.budget, it counts all dead letters
+	limit := space.DropTarget(budget.Capacity)
+	if budget.Capacity == 0 || budget.BacklogBytes <= limit || budget.ExcessDeadLetters(d.size()) == 0 {
 		return
 	}
 	var open []*topic.Topic
@@ -107,8 +101,8 @@ func (d *deadLetters) makeRoom() {
 		total += sizes[i]
 	}
 	_, backlog := b.quota.backlogs()
-	excess := min(backlog-limit, spare(total, &st))
-	if !atQuota(&st) && !b.quota.holdsForSpace(&st) {
+	excess := min(backlog-limit, budget.ExcessDeadLetters(total))
+	if !budget.AtQuota() && !b.quota.holdsForSpace(budget) {
 		excess = min(excess, published) // another program may have filled the disk, which alone deletes nothing
 	}
 	if excess <= 0 {
@@ -116,7 +110,7 @@ func (d *deadLetters) makeRoom() {
 	}
 	d.beforeDrop.Store(total)
 	defer d.beforeDrop.Store(0)
-	share := fairShare(sizes, total-excess)
+	share := space.FairShare(sizes, total-excess)
 	for i, t := range open {
 		if sizes[i] > share {
 			_ = t.Retention().DropDeadLetters(b.ctx, sizes[i]-share) // the store retries a failed commit

@@ -6,6 +6,7 @@ import (
 	"syscall"
 
 	"wayside/edge"
+	"wayside/edge/space"
 )
 
 // freeSpace is the remedy for every problem with a quota.
@@ -15,33 +16,33 @@ const freeSpace = "restore the consumer or the uplink, or raise the quota"
 // Every counter of lost messages, and every limit that stops delivery, belongs here.
 func (b *Broker) Health() edge.Problems {
 	var l edge.Problems
-	st := b.quota.stats()
-	if st.Failed != nil {
-		l.Add("storage_failed", edge.SeverityCritical, "publishing is refused: %v; check the storage device with wayside doctor", st.Failed)
+	budget := b.quota.budget()
+	if budget.Failed != nil {
+		l.Add("storage_failed", edge.SeverityCritical, "publishing is refused: %v; check the storage device with wayside doctor", budget.Failed)
 	}
 	severity, effect := edge.SeverityCritical, "publishing is refused"
-	if diskTaken := st.FreeBytes < st.Headroom/2 && !st.CausedShortage(); b.opts.WhenFull == FullDropOldest && !diskTaken { // publishes are still accepted
+	if budget.DropsMakeRoom() { // publishes are still accepted
 		severity, effect = edge.SeverityWarning, "the oldest messages are dropped"
 	}
-	if atQuota(&st) {
+	if budget.AtQuota() {
 		l.Add("quota_exceeded", severity, "the store is full: the backlog of %s has reached storage.quota (%s); "+freeSpace,
-			edge.HumanBytes(st.BacklogBytes), edge.HumanBytes(st.Quota))
-	} else if st.Quota > 0 && st.BacklogBytes > st.Quota/10*8 {
+			edge.HumanBytes(budget.BacklogBytes), edge.HumanBytes(budget.Quota))
+	} else if space.NearlyFull(budget.BacklogBytes, budget.Quota) {
 		l.Add("quota_nearly_full", edge.SeverityWarning, "the backlog uses %d%% of storage.quota; "+freeSpace,
-			st.BacklogBytes*100/st.Quota)
+			budget.BacklogBytes*100/budget.Quota)
 	}
 	if count, first := b.quotaBlockedTopics(); count > 0 {
 		l.Add("backlog_quota_exceeded", edge.SeverityWarning, "a backlog quota refuses producers on %d topic(s), including %s; "+freeSpace,
 			count, first)
 	}
 	remedy := "raise the limit"
-	if st.DiskLimited {
+	if budget.DiskLimited {
 		remedy = "free disk space"
 	}
 	if b.env.DiskFull() {
-		l.Add("disk_full", edge.SeverityCritical, "publishing is refused: %s; %s", noRoom(&st), remedy)
-	} else if b.quota.holdsForSpace(&st) || st.OutOfSpace() && st.BacklogBytes >= st.Capacity {
-		l.Add("disk_full", severity, "%s on topics with a backlog: %s; restore the consumer or the uplink, or %s", effect, noRoom(&st), remedy)
+		l.Add("disk_full", edge.SeverityCritical, "publishing is refused: %s; %s", noRoom(budget), remedy)
+	} else if b.quota.holdsForSpace(budget) || budget.BacklogFillsDisk() {
+		l.Add("disk_full", severity, "%s on topics with a backlog: %s; restore the consumer or the uplink, or %s", effect, noRoom(budget), remedy)
 	}
 	if problem := b.pressure.Problem(); problem != "" {
 		l.Add("memory_full", edge.SeverityWarning, "%s", problem)
@@ -54,10 +55,10 @@ func (b *Broker) Health() edge.Problems {
 	} else if !clock.Trusted {
 		l.Add("clock_untrusted", edge.SeverityInfo, "the system clock is not trusted yet: %s", clock.Reason)
 	}
-	if len(st.RecoveryNotes) > 0 {
-		l.AddLoss("storage_damaged", edge.SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(st.RecoveryNotes, "; "))
+	if len(budget.RecoveryNotes) > 0 {
+		l.AddLoss("storage_damaged", edge.SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(budget.RecoveryNotes, "; "))
 	}
-	st.Damage.AddProblems(&l)
+	budget.Damage.AddProblems(&l)
 	l.AddLoss("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "message",
 		"dropped by a backlog quota, by storage.when_full: drop-oldest, or as dead letters or for a slow reader in a full store; "+
 			freeSpace+" that the log names")

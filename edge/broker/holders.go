@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/space"
 	"wayside/edge/topic"
 )
 
@@ -105,9 +106,9 @@ func (b *Broker) largestExceptInput(t *topic.Topic) (subscription string, bytes 
 
 // loadLargestBacklogs loads the topics with the largest backlogs if the store is nearly full, so that
 // Holders can name their subscriptions.
-func (m *monitor) loadLargestBacklogs(st *edge.StoreStats) {
+func (m *monitor) loadLargestBacklogs(budget *space.Budget) {
 	const topics = 3
-	if crowded := st.Capacity > 0 && st.BacklogBytes > st.Capacity/10*8; !crowded && !st.OutOfSpace() {
+	if !space.NearlyFull(budget.BacklogBytes, budget.Capacity) && !budget.OutOfSpace() {
 		return
 	}
 	summaries := m.broker.SummariesWithQueues()

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/async"
+	"wayside/edge/space"
 	"wayside/edge/topic"
 )
 
@@ -24,7 +25,7 @@ type monitor struct {
 	// would gain nothing.
 	ttlAppliedUpTo map[edge.TopicName]edge.Position
 	inactive       map[edge.TopicName]*inactivity // topics with a policy for inactive topics or subscriptions
-	readers        edge.SpaceLimit                // see skipReaders
+	readers        space.Limit                    // see skipReaders
 }
 
 // loop runs maintenance until the broker closes.
@@ -45,7 +46,7 @@ func (m *monitor) loop() {
 			m.broker.quota.enforce()
 		case <-m.trimDue:
 			m.untrimmed.Store(0)
-			m.trim(m.broker.topics.snapshot(), new(m.broker.store.Stats()))
+			m.trim(m.broker.topics.snapshot(), space.New(m.broker.store.Stats()))
 		}
 	}
 }
@@ -72,14 +73,14 @@ func (m *monitor) runMaintenance(now time.Time) {
 	m.broker.clock.Check()
 	m.broker.env.AgeCache()
 	open := m.broker.topics.snapshot()
-	st := m.broker.quota.enforce()
-	m.broker.quota.dropIfStuck(&st)
-	m.scheduleTrim(&st)
-	excess, full := m.excessAcked(&st)
+	budget := m.broker.quota.enforce()
+	m.broker.quota.dropIfStuck(budget)
+	m.scheduleTrim(budget)
+	excess, full := m.excessAcked(budget)
 	if excess > 0 || full {
 		m.loadForTrim(excess, full)
 	}
-	m.loadLargestBacklogs(&st)
+	m.loadLargestBacklogs(budget)
 	m.loadForTTL()
 	m.deleteInactive(now)
 	for _, t := range open {
@@ -88,7 +89,7 @@ func (m *monitor) runMaintenance(now time.Time) {
 			m.unloadIdle(t, now, m.broker.opts.IdleUnload)
 		}
 	}
-	m.skipReaders(open, &st, full)
+	m.skipReaders(open, budget, full)
 	topic.TrimOldest(open, excess)
 	m.broker.reclaimer.reclaim(0, nil)
 	for _, t := range open {
@@ -114,19 +115,15 @@ func (m *monitor) unloadIdle(t *topic.Topic, now time.Time, minIdle time.Duratio
 }
 
 // scheduleTrim sets how many stored bytes cause a trim between two maintenance rounds.
-func (m *monitor) scheduleTrim(st *edge.StoreStats) {
-	due := max(m.broker.opts.KeepAcked/8, 1<<20)
-	if st.Headroom > 0 {
-		due = min(due, st.Headroom/8)
-	}
-	m.trimBytes.Store(due)
+func (m *monitor) scheduleTrim(budget *space.Budget) {
+	m.trimBytes.Store(budget.TrimStep(m.broker.opts.KeepAcked))
 }
 
 // trim deletes acknowledged data between two maintenance rounds.
-func (m *monitor) trim(open []*topic.Topic, st *edge.StoreStats) {
-	excess, full := m.excessAcked(st)
-	m.skipReaders(open, st, full)
-	if full && st.FreeBytes < 2*st.Headroom && !m.broker.env.DiskFull() {
+func (m *monitor) trim(open []*topic.Topic, budget *space.Budget) {
+	excess, full := m.excessAcked(budget)
+	m.skipReaders(open, budget, full)
+	if full && budget.NearsHeadroom() && !m.broker.env.DiskFull() {
 		for _, t := range open {
 			t.Retention().TrimRetained(true)
 		}
@@ -138,24 +135,20 @@ func (m *monitor) trim(open []*topic.Topic, st *edge.StoreStats) {
 // entries are not a backlog, so nothing else would stop them from filling it. Retained entries are
 // skipped for an overrun only if full is set. Without an overrun, another program has filled the disk, and
 // readers keep as much as they had.
-func (m *monitor) skipReaders(open []*topic.Topic, st *edge.StoreStats, full bool) {
-	if !st.OutOfSpace() {
-		m.readers = edge.SpaceLimit{}
+func (m *monitor) skipReaders(open []*topic.Topic, budget *space.Budget, full bool) {
+	if !budget.OutOfSpace() {
+		m.readers = space.Limit{}
 		return
 	}
 	sizes, total := make([]int64, len(open)), int64(0)
 	for i, t := range open {
-		if full || st.Overrun == 0 || !m.broker.catalog.Retains(t.Name()) {
+		if full || budget.Overrun == 0 || !m.broker.catalog.Retains(t.Name()) {
 			sizes[i] = t.Retention().ReaderBytes()
 			total += sizes[i]
 		}
 	}
-	allowance := st.Headroom / 4
-	limit := m.readers.Update(total, allowance)
-	if st.Overrun > 0 { // held producers need some room beyond the overrun
-		limit = max(min(limit, total-st.Overrun-allowance), allowance)
-	}
-	share := fairShare(sizes, limit)
+
+	share := space.FairShare(sizes, budget.Readers(total, &m.readers))
 	for i, t := range open {
 		if sizes[i] > share {
 			t.Retention().SkipReaders(sizes[i] - share)
@@ -163,11 +156,9 @@ func (m *monitor) skipReaders(open []*topic.Topic, st *edge.StoreStats, full boo
 	}
 }
 
-// excessAcked returns by how many bytes acknowledged data exceeds Options.KeepAcked or the free
-// space, whichever is less. A part of the headroom stays available to it, because consumers without a
-// subscription need recent entries. full reports that the store is so full that retained data must be
-// deleted too.
-func (m *monitor) excessAcked(st *edge.StoreStats) (excess int64, full bool) {
+// excessAcked returns by how many bytes acknowledged data exceeds Options.KeepAcked or its room, whichever is less.
+// full reports that the store is so full that retained data must be deleted too.
+func (m *monitor) excessAcked(budget *space.Budget) (excess int64, full bool) {
 	var kept, retained, backlog int64
 	for _, summary := range m.broker.store.Summaries() {
 		backlog += summary.BacklogBytes
@@ -182,8 +173,10 @@ func (m *monitor) excessAcked(st *edge.StoreStats) (excess int64, full bool) {
 	if m.broker.env.DiskFull() {
 		return kept, true // acknowledged data is kept only while there is space
 	}
-	full = st.Quota > 0 && (backlog+kept+retained >= st.Quota || backlog+retained >= st.Capacity)
-	return kept - min(m.broker.opts.KeepAcked, max(st.FreeBytes-st.Headroom, st.Headroom/8)), full && retained > 0
+
+	limit := min(m.broker.opts.KeepAcked, budget.Acknowledged())
+
+	return kept - limit, budget.RetentionYields(backlog, retained, kept)
 }
 
 // maxLoadsPerRound limits the topics that one maintenance task loads in a round.

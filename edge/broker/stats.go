@@ -43,7 +43,7 @@ func (b *Broker) Stats() Stats {
 }
 
 // StoreStats returns the store's statistics, with only the backlog that counts toward the quota. It does not block on the disk.
-func (b *Broker) StoreStats() edge.StoreStats { return b.quota.stats() }
+func (b *Broker) StoreStats() edge.StoreStats { return b.quota.budget().StoreStats }
 
 // Totals returns the counters of a topic without loading it. They are zero for a missing topic.
 func (b *Broker) Totals(name edge.TopicName) topic.Totals {

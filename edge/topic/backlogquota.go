@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/space"
 )
 
 // collects reports whether new entries add to the subscription's backlog.
@@ -27,7 +28,7 @@ func minDurableMarkDelete(subs []*Subscription, ledgers edge.LedgerList) edge.Po
 }
 
 // exceedsSize reports whether the backlog has reached the size quota, and by how many bytes it
-// exceeds 90% of that quota.
+// exceeds the size to which a drop cuts it.
 func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bool) {
 	if q == nil || q.Size < 0 {
 		return 0, false
@@ -36,7 +37,7 @@ func (re *Retention) exceedsSize(q *catalog.BacklogQuota) (excess int64, over bo
 	if q.Policy == catalog.QuotaEvict {
 		backlog = re.BacklogBytes()
 	}
-	return backlog - q.Size/10*9, backlog >= q.Size
+	return backlog - space.DropTarget(q.Size), backlog >= q.Size
 }
 
 // SizeQuota returns the backlog including the messages that wait for a sync, the size quota or a negative value if there

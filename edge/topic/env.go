@@ -19,6 +19,7 @@ import (
 	"wayside/edge/internal/pressure"
 	"wayside/edge/memory"
 	"wayside/edge/schema"
+	"wayside/edge/space"
 	"wayside/edge/txn"
 )
 
@@ -75,7 +76,7 @@ type Host interface {
 	StoreHasRoom(size int64) bool
 	// CheckStoreQuota returns edge.ErrQuotaHold or edge.ErrQuotaFail if the store is too full for a topic
 	// to add size bytes to its backlog. It calls describe only if the store is full.
-	CheckStoreQuota(size int64, describe func(fullSince time.Time) Demand) error
+	CheckStoreQuota(size int64, describe func(fullSince time.Time) space.Demand) error
 	// NearsStoreQuota reports whether a backlog of this size might soon fill the store, or be refused by it.
 	NearsStoreQuota(backlog int64) bool
 	// CheckDiskFull returns one of the same errors if the store has just rejected an append.

@@ -7,54 +7,42 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/space"
 )
 
-// Consumption ranks the evidence that a topic's backlog is being consumed. A full store leaves more
-// room to a topic of a higher rank.
-type Consumption int
-
-// The ranks. A topic has the lowest rank of its durable subscriptions.
 const (
-	Unconsumed Consumption = iota // the subscription has no consumer, or is the uplink's and does not advance
-	Connected                     // a consumer is connected, but has not acknowledged anything lately
-	Draining                      // the subscription is up to date, or has acknowledged something lately
-)
-
-// Demand describes a topic that is about to add to its backlog. Sizes are in bytes.
-type Demand struct {
-	Backlog     int64
-	Message     int64 // the next message, or 0 if it is unknown
-	Consumption Consumption
-	Drains      bool // edge.ProducerOptions.Drains is set
-}
-
-const (
-	// drainTimeout is how long a subscription counts as Draining after an acknowledgement. Some
+	// ackTimeout is how long a subscription counts as space.Acknowledging after an acknowledgement. Some
 	// clients acknowledge only every 5 seconds.
-	drainTimeout = 15 * time.Second
+	ackTimeout = 15 * time.Second
 	// refusalMemory is how long new producers are judged by the size of a message that was refused.
 	// They would otherwise be admitted only to send it again.
 	refusalMemory = time.Second
 )
 
-// consumption ranks the subscription. An acknowledgement before since is no evidence.
-func (s *Subscription) consumption(end edge.Position, since time.Time) Consumption {
+// rank returns the evidence that the subscription is being consumed. end is the end of the log. An acknowledgement
+// before since is no evidence.
+func (s *Subscription) rank(end edge.Position, since time.Time) space.Rank {
 	system := s.topic.systemSubscription(s.name)
+	index := s.topic.index.Load()
+
 	s.mu.Lock()
-	ackedAt, consumers := s.ackedAt, len(s.consumers)
+	ackedAt := s.ackedAt
+	consumers := len(s.consumers)
 	s.mu.Unlock()
+
+	connected := consumers > 0 || index.isWatched() || index.isTailing() // Kafka's consumers read through the index
 	upToDate := !ackedAt.IsZero() && !s.markDelete.Load().Less(end)
-	ackedLately := ackedAt.After(since) && time.Since(ackedAt) < drainTimeout
+	ackedLately := ackedAt.After(since) && time.Since(ackedAt) < ackTimeout
 	routing := system.Owner != "" && !system.TrackGaps && consumers > 0 // it acknowledges only at its checkpoints
-	switch index := s.topic.index.Load(); {
+
+	switch {
 	case upToDate || ackedLately || routing:
-		return Draining
-	case s.isForUplink(): // it is connected during an outage too
-		return Unconsumed
-	case consumers > 0 || index.isWatched() || index.isTailing():
-		return Connected
+		return space.Acknowledging
+	case connected && !s.isForUplink(): // the uplink is connected during an outage too
+		return space.Connected
+	default:
+		return space.Unconsumed
 	}
-	return Unconsumed
 }
 
 // keepsBacklog reports whether the topic has a subscription that collects.
@@ -65,33 +53,41 @@ func (re *Retention) keepsBacklog() bool {
 // checkStoreQuota returns an error if the store is too full for a message of size bytes on this topic.
 // drains is edge.ProducerOptions.Drains. It does not block.
 func (re *Retention) checkStoreQuota(size int64, drains edge.TopicName) error {
-	t := re.topic
 	if !re.keepsBacklog() {
 		return nil
 	}
-	return t.env.Host.CheckStoreQuota(size, func(fullSince time.Time) Demand {
-		subs := t.subs.all()
-		if drains == t.name { // rules that write to their own topic must not wait for their own backlog
-			subs = slices.DeleteFunc(slices.Clone(subs), (*Subscription).isForWorker)
-		}
-		d, end := Demand{Backlog: re.bytesHeldBy(subs), Message: size, Consumption: Draining}, t.log.Ledgers().End()
-		for _, s := range subs {
-			if s.collects() {
-				d.Consumption = min(d.Consumption, s.consumption(end, fullSince))
-			}
-		}
-		if d.Consumption != Draining {
-			d.Backlog += re.unstored.Load()
-		}
-		if t.env.Auth.IsInternalTopic(t.name) { // a dead letter only moves here from a route's backlog
-			return Demand{Message: size, Consumption: Draining}
-		}
-		if drains != (edge.TopicName{}) {
-			d.Consumption = max(d.Consumption, Connected)
-			d.Drains = true
-		}
-		return d
+
+	return re.topic.env.Host.CheckStoreQuota(size, func(fullSince time.Time) space.Demand {
+		return re.demand(size, drains, fullSince)
 	})
+}
+
+// demand describes the topic and its next message to a full store.
+func (re *Retention) demand(size int64, drains edge.TopicName, fullSince time.Time) space.Demand {
+	t := re.topic
+	if t.env.Auth.IsInternalTopic(t.name) { // a dead letter only moves here from a route's backlog
+		return space.Demand{Message: size, Rank: space.Acknowledging}
+	}
+
+	subs := t.subs.all()
+	if drains == t.name { // rules that write to their own topic must not wait for their own backlog
+		subs = slices.DeleteFunc(slices.Clone(subs), (*Subscription).isForWorker)
+	}
+
+	backlog := re.bytesHeldBy(subs)
+	end := t.log.Ledgers().End()
+	rank := space.Acknowledging
+	for _, s := range subs {
+		if s.collects() {
+			rank = min(rank, s.rank(end, fullSince))
+		}
+	}
+
+	if rank != space.Acknowledging { // the messages that wait for a sync are going to stay too
+		backlog += re.unstored.Load()
+	}
+
+	return space.Demand{Backlog: backlog, Message: size, Rank: rank, IsResult: drains != edge.TopicName{}}
 }
 
 // admitLocked checks a message of p against the topic's and the store's quota. If it is refused, the

@@ -9,6 +9,7 @@ import (
 	"wayside/edge/async"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/memory"
+	"wayside/edge/space"
 )
 
 const (
@@ -49,14 +50,14 @@ func (s *Server) maintenanceLoop() {
 // fitToStore limits the hidden logs to the space of the store. The broker does not hold up their
 // appends, so they could otherwise use up its headroom.
 func (s *Server) fitToStore() {
-	store := s.store.Stats()
+	budget := space.New(s.store.Stats())
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.queues.maintainLocked(store)
-	s.retained.fitLocked(&store)
-	s.willQuota.SetLimit(willLimit(&store))
-	s.retained.table.LimitGarbage(store.MaxGarbage())
-	s.state.LimitGarbage(store.MaxGarbage())
+	s.queues.maintainLocked(budget)
+	s.retained.fitLocked(budget)
+	s.willQuota.SetLimit(budget.Wills())
+	s.retained.table.LimitGarbage(budget.Garbage())
+	s.state.LimitGarbage(budget.Garbage())
 }
 
 // fitNames charges the last values of the topic names and other keys to the memory for objects. They yield to all other objects, by

@@ -7,10 +7,8 @@ import (
 	"wayside/edge"
 	"wayside/edge/async"
 	"wayside/edge/frontend/mqtt/internal/seqlist"
+	"wayside/edge/space"
 )
-
-// minQueueSpace is the disk space that the queues get however full the store is, unless their quota is less.
-const minQueueSpace = 1 << 20
 
 // queueSpace is the disk space that the queues use and may use. A message is live while an audience lists it.
 // Eviction limits the live messages, and the compactor the dead ones.
@@ -18,9 +16,9 @@ type queueSpace struct {
 	limit    int64 // limits live: the quota, or less while the store is short of space
 	live     int64 // bytes, as of the last maintenance
 	appended int64 // bytes since then
-	maxDead  int64 // see edge.StoreStats.MaxGarbage
+	maxDead  int64 // see space.Budget.Garbage
 	isShort  bool  // see edge.StoreStats.OutOfSpace
-	disk     edge.SpaceLimit
+	disk     space.Limit
 }
 
 // threshold returns the number of bytes that are worth trimming.
@@ -38,32 +36,12 @@ func (qs *queueSet) noteStoredLocked(size int64) {
 	}
 }
 
-// room returns the bytes up to which the store lets the queues grow.
-func (qs *queueSet) room(store *edge.StoreStats) int64 {
-	switch {
-	case qs.srv.replayOnly:
-	case store.OutOfSpace() && store.BacklogBytes >= store.Capacity: // the queues must not grow into the headroom
-		return minQueueSpace
-	case store.Capacity > 0 && store.Capacity < store.Quota:
-		// Dead entries add up to half as much again, so the queues take half of the store.
-		return max(store.Capacity/3, minQueueSpace)
-	}
-
-	return qs.srv.opts.QueueQuota
-}
-
-// filledItself reports whether the store's own data has taken its space, and not another program. A start
-// resets the overrun, so files that have almost reached their limit count too.
-func filledItself(store *edge.StoreStats) bool {
-	return store.CausedShortage() || store.OutOfSpace() && store.FileBytes > store.FileLimit/8*7
-}
-
 // maintainLocked retries failed writes, enforces the limits and frees finished entries.
-func (qs *queueSet) maintainLocked(store edge.StoreStats) {
+func (qs *queueSet) maintainLocked(budget *space.Budget) {
 	sp := &qs.space
 
 	// This precedes the retry, which clears the failure.
-	isStuck := errors.Is(qs.copies.failure, edge.ErrStoreFull) && filledItself(&store) && !store.Reclaiming
+	isStuck := errors.Is(qs.copies.failure, edge.ErrStoreFull) && budget.StuckOnOwnData()
 	qs.copies.retryLocked()
 
 	qs.cache = nil // permissions may have changed
@@ -79,8 +57,8 @@ func (qs *queueSet) maintainLocked(store edge.StoreStats) {
 		}
 	}
 
-	sp.maxDead = store.MaxGarbage()
-	sp.isShort = store.OutOfSpace()
+	sp.maxDead = budget.Garbage()
+	sp.isShort = budget.OutOfSpace()
 
 	// A sweep visits all queues and audiences, which an idle server should not pay for.
 	isIdle := !qs.changed && !qs.stalled() && !isStuck
@@ -92,7 +70,12 @@ func (qs *queueSet) maintainLocked(store edge.StoreStats) {
 	}
 
 	quota := qs.srv.opts.QueueQuota
-	sp.limit = min(quota, sp.disk.Update(sp.live, qs.room(&store)))
+	room := budget.Queues(quota)
+	if qs.srv.replayOnly {
+		room = quota
+	}
+
+	sp.limit = min(quota, sp.disk.Update(sp.live, room))
 	if isIdle {
 		return
 	}
@@ -364,7 +347,7 @@ func (qs *queueSet) evictStartLocked() {
 
 	// Only the largest queues lose messages. A small one has not filled the store, and may hold commands.
 	weights, largest := qs.weighLocked(diskCost)
-	isSmall := func(q *queue) bool { return weights[q] <= max(largest/2, minQueueSpace) }
+	isSmall := func(q *queue) bool { return weights[q] <= max(largest/2, space.MinQueues) }
 	qs.eachFloor(isSmall, func(a *audience, floor int64) {
 		if floor < ev.cutOf(a) {
 			ev[a] = floor

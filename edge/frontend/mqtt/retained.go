@@ -11,12 +11,12 @@ import (
 	"strings"
 	"time"
 
-	"wayside/edge"
 	"wayside/edge/component"
 	"wayside/edge/frontend/mqtt/internal/packet"
 	"wayside/edge/frontend/mqtt/kvlog"
 	"wayside/edge/memory"
 	"wayside/edge/pattern/filter"
+	"wayside/edge/space"
 	"wayside/edge/units"
 )
 
@@ -128,19 +128,11 @@ func (rs *retainedStore) deleteLocked(name string) {
 	rs.table.Delete(name)
 }
 
-// fitLocked sets the space of the table. It may grow as a backlog may, and a little into the headroom. If
-// the disk or the file limit holds less than the quota, it gets a quarter of the store at most, because neither
-// the table nor the queues give up what they have been granted.
-func (rs *retainedStore) fitLocked(store *edge.StoreStats) {
-	if store.Headroom == 0 { // the store has no limit
-		return
-	}
+// fitLocked sets the space of the table.
+func (rs *retainedStore) fitLocked(budget *space.Budget) {
 	table := rs.table.Stats()
 	stored := max(table.Bytes-table.DirtyBytes, 0) // the store's statistics do not reflect the rest yet
-	rs.space = stored + max(store.Capacity-store.BacklogBytes, store.FreeBytes-store.Headroom/4*3, 0)
-	if store.Capacity < store.Quota {
-		rs.space = min(rs.space, max((store.Capacity+stored)/4, minQueueSpace))
-	}
+	rs.space = budget.Retained(stored)
 }
 
 // hasSpace reports whether the store has room for a message of the given bytes in place of one of old bytes.

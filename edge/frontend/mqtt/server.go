@@ -23,6 +23,7 @@ import (
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/edge/pattern/filter"
+	"wayside/edge/space"
 	"wayside/wire"
 )
 
@@ -66,7 +67,7 @@ type Server struct {
 	connected int // connections that have a session
 
 	sessions      sessionTable
-	willQuota     *memory.Quota // see willLimit
+	willQuota     *memory.Quota // see space.Budget.Wills
 	subscriptions filter.Trie[*subscription]
 	groups        map[string][]*group // keyed by name
 	retained      retainedStore
@@ -119,7 +120,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	s.namesSize = b.Memory().Objects().NewCharge()
 	s.fitNames() // Names can arrive before the first maintenance.
 	stats := store.Stats()
-	s.willQuota = memory.NewQuota(willLimit(&stats))
+	s.willQuota = memory.NewQuota(space.New(stats).Wills())
 	s.checkpointBytes = maxCheckpointBytes
 	if stats.Quota > 0 {
 		s.checkpointBytes = min(s.checkpointBytes, stats.Quota/16)

@@ -1,8 +1,6 @@
 package mqtt
 
 import (
-	"cmp"
-	"math"
 	"time"
 
 	"wayside/edge"
@@ -18,15 +16,6 @@ type will struct {
 	delay    time.Duration
 	timer    *time.Timer // runs during the delay
 	memory   memory.Charge
-}
-
-// minWillQuota is the least room for wills, in bytes. It keeps a full disk from locking out clients.
-const minWillQuota = 4 << 20
-
-// willLimit returns the bytes that all wills may take: an eighth of what the store can hold. Their memory alone would let
-// them fill a small store.
-func willLimit(store *edge.StoreStats) int64 {
-	return max(cmp.Or(store.Capacity, math.MaxInt64)/8, minWillQuota)
 }
 
 // setWillLocked sets the will of a session that has none, and adds it to the quota. w may be nil.

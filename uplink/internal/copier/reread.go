@@ -7,6 +7,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/async"
 	"wayside/edge/broker"
+	"wayside/edge/space"
 )
 
 // roomInterval is how often a reread that waits checks for room.
@@ -31,14 +32,13 @@ type limit struct {
 
 // decide decides about a copy of size bytes.
 func (l *limit) decide(size int64) decision {
-	// A reread leaves a quarter of the quota to new messages. If other backlogs take more than the rest, it
-	// proceeds in small portions as the cloud confirms them.
-	leavesRoom := l.Used+l.newer+size <= l.Max/4*3
-	isSmallPortion := l.queued == 0 || l.queued+size <= l.Max/32
+	limits := space.Reread(l.Used, l.Max)
+	leavesRoom := l.Used+l.newer+size <= limits.Backlog
+	isSmallPortion := l.queued == 0 || l.queued+size <= limits.Portion
 	causesDrop := l.Drops && l.Used+size >= l.Max
 
 	// While it waits, the source keeps the new messages of all MQTT topics. That must end before the disk is full.
-	isOverdue := l.OutOfSpace || l.newer > max(l.Max-l.Used, l.Max/8)
+	isOverdue := l.OutOfSpace || l.newer > limits.Delayed
 
 	switch {
 	case leavesRoom || (isSmallPortion && !causesDrop):

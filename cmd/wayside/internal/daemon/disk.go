@@ -10,6 +10,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin/console"
 	"wayside/edge/admin/history"
+	"wayside/edge/space"
 	"wayside/edge/units"
 )
 
@@ -58,7 +59,7 @@ func measureBuffer(st *edge.StoreStats) bufferSpace {
 func (b bufferSpace) addProblems(l *edge.Problems, dir *host.DataDir) {
 	const code = "disk_nearly_full"
 	room := max(dir.Free, b.free()) // the store reuses the space that a backlog has left in its files
-	switch crowded := b.used > b.capacity/10*8; {
+	switch crowded := space.NearlyFull(b.used, b.capacity); {
 	case hasProblem(*l, "disk_full"):
 	case b.limit == history.LimitDisk && (crowded || room < dir.Capacity/10):
 		l.Add(code, edge.SeverityWarning, "the disk has only %s free and will be full before storage.quota is reached; free disk space",

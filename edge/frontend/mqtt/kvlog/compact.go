@@ -50,7 +50,7 @@ func ledgerBytes(l edge.LedgerInfo) int64 { return l.Bytes + l.Entries()*entryOv
 
 // LimitGarbage makes the table compact itself once its obsolete records take more than the given number of
 // bytes, even if the live ones take more. It also retries a failed compaction. The caller should call it
-// periodically with [edge.StoreStats.MaxGarbage].
+// periodically with space.Budget.Garbage.
 func (t *Table) LimitGarbage(bytes int64) {
 	t.mu.Lock()
 	defer t.unlock()
