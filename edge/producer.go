@@ -44,11 +44,11 @@ type ProducerOptions struct {
 	// ChecksQueues marks a producer that is shared by several publishers. Its owner admits each message to the
 	// queues of routes, with topic.Producer.QueuesNearQuota and CheckQueue.
 	ChecksQueues bool
-	// Drains, if set, names a topic whose backlog can be acknowledged only after this producer has published.
+	// InputTopic, if set, names a topic whose backlog can be acknowledged only after this producer has published.
 	// A full store admits the producer while the reserve lasts, whatever the backlog of its own topic. The
 	// publishers of its input should be held in its place; see broker.Options.Queues. A namespace or topic
 	// quota refuses it only if the size is 0.
-	Drains TopicName
+	InputTopic TopicName
 	// PeerKey identifies the connection and producer ID. A producer with the same key and name and
 	// a higher Epoch replaces the existing one.
 	PeerKey any

@@ -130,7 +130,7 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 		}
 	}
 
-	edit := copier.Edit{Wants: t.Wants(), End: end, IsDrained: t.Drains}
+	edit := copier.Edit{Wants: t.Wants(), End: end, IsDrained: t.SendsQueuesOf}
 	edit.OldestUnsent = func(p *copier.Plan) uint64 { return p.OldestUnsent(ctx, cs.broker) }
 	plans = edit.Apply(plans)
 

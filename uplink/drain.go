@@ -49,7 +49,7 @@ func (u *Uplink) copierLimit(c *runningCopier, name edge.TopicName, r *route.Rul
 			return p.Last().UpTo
 		}
 
-	case !r.Drains:
+	case !r.BacklogOnly:
 		if c.fills(u.run, p.Queue(false)) {
 			return edge.Earliest
 		}

@@ -31,7 +31,7 @@ type forwarder struct {
 	// unconfirmed is the batch whose send is in doubt, without its payload, or nil. The source stays after it
 	// until its name is resumed.
 	unconfirmed *batch
-	draining    bool // it has not been up to date since its last send
+	behind      bool // it has not been up to date since its last send
 	conn        connection
 	retry       retryState
 	size        batchSize
@@ -103,7 +103,7 @@ func (f *forwarder) step() (busy bool) {
 		return true
 	}
 	if f.unconfirmed == nil && !f.source.due(f.reporter.state().Failing()) {
-		f.draining = false
+		f.behind = false
 		return f.rest()
 	}
 	if f.conn.producer != nil {

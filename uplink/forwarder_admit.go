@@ -53,12 +53,12 @@ func (f *forwarder) admit() *flow.Grant {
 		f.await(nil, time.Now().Add(delay))
 		return nil
 	}
-	grant := f.link.window.Request(f.route.High(), f.draining, f.size.need)
+	grant := f.link.window.Request(f.route.High(), f.behind, f.size.need)
 	if !f.await(grant.Ready, time.Time{}) || f.rateLimitDelay() > 0 { // other topics may have used the rate meanwhile
 		grant.Done()
 		return nil
 	}
-	f.draining = true
+	f.behind = true
 	return grant
 }
 

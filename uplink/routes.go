@@ -95,7 +95,7 @@ func (u *Uplink) MoveBacklog(from, to string) (moved api.MovedBacklog, err error
 			messages := unread + queuedMessages(u.run, u.broker, queue)
 			moved.Unread += unread
 			moved.Messages += messages
-			if t.Drains(p) || p.MayRepeat(plans, target) {
+			if t.SendsQueuesOf(p) || p.MayRepeat(plans, target) {
 				repeats[queue] = messages
 			}
 		}

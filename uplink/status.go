@@ -191,7 +191,7 @@ func (u *Uplink) Status() Status {
 // isDrained reports whether t has nothing to show, and gets no new messages.
 func (u *Uplink) isDrained(t TopicStatus) bool {
 	c := u.copiers.find(t.name)
-	isLeftover := t.rule.Drains || c != nil && !c.Plan.Feeds(t.name)
+	isLeftover := t.rule.BacklogOnly || c != nil && !c.Plan.Feeds(t.name)
 	return isLeftover && t.Backlog == 0 && t.Missing == [edge.NumDropReasons]int64{} && t.Gaps == 0
 }
 
@@ -217,7 +217,7 @@ func (u *Uplink) uncounted(topics []TopicStatus) (n int) {
 		n += len(routes.Match(name))
 	}
 	for i := range topics {
-		if t := &topics[i]; t.counted && (!t.rule.Drains || t.name.IsRouteQueue()) {
+		if t := &topics[i]; t.counted && (!t.rule.BacklogOnly || t.name.IsRouteQueue()) {
 			n--
 		}
 	}

@@ -211,7 +211,7 @@ func (o *outbox) connect(ctx context.Context) error {
 		return err
 	}
 	p := &producer{wake: o.wake}
-	options := edge.ProducerOptions{Name: o.Producer, UserProvided: true, System: true, Deduplicate: true, Drains: o.source}
+	options := edge.ProducerOptions{Name: o.Producer, UserProvided: true, System: true, Deduplicate: true, InputTopic: o.source}
 	if p.Producer, err = t.AddProducer(ctx, options, p, peer); err == nil {
 		o.producer = p
 	}

@@ -41,7 +41,7 @@ func (p *Producer) QueuesNearQuota(key string, hasKey bool, size int64) []edge.T
 // CheckQueue returns edge.ErrQuotaHold or edge.ErrQuotaFail if a queue has no room for a message of size bytes.
 // It does not block. No lock of the core may be held.
 func (p *Producer) CheckQueue(name edge.TopicName, size int64) error {
-	return p.topic.env.checkQueue(name, size, p.opts.Drains)
+	return p.topic.env.checkQueue(name, size, p.opts.InputTopic)
 }
 
 // ExceedsQuota reports whether the topic or one of its queues would refuse a client's message of size bytes with a key.
@@ -58,7 +58,7 @@ func (env *Env) Refuses(name edge.TopicName, key string) bool {
 	return refuses(name) || slices.ContainsFunc(env.Host.Queues(name, key, true), refuses)
 }
 
-func (env *Env) checkQueue(name edge.TopicName, size int64, drains edge.TopicName) error {
+func (env *Env) checkQueue(name edge.TopicName, size int64, input edge.TopicName) error {
 	queue := env.Host.Loaded(name)
 	if queue == nil { // the copy loads it, and its producer keeps it loaded
 		return nil
@@ -70,13 +70,13 @@ func (env *Env) checkQueue(name edge.TopicName, size int64, drains edge.TopicNam
 	} else if policies.BacklogAge != nil && re.QuotaBlocked() {
 		err = policies.BacklogAge.Err()
 	}
-	if re.exempts(drains) {
+	if re.exempts(input) {
 		err = nil
 	}
 	if err != nil || env.Host.StoreHasRoom(size) {
 		return err
 	}
-	return re.checkStoreQuota(size, drains)
+	return re.checkStoreQuota(size, input)
 }
 
 // checkQueues returns a queue that has no room for its copy of one of the messages, and its error. size is that of all
@@ -148,7 +148,9 @@ func (t *Topic) RoutesChanged() {
 }
 
 // usesReserve reports whether a full store may admit the producer although it refuses the clients of its topic.
-func (p *Producer) usesReserve() bool { return p.opts.Admitted || p.opts.Drains != edge.TopicName{} }
+func (p *Producer) usesReserve() bool {
+	return p.opts.Admitted || p.opts.InputTopic != edge.TopicName{}
+}
 
 // refuseLocked disconnects all producers except the exempt ones.
 func (ps *producerSet) refuseLocked(cause error, exempt func(*Producer) bool) {

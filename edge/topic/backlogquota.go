@@ -51,11 +51,11 @@ func (re *Retention) SizeQuota() (backlog, quota int64, drops bool) {
 	return backlog, q.Size, q.Policy == catalog.QuotaEvict
 }
 
-// exempts reports whether a producer is exempt from the backlog quotas because it has edge.ProducerOptions.Drains.
-// A refusal would save no space: the topic that it drains would grow instead. A size of 0 closes the topic to it too.
-func (re *Retention) exempts(drains edge.TopicName) bool {
+// exempts reports whether a producer is exempt from the backlog quotas because it has edge.ProducerOptions.InputTopic.
+// A refusal would save no space: its input would grow instead. A size of 0 closes the topic to it too.
+func (re *Retention) exempts(input edge.TopicName) bool {
 	q := re.topic.policies.Load().BacklogSize
-	return drains != edge.TopicName{} && (q == nil || q.Size != 0)
+	return input != edge.TopicName{} && (q == nil || q.Size != 0)
 }
 
 // backlog returns the entries that the durable subscriptions hold.
@@ -250,7 +250,7 @@ func (re *Retention) enforceQuota() {
 	re.quotaBlocked.Store(errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrQuotaFail))
 	if err != nil {
 		re.topic.mu.Lock()
-		re.topic.producers.refuseLocked(err, func(p *Producer) bool { return p.opts.Admitted || re.exempts(p.opts.Drains) })
+		re.topic.producers.refuseLocked(err, func(p *Producer) bool { return p.opts.Admitted || re.exempts(p.opts.InputTopic) })
 		re.topic.mu.Unlock()
 	}
 }

@@ -51,26 +51,26 @@ func (re *Retention) keepsBacklog() bool {
 }
 
 // checkStoreQuota returns an error if the store is too full for a message of size bytes on this topic.
-// drains is edge.ProducerOptions.Drains. It does not block.
-func (re *Retention) checkStoreQuota(size int64, drains edge.TopicName) error {
+// input is edge.ProducerOptions.InputTopic. It does not block.
+func (re *Retention) checkStoreQuota(size int64, input edge.TopicName) error {
 	if !re.keepsBacklog() {
 		return nil
 	}
 
 	return re.topic.env.Host.CheckStoreQuota(size, func(fullSince time.Time) space.Demand {
-		return re.demand(size, drains, fullSince)
+		return re.demand(size, input, fullSince)
 	})
 }
 
 // demand describes the topic and its next message to a full store.
-func (re *Retention) demand(size int64, drains edge.TopicName, fullSince time.Time) space.Demand {
+func (re *Retention) demand(size int64, input edge.TopicName, fullSince time.Time) space.Demand {
 	t := re.topic
 	if t.env.Auth.IsInternalTopic(t.name) { // a dead letter only moves here from a route's backlog
 		return space.Demand{Message: size, Rank: space.Acknowledging}
 	}
 
 	subs := t.subs.all()
-	if drains == t.name { // rules that write to their own topic must not wait for their own backlog
+	if input == t.name { // rules that write to their own topic must not wait for their own backlog
 		subs = slices.DeleteFunc(slices.Clone(subs), (*Subscription).isForWorker)
 	}
 
@@ -87,19 +87,19 @@ func (re *Retention) demand(size int64, drains edge.TopicName, fullSince time.Ti
 		backlog += re.unstored.Load()
 	}
 
-	return space.Demand{Backlog: backlog, Message: size, Rank: rank, IsResult: drains != edge.TopicName{}}
+	return space.Demand{Backlog: backlog, Message: size, Rank: rank, IsResult: input != edge.TopicName{}}
 }
 
 // admitLocked checks a message of p against the topic's and the store's quota. If it is refused, the
 // caller must disconnect the producers.
 func (re *Retention) admitLocked(p *Producer, size int64) error {
-	if err := re.checkOvershoot(); err != nil && !re.exempts(p.opts.Drains) {
+	if err := re.checkOvershoot(); err != nil && !re.exempts(p.opts.InputTopic) {
 		return err
 	}
 	if re.topic.env.Host.StoreHasRoom(size) {
 		return nil
 	}
-	err := re.checkStoreQuota(size, p.opts.Drains)
+	err := re.checkStoreQuota(size, p.opts.InputTopic)
 	if err != nil {
 		re.refusedSize, re.refusedAt = size, time.Now()
 	}
@@ -126,12 +126,12 @@ func (re *Retention) checkNewProducer(o *edge.ProducerOptions) error {
 	t.mu.Unlock()
 	var err error
 	if !o.Admitted {
-		err = re.checkStoreQuota(size, o.Drains)
+		err = re.checkStoreQuota(size, o.InputTopic)
 	}
 	if err == nil && t.name.IsPersistent() {
 		err = t.env.Host.CheckDiskFull()
 	}
-	if err == nil && !o.Admitted && !re.exempts(o.Drains) {
+	if err == nil && !o.Admitted && !re.exempts(o.InputTopic) {
 		err = re.checkQuota()
 	}
 	if err != nil {

@@ -31,16 +31,16 @@ type outbox struct {
 	sending  *memory.Transfer
 	withheld atomic.Int64
 
-	mu        sync.Mutex
-	leased    int64 // bytes of the leases of queued and unfinished control frames
-	control   controlFrames
-	queue     deliveryQueue
-	notifiers []notifier  // producers and consumers with pending notifications
-	blocked   []*consumer // consumers to wake when space is available
-	ping      bool
-	stalled   bool // the client is not reading
-	draining  bool // close the connection once everything is written
-	closed    bool // further frames are dropped
+	mu             sync.Mutex
+	leased         int64 // bytes of the leases of queued and unfinished control frames
+	control        controlFrames
+	queue          deliveryQueue
+	notifiers      []notifier  // producers and consumers with pending notifications
+	blocked        []*consumer // consumers to wake when space is available
+	ping           bool
+	stalled        bool // the client is not reading
+	closeWhenEmpty bool // close the connection once everything is written
+	closed         bool // further frames are dropped
 }
 
 // notifier is a producer or consumer that can have notifications for its client. Both methods are
@@ -272,7 +272,7 @@ func (o *outbox) takeUnblockedLocked() []*consumer {
 // closeWhenDrained makes the writer close the connection after writing everything queued.
 func (o *outbox) closeWhenDrained() {
 	o.mu.Lock()
-	o.draining = true
+	o.closeWhenEmpty = true
 	o.mu.Unlock()
 	o.wake()
 }

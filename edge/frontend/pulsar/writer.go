@@ -126,7 +126,7 @@ func (w *writer) nextBatch() (b *writeBatch, dropped []memory.Lease, done bool) 
 	defer o.mu.Unlock()
 	o.flushLocked()
 	if len(o.control.buf) == 0 && o.queue.empty() {
-		return nil, nil, o.draining
+		return nil, nil, o.closeWhenEmpty
 	}
 	b = w.batches.Get().(*writeBatch)
 	b.vec = b.vecArray[:0]

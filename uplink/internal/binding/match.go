@@ -79,10 +79,10 @@ func withoutPartition(target string) string {
 
 // want is a route of a topic, and the cursor that match has chosen for it.
 type want struct {
-	route  *route.Rule
-	target string  // "" if the route has no valid target for the topic
-	cursor *cursor // nil if it needs a new one
-	drains bool    // the route only sends the backlog of the cursor, which is suspended
+	route       *route.Rule
+	target      string  // "" if the route has no valid target for the topic
+	cursor      *cursor // nil if it needs a new one
+	backlogOnly bool    // the route only sends the backlog of the cursor, which is suspended
 }
 
 func (w *want) retargets() bool {
@@ -149,7 +149,7 @@ func match(table *route.Table, name edge.TopicName, states map[string]edge.Curso
 func (m *matching) drain(table *route.Table, name edge.TopicName, routes []*route.Rule, suits func(*want, *cursor) bool) {
 	m.unserved = slices.DeleteFunc(m.unserved, func(c *cursor) bool {
 		for _, r := range routes {
-			w := want{r.Draining(), table.Target(r, name).String(), c, true}
+			w := want{r.ForBacklogOnly(), table.Target(r, name).String(), c, true}
 			if !c.redundant && (c.keeps() || c.collects()) && suits(&w, c) {
 				m.wants = append(m.wants, w)
 				return true
@@ -211,7 +211,7 @@ func (m *matching) newID(topic edge.TopicName, r *route.Rule) string {
 // If create is set, that includes a missing cursor.
 func (m *matching) needsTopic(create bool) bool {
 	for _, w := range m.wants {
-		changes := w.cursor != nil && (w.relabels() || !w.cursor.collects() || w.drains)
+		changes := w.cursor != nil && (w.relabels() || !w.cursor.collects() || w.backlogOnly)
 		if changes || w.cursor == nil && create {
 			return true
 		}

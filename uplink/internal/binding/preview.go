@@ -97,7 +97,7 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 			if w.retargets() {
 				add(key{kind: Retargeted, route: w.route.Name}, w.cursor, w.target)
 			}
-			if !w.cursor.collects() && !w.drains {
+			if !w.cursor.collects() && !w.backlogOnly {
 				add(key{kind: Resumed, route: w.route.Name}, w.cursor, w.target)
 			}
 		}

@@ -76,7 +76,7 @@ func Forwarded(t *topic.Topic, target edge.TopicName) edge.Position {
 func HasLeftover(ctx context.Context, routes *route.Table, t *topic.Topic, target edge.TopicName, high bool) bool {
 	m := match(routes, t.Name(), t.Subscriptions().SystemCursors(route.SubscriptionPrefix), deletedTargets(t))
 	return slices.ContainsFunc(m.wants, func(w want) bool {
-		isLeftover := w.drains && w.target == target.String() && w.route.High() == high
+		isLeftover := w.backlogOnly && w.target == target.String() && w.route.High() == high
 		return isLeftover && t.Subscriptions().BacklogMessages(ctx, w.cursor.subscription()) > 0
 	})
 }
@@ -224,7 +224,7 @@ func adopt(ctx context.Context, t *topic.Topic, w *want, copied edge.Position) (
 		}
 		err = subs.SetSystemProperty(ctx, c.subscription(), labelProperty, l.encode())
 	}
-	if w.drains {
+	if w.backlogOnly {
 		return errors.Join(err, ignoreMissing(subs.Suspend(ctx, c.subscription())))
 	}
 	return errors.Join(err, ignoreMissing(subs.ResumeAfter(ctx, c.subscription(), copied)))

@@ -54,7 +54,7 @@ type Grant struct {
 
 	window   *Window
 	class    *class
-	draining bool // see Request
+	behind   bool // see Request
 	share    int  // the bytes that it was offered
 	yielded  bool // its share was reduced in favor of high priority, or because of late sends
 	granted  bool
@@ -71,17 +71,17 @@ func NewWindow(maxLimit int, slack time.Duration) *Window {
 	return &Window{maxLimit: maxLimit, slack: slack, limit: min(initialWindow, maxLimit), maxShare: initialWindow}
 }
 
-// Request asks for a share of the window, and for at least need bytes. draining means that the topic has not been up to
+// Request asks for a share of the window, and for at least need bytes. behind means that the topic has not been up to
 // date since its last grant. Request does not block. The caller must call Done.
-func (w *Window) Request(high, draining bool, need int) *Grant {
-	g := &Grant{Ready: make(chan struct{}), Bytes: need, window: w, class: &w.normal, draining: draining}
+func (w *Window) Request(high, behind bool, need int) *Grant {
+	g := &Grant{Ready: make(chan struct{}), Bytes: need, window: w, class: &w.normal, behind: behind}
 	if high {
 		g.class = &w.high
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	at := len(g.class.queue)
-	for !draining && at > 1 && g.class.queue[at-1].draining { // the first keeps its place: it may need the whole window
+	for !behind && at > 1 && g.class.queue[at-1].behind { // the first keeps its place: it may need the whole window
 		at--
 	}
 	g.class.queue = slices.Insert(g.class.queue, at, g)

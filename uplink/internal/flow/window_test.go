@@ -143,7 +143,7 @@ func TestSmallSendBehindALargeOneDoesNotGrowTheWindow(t *testing.T) {
 
 func TestTopicThatWasUpToDateDoesNotWaitForBacklogs(t *testing.T) {
 	w := NewWindow(MinWindow, time.Second)
-	request := func(draining bool) *Grant { return w.Request(false, draining, MinWindow) }
+	request := func(behind bool) *Grant { return w.Request(false, behind, MinWindow) }
 	sending, next, backlog, first, second := request(true), request(true), request(true), request(false), request(false)
 	for i, g := range []*Grant{sending, next, first, second, backlog} {
 		if !g.granted {

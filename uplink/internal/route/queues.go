@@ -66,8 +66,8 @@ func (t *Table) SetCopiers(plans []copier.Plan) {
 	}
 }
 
-// Drains reports whether a route with From has the source and the target of a plan, and so sends its queues.
-func (t *Table) Drains(p *copier.Plan) bool {
+// SendsQueuesOf reports whether a route with From has the source and the target of a plan, and so sends its queues.
+func (t *Table) SendsQueuesOf(p *copier.Plan) bool {
 	return slices.ContainsFunc(t.Match(p.Source), func(r *Rule) bool { return t.Target(r, p.Source) == p.Last().Target })
 }
 
@@ -76,7 +76,7 @@ func (t *Table) Drains(p *copier.Plan) bool {
 func (t *Table) queueRule(p *copier.Plan, high bool) *Rule {
 	otherTarget := func(r *Rule) bool { return t.Target(r, p.Source) != p.Last().Target }
 	if from := slices.DeleteFunc(t.Match(p.Source), otherTarget); len(from) > 0 {
-		r := from[0].Draining()
+		r := from[0].ForBacklogOnly()
 		r.Forward = ForwardStored // the queue does not have its subscription
 		r.Subscription = ""
 		return r
@@ -167,10 +167,10 @@ func (t *Table) Successor(name string) string {
 	return name
 }
 
-// Draining returns a copy of r with Drains set.
-func (r *Rule) Draining() *Rule {
+// ForBacklogOnly returns a copy of r with BacklogOnly set.
+func (r *Rule) ForBacklogOnly() *Rule {
 	c := *r
-	c.Drains = true
+	c.BacklogOnly = true
 	return &c
 }
 

@@ -113,8 +113,8 @@ type Rule struct {
 	// several if they share a queue.
 	Names   []string
 	Filters string
-	// Drains means that the rule only sends a backlog which another route has left. That precedes newer messages.
-	Drains bool
+	// BacklogOnly means that the rule only sends a backlog which another route has left. That precedes newer messages.
+	BacklogOnly bool
 	// CloudKeyPrefix is KeyPrefix with the edge ID filled in.
 	CloudKeyPrefix string
 

@@ -94,7 +94,7 @@ func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
 		if now.Name == r.Name {
 			settings := now.Route
 			settings.RateLimit, settings.ApplyTTL, settings.Layout = r.RateLimit, r.ApplyTTL, r.Layout
-			return reflect.DeepEqual(settings, r.Route) && slices.Equal(now.Names, r.Names) && now.Filters == r.Filters && now.Drains == r.Drains
+			return reflect.DeepEqual(settings, r.Route) && slices.Equal(now.Names, r.Names) && now.Filters == r.Filters && now.BacklogOnly == r.BacklogOnly
 		}
 	}
 	return false
