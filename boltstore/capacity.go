@@ -12,8 +12,22 @@ const (
 	// entryOverhead is the typical number of bytes that an entry takes in a file in addition to its data.
 	entryOverhead = 64
 
-	// The headroom for logs without a backlog is a 16th of the data space, within these bounds.
-	minHeadroom, maxHeadroom = 256 << 10, 32 << 20
+	// The headroom for logs without a backlog is the data space divided by headroomDivisor, within these bounds.
+	headroomDivisor = 16
+	minHeadroom     = 256 << 10
+	maxHeadroom     = 32 << 20
+
+	// On a disk that offers less than the file limit, the journal is flushed at the room divided by
+	// journalTargetDivisor, and no more than the room divided by journalReserveDivisor is set aside for it.
+	journalTargetDivisor  = 8
+	journalReserveDivisor = 2
+
+	// backlogShare is the part of the usable space that a backlog can fill. The rest is for metadata, and for deleted
+	// entries whose volume is still in use.
+	backlogShare = 7.0 / 8
+	// minSampleShare is the part of that space that entries must fill before their overhead counts in full. The overhead
+	// of a few entries says little about those to come.
+	minSampleShare = 1.0 / 4
 
 	// volumesPerStore is the number of volumes that fit into the data space. Garbage collection needs
 	// the size of one to relocate it.
@@ -21,13 +35,12 @@ const (
 	// minVolume keeps a small store from rotating. It has only a main file, whose free pages can be
 	// reused without relocation.
 	minVolume = 8 << 20
-
-	// allowanceFactor leaves room for a backlog, for its copy in the journal and for garbage collection.
-	allowanceFactor = 3
 )
 
 // capacity divides the room of the store, which is the lesser of Options.FileLimit and what the disk
 // offers. The journal and the main file's reserve take their parts, and the rest is the data space.
+// It only measures: package edge/space decides who may use that space.
+//
 // All sizes are in bytes. Only the committer may call recount, measure and volumeTarget. The other methods
 // are safe for concurrent use.
 type capacity struct {
@@ -91,48 +104,6 @@ func (c *capacity) recount() {
 	c.ceiling.Store(max(c.dataSpace()-c.headroom(), hadRoom))
 }
 
-// exceedsLimit reports whether the store was opened with a limit that is too low for its data.
-func (c *capacity) exceedsLimit() bool {
-	o := &c.store.opts
-	data := max(c.needed(), c.filled.Load())
-
-	// The journal of a higher limit shrinks only after its entries have moved to the main file.
-	if wasHigher := c.savedCeiling > o.FileLimit; wasHigher {
-		data += c.store.table.UnflushedBytes.Load() + c.journalExcess()
-	}
-
-	return data > o.FileLimit-o.journalReserve()
-}
-
-// journalExcess returns by how much the journal exceeds its part of Options.FileLimit.
-func (c *capacity) journalExcess() int64 {
-	return c.store.allocator.journalShare() - c.store.opts.journalReserve()
-}
-
-// needed estimates the space of the entries that cannot be deleted.
-func (c *capacity) needed() int64 {
-	perByte := float64(c.entries.Load()*entryOverhead) / float64(max(c.bytes.Load(), 1))
-	return int64(float64(c.backlog.Load())*(1+perByte)) + c.tables.Load()
-}
-
-// fileLimit returns the limit in effect. If the store is opened with a limit that is too low for its data,
-// no log could be written. It then gets an allowance, which shrinks with the data and never grows.
-func (c *capacity) fileLimit() int64 { return c.store.opts.FileLimit + c.allowance.Load() }
-
-// neededAllowance returns the allowance that the data needs. When a backlog is dropped or drained, a few remaining
-// entries can pin all its volumes, and garbage collection needs room to move them.
-func (c *capacity) neededAllowance() int64 {
-	return max(0, allowanceFactor*c.needed(), 2*c.excess()) + c.journalExcess() // needed is negative before recount
-}
-
-// excess returns by how much the filled space exceeds half of Options.FileLimit. That half always leaves the headroom free.
-func (c *capacity) excess() int64 {
-	return c.filled.Load() + c.store.table.UnflushedBytes.Load() - c.store.opts.FileLimit/2
-}
-
-// mustShrink reports whether the files still have to shrink to a limit that was lowered.
-func (c *capacity) mustShrink() bool { return c.allowance.Load() > 0 && c.excess() > 0 }
-
 // measure updates the filled space, the room and the main file's reserve. The reserve shrinks with the room,
 // because a flush could otherwise not free the journal on a disk that another program has filled.
 func (c *capacity) measure() {
@@ -156,7 +127,7 @@ func (c *capacity) journalTarget() int64 {
 	if room >= o.FileLimit {
 		return o.JournalBytes
 	}
-	return min(o.JournalBytes, max(room/8, o.JournalSegment))
+	return min(o.JournalBytes, max(room/journalTargetDivisor, o.JournalSegment))
 }
 
 // dataSpace returns the part of the room that is left for entries and metadata.
@@ -164,7 +135,7 @@ func (c *capacity) dataSpace() int64 {
 	o, room := &c.store.opts, c.room.Load()
 	journal := min(o.journalReserve(), c.journalTarget()+4*o.JournalSegment)
 	if room < o.FileLimit { // segments are sized for the limit, but the journal manages with fewer or smaller ones
-		journal = min(journal, max(room/2, c.store.allocator.journalBytes()))
+		journal = min(journal, max(room/journalReserveDivisor, c.store.allocator.journalBytes()))
 	}
 	return max(0, room-journal-mainReserve(room))
 }
@@ -189,7 +160,7 @@ func (c *capacity) volumeTarget() int64 {
 
 // headroom returns the free space that a backlog must leave; see edge.StoreStats.Headroom.
 func (c *capacity) headroom() int64 {
-	return c.gcReserve() + min(max(c.dataSpace()/16, minHeadroom), maxHeadroom)
+	return c.gcReserve() + min(max(c.dataSpace()/headroomDivisor, minHeadroom), maxHeadroom)
 }
 
 // freeAfterFlush returns the data space that is left once the journal is flushed.
@@ -228,10 +199,9 @@ func (c *capacity) report(st *edge.StoreStats) {
 	}
 	st.QueueBytes, st.Overrun = c.queued.Load(), c.overrun()
 	st.DiskLimited, st.Reclaiming = c.room.Load() < st.FileLimit, c.reclaiming.Load()
-	// An eighth is left for metadata, and for deleted entries whose volume is still in use.
-	usable := float64(c.dataSpace()-st.Headroom-c.tables.Load()) * 7 / 8
-	// The overhead of a few entries says little about those to come.
-	bytes := max(float64(c.bytes.Load()), usable/4, 1)
+
+	usable := float64(c.dataSpace()-st.Headroom-c.tables.Load()) * backlogShare
+	bytes := max(float64(c.bytes.Load()), usable*minSampleShare, 1)
 	usable *= bytes / (bytes + float64(c.entries.Load()*entryOverhead))
 	st.Capacity = min(st.Quota, max(1, int64(usable)))
 }
