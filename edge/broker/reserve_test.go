@@ -1,0 +1,73 @@
+package broker_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/broker/brokertest"
+	"wayside/edge/topic"
+)
+
+func TestAbandonedTopicsDoNotTakeTheReserveOfALiveOne(t *testing.T) {
+	const quota = 1 << 20
+	picture := strings.Repeat("x", 16<<10)
+
+	// consumed returns a consumer that has acknowledged all messages of the topic.
+	consumed := func(k *brokertest.Kit, to *topic.Topic) *topic.Consumer {
+		c, in := k.Subscribe(to, brokertest.Subscription("s", edge.Exclusive))
+		p, _ := k.Producer(to, edge.ProducerOptions{})
+		c.Flow(1)
+		k.Publish(p, "a")
+		in.Await(k.T, 1)
+		k.Ack(c, in.From(0)...)
+
+		return c
+	}
+	absent := func(k *brokertest.Kit, to *topic.Topic) { k.Must(to.Subscriptions().Ensure(k.Context(), "s")) }
+	silent := func(k *brokertest.Kit, to *topic.Topic) {
+		k.Subscribe(to, brokertest.Subscription("s", edge.Exclusive))
+	}
+	upToDate := func(k *brokertest.Kit, to *topic.Topic) { consumed(k, to) }
+
+	for name, c := range map[string]struct {
+		abandoned, live func(*brokertest.Kit, *topic.Topic)
+	}{
+		"absent consumers beside a new one":    {absent, silent},
+		"stuck consumers beside a working one": {silent, upToDate},
+	} {
+		t.Run(name, func(t *testing.T) {
+			k := brokertest.New(t, func(o *broker.Options) { o.MaxMessageSize = 2 * len(picture) })
+			open := func(name string, subscribe func(*brokertest.Kit, *topic.Topic)) *topic.Producer {
+				subscribe(k, k.Topic(name))
+				p, _ := k.Producer(k.Topic(name), edge.ProducerOptions{})
+
+				return p
+			}
+
+			live := open("live", c.live)
+			var abandoned []*topic.Producer
+			for i := range 40 {
+				abandoned = append(abandoned, open(fmt.Sprint("abandoned", i), c.abandoned))
+			}
+
+			outage := open("outage", absent)
+			for range quota / len(picture) {
+				k.Publish(outage, picture)
+			}
+
+			k.SetQuota(quota)
+			k.Broker.RunMaintenance(0)
+
+			var last error
+			for _, p := range abandoned {
+				last = brokertest.Recv(t, brokertest.Send(p, brokertest.Message(picture))).Err
+			}
+
+			brokertest.WantErr(t, "the last abandoned topic", last, edge.ErrQuotaHold)
+			k.Publish(live, picture)
+		})
+	}
+}
