@@ -165,7 +165,7 @@ func (b *Budget) quotaAdmits(r reserve, d Demand) bool {
 // all of it, so each rank also has a minimum, which the store tries to fit into the files that it has.
 func diskAdmits(r reserve, d Demand) bool {
 	if d.Backlog > 0 {
-		limit := min(topicShare.of(r.left(d.Rank)), r.part)
+		limit := r.topicLimit(d.Rank)
 		if d.Rank == Acknowledging {
 			limit = max(limit, smallBacklog)
 		}

@@ -232,3 +232,13 @@ func TestDelayedAcknowledgementsDoNotGetTheirTopicHeld(t *testing.T) {
 		}
 	})
 }
+
+func TestLiveTopicMayHoldHalfOfWhatIsLeftOfTheHeadroom(t *testing.T) {
+	b := space.New(edge.StoreStats{Headroom: 40 * mib, FreeBytes: 38 * mib}) // 28 MiB are left to topics
+
+	for backlog, want := range map[int64]space.Verdict{13 * mib: space.Admitted, 15 * mib: space.NoRoom} {
+		if got := b.Admit(topic{Backlog: backlog, Rank: space.Acknowledging}, &space.Usage{}); got.Verdict != want {
+			t.Errorf("a backlog of %d bytes gets %+v, want verdict %d", backlog, got, want)
+		}
+	}
+}
