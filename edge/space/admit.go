@@ -151,7 +151,7 @@ func (b *Budget) quotaAdmits(r reserve, d Demand) bool {
 	}
 
 	if d.Rank == Acknowledging { // such a first message of a lower rank must not take this rank's part
-		r.used -= min(b.MaxMessage, b.Quota)
+		r.used -= b.MaxMessage
 	}
 
 	if d.Backlog == 0 {

@@ -242,3 +242,13 @@ func TestLiveTopicMayHoldHalfOfWhatIsLeftOfTheHeadroom(t *testing.T) {
 		}
 	}
 }
+
+func TestMessageLargerThanTheQuotaHoldsNoLiveTopic(t *testing.T) {
+	s := &store{quota: mib, disk: 256 * mib}
+	s.fill(topic{}, kib)
+	s.fill(topic{}, maxMessage)
+
+	if !s.serves(4 * kib) {
+		t.Fatal("commands are held")
+	}
+}
