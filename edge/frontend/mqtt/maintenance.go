@@ -138,7 +138,7 @@ func (w *connWriter) isStuckWriting() bool {
 // the store's quota until then.
 func (s *Server) noteRoutedLocked(n int) {
 	s.routedBytes += int64(n)
-	if s.routedBytes >= s.checkpointBytes {
+	if s.routedBytes >= maxCheckpointBytes {
 		async.Signal(s.checkpointDue)
 	}
 }

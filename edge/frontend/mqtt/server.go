@@ -40,8 +40,6 @@ type Server struct {
 	mappedLogs []*messageLog // the log of each of Options.Mappings
 	state      *kvlog.Table
 	namesSize  memory.Charge // the memory of Options.Activity as of the last maintenance
-	// checkpointBytes is the number of routed bytes that causes a checkpoint.
-	checkpointBytes int64
 	// replayOnly is set if the server only routes the backlog of a former layout.
 	replayOnly bool
 
@@ -119,12 +117,7 @@ func newServer(b *broker.Broker, store edge.Store, o Options) *Server {
 	}
 	s.namesSize = b.Memory().Objects().NewCharge()
 	s.fitNames() // Names can arrive before the first maintenance.
-	stats := store.Stats()
-	s.willQuota = memory.NewQuota(space.New(stats).Wills())
-	s.checkpointBytes = maxCheckpointBytes
-	if stats.Quota > 0 {
-		s.checkpointBytes = min(s.checkpointBytes, stats.Quota/16)
-	}
+	s.willQuota = memory.NewQuota(space.New(store.Stats()).Wills())
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.logLimiter.Log, s.retained.srv, s.loader.srv = o.Logger, s, s
 	s.writeBatches.New = func() any { return new(writeBatch) }
