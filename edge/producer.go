@@ -38,8 +38,8 @@ type ProducerOptions struct {
 	System              bool    // the broker's own producer, exempt from message policies
 	Deduplicate         bool    // deduplicate even if the topic does not
 	Unsequenced         bool    // its messages have no sequence IDs, so they are never deduplicated
-	// Admitted marks a producer that copies messages which the broker has already accepted. No quota holds or
-	// refuses it. A full disk still does.
+	// Admitted marks a producer that copies messages which the broker has already accepted, to the queue of a route or
+	// to a dead-letter topic. No quota holds or refuses it. A full disk still does.
 	Admitted bool
 	// ChecksQueues marks a producer that is shared by several publishers. Its owner admits each message to the
 	// queues of routes, with topic.Producer.QueuesNearQuota and CheckQueue.

@@ -17,8 +17,8 @@ func (re *Retention) deadLetters() *Subscription {
 	return nil
 }
 
-// collectsDeadLetters reports whether the topic's new entries are dead letters. No backlog quota refuses them,
-// because their route would stop.
+// collectsDeadLetters reports whether the topic's new entries are dead letters. Their producer is exempt from
+// backlog quotas, so the topic must not be reported as blocked.
 func (re *Retention) collectsDeadLetters() bool {
 	s := re.deadLetters()
 	return s != nil && s.collects()

@@ -65,10 +65,6 @@ func (re *Retention) checkStoreQuota(size int64, input edge.TopicName) error {
 // demand describes the topic and its next message to a full store.
 func (re *Retention) demand(size int64, input edge.TopicName, fullSince time.Time) space.Demand {
 	t := re.topic
-	if t.env.Auth.IsInternalTopic(t.name) { // a dead letter only moves here from a route's backlog
-		return space.Demand{Message: size, Rank: space.Acknowledging}
-	}
-
 	subs := t.subs.all()
 	if input == t.name { // rules that write to their own topic must not wait for their own backlog
 		subs = slices.DeleteFunc(slices.Clone(subs), (*Subscription).isForWorker)

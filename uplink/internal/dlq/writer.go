@@ -30,7 +30,11 @@ func OpenProducer(ctx context.Context, b *broker.Broker, topic edge.TopicName, n
 	if err != nil {
 		return nil, err
 	}
-	return local.OpenProducer(ctx, b, topic, name)
+
+	// A quota that held a dead letter would stop its route. The broker drops the oldest dead letters instead.
+	options := edge.ProducerOptions{Name: name, UserProvided: true, Deduplicate: true, System: true, Admitted: true}
+
+	return inproc.NewProducer(ctx, b, t, options, local.Peer)
 }
 
 func firstPartition(b *broker.Broker, topic edge.TopicName) edge.TopicName {
