@@ -31,12 +31,14 @@ func TestAbandonedTopicsDoNotTakeTheReserveOfALiveOne(t *testing.T) {
 		k.Subscribe(to, brokertest.Subscription("s", edge.Exclusive))
 	}
 	upToDate := func(k *brokertest.Kit, to *topic.Topic) { consumed(k, to) }
+	departed := func(k *brokertest.Kit, to *topic.Topic) { consumed(k, to).Close() }
 
 	for name, c := range map[string]struct {
 		abandoned, live func(*brokertest.Kit, *topic.Topic)
 	}{
-		"absent consumers beside a new one":    {absent, silent},
-		"stuck consumers beside a working one": {silent, upToDate},
+		"absent consumers beside a new one":       {absent, silent},
+		"stuck consumers beside a working one":    {silent, upToDate},
+		"departed consumers beside a working one": {departed, upToDate},
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := brokertest.New(t, func(o *broker.Options) { o.MaxMessageSize = 2 * len(picture) })

@@ -31,7 +31,8 @@ func (s *Subscription) rank(end edge.Position, since time.Time) space.Rank {
 	s.mu.Unlock()
 
 	connected := consumers > 0 || index.isWatched() || index.isTailing() // Kafka's consumers read through the index
-	upToDate := !ackedAt.IsZero() && !s.markDelete.Load().Less(end)
+	present := connected || system.Protected                             // the broker's own consumers return for the next message
+	upToDate := present && !ackedAt.IsZero() && !s.markDelete.Load().Less(end)
 	ackedLately := ackedAt.After(since) && time.Since(ackedAt) < ackTimeout
 	routing := system.Owner != "" && !system.TrackGaps && consumers > 0 // it acknowledges only at its checkpoints
 
