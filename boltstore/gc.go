@@ -65,7 +65,9 @@ type reclaimer struct {
 // spaceIsShort reports whether a garbage collection pass is needed.
 func (r *reclaimer) spaceIsShort() bool {
 	c := &r.store.capacity
-	return c.freeAfterFlush() < c.headroom()/3*4 || c.mustShrink()
+	lead := c.headroom() / 3 // a pass takes time, and should end before producers are held
+
+	return c.freeAfterFlush() < c.headroom()+lead || c.mustShrink()
 }
 
 // urgent reports whether the free space is down to the reserve for relocation.

@@ -10,6 +10,16 @@ import (
 	"wayside/edge/space"
 )
 
+const (
+	// stepsPerLimit divides the limit of the queues into the steps in which they are checked, evicted and trimmed.
+	stepsPerLimit = 16
+
+	// Bounds of those steps, in bytes.
+	minTrimStep  = 4 << 10
+	maxTrimStep  = 1 << 20
+	maxCheckStep = 4 << 20
+)
+
 // queueSpace is the disk space that the queues use and may use. A message is live while an audience lists it.
 // Eviction limits the live messages, and the compactor the dead ones.
 type queueSpace struct {
@@ -22,7 +32,9 @@ type queueSpace struct {
 }
 
 // threshold returns the number of bytes that are worth trimming.
-func (sp *queueSpace) threshold() int64 { return min(max(sp.limit/16, 4<<10), 1<<20) }
+func (sp *queueSpace) threshold() int64 { return min(max(sp.step(), minTrimStep), maxTrimStep) }
+
+func (sp *queueSpace) step() int64 { return sp.limit / stepsPerLimit }
 
 // noteStoredLocked accounts for a new entry of the log.
 func (qs *queueSet) noteStoredLocked(size int64) {
@@ -31,7 +43,7 @@ func (qs *queueSet) noteStoredLocked(size int64) {
 	// A flood could exceed the limit by far within one maintenance interval.
 	sp := &qs.space
 	sp.appended += size
-	if sp.appended > min(sp.limit/16, 4<<20) {
+	if sp.appended > min(sp.step(), maxCheckStep) {
 		async.Signal(qs.srv.maintenanceDue)
 	}
 }
@@ -83,7 +95,7 @@ func (qs *queueSet) maintainLocked(budget *space.Budget) {
 	// Pending copies cannot be evicted yet. If they counted, the smallest queues would lose messages in their place.
 	if excess := sp.live - qs.copies.pendingBytes - sp.limit; excess > 0 {
 		if sp.limit == quota { // evictions are rare that way
-			excess += quota / 16
+			excess += sp.step()
 		}
 
 		qs.evictLocked(excess, diskCost)
@@ -324,7 +336,7 @@ func (qs *queueSet) isIndexSaveDue(survey logSurvey, isStuck bool) bool {
 	sp := &qs.space
 	freed := survey.start.offset - qs.saved.start.offset // what the save allows to trim
 
-	evictedEnough := qs.saved.hasEvicted && freed >= sp.limit/32
+	evictedEnough := qs.saved.hasEvicted && freed >= sp.step()/2
 	blocked := qs.stalled() || isStuck
 	drained := survey.live == 0 && freed >= sp.threshold()
 	if freed > 0 && (evictedEnough || blocked || drained) {
