@@ -18,13 +18,17 @@
 // with a small backlog, from a reserve. One reserve lies above the quota, and the other is the headroom. Each has
 // one part for each [Rank], so that abandoned topics cannot take the room of those that are being consumed:
 //
-//	... backlog | part 1 | part 2 | part 3 | on the disk, a fourth part is left to the store
-//	Unconsumed  |------->|
-//	Connected   |---------------->|
-//	Acknowledging ------------------------>|
+//	  ... backlog | part 1 | part 2 | part 3 | on the disk, a fourth part is left to the store
+//	Unconsumed    |------->|
+//	Connected     |---------------->|
+//	Acknowledging |------------------------->|
 //
 // A topic may hold half of what is left to its rank, so that there is always something left for the next topic.
 // [Budget.Admit] makes this decision. Its caller is storeQuota.check in package broker.
+//
+// For example, with the default quota of 1 GiB a part has 32 MiB. After readings have filled the quota in an outage,
+// their sensors wait. An alarm route can still store 10 MiB, which is half of what then remains of part 1. Commands
+// for a connected consumer keep flowing through parts 2 and 3.
 //
 // # Who may write how much
 //
@@ -53,6 +57,6 @@
 //
 // # Changing the policy
 //
-// Each number is a named constant in the file of its rule. model_test.go simulates stores of the supported sizes and
+// Each number has a name, in the file of its rule. model_test.go simulates stores of the supported sizes and
 // states what must stay true, without repeating the formulas. docs/concepts/storage.md describes the policy to users.
 package space
