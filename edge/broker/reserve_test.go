@@ -20,7 +20,7 @@ func TestAbandonedTopicsDoNotTakeTheReserveOfALiveOne(t *testing.T) {
 		c, in := k.Subscribe(to, brokertest.Subscription("s", edge.Exclusive))
 		p, _ := k.Producer(to, edge.ProducerOptions{})
 		c.Flow(1)
-		k.Publish(p, "a")
+		k.Publish(p, picture) // a backlog is estimated from the average size of the entries
 		in.Await(k.T, 1)
 		k.Ack(c, in.From(0)...)
 
