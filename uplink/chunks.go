@@ -61,8 +61,8 @@ func (a *assembler) add(e *edge.Entry, m *wire.Message, l *link) (reason string)
 	c, total := a.find(e), int(m.TotalChunkSize)
 	if m.ChunkID == 0 {
 		a.remove(c)
-		_, pool := l.broker.Memory().Usage(memory.PoolUplink)
-		switch maxSize := min(l.opts.MaxMessageSize, int(pool/3)); {
+		budget := l.broker.Memory().Budget()
+		switch maxSize := min(l.opts.MaxMessageSize, int(budget.ChunkedMessage)); {
 		case total < len(m.Payload):
 			return fmt.Sprintf("it is a chunk of %d bytes of a message that claims to have %d", len(m.Payload), total)
 		case total > maxSize:

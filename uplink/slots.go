@@ -9,8 +9,8 @@ import (
 	"wayside/edge/memory"
 )
 
-// producerBytes is the memory of an open producer of the official client, with its goroutines.
-const producerBytes = 16 << 10
+// ProducerBytes is the memory of an open producer of the official client, with its goroutines.
+const ProducerBytes = 16 << 10
 
 // maxOvertakes is how many slots in a row go to routes of high priority while an older request waits.
 const maxOvertakes = 9
@@ -79,7 +79,7 @@ func (p *slotPool) noteUse(s *slot, now time.Time) {
 // garbage collector keeps its room.
 func (p *slotPool) capacity() int {
 	used, limit := p.objects.Usage()
-	return min(max(1, p.opts.MaxProducers/8)+int(2*max(0, limit-used)/producerBytes), p.opts.MaxProducers)
+	return min(max(1, p.opts.MaxProducers/8)+int(2*max(0, limit-used)/ProducerBytes), p.opts.MaxProducers)
 }
 
 // balanceLocked grants the free slots, and asks holders to yield for the requests that remain.

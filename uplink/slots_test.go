@@ -127,8 +127,8 @@ func TestIdleOpenProducersTakeWhatTheyCountFor(t *testing.T) {
 	fx.cloud.until(t, "the producers to close", func() bool { return len(fx.cloud.names) == 0 })
 	perProducer := (open - resident()) / topics
 	t.Logf("%d bytes per producer", perProducer)
-	if perProducer > producerBytes {
-		t.Errorf("a producer takes %d bytes, but counts for %d", perProducer, producerBytes)
+	if perProducer > ProducerBytes {
+		t.Errorf("a producer takes %d bytes, but counts for %d", perProducer, ProducerBytes)
 	}
 }
 

@@ -15,7 +15,6 @@ import (
 	"wayside/edge"
 	"wayside/edge/async"
 	"wayside/edge/broker"
-	"wayside/edge/memory"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/dlq"
@@ -129,8 +128,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.broker = b
 	u.cursors.Broker = b
 	u.slots.objects = b.Memory().Objects()
-	_, pool := b.Memory().Usage(memory.PoolUplink)
-	u.window = flow.NewWindow(int(min(pool/4, 4*flow.MaxBatch)), u.opts.QueueTime) // a batch has several copies while it is built
+	u.window = flow.NewWindow(int(min(b.Memory().Budget().UplinkWindow, 4*flow.MaxBatch)), u.opts.QueueTime)
 	u.entries = remote.NewEntryReader(b.Memory(), &u.unpacker, u.opts.MaxMessageSize)
 	u.deadLetters = dlq.NewQueue(b, u.routes.Load, u.opts.MaxMessageSize, u.opts.Logger)
 	u.downlinkConfig = u.newDownlinkConfig()

@@ -144,7 +144,7 @@ func (b *Broker) load(ctx context.Context, name edge.TopicName, exists bool) (*t
 		b.loadMu.Lock()
 		defer b.loadMu.Unlock()
 		// Small topics share a wait, because it takes a commit whenever clients keep the memory full.
-		if b.loadedBytes >= b.limiter.Objects().Limit()/64 {
+		if b.loadedBytes >= b.limiter.Budget().LoadsPerReclaim {
 			b.reclaimer.reclaim(topic.BaseBytes, nil)
 			b.loadedBytes = 0
 		}

@@ -95,7 +95,7 @@ func (r *reclaimer) runPass(n int64, keep *topic.Topic) {
 		_, yOpened := y.MemoryUse()
 		return xOpened.Compare(yOpened)
 	})
-	idle = spareAwaited(idle, r.broker.limiter.Objects().Limit()/32)
+	idle = spareAwaited(idle, r.broker.limiter.Budget().AwaitedTopics)
 	for len(idle) > 0 && r.broker.pressure.High(n) {
 		idle = r.unloadBatch(idle)
 	}
@@ -105,14 +105,14 @@ func (r *reclaimer) runPass(n int64, keep *topic.Topic) {
 }
 
 // backoff returns how long after a failed pass the next one may scan the topics again. It is shorter if a request
-// for n bytes may be refused, which can happen while an eighth of the memory is free.
+// for n bytes may be refused, which can happen once no more than Budget.LowWater is free.
 func (r *reclaimer) backoff(n int64) time.Duration {
 	const (
 		longest   = 100 * time.Millisecond
 		perTopic  = 10 * time.Microsecond // This is many times what a scan needs for one topic.
 		cheapScan = 100                   // Up to this many topics are scanned before every refusal.
 	)
-	if limiter := r.broker.limiter; limiter.FitsClients(n + limiter.Objects().Limit()/8) {
+	if limiter := r.broker.limiter; limiter.FitsClients(n + limiter.Budget().LowWater) {
 		return longest
 	}
 	return min(longest, time.Duration(r.scanned-cheapScan)*perTopic)
@@ -121,7 +121,7 @@ func (r *reclaimer) backoff(n int64) time.Duration {
 // unloadBatch unloads the first topics of idle concurrently, so that they share commits, and returns the others.
 func (r *reclaimer) unloadBatch(idle []*topic.Topic) (rest []*topic.Topic) {
 	const maxTopics = 32
-	goal := r.broker.limiter.Objects().Limit() / 32 // bytes
+	goal := r.broker.limiter.Budget().UnloadBatch // bytes
 	var unloading sync.WaitGroup
 	defer unloading.Wait()
 	var freed int64

@@ -136,9 +136,9 @@ func (c *Charge) TrySet(n int64) (full *Account) {
 // Release returns the memory to the account. Further calls do nothing.
 func (c *Charge) Release() { c.Set(0) }
 
-// NewTopicAccount returns the account of one loaded topic, which may use three eighths of Objects.
+// NewTopicAccount returns the account of one loaded topic, whose limit is Budget.Topic.
 func (l *Limiter) NewTopicAccount() *Account {
-	a := &Account{limiter: l, limit: l.objects.limit / 8 * 3, purpose: "the subscriptions, acknowledgements and producer names of one topic"}
+	a := &Account{limiter: l, limit: l.budget.Topic, purpose: "the subscriptions, acknowledgements and producer names of one topic"}
 	a.parent.Store(&l.objects)
 	return a
 }

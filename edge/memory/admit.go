@@ -26,13 +26,13 @@ type demand struct {
 
 // capacity returns the bytes that Objects may hold.
 func (l *Limiter) capacity(exempt int64) int64 {
-	return max(l.objects.limit, l.pinned.Used()+exempt+l.objects.limit/8)
+	return max(l.objects.limit, l.pinned.Used()+exempt+l.budget.ClientMinimum)
 }
 
 // ClientCapacity returns the bytes of Objects that are not taken by Pinned and Groups, which outlast
-// connections. It is at least an eighth of the limit.
+// connections. It is at least Budget.ClientMinimum.
 func (l *Limiter) ClientCapacity() int64 {
-	return max(l.objects.limit-l.pinned.Used()-l.groups.Used(), l.objects.limit/8)
+	return max(l.objects.limit-l.pinned.Used()-l.groups.Used(), l.budget.ClientMinimum)
 }
 
 // FitsClients reports whether n more bytes fit into Objects, regardless of the fair-share rules.

@@ -1,6 +1,6 @@
 // Package memory divides the broker's memory limit and accounts for its use.
 //
-// A [Limiter] manages two kinds of memory.
+// A [Budget] names the parts of the limit, for all packages. A [Limiter] manages two kinds of memory.
 //
 // # Buffers
 //

@@ -17,7 +17,7 @@ const (
 type Limiter struct {
 	pools      [numPools]poolState
 	overcommit overcommitLock
-	limit      int64
+	budget     Budget
 	objects    Account
 	pinned     Account
 	metadata   Account
@@ -28,26 +28,29 @@ type Limiter struct {
 	owned      usageTable // tracks memory that can outlive a connection
 }
 
-// NewLimiter returns a limiter for limit bytes. Three quarters are divided 4:4:2:1:3 among PoolPublish,
-// PoolRead, PoolSubscription, PoolCache and PoolUplink. Objects borrow from PoolPublish, PoolRead and PoolCache.
-// So that the garbage collector has room, objects may use nine sixteenths of limit, which is 36 MiB of 64 MiB.
+// NewLimiter returns a limiter for limit bytes, which [NewBudget] divides.
 func NewLimiter(limit int64) *Limiter {
-	l := &Limiter{limit: limit}
-	rest := limit - limit/4
-	for pool, part := range [numPools]int64{4, 4, 2, 1, 3} {
-		l.pools[pool].id, l.pools[pool].holders, l.pools[pool].limit = Pool(pool), &l.holders, rest*part/14
-		l.pools[pool].overcommit = &l.overcommit
+	b := NewBudget(limit)
+	l := &Limiter{budget: b}
+
+	poolLimits := [numPools]int64{
+		PoolPublish:      b.PublishPool,
+		PoolRead:         b.ReadPool,
+		PoolSubscription: b.SubscriptionPool,
+		PoolCache:        b.CachePool,
+		PoolUplink:       b.UplinkPool,
 	}
-	l.objects.limit = limit / 16 * 9
-	l.objects.purpose = "connections, producers, consumers and loaded topics"
-	// One owner can fill eight ninths of an account, so it can use three eighths of objects for metadata.
-	l.metadata.limit, l.metadata.purpose = l.objects.limit/64*27, "topics, namespaces, policies and open transactions"
-	// This limit leaves room in pinned for the routed topics themselves, and room for the garbage collector.
-	l.forwarding.limit = limit / 16 * 3
-	l.forwarding.purpose = "topics with an uplink route or another built-in consumer"
-	l.pinned.limit, l.pinned.purpose = l.objects.limit/8*7, "metadata, MQTT sessions, retained messages and routed topics"
-	l.retained.limit, l.retained.purpose = l.objects.limit/2, KindRetained.String()
-	l.groups.limit, l.groups.purpose = l.objects.limit/4, KindGroups.String()
+	for pool := range numPools {
+		l.pools[pool] = poolState{id: pool, limit: poolLimits[pool], holders: &l.holders, overcommit: &l.overcommit}
+	}
+
+	l.objects = Account{limit: b.Objects, purpose: "connections, producers, consumers and loaded topics"}
+	l.pinned = Account{limit: b.Pinned, purpose: "metadata, MQTT sessions, retained messages and routed topics"}
+	l.metadata = Account{limit: b.Metadata, purpose: "topics, namespaces, policies and open transactions"}
+	l.forwarding = Account{limit: b.Forwarding, purpose: "topics with an uplink route or another built-in consumer"}
+	l.retained = Account{limit: b.Retained, purpose: KindRetained.String()}
+	l.groups = Account{limit: b.Groups, purpose: KindGroups.String()}
+
 	l.pinned.mixed, l.metadata.mixed = true, true
 	for _, a := range []*Account{&l.objects, &l.pinned, &l.metadata, &l.forwarding, &l.retained, &l.groups} {
 		a.limiter = l
@@ -64,8 +67,11 @@ func NewLimiter(limit int64) *Limiter {
 	return l
 }
 
-// Limit returns the total memory limit in bytes.
-func (l *Limiter) Limit() int64 { return l.limit }
+// Limit returns the total memory limit in bytes. A part of it belongs in [Budget].
+func (l *Limiter) Limit() int64 { return l.budget.Limit }
+
+// Budget returns the division of the limit. The caller must not modify it.
+func (l *Limiter) Budget() *Budget { return &l.budget }
 
 // Objects returns the account of all objects that clients create.
 func (l *Limiter) Objects() *Account { return &l.objects }

@@ -352,11 +352,11 @@ func (m *Manager) retain(deferred []workerKey, known map[workerKey]bool) map[wor
 	return retained
 }
 
-// fits reports whether the workers may take n more bytes. They leave a quarter of the account that
+// fits reports whether the workers may take n more bytes. They leave a part of the account that
 // they share with the uplink, which could otherwise not forward their results.
 func (m *Manager) fits(n int64) bool {
 	limiter := m.broker.Memory()
-	return m.charged.Load()+n <= limiter.Forwarding().Limit()/4*3 && limiter.FitsForwarding(n)
+	return m.charged.Load()+n <= limiter.Budget().Rules && limiter.FitsForwarding(n)
 }
 
 // scan starts the missing workers and forgets the removals that are finished. It returns the sources

@@ -54,7 +54,7 @@ func NewRegistry(cfg Config) *Registry {
 		cfg.Checker = Checker{}
 	}
 	// The store copies all its metadata in one transaction when it rotates, so the total depends on the memory.
-	quota := memory.NewQuota(max(cfg.Pressure.Limiter().Limit()/8, 2*maxStoredBytes))
+	quota := memory.NewQuota(max(cfg.Pressure.Limiter().Budget().Schemas, 2*maxStoredBytes))
 	r := &Registry{cfg: cfg, readSem: make(async.Semaphore, 1), quota: quota, stored: map[string]storedValue{}}
 	// Damage must not prevent the start. It is reported to the clients of the topics that it affects.
 	_ = cfg.Store.ScanValues(keySchema, func(key string, value []byte) bool {

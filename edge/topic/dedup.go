@@ -47,8 +47,8 @@ func (d *deduplicator) initSequenceLocked(p *Producer) {
 // acquireSequenceLocked starts tracking the producer's sequence IDs.
 func (d *deduplicator) acquireSequenceLocked(p *Producer) {
 	if !d.table.Has(p.key) {
-		// Long names reach half of the topic's memory before they reach edge.MaxSequences.
-		d.evictSequencesLocked(d.table.Overflow(d.topic.account.Limit() / 2))
+		// Long names reach their part of the topic's memory before they reach edge.MaxSequences.
+		d.evictSequencesLocked(d.table.Overflow(d.topic.env.limiter.Budget().ProducerNames))
 		d.table.SetFrozen(d.pinnedMemoryFull())
 	}
 	p.seq = d.table.Acquire(p.key, p.generated())

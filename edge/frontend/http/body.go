@@ -26,7 +26,7 @@ type bodyReader struct {
 
 func newBodyReader(o rest.Host) *bodyReader {
 	limiter := o.Broker.Memory()
-	return &bodyReader{memory: limiter, timeout: o.Timeout, stall: o.StallTimeout, maxCopied: limiter.Limit() / 32}
+	return &bodyReader{memory: limiter, timeout: o.Timeout, stall: o.StallTimeout, maxCopied: limiter.Budget().HTTPCopiedBody}
 }
 
 // read returns prefix followed by the body of r, whose declared length the caller has checked, and

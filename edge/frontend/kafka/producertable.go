@@ -227,7 +227,7 @@ func (c *converter) convert(name edge.TopicName, b *record.Batch, from record.Or
 // maxBatchSize returns the limit for a batch in bytes. It leaves room for Pulsar's format of a batch of
 // Options.MaxMessageSize. A batch can be in memory three times: as it is sent, uncompressed and converted.
 func (s *Server) maxBatchSize() int {
-	return max(int(min(s.broker.Memory().Limit()/8, 100<<20)), s.opts.MaxMessageSize/4*5)
+	return max(int(min(s.broker.Memory().Budget().KafkaBatch, 100<<20)), s.opts.MaxMessageSize/4*5)
 }
 
 // checkPolicies checks a message against the topic's policies. The core checks them too, but reports the

@@ -31,7 +31,7 @@ const (
 // Admission bounds the connections of all listeners that are not admitted yet, and shares their memory
 // among sources. A source is one host on one listener. It is safe for concurrent use.
 //
-// Pending connections may use an eighth of the memory limit, and less while objects need that memory.
+// Pending connections may use memory.Budget.PendingConnections, and less while objects need that memory.
 // The last quarter is reserved for sources that have no pending connection. Other connections wait,
 // and the source that holds the least goes first. A burst of any origin therefore only takes time.
 // Connections are closed in these cases:
@@ -79,9 +79,11 @@ const (
 )
 
 // NewAdmission returns an Admission that charges its connections to limiter. The waiting connections are
-// limited to a sixteenth of the memory, and to a quarter of the process's limit of open files.
+// limited to memory.Budget.WaitingConnections, and to a quarter of the process's limit of open files.
 func NewAdmission(limiter *memory.Limiter, openFiles int) *Admission {
-	return &Admission{limiter: limiter, maxWaiting: min(int(limiter.Limit()/16/waitingBytes), openFiles/4), sources: map[sourceKey]*source{}}
+	maxWaiting := min(int(limiter.Budget().WaitingConnections/waitingBytes), openFiles/4)
+
+	return &Admission{limiter: limiter, maxWaiting: maxWaiting, sources: map[sourceKey]*source{}}
 }
 
 // enter takes a newly accepted connection. It arranges for c.run to be called, also if c is evicted.
@@ -105,7 +107,7 @@ func (a *Admission) enter(c *Conn) {
 	}
 }
 
-func (a *Admission) maxBudget() int64 { return max(a.limiter.Limit()/8, minBudget) }
+func (a *Admission) maxBudget() int64 { return max(a.limiter.Budget().PendingConnections, minBudget) }
 
 // budgetLocked returns the memory up to which connections of src may become pending.
 func (a *Admission) budgetLocked(src *source) int64 {

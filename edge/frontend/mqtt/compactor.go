@@ -135,7 +135,7 @@ func (cp *compactor) startStepLocked() {
 }
 
 // stepBytes returns the size of the copies that one step makes.
-func (cp *compactor) stepBytes() int64 { return cp.srv.broker.Memory().Limit() / 64 }
+func (cp *compactor) stepBytes() int64 { return cp.srv.broker.Memory().Budget().MQTTCopies / 2 }
 
 // audienceStart is the message of an audience that comes first in the log. After a move, it need not be the oldest.
 type audienceStart struct {
@@ -208,7 +208,7 @@ func (cp *compactor) loadLocked() bool {
 	moves, indexes := cp.planLocked()
 
 	s.mu.Unlock()
-	entries, err := cp.log.read(indexes, int(s.broker.Memory().Limit()/32))
+	entries, err := cp.log.read(indexes, int(s.broker.Memory().Budget().MQTTCompactionRead))
 	s.mu.Lock()
 
 	if err != nil {

@@ -225,7 +225,7 @@ func (c *conn) openSession(p *packet.Connect, identity edge.Identity) error {
 // are still open, and there may be no room for both.
 func (c *conn) evictPredecessor(clientID, role string) {
 	s, limiter := c.srv, c.srv.broker.Memory()
-	if limiter.FitsClients(limiter.Objects().Limit() / 8) {
+	if limiter.FitsClients(limiter.Budget().LowWater) {
 		return
 	}
 	s.mu.Lock()

@@ -51,10 +51,9 @@ type messageLog struct {
 	heldNames  map[string]error
 }
 
-// allowance returns how many bytes the log may hold without leases: an equal part of a sixteenth of
-// the memory.
+// allowance returns how many bytes the log may hold without leases: an equal part of memory.Budget.MQTTHeld.
 func (l *messageLog) allowance() int64 {
-	return l.srv.broker.Memory().Limit() / 16 / int64(len(l.srv.logs))
+	return l.srv.broker.Memory().Budget().MQTTHeld / int64(len(l.srv.logs))
 }
 
 // isFullLocked reports whether the log holds publishes, and has no room for another size bytes of c. It

@@ -65,7 +65,7 @@ func (s *Server) fitToStore() {
 func (s *Server) fitNames() {
 	used, limit := s.broker.Memory().Objects().Usage()
 	free := max(limit-used+s.namesSize.Bytes(), 0)
-	s.namesSize.Set(s.opts.Activity.Resize(min(free/4, s.broker.Memory().Limit()/16)))
+	s.namesSize.Set(s.opts.Activity.Resize(min(free/4, s.broker.Memory().Budget().MQTTLastValues)))
 }
 
 func (s *Server) maintain(updateSystemTopics bool) {

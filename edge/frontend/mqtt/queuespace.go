@@ -103,7 +103,7 @@ func (qs *queueSet) maintainLocked(budget *space.Budget) {
 	}
 
 	// Many small audiences can exhaust the memory before their messages fill the disk.
-	if limit := qs.srv.broker.Memory().Limit() / 8; memory > limit {
+	if limit := qs.srv.broker.Memory().Budget().MQTTQueueIndex; memory > limit {
 		qs.evictLocked(memory-limit+limit/16, memoryCost)
 		qs.sweepLocked()
 	}

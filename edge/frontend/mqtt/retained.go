@@ -178,7 +178,7 @@ func (rs *retainedStore) storeLocked(m *message) {
 // admitUnstored returns an error unless the unstored messages, which are in memory, may grow by some bytes.
 func (rs *retainedStore) admitUnstored(owner *memory.Owner, growth int64) error {
 	limiter := rs.srv.broker.Memory()
-	switch limit := limiter.Limit() / 8; {
+	switch limit := limiter.Budget().RetainedUnstored; {
 	case growth <= 0:
 		return nil
 	case rs.table.Stats().DeferredBytes+growth > limit:
@@ -195,7 +195,7 @@ func (rs *retainedStore) admit(name string, o retainedOwner, old int64) error {
 		bytes -= rs.srv.opts.RetainedQuota / 32
 	}
 	switch {
-	case rs.table.Stats().DirtyBytes > limiter.Limit()/4:
+	case rs.table.Stats().DirtyBytes > limiter.Budget().RetainedChanges:
 		return errors.New("too many changes wait for the store")
 	case o.bytes > old && !rs.quota.Fits(o.owner, bytes):
 		return fmt.Errorf("the publisher's share of mqtt.retained_quota is used up; clear retained messages or raise it; in bytes, %s",

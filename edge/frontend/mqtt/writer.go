@@ -221,7 +221,7 @@ func (w *connWriter) hasWindow(qos byte) bool {
 	return qos == 0 || len(w.inflight) < w.currentWindow()
 }
 
-// The unacknowledged messages of all clients, connected or not, may take a sixteenth of the memory.
+// The unacknowledged messages of all clients, connected or not, may take memory.Budget.MQTTInFlight.
 // Beyond that, each client has minWindow of them.
 const (
 	slotBytes = 128 // memory of a message in flight
@@ -230,7 +230,7 @@ const (
 
 // currentWindow returns the present limit of w.inflight.
 func (w *connWriter) currentWindow() int {
-	if s := w.srv; (s.inflight+s.queues.absent)*slotBytes >= s.broker.Memory().Limit()/16 {
+	if s := w.srv; (s.inflight+s.queues.absent)*slotBytes >= s.broker.Memory().Budget().MQTTInFlight {
 		return min(w.window, minWindow)
 	}
 	return w.window

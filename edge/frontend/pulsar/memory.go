@@ -45,9 +45,8 @@ func commandBytes(size int) int {
 	return 2*size + min(size/2, maxCommandElements)*elementBytes
 }
 
-// requestBytes is how much of the memory limit is needed per concurrent request, over all
-// connections. A request has a goroutine with a stack of up to 16 KiB.
-const requestBytes = 256 << 10
+// requestBytes is the memory of a request in progress, which is the stack of its goroutine.
+const requestBytes = 16 << 10
 
 // bufferSize is the size of a pooled read or write buffer.
 const bufferSize = 64 << 10

@@ -58,14 +58,14 @@ func New(broker *broker.Broker, o Options) (*Server, error) {
 	}
 	s.logLimiter.Log = o.Logger
 	s.listener = listener.NewServer("Pulsar", broker.Memory(), o.Options, func(c *listener.Conn) { newSession(s, c).serve() })
+
+	budget := broker.Memory().Budget()
 	s.deliveryBytes = int64(o.DeliveryBytes)
 	if s.deliveryBytes <= 0 {
-		_, limit := broker.Memory().Usage(memory.PoolRead)
-		s.deliveryBytes = min(max(limit/8, 64<<10), 1<<20)
+		s.deliveryBytes = min(max(budget.PulsarDeliveries, 64<<10), 1<<20)
 	}
-	_, publishLimit := broker.Memory().Usage(memory.PoolPublish)
-	s.maxStoreBytes = max(publishLimit/3, 1)
-	s.requests.Slots = max(int(broker.Memory().Limit()/requestBytes), 2*o.Requests)
+	s.maxStoreBytes = max(budget.PulsarAppends, 1)
+	s.requests.Slots = max(int(budget.PulsarRequests/requestBytes), 2*o.Requests)
 	return s, s.initAdvertised()
 }
 

@@ -38,13 +38,9 @@ type cachedEntry[K comparable] struct {
 // entryOverhead estimates the memory of a cached entry without its data.
 const entryOverhead = 768
 
-// maxEntryDivisor limits a cached entry to this fraction of the pool.
-const maxEntryDivisor = 4
-
 // New returns an empty cache that takes its memory from memory.PoolCache.
 func New[K comparable](limiter *memory.Limiter) *Cache[K] {
-	_, limit := limiter.Usage(memory.PoolCache)
-	return &Cache[K]{limiter: limiter, maxEntryBytes: limit / maxEntryDivisor, topics: map[K]*topicCache{}}
+	return &Cache[K]{limiter: limiter, maxEntryBytes: limiter.Budget().CachedEntry, topics: map[K]*topicCache{}}
 }
 
 // Put caches the newest entry of a topic and retains its data. It runs on the store's goroutine.

@@ -158,5 +158,5 @@ func (m *Monitor) Problem() string {
 // wait for an unload. Metadata counts twice, because maintenance and listings copy it.
 func (m *Monitor) High(n int64) bool {
 	used, limit := m.limiter.Objects().Usage()
-	return used+n+m.limiter.Metadata().Used() > limit-limit/8
+	return used+n+m.limiter.Metadata().Used() > limit-m.limiter.Budget().LowWater
 }

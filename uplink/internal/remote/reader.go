@@ -57,15 +57,12 @@ func (r *EntryReader) Read(ctx context.Context, conn *Conn) ([]byte, memory.Leas
 
 // MaxEntrySize is the size in bytes of the largest cloud entry that is read into memory.
 func (r *EntryReader) MaxEntrySize() int {
-	return max(wire.MaxFrame(r.maxMessageSize), r.publishMemory()/4*3)
+	return max(wire.MaxFrame(r.maxMessageSize), int(min(r.memory.Budget().CloudEntry, 768<<20)))
 }
 
 // MaxUncompressedSize is the size in bytes of the largest payload that is decompressed.
-func (r *EntryReader) MaxUncompressedSize() int { return max(r.maxMessageSize, r.publishMemory()) }
-
-func (r *EntryReader) publishMemory() int {
-	_, limit := r.memory.Usage(memory.PoolPublish)
-	return int(min(limit, 1<<30))
+func (r *EntryReader) MaxUncompressedSize() int {
+	return max(r.maxMessageSize, int(min(r.memory.Budget().PublishPool, 1<<30)))
 }
 
 // Open calls visit for each message of an entry, as wire.BatchReader.UnpackParsed does. One entry

@@ -10,6 +10,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/activity"
 	"wayside/edge/component"
+	"wayside/edge/memory"
 	"wayside/edge/setting"
 )
 
@@ -221,7 +222,9 @@ func (l *Limits) keys() []setting.Key {
 
 // MaxUncompressedSize returns the most bytes that the broker decompresses an entry to: a
 // quarter of limits.memory, which is also the largest allowed limits.message_size.
-func (c *Config) MaxUncompressedSize() int { return int(min(c.Limits.Memory/4, 1<<30)) }
+func (c *Config) MaxUncompressedSize() int {
+	return int(min(memory.NewBudget(c.Limits.Memory).Message, 1<<30))
+}
 
 // Topics is the topics section.
 type Topics struct {

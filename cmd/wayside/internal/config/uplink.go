@@ -9,6 +9,7 @@ import (
 
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/edge/pattern/filter"
 	"wayside/edge/schema"
 	"wayside/edge/setting"
@@ -222,9 +223,6 @@ func checkProxyURL(s string) error {
 	return err
 }
 
-// memoryPerProducer is how many bytes of limits.memory allow one open producer.
-const memoryPerProducer = 64 << 10
-
 // UplinkOptions converts the configuration to uplink options. The caller sets the credentials, the
 // store and the logger.
 func UplinkOptions(c *Config, edgeID string) uplink.Options {
@@ -242,7 +240,7 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	o.MaxBatchBytes = int(u.BatchSize)
 	o.DataCap, o.Descriptors = u.DataCap, host.VisitDescriptors
 	o.MaxMessageSize, o.MaxUncompressedSize = int(c.Limits.MessageSize), c.MaxUncompressedSize()
-	o.MaxProducers = int(max(1, c.Limits.Memory/memoryPerProducer))
+	o.MaxProducers = int(max(1, memory.NewBudget(c.Limits.Memory).UplinkProducers/uplink.ProducerBytes))
 	o.Listener = u.ListenerName
 	o.ReadSchema = ReadSchema
 	return o

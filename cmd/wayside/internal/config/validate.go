@@ -7,6 +7,7 @@ import (
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/component"
+	"wayside/edge/memory"
 	"wayside/edge/setting"
 	"wayside/edge/units"
 	"wayside/uplink"
@@ -56,7 +57,7 @@ func (l *Loaded) checkSizes(problems *setting.Problems) {
 	if l.Storage.FileLimit != 0 && l.Storage.FileLimit < l.Storage.Quota {
 		problems.Add("storage.file_limit", "%s is less than storage.quota (%s)", size(l.Storage.FileLimit), size(l.Storage.Quota))
 	}
-	if l.Limits.MessageSize > l.Limits.Memory/4 {
+	if l.Limits.MessageSize > memory.NewBudget(l.Limits.Memory).Message {
 		problems.Add("limits.message_size", "%s exceeds a quarter of limits.memory (%s)", size(l.Limits.MessageSize), size(l.Limits.Memory))
 	}
 }

@@ -21,7 +21,7 @@ const (
 type statsBudget int64
 
 func (s *statsService) newStatsBudget() statsBudget {
-	return statsBudget(s.Broker.Memory().Limit() / 5)
+	return statsBudget(s.Broker.Memory().Budget().StatsResponse)
 }
 
 // charge subtracts the statistics of one topic, and returns an error if they do not fit.
