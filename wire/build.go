@@ -37,16 +37,6 @@ func UpdateChecksum(entry []byte) {
 	binary.BigEndian.PutUint32(entry[magicLength:], crc32c(entry[checksumLength:]))
 }
 
-// BuildPlain returns an entry for one uncompressed message. An empty key sets no key. publishTime
-// is in Unix milliseconds.
-func BuildPlain(producer string, publishTime int64, key string, payload []byte) ([]byte, error) {
-	meta := &pulsarpb.MessageMetadata{ProducerName: &producer, SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(publishTime))}
-	if key != "" {
-		meta.PartitionKey = &key
-	}
-	return Build(meta, payload)
-}
-
 // AppendSingle appends one message to the payload of a batch and sets meta.PayloadSize. The caller
 // must set num_messages_in_batch in the entry's metadata.
 func AppendSingle(dst []byte, meta *pulsarpb.SingleMessageMetadata, payload []byte) ([]byte, error) {

@@ -13,7 +13,14 @@ import (
 
 // This example encodes a SEND as a client does, and reads it back as the broker does.
 func Example() {
-	entry, err := wire.BuildPlain("sensor", 1_700_000_000_000, "pump-7", []byte("21.5"))
+	meta := &pulsarpb.MessageMetadata{
+		ProducerName: new("sensor"),
+		SequenceId:   proto.Uint64(0),
+		PublishTime:  proto.Uint64(1_700_000_000_000),
+		PartitionKey: new("pump-7"),
+	}
+
+	entry, err := wire.Build(meta, []byte("21.5"))
 	if err != nil {
 		log.Fatal(err)
 	}

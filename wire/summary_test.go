@@ -61,7 +61,14 @@ func TestSummaryOmitsSecrets(t *testing.T) {
 }
 
 func FuzzSummarize(f *testing.F) {
-	entry, _ := BuildPlain("p", 1, "k", []byte("x"))
+	meta := &pulsarpb.MessageMetadata{
+		ProducerName: new("p"),
+		SequenceId:   proto.Uint64(0),
+		PublishTime:  proto.Uint64(1),
+		PartitionKey: new("k"),
+	}
+
+	entry, _ := Build(meta, []byte("x"))
 	f.Add(AppendMessage(nil, &MessageCommand{AckSet: []int64{1}}, 0)[prefixLength:], entry)
 	f.Fuzz(func(t *testing.T, cmd, entry []byte) {
 		if s := Summarize(cmd, entry, true); len(s.IDs) > maxSummaryRanges || s.Command == "" {

@@ -11,7 +11,7 @@ import (
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/edge/topic"
-	"wayside/wire"
+	"wayside/wire/wiretest"
 )
 
 var queueName = edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "queue"}
@@ -37,7 +37,7 @@ func (b *testBroker) fillQueue() *topic.Topic {
 	copier, err := inproc.NewProducer(ctx, b.broker, queue, edge.ProducerOptions{Admitted: true}, inproc.Peer{})
 	b.check(err)
 	b.t.Cleanup(copier.Close)
-	data, err := wire.BuildPlain(copier.Name(), 1, "", make([]byte, 2<<20))
+	data, err := wiretest.BuildPlain(copier.Name(), 1, "", make([]byte, 2<<20))
 	b.check(err)
 	m, err := copier.NewMessage(data)
 	b.check(err)

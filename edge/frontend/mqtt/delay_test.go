@@ -12,7 +12,7 @@ import (
 	"wayside/edge/edgetest"
 	. "wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/edge/inproc"
-	"wayside/wire"
+	"wayside/wire/wiretest"
 )
 
 // admit sends a message, and waits until the server has read it.
@@ -32,7 +32,7 @@ func (b *testBroker) asyncProducer() func(Packet) {
 	b.check(err)
 
 	return func(p Packet) {
-		data, err := wire.BuildPlain(producer.Name(), 1, p.Topic, []byte(p.Payload))
+		data, err := wiretest.BuildPlain(producer.Name(), 1, p.Topic, []byte(p.Payload))
 		b.check(err)
 		m, err := producer.NewMessage(data)
 		b.check(err)

@@ -13,7 +13,7 @@ import (
 	. "wayside/edge/frontend/mqtt/mqtttest"
 	"wayside/edge/inproc"
 	"wayside/edge/txn"
-	"wayside/wire"
+	"wayside/wire/wiretest"
 )
 
 func (b *testBroker) hasProblem(code string) bool {
@@ -155,7 +155,7 @@ func publishInTransaction(t *testing.T, b *broker.Broker, key string) edge.TxnID
 	producer, err := inproc.NewProducer(t.Context(), b, log, edge.ProducerOptions{}, inproc.Peer{Addr: "test"})
 	check(err)
 	defer producer.Close()
-	data, err := wire.BuildPlain(producer.Name(), 1, key, []byte("aborted"))
+	data, err := wiretest.BuildPlain(producer.Name(), 1, key, []byte("aborted"))
 	check(err)
 	entry, err := producer.NewMessage(data)
 	check(err)

@@ -23,6 +23,7 @@ import (
 	"wayside/edge/inproc"
 	"wayside/edge/topic"
 	"wayside/wire"
+	"wayside/wire/wiretest"
 )
 
 // TestMain runs more tests at once than there are CPUs, because most of their time is spent waiting. -parallel overrides that.
@@ -233,7 +234,7 @@ func (b *testBroker) produceOn(name edge.TopicName, messages ...Packet) {
 	b.check(err)
 	defer producer.Close()
 	for _, p := range messages {
-		data, err := wire.BuildPlain(producer.Name(), 1, p.Topic, []byte(p.Payload))
+		data, err := wiretest.BuildPlain(producer.Name(), 1, p.Topic, []byte(p.Payload))
 		b.check(err)
 		m, err := producer.NewMessage(data)
 		b.check(err)

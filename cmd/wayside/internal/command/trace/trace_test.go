@@ -15,6 +15,7 @@ import (
 	"wayside/edge/frontend/tap"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
 )
 
 // script converts lines to the records of one connection at a time. "> FIELD {...}" and "< FIELD {...}"
@@ -57,7 +58,7 @@ func summarize(t testing.TB, command string) wire.Summary {
 	}
 	name, _, _ := strings.Cut(command, " ")
 	c.Type = pulsarpb.BaseCommand_Type(c.ProtoReflect().Descriptor().Fields().ByTextName(name).Number()).Enum()
-	entry, _ := wire.BuildPlain("p", 1, "", []byte("x"))
+	entry, _ := wiretest.BuildPlain("p", 1, "", []byte("x"))
 	if damaged {
 		entry[len(entry)-1]++
 	}
