@@ -19,6 +19,7 @@ import (
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 )
 
@@ -107,7 +108,7 @@ func (cs *copierSet) prepare(ctx context.Context, t *route.Table) error {
 // prepareFrom is like prepare, but starts from a modified copy of cs.plans.
 func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []copier.Plan) (err error) {
 	open := func(name edge.TopicName) (*topic.Topic, bool) {
-		source, openErr := cs.broker.Open(ctx, name, false)
+		source, openErr := cs.broker.Open(ctx, name, broker.MustExist)
 		if openErr != nil && !errors.Is(openErr, edge.ErrTopicNotFound) {
 			err = fmt.Errorf("apply the mqtt routes: %w", openErr)
 		}
@@ -121,8 +122,8 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 	}
 	plans = slices.Clone(plans)
 	for i, p := range plans {
-		if source, err := cs.broker.Open(ctx, p.Source, false); err == nil { // after routes delete, a restored route gets only later messages
-			for _, high := range []bool{false, true} {
+		if source, err := cs.broker.Open(ctx, p.Source, broker.MustExist); err == nil { // after routes delete, a restored route gets only later messages
+			for _, high := range []bool{priority.Normal, priority.High} {
 				if upTo, ok := binding.Discarded(source, p.Queue(high)); ok {
 					plans[i].Discard(high, upTo)
 				}
@@ -146,8 +147,8 @@ func (cs *copierSet) prepareFrom(ctx context.Context, t *route.Table, plans []co
 				if last, err := source.Entry(ctx, r.End); err == nil { // an empty ledger has none
 					r.Run = last.Meta.Run
 					r.Pass = cs.plans[i].Last().Number
-					r.HasNormal = cs.broker.Exists(plans[i].Queue(false))
-					r.HasHigh = cs.broker.Exists(plans[i].Queue(true))
+					r.HasNormal = cs.broker.Exists(plans[i].Queue(priority.Normal))
+					r.HasHigh = cs.broker.Exists(plans[i].Queue(priority.High))
 				}
 			}
 			plans[i].Restored = r
@@ -184,7 +185,7 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 			last.After = edge.Max(last.After, binding.Forwarded(source, last.Target))
 		}
 		var err error
-		for _, name := range []edge.TopicName{p.Source, p.Queue(false), p.Queue(true)} { // routes delete leaves a queue without a cursor
+		for _, name := range []edge.TopicName{p.Source, p.Queue(priority.Normal), p.Queue(priority.High)} { // routes delete leaves a queue without a cursor
 			_, bindErr := cursors.Bindings(ctx, name)
 			err = errors.Join(err, bindErr)
 		}
@@ -200,7 +201,7 @@ func (cs *copierSet) apply(ctx context.Context, t *route.Table, cursors *binding
 func (cs *copierSet) eachSource(ctx context.Context, do func(*copier.Plan, *topic.Topic) error) {
 	for i := range cs.plans {
 		p := &cs.plans[i]
-		err := cs.broker.WithTopic(ctx, p.Source, false, func(source *topic.Topic) error { return do(p, source) })
+		err := cs.broker.WithTopic(ctx, p.Source, broker.MustExist, func(source *topic.Topic) error { return do(p, source) })
 		if err != nil && cs.broker.Exists(p.Source) && ctx.Err() == nil {
 			cs.opts.Logger.Error("failed to apply the mqtt routes to a topic", "topic", p.Last().Filters.String(), "err", err)
 		}
@@ -225,14 +226,14 @@ func (cs *copierSet) start(l *link, routes *route.Table) {
 	}
 	var all []*runningCopier
 	for _, p := range cs.plans {
-		for _, high := range []bool{false, true} {
+		for _, high := range []bool{priority.Normal, priority.High} {
 			if p.Feeds(p.Queue(high)) {
-				_, _ = cs.broker.Open(catalog.WithSystemTopic(ctx), p.Queue(high), true) // the first copy retries and reports a failure
+				_, _ = cs.broker.Open(catalog.WithSystemTopic(ctx), p.Queue(high), broker.CreateIfMissing) // the first copy retries and reports a failure
 			}
 		}
 		all = append(all, &runningCopier{Copier: copier.Copier{
 			Plan: p, Broker: cs.broker, Logger: cs.opts.Logger, UnsyncedBytes: &cs.unsynced,
-			Compression: cs.compression(l, routes.Match(p.Queue(false))),
+			Compression: cs.compression(l, routes.Match(p.Queue(priority.Normal))),
 			Entries:     l.entries, MaxUncompressedSize: cs.opts.MaxUncompressedSize, Unreadable: &cs.unreadable, Repeated: &cs.repeated,
 		}})
 	}
@@ -353,7 +354,7 @@ func (c *runningCopier) fills(ctx context.Context, queue edge.TopicName) bool {
 	if p.Feeds(queue) {
 		return true
 	}
-	source, err := c.Broker.Open(ctx, p.Source, false)
+	source, err := c.Broker.Open(ctx, p.Source, broker.MustExist)
 	if err != nil {
 		return c.Broker.Exists(p.Source)
 	}
@@ -413,7 +414,7 @@ func (c *runningCopier) addStatus(t *TopicStatus, queue edge.TopicName, lag copi
 		return
 	}
 	// The source's losses count once: for the normal queue, unless that has no filter.
-	if sub := source.SubscriptionStats(c.Plan.Subscription()); queue == c.Plan.Queue(!c.Plan.Last().Filters.Has(false)) {
+	if sub := source.SubscriptionStats(c.Plan.Subscription()); queue == c.Plan.Queue(!c.Plan.Last().Filters.Has(priority.Normal)) {
 		t.Gaps += sub.Gaps
 		for reason, n := range sub.Missing {
 			t.Missing[reason] += n
@@ -456,7 +457,7 @@ func (u *Uplink) Queues(source edge.TopicName, key string, hasKey bool) (queues 
 		}
 		filters := p.Last().Filters
 		selected, isHigh := filters.Selects(key)
-		for _, high := range []bool{false, true} {
+		for _, high := range []bool{priority.Normal, priority.High} {
 			if hasKey && key != "" && selected && isHigh == high || !hasKey && filters.Has(high) {
 				queues = append(queues, p.Queue(high))
 			}
@@ -500,14 +501,14 @@ func priorityEffects(ctx context.Context, b *broker.Broker, former []copier.Plan
 		now := p.Last().Filters
 
 		var changed copier.Selection
-		for _, f := range now.Of(true) {
-			if !before.Of(true).Covers(f) && backlogFilters(ctx, b, former, t, &p, false).Overlaps(f) {
+		for _, f := range now.Of(priority.High) {
+			if !before.Of(priority.High).Covers(f) && backlogFilters(ctx, b, former, t, &p, priority.Normal).Overlaps(f) {
 				changed = append(changed, f)
 			}
 		}
-		for _, f := range before.Of(true) {
-			becomesNormal := !now.Of(true).Covers(f) && now.Of(false).Overlaps(f)
-			if becomesNormal && backlogFilters(ctx, b, former, t, &p, true).Overlaps(f) {
+		for _, f := range before.Of(priority.High) {
+			becomesNormal := !now.Of(priority.High).Covers(f) && now.Of(priority.Normal).Overlaps(f)
+			if becomesNormal && backlogFilters(ctx, b, former, t, &p, priority.High).Overlaps(f) {
 				changed = append(changed, f)
 			}
 		}
@@ -530,7 +531,7 @@ func backlogFilters(ctx context.Context, b *broker.Broker, former []copier.Plan,
 		}
 	}
 
-	if source, err := b.Open(ctx, p.Source, false); err == nil && binding.HasLeftover(ctx, t, source, target, high) {
+	if source, err := b.Open(ctx, p.Source, broker.MustExist); err == nil && binding.HasLeftover(ctx, t, source, target, high) {
 		all = append(all, copier.Filter{Match: "#"})
 	}
 	return all
@@ -544,7 +545,7 @@ func isCopying(ctx context.Context, b *broker.Broker, p *copier.Plan) bool {
 
 // queuedMessages returns the backlog of a queue, or 0 if it cannot be opened. It blocks on the store.
 func queuedMessages(ctx context.Context, b *broker.Broker, name edge.TopicName) int64 {
-	queue, err := b.Open(ctx, name, false)
+	queue, err := b.Open(ctx, name, broker.MustExist)
 	if err != nil {
 		return 0
 	}

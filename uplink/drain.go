@@ -5,7 +5,9 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 )
 
@@ -45,12 +47,12 @@ func (u *Uplink) copierLimit(c *runningCopier, name edge.TopicName, r *route.Rul
 	case name.IsRouteQueue(): // a backlog that was moved to this target precedes the messages after its end
 		own := u.copiers.find(name)
 		isOlder := own != nil && p.Last().UpTo.Less(own.Plan.Last().UpTo)
-		if isOlder && u.hasUnsent(c, name == own.Plan.Queue(true)) {
+		if isOlder && u.hasUnsent(c, name == own.Plan.Queue(priority.High)) {
 			return p.Last().UpTo
 		}
 
 	case !r.BacklogOnly:
-		if c.fills(u.run, p.Queue(false)) {
+		if c.fills(u.run, p.Queue(priority.Normal)) {
 			return edge.Earliest
 		}
 
@@ -70,7 +72,7 @@ func (u *Uplink) hasUnsent(c *runningCopier, high bool) bool {
 // oldestUnsent returns the position in the source of a cursor's first unacknowledged entry, or edge.Latest if it has
 // none. It returns edge.Earliest after a failure.
 func (u *Uplink) oldestUnsent(name edge.TopicName, cursor string) edge.Position {
-	t, err := u.broker.Open(u.run, name, false)
+	t, err := u.broker.Open(u.run, name, broker.MustExist)
 	if errors.Is(err, edge.ErrTopicNotFound) {
 		return edge.Latest
 	} else if err != nil {

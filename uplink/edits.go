@@ -68,7 +68,7 @@ func (u *Uplink) inheritPauses(t *route.Table) error {
 	if len(pauses) == 0 {
 		return nil
 	}
-	changes, err := binding.Preview(u.run, u.broker, t, false)
+	changes, err := binding.Preview(u.run, u.broker, t, binding.WithoutCounts)
 	changes = pauses.inherited(t, changes)
 	for _, c := range changes {
 		err = cmp.Or(err, u.setPause(u.run, c.Route, new(pauses[c.Former])))
@@ -202,7 +202,7 @@ func Effects(ctx context.Context, b *broker.Broker, o Options) (effects []string
 	}
 	_ = copiers.prepare(ctx, t) // the edit itself reports an unreadable source
 	effects = slices.Compact(append(copierEffects(b, copiers.plans, t), priorityEffects(ctx, b, copiers.plans, t)...))
-	changes, _ := binding.Preview(ctx, b, t, true) // unreadable cursors must not stop an edit, and BindAll reports them
+	changes, _ := binding.Preview(ctx, b, t, binding.CountBacklogs) // unreadable cursors must not stop an edit, and BindAll reports them
 	for _, c := range changes {
 		if c.Topic.IsRouteQueue() && (c.Kind == binding.Continued || c.Kind == binding.Suspended && !wasActive(copiers.plans, c.Topic)) {
 			continue

@@ -167,7 +167,7 @@ func (f *forwarder) send() (busy bool) {
 	}
 	f.reporter.setOldest(b.publishTime)
 	if !f.reserve(grant, b) || !f.beginSend(b) {
-		f.source.rewind(false)
+		f.source.rewind(notInDoubt)
 		return true
 	}
 	grant.Sending()
@@ -216,7 +216,7 @@ func (f *forwarder) finishLocally(b *batch, err error) (busy bool) {
 	}
 	switch {
 	case err != nil:
-		f.source.rewind(false)
+		f.source.rewind(notInDoubt)
 		f.failLocally(err.Error())
 	case b.moved:
 		f.commit(b)

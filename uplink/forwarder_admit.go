@@ -21,12 +21,11 @@ type batchSize struct {
 	refusedIndex uint64    // the first index of the batch that retryState.refusals counts
 }
 
-// halve makes the next batches at most half as large as b.
-func (s *batchSize) halve(b *batch, tooLarge bool) {
-	if tooLarge {
-		s.cloudMax = b.size / 2
-		return
-	}
+// limitForCloud makes batches at most half as large as b, which the cloud has refused as too large.
+func (s *batchSize) limitForCloud(b *batch) { s.cloudMax = b.size / 2 }
+
+// halve makes batches at most half as large as b, until its messages are finished.
+func (s *batchSize) halve(b *batch) {
 	s.splitMax = b.size / 2
 	s.splitBelow = b.label + 1
 }
@@ -100,7 +99,7 @@ func (f *forwarder) reserve(grant *flow.Grant, b *batch) bool {
 		f.link.dataCap.Release(cost)
 		f.reporter.shortfall.Store(shortfallNone)
 	case final && b.messages > 1:
-		f.size.halve(b, false)
+		f.size.halve(b)
 		f.reporter.shortfall.Store(shortfallNone)
 	case final:
 		f.reporter.shortfall.Store(shortfallMonth)

@@ -71,7 +71,7 @@ func (f *forwarder) open(next *head) bool {
 	}
 	if err != nil {
 		f.onOpenError(next, err, began)
-		ticket.Done(false) // last, so that the next topic finds the outcome in the circuit breaker
+		ticket.Fail() // last, so that the next topic finds the outcome in the circuit breaker
 		return false
 	}
 	f.conn.lastUsed = time.Now()
@@ -128,7 +128,7 @@ func (f *forwarder) awaitAttempt() *remote.Ticket {
 	case err != nil:
 		pool.Breaker.OnInconclusive()
 	case pool.Breaker.TrippedSince(now): // another topic has failed meanwhile
-		ticket.Done(false)
+		ticket.Fail()
 		return nil
 	}
 	return ticket

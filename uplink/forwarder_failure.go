@@ -174,12 +174,14 @@ func (f *forwarder) onSendError(b *batch, err error) {
 	}
 	f.closeProducer()
 	f.progress.Refused()
-	f.abandonSend(false)
+	f.abandonSend(notInDoubt)
 	switch {
 	case errors.Is(err, remote.ErrSchema):
 		f.refuseSchema(b.schema, reason)
+	case b.messages > 1 && remote.IsTooLarge(err):
+		f.size.limitForCloud(b)
 	case b.messages > 1:
-		f.size.halve(b, remote.IsTooLarge(err))
+		f.size.halve(b)
 	default:
 		f.source.refuse(&b.head, reason)
 		f.size.passed(b.label + 1)
@@ -254,7 +256,7 @@ func (f *forwarder) fail(err error) {
 		return
 	}
 	if pool.Breaker.SilentSince(openedAt) {
-		pool.Breaker.OnFailure(now, openedAt, false, reason)
+		pool.Breaker.OnFailure(now, openedAt, remote.ConnectionLost, reason)
 	}
 	f.backOff(api.BackingOff, reason, o.BackoffMax)
 }

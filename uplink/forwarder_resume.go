@@ -49,7 +49,7 @@ func (f *forwarder) resume(next *head) {
 	} else if b == nil && next.inDoubt { // a quota may have dropped messages that were sent before the start
 		f.reporter.unsureBelow.Store(max(f.reporter.unsureBelow.Load(), uint64(highest+1)))
 	}
-	f.abandonSend(false)
+	f.abandonSend(notInDoubt)
 	f.source.forgetHead()
 	if f.source.hasFormerName() {
 		f.closeProducer()
@@ -125,7 +125,7 @@ func (f *forwarder) giveUp(index uint64, reason string) {
 	f.reporter.countRepeated(f.progress.Repeated-before, reason)
 	f.reporter.setProgress(&f.progress.State, false)
 	if b := f.unconfirmed; b != nil && !f.progress.Stored(b.run, b.label) {
-		f.abandonSend(true)
+		f.abandonSend(inDoubt)
 	}
 	f.source.forgetHead()
 }

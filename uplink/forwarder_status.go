@@ -10,6 +10,7 @@ import (
 	"wayside/edge/topic"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/progress"
 )
 
@@ -243,7 +244,7 @@ func (re *reporter) status() TopicStatus {
 	// The copier, the backlog and the counters are read in this order, so that no message is missing from all of them.
 	var lag copier.Lag
 	if c != nil {
-		lag = c.Lag(re.name == c.Plan.Queue(true))
+		lag = c.Lag(re.name == c.Plan.Queue(priority.High))
 	}
 	if snap.topic != nil {
 		sub := snap.topic.SubscriptionStats(re.subscription())

@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/internal/binding"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
@@ -83,7 +84,7 @@ func (gr *gapReporter) reportForwarder(f *forwarder) {
 // unknown which of them its routes select.
 func (gr *gapReporter) reportCopier(c *runningCopier) {
 	consumer, target := c.Consumer(), c.Plan.Last().Target
-	routes := gr.u.routes.Load().Match(c.Plan.Queue(false))
+	routes := gr.u.routes.Load().Match(c.Plan.Queue(priority.Normal))
 	if consumer == nil || !consumer.HasGaps() || len(routes) == 0 || !gr.canReport(routes[0], target) {
 		return
 	}
@@ -158,7 +159,7 @@ func (gr *gapReporter) send(r *gapRecord, target edge.TopicName, subscription st
 	switch {
 	case linkDown:
 		gr.linkDown = true
-		u.pool.Breaker.OnFailure(time.Now(), began, false, err.Error())
+		u.pool.Breaker.OnFailure(time.Now(), began, remote.ConnectionLost, err.Error())
 	case err != nil:
 		gr.refused[to] = true
 		u.pool.Breaker.OnInconclusive()

@@ -13,6 +13,7 @@ import (
 	"wayside/edge/async"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 	"wayside/wire"
@@ -265,7 +266,7 @@ func (r *recordRun) send(ctx context.Context, stopping bool) error {
 // usage is being saved.
 func (r *recordRun) reserve(ctx context.Context, stopping bool) bool {
 	for {
-		granted, final := r.u.dataCap.Reserve(recordCost, true)
+		granted, final := r.u.dataCap.Reserve(recordCost, priority.High)
 		if granted || final || !stopping || !async.Sleep(ctx, r.u.opts.BackoffMin/10) {
 			return granted
 		}

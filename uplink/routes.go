@@ -12,6 +12,7 @@ import (
 	"wayside/uplink/api"
 	"wayside/uplink/internal/binding"
 	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 )
 
@@ -79,7 +80,7 @@ func (u *Uplink) MoveBacklog(from, to string) (moved api.MovedBacklog, err error
 	repeats := map[edge.TopicName]int64{}
 	for i := range plans {
 		p := &plans[i]
-		if p.Active() || (!isLeft(p.Queue(false)) && !isLeft(p.Queue(true))) {
+		if p.Active() || (!isLeft(p.Queue(priority.Normal)) && !isLeft(p.Queue(priority.High))) {
 			continue
 		}
 		if r.MQTT == "" && !slices.Contains(t.Match(p.Source), r) {
@@ -90,7 +91,7 @@ func (u *Uplink) MoveBacklog(from, to string) (moved api.MovedBacklog, err error
 		p.Move(target)
 		moved.Target = target.String()
 
-		for _, queue := range []edge.TopicName{p.Queue(false), p.Queue(true)} {
+		for _, queue := range []edge.TopicName{p.Queue(priority.Normal), p.Queue(priority.High)} {
 			unread, _ := binding.Unread(u.broker, &t, queue)
 			messages := unread + queuedMessages(u.run, u.broker, queue)
 			moved.Unread += unread

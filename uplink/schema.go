@@ -162,7 +162,7 @@ func (f *forwarder) onSchemaRequired(next *head, err error) bool {
 	default:
 		return false // no message of the topic can be sent, so it waits for the operator
 	}
-	f.abandonSend(true)
+	f.abandonSend(inDoubt)
 	return true
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/clock"
 	"wayside/edge/topic"
 	"wayside/uplink/internal/binding"
@@ -57,7 +58,7 @@ func (s *source) topic() *topic.Topic { return s.opened }
 func (s *source) attach(notify func(closed bool)) (repeated uint64, err error) {
 	s.consumer = nil
 	s.opened = nil
-	t, err := s.link.broker.Open(s.ctx, s.name, false)
+	t, err := s.link.broker.Open(s.ctx, s.name, broker.MustExist)
 	if err != nil {
 		return 0, err
 	}
@@ -112,7 +113,7 @@ func (s *source) load(t *topic.Topic) (repeated uint64) {
 	s.refused = nil
 	s.dueUpTo = edge.Earliest
 	s.lingerUntil = time.Time{}
-	s.rewind(false)
+	s.rewind(notInDoubt)
 	repeated = s.progress.Repeated - saved.Repeated
 	mustSave := saved.Target == "" || rewound || repeated > 0
 	if mustSave {
@@ -164,6 +165,12 @@ func (s *source) sync() error {
 		return s.ctx.Err()
 	}
 }
+
+// The values of the parameter unsure of rewind and abandonSend.
+const (
+	notInDoubt = false
+	inDoubt    = true
+)
 
 // rewind makes the next read start at the cursor. unsure says whether the cloud may have the messages read so far.
 func (s *source) rewind(unsure bool) {

@@ -12,6 +12,12 @@ import (
 	"wayside/edge/topic"
 )
 
+// The values of the parameter create of Open, WithTopic and PartitionMetadata.
+const (
+	MustExist       = false
+	CreateIfMissing = true
+)
+
 // Open returns a topic, loading it if necessary, and may block on the store. If create is set, it
 // creates a missing topic. Front ends derive create from AutoCreates and the client's request.
 func (b *Broker) Open(ctx context.Context, name edge.TopicName, create bool) (*topic.Topic, error) {

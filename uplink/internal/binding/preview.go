@@ -38,6 +38,12 @@ type Change struct {
 	From, To string
 }
 
+// The values of the parameter count of Preview.
+const (
+	WithoutCounts = false
+	CountBacklogs = true
+)
+
 // Preview returns the effects of routes on the stored cursors, and changes nothing. It blocks on the
 // store, and loads the topics whose cursors change. If count is set, it counts the backlogs that are
 // retargeted, resumed or suspended. It omits the topics whose cursors it cannot read, and returns the
@@ -69,7 +75,7 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 			if !count || !slices.Contains([]Kind{Retargeted, Resumed, Suspended}, k.kind) {
 				return
 			}
-			if t, err := b.Open(ctx, name, false); err == nil {
+			if t, err := b.Open(ctx, name, broker.MustExist); err == nil {
 				unread, _ := Unread(b, routes, name)
 				messages, _ := backlog(ctx, t, c)
 				change.Messages += messages + unread
@@ -78,7 +84,7 @@ func Preview(ctx context.Context, b *broker.Broker, routes *route.Table, count b
 		}
 		m := match(routes, name, states, nil)
 		if m.needsTopic(true) {
-			if t, err := b.Open(ctx, name, false); err == nil {
+			if t, err := b.Open(ctx, name, broker.MustExist); err == nil {
 				m = match(routes, name, states, deletedTargets(t))
 			}
 		}

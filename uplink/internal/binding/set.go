@@ -18,6 +18,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/topic"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/route"
 )
 
@@ -153,7 +154,7 @@ func (s *Set) tryBind(ctx context.Context, name edge.TopicName, create bool) (re
 	}
 	m := match(routes, name, states, nil)
 	if m.needsTopic(create) {
-		t, err := s.Broker.Open(ctx, name, false)
+		t, err := s.Broker.Open(ctx, name, broker.MustExist)
 		if err != nil {
 			return result, err
 		}
@@ -251,7 +252,7 @@ func backlog(ctx context.Context, t *topic.Topic, c *cursor) (messages, bytes in
 // zeros for other topics, and if the source is not loaded. It does not block.
 func Unread(b *broker.Broker, routes *route.Table, queue edge.TopicName) (messages, bytes int64) {
 	for _, p := range routes.Copiers {
-		if source := b.Loaded(p.Source); source != nil && p.Queue(false) == queue {
+		if source := b.Loaded(p.Source); source != nil && p.Queue(priority.Normal) == queue {
 			return p.Unread(source)
 		}
 	}
@@ -432,7 +433,7 @@ func deletedTargets(t *topic.Topic) map[string]edge.Position {
 // ID is the target. It blocks on the store.
 func (s *Set) recordTargets(ctx context.Context, t *topic.Topic, c *cursor) error {
 	if name := t.Name(); name.IsRouteQueue() && s.Broker.Exists(name.Source()) {
-		err := s.Broker.WithTopic(ctx, name.Source(), false, func(source *topic.Topic) error {
+		err := s.Broker.WithTopic(ctx, name.Source(), broker.MustExist, func(source *topic.Topic) error {
 			return s.recordTargets(ctx, source, &cursor{label: label{Target: name.RouteQueueID()}})
 		})
 		if err != nil {
@@ -486,12 +487,12 @@ func (s *Set) visitOrphans(ctx context.Context, name edge.TopicName, sum *api.Or
 		if c.Route != sum.Name {
 			continue
 		}
-		t, err := s.Broker.Open(ctx, name, false)
+		t, err := s.Broker.Open(ctx, name, broker.MustExist)
 		if err != nil {
 			return err
 		}
 
-		_, _ = s.Broker.Open(ctx, name.Source(), false) // a damaged source must not prevent the deletion of its queue
+		_, _ = s.Broker.Open(ctx, name.Source(), broker.MustExist) // a damaged source must not prevent the deletion of its queue
 		unread, unreadBytes := Unread(s.Broker, s.Routes(), name)
 		messages, bytes := backlog(ctx, t, c)
 		if err := do(t, c); err != nil {

@@ -14,6 +14,7 @@ import (
 	"wayside/edge/async"
 	"wayside/edge/broker"
 	"wayside/edge/topic"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/remote"
 )
 
@@ -79,7 +80,7 @@ var errOvertaken = errors.New("unread entries were dropped")
 // finished. The error wraps edge.ErrTopicNotFound if the source does not exist. progress is called whenever the
 // copier has found nothing to do, or has acknowledged entries.
 func (c *Copier) Run(ctx context.Context, progress func()) error {
-	source, err := c.Broker.Open(ctx, c.Plan.Source, false)
+	source, err := c.Broker.Open(ctx, c.Plan.Source, broker.MustExist)
 	if err != nil {
 		return err
 	}
@@ -152,8 +153,8 @@ func (c *Copier) fillNormal(ctx context.Context, source *topic.Topic, current ui
 // fillHigh runs the passes for the high queue, beginning after the position acked of the pass with the number current.
 func (c *Copier) fillHigh(ctx context.Context, source *topic.Topic, current uint64, acked edge.Position) error {
 	for i, pass := range c.Plan.Passes {
-		if pass.Number > 0 && pass.Number >= current && pass.Filters.Has(true) {
-			after := c.Plan.start(i, true)
+		if pass.Number > 0 && pass.Number >= current && pass.Filters.Has(priority.High) {
+			after := c.Plan.start(i, priority.High)
 			if pass.Number == current {
 				after = edge.Max(after, acked)
 			}
@@ -194,8 +195,8 @@ func (p *Plan) CurrentPass(source *topic.Topic) uint64 {
 // is unknown. It blocks on the store.
 func (p *Plan) OldestUnsent(ctx context.Context, b *broker.Broker) uint64 {
 	oldest := p.Last().Number
-	for _, name := range []edge.TopicName{p.Source, p.Queue(false), p.Queue(true)} {
-		t, err := b.Open(ctx, name, false)
+	for _, name := range []edge.TopicName{p.Source, p.Queue(priority.Normal), p.Queue(priority.High)} {
+		t, err := b.Open(ctx, name, broker.MustExist)
 		switch {
 		case errors.Is(err, edge.ErrTopicNotFound):
 		case err != nil:
@@ -310,8 +311,8 @@ func producerName(pass uint64) string { return edge.CopyProducerPrefix + strconv
 
 // forgetProducers drops the deduplication state of a finished pass.
 func (c *Copier) forgetProducers(ctx context.Context, pass uint64) {
-	for _, high := range []bool{false, true} {
-		if queue, err := c.Broker.Open(ctx, c.Plan.Queue(high), false); err == nil {
+	for _, high := range []bool{priority.Normal, priority.High} {
+		if queue, err := c.Broker.Open(ctx, c.Plan.Queue(high), broker.MustExist); err == nil {
 			queue.ForgetProducer(producerName(pass))
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/uplink/internal/priority"
 )
 
 // Want holds the filters of the routes with one source and target.
@@ -157,7 +158,7 @@ func newPlan(others []Plan, w *Want, stored edge.Position) Plan {
 	first := w.Filters[0].Match
 	first = strings.ToValidUTF8(first[:min(len(first), maxID)], "")
 	p := Plan{ID: first, Source: w.Source}
-	collides := func(o Plan) bool { return o.HasQueue(p.Queue(false)) || o.HasQueue(p.Queue(true)) }
+	collides := func(o Plan) bool { return o.HasQueue(p.Queue(priority.Normal)) || o.HasQueue(p.Queue(priority.High)) }
 	for n := 2; slices.ContainsFunc(others, collides); n++ {
 		p.ID = first + "-" + strconv.Itoa(n)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/pattern/filter"
+	"wayside/uplink/internal/priority"
 )
 
 // Filter is the selection of one route.
@@ -173,20 +174,20 @@ func (p *Plan) Label(high bool) string {
 func QueueFilters(plans []Plan) edge.QueueFilters {
 	all := edge.QueueFilters{}
 	for _, p := range plans {
-		all[p.Queue(false)] = p.Label(false)
-		all[p.Queue(true)] = p.Label(true)
+		all[p.Queue(priority.Normal)] = p.Label(priority.Normal)
+		all[p.Queue(priority.High)] = p.Label(priority.High)
 	}
 	return all
 }
 
 // HasQueue reports whether name is one of the two queues.
 func (p *Plan) HasQueue(name edge.TopicName) bool {
-	return name == p.Queue(false) || name == p.Queue(true)
+	return name == p.Queue(priority.Normal) || name == p.Queue(priority.High)
 }
 
 // Feeds reports whether new messages of the source can go to a queue.
 func (p *Plan) Feeds(queue edge.TopicName) bool {
-	return p.Active() && p.HasQueue(queue) && p.Last().Filters.Has(queue == p.Queue(true))
+	return p.Active() && p.HasQueue(queue) && p.Last().Filters.Has(queue == p.Queue(priority.High))
 }
 
 // Last returns the latest pass.

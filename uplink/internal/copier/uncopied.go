@@ -5,6 +5,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/topic"
+	"wayside/uplink/internal/priority"
 	"wayside/wire"
 )
 
@@ -31,7 +32,7 @@ func (p *Plan) CountUncopied(store edge.StoreView) (n int64, err error) {
 			continue
 		}
 		err := store.Scan(log, func(_ edge.Position, meta edge.EntryMetadata) bool {
-			lastCopied[stream{meta.Producer, log == p.Queue(true)}] = Original(&meta)
+			lastCopied[stream{meta.Producer, log == p.Queue(priority.High)}] = Original(&meta)
 			return true
 		})
 		if err != nil {
@@ -83,11 +84,11 @@ func (p *Plan) Unread(source *topic.Topic) (messages, bytes int64) {
 	upTo := edge.Earliest
 	isRereading := false
 	for i, pass := range p.Passes {
-		if pass.Number == 0 || pass.Number < current || pass.UpTo == edge.Latest || !pass.Filters.Has(false) {
+		if pass.Number == 0 || pass.Number < current || pass.UpTo == edge.Latest || !pass.Filters.Has(priority.Normal) {
 			continue
 		}
 
-		start := p.start(i, false)
+		start := p.start(i, priority.Normal)
 		if pass.Number == current {
 			start = edge.Max(start, p.Acked(source))
 		}

@@ -12,10 +12,12 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/async"
+	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/edge/topic"
 	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/priority"
 	"wayside/wire"
 )
 
@@ -421,7 +423,7 @@ func (w *writer) openProducer(ctx context.Context) error {
 	o := edge.ProducerOptions{
 		Name: producerName(w.Plan.Passes[w.pass].Number), UserProvided: true, Deduplicate: true, System: true, Admitted: true,
 	}
-	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.isHigh), true, func(queue *topic.Topic) (err error) {
+	return w.Broker.WithTopic(catalog.WithSystemTopic(ctx), w.Plan.Queue(w.isHigh), broker.CreateIfMissing, func(queue *topic.Topic) (err error) {
 		w.queue = queue
 		if !w.isHigh { // an earlier writer may have left a ledger of batches
 			open := queue.Ledgers().Open
@@ -466,7 +468,7 @@ func (w *writer) copyOf(e *edge.Entry) (m edge.Message, ok bool) {
 		m.Data, m.Meta.Messages, err = w.Entries.SelectBatch(&parsed, e.Data, limit, func(s *wire.SingleMessage) bool { return belongs(s.Key, s.KeyB64) })
 		ok = err == nil && m.Meta.Messages > 0
 	}
-	if firstQueue := !w.isHigh || !pass.Filters.Has(false); err != nil && firstQueue {
+	if firstQueue := !w.isHigh || !pass.Filters.Has(priority.Normal); err != nil && firstQueue {
 		w.countUnreadable(e, err)
 	}
 	m.Meta.SequenceID = e.Position.Ledger<<entryBits | e.Position.Entry

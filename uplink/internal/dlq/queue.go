@@ -186,7 +186,7 @@ type pager struct {
 
 // scanTopic adds the dead letters of one topic until the page is full.
 func (p *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Position) error {
-	t, err := p.queue.broker.Open(ctx, name, false)
+	t, err := p.queue.broker.Open(ctx, name, broker.MustExist)
 	if errors.Is(err, edge.ErrTopicNotFound) && p.q.Topic == "" {
 		return nil // deleted concurrently
 	}
@@ -260,7 +260,7 @@ func (q *Queue) find(ctx context.Context, topic string, at edge.Position) (found
 		topics = []edge.TopicName{name}
 	}
 	for _, name := range topics {
-		t, err := q.broker.Open(ctx, name, false)
+		t, err := q.broker.Open(ctx, name, broker.MustExist)
 		if err != nil {
 			return nil, err
 		}

@@ -20,7 +20,7 @@ const PropertyPrefix = "wayside.dlq."
 // that the topic already has do not become dead letters. It blocks on the store.
 func OpenProducer(ctx context.Context, b *broker.Broker, topic edge.TopicName, name string) (*inproc.Producer, error) {
 	ctx, topic = catalog.WithSystemTopic(ctx), firstPartition(b, topic)
-	t, err := b.Open(ctx, topic, true)
+	t, err := b.Open(ctx, topic, broker.CreateIfMissing)
 	if err != nil {
 		return nil, err
 	}
@@ -47,7 +47,7 @@ func firstPartition(b *broker.Broker, topic edge.TopicName) edge.TopicName {
 // suspend makes a former dead letter topic collect nothing new. If extend is set and the subscription is
 // suspended already, its backlog is extended to the current end of the topic.
 func suspend(ctx context.Context, b *broker.Broker, topic edge.TopicName, extend bool) error {
-	t, err := b.Open(ctx, topic, false)
+	t, err := b.Open(ctx, topic, broker.MustExist)
 	if err == nil && extend {
 		err = t.Subscriptions().Resume(ctx, route.DeadLetterSubscription)
 	}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/uplink/internal/dlq"
@@ -82,7 +83,7 @@ func (in *ingestion) run() (err error) {
 	if w.rule.MQTT != "" && (m.EncryptionKeys > 0 || m.IsChunk()) {
 		return in.deadLetter("MQTT subscribers cannot receive an encrypted or chunked message")
 	}
-	if in.partitions, err = cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(cfg.Context), w.rule.Target, true); err != nil {
+	if in.partitions, err = cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(cfg.Context), w.rule.Target, broker.CreateIfMissing); err != nil {
 		return err
 	}
 	partition, mixed, err := in.inspect(&m)

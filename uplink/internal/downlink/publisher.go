@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/uplink/internal/dlq"
@@ -40,7 +41,7 @@ const baseProducerCache = 16
 // probe returns the incarnation ID of the target topic of d, or an error if it does not accept a producer now.
 func (pub *publisher) probe(ctx context.Context, d *route.DownlinkRule) (incarnation string, err error) {
 	to := d.Target
-	n, err := pub.cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(ctx), to, true)
+	n, err := pub.cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(ctx), to, broker.CreateIfMissing)
 	if err != nil {
 		return "", err
 	}
@@ -52,7 +53,7 @@ func (pub *publisher) probe(ctx context.Context, d *route.DownlinkRule) (incarna
 		return "", err
 	}
 
-	t, err := pub.cfg.Broker.Open(catalog.WithSystemTopic(ctx), to, false)
+	t, err := pub.cfg.Broker.Open(catalog.WithSystemTopic(ctx), to, broker.MustExist)
 	if err != nil {
 		return "", err
 	}

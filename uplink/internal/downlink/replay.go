@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 	"wayside/wire/pulsarpb"
@@ -148,7 +149,7 @@ func isUnreadable(err error) bool { return isRefusal(err) || errors.Is(err, remo
 
 // replayEntry publishes the retained messages of an entry. It does not keep data.
 func (w *Worker) replayEntry(s *subscription, c *consumer, at edge.Position, data []byte) error {
-	if w.cfg.DataCap.BlockedFor(false) != "" {
+	if w.cfg.DataCap.BlockedFor(priority.Normal) != "" {
 		return errDataCap
 	}
 

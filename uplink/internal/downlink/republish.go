@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/dlq"
 	"wayside/uplink/internal/local"
@@ -41,7 +42,7 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry, downlinks []*route
 			return err
 		}
 	}
-	n, err := c.Broker.PartitionMetadata(ctx, to, true)
+	n, err := c.Broker.PartitionMetadata(ctx, to, broker.CreateIfMissing)
 	if err != nil {
 		return api.RequestErrorf("%v", err)
 	}

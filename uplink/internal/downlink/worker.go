@@ -21,6 +21,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/uplink/api"
 	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/priority"
 	"wayside/uplink/internal/remote"
 	"wayside/uplink/internal/route"
 	"wayside/wire"
@@ -180,7 +181,7 @@ func (w *Worker) backOff(state api.State, reason string, maxDelay time.Duration)
 // returns how long to wait, and possibly a channel that ends the wait early.
 func (w *Worker) open() (s *subscription, delay time.Duration, changed <-chan struct{}) {
 	pool, capChanged := w.cfg.Pool, w.cfg.DataCap.Changed()
-	if reason := w.cfg.DataCap.BlockedFor(false); reason != "" {
+	if reason := w.cfg.DataCap.BlockedFor(priority.Normal); reason != "" {
 		w.setState(api.Waiting, reason, time.Time{})
 		return nil, w.cfg.BackoffMax, capChanged
 	}
@@ -294,7 +295,7 @@ func (w *Worker) serve(s *subscription) time.Duration {
 		w.backoff.Reset()
 	}
 	if errors.As(err, new(connectionError)) && breaker.SilentSince(opened) {
-		breaker.OnFailure(now, opened, false, err.Error())
+		breaker.OnFailure(now, opened, remote.ConnectionLost, err.Error())
 	}
 	return w.backOff(api.BackingOff, err.Error(), w.cfg.BackoffMax)
 }
@@ -319,7 +320,7 @@ var errPartitionsChanged = errors.New("the number of partitions has changed")
 // although nothing has failed.
 func (w *Worker) consume(s *subscription) error {
 	capChanged := w.cfg.DataCap.Changed()
-	if w.cfg.DataCap.BlockedFor(false) != "" {
+	if w.cfg.DataCap.BlockedFor(priority.Normal) != "" {
 		return nil
 	}
 

@@ -17,7 +17,7 @@ var Peer = inproc.Peer{Addr: "uplink", Role: edge.SystemPrincipal, ClientVersion
 
 // OpenProducer adds a deduplicating producer to a local topic, which is created if necessary.
 func OpenProducer(ctx context.Context, b *broker.Broker, topic edge.TopicName, name string) (*inproc.Producer, error) {
-	t, err := b.Open(ctx, topic, true)
+	t, err := b.Open(ctx, topic, broker.CreateIfMissing)
 	if err != nil {
 		return nil, err
 	}

@@ -141,6 +141,12 @@ func (cb *CircuitBreaker) allowLocked(now, due time.Time) (ok bool, delay time.D
 	return true, 0, nil
 }
 
+// The values of the parameter refused of OnFailure.
+const (
+	ConnectionLost     = false
+	CredentialsRefused = true
+)
+
 // OnFailure reports rejected credentials, or the loss of a connection that was opened at since.
 // When many topics lose the same connection, only the first report counts.
 func (cb *CircuitBreaker) OnFailure(now, since time.Time, refused bool, reason string) {

@@ -50,7 +50,7 @@ func (g *Gate) Enter(ctx context.Context, rank time.Time) (*Ticket, error) {
 	case <-t.admitted:
 		return t, nil
 	case <-ctx.Done():
-		t.Done(false)
+		t.Fail()
 		return nil, ctx.Err()
 	}
 }
@@ -78,6 +78,9 @@ func (t *Ticket) uncountLocked() {
 	}
 	t.gate.admitLocked()
 }
+
+// Fail ends a request that has failed or was not made.
+func (t *Ticket) Fail() { t.Done(false) }
 
 // Done ends the request. prompt reports whether it has succeeded without delay.
 func (t *Ticket) Done(prompt bool) {

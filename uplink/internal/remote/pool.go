@@ -381,7 +381,7 @@ func (p *Pool) OpenFailed(err error, since, now time.Time) (state api.State, rea
 	hostNotReady := errors.As(err, new(*lookupError)) && name != "MetadataError"
 	switch {
 	case denied:
-		p.Breaker.OnFailure(now, since, true, reason)
+		p.Breaker.OnFailure(now, since, CredentialsRefused, reason)
 		return api.Refused, reason, 0
 	case kind == ClassRefused || kind == ClassPoison:
 		p.Breaker.OnInconclusive()

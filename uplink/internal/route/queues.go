@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/internal/copier"
+	"wayside/uplink/internal/priority"
 )
 
 // QueueCursor is the ID of the cursor that a queue is created with.
@@ -58,7 +59,7 @@ func (t *Table) SetCopiers(plans []copier.Plan) {
 	t.QueueFilters = copier.QueueFilters(plans)
 	t.queues = map[edge.TopicName]*Rule{}
 	for i := range plans {
-		for _, high := range []bool{false, true} {
+		for _, high := range []bool{priority.Normal, priority.High} {
 			if r := t.queueRule(&plans[i], high); r != nil {
 				t.queues[plans[i].Queue(high)] = r
 			}
