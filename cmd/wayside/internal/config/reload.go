@@ -146,16 +146,17 @@ func (s Settings) Changes(to Settings) (lines []string) {
 // listChanges describes how a list has changed. An item counts as changed if its first key, which is
 // its name, filter or source, is the same.
 func listChanges(path string, old, now []string) (lines []string) {
-	only := func(in, other []string, shared bool) []string {
-		return slices.DeleteFunc(slices.Clone(in), func(item string) bool { return slices.Contains(other, item) != shared })
+	without := func(list, other []string) []string {
+		return slices.DeleteFunc(slices.Clone(list), func(item string) bool { return slices.Contains(other, item) })
 	}
+	shared := func(list, other []string) []string { return without(list, without(list, other)) }
 	identity := func(item string) string {
 		first, _, _ := strings.Cut(item, ", ")
 		first, _, _ = strings.Cut(first, " {")
 		return strings.TrimSuffix(first, "}")
 	}
-	removed := only(old, now, false)
-	for _, item := range only(now, old, false) {
+	removed := without(old, now)
+	for _, item := range without(now, old) {
 		i := slices.IndexFunc(removed, func(r string) bool { return identity(r) == identity(item) })
 		if i < 0 {
 			lines = append(lines, path+": added "+item)
@@ -167,7 +168,7 @@ func listChanges(path string, old, now []string) (lines []string) {
 	for _, item := range removed {
 		lines = append(lines, path+": removed "+item)
 	}
-	if !slices.Equal(only(old, now, true), only(now, old, true)) {
+	if !slices.Equal(shared(old, now), shared(now, old)) {
 		lines = append(lines, path+": reordered")
 	}
 	return lines

@@ -70,8 +70,11 @@ func TestControlRoutesValidateRequests(t *testing.T) {
 func TestReloadRouteReportsTheOutcome(t *testing.T) {
 	s := &server{reloads: make(chan chan reloadOutcome)}
 	go func() {
-		<-s.reloads <- reloadOutcome{result: api.ReloadResult{From: "f", Waiting: []string{"k"}}}
-		<-s.reloads <- reloadOutcome{err: errors.Join(errors.New("one"), errors.New("two"))}
+		reply := <-s.reloads
+		reply <- reloadOutcome{result: api.ReloadResult{From: "f", Waiting: []string{"k"}}}
+
+		reply = <-s.reloads
+		reply <- reloadOutcome{err: errors.Join(errors.New("one"), errors.New("two"))}
 	}()
 	checkExchanges(t, s.controlRoutes(), api.Path, []exchange{
 		{"POST", "/reload", "", 200, `{"from":"f","waiting":["k"]}`},

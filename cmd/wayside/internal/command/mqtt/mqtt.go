@@ -146,11 +146,11 @@ func deleteCommand(env *command.Env) *cobra.Command {
 }
 
 func deleteSessions(ctx context.Context, env *command.Env, client *adminclient.Client, selection mqttapi.Selection, yes bool) error {
-	call := func(dryRun bool) (result mqttapi.DeleteResult, err error) {
-		err = client.Call(ctx, http.MethodPost, mqttapi.DeleteSessionPath, mqttapi.DeleteRequest{Selection: selection, DryRun: dryRun}, &result)
+	call := func(request mqttapi.DeleteRequest) (result mqttapi.DeleteResult, err error) {
+		err = client.Call(ctx, http.MethodPost, mqttapi.DeleteSessionPath, request, &result)
 		return result, err
 	}
-	found, err := call(true)
+	found, err := call(mqttapi.DeleteRequest{Selection: selection, DryRun: true})
 	if err != nil {
 		return err
 	}
@@ -164,7 +164,7 @@ func deleteSessions(ctx context.Context, env *command.Env, client *adminclient.C
 	if err := env.Confirm(ctx, yes, "delete "+sessions, consequence); err != nil {
 		return err
 	}
-	deleted, err := call(false)
+	deleted, err := call(mqttapi.DeleteRequest{Selection: selection})
 	if err != nil {
 		return err
 	}
