@@ -22,6 +22,6 @@
 // With a [Proxy], a Conn dials through an HTTP CONNECT tunnel. The official client cannot, so it
 // connects to a relay on a loopback port, which does. The relay also serves a path that drops large packets.
 //
-// Some workarounds access private fields of the client (see privateField). Tests fail if a new
-// version of the client renames them.
+// Some workarounds access private fields of the client (see privateField). docs/internals/architecture.md
+// lists them and the undocumented behavior that the package relies on, with the tests that check each.
 package remote
