@@ -2,6 +2,7 @@ package uplink
 
 import (
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -161,6 +162,14 @@ func TestRemovalReportsItsBacklogBesideAFormerQueueOfTheSameName(t *testing.T) {
 	fx.reload(Route{MQTT: "s/#", Except: []string{"s/z"}, To: "two"})
 	fx.send(1, "s/a")
 	fx.up.copiers.catchUp(t.Context())
+
+	// The cursor of a new queue gets its route and target in the background, just before its forwarder starts.
+	fx.cloud.until(t, "the forwarder of the new queue", func() bool {
+		return slices.ContainsFunc(fx.up.Status().Topics, func(s TopicStatus) bool {
+			return strings.HasSuffix(s.Target, "/two")
+		})
+	})
+
 	o := fx.up.opts
 	o.Routes = nil
 	effects, err := Effects(t.Context(), fx.up.broker, o)
