@@ -45,7 +45,7 @@ func backupStopped(ctx context.Context, t testing.TB, dir, target string) error 
 // A backup has all entries and cursors. It can be opened alongside the original, with different
 // incarnation IDs and ledger IDs.
 func TestBackupOfStoppedStore(t *testing.T) {
-	for layout, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t, smallOptions) {
 		stored := populate(t, o)
 		target := filepath.Join(t.TempDir(), "b")
 		before := dirSnapshot(t, o.Path)
@@ -167,7 +167,7 @@ func TestBackupIncludesVolumes(t *testing.T) {
 // Entries are appended to three topics in round-robin order. Each backup must hold a prefix of that
 // sequence, and no cursor may be ahead of its topic.
 func TestBackupOfRunningStoreIsConsistent(t *testing.T) {
-	for layout, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t, testOptions) {
 		o.JournalBytes, o.JournalSegment = 256<<10, 64<<10 // a smaller journal is recycled before it is copied
 		o.BatchBytes, o.LedgerBytes = 64<<10, 128<<10
 		o.hooks.maxSnapshotMain = 64 << 10
@@ -348,7 +348,7 @@ func TestSlowBackupDoesNotBlockTheJournal(t *testing.T) {
 // A copied or cloned directory gets new incarnation IDs and ledger IDs. A restart or a rename does
 // not count as a copy.
 func TestCopiedDirectoryIsDetected(t *testing.T) {
-	for layout, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t, smallOptions) {
 		stored := populate(t, o)
 		o.DeviceID, o.hooks.ignoreCopy = "cid 1", false
 		incarnations := func(o Options) (ids map[edge.TopicName]string, end int64, copied bool) {

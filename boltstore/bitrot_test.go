@@ -121,7 +121,7 @@ func TestBitRotWhileOpen(t *testing.T) {
 // topic fail, and other appends in the same commit succeed.
 func TestCorruptTopicIsQuarantined(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	good, bad := mustOpenLog(t, s, "good"), mustOpenLog(t, s, "bad")
 	mustAppend(t, good, "one")
@@ -557,6 +557,7 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 	o := testOptions(t)
 	o.Quota, o.VolumeBytes, o.BatchBytes = 1<<30, 1<<20, 64<<10
 	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
+	o.FileLimit = int64(8*mib) << 20 // a higher limit only adds unused pages to each copy
 	large := &storeFixture{o: o, files: map[string][]byte{}, topics: map[string]*topicFixture{}}
 	s := mustOpen(t, o)
 	const entry = 4 << 10
@@ -602,7 +603,7 @@ func newLargeStore(t *testing.T, mib int) *storeFixture {
 func TestDamageInABlockLosesOnlyTheTouchedEntries(t *testing.T) {
 	t.Parallel()
 	for _, inVolume := range []bool{false, true} {
-		o := testOptions(t)
+		o := smallOptions(t)
 		s := mustOpen(t, o)
 		l := mustOpenLog(t, s, "a", "sub")
 		var stored []edge.Entry

@@ -19,6 +19,7 @@ func harness(change func(*Options)) edgetest.Harness {
 	return edgetest.Harness{
 		Open: func(t *testing.T) edge.Store {
 			o := testOptions(t)
+			o.FileLimit = 32 << 20 // a higher limit only preallocates more
 			change(&o)
 			return open(t, o)
 		},
@@ -30,7 +31,10 @@ func harness(change func(*Options)) edgetest.Harness {
 
 // TestContract runs the store contract with a journal large enough to hold all entries.
 func TestContract(t *testing.T) {
-	edgetest.TestStore(t, harness(func(o *Options) { o.JournalBytes, o.JournalSegment = 64<<20, 0 }))
+	edgetest.TestStore(t, harness(func(o *Options) {
+		o.JournalBytes = 16 << 20
+		o.JournalSegment = 1 << 20
+	}))
 }
 
 func TestContractSmallJournal(t *testing.T) {

@@ -54,9 +54,7 @@ func populate(t testing.TB, o Options) map[string][]edge.Entry {
 // spreadOptions returns options with a journal so small that most entries of populate are flushed
 // to the main file.
 func spreadOptions(t testing.TB) Options {
-	o := testOptions(t)
-	o.JournalBytes, o.JournalSegment = 32<<10, 16<<10
-	return o
+	return withTinyJournal(smallOptions(t))
 }
 
 // copyDir copies a data directory to a new temporary directory.
@@ -340,7 +338,7 @@ func TestUnknownFormatIsRefusedUntouched(t *testing.T) {
 func TestNewerFormatInTheIDFileIsRefusedUntouched(t *testing.T) {
 	t.Parallel()
 	for slot := range 2 {
-		o := testOptions(t)
+		o := smallOptions(t)
 		populate(t, o)
 		edit(t, filepath.Join(o.Path, identity.FileName), func(b []byte) []byte {
 			head := b[slot*boltfile.PageSize:][:32]
@@ -368,7 +366,7 @@ func wantFormatError(t *testing.T, o Options) {
 
 func TestDirectoryIsLockedWhileOpen(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	if _, err := Open(o); !errors.Is(err, ErrLocked) {
 		t.Fatalf("second Open() = %v, want ErrLocked", err)
@@ -395,7 +393,7 @@ func TestLedgerIDsAreNotReusedAfterFileLoss(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := testOptions(t)
+			o := smallOptions(t)
 			highest := int64(0)
 			for range 4 {
 				s := mustOpen(t, o)
@@ -426,7 +424,7 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 	t.Parallel()
 	for _, state := range []string{"intact", "corrupt main file", "empty ID file"} {
 		t.Run(state, func(t *testing.T) {
-			o := testOptions(t)
+			o := smallOptions(t)
 			write := func(name string, b []byte) { must(t, os.WriteFile(filepath.Join(o.Path, name), b, 0o600)) }
 			write(vfs.LockFileName, nil)
 			db, err := boltfile.OpenWritable(filepath.Join(o.Path, format.FileName(1)), 0)
@@ -482,7 +480,7 @@ func TestStateOfAnOlderFormatIsRefusedUntouched(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := testOptions(t)
+			o := smallOptions(t)
 			s := mustOpen(t, o)
 			write(t, s)
 			must(t, s.Close())
@@ -587,7 +585,7 @@ func TestMisplacedValuesAreRejected(t *testing.T) {
 // start.
 func TestValueInPlaceOfABucketIsRepaired(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	o.JournalBytes = 4 << 20
 	s := mustOpen(t, o)
 	for _, name := range []string{"a", "b"} {
@@ -664,7 +662,7 @@ func TestCorruptDeletionRecordDeletesNothing(t *testing.T) {
 		"ledger": {slices.Concat(topic, format.NumberKey(1)), slices.Concat(topic, other)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := testOptions(t)
+			o := smallOptions(t)
 			s := mustOpen(t, o)
 			mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one")
 			must(t, onCommitter(s, s.checkpointer.flushAll))
@@ -681,7 +679,7 @@ func TestCorruptDeletionRecordDeletesNothing(t *testing.T) {
 // A corrupt record of a topic's deletion leaves a bucket without metadata, which looks like a lost topic.
 func TestLostTopicIsReportedOnce(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one")
 	must(t, s.Close())
@@ -703,7 +701,7 @@ func TestLostTopicIsReportedOnce(t *testing.T) {
 // topic that exists now.
 func TestRecoveryDoesNotReviveDeletedTopics(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	for _, name := range []string{"again", "gone"} {
 		l := mustOpenLog(t, s, name, "sub")
@@ -775,7 +773,7 @@ func TestInterruptedRecoveryOfTheMainFileResumes(t *testing.T) {
 // A corrupt key in the list of buckets to purge must not keep a topic from being rebuilt.
 func TestCorruptDeletionRecordDoesNotPreventRebuild(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one")
 	must(t, s.Close())
@@ -792,7 +790,7 @@ func TestSetAsideVolumeWithCorruptMetadataIsFound(t *testing.T) {
 	const name = "wayside-000001.damaged-20260101T000000.db"
 	for _, damaged := range []string{"key", "value"} {
 		t.Run(damaged, func(t *testing.T) {
-			o := testOptions(t)
+			o := smallOptions(t)
 			s := mustOpen(t, o)
 			mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one")
 			must(t, onCommitter(s, func() error { return errors.Join(s.checkpointer.flushAll(), forceRotation(s)) }))
@@ -883,7 +881,7 @@ func FuzzCheckedFile(f *testing.F) {
 // A start must not take a file that was set aside for an interrupted recovery of a later main file with its number.
 func TestRotationSkipsTheNumberOfAFileThatWasSetAside(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	rotate := func() error { return errors.Join(s.checkpointer.flushAll(), s.allocator.rotate()) }
 	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "old")

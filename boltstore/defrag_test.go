@@ -95,7 +95,7 @@ func TestDefragmentFreesSpace(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: compacts every store layout four times")
 	}
-	for layout, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t, testOptions) {
 		for _, keep := range []bool{false, true} {
 			o := withPath(o, t.TempDir())
 			kept, wanted := populateSparse(t, o, 6<<20)
@@ -225,7 +225,7 @@ func TestDefragmentRefusesLockedOrCorruptStore(t *testing.T) {
 
 func TestRepair(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	stored := populate(t, o)
 	before := dirSnapshot(t, o.Path)
 	if out, err := Repair(o.Path, discardLogger, nil); err != nil || len(out.Notes)+len(out.Remaining) > 0 || out.Check.Entries != 123 {

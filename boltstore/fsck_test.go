@@ -38,7 +38,7 @@ func checkDir(t testing.TB, dir string) (fsck.CheckReport, []fsck.Finding) {
 
 func TestCheckPassesIntactDirectories(t *testing.T) {
 	t.Parallel()
-	for layout, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t, smallOptions) {
 		stored := populate(t, o)
 		sum, found := checkDir(t, o.Path)
 		if sum.Problems != 0 || len(found) > 0 || sum.Topics != 3 || sum.Entries != 123 {
@@ -70,7 +70,7 @@ func TestCheckPassesIntactDirectories(t *testing.T) {
 // After a kill, most of the state is only in the journal.
 func TestInspectAfterKill(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "c")
 	at := mustAppend(t, l, numbered(0, 20)...)
@@ -116,7 +116,7 @@ func TestInspectEmptyDirectory(t *testing.T) {
 
 func TestCheckReportsCorruptEntries(t *testing.T) {
 	t.Parallel()
-	for layout, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t, smallOptions) {
 		populate(t, o)
 		hit := false
 		paths, _ := filepath.Glob(filepath.Join(o.Path, "*"))
@@ -150,7 +150,7 @@ func TestCheckFindsWhatRecoveryFinds(t *testing.T) {
 	if testing.Short() {
 		rounds = min(rounds, 5)
 	}
-	for layout, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t, smallOptions) {
 		random := rand.New(rand.NewPCG(7, 7)) // one per layout, because map order is random
 		stored := populate(t, o)
 		found := 0

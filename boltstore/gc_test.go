@@ -39,7 +39,7 @@ func retainNothing(edge.TopicName) bool { return false }
 // Garbage collection keeps retained entries, even in topics that are not open, until space runs
 // out.
 func TestGCRespectsRetention(t *testing.T) {
-	for layout, o := range storeLayouts(t) {
+	for layout, o := range storeLayouts(t, testOptions) {
 		o := withPath(o, t.TempDir())
 		kept, wanted := populateSparse(t, o, 6<<20)
 		o.FileLimit = 8 << 20

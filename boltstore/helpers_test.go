@@ -29,6 +29,17 @@ func testOptions(t testing.TB) Options {
 
 const rollAfter = 500
 
+// smallOptions returns testOptions for a store that holds at most a few MiB. The preallocated part of the main
+// file grows with the file limit, and tests of damage copy and search that file many times.
+func smallOptions(t testing.TB) Options {
+	t.Helper()
+
+	o := testOptions(t)
+	o.FileLimit = 8 << 20
+
+	return o
+}
+
 func mustOpen(t testing.TB, o Options) *Store {
 	t.Helper()
 	s, err := Open(o)
@@ -163,11 +174,19 @@ func dirSnapshot(t testing.TB, dir string) map[string]string {
 }
 
 // storeLayouts returns options, by name, that distribute entries differently over the journal, the
-// main file and volumes.
-func storeLayouts(t testing.TB) map[string]Options {
-	small := testOptions(t)
+// main file and volumes. base is testOptions or smallOptions.
+func storeLayouts(t testing.TB, base func(testing.TB) Options) map[string]Options {
+	small := base(t)
 	small.VolumeBytes = 1 << 20
-	return map[string]Options{"mostly in files": spreadOptions(t), "journal": testOptions(t), "small": small}
+
+	return map[string]Options{"mostly in files": withTinyJournal(base(t)), "journal": base(t), "small": small}
+}
+
+func withTinyJournal(o Options) Options {
+	o.JournalBytes = 32 << 10
+	o.JournalSegment = 16 << 10
+
+	return o
 }
 
 func withPath(o Options, dir string) Options {
@@ -240,6 +259,16 @@ func fewerIfShort(n int) int {
 		return n / 4
 	}
 	return n
+}
+
+// sweepStep returns the distance between the cases that a sweep tries: 1, or 5 with -short. The step is odd, so
+// that a sweep which alternates between two faults tries both.
+func sweepStep() int {
+	if testing.Short() {
+		return 5
+	}
+
+	return 1
 }
 
 func boolToInt(b bool) int64 {

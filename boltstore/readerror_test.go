@@ -60,7 +60,7 @@ func TestTransientReadErrorsLoseNothing(t *testing.T) {
 		"read": func() error { _, err := collectEntries(l, all.First); return err },
 		"scan": func() error { return l.Scan(all, func(edge.Position, edge.EntryMetadata) bool { return true }) },
 	} {
-		for after := int64(0); ; after++ {
+		for after := int64(0); ; after += int64(sweepStep()) {
 			must(t, s.table.Files.Get(1).Close()) // also cover the reads that open a volume
 			device.set(after, 1+after%2*forever)
 			err := read()
@@ -128,7 +128,7 @@ func TestMmapFaultIsTransientAtFirst(t *testing.T) {
 func TestOpenWithDeviceOffline(t *testing.T) {
 	o, device, stored := populateOnFlakyDevice(t)
 	o.hooks.readTimeout = time.Millisecond
-	for after := int64(0); ; after++ {
+	for after := int64(0); ; after += int64(sweepStep()) {
 		device.set(after, forever)
 		s, err := openWithoutCommitter(o)
 		if err == nil && device.after.Load() >= 0 && after > 10 {

@@ -18,7 +18,7 @@ func TestRebuildAfterMainFileLoss(t *testing.T) {
 	t.Parallel()
 	for _, damage := range []string{"zeros", "missing", "cut"} {
 		t.Run(damage, func(t *testing.T) {
-			o := testOptions(t)
+			o := smallOptions(t)
 			s := mustOpen(t, o)
 			stored := map[string][]string{}
 			incarnations := map[string]string{}

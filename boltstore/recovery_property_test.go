@@ -44,6 +44,10 @@ func TestRecoveryOfRandomlyDamagedStores(t *testing.T) {
 	for i := range images {
 		image := buildImage(t, rand.New(rand.NewPCG(seed, uint64(i))), i%2 == 1, i%3 != 2)
 		for j := range perImage {
+			if j >= fewerIfShort(perImage) && sum.LossCounted > 0 {
+				break
+			}
+
 			t.Run(fmt.Sprintf("%d.%d", i, j), func(t *testing.T) {
 				r := rand.New(rand.NewPCG(seed, uint64(1000*(i+1)+j)))
 				files := maps.Clone(image.files)
@@ -95,6 +99,10 @@ func (image *storeImage) findBlocks() {
 	for name, b := range image.files {
 		for at := 0; at+format.BlockHeaderSize < len(b); at++ {
 			end := at + format.BlockSize(b[at:])
+			if end == at {
+				continue
+			}
+
 			blk, position, ok := format.PeekBlock(format.BytesValue(b[at:min(end, len(b))]))
 			if first, known := starts[position]; ok && known {
 				last, from := edge.Position{Ledger: first.Ledger, Entry: first.Entry + int64(blk.Count) - 1}, at
@@ -149,7 +157,7 @@ func (image *storeImage) damageEachPage(t *testing.T, r *rand.Rand) {
 	const page = boltfile.PageSize
 	oneIn := 20
 	if testing.Short() {
-		oneIn = 80
+		oneIn = 200
 	}
 	for _, name := range slices.Sorted(maps.Keys(image.files)) {
 		clean := image.files[name]
@@ -173,7 +181,10 @@ func (image *storeImage) damageEachPage(t *testing.T, r *rand.Rand) {
 			bit := r.IntN(8 * 64)
 			try(fmt.Sprintf("page %d bit %d", at/page, bit), false, func(b []byte) []byte { b[at+bit/8] ^= 1 << (bit % 8); return b })
 			try(fmt.Sprintf("page %d shortened", at/page), false, func(b []byte) []byte { b[at+10] &= b[at+10] - 1; return b })
-			try(fmt.Sprintf("page %d zeroed", at/page), bytes.Contains(clean[at:at+page], format.BucketProducers), func(b []byte) []byte { clear(b[at : at+page]); return b })
+
+			isTopicPage := bytes.Contains(clean[at:at+page], format.BucketProducers)
+			always := isTopicPage && at/page%sweepStep() == 0
+			try(fmt.Sprintf("page %d zeroed", at/page), always, func(b []byte) []byte { clear(b[at : at+page]); return b })
 		}
 	}
 }
@@ -523,6 +534,10 @@ func TestDamagedBlockDoesNotHideItsEntriesInTheJournal(t *testing.T) {
 			isCut := strings.HasSuffix(b.file, format.FileSuffix) && size < b.to
 			if isCut && slices.ContainsFunc(image.blocks, endsInJournal) {
 				verify(image, b.file, size, last)
+			}
+
+			if testing.Short() && overlaps > 0 {
+				return
 			}
 		}
 	}

@@ -26,7 +26,7 @@ import (
 // spreadStore creates a stopped store with topics a, b and c. Each has 120 entries: closed ledgers
 // in the main file, and a last ledger that is partly flushed.
 func spreadStore(t *testing.T) Options {
-	o := testOptions(t)
+	o := smallOptions(t)
 	o.JournalBytes, o.JournalSegment, o.LedgerEntries = 64<<10, 32<<10, 40
 	s := mustOpen(t, o)
 	var logs []edge.Log
@@ -195,7 +195,7 @@ func TestReclaimedEntriesAreNotCountedAsLost(t *testing.T) {
 // TestMissingJournalTailIsReported removes or truncates the newest segment after a crash.
 func TestMissingJournalTailIsReported(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "one", "two")
 	must(t, onCommitter(s, s.table.Journal.Prepare))
@@ -215,7 +215,7 @@ func TestMissingJournalTailIsReported(t *testing.T) {
 // topic's entries in the journal stay readable, and survive the repair at the next start.
 func TestQuarantineKeepsJournalEntries(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	good, bad := mustOpenLog(t, s, "good", "sub"), mustOpenLog(t, s, "bad", "sub")
 	mustAppend(t, bad, "one", "two")
@@ -248,7 +248,7 @@ func TestQuarantineKeepsJournalEntries(t *testing.T) {
 // TestTopicOpensWhileWritesFail opens and reads an unloaded topic on a read-only file system.
 func TestTopicOpensWhileWritesFail(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	var readOnly atomic.Bool
 	o.hooks.sync = func(*os.File) error {
 		if readOnly.Load() {
@@ -327,7 +327,7 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 // of a ledger. Two topics have blocks of the same sizes and message indexes.
 func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	o.hooks.sync = func(*os.File) error { return nil }
 	s := mustOpen(t, o)
 	stored := map[string][]edge.Entry{}
@@ -420,7 +420,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 // volume, as one flipped bit in the element's offset does.
 func TestBlockWithCorruptKeyIsFoundAsOrphan(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "sub")
 	var stored []edge.Entry
@@ -453,7 +453,7 @@ func TestBlockWithCorruptKeyIsFoundAsOrphan(t *testing.T) {
 // orphan, that entry is intact in free pages, because the device has also lost the meta page of its flush.
 func storeWithLostJournal(t *testing.T, orphan bool) (Options, []edge.Entry) {
 	t.Helper()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	l := mustOpenLog(t, s, "a", "sub")
 	stored := mustAppend(t, l, "flushed")
@@ -496,7 +496,7 @@ func TestLossOfTheJournalIsReportedOnce(t *testing.T) {
 
 func TestMissingVolumeIsReportedOnce(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	s := mustOpen(t, o)
 	mustAppend(t, mustOpenLog(t, s, "a", "sub"), "lost")
 	volume := mainPath(t, o.Path)
@@ -577,7 +577,7 @@ func TestStartAfterRepairReportsLostJournalEntries(t *testing.T) {
 // a topic's blocks then still has its previous content, which can be the blocks of another topic.
 func TestRecoveryDoesNotAdoptAnotherTopicsLedger(t *testing.T) {
 	t.Parallel()
-	o := testOptions(t)
+	o := smallOptions(t)
 	o.LedgerEntries = 4
 	s := mustOpen(t, o)
 	for _, topic := range []string{"a", "b"} { // the ledgers of a have lower IDs and would fit into b
@@ -624,7 +624,7 @@ func crashesDuringRecovery(t *testing.T, o Options) (dirs []string) {
 // entries can then be missing without a trace, and damage to other metadata is the only evidence.
 func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 	t.Parallel()
-	clean := testOptions(t)
+	clean := smallOptions(t)
 	clean.LedgerEntries = 4
 	s := mustOpen(t, clean)
 	var last edge.Entry
@@ -695,7 +695,7 @@ func TestRepairedMetadataRenewsIncarnations(t *testing.T) {
 // but not those of its other pages.
 func TestRecoveryWithStaleTopicMetadata(t *testing.T) {
 	t.Parallel()
-	clean := testOptions(t)
+	clean := smallOptions(t)
 	clean.LedgerEntries = 4
 	appendAndStop := func(n int) {
 		s := mustOpen(t, clean)

@@ -35,6 +35,7 @@ func OnSmallDisk(t *testing.T, size int64, test func(t *testing.T, dir string)) 
 		return
 	}
 	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=3m")
+	cmd.Args = append(cmd.Args, fmt.Sprint("-test.short=", testing.Short()))
 	cmd.Env = append(os.Environ(), smallDiskEnv+"="+t.Name())
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNS,
@@ -65,8 +66,10 @@ func FillDisk(t *testing.T, dir string) (free func()) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	for n := 1 << 20; n > 0; {
-		if _, err := f.Write(make([]byte, n)); err != nil {
+
+	zeros := make([]byte, 1<<20)
+	for n := len(zeros); n > 0; {
+		if _, err := f.Write(zeros[:n]); err != nil {
 			n /= 2
 		}
 	}
