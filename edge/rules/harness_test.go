@@ -56,6 +56,7 @@ type harness struct {
 func newHarness(t *testing.T, rules ...engine.Rule) *harness {
 	h := &harness{T: t, storeOptions: boltstore.DefaultOptions(), brokerOptions: func(*broker.Options) {}}
 	h.storeOptions.Path, h.storeOptions.JournalBytes = t.TempDir(), 1<<20
+	h.storeOptions.Quota = 64 << 20 // with the default, each store preallocates 19 MiB
 	h.options = Options{Rules: rules, Logger: slog.New(slog.NewTextHandler(&h.log, nil)), CheckpointInterval: time.Hour, RetryInterval: 20 * time.Millisecond}
 	h.up.Store(1000)
 	h.setClock(start)
