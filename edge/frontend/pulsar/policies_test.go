@@ -123,9 +123,11 @@ func TestThrottledSendsAreBounded(t *testing.T) {
 			s := f.onlySession()
 			eventually(t, "reading is paused", s.reader.paused.Load)
 			end(f, c)
-			if used, _ := f.broker.Memory().Usage(memory.PoolPublish); used != 0 {
-				t.Errorf("%d bytes are held", used)
-			}
+
+			eventually(t, "the memory of the sends is released", func() bool {
+				used, _ := f.broker.Memory().Usage(memory.PoolPublish)
+				return used == 0
+			})
 		})
 	}
 }
