@@ -156,6 +156,8 @@ func TestStoredWillIsAuthorizedAfterARestart(t *testing.T) {
 }
 
 func TestSessionEndsWithItsUserOrItsLastGrant(t *testing.T) {
+	t.Parallel()
+
 	for name, revoke := range map[string]func(*testBroker, *scene, *passwordFile){
 		"reload": func(b *testBroker, _ *scene, file *passwordFile) {
 			file.set("app")
