@@ -232,9 +232,11 @@ func TestLargeProduceRequestIsReadOnePartitionAtATime(t *testing.T) {
 	for i := range partitions {
 		f.holdBacklog(name.WithPartition(i))
 	}
-	c, value := f.dial(), strings.Repeat("x", size)
+	value := strings.Repeat("x", size)
 	req := sequenced(0, value).spread("t", partitions)
 	data := frame(req, 1)
+
+	c := f.dial() // only now, because the server limits the wait for the first request
 	c.write(data[:len(data)-size/2])
 	f.eventually("all complete batches are stored", func() bool { return f.server.Status().RecordsIn == partitions-1 })
 	f.eventually("only the last batch is leased", func() bool { return f.leased(memory.PoolPublish) < 2*size })
