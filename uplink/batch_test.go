@@ -117,7 +117,7 @@ func TestHugeBatchIsNotDecodedAtOnce(t *testing.T) {
 	if grown := liveHeap() - before; grown > 8<<20 {
 		t.Errorf("the heap grew by %d MiB", grown>>20)
 	}
-	fx.crash() // a clean stop would wait for receipts
+	fx.stopWithoutReceipts() // a clean stop would wait for receipts
 	_ = fx.store.Close()
 }
 
@@ -137,7 +137,7 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	fx.batch("in-a", 0, n)
 	fx.cloud.frames(t, "out-a", n/2)
 	o := fx.up.opts
-	fx.crash()
+	fx.stopWithoutReceipts()
 	fx.restart(o)
 	fx.publish("in-a", n, n+1)
 	fx.expect("out-a", n+1)

@@ -56,7 +56,7 @@ func TestChunksSurviveCrash(t *testing.T) {
 	fx.expect("out-a", 50)
 	fx.awaitBacklog("in-a", 51)
 	o := fx.up.opts
-	fx.crash()
+	fx.stopWithoutReceipts()
 	fx.restart(o)
 	fx.publish("in-a", 50, 60)
 	fx.chunk("in-a", "u", 1, 2, 8, "half")
@@ -85,7 +85,7 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 	fx.chunk("in-a", "u", 1, 2, 8, "half")
 	o := fx.up.opts
 	o.ChunkTimeout = time.Millisecond // shorter than any backoff; the fixture gives all entries the same receive time
-	fx.crash()
+	fx.stopWithoutReceipts()
 	attempts := 0
 	fx.cloud.set(func() {
 		fx.cloud.refuse = func(string) (pulsarpb.ServerError, bool) {
@@ -144,7 +144,7 @@ func TestChunkedMessageInDoubtIsNotRepeatedAfterACrash(t *testing.T) {
 	await := fx.cloud.answer(t, answerNothing)
 	fx.chunk("in-a", "u", 1, 2, 4, "cd")
 	await()
-	fx.crashAndRestart(fx.up.opts, nil)
+	fx.restartWithoutReceipts(fx.up.opts, nil)
 	fx.publish("in-a", 3, 5)
 	fx.awaitDrained("in-a")
 	if got := texts(fx.cloud.frames(t, "out-a", 6)); got != "0 1 2 abcd 3 4" {

@@ -96,7 +96,7 @@ func TestDeadLetterIsStoredOnce(t *testing.T) {
 	fx.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
 	o := fx.up.opts
 	fx.store.Fail(errors.New("power cut"))
-	fx.crashAndRestart(o, nil)
+	fx.restartWithoutReceipts(o, nil)
 	fx.awaitDrained("in-a")
 	deadLetterTopic, _ := edge.ParseTopicName("wayside.dlq")
 	for _, rec := range fx.broker.Summaries() {

@@ -483,8 +483,8 @@ func testContext(d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), d)
 }
 
-// crash stops the uplink without waiting for receipts, and reopens the store.
-func (fx *fixture) crash() {
+// stopWithoutReceipts stops the uplink without waiting for receipts, and reopens the store.
+func (fx *fixture) stopWithoutReceipts() {
 	ctx, cancel := testContext(0)
 	cancel()
 	_ = fx.up.Close(ctx)
@@ -512,11 +512,12 @@ func (fx *fixture) pause() {
 	}
 }
 
-// crashAndRestart is crash and restart. It waits until the cloud has handled all that was sent, and then calls
-// meanwhile, unless that is nil, with the cloud's lock held. From then on, the cloud confirms every send.
-func (fx *fixture) crashAndRestart(o Options, meanwhile func()) {
+// restartWithoutReceipts calls stopWithoutReceipts and restart. In between, it waits until the cloud has handled all
+// that was sent, and calls meanwhile, unless that is nil, with the cloud's lock held. From then on, the cloud confirms
+// every send.
+func (fx *fixture) restartWithoutReceipts(o Options, meanwhile func()) {
 	fx.t.Helper()
-	fx.crash()
+	fx.stopWithoutReceipts()
 	fx.cloud.disconnect()
 	fx.cloud.until(fx.t, "the producers to close", func() bool { return len(fx.cloud.names) == 0 })
 	fx.cloud.set(func() {

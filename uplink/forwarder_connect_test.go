@@ -90,7 +90,7 @@ func TestStopWaitsForReceipts(t *testing.T) {
 		t.Errorf("closed after %v without the receipt", took)
 	}
 	o := fx.up.opts
-	fx.crash()
+	fx.stopWithoutReceipts()
 	fx.cloud.set(func() { fx.cloud.onSend = nil })
 	fx.restart(o)
 	fx.awaitDrained("in-a")

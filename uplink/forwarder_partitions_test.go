@@ -40,7 +40,7 @@ func TestTopicStaysOnOnePartitionWhileThatExists(t *testing.T) {
 	await := fx.cloud.answer(t, answerNothing)
 	fx.publish("in-a", 5, 10)
 	await()
-	fx.crashAndRestart(fx.up.opts, func() { fx.cloud.partitions = 23 })
+	fx.restartWithoutReceipts(fx.up.opts, func() { fx.cloud.partitions = 23 })
 	fx.publish("in-a", 10, 15)
 	fx.expect(home, 15)
 

@@ -86,7 +86,7 @@ func TestProducerIsNamedAfterTheRunThatStoredTheMessages(t *testing.T) {
 	storedOrLost(t, func(t *testing.T, answer fakeAnswer) {
 		fx := newDoubtFixture(t, answer, nil)
 		fx.batch("in-a", 6, 8)
-		fx.crashAndRestart(fx.up.opts, func() { fx.cloud.deny, fx.cloud.writeOnly = "not yet", true })
+		fx.restartWithoutReceipts(fx.up.opts, func() { fx.cloud.deny, fx.cloud.writeOnly = "not yet", true })
 		fx.batch("in-a", 8, 10)
 		fx.cloud.set(func() { fx.cloud.deny = "" })
 		frames := fx.expect("out-a", 10)
@@ -105,7 +105,7 @@ func TestSendInDoubtIsSettledUnderTheFormerEdgeID(t *testing.T) {
 		fx.batch("in-a", 6, 8)
 		o := fx.up.opts
 		o.EdgeID = "edge-2"
-		fx.crashAndRestart(o, nil)
+		fx.restartWithoutReceipts(o, nil)
 		if frames := fx.expect("out-a", 8); !strings.HasPrefix(frames[len(frames)-1].producer, "edge-2:") {
 			t.Errorf("the last producer is %s", frames[len(frames)-1].producer)
 		}
@@ -119,7 +119,7 @@ func TestForgottenNameIsSettledByReadingBack(t *testing.T) {
 	storedOrLost(t, func(t *testing.T, answer fakeAnswer) {
 		fx := newDoubtFixture(t, answer, forgetful)
 		fx.batch("in-a", 6, 40)
-		fx.crashAndRestart(fx.up.opts, fx.cloud.forgetLocked)
+		fx.restartWithoutReceipts(fx.up.opts, fx.cloud.forgetLocked)
 		fx.wantNoIncident()
 		fx.expect("out-a", 40)
 	})
@@ -140,7 +140,7 @@ func TestForgottenNameRepeatsOneSendIfReadingIsDenied(t *testing.T) {
 
 func TestReadBackIsRetriedAfterAnErrorOtherThanDenial(t *testing.T) {
 	fx := newDoubtFixture(t, answerNothing, forgetful)
-	fx.crashAndRestart(fx.up.opts, func() { fx.cloud.forgetLocked(); fx.cloud.failedReads = 2 })
+	fx.restartWithoutReceipts(fx.up.opts, func() { fx.cloud.forgetLocked(); fx.cloud.failedReads = 2 })
 	fx.wantNoIncident()
 	fx.expect("out-a", 6)
 }
@@ -169,7 +169,7 @@ func TestForgottenNameIsNoIncidentWithoutASendInDoubt(t *testing.T) {
 				return state.Exact && state.Next == 3
 			})
 			fx.store.Fail(errors.New("power cut"))
-			fx.crashAndRestart(fx.up.opts, nil)
+			fx.restartWithoutReceipts(fx.up.opts, nil)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -213,7 +213,7 @@ func TestBacklogOfAFollowedSubscriptionIsNotInDoubtAfterAPowerCut(t *testing.T) 
 		return state.Exact && state.Next == 3
 	})
 	fx.store.Fail(errors.New("power cut"))
-	fx.crashAndRestart(fx.up.opts, func() { fx.cloud.forgetLocked(); fx.cloud.writeOnly = true })
+	fx.restartWithoutReceipts(fx.up.opts, func() { fx.cloud.forgetLocked(); fx.cloud.writeOnly = true })
 	fx.edit(false, Route{From: fx.up.opts.Routes[0].From, To: fx.up.opts.Routes[0].To})
 	fx.wantNoIncident()
 	fx.expect("out-a", 9)
@@ -241,7 +241,7 @@ func TestOnceAndInOrderThroughCutsEditsAndCrashes(t *testing.T) {
 			fx.batch(topic, 50*round+10, 50*round+50)
 		}
 		if o := fx.up.opts; round%2 == 1 {
-			fx.crash()
+			fx.stopWithoutReceipts()
 			fx.restart(o)
 		} else {
 			fx.edit(false, Route{From: "in-*", To: "out", Linger: 20 * time.Millisecond})
@@ -457,7 +457,7 @@ func TestSkippedMessagesAreNotResentIfTheNextSendFails(t *testing.T) {
 	fx := newDoubtFixture(t, answerNothing, nil)
 	fx.batch("in-a", 6, 9)
 	options, failed := fx.up.opts, false
-	fx.crash()
+	fx.stopWithoutReceipts()
 	fx.cloud.disconnect()
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {

@@ -120,12 +120,12 @@ func TestNoGapIsLostInACrash(t *testing.T) {
 		}
 		o := fx.up.opts
 		o.ReceiptTimeout = 500 * time.Millisecond
-		fx.crash()
+		fx.stopWithoutReceipts()
 		if late { // the record is stored, but its receipt is lost
 			o.ReceiptTimeout = time.Minute
 			fx.restart(o)
 			fx.cloud.frames(t, gapTopic, 1)
-			fx.crash()
+			fx.stopWithoutReceipts()
 			o.ReceiptTimeout = 500 * time.Millisecond
 		}
 		fx.cloud.set(func() { fx.cloud.onSend = nil })
@@ -183,7 +183,7 @@ func TestDeletedTopicBacklogIsReportedAsGap(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := fx.up.opts
-	fx.crash()
+	fx.stopWithoutReceipts()
 	fx.cloud.set(func() { fx.cloud.refuse = nil })
 	fx.restart(o)
 	if lost := fx.up.Status().Deleted; len(lost) != 1 || lost[0].Missing[edge.DropDeleted] != 30 {

@@ -151,7 +151,7 @@ func testSchemaFileEdit(t *testing.T, add, batched bool, answer fakeAnswer) {
 		fx.cloud.refuse, fx.cloud.onSend = nil, func(s *fakeSend) fakeAnswer { firstName = s.producer; return answer }
 	})
 	fx.cloud.until(t, "a send", func() bool { return firstName != "" })
-	fx.crash()
+	fx.stopWithoutReceipts()
 	fx.cloud.until(t, "the end of the producer", func() bool { return len(fx.cloud.names) == 0 })
 	stored := len(messagesOf(fx.cloud.frames(t, "out-a", 0)))
 	fx.cloud.set(func() { fx.cloud.onSend = nil })
