@@ -15,6 +15,7 @@ import (
 // A route over more stored topics than fit defers the rest, and retains their messages until
 // there is memory.
 func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
+	t.Parallel()
 	const topics = 90 // about 60 fit
 	fx := newFixture(t, func(o *Options) { o.Routes = []Route{{From: "other"}} })
 	for i := range topics {

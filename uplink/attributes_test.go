@@ -126,6 +126,7 @@ func TestAttributesThroughTheUplink(t *testing.T) {
 }
 
 func TestAttributesThroughADownlink(t *testing.T) {
+	t.Parallel()
 	for _, deadLetter := range []bool{false, true} {
 		t.Run(fmt.Sprint("dead letter ", deadLetter), func(t *testing.T) {
 			f := startFakeSource(t)

@@ -63,6 +63,7 @@ func newTLSFixture(t *testing.T, clients bool, change func(*Options, tls.Certifi
 }
 
 func TestTokenOverTLS(t *testing.T) {
+	t.Parallel()
 	var asked atomic.Int64
 	fx := newTLSFixture(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
 		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
@@ -82,6 +83,7 @@ func TestTokenOverTLS(t *testing.T) {
 }
 
 func TestClientCertificate(t *testing.T) {
+	t.Parallel()
 	fx := newTLSFixture(t, true, func(o *Options, cert tls.Certificate, roots []byte) {
 		o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 		o.Auth.Certificate = func() (*tls.Certificate, error) { return &cert, nil }
@@ -91,6 +93,7 @@ func TestClientCertificate(t *testing.T) {
 }
 
 func TestUntrustedServerCertificateIsRejected(t *testing.T) {
+	t.Parallel()
 	fx := newTLSFixture(t, false, func(*Options, tls.Certificate, []byte) {})
 	fx.publish("in-a", 0, 1)
 	s := fx.status("in-a", inState(api.Refused))
@@ -105,6 +108,7 @@ func basic(user, password string) func() (string, string, error) {
 }
 
 func TestRejectedCredentialsAreReported(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Auth.Basic = basic("me", "wrong") })
 	fx.cloud.set(func() { fx.cloud.deny = "Failed to authenticate" })
 	fx.publish("in-a", 0, 1)
@@ -121,6 +125,7 @@ func TestRejectedCredentialsAreReported(t *testing.T) {
 
 // Unreadable credentials are reported with the cause, and read again on the next attempt.
 func TestUnreadableCredentials(t *testing.T) {
+	t.Parallel()
 	var readable atomic.Bool
 	read := func() error {
 		if readable.Load() {
@@ -193,6 +198,7 @@ func TestTrustedCAsAreReloaded(t *testing.T) {
 }
 
 func TestReloadEndsBackoff(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = time.Hour, time.Hour })
 	fx.cloud.set(func() { fx.cloud.deny = "expired" })
 	fx.publish("in-a", 0, 1)
@@ -269,6 +275,7 @@ func (i *fakeIssuer) key(secret string) []byte {
 // A token is cached for all connections until it expires, the cloud rejects it or the key file
 // changes.
 func TestOAuth2(t *testing.T) {
+	t.Parallel()
 	is := startIssuer(t)
 	var secret sync.Map
 	secret.Store(0, "s1")
@@ -326,6 +333,7 @@ func TestOAuth2(t *testing.T) {
 // An unavailable issuer causes a normal backoff. An issuer that rejects the client causes the
 // refused state.
 func TestOAuth2IssuerFailures(t *testing.T) {
+	t.Parallel()
 	is := startIssuer(t)
 	is.set(func() { is.down = true })
 	fx := newFixture(t, func(o *Options) {
@@ -348,6 +356,7 @@ func TestOAuth2IssuerFailures(t *testing.T) {
 // A certificate error names the subject, the validity dates, the host and the system time, and
 // mentions the clock if that may be the cause.
 func TestCertificateErrorsAreExplained(t *testing.T) {
+	t.Parallel()
 	now := time.Now()
 	day := 24 * time.Hour
 	dated := func(from, until time.Duration) func(*x509.Certificate) {
@@ -405,6 +414,7 @@ func TestCertificateErrorsAreExplained(t *testing.T) {
 
 // A scheme that does not match the port's use of TLS is distinguished from a network failure.
 func TestWrongPort(t *testing.T) {
+	t.Parallel()
 	cert, _ := selfSigned(t)
 	secure, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{cert}})
 	if err != nil {
@@ -427,6 +437,7 @@ func TestWrongPort(t *testing.T) {
 // Behind a tunnel or proxy, the dialed host differs from the server name. ServerName is sent as SNI
 // and verified against the certificate.
 func TestServerName(t *testing.T) {
+	t.Parallel()
 	cert, pem := selfSignedWith(t, func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} })
 	serverNames := make(chan string, 10)
 	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {

@@ -51,6 +51,7 @@ func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
 
 // Sequence IDs are topic-wide indexes, which count each message of a batched entry.
 func TestBatchHasItsLabelAnOrderingKeyAndTheSequenceIDOfEachMessage(t *testing.T) {
+	t.Parallel()
 	const n, limit = 730, 2000
 	fx := newFixture(t, func(o *Options) { patient(o); o.MaxBatchBytes, o.QueueTime = limit, time.Hour })
 	fx.pause()
@@ -83,6 +84,7 @@ func TestBatchHasItsLabelAnOrderingKeyAndTheSequenceIDOfEachMessage(t *testing.T
 
 // Delayed messages keep their delivery time and are sent unbatched.
 func TestDeliveryTimesAreKept(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.publish("in-a", 0, 20)

@@ -22,6 +22,7 @@ func (fx *fixture) chunk(topic, uuid string, id, of int32, total int, payload st
 // Chunked messages are forwarded whole, in the order of their last chunks. Interleaved messages are
 // sent first.
 func TestChunksAreReassembled(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.chunk("in-a", "u", 0, 3, 9, "one")
 	fx.publish("in-a", 0, 1)
@@ -50,6 +51,7 @@ func TestChunksAreReassembled(t *testing.T) {
 // After a crash, messages that were sent between the chunks are not resent, and the chunked message
 // arrives whole.
 func TestChunksSurviveCrash(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.chunk("in-a", "u", 0, 2, 8, "half")
 	fx.publish("in-a", 0, 50)
@@ -78,6 +80,7 @@ func (fx *fixture) awaitBacklog(topic string, backlog int64) {
 // A forwarder stops reading while it cannot send. The chunks that it has not read yet are not
 // missing.
 func TestUnreadChunksAreNotMissing(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.chunk("in-a", "u", 0, 2, 8, "half")
@@ -110,6 +113,7 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 // An incomplete message is dead-lettered after the timeout and does not block others. A message
 // that is too large or lacks its first chunk is dead-lettered at once.
 func TestUnsendableChunksAreDeadLettered(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.ChunkTimeout = 300 * time.Millisecond })
 	fx.chunk("in-a", "open", 0, 3, 9, "one")
 	fx.chunk("in-a", "open", 1, 3, 9, "two")

@@ -84,6 +84,7 @@ func (fx *mqttFixture) queue(id string) *topic.Topic {
 }
 
 func TestCrashThatMovesBatchBoundariesLosesNothing(t *testing.T) {
+	t.Parallel()
 	r := Route{MQTT: "#", To: "out"}
 	fx := newMQTTFixture(t, r)
 	fx.beginBacklog("a")
@@ -118,6 +119,7 @@ func (fx *mqttFixture) cloudMessages(target string, n int) (all []fakeMessage) {
 
 // A high queue is never compressed, so it shows what the cloud must get.
 func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
+	t.Parallel()
 	const boot = 7
 	const total = 1000
 	fx := newMQTTFixture(t,
@@ -174,6 +176,7 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 }
 
 func TestRefusedMessageOfABatchIsDeadLetteredAlone(t *testing.T) {
+	t.Parallel()
 	const refused = 320
 	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out"})
 	fx.cloud.set(func() { fx.cloud.onSend = refusing(refused) })
@@ -196,6 +199,7 @@ func TestRefusedMessageOfABatchIsDeadLetteredAlone(t *testing.T) {
 }
 
 func TestDamagedBatchIsAGapOfAllItsMessages(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out"})
 	fx.beginBacklog("a")
 	fx.sendBatch(firstCompressed, 400)
@@ -220,6 +224,7 @@ func TestDamagedBatchIsAGapOfAllItsMessages(t *testing.T) {
 }
 
 func TestOpenBatchIsSentWithItsBacklogDespiteALinger(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out", Linger: time.Hour})
 	fx.beginBacklog("a")
 	var received edge.EntryMetadata
@@ -254,6 +259,7 @@ func TestDataCapComparesACompressedBacklogByItsSentSize(t *testing.T) {
 
 // Sizes within a ledger are averages. Next to batches, a few readings would look large enough to end a linger time.
 func TestReadingsAfterABacklogHaveTheirOwnSizeEvenAfterARestart(t *testing.T) {
+	t.Parallel()
 	const backlog = 3500
 	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out"})
 	fx.beginBacklog("a")

@@ -3,6 +3,7 @@ package uplink
 import "testing"
 
 func TestDeletedMQTTRouteIsRestoredWithLaterMessagesOnly(t *testing.T) {
+	t.Parallel()
 	for _, target := range []string{"out", "other"} {
 		fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
 		fx.setPaused("", true)

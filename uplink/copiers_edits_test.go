@@ -10,6 +10,7 @@ import (
 )
 
 func TestBacklogOfARemovedFilterDoesNotFollowACorrectedTarget(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"}, Route{MQTT: "b/#", To: "one"})
 	fx.setPaused("", true)
 	fx.send(0, "a/1")
@@ -28,6 +29,7 @@ func TestBacklogOfARemovedFilterDoesNotFollowACorrectedTarget(t *testing.T) {
 }
 
 func TestQueueFollowsACorrectedTargetOnceARemovedFilterIsSent(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"}, Route{MQTT: "b/#", To: "one"})
 	fx.send(0, "a/1", "b/1")
 	fx.reload(Route{MQTT: "b/#", To: "one"})
@@ -41,6 +43,7 @@ func TestQueueFollowsACorrectedTargetOnceARemovedFilterIsSent(t *testing.T) {
 }
 
 func TestBacklogFollowsACorrectedTargetWhoseFiltersSelectIt(t *testing.T) {
+	t.Parallel()
 	wrong := Route{MQTT: "a/#", To: "typo"}
 	a := Route{MQTT: "a/#", To: "out"}
 	b := Route{MQTT: "b/#", To: "out"}
@@ -53,6 +56,7 @@ func TestBacklogFollowsACorrectedTargetWhoseFiltersSelectIt(t *testing.T) {
 		"a second correction": {{wrong, {MQTT: "b/#", To: "other"}}, {{MQTT: "#", To: "other"}}, {{MQTT: "#", To: "out"}}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			fx := newMQTTFixture(t, edits[0]...)
 			fx.setPaused("", true)
 			const perEdit = 50
@@ -75,6 +79,7 @@ func TestBacklogFollowsACorrectedTargetWhoseFiltersSelectIt(t *testing.T) {
 }
 
 func TestBacklogMovesToATargetThatHasItOnlyOnRequest(t *testing.T) {
+	t.Parallel()
 	kept := Route{Name: "kept", MQTT: "a/#", To: "out"}
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "copy"}, kept)
 	fx.setPaused("", true)
@@ -100,6 +105,7 @@ func TestBacklogMovesToATargetThatHasItOnlyOnRequest(t *testing.T) {
 }
 
 func TestRouteThatTakesOverAFormerTargetRepeatsNothing(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"}, Route{MQTT: "b/#", To: "three"})
 	fx.send(0, "a/1")
 	fx.settle()
@@ -112,6 +118,7 @@ func TestRouteThatTakesOverAFormerTargetRepeatsNothing(t *testing.T) {
 }
 
 func TestBacklogThatSeveralWrongTargetsLeaveIsReportedAndCanBeMoved(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{Name: "wide", MQTT: "#", To: "typo"})
 	fx.setPaused("", true)
 	fx.send(0, "a/1")
@@ -134,6 +141,7 @@ func TestBacklogThatSeveralWrongTargetsLeaveIsReportedAndCanBeMoved(t *testing.T
 }
 
 func TestRoutesContinueAfterTheLossOfTheirPlans(t *testing.T) {
+	t.Parallel()
 	for name, value := range map[string][]byte{"lost": nil, "undecodable": []byte("[{"), "without passes": []byte("[{}]")} {
 		t.Run(name, func(t *testing.T) {
 			routes := []Route{{MQTT: "a/#", To: "out"}, {MQTT: "b/#", To: "out"}}
@@ -156,6 +164,7 @@ func TestRoutesContinueAfterTheLossOfTheirPlans(t *testing.T) {
 }
 
 func TestRemovalReportsItsBacklogBesideAFormerQueueOfTheSameName(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "s/#", To: "one"})
 	fx.setPaused("", true)
 	fx.send(0, "s/a")
@@ -179,6 +188,7 @@ func TestRemovalReportsItsBacklogBesideAFormerQueueOfTheSameName(t *testing.T) {
 }
 
 func TestMessagesThatABackupHadNotQueuedCountAsPossibleDuplicates(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"})
 	fx.send(0, "a/1")
 	fx.send(1, "b/1")

@@ -155,6 +155,7 @@ func (m *routeModel) apply(routes []Route) {
 }
 
 func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T) {
+	t.Parallel()
 	targets := []string{"x", "y", "z"}
 	names := []string{"a", "a/1", "a/2", "b/1", "b/2", "b/2/c", "c/1", ""}
 	filters := []string{"#", "a/#", "a/+", "b/#", "+/1", "+/2/#", "b/2", "c/1"}
@@ -257,6 +258,7 @@ func TestTargetsHoldExactlyTheSelectedMessagesAcrossEditsAndCrashes(t *testing.T
 }
 
 func TestQueueFollowsACorrectedTargetOnlyIfThatSelectsIt(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "typo"})
 	fx.setPaused("", true)
 	fx.send(0, "a/1")
@@ -285,6 +287,7 @@ func TestQueueFollowsACorrectedTargetOnlyIfThatSelectsIt(t *testing.T) {
 }
 
 func TestFormerTargetGetsNothingTwice(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "one"})
 	fx.send(0, "a/1")
 	fx.settle()
@@ -297,9 +300,11 @@ func TestFormerTargetGetsNothingTwice(t *testing.T) {
 }
 
 func TestSwitchBetweenFromAndMQTTSendsTheBacklogFirstAndOnce(t *testing.T) {
+	t.Parallel()
 	from, mqtt := Route{From: "mqtt", To: "out"}, Route{MQTT: "#", To: "out"}
 	for name, routes := range map[string][]Route{"from first": {from, mqtt, from, mqtt}, "mqtt first": {mqtt, from, mqtt, from}} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			fx := newMQTTFixture(t, routes[0])
 			n := 0
 			send := func() {
@@ -332,6 +337,7 @@ func TestSwitchBetweenFromAndMQTTSendsTheBacklogFirstAndOnce(t *testing.T) {
 }
 
 func TestPauseOfOneRouteHoldsTheQueueThatItShares(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"}, Route{MQTT: "b/#", To: "out"}, Route{MQTT: "b/alarm", To: "out", Priority: route.PriorityHigh})
 	fx.setPaused("b/#", true)
 	fx.send(1, "b/1")
@@ -345,6 +351,7 @@ func TestPauseOfOneRouteHoldsTheQueueThatItShares(t *testing.T) {
 }
 
 func TestSharedQueueStaysPausedWhenThePausedFilterIsEdited(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"}, Route{MQTT: "b/#", To: "out"})
 	fx.setPaused("b/#", true)
 	fx.reload(Route{MQTT: "a/#", To: "out"}, Route{MQTT: "b/+", To: "out"})
@@ -354,6 +361,7 @@ func TestSharedQueueStaysPausedWhenThePausedFilterIsEdited(t *testing.T) {
 }
 
 func TestCopierSkipsDownlinkAndLocalMessagesAndCountsUnreadableKeys(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out", Provenance: route.ProvenanceFull})
 	key := proto.String("a")
 	fx.put("mqtt", &pulsarpb.MessageMetadata{PartitionKey: key}, edge.EntryMetadata{Downlink: true}, []byte("down"))
@@ -372,6 +380,7 @@ func TestCopierSkipsDownlinkAndLocalMessagesAndCountsUnreadableKeys(t *testing.T
 }
 
 func TestQueueHasTheTimeToLiveOfItsSourceAndReportsGapsUnderItsName(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out", ApplyTTL: true})
 	fx.setPaused("", true)
 	fx.stamp = true
@@ -395,6 +404,7 @@ func TestQueueHasTheTimeToLiveOfItsSourceAndReportsGapsUnderItsName(t *testing.T
 }
 
 func TestMessagesFromARunWithoutTheUplinkAreSent(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
 	fx.send(0, "a/1")
 	if err := fx.up.Close(t.Context()); err != nil {
@@ -409,6 +419,7 @@ func TestMessagesFromARunWithoutTheUplinkAreSent(t *testing.T) {
 }
 
 func TestCopierContinuesOnARecreatedSource(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
 	fx.send(0, "a/1", "a/1")
 	fx.reload(Route{MQTT: "#", To: "out"})
@@ -423,6 +434,7 @@ func TestCopierContinuesOnARecreatedSource(t *testing.T) {
 }
 
 func TestEditOnAFullDiskTakesEffectOnceThereIsSpace(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
 	fx.send(0, "a/1", "b/1")
 	fx.settle()
@@ -437,6 +449,7 @@ func TestEditOnAFullDiskTakesEffectOnceThereIsSpace(t *testing.T) {
 }
 
 func TestChunkedMessageIsCopiedWhole(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a", To: "out"})
 	for i := range int32(3) {
 		meta := &pulsarpb.MessageMetadata{
@@ -449,6 +462,7 @@ func TestChunkedMessageIsCopiedWhole(t *testing.T) {
 }
 
 func TestMQTTRoutesThatConflictAreRefused(t *testing.T) {
+	t.Parallel()
 	fx := mqttFixture{layout: &pattern.Layout{On: true, Default: mustName(t, "mqtt")}}
 	for want, routes := range map[string][]Route{
 		"shares a queue":       {{MQTT: "a/#", To: "out"}, {MQTT: "b/#", To: "out", Compression: route.CompressionZstd}},
@@ -462,6 +476,7 @@ func TestMQTTRoutesThatConflictAreRefused(t *testing.T) {
 }
 
 func TestDeletionOfAnUnusedQueueIsNoError(t *testing.T) {
+	t.Parallel()
 	fx := newMQTTFixture(t, Route{MQTT: "a/#", To: "out"})
 	fx.send(0, "a/1")
 	fx.settle()

@@ -74,6 +74,7 @@ func TestDataCapHoldsBackLargeMessage(t *testing.T) {
 }
 
 func TestNoConnectionOutsideSchedule(t *testing.T) {
+	t.Parallel()
 	clock, read := clockAt("2026-12-30 10:00")
 	fx := newFixture(t, func(o *Options) { o.Clock, o.DataCap = read, DataCap{Schedule: "22:00-06:00"} })
 	fx.publish("in-a", 0, 10)

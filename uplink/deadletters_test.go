@@ -57,6 +57,7 @@ func reasonOf(t *testing.T, m *wire.Message) string {
 }
 
 func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 1)
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
@@ -88,6 +89,7 @@ func TestUndecodableEntriesAreDeadLettered(t *testing.T) {
 // Processing an entry again, as after a crash before the cursor is saved, does not duplicate its
 // dead letter.
 func TestDeadLetterIsStoredOnce(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
@@ -140,6 +142,7 @@ func idsOf(page api.DeadLetterPage) (ids []string) {
 
 // Dead letters are listed by page, across all dead letter topics, and can be filtered by reason.
 func TestListDeadLetters(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "dead-{1}" })
 	createDeadLetters(t, fx)
 	all := fx.list(api.DeadLetterQuery{})
@@ -185,6 +188,7 @@ func TestListDeadLetters(t *testing.T) {
 // A retry reaches the target even after a higher index, and removes the dead letter only after the
 // receipt. A failed retry keeps it.
 func TestRetryDeadLetter(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].Provenance = route.ProvenanceID })
 	allow := createDeadLetters(t, fx)
 	ids := idsOf(fx.list(api.DeadLetterQuery{}))
@@ -275,6 +279,7 @@ func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 
 // A large compressed message keeps its payload and key when it is dead-lettered and retried.
 func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.maxMessageSize = 1 << 20 })
 	payload := make([]byte, 2<<20)

@@ -39,6 +39,7 @@ func (fx *fixture) reloadRoutes(routes ...Route) {
 }
 
 func TestExistingTopicKeepsDeadLettersButNotItsOlderMessages(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("dead", 0, 3)
 	if err := fx.broker.CreatePartitions(fx.context(), mustName(t, "parts"), 2); err != nil {
@@ -64,6 +65,7 @@ func TestExistingTopicKeepsDeadLettersButNotItsOlderMessages(t *testing.T) {
 }
 
 func TestExistingTopicKeepsTheDeadLettersOfADownlink(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	f.publish([]byte("no entry"))
 	fx, o := &fixture{t: t, store: edgetest.NewMemStore()}, testOptions(f.url())
@@ -82,6 +84,7 @@ func TestExistingTopicKeepsTheDeadLettersOfADownlink(t *testing.T) {
 }
 
 func TestDeadLettersOutliveAnEditOfTheirTopic(t *testing.T) {
+	t.Parallel()
 	for _, former := range []string{"dead", route.DeadLetterSubscription} {
 		for _, restart := range []bool{false, true} {
 			all := Route{From: "*", To: "out-{1}", DeadLetterTopic: former, Provenance: route.ProvenanceNone}
@@ -111,6 +114,7 @@ func TestDeadLettersOutliveAnEditOfTheirTopic(t *testing.T) {
 }
 
 func TestFormerDeadLetterTopicCollectsNoOtherMessages(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "dead" })
 	fx.sendMalformed(1)
 	o := fx.up.opts
@@ -133,6 +137,7 @@ func TestFormerDeadLetterTopicCollectsNoOtherMessages(t *testing.T) {
 }
 
 func TestDeadLettersCanBeDroppedWhileTheUplinkIsOff(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "dead" })
 	fx.sendMalformed(1)
 	if err := fx.up.Close(fx.context()); err != nil {

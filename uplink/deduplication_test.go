@@ -6,6 +6,7 @@ import (
 )
 
 func TestResendOfAFirstSendIsCountedOnlyWithoutDeduplication(t *testing.T) {
+	t.Parallel()
 	for noDedup, want := range map[bool]int64{false: 0, true: 3} {
 		t.Run(fmt.Sprint("noDedup=", noDedup), func(t *testing.T) {
 			t.Parallel()

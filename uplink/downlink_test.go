@@ -34,6 +34,7 @@ func (fx *fixture) wantPayloads(topic string, want ...string) {
 }
 
 func TestDownlinkKeepsNullEmptyAndDelayedMessages(t *testing.T) {
+	t.Parallel()
 	f, due := startFakeSource(t), time.Now().Add(time.Hour).UnixMilli()
 	f.publish(
 		cloudEntry(&pulsarpb.MessageMetadata{NullValue: proto.Bool(true), PartitionKey: proto.String("AP8="), PartitionKeyB64Encoded: proto.Bool(true)}, nil),
@@ -53,6 +54,7 @@ func TestDownlinkKeepsNullEmptyAndDelayedMessages(t *testing.T) {
 }
 
 func TestDownlinkComparesWholeDeviceID(t *testing.T) {
+	t.Parallel()
 	const a, b = "plant-north-assembly-line-03-gateway-a", "plant-north-assembly-line-03-gateway-b"
 	f := startFakeSource(t)
 	for _, device := range []string{a, b, b[:32]} {
@@ -69,6 +71,7 @@ func TestDownlinkComparesWholeDeviceID(t *testing.T) {
 
 // A reply that copies the properties of a downlink message is forwarded.
 func TestReplyWithDownlinkPropertiesIsForwarded(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property(downlink.SourceProperty, "cloud:1:2")}}, edge.EntryMetadata{}, []byte("0"))
 	fx.publish("in-a", 1, 2)
@@ -81,6 +84,7 @@ func TestReplyWithDownlinkPropertiesIsForwarded(t *testing.T) {
 // Redelivery stores nothing twice, whether entries are stored whole, split or chunked, and
 // also if the chunks of two messages are interleaved.
 func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	f.locked(func() { f.dropAcks = true })
 	large, x, y := strings.Repeat("L", 2500), strings.Repeat("x", 1500), strings.Repeat("y", 1500)
@@ -110,6 +114,7 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 }
 
 func TestDownlinkStoresOnlyUnacknowledgedPartOfBatch(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	f.add(sourceEntry{data: batchEntry("0", "1", "2", "3"), ackSet: []int64{0b1010}}, sourceEntry{data: batchEntry("4"), ackSet: []int64{0}})
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
@@ -119,6 +124,7 @@ func TestDownlinkStoresOnlyUnacknowledgedPartOfBatch(t *testing.T) {
 
 // After a crash in the middle of a split batch, the whole batch may be redelivered.
 func TestDownlinkCompletesPartlyStoredBatch(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	f.locked(func() { f.dropAcks = true })
 	f.add(sourceEntry{data: batchEntry("0", "1", "2"), ackSet: []int64{0b001}})
@@ -131,6 +137,7 @@ func TestDownlinkCompletesPartlyStoredBatch(t *testing.T) {
 }
 
 func TestDownlinkSplitsBatchOverLocalPartitions(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	fx := &fixture{t: t, store: edgetest.NewMemStore(), brokerOptions: func(o *broker.Options) { o.AutoPartitions = 2 }}
 	o := testOptions(f.url())
@@ -160,6 +167,7 @@ func TestDownlinkSplitsHugeBatch(t *testing.T) {
 }
 
 func TestDownlinkRequestsEntryDamagedInTransitAgain(t *testing.T) {
+	t.Parallel()
 	f, damaged := startFakeSource(t), plainEntry("1")
 	damaged[len(damaged)-1] ^= 1
 	f.add(sourceEntry{data: plainEntry("0")}, sourceEntry{data: plainEntry("1"), first: damaged}, sourceEntry{data: plainEntry("2")})
@@ -171,6 +179,7 @@ func TestDownlinkRequestsEntryDamagedInTransitAgain(t *testing.T) {
 // The first host is down, the second redirects the lookup, and the owner is reached through
 // the service URL.
 func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
+	t.Parallel()
 	service, other := startFakeSource(t), startFakeSource(t)
 	answer := func(f *fakeSource, r *pulsarpb.CommandLookupTopicResponse) {
 		f.locked(func() {
@@ -201,6 +210,7 @@ func TestDownlinkFollowsRedirectThroughProxy(t *testing.T) {
 }
 
 func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	var tokens atomic.Int64
 	fx := newDownlinkFixture(t, f.url(), "t", func(o *Options) {
@@ -222,6 +232,7 @@ func TestDownlinkAnswersChallengeAndResubscribes(t *testing.T) {
 }
 
 func TestDownlinkReplacesSilentConnection(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	fx := newDownlinkFixture(t, f.url(), "t", func(o *Options) { o.KeepAlive = 50 * time.Millisecond })
 	fx.eventually("a keepalive", func() (connected bool) {
@@ -240,6 +251,7 @@ func TestDownlinkReplacesSilentConnection(t *testing.T) {
 
 // A schema that the cloud keeps failing to return does not block the topic forever.
 func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	f.locked(func() {
 		f.intercept = func(p *wiretest.Peer, c *pulsarpb.BaseCommand) bool {
@@ -255,6 +267,7 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 }
 
 func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
+	t.Parallel()
 	for partitions, target := range []string{"public/new/landing", "public/new/landing-partition-0"} {
 		f, budget := startFakeSource(t), memory.NewLimiter(32<<20)
 		fx := &fixture{t: t, store: edgetest.NewMemStore(), brokerOptions: func(o *broker.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
@@ -348,6 +361,7 @@ func checkInvalidEntries(t *testing.T, fx *fixture, cases []invalidEntry, publis
 }
 
 func TestDownlinkDeadLettersInvalidEntries(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
 	checkInvalidEntries(t, fx, invalidEntries(), f.publish)
@@ -357,6 +371,7 @@ func TestDownlinkDeadLettersInvalidEntries(t *testing.T) {
 // An entry that does not fit into memory is skipped on the wire and leaves a dead letter
 // with its beginning.
 func TestDownlinkDoesNotReadOversizedEntry(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	f.publish(plainEntry(strings.Repeat("x", 11<<20)), plainEntry("next"))
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
@@ -454,6 +469,7 @@ func FuzzDownlinkFrames(f *testing.F) {
 }
 
 func TestDownlinkMovesToAClusterThatSendsReadersNothing(t *testing.T) {
+	t.Parallel()
 	former := startFakeSource(t)
 	former.publish(plainEntry("a"))
 	var options Options

@@ -201,6 +201,7 @@ func (fx *fixture) storedCursor(topic, id string, change func(edge.Log)) edge.Cu
 }
 
 func TestRenamedRouteStaysPaused(t *testing.T) {
+	t.Parallel()
 	byReloadAndRestart(t, func(t *testing.T, restart bool) {
 		fx := newEditFixture(t, Route{From: "*"})
 		if err := fx.up.Pause(fx.context(), "any"); err != nil {
@@ -222,6 +223,7 @@ func TestRenamedRouteStaysPaused(t *testing.T) {
 }
 
 func TestRecreatedTopicGetsOneCursorAfterAnEdit(t *testing.T) {
+	t.Parallel()
 	fx := newEditFixture(t, Route{From: "*"})
 	fx.publish("t", 0, 3)
 	fx.awaitCursors("t", "any=0")
@@ -302,6 +304,7 @@ func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
 }
 
 func TestRenamedDownlinkStoresNothingTwice(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	f.locked(func() { f.dropAcks = true })
 	f.publish(plainEntry("one"), plainEntry("two"))
@@ -321,6 +324,7 @@ func (fx *fixture) setDownlinks(downlinks ...Downlink) {
 }
 
 func TestReloadKeepsAnUnchangedDownlinkConnected(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	f.publish(plainEntry("one"))
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
@@ -337,6 +341,7 @@ func TestReloadKeepsAnUnchangedDownlinkConnected(t *testing.T) {
 }
 
 func TestHealthKeepsTheDeadLettersOfARemovedDownlink(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	f.publish(cloudEntry(&pulsarpb.MessageMetadata{NumMessagesInBatch: new(int32(1))}, []byte("\x7f\xff\xff\xffxxxx")))
 	fx := newDownlinkFixture(t, f.url(), "t", nil)
@@ -350,6 +355,7 @@ func TestHealthKeepsTheDeadLettersOfARemovedDownlink(t *testing.T) {
 }
 
 func TestRouteSkipsWhatADownlinkHasStored(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	f.publish(plainEntry("one"), plainEntry("two"))
 	fx := newDownlinkFixture(t, f.url(), "commands-{edge}", func(o *Options) { o.Routes = []Route{{From: "*", To: "commands-{edge}"}} })
@@ -366,6 +372,7 @@ func TestRouteSkipsWhatADownlinkHasStored(t *testing.T) {
 }
 
 func TestPauseEndsWithItsRoute(t *testing.T) {
+	t.Parallel()
 	fx := newEditFixture(t, Route{From: "t"})
 	if err := fx.up.Pause(fx.context(), "t"); err != nil {
 		t.Fatal(err)

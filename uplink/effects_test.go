@@ -11,6 +11,7 @@ import (
 )
 
 func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
+	t.Parallel()
 	fx := newEditFixture(t, Route{From: "*"})
 	fx.up.opts.Downlinks = []Downlink{{From: "commands", To: "a/b/c"}}
 	fx.setOutage(true)
@@ -62,6 +63,7 @@ func TestEffectsDescribeAnEditAndChangeNothing(t *testing.T) {
 
 // A cursor that is behind a deleted route cannot take over its target, and the effects must say so.
 func TestEffectsAccountForADeletedRoute(t *testing.T) {
+	t.Parallel()
 	right, typo := Route{From: "t", To: "right"}, Route{From: "t", To: "typo"}
 	fx := newEditFixture(t, right)
 	fx.setOutage(true)
@@ -86,6 +88,7 @@ func TestEffectsAccountForADeletedRoute(t *testing.T) {
 
 // Deleting a route that still exists deletes only the cursors that it no longer serves.
 func TestDeleteOrphanedRoute(t *testing.T) {
+	t.Parallel()
 	fx := newEditFixture(t, Route{Name: "r", From: "*"})
 	fx.setOutage(true)
 	for _, topic := range []string{"a", "b", "c"} {
@@ -108,6 +111,7 @@ func TestDeleteOrphanedRoute(t *testing.T) {
 }
 
 func TestRouteThatReturnsAfterItsDeletionRepeatsNothing(t *testing.T) {
+	t.Parallel()
 	r := Route{From: "t", Provenance: route.ProvenanceNone}
 	fx := newEditFixture(t, r)
 	fx.publish("t", 0, 5)
@@ -158,6 +162,7 @@ func TestEffectsPassOverAnUnreadableTopic(t *testing.T) {
 }
 
 func TestTopicWithUnreadableCursorsIsAProblem(t *testing.T) {
+	t.Parallel()
 	fx := newEditFixture(t, Route{From: "*"})
 	fx.publish("bad", 0, 1)
 	fx.awaitCursors("bad", "any=0")

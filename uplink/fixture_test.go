@@ -246,11 +246,11 @@ func (fx *fixture) batch(topic string, from, to int) {
 
 // count returns the numbers in [from, to) in the format of texts.
 func count(from, to int) string {
-	s := ""
+	var numbers []string
 	for i := from; i < to; i++ {
-		s += fmt.Sprint(i, " ")
+		numbers = append(numbers, strconv.Itoa(i))
 	}
-	return s[:max(len(s)-1, 0)]
+	return strings.Join(numbers, " ")
 }
 
 // expect waits for n messages on a cloud topic, and checks that they are the numbers in [0, n).

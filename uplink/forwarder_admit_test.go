@@ -71,6 +71,7 @@ func TestRateLimitCoversAllTopics(t *testing.T) {
 
 // A topic at its backlog quota accepts producers again as soon as part of the backlog is forwarded.
 func TestQuotaReleasesProducersAsUplinkDrains(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.RateLimit = 200 << 10 })
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	const limit, n = 400_000, 900

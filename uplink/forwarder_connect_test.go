@@ -17,6 +17,7 @@ import (
 
 // A refused topic reports the reason and does not block other topics.
 func TestRefusedTopicWaits(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() {
 		fx.cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
@@ -41,6 +42,7 @@ func TestRefusedTopicWaits(t *testing.T) {
 // While one topic makes the first connection attempt, other topics with a backlog report
 // connecting.
 func TestTopicsWaitingForFirstAttemptReportConnecting(t *testing.T) {
+	t.Parallel()
 	mute, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -76,6 +78,7 @@ func TestClosedConnectionsAreRetriedWithBackoff(t *testing.T) {
 }
 
 func TestStopWaitsForReceipts(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer { return answerNothing }
@@ -165,6 +168,7 @@ func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
 
 // A name that the official client cannot parse is that topic's problem, not an outage.
 func TestUnparsableTargetIsRefused(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-partition-north", 0, 1)
 	s := fx.status("in-partition-north", func(s TopicStatus) bool { return s.State.Failing() })
@@ -249,6 +253,7 @@ func TestFailoverBetweenHosts(t *testing.T) {
 }
 
 func TestHostWithUntrustedCertificateIsSkipped(t *testing.T) {
+	t.Parallel()
 	listen := func(cert tls.Certificate) *fakeCloud {
 		l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{cert}})
 		if err != nil {
@@ -270,6 +275,7 @@ func TestHostWithUntrustedCertificateIsSkipped(t *testing.T) {
 }
 
 func TestErrorNamesEveryHost(t *testing.T) {
+	t.Parallel()
 	_, err := Probe(t.Context(), testOptions("pulsar://127.0.0.1:1,127.0.0.1:2", Route{From: "a"}))
 	if err == nil || !strings.Contains(err.Error(), "127.0.0.1:1") || !strings.Contains(err.Error(), "127.0.0.1:2") {
 		t.Errorf("Probe = %v, want an error that names both hosts", err)

@@ -68,6 +68,7 @@ func (l syncedCursorLog) SaveCursor(name string, state func() edge.CursorState, 
 // The label of a later send covers the dead letter. If a power cut brought that message back, it would count as
 // stored in the cloud.
 func TestCursorIsSyncedPastADeadLetterBeforeTheNextSend(t *testing.T) {
+	t.Parallel()
 	const refused = 1
 	var synced atomic.Int64
 	fx := newFixture(t, patient)

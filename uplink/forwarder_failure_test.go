@@ -17,6 +17,7 @@ import (
 
 // Retrying would cost a backoff for each such message.
 func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLongDelay } })
 	fx.publish("in-a", 0, 1)
@@ -27,6 +28,7 @@ func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
 
 // A send that is not allowed concerns its topic. The link works, so other topics need not wait.
 func TestDisallowedSendDoesNotHoldBackOtherTopics(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerRefusal } })
 	fx.publish("in-a", 0, 1)
@@ -39,6 +41,7 @@ func TestDisallowedSendDoesNotHoldBackOtherTopics(t *testing.T) {
 
 // Only the oversized message is dead-lettered, even if it was part of a batch.
 func TestTooLargeMessageIsDeadLettered(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() {
 		fx.cloud.maxMessageSize = 2000
@@ -63,6 +66,7 @@ func TestTooLargeMessageIsDeadLettered(t *testing.T) {
 }
 
 func TestBatchThatIsTooLargeForTheCloudIsHalved(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() {
 		fx.cloud.maxMessageSize = 3000
@@ -83,6 +87,7 @@ func TestBatchThatIsTooLargeForTheCloudIsHalved(t *testing.T) {
 }
 
 func TestLargeMessagesArriveIntactOrAreDeadLetteredInOrder(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = route.CompressionNone })
 	fx.cloud.set(func() { fx.cloud.maxMessageSize = 400 << 10 })
 	accepted := bytes.Repeat([]byte("large"), 60<<10)

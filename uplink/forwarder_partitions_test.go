@@ -10,6 +10,7 @@ import (
 )
 
 func TestPartitionOfALocalPartitionIsItsNumberModuloTheCount(t *testing.T) {
+	t.Parallel()
 	for partitions, want := range map[uint32][]string{
 		0: {"out-a", "out-a", "out-a"},
 		1: {"out-a-partition-0", "out-a-partition-0", "out-a-partition-0"},
@@ -92,6 +93,7 @@ func TestSendInDoubtOnAPartitionThatIsGoneIsRepeatedAndCounted(t *testing.T) {
 }
 
 func TestRecreatedTargetIsNoticedAtReconnect(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		before, after uint32
 		want          string
@@ -117,6 +119,7 @@ func TestRecreatedTargetIsNoticedAtReconnect(t *testing.T) {
 // Each partition drains independently, across bursts and disconnects. A partition that is missing
 // in the cloud reports its backlog and blocks no other.
 func TestPartitionsDrainIndependently(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.MaxBatchBytes = 700 })
 	fx.cloud.set(func() {
 		fx.cloud.partitions = 4

@@ -18,7 +18,6 @@ import (
 // newDoubtFixture returns a fixture whose cloud has confirmed the numbers below 3, and has given answer to one send of
 // those from 3 to 5. That send stays in flight until the connection is closed.
 func newDoubtFixture(t *testing.T, answer fakeAnswer, change func(*Options)) *fixture {
-	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
 		if patient(o); change != nil {
 			change(o)
@@ -46,6 +45,7 @@ func (fx *fixture) wantNoIncident() {
 
 // The ID that the cloud reports may belong to a write that can still fail.
 func TestOnlyTheReceiptOfAProbeMovesTheCursor(t *testing.T) {
+	t.Parallel()
 	fx := newDoubtFixture(t, answerNothing, nil)
 	var sends []string
 	fx.cloud.set(func() {
@@ -68,6 +68,7 @@ func TestOnlyTheReceiptOfAProbeMovesTheCursor(t *testing.T) {
 }
 
 func TestWriteThatFailsAfterItsIDWasReportedIsResent(t *testing.T) {
+	t.Parallel()
 	fx := newDoubtFixture(t, answerNothing, nil)
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
@@ -83,7 +84,9 @@ func TestWriteThatFailsAfterItsIDWasReportedIsResent(t *testing.T) {
 }
 
 func TestProducerIsNamedAfterTheRunThatStoredTheMessages(t *testing.T) {
+	t.Parallel()
 	storedOrLost(t, func(t *testing.T, answer fakeAnswer) {
+		t.Parallel()
 		fx := newDoubtFixture(t, answer, nil)
 		fx.batch("in-a", 6, 8)
 		fx.restartWithoutReceipts(fx.up.opts, func() { fx.cloud.deny, fx.cloud.writeOnly = "not yet", true })
@@ -100,7 +103,9 @@ func TestProducerIsNamedAfterTheRunThatStoredTheMessages(t *testing.T) {
 }
 
 func TestSendInDoubtIsSettledUnderTheFormerEdgeID(t *testing.T) {
+	t.Parallel()
 	storedOrLost(t, func(t *testing.T, answer fakeAnswer) {
+		t.Parallel()
 		fx := newDoubtFixture(t, answer, nil)
 		fx.batch("in-a", 6, 8)
 		o := fx.up.opts
@@ -116,7 +121,9 @@ func TestSendInDoubtIsSettledUnderTheFormerEdgeID(t *testing.T) {
 func forgetful(o *Options) { o.DedupWindow = 0 }
 
 func TestForgottenNameIsSettledByReadingBack(t *testing.T) {
+	t.Parallel()
 	storedOrLost(t, func(t *testing.T, answer fakeAnswer) {
+		t.Parallel()
 		fx := newDoubtFixture(t, answer, forgetful)
 		fx.batch("in-a", 6, 40)
 		fx.restartWithoutReceipts(fx.up.opts, fx.cloud.forgetLocked)
@@ -126,6 +133,7 @@ func TestForgottenNameIsSettledByReadingBack(t *testing.T) {
 }
 
 func TestForgottenNameRepeatsOneSendIfReadingIsDenied(t *testing.T) {
+	t.Parallel()
 	fx := newDoubtFixture(t, answerNothing, forgetful)
 	fx.batch("in-a", 6, 40)
 	fx.cloud.set(func() { fx.cloud.forgetLocked(); fx.cloud.writeOnly = true })
@@ -139,6 +147,7 @@ func TestForgottenNameRepeatsOneSendIfReadingIsDenied(t *testing.T) {
 }
 
 func TestReadBackIsRetriedAfterAnErrorOtherThanDenial(t *testing.T) {
+	t.Parallel()
 	fx := newDoubtFixture(t, answerNothing, forgetful)
 	fx.restartWithoutReceipts(fx.up.opts, func() { fx.cloud.forgetLocked(); fx.cloud.failedReads = 2 })
 	fx.wantNoIncident()
@@ -147,6 +156,7 @@ func TestReadBackIsRetriedAfterAnErrorOtherThanDenial(t *testing.T) {
 
 // The cloud has forgotten the name and denies reading, but nothing was in flight.
 func TestForgottenNameIsNoIncidentWithoutASendInDoubt(t *testing.T) {
+	t.Parallel()
 	for name, night := range map[string]func(fx *fixture){
 		"idle": func(fx *fixture) {
 			fx.disconnectIdle("in-a")
@@ -307,6 +317,7 @@ func TestCopiesOfAStoreLoseAndRepeatNothing(t *testing.T) {
 // A duplicate receipt for a message that was never sent is a name conflict. The message is resent
 // under a new producer name.
 func TestForeignDuplicateIsNotTreatedAsReceipt(t *testing.T) {
+	t.Parallel()
 	// A timeout on a slow machine would cause a resend, for which a duplicate receipt is valid.
 	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	fx.publish("in-a", 0, 3)
@@ -336,6 +347,7 @@ func TestForeignDuplicateIsNotTreatedAsReceipt(t *testing.T) {
 // After a cursor reset, messages are resent under a new producer name, so that the cloud does not
 // deduplicate them.
 func TestCursorResetResendsUnderNewName(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 6)
 	first := fx.expect("out-a", 6)
@@ -353,6 +365,7 @@ func TestCursorResetResendsUnderNewName(t *testing.T) {
 }
 
 func TestRecreatedTopicIsNotDeduplicated(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 3)
 	fx.expect("out-a", 3)
@@ -367,6 +380,7 @@ func TestRecreatedTopicIsNotDeduplicated(t *testing.T) {
 }
 
 func TestDamagedCursorStateTakesANewName(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 3)
 	first := fx.expect("out-a", 3)
@@ -406,6 +420,7 @@ func damageCursorState(t *testing.T, fx *fixture, topic, subscription string) {
 }
 
 func TestRewindIntoAGapResendsWhileALaterSendIsInDoubt(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, patient)
 	fx.batch("in-a", 0, 3)
 	fx.awaitDrained("in-a")
@@ -436,6 +451,7 @@ func TestRewindIntoAGapResendsWhileALaterSendIsInDoubt(t *testing.T) {
 
 // A virtual machine that returns to a memory snapshot reuses indexes within one run.
 func TestReportedIDThatThisProcessNeverSentSkipsNothing(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, patient)
 	fx.batch("in-a", 0, 3)
 	name := fx.expect("out-a", 3)[0].producer
@@ -454,6 +470,7 @@ func TestReportedIDThatThisProcessNeverSentSkipsNothing(t *testing.T) {
 }
 
 func TestSkippedMessagesAreNotResentIfTheNextSendFails(t *testing.T) {
+	t.Parallel()
 	fx := newDoubtFixture(t, answerNothing, nil)
 	fx.batch("in-a", 6, 9)
 	options, failed := fx.up.opts, false
@@ -474,6 +491,7 @@ func TestSkippedMessagesAreNotResentIfTheNextSendFails(t *testing.T) {
 }
 
 func TestNameThatStaysBusyIsAbandonedAndItsSendCounted(t *testing.T) {
+	t.Parallel()
 	fx := newDoubtFixture(t, answerLoss, func(o *Options) { o.KeepAlive = 300 * time.Millisecond })
 	fx.cloud.set(func() { fx.cloud.busyName = fx.cloud.topics["persistent://public/default/out-a"].frames[0].producer })
 	fx.cloud.reconnect()

@@ -27,6 +27,7 @@ func deny(code pulsarpb.ServerError) func(string) (pulsarpb.ServerError, bool) {
 }
 
 func TestRepeatedDisconnectsLoseNothing(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.MaxBatchBytes = 700 })
 	for i := range 30 {
 		fx.publish("in-a", i*30, i*30+30)
@@ -96,6 +97,7 @@ func (receiver) EndReached() {}
 func (receiver) Closed(error) {}
 
 func TestNewRouteStartsAtEarliestMessage(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].From = "other-*" })
 	fx.publish("in-a", 0, 5)
 	o := fx.up.opts
@@ -105,6 +107,7 @@ func TestNewRouteStartsAtEarliestMessage(t *testing.T) {
 }
 
 func TestExtremeTimesArriveUnchanged(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	times := []int64{-1, math.MinInt64, 9223372036855, math.MaxInt64}
 	for i, given := range times {
@@ -119,6 +122,7 @@ func TestExtremeTimesArriveUnchanged(t *testing.T) {
 
 // A message names its edge and its topic unless the name of the cloud topic does.
 func TestProvenance(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		how            route.Provenance
 		to, want, keys string
@@ -147,6 +151,7 @@ func TestProvenance(t *testing.T) {
 }
 
 func TestSchemasAreForwarded(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	name, _ := edge.ParseTopicName("in-a")
 	if _, err := fx.broker.Schemas().Register(fx.context(), name, edge.Schema{Name: "s", Type: 2, Data: []byte(`{"type":"record","name":"r","fields":[]}`)}, false); err != nil {
@@ -218,6 +223,7 @@ func (fx *fixture) endTxn(id edge.TxnID, commit bool) {
 // Only committed messages are forwarded, in topic order and never past an open transaction. Aborted
 // messages and markers are skipped. This also holds across a restart.
 func TestOnlyCommittedMessagesAreForwarded(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.MaxBatchBytes = 140 })
 	n := 0
 	put := func(id *edge.TxnID) {
@@ -285,6 +291,7 @@ func (fx *fixture) putFromDownlink(topic string, i int) {
 // Messages from a downlink are not forwarded. The cursor passes them, but only after earlier
 // messages.
 func TestDownlinkMessagesAreNotForwarded(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() {
 		fx.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
@@ -355,6 +362,7 @@ func (l syncCounterLog) SaveCursor(name string, state func() edge.CursorState, d
 }
 
 func TestLiveMessagesShareOneProducerAndNeedNoSync(t *testing.T) {
+	t.Parallel()
 	var syncs atomic.Int64
 	fx := newFixture(t, patient)
 	fx.wrapStore = func(s edge.Store) edge.Store { return syncCounter{s, &syncs} }

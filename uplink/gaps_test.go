@@ -76,6 +76,7 @@ func (fx *fixture) awaitAccounted(topic string, n int) (records []gapRecord) {
 // During a long outage, a small quota evicts the oldest messages. Evicted messages are reported,
 // and all others arrive.
 func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
+	t.Parallel()
 	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}
 	fx.brokerOptions = func(o *broker.Options) { o.MaintenanceInterval = 2 * time.Millisecond }
 	fx.start(testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone}))
@@ -105,6 +106,7 @@ func TestEvictedMessagesAreReportedAsGaps(t *testing.T) {
 // Crashes between a drop and the receipt of its gap record lose no record. A batch that had arrived
 // is not duplicated when its first messages are dropped locally.
 func TestNoGapIsLostInACrash(t *testing.T) {
+	t.Parallel()
 	for _, late := range []bool{false, true} {
 		fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.QueueTime = time.Minute, time.Hour })
 		fx.cloud.set(func() { // store everything, confirm nothing
@@ -166,6 +168,7 @@ func TestRefusedGapRecordsDoNotBlockForwarding(t *testing.T) {
 // Deleting a topic with an unforwarded backlog requires force. The lost messages are then reported,
 // even after a restart.
 func TestDeletedTopicBacklogIsReportedAsGap(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.publish("in-a", 0, 30)
@@ -205,7 +208,9 @@ func TestDeletedTopicBacklogIsReportedAsGap(t *testing.T) {
 
 // The messages of a send are dropped while its receipt is missing. The cloud's answer says whether they are lost.
 func TestGapOfMessagesInFlightIsExactAfterTheReconnect(t *testing.T) {
+	t.Parallel()
 	storedOrLost(t, func(t *testing.T, answer fakeAnswer) {
+		t.Parallel()
 		fx := newDoubtFixture(t, answer, nil)
 		fx.batch("in-a", 6, 9)
 		if err := fx.topic("in-a").Subscriptions().SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {

@@ -98,6 +98,7 @@ func TestGoldenProducerNames(t *testing.T) {
 }
 
 func TestGoldenBatch(t *testing.T) {
+	t.Parallel()
 	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
 	var payload []byte
 	for i := range 3 {
@@ -125,6 +126,7 @@ producer=e:persistent://public/default/a:00112233:r.zz.0 sequence=3 batch=1
 }
 
 func TestGoldenProperties(t *testing.T) {
+	t.Parallel()
 	fx := newGoldenFixture(t, "edge-1", Route{From: "in-*", To: "out-{1}", Provenance: route.ProvenanceFull})
 	fx.publishFixed("in-a", "k", "0", local.Property("unit", "bar"), local.Property("wayside.edge", "forged"))
 	fx.restart(fx.up.opts)
@@ -135,6 +137,7 @@ producer=edge-1:persistent://public/default/in-a:00112233:in-any.zz.0 sequence=0
 }
 
 func TestGoldenPartition(t *testing.T) {
+	t.Parallel()
 	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
 	fx.cloud.set(func() { fx.cloud.partitions = 100 })
 	fx.publishFixed("a", "k", "0")
@@ -146,6 +149,7 @@ func TestGoldenPartition(t *testing.T) {
 }
 
 func TestGoldenGapRecord(t *testing.T) {
+	t.Parallel()
 	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
 	o := fx.up.opts
 	o.Clock = func() time.Time { return time.UnixMilli(1_800_000_000_000) }
@@ -166,6 +170,7 @@ producer=e:NPSQ_v-1nhfkx8v-TZIhowl73ck sequence=2 batch=1
 }
 
 func TestGoldenDeadLetterRetry(t *testing.T) {
+	t.Parallel()
 	fx := newGoldenFixture(t, "e", Route{Name: "r", From: "a", To: "out"})
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLongDelay } })
 	fx.publishFixed("a", "k", "0", local.Property("unit", "bar"))
@@ -182,6 +187,7 @@ producer=e:-dsqyfRjsIbZR_WWJGgoqMVBzy4 sequence=0 batch=1
 }
 
 func TestGoldenDownlinkNames(t *testing.T) {
+	t.Parallel()
 	f := startFakeSource(t)
 	f.publish(plainEntry("0"))
 	fx := newDownlinkFixture(t, f.url(), "t", nil)

@@ -37,6 +37,7 @@ func (fx *fixture) awaitHealth(is func(edge.Problems) bool) {
 func isHealthy(l edge.Problems) bool { return len(l) == 0 }
 
 func TestProducerBusyForAnotherCauseIsNoEdgeIDConflict(t *testing.T) {
+	t.Parallel()
 	for message, want := range map[string]string{
 		"Topic 'persistent://public/default/out-a' reached max producers limit": "a limit of the cloud is reached",
 		"Topic has an existing exclusive producer: other":                       "another producer has exclusive access",
@@ -54,6 +55,7 @@ func TestProducerBusyForAnotherCauseIsNoEdgeIDConflict(t *testing.T) {
 }
 
 func TestRefusalEndsSoonAfterItsCause(t *testing.T) {
+	t.Parallel()
 	for _, cause := range []string{"topic", "credentials"} {
 		t.Run(cause, func(t *testing.T) {
 			fx := newFixture(t, func(o *Options) {
@@ -97,6 +99,7 @@ func TestCloudThatNeverConfirmsStaysAProblem(t *testing.T) {
 }
 
 func TestLocalFailureEndsWithTheNextReceipt(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 1)
 	fx.awaitDrained("in-a")
@@ -107,12 +110,14 @@ func TestLocalFailureEndsWithTheNextReceipt(t *testing.T) {
 }
 
 func TestTopicWithoutAValidTargetIsAProblem(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes = []Route{{From: "in-*", To: "public/{1}/out"}} })
 	fx.publish("in-a b", 0, 1)
 	fx.awaitProblem("uplink_stalled", "persistent://public/default/in-a b")
 }
 
 func TestTopicThatWaitsForItsTurnIsNotOffline(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
 		o.MaxProducers, o.ProducerTurn, o.ReceiptTimeout, o.BackoffMin, o.BackoffMax = 1, time.Hour, time.Hour, time.Millisecond, time.Millisecond
 	})
@@ -129,6 +134,7 @@ func TestTopicThatWaitsForItsTurnIsNotOffline(t *testing.T) {
 }
 
 func TestRenewedTokenIsReportedWithoutANewConnection(t *testing.T) {
+	t.Parallel()
 	var token atomic.Value
 	token.Store("e30.eyJzdWIiOiJvbGQiLCJleHAiOjF9.x") // {"sub":"old","exp":1}
 	fx := newFixture(t, func(o *Options) { o.Auth.Token = func() (string, error) { return token.Load().(string), nil } })
@@ -142,6 +148,7 @@ func TestRenewedTokenIsReportedWithoutANewConnection(t *testing.T) {
 
 // The health monitor would take a count that disappears and returns for a new incident.
 func TestIncidentCountsOutliveTheirRoute(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerRefusal } })
 	fx.publish("in-a", 0, 1)
@@ -154,6 +161,7 @@ func TestIncidentCountsOutliveTheirRoute(t *testing.T) {
 }
 
 func TestLossCountOutlivesItsRoute(t *testing.T) {
+	t.Parallel()
 	fx := newEditFixture(t, Route{From: "t"})
 	fx.setOutage(true)
 	fx.publish("t", 0, 3)

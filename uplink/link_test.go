@@ -21,6 +21,7 @@ import (
 // A device without a real-time clock boots in 1970. Nothing is forwarded until the clock is set,
 // and the timestamps are then corrected.
 func TestForwardingWaitsForValidClock(t *testing.T) {
+	t.Parallel()
 	const since = 7 * time.Minute // time since boot
 	realTime := time.Date(2033, time.May, 18, 0, 0, 0, 0, time.UTC)
 	var now, up atomic.Int64
@@ -77,6 +78,7 @@ func TestForwardingWaitsForValidClock(t *testing.T) {
 }
 
 func TestClockStepEndsBackoff(t *testing.T) {
+	t.Parallel()
 	var ahead atomic.Int64
 	now := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 	fx := &fixture{t: t, cloud: startFakeCloud(t), store: edgetest.NewMemStore()}

@@ -13,6 +13,7 @@ import (
 
 // The answer comes from the official client's log, so this test fails if a new version logs differently.
 func TestFailedLookupReportsTheAnswer(t *testing.T) {
+	t.Parallel()
 	const message = "the words of the cloud"
 	for name, c := range map[string]struct {
 		request pulsarpb.BaseCommand_Type

@@ -101,6 +101,7 @@ func (fx *fixture) retryAll() {
 }
 
 func TestNullAndEmptyValuesStayDistinct(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.send("in-a", &pulsarpb.MessageMetadata{NullValue: new(true)}, nil)
 	fx.send("in-a", &pulsarpb.MessageMetadata{}, nil)
@@ -120,6 +121,7 @@ func TestNullAndEmptyValuesStayDistinct(t *testing.T) {
 }
 
 func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
+	t.Parallel()
 	fx := newSchemaFixture(t, func(o *Options) { o.Routes[0].Provenance = route.ProvenanceID })
 	version := fx.addSchema("in-a", 1, "")
 	cases := []struct {
@@ -159,6 +161,7 @@ func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
 }
 
 func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 1)
 	fx.send("in-a", &pulsarpb.MessageMetadata{ReplicateTo: []string{"__local__"}}, []byte("private"))
@@ -192,6 +195,7 @@ func TestOnlyABatchThatShrinksIsSentCompressed(t *testing.T) {
 }
 
 func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes[0].Compression = route.CompressionLZ4 })
 	var sent []*pulsarpb.MessageMetadata
 	for i, meta := range []*pulsarpb.MessageMetadata{
@@ -245,6 +249,7 @@ func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
 }
 
 func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.MaxUncompressedSize = 1 << 20 })
 	fx.cloud.set(func() { fx.cloud.maxMessageSize = 2000 })
 	noise := make([]byte, 3000)
@@ -274,6 +279,7 @@ func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 }
 
 func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
+	t.Parallel()
 	for _, refusal := range []string{
 		"org.apache.avro.AvroTypeException: Non-numeric default value for long: null",
 		"java.lang.StackOverflowError",
@@ -306,6 +312,7 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 }
 
 func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
+	t.Parallel()
 	fx := newSchemaFixture(t, nil)
 	failures := 5
 	fx.cloud.set(func() {
@@ -325,6 +332,7 @@ func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
 
 // The official client caches schema versions by the definition's text alone.
 func TestSchemasWithEqualTextKeepTheirOwnVersions(t *testing.T) {
+	t.Parallel()
 	fx := newSchemaFixture(t, nil)
 	for i, version := range [][]byte{fx.addSchema("in-a", 1, ""), nil, fx.addSchema("in-a", 8, ""), fx.addSchema("in-a", 2, "same"), fx.addSchema("in-a", 4, "same")} {
 		fx.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, fmt.Append(nil, i))
@@ -351,6 +359,7 @@ func (v failingValues) ScanValues(from string, visit func(string, []byte) bool) 
 }
 
 func TestUnreadableSchemaHoldsMessageBack(t *testing.T) {
+	t.Parallel()
 	var failing atomic.Bool
 	fx := newFixture(t, nil)
 	fx.wrapStore = func(s edge.Store) edge.Store { return failingValues{s, &failing} }

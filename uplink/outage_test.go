@@ -141,6 +141,7 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 // A whole fleet loses the cloud for one minute. At most a fifth of the devices reconnect in any
 // second.
 func TestFleetReconnectsAreSpreadOut(t *testing.T) {
+	t.Parallel()
 	const fleet, away = 50_000, time.Minute // in a smaller sample, chance can fill one second
 	lost, bins := time.Now(), map[time.Duration]int{}
 	for range fleet {
@@ -218,7 +219,7 @@ func TestFailedAttemptsLeakNoSockets(t *testing.T) {
 func TestDrainSurvivesSilentDisconnect(t *testing.T) {
 	t.Parallel()
 	fx, p := newFaultyLinkFixture(t, func(o *Options) { o.MaxBatchBytes = 350 })
-	setMode(t, p, wiretest.Refuse)
+	setMode(t, p, wiretest.Reset) // Refuse would leave the port to another test
 	fx.publish("in-a", 0, 500)
 	fx.status("in-a", func(s TopicStatus) bool { return s.Backlog == 500 })
 	p.SetRate(20 << 10)

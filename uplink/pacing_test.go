@@ -25,6 +25,7 @@ func (fx *fixture) disconnectIdle(topics ...string) {
 }
 
 func TestReconnectTakesFewRequestsPerTopic(t *testing.T) {
+	t.Parallel()
 	const topics = 20
 	for partitions, each := range map[uint32]int{0: 3, 4: 4} { // one more for the count of partitions
 		t.Run(fmt.Sprint(partitions, " partitions"), func(t *testing.T) {
@@ -97,6 +98,7 @@ func TestOverloadedCloudIsRetriedLessOften(t *testing.T) {
 }
 
 func TestHighRouteOpensFirstAfterAnOutage(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.topic("in-a")
 	fx.awaitDrained("in-a")

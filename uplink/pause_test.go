@@ -13,6 +13,7 @@ import (
 // A paused route closes its producer while other routes continue. The pause survives a restart, and
 // the backlog is sent in order after Resume.
 func TestPause(t *testing.T) {
+	t.Parallel()
 	a := Route{Name: "a", From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone}
 	b := Route{Name: "b", From: "other-*", To: "other-out-{1}", Provenance: route.ProvenanceNone}
 	var o Options
@@ -65,6 +66,7 @@ func TestPause(t *testing.T) {
 
 // A route's rate limit affects only its topics, and removing it takes effect at once.
 func TestRouteRateLimit(t *testing.T) {
+	t.Parallel()
 	slow := Route{Name: "slow", From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone, RateLimit: 10}
 	free := Route{Name: "free", From: "free-*", To: "free-out-{1}", Provenance: route.ProvenanceNone}
 	fx := newFixture(t, func(o *Options) {
@@ -87,6 +89,7 @@ func TestRouteRateLimit(t *testing.T) {
 
 // With a backoff of many hours, only RetryNow can cause a second attempt.
 func TestRetryNowEndsTheBackoff(t *testing.T) {
+	t.Parallel()
 	for name, code := range map[string]pulsarpb.ServerError{
 		"topic":           pulsarpb.ServerError_AuthorizationError,
 		"circuit breaker": pulsarpb.ServerError_AuthenticationError,

@@ -43,6 +43,7 @@ func TestHighRouteKeepsEndOfDataCap(t *testing.T) {
 }
 
 func TestPriorityChangesWithBacklog(t *testing.T) {
+	t.Parallel()
 	const each = 500
 	fx := newFixture(t, nil)
 	routes := slices.Clone(fx.up.opts.Routes)
@@ -97,6 +98,7 @@ func TestHighSendBeyondDataCapDoesNotHoldBackOthers(t *testing.T) {
 }
 
 func TestHighRouteDoesNotWaitForOthersUnderRateLimit(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) {
 		o.RateLimit = 1000
 		o.Routes = append(o.Routes, Route{From: "alarm", To: "out-alarm", Priority: route.PriorityHigh})

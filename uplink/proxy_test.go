@@ -153,6 +153,7 @@ func refusedWith(text string) func(TopicStatus) bool {
 }
 
 func TestProxyReachesBrokerThatLookupNames(t *testing.T) {
+	t.Parallel()
 	p := startFakeProxy(t)
 	service, cert, serviceCA := p.startBroker(t, "service.invalid", "service.invalid")
 	owner, _, ownerCA := p.startBroker(t, "owner.invalid", "owner.invalid")
@@ -167,6 +168,7 @@ func TestProxyReachesBrokerThatLookupNames(t *testing.T) {
 }
 
 func TestProxyReachesBrokerBehindPulsarProxy(t *testing.T) {
+	t.Parallel()
 	p := startFakeProxy(t)
 	service, cert, ca := p.startBroker(t, "service.invalid", "service.invalid")
 	service.set(func() { service.lookupURL, service.proxied = "pulsar+ssl://inner.invalid:6651", true })
@@ -180,6 +182,7 @@ func TestProxyReachesBrokerBehindPulsarProxy(t *testing.T) {
 
 // The preflight tests only the service URL, so a refusal by the owner comes from the relay.
 func TestProxyKeepsTLSVerification(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		name, serviceCert, ownerCert string
 		trustOwner                   bool
@@ -210,6 +213,7 @@ func TestProxyKeepsTLSVerification(t *testing.T) {
 }
 
 func TestBrokerThatProxyForbidsIsNotDialedDirectly(t *testing.T) {
+	t.Parallel()
 	p, owner := startFakeProxy(t), startFakeCloud(t)
 	service := startFakeCloud(t)
 	p.allow("service.invalid:6650", service.l.Addr())
@@ -228,6 +232,7 @@ func TestBrokerThatProxyForbidsIsNotDialedDirectly(t *testing.T) {
 }
 
 func TestProxyCarriesOAuth2Requests(t *testing.T) {
+	t.Parallel()
 	p, issuer := startFakeProxy(t), startIssuer(t)
 	fx := newFixture(t, func(o *Options) {
 		o.Auth.Proxy = p.options()

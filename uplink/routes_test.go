@@ -12,6 +12,7 @@ import (
 )
 
 func TestInvalidReloadReportsAllErrorsAndChangesNothing(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 3)
 	fx.expect("out-a", 3)
@@ -37,6 +38,7 @@ func TestInvalidReloadReportsAllErrorsAndChangesNothing(t *testing.T) {
 // An added route starts at the earliest message. A changed route keeps its position and counters, a
 // removed route keeps its cursor, and an unchanged route keeps its producer.
 func TestReload(t *testing.T) {
+	t.Parallel()
 	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone}
 	same := Route{Name: "same", From: "same-*", To: "same-out-{1}", Provenance: route.ProvenanceNone}
 	other := Route{Name: "other", From: "other-*", To: "other-out-{1}", Provenance: route.ProvenanceNone}
@@ -92,6 +94,7 @@ func TestReload(t *testing.T) {
 // Messages that are unconfirmed when their route changes are resent to the old target under the old
 // producer name. Only later messages go to the new target.
 func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
+	t.Parallel()
 	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone}
 	fx := newFixture(t, func(o *Options) { o.Routes = []Route{in} })
 	mute := true
@@ -131,6 +134,7 @@ func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
 }
 
 func TestReloadWhileUnreachable(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	fx.publish("in-a", 0, 30)
@@ -198,6 +202,7 @@ func TestOptionsAreChecked(t *testing.T) {
 // An asterisk in a topic's name is an ordinary character. As a wildcard it would match the dead
 // letter topic, which is not forwarded.
 func TestTopicNamesAreNotPatterns(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, func(o *Options) { o.Routes = []Route{{From: "*"}} })
 	for _, name := range []string{"*", "wayside.*", strings.Repeat("*", 60) + "x"} {
 		fx.publish(name, 0, 3)

@@ -115,6 +115,7 @@ func TestMissingOrRefusedSchemaFileHoldsMessagesBack(t *testing.T) {
 // A send is in doubt when the file is added or removed. Each message ends up either in the cloud or as a
 // dead letter, and one that is not JSON never gets the schema.
 func TestSchemaFileEditWithSendsInDoubt(t *testing.T) {
+	t.Parallel()
 	for i := range 4 {
 		add, batched := i&1 != 0, i&2 != 0
 		for name, answer := range map[string]fakeAnswer{"stored": answerNothing, "lost": answerLoss} {

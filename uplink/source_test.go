@@ -56,6 +56,7 @@ func wantBatchSizes(t *testing.T, frames []fakeEntry, want ...int) {
 }
 
 func TestFlushSendsTheLingeringMessagesInOneBatch(t *testing.T) {
+	t.Parallel()
 	fx, _ := newLingerFixture(t, nil)
 	fx.publish("in-a", 0, 23)
 	fx.awaitLingering("in-a", 23)
@@ -70,6 +71,7 @@ func TestFlushSendsTheLingeringMessagesInOneBatch(t *testing.T) {
 }
 
 func TestLingerEndsWhenBatchSizeIsReached(t *testing.T) {
+	t.Parallel()
 	for configured, size := range map[int]int{0: lingerBytes, 2500: 2500} {
 		fx, _ := newLingerFixture(t, func(o *Options) { o.MaxBatchBytes = configured })
 		fx.padding = size * 4 / 10
@@ -83,6 +85,7 @@ func TestLingerEndsWhenBatchSizeIsReached(t *testing.T) {
 }
 
 func TestLingerEndsBeforeABacklogQuotaIsFull(t *testing.T) {
+	t.Parallel()
 	fx, _ := newLingerFixture(t, nil)
 	err := fx.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
 		p.BacklogSize = &catalog.BacklogQuota{Size: 5000, Policy: catalog.QuotaFail}
@@ -109,6 +112,7 @@ func (s smallStore) Stats() edge.StoreStats {
 
 // The lingering topics get no further message, so only the store can end their wait.
 func TestLingerEndsOnAllTopicsBeforeTheStoreIsFull(t *testing.T) {
+	t.Parallel()
 	fx, o := newLingerFixture(t, nil)
 	fx.wrapStore = func(s edge.Store) edge.Store { return smallStore{s} }
 	fx.restart(o)
@@ -125,6 +129,7 @@ func TestLingerEndsOnAllTopicsBeforeTheStoreIsFull(t *testing.T) {
 }
 
 func TestLingerEndsAfterItsTime(t *testing.T) {
+	t.Parallel()
 	const linger = 100 * time.Millisecond
 	fx, _ := newLingerFixture(t, func(o *Options) { o.Routes[0].Linger = linger })
 	for i := range 2 {
@@ -139,6 +144,7 @@ func TestLingerEndsAfterItsTime(t *testing.T) {
 }
 
 func TestLingeringHoldsNoMemoryAndNoProducerAndIsHealthy(t *testing.T) {
+	t.Parallel()
 	fx, _ := newLingerFixture(t, func(o *Options) { o.MaxProducers, o.ProducerTurn = 1, 10*time.Millisecond })
 	for _, name := range []string{"a", "b", "c"} { // each needs the slot of the one before
 		fx.padding = lingerBytes / 10
@@ -164,6 +170,7 @@ func TestLingeringHoldsNoMemoryAndNoProducerAndIsHealthy(t *testing.T) {
 
 // The time counts from when a message was stored, not from the start or the reload.
 func TestStopKeepsLingeringMessagesAndTheirAge(t *testing.T) {
+	t.Parallel()
 	fx, o := newLingerFixture(t, nil)
 	setUptime(fx, time.Minute)
 	fx.restart(o)
@@ -188,6 +195,7 @@ func setUptime(fx *fixture, up time.Duration) {
 }
 
 func TestUnconfirmedShortBatchIsResentAtOnceAfterRestart(t *testing.T) {
+	t.Parallel()
 	fx, o := newLingerFixture(t, nil)
 	setUptime(fx, time.Minute)
 	fx.restart(o)
@@ -209,6 +217,7 @@ func TestUnconfirmedShortBatchIsResentAtOnceAfterRestart(t *testing.T) {
 
 // Without a send, the status would report the failure for the rest of the linger time.
 func TestLostConnectionEndsLinger(t *testing.T) {
+	t.Parallel()
 	fx, _ := newLingerFixture(t, nil)
 	fx.publish("in-a", 0, 10)
 	fx.awaitLingering("in-a", 10)
@@ -222,6 +231,7 @@ func TestLostConnectionEndsLinger(t *testing.T) {
 }
 
 func TestFlushesDuringPublishingLoseNothing(t *testing.T) {
+	t.Parallel()
 	const n = 1500
 	fx, _ := newLingerFixture(t, nil)
 	var done atomic.Bool
@@ -249,6 +259,7 @@ func TestFlushesDuringPublishingLoseNothing(t *testing.T) {
 }
 
 func TestOpenTransactionDoesNotHoldBackAShortBatch(t *testing.T) {
+	t.Parallel()
 	fx, _ := newLingerFixture(t, nil)
 	fx.batch("in-a", 0, 3)
 	txn := fx.beginTxn("in-a")
@@ -260,6 +271,7 @@ func TestOpenTransactionDoesNotHoldBackAShortBatch(t *testing.T) {
 
 // A read that has passed skipped messages must not finish them if the cursor moves back to them in the meantime.
 func TestReadDuringASeekIsDiscarded(t *testing.T) {
+	t.Parallel()
 	const subscription = "wayside.uplink.in-any"
 	fx, o := newLingerFixture(t, nil)
 	fx.batch("in-a", 0, 3)

@@ -9,6 +9,7 @@ import (
 )
 
 func TestBacklogCountsMessagesNotEntries(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	awaitBacklog := func(n int64) {
 		t.Helper()
@@ -37,6 +38,7 @@ func TestBacklogCountsMessagesNotEntries(t *testing.T) {
 }
 
 func TestFailureBeginsWithItsFirstTopic(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.cloud.set(func() { fx.cloud.deny = "not now" })
 	refused := func(s TopicStatus) bool { return s.State == api.Refused }
@@ -55,6 +57,7 @@ func TestFailureBeginsWithItsFirstTopic(t *testing.T) {
 }
 
 func TestTopicWithNothingToSendIsNotOfflineAfterADisconnect(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, nil)
 	fx.publish("in-a", 0, 1)
 	fx.expect("out-a", 1)
@@ -68,6 +71,7 @@ func TestTopicWithNothingToSendIsNotOfflineAfterADisconnect(t *testing.T) {
 
 // The time in which nothing was sent must not lower the rate, or the time to drain would be years.
 func TestRateIgnoresTheTimeBeforeTheFirstSend(t *testing.T) {
+	t.Parallel()
 	fx := newFixture(t, patient)
 	fx.publish("in-a", 0, 1)
 	s := fx.status("in-a", func(s TopicStatus) bool { return s.Sent == 1 && s.Backlog == 0 })
