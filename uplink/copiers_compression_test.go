@@ -175,6 +175,26 @@ func TestCompressedQueueKeepsPropertiesAndCorrectedTimes(t *testing.T) {
 	}
 }
 
+func TestKeyPrefixPrecedesEachKeyOfACompressedQueueOnce(t *testing.T) {
+	t.Parallel()
+
+	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out", KeyPrefix: "{edge}/"})
+	fx.beginBacklog("single")
+	fx.sendBatch(firstCompressed, 350)
+	fx.setPaused("", false)
+
+	for n, m := range fx.cloudMessages("out", 350) {
+		want := "edge-1/single"
+		if n >= firstCompressed {
+			want = "edge-1/a"
+		}
+
+		if m.key != want {
+			t.Fatalf("message %d has the key %q, want %q", n, m.key, want)
+		}
+	}
+}
+
 func TestRefusedMessageOfABatchIsDeadLetteredAlone(t *testing.T) {
 	t.Parallel()
 	const refused = 320

@@ -79,3 +79,33 @@ func TestRateIgnoresTheTimeBeforeTheFirstSend(t *testing.T) {
 		t.Errorf("got a rate of %g bytes per second after %d bytes", s.Rate, s.SentBytes)
 	}
 }
+
+func TestTimeToDrainCountsBytesBeforeCompression(t *testing.T) {
+	// Each topic stores 1,000 messages in 20,000 bytes, and sends 1,000 bytes per second.
+	for _, c := range []struct {
+		name                       string
+		compressed                 bool
+		sent, sentBytes, lingering int64
+		seconds                    float64
+	}{
+		{name: "not compressed", sent: 10, sentBytes: 2000, seconds: 20},
+		{name: "messages of 200 bytes", compressed: true, sent: 10, sentBytes: 2000, seconds: 200},
+		{name: "a quarter lingers", compressed: true, sent: 10, sentBytes: 2000, lingering: 250, seconds: 150},
+		{name: "nothing sent yet", compressed: true, seconds: 256},
+		{name: "earlier messages were smaller", compressed: true, sent: 10, sentBytes: 100, seconds: 20},
+		{name: "earlier messages were too large to batch", compressed: true, sent: 1, sentBytes: 1 << 20, seconds: 16_384},
+	} {
+		topic := TopicStatus{compressed: c.compressed}
+		topic.Backlog = 1000
+		topic.BacklogBytes = 20_000
+		topic.Rate = 1000
+		topic.Sent = c.sent
+		topic.SentBytes = c.sentBytes
+		topic.Lingering = c.lingering
+
+		status := Status{Topics: []TopicStatus{topic}}
+		if r := status.Report(1); r.Drain != c.seconds || r.Topics[0].Drain != c.seconds {
+			t.Errorf("%s: %g s in all and %g s for the topic, want %g s", c.name, r.Drain, r.Topics[0].Drain, c.seconds)
+		}
+	}
+}
