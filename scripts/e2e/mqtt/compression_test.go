@@ -103,9 +103,10 @@ func TestBuiltDrainTimeAndDropsOfACompressedQueueCountMessages(t *testing.T) {
 		queue = s.queueStatus("home/#")
 		return queue.Sent > 700 && queue.Rate > 0
 	})
-	seconds := float64(queue.Backlog*queue.SentBytes/queue.Sent) / queue.Rate
-	if queue.Drain < 0.9*seconds || queue.Drain > 1.1*seconds {
-		t.Errorf("the time to drain is %.0f s, want about %.0f s", queue.Drain, seconds)
+
+	// The rate depends on the machine. A reading is stored in about 20 bytes, and sent in about 300.
+	if perReading := queue.Drain * queue.Rate / float64(queue.Backlog); perReading < 270 || perReading > 330 {
+		t.Errorf("the time to drain, %.0f s, allows for %.0f bytes per reading, want about 300", queue.Drain, perReading)
 	}
 
 	// The route stops within a batch, which is then dropped.
