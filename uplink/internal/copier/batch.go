@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/clock"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -32,7 +33,7 @@ type batch struct {
 
 	singleBytes   int64 // the size of the copies as separate entries
 	expectedBytes int64 // the estimated size of the entry
-	opened        time.Time
+	opened        clock.Timestamp
 	memory        memory.Charge
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/clock"
 	"wayside/wire"
 )
 
@@ -34,7 +35,7 @@ type Compression struct {
 
 // backlogPeriod is the time during which the backlog of a queue exceeds Compression.Above.
 type backlogPeriod struct {
-	since        time.Time // zero outside such a period
+	since        clock.Timestamp // zero outside such a period
 	batches      int
 	hasOwnLedger bool
 }
@@ -86,7 +87,7 @@ func (w *writer) newBatch() *batch {
 	if !w.Broker.Memory().FitsForwarding(batchMemory) {
 		return nil
 	}
-	return &batch{opened: time.Now(), memory: w.Broker.ChargeForwarding(batchMemory)}
+	return &batch{opened: w.Broker.Clock().Now(), memory: w.Broker.ChargeForwarding(batchMemory)}
 }
 
 // countBatched changes the backlog that is in batches and not yet synced. Any goroutine may call it.
@@ -110,10 +111,17 @@ func (w *writer) checkBacklog() bool {
 		return false
 	}
 
-	if w.period.since.IsZero() {
-		w.period.since = time.Now()
+	if w.period.since == (clock.Timestamp{}) {
+		w.period.since = w.Broker.Clock().Now()
 	}
 	return true
+}
+
+// isOlderThan reports whether at least age has passed since t on the broker's monotonic clock. An unknown age counts as
+// old, so that no batch stays open for too long.
+func (w *writer) isOlderThan(t clock.Timestamp, age time.Duration) bool {
+	passed, isKnown := w.Broker.Clock().Since(t)
+	return !isKnown || passed >= age
 }
 
 // isBatchDue reports whether there is an open batch that must not wait for more copies.
@@ -126,7 +134,7 @@ func (w *writer) isBatchDue() bool {
 	flushUpTo := w.flushUpTo.Load()
 	isFlushed := flushUpTo != nil && !flushUpTo.Less(first)
 	isPassEnded := w.Plan.Passes[w.pass].UpTo != edge.Latest
-	isOld := time.Since(w.open.opened) >= w.Compression.Span
+	isOld := w.isOlderThan(w.open.opened, w.Compression.Span)
 
 	held := w.source.Ledgers().BytesBetween(first.Before(), w.normal.read.Load().at)
 	holdsTooMuch := held > maxHeldBytes || w.source.Retention().NearsSizeQuota(held)
@@ -155,7 +163,7 @@ func (w *writer) closeBatch() error {
 
 	// Quotas and status assume that the entries of a ledger have similar sizes, so batches get their own ledgers.
 	w.period.batches++
-	isLasting := w.period.batches >= lastingBatches || time.Since(w.period.since) >= lastingTime
+	isLasting := w.period.batches >= lastingBatches || w.isOlderThan(w.period.since, lastingTime)
 	if isLasting && !w.period.hasOwnLedger {
 		w.period.hasOwnLedger = true
 		w.queue.Retention().Roll()
