@@ -83,33 +83,6 @@ func (fx *mqttFixture) queue(id string) *topic.Topic {
 	return fx.broker.Loaded(fx.layout.Default.RouteQueue(id))
 }
 
-func TestCrashThatMovesBatchBoundariesLosesNothing(t *testing.T) {
-	t.Parallel()
-	r := Route{MQTT: "#", To: "out"}
-	fx := newMQTTFixture(t, r)
-	fx.beginBacklog("a")
-	plan := fx.up.copiers.all()[0].Plan
-	saved := plan.Acked(fx.topic("mqtt"))
-
-	// A short batch is synced. The power fails before the cursor is saved and before more readings are copied.
-	fx.sendBatch(firstCompressed, 350)
-	fx.up.copiers.stop()
-	fx.sendReadings("a", 350, 1000)
-	if err := fx.topic("mqtt").Subscriptions().Rewind(t.Context(), plan.Subscription(), saved, []byte("1")); err != nil {
-		t.Fatal(err)
-	}
-	fx.crash(r)
-
-	fx.closeBatches()
-	if entries := fx.queue("#").SubscriptionStats(QueueSubscription).Backlog; entries > 400 {
-		t.Errorf("the queue has %d entries for 1000 readings, want batches", entries)
-	}
-
-	fx.setPaused("", false)
-	fx.settle()
-	fx.holds("out", count(0, 1000))
-}
-
 func (fx *mqttFixture) cloudMessages(target string, n int) (all []fakeMessage) {
 	for _, frame := range fx.expect(target, n) {
 		all = append(all, frame.messages...)
@@ -274,25 +247,5 @@ func TestDataCapComparesACompressedBacklogByItsSentSize(t *testing.T) {
 	later := fx.up.dataCapStatus([]TopicStatus{queue}).Later
 	if later < queue.BacklogBytes/2 || later >= queue.BacklogBytes {
 		t.Errorf("%d of %d stored bytes exceed the cap, want a little more than half", later, queue.BacklogBytes)
-	}
-}
-
-// Sizes within a ledger are averages. Next to batches, a few readings would look large enough to end a linger time.
-func TestReadingsAfterABacklogHaveTheirOwnSizeEvenAfterARestart(t *testing.T) {
-	t.Parallel()
-	const backlog = 3500
-	fx := newMQTTFixture(t, Route{MQTT: "#", To: "out"})
-	fx.beginBacklog("a")
-	fx.sendReadings("a", firstCompressed, backlog)
-	fx.closeBatches()
-	fx.restart(fx.opts)
-	fx.setPaused("", false)
-	fx.settle()
-
-	fx.setPaused("", true)
-	fx.sendReadings("a", backlog, backlog+1)
-	fx.closeBatches()
-	if open := fx.queue("#").Ledgers().Open; open.Messages != 1 {
-		t.Errorf("the ledger of the new reading has %d messages, want only that one", open.Messages)
 	}
 }

@@ -1,6 +1,13 @@
 package copier
 
-import "testing"
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"wayside/edge/catalog"
+	"wayside/uplink/internal/priority"
+)
 
 func TestRereadNeverMakesAQuotaDropOtherMessages(t *testing.T) {
 	const quota, size = 1000, 10
@@ -32,4 +39,77 @@ func TestRereadNeverMakesAQuotaDropOtherMessages(t *testing.T) {
 			t.Errorf("%s: decision %d, want %d", c.name, got, c.want)
 		}
 	}
+}
+
+// storedMessages take about two and a half times rereadQuota, which is in bytes.
+const (
+	storedMessages = 200
+	rereadQuota    = 20_000
+)
+
+// newRereadFixture returns a fixture with storedMessages of the name "old", which its filter does not select.
+func newRereadFixture(t *testing.T) *fixture {
+	fx := newFixture(t, Filter{Match: "a"})
+	fx.sendMany("old", storedMessages)
+	fx.settle()
+	fx.setQuota(rereadQuota, catalog.QuotaEvict)
+
+	return fx
+}
+
+func TestRereadWaitsForRoomAndLetsAlarmsPass(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fx := newRereadFixture(t)
+		fx.edit(Filter{Match: "old"}, Filter{Match: "alarm", High: true})
+		fx.send("alarm")
+		fx.wantQueued(priority.High, storedMessages)
+
+		if lag := fx.copier.Lag(priority.Normal); !lag.Waiting || lag.Unread == 0 {
+			t.Errorf("the lag is %+v, want unread messages that wait", lag)
+		}
+
+		var got []int
+
+		for range 5 {
+			if bytes := fx.queue(priority.Normal).Retention().BacklogBytes(); bytes > rereadQuota {
+				t.Errorf("the queue has %d bytes, which exceeds its quota", bytes)
+			}
+
+			got = append(got, fx.forward()...)
+			fx.settle()
+		}
+
+		if !slices.Equal(got, numbers(0, storedMessages)) {
+			t.Errorf("the queue had %v, want all stored messages in order", got)
+		}
+	})
+}
+
+func TestRemovedRouteReportsTheRestOfItsReread(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fx := newRereadFixture(t)
+		fx.edit(Filter{Match: "old"})
+		fx.edit()
+		fx.settle()
+
+		queued := len(fx.queued(priority.Normal))
+		if unread, _ := fx.plan.Unread(fx.source); unread == 0 || queued+int(unread) != storedMessages {
+			t.Errorf("%d messages are queued and %d unread, want %d together", queued, unread, storedMessages)
+		}
+	})
+}
+
+func TestRereadThatCannotWaitRecordsItsDropsAsAGap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fx := newRereadFixture(t)
+		fx.edit(Filter{Match: "old", High: true})
+		fx.settle()
+
+		gaps := fx.copier.Consumer().Gaps()
+		if len(gaps) != 1 || gaps[0].First == 0 || gaps[0].Last != storedMessages-1 {
+			t.Fatalf("the gaps are %+v, want one with the last stored messages", gaps)
+		}
+
+		fx.wantQueued(priority.High, numbers(0, int(gaps[0].First))...)
+	})
 }
