@@ -177,6 +177,7 @@ func TestTrustedCAsAreReloaded(t *testing.T) {
 	}
 	fx := &fixture{t: t, cloud: startFakeCloudOn(t, l, "pulsar+ssl"), store: edgetest.NewMemStore()}
 	o := testOptions(fx.cloud.url(), Route{From: "in-*", To: "out-{1}"})
+	impatient(&o)
 	o.Auth.Roots = func() ([]byte, error) { return *trusted.Load(), nil }
 	fx.start(o)
 	t.Cleanup(fx.stop)

@@ -110,7 +110,7 @@ func liveHeap() int64 {
 
 func TestHugeBatchIsNotDecodedAtOnce(t *testing.T) {
 	const n = 250_000
-	fx := newFixture(t, nil)
+	fx := newFixture(t, impatient)
 	fx.cloud.set(func() { fx.cloud.onSend = func(*fakeSend) fakeAnswer { return answerLoss } })
 	single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{}, []byte("x"))
 	before := liveHeap()
@@ -126,7 +126,7 @@ func TestHugeBatchIsNotDecodedAtOnce(t *testing.T) {
 func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	t.Parallel()
 	const n = 5000
-	fx := newFixture(t, nil)
+	fx := newFixture(t, impatient)
 	var first *fakeConn // the cloud may still be reading its sends after the crash
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {
@@ -183,7 +183,6 @@ func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 // The topic that holds the large entry must not wait for a producer slot that is held by a topic
 // which waits for the memory. Only the receipt timeout would end that wait.
 func TestLargeEntriesDrainWithoutTimeouts(t *testing.T) {
-	t.Parallel()
 	const topics, size = 4, 4 << 20
 	fx := newFixture(t, func(o *Options) { o.ReceiptTimeout, o.Routes[0].Compression = time.Hour, route.CompressionZstd })
 	fx.pause()

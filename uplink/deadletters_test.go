@@ -246,7 +246,7 @@ func TestRetryDeadLetter(t *testing.T) {
 // A retry without a receipt keeps the dead letter. The next retry does not duplicate the message.
 func TestRetryDeadLetterWithoutReceipt(t *testing.T) {
 	t.Parallel()
-	fx := newFixture(t, nil)
+	fx := newFixture(t, impatient)
 	allow := createDeadLetters(t, fx)
 	allow()
 	ids := idsOf(fx.list(api.DeadLetterQuery{}))

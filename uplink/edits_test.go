@@ -249,6 +249,7 @@ func TestRandomEditsDeliverEachMessageOnce(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			random, partitioned := rand.New(rand.NewPCG(seed, 0)), seed%4 >= 2
 			fx := newFixture(t, func(o *Options) {
+				impatient(o)
 				o.Routes, o.Store, o.MaxBatchBytes, o.ReceiptTimeout = layouts[0], &edgetest.MemStore{}, 300, 100*time.Millisecond
 			})
 			if partitioned {

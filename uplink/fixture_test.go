@@ -50,11 +50,12 @@ type fixture struct {
 	wrapValues    func(edge.KV) edge.KV       // wraps Options.Store if not nil
 }
 
-// testOptions returns options with short timeouts.
+// testOptions returns options with short backoffs, and with timeouts that a loaded machine does not reach.
 func testOptions(url string, routes ...route.Route) Options {
 	o := DefaultOptions()
 	o.URL, o.EdgeID, o.Routes = url, "edge-1", routes
-	o.ReceiptTimeout, o.OperationTimeout = 500*time.Millisecond, time.Second
+	o.ReceiptTimeout = 10 * time.Second
+	o.OperationTimeout = 10 * time.Second
 	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 5*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
 	o.OverloadBackoffMax = 200 * time.Millisecond
 	o.Auth.Proxy = proxyOfRun()
@@ -501,7 +502,13 @@ func (fx *fixture) resume() {
 	}
 }
 
-// patient keeps a loaded machine from causing timeouts.
+// impatient is for tests that wait for a timeout. They must tolerate further timeouts, which a loaded machine causes.
+func impatient(o *Options) {
+	o.ReceiptTimeout = 500 * time.Millisecond
+	o.OperationTimeout = time.Second
+}
+
+// patient is for tests that leave a request unanswered, and in which no timeout may end it.
 func patient(o *Options) { o.OperationTimeout, o.ReceiptTimeout = time.Minute, time.Minute }
 
 // pause pauses all routes.

@@ -206,6 +206,7 @@ func silentHost(t *testing.T) string {
 // hosts of the service URL.
 func newProxiedFixture(t *testing.T, hosts func(live string) string) *fixture {
 	return newFixture(t, func(o *Options) {
+		impatient(o)
 		o.URL = "pulsar://" + hosts(strings.TrimPrefix(o.URL, "pulsar://"))
 	})
 }
@@ -225,7 +226,10 @@ func TestLiveHostIsUsed(t *testing.T) {
 			fx.cloud.set(func() { fx.cloud.proxied = true })
 			fx.publish("in-a", 0, 10)
 			fx.expect("out-a", 10)
-			if _, err := Probe(t.Context(), fx.up.opts); err != nil {
+
+			o := fx.up.opts
+			o.OperationTimeout = 10 * time.Second // Probe does not retry
+			if _, err := Probe(t.Context(), o); err != nil {
 				t.Errorf("Probe: %v", err)
 			}
 		})

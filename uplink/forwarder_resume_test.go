@@ -232,7 +232,10 @@ func TestBacklogOfAFollowedSubscriptionIsNotInDoubtAfterAPowerCut(t *testing.T) 
 // Several topics share a partitioned cloud topic that they may not read.
 func TestOnceAndInOrderThroughCutsEditsAndCrashes(t *testing.T) {
 	t.Parallel()
-	fx := newFixture(t, func(o *Options) { o.Routes, o.MaxBatchBytes = []Route{{From: "in-*", To: "out"}}, 2000 })
+	fx := newFixture(t, func(o *Options) {
+		impatient(o)
+		o.Routes, o.MaxBatchBytes = []Route{{From: "in-*", To: "out"}}, 2000
+	})
 	random := rand.New(rand.NewPCG(1, 2))
 	fx.cloud.set(func() {
 		fx.cloud.partitions, fx.cloud.writeOnly = 100, true

@@ -23,7 +23,7 @@ func (fx *fixture) awaitProblem(code, text string) {
 
 func (fx *fixture) awaitHealth(is func(edge.Problems) bool) {
 	fx.t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(2 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(2 * time.Millisecond) {
 		st := fx.up.Status()
 		if is(st.Problems()) {
 			return
@@ -78,7 +78,7 @@ func TestRefusalEndsSoonAfterItsCause(t *testing.T) {
 
 func TestCloudThatNeverConfirmsStaysAProblem(t *testing.T) {
 	t.Parallel()
-	fx := newFixture(t, nil)
+	fx := newFixture(t, impatient)
 	var states []api.State // at each send
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(*fakeSend) fakeAnswer {

@@ -10,6 +10,9 @@ import (
 )
 
 // TestMain lets a short run have more parallel tests than cores, because they mostly wait for timeouts.
+//
+// A test stays serial if it measures the whole process: the heap, the descriptors, or the traffic under a data cap.
+// So does one that only computes, which would starve the others.
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if testing.Short() && !raceEnabled {

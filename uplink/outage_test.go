@@ -24,6 +24,7 @@ import (
 func newFaultyLinkFixture(t *testing.T, change func(*Options)) (*fixture, *wiretest.Proxy) {
 	var p *wiretest.Proxy
 	fx := newFixture(t, func(o *Options) {
+		impatient(o)
 		var err error
 		if p, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(o.URL, "pulsar://"), DropRest: true}); err != nil {
 			t.Fatal(err)
@@ -111,6 +112,7 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 		t.Run(at, func(t *testing.T) {
 			t.Parallel()
 			fx := newFixture(t, func(o *Options) {
+				impatient(o)
 				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
 				o.OverloadBackoffMax = 600 * time.Millisecond
 			})
@@ -141,7 +143,6 @@ func TestBacksOffWhenCloudClosesEveryConnection(t *testing.T) {
 // A whole fleet loses the cloud for one minute. At most a fifth of the devices reconnect in any
 // second.
 func TestFleetReconnectsAreSpreadOut(t *testing.T) {
-	t.Parallel()
 	const fleet, away = 50_000, time.Minute // in a smaller sample, chance can fill one second
 	lost, bins := time.Now(), map[time.Duration]int{}
 	for range fleet {

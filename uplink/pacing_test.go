@@ -63,7 +63,10 @@ func TestReconnectTakesFewRequestsPerTopic(t *testing.T) {
 
 func TestTopicsThatHangDoNotBlockOthers(t *testing.T) {
 	t.Parallel()
-	fx := newFixture(t, func(o *Options) { o.OperationTimeout = 3 * time.Second })
+	fx := newFixture(t, func(o *Options) {
+		impatient(o)
+		o.OperationTimeout = 3 * time.Second
+	})
 	fx.publish("in-first", 0, 1)
 	fx.awaitDrained("in-first")
 	fx.cloud.set(func() {

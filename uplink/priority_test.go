@@ -45,7 +45,7 @@ func TestHighRouteKeepsEndOfDataCap(t *testing.T) {
 func TestPriorityChangesWithBacklog(t *testing.T) {
 	t.Parallel()
 	const each = 500
-	fx := newFixture(t, nil)
+	fx := newFixture(t, impatient)
 	routes := slices.Clone(fx.up.opts.Routes)
 	for i, priority := range []route.Priority{route.PriorityHigh, route.PriorityNormal} {
 		fx.cloud.set(func() { fx.cloud.onSend = withholdFrom(int64(i*each + 100)) })
@@ -64,7 +64,7 @@ func TestPriorityChangesWithBacklog(t *testing.T) {
 
 func TestTimeoutWhileReceiptsArriveIsNoOutage(t *testing.T) {
 	t.Parallel()
-	fx := newFixture(t, nil)
+	fx := newFixture(t, impatient)
 	var states []api.State // at each attempt
 	fx.cloud.set(func() {
 		fx.cloud.ignore = func(got *wiretest.Received) bool {

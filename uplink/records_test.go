@@ -137,6 +137,7 @@ func TestFailingStatusTopicHoldsNoMessagesUp(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			fx := newFixture(t, func(o *Options) {
+				impatient(o)
 				withRecords(20*time.Millisecond, time.Millisecond)(o)
 				o.Records.StopTimeout, o.ReceiptTimeout = 10*time.Millisecond, time.Minute
 			})

@@ -96,7 +96,10 @@ func TestReload(t *testing.T) {
 func TestReloadResendsUnconfirmedToOldTarget(t *testing.T) {
 	t.Parallel()
 	in := Route{Name: "in", From: "in-*", To: "out-{1}", Provenance: route.ProvenanceNone}
-	fx := newFixture(t, func(o *Options) { o.Routes = []Route{in} })
+	fx := newFixture(t, func(o *Options) {
+		impatient(o)
+		o.Routes = []Route{in}
+	})
 	mute := true
 	fx.cloud.set(func() {
 		fx.cloud.onSend = func(s *fakeSend) fakeAnswer {

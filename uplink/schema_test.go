@@ -128,7 +128,10 @@ func TestSchemaFileEditWithSendsInDoubt(t *testing.T) {
 }
 
 func testSchemaFileEdit(t *testing.T, add, batched bool, answer fakeAnswer) {
-	fx := newFixture(t, func(o *Options) { o.MaxBatchBytes = 250 })
+	fx := newFixture(t, func(o *Options) {
+		impatient(o)
+		o.MaxBatchBytes = 250
+	})
 	before, after := fx.up.opts, fx.up.opts
 	if add {
 		withSchemaFile(&after)
