@@ -42,27 +42,55 @@ func Default() Config {
 
 // allKeys returns the keys of the core and the components, bound to c, section by section.
 func (c *Config) allKeys() []setting.Key {
-	all := []setting.Key{{Path: "edge.id", Value: setting.Text(&c.Edge.ID, "a name", checkEdgeID),
+	edgeKeys := []setting.Key{{Path: "edge.id", Value: setting.Text(&c.Edge.ID, "a name", checkEdgeID),
 		Help: `The device's name in the cloud. It may contain letters, digits and _ - = : . and must be unique in the
 		fleet. If empty, the first start generates one from the host name and eight random hex digits, and stores it.`}}
-	all = slices.Concat(all, c.Storage.keys(), c.Listen.keys(), c.TLS.keys(), c.Auth.keys(), c.Limits.keys(), c.Topics.keys())
-	all = append(append(all, namespacesKey(&c.Namespaces)), c.Schemas.keys()...)
-	for _, part := range c.Components {
-		all = append(all, part.Keys()...)
-	}
-	all = append(all, expectKey(&c.Expect))
-	all = slices.Concat(all, c.Uplink.keys(), []setting.Key{
+	logKeys := []setting.Key{
 		{Path: "log.level", Value: setting.Enum(&c.Log.Level, "debug", "info", "warn", "error"), Default: "info", Reloadable: true,
 			Help: `Minimum log level: debug, info, warn or error.`},
 		{Path: "log.format", Value: setting.Enum(&c.Log.Format, "text", "json"), Default: "text",
 			Help: `Format of the log on standard error: text or json.`},
-	})
-	rank := map[string]int{} // A section's rank is the index of its first key.
-	for i, k := range slices.Backward(all) {
-		rank[section(k.Path)] = i
 	}
-	slices.SortStableFunc(all, func(a, b setting.Key) int { return rank[section(a.Path)] - rank[section(b.Path)] })
+
+	lists := [][]setting.Key{
+		edgeKeys, c.Storage.keys(), c.Listen.keys(), c.TLS.keys(), c.Auth.keys(), c.Limits.keys(), c.Topics.keys(),
+		{namespacesKey(&c.Namespaces)}, c.Schemas.keys(),
+	}
+	for _, part := range c.Components {
+		lists = append(lists, part.Keys())
+	}
+
+	lists = append(lists, []setting.Key{expectKey(&c.Expect)}, c.Uplink.keys(), logKeys)
+
+	all := slices.Concat(lists...)
+	groupBySection(all)
+
 	return all
+}
+
+// groupBySection moves each key up to the previous key of its section, if there is one. A component's listeners thus
+// follow those of the core.
+func groupBySection(keys []setting.Key) {
+	for i := range keys {
+		name := section(keys[i].Path)
+
+		to := i
+		for to > 0 && section(keys[to-1].Path) != name {
+			to--
+		}
+
+		if to > 0 && to < i {
+			k := keys[i]
+			copy(keys[to+1:], keys[to:i])
+			keys[to] = k
+		}
+	}
+}
+
+// declaredKeys returns all keys for a caller that does not need their values.
+func declaredKeys() []setting.Key {
+	c := Config{Components: components.New()}
+	return c.allKeys()
 }
 
 func section(path string) string {

@@ -27,14 +27,15 @@ func EnvName(path string) string {
 
 // readEnvironment sets each key whose variable is defined, even if its value is empty.
 func (l *Loaded) readEnvironment(env func(string) (string, bool)) (errs []FieldError) {
-	for _, k := range l.allKeys() {
+	keys := l.allKeys()
+	for _, k := range keys {
 		name := EnvName(k.Path)
 		value, ok := env(name)
 		if !ok {
 			continue
 		}
 		d := &decoder{source: name, env: env, origins: l.origins, literalSecrets: true}
-		d.readOverride(&l.Config, Override{Flag: name, Path: k.Path, Value: value})
+		d.readOverride(keys, Override{Flag: name, Path: k.Path, Value: value})
 		errs, l.fromEnv = append(errs, d.errs...), true
 	}
 	return errs
@@ -42,16 +43,23 @@ func (l *Loaded) readEnvironment(env func(string) (string, bool)) (errs []FieldE
 
 // AssumeSecrets returns an environment like env in which every ${NAME} reference to a secret resolves.
 func AssumeSecrets(env func(string) (string, bool)) func(string) (string, bool) {
+	ofKeys := keyVariables()
+
 	return func(name string) (string, bool) {
-		if value, ok := env(name); ok || name == EnvConfig || isKeyVariable(name) {
+		if value, ok := env(name); ok || name == EnvConfig || slices.Contains(ofKeys, name) {
 			return value, ok
 		}
 		return "secret", true
 	}
 }
 
-func isKeyVariable(name string) bool {
-	return slices.ContainsFunc(new(Default()).allKeys(), func(k setting.Key) bool { return EnvName(k.Path) == name })
+// keyVariables returns the names of the environment variables that set keys.
+func keyVariables() (names []string) {
+	for _, k := range declaredKeys() {
+		names = append(names, EnvName(k.Path))
+	}
+
+	return names
 }
 
 // CheckEnvironment sets Warnings to the [EnvWarnings] of the variables that Load has not read.
@@ -68,9 +76,8 @@ func (l *Loaded) CheckEnvironment(environ []string) {
 // contain no values.
 func EnvWarnings(environ []string) (warnings []string) {
 	known := []string{EnvConfig, EnvURL, EnvAdminURL, EnvTokenFile, EnvPassword, EnvCAFile}
-	for _, k := range new(Default()).allKeys() {
-		known = append(known, EnvName(k.Path))
-	}
+	known = append(known, keyVariables()...)
+
 	for _, entry := range environ {
 		name, _, _ := strings.Cut(entry, "=")
 		if !strings.HasPrefix(strings.ToUpper(name), envPrefix) || slices.Contains(known, name) {

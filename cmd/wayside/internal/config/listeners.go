@@ -84,7 +84,7 @@ func (c *Config) Listeners() (all []ListenerSpec) {
 
 // ListenerFlags returns the address keys that have a flag, including those of the components that the build lacks.
 func ListenerFlags() []setting.Key {
-	return slices.DeleteFunc(new(Default()).allKeys(), func(k setting.Key) bool { return k.Listener == nil || k.Listener.Flag == "" })
+	return slices.DeleteFunc(declaredKeys(), func(k setting.Key) bool { return k.Listener == nil || k.Listener.Flag == "" })
 }
 
 // ComponentProtocols returns the names of the components that have a listener.

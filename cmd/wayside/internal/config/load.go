@@ -91,9 +91,11 @@ func (in Input) Load(lookupEnv func(string) (string, bool)) (Loaded, error) {
 		errs = d.errs
 	}
 	errs = append(errs, l.readEnvironment(env)...)
+
+	keys := l.allKeys()
 	for _, o := range in.Overrides {
 		d := &decoder{source: o.Flag, env: env, origins: l.origins}
-		d.readOverride(&l.Config, o)
+		d.readOverride(keys, o)
 		errs = append(errs, d.errs...)
 	}
 	if len(errs) == 0 {
@@ -179,10 +181,10 @@ func syntaxErrors(source, text string, err error) []FieldError {
 	return []FieldError{{Position{source, before + 1, 1}, "", "invalid YAML: " + message + syntaxAdvice}}
 }
 
-// readOverride sets one key from a flag or a variable. A scalar is used verbatim, and a list or a
+// readOverride sets one of keys from a flag or a variable. A scalar is used verbatim, and a list or a
 // mapping is parsed as YAML.
-func (d *decoder) readOverride(to *Config, o Override) {
-	keys, at := to.allKeys(), &yaml.Node{}
+func (d *decoder) readOverride(keys []setting.Key, o Override) {
+	at := &yaml.Node{}
 	i := indexOf(keys, o.Path)
 	switch {
 	case i < 0 && isSection(keys, o.Path):

@@ -89,8 +89,8 @@ func (s Settings) Text(path string) string { return strings.Join(s[path], "") }
 // Normalize rewrites each value in the form that this build gives it, so that the settings that another build has
 // stored differ only where their meaning does. It keeps the values that it cannot decode.
 func (s Settings) Normalize() {
-	c := Default()
-	for _, k := range c.Keys() {
+	keys := new(Default()).Keys()
+	for _, k := range keys {
 		items, known := s[k.Path]
 		if !known || k.Secret {
 			continue
@@ -100,7 +100,7 @@ func (s Settings) Normalize() {
 			text = "[" + text + "]"
 		}
 		d := &decoder{origins: map[string]origin{}}
-		d.readOverride(&c, Override{Path: k.Path, Value: text})
+		d.readOverride(keys, Override{Path: k.Path, Value: text})
 		if len(d.errs) == 0 {
 			s[k.Path] = settingText(k.Value)
 		}
