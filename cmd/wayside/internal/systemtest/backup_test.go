@@ -34,7 +34,7 @@ func TestRestoredDeviceHasItsFilesAndStartsQuietly(t *testing.T) {
 	acl := writeInto(t, elsewhere, "acl", "pattern readwrite tele/%u/#\n")
 	writeInto(t, dir, "wayside.yaml", filesIn(dir)["wayside.yaml"]+"mqtt: {acl_file: "+acl+"}\n")
 	startBroker := func() *testBroker {
-		return serve(t, data, "-c", file, "--set", "listen.admin_tls=127.0.0.1:0", "--set", "listen.mqtt_tls=127.0.0.1:0", "--set", "listen.mqtt=")
+		return serveAsConfigured(t, data, "-c", file, "--set", "listen.admin_tls=127.0.0.1:0", "--set", "listen.mqtt_tls=127.0.0.1:0", "--set", "listen.mqtt=")
 	}
 	b := startBroker()
 	run(t, "", "pub", "pump", "one", "-c", file).want(t, exit.OK, anything, anything)

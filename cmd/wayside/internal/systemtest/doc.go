@@ -31,5 +31,6 @@
 //   - Wait for a condition with cmdtest.Eventually, b.wantHealth or b.waitLog. A log line can reach the test later
 //     than the reply to the command that caused it.
 //   - Shorten the intervals that the test would wait for, for example with the setting fastMaintenance.
+//   - Use serveAsConfigured if the test depends on limits.memory, which serve raises under -short.
 //   - A command that a health message recommends needs a case in remedies_test.go.
 package systemtest

@@ -152,7 +152,7 @@ func TestLoweredLimitsStillDeliverAndForwardStoredMessages(t *testing.T) {
 
 	cloud := serve(t, t.TempDir())
 	arrived := newConsumer(t, cloud.client(), "t", "s")
-	b = serve(t, dir, setFlags("uplink.url="+cloud.url, route, "limits.message_size=64KiB")...)
+	b = serveAsConfigured(t, dir, setFlags("uplink.url="+cloud.url, route, "limits.message_size=64KiB")...)
 	if got := receive(t, arrived, 3); !slices.Equal(got, want) {
 		t.Errorf("the cloud got %.10q", got)
 	}
@@ -205,7 +205,7 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 		"mqtt.mappings=[]", "mqtt.mappings=[{filter: a/#, topic: one}, {filter: b/#, topic: two}]", "mqtt.mappings=[{filter: b/#, topic: two}, {filter: a/#, topic: one}]",
 		"mqtt.mappings=[{filter: a/#, topic: two}]", "listen.mqtt=", "mqtt.topic=x/y/z", "mqtt.mappings=[{filter: a/#, topic: one}]", "mqtt.mappings=[]",
 	} {
-		b := serve(t, dir, "--mqtt", anyPort, "--set", edit)
+		b := serve(t, dir, "--mqtt", anyPort, "--set", smallSegments, "--set", edit)
 		if edit == "listen.mqtt=" {
 			b.stop()
 			continue
@@ -236,7 +236,7 @@ func TestMappingEditsKeepQueuesFlowsAndRetainedMessages(t *testing.T) {
 		c.Close()
 		b.stop()
 	}
-	b := serve(t, dir, "--mqtt", anyPort)
+	b := serve(t, dir, "--mqtt", anyPort, "--set", smallSegments)
 	b.connectMQTT("other", "").Publish(mqtttest.Packet{Topic: "a/b", QoS: 1, Payload: "end"})
 	away := b.connectMQTT("away", "")
 	for _, payload := range append(want, "end") {

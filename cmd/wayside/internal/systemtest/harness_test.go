@@ -229,9 +229,23 @@ type testBroker struct {
 	admin string // admin URL
 }
 
-// serve starts a broker on free ports of the loopback interface and waits until it is
-// ready.
+// serve starts a broker on free ports of the loopback interface and waits until it is ready.
+//
+// Under -short it raises limits.memory. A daemon applies that limit to its whole process, which here holds several
+// brokers and their clients. At the default, the garbage collector takes about a third of the CPU time.
 func serve(t *testing.T, dir string, args ...string) *testBroker {
+	t.Helper()
+
+	if testing.Short() {
+		args = append(setFlags("limits.memory=256MiB"), args...)
+	}
+
+	return serveAsConfigured(t, dir, args...)
+}
+
+// serveAsConfigured is like serve, but never raises limits.memory. It is for the configuration of wayside init, and
+// for tests that depend on the limit.
+func serveAsConfigured(t *testing.T, dir string, args ...string) *testBroker {
 	t.Helper()
 	return start(t, cmdtest.Env(), serveArgs(dir, args...)...).ready()
 }
@@ -503,6 +517,9 @@ func (b *testBroker) metricValue(name string) float64 {
 }
 
 const fastMaintenance = "topics.backlog_check_interval=100ms"
+
+// smallSegments is for tests that copy or compare a data directory many times. By default, a segment has 16 MiB.
+const smallSegments = "storage.segment_size=1MiB"
 
 // unusedAddress returns a loopback address on which nothing listens. Its host is not 127.0.0.1, so the
 // broker of another test cannot take the port.

@@ -58,7 +58,7 @@ func TestInitMakesASecuredBrokerAndKeepsItsCredentials(t *testing.T) {
 		}
 	}
 
-	b := serve(t, filepath.Join(dir, "data"), "-c", dir+"/wayside.yaml",
+	b := serveAsConfigured(t, filepath.Join(dir, "data"), "-c", dir+"/wayside.yaml",
 		"--set", "listen.admin_tls=127.0.0.1:0", "--set", "listen.mqtt_tls=127.0.0.1:0", "--set", "listen.mqtt=")
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(first["ca.crt"]))

@@ -115,9 +115,12 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 			if name == "body" {
 				skipIfShort(t)
 			}
-			b := serve(t, t.TempDir())
+			b := serveAsConfigured(t, t.TempDir())
+
+			// The loop must end before the first connection times out, so it does not search the log.
+			address := b.address("admin")
 			for range 240 { // more than may be pending
-				conn, err := net.Dial("tcp", b.address("admin"))
+				conn, err := net.Dial("tcp", address)
 				if err != nil {
 					t.Fatal(err)
 				}

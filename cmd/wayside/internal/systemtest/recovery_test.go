@@ -23,7 +23,7 @@ import (
 func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
-	b := serve(t, dir)
+	b := serve(t, dir, "--set", smallSegments)
 	for _, topic := range []string{"a", "b"} {
 		run(t, "", "produce", topic, "-m", "before", "-n", "100", "--url", b.url).want(t, exit.OK, "100 confirmed", "")
 	}
@@ -37,7 +37,7 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 			dir := crashImage(t, dir)
 			editFiles(t, dir, "wayside-*.db", damage)
 			damaged, _ := os.ReadFile(filepath.Join(dir, "wayside-000001.db"))
-			b := serve(t, dir)
+			b := serve(t, dir, "--set", smallSegments)
 			quarantined, err := filepath.Glob(filepath.Join(dir, "wayside-000001.damaged-*.db"))
 			if err != nil || len(quarantined) != 1 {
 				t.Fatalf("quarantined files = %q, want one, in\n%s", quarantined, listDir(t, dir))
@@ -57,7 +57,7 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 			run(t, "", "produce", "a", "-m", "after", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
 			run(t, "", "consume", "a", "-s", "new", "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, anything, "")
 			b.stop()
-			b = serve(t, dir)
+			b = serve(t, dir, "--set", smallSegments)
 			if logged := b.errorLines(); len(logged) > 0 || b.metric("wayside_store_recovery_notes") != "0" {
 				t.Errorf("error lines after the second start = %q, want none", logged)
 			}
@@ -74,7 +74,7 @@ func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 	t.Parallel()
 	const topic = "persistent://public/default/ids"
 	dir := filepath.Join(t.TempDir(), "data")
-	quick := []string{"--set", "storage.keep_acked=0", "--set", "topics.backlog_check_interval=100ms"}
+	quick := setFlags("storage.keep_acked=0", fastMaintenance, smallSegments)
 	b := serve(t, dir, quick...)
 	c := b.client()
 	s := newConsumer(t, c, topic, "s")

@@ -5,11 +5,9 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/config"
@@ -47,13 +45,11 @@ func TestSecondInstanceFailsOnALockedDataDir(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	second := filepath.Join(dir, "journal-000002.seg") // preallocated in the background after startup
-	for end := time.Now().Add(30 * time.Second); ; runtime.Gosched() {
-		if _, err := os.Stat(second); err == nil {
-			break
-		} else if time.Now().After(end) {
-			t.Fatalf("%v in\n%s", err, listDir(t, dir))
-		}
-	}
+	cmdtest.Eventually(t, "the second segment exists", func() bool {
+		_, err := os.Stat(second)
+		return err == nil
+	})
+
 	before := listDir(t, dir)
 	res := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
 	res.want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": locked by process ")
@@ -280,11 +276,14 @@ func TestSystemdNotifications(t *testing.T) {
 		}
 	}
 	b.signals <- syscall.SIGTERM
-	b.wait()
+
+	// The test must keep reading, because a full socket blocks the shutdown.
 	got := ""
 	for got = m.Receive(cmdtest.Timeout); got == "WATCHDOG=1"; got = m.Receive(cmdtest.Timeout) {
 	}
 	if got != "STOPPING=1" {
 		t.Errorf("got %q, want STOPPING=1", got)
 	}
+
+	b.wait()
 }

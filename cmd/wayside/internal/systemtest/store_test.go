@@ -18,7 +18,7 @@ import (
 func populatedDataDir(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "data")
-	b := serve(t, dir)
+	b := serve(t, dir, "--set", smallSegments)
 
 	run(t, "", "produce", "pump", "-m", "one", "-m", "two", "-m", "three of them", "--url", b.url).want(t, exit.OK, anything, anything)
 	b.stop()
