@@ -8,12 +8,15 @@ const net = require('node:net')
 const os = require('node:os')
 const { setTimeout: sleep } = require('node:timers/promises')
 
-for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.on(signal, () => process.exit(130))
+for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) {
+  process.on(signal, () => process.exit(130))
+}
+
 process.setMaxListeners(100)
 
 // until polls a condition for at most a minute. An exception counts as false.
 async function until(what, condition) {
-  for (const end = performance.now() + 60000; !await condition().catch(() => false); await sleep(100)) {
+  for (const end = performance.now() + 60000; !(await condition().catch(() => false)); await sleep(100)) {
     assert(performance.now() < end, `timed out waiting for ${what}`)
   }
 }
@@ -25,11 +28,18 @@ const taken = new Set()
 async function freePort() {
   for (let i = 0; i < 100; i++) {
     const port = 20000 + Math.floor(Math.random() * 10000)
-    if (taken.has(port)) continue
+    if (taken.has(port)) {
+      continue
+    }
+
     taken.add(port)
+
     const server = net.createServer().listen(port, '127.0.0.1')
-    if (await once(server, 'listening').catch(() => null)) return new Promise((resolve) => server.close(() => resolve(port)))
+    if (await once(server, 'listening').catch(() => null)) {
+      return new Promise((resolve) => server.close(() => resolve(port)))
+    }
   }
+
   assert.fail('no free port between 20000 and 30000')
 }
 
@@ -51,12 +61,25 @@ async function serve(config) {
     assert(response.ok, `${method} ${path}: ${response.status} ${text}`)
     return text && JSON.parse(text)
   }
+
   write(config)
+
   let child
   const start = () => {
-    child = run('serve', '-c', `${dir}/wayside.yaml`, '--data', `${dir}/data`, '--listen', `127.0.0.1:${port}`, '--admin', `127.0.0.1:${admin}`)
+    child = run(
+      'serve',
+      '-c',
+      `${dir}/wayside.yaml`,
+      '--data',
+      `${dir}/data`,
+      '--listen',
+      `127.0.0.1:${port}`,
+      '--admin',
+      `127.0.0.1:${admin}`,
+    )
     return until('the broker to start', async () => (await fetch(`${url}/readyz`)).ok)
   }
+
   const started = start()
   process.on('exit', () => fs.rmSync(dir, { recursive: true, force: true, maxRetries: 5 }))
   await started
@@ -82,7 +105,7 @@ async function serve(config) {
     stop() {
       child.kill('SIGKILL')
       return once(child, 'exit')
-    }
+    },
   }
 }
 
@@ -96,10 +119,40 @@ function temporaryDirectory() {
 // certificate returns the tls section for a new certificate with the given subjectAltName. Its file ends with its CA.
 function certificate(names) {
   const dir = temporaryDirectory()
-  const create = (name, ...args) => execFileSync('openssl', ['req', '-x509', '-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:P-256', '-nodes',
-    '-subj', `/CN=${name}`, '-keyout', `${name}.key`, '-out', `${name}.crt`, ...args], { cwd: dir, stdio: 'pipe' })
+  const create = (name, ...args) =>
+    execFileSync(
+      'openssl',
+      [
+        'req',
+        '-x509',
+        '-newkey',
+        'ec',
+        '-pkeyopt',
+        'ec_paramgen_curve:P-256',
+        '-nodes',
+        '-subj',
+        `/CN=${name}`,
+        '-keyout',
+        `${name}.key`,
+        '-out',
+        `${name}.crt`,
+        ...args,
+      ],
+      { cwd: dir, stdio: 'pipe' },
+    )
+
   create('ca')
-  create('server', '-CA', 'ca.crt', '-CAkey', 'ca.key', '-addext', 'basicConstraints=CA:FALSE', '-addext', `subjectAltName=${names}`)
+  create(
+    'server',
+    '-CA',
+    'ca.crt',
+    '-CAkey',
+    'ca.key',
+    '-addext',
+    'basicConstraints=CA:FALSE',
+    '-addext',
+    `subjectAltName=${names}`,
+  )
   fs.appendFileSync(`${dir}/server.crt`, fs.readFileSync(`${dir}/ca.crt`))
   return { cert_file: `${dir}/server.crt`, key_file: `${dir}/server.key` }
 }
@@ -107,17 +160,36 @@ function certificate(names) {
 // proxy forwards connections to a port, except between cut and restore.
 async function proxy(port, host = '127.0.0.1') {
   const sockets = new Set()
-  const server = net.createServer((client) => {
-    const target = net.connect(port, host)
-    for (const [from, to] of [[client, target], [target, client]]) {
-      sockets.add(from)
-      from.on('error', () => {}).on('close', () => { sockets.delete(from); to.destroy() }).pipe(to)
-    }
-  }).unref()
+  const server = net
+    .createServer((client) => {
+      const target = net.connect(port, host)
+      for (const [from, to] of [
+        [client, target],
+        [target, client],
+      ]) {
+        sockets.add(from)
+        from
+          .on('error', () => {})
+          .on('close', () => {
+            sockets.delete(from)
+            to.destroy()
+          })
+          .pipe(to)
+      }
+    })
+    .unref()
+
   const own = await freePort()
   const restore = () => once(server.listen(own, '127.0.0.1'), 'listening')
   await restore()
-  return { url: `pulsar://127.0.0.1:${own}`, restore, cut() { server.close(); sockets.forEach((socket) => socket.destroy()) } }
+  return {
+    url: `pulsar://127.0.0.1:${own}`,
+    restore,
+    cut() {
+      server.close()
+      sockets.forEach((socket) => socket.destroy())
+    },
+  }
 }
 
 module.exports = { until, freePort, run, serve, temporaryDirectory, certificate, proxy }

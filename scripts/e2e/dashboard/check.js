@@ -13,15 +13,24 @@ const { BROWSER, CHECKS } = process.env
 const last = ['full', 'shell'] // they fill a disk and stop a broker
 const nightly = ['kafka'] // they run only if CHECKS names them
 const all = fs.readdirSync(`${__dirname}/checks`).map((file) => file.replace(/\.js$/, ''))
-const files = CHECKS ? CHECKS.split(' ') : [...all.filter((file) => !last.includes(file) && !nightly.includes(file)), ...last]
+const files = CHECKS
+  ? CHECKS.split(' ')
+  : [...all.filter((file) => !last.includes(file) && !nightly.includes(file)), ...last]
 
 async function run() {
   // Chromium cannot use its sandbox as root.
   const browser = await chromium.launch({
     executablePath: BROWSER,
     chromiumSandbox: process.getuid() !== 0,
-    args: ['--disable-gpu', '--disable-quic', '--disable-background-networking', '--disable-component-update', '--disable-sync']
+    args: [
+      '--disable-gpu',
+      '--disable-quic',
+      '--disable-background-networking',
+      '--disable-component-update',
+      '--disable-sync',
+    ],
   })
+
   let passed = 0
   try {
     for (const file of files) {
@@ -36,6 +45,7 @@ async function run() {
   } finally {
     await browser.close()
   }
+
   console.log(`${passed} passed`)
 }
 

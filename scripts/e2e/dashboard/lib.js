@@ -23,10 +23,14 @@ async function open(browser, url, options = {}) {
   page.on('pageerror', (e) => browserErrors.push(`${url}: ${e}`))
   page.on('console', (m) => {
     // The browser logs every failed request, and the page cannot prevent that.
-    if (['error', 'warning'].includes(m.type()) && !m.text().startsWith('Failed to load resource')) browserErrors.push(`${url}: ${m.text()}`)
+    if (['error', 'warning'].includes(m.type()) && !m.text().startsWith('Failed to load resource')) {
+      browserErrors.push(`${url}: ${m.text()}`)
+    }
   })
   page.on('request', (r) => {
-    if (!r.url().startsWith(new URL(url).origin)) browserErrors.push(`request to another origin: ${r.url()}`)
+    if (!r.url().startsWith(new URL(url).origin)) {
+      browserErrors.push(`request to another origin: ${r.url()}`)
+    }
   })
   await page.goto(url)
   return page
@@ -38,17 +42,31 @@ async function audit(page, name) {
     fs.mkdirSync(PICTURES, { recursive: true })
     await page.screenshot({ path: `${PICTURES}/${name}.png`, fullPage: true })
   }
+
   const found = await page.evaluate(`{ const module = undefined; ${axe}; axe.run({ resultTypes: ['violations'] }) }`)
   const serious = found.violations.filter((v) => ['serious', 'critical'].includes(v.impact))
-  assert.deepEqual(serious.map((v) => `${v.id}: ${v.nodes.map((n) => n.target)}`), [], `${name}: serious axe-core violations`)
-  const [contentWidth, viewportWidth] = await page.evaluate(() => [document.documentElement.scrollWidth, document.documentElement.clientWidth])
-  assert(contentWidth <= viewportWidth, `${name}: the page is ${contentWidth} px wide in a viewport of ${viewportWidth} px`)
+  assert.deepEqual(
+    serious.map((v) => `${v.id}: ${v.nodes.map((n) => n.target)}`),
+    [],
+    `${name}: serious axe-core violations`,
+  )
+
+  const [contentWidth, viewportWidth] = await page.evaluate(() => [
+    document.documentElement.scrollWidth,
+    document.documentElement.clientWidth,
+  ])
+
+  assert(
+    contentWidth <= viewportWidth,
+    `${name}: the page is ${contentWidth} px wide in a viewport of ${viewportWidth} px`,
+  )
 }
 
 const waitForText = (page, text) => page.getByText(text).first().waitFor()
 const waitForHeading = (page, name) => page.getByRole('heading', { name, level: 1 }).waitFor()
 const press = (scope, name) => scope.getByRole('button', { name, exact: true }).click()
-const navigate = (page, name) => page.getByRole('navigation', { name: 'Pages', exact: true }).getByRole('link', { name }).click()
+const navigate = (page, name) =>
+  page.getByRole('navigation', { name: 'Pages', exact: true }).getByRole('link', { name }).click()
 
 async function signIn(page, token) {
   await page.getByLabel('Token').fill(token)
@@ -66,5 +84,20 @@ async function auditBoth(page, name) {
 }
 
 module.exports = {
-  busy, guarded, small, POLL, DESKTOP, PHONE, HTML, browserErrors, open, audit, auditBoth, waitForText, waitForHeading, press, navigate, signIn
+  busy,
+  guarded,
+  small,
+  POLL,
+  DESKTOP,
+  PHONE,
+  HTML,
+  browserErrors,
+  open,
+  audit,
+  auditBoth,
+  waitForText,
+  waitForHeading,
+  press,
+  navigate,
+  signIn,
 }

@@ -15,8 +15,13 @@ async function shoot(url, name, last, prepare) {
   const page = await browser.newPage({ viewport: { width: 1200, height: 1000 }, deviceScaleFactor: 1.25 })
   await page.goto(url)
   await prepare?.(page)
+
   const { y, height } = await page.locator(last).last().boundingBox()
-  await page.screenshot({ path: `${dir}/${name}.png`, fullPage: true, clip: { x: 0, y: 0, width: 1200, height: y + height + 11 } })
+  await page.screenshot({
+    path: `${dir}/${name}.png`,
+    fullPage: true,
+    clip: { x: 0, y: 0, width: 1200, height: y + height + 11 },
+  })
   await browser.close()
 }
 
@@ -30,14 +35,25 @@ async function gateway(from) {
     storage: { quota: '1GiB' },
     mqtt: { mappings: [{ filter: 'home/#', topic: 'home' }] },
     rules: [{ name: 'hourly', from: 'home', to: 'hourly', window: { every: '1h', of: { n: '1' } } }],
-    uplink: { url: link.url, routes: [{ name: 'sensors', from }] }
+    uplink: { url: link.url, routes: [{ name: 'sensors', from }] },
   })
-  await mqtt.publish(port, [['home/boiler/mode', 'eco', true], ['zigbee2mqtt/bridge/state', '{"state":"online"}', true]])
+
+  await mqtt.publish(port, [
+    ['home/boiler/mode', 'eco', true],
+    ['zigbee2mqtt/bridge/state', '{"state":"online"}', true],
+  ])
+
   const sensors = [
-    [5, 'home/boiler/temperature', '61.5'], [10, 'home/boiler/pressure', '1.8'], [15, 'home/kitchen/temperature', '21.3'],
-    [2, 'zigbee2mqtt/washer', '{"power":412,"energy":38.2,"state":"ON"}']
+    [5, 'home/boiler/temperature', '61.5'],
+    [10, 'home/boiler/pressure', '1.8'],
+    [15, 'home/kitchen/temperature', '21.3'],
+    [2, 'zigbee2mqtt/washer', '{"power":412,"energy":38.2,"state":"ON"}'],
   ]
-  for (const [seconds, ...message] of sensors) setInterval(() => mqtt.publish(port, [message]), 1000 * seconds)
+
+  for (const [seconds, ...message] of sensors) {
+    setInterval(() => mqtt.publish(port, [message]), 1000 * seconds)
+  }
+
   return { broker, link, port }
 }
 
@@ -48,9 +64,10 @@ const pictures = {
     await minutes(1.5)
     link.cut()
     await minutes(2.5)
+
     // The limit stands for a slow link, and makes the drain last long enough to be seen.
     const { backlogBytes } = await broker.uplink()
-    await broker.request('POST', 'wayside/uplink/rate', { rate: Math.round(3 * backlogBytes / 150) })
+    await broker.request('POST', 'wayside/uplink/rate', { rate: Math.round((3 * backlogBytes) / 150) })
     await link.restore()
     await broker.request('POST', 'wayside/uplink/retry', {})
     await minutes(3)
@@ -60,11 +77,16 @@ const pictures = {
   async 'mqtt-topics'() {
     const { broker, port } = await gateway('home')
     for (let i = 0; i < 30; i++) {
-      await mqtt.publish(port, ['attic', 'bath', 'cellar', 'garage'].flatMap((room, n) => [
-        [`home/${room}/temperature`, (19 - n + Math.sin(i / 5)).toFixed(1)], [`home/${room}/humidity`, String(48 + 5 * n)]
-      ]))
+      await mqtt.publish(
+        port,
+        ['attic', 'bath', 'cellar', 'garage'].flatMap((room, n) => [
+          [`home/${room}/temperature`, (19 - n + Math.sin(i / 5)).toFixed(1)],
+          [`home/${room}/humidity`, String(48 + 5 * n)],
+        ]),
+      )
       await sleep(1000)
     }
+
     await shoot(`${broker.url}/#/topics?key=home/cellar/temperature`, 'mqtt-topics', '.sensor:has(canvas)')
   },
 
@@ -72,7 +94,9 @@ const pictures = {
     const site = temporaryDirectory()
     const password = 'only-for-the-picture'
     execFileSync(process.env.BINARY, ['init', '--yes', '--dir', site, '--name', 'gateway-7'])
-    execFileSync(process.env.BINARY, ['users', 'passwd', 'admin', '--password-stdin', '-c', `${site}/wayside.yaml`], { input: password })
+    execFileSync(process.env.BINARY, ['users', 'passwd', 'admin', '--password-stdin', '-c', `${site}/wayside.yaml`], {
+      input: password,
+    })
     run('serve', '-c', `${site}/wayside.yaml`)
     await until('the broker to start', async () => (await fetch('http://127.0.0.1:6652/readyz')).ok)
     await shoot('http://127.0.0.1:6652/#/mqtt/connect', 'connect', '.connect', async (page) => {
@@ -82,12 +106,15 @@ const pictures = {
       await page.getByLabel('User', { exact: true }).fill('boiler')
       await page.getByLabel('User', { exact: true }).blur()
     })
-  }
+  },
 }
 
 execFileSync('ip', ['link', 'set', 'lo', 'up'])
 execFileSync('ip', ['address', 'add', '192.168.1.20/32', 'dev', 'lo'])
-Promise.all((chosen.length > 0 ? chosen : Object.keys(pictures)).map((name) => pictures[name]())).then(() => process.exit(0), (e) => {
-  console.error(e)
-  process.exit(1)
-})
+Promise.all((chosen.length > 0 ? chosen : Object.keys(pictures)).map((name) => pictures[name]())).then(
+  () => process.exit(0),
+  (e) => {
+    console.error(e)
+    process.exit(1)
+  },
+)

@@ -13,6 +13,7 @@ export async function signIn(user, secret) {
   const authorization = isToken
     ? `Bearer ${secret.replace(/[^!-~]/g, '')}` // other characters are invalid in a token and in a header
     : `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${secret}`)))}`
+
   localStorage.setItem(storageName, (await request(sessionPath, { post: {}, authorization })).key)
 }
 
@@ -24,11 +25,15 @@ export async function signOut() {
 }
 
 /** onSessionChange calls changed when another tab has signed in or out. */
-export const onSessionChange = (changed) => addEventListener('storage', (event) => {
-  if (event.key !== storageName) return
-  cache.clear()
-  changed()
-})
+export const onSessionChange = (changed) =>
+  addEventListener('storage', (event) => {
+    if (event.key !== storageName) {
+      return
+    }
+
+    cache.clear()
+    changed()
+  })
 
 /** HTTPError is a response with an error status. */
 export class HTTPError extends Error {
@@ -48,20 +53,44 @@ export let brokerTime = Date.now()
 export async function request(path, { post, acceptStatus, authorization, method = post ? 'POST' : 'GET' } = {}) {
   const headers = {}
   const key = localStorage.getItem(storageName)
-  if (authorization) headers.Authorization = authorization
-  else if (key) headers['Wayside-Session'] = key
-  if (post) headers['Content-Type'] = 'application/json'
+  if (authorization) {
+    headers.Authorization = authorization
+  } else if (key) {
+    headers['Wayside-Session'] = key
+  }
+
+  if (post) {
+    headers['Content-Type'] = 'application/json'
+  }
+
   const response = await fetch(path, {
-    method, headers, body: post && JSON.stringify(post), cache: 'no-store', signal: AbortSignal.timeout(timeoutMillis),
+    method,
+    headers,
+    body: post && JSON.stringify(post),
+    cache: 'no-store',
+    signal: AbortSignal.timeout(timeoutMillis),
   })
-  if (post) cache.clear()
+
+  if (post) {
+    cache.clear()
+  }
+
   brokerTime = Date.parse(response.headers.get('Date')) || Date.now()
-  if (response.status === 204) return undefined
-  if (response.ok || response.status === acceptStatus) return response.json()
+  if (response.status === 204) {
+    return undefined
+  }
+
+  if (response.ok || response.status === acceptStatus) {
+    return response.json()
+  }
+
   const body = await response.json().catch(() => ({}))
   const error = new HTTPError(response.status, body.reason ?? `The request failed with status ${response.status}.`)
   error.sessionEnded = response.status === 401 && key !== null && key === localStorage.getItem(storageName)
-  if (error.sessionEnded) localStorage.removeItem(storageName)
+  if (error.sessionEnded) {
+    localStorage.removeItem(storageName)
+  }
+
   throw error
 }
 
@@ -74,7 +103,10 @@ export function topicPath(topic) {
 
 /** cached is a GET that reuses its response for the given time, or until the next POST. It is for data that is costly or changes slowly. */
 export async function cached(path, millis) {
-  if (performance.now() - cache.get(path)?.at < millis) return cache.get(path).value
+  if (performance.now() - cache.get(path)?.at < millis) {
+    return cache.get(path).value
+  }
+
   const value = await request(path)
   cache.set(path, { value, at: performance.now() })
   return value

@@ -16,7 +16,10 @@ export class ByteReader {
 
   take(length) {
     const n = Number(length)
-    if (!(n >= 0 && n <= this.rest.length) || ++this.steps > maxSteps) throw new RangeError('read exceeds the data or the step limit')
+    if (!(n >= 0 && n <= this.rest.length) || ++this.steps > maxSteps) {
+      throw new RangeError('read exceeds the data or the step limit')
+    }
+
     const part = this.rest.subarray(0, n)
     this.rest = this.rest.subarray(n)
     return part
@@ -25,7 +28,9 @@ export class ByteReader {
   /** number reads a DataView type such as Int32. A Float32 is rounded to the fewest digits that identify it. */
   number(kind, littleEndian) {
     const n = new DataView(this.take(kind.match(/\d+/)[0] / 8).slice().buffer)[`get${kind}`](0, littleEndian)
-    return kind === 'Float32' ? [6, 7, 8, 9].map((digits) => Number(n.toPrecision(digits))).find((m) => Math.fround(m) === n) ?? n : n
+    return kind === 'Float32'
+      ? ([6, 7, 8, 9].map((digits) => Number(n.toPrecision(digits))).find((m) => Math.fround(m) === n) ?? n)
+      : n
   }
 
   /** varint reads a base-128 varint as a BigInt. */
@@ -33,7 +38,9 @@ export class ByteReader {
     for (let n = 0n, shift = 0n; ; shift += 7n) {
       const [b] = this.take(1)
       n |= BigInt(b & 127) << shift
-      if (b < 128) return n
+      if (b < 128) {
+        return n
+      }
     }
   }
 }

@@ -24,35 +24,59 @@ const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignif
  */
 export function chart(options) {
   const key = [options.series.map((s) => s.label), options.height].join()
-  return h('div', { key, class: 'chart', role: 'img', 'aria-label': options.label, onrender: (element) => show(element, options) })
+  return h('div', {
+    key,
+    class: 'chart',
+    role: 'img',
+    'aria-label': options.label,
+    onrender: (element) => show(element, options),
+  })
 }
 
 function show(element, options) {
   element.options = options
+
   const data = [options.times, ...options.series.map((s) => s.values)]
-  if (plots.has(element)) return plots.get(element).setData(data)
+  if (plots.has(element)) {
+    return plots.get(element).setData(data)
+  }
+
   plots.set(element, new uPlot(configure(element), data, element))
   resizes.observe(element)
 }
 
 // An element that leaves the document is reported too, because its size becomes 0.
-const resizes = new ResizeObserver((entries) => requestAnimationFrame(() => {
-  for (const { target } of entries) {
-    const plot = plots.get(target)
-    if (target.isConnected) {
-      if (plot.width !== target.clientWidth) plot.setSize({ width: target.clientWidth, height: plot.height })
-      continue
+const resizes = new ResizeObserver((entries) =>
+  requestAnimationFrame(() => {
+    for (const { target } of entries) {
+      const plot = plots.get(target)
+      if (target.isConnected) {
+        if (plot.width !== target.clientWidth) {
+          plot.setSize({ width: target.clientWidth, height: plot.height })
+        }
+
+        continue
+      }
+
+      plot?.destroy()
+      plots.delete(target)
+      resizes.unobserve(target)
     }
-    plot?.destroy()
-    plots.delete(target)
-    resizes.unobserve(target)
-  }
-}))
+  }),
+)
 
 darkMode.addEventListener('change', () => plots.forEach((plot) => plot.redraw()))
 
 function configure(element) {
-  const { series, height = 200, zero = true, binary, format = number, formatAxis = element.options.format ?? compact.format } = element.options
+  const {
+    series,
+    height = 200,
+    zero = true,
+    binary,
+    format = number,
+    formatAxis = element.options.format ?? compact.format,
+  } = element.options
+
   const axis = { stroke: () => cssColor('muted'), font: '12px system-ui, sans-serif', ticks: { show: false } }
   const powersOfTwo = Array.from({ length: 50 }, (_, i) => 2 ** i)
   // Without a pointer on the chart, the legend shows the latest values.
@@ -61,21 +85,49 @@ function configure(element) {
     const shown = index == null ? latest(plot.data[i]) : value
     return shown == null ? '–' : text(shown)
   }
+
   return {
     width: element.clientWidth,
     height,
     padding: [2 * bandHeight + 2, 30, 0, 0], // half of the last time label can lie beyond the plot
-    cursor: { y: false, drag: { x: false, y: false }, sync: { key: 'time', setSeries: false }, bind: { click: () => null } },
+    cursor: {
+      y: false,
+      drag: { x: false, y: false },
+      sync: { key: 'time', setSeries: false },
+      bind: { click: () => null },
+    },
     scales: { y: zero ? { range: (_, min, max) => [Math.min(min ?? 0, 0), max > 0 ? max * 1.1 : 1] } : {} },
     axes: [
-      { ...axis, size: 28, space: 60, grid: { show: false }, values: (_, ticks, i, space, step) => ticks.map((t) => timeLabel(t, step)) },
-      { ...axis, size: binary ? 72 : 52, space: 36, ...(binary && { incrs: powersOfTwo }), grid: { stroke: () => cssColor('border'), width: 1 }, values: (_, ticks) => ticks.map((v) => formatAxis(v)) },
+      {
+        ...axis,
+        size: 28,
+        space: 60,
+        grid: { show: false },
+        values: (_, ticks, i, space, step) => ticks.map((t) => timeLabel(t, step)),
+      },
+      {
+        ...axis,
+        size: binary ? 72 : 52,
+        space: 36,
+        ...(binary && { incrs: powersOfTwo }),
+        grid: { stroke: () => cssColor('border'), width: 1 },
+        values: (_, ticks) => ticks.map((v) => formatAxis(v)),
+      },
     ],
     series: [
       { label: 'Time', value: legend((t) => clock(t * 1000)) },
       ...series.map(({ label, color, fill, dash, spanGaps }, i) => {
-        const stroke = () => cssColor(color ?? `series${i % 6 + 1}`)
-        return { label, stroke, dash, spanGaps, width: 2, fill: fill ? () => `${stroke()}26` : undefined, value: legend(format), points: { show: false, filter: spanGaps ? null : isolated } }
+        const stroke = () => cssColor(color ?? `series${(i % 6) + 1}`)
+        return {
+          label,
+          stroke,
+          dash,
+          spanGaps,
+          width: 2,
+          fill: fill ? () => `${stroke()}26` : undefined,
+          value: legend(format),
+          points: { show: false, filter: spanGaps ? null : isolated },
+        }
       }),
     ],
     hooks: { drawClear: [(plot) => drawBands(plot, element.options.bands ?? [])] },
@@ -90,7 +142,10 @@ function isolated(plot, i) {
 
 function timeLabel(seconds, step) {
   const at = new Date(seconds * 1000)
-  if (step >= 86400 || (step >= 3600 && at.getHours() === 0)) return at.toLocaleDateString('en-GB', { weekday: 'short', day: 'numeric' })
+  if (step >= 86400 || (step >= 3600 && at.getHours() === 0)) {
+    return at.toLocaleDateString('en-GB', { weekday: 'short', day: 'numeric' })
+  }
+
   return at.toLocaleTimeString('en-GB', { timeStyle: step < 60 ? 'medium' : 'short' })
 }
 
@@ -102,13 +157,27 @@ function drawBands(plot, bands) {
     ctx.fillStyle = cssColor(color)
     ctx.fillRect(x(from), 2 * uPlot.pxRatio, Math.max(x(to) - x(from), 2 * uPlot.pxRatio), bandHeight * uPlot.pxRatio)
   }
+
   ctx.restore()
 }
 
 /** sparkline draws non-negative values without axes. Without a label it is decorative. */
 export function sparkline(values, label) {
   const top = Math.max(...values.map((v) => v ?? 0)) || 1
-  const line = values.map((v, i) => `${(100 * i / Math.max(values.length - 1, 1)).toFixed(1)},${(23 - 21 * (v ?? 0) / top).toFixed(1)}`).join(' ')
-  return h('svg', { class: 'sparkline', viewBox: '0 0 100 24', preserveAspectRatio: 'none', ...(label ? { role: 'img', 'aria-label': label } : { 'aria-hidden': 'true' }) },
-    values.length > 1 && [h('polygon', { points: `0,24 ${line} 100,24` }), h('polyline', { points: line })])
+  const line = values
+    .map(
+      (v, i) => `${((100 * i) / Math.max(values.length - 1, 1)).toFixed(1)},${(23 - (21 * (v ?? 0)) / top).toFixed(1)}`,
+    )
+    .join(' ')
+
+  return h(
+    'svg',
+    {
+      class: 'sparkline',
+      viewBox: '0 0 100 24',
+      preserveAspectRatio: 'none',
+      ...(label ? { role: 'img', 'aria-label': label } : { 'aria-hidden': 'true' }),
+    },
+    values.length > 1 && [h('polygon', { points: `0,24 ${line} 100,24` }), h('polyline', { points: line })],
+  )
 }

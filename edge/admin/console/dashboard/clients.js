@@ -18,9 +18,20 @@ const allRefusals = 200
 
 const protocols = { pulsar: 'Pulsar', websocket: 'WebSocket', http: 'HTTP' }
 const reasons = {
-  authentication: 'Authentication', permission: 'Permission', tls: 'TLS', protocol: 'Protocol', limit: 'Limit', quota: 'Quota', schema: 'Schema',
-  timeout: 'Timeout', takeover: 'Duplicate ID', storage: 'Storage', request: 'Request', connection_lost: 'Connection lost',
+  authentication: 'Authentication',
+  permission: 'Permission',
+  tls: 'TLS',
+  protocol: 'Protocol',
+  limit: 'Limit',
+  quota: 'Quota',
+  schema: 'Schema',
+  timeout: 'Timeout',
+  takeover: 'Duplicate ID',
+  storage: 'Storage',
+  request: 'Request',
+  connection_lost: 'Connection lost',
 }
+
 const protocolName = (protocol) => protocols[protocol] ?? components[protocol]?.page.label ?? protocol
 const traits = (client) => components[client.protocol]?.client ?? {}
 
@@ -33,8 +44,12 @@ export async function load() {
     query.from = 0 // the clients of this page are gone
     return load()
   }
+
   // One more than is shown tells whether there are more.
-  const { refusals } = await request(`${path}/refusals?${new URLSearchParams({ search: query.search, n: Math.min(refusalLimit + 1, allRefusals) })}`)
+  const { refusals } = await request(
+    `${path}/refusals?${new URLSearchParams({ search: query.search, n: Math.min(refusalLimit + 1, allRefusals) })}`,
+  )
+
   return { page, refusals }
 }
 
@@ -44,46 +59,118 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
     draw()
     refresh()
   }
+
   const summary = status.clients
   const busiest = Object.keys(summary.byProtocol).sort((a, b) => summary.byProtocol[b] - summary.byProtocol[a])
   return [
-    heading('Clients', h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
-      h('label', { for: 'client-search' }, 'Search clients and refusals'),
-      h('input', {
-        id: 'client-search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 200, placeholder: 'Address, name, role or topic',
-        value: query.search, oninput: (e) => change({ search: e.target.value.trim() }),
-      })), connectLinks()),
+    heading(
+      'Clients',
+      h(
+        'form',
+        { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
+        h('label', { for: 'client-search' }, 'Search clients and refusals'),
+        h('input', {
+          id: 'client-search',
+          type: 'search',
+          autocomplete: 'off',
+          spellcheck: 'false',
+          maxlength: 200,
+          placeholder: 'Address, name, role or topic',
+          value: query.search,
+          oninput: (e) => change({ search: e.target.value.trim() }),
+        }),
+      ),
+      connectLinks(),
+    ),
     figures(
-      ['Connected', number(summary.total), busiest.filter((p) => summary.byProtocol[p]).map((p) => `${number(summary.byProtocol[p])} ${protocolName(p)}`).join(', ')],
-      ['Stuck consumers', summary.stuck ? badge('warning', `${number(summary.stuck)} stuck`) : '0', 'no progress for 30 s'],
-      ['Refused in 5 min', summary.recentlyRefused ? badge('warning', `${number(summary.recentlyRefused)} refused`) : '0', `${number(summary.refused)} since the start`],
+      [
+        'Connected',
+        number(summary.total),
+        busiest
+          .filter((p) => summary.byProtocol[p])
+          .map((p) => `${number(summary.byProtocol[p])} ${protocolName(p)}`)
+          .join(', '),
+      ],
+      [
+        'Stuck consumers',
+        summary.stuck ? badge('warning', `${number(summary.stuck)} stuck`) : '0',
+        'no progress for 30 s',
+      ],
+      [
+        'Refused in 5 min',
+        summary.recentlyRefused ? badge('warning', `${number(summary.recentlyRefused)} refused`) : '0',
+        `${number(summary.refused)} since the start`,
+      ],
       ['Lost connections', number(summary.lost), 'since the start'],
-      ...present(status).map(([, c, own]) => c.clientsFigure?.(own))),
+      ...present(status).map(([, c, own]) => c.clientsFigure?.(own)),
+    ),
     refusalSection(refusals, refresh),
-    section('connections', 'Connections',
-      h('div', { class: 'search client-filter' },
-        segments('Protocol', [['', 'All'], ...Object.keys({ pulsar: 0, ...components, ...protocols, ...summary.byProtocol }).filter((p) => p in summary.byProtocol).map((p) => [p, protocolName(p)])],
-          query.protocol, (protocol) => change({ protocol })),
-        h('p', { class: 'muted', role: 'status' },
-          page.total > page.clients.length ? `${number(page.from + 1)}–${number(page.from + page.clients.length)} of ${number(page.total)}` : count(page.total, 'client'))),
+    section(
+      'connections',
+      'Connections',
+      h(
+        'div',
+        { class: 'search client-filter' },
+        segments(
+          'Protocol',
+          [
+            ['', 'All'],
+            ...Object.keys({ pulsar: 0, ...components, ...protocols, ...summary.byProtocol })
+              .filter((p) => p in summary.byProtocol)
+              .map((p) => [p, protocolName(p)]),
+          ],
+          query.protocol,
+          (protocol) => change({ protocol }),
+        ),
+        h(
+          'p',
+          { class: 'muted', role: 'status' },
+          page.total > page.clients.length
+            ? `${number(page.from + 1)}–${number(page.from + page.clients.length)} of ${number(page.total)}`
+            : count(page.total, 'client'),
+        ),
+      ),
       page.total === 0
-        ? h('p', { class: 'empty' }, query.search || query.protocol ? 'No connected client matches.' : 'No client is connected.')
-        : table('Connections', ['Client', '-Publishes', '-Subscribes', '#-In/s', '#-Out/s', '-Last message', '-Connected', '#Action'], page.clients.map((c) => row(c, refresh))),
-      pager('Pages of clients', page, page.clients.length, pageSize, (from) => change({ from }))),
+        ? h(
+            'p',
+            { class: 'empty' },
+            query.search || query.protocol ? 'No connected client matches.' : 'No client is connected.',
+          )
+        : table(
+            'Connections',
+            ['Client', '-Publishes', '-Subscribes', '#-In/s', '#-Out/s', '-Last message', '-Connected', '#Action'],
+            page.clients.map((c) => row(c, refresh)),
+          ),
+      pager('Pages of clients', page, page.clients.length, pageSize, (from) => change({ from })),
+    ),
   ]
 }
 
 /** identity is the name or address of a client, and below it what else is known. */
 const identity = (c) => [
   h('strong', null, untrusted(c.name || c.address, 60)),
-  h('small', null, [c.name && c.address, !(traits(c).libraryNamesProtocol && c.library) && protocolName(c.protocol), c.library, c.tls && 'TLS', c.role && `role ${c.role}`]
-    .filter(Boolean).map((text, i) => [i > 0 && ' · ', untrusted(text, 50)])),
+  h(
+    'small',
+    null,
+    [
+      c.name && c.address,
+      !(traits(c).libraryNamesProtocol && c.library) && protocolName(c.protocol),
+      c.library,
+      c.tls && 'TLS',
+      c.role && `role ${c.role}`,
+    ]
+      .filter(Boolean)
+      .map((text, i) => [i > 0 && ' · ', untrusted(text, 50)]),
+  ),
 ]
 
-const topicName = (c, verb, name) => (traits(c).ownTopicNames || name.endsWith('…') ? untrusted(shortName(name)) : topicLink(name, c.id + verb))
+const topicName = (c, verb, name) =>
+  traits(c).ownTopicNames || name.endsWith('…') ? untrusted(shortName(name)) : topicLink(name, c.id + verb)
 
 function topicList(c, verb, names = []) {
-  if (names.length === 0) return h('span', { class: 'muted' }, '–')
+  if (names.length === 0) {
+    return h('span', { class: 'muted' }, '–')
+  }
 
   const more = names.length - shownTopics
   return [
@@ -93,30 +180,60 @@ function topicList(c, verb, names = []) {
 }
 
 /** topicLine replaces a column of topics on a phone. */
-const topicLine = (verb, names) => names && h('small', { class: 'narrow' }, `${verb} `,
-  names.slice(0, shownTopics).map((name, i) => [i > 0 && ', ', untrusted(shortName(name), 40)]))
+const topicLine = (verb, names) =>
+  names &&
+  h(
+    'small',
+    { class: 'narrow' },
+    `${verb} `,
+    names.slice(0, shownTopics).map((name, i) => [i > 0 && ', ', untrusted(shortName(name), 40)]),
+  )
 
 function row(c, refresh) {
   return [
-    [identity(c),
+    [
+      identity(c),
       h('small', { class: 'narrow' }, c.lastMessageAt ? `Last message ${ago(c.lastMessageAt)}` : 'Has not published'),
-      topicLine('Publishes', c.published), topicLine('Subscribes', c.subscribed),
+      topicLine('Publishes', c.published),
+      topicLine('Subscribes', c.subscribed),
       c.problem && h('p', { class: 'client-note' }, badge('warning', 'Stuck'), ' ', untrusted(c.problem, 600)),
-      c.lastError && h('small', { class: 'client-note failed' }, `Last error (${ago(c.lastErrorAt)}): `, untrusted(c.lastError, 300))],
+      c.lastError &&
+        h(
+          'small',
+          { class: 'client-note failed' },
+          `Last error (${ago(c.lastErrorAt)}): `,
+          untrusted(c.lastError, 300),
+        ),
+    ],
     topicList(c, 'publishes', c.published),
     topicList(c, 'subscribes', c.subscribed),
     [rate(c.rateIn), h('small', null, `${number(c.messagesIn)} total`)],
     [rate(c.rateOut), h('small', null, c.unacked ? `${number(c.unacked)} unacked` : `${number(c.messagesOut)} total`)],
     c.lastMessageAt ? ago(c.lastMessageAt) : '–',
     ago(c.connectedAt),
-    button('Disconnect', () => disconnect(c, refresh), { class: 'plain', 'data-name': `disconnect ${c.id}`, 'aria-label': `Disconnect ${c.name || c.address}` }),
+    button('Disconnect', () => disconnect(c, refresh), {
+      class: 'plain',
+      'data-name': `disconnect ${c.id}`,
+      'aria-label': `Disconnect ${c.name || c.address}`,
+    }),
   ]
 }
 
 async function disconnect(c, refresh) {
-  const consequence = traits(c).disconnection?.(c) ?? 'No stored message is discarded. Unacknowledged messages of a durable subscription are delivered again.'
-  const body = ['This closes the connection of ', h('strong', null, untrusted(c.name || c.address)), `. ${consequence} Most clients reconnect by themselves.`]
-  if (!await confirm({ title: 'Disconnect this client?', body, action: 'Disconnect' })) return
+  const consequence =
+    traits(c).disconnection?.(c) ??
+    'No stored message is discarded. Unacknowledged messages of a durable subscription are delivered again.'
+
+  const body = [
+    'This closes the connection of ',
+    h('strong', null, untrusted(c.name || c.address)),
+    `. ${consequence} Most clients reconnect by themselves.`,
+  ]
+
+  if (!(await confirm({ title: 'Disconnect this client?', body, action: 'Disconnect' }))) {
+    return
+  }
+
   act(async () => {
     await request(`${path}/disconnect`, { post: { id: c.id } })
     return `Disconnected the client at ${c.address}.`
@@ -128,14 +245,47 @@ function refusalSection(refusals, refresh) {
     refusalLimit = refusalLimit === fewRefusals ? allRefusals : fewRefusals
     refresh()
   }
-  return section('refusals', 'Recent refusals and lost connections',
-    refusals.length === 0 && h('p', { class: 'empty' }, query.search
-      ? 'No refusal matches. A device that is in neither list does not reach the broker: check its address, port and network.'
-      : 'No client has been refused since the broker started.'),
-    refusals.length > 0 && h('ul', { class: 'refusals' }, refusals.slice(0, refusalLimit).map((f) => h('li', null,
-      h('div', null, identity(f)),
-      h('div', null, badge(f.reason === 'connection_lost' ? 'info' : 'warning', reasons[f.reason] ?? f.reason), ' ', untrusted(f.detail, 500),
-        f.topic && h('small', null, 'Topic ', untrusted(shortName(f.topic), 200))),
-      h('div', null, ago(f.time), f.count > 1 && h('small', null, `${number(f.count)} times since ${clock(f.firstTime)}`))))),
-    refusals.length > fewRefusals && button(refusalLimit === fewRefusals ? 'Show all' : 'Show fewer', toggle, { 'data-name': 'all refusals' }))
+
+  return section(
+    'refusals',
+    'Recent refusals and lost connections',
+    refusals.length === 0 &&
+      h(
+        'p',
+        { class: 'empty' },
+        query.search
+          ? 'No refusal matches. A device that is in neither list does not reach the broker: check its address, port and network.'
+          : 'No client has been refused since the broker started.',
+      ),
+    refusals.length > 0 &&
+      h(
+        'ul',
+        { class: 'refusals' },
+        refusals
+          .slice(0, refusalLimit)
+          .map((f) =>
+            h(
+              'li',
+              null,
+              h('div', null, identity(f)),
+              h(
+                'div',
+                null,
+                badge(f.reason === 'connection_lost' ? 'info' : 'warning', reasons[f.reason] ?? f.reason),
+                ' ',
+                untrusted(f.detail, 500),
+                f.topic && h('small', null, 'Topic ', untrusted(shortName(f.topic), 200)),
+              ),
+              h(
+                'div',
+                null,
+                ago(f.time),
+                f.count > 1 && h('small', null, `${number(f.count)} times since ${clock(f.firstTime)}`),
+              ),
+            ),
+          ),
+      ),
+    refusals.length > fewRefusals &&
+      button(refusalLimit === fewRefusals ? 'Show all' : 'Show fewer', toggle, { 'data-name': 'all refusals' }),
+  )
 }

@@ -14,19 +14,38 @@ let toastTimer
  * elements, and must say what is lost. Cancel has the focus; Escape and leaving the page also cancel.
  */
 export function confirm({ title, body, action }) {
-  render(dialog, h('h2', { id: 'dialog-title' }, title), h('p', null, body),
-    h('div', { class: 'actions' },
-      button('Cancel', () => dialog.close(), { autofocus: true }), button(action, () => dialog.close('confirmed'), { class: 'danger' })))
+  render(
+    dialog,
+    h('h2', { id: 'dialog-title' }, title),
+    h('p', null, body),
+    h(
+      'div',
+      { class: 'actions' },
+      button('Cancel', () => dialog.close(), { autofocus: true }),
+      button(action, () => dialog.close('confirmed'), { class: 'danger' }),
+    ),
+  )
   dialog.returnValue = ''
   dialog.showModal()
-  return new Promise((resolve) => { dialog.onclose = () => resolve(dialog.returnValue === 'confirmed') })
+  return new Promise((resolve) => {
+    dialog.onclose = () => resolve(dialog.returnValue === 'confirmed')
+  })
 }
 
 /** notify shows a message. One of level 'error' stays until the user dismisses it or leaves the page. */
 export function notify(level, text) {
   clearTimeout(toastTimer)
-  render(toast, callout(level, h('p', { class: 'name' }, text), button('Dismiss', () => render(toast), { class: 'plain' })))
-  if (level !== 'error') toastTimer = setTimeout(() => render(toast), toastMillis)
+  render(
+    toast,
+    callout(
+      level,
+      h('p', { class: 'name' }, text),
+      button('Dismiss', () => render(toast), { class: 'plain' }),
+    ),
+  )
+  if (level !== 'error') {
+    toastTimer = setTimeout(() => render(toast), toastMillis)
+  }
 }
 
 /** act runs an asynchronous action, shows the message that it returns or its error, and then calls refresh. */
@@ -34,8 +53,12 @@ export async function act(action, refresh) {
   try {
     notify('ok', await action())
   } catch (error) {
-    notify('error', error instanceof HTTPError ? error.message : 'The broker did not respond. The action may have taken effect.')
+    notify(
+      'error',
+      error instanceof HTTPError ? error.message : 'The broker did not respond. The action may have taken effect.',
+    )
   }
+
   refresh()
 }
 

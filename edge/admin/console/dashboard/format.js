@@ -16,22 +16,38 @@ export const count = (n, noun) => `${number(n)} ${noun}${n === 1 ? '' : 's'}`
 export function size(bytes) {
   const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB']
   let i = 0
-  for (; bytes >= 1024 && i < units.length - 1; i++) bytes /= 1024
+  for (; bytes >= 1024 && i < units.length - 1; i++) {
+    bytes /= 1024
+  }
+
   return `${(i === 0 ? integer : oneDecimal).format(bytes)} ${units[i]}`
 }
 
 /** duration formats seconds in at most two units. */
 export function duration(seconds) {
-  const steps = [[86400, 'd'], [3600, 'h'], [60, 'min'], [1, 's']]
+  const steps = [
+    [86400, 'd'],
+    [3600, 'h'],
+    [60, 'min'],
+    [1, 's'],
+  ]
+
   let rest = Math.max(0, Math.round(seconds))
   const parts = []
   for (const [length, unit] of steps) {
     const n = Math.floor(rest / length)
-    if (n > 0) parts.push(`${n} ${unit}`)
-    else if (parts.length > 0) break
+    if (n > 0) {
+      parts.push(`${n} ${unit}`)
+    } else if (parts.length > 0) {
+      break
+    }
+
     rest -= n * length
-    if (parts.length === 2) break
+    if (parts.length === 2) {
+      break
+    }
   }
+
   return parts.join(' ') || '0 s'
 }
 
@@ -48,12 +64,19 @@ export function clock(time) {
 }
 
 /** zonedClock adds the time zone, for times that a user compares with those of “wayside status”, which are in UTC. */
-export const zonedClock = (time) => `${clock(time)} ${new Date(time).toLocaleTimeString('en-GB', { timeZoneName: 'short' }).split(' ').at(-1)}`
+export const zonedClock = (time) =>
+  `${clock(time)} ${new Date(time).toLocaleTimeString('en-GB', { timeZoneName: 'short' }).split(' ').at(-1)}`
 
 /** estimate formats a forecast in seconds without false precision. */
 export function estimate(seconds) {
-  if (seconds < 60) return 'under a minute'
-  if (seconds > 365 * 86400) return 'over a year'
+  if (seconds < 60) {
+    return 'under a minute'
+  }
+
+  if (seconds > 365 * 86400) {
+    return 'over a year'
+  }
+
   const [length, unit] = seconds >= 2 * 86400 ? [86400, 'day'] : seconds >= 2 * 3600 ? [3600, 'hour'] : [60, 'minute']
   return `about ${count(Math.round(seconds / length), unit)}`
 }
@@ -62,7 +85,11 @@ export function estimate(seconds) {
 export const capitalize = (text) => (/^\S*[/._]\S/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1))
 
 /** visible spells out the characters that have no width or reorder the text. */
-export const visible = (text) => text.replace(/[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\u200b\u2060\ufeff]/gu, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`)
+export const visible = (text) =>
+  text.replace(
+    /[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\u200b\u2060\ufeff]/gu,
+    (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`,
+  )
 
 /** shortName omits the default domain and namespace. */
 export const shortName = (topic) => topic.replace(/^persistent:\/\//, '').replace(/^public\/default\//, '')
@@ -79,7 +106,10 @@ export function payload(base64, total) {
     if (!/[\u0000-\u0008\u000b\u000c\u000e-\u001f\u007f]/.test(text)) {
       return { text: /^\s*[{[]/.test(text) && text.length > 160 ? indentJSON(text) : text, note: part(bytes.length) }
     }
-  } catch { /* not UTF-8 */ }
+  } catch {
+    /* not UTF-8 */
+  }
+
   const shown = bytes.subarray(0, maxHexBytes)
   return { binary: true, text: hexOf(shown).replace(/(.{47}) /g, '$1\n'), note: `binary, ${part(shown.length)}` }
 }
@@ -88,12 +118,32 @@ export function payload(base64, total) {
 export function indentJSON(json) {
   let depth = 0
   const line = () => '\n' + '  '.repeat(Math.min(Math.max(depth, 0), 16))
-  return json.replace(/("(?:\\.|[^"\\])*"?)|\s+|([{[])\s*([}\]])?|([}\]])|(,)|(:)/g, (all, string, opens, closesImmediately, closes, comma, colon) => {
-    if (string) return string
-    if (opens && closesImmediately) return opens + closesImmediately
-    if (opens) { depth++; return opens + line(); }
-    if (closes) { depth--; return line() + closes; }
-    if (comma) return comma + line()
-    return colon ? ': ' : ''
-  })
+  return json.replace(
+    /("(?:\\.|[^"\\])*"?)|\s+|([{[])\s*([}\]])?|([}\]])|(,)|(:)/g,
+    (all, string, opens, closesImmediately, closes, comma, colon) => {
+      if (string) {
+        return string
+      }
+
+      if (opens && closesImmediately) {
+        return opens + closesImmediately
+      }
+
+      if (opens) {
+        depth++
+        return opens + line()
+      }
+
+      if (closes) {
+        depth--
+        return line() + closes
+      }
+
+      if (comma) {
+        return comma + line()
+      }
+
+      return colon ? ': ' : ''
+    },
+  )
 }

@@ -32,21 +32,31 @@ function explain({ code, severity }) {
 
 function pageOf(code) {
   const component = Object.keys(components).find((name) => components[name].page.codes.test(code))
-  if (component) return component
-  if (/^(up|down)link_/.test(code)) return 'uplink'
-  if (/connections_refused|delivery_paused/.test(code)) return 'clients'
+  if (component) {
+    return component
+  }
+
+  if (/^(up|down)link_/.test(code)) {
+    return 'uplink'
+  }
+
+  if (/connections_refused|delivery_paused/.test(code)) {
+    return 'clients'
+  }
+
   return /quota|topic|sensors/.test(code) ? 'topics' : 'system'
 }
 
 /** reported returns the problems of a report, which is the status or the response of /readyz. */
-export const reported = (report) => report.problems.map((p) => ({
-  level: levels[p.severity],
-  text: explain(p) ?? capitalize(p.message || p.code),
-  detail: `${p.severity}: ${p.code}${explain(p) && p.message ? `\n${p.message}` : ''}`,
-  page: pageOf(p.code),
-  incident: p.count > 0,
-  ...(p.code === 'sensors_silent' && report.topics?.silent && silence(p, report.topics)),
-}))
+export const reported = (report) =>
+  report.problems.map((p) => ({
+    level: levels[p.severity],
+    text: explain(p) ?? capitalize(p.message || p.code),
+    detail: `${p.severity}: ${p.code}${explain(p) && p.message ? `\n${p.message}` : ''}`,
+    page: pageOf(p.code),
+    incident: p.count > 0,
+    ...(p.code === 'sensors_silent' && report.topics?.silent && silence(p, report.topics)),
+  }))
 
 /** silence replaces the names and the command in the message about silent sensors with a list of links. */
 function silence({ severity, code, message }, { silent, silentKeys }) {
@@ -65,50 +75,116 @@ export function diskIsLow({ sections, forecast }) {
 export const fillsSoon = ({ forecast }) => forecast?.secondsUntilFull < fullSoonSeconds
 
 /** present returns the name, the module and the status section of each component that is on. */
-export const present = (status) => Object.entries(components).map(([name, c]) => [name, c, status.sections?.[name]]).filter(([, , own]) => own)
+export const present = (status) =>
+  Object.entries(components)
+    .map(([name, c]) => [name, c, status.sections?.[name]])
+    .filter(([, , own]) => own)
 
 /** observed returns what needs a look although it does not degrade the broker's health. */
 function observed(status) {
   const { clients, topics, forecast, ready } = status
   const { data, uplink } = status.sections ?? {}
-  const unmatched = topics.count > 0 && !uplink?.uncounted ? uplink?.byRoute?.filter((r) => r.topics === 0) ?? [] : []
+  const unmatched = topics.count > 0 && !uplink?.uncounted ? (uplink?.byRoute?.filter((r) => r.topics === 0) ?? []) : []
   const warn = (page, text) => ({ level: 'warning', page, text })
   const isReported = (code) => status.problems.some((p) => p.code === code)
   return [
-    ready && diskIsLow(status) && !isReported('disk_nearly_full') && warn('system', `The disk is nearly full: ${size(data.free)} of ${size(data.volume)} are free.`),
-    ready && fillsSoon(status) && warn('topics', `At the current rate, the buffer is full in ${estimate(forecast.secondsUntilFull)}.`),
-    clients?.recentlyRefused > 0 && warn('clients', `Clients were refused ${count(clients.recentlyRefused, 'time')} in the last 5 minutes.`),
-    clients?.stuck > 0 && !isReported('delivery_paused') && warn('clients', `${count(clients.stuck, 'client')} with a stuck consumer: messages are waiting, but none are acknowledged.`),
-    uplink?.dataCap.exhaustedAt && warn('uplink', 'At the current rate, the data cap is reached before the month ends.'),
-    ...unmatched.map((r) => ({ level: 'info', page: 'uplink', text: `Route “${r.name}” matches no topic, so it forwards nothing.` })),
-    ...present(status).flatMap(([page, c, own]) => (c.observed?.(own, status) ?? []).map((text) => ({ level: 'info', page, text }))),
+    ready &&
+      diskIsLow(status) &&
+      !isReported('disk_nearly_full') &&
+      warn('system', `The disk is nearly full: ${size(data.free)} of ${size(data.volume)} are free.`),
+    ready &&
+      fillsSoon(status) &&
+      warn('topics', `At the current rate, the buffer is full in ${estimate(forecast.secondsUntilFull)}.`),
+    clients?.recentlyRefused > 0 &&
+      warn('clients', `Clients were refused ${count(clients.recentlyRefused, 'time')} in the last 5 minutes.`),
+    clients?.stuck > 0 &&
+      !isReported('delivery_paused') &&
+      warn(
+        'clients',
+        `${count(clients.stuck, 'client')} with a stuck consumer: messages are waiting, but none are acknowledged.`,
+      ),
+    uplink?.dataCap.exhaustedAt &&
+      warn('uplink', 'At the current rate, the data cap is reached before the month ends.'),
+    ...unmatched.map((r) => ({
+      level: 'info',
+      page: 'uplink',
+      text: `Route “${r.name}” matches no topic, so it forwards nothing.`,
+    })),
+    ...present(status).flatMap(([page, c, own]) =>
+      (c.observed?.(own, status) ?? []).map((text) => ({ level: 'info', page, text })),
+    ),
   ].filter(Boolean)
 }
 
 /** problems returns everything that needs attention, the most severe first. Only superusers have a status. */
 export const problems = (status, ready) =>
-  (status ? [...reported(status), ...observed(status)] : reported(ready)).sort((a, b) => order.indexOf(a.level) - order.indexOf(b.level))
+  (status ? [...reported(status), ...observed(status)] : reported(ready)).sort(
+    (a, b) => order.indexOf(a.level) - order.indexOf(b.level),
+  )
 
-const sensorList = (sensors) => h('ul', { class: 'silent' }, sensors.map(({ topic, key, message }) =>
-  h('li', null, h('span', { class: 'name' }, `${message}. `), h('a', { href: sensorHref(topic, key) }, 'Show sensor'))))
+const sensorList = (sensors) =>
+  h(
+    'ul',
+    { class: 'silent' },
+    sensors.map(({ topic, key, message }) =>
+      h(
+        'li',
+        null,
+        h('span', { class: 'name' }, `${message}. `),
+        h('a', { href: sensorHref(topic, key) }, 'Show sensor'),
+      ),
+    ),
+  )
 
 /** problemList shows problems. If linked is set, each links to the page that explains it. */
-export const problemList = (list, linked) => list.length > 0 && h('ul', { class: 'problems', 'aria-label': 'Problems' }, list.map((p) =>
-  h('li', { key: p.detail?.split('\n')[0] ?? p.page }, callout(p.level,
-    h('p', { class: 'name' }, p.text),
-    linked && h('a', { href: `#/${p.page}` }, linkTexts[p.page] ?? components[p.page].page.link),
-    p.sensors && sensorList(p.sensors),
-    p.detail && details('Details', h('pre', { tabindex: 0 }, p.detail),
-      linked && p.incident && h('p', null, 'This is a past incident. ', h('a', { href: '#/system' }, 'Acknowledge it'), ' to clear it.'))))))
+export const problemList = (list, linked) =>
+  list.length > 0 &&
+  h(
+    'ul',
+    { class: 'problems', 'aria-label': 'Problems' },
+    list.map((p) =>
+      h(
+        'li',
+        { key: p.detail?.split('\n')[0] ?? p.page },
+        callout(
+          p.level,
+          h('p', { class: 'name' }, p.text),
+          linked && h('a', { href: `#/${p.page}` }, linkTexts[p.page] ?? components[p.page].page.link),
+          p.sensors && sensorList(p.sensors),
+          p.detail &&
+            details(
+              'Details',
+              h('pre', { tabindex: 0 }, p.detail),
+              linked &&
+                p.incident &&
+                h(
+                  'p',
+                  null,
+                  'This is a past incident. ',
+                  h('a', { href: '#/system' }, 'Acknowledge it'),
+                  ' to clear it.',
+                ),
+            ),
+        ),
+      ),
+    ),
+  )
 
 /** summary returns the level and the label of the broker's health, or null if it is unknown. */
 export function summary(status, ready) {
   const report = status ?? ready
-  if (!report) return null
-  if (!report.ready) return { level: 'error', label: 'Not ready' }
+  if (!report) {
+    return null
+  }
+
+  if (!report.ready) {
+    return { level: 'error', label: 'Not ready' }
+  }
+
   if (report.healthy) {
     const warnings = problems(status, ready).filter((p) => p.level === 'warning').length
     return warnings > 0 ? { level: 'warning', label: count(warnings, 'warning') } : { level: 'ok', label: 'Healthy' }
   }
+
   return { level: report.problems.some((p) => p.severity === 'error') ? 'error' : 'warning', label: 'Degraded' }
 }

@@ -6,18 +6,35 @@ import { capitalize, clock, count, duration, number, rate, size } from './format
 import { h } from './render.js'
 import { badge, button, details, figures, heading, section, segments } from './ui.js'
 
-const ranges = [['1h', '1 hour'], ['24h', '24 hours'], ['7d', '7 days']]
+const ranges = [
+  ['1h', '1 hour'],
+  ['24h', '24 hours'],
+  ['7d', '7 days'],
+]
+
 const cacheMillis = 10000
 const minSteps = 6
 const minPartialSeconds = 60 // a shorter part of a step gives no reliable rate
 const eventsPerPage = 30
 
 // The periods that are marked, by link state. null means that the broker was not running, or crashed before it saved the step.
-const shades = new Map([['down', ['error', 'Cloud unavailable']], ['paused', ['warning', 'Forwarding paused']], [null, ['off', 'No data']]])
+const shades = new Map([
+  ['down', ['error', 'Cloud unavailable']],
+  ['paused', ['warning', 'Forwarding paused']],
+  [null, ['off', 'No data']],
+])
 
 const kinds = {
-  start: 'Start', stop: 'Stop', crash: 'Crash', outage: 'Outage', recovered: 'Recovered', drop: 'Loss', refusal: 'Refusal',
-  health: 'Health', reload: 'Reload', clock: 'Clock',
+  start: 'Start',
+  stop: 'Stop',
+  crash: 'Crash',
+  outage: 'Outage',
+  recovered: 'Recovered',
+  drop: 'Loss',
+  refusal: 'Refusal',
+  health: 'Health',
+  reload: 'Reload',
+  clock: 'Clock',
 }
 
 let onlyProblems = false
@@ -36,7 +53,10 @@ export async function fetchHistory(range) {
   const series = ['in', 'forwarded', 'backlog', 'storedBytes', 'link'].map((name) => [name, report[name].slice(first)])
   const times = report.link.map((_, i) => report.end - (steps - 1 - i) * report.stepSeconds).slice(first)
   // The last step is still in progress.
-  report.lastStepSeconds ??= Math.min(Math.max(report.stepSeconds - (report.end - brokerTime / 1000), 1), report.stepSeconds)
+  report.lastStepSeconds ??= Math.min(
+    Math.max(report.stepSeconds - (report.end - brokerTime / 1000), 1),
+    report.stepSeconds,
+  )
   times[times.length - 1] += report.lastStepSeconds - report.stepSeconds
   return { ...report, ...Object.fromEntries(series), times, events: report.events ?? [] }
 }
@@ -50,7 +70,10 @@ export function view({ key, data: history, draw }) {
   const events = history.events.filter((e) => !onlyProblems || e.severity !== 'info')
   const uplink = hasUplink(history)
   return [
-    heading('History', segments('Range', ranges, rangeOf(key), (range) => location.replace(`#/history/${range}`))),
+    heading(
+      'History',
+      segments('Range', ranges, rangeOf(key), (range) => location.replace(`#/history/${range}`)),
+    ),
     figures(
       ['Messages in', number(sum(history.in))],
       uplink && ['Forwarded', number(sum(history.forwarded))],
@@ -59,14 +82,39 @@ export function view({ key, data: history, draw }) {
       ['Resolution', duration(history.stepSeconds)],
     ),
     section('messages', 'Messages per second', messageChart(history, 220), bandKey(history)),
-    h('div', { class: 'columns' },
+    h(
+      'div',
+      { class: 'columns' },
       uplink && section('backlog', 'Waiting for the cloud', backlogChart(history, 170)),
-      section('stored', 'Buffer in use', backlogChart(history, 170, true))),
-    h('section', { 'aria-labelledby': 'events' },
-      h('div', { class: 'heading' }, h('h2', { id: 'events' }, 'Events'),
-        segments('Events to show', [[false, 'All'], [true, 'Problems']], onlyProblems, (choice) => { onlyProblems = choice; draw() })),
+      section('stored', 'Buffer in use', backlogChart(history, 170, true)),
+    ),
+    h(
+      'section',
+      { 'aria-labelledby': 'events' },
+      h(
+        'div',
+        { class: 'heading' },
+        h('h2', { id: 'events' }, 'Events'),
+        segments(
+          'Events to show',
+          [
+            [false, 'All'],
+            [true, 'Problems'],
+          ],
+          onlyProblems,
+          (choice) => {
+            onlyProblems = choice
+            draw()
+          },
+        ),
+      ),
       eventList(events.slice(0, shownEvents)),
-      events.length > shownEvents && button('Show older events', () => { shownEvents += eventsPerPage; draw() })),
+      events.length > shownEvents &&
+        button('Show older events', () => {
+          shownEvents += eventsPerPage
+          draw()
+        }),
+    ),
   ]
 }
 
@@ -74,9 +122,20 @@ export function view({ key, data: history, draw }) {
 function periods({ link, times, stepSeconds }) {
   const all = []
   link.forEach((state, i) => {
-    if (!shades.has(state) || (state === null && link.slice(0, i).every((earlier) => earlier === null))) return
-    if (link[i - 1] === state) all.at(-1).to = times[i]
-    else all.push({ state, from: times[i - 1] ?? times[i] - stepSeconds, to: times[i], color: `band-${shades.get(state)[0]}` })
+    if (!shades.has(state) || (state === null && link.slice(0, i).every((earlier) => earlier === null))) {
+      return
+    }
+
+    if (link[i - 1] === state) {
+      all.at(-1).to = times[i]
+    } else {
+      all.push({
+        state,
+        from: times[i - 1] ?? times[i] - stepSeconds,
+        to: times[i],
+        color: `band-${shades.get(state)[0]}`,
+      })
+    }
   })
   return all
 }
@@ -84,18 +143,37 @@ function periods({ link, times, stepSeconds }) {
 /** bandKey explains the marked periods. */
 export function bandKey(history) {
   const states = [...new Set(periods(history).map((p) => p.state))]
-  return states.length > 0 && h('ul', { class: 'key', 'aria-label': 'Marked periods' }, states.map((s) => h('li', { class: shades.get(s)[0] }, shades.get(s)[1])))
+  return (
+    states.length > 0 &&
+    h(
+      'ul',
+      { class: 'key', 'aria-label': 'Marked periods' },
+      states.map((s) => h('li', { class: shades.get(s)[0] }, shades.get(s)[1])),
+    )
+  )
 }
 
 export function messageChart(history, height) {
-  const perSecond = (values) => values.map((n, i) => {
-    if (n === null) return null
-    if (i < values.length - 1) return n / history.stepSeconds
-    return history.lastStepSeconds < minPartialSeconds ? null : n / history.lastStepSeconds
-  })
+  const perSecond = (values) =>
+    values.map((n, i) => {
+      if (n === null) {
+        return null
+      }
+
+      if (i < values.length - 1) {
+        return n / history.stepSeconds
+      }
+
+      return history.lastStepSeconds < minPartialSeconds ? null : n / history.lastStepSeconds
+    })
+
   return chart({
     label: `Messages per second. In total, ${count(sum(history.in), 'message')} came in and ${number(sum(history.forwarded))} were forwarded.`,
-    times: history.times, bands: periods(history), height, format: (n) => `${rate(n)}/s`, formatAxis: (n) => n.toLocaleString('en'),
+    times: history.times,
+    bands: periods(history),
+    height,
+    format: (n) => `${rate(n)}/s`,
+    formatAxis: (n) => n.toLocaleString('en'),
     series: [
       { label: 'In', values: perSecond(history.in), color: 'series1' },
       hasUplink(history) && { label: 'Forwarded', values: perSecond(history.forwarded), color: 'series2', fill: true },
@@ -106,9 +184,21 @@ export function messageChart(history, height) {
 /** backlogChart shows the messages that are not in the cloud yet or, with bytes, all data that counts toward the quota. */
 export function backlogChart(history, height, bytes) {
   const common = { times: history.times, bands: periods(history), height }
-  return chart(bytes
-    ? { ...common, label: `Buffer in use, at most ${size(peak(history.storedBytes))}.`, format: size, binary: true, series: [{ label: 'Stored', values: history.storedBytes, color: 'series6', fill: true }] }
-    : { ...common, label: `Backlog, at most ${count(peak(history.backlog), 'message')}.`, series: [{ label: 'Messages', values: history.backlog, color: 'series3', fill: true }] })
+  return chart(
+    bytes
+      ? {
+          ...common,
+          label: `Buffer in use, at most ${size(peak(history.storedBytes))}.`,
+          format: size,
+          binary: true,
+          series: [{ label: 'Stored', values: history.storedBytes, color: 'series6', fill: true }],
+        }
+      : {
+          ...common,
+          label: `Backlog, at most ${count(peak(history.backlog), 'message')}.`,
+          series: [{ label: 'Messages', values: history.backlog, color: 'series3', fill: true }],
+        },
+  )
 }
 
 /** eventText says what happened, and keeps advice, addresses and raw errors under Details. */
@@ -118,11 +208,26 @@ function eventText({ kind, text }) {
 }
 
 export function eventList(events) {
-  if (events.length === 0) return h('p', { class: 'empty' }, 'No events.')
-  return h('ol', { class: 'events' }, events.map((e) => h('li', { key: `${e.time} ${e.kind}` },
-    h('time', { datetime: e.time }, clock(e.time)),
-    badge(e.kind === 'recovered' ? 'ok' : e.severity, kinds[e.kind] ?? e.kind),
-    h('div', { class: 'name' },
-      eventText(e),
-      e.count > 1 && h('small', null, e.kind === 'drop' ? `${number(e.count)} in total` : count(e.count, 'time'))))))
+  if (events.length === 0) {
+    return h('p', { class: 'empty' }, 'No events.')
+  }
+
+  return h(
+    'ol',
+    { class: 'events' },
+    events.map((e) =>
+      h(
+        'li',
+        { key: `${e.time} ${e.kind}` },
+        h('time', { datetime: e.time }, clock(e.time)),
+        badge(e.kind === 'recovered' ? 'ok' : e.severity, kinds[e.kind] ?? e.kind),
+        h(
+          'div',
+          { class: 'name' },
+          eventText(e),
+          e.count > 1 && h('small', null, e.kind === 'drop' ? `${number(e.count)} in total` : count(e.count, 'time')),
+        ),
+      ),
+    ),
+  )
 }

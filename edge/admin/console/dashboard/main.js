@@ -28,7 +28,13 @@ const pages = [
   { path: 'history', label: 'History', icon: 'history', module: history, superuser: true, tabbed: true },
   { path: 'topics', label: 'Topics', icon: 'topics', module: topics },
   { path: 'clients', label: 'Clients', icon: 'clients', module: clients, superuser: true },
-  ...Object.entries(components).map(([name, module]) => ({ ...module.page, path: name, section: name, module, superuser: true })),
+  ...Object.entries(components).map(([name, module]) => ({
+    ...module.page,
+    path: name,
+    section: name,
+    module,
+    superuser: true,
+  })),
   { path: 'uplink', label: 'Uplink', icon: 'cloud', module: uplink, superuser: true },
   { path: 'system', label: 'System', icon: 'system', module: system, superuser: true },
   { path: 'topic', label: 'Topic', parent: 'topics', module: topic },
@@ -48,7 +54,11 @@ let timer
 function route() {
   const [, path = '', encoded = ''] = location.hash.match(/^#\/([^/?]*)\/?([^?]*)/) ?? []
   try {
-    return { page: pages.find((p) => p.path === path) ?? pages[0], key: decodeURIComponent(encoded), id: `${path}/${encoded}` }
+    return {
+      page: pages.find((p) => p.path === path) ?? pages[0],
+      key: decodeURIComponent(encoded),
+      id: `${path}/${encoded}`,
+    }
   } catch {
     return { page: pages[0], key: '', id: '/' }
   }
@@ -57,20 +67,37 @@ function route() {
 /** refresh fetches the data of the current page, and schedules the next refresh unless the tab is hidden. */
 async function refresh() {
   clearTimeout(timer)
+
   const generation = ++state.generation
   const { page, key, id } = route()
   const result = {}
   const start = performance.now()
   try {
-    const access = result.access = await request(`admin/v2/wayside/access?${new URLSearchParams(page.module === topic ? { topic: key } : '')}`)
-    if (access.superuser) result.status = await cached('admin/v2/wayside/status', statusMillis())
-    else result.ready = await request('readyz', { acceptStatus: 503 })
-    if (access.superuser || !page.superuser) result.data = await page.module.load?.(key, access, result.status)
+    const access = (result.access = await request(
+      `admin/v2/wayside/access?${new URLSearchParams(page.module === topic ? { topic: key } : '')}`,
+    ))
+
+    if (access.superuser) {
+      result.status = await cached('admin/v2/wayside/status', statusMillis())
+    } else {
+      result.ready = await request('readyz', { acceptStatus: 503 })
+    }
+
+    if (access.superuser || !page.superuser) {
+      result.data = await page.module.load?.(key, access, result.status)
+    }
   } catch (error) {
     result.error = error
   }
-  if (generation !== state.generation) return // a newer refresh has started
-  if (!document.hidden) timer = setTimeout(refresh, Math.max(pollMillis, 4 * (performance.now() - start)))
+
+  if (generation !== state.generation) {
+    return
+  } // a newer refresh has started
+
+  if (!document.hidden) {
+    timer = setTimeout(refresh, Math.max(pollMillis, 4 * (performance.now() - start)))
+  }
+
   update(result, { page, key, id })
   draw()
 }
@@ -80,9 +107,15 @@ function update({ error, access, status, ready, data }, requested) {
     state.offlineSince ??= Date.now() // the previous data stays, marked as stale
     return
   }
+
   Object.assign(state, { ready, access, status, error, offlineSince: undefined, updatedAt: Date.now() })
-  if (error?.sessionEnded) signin.ended()
-  if (!error) state.loaded = { ...requested, data }
+  if (error?.sessionEnded) {
+    signin.ended()
+  }
+
+  if (!error) {
+    state.loaded = { ...requested, data }
+  }
 }
 
 function draw() {
@@ -91,37 +124,86 @@ function draw() {
   const device = state.status?.sections?.data?.edgeId
   const mark = ['warning', 'error'].includes(health?.level) ? '⚠ ' : ''
   document.title = mark + [page.module.title?.(key) ?? page.label, device, 'Wayside'].filter(Boolean).join(' · ')
-  render(head,
-    h('a', { class: 'brand', href: '#/' }, h('img', { src: 'dashboard/icon.svg', alt: '', width: 26, height: 26 }), 'Wayside'),
+  render(
+    head,
+    h(
+      'a',
+      { class: 'brand', href: '#/' },
+      h('img', { src: 'dashboard/icon.svg', alt: '', width: 26, height: 26 }),
+      'Wayside',
+    ),
     h('span', { class: 'device' }, device),
-    h('nav', { class: 'tabs', 'aria-label': 'Pages' }, pages.filter((p) => p.icon && (!p.section || state.status?.sections?.[p.section])).map((p) =>
-      h('a', { href: `#/${p.path}`, 'aria-current': p.path === (page.parent ?? page.path) ? 'page' : null }, icon(p.icon), p.label))),
+    h(
+      'nav',
+      { class: 'tabs', 'aria-label': 'Pages' },
+      pages
+        .filter((p) => p.icon && (!p.section || state.status?.sections?.[p.section]))
+        .map((p) =>
+          h(
+            'a',
+            { href: `#/${p.path}`, 'aria-current': p.path === (page.parent ?? page.path) ? 'page' : null },
+            icon(p.icon),
+            p.label,
+          ),
+        ),
+    ),
     h('span', { class: 'state', role: 'status' }, health && h('a', { href: '#/' }, badge(health.level, health.label))),
-    signin.account(state.access, restart))
-  render(main,
+    signin.account(state.access, restart),
+  )
+  render(
+    main,
     h('div', { role: 'alert' }, state.offlineSince && offlineBanner()),
-    h('div', { key: page.tabbed ? page.path : id, class: state.offlineSince ? 'page stale' : 'page' }, content(page, id)))
+    h(
+      'div',
+      { key: page.tabbed ? page.path : id, class: state.offlineSince ? 'page stale' : 'page' },
+      content(page, id),
+    ),
+  )
 }
 
 function offlineBanner() {
   const age = state.updatedAt ? `The data below is from ${clock(state.updatedAt)}. ` : ''
-  return callout('error', h('h2', null, 'Broker unreachable'),
+  return callout(
+    'error',
+    h('h2', null, 'Broker unreachable'),
     h('p', null, `No response since ${clock(state.offlineSince)}. ${age}Retrying.`),
-    h('p', null, 'Check that the device has power, is on this network, and is running “wayside serve”.'))
+    h('p', null, 'Check that the device has power, is on this network, and is running “wayside serve”.'),
+  )
 }
 
 function content(page, id) {
-  if (state.error?.status === 401 || signin.isOpen()) return signin.view(restart, draw)
-  if (state.error) return refusal(state.error.status === 403 ? 'Permission denied' : 'Request failed', state.error.message)
-  // A tabbed page shows its previous variant until the new one has loaded, so that the focus stays.
-  if (page.tabbed ? state.loaded.page !== page : state.loaded.id !== id) return state.offlineSince ? null : h('p', { class: 'empty' }, 'Loading…')
-  if (page.superuser && !state.access.superuser) {
-    return refusal('Permission denied', `${state.access.role} is not an administrator. The ${page.label} page requires one.`)
+  if (state.error?.status === 401 || signin.isOpen()) {
+    return signin.view(restart, draw)
   }
+
+  if (state.error) {
+    return refusal(state.error.status === 403 ? 'Permission denied' : 'Request failed', state.error.message)
+  }
+
+  // A tabbed page shows its previous variant until the new one has loaded, so that the focus stays.
+  if (page.tabbed ? state.loaded.page !== page : state.loaded.id !== id) {
+    return state.offlineSince ? null : h('p', { class: 'empty' }, 'Loading…')
+  }
+
+  if (page.superuser && !state.access.superuser) {
+    return refusal(
+      'Permission denied',
+      `${state.access.role} is not an administrator. The ${page.label} page requires one.`,
+    )
+  }
+
   return page.module.view({ ...state, key: state.loaded.key, data: state.loaded.data, refresh, draw })
 }
 
-const refusal = (title, text) => [heading(title), h('section', null, h('p', { class: 'name' }, text), h('p', { class: 'notice' }, h('a', { href: '#/topics' }, 'All topics')))]
+const refusal = (title, text) => [
+  heading(title),
+  h(
+    'section',
+    null,
+    h('p', { class: 'name' }, text),
+    h('p', { class: 'notice' }, h('a', { href: '#/topics' }, 'All topics')),
+  ),
+]
 
 /** restart forgets the data of the previous role, and loads the page again. */
 function restart() {
@@ -135,8 +217,12 @@ document.querySelector('.skip').onclick = (event) => {
   event.preventDefault()
   main.focus()
 }
+
 addEventListener('hashchange', () => {
-  if (route().page.tabbed && route().page === state.loaded.page) return refresh() // the view and the focus stay
+  if (route().page.tabbed && route().page === state.loaded.page) {
+    return refresh()
+  } // the view and the focus stay
+
   state.error = undefined
   signin.close()
   draw()

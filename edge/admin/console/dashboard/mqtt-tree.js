@@ -26,7 +26,9 @@ export const link = h('a', { class: 'button', href: '#/mqtt/connect' }, icon('M1
 /** summary returns a link to the tree or, if that is empty, to the instructions for a device. */
 export async function summary() {
   const { total } = await cached(`${path}?n=1`, 5000)
-  return total > 0 ? h('a', { href: '#/topics' }, count(total, 'MQTT topic')) : h('a', { href: '#/mqtt/connect' }, 'Connect a device')
+  return total > 0
+    ? h('a', { href: '#/topics' }, count(total, 'MQTT topic'))
+    : h('a', { href: '#/mqtt/connect' }, 'Connect a device')
 }
 
 const get = (query) => request(`${path}?${new URLSearchParams({ n: pageSize, ...query })}`)
@@ -35,7 +37,10 @@ const get = (query) => request(`${path}?${new URLSearchParams({ n: pageSize, ...
 async function getPage(level, query) {
   const from = pageStarts.get(level)?.at(-1) ?? ''
   const page = await get({ ...query, from })
-  if (page.topics.length > 0 || from === '') return page
+  if (page.topics.length > 0 || from === '') {
+    return page
+  }
+
   pageStarts.delete(level)
   return getPage(level, query)
 }
@@ -43,12 +48,24 @@ async function getPage(level, query) {
 const isFilter = (text) => /[+#]/.test(text) && /^((\+|[^+#/]*)\/)*(\+|#|[^+#/]*)$/.test(text)
 
 export async function load(search) {
-  if (search !== searched) pageStarts.delete(null)
+  if (search !== searched) {
+    pageStarts.delete(null)
+  }
+
   searched = search
-  if (search) return { search, ...await getPage(null, isFilter(search) && !search.startsWith('$share/') ? { filter: search } : { search }) }
+  if (search) {
+    return {
+      search,
+      ...(await getPage(null, isFilter(search) && !search.startsWith('$share/') ? { filter: search } : { search })),
+    }
+  }
+
   const top = await getPage('', { level: '' })
-  const all = top.total <= smallTree && await get({ n: smallTree })
-  if (all && !all.next) Object.assign(top, group(all.topics, ''), { next: '', grouped: true })
+  const all = top.total <= smallTree && (await get({ n: smallTree }))
+  if (all && !all.next) {
+    Object.assign(top, group(all.topics, ''), { next: '', grouped: true })
+  }
+
   await loadChildren(top, 0)
   return top
 }
@@ -56,16 +73,37 @@ export async function load(search) {
 /** loadChildren gives the open nodes of a page their children. A level with a single name is replaced by that name. */
 function loadChildren(page, depth) {
   page.topics = page.topics.map((node) => (!node.last && node.below.only) || node)
-  return Promise.all(page.topics.filter((node) => node.below).map(async (node) => {
-    const level = `${node.name}/`
-    const startsOpen = depth < maxOpenDepth && (page.grouped || (page.topics.length === 1 && !pageStarts.has(level.replace(/[^/]*\/$/, ''))))
-    if (!isOpen.has(level) && startsOpen) isOpen.set(level, true)
-    if (!isOpen.get(level)) return
-    if (node.names) node.children = group(node.names, level)
-    else if (node.below.names >= smallTree) node.children = await getPage(level, { level })
-    else node.children = group((await get({ filter: `${level}#`, n: smallTree })).topics.filter((t) => t.name.startsWith(level)), level)
-    await loadChildren(node.children, depth + 1)
-  }))
+  return Promise.all(
+    page.topics
+      .filter((node) => node.below)
+      .map(async (node) => {
+        const level = `${node.name}/`
+        const startsOpen =
+          depth < maxOpenDepth &&
+          (page.grouped || (page.topics.length === 1 && !pageStarts.has(level.replace(/[^/]*\/$/, ''))))
+
+        if (!isOpen.has(level) && startsOpen) {
+          isOpen.set(level, true)
+        }
+
+        if (!isOpen.get(level)) {
+          return
+        }
+
+        if (node.names) {
+          node.children = group(node.names, level)
+        } else if (node.below.names >= smallTree) {
+          node.children = await getPage(level, { level })
+        } else {
+          node.children = group(
+            (await get({ filter: `${level}#`, n: smallTree })).topics.filter((t) => t.name.startsWith(level)),
+            level,
+          )
+        }
+
+        await loadChildren(node.children, depth + 1)
+      }),
+  )
 }
 
 const naturalOrder = new Intl.Collator('en', { numeric: true })
@@ -75,19 +113,44 @@ function group(names, level) {
   const nodes = new Map()
   for (const topic of names) {
     const name = level + topic.name.slice(level.length).split('/', 1)[0]
-    if (!nodes.has(name)) nodes.set(name, { name, names: [] })
-    if (name === topic.name) nodes.get(name).last = topic.last
-    else nodes.get(name).names.push(topic)
+    if (!nodes.has(name)) {
+      nodes.set(name, { name, names: [] })
+    }
+
+    if (name === topic.name) {
+      nodes.get(name).last = topic.last
+    } else {
+      nodes.get(name).names.push(topic)
+    }
   }
-  const topics = [...nodes.values()].sort((a, b) => naturalOrder.compare(a.name, b.name)).map((node) => {
-    if (node.names.length === 0) return node
-    const next = (topic) => topic.name.slice(node.name.length + 1).split('/', 1)[0]
-    if (!node.last && node.names.every((topic) => next(topic) === next(node.names[0]))) return group(node.names, `${node.name}/`).topics[0]
-    const all = node.names.map((t) => t.last)
-    const sum = (field) => all.reduce((total, last) => total + last[field], 0)
-    const ageMillis = Math.min(...all.filter((last) => last.messages > 0).map((last) => last.ageMillis))
-    return { ...node, below: { names: all.length, forwarded: sum('forwarded'), silent: sum('silent'), messages: sum('messages'), ageMillis } }
-  })
+
+  const topics = [...nodes.values()]
+    .sort((a, b) => naturalOrder.compare(a.name, b.name))
+    .map((node) => {
+      if (node.names.length === 0) {
+        return node
+      }
+
+      const next = (topic) => topic.name.slice(node.name.length + 1).split('/', 1)[0]
+      if (!node.last && node.names.every((topic) => next(topic) === next(node.names[0]))) {
+        return group(node.names, `${node.name}/`).topics[0]
+      }
+
+      const all = node.names.map((t) => t.last)
+      const sum = (field) => all.reduce((total, last) => total + last[field], 0)
+      const ageMillis = Math.min(...all.filter((last) => last.messages > 0).map((last) => last.ageMillis))
+      return {
+        ...node,
+        below: {
+          names: all.length,
+          forwarded: sum('forwarded'),
+          silent: sum('silent'),
+          messages: sum('messages'),
+          ageMillis,
+        },
+      }
+    })
+
   return { topics, grouped: true }
 }
 
@@ -99,39 +162,109 @@ export function view(top, { refresh, draw }) {
   // A row with both a value and children is selected, except by its arrow and the arrow keys.
   const activate = (row, byArrow) => {
     const toggles = row.node.below && (byArrow || !row.node.last)
-    if (toggles) isOpen.set(`${row.node.name}/`, !row.open)
-    else sensor.select(row.node.name)
+    if (toggles) {
+      isOpen.set(`${row.node.name}/`, !row.open)
+    } else {
+      sensor.select(row.node.name)
+    }
+
     draw()
     refresh()
   }
 
   queueMicrotask(revealCurrent)
+
   const columns = [['Topic'], ['Last value'], ['Age', 'numeric'], ['Cloud']]
-  return h('section', { 'aria-labelledby': 'mqtt-topics' },
-    h('div', { class: 'heading' }, h('h2', { id: 'mqtt-topics' }, 'MQTT topics'), h('p', { class: 'muted', role: 'status' }, count(top.total, 'topic'))),
+  return h(
+    'section',
+    { 'aria-labelledby': 'mqtt-topics' },
+    h(
+      'div',
+      { class: 'heading' },
+      h('h2', { id: 'mqtt-topics' }, 'MQTT topics'),
+      h('p', { class: 'muted', role: 'status' }, count(top.total, 'topic')),
+    ),
     rows.length === 0
-      ? h('p', { class: 'empty name' }, top.search ? `No MQTT topics match “${top.search}”.` : 'No MQTT message has arrived since the broker started.')
-      : h('div', { class: 'tree-scroll' }, h('table', { class: top.search ? 'tree found' : 'tree', role: 'treegrid', 'aria-labelledby': 'mqtt-topics', onkeydown: (e) => onKey(e, rows, activate) },
-        h('thead', null, h('tr', null, columns.map(([name, style]) => h('th', { scope: 'col', class: style }, name)))),
-        h('tbody', null, rows.map((row) => h('tr', {
-          key: row.id, 'data-name': row.id, class: `depth-${Math.min(row.depth, maxIndent)}`, 'aria-level': row.depth + 1,
-          tabindex: row === current ? 0 : -1, onfocus: () => { focused = row.id; queueMicrotask(draw) },
-          'aria-expanded': row.node?.below && String(row.open), 'aria-selected': row.node?.last && String(row.id === selected),
-          onclick: (e) => { if (row.node) activate(row, Boolean(e.target.closest('th .icon'))) },
-        }, row.node ? cells(row) : pageButtons(row, refresh)))))),
-    top.evicted > 0 && h('small', { class: 'notice' },
-      'There are more topics than the broker can remember. Those that have been quiet the longest are missing, unless they have a retained message.'),
-    top.longNames && h('small', { class: 'notice' }, 'Names of more than 1,024 bytes are not shown.'))
+      ? h(
+          'p',
+          { class: 'empty name' },
+          top.search
+            ? `No MQTT topics match “${top.search}”.`
+            : 'No MQTT message has arrived since the broker started.',
+        )
+      : h(
+          'div',
+          { class: 'tree-scroll' },
+          h(
+            'table',
+            {
+              class: top.search ? 'tree found' : 'tree',
+              role: 'treegrid',
+              'aria-labelledby': 'mqtt-topics',
+              onkeydown: (e) => onKey(e, rows, activate),
+            },
+            h(
+              'thead',
+              null,
+              h(
+                'tr',
+                null,
+                columns.map(([name, style]) => h('th', { scope: 'col', class: style }, name)),
+              ),
+            ),
+            h(
+              'tbody',
+              null,
+              rows.map((row) =>
+                h(
+                  'tr',
+                  {
+                    key: row.id,
+                    'data-name': row.id,
+                    class: `depth-${Math.min(row.depth, maxIndent)}`,
+                    'aria-level': row.depth + 1,
+                    tabindex: row === current ? 0 : -1,
+                    onfocus: () => {
+                      focused = row.id
+                      queueMicrotask(draw)
+                    },
+                    'aria-expanded': row.node?.below && String(row.open),
+                    'aria-selected': row.node?.last && String(row.id === selected),
+                    onclick: (e) => {
+                      if (row.node) {
+                        activate(row, Boolean(e.target.closest('th .icon')))
+                      }
+                    },
+                  },
+                  row.node ? cells(row) : pageButtons(row, refresh),
+                ),
+              ),
+            ),
+          ),
+        ),
+    top.evicted > 0 &&
+      h(
+        'small',
+        { class: 'notice' },
+        'There are more topics than the broker can remember. Those that have been quiet the longest are missing, unless they have a retained message.',
+      ),
+    top.longNames && h('small', { class: 'notice' }, 'Names of more than 1,024 bytes are not shown.'),
+  )
 }
 
 /** revealCurrent scrolls a tree that has just appeared to its selected row. */
 function revealCurrent() {
   const box = document.querySelector('.tree-scroll')
-  if (!box || box.revealed) return
+  if (!box || box.revealed) {
+    return
+  }
 
   box.revealed = true
+
   const row = box.querySelector('[aria-selected=true]')
-  if (row) box.scrollTop = row.offsetTop - box.clientHeight / 2
+  if (row) {
+    box.scrollTop = row.offsetTop - box.clientHeight / 2
+  }
 }
 
 /** flatten returns the visible rows of a page: its nodes with their open children, and then its buttons for other pages. */
@@ -141,13 +274,17 @@ function flatten(page, level, depth) {
     const row = { id: `topic ${node.name}`, node, depth, open, label: node.name.slice(level?.length) }
     return open && node.children ? [row, ...flatten(node.children, `${node.name}/`, depth + 1)] : row
   })
+
   const isPaged = page.next || (page.total !== undefined && pageStarts.get(level)?.length > 0)
   return isPaged ? [...rows, { id: `pages ${level}`, depth, level, next: page.next }] : rows
 }
 
 function onKey(event, rows, activate) {
   const at = rows.findIndex((row) => row.id === event.target.dataset.name)
-  if (at < 0 || event.altKey || event.ctrlKey || event.metaKey) return
+  if (at < 0 || event.altKey || event.ctrlKey || event.metaKey) {
+    return
+  }
+
   const row = rows[at]
   const go = (i) => event.target.parentNode.children[i]?.focus()
   const press = () => row.node && activate(row)
@@ -157,62 +294,116 @@ function onKey(event, rows, activate) {
     Home: () => go(0),
     End: () => go(rows.length - 1),
     ArrowRight: () => row.node?.below && (row.open ? go(at + 1) : activate(row, true)),
-    ArrowLeft: () => (row.open ? activate(row, true) : go(rows.findLastIndex((other, i) => i < at && other.depth < row.depth))),
+    ArrowLeft: () =>
+      row.open ? activate(row, true) : go(rows.findLastIndex((other, i) => i < at && other.depth < row.depth)),
     Enter: press,
     ' ': press,
   }[event.key]
-  if (!action) return
+
+  if (!action) {
+    return
+  }
+
   event.preventDefault()
   action()
 }
 
 function pageButtons({ level, next }, refresh) {
   const starts = pageStarts.get(level) ?? []
-  const step = (name, enabled, to) => button(name, () => {
-    if (!enabled) return
-    pageStarts.set(level, to)
-    refresh()
-  }, { 'aria-disabled': String(!enabled) })
-  return h('td', { colspan: 4 }, h('div', { class: 'pages' },
-    step('Previous', starts.length > 0, starts.slice(0, -1)), step('Next', Boolean(next), [...starts, next]), h('small', null, `Page ${starts.length + 1}`)))
+  const step = (name, enabled, to) =>
+    button(
+      name,
+      () => {
+        if (!enabled) {
+          return
+        }
+
+        pageStarts.set(level, to)
+        refresh()
+      },
+      { 'aria-disabled': String(!enabled) },
+    )
+
+  return h(
+    'td',
+    { colspan: 4 },
+    h(
+      'div',
+      { class: 'pages' },
+      step('Previous', starts.length > 0, starts.slice(0, -1)),
+      step('Next', Boolean(next), [...starts, next]),
+      h('small', null, `Page ${starts.length + 1}`),
+    ),
+  )
 }
 
 function cells({ node: { last, below }, label, open }) {
-  const name = label.trim() ? h('span', { class: 'name', title: visible(label) }, visible(label)) : h('em', { class: 'muted' }, label ? 'spaces' : 'empty level')
+  const name = label.trim()
+    ? h('span', { class: 'name', title: visible(label) }, visible(label))
+    : h('em', { class: 'muted' }, label ? 'spaces' : 'empty level')
 
   return [
     h('th', { scope: 'row' }, h('div', { class: 'line' }, icon(below ? chevron : ''), name)),
-    h('td', null, h('div', { class: 'line' },
-      last?.silent && badge('warning', 'Silent'),
-      !open && below?.silent > 0 && badge('warning', `${number(below.silent)} silent`),
-      last ? value(last) : h('small', null, count(below.names, 'topic')),
-      last?.retained && h('span', { class: 'tag wide' }, 'retained'))),
+    h(
+      'td',
+      null,
+      h(
+        'div',
+        { class: 'line' },
+        last?.silent && badge('warning', 'Silent'),
+        !open && below?.silent > 0 && badge('warning', `${number(below.silent)} silent`),
+        last ? value(last) : h('small', null, count(below.names, 'topic')),
+        last?.retained && h('span', { class: 'tag wide' }, 'retained'),
+      ),
+    ),
     h('td', { class: 'numeric' }, age(last ?? below)),
     h('td', null, cloud(last, below)),
   ]
 }
 
 function value(last) {
-  if (last.size < 0) return null
-  if (last.size === 0) return h('small', null, 'empty')
+  if (last.size < 0) {
+    return null
+  }
+
+  if (last.size === 0) {
+    return h('small', null, 'empty')
+  }
+
   const { text, binary } = payload(last.value, last.size)
-  if (binary || !last.value) return h('small', null, binary ? `binary, ${size(last.size)}` : `about ${size(last.size)}`)
+  if (binary || !last.value) {
+    return h('small', null, binary ? `binary, ${size(last.size)}` : `about ${size(last.size)}`)
+  }
+
   return h('code', null, visible(text.replace(/[\t\r\n]\s*/g, ' ')), atob(last.value).length < last.size && '…')
 }
 
 /** age has only the largest unit, so that the column stays narrow. */
 function age({ messages, ageMillis }) {
-  if (messages === 0) return mark('before the start', '–')
-  return ageMillis < 2000 ? 'now' : duration(ageMillis / 1000).split(' ', 2).join(' ')
+  if (messages === 0) {
+    return mark('before the start', '–')
+  }
+
+  return ageMillis < 2000
+    ? 'now'
+    : duration(ageMillis / 1000)
+        .split(' ', 2)
+        .join(' ')
 }
 
 /** mark shows a symbol, and gives its meaning to the pointer and to screen readers. */
-const mark = (meaning, symbol) => h('span', { class: 'mark', title: meaning }, symbol, h('span', { class: 'hidden' }, meaning))
+const mark = (meaning, symbol) =>
+  h('span', { class: 'mark', title: meaning }, symbol, h('span', { class: 'hidden' }, meaning))
 
 function cloud(last, below) {
   const forwarded = (below?.forwarded ?? 0) + (last?.forwarded ? 1 : 0)
   const names = (below?.names ?? 0) + (last ? 1 : 0)
 
-  if (forwarded === 0) return mark(!below && !last.storedIn ? 'Not stored' : 'Local', 'no')
-  return forwarded === names ? mark('To cloud', icon('cloud')) : mark(`${number(forwarded)} of ${number(names)} to cloud`, 'some')
+  if (forwarded === 0) {
+    return mark(!below && !last.storedIn ? 'Not stored' : 'Local', 'no')
+  }
+
+  return forwarded === names
+    ? mark('To cloud', icon('cloud'))
+    : mark(`${number(forwarded)} of ${number(names)} to cloud`, 'some')
 }

@@ -16,12 +16,17 @@ export const title = (key) => (key === 'connect' ? connect.title : page.label)
 export const load = (key, access, status) => (key === 'connect' ? connect.load(status) : loadSessions())
 export const view = (state) => (state.key === 'connect' ? connect.view(state) : viewSessions(state))
 
-export const clientsFigure = (mqtt) => ['MQTT sessions', number(mqtt.sessions), h('a', { href: '#/mqtt' }, 'Sessions and queues')]
+export const clientsFigure = (mqtt) => [
+  'MQTT sessions',
+  number(mqtt.sessions),
+  h('a', { href: '#/mqtt' }, 'Sessions and queues'),
+]
 
 export const client = {
   libraryNamesProtocol: true, // The library of an MQTT client is its protocol version.
   ownTopicNames: true, // MQTT topics and filters have no page.
-  disconnection: (c) => `Its will is published. Unless its session is persistent, the messages queued for it are discarded (${number(c.unacked)} unacknowledged).`,
+  disconnection: (c) =>
+    `Its will is published. Unless its session is persistent, the messages queued for it are discarded (${number(c.unacked)} unacknowledged).`,
 }
 
 const path = 'admin/v2/wayside/mqtt/sessions'
@@ -33,32 +38,63 @@ const query = { search: '', sort: 'id', from: 0, n: pageSize }
 
 async function loadSessions() {
   const list = await request(`${path}?${new URLSearchParams(query)}`)
-  if (list.sessions.length > 0 || query.from === 0) return list
+  if (list.sessions.length > 0 || query.from === 0) {
+    return list
+  }
+
   query.from = 0 // the sessions of this page have ended
   return loadSessions()
 }
 
 // The keys are those of the status. A session names the same reasons.
 const dropReasons = {
-  notStored: 'not stored', notRetained: 'not retained',
-  unroutable: 'not valid in MQTT', queueFull: 'queue full', sessionEnded: 'session ended', sessionExpired: 'session expired',
-  expired: 'expired', tooLarge: 'too large', denied: 'permission lost', unacknowledged: 'never acknowledged', damaged: 'storage damage',
-  tooSlow: 'too slow', noSubscriber: 'command without a subscriber',
+  notStored: 'not stored',
+  notRetained: 'not retained',
+  unroutable: 'not valid in MQTT',
+  queueFull: 'queue full',
+  sessionEnded: 'session ended',
+  sessionExpired: 'session expired',
+  expired: 'expired',
+  tooLarge: 'too large',
+  denied: 'permission lost',
+  unacknowledged: 'never acknowledged',
+  damaged: 'storage damage',
+  tooSlow: 'too slow',
+  noSubscriber: 'command without a subscriber',
   discarded: 'discarded by a restore',
 }
 
-const describeDrops = (dropped) => Object.entries(dropped).filter(([, n]) => n > 0).map(([reason, n]) => `${number(n)} ${dropReasons[reason] ?? reason}`).join(', ')
+const describeDrops = (dropped) =>
+  Object.entries(dropped)
+    .filter(([, n]) => n > 0)
+    .map(([reason, n]) => `${number(n)} ${dropReasons[reason] ?? reason}`)
+    .join(', ')
 
 const sum = (numbers) => numbers.reduce((a, b) => a + b, 0)
 
-const totals = (m) => figures(
-  ['Connections', number(m.connections), `${count(m.sessions, 'session')}, ${number(m.persistentSessions)} persistent`],
-  ['Received', number(sum(m.received)), `${number(sum(m.sent))} sent`],
-  ['Queued', number(m.queuedMessages), `${size(m.queuedBytes)} of ${size(m.queueQuota)}`, bar('Queue quota in use', m.queuedBytes, m.queueQuota)],
-  ['Retained', number(m.retainedMessages), `${size(m.retainedBytes)} of ${size(m.retainedQuota)}`, bar('Retained quota in use', m.retainedBytes, m.retainedQuota)],
-  ['Dropped', number(sum(Object.values(m.dropped))), describeDrops(m.dropped) || 'since the start'],
-  m.held > 0 && ['Held', number(m.held), 'until the store has space'],
-)
+const totals = (m) =>
+  figures(
+    [
+      'Connections',
+      number(m.connections),
+      `${count(m.sessions, 'session')}, ${number(m.persistentSessions)} persistent`,
+    ],
+    ['Received', number(sum(m.received)), `${number(sum(m.sent))} sent`],
+    [
+      'Queued',
+      number(m.queuedMessages),
+      `${size(m.queuedBytes)} of ${size(m.queueQuota)}`,
+      bar('Queue quota in use', m.queuedBytes, m.queueQuota),
+    ],
+    [
+      'Retained',
+      number(m.retainedMessages),
+      `${size(m.retainedBytes)} of ${size(m.retainedQuota)}`,
+      bar('Retained quota in use', m.retainedBytes, m.retainedQuota),
+    ],
+    ['Dropped', number(sum(Object.values(m.dropped))), describeDrops(m.dropped) || 'since the start'],
+    m.held > 0 && ['Held', number(m.held), 'until the store has space'],
+  )
 
 function viewSessions({ data: list, status, refresh, draw }) {
   const change = (part) => {
@@ -66,6 +102,7 @@ function viewSessions({ data: list, status, refresh, draw }) {
     draw()
     refresh()
   }
+
   const end = list.from + list.sessions.length
   const paged = list.total > list.sessions.length
   const sortKeys = { 0: 'id', 3: 'backlog' }
@@ -73,21 +110,50 @@ function viewSessions({ data: list, status, refresh, draw }) {
     h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/clients' }, '← Clients')),
     heading('MQTT'),
     status?.sections?.mqtt && totals(status.sections.mqtt),
-    h('section', { 'aria-labelledby': 'sessions' }, h('h2', { id: 'sessions' }, 'Sessions'),
-      h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
+    h(
+      'section',
+      { 'aria-labelledby': 'sessions' },
+      h('h2', { id: 'sessions' }, 'Sessions'),
+      h(
+        'form',
+        { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
         h('label', { for: 'client' }, 'Search client IDs'),
         h('input', {
-          id: 'client', key: 'client', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 200, placeholder: 'Search client IDs', value: query.search,
+          id: 'client',
+          key: 'client',
+          type: 'search',
+          autocomplete: 'off',
+          spellcheck: 'false',
+          maxlength: 200,
+          placeholder: 'Search client IDs',
+          value: query.search,
           oninput: (e) => change({ search: e.target.value.trim() }),
         }),
-        h('p', { class: 'muted', role: 'status' }, paged ? `${number(list.from + 1)}–${number(end)} of ${number(list.total)}` : count(list.total, 'session'))),
-      list.total === 0 && h('p', { class: 'empty' }, query.search ? `No client IDs match “${query.search}”.` : 'No MQTT client has a session.'),
-      list.total > 0 && table('Sessions', ['Client', '-Filters', '-Last seen', '#Backlog', '#-Dropped', '#Action'], list.sessions.map((s) => row(s, refresh)), {
-        sortable: (i) => i in sortKeys,
-        direction: (i) => (sortKeys[i] === query.sort ? (i ? 'descending' : 'ascending') : null),
-        sortBy: (i) => change({ sort: sortKeys[i] }),
-      }),
-      pager('Pages of sessions', list, list.sessions.length, pageSize, (from) => change({ from }))),
+        h(
+          'p',
+          { class: 'muted', role: 'status' },
+          paged ? `${number(list.from + 1)}–${number(end)} of ${number(list.total)}` : count(list.total, 'session'),
+        ),
+      ),
+      list.total === 0 &&
+        h(
+          'p',
+          { class: 'empty' },
+          query.search ? `No client IDs match “${query.search}”.` : 'No MQTT client has a session.',
+        ),
+      list.total > 0 &&
+        table(
+          'Sessions',
+          ['Client', '-Filters', '-Last seen', '#Backlog', '#-Dropped', '#Action'],
+          list.sessions.map((s) => row(s, refresh)),
+          {
+            sortable: (i) => i in sortKeys,
+            direction: (i) => (sortKeys[i] === query.sort ? (i ? 'descending' : 'ascending') : null),
+            sortBy: (i) => change({ sort: sortKeys[i] }),
+          },
+        ),
+      pager('Pages of sessions', list, list.sessions.length, pageSize, (from) => change({ from })),
+    ),
   ]
 }
 
@@ -95,19 +161,42 @@ function row(s, refresh) {
   const state = s.connected ? 'connected' : s.expiresIn ? `offline, expires in ${duration(s.expiresIn)}` : 'offline'
   const filters = s.filters.slice(0, shownFilters)
   return [
-    [untrusted(s.clientId), h('small', { class: 'name' }, [state, s.address, s.protocol && `MQTT ${s.protocol}`, s.role && `role ${s.role.slice(0, 80)}`].filter(Boolean).join(' · '))],
-    [filters.map((f) => h('div', null, untrusted(f))), s.subscriptions > filters.length && h('small', null, `and ${number(s.subscriptions - filters.length)} more`)],
+    [
+      untrusted(s.clientId),
+      h(
+        'small',
+        { class: 'name' },
+        [state, s.address, s.protocol && `MQTT ${s.protocol}`, s.role && `role ${s.role.slice(0, 80)}`]
+          .filter(Boolean)
+          .join(' · '),
+      ),
+    ],
+    [
+      filters.map((f) => h('div', null, untrusted(f))),
+      s.subscriptions > filters.length && h('small', null, `and ${number(s.subscriptions - filters.length)} more`),
+    ],
     s.lastSeen ? ago(new Date(s.lastSeen).toISOString()) : 'unknown',
     [number(s.backlog), s.backlogBytes > 0 && h('small', null, size(s.backlogBytes))],
     [number(s.dropped), (s.dropReasons ?? []).map((reason) => h('small', null, dropReasons[reason] ?? reason))],
-    button('Delete', () => remove(s, refresh), { class: 'plain', 'data-name': `delete ${s.clientId}`, 'aria-label': `Delete ${s.clientId.slice(0, 80)}` }),
+    button('Delete', () => remove(s, refresh), {
+      class: 'plain',
+      'data-name': `delete ${s.clientId}`,
+      'aria-label': `Delete ${s.clientId.slice(0, 80)}`,
+    }),
   ]
 }
 
 async function remove(s, refresh) {
-  const body = ['This deletes the session of ', h('strong', null, untrusted(s.clientId)),
-    ` with its subscriptions and ${count(s.backlog, 'queued message')}.${s.connected ? ' The client is disconnected.' : ''}`]
-  if (!await confirm({ title: 'Delete this session?', body, action: 'Delete session' })) return
+  const body = [
+    'This deletes the session of ',
+    h('strong', null, untrusted(s.clientId)),
+    ` with its subscriptions and ${count(s.backlog, 'queued message')}.${s.connected ? ' The client is disconnected.' : ''}`,
+  ]
+
+  if (!(await confirm({ title: 'Delete this session?', body, action: 'Delete session' }))) {
+    return
+  }
+
   act(async () => {
     await request(`${path}/delete`, { post: { clientId: s.clientId } })
     return 'Deleted the session.'

@@ -6,7 +6,11 @@
  * An element with onrender manages its own children: the function gets the node after every update.
  */
 export function h(tag, props, ...children) {
-  return { tag, props: props ?? {}, children: children.flat(Infinity).filter((child) => child != null && child !== false && child !== '') }
+  return {
+    tag,
+    props: props ?? {},
+    children: children.flat(Infinity).filter((child) => child != null && child !== false && child !== ''),
+  }
 }
 
 /** render updates the children of an element. A focused element with a data-name keeps the focus even if it has moved. */
@@ -23,39 +27,64 @@ function patch(parent, children) {
   // In a list of keyed elements, an insertion or a removal leaves the others alone.
   const keys = new Set(children.map((child) => child.props?.key))
   const isList = !keys.has(undefined)
-  if (isList) [...parent.childNodes].filter((node) => !keys.has(node.key)).forEach((node) => node.remove())
+  if (isList) {
+    ;[...parent.childNodes].filter((node) => !keys.has(node.key)).forEach((node) => node.remove())
+  }
+
   children.forEach((child, i) => {
     let node = parent.childNodes[i]
     const isText = typeof child !== 'object'
     if (isText ? node?.nodeType !== Node.TEXT_NODE : node?.localName !== child.tag || node.key !== child.props.key) {
       const created = isText ? document.createTextNode('') : create(child.tag, parent)
-      if (node && !isList) node.replaceWith(created)
-      else parent.insertBefore(created, node ?? null)
+      if (node && !isList) {
+        node.replaceWith(created)
+      } else {
+        parent.insertBefore(created, node ?? null)
+      }
+
       node = created
     }
+
     if (isText) {
-      if (node.data !== String(child)) node.data = child
+      if (node.data !== String(child)) {
+        node.data = child
+      }
+
       return
     }
+
     patchProps(node, child.props)
-    if (child.props.onrender) child.props.onrender(node)
-    else patch(node, child.children)
+    if (child.props.onrender) {
+      child.props.onrender(node)
+    } else {
+      patch(node, child.children)
+    }
   })
-  while (parent.childNodes.length > children.length) parent.lastChild.remove()
+  while (parent.childNodes.length > children.length) {
+    parent.lastChild.remove()
+  }
 }
 
 function create(tag, parent) {
-  return tag === 'svg' || parent instanceof SVGElement ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag)
+  return tag === 'svg' || parent instanceof SVGElement
+    ? document.createElementNS('http://www.w3.org/2000/svg', tag)
+    : document.createElement(tag)
 }
 
 function patchProps(node, props) {
   const before = node.appliedProps ?? {}
   for (const name of Object.keys({ ...before, ...props })) {
     const value = props[name]
-    if (name === 'key' || name.startsWith('on')) node[name] = value ?? null
-    else if (value === before[name]) continue
-    else if (value == null || value === false) node.removeAttribute(name)
-    else node.setAttribute(name, value === true ? '' : value)
+    if (name === 'key' || name.startsWith('on')) {
+      node[name] = value ?? null
+    } else if (value === before[name]) {
+      continue
+    } else if (value == null || value === false) {
+      node.removeAttribute(name)
+    } else {
+      node.setAttribute(name, value === true ? '' : value)
+    }
   }
+
   node.appliedProps = props
 }

@@ -13,7 +13,8 @@ export const explanations = {
   rule_failing: 'A rule is failing and retries. Its input is kept on disk.',
 }
 
-export const observed = (rules, { topics }) => rules.filter((r) => topics.count > 0 && r.sources === 0).map((r) => `Rule “${r.name}” matches no topic.`)
+export const observed = (rules, { topics }) =>
+  rules.filter((r) => topics.count > 0 && r.sources === 0).map((r) => `Rule “${r.name}” matches no topic.`)
 
 export const subscriptionPrefix = ['wayside.rule.', 'rule ']
 
@@ -28,19 +29,38 @@ const example = `rules:
 
 export function view({ status }) {
   const rules = status.sections.rules ?? []
-  if (rules.length === 0) return [heading('Rules'), introduction()]
+  if (rules.length === 0) {
+    return [heading('Rules'), introduction()]
+  }
+
   return [
     heading('Rules'),
     problemList(reported(status).filter((p) => p.page === 'rules')),
     rules.map(card),
-    h('p', { class: 'muted' }, 'The counts are since the broker started. To change a rule, edit the configuration file and run “wayside reload”.'),
+    h(
+      'p',
+      { class: 'muted' },
+      'The counts are since the broker started. To change a rule, edit the configuration file and run “wayside reload”.',
+    ),
   ]
 }
 
-const introduction = () => section('no-rules', 'No rules are configured',
-  h('p', null, 'A rule filters or aggregates one local topic into another, so that the uplink has less to send. This one writes a summary of each meter once a minute:'),
-  h('pre', { tabindex: 0 }, example),
-  h('p', null, 'Add it to the configuration file, try it with “wayside rules test power -c FILE”, and apply it with “wayside reload”. Then route power-1m to the cloud instead of meters. The lean build has no rules.'))
+const introduction = () =>
+  section(
+    'no-rules',
+    'No rules are configured',
+    h(
+      'p',
+      null,
+      'A rule filters or aggregates one local topic into another, so that the uplink has less to send. This one writes a summary of each meter once a minute:',
+    ),
+    h('pre', { tabindex: 0 }, example),
+    h(
+      'p',
+      null,
+      'Add it to the configuration file, try it with “wayside rules test power -c FILE”, and apply it with “wayside reload”. Then route power-1m to the cloud instead of meters. The lean build has no rules.',
+    ),
+  )
 
 /** qualify returns a name as tenant/namespace/topic. */
 const qualify = (name) => (name.includes('/') ? name.replace('persistent://', '') : `public/default/${name}`)
@@ -48,17 +68,28 @@ const qualify = (name) => (name.includes('/') ? name.replace('persistent://', ''
 /** topic links to a topic of a rule. A name that stands for several topics is only shown. */
 function topic(name, rule) {
   const [tenant, namespace, local] = qualify(rule.from).split('/')
-  const full = qualify(name).replace(/{(tenant|namespace|topic)}/g, (all, part) => ({ tenant, namespace, topic: local })[part])
-  return /[*{+#]/.test(full) || full.split('/').length !== 3 ? untrusted(name, 200) : topicLink(`persistent://${full}`, `${rule.name} `)
+  const full = qualify(name).replace(
+    /{(tenant|namespace|topic)}/g,
+    (all, part) => ({ tenant, namespace, topic: local })[part],
+  )
+
+  return /[*{+#]/.test(full) || full.split('/').length !== 3
+    ? untrusted(name, 200)
+    : topicLink(`persistent://${full}`, `${rule.name} `)
 }
 
 function card(rule, index) {
   const level = levels[rule.state] ?? 'warning'
-  return section(`rule-${index}`, untrusted(rule.name),
-    h('p', { class: 'link-state' },
+  return section(
+    `rule-${index}`,
+    untrusted(rule.name),
+    h(
+      'p',
+      { class: 'link-state' },
       rule.sources === 0 && level !== 'error' ? badge('off', 'Matches no topic') : badge(level, capitalize(rule.state)),
       h('span', null, topic(rule.from, rule), ' → ', topic(rule.to, rule)),
-      rule.sources > 1 && h('span', { class: 'muted' }, count(rule.sources, 'source'))),
+      rule.sources > 1 && h('span', { class: 'muted' }, count(rule.sources, 'source')),
+    ),
     rule.steps && h('pre', { tabindex: 0 }, rule.steps),
     rule.reason && callout(level, h('p', null, untrusted(capitalize(rule.reason), 300))),
     figures(
@@ -69,7 +100,11 @@ function card(rule, index) {
       ['Backlog', number(rule.backlog)],
       rule.dropped > 0 && ['Lost', number(rule.dropped), 'deleted before the rule read them'],
     ),
-    rule.rejected > 0 && callout('warning',
-      h('p', null, 'Last rejection: ', untrusted(rule.lastRejection, 300)),
-      h('p', null, 'Rejected messages are copied to ', topic(rule.errors, rule), '.')))
+    rule.rejected > 0 &&
+      callout(
+        'warning',
+        h('p', null, 'Last rejection: ', untrusted(rule.lastRejection, 300)),
+        h('p', null, 'Rejected messages are copied to ', topic(rule.errors, rule), '.'),
+      ),
+  )
 }

@@ -14,18 +14,33 @@ function read(reader, { type, data, properties }, key) {
   const all = () => reader.take(reader.rest.length)
   const definition = () => (typeof data === 'string' ? JSON.parse(data) : data)
   switch (type) {
-    case 'STRING': case 'JSON': return textOf(all())
-    case 'BOOLEAN': return reader.number('Int8') !== 0
-    case 'DATE': case 'TIME': case 'TIMESTAMP': return iso(long())
-    case 'INSTANT': return iso(Number(long()) * 1e3 + reader.number('Int32') / 1e6)
-    case 'LOCAL_DATE': return iso(long() * 86400000n).slice(0, 10)
-    case 'LOCAL_TIME': return iso(long() / 1000000n).slice(11, -1)
-    case 'LOCAL_DATE_TIME': return iso(long() * 86400000n + long() / 1000000n).slice(0, -1)
-    case 'AVRO': return decodeAvro(reader, definition())
-    case 'PROTOBUF': return decodeProtobuf(all(), properties)
-    case 'PROTOBUF_NATIVE': return decodeProtobufNative(all(), definition())
-    case 'KEY_VALUE': return readKeyValue(reader, definition(), properties, key)
-    default: return numbers[type] ? reader.number(numbers[type]) : hexOf(all())
+    case 'STRING':
+    case 'JSON':
+      return textOf(all())
+    case 'BOOLEAN':
+      return reader.number('Int8') !== 0
+    case 'DATE':
+    case 'TIME':
+    case 'TIMESTAMP':
+      return iso(long())
+    case 'INSTANT':
+      return iso(Number(long()) * 1e3 + reader.number('Int32') / 1e6)
+    case 'LOCAL_DATE':
+      return iso(long() * 86400000n).slice(0, 10)
+    case 'LOCAL_TIME':
+      return iso(long() / 1000000n).slice(11, -1)
+    case 'LOCAL_DATE_TIME':
+      return iso(long() * 86400000n + long() / 1000000n).slice(0, -1)
+    case 'AVRO':
+      return decodeAvro(reader, definition())
+    case 'PROTOBUF':
+      return decodeProtobuf(all(), properties)
+    case 'PROTOBUF_NATIVE':
+      return decodeProtobufNative(all(), definition())
+    case 'KEY_VALUE':
+      return readKeyValue(reader, definition(), properties, key)
+    default:
+      return numbers[type] ? reader.number(numbers[type]) : hexOf(all())
   }
 }
 
@@ -35,16 +50,32 @@ function readKeyValue(reader, definition, properties, key) {
     const length = reader.number('Int32')
     return length < 0 ? null : reader.take(length)
   }
-  const parts = properties['kv.encoding.type'] === 'SEPARATED' ? [key ? bytesOf(key) : null, reader.take(reader.rest.length)] : [inline(), inline()]
-  return new Map(['key', 'value'].map((part, i) => [part, parts[i] && decode(parts[i], {
-    type: properties[`${part}.schema.type`], data: definition[part], properties: JSON.parse(properties[`${part}.schema.properties`] ?? '{}'),
-  })]))
+
+  const parts =
+    properties['kv.encoding.type'] === 'SEPARATED'
+      ? [key ? bytesOf(key) : null, reader.take(reader.rest.length)]
+      : [inline(), inline()]
+
+  return new Map(
+    ['key', 'value'].map((part, i) => [
+      part,
+      parts[i] &&
+        decode(parts[i], {
+          type: properties[`${part}.schema.type`],
+          data: definition[part],
+          properties: JSON.parse(properties[`${part}.schema.properties`] ?? '{}'),
+        }),
+    ]),
+  )
 }
 
 function decode(bytes, schema, key) {
   const reader = new ByteReader(bytes)
   const value = read(reader, schema, key)
-  if (reader.rest.length > 0) throw new RangeError('trailing bytes')
+  if (reader.rest.length > 0) {
+    throw new RangeError('trailing bytes')
+  }
+
   return value
 }
 
@@ -60,30 +91,49 @@ function toJSON(root) {
       text += typeof value === 'string' ? JSON.stringify(value) : value
       return
     }
+
     let comma = ''
     text += map ? '{' : '['
     for (const [name, member] of value.entries()) {
-      if (text.length > maxText) return
+      if (text.length > maxText) {
+        return
+      }
+
       text += map ? `${comma}${JSON.stringify(name)}: ` : comma
       comma = ', '
       write(member)
     }
+
     text += map ? '}' : ']'
   }
+
   write(root)
   return text.length > maxText ? `${text.slice(0, maxText)}…` : text
 }
 
 /** formatMessage returns the text and a note for a recent message. It falls back to the raw payload if decoding fails. */
 export function formatMessage(m, schema) {
-  if (m.problem) return { note: `${size(m.size)}, not shown: ${m.problem}` }
+  if (m.problem) {
+    return { note: `${size(m.size)}, not shown: ${m.problem}` }
+  }
+
   const [bytes, plain] = [bytesOf(m.payload), payload(m.payload, m.size)]
-  if (!schema || ['STRING', 'JSON', 'BYTES', 'NONE'].includes(schema.type)) return plain
+  if (!schema || ['STRING', 'JSON', 'BYTES', 'NONE'].includes(schema.type)) {
+    return plain
+  }
+
   const label = `${schema.type} schema, version ${schema.version}`
-  if (bytes.length < m.size) return { ...plain, note: `${plain.note}: too long to decode with its ${label}` }
+  if (bytes.length < m.size) {
+    return { ...plain, note: `${plain.note}: too long to decode with its ${label}` }
+  }
+
   try {
     const text = toJSON(decode(bytes, schema, m.key))
-    return { decoded: true, text: text.length > 160 ? indentJSON(text) : text, note: `${numbers[schema.type] ? hexOf(bytes) : size(m.size)}, decoded with its ${label}` }
+    return {
+      decoded: true,
+      text: text.length > 160 ? indentJSON(text) : text,
+      note: `${numbers[schema.type] ? hexOf(bytes) : size(m.size)}, decoded with its ${label}`,
+    }
   } catch {
     return { ...plain, note: `${plain.note}: does not match its ${label}` }
   }

@@ -34,17 +34,27 @@ const findName = (name) => request(`admin/v2/wayside/mqtt/topics?${new URLSearch
 
 /** findMQTT returns the sensor if it is an MQTT topic, and otherwise null. */
 async function findMQTT({ topic, key }) {
-  if (!/^[^+#\p{Cc}]+$/u.test(key)) return null
+  if (!/^[^+#\p{Cc}]+$/u.test(key)) {
+    return null
+  }
 
   const { mappedTo, topics } = await findName(key)
-  if (topic && topic !== mappedTo) return null
+  if (topic && topic !== mappedTo) {
+    return null
+  }
 
   const last = topics[0]?.last
-  return { mqtt: true, topic: mappedTo, last: last && { ...last, payload: last.value, ageSeconds: last.ageMillis / 1000 } }
+  return {
+    mqtt: true,
+    topic: mappedTo,
+    last: last && { ...last, payload: last.value, ageSeconds: last.ageMillis / 1000 },
+  }
 }
 
 async function findKey({ topic, key }) {
-  if (!topic?.includes('://')) throw new HTTPError(404, 'The address does not name a sensor of this gateway.')
+  if (!topic?.includes('://')) {
+    throw new HTTPError(404, 'The address does not name a sensor of this gateway.')
+  }
 
   const { keys } = await request(`${topicPath(topic)}/wayside/keys?${new URLSearchParams({ search: key })}`)
   return { topic, last: keys.find((k) => k.key === key) }
@@ -53,23 +63,39 @@ async function findKey({ topic, key }) {
 /** load fetches the selected sensor, if there is one. hasTree says whether the user can see the MQTT topics. */
 export async function load({ role }, hasTree) {
   const choice = selected()
-  if (!choice) return null
+  if (!choice) {
+    return null
+  }
 
   const { hash } = location
-  if (current.hash !== hash || current.role !== role) current = { hash, role }
+  if (current.hash !== hash || current.role !== role) {
+    current = { hash, role }
+  }
+
   const own = current
 
   try {
-    const sensor = (hasTree && await findMQTT(choice)) || await findKey(choice)
+    const sensor = (hasTree && (await findMQTT(choice))) || (await findKey(choice))
     const access = await request(`admin/v2/wayside/access?${new URLSearchParams({ topic: sensor.topic })}`)
     const persistent = sensor.topic.startsWith('persistent://')
 
     own.tail ??= new Tail(sensor.topic, choice.key)
-    if (persistent) await pollTail(own, sensor.last)
+    if (persistent) {
+      await pollTail(own, sensor.last)
+    }
 
-    return { ...sensor, own, key: choice.key, value: await lastValue(own, sensor.last), mayPublish: access.produce && persistent }
+    return {
+      ...sensor,
+      own,
+      key: choice.key,
+      value: await lastValue(own, sensor.last),
+      mayPublish: access.produce && persistent,
+    }
   } catch (error) {
-    if (!(error instanceof HTTPError) || error.status === 401) throw error
+    if (!(error instanceof HTTPError) || error.status === 401) {
+      throw error
+    }
+
     return { own, error: error.message }
   }
 }
@@ -77,7 +103,9 @@ export async function load({ role }, hasTree) {
 /** pollTail skips a quiet sensor, because the search for its messages reads those of all others. */
 async function pollTail(own, last) {
   const isQuiet = last && last.messages === own.polledAt && (last.messages === 0 || last.ageSeconds > settleSeconds)
-  if (isQuiet || own.tail.paused) return
+  if (isQuiet || own.tail.paused) {
+    return
+  }
 
   await own.tail.poll()
   own.polledAt = last?.messages
@@ -90,17 +118,24 @@ async function lastValue(own, last) {
   const { tail } = own
   const format = async (message) => formatMessage(message, await tail.schema(message.schemaVersion))
   const seen = last?.messages > 0
-  if (seen && isWhole(last)) return format(last)
+  if (seen && isWhole(last)) {
+    return format(last)
+  }
 
   const [newest] = tail.shown
   if (newest && tail.filter && own.stored?.id !== newest.id) {
-    const found = await request(`${topicPath(tail.topic)}/wayside/messages?${new URLSearchParams({ mqtt: tail.filter, whole: true })}`)
+    const found = await request(
+      `${topicPath(tail.topic)}/wayside/messages?${new URLSearchParams({ mqtt: tail.filter, whole: true })}`,
+    )
+
     own.stored = found[0] ?? own.stored
   }
 
   const { stored } = own
   const isSame = seen && stored?.size === last.size && atob(stored.payload ?? '').startsWith(atob(last.payload ?? ''))
-  if (stored && (isSame || !seen)) return format(stored)
+  if (stored && (isSame || !seen)) {
+    return format(stored)
+  }
 
   const isRemembered = last?.size > 0 || (seen && last.size === 0)
   return isRemembered ? format(last) : newest?.formatted
@@ -108,24 +143,37 @@ async function lastValue(own, last) {
 
 export function view(sensor, { access, refresh, draw }) {
   const choice = selected()
-  if (!choice) return h('p', { class: 'sensor-hint' }, 'Select a topic to see its value, plot and live messages, or to publish.')
+  if (!choice) {
+    return h('p', { class: 'sensor-hint' }, 'Select a topic to see its value, plot and live messages, or to publish.')
+  }
 
   const loaded = sensor?.own.hash === location.hash
   const name = choice.key || shortName(choice.topic ?? '')
   const silent = loaded && sensor.last?.silent
 
-  return h('section', { key: location.hash, class: 'sensor', 'aria-labelledby': 'sensor' },
+  return h(
+    'section',
+    { key: location.hash, class: 'sensor', 'aria-labelledby': 'sensor' },
     h('a', { class: 'close', href: '#/topics' }, '← All topics'),
-    h('div', { class: 'heading' },
+    h(
+      'div',
+      { class: 'heading' },
       h('h2', { id: 'sensor', class: 'name' }, visible(name)),
-      h('div', { class: 'actions' },
+      h(
+        'div',
+        { class: 'actions' },
         silent && badge('warning', 'Silent'),
-        silent && access.superuser && button('Forget sensor', () => forget(sensor, name, refresh)))),
-    loaded ? content(sensor, refresh, draw) : h('p', { class: 'empty' }, 'Loading…'))
+        silent && access.superuser && button('Forget sensor', () => forget(sensor, name, refresh)),
+      ),
+    ),
+    loaded ? content(sensor, refresh, draw) : h('p', { class: 'empty' }, 'Loading…'),
+  )
 }
 
 function content(sensor, refresh, draw) {
-  if (sensor.error) return h('p', { class: 'failed name' }, sensor.error)
+  if (sensor.error) {
+    return h('p', { class: 'failed name' }, sensor.error)
+  }
 
   const { last, own, mqtt, topic } = sensor
   const unstored = mqtt && last && !last.storedIn
@@ -135,7 +183,8 @@ function content(sensor, refresh, draw) {
     figures(
       ['Last message', age(sensor), last?.intervalSeconds > 0 && `expected every ${duration(last.intervalSeconds)}`],
       ['Received', count(last?.messages ?? 0, 'message'), last && !last.silent && frequency(last.rate)],
-      unstored ? ['Stored in', 'Not stored', 'store_qos0 is false'] : ['Stored in', topicLink(topic, 'stored '), cloud]),
+      unstored ? ['Stored in', 'Not stored', 'store_qos0 is false'] : ['Stored in', topicLink(topic, 'stored '), cloud],
+    ),
     valueSection(sensor),
     h('div', { class: 'notes' }, plot(own.tail, draw)),
     h('div', { class: 'notes' }, !unstored && list(own.tail, refresh, draw)),
@@ -144,33 +193,55 @@ function content(sensor, refresh, draw) {
 }
 
 function age({ last, own }) {
-  if (last?.messages > 0) return last.ageSeconds < 2 ? 'now' : `${duration(last.ageSeconds)} ago`
+  if (last?.messages > 0) {
+    return last.ageSeconds < 2 ? 'now' : `${duration(last.ageSeconds)} ago`
+  }
 
   const published = own.tail.shown[0]?.published
-  if (published) return ago(published)
+  if (published) {
+    return ago(published)
+  }
+
   return last ? 'before the start' : 'unknown'
 }
 
 function frequency(perSecond) {
-  if (perSecond >= 0.95) return `${rate(perSecond)} per second`
+  if (perSecond >= 0.95) {
+    return `${rate(perSecond)} per second`
+  }
+
   return perSecond > 0 && `about every ${duration(1 / perSecond)}`
 }
 
 function valueSection({ value, last }) {
-  if (!value) return section('last-value', 'Last value', h('p', { class: 'empty' }, 'No recent message of this sensor is stored.'))
+  if (!value) {
+    return section(
+      'last-value',
+      'Last value',
+      h('p', { class: 'empty' }, 'No recent message of this sensor is stored.'),
+    )
+  }
 
   const { text = '', note } = value
   const shown = /^\s*\{\s*"/.test(text) && text.length > oneLine ? indentJSON(text) : text
 
-  return section('last-value', 'Last value',
+  return section(
+    'last-value',
+    'Last value',
     h('pre', { tabindex: 0, class: text.length <= 20 ? 'short' : null }, shown.replace(/[^\t\r\n]+/g, visible)),
-    h('small', null, note, last?.retained && ' · the topic has a retained message'))
+    h('small', null, note, last?.retained && ' · the topic has a retained message'),
+  )
 }
 
 async function forget({ topic, key }, name, refresh) {
-  const body = [h('strong', null, untrusted(name)),
-    ' is no longer reported as silent. No message is deleted. If it publishes again, it is expected again.']
-  if (!await confirm({ title: 'Forget this sensor?', body, action: 'Forget' })) return
+  const body = [
+    h('strong', null, untrusted(name)),
+    ' is no longer reported as silent. No message is deleted. If it publishes again, it is expected again.',
+  ]
+
+  if (!(await confirm({ title: 'Forget this sensor?', body, action: 'Forget' }))) {
+    return
+  }
 
   act(async () => {
     await request('admin/v2/wayside/sensors/forget', { post: { topic, key } })
@@ -179,10 +250,17 @@ async function forget({ topic, key }, name, refresh) {
 }
 
 async function publish(sensor, { name, payload, qos, retain }) {
-  const post = (topic, fields) => request(`${topicPath(topic)}/wayside/messages`, { post: { key: name, payload, ...fields } })
-  if (!sensor.mqtt) return post(sensor.topic)
+  const post = (topic, fields) =>
+    request(`${topicPath(topic)}/wayside/messages`, { post: { key: name, payload, ...fields } })
 
-  if (/^\$SYS(\/|$)|[+#]/.test(name)) throw new HTTPError(400, 'The topic must not contain + or #, or start with $SYS.')
+  if (!sensor.mqtt) {
+    return post(sensor.topic)
+  }
+
+  if (/^\$SYS(\/|$)|[+#]/.test(name)) {
+    throw new HTTPError(400, 'The topic must not contain + or #, or start with $SYS.')
+  }
+
   const { mappedTo } = await findName(name)
   return post(mappedTo, { qos: Number(qos), retain: Boolean(retain) })
 }
@@ -196,6 +274,7 @@ function publishForm(sensor, refresh, draw) {
 
   const send = async (event) => {
     event.preventDefault()
+
     const fields = Object.fromEntries(new FormData(event.target))
 
     report('Publishing…')
@@ -204,24 +283,52 @@ function publishForm(sensor, refresh, draw) {
       report('Published and stored.')
       refresh()
     } catch (error) {
-      report(error instanceof HTTPError ? error.message : 'The broker did not respond. The message may have been stored.', true)
+      report(
+        error instanceof HTTPError ? error.message : 'The broker did not respond. The message may have been stored.',
+        true,
+      )
     }
   }
 
-  return section('publish', 'Publish',
-    h('form', { onsubmit: send },
+  return section(
+    'publish',
+    'Publish',
+    h(
+      'form',
+      { onsubmit: send },
       h('label', { for: 'name' }, mqtt ? 'MQTT topic' : 'Key'),
-      h('input', { id: 'name', name: 'name', value: key, required: mqtt, autocomplete: 'off', autocapitalize: 'none', spellcheck: 'false' }),
+      h('input', {
+        id: 'name',
+        name: 'name',
+        value: key,
+        required: mqtt,
+        autocomplete: 'off',
+        autocapitalize: 'none',
+        spellcheck: 'false',
+      }),
       h('label', { for: 'payload' }, 'Payload'),
       h('textarea', { id: 'payload', name: 'payload', rows: 2, autocapitalize: 'none', spellcheck: 'false' }),
-      h('div', { class: 'actions' },
+      h(
+        'div',
+        { class: 'actions' },
         mqtt && [
           h('label', { for: 'qos' }, 'QoS'),
-          h('select', { id: 'qos', name: 'qos' }, [0, 1, 2].map((qos) => h('option', { selected: qos === 1 }, qos))),
+          h(
+            'select',
+            { id: 'qos', name: 'qos' },
+            [0, 1, 2].map((qos) => h('option', { selected: qos === 1 }, qos)),
+          ),
           h('label', null, h('input', { type: 'checkbox', name: 'retain' }), 'Retain'),
         ],
-        h('button', { type: 'submit' }, 'Publish')),
-      h('small', null, 'Subscribers, rules and routes receive it like any other message.',
-        mqtt && ' An empty payload with Retain clears the retained message.')),
-    h('p', { role: 'status', class: own.sent?.failed ? 'failed' : null }, own.sent?.text))
+        h('button', { type: 'submit' }, 'Publish'),
+      ),
+      h(
+        'small',
+        null,
+        'Subscribers, rules and routes receive it like any other message.',
+        mqtt && ' An empty payload with Retain clears the retained message.',
+      ),
+    ),
+    h('p', { role: 'status', class: own.sent?.failed ? 'failed' : null }, own.sent?.text),
+  )
 }

@@ -17,16 +17,28 @@ export const view = ({ status, data: config, refresh }) => [
   about(status),
   health(status, refresh),
   h('div', { class: 'columns' }, disk(status), memory(status.memory)),
-  section('config', 'Effective configuration',
+  section(
+    'config',
+    'Effective configuration',
     h('p', { class: 'muted name' }, `Source: ${config.source}. Secrets are not shown.`),
-    h('pre', { class: 'config', tabindex: 0, role: 'region', 'aria-label': 'Configuration in YAML' }, config.yaml)),
+    h('pre', { class: 'config', tabindex: 0, role: 'region', 'aria-label': 'Configuration in YAML' }, config.yaml),
+  ),
 ]
 
 /** bufferOutlook says when the buffer will be full. */
 export function bufferOutlook({ ready, forecast, problems }) {
-  if (!ready) return 'Not accepting messages'
-  if (problems.some((p) => p.code === 'quota_exceeded')) return 'Full: the oldest messages are dropped'
-  if (forecast?.secondsUntilFull !== undefined) return `Full in ${estimate(forecast.secondsUntilFull)}`
+  if (!ready) {
+    return 'Not accepting messages'
+  }
+
+  if (problems.some((p) => p.code === 'quota_exceeded')) {
+    return 'Full: the oldest messages are dropped'
+  }
+
+  if (forecast?.secondsUntilFull !== undefined) {
+    return `Full in ${estimate(forecast.secondsUntilFull)}`
+  }
+
   return forecast?.offlineSeconds === undefined ? 'Not growing' : `Lasts ${estimate(forecast.offlineSeconds)} offline`
 }
 
@@ -36,43 +48,93 @@ function splitVersion(version) {
   return release ? [release, `commit ${commit}${modified ? ', modified' : ''}`] : [version]
 }
 
-const about = (s) => figures(
-  ['Device', s.sections.data.edgeId],
-  ['Version', ...splitVersion(s.version)],
-  ['Uptime', duration(s.uptimeSeconds)],
-  ['Device clock', zonedClock(s.time), s.clock && `not trusted: ${s.clock}`],
-  s.sections.http && ['HTTP publishing', count(s.sections.http.messages, 'message'), `${count(s.sections.http.connections, 'connection')}, ${count(s.sections.http.failures, 'failed request')}`],
-)
+const about = (s) =>
+  figures(
+    ['Device', s.sections.data.edgeId],
+    ['Version', ...splitVersion(s.version)],
+    ['Uptime', duration(s.uptimeSeconds)],
+    ['Device clock', zonedClock(s.time), s.clock && `not trusted: ${s.clock}`],
+    s.sections.http && [
+      'HTTP publishing',
+      count(s.sections.http.messages, 'message'),
+      `${count(s.sections.http.connections, 'connection')}, ${count(s.sections.http.failures, 'failed request')}`,
+    ],
+  )
 
 function health(status, refresh) {
   const list = reported(status)
   const incidents = list.filter((p) => p.incident).length
   const acknowledge = async () => {
-    const body = 'They no longer degrade health, until they occur again. No messages are discarded, and the metrics keep their values.'
-    if (!await confirm({ title: `Acknowledge ${count(incidents, 'incident')}?`, body, action: 'Acknowledge' })) return
-    act(async () => `Acknowledged ${count((await request('admin/v2/wayside/health/acknowledge', { post: {} }))?.length ?? 0, 'incident')}.`, refresh)
+    const body =
+      'They no longer degrade health, until they occur again. No messages are discarded, and the metrics keep their values.'
+
+    if (!(await confirm({ title: `Acknowledge ${count(incidents, 'incident')}?`, body, action: 'Acknowledge' }))) {
+      return
+    }
+
+    act(
+      async () =>
+        `Acknowledged ${count((await request('admin/v2/wayside/health/acknowledge', { post: {} }))?.length ?? 0, 'incident')}.`,
+      refresh,
+    )
   }
-  return section('health', 'Health',
+
+  return section(
+    'health',
+    'Health',
     list.length === 0 ? callout('ok', h('p', null, 'The broker reports no problems.')) : problemList(list),
-    incidents > 0 && h('p', { class: 'notice' }, button(`Acknowledge ${count(incidents, 'incident')}`, acknowledge)))
+    incidents > 0 && h('p', { class: 'notice' }, button(`Acknowledge ${count(incidents, 'incident')}`, acknowledge)),
+  )
 }
 
 function disk(status) {
-  const { disk: d, forecast, sections: { data } } = status
+  const {
+    disk: d,
+    forecast,
+    sections: { data },
+  } = status
+
   const years = Math.floor(data.flashYears)
   const wear = data.flash && data.writtenPerDay > 0
-  return section('disk', 'Disk',
+  return section(
+    'disk',
+    'Disk',
     h('p', { class: 'muted name' }, `${data.path} on ${data.fileSystem}`),
-    diskIsLow(status) && callout('warning', h('p', null, 'The disk is nearly full. Delete other files, or move the data directory.')),
+    diskIsLow(status) &&
+      callout('warning', h('p', null, 'The disk is nearly full. Delete other files, or move the data directory.')),
     figures(
-      ['Buffer', size(d.liveBytes), d.quota > 0 ? `of a quota of ${size(d.quota)}` : 'no quota', d.quota > 0 && bar('Quota in use', d.liveBytes, d.quota)],
-      ["Wayside's files", size(d.fileBytes), d.fileLimit > 0 && `of at most ${size(d.fileLimit)}`, d.fileLimit > 0 && bar('File limit in use', d.fileBytes, d.fileLimit)],
-      data.volume > 0 && ['Disk in use', size(data.volume - data.free), `${size(data.free)} is free`, bar('Disk in use', data.volume - data.free, data.volume)],
-      forecast && ['Room left', size(forecast.freeBytes), `limited by ${limits[forecast.limitedBy]}${forecast.freeBytes > data.free ? '; includes reusable space in the files' : ''}`],
+      [
+        'Buffer',
+        size(d.liveBytes),
+        d.quota > 0 ? `of a quota of ${size(d.quota)}` : 'no quota',
+        d.quota > 0 && bar('Quota in use', d.liveBytes, d.quota),
+      ],
+      [
+        "Wayside's files",
+        size(d.fileBytes),
+        d.fileLimit > 0 && `of at most ${size(d.fileLimit)}`,
+        d.fileLimit > 0 && bar('File limit in use', d.fileBytes, d.fileLimit),
+      ],
+      data.volume > 0 && [
+        'Disk in use',
+        size(data.volume - data.free),
+        `${size(data.free)} is free`,
+        bar('Disk in use', data.volume - data.free, data.volume),
+      ],
+      forecast && [
+        'Room left',
+        size(forecast.freeBytes),
+        `limited by ${limits[forecast.limitedBy]}${forecast.freeBytes > data.free ? '; includes reusable space in the files' : ''}`,
+      ],
       ['Forecast', bufferOutlook(status)],
       wear && ['Written per day', size(data.writtenPerDay), 'by all programs'],
-      wear && ['Flash lifetime', years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`, `at this rate, if rated for ${size(data.flashTbw)}`],
-    ))
+      wear && [
+        'Flash lifetime',
+        years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`,
+        `at this rate, if rated for ${size(data.flashTbw)}`,
+      ],
+    ),
+  )
 }
 
 // The shares of the status that are buffers. The others are objects and parts of it.
@@ -81,12 +143,24 @@ const bufferShares = ['publish', 'read', 'subscription', 'tail', 'uplink']
 function memory(m) {
   const used = m.anonymous || m.heap + m.stacks
   const objects = m.shares.find((share) => share.name === 'objects')
-  const buffers = m.shares.filter((share) => bufferShares.includes(share.name)).reduce((sum, share) => sum + share.used, 0)
-  return section('memory', 'Memory', figures(
-    // Garbage is collected late while there is room, so a full bar is not a warning.
-    ['In use', size(used), `of ${size(m.limit)} (limits.memory)`, bar('Memory in use', used, m.limit, null)],
-    ['Clients and topics', size(objects.used), `new ones are refused at ${size(objects.limit)}`, bar('Memory for clients and topics in use', objects.used, objects.limit)],
-    ['Messages', size(buffers), 'in transit or cached'],
-    m.rss > 0 && ['Resident (RSS)', size(m.rss), 'with the program and mapped files'],
-  ))
+  const buffers = m.shares
+    .filter((share) => bufferShares.includes(share.name))
+    .reduce((sum, share) => sum + share.used, 0)
+
+  return section(
+    'memory',
+    'Memory',
+    figures(
+      // Garbage is collected late while there is room, so a full bar is not a warning.
+      ['In use', size(used), `of ${size(m.limit)} (limits.memory)`, bar('Memory in use', used, m.limit, null)],
+      [
+        'Clients and topics',
+        size(objects.used),
+        `new ones are refused at ${size(objects.limit)}`,
+        bar('Memory for clients and topics in use', objects.used, objects.limit),
+      ],
+      ['Messages', size(buffers), 'in transit or cached'],
+      m.rss > 0 && ['Resident (RSS)', size(m.rss), 'with the program and mapped files'],
+    ),
+  )
 }

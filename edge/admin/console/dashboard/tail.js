@@ -32,23 +32,40 @@ export class Tail {
   /** schema returns a version of the topic's schema, or null if it was deleted. */
   schema(version) {
     if (!this.#schemas.has(version)) {
-      this.#schemas.set(version, request(`${topicPath(this.topic).replace(/(non-)?persistent/, 'schemas')}/schema/${version}`).catch(() => null))
+      this.#schemas.set(
+        version,
+        request(`${topicPath(this.topic).replace(/(non-)?persistent/, 'schemas')}/schema/${version}`).catch(() => null),
+      )
     }
+
     return this.#schemas.get(version)
   }
 
   async poll() {
-    if (this.paused) return
-    const list = await request(`${topicPath(this.topic)}/wayside/messages?${new URLSearchParams({ n: perPoll, mqtt: this.filter, after: this.messages[0]?.id ?? '' })}`)
+    if (this.paused) {
+      return
+    }
+
+    const list = await request(
+      `${topicPath(this.topic)}/wayside/messages?${new URLSearchParams({ n: perPoll, mqtt: this.filter, after: this.messages[0]?.id ?? '' })}`,
+    )
+
     for (const m of list) {
       m.formatted = formatMessage(m, await this.schema(m.schemaVersion))
       m.numbers = numbersIn(m.formatted)
       delete m.payload
     }
+
     const newest = this.messages[0]?.index ?? -1 // another poll may have finished meanwhile
     const added = list.filter((m) => m.index > newest)
-    if (this.paused || added.length === 0) return
-    if (newest >= 0 && !this.filter) this.skipped += added.at(-1).index - newest - 1
+    if (this.paused || added.length === 0) {
+      return
+    }
+
+    if (newest >= 0 && !this.filter) {
+      this.skipped += added.at(-1).index - newest - 1
+    }
+
     this.messages = [...added, ...this.messages].slice(0, maxKept)
   }
 
@@ -61,16 +78,28 @@ export class Tail {
 function numbersIn({ text, binary }) {
   const found = new Map()
   const visit = (value, path, depth) => {
-    if (found.size === maxFields) return
+    if (found.size === maxFields) {
+      return
+    }
+
     // The chart cannot scale its axis to larger numbers.
-    if (typeof value === 'number' && Math.abs(value) < 1e21) found.set(path || 'value', value)
-    else if (value && typeof value === 'object' && depth < 4) {
-      for (const [name, member] of Object.entries(value)) visit(member, path ? `${path}.${name}` : name, depth + 1)
+    if (typeof value === 'number' && Math.abs(value) < 1e21) {
+      found.set(path || 'value', value)
+    } else if (value && typeof value === 'object' && depth < 4) {
+      for (const [name, member] of Object.entries(value)) {
+        visit(member, path ? `${path}.${name}` : name, depth + 1)
+      }
     }
   }
+
   try {
-    if (!binary) visit(JSON.parse(text), '', 0)
-  } catch { /* not JSON */ }
+    if (!binary) {
+      visit(JSON.parse(text), '', 0)
+    }
+  } catch {
+    /* not JSON */
+  }
+
   return found
 }
 
@@ -87,28 +116,71 @@ const counterField = /(^|[._])(ts|time|timestamp|at|id|n|number|seq|sequence)$/i
 export function plot(tail, draw) {
   const all = tail.shown
   const names = new Set()
-  for (const m of all) for (const name of m.numbers.keys()) if (names.size < maxFields) names.add(name)
-  if (names.size === 0) return null
+  for (const m of all) {
+    for (const name of m.numbers.keys()) {
+      if (names.size < maxFields) {
+        names.add(name)
+      }
+    }
+  }
+
+  if (names.size === 0) {
+    return null
+  }
+
   const fields = [...names].sort()
-  if (!names.has(tail.field)) tail.field = [...names].find((name) => !counterField.test(name)) ?? fields[0]
+  if (!names.has(tail.field)) {
+    tail.field = [...names].find((name) => !counterField.test(name)) ?? fields[0]
+  }
+
   const { field } = tail
   const withField = all.filter((m) => m.numbers.has(field) && Date.parse(m.published) > 0).reverse()
   const keys = [...new Set(withField.map((m) => m.key ?? ''))].sort()
   const lines = new Map(keys.slice(0, maxSeries).map((key) => [key, new Map()]))
-  for (const m of withField) lines.get(m.key ?? '')?.set(Date.parse(m.published) / 1000, m.numbers.get(field))
+  for (const m of withField) {
+    lines.get(m.key ?? '')?.set(Date.parse(m.published) / 1000, m.numbers.get(field))
+  }
+
   const times = [...new Set([...lines.values()].flatMap((line) => [...line.keys()]))].sort((a, b) => a - b)
   const values = [...lines.values()].flatMap((line) => [...line.values()])
   const format = (v) => String(Number(v.toPrecision(7)))
-  return h('section', { key: 'plot', 'aria-labelledby': 'plot' },
-    h('div', { class: 'heading' }, h('h2', { id: 'plot' }, 'Plot'),
-      h('select', { key: JSON.stringify(fields), 'aria-label': 'Field', onchange: (e) => { tail.field = fields[e.target.selectedIndex]; draw() } },
-        fields.map((name) => h('option', { selected: name === field }, shorten(name))))),
-    times.length < 2 ? h('p', { class: 'empty' }, 'The plot starts with the next value.') : chart({
-      label: `${shorten(field)}: ${count(values.length, 'value')} from ${format(Math.min(...values))} to ${format(Math.max(...values))}`,
-      times, zero: false, format, formatAxis: (v) => (Math.abs(v) >= 1e5 ? compact.format(v) : format(v)),
-      series: [...lines].map(([key, line]) => ({ label: shorten(key || field), spanGaps: true, values: times.map((t) => line.get(t) ?? null) })),
-    }),
-    keys.length > maxSeries && h('p', { class: 'muted' }, `Showing ${maxSeries} of ${number(keys.length)} keys. Select a key to plot it.`))
+  return h(
+    'section',
+    { key: 'plot', 'aria-labelledby': 'plot' },
+    h(
+      'div',
+      { class: 'heading' },
+      h('h2', { id: 'plot' }, 'Plot'),
+      h(
+        'select',
+        {
+          key: JSON.stringify(fields),
+          'aria-label': 'Field',
+          onchange: (e) => {
+            tail.field = fields[e.target.selectedIndex]
+            draw()
+          },
+        },
+        fields.map((name) => h('option', { selected: name === field }, shorten(name))),
+      ),
+    ),
+    times.length < 2
+      ? h('p', { class: 'empty' }, 'The plot starts with the next value.')
+      : chart({
+          label: `${shorten(field)}: ${count(values.length, 'value')} from ${format(Math.min(...values))} to ${format(Math.max(...values))}`,
+          times,
+          zero: false,
+          format,
+          formatAxis: (v) => (Math.abs(v) >= 1e5 ? compact.format(v) : format(v)),
+          series: [...lines].map(([key, line]) => ({
+            label: shorten(key || field),
+            spanGaps: true,
+            values: times.map((t) => line.get(t) ?? null),
+          })),
+        }),
+    keys.length > maxSeries &&
+      h('p', { class: 'muted' }, `Showing ${maxSeries} of ${number(keys.length)} keys. Select a key to plot it.`),
+  )
 }
 
 /** list shows the newest messages. */
@@ -118,13 +190,35 @@ export function list(tail, refresh, draw) {
     draw()
     refresh()
   }
+
   const shown = tail.shown.slice(0, maxListed)
-  return h('section', { key: 'messages', 'aria-labelledby': 'messages' },
-    h('div', { class: 'heading' }, h('h2', { id: 'messages' }, tail.paused ? 'Live tail (paused)' : 'Live tail'), button(tail.paused ? 'Resume' : 'Pause', toggle)),
-    h('p', { class: 'muted' }, 'Newest first. Reading them here consumes nothing.',
-      tail.skipped > 0 && ` The tail and the plot have skipped ${count(tail.skipped, 'message')} to keep up.`),
-    shown.length === 0 ? h('p', { class: 'empty' }, tail.key === undefined ? 'No messages are stored.' : 'No recent message has this key.')
-      : h('ol', { class: 'messages', tabindex: 0, 'aria-label': 'Messages' }, shown.map((m) => message(m, !tail.filter))))
+  return h(
+    'section',
+    { key: 'messages', 'aria-labelledby': 'messages' },
+    h(
+      'div',
+      { class: 'heading' },
+      h('h2', { id: 'messages' }, tail.paused ? 'Live tail (paused)' : 'Live tail'),
+      button(tail.paused ? 'Resume' : 'Pause', toggle),
+    ),
+    h(
+      'p',
+      { class: 'muted' },
+      'Newest first. Reading them here consumes nothing.',
+      tail.skipped > 0 && ` The tail and the plot have skipped ${count(tail.skipped, 'message')} to keep up.`,
+    ),
+    shown.length === 0
+      ? h(
+          'p',
+          { class: 'empty' },
+          tail.key === undefined ? 'No messages are stored.' : 'No recent message has this key.',
+        )
+      : h(
+          'ol',
+          { class: 'messages', tabindex: 0, 'aria-label': 'Messages' },
+          shown.map((m) => message(m, !tail.filter)),
+        ),
+  )
 }
 
 export const unavailable = (reason) => section('messages', 'Live tail', h('p', { class: 'empty name' }, reason))
@@ -132,10 +226,27 @@ export const unavailable = (reason) => section('messages', 'Live tail', h('p', {
 function message(m, withKey) {
   const { formatted } = m
   const properties = Object.entries(m.properties ?? {})
-  return h('li', null,
-    h('p', { class: 'muted' },
-      m.published && h('time', { datetime: m.published }, clock(m.published)), withKey && m.key && untrusted(`key ${m.key}`),
-      h('span', null, formatted.note), m.producer && !m.properties?.['mqtt.client'] && untrusted(`from ${m.producer}`)),
-    formatted.text && h('pre', { tabindex: formatted.text.length > 400 || formatted.text.includes('\n') ? 0 : null }, formatted.text),
-    properties.length > 0 && h('p', { class: 'muted name' }, properties.map(([k, v]) => `${k}=${v}`).join('  ').slice(0, 500)))
+  return h(
+    'li',
+    null,
+    h(
+      'p',
+      { class: 'muted' },
+      m.published && h('time', { datetime: m.published }, clock(m.published)),
+      withKey && m.key && untrusted(`key ${m.key}`),
+      h('span', null, formatted.note),
+      m.producer && !m.properties?.['mqtt.client'] && untrusted(`from ${m.producer}`),
+    ),
+    formatted.text &&
+      h('pre', { tabindex: formatted.text.length > 400 || formatted.text.includes('\n') ? 0 : null }, formatted.text),
+    properties.length > 0 &&
+      h(
+        'p',
+        { class: 'muted name' },
+        properties
+          .map(([k, v]) => `${k}=${v}`)
+          .join('  ')
+          .slice(0, 500),
+      ),
+  )
 }

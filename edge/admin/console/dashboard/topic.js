@@ -22,28 +22,45 @@ function stateOf(topic, { role }) {
   if (current.topic !== topic || current.role !== role) {
     current = { topic, role, tail: new Tail(topic), search: '' }
   }
+
   return current
 }
 
-addEventListener('hashchange', () => { current = {} })
+addEventListener('hashchange', () => {
+  current = {}
+})
 
 export async function load(topic, access) {
   const { tail, search } = stateOf(topic, access)
-  if (!/^(non-)?persistent:\/\/[^/]+\/[^/]+\/./.test(topic)) throw new HTTPError(404, `“${topic}” is not a full topic name.`)
+  if (!/^(non-)?persistent:\/\/[^/]+\/[^/]+\/./.test(topic)) {
+    throw new HTTPError(404, `“${topic}” is not a full topic name.`)
+  }
+
   const summary = await request(`${topicPath(topic)}/wayside/summary`)
-  if (!access.consume) return { summary }
+  if (!access.consume) {
+    return { summary }
+  }
+
   const keys = await request(`${topicPath(topic)}/wayside/keys?${new URLSearchParams({ n: maxKeys, search })}`)
   for (const k of keys.keys) {
     const decoded = k.size >= 0 && formatMessage(k, await tail.schema(k.schemaVersion))
-    if (decoded.decoded) k.value = decoded.text
+    if (decoded.decoded) {
+      k.value = decoded.text
+    }
   }
-  if (isPersistent(topic)) await tail.poll()
+
+  if (isPersistent(topic)) {
+    await tail.poll()
+  }
+
   return { summary, keys }
 }
 
 export function view({ key: topic, data: { summary, keys }, access, status, refresh, draw }) {
   const { tail } = stateOf(topic, access)
-  const targets = status?.sections?.uplink?.topics?.filter((t) => t.topic === topic).map((t) => shortName(t.target)) ?? []
+  const targets =
+    status?.sections?.uplink?.topics?.filter((t) => t.topic === topic).map((t) => shortName(t.target)) ?? []
+
   return [
     h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/topics' }, '← All topics')),
     heading(shortName(topic)),
@@ -52,15 +69,31 @@ export function view({ key: topic, data: { summary, keys }, access, status, refr
       ['Last message', ago(summary.lastAppend)],
       ['Backlog', backlog(summary), `messages, ${size(summary.backlogBytes)}`],
       ['Stored', size(summary.storedBytes)],
-      ['Cloud', cloudBadge(summary), summary.cloud === 'local' ? 'no route matches this topic' : targets.length > 0 && untrusted(`to ${targets.join(', ')}`)],
+      [
+        'Cloud',
+        cloudBadge(summary),
+        summary.cloud === 'local'
+          ? 'no route matches this topic'
+          : targets.length > 0 && untrusted(`to ${targets.join(', ')}`),
+      ],
     ),
-    h('div', { class: 'notes' }, ['buffering', 'failing'].includes(summary.cloud) && callout(summary.cloud === 'failing' ? 'error' : 'warning',
-      h('p', null, 'Messages are kept here until the cloud accepts them.'),
-      summary.cloudReason && details('Details', h('p', { class: 'name' }, summary.cloudReason)))),
+    h(
+      'div',
+      { class: 'notes' },
+      ['buffering', 'failing'].includes(summary.cloud) &&
+        callout(
+          summary.cloud === 'failing' ? 'error' : 'warning',
+          h('p', null, 'Messages are kept here until the cloud accepts them.'),
+          summary.cloudReason && details('Details', h('p', { class: 'name' }, summary.cloudReason)),
+        ),
+    ),
     keys && keySection(keys, refresh, draw),
     h('div', { class: 'notes' }, keys && plot(tail, draw)),
-    !isPersistent(topic) ? unavailable('A non-persistent topic stores no messages.')
-      : keys ? list(tail, refresh, draw) : unavailable(`${access.role || 'The anonymous role'} has no permission to read messages.`),
+    !isPersistent(topic)
+      ? unavailable('A non-persistent topic stores no messages.')
+      : keys
+        ? list(tail, refresh, draw)
+        : unavailable(`${access.role || 'The anonymous role'} has no permission to read messages.`),
     subscriptions(summary),
     access.produce && isPersistent(topic) && publishForm(topic, refresh, draw),
   ]
@@ -73,35 +106,86 @@ function keySection(page, refresh, draw) {
     tail.key = tail.key === key ? undefined : key
     draw()
   }
-  return h('section', { key: 'keys', class: 'keys', 'aria-labelledby': 'keys' },
-    h('div', { class: 'heading' }, h('h2', { id: 'keys' }, 'Latest value per key'), h('div', { class: 'actions' },
-      tail.key !== undefined && button('Plot and tail all keys', () => select(undefined)))),
-    (page.total > maxKeys || own.searched) && h('form', { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
-      h('label', { for: 'search' }, 'Search keys'),
-      h('input', {
-        id: 'search', type: 'search', autocomplete: 'off', spellcheck: 'false', maxlength: 1024, placeholder: 'Search keys', value: own.search,
-        oninput: (e) => { Object.assign(own, { search: e.target.value.trim(), searched: true }); refresh() },
-      }),
-      h('p', { class: 'muted' }, `${number(page.keys.length)} of ${number(page.total)}`)),
-    page.total === 0 ? h('p', { class: 'empty' }, own.search ? 'No keys match.' : 'No message has arrived since the broker started.')
-      : table('Keys', ['Key', '-Latest value', '#Age', '#Sensor'], page.keys.map((k) => {
-        const value = h('code', { class: 'value' }, k.size < 0 ? '(not readable)' : k.value)
-        return [
-          [button(untrusted(keyLabel(k.key), 100), () => select(k.key), { class: 'plain', 'data-name': `key ${k.key}`, 'aria-pressed': String(tail.key === k.key) }),
-            h('div', { class: 'narrow' }, value)],
-          value,
-          k.silent ? badge('warning', `Silent for ${duration(k.ageSeconds)}`) : duration(k.ageSeconds),
-          h('a', { href: sensorHref(own.topic, k.key), 'data-name': `sensor ${k.key}` }, 'Show'),
-        ]
-      })),
-    page.sampled && h('p', { class: 'muted notice' }, 'The broker has not inspected every recent message. Ages may be too high, and no further key is marked as silent.'),
-    page.incomplete && h('p', { class: 'muted notice' }, 'Some keys are missing, because the broker has limited memory for them.'))
+
+  return h(
+    'section',
+    { key: 'keys', class: 'keys', 'aria-labelledby': 'keys' },
+    h(
+      'div',
+      { class: 'heading' },
+      h('h2', { id: 'keys' }, 'Latest value per key'),
+      h(
+        'div',
+        { class: 'actions' },
+        tail.key !== undefined && button('Plot and tail all keys', () => select(undefined)),
+      ),
+    ),
+    (page.total > maxKeys || own.searched) &&
+      h(
+        'form',
+        { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
+        h('label', { for: 'search' }, 'Search keys'),
+        h('input', {
+          id: 'search',
+          type: 'search',
+          autocomplete: 'off',
+          spellcheck: 'false',
+          maxlength: 1024,
+          placeholder: 'Search keys',
+          value: own.search,
+          oninput: (e) => {
+            Object.assign(own, { search: e.target.value.trim(), searched: true })
+            refresh()
+          },
+        }),
+        h('p', { class: 'muted' }, `${number(page.keys.length)} of ${number(page.total)}`),
+      ),
+    page.total === 0
+      ? h('p', { class: 'empty' }, own.search ? 'No keys match.' : 'No message has arrived since the broker started.')
+      : table(
+          'Keys',
+          ['Key', '-Latest value', '#Age', '#Sensor'],
+          page.keys.map((k) => {
+            const value = h('code', { class: 'value' }, k.size < 0 ? '(not readable)' : k.value)
+            return [
+              [
+                button(untrusted(keyLabel(k.key), 100), () => select(k.key), {
+                  class: 'plain',
+                  'data-name': `key ${k.key}`,
+                  'aria-pressed': String(tail.key === k.key),
+                }),
+                h('div', { class: 'narrow' }, value),
+              ],
+              value,
+              k.silent ? badge('warning', `Silent for ${duration(k.ageSeconds)}`) : duration(k.ageSeconds),
+              h('a', { href: sensorHref(own.topic, k.key), 'data-name': `sensor ${k.key}` }, 'Show'),
+            ]
+          }),
+        ),
+    page.sampled &&
+      h(
+        'p',
+        { class: 'muted notice' },
+        'The broker has not inspected every recent message. Ages may be too high, and no further key is marked as silent.',
+      ),
+    page.incomplete &&
+      h('p', { class: 'muted notice' }, 'Some keys are missing, because the broker has limited memory for them.'),
+  )
 }
 
 function subscriptionState(s) {
-  if (s.stuckSeconds) return [badge('error', 'Stuck'), h('small', null, `nothing acknowledged for ${duration(s.stuckSeconds)}`)]
-  if (s.name.startsWith(uplinkPrefix)) return s.backlog > 0 ? badge('info', 'Pending') : badge('ok', 'Synced')
-  if (s.consumers === 0) return badge(s.backlog > 0 ? 'warning' : 'off', 'No consumer')
+  if (s.stuckSeconds) {
+    return [badge('error', 'Stuck'), h('small', null, `nothing acknowledged for ${duration(s.stuckSeconds)}`)]
+  }
+
+  if (s.name.startsWith(uplinkPrefix)) {
+    return s.backlog > 0 ? badge('info', 'Pending') : badge('ok', 'Synced')
+  }
+
+  if (s.consumers === 0) {
+    return badge(s.backlog > 0 ? 'warning' : 'off', 'No consumer')
+  }
+
   return badge('ok', 'Active')
 }
 
@@ -109,21 +193,37 @@ function subscriptionState(s) {
 const isOwnReader = (s) => s.system && s.consumers > 0 && /^wayside\.(mqtt$|rule\.)/.test(s.name)
 
 function subscriptions({ subscriptionRows: rows, subscriptions: total }) {
-  return section('subscriptions', 'Subscriptions',
-    rows.length === 0 ? h('p', { class: 'empty' }, 'No subscriptions.')
-      : table('Subscriptions', ['Subscription', '#Backlog', '#-Unacknowledged', '#-Out/s', '#-Consumers', 'State'], rows.map((s) => [
-        [untrusted(subscriptionLabel(s.name)), !s.system && s.type && h('small', null, s.type.replace('_', ' '))],
-        ...[s.backlog, s.unacked].map((n) => (isOwnReader(s) ? '–' : number(n))), rate(s.rateOut), number(s.consumers), subscriptionState(s),
-      ])),
-    total > rows.length && h('p', { class: 'muted' }, `and ${number(total - rows.length)} more with a smaller backlog`))
+  return section(
+    'subscriptions',
+    'Subscriptions',
+    rows.length === 0
+      ? h('p', { class: 'empty' }, 'No subscriptions.')
+      : table(
+          'Subscriptions',
+          ['Subscription', '#Backlog', '#-Unacknowledged', '#-Out/s', '#-Consumers', 'State'],
+          rows.map((s) => [
+            [untrusted(subscriptionLabel(s.name)), !s.system && s.type && h('small', null, s.type.replace('_', ' '))],
+            ...[s.backlog, s.unacked].map((n) => (isOwnReader(s) ? '–' : number(n))),
+            rate(s.rateOut),
+            number(s.consumers),
+            subscriptionState(s),
+          ]),
+        ),
+    total > rows.length && h('p', { class: 'muted' }, `and ${number(total - rows.length)} more with a smaller backlog`),
+  )
 }
 
 function publishForm(topic, refresh, draw) {
   const own = current
   const send = async (event) => {
     event.preventDefault()
+
     const { target } = event
-    const setResult = (text, failed) => { own.sent = { text, failed }; draw(); }
+    const setResult = (text, failed) => {
+      own.sent = { text, failed }
+      draw()
+    }
+
     const fields = Object.fromEntries(new FormData(target))
     setResult('Publishing…')
     try {
@@ -132,21 +232,42 @@ function publishForm(topic, refresh, draw) {
       setResult(`Published and stored with ID ${id}.`)
       refresh()
     } catch (error) {
-      setResult(error instanceof HTTPError ? error.message : 'The broker did not respond. The message may have been stored: check the live tail before you retry.', true)
+      setResult(
+        error instanceof HTTPError
+          ? error.message
+          : 'The broker did not respond. The message may have been stored: check the live tail before you retry.',
+        true,
+      )
     }
   }
-  return h('section', { key: 'publish', 'aria-labelledby': 'publish' }, h('h2', { id: 'publish' }, 'Publish a test message'),
+
+  return h(
+    'section',
+    { key: 'publish', 'aria-labelledby': 'publish' },
+    h('h2', { id: 'publish' }, 'Publish a test message'),
     h('p', { class: 'muted' }, 'Every subscription receives it, and so does the cloud if the topic is forwarded.'),
-    h('form', { class: 'publish', onsubmit: send },
-      h('label', { for: 'payload' }, 'Text'), h('textarea', { id: 'payload', name: 'payload', rows: 3, required: true, spellcheck: 'false' }),
-      h('label', { for: 'key' }, 'Key (optional)'), h('input', { id: 'key', name: 'key', autocomplete: 'off', spellcheck: 'false' }),
-      h('button', { type: 'submit' }, 'Publish')),
-    h('p', { role: 'status', class: own.sent?.failed ? 'failed' : null }, own.sent?.text))
+    h(
+      'form',
+      { class: 'publish', onsubmit: send },
+      h('label', { for: 'payload' }, 'Text'),
+      h('textarea', { id: 'payload', name: 'payload', rows: 3, required: true, spellcheck: 'false' }),
+      h('label', { for: 'key' }, 'Key (optional)'),
+      h('input', { id: 'key', name: 'key', autocomplete: 'off', spellcheck: 'false' }),
+      h('button', { type: 'submit' }, 'Publish'),
+    ),
+    h('p', { role: 'status', class: own.sent?.failed ? 'failed' : null }, own.sent?.text),
+  )
 }
 
 /** subscriptionLabel shows the broker's own subscriptions by what they belong to. */
 function subscriptionLabel(name) {
-  const owners = [[uplinkPrefix, 'uplink route '], ...Object.values(components).map((c) => c.subscriptionPrefix).filter(Boolean)]
+  const owners = [
+    [uplinkPrefix, 'uplink route '],
+    ...Object.values(components)
+      .map((c) => c.subscriptionPrefix)
+      .filter(Boolean),
+  ]
+
   const [prefix, label] = owners.find(([p]) => name.startsWith(p)) ?? ['', '']
   return label + name.slice(prefix.length)
 }

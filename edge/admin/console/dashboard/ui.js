@@ -26,19 +26,26 @@ const icons = {
 
 /** icon is decorative: the text beside it must say the same. The name is a level, another key of icons, or an SVG path. */
 export const icon = (name) =>
-  h('svg', { class: name in icons ? `icon icon-${name}` : 'icon', viewBox: '0 0 24 24', 'aria-hidden': 'true' }, h('path', { d: icons[name] ?? name }))
+  h(
+    'svg',
+    { class: name in icons ? `icon icon-${name}` : 'icon', viewBox: '0 0 24 24', 'aria-hidden': 'true' },
+    h('path', { d: icons[name] ?? name }),
+  )
 
 /** badge shows a state with the color and the icon of its level. */
 export const badge = (level, text) => h('span', { class: `badge ${level}` }, icon(level), text)
 
 /** callout is a message on the background of its level. */
-export const callout = (level, ...children) => h('div', { class: `callout ${level}` }, icon(level), h('div', null, children))
+export const callout = (level, ...children) =>
+  h('div', { class: `callout ${level}` }, icon(level), h('div', null, children))
 
 /** heading is the title of a page, with optional controls beside it. */
-export const heading = (title, ...controls) => h('div', { class: 'heading' }, h('h1', { class: 'name' }, title), h('div', { class: 'actions' }, controls))
+export const heading = (title, ...controls) =>
+  h('div', { class: 'heading' }, h('h1', { class: 'name' }, title), h('div', { class: 'actions' }, controls))
 
 /** section is a card with a title. The id must be unique on the page. */
-export const section = (id, title, ...children) => h('section', { key: id, 'aria-labelledby': id }, h('h2', { id }, title), children)
+export const section = (id, title, ...children) =>
+  h('section', { key: id, 'aria-labelledby': id }, h('h2', { id }, title), children)
 
 /** details hides raw errors and other long text until the user asks for them. */
 export const details = (summary, ...children) => h('details', null, h('summary', null, summary), children)
@@ -47,15 +54,28 @@ export const details = (summary, ...children) => h('details', null, h('summary',
 export const button = (label, onclick, props) => h('button', { type: 'button', onclick, ...props }, label)
 
 /** segments is a group of buttons, one for each [value, label], of which one is pressed. */
-export const segments = (label, options, current, choose) => h('div', { class: 'segments', role: 'group', 'aria-label': label },
-  options.map(([value, text]) => button(text, () => choose(value), { 'aria-pressed': String(value === current) })))
+export const segments = (label, options, current, choose) =>
+  h(
+    'div',
+    { class: 'segments', role: 'group', 'aria-label': label },
+    options.map(([value, text]) => button(text, () => choose(value), { 'aria-pressed': String(value === current) })),
+  )
 
 /** untrusted shows a name that a client chose. It is shortened, and cannot change the direction of the text around it. */
-export const untrusted = (text, length = 80) => h('span', { class: 'name' }, text.length > length ? `${text.slice(0, length)}…` : text)
+export const untrusted = (text, length = 80) =>
+  h('span', { class: 'name' }, text.length > length ? `${text.slice(0, length)}…` : text)
 
 /** figures lays out items of the form [name, value, note, extra element]. It skips falsy items. */
-export const figures = (...list) => h('dl', { class: 'figures' }, list.filter(Boolean).map(([name, value, note, extra]) =>
-  h('div', null, h('dt', null, name), h('dd', null, value, note && h('small', null, note), extra))))
+export const figures = (...list) =>
+  h(
+    'dl',
+    { class: 'figures' },
+    list
+      .filter(Boolean)
+      .map(([name, value, note, extra]) =>
+        h('div', null, h('dt', null, name), h('dd', null, value, note && h('small', null, note), extra)),
+      ),
+  )
 
 /** bar shows how much of a limit is in use. Without a level, it turns amber at 80% and red at 95%. */
 export const bar = (name, part, all, level = part >= 0.95 * all ? 'error' : part >= 0.8 * all ? 'warning' : null) =>
@@ -63,24 +83,62 @@ export const bar = (name, part, all, level = part >= 0.95 * all ? 'error' : part
 
 /** table has a caption for screen readers. In a column name, the prefix '#' marks numbers and '-' hides the column on phones. */
 export function table(caption, columns, rows, sorting) {
-  const classes = columns.map((c) => [/^-?#/.test(c) && 'numeric', /^#?-/.test(c) && 'wide'].filter(Boolean).join(' ') || null)
-  return h('table', null, h('caption', null, caption),
-    h('thead', null, h('tr', null, columns.map((c, i) => {
-      const name = c.replace(/^[#-]+/, '')
-      return h('th', { scope: 'col', class: classes[i], 'aria-sort': sorting?.direction(i) },
-        sorting?.sortable(i) ? h('button', { type: 'button', 'data-name': `sort ${i}`, onclick: () => sorting.sortBy(i) }, name) : name)
-    }))),
-    h('tbody', null, rows.map((row) => h('tr', null, row.map((cell, i) => h(i ? 'td' : 'th', { class: classes[i], scope: i ? null : 'row' }, cell))))))
+  const classes = columns.map(
+    (c) => [/^-?#/.test(c) && 'numeric', /^#?-/.test(c) && 'wide'].filter(Boolean).join(' ') || null,
+  )
+
+  return h(
+    'table',
+    null,
+    h('caption', null, caption),
+    h(
+      'thead',
+      null,
+      h(
+        'tr',
+        null,
+        columns.map((c, i) => {
+          const name = c.replace(/^[#-]+/, '')
+          return h(
+            'th',
+            { scope: 'col', class: classes[i], 'aria-sort': sorting?.direction(i) },
+            sorting?.sortable(i)
+              ? h('button', { type: 'button', 'data-name': `sort ${i}`, onclick: () => sorting.sortBy(i) }, name)
+              : name,
+          )
+        }),
+      ),
+    ),
+    h(
+      'tbody',
+      null,
+      rows.map((row) =>
+        h(
+          'tr',
+          null,
+          row.map((cell, i) => h(i ? 'td' : 'th', { class: classes[i], scope: i ? null : 'row' }, cell)),
+        ),
+      ),
+    ),
+  )
 }
 
 /** pager has the buttons Previous and Next for a page of shown rows that starts at offset from. It is empty if all rows are shown. */
 export function pager(label, { from, total }, shown, pageSize, go) {
   const step = (name, to, enabled) => button(name, () => enabled && go(to), { 'aria-disabled': String(!enabled) })
-  return total > shown && h('nav', { class: 'pages', 'aria-label': label },
-    step('Previous', Math.max(0, from - pageSize), from > 0), step('Next', from + shown, from + shown < total))
+  return (
+    total > shown &&
+    h(
+      'nav',
+      { class: 'pages', 'aria-label': label },
+      step('Previous', Math.max(0, from - pageSize), from > 0),
+      step('Next', from + shown, from + shown < total),
+    )
+  )
 }
 
-export const topicLink = (name, keyPrefix = '') => h('a', { class: 'name', 'data-name': keyPrefix + name, href: `#/topic/${encodeURIComponent(name)}` }, shortName(name))
+export const topicLink = (name, keyPrefix = '') =>
+  h('a', { class: 'name', 'data-name': keyPrefix + name, href: `#/topic/${encodeURIComponent(name)}` }, shortName(name))
 
 /** sensorHref is the address of the view of one sensor. An MQTT topic is the key, and needs no topic. */
 export const sensorHref = (topic, key) => `#/topics?${new URLSearchParams(topic ? { topic, key } : { key })}`
@@ -92,6 +150,12 @@ export function ago(at) {
 }
 
 export const stateLabels = {
-  off: 'Off', idle: 'Idle', connecting: 'Connecting', connected: 'Connected', 'backing off': 'Offline',
-  refused: 'Rejected by the cloud', waiting: 'Waiting', paused: 'Paused',
+  off: 'Off',
+  idle: 'Idle',
+  connecting: 'Connecting',
+  connected: 'Connected',
+  'backing off': 'Offline',
+  refused: 'Rejected by the cloud',
+  waiting: 'Waiting',
+  paused: 'Paused',
 }

@@ -29,7 +29,9 @@ function check(name, body) {
 
 function assertEqual(label, want, got) {
   const [w, g] = [want, got].map((v) => JSON.stringify(v))
-  if (w !== g) throw new Unexpected(`${label}: expected ${w}, got ${g}`)
+  if (w !== g) {
+    throw new Unexpected(`${label}: expected ${w}, got ${g}`)
+  }
 }
 
 async function assertRefused(label, call) {
@@ -38,6 +40,7 @@ async function assertRefused(label, call) {
   } catch (e) {
     return
   }
+
   throw new Unexpected(`${label}: expected an error, got success`)
 }
 
@@ -46,7 +49,11 @@ const numbered = (prefix, from, to) => Array.from({ length: to - from }, (_, i) 
 const texts = (messages) => messages.map((m) => m.text)
 
 function common(topic) {
-  return { topic: topic.includes('://') ? topic : `persistent://public/default/${topic}`, discoveryServers: [url.replace(/^pulsar:\/\//, '')], logLevel: logLevel.NOTHING }
+  return {
+    topic: topic.includes('://') ? topic : `persistent://public/default/${topic}`,
+    discoveryServers: [url.replace(/^pulsar:\/\//, '')],
+    logLevel: logLevel.NOTHING,
+  }
 }
 
 async function producer(topic, more = {}) {
@@ -57,7 +64,10 @@ async function producer(topic, more = {}) {
 
 async function publish(topic, payloads) {
   const p = await producer(topic)
-  for (const payload of payloads) await p.sendMessage({ payload, properties: {} })
+  for (const payload of payloads) {
+    await p.sendMessage({ payload, properties: {} })
+  }
+
   await p.close()
 }
 
@@ -81,10 +91,21 @@ class Inbox {
   }
 
   async take(count, ack = true) {
-    for (const end = Date.now() + 30000; this.waiting.length < count && Date.now() < end; ) await sleep(20)
-    if (this.waiting.length < count) throw new Unexpected(`expected ${count} messages, got ${JSON.stringify(texts(this.waiting))}`)
+    for (const end = Date.now() + 30000; this.waiting.length < count && Date.now() < end; ) {
+      await sleep(20)
+    }
+
+    if (this.waiting.length < count) {
+      throw new Unexpected(`expected ${count} messages, got ${JSON.stringify(texts(this.waiting))}`)
+    }
+
     const out = this.waiting.splice(0, count)
-    if (ack) for (const m of out) await m.ack()
+    if (ack) {
+      for (const m of out) {
+        await m.ack()
+      }
+    }
+
     return out
   }
 
@@ -93,8 +114,11 @@ class Inbox {
     const out = []
     do {
       out.push(...this.waiting.splice(0))
-      for (let i = 0; i < 75 && !this.waiting.length; i++) await sleep(20)
+      for (let i = 0; i < 75 && !this.waiting.length; i++) {
+        await sleep(20)
+      }
     } while (this.waiting.length)
+
     return out
   }
 
@@ -124,7 +148,10 @@ async function backlog(topic, want) {
   const read = async () => (await stats(topic)).subscriptions.sub.msgBacklog
   const end = Date.now() + 10000
   let got
-  while ((got = await read()) !== want && Date.now() < end) await sleep(100)
+  while ((got = await read()) !== want && Date.now() < end) {
+    await sleep(100)
+  }
+
   assertEqual('backlog', want, got)
 }
 
@@ -133,6 +160,7 @@ check('publish, receive, acknowledge, with properties', async (topic) => {
   const p = await producer(topic)
   await p.sendMessage({ payload: 'first', properties: { unit: '°C', empty: '' } })
   await p.sendMessage({ payload: '', properties: {} })
+
   const [first, second] = await inbox.take(2)
   assertEqual('payload', 'first', first.text)
   assertEqual('properties', { unit: '°C', empty: '' }, first.properties)
@@ -147,13 +175,27 @@ check('batches keep order and properties, and are acknowledged whole', async (to
   const inbox = await Inbox.open(topic)
   const p = await producer(topic)
   for (let b = 0; b < 4; b++) {
-    await p.sendBatch({ messages: numbered('m', b * 25, b * 25 + 25).map((payload, i) => ({ payload, properties: { n: `${i}` } })) })
+    await p.sendBatch({
+      messages: numbered('m', b * 25, b * 25 + 25).map((payload, i) => ({ payload, properties: { n: `${i}` } })),
+    })
   }
+
   const got = await inbox.take(100, false)
   assertEqual('texts', numbered('m', 0, 100), texts(got))
-  assertEqual('properties', Array.from({ length: 100 }, (_, i) => `${i % 25}`), got.map((m) => m.properties.n))
-  assertEqual('entries', 4, new Set(got.map((m) => `${m.command.messageId.ledgerid}:${m.command.messageId.entryid}`)).size)
-  for (const i of [0, 30, 60, 99]) await got[i].ack()
+  assertEqual(
+    'properties',
+    Array.from({ length: 100 }, (_, i) => `${i % 25}`),
+    got.map((m) => m.properties.n),
+  )
+  assertEqual(
+    'entries',
+    4,
+    new Set(got.map((m) => `${m.command.messageId.ledgerid}:${m.command.messageId.entryid}`)).size,
+  )
+  for (const i of [0, 30, 60, 99]) {
+    await got[i].ack()
+  }
+
   await backlog(topic, 0)
 })
 
@@ -163,6 +205,7 @@ check('a large message arrives unchanged', async (topic) => {
   const p = await producer(topic)
   await p.sendMessage({ payload, properties: {} })
   await p.sendMessage({ payload: 'after', properties: {} })
+
   const got = await inbox.take(2)
   assertEqual('unchanged', true, payload.equals(got[0].bytes))
   assertEqual('next message', 'after', got[1].text)
@@ -180,13 +223,17 @@ check('cumulative acknowledgement', async (topic) => {
 check('Shared: a negative acknowledgement redelivers with a redelivery count', async (topic) => {
   const inbox = await Inbox.open(topic, SHARED)
   await publish(topic, numbered('m', 0, 3))
-  for (const m of await inbox.take(3, false)) await m.ack(m.text === 'm-1' ? { type: Consumer.ACK_TYPES.NEGATIVE } : {})
+  for (const m of await inbox.take(3, false)) {
+    await m.ack(m.text === 'm-1' ? { type: Consumer.ACK_TYPES.NEGATIVE } : {})
+  }
+
   for (const count of [1, 2]) {
     const [again] = await inbox.take(1, false)
     assertEqual('redelivered', 'm-1', again.text)
     assertEqual('redelivery count', count, again.redeliveryCount)
     await again.ack(count === 1 ? { type: Consumer.ACK_TYPES.NEGATIVE } : {})
   }
+
   await inbox.assertNoMessage()
   await backlog(topic, 0)
 })
@@ -194,6 +241,7 @@ check('Shared: a negative acknowledgement redelivers with a redelivery count', a
 check('Exclusive: a negative acknowledgement redelivers all unacknowledged messages in order', async (topic) => {
   const inbox = await Inbox.open(topic)
   await publish(topic, numbered('m', 0, 5))
+
   const got = await inbox.take(5, false)
   await got[0].ack()
   await got[2].ack({ type: Consumer.ACK_TYPES.NEGATIVE })
@@ -210,10 +258,14 @@ check('Exclusive: a second consumer is refused, until the first leaves', async (
 check('Shared: each message goes to one consumer and is redelivered if it leaves', async (topic) => {
   const [one, two] = [await Inbox.open(topic, SHARED, 'a', 10), await Inbox.open(topic, SHARED, 'b', 10)]
   await publish(topic, numbered('m', 0, 20))
+
   const [left, kept] = await Promise.all([one.drain(), two.drain()])
   assertEqual('both have work', true, left.length > 0 && kept.length > 0)
   assertEqual('together', numbered('m', 0, 20).sort(), texts([...left, ...kept]).sort())
-  for (const m of kept) await m.ack()
+  for (const m of kept) {
+    await m.ack()
+  }
+
   await one.close()
   assertEqual('redelivered from the first consumer', texts(left).sort(), texts(await two.take(left.length)).sort())
 })
@@ -222,10 +274,14 @@ check('Failover: one consumer is active, and the standby takes over in order', a
   const inboxes = [await Inbox.open(topic, FAILOVER, 'a'), await Inbox.open(topic, FAILOVER, 'b')]
   await sleep(1200) // the broker can take a second to choose the active consumer
   await publish(topic, numbered('m', 0, 10))
+
   const got = await Promise.all(inboxes.map((i) => i.drain()))
   const active = got[0].length ? 0 : 1
   assertEqual('of the active and the other', [10, 0], [got[active].length, got[1 - active].length])
-  for (const m of got[active].slice(0, 4)) await m.ack()
+  for (const m of got[active].slice(0, 4)) {
+    await m.ack()
+  }
+
   await inboxes[active].close()
   assertEqual('taken over', numbered('m', 4, 10), texts(await inboxes[1 - active].take(6)))
 })
@@ -233,9 +289,12 @@ check('Failover: one consumer is active, and the standby takes over in order', a
 check('Key_Shared: messages without a key are distributed, in order for each consumer', async (topic) => {
   const inboxes = [await Inbox.open(topic, KEY_SHARED, 'a'), await Inbox.open(topic, KEY_SHARED, 'b')]
   await publish(topic, numbered('m', 0, 10))
+
   const got = await Promise.all(inboxes.map((i) => i.drain()))
   assertEqual('together', numbered('m', 0, 10), got.flatMap(texts).sort())
-  for (const g of got) assertEqual('order', texts(g).sort(), texts(g))
+  for (const g of got) {
+    assertEqual('order', texts(g).sort(), texts(g))
+  }
 })
 
 check('producer with exclusive access: a second one is refused', async (topic) => {
@@ -248,7 +307,10 @@ check('producer with exclusive access: a second one is refused', async (topic) =
 check('two subscriptions receive all messages independently', async (topic) => {
   const inboxes = [await Inbox.open(topic), await Inbox.open(topic, SHARED, 'c', 1000, 'other')]
   await publish(topic, numbered('m', 0, 10))
-  for (const inbox of inboxes) assertEqual('texts', numbered('m', 0, 10), texts(await inbox.take(10, inbox === inboxes[0])))
+  for (const inbox of inboxes) {
+    assertEqual('texts', numbered('m', 0, 10), texts(await inbox.take(10, inbox === inboxes[0])))
+  }
+
   await backlog(topic, 0)
   assertEqual('backlog of the one that keeps all', 10, (await stats(topic)).subscriptions.other.msgBacklog)
 })
@@ -256,7 +318,12 @@ check('two subscriptions receive all messages independently', async (topic) => {
 check('a small receiver queue is refilled, with automatic acknowledgement', async (topic) => {
   const inbox = new Inbox(topic, EXCLUSIVE, 'c', 4)
   await inbox.consumer.subscribe()
-  await inbox.consumer.run({ autoAck: true, onMessage: async ({ message }) => { inbox.waiting.push({ text: message.toString() }) } })
+  await inbox.consumer.run({
+    autoAck: true,
+    onMessage: async ({ message }) => {
+      inbox.waiting.push({ text: message.toString() })
+    },
+  })
   await publish(topic, numbered('m', 0, 30))
   assertEqual('texts', numbered('m', 0, 30), texts(await inbox.take(30, false)))
   await backlog(topic, 0)
@@ -266,17 +333,27 @@ check('a non-persistent topic delivers only to connected consumers', async (topi
   const name = `non-persistent://public/default/${topic}`
   const p = await producer(name)
   await p.sendMessage({ payload: 'unreceived', properties: {} })
+
   const inbox = await Inbox.open(name)
   await sleep(200) // the broker does not acknowledge FLOW
-  for (const payload of numbered('m', 0, 10)) await p.sendMessage({ payload, properties: {} })
+  for (const payload of numbered('m', 0, 10)) {
+    await p.sendMessage({ payload, properties: {} })
+  }
+
   assertEqual('texts', numbered('m', 0, 10), texts(await inbox.take(10)))
 })
 
 check('one partition by its name', async (topic) => {
   assertEqual('partitions', 204, await adminStatus('PUT', `${topic}/partitions`, '2'))
+
   const inboxes = [await Inbox.open(`${topic}-partition-0`), await Inbox.open(`${topic}-partition-1`)]
-  for (const i of [0, 1]) await publish(`${topic}-partition-${i}`, [`to ${i}`])
-  for (const i of [0, 1]) assertEqual('texts', [`to ${i}`], texts(await inboxes[i].take(1)))
+  for (const i of [0, 1]) {
+    await publish(`${topic}-partition-${i}`, [`to ${i}`])
+  }
+
+  for (const i of [0, 1]) {
+    assertEqual('texts', [`to ${i}`], texts(await inboxes[i].take(1)))
+  }
 })
 
 check('a terminated topic: publishes are refused, and the backlog is delivered', async (topic) => {
@@ -288,11 +365,13 @@ check('a terminated topic: publishes are refused, and the backlog is delivered',
 })
 
 check('topic names with special characters', async (topic) => {
-  await Promise.all(['a b', '100%', 'ü-ß-漢', '#h;c', 'a+b', '%2F'].map(async (odd) => {
-    const inbox = await Inbox.open(topic + odd)
-    await publish(topic + odd, [odd])
-    assertEqual(`by the name ${odd}`, [odd], texts(await inbox.take(1)))
-  }))
+  await Promise.all(
+    ['a b', '100%', 'ü-ß-漢', '#h;c', 'a+b', '%2F'].map(async (odd) => {
+      const inbox = await Inbox.open(topic + odd)
+      await publish(topic + odd, [odd])
+      assertEqual(`by the name ${odd}`, [odd], texts(await inbox.take(1)))
+    }),
+  )
 })
 
 check('messages expired by request', async (topic) => {
@@ -318,6 +397,7 @@ async function main() {
     clearTimeout(late)
     console.log(`ok node: ${name} (${((Date.now() - begin) / 1000).toFixed(1)} s)`)
   }
+
   console.log(`node: ${checks.length} passed, 0 failed`)
   process.exit(0)
 }

@@ -6,21 +6,33 @@ const mqtt = require('../mqtt.js')
 
 const { MQTT_PORT, OPS, PUMP } = process.env
 
-const publish = (topic, token, agent) => fetch(`${guarded}/publish/${topic}`, { method: 'POST', body: '1', headers: { Authorization: `Bearer ${token}`, 'User-Agent': agent } })
+const publish = (topic, token, agent) =>
+  fetch(`${guarded}/publish/${topic}`, {
+    method: 'POST',
+    body: '1',
+    headers: { Authorization: `Bearer ${token}`, 'User-Agent': agent },
+  })
 
 module.exports = {
   async 'clients and refusals with hostile names are shown as text, and a client can be disconnected'(browser) {
     const connect = (id, filter) => mqtt.connect(MQTT_PORT, id, OPS, filter, { clean: true })
-    const hostile = await Promise.all([HTML, '\u202egnp.exe', 'W'.repeat(60000)].map((id) => connect(id, `${HTML}/${'f'.repeat(5000)}`)))
+    const hostile = await Promise.all(
+      [HTML, '\u202egnp.exe', 'W'.repeat(60000)].map((id) => connect(id, `${HTML}/${'f'.repeat(5000)}`)),
+    )
+
     await publish('secret', PUMP, HTML)
     await publish('flow?unknown=1', PUMP, 'ESP32HTTPClient')
+
     const plugs = await Promise.all(Array.from({ length: 24 }, (_, i) => connect(`socket-${i}`, `cmnd/socket-${i}/#`)))
-    for (const id of ['a', 'b', HTML, OPS, 'boiler', 'boiler']) await mqtt.refused(MQTT_PORT, id, `${PUMP}x`)
+    for (const id of ['a', 'b', HTML, OPS, 'boiler', 'boiler']) {
+      await mqtt.refused(MQTT_PORT, id, `${PUMP}x`)
+    }
 
     const page = await open(browser, `${guarded}/`)
     await signIn(page, OPS)
     await navigate(page, 'Clients')
     await waitForText(page, '1–25 of 28')
+
     const rows = page.locator('[aria-labelledby=connections] tbody tr')
     const refusals = page.locator('.refusals li')
     await rows.locator('strong').getByText(HTML.slice(0, 50)).waitFor()
@@ -56,5 +68,5 @@ module.exports = {
     await signIn(page, PUMP)
     await waitForText(page, 'Permission denied')
     await page.context().close()
-  }
+  },
 }

@@ -8,18 +8,33 @@ module.exports = {
   async 'a full disk'(browser) {
     const topic = `${small}/admin/v2/persistent/public/default/camera`
     await fetch(`${topic}/subscription/away`, { method: 'PUT' })
-    const picture = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ payload: 'x'.repeat(100000) }) }
+
+    const picture = {
+      method: 'POST',
+      headers: { 'Content-Type': 'application/json' },
+      body: JSON.stringify({ payload: 'x'.repeat(100000) }),
+    }
+
     const publish = async () => {
       const response = await fetch(`${topic}/wayside/messages`, picture)
       await response.text()
       return response.ok
     }
-    for (let sent = 0; await publish(); sent++) assert(sent < 1000, 'the disk does not fill')
+
+    for (let sent = 0; await publish(); sent++) {
+      assert(sent < 1000, 'the disk does not fill')
+    }
+
     // The broker reports a full disk only while it keeps rejecting messages.
     let done = false
     const filling = (async () => {
-      for (let i = 0; !done && i < 3000; i++) if (!await publish()) await sleep(200, null, { ref: false })
+      for (let i = 0; !done && i < 3000; i++) {
+        if (!(await publish())) {
+          await sleep(200, null, { ref: false })
+        }
+      }
     })()
+
     const page = await open(browser, small)
     await page.getByRole('heading', { name: 'Publishes are rejected', level: 1 }).waitFor()
     await page.getByRole('region', { name: 'Buffer', exact: true }).getByText('Full', { exact: true }).waitFor()
@@ -37,5 +52,5 @@ module.exports = {
     done = true
     await filling
     await page.context().close()
-  }
+  },
 }

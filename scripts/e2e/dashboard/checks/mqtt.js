@@ -13,8 +13,12 @@ module.exports = {
     const connect = (id, filter) => mqtt.connect(MQTT_PORT, id, OPS, filter)
     const sleeper = await connect('sleeper', 'cmnd/#')
     await sleeper.disconnect()
+
     const clients = await Promise.all(hostile.map((id) => connect(id, `${html}/${'f'.repeat(5000)}`)))
-    for (let i = 0; i < 20; i++) await (await connect(`plug-${i}`, 'tele/#')).disconnect()
+    for (let i = 0; i < 20; i++) {
+      await (await connect(`plug-${i}`, 'tele/#')).disconnect()
+    }
+
     await clients[0].publish('cmnd/pump', 'ON')
 
     const page = await open(browser, `${guarded}/#/mqtt`)
@@ -22,6 +26,7 @@ module.exports = {
     await page.getByRole('button', { name: 'Sign in', exact: true }).click()
     await waitForText(page, '26 sessions, 26 persistent')
     await waitForText(page, '1–20 of 26')
+
     const sessions = page.locator('section[aria-labelledby=sessions] tbody tr')
     await sessions.getByText(html, { exact: true }).waitFor()
     assert.equal(await page.locator('main img, main script').count(), 0)
@@ -38,16 +43,23 @@ module.exports = {
     await page.setViewportSize(PHONE)
     for (const [i, id] of hostile.entries()) {
       await page.getByLabel('Search client IDs').fill(id.slice(0, 50))
-      await page.waitForFunction((start) => {
-        const names = document.querySelectorAll('tbody th > .name:first-child')
-        return names.length === 1 && names[0].textContent.startsWith(start)
-      }, id.slice(0, 50))
+      await page.waitForFunction(
+        (start) => {
+          const names = document.querySelectorAll('tbody th > .name:first-child')
+          return names.length === 1 && names[0].textContent.startsWith(start)
+        },
+        id.slice(0, 50),
+      )
       await sessions.getByRole('button').click()
-      if (id.length > 1000) await audit(page, 'mqtt-phone-dark')
+      if (id.length > 1000) {
+        await audit(page, 'mqtt-phone-dark')
+      }
+
       await page.getByRole('button', { name: 'Delete session' }).click()
       await waitForText(page, 'No client IDs match')
       await clients[i].closed
     }
+
     await page.getByLabel('Search client IDs').fill('')
     await waitForText(page, '1–20 of 21')
 
@@ -56,5 +68,5 @@ module.exports = {
     await page.getByRole('button', { name: 'Sign in', exact: true }).click()
     await waitForText(page, 'Permission denied')
     await page.context().close()
-  }
+  },
 }

@@ -2,7 +2,20 @@
 'use strict'
 const assert = require('node:assert/strict')
 const { spawnSync } = require('node:child_process')
-const { busy, guarded, DESKTOP, PHONE, open, audit, auditBoth, waitForText, waitForHeading, press, navigate, signIn } = require('../lib.js')
+const {
+  busy,
+  guarded,
+  DESKTOP,
+  PHONE,
+  open,
+  audit,
+  auditBoth,
+  waitForText,
+  waitForHeading,
+  press,
+  navigate,
+  signIn,
+} = require('../lib.js')
 
 const { BINARY, OPS, PUMP } = process.env
 const stage = (page, name) => page.getByRole('region', { name, exact: true })
@@ -12,17 +25,34 @@ module.exports = {
     const page = await open(browser, busy, { timezoneId: 'UTC' })
     await waitForHeading(page, 'The cloud is offline')
     await stage(page, 'Devices').getByText('messages/s in').waitFor()
-    await stage(page, 'Buffer').getByText(/^(Full in|Lasts) /).waitFor()
-    await stage(page, 'Cloud').getByText(/messages waiting/).waitFor()
-    const [, since] = spawnSync(BINARY, ['status', '--all', '--admin', busy], { encoding: 'utf8' }).stdout.match(/since \S+T(\S+)Z/)
+    await stage(page, 'Buffer')
+      .getByText(/^(Full in|Lasts) /)
+      .waitFor()
+    await stage(page, 'Cloud')
+      .getByText(/messages waiting/)
+      .waitFor()
+
+    const [, since] = spawnSync(BINARY, ['status', '--all', '--admin', busy], { encoding: 'utf8' }).stdout.match(
+      /since \S+T(\S+)Z/,
+    )
+
     await stage(page, 'Cloud').getByText(`${since} UTC`).waitFor()
-    for (const [size, viewport, colorScheme] of [['phone', PHONE, 'light'], ['desktop', DESKTOP, 'dark'], ['desktop', DESKTOP, 'light']]) {
+    for (const [size, viewport, colorScheme] of [
+      ['phone', PHONE, 'light'],
+      ['desktop', DESKTOP, 'dark'],
+      ['desktop', DESKTOP, 'light'],
+    ]) {
       await page.setViewportSize(viewport)
       await page.emulateMedia({ colorScheme })
+
       const { y, height } = await stage(page, 'Cloud').boundingBox()
-      assert(y + height <= 667, `on a ${size}, the cloud ends at ${y + height} px, below the first screen of a small phone`)
+      assert(
+        y + height <= 667,
+        `on a ${size}, the cloud ends at ${y + height} px, below the first screen of a small phone`,
+      )
       await audit(page, `overview-${size}-${colorScheme}`)
     }
+
     const problem = page.getByRole('listitem').filter({ hasText: 'The cloud is unreachable' })
     assert.doesNotMatch(await page.locator('main').innerText(), /connection refused|uplink_offline/)
     await problem.getByText('Details').click()
@@ -35,32 +65,42 @@ module.exports = {
   async 'the history has charts and events for each range, by keyboard'(browser) {
     const page = await open(browser, busy)
     await waitForHeading(page, 'The cloud is offline')
+
     const tabTo = async (text) => {
-      for (let i = 0; await page.evaluate(() => document.activeElement.textContent) !== text; i++) {
+      for (let i = 0; (await page.evaluate(() => document.activeElement.textContent)) !== text; i++) {
         assert(i < 20, `the keyboard does not reach ${text}`)
         await page.keyboard.press('Tab')
       }
+
       await page.keyboard.press('Enter')
     }
+
     await tabTo('History')
     await page.getByRole('list', { name: 'Marked periods' }).getByText('Cloud unavailable').waitFor()
     await page.locator('.events').getByText('Outage', { exact: true }).waitFor()
     assert.equal(await page.locator('canvas').count(), 3)
     await auditBoth(page, 'history')
-    for (const [label, range] of [['24 hours', '24h'], ['7 days', '7d']]) {
+    for (const [label, range] of [
+      ['24 hours', '24h'],
+      ['7 days', '7d'],
+    ]) {
       await Promise.all([page.waitForResponse(new RegExp(`range=${range}`)), tabTo(label)])
       await page.getByRole('button', { name: label, pressed: true }).waitFor()
       assert.equal(await page.evaluate(() => document.activeElement.textContent), label, 'the range lost the focus')
       await page.getByRole('img', { name: /In total, [1-9].* came in/ }).waitFor()
     }
+
     const start = page.locator('.events').getByText('Start', { exact: true })
     await start.waitFor()
     // The page is drawn again before the next range has loaded.
-    assert(await page.getByRole('button', { name: 'Problems', exact: true }).evaluate((button) => {
-      location.replace('#/history/1h')
-      button.click()
-      return button.isConnected
-    }), 'the view was replaced while a range was loading')
+    assert(
+      await page.getByRole('button', { name: 'Problems', exact: true }).evaluate((button) => {
+        location.replace('#/history/1h')
+        button.click()
+        return button.isConnected
+      }),
+      'the view was replaced while a range was loading',
+    )
     await start.waitFor({ state: 'detached' })
     await page.context().close()
   },
@@ -70,7 +110,8 @@ module.exports = {
     await waitForText(page, 'Resident (RSS)')
     assert.match(await page.locator('.config').textContent(), /gateway-7/)
     await auditBoth(page, 'system')
-    for (const flash of [true, false]) { // the test cannot choose its storage device
+    for (const flash of [true, false]) {
+      // the test cannot choose its storage device
       await page.route('**/wayside/status', async (route) => {
         const json = await (await fetch(route.request().url())).json()
         Object.assign(json.sections.data, { flash, writtenPerDay: 2 ** 30, flashYears: 7.5, flashTbw: 2 ** 42 })
@@ -82,6 +123,7 @@ module.exports = {
       await waitForText(page, 'commit 0123456, modified')
       assert.equal(await page.getByText('about 7 years').isVisible(), flash)
     }
+
     await page.context().close()
   },
 
@@ -93,15 +135,21 @@ module.exports = {
       await navigate(page, name)
       await waitForText(page, `The ${name} page requires one`)
     }
+
     await audit(page, 'denied-desktop-light')
     await page.getByRole('button', { name: 'Sign out' }).click()
     await signIn(page, OPS)
     await navigate(page, 'Uplink')
     await waitForText(page, 'No uplink is configured')
-    await fetch(`${guarded}/publish/secret`, { method: 'POST', headers: { Authorization: `Bearer ${PUMP}` }, body: '1' })
+    await fetch(`${guarded}/publish/secret`, {
+      method: 'POST',
+      headers: { Authorization: `Bearer ${PUMP}` },
+      body: '1',
+    })
     await navigate(page, 'Overview')
+
     const link = page.getByRole('listitem').filter({ hasText: 'Clients were refused' }).getByRole('link')
     assert.equal(await link.getAttribute('href'), '#/clients')
     await page.context().close()
-  }
+  },
 }

@@ -10,7 +10,11 @@ const figure = (scope, name, text) => scope.locator(`dt:text-is("${name}") + dd`
 module.exports = {
   async 'rules show their counts and rejections, and a lingering route is healthy'(browser) {
     const cloud = await serve({})
-    const uplink = { url: `pulsar://127.0.0.1:${cloud.port}`, routes: [{ name: 'alarms', from: 'alarms', linger: '1h' }] }
+    const uplink = {
+      url: `pulsar://127.0.0.1:${cloud.port}`,
+      routes: [{ name: 'alarms', from: 'alarms', linger: '1h' }],
+    }
+
     const edge = await serve({ uplink })
     const page = await open(browser, `${edge.url}/#/rules`)
     await waitForText(page, 'No rules are configured')
@@ -22,12 +26,20 @@ module.exports = {
       rules: [
         { name: 'hot', from: 'boilers', to: 'alarms', where: 'float(value.f) > 190', select: '{f: value.f}' },
         { name: 'level', from: 'boil*', to: 'changes', key: 'value.id', max_keys: 2, deadband: { of: '1', change: 5 } },
-        { name: 'unused', from: 'tanks-*', to: 'tank-changes', where: 'true' }
-      ]
+        { name: 'unused', from: 'tanks-*', to: 'tank-changes', where: 'true' },
+      ],
     })
+
     const card = (name) => page.getByRole('region', { name, exact: true })
     await card('hot').getByText('Running').waitFor()
-    for (const [id, f] of [['a', 180], ['b', 200], ['c', 210]]) await edge.publish('boilers', JSON.stringify({ id, f }))
+    for (const [id, f] of [
+      ['a', 180],
+      ['b', 200],
+      ['c', 210],
+    ]) {
+      await edge.publish('boilers', JSON.stringify({ id, f }))
+    }
+
     await figure(card('hot'), 'Out', /^2\d+ B$/)
     await card('hot').getByText('where: float(value.f) > 190').waitFor()
     assert.doesNotMatch(await card('hot').innerText(), /saved/)
@@ -45,12 +57,14 @@ module.exports = {
 
     await edge.publish('boilers', JSON.stringify({ id: 'c', f: HTML }))
     await navigate(page, 'Rules')
-    await card('hot').getByText(/Last rejection: where: .*<img src=x/).waitFor()
+    await card('hot')
+      .getByText(/Last rejection: where: .*<img src=x/)
+      .waitFor()
     assert.equal(await page.locator('main img, main script').count(), 0)
     await auditBoth(page, 'rules')
     await card('hot').getByRole('link', { name: 'wayside.rejected' }).click()
     await waitForHeading(page, 'wayside.rejected')
     await page.context().close()
     await Promise.all([edge.stop(), cloud.stop()])
-  }
+  },
 }

@@ -11,29 +11,41 @@ module.exports = {
   async 'a hidden tab stops polling, and a stopped broker is reported'(browser) {
     const page = await open(browser, `${busy}/#/topics`)
     await rows(page).first().waitFor()
-    await page.evaluate(() => { // the page counts, because the browser may report an earlier request late
+    await page.evaluate(() => {
+      // the page counts, because the browser may report an earlier request late
       const send = fetch
       window.hiddenPolls = 0
       window.fetch = (path, options) => {
-        if (document.hidden && path.includes('wayside/access')) window.hiddenPolls++ // the first request of each poll
+        if (document.hidden && path.includes('wayside/access')) {
+          window.hiddenPolls++
+        } // the first request of each poll
+
         return send(path, options)
       }
     })
-    const hide = (hidden) => page.evaluate((value) => {
-      Object.defineProperty(document, 'hidden', { value, configurable: true })
-      document.dispatchEvent(new Event('visibilitychange'))
-    }, hidden)
+
+    const hide = (hidden) =>
+      page.evaluate((value) => {
+        Object.defineProperty(document, 'hidden', { value, configurable: true })
+        document.dispatchEvent(new Event('visibilitychange'))
+      }, hidden)
+
     await hide(true)
     await page.waitForTimeout(POLL + 1000)
     assert.equal(await page.evaluate(() => window.hiddenPolls), 0, 'a hidden page sent requests')
     // The page stays hidden during the shutdown, because an error response would replace its data.
     process.kill(Number(BROKER_PID))
-    await until('the broker to stop', () => fetch(`${busy}/readyz`).then(() => false, () => true))
+    await until('the broker to stop', () =>
+      fetch(`${busy}/readyz`).then(
+        () => false,
+        () => true,
+      ),
+    )
     await hide(false)
     await page.getByRole('heading', { name: 'Broker unreachable' }).waitFor()
     await waitForText(page, 'The data below is from')
     assert.equal(await rows(page).count(), 20, 'the last data must remain visible')
     await audit(page, 'unreachable-desktop-light')
     await page.context().close()
-  }
+  },
 }

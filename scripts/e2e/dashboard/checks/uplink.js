@@ -10,8 +10,12 @@ module.exports = {
   async 'routes that share a queue have one row, and pause together'(browser) {
     const edge = await serve({
       listen: { mqtt: `127.0.0.1:${await freePort()}` },
-      uplink: { url: 'pulsar://127.0.0.1:1', routes: ['home', 'tele'].map((name) => ({ name, mqtt: `${name}/#`, to: 'readings' })) }
+      uplink: {
+        url: 'pulsar://127.0.0.1:1',
+        routes: ['home', 'tele'].map((name) => ({ name, mqtt: `${name}/#`, to: 'readings' })),
+      },
     })
+
     const page = await open(browser, `${edge.url}/#/uplink`)
     const routes = page.getByRole('region', { name: 'Routes', exact: true })
     await waitForText(page, '2 routes share this queue')
@@ -28,7 +32,10 @@ module.exports = {
     const cloud = await serve({})
     const link = await proxy(cloud.port)
     const sensors = { name: 'sensors', from: 'in-*' }
-    const config = (...routes) => ({ uplink: { url: link.url, data_cap: { monthly: '500MB' }, routes, downlinks: [{ from: 'commands' }] } })
+    const config = (...routes) => ({
+      uplink: { url: link.url, data_cap: { monthly: '500MB' }, routes, downlinks: [{ from: 'commands' }] },
+    })
+
     const edge = await serve(config(sensors, { name: 'retired', from: 'old' }))
     const uplink = (what, condition) => until(what, async () => condition(await edge.uplink()))
     const deadLetters = async () => (await edge.request('GET', 'wayside/uplink/dlq?n=100')).messages.length
@@ -36,7 +43,10 @@ module.exports = {
 
     await cloud.request('PUT', 'persistent/public/default/in-camera')
     await cloud.request('POST', maxSize, 1000)
-    for (let i = 0; i < 4; i++) await edge.publish('in-camera', HTML.repeat(100))
+    for (let i = 0; i < 4; i++) {
+      await edge.publish('in-camera', HTML.repeat(100))
+    }
+
     await edge.publish(`in-${hostile}`, '1')
     await uplink('the dead letters', (up) => up.deadLetters === 4 && up.backlog === 0)
 
@@ -44,7 +54,10 @@ module.exports = {
     const dialog = page.getByRole('dialog')
     await press(page, 'Pause route retired')
     await page.getByRole('button', { name: 'Resume route retired' }).waitFor()
-    for (let i = 0; i < 3; i++) await edge.publish('old', 'kept')
+    for (let i = 0; i < 3; i++) {
+      await edge.publish('old', 'kept')
+    }
+
     await uplink('the backlog of the paused route', (up) => up.backlog === 3)
     await edge.reload(config(sensors))
     await page.getByRole('region', { name: 'Orphaned routes' }).getByRole('cell', { name: /^3\b/ }).waitFor()
@@ -63,7 +76,12 @@ module.exports = {
     await press(dialog, 'Discard 3 messages')
     await uplink('the orphaned route to go', (up) => !up.orphanedRoutes)
 
-    const first = (action) => page.getByRole('button', { name: `${action} dead letter` }).first().click()
+    const first = (action) =>
+      page
+        .getByRole('button', { name: `${action} dead letter` })
+        .first()
+        .click()
+
     await first('Retry')
     await waitForText(page, 'is kept:')
     await cloud.request('DELETE', maxSize)
@@ -103,5 +121,5 @@ module.exports = {
     await page.getByRole('link', { name: 'Healthy' }).waitFor()
     await page.context().close()
     await Promise.all([edge.stop(), cloud.stop()])
-  }
+  },
 }

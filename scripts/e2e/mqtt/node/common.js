@@ -7,13 +7,20 @@ const readline = require('node:readline')
 function serve(connect, stop = async () => {}) {
   const server = net.createServer({ allowHalfOpen: true, noDelay: true }, (control) => {
     readline.createInterface({ input: control }).once('line', (line) => {
-      const connected = connect(JSON.parse(line), (event) => control.writable && control.write(JSON.stringify(event) + '\n'))
+      const connected = connect(
+        JSON.parse(line),
+        (event) => control.writable && control.write(JSON.stringify(event) + '\n'),
+      )
+
       control.once('end', async () => {
-        await (await connected)()
+        await (
+          await connected
+        )()
         control.end()
       })
     })
   })
+
   server.listen(0, '127.0.0.1', () => console.log(server.address().port))
   process.stdin.resume().once('end', () => stop().finally(() => process.exit()))
 }
@@ -24,9 +31,17 @@ function serve(connect, stop = async () => {}) {
 function observe(client, report) {
   const outcome = { granted: [], acks: [] }
   client.on('packetreceive', (p) => {
-    if (p.cmd === 'connack') Object.assign(outcome, { connack: p.reasonCode ?? p.returnCode, sessionPresent: p.sessionPresent })
-    if (p.cmd === 'suback') outcome.granted.push(...p.granted)
-    if (p.cmd === 'puback' || p.cmd === 'pubrec') outcome.acks.push(p.reasonCode ?? 0)
+    if (p.cmd === 'connack') {
+      Object.assign(outcome, { connack: p.reasonCode ?? p.returnCode, sessionPresent: p.sessionPresent })
+    }
+
+    if (p.cmd === 'suback') {
+      outcome.granted.push(...p.granted)
+    }
+
+    if (p.cmd === 'puback' || p.cmd === 'pubrec') {
+      outcome.acks.push(p.reasonCode ?? 0)
+    }
   })
   client.on('error', () => {}) // the codes above and the close say what happened
   client.once('close', () => {
@@ -47,7 +62,10 @@ function withoutEmpty(object) {
 
 function properties(m) {
   const user = {}
-  for (const [key, value] of m.user ?? []) user[key] = key in user ? [user[key], value].flat() : value
+  for (const [key, value] of m.user ?? []) {
+    user[key] = key in user ? [user[key], value].flat() : value
+  }
+
   return withoutEmpty({
     contentType: m.contentType,
     responseTopic: m.responseTopic,
@@ -69,7 +87,9 @@ function describe(m, p = {}) {
     correlation: p.correlationData?.toString(),
     utf8: p.payloadFormatIndicator,
     expiry: p.messageExpiryInterval,
-    user: Object.entries(p.userProperties ?? {}).flatMap(([key, values]) => [values].flat().map((value) => [key, value])),
+    user: Object.entries(p.userProperties ?? {}).flatMap(([key, values]) =>
+      [values].flat().map((value) => [key, value]),
+    ),
     subscriptionId: p.subscriptionIdentifier,
   }
 }
@@ -88,18 +108,31 @@ function carryOut(mqtt, r, report, tls) {
     reconnectPeriod: 0,
     ...tls,
   })
+
   const outcome = observe(client, report)
   client.on('message', (_topic, _payload, packet) => report({ message: describe(packet, packet.properties) }))
   client.once('connect', async () => {
     const refused = () => {} // observe has the code
     for (const filter of r.filters ?? []) {
-      const options = { qos: r.qos, nl: r.noLocal, rap: r.retainAsPublished, properties: withoutEmpty({ subscriptionIdentifier: r.subscriptionId }) }
+      const options = {
+        qos: r.qos,
+        nl: r.noLocal,
+        rap: r.retainAsPublished,
+        properties: withoutEmpty({ subscriptionIdentifier: r.subscriptionId }),
+      }
+
       await client.subscribeAsync(filter, options).catch(refused)
     }
+
     for (const m of r.publish ?? []) {
-      await client.publishAsync(m.topic, payload(m), { qos: m.qos, retain: m.retain, properties: properties(m) }).catch(refused)
+      await client
+        .publishAsync(m.topic, payload(m), { qos: m.qos, retain: m.retain, properties: properties(m) })
+        .catch(refused)
     }
-    if (client.connected) report({ outcome })
+
+    if (client.connected) {
+      report({ outcome })
+    }
   })
   return () => client.endAsync(!client.connected)
 }

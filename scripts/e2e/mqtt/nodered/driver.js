@@ -28,7 +28,16 @@ function flowFor(r, id) {
     willQos: r.will?.qos,
     willRetain: r.will?.retain,
   }
-  const tls = { id: `${id}-tls`, type: 'tls-config', ca: r.ca ?? '', cert: r.cert ?? '', key: r.cert ?? '', verifyservercert: true }
+
+  const tls = {
+    id: `${id}-tls`,
+    type: 'tls-config',
+    ca: r.ca ?? '',
+    cert: r.cert ?? '',
+    key: r.cert ?? '',
+    verifyservercert: true,
+  }
+
   const inputs = (r.filters ?? []).map((topic, i) => ({
     id: `${id}-in${i}`,
     type: 'mqtt in',
@@ -40,7 +49,13 @@ function flowFor(r, id) {
     datatype: 'buffer',
     wires: [[`${id}-debug`]],
   }))
-  const nodes = [...inputs, { id: `${id}-out`, type: 'mqtt out', broker: broker.id, wires: [] }, { id: `${id}-debug`, type: 'debug', active: false, wires: [] }]
+
+  const nodes = [
+    ...inputs,
+    { id: `${id}-out`, type: 'mqtt out', broker: broker.id, wires: [] },
+    { id: `${id}-debug`, type: 'debug', active: false, wires: [] },
+  ]
+
   return { label: id, nodes, configs: r.ca ? [tls, broker] : [broker] }
 }
 
@@ -49,7 +64,9 @@ let deployments = Promise.resolve()
 const inTurn = (change) => (deployments = deployments.then(change))
 
 async function until(condition) {
-  while (!condition()) await new Promise((resolve) => setTimeout(resolve, 5))
+  while (!condition()) {
+    await new Promise((resolve) => setTimeout(resolve, 5))
+  }
 }
 
 async function connect(r, report) {
@@ -59,10 +76,13 @@ async function connect(r, report) {
     await until(() => RED.nodes.getNode(`${id}-debug`))
     return flow
   })
+
   receivers.set(flow, (msg) => report({ message: portable.describe(msg, msg) }))
+
   const out = RED.nodes.getNode(`${id}-out`)
   const broker = RED.nodes.getNode(`${id}-broker`)
   broker.connect()
+
   const client = broker.client
   const outcome = portable.observe(client, report)
   client.once('connect', async () => {
@@ -70,10 +90,19 @@ async function connect(r, report) {
     await done(() => outcome.granted.length >= (r.filters ?? []).length)
     for (const m of r.publish ?? []) {
       const acks = outcome.acks.length + Math.sign(m.qos)
-      out.receive({ topic: m.topic, payload: portable.payload(m), qos: m.qos, retain: m.retain, ...portable.properties(m) })
+      out.receive({
+        topic: m.topic,
+        payload: portable.payload(m),
+        qos: m.qos,
+        retain: m.retain,
+        ...portable.properties(m),
+      })
       await done(() => outcome.acks.length >= acks && Object.keys(client.outgoing).length === 0)
     }
-    if (client.connected) report({ outcome })
+
+    if (client.connected) {
+      report({ outcome })
+    }
   })
   return async () => {
     await new Promise((resolve) => broker.disconnect(resolve))

@@ -7,11 +7,14 @@ const load = (name) => require(`${process.argv[2]}/dist/${name}`).default
 
 async function main() {
   load('util/logger').init()
+
   const events = new (load('eventBus'))()
   const mqtt = new (load('mqtt'))(events)
   events.onMQTTMessage(main, ({ topic, message }) => {
     const [, device, command] = topic.split('/')
-    if (command === 'set') mqtt.publish(device, message, { clientOptions: { retain: true, qos: 1 } })
+    if (command === 'set') {
+      mqtt.publish(device, message, { clientOptions: { retain: true, qos: 1 } })
+    }
   })
   await mqtt.connect()
   console.log('subscribed')
