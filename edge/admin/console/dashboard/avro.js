@@ -5,6 +5,7 @@ import { hexOf, textOf, unzigzag } from './bytes.js'
 /** resolve replaces the type names in a definition with the types that they denote. */
 function resolve(type, namespace, names) {
   const fullName = (name, scope) => (name.includes('.') || !scope ? name : `${scope}.${name}`)
+
   if (Array.isArray(type)) {
     return { type: 'union', branches: type.map((t) => resolve(t, namespace, names)) }
   }
@@ -21,22 +22,28 @@ function resolve(type, namespace, names) {
     return resolve(type.type, namespace, names)
   }
 
+  // The type is registered before its fields are resolved, because a record can refer to itself.
   const name = fullName(type.name, type.namespace ?? namespace)
   const named = { ...type }
   names.set(name, named)
-  named.fields = type.fields?.map((f) => [f.name, resolve(f.type, name.replace(/\.?[^.]*$/, ''), names)])
+
+  const ownNamespace = name.replace(/\.?[^.]*$/, '')
+  named.fields = type.fields?.map((f) => [f.name, resolve(f.type, ownNamespace, names)])
   return named
 }
 
 /** decodeAvro reads one value of the definition. */
 export function decodeAvro(reader, definition) {
   const long = () => unzigzag(reader.varint())
+
+  // Arrays and maps are written in blocks, each of which starts with its number of items.
   const blocks = (item) => {
     const all = []
     for (let n = long(); n !== 0n; n = long()) {
+      // A negative number is followed by the block's size in bytes, which is not needed here.
       if (n < 0n) {
         long()
-      } // skip the size of the block
+      }
 
       for (let left = n < 0n ? -n : n; left > 0n; left--) {
         all.push(item())
@@ -48,6 +55,7 @@ export function decodeAvro(reader, definition) {
 
   const read = (t) => {
     reader.take(0) // counts toward the step limit
+
     switch (t.type) {
       case 'null':
         return null
@@ -74,7 +82,7 @@ export function decodeAvro(reader, definition) {
         return blocks(() => read(t.of))
       case 'map':
         return new Map(blocks(() => [read({ type: 'string' }), read(t.of)]))
-      default:
+      default: // a record
         return new Map(t.fields.map(([name, type]) => [name, read(type)]))
     }
   }

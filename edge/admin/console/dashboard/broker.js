@@ -1,4 +1,5 @@
-// The client of the broker's HTTP API. A session has two halves: a cookie, and a key in localStorage, which all tabs share.
+// The client of the broker's HTTP API. A session has two halves: a cookie, and a key in localStorage, which all tabs
+// share.
 
 const timeoutMillis = 8000
 const sessionPath = 'admin/v2/wayside/session'
@@ -7,14 +8,19 @@ const cache = new Map() // by path
 
 export const isSignedIn = () => localStorage.getItem(storageName) !== null
 
-/** signIn starts a session with a password, or with a token if user is empty or secret is a JWT. It throws as request does. */
+/**
+ * signIn starts a session with a password, or with a token if user is empty or secret is a JWT. It throws as request
+ * does.
+ */
 export async function signIn(user, secret) {
-  const isToken = !user || /^\s*eyJ[^.]*\.[^.]*\.[^.]*$/.test(secret)
+  const isJWT = /^\s*eyJ[^.]*\.[^.]*\.[^.]*$/.test(secret)
+  const isToken = !user || isJWT
   const authorization = isToken
     ? `Bearer ${secret.replace(/[^!-~]/g, '')}` // other characters are invalid in a token and in a header
     : `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${secret}`)))}`
 
-  localStorage.setItem(storageName, (await request(sessionPath, { post: {}, authorization })).key)
+  const session = await request(sessionPath, { post: {}, authorization })
+  localStorage.setItem(storageName, session.key)
 }
 
 /** signOut ends the session. If the broker is unreachable, only the cookie remains, which is useless alone. */
@@ -47,12 +53,13 @@ export class HTTPError extends Error {
 export let brokerTime = Date.now()
 
 /**
- * request sends a GET, or a POST with the body post, and returns the JSON response, if any. It throws an HTTPError for an error
- * status other than acceptStatus, and another error if the broker is unreachable.
+ * request sends a GET, or a POST with the body post, and returns the JSON response, if any. It throws an HTTPError for
+ * an error status other than acceptStatus, and another error if the broker is unreachable.
  */
 export async function request(path, { post, acceptStatus, authorization, method = post ? 'POST' : 'GET' } = {}) {
   const headers = {}
   const key = localStorage.getItem(storageName)
+
   if (authorization) {
     headers.Authorization = authorization
   } else if (key) {
@@ -76,6 +83,7 @@ export async function request(path, { post, acceptStatus, authorization, method 
   }
 
   brokerTime = Date.parse(response.headers.get('Date')) || Date.now()
+
   if (response.status === 204) {
     return undefined
   }
@@ -86,7 +94,10 @@ export async function request(path, { post, acceptStatus, authorization, method 
 
   const body = await response.json().catch(() => ({}))
   const error = new HTTPError(response.status, body.reason ?? `The request failed with status ${response.status}.`)
-  error.sessionEnded = response.status === 401 && key !== null && key === localStorage.getItem(storageName)
+
+  // A key that was stored while the request was in flight belongs to a new session, and must stay.
+  const usedCurrentKey = key !== null && key === localStorage.getItem(storageName)
+  error.sessionEnded = response.status === 401 && usedCurrentKey
   if (error.sessionEnded) {
     localStorage.removeItem(storageName)
   }
@@ -101,10 +112,14 @@ export function topicPath(topic) {
   return `admin/v2/${domain}/${[tenant, namespace, local.join('/')].map(encodeURIComponent).join('/')}`
 }
 
-/** cached is a GET that reuses its response for the given time, or until the next POST. It is for data that is costly or changes slowly. */
+/**
+ * cached is a GET that reuses its response for the given time, or until the next POST. It is for data that is costly or
+ * changes slowly.
+ */
 export async function cached(path, millis) {
-  if (performance.now() - cache.get(path)?.at < millis) {
-    return cache.get(path).value
+  const entry = cache.get(path)
+  if (entry && performance.now() - entry.at < millis) {
+    return entry.value
   }
 
   const value = await request(path)

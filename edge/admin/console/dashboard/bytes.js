@@ -16,7 +16,8 @@ export class ByteReader {
 
   take(length) {
     const n = Number(length)
-    if (!(n >= 0 && n <= this.rest.length) || ++this.steps > maxSteps) {
+    const inRange = n >= 0 && n <= this.rest.length // false for NaN
+    if (!inRange || ++this.steps > maxSteps) {
       throw new RangeError('read exceeds the data or the step limit')
     }
 
@@ -27,15 +28,21 @@ export class ByteReader {
 
   /** number reads a DataView type such as Int32. A Float32 is rounded to the fewest digits that identify it. */
   number(kind, littleEndian) {
-    const n = new DataView(this.take(kind.match(/\d+/)[0] / 8).slice().buffer)[`get${kind}`](0, littleEndian)
-    return kind === 'Float32'
-      ? ([6, 7, 8, 9].map((digits) => Number(n.toPrecision(digits))).find((m) => Math.fround(m) === n) ?? n)
-      : n
+    const bits = kind.match(/\d+/)[0]
+    const { buffer } = this.take(bits / 8).slice()
+    const n = new DataView(buffer)[`get${kind}`](0, littleEndian)
+    if (kind !== 'Float32') {
+      return n
+    }
+
+    const rounded = [6, 7, 8, 9].map((digits) => Number(n.toPrecision(digits)))
+    return rounded.find((m) => Math.fround(m) === n) ?? n
   }
 
   /** varint reads a base-128 varint as a BigInt. */
   varint() {
-    for (let n = 0n, shift = 0n; ; shift += 7n) {
+    let n = 0n
+    for (let shift = 0n; ; shift += 7n) {
       const [b] = this.take(1)
       n |= BigInt(b & 127) << shift
       if (b < 128) {

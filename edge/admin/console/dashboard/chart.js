@@ -23,7 +23,9 @@ const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignif
  *   binary  whether the ticks are powers of two, for sizes
  */
 export function chart(options) {
+  // A plot is configured only once, so other series or another height need a new element.
   const key = [options.series.map((s) => s.label), options.height].join()
+
   return h('div', {
     key,
     class: 'chart',
@@ -79,6 +81,7 @@ function configure(element) {
 
   const axis = { stroke: () => cssColor('muted'), font: '12px system-ui, sans-serif', ticks: { show: false } }
   const powersOfTwo = Array.from({ length: 50 }, (_, i) => 2 ** i)
+
   // Without a pointer on the chart, the legend shows the latest values.
   const latest = (values) => values.findLast((v) => v != null)
   const legend = (text) => (plot, value, i, index) => {
@@ -124,7 +127,7 @@ function configure(element) {
           dash,
           spanGaps,
           width: 2,
-          fill: fill ? () => `${stroke()}26` : undefined,
+          fill: fill ? () => `${stroke()}26` : undefined, // the suffix is an opacity of 15%
           value: legend(format),
           points: { show: false, filter: spanGaps ? null : isolated },
         }
@@ -142,7 +145,8 @@ function isolated(plot, i) {
 
 function timeLabel(seconds, step) {
   const at = new Date(seconds * 1000)
-  if (step >= 86400 || (step >= 3600 && at.getHours() === 0)) {
+  const isStartOfDay = step >= 3600 && at.getHours() === 0
+  if (step >= 86400 || isStartOfDay) {
     return at.toLocaleDateString('en-GB', { weekday: 'short', day: 'numeric' })
   }
 
@@ -152,6 +156,7 @@ function timeLabel(seconds, step) {
 function drawBands(plot, bands) {
   const { ctx, bbox } = plot
   const x = (time) => Math.min(Math.max(plot.valToPos(time, 'x', true), bbox.left), bbox.left + bbox.width)
+
   ctx.save()
   for (const { from, to, color } of bands) {
     ctx.fillStyle = cssColor(color)
@@ -164,11 +169,9 @@ function drawBands(plot, bands) {
 /** sparkline draws non-negative values without axes. Without a label it is decorative. */
 export function sparkline(values, label) {
   const top = Math.max(...values.map((v) => v ?? 0)) || 1
-  const line = values
-    .map(
-      (v, i) => `${((100 * i) / Math.max(values.length - 1, 1)).toFixed(1)},${(23 - (21 * (v ?? 0)) / top).toFixed(1)}`,
-    )
-    .join(' ')
+  const x = (i) => (100 * i) / Math.max(values.length - 1, 1)
+  const y = (value) => 23 - (21 * (value ?? 0)) / top
+  const line = values.map((value, i) => `${x(i).toFixed(1)},${y(value).toFixed(1)}`).join(' ')
 
   return h(
     'svg',

@@ -1,14 +1,29 @@
-// The Clients page: the connections of all protocols, and why clients were refused. Clients choose their names, libraries and topics,
-// and errors quote them, so all are untrusted.
+// The Clients page: the connections of all protocols, and why clients were refused. Clients choose their names,
+// libraries and topics, and errors quote them, so all are untrusted.
 
 import { request } from './broker.js'
 import * as components from './components.js'
 import { act, confirm } from './dialog.js'
-import { clock, count, number, rate, shortName } from './format.js'
+import { clock, number, rate, shortName } from './format.js'
 import { present } from './health.js'
 import { h } from './render.js'
 import { connectLinks } from './topics.js'
-import { ago, badge, button, figures, heading, pager, section, segments, table, topicLink, untrusted } from './ui.js'
+import {
+  ago,
+  badge,
+  button,
+  empty,
+  figures,
+  heading,
+  pager,
+  rowCount,
+  searchForm,
+  section,
+  segments,
+  table,
+  topicLink,
+  untrusted,
+} from './ui.js'
 
 const path = 'admin/v2/wayside/clients'
 const pageSize = 25
@@ -46,9 +61,8 @@ export async function load() {
   }
 
   // One more than is shown tells whether there are more.
-  const { refusals } = await request(
-    `${path}/refusals?${new URLSearchParams({ search: query.search, n: Math.min(refusalLimit + 1, allRefusals) })}`,
-  )
+  const n = Math.min(refusalLimit + 1, allRefusals)
+  const { refusals } = await request(`${path}/refusals?${new URLSearchParams({ search: query.search, n })}`)
 
   return { page, refusals }
 }
@@ -60,110 +74,94 @@ export function view({ data: { page, refusals }, status, refresh, draw }) {
     refresh()
   }
 
+  const search = searchForm('Search clients and refusals', {
+    id: 'client-search',
+    maxlength: 200,
+    placeholder: 'Address, name, role or topic',
+    value: query.search,
+    oninput: (e) => change({ search: e.target.value.trim() }),
+  })
+
+  return [
+    heading('Clients', search, connectLinks()),
+    totals(status),
+    refusalSection(refusals, refresh),
+    connectionSection(page, status.clients.byProtocol, change, refresh),
+  ]
+}
+
+function totals(status) {
   const summary = status.clients
   const busiest = Object.keys(summary.byProtocol).sort((a, b) => summary.byProtocol[b] - summary.byProtocol[a])
+  const perProtocol = busiest
+    .filter((p) => summary.byProtocol[p])
+    .map((p) => `${number(summary.byProtocol[p])} ${protocolName(p)}`)
+    .join(', ')
+
+  return figures(
+    ['Connected', number(summary.total), perProtocol],
+    [
+      'Stuck consumers',
+      summary.stuck ? badge('warning', `${number(summary.stuck)} stuck`) : '0',
+      'no progress for 30 s',
+    ],
+    [
+      'Refused in 5 min',
+      summary.recentlyRefused ? badge('warning', `${number(summary.recentlyRefused)} refused`) : '0',
+      `${number(summary.refused)} since the start`,
+    ],
+    ['Lost connections', number(summary.lost), 'since the start'],
+    ...present(status).map(([, c, own]) => c.clientsFigure?.(own)),
+  )
+}
+
+function connectionSection(page, byProtocol, change, refresh) {
+  // The buttons have a fixed order: Pulsar, the components, and then the other protocols.
+  const ordered = Object.keys({ pulsar: 0, ...components, ...protocols, ...byProtocol })
+  const choices = ordered.filter((p) => p in byProtocol).map((p) => [p, protocolName(p)])
+
+  return section(
+    'connections',
+    'Connections',
+    h(
+      'div',
+      { class: 'search client-filter' },
+      segments('Protocol', [['', 'All'], ...choices], query.protocol, (protocol) => change({ protocol })),
+      rowCount(page, page.clients.length, 'client'),
+    ),
+    page.total === 0
+      ? empty(query.search || query.protocol ? 'No connected client matches.' : 'No client is connected.')
+      : table(
+          'Connections',
+          ['Client', '-Publishes', '-Subscribes', '#-In/s', '#-Out/s', '-Last message', '-Connected', '#Action'],
+          page.clients.map((c) => row(c, refresh)),
+        ),
+    pager('Pages of clients', page, page.clients.length, pageSize, (from) => change({ from })),
+  )
+}
+
+/** identity is the name or address of a client, and below it what else is known. */
+function identity(c) {
+  const libraryNamesProtocol = traits(c).libraryNamesProtocol && c.library
+  const notes = [
+    c.name && c.address,
+    !libraryNamesProtocol && protocolName(c.protocol),
+    c.library,
+    c.tls && 'TLS',
+    c.role && `role ${c.role}`,
+  ].filter(Boolean)
+
   return [
-    heading(
-      'Clients',
-      h(
-        'form',
-        { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
-        h('label', { for: 'client-search' }, 'Search clients and refusals'),
-        h('input', {
-          id: 'client-search',
-          type: 'search',
-          autocomplete: 'off',
-          spellcheck: 'false',
-          maxlength: 200,
-          placeholder: 'Address, name, role or topic',
-          value: query.search,
-          oninput: (e) => change({ search: e.target.value.trim() }),
-        }),
-      ),
-      connectLinks(),
-    ),
-    figures(
-      [
-        'Connected',
-        number(summary.total),
-        busiest
-          .filter((p) => summary.byProtocol[p])
-          .map((p) => `${number(summary.byProtocol[p])} ${protocolName(p)}`)
-          .join(', '),
-      ],
-      [
-        'Stuck consumers',
-        summary.stuck ? badge('warning', `${number(summary.stuck)} stuck`) : '0',
-        'no progress for 30 s',
-      ],
-      [
-        'Refused in 5 min',
-        summary.recentlyRefused ? badge('warning', `${number(summary.recentlyRefused)} refused`) : '0',
-        `${number(summary.refused)} since the start`,
-      ],
-      ['Lost connections', number(summary.lost), 'since the start'],
-      ...present(status).map(([, c, own]) => c.clientsFigure?.(own)),
-    ),
-    refusalSection(refusals, refresh),
-    section(
-      'connections',
-      'Connections',
-      h(
-        'div',
-        { class: 'search client-filter' },
-        segments(
-          'Protocol',
-          [
-            ['', 'All'],
-            ...Object.keys({ pulsar: 0, ...components, ...protocols, ...summary.byProtocol })
-              .filter((p) => p in summary.byProtocol)
-              .map((p) => [p, protocolName(p)]),
-          ],
-          query.protocol,
-          (protocol) => change({ protocol }),
-        ),
-        h(
-          'p',
-          { class: 'muted', role: 'status' },
-          page.total > page.clients.length
-            ? `${number(page.from + 1)}–${number(page.from + page.clients.length)} of ${number(page.total)}`
-            : count(page.total, 'client'),
-        ),
-      ),
-      page.total === 0
-        ? h(
-            'p',
-            { class: 'empty' },
-            query.search || query.protocol ? 'No connected client matches.' : 'No client is connected.',
-          )
-        : table(
-            'Connections',
-            ['Client', '-Publishes', '-Subscribes', '#-In/s', '#-Out/s', '-Last message', '-Connected', '#Action'],
-            page.clients.map((c) => row(c, refresh)),
-          ),
-      pager('Pages of clients', page, page.clients.length, pageSize, (from) => change({ from })),
+    h('strong', null, untrusted(c.name || c.address, 60)),
+    h(
+      'small',
+      null,
+      notes.map((text, i) => [i > 0 && ' · ', untrusted(text, 50)]),
     ),
   ]
 }
 
-/** identity is the name or address of a client, and below it what else is known. */
-const identity = (c) => [
-  h('strong', null, untrusted(c.name || c.address, 60)),
-  h(
-    'small',
-    null,
-    [
-      c.name && c.address,
-      !(traits(c).libraryNamesProtocol && c.library) && protocolName(c.protocol),
-      c.library,
-      c.tls && 'TLS',
-      c.role && `role ${c.role}`,
-    ]
-      .filter(Boolean)
-      .map((text, i) => [i > 0 && ' · ', untrusted(text, 50)]),
-  ),
-]
-
+/** topicName links to the page of a topic, unless it has none or the broker has shortened the name. */
 const topicName = (c, verb, name) =>
   traits(c).ownTopicNames || name.endsWith('…') ? untrusted(shortName(name)) : topicLink(name, c.id + verb)
 
@@ -230,7 +228,8 @@ async function disconnect(c, refresh) {
     `. ${consequence} Most clients reconnect by themselves.`,
   ]
 
-  if (!(await confirm({ title: 'Disconnect this client?', body, action: 'Disconnect' }))) {
+  const confirmed = await confirm({ title: 'Disconnect this client?', body, action: 'Disconnect' })
+  if (!confirmed) {
     return
   }
 
@@ -246,46 +245,40 @@ function refusalSection(refusals, refresh) {
     refresh()
   }
 
+  const none = query.search
+    ? 'No refusal matches. A device that is in neither list does not reach the broker: ' +
+      'check its address, port and network.'
+    : 'No client has been refused since the broker started.'
+
   return section(
     'refusals',
     'Recent refusals and lost connections',
-    refusals.length === 0 &&
-      h(
-        'p',
-        { class: 'empty' },
-        query.search
-          ? 'No refusal matches. A device that is in neither list does not reach the broker: check its address, port and network.'
-          : 'No client has been refused since the broker started.',
-      ),
-    refusals.length > 0 &&
-      h(
-        'ul',
-        { class: 'refusals' },
-        refusals
-          .slice(0, refusalLimit)
-          .map((f) =>
-            h(
-              'li',
-              null,
-              h('div', null, identity(f)),
-              h(
-                'div',
-                null,
-                badge(f.reason === 'connection_lost' ? 'info' : 'warning', reasons[f.reason] ?? f.reason),
-                ' ',
-                untrusted(f.detail, 500),
-                f.topic && h('small', null, 'Topic ', untrusted(shortName(f.topic), 200)),
-              ),
-              h(
-                'div',
-                null,
-                ago(f.time),
-                f.count > 1 && h('small', null, `${number(f.count)} times since ${clock(f.firstTime)}`),
-              ),
-            ),
-          ),
-      ),
+    refusals.length === 0
+      ? empty(none)
+      : h('ul', { class: 'refusals' }, refusals.slice(0, refusalLimit).map(refusalItem)),
     refusals.length > fewRefusals &&
       button(refusalLimit === fewRefusals ? 'Show all' : 'Show fewer', toggle, { 'data-name': 'all refusals' }),
+  )
+}
+
+function refusalItem(f) {
+  return h(
+    'li',
+    null,
+    h('div', null, identity(f)),
+    h(
+      'div',
+      null,
+      badge(f.reason === 'connection_lost' ? 'info' : 'warning', reasons[f.reason] ?? f.reason),
+      ' ',
+      untrusted(f.detail, 500),
+      f.topic && h('small', null, 'Topic ', untrusted(shortName(f.topic), 200)),
+    ),
+    h(
+      'div',
+      null,
+      ago(f.time),
+      f.count > 1 && h('small', null, `${number(f.count)} times since ${clock(f.firstTime)}`),
+    ),
   )
 }

@@ -1,13 +1,14 @@
-// The pages of the optional components, by the name of their status section. A page is at #/NAME, and nothing links to it
-// while the status has no such section. Besides the exports of every page (see main.js), each exports:
-//   page                    label, link (the text of links to it), codes (matches its health codes), and either icon (an SVG
-//                           path, for a place in the navigation) or parent
+// The pages of the optional components, by the name of their status section. A page is at #/NAME, and nothing links to
+// it while the status has no such section. Besides the exports of every page (see main.js), each exports:
+//   page                    label, link (the text of links to it), codes (matches its health codes), and either icon
+//                           (an SVG path, for a place in the navigation) or parent
 //   explanations            optional; texts that replace the messages of health codes, by 'CODE' or 'SEVERITY CODE'
 //   observed(own, status)   optional; warnings derived from its status section
 //   clientsFigure(own)      optional; its figure on the Clients page
 //   client                  optional; how the Clients page treats its connections
-//   ownTopics               optional; its own topic names: load(search), view(data, state) and searchHint for a section of the
-//                           Topics page, summary() for the overview, and link, which leads to its instructions for a new device
+//   ownTopics               optional; its own topic names: load(search), view(data, state) and searchHint for a section
+//                           of the Topics page, summary() for the overview, and link, which leads to its instructions
+//                           for a new device
 //   subscriptionPrefix      optional; [prefix, label] of its subscriptions
 
 export * as kafka from './kafka.js'

@@ -10,8 +10,8 @@ const toastMillis = 8000
 let toastTimer
 
 /**
- * confirm asks before a destructive action, and resolves to true if the user presses the button named action. The body is text or
- * elements, and must say what is lost. Cancel has the focus; Escape and leaving the page also cancel.
+ * confirm asks before a destructive action, and resolves to true if the user presses the button named action. The body
+ * is text or elements, and must say what is lost. Cancel has the focus; Escape and leaving the page also cancel.
  */
 export function confirm({ title, body, action }) {
   render(
@@ -25,8 +25,11 @@ export function confirm({ title, body, action }) {
       button(action, () => dialog.close('confirmed'), { class: 'danger' }),
     ),
   )
+
+  // The dialog would otherwise keep the answer to the previous question.
   dialog.returnValue = ''
   dialog.showModal()
+
   return new Promise((resolve) => {
     dialog.onclose = () => resolve(dialog.returnValue === 'confirmed')
   })
@@ -43,6 +46,7 @@ export function notify(level, text) {
       button('Dismiss', () => render(toast), { class: 'plain' }),
     ),
   )
+
   if (level !== 'error') {
     toastTimer = setTimeout(() => render(toast), toastMillis)
   }

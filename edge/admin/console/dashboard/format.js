@@ -77,8 +77,16 @@ export function estimate(seconds) {
     return 'over a year'
   }
 
-  const [length, unit] = seconds >= 2 * 86400 ? [86400, 'day'] : seconds >= 2 * 3600 ? [3600, 'hour'] : [60, 'minute']
-  return `about ${count(Math.round(seconds / length), unit)}`
+  const about = (length, unit) => `about ${count(Math.round(seconds / length), unit)}`
+  if (seconds >= 2 * 86400) {
+    return about(86400, 'day')
+  }
+
+  if (seconds >= 2 * 3600) {
+    return about(3600, 'hour')
+  }
+
+  return about(60, 'minute')
 }
 
 /** capitalize leaves a text alone that starts with a topic or a setting, whose case matters. */
@@ -96,54 +104,62 @@ export const shortName = (topic) => topic.replace(/^persistent:\/\//, '').replac
 
 const maxHexBytes = 256
 
+// A payload with a control character other than a tab or a line break is binary.
+// eslint-disable-next-line no-control-regex
+const controlCharacter = /[\u0000-\u0008\u000b\u000c\u000e-\u001f\u007f]/
+
 /** payload formats a prefix of a payload of total bytes as text, indented JSON or hex. */
 export function payload(base64, total) {
   const bytes = bytesOf(base64)
   const part = (shown) => (shown < total ? `first ${size(shown)} of ${size(total)}` : size(total))
+
   try {
     // With stream, a character that the truncation split is not an error.
     const text = new TextDecoder('utf-8', { fatal: true }).decode(bytes, { stream: bytes.length < total })
-    if (!/[\u0000-\u0008\u000b\u000c\u000e-\u001f\u007f]/.test(text)) {
-      return { text: /^\s*[{[]/.test(text) && text.length > 160 ? indentJSON(text) : text, note: part(bytes.length) }
+    if (!controlCharacter.test(text)) {
+      const isLongJSON = /^\s*[{[]/.test(text) && text.length > 160
+      return { text: isLongJSON ? indentJSON(text) : text, note: part(bytes.length) }
     }
   } catch {
     /* not UTF-8 */
   }
 
   const shown = bytes.subarray(0, maxHexBytes)
-  return { binary: true, text: hexOf(shown).replace(/(.{47}) /g, '$1\n'), note: `binary, ${part(shown.length)}` }
+  const lines = hexOf(shown).replace(/(.{47}) /g, '$1\n') // 16 bytes each
+  return { binary: true, text: lines, note: `binary, ${part(shown.length)}` }
 }
 
 /** indentJSON indents JSON without parsing it, so large numbers and truncated input are preserved. */
 export function indentJSON(json) {
   let depth = 0
   const line = () => '\n' + '  '.repeat(Math.min(Math.max(depth, 0), 16))
-  return json.replace(
-    /("(?:\\.|[^"\\])*"?)|\s+|([{[])\s*([}\]])?|([}\]])|(,)|(:)/g,
-    (all, string, opens, closesImmediately, closes, comma, colon) => {
-      if (string) {
-        return string
-      }
 
-      if (opens && closesImmediately) {
-        return opens + closesImmediately
-      }
+  // Strings are matched as a whole, so that the punctuation in them stays. White space has no group, and is dropped.
+  const token = /("(?:\\.|[^"\\])*"?)|\s+|([{[])\s*([}\]])?|([}\]])|(,)|(:)/g
 
-      if (opens) {
-        depth++
-        return opens + line()
-      }
+  return json.replace(token, (all, string, opens, closesImmediately, closes, comma, colon) => {
+    if (string) {
+      return string
+    }
 
-      if (closes) {
-        depth--
-        return line() + closes
-      }
+    if (opens && closesImmediately) {
+      return opens + closesImmediately
+    }
 
-      if (comma) {
-        return comma + line()
-      }
+    if (opens) {
+      depth++
+      return opens + line()
+    }
 
-      return colon ? ': ' : ''
-    },
-  )
+    if (closes) {
+      depth--
+      return line() + closes
+    }
+
+    if (comma) {
+      return comma + line()
+    }
+
+    return colon ? ': ' : ''
+  })
 }

@@ -1,4 +1,5 @@
-// Presents the health report, which the broker computes (see docs/reference/health.md), and the signs of trouble in the rest of the status.
+// Presents the health report, which the broker computes (see docs/reference/health.md), and the signs of trouble in the
+// rest of the status.
 
 import * as components from './components.js'
 import { capitalize, count, estimate, size } from './format.js'
@@ -66,10 +67,14 @@ function silence({ severity, code, message }, { silent, silentKeys }) {
   return { text: `${[total, ...unmatched].join('; ')}.`, detail: `${severity}: ${code}\n${message}`, sensors: silent }
 }
 
-/** diskIsLow reports whether the file system is nearly full. A tenth of a large disk is plenty, unless the buffer may need it. */
+/**
+ * diskIsLow reports whether the file system is nearly full. A tenth of a large disk is plenty, unless the buffer may
+ * need it.
+ */
 export function diskIsLow({ sections, forecast }) {
   const data = sections?.data
-  return data?.free < 0.1 * data?.volume && (forecast?.limitedBy === 'disk' || data.free < 2 ** 30)
+  const mayNeedMore = forecast?.limitedBy === 'disk' || data?.free < 2 ** 30
+  return data?.free < 0.1 * data?.volume && mayNeedMore
 }
 
 export const fillsSoon = ({ forecast }) => forecast?.secondsUntilFull < fullSoonSeconds
@@ -84,43 +89,56 @@ export const present = (status) =>
 function observed(status) {
   const { clients, topics, forecast, ready } = status
   const { data, uplink } = status.sections ?? {}
-  const unmatched = topics.count > 0 && !uplink?.uncounted ? (uplink?.byRoute?.filter((r) => r.topics === 0) ?? []) : []
-  const warn = (page, text) => ({ level: 'warning', page, text })
   const isReported = (code) => status.problems.some((p) => p.code === code)
-  return [
-    ready &&
-      diskIsLow(status) &&
-      !isReported('disk_nearly_full') &&
-      warn('system', `The disk is nearly full: ${size(data.free)} of ${size(data.volume)} are free.`),
-    ready &&
-      fillsSoon(status) &&
-      warn('topics', `At the current rate, the buffer is full in ${estimate(forecast.secondsUntilFull)}.`),
-    clients?.recentlyRefused > 0 &&
-      warn('clients', `Clients were refused ${count(clients.recentlyRefused, 'time')} in the last 5 minutes.`),
-    clients?.stuck > 0 &&
-      !isReported('delivery_paused') &&
-      warn(
-        'clients',
-        `${count(clients.stuck, 'client')} with a stuck consumer: messages are waiting, but none are acknowledged.`,
-      ),
-    uplink?.dataCap.exhaustedAt &&
-      warn('uplink', 'At the current rate, the data cap is reached before the month ends.'),
-    ...unmatched.map((r) => ({
-      level: 'info',
-      page: 'uplink',
-      text: `Route “${r.name}” matches no topic, so it forwards nothing.`,
-    })),
-    ...present(status).flatMap(([page, c, own]) =>
-      (c.observed?.(own, status) ?? []).map((text) => ({ level: 'info', page, text })),
-    ),
-  ].filter(Boolean)
+
+  const found = []
+  const warn = (page, text) => found.push({ level: 'warning', page, text })
+  const inform = (page, text) => found.push({ level: 'info', page, text })
+
+  if (ready && diskIsLow(status) && !isReported('disk_nearly_full')) {
+    warn('system', `The disk is nearly full: ${size(data.free)} of ${size(data.volume)} are free.`)
+  }
+
+  if (ready && fillsSoon(status)) {
+    warn('topics', `At the current rate, the buffer is full in ${estimate(forecast.secondsUntilFull)}.`)
+  }
+
+  if (clients?.recentlyRefused > 0) {
+    warn('clients', `Clients were refused ${count(clients.recentlyRefused, 'time')} in the last 5 minutes.`)
+  }
+
+  if (clients?.stuck > 0 && !isReported('delivery_paused')) {
+    warn(
+      'clients',
+      `${count(clients.stuck, 'client')} with a stuck consumer: messages are waiting, but none are acknowledged.`,
+    )
+  }
+
+  if (uplink?.dataCap.exhaustedAt) {
+    warn('uplink', 'At the current rate, the data cap is reached before the month ends.')
+  }
+
+  const routesCouldMatch = topics.count > 0 && !uplink?.uncounted
+  for (const route of uplink?.byRoute ?? []) {
+    if (routesCouldMatch && route.topics === 0) {
+      inform('uplink', `Route “${route.name}” matches no topic, so it forwards nothing.`)
+    }
+  }
+
+  for (const [page, component, own] of present(status)) {
+    for (const text of component.observed?.(own, status) ?? []) {
+      inform(page, text)
+    }
+  }
+
+  return found
 }
 
 /** problems returns everything that needs attention, the most severe first. Only superusers have a status. */
-export const problems = (status, ready) =>
-  (status ? [...reported(status), ...observed(status)] : reported(ready)).sort(
-    (a, b) => order.indexOf(a.level) - order.indexOf(b.level),
-  )
+export function problems(status, ready) {
+  const all = status ? [...reported(status), ...observed(status)] : reported(ready)
+  return all.sort((a, b) => order.indexOf(a.level) - order.indexOf(b.level))
+}
 
 const sensorList = (sensors) =>
   h(
@@ -142,33 +160,33 @@ export const problemList = (list, linked) =>
   h(
     'ul',
     { class: 'problems', 'aria-label': 'Problems' },
-    list.map((p) =>
-      h(
-        'li',
-        { key: p.detail?.split('\n')[0] ?? p.page },
-        callout(
-          p.level,
-          h('p', { class: 'name' }, p.text),
-          linked && h('a', { href: `#/${p.page}` }, linkTexts[p.page] ?? components[p.page].page.link),
-          p.sensors && sensorList(p.sensors),
-          p.detail &&
-            details(
-              'Details',
-              h('pre', { tabindex: 0 }, p.detail),
-              linked &&
-                p.incident &&
-                h(
-                  'p',
-                  null,
-                  'This is a past incident. ',
-                  h('a', { href: '#/system' }, 'Acknowledge it'),
-                  ' to clear it.',
-                ),
-            ),
-        ),
-      ),
+    list.map((p) => problemItem(p, linked)),
+  )
+
+function problemItem(p, linked) {
+  const incidentNote = h(
+    'p',
+    null,
+    'This is a past incident. ',
+    h('a', { href: '#/system' }, 'Acknowledge it'),
+    ' to clear it.',
+  )
+
+  // The key leaves out the message, so that open details stay open when a number in it changes.
+  const key = p.detail?.split('\n')[0] ?? p.page
+
+  return h(
+    'li',
+    { key },
+    callout(
+      p.level,
+      h('p', { class: 'name' }, p.text),
+      linked && h('a', { href: `#/${p.page}` }, linkTexts[p.page] ?? components[p.page].page.link),
+      p.sensors && sensorList(p.sensors),
+      p.detail && details('Details', h('pre', { tabindex: 0 }, p.detail), linked && p.incident && incidentNote),
     ),
   )
+}
 
 /** summary returns the level and the label of the broker's health, or null if it is unknown. */
 export function summary(status, ready) {

@@ -4,7 +4,7 @@ import { brokerTime, cached } from './broker.js'
 import { chart } from './chart.js'
 import { capitalize, clock, count, duration, number, rate, size } from './format.js'
 import { h } from './render.js'
-import { badge, button, details, figures, heading, section, segments } from './ui.js'
+import { badge, button, details, empty, figures, heading, section, segments } from './ui.js'
 
 const ranges = [
   ['1h', '1 hour'],
@@ -17,7 +17,8 @@ const minSteps = 6
 const minPartialSeconds = 60 // a shorter part of a step gives no reliable rate
 const eventsPerPage = 30
 
-// The periods that are marked, by link state. null means that the broker was not running, or crashed before it saved the step.
+// The periods that are marked, by link state. null means that the broker was not running, or crashed before it saved
+// the step.
 const shades = new Map([
   ['down', ['error', 'Cloud unavailable']],
   ['paused', ['warning', 'Forwarding paused']],
@@ -44,20 +45,23 @@ const rangeOf = (key) => (ranges.some(([range]) => range === key) ? key : '1h')
 
 export const load = (key) => fetchHistory(rangeOf(key))
 
-/** fetchHistory returns a range without the steps before its first record, and adds the time at which each step ends. */
+/**
+ * fetchHistory returns a range without the steps before its first record, and adds the time at which each step ends.
+ */
 export async function fetchHistory(range) {
   const report = await cached(`admin/v2/wayside/history?range=${range}`, cacheMillis)
+
   const steps = report.link.length
   const recorded = report.link.findIndex((state) => state !== null)
   const first = Math.max(0, Math.min(recorded < 0 ? steps : recorded, steps - minSteps))
   const series = ['in', 'forwarded', 'backlog', 'storedBytes', 'link'].map((name) => [name, report[name].slice(first)])
   const times = report.link.map((_, i) => report.end - (steps - 1 - i) * report.stepSeconds).slice(first)
-  // The last step is still in progress.
-  report.lastStepSeconds ??= Math.min(
-    Math.max(report.stepSeconds - (report.end - brokerTime / 1000), 1),
-    report.stepSeconds,
-  )
+
+  // The last step is still in progress. Its length is computed once, because the counts of a cached report do not grow.
+  const remaining = report.end - brokerTime / 1000
+  report.lastStepSeconds ??= Math.min(Math.max(report.stepSeconds - remaining, 1), report.stepSeconds)
   times[times.length - 1] += report.lastStepSeconds - report.stepSeconds
+
   return { ...report, ...Object.fromEntries(series), times, events: report.events ?? [] }
 }
 
@@ -67,8 +71,8 @@ const hasUplink = (history) => history.link.some((state) => state !== null && st
 
 export function view({ key, data: history, draw }) {
   const down = history.link.filter((state) => state === 'down').length * history.stepSeconds
-  const events = history.events.filter((e) => !onlyProblems || e.severity !== 'info')
   const uplink = hasUplink(history)
+
   return [
     heading(
       'History',
@@ -86,43 +90,49 @@ export function view({ key, data: history, draw }) {
       'div',
       { class: 'columns' },
       uplink && section('backlog', 'Waiting for the cloud', backlogChart(history, 170)),
-      section('stored', 'Buffer in use', backlogChart(history, 170, true)),
+      section('stored', 'Buffer in use', storedChart(history, 170)),
     ),
-    h(
-      'section',
-      { 'aria-labelledby': 'events' },
-      h(
-        'div',
-        { class: 'heading' },
-        h('h2', { id: 'events' }, 'Events'),
-        segments(
-          'Events to show',
-          [
-            [false, 'All'],
-            [true, 'Problems'],
-          ],
-          onlyProblems,
-          (choice) => {
-            onlyProblems = choice
-            draw()
-          },
-        ),
-      ),
-      eventList(events.slice(0, shownEvents)),
-      events.length > shownEvents &&
-        button('Show older events', () => {
-          shownEvents += eventsPerPage
-          draw()
-        }),
-    ),
+    eventSection(history, draw),
   ]
+}
+
+function eventSection(history, draw) {
+  const events = history.events.filter((e) => !onlyProblems || e.severity !== 'info')
+  const filters = [
+    [false, 'All'],
+    [true, 'Problems'],
+  ]
+
+  const setFilter = (choice) => {
+    onlyProblems = choice
+    draw()
+  }
+
+  const showOlder = () => {
+    shownEvents += eventsPerPage
+    draw()
+  }
+
+  return h(
+    'section',
+    { 'aria-labelledby': 'events' },
+    h(
+      'div',
+      { class: 'heading' },
+      h('h2', { id: 'events' }, 'Events'),
+      segments('Events to show', filters, onlyProblems, setFilter),
+    ),
+    eventList(events.slice(0, shownEvents)),
+    events.length > shownEvents && button('Show older events', showOlder),
+  )
 }
 
 /** periods returns the runs of steps that are marked. Steps before the first record are not. */
 function periods({ link, times, stepSeconds }) {
   const all = []
   link.forEach((state, i) => {
-    if (!shades.has(state) || (state === null && link.slice(0, i).every((earlier) => earlier === null))) {
+    const isBeforeFirstRecord = state === null && link.slice(0, i).every((earlier) => earlier === null)
+    if (!shades.has(state) || isBeforeFirstRecord) {
       return
     }
 
@@ -137,6 +147,7 @@ function periods({ link, times, stepSeconds }) {
       })
     }
   })
+
   return all
 }
 
@@ -167,8 +178,11 @@ export function messageChart(history, height) {
       return history.lastStepSeconds < minPartialSeconds ? null : n / history.lastStepSeconds
     })
 
+  const received = count(sum(history.in), 'message')
+  const forwarded = number(sum(history.forwarded))
+
   return chart({
-    label: `Messages per second. In total, ${count(sum(history.in), 'message')} came in and ${number(sum(history.forwarded))} were forwarded.`,
+    label: `Messages per second. In total, ${received} came in and ${forwarded} were forwarded.`,
     times: history.times,
     bands: periods(history),
     height,
@@ -181,24 +195,28 @@ export function messageChart(history, height) {
   })
 }
 
-/** backlogChart shows the messages that are not in the cloud yet or, with bytes, all data that counts toward the quota. */
-export function backlogChart(history, height, bytes) {
-  const common = { times: history.times, bands: periods(history), height }
-  return chart(
-    bytes
-      ? {
-          ...common,
-          label: `Buffer in use, at most ${size(peak(history.storedBytes))}.`,
-          format: size,
-          binary: true,
-          series: [{ label: 'Stored', values: history.storedBytes, color: 'series6', fill: true }],
-        }
-      : {
-          ...common,
-          label: `Backlog, at most ${count(peak(history.backlog), 'message')}.`,
-          series: [{ label: 'Messages', values: history.backlog, color: 'series3', fill: true }],
-        },
-  )
+/** backlogChart shows the messages that are not in the cloud yet. */
+export function backlogChart(history, height) {
+  return chart({
+    label: `Backlog, at most ${count(peak(history.backlog), 'message')}.`,
+    times: history.times,
+    bands: periods(history),
+    height,
+    series: [{ label: 'Messages', values: history.backlog, color: 'series3', fill: true }],
+  })
+}
+
+/** storedChart shows all data that counts toward the quota. */
+export function storedChart(history, height) {
+  return chart({
+    label: `Buffer in use, at most ${size(peak(history.storedBytes))}.`,
+    times: history.times,
+    bands: periods(history),
+    height,
+    format: size,
+    binary: true,
+    series: [{ label: 'Stored', values: history.storedBytes, color: 'series6', fill: true }],
+  })
 }
 
 /** eventText says what happened, and keeps advice, addresses and raw errors under Details. */
@@ -209,25 +227,23 @@ function eventText({ kind, text }) {
 
 export function eventList(events) {
   if (events.length === 0) {
-    return h('p', { class: 'empty' }, 'No events.')
+    return empty('No events.')
   }
 
+  return h('ol', { class: 'events' }, events.map(eventItem))
+}
+
+function eventItem(e) {
   return h(
-    'ol',
-    { class: 'events' },
-    events.map((e) =>
-      h(
-        'li',
-        { key: `${e.time} ${e.kind}` },
-        h('time', { datetime: e.time }, clock(e.time)),
-        badge(e.kind === 'recovered' ? 'ok' : e.severity, kinds[e.kind] ?? e.kind),
-        h(
-          'div',
-          { class: 'name' },
-          eventText(e),
-          e.count > 1 && h('small', null, e.kind === 'drop' ? `${number(e.count)} in total` : count(e.count, 'time')),
-        ),
-      ),
+    'li',
+    { key: `${e.time} ${e.kind}` },
+    h('time', { datetime: e.time }, clock(e.time)),
+    badge(e.kind === 'recovered' ? 'ok' : e.severity, kinds[e.kind] ?? e.kind),
+    h(
+      'div',
+      { class: 'name' },
+      eventText(e),
+      e.count > 1 && h('small', null, e.kind === 'drop' ? `${number(e.count)} in total` : count(e.count, 'time')),
     ),
   )
 }

@@ -1,9 +1,10 @@
-// The Kafka page: totals, and the consumer groups with their members and lag. Clients choose the names, so they are untrusted.
+// The Kafka page: totals, and the consumer groups with their members and lag. Clients choose the names, so they are
+// untrusted.
 
 import { count, duration, number, size } from './format.js'
 import { problemList, reported } from './health.js'
 import { h } from './render.js'
-import { badge, figures, heading, pager, section, table, untrusted } from './ui.js'
+import { badge, empty, figures, heading, pager, section, table, untrusted } from './ui.js'
 
 export const page = { label: 'Kafka', link: 'Show Kafka groups', codes: /^kafka_/, parent: 'clients' }
 
@@ -28,23 +29,25 @@ let from = 0
 
 export function view({ status, draw }) {
   const kafka = status.sections?.kafka
+
   return [
     h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/clients' }, '← Clients')),
     heading('Kafka'),
     problemList(reported(status).filter((p) => p.page === 'kafka')),
-    kafka
-      ? [totals(kafka), groupSection(kafka.groups ?? [], draw)]
-      : section(
-          'no-kafka',
-          'The Kafka listener is off',
-          h(
-            'p',
-            null,
-            'To accept Kafka clients, set listen.kafka and restart the broker. The lean build has no Kafka listener.',
-          ),
-        ),
+    kafka ? [totals(kafka), groupSection(kafka.groups ?? [], draw)] : listenerOff(),
   ]
 }
+
+const listenerOff = () =>
+  section(
+    'no-kafka',
+    'The Kafka listener is off',
+    h(
+      'p',
+      null,
+      'To accept Kafka clients, set listen.kafka and restart the broker. The lean build has no Kafka listener.',
+    ),
+  )
 
 const totals = (k) =>
   figures(
@@ -57,8 +60,8 @@ const totals = (k) =>
 
 function groupSection(groups, draw) {
   if (from >= groups.length) {
-    from = 0
-  } // the groups of this page are gone
+    from = 0 // the groups of this page are gone
+  }
 
   const shown = groups.slice(from, from + pageSize)
   const go = (to) => {
@@ -70,7 +73,7 @@ function groupSection(groups, draw) {
     'groups',
     'Consumer groups',
     groups.length === 0
-      ? h('p', { class: 'empty' }, 'No Kafka client has joined a group or committed an offset.')
+      ? empty('No Kafka client has joined a group or committed an offset.')
       : table('Consumer groups', ['Group', 'State', '-Members', '-Offsets', '#Lag'], shown.map(row)),
     pager('Pages of groups', { from, total: groups.length }, shown.length, pageSize, go),
   )
@@ -85,6 +88,7 @@ const first = (list, show) => [
 function row(g) {
   const members = g.members ?? []
   const offsets = [...(g.offsets ?? [])].sort((a, b) => b.lag - a.lag)
+
   return [
     [untrusted(g.name), members.length > 0 && h('small', null, count(members.length, 'member'))],
     [

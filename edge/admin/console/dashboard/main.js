@@ -1,8 +1,8 @@
 // The entry point of the dashboard: navigation and polling.
 //
 // Each page is a module that exports:
-//   view(state)                returns its elements, starting with a heading. state has key, data, status (for superusers), ready, access,
-//                              refresh() to load again now, and draw() to render again.
+//   view(state)                returns its elements, starting with a heading. state has key, data, status (for
+//                              superusers), ready, access, refresh() to load again now, and draw() to render again.
 //   load(key, access, status)  optional; fetches the page's data at every poll
 //   title(key)                 optional; replaces the label in the title of the tab
 
@@ -18,11 +18,11 @@ import * as signin from './signin.js'
 import * as system from './system.js'
 import * as topic from './topic.js'
 import * as topics from './topics.js'
-import { badge, callout, heading, icon } from './ui.js'
+import { badge, callout, empty, heading, icon } from './ui.js'
 import * as uplink from './uplink.js'
 
-// A page is at #/PATH or #/PATH/KEY. Those with an icon are in the navigation; the others name the entry that they belong to.
-// The key of a tabbed page selects a variant of the same content.
+// A page is at #/PATH or #/PATH/KEY. Those with an icon are in the navigation; the others name the entry that they
+// belong to. The key of a tabbed page selects a variant of the same content.
 const pages = [
   { path: '', label: 'Overview', icon: 'overview', module: overview },
   { path: 'history', label: 'History', icon: 'history', module: history, superuser: true, tabbed: true },
@@ -60,6 +60,7 @@ function route() {
       id: `${path}/${encoded}`,
     }
   } catch {
+    // The key is not valid percent-encoding.
     return { page: pages[0], key: '', id: '/' }
   }
 }
@@ -70,12 +71,28 @@ async function refresh() {
 
   const generation = ++state.generation
   const { page, key, id } = route()
-  const result = {}
   const start = performance.now()
+  const result = await load(page, key)
+  if (generation !== state.generation) {
+    return // a newer refresh has started
+  }
+
+  if (!document.hidden) {
+    timer = setTimeout(refresh, Math.max(pollMillis, 4 * (performance.now() - start)))
+  }
+
+  update(result, { page, key, id })
+  draw()
+}
+
+/** load fetches what a page shows. If a request fails, the result has the error and what was fetched before it. */
+async function load(page, key) {
+  const result = {}
+
   try {
-    const access = (result.access = await request(
-      `admin/v2/wayside/access?${new URLSearchParams(page.module === topic ? { topic: key } : '')}`,
-    ))
+    const query = new URLSearchParams(page.module === topic ? { topic: key } : '')
+    const access = await request(`admin/v2/wayside/access?${query}`)
+    result.access = access
 
     if (access.superuser) {
       result.status = await cached('admin/v2/wayside/status', statusMillis())
@@ -90,16 +107,7 @@ async function refresh() {
     result.error = error
   }
 
-  if (generation !== state.generation) {
-    return
-  } // a newer refresh has started
-
-  if (!document.hidden) {
-    timer = setTimeout(refresh, Math.max(pollMillis, 4 * (performance.now() - start)))
-  }
-
-  update(result, { page, key, id })
-  draw()
+  return result
 }
 
 function update({ error, access, status, ready, data }, requested) {
@@ -124,32 +132,8 @@ function draw() {
   const device = state.status?.sections?.data?.edgeId
   const mark = ['warning', 'error'].includes(health?.level) ? '⚠ ' : ''
   document.title = mark + [page.module.title?.(key) ?? page.label, device, 'Wayside'].filter(Boolean).join(' · ')
-  render(
-    head,
-    h(
-      'a',
-      { class: 'brand', href: '#/' },
-      h('img', { src: 'dashboard/icon.svg', alt: '', width: 26, height: 26 }),
-      'Wayside',
-    ),
-    h('span', { class: 'device' }, device),
-    h(
-      'nav',
-      { class: 'tabs', 'aria-label': 'Pages' },
-      pages
-        .filter((p) => p.icon && (!p.section || state.status?.sections?.[p.section]))
-        .map((p) =>
-          h(
-            'a',
-            { href: `#/${p.path}`, 'aria-current': p.path === (page.parent ?? page.path) ? 'page' : null },
-            icon(p.icon),
-            p.label,
-          ),
-        ),
-    ),
-    h('span', { class: 'state', role: 'status' }, health && h('a', { href: '#/' }, badge(health.level, health.label))),
-    signin.account(state.access, restart),
-  )
+
+  render(head, header(page, device, health))
   render(
     main,
     h('div', { role: 'alert' }, state.offlineSince && offlineBanner()),
@@ -159,6 +143,30 @@ function draw() {
       content(page, id),
     ),
   )
+}
+
+function header(page, device, health) {
+  const isAvailable = (p) => !p.section || state.status?.sections?.[p.section]
+  const tab = (p) =>
+    h(
+      'a',
+      { href: `#/${p.path}`, 'aria-current': p.path === (page.parent ?? page.path) ? 'page' : null },
+      icon(p.icon),
+      p.label,
+    )
+
+  return [
+    h(
+      'a',
+      { class: 'brand', href: '#/' },
+      h('img', { src: 'dashboard/icon.svg', alt: '', width: 26, height: 26 }),
+      'Wayside',
+    ),
+    h('span', { class: 'device' }, device),
+    h('nav', { class: 'tabs', 'aria-label': 'Pages' }, pages.filter((p) => p.icon && isAvailable(p)).map(tab)),
+    h('span', { class: 'state', role: 'status' }, health && h('a', { href: '#/' }, badge(health.level, health.label))),
+    signin.account(state.access, restart),
+  ]
 }
 
 function offlineBanner() {
@@ -181,8 +189,9 @@ function content(page, id) {
   }
 
   // A tabbed page shows its previous variant until the new one has loaded, so that the focus stays.
-  if (page.tabbed ? state.loaded.page !== page : state.loaded.id !== id) {
-    return state.offlineSince ? null : h('p', { class: 'empty' }, 'Loading…')
+  const isLoaded = page.tabbed ? state.loaded.page === page : state.loaded.id === id
+  if (!isLoaded) {
+    return state.offlineSince ? null : empty('Loading…')
   }
 
   if (page.superuser && !state.access.superuser) {
@@ -219,9 +228,10 @@ document.querySelector('.skip').onclick = (event) => {
 }
 
 addEventListener('hashchange', () => {
-  if (route().page.tabbed && route().page === state.loaded.page) {
-    return refresh()
-  } // the view and the focus stay
+  const { page } = route()
+  if (page.tabbed && page === state.loaded.page) {
+    return refresh() // the view and the focus stay
+  }
 
   state.error = undefined
   signin.close()
@@ -230,9 +240,12 @@ addEventListener('hashchange', () => {
   main.focus({ preventScroll: true })
   refresh()
 })
+
 onSessionChange(() => {
   signin.close()
   restart()
 })
+
 document.addEventListener('visibilitychange', () => (document.hidden ? clearTimeout(timer) : refresh()))
+
 refresh()

@@ -29,52 +29,21 @@ const code = (text) => h('code', null, text)
 /** hostsOf returns the names by which a device reaches a listener, the most likely first. */
 function hostsOf(listener) {
   const own = location.hostname.replace(/^\[|\]$/g, '')
-  const rank = (host) => (isLoopback(host) !== listener.loopback ? 2 : host === own ? 0 : 1)
+  const rank = (host) => {
+    if (isLoopback(host) !== listener.loopback) {
+      return 2
+    }
+
+    // The name by which the browser reached the gateway is known to work.
+    return host === own ? 0 : 1
+  }
+
   const hosts = listener.hosts.filter((host) => !host.startsWith('*')).sort((a, b) => rank(a) - rank(b))
   return hosts.length > 0 ? hosts : [own]
 }
 
-export function view({ data, access, draw }) {
-  const head = heading(title)
-  if (!data) {
-    return [
-      head,
-      section(
-        'off',
-        'MQTT is off',
-        h(
-          'p',
-          null,
-          'To accept MQTT devices, set ',
-          code('listen.mqtt_tls: ":8883"'),
-          ' or ',
-          code('listen.mqtt: ":1883"'),
-          ' in the configuration, and restart the broker.',
-        ),
-      ),
-    ]
-  }
-
-  const change = (part) => {
-    Object.assign(form, part)
-    draw()
-  }
-
-  const field = (label, name, props) =>
-    h(
-      'label',
-      null,
-      label,
-      h('input', {
-        value: form[name],
-        autocomplete: 'off',
-        autocapitalize: 'none',
-        spellcheck: 'false',
-        oninput: (e) => change({ [name]: e.target.value }),
-        ...props,
-      }),
-    )
-
+/** connectionOf returns how a device connects: the choices in the form, with defaults for the others. */
+function connectionOf(data, access) {
   const listeners = Object.keys(kinds)
     .flatMap((key) => data.listeners.filter((l) => l.key === key))
     .sort((a, b) => a.loopback - b.loopback)
@@ -82,147 +51,192 @@ export function view({ data, access, draw }) {
   const listener = listeners.find((l) => l.key === form.key) ?? listeners[0]
   const hosts = hostsOf(listener)
   const host = hosts.includes(form.host) ? form.host : hosts[0]
+
   const needsCertificate = listener.tls && data.requireClientCert
   const needsPassword = access.enabled && (data.passwords || !needsCertificate)
   const user = form.user.trim() || 'sensor-1'
   const topic = form.topic || `test/${user}`
+
+  return { listeners, listener, hosts, host, needsCertificate, needsPassword, user, topic }
+}
+
+export function view({ data, access, draw }) {
+  if (!data) {
+    return [heading(title), listenerOff()]
+  }
+
+  const change = (part) => {
+    Object.assign(form, part)
+    draw()
+  }
+
+  // A step is its name, followed by its content.
+  const connection = connectionOf(data, access)
+  const steps = [addressStep(connection, data, access, change)]
+  if (connection.needsPassword) {
+    steps.push(data.passwords ? userStep(connection, change) : tokenStep())
+  }
+
+  const { webSocket } = kinds[connection.listener.key]
+  steps.push(webSocket ? urlStep(connection) : publishStep(connection, data, change))
+
+  return [heading(title), steps.map(stepSection)]
+}
+
+const listenerOff = () =>
+  section(
+    'off',
+    'MQTT is off',
+    h(
+      'p',
+      null,
+      'To accept MQTT devices, set ',
+      code('listen.mqtt_tls: ":8883"'),
+      ' or ',
+      code('listen.mqtt: ":1883"'),
+      ' in the configuration, and restart the broker.',
+    ),
+  )
+
+const stepSection = ([name, ...content], i) =>
+  h(
+    'section',
+    { key: name, class: 'connect', 'aria-labelledby': `step-${i}` },
+    h('h2', { id: `step-${i}` }, `${i + 1}. ${name}`),
+    content,
+  )
+
+const fields = (...children) => h('form', { onsubmit: (e) => e.preventDefault() }, children)
+
+const field = (label, name, placeholder, change) =>
+  h(
+    'label',
+    null,
+    label,
+    h('input', {
+      value: form[name],
+      autocomplete: 'off',
+      autocapitalize: 'none',
+      spellcheck: 'false',
+      oninput: (e) => change({ [name]: e.target.value }),
+      placeholder,
+    }),
+  )
+
+function addressStep({ listeners, listener, hosts, host, needsCertificate }, data, access, change) {
+  const certificateIsLocal = listener.tls && !listener.loopback && hosts.every(isLoopback)
+  const hostSelect = h(
+    'select',
+    { key: listener.key, onchange: (e) => change({ host: e.target.value }) },
+    hosts.map((name) => h('option', { selected: name === host }, name)),
+  )
+
+  return [
+    'Address',
+    listeners.length > 1 &&
+      segments(
+        'Listener',
+        listeners.map((l) => [l.key, kinds[l.key].label]),
+        listener.key,
+        (key) => change({ key }),
+      ),
+    fields(
+      h('label', null, 'Host', hostSelect),
+      h('label', null, 'Port', h('input', { readonly: true, value: listener.port })),
+      h('label', null, 'TLS', h('input', { readonly: true, value: listener.tls ? 'On' : 'Off, not encrypted' })),
+    ),
+    listener.loopback && loopbackWarning(listener, access),
+    certificateIsLocal && certificateWarning(),
+    !access.enabled && h('p', { class: 'muted' }, 'Authentication is off, so devices need no user name or password.'),
+    listener.tls && certificateAuthority(data.ca),
+    needsCertificate &&
+      h(
+        'p',
+        { class: 'notice' },
+        'Each device also needs a certificate from the CA in ',
+        code('tls.client_ca_file'),
+        '.',
+      ),
+  ]
+}
+
+const loopbackWarning = (listener, access) =>
+  callout(
+    'warning',
+    h(
+      'p',
+      null,
+      'Only programs on this machine can connect here. For other devices, set ',
+      code(`${listener.key}: ":${listener.port}"`),
+      access.enabled ? '' : ', turn on authentication,',
+      ' and restart the broker.',
+    ),
+  )
+
+const certificateWarning = () =>
+  callout(
+    'warning',
+    h(
+      'p',
+      null,
+      'The certificate has no name or current address by which other devices reach this machine. ' +
+        'Renew it, or they will refuse it.',
+    ),
+  )
+
+const userStep = ({ user }, change) => [
+  'Create a user',
+  fields(field('User', 'user', user, change)),
+  command(['sudo', 'wayside', 'users', 'add', user], 'for the user'),
+  h('p', { class: 'muted' }, 'Run this on the gateway. It prints the password.'),
+]
+
+const tokenStep = () => [
+  'Create a token',
+  h(
+    'p',
+    null,
+    'This broker has no ',
+    code('auth.basic.htpasswd_file'),
+    ', so a device sends a token as its password. ',
+    'Create one with ',
+    code('wayside token create'),
+    ', and grant its role the permission to produce.',
+  ),
+]
+
+function urlStep({ listener, host }) {
+  const urlHost = host.includes(':') ? `[${host}]` : host
+  const url = `${kinds[listener.key].scheme}://${urlHost}:${listener.port}/mqtt`
+
+  return ['Connect', h('p', null, 'Give the client this URL.'), command([url], 'for the URL')]
+}
+
+function publishStep({ listener, host, needsCertificate, needsPassword, user, topic }, data, change) {
   const words = [
-    'mosquitto_pub',
-    '-h',
-    host,
-    '-p',
-    listener.port,
+    ['mosquitto_pub', '-h', host, '-p', listener.port],
     listener.tls && ['--cafile', 'ca.crt'],
     needsCertificate && ['--cert', 'client.crt', '--key', 'client.key'],
     needsPassword && ['-u', data.passwords ? user : 'token', '-P', form.password.trim() || 'PASSWORD'],
-    '-q',
-    1,
-    '-t',
-    topic,
-    '-m',
-    'hello',
-  ]
-
-  const fields = (...children) => h('form', { onsubmit: (e) => e.preventDefault() }, children)
-  const steps = [
-    [
-      'Address',
-      listeners.length > 1 &&
-        segments(
-          'Listener',
-          listeners.map((l) => [l.key, kinds[l.key].label]),
-          listener.key,
-          (key) => change({ key }),
-        ),
-      fields(
-        h(
-          'label',
-          null,
-          'Host',
-          h(
-            'select',
-            { key: listener.key, onchange: (e) => change({ host: e.target.value }) },
-            hosts.map((name) => h('option', { selected: name === host }, name)),
-          ),
-        ),
-        h('label', null, 'Port', h('input', { readonly: true, value: listener.port })),
-        h('label', null, 'TLS', h('input', { readonly: true, value: listener.tls ? 'On' : 'Off, not encrypted' })),
-      ),
-      listener.loopback &&
-        callout(
-          'warning',
-          h(
-            'p',
-            null,
-            'Only programs on this machine can connect here. For other devices, set ',
-            code(`${listener.key}: ":${listener.port}"`),
-            access.enabled ? '' : ', turn on authentication,',
-            ' and restart the broker.',
-          ),
-        ),
-      listener.tls &&
-        !listener.loopback &&
-        hosts.every(isLoopback) &&
-        callout(
-          'warning',
-          h(
-            'p',
-            null,
-            'The certificate has no name or current address by which other devices reach this machine. Renew it, or they will refuse it.',
-          ),
-        ),
-      !access.enabled && h('p', { class: 'muted' }, 'Authentication is off, so devices need no user name or password.'),
-      listener.tls && certificateAuthority(data.ca),
-      needsCertificate &&
-        h(
-          'p',
-          { class: 'notice' },
-          'Each device also needs a certificate from the CA in ',
-          code('tls.client_ca_file'),
-          '.',
-        ),
-    ],
-    needsPassword &&
-      (data.passwords
-        ? [
-            'Create a user',
-            fields(field('User', 'user', { placeholder: user })),
-            command(['sudo', 'wayside', 'users', 'add', user], 'for the user'),
-            h('p', { class: 'muted' }, 'Run this on the gateway. It prints the password.'),
-          ]
-        : [
-            'Create a token',
-            h(
-              'p',
-              null,
-              'This broker has no ',
-              code('auth.basic.htpasswd_file'),
-              ', so a device sends a token as its password. ',
-              'Create one with ',
-              code('wayside token create'),
-              ', and grant its role the permission to produce.',
-            ),
-          ]),
-    kinds[listener.key].webSocket
-      ? [
-          'Connect',
-          h('p', null, 'Give the client this URL.'),
-          command(
-            [`${kinds[listener.key].scheme}://${host.includes(':') ? `[${host}]` : host}:${listener.port}/mqtt`],
-            'for the URL',
-          ),
-        ]
-      : [
-          'Publish a test message',
-          fields(
-            needsPassword && field('Password', 'password', { placeholder: 'Paste it here' }),
-            field('MQTT topic', 'topic', { placeholder: topic }),
-          ),
-          command(words, 'to publish'),
-          h(
-            'p',
-            { class: 'muted' },
-            'The message then appears under ',
-            h('a', { href: '#/topics' }, 'Topics'),
-            '. If it does not, ',
-            h('a', { href: '#/clients' }, 'Clients'),
-            ' shows why the device was refused.',
-          ),
-        ],
+    ['-q', 1, '-t', topic, '-m', 'hello'],
   ]
 
   return [
-    head,
-    steps
-      .filter(Boolean)
-      .map(([name, ...content], i) =>
-        h(
-          'section',
-          { key: name, class: 'connect', 'aria-labelledby': `step-${i}` },
-          h('h2', { id: `step-${i}` }, `${i + 1}. ${name}`),
-          content,
-        ),
-      ),
+    'Publish a test message',
+    fields(
+      needsPassword && field('Password', 'password', 'Paste it here', change),
+      field('MQTT topic', 'topic', topic, change),
+    ),
+    command(words, 'to publish'),
+    h(
+      'p',
+      { class: 'muted' },
+      'The message then appears under ',
+      h('a', { href: '#/topics' }, 'Topics'),
+      '. If it does not, ',
+      h('a', { href: '#/clients' }, 'Clients'),
+      ' shows why the device was refused.',
+    ),
   ]
 }
 
@@ -257,14 +271,9 @@ function certificateAuthority(pem) {
 
 /** command shows words as a shell command, with a button that copies it. */
 function command(words, purpose) {
-  const text =
-    words.length === 1
-      ? words[0]
-      : words
-          .flat()
-          .filter((word) => word !== false)
-          .map((word) => quote(String(word)))
-          .join(' ')
+  const present = words.flat().filter((word) => word !== false)
+  const isURL = words.length === 1 // it is pasted into a client's settings, so it must not be quoted
+  const text = isURL ? words[0] : present.map((word) => quote(String(word))).join(' ')
 
   const copy = (event) => {
     // navigator.clipboard exists only with HTTPS or on loopback.

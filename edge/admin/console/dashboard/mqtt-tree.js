@@ -1,6 +1,7 @@
 // The MQTT topic tree of the Topics page. Clients choose the names and the values, so both are untrusted.
 //
-// A level is the prefix of its children's names: '' at the top, and 'home/' below home. Only the open levels are fetched.
+// A level is the prefix of its children's names: '' at the top, and 'home/' below home. Only the open levels are
+// fetched.
 
 import { cached, request } from './broker.js'
 import { count, duration, number, payload, size, visible } from './format.js'
@@ -10,13 +11,16 @@ import { badge, button, icon } from './ui.js'
 
 const path = 'admin/v2/wayside/mqtt/topics'
 const pageSize = 50 // rows of one level
-const smallTree = 200 // a tree or subtree with at most this many names is fetched in one request, and opens as a whole
+const smallTree = 200 // a subtree with at most this many names is fetched in one request, and opens as a whole
 const maxOpenDepth = 8 // deeper levels start closed
 const maxIndent = 8
 const chevron = 'M9 5l7 7-7 7'
 
 const isOpen = new Map() // by level
-const pageStarts = new Map() // by level, or null for search results: the first names of the pages after the first, up to the current one
+
+// By level, or null for search results: the first names of the pages after the first, up to the current one.
+const pageStarts = new Map()
+
 let searched = ''
 let focused // the ID of the row that the Tab key reaches
 
@@ -54,10 +58,9 @@ export async function load(search) {
 
   searched = search
   if (search) {
-    return {
-      search,
-      ...(await getPage(null, isFilter(search) && !search.startsWith('$share/') ? { filter: search } : { search })),
-    }
+    const query = isFilter(search) && !search.startsWith('$share/') ? { filter: search } : { search }
+    const page = await getPage(null, query)
+    return { search, ...page }
   }
 
   const top = await getPage('', { level: '' })
@@ -73,37 +76,37 @@ export async function load(search) {
 /** loadChildren gives the open nodes of a page their children. A level with a single name is replaced by that name. */
 function loadChildren(page, depth) {
   page.topics = page.topics.map((node) => (!node.last && node.below.only) || node)
-  return Promise.all(
-    page.topics
-      .filter((node) => node.below)
-      .map(async (node) => {
-        const level = `${node.name}/`
-        const startsOpen =
-          depth < maxOpenDepth &&
-          (page.grouped || (page.topics.length === 1 && !pageStarts.has(level.replace(/[^/]*\/$/, ''))))
 
-        if (!isOpen.has(level) && startsOpen) {
-          isOpen.set(level, true)
-        }
+  const loadNode = async (node) => {
+    const level = `${node.name}/`
+    const parentLevel = level.replace(/[^/]*\/$/, '')
+    const isOnlyChild = page.topics.length === 1 && !pageStarts.has(parentLevel)
+    const startsOpen = depth < maxOpenDepth && (page.grouped || isOnlyChild)
+    if (!isOpen.has(level) && startsOpen) {
+      isOpen.set(level, true)
+    }
 
-        if (!isOpen.get(level)) {
-          return
-        }
+    if (!isOpen.get(level)) {
+      return
+    }
 
-        if (node.names) {
-          node.children = group(node.names, level)
-        } else if (node.below.names >= smallTree) {
-          node.children = await getPage(level, { level })
-        } else {
-          node.children = group(
-            (await get({ filter: `${level}#`, n: smallTree })).topics.filter((t) => t.name.startsWith(level)),
-            level,
-          )
-        }
+    node.children = node.names ? group(node.names, level) : await getChildren(node, level)
+    await loadChildren(node.children, depth + 1)
+  }
 
-        await loadChildren(node.children, depth + 1)
-      }),
-  )
+  return Promise.all(page.topics.filter((node) => node.below).map(loadNode))
+}
+
+/** getChildren fetches one page of a large subtree, or the whole of a small one. */
+async function getChildren(node, level) {
+  if (node.below.names >= smallTree) {
+    return getPage(level, { level })
+  }
+
+  // The filter home/# also matches home itself.
+  const { topics } = await get({ filter: `${level}#`, n: smallTree })
+  const below = topics.filter((t) => t.name.startsWith(level))
+  return group(below, level)
 }
 
 const naturalOrder = new Intl.Collator('en', { numeric: true })
@@ -124,43 +127,76 @@ function group(names, level) {
     }
   }
 
-  const topics = [...nodes.values()]
-    .sort((a, b) => naturalOrder.compare(a.name, b.name))
-    .map((node) => {
-      if (node.names.length === 0) {
-        return node
-      }
-
-      const next = (topic) => topic.name.slice(node.name.length + 1).split('/', 1)[0]
-      if (!node.last && node.names.every((topic) => next(topic) === next(node.names[0]))) {
-        return group(node.names, `${node.name}/`).topics[0]
-      }
-
-      const all = node.names.map((t) => t.last)
-      const sum = (field) => all.reduce((total, last) => total + last[field], 0)
-      const ageMillis = Math.min(...all.filter((last) => last.messages > 0).map((last) => last.ageMillis))
-      return {
-        ...node,
-        below: {
-          names: all.length,
-          forwarded: sum('forwarded'),
-          silent: sum('silent'),
-          messages: sum('messages'),
-          ageMillis,
-        },
-      }
-    })
-
+  const topics = [...nodes.values()].sort((a, b) => naturalOrder.compare(a.name, b.name)).map(summarize)
   return { topics, grouped: true }
+}
+
+/** summarize adds the totals of the names below a node, in the form in which the broker reports them for a level. */
+function summarize(node) {
+  if (node.names.length === 0) {
+    return node
+  }
+
+  const next = (topic) => topic.name.slice(node.name.length + 1).split('/', 1)[0]
+  const hasOneChild = node.names.every((topic) => next(topic) === next(node.names[0]))
+  if (!node.last && hasOneChild) {
+    return group(node.names, `${node.name}/`).topics[0]
+  }
+
+  const all = node.names.map((t) => t.last)
+  const sum = (field) => all.reduce((total, last) => total + last[field], 0)
+  const ageMillis = Math.min(...all.filter((last) => last.messages > 0).map((last) => last.ageMillis))
+
+  return {
+    ...node,
+    below: {
+      names: all.length,
+      forwarded: sum('forwarded'),
+      silent: sum('silent'),
+      messages: sum('messages'),
+      ageMillis,
+    },
+  }
 }
 
 export function view(top, { refresh, draw }) {
   const rows = flatten(top, top.search ? null : '', 0)
+  const none = top.search
+    ? `No MQTT topics match “${top.search}”.`
+    : 'No MQTT message has arrived since the broker started.'
+
+  // The rows are in the document only after the caller has rendered them.
+  queueMicrotask(revealCurrent)
+
+  return h(
+    'section',
+    { 'aria-labelledby': 'mqtt-topics' },
+    h(
+      'div',
+      { class: 'heading' },
+      h('h2', { id: 'mqtt-topics' }, 'MQTT topics'),
+      h('p', { class: 'muted', role: 'status' }, count(top.total, 'topic')),
+    ),
+    rows.length === 0
+      ? h('p', { class: 'empty name' }, none)
+      : h('div', { class: 'tree-scroll' }, treeGrid(top, rows, refresh, draw)),
+    top.evicted > 0 &&
+      h(
+        'small',
+        { class: 'notice' },
+        'There are more topics than the broker can remember. ' +
+          'Those that have been quiet the longest are missing, unless they have a retained message.',
+      ),
+    top.longNames && h('small', { class: 'notice' }, 'Names of more than 1,024 bytes are not shown.'),
+  )
+}
+
+function treeGrid(top, rows, refresh, draw) {
   const selected = sensor.selected() && `topic ${sensor.selected().key}`
   const current = rows.find((row) => row.id === (focused ?? selected)) ?? rows[0]
 
   // A row with both a value and children is selected, except by its arrow and the arrow keys.
-  const activate = (row, byArrow) => {
+  const activate = (row, { byArrow } = {}) => {
     const toggles = row.node.below && (byArrow || !row.node.last)
     if (toggles) {
       isOpen.set(`${row.node.name}/`, !row.open)
@@ -172,83 +208,39 @@ export function view(top, { refresh, draw }) {
     refresh()
   }
 
-  queueMicrotask(revealCurrent)
+  const rowProps = (row) => ({
+    key: row.id,
+    'data-name': row.id,
+    class: `depth-${Math.min(row.depth, maxIndent)}`,
+    'aria-level': row.depth + 1,
+    tabindex: row === current ? 0 : -1,
+    onfocus: () => {
+      focused = row.id
+      queueMicrotask(draw)
+    },
+    'aria-expanded': row.node?.below && String(row.open),
+    'aria-selected': row.node?.last && String(row.id === selected),
+    onclick: (e) => {
+      if (row.node) {
+        activate(row, { byArrow: Boolean(e.target.closest('th .icon')) })
+      }
+    },
+  })
 
   const columns = [['Topic'], ['Last value'], ['Age', 'numeric'], ['Cloud']]
+  const head = columns.map(([name, style]) => h('th', { scope: 'col', class: style }, name))
+  const body = rows.map((row) => h('tr', rowProps(row), row.node ? cells(row) : pageButtons(row, refresh)))
+
   return h(
-    'section',
-    { 'aria-labelledby': 'mqtt-topics' },
-    h(
-      'div',
-      { class: 'heading' },
-      h('h2', { id: 'mqtt-topics' }, 'MQTT topics'),
-      h('p', { class: 'muted', role: 'status' }, count(top.total, 'topic')),
-    ),
-    rows.length === 0
-      ? h(
-          'p',
-          { class: 'empty name' },
-          top.search
-            ? `No MQTT topics match “${top.search}”.`
-            : 'No MQTT message has arrived since the broker started.',
-        )
-      : h(
-          'div',
-          { class: 'tree-scroll' },
-          h(
-            'table',
-            {
-              class: top.search ? 'tree found' : 'tree',
-              role: 'treegrid',
-              'aria-labelledby': 'mqtt-topics',
-              onkeydown: (e) => onKey(e, rows, activate),
-            },
-            h(
-              'thead',
-              null,
-              h(
-                'tr',
-                null,
-                columns.map(([name, style]) => h('th', { scope: 'col', class: style }, name)),
-              ),
-            ),
-            h(
-              'tbody',
-              null,
-              rows.map((row) =>
-                h(
-                  'tr',
-                  {
-                    key: row.id,
-                    'data-name': row.id,
-                    class: `depth-${Math.min(row.depth, maxIndent)}`,
-                    'aria-level': row.depth + 1,
-                    tabindex: row === current ? 0 : -1,
-                    onfocus: () => {
-                      focused = row.id
-                      queueMicrotask(draw)
-                    },
-                    'aria-expanded': row.node?.below && String(row.open),
-                    'aria-selected': row.node?.last && String(row.id === selected),
-                    onclick: (e) => {
-                      if (row.node) {
-                        activate(row, Boolean(e.target.closest('th .icon')))
-                      }
-                    },
-                  },
-                  row.node ? cells(row) : pageButtons(row, refresh),
-                ),
-              ),
-            ),
-          ),
-        ),
-    top.evicted > 0 &&
-      h(
-        'small',
-        { class: 'notice' },
-        'There are more topics than the broker can remember. Those that have been quiet the longest are missing, unless they have a retained message.',
-      ),
-    top.longNames && h('small', { class: 'notice' }, 'Names of more than 1,024 bytes are not shown.'),
+    'table',
+    {
+      class: top.search ? 'tree found' : 'tree',
+      role: 'treegrid',
+      'aria-labelledby': 'mqtt-topics',
+      onkeydown: (e) => onKey(e, rows, activate),
+    },
+    h('thead', null, h('tr', null, head)),
+    h('tbody', null, body),
   )
 }
 
@@ -267,7 +259,9 @@ function revealCurrent() {
   }
 }
 
-/** flatten returns the visible rows of a page: its nodes with their open children, and then its buttons for other pages. */
+/**
+ * flatten returns the visible rows of a page: its nodes with their open children, and then its buttons for other pages.
+ */
 function flatten(page, level, depth) {
   const rows = page.topics.flatMap((node) => {
     const open = Boolean(node.below && isOpen.get(`${node.name}/`))
@@ -275,27 +269,31 @@ function flatten(page, level, depth) {
     return open && node.children ? [row, ...flatten(node.children, `${node.name}/`, depth + 1)] : row
   })
 
-  const isPaged = page.next || (page.total !== undefined && pageStarts.get(level)?.length > 0)
+  const hasPrevious = page.total !== undefined && pageStarts.get(level)?.length > 0
+  const isPaged = page.next || hasPrevious
   return isPaged ? [...rows, { id: `pages ${level}`, depth, level, next: page.next }] : rows
 }
 
 function onKey(event, rows, activate) {
   const at = rows.findIndex((row) => row.id === event.target.dataset.name)
-  if (at < 0 || event.altKey || event.ctrlKey || event.metaKey) {
+  const hasModifier = event.altKey || event.ctrlKey || event.metaKey
+  if (at < 0 || hasModifier) {
     return
   }
 
   const row = rows[at]
   const go = (i) => event.target.parentNode.children[i]?.focus()
   const press = () => row.node && activate(row)
+  const toggle = () => activate(row, { byArrow: true })
+  const goToParent = () => go(rows.findLastIndex((other, i) => i < at && other.depth < row.depth))
+
   const action = {
     ArrowDown: () => go(at + 1),
     ArrowUp: () => go(at - 1),
     Home: () => go(0),
     End: () => go(rows.length - 1),
-    ArrowRight: () => row.node?.below && (row.open ? go(at + 1) : activate(row, true)),
-    ArrowLeft: () =>
-      row.open ? activate(row, true) : go(rows.findLastIndex((other, i) => i < at && other.depth < row.depth)),
+    ArrowRight: () => row.node?.below && (row.open ? go(at + 1) : toggle()),
+    ArrowLeft: row.open ? toggle : goToParent,
     Enter: press,
     ' ': press,
   }[event.key]
@@ -375,7 +373,9 @@ function value(last) {
     return h('small', null, binary ? `binary, ${size(last.size)}` : `about ${size(last.size)}`)
   }
 
-  return h('code', null, visible(text.replace(/[\t\r\n]\s*/g, ' ')), atob(last.value).length < last.size && '…')
+  const oneLine = text.replace(/[\t\r\n]\s*/g, ' ')
+  const isTruncated = atob(last.value).length < last.size
+  return h('code', null, visible(oneLine), isTruncated && '…')
 }
 
 /** age has only the largest unit, so that the column stays narrow. */
@@ -384,11 +384,12 @@ function age({ messages, ageMillis }) {
     return mark('before the start', '–')
   }
 
-  return ageMillis < 2000
-    ? 'now'
-    : duration(ageMillis / 1000)
-        .split(' ', 2)
-        .join(' ')
+  if (ageMillis < 2000) {
+    return 'now'
+  }
+
+  const [amount, unit] = duration(ageMillis / 1000).split(' ')
+  return `${amount} ${unit}`
 }
 
 /** mark shows a symbol, and gives its meaning to the pointer and to screen readers. */

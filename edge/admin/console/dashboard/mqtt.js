@@ -1,12 +1,12 @@
-// The MQTT page: totals, and the sessions with a button to delete one. Clients choose their IDs and filters, so both are untrusted.
-// With the key "connect", it is the page that explains how to connect a device.
+// The MQTT page: totals, and the sessions with a button to delete one. Clients choose their IDs and filters, so both
+// are untrusted. With the key "connect", it is the page that explains how to connect a device.
 
 import { request } from './broker.js'
 import { act, confirm } from './dialog.js'
 import { count, duration, number, size } from './format.js'
 import * as connect from './mqtt-connect.js'
 import { h } from './render.js'
-import { ago, bar, button, figures, heading, pager, table, untrusted } from './ui.js'
+import { ago, bar, button, empty, figures, heading, pager, rowCount, searchForm, table, untrusted } from './ui.js'
 
 export const page = { label: 'MQTT', link: 'Show MQTT sessions', codes: /^(mqtt|commands)_/, parent: 'clients' }
 
@@ -26,7 +26,8 @@ export const client = {
   libraryNamesProtocol: true, // The library of an MQTT client is its protocol version.
   ownTopicNames: true, // MQTT topics and filters have no page.
   disconnection: (c) =>
-    `Its will is published. Unless its session is persistent, the messages queued for it are discarded (${number(c.unacked)} unacknowledged).`,
+    'Its will is published. Unless its session is persistent, the messages queued for it are discarded ' +
+    `(${number(c.unacked)} unacknowledged).`,
 }
 
 const path = 'admin/v2/wayside/mqtt/sessions'
@@ -35,6 +36,7 @@ const shownFilters = 5
 
 // Sorted by client ID at first, so that rows keep their place.
 const query = { search: '', sort: 'id', from: 0, n: pageSize }
+const sortKeys = ['id', null, null, 'backlog'] // by column
 
 async function loadSessions() {
   const list = await request(`${path}?${new URLSearchParams(query)}`)
@@ -103,9 +105,19 @@ function viewSessions({ data: list, status, refresh, draw }) {
     refresh()
   }
 
-  const end = list.from + list.sessions.length
-  const paged = list.total > list.sessions.length
-  const sortKeys = { 0: 'id', 3: 'backlog' }
+  const search = searchForm(
+    'Search client IDs',
+    {
+      id: 'client',
+      key: 'client',
+      maxlength: 200,
+      placeholder: 'Search client IDs',
+      value: query.search,
+      oninput: (e) => change({ search: e.target.value.trim() }),
+    },
+    rowCount(list, list.sessions.length, 'session'),
+  )
+
   return [
     h('nav', { class: 'back', 'aria-label': 'Breadcrumb' }, h('a', { href: '#/clients' }, '← Clients')),
     heading('MQTT'),
@@ -114,63 +126,41 @@ function viewSessions({ data: list, status, refresh, draw }) {
       'section',
       { 'aria-labelledby': 'sessions' },
       h('h2', { id: 'sessions' }, 'Sessions'),
-      h(
-        'form',
-        { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
-        h('label', { for: 'client' }, 'Search client IDs'),
-        h('input', {
-          id: 'client',
-          key: 'client',
-          type: 'search',
-          autocomplete: 'off',
-          spellcheck: 'false',
-          maxlength: 200,
-          placeholder: 'Search client IDs',
-          value: query.search,
-          oninput: (e) => change({ search: e.target.value.trim() }),
-        }),
-        h(
-          'p',
-          { class: 'muted', role: 'status' },
-          paged ? `${number(list.from + 1)}–${number(end)} of ${number(list.total)}` : count(list.total, 'session'),
-        ),
-      ),
+      search,
       list.total === 0 &&
-        h(
-          'p',
-          { class: 'empty' },
-          query.search ? `No client IDs match “${query.search}”.` : 'No MQTT client has a session.',
-        ),
+        empty(query.search ? `No client IDs match “${query.search}”.` : 'No MQTT client has a session.'),
       list.total > 0 &&
         table(
           'Sessions',
           ['Client', '-Filters', '-Last seen', '#Backlog', '#-Dropped', '#Action'],
           list.sessions.map((s) => row(s, refresh)),
-          {
-            sortable: (i) => i in sortKeys,
-            direction: (i) => (sortKeys[i] === query.sort ? (i ? 'descending' : 'ascending') : null),
-            sortBy: (i) => change({ sort: sortKeys[i] }),
-          },
+          { keys: sortKeys, current: query.sort, choose: (sort) => change({ sort }) },
         ),
       pager('Pages of sessions', list, list.sessions.length, pageSize, (from) => change({ from })),
     ),
   ]
 }
 
+function sessionState(s) {
+  if (s.connected) {
+    return 'connected'
+  }
+
+  return s.expiresIn ? `offline, expires in ${duration(s.expiresIn)}` : 'offline'
+}
+
 function row(s, refresh) {
-  const state = s.connected ? 'connected' : s.expiresIn ? `offline, expires in ${duration(s.expiresIn)}` : 'offline'
+  const notes = [
+    sessionState(s),
+    s.address,
+    s.protocol && `MQTT ${s.protocol}`,
+    s.role && `role ${s.role.slice(0, 80)}`,
+  ]
+
   const filters = s.filters.slice(0, shownFilters)
+
   return [
-    [
-      untrusted(s.clientId),
-      h(
-        'small',
-        { class: 'name' },
-        [state, s.address, s.protocol && `MQTT ${s.protocol}`, s.role && `role ${s.role.slice(0, 80)}`]
-          .filter(Boolean)
-          .join(' · '),
-      ),
-    ],
+    [untrusted(s.clientId), h('small', { class: 'name' }, notes.filter(Boolean).join(' · '))],
     [
       filters.map((f) => h('div', null, untrusted(f))),
       s.subscriptions > filters.length && h('small', null, `and ${number(s.subscriptions - filters.length)} more`),
@@ -187,13 +177,15 @@ function row(s, refresh) {
 }
 
 async function remove(s, refresh) {
+  const disconnection = s.connected ? ' The client is disconnected.' : ''
   const body = [
     'This deletes the session of ',
     h('strong', null, untrusted(s.clientId)),
-    ` with its subscriptions and ${count(s.backlog, 'queued message')}.${s.connected ? ' The client is disconnected.' : ''}`,
+    ` with its subscriptions and ${count(s.backlog, 'queued message')}.${disconnection}`,
   ]
 
-  if (!(await confirm({ title: 'Delete this session?', body, action: 'Delete session' }))) {
+  const confirmed = await confirm({ title: 'Delete this session?', body, action: 'Delete session' })
+  if (!confirmed) {
     return
   }
 

@@ -2,7 +2,7 @@
 
 import { count, estimate, number, rate, size } from './format.js'
 import { diskIsLow, fillsSoon, problemList, problems } from './health.js'
-import { backlogChart, bandKey, eventList, fetchHistory, messageChart } from './history.js'
+import { backlogChart, bandKey, eventList, fetchHistory, messageChart, storedChart } from './history.js'
 import { h } from './render.js'
 import { bufferOutlook } from './system.js'
 import { cloudStates, ownTopics } from './topics.js'
@@ -26,25 +26,12 @@ export async function load(key, access, status) {
 
 export function view({ status, ready, access, data: history }) {
   if (!status) {
-    return [
-      heading(ready.ready ? 'The broker accepts messages' : 'Publishes are rejected'),
-      problemList(problems(status, ready)),
-      h(
-        'section',
-        null,
-        h(
-          'p',
-          { class: 'name' },
-          `${access.role} is not an administrator. The overview requires one. `,
-          h('a', { href: '#/topics' }, `Show the topics that ${access.role || 'the anonymous role'} may use`),
-          '.',
-        ),
-      ),
-    ]
+    return restrictedView(ready, access)
   }
 
   const up = status.sections.uplink
   const forwarding = !isHeld(up)
+
   return [
     heading(headline(status, up)),
     h(
@@ -61,11 +48,9 @@ export function view({ status, ready, access, data: history }) {
       'div',
       { class: 'columns' },
       section('messages', 'Messages per second', messageChart(history, 170)),
-      section(
-        'backlog',
-        up.state === 'off' ? 'Buffer in use' : 'Waiting for the cloud',
-        backlogChart(history, 170, up.state === 'off'),
-      ),
+      up.state === 'off'
+        ? section('backlog', 'Buffer in use', storedChart(history, 170))
+        : section('backlog', 'Waiting for the cloud', backlogChart(history, 170)),
     ),
     bandKey(history),
     section(
@@ -73,6 +58,25 @@ export function view({ status, ready, access, data: history }) {
       'Events of the last hour',
       eventList(history.events.slice(0, shownEvents)),
       h('p', { class: 'notice' }, h('a', { href: '#/history/24h' }, 'Show the last 24 hours')),
+    ),
+  ]
+}
+
+/** restrictedView is for a role that may not read the status, and so sees only the response of /readyz. */
+function restrictedView(ready, access) {
+  return [
+    heading(ready.ready ? 'The broker accepts messages' : 'Publishes are rejected'),
+    problemList(problems(null, ready)),
+    h(
+      'section',
+      null,
+      h(
+        'p',
+        { class: 'name' },
+        `${access.role} is not an administrator. The overview requires one. `,
+        h('a', { href: '#/topics' }, `Show the topics that ${access.role || 'the anonymous role'} may use`),
+        '.',
+      ),
     ),
   ]
 }
@@ -126,16 +130,26 @@ const stage = ({ name, symbol, href, level, label, value, unit }, ...notes) =>
 const lead = (text) => h('p', { class: 'lead' }, text)
 const note = (text) => h('small', { class: 'name' }, text)
 
-function devices({ ready, recent, clients, topics }, ownSummaries) {
-  const [level, label] = !ready
-    ? ['error', 'Rejected']
-    : clients?.recentlyRefused > 0
-      ? ['warning', 'Some refused']
-      : topics.silentKeys > 0
-        ? ['warning', `${number(topics.silentKeys)} silent`]
-        : recent.in > 0
-          ? ['ok', 'Publishing']
-          : ['off', 'Idle']
+/** devicesState returns the level and the label of the most severe state that applies. */
+function devicesState({ ready, recent, clients, topics }) {
+  if (!ready) {
+    return ['error', 'Rejected']
+  }
+
+  if (clients?.recentlyRefused > 0) {
+    return ['warning', 'Some refused']
+  }
+
+  if (topics.silentKeys > 0) {
+    return ['warning', `${number(topics.silentKeys)} silent`]
+  }
+
+  return recent.in > 0 ? ['ok', 'Publishing'] : ['off', 'Idle']
+}
+
+function devices(status, ownSummaries) {
+  const { recent, clients, topics } = status
+  const [level, label] = devicesState(status)
 
   return stage(
     {
@@ -156,24 +170,46 @@ function devices({ ready, recent, clients, topics }, ownSummaries) {
   )
 }
 
+/** bufferState returns the level and the label of the most severe state that applies. The capacity is in bytes. */
+function bufferState(status, up, capacity) {
+  const isReported = (code) => status.problems.some((p) => p.code === code)
+
+  if (!status.ready) {
+    return ['error', isReported('storage_failed') ? 'Failed' : 'Full']
+  }
+
+  if (isReported('quota_exceeded')) {
+    return ['error', 'Dropping']
+  }
+
+  if (status.disk.liveBytes > 0.8 * capacity) {
+    return ['warning', 'Nearly full']
+  }
+
+  if (diskIsLow(status)) {
+    return ['warning', 'Low disk space']
+  }
+
+  if (fillsSoon(status)) {
+    return ['warning', 'Filling']
+  }
+
+  if (isHeld(up) && up.backlog > 0) {
+    return cloudStates.buffering
+  }
+
+  return ['ok', isDraining(up) ? 'Draining' : 'OK']
+}
+
 function buffer(status, up) {
-  const { ready, disk, forecast } = status
+  const { disk, forecast } = status
   const capacity = disk.liveBytes + (forecast?.freeBytes ?? 0)
-  const crowded = disk.liveBytes > 0.8 * capacity
-  const dropping = status.problems.some((p) => p.code === 'quota_exceeded')
-  const [level, label] = !ready
-    ? ['error', status.problems.some((p) => p.code === 'storage_failed') ? 'Failed' : 'Full']
-    : dropping
-      ? ['error', 'Dropping']
-      : diskIsLow(status) || crowded
-        ? ['warning', crowded ? 'Nearly full' : 'Low disk space']
-        : fillsSoon(status)
-          ? ['warning', 'Filling']
-          : isHeld(up) && up.backlog > 0
-            ? cloudStates.buffering
-            : ['ok', isDraining(up) ? 'Draining' : 'OK']
+  const [level, label] = bufferState(status, up, capacity)
 
   const growth = forecast?.growthBytesPerSecond ?? 0
+  const isGrowing = growth >= 1
+  const isShrinking = growth <= -1 && isDraining(up)
+
   return stage(
     {
       name: 'Buffer',
@@ -186,8 +222,8 @@ function buffer(status, up) {
     },
     lead(bufferOutlook(status)),
     bar('Buffer in use', disk.liveBytes, capacity || 1, level),
-    (growth >= 1 || (growth <= -1 && isDraining(up))) &&
-      note(`${growth > 0 ? 'Growing' : 'Shrinking'} by ${size(Math.abs(growth))}/s`),
+    isGrowing && note(`Growing by ${size(growth)}/s`),
+    isShrinking && note(`Shrinking by ${size(-growth)}/s`),
   )
 }
 
@@ -203,19 +239,29 @@ function cloud({ recent }, up) {
 
   return stage(
     { ...props, value: rate(recent.forwarded), unit: 'messages/s out' },
-    lead(
-      isLingering(up)
-        ? `${count(up.backlog, 'message')} in the next batch`
-        : up.backlog > 0 && (isDraining(up) || props.level !== 'ok')
-          ? `${count(up.backlog, 'message')} waiting`
-          : 'Synced',
-    ),
-    isDraining(up) && up.drainSeconds > 0
-      ? note(`Caught up in ${estimate(up.drainSeconds)}`)
-      : note(
-          props.level !== 'ok' && up.since
-            ? `${props.label} ${since(up.since)}`
-            : `${number(up.sent)} forwarded since the start`,
-        ),
+    lead(cloudBacklog(up)),
+    note(cloudProgress(up)),
   )
+}
+
+function cloudBacklog(up) {
+  if (isLingering(up)) {
+    return `${count(up.backlog, 'message')} in the next batch`
+  }
+
+  const isBehind = isDraining(up) || linkState(up).level !== 'ok'
+  return up.backlog > 0 && isBehind ? `${count(up.backlog, 'message')} waiting` : 'Synced'
+}
+
+function cloudProgress(up) {
+  if (isDraining(up) && up.drainSeconds > 0) {
+    return `Caught up in ${estimate(up.drainSeconds)}`
+  }
+
+  const { level, label } = linkState(up)
+  if (level !== 'ok' && up.since) {
+    return `${label} ${since(up.since)}`
+  }
+
+  return `${number(up.sent)} forwarded since the start`
 }

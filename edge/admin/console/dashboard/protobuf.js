@@ -3,10 +3,26 @@
 import { ByteReader, bytesOf, hexOf, textOf, unzigzag } from './bytes.js'
 
 // The field types in the order of descriptor.proto, where they are numbered from 1.
-const fieldTypes =
-  'DOUBLE FLOAT INT64 UINT64 INT32 FIXED64 FIXED32 BOOL STRING GROUP MESSAGE BYTES UINT32 ENUM SFIXED32 SFIXED64 SINT32 SINT64'.split(
-    ' ',
-  )
+const fieldTypes = [
+  'DOUBLE',
+  'FLOAT',
+  'INT64',
+  'UINT64',
+  'INT32',
+  'FIXED64',
+  'FIXED32',
+  'BOOL',
+  'STRING',
+  'GROUP',
+  'MESSAGE',
+  'BYTES',
+  'UINT32',
+  'ENUM',
+  'SFIXED32',
+  'SFIXED64',
+  'SINT32',
+  'SINT64',
+]
 
 const fixed = {
   DOUBLE: 'Float64',
@@ -17,14 +33,34 @@ const fixed = {
   SFIXED64: 'BigInt64',
 }
 
+const wireTypes = { varint: 0, fixed64: 1, lengthDelimited: 2, fixed32: 5 }
+const labelRepeated = 3n
+
+function readRaw(reader, wireType) {
+  switch (wireType) {
+    case wireTypes.varint:
+      return reader.varint()
+    case wireTypes.fixed64:
+      return reader.take(8)
+    case wireTypes.lengthDelimited:
+      return reader.take(reader.varint())
+    case wireTypes.fixed32:
+      return reader.take(4)
+    default:
+      throw new RangeError(`unsupported wire type ${wireType}`)
+  }
+}
+
 /** parseFields returns the raw values of a message, as BigInts or bytes, in a list for each field number. */
 function parseFields(bytes) {
   const all = {}
   for (const reader = new ByteReader(bytes); reader.rest.length > 0; ) {
     const tag = reader.varint()
-    const wire = Number(tag & 7n)
-    const list = (all[tag >> 3n] ??= [])
-    list.push(wire === 0 ? reader.varint() : reader.take(wire === 2 ? reader.varint() : { 1: 8, 5: 4 }[wire]))
+    const number = tag >> 3n
+    const wireType = Number(tag & 7n)
+
+    all[number] ??= []
+    all[number].push(readRaw(reader, wireType))
   }
 
   return all
@@ -33,31 +69,31 @@ function parseFields(bytes) {
 const parseAll = (list = []) => list.map(parseFields)
 const text = (list) => (list ? textOf(list[0]) : '')
 
+// The numeric keys here and in parseTypes are the field numbers of descriptor.proto.
+const enumEntry = ({ 1: name, 2: number }) => [number?.[0] ?? 0, text(name)]
+const fieldEntry = ({ 1: name, 3: number, 4: label, 5: type, 6: typeName }) => [
+  number[0],
+  { name: text(name), repeated: label?.[0] === labelRepeated, type: fieldTypes[type[0] - 1n], of: text(typeName) },
+]
+
 /** parseTypes maps each type name in a FileDescriptorSet to its fields or enum values, by number. */
 function parseTypes(set) {
   const types = new Map()
   const addTypes = (scope, messages, enums) => {
-    for (const e of parseAll(enums)) {
-      types.set(`${scope}.${text(e[1])}`, Object.fromEntries(parseAll(e[2]).map((v) => [v[2]?.[0] ?? 0, text(v[1])])))
+    for (const { 1: name, 2: values } of parseAll(enums)) {
+      types.set(`${scope}.${text(name)}`, Object.fromEntries(parseAll(values).map(enumEntry)))
     }
 
-    for (const m of parseAll(messages)) {
-      const name = `${scope}.${text(m[1])}`
-      types.set(
-        name,
-        Object.fromEntries(
-          parseAll(m[2]).map((f) => [
-            f[3][0],
-            { name: text(f[1]), repeated: f[4]?.[0] === 3n, type: fieldTypes[f[5][0] - 1n], of: text(f[6]) },
-          ]),
-        ),
-      )
-      addTypes(name, m[3], m[4])
+    for (const { 1: name, 2: fields, 3: nestedMessages, 4: nestedEnums } of parseAll(messages)) {
+      const fullName = `${scope}.${text(name)}`
+      types.set(fullName, Object.fromEntries(parseAll(fields).map(fieldEntry)))
+      addTypes(fullName, nestedMessages, nestedEnums)
     }
   }
 
-  for (const file of parseAll(parseFields(set)[1])) {
-    addTypes(file[2] ? `.${text(file[2])}` : '', file[4], file[5])
+  const { 1: files } = parseFields(set)
+  for (const { 2: packageName, 4: messages, 5: enums } of parseAll(files)) {
+    addTypes(packageName ? `.${text(packageName)}` : '', messages, enums)
   }
 
   return types
@@ -72,7 +108,8 @@ function decodeVarint(n, field, types) {
     return unzigzag(n)
   }
 
-  return types.get(field.of)?.[n] ?? (field.type.startsWith('UINT') ? n : BigInt.asIntN(64, n))
+  const enumName = types.get(field.of)?.[n]
+  return enumName ?? (field.type.startsWith('UINT') ? n : BigInt.asIntN(64, n))
 }
 
 /** decodeValues returns several values for a packed field, and otherwise one. */
@@ -117,7 +154,9 @@ export function decodeProtobufNative(bytes, definition) {
   return decodeMessage(bytes, types.get(`.${definition.rootMessageTypeName}`), types)
 }
 
-/** decodeProtobuf uses the field list that the Java client stores in the schema's properties. Other clients store none. */
+/**
+ * decodeProtobuf uses the field list that the Java client stores in the schema's properties. Other clients store none.
+ */
 export function decodeProtobuf(bytes, properties) {
   const fields = JSON.parse(properties?.__PARSING_INFO__ ?? '[]')
   return decodeMessage(

@@ -2,8 +2,8 @@
 // Strings always become text nodes, never HTML.
 
 /**
- * h describes an element. Props that start with "on" are event handlers, key identifies the node, and all others are attributes.
- * An element with onrender manages its own children: the function gets the node after every update.
+ * h describes an element. Props that start with "on" are event handlers, key identifies the node, and all others are
+ * attributes. An element with onrender manages its own children: the function gets the node after every update.
  */
 export function h(tag, props, ...children) {
   return {
@@ -13,10 +13,13 @@ export function h(tag, props, ...children) {
   }
 }
 
-/** render updates the children of an element. A focused element with a data-name keeps the focus even if it has moved. */
+/**
+ * render updates the children of an element. A focused element with a data-name keeps the focus even if it has moved.
+ */
 export function render(element, ...children) {
   const name = document.activeElement?.dataset.name
   patch(element, h('', null, ...children).children)
+
   if (name !== undefined && document.activeElement?.dataset.name !== name) {
     const moved = [...element.querySelectorAll('[data-name]')].find((e) => e.dataset.name === name)
     moved?.focus({ preventScroll: true })
@@ -28,14 +31,14 @@ function patch(parent, children) {
   const keys = new Set(children.map((child) => child.props?.key))
   const isList = !keys.has(undefined)
   if (isList) {
-    ;[...parent.childNodes].filter((node) => !keys.has(node.key)).forEach((node) => node.remove())
+    const removed = [...parent.childNodes].filter((node) => !keys.has(node.key))
+    removed.forEach((node) => node.remove())
   }
 
   children.forEach((child, i) => {
     let node = parent.childNodes[i]
-    const isText = typeof child !== 'object'
-    if (isText ? node?.nodeType !== Node.TEXT_NODE : node?.localName !== child.tag || node.key !== child.props.key) {
-      const created = isText ? document.createTextNode('') : create(child.tag, parent)
+    if (!canReuse(node, child)) {
+      const created = isText(child) ? document.createTextNode('') : create(child.tag, parent)
       if (node && !isList) {
         node.replaceWith(created)
       } else {
@@ -45,23 +48,38 @@ function patch(parent, children) {
       node = created
     }
 
-    if (isText) {
-      if (node.data !== String(child)) {
-        node.data = child
-      }
-
-      return
-    }
-
-    patchProps(node, child.props)
-    if (child.props.onrender) {
-      child.props.onrender(node)
-    } else {
-      patch(node, child.children)
-    }
+    patchNode(node, child)
   })
+
   while (parent.childNodes.length > children.length) {
     parent.lastChild.remove()
+  }
+}
+
+const isText = (child) => typeof child !== 'object'
+
+function canReuse(node, child) {
+  if (isText(child)) {
+    return node?.nodeType === Node.TEXT_NODE
+  }
+
+  return node?.localName === child.tag && node.key === child.props.key
+}
+
+function patchNode(node, child) {
+  if (isText(child)) {
+    if (node.data !== String(child)) {
+      node.data = child
+    }
+
+    return
+  }
+
+  patchProps(node, child.props)
+  if (child.props.onrender) {
+    child.props.onrender(node)
+  } else {
+    patch(node, child.children)
   }
 }
 

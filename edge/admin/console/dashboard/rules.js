@@ -40,7 +40,8 @@ export function view({ status }) {
     h(
       'p',
       { class: 'muted' },
-      'The counts are since the broker started. To change a rule, edit the configuration file and run “wayside reload”.',
+      'The counts are since the broker started. ' +
+        'To change a rule, edit the configuration file and run “wayside reload”.',
     ),
   ]
 }
@@ -52,13 +53,15 @@ const introduction = () =>
     h(
       'p',
       null,
-      'A rule filters or aggregates one local topic into another, so that the uplink has less to send. This one writes a summary of each meter once a minute:',
+      'A rule filters or aggregates one local topic into another, so that the uplink has less to send. ' +
+        'This one writes a summary of each meter once a minute:',
     ),
     h('pre', { tabindex: 0 }, example),
     h(
       'p',
       null,
-      'Add it to the configuration file, try it with “wayside rules test power -c FILE”, and apply it with “wayside reload”. Then route power-1m to the cloud instead of meters. The lean build has no rules.',
+      'Add it to the configuration file, try it with “wayside rules test power -c FILE”, and apply it with ' +
+        '“wayside reload”. Then route power-1m to the cloud instead of meters. The lean build has no rules.',
     ),
   )
 
@@ -73,20 +76,21 @@ function topic(name, rule) {
     (all, part) => ({ tenant, namespace, topic: local })[part],
   )
 
-  return /[*{+#]/.test(full) || full.split('/').length !== 3
-    ? untrusted(name, 200)
-    : topicLink(`persistent://${full}`, `${rule.name} `)
+  const isOneTopic = !/[*{+#]/.test(full) && full.split('/').length === 3
+  return isOneTopic ? topicLink(`persistent://${full}`, `${rule.name} `) : untrusted(name, 200)
 }
 
 function card(rule, index) {
   const level = levels[rule.state] ?? 'warning'
+  const isUnmatched = rule.sources === 0 && level !== 'error'
+
   return section(
     `rule-${index}`,
     untrusted(rule.name),
     h(
       'p',
       { class: 'link-state' },
-      rule.sources === 0 && level !== 'error' ? badge('off', 'Matches no topic') : badge(level, capitalize(rule.state)),
+      isUnmatched ? badge('off', 'Matches no topic') : badge(level, capitalize(rule.state)),
       h('span', null, topic(rule.from, rule), ' → ', topic(rule.to, rule)),
       rule.sources > 1 && h('span', { class: 'muted' }, count(rule.sources, 'source')),
     ),

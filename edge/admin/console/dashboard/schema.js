@@ -6,13 +6,18 @@ import { indentJSON, payload, size } from './format.js'
 import { decodeProtobuf, decodeProtobufNative } from './protobuf.js'
 
 const numbers = { INT8: 'Int8', INT16: 'Int16', INT32: 'Int32', INT64: 'BigInt64', FLOAT: 'Float32', DOUBLE: 'Float64' }
+const millisPerDay = 86400000n
+const nanosPerMilli = 1000000n
+
 const iso = (ms) => new Date(Number(ms)).toISOString()
 
-// Numbers are big-endian, as in the Java client. The Go client writes integers little-endian, so the page also shows their bytes.
+// Numbers are big-endian, as in the Java client. The Go client writes integers little-endian, so the page also shows
+// their bytes.
 function read(reader, { type, data, properties }, key) {
   const long = () => reader.number('BigInt64')
   const all = () => reader.take(reader.rest.length)
   const definition = () => (typeof data === 'string' ? JSON.parse(data) : data)
+
   switch (type) {
     case 'STRING':
     case 'JSON':
@@ -26,11 +31,11 @@ function read(reader, { type, data, properties }, key) {
     case 'INSTANT':
       return iso(Number(long()) * 1e3 + reader.number('Int32') / 1e6)
     case 'LOCAL_DATE':
-      return iso(long() * 86400000n).slice(0, 10)
+      return iso(long() * millisPerDay).slice(0, 10)
     case 'LOCAL_TIME':
-      return iso(long() / 1000000n).slice(11, -1)
+      return iso(long() / nanosPerMilli).slice(11, -1)
     case 'LOCAL_DATE_TIME':
-      return iso(long() * 86400000n + long() / 1000000n).slice(0, -1)
+      return iso(long() * millisPerDay + long() / nanosPerMilli).slice(0, -1)
     case 'AVRO':
       return decodeAvro(reader, definition())
     case 'PROTOBUF':
@@ -44,29 +49,36 @@ function read(reader, { type, data, properties }, key) {
   }
 }
 
-/** readKeyValue reads a length-prefixed key and value, where -1 means null. With SEPARATED, the key is the message key in base64. */
+/**
+ * readKeyValue reads a length-prefixed key and value, where -1 means null. With SEPARATED, the key is the message key
+ * in base64.
+ */
 function readKeyValue(reader, definition, properties, key) {
   const inline = () => {
     const length = reader.number('Int32')
     return length < 0 ? null : reader.take(length)
   }
 
-  const parts =
-    properties['kv.encoding.type'] === 'SEPARATED'
-      ? [key ? bytesOf(key) : null, reader.take(reader.rest.length)]
-      : [inline(), inline()]
+  const schemaOf = (part) => ({
+    type: properties[`${part}.schema.type`],
+    data: definition[part],
+    properties: JSON.parse(properties[`${part}.schema.properties`] ?? '{}'),
+  })
 
-  return new Map(
-    ['key', 'value'].map((part, i) => [
-      part,
-      parts[i] &&
-        decode(parts[i], {
-          type: properties[`${part}.schema.type`],
-          data: definition[part],
-          properties: JSON.parse(properties[`${part}.schema.properties`] ?? '{}'),
-        }),
-    ]),
-  )
+  let keyBytes
+  let valueBytes
+  if (properties['kv.encoding.type'] === 'SEPARATED') {
+    keyBytes = key ? bytesOf(key) : null
+    valueBytes = reader.take(reader.rest.length)
+  } else {
+    keyBytes = inline()
+    valueBytes = inline()
+  }
+
+  return new Map([
+    ['key', keyBytes && decode(keyBytes, schemaOf('key'))],
+    ['value', valueBytes && decode(valueBytes, schemaOf('value'))],
+  ])
 }
 
 function decode(bytes, schema, key) {
@@ -111,13 +123,16 @@ function toJSON(root) {
   return text.length > maxText ? `${text.slice(0, maxText)}…` : text
 }
 
-/** formatMessage returns the text and a note for a recent message. It falls back to the raw payload if decoding fails. */
+/**
+ * formatMessage returns the text and a note for a recent message. It falls back to the raw payload if decoding fails.
+ */
 export function formatMessage(m, schema) {
   if (m.problem) {
     return { note: `${size(m.size)}, not shown: ${m.problem}` }
   }
 
-  const [bytes, plain] = [bytesOf(m.payload), payload(m.payload, m.size)]
+  const bytes = bytesOf(m.payload)
+  const plain = payload(m.payload, m.size)
   if (!schema || ['STRING', 'JSON', 'BYTES', 'NONE'].includes(schema.type)) {
     return plain
   }

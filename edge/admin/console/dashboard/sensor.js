@@ -1,6 +1,7 @@
 // The view of one sensor on the Topics page: its age, last value, plot and live messages, and a form to publish.
 //
-// A sensor is an MQTT topic, or a key of a stored topic. The URL selects it (see sensorHref). Its name and values are untrusted.
+// A sensor is an MQTT topic, or a key of a stored topic. The URL selects it (see sensorHref). Its name and values are
+// untrusted.
 
 import { HTTPError, request, topicPath } from './broker.js'
 import { bytesOf } from './bytes.js'
@@ -8,8 +9,8 @@ import { act, confirm } from './dialog.js'
 import { count, duration, indentJSON, rate, shortName, visible } from './format.js'
 import { h } from './render.js'
 import { formatMessage } from './schema.js'
-import { Tail, list, plot } from './tail.js'
-import { ago, badge, button, figures, section, sensorHref, topicLink, untrusted } from './ui.js'
+import { Tail, isMQTTName, list, plot } from './tail.js'
+import { ago, badge, button, empty, figures, section, sensorHref, topicLink, untrusted } from './ui.js'
 
 const settleSeconds = 10 // a message is counted at once, but can be stored this much later
 const oneLine = 60 // longer JSON is indented
@@ -17,7 +18,10 @@ const oneLine = 60 // longer JSON is indented
 // The tail and the publish result of the sensor that is displayed.
 let current = {}
 
-/** selected returns the key and, unless it was chosen in the tree, the topic of the selected sensor. It returns null if there is none. */
+/**
+ * selected returns the key and, unless it was chosen in the tree, the topic of the selected sensor. It returns null if
+ * there is none.
+ */
 export function selected() {
   const params = new URLSearchParams(location.hash.split('?')[1])
   return params.has('key') ? { key: params.get('key'), topic: params.get('topic') } : null
@@ -34,7 +38,7 @@ const findName = (name) => request(`admin/v2/wayside/mqtt/topics?${new URLSearch
 
 /** findMQTT returns the sensor if it is an MQTT topic, and otherwise null. */
 async function findMQTT({ topic, key }) {
-  if (!/^[^+#\p{Cc}]+$/u.test(key)) {
+  if (!isMQTTName(key)) {
     return null
   }
 
@@ -72,6 +76,7 @@ export async function load({ role }, hasTree) {
     current = { hash, role }
   }
 
+  // The user can select another sensor, and so replace current, while the requests are in flight.
   const own = current
 
   try {
@@ -92,6 +97,7 @@ export async function load({ role }, hasTree) {
       mayPublish: access.produce && persistent,
     }
   } catch (error) {
+    // An unreachable broker and an ended session concern the whole page.
     if (!(error instanceof HTTPError) || error.status === 401) {
       throw error
     }
@@ -102,7 +108,8 @@ export async function load({ role }, hasTree) {
 
 /** pollTail skips a quiet sensor, because the search for its messages reads those of all others. */
 async function pollTail(own, last) {
-  const isQuiet = last && last.messages === own.polledAt && (last.messages === 0 || last.ageSeconds > settleSeconds)
+  const isUnchanged = last && last.messages === own.polledAt
+  const isQuiet = isUnchanged && (last.messages === 0 || last.ageSeconds > settleSeconds)
   if (isQuiet || own.tail.paused) {
     return
   }
@@ -124,13 +131,12 @@ async function lastValue(own, last) {
 
   const [newest] = tail.shown
   if (newest && tail.filter && own.stored?.id !== newest.id) {
-    const found = await request(
-      `${topicPath(tail.topic)}/wayside/messages?${new URLSearchParams({ mqtt: tail.filter, whole: true })}`,
-    )
-
+    const query = new URLSearchParams({ mqtt: tail.filter, whole: true })
+    const found = await request(`${topicPath(tail.topic)}/wayside/messages?${query}`)
     own.stored = found[0] ?? own.stored
   }
 
+  // The newest stored message is an earlier one if the last message has not been stored.
   const { stored } = own
   const isSame = seen && stored?.size === last.size && atob(stored.payload ?? '').startsWith(atob(last.payload ?? ''))
   if (stored && (isSame || !seen)) {
@@ -166,7 +172,7 @@ export function view(sensor, { access, refresh, draw }) {
         silent && access.superuser && button('Forget sensor', () => forget(sensor, name, refresh)),
       ),
     ),
-    loaded ? content(sensor, refresh, draw) : h('p', { class: 'empty' }, 'Loading…'),
+    loaded ? content(sensor, refresh, draw) : empty('Loading…'),
   )
 }
 
@@ -215,15 +221,12 @@ function frequency(perSecond) {
 
 function valueSection({ value, last }) {
   if (!value) {
-    return section(
-      'last-value',
-      'Last value',
-      h('p', { class: 'empty' }, 'No recent message of this sensor is stored.'),
-    )
+    return section('last-value', 'Last value', empty('No recent message of this sensor is stored.'))
   }
 
   const { text = '', note } = value
-  const shown = /^\s*\{\s*"/.test(text) && text.length > oneLine ? indentJSON(text) : text
+  const isLongJSON = /^\s*\{\s*"/.test(text) && text.length > oneLine
+  const shown = isLongJSON ? indentJSON(text) : text
 
   return section(
     'last-value',
@@ -239,7 +242,8 @@ async function forget({ topic, key }, name, refresh) {
     ' is no longer reported as silent. No message is deleted. If it publishes again, it is expected again.',
   ]
 
-  if (!(await confirm({ title: 'Forget this sensor?', body, action: 'Forget' }))) {
+  const confirmed = await confirm({ title: 'Forget this sensor?', body, action: 'Forget' })
+  if (!confirmed) {
     return
   }
 
@@ -261,13 +265,14 @@ async function publish(sensor, { name, payload, qos, retain }) {
     throw new HTTPError(400, 'The topic must not contain + or #, or start with $SYS.')
   }
 
+  // The user may have edited the name, and another name can be stored in another topic.
   const { mappedTo } = await findName(name)
   return post(mappedTo, { qos: Number(qos), retain: Boolean(retain) })
 }
 
 function publishForm(sensor, refresh, draw) {
   const { own, mqtt, key } = sensor
-  const report = (text, failed) => {
+  const report = (text, { failed } = {}) => {
     own.sent = { text, failed }
     draw()
   }
@@ -283,10 +288,8 @@ function publishForm(sensor, refresh, draw) {
       report('Published and stored.')
       refresh()
     } catch (error) {
-      report(
-        error instanceof HTTPError ? error.message : 'The broker did not respond. The message may have been stored.',
-        true,
-      )
+      const unanswered = 'The broker did not respond. The message may have been stored.'
+      report(error instanceof HTTPError ? error.message : unanswered, { failed: true })
     }
   }
 

@@ -49,6 +49,7 @@ export function view(restart, draw) {
     const { user, password } = event.target.elements
     Object.assign(form, { busy: true, problem: undefined })
     draw()
+
     try {
       await signIn(user.value.trim(), password.value)
       close()
@@ -64,6 +65,8 @@ export function view(restart, draw) {
   }
 
   const isLocal = ['localhost', '127.0.0.1', '[::1]'].includes(location.hostname)
+  const isExposed = location.protocol === 'http:' && !isLocal
+
   return h(
     'section',
     { class: 'sign-in' },
@@ -92,8 +95,7 @@ export function view(restart, draw) {
       }),
       h('button', { type: 'submit' }, form.busy ? 'Signing in…' : 'Sign in'),
     ),
-    location.protocol === 'http:' &&
-      !isLocal &&
+    isExposed &&
       h('p', { class: 'muted' }, 'This connection has no TLS, so others on the network can read the password.'),
     h(
       'p',

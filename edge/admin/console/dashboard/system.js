@@ -42,10 +42,16 @@ export function bufferOutlook({ ready, forecast, problems }) {
   return forecast?.offlineSeconds === undefined ? 'Not growing' : `Lasts ${estimate(forecast.offlineSeconds)} offline`
 }
 
-/** splitVersion returns the release and the commit of a version such as "v1.2.1-0.20260101120000-0123456789ab+dirty". */
+/**
+ * splitVersion returns the release and the commit of a version such as "v1.2.1-0.20260101120000-0123456789ab+dirty".
+ */
 function splitVersion(version) {
   const [, release, commit, modified] = version.match(/^(.*?)-(?:0\.)?\d{14}-(\w{7})\w*(\+dirty)?$/) ?? []
-  return release ? [release, `commit ${commit}${modified ? ', modified' : ''}`] : [version]
+  if (!release) {
+    return [version]
+  }
+
+  return [release, `commit ${commit}${modified ? ', modified' : ''}`]
 }
 
 const about = (s) =>
@@ -64,19 +70,26 @@ const about = (s) =>
 function health(status, refresh) {
   const list = reported(status)
   const incidents = list.filter((p) => p.incident).length
+
   const acknowledge = async () => {
     const body =
-      'They no longer degrade health, until they occur again. No messages are discarded, and the metrics keep their values.'
+      'They no longer degrade health, until they occur again. ' +
+      'No messages are discarded, and the metrics keep their values.'
 
-    if (!(await confirm({ title: `Acknowledge ${count(incidents, 'incident')}?`, body, action: 'Acknowledge' }))) {
+    const confirmed = await confirm({
+      title: `Acknowledge ${count(incidents, 'incident')}?`,
+      body,
+      action: 'Acknowledge',
+    })
+
+    if (!confirmed) {
       return
     }
 
-    act(
-      async () =>
-        `Acknowledged ${count((await request('admin/v2/wayside/health/acknowledge', { post: {} }))?.length ?? 0, 'incident')}.`,
-      refresh,
-    )
+    act(async () => {
+      const acknowledged = await request('admin/v2/wayside/health/acknowledge', { post: {} })
+      return `Acknowledged ${count(acknowledged?.length ?? 0, 'incident')}.`
+    }, refresh)
   }
 
   return section(
@@ -87,15 +100,21 @@ function health(status, refresh) {
   )
 }
 
-function disk(status) {
-  const {
-    disk: d,
-    forecast,
-    sections: { data },
-  } = status
+function flashLifetime({ flashYears }) {
+  const years = Math.floor(flashYears)
+  if (years >= 20) {
+    return 'over 20 years'
+  }
 
-  const years = Math.floor(data.flashYears)
+  return years < 1 ? 'under a year' : `about ${count(years, 'year')}`
+}
+
+function disk(status) {
+  const { disk: d, forecast } = status
+  const { data } = status.sections
+  const reusable = forecast?.freeBytes > data.free ? '; includes reusable space in the files' : ''
   const wear = data.flash && data.writtenPerDay > 0
+
   return section(
     'disk',
     'Disk',
@@ -121,18 +140,10 @@ function disk(status) {
         `${size(data.free)} is free`,
         bar('Disk in use', data.volume - data.free, data.volume),
       ],
-      forecast && [
-        'Room left',
-        size(forecast.freeBytes),
-        `limited by ${limits[forecast.limitedBy]}${forecast.freeBytes > data.free ? '; includes reusable space in the files' : ''}`,
-      ],
+      forecast && ['Room left', size(forecast.freeBytes), `limited by ${limits[forecast.limitedBy]}${reusable}`],
       ['Forecast', bufferOutlook(status)],
       wear && ['Written per day', size(data.writtenPerDay), 'by all programs'],
-      wear && [
-        'Flash lifetime',
-        years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`,
-        `at this rate, if rated for ${size(data.flashTbw)}`,
-      ],
+      wear && ['Flash lifetime', flashLifetime(data), `at this rate, if rated for ${size(data.flashTbw)}`],
     ),
   )
 }

@@ -5,13 +5,16 @@ import { chart } from './chart.js'
 import { clock, count, number } from './format.js'
 import { h } from './render.js'
 import { formatMessage } from './schema.js'
-import { button, section, untrusted } from './ui.js'
+import { button, empty, section, untrusted } from './ui.js'
 
 const perPoll = 100 // messages
 const maxKept = 2000 // messages for the plot
 const maxListed = 20
 const maxFields = 50
 const maxSeries = 6
+
+/** isMQTTName reports whether a key is a valid MQTT topic name. */
+export const isMQTTName = (key) => /^[^+#\p{Cc}]+$/u.test(key)
 
 /** Tail holds the messages that the page has fetched from one topic. */
 export class Tail {
@@ -26,16 +29,15 @@ export class Tail {
   constructor(topic, key) {
     this.topic = topic
     this.key = key
-    this.filter = /^[^+#\p{Cc}]+$/u.test(key ?? '') ? key : ''
+    this.filter = isMQTTName(key ?? '') ? key : ''
   }
 
   /** schema returns a version of the topic's schema, or null if it was deleted. */
   schema(version) {
     if (!this.#schemas.has(version)) {
-      this.#schemas.set(
-        version,
-        request(`${topicPath(this.topic).replace(/(non-)?persistent/, 'schemas')}/schema/${version}`).catch(() => null),
-      )
+      const path = topicPath(this.topic).replace(/(non-)?persistent/, 'schemas')
+      const pending = request(`${path}/schema/${version}`).catch(() => null)
+      this.#schemas.set(version, pending)
     }
 
     return this.#schemas.get(version)
@@ -46,9 +48,8 @@ export class Tail {
       return
     }
 
-    const list = await request(
-      `${topicPath(this.topic)}/wayside/messages?${new URLSearchParams({ n: perPoll, mqtt: this.filter, after: this.messages[0]?.id ?? '' })}`,
-    )
+    const query = new URLSearchParams({ n: perPoll, mqtt: this.filter, after: this.messages[0]?.id ?? '' })
+    const list = await request(`${topicPath(this.topic)}/wayside/messages?${query}`)
 
     for (const m of list) {
       m.formatted = formatMessage(m, await this.schema(m.schemaVersion))
@@ -62,6 +63,7 @@ export class Tail {
       return
     }
 
+    // With a filter, a gap in the indexes can also be the messages of other keys.
     if (newest >= 0 && !this.filter) {
       this.skipped += added.at(-1).index - newest - 1
     }
@@ -74,7 +76,10 @@ export class Tail {
   }
 }
 
-/** numbersIn returns the numeric fields of a formatted message by their path. A payload that is a number has the path "value". */
+/**
+ * numbersIn returns the numeric fields of a formatted message by their path. A payload that is a number has the path
+ * "value".
+ */
 function numbersIn({ text, binary }) {
   const found = new Map()
   const visit = (value, path, depth) => {
@@ -112,11 +117,10 @@ const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignif
 // Fields that are not plotted by default, because they only count up.
 const counterField = /(^|[._])(ts|time|timestamp|at|id|n|number|seq|sequence)$/i
 
-/** plot draws one numeric field, with a line for each key. It returns nothing if no message has a number. */
-export function plot(tail, draw) {
-  const all = tail.shown
+/** fieldNames returns the paths of the numeric fields of messages, in the order in which they first occur. */
+function fieldNames(messages) {
   const names = new Set()
-  for (const m of all) {
+  for (const m of messages) {
     for (const name of m.numbers.keys()) {
       if (names.size < maxFields) {
         names.add(name)
@@ -124,6 +128,13 @@ export function plot(tail, draw) {
     }
   }
 
+  return names
+}
+
+/** plot draws one numeric field, with a line for each key. It returns nothing if no message has a number. */
+export function plot(tail, draw) {
+  const all = tail.shown
+  const names = fieldNames(all)
   if (names.size === 0) {
     return null
   }
@@ -136,51 +147,58 @@ export function plot(tail, draw) {
   const { field } = tail
   const withField = all.filter((m) => m.numbers.has(field) && Date.parse(m.published) > 0).reverse()
   const keys = [...new Set(withField.map((m) => m.key ?? ''))].sort()
+
+  // For each key, a line maps Unix seconds to values.
   const lines = new Map(keys.slice(0, maxSeries).map((key) => [key, new Map()]))
   for (const m of withField) {
     lines.get(m.key ?? '')?.set(Date.parse(m.published) / 1000, m.numbers.get(field))
   }
 
-  const times = [...new Set([...lines.values()].flatMap((line) => [...line.keys()]))].sort((a, b) => a - b)
-  const values = [...lines.values()].flatMap((line) => [...line.values()])
-  const format = (v) => String(Number(v.toPrecision(7)))
+  const select = h(
+    'select',
+    {
+      key: JSON.stringify(fields),
+      'aria-label': 'Field',
+      onchange: (e) => {
+        tail.field = fields[e.target.selectedIndex]
+        draw()
+      },
+    },
+    fields.map((name) => h('option', { selected: name === field }, shorten(name))),
+  )
+
   return h(
     'section',
     { key: 'plot', 'aria-labelledby': 'plot' },
-    h(
-      'div',
-      { class: 'heading' },
-      h('h2', { id: 'plot' }, 'Plot'),
-      h(
-        'select',
-        {
-          key: JSON.stringify(fields),
-          'aria-label': 'Field',
-          onchange: (e) => {
-            tail.field = fields[e.target.selectedIndex]
-            draw()
-          },
-        },
-        fields.map((name) => h('option', { selected: name === field }, shorten(name))),
-      ),
-    ),
-    times.length < 2
-      ? h('p', { class: 'empty' }, 'The plot starts with the next value.')
-      : chart({
-          label: `${shorten(field)}: ${count(values.length, 'value')} from ${format(Math.min(...values))} to ${format(Math.max(...values))}`,
-          times,
-          zero: false,
-          format,
-          formatAxis: (v) => (Math.abs(v) >= 1e5 ? compact.format(v) : format(v)),
-          series: [...lines].map(([key, line]) => ({
-            label: shorten(key || field),
-            spanGaps: true,
-            values: times.map((t) => line.get(t) ?? null),
-          })),
-        }),
+    h('div', { class: 'heading' }, h('h2', { id: 'plot' }, 'Plot'), select),
+    lineChart(field, lines),
     keys.length > maxSeries &&
       h('p', { class: 'muted' }, `Showing ${maxSeries} of ${number(keys.length)} keys. Select a key to plot it.`),
   )
+}
+
+function lineChart(field, lines) {
+  const times = [...new Set([...lines.values()].flatMap((line) => [...line.keys()]))].sort((a, b) => a - b)
+  if (times.length < 2) {
+    return empty('The plot starts with the next value.')
+  }
+
+  const values = [...lines.values()].flatMap((line) => [...line.values()])
+  const format = (v) => String(Number(v.toPrecision(7)))
+  const range = `from ${format(Math.min(...values))} to ${format(Math.max(...values))}`
+
+  return chart({
+    label: `${shorten(field)}: ${count(values.length, 'value')} ${range}`,
+    times,
+    zero: false,
+    format,
+    formatAxis: (v) => (Math.abs(v) >= 1e5 ? compact.format(v) : format(v)),
+    series: [...lines].map(([key, line]) => ({
+      label: shorten(key || field),
+      spanGaps: true,
+      values: times.map((t) => line.get(t) ?? null),
+    })),
+  })
 }
 
 /** list shows the newest messages. */
@@ -192,6 +210,7 @@ export function list(tail, refresh, draw) {
   }
 
   const shown = tail.shown.slice(0, maxListed)
+
   return h(
     'section',
     { key: 'messages', 'aria-labelledby': 'messages' },
@@ -208,11 +227,7 @@ export function list(tail, refresh, draw) {
       tail.skipped > 0 && ` The tail and the plot have skipped ${count(tail.skipped, 'message')} to keep up.`,
     ),
     shown.length === 0
-      ? h(
-          'p',
-          { class: 'empty' },
-          tail.key === undefined ? 'No messages are stored.' : 'No recent message has this key.',
-        )
+      ? empty(tail.key === undefined ? 'No messages are stored.' : 'No recent message has this key.')
       : h(
           'ol',
           { class: 'messages', tabindex: 0, 'aria-label': 'Messages' },
@@ -225,7 +240,11 @@ export const unavailable = (reason) => section('messages', 'Live tail', h('p', {
 
 function message(m, withKey) {
   const { formatted } = m
-  const properties = Object.entries(m.properties ?? {})
+  const properties = Object.entries(m.properties ?? {}).map(([name, value]) => `${name}=${value}`)
+
+  // Text that may scroll must be reachable with the keyboard.
+  const mayScroll = formatted.text?.length > 400 || formatted.text?.includes('\n')
+
   return h(
     'li',
     null,
@@ -237,16 +256,7 @@ function message(m, withKey) {
       h('span', null, formatted.note),
       m.producer && !m.properties?.['mqtt.client'] && untrusted(`from ${m.producer}`),
     ),
-    formatted.text &&
-      h('pre', { tabindex: formatted.text.length > 400 || formatted.text.includes('\n') ? 0 : null }, formatted.text),
-    properties.length > 0 &&
-      h(
-        'p',
-        { class: 'muted name' },
-        properties
-          .map(([k, v]) => `${k}=${v}`)
-          .join('  ')
-          .slice(0, 500),
-      ),
+    formatted.text && h('pre', { tabindex: mayScroll ? 0 : null }, formatted.text),
+    properties.length > 0 && h('p', { class: 'muted name' }, properties.join('  ').slice(0, 500)),
   )
 }

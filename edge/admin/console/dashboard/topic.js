@@ -7,7 +7,21 @@ import { h } from './render.js'
 import { formatMessage } from './schema.js'
 import { Tail, keyLabel, list, plot, unavailable } from './tail.js'
 import { activity, backlog, cloudBadge } from './topics.js'
-import { ago, badge, button, callout, details, figures, heading, section, sensorHref, table, untrusted } from './ui.js'
+import {
+  ago,
+  badge,
+  button,
+  callout,
+  details,
+  empty,
+  figures,
+  heading,
+  searchForm,
+  section,
+  sensorHref,
+  table,
+  untrusted,
+} from './ui.js'
 
 export const title = shortName
 
@@ -43,9 +57,9 @@ export async function load(topic, access) {
 
   const keys = await request(`${topicPath(topic)}/wayside/keys?${new URLSearchParams({ n: maxKeys, search })}`)
   for (const k of keys.keys) {
-    const decoded = k.size >= 0 && formatMessage(k, await tail.schema(k.schemaVersion))
-    if (decoded.decoded) {
-      k.value = decoded.text
+    const formatted = k.size >= 0 && formatMessage(k, await tail.schema(k.schemaVersion))
+    if (formatted.decoded) {
+      k.value = formatted.text
     }
   }
 
@@ -77,26 +91,33 @@ export function view({ key: topic, data: { summary, keys }, access, status, refr
           : targets.length > 0 && untrusted(`to ${targets.join(', ')}`),
       ],
     ),
-    h(
-      'div',
-      { class: 'notes' },
-      ['buffering', 'failing'].includes(summary.cloud) &&
-        callout(
-          summary.cloud === 'failing' ? 'error' : 'warning',
-          h('p', null, 'Messages are kept here until the cloud accepts them.'),
-          summary.cloudReason && details('Details', h('p', { class: 'name' }, summary.cloudReason)),
-        ),
-    ),
+    h('div', { class: 'notes' }, ['buffering', 'failing'].includes(summary.cloud) && cloudCallout(summary)),
     keys && keySection(keys, refresh, draw),
     h('div', { class: 'notes' }, keys && plot(tail, draw)),
-    !isPersistent(topic)
-      ? unavailable('A non-persistent topic stores no messages.')
-      : keys
-        ? list(tail, refresh, draw)
-        : unavailable(`${access.role || 'The anonymous role'} has no permission to read messages.`),
+    tailSection(tail, keys, access, refresh, draw),
     subscriptions(summary),
     access.produce && isPersistent(topic) && publishForm(topic, refresh, draw),
   ]
+}
+
+const cloudCallout = (summary) =>
+  callout(
+    summary.cloud === 'failing' ? 'error' : 'warning',
+    h('p', null, 'Messages are kept here until the cloud accepts them.'),
+    summary.cloudReason && details('Details', h('p', { class: 'name' }, summary.cloudReason)),
+  )
+
+function tailSection(tail, keys, access, refresh, draw) {
+  if (!isPersistent(tail.topic)) {
+    return unavailable('A non-persistent topic stores no messages.')
+  }
+
+  // The keys are loaded only for a role that may consume.
+  if (!keys) {
+    return unavailable(`${access.role || 'The anonymous role'} has no permission to read messages.`)
+  }
+
+  return list(tail, refresh, draw)
 }
 
 function keySection(page, refresh, draw) {
@@ -106,6 +127,26 @@ function keySection(page, refresh, draw) {
     tail.key = tail.key === key ? undefined : key
     draw()
   }
+
+  const row = (k) => {
+    const value = h('code', { class: 'value' }, k.size < 0 ? '(not readable)' : k.value)
+    return [
+      [
+        button(untrusted(keyLabel(k.key), 100), () => select(k.key), {
+          class: 'plain',
+          'data-name': `key ${k.key}`,
+          'aria-pressed': String(tail.key === k.key),
+        }),
+        h('div', { class: 'narrow' }, value),
+      ],
+      value,
+      k.silent ? badge('warning', `Silent for ${duration(k.ageSeconds)}`) : duration(k.ageSeconds),
+      h('a', { href: sensorHref(own.topic, k.key), 'data-name': `sensor ${k.key}` }, 'Show'),
+    ]
+  }
+
+  // The form stays after a search, which may have left only a few keys.
+  const isSearchable = page.total > maxKeys || own.searched
 
   return h(
     'section',
@@ -120,56 +161,33 @@ function keySection(page, refresh, draw) {
         tail.key !== undefined && button('Plot and tail all keys', () => select(undefined)),
       ),
     ),
-    (page.total > maxKeys || own.searched) &&
-      h(
-        'form',
-        { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
-        h('label', { for: 'search' }, 'Search keys'),
-        h('input', {
-          id: 'search',
-          type: 'search',
-          autocomplete: 'off',
-          spellcheck: 'false',
-          maxlength: 1024,
-          placeholder: 'Search keys',
-          value: own.search,
-          oninput: (e) => {
-            Object.assign(own, { search: e.target.value.trim(), searched: true })
-            refresh()
-          },
-        }),
-        h('p', { class: 'muted' }, `${number(page.keys.length)} of ${number(page.total)}`),
-      ),
+    isSearchable && keySearch(page, own, refresh),
     page.total === 0
-      ? h('p', { class: 'empty' }, own.search ? 'No keys match.' : 'No message has arrived since the broker started.')
-      : table(
-          'Keys',
-          ['Key', '-Latest value', '#Age', '#Sensor'],
-          page.keys.map((k) => {
-            const value = h('code', { class: 'value' }, k.size < 0 ? '(not readable)' : k.value)
-            return [
-              [
-                button(untrusted(keyLabel(k.key), 100), () => select(k.key), {
-                  class: 'plain',
-                  'data-name': `key ${k.key}`,
-                  'aria-pressed': String(tail.key === k.key),
-                }),
-                h('div', { class: 'narrow' }, value),
-              ],
-              value,
-              k.silent ? badge('warning', `Silent for ${duration(k.ageSeconds)}`) : duration(k.ageSeconds),
-              h('a', { href: sensorHref(own.topic, k.key), 'data-name': `sensor ${k.key}` }, 'Show'),
-            ]
-          }),
-        ),
+      ? empty(own.search ? 'No keys match.' : 'No message has arrived since the broker started.')
+      : table('Keys', ['Key', '-Latest value', '#Age', '#Sensor'], page.keys.map(row)),
     page.sampled &&
       h(
         'p',
         { class: 'muted notice' },
-        'The broker has not inspected every recent message. Ages may be too high, and no further key is marked as silent.',
+        'The broker has not inspected every recent message. ' +
+          'Ages may be too high, and no further key is marked as silent.',
       ),
     page.incomplete &&
       h('p', { class: 'muted notice' }, 'Some keys are missing, because the broker has limited memory for them.'),
+  )
+}
+
+function keySearch(page, own, refresh) {
+  const oninput = (e) => {
+    own.search = e.target.value.trim()
+    own.searched = true
+    refresh()
+  }
+
+  return searchForm(
+    'Search keys',
+    { id: 'search', maxlength: 1024, placeholder: 'Search keys', value: own.search, oninput },
+    h('p', { class: 'muted' }, `${number(page.keys.length)} of ${number(page.total)}`),
   )
 }
 
@@ -189,7 +207,10 @@ function subscriptionState(s) {
   return badge('ok', 'Active')
 }
 
-/** isOwnReader reports whether the MQTT listener or a rule reads a subscription. They acknowledge only at checkpoints, so its backlog means nothing. */
+/**
+ * isOwnReader reports whether the MQTT listener or a rule reads a subscription. They acknowledge only at checkpoints,
+ * so its backlog means nothing.
+ */
 const isOwnReader = (s) => s.system && s.consumers > 0 && /^wayside\.(mqtt$|rule\.)/.test(s.name)
 
 function subscriptions({ subscriptionRows: rows, subscriptions: total }) {
@@ -197,7 +218,7 @@ function subscriptions({ subscriptionRows: rows, subscriptions: total }) {
     'subscriptions',
     'Subscriptions',
     rows.length === 0
-      ? h('p', { class: 'empty' }, 'No subscriptions.')
+      ? empty('No subscriptions.')
       : table(
           'Subscriptions',
           ['Subscription', '#Backlog', '#-Unacknowledged', '#-Out/s', '#-Consumers', 'State'],
@@ -219,7 +240,7 @@ function publishForm(topic, refresh, draw) {
     event.preventDefault()
 
     const { target } = event
-    const setResult = (text, failed) => {
+    const setResult = (text, { failed } = {}) => {
       own.sent = { text, failed }
       draw()
     }
@@ -232,12 +253,10 @@ function publishForm(topic, refresh, draw) {
       setResult(`Published and stored with ID ${id}.`)
       refresh()
     } catch (error) {
-      setResult(
-        error instanceof HTTPError
-          ? error.message
-          : 'The broker did not respond. The message may have been stored: check the live tail before you retry.',
-        true,
-      )
+      const unanswered =
+        'The broker did not respond. The message may have been stored: check the live tail before you retry.'
+
+      setResult(error instanceof HTTPError ? error.message : unanswered, { failed: true })
     }
   }
 

@@ -1,4 +1,5 @@
-// The Topics page: the components' own topic names, and a table with the activity, backlog and cloud state of every topic.
+// The Topics page: the components' own topic names, and a table with the activity, backlog and cloud state of every
+// topic.
 
 import { request } from './broker.js'
 import { sparkline } from './chart.js'
@@ -6,7 +7,7 @@ import * as components from './components.js'
 import { count, number, rate, size } from './format.js'
 import { h } from './render.js'
 import * as sensor from './sensor.js'
-import { ago, badge, button, callout, heading, pager, table, topicLink } from './ui.js'
+import { ago, badge, button, callout, heading, pager, rowCount, searchForm, table, topicLink } from './ui.js'
 
 const pageSize = 20
 const query = { search: '', sort: 'backlog', from: 0 }
@@ -45,30 +46,39 @@ export const cloudBadge = (topic) => badge(...cloudStates[topic.cloud])
 
 export const backlog = (topic) => (topic.backlogEstimated ? '≈ ' : '') + number(topic.backlogMessages)
 
-/** activity draws the messages per minute. It omits the current minute, which would look like a drop, unless there is no other. */
+/**
+ * activity draws the messages per minute. It omits the current minute, which would look like a drop, unless there is no
+ * other.
+ */
 export function activity({ sparkline: minutes }) {
-  const complete = minutes.slice(0, -1)
   const total = minutes.reduce((sum, n) => sum + n, 0)
-  return (
-    total > 0 &&
-    sparkline(
-      complete.some(Boolean) ? complete : minutes,
-      `${count(total, 'message')} in the last ${minutes.length} minutes`,
-    )
+  if (total === 0) {
+    return null
+  }
+
+  const complete = minutes.slice(0, -1)
+  return sparkline(
+    complete.some(Boolean) ? complete : minutes,
+    `${count(total, 'message')} in the last ${minutes.length} minutes`,
   )
 }
 
 let order = {} // the most recent order of the rows
 
-/** stableOrder keeps the order of an unchanged set of rows for 20 seconds, so that a link does not move just before a click. */
+/**
+ * stableOrder keeps the order of an unchanged set of rows for 20 seconds, so that a link does not move just before a
+ * click.
+ */
 function stableOrder(page) {
-  const { names = [], at = 0 } = order
-  const index = new Map(names.map((name, i) => [name, i]))
   if (page === order.ignored) {
     return page.topics
   }
 
-  if (Date.now() - at < 20000 && page.topics.length === names.length && page.topics.every((t) => index.has(t.name))) {
+  const { names = [], at = 0 } = order
+  const index = new Map(names.map((name, i) => [name, i]))
+  const isRecent = Date.now() - at < 20000
+  const hasSameRows = page.topics.length === names.length && page.topics.every((t) => index.has(t.name))
+  if (isRecent && hasSameRows) {
     return [...page.topics].sort((a, b) => index.get(a.name) - index.get(b.name))
   }
 
@@ -76,7 +86,7 @@ function stableOrder(page) {
   return page.topics
 }
 
-export function view({ data: page, access, status, refresh, draw }) {
+export function view({ data: page, access, refresh, draw }) {
   const change = (part) => {
     Object.assign(query, { from: 0 }, part)
     order = { ignored: page } // it answers the previous query
@@ -85,30 +95,21 @@ export function view({ data: page, access, status, refresh, draw }) {
   }
 
   const shown = page.topics.length
-  const total = h(
-    'p',
-    { class: 'muted', role: 'status' },
-    page.total > shown
-      ? `${number(page.from + 1)}–${number(page.from + shown)} of ${number(page.total)}`
-      : count(page.total, 'topic'),
-  )
+  const total = rowCount(page, shown, 'topic')
 
-  const searchForm = h(
-    'form',
-    { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
-    h('label', { for: 'search' }, 'Search'),
-    h('input', {
+  // One search form serves both the tree and the table. It is above whichever comes first.
+  const hasTree = page.own.length > 0
+  const search = searchForm(
+    'Search',
+    {
       id: 'search',
-      type: 'search',
-      autocomplete: 'off',
       autocapitalize: 'none',
-      spellcheck: 'false',
       maxlength: 200,
       value: query.search,
       placeholder: page.own[0]?.source.searchHint ?? 'Search',
       oninput: (e) => change({ search: e.target.value.trim() }),
-    }),
-    page.own.length === 0 && total,
+    },
+    !hasTree && total,
   )
 
   return [
@@ -116,58 +117,61 @@ export function view({ data: page, access, status, refresh, draw }) {
     h(
       'div',
       { class: 'explorer' },
-      page.own.length > 0 &&
+      hasTree &&
         h(
           'div',
           { class: 'names' },
-          searchForm,
+          search,
           page.own.map(({ source, data }) => source.view(data, { refresh, draw })),
         ),
-      (page.own.length > 0 || sensor.selected()) && sensor.view(page.selected, { access, refresh, draw }),
+      (hasTree || sensor.selected()) && sensor.view(page.selected, { access, refresh, draw }),
     ),
     h(
       'div',
       { class: 'notes' },
       !access.superuser && h('p', null, `Showing the topics that ${access.role || 'the anonymous role'} may use.`),
-      page.silentKeys > 0 &&
-        callout(
-          'warning',
-          h(
-            'div',
-            { class: 'heading' },
-            h(
-              'p',
-              { class: 'name' },
-              `${count(page.silentKeys, 'expected sensor')} ${page.silentKeys === 1 ? 'is' : 'are'} silent.`,
-            ),
-            button('Show silent keys first', () => change({ sort: query.sort === 'silent' ? 'backlog' : 'silent' }), {
-              'aria-pressed': String(query.sort === 'silent'),
-            }),
-          ),
-        ),
+      page.silentKeys > 0 && silenceCallout(page, change),
     ),
     h(
       'section',
       { class: 'topics', 'aria-labelledby': 'topics' },
-      page.own.length > 0
+      hasTree
         ? h('div', { class: 'heading' }, h('h2', { id: 'topics' }, 'Stored topics'), total)
-        : [h('h2', { id: 'topics', class: 'hidden' }, 'All topics'), searchForm],
-      page.total === 0
-        ? h(
-            'p',
-            { class: 'empty name' },
-            query.search
-              ? `No topics match “${query.search}”.`
-              : 'No topics yet. Publishing a message creates its topic.',
-          )
-        : table('Topics', ['Topic', '#-Messages/s', '-Last value', '#Backlog', 'Cloud'], stableOrder(page).map(row), {
-            sortable: (i) => Boolean(sortKeys[i]),
-            direction: (i) => (sortKeys[i] === query.sort ? (i ? 'descending' : 'ascending') : null),
-            sortBy: (i) => change({ sort: sortKeys[i] }),
-          }),
+        : [h('h2', { id: 'topics', class: 'hidden' }, 'All topics'), search],
+      topicTable(page, change),
       pager('Pages of topics', page, shown, pageSize, (from) => change({ from })),
     ),
   ]
+}
+
+function silenceCallout(page, change) {
+  const text = `${count(page.silentKeys, 'expected sensor')} ${page.silentKeys === 1 ? 'is' : 'are'} silent.`
+  const silentFirst = query.sort === 'silent'
+  const toggle = () => change({ sort: silentFirst ? 'backlog' : 'silent' })
+
+  return callout(
+    'warning',
+    h(
+      'div',
+      { class: 'heading' },
+      h('p', { class: 'name' }, text),
+      button('Show silent keys first', toggle, { 'aria-pressed': String(silentFirst) }),
+    ),
+  )
+}
+
+function topicTable(page, change) {
+  if (page.total === 0) {
+    return h(
+      'p',
+      { class: 'empty name' },
+      query.search ? `No topics match “${query.search}”.` : 'No topics yet. Publishing a message creates its topic.',
+    )
+  }
+
+  const columns = ['Topic', '#-Messages/s', '-Last value', '#Backlog', 'Cloud']
+  const sorting = { keys: sortKeys, current: query.sort, choose: (sort) => change({ sort }) }
+  return table('Topics', columns, stableOrder(page).map(row), sorting)
 }
 
 const dash = h('span', { class: 'muted' }, '–')

@@ -1,7 +1,7 @@
 // The components that pages share. A level is one of 'ok', 'info', 'warning', 'error' and 'off'.
 
 import { brokerTime } from './broker.js'
-import { duration, shortName } from './format.js'
+import { count, duration, number, shortName } from './format.js'
 import { h } from './render.js'
 
 const circle = 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18z'
@@ -24,7 +24,9 @@ const icons = {
   arrow: 'M4 12h16M14 6l6 6-6 6',
 }
 
-/** icon is decorative: the text beside it must say the same. The name is a level, another key of icons, or an SVG path. */
+/**
+ * icon is decorative: the text beside it must say the same. The name is a level, another key of icons, or an SVG path.
+ */
 export const icon = (name) =>
   h(
     'svg',
@@ -47,6 +49,9 @@ export const heading = (title, ...controls) =>
 export const section = (id, title, ...children) =>
   h('section', { key: id, 'aria-labelledby': id }, h('h2', { id }, title), children)
 
+/** empty takes the place of content that is missing. */
+export const empty = (text) => h('p', { class: 'empty' }, text)
+
 /** details hides raw errors and other long text until the user asks for them. */
 export const details = (summary, ...children) => h('details', null, h('summary', null, summary), children)
 
@@ -61,7 +66,19 @@ export const segments = (label, options, current, choose) =>
     options.map(([value, text]) => button(text, () => choose(value), { 'aria-pressed': String(value === current) })),
   )
 
-/** untrusted shows a name that a client chose. It is shortened, and cannot change the direction of the text around it. */
+/** searchForm is a search field, followed by children. The props of the input must have an id and an oninput. */
+export const searchForm = (label, input, ...children) =>
+  h(
+    'form',
+    { class: 'search', role: 'search', onsubmit: (e) => e.preventDefault() },
+    h('label', { for: input.id }, label),
+    h('input', { type: 'search', autocomplete: 'off', spellcheck: 'false', ...input }),
+    children,
+  )
+
+/**
+ * untrusted shows a name that a client chose. It is shortened, and cannot change the direction of the text around it.
+ */
 export const untrusted = (text, length = 80) =>
   h('span', { class: 'name' }, text.length > length ? `${text.slice(0, length)}…` : text)
 
@@ -77,63 +94,84 @@ export const figures = (...list) =>
       ),
   )
 
-/** bar shows how much of a limit is in use. Without a level, it turns amber at 80% and red at 95%. */
-export const bar = (name, part, all, level = part >= 0.95 * all ? 'error' : part >= 0.8 * all ? 'warning' : null) =>
-  h('progress', { 'aria-label': name, class: level, max: all, value: Math.min(part, all) })
+function usageLevel(part, all) {
+  if (part >= 0.95 * all) {
+    return 'error'
+  }
 
-/** table has a caption for screen readers. In a column name, the prefix '#' marks numbers and '-' hides the column on phones. */
-export function table(caption, columns, rows, sorting) {
-  const classes = columns.map(
-    (c) => [/^-?#/.test(c) && 'numeric', /^#?-/.test(c) && 'wide'].filter(Boolean).join(' ') || null,
-  )
-
-  return h(
-    'table',
-    null,
-    h('caption', null, caption),
-    h(
-      'thead',
-      null,
-      h(
-        'tr',
-        null,
-        columns.map((c, i) => {
-          const name = c.replace(/^[#-]+/, '')
-          return h(
-            'th',
-            { scope: 'col', class: classes[i], 'aria-sort': sorting?.direction(i) },
-            sorting?.sortable(i)
-              ? h('button', { type: 'button', 'data-name': `sort ${i}`, onclick: () => sorting.sortBy(i) }, name)
-              : name,
-          )
-        }),
-      ),
-    ),
-    h(
-      'tbody',
-      null,
-      rows.map((row) =>
-        h(
-          'tr',
-          null,
-          row.map((cell, i) => h(i ? 'td' : 'th', { class: classes[i], scope: i ? null : 'row' }, cell)),
-        ),
-      ),
-    ),
-  )
+  return part >= 0.8 * all ? 'warning' : null
 }
 
-/** pager has the buttons Previous and Next for a page of shown rows that starts at offset from. It is empty if all rows are shown. */
+/** bar shows how much of a limit is in use. Without a level, it turns amber at 80% and red at 95%. */
+export const bar = (name, part, all, level = usageLevel(part, all)) =>
+  h('progress', { 'aria-label': name, class: level, max: all, value: Math.min(part, all) })
+
+/**
+ * table has a caption for screen readers. In a column name, the prefix '#' marks numbers and '-' hides the column on
+ * phones. The optional sorting has:
+ *
+ *   keys         the sort key of each column, or null if it cannot be sorted
+ *   current      the key by which the rows are sorted
+ *   choose(key)  called when the user selects a column
+ */
+export function table(caption, columns, rows, sorting) {
+  const classes = columns.map(columnClass)
+  const cell = (content, i) => {
+    const isHeader = i === 0
+    return h(isHeader ? 'th' : 'td', { class: classes[i], scope: isHeader ? 'row' : null }, content)
+  }
+
+  const head = columns.map((column, i) => columnHeader(column, i, sorting))
+  const body = rows.map((row) => h('tr', null, row.map(cell)))
+
+  return h('table', null, h('caption', null, caption), h('thead', null, h('tr', null, head)), h('tbody', null, body))
+}
+
+function columnClass(column) {
+  const names = [/^-?#/.test(column) && 'numeric', /^#?-/.test(column) && 'wide']
+  return names.filter(Boolean).join(' ') || null
+}
+
+function columnHeader(column, i, sorting) {
+  const name = column.replace(/^[#-]+/, '')
+  const props = { scope: 'col', class: columnClass(column) }
+  const key = sorting?.keys[i]
+  if (!key) {
+    return h('th', props, name)
+  }
+
+  // The first column has names. The others have numbers, of which the broker lists the largest first.
+  if (key === sorting.current) {
+    props['aria-sort'] = i === 0 ? 'ascending' : 'descending'
+  }
+
+  const sortButton = button(name, () => sorting.choose(key), { 'data-name': `sort ${i}` })
+  return h('th', props, sortButton)
+}
+
+/** rowCount says "21–40 of 47" for a page of shown rows, and "7 topics" if all rows are shown. */
+export function rowCount({ from, total }, shown, noun) {
+  const text = total > shown ? `${number(from + 1)}–${number(from + shown)} of ${number(total)}` : count(total, noun)
+  return h('p', { class: 'muted', role: 'status' }, text)
+}
+
+/**
+ * pager has the buttons Previous and Next for a page of shown rows that starts at offset from. It is empty if all rows
+ * are shown.
+ */
 export function pager(label, { from, total }, shown, pageSize, go) {
+  if (total <= shown) {
+    return null
+  }
+
+  // Unlike disabled, aria-disabled lets a button keep the focus on the first and the last page.
   const step = (name, to, enabled) => button(name, () => enabled && go(to), { 'aria-disabled': String(!enabled) })
-  return (
-    total > shown &&
-    h(
-      'nav',
-      { class: 'pages', 'aria-label': label },
-      step('Previous', Math.max(0, from - pageSize), from > 0),
-      step('Next', from + shown, from + shown < total),
-    )
+
+  return h(
+    'nav',
+    { class: 'pages', 'aria-label': label },
+    step('Previous', Math.max(0, from - pageSize), from > 0),
+    step('Next', from + shown, from + shown < total),
   )
 }
 
@@ -145,8 +183,12 @@ export const sensorHref = (topic, key) => `#/topics?${new URLSearchParams(topic 
 
 /** ago formats the age of an RFC 3339 time by the broker's clock. */
 export function ago(at) {
+  if (!at) {
+    return 'never'
+  }
+
   const seconds = (brokerTime - Date.parse(at)) / 1000
-  return !at ? 'never' : seconds < 5 ? 'now' : `${duration(seconds)} ago`
+  return seconds < 5 ? 'now' : `${duration(seconds)} ago`
 }
 
 export const stateLabels = {

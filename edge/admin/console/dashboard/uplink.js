@@ -24,6 +24,7 @@ import {
   button,
   callout,
   details,
+  empty,
   figures,
   heading,
   section,
@@ -41,7 +42,10 @@ const cacheMillis = 10000 // a listing of dead letters reads the disk
 const levels = { off: 'off', idle: 'ok', connected: 'ok', connecting: 'info', refused: 'error' }
 const failing = (state) => ['backing off', 'refused', 'waiting'].includes(state)
 
-/** isLingering reports whether the uplink, a route or a topic is healthy, and its whole backlog waits for the next batch. */
+/**
+ * isLingering reports whether the uplink, a route or a topic is healthy, and its whole backlog waits for the next
+ * batch.
+ */
 export const isLingering = ({ state, backlog, lingering }) =>
   levels[state] === 'ok' && lingering > 0 && lingering >= backlog
 
@@ -74,8 +78,8 @@ export async function load(key, access, status) {
     }
 
     if (!position.from) {
-      return { error: error.message }
-    } // the rest of the page is still useful
+      return { error: error.message } // the rest of the page is still useful
+    }
   }
 
   position = {} // the dead letters of this page are gone
@@ -85,6 +89,7 @@ export async function load(key, access, status) {
 export function view({ status, data, refresh }) {
   const up = status.sections.uplink
   const post = (action, body, done) => act(() => request(`${path}/${action}`, { post: body }).then(() => done), refresh)
+
   if (up.state === 'off') {
     return [
       heading('Uplink'),
@@ -96,15 +101,11 @@ export function view({ status, data, refresh }) {
     ]
   }
 
-  const paused = up.byRoute.filter((r) => r.pausedSince).length
   return [
     heading(
       'Uplink',
       button('Retry now', () => post('retry', {}, 'Retrying now.')),
-      up.byRoute.length > 0 &&
-        (paused === up.byRoute.length
-          ? button('Resume all', () => post('resume', {}, 'Resumed all routes.'), { class: 'primary' })
-          : button('Pause all', () => post('pause', {}, 'Paused all routes. Messages are kept on disk.'))),
+      up.byRoute.length > 0 && pauseAllButton(up, post),
     ),
     link(status, up),
     problemList(reported(status).filter((p) => p.page === 'uplink')),
@@ -116,6 +117,14 @@ export function view({ status, data, refresh }) {
   ]
 }
 
+function pauseAllButton(up, post) {
+  if (up.byRoute.every((r) => r.pausedSince)) {
+    return button('Resume all', () => post('resume', {}, 'Resumed all routes.'), { class: 'primary' })
+  }
+
+  return button('Pause all', () => post('pause', {}, 'Paused all routes. Messages are kept on disk.'))
+}
+
 const reason = (text) => text && details('Details', h('pre', { tabindex: 0 }, text))
 
 /** nextBatch formats the time until the first of the lingering topics is sent. */
@@ -124,10 +133,21 @@ function nextBatch(topics) {
   return waits.length > 0 ? `in ${duration(Math.min(...waits))}` : '–'
 }
 
+/** timeToDrain returns the value and, if there is one, the note of that figure. */
+function timeToDrain(up) {
+  // A message on its way to a queue has no size yet. It counts as a backlog only if the link has a problem.
+  const hasBacklog = up.backlog > 0 && (up.backlogBytes > 0 || linkState(up).level !== 'ok')
+  if (!hasBacklog) {
+    return ['–']
+  }
+
+  return up.drainSeconds ? [estimate(up.drainSeconds)] : ['unknown', 'not sending']
+}
+
 function link({ recent }, up) {
   const retries = up.topics.map((t) => t.retrySeconds).filter(Boolean)
-  const waits = up.backlog > 0 && (up.backlogBytes > 0 || linkState(up).level !== 'ok') // a message on its way to a queue has no size yet
   const lost = Object.entries(up.missing?.messages ?? {})
+
   return section(
     'link',
     'Link',
@@ -147,13 +167,7 @@ function link({ recent }, up) {
         `${rate(recent.forwarded)}/s`,
         `${size(up.bytesPerSecond)}/s${up.rateLimit > 0 ? `, limit ${size(up.rateLimit)}/s` : ''}`,
       ],
-      isLingering(up)
-        ? ['Next batch', nextBatch(up.topics), 'at the latest']
-        : [
-            'Time to drain',
-            !waits ? '–' : up.drainSeconds ? estimate(up.drainSeconds) : 'unknown',
-            waits && !up.drainSeconds && 'not sending',
-          ],
+      isLingering(up) ? ['Next batch', nextBatch(up.topics), 'at the latest'] : ['Time to drain', ...timeToDrain(up)],
       ['Forwarded', number(up.sent), 'since the start'],
       lost.length > 0 && [
         'Lost',
@@ -171,81 +185,101 @@ function link({ recent }, up) {
   )
 }
 
-/** routes lists each route, and where its topics go, so that a wrong target can be seen. A route with several topics has a row for each. */
-function routes(up, post) {
-  const rank = (t) => (t.state === 'refused' ? 2 : failing(t.state) ? 1 : 0)
-  const ranked = [...up.topics].sort(
-    (a, b) => rank(b) - rank(a) || a.topic.localeCompare(b.topic, 'en', { numeric: true }),
-  )
+/** urgency ranks the topics of a route, so that those with a problem are among the few that are shown. */
+function urgency({ state }) {
+  if (state === 'refused') {
+    return 2
+  }
 
-  const target = (t) => t.target.replace('persistent://', '')
-  const why = (t) => failing(t.state) && t.state !== 'backing off' && reason(t.reason)
-  const topicRow = (t) => [
-    h(
-      'div',
-      { class: 'nested' },
-      t.topic.startsWith('persistent://') ? topicLink(t.topic, `${t.route} `) : untrusted(t.topic),
-      h('small', { class: 'name' }, `→ ${target(t)}`),
-      h('div', { class: 'narrow' }, stateBadge(t)),
-      why(t),
-    ),
-    stateBadge(t),
-    number(t.backlog),
-    '',
-    '',
-  ]
-
-  return section(
-    'routes',
-    'Routes',
-    up.byRoute.length === 0
-      ? h('p', { class: 'empty' }, 'No routes are configured.')
-      : table(
-          'Routes',
-          ['Route', '-State', '#Backlog', '#-Rate', '#Action'],
-          up.byRoute.flatMap((r) => {
-            const [action, label, done] = r.pausedSince ? ['resume', 'Resume', 'Resumed'] : ['pause', 'Pause', 'Paused']
-            const state = r.topics === 0 && !r.pausedSince ? badge('off', 'Matches no topic') : stateBadge(r)
-            const topics = ranked.filter((t) => t.route === r.name).slice(0, topicsPerRoute)
-            const only = r.topics === 1 && topics[0]
-            const notes = [
-              r.sharedWith && `${r.sharedWith.length + 1} routes share this queue, and pause together`,
-              r.topics > 1 && count(r.topics, 'topic'),
-              r.topics > Math.max(topics.length, 1) && `${topics.length} shown`,
-              r.lingerSeconds > 0 && `linger ${duration(r.lingerSeconds)}`,
-            ]
-
-            return [
-              [
-                [
-                  h('strong', null, untrusted(r.name)),
-                  h(
-                    'small',
-                    { class: 'name' },
-                    r.from,
-                    r.except && ` except ${r.except.join(', ')}`,
-                    ` → ${only ? target(only) : r.to}`,
-                  ),
-                  h('small', null, notes.filter(Boolean).join(' · ')),
-                  h('div', { class: 'narrow' }, state),
-                  only && why(only),
-                ],
-                state,
-                [number(r.backlog), h('small', null, size(r.backlogBytes))],
-                [`${size(r.bytesPerSecond)}/s`, r.rateLimit > 0 && h('small', null, `limit ${size(r.rateLimit)}/s`)],
-                button(label, () => post(action, { route: r.name }, `${done} route ${r.name}.`), {
-                  'data-name': `route ${r.name}`,
-                  'aria-label': `${label} route ${r.name}`,
-                }),
-              ],
-              ...(only ? [] : topics.map(topicRow)),
-            ]
-          }),
-        ),
-  )
+  return failing(state) ? 1 : 0
 }
 
+/**
+ * routes lists each route, and where its topics go, so that a wrong target can be seen. A route with several topics has
+ * a row for each.
+ */
+function routes(up, post) {
+  if (up.byRoute.length === 0) {
+    return section('routes', 'Routes', empty('No routes are configured.'))
+  }
+
+  const byName = (a, b) => a.topic.localeCompare(b.topic, 'en', { numeric: true })
+  const ranked = [...up.topics].sort((a, b) => urgency(b) - urgency(a) || byName(a, b))
+  const rows = up.byRoute.flatMap((r) => routeRows(r, ranked, post))
+
+  return section('routes', 'Routes', table('Routes', ['Route', '-State', '#Backlog', '#-Rate', '#Action'], rows))
+}
+
+const target = (t) => t.target.replace('persistent://', '')
+const topicReason = (t) => failing(t.state) && t.state !== 'backing off' && reason(t.reason)
+
+function routeRows(r, ranked, post) {
+  const state = r.topics === 0 && !r.pausedSince ? badge('off', 'Matches no topic') : stateBadge(r)
+  const topics = ranked.filter((t) => t.route === r.name).slice(0, topicsPerRoute)
+  const only = r.topics === 1 && topics[0]
+  const notes = [
+    r.sharedWith && `${r.sharedWith.length + 1} routes share this queue, and pause together`,
+    r.topics > 1 && count(r.topics, 'topic'),
+    r.topics > Math.max(topics.length, 1) && `${topics.length} shown`,
+    r.lingerSeconds > 0 && `linger ${duration(r.lingerSeconds)}`,
+  ]
+
+  const description = [
+    h('strong', null, untrusted(r.name)),
+    h(
+      'small',
+      { class: 'name' },
+      r.from,
+      r.except && ` except ${r.except.join(', ')}`,
+      ` → ${only ? target(only) : r.to}`,
+    ),
+    h('small', null, notes.filter(Boolean).join(' · ')),
+    h('div', { class: 'narrow' }, state),
+    only && topicReason(only),
+  ]
+
+  const row = [
+    description,
+    state,
+    [number(r.backlog), h('small', null, size(r.backlogBytes))],
+    [`${size(r.bytesPerSecond)}/s`, r.rateLimit > 0 && h('small', null, `limit ${size(r.rateLimit)}/s`)],
+    pauseButton(r, post),
+  ]
+
+  return only ? [row] : [row, ...topics.map(topicRow)]
+}
+
+function pauseButton(r, post) {
+  const { action, label, done } = r.pausedSince
+    ? { action: 'resume', label: 'Resume', done: 'Resumed' }
+    : { action: 'pause', label: 'Pause', done: 'Paused' }
+
+  return button(label, () => post(action, { route: r.name }, `${done} route ${r.name}.`), {
+    'data-name': `route ${r.name}`,
+    'aria-label': `${label} route ${r.name}`,
+  })
+}
+
+const topicRow = (t) => [
+  h(
+    'div',
+    { class: 'nested' },
+    t.topic.startsWith('persistent://') ? topicLink(t.topic, `${t.route} `) : untrusted(t.topic),
+    h('small', { class: 'name' }, `→ ${target(t)}`),
+    h('div', { class: 'narrow' }, stateBadge(t)),
+    topicReason(t),
+  ),
+  stateBadge(t),
+  number(t.backlog),
+  '',
+  '',
+]
+
 function orphanedRoutes(list, post) {
+  if (list.length === 0) {
+    return null
+  }
+
   const discard = async (r) => {
     const body = [
       'Route ',
@@ -260,31 +294,27 @@ function orphanedRoutes(list, post) {
     }
   }
 
-  return (
-    list.length > 0 &&
-    section(
-      'orphaned',
-      'Orphaned routes',
-      h(
-        'p',
-        { class: 'muted' },
-        'These routes were removed or narrowed, but their backlog still uses the buffer. Its health warning says how to forward it.',
-      ),
-      table(
-        'Orphaned routes',
-        ['Route', '#-Topics', '#Backlog', '#Action'],
-        list.map((r) => [
-          untrusted(r.name),
-          number(r.topics),
-          [number(r.messages), h('small', null, size(r.bytes))],
-          button('Discard', () => discard(r), {
-            class: 'danger',
-            'data-name': `orphan ${r.name}`,
-            'aria-label': `Discard the backlog of ${r.name}`,
-          }),
-        ]),
-      ),
-    )
+  const row = (r) => [
+    untrusted(r.name),
+    number(r.topics),
+    [number(r.messages), h('small', null, size(r.bytes))],
+    button('Discard', () => discard(r), {
+      class: 'danger',
+      'data-name': `orphan ${r.name}`,
+      'aria-label': `Discard the backlog of ${r.name}`,
+    }),
+  ]
+
+  return section(
+    'orphaned',
+    'Orphaned routes',
+    h(
+      'p',
+      { class: 'muted' },
+      'These routes were removed or narrowed, but their backlog still uses the buffer. ' +
+        'Its health warning says how to forward it.',
+    ),
+    table('Orphaned routes', ['Route', '#-Topics', '#Backlog', '#Action'], list.map(row)),
   )
 }
 
@@ -293,10 +323,9 @@ async function retry(list) {
   for (const [done, d] of list.entries()) {
     const result = await request(`${path}/dlq/retry`, { post: { ids: [d.id], topic: d.deadLetterTopic } })
     if (result.reason) {
-      throw new HTTPError(
-        200,
-        `${done > 0 ? `Resent ${count(done, 'message')}. ` : ''}Dead letter ${d.id} is kept: ${result.reason}`,
-      )
+      // The request succeeded, but act shows the message only of an HTTPError.
+      const resent = done > 0 ? `Resent ${count(done, 'message')}. ` : ''
+      throw new HTTPError(200, `${resent}Dead letter ${d.id} is kept: ${result.reason}`)
     }
   }
 
@@ -305,27 +334,23 @@ async function retry(list) {
 
 async function drop(list, refresh) {
   const what = count(list.length, 'message')
+  const bytes = list.reduce((all, d) => all + d.size, 0)
+  const title = list.length === 1 ? `Drop dead letter ${list[0].id}?` : 'Drop these dead letters?'
   const body = [
     'This deletes ',
     h('strong', null, what),
-    ` (${size(list.reduce((all, d) => all + d.size, 0))}) that never reached the destination. It cannot be undone.`,
+    ` (${size(bytes)}) that never reached the destination. It cannot be undone.`,
   ]
 
-  if (
-    !(await confirm({
-      title: list.length === 1 ? `Drop dead letter ${list[0].id}?` : 'Drop these dead letters?',
-      body,
-      action: `Drop ${what}`,
-    }))
-  ) {
+  const confirmed = await confirm({ title, body, action: `Drop ${what}` })
+  if (!confirmed) {
     return
   }
 
   act(async () => {
     for (const topic of new Set(list.map((d) => d.deadLetterTopic))) {
-      await request(`${path}/dlq/drop`, {
-        post: { topic, ids: list.filter((d) => d.deadLetterTopic === topic).map((d) => d.id) },
-      })
+      const ids = list.filter((d) => d.deadLetterTopic === topic).map((d) => d.id)
+      await request(`${path}/dlq/drop`, { post: { topic, ids } })
     }
 
     return `Dropped ${what}.`
@@ -340,43 +365,12 @@ function deadLetters(page, refresh) {
     refresh()
   }
 
-  const action = (label, d, run, props) =>
-    button(label, run, {
-      'data-name': `${label} ${d.deadLetterTopic} ${d.id}`,
-      'aria-label': `${label} dead letter ${d.id}`,
-      ...props,
-    })
-
   return section(
     'dead-letters',
     'Dead letters',
     page.error
       ? callout('error', h('p', null, 'The dead letters cannot be listed.'), reason(page.error))
-      : list.length === 0
-        ? h(
-            'p',
-            { class: 'empty' },
-            'None. A message that can never be delivered, such as one that is too large for the cloud, is kept here.',
-          )
-        : table(
-            'Dead letters',
-            ['Topic and reason', '-Time', '#-Size', '#Actions'],
-            list.map((d) => [
-              [
-                untrusted(d.mqtt ?? shortName(d.topic)),
-                h('small', null, untrusted(capitalize(d.reason), 300)),
-                d.notRetryable && h('small', null, `Cannot be retried: ${d.notRetryable}`),
-              ],
-              clock(d.deadLetteredAt),
-              size(d.size),
-              h(
-                'div',
-                { class: 'actions' },
-                !d.notRetryable && action('Retry', d, () => act(() => retry([d]), refresh)),
-                action('Drop', d, () => drop([d], refresh), { class: 'danger' }),
-              ),
-            ]),
-          ),
+      : deadLetterTable(list, refresh),
     (list.length > 1 || position.from) &&
       h(
         'div',
@@ -387,6 +381,39 @@ function deadLetters(page, refresh) {
         page.next && button('Next page', () => go({ at: page.nextTopic, from: page.next })),
       ),
   )
+}
+
+function deadLetterTable(list, refresh) {
+  if (list.length === 0) {
+    return empty(
+      'None. A message that can never be delivered, such as one that is too large for the cloud, is kept here.',
+    )
+  }
+
+  const action = (label, d, run, props) =>
+    button(label, run, {
+      'data-name': `${label} ${d.deadLetterTopic} ${d.id}`,
+      'aria-label': `${label} dead letter ${d.id}`,
+      ...props,
+    })
+
+  const row = (d) => [
+    [
+      untrusted(d.mqtt ?? shortName(d.topic)),
+      h('small', null, untrusted(capitalize(d.reason), 300)),
+      d.notRetryable && h('small', null, `Cannot be retried: ${d.notRetryable}`),
+    ],
+    clock(d.deadLetteredAt),
+    size(d.size),
+    h(
+      'div',
+      { class: 'actions' },
+      !d.notRetryable && action('Retry', d, () => act(() => retry([d]), refresh)),
+      action('Drop', d, () => drop([d], refresh), { class: 'danger' }),
+    ),
+  ]
+
+  return table('Dead letters', ['Topic and reason', '-Time', '#-Size', '#Actions'], list.map(row))
 }
 
 const downlinks = (list) =>
@@ -412,24 +439,26 @@ const downlinks = (list) =>
   )
 
 function dataCap(cap) {
+  const hasCap = cap.monthly > 0
+  const isReached = hasCap && cap.spent >= cap.monthly
+
   return section(
     'data',
     'Data usage',
-    cap.monthly > 0 &&
-      cap.spent >= cap.monthly &&
+    isReached &&
       callout('warning', h('p', null, `The data cap is reached. Forwarding continues on ${day(cap.monthEnds)}.`)),
     cap.exhaustedAt &&
       callout('warning', h('p', null, `At the current rate, the data cap is reached on ${day(cap.exhaustedAt)}.`)),
     figures(
-      cap.monthly > 0 && [
+      hasCap && [
         'This month',
         size(cap.spent),
         `of ${size(cap.monthly)}`,
         bar('Data used this month', cap.spent, cap.monthly),
       ],
-      cap.monthly > 0 && ['Forecast', cap.forecast ? size(cap.forecast) : 'not known yet', `by ${day(cap.monthEnds)}`],
+      hasCap && ['Forecast', cap.forecast ? size(cap.forecast) : 'not known yet', `by ${day(cap.monthEnds)}`],
       cap.laterBytes > 0 && ['Over the cap', size(cap.laterBytes), 'waits for the next month'],
-      ['Since the start', size(cap.wireBytes), cap.monthly > 0 ? 'sent and received' : 'no data cap is set'],
+      ['Since the start', size(cap.wireBytes), hasCap ? 'sent and received' : 'no data cap is set'],
       cap.schedule && ['Schedule', cap.schedule],
     ),
   )
