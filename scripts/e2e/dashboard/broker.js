@@ -23,8 +23,8 @@ async function until(what, condition) {
 
 const taken = new Set()
 
-// freePort avoids the kernel's ephemeral ports, which another connection could take before the port is used. It returns no
-// port twice.
+// freePort avoids the kernel's ephemeral ports, which another connection could take before the port is used. It returns
+// no port twice.
 async function freePort() {
   for (let i = 0; i < 100; i++) {
     const port = 20000 + Math.floor(Math.random() * 10000)
@@ -52,7 +52,8 @@ function run(...args) {
 // serve starts a broker with a configuration, given as an object.
 async function serve(config) {
   const dir = fs.mkdtempSync(`${os.tmpdir()}/wayside-`)
-  const [port, admin] = [await freePort(), await freePort()]
+  const port = await freePort()
+  const admin = await freePort()
   const url = `http://127.0.0.1:${admin}`
   const write = (object) => fs.writeFileSync(`${dir}/wayside.yaml`, JSON.stringify(object))
   const request = async (method, path, body) => {

@@ -2,7 +2,8 @@
 //
 //   node check.js http://BUSY http://GUARDED http://SMALL
 //
-// CHECKS selects files, as in CHECKS="topics mqtt". Each check prints one line. The first failure ends the program with exit code 1.
+// CHECKS selects files, as in CHECKS="topics mqtt". Each check prints one line. The first failure ends the program with
+// exit code 1.
 'use strict'
 const { chromium } = require('playwright-core')
 const assert = require('node:assert/strict')

@@ -1,7 +1,9 @@
 // The brokers that the script run has started, and the helpers that the checks share.
 //
-//   busy     has TOPICS topics, the demo's sensors and an unreachable cloud. The last check stops it through BROKER_PID.
-//   guarded  requires tokens or passwords: OPS is a superuser, and PUMP may publish to the topic flow. It serves MQTT on MQTT_PORT.
+//   busy     has TOPICS topics, the demo's sensors and an unreachable cloud. The last check stops it through
+//            BROKER_PID.
+//   guarded  requires tokens or passwords: OPS is a superuser, and PUMP may publish to the topic flow. It serves MQTT
+//            on MQTT_PORT.
 //   small    has the messages of Shapes.java and little disk space.
 'use strict'
 const assert = require('node:assert/strict')

@@ -33,8 +33,8 @@ exports.refused = async (port, clientId, token) => {
   assert.deepEqual([...got], [0x20, 2, 0, 5])
 }
 
-// connect opens a session with a QoS 1 subscription, which is persistent unless clean is set. The token is the password.
-// The filter may be null. The client sends no pings, so it misses a keepalive, which is in seconds.
+// connect opens a session with a QoS 1 subscription, which is persistent unless clean is set. The token is the
+// password. The filter may be null. The client sends no pings, so it misses a keepalive, which is in seconds.
 exports.connect = async (port, clientId, token, filter, { clean, keepalive } = {}) => {
   const socket = net.connect(Number(port), '127.0.0.1')
   const closed = new Promise((resolve) => socket.on('error', () => {}).on('close', resolve))
@@ -60,7 +60,8 @@ exports.connect = async (port, clientId, token, filter, { clean, keepalive } = {
   }
 }
 
-// publish sends messages of the form [topic, payload, retain] at QoS 0 without credentials, and waits until the broker has read them.
+// publish sends messages of the form [topic, payload, retain] at QoS 0 without credentials, and waits until the broker
+// has read them.
 exports.publish = async (port, messages) => {
   const socket = net.connect(Number(port), '127.0.0.1')
   socket.write(packet(0x10, string('MQTT'), [4, 0x02, 0, 0], string('')))

@@ -28,7 +28,8 @@ function check(name, body) {
 }
 
 function assertEqual(label, want, got) {
-  const [w, g] = [want, got].map((v) => JSON.stringify(v))
+  const w = JSON.stringify(want)
+  const g = JSON.stringify(got)
   if (w !== g) {
     throw new Unexpected(`${label}: expected ${w}, got ${g}`)
   }
@@ -37,7 +38,7 @@ function assertEqual(label, want, got) {
 async function assertRefused(label, call) {
   try {
     await call()
-  } catch (e) {
+  } catch {
     return
   }
 
@@ -256,7 +257,8 @@ check('Exclusive: a second consumer is refused, until the first leaves', async (
 })
 
 check('Shared: each message goes to one consumer and is redelivered if it leaves', async (topic) => {
-  const [one, two] = [await Inbox.open(topic, SHARED, 'a', 10), await Inbox.open(topic, SHARED, 'b', 10)]
+  const one = await Inbox.open(topic, SHARED, 'a', 10)
+  const two = await Inbox.open(topic, SHARED, 'b', 10)
   await publish(topic, numbered('m', 0, 20))
 
   const [left, kept] = await Promise.all([one.drain(), two.drain()])

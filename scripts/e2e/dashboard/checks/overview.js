@@ -12,7 +12,6 @@ const {
   auditBoth,
   waitForText,
   waitForHeading,
-  press,
   navigate,
   signIn,
 } = require('../lib.js')

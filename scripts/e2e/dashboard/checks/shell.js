@@ -17,8 +17,8 @@ module.exports = {
       window.hiddenPolls = 0
       window.fetch = (path, options) => {
         if (document.hidden && path.includes('wayside/access')) {
-          window.hiddenPolls++
-        } // the first request of each poll
+          window.hiddenPolls++ // the first request of each poll
+        }
 
         return send(path, options)
       }

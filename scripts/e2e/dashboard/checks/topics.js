@@ -99,8 +99,8 @@ module.exports = {
     })
 
     for (let i = 0; i < 2; i++) {
-      await page.waitForRequest(/wayside\/access/)
-    } // a poll starts after the previous one was drawn
+      await page.waitForRequest(/wayside\/access/) // a poll starts after the previous one was drawn
+    }
 
     assert.equal((await focused()).text, 'line-770', 'an update moved the focus')
     assert.equal(await page.evaluate(() => scrollY), before, 'an update scrolled the page')
@@ -135,8 +135,8 @@ module.exports = {
       await page.getByRole('button', { name: 'Publish' }).click()
       await waitForText(page, 'Published and stored')
       if (text === html) {
-        await press(page, 'me')
-      } // otherwise the sensors push the message out of the tail within seconds
+        await press(page, 'me') // otherwise the sensors push the message out of the tail within seconds
+      }
 
       await page.waitForFunction(
         (wanted) => [...document.querySelectorAll('.messages pre')].some((e) => e.textContent.includes(wanted)),

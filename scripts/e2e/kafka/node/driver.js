@@ -49,5 +49,6 @@ async function consume(kafka, topic, groupId) {
 }
 
 const [command, address, ...args] = process.argv.slice(2)
+const commands = { produce, consume }
 
-;({ produce, consume })[command](new Kafka({ brokers: [address], logLevel: logLevel.ERROR }), ...args)
+commands[command](new Kafka({ brokers: [address], logLevel: logLevel.ERROR }), ...args)

@@ -1,4 +1,5 @@
 // The driver for MQTT.js in the browser that BROWSER names.
+/* global mqtt, carryOut -- the scripts that main adds to the page define them */
 'use strict'
 const path = require('node:path')
 const { chromium } = require('playwright-core')
@@ -7,8 +8,8 @@ const { serve, portable } = require('./common')
 const ORIGIN = 'http://localhost:1880' // pageOrigin in the tests; the request is intercepted, so nothing listens there
 
 async function main() {
-  // The test certificates are self-signed. An intercepted page counts as public, and would need the user's permission to
-  // connect to loopback.
+  // The test certificates are self-signed. An intercepted page counts as public, and would need the user's permission
+  // to connect to loopback.
   const args = [
     '--disable-background-networking',
     '--ignore-certificate-errors',
